@@ -27,8 +27,7 @@ type Node struct {
 	poked        chan struct{} // one of these has changed
 
 	inbox    chan []byte
-	calls    chan func(*core)
-	moves    chan func(*core) // between two steps, when nothing is half done
+	errands  chan errand
 	forwards chan outgoing
 	guest    chan outgoing // what it says
 	stop     chan struct{}
@@ -64,7 +63,7 @@ func Start(o Options) (*Node, error) {
 	}
 	n := &Node{
 		options: o, began: time.Now(), poked: make(chan struct{}, 1),
-		inbox: make(chan []byte, maxInbox), calls: make(chan func(*core)), moves: make(chan func(*core)),
+		inbox: make(chan []byte, maxInbox), errands: make(chan errand),
 		forwards: make(chan outgoing, maxForwards), guest: make(chan outgoing, maxForwards),
 		stop: make(chan struct{}), stopped: make(chan struct{}),
 	}
@@ -129,13 +128,16 @@ func (n *Node) loop(c *core) {
 	w := news{patience: n.options.Lease}
 	for {
 		var happened func()
+		var e errand
 		select {
 		case b := <-n.inbox:
 			happened = func() { c.receive(b) }
-		case call := <-n.calls:
-			happened = func() { call(c) }
-		case move := <-n.moves:
-			move(c)
+		case e = <-n.errands:
+			if e.between {
+				e.run(c)
+			} else {
+				happened = func() { e.run(c) }
+			}
 		case m := <-n.forwards:
 			happened = func() { c.forward(m) }
 		case m := <-n.guest:
@@ -151,6 +153,9 @@ func (n *Node) loop(c *core) {
 			n.options.Log.Error("this proxy takes no part in elections any more", "error", err)
 			n.finish(err)
 			return
+		}
+		if e.done != nil {
+			close(e.done)
 		}
 		n.tellNews(&w)
 	}
@@ -251,16 +256,32 @@ func (n *Node) finish(err error) {
 	}
 }
 
-// call runs f in the loop, and reports whether it did.
-func (n *Node) call(f func(*core)) bool {
-	done := make(chan struct{})
+// errand is something that the loop does for another goroutine.
+type errand struct {
+	run     func(*core)
+	between bool          // two steps, when nothing is half done; else as a part of one
+	done    chan struct{} // closed when its effects are carried out
+}
+
+// call runs f in a step of the loop, and reports whether it did.
+func (n *Node) call(f func(*core)) bool { return n.do(errand{run: f}) }
+
+// move is call between two steps.
+func (n *Node) move(f func(*core)) bool { return n.do(errand{run: f, between: true}) }
+
+// do returns when State shows what has come of the errand, and all that it had to say is said.
+func (n *Node) do(e errand) bool {
+	e.done = make(chan struct{})
 	select {
-	case n.calls <- func(c *core) { defer close(done); f(c) }:
-		<-done
-		return true
+	case n.errands <- e:
 	case <-n.stopped:
 		return false
 	}
+	select {
+	case <-e.done:
+	case <-n.stopped: // the disk has failed in that step
+	}
+	return true
 }
 
 // request has core ask the voters for something, and waits for the outcome.
@@ -312,10 +333,7 @@ func (n *Node) Stop(ctx context.Context) {
 
 // Release gives the lease back for good, before Stop does, and the office of the coordinator. When it
 // returns, that has been said.
-func (n *Node) Release() {
-	n.call((*core).release)
-	n.call(func(*core) {}) // which comes after the effects of the first
-}
+func (n *Node) Release() { n.call((*core).release) }
 
 // handOver waits until another coordinates, if this proxy does and another can.
 func (n *Node) handOver(ctx context.Context) {

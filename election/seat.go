@@ -111,18 +111,6 @@ func (n *Node) Return(ctx context.Context, left []byte) error {
 	return nil
 }
 
-// move runs f between two steps of the loop, and reports whether it did.
-func (n *Node) move(f func(*core)) bool {
-	done := make(chan struct{})
-	select {
-	case n.moves <- func(c *core) { defer close(done); f(c) }:
-		<-done
-		return true
-	case <-n.stopped:
-		return false
-	}
-}
-
 // Hear takes what the host of this process has for it (Options.Guest there). It does not wait.
 func (n *Node) Hear(b []byte) { n.deliver(b) }
 

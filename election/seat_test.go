@@ -108,18 +108,20 @@ func TestSeatAlone(t *testing.T) {
 	if err := old.Decide(ctx, Decree{}, d); err != nil {
 		t.Fatal(err)
 	}
-	left, err := old.Leave(ctx, func([]byte) {})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) > old.options.Lease {
-		t.Errorf("the guest may write: %v, until %v", ok, until)
-	}
-	if err := old.Return(ctx, left); err != nil {
-		t.Fatal(err)
-	}
-	if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) < time.Hour {
-		t.Errorf("who has his seat again may write: %v, until %v", ok, until)
+	for range 500 { // the lease has changed by the time that each returns
+		left, err := old.Leave(ctx, func([]byte) {})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) > old.options.Lease {
+			t.Fatalf("the guest may write: %v, until %v", ok, until)
+		}
+		if err := old.Return(ctx, left); err != nil {
+			t.Fatal(err)
+		}
+		if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) < time.Hour {
+			t.Fatalf("who has his seat again may write: %v, until %v", ok, until)
+		}
 	}
 
 	g := &group{t: t, nodes: map[string]*Node{"only": old}, options: map[string]Options{"only": old.options}}
