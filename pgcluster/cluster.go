@@ -41,6 +41,9 @@ type Options struct {
 	// many nodes, which is then started again with every node in its last role.
 	Dir string
 
+	// Temporary is where the temporary folder is made. Empty: in the usual place.
+	Temporary string
+
 	// Templates is a folder of the caller's in which the data of a new cluster is kept,
 	// so that the next one costs half. Empty: initdb runs for each.
 	Templates string
@@ -123,7 +126,7 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 }
 
 func (c *Cluster) start(ctx context.Context, o Options) error {
-	if err := c.openFolder(ctx, o.Dir); err != nil {
+	if err := c.openFolder(ctx, o.Dir, o.Temporary); err != nil {
 		return err
 	}
 	kept, err := c.readManifest()

@@ -1,6 +1,7 @@
 package pgcluster
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -20,9 +21,9 @@ const (
 )
 
 // openFolder makes or checks the cluster's folder and locks it.
-func (c *Cluster) openFolder(ctx context.Context, given string) error {
+func (c *Cluster) openFolder(ctx context.Context, given, temporary string) error {
 	if given == "" {
-		return c.makeTemporary(ctx)
+		return c.makeTemporary(ctx, cmp.Or(temporary, os.TempDir()))
 	}
 	dir, err := filepath.Abs(given)
 	if err != nil {
@@ -50,9 +51,9 @@ func (c *Cluster) openFolder(ctx context.Context, given string) error {
 
 // makeTemporary makes a folder of our own where the servers' account can get to
 // it, which the usual place may not be.
-func (c *Cluster) makeTemporary(ctx context.Context) error {
+func (c *Cluster) makeTemporary(ctx context.Context, usual string) error {
 	var why []error
-	for _, parent := range []string{os.TempDir(), "/tmp", "/var/tmp"} {
+	for _, parent := range []string{usual, "/tmp", "/var/tmp"} {
 		parent, err := filepath.EvalSymlinks(parent)
 		if err == nil {
 			err = c.account.reach(parent)

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 func TestQueryThroughProxy(t *testing.T) {
@@ -132,27 +133,30 @@ func TestRawProtocol(t *testing.T) {
 	}
 }
 
-// TestToken checks that a write's token comes before its ReadyForQuery, that
-// SHOW tells the same, and that a statement can be prepared while all
-// connections are held.
+// TestToken checks that a write's token comes before its ReadyForQuery, and that
+// SHOW tells one that covers it.
 func TestToken(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
 	c := p.connect(t, "default_query_exec_mode=simple_protocol")
+	leader := direct(t, lent(t).Leader())
 	must(t, c, "drop table if exists tok", "create table tok(i int)", "insert into tok values (1)")
 	token := c.PgConn().ParameterStatus("lsnproxy.token")
-	shown := ""
+	told, err := lsn.ParseToken(token)
+	pgtest.Must(t, err)
 	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeExec, pgx.QueryExecModeCacheStatement} {
-		if err := c.QueryRow(t.Context(), "show lsnproxy.token", mode).Scan(&shown); err != nil {
-			t.Fatal(err)
+		var text, end string
+		pgtest.Must(t, c.QueryRow(t.Context(), "show lsnproxy.token", mode).Scan(&text))
+		pgtest.Must(t, leader.QueryRow(t.Context(), "select pg_current_wal_insert_lsn()::text").Scan(&end))
+		shown, err := lsn.ParseToken(text)
+		pgtest.Must(t, err)
+		most, err := lsn.Parse(end)
+		pgtest.Must(t, err)
+		// SHOW is a read, and servers write by themselves now and then.
+		if shown.System != told.System || shown.Timeline != told.Timeline || shown.LSN < told.LSN || shown.LSN > most {
+			t.Errorf("told %q, shown %q, and the log ends at %s", token, text, end)
 		}
-		if token == "" || shown != token {
-			t.Errorf("told %q, shown %q", token, shown)
-		}
-	}
-	if _, err := lsn.ParseToken(token); err != nil {
-		t.Error(err)
 	}
 	must(t, c, "begin", "insert into tok values (2)")
 	if again := c.PgConn().ParameterStatus("lsnproxy.token"); again != token {

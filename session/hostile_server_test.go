@@ -11,6 +11,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -206,21 +207,21 @@ func (p patient) Read(b []byte) (int, error) {
 var errGarbage = errors.New("not understood")
 
 // hearReady reads to ReadyForQuery, or to what begins a copy.
-func hearReady(conn io.Reader) (copies bool, err error) {
-	head := make([]byte, wire.HeaderLen)
+func hearReady(conn *bufio.Reader) (copies bool, err error) {
 	for {
-		if _, err := io.ReadFull(conn, head); err != nil {
+		head, err := conn.Peek(wire.HeaderLen)
+		if err != nil {
 			return false, err
 		}
-		size := binary.BigEndian.Uint32(head[1:])
+		typ, size := head[0], binary.BigEndian.Uint32(head[1:])
 		if size < 4 {
 			return false, errGarbage
 		}
-		if _, err := io.CopyN(io.Discard, conn, int64(size)-4); err != nil {
+		if _, err := conn.Discard(1 + int(size)); err != nil {
 			return false, err
 		}
-		if head[0] == wire.ReadyForQuery || head[0] == wire.CopyInResponse {
-			return head[0] == wire.CopyInResponse, nil
+		if typ == wire.ReadyForQuery || typ == wire.CopyInResponse {
+			return typ == wire.CopyInResponse, nil
 		}
 	}
 }
@@ -303,7 +304,7 @@ func floods(t *testing.T, rng *rand.Rand) {
 	kinds := map[string]func(b []byte, i int) []byte{
 		"notices":       again(&pgproto3.NoticeResponse{Severity: "NOTICE", Code: "00000", Message: "again"}),
 		"errors":        again(&pgproto3.ErrorResponse{Severity: "ERROR", Code: "22012", Message: "again"}),
-		"notifications": again(&pgproto3.NotificationResponse{PID: 1, Channel: "c"}),
+		"notifications": again(&pgproto3.NotificationResponse{PID: 1, Channel: "c", Payload: strings.Repeat("again", 20)}),
 		"rows":          again(&pgproto3.DataRow{Values: [][]byte{[]byte("again")}}),
 		"long rows":     again(&pgproto3.DataRow{Values: [][]byte{make([]byte, 100_000)}}),
 		"descriptions":  again(&pgproto3.RowDescription{Fields: []pgproto3.FieldDescription{{Name: []byte("x")}}}),

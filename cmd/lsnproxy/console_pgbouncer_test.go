@@ -69,7 +69,7 @@ func startBouncer(t *testing.T, server string) (address string) {
 	program, err := exec.LookPath("pgbouncer")
 	if err != nil {
 		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil { // Debian's, not on everybody's PATH
-			t.Skip("no pgbouncer to compare with: apt-get install pgbouncer")
+			t.Fatal("no pgbouncer to compare with: scripts/install.sh pgbouncer")
 		}
 	}
 	free, err := net.Listen("tcp", "127.0.0.1:0")

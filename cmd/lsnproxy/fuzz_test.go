@@ -19,7 +19,7 @@ func FuzzConfig(f *testing.F) {
 		}
 		var said []string
 		for line := range strings.Lines(string(text)) {
-			if !strings.Contains(line, "_file") {
+			if !strings.Contains(strings.ToLower(line), "_file") {
 				said = append(said, line)
 			}
 		}

@@ -45,11 +45,22 @@ func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 // waits for the disk, unless o says so. What servers have written outlives them nevertheless; only
 // the machine must not fail.
 func Quick(o pgcluster.Options) pgcluster.Options {
-	o.Templates = templates()
+	o.Templates, o.Temporary = templates(), inMemory()
 	settings := map[string]string{"fsync": "off"}
 	maps.Copy(settings, o.Settings)
 	o.Settings = settings
 	return o
+}
+
+// inMemory is a folder in memory, if there is one with room to spare and the user has named no
+// other. A server is a thousand files, which cost several times as much to make on a disk.
+func inMemory() string {
+	const folder, room = "/dev/shm", 6 << 30
+	var fs unix.Statfs_t
+	if os.Getenv("TMPDIR") != "" || unix.Statfs(folder, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < room {
+		return ""
+	}
+	return folder
 }
 
 // templates is where tests keep what initdb has made: with the caches of the user, if
