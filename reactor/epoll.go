@@ -3,7 +3,9 @@
 package reactor
 
 import (
+	"cmp"
 	"os"
+	"syscall"
 	"time"
 	"unsafe"
 
@@ -21,6 +23,9 @@ type epoll struct {
 	coarse  bool // no epoll_pwait2 here: timeouts are rounded up to milliseconds
 	raw     [128]unix.EpollEvent
 	events  [128]event
+	told    int // how many by the last wait
+
+	outbox // epoll_write.go
 }
 
 func newEpoll() (*epoll, error) {
@@ -42,10 +47,18 @@ func newEpoll() (*epoll, error) {
 	}
 	_, errno := k.pwait2(k.raw[:1], 0)
 	k.coarse = errno != 0 && errno != unix.EINTR // before Linux 5.11, or a sandbox forbids it
+	k.texts, k.trails = make([]byte, 0, mostLetters*mostQueued), make(map[key]*trail)
+	k.aio.open()
 	return k, nil
 }
 
 func (k *epoll) close() {
+	for _, t := range k.trails {
+		if t.closed {
+			unix.Close(t.fd)
+		}
+	}
+	k.aio.close()
 	unix.Close(k.eventfd)
 	unix.Close(k.fd)
 }
@@ -56,7 +69,12 @@ func (k *epoll) attach(c *Conn) error {
 	if c.listens {
 		return k.add(c.fd, unix.EPOLLIN|unix.EPOLLET|unix.EPOLLEXCLUSIVE, c.key)
 	}
-	return k.add(c.fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP|unix.EPOLLET, c.key)
+	err := k.add(c.fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP|unix.EPOLLET, c.key)
+	if err == nil && c.luggage != nil && len(c.luggage.unsent) > 0 {
+		k.trails[c.key] = &trail{fd: c.fd, rest: c.luggage.unsent}
+		c.luggage.unsent = nil
+	}
+	return err
 }
 
 // add registers fd. The 64 bits of data that come back with an event are Fd
@@ -67,12 +85,20 @@ func (k *epoll) add(fd int, events uint32, id key) error {
 }
 
 func (k *epoll) detach(c *Conn) {
+	if t := k.settle(c); t != nil {
+		c.luggage = cmp.Or(c.luggage, &luggage{})
+		c.luggage.unsent = t.rest
+		delete(k.trails, c.key)
+	}
 	_ = unix.EpollCtl(k.fd, unix.EPOLL_CTL_DEL, c.fd, nil) // fails only for a descriptor that is not registered
 }
 
 func (k *epoll) wake() { wake(k.eventfd) }
 
 func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err error) {
+	if len(k.letters) > 0 {
+		k.flush()
+	}
 	got, errno := k.poll(k.raw[:], timeout)
 	if errno == unix.EINTR {
 		return nil, false, nil
@@ -88,8 +114,12 @@ func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err err
 			continue
 		}
 		k.events[n] = event{key{uint32(e.Fd), uint32(e.Pad)}, readinessOf(e.Events)}
+		if len(k.trails) > 0 && k.events[n].ready&canWrite != 0 {
+			k.push(k.events[n].key)
+		}
 		n++
 	}
+	k.told = n
 	return k.events[:n], woken, nil
 }
 
@@ -97,7 +127,7 @@ func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err err
 // scheduler of.
 func (k *epoll) poll(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Errno) {
 	if timeout == 0 {
-		n, _, errno := unix.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
+		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
 			uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), 0, 0, 0)
 		return int(n), errno
 	}
@@ -108,7 +138,7 @@ func (k *epoll) poll(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Er
 	if timeout > 0 {
 		ms = int(min((timeout+time.Millisecond-1)/time.Millisecond, 1<<30))
 	}
-	n, _, errno := unix.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
+	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
 		uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), uintptr(ms), 0, 0)
 	return int(n), errno
 }
@@ -117,7 +147,7 @@ func (k *epoll) poll(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Er
 // numbers on every architecture.
 func (k *epoll) pwait2(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Errno) {
 	ts := [2]int64{int64(timeout / time.Second), int64(timeout % time.Second)}
-	n, _, errno := unix.Syscall6(unix.SYS_EPOLL_PWAIT2, uintptr(k.fd),
+	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT2, uintptr(k.fd),
 		uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), uintptr(unsafe.Pointer(&ts)), 0, 0)
 	return int(n), errno
 }
@@ -145,10 +175,4 @@ func (k *epoll) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 	return n, n == min(len(p), maxTransfer), errno
 }
 
-func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) { return send(c.fd, p) }
-
 func (k *epoll) unread(c *Conn) bool { return pending(c.fd) }
-
-func (k *epoll) closeWrite(c *Conn) error { return shutdown(c.fd) }
-
-func (k *epoll) closeSocket(c *Conn) error { return os.NewSyscallError("close", unix.Close(c.fd)) }

@@ -41,6 +41,11 @@ type kernel interface {
 	close()
 }
 
+const (
+	mostQueued = 4 << 10 // longer writes are made at once, without a copy
+	company    = 2       // events in one turn that are worth gathering the answers to
+)
+
 // luggage is what a detached connection carries to its next loop: bytes that are
 // no longer in its socket, or not yet.
 type luggage struct{ unread, unsent []byte }

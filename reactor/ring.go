@@ -5,6 +5,7 @@ package reactor
 import (
 	"os"
 	"sync/atomic"
+	"syscall"
 	"time"
 	"unsafe"
 
@@ -138,7 +139,7 @@ func (r *ring) close() {
 }
 
 func (r *ring) register(op int, arg unsafe.Pointer, n int) error {
-	_, _, errno := unix.Syscall6(unix.SYS_IO_URING_REGISTER, uintptr(r.fd), uintptr(op), uintptr(arg), uintptr(n), 0, 0)
+	_, _, errno := syscall.Syscall6(unix.SYS_IO_URING_REGISTER, uintptr(r.fd), uintptr(op), uintptr(arg), uintptr(n), 0, 0)
 	if errno != 0 {
 		return os.NewSyscallError("io_uring_register", errno)
 	}
@@ -159,7 +160,7 @@ func (r *ring) put(q request) *request {
 // submit has the kernel take the requests, and leaves the completions where they are.
 func (r *ring) submit() {
 	atomic.StoreUint32(r.sqTail, r.tail)
-	n, _, errno := unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), 0, 0, 0, 0)
+	n, _, errno := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), 0, 0, 0, 0)
 	if errno == 0 {
 		r.sent += uint32(n)
 	}
@@ -178,9 +179,9 @@ func (r *ring) enter(timeout time.Duration) unix.Errno {
 		r.timeout = [2]int64{int64(timeout / time.Second), int64(timeout % time.Second)}
 		r.wait.timeout = uint64(uintptr(unsafe.Pointer(&r.timeout)))
 	}
-	enter := unix.Syscall6
+	enter := syscall.Syscall6
 	if timeout == 0 { // what cannot block is not worth telling the scheduler of
-		enter = unix.RawSyscall6
+		enter = syscall.RawSyscall6
 	}
 	// What it points to lies in r, which does not move.
 	n, _, errno := enter(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least,

@@ -4,6 +4,7 @@ package reactor
 
 import (
 	"os"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -15,12 +16,13 @@ import (
 const maxTransfer = 256 << 10
 
 // receive and send go by recvfrom and sendto: a little shorter in the kernel than
-// read and write, and a broken pipe is an error without a signal.
+// read and write, and a broken pipe is an error without a signal. Calls on the way of a query
+// are those of package syscall: x/sys reaches them by two more jumps.
 
 func receive(fd int, p []byte) (int, unix.Errno) {
 	p = p[:min(len(p), maxTransfer)]
 	for {
-		n, _, errno := unix.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd),
+		n, _, errno := syscall.RawSyscall6(unix.SYS_RECVFROM, uintptr(fd),
 			uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_DONTWAIT, 0, 0)
 		if errno != unix.EINTR {
 			return result(n, errno), errno
@@ -31,7 +33,7 @@ func receive(fd int, p []byte) (int, unix.Errno) {
 func send(fd int, p []byte) (int, unix.Errno) {
 	p = p[:min(len(p), maxTransfer)]
 	for {
-		n, _, errno := unix.RawSyscall6(unix.SYS_SENDTO, uintptr(fd),
+		n, _, errno := syscall.RawSyscall6(unix.SYS_SENDTO, uintptr(fd),
 			uintptr(unsafe.Pointer(&p[0])), uintptr(len(p)), unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, 0, 0)
 		if errno != unix.EINTR {
 			return result(n, errno), errno
@@ -55,6 +57,13 @@ func pending(fd int) bool {
 // shutdown ends the outgoing direction.
 func shutdown(fd int) error {
 	return os.NewSyscallError("shutdown", unix.Shutdown(fd, unix.SHUT_WR))
+}
+
+// linger bounds how long a socket that is open only for the rest of what was written waits for a
+// peer that does not read.
+func linger(fd int) {
+	const milliseconds = 60_000
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, milliseconds) // a Unix socket has no such thing
 }
 
 // wake adds one to an eventfd.

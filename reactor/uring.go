@@ -17,8 +17,6 @@ const (
 	inBufferSize = 16 << 10 // of which short messages touch the first page only
 	mostHeld     = 8        // buffers that a connection holds before its socket is left alone
 	outboxSize   = 256 << 10
-	mostQueued   = 4 << 10 // longer writes are made at once, without a copy
-	company      = 2       // events in one turn that are worth gathering the answers to
 )
 
 // uring is the kernel interface by io_uring. What sockets receive lies in buffers
@@ -260,6 +258,9 @@ func (k *uring) closeSocket(c *Conn) error {
 		k.drop(s)
 	}
 	// A request keeps the socket open. A trail is to do so.
+	if s.full {
+		linger(c.fd)
+	}
 	if s.armed {
 		k.cancel(c.key.data(aboutInput))
 	}
