@@ -2,7 +2,6 @@ package pool
 
 import (
 	"cmp"
-	"container/list"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,8 +32,8 @@ type Group struct {
 
 	mu struct {
 		sync.Mutex
-		idle []idle    // last used last
-		line list.List // of *waiter, longest waiting first
+		idle []idle // last used last
+		line line
 
 		// coming counts the connections on their way to the line, by fingerprint:
 		// as many of the first who need that one need nothing more. The others
@@ -63,18 +62,6 @@ type Group struct {
 type idle struct {
 	*backend.Conn
 	since time.Time
-}
-
-// waiter is a session in line. Whoever takes it out of the line, under the
-// lock, sets conn or err and then wakes it.
-type waiter struct {
-	loop    *reactor.Loop
-	waker   reactor.Waker
-	request *Request
-	since   time.Time
-	place   *list.Element // in the line
-	conn    *backend.Conn
-	err     error
 }
 
 // Request says what a session needs.
@@ -114,7 +101,7 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 func (g *Group) tryIdle(l *reactor.Loop, r *Request) *backend.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.mu.line.Len() > 0 {
+	if g.mu.line.length > 0 {
 		return nil
 	}
 	for i := g.choiceLocked(l, r); i >= 0; i = g.choiceLocked(l, r) {
@@ -176,8 +163,8 @@ func (g *Group) Room(fingerprint string) bool {
 
 // wait stands in line until it is t's turn.
 func (g *Group) wait(t *reactor.Task, r *Request) (*backend.Conn, error) {
-	w := &waiter{loop: t.Loop(), waker: t.Waker(), request: r, since: time.Now()}
-	if !g.enter(w) {
+	w := g.enter(t, r)
+	if w == nil {
 		return nil, ErrClosed
 	}
 	g.reclaim()
@@ -225,19 +212,21 @@ func (g *Group) nextLook(w *waiter, now, deadline time.Time) time.Time {
 	return next
 }
 
-// enter puts w in line; false if the pool is closed.
-func (g *Group) enter(w *waiter) bool {
+// enter puts t in line; nil if the pool is closed.
+func (g *Group) enter(t *reactor.Task, r *Request) *waiter {
+	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.closed {
-		return false
+		return nil
 	}
-	w.place = g.mu.line.PushBack(w)
+	w := g.mu.line.join()
+	w.loop, w.waker, w.request, w.since = t.Loop(), t.Waker(), *r, now
 	if g.limits().Min > 0 {
 		g.mu.model, g.mu.modelLoop = Request{Login: w.request.Login, Fingerprint: w.request.Fingerprint}, w.loop
 	}
 	g.supplyLocked()
-	return true
+	return w
 }
 
 // turn looks whether w has been served, or has to go; neither: it waits on. What
@@ -263,12 +252,14 @@ func (g *Group) turn(w *waiter, cause reactor.Cause, interrupted bool) (*backend
 		return nil, nil
 	}
 	g.mu.stat.Waited += time.Since(w.since)
-	return w.conn, w.err
+	c, err := w.conn, w.err
+	g.mu.line.reuse(w)
+	return c, err
 }
 
 func (g *Group) leaveLocked(w *waiter) {
-	g.mu.line.Remove(w.place)
-	if g.mu.line.Len() == 0 {
+	g.mu.line.leave(w)
+	if g.mu.line.length == 0 {
 		for _, s := range g.shares {
 			s.leave(g)
 		}
@@ -302,10 +293,10 @@ func (g *Group) stat() Stat {
 	defer g.mu.Unlock()
 	s := g.mu.stat
 	s.Key, s.Address = g.key, g.address
-	s.Open, s.Idle, s.Waiting = g.mu.open, len(g.mu.idle), g.mu.line.Len()
+	s.Open, s.Idle, s.Waiting = g.mu.open, len(g.mu.idle), g.mu.line.length
 	s.Size = g.limits().Size
-	if first := g.mu.line.Front(); first != nil {
-		s.Oldest = time.Since(first.Value.(*waiter).since)
+	if first := g.mu.line.first; first != nil {
+		s.Oldest = time.Since(first.since)
 	}
 	return s
 }

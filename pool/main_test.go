@@ -233,7 +233,7 @@ func (g *Group) check() error {
 		require(!x.Lent && x.Net != nil && x.Net.Loop() != nil, "an idle connection is on loan or nowhere")
 	}
 	if g.mu.closed {
-		require(len(g.mu.idle) == 0 && g.mu.line.Len() == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.line.Len())
+		require(len(g.mu.idle) == 0 && g.mu.line.length == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.line.length)
 	}
 	// Who has nothing coming has no place to come into: nobody starves.
 	left := make(map[string]int)
@@ -241,8 +241,7 @@ func (g *Group) check() error {
 		left[f] = n
 	}
 	before := time.Time{}
-	for e := g.mu.line.Front(); e != nil; e = e.Next() {
-		w := e.Value.(*waiter)
+	for w := g.mu.line.first; w != nil; w = w.behind {
 		require(w.conn == nil && w.err == nil, "somebody in line is served already")
 		require(!w.since.Before(before.Add(-time.Second)), "the line is out of order")
 		before = w.since
@@ -266,7 +265,7 @@ func (r *rig) settled(g *Group) Stat {
 	eventually(r.t, "a quiet moment", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		return g.mu.line.Len() == 0 && len(g.mu.coming) == 0 && g.mu.open == len(g.mu.idle)
+		return g.mu.line.length == 0 && len(g.mu.coming) == 0 && g.mu.open == len(g.mu.idle)
 	})
 	must(r.t, g.check())
 	return g.stat()

@@ -56,32 +56,30 @@ func (g *Group) place(c *backend.Conn, came bool) {
 		return
 	}
 	l := c.Net.Loop()
-	w, fits := g.handOver(c, came, now)
-	switch {
-	case !fits:
+	next, fits := g.handOver(c, came, now)
+	if !fits {
 		c.Close()
 		g.gone()
-	case w != nil:
-		w.waker.WakeOn(l)
 	}
+	next.WakeOn(l)
 }
 
 // handOver gives c to the first in line whom it can serve, who is then to be
 // woken, or lets it rest if there is none.
-func (g *Group) handOver(c *backend.Conn, came bool, now time.Time) (w *waiter, fits bool) {
+func (g *Group) handOver(c *backend.Conn, came bool, now time.Time) (next reactor.Waker, fits bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if came {
 		g.arrivedLocked(c.Fingerprint)
 	}
 	if g.mu.closed || g.claimedLocked(now) {
-		return nil, false
+		return next, false
 	}
-	w, fits = g.nextLocked(c, now)
+	w, fits := g.nextLocked(c, now)
 	switch {
 	case !fits:
 	case w == nil && now.Before(g.mu.vacant):
-		return nil, false
+		return next, false
 	case w == nil:
 		g.mu.idle = append(g.mu.idle, idle{Conn: c, since: now})
 		c.Net.OnReady(c.Idle)
@@ -90,9 +88,9 @@ func (g *Group) handOver(c *backend.Conn, came bool, now time.Time) (w *waiter, 
 		if w.loop != c.Net.Loop() {
 			c.Net.Detach()
 		}
-		w.conn = c
+		w.conn, next = c, w.waker
 	}
-	return w, fits
+	return next, fits
 }
 
 // patience is how long somebody in line may be overtaken by others whom the
@@ -107,17 +105,16 @@ const patience = 50 * time.Millisecond
 // there is one too many and nobody whose request is brief.
 func (g *Group) nextLocked(c *backend.Conn, now time.Time) (w *waiter, fits bool) {
 	var left map[string]int
-	if g.mu.line.Len() > 0 && len(g.mu.coming) > 0 {
+	if g.mu.line.length > 0 && len(g.mu.coming) > 0 {
 		left = maps.Clone(g.mu.coming)
 	}
 	spare := g.mu.open > g.most()
 	fits = !spare
-	for e := g.mu.line.Front(); e != nil; e = e.Next() {
-		w := e.Value.(*waiter)
+	for w := g.mu.line.first; w != nil; w = w.behind {
 		f := w.request.Fingerprint
 		switch {
 		case spare && !w.request.Brief:
-		case g.servesLocked(c, w.request):
+		case g.servesLocked(c, &w.request):
 			return w, true
 		case left[f] > 0:
 			left[f]--
@@ -241,7 +238,7 @@ func (p *Pool) Forget(node int) bool {
 
 func (g *Group) giveUp() bool {
 	g.mu.Lock()
-	left := g.mu.open > 0 || g.mu.line.Len() > 0
+	left := g.mu.open > 0 || g.mu.line.length > 0
 	if !left {
 		g.mu.closed = true
 		g.forgotten.Store(true)

@@ -185,7 +185,7 @@ func (g *Group) closedLocked() {
 // another group.
 func (g *Group) claimedLocked(now time.Time) bool {
 	for _, s := range g.shares {
-		if s.claims(g, g.mu.line.Len() > 0, now) {
+		if s.claims(g, g.mu.line.length > 0, now) {
 			return true
 		}
 	}

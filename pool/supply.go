@@ -22,8 +22,7 @@ func (g *Group) supplyLocked() {
 	if len(g.mu.coming) > 0 { // seldom, and everybody who gets in line comes by here
 		left = maps.Clone(g.mu.coming)
 	}
-	for e := g.mu.line.Front(); e != nil; e = e.Next() {
-		w := e.Value.(*waiter)
+	for w := g.mu.line.first; w != nil; w = w.behind {
 		if f := w.request.Fingerprint; left[f] > 0 {
 			left[f]--
 		} else if !g.sendLocked(w) {
@@ -37,7 +36,7 @@ func (g *Group) supplyLocked() {
 // the longest idle one with other startup parameters.
 func (g *Group) sendLocked(w *waiter) bool {
 	f := w.request.Fingerprint
-	i := g.idleLocked(w.request)
+	i := g.idleLocked(&w.request)
 	switch {
 	case i >= 0:
 		c := g.removeIdleLocked(i)
@@ -48,7 +47,7 @@ func (g *Group) sendLocked(w *waiter) bool {
 	case g.fullLocked():
 		return false
 	case g.roomLocked(w) && g.takePlacesLocked():
-		g.dialLocked(w.loop, w.request)
+		g.dialLocked(w.loop, &w.request)
 	case len(g.mu.idle) > 0:
 		c := g.removeIdleLocked(0)
 		g.post(c.Net.Loop(), func() {
@@ -95,7 +94,7 @@ func (g *Group) spare(w *waiter) {
 	defer g.mu.Unlock()
 	f := w.request.Fingerprint
 	if w.conn == nil && w.err == nil && g.mu.coming[f] == 0 && !g.fullLocked() && g.mu.open <= g.most() && g.takePlacesLocked() {
-		g.dialLocked(w.loop, w.request)
+		g.dialLocked(w.loop, &w.request)
 		g.comesLocked(f)
 	}
 }
@@ -108,7 +107,7 @@ func (g *Group) keepMin() {
 	if g.template() || time.Now().Before(g.mu.vacant) {
 		return
 	}
-	for g.mu.modelLoop != nil && g.mu.open < g.limits().Min && !g.mu.closed && g.mu.line.Len() == 0 {
+	for g.mu.modelLoop != nil && g.mu.open < g.limits().Min && !g.mu.closed && g.mu.line.length == 0 {
 		if !g.takePlacesLocked() {
 			for _, s := range g.shares {
 				s.leave(g)
@@ -236,7 +235,7 @@ func (g *Group) failed(r *Request, err error) {
 	begins := all && !g.mu.failing && !g.mu.closed
 	g.mu.failing = g.mu.failing || begins
 	g.arrivedLocked(r.Fingerprint)
-	var told []*waiter
+	var told []reactor.Waker
 	if !g.fillsLocked(err) {
 		told = g.dismissLocked(err, all, r.Fingerprint)
 	}
@@ -251,23 +250,21 @@ func (g *Group) failed(r *Request, err error) {
 
 // dismissLocked ends the wait of everybody in line, or else of the first who
 // needs that fingerprint, with an error. They are then to be woken.
-func (g *Group) dismissLocked(err error, all bool, fingerprint string) []*waiter {
-	var told []*waiter
-	for e := g.mu.line.Front(); e != nil && (all || len(told) == 0); {
-		w := e.Value.(*waiter)
-		e = e.Next()
+func (g *Group) dismissLocked(err error, all bool, fingerprint string) []reactor.Waker {
+	var told []reactor.Waker
+	for w := g.mu.line.first; w != nil && (all || len(told) == 0); w = w.behind {
 		if all || w.request.Fingerprint == fingerprint {
 			g.leaveLocked(w)
 			w.err = err
-			told = append(told, w)
+			told = append(told, w.waker)
 		}
 	}
 	return told
 }
 
-func wake(all []*waiter) {
+func wake(all []reactor.Waker) {
 	for _, w := range all {
-		w.waker.Wake()
+		w.Wake()
 	}
 }
 
