@@ -242,7 +242,8 @@ func (t *Task) Offload(fn func()) {
 	}
 }
 
-// Waker returns the handle by which others wake this task out of Wait.
+// Waker returns the handle by which others wake this task out of Wait. Whoever runs on
+// the task's loop may ask for it.
 func (t *Task) Waker() Waker { return Waker{t, t.generation} }
 
 // Waker wakes one task; the zero Waker wakes nobody. It may be copied, kept

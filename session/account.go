@@ -59,17 +59,17 @@ const (
 	maxAccounts  = 50_000
 )
 
-// accountQuery asks for accounts by the names of users and databases, with their numbers
-// from 1 on. Of a role that is not there, or may not log in, the server says more when it is
+// accountQuery asks for an account by a number, which comes back, and the names of user and
+// database. Of a role that is not there, or may not log in, the server says more when it is
 // asked to let it in. It is planned once: that costs more than the answer.
-const accountQuery = "PREPARE account(text[], text[]) AS SELECT v.i, r.rolcanlogin AND (r.rolvaliduntil > pg_catalog.now()) IS NOT FALSE AND r.rolconnlimit <> 0" +
-	" AND d.datallowconn AND d.datconnlimit NOT IN (0, -2) AND pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT')," +
-	" pg_catalog.to_jsonb(d) ->> 'dathasloginevt' = 'true'," + // since 17
-	" pg_catalog.concat_ws(' ', r.oid, r.rolsuper, d.oid, (SELECT pg_catalog.array_agg(s ORDER BY s.setdatabase, s.setrole)::text FROM pg_catalog.pg_db_role_setting s" +
-	" WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid)))," +
+const accountQuery = "PREPARE account(int, name, name) AS SELECT $1, r.rolcanlogin AND (r.rolvaliduntil > pg_catalog.now()) IS NOT FALSE AND r.rolconnlimit <> 0" +
+	" AND d.datallowconn AND d.datconnlimit NOT IN (0, -2) AND pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.dathasloginevt," +
+	" pg_catalog.concat_ws(' ', r.oid, r.rolsuper, d.oid, ARRAY(SELECT s FROM pg_catalog.pg_db_role_setting s" +
+	" WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid) ORDER BY s.setdatabase, s.setrole))," +
 	" CASE WHEN pg_catalog.pg_is_in_recovery() THEN '' ELSE pg_catalog.pg_postmaster_start_time()::text END, pg_catalog.pg_conf_load_time()::text" +
-	" FROM unnest($1, $2) WITH ORDINALITY AS v(rolname, datname, i)" +
-	" JOIN pg_catalog.pg_roles r ON r.rolname = v.rolname::name JOIN pg_catalog.pg_database d ON d.datname = v.datname::name"
+	" FROM (SELECT false AS dathasloginevt) before_17," + // where pg_database has no such column, the name finds this one
+	" LATERAL (SELECT oid, datallowconn, datconnlimit, dathasloginevt FROM pg_catalog.pg_database WHERE datname = $3) d," +
+	" pg_catalog.pg_roles r WHERE r.rolname = $2"
 
 const accountColumns = 6
 
@@ -199,7 +199,7 @@ func (r *registry) join(key accountKey, proof bool, s *session) *inquiry {
 	if proof {
 		q.roles[key.user] = nil
 	}
-	q.waiting = append(q.waiting, s.waking)
+	q.waiting = append(q.waiting, s.waker())
 	return q
 }
 
@@ -326,11 +326,11 @@ func (r *registry) askAccounts(accounts map[accountKey]*account, keys []accountK
 
 // accountsText asks for accounts.
 func accountsText(keys []accountKey) string {
-	users, databases := make([]string, len(keys)), make([]string, len(keys))
+	var sql strings.Builder
 	for i, key := range keys {
-		users[i], databases[i] = quoted(key.user), quoted(key.database)
+		sql.WriteString("EXECUTE account(" + itoa(i+1) + ", " + quoted(key.user) + ", " + quoted(key.database) + ");")
 	}
-	return "EXECUTE account(ARRAY[" + strings.Join(users, ",") + "]::text[], ARRAY[" + strings.Join(databases, ",") + "]::text[]);"
+	return sql.String()
 }
 
 // put puts a question to a server.

@@ -94,7 +94,7 @@ func (s *session) advise(b *batch) {
 		s.elsewhere = onLeader
 	}
 	there := s.elsewhere != onLeader
-	key := advised{database: s.request.Login.Database, reason: b.class.Reason}
+	key := advised{database: s.access.login.Database, reason: b.class.Reason}
 	if !there && reads(b.class.Kind) {
 		if key.why = s.avoidsFollowers(); held {
 			key.why = placement.WhyBound
@@ -170,7 +170,7 @@ func (s *session) understudy(a *Advice) {
 
 // Run implements reactor.Runner.
 func (u *understudy) Run(t *reactor.Task) {
-	u.session.task, u.session.waking = t, t.Waker()
+	u.session.task = t
 	r, err := u.session.seek(0)
 	if err != nil || r.leader {
 		u.advice.Late++

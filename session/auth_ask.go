@@ -182,7 +182,7 @@ func (s *session) isOpen(c *claim) (open bool, err error) {
 		c.credential = credential
 	}
 	ask := func(node int) error {
-		k := s.srv.knockAt(c, node, s.waking)
+		k := s.srv.knockAt(c, node, s.waker())
 		for !k.over.Load() {
 			if s.task.Wait(noDeadline)&reactor.Closed != 0 {
 				return errClosed

@@ -23,9 +23,14 @@ type holding struct {
 	pinned         route.Pin   // why conn is held beyond the transaction
 	recheckPins    bool        // conn may hold less than pinned says: ask it
 	witnessed      bool        // conn is to be asked whether a function has deallocated all statements
+	briefly        bool        // the next one comes back after one answer, without the client's doing
 	unresolved     *unresolved // what conn holds is for a catalog to tell; nil: that is known
 	unresolvedLost *unresolved // what a connection that was lost held is for a catalog to tell
 	defined        uint64      // the load of the catalog that tells of what the session has defined
+
+	home        *backend.Home // home_connection.go; nil: it has none
+	homeIn      *pool.Group
+	interrupted func() bool // whether it is to leave the line for a connection
 }
 
 // leaderPause is how long to wait before a leader that does not answer is
@@ -135,12 +140,11 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 		}
 		s.queuedFor = node
 	}
-	s.request.Settings = s.settings
-	asked := s.loop.Clock()
-	c, err := g.Acquire(s.task, &s.request)
+	request, asked := s.request(), s.loop.Clock()
+	c, err := g.Acquire(s.task, &request)
 	for err == nil && c.Made != nil && s.findsOthersCustom(c) {
 		g.Destroy(c)
-		c, err = g.Acquire(s.task, &s.request)
+		c, err = g.Acquire(s.task, &request)
 	}
 	if err == pool.ErrInterrupted && s.forsaken() && !s.cancelled && !s.srv.expired.Load() {
 		err = errDeposed

@@ -28,7 +28,7 @@ func (s *Server) cancel(packet []byte, done func()) {
 // passCancel carries out a cancel request, and returns when it is over.
 func (s *session) passCancel(packet []byte) {
 	var over atomic.Bool
-	waking := s.waking
+	waking := s.waker()
 	s.srv.cancel(packet, func() {
 		over.Store(true)
 		waking.Wake()
@@ -80,7 +80,7 @@ func (s *session) cancel(looks int, done func()) {
 		return
 	}
 	s.cancelled = true
-	s.waking.Wake()
+	s.waker().Wake()
 	c := s.conn
 	if c == nil {
 		done()
@@ -107,6 +107,6 @@ func (s *session) cancelDone(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
 	if s.task != nil {
-		s.waking.Wake()
+		s.waker().Wake()
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -50,12 +51,12 @@ func (s *session) console(startup wire.Startup) error {
 		}
 	}
 	s.relaying = true // as for closing it
-	s.request.Login.Database, s.request.Login.User = startup.Database, startup.User
+	s.access = &access{login: backend.Login{Database: startup.Database, User: startup.User}}
 	if err := s.srv.register(s, Policy{}, startup.Version >= wire.Version32); err != nil {
 		return err
 	}
 	s.noteConnected()
-	if _, err := s.client.Write(s.hello(greetingOf(c.params()))); err != nil {
+	if _, err := s.client.Write(s.appendHello(nil, greetingOf(c.params()))); err != nil {
 		return errEnd
 	}
 	for {
@@ -175,7 +176,7 @@ func (s *session) consoleRun(c *Console, text string) (tables []Table, err error
 	ctx, stop := context.WithCancel(s.srv.ctx)
 	defer stop()
 	var over atomic.Bool
-	user, waking := s.request.Login.User, s.waking
+	user, waking := s.access.login.User, s.waker()
 	s.cancelled = false
 	s.srv.loads.Add(1)
 	go func() { // ends when the console has answered, soon after ctx has ended; Server.Close waits for it

@@ -64,7 +64,7 @@ func (s *Server) drain(urgent, grace time.Duration) {
 	s.onEachLoop(func(h *loopSessions) {
 		for x := range h.sessions {
 			if (x.relaying || x.barred) && x.task != nil { // who waits for nobody's transaction
-				x.waking.Wake()
+				x.waker().Wake()
 			}
 		}
 	})

@@ -40,7 +40,7 @@ func (s *session) clientHungUp() {
 		s.hungUp = topology.Now()
 	}
 	if s.task != nil {
-		s.waking.WakeOn(s.loop)
+		s.waker().WakeOn(s.loop)
 	}
 }
 

@@ -14,12 +14,18 @@ import (
 // greeting is what clients are told when they connect, but for what they bring, and what
 // their sessions begin with.
 type greeting struct {
-	reported []wire.Param
+	reported []reportedParam
 	dialect  dialect
 	settings *backend.Settings
 
 	mu    sync.Mutex
 	alike map[string]*backend.Settings // of those who bring something, by that
+}
+
+// reportedParam is a parameter that servers report.
+type reportedParam struct {
+	wire.Param
+	setting string // its name in lower case
 }
 
 // greetingOf makes a greeting of what a server has reported.
@@ -32,7 +38,7 @@ func greetingOf(params map[string]string) *greeting {
 		}
 		g.dialect.note(name, value)
 		g.settings.Begun[strings.ToLower(name)] = value
-		g.reported = append(g.reported, wire.Param{Name: name, Value: value})
+		g.reported = append(g.reported, reportedParam{wire.Param{Name: name, Value: value}, strings.ToLower(name)})
 	}
 	return g
 }
@@ -42,7 +48,7 @@ func greetingOf(params map[string]string) *greeting {
 // with all that this client has given: then the server checks it, and its refusal is what the
 // client is told. params are the startup parameters, settings those of them that SET may give.
 func (s *session) meet(a *account, settings map[string]string, params []wire.Param) (g *greeting, brought map[string]string, err error) {
-	s.request.Login.Triggers = a.triggers
+	s.access.login.Triggers = a.triggers
 	if g, err = s.greet(a); err != nil {
 		return nil, nil, err
 	}
@@ -60,15 +66,15 @@ func (s *session) meet(a *account, settings map[string]string, params []wire.Par
 			params, brought = others, map[string]string{"application_name": name}
 		}
 	}
-	s.request.Login.Params = params
-	s.request.Fingerprint = fingerprint(s.request.Login.User, params)
+	s.access.login.Params = params
+	s.access.fingerprint = fingerprint(s.access.login.User, params)
 	g, err = s.greet(a)
 	return g, brought, err
 }
 
 // greet returns the greeting for those whose connections are like this client's.
 func (s *session) greet(a *account) (*greeting, error) {
-	kind := s.request.Fingerprint
+	kind := s.access.fingerprint
 	a.mu.Lock()
 	g := a.greetings[kind]
 	a.mu.Unlock()
@@ -117,11 +123,12 @@ func speaksItself(params map[string]string) bool {
 // settingsWith returns the settings that a session begins with. Those who bring the same
 // share them.
 func (g *greeting) settingsWith(brought map[string]string) *backend.Settings {
-	own := maps.Clone(brought)
-	maps.DeleteFunc(own, func(name, value string) bool {
-		base, known := g.settings.Base(name)
-		return known && base == value
-	})
+	own := make(map[string]string) // on the stack, as a rule
+	for name, value := range brought {
+		if base, known := g.settings.Base(name); !known || base != value {
+			own[name] = value
+		}
+	}
 	if len(own) == 0 {
 		return g.settings
 	}
@@ -130,7 +137,9 @@ func (g *greeting) settingsWith(brought map[string]string) *backend.Settings {
 	defer g.mu.Unlock()
 	s := g.alike[key]
 	if s == nil {
-		s = &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: own, Values: own}
+		kept := make(map[string]string, len(own))
+		maps.Copy(kept, own)
+		s = &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: kept, Values: kept}
 		if g.alike == nil || len(g.alike) >= maxGreetings {
 			g.alike = make(map[string]*backend.Settings)
 		}

@@ -126,7 +126,7 @@ func stringsOf(m map[octets]octets) map[string]string {
 
 // stateOf packs what needs nobody to be asked.
 func stateOf(s *session) *sessionState {
-	login := &s.request.Login
+	login := &s.access.login
 	l := &sessionState{
 		Version: stateVersion, PID: s.pid, Key: octets{s.key}, Begun: s.begun.Round(0),
 		User: octets{login.User}, Database: octets{login.Database}, DBName: octets{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),

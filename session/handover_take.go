@@ -137,6 +137,7 @@ func (s *session) restore(p *sessionState, settings []*backend.Settings) error {
 	s.aim(login)
 	s.begun, s.settings, s.params = p.Begun, settings[0], stringsOf(p.Informed)
 	s.takeUp(s.srv.options())
+	s.shareAccess()
 	s.policy = s.standing
 	s.dialect = usualDialect
 	for _, name := range []string{"standard_conforming_strings", "client_encoding"} {

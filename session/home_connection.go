@@ -34,10 +34,10 @@ func (s *session) moveIn() error {
 		return nil
 	}
 	g := s.groupOf(v.Leader)
-	if !g.HasRoom(&s.request) {
+	r := s.request()
+	if !g.HasRoom(&r) {
 		return nil
 	}
-	r := s.request
 	r.Within = moveInWait
 	c, err := g.Acquire(s.task, &r)
 	switch {
@@ -56,11 +56,11 @@ func (s *session) moveIn() error {
 
 // makeHome makes c, which the session is lent, its home.
 func (s *session) makeHome(c *backend.Conn, g *pool.Group) {
-	if s.request.Home == nil {
-		s.request.Home = &backend.Home{Lost: s.homeLost}
+	if s.home == nil {
+		s.home = &backend.Home{Lost: s.homeLost}
 	}
-	s.request.HomeIn = g
-	c.Settle(s.request.Home)
+	s.homeIn = g
+	c.Settle(s.home)
 }
 
 // homeLost hears that the server has closed a connection of the session's while
@@ -71,7 +71,7 @@ func (s *session) homeLost(pid uint32, terminated bool) {
 	if !terminated || pid != s.pid || s.srv.closing.Load() {
 		return
 	}
-	node, login := s.request.HomeIn, s.request.Login
+	node, login := s.homeIn, s.access.login
 	s.loop.Post(func() { s.accused = true })
 	s.srv.loads.Add(1)
 	go func() { // ends within moveInWait; Server.Close waits for it
@@ -93,7 +93,7 @@ func (s *session) judge(meant bool) {
 		s.terminate()
 	}
 	if s.task != nil {
-		s.waking.Wake()
+		s.waker().Wake()
 	}
 }
 
@@ -108,7 +108,7 @@ func (s *session) terminate() {
 		s.end(errTerminated)
 	case c == nil:
 		s.terminated, s.cancelled = true, true
-		s.waking.Wake()
+		s.waker().Wake()
 	case s.cut == nil:
 		s.terminated, s.cut = true, errTerminated
 		s.stop(c)

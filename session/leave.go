@@ -26,7 +26,7 @@ func (h *loopSessions) leaveNode(node int) {
 	for x := range h.sessions {
 		switch {
 		case x.conn == nil && x.forsaken():
-			x.waking.Wake()
+			x.waker().Wake()
 		case x.conn != nil && x.conn.Node == node && x.cut == nil && x.task == nil && x.status == wire.Idle:
 			x.cut = errLeft
 			_ = x.conn.Net.Close() // which wakes the session

@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
-	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -25,11 +23,9 @@ type identity struct {
 	pid uint32 // what the client was told, for cancelling
 	key string // likewise
 
-	db      *database
-	user    *user
-	request pool.Request
-	groups  []*pool.Group // by node
-	turn    uint32
+	db     *database
+	user   *user
+	access *access
 }
 
 // login speaks the start of the protocol ("Start-up" in the manual) until the
@@ -204,7 +200,7 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 			return err
 		}
 	}
-	s.request.Since = account.since
+	s.access.since = account.since
 	if !account.open {
 		if err := s.knock(); err != nil {
 			return err
@@ -214,6 +210,7 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	if err != nil {
 		return err
 	}
+	s.shareAccess()
 	if err := s.moveIn(); err != nil {
 		return err
 	}
@@ -225,7 +222,7 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 		s.dialect.note(name, value)
 	}
 	s.mode = policy.Mode
-	s.db, s.user = s.srv.enter(s.request.Login)
+	s.db, s.user = s.srv.enter(s.access.login)
 	s.settingsChanged()
 	for name, value := range g.settings.Values { // that a trigger has set
 		if _, reported := g.settings.Begun[name]; reported {
@@ -234,7 +231,9 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	}
 
 	s.noteConnected()
-	hello := s.hello(g)
+	room := s.loop.Borrow()
+	defer s.loop.Return(room)
+	hello := s.appendHello(room[:0], g)
 	if tokens != nil {
 		admitted := len(wire.AppendAuthenticationOk(nil))
 		if _, err := s.client.Write(hello[:admitted]); err != nil { // it takes no notice before
@@ -251,28 +250,13 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	return nil
 }
 
-// aim says what server connections the session is to have.
-func (s *session) aim(login backend.Login) {
-	s.request = pool.Request{
-		Login: login, Fingerprint: fingerprint(login.User, login.Params),
-		Interrupted: func() bool { return s.cancelled || s.srv.expired.Load() || s.forsaken() },
-	}
-	s.queuedFor = noNode
-	for i, n := range s.srv.board.View().Nodes {
-		if n.State != topology.Removed {
-			s.groupOf(i)
-		}
-	}
-	s.turn = randomSeed()
-}
-
-// hello is all that a client is told before its first request.
-func (s *session) hello(g *greeting) []byte {
-	hello := wire.AppendAuthenticationOk(nil)
+// appendHello appends all that a client is told before its first request.
+func (s *session) appendHello(hello []byte, g *greeting) []byte {
+	hello = wire.AppendAuthenticationOk(hello)
 	for _, p := range g.reported {
 		value := p.Value
 		if s.settings != nil { // else it is no session of its own
-			value = s.settings.Of(strings.ToLower(p.Name))
+			value = s.settings.Of(p.setting)
 		}
 		hello = wire.AppendParameterStatus(hello, p.Name, value)
 	}
@@ -313,7 +297,7 @@ func firstServing(v *topology.View) int {
 // knock has a server decide whether the client may log in at all. Its connections that are
 // there are for the sessions that are.
 func (s *session) knock() error {
-	if err := s.dialServing(s.request.Login, func(*backend.Conn) {}); err != nil {
+	if err := s.dialServing(s.access.login, func(*backend.Conn) {}); err != nil {
 		return tellConnect(err)
 	}
 	return nil

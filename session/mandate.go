@@ -163,7 +163,7 @@ func (h *loopSessions) cut(epoch uint64) int {
 	left := 0
 	for x := range h.sessions {
 		if x.conn == nil && x.forsaken() {
-			x.waking.Wake()
+			x.waker().Wake()
 		}
 		if x.conn == nil || !x.onLeader || x.epoch >= epoch && x.mayGoOn() {
 			continue

@@ -87,7 +87,7 @@ type crowd struct {
 }
 
 func crowdsOf(x *session) (database, user crowd) {
-	return crowd{name: x.request.Login.Database}, crowd{user: true, name: x.request.Login.User}
+	return crowd{name: x.access.login.Database}, crowd{user: true, name: x.access.login.User}
 }
 
 // countLocked counts a client, or says of what there are too many, as
@@ -146,8 +146,8 @@ func (s *session) cleanAndRelease() {
 	if s.conn == nil || s.mode != ModeSession || s.status != wire.Idle {
 		return
 	}
-	if s.request.Home != nil {
-		s.request.Home.Gone.Store(true) // else nobody in line could have it
+	if s.home != nil {
+		s.home.Gone.Store(true) // else nobody in line could have it
 	}
 	var state byte
 	err := s.askQuietly(func() error {

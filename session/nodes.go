@@ -8,14 +8,15 @@ import "github.com/lsnproxy/lsnproxy/pool"
 
 // groupOf returns the connections to a node for the session's database and user.
 func (s *session) groupOf(node int) *pool.Group {
-	for len(s.groups) <= node {
-		s.groups = append(s.groups, nil)
+	a := s.access
+	for len(a.groups) <= node {
+		a.groups = append(a.groups, nil)
 	}
-	if g := s.groups[node]; g == nil || g.Forgotten() {
-		login := &s.request.Login
-		s.groups[node] = s.srv.pool.Group(pool.Key{Node: node, Database: login.Database, User: login.User, DBName: login.DBName}, s.srv.board.View().Nodes[node].Address)
+	if g := a.groups[node]; g == nil || g.Forgotten() {
+		login := &a.login
+		a.groups[node] = s.srv.pool.Group(pool.Key{Node: node, Database: login.Database, User: login.User, DBName: login.DBName}, s.srv.board.View().Nodes[node].Address)
 	}
-	return s.groups[node]
+	return a.groups[node]
 }
 
 // Forget gives up what is known of a node that was removed, so that its number may be another's. false: there
@@ -58,7 +59,7 @@ func (h *loopSessions) forget(node int) bool {
 func (h *loopSessions) dismiss() {
 	for x := range h.sessions {
 		if x.conn == nil && x.forsaken() {
-			x.waking.Wake()
+			x.waker().Wake()
 		}
 	}
 }

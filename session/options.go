@@ -1,6 +1,8 @@
 package session
 
 import (
+	"slices"
+
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
@@ -49,9 +51,13 @@ func (g *gate) credentials(o *Options) map[string]*credential {
 // takeUp has the session go by another configuration. What it has said itself about its reads
 // still holds.
 func (s *session) takeUp(o *configuration) {
-	login := &s.request.Login
+	login := &s.access.login
 	p := o.policyOf(login.Database, login.User)
-	s.taken, login.TLS = o, o.Monitor.TLS
+	if s.taken = o; login.TLS != o.Monitor.TLS {
+		own := *s.access
+		own.login.TLS, own.groups = o.Monitor.TLS, slices.Clone(own.groups)
+		s.access = s.peers.accesses.share(&own)
+	}
 	if s.mode = p.Mode; s.mode != ModeSession {
 		s.repin(s.pinned &^ route.PinMode) // the connection is given back behind the next statement
 	}

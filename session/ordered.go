@@ -39,7 +39,7 @@ const upTimeout = 5 * time.Second
 func (s *session) stillUp() bool {
 	c := s.conn
 	address := s.srv.board.View().Nodes[c.Node].Address
-	login := s.request.Login
+	login := s.access.login
 	login.Params = []wire.Param{{Name: "application_name", Value: "lsnproxy"}}
 	up := false
 	s.task.Offload(func() {

@@ -231,7 +231,7 @@ func (s *Server) wakeBarred() {
 	s.onEachLoop(func(h *loopSessions) {
 		for x := range h.sessions {
 			if x.barred {
-				x.waking.Wake()
+				x.waker().Wake()
 			}
 		}
 	})
@@ -311,7 +311,7 @@ func (s *Server) busy(database string) int {
 
 // belongs reports whether the client is one of a database; "" is all of them.
 func (s *session) belongs(database string) bool {
-	return !s.ended && (database == "" || s.request.Login.Database == database)
+	return !s.ended && (database == "" || s.access.login.Database == database)
 }
 
 // sumLoops adds up what f says of each loop, where it runs.

@@ -198,7 +198,7 @@ func (s *session) awaitFollower(v *topology.View, ask placement.Ask, deadline ti
 // statement is cancelled, and reports whether the view is as wanted.
 func (s *session) awaitView(need lagwatch.Need, wanted func(*topology.View) bool, deadline time.Time) bool {
 	for !wanted(s.srv.board.View()) {
-		w := s.srv.watch.AwaitTask(need, wanted, s.waking) // it wakes once
+		w := s.srv.watch.AwaitTask(need, wanted, s.waker()) // it wakes once
 		cause := s.task.Wait(deadline)
 		w.Cancel()
 		if s.cancelled || cause&(reactor.Deadline|reactor.Closed) != 0 {

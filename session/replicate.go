@@ -48,8 +48,8 @@ func (s *session) replicate(startup wire.Startup, c *claim) error {
 			Hint: "The proxy's replication.max_connections is the limit.",
 		}
 	}
-	s.request.Login = s.loginOf(startup, c)
-	conn, err := s.dialLeader(s.request.Login)
+	s.access = &access{login: s.loginOf(startup, c)}
+	conn, err := s.dialLeader(s.access.login)
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func (s *session) replicate(startup wire.Startup, c *claim) error {
 	}()
 	s.noteConnected()
 	greeting := greetingOf(conn.Params)
-	if _, err := s.client.Write(s.hello(greeting)); err != nil {
+	if _, err := s.client.Write(s.appendHello(nil, greeting)); err != nil {
 		return errEnd
 	}
 	return s.relayBoth(&up, &down)

@@ -34,7 +34,7 @@ func (s *session) serveOne() error {
 	}
 	s.cycle.class, s.cycle.batch, s.cycle.open = b.class, b.size, !b.complete
 	s.beginTraffic()
-	err = s.passBarrier(s.request.Login.Database, s.conn == nil && s.status == wire.Idle)
+	err = s.passBarrier(s.access.login.Database, s.conn == nil && s.status == wire.Idle)
 	if o := s.srv.options(); o != s.taken && s.status == wire.Idle {
 		s.takeUp(o)
 	}
@@ -115,7 +115,7 @@ func (s *session) serve(b *batch) error {
 			return err
 		}
 	}
-	s.request.Brief = s.brief(b)
+	s.briefly = s.brief(b)
 	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && s.status == wire.Failed && s.pinned == route.PinNone {
 		if err := s.leaveFailed(b); err != nil {
 			return s.finishOn(b, err)

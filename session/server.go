@@ -118,13 +118,14 @@ type loopSessions struct {
 
 	strangers list.List // of *session: listened to, the one that has said nothing for longest first
 
-	count  atomic.Int64
-	counts counts
-	moving int      // sessions on their way to another process
-	desks  []*desk  // that nobody works at
-	steps  [][]step // room for those of cycles
-	names  names    // of statements
-	waits  company  // of reads, for a follower
+	count    atomic.Int64
+	counts   counts
+	moving   int      // sessions on their way to another process
+	desks    []*desk  // that nobody works at
+	steps    [][]step // room for those of cycles
+	names    names    // of statements
+	accesses accesses
+	waits    company // of reads, for a follower
 
 	understudies []*understudy // of dry runs (advice.go), idle
 	inTurn       int           // the follower that a plain balancer would have chosen last
@@ -137,7 +138,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	for _, l := range engine.Loops() {
 		s.loops = append(s.loops, &loopSessions{
 			loop: l, sessions: make(map[*session]struct{}), counts: counts{nodes: make([]nodeCounts, maxNodes)},
-			steps: make([][]step, 0, spareSteps),
+			steps: make([][]step, 0, spareSteps), accesses: make(accesses),
 		})
 	}
 	s.mu.databases = make(map[string]*database)
@@ -208,7 +209,7 @@ func (s *Server) emptiest(near *reactor.Loop) *loopSessions {
 // newSession makes the session of a client that h has got. It runs on the loop.
 func (s *Server) newSession(h *loopSessions, client *reactor.Conn) *session {
 	x := &session{srv: s, peers: h, loop: h.loop, client: client}
-	x.status = idleStatus
+	x.status, x.access = idleStatus, noAccess
 	reads := &s.options().Policy
 	x.policy, x.base, x.standing, x.remembersReads = reads, reads, reads, true
 	x.memory, x.sight = memory.New(), memory.NoSight()

@@ -22,7 +22,7 @@ const (
 
 // session is one client. It runs as a task from the first byte of a request to
 // the last of its answer; in between it is this struct and nothing else.
-// Up to 888 bytes it takes 896 of memory; one more, and each idle client costs 128 more.
+// So its size counts (TestSize).
 type session struct {
 	srv    *Server
 	peers  *loopSessions
@@ -49,13 +49,20 @@ type session struct {
 // activity is what the session is doing.
 type activity struct {
 	task      *reactor.Task // while it runs
-	waking    reactor.Waker // likewise
 	relaying  bool          // a replication connection, or the console's: its task runs as long as it lives
 	barred    bool          // waits at the barrier of a paused database (pause.go)
 	serving   bool          // past it: what is done for the client may need a server
 	cancelled bool          // by a cancel request, while waiting for a connection or position
 	stays     bool          // no other process takes it over
 	elsewhere elsewhere     // where its transaction would be, were it not for a dry run (advice.go)
+}
+
+// waker wakes the session's task; nobody while it has none.
+func (a *activity) waker() reactor.Waker {
+	if a.task == nil {
+		return reactor.Waker{}
+	}
+	return a.task.Waker()
 }
 
 // transit is what is on its way between client and server.
@@ -73,10 +80,10 @@ type routing struct {
 	leader bool
 	why    placement.Why
 	reason route.Reason
+	level  placement.Level
 	waits  bool // the follower of a read has to be asked to wait for what that needs
 
 	// Of a read: what else SHOW lsnproxy.route tells.
-	level  placement.Level
 	need   lsn.Position
 	waited time.Duration
 	view   *topology.View // that it was placed by
@@ -123,7 +130,7 @@ func (s *session) Run(t *reactor.Task) {
 	if s.conn != nil {
 		s.conn.Net.OnReady(nil)
 	}
-	s.task, s.waking = t, t.Waker()
+	s.task = t
 	s.lendDesk()
 	err := s.run()
 	s.task = nil
@@ -253,8 +260,8 @@ func (s *session) end(err error) {
 		s.destroy()
 	}
 	s.repin(route.PinNone)
-	if s.request.Home != nil {
-		s.request.Home.Gone.Store(true)
+	if s.home != nil {
+		s.home.Gone.Store(true)
 	}
 	s.client.OnReady(nil)
 	_ = s.client.Close()

@@ -49,7 +49,7 @@ func (s *session) hearHomes() {
 // visitHomes runs what sql says in the homes of sessions that do not use theirs, and returns when
 // all have begun to answer.
 func (s *session) visitHomes(sql func(*session) (string, bool)) {
-	waking, left := s.waking, new(atomic.Int64)
+	waking, left := s.waker(), new(atomic.Int64)
 	done := func() {
 		if left.Add(-1) == 0 {
 			waking.Wake()
@@ -60,13 +60,13 @@ func (s *session) visitHomes(sql func(*session) (string, bool)) {
 		posted := h.loop.Post(func() {
 			defer done()
 			for x := range h.sessions {
-				home := x.request.Home
+				home := x.home
 				if home == nil || home.Homeless() {
 					continue
 				}
-				if text, ok := sql(x); ok && x.request.HomeIn.Enter(home.Conn()) {
+				if text, ok := sql(x); ok && x.homeIn.Enter(home.Conn()) {
 					left.Add(1)
-					h.loop.Start(&visit{of: x, conn: home.Conn(), group: x.request.HomeIn, sql: text, there: done})
+					h.loop.Start(&visit{of: x, conn: home.Conn(), group: x.homeIn, sql: text, there: done})
 				}
 			}
 		})

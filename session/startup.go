@@ -115,6 +115,9 @@ func nameHost(settings map[string]string, address string) {
 func (s *session) bring(a *account, settings map[string]string) (told map[string]string, ok bool, err error) {
 	name, named := settings["application_name"]
 	if named = named && plainApplication(name); named {
+		if len(settings) == 1 {
+			return settings, true, nil
+		}
 		settings = maps.Clone(settings)
 		delete(settings, "application_name")
 	}
@@ -182,8 +185,8 @@ func (s *session) tryOn(settings map[string]string) (told map[string]string, err
 // onAny has use speak with a connection for this login to any node that serves, which is
 // idle afterwards.
 func (s *session) onAny(use func(*backend.Conn) error) error {
-	s.request.Brief = true
-	defer func() { s.request.Brief = false }()
+	s.briefly = true
+	defer func() { s.briefly = false }()
 	return s.withServing(func(node int) error {
 		c, g, err := s.borrow(node, node == s.srv.board.View().Leader)
 		if err != nil {

@@ -122,13 +122,13 @@ type proof struct {
 // itself, hold all server connections.
 func (s *session) proved(st *statement) bool {
 	p := st.proof.Load()
-	return p != nil && p.fingerprint == s.request.Fingerprint && p.schema == s.db.Changes() && st.shared
+	return p != nil && p.fingerprint == s.access.fingerprint && p.schema == s.db.Changes() && st.shared
 }
 
 // prove notes that the server of this session has accepted the statement.
 func (s *session) prove(st *statement) {
 	if st.shared && s.pinned == route.PinNone && s.status == wire.Idle && !s.proved(st) {
-		st.proof.Store(&proof{fingerprint: s.request.Fingerprint, schema: s.db.Changes()})
+		st.proof.Store(&proof{fingerprint: s.access.fingerprint, schema: s.db.Changes()})
 	}
 }
 

@@ -26,6 +26,7 @@ type promises struct {
 	sight          memory.Sight     // the last read on a follower since the session was on the leader
 	conflicted     bool             // a follower has cancelled the present read for its replay's sake, now or before
 	remembersReads bool             // later reads must not see less than the present one
+	turn           uint32           // which follower is its own: see placement.Ask
 	returnChecked  topology.Instant // when it was last looked whether the follower it stays on is its own
 }
 

@@ -144,7 +144,7 @@ func (t *Traffic) step(st *step) {
 
 // enterTraffic begins to count a client that has logged in.
 func (s *session) enterTraffic() {
-	s.traffic = s.peers.counts.of(s.request.Login.Database)
+	s.traffic = s.peers.counts.of(s.access.login.Database)
 	s.traffic.Logins++
 }
 

@@ -108,7 +108,7 @@ func (d *unresolved) add(text string, known reading) {
 func (s *session) Rouse() {
 	s.loop.Post(func() {
 		if s.unresolvedLost != nil && s.task != nil {
-			s.waking.Wake()
+			s.waker().Wake()
 		} else {
 			s.loop.Start(s)
 		}

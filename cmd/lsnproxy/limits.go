@@ -88,7 +88,7 @@ func (c *config) policyOf(database, user string) session.Policy {
 	all := session.Policy{Mode: p.Mode, DBName: c.dbnameOf(database), OfDatabase: ofDatabase, OfUser: ofUser}
 	of := c.readsOf(database, user)
 	if reads := of.policy(); reads != c.Reads.policy() {
-		all.Reads = &reads
+		all.Reads = new(reads)
 	}
 	return all
 }

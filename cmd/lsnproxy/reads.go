@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -47,19 +48,16 @@ type levelWait struct {
 
 // over returns w with what o says in the place of what w says.
 func (o levelWait) over(w levelWait) levelWait {
-	all := w.all()
-	for level, wait := range o.all() {
-		if *wait != nil {
-			*all[level] = *wait
-		}
+	return levelWait{
+		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
+		Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
 	}
-	return w
 }
 
-func (w *levelWait) all() map[route.Level]**time.Duration {
-	return map[route.Level]**time.Duration{
-		route.LevelStrong: &w.Strong, route.LevelService: &w.Service, route.LevelSession: &w.Session,
-		route.LevelBounded: &w.Bounded, route.LevelEventual: &w.Eventual,
+func (w *levelWait) all() [route.LevelCount]*time.Duration {
+	return [route.LevelCount]*time.Duration{
+		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
+		route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
 	}
 }
 
@@ -67,8 +65,8 @@ func (w *levelWait) all() map[route.Level]**time.Duration {
 func (r *readsConfig) policy() route.Policy {
 	var waits [route.LevelCount]route.LevelWait
 	for level, wait := range r.LevelWait.all() {
-		if *wait != nil {
-			waits[level] = route.LevelWait{Set: true, Time: **wait}
+		if wait != nil {
+			waits[level] = route.LevelWait{Set: true, Time: *wait}
 		}
 	}
 	return route.Policy{
@@ -187,7 +185,7 @@ func (o readsOverride) check(at string, r readsConfig, found *problems) {
 	notNegative(found, at+".staleness", o.Staleness)
 	notNegative(found, at+".wait", o.Wait)
 	for level, wait := range o.LevelWait.all() {
-		notNegative(found, at+".level_wait."+level.String(), *wait)
+		notNegative(found, at+".level_wait."+route.Level(level).String(), wait)
 	}
 	if !o.over(r).unbounded() {
 		return

@@ -1,6 +1,6 @@
 package setting
 
-import "strings"
+import "unique"
 
 // Understanding are the settings that decide what a statement means when it is
 // prepared.
@@ -18,11 +18,11 @@ var usual = map[string]string{
 // Meaning returns what the settings make of a statement, as far as that is not the usual: statements
 // of the same text and Meaning are prepared alike. of tells the value of a setting, if it is known.
 func Meaning(of func(name string) (value string, known bool)) string {
-	var b strings.Builder
+	b := make([]byte, 0, 256)
 	for _, name := range Understanding {
 		if value, known := of(name); known && value != usual[name] {
-			b.WriteString(name + "=" + value + "\x00")
+			b = append(b, name+"="+value+"\x00"...)
 		}
 	}
-	return b.String()
+	return unique.Make(string(b)).Value() // each session keeps one, and most the same
 }
