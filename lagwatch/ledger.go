@@ -27,6 +27,7 @@ type sample struct {
 	at       lsn.Position
 	received lsn.LSN     // by a follower; flushed, by a leader
 	history  lsn.History // of a leader
+	commits  lsn.LSN     // likewise; worked out by the ledger (commits.go)
 	snapshot topology.Snapshot
 
 	fed     bool // a follower's receiver has a connection, or it needs none
@@ -137,6 +138,9 @@ func (g *ledger) sampled(v *topology.View, id int, s sample) {
 	if s.watched != r.watched {
 		r.warning = s.trouble
 	}
+	if s.leader {
+		s.commits = s.commitsAfter(&r.sample)
+	}
 	met := !r.up || s.run != r.run
 	if s.run != r.run {
 		g.another(r, &s)
@@ -153,7 +157,7 @@ func (g *ledger) sampled(v *topology.View, id int, s sample) {
 		n.Role, n.Received = topology.RoleLeader, s.received
 	}
 	n.Run, n.Position, n.Waits, n.Patient = s.run, s.at, s.waits, s.patient && !s.leader
-	n.Sampled, n.Watched, n.Silent = s.begun, s.watched, 0
+	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.watched, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh = 0, 0, 0
 	was := r.state
 	if v.Leader == id {

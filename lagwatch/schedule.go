@@ -11,7 +11,8 @@ import (
 // Samples cost what they measure: on a busy machine they take the processor from
 // the replay that they wait for. So a follower is sampled when it can be expected
 // to have what is waited for, one follower after the other, and never so that
-// samples take more than a third of the time.
+// samples take more than a third of the time. That is not for those who wait for
+// nothing but the sample itself (Need.Next).
 type schedule struct {
 	planned topology.Instant // of the next sample; 0 while one is under way
 	anyway  bool             // it is not for somebody who waits
@@ -70,6 +71,8 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 	first, youngest, any := n.w.mu.waits.wanting(v, n)
 	n.anyway = youngest == 0
 	switch {
+	case !n.anyway && n.w.mu.waits.wantNext(v, n):
+		return n.soonest()
 	case !n.anyway:
 		return n.next(first, any, min(now.Since(youngest)/slower, slowest))
 	case v.Leader == topology.NoLeader:
@@ -91,6 +94,11 @@ func (n *node) next(first topology.Instant, any bool, pause time.Duration) topol
 	return at
 }
 
+// soonest says when those are served for whom any sample will do.
+func (n *node) soonest() topology.Instant {
+	return n.ended + topology.Instant(max(0, n.w.o().DemandInterval-n.took))
+}
+
 // hasten wakes the nodes that a new wait wants sampled earlier than they were
 // going to be.
 func (w *Watcher) hasten(v *topology.View, wait *Wait) {
@@ -98,7 +106,11 @@ func (w *Watcher) hasten(v *topology.View, wait *Wait) {
 		if n.planned == 0 || !wait.wants(v, n) {
 			continue
 		}
-		if at := n.next(wait.first(n), wait.follows(), 0); at < n.planned {
+		at := n.next(wait.first(n), wait.follows(), 0)
+		if wait.need.Next {
+			at = n.soonest()
+		}
+		if at < n.planned {
 			n.planned = at
 			n.waker.Wake()
 		}

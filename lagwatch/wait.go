@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -21,6 +22,8 @@ type Need struct {
 	// nudger sees to it that it does not stay unflushed. The zero Position for
 	// none.
 	Position lsn.Position
+	// Next says that the next sample will do as a rule, whatever it tells: no pause makes it a better one.
+	Next bool
 }
 
 // Wait is one call of Await. Cancel it in every case.
@@ -182,6 +185,13 @@ func (s *waits) wanting(v *topology.View, n *node) (first, youngest topology.Ins
 		youngest = max(youngest, wait.begun)
 	}
 	return first, youngest, any
+}
+
+// wantNext reports whether somebody waits for the next sample of node n.
+func (s *waits) wantNext(v *topology.View, n *node) bool {
+	return slices.ContainsFunc(s.open, func(wait *Wait) bool {
+		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.wants(v, n)
+	})
 }
 
 // takeReady removes and returns the waits that v satisfies.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -56,8 +57,7 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
 	case placement.LevelStrong:
-		// One sample of the leader serves all reads that arrived before it began.
-		return s.leaderSince(topology.Now(), deadline)
+		return s.commitsSince(topology.Now(), deadline)
 	case placement.LevelService:
 		s.srv.readership.note()
 		at, unknown := s.srv.acked.Latest()
@@ -80,13 +80,33 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 
 // leaderSince returns the leader's position as sampled after an instant.
 func (s *session) leaderSince(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
-	s.awaitView(needLeader, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, since); return ok }, deadline)
-	v := s.srv.board.View()
-	at, ok := memory.LeaderAt(v, since)
-	if ok {
-		_, ok = s.srv.leads(v.Leader) // else others may have another by now
+	if n := s.sampleSince(since, deadline); n != nil {
+		return n.Position, true
 	}
-	return at, ok
+	return lsn.Position{}, false
+}
+
+// commitsSince is leaderSince for who does not care what open transactions have written.
+func (s *session) commitsSince(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
+	if n := s.sampleSince(since, deadline); n != nil {
+		return lsn.Position{Timeline: n.Position.Timeline, LSN: n.Commits}, true
+	}
+	return lsn.Position{}, false
+}
+
+// sampleSince returns the leader as sampled after an instant; nil: not in time. One sample serves all
+// who have come before it began.
+func (s *session) sampleSince(since topology.Instant, deadline time.Time) *topology.Node {
+	sampled := func(v *topology.View) bool { _, ok := memory.LeaderAt(v, since); return ok }
+	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
+	v := s.srv.board.View()
+	if !sampled(v) {
+		return nil
+	}
+	if _, ok := s.srv.leads(v.Leader); !ok { // others may have another by now
+		return nil
+	}
+	return &v.Nodes[v.Leader]
 }
 
 // fallBack places a read for which no follower will do.

@@ -36,7 +36,7 @@ type promises struct {
 func (s *session) settle(deadline time.Time) bool {
 	m := &s.memory
 	return m.Settled() ||
-		s.awaitView(lagwatch.Need{Leader: true, Node: m.Node()}, m.Settleable(), deadline) && m.Settle(s.srv.board.View(), s.delivers())
+		s.awaitView(lagwatch.Need{Leader: true, Node: m.Node(), Next: true}, m.Settleable(), deadline) && m.Settle(s.srv.board.View(), s.delivers())
 }
 
 // delivers reports whether the client is told tokens.

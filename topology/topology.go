@@ -103,6 +103,10 @@ type Node struct {
 	// received, never less than it has replayed; what a leader has flushed.
 	Received lsn.LSN
 
+	// Commits covers, of a leader, every commit that it or any follower had shown when it was
+	// Sampled. It is short of Position by what open transactions have written since.
+	Commits lsn.LSN
+
 	// LagBytes and Lag say how far a follower, Usable or Lagging, was behind what
 	// the leader had flushed when it was last sampled: everything flushed by Lag
 	// before that sample has been replayed. LagUnknown and LagBytesUnknown count as
