@@ -1,0 +1,35 @@
+package lagwatch
+
+import (
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func TestCommits(t *testing.T) {
+	const commits, inserted = 1000, 20000
+	before := sample{
+		leader: true, watched: 1, at: lsn.Position{Timeline: 1, LSN: 1500}, received: 900, commits: commits,
+		snapshot: topology.Snapshot{Xmax: 10, Running: []uint64{7}},
+	}
+	for name, c := range map[string]struct {
+		change func(*sample)
+		want   lsn.LSN
+	}{
+		"only open transactions have written": {func(*sample) {}, commits},
+		"a follower may have more":            {func(s *sample) { s.received = 1200 }, 1200},
+		"flushed to the end of a page":        {func(s *sample) { s.received = pageSize }, inserted},
+		"a young transaction has ended":       {func(s *sample) { s.snapshot.Xmax++ }, inserted},
+		"an old one has":                      {func(s *sample) { s.snapshot.Running = nil }, inserted},
+		"the server may have restarted":       {func(s *sample) { s.watched++ }, inserted},
+		"another timeline":                    {func(s *sample) { s.at.Timeline++ }, inserted},
+	} {
+		s := before
+		s.at.LSN = inserted
+		c.change(&s)
+		if got := s.commitsAfter(&before); got != c.want {
+			t.Errorf("%s: %d, want %d", name, got, c.want)
+		}
+	}
+}

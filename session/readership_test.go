@@ -1,0 +1,28 @@
+package session
+
+import (
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// TestEscortsRest: where no follower is ever in time, a writer loses about a hundredth of its own. Once one is,
+// every commit is held back again.
+func TestEscortsRest(t *testing.T) {
+	const minute, limit, commit = topology.Instant(time.Minute), topology.Instant(escortLimit), topology.Instant(time.Millisecond)
+	var r readership
+	var now, held topology.Instant
+	for ; now < minute; now += commit {
+		if r.last.Store(int64(now)); r.wants(now) {
+			r.escorted(false, now, now+limit)
+			now, held = now+limit, held+limit
+		}
+	}
+	if held < minute/200 || held > minute/50 {
+		t.Errorf("commits were held back for %v of a minute", time.Duration(held))
+	}
+	if r.escorted(true, now, now); !r.wants(now) {
+		t.Error("a follower was in time, and the next commit is not held back")
+	}
+}
