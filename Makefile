@@ -5,7 +5,7 @@
 # make image     a container's image, lsnproxy
 # make clean     removes what was built
 # make demo      a local cluster with the proxy in front of it; takes ARGS
-# make test      every test under the race detector, against real servers; simulations without it too;
+# make test      every test under the race detector, against real servers; simulations without it;
 #                those of compat's clients that come with PostgreSQL or from Go modules
 # make lint      format, vet, staticcheck, tidy modules, clean text
 # make torture   the long tests: those called TestTorture, behind the build tag torture
@@ -80,14 +80,15 @@ demo: build
 # otherwise. .ci/run has TEST note how long each test takes.
 TEST := go test
 test:
-	scripts/install.sh gcc postgres
+	scripts/install.sh gcc postgres pgbouncer
 	go list -race -test -export ./... >/dev/null
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m ./session ./cmd/lsnproxy ./failover ./...
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(UNRACED)' ./session ./cmd/lsnproxy ./failover ./...
 	$(MAKE) -j2 --output-sync=target test-clients test-nested test-simulations
 
-# What needs one core for most of its time.
+# These run without the race detector: simulations, which have one goroutine, and what counts allocations.
+UNRACED := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Steady)
 test-simulations:
-	go test -vet=off -run '^TestSimulation' ./election
+	go test -vet=off -p 1 -run '$(UNRACED)' ./election ./failover ./reactor ./session
 
 test-nested:
 	for m in $(NESTED); do go -C $$m test -vet=off -timeout 12m ./... || exit 1; done

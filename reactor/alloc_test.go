@@ -77,3 +77,5 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 		})
 	}
 }
+
+func TestSteadyStateByIOUring(t *testing.T) { TestSteadyStateAllocatesNothing(t) }

@@ -25,7 +25,6 @@ func TestByIOUring(t *testing.T) {
 		"accepting, another stops":  TestAdmitWhileAnotherStops,
 		"accepting, none are free":  TestAcceptOutlivesAShortageOfDescriptors,
 		"addresses":                 TestAddresses,
-		"allocations":               TestSteadyStateAllocatesNothing,
 		"attach to what is none":    TestAdoptOfWhatIsNotASocket,
 		"attach, closing":           TestAttachToAClosingEngine,
 		"back-pressure":             TestBackPressure,
@@ -36,6 +35,7 @@ func TestByIOUring(t *testing.T) {
 		"detached":                  TestDetached,
 		"disarming":                 TestOnReadyOfWhatIsReadableAlreadyAndDisarming,
 		"echo":                      TestEchoOneByteAtATime,
+		"gathered writes":           TestGatheredWrites,
 		"half close and read on":    TestHalfCloseAndReadOn,
 		"hang-up":                   TestHangUpBehindWhatNobodyReads,
 		"idle":                      TestIdleConnectionWakesItsRunner,
@@ -62,7 +62,7 @@ func TestByIOUring(t *testing.T) {
 	}
 }
 
-func byIOUring(t testing.TB) bool { return strings.HasPrefix(t.Name(), "TestByIOUring/") }
+func byIOUring(t testing.TB) bool { return strings.Contains(t.Name(), "ByIOUring/") }
 
 // What a write has taken arrives, in order, though the peer reads late, the connection has gone to
 // another loop in between and is closed at once.

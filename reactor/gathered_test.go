@@ -1,0 +1,63 @@
+//go:build linux
+
+package reactor_test
+
+import (
+	"bytes"
+	"io"
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/lsnproxy/lsnproxy/reactor"
+)
+
+// TestGatheredWrites: of more sockets than are written to by one call, each gets its own bytes, in
+// order and then the end, though all become full; and of a peer that has gone its writer alone hears.
+func TestGatheredWrites(t *testing.T) {
+	l := newEngine(t, reactor.Options{}).Loops()[0]
+	const sockets, gone, piece = 40, 7, 3000
+	want := pattern(8 << 20)
+	var peers, taken [sockets]int
+	await(t, do(t, l, func(task *reactor.Task) {
+		var conns [sockets]*reactor.Conn
+		for i := range conns {
+			var own int
+			own, peers[i] = unixPair(t)
+			conns[i] = adopt(t, l, own)
+		}
+		unix.Close(peers[gone])
+		haveCompany(t, task)
+		var failed [sockets]error
+		for moved := true; moved; {
+			moved = false
+			for i, c := range conns {
+				var n int
+				n, failed[i] = c.TryWrite(want[i+taken[i]:][:piece])
+				taken[i] += n
+				moved = moved || n > 0
+			}
+		}
+		for i, c := range conns {
+			if (failed[i] != nil) != (i == gone) {
+				t.Errorf("socket %d: %v", i, failed[i])
+			}
+			if i%2 == 0 {
+				c.CloseWrite()
+			} else {
+				c.Close()
+			}
+		}
+	}))
+	for i, fd := range peers {
+		if i == gone {
+			continue
+		}
+		peer := os.NewFile(uintptr(fd), "peer")
+		got, err := io.ReadAll(peer)
+		if peer.Close(); err != nil || !bytes.Equal(got, want[i:][:taken[i]]) {
+			t.Errorf("socket %d: %d bytes taken, %d arrived, %v", i, taken[i], len(got), err)
+		}
+	}
+}

@@ -1,0 +1,60 @@
+//go:build !race
+
+package session_test
+
+import (
+	"bytes"
+	"runtime"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// TestSteadyReadsAllocateNothing, in each protocol, though they stand in line for their connections.
+// The race detector allocates, so this runs without it.
+func TestSteadyReadsAllocateNothing(t *testing.T) {
+	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size, s.watch.Interval = 1, time.Second })
+	p.awaitFollowers(t, 2)
+	p.awaitDefinitions(t)
+	const sql, rounds = "select relname from pg_class where oid = 1259", 500
+	clients := make([]*raw, 8)
+	for i := range clients {
+		clients[i] = p.dialRaw(t, nil)
+		clients[i].say(flight(parse("s", sql), sync))
+	}
+	answer, ready := make([]byte, 1024), wire.AppendReadyForQuery(nil, wire.Idle)
+	play := func(said []byte) {
+		for range rounds {
+			for _, c := range clients {
+				_, _ = c.conn.Write(said) // or the read fails
+			}
+			for _, c := range clients {
+				for got := 0; !bytes.HasSuffix(answer[:got], ready); {
+					n, err := c.conn.Read(answer[got:])
+					if got += n; err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+		}
+	}
+	for protocol, turn := range map[string]turn{
+		"simple":   query(sql),
+		"extended": flight(parse("", sql), bind("", ""), describe_('P', ""), execute("", 0), sync),
+		"prepared": flight(bind("", "s"), describe_('P', ""), execute("", 0), sync),
+	} {
+		for _, c := range clients {
+			pgtest.Must(t, c.conn.SetDeadline(time.Now().Add(time.Minute)))
+		}
+		var before, after runtime.MemStats
+		play(turn.bytes())
+		runtime.ReadMemStats(&before)
+		play(turn.bytes())
+		runtime.ReadMemStats(&after)
+		if each := float64(after.Mallocs-before.Mallocs) / float64(rounds*len(clients)); each > 0.3 { // samples take some
+			t.Errorf("%s: %.2f allocations a read", protocol, each)
+		}
+	}
+}
