@@ -37,6 +37,7 @@ type Catalog struct {
 	suspect   Reason            // ReasonRead, or why nothing can be called a read
 	builtin   *Catalog
 	asked     map[string]struct{} // the names whose relations are known; nil: all are
+	tables    Tables              // of the others, those that may be read
 	known     known               // what it has told of texts
 }
 

@@ -3,7 +3,8 @@
 -- one argument of a composite or pseudo type can be called like a column.
 SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provolatile::text) AS mark,
        CASE WHEN p.builtin THEN 'b' ELSE '' END
-       || CASE WHEN t.typtype IN ('c', 'd', 'p') AND p.pronargs - p.pronargdefaults <= 1
+       || CASE WHEN p.pronargs - p.pronargdefaults <= 1 -- a join would read two types for each table
+            AND (SELECT t.typtype IN ('c', 'd', 'p') FROM pg_catalog.pg_type t WHERE t.oid = p.proargtypes[0])
           THEN 'd' ELSE '' END
        || CASE WHEN p.compiled AND NOT p.builtin AND p.provolatile = 'v' AND x.extname IS NULL
           THEN 'c' ELSE '' END
@@ -15,7 +16,6 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
          || ' ' || coalesce(pg_catalog.pg_get_expr(p.proargdefaults, 0), '')
          || ' ' || coalesce(made.text, '') END AS text
 FROM routine p
-LEFT JOIN pg_catalog.pg_type t ON t.oid = p.proargtypes[0]
 LEFT JOIN made ON made.aggfnoid = p.oid
 -- Those of contrib whose functions in C keep nothing, or of which we know what.
 LEFT JOIN pg_catalog.pg_depend m ON m.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND m.objid = p.oid

@@ -121,7 +121,7 @@ func (w *walker) statement() Class {
 		w.apply(w.fires.orPlain())
 	}
 	if w.class.Reason == ReasonRead {
-		w.class.Kind = Read
+		w.class.Kind, w.class.Unseen = Read, ""
 		if w.cat.suspect != ReasonRead {
 			w.class.Kind, w.class.Reason, w.class.At = Write, w.cat.suspect, at
 		}

@@ -89,8 +89,10 @@ func (w *walker) relation() {
 	}
 	if e, ok := w.cat.relations[string(name)]; ok {
 		w.apply(e)
-	} else {
-		w.unseen(name)
+		return
+	}
+	w.unseen(name) // which counts if the statement writes
+	if !w.cat.tables.has(name) {
 		w.fail(ReasonUnknownRelation)
 	}
 }

@@ -41,10 +41,10 @@ func RelationsQuery(names []string) string {
 // everyRelation is the condition in catalog.sql that a list of names takes the place of.
 const everyRelation = "WHERE true"
 
-// NewPart builds a Catalog of what FunctionsQuery tells, and RelationsQuery of those that were
+// NewPart builds a Catalog of what FunctionsQuery and TablesQuery tell, and RelationsQuery of those that were
 // asked for. If these lead to others, which have to be asked for first, it returns their names
 // instead: those that the sources of functions, queries of views, defaults and so on may name.
-func NewPart(rows [][]string, asked map[string]struct{}) (c *Catalog, more []string, err error) {
+func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
 	b, err := newBuilder(rows, asked)
 	if err != nil {
 		return nil, nil, err
@@ -52,7 +52,9 @@ func NewPart(rows [][]string, asked map[string]struct{}) (c *Catalog, more []str
 	if more = b.mentioned(); len(more) > 0 {
 		return nil, more, nil
 	}
-	return b.build(), nil, nil
+	c = b.build()
+	c.tables = tables
+	return c, nil, nil
 }
 
 // Odd reports whether there are types whose conversion is not harmless. What is made of them, and

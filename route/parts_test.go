@@ -20,6 +20,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 		t.Fatal(err)
 	}
 	rows, asked := harmless(run(t, conn, FunctionsQuery)), make(map[string]struct{})
+	tables := NewTables(run(t, conn, TablesQuery))
 	ask := func(names []string) *Catalog {
 		for {
 			for _, name := range names {
@@ -27,7 +28,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 			}
 			rows = append(rows, run(t, conn, RelationsQuery(names))...)
 			var c *Catalog
-			if c, names, err = NewPart(rows, asked); err != nil {
+			if c, names, err = NewPart(rows, asked, tables); err != nil {
 				t.Fatal(err)
 			}
 			if len(names) == 0 {
@@ -39,7 +40,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 	if part.Odd() || !part.Has("pg_class") || part.Has("pg_type") {
 		t.Fatal("it is not the catalog that was asked for")
 	}
-	rounds := 0
+	first, rounds := part, 0
 	for _, file := range scripts(t) {
 		examples := readScript(t, file)
 		stored, conforming := setting(t, examples)
@@ -47,6 +48,9 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 			continue
 		}
 		for _, e := range examples {
+			if got := Classify([]byte(e.sql), conforming, first); got.Kind == Read && got != Classify([]byte(e.sql), conforming, whole) {
+				t.Errorf("%s: %s is taken for a read of ordinary tables", file, e.sql)
+			}
 			got := Classify([]byte(e.sql), conforming, part)
 			for ; got.Unseen != ""; rounds++ {
 				part = ask(slices.Collect(got.UnseenNames()))
@@ -71,7 +75,7 @@ func TestManyUnseen(t *testing.T) {
 	}
 	asked := make(map[string]struct{})
 	for rounds := 1; ; rounds++ {
-		c, more, err := NewPart(nil, asked)
+		c, more, err := NewPart(nil, asked, Tables{})
 		if err != nil || more != nil {
 			t.Fatal(more, err)
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -16,6 +17,9 @@ type database struct {
 	statements  statements
 	customAsked atomic.Pointer[map[string]bool] // custom settings that sessions without them have asked for
 	users       map[string]*user                // under the lock of Server.mu
+
+	entered time.Time    // first
+	early   atomic.Int64 // batches that have come before its first catalog
 }
 
 // user is what the sessions of one user of a database share.
@@ -30,7 +34,7 @@ func (s *Server) enter(login backend.Login) (*database, *user) {
 	s.mu.Lock()
 	d := s.mu.databases[name]
 	if d == nil {
-		d = &database{Database: s.definitions.Database(name), users: make(map[string]*user)}
+		d = &database{Database: s.definitions.Database(name), users: make(map[string]*user), entered: time.Now()}
 		s.mu.databases[name] = d
 	}
 	u := d.users[login.User]
@@ -43,17 +47,44 @@ func (s *Server) enter(login backend.Login) (*database, *user) {
 	return d, u
 }
 
-// awaitCatalog waits for the catalog if there is no leader either: without both
-// nothing could be served, not even reads.
+// Without a catalog each statement is followed by questions that cost the leader twenty times as
+// much as a short one does. Many of those would keep the catalog from coming. So where clients
+// rush in, as after a restart, they wait a moment for the first one.
+const (
+	rush       = 16                     // batches that go ahead
+	firstLoads = 500 * time.Millisecond // from the first login on; then all do
+)
+
+// awaitCatalog is for a client that has spoken while there is no catalog. It waits for one in a
+// rush, and if there is no leader either: without both nothing could be served, not even reads.
 func (s *session) awaitCatalog() {
-	if s.db.Catalog() != nil || s.srv.board.View().Leader != topology.NoLeader {
-		return
+	if s.in.Len() == 0 { // from here on there is something to cancel
+		if s.fill() != nil {
+			return // gather finds it again, and cleans up
+		}
+		s.cancelled = false
 	}
 	d := s.db
+	if d.Known().Load == 0 && s.conn == nil && d.early.Add(1) > rush {
+		s.awaitFirstCatalog(d.entered.Add(firstLoads))
+	}
 	s.awaitView(needLeader, func(v *topology.View) bool {
 		return d.Catalog() != nil || v.Leader != topology.NoLeader
 	}, time.Now().Add(s.srv.options().LeaderWait))
 }
+
+func (s *session) awaitFirstCatalog(deadline time.Time) {
+	w := rouser(s.waker())
+	s.db.Await(w)
+	defer s.db.Forget(w)
+	for s.db.Known().Load == 0 && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
+	}
+}
+
+// rouser is a task as a definitions.Waiter.
+type rouser reactor.Waker
+
+func (r rouser) Rouse() { reactor.Waker(r).Wake() }
 
 // pause waits, but not longer than the server is open.
 func (s *Server) pause(d time.Duration) {

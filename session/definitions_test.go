@@ -3,6 +3,7 @@ package session_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -197,12 +198,21 @@ func TestDefinitionsOfLargeDatabase(t *testing.T) {
 		"CREATE TABLE plain (a serial, b int)", "CREATE SCHEMA tenant", "CREATE TABLE tenant.own (a int)",
 		"CREATE VIEW seen AS SELECT leaves()", "CREATE VIEW over AS SELECT * FROM seen",
 		"CREATE TABLE defaulting (a int DEFAULT leaves(), b int)",
+		"CREATE TABLE ordinary ()", "CREATE UNLOGGED TABLE unlogged ()", "CREATE TABLE twice ()", "CREATE VIEW tenant.twice AS SELECT leaves()",
+		"CREATE TABLE parent ()", "CREATE UNLOGGED TABLE child () INHERITS (parent)", "CREATE SEQUENCE counter",
+		"CREATE TABLE guarded ()", "ALTER TABLE guarded ENABLE ROW LEVEL SECURITY", "CREATE POLICY p ON guarded USING (leaves() = 1)",
 		"DO $$ BEGIN FOR i IN 1..60 LOOP UPDATE pg_catalog.pg_class SET relname = relname; END LOOP; END $$")
 	if shown(t, past, "SELECT (pg_relation_size('pg_class') > 2 << 20)::text") != "true" {
 		t.Fatal("the database is not large")
 	}
 	conn := p.connect(t, "dbname=large&default_query_exec_mode=simple_protocol")
 	awaitFollower(t, conn, "SELECT * FROM plain")
+	for _, name := range []string{"ordinary", "unlogged", "twice", "parent", "counter", "guarded"} { // each for the first time
+		must(t, conn, "SELECT FROM "+name)
+		if node := shown(t, conn, "SHOW lsnproxy.route"); strings.Contains(node, "reads only") != (name == "ordinary") {
+			t.Errorf("%s: %s", name, node)
+		}
+	}
 	must(t, conn, "SET search_path = tenant")
 	awaitFollower(t, conn, "SELECT * FROM own")
 	must(t, conn, "RESET search_path", "CREATE TABLE made (a int)", "INSERT INTO made VALUES (1)")

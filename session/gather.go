@@ -344,8 +344,9 @@ func (s *session) classify(text []byte) route.Class {
 	if !s.dialect.readable && bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return unreadable
 	}
-	c := route.Classify(text, s.dialect.conforming, s.db.Names())
-	s.wary(&c, text)
+	names := s.db.Names()
+	c := route.Classify(text, s.dialect.conforming, names)
+	s.wary(&c, text, names)
 	s.executes(&c)
 	return c
 }
@@ -354,8 +355,9 @@ func (s *session) classOf(st *statement) route.Class {
 	if s.dialect != usualDialect {
 		return s.classify(st.text())
 	}
-	c := st.classify(s.db.Names())
-	s.wary(&c, st.text())
+	names := s.db.Names()
+	c := st.classify(names)
+	s.wary(&c, st.text(), names)
 	s.executes(&c)
 	return c
 }
@@ -363,7 +365,8 @@ func (s *session) classOf(st *statement) route.Class {
 // wary says that a statement may leave in the session anything that the server
 // can be asked for, if a function is called that is not known, or while nothing
 // is known of the triggers and views of what it names. That is looked up meanwhile.
-func (s *session) wary(c *route.Class, text []byte) {
+// names is what it was read by: a load may have ended since, and then that one tells.
+func (s *session) wary(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
 		s.db.AskRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pinned&route.PinTemporary == 0 && s.db.Catalog() != nil {
@@ -372,7 +375,7 @@ func (s *session) wary(c *route.Class, text []byte) {
 	if !c.Unknown() && !s.unknowing(c) {
 		return
 	}
-	if s.tellable(c) {
+	if s.tellable(c) || s.db.Names() != names {
 		if s.cycle.unresolved == nil {
 			s.cycle.unresolved = make(map[string]reading)
 		}

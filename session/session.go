@@ -190,7 +190,9 @@ func (s *session) run() error {
 				return err
 			}
 		}
-		s.awaitCatalog()
+		if s.db.Catalog() == nil {
+			s.awaitCatalog()
+		}
 		if err := s.serveOne(); err != nil {
 			return err
 		}

@@ -22,6 +22,8 @@ var params = []wire.Param{
 	{Name: "client_encoding", Value: "UTF8"},
 	{Name: "standard_conforming_strings", Value: "on"},
 	{Name: "lock_timeout", Value: "20ms"},
+	{Name: "jit", Value: "off"},
+	{Name: "max_parallel_workers_per_gather", Value: "0"},
 	{Name: "statement_timeout", Value: "0"},
 	{Name: "default_transaction_isolation", Value: "read committed"},
 }

@@ -3,12 +3,13 @@
 //
 // It is loaded in the background, from a follower: at the first login, after each transaction that
 // has changed a definition (DROP changes nothing for what is left), and every half minute for what
-// comes past the proxy. Until it is there nothing is provably a read, and nobody waits for it. While
+// comes past the proxy. Until it is there nothing is provably a read. While
 // definitions keep changing there is one load at a time, and after each the servers are left alone
 // for longer than it took. What could be read only by waiting for a lock is taken to do anything.
 //
-// In a database with many relations it has those that statements have named, and all that these
-// lead to (part.go). One that was never named is looked up behind the statement that names it.
+// In a database with many relations it has the names of the ordinary tables, which is enough to read
+// them. Beyond that it has the relations that statements have named, and all that these lead to
+// (part.go). One that was never named is looked up behind the statement that names it.
 package definitions
 
 import (

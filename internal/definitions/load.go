@@ -162,7 +162,6 @@ func (d *Database) learn(p *part, err error, l lookup) bool {
 		}
 		d.mu.part = p
 		catalog := p.catalog
-		d.known.Store(&Knowledge{catalog, l.load})
 		d.builtin.Store(catalog.Builtin())
 		d.native.Store(catalog.Native())
 		if l.load >= d.mu.due {
@@ -171,6 +170,7 @@ func (d *Database) learn(p *part, err error, l lookup) bool {
 				d.mu.loaded = time.Now()
 			}
 		}
+		d.known.Store(&Knowledge{catalog, l.load}) // last: who sees it finds other Names, too
 		if l.anew && len(d.mu.named) > maxNamed {
 			maps.DeleteFunc(d.mu.named, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}

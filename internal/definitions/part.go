@@ -17,6 +17,7 @@ type part struct {
 	load    uint64              // that has asked for everything in it anew, but for relations that were added
 	rows    [][]string          // what the catalog is made of
 	asked   map[string]struct{} // for these relations; nil: for all
+	tables  route.Tables        // that can be read without being asked for
 }
 
 // lacks reports whether relations are asked for by name, and not all of these were.
@@ -50,20 +51,24 @@ func whole(ask asker) (*part, error) {
 	return &part{catalog: catalog}, err
 }
 
-// named asks for functions and the like, and for the relations whose names are
-// wanted by then.
+// named asks for functions and the like, for which tables are ordinary ones, and for the relations
+// whose names are wanted by then.
 func named(ask asker, names func() []string) (*part, error) {
 	rows, err := ask(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
 	}
-	return (&part{rows: rows}).with(ask, names())
+	tables, err := ask(route.TablesQuery)
+	if err != nil && !untranslatable(err) { // without them each is asked for
+		return nil, err
+	}
+	return (&part{rows: rows, tables: route.NewTables(tables)}).with(ask, names())
 }
 
 // with asks for the relations with these names, too, and for what they lead to. Where
 // names do not tell enough it asks for everything.
 func (p *part) with(ask asker, names []string) (*part, error) {
-	more := &part{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked)}
+	more := &part{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
 	}
@@ -76,7 +81,7 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 		if len(names) > 0 {
 			rows, err := ask(route.RelationsQuery(names))
 			switch {
-			case err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "22"): // the database's encoding has no such name
+			case untranslatable(err):
 				return whole(ask)
 			case err != nil:
 				return nil, err
@@ -84,7 +89,7 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 			more.rows = append(more.rows, rows...)
 		}
 		var err error
-		more.catalog, names, err = route.NewPart(more.rows, more.asked)
+		more.catalog, names, err = route.NewPart(more.rows, more.asked, more.tables)
 		switch {
 		case err != nil:
 			return nil, err
@@ -95,4 +100,9 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 			return more, nil
 		}
 	}
+}
+
+// untranslatable reports whether a name cannot be had in the encodings of both sides.
+func untranslatable(err error) bool {
+	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "22")
 }

@@ -31,6 +31,9 @@ func (f *fake) ask(sql string) (rows [][]string, err error) {
 	if f.refuses {
 		return nil, &pgconn.PgError{Code: "22P05"}
 	}
+	if sql == route.TablesQuery {
+		return [][]string{{"ordinary\nhidden", "seen\nhidden"}}, nil
+	}
 	var names []string
 	for name, r := range f.relations {
 		if strings.Contains(sql, "'"+name+"'") {
@@ -77,9 +80,15 @@ func TestRelationsByName(t *testing.T) {
 	f.expect(t, "seen", "hidden")
 	for sql, want := range map[string]route.Reason{
 		"SELECT 1 FROM plain": route.ReasonRead, "SELECT 1 FROM late": route.ReasonRead, "SELECT 1 FROM seen": route.ReasonRelation,
+		"SELECT 1 FROM ordinary": route.ReasonRead,
 	} {
 		if got := route.Classify([]byte(sql), true, most.catalog); got.Reason != want || got.Unseen != "" {
 			t.Errorf("%s: %v, unseen %q", sql, got.Reason, got.Unseen)
+		}
+	}
+	for _, sql := range []string{"DELETE FROM ordinary", "COPY ordinary FROM STDIN", "SELECT FROM ordinary FOR UPDATE", "SELECT FROM hidden"} {
+		if got := route.Classify([]byte(sql), true, p.catalog); got.Kind != route.Write || got.Unseen == "" {
+			t.Errorf("%s: %v, unseen %q", sql, got.Kind, got.Unseen)
 		}
 	}
 	if got := route.Classify([]byte("SELECT 1 FROM late"), true, p.catalog); got.Unseen != "\x00late" {
