@@ -158,11 +158,40 @@ func duplicate(raw syscall.RawConn) (fd int, err error) {
 }
 
 // next accepts one connection.
-func (d *door) next() (*Conn, error) {
+func (d *door) next() (c *Conn, err error) {
+	switch ln := d.socket; {
+	case ln.loop != nil:
+		c, err = ln.loop.kernel.accept(ln)
+	case ln.luggage != nil && len(ln.luggage.accepted) > 0:
+		c, err = connOf(ln.luggage.accepted[0])
+		ln.luggage.accepted = ln.luggage.accepted[1:]
+	default:
+		c, err = accept(ln.fd)
+	}
+	if err == nil && !c.unix && !(d.passesOn && d.caughtUp) {
+		_ = setOptions(c.fd, d.loop.engine.options.Keepalive) // fails only for a connection that is dead
+	}
+	return c, err
+}
+
+// connOf makes a connection of a descriptor that was accepted without its peer's address.
+func connOf(fd int) (*Conn, error) {
+	peer, err := unix.Getpeername(fd)
+	if err != nil { // it is gone already
+		unix.Close(fd)
+		return nil, unix.ECONNABORTED
+	}
+	c := &Conn{fd: fd}
+	c.remote, c.unix = addrPort(peer)
+	return c, nil
+}
+
+// accept accepts a connection from a listening socket.
+func accept(ln int) (*Conn, error) {
 	var peer unix.RawSockaddrAny
 	size := uint32(unix.SizeofSockaddrAny)
 	// Accept4 of x/sys would also ask the kernel for the protocol.
-	fd, _, errno := unix.RawSyscall6(unix.SYS_ACCEPT4, uintptr(d.socket.fd), uintptr(unsafe.Pointer(&peer)),
+	fd, _, errno := unix.RawSyscall6(unix.SYS_ACCEPT4, uintptr(ln), uintptr(unsafe.Pointer(&peer)),
 		uintptr(unsafe.Pointer(&size)), unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0, 0)
 	if errno != 0 {
 		return nil, errno
@@ -177,9 +206,6 @@ func (d *door) next() (*Conn, error) {
 		c.remote, _ = addrPort(&unix.SockaddrInet6{Addr: from.Addr, Port: port(from.Port), ZoneId: from.Scope_id})
 	default:
 		c.unix = true
-	}
-	if !c.unix && !(d.passesOn && d.caughtUp) {
-		_ = setOptions(c.fd, d.loop.engine.options.Keepalive) // fails only for a connection that is dead
 	}
 	return c, nil
 }

@@ -178,6 +178,8 @@ func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
 	}
 	defer ln.Close()
 	l := e.Loops()[0]
+	lowered := make(chan struct{})
+	l.Post(func() { <-lowered }) // io_uring goes by the limit of when it was told to accept
 	stop, err := e.Accept(ln, func(fd int, _ net.Addr) {
 		l.Post(func() {
 			s := &echo{conn: adopt(t, l, fd)}
@@ -190,6 +192,7 @@ func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
 	defer stop()
 	client := startChild(t, "crowd") // connects from elsewhere: here is no descriptor left for it
 	free := useUpDescriptors(t)
+	close(lowered)
 	defer free()
 	client.say(ln.Addr(), 1)
 	deadline := time.Now().Add(10 * time.Second)

@@ -176,3 +176,5 @@ func (k *epoll) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 }
 
 func (k *epoll) unread(c *Conn) bool { return pending(c.fd) }
+
+func (k *epoll) accept(ln *Conn) (*Conn, error) { return accept(ln.fd) }

@@ -32,6 +32,9 @@ type kernel interface {
 	// reads it, though c be closed behind it.
 	read(c *Conn, p []byte) (n int, more bool, errno unix.Errno)
 	write(c *Conn, p []byte) (int, unix.Errno)
+	// accept takes a connection from a listening socket, and never blocks: EAGAIN means
+	// that there is none, and a later event says when there is.
+	accept(ln *Conn) (*Conn, error)
 	// unread reports whether there is something to read, also if no event told.
 	unread(c *Conn) bool
 	// closeWrite ends the outgoing direction behind what was written.
@@ -48,7 +51,10 @@ const (
 
 // luggage is what a detached connection carries to its next loop: bytes that are
 // no longer in its socket, or not yet.
-type luggage struct{ unread, unsent []byte }
+type luggage struct {
+	unread, unsent []byte
+	accepted       []int // of a listening socket: descriptors
+}
 
 // key names a connection to the kernel: its slot in the loop's table, and the
 // slot's generation, by which an event of a closed connection is told from one

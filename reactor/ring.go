@@ -15,16 +15,18 @@ import (
 // The kernel's interface, from its include/uapi/linux/io_uring.h.
 
 const (
-	opPoll     = 6  // IORING_OP_POLL_ADD
-	opCancel   = 14 // IORING_OP_ASYNC_CANCEL
-	opClose    = 19 // IORING_OP_CLOSE
-	opSend     = 26 // IORING_OP_SEND
-	opReceive  = 27 // IORING_OP_RECV
-	fromRing   = 1 << 5
-	quietly    = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure is told
-	multishot  = 1 << 1 // IORING_RECV_MULTISHOT
-	multiPoll  = 1 << 0 // IORING_POLL_ADD_MULTI
-	moreToCome = 1 << 1 // IORING_CQE_F_MORE
+	opPoll      = 6  // IORING_OP_POLL_ADD
+	opAccept    = 13 // IORING_OP_ACCEPT
+	opCancel    = 14 // IORING_OP_ASYNC_CANCEL
+	opClose     = 19 // IORING_OP_CLOSE
+	opSend      = 26 // IORING_OP_SEND
+	opReceive   = 27 // IORING_OP_RECV
+	fromRing    = 1 << 5
+	quietly     = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure is told
+	multishot   = 1 << 1 // IORING_RECV_MULTISHOT
+	multiAccept = 1 << 0 // IORING_ACCEPT_MULTISHOT
+	multiPoll   = 1 << 0 // IORING_POLL_ADD_MULTI
+	moreToCome  = 1 << 1 // IORING_CQE_F_MORE
 
 	// One thread submits, and the kernel does what is left to do only when that
 	// thread waits: nothing interrupts a task.

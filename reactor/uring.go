@@ -49,6 +49,8 @@ type uring struct {
 
 	// trails are what sockets had no room for, by the data of the request.
 	trails map[uint64][]byte
+
+	accepted map[key][]int // by listening socket: descriptors that nobody has taken yet
 }
 
 // stream is an attached socket.
@@ -61,11 +63,10 @@ type stream struct {
 	readError   uint16 // an errno; with over
 	writeError  uint16
 	over        bool // nothing comes any more
-	armed       bool // the kernel receives
+	armed       bool // the kernel receives, or accepts
 	stopping    bool // it was told not to
 	watched     bool // the kernel looks for a hang-up
 	hungUp      bool // and has found one
-	listens     bool // for new connections: these are what is looked for
 	full        bool // a trail is under way
 	ended       bool // by closeWrite
 	leaving     bool // what is cancelled is not begun again
@@ -98,6 +99,7 @@ const (
 	aboutHangUp
 	aboutParcel
 	aboutTrail
+	aboutArrival
 	aboutMask = 0xff << 56
 )
 
@@ -110,7 +112,7 @@ func newUring() (*uring, error) {
 	if err != nil {
 		return nil, err
 	}
-	k := &uring{ring: r, eventfd: -1, batch: 1, outbox: make([]byte, 0, outboxSize), trails: map[uint64][]byte{}}
+	k := &uring{ring: r, eventfd: -1, batch: 1, outbox: make([]byte, 0, outboxSize), trails: map[uint64][]byte{}, accepted: map[key][]int{}}
 	if k.eventfd, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
 		k.close()
 		return nil, os.NewSyscallError("eventfd", err)
@@ -180,8 +182,6 @@ func (k *uring) attach(c *Conn) error {
 	s := &k.sockets[c.key.slot]
 	*s = stream{generation: c.key.generation, fd: int32(c.fd)}
 	if c.listens {
-		s.listens = true
-		k.watch(c.key, s)
 		return nil
 	}
 	k.arm(c.key, s)
@@ -206,10 +206,7 @@ func (k *uring) watch(id key, s *stream) {
 	}
 	s.watched = true
 	var events uint32 // POLLHUP and POLLERR are always told
-	switch {
-	case s.listens:
-		events = unix.POLLIN | unix.EPOLLEXCLUSIVE
-	case !s.over && !s.hungUp:
+	if !s.over && !s.hungUp {
 		events = unix.POLLRDHUP
 	}
 	k.put(request{op: opPoll, fd: s.fd, opFlags: events, data: id.data(aboutHangUp)})
@@ -220,6 +217,9 @@ func (k *uring) cancel(data uint64) {
 }
 
 func (k *uring) detach(c *Conn) {
+	if c.listens {
+		c.luggage = &luggage{accepted: k.stopAccepting(c)}
+	}
 	s := &k.sockets[c.key.slot]
 	k.settle(s)
 	if s.armed {
@@ -252,6 +252,11 @@ func (k *uring) detach(c *Conn) {
 }
 
 func (k *uring) closeSocket(c *Conn) error {
+	if c.listens {
+		for _, fd := range k.stopAccepting(c) {
+			unix.Close(fd)
+		}
+	}
 	s := &k.sockets[c.key.slot]
 	k.settle(s)
 	for s.first != 0 {
@@ -456,6 +461,8 @@ func (k *uring) complete(c completion) {
 		s = nil // closed
 	}
 	switch {
+	case about == aboutArrival:
+		k.arrival(id, s, c)
 	case about == aboutTrail:
 		k.trailed(id, s, c)
 	case s != nil && about == aboutInput:
@@ -513,9 +520,6 @@ func (k *uring) hangUp(id key, s *stream, c completion) {
 	s.watched = false
 	switch {
 	case c.result < 0: // cancelled
-	case s.listens:
-		k.tell(id, canRead)
-		k.watch(id, s)
 	case c.result&(unix.POLLHUP|unix.POLLERR) != 0:
 		k.tell(id, canRead|canWrite|hungUp|dead)
 	default:

@@ -1,0 +1,50 @@
+//go:build linux
+
+package reactor
+
+import (
+	"golang.org/x/sys/unix"
+)
+
+// A listening socket is like one that receives: it is emptied by hand, and from then on the kernel
+// accepts whoever comes, until an error ends that. Then it is by hand again, which tells the error.
+
+func (k *uring) accept(ln *Conn) (*Conn, error) {
+	s := &k.sockets[ln.key.slot]
+	if fds := k.accepted[ln.key]; len(fds) > 0 {
+		k.accepted[ln.key] = fds[1:]
+		return connOf(fds[0])
+	}
+	if s.armed {
+		return nil, unix.EAGAIN
+	}
+	c, err := accept(ln.fd)
+	if err == unix.EAGAIN {
+		s.armed = true
+		k.put(request{op: opAccept, priority: multiAccept, fd: s.fd, opFlags: unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC, data: ln.key.data(aboutArrival)})
+	}
+	return c, err
+}
+
+// arrival is a connection that the kernel has accepted, or why it does not go on.
+func (k *uring) arrival(id key, s *stream, c completion) {
+	if c.result >= 0 {
+		k.accepted[id] = append(k.accepted[id], int(c.result))
+	}
+	s.armed = c.flags&moreToCome != 0
+	k.tell(id, canRead)
+}
+
+// stopAccepting returns who was accepted and not taken, once nobody is any more.
+func (k *uring) stopAccepting(ln *Conn) (fds []int) {
+	s := &k.sockets[ln.key.slot]
+	if s.armed {
+		k.cancel(ln.key.data(aboutArrival))
+	}
+	for s.armed {
+		k.enter(-1)
+	}
+	fds = k.accepted[ln.key]
+	delete(k.accepted, ln.key)
+	return fds
+}
