@@ -5,6 +5,7 @@ import (
 	"net"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -117,7 +118,7 @@ func TestStartingUp(t *testing.T) {
 	must(t, node.Kill())
 	started := make(chan error)
 	go func() { started <- node.Start(soon(t)) }()
-	saw := watchFor(t, node.Addr(), "the database system is starting up")
+	saw := watchFor(t, node.Addr(), "the database system is starting up", "the database system is not yet accepting connections")
 	must(t, <-started)
 	if !saw {
 		t.Error("it was never seen to start")
@@ -136,7 +137,7 @@ func TestStartingUp(t *testing.T) {
 
 // watchFor dials over and over until the server refuses with the words given, or
 // has let us in after it had refused otherwise.
-func watchFor(t *testing.T, address, words string) bool {
+func watchFor(t *testing.T, address string, words ...string) bool {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
 		c, err := backend.Dial(soon(t), 0, address, postgres())
@@ -147,7 +148,7 @@ func watchFor(t *testing.T, address, words string) bool {
 		if !backend.Unavailable(err) {
 			t.Errorf("%v does not count as unavailable", err)
 		}
-		if told := backend.ErrorOf(err); told.Code == "57P03" && told.Message == words {
+		if told := backend.ErrorOf(err); told.Code == "57P03" && slices.Contains(words, told.Message) {
 			return true
 		}
 	}

@@ -317,7 +317,14 @@ func TestRejoin(t *testing.T) {
 			must(t, w.nodes[0].Freeze())
 			heir := w.heir(2)
 			must(t, w.nodes[0].Thaw())
-			w.exec(0, "SET default_transaction_read_only = off; INSERT INTO kept VALUES (999)")
+			eventually(t, "the old leader writes", func() bool { // while it is being fenced, which ends sessions
+				conn, err := pgx.Connect(soon(t), w.nodes[0].URL("postgres"))
+				if err == nil {
+					defer conn.Close(soon(t))
+					_, err = conn.Exec(soon(t), "BEGIN READ WRITE; INSERT INTO kept VALUES (999) ON CONFLICT DO NOTHING; COMMIT")
+				}
+				return err == nil
+			})
 			must(t, w.nodes[0].Kill())
 			w.rows(heir, 10)
 
