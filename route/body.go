@@ -10,14 +10,14 @@ import (
 // count, since strings may be run as SQL.
 type body struct {
 	own   effect   // what its commands leave behind: settings, temporary tables, definitions
-	calls []string // words before a parenthesis
-	words []string // all words
+	calls []string // words before a parenthesis, each once
+	words []string // all words, each once
 }
 
 // readBody reads the words of text. Words without double quotes are in lower
 // case, as PostgreSQL folds them.
 func readBody(text string) body {
-	b := reader{text: text, body: body{own: plain}}
+	b := reader{text: text, body: body{own: plain}, called: make(map[string]bool)}
 	for b.next() {
 		b.word()
 	}
@@ -36,6 +36,8 @@ type reader struct {
 	first bool   // the present word begins a command
 	alone bool   // and that begins the text, or a string in it
 	temp  bool   // a temporary object is being created
+
+	called map[string]bool // the words so far, and whether they are among the calls
 }
 
 // next goes on to the next word.
@@ -102,9 +104,12 @@ func (r *reader) word() {
 	case r.word1 == "hold" && r.word2 == "with":
 		r.note(effect{reason: ReasonSessionState, pin: PinCursor})
 	}
-	r.words = append(r.words, r.word1)
-	if call {
-		r.calls = append(r.calls, r.word1)
+	called, known := r.called[r.word1]
+	if !known {
+		r.words, r.called[r.word1] = append(r.words, r.word1), false
+	}
+	if call && !called {
+		r.calls, r.called[r.word1] = append(r.calls, r.word1), true
 	}
 }
 

@@ -197,9 +197,10 @@ func (b *builder) read(row []string) error {
 		}
 		b.join(b.relations, row[name], e)
 	case "view", "policy", "domain": // text: a query
-		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: Timely([]byte(row[text]))})
+		body := readBody(row[text])
+		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.own.timed})
 		if row[what] == "view" { // it may be written through
-			b.fired = append(b.fired, source{row[name], readBody(row[text])})
+			b.fired = append(b.fired, source{row[name], body})
 		}
 	case "operator": // mark: provolatile; detail: its function unless in C; text: why it needs no token
 		b.join(b.operators, row[name], marked(row[mark], ReasonOperator))
