@@ -25,7 +25,7 @@
 #
 # ARGS are passed on: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels crowd compat clients versions patroni page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels crowd compat clients versions patroni page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither read go.mod nor fetch the Go that it names. From another
@@ -73,22 +73,32 @@ demo: build
 	scripts/install.sh postgres
 	bin/lsnproxy demo $(ARGS)
 
-# Two packages at a time: most of a test's time is waiting for its servers. More
-# of them would only wait for each other. The longest packages go first. Compiling before
-# that (go list -export) keeps all cores busy then, and links nothing twice. What vet says is for
-# make lint. A program with the race detector sleeps for a second before it exits, unless told
-# otherwise. .ci/run has TEST note how long each test takes.
+# Three packages at a time: much of a test's time is waiting for its servers. The longest go first.
+# Compiling before that (go list -export) keeps all cores busy then, and links nothing twice. What
+# only computes gets the time that they leave. What vet says is for make lint. A program with the race
+# detector sleeps for a second before it exits, unless told otherwise. .ci/run has TEST note how long
+# each test takes.
 TEST := go test
 test:
 	scripts/install.sh gcc postgres pgbouncer
 	go list -race -test -export ./... >/dev/null
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(UNRACED)' ./session ./cmd/lsnproxy ./failover ./...
-	$(MAKE) -j2 --output-sync=target test-clients test-nested test-simulations
+	$(MAKE) -j2 test-raced test-meanwhile
+	$(MAKE) -j2 --output-sync=target test-clients test-allocations
 
-# These run without the race detector: simulations, which have one goroutine, and what counts allocations.
-UNRACED := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Steady)
+test-raced:
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 3 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./...
+
+test-meanwhile:
+	nice $(MAKE) -j1 test-simulations test-nested build
+
+# These two run without the race detector: simulations have one goroutine, and it allocates.
+SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs))
 test-simulations:
-	go test -vet=off -p 1 -run '$(UNRACED)' ./election ./failover ./reactor ./session
+	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover
+
+ALLOCATIONS := ^TestSteady
+test-allocations:
+	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session
 
 test-nested:
 	for m in $(NESTED); do go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
