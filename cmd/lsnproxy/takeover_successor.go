@@ -172,13 +172,15 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 // here for half of the grace, and are let go in the other half.
 func (p *proxy) leaveTo(link *handover.Link, grace time.Duration) {
 	s := &successor{p: p, link: link, gone: make(chan struct{}), answers: make(map[uint64]chan bool)}
-	p.log.Info("another process serves: clients go over to it", "clients", p.server.Clients(), "process", link.Peer)
 	notify(p.log, fmt.Sprintf("MAINPID=%d", link.Peer))
 	p.memory.left.Store(true)
 	p.stage.Store(stopping) // so that nobody pauses the few who are left here, and takes them for all
 	p.working.Go(s.hear)    // until the link is closed
 	p.keepFiles(true)
+	clients := p.server.Clients()
 	p.server.HandOver(s.take)
+	// Only now: who connects behind this line reaches the other one.
+	p.log.Info("another process serves: clients go over to it", "clients", clients, "process", link.Peer)
 	if p.http != nil {
 		p.http.Close()
 	}
