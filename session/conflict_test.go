@@ -24,7 +24,7 @@ type conflicts struct {
 func TestRecoveryConflicts(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
-	f := &conflicts{p: startProxy(t, c, nil), leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
+	f := &conflicts{p: startProxy(t, c, unhurried), leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
 	f.p.awaitFollowers(t, 1)
 	must(t, f.leader, "create table seen as select generate_series(1, 100) as i", "create table locked(i int)")
 	awaitFollower(t, f.p.at(t, ""), "select count(*) from seen, locked")

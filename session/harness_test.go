@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	groups "sync" // the name itself is taken in this package
 	"testing"
@@ -45,6 +46,9 @@ func (p *proxy) cut(node int) { p.links[node].Reset() }
 // linked asks for links.
 func linked(s *settings) { s.links = true }
 
+// unhurried is for followers that nothing holds up: a busy machine is not to send their reads to the leader.
+func unhurried(s *settings) { s.session.Policy.Wait = 4 * time.Second }
+
 type settings struct {
 	session session.Options
 	pool    pool.Options
@@ -69,6 +73,9 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		pool:  pool.Options{Limits: pool.Limits{Size: 20, Wait: 20 * time.Second}, Connect: 5 * time.Second, Log: log},
 		watch: lagwatch.Options{User: "postgres", Database: "postgres", Interval: 50 * time.Millisecond, Log: log},
 		loops: 1,
+	}
+	if isLent(c) {
+		unhurried(&o)
 	}
 	if change != nil {
 		change(&o)
@@ -357,6 +364,12 @@ func lent(t testing.TB) *pgcluster.Cluster {
 		delete(lending.to, test)
 	})
 	return c
+}
+
+func isLent(c *pgcluster.Cluster) bool {
+	lending.Lock()
+	defer lending.Unlock()
+	return slices.Contains(lending.all, c)
 }
 
 // startShared starts one more cluster to lend.

@@ -86,7 +86,7 @@ func TestSmartShutdown(t *testing.T) {
 func TestSmartShutdownOfFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, nil)
+	p := startProxy(t, c, unhurried)
 	p.awaitFollowers(t, 1)
 	p.awaitDefinitions(t)
 	conn := p.connect(t, "")

@@ -135,7 +135,7 @@ func TestReadsByUser(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer other.Close(t.Context())
-	is(other, "session", "50ms")
+	is(other, "session", "4s")
 }
 
 // TestRollbackOfWhatWasSevered: the server shuts down while a transaction rests on it,

@@ -36,7 +36,7 @@ func TestConfigure(t *testing.T) {
 	want("one that has set it", set, "session", "70ms")
 	want("one that has begun with it", brought, "session", "70ms")
 	want("a new one", p.connect(t, ""), "eventual", "70ms")
-	want("one in a transaction", busy, "session", "50ms")
+	want("one in a transaction", busy, "session", "4s")
 	must(t, busy, "commit")
 	want("one behind its transaction", busy, "eventual", "70ms")
 	must(t, set, "reset lsnproxy.consistency")

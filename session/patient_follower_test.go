@@ -16,7 +16,10 @@ func TestPatientFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
 	pgtest.Must(t, c.Nodes()[2].Set(t.Context(), "max_standby_streaming_delay", "-1"))
-	p := startProxy(t, c, func(s *settings) { s.watch.Weights = []uint{1, 1, 0} }) // reads go to the second
+	p := startProxy(t, c, func(s *settings) {
+		unhurried(s)
+		s.watch.Weights = []uint{1, 1, 0} // reads go to the second
+	})
 	f := &conflicts{p: p, leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
 	p.awaitFollowers(t, 2)
 	eventually(t, "one is known to be patient", func() bool { return p.board.View().Nodes[2].Patient })

@@ -183,7 +183,7 @@ func TestNodesWithOtherDefaults(t *testing.T) {
 	eventually(t, "the follower's configuration", func() bool {
 		return dialRaw(t, c.Nodes()[1].Addr(), nil).value("show datestyle") == "German, DMY"
 	})
-	p := startProxy(t, c, nil)
+	p := startProxy(t, c, unhurried)
 	p.awaitFollowers(t, 1)
 	r := p.dialRaw(t, nil)
 	r.wants("select timestamptz '2001-01-01 00:00:00Z'", dialRaw(t, c.Nodes()[0].Addr(), nil).value("select timestamptz '2001-01-01 00:00:00Z'"))

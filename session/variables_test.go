@@ -90,7 +90,7 @@ func TestSetOwnVariables(t *testing.T) {
 			is("wait", "1s")
 			must(t, conn, "set lsnproxy.consistency to service", "reset all")
 			is("consistency", "session")
-			is("wait", "50ms")
+			is("wait", "4s")
 			if mode != "cache_statement" { // it loses its statements
 				must(t, conn, "set lsnproxy.consistency to service", "discard all")
 				is("consistency", "session")
@@ -184,7 +184,7 @@ func TestHintsAtTheEnd(t *testing.T) {
 			t.Errorf("after a hint: %s", got)
 		}
 		must(t, conn, "discard all /*lsnproxy_wait='1ms'*/")
-		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait"); got != "session 50ms" {
+		if got := show(t, conn, "consistency") + " " + show(t, conn, "wait"); got != "session 4s" {
 			t.Errorf("after DISCARD ALL with a hint: %s", got)
 		}
 	}
@@ -206,7 +206,7 @@ func TestWarnedOfOwnVariable(t *testing.T) {
 	if !strings.Contains(got, `NoticeResponse invalid value for parameter "lsnproxy.wait"`) {
 		t.Errorf("%s", got)
 	}
-	if got := query("show lsnproxy.wait"); !strings.Contains(got, "DataRow 50ms") {
+	if got := query("show lsnproxy.wait"); !strings.Contains(got, "DataRow 4s") {
 		t.Errorf("%s", got)
 	}
 }
