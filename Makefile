@@ -91,10 +91,11 @@ test-raced:
 test-meanwhile:
 	nice $(MAKE) -j1 test-simulations test-nested build
 
-# These two run without the race detector: simulations have one goroutine, and it allocates.
-SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs))
+# These two run without the race detector: the first only computes, on one goroutine; the second
+# counts allocations, and the detector makes some.
+SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledQueries)
 test-simulations:
-	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover
+	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover ./route
 
 ALLOCATIONS := ^TestSteady
 test-allocations:

@@ -59,6 +59,8 @@ func TestEchoOneByteAtATime(t *testing.T) {
 var flood = make([]byte, 32<<20)
 
 // pattern is n bytes in which every place is recognisable.
+//
+//go:norace
 func pattern(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
