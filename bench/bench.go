@@ -24,6 +24,8 @@ type Options struct {
 	ProxyArgs []string // further arguments of lsnproxy serve
 	PgBouncer string   // path of pgbouncer; "": searched on PATH and in /usr/sbin
 	Pgpool    string   // path of pgpool; "": as above
+	PgDog     string   // likewise
+	Odyssey   string   // likewise
 	PGBin     string   // folder of PostgreSQL's programs; "": see pgcluster.FindBinaries
 	Systems   []string // of Systems
 	TLS       bool     // between clients and proxies; there is nothing direct then

@@ -31,6 +31,10 @@ func (o *Options) find() error {
 			o.PgBouncer, err = findPeer(o.PgBouncer, "pgbouncer", "pgbouncer")
 		case "pgpool":
 			o.Pgpool, err = findPeer(o.Pgpool, "pgpool", "pgpool2")
+		case "pgdog":
+			o.PgDog, err = findPeer(o.PgDog, "pgdog", "")
+		case "odyssey":
+			o.Odyssey, err = findPeer(o.Odyssey, "odyssey", "")
 		default:
 			return fmt.Errorf("system %q: want one of %s", s, strings.Join(Systems, ", "))
 		}
@@ -41,8 +45,23 @@ func (o *Options) find() error {
 	return nil
 }
 
+// Installed are the systems to compare where none are named: lsnproxy, PgBouncer, direct
+// connections, and those of the other peers that are there and can do what o asks for.
+func (o Options) Installed() []string {
+	systems := []string{"lsnproxy", "pgbouncer", "direct"}
+	for _, peer := range []struct {
+		name, given string
+		can         bool
+	}{{"pgpool", o.Pgpool, !o.Password}, {"pgdog", o.PgDog, !o.Sockets}, {"odyssey", o.Odyssey, true}} {
+		if _, err := findPeer(peer.given, peer.name, ""); peer.can && (err == nil || peer.given != "") {
+			systems = append(systems, peer.name)
+		}
+	}
+	return systems
+}
+
 // findPeer finds a program at the path given, else on PATH, else where Debian
-// keeps it, which is not on everybody's PATH.
+// keeps it, which is not on everybody's PATH. pack is its package, if there is one.
 func findPeer(given, name, pack string) (string, error) {
 	places := []string{name, "/usr/sbin/" + name}
 	if given != "" {
@@ -52,6 +71,9 @@ func findPeer(given, name, pack string) (string, error) {
 		if path, err := exec.LookPath(place); err == nil {
 			return path, nil
 		}
+	}
+	if pack == "" {
+		return "", fmt.Errorf("no %s: put it on PATH, give its path, or leave it out of the systems", name)
 	}
 	return "", fmt.Errorf("no %s: apt-get install %s (or dnf install %[2]s), or leave it out of the systems", name, pack)
 }
@@ -219,6 +241,7 @@ port = %s
 pcp_listen_addresses = '127.0.0.1'
 pcp_port = %s
 unix_socket_directories = '%s'
+socket_dir = '%[4]s' # its name before 4.4
 pcp_socket_dir = '%[5]s'
 pid_file_name = '%[5]s/pgpool.pid'
 logdir = '%[5]s'

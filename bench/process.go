@@ -78,7 +78,13 @@ func (p *process) stop() {
 	for _, other := range p.beside {
 		other.stop()
 	}
-	p.cmd.Process.Kill()
+	// It is asked first, so that it takes its shared memory with it. No child of its stays.
+	p.cmd.Process.Signal(syscall.SIGINT)
+	select {
+	case <-p.done:
+	case <-time.After(time.Second):
+	}
+	syscall.Kill(-p.cmd.Process.Pid, syscall.SIGKILL)
 	<-p.done
 }
 

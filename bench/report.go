@@ -90,7 +90,7 @@ func (r *Report) staleTable(b *strings.Builder, workload, mode string) {
 // systems are those measured in a cell, in the order of the report.
 func (r *Report) systems(c Cell) []string {
 	var names []string
-	for _, name := range []string{Proxy, PgBouncerLeader, PgBouncerFollower, PgBouncers, Pgpool, DirectLeader, DirectFollower} {
+	for _, name := range []string{Proxy, PgBouncerLeader, PgBouncerFollower, PgBouncers, Pgpool, PgDog, Odyssey, DirectLeader, DirectFollower} {
 		if slices.ContainsFunc(r.Runs, func(run Run) bool { return run.Cell == c && run.System == name }) {
 			names = append(names, name)
 		}

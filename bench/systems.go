@@ -15,7 +15,7 @@ import (
 )
 
 // Systems are what a comparison may name.
-var Systems = []string{"lsnproxy", "pgbouncer", "pgbouncers", "pgpool", "direct"}
+var Systems = []string{"lsnproxy", "pgbouncer", "pgbouncers", "pgpool", "pgdog", "odyssey", "direct"}
 
 // The names of the systems compared. Ratios in the report are to the first two.
 const (
@@ -26,6 +26,8 @@ const (
 	PgBouncerFollower = "PgBouncer to a follower"
 	PgBouncers        = "a PgBouncer for each core, to the leader"
 	Pgpool            = "Pgpool-II"
+	PgDog             = "PgDog"
+	Odyssey           = "Odyssey to the leader"
 )
 
 // system is something pgbench can be pointed at.
@@ -115,6 +117,10 @@ func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) err
 			err = l.pgbouncerFleet(ctx, o, leader)
 		case "pgpool":
 			err = l.pgpool(ctx, o, c)
+		case "pgdog":
+			err = l.pgdog(ctx, o, c)
+		case "odyssey":
+			err = l.odyssey(ctx, o, leader)
 		case "lsnproxy":
 			err = l.lsnproxy(ctx, o, c)
 		}
@@ -155,18 +161,26 @@ func (l *lineup) stop() {
 	os.RemoveAll(l.dir)
 }
 
+// poolOfEach is how many connections to each server a proxy has that reads on followers. They are as
+// many in use as PgBouncer has: they compete for the same cores, so a second set would be measured as the proxy's cost.
+func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
+	if slices.ContainsFunc(o.Workloads, func(name string) bool { return workloadOf(name).writes }) {
+		return o.Pool, fmt.Sprintf("%d server connections to the leader", o.Pool)
+	}
+	followers := len(c.Followers())
+	each = max(1, o.Pool/followers)
+	return each, fmt.Sprintf("reads on %d followers, %d server connections to each", followers, each)
+}
+
+// workers is how many threads a peer serves with: as many as lsnproxy has loops.
+func workers() int { return max(1, cores()/2) }
+
 func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster) error {
 	status, err := freeAddress()
 	if err != nil {
 		return err
 	}
-	// As many server connections in all as PgBouncer has: they compete for the
-	// same cores, so a second set would be measured as the proxy's cost.
-	each, note := o.Pool, fmt.Sprintf("%d server connections to the leader", o.Pool)
-	if followers := len(c.Followers()); !slices.ContainsFunc(o.Workloads, func(name string) bool { return workloadOf(name).writes }) {
-		each = max(1, o.Pool/followers)
-		note = fmt.Sprintf("reads on %d followers, %d server connections to each", followers, each)
-	}
+	each, note := o.poolOfEach(c)
 	s := &system{name: Proxy, measure: always, note: note, status: status}
 	return l.launch(ctx, s, func(listen string) (*process, error) {
 		args := []string{"serve", "--listen", listen, "--http", status}

@@ -35,7 +35,9 @@ func run(args []string) error {
 	flags.StringVar(&o.PGBin, "pgbin", "", "`folder` of PostgreSQL's programs (default: the newest installed)")
 	vary := flags.String("vary", "", "compare lsnproxy with itself: a `setting` of the session and its values, as in lsnproxy.consistency=eventual,session")
 	flags.StringVar(&o.Pgpool, "pgpool", "", "`path` of pgpool (default: on PATH or in /usr/sbin)")
-	systems := flags.String("systems", "lsnproxy,pgbouncer,direct", "what to compare, of "+strings.Join(bench.Systems, ", "))
+	flags.StringVar(&o.PgDog, "pgdog", "", "`path` of pgdog (default: on PATH)")
+	flags.StringVar(&o.Odyssey, "odyssey", "", "`path` of odyssey (default: on PATH)")
+	systems := flags.String("systems", "", "what to compare, of "+strings.Join(bench.Systems, ", ")+" (default: all that are installed, but pgbouncers)")
 	flags.BoolVar(&o.TLS, "tls", false, "encrypt between clients and proxies; leaves out direct connections")
 	flags.BoolVar(&o.Sockets, "sockets", false, "clients find the proxies by Unix sockets")
 	flags.BoolVar(&o.Password, "password", false, "clients prove one to the proxies, by SCRAM-SHA-256")
@@ -57,7 +59,9 @@ func run(args []string) error {
 		return fmt.Errorf("unknown argument %q", flags.Arg(0))
 	}
 	o.ProxyArgs = strings.Fields(*proxyArgs)
-	o.Systems = strings.Split(*systems, ",")
+	if o.Systems = strings.Split(*systems, ","); *systems == "" {
+		o.Systems = o.Installed()
+	}
 	o.Workloads = strings.Split(*workloads, ",")
 	o.Modes = strings.Split(*modes, ",")
 	for _, text := range strings.Split(*clients, ",") {

@@ -1,0 +1,65 @@
+package bench
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+)
+
+// odyssey starts Odyssey in front of the leader: it does not tell reads from writes.
+func (l *lineup) odyssey(ctx context.Context, o Options, leader string) error {
+	s := &system{name: Odyssey, measure: always, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool)}
+	return l.launch(ctx, s, func(listen string) (*process, error) {
+		base := filepath.Join(l.dir, "odyssey")
+		if err := os.WriteFile(base+".conf", []byte(l.odysseyConfig(o, listen, leader)), 0o600); err != nil {
+			return nil, err
+		}
+		return start(nil, base+".log", o.Odyssey, base+".conf")
+	}, s.reachable)
+}
+
+func (l *lineup) odysseyConfig(o Options, listen, leader string) string {
+	host, port, _ := net.SplitHostPort(listen) // both were made here
+	toHost, toPort, _ := net.SplitHostPort(leader)
+	sockets, door, login := "", fmt.Sprintf("host %q", host), `authentication "none"`
+	if o.Sockets {
+		sockets, door = fmt.Sprintf("unix_socket_dir %q\nunix_socket_mode \"0666\"", l.sockets), ""
+	}
+	if o.TLS {
+		door += fmt.Sprintf("\ntls \"require\"\ntls_cert_file %q\ntls_key_file %q", l.certificate, l.key)
+	}
+	if o.Password {
+		login = fmt.Sprintf("authentication \"scram-sha-256\"\npassword %q", password)
+	}
+	return fmt.Sprintf(`daemonize no
+locks_dir %q
+log_format "%%l %%m\n"
+log_to_stdout yes
+log_session no
+log_stats no
+workers %d
+%s
+listen {
+	port %s
+	backlog 4096
+	%s
+}
+storage "leader" {
+	type "remote"
+	host %q
+	port %s
+}
+database "postgres" {
+	user "postgres" {
+		%s
+		storage "leader"
+		pool "transaction"
+		pool_size %d
+		pool_discard no
+		pool_reserve_prepared_statement yes
+	}
+}
+`, l.dir, workers(), sockets, port, door, toHost, toPort, login, o.Pool)
+}

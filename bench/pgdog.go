@@ -1,0 +1,55 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+)
+
+// pgdog starts PgDog in front of all servers, with its reads on the followers.
+func (l *lineup) pgdog(ctx context.Context, o Options, c *pgcluster.Cluster) error {
+	if o.Sockets {
+		return errors.New("pgdog: it has no Unix sockets")
+	}
+	each, note := o.poolOfEach(c)
+	s := &system{name: PgDog, measure: always, note: note}
+	return l.launch(ctx, s, func(listen string) (*process, error) {
+		method := "trust"
+		if o.Password {
+			method = "scram"
+		}
+		host, port, _ := net.SplitHostPort(listen) // made by launch
+		text := fmt.Sprintf(`[general]
+host = %q
+port = %s
+workers = %d
+default_pool_size = %d
+read_write_split = "exclude_primary"
+auth_type = %q
+log_connections = false
+log_disconnections = false
+`, host, port, workers(), each, method)
+		if o.TLS {
+			text += fmt.Sprintf("tls_certificate = %q\ntls_private_key = %q\n", l.certificate, l.key)
+		}
+		for _, n := range c.Nodes() {
+			role := "replica"
+			if n == c.Leader() {
+				role = "primary"
+			}
+			host, port, _ := net.SplitHostPort(n.ServerAddr()) // made by pgcluster
+			text += fmt.Sprintf("[[databases]]\nname = \"postgres\"\nhost = %q\nport = %s\nrole = %q\n", host, port, role)
+		}
+		users := fmt.Sprintf("[[users]]\nname = \"postgres\"\ndatabase = \"postgres\"\npassword = %q\n", password)
+		base := filepath.Join(l.dir, "pgdog")
+		if err := errors.Join(os.WriteFile(base+".toml", []byte(text), 0o600), os.WriteFile(base+".users.toml", []byte(users), 0o600)); err != nil {
+			return nil, err
+		}
+		return start(nil, base+".log", o.PgDog, "--config", base+".toml", "--users", base+".users.toml")
+	}, s.reachable)
+}
