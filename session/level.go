@@ -59,7 +59,9 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 	case placement.LevelStrong:
 		return s.commitsSince(topology.Now(), deadline)
 	case placement.LevelService:
-		s.srv.readership.note()
+		if !s.memory.Settled() && !s.memory.Unplaced() { // not behind a write of its own, for which it waits anyway
+			s.srv.readership.note()
+		}
 		at, unknown := s.srv.acked.Latest()
 		if s.srv.overlaps.Load() {
 			unknown = topology.Now() // what clients of the other process were told
