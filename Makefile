@@ -86,7 +86,7 @@ test:
 	$(MAKE) -j2 --output-sync=target test-clients test-allocations
 
 test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 3 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./...
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 3 -parallel $$(($$(nproc) + 1)) -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./...
 
 test-meanwhile:
 	nice $(MAKE) -j1 test-simulations test-nested build
