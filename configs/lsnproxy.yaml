@@ -479,8 +479,8 @@ engine:
   #loops: 0
   # By which interface of the kernel the loops hear of clients and servers: epoll, or io_uring,
   # from Linux 6.1 on. Where io_uring is forbidden, as in many containers, the proxy says so
-  # and takes epoll. auto is epoll, as io_uring has not been cheaper at every load that was
-  # measured. It may be with many clients.
+  # and takes epoll. auto is epoll. io_uring is cheaper with many clients, and about the same with
+  # few: docs/performance.md.
   #kernel: auto
 
 # The log goes to standard error: a line for each change of a server or of the proxy and

@@ -45,7 +45,7 @@ type Options struct {
 	Silence      time.Duration    // a follower that has neither answered nor refused for so long is given up by those who wait for it; 0: never
 	LeaderWait   time.Duration    // how long a statement waits while there is no leader
 	Overtake     time.Duration    // how long it waits for the leader to show what its session has seen on a follower; 0: a second
-	Escort       time.Duration    // how long a commit is held back for a follower to have it, while others read at level service; 0: a few milliseconds
+	Escort       time.Duration    // how long a commit is held back for a follower to have it, while others read at level service; 0: 10 ms
 	Clients      int              // most clients at once; 0: no limit
 	Replications int              // most replication connections at once
 	Statements   int              // most statements prepared on one server connection
