@@ -73,7 +73,7 @@ demo: build
 	scripts/install.sh postgres
 	bin/lsnproxy demo $(ARGS)
 
-# Three packages at a time: much of a test's time is waiting for its servers. The longest go first.
+# Two packages at a time: much of a test's time is waiting for its servers. The longest go first.
 # Compiling before that (go list -export) keeps all cores busy then, and links nothing twice. What
 # only computes gets the time that they leave. What vet says is for make lint. A program with the race
 # detector sleeps for a second before it exits, unless told otherwise. .ci/run has TEST note how long
@@ -86,7 +86,7 @@ test:
 	$(MAKE) -j2 --output-sync=target test-clients test-allocations
 
 test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 3 -parallel $$(($$(nproc) + 1)) -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./...
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./failover ./...
 
 test-meanwhile:
 	nice $(MAKE) -j1 test-simulations test-nested build
