@@ -87,7 +87,6 @@ func (g gate) Shutdown(wait admin.Awaited) error {
 		return errors.New("the proxy is shutting down already")
 	}
 	g.p.log.Info("no new clients are let in", "command", "SHUTDOWN "+wait)
-	g.p.clients.Close()
 	g.p.server.Refuse()
 	g.p.working.Go(func() { // ends with the proxy, which waits for it
 		if g.await(wait) == nil {

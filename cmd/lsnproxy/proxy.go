@@ -207,11 +207,12 @@ func (p *proxy) watchCertificates() {
 // close ends what startProxy began, from the top to the bottom. Clients may
 // finish their transactions for as long as grace.
 func (p *proxy) close(grace time.Duration) {
+	p.server.Refuse() // first, so that new clients are refused at once and go elsewhere
 	p.stage.Store(stopping)
 	p.origin.mu.Lock()
 	p.origin.closed = true
 	p.origin.mu.Unlock()
-	p.clients.Close() // first, so that new clients are refused at once and go elsewhere
+	p.clients.Close() // if the server was not given it yet
 	p.stop()
 	p.working.Wait()
 	p.server.Close(grace)
