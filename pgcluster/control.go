@@ -3,6 +3,8 @@ package pgcluster
 import (
 	"context"
 	"fmt"
+	"io"
+	"net"
 	"strconv"
 	"strings"
 	"syscall"
@@ -136,7 +138,7 @@ func (n *Node) Set(ctx context.Context, name, value string) error {
 		if _, err := conn.Exec(ctx, "ALTER SYSTEM SET "+identifier+" = "+quoted); err != nil {
 			return err
 		}
-		if err := reload(ctx, conn); err != nil || name != "synchronous_standby_names" {
+		if err := n.reload(ctx, conn); err != nil || name != "synchronous_standby_names" {
 			return err
 		}
 		return n.heeded(ctx)
@@ -145,8 +147,7 @@ func (n *Node) Set(ctx context.Context, name, value string) error {
 
 // heeded waits until commits heed which standbys they have to wait for: the checkpointer tells
 // them (SyncRepUpdateSyncStandbysDefined in syncrep.c), as it does before each checkpoint. The
-// postmaster has told it to read when it takes the next connection, and the first checkpoint may
-// have been under way.
+// first checkpoint may have been under way.
 func (n *Node) heeded(ctx context.Context) error {
 	return n.withConn(ctx, "checkpoint", func(conn *pgx.Conn) error {
 		for range 2 {
@@ -159,12 +160,12 @@ func (n *Node) heeded(ctx context.Context) error {
 }
 
 // Reload has the server read its configuration files, and waits until it has:
-// connections opened from then on know them, running processes a moment later.
+// connections opened from then on know them, and running processes have been told.
 func (n *Node) Reload(ctx context.Context) error {
-	return n.withConn(ctx, "reload", func(conn *pgx.Conn) error { return reload(ctx, conn) })
+	return n.withConn(ctx, "reload", func(conn *pgx.Conn) error { return n.reload(ctx, conn) })
 }
 
-func reload(ctx context.Context, conn *pgx.Conn) error {
+func (n *Node) reload(ctx context.Context, conn *pgx.Conn) error {
 	var before time.Time
 	if err := conn.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&before); err != nil {
 		return err
@@ -174,7 +175,25 @@ func reload(ctx context.Context, conn *pgx.Conn) error {
 	}
 	// The postmaster reads first, and then tells its children, of which conn's
 	// backend is one.
-	return until(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
+	if err := until(ctx, conn, "SELECT pg_conf_load_time() > $1", before); err != nil {
+		return err
+	}
+	return n.knock(ctx) // it has told all when it takes the next connection
+}
+
+// knock returns when the server has taken a connection, whoever it lets in.
+func (n *Node) knock(ctx context.Context) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", n.ServerAddr())
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	if err := conn.(*net.TCPConn).CloseWrite(); err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, conn)
+	return err
 }
 
 // Promote makes a follower a leader of a new timeline, and waits until it
