@@ -106,7 +106,5 @@ func (s *session) cancel(looks int, done func()) {
 func (s *session) cancelDone(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil
-	if s.task != nil {
-		s.waker().Wake()
-	}
+	s.waker().Wake()
 }

@@ -63,7 +63,7 @@ func (s *Server) drain(urgent, grace time.Duration) {
 	}
 	s.onEachLoop(func(h *loopSessions) {
 		for x := range h.sessions {
-			if (x.relaying || x.barred) && x.task != nil { // who waits for nobody's transaction
+			if x.relaying || x.barred { // who waits for nobody's transaction
 				x.waker().Wake()
 			}
 		}

@@ -39,9 +39,7 @@ func (s *session) clientHungUp() {
 	if s.hungUp == 0 {
 		s.hungUp = topology.Now()
 	}
-	if s.task != nil {
-		s.waker().WakeOn(s.loop)
-	}
+	s.waker().WakeOn(s.loop)
 }
 
 // checkHangUp finds out whether a client that has hung up is gone, which ends the session, and

@@ -68,14 +68,19 @@ func (s *session) makeHome(c *backend.Conn, g *pool.Group) {
 // was told, that means the client; a server that shuts down or has crashed means
 // nobody. Until that is known no statement is begun. It may run on any loop.
 func (s *session) homeLost(pid uint32, terminated bool) {
-	if !terminated || pid != s.pid || s.srv.closing.Load() {
+	if terminated {
+		s.loop.Post(func() { s.accuse(pid) })
+	}
+}
+
+// accuse finds out whether the session was meant. It runs on its loop.
+func (s *session) accuse(pid uint32) {
+	if pid != s.pid || s.srv.closing.Load() {
 		return
 	}
 	node, login := s.homeIn, s.access.login
-	s.loop.Post(func() { s.accused = true })
-	s.srv.loads.Add(1)
-	go func() { // ends within moveInWait; Server.Close waits for it
-		defer s.srv.loads.Done()
+	s.accused = true
+	s.srv.loads.Go(func() { // ends within moveInWait; Server.Close waits for it
 		ctx, cancel := context.WithTimeout(s.srv.ctx, moveInWait)
 		defer cancel()
 		c, err := backend.Dial(ctx, 0, node.Address(), login)
@@ -84,7 +89,7 @@ func (s *session) homeLost(pid uint32, terminated bool) {
 		}
 		meant := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == "53300" // it takes connections, if not this one
 		s.loop.Post(func() { s.judge(meant) })
-	}()
+	})
 }
 
 // judge ends the session if it was meant. It runs on its loop.
@@ -92,9 +97,7 @@ func (s *session) judge(meant bool) {
 	if s.accused = false; meant {
 		s.terminate()
 	}
-	if s.task != nil {
-		s.waker().Wake()
-	}
+	s.waker().Wake()
 }
 
 // errTerminated ends a session as pg_terminate_backend does.
