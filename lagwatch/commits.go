@@ -15,9 +15,6 @@ import (
 //   - A follower may show a commit before it has ended on the leader (shown.go), but none that
 //     the leader has not flushed.
 
-// pageSize is blockSize as a number.
-const pageSize = 8192
-
 // commitsAfter returns a position that covers every commit that anybody could know of when s, a
 // sample of a leader, was begun. before is the node's sample before.
 func (s *sample) commitsAfter(before *sample) lsn.LSN {
@@ -27,7 +24,7 @@ func (s *sample) commitsAfter(before *sample) lsn.LSN {
 		return s.at.LSN
 	case s.received <= before.commits:
 		return before.commits
-	case s.received%pageSize == 0: // perhaps in the middle of a record, where no replay ever stops
+	case s.received%blockSize == 0: // perhaps in the middle of a record, where no replay ever stops
 		return s.at.LSN
 	}
 	return min(s.received, s.at.LSN)

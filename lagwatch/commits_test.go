@@ -19,7 +19,7 @@ func TestCommits(t *testing.T) {
 	}{
 		"only open transactions have written": {func(*sample) {}, commits},
 		"a follower may have more":            {func(s *sample) { s.received = 1200 }, 1200},
-		"flushed to the end of a page":        {func(s *sample) { s.received = pageSize }, inserted},
+		"flushed to the end of a page":        {func(s *sample) { s.received = blockSize }, inserted},
 		"a young transaction has ended":       {func(s *sample) { s.snapshot.Xmax++ }, inserted},
 		"an old one has":                      {func(s *sample) { s.snapshot.Running = nil }, inserted},
 		"the server may have restarted":       {func(s *sample) { s.watched++ }, inserted},

@@ -233,8 +233,8 @@ func (l *link) prepare() (sample, error) {
 	if s.segment < 1<<20 || s.segment > 1<<30 || s.segment&(s.segment-1) != 0 || system == 0 {
 		return sample{}, fmt.Errorf("control file: segments of %d bytes, system identifier %d", s.segment, system)
 	}
-	if row[2] != blockSize {
-		s.unsupported = "wal_block_size is " + row[2] + ", only " + blockSize + " is supported"
+	if known := strconv.Itoa(blockSize); row[2] != known {
+		s.unsupported = "wal_block_size is " + row[2] + ", only " + known + " is supported"
 	}
 	l.blind = row[3] != "t"
 	s.waits = row[4] == "t"
@@ -258,7 +258,7 @@ func (l *link) prepare() (sample, error) {
 var inOne = &pgproto3.Query{String: "DECLARE sample BINARY CURSOR FOR " + statement + "; FETCH sample"}
 
 // blockSize is the one lsn.Normalize knows.
-const blockSize = "8192"
+const blockSize = 8192
 
 // question is what asks for a sample.
 func question() (b []byte, err error) {
