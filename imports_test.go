@@ -24,7 +24,7 @@ type row struct{ ours, theirs string }
 // package or a module that is not named here is refused.
 var table = map[string]row{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/servers", "cobra viper yaml prometheus systemd"},
+	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers", "cobra viper yaml prometheus systemd"},
 	"admin":                {"", "prometheus"},
 	"session":              {"internal/definitions internal/memory internal/placement internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/servers", "pgx"},
@@ -50,11 +50,12 @@ var table = map[string]row{
 	"internal/pgbouncer":   {},
 
 	// What demo, tests and benches run on. They see the proxy from outside.
-	"pgcluster":            {"", "pgx"},
+	"internal/ports":       {},
+	"pgcluster":            {"internal/ports", "pgx"},
 	"pgcluster/pgtest":     {"pgcluster", ""},
 	"internal/history":     {"", "pgx porcupine"},
 	"internal/equivalence": {"wire", "pgx"},
-	"bench":                {"pgcluster", "pgx hdrhistogram"},
+	"bench":                {"pgcluster internal/ports", "pgx hdrhistogram"},
 	"bench/cmd/bench":      {"bench", ""},
 	"bench/cmd/crowd":      {"bench", ""},
 }
@@ -62,7 +63,7 @@ var table = map[string]row{
 // forTests is what the tests of every package may import besides all that the
 // package itself reaches.
 var forTests = row{
-	"pgcluster pgcluster/pgtest internal/history internal/equivalence",
+	"pgcluster pgcluster/pgtest internal/history internal/equivalence internal/ports",
 	"pgx rapid goleak go-cmp go-internal x/sync",
 }
 

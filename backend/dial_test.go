@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -211,7 +212,7 @@ func TestNoDescriptorLeft(t *testing.T) {
 		case <-time.After(50 * time.Millisecond):
 		}
 	})
-	refusing := closedPort(t)
+	refusing := ports.NextAddress()
 	attempts := map[string]func(){
 		"let in": func() { dial(t, server.Addr(), postgres()).Close() },
 		"wrong password": func() {

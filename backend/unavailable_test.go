@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -26,7 +27,7 @@ func TestUnreachable(t *testing.T) {
 		}
 		return told.Detail
 	}
-	free := closedPort(t)
+	free := ports.NextAddress()
 	if got := detail(unreachable(t, free)); got != "connection refused" {
 		t.Error(got)
 	}
@@ -36,15 +37,6 @@ func TestUnreachable(t *testing.T) {
 	if got := detail(unreachable(t, filepath.Join(t.TempDir(), "none")+":5432")); got != "no such file or directory" {
 		t.Error(got)
 	}
-}
-
-// closedPort is an address that nobody listens at.
-func closedPort(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	must(t, err)
-	defer ln.Close()
-	return ln.Addr().String()
 }
 
 // stranger listens and lets talk have each connection.

@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -231,10 +232,7 @@ func (l *lineup) pgpool(ctx context.Context, o Options, c *pgcluster.Cluster) er
 		if err != nil {
 			return nil, err
 		}
-		pcp, err := freeAddress()
-		if err != nil {
-			return nil, err
-		}
+		pcp := ports.NextAddress()
 		_, pcpPort, _ := net.SplitHostPort(pcp) // made above
 		text := fmt.Sprintf(`listen_addresses = '%s'
 port = %s

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -176,10 +177,7 @@ func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
 func workers() int { return max(1, cores()/2) }
 
 func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster) error {
-	status, err := freeAddress()
-	if err != nil {
-		return err
-	}
+	status := ports.NextAddress()
 	each, note := o.poolOfEach(c)
 	s := &system{name: Proxy, measure: always, note: note, status: status}
 	return l.launch(ctx, s, func(listen string) (*process, error) {
@@ -222,10 +220,7 @@ func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster) 
 func (l *lineup) launch(ctx context.Context, s *system, start func(listen string) (*process, error), ready func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	address, err := freeAddress()
-	if err != nil {
-		return err
-	}
+	address := ports.NextAddress()
 	s.address, s.tls = address, l.certificate != ""
 	if l.sockets != "" {
 		_, port, _ := net.SplitHostPort(address) // made above
@@ -234,6 +229,7 @@ func (l *lineup) launch(ctx context.Context, s *system, start func(listen string
 	if l.users != "" {
 		s.password = password
 	}
+	var err error
 	if s.server, err = start(address); err != nil {
 		return fmt.Errorf("%s: %w", s.name, err)
 	}
@@ -247,14 +243,4 @@ func (l *lineup) launch(ctx context.Context, s *system, start func(listen string
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
-}
-
-// freeAddress is host:port where nobody listens at the moment.
-func freeAddress() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
-	defer l.Close()
-	return l.Addr().String(), nil
 }

@@ -14,6 +14,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/goleak"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // TestMain looks whether anything is left running. A look of memberlist's at a member that is gone ends by
@@ -79,7 +81,7 @@ func newGroup(t *testing.T, ids ...string) *group {
 	g := &group{t: t, web: &web{cut: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
 	var addresses []string
 	for range ids {
-		addresses = append(addresses, freeAddress(t))
+		addresses = append(addresses, ports.NextAddress())
 	}
 	for i, id := range ids {
 		g.options[id] = Options{
@@ -112,25 +114,6 @@ func (l testLog) Write(b []byte) (int, error) {
 		os.Stderr.Write(b)
 	}
 	return len(b), nil
-}
-
-// freeAddress finds a port that is free for TCP and UDP.
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	for range 20 {
-		ln, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer ln.Close()
-		p, err := net.ListenPacket("udp", ln.Addr().String())
-		if err == nil {
-			p.Close()
-			return ln.Addr().String()
-		}
-	}
-	t.Fatal("no free port")
-	return ""
 }
 
 func soon(t *testing.T, d time.Duration) context.Context {

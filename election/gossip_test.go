@@ -9,6 +9,8 @@ import (
 	"time"
 
 	bbolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // with changes the options of some.
@@ -361,7 +363,7 @@ func TestDirectoryInUse(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start("a")
 	o := g.options["a"]
-	o.Bind = freeAddress(t)
+	o.Bind = ports.NextAddress()
 	if n, err := Start(o); !errors.Is(err, bbolterrors.ErrTimeout) {
 		t.Errorf("started twice: %v, %v", n, err)
 	}

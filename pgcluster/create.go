@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // settingsFile is included at the end of postgresql.conf. It is the same on
@@ -67,7 +69,7 @@ func (c *Cluster) create(ctx context.Context, o Options) error {
 }
 
 // reopen starts the cluster that the folder holds, every node in its last role.
-func (c *Cluster) reopen(ctx context.Context, o Options, ports []int) error {
+func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	if err := c.watch(); err != nil {
 		return err
 	}
@@ -76,12 +78,12 @@ func (c *Cluster) reopen(ctx context.Context, o Options, ports []int) error {
 	}
 	// At once, because a follower may need the leader to become consistent.
 	return each(c.nodes, func(i int, n *Node) error {
-		n.port = ports[i]
+		n.port = kept[i]
 		if err := n.configure(o); err != nil {
 			return err
 		}
 		if err := n.Start(ctx); err != nil {
-			if !portFree(n.port) {
+			if !ports.Free(n.port) {
 				return fmt.Errorf("port %d of %s is taken by another program: %w", n.port, n.name, err)
 			}
 			return err
@@ -214,7 +216,7 @@ func (n *Node) conninfo(leader *Node) string {
 // startNew starts a node for the first time and makes it ready to be anyone's
 // leader.
 func (n *Node) startNew(ctx context.Context, faults bool) error {
-	port := freePort
+	port := ports.Next
 	if n.host != nil {
 		port = func() int { return 5432 } // it has the host to itself
 	}
@@ -234,7 +236,7 @@ func (n *Node) startOn(ctx context.Context, next func() int) error {
 	for try := 1; ; try++ {
 		n.port = next()
 		err := n.Start(ctx)
-		if ended := (*exitError)(nil); !errors.As(err, &ended) || portFree(n.port) || try == tries {
+		if ended := (*exitError)(nil); !errors.As(err, &ended) || ports.Free(n.port) || try == tries {
 			return err
 		}
 	}

@@ -7,10 +7,11 @@ import (
 	"io"
 	"math"
 	"net"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // Link is a TCP proxy that behaves like a bad network on demand. Its faults are
@@ -41,7 +42,7 @@ func NewLink(target string) (*Link, error) {
 	var listener net.Listener
 	var err error
 	for range 10 { // another process may be quicker to take a free port
-		listener, err = net.Listen("tcp4", net.JoinHostPort(host, strconv.Itoa(freePort())))
+		listener, err = net.Listen("tcp4", ports.NextAddress())
 		if err == nil {
 			break
 		}

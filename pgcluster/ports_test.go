@@ -3,6 +3,8 @@ package pgcluster
 import (
 	"net"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // TestServerTakesAnotherPort: a port that was free a moment ago may be taken
@@ -26,19 +28,10 @@ func TestServerTakesAnotherPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer taken.Close()
-	ports := []int{taken.Addr().(*net.TCPAddr).Port, taken.Addr().(*net.TCPAddr).Port, freePort()}
+	tried := []int{taken.Addr().(*net.TCPAddr).Port, taken.Addr().(*net.TCPAddr).Port, ports.Next()}
 	next := 0
-	err = n.startOn(t.Context(), func() int { next++; return ports[next-1] })
+	err = n.startOn(t.Context(), func() int { next++; return tried[next-1] })
 	if err != nil || next != 3 || !n.Running() {
 		t.Errorf("after %d ports: %v", next, err)
-	}
-}
-
-func TestFreePort(t *testing.T) {
-	for range 100 {
-		port := freePort()
-		if port < 15000 || port >= 32768 || !portFree(port) {
-			t.Errorf("port %d", port)
-		}
 	}
 }

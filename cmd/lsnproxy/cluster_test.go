@@ -3,7 +3,6 @@ package main
 import (
 	"encoding/json"
 	"fmt"
-	"net"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
 // TestProxies: three proxies elect a coordinator, go on without it when it is
@@ -20,7 +20,7 @@ func TestProxies(t *testing.T) {
 	ids := []string{"p1", "p2", "p3"}
 	var gossip []string
 	for range ids {
-		gossip = append(gossip, unused(t))
+		gossip = append(gossip, ports.NextAddress())
 	}
 	processes, web := map[string]*process{}, map[string]string{}
 	for i, id := range ids {
@@ -108,15 +108,4 @@ func marshalled(t *testing.T, v any) string {
 		t.Fatal(err)
 	}
 	return string(b)
-}
-
-// unused is an address on loopback whose port is free.
-func unused(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
 }

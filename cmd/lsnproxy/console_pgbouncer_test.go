@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -72,10 +73,7 @@ func startBouncer(t *testing.T, server string) (address string) {
 			t.Fatal("no pgbouncer to compare with: scripts/install.sh pgbouncer")
 		}
 	}
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	pgtest.Must(t, err)
-	address = free.Addr().String()
-	pgtest.Must(t, free.Close())
+	address = ports.NextAddress()
 	_, port, _ := net.SplitHostPort(address)
 	host, serverPort, _ := net.SplitHostPort(server)
 	dir, err := os.MkdirTemp("", "lsnproxy-bouncer-")

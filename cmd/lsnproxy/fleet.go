@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -54,8 +55,8 @@ func startFleet(program, dir string, c config, set []string, n int, hosts []*pgc
 		ids[i] = fmt.Sprintf("proxy%d", i+1)
 		if hosts != nil {
 			gossip[i] = net.JoinHostPort(hosts[i].Address, "7946")
-		} else if gossip[i], err = freeAddress(); err != nil {
-			return f, err
+		} else {
+			gossip[i] = ports.NextAddress()
 		}
 	}
 	for i := range n {
@@ -66,9 +67,7 @@ func startFleet(program, dir string, c config, set []string, n int, hosts []*pgc
 		}
 		for _, address := range []*string{&m.clients, &m.http} {
 			if hosts == nil && i > 0 || strings.HasSuffix(*address, ":0") || *address == "" {
-				if *address, err = freeAddress(); err != nil {
-					return f, err
-				}
+				*address = ports.NextAddress()
 			}
 		}
 		m.args = arguments(m, dir, set)
@@ -84,22 +83,6 @@ func startFleet(program, dir string, c config, set []string, n int, hosts []*pgc
 		f.members = append(f.members, m)
 	}
 	return f, nil
-}
-
-// freeAddress is one that nobody listens on, by TCP or UDP, at the moment.
-func freeAddress() (string, error) {
-	for {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			return "", err
-		}
-		address := l.Addr().String()
-		packets, err := net.ListenPacket("udp", address)
-		_ = l.Close()
-		if err == nil {
-			return address, packets.Close()
-		}
-	}
 }
 
 // arguments are those of one proxy's command.

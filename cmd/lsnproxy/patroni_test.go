@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/history"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -158,7 +159,7 @@ func startPatroni(t *testing.T) *patroni {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	h := &patroni{t: t, dir: dir, etcd: unused(t)}
+	h := &patroni{t: t, dir: dir, etcd: ports.NextAddress()}
 	who, err := user.Lookup("postgres")
 	if err != nil {
 		t.Fatal(err)
@@ -169,7 +170,7 @@ func startPatroni(t *testing.T) *patroni {
 		t.Fatal(err)
 	}
 	as := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, Setpgid: true}
-	peer := unused(t)
+	peer := ports.NextAddress()
 	h.run("etcd", as, "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--enable-v2",
 		"--listen-client-urls", "http://"+h.etcd, "--advertise-client-urls", "http://"+h.etcd,
 		"--listen-peer-urls", "http://"+peer, "--initial-advertise-peer-urls", "http://"+peer,
@@ -177,7 +178,7 @@ func startPatroni(t *testing.T) *patroni {
 	bin, err := pgcluster.FindBinaries("")
 	pgtest.Must(t, err)
 	for i := range 3 {
-		n := &patroniNode{name: fmt.Sprintf("n%d", i), postgres: unused(t), rest: unused(t)}
+		n := &patroniNode{name: fmt.Sprintf("n%d", i), postgres: ports.NextAddress(), rest: ports.NextAddress()}
 		n.config, n.data = filepath.Join(dir, n.name+".json"), filepath.Join(dir, n.name)
 		text, err := json.Marshal(h.configOf(n, bin))
 		if err != nil {

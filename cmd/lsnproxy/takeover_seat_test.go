@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/internal/handover"
+	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -27,7 +28,7 @@ func TestTakeOverSeat(t *testing.T) {
 	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // it leads, says Patroni
 	t.Cleanup(agent.Close)
 	for _, test := range []struct{ name, settings, other, refusal string }{
-		{"voter", "cluster: {id: p1, bind: " + unused(t) + ", voters: [p1], data: " + t.TempDir() + "}", "cluster.id=p2", "another cluster.id"},
+		{"voter", "cluster: {id: p1, bind: " + ports.NextAddress() + ", voters: [p1], data: " + t.TempDir() + "}", "cluster.id=p2", "another cluster.id"},
 		{"promote", "failover: {mode: promote}", "failover.mode=observe", "another failover.mode"},
 		{"patroni", "failover: {patroni: [{node: " + c.Leader().Addr() + ", url: " + agent.URL + "}]}", "", ""},
 	} {
@@ -70,7 +71,7 @@ func TestTakeOverSeat(t *testing.T) {
 // TestTakeOverSeatReturned: a process that gets the seat and is gone before it serves leaves it to the old one.
 func TestTakeOverSeatReturned(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	file := write(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+unused(t)+", voters: [p1], data: "+t.TempDir()+"}\n")
+	file := write(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
 	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	wantReady(t, m[2], 200, "leader")

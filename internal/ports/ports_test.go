@@ -1,0 +1,36 @@
+package ports
+
+import (
+	"net"
+	"testing"
+)
+
+func TestNext(t *testing.T) {
+	given := make(map[int]bool)
+	for range 500 { // drawn by chance, two of so many would be the same
+		port := Next()
+		if port < 15000 || port >= 32768 || given[port] {
+			t.Errorf("port %d; given out before: %v", port, given[port])
+		}
+		given[port] = true
+	}
+}
+
+func TestFree(t *testing.T) {
+	tcp, udp := Next(), Next()
+	stream, err := net.Listen("tcp4", address(tcp))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	packets, err := net.ListenPacket("udp4", address(udp))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer packets.Close()
+	for port, want := range map[int]bool{tcp: false, udp: false, Next(): true} {
+		if got := Free(port); got != want {
+			t.Errorf("Free(%d) = %v", port, got)
+		}
+	}
+}
