@@ -38,7 +38,7 @@ type Catalog struct {
 	builtin   *Catalog
 	asked     map[string]struct{} // the names whose relations are known; nil: all are
 	tables    Tables              // of the others, those that may be read
-	known     known               // what it has told of texts
+	known     *known              // what it has told of texts
 }
 
 // bare is the Catalog that stands in while there is none.
@@ -68,7 +68,18 @@ func newCatalog() *Catalog {
 		names:     make(map[string]bool),
 		fires:     make(map[string]effect),
 		suspect:   ReasonRead,
+		known:     new(known),
 	}
+}
+
+// Clone returns another Catalog that says the same, and shares nearly all its memory with c.
+func (c *Catalog) Clone() *Catalog {
+	clone := *c
+	clone.known = new(known)
+	if c.builtin != nil {
+		clone.builtin = c.builtin.Clone()
+	}
+	return &clone
 }
 
 // Builtin returns what of c holds whatever is defined: what PostgreSQL's own

@@ -30,7 +30,7 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 	if c == nil {
 		c = bare
 	}
-	if conforming && len(sql) <= maxShape {
+	if conforming && len(sql) <= maxShape && c.known != nil {
 		return c.known.classify(sql, c)
 	}
 	class, _ := read(sql, conforming, c)

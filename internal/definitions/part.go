@@ -47,7 +47,7 @@ func whole(ask asker) (*part, error) {
 	if err != nil {
 		return nil, err
 	}
-	catalog, err := route.NewCatalog(rows)
+	catalog, err := catalogOf(rows)
 	return &part{catalog: catalog}, err
 }
 
