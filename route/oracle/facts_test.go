@@ -249,8 +249,8 @@ func every(v reflect.Value, f func(any)) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if v.Type().Field(i).IsExported() {
-				every(v.Field(i), f)
+			if field := v.Field(i); field.CanInterface() {
+				every(field, f)
 			}
 		}
 	}

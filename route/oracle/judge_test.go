@@ -178,7 +178,10 @@ func (w *walk) value(v reflect.Value, ctes []string) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if f := v.Type().Field(i); f.IsExported() && f.Name != "WithClause" && f.Name != "Typmods" {
+			if f := v.Field(i); !f.CanInterface() || f.IsZero() {
+				continue
+			}
+			if name := v.Type().Field(i).Name; name != "WithClause" && name != "Typmods" {
 				w.value(v.Field(i), ctes)
 			}
 		}

@@ -51,21 +51,29 @@ func (y *tally) report(t *testing.T, floor float64) {
 	}
 }
 
-// check holds the class of a text against its parse tree.
-func (b *bench) check(t testing.TB, y *tally, sql string) {
+// check holds the class of a text, on each bench, against its parse tree.
+func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 	if len(sql) > maxText || strings.Count(sql, "(")+strings.Count(sql, "[") > 300 || strings.IndexByte(sql, 0) >= 0 {
 		return
 	}
-	class := route.Classify([]byte(sql), true, b.catalog)
 	tree, err := pg.Parse(sql)
+	var f facts
+	if err == nil {
+		f = factsOf(tree)
+	}
 	y.mu.Lock()
 	defer y.mu.Unlock()
-	y.texts++
-	if err != nil {
-		return
+	for _, b := range benches {
+		class := route.Classify([]byte(sql), true, b.catalog)
+		if y.texts++; err == nil {
+			b.compare(t, y, sql, class, tree, f)
+		}
 	}
+}
+
+// compare is check for one bench and a text that the parser takes.
+func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, tree *pg.ParseResult, f facts) {
 	y.valid++
-	f := factsOf(tree)
 	if strings.Contains(strings.ToUpper(sql), `U&"`) { // names that are not read
 		f.name = class.Name
 	}
@@ -150,7 +158,7 @@ func TestCorpus(t *testing.T) {
 	b := newBench(t, withRelations(catalogRows(t), all))
 	y := newTally()
 	for _, sql := range all {
-		b.check(t, y, sql)
+		check(t, y, sql, b)
 		checkTokens(t, sql)
 	}
 	y.report(t, 0.90)
@@ -165,7 +173,7 @@ func TestGenerated(t *testing.T) {
 	y := newTally()
 	random(t, func(r *rand.Rand) {
 		sql := generate(r)
-		b.check(t, y, sql)
+		check(t, y, sql, b)
 		if r.IntN(4) == 0 {
 			checkTokens(t, sql)
 		}
@@ -191,7 +199,7 @@ func TestMutated(t *testing.T) {
 		for range 1 + r.IntN(3) {
 			sql = mutate(r, sql)
 		}
-		b.check(t, y, sql)
+		check(t, y, sql, b)
 		if r.IntN(4) == 0 {
 			checkTokens(t, sql)
 		}
@@ -274,11 +282,11 @@ func mutate(r *rand.Rand, sql string) string {
 func TestRelations(t *testing.T) {
 	rows := catalogRows(t)
 	plain := newBench(t, rows)
-	reservedFor := map[string]*bench{}
+	var reserving []*bench
 	for _, name := range []string{"t", "t2", "v_ro", "mv", "pg_class", "Mixed Case"} {
 		changed := slices.Clone(rows)
 		changed = append(changed, []string{"relation", name, "unlogged", "", ""})
-		reservedFor[name] = newBench(t, changed)
+		reserving = append(reserving, newBench(t, changed))
 	}
 	y := newTally()
 	random(t, func(r *rand.Rand) {
@@ -286,9 +294,7 @@ func TestRelations(t *testing.T) {
 		if route.Classify([]byte(sql), true, plain.catalog).Kind != route.Read {
 			return
 		}
-		for _, b := range reservedFor {
-			b.check(t, y, sql)
-		}
+		check(t, y, sql, reserving...)
 	})
 	fmt.Fprintln(t.Output(), y.texts, "texts")
 }
