@@ -83,13 +83,13 @@ test:
 	scripts/install.sh gcc postgres pgbouncer
 	go list -race -test -export ./... >/dev/null
 	$(MAKE) -j2 test-raced test-meanwhile
-	$(MAKE) -j2 --output-sync=target test-clients test-allocations
 
 test-raced:
 	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./failover ./...
 
 test-meanwhile:
-	nice $(MAKE) -j1 test-simulations test-nested build
+	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
+	$(MAKE) -j1 test-allocations test-clients
 
 # These two run without the race detector: the first only computes, on one goroutine; the second
 # counts allocations, and the detector makes some.

@@ -46,7 +46,7 @@ func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 // the machine must not fail.
 func Quick(o pgcluster.Options) pgcluster.Options {
 	o.Templates, o.Temporary = templates(), inMemory()
-	settings := map[string]string{"fsync": "off", "wal_init_zero": "off", "jit": "off"}
+	settings := map[string]string{"fsync": "off", "wal_init_zero": "off", "jit": "off", "shared_buffers": "32MB"}
 	maps.Copy(settings, o.Settings)
 	o.Settings = settings
 	return o
