@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -25,6 +26,8 @@ type client struct {
 	in   *bufio.Reader
 	due  due
 	veil veil
+
+	anyOrder bool // of parameters that are reported together
 }
 
 // say takes a step and returns what is heard until all has been answered, a line
@@ -43,6 +46,9 @@ func (c *client) say(step Step) (lines []string, err error) {
 	}
 	c.due.send(messages)
 	heard, err := c.converse(messages)
+	if c.anyOrder {
+		sortParameters(heard)
+	}
 	return append(lines, forward(heard, c.me)...), err
 }
 
@@ -80,17 +86,28 @@ func (c *client) open(start message) ([]string, error) {
 	if c.conn == nil { // refused
 		return slices.DeleteFunc(lines, func(l string) bool { return !strings.HasPrefix(l, "E ") }), nil
 	}
-	// In which order a server reports its parameters at login is nowhere said.
-	first := slices.IndexFunc(lines, isParameter)
-	after := first + slices.IndexFunc(lines[first:], func(l string) bool { return !isParameter(l) })
-	slices.Sort(lines[first:after])
+	sortParameters(lines)
+	c.anyOrder = !slices.ContainsFunc(lines, alphabetical.MatchString)
 	c.veil.login = false
 	c.due.send([]message{acquaint})
 	more, err := c.converse([]message{acquaint})
 	return append(lines, more...), err
 }
 
-func isParameter(line string) bool { return strings.HasPrefix(line, "S ") }
+// alphabetical matches the versions that report changed parameters by the alphabet, as the proxy does
+// with those that it has held back. Later ones report the last changed first.
+var alphabetical = regexp.MustCompile(`^S "server_version\\x001[45]\.`)
+
+// sortParameters sorts those that are reported in a row: the protocol says nothing of their order.
+func sortParameters(lines []string) {
+	first := 0
+	for i, line := range lines {
+		if !strings.HasPrefix(line, "S ") {
+			slices.Sort(lines[first:i])
+			first = i + 1
+		}
+	}
+}
 
 // converse sends messages and reads until nothing is due, or the connection ends.
 func (c *client) converse(messages []message) (lines []string, err error) {

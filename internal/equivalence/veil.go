@@ -32,6 +32,7 @@ const firstOwnOID = 16384
 //     reads the client's messages has to say it;
 //   - the same at login, and what comes before a refusal: whether a server says that
 //     the password is right before or after it finds that a parameter is wrong;
+//   - the order of parameters that are reported together, at login and from PostgreSQL 16 on;
 //   - ParameterStatus of lsnproxy.token, which no server sends.
 type veil struct {
 	login   bool
