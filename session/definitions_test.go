@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
@@ -224,5 +226,22 @@ func TestDefinitionsOfLargeDatabase(t *testing.T) {
 		must(t, conn, sql)
 		eventually(t, sql, func() bool { return shown(t, conn, "SHOW lsnproxy.pinned") == "temporary object" })
 		must(t, conn, "SELECT * FROM left_behind")
+	}
+}
+
+// Who rushes in waits for the first catalog, and is served without if that does not come.
+func TestRushBeforeTheFirstCatalog(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{})
+	p := startProxy(t, c, nil)
+	p.awaitFollowers(t, 0)
+	must(t, direct(t, c.Leader()), "begin", "lock pg_catalog.pg_policy")
+	begun := time.Now()
+	client := p.dialRaw(t, nil)
+	for range 20 {
+		client.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	}
+	if took := time.Since(begun); took < 500*time.Millisecond {
+		t.Errorf("all were through after %v: none has waited", took)
 	}
 }

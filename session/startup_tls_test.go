@@ -135,7 +135,7 @@ func TestTLSWithLibpq(t *testing.T) {
 		got := string(out)
 		if err == nil && strings.Contains(got, "\n42\n") {
 			got = "plain"
-			if bytes.Contains(out, []byte("SSL connection (protocol: TLSv1.3")) {
+			if bytes.Contains(out, []byte("TLSv1.3")) { // in a sentence, or from psql 18 on in a table
 				got = "TLS"
 			}
 		}
