@@ -73,11 +73,10 @@ demo: build
 	scripts/install.sh postgres
 	bin/lsnproxy demo $(ARGS)
 
-# Two packages at a time: much of a test's time is waiting for its servers. The longest go first.
-# Compiling before that (go list -export) keeps all cores busy then, and links nothing twice. What
-# only computes gets the time that they leave. What vet says is for make lint. A program with the race
-# detector sleeps for a second before it exits, unless told otherwise. .ci/run has TEST note how long
-# each test takes.
+# Two packages at a time, and what needs no race detector beside them. The longest goes first, then
+# those that mostly wait and so leave time for that. Compiling before (go list -export) keeps all
+# cores busy, and links nothing twice. What vet says is for make lint. A program with the race detector
+# sleeps for a second before it exits, unless told otherwise. .ci/run has TEST note how long each test takes.
 TEST := go test
 test:
 	scripts/install.sh gcc postgres pgbouncer
@@ -85,7 +84,8 @@ test:
 	$(MAKE) -j2 test-raced test-meanwhile
 
 test-raced:
-	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' ./session ./cmd/lsnproxy ./failover ./...
+	GORACE=atexit_sleep_ms=100 $(TEST) -race -vet=off -p 2 -timeout 25m -skip '$(SIMULATIONS)|$(ALLOCATIONS)' \
+		./session ./election ./pgcluster ./pool ./lagwatch ./cmd/lsnproxy ./failover ./reactor ./bench ./...
 
 test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
