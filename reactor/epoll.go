@@ -6,21 +6,23 @@ import (
 	"cmp"
 	"os"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
-// wakeSlot is the slot number under which the eventfd is registered.
-const wakeSlot = ^uint32(0)
+// The slot numbers under which the eventfd and the alarm are registered.
+const (
+	wakeSlot = ^uint32(iota)
+	alarmSlot
+)
 
 // epoll is the kernel interface of every Linux. A socket is registered once,
 // edge-triggered, for both directions and for the peer's hang-up.
 type epoll struct {
 	fd      int
 	eventfd int
-	coarse  bool // no epoll_pwait2 here: timeouts are rounded up to milliseconds
+	alarm   alarm
 	raw     [128]unix.EpollEvent
 	events  [128]event
 	told    int // how many by the last wait
@@ -41,12 +43,14 @@ func newEpoll() (*epoll, error) {
 	k := &epoll{fd: fd, eventfd: eventfd}
 	// Edge-triggered, every write to the eventfd is an event of its own, and
 	// the count need never be read.
-	if err := k.add(eventfd, unix.EPOLLIN|unix.EPOLLET, key{slot: wakeSlot}); err != nil {
+	const edges = unix.EPOLLIN | unix.EPOLLET
+	if err = k.alarm.open(); err == nil {
+		err = cmp.Or(k.add(eventfd, edges, key{slot: wakeSlot}), k.add(k.alarm.fd, edges, key{slot: alarmSlot}))
+	}
+	if err != nil {
 		k.close()
 		return nil, err
 	}
-	_, errno := k.pwait2(k.raw[:1], 0)
-	k.coarse = errno != 0 && errno != unix.EINTR // before Linux 5.11, or a sandbox forbids it
 	k.texts, k.trails = make([]byte, 0, mostLetters*mostQueued), make(map[key]*trail)
 	k.aio.open()
 	return k, nil
@@ -59,6 +63,7 @@ func (k *epoll) close() {
 		}
 	}
 	k.aio.close()
+	k.alarm.close()
 	unix.Close(k.eventfd)
 	unix.Close(k.fd)
 }
@@ -95,11 +100,11 @@ func (k *epoll) detach(c *Conn) {
 
 func (k *epoll) wake() { wake(k.eventfd) }
 
-func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err error) {
+func (k *epoll) wait(until int64) (events []event, woken bool, err error) {
 	if len(k.letters) > 0 {
 		k.flush()
 	}
-	got, errno := k.poll(k.raw[:], timeout)
+	got, errno := k.poll(k.alarm.set(until))
 	if errno == unix.EINTR {
 		return nil, false, nil
 	}
@@ -109,8 +114,12 @@ func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err err
 	n := 0
 	for i := range k.raw[:got] {
 		e := &k.raw[i]
-		if uint32(e.Fd) == wakeSlot {
+		switch uint32(e.Fd) {
+		case wakeSlot:
 			woken = true
+			continue
+		case alarmSlot:
+			k.alarm.rang()
 			continue
 		}
 		k.events[n] = event{key{uint32(e.Fd), uint32(e.Pad)}, readinessOf(e.Events)}
@@ -123,32 +132,14 @@ func (k *epoll) wait(timeout time.Duration) (events []event, woken bool, err err
 	return k.events[:n], woken, nil
 }
 
-// poll waits for events. A wait that cannot block is not worth telling the
-// scheduler of.
-func (k *epoll) poll(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Errno) {
-	if timeout == 0 {
-		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
-			uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), 0, 0, 0)
+// poll fetches events, and may wait for the first.
+func (k *epoll) poll(wait bool) (int, unix.Errno) {
+	if !wait { // what cannot block is not worth telling the scheduler of
+		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), 0, 0, 0)
 		return int(n), errno
 	}
-	if timeout > 0 && !k.coarse {
-		return k.pwait2(raw, timeout)
-	}
-	ms := -1
-	if timeout > 0 {
-		ms = int(min((timeout+time.Millisecond-1)/time.Millisecond, 1<<30))
-	}
-	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd),
-		uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), uintptr(ms), 0, 0)
-	return int(n), errno
-}
-
-// pwait2 waits with a timeout in nanoseconds, which it takes as two 64-bit
-// numbers on every architecture.
-func (k *epoll) pwait2(raw []unix.EpollEvent, timeout time.Duration) (int, unix.Errno) {
-	ts := [2]int64{int64(timeout / time.Second), int64(timeout % time.Second)}
-	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT2, uintptr(k.fd),
-		uintptr(unsafe.Pointer(&raw[0])), uintptr(len(raw)), uintptr(unsafe.Pointer(&ts)), 0, 0)
+	const forever = ^uintptr(0) // -1
+	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever, 0, 0)
 	return int(n), errno
 }
 

@@ -5,7 +5,6 @@ package reactor
 import (
 	"slices"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"pgregory.net/rapid"
@@ -60,45 +59,6 @@ func TestTimersAgainstAList(t *testing.T) {
 			},
 		})
 	})
-}
-
-// Both ways to wait end neither early nor, if the machine has time for us, much
-// late, and a wake-up that came before the wait ends it at once.
-func TestEpollTimeouts(t *testing.T) {
-	for _, coarse := range []bool{false, true} {
-		k, err := newEpoll()
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer k.close()
-		if k.coarse {
-			t.Log("no epoll_pwait2 here")
-		}
-		k.coarse = k.coarse || coarse
-		for _, d := range []time.Duration{0, 300 * time.Microsecond, 3 * time.Millisecond} {
-			shortest := time.Hour
-			for tries := 0; tries < 20 && shortest > d+200*time.Millisecond; tries++ {
-				start := time.Now()
-				events, woken, err := k.wait(d)
-				if len(events) != 0 || woken || err != nil {
-					t.Errorf("wait: %v, %v, %v", events, woken, err)
-				}
-				shortest = min(shortest, time.Since(start))
-			}
-			if shortest < d || shortest > d+200*time.Millisecond {
-				t.Errorf("coarse=%v: waited %v for %v", coarse, shortest, d)
-			}
-		}
-		for range 3 { // the event of each wake is told once, though nothing reads the eventfd
-			k.wake()
-			if events, woken, err := k.wait(time.Minute); len(events) != 0 || !woken || err != nil {
-				t.Errorf("wait: %v, %v, %v", events, woken, err)
-			}
-			if _, woken, _ := k.wait(0); woken {
-				t.Error("told of a wake-up twice")
-			}
-		}
-	}
 }
 
 // Whoever asks crypto/tls for answers all the time, as for new keys, and reads none is given up.

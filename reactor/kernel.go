@@ -3,8 +3,6 @@
 package reactor
 
 import (
-	"time"
-
 	"golang.org/x/sys/unix"
 )
 
@@ -19,10 +17,10 @@ type kernel interface {
 	// detach ends the reports; events already on their way may still come. What
 	// the kernel interface has of c's bytes by then, c keeps in its luggage.
 	detach(c *Conn)
-	// wait tells what has happened, waiting up to timeout for the first event
-	// (negative: without limit, 0: not at all). The events are good until the
-	// next wait. woken says that wake was called since the last one.
-	wait(timeout time.Duration) (events []event, woken bool, err error)
+	// wait tells what has happened. It waits for the first event until an instant at
+	// most, or noLimit, or noWait. The events are good until the next wait. woken says
+	// that wake was called since the last one.
+	wait(until int64) (events []event, woken bool, err error)
 	// wake makes the present or the next wait return; any goroutine.
 	wake()
 	// read and write never block: EAGAIN, or less written than asked, means not

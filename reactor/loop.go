@@ -51,7 +51,7 @@ type Loop struct {
 	started, finished atomic.Uint64
 	count             counters
 	scheduled         int64 // instant of the last pass through the Go scheduler
-	clock             int64 // instant at which the present task went on
+	clock             int64 // instant at which the turn began, or its last task parked or ended
 	courtesy          *courtesy
 	residents         int   // of tasks, those that are none in flight
 	stallsLogged      int64 // instant of the last log line about a stall
@@ -144,6 +144,7 @@ func (l *Loop) turns() {
 	}()
 	for {
 		l.drain()
+		l.clock = now()
 		l.expire()
 		l.resumeQueued()
 		if l.over() {
@@ -152,7 +153,7 @@ func (l *Loop) turns() {
 		l.reschedule()
 		l.poll()
 	}
-	_, _, _ = l.kernel.wait(0) // what was put off to the next wait
+	_, _, _ = l.kernel.wait(noWait) // what was put off to the next wait
 	for _, t := range l.pool {
 		t.stop()
 	}
@@ -178,8 +179,8 @@ const slice = 8 * time.Millisecond
 // is not done more often, because a goroutine that keeps to its thread passes by
 // way of another thread: that is four calls of futex and two switches.
 func (l *Loop) reschedule() {
-	if at := now(); at-l.scheduled >= int64(slice) {
-		l.scheduled = at
+	if l.clock-l.scheduled >= int64(slice) {
+		l.scheduled = l.clock
 		l.count.courteous.Store(l.courtesy.observe(len(l.tasks) - l.residents))
 		runtime.Gosched()
 	}
@@ -253,11 +254,7 @@ func (l *Loop) call(fn func()) {
 
 // expire resumes the tasks whose deadline has come.
 func (l *Loop) expire() {
-	if len(l.timers) == 0 {
-		return
-	}
-	at := now()
-	for len(l.timers) > 0 && l.timers[0].at <= at {
+	for len(l.timers) > 0 && l.timers[0].at <= l.clock {
 		t := l.timers[0].task
 		l.timers.remove(t)
 		l.rouse(t, Deadline)
@@ -275,18 +272,16 @@ func (l *Loop) resumeQueued() {
 		return
 	}
 	l.count.runnable.Store(int64(len(l.queue) - l.head))
-	before := now()
 	for n := 0; l.head < len(l.queue) && n < maxResumes; n++ {
 		next := l.queue[l.head]
 		l.queue[l.head] = runnable{}
 		l.head++
-		l.clock = before
+		before := l.clock
 		runner := l.resume(next)
-		after := now()
-		if ran := time.Duration(after - before); ran > l.engine.options.Stall {
-			l.stalled(runner, ran, after)
+		l.clock = now()
+		if ran := time.Duration(l.clock - before); ran > l.engine.options.Stall {
+			l.stalled(runner, ran, l.clock)
 		}
-		before = after
 	}
 	left := copy(l.queue, l.queue[l.head:])
 	clear(l.queue[left:])
@@ -391,7 +386,7 @@ func (l *Loop) stalled(r Runner, ran time.Duration, at int64) {
 // poll asks the kernel what has become ready, and waits if there is nothing
 // else to do.
 func (l *Loop) poll() {
-	events, woken, err := l.kernel.wait(l.timeout())
+	events, woken, err := l.kernel.wait(l.limit())
 	if err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // the descriptor is ours: a broken invariant
 	}
@@ -408,22 +403,16 @@ func (l *Loop) poll() {
 	}
 }
 
-// timeout is how long the kernel may wait: not at all if something was asked
+// limit is until when the kernel may wait: not at all if something was asked
 // for meanwhile. From here until drain, post wakes the kernel.
-func (l *Loop) timeout() time.Duration {
+func (l *Loop) limit() int64 {
 	if len(l.queue)+len(l.later) > 0 {
-		return 0
+		return noWait
 	}
 	l.mu.Lock()
-	l.asleep = len(l.posted) == 0 && !l.engine.ended.Load()
-	asleep := l.asleep
-	l.mu.Unlock()
-	switch at := l.timers.next(); {
-	case !asleep:
-		return 0
-	case at == 0:
-		return -1
-	default:
-		return time.Duration(max(0, at-now()))
+	defer l.mu.Unlock()
+	if l.asleep = len(l.posted) == 0 && !l.engine.ended.Load(); !l.asleep {
+		return noWait
 	}
+	return l.timers.next()
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"sync/atomic"
 	"syscall"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -37,7 +36,6 @@ const (
 		1<<13 // IORING_SETUP_DEFER_TASKRUN, which is the youngest: Linux 6.1
 
 	enterGetEvents = 1 << 0
-	enterExtArg    = 1 << 3
 
 	registerEnable  = 12 // IORING_REGISTER_ENABLE_RINGS
 	registerBuffers = 22 // IORING_REGISTER_PBUF_RING
@@ -95,13 +93,6 @@ type ring struct {
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion
-
-	timeout [2]int64
-	wait    struct { // io_uring_getevents_arg
-		_       uint64
-		_, _    uint32
-		timeout uint64
-	}
 }
 
 func newRing() (*ring, error) {
@@ -168,30 +159,18 @@ func (r *ring) submit() {
 	}
 }
 
-// enter submits what was put, and waits for a completion up to timeout (negative: without
-// limit, 0: not at all).
-func (r *ring) enter(timeout time.Duration) unix.Errno {
+// enter submits what was put, and waits until there are so many completions at least.
+func (r *ring) enter(least uintptr) unix.Errno {
 	atomic.StoreUint32(r.sqTail, r.tail)
-	least := uintptr(1)
-	r.wait.timeout = 0
-	switch {
-	case timeout == 0:
-		least = 0
-	case timeout > 0:
-		r.timeout = [2]int64{int64(timeout / time.Second), int64(timeout % time.Second)}
-		r.wait.timeout = uint64(uintptr(unsafe.Pointer(&r.timeout)))
-	}
 	enter := syscall.Syscall6
-	if timeout == 0 { // what cannot block is not worth telling the scheduler of
+	if least == 0 { // what cannot block is not worth telling the scheduler of
 		enter = syscall.RawSyscall6
 	}
-	// What it points to lies in r, which does not move.
-	n, _, errno := enter(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least,
-		enterGetEvents|enterExtArg, uintptr(unsafe.Pointer(&r.wait)), unsafe.Sizeof(r.wait))
+	n, _, errno := enter(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least, enterGetEvents, 0, 0)
 	switch errno {
 	case 0:
 		r.sent += uint32(n)
-	case unix.ETIME, unix.EINTR, unix.EAGAIN, unix.EBUSY: // nothing was submitted, or the kernel is short of memory
+	case unix.EINTR, unix.EAGAIN, unix.EBUSY: // nothing was submitted, or the kernel is short of memory
 		return 0
 	}
 	return errno

@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"fmt"
 	"os"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -31,6 +30,7 @@ const (
 type uring struct {
 	*ring
 	eventfd int
+	alarm   alarm
 	sockets []stream // by slot
 	events  []event  // for the next wait
 	told    []event  // by the last one
@@ -95,6 +95,7 @@ type parcel struct {
 const (
 	aboutNothing = iota << 56
 	aboutWake
+	aboutAlarm
 	aboutInput
 	aboutHangUp
 	aboutParcel
@@ -113,6 +114,10 @@ func newUring() (*uring, error) {
 		return nil, err
 	}
 	k := &uring{ring: r, eventfd: -1, batch: 1, outbox: make([]byte, 0, outboxSize), trails: map[uint64][]byte{}, accepted: map[key][]int{}}
+	if err := k.alarm.open(); err != nil {
+		k.close()
+		return nil, err
+	}
 	if k.eventfd, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
 		k.close()
 		return nil, os.NewSyscallError("eventfd", err)
@@ -140,6 +145,7 @@ func newUring() (*uring, error) {
 
 func (k *uring) close() {
 	k.ring.close()
+	k.alarm.close()
 	if k.eventfd >= 0 {
 		unix.Close(k.eventfd)
 	}
@@ -152,12 +158,13 @@ func (k *uring) begin() {
 	if err := k.register(registerEnable, nil, 0); err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // it is ours, and was made to be enabled
 	}
-	k.hearWake()
+	k.hear(k.eventfd, aboutWake)
+	k.hear(k.alarm.fd, aboutAlarm)
 }
 
-// hearWake makes each write to the eventfd a completion; the count need never be read.
-func (k *uring) hearWake() {
-	k.put(request{op: opPoll, fd: int32(k.eventfd), length: multiPoll, opFlags: unix.POLLIN, data: aboutWake})
+// hear makes each event of the eventfd or the alarm a completion; the count need never be read.
+func (k *uring) hear(fd int, about uint64) {
+	k.put(request{op: opPoll, fd: int32(fd), length: multiPoll, opFlags: unix.POLLIN, data: about})
 }
 
 func (k *uring) wake() { wake(k.eventfd) }
@@ -234,7 +241,7 @@ func (k *uring) detach(c *Conn) {
 	}
 	s.leaving = true
 	for s.armed || s.watched || s.full {
-		k.enter(-1)
+		k.enter(1)
 	}
 	if unsent := k.trails[trail]; s.first != 0 || len(unsent) > 0 {
 		if c.luggage == nil {
@@ -408,20 +415,21 @@ func (k *uring) trail(id key, s *stream, p []byte) {
 // address is where b lies. The collector moves nothing but stacks.
 func address(b []byte) uint64 { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }
 
-func (k *uring) wait(timeout time.Duration) ([]event, bool, error) {
-	if len(k.events) > 0 || k.woken {
-		timeout = 0
+func (k *uring) wait(until int64) ([]event, bool, error) {
+	if len(k.events) == 0 && !k.woken && k.alarm.set(until) {
+		k.enter(1)
+	} else {
+		k.enter(0)
 	}
-	k.enter(timeout)
 	k.events, k.told = k.told[:0], k.events
 	woken := k.woken
 	k.woken = false
 	return k.told, woken, nil
 }
 
-// enter submits requests, waits for completions and sees to them.
-func (k *uring) enter(timeout time.Duration) {
-	if errno := k.ring.enter(timeout); errno != 0 {
+// enter submits requests, waits for so many completions at least, and sees to them.
+func (k *uring) enter(least uintptr) {
+	if errno := k.ring.enter(least); errno != 0 {
 		panic(fmt.Sprintf("reactor: io_uring_enter: %v", errno)) // the descriptor is ours: a broken invariant
 	}
 	sent := k.sent == k.tail
@@ -448,7 +456,13 @@ func (k *uring) complete(c completion) {
 	case aboutWake:
 		k.woken = true
 		if c.flags&moreToCome == 0 {
-			k.hearWake()
+			k.hear(k.eventfd, about)
+		}
+		return
+	case aboutAlarm:
+		k.alarm.rang()
+		if c.flags&moreToCome == 0 {
+			k.hear(k.alarm.fd, about)
 		}
 		return
 	case aboutParcel:

@@ -42,7 +42,7 @@ func (k *uring) stopAccepting(ln *Conn) (fds []int) {
 		k.cancel(ln.key.data(aboutArrival))
 	}
 	for s.armed {
-		k.enter(-1)
+		k.enter(1)
 	}
 	fds = k.accepted[ln.key]
 	delete(k.accepted, ln.key)

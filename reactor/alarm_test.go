@@ -1,0 +1,56 @@
+//go:build linux
+
+package reactor
+
+import (
+	"runtime"
+	"testing"
+	"time"
+)
+
+// A wait ends at its limit, whatever those before have left the alarm set to. A wake-up that came
+// before it ends it at once.
+func TestWaitsEnd(t *testing.T) {
+	t.Run("epoll", func(t *testing.T) {
+		k, err := newEpoll()
+		if err != nil {
+			t.Fatal(err)
+		}
+		waitsEnd(t, k)
+	})
+	t.Run("io_uring", func(t *testing.T) {
+		k, err := newUring()
+		if err != nil {
+			t.Skipf("no io_uring here: %v", err)
+		}
+		waitsEnd(t, k)
+	})
+}
+
+func waitsEnd(t *testing.T, k kernel) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	defer k.close()
+	defer time.AfterFunc(20*time.Second, k.wake).Stop() // for one that does not end
+	k.begin()
+	wait := func(until int64, want bool) {
+		t.Helper()
+		if events, woken, err := k.wait(until); len(events) != 0 || woken != want || err != nil {
+			t.Fatalf("wait: %v, woken: %v, %v", events, woken, err)
+		}
+	}
+	for _, before := range []time.Duration{time.Hour, time.Millisecond, 0} {
+		for _, d := range []time.Duration{0, 300 * time.Microsecond, 5 * time.Millisecond} {
+			k.wake()
+			wait(now()+int64(before), true)
+			wait(noWait, false) // each wake-up is told once, though nothing reads the eventfd
+			until, waits := now()+int64(d), 1
+			for wait(until, false); now() < until; waits++ {
+				wait(until, false)
+			}
+			if waits > 10 { // signals end them, too
+				t.Errorf("%d waits for %v, behind one for %v", waits, d, before)
+			}
+		}
+	}
+}
