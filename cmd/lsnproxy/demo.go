@@ -139,12 +139,15 @@ func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
 	}
 }
 
+// startCluster is a variable for the tests, which start many demos and spare them initdb.
+var startCluster = pgcluster.Start
+
 func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	o := pgcluster.Options{Followers: d.followers, Dir: d.dir, PGBin: d.pgBin, ApplyDelay: d.applyDelay}
 	if d.secure {
 		o.TLS, o.HBA = true, []string{pgcluster.DemandSCRAM}
 	}
-	if d.cluster, err = pgcluster.Start(ctx, o); err != nil {
+	if d.cluster, err = startCluster(ctx, o); err != nil {
 		return err
 	}
 	if d.secure {

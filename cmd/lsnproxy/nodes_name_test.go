@@ -29,10 +29,7 @@ type service struct {
 
 func newService(t *testing.T) *service {
 	t.Helper()
-	s, was := &service{t: t, dns: pgtest.NewDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}, net.DefaultResolver
-	net.DefaultResolver = s.dns.Resolver()
-	t.Cleanup(func() { net.DefaultResolver = was })
-	return s
+	return &service{t: t, dns: ownDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}
 }
 
 // at has a server be found at an address.

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -23,9 +22,7 @@ import (
 // as it is, and without it there is no start.
 func TestNodesByRecord(t *testing.T) {
 	const record = "_postgresql._tcp.example.org"
-	dns, was := pgtest.NewDNS(t), net.DefaultResolver
-	net.DefaultResolver = dns.Resolver()
-	t.Cleanup(func() { net.DefaultResolver = was })
+	dns := ownDNS(t)
 	c := mustLoad(t, source{nodes: []string{record}, set: []string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}})
 	if _, err := startProxy(c, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), record) {
 		t.Fatalf("a record that is not there: %v", err)

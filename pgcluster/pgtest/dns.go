@@ -57,7 +57,7 @@ func NewDNS(t testing.TB) *DNS {
 // Resolver asks this server and no other.
 func (d *DNS) Resolver() *net.Resolver {
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{Resolver: &net.Resolver{}}).DialContext(ctx, "udp", d.conn.LocalAddr().String())
+		return new(net.Dialer).DialContext(ctx, "udp", d.conn.LocalAddr().String())
 	}}
 }
 
