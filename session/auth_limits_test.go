@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
@@ -78,15 +79,14 @@ func TestLimitsBeforeProof(t *testing.T) {
 func TestStrangers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Strangers = 3 })
-	eventually(t, "silent clients are sent away", func() bool {
+	for range 20 {
 		dialTCP(t, p.addr)
-		conn := p.connect(t, "")
-		must(t, conn, "select 1")
-		return p.server.Stat().StrangersDropped > 3
-	})
-	if n := p.server.Stat().Strangers; n > 100 {
-		t.Errorf("%d strangers", n)
 	}
+	eventuallyWithin(t, 30*time.Second, "silent clients are sent away", func() bool { // sooner than by the login's timeout
+		must(t, p.connect(t, ""), "select 1")
+		st := p.server.Stat()
+		return st.StrangersDropped >= 17 && st.Strangers <= 3
+	})
 }
 
 // TestGuessing has somebody try passwords.

@@ -236,7 +236,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	must(t, locker, "begin", "lock table locked_later")
 	must(t, leader, "vacuum pinned", "create table flushed()")
 	eventually(t, "replay waits for the page", func() bool {
-		return count(t, follower, "select count(*) from pg_stat_activity where wait_event = 'BufferPin'") == 1
+		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // the name from 19 on
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGCONT))
 	eventually(t, "the read is run again", func() bool { return p.server.Stat().Replays["40P01"] > before })
