@@ -39,17 +39,28 @@ func waitsEnd(t *testing.T, k kernel) {
 			t.Fatalf("wait: %v, woken: %v, %v", events, woken, err)
 		}
 	}
+	late := func(before, d time.Duration) time.Duration {
+		k.wake()
+		wait(now()+int64(before), true)
+		wait(noWait, false) // each wake-up is told once, though nothing reads the eventfd
+		until, waits := now()+int64(d), 1
+		for wait(until, false); now() < until; waits++ {
+			wait(until, false)
+		}
+		if waits > 10 { // signals end them, too
+			t.Errorf("%d waits for %v, behind one for %v", waits, d, before)
+		}
+		return time.Duration(now() - until)
+	}
+	const tolerance = 200 * time.Millisecond
 	for _, before := range []time.Duration{time.Hour, time.Millisecond, 0} {
 		for _, d := range []time.Duration{0, 300 * time.Microsecond, 5 * time.Millisecond} {
-			k.wake()
-			wait(now()+int64(before), true)
-			wait(noWait, false) // each wake-up is told once, though nothing reads the eventfd
-			until, waits := now()+int64(d), 1
-			for wait(until, false); now() < until; waits++ {
-				wait(until, false)
+			least := time.Hour
+			for try := 0; try < 20 && least > tolerance; try++ { // the machine may have no time for us
+				least = min(least, late(before, d))
 			}
-			if waits > 10 { // signals end them, too
-				t.Errorf("%d waits for %v, behind one for %v", waits, d, before)
+			if least > tolerance {
+				t.Errorf("a wait for %v, behind one for %v, ends %v late", d, before, least)
 			}
 		}
 	}

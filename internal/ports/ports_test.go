@@ -34,3 +34,16 @@ func TestFree(t *testing.T) {
 		}
 	}
 }
+
+func TestNextPassesOverWhatIsTaken(t *testing.T) {
+	taken := Next()
+	stream, err := net.Listen("tcp4", address(taken))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stream.Close()
+	tried.Store(tried.Load() - 1) // it is its turn again
+	if port := Next(); port == taken || !Free(port) {
+		t.Errorf("port %d is not free; %d was taken", port, taken)
+	}
+}
