@@ -33,12 +33,16 @@ type shutdown struct {
 	loads     sync.WaitGroup // what runs in the background
 }
 
-// Refuse lets no new clients in any more, and those go who wait in a pause. The others stay.
-func (s *Server) Refuse() {
-	s.refusing.Store(true)
+func (s *shutdown) stopAccepting() {
 	for _, stop := range s.listeners {
 		stop()
 	}
+}
+
+// Refuse lets no new clients in any more, and those go who wait in a pause. The others stay.
+func (s *Server) Refuse() {
+	s.refusing.Store(true)
+	s.stopAccepting()
 	s.wakeBarred()
 }
 
@@ -58,9 +62,7 @@ func (s *Server) Close(grace time.Duration) { s.drain(grace/2, grace) }
 func (s *Server) drain(urgent, grace time.Duration) {
 	begun := time.Now()
 	s.closing.Store(true)
-	for _, stop := range s.listeners {
-		stop()
-	}
+	s.stopAccepting()
 	s.onEachLoop(func(h *loopSessions) {
 		for x := range h.sessions {
 			if x.relaying || x.barred { // who waits for nobody's transaction

@@ -31,9 +31,7 @@ type succession struct {
 // HandOver accepts no more clients, and has another process take those that are there. It returns
 // at once. Close has to follow, when nobody is left or when the others have had time enough.
 func (s *Server) HandOver(to Successor) {
-	for _, stop := range s.listeners {
-		stop()
-	}
+	s.stopAccepting()
 	s.overlaps.Store(true)
 	s.successor.Store(&to)
 	s.loads.Go(func() { // ends with the server's context; Close waits for it

@@ -83,11 +83,13 @@ func (g gate) Shutdown(wait admin.Awaited) error {
 	if wait == admin.AwaitNothing {
 		return syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 	}
+	if g.p.stage.Load() == serving {
+		g.p.server.Refuse() // before /readyz says so
+	}
 	if !g.p.stage.CompareAndSwap(serving, stopping) {
 		return errors.New("the proxy is shutting down already")
 	}
 	g.p.log.Info("no new clients are let in", "command", "SHUTDOWN "+wait)
-	g.p.server.Refuse()
 	g.p.working.Go(func() { // ends with the proxy, which waits for it
 		if g.await(wait) == nil {
 			_ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
