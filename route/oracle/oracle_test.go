@@ -61,13 +61,13 @@ func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 	if err == nil {
 		f = factsOf(tree)
 	}
-	y.mu.Lock()
-	defer y.mu.Unlock()
 	for _, b := range benches {
 		class := route.Classify([]byte(sql), true, b.catalog)
+		y.mu.Lock()
 		if y.texts++; err == nil {
 			b.compare(t, y, sql, class, tree, f)
 		}
+		y.mu.Unlock()
 	}
 }
 
