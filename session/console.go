@@ -56,7 +56,7 @@ func (s *session) console(startup wire.Startup) error {
 		return err
 	}
 	s.noteConnected()
-	if _, err := s.client.Write(s.appendHello(nil, greetingOf(c.params()))); err != nil {
+	if _, err := s.client.Write(s.appendHello(nil, greetingOf(c.params()).with(nil))); err != nil {
 		return errEnd
 	}
 	for {

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -14,31 +13,31 @@ import (
 // greeting is what clients are told when they connect, but for what they bring, and what
 // their sessions begin with.
 type greeting struct {
-	reported []reportedParam
+	reported []string // the parameters that servers report, as they write them
 	dialect  dialect
 	settings *backend.Settings
 
-	mu    sync.Mutex
-	alike map[string]*backend.Settings // of those who bring something, by that
+	mu       sync.Mutex
+	openings map[string]*opening // by what clients bring
 }
 
-// reportedParam is a parameter that servers report.
-type reportedParam struct {
-	wire.Param
-	setting string // its name in lower case
+// opening is a greeting with what a client has brought. Those who bring the same share one.
+type opening struct {
+	settings *backend.Settings
+	dialect  dialect
+	meaning  string // of the settings, for statements
+	told     []byte // ParameterStatus of all that servers report
 }
 
 // greetingOf makes a greeting of what a server has reported.
 func greetingOf(params map[string]string) *greeting {
-	g := &greeting{dialect: usualDialect, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
-	for _, name := range sortedKeys(params) {
-		value := params[name]
+	g := &greeting{reported: sortedKeys(params), dialect: usualDialect, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
+	for name, value := range params {
 		if name == "in_hot_standby" {
 			value = "off" // the session as a whole can write
 		}
 		g.dialect.note(name, value)
 		g.settings.Begun[strings.ToLower(name)] = value
-		g.reported = append(g.reported, reportedParam{wire.Param{Name: name, Value: value}, strings.ToLower(name)})
 	}
 	return g
 }
@@ -120,10 +119,32 @@ func speaksItself(params map[string]string) bool {
 	return true
 }
 
-// settingsWith returns the settings that a session begins with. Those who bring the same
-// share them.
+// with returns the opening of a client that brings these settings.
+func (g *greeting) with(brought map[string]string) *opening {
+	key := inOrder(brought)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if o := g.openings[key]; o != nil {
+		return o
+	}
+	o := &opening{settings: g.settingsWith(brought), dialect: g.dialect}
+	o.meaning = meaningOf(o.settings)
+	for name, value := range brought {
+		o.dialect.note(name, value)
+	}
+	for _, name := range g.reported {
+		o.told = wire.AppendParameterStatus(o.told, name, o.settings.Of(strings.ToLower(name)))
+	}
+	if g.openings == nil || len(g.openings) >= maxGreetings {
+		g.openings = make(map[string]*opening)
+	}
+	g.openings[key] = o
+	return o
+}
+
+// settingsWith returns the settings that a session begins with.
 func (g *greeting) settingsWith(brought map[string]string) *backend.Settings {
-	own := make(map[string]string) // on the stack, as a rule
+	own := make(map[string]string)
 	for name, value := range brought {
 		if base, known := g.settings.Base(name); !known || base != value {
 			own[name] = value
@@ -132,18 +153,5 @@ func (g *greeting) settingsWith(brought map[string]string) *backend.Settings {
 	if len(own) == 0 {
 		return g.settings
 	}
-	key := inOrder(own)
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	s := g.alike[key]
-	if s == nil {
-		kept := make(map[string]string, len(own))
-		maps.Copy(kept, own)
-		s = &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: kept, Values: kept}
-		if g.alike == nil || len(g.alike) >= maxGreetings {
-			g.alike = make(map[string]*backend.Settings)
-		}
-		g.alike[key] = s
-	}
-	return s
+	return &backend.Settings{Begun: g.settings.Begun, Others: g.settings.Others, Brought: own, Values: own}
 }

@@ -217,13 +217,11 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	if err := s.srv.register(s, policy, startup.Version >= wire.Version32); err != nil {
 		return err
 	}
-	s.dialect, s.settings = g.dialect, g.settingsWith(brought)
-	for name, value := range brought {
-		s.dialect.note(name, value)
-	}
+	o := g.with(brought)
+	s.dialect, s.settings = o.dialect, o.settings
+	s.noteSettings(o.meaning)
 	s.mode = policy.Mode
 	s.db, s.user = s.srv.enter(s.access.login)
-	s.settingsChanged()
 	for name, value := range g.settings.Values { // that a trigger has set
 		if _, reported := g.settings.Begun[name]; reported {
 			s.inform(name, value)
@@ -233,7 +231,7 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	s.noteConnected()
 	room := s.loop.Borrow()
 	defer s.loop.Return(room)
-	hello := s.appendHello(room[:0], g)
+	hello := s.appendHello(room[:0], o)
 	if tokens != nil {
 		admitted := len(wire.AppendAuthenticationOk(nil))
 		if _, err := s.client.Write(hello[:admitted]); err != nil { // it takes no notice before
@@ -251,15 +249,8 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 }
 
 // appendHello appends all that a client is told before its first request.
-func (s *session) appendHello(hello []byte, g *greeting) []byte {
-	hello = wire.AppendAuthenticationOk(hello)
-	for _, p := range g.reported {
-		value := p.Value
-		if s.settings != nil { // else it is no session of its own
-			value = s.settings.Of(p.setting)
-		}
-		hello = wire.AppendParameterStatus(hello, p.Name, value)
-	}
+func (s *session) appendHello(hello []byte, o *opening) []byte {
+	hello = append(wire.AppendAuthenticationOk(hello), o.told...)
 	hello = wire.AppendBackendKeyData(hello, s.pid, []byte(s.key))
 	return wire.AppendReadyForQuery(hello, wire.Idle)
 }

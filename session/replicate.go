@@ -73,7 +73,7 @@ func (s *session) replicate(startup wire.Startup, c *claim) error {
 	}()
 	s.noteConnected()
 	greeting := greetingOf(conn.Params)
-	if _, err := s.client.Write(s.appendHello(nil, greeting)); err != nil {
+	if _, err := s.client.Write(s.appendHello(nil, greeting.with(nil))); err != nil {
 		return errEnd
 	}
 	return s.relayBoth(&up, &down)

@@ -302,21 +302,29 @@ func (s *session) aligned() bool {
 	return true
 }
 
+// meaningOf is what settings make of a statement.
+func meaningOf(settings *backend.Settings) string {
+	return setting.Meaning(func(name string) (string, bool) {
+		if value, ok := settings.Values[name]; ok || name == "session_authorization" {
+			return value, ok
+		}
+		return settings.Base(name) // which may have been another for those who came earlier
+	})
+}
+
+// noteSettings keeps at hand what each statement needs to know of the settings.
+func (s *session) noteSettings(meaning string) {
+	s.serializable = s.settings.Values["default_transaction_isolation"] == "serializable"
+	s.path, s.meaning = s.settings.Of("search_path"), meaning
+}
+
 // settingsChanged works out anew what follows from the settings. Statements that were
 // prepared under another search_path are prepared again where they are not known,
 // under the present settings, since a server looks up their names anew for it
 // (RevalidateCachedQuery in utils/cache/plancache.c). Nothing else changes them.
 func (s *session) settingsChanged() {
-	s.serializable = s.settings.Values["default_transaction_isolation"] == "serializable"
-	path := s.settings.Of("search_path")
-	same := s.path == path
-	s.meaning = setting.Meaning(func(name string) (string, bool) {
-		if value, ok := s.settings.Values[name]; ok || name == "session_authorization" {
-			return value, ok
-		}
-		return s.settings.Base(name) // which may have been another for those who came earlier
-	})
-	if s.path = path; same {
+	path := s.path
+	if s.noteSettings(meaningOf(s.settings)); s.path == path {
 		return
 	}
 	for name, st := range s.statements {
