@@ -5,11 +5,10 @@ WITH named AS (
   SELECT oid, nspname = 'pg_catalog' AS builtin
   FROM pg_catalog.pg_namespace
   WHERE nspname !~ '^pg_(temp|toast)'
-), routine AS (
-  SELECT p.*, n.builtin, l.lanname IN ('internal', 'c') AS compiled
+), routine AS NOT MATERIALIZED (
+  SELECT p.*, n.builtin, p.prolang IN (12, 13) AS compiled -- internal and c (pg_language.dat)
   FROM pg_catalog.pg_proc p
   JOIN named n ON n.oid = p.pronamespace
-  JOIN pg_catalog.pg_language l ON l.oid = p.prolang
 ), made AS (
   SELECT a.aggfnoid, max(p.provolatile::text) AS mark,
          string_agg(p.proname || '()', ' ') FILTER (WHERE NOT p.compiled) AS text
@@ -24,7 +23,7 @@ WITH named AS (
   JOIN named n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't'
 ), relation AS MATERIALIZED (
-  SELECT * FROM permanent WHERE true -- or those that are asked for
+  SELECT oid, relname, relkind, relpersistence FROM permanent WHERE true -- or those that are asked for
 ), held AS MATERIALIZED (
   -- Somebody has them, or wants them, for himself alone. To write out an expression or
   -- a query that names them would wait for him: they are marked instead.

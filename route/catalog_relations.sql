@@ -17,7 +17,7 @@ SELECT 'view', c.relname::text, CASE WHEN r.oid IS NULL THEN '' ELSE 'held' END,
        CASE WHEN r.oid IS NULL THEN coalesce(pg_catalog.pg_get_viewdef(c.oid), '') ELSE '' END
 FROM relation c
 LEFT JOIN (SELECT DISTINCT ev_class AS oid FROM pg_catalog.pg_rewrite WHERE oid IN (SELECT oid FROM held_rule)) r ON r.oid = c.oid
-WHERE c.relkind = 'v'
+WHERE c.relkind = 'v' -- all views
 UNION ALL
 SELECT 'policy', relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, '',
        CASE WHEN h.oid IS NULL THEN 'SELECT ' || pg_catalog.pg_get_expr(p.polqual, p.polrelid) ELSE '' END

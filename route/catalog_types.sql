@@ -10,11 +10,11 @@ FROM (SELECT oid AS whole, unnest(ARRAY[typbasetype, typelem]) AS part FROM pg_c
 JOIN pg_catalog.pg_type whole ON whole.oid = use.whole
 JOIN pg_catalog.pg_type part ON part.oid = use.part
 JOIN named n ON n.oid = part.typnamespace
-WHERE part.oid >= 16384 AND NOT n.builtin
+WHERE use.part >= 16384 AND NOT n.builtin
 UNION ALL
 SELECT DISTINCT 'signature', p.proname::text, '', t.typname::text, ''
 FROM routine p
 CROSS JOIN LATERAL unnest(p.prorettype || p.proargtypes::oid[]) AS used
 JOIN pg_catalog.pg_type t ON t.oid = used
 JOIN named n ON n.oid = t.typnamespace
-WHERE t.oid >= 16384 AND NOT n.builtin
+WHERE p.oid >= 16384 AND t.oid >= 16384 AND NOT n.builtin

@@ -10,6 +10,14 @@ import (
 // Any role may run it. Its rows have five columns of text, none of them null.
 var CatalogQuery = common + functionsPart + "UNION ALL\n" + relationsPart + "UNION ALL\n" + typesPart
 
+// SystemViewsQuery asks for the rows of CatalogQuery with the queries of PostgreSQL's own views, and
+// RestQuery for all others. The first is most of the work in a small database.
+var (
+	SystemViewsQuery = `SELECT 'view', relname::text, '', '', coalesce(pg_catalog.pg_get_viewdef(oid), '')
+FROM pg_catalog.pg_class WHERE relkind = 'v' AND oid < 16384`
+	RestQuery = strings.Replace(CatalogQuery, "-- all views", "AND c.oid >= 16384", 1)
+)
+
 // FunctionsQuery asks for the part of it that does not grow with the number of tables:
 // functions, operators and conversions.
 var FunctionsQuery = common + functionsPart

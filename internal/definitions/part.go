@@ -43,11 +43,15 @@ type asker func(sql string) ([][]string, error)
 
 // whole asks for everything.
 func whole(ask asker) (*part, error) {
-	rows, err := ask(route.CatalogQuery)
+	views, err := systemViews(ask)
 	if err != nil {
 		return nil, err
 	}
-	catalog, err := catalogOf(rows)
+	rows, err := ask(route.RestQuery)
+	if err != nil {
+		return nil, err
+	}
+	catalog, err := catalogOf(append(rows, views...))
 	return &part{catalog: catalog}, err
 }
 

@@ -21,7 +21,9 @@ type fake struct {
 
 func (f *fake) ask(sql string) (rows [][]string, err error) {
 	switch sql {
-	case route.CatalogQuery:
+	case editionQuery, route.SystemViewsQuery:
+		return nil, nil
+	case route.RestQuery:
 		f.asked = append(f.asked, "everything")
 		return f.functions, nil
 	case route.FunctionsQuery:

@@ -1,0 +1,39 @@
+package definitions
+
+import (
+	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/route"
+)
+
+// PostgreSQL's own views are the same in all databases and from one load to the next, unless somebody
+// has replaced one, as the notes of a minor release may ask. So they are written out only then.
+
+// editionQuery asks for what is different when they are.
+const editionQuery = `SELECT pg_catalog.version(), c.relname, r.xmin, pg_catalog.pg_column_size(r.ev_action)
+FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_class c ON c.oid = r.ev_class WHERE c.oid < 16384`
+
+type edition struct {
+	of   digest
+	rows [][]string
+}
+
+// lastEdition is the one that any Keeper was told last.
+var lastEdition atomic.Pointer[edition]
+
+// systemViews returns the answer to route.SystemViewsQuery, which must not be changed.
+func systemViews(ask asker) ([][]string, error) {
+	marks, err := ask(editionQuery) // first: what changes behind it is seen the next time
+	if err != nil {
+		return nil, err
+	}
+	of := digestOf(marks)
+	if last := lastEdition.Load(); last != nil && last.of == of {
+		return last.rows, nil
+	}
+	rows, err := ask(route.SystemViewsQuery)
+	if err == nil {
+		lastEdition.Store(&edition{of, rows})
+	}
+	return rows, err
+}
