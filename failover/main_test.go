@@ -234,7 +234,7 @@ func (w *watched) ask(i int, sql string) (string, error) {
 func (w *watched) shows(i int, sql, want string) {
 	w.t.Helper()
 	got := ""
-	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for begun := time.Now(); time.Since(begun) < time.Minute; pgtest.Pause(begun) {
 		value, err := w.ask(i, sql)
 		if got = value; err != nil {
 			got = err.Error() // a table may not have come yet

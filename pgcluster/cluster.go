@@ -176,6 +176,7 @@ func (c *Cluster) stop() error {
 			n.link.Close()
 		}
 	}
+	quit(servers)
 	var err error
 	switch {
 	case c.watchdog != nil:
@@ -216,20 +217,25 @@ func (c *Cluster) Followers() []*Node {
 // that with the newest timeline. While there is none (killed, and nothing
 // promoted yet), it is the one that was the leader last; never nil.
 func (c *Cluster) Leader() *Node {
+	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.standby() })
+	c.mu.Lock()
+	last := c.leader
+	c.mu.Unlock()
+	if len(candidates) == 0 || len(candidates) == 1 && candidates[0] == last {
+		return last // whatever it would answer
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	timelines := make([]uint32, len(c.nodes)) // 0: does not answer, or follows
-	_ = each(c.nodes, func(i int, n *Node) error {
-		if n.Running() {
-			timelines[i] = n.leads(ctx)
-		}
+	timelines := make([]uint32, len(candidates)) // 0: does not answer, or follows
+	_ = each(candidates, func(i int, n *Node) error {
+		timelines[i] = n.leads(ctx)
 		return nil
 	})
 	newest := slices.Max(timelines)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if newest > 0 {
-		c.leader = c.nodes[slices.Index(timelines, newest)]
+		c.leader = candidates[slices.Index(timelines, newest)]
 	}
 	return c.leader
 }
@@ -265,4 +271,20 @@ func (l *lockedWriter) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.w.Write(p)
+}
+
+// quit stops servers at once and gives them a moment to end. The watchdog would do so too, but looks
+// through all processes of the machine again and again meanwhile.
+func quit(servers []*server) {
+	for _, s := range servers {
+		_ = s.cmd.Process.Signal(Immediate.signal()) // it may have ended
+	}
+	late := time.After(200 * time.Millisecond)
+	for _, s := range servers {
+		select {
+		case <-s.done:
+		case <-late:
+			return
+		}
+	}
 }

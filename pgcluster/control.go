@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -49,6 +51,13 @@ func pause(ctx context.Context) error {
 	case <-time.After(5 * time.Millisecond):
 		return nil
 	}
+}
+
+// standby reports whether the node follows, as far as its files tell: a promotion removes this one
+// before anything is written.
+func (n *Node) standby() bool {
+	_, err := os.Stat(filepath.Join(n.DataDir(), "standby.signal"))
+	return err == nil
 }
 
 // leads returns the timeline the node writes on, or 0 if it follows or does not

@@ -175,6 +175,7 @@ func (n *Node) launch() (*server, error) {
 		"-c", "unix_socket_directories=",
 		"-c", "cluster_name="+n.name,
 		"-c", "primary_slot_name="+n.name)
+	cmd.Env = append(cmd.Env, "LD_BIND_NOW=1") // else each connection's process looks the same symbols up
 	var output io.Writer = n.cluster.log
 	if output == nil {
 		f, err := os.OpenFile(n.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)

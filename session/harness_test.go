@@ -183,11 +183,10 @@ func eventually(t testing.TB, what string, ok func() bool) {
 
 func eventuallyWithin(t testing.TB, within time.Duration, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(within); !ok(); {
-		if time.Now().After(end) {
+	for begun := time.Now(); !ok(); pgtest.Pause(begun) {
+		if time.Since(begun) > within {
 			t.Fatalf("not in time: %s", what)
 		}
-		time.Sleep(5 * time.Millisecond)
 	}
 }
 

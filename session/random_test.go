@@ -37,7 +37,7 @@ type act struct {
 func (st stage) play(t *testing.T, scene equivalence.Scene, a act) (diff *equivalence.Difference, unplayable error) {
 	t.Helper()
 	for _, n := range []*pgcluster.Node{st.oracle, st.cluster.Nodes()[0]} {
-		if err := equivalence.Reset(t.Context(), n.URL("postgres")); err != nil {
+		if err := scene.Reset(t.Context(), n.URL("postgres")); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -26,7 +26,7 @@ func TestServerIsLikeItself(t *testing.T) {
 		}
 		var answers [2]equivalence.Answers
 		for i := range answers {
-			if err := equivalence.Reset(t.Context(), leader.URL("postgres")); err != nil {
+			if err := scene.Reset(t.Context(), leader.URL("postgres")); err != nil {
 				t.Fatal(err)
 			}
 			var err error
@@ -44,7 +44,7 @@ func TestServerIsLikeItself(t *testing.T) {
 // two sessions with the same search_path are told otherwise.
 func TestFunctionNames(t *testing.T) {
 	leader := pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0]
-	if err := equivalence.Reset(t.Context(), leader.URL("postgres")); err != nil {
+	if err := equivalence.Scene(nil).Reset(t.Context(), leader.URL("postgres")); err != nil {
 		t.Fatal(err)
 	}
 	for called, want := range map[bool]string{false: "function fails(integer)", true: "function eq.fails(integer)"} {

@@ -3,6 +3,7 @@ package equivalence
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -43,7 +44,6 @@ grant select on all tables in schema eq to eq_one, eq_two;
 
 // own is what a session has for itself, and changes.
 const own = `
-drop schema if exists s%[1]d cascade;
 create schema s%[1]d;
 create table s%[1]d.t(a int primary key, b text);
 insert into s%[1]d.t select i, 'row ' || i from generate_series(1, 5) i;
@@ -54,8 +54,8 @@ grant all on schema s%[1]d to eq_one;
 grant all on s%[1]d.u to eq_one;
 `
 
-// Reset makes on the server at url what scenes begin with.
-func Reset(ctx context.Context, url string) error {
+// Reset makes on the server at url what the scene begins with: of the sessions' schemas those that it names.
+func (s Scene) Reset(ctx context.Context, url string) error {
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
 		return err
@@ -74,9 +74,13 @@ func Reset(ctx context.Context, url string) error {
 			return err
 		}
 	}
-	script := shared
+	script, text := shared, s.String()
 	for i := range MaxSessions {
-		script += fmt.Sprintf(own, i)
+		schema := fmt.Sprint("s", i)
+		script += "drop schema if exists " + schema + " cascade;"
+		if strings.Contains(text, schema) {
+			script += fmt.Sprintf(own, i)
+		}
 	}
 	_, err = conn.Exec(ctx, script+"select lo_unlink(oid) from pg_largeobject_metadata")
 	return err

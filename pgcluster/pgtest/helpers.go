@@ -50,9 +50,15 @@ func Soon(t testing.TB) context.Context {
 // Eventually waits for something that others bring about.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
+	for begun := time.Now(); !ok(); Pause(begun) {
+		if time.Since(begun) > time.Minute {
 			t.Fatalf("after a minute still not: %s", what)
 		}
 	}
+}
+
+// Pause sleeps between two looks for something that is waited for since begun. Looking takes the
+// processor from those who are to bring it about, so the pauses grow.
+func Pause(begun time.Time) {
+	time.Sleep(min(time.Millisecond+time.Since(begun)/4, 50*time.Millisecond))
 }
