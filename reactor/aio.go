@@ -3,6 +3,7 @@
 package reactor
 
 import (
+	"sync/atomic"
 	"syscall"
 	"unsafe"
 
@@ -13,10 +14,9 @@ import (
 // io_submit(2), which containers allow. On sockets there is nothing asynchronous about it: all
 // is done when the call returns.
 type aio struct {
-	context  uintptr // 0: not to be had, and each write is a call of its own
+	context  *aioRing // nil: not to be had, and each write is a call of its own
 	blocks   [mostLetters]iocb
 	pointers [mostLetters]*iocb
-	results  [mostLetters]ioEvent
 }
 
 // iocb and ioEvent are those of the kernel's include/uapi/linux/aio_abi.h, on little-endian machines.
@@ -35,7 +35,34 @@ type ioEvent struct {
 	result, _ int64
 }
 
-const aioWrite = 1 // IOCB_CMD_PWRITE
+// aioRing is what a context points to: memory of the kernel's, with the results behind this head
+// (fs/aio.c). To take them from there, as fio does, saves a call.
+type aioRing struct {
+	_, size                        uint32
+	head, tail                     atomic.Uint32
+	magic, _, incompatible, length uint32
+}
+
+const (
+	aioWrite = 1          // IOCB_CMD_PWRITE
+	aioMagic = 0xa10a10a1 // AIO_RING_MAGIC
+)
+
+// known reports whether the ring is laid out as it is here.
+func (r *aioRing) known() bool {
+	return r.magic == aioMagic && r.incompatible == 0 && uintptr(r.length) == unsafe.Sizeof(*r)
+}
+
+// reap notes in the letters what has become of them.
+func (r *aioRing) reap(letters []letter) {
+	results := unsafe.Slice((*ioEvent)(unsafe.Add(unsafe.Pointer(r), r.length)), r.size)
+	tail := r.tail.Load()
+	for i := r.head.Load(); i != tail; i = (i + 1) % r.size {
+		l, result := &letters[results[i].data], results[i].result
+		l.sent, l.errno = int(max(0, result)), unix.Errno(max(0, -result))
+	}
+	r.head.Store(tail)
+}
 
 // letter is what is to be written to a socket, and what has become of it.
 type letter struct {
@@ -58,7 +85,7 @@ func (a *aio) open() {
 	if _, _, errno := syscall.Syscall(unix.SYS_IO_SETUP, mostLetters, uintptr(unsafe.Pointer(&a.context)), 0); errno != 0 {
 		return
 	}
-	if trial := []letter{{fd: pair[0], text: trialText}}; a.submit(trial) != 1 || trial[0].sent != len(trialText) {
+	if trial := []letter{{fd: pair[0], text: trialText}}; !a.context.known() || a.submit(trial) != 1 || trial[0].sent != len(trialText) {
 		a.close()
 	}
 }
@@ -66,16 +93,16 @@ func (a *aio) open() {
 var trialText = []byte{0} // on no stack: see address
 
 func (a *aio) close() {
-	if a.context != 0 {
-		_, _, _ = syscall.Syscall(unix.SYS_IO_DESTROY, a.context, 0, 0)
-		a.context = 0
+	if a.context != nil {
+		_, _, _ = syscall.Syscall(unix.SYS_IO_DESTROY, uintptr(unsafe.Pointer(a.context)), 0, 0)
+		a.context = nil
 	}
 }
 
 // send writes as much of each letter as its socket has room for.
 func (a *aio) send(letters []letter) {
 	done := 0
-	if a.context != 0 && len(letters) > 1 {
+	if a.context != nil && len(letters) > 1 {
 		done = a.submit(letters)
 	}
 	for i := done; i < len(letters); i++ {
@@ -93,14 +120,10 @@ func (a *aio) submit(letters []letter) int {
 		a.pointers[i] = &a.blocks[i]
 		l.errno = unix.EIO // until it is known
 	}
-	n, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, a.context, uintptr(len(letters)), uintptr(unsafe.Pointer(&a.pointers)))
+	n, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(a.context)), uintptr(len(letters)), uintptr(unsafe.Pointer(&a.pointers)))
 	if errno != 0 {
 		return 0
 	}
-	got, _, errno := syscall.RawSyscall6(unix.SYS_IO_GETEVENTS, a.context, n, n, uintptr(unsafe.Pointer(&a.results)), 0, 0)
-	for _, r := range a.results[:result(got, errno)] {
-		l := &letters[r.data]
-		l.sent, l.errno = int(max(0, r.result)), unix.Errno(max(0, -r.result))
-	}
+	a.context.reap(letters)
 	return int(n)
 }

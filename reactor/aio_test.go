@@ -3,6 +3,7 @@
 package reactor
 
 import (
+	"bytes"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -31,7 +32,31 @@ func TestLetters(t *testing.T) {
 		}
 		a.send(letters)
 		if broken.errno != unix.EPIPE || full.errno != unix.EAGAIN || full.sent != 0 || open.errno != 0 || open.sent != 1 {
-			t.Errorf("with the context %d: %+v", a.context, letters)
+			t.Errorf("with the context %p: %+v", a.context, letters)
 		}
+	}
+}
+
+// Results are found, and their room is given back, when the kernel's ring has gone round.
+func TestLettersGoRound(t *testing.T) {
+	a := new(aio)
+	a.open()
+	defer a.close()
+	if a.context == nil {
+		t.Skip("no io_submit here")
+	}
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(pair[0])
+	defer unix.Close(pair[1])
+	text := bytes.Repeat(trialText, 16)
+	for i := range int(a.context.size) + 1 {
+		letters := []letter{{fd: pair[0], text: text[:1+i%5]}, {fd: pair[0], text: text[:1+i%7]}}
+		if n := a.submit(letters); n != 2 || letters[0].sent != 1+i%5 || letters[1].sent != 1+i%7 {
+			t.Fatalf("call %d has taken %d: %+v", i, n, letters)
+		}
+		receive(pair[1], text)
 	}
 }
