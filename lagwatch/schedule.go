@@ -11,7 +11,7 @@ import (
 // Samples cost what they measure: on a busy machine they take the processor from
 // the replay that they wait for. So a follower is sampled when it can be expected
 // to have what is waited for, one follower after the other, and never so that
-// samples take more than a third of the time. That is not for those who wait for
+// samples take more than half of the time. That is not for those who wait for
 // nothing but the sample itself (Need.Next).
 type schedule struct {
 	planned topology.Instant // of the next sample; 0 while one is under way
@@ -22,7 +22,6 @@ type schedule struct {
 }
 
 const (
-	spacing = 2 // a pause is at least so many times as long as the sample before it
 	// The pause is at least this part of the age of the youngest wait: it makes no
 	// wait much longer than it was, and a long stall costs little.
 	slower  = 8
@@ -86,7 +85,7 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 // pause. With any, the followers take turns.
 func (n *node) next(first topology.Instant, any bool, pause time.Duration) topology.Instant {
 	o := n.w.o()
-	pause = min(max(o.DemandInterval, spacing*n.took, pause), max(o.Interval, o.DemandInterval))
+	pause = min(max(o.DemandInterval, n.took, pause), max(o.Interval, o.DemandInterval))
 	at := max(first, n.ended+topology.Instant(pause))
 	if any {
 		at = max(at, n.w.mu.waits.turn+topology.Instant(pause))

@@ -150,7 +150,7 @@ func TestSchedule(t *testing.T) {
 	f.behind = 700 * time.Microsecond
 	expect(interval, f.behind, 0, "until it can be expected to be there")
 	f.behind, f.took = 0, time.Millisecond
-	expect(interval, 2*time.Millisecond, 0, "when a sample takes long")
+	expect(interval, time.Millisecond, 0, "when a sample takes long")
 	f.took, w.mu.waits.turn = 0, wait.begun+topology.Instant(50*time.Microsecond)
 	expect(interval, 250*time.Microsecond, 0, "in its turn")
 	w.mu.waits.turn = 0
