@@ -111,6 +111,7 @@ type registry struct {
 	line    *backend.Line
 	address string         // where it leads
 	by      *configuration // by which it was opened
+	until   time.Time      // when its present use has to be over
 	reads   bool           // the line can ask for secrets
 	rounds  int            // of hashing that servers give new secrets; 0: not known
 }
@@ -335,11 +336,19 @@ func accountsText(keys []accountKey) string {
 
 // put puts a question to a server.
 func (r *registry) put(sql string) ([][]string, error) {
-	return r.use(func(ctx context.Context) ([][]string, error) { return r.line.Ask(ctx, sql) })
+	return r.use(func() ([][]string, error) { return r.query(sql) })
+}
+
+// query puts one on the line that is in use.
+func (r *registry) query(sql string) ([][]string, error) {
+	if err := r.srv.ctx.Err(); err != nil {
+		return nil, err
+	}
+	return r.line.AskUntil(r.until, sql)
 }
 
 // use has ask use a line to a server that serves, once more a new one if the old one is lost.
-func (r *registry) use(ask func(context.Context) ([][]string, error)) ([][]string, error) {
+func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.srv.board.View()
 		node := firstServing(v)
@@ -350,14 +359,13 @@ func (r *registry) use(ask func(context.Context) ([][]string, error)) ([][]strin
 		if r.address != address || r.by != r.srv.options() {
 			r.hangUp()
 		}
-		ctx, cancel := context.WithTimeout(r.srv.ctx, accountTimeout)
+		r.until = time.Now().Add(accountTimeout)
 		old := r.line != nil
-		err := r.dial(ctx, address)
+		err := r.dial(address)
 		var rows [][]string
 		if err == nil {
-			rows, err = ask(ctx)
+			rows, err = ask()
 		}
-		cancel()
 		if err == nil {
 			return rows, nil
 		}
@@ -371,10 +379,12 @@ func (r *registry) use(ask func(context.Context) ([][]string, error)) ([][]strin
 	}
 }
 
-func (r *registry) dial(ctx context.Context, address string) (err error) {
+func (r *registry) dial(address string) (err error) {
 	if r.line != nil {
 		return nil
 	}
+	ctx, cancel := context.WithDeadline(r.srv.ctx, r.until)
+	defer cancel()
 	user, password, database := r.srv.watch.Login()
 	login := backend.Login{User: user, Password: password, Database: database, Params: accountParams, TLS: r.srv.options().Monitor.TLS}
 	r.by = r.srv.options()
@@ -387,7 +397,7 @@ func (r *registry) dial(ctx context.Context, address string) (err error) {
 		return err
 	}
 	r.line, r.address = line, address
-	if _, err = r.line.Ask(ctx, accountQuery); err != nil {
+	if _, err = r.query(accountQuery); err != nil {
 		r.hangUp()
 	}
 	return err

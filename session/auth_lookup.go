@@ -1,7 +1,6 @@
 package session
 
 import (
-	"context"
 	"errors"
 	"strconv"
 	"strings"
@@ -54,12 +53,12 @@ func verifierQuery(way string) string {
 }
 
 // findWay prepares the line for asking for secrets, if there is a way.
-func (r *registry) findWay(ctx context.Context) error {
+func (r *registry) findWay(query func(sql string) ([][]string, error)) error {
 	lookup := r.srv.options().Auth.Lookup
 	if r.reads || lookup == "off" {
 		return nil
 	}
-	rows, err := r.line.Ask(ctx, waysQuery)
+	rows, err := query(waysQuery)
 	if err != nil {
 		return err
 	}
@@ -76,7 +75,7 @@ func (r *registry) findWay(ctx context.Context) error {
 	case way == "":
 		return nil
 	}
-	_, err = r.line.Ask(ctx, verifierQuery(way))
+	_, err = query(verifierQuery(way))
 	r.reads = err == nil
 	return err
 }
@@ -111,11 +110,11 @@ func (r *registry) askRoles(roles map[string]*credential, users []string) error 
 
 // verifiers asks for the secrets of users.
 func (r *registry) verifiers(roles map[string]*credential, users []string) error {
-	rows, err := r.use(func(ctx context.Context) ([][]string, error) {
-		if err := r.findWay(ctx); err != nil || !r.reads {
+	rows, err := r.use(func() ([][]string, error) {
+		if err := r.findWay(r.query); err != nil || !r.reads {
 			return nil, err
 		}
-		return r.line.Ask(ctx, verifiersText(users))
+		return r.query(verifiersText(users))
 	})
 	if err != nil {
 		return err
