@@ -85,10 +85,12 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 // pause. With any, the followers take turns.
 func (n *node) next(first topology.Instant, any bool, pause time.Duration) topology.Instant {
 	o := n.w.o()
-	pause = min(max(o.DemandInterval, n.took, pause), max(o.Interval, o.DemandInterval))
-	at := max(first, n.ended+topology.Instant(pause))
-	if any {
-		at = max(at, n.w.mu.waits.turn+topology.Instant(pause))
+	bounded := func(d time.Duration) topology.Instant {
+		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
+	}
+	at := max(first, n.ended+bounded(n.took))
+	if any { // a turn is a sample and its pause
+		at = max(at, n.w.mu.waits.turn+bounded(2*n.took))
 	}
 	return at
 }
