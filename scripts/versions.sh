@@ -9,7 +9,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-packages="./route ./lagwatch ./pool ./backend ./pgcluster ./internal/auth ./internal/servers ./session"
+packages="./route ./lagwatch ./pool ./backend ./pgcluster ./internal/auth ./internal/definitions ./internal/servers ./session"
 
 # from_conda MAJOR FOLDER: puts the newest server of it into FOLDER/native.
 from_conda() {
