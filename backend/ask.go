@@ -83,7 +83,7 @@ func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	return l.AskUntil(deadline, sql)
 }
 
-// AskUntil is Ask without the cost of a context that has a timer.
+// AskUntil is Ask for a line that is attached, without the cost of a context that has a timer.
 func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 	if err := l.h.SetDeadline(deadline); err != nil {
 		return nil, err

@@ -11,10 +11,11 @@ import (
 var CatalogQuery = common + functionsPart + "UNION ALL\n" + relationsPart + "UNION ALL\n" + typesPart
 
 // SystemViewsQuery asks for the rows of CatalogQuery with the queries of PostgreSQL's own views, and
-// RestQuery for all others. The first is most of the work in a small database.
+// RestQuery for all others. The first is most of the work in a small database. Its answer may serve
+// other databases, so it names nothing that a search_path could give another meaning.
 var (
-	SystemViewsQuery = `SELECT 'view', relname::text, '', '', coalesce(pg_catalog.pg_get_viewdef(oid), '')
-FROM pg_catalog.pg_class WHERE relkind = 'v' AND oid < 16384`
+	SystemViewsQuery = `SELECT 'view', relname::pg_catalog.text, '', '', coalesce(pg_catalog.pg_get_viewdef(oid), '')
+FROM pg_catalog.pg_class WHERE relkind OPERATOR(pg_catalog.=) 'v' AND oid OPERATOR(pg_catalog.<) 16384`
 	RestQuery = strings.Replace(CatalogQuery, "-- all views", "AND c.oid >= 16384", 1)
 )
 

@@ -11,7 +11,8 @@ import (
 
 // editionQuery asks for what is different when they are.
 const editionQuery = `SELECT pg_catalog.version(), c.relname, r.xmin, pg_catalog.pg_column_size(r.ev_action)
-FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_class c ON c.oid = r.ev_class WHERE c.oid < 16384`
+FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) r.ev_class
+WHERE c.oid OPERATOR(pg_catalog.<) 16384`
 
 type edition struct {
 	of   digest

@@ -33,6 +33,7 @@ func TestSystemViews(t *testing.T) {
 	}
 
 	lastEdition.Store(nil)
+	const ownOperator = "CREATE OPERATOR public.< (leftarg = oid, rightarg = oid, function = oideq); SET search_path = public, pg_catalog;"
 	const replace = "CREATE OR REPLACE VIEW pg_catalog.pg_group AS SELECT rolname AS groname, oid AS grosysid, '{}'::oid[] AS grolist FROM pg_authid"
 	for _, step := range []struct {
 		before  string
@@ -42,6 +43,7 @@ func TestSystemViews(t *testing.T) {
 		{"", 1, route.Read},
 		{"CREATE TABLE t ()", 0, route.Read},
 		{replace + " WHERE nextval('s') > 0", 1, route.Write},
+		{ownOperator + replace + " WHERE nextval('s') > 1", 1, route.Write},
 		{replace, 1, route.Read},
 		{"", 0, route.Read},
 	} {
