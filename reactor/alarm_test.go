@@ -35,7 +35,7 @@ func waitsEnd(t *testing.T, k kernel) {
 	k.begin()
 	wait := func(until int64, want bool) {
 		t.Helper()
-		if events, woken, err := k.wait(until); len(events) != 0 || woken != want || err != nil {
+		if events, woken, err := k.wait(until, false); len(events) != 0 || woken != want || err != nil {
 			t.Fatalf("wait: %v, woken: %v, %v", events, woken, err)
 		}
 	}

@@ -133,6 +133,7 @@ func (c *Conn) Detach() {
 	if c.reader != nil || c.writer != nil {
 		panic("reactor: Detach of a connection that a task waits for")
 	}
+	c.unexpect()
 	c.loop.kernel.detach(c)
 	c.loop.unseat(c.key)
 	c.loop, c.onReady, c.ready = nil, nil, 0

@@ -37,6 +37,7 @@ type Conn struct {
 	ready   readiness // announced and not consumed
 	nonpark bool      // Read answers ErrAgain instead of parking
 	unix    bool
+	expects bool     // an answer is due (Expect)
 	listens bool     // it is a listening socket (accept.go)
 	tls     *TLS     // between the socket and whoever uses it; nil: nothing is
 	luggage *luggage // nil: none
@@ -82,12 +83,29 @@ func (c *Conn) Unread() bool {
 // readable, hangs up or is closed, and no task waits to read it. nil disarms.
 // It may fire with nothing to read.
 func (c *Conn) OnReady(r Runner) {
+	c.unexpect()
 	c.onReady = r
 	switch {
 	case c.loop != nil && c.worth(false):
 		c.fire()
 	case c.tls != nil:
 		c.tls.thin()
+	}
+}
+
+// Expect is OnReady for an answer that is due on an attached connection: until it comes, the loop
+// counts it among what is in flight, as if a task waited for it.
+func (c *Conn) Expect(r Runner) {
+	if c.OnReady(r); c.onReady != nil {
+		c.expects = true
+		c.loop.expected++
+	}
+}
+
+func (c *Conn) unexpect() {
+	if c.expects {
+		c.expects = false
+		c.loop.expected--
 	}
 }
 
@@ -105,6 +123,7 @@ func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 // fire starts what OnReady armed.
 func (c *Conn) fire() {
 	if r := c.onReady; r != nil {
+		c.unexpect()
 		c.onReady = nil
 		c.loop.Start(r)
 	}

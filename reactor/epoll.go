@@ -100,11 +100,11 @@ func (k *epoll) detach(c *Conn) {
 
 func (k *epoll) wake() { wake(k.eventfd) }
 
-func (k *epoll) wait(until int64) (events []event, woken bool, err error) {
+func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err error) {
 	if len(k.letters) > 0 {
 		k.flush()
 	}
-	got, errno := k.poll(k.alarm.set(until))
+	got, errno := k.poll(k.alarm.set(until), idle)
 	if errno == unix.EINTR {
 		return nil, false, nil
 	}
@@ -133,13 +133,13 @@ func (k *epoll) wait(until int64) (events []event, woken bool, err error) {
 }
 
 // poll fetches events, and may wait for the first.
-func (k *epoll) poll(wait bool) (int, unix.Errno) {
+func (k *epoll) poll(wait, idle bool) (int, unix.Errno) {
 	if !wait { // what cannot block is not worth telling the scheduler of
 		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), 0, 0, 0)
 		return int(n), errno
 	}
 	const forever = ^uintptr(0) // -1
-	n, _, errno := syscall.Syscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever, 0, 0)
+	n, errno := block(idle, unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever)
 	return int(n), errno
 }
 

@@ -19,8 +19,8 @@ type kernel interface {
 	detach(c *Conn)
 	// wait tells what has happened. It waits for the first event until an instant at
 	// most, or noLimit, or noWait. The events are good until the next wait. woken says
-	// that wake was called since the last one.
-	wait(until int64) (events []event, woken bool, err error)
+	// that wake was called since the last one. idle is for block.
+	wait(until int64, idle bool) (events []event, woken bool, err error)
 	// wake makes the present or the next wait return; any goroutine.
 	wake()
 	// read and write never block: EAGAIN, or less written than asked, means not

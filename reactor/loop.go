@@ -50,10 +50,11 @@ type Loop struct {
 	// Work begun and work done here: posted functions and tasks.
 	started, finished atomic.Uint64
 	count             counters
-	scheduled         int64 // instant of the last pass through the Go scheduler
+	rhythm            rhythm
 	clock             int64 // instant at which the turn began, or its last task parked or ended
 	courtesy          *courtesy
 	residents         int   // of tasks, those that are none in flight
+	expected          int   // connections from which an answer is due that no task waits for
 	stallsLogged      int64 // instant of the last log line about a stall
 }
 
@@ -120,6 +121,8 @@ func (l *Loop) Start(r Runner) {
 // ends with the goroutine, as the tasks' coroutines are bound to its lock.
 func (l *Loop) run() {
 	runtime.LockOSThread()
+	loopsRunning.Add(1)
+	defer loopsRunning.Add(-1)
 	l.courtesy = newCourtesy()
 	defer l.courtesy.close()
 	l.kernel.begin()
@@ -143,8 +146,9 @@ func (l *Loop) turns() {
 		}
 	}()
 	for {
-		l.drain()
 		l.clock = now()
+		l.rhythm.begin(l.clock)
+		l.drain()
 		l.expire()
 		l.resumeQueued()
 		if l.over() {
@@ -153,7 +157,7 @@ func (l *Loop) turns() {
 		l.reschedule()
 		l.poll()
 	}
-	_, _, _ = l.kernel.wait(noWait) // what was put off to the next wait
+	_, _, _ = l.kernel.wait(noWait, false) // what was put off to the next wait
 	for _, t := range l.pool {
 		t.stop()
 	}
@@ -162,27 +166,25 @@ func (l *Loop) turns() {
 	l.engine.running.Done()
 }
 
-// Clock tells when the present task went on, as the time since some moment before. Unlike a
+// Clock tells when the present task went on, or the turn began, as the time since some moment before. Unlike a
 // look at the clock that costs nothing, and it does not move while the task runs.
 func (l *Loop) Clock() time.Duration { return time.Duration(l.clock) }
+
+// Now is Clock as a time.
+func (l *Loop) Now() time.Time { return epoch.Add(l.Clock()) }
 
 // Since tells how long ago it was what Clock told.
 func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(now()) - clock }
 
-// slice is how long the loop runs before it passes through the Go scheduler.
-const slice = 8 * time.Millisecond
-
-// reschedule passes through the Go scheduler from time to time. A goroutine
-// that has not for 10 ms (forcePreemptNS in runtime/proc.go) is one to preempt:
-// the runtime's monitor then takes its processor away in every wait, and wakes
-// up itself every 20 us to do so, which costs a tenth of what a query costs. It
-// is not done more often, because a goroutine that keeps to its thread passes by
-// way of another thread: that is four calls of futex and two switches.
+// reschedule passes through the Go scheduler if it is time (scheduler.go), and sees whether the loop
+// is to be courteous.
 func (l *Loop) reschedule() {
-	if l.clock-l.scheduled >= int64(slice) {
-		l.scheduled = l.clock
-		l.count.courteous.Store(l.courtesy.observe(len(l.tasks) - l.residents))
-		runtime.Gosched()
+	if !l.rhythm.due(l.clock) {
+		return
+	}
+	l.count.courteous.Store(l.courtesy.observe(len(l.tasks) - l.residents + l.expected))
+	if !l.rhythm.idle() {
+		pass()
 	}
 }
 
@@ -224,6 +226,10 @@ func (l *Loop) drain() {
 		l.batch, l.posted, l.spare = l.posted, l.spare, nil
 	}
 	l.mu.Unlock()
+	if len(l.batch) == 0 {
+		l.spare = l.batch
+		return
+	}
 	array := l.batch[:0]
 	for len(l.batch) > 0 {
 		p := l.batch[0]
@@ -238,6 +244,7 @@ func (l *Loop) drain() {
 	if cap(array) <= 4096 { // a storm's array is not kept
 		l.spare = array
 	}
+	l.clock = now()
 }
 
 // call runs a posted function.
@@ -276,6 +283,11 @@ func (l *Loop) resumeQueued() {
 		next := l.queue[l.head]
 		l.queue[l.head] = runnable{}
 		l.head++
+		if p, ok := next.runner.(Prompt); ok && l.try(p) {
+			l.count.tasks.Add(-1)
+			l.finished.Add(1)
+			continue
+		}
 		before := l.clock
 		runner := l.resume(next)
 		l.clock = now()
@@ -386,7 +398,7 @@ func (l *Loop) stalled(r Runner, ran time.Duration, at int64) {
 // poll asks the kernel what has become ready, and waits if there is nothing
 // else to do.
 func (l *Loop) poll() {
-	events, woken, err := l.kernel.wait(l.limit())
+	events, woken, err := l.kernel.wait(l.limit(), l.rhythm.idle())
 	if err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // the descriptor is ours: a broken invariant
 	}

@@ -90,6 +90,7 @@ type ring struct {
 	requests *[ringRequests]request
 	tail     uint32 // of the requests; up to sent the kernel knows them
 	sent     uint32
+	idle     bool // for block
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion
@@ -162,11 +163,13 @@ func (r *ring) submit() {
 // enter submits what was put, and waits until there are so many completions at least.
 func (r *ring) enter(least uintptr) unix.Errno {
 	atomic.StoreUint32(r.sqTail, r.tail)
-	enter := syscall.Syscall6
+	var n uintptr
+	var errno unix.Errno
 	if least == 0 { // what cannot block is not worth telling the scheduler of
-		enter = syscall.RawSyscall6
+		n, _, errno = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), 0, enterGetEvents, 0, 0)
+	} else {
+		n, errno = block(r.idle, unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least, enterGetEvents)
 	}
-	n, _, errno := enter(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least, enterGetEvents, 0, 0)
 	switch errno {
 	case 0:
 		r.sent += uint32(n)

@@ -18,6 +18,14 @@ const share = 64
 // same task.
 type Runner interface{ Run(*Task) }
 
+// Prompt is a Runner that can often do without a task. Whenever it is to be run, Try is called first,
+// on the loop and outside any task: it must not park. Unless it reports done, Run follows at once.
+// A panic in Try is dealt with as one in Run.
+type Prompt interface {
+	Runner
+	Try() (done bool)
+}
+
 // Cause says why a task was resumed: a set.
 type Cause uint8
 
@@ -100,25 +108,41 @@ func (t *Task) run() {
 		if v == nil {
 			v = errGoexit
 		}
-		t.report(v)
-		if r, ok := t.runner.(interface{ Panicked(v any) }); ok {
-			defer func() {
-				if v := recover(); v != nil {
-					t.report(v)
-				}
-			}()
-			r.Panicked(v)
-		}
+		t.loop.panicked(t.runner, v)
 	}()
 	t.runner.Run(t)
 	returned = true
 }
 
+// try lets a runner try whether it can do without a task.
+func (l *Loop) try(p Prompt) (done bool) {
+	defer func() {
+		if v := recover(); v != nil {
+			l.panicked(p, v)
+			done = true
+		}
+	}()
+	return p.Try()
+}
+
+// panicked reports the panic that has ended a runner, and tells the runner of it.
+func (l *Loop) panicked(r Runner, v any) {
+	l.report(v)
+	if r, ok := r.(interface{ Panicked(v any) }); ok {
+		defer func() {
+			if v := recover(); v != nil {
+				l.report(v)
+			}
+		}()
+		r.Panicked(v)
+	}
+}
+
 // report logs and counts a panic, from a deferred function, so that the stack
 // is the one that panicked.
-func (t *Task) report(v any) {
-	t.loop.count.panics.Add(1)
-	t.loop.engine.options.Log.Error("panic in a task", "panic", v, "stack", string(debug.Stack()))
+func (l *Loop) report(v any) {
+	l.count.panics.Add(1)
+	l.engine.options.Log.Error("panic in a task", "panic", v, "stack", string(debug.Stack()))
 }
 
 // Resident says that the task stays as long as the loop does: it is none of those

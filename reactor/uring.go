@@ -415,7 +415,8 @@ func (k *uring) trail(id key, s *stream, p []byte) {
 // address is where b lies. The collector moves nothing but stacks.
 func address(b []byte) uint64 { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }
 
-func (k *uring) wait(until int64) ([]event, bool, error) {
+func (k *uring) wait(until int64, idle bool) ([]event, bool, error) {
+	k.idle = idle
 	if len(k.events) == 0 && !k.woken && k.alarm.set(until) {
 		k.enter(1)
 	} else {

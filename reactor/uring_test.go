@@ -48,6 +48,7 @@ func TestByIOUring(t *testing.T) {
 		"sleepers":                  TestSleepersWakeInOrder,
 		"stale event":               TestStaleEventDoesNotReachTheSuccessor,
 		"start TLS":                 TestStartTLS,
+		"prompt":                    TestPrompt,
 		"speaking at once":          TestManySpeakAtOnce,
 		"thread":                    TestLoopKeepsItsThread,
 		"try and never park":        TestTryReadAndTryWriteNeverPark,

@@ -1,0 +1,68 @@
+//go:build linux
+
+package reactor_test
+
+import (
+	"io"
+	"log/slog"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/reactor"
+)
+
+// hasty answers each byte: 't' in Try, 'r' in Run, and 'p' when it is told of the panic that this causes.
+type hasty struct {
+	conn *reactor.Conn
+	got  [1]byte
+}
+
+func (h *hasty) Try() bool {
+	if n, err := h.conn.TryRead(h.got[:]); n == 0 {
+		if err == reactor.ErrAgain {
+			h.conn.Expect(h)
+		}
+		return true
+	}
+	switch h.got[0] {
+	case 'p':
+		panic("as asked for")
+	case 'r':
+		return false
+	}
+	h.answer('t')
+	return true
+}
+
+func (h *hasty) Run(t *reactor.Task) { t.Yield(); h.answer('r') }
+func (h *hasty) Panicked(any)        { h.answer('p') }
+
+func (h *hasty) answer(b byte) {
+	_, _ = h.conn.TryWrite([]byte{b}) // or the peer misses it
+	h.conn.Expect(h)
+}
+
+// TestPrompt: a task is made only where Try has not done, and a panic there ends nothing else.
+func TestPrompt(t *testing.T) {
+	e := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)})
+	l := e.Loops()[0]
+	fd, peer := tcpPair(t)
+	await(t, do(t, l, func(*reactor.Task) {
+		h := &hasty{conn: adopt(t, l, fd)}
+		h.conn.Expect(h)
+	}))
+	settle(l)
+	before := e.Stat().Loops[0]
+	for _, b := range []byte("ttrptt") {
+		got := []byte{b}
+		if _, err := peer.Write(got); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := io.ReadFull(peer, got); err != nil || got[0] != b {
+			t.Fatalf("%c is answered %c, %v", b, got[0], err)
+		}
+	}
+	settle(l)
+	if after := e.Stat().Loops[0]; after.Resumes-before.Resumes != 2 || after.Panics != 1 || after.Tasks != 0 {
+		t.Errorf("want one task that went on twice, and one panic: from %+v to %+v", before, after)
+	}
+}

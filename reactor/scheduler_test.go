@@ -1,0 +1,41 @@
+//go:build linux
+
+package reactor
+
+import (
+	"testing"
+	"time"
+)
+
+// A loop is idle where few turns lie between long waits, and finds that out soon in both directions.
+func TestRhythm(t *testing.T) {
+	var r rhythm
+	at := int64(0)
+	// play plays so many bursts of turns, each behind a long wait, and returns how many turns were idle.
+	play := func(bursts, turns int) (idle int) {
+		for range bursts {
+			at += int64(2 * longWait)
+			for range turns {
+				at += int64(100 * time.Microsecond)
+				if r.begin(at); r.idle() {
+					idle++
+				}
+			}
+		}
+		return idle
+	}
+	if idle := play(100, 2); idle != 200 {
+		t.Errorf("now and then a query: %d turns of 200 are idle", idle)
+	}
+	if idle := play(1, 100_000); idle > 2*fewTurns {
+		t.Errorf("a rush: %d turns are idle", idle)
+	}
+	play(2*memory, 3*fewTurns)
+	if idle := play(100, 3*fewTurns); idle != 0 {
+		t.Errorf("many queries behind each pause: %d turns are idle", idle)
+	}
+	play(2*memory, 2)
+	if idle := play(100, 2); idle != 200 {
+		t.Errorf("now and then a query again: %d turns of 200 are idle", idle)
+	}
+}
