@@ -86,19 +86,20 @@ func (r *Request) suits(c *backend.Conn) bool {
 // Acquire lends a connection to task t, waiting in line up to Limits.Wait. The
 // borrower gives it back with Release or Destroy.
 func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
-	c := g.tryIdle(t.Loop(), r)
-	if c == nil {
-		var err error
-		if c, err = g.wait(t, r); err != nil {
-			return nil, err
-		}
+	if c := g.TryAcquire(t.Loop(), r); c != nil {
+		return c, nil
+	}
+	c, err := g.wait(t, r)
+	if err != nil {
+		return nil, err
 	}
 	c.Lent = true
 	return c, nil
 }
 
-// tryIdle takes a connection of this loop if nobody is in line.
-func (g *Group) tryIdle(l *reactor.Loop, r *Request) *backend.Conn {
+// TryAcquire is Acquire without a wait: it lends an idle connection of loop l, on which it runs,
+// if nobody is in line. Else it returns nil.
+func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.line.length > 0 {
@@ -109,6 +110,7 @@ func (g *Group) tryIdle(l *reactor.Loop, r *Request) *backend.Conn {
 		c.Net.OnReady(nil)
 		if quiet(c) {
 			g.mu.stat.Lent++
+			c.Lent = true
 			return c
 		}
 		c.Close()

@@ -41,7 +41,8 @@ func takeBack(c *backend.Conn) {
 // needs. came says that it was on its way to the line. It runs on the
 // connection's loop.
 func (g *Group) place(c *backend.Conn, came bool) {
-	now := time.Now()
+	l := c.Net.Loop()
+	now := l.Now()
 	aged := g.aged(c, now)
 	if aged || !quiet(c) {
 		if home := c.Home(); home != nil && !aged {
@@ -55,7 +56,6 @@ func (g *Group) place(c *backend.Conn, came bool) {
 		}
 		return
 	}
-	l := c.Net.Loop()
 	next, fits := g.handOver(c, came, now)
 	if !fits {
 		c.Close()

@@ -9,7 +9,10 @@
 // that does?) comes from a Catalog, built from the answers to CatalogQuery.
 package route
 
-import "strings"
+import (
+	"bytes"
+	"strings"
+)
 
 // Kind is what a query string asks of the session.
 type Kind uint8
@@ -213,3 +216,20 @@ func (c *Class) Made() string {
 // Unknown reports whether a function is called that the catalog does not know: it
 // may leave anything.
 func (c *Class) Unknown() bool { return strings.HasPrefix(c.Sets, AnySetting) }
+
+// Mere reports whether all there is to say of sql, whose class is c, is that it reads: it asks for
+// nothing of the session and leaves nothing there, and no word of it can be meant for the proxy.
+func Mere(sql []byte, c *Class) bool {
+	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, At: c.At} && !namesProxy(sql)
+}
+
+// namesProxy reports whether the proxy's name is in sql, in whatever case.
+func namesProxy(sql []byte) bool {
+	const name = "lsnproxy"
+	for i := range len(sql) - len(name) + 1 {
+		if sql[i]|0x20 == name[0] && bytes.EqualFold(sql[i:i+len(name)], []byte(name)) {
+			return true
+		}
+	}
+	return false
+}

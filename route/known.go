@@ -22,6 +22,7 @@ const (
 type knownText struct {
 	shape string
 	class Class
+	mere  bool
 }
 
 var shapeSeed = maphash.MakeSeed()
@@ -38,7 +39,19 @@ func (k *known) classify(sql []byte, c *Catalog) Class {
 	class, literal := read(sql, true, c)
 	// Behind the first literal, places differ from text to text.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
-		slot.text.Store(&knownText{shape: string(shape), class: class})
+		slot.text.Store(&knownText{shape: string(shape), class: class, mere: Mere(shape, &class)})
 	}
 	return class
+}
+
+// KnowsMere reports whether sql is like a text that Classify has lately found to be a Mere read, with
+// standard_conforming_strings on. It reads no text that it does not know. sql must hold no zero byte.
+// room is written to, and should be as long as sql.
+func (c *Catalog) KnowsMere(sql, room []byte) bool {
+	if c.known == nil || len(sql) > maxShape {
+		return false
+	}
+	shape, _ := lex.Shape(room[:0], sql)
+	t := c.known[maphash.Bytes(shapeSeed, shape)%knownTexts].text.Load()
+	return t != nil && t.mere && t.shape == string(shape)
 }

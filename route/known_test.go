@@ -2,6 +2,7 @@ package route
 
 import (
 	"bytes"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -54,5 +55,29 @@ func FuzzKnown(f *testing.F) {
 		if got := Classify(other, true, c); got != want {
 			t.Errorf("%q behind %q:\n%+v, want\n%+v", other, one, got, want)
 		}
+		_, _, explained := Explained(other, true)
+		if c.KnowsMere(other, nil) && (want.Kind != Read || !Mere(nil, &want) || explained || slices.ContainsFunc(Comments(other, true), namesProxy)) {
+			t.Errorf("%q is taken for a mere read: %+v", other, want)
+		}
 	})
+}
+
+func TestKnowsMere(t *testing.T) {
+	c := scriptCatalog(t)
+	for sql, want := range map[string]bool{
+		"SELECT 1": true, "SELECT now(), 'lsnproxy'": true, "/* a */ VALUES (1)": true,
+		"": false, "SELECT 1; SELECT 2": false, "BEGIN READ ONLY": false, "SELECT nextval('s')": false, "SELECT unheard_of()": false,
+		"SHOW lsnproxy.node": false, "SELECT current_setting('my.own')": false,
+		"/* lsnproxy: consistency=strong */ SELECT 1": false, "EXPLAIN (LsnProxy) SELECT 1": false,
+	} {
+		c := c.Clone()
+		if c.KnowsMere([]byte(sql), nil) {
+			t.Errorf("%q is known before it was read", sql)
+		}
+		Classify([]byte(sql), true, c)
+		Classify([]byte(sql), true, c)
+		if got := c.KnowsMere([]byte(sql), nil); got != want {
+			t.Errorf("%q: %t", sql, got)
+		}
+	}
 }

@@ -167,6 +167,11 @@ func (m *Memory) Check(v *topology.View, remind bool) (Fate, lsn.Position) {
 	return fate, lost
 }
 
+// Sound reports whether Check would have nothing to do or to tell, and no token is owed.
+func (m *Memory) Sound(v *topology.View) bool {
+	return !m.owed && m.lost.IsZero() && !m.last.astray(v) && v.Kept(m.token) == m.token
+}
+
 // HasLost reports whether Check has something to tell.
 func (m *Memory) HasLost() bool { return !m.lost.IsZero() }
 

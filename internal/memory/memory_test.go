@@ -99,7 +99,12 @@ func (w *world) restart(i int) {
 
 // check is what a session does before each statement.
 func (w *world) check() {
-	if fate, _ := w.session.Check(&w.view, true); fate != Kept {
+	before := w.session
+	fate, _ := w.session.Check(&w.view, true)
+	if before.Sound(&w.view) && (fate != Kept || w.session != before) {
+		panic(fmt.Sprintf("%+v is called sound, and Check makes %+v of it", before, w.session))
+	}
+	if fate != Kept {
 		w.forget()
 	}
 }
