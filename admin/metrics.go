@@ -181,6 +181,8 @@ var sessionMetrics = []metric{
 				out(float64(s.Sessions.Replays[code]), code)
 			}
 		}),
+	counter("shortcuts_total", "Reads on followers that had nothing special about them, and so cost the proxy least.", nil,
+		one(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
 	counter("retries_total", "Statements run again because the server connection was lost before anything was answered.", nil,
 		one(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
 	counter("silent_connections_total", "Server connections given up because nothing came from the follower.", nil,

@@ -28,6 +28,7 @@ type Sessions struct {
 	Reads                      []Reads
 	Fallbacks                  []Fallbacks
 	Replays                    map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
+	Shortcuts                  uint64            // reads that had nothing special about them, and so cost least
 	Retries                    uint64            // statements run again because the connection was lost before anything was answered
 	Silent                     uint64            // connections given up to followers from which nothing came
 	Waits                      Histogram         // of reads for a follower

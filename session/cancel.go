@@ -70,10 +70,10 @@ const looks = 2
 // for a connection or a position. It runs on the session's loop.
 func (s *session) cancel(looks int, done func()) {
 	switch {
-	case s.ended, s.task == nil && looks == 0:
+	case s.ended, !s.busy() && looks == 0:
 		done()
 		return
-	case s.task == nil:
+	case !s.busy():
 		if !s.loop.Post(func() { s.cancel(looks-1, done) }) {
 			done()
 		}

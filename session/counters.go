@@ -13,6 +13,7 @@ type counters struct {
 	LoginsDelayed    atomic.Uint64 `name:"logins_delayed_total" help:"Answers to clients that waited because too many from their address could not prove who they are."`
 	StrangersDropped atomic.Uint64 `name:"logins_dropped_total" help:"Clients sent away before they had proved who they are, because too many were at it."`
 	Lookups          atomic.Uint64 `name:"login_lookups_total" help:"Questions to servers about clients that log in."`
+	WrongGuesses     atomic.Uint64 `name:"wrong_guesses_total" help:"Reads at level strong that ran again because the leader, asked meanwhile, told of a newer commit."`
 }
 
 // figures is what has happened so far, but for what each loop counts (counts).

@@ -11,6 +11,7 @@ import (
 type counts struct {
 	nodes     []nodeCounts // by node
 	probes    uint64       // positions asked for behind commits
+	shortcuts uint64       // reads that took it to their end
 	reruns    [len(refusals)]uint64
 	fallbacks [placement.FallbackCount][placement.WhyCount]uint64
 	waits     Durations // of reads, for a follower that will do
@@ -119,6 +120,7 @@ func (c *counts) add(o *counts) {
 	c.waits.add(&o.waits)
 	c.spent += o.spent
 	c.probes += o.probes
+	c.shortcuts += o.shortcuts
 	for name, t := range o.databases {
 		c.of(name).add(t)
 	}
@@ -154,6 +156,7 @@ func (c *counts) tell(st *Stat) {
 	for i, count := range c.reruns {
 		st.Replays[refusals[i]] = count
 	}
+	st.Shortcuts = c.shortcuts
 	st.Waits, st.WaitTimes = c.waits.Count(), c.waits.By[:]
 	st.Waited, st.WaitsSpent, st.Probes = c.waits.Total, c.spent, c.probes
 }

@@ -13,11 +13,13 @@ import (
 // need half the memory.
 type desk struct {
 	transit
+	short      shortcut
 	cycle      cycle
 	transcript transcript
 	late       late
 	prelude    *setting.Change // goes in front of the batch that is about to be sent
 	need       lsn.Position    // what the read that is being placed has to show
+	guessed    guess           // that the read was, before it began anew
 	cut        error           // why the connection that is held was closed from here
 
 	// While the client proves who it is:
@@ -60,11 +62,16 @@ func (s *session) leaveDesk() {
 	if !s.ended && (s.conn != nil || s.status != wire.Idle || s.aborted || s.severed != nil || d.occupied()) {
 		return
 	}
-	s.desk = nil
 	*d = desk{transit: transit{out: outlet{extra: d.out.extra[:0]}}}
+	s.returnDesk()
+}
+
+// returnDesk gives back a desk that is clear.
+func (s *session) returnDesk() {
 	if h := s.peers; len(h.desks) < spareDesks {
-		h.desks = append(h.desks, d)
+		h.desks = append(h.desks, s.desk)
 	}
+	s.desk = nil
 }
 
 // occupied reports whether something is on its way, or to be told.

@@ -95,7 +95,7 @@ func (s *Server) awaitClients(end time.Time, meanwhile func(h *loopSessions)) {
 // letGo ends the sessions of one loop that have been idle for so long.
 func (h *loopSessions) letGo(idle time.Duration) {
 	for x := range h.sessions {
-		if x.task == nil && x.status == wire.Idle && h.loop.Since(x.rested) >= idle && !x.mayHandOver() {
+		if !x.busy() && x.status == wire.Idle && h.loop.Since(x.rested) >= idle && !x.mayHandOver() {
 			x.end(errClosed)
 		}
 	}

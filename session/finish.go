@@ -166,8 +166,13 @@ func (s *session) saw(node int) {
 		s.memory.Saw(node, s.srv.board.View().TimelineOf(node), now)
 		return
 	}
-	s.memory.Saw(node, 0, now)
-	s.sight.Saw(node, now, s.cycle.snapshot.Xmax)
+	s.sawOnFollower(node, now, s.cycle.snapshot.Xmax)
+}
+
+// sawOnFollower is saw for a node that is one. xmax is where its snapshot ended then, if it was asked.
+func (p *promises) sawOnFollower(node int, now topology.Instant, xmax uint64) {
+	p.memory.Saw(node, 0, now)
+	p.sight.Saw(node, now, xmax)
 }
 
 // wrote notes a commit on a node that was acknowledged just now, whose position is

@@ -356,7 +356,7 @@ func (s *session) classOf(st *statement) route.Class {
 		return s.classify(st.text())
 	}
 	names := s.db.Names()
-	c := st.classify(names)
+	c := st.classifiedBy(names).class
 	s.wary(&c, st.text(), names)
 	s.executes(&c)
 	return c

@@ -39,6 +39,9 @@ func (s *session) clientHungUp() {
 	if s.hungUp == 0 {
 		s.hungUp = topology.Now()
 	}
+	if s.task == nil && s.onShortcut() {
+		s.loop.Start(s)
+	}
 	s.waker().WakeOn(s.loop)
 }
 

@@ -57,7 +57,7 @@ func (h *loopSessions) handOverIdle() (woken int) {
 		if h.moving+woken >= movingAtOnce {
 			break
 		}
-		if x.task == nil && x.db != nil && x.mayHandOver() {
+		if !x.busy() && x.db != nil && x.mayHandOver() {
 			h.loop.Start(x)
 			woken++
 		}

@@ -107,7 +107,7 @@ var errTerminated = &wire.Error{Severity: "FATAL", Code: "57P01", Message: "term
 func (s *session) terminate() {
 	switch c := s.conn; {
 	case s.ended:
-	case s.task == nil:
+	case !s.busy():
 		s.end(errTerminated)
 	case c == nil:
 		s.terminated, s.cancelled = true, true

@@ -27,7 +27,7 @@ func (h *loopSessions) leaveNode(node int) {
 		switch {
 		case x.conn == nil && x.forsaken():
 			x.waker().Wake()
-		case x.conn != nil && x.conn.Node == node && x.cut == nil && x.task == nil && x.status == wire.Idle:
+		case x.conn != nil && x.conn.Node == node && x.cut == nil && !x.busy() && x.status == wire.Idle:
 			x.cut = errLeft
 			_ = x.conn.Net.Close() // which wakes the session
 		}

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
@@ -57,15 +58,9 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
 	case placement.LevelStrong:
-		return s.commitsSince(topology.Now(), deadline)
+		return s.commitsSince(cmp.Or(s.guessed.came, topology.Now()), deadline)
 	case placement.LevelService:
-		if !s.memory.Settled() && !s.memory.Unplaced() { // not behind a write of its own, for which it waits anyway
-			s.srv.readership.note()
-		}
-		at, unknown := s.srv.acked.Latest()
-		if s.srv.overlaps.Load() {
-			unknown = topology.Now() // what clients of the other process were told
-		}
+		at, unknown := s.acknowledged()
 		if unknown != 0 {
 			present, ok := s.leaderSince(unknown, deadline)
 			if !ok {
@@ -78,6 +73,34 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 	default:
 		return lsn.Position{}, true
 	}
+}
+
+// knownObligation is obligation if no server has to be asked.
+func (s *session) knownObligation() (at lsn.Position, known bool) {
+	switch s.policy.Level {
+	case placement.LevelBounded:
+		return at, s.policy.MaxBytes == 0
+	case placement.LevelStrong:
+		return s.guessObligation()
+	case placement.LevelService:
+		at, unknown := s.acknowledged()
+		return at, unknown == 0
+	default:
+		return at, true
+	}
+}
+
+// acknowledged returns, for a read at level service, what covers all commits that clients were told
+// of, but for those until unknown; 0: there are none of those.
+func (s *session) acknowledged() (at lsn.Position, unknown topology.Instant) {
+	if !s.memory.Settled() && !s.memory.Unplaced() { // not behind a write of its own, for which it waits anyway
+		s.srv.readership.note()
+	}
+	at, unknown = s.srv.acked.Latest()
+	if s.srv.overlaps.Load() {
+		unknown = topology.Now() // what clients of the other process were told
+	}
+	return at, unknown
 }
 
 // leaderSince returns the leader's position as sampled after an instant.

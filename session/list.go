@@ -95,7 +95,7 @@ func (s *session) state() string {
 		return "console"
 	case s.relaying:
 		return "replication"
-	case s.task != nil:
+	case s.busy():
 		return "active"
 	case s.aborted, s.status == wire.Failed:
 		return "failed transaction"

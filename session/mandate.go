@@ -169,7 +169,7 @@ func (h *loopSessions) cut(epoch uint64) int {
 			continue
 		}
 		left++
-		idle := x.task == nil && x.status == wire.Idle
+		idle := !x.busy() && x.status == wire.Idle
 		if idle || x.relaying || !x.mayGoOn() || x.srv.board.View().Nodes[x.conn.Node].State == topology.Down {
 			x.cut = errDeposed
 			_ = x.conn.Net.Close() // which wakes the session

@@ -110,7 +110,7 @@ func (s *session) executes(c *route.Class) {
 func (s *session) does(c *route.Class, st *statement) {
 	d := unreadable // one that executes others in turn
 	if s.dialect == usualDialect {
-		if k := st.classify(s.db.Names()); k.Prepared != route.PreparedExecute {
+		if k := st.classifiedBy(s.db.Names()).class; k.Prepared != route.PreparedExecute {
 			d = k
 		}
 	}

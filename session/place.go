@@ -47,7 +47,7 @@ func (s *session) seek(tried uint64) (routing, error) {
 	var deadline time.Time // begun only when there is something to wait for
 	r, err := s.follow(tried, func() time.Time {
 		if deadline.IsZero() {
-			deadline = time.Now().Add(s.policy.Budget())
+			deadline = time.Now().Add(s.policy.Budget() - s.guessed.waited)
 		}
 		return deadline
 	})
@@ -93,7 +93,7 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 				return routing{}, errCancelled
 			}
 			continue
-		case p.Remembers() && s.memory.Node() != noNode && d.Node != s.memory.Node():
+		case s.moves(d.Node):
 			if d.Why == placement.WhyReturns {
 				left = s.memory.Node()
 			}
@@ -116,6 +116,11 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 		}
 		return routing{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
 	}
+}
+
+// moves reports whether a read on node would leave the one where the session has seen more than its token covers.
+func (p *promises) moves(node int) bool {
+	return p.policy.Remembers() && p.memory.Node() != noNode && node != p.memory.Node()
 }
 
 // toLeader says why a read has to run on the leader whatever the followers have
@@ -218,16 +223,12 @@ func (s *session) assure(r *routing) (bool, error) {
 	conn := s.conn
 	v := s.srv.board.View()
 	n := &v.Nodes[conn.Node]
-	if s.remembersReads && s.memory.Node() == conn.Node && conn.Opened > s.memory.At() {
-		// The connection is younger than the last read: unless the watcher's own
-		// has lived through both, the server may have restarted in between.
-		if n.Watched > s.memory.At() || n.Sampled < conn.Opened {
-			if !s.settle(time.Now().Add(s.policy.Budget())) || s.memory.HasLost() {
-				s.release()
-				return false, nil
-			}
-			s.need = lsn.Later(s.need, s.memory.Token())
+	if s.mayHaveRestarted() {
+		if !s.settle(time.Now().Add(s.policy.Budget())) || s.memory.HasLost() {
+			s.release()
+			return false, nil
 		}
+		s.need = lsn.Later(s.need, s.memory.Token())
 	}
 	if s.proven() {
 		return true, nil
@@ -247,6 +248,18 @@ func (s *session) assure(r *routing) (bool, error) {
 	s.srv.metrics.guardsShort.Add(1)
 	s.release()
 	return false, nil
+}
+
+// mayHaveRestarted reports whether the follower of the held connection may have done so since the
+// session's last read there: the connection is younger than that, and the watcher's own has not
+// lived through both.
+func (s *session) mayHaveRestarted() bool {
+	conn, last := s.conn, s.memory.At()
+	if !s.remembersReads || s.memory.Node() != conn.Node || conn.Opened <= last {
+		return false
+	}
+	n := &s.srv.board.View().Nodes[conn.Node]
+	return n.Watched > last || n.Sampled < conn.Opened
 }
 
 // proven reports whether it is known that the follower at the other end of the held

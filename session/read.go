@@ -25,17 +25,29 @@ type tries struct {
 
 func (t *tries) failed(node int) { t.nodes |= 1 << uint(node) }
 
+// next is t for another try.
+func (t *tries) next() tries {
+	next := *t
+	next.count++
+	return next
+}
+
 // read runs a batch that may go to a follower. It is placed on a node, gets a connection there
 // that is proved to show what it must, and is run. As long as nothing of the answer has gone to
 // the client, a read that has failed for the node's sake is run again elsewhere.
 func (s *session) read(b *batch) error {
+	s.conflicted = s.conflictedBefore()
+	return s.readFrom(b, tries{count: 1})
+}
+
+// readFrom is read from a certain try on.
+func (s *session) readFrom(b *batch, t tries) error {
 	begins, text := b.class.Kind == route.BeginReadOnly || b.class.Kind == route.Begin, ""
 	if begins {
 		s.transcript, text = transcript{policy: s.policy}, s.entryFor(&b.class)
 		s.watchPortals(b)
 	}
-	s.conflicted = s.conflictedBefore()
-	for t := (tries{count: 1}); ; t.count++ {
+	for ; ; t.count++ {
 		r, err := s.place(t.nodes, t.refused)
 		if err != nil {
 			return err
@@ -49,19 +61,10 @@ func (s *session) read(b *batch) error {
 		} else if !lent {
 			continue
 		}
-		err = s.align(b)
-		r.reason = b.class.Reason
-		if b.shows == nil {
-			s.routed = r
-		}
-		if err == nil {
-			err = s.attempt(b, !t.refused && t.count < maxTries)
-		}
-		if s.runsAgain(&r, &t, err) {
+		if err = s.runRead(b, &r, &t); s.runsAgain(&r, &t, err) {
 			continue
 		}
-		s.peers.counts.nodes[r.node].reads[r.level][r.why]++
-		if err = s.finishOn(b, err); begins && err == nil {
+		if err = s.finishRead(b, &r, err); begins && err == nil {
 			s.record(text)
 		}
 		return err
@@ -82,15 +85,22 @@ func (s *session) lend(b *batch, r *routing, t *tries) (lent bool, err error) {
 	case errors.Is(err, errDeposed):
 		return false, nil
 	case err != nil:
-		err = s.passOver(r.node, t.count, err)
-		t.failed(r.node)
-		return false, err
 	case r.leader && (!s.authorize(r.node) || s.epoch != epoch):
 		group.Release(conn)
 		return false, nil
+	default:
+		s.hold(conn, group, r.leader)
 	}
-	s.hold(conn, group, r.leader)
-	if r.leader {
+	return s.checkLoan(r, t, err)
+}
+
+// checkLoan is the end of lend: the session holds the connection, or unlent says why it has got none.
+func (s *session) checkLoan(r *routing, t *tries, unlent error) (lent bool, err error) {
+	switch {
+	case unlent != nil:
+		t.failed(r.node)
+		return false, s.passOver(r.node, t.count, unlent)
+	case r.leader:
 		s.sight.Overtaken()
 		return true, s.checkToken() // there may be a new leader since
 	}
@@ -99,6 +109,24 @@ func (s *session) lend(b *batch, r *routing, t *tries) (lent bool, err error) {
 		t.failed(r.node)
 	}
 	return lent, err
+}
+
+// runRead runs a read on the connection that it was lent.
+func (s *session) runRead(b *batch, r *routing, t *tries) error {
+	err := s.align(b)
+	if r.reason = b.class.Reason; b.shows == nil {
+		s.routed = *r
+	}
+	if err != nil {
+		return err
+	}
+	return s.attempt(b, !t.refused && t.count < maxTries)
+}
+
+// finishRead counts a read that is not run again, and ends it.
+func (s *session) finishRead(b *batch, r *routing, err error) error {
+	s.peers.counts.nodes[r.node].reads[r.level][r.why]++
+	return s.finishOn(b, err)
 }
 
 // passOver decides what a read does when no connection to its node can be had.

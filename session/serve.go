@@ -33,12 +33,9 @@ func (s *session) serveOne() error {
 		return nil
 	}
 	s.cycle.class, s.cycle.batch, s.cycle.open = b.class, b.size, !b.complete
-	s.beginTraffic()
-	err = s.passBarrier(s.access.login.Database, s.conn == nil && s.status == wire.Idle)
-	if o := s.srv.options(); o != s.taken && s.status == wire.Idle {
-		s.takeUp(o)
-	}
-	if err == nil {
+	if s.onShortcut() {
+		err = s.resumeRead(&b)
+	} else if err = s.beginServing(); err == nil {
 		err = s.serve(&b)
 	}
 	if err == nil && (b.setsPolicy || s.scope.policy != nil) {
@@ -51,6 +48,16 @@ func (s *session) serveOne() error {
 	}
 	s.endTraffic()
 	s.serving = false
+	return err
+}
+
+// beginServing waits until the client may be served, and has it go by the present configuration.
+func (s *session) beginServing() error {
+	s.beginTraffic()
+	err := s.passBarrier(s.access.login.Database, s.conn == nil && s.status == wire.Idle)
+	if o := s.srv.options(); o != s.taken && s.status == wire.Idle {
+		s.takeUp(o)
+	}
 	return err
 }
 

@@ -67,6 +67,9 @@ type Options struct {
 	// promise: it exists so that a test can show that the checker would notice.
 	IgnorePositions bool
 
+	// NoShortcut has every read go the whole way, so that a test can compare the two.
+	NoShortcut bool
+
 	Log     *slog.Logger
 	Logging Logging
 }
@@ -125,6 +128,7 @@ type loopSessions struct {
 	steps    [][]step // room for those of cycles
 	names    names    // of statements
 	accesses accesses
+	luck     luck
 	waits    company // of reads, for a follower
 
 	understudies []*understudy // of dry runs (advice.go), idle
@@ -303,6 +307,8 @@ type Stat struct {
 	Fallbacks                   []Fallbacks       // of reads for which no follower would do
 	Replays                     map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
 	Retries                     uint64
+	Shortcuts                   uint64 // reads that took the shortcut all the way
+	WrongGuesses                uint64 // reads at level strong that were sent before the leader had answered, and had to run again
 	Silent                      uint64 // connections given up to followers from which nothing came
 	Waits, WaitsSpent           uint64
 	WaitTimes                   []uint64 // waits by how long they took: to each of WaitBounds from the one before; the last: longer
@@ -342,7 +348,8 @@ func (s *Server) Stat() Stat {
 		TokensImported: m.tokensImported.Load(), TokensRefused: m.tokensRefused.Load(),
 		Strangers: s.strangers.Load(), StrangersDropped: s.counters.StrangersDropped.Load(),
 		LoginsRefused: s.counters.LoginsRefused.Load(), LoginsDelayed: s.counters.LoginsDelayed.Load(), Lookups: s.counters.Lookups.Load(),
-		Cancels: m.cancels.Load(), Panics: m.panics.Load(), Pinned: m.pinned.Load(), Pins: make(map[string]uint64),
+		WrongGuesses: s.counters.WrongGuesses.Load(),
+		Cancels:      m.cancels.Load(), Panics: m.panics.Load(), Pinned: m.pinned.Load(), Pins: make(map[string]uint64),
 	}
 	counted := s.countUp()
 	counted.tell(&st)

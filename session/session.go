@@ -21,7 +21,7 @@ const (
 )
 
 // session is one client. It runs as a task from the first byte of a request to
-// the last of its answer; in between it is this struct and nothing else.
+// the last of its answer, unless that takes the shortcut; in between it is this struct and nothing else.
 // So its size counts (TestSize).
 type session struct {
 	srv    *Server
@@ -155,6 +155,11 @@ func (s *session) run() error {
 		}
 		s.enterTraffic()
 		s.serving = false
+	}
+	if s.onShortcut() {
+		if err := s.carryOn(); err != nil || s.onShortcut() {
+			return err
+		}
 	}
 	for {
 		if s.mayHandOver() {

@@ -34,7 +34,7 @@ const visitPatience = time.Second
 // occupyHomes has something run in the homes of clients whose statements run elsewhere.
 func (s *session) occupyHomes() {
 	s.visitHomes(func(x *session) (sql string, ok bool) {
-		if x.task == nil || x == s {
+		if !x.busy() || x == s {
 			return "", false
 		}
 		return "/* " + x.running() + " */ SET LOCAL statement_timeout = 0; DO $$BEGIN RAISE INFO 'here'; PERFORM pg_catalog.pg_sleep(" + standing + "); END$$", true
@@ -83,7 +83,7 @@ func (s *session) visitHomes(sql func(*session) (string, bool)) {
 
 // running is the beginning of the text that the session runs, fit for a comment.
 func (s *session) running() string {
-	var text []byte
+	text := s.short.request.text
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
 		case st.typ == wire.Query && s.cycle.batch >= st.off+st.size && st.size > 0:

@@ -96,16 +96,18 @@ func (st *statement) text() []byte { return st.body[:st.end] }
 type classified struct {
 	catalog *route.Catalog
 	class   route.Class
+	mere    bool // it is a mere read, and says nothing to the proxy
 }
 
-// classify returns the statement's class, worked out once per catalog.
-func (st *statement) classify(c *route.Catalog) route.Class {
+// classifiedBy returns the statement's class, worked out once per catalog.
+func (st *statement) classifiedBy(c *route.Catalog) *classified {
 	if k := st.class.Load(); k != nil && k.catalog == c {
-		return k.class
+		return k
 	}
-	class := route.Classify(st.text(), true, c)
-	st.class.Store(&classified{catalog: c, class: class})
-	return class
+	k := &classified{catalog: c, class: route.Classify(st.text(), true, c)}
+	k.mere = route.Mere(st.text(), &k.class) && !st.explains()
+	st.class.Store(k)
+	return k
 }
 
 // proof says that a server has accepted a statement, from a session with these

@@ -158,9 +158,13 @@ func (s *session) beginTraffic() {
 
 // endTraffic counts what it has asked for, which is over.
 func (s *session) endTraffic() {
-	if !s.cycle.runs {
-		return
+	if s.cycle.runs {
+		s.countQuery()
 	}
+}
+
+// countQuery counts a request that has run something.
+func (s *session) countQuery() {
 	t, now := s.traffic, s.loop.Clock()
 	took := now - s.spoke
 	t.Queries++

@@ -1,0 +1,26 @@
+package session
+
+import "testing"
+
+// Guesses go on while most are right, though many are wrong at once; else few are made, until they are right again.
+func TestLuck(t *testing.T) {
+	var l luck
+	made := func(reads int, right func(i int) bool) (n int) {
+		for i := range reads {
+			if l.allows() {
+				l.note(right(i))
+				n++
+			}
+		}
+		return n
+	}
+	if n := made(10_000, func(i int) bool { return i%100 >= 16 }); n != 10_000 {
+		t.Errorf("%d guesses of 10,000 where 16 in 100 are wrong", n)
+	}
+	if n := made(10_000, func(int) bool { return false }); n > 400 || n < 100 {
+		t.Errorf("%d guesses of 10,000 where all are wrong", n)
+	}
+	if n := made(10_000, func(int) bool { return true }); n < 9_900 {
+		t.Errorf("%d guesses of 10,000 where all are right again", n)
+	}
+}

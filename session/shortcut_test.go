@@ -1,0 +1,411 @@
+package session_test
+
+import (
+	"fmt"
+	"net"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+// unnamed runs a text as the unnamed statement.
+func unnamed(sql string, params ...string) turn {
+	return flight(parse("", sql), bind("", "", params...), describe_('P', ""), execute("", 0), sync)
+}
+
+// named runs a prepared statement.
+func named(name string, params ...string) turn {
+	return flight(bind("", name, params...), execute("", 0), sync)
+}
+
+// warm repeats a read until it takes the shortcut.
+func (p *proxy) warm(t testing.TB, r *raw, read turn) {
+	t.Helper()
+	eventually(t, "a read on the shortcut", func() bool {
+		before := p.server.Stat().Shortcuts
+		r.say(read)
+		return p.server.Stat().Shortcuts > before
+	})
+}
+
+// shortcutTalks are conversations of two clients that share one connection to each server. The first
+// turn is one that takes the shortcut, and is repeated until it does. The other client reads after every turn
+// that is marked by an empty one behind it.
+var shortcutTalks = map[string]struct {
+	turns []turn
+	short uint64 // of those behind the first, how many take the shortcut
+}{
+	"rows and none": {[]turn{
+		query("select generate_series(1, 1)"), query("select generate_series(1, 50)"), query("select generate_series(1, 0)"),
+	}, 2},
+	"an error": {[]turn{query("select 1/1"), query("select 1/0"), query("select 4/2")}, 1},
+	"a notice": {[]turn{query("select tells(0)"), query("select tells(1)"), query("select tells(0)")}, 1},
+	"refused by the follower": {[]turn{
+		query("select pretends(0)"), query("select pretends(1)"),
+	}, 0},
+	"more than a buffer": {[]turn{
+		query("select repeat('x', 1)"), query("select repeat('x', 16400)"), query("select repeat('x', 900000)"), query("select repeat('x', 2)"),
+	}, 1},
+	"the unnamed statement stays": {[]turn{
+		unnamed("select $1::int", "1"), unnamed("select $1::int", "2"), named("", "3"),
+		unnamed("select $1::int", "4"), {}, named("", "5"), unnamed("select $1::int", "x"), named("", "6"),
+	}, 2},
+	"a Query ends it": {[]turn{
+		query("select 1"), unnamed("select 'kept'"), query("select 2"), named(""),
+	}, 1},
+	"another's is not found": {[]turn{query("select 1"), query("select 2"), {}, named("")}, 1},
+	"unnamed statements that differ": {[]turn{
+		query("select 1 + 1"), unnamed("select 2 + 2"), unnamed("select 3 + 3"), {}, named(""),
+	}, 2},
+	"a name": {[]turn{
+		query("select 1"), flight(parse("s", "select $1::int + 1"), sync), named("s", "1"), named("s", "x"), named("s"), named("t", "1"),
+		flight(bind("", "s", "2"), describe_('P', ""), execute("", 0), sync), query("deallocate s"), named("s", "3"),
+	}, 2},
+	"other forms": {[]turn{
+		query("select 1"), flight(parse("s", "select generate_series(1, 3)"), sync),
+		flight(bind("", "s"), execute("", 2), sync), flight(bind("p", "s"), execute("p", 0), sync), flight(bind("", "s"), sync),
+		flight(bind("", "s"), execute("", 0), bind("", "s"), execute("", 0), sync),
+		octets([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
+	}, 0},
+	"settings": {[]turn{
+		query("select 1.5::float8, now() > '2000-01-01'"), query("set datestyle = german"), {},
+		unnamed("select date '2001-02-03'"), {}, unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
+		unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
+	}, 1},
+	"in a transaction": {[]turn{query("select 1"), query("begin read only"), query("select 2"), query("commit"), query("select 3")}, 1},
+	"words for the proxy": {[]turn{
+		query("select 1"),
+		query("/* lsnproxy: consistency=none */ select 1"), query("/* lsnproxy: consistency=none */ select 1"), query("/* lsnproxy: consistency=none */ select 1"),
+	}, 0},
+}
+
+// TestShortcutChangesNothing: clients hear the same with it and without, and the same is counted.
+func TestShortcutChangesNothing(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	must(t, direct(t, c.Leader()),
+		"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
+		"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")
+	pgtest.Must(t, c.WaitStreaming(t.Context()))
+	start := func(whole bool) *proxy {
+		p := startProxy(t, c, func(s *settings) { unhurried(s); s.pool.Size, s.session.NoShortcut = 1, whole })
+		p.awaitFollowers(t, 1)
+		p.awaitDefinitions(t)
+		return p
+	}
+	short, whole := start(false), start(true)
+	for name, talk := range shortcutTalks {
+		t.Run(name, func(t *testing.T) {
+			got, gotCounts, shortcuts := talkOn(t, short, talk.turns)
+			want, wantCounts, none := talkOn(t, whole, talk.turns)
+			if !slices.Equal(got, want) {
+				t.Errorf("heard\n%q\nwant\n%q", got, want)
+			}
+			if !reflect.DeepEqual(gotCounts, wantCounts) {
+				t.Errorf("counted %v, want %v", gotCounts, wantCounts)
+			}
+			if shortcuts < talk.short || talk.short == 0 && shortcuts > 0 || none > 0 {
+				t.Errorf("%d and %d reads took the shortcut, want %d and none", shortcuts, none, talk.short)
+			}
+		})
+	}
+}
+
+// talkOn holds one of shortcutTalks, and returns what is heard and counted behind its first turn.
+func talkOn(t *testing.T, p *proxy, turns []turn) (heard []string, counted map[string]uint64, shortcuts uint64) {
+	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	if p.options.NoShortcut {
+		r.say(turns[0])
+	} else {
+		p.warm(t, r, turns[0])
+	}
+	before := statAtRest(t, p)
+	for _, turn := range turns[1:] {
+		if len(turn.bytes()) == 0 {
+			other.say(flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync))
+			continue
+		}
+		heard = append(heard, r.say(turn)...)
+	}
+	after := statAtRest(t, p)
+	counted = countsOf(&after)
+	for name, n := range countsOf(&before) {
+		counted[name] -= n
+	}
+	return heard, counted, after.Shortcuts - before.Shortcuts
+}
+
+// statAtRest is Stat once all is counted: a session may have a question of its own behind an answer.
+func statAtRest(t *testing.T, p *proxy) session.Stat {
+	eventually(t, "no tasks", func() bool { return tasks(p) == 0 })
+	return p.server.Stat()
+}
+
+func countsOf(s *session.Stat) map[string]uint64 {
+	d := s.Databases[0]
+	return map[string]uint64{
+		"queries": d.Queries, "transactions": d.Transactions, "lent": d.Lent, "received": d.Received, "sent": d.Sent, "bound": d.Bound,
+		"timed on followers": d.OnFollowers.Count(), "reads on the leader": s.Reads[0], "reads on the follower": s.Reads[1], "replays": s.Replays["25006"],
+	}
+}
+
+// TestShortcutInterrupted: what ends or stops any read does so on the shortcut, too.
+func TestShortcutInterrupted(t *testing.T) {
+	t.Parallel()
+	const app = "interrupted"
+	lent(t)
+	for name, interrupt := range map[string]func(*testing.T, *proxy, *pgconn.PgConn, func() error){
+		"cancelled": func(t *testing.T, _ *proxy, conn *pgconn.PgConn, result func() error) {
+			pgtest.Must(t, conn.CancelRequest(t.Context()))
+			if err := result(); code(err) != "57014" {
+				t.Errorf("got %v", err)
+			}
+		},
+		"killed": func(t *testing.T, p *proxy, _ *pgconn.PgConn, result func() error) {
+			p.server.KillClient(clientOf(t, p, app).ID)
+			if err := result(); code(err) != "57P01" {
+				t.Errorf("got %v", err)
+			}
+		},
+		"cancelled by its process id": func(t *testing.T, p *proxy, conn *pgconn.PgConn, result func() error) {
+			must(t, p.connect(t, ""), fmt.Sprintf("select pg_cancel_backend(%d)", conn.PID()))
+			if err := result(); code(err) != "57014" {
+				t.Errorf("got %v", err)
+			}
+		},
+		"its client is gone": func(t *testing.T, _ *proxy, conn *pgconn.PgConn, _ func() error) {
+			pgtest.Must(t, conn.Conn().Close())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startProxy(t, lent(t), nil)
+			conn, result := sleepOnShortcut(t, p, app, 100)
+			interrupt(t, p, conn, result)
+			eventually(t, "no server works for nobody", func() bool { return active(t, app) == 0 })
+		})
+	}
+}
+
+// TestShortcutGoesOn: a read on the shortcut survives what any read does.
+func TestShortcutGoesOn(t *testing.T) {
+	t.Parallel()
+	const app = "goes_on"
+	lent(t)
+	for name, disturb := range map[string]func(*testing.T, *proxy){
+		"its connection is lost": func(t *testing.T, p *proxy) {
+			p.cut(clientOf(t, p, app).Node)
+			eventually(t, "the read runs again", func() bool { return p.server.Stat().Retries == 1 })
+		},
+		"the proxy ends": func(t *testing.T, p *proxy) {
+			begun := time.Now()
+			if p.server.Drain(0, time.Minute); time.Since(begun) > 50*time.Second {
+				t.Error("the client was not let go behind its read")
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startProxy(t, lent(t), linked)
+			_, result := sleepOnShortcut(t, p, app, 2)
+			disturb(t, p)
+			pgtest.Must(t, result())
+		})
+	}
+}
+
+// TestShortcutInLine: a read that finds no free connection waits as any other, and fares as any other.
+func TestShortcutInLine(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	p := startProxy(t, c, func(s *settings) { s.pool.Size, s.pool.Wait = 1, 3*time.Second })
+	p.awaitFollowers(t, 1)
+	conn, holder := p.connect(t, "default_query_exec_mode=simple_protocol&application_name=in_line"), p.connect(t, "application_name=in_line")
+	inLine := func() *pgconn.MultiResultReader {
+		eventually(t, "a read on the shortcut", func() bool {
+			before := p.server.Stat().Shortcuts
+			must(t, conn, "select 1")
+			return p.server.Stat().Shortcuts > before
+		})
+		eventually(t, "the follower's connection is taken", func() bool {
+			must(t, holder, "rollback", "begin read only")
+			return servedByFollower(t, holder)
+		})
+		answer := conn.PgConn().Exec(t.Context(), "select 1")
+		eventually(t, "the read waits", func() bool {
+			return slices.ContainsFunc(p.server.List(), func(c session.Client) bool { return c.Waiting })
+		})
+		return answer
+	}
+
+	answer, before := inLine(), p.server.Stat().Shortcuts
+	must(t, holder, "rollback")
+	if err := answer.Close(); err != nil || p.server.Stat().Shortcuts != before+1 {
+		t.Errorf("its turn has come, and it has not gone on on the shortcut: %v", err)
+	}
+
+	answer = inLine()
+	pgtest.Must(t, conn.PgConn().CancelRequest(t.Context()))
+	if err := answer.Close(); code(err) != "57014" {
+		t.Errorf("cancelled: %v", err)
+	}
+	must(t, holder, "rollback")
+
+	if err := inLine().Close(); err != nil || servedByFollower(t, conn) {
+		t.Errorf("its turn has not come in time, and the leader has not served it: %v", err)
+	}
+}
+
+// sleepOnShortcut returns a client whose read is on the shortcut for so many seconds, and what waits for its result.
+func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgconn.PgConn, result func() error) {
+	t.Helper()
+	p.awaitFollowers(t, 2)
+	client := p.connect(t, "default_query_exec_mode=simple_protocol&application_name="+app)
+	eventually(t, "a read on the shortcut", func() bool {
+		must(t, client, "select pg_sleep(0)")
+		return p.server.Stat().Shortcuts > 0
+	})
+	conn = client.PgConn()
+	answer := conn.Exec(t.Context(), fmt.Sprintf("select pg_sleep(%d)", seconds))
+	eventually(t, "the read is active without a task", func() bool { return clientOf(t, p, app).State == "active" && tasks(p) == 0 })
+	return conn, func() error { _, err := answer.ReadAll(); return err }
+}
+
+func clientOf(t *testing.T, p *proxy, app string) session.Client {
+	t.Helper()
+	all := p.server.List()
+	i := slices.IndexFunc(all, func(c session.Client) bool { return c.Application == app })
+	if i < 0 {
+		t.Fatalf("no client %s among %+v", app, all)
+	}
+	return all[i]
+}
+
+// TestShortcutToClientWithoutRoom: answers that a client does not take at once lose nothing.
+func TestShortcutToClientWithoutRoom(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, lent(t), nil)
+	p.awaitFollowers(t, 2)
+	r := p.dialRaw(t, nil)
+	pgtest.Must(t, r.conn.(*net.TCPConn).SetReadBuffer(64<<10))
+	read := func(i int) turn { return query(fmt.Sprintf("select repeat('x', 7000), %d", i)) }
+	p.warm(t, r, read(0))
+	asked := 0
+	for stuck := false; !stuck; asked++ {
+		before := p.server.Stat().Shortcuts
+		r.Send(read(asked).send[0])
+		r.flush()
+		eventually(t, "the read is over", func() bool { return p.server.Stat().Shortcuts > before })
+		stuck = p.server.List()[0].State == "active"
+	}
+	if c := p.server.List()[0]; c.Holds {
+		t.Errorf("a connection is held for an answer that has come: %+v", c)
+	}
+	for i := range asked {
+		if got, want := r.untilReady()[1], fmt.Sprintf("DataRow (7000 bytes) %d", i); got != want {
+			t.Fatalf("got %q, want %q", got, want)
+		}
+	}
+	p.warm(t, r, read(0))
+}
+
+// TestShortcutKeepsPromises: with its follower's replay paused, a read that has been taking the shortcut
+// misses what its level lets it miss, and nothing else.
+func TestShortcutKeepsPromises(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	follower, past := c.Followers()[0], direct(t, c.Leader())
+	must(t, past, "create table promised (i int)")
+	read := query("select count(*) from promised")
+	rows := 0
+	for level, sees := range map[string]string{"eventual": "", "session": "its own", "service": "its own, the proxy's", "strong": "its own, the proxy's, anybody's"} {
+		for _, whose := range []string{"its own", "the proxy's", "anybody's"} {
+			t.Run(level+" "+whose, func(t *testing.T) {
+				pgtest.Must(t, c.WaitStreaming(t.Context()))
+				// Samples that nobody asks for would tell of the write, and of the pause.
+				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second })
+				p.awaitFollowers(t, 1)
+				r, other := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=" + level}), p.connect(t, "")
+				p.warm(t, r, read)
+				pgtest.Must(t, follower.PauseReplay(t.Context()))
+				defer func() { pgtest.Must(t, follower.ResumeReplay(t.Context())) }()
+				const write = "insert into promised values (1)"
+				switch rows++; whose {
+				case "its own":
+					r.say(query(write))
+				case "the proxy's":
+					must(t, other, write)
+				default:
+					must(t, past, write)
+				}
+				fresh := r.say(read)[1] == fmt.Sprint("DataRow ", rows)
+				if strings.Contains(sees, whose) && !fresh {
+					t.Error("the write was missed")
+				} else if fresh && !strings.Contains(sees, whose) && p.server.Stat().Reads[0] == 0 {
+					t.Error("the control has not shown the hazard")
+				}
+			})
+		}
+	}
+}
+
+// TestWrongGuess: a read at level strong that was sent before the leader told of a commit runs again,
+// whatever it was answered first. Its connection serves on, unless that answer takes long.
+func TestWrongGuess(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	follower, past := c.Followers()[0], direct(t, c.Leader())
+	must(t, past, "create table guessed (i int)", "insert into guessed values (1)")
+	pgtest.Must(t, c.WaitStreaming(t.Context()))
+	for name, first := range map[string]struct {
+		sql  string // in which the row is 0 for the first answer only
+		long bool
+	}{
+		"a row":    {sql: "select i from guessed"},
+		"large":    {sql: "select i, repeat('x', 1000 + 100000 * (1 - i)) from guessed"},
+		"an error": {sql: "select 1 / i from guessed"},
+		"never":    {sql: "select i, pg_sleep(100 * (1 - i)) from guessed", long: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startProxy(t, c, func(s *settings) { s.watch.Interval, s.session.Policy.Level = time.Second, placement.LevelStrong })
+			p.awaitFollowers(t, 1)
+			r := p.dialRaw(t, map[string]string{"application_name": "guesses"})
+			r.say(flight(parse("s", first.sql), sync))
+			kept := false
+			eventually(t, "a wrong guess", func() bool {
+				p.warm(t, r, named("s"))
+				must(t, past, "update guessed set i = 0")
+				p.warm(t, r, query("select count(*) from guessed"))
+				pgtest.Must(t, follower.PauseReplay(t.Context()))
+				defer func() { pgtest.Must(t, follower.ResumeReplay(t.Context())) }()
+				must(t, past, "update guessed set i = 1")
+				wrong, destroyed := p.server.Stat().WrongGuesses, destroyedBy(p)
+				if got := r.say(named("s")); len(got) != 4 || !strings.HasPrefix(got[1], "DataRow 1") {
+					t.Fatalf("got %q", got)
+				}
+				kept = destroyedBy(p) == destroyed
+				return p.server.Stat().WrongGuesses > wrong && kept != first.long // a busy machine makes any answer long
+			})
+			eventually(t, "no server works for nobody", func() bool {
+				return count(t, direct(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0
+			})
+			r.Send(&pgproto3.Terminate{})
+			r.flush()
+		})
+	}
+}
+
+func destroyedBy(p *proxy) (n uint64) {
+	for _, g := range p.pool.Stat() {
+		n += g.Destroyed
+	}
+	return n
+}
