@@ -166,8 +166,8 @@ func (l *Loop) turns() {
 	l.engine.running.Done()
 }
 
-// Clock tells when the present task went on, or the turn began, as the time since some moment before. Unlike a
-// look at the clock that costs nothing, and it does not move while the task runs.
+// Clock tells when the turn began or its last task parked, as the time since some moment before.
+// Unlike a look at the clock that costs nothing, and it does not move while a task runs.
 func (l *Loop) Clock() time.Duration { return time.Duration(l.clock) }
 
 // Now is Clock as a time.

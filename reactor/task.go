@@ -114,7 +114,7 @@ func (t *Task) run() {
 	returned = true
 }
 
-// try lets a runner try whether it can do without a task.
+// try reports whether a runner has done without a task.
 func (l *Loop) try(p Prompt) (done bool) {
 	defer func() {
 		if v := recover(); v != nil {

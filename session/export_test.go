@@ -10,3 +10,6 @@ func (s *Server) ComeFrom(a net.Addr) { s.away.Store(&a) }
 
 // Drain is Close; only who is idle has to go before urgent is over.
 func (s *Server) Drain(urgent, grace time.Duration) { s.drain(urgent, grace) }
+
+// CloseShortcut has every read go the whole way.
+func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }

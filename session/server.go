@@ -67,9 +67,6 @@ type Options struct {
 	// promise: it exists so that a test can show that the checker would notice.
 	IgnorePositions bool
 
-	// NoShortcut has every read go the whole way, so that a test can compare the two.
-	NoShortcut bool
-
 	Log     *slog.Logger
 	Logging Logging
 }
@@ -95,6 +92,7 @@ type Server struct {
 	barrier      barrier
 	lacked       sync.Map // of lack
 	repeated     repeated
+	noShortcut   atomic.Bool // for the test that compares the two ways
 
 	mu struct {
 		sync.Mutex

@@ -14,9 +14,13 @@ import (
 // read takes a shortcut, on which the loop carries it there and back without a task.
 //
 // The shortcut handles no trouble and never waits. The request stays in the client's buffer and the
-// answer in the server's until all is over, so that at the first thing that is out of the ordinary a
-// task can take the read up where it is (shortcut_exit.go). Whatever a read may come to need in future has
-// to keep it off the shortcut: TestShortcutChangesNothing compares the two ways.
+// answer in the server's until all is over. So at the first thing that is out of the ordinary a task
+// can take the read up where it is (shortcut_exit.go). Each step here reports false for that.
+//
+// Who gives reads something new to do has to keep those off the shortcut, and to add a case to
+// TestShortcutChangesNothing.
+
+var _ reactor.Prompt = (*session)(nil)
 
 // shortcut is a read that is on it.
 type shortcut struct {
@@ -61,9 +65,8 @@ func (s *session) Try() (done bool) {
 // carefree reports whether there is nothing that the session has to see to with its next statement.
 // It has no desk, so it holds no connection and is in no transaction.
 func (s *session) carefree() bool {
-	return s.db != nil && s.taken == s.srv.options() && !s.taken.NoShortcut && !s.taken.IgnorePositions &&
-		s.scope.policy == nil &&
-		s.dialect == usualDialect && s.touched == "" && !s.serializable && !s.longName &&
+	return s.db != nil && s.taken == s.srv.options() && !s.taken.IgnorePositions && !s.srv.noShortcut.Load() &&
+		s.scope.policy == nil && s.dialect == usualDialect && s.touched == "" && !s.serializable && !s.longName &&
 		s.pinned == route.PinNone && !s.recheckPins && !s.witnessed && !s.dropped && s.unresolvedLost == nil
 }
 
@@ -84,6 +87,7 @@ func (s *session) takeRequest() bool {
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.conflicted, s.briefly = s.standing, false, false, false
 	if !s.recognize(&s.short.request) || !s.placeAtOnce(&s.short.routing) {
+		s.short = shortcut{}
 		return false
 	}
 	if s.policy.Level == placement.LevelStrong {
@@ -114,7 +118,7 @@ func (s *session) placeAtOnce(r *routing) bool {
 	}
 	*r = routing{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, need: s.need, view: v}
 	s.remembersReads = p.Remembers()
-	return !s.remembersReads || !s.sight.Ripe()
+	return !s.remembersReads || !s.sight.Ripe() // else a question goes behind it (foresees)
 }
 
 // borrowIdle is borrow where nobody has to stand in line.
@@ -175,7 +179,7 @@ func (s *session) passAnswer() bool {
 	if !s.short.request.answeredBy(answer) {
 		return false
 	}
-	n, _ = s.client.TryWrite(answer) // likewise
+	n, _ = s.client.TryWrite(answer) // a task finds an error again
 	s.traffic.Sent += uint64(n)
 	s.out.extra = append(s.out.extra, answer[n:]...)
 	c.In.Consume(len(answer))
@@ -211,5 +215,3 @@ func (s *session) endShortcut() {
 	s.in.Consume(s.in.Len())
 	s.short, s.need = shortcut{}, lsn.Position{}
 }
-
-var _ reactor.Prompt = (*session)(nil)

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
@@ -38,12 +37,11 @@ func (p *proxy) warm(t testing.TB, r *raw, read turn) {
 	})
 }
 
-// shortcutTalks are conversations of two clients that share one connection to each server. The first
-// turn is one that takes the shortcut, and is repeated until it does. The other client reads after every turn
-// that is marked by an empty one behind it.
+// shortcutTalks are conversations of a client that shares its one connection to each server with
+// another, which reads in place of each empty turn. The first turn is repeated until it takes the shortcut.
 var shortcutTalks = map[string]struct {
 	turns []turn
-	short uint64 // of those behind the first, how many take the shortcut
+	short uint64 // of those behind the first, how many take the shortcut at least; 0: none
 }{
 	"rows and none": {[]turn{
 		query("select generate_series(1, 1)"), query("select generate_series(1, 50)"), query("select generate_series(1, 0)"),
@@ -97,17 +95,18 @@ func TestShortcutChangesNothing(t *testing.T) {
 		"create function tells(i int) returns int stable language plpgsql as 'begin if i > 0 then raise notice ''told''; end if; return i; end'",
 		"create function pretends(i int) returns int stable language plpgsql as 'begin if i > 0 then raise sqlstate ''25006''; end if; return i; end'")
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
-	start := func(whole bool) *proxy {
-		p := startProxy(t, c, func(s *settings) { unhurried(s); s.pool.Size, s.session.NoShortcut = 1, whole })
+	start := func() *proxy {
+		p := startProxy(t, c, func(s *settings) { unhurried(s); s.pool.Size = 1 })
 		p.awaitFollowers(t, 1)
 		p.awaitDefinitions(t)
 		return p
 	}
-	short, whole := start(false), start(true)
+	short, whole := start(), start()
+	whole.server.CloseShortcut()
 	for name, talk := range shortcutTalks {
 		t.Run(name, func(t *testing.T) {
-			got, gotCounts, shortcuts := talkOn(t, short, talk.turns)
-			want, wantCounts, none := talkOn(t, whole, talk.turns)
+			got, gotCounts, shortcuts := talkOn(t, short, talk.turns, true)
+			want, wantCounts, none := talkOn(t, whole, talk.turns, false)
 			if !slices.Equal(got, want) {
 				t.Errorf("heard\n%q\nwant\n%q", got, want)
 			}
@@ -122,11 +121,9 @@ func TestShortcutChangesNothing(t *testing.T) {
 }
 
 // talkOn holds one of shortcutTalks, and returns what is heard and counted behind its first turn.
-func talkOn(t *testing.T, p *proxy, turns []turn) (heard []string, counted map[string]uint64, shortcuts uint64) {
+func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
-	if p.options.NoShortcut {
-		r.say(turns[0])
-	} else {
+	if r.say(turns[0]); warm {
 		p.warm(t, r, turns[0])
 	}
 	before := statAtRest(t, p)
@@ -397,8 +394,6 @@ func TestWrongGuess(t *testing.T) {
 			eventually(t, "no server works for nobody", func() bool {
 				return count(t, direct(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0
 			})
-			r.Send(&pgproto3.Terminate{})
-			r.flush()
 		})
 	}
 }
