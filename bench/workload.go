@@ -31,6 +31,11 @@ SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 `},
 	// What most applications are: many readers, and few writers.
 	{name: "read-beside-writes", writes: true, beside: true, args: []string{"--builtin", "select-only"}},
+	// Twenty queries a second from each client: what a proxy costs that mostly waits.
+	{name: "now-and-then", script: `\set aid random(1, %d)
+\sleep 50 ms
+SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
+`},
 	// Comes, asks once and leaves.
 	{name: "connect", args: []string{"--builtin", "select-only", "--connect"}},
 	{name: "pipeline", modes: []string{"extended", "prepared"}, script: `\set aid random(1, %d)
