@@ -58,10 +58,11 @@ var shortcutTalks = map[string]struct {
 		unnamed("select $1::int", "1"), unnamed("select $1::int", "2"), named("", "3"),
 		unnamed("select $1::int", "4"), {}, named("", "5"), unnamed("select $1::int", "x"), named("", "6"),
 	}, 2},
+	"another's is put back": {[]turn{query("select 1"), {}, unnamed("select 2")}, 1},
 	"a Query ends it": {[]turn{
 		query("select 1"), unnamed("select 'kept'"), query("select 2"), named(""),
 	}, 1},
-	"another's is not found": {[]turn{query("select 1"), query("select 2"), {}, named("")}, 1},
+	"another's is not found": {[]turn{query("select 1"), query("select 2"), {}, named(""), {}, query("select 3")}, 2},
 	"unnamed statements that differ": {[]turn{
 		query("select 1 + 1"), unnamed("select 2 + 2"), unnamed("select 3 + 3"), {}, named(""),
 	}, 2},
@@ -123,17 +124,20 @@ func TestShortcutChangesNothing(t *testing.T) {
 // talkOn holds one of shortcutTalks, and returns what is heard and counted behind its first turn.
 func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	others := flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
+	other.say(others)
 	if r.say(turns[0]); warm {
 		p.warm(t, r, turns[0])
 	}
 	before := statAtRest(t, p)
 	for _, turn := range turns[1:] {
 		if len(turn.bytes()) == 0 {
-			other.say(flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync))
+			other.say(others)
 			continue
 		}
 		heard = append(heard, r.say(turn)...)
 	}
+	heard = append(heard, other.say(named(""))...)
 	after := statAtRest(t, p)
 	counted = countsOf(&after)
 	for name, n := range countsOf(&before) {
@@ -314,7 +318,7 @@ func TestShortcutToClientWithoutRoom(t *testing.T) {
 	p.warm(t, r, read(0))
 }
 
-// TestShortcutKeepsPromises: with its follower's replay paused, a read that has been taking the shortcut
+// TestShortcutKeepsPromises: with its follower far behind, a read that has been taking the shortcut
 // misses what its level lets it miss, and nothing else.
 func TestShortcutKeepsPromises(t *testing.T) {
 	t.Parallel()
@@ -327,13 +331,12 @@ func TestShortcutKeepsPromises(t *testing.T) {
 		for _, whose := range []string{"its own", "the proxy's", "anybody's"} {
 			t.Run(level+" "+whose, func(t *testing.T) {
 				pgtest.Must(t, c.WaitStreaming(t.Context()))
-				// Samples that nobody asks for would tell of the write, and of the pause.
-				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second })
+				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second }) // or a sample tells of the write
 				p.awaitFollowers(t, 1)
 				r, other := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=" + level}), p.connect(t, "")
 				p.warm(t, r, read)
-				pgtest.Must(t, follower.PauseReplay(t.Context()))
-				defer func() { pgtest.Must(t, follower.ResumeReplay(t.Context())) }()
+				pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
+				defer func() { pgtest.Must(t, follower.SetApplyDelay(t.Context(), 0)) }()
 				const write = "insert into promised values (1)"
 				switch rows++; whose {
 				case "its own":
