@@ -1,9 +1,11 @@
 package session_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/history"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -37,4 +39,31 @@ func TestStrongBesideOpenTransaction(t *testing.T) {
 	if waited > rounds/2 { // servers flush something of their own now and then
 		t.Errorf("%d reads of %d have waited for an open transaction", waited, rounds)
 	}
+}
+
+// TestStrongBesideFewWriters: where reads are sent before the leader has answered, and now and then
+// too early, the history of two proxies is linearizable all the same.
+func TestStrongBesideFewWriters(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 10 * time.Millisecond})
+	proxies := []*proxy{startProxy(t, c, unhurried), startProxy(t, c, unhurried)}
+	o := atLevel("strong", proxies)
+	o.Addresses, o.ReadersAt, o.Token = o.Addresses[:1], o.Addresses, "" // so one proxy hears of no write
+	o.Sessions, o.Readers, o.Pairs, o.Pause = 17, 16, 30, 100*time.Millisecond
+	o.Ready = func(ctx context.Context) error {
+		for _, p := range proxies {
+			p.awaitFollowers(t, 2)
+			p.awaitReads(t, "history_shared")
+		}
+		return c.WaitStreaming(ctx)
+	}
+	eventuallyWithin(t, 5*time.Minute, "right guesses and wrong ones", func() bool { // a busy machine leaves no time for either
+		r, err := history.Run(t.Context(), o)
+		pgtest.Must(t, err)
+		if len(r.Errors) > 0 || !r.Keeps(everything...) {
+			t.Fatalf("errors: %v; not kept: %v", r.Errors, r.Violations)
+		}
+		s := proxies[1].server.Stat()
+		return s.Shortcuts > 0 && s.WrongGuesses > 0
+	})
 }
