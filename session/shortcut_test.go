@@ -56,7 +56,9 @@ var shortcutTalks = map[string]struct {
 	}, 1},
 	"the unnamed statement stays": {[]turn{
 		unnamed("select $1::int", "1"), unnamed("select $1::int", "2"), named("", "3"),
-		unnamed("select $1::int", "4"), {}, named("", "5"), unnamed("select $1::int", "x"), named("", "6"),
+		unnamed("select $1::int", "4"),
+		{},
+		named("", "5"), unnamed("select $1::int", "x"), named("", "6"),
 	}, 2},
 	"another's is put back": {[]turn{query("select 1"), {}, unnamed("select 2")}, 1},
 	"a Query ends it": {[]turn{
@@ -77,8 +79,11 @@ var shortcutTalks = map[string]struct {
 		octets([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
 	}, 0},
 	"settings": {[]turn{
-		query("select 1.5::float8, now() > '2000-01-01'"), query("set datestyle = german"), {},
-		unnamed("select date '2001-02-03'"), {}, unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
+		query("select 1.5::float8, now() > '2000-01-01'"), query("set datestyle = german"),
+		{},
+		unnamed("select date '2001-02-03'"),
+		{},
+		unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
 		unnamed("select date '2001-02-03'"), unnamed("select date '2001-02-03'"),
 	}, 1},
 	"in a transaction": {[]turn{query("select 1"), query("begin read only"), query("select 2"), query("commit"), query("select 3")}, 1},
