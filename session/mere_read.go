@@ -2,7 +2,6 @@ package session
 
 import (
 	"bytes"
-	"encoding/binary"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -10,7 +9,7 @@ import (
 )
 
 // mereRead is a batch that runs one statement of which all there is to say is that it reads
-// (route.Class.Mere), in one of the forms that drivers send:
+// (route.Mere), in one of the forms that drivers send:
 //
 //	Query
 //	Parse, Bind, [Describe,] Execute, Sync     of the unnamed statement
@@ -87,14 +86,11 @@ func (r *mereRead) endsWith(rest []byte, due, described string) bool {
 
 // cutMessage cuts the first message off data. Its type is 0 unless it is there whole.
 func cutMessage(data []byte) (typ byte, body, rest []byte) {
-	if len(data) < wire.HeaderLen {
+	typ, size, ok, _ := wire.Header(data) // a task finds an error again
+	if !ok || size > len(data) {
 		return 0, nil, nil
 	}
-	size := 1 + uint64(binary.BigEndian.Uint32(data[1:]))
-	if size < wire.HeaderLen || size > uint64(len(data)) {
-		return 0, nil, nil
-	}
-	return data[0], data[wire.HeaderLen:size], data[size:]
+	return typ, wire.Body(data[:size]), data[size:]
 }
 
 // runsOn reports whether a connection has what the read needs prepared.
