@@ -1,0 +1,139 @@
+package session
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/variable"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// admit makes the session one of its database, and tells the client all that it
+// is told before its first request. The first client with certain login data
+// waits for a server connection to be opened with them: the server checks them,
+// and what it reports is what the client is told.
+func (s *session) admit(startup wire.Startup, c *claim) error {
+	if err := s.enterDatabase(startup.Database); err != nil {
+		return err
+	}
+	s.taken = s.srv.options()
+	policy := s.taken.policyOf(startup.Database, startup.User)
+	s.policy = s.srv.readsOf(s.taken, policy)
+	s.base = s.policy
+	params, variables := variable.FromStartup(startup.Params)
+	tokens, err := s.startVariables(variables)
+	if err != nil {
+		return err
+	}
+	settings, rest := splitStartup(params)
+	if s.srv.options().NameHosts {
+		nameHost(settings, c.address())
+	}
+	startup.Params = rest
+	s.aim(s.loginOf(startup, c))
+	account := c.account
+	if account == nil || time.Since(c.asked) > accountFresh { // a client may take its time to prove itself
+		if account, err = s.srv.accounts.account(s, c.key); err != nil {
+			return err
+		}
+	}
+	s.access.since = account.since
+	if !account.open {
+		if err := s.knock(); err != nil {
+			return err
+		}
+	}
+	g, brought, err := s.meet(account, settings, params)
+	if err != nil {
+		return err
+	}
+	s.shareAccess()
+	if err := s.moveIn(); err != nil {
+		return err
+	}
+	if err := s.srv.register(s, policy, startup.Version >= wire.Version32); err != nil {
+		return err
+	}
+	o := g.with(brought)
+	s.dialect, s.settings = o.dialect, o.settings
+	s.noteSettings(o.meaning)
+	s.mode = policy.Mode
+	s.db, s.user = s.srv.enter(s.access.login)
+	for name, value := range g.settings.Values { // that a trigger has set
+		if _, reported := g.settings.Begun[name]; reported {
+			s.inform(name, value)
+		}
+	}
+
+	s.noteConnected()
+	room := s.loop.Borrow()
+	defer s.loop.Return(room)
+	hello := s.appendHello(room[:0], o)
+	if tokens != nil {
+		admitted := len(wire.AppendAuthenticationOk(nil))
+		if _, err := s.client.Write(hello[:admitted]); err != nil { // it takes no notice before
+			return errEnd
+		}
+		if err := s.setVariables(tokens); err != nil {
+			return err
+		}
+		hello = hello[admitted:]
+	}
+	if _, err := s.client.Write(hello); err != nil {
+		return errEnd
+	}
+	return nil
+}
+
+// appendHello appends all that a client is told before its first request.
+func (s *session) appendHello(hello []byte, o *opening) []byte {
+	hello = append(wire.AppendAuthenticationOk(hello), o.told...)
+	hello = wire.AppendBackendKeyData(hello, s.pid, []byte(s.key))
+	return wire.AppendReadyForQuery(hello, wire.Idle)
+}
+
+// withServing calls connect with the number of a node that serves, the leader if there is
+// one, again for as long as LeaderWait while it finds no server there.
+func (s *session) withServing(connect func(node int) error) error {
+	deadline := time.Now().Add(s.srv.options().LeaderWait)
+	for {
+		serving := func(v *topology.View) bool { return firstServing(v) != noNode }
+		if !s.awaitView(needLeader, serving, deadline) {
+			return s.unserved(&wire.Error{Code: "57P03", Message: "no server is usable at the moment"})
+		}
+		err := connect(firstServing(s.srv.board.View()))
+		if err == nil {
+			return nil
+		}
+		if !unreachable(err) && !errors.Is(err, errDeposed) || time.Now().After(deadline) {
+			return tellConnect(err)
+		}
+		if s.task.Sleep(leaderPause); s.srv.closing.Load() {
+			return errClosed
+		}
+	}
+}
+
+// firstServing returns the leader, or else a usable follower.
+func firstServing(v *topology.View) int {
+	if v.Leader != topology.NoLeader {
+		return v.Leader
+	}
+	return placement.Pick(v, placement.Ask{Stay: noNode}).Node
+}
+
+// knock has a server decide whether the client may log in at all. Its connections that are
+// there are for the sessions that are.
+func (s *session) knock() error {
+	if err := s.dialServing(s.access.login, func(*backend.Conn) {}); err != nil {
+		return tellConnect(err)
+	}
+	return nil
+}
+
+func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }
