@@ -27,9 +27,8 @@ type built struct {
 	catalog *route.Catalog
 }
 
-// catalogOf is route.NewCatalog.
-func catalogOf(rows [][]string) (c *route.Catalog, err error) {
-	from := digestOf(rows)
+// catalogOf is route.NewCatalog for rows whose digest is from.
+func catalogOf(rows [][]string, from digest) (c *route.Catalog, err error) {
 	if c = recall(from); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {
 			return nil, err

@@ -11,7 +11,7 @@ import (
 func TestCatalogsThatAreAlike(t *testing.T) {
 	load := func(rows [][]string, want route.Kind) *route.Catalog {
 		t.Helper()
-		c, err := catalogOf(rows)
+		c, err := catalogOf(rows, digestOf(rows))
 		if err != nil {
 			t.Fatal(err)
 		}

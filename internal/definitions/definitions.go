@@ -103,6 +103,7 @@ type Database struct {
 	builtin atomic.Pointer[route.Catalog] // what the last catalog told of PostgreSQL's own functions, which no definition changes
 	native  atomic.Bool
 	changes atomic.Uint64
+	found   atomic.Uint64 // loads whose result differed from the previous one
 	entered chan struct{} // somebody has logged in when there was no login to load the catalog with
 
 	mu struct {
@@ -145,6 +146,10 @@ func (d *Database) NoteNative() { d.native.Store(true) }
 
 // Changes counts changes of definitions that went through the proxy.
 func (d *Database) Changes() uint64 { return d.changes.Load() }
+
+// Generation increases whenever DDL is reported, by a session or by another proxy, and whenever a load
+// finds that the catalog differs from the previous one. It increases before such a catalog is published.
+func (d *Database) Generation() uint64 { return d.changes.Load() + d.found.Load() }
 
 // NoteChange counts one that leaves the catalog as it is, for now or for good.
 func (d *Database) NoteChange() { d.changes.Add(1) }

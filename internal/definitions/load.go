@@ -159,6 +159,9 @@ func (d *Database) learn(p *part, err error, l lookup) bool {
 	default:
 		if l.anew {
 			p.load = l.load
+			if d.mu.part == nil || d.mu.part.digest != p.digest {
+				d.found.Add(1)
+			}
 		}
 		d.mu.part = p
 		catalog := p.catalog

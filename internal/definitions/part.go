@@ -18,6 +18,9 @@ type part struct {
 	rows    [][]string          // what the catalog is made of
 	asked   map[string]struct{} // for these relations; nil: for all
 	tables  route.Tables        // that can be read without being asked for
+
+	tablesDigest digest // of the rows that tables was built from
+	digest       digest // of all rows: equal digests mean equal catalogs
 }
 
 // lacks reports whether relations are asked for by name, and not all of these were.
@@ -51,8 +54,10 @@ func whole(ask asker) (*part, error) {
 	if err != nil {
 		return nil, err
 	}
-	catalog, err := catalogOf(append(rows, views...))
-	return &part{catalog: catalog}, err
+	rows = append(rows, views...)
+	from := digestOf(rows)
+	catalog, err := catalogOf(rows, from)
+	return &part{catalog: catalog, digest: from}, err
 }
 
 // named asks for functions and the like, for which tables are ordinary ones, and for the relations
@@ -66,13 +71,13 @@ func named(ask asker, names func() []string) (*part, error) {
 	if err != nil && !untranslatable(err) { // without them each is asked for
 		return nil, err
 	}
-	return (&part{rows: rows, tables: route.NewTables(tables)}).with(ask, names())
+	return (&part{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).with(ask, names())
 }
 
 // with asks for the relations with these names, too, and for what they lead to. Where
 // names do not tell enough it asks for everything.
 func (p *part) with(ask asker, names []string) (*part, error) {
-	more := &part{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables}
+	more := &part{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
 	}
@@ -101,6 +106,7 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 		case more.catalog.Odd():
 			return whole(ask)
 		default:
+			more.digest = digestOf(append(slices.Clip(more.rows), []string{string(more.tablesDigest[:])}))
 			return more, nil
 		}
 	}

@@ -1,0 +1,43 @@
+package definitions
+
+import (
+	"context"
+	"testing"
+)
+
+// The generation increases with reported DDL and with a load that finds a difference, and with
+// nothing else.
+func TestGeneration(t *testing.T) {
+	for name, read := range map[string]func(*fake) (*part, error){
+		"whole catalog":     func(f *fake) (*part, error) { return whole(f.ask) },
+		"relations by name": func(f *fake) (*part, error) { return named(f.ask, func() []string { return nil }) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			ctx, cancel := context.WithCancel(t.Context())
+			k := New(ctx, Options{})
+			t.Cleanup(func() { cancel(); k.Wait() })
+			d, f := k.Database("db"), &fake{}
+			load := func() {
+				p, err := read(f)
+				if err != nil {
+					t.Fatal(err)
+				}
+				d.learn(p, nil, lookup{load: 1, anew: true})
+			}
+			expect := func(what string, increases bool, do func()) {
+				t.Helper()
+				before := d.Generation()
+				if do(); d.Generation() > before != increases {
+					t.Errorf("%s: generation went from %d to %d", what, before, d.Generation())
+				}
+			}
+			load()
+			expect("same catalog", false, load)
+			f.functions = [][]string{{"relation", "added", "", "", ""}}
+			expect("other catalog", true, load)
+			expect("same catalog again", false, load)
+			expect("NoteChange", true, d.NoteChange)
+			expect("Stale", true, func() { d.Stale() })
+		})
+	}
+}
