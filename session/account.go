@@ -77,7 +77,6 @@ const accountColumns = 6
 var accountParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy-login"},
 	{Name: "client_encoding", Value: "UTF8"},
-	{Name: "search_path", Value: "pg_catalog"},
 	{Name: "default_transaction_isolation", Value: "read committed"},
 	{Name: "statement_timeout", Value: "0"},
 	{Name: "plan_cache_mode", Value: "force_generic_plan"},
@@ -85,6 +84,13 @@ var accountParams = []wire.Param{
 	{Name: "DateStyle", Value: "ISO"},
 	{Name: "TimeZone", Value: "UTC"},
 }
+
+// The connection keeps the monitor role's own search path, which a configured lookup query may
+// rely on. Every query string starts with one of these commands, which last until its end.
+const (
+	catalogPath = "SET LOCAL search_path = pg_catalog;"
+	monitorPath = "SET LOCAL search_path TO DEFAULT;"
+)
 
 // accountTimeout bounds a question. When it is over, the last answer counts.
 const accountTimeout = 2 * time.Second
@@ -113,6 +119,7 @@ type registry struct {
 	by      *configuration // by which it was opened
 	until   time.Time      // when its present use has to be over
 	reads   bool           // the line can ask for secrets
+	path    string         // the command that sets the search path for reading secrets
 	rounds  int            // of hashing that servers give new secrets; 0: not known
 }
 
@@ -273,7 +280,7 @@ func (r *registry) answer(q *inquiry) {
 func (r *registry) ask(q *inquiry) error {
 	keys, users := r.askable(q)
 	if len(users) > 0 && r.reads {
-		rows, err := r.put(accountsText(keys) + verifiersText(users))
+		rows, err := r.put(accountsText(keys) + r.verifiersText(users))
 		if err == nil {
 			r.learn(q.accounts, keys, rows)
 			return r.learnRoles(q.roles, users, slices.DeleteFunc(rows, func(row []string) bool { return len(row) == accountColumns }))
@@ -328,6 +335,7 @@ func (r *registry) askAccounts(accounts map[accountKey]*account, keys []accountK
 // accountsText asks for accounts.
 func accountsText(keys []accountKey) string {
 	var sql strings.Builder
+	sql.WriteString(catalogPath)
 	for i, key := range keys {
 		sql.WriteString("EXECUTE account(" + itoa(i+1) + ", " + quoted(key.user) + ", " + quoted(key.database) + ");")
 	}
@@ -397,7 +405,7 @@ func (r *registry) dial(address string) (err error) {
 		return err
 	}
 	r.line, r.address = line, address
-	if _, err = r.query(accountQuery); err != nil {
+	if _, err = r.query(catalogPath + accountQuery); err != nil {
 		r.hangUp()
 	}
 	return err

@@ -46,10 +46,12 @@ var errAnswer = errors.New("a server has answered something else than was asked"
 const catalogWay = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
 // verifierQuery prepares the question for a role, given twice. way is a query that returns a
-// role's name and secret, as PgBouncer's auth_query does.
+// role's name and secret, as PgBouncer's auth_query does. The text around it names the schema of
+// every type, function and operator, because it may run with any search path.
 func verifierQuery(way string) string {
-	return "PREPARE verifier(unknown, text) AS SELECT r.rolname, r.rolcanlogin, (r.rolvaliduntil > pg_catalog.now()) IS FALSE, q.secret" +
-		" FROM (" + strings.TrimRight(way, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname = $2::pg_catalog.name"
+	return "PREPARE verifier(pg_catalog.unknown, pg_catalog.text) AS SELECT r.rolname, r.rolcanlogin," +
+		" (r.rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now()) IS FALSE, q.secret" +
+		" FROM (" + strings.TrimRight(way, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
 }
 
 // findWay prepares the line for asking for secrets, if there is a way.
@@ -58,7 +60,7 @@ func (r *registry) findWay(query func(sql string) ([][]string, error)) error {
 	if r.reads || lookup == "off" {
 		return nil
 	}
-	rows, err := query(waysQuery)
+	rows, err := query(catalogPath + waysQuery)
 	if err != nil {
 		return err
 	}
@@ -67,15 +69,16 @@ func (r *registry) findWay(query func(sql string) ([][]string, error)) error {
 	}
 	r.rounds, _ = strconv.Atoi(rows[0][0])
 	way := rows[0][2]
+	r.path = catalogPath
 	switch {
 	case lookup != "" && lookup != "auto":
-		way = lookup
+		way, r.path = lookup, monitorPath
 	case rows[0][1] == "t":
 		way = catalogWay
 	case way == "":
 		return nil
 	}
-	_, err = query(verifierQuery(way))
+	_, err = query(r.path + verifierQuery(way))
 	r.reads = err == nil
 	return err
 }
@@ -114,7 +117,7 @@ func (r *registry) verifiers(roles map[string]*credential, users []string) error
 		if err := r.findWay(r.query); err != nil || !r.reads {
 			return nil, err
 		}
-		return r.query(verifiersText(users))
+		return r.query(r.verifiersText(users))
 	})
 	if err != nil {
 		return err
@@ -123,8 +126,9 @@ func (r *registry) verifiers(roles map[string]*credential, users []string) error
 }
 
 // verifiersText asks for the secrets of users.
-func verifiersText(users []string) string {
+func (r *registry) verifiersText(users []string) string {
 	var sql strings.Builder
+	sql.WriteString(r.path)
 	for _, user := range users {
 		sql.WriteString("EXECUTE verifier(" + quoted(user) + ", " + quoted(user) + ");")
 	}

@@ -43,3 +43,37 @@ func TestLookup(t *testing.T) {
 		}
 	}
 }
+
+// TestLookupSearchPath: a configured lookup query finds functions on the monitor role's search
+// path. The proxy's own queries ignore that path, even if it hides operators of pg_catalog.
+func TestLookupSearchPath(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0)
+	owner := direct(t, c.Leader())
+	must(t, owner, "CREATE ROLE monitor LOGIN PASSWORD 'monitor' IN ROLE pg_monitor", "CREATE SCHEMA private", "GRANT USAGE ON SCHEMA private TO monitor",
+		"CREATE FUNCTION find_user(text) RETURNS TABLE(usename name, passwd text) LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog AS"+
+			" $$SELECT usename, passwd FROM pg_shadow WHERE usename = $1$$",
+		"CREATE FUNCTION private.never(name, name) RETURNS bool LANGUAGE sql AS 'SELECT false'",
+		"CREATE OPERATOR private.= (FUNCTION = private.never, LEFTARG = name, RIGHTARG = name)")
+	for _, x := range []struct{ setup, code string }{
+		{"SELECT", ""},
+		{"ALTER FUNCTION find_user SET SCHEMA private", "28P01"},
+		{"ALTER ROLE monitor SET search_path = private, pg_catalog", ""},
+	} {
+		must(t, owner, x.setup)
+		p := startProxy(t, c, func(s *settings) {
+			knowing(s)
+			s.session.Monitor.User, s.watch.User = "monitor", "monitor"
+			s.session.Monitor.Password, s.watch.Password = "monitor", "monitor"
+			s.session.Auth.Method, s.session.Auth.Lookup = auth.SCRAM, "SELECT usename, passwd FROM find_user($1)"
+		})
+		for range 2 { // the second login sends both queries in one string
+			if _, code := p.enter(t, "app", "first", ""); code != x.code {
+				t.Errorf("after %s: %q, want %q", x.setup, code, x.code)
+			}
+		}
+		if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+			t.Errorf("after %s, with a wrong password: %q", x.setup, code)
+		}
+	}
+}
