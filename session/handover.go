@@ -26,6 +26,10 @@ const movingAtOnce = 32
 type succession struct {
 	successor atomic.Pointer[Successor] // takes the clients over; nil: none does
 	overlaps  atomic.Bool               // it, or the one before, serves clients until one of the two ends
+
+	// refusesInput is set when the successor has refused a session with unprocessed input. From then
+	// on sessions are offered only when they have none.
+	refusesInput atomic.Bool
 }
 
 // HandOver accepts no more clients, and has another process take those that are there. It returns
@@ -70,7 +74,7 @@ func (h *loopSessions) handOverIdle() (woken int) {
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && s.status == wire.Idle && s.conn == nil && s.pinned == route.PinNone && !s.stays &&
 		!s.relaying && !s.aborted && !s.accused && !s.terminated && s.severed == nil && s.unresolvedLost == nil && !s.longName &&
-		s.touched == "" && (s.desk == nil || s.skip == 0 && !s.late.any() && s.in.Len() <= BufferSize)
+		s.touched == "" && (s.desk == nil || s.skip == 0 && !s.late.any() && (s.in.Len() == 0 || !s.srv.refusesInput.Load()))
 }
 
 // handOver has another process serve the client, if it can. Then errEnd ends the session here,
@@ -96,7 +100,11 @@ func (s *session) handOver() error {
 		s.greeted = false // the log need not say that the client has left
 		return errEnd
 	}
-	s.stays = true
+	if s.in.Len() > 0 {
+		s.srv.refusesInput.Store(true)
+	} else {
+		s.stays = true
+	}
 	return s.rejoin()
 }
 

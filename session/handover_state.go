@@ -47,7 +47,13 @@ type sessionState struct {
 	Informed   map[octets]octets `json:"informed,omitempty"`
 	Statements []preparedState   `json:"statements,omitempty"`
 
-	Unread octets `json:"unread,omitzero"` // that the client has sent already
+	// Input is what was read from the client and has not been processed. It begins at a message
+	// boundary and may end anywhere.
+	Input []byte `json:"input,omitempty"`
+
+	// Unread is Input as the first release sends it. This version never sets it: that release accepts
+	// such a session and then loses its input, whereas it refuses the field that it does not know.
+	Unread octets `json:"unread,omitzero"`
 }
 
 const stateVersion = 1
@@ -130,7 +136,7 @@ func stateOf(s *session) *sessionState {
 	l := &sessionState{
 		Version: stateVersion, PID: s.pid, Key: octets{s.key}, Begun: s.begun.Round(0),
 		User: octets{login.User}, Database: octets{login.Database}, DBName: octets{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
-		Informed: octetsOf(s.params), Unread: octets{string(s.in.Bytes())},
+		Informed: octetsOf(s.params), Input: s.in.Bytes(),
 	}
 	for _, p := range login.Params {
 		l.Params = append(l.Params, startupParam{octets{p.Name}, octets{p.Value}})
@@ -173,6 +179,14 @@ func stateOf(s *session) *sessionState {
 	return l
 }
 
+// input returns the client's unprocessed input, whichever version sent the state.
+func (p *sessionState) input() []byte {
+	if p.Unread.of != "" {
+		return []byte(p.Unread.of)
+	}
+	return p.Input
+}
+
 // encode returns the state as JSON. false: it is more than can be carried.
 func (p *sessionState) encode() ([]byte, bool) {
 	b, err := json.Marshal(p)
@@ -191,7 +205,7 @@ func unpack(b []byte) (*sessionState, error) {
 	if l.Version != stateVersion {
 		return nil, fmt.Errorf("it is of version %d, not %d", l.Version, stateVersion)
 	}
-	if l.PID == 0 || l.Key.of == "" || l.User.of == "" || l.Database.of == "" || len(l.Settings) == 0 || len(l.Unread.of) > BufferSize {
+	if l.PID == 0 || l.Key.of == "" || l.User.of == "" || l.Database.of == "" || len(l.Settings) == 0 || len(l.Input) > 0 && l.Unread.of != "" {
 		return nil, errors.New("something is missing, or there is too much")
 	}
 	for _, p := range l.Statements {

@@ -56,17 +56,10 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	h := a.srv.emptiest(nil)
 	var x *session
 	done := make(chan struct{})
+	err = errNotRestored // stands if adopt panics
 	posted := h.loop.Post(func() {
 		defer close(done)
-		client, lost := h.loop.Adopt(socket)
-		if err = lost; err != nil {
-			h.count.Add(-1)
-			return
-		}
-		x = a.srv.newSession(h, client)
-		if err = x.restore(p, settings); err != nil {
-			x.end(errEnd)
-		}
+		x, err = a.adopt(h, socket, p, settings)
 	})
 	if !posted {
 		unix.Close(socket)
@@ -78,13 +71,39 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	return func(ok bool) {
 		h.loop.Post(func() {
 			if ok {
-				x.greeted = true
+				x.greeted, x.stays = true, false
 				h.loop.Start(x)
 			} else {
 				x.end(errEnd)
 			}
 		})
 	}, nil
+}
+
+var errNotRestored = errors.New("the new process failed to restore the session: see its log")
+
+// adopt makes a session of a socket and its state. It runs on the loop. If it fails or panics, it
+// closes this process's copy of the socket without having read or written, so the other process can
+// go on serving the client.
+func (a *Arrivals) adopt(h *loopSessions, socket int, p *sessionState, settings []*backend.Settings) (*session, error) {
+	client, err := h.loop.Adopt(socket)
+	if err != nil {
+		h.count.Add(-1)
+		return nil, err
+	}
+	x := a.srv.newSession(h, client)
+	x.stays = true // a third process must not get the client while the first may still keep it
+	restored := false
+	defer func() {
+		if !restored {
+			x.end(errEnd)
+		}
+	}()
+	if err := x.restore(p, settings); err != nil {
+		return nil, err
+	}
+	restored = true
+	return x, nil
 }
 
 // settingsOf reads the settings in a state.
@@ -159,11 +178,22 @@ func (s *session) restore(p *sessionState, settings []*backend.Settings) error {
 		}
 		s.learn(st.Name.of, s.db.statements.resume(st, under, s.db.Changes()))
 	}
-	if p.Unread.of != "" {
-		s.in.Attach(s.loop.Borrow())
-		s.in.Filled(copy(s.in.Space(), p.Unread.of))
-	}
+	s.restoreInput(p.input())
 	return nil
+}
+
+// restoreInput puts what the other process had read from the client into the input buffer.
+func (s *session) restoreInput(input []byte) {
+	if len(input) == 0 {
+		return
+	}
+	s.lendDesk() // which holds the buffer
+	if len(input) <= BufferSize {
+		s.in.Attach(s.loop.Borrow())
+	} else {
+		s.in.Attach(make([]byte, roundUp(len(input))))
+	}
+	s.in.Filled(copy(s.in.Space(), input))
 }
 
 // recallMemory takes over what the session has written and seen.
