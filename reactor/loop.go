@@ -91,6 +91,25 @@ func (l *Loop) Post(fn func()) bool {
 	return false
 }
 
+// Call runs fn on the loop, as Post does, and waits until it has returned. It must not be called on a
+// loop. A panic in fn is logged and counted, and then Call panics too: its caller would otherwise go
+// on with a result that fn never produced. It returns false, and fn never runs, if the loop has ended.
+func (l *Loop) Call(fn func()) bool {
+	done, returned := make(chan struct{}), false
+	posted := l.Post(func() {
+		defer close(done)
+		fn()
+		returned = true
+	})
+	if !posted {
+		return false
+	}
+	if <-done; !returned {
+		panic("reactor: a function called on an event loop panicked")
+	}
+	return true
+}
+
 func (l *Loop) post(p posted) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
