@@ -8,35 +8,51 @@ import (
 	"strings"
 )
 
-// Guard lets everybody read, and whoever is on the proxy's own host command. Commands that
-// come from elsewhere need the token; with "" there are none. A page in a browser commands
-// nothing from anywhere.
+// Guard allows requests that only read. A command must come from the proxy's own host or carry
+// the token; with the token "" only the former are allowed. Cross-origin commands from a browser
+// are always refused.
 func Guard(handler http.Handler, token string) http.Handler {
+	why := "a command from another host needs the proxy's http_token: " + howToSendToken
+	if token == "" {
+		why = "this proxy has no http_token, so it takes commands from its own host only: set http_token or http_token_file, the same on all proxies"
+	}
+	return guardCommands(handler, why, func(r *http.Request) bool { return fromHere(r) || token != "" && bears(r, token) })
+}
+
+// RequireToken is Guard without the exception for the proxy's own host, where a sidecar may pass
+// on the requests of others. With the token "" it refuses every command.
+func RequireToken(handler http.Handler, token string) http.Handler {
+	why := "every command needs the proxy's http_token: " + howToSendToken
+	if token == "" {
+		why = "this proxy takes no commands over HTTP: it has http_token_required and no http_token"
+	}
+	return guardCommands(handler, why, func(r *http.Request) bool { return token != "" && bears(r, token) })
+}
+
+const howToSendToken = "give it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
+
+func guardCommands(handler http.Handler, why string, allowed func(*http.Request) bool) http.Handler {
 	commands := http.NewCrossOriginProtection().Handler(handler)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if reads := r.Method == http.MethodGet || r.Method == http.MethodHead; reads {
+		switch {
+		case r.Method == http.MethodGet || r.Method == http.MethodHead:
 			handler.ServeHTTP(w, r)
-			return
-		}
-		if fromHere(r) || token != "" && bears(r, token) {
+		case allowed(r):
 			commands.ServeHTTP(w, r)
-			return
+		default:
+			w.Header().Set("WWW-Authenticate", "Bearer")
+			http.Error(w, why, http.StatusUnauthorized)
 		}
-		w.Header().Set("WWW-Authenticate", "Bearer")
-		why := "a command from another host needs the proxy's http_token: give it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, " +
-			"or as the header Authorization: Bearer TOKEN"
-		if token == "" {
-			why = "this proxy has no http_token, so it takes commands from its own host only: set http_token or http_token_file, the same on all proxies"
-		}
-		http.Error(w, why, http.StatusUnauthorized)
 	})
 }
 
-// fromHere reports whether a request comes from this host. What another proxy for HTTP has
-// passed on may come from anywhere.
+// fromHere reports whether a request comes from this host. One that an HTTP proxy has passed on
+// may come from anywhere. Local programs connect from 127.0.0.1 or ::1; another loopback address
+// is one that a sidecar has chosen, as Istio does with 127.0.0.6.
 func fromHere(r *http.Request) bool {
 	from, err := netip.ParseAddrPort(r.RemoteAddr)
-	return err == nil && from.Addr().Unmap().IsLoopback() &&
+	address := from.Addr().Unmap()
+	return err == nil && (address == netip.AddrFrom4([4]byte{127, 0, 0, 1}) || address == netip.IPv6Loopback()) &&
 		r.Header.Get("Forwarded") == "" && r.Header.Get("X-Forwarded-For") == ""
 }
 

@@ -55,6 +55,10 @@ unix_socket:
 # needs none.
 #http_token: ""
 #http_token_file: ""
+# Whether commands from this host need the token, too. Turn it on where a sidecar, a tunnel
+# or a load balancer on this host passes on the requests of others. Without a token, no
+# command is accepted over HTTP. Metrics and health checks are not affected.
+#http_token_required: false
 # Whether HTTP is encrypted, with the first certificate of the section tls. It is
 # https://HOST:PORT then, also where commands name it. Proxies that ask each other trust
 # the authorities of the system, or those in the file $LSNPROXY_HTTP_CA_FILE.
@@ -73,23 +77,38 @@ auth:
   # What it leaves out matches everything, and so does all. Of databases, sameuser is that of
   # the role's name, and replication stands for physical replication. The address local stands
   # for the Unix socket; by the method peer a client there is who its system user is.
+  # clientcert is as in the section tls. +group, @file and /pattern need hba_file.
   #   rules:
   #     - users: [admin]
   #       addresses: [10.0.0.0/8]
   #       tls: true
   #       method: cert
   #     - databases: [payroll]
-  #       method: reject
+  #       method: scram-sha-256
+  #       clientcert: verify-full
   #     - addresses: [local]
   #       method: peer
   #rules: []
+  # A file in the syntax of pg_hba.conf, in place of method and rules, and one in the syntax of
+  # pg_ident.conf for its option map. A client that matches no entry is refused. The servers'
+  # own pg_hba.conf sees only the proxy, so limits on client addresses, TLS and certificates
+  # belong here. Changes of the files take effect within two seconds.
+  #hba_file: ""
+  #ident_file: ""
+  # Whether only users with an entry in users or in file are admitted, by any method.
+  #listed_users_only: false
+  # Whether only the console and databases with an entry in databases can be connected to.
+  #listed_databases_only: false
+  # Whether the method password, in method or rules, also asks clients on other hosts that do
+  # not use TLS. Anybody on the network path can then read their passwords.
+  #password_without_tls: false
   # How what the servers keep of a password is read, with the login of the section monitor:
   # auto (from pg_authid, or by the function that a platform has for it), off, or a query
   # that returns name and secret of the user $1, like PgBouncer's auth_query.
   #   GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO lsnproxy;
   #lookup: auto
   # Secrets of users who are not looked up, in the format of PgBouncer's userlist.txt:
-  # passwords, md5 hashes or SCRAM secrets.
+  # passwords, md5 hashes or SCRAM secrets. Changes take effect within two seconds.
   #file: ""
   # A password in clear is judged by a server that asks for it. For so long its word counts.
   #recheck: 30s
@@ -113,6 +132,10 @@ tls:
   #certificates: []
   # The authorities whose certificates clients may log in with (method cert).
   #client_ca_file: ""
+  # Whether every TCP client must present a certificate, in addition to passing its method.
+  # verify-ca: one that is signed by a CA in client_ca_file. verify-full: its common name must
+  # also be the user's name, or one of the user's certificates.
+  #clientcert: ""
 
 # Encryption between the proxy and the servers, on every kind of connection.
 servers:
@@ -152,9 +175,9 @@ monitor:
   # file when the servers are restored to an older timeline on purpose.
   #memory: ""
 
-# Settings of users. Nobody needs to be listed to log in. A password, or a file that holds it,
-# is for users whom the proxy cannot log in to the servers by what they prove: it holds for
-# clients and servers.
+# Settings of users. Nobody needs to be listed, unless auth.listed_users_only is set. A password,
+# or a file that holds it, is for users whom the proxy cannot log in to the servers by what
+# they prove: it holds for clients and servers.
 #   users:
 #     - name: app
 #       password: secret
@@ -177,7 +200,12 @@ monitor:
 # pool.max_database_connections and max_database_clients, and pool holds for all
 # connections to it, reads for all sessions in it. What is said of the user goes before
 # what is said of the database, and that before the sections pool and reads. dbname is the
-# database on the servers, if clients ask for it by another name.
+# database on the servers, if clients ask for it by another name. The entry named "*" applies to
+# every name that has no entry of its own.
+# user is the role that all server connections of the database log in as, with password or
+# password_file (plain text or an md5 hash; by default that user's in users or auth.file).
+# Clients still authenticate as themselves. read_only runs sessions on followers only, where
+# writes fail with SQLSTATE 25006. listed_users_only overrides that of the section auth.
 #   databases:
 #     - name: archive
 #       max_connections: 20
@@ -189,6 +217,10 @@ monitor:
 #         staleness: 10s
 #     - name: reports
 #       dbname: archive
+#       user: report
+#       password_file: /etc/lsnproxy/report.password
+#       read_only: true
+#       listed_users_only: true
 #databases: []
 
 # Server connections. Each server has a pool of its own for each database and user.
@@ -329,7 +361,8 @@ console:
 
   # Who may connect to it, as roles that prove who they are like all clients; without any
   # there is no console. watchers may have things shown; users may also have another server
-  # lead (SWITCHOVER), pause databases, end clients and end the proxy.
+  # lead (SWITCHOVER), pause databases, end clients and end the proxy. "*" in watchers is every
+  # authenticated user.
   #users: []
   #watchers: []
 

@@ -26,6 +26,13 @@ type Auth struct {
 	Method auth.Method
 	Rules  []auth.Rule // the first that matches counts
 
+	HBA      *auth.HBA      // replaces Method and Rules; nil: none
+	UserMaps *auth.UserMaps // for its option map
+
+	ListedUsersOnly    bool            // refuse users that are in neither Secrets nor Options.Passwords
+	ClientCert         auth.ClientCert // required of every TCP client, in addition to its method
+	PasswordWithoutTLS bool            // the method password also asks clients on other hosts that do not use TLS
+
 	// Lookup is how secrets are read with the monitor's login: "auto" or "" by any way that is
 	// open to it, "off" not at all, or by a query that returns name and secret of the role $1,
 	// like PgBouncer's auth_query.
@@ -63,6 +70,9 @@ type gate struct {
 	key      []byte        // of the digests of passwords
 	judging  chan struct{} // has room for as many as may have a server judge a password at once
 	failures failures
+
+	memberships membershipLookup
+	forced      sync.Map // of forcedLogin to *auth.Secret; emptied when the configuration changes
 
 	mu    sync.Mutex
 	roles map[string]*role
@@ -120,43 +130,72 @@ func (g *gate) roleLocked(user string) *role {
 // authenticate has a client show that it is who it says. All that clients can get is behind it:
 // sessions, replication and the console. Only a cancel request needs nothing but its key.
 func (s *session) authenticate(c *claim) error {
-	switch method := s.methodFor(c); method {
-	case auth.Trust:
+	o := s.srv.options()
+	required, err := s.findRequirement(&o.Auth, c)
+	if err != nil {
+		return err
+	}
+	if c.from.IsValid() && o.Auth.ClientCert != "" && required.ClientCert != auth.VerifyFull {
+		required.ClientCert = o.Auth.ClientCert
+	}
+	if (required.ClientCert != "" || required.Method == auth.Cert) && (c.tls == nil || len(c.tls.VerifiedChains) == 0) {
+		return refuse("28000", "connection requires a valid client certificate", "it has shown no certificate")
+	}
+	if !o.admitsUser(c) {
+		return s.refuseUnlisted(&o.Auth, c, required.Method)
+	}
+	if err := s.proveByMethod(&o.Auth, c, required); err != nil {
+		return err
+	}
+	if required.ClientCert == auth.VerifyFull || required.Method == auth.Cert {
+		if err := s.checkCertificateName(&o.Auth, c, required); err != nil {
+			return err
+		}
+	}
+	return c.checkDatabase()
+}
+
+// admitsUser reports whether the user is listed, or need not be.
+func (o *Options) admitsUser(c *claim) bool {
+	listedOnly := o.Auth.ListedUsersOnly
+	if c.policy.ListedUsersOnly != nil {
+		listedOnly = *c.policy.ListedUsersOnly
+	}
+	_, inUsers := o.Passwords[c.key.user]
+	_, inFile := o.Auth.Secrets[c.key.user]
+	return !listedOnly || inUsers || inFile
+}
+
+func (s *session) proveByMethod(o *Auth, c *claim, required auth.Requirement) error {
+	switch required.Method {
+	case auth.Trust, auth.Cert: // authenticate checks the certificate
 		return nil
-	case auth.Reject:
-		return c.rejected()
-	case auth.Cert:
-		return s.proveByCertificate(c)
 	case auth.Peer:
-		return s.proveByPeer(c)
+		return s.proveByPeer(o, c, required)
 	case auth.Password:
-		return s.proveInClear(c, c.tls != nil)
+		return s.proveInClear(c, o.allowsCleartext(c))
 	case auth.SCRAM, auth.MD5:
 		k, err := s.credentialOf(c)
 		if err != nil {
 			return err
 		}
-		return s.proveBySecret(c, k, method)
+		return s.proveBySecret(c, k, required.Method)
 	default:
 		return s.proveSomehow(c)
 	}
 }
 
-func (s *session) methodFor(c *claim) auth.Method {
-	o := &s.srv.options().Auth
-	database := c.database
-	if c.replicates && !c.logical { // whatever database it names, it copies all of them
-		database = ""
-	}
-	if m, ok := auth.Choose(o.Rules, database, c.key.user, c.from, !c.from.IsValid(), c.tls != nil); ok {
-		return m
-	}
-	return o.Method
+// allowsCleartext reports whether the method password may ask this client, wherever it is. An hba
+// file says so itself, by the connection type of the entry.
+func (o *Auth) allowsCleartext(c *claim) bool {
+	return c.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
 
 // proveSomehow is the method auto.
 func (s *session) proveSomehow(c *claim) error {
-	if c.sameHost {
+	// That a server asks nothing of the client's own role, which need not even exist, does not
+	// entitle the client to a forced user's privileges.
+	if c.sameHost && !c.hasForcedUser() {
 		if open, err := s.isOpen(c); open || err != nil {
 			return err
 		}
@@ -195,16 +234,28 @@ func (s *session) credentialOf(c *claim) (*credential, error) {
 	return k, err
 }
 
-// proveByCertificate takes the word of the authority that has signed the client's certificate.
-func (s *session) proveByCertificate(c *claim) error {
-	if c.tls == nil || len(c.tls.VerifiedChains) == 0 {
-		return refuse("28000", "connection requires a valid client certificate", "it has shown no certificate")
+// checkCertificateName checks that the client's verified certificate belongs to the user.
+func (s *session) checkCertificateName(o *Auth, c *claim, required auth.Requirement) error {
+	name, err := auth.CertificateName(c.tls.VerifiedChains[0][0], required.UseDN)
+	if err != nil {
+		return authenticationFailed(c, required.Method, err.Error())
 	}
-	user, name := c.key.user, c.tls.VerifiedChains[0][0].Subject.CommonName
-	if name != user && !slices.Contains(s.srv.options().Auth.Certificates[user], name) {
-		return refuse("28000", `certificate authentication failed for user "`+user+`"`, "its certificate is for "+name)
+	if ok, err := s.mapsToUser(o, c, required, name, o.Certificates); ok || err != nil {
+		return err
 	}
-	return nil
+	return authenticationFailed(c, required.Method, "its certificate is for "+name)
+}
+
+// mapsToUser reports whether a system user's or certificate's name may log in as the client's
+// user: by the required map if there is one, else by equality or by the user's aliases.
+func (s *session) mapsToUser(o *Auth, c *claim, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
+	switch {
+	case name == "":
+		return false, nil
+	case required.Map != "":
+		return o.UserMaps.Allows(required.Map, name, c.key.user, loginEnvironment{s, c})
+	}
+	return name == c.key.user || slices.Contains(aliases[c.key.user], name), nil
 }
 
 // refusal is what a client that has not proved itself is told, and why it really is refused,

@@ -16,7 +16,7 @@ import (
 type claim struct {
 	key        accountKey // under which servers know it
 	database   string     // that it has asked for
-	dbname     string     // of that on the servers, if they know it by another
+	policy     Policy     // of that database and the user, when the client came
 	console    bool
 	replicates bool
 	logical    bool // replicates, in a database: which counts as any connection to that in pg_hba.conf
@@ -28,6 +28,9 @@ type claim struct {
 	account    *account    // what was learnt of it meanwhile
 	credential *credential // likewise, if that was asked for
 	asked      time.Time   // when that was begun to be asked for
+	memberOf   *[]string   // its role memberships; nil until a rule needs them
+
+	clientUser string // the name that the client authenticated with, once key names a forced user
 }
 
 // facade is what the proxy has shown a client on TLS.
@@ -39,12 +42,12 @@ type facade struct {
 // claimOf reads what a startup packet claims.
 func (s *session) claimOf(startup wire.Startup) (*claim, error) {
 	c := &claim{key: accountKey{startup.User, startup.Database}, database: startup.Database, tls: s.client.TLS()}
-	if console := s.srv.options().Console; console != nil && startup.Database == console.Database {
+	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		c.console = true
 		_, _, c.key.database = s.srv.watch.Login()
 	} else {
-		c.dbname = s.srv.options().policyOf(startup.Database, startup.User).DBName
-		c.key.database = cmp.Or(c.dbname, startup.Database)
+		c.policy = o.policyOf(startup.Database, startup.User)
+		c.key.database = cmp.Or(c.policy.DBName, startup.Database)
 		var err error
 		if c.replicates, err = replication(startup.Params); err != nil {
 			return nil, err
@@ -79,16 +82,4 @@ func (c *claim) address() string {
 		return "[local]"
 	}
 	return c.from.String()
-}
-
-// rejected is what PostgreSQL says for such a line in pg_hba.conf.
-func (c *claim) rejected() error {
-	encryption := "no encryption"
-	if c.tls != nil {
-		encryption = "SSL encryption"
-	}
-	r := refuse("28000", `pg_hba.conf rejects connection for host "`+c.address()+`", user "`+c.key.user+
-		`", database "`+c.database+`", `+encryption, "auth.rules rejects it")
-	r.told.Hint = "The proxy's auth.rules stands for pg_hba.conf."
-	return r
 }

@@ -2,16 +2,15 @@ package session
 
 import (
 	osuser "os/user"
-	"slices"
 	"strconv"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
 // proveByPeer takes the kernel's word on which system user is at the other end of a Unix socket
 // ("Peer Authentication" in the manual).
-func (s *session) proveByPeer(c *claim) error {
-	refused := func(why string) error {
-		return refuse("28000", `Peer authentication failed for user "`+c.key.user+`"`, why)
-	}
+func (s *session) proveByPeer(o *Auth, c *claim, required auth.Requirement) error {
+	refused := func(why string) error { return authenticationFailed(c, auth.Peer, why) }
 	if c.from.IsValid() {
 		return refused("it has not come by a Unix socket")
 	}
@@ -24,8 +23,8 @@ func (s *session) proveByPeer(c *claim) error {
 	if err != nil {
 		return refused(err.Error())
 	}
-	if who.Username != c.key.user && !slices.Contains(s.srv.options().Auth.SystemUsers[c.key.user], who.Username) {
-		return refused("its system user is " + who.Username)
+	if ok, err := s.mapsToUser(o, c, required, who.Username, o.SystemUsers); ok || err != nil {
+		return err
 	}
-	return nil
+	return refused("its system user is " + who.Username)
 }

@@ -10,9 +10,10 @@ import (
 
 // identity is who the client is, and what it has proved.
 type identity struct {
-	entered bool // it has proved who it is, and counts
-	greeted bool // it has logged in
-	mode    Mode
+	entered  bool // it has proved who it is, and counts
+	greeted  bool // it has logged in
+	mode     Mode
+	readOnly bool // Policy.ReadOnly
 
 	pid uint32 // what the client was told, for cancelling
 	key string // likewise
@@ -62,17 +63,26 @@ func (s *session) letIn(startup wire.Startup, c *claim) error {
 	if n, limit := s.srv.entered.Add(1), s.srv.options().Clients; limit > 0 && n > int64(limit) {
 		return &wire.Error{Code: "53300", Message: "sorry, too many clients already"}
 	}
+	if c.hasForcedUser() {
+		c = c.asForcedUser()
+		startup.User = c.key.user
+	}
+	s.readOnly = c.policy.ReadOnly
 	if c.replicates {
 		return s.replicate(startup, c)
 	}
-	return s.admit(startup, c)
+	if err := s.admit(startup, c); err != nil {
+		return err
+	}
+	s.readOnly = s.taken.policyOf(startup.Database, startup.User).ReadOnly // a reload may have come since the claim
+	return nil
 }
 
 // loginOf is what the proxy logs in to servers with, in the client's name.
 func (s *session) loginOf(startup wire.Startup, c *claim) backend.Login {
 	return backend.Login{
-		User: startup.User, Secret: s.srv.gate.secretOf(startup.User), Database: startup.Database, Params: startup.Params,
-		DBName: c.dbname, TLS: s.srv.options().Monitor.TLS,
+		User: startup.User, Secret: s.srv.gate.serverSecret(startup.User, c.policy), Database: startup.Database, Params: startup.Params,
+		DBName: c.policy.DBName, TLS: s.srv.options().Monitor.TLS,
 	}
 }
 

@@ -24,10 +24,11 @@ func (s *Server) options() *configuration { return s.present.Load() }
 func (s *Server) Configure(o Options) {
 	was := s.options()
 	o.Mandate, o.Elsewhere, o.Log = was.Mandate, was.Elsewhere, was.Log
+	s.gate.forced.Clear()
 	s.present.Store(&configuration{o, s.gate.credentials(&o)})
 }
 
-// credentials are what the options have of users. Passwords open servers from now on.
+// credentials are what the options have of users. Passwords and md5 hashes open servers from now on.
 func (g *gate) credentials(o *Options) map[string]*credential {
 	known := make(map[string]*credential)
 	for _, secrets := range []map[string]string{o.Auth.Secrets, o.Passwords} {
@@ -40,12 +41,21 @@ func (g *gate) credentials(o *Options) map[string]*credential {
 				continue // it names the user without a password
 			}
 			known[user] = &credential{Verifier: v, text: text, may: true}
-			if v.Method() == auth.Password {
-				g.secretOf(user).LearnPassword(text)
-			}
+			learnConfigured(g.secretOf(user), v, text)
 		}
 	}
 	return known
+}
+
+// learnConfigured adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
+// used to log in.
+func learnConfigured(secret *auth.Secret, v auth.Verifier, text string) {
+	switch v.Method() {
+	case auth.Password:
+		secret.LearnPassword(text)
+	case auth.MD5:
+		secret.LearnMD5(text)
+	}
 }
 
 // takeUp has the session go by another configuration. What it has said itself about its reads
@@ -53,11 +63,16 @@ func (g *gate) credentials(o *Options) map[string]*credential {
 func (s *session) takeUp(o *configuration) {
 	login := &s.access.login
 	p := o.policyOf(login.Database, login.User)
-	if s.taken = o; login.TLS != o.Monitor.TLS {
+	secret := login.Secret
+	if p.ServerUser == login.User { // its password may have changed; a session never changes its role
+		secret = s.srv.gate.serverSecret(login.User, p)
+	}
+	if s.taken = o; login.TLS != o.Monitor.TLS || login.Secret != secret {
 		own := *s.access
-		own.login.TLS, own.groups = o.Monitor.TLS, slices.Clone(own.groups)
+		own.login.TLS, own.login.Secret, own.groups = o.Monitor.TLS, secret, slices.Clone(own.groups)
 		s.access = s.peers.accesses.share(&own)
 	}
+	s.readOnly = p.ReadOnly
 	if s.mode = p.Mode; s.mode != ModeSession {
 		s.repin(s.pinned &^ route.PinMode) // the connection is given back behind the next statement
 	}

@@ -12,6 +12,15 @@ type Policy struct {
 
 	DBName string // of the database on the servers, where clients know it by another
 
+	Unlisted        bool  // clients are told that the database does not exist
+	ListedUsersOnly *bool // nil: Auth.ListedUsersOnly
+	ReadOnly        bool  // sessions run on followers only
+
+	// ServerUser is the forced user: the role that server connections log in as, whoever the
+	// client is; "": the client's own. ServerPassword is its password or md5 hash; "": whatever
+	// the proxy has for clients of that role.
+	ServerUser, ServerPassword string
+
 	// Most clients of the database, whoever the user, and of the user, whatever
 	// the database. 0: no limit.
 	OfDatabase, OfUser int

@@ -3,7 +3,6 @@ package main
 import (
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -20,15 +19,23 @@ type authConfig struct {
 	File        string        `mapstructure:"file"`   // like PgBouncer's userlist.txt; "": none
 	Recheck     time.Duration `mapstructure:"recheck"`
 	MaxUnproven int           `mapstructure:"max_unproven"` // 0: a quarter of max_clients
+
+	HBAFile   string `mapstructure:"hba_file"`   // like pg_hba.conf, in place of Method and Rules; "": none
+	IdentFile string `mapstructure:"ident_file"` // like pg_ident.conf
+
+	ListedUsersOnly     bool `mapstructure:"listed_users_only"`
+	ListedDatabasesOnly bool `mapstructure:"listed_databases_only"`
+	PasswordWithoutTLS  bool `mapstructure:"password_without_tls"`
 }
 
 // ruleConfig is like a line of pg_hba.conf. What is left out matches everything.
 type ruleConfig struct {
-	Databases []string    `mapstructure:"databases"`
-	Users     []string    `mapstructure:"users"`
-	Addresses []string    `mapstructure:"addresses"`
-	TLS       *bool       `mapstructure:"tls"`
-	Method    auth.Method `mapstructure:"method"`
+	Databases  []string        `mapstructure:"databases"`
+	Users      []string        `mapstructure:"users"`
+	Addresses  []string        `mapstructure:"addresses"`
+	TLS        *bool           `mapstructure:"tls"`
+	Method     auth.Method     `mapstructure:"method"`
+	ClientCert auth.ClientCert `mapstructure:"clientcert"`
 }
 
 func authDefaults() authConfig {
@@ -53,6 +60,9 @@ func (c *config) checkAuth(found *problems) {
 		} else if !slices.Equal(r.Addresses, []string{"local"}) {
 			found.add(key+"addresses", "peer is for Unix sockets only: want local")
 		}
+		c.checkClientCert(found, key+"clientcert", r.ClientCert)
+		checkPlainNames(found, key+"databases", r.Databases, "@/", "samerole", "samegroup")
+		checkPlainNames(found, key+"users", r.Users, "+@/")
 		for j, address := range r.Addresses {
 			if _, err := prefix(address); err != nil {
 				found.add(fmt.Sprintf("%saddresses[%d]", key, j), "want an address or a network, like 10.0.0.0/8, or local, not %q", address)
@@ -65,6 +75,8 @@ func (c *config) checkAuth(found *problems) {
 	if _, err := a.secrets(); err != nil {
 		found.add("auth.file", "%v", err)
 	}
+	c.checkHBA(found)
+	c.checkForcedUsers(found)
 	if a.Recheck <= 0 {
 		found.add("auth.recheck", "must be more than 0, not %v", a.Recheck)
 	}
@@ -74,6 +86,42 @@ func (c *config) checkAuth(found *problems) {
 	notSecret(found, "failover.password", c.Failover.Password)
 	for i, u := range c.Users {
 		notSecret(found, fmt.Sprintf("users[%d].password", i), u.Password)
+	}
+}
+
+// checkPlainNames finds names that pg_hba.conf would give a special meaning, by their first
+// character or as keywords. In a rule they would match nobody.
+func checkPlainNames(found *problems, key string, names []string, prefixes string, keywords ...string) {
+	for i, name := range names {
+		if strings.IndexAny(name, prefixes) == 0 || slices.Contains(keywords, name) {
+			found.add(fmt.Sprintf("%s[%d]", key, i), "%q is pg_hba.conf syntax that auth.rules does not support: use auth.hba_file", name)
+		}
+	}
+}
+
+func (c *config) checkClientCert(found *problems, key string, value auth.ClientCert) {
+	switch {
+	case value == "":
+	case value != auth.VerifyCA && value != auth.VerifyFull:
+		found.add(key, "want verify-ca or verify-full, not %q", value)
+	case c.TLS.ClientCAFile == "":
+		found.add(key, "needs tls.client_ca_file")
+	case !c.offersTLS():
+		found.add(key, "needs TLS with clients: set tls.cert_file and tls.key_file, and a tls.mode other than off")
+	}
+}
+
+func (c *config) checkHBA(found *problems) {
+	switch a := &c.Auth; {
+	case a.HBAFile == "" && a.IdentFile != "":
+		found.add("auth.ident_file", "needs auth.hba_file")
+	case a.HBAFile != "" && len(a.Rules) > 0:
+		found.add("auth.rules", "cannot be combined with auth.hba_file")
+	case a.HBAFile != "" && a.Method != auth.Auto:
+		found.add("auth.method", "cannot be combined with auth.hba_file, which refuses clients that match no entry")
+	}
+	if _, wrong := c.readHBA(); wrong != nil {
+		found.add(wrong.key, "%s", wrong.what)
 	}
 }
 
@@ -102,26 +150,21 @@ func prefix(text string) (netip.Prefix, error) {
 
 // secrets reads the file, if there is one.
 func (a *authConfig) secrets() (map[string]string, error) {
-	if a.File == "" {
-		return nil, nil
-	}
-	text, err := os.ReadFile(a.File)
-	if err != nil {
-		return nil, err
-	}
-	return auth.ParseUserlist(text)
+	u, err := a.readUserlist()
+	return u.secrets, err
 }
 
 // authOptions are what sessions go by. The configuration has been checked.
-func (c *config) authOptions() session.Auth {
-	secrets, _ := c.Auth.secrets()
+func (c *config) authOptions(files authFiles) session.Auth {
 	certificates, systemUsers := make(map[string][]string), make(map[string][]string)
 	for _, u := range c.Users {
 		certificates[u.Name], systemUsers[u.Name] = u.Certificates, u.SystemUsers
 	}
 	return session.Auth{
-		Method: c.Auth.Method, Rules: c.Auth.rules(), Lookup: c.Auth.Lookup, Secrets: secrets, Certificates: certificates, SystemUsers: systemUsers,
+		Method: c.Auth.Method, Rules: c.Auth.rules(), Lookup: c.Auth.Lookup, Secrets: files.secrets, Certificates: certificates, SystemUsers: systemUsers,
 		Recheck: c.Auth.Recheck, Strangers: c.Auth.MaxUnproven,
+		HBA: files.hba, UserMaps: files.userMaps,
+		ListedUsersOnly: c.Auth.ListedUsersOnly, ClientCert: c.TLS.ClientCert, PasswordWithoutTLS: c.Auth.PasswordWithoutTLS,
 	}
 }
 
@@ -129,7 +172,7 @@ func (c *config) authOptions() session.Auth {
 func (a *authConfig) rules() []auth.Rule {
 	var all []auth.Rule
 	for _, r := range a.Rules {
-		rule := auth.Rule{Databases: r.Databases, Users: r.Users, TLS: r.TLS, Method: r.Method}
+		rule := auth.Rule{Databases: r.Databases, Users: r.Users, TLS: r.TLS, Method: r.Method, ClientCert: r.ClientCert}
 		for _, address := range r.Addresses {
 			p, _ := prefix(address)
 			rule.Addresses = append(rule.Addresses, p)

@@ -47,8 +47,8 @@ func (c *config) explainUser(w io.Writer, user string) error {
 
 // entryOf goes the way of a login (session/auth.go).
 func (c *config) entryOf(user string) (entry, error) {
-	method, ruled := auth.Choose(c.Auth.rules(), c.Monitor.Database, user, netip.MustParseAddr("127.0.0.1"), false, c.TLS.Mode == "require")
-	says := "auth.rules"
+	required, ruled := auth.Choose(c.Auth.rules(), auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"})
+	method, says := required.Method, "auth.rules"
 	if !ruled {
 		method, says = c.Auth.Method, "auth.method"
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"maps"
 	"reflect"
 	"regexp"
 	"slices"
@@ -13,10 +14,10 @@ import (
 // the proxy runs: at once, which is from a client's next transaction on; for connections that are
 // opened from then on; or after a restart. A test holds that no key is missing.
 var counts = whenOf(map[string]string{
-	admin.AtOnce: `nodes dns.refresh http_token http_token_file
+	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
 		monitor.interval monitor.timeout
 		users[].name users[].max_connections users[].max_clients
-		databases[].name databases[].max_connections databases[].max_clients
+		databases[].name databases[].max_connections databases[].max_clients databases[].read_only
 		pool.mode pool.size pool.min pool.reserve pool.reserve_wait pool.wait pool.idle pool.lifetime pool.connect
 		pool.max_database_connections pool.max_user_connections
 		reads.consistency reads.staleness reads.staleness_bytes reads.wait reads.fallback reads.no_follower reads.delivery reads.lost_write reads.optimistic reads.advise
@@ -27,13 +28,15 @@ var counts = whenOf(map[string]string{
 		leader_wait max_clients max_database_clients max_user_clients max_prepared_statements
 		log.level log.connections log.disconnections log.pooler_errors log.stats shutdown_grace`,
 	admin.NewConnections: `auth.method auth.lookup auth.file auth.recheck auth.max_unproven
-		auth.rules[].databases auth.rules[].users auth.rules[].addresses auth.rules[].tls auth.rules[].method
-		tls.mode tls.cert_file tls.key_file tls.client_ca_file tls.certificates[].cert_file tls.certificates[].key_file
+		auth.hba_file auth.ident_file auth.listed_users_only auth.listed_databases_only auth.password_without_tls
+		auth.rules[].databases auth.rules[].users auth.rules[].addresses auth.rules[].tls auth.rules[].method auth.rules[].clientcert
+		tls.mode tls.cert_file tls.key_file tls.client_ca_file tls.clientcert tls.certificates[].cert_file tls.certificates[].key_file
 		servers.tls servers.ca_file servers.cert_file servers.key_file
 		monitor.user monitor.password monitor.password_file
 		failover.user failover.password failover.password_file
 		users[].password users[].password_file users[].certificates users[].system_users
-		databases[].dbname console.database login_timeout application_name_add_host`,
+		databases[].dbname databases[].user databases[].password databases[].password_file databases[].listed_users_only
+		console.database login_timeout application_name_add_host`,
 	admin.Restart: `listen unix_socket.dir unix_socket.mode unix_socket.group http http_tls monitor.database monitor.memory
 		cluster.id cluster.bind cluster.advertise cluster.join cluster.key cluster.key_file cluster.label cluster.data
 		cluster.voters cluster.expect cluster.heartbeat cluster.election cluster.lease
@@ -84,6 +87,18 @@ func changesOf(was, now *config) (all []admin.Change) {
 	}
 	slices.SortFunc(all, func(a, b admin.Change) int { return strings.Compare(a.Key+a.When, b.Key+b.When) })
 	return all
+}
+
+// addFileChanges adds the keys whose files have another content.
+func addFileChanges(changes []admin.Change, was, now authFiles) []admin.Change {
+	note := func(key string, same bool) {
+		if c := (admin.Change{Key: key, When: counts[key]}); !same && !slices.Contains(changes, c) {
+			changes = append(changes, c)
+		}
+	}
+	note("auth.file", maps.Equal(was.userlistSource, now.userlistSource))
+	note("auth.hba_file", maps.Equal(was.hbaSource, now.hbaSource))
+	return changes
 }
 
 // valuesOf are the values by their keys, secrets among them.

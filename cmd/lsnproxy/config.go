@@ -18,9 +18,10 @@ type config struct {
 
 	UnixSocket unixSocketConfig `mapstructure:"unix_socket"`
 
-	HTTPToken     string `mapstructure:"http_token"` // "": no commands from other hosts
-	HTTPTokenFile string `mapstructure:"http_token_file"`
-	HTTPTLS       bool   `mapstructure:"http_tls"`
+	HTTPToken         string `mapstructure:"http_token"` // "": no commands from other hosts
+	HTTPTokenFile     string `mapstructure:"http_token_file"`
+	HTTPTokenRequired bool   `mapstructure:"http_token_required"` // from loopback too
+	HTTPTLS           bool   `mapstructure:"http_tls"`
 
 	Auth    authConfig    `mapstructure:"auth"`
 	TLS     tlsConfig     `mapstructure:"tls"`
@@ -80,8 +81,15 @@ type userConfig struct {
 }
 
 type databaseConfig struct {
-	Name   string `mapstructure:"name"`
+	Name   string `mapstructure:"name"`   // or anyDatabase
 	DBName string `mapstructure:"dbname"` // on the servers; empty: the same
+
+	User         string `mapstructure:"user"` // that server connections log in as; empty: the client's
+	Password     string `mapstructure:"password"`
+	PasswordFile string `mapstructure:"password_file"`
+
+	ReadOnly        bool  `mapstructure:"read_only"`
+	ListedUsersOnly *bool `mapstructure:"listed_users_only"`
 
 	Pool           poolOverride  `mapstructure:"pool"`
 	Reads          readsOverride `mapstructure:"reads"`

@@ -95,7 +95,7 @@ func TestSampleUsers(t *testing.T) {
 	databases := []databaseConfig{{
 		Name: "archive", MaxConnections: new(20), Pool: poolOverride{Min: new(2), Idle: new(time.Hour)},
 		Reads: readsOverride{Consistency: new(route.LevelBounded), Staleness: new(10 * time.Second)},
-	}, {Name: "reports", DBName: "archive"}}
+	}, {Name: "reports", DBName: "archive", User: "report", Password: "from the file", PasswordFile: c.Users[1].PasswordFile, ReadOnly: true, ListedUsersOnly: new(true)}}
 	if diff := cmp.Diff(databases, c.Databases); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

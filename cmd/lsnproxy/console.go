@@ -22,6 +22,11 @@ type consoleConfig struct {
 	Watchers []string `mapstructure:"watchers"` // may have things shown
 }
 
+// isWatcher reports whether watchers has the user, or "*" for every authenticated user.
+func (c *consoleConfig) isWatcher(user string) bool {
+	return slices.Contains(c.Watchers, user) || slices.Contains(c.Watchers, "*")
+}
+
 func (c *config) checkConsole(found *problems) {
 	if c.Console.Database == "" {
 		found.add("console.database", "must not be empty; without console.users there is no console")
@@ -52,13 +57,13 @@ func (p *proxy) console() *session.Console {
 	watching.Switchover, watching.Maintain, watching.Gate = nil, nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
-		Admits: func(user string) bool { return slices.Contains(k.Users, user) || slices.Contains(k.Watchers, user) },
+		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.isWatcher(user) },
 		Run: func(ctx context.Context, user, statements string) ([]session.Table, error) {
 			source := &watching
 			switch now := &p.present().Console; { // the rights may be others than when the user came
 			case slices.Contains(now.Users, user):
 				source = &all
-			case !slices.Contains(now.Watchers, user):
+			case !now.isWatcher(user):
 				return nil, &wire.Error{Code: "42501", Message: `user "` + user + `" may not use the console any more`}
 			}
 			answers, err := source.Console(ctx, statements)

@@ -45,13 +45,10 @@ func replace[T any](value, by *T) {
 // for the database and for the user.
 func (c *config) poolOf(database, user string) (p poolConfig, clientsOfDatabase, clientsOfUser int) {
 	p, clientsOfDatabase, clientsOfUser = c.Pool, c.MaxDatabaseClients, c.MaxUserClients
-	for _, d := range c.Databases {
-		if d.Name == database {
-			p = d.Pool.over(p)
-			replace(&p.MaxDatabaseConnections, d.MaxConnections)
-			replace(&clientsOfDatabase, d.MaxClients)
-		}
-	}
+	d, _ := c.findDatabase(database)
+	p = d.Pool.over(p)
+	replace(&p.MaxDatabaseConnections, d.MaxConnections)
+	replace(&clientsOfDatabase, d.MaxClients)
 	for _, u := range c.Users {
 		if u.Name == user {
 			p = u.Pool.over(p)
@@ -74,18 +71,19 @@ func (c *config) limitsOf(database, user string) pool.Limits {
 
 // dbnameOf is what the servers call a database, if that is another name.
 func (c *config) dbnameOf(database string) string {
-	for _, d := range c.Databases {
-		if d.Name == database {
-			return d.DBName
-		}
-	}
-	return ""
+	d, _ := c.findDatabase(database)
+	return d.DBName
 }
 
 // policyOf is poolOf and readsOf as the sessions want them.
 func (c *config) policyOf(database, user string) session.Policy {
 	p, ofDatabase, ofUser := c.poolOf(database, user)
-	all := session.Policy{Mode: p.Mode, DBName: c.dbnameOf(database), OfDatabase: ofDatabase, OfUser: ofUser}
+	d, listed := c.findDatabase(database)
+	all := session.Policy{
+		Mode: p.Mode, DBName: d.DBName, OfDatabase: ofDatabase, OfUser: ofUser,
+		Unlisted: c.Auth.ListedDatabasesOnly && !listed, ListedUsersOnly: d.ListedUsersOnly, ReadOnly: d.ReadOnly,
+		ServerUser: d.User, ServerPassword: d.Password,
+	}
 	of := c.readsOf(database, user)
 	if reads := of.policy(); reads != c.Reads.policy() {
 		all.Reads = new(reads)

@@ -83,7 +83,11 @@ func startAfter(before *predecessor, c config, log *slog.Logger) (*proxy, error)
 	if err != nil {
 		return nil, fmt.Errorf("tls: %w", err)
 	}
-	p.setup.Store(&setup{config: c, tls: c.Servers.options(), certs: keeper})
+	files, err := c.readAuthFiles()
+	if err != nil {
+		return nil, err
+	}
+	p.setup.Store(&setup{config: c, tls: c.Servers.options(), certs: keeper, files: files})
 	if p.clients, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) }); err != nil {
 		return nil, fmt.Errorf("open the client port: %w", err)
 	}
@@ -116,6 +120,7 @@ func startAfter(before *predecessor, c config, log *slog.Logger) (*proxy, error)
 		p.close(0)
 		return nil, err
 	}
+	p.working.Go(p.watchAuthFiles)
 	return p, nil
 }
 
@@ -170,7 +175,11 @@ func (p *proxy) serveHTTP(c config, ln net.Listener) {
 	if ln != nil {
 		handler := admin.Handler(p.source(), versionText(), p.log)
 		guarded := func(w http.ResponseWriter, r *http.Request) {
-			admin.Guard(handler, p.present().HTTPToken).ServeHTTP(w, r)
+			now, guard := p.present(), admin.Guard
+			if now.HTTPTokenRequired {
+				guard = admin.RequireToken
+			}
+			guard(handler, now.HTTPToken).ServeHTTP(w, r)
 		}
 		encrypted := c.httpTLS()
 		if encrypted != nil { // by the certificate of the moment
@@ -304,14 +313,14 @@ func poolOptions(c config, log *slog.Logger) pool.Options {
 	}
 }
 
-func sessionOptions(c config, log *slog.Logger) session.Options {
+func sessionOptions(c config, files authFiles, log *slog.Logger) session.Options {
 	passwords := make(map[string]string, len(c.Users))
 	for _, u := range c.Users {
 		passwords[u.Name] = u.Password
 	}
 	return session.Options{
 		Passwords:    passwords,
-		Auth:         c.authOptions(),
+		Auth:         c.authOptions(files),
 		Monitor:      backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database},
 		LoginTimeout: c.LoginTimeout, Policy: c.Reads.policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
 		Clients: c.MaxClients, Replications: c.Replication.MaxConnections, Statements: c.MaxPreparedStatements,
@@ -326,7 +335,7 @@ func sessionOptions(c config, log *slog.Logger) session.Options {
 // sessionOptions are those of the moment.
 func (p *proxy) sessionOptions() session.Options {
 	now := p.present()
-	o := sessionOptions(now.config, p.log)
+	o := sessionOptions(now.config, now.files, p.log)
 	o.Console, o.Monitor.TLS = p.console(), now.tls
 	if now.needsElection() {
 		o.Mandate, o.Elsewhere = &p.mandate, p.mandate.elsewhere

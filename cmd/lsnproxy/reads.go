@@ -112,12 +112,8 @@ func (o readsOverride) over(r readsConfig) readsConfig {
 
 // readsOf is what holds for a user in a database, as with poolOf.
 func (c *config) readsOf(database, user string) readsConfig {
-	r := c.Reads
-	for _, d := range c.Databases {
-		if d.Name == database {
-			r = d.Reads.over(r)
-		}
-	}
+	d, _ := c.findDatabase(database)
+	r := d.Reads.over(c.Reads)
 	for _, u := range c.Users {
 		if u.Name == user {
 			r = u.Reads.over(r)

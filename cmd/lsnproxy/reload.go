@@ -24,6 +24,7 @@ type setup struct {
 	config
 	tls   *backend.TLS  // with the servers; nil: none
 	certs *certs.Keeper // shown to clients; nil: none
+	files authFiles
 }
 
 // present is the setup of the moment.
@@ -121,7 +122,8 @@ func (p *proxy) reconfigure(change func(source) (source, error)) ([]admin.Change
 	if err != nil {
 		return nil, err
 	}
-	changes := c.retain(&p.present().config)
+	was := p.present()
+	changes := c.retain(&was.config)
 	var found problems
 	if c.check(&found); len(found.all) > 0 {
 		return nil, fmt.Errorf("together with what can only change by a restart, this is wrong: %w", &found)
@@ -131,15 +133,18 @@ func (p *proxy) reconfigure(change func(source) (source, error)) ([]admin.Change
 	}
 	c.warn(p.log)
 	p.origin.from = &s
-	return changes, nil
+	return addFileChanges(changes, was.files, p.present().files), nil
 }
 
 // take has everything go on as c says. What can fail comes first, so that an error changes nothing.
 func (p *proxy) take(c *config) error {
 	was := p.present()
-	next := &setup{config: *c, tls: c.Servers.options(), certs: was.certs}
+	files, err := c.readAuthFiles()
+	if err != nil {
+		return err
+	}
+	next := &setup{config: *c, tls: c.Servers.options(), certs: was.certs, files: files}
 	if !reflect.DeepEqual(was.TLS, c.TLS) {
-		var err error
 		if next.certs, err = c.openCertificates(p.log); err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
@@ -156,9 +161,8 @@ func (p *proxy) take(c *config) error {
 		return fmt.Errorf("nodes: %w", err)
 	}
 	p.setup.Store(next)
-	p.watch.SetOptions(p.watchOptions())
+	p.applyMonitorLogin()
 	if p.failover != nil {
-		p.failover.SetLogin(c.failoverLogin(next.tls))
 		p.failover.SetNodes(servers, c.Failover.agents())
 	}
 	p.pool.Configure(poolOptions(*c, p.log))
@@ -171,6 +175,14 @@ func (p *proxy) take(c *config) error {
 		p.origin.level.Set(c.Log.Level)
 	}
 	return nil
+}
+
+// applyMonitorLogin passes the current setup to the parts that log in as the proxy itself.
+func (p *proxy) applyMonitorLogin() {
+	p.watch.SetOptions(p.watchOptions())
+	if now := p.present(); p.failover != nil {
+		p.failover.SetLogin(now.failoverLogin(now.tls))
+	}
 }
 
 func changedKeys(changes []admin.Change, when string) (keys []string) {

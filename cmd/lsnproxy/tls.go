@@ -8,16 +8,18 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/certs"
 )
 
 // tlsConfig says how clients' connections are encrypted.
 type tlsConfig struct {
-	Mode         string       `mapstructure:"mode"` // auto, off or require
-	CertFile     string       `mapstructure:"cert_file"`
-	KeyFile      string       `mapstructure:"key_file"`
-	ClientCAFile string       `mapstructure:"client_ca_file"`
-	Certificates []pairConfig `mapstructure:"certificates"` // more, for other names of this proxy
+	Mode         string          `mapstructure:"mode"` // auto, off or require
+	CertFile     string          `mapstructure:"cert_file"`
+	KeyFile      string          `mapstructure:"key_file"`
+	ClientCAFile string          `mapstructure:"client_ca_file"`
+	ClientCert   auth.ClientCert `mapstructure:"clientcert"`   // required of every TCP client
+	Certificates []pairConfig    `mapstructure:"certificates"` // more, for other names of this proxy
 }
 
 // pairConfig is a certificate and its key.
@@ -62,15 +64,19 @@ func (p pairConfig) fresh() (*tls.Certificate, error) {
 	return &pair, err
 }
 
-// openCertificates reads those for clients; nil: there is no TLS with them. On loopback
-// nobody needs one that is made here.
+// offersTLS reports whether clients can use TLS. On loopback nobody needs a certificate that is
+// made here.
+func (c *config) offersTLS() bool {
+	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.pairs()) > 0 || !loopback(c.Listen))
+}
+
+// openCertificates reads those for clients; nil: there is no TLS with them.
 func (c *config) openCertificates(log *slog.Logger) (*certs.Keeper, error) {
-	pairs := c.TLS.pairs()
-	if c.TLS.Mode == "off" || c.TLS.Mode == "auto" && len(pairs) == 0 && loopback(c.Listen) {
+	if !c.offersTLS() {
 		return nil, nil
 	}
 	o := certs.Options{ClientCA: c.TLS.ClientCAFile, Log: log}
-	for _, p := range pairs {
+	for _, p := range c.TLS.pairs() {
 		o.Pairs = append(o.Pairs, certs.Pair{Certificate: p.CertFile, Key: p.KeyFile})
 	}
 	return certs.Open(o)
@@ -106,6 +112,7 @@ func (c *config) checkTLS(found *problems) {
 			found.add("tls.client_ca_file", "%v", err)
 		}
 	}
+	c.checkClientCert(found, "tls.clientcert", t.ClientCert)
 	if c.HTTPTLS && len(t.pairs()) == 0 {
 		found.add("http_tls", "needs tls.cert_file and tls.key_file")
 	}

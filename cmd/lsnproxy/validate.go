@@ -190,6 +190,10 @@ func (c *config) readPasswords(found *problems) {
 		u := &c.Users[i]
 		read(fmt.Sprintf("users[%d].password", i), &u.Password, u.PasswordFile)
 	}
+	for i := range c.Databases {
+		d := &c.Databases[i]
+		read(fmt.Sprintf("databases[%d].password", i), &d.Password, d.PasswordFile)
+	}
 }
 
 // warnings are what is allowed and yet worth a second look.

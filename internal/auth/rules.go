@@ -5,26 +5,25 @@ import (
 	"slices"
 )
 
-// Rule is a line of pg_hba.conf: what it names, and how such clients prove themselves.
-// What it leaves empty is everything.
+// Rule is an entry of auth.rules: which clients it applies to, and how they authenticate.
+// An empty field matches every client.
 type Rule struct {
-	Databases []string       // or "all", "sameuser" (named like the role), "replication"
-	Users     []string       // or "all"
-	Addresses []netip.Prefix // the zero Prefix stands for Unix sockets
-	TLS       *bool
-	Method    Method
+	Databases  []string       // or "all", "sameuser" (named like the role), "replication"
+	Users      []string       // or "all"
+	Addresses  []netip.Prefix // the zero Prefix stands for Unix sockets
+	TLS        *bool
+	Method     Method
+	ClientCert ClientCert
 }
 
-// Choose gives the method of the first rule that matches. A client is local if it came
-// by a Unix socket; it has no address then. One that copies the whole server by physical
-// replication is in no database, "".
-func Choose(rules []Rule, database, user string, from netip.Addr, local, tls bool) (Method, bool) {
+// Choose returns what the first matching rule requires.
+func Choose(rules []Rule, c Connection) (Requirement, bool) {
 	for _, r := range rules {
-		if r.matches(database, user, from.Unmap().WithZone(""), local, tls) {
-			return r.Method, true
+		if r.matches(c.Database, c.User, c.Address.Unmap().WithZone(""), !c.Address.IsValid(), c.TLS) {
+			return Requirement{Method: r.Method, ClientCert: r.ClientCert}, true
 		}
 	}
-	return "", false
+	return Requirement{}, false
 }
 
 func (r Rule) matches(database, user string, from netip.Addr, local, tls bool) bool {

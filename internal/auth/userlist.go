@@ -12,13 +12,12 @@ import (
 // in double quotes, which are written twice within. What stands between and behind them is
 // ignored, and so are lines that begin with ; or #. Passwords are for ParseVerifier; an
 // empty one is that of a role without any.
-func ParseUserlist(text []byte) (map[string]string, error) {
-	// Editors on Windows begin a file with a mark, or write it in UTF-16.
-	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), text)
+func ParseUserlist(data []byte) (map[string]string, error) {
+	text, err := decodeText(data)
 	if err != nil {
 		return nil, err
 	}
-	lines := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(string(text))
+	lines := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text)
 	users := make(map[string]string)
 	for i, line := range strings.Split(lines, "\n") {
 		line = strings.TrimSpace(line)
@@ -34,6 +33,13 @@ func ParseUserlist(text []byte) (map[string]string, error) {
 		users[user] = password
 	}
 	return users, nil
+}
+
+// decodeText returns a file's text. Editors on Windows begin a file with a byte order mark, or
+// write it in UTF-16.
+func decodeText(data []byte) (string, error) {
+	text, _, err := transform.Bytes(unicode.BOMOverride(transform.Nop), data)
+	return string(text), err
 }
 
 // quoted reads what text begins with in double quotes.

@@ -1,0 +1,141 @@
+package session
+
+import (
+	"net"
+	"net/netip"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// This file decides what a client must do to log in, and refuses those that the configuration
+// excludes whatever they prove.
+
+// findRequirement returns what the hba file, the rules or the default method require of the client.
+func (s *session) findRequirement(o *Auth, c *claim) (auth.Requirement, error) {
+	conn := auth.Connection{User: c.key.user, Database: c.database, Address: c.from, TLS: c.tls != nil}
+	if c.replicates && !c.logical { // whatever database it names, it copies all of them
+		conn.Database = ""
+	}
+	if o.HBA == nil {
+		required, ok := auth.Choose(o.Rules, conn)
+		if !ok {
+			required.Method = o.Method
+		}
+		if required.Method == auth.Reject {
+			return required, c.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects it")
+		}
+		return required, nil
+	}
+	entry, err := o.HBA.Match(conn, loginEnvironment{s, c})
+	switch {
+	case err != nil:
+		return auth.Requirement{}, err
+	case entry == nil:
+		return auth.Requirement{}, c.refuseByRule(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
+	case entry.Method == auth.Reject:
+		return auth.Requirement{}, c.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects it")
+	}
+	return entry.Requirement, nil
+}
+
+// ruleMessage is how PostgreSQL begins an error, for an ordinary connection and for physical
+// replication.
+type ruleMessage struct{ ordinary, physical string }
+
+var (
+	rejectMessage  = ruleMessage{"pg_hba.conf rejects connection for", "pg_hba.conf rejects replication connection for"}
+	noEntryMessage = ruleMessage{"no pg_hba.conf entry for", "no pg_hba.conf entry for replication connection from"}
+)
+
+// refuseByRule returns PostgreSQL's error with a hint that names the configuration key.
+func (c *claim) refuseByRule(m ruleMessage, key, why string) error {
+	start, database, encryption := m.ordinary, `, database "`+c.database+`"`, "no encryption"
+	if c.replicates && !c.logical {
+		start, database = m.physical, ""
+	}
+	if c.tls != nil {
+		encryption = "SSL encryption"
+	}
+	r := refuse("28000", start+` host "`+c.address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
+	r.told.Hint = "The proxy's " + key + " stands for pg_hba.conf."
+	return r
+}
+
+// loginEnvironment answers what entries of the hba and ident files ask about a client.
+type loginEnvironment struct {
+	s *session
+	c *claim
+}
+
+// Roles implements auth.Environment. The leader is asked at most once per login.
+func (e loginEnvironment) Roles() (roles []string, err error) {
+	if e.c.memberOf == nil {
+		if roles, err = e.s.askMemberships(e.c.key.user); err != nil {
+			return nil, err
+		}
+		e.c.memberOf = &roles
+	}
+	return *e.c.memberOf, nil
+}
+
+// Interfaces implements auth.Environment.
+func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
+	var addresses []net.Addr
+	var err error
+	if e.s.task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
+		return nil, refuse("28000", "the proxy could not list its network interfaces", err.Error())
+	}
+	var all []netip.Prefix
+	for _, a := range addresses {
+		if p, err := netip.ParsePrefix(a.String()); err == nil {
+			all = append(all, p)
+		}
+	}
+	return all, nil
+}
+
+// refuseUnlisted refuses a user that is not listed. The client goes through the exchange that a
+// listed user with a wrong password would, so it cannot tell which users are listed.
+func (s *session) refuseUnlisted(o *Auth, c *claim, method auth.Method) error {
+	const why = "the user is not listed in users or auth.file"
+	switch method {
+	case auth.Trust, auth.Cert, auth.Peer:
+		return authenticationFailed(c, method, why)
+	case auth.MD5:
+		return s.proveByMD5(c, auth.Verifier{}, why)
+	case auth.Password:
+		if !o.allowsCleartext(c) && !c.sameHost {
+			return s.proveInClear(c, false) // refuses every user before it asks for a password
+		}
+		if _, err := s.password(wire.AppendAuthenticationCleartext(nil)); err != nil {
+			return err
+		}
+		return s.verdict(c, false, why)
+	}
+	_, err := s.proveBySCRAM(c, auth.MadeUp(s.srv.gate.made, c.key.user, 0), why)
+	return err
+}
+
+// authenticationFailed is the error that PostgreSQL reports for a failure with that method.
+func authenticationFailed(c *claim, method auth.Method, why string) error {
+	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
+	if !ok {
+		return wrongPassword(c, why)
+	}
+	return refuse("28000", name+` authentication failed for user "`+c.key.user+`"`, why)
+}
+
+// checkDatabase refuses an authenticated client whose database is not listed, or does not allow
+// its kind of connection.
+func (c *claim) checkDatabase() error {
+	switch {
+	case c.policy.Unlisted:
+		return refuse("3D000", `database "`+c.database+`" does not exist`, "the database is not listed in databases")
+	case c.replicates && c.policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
+		return refuse("28000", `replication connections to read-only database "`+c.database+`" are not allowed`, "the database is read_only")
+	case c.replicates && !c.logical && c.policy.ServerUser != "": // it would reach beyond this database
+		return refuse("28000", `physical replication connections to database "`+c.database+`" are not allowed`, "the database has a forced user")
+	}
+	return nil
+}

@@ -1,0 +1,193 @@
+package session
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// Entries of the hba and ident files can depend on role memberships. These are never cached: the
+// leader is asked at each login, by a query that starts after the client has arrived. Concurrent
+// logins share one query.
+
+// membershipQuery returns the number $1 with the role $2 and with every role that it is a direct or
+// indirect member of. Unlike pg_has_role, it does not count a superuser as a member of every role.
+// Names are compared as bytes, as PostgreSQL does at login, so no name can make it fail.
+const membershipQuery = "PREPARE memberships(int, text) AS WITH RECURSIVE granted(oid) AS (" +
+	"SELECT oid FROM pg_roles WHERE namesend(rolname) = decode($2, 'hex')" +
+	" UNION SELECT m.roleid FROM pg_auth_members m JOIN granted ON m.member = granted.oid)" +
+	" SELECT $1, encode(namesend(rolname), 'hex') FROM granted JOIN pg_roles USING (oid)"
+
+var membershipParams = []wire.Param{
+	{Name: "application_name", Value: "lsnproxy-membership"},
+	{Name: "client_encoding", Value: "SQL_ASCII"}, // namesend then converts nothing
+	{Name: "search_path", Value: "pg_catalog"},
+	{Name: "default_transaction_isolation", Value: "read committed"},
+}
+
+const (
+	membershipTimeout = 5 * time.Second // for connecting and one query
+	membershipIdle    = time.Second     // then the connection is closed, so that it delays no server's shutdown
+)
+
+// membershipLookup queues requests for a goroutine that runs only while there are any.
+type membershipLookup struct {
+	mu      sync.Mutex
+	pending []*membershipRequest // at most one per client that is logging in
+	wake    chan struct{}        // nil while the goroutine does not run
+}
+
+type membershipRequest struct {
+	user  string
+	waker reactor.Waker
+
+	done  atomic.Bool // the following are set
+	roles []string
+	err   error
+}
+
+// askMemberships returns the user's role and all roles that it is a member of. A follower may not
+// have replayed the latest GRANT or REVOKE, so without a leader the login fails.
+func (s *session) askMemberships(user string) (roles []string, err error) {
+	err = s.withLeader(func(int) error {
+		r := &membershipRequest{user: user, waker: s.waker()}
+		s.srv.queueMembershipRequest(r)
+		for !r.done.Load() {
+			if s.task.Wait(noDeadline)&reactor.Closed != 0 {
+				return errClosed
+			}
+		}
+		roles = r.roles
+		return r.err
+	})
+	if err != nil && !errors.Is(err, errClosed) { // the cause concerns the monitor's login, so only the log has it
+		err = refuse("57P03", `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
+	}
+	return roles, err
+}
+
+func (s *Server) queueMembershipRequest(r *membershipRequest) {
+	l := &s.gate.memberships
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.pending = append(l.pending, r)
+	if l.wake == nil {
+		wake := make(chan struct{}, 1)
+		l.wake = wake
+		s.loads.Go(func() { s.serveMembershipRequests(wake) }) // Server.Close waits for it
+	}
+	select {
+	case l.wake <- struct{}{}:
+	default:
+	}
+}
+
+// serveMembershipRequests answers requests until none has come for membershipIdle.
+func (s *Server) serveMembershipRequests(wake <-chan struct{}) {
+	l := &s.gate.memberships
+	conn := membershipConn{srv: s}
+	defer conn.close()
+	for {
+		idle := false
+		select {
+		case <-wake:
+		case <-time.After(membershipIdle):
+			idle = true
+		case <-s.ctx.Done():
+			idle = true
+		}
+		l.mu.Lock()
+		batch := l.pending
+		l.pending = nil
+		if idle && len(batch) == 0 {
+			l.wake = nil
+			l.mu.Unlock()
+			return
+		}
+		l.mu.Unlock()
+		if len(batch) == 0 {
+			continue
+		}
+		err := conn.answer(batch)
+		for _, r := range batch {
+			r.err = err
+			r.done.Store(true)
+			r.waker.Wake()
+		}
+	}
+}
+
+// membershipConn is the monitor's connection to the leader for these queries.
+type membershipConn struct {
+	srv     *Server
+	line    *backend.Line
+	address string
+}
+
+// answer sets the roles of all requests.
+func (c *membershipConn) answer(batch []*membershipRequest) error {
+	var sql strings.Builder
+	for i, r := range batch {
+		sql.WriteString("EXECUTE memberships(" + strconv.Itoa(i) + ", '" + hex.EncodeToString([]byte(r.user)) + "');")
+	}
+	reused := c.line != nil
+	rows, err := c.query(sql.String())
+	if err != nil && reused { // the server may have closed it
+		rows, err = c.query(sql.String())
+	}
+	if err != nil {
+		return err
+	}
+	for _, row := range rows {
+		if len(row) != 2 {
+			return errAnswer
+		}
+		i, badNumber := strconv.Atoi(row[0])
+		role, badName := hex.DecodeString(row[1])
+		if badNumber != nil || badName != nil || i < 0 || i >= len(batch) {
+			return errAnswer
+		}
+		batch[i].roles = append(batch[i].roles, string(role))
+	}
+	return nil
+}
+
+// query runs sql on the current leader. It closes the connection after an error.
+func (c *membershipConn) query(sql string) (rows [][]string, err error) {
+	v := c.srv.board.View()
+	if v.Leader == topology.NoLeader {
+		return nil, errDeposed
+	}
+	ctx, cancel := context.WithTimeout(c.srv.ctx, membershipTimeout)
+	defer cancel()
+	if address := v.Nodes[v.Leader].Address; c.line == nil || c.address != address {
+		c.close()
+		user, password, database := c.srv.watch.Login()
+		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: c.srv.options().Monitor.TLS}
+		if c.line, err = backend.Open(ctx, address, login); err != nil {
+			return nil, err
+		}
+		c.address, sql = address, membershipQuery+";"+sql
+	}
+	if rows, err = c.line.Ask(ctx, sql); err != nil {
+		c.close()
+	}
+	return rows, err
+}
+
+func (c *membershipConn) close() {
+	if c.line != nil {
+		c.line.Close()
+		c.line = nil
+	}
+}
