@@ -16,6 +16,8 @@ type stage struct {
 	oracle  *pgcluster.Node
 	cluster *pgcluster.Cluster
 	change  func(*settings) // of the proxy; may be nil
+	topics  []string        // optional ones of the generator
+	without []string        // topics that are left out
 }
 
 func newStage(t *testing.T) stage {
@@ -42,31 +44,37 @@ func (st stage) play(t *testing.T, scene equivalence.Scene, a act) (diff *equiva
 		}
 	}
 	t.Run("scene", func(t *testing.T) {
-		p := startProxy(t, st.cluster, func(s *settings) {
-			s.pool.Size = a.pool
-			s.session.Statements = 5 // so that statements are evicted all the time
-			if st.change != nil {
-				st.change(s)
-			}
-		})
-		p.awaitFollowers(t, 2)
-		p.awaitDefinitions(t)
-		// Before somebody has asked for what nextval left, or for a custom setting that
-		// was not made, no connection is kept or closed for that.
-		p.dialRaw(t, nil).say(query("select lastval(), current_setting('eq.mine', true)"))
+		chain := &proxyChain{t: t}
+		for range 1 + min(scene.Count(equivalence.TakeOver), maxTakeOvers) {
+			chain.proxies = append(chain.proxies, st.startProxy(t, a))
+		}
 		want, err := scene.Play(st.oracle.Addr(), a.together)
 		if unplayable = err; err != nil {
 			return
 		}
-		got, err := scene.Play(p.addr, a.together)
+		got, err := scene.PlayWith(chain, a.together)
 		if diff = scene.Compare(want, got); diff == nil && err != nil {
 			t.Fatalf("%v\n%v", err, scene)
 		}
-		if n := p.server.Stat().Panics; n > 0 {
-			t.Errorf("%d panics", n)
-		}
 	})
 	return diff, unplayable
+}
+
+// startProxy starts a proxy for one scene.
+func (st stage) startProxy(t *testing.T, a act) *proxy {
+	p := startProxy(t, st.cluster, func(s *settings) {
+		s.pool.Size = a.pool
+		s.session.Statements = 5 // so that statements are evicted all the time
+		if st.change != nil {
+			st.change(s)
+		}
+	})
+	p.awaitFollowers(t, 2)
+	p.awaitDefinitions(t)
+	// Before somebody has asked for what nextval left, or for a custom setting that
+	// was not made, no connection is kept or closed for that.
+	p.dialRaw(t, nil).say(query("select lastval(), current_setting('eq.mine', true)"))
+	return p
 }
 
 // demandSame plays a scene; if it differs, the shortest that does is printed.
@@ -105,7 +113,7 @@ func (st stage) playScenes(t *testing.T, seed uint64, steps, statements int) (pl
 	for n := 0; played < statements && !t.Failed(); n++ {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{
-			Seed: seed + uint64(n), Sessions: 1 + n%5, Steps: steps, Notify: !a.together,
+			Seed: seed + uint64(n), Sessions: 1 + n%5, Steps: steps, Notify: !a.together, With: st.topics, Without: st.without,
 		})
 		played += scene.Statements()
 		t.Run(fmt.Sprintf("%d", seed+uint64(n)), func(t *testing.T) { st.demandSame(t, scene, a) })

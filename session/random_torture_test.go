@@ -5,17 +5,24 @@ package session_test
 import (
 	"flag"
 	"math/rand/v2"
+	"strings"
 	"testing"
 )
 
 var (
 	randomSeed       = flag.Uint64("random.seed", 0, "the first scene's; 0: any")
 	randomStatements = flag.Int("random.statements", 100_000, "how many to play")
+	randomTopics     = flag.String("random.topics", "pipelining,events,logins", "the generator's optional topics, separated by commas")
+	randomWithout    = flag.String("random.without", "", "topics to leave out, separated by commas")
 )
 
 // TestTortureRandomSessions plays others at every run. The seed of a scene is the
 // name of its subtest.
-func TestTortureRandomSessions(t *testing.T) { torture(t, newStage(t)) }
+func TestTortureRandomSessions(t *testing.T) {
+	st := newStage(t)
+	st.topics, st.without = strings.Split(*randomTopics, ","), strings.Split(*randomWithout, ",")
+	torture(t, st)
+}
 
 // TestTortureRandomSessionsOverTLS has TLS and passwords on both sides of the proxy.
 func TestTortureRandomSessionsOverTLS(t *testing.T) { torture(t, newSecureStage(t)) }

@@ -20,12 +20,12 @@ const patience = 30 * time.Second
 
 // client is one session's connection.
 type client struct {
-	addr string
-	me   int
-	conn net.Conn // nil while there is none
-	in   *bufio.Reader
-	due  due
-	veil veil
+	target Target
+	me     int
+	conn   net.Conn // nil while there is none
+	in     *bufio.Reader
+	due    due
+	veil   veil
 
 	anyOrder bool // of parameters that are reported together
 }
@@ -34,6 +34,10 @@ type client struct {
 // for each message.
 func (c *client) say(step Step) (lines []string, err error) {
 	messages := step.messages
+	if messages[0].typ == eventType {
+		c.target.Start(Event(messages[0].body))
+		return nil, nil
+	}
 	if messages[0].typ == 0 {
 		if lines, err = c.open(messages[0]); err != nil || c.conn == nil {
 			return lines, err
@@ -53,8 +57,11 @@ func (c *client) say(step Step) (lines []string, err error) {
 }
 
 // startup makes the packet that begins a session, of postgres in its own database.
-func startup(params []string) message {
-	body := "\x00\x03\x00\x00user\x00postgres\x00database\x00postgres\x00"
+func startup(params []string) message { return startupAs("postgres", params) }
+
+// startupAs is startup for any user.
+func startupAs(user string, params []string) message {
+	body := "\x00\x03\x00\x00user\x00" + user + "\x00database\x00postgres\x00"
 	for _, p := range params {
 		body += p + "\x00"
 	}
@@ -73,7 +80,7 @@ func (c *client) open(start message) ([]string, error) {
 			return nil, err
 		}
 	}
-	conn, err := net.DialTimeout("tcp", c.addr, patience)
+	conn, err := c.target.Dial()
 	if err != nil {
 		return nil, err
 	}

@@ -20,7 +20,11 @@ func TestServerIsLikeItself(t *testing.T) {
 	leader := c.Nodes()[0]
 	for seed := range uint64(16) {
 		together := seed%2 == 1
-		scene := equivalence.Generate(equivalence.Options{Seed: seed, Sessions: 1 + int(seed)%5, Steps: 200, Notify: !together})
+		o := equivalence.Options{Seed: seed, Sessions: 1 + int(seed)%5, Steps: 200, Notify: !together}
+		if seed >= 8 {
+			o.With = []string{equivalence.Pipelining, equivalence.Events, equivalence.Shadowing, equivalence.Hidden, equivalence.Logins}
+		}
+		scene := equivalence.Generate(o)
 		if again, err := equivalence.ReadScene(scene.String()); err != nil || again.String() != scene.String() {
 			t.Fatalf("printed and read: %v", err)
 		}

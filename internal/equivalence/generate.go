@@ -17,6 +17,7 @@ type Options struct {
 	Notify   bool     // sessions notify each other: for a scene that is not played together
 	Only     []string // topics by name; nil: all
 	Without  []string // topics by name
+	With     []string // optional topics by name
 }
 
 // Generate makes a scene. The same options give the same scene.
@@ -35,9 +36,14 @@ func Generate(o Options) Scene {
 			topics = append(topics, t)
 		}
 	}
+	for _, t := range optionalTopics {
+		if slices.Contains(o.With, t.name) {
+			topics = append(topics, t)
+		}
+	}
 	queues := make([][][]message, o.Sessions)
 	for i := range queues {
-		if rng.IntN(2) == 0 { // the others bring nothing
+		if rng.IntN(2) == 0 && !slices.Contains(o.Without, "anew") { // the others bring nothing
 			queues[i] = speakers[i].anew()
 		}
 	}

@@ -14,13 +14,18 @@ type Answers [][]string
 // fast as it can, so that they contend for what there is; else one step follows
 // the other. It fails only if something does not come that has to.
 func (s Scene) Play(addr string, together bool) (Answers, error) {
+	return s.PlayWith(server(addr), together)
+}
+
+// PlayWith is Play with a target that acts on the scene's events.
+func (s Scene) PlayWith(target Target, together bool) (Answers, error) {
 	sessions := 0
 	for _, step := range s {
 		sessions = max(sessions, step.Session+1)
 	}
 	clients := make([]*client, sessions)
 	for i := range clients {
-		clients[i] = &client{addr: addr, me: i}
+		clients[i] = &client{target: target, me: i}
 	}
 	defer func() {
 		for _, c := range clients {

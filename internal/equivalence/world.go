@@ -74,7 +74,7 @@ func (s Scene) Reset(ctx context.Context, url string) error {
 			return err
 		}
 	}
-	script, text := shared, s.String()
+	script, text := shared+isolation, s.String()
 	for i := range MaxSessions {
 		schema := fmt.Sprint("s", i)
 		script += "drop schema if exists " + schema + " cascade;"

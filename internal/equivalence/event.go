@@ -1,0 +1,39 @@
+package equivalence
+
+import "net"
+
+// Event is something that happens to a proxy during a scene and that no client may notice.
+type Event string
+
+// The events.
+const (
+	TakeOver Event = "take over" // a new process takes the clients
+	Reload   Event = "reload"    // the configuration is read again
+)
+
+// eventType marks the step of an event. The protocol has no message of this type, and it is never sent.
+const eventType = '!'
+
+func (e Event) message() message { return message{eventType, string(e)} }
+
+// Count returns how often the event occurs in the scene.
+func (s Scene) Count(e Event) (n int) {
+	for _, step := range s {
+		if step.messages[0] == e.message() {
+			n++
+		}
+	}
+	return n
+}
+
+// Target is what a scene is played with. Sessions that play together call it concurrently.
+type Target interface {
+	Dial() (net.Conn, error)
+	Start(Event) // need not wait for the event to end
+}
+
+// server is a Target that ignores events.
+type server string
+
+func (s server) Dial() (net.Conn, error) { return net.DialTimeout("tcp", string(s), patience) }
+func (server) Start(Event)               {}
