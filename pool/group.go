@@ -2,6 +2,7 @@ package pool
 
 import (
 	"cmp"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -69,6 +70,7 @@ type Request struct {
 	Login       backend.Login
 	Fingerprint string            // of Login.Params: equal fingerprints may share connections
 	Since       topology.Instant  // no connection that was dialed earlier will do
+	Exclude     []uint32          // process ids of connections that will not do
 	Interrupted func() bool       // asked when the task is woken for something else
 	Within      time.Duration     // how long to wait, if not Limits.Wait
 	Settings    *backend.Settings // a connection that is in line with them is preferred
@@ -80,7 +82,7 @@ type Request struct {
 
 // suits reports whether a connection will do.
 func (r *Request) suits(c *backend.Conn) bool {
-	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since
+	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since && !slices.Contains(r.Exclude, c.PID())
 }
 
 // Acquire lends a connection to task t, waiting in line up to Limits.Wait. The

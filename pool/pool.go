@@ -212,7 +212,7 @@ func (g *Group) expired(x idle, open int, now time.Time) bool {
 	if g.template() {
 		rest, least = templateIdle, 0
 	}
-	unused := rest > 0 && now.Sub(x.since) > rest
+	unused := rest > 0 && now.Sub(x.since) > rest && (g.template() || !x.Irreplaceable())
 	return unused && open > least || open > limits.Size || g.aged(x.Conn, now)
 }
 

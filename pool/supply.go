@@ -44,11 +44,10 @@ func (g *Group) sendLocked(w *waiter) bool {
 			c.Net.OnReady(nil)
 			g.place(c, true)
 		})
-	case g.fullLocked():
-		return false
-	case g.roomLocked(w) && g.takePlacesLocked():
+	case !g.fullLocked() && g.roomLocked(w) && g.takePlacesLocked():
 		g.dialLocked(w.loop, &w.request)
 	case len(g.mu.idle) > 0:
+		g.mu.full.until = time.Time{} // closing this connection makes room on a full server, too
 		c := g.removeIdleLocked(0)
 		g.post(c.Net.Loop(), func() {
 			closeIdle(c)
