@@ -16,6 +16,9 @@ type access struct {
 	fingerprint string           // of login.Params
 	since       topology.Instant // no connection that was dialed earlier will do
 	groups      []*pool.Group    // by node
+	clientUser  string           // the client's own name, if login.User is a forced user
+	closed      *closedHomes     // of the account; nil after a take-over
+	leaderTrial *trial           // the last one of checkCredential
 }
 
 // noAccess is that of a client that has not said who it is.
@@ -23,7 +26,7 @@ var noAccess = new(access)
 
 // accessKey is what those have in common that are alike. The user is in the fingerprint.
 type accessKey struct {
-	database, dbname, fingerprint string
+	database, dbname, fingerprint, clientUser string
 
 	since    topology.Instant
 	secret   *auth.Secret
@@ -40,7 +43,7 @@ const maxAccesses = 1000
 // share returns the one that is like a.
 func (all accesses) share(a *access) *access {
 	l := &a.login
-	key := accessKey{l.Database, l.DBName, a.fingerprint, a.since, l.Secret, l.TLS, l.Triggers}
+	key := accessKey{l.Database, l.DBName, a.fingerprint, a.clientUser, a.since, l.Secret, l.TLS, l.Triggers}
 	if alike := all[key].Value(); alike != nil {
 		return alike
 	}

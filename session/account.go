@@ -16,31 +16,46 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Who logs in is to find what a direct login would find at that moment, whoever has
-// changed what and where. So the leader is asked at each login, by a question that began
-// after the client had come, over a connection that stays open: one at a time, which
-// serves all who have come meanwhile. That costs a login a round trip, and the server no
-// process. If the answer is another than the last time, connections of before are not
-// for those who log in now, and what a client is told is learned anew.
+// A client must find what a direct login would find at that moment. So the leader is queried at
+// each login, over a connection that stays open, by a query that starts after the client has
+// arrived. One query runs at a time and serves all clients that arrived during the previous one.
+// That costs a login one round trip, and the server no process. If the answer differs from the
+// last one, new clients do not use older server connections, and their greeting is learned again.
 //
-// Whoever is not let in by the answer is referred to the server itself, whose refusal he is
-// told. Sessions that are there keep what they have begun with, as on a direct connection.
+// If the answer does not admit a client, or there is no answer, the server decides on a new
+// connection. What the catalog does not show is checked by trial logins (login_trial.go). Existing
+// sessions keep what they began with, as on a direct connection.
 
-// account is what the leader says of a user in a database. All but the greetings never
-// changes.
+// account is what the leader says about a user in a database. Only the fields after mu change.
 type account struct {
 	text  string           // all that the answer depends on; compared, not read
 	files files            // the leader's own
 	since topology.Instant // what was dialed earlier may have found something else
-	open  bool             // nothing that can be asked for keeps the user out
+	open  bool             // nothing in the catalog keeps the user out
 
-	triggers bool // what runs at a login may set anything, by what the client brings
+	unknown  bool // no server has answered
+	triggers bool // login triggers may refuse any login, and set anything
 	dated    bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
 
+	closed closedHomes
+
 	mu        sync.Mutex
-	greetings map[string]*greeting         // by the fingerprint of the connections
-	brought   map[string]map[string]string // what clients bring, as SHOW tells it; nil if SET does not take it
-	knocks    [3]*knocking                 // whether the server lets everybody in from here; for both kinds of replication
+	password  string                     // a digest of the role's password hash, if the monitor can read that
+	greetings map[string]*greeting       // by the fingerprint of the connections
+	brought   map[string]checkedSettings // by the startup settings that were checked
+	trials    map[trialKey]*trial
+}
+
+// unknownAccount assumes the worst, so that the client needs a new server connection.
+func unknownAccount() *account { return &account{open: true, unknown: true, triggers: true} }
+
+// notePassword discards the trial logins if the role's password has changed.
+func (a *account) notePassword(digest string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.password != digest {
+		a.password, a.trials = digest, nil
+	}
 }
 
 // files is when a leader started, and when it read its configuration. A process that was there
@@ -59,19 +74,37 @@ const (
 	maxAccounts  = 50_000
 )
 
-// accountQuery asks for an account by a number, which comes back, and the names of user and
-// database. Of a role that is not there, or may not log in, the server says more when it is
-// asked to let it in. It is planned once: that costs more than the answer.
-const accountQuery = "PREPARE account(int, name, name) AS SELECT $1, r.rolcanlogin AND (r.rolvaliduntil > pg_catalog.now()) IS NOT FALSE AND r.rolconnlimit <> 0" +
-	" AND d.datallowconn AND d.datconnlimit NOT IN (0, -2) AND pg_catalog.has_database_privilege(r.oid, d.oid, 'CONNECT'), d.dathasloginevt," +
-	" pg_catalog.concat_ws(' ', r.oid, r.rolsuper, d.oid, ARRAY(SELECT s FROM pg_catalog.pg_db_role_setting s" +
-	" WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid) ORDER BY s.setdatabase, s.setrole))," +
-	" CASE WHEN pg_catalog.pg_is_in_recovery() THEN '' ELSE pg_catalog.pg_postmaster_start_time()::text END, pg_catalog.pg_conf_load_time()::text" +
-	" FROM (SELECT false AS dathasloginevt) before_17," + // where pg_database has no such column, the name finds this one
-	" LATERAL (SELECT oid, datallowconn, datconnlimit, dathasloginevt FROM pg_catalog.pg_database WHERE datname = $3) d," +
-	" pg_catalog.pg_roles r WHERE r.rolname = $2"
+// featuresQuery asks which optional parts accountQuery can have.
+const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + readsHashes // the table came with PostgreSQL 15
 
-const accountColumns = 6
+// accountQuery prepares the query for an account. Its parameters are a number, which is returned,
+// and the names of user and database. It is planned once: that costs more than the answer.
+//
+// Memberships decide the startup parameter role, ALTER ROLE ... SET role, privileges on parameters
+// and +group in pg_hba.conf. So the answer covers every role that the user is a direct or indirect
+// member of, and every grant on the way with its options.
+func accountQuery(parameterPrivileges, hashes bool) string {
+	privileges, password := "NULL", "NULL"
+	if parameterPrivileges {
+		privileges = "ARRAY(SELECT p FROM pg_parameter_acl p ORDER BY p.oid)"
+	}
+	if hashes {
+		password = "(SELECT sha256(textsend(rolpassword)) FROM pg_authid WHERE rolname = $2)"
+	}
+	const memberships = "ARRAY(WITH RECURSIVE granted(oid, how) AS (SELECT r.oid, ''" +
+		" UNION SELECT m.roleid, concat(m) FROM granted, LATERAL (SELECT *, xmin FROM pg_auth_members WHERE member = granted.oid OFFSET 0) m)" +
+		" SELECT concat(how, (SELECT (g.rolname, g.rolsuper, g.rolinherit) FROM pg_roles g WHERE g.oid = granted.oid)) FROM granted ORDER BY 1)"
+	return "PREPARE account(int, name, name) AS SELECT $1, r.rolcanlogin AND (r.rolvaliduntil > now()) IS NOT FALSE AND r.rolconnlimit <> 0" +
+		" AND d.datallowconn AND d.datconnlimit NOT IN (0, -2) AND has_database_privilege(r.oid, d.oid, 'CONNECT'), d.dathasloginevt," +
+		" concat_ws(' ', r.oid, r.rolconnlimit, d.oid, d.datdba, d.datconnlimit, sha256(textsend(concat(" + memberships + ", " + privileges + ")))," +
+		" ARRAY(SELECT s FROM pg_db_role_setting s WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid) ORDER BY s.setdatabase, s.setrole))," +
+		" CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_postmaster_start_time()::text END, pg_conf_load_time()::text, " + password +
+		" FROM (SELECT false AS dathasloginevt) before_17," + // where pg_database has no such column, the name finds this one
+		" LATERAL (SELECT oid, datdba, datallowconn, datconnlimit, dathasloginevt FROM pg_database WHERE datname = $3) d," +
+		" pg_roles r WHERE r.rolname = $2"
+}
+
+const accountColumns = 7
 
 // accountParams are those of the connection that asks.
 var accountParams = []wire.Param{
@@ -80,6 +113,7 @@ var accountParams = []wire.Param{
 	{Name: "default_transaction_isolation", Value: "read committed"},
 	{Name: "statement_timeout", Value: "0"},
 	{Name: "plan_cache_mode", Value: "force_generic_plan"},
+	{Name: "jit", Value: "off"}, // the planner overestimates the recursive query
 	{Name: "standard_conforming_strings", Value: "on"},
 	{Name: "DateStyle", Value: "ISO"},
 	{Name: "TimeZone", Value: "UTC"},
@@ -92,8 +126,11 @@ const (
 	monitorPath = "SET LOCAL search_path TO DEFAULT;"
 )
 
-// accountTimeout bounds a question. When it is over, the last answer counts.
+// accountTimeout bounds a query.
 const accountTimeout = 2 * time.Second
+
+// redialPause is how long the registry does not connect after a server has refused the monitor.
+const redialPause = time.Second
 
 // accountFresh is how old an answer may be that was asked for when a client had come.
 const accountFresh = time.Second
@@ -104,12 +141,16 @@ type registry struct {
 	srv  *Server
 	loop *reactor.Loop
 
+	identRuns func() bool // identServerRuns, except in tests
+
 	mu struct {
 		sync.Mutex
 		task  reactor.Waker // the registry's own, once it runs
 		next  *inquiry      // that has not begun yet
 		known map[accountKey]*account
-		roles map[string]*credential
+		roles map[string]*credential // as last read
+
+		trusted map[string]time.Time // see recordTrust
 	}
 
 	// The task's own.
@@ -121,6 +162,9 @@ type registry struct {
 	reads   bool           // the line can ask for secrets
 	path    string         // the command that sets the search path for reading secrets
 	rounds  int            // of hashing that servers give new secrets; 0: not known
+
+	refused   error // the last refusal of the monitor's login
+	refusedAt time.Time
 }
 
 // inquiry is one question, for all who came before it began.
@@ -139,7 +183,8 @@ func (r *registry) look() {
 }
 
 func newRegistry(s *Server, loop *reactor.Loop) *registry {
-	r := &registry{srv: s, loop: loop}
+	r := &registry{srv: s, loop: loop, identRuns: identServerRuns}
+	r.mu.trusted = make(map[string]time.Time)
 	r.mu.known = make(map[accountKey]*account)
 	r.mu.roles = make(map[string]*credential)
 	return r
@@ -163,15 +208,14 @@ func (r *registry) stop() {
 	})
 }
 
-// account returns what a server says now of the one that logs in. If no server answers it
-// is what was said last, or an account of which nothing is known.
+// account returns what a server says now of the one that logs in, or unknownAccount.
 func (r *registry) account(s *session, key accountKey) (*account, error) {
 	a, _, err := r.inquire(s, key, false)
 	return a, err
 }
 
-// inquire is account, and with proof also what servers keep of the role to prove it by; nil
-// if none has ever said.
+// inquire is account, and with proof also what servers keep of the role to prove it by. If no
+// server answers, that is the outdated credential, or nil.
 func (r *registry) inquire(s *session, key accountKey, proof bool) (*account, *credential, error) {
 	q := r.join(key, proof, s)
 	deadline := time.Now().Add(2 * accountTimeout)
@@ -180,16 +224,15 @@ func (r *registry) inquire(s *session, key accountKey, proof bool) (*account, *c
 		case cause&reactor.Closed != 0 || s.srv.closing.Load():
 			return nil, nil, errClosed
 		case cause&reactor.Deadline != 0:
-			a, c := r.last(key)
-			return a, c, nil
+			return unknownAccount(), r.outdatedCredential(key.user), nil
 		}
 	}
-	a, c := r.last(key)
-	if now := q.accounts[key]; now != nil {
-		a = now
+	a, c := q.accounts[key], q.roles[key.user]
+	if a == nil {
+		a = unknownAccount()
 	}
-	if now := q.roles[key.user]; now != nil {
-		c = now
+	if c == nil && proof {
+		c = r.outdatedCredential(key.user)
 	}
 	return a, c, nil
 }
@@ -218,14 +261,17 @@ func (r *registry) proves(user string) bool {
 	return r.mu.roles[user] != nil
 }
 
-func (r *registry) last(key accountKey) (*account, *credential) {
+// outdatedCredential returns the credential that was read last, marked as outdated, or nil.
+func (r *registry) outdatedCredential(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a := r.mu.known[key]
-	if a == nil {
-		a = &account{open: true}
+	last := r.mu.roles[user]
+	if last == nil {
+		return nil
 	}
-	return a, r.mu.roles[key.user]
+	c := *last
+	c.outdated = true
+	return &c
 }
 
 // Run implements reactor.Runner: it asks, one question after the other, until the server closes.
@@ -249,7 +295,7 @@ func (r *registry) Run(t *reactor.Task) {
 	r.srv.loads.Done()
 }
 
-// Panicked implements the reactor's hook: who waits hears what was said last, and all begins anew.
+// Panicked implements the reactor's hook: waiting sessions time out, and the task starts again.
 func (r *registry) Panicked(any) {
 	r.line, r.reads = nil, false
 	r.loop.Start(r)
@@ -267,7 +313,7 @@ func (r *registry) next() *inquiry {
 func (r *registry) answer(q *inquiry) {
 	r.srv.counters.Lookups.Add(1)
 	if err := r.ask(q); err != nil && r.srv.ctx.Err() == nil {
-		r.srv.log.Warn("what a login would find could not be asked for: the last answer counts", "error", err)
+		r.srv.repeated.note(r.srv.log, time.Now(), "cannot look up roles: each login needs a new server connection", "error", err)
 	}
 	q.over.Store(true)
 	for _, w := range q.waiting {
@@ -318,7 +364,11 @@ func (r *registry) askAccounts(accounts map[accountKey]*account, keys []accountK
 		return nil
 	}
 	rows, err := r.put(accountsText(keys))
-	if backend.Refused(err) && len(keys) > 1 {
+	if r.line != nil && err != nil && backend.ErrorOf(err).Code == "42501" { // the monitor has lost access to password hashes
+		r.hangUp()
+		rows, err = r.put(accountsText(keys))
+	}
+	if r.line != nil && backend.Refused(err) && len(keys) > 1 {
 		for _, key := range keys {
 			if rows, err := r.put(accountsText([]accountKey{key})); err == nil {
 				r.learn(accounts, []accountKey{key}, rows)
@@ -364,8 +414,11 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 			return nil, errNoNode
 		}
 		address := v.Nodes[node].Address
-		if r.address != address || r.by != r.srv.options() {
+		if r.address != address {
 			r.hangUp()
+		}
+		if r.by != r.srv.options() {
+			r.reconnect()
 		}
 		r.until = time.Now().Add(accountTimeout)
 		old := r.line != nil
@@ -387,17 +440,45 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 	}
 }
 
+// reconnect applies a new configuration. It keeps the open connection if no other can be opened:
+// the monitor's password may have changed on the server before it has in the configuration.
+func (r *registry) reconnect() {
+	old, reads, before := r.line, r.reads, r.by
+	r.by, r.refused = r.srv.options(), nil
+	if old == nil || before.Auth.Lookup != r.by.Auth.Lookup {
+		r.hangUp()
+		return
+	}
+	r.line, r.reads, r.until = nil, false, time.Now().Add(accountTimeout)
+	if err := r.dial(r.address); err != nil {
+		r.srv.log.Warn("cannot connect with the reloaded configuration: roles are looked up over the old connection", "error", err)
+		r.line, r.reads = old, reads
+		return
+	}
+	old.Close()
+}
+
+// monitorLogin is the login for the proxy's own queries about roles.
+func (s *Server) monitorLogin() backend.Login {
+	user, password, database := s.watch.Login()
+	return backend.Login{User: user, Password: password, Database: database, Params: accountParams, TLS: s.options().Monitor.TLS}
+}
+
 func (r *registry) dial(address string) (err error) {
 	if r.line != nil {
 		return nil
 	}
+	if r.refused != nil && time.Since(r.refusedAt) < redialPause {
+		return r.refused
+	}
 	ctx, cancel := context.WithDeadline(r.srv.ctx, r.until)
 	defer cancel()
-	user, password, database := r.srv.watch.Login()
-	login := backend.Login{User: user, Password: password, Database: database, Params: accountParams, TLS: r.srv.options().Monitor.TLS}
-	r.by = r.srv.options()
+	login := r.srv.monitorLogin()
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
+	if refusesLogin(err) {
+		r.refused, r.refusedAt = err, time.Now()
+	}
 	if err != nil {
 		return err
 	}
@@ -405,9 +486,21 @@ func (r *registry) dial(address string) (err error) {
 		return err
 	}
 	r.line, r.address = line, address
-	if _, err = r.query(catalogPath + accountQuery); err != nil {
+	if err = r.prepareAccountQuery(); err != nil {
 		r.hangUp()
 	}
+	return err
+}
+
+func (r *registry) prepareAccountQuery() error {
+	rows, err := r.query(catalogPath + featuresQuery)
+	if err != nil {
+		return err
+	}
+	if len(rows) != 1 || len(rows[0]) != 2 {
+		return errAnswer
+	}
+	_, err = r.query(catalogPath + accountQuery(rows[0][0] == "t", rows[0][1] == "t" && r.by.Auth.Lookup != "off"))
 	return err
 }
 
@@ -441,16 +534,22 @@ func (r *registry) learn(accounts map[accountKey]*account, keys []accountKey, ro
 		}
 		if a == nil || a.text != text || a.files != read || a.open != open || a.triggers != triggers {
 			a = &account{text: text, files: read, since: now, open: open, triggers: triggers, dated: strings.Contains(strings.ToLower(text), "datestyle=")}
-			if len(r.mu.known) >= maxAccounts {
-				for any := range r.mu.known {
-					delete(r.mu.known, any)
-					break
-				}
-			}
-			r.mu.known[key] = a
+			storeBounded(r.mu.known, key, a)
 		}
+		a.notePassword(row[6])
 		accounts[key] = a
 	}
+}
+
+// storeBounded sets m[key], and evicts an arbitrary entry if m would exceed maxAccounts.
+func storeBounded[K comparable, V any](m map[K]V, key K, value V) {
+	if _, present := m[key]; !present && len(m) >= maxAccounts {
+		for other := range m {
+			delete(m, other)
+			break
+		}
+	}
+	m[key] = value
 }
 
 // quoted makes a string constant.

@@ -12,7 +12,7 @@ func TestAccountStays(t *testing.T) {
 	keys := []accountKey{{"app", "app"}}
 	says := func(text, started, loaded string) *account {
 		all := make(map[accountKey]*account)
-		r.learn(all, keys, [][]string{{"1", "t", "f", text, started, loaded}})
+		r.learn(all, keys, [][]string{{"1", "t", "f", text, started, loaded, ""}})
 		return all[keys[0]]
 	}
 	first := says("16384 f 5", "1", "5")

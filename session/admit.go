@@ -36,13 +36,17 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	}
 	startup.Params = rest
 	s.aim(s.loginOf(startup, c))
+	s.access.clientUser = c.clientUser
 	account := c.account
-	if account == nil || time.Since(c.asked) > accountFresh { // a client may take its time to prove itself
+	if account == nil || account.unknown || time.Since(c.asked) > accountFresh { // a client may take its time to prove itself
 		if account, err = s.srv.accounts.account(s, c.key); err != nil {
 			return err
 		}
 	}
-	s.access.since = account.since
+	s.access.since, s.access.closed = account.since, &account.closed
+	if account.triggers { // they run on a connection that is opened for this login
+		s.access.since = topology.Now()
+	}
 	if !account.open {
 		if err := s.knock(); err != nil {
 			return err
@@ -51,6 +55,11 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	g, brought, err := s.meet(account, settings, params)
 	if err != nil {
 		return err
+	}
+	if account.open && !account.triggers { // otherwise a server has just accepted this login
+		if err := s.recheckLogin(account); err != nil {
+			return err
+		}
 	}
 	s.shareAccess()
 	if err := s.moveIn(); err != nil {

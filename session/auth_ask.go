@@ -1,27 +1,23 @@
 package session
 
 import (
-	"context"
 	"crypto/hmac"
 	"crypto/sha256"
-	"errors"
-	"fmt"
-	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What only a server can say: whether it lets a role in with a certain secret, and whether it
-// asks for any.
+// What only a server can say: whether it lets a role in with a certain secret.
 
 // try logs in to a server that serves as the client would, with fresh alone, and reports what
 // the server has asked for, and whether it was satisfied, also if it refuses the login.
 func (s *session) try(c *claim, fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
+	g := s.srv.gate
+	s.task.Offload(func() { g.judging <- struct{}{} })
+	defer func() { <-g.judging }()
 	err = s.dialServing(s.srv.loginAs(c, fresh), func(conn *backend.Conn) { asked, proved = conn.Demanded, true })
 	if err != nil {
 		asked, proved = backend.Verdict(err)
@@ -66,7 +62,12 @@ func (s *Server) loginAs(c *claim, secret *auth.Secret) backend.Login {
 // the server's own a warm pool would not tell. From then on the role's sessions log in with
 // what the proof has told.
 func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) error {
-	if c.console || k.Method() == auth.Password { // it is there when no server is; a password opens servers itself
+	if k.outdated {
+		return s.confirmOutdated(c, k, learn)
+	}
+	// The users of the console and of a database with a forced user do not log in to servers. A
+	// configured password opens servers itself.
+	if c.console || c.hasForcedUser() || k.Method() == auth.Password {
 		return nil
 	}
 	g := s.srv.gate
@@ -114,14 +115,12 @@ func (s *session) proveInClear(c *claim, private bool) error {
 		return s.verdict(c, right, "the password is not the configured one")
 	}
 	digest := g.digest(c.key.user, password)
-	if g.judged(c.key.user, digest, s.srv.options().Auth.Recheck) {
+	if g.judged(c.key.user, digest, s.srv.options().Auth.recheckInterval()) {
 		return s.verdict(c, true, "")
 	}
 	fresh := auth.NewSecret(c.key.user)
 	fresh.LearnPassword(password)
-	s.task.Offload(func() { g.judging <- struct{}{} })
 	asked, proved, err := s.try(c, fresh)
-	<-g.judging
 	switch {
 	case asked != "" && !proved:
 		return s.verdict(c, false, "a server has refused the password")
@@ -149,127 +148,8 @@ func (g *gate) digest(user, password string) (sum [sha256.Size]byte) {
 
 // judged reports whether a server has accepted that password not long ago.
 func (g *gate) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
-	if recheck <= 0 {
-		recheck = defaultRecheck
-	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := g.roleLocked(user)
 	return time.Since(r.at) < recheck && hmac.Equal(r.judged[:], digest[:])
-}
-
-// A client on the proxy's own host could connect to the servers itself. So where they ask the
-// proxy for nothing, such a client is not asked for anything either.
-
-// knocking finds out, for all who log in to an account meanwhile, whether a server asks for
-// anything. What it has told stays true as long as the account is the same.
-type knocking struct {
-	over    atomic.Bool
-	open    bool
-	err     error
-	waiting []reactor.Waker
-}
-
-// isOpen reports whether a server lets the client's role in without asking for anything.
-func (s *session) isOpen(c *claim) (open bool, err error) {
-	c.asked = time.Now()
-	proves := s.srv.accounts.proves(c.key.user) // it will most likely have to again
-	account, credential, err := s.srv.accounts.inquire(s, c.key, proves)
-	if err != nil {
-		return false, err
-	}
-	if c.account = account; proves {
-		c.credential = credential
-	}
-	ask := func(node int) error {
-		k := s.srv.knockAt(c, node, s.waker())
-		for !k.over.Load() {
-			if s.task.Wait(noDeadline)&reactor.Closed != 0 {
-				return errClosed
-			}
-		}
-		open = k.open
-		return k.err
-	}
-	if node := firstServing(s.srv.board.View()); c.console { // which is for the time when no server answers
-		if node == noNode || unreachable(ask(node)) {
-			return true, nil // like the HTTP port
-		}
-		return open, nil
-	}
-	return open, s.withServing(ask)
-}
-
-// knockAt takes part in finding out.
-func (s *Server) knockAt(c *claim, node int, w reactor.Waker) *knocking {
-	a, kind := c.account, 0
-	switch {
-	case c.logical:
-		kind = 2
-	case c.replicates:
-		kind = 1
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	k := a.knocks[kind]
-	if k == nil || k.over.Load() && k.err != nil {
-		k = &knocking{}
-		a.knocks[kind] = k
-		address, login := s.board.View().Nodes[node].Address, s.loginAs(c, auth.NewSecret(c.key.user))
-		s.loads.Add(1)
-		go func() { // ends within the time limit; Server.Close waits for it
-			defer s.loads.Done()
-			open, err := s.asksNothing(node, address, login)
-			a.mu.Lock()
-			k.open, k.err = open, err
-			k.over.Store(true)
-			a.mu.Unlock()
-			for _, w := range k.waiting {
-				w.Wake()
-			}
-		}()
-	}
-	if !k.over.Load() {
-		k.waiting = append(k.waiting, w)
-	}
-	return k
-}
-
-// asksNothing reports whether a server lets somebody in who has no secret at all.
-func (s *Server) asksNothing(node int, address string, login backend.Login) (bool, error) {
-	ctx, cancel := context.WithTimeout(s.ctx, accountTimeout)
-	defer cancel()
-	conn, err := backend.Dial(ctx, node, address, login)
-	if errors.Is(err, auth.ErrNoKeys) {
-		return false, nil
-	}
-	known := strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil
-	if _, in := backend.Verdict(err); in && !known {
-		return true, nil // the console's users need not be roles; others are told when they go on
-	}
-	if err != nil {
-		return false, err
-	}
-	defer conn.Close()
-	if known {
-		return s.isNobody(ctx, address, login, conn.Params["server_version"])
-	}
-	return conn.Demanded == "", nil
-}
-
-// isNobody reports whether a server lets the role in without knowing who is there: on a Unix
-// socket it may have seen whose process the proxy is (peer), and on TLS its certificate. Before
-// 16 servers do not tell.
-func (s *Server) isNobody(ctx context.Context, address string, login backend.Login, version string) (bool, error) {
-	var major int
-	if _, err := fmt.Sscanf(version, "%d", &major); err != nil || major < 16 {
-		return false, nil
-	}
-	line, err := backend.Open(ctx, address, login)
-	if err != nil {
-		return false, err
-	}
-	defer line.Close()
-	rows, err := line.Ask(ctx, "SELECT system_user IS NULL")
-	return err == nil && len(rows) == 1 && len(rows[0]) == 1 && rows[0][0] == "t", err
 }

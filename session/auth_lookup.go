@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
@@ -22,14 +23,20 @@ type credential struct {
 	expired    bool   // its password is none any more
 	unreadable bool   // the proxy may not read what servers keep: nothing else is known
 	rounds     int    // of hashing that servers give new passwords
+
+	read     time.Time // when a server returned it
+	outdated bool      // no server has answered for this login: see confirmOutdated
 }
+
+// readsHashes is true if the role may read password hashes from the catalog.
+const readsHashes = "has_column_privilege('pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_authid', 'rolpassword', 'SELECT')"
 
 // waysQuery tells by which way the monitor's login can read secrets: from the catalog, or by
 // one of the functions that are installed for PgBouncer. Such a function is only taken if it is
 // a superuser's and runs with his rights. Whoever may create functions could make another
 // one, which knows secrets of its own; so that is asked again with each question.
 const waysQuery = "SELECT current_setting('scram_iterations', true)," + // since 16
-	" has_column_privilege('pg_catalog.pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_catalog.pg_authid', 'rolpassword', 'SELECT')," +
+	" " + readsHashes + "," +
 	" (SELECT format('SELECT * FROM %I.%I($1::%s) WHERE EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_roles o ON o.oid = p.proowner" +
 	" WHERE p.oid = pg_catalog.to_regprocedure(%L) AND p.prosecdef AND o.rolsuper)'," +
 	" n.nspname, p.proname, format_type(p.proargtypes[0], NULL), format('%I.%I(%s)', n.nspname, p.proname, format_type(p.proargtypes[0], NULL)))" +
@@ -90,6 +97,9 @@ func (r *registry) askRoles(roles map[string]*credential, users []string) error 
 		return nil
 	}
 	err := r.verifiers(roles, users)
+	if r.line == nil { // not connected: nothing is known about the way
+		return err
+	}
 	if backend.Refused(err) { // the way is gone, and there may be another
 		r.hangUp()
 		err = r.verifiers(roles, users)
@@ -137,8 +147,11 @@ func (r *registry) verifiersText(users []string) string {
 
 // learnRoles takes in what a server has said of users.
 func (r *registry) learnRoles(roles map[string]*credential, users []string, rows [][]string) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	for _, user := range users {
 		roles[user] = &credential{unreadable: !r.reads, rounds: r.rounds}
+		delete(r.mu.roles, user)
 	}
 	for _, row := range rows {
 		if len(row) != 4 || roles[row[0]] == nil {
@@ -148,11 +161,9 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 		if err != nil {
 			r.srv.log.Warn("what a server keeps of a password cannot be used", "user", row[0], "error", err)
 		}
-		c := &credential{Verifier: verifier, text: row[3], may: row[1] == "t", expired: row[2] == "t", rounds: r.rounds}
+		c := &credential{Verifier: verifier, text: row[3], may: row[1] == "t", expired: row[2] == "t", rounds: r.rounds, read: time.Now()}
 		roles[row[0]] = c
-		r.mu.Lock()
-		r.mu.roles[row[0]] = c
-		r.mu.Unlock()
+		storeBounded(r.mu.roles, row[0], c)
 	}
 	return nil
 }

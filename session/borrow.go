@@ -154,6 +154,9 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 	if err != nil && unreachable(err) {
 		s.srv.watch.Doubt(node)
 	}
+	if refusesLogin(err) && s.db != nil { // during the login, every error ends the session
+		err = s.checkCredential(node, err)
+	}
 	if err != nil {
 		return nil, nil, err
 	}
@@ -176,6 +179,10 @@ func unreachable(err error) bool {
 // tellConnect turns the reason that no connection could be had into what the
 // client is told.
 func tellConnect(err error) error {
+	severity := "ERROR"
+	if isCredentialLost(err) {
+		severity = "FATAL"
+	}
 	var told *wire.Error
 	switch {
 	case errors.As(err, &told):
@@ -187,7 +194,7 @@ func tellConnect(err error) error {
 		}
 	case errors.Is(err, auth.ErrNoKeys):
 		return &wire.Error{
-			Code: "28P01", Message: "the proxy has no password that the server takes for this user",
+			Severity: severity, Code: "28P01", Message: "the proxy has no password that the server takes for this user",
 			Detail: "It was changed after the session had logged in, or the client has not been asked for one.",
 			Hint:   "Connect again. If that does not help, give the proxy the password (users).",
 		}
@@ -197,6 +204,6 @@ func tellConnect(err error) error {
 		return errClosed
 	}
 	told = backend.ErrorOf(err)
-	told.Severity = "ERROR"
+	told.Severity = severity
 	return told
 }

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -48,12 +49,11 @@ func greetingOf(params map[string]string) *greeting {
 // client is told. params are the startup parameters, settings those of them that SET may give.
 func (s *session) meet(a *account, settings map[string]string, params []wire.Param) (g *greeting, brought map[string]string, err error) {
 	s.access.login.Triggers = a.triggers
-	if g, err = s.greet(a); err != nil {
-		return nil, nil, err
-	}
-	_, dated := settings["datestyle"]
-	ok := !(dated && a.dated) && !a.triggers
-	if ok {
+	if _, dated := settings["datestyle"]; !(dated && a.dated) && !a.triggers {
+		if g, err = s.greet(a); err != nil {
+			return nil, nil, err
+		}
+		var ok bool
 		if brought, ok, err = s.bring(a, settings); ok || err != nil {
 			return g, brought, err
 		}
@@ -71,7 +71,8 @@ func (s *session) meet(a *account, settings map[string]string, params []wire.Par
 	return g, brought, err
 }
 
-// greet returns the greeting for those whose connections are like this client's.
+// greet returns the greeting for those whose connections are like this client's. It is not
+// cached where there are login triggers, which may do something else at each login.
 func (s *session) greet(a *account) (*greeting, error) {
 	kind := s.access.fingerprint
 	a.mu.Lock()
@@ -80,11 +81,12 @@ func (s *session) greet(a *account) (*greeting, error) {
 	if g != nil {
 		return g, nil
 	}
+	var dialed topology.Instant
 	err := s.onAny(func(c *backend.Conn) error {
 		if !speaksItself(c.Params) {
 			return errAnswer
 		}
-		g = greetingOf(c.Params)
+		g, dialed = greetingOf(c.Params), c.Dialed
 		g.settings.Others, g.settings.Values = c.Others, c.Triggered
 		for name := range c.Triggered {
 			if _, reported := g.settings.Begun[name]; reported {
@@ -93,11 +95,12 @@ func (s *session) greet(a *account) (*greeting, error) {
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, err
+	if err != nil || a.triggers {
+		return g, err
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
+	a.storeTrialLocked(s.access.trialKey(), passedTrial(dialed))
 	if a.greetings == nil || len(a.greetings) >= maxGreetings {
 		a.greetings = make(map[string]*greeting)
 	}

@@ -54,6 +54,14 @@ func (s *session) moveIn() error {
 	return nil
 }
 
+// leaveHome frees the session's home for other sessions.
+func (s *session) leaveHome() {
+	if s.home != nil && !s.home.Gone.Load() {
+		s.access.closed.add(s.pid, time.Now())
+		s.home.Gone.Store(true)
+	}
+}
+
 // makeHome makes c, which the session is lent, its home.
 func (s *session) makeHome(c *backend.Conn, g *pool.Group) {
 	if s.home == nil {

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
@@ -123,7 +124,7 @@ func (s *session) bring(a *account, settings map[string]string) (told map[string
 	}
 	if len(settings) > 0 {
 		key := inOrder(settings)
-		if told, ok = a.recall(key); !ok {
+		if told, ok = a.recall(key, s.srv.options().Auth.recheckInterval()); !ok {
 			if told, err = s.tryOn(settings); err != nil {
 				return nil, false, err
 			}
@@ -298,20 +299,26 @@ func inOrder(settings map[string]string) string {
 	return b.String()
 }
 
-func (a *account) recall(key string) (told map[string]string, ok bool) {
+// checkedSettings is the result of tryOn. It expires, because a value may name an object.
+type checkedSettings struct {
+	told map[string]string
+	at   time.Time
+}
+
+func (a *account) recall(key string, maxAge time.Duration) (told map[string]string, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	told, ok = a.brought[key]
-	return told, ok
+	checked := a.brought[key]
+	return checked.told, time.Since(checked.at) < maxAge
 }
 
 func (a *account) remember(key string, told map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.brought == nil || len(a.brought) >= maxGreetings {
-		a.brought = make(map[string]map[string]string)
+		a.brought = make(map[string]checkedSettings)
 	}
-	a.brought[key] = told
+	a.brought[key] = checkedSettings{told, time.Now()}
 }
 
 // fingerprint tells logins apart whose server connections cannot be shared.

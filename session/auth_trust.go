@@ -1,0 +1,164 @@
+package session
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+)
+
+// A client on the proxy's own host could connect to the servers itself. So if they trust that
+// host, the method auto asks such a client for nothing. A server may also ask for no password
+// because it has identified the proxy, by peer, ident or a certificate. That is not trust: the
+// client would gain the proxy's identity.
+
+// consoleGrace is how long the console relies on a server's last answer about a user while no
+// server can be reached. Operators need the console most during an outage.
+const consoleGrace = time.Hour
+
+// isOpen reports whether the servers trust the proxy's host for the client's role.
+func (s *session) isOpen(c *claim) (open bool, err error) {
+	c.asked = time.Now()
+	proves := s.srv.accounts.proves(c.key.user) // it will most likely have to again
+	account, credential, err := s.srv.accounts.inquire(s, c.key, proves)
+	if err != nil {
+		return false, err
+	}
+	if c.account = account; proves {
+		c.credential = credential
+	}
+	if c.console {
+		return s.isConsoleOpen(c), nil
+	}
+	err = s.withServing(func(node int) (err error) {
+		open, err = s.awaitTrial(s.srv.trustTrial(c, node))
+		return err
+	})
+	return open, err
+}
+
+// isConsoleOpen is isOpen for the console, which does not wait for a server. A user whom the
+// server refuses may still have a configured password.
+func (s *session) isConsoleOpen(c *claim) bool {
+	if node := firstServing(s.srv.board.View()); node != noNode {
+		open, err := s.awaitTrial(s.srv.trustTrial(c, node))
+		if err == nil || !unreachable(err) {
+			s.srv.accounts.recordTrust(c.key.user, open)
+			return open
+		}
+	}
+	return s.srv.accounts.wasTrusted(c.key.user)
+}
+
+// recordTrust remembers for the console whether a server trusts this host for user.
+func (r *registry) recordTrust(user string, trusted bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if delete(r.mu.trusted, user); trusted {
+		storeBounded(r.mu.trusted, user, time.Now())
+	}
+}
+
+// wasTrusted reports whether a server did so within consoleGrace.
+func (r *registry) wasTrusted(user string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return time.Since(r.mu.trusted[user]) < consoleGrace
+}
+
+// trustTrial returns a trial login without a password.
+func (s *Server) trustTrial(c *claim, node int) *trial {
+	address, login := s.board.View().Nodes[node].Address, s.loginAs(c, auth.NewSecret(c.key.user))
+	return s.shareTrial(c.account, trialKey{fingerprint: fingerprint(login.User, login.Params)}, func(ctx context.Context) (bool, error) {
+		return s.trustsHost(ctx, address, login)
+	})
+}
+
+// trustsHost reports whether the server accepts login from any process on this host.
+func (s *Server) trustsHost(ctx context.Context, address string, login backend.Login) (bool, error) {
+	line, err := backend.Open(ctx, address, login)
+	_, authenticated := backend.Verdict(err)
+	switch {
+	case backend.Keyless(err):
+		return false, nil
+	case err == nil:
+		defer line.Close()
+		if anonymous, known := isAnonymous(ctx, line); known {
+			return anonymous, nil
+		}
+	case !authenticated:
+		return false, err
+	}
+	// If the server refused after authentication, the client is told so when it goes on. A
+	// console user does not have to be a role.
+	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
+		return false, err
+	}
+	return !s.accounts.identRuns() || s.lacksIdentRules(ctx, address), nil
+}
+
+// isAnonymous reports whether the server has no authenticated identity for the connection. That
+// is not known before PostgreSQL 16, nor on a physical replication connection.
+func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool) {
+	rows, err := line.Ask(ctx, "SHOW server_version_num")
+	if version, _ := strconv.Atoi(singleValue(rows)); err != nil || version < 160000 {
+		return false, false
+	}
+	rows, err = line.Ask(ctx, "SELECT system_user IS NULL")
+	return singleValue(rows) == "t", err == nil
+}
+
+// lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
+func (s *Server) lacksIdentRules(ctx context.Context, address string) bool {
+	rows, err := backend.Ask(ctx, address, s.monitorLogin(),
+		catalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
+	return err == nil && singleValue(rows) == "t"
+}
+
+func singleValue(rows [][]string) string {
+	if len(rows) != 1 || len(rows[0]) != 1 {
+		return ""
+	}
+	return rows[0][0]
+}
+
+// identServerRuns reports whether an ident server may be running on this host. Without one, a
+// database server cannot tell the proxy's TCP connections from those of other local processes.
+func identServerRuns() bool {
+	for _, name := range [...]string{"tcp", "tcp6"} {
+		table, err := os.Open("/proc/self/net/" + name)
+		if name == "tcp6" && errors.Is(err, fs.ErrNotExist) { // a kernel without IPv6
+			continue
+		}
+		if err != nil {
+			return true
+		}
+		listens := listensForIdent(table)
+		_ = table.Close()
+		if listens {
+			return true
+		}
+	}
+	return false
+}
+
+// listensForIdent reports whether a table of TCP sockets (proc_net(5)) has a listener on port 113,
+// or cannot be read.
+func listensForIdent(table io.Reader) bool {
+	const identPort, listening = ":0071", "0A"
+	lines := bufio.NewScanner(table)
+	for lines.Scan() {
+		if f := strings.Fields(lines.Text()); len(f) > 3 && f[3] == listening && strings.HasSuffix(f[1], identPort) {
+			return true
+		}
+	}
+	return lines.Err() != nil
+}
