@@ -18,6 +18,7 @@ type stage struct {
 	change  func(*settings) // of the proxy; may be nil
 	topics  []string        // optional ones of the generator
 	without []string        // topics that are left out
+	only    []string        // of the usual topics; nil: all
 }
 
 func newStage(t *testing.T) stage {
@@ -113,7 +114,7 @@ func (st stage) playScenes(t *testing.T, seed uint64, steps, statements int) (pl
 	for n := 0; played < statements && !t.Failed(); n++ {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{
-			Seed: seed + uint64(n), Sessions: 1 + n%5, Steps: steps, Notify: !a.together, With: st.topics, Without: st.without,
+			Seed: seed + uint64(n), Sessions: 1 + n%5, Steps: steps, Notify: !a.together, With: st.topics, Without: st.without, Only: st.only,
 		})
 		played += scene.Statements()
 		t.Run(fmt.Sprintf("%d", seed+uint64(n)), func(t *testing.T) { st.demandSame(t, scene, a) })

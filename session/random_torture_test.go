@@ -14,6 +14,7 @@ var (
 	randomStatements = flag.Int("random.statements", 100_000, "how many to play")
 	randomTopics     = flag.String("random.topics", "pipelining,events,logins", "the generator's optional topics, separated by commas")
 	randomWithout    = flag.String("random.without", "", "topics to leave out, separated by commas")
+	randomOnly       = flag.String("random.only", "", "of the usual topics only these, separated by commas")
 )
 
 // TestTortureRandomSessions plays others at every run. The seed of a scene is the
@@ -21,6 +22,9 @@ var (
 func TestTortureRandomSessions(t *testing.T) {
 	st := newStage(t)
 	st.topics, st.without = strings.Split(*randomTopics, ","), strings.Split(*randomWithout, ",")
+	if *randomOnly != "" {
+		st.only = strings.Split(*randomOnly, ",")
+	}
 	torture(t, st)
 }
 

@@ -54,7 +54,7 @@ var shadowChanges = []string{
 	"create table s%N.shade as select 'schema %N'::text as origin", "drop table s%N.shade", "alter table s%N.shade rename to unshaded", "alter table s%N.unshaded rename to shade",
 	"create view s%N.shade_view as select 'view %N'::text as origin", "drop view s%N.shade_view",
 	"create function s%N.shade() returns text language sql as $$select 'function %N'$$", "drop function s%N.shade()",
-	"set search_path = s%N, public", "set search_path = s%N, public", "set search_path = public, pg_temp", "reset search_path", "set role eq_bob", "reset role",
+	"set search_path = s%N, public", "set search_path = s%N, public", "reset search_path", "set role eq_bob", "reset role",
 }
 
 // shadowUses have the same text in all sessions. None changes a row, so what one session gets does not
@@ -64,16 +64,22 @@ var shadowUses = []string{
 	"select origin from shade for share",
 }
 
-// shadowing changes what a name resolves to, or prepares and runs a statement that uses it. The statement
-// is closed at once: a server resolves the names of an older one again only when its plan happens to be
-// invalidated, which differs from run to run.
+// shadowing changes what a name resolves to, or prepares a statement that uses it and runs it once. It is
+// not run again: a server resolves the names of an older statement anew only when its plan happens to be
+// invalidated. A named one stays prepared, so that a proxy could share it with a later Parse.
 func (s *speaker) shadowing() [][]message {
 	if s.IntN(5) < 2 {
 		return one(query(s.text(shadowChanges)))
 	}
-	name, sync := pick(s, []string{"", "shade", "shade"}), message{wire.Sync, ""}
+	name, sync := pick(s, []string{"", "shade1", "shade2", "shade3"}), message{wire.Sync, ""}
+	closing := []message{target(wire.Close, 'S', name), sync}
 	prepare := []message{parse(name, pick(s, shadowUses)), target(wire.Describe, 'S', name)}
-	run := []message{s.bind("", name, 0), execute("", 0), sync, target(wire.Close, 'S', name), sync}
+	run := []message{s.bind("", name, 0), execute("", 0), sync}
+	if name == "" { // which other topics would run again
+		run = append(run, closing...)
+	} else {
+		prepare = append(closing, prepare...)
+	}
 	if s.IntN(2) == 0 {
 		return [][]message{append(prepare, sync), run}
 	}
