@@ -33,6 +33,8 @@ type sessionState struct {
 	Triggers bool           `json:"triggers,omitempty"` // run when they are
 	Secret   auth.Carried   `json:"secret,omitzero"`    // opens the servers
 
+	ClientUser octets `json:"client_user,omitzero"` // the client's own name, if User is a forced user
+
 	Variables []startupParam `json:"variables,omitempty"` // the proxy's, as the client has asked for them at its login
 
 	// What it has written and seen, as tokens.
@@ -136,7 +138,7 @@ func stateOf(s *session) *sessionState {
 	l := &sessionState{
 		Version: stateVersion, PID: s.pid, Key: octets{s.key}, Begun: s.begun.Round(0),
 		User: octets{login.User}, Database: octets{login.Database}, DBName: octets{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
-		Informed: octetsOf(s.params), Input: s.in.Bytes(),
+		ClientUser: octets{s.access.clientUser}, Informed: octetsOf(s.params), Input: s.in.Bytes(),
 	}
 	for _, p := range login.Params {
 		l.Params = append(l.Params, startupParam{octets{p.Name}, octets{p.Value}})

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -146,6 +147,9 @@ func (s *session) restore(p *sessionState, settings []*backend.Settings) error {
 		return err
 	}
 	login := backend.Login{User: p.User.of, Database: p.Database.of, DBName: p.DBName.of, Secret: s.srv.gate.secretOf(p.User.of), Triggers: p.Triggers}
+	if p.ClientUser.of != "" { // a forced user's password is for this database only
+		login.Secret = auth.NewSecret(p.User.of)
+	}
 	login.Secret.LearnCarried(p.Secret)
 	for _, v := range p.Params {
 		login.Params = append(login.Params, wire.Param{Name: v.Name.of, Value: v.Value.of})
@@ -154,6 +158,7 @@ func (s *session) restore(p *sessionState, settings []*backend.Settings) error {
 		s.brought = append(s.brought, variable.Assignment{Name: v.Name.of, Value: v.Value.of})
 	}
 	s.aim(login)
+	s.access.clientUser = p.ClientUser.of
 	s.begun, s.settings, s.params = p.Begun, settings[0], stringsOf(p.Informed)
 	s.takeUp(s.srv.options())
 	s.shareAccess()
