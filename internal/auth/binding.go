@@ -3,6 +3,8 @@ package auth
 import (
 	"crypto"
 	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
 )
 
 // Binding ties a login to the TLS connection that it is made on: a hash of the server's
@@ -25,9 +27,38 @@ func EndPoint(cert *x509.Certificate) Binding {
 	case x509.SHA512WithRSA, x509.SHA512WithRSAPSS, x509.ECDSAWithSHA512:
 		h = crypto.SHA512
 	default:
-		return nil
+		if h = pssHash(cert.Raw); h == 0 {
+			return nil
+		}
 	}
 	sum := h.New()
 	sum.Write(cert.Raw)
 	return sum.Sum(nil)
+}
+
+// pssHash returns the hash for binding to a certificate that is signed with RSASSA-PSS, or 0.
+// Package x509 only recognizes such signatures if the salt is as long as the hash, which is not
+// OpenSSL's default.
+func pssHash(der []byte) crypto.Hash {
+	var cert struct {
+		Signed    asn1.RawValue
+		Algorithm pkix.AlgorithmIdentifier
+	}
+	var parameters struct { // RFC 4055, section 3.1
+		Hash pkix.AlgorithmIdentifier `asn1:"optional,explicit,tag:0"`
+	}
+	if _, err := asn1.Unmarshal(der, &cert); err != nil || cert.Algorithm.Algorithm.String() != "1.2.840.113549.1.1.10" {
+		return 0
+	}
+	if _, err := asn1.Unmarshal(cert.Algorithm.Parameters.FullBytes, &parameters); err != nil {
+		return 0
+	}
+	return map[string]crypto.Hash{
+		"":                       crypto.SHA256, // the default is SHA-1, which is too weak
+		"1.3.14.3.2.26":          crypto.SHA256, // SHA-1
+		"2.16.840.1.101.3.4.2.1": crypto.SHA256,
+		"2.16.840.1.101.3.4.2.2": crypto.SHA384,
+		"2.16.840.1.101.3.4.2.3": crypto.SHA512,
+		"2.16.840.1.101.3.4.2.4": crypto.SHA224,
+	}[parameters.Hash.Algorithm.String()]
 }

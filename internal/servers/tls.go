@@ -108,23 +108,34 @@ func (t *TLS) verify(mode, host string, s tls.ConnectionState) error {
 		return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
 	}
 	if mode == VerifyFull {
-		return bears(leaf, host)
+		return verifyHost(leaf, host)
 	}
 	return nil
 }
 
-// bears looks whether a certificate is for host. As in libpq one without any alternative name
-// is for its common name: so the manual of PostgreSQL makes them.
-func bears(c *x509.Certificate, host string) error {
-	if len(c.DNSNames) == 0 && len(c.IPAddresses) == 0 {
-		named := &x509.Certificate{DNSNames: []string{c.Subject.CommonName}}
-		if ip := net.ParseIP(c.Subject.CommonName); ip != nil {
-			named = &x509.Certificate{IPAddresses: []net.IP{ip}}
-		}
-		if named.VerifyHostname(host) == nil {
-			return nil
-		}
-		return fmt.Errorf("the server's certificate is for %q, not for %s", c.Subject.CommonName, host)
+// verifyHost checks that a certificate is for host. As in libpq, the common name counts unless the
+// certificate has an alternative name of the host's kind, a DNS name or an IP address.
+func verifyHost(c *x509.Certificate, host string) error {
+	err := c.VerifyHostname(host)
+	if err == nil {
+		return nil
 	}
-	return c.VerifyHostname(host)
+	ip, name := net.ParseIP(host), c.Subject.CommonName
+	if ip != nil && slices.Contains(c.DNSNames, host) { // libpq compares DNS names with an address as text
+		return nil
+	}
+	if ip != nil && len(c.IPAddresses) > 0 || ip == nil && len(c.DNSNames) > 0 {
+		return err
+	}
+	named := &x509.Certificate{DNSNames: []string{name}}
+	if ip := net.ParseIP(name); ip != nil {
+		named = &x509.Certificate{IPAddresses: []net.IP{ip}}
+	}
+	switch {
+	case named.VerifyHostname(host) == nil:
+		return nil
+	case len(c.DNSNames) > 0 || len(c.IPAddresses) > 0:
+		return err
+	}
+	return fmt.Errorf("the server's certificate is for %q, not for %s", name, host)
 }
