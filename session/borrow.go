@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -16,17 +17,18 @@ import (
 // holding is the server connection that a session holds over requests, and why.
 type holding struct {
 	conn           *backend.Conn
-	group          *pool.Group // conn's
-	epoch          uint64      // of the decree under which conn was taken as a connection to the leader
-	queuedFor      int         // the leader for whose connection the session stands in line; noNode: it does not
-	onLeader       bool        // conn was taken as a connection to the leader
-	pinned         route.Pin   // why conn is held beyond the transaction
-	recheckPins    bool        // conn may hold less than pinned says: ask it
-	witnessed      bool        // conn is to be asked whether a function has deallocated all statements
-	briefly        bool        // the next one comes back after one answer, without the client's doing
-	unresolved     *unresolved // what conn holds is for a catalog to tell; nil: that is known
-	unresolvedLost *unresolved // what a connection that was lost held is for a catalog to tell
-	defined        uint64      // the load of the catalog that tells of what the session has defined
+	group          *pool.Group         // conn's
+	epoch          uint64              // of the decree under which conn was taken as a connection to the leader
+	queuedFor      int                 // the leader for whose connection the session stands in line; noNode: it does not
+	onLeader       bool                // conn was taken as a connection to the leader
+	pinned         route.Pin           // why conn is held beyond the transaction
+	recheckPins    bool                // conn may hold less than pinned says: ask it
+	witnessed      bool                // conn is to be asked whether a function has deallocated all statements
+	briefly        bool                // the next one comes back after one answer, without the client's doing
+	defaultsUse    setting.DefaultsUse // of the present batch (startup_defaults.go)
+	unresolved     *unresolved         // what conn holds is for a catalog to tell; nil: that is known
+	unresolvedLost *unresolved         // what a connection that was lost held is for a catalog to tell
+	defined        uint64              // the load of the catalog that tells of what the session has defined
 
 	home        *backend.Home // home_connection.go; nil: it has none
 	homeIn      *pool.Group
@@ -141,6 +143,9 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 		s.queuedFor = node
 	}
 	request, asked := s.request(), s.loop.Clock()
+	if s.defaultsUse == setting.ReadsDefaults && !s.onShortcut() {
+		s.requireOwnDefaults(&request)
+	}
 	c, err := g.Acquire(s.task, &request)
 	for err == nil && c.Made != nil && s.findsOthersCustom(c) {
 		g.Destroy(c)

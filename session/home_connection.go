@@ -35,8 +35,10 @@ func (s *session) moveIn() error {
 	}
 	g := s.groupOf(v.Leader)
 	r := s.request()
-	if !g.HasRoom(&r) {
-		return nil
+	for r.Exclude = s.access.closed.recent(time.Now()); !g.HasRoom(&r); r.Exclude = r.Exclude[:len(r.Exclude)-1] {
+		if len(r.Exclude) == 0 {
+			return nil
+		}
 	}
 	r.Within = moveInWait
 	c, err := g.Acquire(s.task, &r)

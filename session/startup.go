@@ -10,7 +10,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -18,7 +17,7 @@ import (
 // search_path of a tenant. Were server connections opened with these, each client would
 // need its own. So they are opened without, and what a client brings is carried from one to
 // the next like what it sets later. What RESET makes of such a setting on the server is not
-// what it is to be for the client: that is put back behind it (putBack, adopt).
+// what it is to be for the client: see startup_defaults.go and adopt.
 //
 // What SET cannot give, or would give otherwise, is left to connections that are opened
 // with it: those of clients that bring the same.
@@ -87,6 +86,8 @@ func givenBySet(name string) bool {
 	switch name {
 	case "", "role", "session_authorization", "replication":
 		return false
+	case "session_preload_libraries", "local_preload_libraries", "dynamic_library_path", "temp_buffers", "seed":
+		return false // SET accepts them, but they take effect only at the start or at first use
 	}
 	return setting.Settable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
@@ -238,42 +239,6 @@ func (s *session) consult(c *backend.Conn, sql string) (value string, err error)
 		}
 	}
 	return value, nil
-}
-
-// putBack gives a transaction back what a RESET in it has made something else on the server
-// than for the client. Behind the end of a transaction that can wait for the next statement.
-func (s *session) putBack() error {
-	c := &s.cycle
-	if c.ready != wire.InTx || c.class.Reset == route.ResetNone || !c.runs || c.nothing() {
-		return nil
-	}
-	names := s.straying()
-	if name := c.class.Name; !c.class.Multi && name != "" {
-		names = slices.DeleteFunc(names, func(n string) bool { return n != name })
-	}
-	if len(names) == 0 {
-		return nil
-	}
-	if c.class.Multi { // and perhaps set again
-		var reset string
-		err := s.askBeforeBatch(func() (err error) {
-			reset, err = s.askValue("SELECT pg_catalog.string_agg(pg_catalog.lower(name), ' ') FROM pg_catalog.pg_settings" +
-				" WHERE source OPERATOR(pg_catalog.<>) 'session' AND pg_catalog.lower(name) OPERATOR(pg_catalog.=) ANY ('{" + strings.Join(names, ",") + "}')")
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		names = strings.Fields(reset)
-	}
-	_, err := s.stateAfter(func() {
-		s.cycle.telling = true
-		for _, name := range names {
-			base, _ := s.settings.Base(name)
-			s.askInside(setting.Assign(name, base))
-		}
-	})
-	return err
 }
 
 // straying are the settings of which RESET makes something else on the held connection than

@@ -1,0 +1,23 @@
+package setting
+
+import "testing"
+
+func TestUseOfDefaults(t *testing.T) {
+	settings := map[string]string{"search_path": "tenant", "app.id": "7"}
+	for sql, want := range map[string]DefaultsUse{
+		"UPDATE t SET x = DEFAULT; SELECT NULL":                       IgnoresDefaults,
+		"RESET work_mem; SELECT 1":                                    IgnoresDefaults,
+		"SELECT setting FROM pg_settings":                             IgnoresDefaults,
+		"SET LOCAL Search_Path TO DEFAULT":                            RestoresDefaults,
+		"DO $$ BEGIN RESET app.id; END $$":                            RestoresDefaults,
+		"RESET ALL;CLOSE ALL;SELECT pg_advisory_unlock_all();":        RestoresDefaults,
+		"RESET ALL; SELECT * FROM t":                                  ReadsDefaults,
+		"DO $$ BEGIN RESET search_path; DELETE FROM t; END $$":        ReadsDefaults,
+		"SELECT pg_catalog.set_config('search_path', NULL, true)":     ReadsDefaults,
+		"SELECT s.reset_val FROM pg_catalog.pg_settings s WHERE true": ReadsDefaults,
+	} {
+		if got := UseOfDefaults([]byte(sql), settings); got != want {
+			t.Errorf("%s: %d, want %d", sql, got, want)
+		}
+	}
+}
