@@ -121,7 +121,7 @@ func TestCertificates(t *testing.T) {
 	a, _ := demanding(t)
 	foreign := newAuthority(t)
 	own := here()
-	elsewhere := &x509.Certificate{Subject: pkix.Name{CommonName: "127.0.0.1"}, DNSNames: []string{"elsewhere.example"}}
+	elsewhere := &x509.Certificate{Subject: pkix.Name{CommonName: "elsewhere"}, DNSNames: []string{"elsewhere.example"}}
 	common := &x509.Certificate{Subject: pkix.Name{CommonName: "127.0.0.1"}}
 	for _, c := range []struct {
 		name  string
