@@ -1,0 +1,151 @@
+package session_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func withConsole(s *settings) {
+	s.session.Console = &session.Console{Database: "lsnproxy", Version: "15", Admits: func(string) bool { return true }}
+}
+
+func (p *proxy) wantLogin(t *testing.T, when, user, password, extra, want string) {
+	t.Helper()
+	conn, code := p.enter(t, user, password, extra)
+	if code != want {
+		t.Errorf("%s: %s with password %q: %q, want %q", when, user, password, code, want)
+	}
+	if conn != nil {
+		_ = conn.Close(t.Context())
+	}
+}
+
+// TestConsoleOnOwnHost: local console clients need a password unless a server trusts the host.
+func TestConsoleOnOwnHost(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0, "host all trusted,unseen 127.0.0.1/32 trust", "host all operator 127.0.0.1/32 reject")
+	p := startProxy(t, c, func(s *settings) {
+		knowing(s)
+		withConsole(s)
+		s.session.Passwords = map[string]string{"operator": "secret"}
+	})
+	p.awaitFollowers(t, 0)
+	check := func(when string) {
+		for _, x := range [][3]string{
+			{"app", "wrong", "28P01"}, {"app", "first", ""}, {"operator", "wrong", "28P01"}, {"operator", "secret", ""}, {"trusted", "", ""},
+		} {
+			p.wantLogin(t, when, x[0], x[1], "dbname=lsnproxy", x[2])
+		}
+	}
+	check("with a server")
+	pgtest.Must(t, c.Leader().Kill())
+	eventually(t, "no leader", func() bool { return p.board.View().Leader == topology.NoLeader })
+	check("without a server")
+	p.wantLogin(t, "without a server", "unseen", "anything", "dbname=lsnproxy", "57P03")
+}
+
+// TestMonitorLockedOut: a cached password hash admits nobody whom the server refuses.
+func TestMonitorLockedOut(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0, "host all trusted 127.0.0.1/32 trust")
+	owner := direct(t, c.Leader())
+	must(t, owner, "CREATE ROLE monitor LOGIN SUPERUSER PASSWORD 'monitor'", "CREATE ROLE trusted LOGIN PASSWORD 'first'")
+	p := startProxy(t, c, func(s *settings) {
+		withConsole(s)
+		s.session.Monitor.User, s.watch.User = "monitor", "monitor"
+		s.session.Monitor.Password, s.watch.Password = "monitor", "monitor"
+		s.session.Auth.Method = auth.SCRAM
+	})
+	p.wantLogin(t, "before", "app", "first", "", "")
+	p.wantLogin(t, "before", "trusted", "first", "", "")
+	must(t, owner, "ALTER ROLE monitor PASSWORD 'rotated'", "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'lsnproxy-login'")
+	p.wantLogin(t, "same password", "app", "first", "", "")
+	p.wantLogin(t, "the server verifies nothing", "trusted", "first", "", "57P03")
+	must(t, owner, "ALTER ROLE app NOLOGIN")
+	p.wantLogin(t, "NOLOGIN", "app", "first", "", "28000")
+	must(t, owner, "ALTER ROLE app LOGIN PASSWORD 'second'")
+	p.wantLogin(t, "old password", "app", "first", "", "28P01")
+	p.wantLogin(t, "old password, console", "app", "first", "dbname=lsnproxy", "28P01")
+}
+
+// TestMembershipsAtLogin compares logins over a warm pool with direct ones after each change.
+func TestMembershipsAtLogin(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0, "host all +banned 127.0.0.1/32 reject", "host all guest 127.0.0.1/32 trust")
+	owner := direct(t, c.Leader())
+	must(t, owner, "CREATE ROLE owner", "CREATE ROLE team IN ROLE owner", "CREATE ROLE banned", "CREATE ROLE guest LOGIN IN ROLE team")
+	p := startProxy(t, c, func(s *settings) { knowing(s); s.session.Auth.Method = auth.Trust })
+	changes := []string{"SELECT", "ALTER ROLE guest SET role = owner", "REVOKE owner FROM team", "GRANT owner TO team"}
+	version := shown(t, owner, "SHOW server_version_num")
+	if version >= "150000" {
+		changes = append(changes, "GRANT SET ON PARAMETER log_statement TO team", "ALTER ROLE guest NOINHERIT", "ALTER ROLE guest INHERIT", "REVOKE SET ON PARAMETER log_statement FROM team")
+	}
+	if version >= "160000" {
+		changes = append(changes, "GRANT owner TO team WITH SET FALSE", "GRANT owner TO team WITH SET TRUE")
+	}
+	for _, change := range append(changes, "ALTER ROLE owner RENAME TO former", "GRANT banned TO team") {
+		must(t, owner, change)
+		for _, params := range []map[string]string{nil, {"options": "-c role=owner"}, {"log_statement": "ddl"}} {
+			got, want := loggedIn(t, p.addr, params), loggedIn(t, c.Leader().Addr(), params)
+			if g, w := got[max(len(got)-3, 0)], want[max(len(want)-3, 0)]; g != w { // the row, or the refusal
+				t.Errorf("%s, %v:\ngot  %s\nwant %s", change, params, g, w)
+			}
+		}
+	}
+}
+
+// TestConfiguredPasswordChanged: a configured password stops opening a warm pool when the server
+// has another. That is at once if the monitor reads hashes, and after Recheck otherwise.
+func TestConfiguredPasswordChanged(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0)
+	for lookup, recheck := range map[string]time.Duration{"auto": time.Hour, "off": time.Nanosecond} {
+		must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'first'")
+		p := startProxy(t, c, func(s *settings) {
+			knowing(s)
+			s.session.Auth.Lookup, s.session.Auth.Recheck, s.session.Passwords = lookup, recheck, map[string]string{"app": "first"}
+		})
+		p.wantLogin(t, lookup, "app", "first", "", "")
+		must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
+		p.wantLogin(t, lookup, "app", "first", "", "28P01")
+	}
+}
+
+// TestLoginTriggerRefuses: the trigger runs for every login.
+func TestLoginTriggerRefuses(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0)
+	owner := direct(t, c.Leader())
+	if shown(t, owner, "SHOW server_version_num") < "170000" {
+		t.Skip("login triggers came with PostgreSQL 17")
+	}
+	must(t, owner, `CREATE FUNCTION check_login() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+		IF session_user = 'app' AND (EXISTS (SELECT FROM kept) OR current_setting('application_name') <> 'shop') THEN RAISE 'refused'; END IF; END $$`,
+		"CREATE EVENT TRIGGER check_login ON login EXECUTE FUNCTION check_login()")
+	p := startProxy(t, c, func(s *settings) { knowing(s); s.session.Passwords = map[string]string{"app": "first"} })
+	p.wantLogin(t, "allowed", "app", "first", "application_name=shop", "")
+	p.wantLogin(t, "another application", "app", "first", "application_name=other", "P0001")
+	must(t, owner, "INSERT INTO kept VALUES (1)")
+	p.wantLogin(t, "banned", "app", "first", "application_name=shop", "P0001")
+}
+
+// TestIdentMayBeInUse: with an ident server on the host, a login without a password only shows
+// trust if the server says that it has no identity, or has no ident line.
+func TestIdentMayBeInUse(t *testing.T) {
+	t.Parallel()
+	for line, before16 := range map[string]string{"host all other all reject": "", "host all other all ident": "28P01"} {
+		c := guarded(t, 0, line, "host all app 127.0.0.1/32 trust")
+		p := startProxy(t, c, knowing)
+		p.server.PretendIdentServer()
+		want := ""
+		if shown(t, direct(t, c.Leader()), "SHOW server_version_num") < "160000" {
+			want = before16
+		}
+		p.wantLogin(t, line, "app", "wrong", "", want)
+	}
+}
