@@ -51,6 +51,10 @@ func (s *session) requireOwnDefaults(r *pool.Request) {
 func (s *session) putBack() error {
 	c := &s.cycle
 	resets := c.class.Reset != route.ResetNone
+	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.runs && !c.nothing() {
+		// The class may not name what was reset, so ask for all of them once the session is idle.
+		s.touched = route.Union(s.touched, strings.Join(sortedKeys(s.settings.Brought), " "))
+	}
 	if c.ready != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.runs || c.nothing() {
 		return nil
 	}
