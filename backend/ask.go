@@ -36,14 +36,26 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 		h.Frontend.Send(&pgproto3.Terminate{})
 		_ = h.Frontend.Flush()
 	}
+	return verified(h, login.Verify, rows, err)
+}
+
+// verified returns the answer to a query, unless it came from a server that check refuses.
+func verified(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
+	if err == nil || Refused(err) {
+		if wrong := checkIdentity(h, check); wrong != nil {
+			return nil, wrong
+		}
+	}
 	return rows, err
 }
 
 // Line is a connection for questions that stays open from one to the next. It blocks,
-// and one goroutine at a time may use it, or after Attach one task.
+// and one goroutine at a time may use it, or after Attach one task. Login.Verify is called
+// after every query, so a line fails once its server is not the watched one any more.
 type Line struct {
-	h    *servers.Conn
-	loop *reactor.Loop // nil: none
+	h      *servers.Conn
+	loop   *reactor.Loop // nil: none
+	verify func(Identity) error
 }
 
 // Open opens a line to address.
@@ -53,7 +65,7 @@ func Open(ctx context.Context, address string, login Login) (*Line, error) {
 		return nil, err
 	}
 	h.Bound(maxLineMessage, math.MaxInt64)
-	return &Line{h: h}, nil
+	return &Line{h: h, verify: login.Verify}, nil
 }
 
 // Attach moves the line to a loop, from a goroutine: from then on it is for the tasks of that
@@ -74,7 +86,8 @@ func (l *Line) Long() { l.h.Bound(maxAnswerMessage, maxAnswer) }
 // of no more use.
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
-		return query(ctx, l.h, sql)
+		rows, err := query(ctx, l.h, sql)
+		return verified(l.h, l.verify, rows, err)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -88,7 +101,8 @@ func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 	if err := l.h.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
-	return converse(l.h, sql)
+	rows, err := converse(l.h, sql)
+	return verified(l.h, l.verify, rows, err)
 }
 
 // Close hangs up.
@@ -118,6 +132,9 @@ func converse(h *servers.Conn, sql string) ([][]string, error) {
 	f := h.Frontend
 	f.Send(&pgproto3.Query{String: sql})
 	if err := f.Flush(); err != nil {
+		return nil, err
+	}
+	if err := h.ReadIdentity(); err != nil {
 		return nil, err
 	}
 	var rows [][]string

@@ -25,7 +25,14 @@ type Login struct {
 	Params                   []wire.Param // startup parameters, as the client gave them
 	Triggers                 bool         // the database has some that run at a login
 	DBName                   string       // of the database on the servers, where clients know it by another
+
+	// Verify, if not nil, is given the identity of the server. If it returns an error the connection is not used.
+	// The query for the identity shares a round trip with the connection's first query.
+	Verify func(Identity) error
 }
+
+// Identity tells one running server from every other.
+type Identity = servers.Identity
 
 // OnServers is the name by which servers know the database.
 func (l *Login) OnServers() string { return cmp.Or(l.DBName, l.Database) }
@@ -42,6 +49,9 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	}
 	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, key: h.Key, Demanded: h.Demanded, encrypt: encryption(h, address, login)}
 	if err = c.learn(ctx, h, login); err == nil {
+		err = verify(ctx, h, login.Verify)
+	}
+	if err == nil {
 		err = drain(ctx, h)
 	}
 	if err != nil {
@@ -68,6 +78,31 @@ func (c *Conn) learn(ctx context.Context, h *servers.Conn, login Login) (err err
 	return err
 }
 
+// verify passes the identity of h's server to check, if there is one.
+func verify(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
+	if check == nil {
+		return nil
+	}
+	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
+	if err := h.ReadIdentity(); err != nil { // it is still pending if no other query was sent
+		return err
+	}
+	return checkIdentity(h, check)
+}
+
+// checkIdentity is verify after the first query.
+func checkIdentity(h *servers.Conn, check func(Identity) error) error {
+	if check == nil {
+		return nil
+	}
+	server, err := h.Identity()
+	if err != nil {
+		return err
+	}
+	return check(server)
+}
+
 // drain asks for nothing until nothing is read ahead: what a server says unasked, as of a
 // setting that has changed, may have come with the end of an answer.
 func drain(ctx context.Context, h *servers.Conn) error {
@@ -88,13 +123,17 @@ func encryption(h *servers.Conn, address string, login Login) func(context.Conte
 	return func(ctx context.Context, c net.Conn) (net.Conn, error) { return login.TLS.Encrypt(ctx, c, name) }
 }
 
-// logIn opens a connection and leaves it idle.
+// logIn opens a connection and leaves it idle. With Login.Verify the query for the server's identity is queued.
 func logIn(ctx context.Context, address string, login Login) (*servers.Conn, error) {
 	parameters := make(map[string]string, len(login.Params))
 	for _, p := range login.Params {
 		parameters[p.Name] = p.Value
 	}
-	return servers.Open(ctx, address, &servers.Login{
+	h, err := servers.Open(ctx, address, &servers.Login{
 		User: login.User, Password: login.Password, Secret: login.Secret, Database: login.OnServers(), TLS: login.TLS, Parameters: parameters,
 	})
+	if err == nil && login.Verify != nil {
+		h.RequestIdentity(parameters["replication"])
+	}
+	return h, err
 }

@@ -42,6 +42,9 @@ func Full(err error) bool {
 // server keeps of its password. The server has seen no failed login.
 func Keyless(err error) bool { return errors.Is(err, auth.ErrNoKeys) }
 
+// WrongServer reports whether Login.Verify has refused the server. Such a failure is also Unavailable.
+func WrongServer(err error) bool { return errors.Is(err, servers.ErrWrongServer) }
+
 // Verdict tells what a server that refuses a login had demanded of the role, as in Conn, and
 // whether it was satisfied with that, and refuses for another reason.
 func Verdict(err error) (demanded auth.Method, proved bool) { return servers.Verdict(err) }

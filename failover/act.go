@@ -37,6 +37,10 @@ func (r *Runner) do(ctx context.Context, state *election.State, in *Input, s Ste
 		return nil // it was removed a moment ago
 	}
 	err := r.act(ctx, p, in, s)
+	if errors.Is(err, errOtherServer) { // the step was meant for another server: decide again
+		p.look()
+		return err
+	}
 	if err != nil && ctx.Err() == nil && r.hooks.can(s.Do) {
 		err = r.hooks.instead(ctx, r.event(s, in), err)
 	}
@@ -114,7 +118,7 @@ func (r *Runner) probe(address string) *probe {
 
 // act does one step to one node.
 func (r *Runner) act(ctx context.Context, p *probe, in *Input, s Step) error {
-	return r.with(ctx, s.Node, func(conn *pgx.Conn) error {
+	return r.withServer(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case Quiet:
 			return redirect(ctx, conn, func(c conninfo) (conninfo, error) { return c.at(quietedIn(in.Decree.Epoch), ""), nil })
@@ -148,9 +152,14 @@ func (r *Runner) act(ctx context.Context, p *probe, in *Input, s Step) error {
 	})
 }
 
-// with calls f with a connection of its own.
+// with calls f with a connection of its own to the server that was last seen at address.
 func (r *Runner) with(ctx context.Context, address string, f func(*pgx.Conn) error) error {
-	conn, err := r.connect(ctx, address, "")
+	return r.withServer(ctx, address, r.probedRun(address), f)
+}
+
+// withServer is with for the server that was started at run.
+func (r *Runner) withServer(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
+	conn, err := r.connectTo(ctx, address, "", run)
 	if err != nil {
 		return err
 	}

@@ -27,11 +27,12 @@ type keeper struct {
 	due time.Time // of the goroutine that decides: when to hand in the next page
 
 	// Of the keeper's own.
-	conn    *pgx.Conn
-	address string
-	whole   bool                // the table has the column lag_complete
-	written []election.Failover // on that leader
-	failed  bool                // and the log was told
+	conn      *pgx.Conn
+	address   string
+	serverRun int64               // start time of the server that conn was verified to reach
+	whole     bool                // the table has the column lag_complete
+	written   []election.Failover // on that leader
+	failed    bool                // and the log was told
 }
 
 // page is what is to be written.
@@ -98,17 +99,18 @@ func (k *keeper) write(ctx context.Context, p *page) {
 	}
 }
 
-// try takes three round trips over a new connection and one over the one that is there,
+// try takes four round trips over a new connection and one over the one that is there,
 // however much there is to write.
 func (k *keeper) try(ctx context.Context, p *page) error {
-	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader {
+	run := k.r.probedRun(p.decree.Leader)
+	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader || run != 0 && run != k.serverRun {
 		k.close()
-		conn, err := k.r.connect(ctx, p.decree.Leader, "")
+		conn, err := k.r.connectTo(ctx, p.decree.Leader, "", run)
 		if err != nil {
 			return err
 		}
 		// What was written may be lost with the server's latest moments, or the last leader's.
-		k.conn, k.address, k.written = conn, p.decree.Leader, nil
+		k.conn, k.address, k.serverRun, k.written = conn, p.decree.Leader, run, nil
 		if ready, err := k.prepare(ctx, p.observe); err != nil || !ready {
 			k.close()
 			return err

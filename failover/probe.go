@@ -170,7 +170,7 @@ func (p *probe) failed(err error) {
 func silence(err error) Silence {
 	var refused *pgconn.PgError
 	switch {
-	case errors.As(err, &refused):
+	case errors.As(err, &refused), err == errAmbiguous:
 		return Refused
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return Closed
@@ -184,7 +184,7 @@ func silence(err error) Silence {
 // take part.
 func spoke(err error) bool {
 	var refused *pgconn.PgError
-	return errors.As(err, &refused) && !strings.HasPrefix(refused.Code, "57P")
+	return err == errAmbiguous || errors.As(err, &refused) && !strings.HasPrefix(refused.Code, "57P")
 }
 
 func firstLine(err error) string {
@@ -206,6 +206,9 @@ func (p *probe) tell() {
 
 // watch looks over one connection until it fails, and tells how often.
 func (p *probe) watch(ctx context.Context) (looks int, err error) {
+	if _, ambiguous := p.watched(); ambiguous {
+		return 0, errAmbiguous
+	}
 	dialing, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
 	conn, err := p.r.connect(dialing, p.address, "")
@@ -214,7 +217,7 @@ func (p *probe) watch(ctx context.Context) (looks int, err error) {
 	}
 	defer closeConn(conn)
 	p.askedAt, p.replays = 0, 0 // another server may be there now
-	for opened := time.Now(); !overdrawn(conn, opened); looks++ {
+	for opened := time.Now(); !overdrawn(conn, opened) && (looks < 2 || !p.leftBehind()); looks++ {
 		if err := p.once(ctx, conn); err != nil {
 			return looks, err
 		}
@@ -257,7 +260,7 @@ const watchful = 30
 // It is asked for again when the follower has replayed more.
 func (p *probe) deep(ctx context.Context, n *Node) uint32 {
 	if !n.Receiving && p.askedAt != n.Replayed {
-		p.askedAt, p.replays = n.Replayed, p.replayed(ctx)
+		p.askedAt, p.replays = n.Replayed, p.replayed(ctx, n.Identity.Run)
 	}
 	return p.replays
 }
@@ -265,8 +268,8 @@ func (p *probe) deep(ctx context.Context, n *Node) uint32 {
 // replayed asks a follower for the timeline it replays, which only IDENTIFY_SYSTEM
 // tells when there is no receiver ("Streaming Replication Protocol" in the manual). 0
 // if the login may not replicate.
-func (p *probe) replayed(ctx context.Context) uint32 {
-	conn, err := p.r.connect(ctx, p.address, "database")
+func (p *probe) replayed(ctx context.Context, run int64) uint32 {
+	conn, err := p.r.connectTo(ctx, p.address, "database", run)
 	if err != nil {
 		return 0
 	}
@@ -291,7 +294,7 @@ func (p *probe) branch(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout/2)
 	defer cancel()
 	end, err := p.r.branched(ctx, p.address, n.Timeline)
-	if isTimeout(err) {
+	if isTimeout(err) || err == errOtherServer {
 		return // it is asked again after the next look
 	}
 	if err != nil {
@@ -303,7 +306,7 @@ func (p *probe) branch(ctx context.Context) {
 }
 
 func (r *Runner) branched(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
-	conn, err := r.connect(ctx, address, "database")
+	conn, err := r.connectTo(ctx, address, "database", r.probedRun(address))
 	if err != nil {
 		return 0, err
 	}

@@ -50,6 +50,8 @@ type Options struct {
 	// Rejects tells whether a node takes no new connections, and may be waiting for those
 	// that it has to end; nil: none does.
 	Rejects func(address string) bool
+	// Watched is topology.View.ServerAt of the latest View; nil: no watcher runs.
+	Watched func(address string) (run int64, ambiguous bool)
 
 	Hooks       Hooks
 	HookTimeout time.Duration // 30s

@@ -16,7 +16,8 @@ import (
 // those that it has to end ("Shutting Down the Server" in the manual). On these it answers
 // as ever, so that only a new one tells; and if nobody let go of them it would never stop.
 // A new one also tells by day what would keep the watcher out if it lost its own: that no
-// connection is left, or that the password was changed.
+// connection is left, or that the password was changed. And it shows whether the address still
+// leads to the same server when the pools open no connections (identity.go).
 
 // door is what is known of a node's taking new connections.
 type door struct {
@@ -60,10 +61,12 @@ func (n *node) attend(ctx context.Context) {
 }
 
 func (n *node) tryDoor(ctx context.Context) {
-	l, err := dial(ctx, n.address, n.w.o(), nil)
+	verify := n.w.Verifier(n.id)
+	l, err := dialIdentified(ctx, n.address, n.w.o(), nil)
 	if err == nil {
 		l.close()
 		n.open.Store(true)
+		_ = verify(l.server) // the node's task investigates a mismatch
 	}
 	err = refusing(err)
 	r := refusalOf(err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -71,11 +72,15 @@ func (p *past) read(ctx context.Context, timeline uint32) (lsn.History, error) {
 // overReplication uses a replication connection of the kind that is bound to a
 // database: the entry in pg_hba.conf that lets the watcher in lets it in too.
 func (p *past) overReplication(ctx context.Context, timeline uint32) (string, error) {
-	l, err := dial(ctx, p.n.address, p.n.w.o(), map[string]string{"replication": "database"})
+	l, err := dialIdentified(ctx, p.n.address, p.n.w.o(), map[string]string{"replication": "database"})
 	if err != nil {
 		return "", err
 	}
 	defer l.close()
+	if l.server != p.link.server {
+		p.n.reportMismatch(mismatch{l.server, l.opened})
+		return "", servers.ErrWrongServer
+	}
 	defer l.until(ctx)()
 	row, err := l.query(fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
 	if err != nil {

@@ -92,6 +92,8 @@ type Watcher struct {
 	nodes   atomic.Pointer[[]*node] // by ID; never changed, only replaced: see SetNodes
 	nudge   nudger
 
+	onChange atomic.Pointer[func(node int)] // see OnServerChange
+
 	// life is held to start, to change the nodes and to close.
 	life struct {
 		sync.Mutex

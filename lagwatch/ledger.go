@@ -18,6 +18,8 @@ type sample struct {
 
 	system      uint64
 	run         int64 // see topology.Node
+	port        int   // likewise
+	moved       bool  // the node's address led to another server before
 	segment     uint64
 	unsupported string // why no server built like this can be used; "" if it can
 	waits       bool   // it can be told to wait for a position
@@ -63,6 +65,9 @@ type failure struct {
 	why     string
 	silent  topology.Instant // the present, if nothing has come from it; else 0
 	rejects bool             // it answers, but takes no connections from anybody
+
+	moving    bool // its address leads to another server, which has not been sampled yet
+	ambiguous bool // its address leads to several servers
 }
 
 // ledger decides, from what the nodes say, what the View shows: who leads, who
@@ -91,6 +96,7 @@ type ledger struct {
 	ruling   *Ruling // who leads, if not the nodes themselves say so
 	led      lastLeader
 	ledRun   int64 // of the server that it was
+	copies   copies
 }
 
 // lastLeader is a leader that was found; without a timeline, a dispute.
@@ -157,6 +163,7 @@ func (g *ledger) sampled(v *topology.View, id int, s sample) {
 		n.Role, n.Received = topology.RoleLeader, s.received
 	}
 	n.Run, n.Position, n.Waits, n.Patient = s.run, s.at, s.waits, s.patient && !s.leader
+	n.Port = s.port
 	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.watched, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh = 0, 0, 0
 	was := r.state
@@ -203,7 +210,7 @@ func (g *ledger) failed(v *topology.View, id int, f failure) {
 	}
 	n := &v.Nodes[id]
 	since := n.Silent
-	*n = topology.Node{ID: id, Address: n.Address, Role: n.Role, Run: n.Run, Share: n.Share}
+	*n = topology.Node{ID: id, Address: n.Address, Role: n.Role, Run: n.Run, Port: n.Port, Share: n.Share}
 	if f.silent != 0 {
 		n.Silent = cmp.Or(since, f.silent)
 	}
@@ -330,7 +337,7 @@ func (g *ledger) chooseLeader(v *topology.View) int {
 	claims, leader := 0, topology.NoLeader
 	for i := range g.nodes {
 		r := &g.nodes[i]
-		if r.member(v) && r.leader && r.same == i && r.at.Timeline == g.highest && (r.up || g.disputed) {
+		if r.member(v) && r.leader && r.same == i && !g.isCopy(r) && r.at.Timeline == g.highest && (r.up || g.disputed) {
 			claims++
 			leader = i
 			if r.forks(v.History) { // from one that has led, wherever it is now
@@ -362,7 +369,7 @@ func (g *ledger) ruledLeader(v *topology.View) int {
 			continue
 		}
 		i = g.nodes[i].same
-		if r := &g.nodes[i]; i == leader || !r.up || !r.leader || !r.member(v) || r.at.Timeline != g.ruling.Timeline {
+		if r := &g.nodes[i]; i == leader || !r.up || !r.leader || !r.member(v) || g.isCopy(r) || r.at.Timeline != g.ruling.Timeline {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -388,7 +395,11 @@ func (r *record) follows(v *topology.View) bool {
 // show writes the state of every node into v.
 func (g *ledger) show(v *topology.View) {
 	for i := range g.nodes {
-		v.Nodes[i].State, v.Nodes[i].Detail = g.state(v, i)
+		n := &v.Nodes[i]
+		n.State, n.Detail = g.state(v, i)
+		if g.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
+			n.Detail = "the address has moved to another server: " + n.Detail
+		}
 	}
 }
 
@@ -405,6 +416,10 @@ func (g *ledger) state(v *topology.View, id int) (topology.State, string) {
 		return topology.Removed, "it is none of the nodes any more"
 	case !r.heard:
 		return topology.Unknown, "not sampled yet"
+	case r.ambiguous:
+		return topology.Ambiguous, r.why
+	case r.moving:
+		return topology.Unknown, r.why
 	case !r.up && r.rejects:
 		return topology.Rejecting, r.why
 	case !r.up:
@@ -421,6 +436,8 @@ func (g *ledger) state(v *topology.View, id int) (topology.State, string) {
 		return topology.Usable, r.warning
 	case r.leader && r.at.Timeline < g.highest:
 		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, but timeline %d exists", r.at.Timeline, g.highest)
+	case g.isCopy(r):
+		return topology.Superseded, copyReason(r.at.Timeline)
 	case r.leader && g.ruling != nil && g.ruling.Leader == "":
 		return topology.Unknown, fmt.Sprintf("leads timeline %d, and no decree names a leader yet", r.at.Timeline)
 	case r.leader && g.ruling != nil:

@@ -31,7 +31,8 @@ type link struct {
 	front   *pgproto3.Frontend
 	timeout time.Duration // for one round trip
 	opened  topology.Instant
-	blind   bool // the login may not see a follower's timeline
+	server  servers.Identity // set by prepare and dialIdentified
+	blind   bool             // the login may not see a follower's timeline
 
 	instead *refusal // why it has the place of a standby, and no other; nil: it has not
 
@@ -201,11 +202,8 @@ const statement = `SELECT follower,
 // pg_stat_get_wal_receiver() asks for, the fifth whether there is WAIT FOR LSN.
 const facts = `SELECT system_identifier, bytes_per_wal_segment, wal_block_size,
  pg_has_role('pg_read_all_stats', 'USAGE'), current_setting('server_version_num')::int >= 190000,
- ` + started + `
+ ` + servers.IdentityColumns + `
  FROM pg_control_system(), pg_control_init()`
-
-// started is when the server was, in microseconds.
-const started = "(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint"
 
 // prepare makes the link ready for sample and fills in what it is told once.
 func (l *link) prepare() (sample, error) {
@@ -213,7 +211,7 @@ func (l *link) prepare() (sample, error) {
 	if err != nil {
 		return sample{}, err
 	}
-	if len(row) != 6 {
+	if len(row) != 7 {
 		return sample{}, fmt.Errorf("control file: got %d columns", len(row))
 	}
 	s := sample{watched: l.opened}
@@ -222,9 +220,10 @@ func (l *link) prepare() (sample, error) {
 		return sample{}, fmt.Errorf("system identifier: %w", err)
 	}
 	s.system = uint64(system) // a bigint that is printed signed
-	if s.run, err = strconv.ParseInt(row[5], 10, 64); err != nil {
-		return sample{}, fmt.Errorf("start of the server: %w", err)
+	if l.server, err = servers.ParseIdentity(row[5:]); err != nil {
+		return sample{}, err
 	}
+	s.run, s.port = l.server.Run, l.server.Port
 	if s.segment, err = strconv.ParseUint(row[1], 10, 64); err != nil {
 		return sample{}, fmt.Errorf("segment size: %w", err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -31,6 +32,12 @@ type node struct {
 	link   *link // nil while there is none
 	closed bool  // the engine is closing
 	failed bool  // the task before this one ended in a panic
+
+	server   servers.Identity // of the latest link
+	peer     string           // the network address of that link's other end
+	departed bool             // server was still running when the address stopped leading to it alone
+
+	mismatch atomic.Pointer[mismatch] // the latest that has not been investigated
 
 	door
 
@@ -78,7 +85,7 @@ func (n *node) run(ctx context.Context) {
 		if !n.alive() {
 			return
 		}
-		if err == errOpen {
+		if err == errOpen || err == errReconnect {
 			continue
 		}
 		n.failures.Add(1)
@@ -98,6 +105,9 @@ func (n *node) run(ctx context.Context) {
 func (n *node) fail(err error) {
 	n.publish(func(g *ledger, v *topology.View) {
 		f := failure{why: err.Error()}
+		if n.mismatch.Swap(nil) != nil { // others reach a server that has never been sampled
+			g.nodes[n.id].ended = true
+		}
 		switch r := refusalOf(err); {
 		case r != nil && !r.toAll():
 			g.refused(v, n.id, f.why)
@@ -161,6 +171,9 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 	if err != nil {
 		return 0, err
 	}
+	if err := n.adoptServer(ctx, l, &s); err != nil {
+		return 0, err
+	}
 	if l.blind {
 		n.w.o().Log.Warn("the monitoring login lacks pg_monitor: after a failover a follower's timeline is known "+
 			"only from its next restartpoint on, and until then it counts as diverged", "node", n.address)
@@ -193,6 +206,9 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 			return 0, errOpen
 		}
 		n.rest()
+		if err := n.checkMismatch(ctx, l); err != nil {
+			return 0, err
+		}
 	}
 	return 0, ctx.Err()
 }

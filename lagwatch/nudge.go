@@ -25,7 +25,6 @@ type nudger struct {
 	idle atomic.Bool   // it sleeps until kicked
 
 	link *link // to the leader; nil if there is none
-	node int   // whom link goes to
 
 	failing bool // the last nudge could not be carried out
 
@@ -127,19 +126,31 @@ func (d *nudger) flush(ctx context.Context, target lsn.LSN) (nudged bool, err er
 		return false, errors.New("there is no leader")
 	}
 	sql := fmt.Sprintf("SELECT pg_logical_emit_message(true, '', '') WHERE pg_current_wal_flush_lsn() < '%v'", target)
-	if d.link != nil && d.node == v.Leader {
+	if d.link != nil && d.w.Watches(v.Leader, d.link.server) {
 		if row, err := d.query(ctx, sql); err == nil {
 			return row != nil, nil
 		}
 		// The connection was idle and may be of an earlier run of the server.
 	}
 	d.drop()
-	if d.link, err = reach(ctx, v.Nodes[v.Leader].Address, d.w.o(), flushing); err != nil {
+	if err := d.connect(ctx, &v.Nodes[v.Leader]); err != nil {
 		return false, err
 	}
-	d.node = v.Leader
 	row, err := d.query(ctx, sql)
 	return row != nil, err
+}
+
+// connect opens the link. A nudge is a write, so the server is verified first.
+func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error) {
+	verify := d.w.Verifier(leader.ID)
+	if d.link, err = reach(ctx, leader.Address, d.w.o(), flushing); err != nil {
+		return err
+	}
+	defer d.link.until(ctx)()
+	if d.link.server, err = d.link.identify(); err != nil {
+		return err
+	}
+	return verify(d.link.server)
 }
 
 func (d *nudger) query(ctx context.Context, sql string) ([]string, error) {

@@ -32,9 +32,9 @@ const (
 // found at once.
 const leaderless = 10 * time.Millisecond
 
-// rest pauses until the next sample is due.
+// rest pauses until the next sample is due, or a connection has reached another server.
 func (n *node) rest() {
-	for n.alive() {
+	for n.alive() && n.mismatch.Load() == nil {
 		now := topology.Now()
 		at := n.plan(now)
 		if at <= now {

@@ -24,7 +24,8 @@ type Link struct {
 	running  sync.WaitGroup // every goroutine of the link; Close waits for it
 
 	mu      sync.Mutex
-	target  string
+	targets []string // of new connections, in turn
+	turn    int
 	faults  faults
 	changed chan struct{} // closed, and replaced, when faults change
 	open    map[*net.TCPConn]struct{}
@@ -64,7 +65,7 @@ func NewLinkAt(address, target string) (*Link, error) {
 
 func newLink(listener net.Listener, target string) *Link {
 	l := &Link{
-		target:   target,
+		targets:  []string{target},
 		listener: listener.(*net.TCPListener),
 		changed:  make(chan struct{}),
 		open:     make(map[*net.TCPConn]struct{}),
@@ -87,10 +88,13 @@ func (l *Link) SetDelay(d time.Duration) { l.change(func(f *faults) { f.delay = 
 func (l *Link) Blackhole() { l.change(func(f *faults) { f.blackhole = true }) }
 
 // Lead has new connections go to another target, as an address that moves; open ones go on.
-func (l *Link) Lead(target string) {
+func (l *Link) Lead(target string) { l.Balance(target) }
+
+// Balance sends new connections to the targets in turn, as a round-robin balancer does.
+func (l *Link) Balance(first string, others ...string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.target = target
+	l.targets = append([]string{first}, others...)
 }
 
 // Refuse refuses new connections; open ones go on.
@@ -217,7 +221,8 @@ func (l *Link) serve(client *net.TCPConn) {
 		return
 	}
 	l.mu.Lock()
-	target := l.target
+	target := l.targets[l.turn%len(l.targets)]
+	l.turn++
 	l.mu.Unlock()
 	conn, err := net.Dial("tcp", target)
 	if err != nil {

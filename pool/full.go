@@ -37,7 +37,10 @@ func (g *Group) open(ctx context.Context, r *Request) (*backend.Conn, error) {
 	if known.err != nil && known.learned == learned && time.Now().Before(known.until) {
 		return nil, known.err
 	}
-	c, err := backend.Dial(ctx, g.key.Node, g.address, r.Login)
+	c, server, err := g.pool.dialVerified(ctx, g.key.Node, g.address, r.Login)
+	if err == nil {
+		c.Idle = &watch{group: g, conn: c, server: server}
+	}
 	if backend.Keyless(err) {
 		g.mu.Lock()
 		g.mu.full.keyless = keyless{until: time.Now().Add(fullPause), err: err, learned: learned}

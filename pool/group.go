@@ -91,12 +91,16 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if c := g.TryAcquire(t.Loop(), r); c != nil {
 		return c, nil
 	}
-	c, err := g.wait(t, r)
-	if err != nil {
-		return nil, err
+	for {
+		c, err := g.wait(t, r)
+		if err != nil {
+			return nil, err
+		}
+		if c.Lent = true; g.watched(c) { // the node may have changed since c was handed over
+			return c, nil
+		}
+		g.Destroy(c)
 	}
-	c.Lent = true
-	return c, nil
 }
 
 // TryAcquire is Acquire without a wait: it lends an idle connection of loop l, on which it runs,
@@ -110,7 +114,7 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	for i := g.choiceLocked(l, r); i >= 0; i = g.choiceLocked(l, r) {
 		c := g.removeIdleLocked(i)
 		c.Net.OnReady(nil)
-		if quiet(c) {
+		if quiet(c) && g.watched(c) {
 			g.mu.stat.Lent++
 			c.Lent = true
 			return c

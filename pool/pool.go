@@ -70,6 +70,8 @@ type Pool struct {
 	cancel  context.CancelFunc
 	work    sync.WaitGroup // the janitor, the dials, and what was posted to loops
 
+	monitor Monitor // nil: connections are not verified
+
 	templates sync.Map // names of databases that are copied: true
 
 	mu struct {
@@ -237,7 +239,7 @@ func (g *Group) template() bool {
 
 func (g *Group) aged(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
-	return g.Outdated(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
+	return g.Outdated(c) || !g.watched(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
 }
 
 // Resting is a connection that nobody uses.

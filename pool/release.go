@@ -153,8 +153,9 @@ func (g *Group) goneLocked() {
 
 // watch looks after an idle connection that becomes readable.
 type watch struct {
-	group *Group
-	conn  *backend.Conn
+	group  *Group
+	conn   *backend.Conn
+	server backend.Identity // that conn has reached; zero without a Monitor
 }
 
 // Run implements reactor.Runner.

@@ -177,7 +177,7 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	t.Offload(func() {
 		ctx, cancel := context.WithTimeout(p.ctx, p.options().Connect)
 		defer cancel()
-		c, err = backend.Dial(ctx, node, address, login)
+		c, _, err = p.dialVerified(ctx, node, address, login)
 	})
 	if err != nil {
 		return nil, err
@@ -196,7 +196,6 @@ func (g *Group) dial(l *reactor.Loop, r *Request) {
 		return
 	}
 	c.Fingerprint = r.Fingerprint
-	c.Idle = &watch{group: g, conn: c}
 	posted := g.post(l, func() {
 		if err := c.Adopt(l); err != nil {
 			g.failed(r, err)
@@ -231,7 +230,7 @@ func (g *Group) failed(r *Request, err error) {
 	g.mu.Lock()
 	g.closedLocked()
 	g.mu.stat.Failed++
-	begins := all && !g.mu.failing && !g.mu.closed
+	begins := all && !g.mu.failing && !g.mu.closed && !backend.WrongServer(err) // the monitor logs that
 	g.mu.failing = g.mu.failing || begins
 	g.arrivedLocked(r.Fingerprint)
 	var told []reactor.Waker

@@ -63,10 +63,11 @@ const (
 	Rejecting // answers, but takes no new connections: it starts, or is shutting down
 	Duplicate // the same server as another node, which serves
 	Removed   // none of the nodes any more
+	Ambiguous // its address leads to several servers
 )
 
 func (s State) String() string {
-	return [...]string{"unknown", "down", "foreign", "superseded", "diverged", "lagging", "usable", "rejecting", "duplicate", "removed"}[s]
+	return [...]string{"unknown", "down", "foreign", "superseded", "diverged", "lagging", "usable", "rejecting", "duplicate", "removed", "ambiguous"}[s]
 }
 
 // Node is one server as last sampled. ID is its index in View.Nodes and stays
@@ -82,6 +83,8 @@ type Node struct {
 	// apart, whatever they are called, and one from what a copy of its disk makes. Of one that is
 	// down it is what was seen last. 0: not known.
 	Run int64
+	// Port is the server's own setting. With Run it is the identity that every connection to the node must report.
+	Port int
 
 	// Position is what the node had at the sample: the replayed position of a
 	// follower, the normalised insert position of a leader.
@@ -247,6 +250,17 @@ func (v *View) Rejects(address string) bool {
 		}
 	}
 	return false
+}
+
+// ServerAt returns the Run of the server that is being sampled at an address, or 0 if none is, and
+// whether the address leads to several servers.
+func (v *View) ServerAt(address string) (run int64, ambiguous bool) {
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.Address == address && n.State != Down && n.State != Rejecting {
+			return n.Run, n.State == Ambiguous
+		}
+	}
+	return 0, false
 }
 
 // Token makes a token of position p in this system.

@@ -29,7 +29,8 @@ func (p *proxy) activity() []admin.Activity {
 	var asked sync.WaitGroup
 	for i := range nodes {
 		asked.Go(func() { // ends with ctx at the latest
-			address := nodes[i].Address
+			address, login := nodes[i].Address, login
+			login.Verify = p.watch.Verifier(nodes[i].ID)
 			rows, err := backend.Ask(ctx, address, login, activityQuery)
 			if err != nil {
 				answers[i] = []admin.Activity{{Node: address, State: "does not tell: " + err.Error()}}

@@ -135,6 +135,7 @@ func (p *proxy) startFailover(c config) {
 	login := c.failoverLogin(p.present().tls)
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
+	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
 	o.Patroni = f.agents()
 	if o.Database == "" {
 		o.Database = c.Monitor.Database

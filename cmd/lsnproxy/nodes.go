@@ -24,7 +24,8 @@ import (
 // whoever it asks keeps answers for just that long, and to ask costs next to nothing. So no library for DNS is
 // needed. Certificates are checked, and followers are sent to a leader, by the names (servers.Split).
 //
-// A name with one address is one server, which is looked up by whoever connects. Once it has had more, each of
+// A name with one address is one server, which is looked up by whoever connects; the watcher verifies that all of
+// them reach the same one, and is asked to check at once when the address changes. Once it has had more, each of
 // its addresses is a node, also the last one that is left: no server is called differently because another is gone.
 
 type dnsConfig struct {
@@ -54,12 +55,14 @@ type meanings struct {
 
 	mu    sync.Mutex // held while they are looked up
 	known map[string]meaning
+	moved []string // nodes whose addresses changed at the latest lookup
 }
 
 // meaning is what a name stands for.
 type meaning struct {
-	servers []string
-	err     error // it was not found, or there is something to say of it
+	servers  []string
+	resolved []string // the name's addresses, where it is one node
+	err      error    // it was not found, or there is something to say of it
 }
 
 // lookUpWithin is how long the names may take to be found.
@@ -93,13 +96,24 @@ func (n *meanings) servers(ctx context.Context, c *config) (all []string, err er
 	if len(all) > topology.MaxNodes {
 		return nil, fmt.Errorf("nodes: they stand for %d servers; the most is %d", len(all), topology.MaxNodes)
 	}
+	n.moved = nil
 	for node, m := range known {
+		if !slices.Equal(m.resolved, n.known[node].resolved) {
+			n.moved = append(n.moved, node)
+		}
 		if m.err != nil && n.known[node].err == nil && ctx.Err() == nil {
 			n.log.Warn("node stays as it is", "node", node, "why", m.err)
 		}
 	}
 	n.known = known
 	return all, nil
+}
+
+// hasMoved reports whether the addresses of a node's name changed at the latest lookup.
+func (n *meanings) hasMoved(node string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Contains(n.moved, node)
 }
 
 // meaningOf looks a node up; was is what it stood for, nil if that is not known.
@@ -110,24 +124,24 @@ func (c *config) meaningOf(ctx context.Context, node string, was []string) meani
 		if err != nil {
 			found = was
 		}
-		return meaning{found, err}
+		return meaning{servers: found, err: err}
 	case !isName(node):
-		return meaning{[]string{node}, nil}
+		return meaning{servers: []string{node}}
 	}
 	several, err := addressesOf(ctx, node)
 	alone := len(was) == 0 || len(was) == 1 && was[0] == node
 	switch {
 	case alone && len(several) <= 1: // whoever connects finds it, or tells why not
-		return meaning{[]string{node}, nil}
+		return meaning{servers: []string{node}, resolved: several}
 	case err != nil:
-		return meaning{was, err}
+		return meaning{servers: was, err: err}
 	case c.Failover.Mode == failover.Promote:
-		return meaning{[]string{node}, fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
+		return meaning{servers: []string{node}, resolved: several, err: fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
 			"name them one by one, or a service's record (SRV) that does", len(several))}
 	case alone && was != nil: // until the next look, so that sessions find the others watched
 		several = append(several, node)
 	}
-	return meaning{several, nil}
+	return meaning{servers: several}
 }
 
 // addressesOf finds the servers behind a name, as addresses of nodes. One with addresses of both families has,
@@ -209,6 +223,11 @@ func (p *proxy) seek(ctx context.Context, now *setup) error {
 	servers, err := p.meanings.servers(ctx, &now.config)
 	if err != nil {
 		return err
+	}
+	for _, n := range p.board.View().Nodes {
+		if p.meanings.hasMoved(n.Address) {
+			p.watch.Doubt(n.ID)
+		}
 	}
 	p.origin.mu.Lock()
 	defer p.origin.mu.Unlock()

@@ -32,6 +32,8 @@ func observed(v *topology.View) *admin.FailoverState {
 		switch n := &v.Nodes[i]; n.State {
 		case topology.Down:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "start it"})
+		case topology.Ambiguous:
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
 		case topology.Diverged, topology.Superseded:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: failover.RejoinCommand(n.Address, leader)})
 		}

@@ -65,6 +65,7 @@ type wanted struct {
 // askNode asks one node, which must have come as far as present.
 func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, present lsn.Position, w *wanted) (*part, error) {
 	v := k.o.Board.View()
+	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
 	if err != nil {
 		return nil, err

@@ -41,6 +41,8 @@ type Conn struct {
 	left  int64 // how many bytes are still taken from the server
 	head  head
 	shown bool // the server was shown our certificate
+
+	request identityRequest
 }
 
 // maxLogin bounds what a server may say before it is ready, and so each message. An error

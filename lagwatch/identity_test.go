@@ -1,0 +1,71 @@
+package lagwatch
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+func identityOf(n topology.Node) servers.Identity { return servers.Identity{Run: n.Run, Port: n.Port} }
+
+// A restart and a move both invalidate the old identity, and the log tells them apart.
+func TestRestartIsNoMove(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
+	address, err := pgcluster.NewLink(c.Nodes()[1].Addr())
+	must(t, err)
+	t.Cleanup(address.Close)
+	w := watchAddresses(t, fast, c.Nodes()[0].Addr(), address.Addr())
+	server := identityOf(w.shows("leader 0: usable usable").Nodes[1])
+	must(t, w.Verifier(1)(server))
+	awaitChange := func() {
+		t.Helper()
+		v := w.until("another identity", Need{Node: -1}, func(v *topology.View) bool {
+			return v.Nodes[1].State == topology.Usable && v.Nodes[1].Run != server.Run && v.Nodes[1].Run != 0
+		})
+		if w.Watches(1, server) {
+			t.Error("the old identity is still accepted")
+		}
+		server = identityOf(v.Nodes[1])
+	}
+
+	verify := w.Verifier(1)
+	old := server
+	must(t, c.Nodes()[1].Restart(soon(t)))
+	awaitChange()
+	if err := verify(old); !errors.Is(err, servers.ErrWrongServer) { // reported late, by a connection from before
+		t.Errorf("got %v", err)
+	}
+	w.told(1, "server restarted")
+	w.told(0, "moved")
+
+	address.Lead(c.Nodes()[2].Addr())
+	w.Doubt(1)
+	awaitChange()
+	w.told(1, "level=WARN", "node address moved to another server")
+	w.told(0, "ambiguous")
+}
+
+// Two leaders behind one address from the start: neither is followed, so neither decides the system identifier.
+func TestBalancerInFrontOfTwoLeaders(t *testing.T) {
+	t.Parallel()
+	a, b := pgtest.Start(t, pgcluster.Options{}).Leader(), pgtest.Start(t, pgcluster.Options{}).Leader()
+	address, err := pgcluster.NewLink(a.Addr())
+	must(t, err)
+	t.Cleanup(address.Close)
+	address.Balance(a.Addr(), b.Addr())
+	w := watchAddresses(t, fast, address.Addr())
+	w.until("ambiguous", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].State == topology.Ambiguous })
+	w.told(1, "level=WARN", "state=ambiguous", "several servers")
+	w.told(0, "leader found")
+
+	address.Lead(b.Addr())
+	if v := w.shows("leader 0: usable"); v.Nodes[0].Port != get[int](t, dialNode(t, b), "SELECT current_setting('port')::int") {
+		t.Errorf("watches the server on port %d", v.Nodes[0].Port)
+	}
+	w.told(1, "leads to one server again")
+}
