@@ -132,6 +132,9 @@ tls:
   #certificates: []
   # The authorities whose certificates clients may log in with (method cert).
   #client_ca_file: ""
+  # Certificate revocation lists in PEM, as PostgreSQL's ssl_crl_file: every CA in a client's
+  # chain needs one that has not expired. The file is read again like the certificates.
+  #crl_file: ""
   # Whether every TCP client must present a certificate, in addition to passing its method.
   # verify-ca: one that is signed by a CA in client_ca_file. verify-full: its common name must
   # also be the user's name, or one of the user's certificates.

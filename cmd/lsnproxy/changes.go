@@ -30,7 +30,7 @@ var counts = whenOf(map[string]string{
 	admin.NewConnections: `auth.method auth.lookup auth.file auth.recheck auth.max_unproven
 		auth.hba_file auth.ident_file auth.listed_users_only auth.listed_databases_only auth.password_without_tls
 		auth.rules[].databases auth.rules[].users auth.rules[].addresses auth.rules[].tls auth.rules[].method auth.rules[].clientcert
-		tls.mode tls.cert_file tls.key_file tls.client_ca_file tls.clientcert tls.certificates[].cert_file tls.certificates[].key_file
+		tls.mode tls.cert_file tls.key_file tls.client_ca_file tls.crl_file tls.clientcert tls.certificates[].cert_file tls.certificates[].key_file
 		servers.tls servers.ca_file servers.cert_file servers.key_file
 		monitor.user monitor.password monitor.password_file
 		failover.user failover.password failover.password_file

@@ -5,6 +5,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -18,6 +19,7 @@ type tlsConfig struct {
 	CertFile     string          `mapstructure:"cert_file"`
 	KeyFile      string          `mapstructure:"key_file"`
 	ClientCAFile string          `mapstructure:"client_ca_file"`
+	CRLFile      string          `mapstructure:"crl_file"`
 	ClientCert   auth.ClientCert `mapstructure:"clientcert"`   // required of every TCP client
 	Certificates []pairConfig    `mapstructure:"certificates"` // more, for other names of this proxy
 }
@@ -75,7 +77,7 @@ func (c *config) openCertificates(log *slog.Logger) (*certs.Keeper, error) {
 	if !c.offersTLS() {
 		return nil, nil
 	}
-	o := certs.Options{ClientCA: c.TLS.ClientCAFile, Log: log}
+	o := certs.Options{ClientCA: c.TLS.ClientCAFile, CRL: c.TLS.CRLFile, Log: log}
 	for _, p := range c.TLS.pairs() {
 		o.Pairs = append(o.Pairs, certs.Pair{Certificate: p.CertFile, Key: p.KeyFile})
 	}
@@ -112,6 +114,13 @@ func (c *config) checkTLS(found *problems) {
 			found.add("tls.client_ca_file", "%v", err)
 		}
 	}
+	if t.CRLFile != "" {
+		if t.ClientCAFile == "" {
+			found.add("tls.crl_file", "needs tls.client_ca_file")
+		} else if _, err := readCRLs(t.CRLFile); err != nil {
+			found.add("tls.crl_file", "%v", err)
+		}
+	}
 	c.checkClientCert(found, "tls.clientcert", t.ClientCert)
 	if c.HTTPTLS && len(t.pairs()) == 0 {
 		found.add("http_tls", "needs tls.cert_file and tls.key_file")
@@ -127,6 +136,14 @@ func (c *config) checkTLS(found *problems) {
 		found.add("servers.ca_file", "%v", err)
 	}
 	pairConfig{s.CertFile, s.KeyFile}.check(found, "servers.")
+}
+
+func readCRLs(file string) (*certs.CRLs, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	return certs.ParseCRLs(text)
 }
 
 // options are those of all connections to servers; nil: they are not encrypted. The

@@ -32,6 +32,7 @@ type Pair struct{ Certificate, Key string }
 type Options struct {
 	Pairs    []Pair // several: the first that fits the name that the client asks for, or else the first. None: one is made
 	ClientCA string // whose certificates clients may come with; "": none are asked for
+	CRL      string // revocation lists for those certificates; "": only those in ClientCA, if any
 	Log      *slog.Logger
 }
 
@@ -143,14 +144,17 @@ func (k *Keeper) warn(now time.Time) {
 	}
 }
 
-// read reads all files in their order: certificate, key, and so on, and the CA.
+// read reads all files in their order: certificate, key, and so on, the CA and the CRLs.
 func (o *Options) read() (all [][]byte, err error) {
-	names := make([]string, 0, 2*len(o.Pairs)+1)
+	names := make([]string, 0, 2*len(o.Pairs)+2)
 	for _, p := range o.Pairs {
 		names = append(names, p.Certificate, p.Key)
 	}
 	if o.ClientCA != "" {
 		names = append(names, o.ClientCA)
+		if o.CRL != "" {
+			names = append(names, o.CRL)
+		}
 	}
 	for _, name := range names {
 		text, err := os.ReadFile(name)
@@ -199,13 +203,32 @@ func (o *Options) parse(files [][]byte) (*state, error) {
 		}
 	}
 	if o.ClientCA != "" {
-		s.config.ClientCAs = x509.NewCertPool()
-		if !s.config.ClientCAs.AppendCertsFromPEM(files[len(files)-1]) {
-			return nil, fmt.Errorf("client CA %s: %w", o.ClientCA, errNoCertificate)
+		if err := o.verifyClients(s.config, files[2*len(o.Pairs):]); err != nil {
+			return nil, err
 		}
-		s.config.ClientAuth = tls.VerifyClientCertIfGiven
 	}
 	return s, nil
+}
+
+// verifyClients makes config verify the certificates that clients present. files are the contents
+// of ClientCA and, if there is one, of CRL.
+func (o *Options) verifyClients(config *tls.Config, files [][]byte) (err error) {
+	config.ClientAuth, config.ClientCAs = tls.VerifyClientCertIfGiven, x509.NewCertPool()
+	if !config.ClientCAs.AppendCertsFromPEM(files[0]) {
+		return fmt.Errorf("client CA %s: %w", o.ClientCA, errNoCertificate)
+	}
+	lists := new(CRLs)
+	if o.CRL != "" {
+		if lists, err = ParseCRLs(files[1]); err != nil {
+			return fmt.Errorf("CRL %s: %w", o.CRL, err)
+		}
+	}
+	if err := lists.add(files[0]); err != nil {
+		return fmt.Errorf("client CA %s: %w", o.ClientCA, err)
+	}
+	// Unlike VerifyPeerCertificate, this is also called for a resumed session.
+	config.VerifyConnection = func(c tls.ConnectionState) error { return lists.Verify(c.VerifiedChains, time.Now()) }
+	return nil
 }
 
 var errNoCertificate = errors.New("there is no certificate in it")
