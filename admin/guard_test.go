@@ -29,6 +29,7 @@ func TestGuard(t *testing.T) {
 		{"secret", "GET", there, "", "", 204, ""},
 		{"secret", "POST", here, "", "", 204, ""},
 		{"secret", "POST", here, "X-Forwarded-For", "192.0.2.7", 401, ""},
+		{"secret", "POST", "127.0.0.6:4000", "", "", 401, ""}, // a sidecar
 		{"secret", "POST", here, "Forwarded", "for=192.0.2.7", 401, ""},
 		{"secret", "POST", there, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
 		{"secret", "PUT", there, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
@@ -51,6 +52,31 @@ func TestGuard(t *testing.T) {
 		}
 		if challenge := w.Header().Get("WWW-Authenticate"); (challenge != "") != (c.status == 401) {
 			t.Errorf("%+v: WWW-Authenticate %q", c, challenge)
+		}
+	}
+}
+
+// TestRequireToken: commands from loopback need the token too, and health checks do not.
+func TestRequireToken(t *testing.T) {
+	for _, c := range []struct {
+		token, method, authorization string
+		status                       int
+	}{
+		{"secret", "GET", "", 204},
+		{"secret", "POST", "", 401},
+		{"secret", "POST", "Bearer other", 401},
+		{"secret", "POST", "Bearer secret", 204},
+		{"", "GET", "", 204},
+		{"", "POST", "", 401},
+		{"", "POST", "Bearer ", 401},
+	} {
+		served := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
+		r := httptest.NewRequest(c.method, "/reload", nil)
+		r.RemoteAddr = "127.0.0.1:4000"
+		r.Header.Set("Authorization", c.authorization)
+		w := httptest.NewRecorder()
+		if RequireToken(served, c.token).ServeHTTP(w, r); w.Code != c.status {
+			t.Errorf("%+v: %d %s", c, w.Code, w.Body)
 		}
 	}
 }

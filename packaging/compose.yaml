@@ -18,6 +18,7 @@ x-follower: &follower
 x-proxy: &proxy
   image: lsnproxy
   build: ..
+  environment: {LSNPROXY_HTTP_TOKEN: demo} # for commands in the container
   command: [serve, /etc/lsnproxy/lsnproxy.yaml]
   configs: [{source: lsnproxy, target: /etc/lsnproxy/lsnproxy.yaml}]
   stop_grace_period: 20s
@@ -66,6 +67,7 @@ configs:
       listen: :6432
       http: :9432
       http_token: demo
+      http_token_required: true
       monitor: {user: postgres, password: postgres}
       failover: {mode: promote}
       cluster:

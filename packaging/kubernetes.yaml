@@ -1,4 +1,4 @@
-# Three proxies behind one Service. Name your servers and the proxy's password, then:
+# Three proxies behind one Service. Name your servers, the proxy's password and a token, then:
 #
 #   kubectl apply -f packaging/kubernetes.yaml
 #
@@ -13,6 +13,8 @@ data:
     nodes: [db-0.db:5432, db-1.db:5432, db-2.db:5432]
     listen: :6432
     http: :9432
+    # A sidecar passes on the requests of others from loopback, so commands need the token there, too.
+    http_token_required: true
     monitor: {user: lsnproxy}
     # Clients may finish their transactions within it when a pod goes.
     shutdown_grace: 60s
@@ -23,6 +25,9 @@ metadata:
   name: lsnproxy
 stringData:
   monitor-password: change me
+  # For commands such as `kubectl exec deploy/lsnproxy -- lsnproxy reload`: openssl rand -hex 32.
+  # While it is empty, no command is accepted. Probes, metrics and `lsnproxy status` need none.
+  http-token: ""
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -66,6 +71,11 @@ spec:
             - name: LSNPROXY_MONITOR_PASSWORD
               valueFrom:
                 secretKeyRef: {name: lsnproxy, key: monitor-password}
+            # The proxy reads the token from the file, commands in the pod from the variable.
+            - {name: LSNPROXY_HTTP_TOKEN_FILE, value: /etc/lsnproxy-http/token}
+            - name: LSNPROXY_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef: {name: lsnproxy, key: http-token}
           ports:
             - {name: postgres, containerPort: 6432}
             - {name: http, containerPort: 9432}
@@ -88,9 +98,14 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /etc/lsnproxy}
+            - {name: http-token, mountPath: /etc/lsnproxy-http}
       volumes:
         - name: config
           configMap: {name: lsnproxy}
+        - name: http-token
+          secret:
+            secretName: lsnproxy
+            items: [{key: http-token, path: token}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

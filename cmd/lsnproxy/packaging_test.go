@@ -38,7 +38,7 @@ func TestPackagedConfigurations(t *testing.T) {
 				}
 				found = append(found, file)
 				c := mustLoad(t, source{file: write(t, text)})
-				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 {
+				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 || !c.HTTPTokenRequired {
 					t.Errorf("%s: %+v", file, c)
 				}
 			}

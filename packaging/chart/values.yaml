@@ -12,6 +12,16 @@ monitor:
   # An existing Secret with the key monitor-password, in place of the password.
   secret: ""
 
+# The token for commands over HTTP, such as `kubectl exec deploy/lsnproxy -- lsnproxy reload`. They
+# need it from loopback too, because a sidecar passes on the requests of others from there. Probes
+# and metrics need none. It is config.http_token, or else a random one that upgrades keep. With
+# config.http_token_file, give commands that file by --http-token-file.
+httpToken:
+  required: true
+  # An existing Secret with the key http-token. Use one if you render with `helm template`, which
+  # makes a new token each time.
+  secret: ""
+
 # All other keys of the configuration, as in configs/lsnproxy.yaml.
 config: {}
 

@@ -16,3 +16,14 @@ metadata:
 stringData:
   monitor-password: {{ required "set monitor.password, or monitor.secret" .Values.monitor.password | quote }}
 {{- end }}
+{{- if not (or .Values.httpToken.secret .Values.config.http_token_file) }}
+{{- $installed := dig "data" "http-token" "" (lookup "v1" "Secret" .Release.Namespace (include "tokenSecret" .)) | b64dec }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "tokenSecret" . }}
+  labels: {{- include "labels" . | nindent 4 }}
+stringData:
+  http-token: {{ .Values.config.http_token | default $installed | default (randAlphaNum 48) | quote }}
+{{- end }}

@@ -17,7 +17,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9432"
         # Other values bring other pods.
-        checksum/config: {{ include "config" . | sha256sum }}
+        checksum/config: {{ print (include "config" .) .Values.config.http_token | sha256sum }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.drain.sleep .Values.drain.grace 10 }}
       securityContext:
@@ -41,6 +41,12 @@ spec:
             - name: LSNPROXY_MONITOR_PASSWORD
               valueFrom:
                 secretKeyRef: {name: {{ include "secret" . }}, key: monitor-password}
+            {{- if not .Values.config.http_token_file }}
+            # For commands in the pod.
+            - name: LSNPROXY_HTTP_TOKEN
+              valueFrom:
+                secretKeyRef: {name: {{ include "tokenSecret" . }}, key: http-token}
+            {{- end }}
           ports:
             - {name: postgres, containerPort: 6432}
             - {name: http, containerPort: 9432}
@@ -61,8 +67,17 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: config, mountPath: /etc/lsnproxy}
+            {{- if not .Values.config.http_token_file }}
+            - {name: http-token, mountPath: /etc/lsnproxy-http}
+            {{- end }}
             {{- with .Values.volumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: config
           configMap: {name: {{ .Release.Name }}}
+        {{- if not .Values.config.http_token_file }}
+        - name: http-token
+          secret:
+            secretName: {{ include "tokenSecret" . }}
+            items: [{key: http-token, path: token}]
+        {{- end }}
         {{- with .Values.volumes }}{{ toYaml . | nindent 8 }}{{ end }}
