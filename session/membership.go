@@ -136,18 +136,37 @@ type membershipConn struct {
 
 // answer sets the roles of all requests.
 func (c *membershipConn) answer(batch []*membershipRequest) error {
-	var sql strings.Builder
-	for i, r := range batch {
-		sql.WriteString("EXECUTE memberships(" + strconv.Itoa(i) + ", '" + hex.EncodeToString([]byte(r.user)) + "');")
-	}
-	reused := c.line != nil
-	rows, err := c.query(sql.String())
+	sql, reused := membershipsText(batch), c.line != nil
+	rows, err := c.query(sql)
 	if err != nil && reused { // the server may have closed it
-		rows, err = c.query(sql.String())
+		rows, err = c.query(sql)
 	}
 	if err != nil {
 		return err
 	}
+	return readMemberships(rows, batch)
+}
+
+// Memberships asks the server at address for the user's role and all roles that it is a member of.
+func Memberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
+	batch := []*membershipRequest{{user: user}}
+	login.Params = membershipParams
+	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+membershipsText(batch))
+	if err == nil {
+		err = readMemberships(rows, batch)
+	}
+	return batch[0].roles, err
+}
+
+func membershipsText(batch []*membershipRequest) string {
+	var sql strings.Builder
+	for i, r := range batch {
+		sql.WriteString("EXECUTE memberships(" + strconv.Itoa(i) + ", '" + hex.EncodeToString([]byte(r.user)) + "');")
+	}
+	return sql.String()
+}
+
+func readMemberships(rows [][]string, batch []*membershipRequest) error {
 	for _, row := range rows {
 		if len(row) != 2 {
 			return errAnswer

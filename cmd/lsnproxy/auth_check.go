@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -47,10 +48,18 @@ func (c *config) explainUser(w io.Writer, user string) error {
 
 // entryOf goes the way of a login (session/auth.go).
 func (c *config) entryOf(user string) (entry, error) {
-	required, ruled := auth.Choose(c.Auth.rules(), auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"})
-	method, says := required.Method, "auth.rules"
-	if !ruled {
-		method, says = c.Auth.Method, "auth.method"
+	method, says, err := c.findMethod(user)
+	if err != nil {
+		return entry{}, err
+	}
+	d, listed := c.findDatabase(c.Monitor.Database)
+	listedOnly := c.Auth.ListedUsersOnly
+	replace(&listedOnly, d.ListedUsersOnly)
+	switch {
+	case listedOnly && !c.isListedUser(user):
+		return entry{missing: "an entry in users or in auth.file (listed_users_only)"}, nil
+	case listed && d.User != "" && d.User != user:
+		return entry{}, fmt.Errorf("--user checks a login to %s, which has the forced user %s: check that user, or set monitor.database", c.Monitor.Database, d.User)
 	}
 	if method == auth.Reject {
 		return entry{missing: "another method than reject in " + says}, nil
@@ -86,6 +95,57 @@ func (c *config) entryOf(user string) (entry, error) {
 	}
 	c.trySecret(&e, node, user, role, method)
 	return e, nil
+}
+
+// findMethod returns the method for a client on 127.0.0.1 in the monitor's database, and the key
+// or the line that decides it.
+func (c *config) findMethod(user string) (method auth.Method, says string, err error) {
+	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
+	if required, ok := auth.Choose(c.Auth.rules(), conn); ok {
+		return required.Method, "auth.rules", nil
+	}
+	files, err := c.readAuthFiles()
+	if err != nil || files.hba == nil {
+		return c.Auth.Method, "auth.method", err
+	}
+	conn.TLS = c.offersTLS() // as libpq prefers
+	e, err := files.hba.Match(conn, checkEnvironment{c, user})
+	if err == nil && e == nil {
+		err = fmt.Errorf("%s cannot log in from this host. Missing: an entry in auth.hba_file for 127.0.0.1 and the database %s", user, conn.Database)
+	}
+	if err != nil {
+		return "", "", err
+	}
+	return e.Method, e.Position, nil
+}
+
+// checkEnvironment implements auth.Environment for a client on 127.0.0.1.
+type checkEnvironment struct {
+	c    *config
+	user string
+}
+
+// Interfaces implements auth.Environment.
+func (checkEnvironment) Interfaces() ([]netip.Prefix, error) {
+	return []netip.Prefix{netip.MustParsePrefix("127.0.0.1/8")}, nil
+}
+
+// Roles implements auth.Environment.
+func (e checkEnvironment) Roles() ([]string, error) {
+	node, _, err := e.c.inquire(e.user)
+	if err != nil {
+		return nil, err
+	}
+	m := &e.c.Monitor
+	ctx, cancel := context.WithTimeout(context.Background(), m.Timeout)
+	defer cancel()
+	return session.Memberships(ctx, node, backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: e.c.Servers.options()}, e.user)
+}
+
+func (c *config) isListedUser(user string) bool {
+	secrets, _ := c.Auth.secrets() // the configuration has been checked
+	_, inFile := secrets[user]
+	return inFile || slices.ContainsFunc(c.Users, func(u userConfig) bool { return u.Name == user })
 }
 
 // trySecret has a server say whether what a proof tells opens it.

@@ -160,8 +160,14 @@ func checkCommand() *cobra.Command {
 			if c.checkReach(&found); len(found.all) > 0 {
 				return &found
 			}
-			if _, err = fmt.Fprintln(cmd.OutOrStdout(), c.summary()); err != nil || user == "" {
+			if _, err = fmt.Fprintln(cmd.OutOrStdout(), c.summary()); err != nil {
 				return err
+			}
+			for _, r := range c.recommendations() {
+				fmt.Fprintln(cmd.ErrOrStderr(), "note:", r)
+			}
+			if user == "" {
+				return nil
 			}
 			clearPG()
 			return c.explainUser(cmd.OutOrStdout(), user)

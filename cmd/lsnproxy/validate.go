@@ -198,17 +198,10 @@ func (c *config) readPasswords(found *problems) {
 
 // warnings are what is allowed and yet worth a second look.
 func (c *config) warnings() []string {
-	var all []string
-	if !loopback(c.Listen) {
-		trusts := func(r ruleConfig) bool { return r.Method == auth.Trust }
-		if c.Auth.Method == auth.Trust || slices.ContainsFunc(c.Auth.Rules, trusts) {
-			all = append(all, "auth: "+c.Listen+" is not on loopback only, and clients are trusted: "+
-				"whoever can reach it can act as any user that the servers let this proxy log in as")
-		}
-		if c.TLS.Mode != "off" && len(c.TLS.pairs()) == 0 {
-			all = append(all, "tls.cert_file: without one clients cannot verify whom they speak with (sslmode=verify-full), "+
-				"and passwords in clear are not taken from other hosts")
-		}
+	all := c.authWarnings()
+	if !loopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.pairs()) == 0 {
+		all = append(all, "tls.cert_file: without one clients cannot verify whom they speak with (sslmode=verify-full), "+
+			"and passwords in clear are not taken from other hosts")
 	}
 	if c.HTTP != "" && !loopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
 		all = append(all, "http_token: it travels in clear: set http_tls")

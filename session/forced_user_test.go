@@ -1,0 +1,112 @@
+package session_test
+
+import (
+	"crypto/md5"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+// forcing makes shop an alias of postgres with a forced user.
+func forcing(user, password string) func(database, user string) session.Policy {
+	return func(database, _ string) session.Policy {
+		if database != "shop" {
+			return session.Policy{}
+		}
+		return session.Policy{DBName: "postgres", ServerUser: user, ServerPassword: password}
+	}
+}
+
+// TestForcedUser: a client authenticates as itself and then runs as the forced role.
+func TestForcedUser(t *testing.T) {
+	t.Parallel()
+	// The server asks nothing of the clients' own names, which must not admit them.
+	c := guarded(t, 0, "host all plain,hashed,role,unknown all trust")
+	owner := direct(t, c.Leader())
+	must(t, owner, "ALTER ROLE app REPLICATION", "CREATE ROLE role LOGIN PASSWORD 'right'")
+	p := startProxy(t, c, func(s *settings) {
+		knowing(s)
+		s.session.PolicyOf = forcing("app", "first")
+		s.session.Auth.Secrets = map[string]string{"plain": "right", "hashed": fmt.Sprintf("md5%x", md5.Sum([]byte("righthashed")))}
+	})
+	for _, method := range []auth.Method{auth.Auto, auth.MD5} {
+		o := p.options
+		o.Auth.Method = method
+		p.server.Configure(o)
+		for _, user := range []string{"plain", "hashed", "role"} {
+			wantLogin(t, p, loginAttempt{user: user, database: "shop"}, "in as app")
+			wantLogin(t, p, loginAttempt{user: user, database: "shop", wrongPassword: true}, "28P01")
+		}
+		wantLogin(t, p, loginAttempt{user: "unknown", database: "shop"}, "28P01")
+		wantLogin(t, p, loginAttempt{user: "app", database: "shop"}, "28P01")
+	}
+	wantLogin(t, p, loginAttempt{user: "plain", database: "shop", replication: "database"}, "in as app")
+	wantLogin(t, p, loginAttempt{user: "plain", database: "shop", replication: "true"}, "28000 physical")
+
+	o := p.options
+	o.Auth.Method = auth.Trust
+	p.server.Configure(o)
+	wantLogin(t, p, loginAttempt{user: "unknown", database: "shop"}, "in as app")
+	wantLogin(t, p, loginAttempt{user: "app", database: "postgres"}, "28") // the password is that of shop only
+
+	must(t, owner, "ALTER ROLE app NOLOGIN")
+	wantLogin(t, p, loginAttempt{user: "plain", database: "shop"}, "28000")
+}
+
+// TestForcedUserChanges: an open session takes up a new password, and keeps its role.
+func TestForcedUserChanges(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0)
+	owner := direct(t, c.Leader())
+	must(t, owner, "CREATE ROLE other LOGIN PASSWORD 'other'")
+	p := startProxy(t, c, func(s *settings) {
+		knowing(s)
+		linked(s)
+		s.session.PolicyOf, s.session.Auth.Method = forcing("app", "first"), auth.Trust
+	})
+	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url(""), "/postgres?", "/shop?", 1))
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
+	for _, now := range []struct{ role, password string }{{"app", "second"}, {"other", "other"}} {
+		o := p.options
+		o.PolicyOf = forcing(now.role, now.password)
+		p.server.Configure(o)
+		p.cut(0) // the session needs a new server connection
+		if got := shown(t, conn, "SELECT current_user"); got != "app" {
+			t.Errorf("the open session is %s", got)
+		}
+		wantLogin(t, p, loginAttempt{user: "anybody", database: "shop"}, "in as "+now.role)
+	}
+}
+
+// TestForcedUserTakeOver: the session keeps its role in a process that does not force it, and the
+// database's password does not become that of the role.
+func TestForcedUserTakeOver(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 0)
+	trusting := func(s *settings) {
+		knowing(s)
+		s.session.Auth.Method = auth.Trust
+	}
+	next, p := startProxy(t, c, trusting), startProxy(t, c, func(s *settings) {
+		trusting(s)
+		s.session.PolicyOf = forcing("app", "first")
+	})
+	next.awaitFollowers(t, 0)
+	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url(""), "/postgres?", "/shop?", 1))
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	p.handOver(t, next, nil)
+	awaitClients(t, p, next, 0, 1)
+	if got := shown(t, conn, "SELECT current_user"); got != "app" {
+		t.Errorf("the session is %s", got)
+	}
+	wantLogin(t, next, loginAttempt{user: "app", database: "postgres"}, "28")
+}
