@@ -81,6 +81,7 @@ func TestHBAErrors(t *testing.T) {
 		"local all @missing reject":                     "/etc/hba:1: open /etc/missing",
 		"local all @loop reject":                        "nested",
 		"local all @wide reject":                        "more than 10000 files",
+		"# rules\rlocal all all trust\r":                "carriage return",
 		"include missing":                               "open /etc/missing",
 		"include hba":                                   "nested",
 		"include_if_exists bad":                         "/etc/bad:2",

@@ -186,8 +186,11 @@ func splitFields(line string) (fields [][]token, err error) {
 	if strings.ContainsRune(line, 0) {
 		return nil, errors.New("the line contains a NUL byte")
 	}
+	if strings.ContainsRune(line, '\r') { // a comment would hide all the lines after it
+		return nil, errors.New("the line contains a carriage return; end lines with LF or CR LF")
+	}
 	for continues := false; ; continues = strings.HasPrefix(line, ",") {
-		line = strings.TrimLeft(line, " \t\r,")
+		line = strings.TrimLeft(line, " \t,")
 		if line == "" || line[0] == '#' {
 			return fields, nil
 		}
@@ -207,7 +210,7 @@ func cutToken(line string) (t token, rest string, err error) {
 	t.quoted = line[0] == '"'
 	var text strings.Builder
 	for {
-		end := strings.IndexAny(line, " \t\r,#\"")
+		end := strings.IndexAny(line, " \t,#\"")
 		if end < 0 {
 			end = len(line)
 		}
