@@ -124,7 +124,7 @@ func (p *proxy) startElection(c config, web net.Listener, left []byte) (err erro
 		}
 	}
 	o.Received = func(_ string, packet []byte) {
-		if !p.server.Cancel(packet) {
+		if !p.server.ReceiveDefinitionChange(packet) && !p.server.Cancel(packet) {
 			p.before.cancel(packet)
 		}
 	}
@@ -134,6 +134,7 @@ func (p *proxy) startElection(c config, web net.Listener, left []byte) (err erro
 		return fmt.Errorf("cluster: %w", err)
 	}
 	p.mandate.node.Store(p.election)
+	p.server.ShareDefinitionChanges(p.mandate.elsewhere)
 	p.mandate.stop = make(chan struct{})
 	p.mandate.following.Go(func() { p.obey() }) // ends with mandate.stop; stopElection waits for it
 	return nil
@@ -196,8 +197,8 @@ func (m *mandate) hearGuest(word []byte) {
 	}
 }
 
-// elsewhere hands a cancel request on to all other proxies: only the one that has
-// the session can tell that the key is right.
+// elsewhere sends a packet to all other proxies: a notice of DDL, or a cancel request, whose
+// key only the proxy that has the session can check.
 func (m *mandate) elsewhere(packet []byte) {
 	if n := m.node.Load(); n != nil {
 		_ = n.Forward("", packet) // as with any cancel request, nobody is told

@@ -2,8 +2,8 @@
 // that names them: a route.Catalog.
 //
 // It is loaded in the background, from a follower: at the first login, after each transaction that
-// has changed a definition (DROP changes nothing for what is left), and every half minute for what
-// comes past the proxy. Until it is there nothing is provably a read. While
+// has changed a definition (DROP changes nothing for what is left) through this proxy or another of
+// its cluster (peers.go), and every half minute for other changes. Until it is there nothing is provably a read. While
 // definitions keep changing there is one load at a time, and after each the servers are left alone
 // for longer than it took. What could be read only by waiting for a lock is taken to do anything.
 //
@@ -15,6 +15,8 @@ package definitions
 import (
 	"context"
 	"log/slog"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,6 +41,7 @@ type Keeper struct {
 	o       Options
 	ctx     context.Context
 	running sync.WaitGroup
+	peers   peers
 
 	mu struct {
 		sync.Mutex
@@ -72,6 +75,13 @@ func (k *Keeper) Database(name string) *Database {
 		k.mu.databases[name] = d
 	}
 	return d
+}
+
+// all returns every database.
+func (k *Keeper) all() []*Database {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return slices.Collect(maps.Values(k.mu.databases))
 }
 
 // Changed says that a database may have been dropped, or renamed.
@@ -144,7 +154,7 @@ func (d *Database) Native() bool { return d.native.Load() }
 // NoteNative notes that there may be.
 func (d *Database) NoteNative() { d.native.Store(true) }
 
-// Changes counts changes of definitions that went through the proxy.
+// Changes counts changes of definitions that went through this proxy or another of its cluster.
 func (d *Database) Changes() uint64 { return d.changes.Load() }
 
 // Generation increases whenever DDL is reported, by a session or by another proxy, and whenever a load
@@ -152,7 +162,10 @@ func (d *Database) Changes() uint64 { return d.changes.Load() }
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.found.Load() }
 
 // NoteChange counts one that leaves the catalog as it is, for now or for good.
-func (d *Database) NoteChange() { d.changes.Add(1) }
+func (d *Database) NoteChange() {
+	d.changes.Add(1)
+	d.keeper.peers.announce(d.name, keepsCatalog)
+}
 
 // Enter notes that a client was let in with a login, and starts loading the catalog if there was none.
 func (d *Database) Enter(login backend.Login) {
@@ -170,8 +183,14 @@ func (d *Database) Enter(login backend.Login) {
 }
 
 // Stale says that the catalog may have changed: until it is loaded anew nothing
-// is provably a read. It returns the number of the load that will tell.
+// is provably a read. It returns the number of the load that will tell. The other proxies are told, too.
 func (d *Database) Stale() uint64 {
+	d.keeper.peers.announce(d.name, staleCatalog)
+	return d.invalidate()
+}
+
+// invalidate is Stale for this proxy alone.
+func (d *Database) invalidate() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.changes.Add(1)

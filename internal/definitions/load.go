@@ -199,13 +199,7 @@ func (k *Keeper) refresher() {
 			return
 		case <-tick.C:
 		}
-		k.mu.Lock()
-		all := make([]*Database, 0, len(k.mu.databases))
-		for _, d := range k.mu.databases {
-			all = append(all, d)
-		}
-		k.mu.Unlock()
-		for _, d := range all {
+		for _, d := range k.all() {
 			d.load()
 		}
 	}

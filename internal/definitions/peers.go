@@ -1,0 +1,157 @@
+package definitions
+
+import (
+	"bytes"
+	"encoding/binary"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Proxies of one cluster tell each other of DDL by datagrams, which can be lost. So each process numbers its
+// notices and repeats the latest number at an interval. A receiver that finds a gap does not know which database
+// was meant, and invalidates all. Older proxies take a notice for a cancel request that matches no session.
+
+const (
+	noticePause  = 5 * time.Millisecond   // least time between two batches of notices
+	repeatEvery  = 500 * time.Millisecond // the latest number
+	maxSenders   = 1024                   // processes whose numbers are remembered
+	maxNoticeLen = 1024                   // what the cluster forwards
+)
+
+// change says what has happened to a database. A greater one includes the lesser.
+type change byte
+
+const (
+	noChange     change = iota // the notice only repeats the latest number
+	keepsCatalog               // see NoteChange
+	staleCatalog               // see Stale
+)
+
+// notice is one message to the other proxies.
+type notice struct {
+	sender   uint64 // random, for the life of a process
+	number   uint64
+	change   change
+	database string
+}
+
+// noticeMagic begins a notice. A cancel request begins with its length, which is never 0, and has a process id
+// in place of the last four bytes, which is never 0 either.
+var noticeMagic = []byte("\x00\x00\x00\x00ddl1\x00\x00\x00\x00")
+
+func (n notice) encode() []byte {
+	b := binary.BigEndian.AppendUint64(slices.Clone(noticeMagic), n.sender)
+	b = append(binary.BigEndian.AppendUint64(b, n.number), byte(n.change))
+	b = append(b, n.database...)
+	return b[:min(len(b), maxNoticeLen)]
+}
+
+func decodeNotice(packet []byte) (notice, bool) {
+	b, ok := bytes.CutPrefix(packet, noticeMagic)
+	if !ok || len(b) < 17 {
+		return notice{}, false
+	}
+	return notice{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), change(b[16]), string(b[17:])}, true
+}
+
+// peers is a Keeper's state of that exchange.
+type peers struct {
+	mu      sync.Mutex
+	wake    chan struct{}     // one slot: pending is not empty; nil before Share
+	pending map[string]change // by database, not sent yet
+	latest  map[uint64]uint64 // the highest number received, by sender
+}
+
+// Share makes the Keeper report DDL to the other proxies through send, which must not block and may lose
+// packets. It must be called at most once.
+func (k *Keeper) Share(send func(packet []byte)) {
+	p := &k.peers
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.wake, p.pending = make(chan struct{}, 1), make(map[string]change)
+	k.running.Go(func() { k.sendNotices(send) }) // ends with ctx; Wait waits for it
+}
+
+// announce queues a notice, if there are other proxies.
+func (p *peers) announce(database string, c change) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.wake == nil {
+		return
+	}
+	p.pending[database] = max(p.pending[database], c)
+	select {
+	case p.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (k *Keeper) sendNotices(send func([]byte)) {
+	p := &k.peers
+	sender, number := rand.Uint64(), uint64(0)
+	repeat := time.NewTicker(repeatEvery)
+	defer repeat.Stop()
+	for {
+		select {
+		case <-k.ctx.Done():
+			return
+		case <-repeat.C:
+			if number > 0 {
+				send(notice{sender: sender, number: number}.encode())
+			}
+		case <-p.wake:
+			p.mu.Lock()
+			batch := maps.Clone(p.pending)
+			clear(p.pending)
+			p.mu.Unlock()
+			for database, c := range batch {
+				number++
+				send(notice{sender, number, c, database}.encode())
+			}
+			time.Sleep(noticePause)
+		}
+	}
+}
+
+// Receive takes a packet from another proxy, and reports whether it was a notice of DDL. It does not block.
+func (k *Keeper) Receive(packet []byte) bool {
+	n, ok := decodeNotice(packet)
+	if !ok {
+		return false
+	}
+	if k.peers.missed(n) {
+		for _, d := range k.all() {
+			d.invalidate()
+		}
+		return true
+	}
+	k.mu.Lock()
+	d := k.mu.databases[n.database]
+	k.mu.Unlock()
+	switch {
+	case d == nil || n.change == noChange:
+	case n.change == keepsCatalog:
+		d.changes.Add(1)
+	default:
+		d.invalidate()
+	}
+	return true
+}
+
+// missed records a notice, and reports whether an earlier one of its sender has not arrived.
+func (p *peers) missed(n notice) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	latest, known := p.latest[n.sender]
+	if p.latest == nil || !known && len(p.latest) >= maxSenders {
+		p.latest = make(map[uint64]uint64) // a forgotten sender costs one reload
+	}
+	p.latest[n.sender] = max(latest, n.number)
+	if n.change == noChange {
+		return n.number > latest
+	}
+	return n.number > latest+1
+}
