@@ -110,7 +110,8 @@ auth:
   # Secrets of users who are not looked up, in the format of PgBouncer's userlist.txt:
   # passwords, md5 hashes or SCRAM secrets. Changes take effect within two seconds.
   #file: ""
-  # A password in clear is judged by a server that asks for it. For so long its word counts.
+  # How long the result of a login to a server is reused: a clear-text password that a server has
+  # verified, and the trial login that checks what the catalog does not show.
   #recheck: 30s
   # Most clients at once that have not proved who they are. 0: a quarter of max_clients.
   #max_unproven: 0
