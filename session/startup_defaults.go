@@ -78,15 +78,19 @@ func (s *session) putBack() error {
 	if len(names) == 0 {
 		return nil
 	}
-	assign := setting.AssignLocal // the reset may have been local, too
-	if resets {
-		assign = setting.Assign
-	}
+	class := c.class // the cycle is replaced while the proxy asks
 	_, err := s.stateAfter(func() {
 		s.cycle.telling = true
 		for _, name := range names {
 			base, _ := s.settings.Base(name)
-			s.askInside(assign(name, base))
+			// The assignment must last as long as the reset. Where the session's value is its
+			// default, a lasting one is right in either case.
+			lasts := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
+			if lasts {
+				s.askInside(setting.Assign(name, base))
+			} else {
+				s.askInside(setting.AssignLocal(name, base))
+			}
 		}
 	})
 	return err
