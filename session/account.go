@@ -418,11 +418,11 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 			r.hangUp()
 		}
 		if r.by != r.srv.options() {
-			r.reconnect()
+			r.reconnect(node)
 		}
 		r.until = time.Now().Add(accountTimeout)
 		old := r.line != nil
-		err := r.dial(address)
+		err := r.dial(node, address)
 		var rows [][]string
 		if err == nil {
 			rows, err = ask()
@@ -442,7 +442,7 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 
 // reconnect applies a new configuration. It keeps the open connection if no other can be opened:
 // the monitor's password may have changed on the server before it has in the configuration.
-func (r *registry) reconnect() {
+func (r *registry) reconnect(node int) {
 	old, reads, before := r.line, r.reads, r.by
 	r.by, r.refused = r.srv.options(), nil
 	if old == nil || before.Auth.Lookup != r.by.Auth.Lookup {
@@ -450,7 +450,7 @@ func (r *registry) reconnect() {
 		return
 	}
 	r.line, r.reads, r.until = nil, false, time.Now().Add(accountTimeout)
-	if err := r.dial(r.address); err != nil {
+	if err := r.dial(node, r.address); err != nil {
 		r.srv.log.Warn("cannot connect with the reloaded configuration: roles are looked up over the old connection", "error", err)
 		r.line, r.reads = old, reads
 		return
@@ -459,12 +459,15 @@ func (r *registry) reconnect() {
 }
 
 // monitorLogin is the login for the proxy's own queries about roles.
-func (s *Server) monitorLogin() backend.Login {
+func (s *Server) monitorLogin(node int) backend.Login {
 	user, password, database := s.watch.Login()
-	return backend.Login{User: user, Password: password, Database: database, Params: accountParams, TLS: s.options().Monitor.TLS}
+	return backend.Login{
+		User: user, Password: password, Database: database, Params: accountParams,
+		TLS: s.options().Monitor.TLS, Verify: s.watch.Verifier(node),
+	}
 }
 
-func (r *registry) dial(address string) (err error) {
+func (r *registry) dial(node int, address string) (err error) {
 	if r.line != nil {
 		return nil
 	}
@@ -473,7 +476,7 @@ func (r *registry) dial(address string) (err error) {
 	}
 	ctx, cancel := context.WithDeadline(r.srv.ctx, r.until)
 	defer cancel()
-	login := r.srv.monitorLogin()
+	login := r.srv.monitorLogin(node)
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
 	if refusesLogin(err) {

@@ -78,12 +78,13 @@ func (r *registry) wasTrusted(user string) bool {
 func (s *Server) trustTrial(c *claim, node int) *trial {
 	address, login := s.board.View().Nodes[node].Address, s.loginAs(c, auth.NewSecret(c.key.user))
 	return s.shareTrial(c.account, trialKey{fingerprint: fingerprint(login.User, login.Params)}, func(ctx context.Context) (bool, error) {
-		return s.trustsHost(ctx, address, login)
+		return s.trustsHost(ctx, node, address, login)
 	})
 }
 
 // trustsHost reports whether the server accepts login from any process on this host.
-func (s *Server) trustsHost(ctx context.Context, address string, login backend.Login) (bool, error) {
+func (s *Server) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+	login.Verify = s.watch.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
 	switch {
@@ -102,7 +103,7 @@ func (s *Server) trustsHost(ctx context.Context, address string, login backend.L
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}
-	return !s.accounts.identRuns() || s.lacksIdentRules(ctx, address), nil
+	return !s.accounts.identRuns() || s.lacksIdentRules(ctx, node, address), nil
 }
 
 // isAnonymous reports whether the server has no authenticated identity for the connection. That
@@ -117,8 +118,8 @@ func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool
 }
 
 // lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
-func (s *Server) lacksIdentRules(ctx context.Context, address string) bool {
-	rows, err := backend.Ask(ctx, address, s.monitorLogin(),
+func (s *Server) lacksIdentRules(ctx context.Context, node int, address string) bool {
+	rows, err := backend.Ask(ctx, address, s.monitorLogin(node),
 		catalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
 	return err == nil && singleValue(rows) == "t"
 }

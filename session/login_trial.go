@@ -113,6 +113,7 @@ func (o *Auth) recheckInterval() time.Duration {
 // error: its limits apply to server connections, and clients share those that are open.
 func (s *Server) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := s.board.View().Nodes[node].Address
+	login.Verify = s.watch.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
 		conn, err := backend.Dial(ctx, node, address, login)
 		switch {
