@@ -92,8 +92,8 @@ func (s *Server) trustsHost(ctx context.Context, node int, address string, login
 		return false, nil
 	case err == nil:
 		defer line.Close()
-		if anonymous, known := isAnonymous(ctx, line); known {
-			return anonymous, nil
+		if anonymous, known, err := isAnonymous(ctx, line); known || err != nil {
+			return anonymous, err
 		}
 	case !authenticated:
 		return false, err
@@ -108,13 +108,16 @@ func (s *Server) trustsHost(ctx context.Context, node int, address string, login
 
 // isAnonymous reports whether the server has no authenticated identity for the connection. That
 // is not known before PostgreSQL 16, nor on a physical replication connection.
-func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool) {
+func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool, err error) {
 	rows, err := line.Ask(ctx, "SHOW server_version_num")
 	if version, _ := strconv.Atoi(singleValue(rows)); err != nil || version < 160000 {
-		return false, false
+		return false, false, err
 	}
 	rows, err = line.Ask(ctx, "SELECT system_user IS NULL")
-	return singleValue(rows) == "t", err == nil
+	if backend.Refused(err) && !backend.Unavailable(err) {
+		return false, false, nil
+	}
+	return singleValue(rows) == "t", err == nil, err
 }
 
 // lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
