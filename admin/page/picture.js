@@ -50,7 +50,7 @@ function build(parent) {
 
 const words = {
   down: 'down', unknown: 'not looked at yet', foreign: 'left out', superseded: 'not followed', diverged: 'left out',
-  lagging: 'left out', rejecting: 'takes no connections',
+  lagging: 'left out', rejecting: 'takes no connections', ambiguous: 'left out',
 };
 
 function fill(row, n, rate, jump) {

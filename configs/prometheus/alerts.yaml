@@ -69,7 +69,7 @@ groups:
           runbook: docs/runbook.md#lsnproxyserverdown
 
       - alert: LsnproxyServerDiverged
-        expr: max by (job, node) (lsnproxy_node_state{state=~"diverged|foreign"}) == 1
+        expr: max by (job, node) (lsnproxy_node_state{state=~"diverged|foreign|ambiguous"}) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
