@@ -129,9 +129,9 @@ func (s *Server) serveMembershipRequests(wake <-chan struct{}) {
 
 // membershipConn is the monitor's connection to the leader for these queries.
 type membershipConn struct {
-	srv     *Server
-	line    *backend.Line
-	address string
+	srv    *Server
+	line   *backend.Line
+	server *topology.Node // as it was when line was opened; its address may since lead to another server
 }
 
 // answer sets the roles of all requests.
@@ -189,14 +189,15 @@ func (c *membershipConn) query(sql string) (rows [][]string, err error) {
 	}
 	ctx, cancel := context.WithTimeout(c.srv.ctx, membershipTimeout)
 	defer cancel()
-	if address := v.Nodes[v.Leader].Address; c.line == nil || c.address != address {
+	if leader := &v.Nodes[v.Leader]; c.line == nil || c.server.Address != leader.Address || c.server.Run != leader.Run {
 		c.close()
 		user, password, database := c.srv.watch.Login()
 		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: c.srv.options().Monitor.TLS}
-		if c.line, err = backend.Open(ctx, address, login); err != nil {
+		login.Verify = c.srv.watch.Verifier(v.Leader)
+		if c.line, err = backend.Open(ctx, leader.Address, login); err != nil {
 			return nil, err
 		}
-		c.address, sql = address, membershipQuery+";"+sql
+		c.server, sql = leader, membershipQuery+";"+sql
 	}
 	if rows, err = c.line.Ask(ctx, sql); err != nil {
 		c.close()
