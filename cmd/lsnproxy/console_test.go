@@ -125,7 +125,7 @@ func TestConsole(t *testing.T) {
 
 // TestConsoleProtocol: what prepares statements is told so, and can go on.
 func TestConsoleProtocol(t *testing.T) {
-	c := mustLoad(t, source{nodes: []string{"127.0.0.1:1"}, set: []string{"listen=127.0.0.1:0", "http="}})
+	c := mustLoad(t, source{nodes: []string{"127.0.0.1:1"}, set: []string{"listen=127.0.0.1:0", "http=", "auth.method=trust"}})
 	c.Console.Users = []string{"postgres"}
 	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
