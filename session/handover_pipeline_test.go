@@ -9,6 +9,9 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/session"
 )
 
 // encodeMessages returns the messages as a client sends them.
@@ -113,6 +116,23 @@ func playPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, after
 	return append(responses, ask("select count(*), md5(string_agg(v, ',' order by v)) from piped")...)
 }
 
+// startPipelineProxies starts two proxies. The first has looked up the table of playPipeline: until it
+// has, a write to that table pins the session, which is then not handed over.
+func startPipelineProxies(t *testing.T) (old, next *proxy) {
+	old, next = startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old.awaitFollowers(t, 2)
+	next.awaitFollowers(t, 2)
+	conn := old.connect(t, "")
+	awaitFollower(t, conn, "select from piped")
+	eventually(t, "a write does not pin", func() bool {
+		must(t, conn, "delete from piped")
+		return show(t, conn, "pinned") == ""
+	})
+	_ = conn.Close(t.Context())
+	awaitClients(t, old, next, 0, 0)
+	return old, next
+}
+
 // inputOf splits a session's state into the client's unprocessed input and the other fields.
 func inputOf(t testing.TB, state []byte) (input []byte, others map[string]json.RawMessage) {
 	if err := json.Unmarshal(state, &others); err != nil {
@@ -135,20 +155,27 @@ func TestHandOverKeepsPipelinedInput(t *testing.T) {
 	for _, c := range pipelineCases(t) {
 		t.Run(c.name, func(t *testing.T) {
 			want := playPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
-			old, next := startProxy(t, cluster, nil), startProxy(t, cluster, nil)
-			old.awaitFollowers(t, 2)
-			next.awaitFollowers(t, 2)
+			old, next := startPipelineProxies(t)
 			carried := make(chan int, 1)
 			measure := func(state []byte) []byte {
 				input, _ := inputOf(t, state)
 				carried <- len(input)
 				return state
 			}
-			got := playPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() { awaitClients(t, old, next, 0, 1) })
+			// With io_uring a session is not moved while the loop has received more than the session has read.
+			deferred := old.engine.Kernel() == reactor.IOUring && len(c.input) > session.BufferSize
+			got := playPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() {
+				if !deferred {
+					awaitClients(t, old, next, 0, 1)
+				}
+			})
+			awaitClients(t, old, next, 0, 1)
 			if !slices.Equal(got, want) {
 				t.Errorf("through the take-over:\n%q\ndirectly:\n%q", got, want)
 			}
-			t.Logf("%d bytes of input were handed over", <-carried)
+			if <-carried == 0 && !deferred {
+				t.Error("no input was handed over, so the case proves nothing")
+			}
 		})
 	}
 }
@@ -179,9 +206,7 @@ func TestHandOverInputAcrossVersions(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			old, next := startProxy(t, cluster, nil), startProxy(t, cluster, nil)
-			old.awaitFollowers(t, 2)
-			next.awaitFollowers(t, 2)
+			old, next := startPipelineProxies(t)
 			got := playPipeline(t, old.addr, c, func() { old.handOver(t, next, translate) }, func() { awaitClients(t, old, next, 0, 1) })
 			if !slices.Equal(got, want) {
 				t.Errorf("through the take-over:\n%q\ndirectly:\n%q", got, want)
