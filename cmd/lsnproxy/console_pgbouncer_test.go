@@ -64,8 +64,8 @@ func dialConsole(t *testing.T, address, user string) *pgconn.PgConn {
 	return nil
 }
 
-// startBouncer runs the PgBouncer that is installed.
-func startBouncer(t *testing.T, server string) (address string) {
+// findBouncer returns the path of the PgBouncer that is installed.
+func findBouncer(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("pgbouncer")
 	if err != nil {
@@ -73,6 +73,13 @@ func startBouncer(t *testing.T, server string) (address string) {
 			t.Fatal("no pgbouncer to compare with: scripts/install.sh pgbouncer")
 		}
 	}
+	return program
+}
+
+// startBouncer runs PgBouncer in front of one server.
+func startBouncer(t *testing.T, server string) (address string) {
+	t.Helper()
+	program := findBouncer(t)
 	address = ports.NextAddress()
 	_, port, _ := net.SplitHostPort(address)
 	host, serverPort, _ := net.SplitHostPort(server)

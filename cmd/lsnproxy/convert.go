@@ -1,282 +1,188 @@
 package main
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
+// The conversion is an allow-list. Each step takes the settings that it converts out of
+// conversion.remaining. What is left at the end must be listed in reasons, as having no effect on
+// access, or the conversion is refused. Nothing here opens a network connection.
+
+// convertOptions are the arguments and flags of convert.
+type convertOptions struct {
+	file, userlist      string
+	leader              []string
+	monitorUser         string
+	monitorPasswordFile string
+	force               bool
+}
+
 func convertCommand() *cobra.Command {
-	return &cobra.Command{
+	var o convertOptions
+	cmd := &cobra.Command{
 		Use:   "convert PGBOUNCER.INI [USERLIST.TXT]",
-		Short: "Print the configuration that does what one of PgBouncer's does",
-		Long: `Print the configuration of lsnproxy that does what one of PgBouncer's does. What
-cannot be carried over stands in comments at the top, with the reasons.
+		Short: "Convert a PgBouncer configuration",
+		Long: `Print an lsnproxy configuration that admits the same clients, as the same server
+roles, as a PgBouncer configuration. If that is not possible, print the reasons
+and exit with status 1. Other differences are listed on standard error and in
+comments. The output contains the passwords that pgbouncer.ini contains.
 
   lsnproxy convert /etc/pgbouncer/pgbouncer.ini > lsnproxy.yaml
   lsnproxy check --config lsnproxy.yaml`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			userlist := ""
-			if len(args) == 2 {
-				userlist = args[1]
+			if o.file = args[0]; len(args) == 2 {
+				o.userlist = args[1]
 			}
-			return convertFile(cmd.OutOrStdout(), args[0], userlist)
+			return convertFile(cmd.OutOrStdout(), cmd.ErrOrStderr(), o)
 		},
 	}
+	f := cmd.Flags()
+	f.StringSliceVar(&o.leader, "leader", nil, "`HOST:PORT` of the primary; all other servers are its replicas, and their entries become read-only (repeat it if the primary has several names)")
+	f.StringVar(&o.monitorUser, "monitor-user", "", "the `role` with which the proxy monitors the servers and runs auth_query")
+	f.StringVar(&o.monitorPasswordFile, "monitor-password-file", "", "the `file` with that role's password")
+	f.BoolVar(&o.force, "force", false, "print a draft to finish by hand even if it changes who can log in or write")
+	return cmd
 }
 
-// convertFile writes what becomes of a configuration of PgBouncer's.
-func convertFile(w io.Writer, file, userlist string) error {
-	text, err := os.ReadFile(file)
+// convertFile writes the converted configuration to out and the findings to messages.
+func convertFile(out, messages io.Writer, o convertOptions) error {
+	text, err := os.ReadFile(o.file)
 	if err != nil {
 		return err
 	}
-	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) {
-		text, err := os.ReadFile(name) // as PgBouncer, which has been started somewhere else, perhaps
-		if errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
-			text, err = os.ReadFile(filepath.Join(filepath.Dir(file), name))
-		}
-		return text, err
-	})
+	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) { return os.ReadFile(o.locate(name)) })
 	if err != nil {
-		return fmt.Errorf("%s: %w", file, err)
+		return fmt.Errorf("%s: %w", o.file, err)
 	}
-	c := conversion{from: from, root: yaml.Node{Kind: yaml.MappingNode}}
-	secrets, err := c.userlist(cmp.Or(userlist, from.Settings["auth_file"]), userlist != "")
-	if err != nil {
+	c := conversion{options: o, from: from, remaining: maps.Clone(from.Settings), root: yaml.Node{Kind: yaml.MappingNode}}
+	c.convertServers()
+	c.convertListeners()
+	c.convertClientTLS()
+	c.convertServerTLS()
+	c.convertAuth()
+	c.convertPlainSettings()
+	c.convertDatabases()
+	c.convertUsers()
+	c.checkRemainingSettings()
+
+	refused := len(c.refusals) > 0 && !o.force
+	if _, err := io.WriteString(messages, c.report("", !refused)); err != nil {
 		return err
 	}
-	c.servers()
-	c.monitor(secrets)
-	c.settings()
-	c.entries("databases", from.Databases)
-	c.entries("users", from.Users)
-	return c.write(w, file)
-}
-
-// conversion is a configuration in the making.
-type conversion struct {
-	from *pgbouncer.Config
-	root yaml.Node
-	lost []string // what is not carried over, and why
-}
-
-// lose notes something that is not carried over.
-func (c *conversion) lose(what, why string) { c.lost = append(c.lost, what+": "+why) }
-
-// put sets a key, by its path.
-func (c *conversion) put(path string, value any) {
-	at := &c.root
-	names := strings.Split(path, ".")
-	for _, name := range names[:len(names)-1] {
-		at = within(at, name)
+	if !refused {
+		return c.write(out)
 	}
-	set(at, names[len(names)-1], value)
-}
-
-// within returns the section of that name, which is made if there is none.
-func within(at *yaml.Node, name string) *yaml.Node {
-	for i := 0; i < len(at.Content); i += 2 {
-		if at.Content[i].Value == name {
-			return at.Content[i+1]
+	if !isTerminal(out) { // the file explains why it contains no configuration
+		if _, err := io.WriteString(out, c.report("# ", false)); err != nil {
+			return err
 		}
 	}
-	section := &yaml.Node{Kind: yaml.MappingNode}
-	at.Content = append(at.Content, scalarNode(name), section)
-	return section
+	return fmt.Errorf("%s was not converted; --force prints a draft to finish by hand", o.file)
 }
 
-func set(at *yaml.Node, name string, value any) {
-	node, ok := value.(*yaml.Node)
+func isTerminal(w io.Writer) bool {
+	file, ok := w.(*os.File)
 	if !ok {
-		node = &yaml.Node{}
-		_ = node.Encode(value) // numbers, texts and lists of them
+		return false
 	}
-	at.Content = append(at.Content, scalarNode(name), node)
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-func scalarNode(text string) *yaml.Node {
-	node := &yaml.Node{}
-	node.SetString(text)
-	return node
+// locate returns the absolute path of a file that the configuration names. PgBouncer resolves a
+// relative path in its working directory, which is often the directory of pgbouncer.ini.
+func (o convertOptions) locate(name string) string {
+	if _, err := os.Stat(name); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(o.file), name)
+	}
+	return absolutePath(name)
 }
 
-// userlist has the proxy read userlist.txt as PgBouncer did. One that the configuration names
-// need not be here.
-func (c *conversion) userlist(file string, must bool) (secrets map[string]string, err error) {
-	if file == "" {
-		return nil, nil
+func absolutePath(name string) string {
+	if absolute, err := filepath.Abs(name); err == nil {
+		return absolute
 	}
-	text, err := os.ReadFile(file)
-	if err != nil && !must {
-		c.lose("auth_file = "+file, "it cannot be read here; name it behind pgbouncer.ini")
-		return nil, nil
-	}
-	if err == nil {
-		secrets, err = auth.ParseUserlist(text)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", file, err)
-	}
-	if whole, err := filepath.Abs(file); err == nil && must { // the proxy is started somewhere else, perhaps
-		file = whole
-	}
-	c.put("auth.file", file)
-	return secrets, nil
+	return name
 }
 
-// servers finds out where the servers are. They are found by asking who leads, so all
-// databases are looked for on all.
-func (c *conversion) servers() {
-	var nodes []string
-	for _, d := range c.from.Databases {
-		port := cmp.Or(d.Parameters["port"], "5432")
-		hosts := d.Parameters["host"]
-		if hosts == "" || hosts[0] == '@' {
-			c.lose(d.Name+": host = "+cmp.Or(hosts, "(none)"), "that is a Unix socket in a place that is not told; 127.0.0.1 stands for it")
-			hosts = "127.0.0.1"
-		}
-		for host := range strings.SplitSeq(hosts, ",") {
-			if node := joinHost(strings.Trim(host, " []"), port); !slices.Contains(nodes, node) {
-				nodes = append(nodes, node)
-			}
-		}
-	}
-	if len(nodes) > 1 {
-		c.lose("databases on different servers", "nodes has to list the leader and the followers of one cluster; take others out, and give them a proxy of their own")
-	} else {
-		c.lose("followers", "PgBouncer knew of none: add them to nodes, and reads go there")
-	}
-	if len(nodes) == 0 {
-		nodes = []string{"127.0.0.1:5432"}
-	}
-	c.put("nodes", nodes)
+// conversion is the state of one run of convert.
+type conversion struct {
+	options   convertOptions
+	from      *pgbouncer.Config
+	remaining map[string]string // the settings that no step has taken yet
+	root      yaml.Node         // the output
+
+	readOnly map[string]bool  // by entry of [databases]
+	rules    []map[string]any // auth.rules
+	access   bouncerAccess
+
+	refusals []string // differences that change who can log in or write
+	notes    []string // other differences
 }
 
-func joinHost(host, port string) string {
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	return host + ":" + port
+func (c *conversion) refuse(what, why string) { c.refusals = append(c.refusals, what+": "+why) }
+
+func (c *conversion) note(what, why string) { c.notes = append(c.notes, what+": "+why) }
+
+// take returns a setting and marks it as handled.
+func (c *conversion) take(key string) (value string, isSet bool) {
+	delete(c.remaining, key)
+	value, isSet = c.from.Settings[key]
+	return value, isSet
 }
 
-// entries carries the sections databases and users over.
-func (c *conversion) entries(section string, from []pgbouncer.Entry) {
-	list := &yaml.Node{Kind: yaml.SequenceNode}
-	of := make(map[string]*yaml.Node)
-	entry := func(name string) *yaml.Node {
-		if of[name] == nil {
-			of[name] = &yaml.Node{Kind: yaml.MappingNode}
-			set(of[name], "name", name)
-			list.Content = append(list.Content, of[name])
-		}
-		return of[name]
+// takeText returns a setting whose value is free text.
+func (c *conversion) takeText(key, fallback string) string {
+	value, isSet := c.take(key)
+	if !isSet {
+		return fallback
 	}
-	for _, e := range from {
-		if e.Name == "*" {
-			c.fallback(e)
-			continue
-		}
-		for _, key := range sortedNames(e.Parameters) {
-			c.parameter(entry, section, e.Name, key, e.Parameters[key])
-		}
+	if pgbouncer.Unquote(value) != value {
+		c.refuse(key+" = "+value, "PgBouncer reads quotes and no-break spaces as part of the value; remove them")
 	}
-	if len(list.Content) > 0 {
-		c.put(section, list)
-	}
+	return value
 }
 
-// fallback tells of the entry for databases that have none.
-func (c *conversion) fallback(e pgbouncer.Entry) {
-	for _, key := range sortedNames(e.Parameters) {
-		if key != "host" && key != "port" {
-			c.lose("* = "+key+"="+shown1(key, e.Parameters[key]), "what holds for databases without an entry stands in the section pool")
-		}
+// takePath returns a setting that names a file, as an absolute path.
+func (c *conversion) takePath(key string) string {
+	if name := c.takeText(key, ""); name != "" {
+		return c.options.locate(name)
 	}
+	return ""
 }
 
-// parameter carries one parameter of a database or user over.
-func (c *conversion) parameter(entry func(string) *yaml.Node, section, name, key, value string) {
-	what := fmt.Sprintf("%s %q: %s=%s", strings.TrimSuffix(section, "s"), name, key, shown1(key, value))
-	p, ok := parameters[key]
-	switch {
-	case key == "host", key == "port", key == "dbname" && value == name:
-		return
-	case key == "dbname":
-		set(entry(name), key, value)
-		return
-	case !ok:
-		c.lose(what, cmp.Or(reasons[key], "there is nothing like it"))
-		return
+// takeKeyword returns a setting that must be one of the keywords, in any case. The first keyword
+// is PgBouncer's default.
+func (c *conversion) takeKeyword(key string, keywords ...string) string {
+	value, isSet := c.take(key)
+	if word := strings.ToLower(pgbouncer.Unquote(value)); slices.Contains(keywords, word) {
+		return word
 	}
-	converted, err := p.convert(value)
-	if err != nil {
-		c.lose(what, err.Error())
-		return
+	if isSet {
+		c.refuse(key+" = "+value, "want one of "+strings.Join(keywords, ", "))
 	}
-	at := entry(name)
-	if inner, isPool := strings.CutPrefix(p.to, "pool."); isPool {
-		at, p.to = within(at, "pool"), inner
-	}
-	set(at, p.to, converted)
+	return keywords[0]
 }
 
-// shown1 is a value as comments may tell it.
-func shown1(key, value string) string {
-	if strings.Contains(key, "password") {
-		return "(secret)"
-	}
-	return strings.Join(strings.Fields(value), " ")
-}
-
-// write prints all of it, comments first.
-func (c *conversion) write(w io.Writer, file string) error {
-	head := "# Made from " + filepath.Base(file) + ". configs/lsnproxy.yaml explains every key.\n"
-	if len(c.lost) > 0 {
-		head += "#\n# Not carried over:\n"
-	}
-	for _, l := range c.lost {
-		head += "#   " + l + "\n"
-	}
-	if _, err := io.WriteString(w, head+"\n"); err != nil {
-		return err
-	}
-	e := yaml.NewEncoder(w)
-	e.SetIndent(2)
-	if err := e.Encode(&c.root); err != nil {
-		return err
-	}
-	return e.Close()
-}
-
-// listed are the names in a list that commas part.
-func listed(list string) (all []string) {
-	for name := range strings.SplitSeq(list, ",") {
-		if name = strings.TrimSpace(name); name != "" && !slices.Contains(all, name) {
-			all = append(all, name)
+// splitList returns the distinct items of a list separated by commas or white space.
+func splitList(list string) (all []string) {
+	for _, item := range strings.FieldsFunc(list, func(r rune) bool { return strings.ContainsRune(", \t\v\f\r", r) }) {
+		if !slices.Contains(all, item) {
+			all = append(all, item)
 		}
 	}
 	return all
-}
-
-// number reads one as PgBouncer does, by C's rules: 0x20 and 040 are 32.
-func number(text string) (int, error) {
-	n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", "?"), 0, 32)
-	if err != nil {
-		return 0, fmt.Errorf("want a whole number, not %q", text)
-	}
-	return int(n), nil
 }

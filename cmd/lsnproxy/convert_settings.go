@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
 // carried says what key a setting of PgBouncer's becomes, and how its value is written there.
@@ -49,14 +51,13 @@ var plain = []struct {
 	{"server_idle_timeout", "", carried{"pool.idle", seconds}},
 	{"server_lifetime", "", carried{"pool.lifetime", lifetime}},
 	{"server_connect_timeout", "15", carried{"pool.connect", waiting}},
-	{"max_client_conn", "100", carried{"max_clients", amount}},
+	{"max_client_conn", "100", carried{"max_clients", atLeastOne}},
 	{"max_db_client_connections", "", carried{"max_database_clients", amount}},
 	{"max_user_client_connections", "", carried{"max_user_clients", amount}},
-	{"max_prepared_statements", "", carried{"max_prepared_statements", atLeastOne}},
+	{"max_prepared_statements", "", carried{"max_prepared_statements", statementLimit}},
 	{"client_login_timeout", "", carried{"login_timeout", waiting}},
-	{"unix_socket_dir", "", carried{"unix_socket.dir", folder}},
-	{"unix_socket_mode", "", carried{"unix_socket.mode", same}},
-	{"unix_socket_group", "", carried{"unix_socket.group", same}},
+	{"dns_max_ttl", "", carried{"dns.refresh", refreshInterval}},
+	{"unix_socket_mode", "", carried{"unix_socket.mode", permissions}},
 	{"application_name_add_host", "", carried{"application_name_add_host", onOff}},
 	{"log_connections", "1", carried{"log.connections", onOff}},
 	{"log_disconnections", "1", carried{"log.disconnections", onOff}},
@@ -69,112 +70,132 @@ var plain = []struct {
 	{"tcp_user_timeout", "", carried{"tcp.user_timeout", milliseconds}},
 }
 
-// reasons say why a setting or parameter has no counterpart. Those that are empty need none.
+// reasons lists the settings and parameters that have no counterpart and no effect on who can
+// log in or write. The value is the note for the user; an empty one means that none is needed.
 var reasons = map[string]string{
-	"user":                      "clients are logged in to the servers under their own names",
-	"password":                  "it goes with user=",
-	"connect_query":             "use ALTER DATABASE ... SET, or ALTER ROLE ... SET",
-	"client_encoding":           "use ALTER DATABASE ... SET",
-	"datestyle":                 "use ALTER DATABASE ... SET",
-	"timezone":                  "use ALTER DATABASE ... SET",
-	"application_name":          "clients' own names are seen on the servers",
-	"load_balance_hosts":        "reads go to all followers by reads.weights, writes to the leader",
-	"query_timeout":             "use statement_timeout on the servers",
-	"idle_transaction_timeout":  "use idle_in_transaction_session_timeout on the servers",
-	"transaction_timeout":       "use transaction_timeout on the servers, from 17 on",
-	"client_idle_timeout":       "use idle_session_timeout on the servers",
-	"ignore_startup_parameters": "", // all are heeded
-	"track_extra_parameters":    "", // all are
-	"server_reset_query":        "", // what a session leaves is undone, or keeps its connection
-	"server_reset_query_always": "",
-	"server_check_delay":        "", // connections are watched
-	"server_check_query":        "",
-	"server_round_robin":        "",
-	"server_login_retry":        "",
-	"server_fast_close":         "",
-	"so_reuseport":              "", // one process uses all processors
-	"pkt_buf":                   "",
-	"sbuf_loopcnt":              "",
-	"max_packet_size":           "",
-	"listen_backlog":            "",
-	"tcp_defer_accept":          "",
-	"tcp_socket_buffer":         "",
-	"stats_period":              "",
-	"logfile":                   "the log goes to standard error",
-	"syslog":                    "the log goes to standard error",
-	"pidfile":                   "the process stays in the foreground, as systemd wants it",
-	"auth_hba_file":             "its rules have to be written anew",
-	"auth_ident_file":           "it belongs to auth_hba_file",
-	"disable_pqexec":            "there is nothing like it",
+	"client_encoding":          "use ALTER DATABASE ... SET",
+	"datestyle":                "use ALTER DATABASE ... SET",
+	"timezone":                 "use ALTER DATABASE ... SET",
+	"application_name":         "the servers see each client's own application_name",
+	"load_balance_hosts":       "reads go to all followers by reads.weights, writes to the leader",
+	"query_timeout":            "use statement_timeout on the servers",
+	"idle_transaction_timeout": "use idle_in_transaction_session_timeout on the servers",
+	"transaction_timeout":      "use transaction_timeout on the servers, from 17 on",
+	"client_idle_timeout":      "use idle_session_timeout on the servers",
+	"logfile":                  "the log goes to standard error",
+	"syslog":                   "the log goes to standard error",
+	"pidfile":                  "the process stays in the foreground",
+	"user":                     "start lsnproxy as this operating system user",
+	"verbose":                  "use log.level",
+	"resolv_conf":              "lsnproxy uses the system's resolver configuration",
+	"login_notify_message":     "lsnproxy sends no message at login",
+	"max_packet_size":          "lsnproxy applies PostgreSQL's limit",
+	"client_tls_ciphers":       fixedCiphers,
+	"client_tls13_ciphers":     fixedCiphers,
+	"client_tls_dheparams":     fixedCiphers,
+	"client_tls_ecdhcurve":     fixedCiphers,
+	"server_tls_ciphers":       fixedCiphers,
+	"server_tls13_ciphers":     fixedCiphers,
+
+	// A client can set the same parameters with SET after it has logged in.
+	"ignore_startup_parameters": "", "track_extra_parameters": "",
+	// These apply to hba lines and methods that convert refuses.
+	"auth_ident_file": "", "auth_ldap_options": "",
+	// These tune PgBouncer's implementation.
+	"autodb_idle_timeout": "", "cancel_wait_timeout": "", "conffile": "", "dns_nxdomain_ttl": "", "dns_zone_check_period": "",
+	"job_name": "", "listen_backlog": "", "peer_id": "", "pkt_buf": "", "pool_idle_timeout": "", "query_wait_notify": "",
+	"sbuf_loopcnt": "", "scram_iterations": "", "server_check_delay": "", "server_fast_close": "", "server_login_retry": "",
+	"server_reset_query_always": "", "server_round_robin": "", "service_name": "", "so_reuseport": "", "stats_period": "",
+	"suspend_timeout": "", "syslog_facility": "", "syslog_ident": "", "tcp_defer_accept": "", "tcp_socket_buffer": "",
 }
 
-// settings carries the section pgbouncer over.
-func (c *conversion) settings() {
-	left := maps.Clone(c.from.Settings)
-	take := func(key string) string {
-		value := left[key]
-		delete(left, key)
-		return value
+const fixedCiphers = "lsnproxy uses the default cipher suites and curves of Go's TLS library"
+
+// harmlessError reports a valid value that has no counterpart and no effect on access.
+type harmlessError string
+
+func (e harmlessError) Error() string { return string(e) }
+
+// convertValue converts one value. An unreadable value is a reason to refuse.
+func (c *conversion) convertValue(what, value string, how carried) (converted any, ok bool) {
+	converted, err := how.convert(pgbouncer.Unquote(value))
+	if _, harmless := errors.AsType[harmlessError](err); harmless {
+		c.note(what, err.Error())
+	} else if err != nil {
+		c.refuse(what, err.Error())
 	}
-	c.listen(take("listen_addr"), take("listen_port"))
+	return converted, err == nil
+}
+
+// convertPlainSettings converts the settings that become one key each.
+func (c *conversion) convertPlainSettings() {
 	for _, s := range plain {
-		value := take(s.from)
-		if value == "" {
+		value, isSet := c.take(s.from)
+		if !isSet {
 			if value = s.normal; value == "" {
 				continue
 			}
 		}
-		converted, err := s.convert(value)
-		if err != nil {
-			c.lose(s.from+" = "+value, err.Error())
-			continue
+		if converted, ok := c.convertValue(s.from+" = "+value, value, s.carried); ok {
+			c.put(s.to, converted)
 		}
-		c.put(s.to, converted)
-	}
-	admins, watchers := listed(take("admin_users")), listed(take("stats_users"))
-	if len(admins)+len(watchers) > 0 {
-		c.put("console.database", bouncerName)
-	}
-	if len(admins) > 0 {
-		c.put("console.users", admins)
-	}
-	if len(watchers) > 0 {
-		c.put("console.watchers", watchers)
-	}
-	take("auth_file") // userlist has seen to it
-	take("auth_user") // and monitor to this
-	c.proof(take)
-	for _, key := range sortedNames(left) {
-		why, known := reasons[key]
-		if !known {
-			why = "there is nothing like it"
-		}
-		if why != "" && left[key] != "" {
-			c.lose(key+" = "+shown1(key, left[key]), why)
-		}
-	}
-	if c.from.Peers > 0 {
-		c.lose("the section peers", "proxies of one cluster section pass cancel requests on to each other")
 	}
 }
 
-// listen makes one address of what may be several.
-func (c *conversion) listen(hosts, port string) {
-	if port == "" {
-		port = "6432"
-	}
-	all := listed(hosts)
-	switch {
-	case len(all) == 0:
-		c.lose("listen_addr", "it is not set, so clients came by the Unix socket only; 127.0.0.1 is open to them, too")
-		all = []string{"127.0.0.1"}
-	case slices.Contains(all, "*"), len(all) > 1:
-		if !slices.Contains(all, "*") {
-			c.lose("listen_addr = "+hosts, "there is one address, or all, which stands here now: mind who can reach it")
+// checkRemainingSettings examines the settings that no other step has taken. It refuses each one
+// that is not known to be without effect on access.
+func (c *conversion) checkRemainingSettings() {
+	for _, key := range []string{"server_reset_query", "server_check_query"} {
+		if sql, _ := c.take(key); sql != "<empty>" {
+			c.checkSQL(key, sql)
 		}
-		all = []string{""}
 	}
-	c.put("listen", net.JoinHostPort(all[0], port))
+	if value, isSet := c.take("disable_pqexec"); isSet {
+		if n, err := number(value); err != nil || n != 0 {
+			c.refuse("disable_pqexec = "+value, "lsnproxy cannot disable the simple query protocol")
+		}
+	}
+	for _, key := range sortedNames(c.remaining) {
+		c.checkUnconverted(key, key, c.remaining[key])
+	}
+	if c.from.Peers > 0 {
+		c.note("[peers]", "proxies that share a cluster section forward cancel requests to each other")
+	}
+}
+
+// checkUnconverted looks a setting or parameter up in reasons. The value of an unknown one is not
+// printed, because it may be a password.
+func (c *conversion) checkUnconverted(what, key, value string) {
+	switch why, known := reasons[key]; {
+	case !known:
+		c.refuse(what, "convert does not know this name, so it cannot tell how it affects access; correct or remove it")
+	case why != "" && value != "":
+		c.note(what+" = "+value, why)
+	}
+}
+
+var (
+	// resetSQL matches statements that leave nothing in a session.
+	resetSQL = regexp.MustCompile(`(?i)^(|select\s+\d+|select\s+(now|version|pg_advisory_unlock_all)\(\)|(reset|deallocate|close)\s+all|` +
+		`discard\s+(all|plans|sequences|temp|temporary)|unlisten\s+\*|set\s+session\s+authorization\s+default|rollback|abort)$`)
+	// tuningSQL matches a SET that changes neither privileges nor name resolution.
+	tuningSQL = regexp.MustCompile(`(?i)^set\s+(session\s+)?(time\s+zone|timezone|names|client_encoding|datestyle|application_name|extra_float_digits|jit|work_mem|` +
+		`statement_timeout|lock_timeout|idle_in_transaction_session_timeout)(\s*=\s*|\s+to\s+|\s+)([\w.-]+|'[\w ,./+:-]*')$`)
+)
+
+// checkSQL examines SQL that PgBouncer runs on server connections and lsnproxy does not.
+func (c *conversion) checkSQL(what, sql string) {
+	for statement := range strings.SplitSeq(sql, ";") {
+		switch statement = strings.TrimSpace(statement); {
+		case resetSQL.MatchString(statement):
+		case tuningSQL.MatchString(statement):
+			c.note(what, "lsnproxy does not run "+statement+"; use ALTER DATABASE ... SET or ALTER ROLE ... SET")
+		default:
+			c.refuse(what, "lsnproxy does not run this SQL, which may restrict what sessions can do; "+
+				"replace it with ALTER DATABASE ... SET or ALTER ROLE ... SET, and remove it")
+			return
+		}
+	}
 }
 
 func sortedNames(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }
@@ -190,16 +211,40 @@ func amount(text string) (any, error) {
 func atLeastOne(text string) (any, error) {
 	n, err := number(text)
 	if err == nil && n < 1 {
-		err = errors.New("there has to be one at least")
+		err = fmt.Errorf("want a number from 1 on, not %d", n)
 	}
 	return n, err
 }
 
-func folder(text string) (any, error) {
-	if text[0] == '@' {
-		return nil, errors.New("a socket is a file here")
+func statementLimit(text string) (any, error) {
+	n, err := amount(text)
+	if err == nil && n == 0 {
+		err = harmlessError("lsnproxy always supports prepared statements")
 	}
-	return text, nil
+	return n, err
+}
+
+// permissions reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
+func permissions(text string) (any, error) {
+	n, err := number(text)
+	return fileMode(n & 0o777).String(), err
+}
+
+func refreshInterval(text string) (any, error) {
+	d, err := seconds(text)
+	if d == "0s" {
+		return "1s", nil // PgBouncer resolves the name for every connection
+	}
+	return d, err
+}
+
+// number reads an integer as PgBouncer does, by C's rules: 0x20 and 040 are 32.
+func number(text string) (int, error) {
+	n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", "?"), 0, 32)
+	if err != nil {
+		return 0, fmt.Errorf("want a whole number, not %q", text)
+	}
+	return int(n), nil
 }
 
 func poolMode(text string) (any, error) {
@@ -242,7 +287,7 @@ func waiting(text string) (any, error) {
 func lifetime(text string) (any, error) {
 	d, err := seconds(text)
 	if d == "0s" {
-		return nil, errors.New("connections are used again; use pool.lifetime to have them closed soon")
+		return nil, harmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
 	}
 	return d, err
 }

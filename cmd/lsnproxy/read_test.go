@@ -118,9 +118,6 @@ func TestWhereSettingsHaveGone(t *testing.T) {
 	for _, p := range plain {
 		all[p.from] = p.to
 	}
-	for _, p := range proofs {
-		all[p.from] = p.to
-	}
 	for from, to := range all {
 		if keys[to] == nil || bouncerKey(from) != to {
 			t.Errorf("%s has become %s", from, to)

@@ -7,6 +7,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"unicode/utf16"
 	"unicode/utf8"
@@ -36,24 +38,24 @@ func Parse(text []byte, include func(name string) ([]byte, error)) (*Config, err
 	if err := p.file(text); err != nil {
 		return nil, err
 	}
+	if !p.hasMain {
+		return nil, errors.New("the section [pgbouncer] is missing")
+	}
 	return &p.config, nil
 }
 
 type parser struct {
 	config  Config
 	section string
+	hasMain bool
 	include func(string) ([]byte, error)
 	depth   int
 }
 
 // file reads one file line by line. It goes on in the section that the one before has ended in.
 func (p *parser) file(text []byte) error {
-	lines, err := decode(text)
-	if err != nil {
-		return err
-	}
-	for i, line := range strings.Split(lines, "\n") {
-		if err := p.line(strings.Trim(line, blanks)); err != nil {
+	for i, line := range strings.Split(decode(text), "\n") {
+		if err := p.line(strings.TrimRight(strings.TrimLeft(line, indentation), blanks)); err != nil {
 			return fmt.Errorf("line %d: %w", i+1, err)
 		}
 	}
@@ -63,21 +65,43 @@ func (p *parser) file(text []byte) error {
 // blanks is what isspace of C takes for such.
 const blanks = " \t\v\f\r"
 
+// indentation adds the no-break space of text copied from web pages. It is skipped only where
+// PgBouncer would report a syntax error; in a value it is part of the value.
+const indentation = blanks + "\u00a0"
+
+// withoutDefault are the settings that have no default value in PgBouncer.
+var withoutDefault = []string{
+	"auth_dbname", "auth_file", "auth_ident_file", "auth_ldap_options", "auth_user",
+	"client_tls13_ciphers", "server_tls13_ciphers", "conffile", "service_name", "user", "verbose",
+}
+
+// startMain begins a [pgbouncer] section. PgBouncer applies its defaults at every such header, so
+// a second one, often in an included file, discards the earlier settings that have a default.
+func (p *parser) startMain() {
+	p.hasMain = true
+	maps.DeleteFunc(p.config.Settings, func(key, _ string) bool { return !slices.Contains(withoutDefault, key) })
+}
+
 // line reads one line. Only a whole line can be a comment: elsewhere ; and # are part of a value.
 func (p *parser) line(line string) error {
 	switch {
 	case line == "" || line[0] == '#' || line[0] == ';':
 		return nil
+	case !utf8.ValidString(line) || strings.ContainsRune(line, 0):
+		return errors.New("this is not text in UTF-8: save the file as such")
 	case line[0] == '[':
 		name, rest, ok := strings.Cut(line[1:], "]")
 		if !ok {
 			return errors.New("a section's name does not end")
 		}
 		switch p.section = name; name {
-		case "pgbouncer", "databases", "users", "peers":
-			return p.line(strings.TrimLeft(rest, blanks))
+		case "pgbouncer":
+			p.startMain()
+		case "databases", "users", "peers":
+		default:
+			return fmt.Errorf("PgBouncer has no section %q", name)
 		}
-		return fmt.Errorf("PgBouncer has no section %q", name)
+		return p.line(strings.TrimLeft(rest, indentation))
 	case strings.HasPrefix(line, "%include"):
 		return p.included(strings.Trim(line[len("%include"):], blanks))
 	}
@@ -85,7 +109,7 @@ func (p *parser) line(line string) error {
 	if err != nil {
 		return err
 	}
-	value, ok := strings.CutPrefix(strings.TrimLeft(rest, " \t"), "=")
+	value, ok := strings.CutPrefix(strings.TrimLeft(rest, indentation), "=")
 	if !ok {
 		return fmt.Errorf("want key = value, not %q", key)
 	}
@@ -109,9 +133,9 @@ func (p *parser) included(name string) error {
 }
 
 // keyOf reads the key at the beginning of a line: letters, digits and a few signs, or a name
-// in double quotes, which are written twice within.
+// in quotes, which are written twice within.
 func keyOf(line string) (key, rest string, err error) {
-	if line[0] != '"' {
+	if line[0] != '"' && line[0] != '\'' {
 		end := strings.IndexFunc(line, func(r rune) bool {
 			return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_.-*", r))
 		})
@@ -123,7 +147,7 @@ func keyOf(line string) (key, rest string, err error) {
 		}
 		return line[:end], line[end:], nil
 	}
-	return quoted(line[1:], '"')
+	return quoted(line[1:], line[0])
 }
 
 // quoted reads up to the quote that ends a text; twice it stands for itself.
@@ -143,8 +167,8 @@ func quoted(text string, quote byte) (value, rest string, err error) {
 
 func (p *parser) set(key, value string) (err error) {
 	switch p.section {
-	case "pgbouncer": // which PgBouncer itself refuses in capitals, or in quotes
-		p.config.Settings[strings.ToLower(key)] = bare(value)
+	case "pgbouncer": // which PgBouncer itself refuses in capitals
+		p.config.Settings[strings.ToLower(key)] = value
 	case "databases":
 		p.config.Databases, err = replaced(p.config.Databases, key, value)
 	case "users":
@@ -157,27 +181,36 @@ func (p *parser) set(key, value string) (err error) {
 	return err
 }
 
-// bare is a value without the quotes around it.
-func bare(value string) string {
+// Unquote removes the white space and the quotes around a value. PgBouncer keeps quotes as part
+// of the value, so this is only for keywords and numbers, where it would report an error.
+func Unquote(value string) string {
+	value = strings.Trim(value, indentation)
 	if n := len(value); n > 1 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
 		return value[1 : n-1]
 	}
 	return value
 }
 
-// replaced puts an entry in the place of one of its name, or behind the others.
+// replaced replaces the entry of that name, or appends one.
 func replaced(all []Entry, name, value string) ([]Entry, error) {
-	parameters, err := pairs(bare(value))
+	parameters, err := pairs(Unquote(value))
 	if err != nil {
 		return all, fmt.Errorf("%s: %w", name, err)
 	}
-	for i := range all {
-		if all[i].Name == name {
-			all[i].Parameters = parameters
-			return all, nil
+	i := slices.IndexFunc(all, func(e Entry) bool { return e.Name == name })
+	if i < 0 {
+		return append(all, Entry{name, parameters}), nil
+	}
+	// PgBouncer keeps the forced user of the earlier entry. It stores the wildcard as text.
+	if earlier := all[i].Parameters; name != "*" && parameters["user"] == "" && earlier["user"] != "" {
+		parameters["user"] = earlier["user"]
+		delete(parameters, "password")
+		if password := earlier["password"]; password != "" {
+			parameters["password"] = password
 		}
 	}
-	return append(all, Entry{name, parameters}), nil
+	all[i].Parameters = parameters
+	return all, nil
 }
 
 // pairs reads key=value key='a value' ..., in which a quote is written twice.
@@ -189,7 +222,7 @@ func pairs(text string) (map[string]string, error) {
 		case text[0] == '#' || text[0] == ';':
 			return nil, errors.New("a comment needs a line of its own")
 		case !ok || key == "" || strings.ContainsAny(key, blanks):
-			return nil, fmt.Errorf("want key=value, not %q", key)
+			return nil, errors.New("want key=value pairs; put a value that contains spaces in single quotes")
 		}
 		value := ""
 		if rest = strings.TrimLeft(rest, blanks); strings.HasPrefix(rest, "'") {
@@ -211,9 +244,9 @@ func pairs(text string) (map[string]string, error) {
 	return all, nil
 }
 
-// decode makes text of what editors save: UTF-8, or UTF-16 with a mark, lines that end in any
-// way, and the spaces of web pages.
-func decode(text []byte) (string, error) {
+// decode converts what editors save to UTF-8 with LF line endings. A CR ends a line only in a
+// file without LF: elsewhere PgBouncer reads it as part of the comment or value.
+func decode(text []byte) string {
 	switch {
 	case bytes.HasPrefix(text, []byte{0xef, 0xbb, 0xbf}):
 		text = text[3:]
@@ -222,18 +255,10 @@ func decode(text []byte) (string, error) {
 	case bytes.HasPrefix(text, []byte{0xfe, 0xff}):
 		text = wide(text[2:], binary.BigEndian)
 	}
-	line := 1
-	for rest := text; len(rest) > 0; {
-		r, size := utf8.DecodeRune(rest)
-		if r == 0 || r == utf8.RuneError && size == 1 {
-			return "", fmt.Errorf("line %d: this is not text in UTF-8: save the file as such", line)
-		}
-		if r == '\n' {
-			line++
-		}
-		rest = rest[size:]
+	if !bytes.ContainsRune(text, '\n') {
+		return strings.ReplaceAll(string(text), "\r", "\n")
 	}
-	return strings.NewReplacer("\r\n", "\n", "\r", "\n", "\u00a0", " ").Replace(string(text)), nil
+	return string(text)
 }
 
 func wide(text []byte, order binary.ByteOrder) []byte {

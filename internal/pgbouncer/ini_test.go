@@ -60,7 +60,7 @@ func TestParse(t *testing.T) {
 	if err == nil {
 		t.Errorf("a section in capitals: %+v", typed)
 	}
-	if typed, err = Parse([]byte("[pgbouncer]\nPool_Mode\u00a0= 'session'"), nil); err != nil || typed.Settings["pool_mode"] != "session" {
+	if typed, err = Parse([]byte("[pgbouncer]\nPool_Mode\u00a0= 'session'"), nil); err != nil || Unquote(typed.Settings["pool_mode"]) != "session" {
 		t.Errorf("%v, %+v", err, typed)
 	}
 	parameters, err := pairs("host=a dbname = 'my ''db''' pool_size=5")
@@ -69,8 +69,29 @@ func TestParse(t *testing.T) {
 	}
 }
 
+// TestParseLikePgBouncer covers input that PgBouncer accepts and reads in an unexpected way.
+func TestParseLikePgBouncer(t *testing.T) {
+	got, err := Parse([]byte(`[pgbouncer]
+auth_type = trust
+auth_file = users.txt
+[databases]
+'a b' = host=x user=reader password=p
+'a b' = host=y
+[pgbouncer]
+admin_users = "root"
+; caf`+"\xe9\rauth_type = any\n"), nil)
+	want := Config{
+		Settings:  map[string]string{"auth_file": "users.txt", "admin_users": `"root"`},
+		Databases: []Entry{{"a b", map[string]string{"host": "y", "user": "reader", "password": "p"}}},
+	}
+	if err != nil || !reflect.DeepEqual(*got, want) {
+		t.Errorf("got %+v, %v\nwant %+v", got, err, want)
+	}
+}
+
 func TestParseErrors(t *testing.T) {
 	for text, want := range map[string]string{
+		"":                                       "[pgbouncer] is missing",
 		"x = 1":                                  "line 1: x stands in no section",
 		"[pgbouncer":                             "line 1: a section's name does not end",
 		"[nonsense]":                             `no section "nonsense"`,
@@ -115,7 +136,7 @@ func written(c *Config) string {
 	quote := func(text, with string) string { return with + strings.ReplaceAll(text, with, with+with) + with }
 	b.WriteString("[pgbouncer]\n")
 	for key, value := range c.Settings {
-		b.WriteString(quote(key, `"`) + " = \"" + value + "\"\n")
+		b.WriteString(quote(key, `"`) + " = " + value + "\n")
 	}
 	for section, entries := range map[string][]Entry{"databases": c.Databases, "users": c.Users} {
 		b.WriteString("[" + section + "]\n")
