@@ -236,7 +236,9 @@ func TestHandOverOfPinnedPipeline(t *testing.T) {
 	for range statements {
 		got = append(got, client.untilReady()...)
 	}
-	got = slices.DeleteFunc(got, func(line string) bool { return !strings.HasPrefix(line, "DataRow") && !strings.HasPrefix(line, "Error") })
+	got = slices.DeleteFunc(got, func(line string) bool {
+		return !strings.HasPrefix(line, "DataRow") && !strings.HasPrefix(line, "Error")
+	})
 	if want := "[DataRow 7 DataRow 8 DataRow 9 DataRow 10]"; fmt.Sprint(got) != want {
 		t.Errorf("got %v, want %s", got, want)
 	}
