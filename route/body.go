@@ -1,136 +1,253 @@
 package route
 
 import (
+	"bytes"
 	"slices"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// body is what the words of a function's source tell, whatever its language.
-// They tell too much rather than too little: words in comments and strings
-// count, since strings may be run as SQL.
+// The source of a function is split into tokens by the SQL lexer, which PL/pgSQL shares. The
+// analysis decides where a call is routed and whether its session is pinned. Isolation between
+// clients does not depend on it: see Class.RunsUserCode.
+
+// body is the result of analyzing the source of a function, a DO block or an expression.
 type body struct {
-	own   effect   // what its commands leave behind: settings, temporary tables, definitions
-	calls []string // words before a parenthesis, each once
-	words []string // all words, each once
+	code    commands // outside string literals
+	strings commands // inside them; they count only if the body can run dynamic SQL
 }
 
-// readBody reads the words of text. Words without double quotes are in lower
-// case, as PostgreSQL folds them.
-func readBody(text string) body {
-	b := reader{text: text, body: body{own: plain}, called: make(map[string]bool)}
-	for b.next() {
-		b.word()
+// allWords returns the names in the code and in the string literals.
+func (b *body) allWords() []string { return slices.Concat(b.code.words, b.strings.words) }
+
+// commands is what the tokens of a text show.
+type commands struct {
+	own   effect   // of the commands themselves: settings, temporary objects, DDL
+	calls []string // names that a parenthesis follows, each once
+	words []string // all names, each once
+
+	called map[string]bool // the words, and whether each is among the calls
+}
+
+const (
+	// maxNesting is how deep string literals inside string literals are analyzed.
+	maxNesting = 4
+	// maxRestarts bounds how often the lexer is restarted after input that is not SQL. Each
+	// attempt may scan to the end of the text.
+	maxRestarts = 200
+)
+
+// readBody analyzes SQL or PL/pgSQL source.
+func readBody(text string) body { return readSource(text, false) }
+
+// readSource is readBody for any language. Code in another language is treated as dynamic SQL,
+// and its double-quoted tokens as string literals.
+func readSource(text string, otherLanguage bool) body {
+	b := body{code: commands{own: plain}, strings: commands{own: plain}}
+	r := reader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
+	if valid := r.read([]byte(text)); !valid || otherLanguage {
+		b.code.own = b.code.own.and(dynamicSQL)
 	}
-	b.semicolon()
-	b.own.timed = Timely([]byte(text))
-	return b.body
+	b.code.own.timed = Timely([]byte(text))
+	b.code.called, b.strings.called = nil, nil
+	return b
 }
 
-// reader goes through a text word by word.
+// dynamicSQL is the effect of running SQL that is computed at run time.
+var dynamicSQL = effect{reason: ReasonDynamic, dynamic: true, userCode: true, nextval: true}
+
+// reader analyzes one text: a body, or a string literal in one.
 type reader struct {
-	body
-	text  string
-	pos   int
-	word1 string // the present word
-	word2 string // the one before
-	first bool   // the present word begins a command
-	alone bool   // and that begins the text, or a string in it
-	temp  bool   // a temporary object is being created
+	found         *commands
+	strings       *commands // for the literals in the text
+	otherLanguage bool
+	depth         int  // of literals around the text
+	first         bool // the text may begin with a command
 
-	called map[string]bool // the words so far, and whether they are among the calls
+	src       []byte
+	tokens    []lex.Token
+	temporary bool // the current command creates a temporary object that outlives the transaction
 }
 
-// next goes on to the next word.
-func (r *reader) next() bool {
-	r.word2, r.first = r.word1, r.pos == 0
-	r.alone = r.first
-	for r.pos < len(r.text) {
-		c := r.text[r.pos]
-		if wordByte(c) {
-			break
+// read analyzes src, and reports whether all of it is made of SQL tokens.
+func (r *reader) read(src []byte) (valid bool) {
+	r.src = src
+	r.tokens, valid = tokenize(src)
+	for i, t := range r.tokens {
+		switch t.Kind {
+		case lex.TSemicolon:
+			r.endCommand()
+		case lex.TString:
+			r.readLiteral(i)
+		case lex.TWord:
+			r.readName(i)
+		case lex.TQuoted:
+			if r.readName(i); r.otherLanguage {
+				r.readLiteral(i)
+			}
+		case lex.TUnicode: // its escapes are not decoded, so it may name anything
+			r.note(dynamicSQL)
 		}
-		switch {
-		case c == ';':
-			r.semicolon()
-			r.first, r.alone = true, false
-		case c == '\'', c == '$', c == '"': // a string may be a command of its own
-			r.first, r.alone = true, true
-		case strings.IndexByte(" \t\r\n\f", c) < 0:
-			r.first, r.alone = false, false
-		}
-		r.pos++
 	}
-	switch r.word1 {
-	case "begin", "then", "else", "loop", "atomic", "as", "do":
-		r.first = true
-	}
-	from := r.pos
-	for r.pos < len(r.text) && wordByte(r.text[r.pos]) {
-		r.pos++
-	}
-	r.word1 = r.text[from:r.pos]
-	if from > 0 && r.text[from-1] == '"' && strings.HasPrefix(r.text[r.pos:], `"`) {
-		r.pos++
-	} else {
-		r.word1 = strings.ToLower(r.word1)
-	}
-	return r.word1 != ""
+	r.endCommand()
+	return valid
 }
 
-// word notes what the present word tells.
-func (r *reader) word() {
-	rest := strings.TrimLeft(r.text[r.pos:], " \t\r\n\f")
-	call := strings.HasPrefix(rest, "(")
-	switch {
-	case r.word1 == "set_config" && call:
-		r.note(effect{reason: ReasonSessionState})
-		if !localSetting(rest) {
-			r.sets(changed(firstString(rest)))
+// tokenize returns the tokens of src. It skips bytes that begin no token, as in a fragment of a
+// statement or in another language.
+func tokenize(src []byte) (tokens []lex.Token, valid bool) {
+	from := 0
+	for restarts := 0; restarts < maxRestarts; restarts++ {
+		l := lex.Lexer{Src: src[from:], Conforming: true}
+		t := l.Next()
+		for ; t.Kind != lex.TEnd && t.Kind != lex.TBad; t = l.Next() {
+			t.From, t.To = t.From+int32(from), t.To+int32(from)
+			tokens = append(tokens, t)
 		}
+		if t.Kind == lex.TEnd {
+			return tokens, restarts == 0
+		}
+		tokens = append(tokens, lex.Token{Kind: lex.TBad})
+		from += int(t.From) + 1
+	}
+	return tokens, false
+}
+
+// kind returns the kind of token i; TEnd outside the text.
+func (r *reader) kind(i int) lex.Kind {
+	if i < 0 || i >= len(r.tokens) {
+		return lex.TEnd
+	}
+	return r.tokens[i].Kind
+}
+
+// text returns token i as it is written.
+func (r *reader) text(i int) []byte {
+	if r.kind(i) == lex.TEnd {
+		return nil
+	}
+	return r.src[r.tokens[i].From:r.tokens[i].To]
+}
+
+// name returns the identifier or keyword that token i stands for; "" for any other token.
+func (r *reader) name(i int) string {
+	if k := r.kind(i); k != lex.TWord && k != lex.TQuoted {
+		return ""
+	}
+	return string(lex.Fold(nil, r.text(i)))
+}
+
+func (r *reader) note(e effect) { r.found.own = r.found.own.and(e) }
+
+// readLiteral analyzes the content of string literal i as SQL.
+func (r *reader) readLiteral(i int) {
+	if r.depth == maxNesting {
 		return
-	case r.word1 == "current_setting" && call && custom(firstString(rest)):
-		r.note(effect{reason: ReasonRead, reads: firstString(rest)})
-	case strings.HasPrefix(r.word1, "pg_temp"):
-		r.note(effect{reason: ReasonSessionState, pin: PinTemporary})
-	case r.first && rest != "" && rest != r.text[r.pos:]: // white space behind it
-		r.command(rest)
-	case r.word1 == "temp" || r.word1 == "temporary":
-		switch r.word2 {
-		case "create", "replace", "local", "global", "into":
-			r.temp = true
-		}
-	case r.word1 == "drop" && r.word2 == "commit": // ON COMMIT DROP
-		r.temp = false
-	case r.word1 == "hold" && r.word2 == "with":
-		r.note(effect{reason: ReasonSessionState, pin: PinCursor})
 	}
-	called, known := r.called[r.word1]
+	appended := string(r.text(i-1)) == "||"
+	inner := reader{found: r.strings, strings: r.strings, depth: r.depth + 1, first: !appended}
+	content, _ := unquote(r.text(i))
+	inner.read(content)
+}
+
+// unquote returns the content of a string literal. exact is false if it has escapes that are only
+// approximated: those of one letter become white space, or the character itself.
+func unquote(literal []byte) (content []byte, exact bool) {
+	if literal[0] == '$' {
+		tag := 2 + bytes.IndexByte(literal[1:], '$')
+		return literal[tag : len(literal)-tag], true
+	}
+	quote := literal[len(literal)-1:]
+	prefix := bytes.Index(literal, quote)
+	content = literal[prefix+1 : len(literal)-1]
+	exact = prefix == 0 || bytes.IndexByte(content, '\\') < 0
+	if !exact {
+		content = []byte(escapes.Replace(string(content)))
+	}
+	return bytes.ReplaceAll(content, bytes.Repeat(quote, 2), quote), exact
+}
+
+var escapes = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`, "\t", `\'`, "''")
+
+// readName notes what identifier or keyword i shows.
+func (r *reader) readName(i int) {
+	name, call := r.name(i), r.kind(i+1) == lex.TOpen
+	switch {
+	case name == "set_config" && call:
+		r.readSetConfig(i + 1)
+		return
+	case name == "current_setting" && call:
+		if setting := r.constantArgument(i + 1); custom(setting) {
+			r.note(effect{reason: ReasonRead, reads: setting})
+		}
+	case strings.HasPrefix(name, "pg_temp"):
+		r.note(effect{reason: ReasonSessionState, pin: PinTemporary, temporary: true})
+	case r.kind(i) == lex.TWord:
+		r.readKeyword(i, name)
+	}
+	r.found.addWord(name, call)
+}
+
+func (c *commands) addWord(word string, call bool) {
+	if c.called == nil {
+		c.called = make(map[string]bool)
+	}
+	called, known := c.called[word]
 	if !known {
-		r.words, r.called[r.word1] = append(r.words, r.word1), false
+		c.words = append(c.words, word)
 	}
 	if call && !called {
-		r.calls, r.called[r.word1] = append(r.calls, r.word1), true
+		c.calls = append(c.calls, word)
+	}
+	c.called[word] = called || call
+}
+
+// readKeyword notes what word i shows if it is a keyword.
+func (r *reader) readKeyword(i int, word string) {
+	switch previous := r.name(i - 1); {
+	case word == "execute" && r.kind(i-1) != lex.TDot: // also RETURN QUERY, FOR ... IN and OPEN ... FOR
+		if r.note(dynamicSQL); i == 0 && r.first { // SQL's own EXECUTE: PL/pgSQL begins with a block
+			r.note(effect{reason: ReasonSessionState, prepared: true})
+		}
+	case word == "temp" || word == "temporary":
+		switch previous {
+		case "create", "replace", "local", "global", "into":
+			r.temporary = true
+			r.note(effect{reason: ReasonRead, temporary: true})
+		}
+	case word == "drop" && previous == "commit": // ON COMMIT DROP
+		r.temporary = false
+	case word == "hold" && previous == "with":
+		r.note(effect{reason: ReasonSessionState, pin: PinCursor})
+	case r.beginsCommand(i):
+		r.readCommand(i, word)
 	}
 }
 
-// command notes what a command that begins with the present word leaves.
-func (r *reader) command(rest string) {
-	switch r.word1 {
-	case "set":
-		switch following, _, _ := strings.Cut(strings.ToLower(rest), " "); following {
-		case "local", "transaction", "constraints":
-		default:
-			r.sets(setCommand(rest))
-		}
-	case "reset":
-		r.sets(setCommand(rest))
+// beginsCommand reports whether word i may be the first of a command.
+func (r *reader) beginsCommand(i int) bool {
+	switch r.kind(i + 1) {
+	case lex.TMark, lex.TDot, lex.TComma, lex.TClose, lex.TSemicolon, lex.TOpen, lex.TOpenBracket, lex.TCast:
+		return false // it is a variable, a column or a function
+	}
+	if string(r.text(i+1)) == "=" {
+		return false
+	}
+	switch r.name(i - 1) {
+	case "begin", "then", "else", "loop", "atomic", "as", "do":
+		return true
+	}
+	return i == 0 && r.first || r.kind(i-1) == lex.TSemicolon
+}
+
+// readCommand notes what the command that begins with word i leaves in the session.
+func (r *reader) readCommand(i int, word string) {
+	switch word {
+	case "set", "reset":
+		r.readSet(i + 1)
 	case "prepare":
 		r.note(effect{reason: ReasonSessionState, pin: PinPrepared, prepared: true})
-	case "execute": // elsewhere it is PL/pgSQL's own
-		r.note(effect{reason: ReasonRead, nextval: true})
-		if r.alone {
-			r.note(effect{reason: ReasonSessionState, prepared: true})
-		}
 	case "deallocate":
 		r.note(effect{reason: ReasonSessionState, frees: PinPrepared, prepared: true})
 	case "discard":
@@ -142,67 +259,27 @@ func (r *reader) command(rest string) {
 	case "listen":
 		r.note(effect{reason: ReasonSessionState, pin: PinListen})
 	case "load":
-		r.note(effect{reason: ReasonSessionState, pin: PinLibrary})
+		if r.kind(i+1) != lex.TWord { // else it is a column, as in THEN load END
+			r.note(effect{reason: ReasonSessionState, pin: PinLibrary})
+		}
 	case "create", "alter", "drop":
-		following := strings.Fields(strings.ToLower(rest[:min(len(rest), 60)]))
-		temporary := slices.ContainsFunc(following[:min(len(following), 4)], func(s string) bool {
-			return s == "temp" || s == "temporary"
-		})
-		r.note(effect{reason: ReasonUtility, schema: !temporary, defaults: r.word1 == "alter" && ofLogins(following)})
-		if r.word1 == "drop" {
+		temporary := false
+		for j := i + 1; j <= i+4; j++ {
+			temporary = temporary || r.name(j) == "temp" || r.name(j) == "temporary"
+		}
+		object := r.name(i + 1)
+		defaults := word == "alter" && (object == "role" || object == "user" || object == "database")
+		r.note(effect{reason: ReasonUtility, schema: !temporary, defaults: defaults})
+		if word == "drop" {
 			r.note(effect{reason: ReasonUtility, frees: PinTemporary})
 		}
 	}
 }
 
-// ofLogins reports whether ALTER with these words may change what sessions begin
-// with.
-func ofLogins(words []string) bool {
-	return len(words) > 0 && (words[0] == "role" || words[0] == "user" || words[0] == "database")
-}
-
-// sets notes that a setting is changed, or one that cannot be told.
-func (r *reader) sets(names string, ok bool) {
-	if !ok {
-		r.note(effect{reason: ReasonSessionState, pin: PinSetting})
-		return
-	}
-	r.note(effect{reason: ReasonSessionState, sets: names})
-}
-
-// semicolon ends a command: a temporary object not dropped by then stays.
-func (r *reader) semicolon() {
-	if r.temp {
+// endCommand notes a temporary object that the command has not dropped with ON COMMIT DROP.
+func (r *reader) endCommand() {
+	if r.temporary {
 		r.note(effect{reason: ReasonSessionState, pin: PinTemporary})
 	}
-	r.temp = false
-}
-
-func (r *reader) note(e effect) { r.own = r.own.and(e) }
-
-// localSetting reports whether the last argument of the call whose parenthesis
-// begins text is the word true.
-func localSetting(text string) bool {
-	depth, last := 0, 0
-	for i := range len(text) {
-		switch text[i] {
-		case '(':
-			depth++
-		case ',':
-			if depth == 1 {
-				last = i
-			}
-		case ')':
-			if depth--; depth == 0 {
-				return last > 0 && strings.EqualFold(strings.TrimSpace(text[last+1:i]), "true")
-			}
-		}
-	}
-	return false
-}
-
-// wordByte reports whether c may be part of a word. A dollar sign may not: it
-// separates a text from its quotes.
-func wordByte(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_' || c >= 0x80
+	r.temporary = false
 }

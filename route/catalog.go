@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"unicode"
 )
 
@@ -39,6 +40,13 @@ type Catalog struct {
 	asked     map[string]struct{} // the names whose relations are known; nil: all are
 	tables    Tables              // of the others, those that may be read
 	known     *known              // what it has told of texts
+
+	id           uint64
+	odd          bool     // the conversion of some type may write, or leave something in the session
+	codeInTypes  bool     // a domain or a cast has user code, which any write may run
+	implicitCode bool     // an implicit cast or an operator class has user code, which any statement may run
+	libraryTypes bool     // see HasLibraryTypes
+	settings     []string // see CustomSettings
 }
 
 // bare is the Catalog that stands in while there is none.
@@ -58,8 +66,11 @@ var bare = func() *Catalog {
 	return c
 }()
 
+var lastCatalogID atomic.Uint64
+
 func newCatalog() *Catalog {
 	return &Catalog{
+		id: lastCatalogID.Add(1),
 		functions: make(map[string]effect),
 		relations: make(map[string]effect),
 		operators: make(map[string]effect),
@@ -82,6 +93,21 @@ func (c *Catalog) Clone() *Catalog {
 	return &clone
 }
 
+// ID identifies the content of a Catalog without keeping it in memory. It is 0 for nil.
+func (c *Catalog) ID() uint64 {
+	if c == nil {
+		return 0
+	}
+	return c.id
+}
+
+// CustomSettings returns the custom settings that functions, views, policies and defaults read or set
+// by a constant name. The caller must not modify the result.
+func (c *Catalog) CustomSettings() []string { return c.settings }
+
+// HasLibraryTypes reports whether an extension defines a type in a loadable library.
+func (c *Catalog) HasLibraryTypes() bool { return c.libraryTypes }
+
 // Builtin returns what of c holds whatever is defined: what PostgreSQL's own
 // functions do. It knows no relation and no function of a user's.
 func (c *Catalog) Builtin() *Catalog { return c.builtin }
@@ -95,7 +121,7 @@ func (c *Catalog) Native() bool { return c.native }
 func (c *Catalog) Held() bool { return c.held }
 
 // unclear is the effect of what could not be read.
-var unclear = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true}
+var unclear = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true}
 
 // Columns of CatalogQuery. What the others hold depends on what.
 const (
@@ -192,7 +218,7 @@ func (b *builder) read(row []string) error {
 		return nil
 	}
 	switch row[what] {
-	case "function": // mark: provolatile; detail: b(uiltin), d(ot), c (in C, may keep anything), h(eld); text: source
+	case "function": // mark: provolatile; detail: b(uiltin), d(ot), c (in C, may keep anything), h(eld), o(ther language); text: source
 		b.function(row)
 	case "keyword": // of the server; a word that is not known here may do anything
 		if e, ok := grammar[row[name]]; ok {
@@ -204,22 +230,23 @@ func (b *builder) read(row []string) error {
 		e := plain
 		e.nextval = row[detail] != ""
 		if row[mark] != "" {
-			e.reason = ReasonRelation
+			e.reason, e.unreplicated = ReasonRelation, row[mark] != "foreign"
 		}
 		b.join(b.relations, row[name], e)
 	case "view", "policy", "domain": // text: a query
 		body := readBody(row[text])
-		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.own.timed})
+		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.code.own.timed})
 		if row[what] == "view" { // it may be written through
 			b.fired = append(b.fired, source{row[name], body})
 		}
 	case "operator": // mark: provolatile; detail: its function unless in C; text: why it needs no token
 		b.join(b.operators, row[name], marked(row[mark], ReasonOperator))
 		b.links = append(b.links, row)
-	case "type": // detail: b(uiltin)
+	case "type": // detail: b(uiltin), l(ibrary)
+		b.libraryTypes = b.libraryTypes || row[detail] == "l"
 		b.names[row[name]] = b.names[row[name]] || row[detail] == "b"
 	case "fires": // text: what runs
-		b.fired = append(b.fired, source{row[name], readBody(row[text])})
+		b.fired = append(b.fired, source{row[name], readBody(strings.TrimPrefix(row[text], "CREATE RULE "))})
 	case "held":
 		b.Catalog.held = true
 	case "inherits", "cascades", "uses", "signature", "cast", "support":
@@ -261,9 +288,11 @@ func (b *builder) function(row []string) {
 		e = e.and(unclear)
 	}
 	e.nextval = e.nextval || !builtin && row[text] == "" && row[mark] == "v" // in C
+	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
+	e.userCode = e.userCode || !builtin && (row[mark] == "v" || strings.TrimSpace(row[text]) != "")
 	b.join(b.functions, row[name], e)
 	if row[text] != "" {
-		b.bodies = append(b.bodies, source{row[name], readBody(row[text])})
+		b.bodies = append(b.bodies, source{row[name], readSource(row[text], strings.Contains(row[detail], "o"))})
 	}
 	if strings.Contains(row[detail], "d") {
 		b.byDot[row[name]] = true
@@ -308,7 +337,8 @@ func (b *builder) pass() {
 	for _, source := range b.fired {
 		b.leaves(source.name, b.effectOf(source.body))
 	}
-	if len(b.types) > 0 {
+	b.noteTypes()
+	if b.odd {
 		for _, name := range populating {
 			b.join(b.functions, name, effect{reason: ReasonType})
 		}
@@ -324,6 +354,7 @@ func (b *builder) pass() {
 		e := effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.timely,
+			userCode: class.RunsUserCode(), dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 		}
 		if row[what] == "domain" {
 			e.timed = false // said of no type
@@ -334,6 +365,15 @@ func (b *builder) pass() {
 	}
 	for _, row := range b.links {
 		b.link(row)
+	}
+}
+
+// noteTypes records whether the conversion of any type has an effect.
+func (b *builder) noteTypes() {
+	for _, e := range b.types {
+		b.codeInTypes = b.codeInTypes || e.userCode
+		e.userCode = false
+		b.odd = b.odd || e != plain
 	}
 }
 
@@ -356,23 +396,31 @@ func (b *builder) bad(table map[string]effect, name string, e effect, r Reason) 
 
 // leaves notes what writing a relation leaves behind.
 func (b *builder) leaves(relation string, e effect) {
-	e.reason, e.timed = ReasonRead, false // what is written is on the leader
+	e.reason, e.timed, e.unreplicated = ReasonRead, false, false // what is written is on the leader
 	if e != plain {
 		b.join(b.fires, relation, e)
 	}
 }
 
-// effectOf is what a function does by the words of its source.
+// effectOf returns what a function does according to its source.
 func (c *Catalog) effectOf(body body) effect {
-	e := body.own
-	for _, call := range body.calls {
+	e := c.effectOfCommands(&body.code)
+	if e.dynamic {
+		e = e.and(c.effectOfCommands(&body.strings))
+	}
+	return e
+}
+
+func (c *Catalog) effectOfCommands(found *commands) effect {
+	e := found.own
+	for _, call := range found.calls {
 		if called, ok := c.functions[call]; ok {
 			called.arg = argNone
 			e = e.and(called)
 		}
 	}
-	for _, word := range body.words {
-		if r, ok := c.relations[word]; ok && (r.reason != ReasonRead || r.nextval || r.timed) {
+	for _, word := range found.words {
+		if r, ok := c.relations[word]; ok && (r.reason != ReasonRead || r.nextval || r.timed || r.userCode) {
 			e = e.and(r)
 		}
 		if len(c.fires) > 0 {
@@ -404,13 +452,16 @@ func (b *builder) link(row []string) {
 		if row[text] == "i" && e.reason != ReasonRead {
 			b.suspects(ReasonType)
 		}
+		b.implicitCode = b.implicitCode || row[text] == "i" && e.userCode
 	case "operator":
 		e := b.functions[row[detail]].orPlain()
 		b.bad(b.operators, row[name], e, ReasonOperator)
 		if row[text] != "" && b.operators[row[name]].reason != ReasonRead {
 			b.suspects(ReasonOperator)
 		}
+		b.implicitCode = b.implicitCode || row[text] != "" && e.userCode
 	case "support": // of an index: called to sort, group and compare
+		b.implicitCode = true
 		if b.functions[row[name]].orPlain().reason != ReasonRead {
 			b.suspects(ReasonOperator)
 		}
@@ -438,8 +489,19 @@ func (b *builder) suspects(r Reason) {
 func (b *builder) finish() {
 	b.operators["!="] = b.operators["<>"] // the scanner makes one of them
 	for name := range b.byDot {
-		if e := b.functions[name]; e.reason != ReasonRead || e.timed {
+		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode {
 			b.columns[name] = e
 		}
 	}
+	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.fires} {
+		for _, e := range table {
+			for name := range strings.FieldsSeq(e.reads + " " + e.sets) {
+				if custom(name) {
+					b.settings = append(b.settings, name)
+				}
+			}
+		}
+	}
+	slices.Sort(b.settings)
+	b.settings = slices.Clone(slices.Compact(b.settings))
 }

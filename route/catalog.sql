@@ -6,12 +6,12 @@ WITH named AS (
   FROM pg_catalog.pg_namespace
   WHERE nspname !~ '^pg_(temp|toast)'
 ), routine AS NOT MATERIALIZED (
-  SELECT p.*, n.builtin, p.prolang IN (12, 13) AS compiled -- internal and c (pg_language.dat)
+  SELECT p.*, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled -- internal and c (pg_language.dat)
   FROM pg_catalog.pg_proc p
   JOIN named n ON n.oid = p.pronamespace
 ), made AS (
   SELECT a.aggfnoid, max(p.provolatile::text) AS mark,
-         string_agg(p.proname || '()', ' ') FILTER (WHERE NOT p.compiled) AS text
+         string_agg(pg_catalog.quote_ident(p.proname) || '()', ' ') FILTER (WHERE NOT p.compiled) AS text
   FROM pg_catalog.pg_aggregate a
   CROSS JOIN LATERAL unnest(ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn,
     a.aggdeserialfn, a.aggmtransfn, a.aggminvtransfn, a.aggmfinalfn]::oid[]) AS part

@@ -8,7 +8,9 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
           THEN 'd' ELSE '' END
        || CASE WHEN p.compiled AND NOT p.builtin AND p.provolatile = 'v' AND x.extname IS NULL
           THEN 'c' ELSE '' END
-       || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END AS detail,
+       || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
+       || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))
+          THEN '' ELSE 'o' END AS detail,
        CASE WHEN p.builtin THEN '' ELSE
          CASE WHEN p.compiled OR p.prokind = 'a' THEN '' ELSE p.prosrc END
          || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN ''
@@ -34,9 +36,16 @@ FROM pg_catalog.pg_constraint c
 JOIN pg_catalog.pg_type t ON t.oid = c.contypid
 JOIN named n ON n.oid = t.typnamespace
 WHERE c.contypid > 0 AND c.contype = 'c' AND NOT n.builtin
+-- Defaults of domains.
+UNION ALL
+SELECT 'domain', t.typname::text, '', '', 'SELECT ' || t.typdefault
+FROM pg_catalog.pg_type t
+JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.objid = t.oid
+  AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid NOT IN (t.typoutput, t.typsend, t.typanalyze)
+WHERE t.typtype = 'd' AND t.typdefault IS NOT NULL
 -- What runs when definitions change.
 UNION ALL
-SELECT 'fires', '', '', '', p.proname || '()'
+SELECT 'fires', '', '', '', pg_catalog.quote_ident(p.proname) || '()'
 FROM pg_catalog.pg_event_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.evtfoid
 WHERE t.evtenabled <> 'D'
 -- Operators. Those in the grammar itself (IN, LIKE, BETWEEN ...) and those that
@@ -56,7 +65,8 @@ FROM pg_catalog.pg_amproc a JOIN routine p ON p.oid = a.amproc
 WHERE NOT p.compiled
 -- Types: their names, conversions by name, and what is made of what.
 UNION ALL
-SELECT DISTINCT 'type', t.typname::text, '', CASE WHEN n.builtin THEN 'b' ELSE '' END, ''
+SELECT DISTINCT 'type', t.typname::text, '', CASE WHEN n.builtin THEN 'b'
+       WHEN t.typtype = 'b' AND (SELECT p.prolang = 13 FROM pg_catalog.pg_proc p WHERE p.oid = t.typinput) THEN 'l' ELSE '' END, ''
 FROM pg_catalog.pg_type t JOIN named n ON n.oid = t.typnamespace
 WHERE t.typtype <> 'c' AND t.typcategory <> 'A'
 UNION ALL

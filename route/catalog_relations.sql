@@ -26,7 +26,7 @@ WHERE p.polcmd IN ('r', '*') AND p.polqual IS NOT NULL
 -- What runs when a relation is written: triggers, rules, defaults and checks, and
 -- what foreign keys and views hand on.
 UNION ALL
-SELECT 'fires', c.relname::text, '', '', p.proname || '()'
+SELECT 'fires', c.relname::text, '', '', pg_catalog.quote_ident(p.proname) || '()'
 FROM pg_catalog.pg_trigger t
 JOIN relation c ON c.oid = t.tgrelid
 JOIN pg_catalog.pg_proc p ON p.oid = t.tgfoid
@@ -45,6 +45,25 @@ SELECT 'fires', c.relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END
        CASE WHEN h.oid IS NULL THEN coalesce(pg_catalog.pg_get_expr(k.conbin, k.conrelid), '') ELSE '' END
 FROM pg_catalog.pg_constraint k JOIN relation c ON c.oid = k.conrelid LEFT JOIN held h ON h.oid = k.conrelid
 WHERE k.contype = 'c'
+-- The policies that apply to writes.
+UNION ALL
+SELECT 'fires', c.relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END, '',
+       CASE WHEN h.oid IS NULL THEN pg_catalog.concat_ws(' ', pg_catalog.pg_get_expr(p.polqual, p.polrelid),
+         pg_catalog.pg_get_expr(p.polwithcheck, p.polrelid)) ELSE '' END
+FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN held h ON h.oid = p.polrelid
+WHERE p.polcmd <> 'r'
+-- Functions in index expressions and predicates, partition keys and WHEN conditions of triggers.
+UNION ALL
+SELECT DISTINCT 'fires', c.relname::text, '', '', pg_catalog.quote_ident(p.proname) || '()'
+FROM (SELECT indrelid AS relid, 'pg_catalog.pg_class'::pg_catalog.regclass AS classid, indexrelid AS objid
+      FROM pg_catalog.pg_index WHERE indexprs IS NOT NULL OR indpred IS NOT NULL
+      UNION ALL
+      SELECT partrelid, 'pg_catalog.pg_class'::pg_catalog.regclass, partrelid FROM pg_catalog.pg_partitioned_table
+      UNION ALL
+      SELECT tgrelid, 'pg_catalog.pg_trigger'::pg_catalog.regclass, oid FROM pg_catalog.pg_trigger WHERE tgqual IS NOT NULL) e
+JOIN relation c ON c.oid = e.relid
+JOIN pg_catalog.pg_depend d ON d.classid = e.classid AND d.objid = e.objid AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass
+JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid
 UNION ALL
 SELECT DISTINCT 'cascades', child.relname::text, '', parent.relname::text, ''
 FROM relation parent

@@ -196,6 +196,20 @@ type Class struct {
 	// zero byte in front of each: it may leave anything.
 	Unseen string
 
+	// UserCode says that it may run code other than PostgreSQL's own: a function, a trigger, a DO
+	// block. RunsUserCode also covers statements that were not understood.
+	UserCode bool
+	// Dynamic says that it may run SQL that is computed at run time. Only the server can tell what
+	// that has left in the session.
+	Dynamic bool
+	// Temporary says that it may create a temporary object, if only until the end of the transaction.
+	Temporary bool
+	// Unreplicated says that it may read a sequence or an unlogged table, whose content on a
+	// follower is not the leader's.
+	Unreplicated bool
+	// Ends says that one of several statements may end the transaction: see MayEndTransaction.
+	Ends bool
+
 	At int // where in the text the token begins that gave the reason
 
 	// Name is, of a string with one statement, the variable of Own (without "lsnproxy."),
@@ -211,6 +225,24 @@ func (c *Class) Made() string {
 		return ""
 	}
 	return c.Name
+}
+
+// RunsUserCode reports whether the statement may run code that is not proven to leave the server
+// session unchanged. It depends on which functions and triggers exist, not on their bodies.
+func (c *Class) RunsUserCode() bool {
+	return c.UserCode || c.Reason == ReasonUnreadable || c.Unseen != ""
+}
+
+// MayEndTransaction reports whether the statement may end a transaction or roll back to a
+// savepoint. No other statement runs in a failed transaction.
+func (c *Class) MayEndTransaction() bool {
+	switch c.Reason {
+	case ReasonUnreadable, ReasonSavepoint:
+		return true
+	case ReasonTransaction:
+		return c.Kind != Begin && c.Kind != BeginReadOnly
+	}
+	return c.Ends
 }
 
 // Unknown reports whether a function is called that the catalog does not know: it

@@ -95,7 +95,7 @@ func (w *walker) unreadable() Class {
 // statement reads one statement, as far as its semicolon or the end.
 func (w *walker) statement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, At: int(w.cur.From)}
-	w.target, w.anywhere = false, false
+	w.target, w.anywhere, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
 	w.fires, w.runs = effect{}, false
 	w.frames[0] = frame{fresh: true}
@@ -113,6 +113,12 @@ func (w *walker) statement() Class {
 	if w.class.Kind != Write {
 		return w.class
 	}
+	if w.dynamic {
+		w.readDynamicArguments(first)
+	}
+	if !w.class.Bare && w.mayEvaluate() {
+		w.class.UserCode = w.class.UserCode || w.cat.implicitCode || w.class.Reason == ReasonUtility
+	}
 	switch w.class.Reason {
 	case ReasonRead:
 	case ReasonUtility:
@@ -127,6 +133,24 @@ func (w *walker) statement() Class {
 		}
 	}
 	return w.class
+}
+
+// mayEvaluate reports whether the statement may evaluate expressions.
+func (w *walker) mayEvaluate() bool {
+	switch w.class.Reason {
+	case ReasonTransaction, ReasonSavepoint, ReasonSetting:
+		return false
+	}
+	return true
+}
+
+// readDynamicArguments analyzes the string literals of a statement that calls a function with
+// dynamic SQL, since that function may run them. They are also data, so they never pin the session:
+// the server is asked instead.
+func (w *walker) readDynamicArguments(first lex.Token) {
+	w.literal = true
+	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.own
+	w.apply(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
 }
 
 // command reads the words that say which statement it is. What it leaves unread
@@ -204,7 +228,7 @@ func (w *walker) explain() {
 		w.fail(ReasonDML)
 	case lex.WExecute:
 		w.fail(ReasonSessionState)
-		w.class.Prepared, w.class.Nextval = PreparedAny, true
+		w.class.Prepared, w.class.Nextval, w.class.UserCode = PreparedAny, true, true
 	case lex.WDeclare:
 		w.fail(ReasonSessionState)
 	case lex.WCreate:
@@ -313,6 +337,7 @@ func (w *walker) definition() {
 		w.defaults()
 	}
 	temporary := create && (w.cur.Word == lex.WTemp || w.cur.Word == lex.WTemporary)
+	w.class.Temporary = temporary
 	for ; !w.atEnd(); w.step() {
 		switch {
 		case w.cur.Word == lex.WAtomic && w.prev.Word == lex.WBegin:
@@ -403,15 +428,24 @@ func (w *walker) defaults() {
 // do reads an anonymous block; its text is a string.
 func (w *walker) do() {
 	w.fail(ReasonUtility)
+	var source string
+	otherLanguage := false
 	for w.advance(); !w.atEnd(); w.step() {
-		if w.cur.Kind == lex.TString {
-			body := readBody(string(w.text(w.cur)))
-			for _, word := range body.words {
-				w.unseen([]byte(word))
+		switch text := w.text(w.cur); {
+		case w.prev.Kind == lex.TWord && bytes.EqualFold(w.text(w.prev), []byte("language")):
+			otherLanguage = !bytes.EqualFold(bytes.Trim(text, `"'`), []byte("plpgsql"))
+		case w.cur.Kind == lex.TString:
+			content, exact := unquote(text)
+			if source = string(content); !exact {
+				w.apply(dynamicSQL)
 			}
-			e := w.cat.effectOf(body)
-			w.apply(e)
-			w.class.Nextval = w.class.Nextval || e.nextval
 		}
 	}
+	body := readSource(source, otherLanguage)
+	for _, word := range body.allWords() {
+		w.unseen([]byte(word))
+	}
+	e := w.cat.effectOf(body)
+	w.apply(e)
+	w.class.Nextval = w.class.Nextval || e.nextval
 }

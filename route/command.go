@@ -76,7 +76,7 @@ func (w *walker) sessionCommand() {
 	case lex.WExecute:
 		w.advance()
 		w.prepared(PreparedExecute)
-		w.class.Nextval = true
+		w.class.Nextval, w.class.UserCode = true, true
 	case lex.WDeclare:
 		w.class.Reason, w.class.Opens = ReasonCursor, true
 		for ; w.cur.Word != lex.WFor && !w.atEnd(); w.advance() {

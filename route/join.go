@@ -25,6 +25,12 @@ func Join(a, b Class) Class {
 		Timed:    a.Timed || b.Timed,
 		Nextval:  a.Nextval || b.Nextval,
 
+		UserCode:     a.RunsUserCode() || b.RunsUserCode(),
+		Dynamic:      a.Dynamic || b.Dynamic,
+		Temporary:    a.Temporary || b.Temporary,
+		Unreplicated: a.Unreplicated || b.Unreplicated,
+		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
+
 		// Of these there is nothing left as soon as one of the two is something else.
 		Bare:   a.Bare && b.Bare,
 		Listen: a.Listen && b.Listen,

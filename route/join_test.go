@@ -62,6 +62,7 @@ func TestJoinOfSome(t *testing.T) {
 		{"where the second of three began", Class{At: 9, Multi: true}, Class{At: 20}, Class{At: 9}},
 	} {
 		c.want.Kind, c.want.Reason, c.want.Multi = Write, ReasonMultiple, true
+		c.want.UserCode, c.want.Ends = true, true // a zero Reason is a statement that was not understood
 		if got := Join(c.a, c.b); got != c.want {
 			t.Errorf("%s: %+v, not %+v", c.name, got, c.want)
 		}

@@ -23,6 +23,7 @@ func (w *walker) identifier(f *frame) {
 			w.unseen(w.fold(w.cur))
 		}
 		w.class.Nextval = w.class.Nextval || !ok || e.nextval
+		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.codeInTypes
 		return // a parenthesis begins its columns
 	}
 	switch f.state {
@@ -119,6 +120,7 @@ func (w *walker) call(f *frame) {
 	case ok:
 		w.apply(e)
 		w.class.Nextval = w.class.Nextval || e.nextval
+		w.dynamic = w.dynamic || e.dynamic
 	case w.syntax(f):
 		return
 	default:
@@ -223,6 +225,10 @@ func (w *walker) apply(e effect) {
 	}
 	w.class.Defaults = w.class.Defaults || e.defaults
 	w.class.Signals = w.class.Signals || e.signals
+	w.class.UserCode = w.class.UserCode || e.userCode
+	w.class.Dynamic = w.class.Dynamic || e.dynamic
+	w.class.Temporary = w.class.Temporary || e.temporary
+	w.class.Unreplicated = w.class.Unreplicated || e.unreplicated
 	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
 }
 

@@ -22,6 +22,11 @@ type effect struct {
 	reads    string // Class.Reads
 	defaults bool   // Class.Defaults
 	signals  bool   // Class.Signals
+
+	userCode     bool // Class.UserCode
+	dynamic      bool // Class.Dynamic
+	temporary    bool // Class.Temporary
+	unreplicated bool // Class.Unreplicated
 }
 
 // argRule says that the effect of a call depends on its arguments.
@@ -52,6 +57,10 @@ func (e effect) and(o effect) effect {
 	e.timed = e.timed || o.timed
 	e.defaults = e.defaults || o.defaults
 	e.signals = e.signals || o.signals
+	e.userCode = e.userCode || o.userCode
+	e.dynamic = e.dynamic || o.dynamic
+	e.temporary = e.temporary || o.temporary
+	e.unreplicated = e.unreplicated || o.unreplicated
 	e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
 	return e
 }
@@ -87,7 +96,10 @@ var specials = expand(map[effect]string{
 		pg_timezone_names pg_timezone_abbrevs pg_timezone_abbrevs_abbrevs pg_timezone_abbrevs_zone
 		pg_tablespace_location pg_walfile_name pg_walfile_name_offset pg_get_wait_events
 		pg_get_loaded_modules pg_numa_available unicode_version icu_unicode_version
-		pg_get_sequence_data pg_sequence_read_tuple postgres_fdw_get_connections`,
+		postgres_fdw_get_connections`,
+	// The state of a sequence, which a follower has only approximately.
+	{reason: ReasonNodeSpecific, unreplicated: true}: `pg_get_sequence_data pg_sequence_read_tuple`,
+	{reason: ReasonVolatile, unreplicated: true}:     `pg_sequence_last_value`,
 
 	// What the server's session remembers.
 	{reason: ReasonSessionState}: `pg_cursor pg_listening_channels
@@ -114,7 +126,7 @@ var specials = expand(map[effect]string{
 
 	// They run queries, or read relations, that are named in their arguments,
 	// under a mark that promises more than the text does.
-	{reason: ReasonDynamic}: `table_to_xml table_to_xmlschema table_to_xml_and_xmlschema
+	{reason: ReasonDynamic, dynamic: true, userCode: true}: `table_to_xml table_to_xmlschema table_to_xml_and_xmlschema
 		schema_to_xml schema_to_xmlschema schema_to_xml_and_xmlschema
 		database_to_xml database_to_xmlschema database_to_xml_and_xmlschema
 		query_to_xml query_to_xmlschema query_to_xml_and_xmlschema cursor_to_xml cursor_to_xmlschema

@@ -68,7 +68,7 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 
 // Odd reports whether there are types whose conversion is not harmless. What is made of them, and
 // be it the row of a table, only a Catalog of everything knows.
-func (c *Catalog) Odd() bool { return len(c.types) > 0 }
+func (c *Catalog) Odd() bool { return c.odd }
 
 // mentioned are the names that may be those of relations, and were not asked for.
 func (b *builder) mentioned() (names []string) {
@@ -81,7 +81,7 @@ func (b *builder) mentioned() (names []string) {
 	}
 	for _, list := range [][]source{b.bodies, b.fired} {
 		for _, source := range list {
-			for _, word := range source.words {
+			for _, word := range source.allWords() {
 				mention(word)
 			}
 		}

@@ -32,6 +32,7 @@ type walker struct {
 	arg      argRule // of that call
 	tail     tail    // what the parenthesis closed last was
 	atomic   int     // inside BEGIN ATOMIC ... END: open ENDs
+	dynamic  bool    // a function that runs dynamic SQL is called
 	literal  bool    // what a literal says has counted
 	name     [lex.MaxName]byte
 }
@@ -96,12 +97,19 @@ func (w *walker) frame() *frame { return &w.frames[min(w.depth, maxDepth-1)] }
 func (w *walker) fail(r Reason) { w.failAt(w.cur, r) }
 
 func (w *walker) failAt(t lex.Token, r Reason) {
+	switch r {
+	case ReasonUnreadable, ReasonUnknownFunction, ReasonUnknownRelation:
+		w.class.UserCode = true
+	}
 	if w.class.Reason == ReasonRead {
 		w.class.Reason, w.class.At = r, int(t.From)
 	}
 }
 
-func (w *walker) pin(p Pin) { w.class.Pin |= p }
+func (w *walker) pin(p Pin) {
+	w.class.Pin |= p
+	w.class.Temporary = w.class.Temporary || p&PinTemporary != 0
+}
 
 // atEnd reports whether the statement ends before the present token.
 func (w *walker) atEnd() bool {
@@ -167,9 +175,11 @@ func (w *walker) step() {
 }
 
 func (w *walker) operator() {
-	if w.cat.operators[string(w.text(w.cur))].reason != ReasonRead {
+	e, known := w.cat.operators[string(w.text(w.cur))]
+	if e.reason != ReasonRead {
 		w.fail(ReasonOperator)
 	}
+	w.class.UserCode = w.class.UserCode || e.userCode || !known
 }
 
 // text is what a token says. If it is a literal that is asked, the class depends on it (see known).

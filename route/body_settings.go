@@ -1,0 +1,109 @@
+package route
+
+import (
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// readSet notes the setting that SET or RESET changes. Token i follows the command's first word.
+func (r *reader) readSet(i int) {
+	if r.name(i) == "session" && r.kind(i+1) != lex.TDot {
+		switch i++; r.name(i) {
+		case "authorization":
+			r.noteSets(changed("session_authorization"))
+			return
+		case "characteristics":
+			r.noteSets(characteristics, true)
+			return
+		}
+	}
+	name := r.dottedName(i)
+	switch name {
+	case "local", "transaction", "constraints":
+		return
+	case "time":
+		name = "timezone"
+	case "names":
+		name = "client_encoding"
+	case "schema":
+		name = "search_path"
+	case "xml":
+		name = "xmloption"
+	}
+	r.noteSets(changed(name))
+}
+
+// dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
+// if the rest of the name may be computed, as in 'SET app.' || key and 'SET app.user_%s'.
+func (r *reader) dottedName(i int) string {
+	name := r.name(i)
+	for ; r.kind(i+1) == lex.TDot; i += 2 {
+		if r.name(i+2) == "" {
+			return ""
+		}
+		name += "." + r.name(i+2)
+	}
+	if r.depth > 0 && strings.Contains(name, ".") {
+		if rest := r.src[r.tokens[i].To:]; len(rest) == 0 && r.name(0) == "set" || len(rest) > 0 && rest[0] == '%' {
+			return ""
+		}
+	}
+	return strings.ToLower(name)
+}
+
+// readSetConfig notes the setting that set_config changes. Token open begins its arguments.
+func (r *reader) readSetConfig(open int) {
+	r.note(effect{reason: ReasonSessionState})
+	if !r.lastArgumentIsTrue(open) {
+		r.noteSets(changed(r.constantArgument(open)))
+	}
+}
+
+// noteSets notes that settings are changed. If ok is false they cannot be carried to another
+// connection, and the session is pinned.
+func (r *reader) noteSets(names string, ok bool) {
+	if !ok {
+		r.note(effect{reason: ReasonSessionState, pin: PinSetting})
+		return
+	}
+	r.note(effect{reason: ReasonSessionState, sets: names})
+}
+
+// constantArgument returns the first argument of a call in lower case, if it is one string literal
+// with at most a cast; otherwise "". Token open begins the arguments.
+func (r *reader) constantArgument(open int) string {
+	end := open + 2
+	if r.kind(end) == lex.TCast {
+		end += 2
+	}
+	if r.kind(open+1) != lex.TString || r.kind(end) != lex.TComma && r.kind(end) != lex.TClose {
+		return ""
+	}
+	content, exact := unquote(r.text(open + 1))
+	if !exact {
+		return ""
+	}
+	return strings.ToLower(string(content))
+}
+
+// maxArgumentTokens bounds the search for the end of a call, so that nested calls do not take
+// quadratic time.
+const maxArgumentTokens = 1000
+
+// lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. Token open
+// begins the arguments.
+func (r *reader) lastArgumentIsTrue(open int) bool {
+	depth := 0
+	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {
+		switch r.kind(i) {
+		case lex.TOpen:
+			depth++
+		case lex.TClose:
+			if depth--; depth == 0 {
+				return r.tokens[i-1].Word == lex.WTrue && r.kind(i-2) == lex.TComma
+			}
+		}
+	}
+	return false
+}
