@@ -28,6 +28,7 @@ type Conn struct {
 	Params    map[string]string // as the server reported them when the connection was opened
 	Others    map[string]string // what it was asked for then: see Default; not of a replication connection
 	Triggered map[string]string // what triggers have set at the login, where there may be such: RESET does not bring it back
+	Notices   []byte            // the NoticeResponse messages of the login
 	Dialed    topology.Instant  // before the server was asked for the connection
 	Opened    topology.Instant  // not before the server accepted the login
 	Floor     lsn.Position      // a position this very connection has reported

@@ -58,6 +58,7 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 		_ = h.Close()
 		return nil, err
 	}
+	c.Notices = h.Notices
 	c.Params, c.Opened, c.Born = h.Reported, topology.Now(), time.Now()
 	if c.fd, c.tls, err = h.Take(); err != nil {
 		return nil, err

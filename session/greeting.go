@@ -15,6 +15,7 @@ import (
 // their sessions begin with.
 type greeting struct {
 	reported []string // the parameters that servers report, as they write them
+	notices  []byte   // the server's warnings at the login, as messages
 	dialect  dialect
 	settings *backend.Settings
 
@@ -27,7 +28,7 @@ type opening struct {
 	settings *backend.Settings
 	dialect  dialect
 	meaning  string // of the settings, for statements
-	told     []byte // ParameterStatus of all that servers report
+	told     []byte // the notices, and ParameterStatus of all that servers report
 }
 
 // greetingOf makes a greeting of what a server has reported.
@@ -87,6 +88,7 @@ func (s *session) greet(a *account) (*greeting, error) {
 			return errAnswer
 		}
 		g, dialed = greetingOf(c.Params), c.Dialed
+		g.notices = c.Notices
 		g.settings.Others, g.settings.Values = c.Others, c.Triggered
 		for name := range c.Triggered {
 			if _, reported := g.settings.Begun[name]; reported {
@@ -130,7 +132,7 @@ func (g *greeting) with(brought map[string]string) *opening {
 	if o := g.openings[key]; o != nil {
 		return o
 	}
-	o := &opening{settings: g.settingsWith(brought), dialect: g.dialect}
+	o := &opening{settings: g.settingsWith(brought), dialect: g.dialect, told: slices.Clone(g.notices)}
 	o.meaning = meaningOf(o.settings)
 	for name, value := range brought {
 		o.dialect.note(name, value)

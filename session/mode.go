@@ -74,9 +74,7 @@ func (s *session) cleanAndRelease() {
 	if s.conn == nil || s.mode != ModeSession || s.status != wire.Idle {
 		return
 	}
-	if s.home != nil {
-		s.home.Gone.Store(true) // else nobody in line could have it
-	}
+	s.leaveHome() // else nobody in line could have it
 	var state byte
 	err := s.askQuietly(func() error {
 		_, err := s.askValue("DISCARD ALL")

@@ -132,7 +132,7 @@ func (s *session) finishRead(b *batch, r *routing, err error) error {
 // passOver decides what a read does when no connection to its node can be had.
 func (s *session) passOver(node, try int, err error) error {
 	v := s.srv.board.View()
-	if errors.Is(err, errCancelled) || try >= maxTries || node == v.Leader && !backend.Unavailable(err) {
+	if errors.Is(err, errCancelled) || isCredentialLost(err) || try >= maxTries || node == v.Leader && !backend.Unavailable(err) {
 		return tellConnect(err)
 	}
 	if node == v.Leader && s.task.Sleep(leaderPause) != 0 && s.quits() {

@@ -123,6 +123,7 @@ func (s *session) serve(b *batch) error {
 		}
 	}
 	s.briefly = s.brief(b)
+	s.noteDefaultsUse()
 	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && s.status == wire.Failed && s.pinned == route.PinNone {
 		if err := s.leaveFailed(b); err != nil {
 			return s.finishOn(b, err)

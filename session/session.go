@@ -267,9 +267,7 @@ func (s *session) end(err error) {
 		s.destroy()
 	}
 	s.repin(route.PinNone)
-	if s.home != nil {
-		s.home.Gone.Store(true)
-	}
+	s.leaveHome()
 	s.client.OnReady(nil)
 	_ = s.client.Close()
 	if s.desk != nil {

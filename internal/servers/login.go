@@ -31,6 +31,7 @@ type Conn struct {
 	Frontend *pgproto3.Frontend
 	Peer     net.Addr          // the server itself
 	Reported map[string]string // its parameters
+	Notices  []byte            // the NoticeResponse messages of the login
 	PID      uint32
 	Key      []byte
 
@@ -166,7 +167,11 @@ func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 			return nil, pgconn.ErrorResponseToPgError(msg)
 		case *pgproto3.ParameterStatus:
 			c.Reported[msg.Name] = msg.Value
-		case *pgproto3.NoticeResponse, *pgproto3.NegotiateProtocolVersion:
+		case *pgproto3.NoticeResponse:
+			if c.Notices, err = msg.Encode(c.Notices); err != nil {
+				return nil, err
+			}
+		case *pgproto3.NegotiateProtocolVersion:
 		default:
 			return msg, nil
 		}

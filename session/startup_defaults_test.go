@@ -1,0 +1,86 @@
+package session_test
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// TestStartupDefaults: startup settings are the session's defaults, as on a direct connection.
+func TestStartupDefaults(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
+	p.awaitFollowers(t, 2)
+	params := map[string]string{"options": "-c search_path=tenant -c work_mem=9MB -c app.id=7", "DateStyle": "SQL, DMY"}
+	const show = "select current_setting('search_path'), current_setting('work_mem'), current_setting('app.id'), current_setting('datestyle')"
+	for _, statements := range [][]string{
+		{"set work_mem = '1MB'", "begin", "set local work_mem to default", show, "commit", show},
+		{"begin", "set local search_path to other", "set local search_path to default", show, "rollback", show},
+		{"begin", "set local work_mem = '1MB'", "set transaction isolation level repeatable read", show, "commit"},
+		{"begin", "set local app.id to default", show, "commit"},
+		{"begin", "do $$ begin reset search_path; end $$", show, "commit", show},
+		{"do $$ begin reset search_path; end $$", show},
+		{"reset all; " + show, show},
+		{"begin; set datestyle = default; savepoint a; reset datestyle; rollback to a; show datestyle; commit"},
+		{"select set_config('work_mem', null, false)", show},
+		{"select reset_val from pg_settings where name = 'work_mem'"},
+	} {
+		r, control := p.dialRaw(t, params), dialRaw(t, lent(t).Leader().Addr(), params)
+		for _, sql := range statements {
+			if got, want := r.say(query(sql)), control.say(query(sql)); !slices.Equal(got, want) {
+				t.Errorf("%s in %q:\ngot  %q\nwant %q", sql, statements, got, want)
+			}
+		}
+		_ = r.conn.Close()
+	}
+}
+
+// TestReconnectGetsNewProcessID: short-lived clients rotate over a few server connections.
+func TestReconnectGetsNewProcessID(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, lent(t), nil)
+	p.awaitFollowers(t, 2)
+	var pids []uint32
+	for i := range 30 {
+		c := p.connect(t, "")
+		pid := c.PgConn().PID()
+		if i > 0 && pid == pids[i-1] {
+			t.Errorf("client %d has the process id of the one before", i)
+		}
+		pids = append(pids, pid)
+		_ = c.Close(t.Context())
+		eventually(t, "the end of the session", func() bool { return p.server.Stat().Connected == 0 })
+	}
+	if slices.Sort(pids); len(slices.Compact(pids)) > 9 {
+		t.Error("more than 9 server connections")
+	}
+}
+
+// TestCredentialLost: a session ends with FATAL if a follower and the leader refuse its login.
+// TestFollowerWithOtherRules is the control, where the leader accepts it.
+func TestCredentialLost(t *testing.T) {
+	t.Parallel()
+	c := guarded(t, 1)
+	p := startProxy(t, c, knowing)
+	p.awaitFollowers(t, 1)
+	reader, _ := p.enter(t, "app", "first", "")
+	awaitFollower(t, reader, "select from kept")
+	must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
+	follower := direct(t, c.Followers()[0])
+	var err error
+	eventually(t, "a failed read", func() bool {
+		must(t, follower, "select pg_terminate_backend(pid, 5000) from pg_stat_activity where usename = 'app'")
+		_, err = reader.Exec(t.Context(), "select from kept")
+		return err != nil
+	})
+	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Severity != "FATAL" || e.Code != "28P01" || !reader.IsClosed() {
+		t.Errorf("%v, closed: %v", err, reader.IsClosed())
+	}
+	writer, _ := p.enter(t, "app", "second", "")
+	_, err = writer.Exec(t.Context(), "insert into kept values (1)")
+	pgtest.Must(t, err)
+}
