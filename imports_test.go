@@ -47,6 +47,7 @@ var table = map[string]row{
 	"internal/certs":       {"reactor", ""},
 	"internal/auth":        {"", "stringprep x/text"},
 	"internal/handover":    {},
+	"internal/panics":      {}, // every package may import it
 	"internal/pgbouncer":   {},
 
 	// What demo, tests and benches run on. They see the proxy from outside.
@@ -109,7 +110,7 @@ func permitted(from, path string, test bool) bool {
 	}
 	may := table[from]
 	if to, ok := folder(path); ok {
-		return listed(may.ours, to) ||
+		return listed(may.ours, to) || to == "internal/panics" ||
 			test && (to == from || listed(forTests.ours, to) || reaches(from, to) || listed(above[from], to))
 	}
 	name := moduleName(path)

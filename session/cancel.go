@@ -54,7 +54,7 @@ func (s *Server) request(packet []byte, done func()) bool {
 		return false
 	}
 	s.metrics.cancels.Add(1)
-	if !x.loop.Post(func() { x.cancel(looks, done) }) {
+	if !x.post(func() { x.cancel(looks, done) }) {
 		done()
 	}
 	return true
@@ -74,7 +74,7 @@ func (s *session) cancel(looks int, done func()) {
 		done()
 		return
 	case !s.busy():
-		if !s.loop.Post(func() { s.cancel(looks-1, done) }) {
+		if !s.post(func() { s.cancel(looks-1, done) }) {
 			done()
 		}
 		return
@@ -87,7 +87,7 @@ func (s *session) cancel(looks int, done func()) {
 		return
 	}
 	c.Cancels++
-	loop, srv := s.loop, s.srv
+	srv := s.srv
 	srv.loads.Add(1)
 	go func() { // ends by itself within the cancel's time limit; Server.Close waits for it
 		defer srv.loads.Done()
@@ -96,7 +96,7 @@ func (s *session) cancel(looks int, done func()) {
 		if err != nil {
 			srv.log.Warn("cancel request not delivered", "error", err)
 		}
-		loop.Post(func() { s.cancelDone(c, err) })
+		s.post(func() { s.cancelDone(c, err) })
 	}()
 }
 

@@ -89,10 +89,7 @@ type Fallbacks struct {
 func (s *Server) countUp() counts {
 	all := counts{nodes: make([]nodeCounts, maxNodes)}
 	for _, h := range s.loops {
-		done := make(chan struct{})
-		if h.loop.Post(func() { all.add(&h.counts); close(done) }) {
-			<-done
-		} else { // it has ended
+		if !h.loop.Call(func() { all.add(&h.counts) }) { // it has ended
 			all.add(&h.counts)
 		}
 	}

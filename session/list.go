@@ -39,10 +39,7 @@ type Client struct {
 func (s *Server) List() []Client {
 	var all []Client
 	for _, h := range s.loops {
-		done := make(chan []Client, 1)
-		if h.loop.Post(func() { done <- h.list() }) {
-			all = append(all, <-done...)
-		}
+		h.loop.Call(func() { all = append(all, h.list()...) })
 	}
 	return all
 }

@@ -23,8 +23,8 @@ func (s *session) groupOf(node int) *pool.Group {
 // are connections to it. It waits for every loop, so it must not be called on one.
 func (s *Server) Forget(node int) bool {
 	for _, h := range s.loops {
-		done := make(chan bool, 1)
-		if h.loop.Post(func() { done <- h.forget(node) }) && !<-done {
+		forgotten := false
+		if h.loop.Call(func() { forgotten = h.forget(node) }) && !forgotten {
 			return false
 		}
 	}

@@ -317,10 +317,7 @@ func (s *session) belongs(database string) bool {
 // sumLoops adds up what f says of each loop, where it runs.
 func (s *Server) sumLoops(f func(h *loopSessions) int) (sum int) {
 	for _, h := range s.loops {
-		answer := make(chan int, 1)
-		if h.loop.Post(func() { answer <- f(h) }) {
-			sum += <-answer
-		}
+		h.loop.Call(func() { sum += f(h) })
 	}
 	return sum
 }

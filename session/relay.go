@@ -171,7 +171,9 @@ func (s *session) flush() error {
 	s.traffic.Sent += uint64(len(data))
 	var err error
 	if len(data) > 0 {
+		s.midMessage = true
 		_, err = s.client.Write(data)
+		s.midMessage = s.cycle.skip > 0
 	}
 	s.out.reset(s.conn)
 	if err != nil {

@@ -72,6 +72,8 @@ type transit struct {
 	up     []byte      // to the server, not written yet
 	upFrom []byte      // the memory of up, to be returned
 	out    outlet      // to the client
+
+	midMessage bool // the client may have received only a part of the last message (panic.go)
 }
 
 // routing is how a statement was routed.
@@ -138,14 +140,6 @@ func (s *session) Run(t *reactor.Task) {
 		s.end(err)
 	}
 	s.leaveDesk()
-}
-
-// Panicked implements the reactor's hook for a runner whose task has panicked:
-// the state of its connections is unknown, so they go with it.
-func (s *session) Panicked(any) {
-	s.srv.metrics.panics.Add(1)
-	s.task = nil
-	s.end(errEnd)
 }
 
 func (s *session) run() error {

@@ -106,7 +106,7 @@ func (d *unresolved) add(text string, known reading) {
 
 // Rouse runs the session though nobody has said anything. Any goroutine may call it.
 func (s *session) Rouse() {
-	s.loop.Post(func() {
+	s.post(func() {
 		if s.unresolvedLost != nil && s.task != nil {
 			s.waker().Wake()
 		} else {

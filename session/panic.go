@@ -1,0 +1,75 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// After a panic nothing is known about the session's state. Its client gets an error instead of
+// whatever response was pending, and its server connection is destroyed.
+
+var errInternal = &wire.Error{
+	Severity: "FATAL", Code: "XX000", Message: "terminating connection due to an internal error in lsnproxy",
+	Detail: "A statement that was in progress may or may not have taken effect.", Hint: "See the proxy's log.",
+}
+
+// Panicked implements the reactor's hook for a panic in the session's task or on the shortcut.
+func (s *session) Panicked(any) {
+	s.task = nil
+	s.abort()
+}
+
+// post runs fn on the session's loop, like Loop.Post, and ends the session if fn panics.
+func (s *session) post(fn func()) bool {
+	return s.loop.Post(func() {
+		returned := false
+		defer func() {
+			if !returned {
+				s.abort()
+			}
+		}()
+		fn()
+		returned = true
+	})
+}
+
+// abort ends the session after a panic. It closes both sockets first, because the rest of the cleanup
+// uses the state that may have caused the panic.
+func (s *session) abort() {
+	s.srv.metrics.panics.Add(1)
+	if s.atMessageBoundary() {
+		_, _ = s.client.TryWrite(errInternal.Append(nil))
+	}
+	s.client.OnReady(nil)
+	_ = s.client.Close()
+	if s.conn != nil {
+		s.conn.Net.OnReady(nil)
+		_ = s.conn.Net.Close()
+	}
+	if s.task != nil { // it is parked, and ends the session when it finds the sockets closed
+		s.terminated, s.cancelled = true, true
+		s.waker().Wake()
+		return
+	}
+	s.end(errInternal)
+}
+
+// atMessageBoundary reports whether the client is known to have received only whole messages. If not,
+// it would read an error as the rest of a message, for example as the value of a column.
+func (s *session) atMessageBoundary() bool {
+	switch {
+	case s.desk == nil:
+		return true
+	case s.relaying: // replication and the console write without flush
+		return s.task == nil && s.conn == nil
+	case s.onShortcut():
+		return len(s.out.extra) == 0 // the part of the response that the socket had no room for
+	}
+	return !s.midMessage
+}
+
+// Panicked implements the reactor's hook: the connection is in an unknown state.
+func (v *visit) Panicked(any) {
+	if v.conn.Lent {
+		v.group.Destroy(v.conn)
+	}
+}
