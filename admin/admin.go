@@ -152,7 +152,7 @@ func Serve(ln net.Listener, config *tls.Config, handler http.Handler, log *slog.
 	s := &Port{
 		listener: ln,
 		http: &http.Server{
-			Handler:           handler,
+			Handler:           recordPanics(handler, log),
 			ReadHeaderTimeout: 5 * time.Second, // whoever connects and says nothing is let go
 			IdleTimeout:       2 * time.Minute,
 			ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),

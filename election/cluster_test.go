@@ -16,12 +16,13 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
 // TestMain looks whether anything is left running. A look of memberlist's at a member that is gone ends by
 // itself, up to a second after its Shutdown.
 func TestMain(m *testing.M) {
-	goleak.VerifyTestMain(m, goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
+	goleak.VerifyTestMain(pgtest.FailOnPanics(m), goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
 // web is the loopback network between the proxies of a test. Pairs of them can be

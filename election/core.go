@@ -7,6 +7,8 @@ import (
 
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
+
+	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
 // Messages come from anybody: they are decoded with bounds, and what raft would panic at is
@@ -223,7 +225,7 @@ func (c *core) tick() {
 func (c *core) guard(f func()) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.warn("election started anew", "reason", p)
+			c.warn("election started anew", "reason", p, "stack", panics.Record(p))
 			c.fail(ErrUnknown)
 			c.boot()
 		}

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 		_, err := (&Rejoin{Bin: dir}).run(context.Background(), "program")
 		panic(err) // it is killed before
 	}
-	goleak.VerifyTestMain(m)
+	goleak.VerifyTestMain(pgtest.FailOnPanics(m))
 }
 
 // The helpers that tests of several packages share.

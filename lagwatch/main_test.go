@@ -19,7 +19,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
 
 // The helpers that tests of several packages share.
 var must, soon = pgtest.Must, pgtest.Soon

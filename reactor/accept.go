@@ -92,6 +92,8 @@ type door struct {
 	each   func(*Loop, *Conn)
 	shut   chan struct{} // closed when the task has ended
 
+	admitting *Conn // the connection that each is being called with
+
 	stopping bool
 	waker    Waker // the task's
 
@@ -126,8 +128,14 @@ func (d *door) Run(t *Task) {
 	close(d.shut)
 }
 
-// Panicked goes on behind a connection on which each has panicked.
-func (d *door) Panicked(any) { d.loop.Start(d) }
+// Panicked closes the connection on which each has panicked, and goes on accepting.
+func (d *door) Panicked(any) {
+	if c := d.admitting; c != nil {
+		d.admitting = nil
+		_ = c.Close()
+	}
+	d.loop.Start(d)
+}
 
 // accept accepts all who are there. If it cannot, it pauses and reports false.
 func (d *door) accept(t *Task) (all bool) {
@@ -135,7 +143,9 @@ func (d *door) accept(t *Task) (all bool) {
 		c, err := d.next()
 		switch {
 		case err == nil:
+			d.admitting = c
 			d.each(d.loop, c)
+			d.admitting = nil
 			t.spent++
 			t.giveWay()
 		case errors.Is(err, unix.EAGAIN):

@@ -4,6 +4,7 @@ package reactor_test
 
 import (
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"path/filepath"
@@ -89,10 +90,10 @@ func TestAdmitAfterAPanic(t *testing.T) {
 	defer ln.Close()
 	got := make(chan struct{})
 	stop, err := e.Admit(ln, func(_ *reactor.Loop, c *reactor.Conn) {
-		_ = c.Close()
 		if e.Stat().Loops[0].Panics == 0 {
 			panic("the first")
 		}
+		_ = c.Close()
 		close(got)
 	})
 	if err != nil {
@@ -104,6 +105,10 @@ func TestAdmitAfterAPanic(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+		_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		if _, err := c.Read(make([]byte, 1)); err != io.EOF {
+			t.Errorf("the connection was not closed: %v", err)
+		}
 	}
 	await(t, got)
 	stop()

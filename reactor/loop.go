@@ -7,11 +7,12 @@ import (
 	"fmt"
 	"log/slog"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
 const (
@@ -272,7 +273,7 @@ func (l *Loop) call(fn func()) {
 	defer func() {
 		if v := recover(); v != nil {
 			l.count.panics.Add(1)
-			l.engine.options.Log.Error("panic on the event loop", "panic", v, "stack", string(debug.Stack()))
+			l.engine.options.Log.Error("panic on the event loop", "panic", v, "stack", panics.Record(v))
 		}
 	}()
 	fn()

@@ -7,6 +7,8 @@ import (
 	"iter"
 	"runtime/debug"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
 // share is how many reads, writes and waits that need not wait a task may make
@@ -142,7 +144,7 @@ func (l *Loop) panicked(r Runner, v any) {
 // is the one that panicked.
 func (l *Loop) report(v any) {
 	l.count.panics.Add(1)
-	l.engine.options.Log.Error("panic in a task", "panic", v, "stack", string(debug.Stack()))
+	l.engine.options.Log.Error("panic in a task", "panic", v, "stack", panics.Record(v))
 }
 
 // Resident says that the task stays as long as the loop does: it is none of those

@@ -318,6 +318,20 @@ func TestPanicEndsOneTaskOnly(t *testing.T) {
 	e.Close() // and nothing is left behind
 }
 
+func TestCallPassesPanicOn(t *testing.T) {
+	l := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)}).Loops()[0]
+	ran := false
+	if !l.Call(func() { ran = true }) || !ran {
+		t.Error("the function did not run")
+	}
+	defer func() {
+		if recover() == nil {
+			t.Error("Call returned after a panic")
+		}
+	}()
+	l.Call(func() { panic("boom") })
+}
+
 // lines is a log to look at.
 type lines struct {
 	mu sync.Mutex

@@ -3,6 +3,8 @@ package session
 import (
 	"reflect"
 	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
 // counters are figures that only grow, counted by all loops. To add one takes a field here: the
@@ -30,4 +32,5 @@ func (s *Server) Counters(tell func(name, help string, value uint64)) {
 		tag := all.Type().Field(i).Tag
 		tell(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
 	}
+	tell("recovered_panics_total", "Internal errors that the process has survived, in any of its parts. Each is a bug, and is logged with its stack.", panics.Count())
 }

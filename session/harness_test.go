@@ -38,6 +38,7 @@ type proxy struct {
 	links  []*pgcluster.Link // by node, if asked for
 
 	options session.Options // that it was started with
+	planted uint64          // panics that the test expects
 }
 
 // cut resets all connections of the proxy to a node.
@@ -121,10 +122,12 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		p.pool.Close()
 		p.watch.Close()
 		engine.Close()
+		var recovered uint64
 		for _, l := range engine.Stat().Loops {
-			if l.Panics > 0 {
-				t.Errorf("%d panics, which the log tells of", l.Panics)
-			}
+			recovered += l.Panics
+		}
+		if recovered != p.planted {
+			t.Errorf("%d recovered panics, want %d: see the log", recovered, p.planted)
 		}
 	})
 	return p
@@ -389,7 +392,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	code := m.Run()
+	code := pgtest.FailOnPanics(m).Run()
 	for _, c := range lending.all {
 		if err := c.Stop(); err != nil {
 			fmt.Fprintln(os.Stderr, err)

@@ -79,7 +79,7 @@ func (s *session) makeHome(c *backend.Conn, g *pool.Group) {
 // nobody. Until that is known no statement is begun. It may run on any loop.
 func (s *session) homeLost(pid uint32, terminated bool) {
 	if terminated {
-		s.loop.Post(func() { s.accuse(pid) })
+		s.post(func() { s.accuse(pid) })
 	}
 }
 
@@ -98,7 +98,7 @@ func (s *session) accuse(pid uint32) {
 			c.Close()
 		}
 		meant := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == "53300" // it takes connections, if not this one
-		s.loop.Post(func() { s.judge(meant) })
+		s.post(func() { s.judge(meant) })
 	})
 }
 

@@ -36,6 +36,9 @@ func (s *session) post(fn func()) bool {
 // uses the state that may have caused the panic.
 func (s *session) abort() {
 	s.srv.metrics.panics.Add(1)
+	if s.task == nil && s.client.Loop() == nil { // detached for a take-over
+		_ = s.loop.Attach(s.client)
+	}
 	if s.atMessageBoundary() {
 		_, _ = s.client.TryWrite(errInternal.Append(nil))
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/lsnproxy/lsnproxy/internal/panics"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -26,7 +27,7 @@ func TestMain(m *testing.M) {
 		}
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}}
-	testscript.Main(m, map[string]func(){"lsnproxy": main})
+	testscript.Main(pgtest.FailOnPanics(m), map[string]func(){"lsnproxy": main})
 }
 
 var nameServer atomic.Pointer[pgtest.DNS]
@@ -44,6 +45,7 @@ func TestScripts(t *testing.T) {
 	keepCaches := func(env *testscript.Env) error { // scripts have no home
 		dir, _ := os.UserCacheDir() // nor may the user
 		env.Setenv("XDG_CACHE_HOME", cmp.Or(dir, env.WorkDir))
+		env.Setenv(panics.FileVariable, os.Getenv(panics.FileVariable))
 		return nil
 	}
 	testscript.Run(t, testscript.Params{Dir: "testdata/script", Setup: keepCaches, RequireExplicitExec: true, RequireUniqueNames: true})

@@ -30,8 +30,13 @@ func TestNotes(t *testing.T) {
 	}
 	run := exec.Command(proxy, "demo", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--apply-delay", "20ms",
 		"--", os.Args[0], "-test.run=TestNotes", "-test.v")
+	panics := filepath.Join(t.TempDir(), "panics")
+	run.Env = append(os.Environ(), "LSNPROXY_PANIC_FILE="+panics)
 	if out, err := run.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
+	}
+	if recovered, err := os.ReadFile(panics); err == nil {
+		t.Errorf("%s", recovered)
 	}
 }
 

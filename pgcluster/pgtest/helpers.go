@@ -23,7 +23,7 @@ func Lone(m *testing.M, server **pgcluster.Node, leaks func() error) int {
 		return 1
 	}
 	*server = cluster.Leader()
-	code := m.Run()
+	code := FailOnPanics(m).Run()
 	if err := errors.Join(cluster.Stop(), leaks()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1

@@ -1,0 +1,73 @@
+package pgtest
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/lsnproxy/lsnproxy/internal/panics"
+)
+
+// Tests are the tests of a package, as a *testing.M runs them.
+type Tests interface{ Run() int }
+
+// FailOnPanics returns tests that also fail if a panic was recovered while they ran, in this process or
+// in one that inherited its environment. A test that plants a panic calls ExpectPanic.
+func FailOnPanics(tests Tests) Tests { return panicCheck{tests} }
+
+var expected struct {
+	sync.Mutex
+	texts []string
+}
+
+// ExpectPanic allows one recovered panic whose value or stack contains text.
+func ExpectPanic(text string) {
+	expected.Lock()
+	defer expected.Unlock()
+	expected.texts = append(expected.texts, text)
+}
+
+type panicCheck struct{ tests Tests }
+
+func (c panicCheck) Run() int {
+	if os.Getenv(panics.FileVariable) != "" { // a child process: its parent checks
+		return c.tests.Run()
+	}
+	code, records, err := c.runRecording()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "FAIL: cannot check for recovered panics:", err)
+		return 1
+	}
+	expected.Lock()
+	defer expected.Unlock()
+	for _, record := range strings.Split(records, panics.Prefix)[1:] {
+		if i := slices.IndexFunc(expected.texts, func(text string) bool { return strings.Contains(record, text) }); i >= 0 {
+			expected.texts = slices.Delete(expected.texts, i, i+1)
+			continue
+		}
+		fmt.Fprint(os.Stderr, "FAIL: ", panics.Prefix, record)
+		code = 1
+	}
+	return code
+}
+
+// runRecording runs the tests and returns what was written to the panic file meanwhile.
+func (c panicCheck) runRecording() (code int, records string, err error) {
+	file, err := os.CreateTemp("", "lsnproxy-panics-")
+	if err != nil {
+		return 0, "", err
+	}
+	defer os.Remove(file.Name())
+	if err := file.Close(); err != nil {
+		return 0, "", err
+	}
+	if err := os.Setenv(panics.FileVariable, file.Name()); err != nil {
+		return 0, "", err
+	}
+	defer os.Unsetenv(panics.FileVariable)
+	code = c.tests.Run()
+	text, err := os.ReadFile(file.Name())
+	return code, string(text), err
+}

@@ -1,0 +1,20 @@
+package session
+
+// PanicInPostedFunction posts a function that panics with value for every session.
+func (s *Server) PanicInPostedFunction(value string) {
+	s.onEachLoop(func(h *loopSessions) {
+		for x := range h.sessions {
+			x.post(func() { panic(value) })
+		}
+	})
+}
+
+// BreakShortcut makes the next request of every idle session panic in takeRequest.
+func (s *Server) BreakShortcut() {
+	s.sumLoops(func(h *loopSessions) int {
+		for x := range h.sessions {
+			x.traffic = nil
+		}
+		return 0
+	})
+}

@@ -1,0 +1,136 @@
+package session_test
+
+import (
+	"bytes"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+const planted = "planted by a test"
+
+// expectPanic allows one recovered panic whose value or stack contains text.
+func (p *proxy) expectPanic(text string) {
+	p.planted++
+	pgtest.ExpectPanic(text)
+}
+
+// panicInPolicy makes sessions panic when they next look up their policy.
+func (p *proxy) panicInPolicy() {
+	o := p.options
+	o.PolicyOf = func(string, string) session.Policy { panic(planted) }
+	p.server.Configure(o)
+}
+
+// demandInternalError checks that the next message is FATAL XX000 and that the connection then ends.
+func (r *raw) demandInternalError() {
+	r.t.Helper()
+	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
+	msg, err := r.Receive()
+	if e, ok := msg.(*pgproto3.ErrorResponse); !ok || e.Severity != "FATAL" || e.Code != "XX000" {
+		r.t.Fatalf("got %+v, %v; want FATAL XX000", msg, err)
+	}
+	if msg, err := r.Receive(); err == nil {
+		r.t.Fatalf("after the error: %+v", msg)
+	}
+}
+
+func TestPanicEndsClientWithError(t *testing.T) {
+	t.Parallel()
+	cluster := lent(t)
+	// demandServerClosed checks that the server process which answered the lines has ended.
+	demandServerClosed := func(t *testing.T, lines []string) {
+		row := lines[slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, "DataRow") })]
+		direct := dialRaw(t, cluster.Leader().Addr(), nil)
+		eventually(t, "the server connection is closed", func() bool {
+			return slices.Contains(direct.say(query("select count(*) from pg_stat_activity where pid = "+strings.Fields(row)[1])), "DataRow 0")
+		})
+	}
+	const begin = "begin; select pid from pg_stat_activity where query like 'begin; select pid%' and state = 'active'"
+	for name, run := range map[string]func(t *testing.T, p *proxy){
+		"in a task": func(t *testing.T, p *proxy) {
+			client := p.dialRaw(t, nil)
+			p.expectPanic(planted)
+			p.panicInPolicy()
+			client.say(query("select 1").unheard(1))
+			client.demandInternalError()
+			p.server.Configure(p.options)
+		},
+		"on the shortcut": func(t *testing.T, p *proxy) {
+			client := p.dialRaw(t, nil)
+			client.say(query("select 1"))
+			p.expectPanic("(*session).takeRequest")
+			p.server.BreakShortcut()
+			client.say(query("select 1").unheard(1))
+			client.demandInternalError()
+		},
+		"in an offloaded call": func(t *testing.T, p *proxy) {
+			client := p.dialRaw(t, nil)
+			p.expectPanic(planted)
+			p.server.HandOver(func(int, []byte) bool { panic(planted) })
+			client.demandInternalError()
+		},
+		"posted while idle in a transaction": func(t *testing.T, p *proxy) {
+			client := p.dialRaw(t, nil)
+			lines := client.say(query(begin))
+			p.expectPanic(planted)
+			p.server.PanicInPostedFunction(planted)
+			client.demandInternalError()
+			demandServerClosed(t, lines)
+		},
+		"posted during a statement": func(t *testing.T, p *proxy) {
+			client := p.dialRaw(t, nil)
+			lines := client.say(query(begin))
+			client.say(query("do 'begin raise notice ''running''; perform pg_sleep(1); end'").till("NoticeResponse"))
+			p.expectPanic(planted)
+			p.server.PanicInPostedFunction(planted)
+			client.demandInternalError()
+			demandServerClosed(t, lines)
+		},
+		"posted in the middle of a row": func(t *testing.T, p *proxy) {
+			const size = 64 << 20 // more than the sockets hold
+			client := p.dialRaw(t, nil)
+			client.say(query("select repeat('x', 64 << 20)").unheard(1))
+			if _, err := io.ReadFull(client.conn, make([]byte, 1<<20)); err != nil {
+				t.Fatal(err)
+			}
+			p.expectPanic(planted)
+			p.server.PanicInPostedFunction(planted)
+			eventually(t, "the session ends", func() bool { return p.server.Clients() == 0 })
+			if rest, _ := io.ReadAll(client.conn); len(rest) >= size-1<<20 || len(bytes.Trim(rest, "x")) > 0 {
+				t.Errorf("%d more bytes, of which these are not of the row: %.100q", len(rest), bytes.Trim(rest, "x"))
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := startProxy(t, cluster, nil)
+			p.awaitFollowers(t, 2)
+			run(t, p)
+			if n := p.server.Stat().Panics; n != 1 {
+				t.Errorf("%d panics were counted", n)
+			}
+			eventually(t, "the session is removed", func() bool { return p.server.Clients() == 0 })
+		})
+	}
+}
+
+// TestPanicInTakeOver checks that a client whose session the new proxy panics on stays with the old one.
+func TestPanicInTakeOver(t *testing.T) {
+	t.Parallel()
+	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
+	old.awaitFollowers(t, 2)
+	conn := old.connect(t, "")
+	next.expectPanic(planted)
+	next.panicInPolicy()
+	old.handOver(t, next, nil)
+	eventually(t, "the panic is counted", func() bool { return next.engine.Stat().Loops[0].Panics == 1 })
+	must(t, conn, "select 1")
+	awaitClients(t, old, next, 1, 0)
+}
