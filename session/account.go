@@ -173,6 +173,7 @@ type inquiry struct {
 	roles    map[string]*credential  // likewise, of those who have to prove themselves
 	waiting  []reactor.Waker
 	over     atomic.Bool
+	panicked bool // valid once it is over
 }
 
 // look has the registry see whether the server that it asks takes no new connections.
@@ -226,6 +227,9 @@ func (r *registry) inquire(s *session, key accountKey, proof bool) (*account, *c
 		case cause&reactor.Deadline != 0:
 			return unknownAccount(), r.outdatedCredential(key.user), nil
 		}
+	}
+	if q.panicked {
+		return nil, nil, errInternal
 	}
 	a, c := q.accounts[key], q.roles[key.user]
 	if a == nil {
@@ -295,10 +299,14 @@ func (r *registry) Run(t *reactor.Task) {
 	r.srv.loads.Done()
 }
 
-// Panicked implements the reactor's hook: waiting sessions time out, and the task starts again.
+// Panicked implements the reactor's hook: the task starts again with a new connection.
 func (r *registry) Panicked(any) {
+	line := r.line
 	r.line, r.reads = nil, false
-	r.loop.Start(r)
+	defer r.loop.Start(r)
+	if line != nil {
+		line.Close()
+	}
 }
 
 func (r *registry) next() *inquiry {
@@ -312,13 +320,17 @@ func (r *registry) next() *inquiry {
 // answer asks what is to be known, and tells who waits for it.
 func (r *registry) answer(q *inquiry) {
 	r.srv.counters.Lookups.Add(1)
+	q.panicked = true // stands if ask panics
+	defer func() {
+		q.over.Store(true)
+		for _, w := range q.waiting {
+			w.WakeOn(r.loop)
+		}
+	}()
 	if err := r.ask(q); err != nil && r.srv.ctx.Err() == nil {
 		r.srv.repeated.note(r.srv.log, time.Now(), "cannot look up roles: each login needs a new server connection", "error", err)
 	}
-	q.over.Store(true)
-	for _, w := range q.waiting {
-		w.WakeOn(r.loop)
-	}
+	q.panicked = false
 }
 
 // ask asks for all at once. If the server does not like that, each is asked for by itself:

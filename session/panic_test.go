@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -133,4 +134,18 @@ func TestPanicInTakeOver(t *testing.T) {
 	eventually(t, "the panic is counted", func() bool { return next.engine.Stat().Loops[0].Panics == 1 })
 	must(t, conn, "select 1")
 	awaitClients(t, old, next, 1, 0)
+}
+
+// TestPanicInRegistry checks that a login whose role lookup panics is refused, and the next one works.
+func TestPanicInRegistry(t *testing.T) {
+	t.Parallel()
+	p := startProxy(t, lent(t), nil)
+	p.awaitFollowers(t, 2)
+	p.expectPanic("(*registry).learn")
+	repair := p.server.BreakRegistry()
+	if _, err := pgx.Connect(t.Context(), p.url("")); code(err) != "XX000" {
+		t.Errorf("the login ended with %v, want XX000", err)
+	}
+	repair()
+	must(t, p.connect(t, ""), "select 1")
 }
