@@ -70,7 +70,7 @@ var lastCatalogID atomic.Uint64
 
 func newCatalog() *Catalog {
 	return &Catalog{
-		id: lastCatalogID.Add(1),
+		id:        lastCatalogID.Add(1),
 		functions: make(map[string]effect),
 		relations: make(map[string]effect),
 		operators: make(map[string]effect),
@@ -218,7 +218,7 @@ func (b *builder) read(row []string) error {
 		return nil
 	}
 	switch row[what] {
-	case "function": // mark: provolatile; detail: b(uiltin), d(ot), c (in C, may keep anything), h(eld), o(ther language); text: source
+	case "function": // mark: provolatile; detail: b(uiltin), d(ot), c (in C, may keep anything), h(eld), o(ther language), s(ystem: information_schema); text: source
 		b.function(row)
 	case "keyword": // of the server; a word that is not known here may do anything
 		if e, ok := grammar[row[name]]; ok {
@@ -289,7 +289,8 @@ func (b *builder) function(row []string) {
 	}
 	e.nextval = e.nextval || !builtin && row[text] == "" && row[mark] == "v" // in C
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
-	e.userCode = e.userCode || !builtin && (row[mark] == "v" || strings.TrimSpace(row[text]) != "")
+	system := builtin || strings.Contains(row[detail], "s")
+	e.userCode = e.userCode || !system && (row[mark] == "v" || strings.TrimSpace(row[text]) != "")
 	b.join(b.functions, row[name], e)
 	if row[text] != "" {
 		b.bodies = append(b.bodies, source{row[name], readSource(row[text], strings.Contains(row[detail], "o"))})

@@ -10,7 +10,8 @@ SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provol
           THEN 'c' ELSE '' END
        || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN 'h' ELSE '' END
        || CASE WHEN p.compiled OR p.prolang IN (SELECT oid FROM pg_catalog.pg_language WHERE lanname IN ('sql', 'plpgsql'))
-          THEN '' ELSE 'o' END AS detail,
+          THEN '' ELSE 'o' END
+       || CASE WHEN p.oid < 16384 AND NOT p.builtin THEN 's' ELSE '' END AS detail,
        CASE WHEN p.builtin THEN '' ELSE
          CASE WHEN p.compiled OR p.prokind = 'a' THEN '' ELSE p.prosrc END
          || ' ' || CASE WHEN p.oid IN (SELECT oid FROM held_function) THEN ''

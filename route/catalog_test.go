@@ -42,11 +42,11 @@ func TestWorstMeaning(t *testing.T) {
 			t.Fatal(err)
 		}
 		for sql, want := range map[string]Class{
-			"SELECT f()":       {Reason: ReasonVolatile, Pin: PinTemporary, At: 7},
-			"SELECT g()":       {Reason: ReasonVolatile, Pin: PinTemporary, At: 7},
-			"SELECT 1 FROM r":  {Reason: ReasonRelation, At: 14},
-			"SELECT 1 FROM v2": {Reason: ReasonRelation, At: 14},
-			"SELECT 1 FROM v":  {Reason: ReasonRelation, Pin: PinTemporary, At: 14},
+			"SELECT f()":       {Reason: ReasonVolatile, Pin: PinTemporary, Temporary: true, UserCode: true, At: 7},
+			"SELECT g()":       {Reason: ReasonVolatile, Pin: PinTemporary, Temporary: true, UserCode: true, At: 7},
+			"SELECT 1 FROM r":  {Reason: ReasonRelation, Unreplicated: true, At: 14},
+			"SELECT 1 FROM v2": {Reason: ReasonRelation, Unreplicated: true, At: 14},
+			"SELECT 1 FROM v":  {Reason: ReasonRelation, Pin: PinTemporary, Temporary: true, UserCode: true, Unreplicated: true, At: 14},
 		} {
 			got := Classify([]byte(sql), true, c)
 			want.Schema = got.Schema

@@ -250,9 +250,10 @@ func (c *Class) MayEndTransaction() bool {
 func (c *Class) Unknown() bool { return strings.HasPrefix(c.Sets, AnySetting) }
 
 // Mere reports whether all there is to say of sql, whose class is c, is that it reads: it asks for
-// nothing of the session and leaves nothing there, and no word of it can be meant for the proxy.
+// nothing of the session and is not known to leave anything there, and no word of it can be meant for
+// the proxy. It may run user code.
 func Mere(sql []byte, c *Class) bool {
-	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, At: c.At} && !namesProxy(sql)
+	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, At: c.At} && !namesProxy(sql)
 }
 
 // namesProxy reports whether the proxy's name is in sql, in whatever case.

@@ -48,10 +48,19 @@ func (k *known) classify(sql []byte, c *Catalog) Class {
 // standard_conforming_strings on. It reads no text that it does not know. sql must hold no zero byte.
 // room is written to, and should be as long as sql.
 func (c *Catalog) KnowsMere(sql, room []byte) bool {
+	mere, _ := c.LookUpMere(sql, room)
+	return mere
+}
+
+// LookUpMere is KnowsMere, and also reports whether the read may run user code.
+func (c *Catalog) LookUpMere(sql, room []byte) (mere, userCode bool) {
 	if c.known == nil || len(sql) > maxShape {
-		return false
+		return false, false
 	}
 	shape, _ := lex.Shape(room[:0], sql)
 	t := c.known[maphash.Bytes(shapeSeed, shape)%knownTexts].text.Load()
-	return t != nil && t.mere && t.shape == string(shape)
+	if t == nil || !t.mere || t.shape != string(shape) {
+		return false, false
+	}
+	return true, t.class.UserCode
 }
