@@ -40,6 +40,7 @@ func (s *session) stillUp() bool {
 	c := s.conn
 	address := s.srv.board.View().Nodes[c.Node].Address
 	login := s.access.login
+	login.Verify = s.srv.watch.Verifier(c.Node)
 	login.Params = []wire.Param{{Name: "application_name", Value: "lsnproxy"}}
 	up := false
 	s.task.Offload(func() {

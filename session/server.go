@@ -150,6 +150,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.gate = newGate(&o)
 	s.present.Store(&configuration{o, s.gate.credentials(&o)})
 	s.mu.lastPID = randomSeed() // clients may come with a number from another process
+	s.followServerChanges()
 	s.definitions = definitions.New(s.ctx, definitions.Options{
 		Board: board, Watch: watch, Template: p.SetTemplate, Log: s.log,
 		Monitor: func() backend.Login { return s.options().Monitor },
