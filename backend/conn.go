@@ -41,6 +41,11 @@ type Conn struct {
 	Cancels    int               // cancel requests on their way to this connection's server process
 	Hunted     bool              // one got lost on its way and may arrive at any time
 
+	Session     uint64 // the session whose statement ran last; 0 if none has
+	RanUserCode bool   // since the last reset
+	Generation  uint64 // of the database's catalog at the last reset or the first statement
+	LibrariesOf uint64 // the ID of the catalog whose extension libraries are loaded; 0 if none
+
 	Writer uint64 // the session whose values currval and lastval tell here; 0 if none
 
 	// For the pool:

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"maps"
 	"slices"
+	"sync/atomic"
 )
 
 // Unknown is the Unnamed of a connection whose unnamed slot holds something that
@@ -22,7 +23,35 @@ type Statements struct {
 	Own map[string]struct{}
 
 	byID  map[uint64]*list.Element
-	order list.List // of uint64, most recently used in front
+	order list.List // of *prepared, most recently used in front
+}
+
+// prepared is one statement on a connection.
+type prepared struct {
+	id uint64
+	at uint64 // the Tick when it was prepared; 0 if it has expired
+}
+
+var clock atomic.Uint64
+
+// Tick returns a number that is greater than all earlier ones.
+func Tick() uint64 { return clock.Add(1) }
+
+// HasSince is Has for a statement that was prepared after a Tick and has not expired.
+func (s *Statements) HasSince(id, tick uint64) bool {
+	e, ok := s.byID[id]
+	if !ok {
+		return false
+	}
+	s.order.MoveToFront(e)
+	return e.Value.(*prepared).at > tick
+}
+
+// Expire says that statement id, if it is prepared, must be prepared again before it is used.
+func (s *Statements) Expire(id uint64) {
+	if e, ok := s.byID[id]; ok {
+		e.Value.(*prepared).at = 0
+	}
 }
 
 // Has reports whether statement id is prepared, and counts as a use.
@@ -39,9 +68,11 @@ func (s *Statements) Add(id uint64) {
 	if s.byID == nil {
 		s.byID = make(map[uint64]*list.Element)
 	}
-	if _, ok := s.byID[id]; !ok {
-		s.byID[id] = s.order.PushFront(id)
+	if e, ok := s.byID[id]; ok {
+		e.Value.(*prepared).at = Tick()
+		return
 	}
+	s.byID[id] = s.order.PushFront(&prepared{id: id, at: Tick()})
 }
 
 // Remove says that statement id is not prepared after all.
@@ -58,7 +89,7 @@ func (s *Statements) Oldest(most int) (id uint64, ok bool) {
 	if len(s.byID) <= most {
 		return 0, false
 	}
-	return s.order.Back().Value.(uint64), true
+	return s.order.Back().Value.(*prepared).id, true
 }
 
 // Clear forgets all that have names: the server has dropped them. Nothing but another

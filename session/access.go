@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"weak"
 
 	"github.com/lsnproxy/lsnproxy/backend"
@@ -20,6 +21,9 @@ type access struct {
 	closed      *closedHomes     // of the account; nil after a take-over
 	leaderTrial *trial           // the last one of checkCredential
 }
+
+// clientName returns the user name that the client has logged in with.
+func (a *access) clientName() string { return cmp.Or(a.clientUser, a.login.User) }
 
 // noAccess is that of a client that has not said who it is.
 var noAccess = new(access)

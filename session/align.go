@@ -6,7 +6,6 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
-	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -25,11 +24,18 @@ import (
 // on it, in the same flight where the batch cannot do anything if that fails.
 func (s *session) align(b *batch) error {
 	c := s.conn
-	if c.Settings == s.settings {
+	reset := s.claimConnection()
+	if c.Settings == s.settings && !reset {
 		return nil
 	}
 	want := s.wantsOf(c)
-	p := setting.Between(c.Set, want)
+	var p setting.Change
+	if s.cycle.resets = reset; reset {
+		s.srv.counters.ServerResets.Add(1)
+		p, c.Writer = setting.AfterReset(want, s.onLeader), 0
+	} else {
+		p = setting.Between(c.Set, want)
+	}
 	s.cycle.formerly = c.Set
 	c.Settings, c.Set = s.settings, want
 	noteCustoms(c)
@@ -38,7 +44,7 @@ func (s *session) align(b *batch) error {
 	}
 	s.srv.metrics.aligned.Add(1)
 	s.prelude = &p
-	if b.complete && endsNothing(b.class) {
+	if b.complete && !b.class.MayEndTransaction() {
 		return nil
 	}
 	return s.askQuietly(func() error {
@@ -46,13 +52,6 @@ func (s *session) align(b *batch) error {
 		s.sendPrelude(false)
 		return s.awaitAnswers()
 	})
-}
-
-// endsNothing reports whether the statement does nothing in a failed transaction:
-// it has been read, it is the only one, and does not end the transaction.
-func endsNothing(class route.Class) bool {
-	return !class.Multi && class.Reason != route.ReasonUnreadable &&
-		class.Kind != route.Commit && class.Kind != route.Rollback
 }
 
 // wantsOf returns what has to be set on a connection so that the client finds its

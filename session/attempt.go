@@ -21,6 +21,10 @@ func (s *session) attempt(b *batch, repeatable bool) error {
 	if s.onLeader && !s.mayGoOn() {
 		return &lostError{cause: errDeposed}
 	}
+	if s.onLeader && s.readOnly {
+		return errNowReadOnly
+	}
+	s.noteUserCode()
 	c.repeatable = repeatable && b.complete
 	if c.commits = s.commits(&c.class); c.commits {
 		c.begun = topology.Now()
@@ -52,7 +56,7 @@ func (s *session) clearWay(class *route.Class) {
 // prepareFor puts in place what the batch has to find on the connection, and returns the
 // queries that go right in front of it. The order counts:
 //
-//  1. What a failed transaction keeps from being done is done beyond its end.
+//  1. What a failed transaction keeps from being done is done beyond its end. Libraries are loaded.
 //  2. The client's own names of statements. Where they are, the server does 3 and 4 by itself.
 //  3. Statements whose result type may have changed are prepared, and the types compared. What
 //     a connection has prepared already is taken to be right, so this goes before 4.
@@ -62,6 +66,9 @@ func (s *session) clearWay(class *route.Class) {
 //     the batch itself must not take before it can set the characteristics of its transaction.
 func (s *session) prepareFor(b *batch) (front []string, err error) {
 	if err = s.prepareBeyond(b); err != nil {
+		return nil, err
+	}
+	if err = s.loadLibraries(); err != nil {
 		return nil, err
 	}
 	if err = s.nameStatements(); err != nil {
@@ -117,7 +124,7 @@ func (s *session) hideVariables(b *batch, shown []string) {
 // it will be: so the answers come with the batch's own.
 func (s *session) askBehind(b *batch) {
 	c := &s.cycle
-	if c.class.Kind == route.Begin && !s.onLeader {
+	if c.class.Kind == route.Begin && !s.onLeader && !s.readOnly {
 		s.ask("SHOW transaction_isolation") // by default it may be another than READ COMMITTED
 		c.sent = len(c.steps)
 	}

@@ -147,7 +147,7 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 		s.requireOwnDefaults(&request)
 	}
 	c, err := g.Acquire(s.task, &request)
-	for err == nil && c.Made != nil && s.findsOthersCustom(c) {
+	for err == nil && s.mustReplace(c) {
 		g.Destroy(c)
 		c, err = g.Acquire(s.task, &request)
 	}

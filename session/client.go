@@ -161,7 +161,7 @@ func (s *session) carryLong(typ byte, size int) error {
 		if st.stmt = s.lookup(name); st.stmt != nil && s.conn.Statements.Own == nil {
 			st.name = string(name)
 			unread = s.classOf(st.stmt)
-			s.prepare(s.conn, st.stmt)
+			s.prepare(s.conn, st.stmt, st.name)
 			fixed := wire.HeaderLen + len(portal) + 1 + len(name) + 1
 			s.up = wire.AppendBindHead(s.up, portal, st.stmt.name, size-fixed)
 			rest = after
@@ -190,6 +190,7 @@ func (s *session) noteClass(c route.Class, texts int) {
 	all := batch{class: s.cycle.class, texts: 1}
 	all.merge(c)
 	s.cycle.class = all.class
+	s.noteUserCode()
 }
 
 // skipRest drops the rest of a batch whose error the client has been told,

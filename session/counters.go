@@ -15,6 +15,7 @@ type counters struct {
 	LoginsDelayed    atomic.Uint64 `name:"logins_delayed_total" help:"Answers to clients that waited because too many from their address could not prove who they are."`
 	StrangersDropped atomic.Uint64 `name:"logins_dropped_total" help:"Clients sent away before they had proved who they are, because too many were at it."`
 	Lookups          atomic.Uint64 `name:"login_lookups_total" help:"Questions to servers about clients that log in."`
+	ServerResets     atomic.Uint64 `name:"server_resets_total" help:"Server connections that were reset for the next client because they had run user code or the catalog had changed."`
 	WrongGuesses     atomic.Uint64 `name:"wrong_guesses_total" help:"Reads at level strong that ran again because the leader, asked meanwhile, told of a newer commit."`
 }
 

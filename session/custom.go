@@ -2,9 +2,12 @@ package session
 
 import (
 	"maps"
+	"slices"
 	"strings"
+	"sync"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
@@ -19,26 +22,49 @@ import (
 // custom setting of a trigger's cannot be asked for: so there a connection on which another
 // session has made one is closed in any case.
 
-// noteCustomAsked takes note of custom settings that are asked for and that the session has not
-// made.
+// maxCustomNames bounds the names of custom settings that are remembered for a database, and those
+// that other sessions may have made on a connection.
+const maxCustomNames = 1000
+
+// customReads are the custom settings that statements in a database have read. When it is full it
+// starts over: each statement records its names again before it borrows a connection.
+type customReads struct {
+	mu     sync.RWMutex
+	missed map[string]bool // by name: whether a session has read it without having made it
+}
+
+// record notes that a setting is read.
+func (r *customReads) record(name string, missed bool) {
+	r.mu.RLock()
+	before, known := r.missed[name]
+	r.mu.RUnlock()
+	if known && (before || !missed) {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.missed == nil || len(r.missed) >= maxCustomNames {
+		r.missed = make(map[string]bool)
+	}
+	r.missed[strings.Clone(name)] = r.missed[name] || missed
+}
+
+// customNames returns the custom settings that are known to be used in the database. The server
+// cannot list custom settings, so these are asked for by name after dynamic SQL.
+func (d *database) customNames() []string {
+	d.custom.mu.RLock()
+	names := slices.Collect(maps.Keys(d.custom.missed))
+	d.custom.mu.RUnlock()
+	if catalog := d.Known().Catalog; catalog != nil {
+		names = append(names, catalog.CustomSettings()...)
+	}
+	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })
+}
+
+// noteCustomAsked takes note of the custom settings that a statement reads.
 func (s *session) noteCustomAsked(names string) {
 	for name := range strings.FieldsSeq(names) {
-		if s.hasCustom(name) {
-			continue
-		}
-		for { // other loops do the same
-			before := s.db.customAsked.Load()
-			if before != nil && (*before)[name] {
-				break
-			}
-			after := map[string]bool{name: true}
-			if before != nil {
-				maps.Copy(after, *before)
-			}
-			if s.db.customAsked.CompareAndSwap(before, &after) {
-				break
-			}
-		}
+		s.db.custom.record(name, !s.hasCustom(name))
 	}
 }
 
@@ -53,15 +79,15 @@ func (s *clientSettings) hasCustom(name string) bool {
 // findsOthersCustom reports whether the session would find a custom setting on a connection that it
 // has not made, where that counts.
 func (s *session) findsOthersCustom(c *backend.Conn) bool {
-	if s.db == nil { // logging in
+	reads := &s.db.custom
+	reads.mu.RLock()
+	defer reads.mu.RUnlock()
+	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames // a trigger may have set it at the login, which nobody can tell
+	if reads.missed == nil && !closesAny {
 		return false
 	}
-	missed := s.db.customAsked.Load()
-	if missed == nil && c.Triggered == nil {
-		return false
-	}
-	for name := range c.Made { // a trigger may have set it at the login, which nobody can tell
-		if (c.Triggered != nil || (*missed)[name]) && !s.hasCustom(name) {
+	for name := range c.Made {
+		if (closesAny || reads.missed[name]) && !s.hasCustom(name) {
 			return true
 		}
 	}

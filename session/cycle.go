@@ -44,6 +44,7 @@ type framing struct {
 // alignment is how the connection is brought in line with the session.
 type alignment struct {
 	formerly map[string]string // what was set on it before
+	resets   bool              // the connection is reset first
 	inside   bool              // that happens in the transaction of the client's statement
 }
 
@@ -65,6 +66,8 @@ type outcome struct {
 	passed     bool        // ... and it has been passed on already
 	askedReady byte        // the status after the last query of ours
 	fatal      *wire.Error // the server's last words
+	block      blockState
+	commit     commitState
 }
 
 // nothing reports whether the batch has failed before any of its statements was executed to its
@@ -86,6 +89,8 @@ type gathered struct {
 	binds bool        // a statement is bound, not only prepared
 	unrun int         // portals that were bound and not executed
 	runs  bool        // and executed
+
+	parsedAt uint64 // the backend.Tick of the last Parse of a named statement
 
 	unresolved map[string]reading // statements of which a catalog to come tells what they leave behind
 	resolvedBy uint64             // the load of that catalog, if it is known
@@ -172,11 +177,11 @@ func (c *cycle) insert(st step) {
 
 // splice translates the gathered steps to the messages that go to conn, which
 // it appends to s.up. What of a statement is prepared where is settled here: a
-// statement that conn does not know is prepared first, one that it knows is not
-// prepared again. front is queries of our own that go first.
+// statement is prepared first unless conn has a copy that the session may use
+// (resolution.go). front is queries of our own that go first.
 func (s *session) splice(conn *backend.Conn, front []string) {
 	c := &s.cycle
-	witnessed := s.leavesUnresolved() && s.status != wire.Failed && !c.skipping
+	witnessed := s.mayDeallocate() && s.status != wire.Failed && !c.skipping
 	if s.prelude == nil && len(front) == 0 && !c.expose && !witnessed && s.passes(conn) {
 		first, last := &c.steps[c.sent], &c.steps[len(c.steps)-1]
 		s.up = append(s.up, s.in.Bytes()[first.off:last.off+last.size]...)
@@ -280,28 +285,18 @@ func (s *session) translate(conn *backend.Conn, st step) {
 			s.takeTwice(&st, body)
 			break
 		}
-		s.prepare(conn, st.stmt)
+		s.prepare(conn, st.stmt, st.name)
 		s.up = wire.AppendParse(s.up, st.stmt.name, body)
 	case st.typ == wire.Parse:
-		if known.Has(st.stmt.id) {
-			if s.status != wire.Idle || s.cycle.class.Multi || s.cycle.open {
-				s.tryParse(st.stmt.body)
-			}
-			st.act = answer
-			break
-		}
-		s.evict(conn)
-		s.up = wire.AppendParse(s.up, st.stmt.name, st.stmt.body)
-		known.Add(st.stmt.id)
-		if st.stmt.result.Load() == nil {
-			s.cycle.steps = append(s.cycle.steps, st)
-			s.describe(st.stmt)
-			return
-		}
+		s.sendParse(conn, st)
+		return
 	case st.refused != nil:
 		s.refer(&st, msg)
 	case st.typ == wire.Bind && st.stmt != nil:
-		s.prepare(conn, st.stmt)
+		if c := &s.cycle.class; c.Temporary && c.Multi { // an earlier statement of the batch may have hidden a name
+			known.Expire(st.stmt.id)
+		}
+		s.prepare(conn, st.stmt, st.name)
 		if st.stmt.unnamed {
 			s.up = append(s.up, msg...)
 			break
@@ -309,10 +304,10 @@ func (s *session) translate(conn *backend.Conn, st step) {
 		portal, rest, _ := wire.CString(wire.Body(msg))
 		_, rest, _ = wire.CString(rest)
 		s.up = append(wire.AppendBindHead(s.up, portal, st.stmt.name, len(rest)), rest...)
-	case st.typ == wire.Describe && st.stmt != nil && s.status == wire.Failed && !known.Has(st.stmt.id) && st.stmt.params.Load() != nil:
+	case st.typ == wire.Describe && st.stmt != nil && s.status == wire.Failed && !s.isPrepared(st.stmt, st.name) && st.stmt.params.Load() != nil:
 		st.act = answer // the server would, and cannot prepare it now (exec_describe_statement_message)
 	case st.typ == wire.Describe && st.stmt != nil:
-		s.prepare(conn, st.stmt)
+		s.prepare(conn, st.stmt, st.name)
 		s.up = wire.AppendTarget(s.up, wire.Describe, st.stmt.name)
 	case st.typ == wire.Close && st.wants == 'S':
 		st.act = answer
@@ -338,9 +333,7 @@ func (s *session) takeTwice(st *step, body []byte) {
 	st.stmt = taken
 }
 
-// tryParse has the server prepare what it knows already, where that counts: it may be refused
-// in a failed transaction, and in another it takes a snapshot, behind which the
-// characteristics of the transaction cannot be set any more (exec_parse_message in tcop/postgres.c).
+// tryParse has the server parse a statement that will not be run.
 func (s *session) tryParse(body []byte) {
 	s.up = wire.AppendTarget(s.up, wire.Close, taken.name)
 	s.cycle.insert(step{typ: wire.Close, wants: 'S'})
@@ -380,23 +373,15 @@ func (c *cycle) longComing() bool {
 	return false
 }
 
-// prepare makes conn know a statement, in front of the message that uses it.
-func (s *session) prepare(conn *backend.Conn, stmt *statement) {
-	preparing := step{typ: wire.Parse, stmt: stmt}
-	if stmt.unnamed {
-		if s.slot() == stmt.id {
-			return
-		}
-		preparing.fills, preparing.slot = true, stmt.id
-	} else {
-		if conn.Statements.Has(stmt.id) {
-			return
-		}
-		s.evict(conn)
-		conn.Statements.Add(stmt.id)
+// prepare makes conn know a statement, which the client calls name, in front of the message that uses it.
+func (s *session) prepare(conn *backend.Conn, stmt *statement, name string) {
+	switch {
+	case stmt.unnamed && s.slot() != stmt.id:
+		s.up = wire.AppendParse(s.up, stmt.name, stmt.body)
+		s.cycle.insert(step{typ: wire.Parse, stmt: stmt, fills: true, slot: stmt.id})
+	case !stmt.unnamed && !s.isPrepared(stmt, name):
+		s.sendParse(conn, step{typ: wire.Parse, act: swallow, stmt: stmt})
 	}
-	s.up = wire.AppendParse(s.up, stmt.name, stmt.body)
-	s.cycle.insert(preparing)
 }
 
 // evict makes room for one more statement on conn.
@@ -433,6 +418,7 @@ func (s *session) undo(st *step) {
 		}
 	case st.typ == wire.Close && st.act == swallow:
 		known.Add(st.stmt.id)
+		known.Expire(st.stmt.id) // when it was prepared is not known any more
 	}
 }
 

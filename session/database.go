@@ -14,9 +14,9 @@ import (
 // database is what the sessions of one database share.
 type database struct {
 	*definitions.Database
-	statements  statements
-	customAsked atomic.Pointer[map[string]bool] // custom settings that sessions without them have asked for
-	users       map[string]*user                // under the lock of Server.mu
+	statements statements
+	custom     customReads
+	users      map[string]*user // under the lock of Server.mu
 
 	entered time.Time    // first
 	early   atomic.Int64 // batches that have come before its first catalog

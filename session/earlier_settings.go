@@ -41,7 +41,7 @@ func (s *session) prepareAsBefore() error {
 	}
 	for i := c.sent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.conn.Statements.Has(st.stmt.id) {
+		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.isPrepared(st.stmt, st.name) {
 			continue
 		}
 		under := s.preparedUnder(st.stmt)
@@ -49,7 +49,7 @@ func (s *session) prepareAsBefore() error {
 			continue
 		}
 		err := s.askBeforeBatch(func() error {
-			return s.prepareUnder(under, func() { s.prepare(s.conn, st.stmt) })
+			return s.prepareUnder(under, func() { s.prepare(s.conn, st.stmt, st.name) })
 		})
 		if err != nil {
 			return err
@@ -93,7 +93,7 @@ func (s *session) prepareDescribed(b *batch, front []string) ([]string, error) {
 			return front, nil
 		case st.raw || st.typ != wire.Describe || st.stmt == nil || known.Own != nil:
 			continue
-		case st.stmt.unnamed && known.Unnamed == st.stmt.id && len(front) == 0, !st.stmt.unnamed && known.Has(st.stmt.id):
+		case st.stmt.unnamed && known.Unnamed == st.stmt.id && len(front) == 0, !st.stmt.unnamed && s.isPrepared(st.stmt, st.name):
 			continue
 		}
 		err := s.askBeforeBatch(func() error {
@@ -101,7 +101,7 @@ func (s *session) prepareDescribed(b *batch, front []string) ([]string, error) {
 			for _, sql := range front {
 				s.ask(sql)
 			}
-			s.prepare(s.conn, st.stmt)
+			s.prepare(s.conn, st.stmt, st.name)
 			return s.finishAsking()
 		})
 		if front = nil; err != nil {

@@ -85,7 +85,7 @@ func (s *session) needsBeyond(class *route.Class) bool {
 	}
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
-		if st.typ == wire.Bind && st.stmt != nil && !st.stmt.unnamed && known.Own == nil && !known.Has(st.stmt.id) &&
+		if st.typ == wire.Bind && st.stmt != nil && !st.stmt.unnamed && known.Own == nil && !s.isPrepared(st.stmt, st.name) &&
 			(st.stmt.schema != s.db.Changes() || st.stmt.settings != s.settings) {
 			return true
 		}

@@ -47,6 +47,9 @@ func (s *session) finishOn(b *batch, err error) error {
 	if s.status = c.ready; s.status == wire.Idle {
 		s.explained = nil // portals end with their transaction
 	}
+	if s.noteDDL(&c.class); s.status == wire.Idle { // before the client can tell anybody
+		s.publishDDL()
+	}
 	if c.class.Signals && c.binds {
 		s.hearHomes()
 	}
@@ -127,6 +130,11 @@ func (s *session) updateMemory() error {
 	if s.onLeader && c.snapshot.Xmax != 0 {
 		s.srv.leaderSnapshot.note(c.snapshot, s.epoch)
 	}
+	if c.commit != noCommit && c.ready != wire.Idle {
+		s.finishChainedCommit()
+		return nil
+	}
+	c.commit = noCommit // what follows covers it
 	if !s.onLeader || c.ready != wire.Idle || !c.commits {
 		if s.remembersReads && (!s.onLeader || c.ready == wire.Idle && c.class.Reason != route.ReasonSetting) {
 			s.saw(node)
@@ -186,28 +194,15 @@ func (s *session) wrote(node int) {
 // keep decides what becomes of the connection after a batch.
 func (s *session) keep(class *route.Class) error {
 	s.discarded(class)
-	if s.mode == ModeSession && s.onLeader && !reads(class.Kind) {
+	if s.mode == ModeSession && (s.onLeader || s.readOnly) && !reads(class.Kind) {
 		class.Pin |= route.PinMode
 	}
 	s.pin(class)
-	s.redefined = s.redefined || class.Schema
-	if s.dropped = s.dropped || class.Schema || class.Drop; s.dropped {
-		s.db.NoteChange()
-		if class.Native {
-			s.db.NoteNative()
-		}
-		if s.status == wire.Idle { // others do not see it before
-			if s.redefined {
-				s.defined = s.db.Stale()
-			}
-			s.redefined, s.dropped = false, false
-		}
-	}
 	if s.unresolved != nil || s.leavesUnresolved() {
 		s.keepUnresolved()
 	}
 	// In a transaction only behind the function itself: before the first query of one its level may be set.
-	if s.witnessed && (s.status == wire.Idle || s.status == wire.InTx && s.leavesUnresolved() && !class.Multi) {
+	if s.witnessed && (s.status == wire.Idle || s.status == wire.InTx && s.mayDeallocate() && !class.Multi) {
 		if err := s.hearWitness(); err != nil || s.conn == nil {
 			return err
 		}
@@ -216,6 +211,10 @@ func (s *session) keep(class *route.Class) error {
 		s.srv.definitions.Changed(class.Empties)
 	}
 	s.localSet = s.status != wire.Idle && (s.localSet || localSettings(class))
+	s.temporary = s.status != wire.Idle && (s.temporary || class.Temporary)
+	if class.Temporary && s.cycle.runs {
+		s.resolveNamesAgain()
+	}
 	s.rememberBound(class)
 	if s.status != wire.Idle {
 		return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -226,11 +227,16 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			st.stmt, st.nameTaken = taken, true
 			b.merge(s.classify(text)) // SQL may have deallocated what has taken the name
 		} else {
-			st.stmt = s.db.statements.take(s.meaningNow()+mark, s.settings, body, s.db.Changes())
+			meaning := s.meaningNow()
+			if changesMeaning(&b.class) || changesMeaning(&s.cycle.class) {
+				meaning = s.privateMeaning()
+			}
+			st.stmt = s.db.statements.take(meaning+mark, s.settings, body, s.db.Changes())
 		}
+		s.cycle.parsedAt = backend.Tick()
 	}
 	s.mergeStatement(b, st.stmt)
-	b.needed = b.needed || st.nameTaken || s.aborted || !s.proved(st.stmt)
+	b.needed = b.needed || st.nameTaken || s.aborted || !s.proved(st.stmt) || !s.mustWaitForConnection()
 	s.cycle.steps = append(s.cycle.steps, st)
 	return nil
 }
@@ -346,8 +352,7 @@ func (s *session) classify(text []byte) route.Class {
 	}
 	names := s.db.Names()
 	c := route.Classify(text, s.dialect.conforming, names)
-	s.wary(&c, text, names)
-	s.executes(&c)
+	s.completeClass(&c, text, names)
 	return c
 }
 
@@ -357,9 +362,17 @@ func (s *session) classOf(st *statement) route.Class {
 	}
 	names := s.db.Names()
 	c := st.classifiedBy(names).class
-	s.wary(&c, st.text(), names)
-	s.executes(&c)
+	s.completeClass(&c, st.text(), names)
 	return c
+}
+
+// completeClass adds to the class of a text what depends on the session.
+func (s *session) completeClass(c *route.Class, text []byte, names *route.Catalog) {
+	s.wary(c, text, names)
+	s.executes(c)
+	if c.Dynamic { // the server is asked what it has left
+		c.Sets = route.Union(c.Sets, route.AnySetting)
+	}
 }
 
 // wary says that a statement may leave in the session anything that the server

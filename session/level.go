@@ -137,6 +137,9 @@ func (s *session) sampleSince(since topology.Instant, deadline time.Time) *topol
 // fallBack places a read for which no follower will do.
 func (s *session) fallBack(f placement.Fallback, why placement.Why, tried uint64) (routing, error) {
 	fell := &s.peers.counts.fallbacks
+	if s.readOnly && f == placement.FallLeader {
+		f = placement.FallStale
+	}
 	switch f {
 	case placement.FallError:
 		fell[f][why]++
@@ -152,6 +155,9 @@ func (s *session) fallBack(f placement.Fallback, why placement.Why, tried uint64
 			fell[f][why]++
 			return routing{node: d.Node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
 		}
+	}
+	if s.readOnly {
+		return routing{}, errNoFollower
 	}
 	fell[placement.FallLeader][why]++
 	return s.onTheLeader(why)

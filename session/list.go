@@ -49,7 +49,7 @@ func (h *loopSessions) list() []Client {
 	all := make([]Client, 0, len(h.sessions))
 	for x := range h.sessions {
 		c := Client{
-			User: x.access.login.User, Database: x.access.login.Database,
+			User: x.access.clientName(), Database: x.access.login.Database,
 			PID: x.pid, Begun: x.begun, State: x.state(), Token: x.srv.board.View().Token(x.memory.Token()),
 		}
 		if a := x.client.RemoteAddr(); a != nil {

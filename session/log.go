@@ -41,7 +41,7 @@ func (s *session) noteConnected() {
 	if s.settings != nil { // else it has none to be changed
 		name = s.settings.Of("application_name")
 	}
-	s.srv.log.Info("client connected", "client", s.from(), "user", s.access.login.User, "database", s.access.login.Database,
+	s.srv.log.Info("client connected", "client", s.from(), "user", s.access.clientName(), "database", s.access.login.Database,
 		"application_name", name, "tls", s.client.TLS() != nil)
 }
 
@@ -54,7 +54,7 @@ func (s *session) noteEnd(told *wire.Error) {
 	if told != nil {
 		why = told.Message
 	}
-	s.srv.log.Info("client disconnected", "client", s.from(), "user", s.access.login.User, "database", s.access.login.Database,
+	s.srv.log.Info("client disconnected", "client", s.from(), "user", s.access.clientName(), "database", s.access.login.Database,
 		"after", time.Since(s.begun).Round(time.Millisecond), "why", why)
 }
 
@@ -71,7 +71,7 @@ func (s *session) from() string {
 func (s *session) complain(e *wire.Error) {
 	if s.srv.options().Logging.Errors && (strings.HasPrefix(e.Code, "53") || e.Code == "57P03" || e.Code == "3D000") {
 		s.srv.repeated.note(s.srv.log, time.Now(), "client refused: "+e.Message, "sqlstate", e.Code, "client", s.from(),
-			"user", s.access.login.User, "database", s.access.login.Database, "detail", strings.ReplaceAll(e.Detail, "\n", "; "))
+			"user", s.access.clientName(), "database", s.access.login.Database, "detail", strings.ReplaceAll(e.Detail, "\n", "; "))
 	}
 }
 

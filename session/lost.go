@@ -73,6 +73,10 @@ func (s *session) lostDuring(l *lostError) error {
 	if c.written && (s.remembersReads || s.onLeader) {
 		s.saw(s.conn.Node) // it may have been shown something, and may have done it
 	}
+	if s.recordReportedCommit(); unknown {
+		s.noteDDL(&c.class)
+		s.publishDDL()
+	}
 	torn := c.skip > 0
 	inTransaction := s.status != wire.Idle && !ends
 	s.srv.repeated.note(s.srv.log, time.Now(), "server connection lost under a statement", "node", s.srv.board.View().Nodes[s.conn.Node].Address,
@@ -130,6 +134,8 @@ func lostText(cause error, fatal *wire.Error) *wire.Error {
 	case errors.Is(cause, errLeft):
 		e := left
 		return &e
+	case errors.Is(cause, errServerChanged):
+		return &wire.Error{Code: "08006", Message: errServerChanged.Error()}
 	case errors.Is(cause, errSilent):
 		return &wire.Error{Code: "08006", Message: "no answer comes from the server"}
 	}

@@ -18,9 +18,12 @@ import (
 // The portal is the unnamed one, and is run to its end.
 type mereRead struct {
 	stmt   *statement // nil for a Query
+	parsed uint64     // when the client has parsed stmt, if it has a name
 	text   []byte
 	values []byte // of a Bind: what follows the names
 	due    string // the types of the messages that answer it, but for rows
+
+	userCode bool // it may run some
 }
 
 // What ends the extended forms.
@@ -39,7 +42,10 @@ func (s *session) recognize(r *mereRead) bool {
 	case typ == wire.Query:
 		text, behind, ok := wire.CString(body)
 		*r = mereRead{text: text, due: "TCZ"}
-		return ok && len(behind)+len(rest) == 0 && catalog.KnowsMere(text, s.in.Space())
+		if ok = ok && len(behind)+len(rest) == 0; ok {
+			ok, r.userCode = catalog.LookUpMere(text, s.in.Space())
+		}
+		return ok
 	case body[0] != 0: // a statement or a portal with a name is made
 		return false
 	case typ == wire.Parse:
@@ -51,8 +57,9 @@ func (s *session) recognize(r *mereRead) bool {
 		if st == nil {
 			return false
 		}
-		*r = mereRead{stmt: st, text: st.text(), values: values}
-		return r.endsWith(rest, "2CZ", "2TCZ") && st.classifiedBy(catalog).mere && !st.conflicted.Load()
+		k := st.classifiedBy(catalog)
+		*r = mereRead{stmt: st, parsed: s.parsedAt[string(name)], text: st.text(), values: values, userCode: k.class.UserCode}
+		return r.endsWith(rest, "2CZ", "2TCZ") && k.mere && !st.conflicted.Load()
 	}
 	return false
 }
@@ -61,9 +68,10 @@ func (s *session) recognize(r *mereRead) bool {
 // makes that r's statement.
 func (s *session) parsesMere(r *mereRead, body []byte, catalog *route.Catalog) (mere bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
-		r.text, mere = st.text(), st.classifiedBy(catalog).mere
+		k := st.classifiedBy(catalog)
+		r.text, mere, r.userCode = st.text(), k.mere, k.class.UserCode
 	} else if r.text, _, mere = wire.CString(body); mere {
-		mere = catalog.KnowsMere(r.text, s.in.Space())
+		mere, r.userCode = catalog.LookUpMere(r.text, s.in.Space())
 	}
 	if mere {
 		r.stmt = s.unnamedOf("", body)
@@ -95,7 +103,7 @@ func cutMessage(data []byte) (typ byte, body, rest []byte) {
 
 // runsOn reports whether a connection has what the read needs prepared.
 func (r *mereRead) runsOn(c *backend.Conn) bool {
-	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.Has(r.stmt.id))
+	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsed))
 }
 
 // forServer returns what is sent for the read, which lies in the client's buffer: the same, but

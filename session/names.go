@@ -246,7 +246,7 @@ func (s *session) translateNamed(conn *backend.Conn, st *step, msg []byte) {
 	case names && st.stmt == nil:
 		s.closeOthers(conn, []byte(st.name))
 	case names && st.stmt.unnamed:
-		s.prepare(conn, st.stmt)
+		s.prepare(conn, st.stmt, "")
 	case names:
 		if _, ok := known.Own[st.name]; !ok {
 			s.prepareNamed(conn, st.name, st.stmt)
@@ -259,11 +259,15 @@ func (s *session) translateNamed(conn *backend.Conn, st *step, msg []byte) {
 // ALL was run.
 var witness = &statement{id: 1, name: statementName(1), body: []byte{0, 0, 0}}
 
+// mayDeallocate reports whether the batch runs code that may deallocate statements without the
+// class showing it.
+func (s *session) mayDeallocate() bool { return s.leavesUnresolved() || s.cycle.class.Dynamic }
+
 // callWitness sees to it that the connection has the witness, in front of a function that is
 // not known and may deallocate what there is.
 func (s *session) callWitness(conn *backend.Conn) {
 	if _, any := conn.Statements.Oldest(0); conn.Statements.Own == nil && (any || len(s.statements) > 0) {
-		s.prepare(conn, witness)
+		s.prepare(conn, witness, "")
 		s.witnessed = true
 	}
 }

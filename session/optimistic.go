@@ -16,13 +16,16 @@ import (
 // told to mean the same there, it is ended on the follower and goes on
 // on the leader, in a transaction begun alike that shows all that was seen
 // (overtake). If the follower is lost, it goes on there, too.
+//
+// What the transaction writes may depend on what it has read. So each of its reads must see every
+// commit before it, as on the leader, whatever the session's level: otherwise updates would be lost.
 
 // mayBeOptimistic reports whether a batch begins an optimistic transaction.
 func (s *session) mayBeOptimistic(b *batch) bool { return !s.policy.Advise && s.wouldBeOptimistic(b) }
 
 // wouldBeOptimistic is mayBeOptimistic, were it not for a dry run.
 func (s *session) wouldBeOptimistic(b *batch) bool {
-	return s.policy.Optimistic && b.class.Kind == route.Begin && b.class.Plain && !b.mixed && !s.serializable && s.mode == ModeTransaction && s.ignoresOthers()
+	return s.policy.Optimistic && !s.readOnly && b.class.Kind == route.Begin && b.class.Plain && !b.mixed && !s.serializable && s.mode == ModeTransaction && s.ignoresOthers()
 }
 
 // ignoresOthers reports whether reads need not see what others have committed: else
@@ -60,7 +63,14 @@ func (s *session) beginOptimistic(b *batch) error {
 func (s *session) serveOptimistic(b *batch) error {
 	if s.conn != nil {
 		s.conn.Net.OnReady(nil)
-		if s.mayStay(b) {
+		stays := s.mayStay(b)
+		if stays && s.status != wire.Failed && s.cycle.binds && reads(b.class.Kind) {
+			var err error
+			if stays, err = s.followerIsCurrent(); err != nil {
+				return err
+			}
+		}
+		if stays {
 			node, note := s.conn.Node, s.entryFor(&b.class)
 			s.watchPortals(b)
 			s.runsHere(b, placement.WhyBound)
@@ -97,6 +107,18 @@ func (s *session) serveOptimistic(b *batch) error {
 	return s.finishOn(b, s.attempt(b, false))
 }
 
+// followerIsCurrent reports whether the transaction's follower has replayed all commits so far, or
+// does so within the session's waiting time.
+func (s *session) followerIsCurrent() (bool, error) {
+	was, p := s.policy, *s.policy
+	p.Level, p.Spent, p.NoFollower = placement.LevelStrong, placement.FallLeader, placement.FallLeader
+	p.Wait, p.Waits[p.Level].Set = was.Budget(), false
+	s.policy = &p
+	defer func() { s.policy = was }()
+	r, err := s.place(^(1 << uint(s.conn.Node)), false)
+	return err == nil && !r.leader && s.proven(), err
+}
+
 // mayStay reports whether a batch may run on the follower.
 func (s *session) mayStay(b *batch) bool {
 	switch {
@@ -108,7 +130,6 @@ func (s *session) mayStay(b *batch) bool {
 		return true
 	default:
 		return reads(b.class.Kind) && s.carries(b.class.Reads) && s.ignoresOthers() &&
-			s.memory.Token() == s.need && // a hint may have brought another
 			!s.leavesPortal() && !s.tellsTime(&b.class)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,12 +97,16 @@ func TestOptimistic(t *testing.T) {
 			must(t, writer, "insert into hoped values (9)")
 			for _, hint := range []string{"consistency=strong", "consistency=leader", "token=" + show(t, writer, "token")} {
 				onFollower(t, conn, "begin")
-				must(t, conn, "/* lsnproxy: "+hint+" */ select 1")
-				is(false, hint)
+				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
+					t.Errorf("%s: %d rows", hint, n)
+				}
+				if !strings.HasPrefix(hint, "token") { // a follower that has every commit has the token, too
+					is(false, hint)
+				}
 				must(t, conn, "rollback")
-				must(t, writer, "delete from hoped")
 				conn = p.connect(t, "default_query_exec_mode="+mode) // which has not that token
 			}
+			must(t, writer, "delete from hoped")
 
 			// What is no transaction at READ COMMITTED, or not a plain one.
 			for _, begin := range []string{"begin isolation level repeatable read", "begin isolation level serializable", "begin read write"} {

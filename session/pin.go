@@ -103,6 +103,9 @@ func (s *session) verify() error {
 			pins |= e.pin
 		}
 	}
+	if pins&^s.pinned&route.PinTemporary != 0 {
+		s.resolveNamesAgain()
+	}
 	s.repin(pins)
 	return nil
 }

@@ -127,6 +127,8 @@ func (p *promises) moves(node int) bool {
 // applied; nothing if it has not.
 func (s *session) toLeader(rerun bool) placement.Why {
 	switch {
+	case s.readOnly:
+		return placement.WhyNothing
 	case rerun:
 		return placement.WhyRefused
 	case s.policy.Advise:

@@ -48,3 +48,17 @@ func TestRandomSessionsAcrossTakeOvers(t *testing.T) {
 	st.without = []string{"anew"} // startup parameters, which TestRandomSessions covers
 	st.playScenes(t, 1, 200, 2000)
 }
+
+// TestRandomSessionsWithShadowing prepares the same texts while what their names resolve to changes.
+func TestRandomSessionsWithShadowing(t *testing.T) { playTopic(t, equivalence.Shadowing) }
+
+// TestRandomSessionsWithHiddenState changes session state by dynamic SQL.
+func TestRandomSessionsWithHiddenState(t *testing.T) { playTopic(t, equivalence.Hidden) }
+
+// playTopic plays scenes that consist mostly of one topic.
+func playTopic(t *testing.T, topic string) {
+	t.Parallel()
+	st := newStage(t)
+	st.topics, st.only, st.without = []string{topic, equivalence.Logins}, []string{"discard"}, []string{"anew"}
+	st.playScenes(t, 1, 1000, 3500)
+}

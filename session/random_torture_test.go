@@ -12,7 +12,7 @@ import (
 var (
 	randomSeed       = flag.Uint64("random.seed", 0, "the first scene's; 0: any")
 	randomStatements = flag.Int("random.statements", 100_000, "how many to play")
-	randomTopics     = flag.String("random.topics", "pipelining,events,logins", "the generator's optional topics, separated by commas")
+	randomTopics     = flag.String("random.topics", "pipelining,events,shadowing,hidden,logins", "the generator's optional topics, separated by commas")
 	randomWithout    = flag.String("random.without", "", "topics to leave out, separated by commas")
 	randomOnly       = flag.String("random.only", "", "of the usual topics only these, separated by commas")
 )

@@ -167,6 +167,7 @@ func (s *session) deliver() error {
 
 // flush writes to the client what has been passed.
 func (s *session) flush() error {
+	s.recordReportedCommit()
 	data := s.out.take(s.conn)
 	s.traffic.Sent += uint64(len(data))
 	var err error

@@ -27,14 +27,14 @@ func (s *session) replan() error {
 	schema := s.db.Changes()
 	for i := c.sent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.schema == schema || st.typ != wire.Bind && st.typ != wire.Describe {
+		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.schema == schema && !s.mayHaveTemporary() || st.typ != wire.Bind && st.typ != wire.Describe {
 			continue
 		}
 		before := st.stmt.result.Load()
-		if before == nil || s.conn.Statements.Has(st.stmt.id) {
+		if before == nil || s.isPrepared(st.stmt, st.name) || c.isParsedInBatch(i) {
 			continue
 		}
-		refused, err := s.prepareAnew(st.stmt, *before)
+		refused, err := s.prepareAnew(st.stmt, st.name, *before)
 		if err != nil {
 			return err
 		}
@@ -46,12 +46,12 @@ func (s *session) replan() error {
 // prepareAnew prepares a statement on the session's connection and compares its
 // result type with the one it had before. What it returns is the error that the
 // client gets instead of an answer, if it must not be run.
-func (s *session) prepareAnew(stmt *statement, before string) (refused []byte, err error) {
+func (s *session) prepareAnew(stmt *statement, name, before string) (refused []byte, err error) {
 	var now string
 	err = s.askBeforeBatch(func() error {
 		s.startUp()
-		s.prepare(s.conn, stmt)
-		s.describe(stmt)
+		s.prepare(s.conn, stmt, name)
+		s.describe(stmt, "")
 		err := s.finishAsking()
 		now, refused = s.cycle.result, s.cycle.refused
 		return err
@@ -84,10 +84,11 @@ func (s *session) refer(st *step, msg []byte) {
 	s.up = append(wire.AppendBindHead(s.up, portal, noStatement, len(rest)), rest...)
 }
 
-// describe asks for the result type of a statement, behind its Parse.
-func (s *session) describe(stmt *statement) {
+// describe asks for the result type of a statement, after its Parse. name is the client's name for
+// it if that Parse is the client's.
+func (s *session) describe(stmt *statement, name string) {
 	s.up = wire.AppendTarget(s.up, wire.Describe, stmt.name)
-	s.cycle.insert(step{typ: wire.Describe, wants: 'S', stmt: stmt})
+	s.cycle.insert(step{typ: wire.Describe, wants: 'S', stmt: stmt, name: name})
 }
 
 // described takes the result type of a statement from the server's answer to our
@@ -95,7 +96,10 @@ func (s *session) describe(stmt *statement) {
 func (s *session) described(st *step, msg []byte) {
 	result := resultType(msg)
 	s.cycle.result = result
-	st.stmt.result.CompareAndSwap(nil, &result)
+	if !st.stmt.result.CompareAndSwap(nil, &result) && *st.stmt.result.Load() != result && !s.cycle.ours {
+		s.separateStatement(st.stmt, st.name, result)
+		return
+	}
 	if msg[0] == wire.NoData {
 		params := s.cycle.params
 		st.stmt.params.CompareAndSwap(nil, &params)

@@ -118,6 +118,9 @@ func (s *session) hear(typ byte, msg []byte, lo int) error {
 	case wire.CommandComplete, wire.EmptyQueryResponse:
 		answered = st != nil && st.typ == wire.Execute
 		c.completed = c.completed || pass
+		if pass && c.commits && typ == wire.CommandComplete {
+			s.noteCommandTag(msg)
+		}
 		if st != nil && st.aligns {
 			c.keptBack = c.keptBack && c.repeatable
 		}
@@ -155,6 +158,7 @@ func (s *session) hear(typ byte, msg []byte, lo int) error {
 		}
 	case wire.NotificationResponse:
 		pass = true
+		s.recordNotification()
 	case wire.CopyBothResponse, wire.Authentication, wire.BackendKeyData, wire.NegotiateProtocolVersion:
 		return &lostError{cause: errors.New("unexpected message of type " + string(typ))}
 	}
@@ -219,7 +223,9 @@ func (s *session) parsed(st *step) {
 		s.longName = s.longName || st.name == ""
 		return
 	}
-	s.learn(st.name, st.stmt)
+	if s.learn(st.name, st.stmt); st.name != "" {
+		s.recordParse(st.name, s.cycle.parsedAt)
+	}
 }
 
 // answerLocally answers the steps that no server was asked about, as far as their
@@ -281,7 +287,7 @@ func (s *session) hearReady(msg []byte, lo int) error {
 	}
 	c.ready = wire.Body(msg)[0]
 	resets := c.ready == wire.InTx && c.class.Reset != route.ResetNone
-	if c.answered() && !s.late.any() && !s.memory.Owed() && !resets && !c.class.Signals && !(c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings())) && !s.inBlock() {
+	if c.answered() && !s.late.any() && !s.memory.Owed() && !resets && !c.class.Signals && (c.commit == noCommit || c.ready == wire.Idle) && !(c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings())) && !s.inBlock() {
 		s.out.pass(s.conn, lo, lo+len(msg)) // nothing is left to be put in front of it
 		c.passed = true
 	}
@@ -356,7 +362,7 @@ func (s *session) hearError(msg []byte, lo int) error {
 	if !simple {
 		s.skipToSync()
 	}
-	if c.keptBack && !s.onLeader && slices.Contains(refusals[:], string(wire.Field(msg, 'C'))) {
+	if c.keptBack && !s.onLeader && !s.readOnly && slices.Contains(refusals[:], string(wire.Field(msg, 'C'))) {
 		c.refusal = string(wire.Field(msg, 'C'))
 		s.serializable = s.serializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
 		return nil

@@ -124,7 +124,7 @@ func (s *session) serve(b *batch) error {
 	}
 	s.briefly = s.brief(b)
 	s.noteDefaultsUse()
-	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && s.status == wire.Failed && s.pinned == route.PinNone {
+	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && !s.readOnly && s.status == wire.Failed && s.pinned == route.PinNone {
 		if err := s.leaveFailed(b); err != nil {
 			return s.finishOn(b, err)
 		}
@@ -219,6 +219,9 @@ func (s *session) resumeAborted(b *batch) error {
 // failAnew begins a transaction on the leader and makes it a failed one. If the connection
 // is lost over that, the session stays aborted.
 func (s *session) failAnew(b *batch) error {
+	if s.readOnly {
+		return s.failOnFollower(b)
+	}
 	conn, group, node, err := s.leader()
 	if err != nil {
 		return err
@@ -232,7 +235,13 @@ func (s *session) failAnew(b *batch) error {
 	s.hold(conn, group, true)
 	s.late.messages = append(s.late.messages, s.retell()...)
 	s.routed = routing{node: node, leader: true, why: placement.WhyBound, reason: b.class.Reason}
-	if err = s.align(b); err == nil {
+	return s.beginFailed(s.align(b))
+}
+
+// beginFailed begins a transaction on the held connection and makes it fail. err is the result of
+// aligning the connection.
+func (s *session) beginFailed(err error) error {
+	if err == nil {
 		err = s.askQuietly(func() error {
 			_, err := s.askValue("BEGIN")
 			return err
@@ -272,7 +281,7 @@ var errStillFailed = wire.Error{Code: "25P02", Message: "current transaction is 
 // holds.
 func (s *session) onHeld(b *batch) error {
 	s.conn.Net.OnReady(nil)
-	note, transient := "", !s.onLeader
+	note, transient := "", !s.onLeader && !s.readOnly
 	part := b.flushed && (s.status == wire.Failed || s.status == wire.InTx && transient)
 	b.complete = b.complete || part
 	if transient {
@@ -288,7 +297,7 @@ func (s *session) onHeld(b *batch) error {
 	}
 	s.cycle.endsWithOurSync, s.cycle.telling, s.cycle.open = part, part, !b.complete
 	s.runsHere(b, placement.WhyBound)
-	if s.status == wire.Idle && s.onLeader {
+	if s.status == wire.Idle && (s.onLeader || s.readOnly) {
 		if err := s.align(b); err != nil { // behind a RESET
 			return s.finishOn(b, err)
 		}
@@ -337,13 +346,16 @@ func (s *session) write(b *batch) error {
 			err = s.attempt(b, begins)
 		}
 		lost := begins && s.conn != nil && s.cycle.keptBack && isLoss(err)
+		if isMisfit(err) && s.cycle.resets { // another session is to blame, and a new connection needs no reset
+			try--
+		}
 		if !isMisfit(err) && !lost || s.cancelled || try == maxMisfits {
 			return s.finishOn(b, err)
 		}
 		s.out.discard(s.conn)
 		s.dropUp()
 		s.destroy()
-		if s.cycle.keptBack { // it had been sent behind
+		if s.cycle.resets = false; s.cycle.keptBack { // it had been sent behind
 			s.cycle.rewind()
 		}
 	}
@@ -356,6 +368,9 @@ const maxMisfits = 3
 // takeLeader takes a connection to the leader once that shows what the session has
 // seen, and brings it in line.
 func (s *session) takeLeader(b *batch) (node int, err error) {
+	if s.readOnly {
+		return s.takeFollower(b)
+	}
 	for {
 		epoch, err := s.overtake(&b.class)
 		if err != nil {

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"unique"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
@@ -133,6 +134,9 @@ func (s *session) unknown(touched string) []string {
 				}
 			}
 		}
+		if name == route.AnySetting { // the server lists neither the role nor custom settings
+			names = append(append(names, "role"), s.db.customNames()...)
+		}
 		if name != route.AllSettings {
 			names = append(names, name)
 		}
@@ -238,6 +242,9 @@ func (s *session) adopt(reset func(name string) bool) {
 		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // an empty string is what RESET leaves of a custom setting
 			told = false
 		}
+		if value == "" && s.conn.Made[name] && !s.hasCustom(name) { // another session has made it
+			told = false
+		}
 		switch own, ok := variable.Name(name); {
 		case ok && (own == "token" || !s.adoptVariable(own, value)): // to be taken away before the connection's next use
 			delete(values, name)
@@ -315,7 +322,8 @@ func meaningOf(settings *backend.Settings) string {
 // noteSettings keeps at hand what each statement needs to know of the settings.
 func (s *session) noteSettings(meaning string) {
 	s.serializable = s.settings.Values["default_transaction_isolation"] == "serializable"
-	s.path, s.meaning = s.settings.Of("search_path"), meaning
+	s.path = s.settings.Of("search_path")
+	s.meaning = unique.Make(s.access.fingerprint + "\x00" + meaning).Value() // the login role decides "$user"
 }
 
 // settingsChanged works out anew what follows from the settings. Statements that were
@@ -339,6 +347,7 @@ func (s *session) settingsChanged() {
 		s.statements[name] = again
 		s.db.statements.drop(st)
 	}
+	s.resolveNamesAgain()
 	if s.unnamed != nil {
 		s.unnamed = newUnnamed(s.unnamed.meaning, s.unnamed.body)
 	}
@@ -355,13 +364,17 @@ func localSettings(class *route.Class) bool {
 }
 
 // meaningNow is what a statement that is prepared now depends on. In a transaction
-// that may have settings of its own, or while it is not known which it has, nobody else's are known to be the same.
+// that may have settings or DDL of its own, with temporary objects, or while it is not known what the
+// session has, no other session's statement is known to be the same.
 func (s *session) meaningNow() string {
-	if s.localSet || s.unresolved != nil {
-		return s.meaning + "\x00" + itoa(int(s.pid))
+	if s.localSet || s.unresolved != nil || s.redefined || s.mayHaveTemporary() {
+		return s.privateMeaning()
 	}
 	return s.meaning
 }
+
+// privateMeaning is a meaning that no other session has.
+func (s *session) privateMeaning() string { return s.meaning + "\x00" + itoa(int(s.pid)) }
 
 // carries reports whether all of the settings are the session's own, and so the
 // same on every node.

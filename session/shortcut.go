@@ -128,7 +128,7 @@ func (s *session) borrowIdle() bool {
 	if c == nil {
 		return false
 	}
-	if c.Made != nil && s.findsOthersCustom(c) {
+	if s.mustReplace(c) {
 		g.Destroy(c)
 		return false
 	}
@@ -140,9 +140,11 @@ func (s *session) borrowIdle() bool {
 // passRequest sends the read, if the held connection will do as it is.
 func (s *session) passRequest() bool {
 	c, request := s.conn, &s.short.request
-	if s.troubled() || c.Settings != s.settings || !request.runsOn(c) || s.mayHaveRestarted() || !s.proven() {
+	if s.troubled() || c.Settings != s.settings || s.needsReset(c) || !request.runsOn(c) || s.mayHaveRestarted() || !s.proven() {
 		return false
 	}
+	s.claimConnection()
+	c.RanUserCode = c.RanUserCode || request.userCode
 	s.short.stage, s.routed = sent, s.short.routing
 	if s.short.guess.came != 0 {
 		s.short.stage, s.short.guess.had = guessed, s.followerHas()

@@ -32,7 +32,9 @@ func (s *session) carryOn() error {
 func (s *session) resumeRead(b *batch) (err error) {
 	short := s.short
 	s.short = shortcut{}
-	b.class, s.cycle.class, s.cycle.unresolved = mereClass, mereClass, nil // whatever a newer catalog says
+	class := mereClass // whatever a newer catalog says
+	class.UserCode = short.request.userCode
+	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
 	r, t := &short.routing, &tries{count: 1}
 	switch {
 	case short.stage == sent:

@@ -14,6 +14,7 @@ import (
 // prepared are a session's statements, as the client knows them.
 type prepared struct {
 	statements map[string]*statement // by name
+	parsedAt   map[string]uint64     // the backend.Tick of each one's Parse (resolution.go)
 	unnamed    *statement
 	longName   bool            // the unnamed statement was too long to be remembered: conn has it
 	explained  map[string]bool // the portals that are an EXPLAIN (LSNPROXY)
@@ -94,17 +95,17 @@ func (st *statement) text() []byte { return st.body[:st.end] }
 
 // classified is a statement's class by one catalog.
 type classified struct {
-	catalog *route.Catalog
+	catalog uint64 // its ID: a pointer would keep an old catalog in memory
 	class   route.Class
 	mere    bool // it is a mere read, and says nothing to the proxy
 }
 
 // classifiedBy returns the statement's class, worked out once per catalog.
 func (st *statement) classifiedBy(c *route.Catalog) *classified {
-	if k := st.class.Load(); k != nil && k.catalog == c {
+	if k := st.class.Load(); k != nil && k.catalog == c.ID() {
 		return k
 	}
-	k := &classified{catalog: c, class: route.Classify(st.text(), true, c)}
+	k := &classified{catalog: c.ID(), class: route.Classify(st.text(), true, c)}
 	k.mere = route.Mere(st.text(), &k.class) && !st.explains()
 	st.class.Store(k)
 	return k
@@ -117,20 +118,20 @@ type proof struct {
 	schema      uint64
 }
 
-// proved reports whether a server would accept the statement from this session,
-// so that a Parse of it can be answered without one. The server then sees it
+// proved reports whether a server has accepted the statement from a session like this one. A Parse
+// of it is answered without a server if no connection is free. The server then sees it
 // with the first Bind. Clients count on that: pgbench prepares the statements of
 // one connection while transactions of others, which it has to go on with
 // itself, hold all server connections.
 func (s *session) proved(st *statement) bool {
 	p := st.proof.Load()
-	return p != nil && p.fingerprint == s.access.fingerprint && p.schema == s.db.Changes() && st.shared
+	return p != nil && p.fingerprint == s.access.fingerprint && p.schema == s.db.Generation() && st.shared
 }
 
 // prove notes that the server of this session has accepted the statement.
 func (s *session) prove(st *statement) {
 	if st.shared && s.pinned == route.PinNone && s.status == wire.Idle && !s.proved(st) {
-		st.proof.Store(&proof{fingerprint: s.access.fingerprint, schema: s.db.Changes()})
+		st.proof.Store(&proof{fingerprint: s.access.fingerprint, schema: s.db.Generation()})
 	}
 }
 
@@ -284,6 +285,7 @@ func (s *session) forget(name string) {
 	}
 	if st := s.statements[name]; st != nil {
 		delete(s.statements, name)
+		delete(s.parsedAt, name)
 		s.db.statements.drop(st)
 	}
 }
@@ -295,5 +297,5 @@ func (s *session) forgetStatements() {
 	for _, st := range s.statements {
 		s.db.statements.drop(st)
 	}
-	s.statements = nil
+	s.statements, s.parsedAt = nil, nil
 }

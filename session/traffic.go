@@ -76,6 +76,9 @@ func (s *Server) Lately() []Traffic {
 // of returns what is counted for a database on this loop.
 func (c *counts) of(database string) *Traffic {
 	t := c.databases[database]
+	if t == nil && len(c.databases) >= maxCountedDatabases {
+		database, t = "*", c.databases["*"]
+	}
 	if t == nil {
 		if c.databases == nil {
 			c.databases = make(map[string]*Traffic)
@@ -85,6 +88,10 @@ func (c *counts) of(database string) *Traffic {
 	}
 	return t
 }
+
+// maxCountedDatabases bounds the names that are counted separately; the rest are counted as "*".
+// With a wildcard entry that has a dbname, clients can choose any number of names.
+const maxCountedDatabases = 10_000
 
 func (t *Traffic) add(o *Traffic) {
 	t.Logins += o.Logins

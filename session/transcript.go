@@ -33,6 +33,7 @@ type transaction struct {
 	redefined  bool        // it may have changed definitions
 	dropped    bool        // or taken some away
 	localSet   bool        // it may have settings of its own
+	temporary  bool        // it may have created temporary objects
 	aborted    bool        // its connection was lost
 	severed    *wire.Error // what to tell of a connection that was lost between requests
 	bound      *batch      // what portals that were left to be executed in a later batch may be of: what counts only when they are executed
@@ -135,7 +136,7 @@ func (s *session) stayOrMove(b *batch) (note string, err error) {
 		return s.entryFor(class), nil
 	case stays(class):
 		return s.entryFor(class), nil
-	case s.status == wire.Failed || !b.complete && class.Pin == route.PinNone:
+	case s.status == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // no server can read it
 		return "", nil
@@ -149,7 +150,7 @@ func (s *session) stayOrMove(b *batch) (note string, err error) {
 	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking:
 		return "", errOnFollower
 	}
-	return "", nil
+	return "", s.refuseUnreplicated(class)
 }
 
 // asksMore reports whether a batch is to show, in a transaction on a follower, what that may

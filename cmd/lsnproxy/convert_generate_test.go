@@ -41,7 +41,7 @@ func (g bouncerGenerator) generate(authType, dir, port string) map[string]string
 		server, dbname := g.fixture.leader, g.sometimes(4, " dbname=payroll")
 		switch name {
 		case "shop_ro":
-			dbname = " dbname=shop"
+			server, dbname = g.fixture.follower, " dbname=shop"
 		case "alias":
 			dbname = " dbname = '" + g.pick("shop", "payroll") + "'"
 		}

@@ -11,6 +11,7 @@ import (
 
 // Change is what leads from one set of settings to another.
 type Change struct {
+	Reset    string   // goes first: it removes whatever an earlier client has left
 	Encoding string   // sets that, by itself: a query is read in the encoding that it finds
 	Commands []string // the rest
 	Light    bool     // all of it counts at once, in the transaction that sets it, too
@@ -19,20 +20,36 @@ type Change struct {
 // Renames reports whether there is nothing but a name for the application to be given: it needs
 // no transaction, because what follows may run whatever becomes of it.
 func (c *Change) Renames() bool {
-	return c.Encoding == "" && len(c.Commands) == 1 && strings.HasPrefix(strings.TrimPrefix(c.Commands[0], "RE"), `SET "application_name"`)
+	return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 1 && strings.HasPrefix(strings.TrimPrefix(c.Commands[0], "RE"), `SET "application_name"`)
 }
 
 // Queries are what is sent inside a transaction that has begun: they end it.
 func (c *Change) Queries() []string {
 	rest := strings.Join(append(c.Commands, "COMMIT"), "; ")
 	if c.Encoding == "" {
-		return []string{rest}
+		return []string{c.Reset + rest}
 	}
-	return []string{c.Encoding, rest}
+	return []string{c.Reset + c.Encoding, rest}
 }
 
 // Empty reports whether there is nothing to change.
-func (c *Change) Empty() bool { return c.Encoding == "" && len(c.Commands) == 0 }
+func (c *Change) Empty() bool { return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 0 }
+
+// These are DISCARD ALL without its effect on prepared statements, which sessions share. A follower
+// cannot hold LISTEN, temporary objects or values of sequences.
+const (
+	resetFollower = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; SELECT pg_catalog.pg_advisory_unlock_all(); "
+	resetLeader   = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
+)
+
+// AfterReset returns what leads from any state of a server session to the wanted settings.
+func AfterReset(want map[string]string, leader bool) Change {
+	c := Between(nil, want)
+	if c.Reset, c.Light = resetFollower, false; leader {
+		c.Reset = resetLeader
+	}
+	return c
+}
 
 // Between returns what leads from what is set to what is wanted. Roles come first when
 // they go and last when they come: the rest is set by who has logged in.
@@ -68,6 +85,8 @@ func Between(have, want map[string]string) Change {
 			drops = append(drops, "RESET "+quotedName(name))
 		case name == "client_encoding":
 			encoding = Assign(name, value)
+		case value == "" && strings.Contains(name, "."):
+			sets = append(sets, assignEmpty(name))
 		default:
 			sets = append(sets, Assign(name, value))
 		}
@@ -91,6 +110,15 @@ func Assign(name, value string) string {
 		return "SELECT pg_catalog.set_config('" + name + "', " + quoted + ", false)"
 	}
 	return "SET " + quotedName(name) + " TO " + quoted
+}
+
+// assignEmpty makes a custom setting exist with an empty value. That is what RESET leaves of an
+// extension's setting on a connection that has not loaded the library. Where the library is loaded,
+// an empty string may be invalid, and the setting gets its default instead.
+func assignEmpty(name string) string {
+	return "SELECT CASE WHEN pg_catalog.set_config('" + name + "', NULL, false) OPERATOR(pg_catalog.<>) '' THEN" +
+		" (SELECT pg_catalog.set_config('" + name + "', '', false) WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_settings" +
+		" WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) '" + name + "' AND vartype OPERATOR(pg_catalog.<>) 'string')) END IS NULL"
 }
 
 func quotedName(name string) string {

@@ -1,0 +1,109 @@
+package session
+
+import (
+	"bytes"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// Most commits leave the session idle, and updateMemory asks for their LSN on the same connection.
+// The others show only in what the server reports: the command tag of COMMIT AND CHAIN, of
+// "COMMIT; BEGIN" or of a COMMIT before a Flush, and a notification. They are recorded before the
+// client receives that message. Their LSN comes from the monitor's next sample of the leader,
+// because a query in the next transaction would take that transaction's snapshot.
+
+// blockState is what the command tags of a cycle have shown about the transaction block.
+type blockState uint8
+
+const (
+	blockUnchanged blockState = iota
+	blockBegun
+	blockEnded
+)
+
+// commitState is whether a command tag of the cycle has shown a commit.
+type commitState uint8
+
+const (
+	noCommit commitState = iota
+	commitReported
+	commitRecorded
+)
+
+// mayHaveCommitted reports whether a command with this tag may have committed a transaction before
+// the next ReadyForQuery, and the state of the block after it.
+func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockState) {
+	command, _, _ := bytes.Cut(tag, []byte(" "))
+	switch string(command) {
+	case "SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "COPY", "FETCH", "MOVE", "SET", "RESET", "SHOW", "DEALLOCATE":
+		return false, block
+	case "BEGIN", "START":
+		return false, blockBegun
+	case "COMMIT":
+		return true, blockEnded
+	case "ROLLBACK", "PREPARE":
+		return false, blockEnded
+	}
+	// Outside a block, CALL, DO, VACUUM, CREATE INDEX CONCURRENTLY and others commit by themselves.
+	return block == blockEnded || block == blockUnchanged && status == wire.Idle, block
+}
+
+// noteCommandTag examines a CommandComplete message that is about to be passed to the client.
+func (s *session) noteCommandTag(msg []byte) {
+	c := &s.cycle
+	tag, _, _ := wire.CString(wire.Body(msg))
+	var committed bool
+	if committed, c.block = mayHaveCommitted(tag, c.block, s.status); committed {
+		c.commit = commitReported
+	}
+}
+
+// recordReportedCommit records a commit that the client is about to learn of, and its DDL.
+func (s *session) recordReportedCommit() {
+	if s.cycle.commit != commitReported || s.conn == nil {
+		return
+	}
+	s.cycle.commit = commitRecorded
+	s.wrote(s.conn.Node)
+	s.noteDDL(&s.cycle.class)
+	s.publishDDL()
+}
+
+// finishChainedCommit records a commit after which the session is in another transaction, and
+// waits for its LSN if the client is to get the token now.
+func (s *session) finishChainedCommit() {
+	if s.recordReportedCommit(); s.asksAtOnce() {
+		s.settle(time.Now().Add(s.srv.options().LeaderWait))
+	}
+}
+
+// recordNotification records the commit that has sent a notification, which the client is about to
+// receive. Any client may act on it, over any connection.
+func (s *session) recordNotification() {
+	if s.onLeader {
+		s.saw(s.conn.Node)
+		s.srv.acked.Elsewhere(topology.Now())
+	}
+}
+
+// noteDDL notes that the current transaction may have changed or dropped definitions.
+func (s *session) noteDDL(class *route.Class) {
+	s.redefined = s.redefined || class.Schema
+	if s.dropped = s.dropped || class.Schema || class.Drop; s.dropped {
+		s.db.NoteChange()
+		if class.Native {
+			s.db.NoteNative()
+		}
+	}
+}
+
+// publishDDL invalidates the catalog if the transaction that has ended may have changed definitions.
+func (s *session) publishDDL() {
+	if s.redefined {
+		s.defined = s.db.Stale()
+	}
+	s.redefined, s.dropped = false, false
+}

@@ -1,0 +1,130 @@
+package session_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/session"
+)
+
+// TestReportedCommits: at level service, a read sees a commit however the server has reported it.
+// The follower replays late, so a read that is not held to the commit misses it.
+func TestReportedCommits(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE TABLE t (i int);
+		CREATE PROCEDURE commits(n int) LANGUAGE plpgsql AS 'BEGIN INSERT INTO t VALUES (n); COMMIT; END'`, func(s *settings) {
+		s.session.Policy = placement.Policy{Level: placement.LevelService}
+	})
+	follower := c.Nodes()[1]
+	writer, listener, outside := p.dialRaw(t, nil), p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
+	listener.run("LISTEN jobs")
+	execute := func(sql string) []pgproto3.FrontendMessage {
+		return []pgproto3.FrontendMessage{parse("", sql), bind("", ""), &pgproto3.Execute{}}
+	}
+	n := 0
+	for name, commit := range map[string]func(insert string){
+		"control":       func(insert string) { outside.run(insert) },
+		"chain":         func(insert string) { writer.run("BEGIN", insert, "COMMIT AND CHAIN") },
+		"one string":    func(insert string) { writer.run("BEGIN; " + insert + "; END; BEGIN") },
+		"then an error": func(insert string) { writer.say(query("BEGIN; " + insert + "; COMMIT; BEGIN; SELECT 1/0")) },
+		"procedure": func(string) {
+			writer.batch(slices.Concat(execute(fmt.Sprintf("CALL commits(%d)", n)), execute("BEGIN"))...)
+		},
+		"notification": func(insert string) { outside.run(insert + "; NOTIFY jobs"); listener.until("NotificationResponse") },
+		"flush": func(insert string) {
+			writer.run("BEGIN", insert)
+			for _, m := range append(execute("COMMIT"), &pgproto3.Flush{}) {
+				writer.Send(m)
+			}
+			writer.flush()
+			writer.until("CommandComplete COMMIT")
+		},
+	} {
+		n++
+		reader := p.connect(t, "")
+		awaitFollower(t, reader, "SELECT count(*) FROM t")
+		goOn, want := func() { pgtest.Must(t, follower.SetApplyDelay(t.Context(), 0)) }, "1"
+		pgtest.Must(t, follower.SetApplyDelay(t.Context(), 5*time.Second))
+		commit(fmt.Sprintf("INSERT INTO t VALUES (%d)", n))
+		if name == "control" { // no client of the proxy was told
+			want = "0"
+		}
+		if got := shown(t, reader, fmt.Sprintf("SELECT count(*)::text FROM t WHERE i = %d", n)); got != want {
+			t.Errorf("%s: %s rows, want %s", name, got, want)
+		}
+		goOn()
+		writer.batch()
+		writer.run("ROLLBACK")
+		pgtest.Must(t, reader.Close(t.Context()))
+	}
+}
+
+func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "CREATE TABLE t (i int); CREATE FUNCTION f() RETURNS bool LANGUAGE sql STABLE AS 'SELECT false'", nil)
+	writer, reader := p.connect(t, ""), p.connect(t, "")
+	awaitFollower(t, reader, "SELECT f()")
+	must(t, writer, "BEGIN ISOLATION LEVEL REPEATABLE READ",
+		"CREATE OR REPLACE FUNCTION f() RETURNS bool LANGUAGE sql AS 'SELECT pg_try_advisory_xact_lock(1)'", "COMMIT AND CHAIN")
+	if writer.PgConn().ParameterStatus("lsnproxy.token") == "" {
+		t.Error("no token after COMMIT AND CHAIN")
+	}
+	if must(t, reader, "SELECT f()"); servedByFollower(t, reader) {
+		t.Error("the replaced function ran on a follower")
+	}
+	must(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // the proxy has taken no snapshot
+}
+
+func TestOptimisticTransactionsLoseNoUpdate(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE TABLE stock AS SELECT 0 AS n", optimistic)
+	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 30*time.Millisecond))
+	clients := []*raw{p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual -c lsnproxy.fallback=stale"}), dialRaw(t, c.Leader().Addr(), nil)}
+	onFollower := 0
+	for i := range 12 {
+		r := clients[i%3]
+		r.run("BEGIN")
+		n := r.firstRow("SELECT n FROM stock")
+		if i%3 != 2 && strings.Contains(r.shown("node"), " follower:") {
+			onFollower++
+		}
+		r.run("UPDATE stock SET n = 1 + "+n, "COMMIT")
+	}
+	if clients[2].expectRow("SELECT n FROM stock", "12"); onFollower == 0 {
+		t.Error("no read ran on the follower")
+	}
+}
+
+func TestReadOnlyDatabase(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE TABLE t AS SELECT 1 AS i;
+		CREATE FUNCTION writes() RETURNS void LANGUAGE sql AS 'INSERT INTO t VALUES (2)'`, func(s *settings) {
+		s.session.PolicyOf = func(database, _ string) session.Policy {
+			return session.Policy{DBName: "postgres", ReadOnly: database == "ro"}
+		}
+	})
+	r, replica := p.dialRaw(t, map[string]string{"database": "ro"}), dialRaw(t, c.Nodes()[1].Addr(), nil)
+	for _, sql := range []string{
+		"SELECT i FROM t", "INSERT INTO t VALUES (2)", "SELECT writes()", "SET default_transaction_read_only = off", "DELETE FROM t",
+		"BEGIN READ WRITE", "ROLLBACK", "BEGIN", "SELECT pg_is_in_recovery()", "UPDATE t SET i = 2", "ROLLBACK AND CHAIN", "DELETE FROM t", "COMMIT",
+		"BEGIN READ ONLY", "SET TRANSACTION READ WRITE", "ROLLBACK; DELETE FROM t", "PREPARE q AS SELECT i FROM t", "EXECUTE q", "DEALLOCATE q",
+		"SET work_mem = '7MB'", "SHOW work_mem", "/* lsnproxy: consistency=leader */ SELECT pg_is_in_recovery()", "DO 'BEGIN DELETE FROM t; END'",
+	} {
+		want := slices.DeleteFunc(replica.say(query(sql)), func(line string) bool { return strings.HasPrefix(line, "ParameterStatus") })
+		if got := r.say(query(sql)); !slices.Equal(got, want) {
+			t.Errorf("%s: %q, on a replica %q", sql, got, want)
+		}
+	}
+	pgtest.Must(t, c.Nodes()[1].Kill())
+	p.awaitFollowers(t, 0)
+	if got := r.say(query("DELETE FROM t")); !strings.HasPrefix(got[0], "ErrorResponse 57P03") {
+		t.Errorf("without a follower: %q", got)
+	}
+}

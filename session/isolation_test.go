@@ -1,0 +1,278 @@
+package session_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// run sends a statement that must succeed.
+func (r *raw) run(statements ...string) {
+	r.t.Helper()
+	for _, sql := range statements {
+		if got := strings.Join(r.say(query(sql)), "\n"); strings.Contains(got, "ErrorResponse") {
+			r.t.Fatalf("%s: %s", sql, got)
+		}
+	}
+}
+
+// firstRow returns the first row of a query's result, or else the whole answer.
+func (r *raw) firstRow(sql string) string {
+	r.t.Helper()
+	got := r.say(query(sql))
+	if len(got) > 1 && strings.HasPrefix(got[1], "DataRow ") {
+		return strings.TrimPrefix(got[1], "DataRow ")
+	}
+	return strings.Join(got, "; ")
+}
+
+func (r *raw) expectRow(sql, want string) {
+	r.t.Helper()
+	if got := r.firstRow(sql); got != want {
+		r.t.Errorf("%s: %q, want %q", sql, got, want)
+	}
+}
+
+// batch sends messages and a Sync, and returns the answer.
+func (r *raw) batch(messages ...pgproto3.FrontendMessage) []string {
+	r.t.Helper()
+	for _, m := range append(messages, sync) {
+		r.Send(m)
+	}
+	r.flush()
+	return r.untilReady()
+}
+
+// startWithSchema starts a cluster of its own with a schema, and a proxy that knows the schema.
+func startWithSchema(t *testing.T, followers int, schema string, change func(*settings)) (*pgcluster.Cluster, *proxy) {
+	t.Helper()
+	c := pgtest.Start(t, pgcluster.Options{Followers: followers})
+	must(t, direct(t, c.Leader()), schema)
+	p := startProxy(t, c, func(s *settings) {
+		if unhurried(s); change != nil {
+			change(s)
+		}
+	})
+	p.awaitFollowers(t, followers)
+	p.awaitDefinitions(t)
+	return c, p
+}
+
+func oneConnection(s *settings) { s.pool.Size = 1 }
+
+// hiddenCode has each way of running user code call hidden(), which does nothing at first.
+const hiddenCode = `
+	CREATE ROLE boss;
+	CREATE FUNCTION hidden() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN 1; END';
+	CREATE FUNCTION pure(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN hidden(); END';
+	CREATE FUNCTION fire() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM hidden(); RETURN NEW; END';
+	CREATE FUNCTION pair(int, int) RETURNS int LANGUAGE sql STABLE AS 'SELECT hidden()';
+	CREATE PROCEDURE proc() LANGUAGE sql AS 'SELECT hidden()';
+	CREATE OPERATOR <=> (LEFTARG = int, RIGHTARG = int, FUNCTION = pair);
+	CREATE VIEW viewed AS SELECT hidden();
+	CREATE TABLE plain (i int);
+	CREATE TABLE triggered (i int); CREATE TRIGGER t BEFORE INSERT ON triggered FOR EACH ROW EXECUTE FUNCTION fire();
+	CREATE TABLE deferred (i int);
+	CREATE CONSTRAINT TRIGGER t AFTER INSERT ON deferred INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fire();
+	CREATE TABLE defaulted (i int DEFAULT hidden());
+	CREATE TABLE indexed (i int); CREATE INDEX ON indexed (pure(i));
+	CREATE TABLE parent (i int PRIMARY KEY); INSERT INTO parent VALUES (1);
+	CREATE TABLE child (i int REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
+	CREATE TRIGGER t AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION fire();`
+
+// leaveState replaces hidden(). The proxy does not learn of it, so it cannot have analyzed the body.
+const leaveState = `
+	CREATE FUNCTION leave() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
+		PERFORM set_config('app.tenant', 'a', false), set_config('work_mem', '77MB', false), pg_advisory_lock_shared(1);
+		IF pg_is_in_recovery() THEN RETURN 1; END IF; -- a new role would be reported, which ends the shortcut
+		CREATE TEMP TABLE IF NOT EXISTS left_here (); LISTEN left_here;
+		PERFORM set_config('role', 'boss', false);
+		RETURN 1; END $$;
+	CREATE OR REPLACE FUNCTION hidden() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN leave(); END'`
+
+const leftState = `SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.' || 'tenant', true), ''),
+	(SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'),
+	to_regclass('left_here'), (SELECT count(*) FROM pg_listening_channels()))`
+
+func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, hiddenCode, oneConnection)
+	next := p.dialRaw(t, nil)
+	clean := next.firstRow(leftState)
+	must(t, direct(t, c.Leader()), leaveState)
+
+	control := dialRaw(t, c.Leader().Addr(), nil)
+	if control.run("SELECT hidden()"); control.firstRow(leftState) != "boss 77MB a 1 left_here 1" {
+		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftState))
+	}
+	control.run("DISCARD ALL")
+	for _, statements := range [][]string{
+		{"/* lsnproxy: consistency=leader */ SELECT hidden()"},
+		{"/* lsnproxy: consistency=leader */ SELECT * FROM viewed"},
+		{"/* lsnproxy: consistency=leader */ SELECT 1 <=> 2"},
+		{"CALL proc()"},
+		{"DO 'BEGIN PERFORM hidden(); END'"},
+		{"INSERT INTO triggered VALUES (1)"},
+		{"BEGIN", "INSERT INTO deferred VALUES (1)", "COMMIT"},
+		{"INSERT INTO defaulted DEFAULT VALUES"},
+		{"INSERT INTO plain VALUES (1); INSERT INTO plain SELECT hidden()"},
+		{"DELETE FROM parent"},
+		{"INSERT INTO indexed VALUES (1)"},
+	} {
+		p.dialRaw(t, nil).run(statements...)
+		if got := next.firstRow(leftState); got != clean {
+			t.Errorf("after %q the next client finds %q, want %q", statements, got, clean)
+		}
+	}
+
+	// On a follower, with reads that take the shortcut.
+	caller, reader := p.connect(t, ""), p.connect(t, "")
+	const workMem = "SELECT current_setting('work_mem')"
+	for range 4 {
+		awaitFollower(t, reader, workMem)
+	}
+	must(t, caller, "INSERT INTO plain VALUES (1)") // its reads now wait for the new function
+	shortcuts := p.server.Stat().Shortcuts
+	eventually(t, "a call on the shortcut", func() bool {
+		shown(t, caller, "SELECT hidden()::text")
+		took := p.server.Stat().Shortcuts > shortcuts
+		if got := shown(t, reader, workMem); got != "4MB" {
+			t.Fatalf("the next client on the follower has work_mem %s", got)
+		}
+		shown(t, caller, workMem) // after this reset, only the call itself can mark the connection
+		shortcuts = p.server.Stat().Shortcuts
+		return took
+	})
+}
+
+// Statements without user code cause no reset, and a reset keeps the next client's own settings.
+func TestResetOnlyAfterUserCode(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, hiddenCode, oneConnection)
+	resets := func() (n uint64) {
+		p.server.Counters(func(name, _ string, value uint64) {
+			if name == "server_resets_total" {
+				n = value
+			}
+		})
+		return n
+	}
+	one, two := p.dialRaw(t, nil), p.dialRaw(t, map[string]string{"application_name": "two"})
+	two.run("SET app.mine = 'kept'", "SET ROLE boss", "RESET ROLE", "SET client_encoding = 'LATIN1'")
+	alternate := func(sql string) uint64 {
+		one.run("INSERT INTO plain VALUES (1)")
+		two.run("INSERT INTO plain VALUES (1)")
+		before := resets()
+		one.run(sql)
+		two.expectRow("SELECT concat_ws(' ', current_setting('app.mine'), current_setting('application_name'), pg_client_encoding()) FROM plain LIMIT 1 FOR UPDATE", "kept two LATIN1")
+		return resets() - before
+	}
+	eventually(t, "no reset after a plain INSERT", func() bool { return alternate("INSERT INTO plain VALUES (1)") == 0 })
+	if n := alternate("INSERT INTO triggered VALUES (1)"); n != 1 {
+		t.Errorf("%d resets after a trigger", n)
+	}
+}
+
+// The client that has run dynamic SQL keeps what it has set, and holds no connection for it.
+func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, `CREATE ROLE boss;
+		CREATE FUNCTION run(statement text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE statement; END';
+		CREATE VIEW tenant AS SELECT current_setting('app.tenant', true) AS name; GRANT SELECT ON tenant TO public`, oneConnection)
+	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	one.batch(parse("", "SELECT run($1)"), bind("", "", "SET app.tenant = a"), &pgproto3.Execute{})
+	one.run("SELECT run('SET app.other = b')", "SELECT run('SE' || 'T work_mem = 777')", "SELECT run(reverse('ssob ELOR TES'))")
+	const state = "SELECT concat_ws(' ', current_user, name, current_setting('app.other', true), current_setting('work_mem')) FROM tenant"
+	two.expectRow(state, "postgres 4MB")
+	one.expectRow(state, "boss a b 777kB")
+}
+
+func TestParseResolvesNamesAtThatMoment(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, "CREATE SCHEMA first; CREATE TABLE orders AS SELECT 'public' AS origin", oneConnection)
+	const read = "SELECT * FROM orders FOR UPDATE"
+	params := map[string]string{"search_path": "first, public"}
+	for _, scene := range []struct {
+		name, own, others, want string
+		parsesFirst             bool
+	}{
+		{name: "temporary table", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp"},
+		{name: "ON COMMIT DROP", own: "CREATE TEMP TABLE orders ON COMMIT DROP AS SELECT 'temp' AS origin", want: "temp"},
+		{name: "hidden in dynamic SQL", own: "DO $$ BEGIN EXECUTE 'CREATE TE' || 'MP TABLE orders AS SELECT ''temp'' AS origin'; END $$", want: "temp"},
+		{name: "first temporary table after the Parse", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp", parsesFirst: true},
+		{name: "own uncommitted DDL", own: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
+		{name: "DDL past the proxy", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
+		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2"},
+	} {
+		for _, addr := range []string{c.Leader().Addr(), p.addr} {
+			admin, earlier, client := direct(t, c.Leader()), dialRaw(t, addr, params), dialRaw(t, addr, params)
+			earlier.run("CREATE TEMP TABLE scratch ()", "DROP TABLE scratch")
+			earlier.batch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
+			if scene.parsesFirst {
+				client.batch(parse("s", read), bind("", "s"), &pgproto3.Execute{})
+			}
+			if scene.others != "" {
+				must(t, admin, scene.others)
+			}
+			if scene.own != "" {
+				client.run("BEGIN", scene.own)
+			}
+			if !scene.parsesFirst {
+				client.batch(parse("s", read))
+			}
+			for range 2 {
+				if got := client.batch(bind("", "s"), &pgproto3.Execute{}); !slices.Contains(got, "DataRow "+scene.want) {
+					t.Errorf("%s, through the proxy %v: %q", scene.name, addr == p.addr, got)
+				}
+			}
+			client.run("ROLLBACK")
+			must(t, admin, "DROP TABLE IF EXISTS first.orders")
+			_, _, _ = earlier.conn.Close(), client.conn.Close(), admin.Close(t.Context())
+		}
+	}
+}
+
+func TestExtensionSettings(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", oneConnection)
+	const name, search = "pg_trgm.similarity_threshold", "SELECT 'word' % 'words'"
+	reset := p.dialRaw(t, nil)
+	reset.run("SET "+name+" = 0.9", "RESET ALL") // on a connection without the library
+	r := p.dialRaw(t, nil)
+	r.run(search)
+	r.expectRow("SHOW "+name, "0.3")
+	reset.run(search) // on the follower's connection, which has it
+	if node := reset.shown("node"); !strings.Contains(node, " follower:") {
+		t.Errorf("after RESET ALL the search ran on %s", node)
+	}
+	reset.expectRow("SELECT current_setting('"+name+"') FROM pg_class LIMIT 1 FOR UPDATE", "0.3")
+}
+
+func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, `CREATE TABLE plain AS SELECT 1 AS i; CREATE UNLOGGED TABLE cache AS SELECT 1 AS i;
+		CREATE SEQUENCE numbers; SELECT nextval('numbers'); CREATE VIEW counter AS SELECT last_value FROM numbers;
+		CREATE FUNCTION value_of(t text) RETURNS bigint LANGUAGE plpgsql STABLE AS
+			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, nil)
+	must(t, direct(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
+	r := p.dialRaw(t, nil)
+	r.run("INSERT INTO plain VALUES (2)") // its reads now wait for both sequences
+	for _, sql := range []string{
+		"SELECT last_value FROM unknown", "SELECT last_value FROM numbers", "SELECT * FROM counter", "SELECT i FROM cache",
+		"SELECT value_of('numbers')", "SELECT last_value FROM pg_sequences WHERE sequencename = 'numbers'",
+	} {
+		r.run("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", "SELECT i FROM plain")
+		if got := r.say(query(sql)); !strings.HasPrefix(got[0], "ErrorResponse 0A000 cannot read a sequence") || got[1] != "ReadyForQuery E" {
+			t.Errorf("%s: %q", sql, got)
+		}
+		r.run("ROLLBACK", "BEGIN READ ONLY", "SELECT i FROM plain") // this one can move
+		r.expectRow(sql, "1")
+		r.run("COMMIT")
+	}
+	dialRaw(t, c.Nodes()[1].Addr(), nil).expectRow("SELECT last_value FROM numbers", "33") // the control
+}

@@ -1,0 +1,36 @@
+package session
+
+import (
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// An extension defines its settings when a server process loads its library, at the first use of
+// one of its functions. The session may have used it on another connection. So before a statement
+// reads a custom setting that the session has not set, the connection loads the libraries.
+
+// loadLibrariesQuery looks up the input function of each type that is defined in C, which loads its
+// library. Unlike LOAD, it needs no privilege.
+const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.oid, -1) IS NULL)" +
+	" FROM pg_catalog.pg_type t JOIN pg_catalog.pg_proc p ON p.oid OPERATOR(pg_catalog.=) t.typinput::pg_catalog.oid" +
+	" WHERE t.typtype OPERATOR(pg_catalog.=) 'b' AND t.typisdefined AND p.prolang OPERATOR(pg_catalog.=) 13"
+
+// loadLibraries loads the libraries of extension types if the batch may read their settings.
+func (s *session) loadLibraries() error {
+	names := s.cycle.class.Reads
+	if names == "" || s.status == wire.Failed {
+		return nil
+	}
+	catalog := s.db.Known().Catalog
+	if catalog == nil || !catalog.HasLibraryTypes() || s.conn.LibrariesOf == catalog.ID() {
+		return nil
+	}
+	for name := range strings.FieldsSeq(names) {
+		if s.settings.Values[name] == "" {
+			s.conn.LibrariesOf = catalog.ID()
+			return s.askBeforeBatch(func() error { return s.tentatively(func() { s.askInside(loadLibrariesQuery) }) })
+		}
+	}
+	return nil
+}

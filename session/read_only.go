@@ -1,0 +1,41 @@
+package session
+
+import "github.com/lsnproxy/lsnproxy/wire"
+
+// A session of a read-only database runs every statement on a follower, as if it were connected to
+// one. A read-only default on the leader would not do: any client can override it.
+
+var (
+	errNoFollower = &wire.Error{
+		Code: "57P03", Message: "no follower is available for this read-only database",
+		Hint: "Nothing was run. Try again in a moment; lsnproxy status says what is wrong with each server.",
+	}
+	// errNowReadOnly ends a session that holds a connection to the leader after a reload.
+	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: "25006", Message: "the database has been configured as read-only"}
+)
+
+// takeFollower borrows a connection to a follower for any batch, and aligns it.
+func (s *session) takeFollower(b *batch) (node int, err error) {
+	for t := (tries{count: 1}); ; t.count++ {
+		r, err := s.place(t.nodes, false)
+		if err != nil {
+			return noNode, err
+		}
+		s.remembersReads = s.remembers(r)
+		if lent, err := s.lend(b, &r, &t); err != nil {
+			return noNode, err
+		} else if lent {
+			return r.node, s.align(b)
+		}
+	}
+}
+
+// failOnFollower is failAnew for a read-only database.
+func (s *session) failOnFollower(b *batch) error {
+	s.late.messages = append(s.late.messages, s.retell()...)
+	_, err := s.takeFollower(b)
+	if s.conn == nil {
+		return err
+	}
+	return s.beginFailed(err)
+}

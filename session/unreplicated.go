@@ -1,0 +1,45 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// A follower shows a sequence up to 32 values ahead, and cannot read an unlogged table. A
+// transaction that cannot move to the leader must not read them.
+
+var errUnreplicated = &wire.Error{
+	Code: "0A000", Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
+	Detail: "A follower does not have the leader's values. The transaction cannot move to the leader because it has a snapshot or a cursor on the follower.",
+	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
+}
+
+// refuseUnreplicated returns errUnreplicated if the batch may read what is not replicated.
+func (s *session) refuseUnreplicated(class *route.Class) error {
+	switch {
+	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower refuses it as a write
+		return nil
+	case class.Unreplicated || class.Dynamic:
+		return errUnreplicated
+	case class.Reason != route.ReasonUnknownRelation && class.Unseen == "":
+		return nil
+	}
+	// The catalog does not know a relation. Parsing locks all that a statement reads, also through
+	// views, so the follower can tell.
+	text := s.textOf()
+	var locked string
+	err := s.askBeforeBatch(func() (err error) {
+		if err = s.tentatively(func() { s.tryParse(append([]byte(text), 0, 0, 0)) }); err == nil {
+			locked, err = s.askValue(lockedSequences)
+		}
+		return err
+	})
+	if err == nil && locked != "0" {
+		return errUnreplicated
+	}
+	return err
+}
+
+const lockedSequences = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
+	" WHERE l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()" +
+	" AND (c.relkind OPERATOR(pg_catalog.=) 'S' OR c.relname OPERATOR(pg_catalog.=) 'pg_sequences')"
