@@ -21,6 +21,7 @@ import (
 // Options say what to compare.
 type Options struct {
 	Proxy     string   // path of lsnproxy
+	Baseline  string   // path of another build of lsnproxy to measure beside it; "": none
 	ProxyArgs []string // further arguments of lsnproxy serve
 	PgBouncer string   // path of pgbouncer; "": searched on PATH and in /usr/sbin
 	Pgpool    string   // path of pgpool; "": as above
@@ -126,6 +127,9 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	if err := load.fill(ctx, c.Leader().ServerAddr(), o.Scale); err != nil {
+		return nil, err
+	}
+	if err := createFunctions(ctx, c.Leader().URL("postgres"), o.Workloads); err != nil {
 		return nil, err
 	}
 	if err := c.WaitStreaming(ctx); err != nil {

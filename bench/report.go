@@ -71,6 +71,19 @@ func (r *Report) table(b *strings.Builder, workload, mode string) {
 	if len(notes) > 0 {
 		b.WriteString("\n" + strings.Join(notes, "; ") + ".\n")
 	}
+	if r.Options.Baseline != "" {
+		r.baselineTable(b, workload, mode)
+	}
+}
+
+// baselineTable compares lsnproxy with its baseline, round by round.
+func (r *Report) baselineTable(b *strings.Builder, workload, mode string) {
+	b.WriteString("\n| clients | tps to baseline | CPU to baseline |\n|--:|---|---|\n")
+	for _, clients := range r.Options.Clients {
+		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
+		s, base := r.of(cell, Proxy), r.of(cell, Baseline)
+		fmt.Fprintf(b, "| %d | %s | %s |\n", clients, format("%.3f", ratios(s.tps, base.tps)), format("%.3f", ratios(s.cpu, base.cpu)))
+	}
 }
 
 // staleTable tells how many reads missed what their own client had written.
@@ -90,7 +103,7 @@ func (r *Report) staleTable(b *strings.Builder, workload, mode string) {
 // systems are those measured in a cell, in the order of the report.
 func (r *Report) systems(c Cell) []string {
 	var names []string
-	for _, name := range []string{Proxy, PgBouncerLeader, PgBouncerFollower, PgBouncers, Pgpool, PgDog, Odyssey, DirectLeader, DirectFollower} {
+	for _, name := range []string{Proxy, Baseline, PgBouncerLeader, PgBouncerFollower, PgBouncers, Pgpool, PgDog, Odyssey, DirectLeader, DirectFollower} {
 		if slices.ContainsFunc(r.Runs, func(run Run) bool { return run.Cell == c && run.System == name }) {
 			names = append(names, name)
 		}

@@ -23,6 +23,7 @@ const (
 	DirectLeader      = "direct to the leader"
 	PgBouncerLeader   = "PgBouncer to the leader"
 	Proxy             = "lsnproxy"
+	Baseline          = "lsnproxy, baseline"
 	DirectFollower    = "direct to a follower"
 	PgBouncerFollower = "PgBouncer to a follower"
 	PgBouncers        = "a PgBouncer for each core, to the leader"
@@ -123,7 +124,9 @@ func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) err
 		case "odyssey":
 			err = l.odyssey(ctx, o, leader)
 		case "lsnproxy":
-			err = l.lsnproxy(ctx, o, c)
+			if err = l.lsnproxy(ctx, o, c, Proxy, o.Proxy); err == nil && o.Baseline != "" {
+				err = l.lsnproxy(ctx, o, c, Baseline, o.Baseline)
+			}
 		}
 		if err != nil {
 			return err
@@ -176,10 +179,10 @@ func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
 // workers is how many threads a peer serves with: as many as lsnproxy has loops.
 func workers() int { return max(1, cores()/2) }
 
-func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster) error {
+func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster, name, program string) error {
 	status := ports.NextAddress()
 	each, note := o.poolOfEach(c)
-	s := &system{name: Proxy, measure: always, note: note, status: status}
+	s := &system{name: name, measure: always, note: note, status: status}
 	return l.launch(ctx, s, func(listen string) (*process, error) {
 		args := []string{"serve", "--listen", listen, "--http", status}
 		for _, n := range c.Nodes() {
@@ -196,7 +199,7 @@ func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster) 
 			args = append(args, "--set", "auth.method=scram-sha-256", "--set", "auth.file="+l.users)
 		}
 		args = append(args, o.ProxyArgs...)
-		return start(nil, filepath.Join(l.dir, "lsnproxy.log"), o.Proxy, args...)
+		return start(nil, filepath.Join(l.dir, name+".log"), program, args...)
 	}, func(ctx context.Context) error {
 		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+status+"/readyz", nil)
 		if err != nil {

@@ -1,9 +1,12 @@
 package bench
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // workload is what the clients of a cell do. Its transactions are those of a
@@ -17,6 +20,7 @@ type workload struct {
 	beside bool     // others write meanwhile
 	args   []string // of pgbench
 	script string   // for pgbench; %d is the number of accounts
+	setup  string   // SQL that creates what the script calls
 	own    func(*visitor) error
 }
 
@@ -36,6 +40,18 @@ SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 \sleep 50 ms
 SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 `},
+	// select-only through a user function, after which a connection is reset for the next client.
+	{
+		name: "user-function", script: "\\set aid random(1, %d)\nSELECT balance(:aid);\n",
+		setup: `CREATE FUNCTION balance(id int) RETURNS int LANGUAGE plpgsql STABLE AS
+			'BEGIN RETURN (SELECT abalance FROM pgbench_accounts WHERE aid = id); END'`,
+	},
+	// The same with dynamic SQL, after which the server is asked for the session's state.
+	{
+		name: "dynamic-sql", writes: true, script: "\\set aid random(1, %d)\nSELECT dynamic_balance(:aid);\n",
+		setup: `CREATE FUNCTION dynamic_balance(id int) RETURNS int LANGUAGE plpgsql AS
+			'DECLARE n int; BEGIN EXECUTE ''SELECT abalance FROM pgbench_accounts WHERE aid = $1'' INTO n USING id; RETURN n; END'`,
+	},
 	// Comes, asks once and leaves.
 	{name: "connect", args: []string{"--builtin", "select-only", "--connect"}},
 	{name: "pipeline", modes: []string{"extended", "prepared"}, script: `\set aid random(1, %d)
@@ -69,6 +85,23 @@ func workloadOf(name string) workload {
 		panic("bench: no workload " + name)
 	}
 	return workloads[i]
+}
+
+// createFunctions creates what the named workloads call.
+func createFunctions(ctx context.Context, url string, names []string) error {
+	conn, err := pgconn.Connect(ctx, url)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	for _, w := range workloads {
+		if w.setup != "" && slices.Contains(names, w.name) {
+			if _, err := conn.Exec(ctx, w.setup).ReadAll(); err != nil {
+				return fmt.Errorf("setting up %s: %w", w.name, err)
+			}
+		}
+	}
+	return nil
 }
 
 // runsIn reports whether it can run in a mode.

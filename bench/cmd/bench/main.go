@@ -30,6 +30,7 @@ func run(args []string) error {
 	o := bench.Options{Progress: func(line string) { fmt.Fprintln(os.Stderr, line) }}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
 	flags.StringVar(&o.Proxy, "lsnproxy", "bin/lsnproxy", "`path` of lsnproxy")
+	flags.StringVar(&o.Baseline, "baseline", "", "`path` of another build of lsnproxy to compare with")
 	proxyArgs := flags.String("lsnproxy-args", "", "further arguments of lsnproxy serve, separated by spaces")
 	flags.StringVar(&o.PgBouncer, "pgbouncer", "", "`path` of pgbouncer (default: on PATH or in /usr/sbin)")
 	flags.StringVar(&o.PGBin, "pgbin", "", "`folder` of PostgreSQL's programs (default: the newest installed)")
@@ -77,6 +78,9 @@ func run(args []string) error {
 	var err error
 	if o.Vary, err = bench.ParseVary(*vary); err != nil {
 		return fmt.Errorf("-vary: %w", err)
+	}
+	if o.Vary.Setting != "" && o.Baseline != "" {
+		return errors.New("-vary and -baseline exclude each other")
 	}
 	if o.Vary.Setting != "" {
 		o.Systems = []string{"lsnproxy"}
