@@ -209,7 +209,8 @@ monitor:
 # user is the role that all server connections of the database log in as, with password or
 # password_file (plain text or an md5 hash; by default that user's in users or auth.file).
 # Clients still authenticate as themselves. read_only runs sessions on followers only, where
-# writes fail with SQLSTATE 25006. listed_users_only overrides that of the section auth.
+# writes fail with SQLSTATE 25006. There, fallback leader means stale: any usable follower.
+# listed_users_only overrides that of the section auth.
 #   databases:
 #     - name: archive
 #       max_connections: 20
