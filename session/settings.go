@@ -323,7 +323,8 @@ func meaningOf(settings *backend.Settings) string {
 func (s *session) noteSettings(meaning string) {
 	s.serializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.path = s.settings.Of("search_path")
-	s.meaning = unique.Make(s.access.fingerprint + "\x00" + meaning).Value() // the login role decides "$user"
+	// The login role decides "$user", and the encoding how the names of result columns are sent.
+	s.meaning = unique.Make(s.access.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + meaning).Value()
 }
 
 // settingsChanged works out anew what follows from the settings. Statements that were
