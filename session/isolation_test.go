@@ -276,3 +276,21 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 	}
 	dialRaw(t, c.Nodes()[1].Addr(), nil).expectRow("SELECT last_value FROM numbers", "33") // the control
 }
+
+// A transaction that was lost stays failed on a connection that has to be reset first.
+func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, hiddenCode, func(s *settings) { oneConnection(s); linked(s) })
+	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	r.run("BEGIN", "INSERT INTO plain VALUES (1)")
+	p.cut(0)
+	r.say(query("INSERT INTO plain VALUES (2)"))
+	other.run("CALL proc()")
+	for range 2 {
+		if got := r.say(query("INSERT INTO plain VALUES (3)")); !strings.HasPrefix(got[0], "ErrorResponse 25P02") {
+			t.Errorf("in the failed transaction: %q", got)
+		}
+	}
+	r.run("ROLLBACK")
+	r.expectRow("SELECT count(*) FROM plain", "0")
+}

@@ -243,6 +243,10 @@ func (s *session) failAnew(b *batch) error {
 func (s *session) beginFailed(err error) error {
 	if err == nil {
 		err = s.askQuietly(func() error {
+			if s.prelude != nil { // it cannot run in the failed transaction
+				s.startUp()
+				s.sendPrelude(false)
+			}
 			_, err := s.askValue("BEGIN")
 			return err
 		})
