@@ -106,6 +106,7 @@ func TestReadOnlyDatabase(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `CREATE TABLE t AS SELECT 1 AS i;
 		CREATE FUNCTION writes() RETURNS void LANGUAGE sql AS 'INSERT INTO t VALUES (2)'`, func(s *settings) {
+		s.session.LeaderWait = time.Second
 		s.session.PolicyOf = func(database, _ string) session.Policy {
 			return session.Policy{DBName: "postgres", ReadOnly: database == "ro"}
 		}

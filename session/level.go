@@ -137,8 +137,11 @@ func (s *session) sampleSince(since topology.Instant, deadline time.Time) *topol
 // fallBack places a read for which no follower will do.
 func (s *session) fallBack(f placement.Fallback, why placement.Why, tried uint64) (routing, error) {
 	fell := &s.peers.counts.fallbacks
-	if s.readOnly && f == placement.FallLeader {
+	if s.readOnly && f != placement.FallError {
 		f = placement.FallStale
+		if err := s.awaitAnyFollower(tried); err != nil {
+			return routing{}, err
+		}
 	}
 	switch f {
 	case placement.FallError:

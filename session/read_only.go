@@ -1,6 +1,13 @@
 package session
 
-import "github.com/lsnproxy/lsnproxy/wire"
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/topology"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
 
 // A session of a read-only database runs every statement on a follower, as if it were connected to
 // one. A read-only default on the leader would not do: any client can override it.
@@ -28,6 +35,19 @@ func (s *session) takeFollower(b *batch) (node int, err error) {
 			return r.node, s.align(b)
 		}
 	}
+}
+
+// awaitAnyFollower waits for a usable follower that has not been tried, for as long as other
+// sessions wait for a leader.
+func (s *session) awaitAnyFollower(tried uint64) error {
+	usable := func(v *topology.View) bool {
+		return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
+	}
+	s.awaitView(lagwatch.Need{Followers: true, Node: noNode}, usable, time.Now().Add(s.srv.options().LeaderWait))
+	if s.cancelled {
+		return errCancelled
+	}
+	return nil
 }
 
 // failOnFollower is failAnew for a read-only database.

@@ -150,7 +150,7 @@ func (c *config) checkReads(found *problems) {
 	}
 	for _, d := range c.Databases {
 		for i, u := range c.Users {
-			if c.readsOf(d.Name, u.Name).unbounded() {
+			if u.Reads.over(d.Reads.over(*r)).unbounded() {
 				found.add(fmt.Sprintf("users[%d].reads", i), "in database %s the level is bounded, and there is no bound", d.Name)
 			}
 		}
