@@ -50,7 +50,7 @@ SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 	{
 		name: "dynamic-sql", writes: true, script: "\\set aid random(1, %d)\nSELECT dynamic_balance(:aid);\n",
 		setup: `CREATE FUNCTION dynamic_balance(id int) RETURNS int LANGUAGE plpgsql AS
-			'DECLARE n int; BEGIN EXECUTE ''SELECT abalance FROM pgbench_accounts WHERE aid = $1'' INTO n USING id; RETURN n; END'`,
+			'DECLARE n int; q text := ''SELECT abalance FROM pgbench_accounts WHERE aid = $1''; BEGIN EXECUTE q INTO n USING id; RETURN n; END'`,
 	},
 	// Comes, asks once and leaves.
 	{name: "connect", args: []string{"--builtin", "select-only", "--connect"}},

@@ -18,6 +18,7 @@ func TestWorkloads(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	load := loader(t, c)
 	load.accounts = 100_000
+	pgtest.Must(t, createFunctions(t.Context(), c.Leader().URL("postgres"), Workloads))
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
 	follower, err := pgx.Connect(t.Context(), c.Followers()[0].URL("postgres"))
 	pgtest.Must(t, err)

@@ -27,6 +27,8 @@ type commands struct {
 	calls []string // names that a parenthesis follows, each once
 	words []string // all names, each once
 
+	templates bool // it executes a query template (body_template.go)
+
 	called map[string]bool // the words, and whether each is among the calls
 }
 
@@ -206,6 +208,9 @@ func (c *commands) addWord(word string, call bool) {
 // readKeyword notes what word i shows if it is a keyword.
 func (r *reader) readKeyword(i int, word string) {
 	switch previous := r.name(i - 1); {
+	case word == "execute" && r.isQueryTemplate(i+1):
+		r.note(queryTemplate)
+		r.found.templates = true
 	case word == "execute" && r.kind(i-1) != lex.TDot: // also RETURN QUERY, FOR ... IN and OPEN ... FOR
 		if r.note(dynamicSQL); i == 0 && r.first { // SQL's own EXECUTE: PL/pgSQL begins with a block
 			r.note(effect{reason: ReasonSessionState, prepared: true})

@@ -91,9 +91,8 @@ func (r *reader) constantArgument(open int) string {
 // quadratic time.
 const maxArgumentTokens = 1000
 
-// lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. Token open
-// begins the arguments.
-func (r *reader) lastArgumentIsTrue(open int) bool {
+// closingParenthesis returns the token that closes token open, or the end of the text if it is not found.
+func (r *reader) closingParenthesis(open int) int {
 	depth := 0
 	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {
 		switch r.kind(i) {
@@ -101,9 +100,16 @@ func (r *reader) lastArgumentIsTrue(open int) bool {
 			depth++
 		case lex.TClose:
 			if depth--; depth == 0 {
-				return r.tokens[i-1].Word == lex.WTrue && r.kind(i-2) == lex.TComma
+				return i
 			}
 		}
 	}
-	return false
+	return len(r.tokens)
+}
+
+// lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. Token open
+// begins the arguments.
+func (r *reader) lastArgumentIsTrue(open int) bool {
+	end := r.closingParenthesis(open)
+	return r.kind(end) == lex.TClose && r.tokens[end-1].Word == lex.WTrue && r.kind(end-2) == lex.TComma
 }

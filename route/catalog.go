@@ -406,7 +406,7 @@ func (b *builder) leaves(relation string, e effect) {
 // effectOf returns what a function does according to its source.
 func (c *Catalog) effectOf(body body) effect {
 	e := c.effectOfCommands(&body.code)
-	if e.dynamic {
+	if e.dynamic || body.code.templates {
 		e = e.and(c.effectOfCommands(&body.strings))
 	}
 	return e

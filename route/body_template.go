@@ -1,0 +1,64 @@
+package route
+
+import (
+	"regexp"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// Asking the server what dynamic SQL has left costs milliseconds. It is not needed for a template: a
+// query whose text is constant except for quoted identifiers and literals. Its commands and
+// functions are in the source, and are analyzed like the rest. Its tables are not known, so it runs
+// on the leader, and the connection is reset for the next client as after any user code.
+
+var queryTemplate = effect{reason: ReasonDynamic, userCode: true, nextval: true, unreplicated: true}
+
+var (
+	beginsQuery    = regexp.MustCompile(`^\s*(select|insert|update|delete|merge|with|values|table)\s`)
+	quotedFormat   = regexp.MustCompile(`%(\d+\$)?[il]|%%`)
+	insertedInto   = regexp.MustCompile(`\binto\s+[\w.\x00]+`)
+	computedCall   = regexp.MustCompile(`\x00[\w\x00]*\s*(\(|/\*|--)`)
+	splitToken     = regexp.MustCompile(`\w\x01+\w|\w\s*\x01[\s\x01]*\(`)
+	quoteFunctions = map[string]bool{"quote_ident": true, "quote_literal": true, "quote_nullable": true}
+)
+
+// isQueryTemplate reports whether the expression that begins with token i, after EXECUTE, is one.
+func (r *reader) isQueryTemplate(i int) bool {
+	var text strings.Builder // with byte 0 for each quoted value, and byte 1 after each constant part
+	for {
+		switch {
+		case r.kind(i) == lex.TString:
+			content, exact := unquote(r.text(i))
+			if !exact {
+				return false
+			}
+			text.WriteString(strings.ToLower(string(content)) + "\x01")
+			i++
+		case r.kind(i+1) == lex.TOpen && quoteFunctions[r.name(i)]:
+			text.WriteByte(0)
+			i = r.closingParenthesis(i+1) + 1
+		case r.kind(i+1) == lex.TOpen && r.name(i) == "format":
+			pattern := quotedFormat.ReplaceAllString(r.constantArgument(i+1), "\x00")
+			if pattern == "" || strings.Contains(pattern, "%") {
+				return false
+			}
+			text.WriteString(pattern + "\x01")
+			i = r.closingParenthesis(i+1) + 1
+		default:
+			return false
+		}
+		if string(r.text(i)) != "||" {
+			break
+		}
+		i++
+	}
+	next, query := r.name(i), text.String()
+	if splitToken.MatchString(query) { // the parts are analyzed separately
+		return false
+	}
+	query = strings.ReplaceAll(query, "\x01", "")
+	ends := r.kind(i) == lex.TSemicolon || next == "into" || next == "using" || next == "loop"
+	return ends && beginsQuery.MatchString(query) && !strings.Contains(query, ";") &&
+		!computedCall.MatchString(insertedInto.ReplaceAllString(query, ""))
+}
