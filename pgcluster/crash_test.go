@@ -87,9 +87,14 @@ func awaitNothing(t *testing.T, tmp string) {
 // initdb, copies and launches of servers among them.
 func TestCallerCrashesWhileStarting(t *testing.T) {
 	long(t)
-	for after := 50 * time.Millisecond; after < 1200*time.Millisecond; after += 100 * time.Millisecond {
+	for after := time.Duration(0); after < 1200*time.Millisecond; after += 100 * time.Millisecond {
 		tmp := tempDir(t)
 		caller := startCaller(t, "temporary", tmp, false)
+		// Nothing can remove the directory in the moment between its creation and the watchdog's start.
+		eventually(t, "the first node has a directory", func() bool {
+			nodes, _ := filepath.Glob(filepath.Join(tmp, "*", "node*"))
+			return len(nodes) > 0
+		})
 		time.Sleep(after)
 		must(t, caller.Process.Kill())
 		awaitNothing(t, tmp)

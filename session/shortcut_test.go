@@ -306,11 +306,12 @@ func TestShortcutToClientWithoutRoom(t *testing.T) {
 	p.warm(t, r, read(0))
 	asked := 0
 	for stuck := false; !stuck; asked++ {
-		before := p.server.Stat().Shortcuts
+		before, now := p.server.Stat(), session.Stat{}
 		r.Send(read(asked).send[0])
 		r.flush()
-		eventually(t, "the read is over", func() bool { return p.server.Stat().Shortcuts > before })
-		stuck = p.server.List()[0].State == "active"
+		eventually(t, "the read is over", func() bool { now = p.server.Stat(); return !slices.Equal(now.Reads, before.Reads) })
+		// After the periodic load of the catalog, a task serves the next reads.
+		stuck = now.Shortcuts > before.Shortcuts && p.server.List()[0].State == "active"
 	}
 	if c := p.server.List()[0]; c.Holds {
 		t.Errorf("a connection is held for an answer that has come: %+v", c)
