@@ -29,6 +29,7 @@ const (
 	LevelService  = placement.LevelService
 	LevelBounded  = placement.LevelBounded
 	LevelEventual = placement.LevelEventual
+	LevelAuto     = placement.LevelAuto
 	LevelCount    = placement.LevelCount
 
 	FallLeader    = placement.FallLeader

@@ -57,7 +57,7 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 		at, ok := s.leaderSince(topology.Now(), deadline)
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
-	case placement.LevelStrong:
+	case placement.LevelStrong, placement.LevelAuto:
 		return s.commitsSince(cmp.Or(s.guessed.came, topology.Now()), deadline)
 	case placement.LevelService:
 		at, unknown := s.acknowledged()
@@ -80,6 +80,8 @@ func (s *session) knownObligation() (at lsn.Position, known bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
 		return at, s.policy.MaxBytes == 0
+	case placement.LevelAuto:
+		return at, false
 	case placement.LevelStrong:
 		return s.guessObligation()
 	case placement.LevelService:

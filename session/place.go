@@ -62,7 +62,7 @@ func (s *session) seek(tried uint64) (routing, error) {
 func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) {
 	p := s.policy
 	var beside lsn.Position
-	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
+	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
 		if beside, ok = s.obligation(begin()); !ok {
 			return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)

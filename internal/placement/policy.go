@@ -17,19 +17,20 @@ const (
 	LevelService               // nothing that anybody was told of through this proxy, nor that the session has seen
 	LevelBounded               // what is newer than a bound
 	LevelEventual              // anything
+	LevelAuto                  // nothing that was acknowledged through any proxy, nor that the session has seen
 )
 
 // LevelCount is how many levels there are.
-const LevelCount = 6
+const LevelCount = 7
 
-var levelNames = [LevelCount]string{"session", "leader", "strong", "service", "bounded", "eventual"}
+var levelNames = [LevelCount]string{"session", "leader", "strong", "service", "bounded", "eventual", "auto"}
 
 func (l Level) String() string { return levelNames[l] }
 
 // strictness puts the levels in order: a read misses nothing that it must not miss at
-// those below its own. Only a bound is not kept by the two above it.
+// those below its own. Only a bound is not kept by the three above it.
 var strictness = [LevelCount]int{
-	LevelEventual: 0, LevelBounded: 1, LevelSession: 2, LevelService: 3, LevelStrong: 4, LevelLeader: 5,
+	LevelEventual: 0, LevelBounded: 1, LevelSession: 2, LevelService: 3, LevelAuto: 4, LevelStrong: 5, LevelLeader: 6,
 }
 
 // Both returns the lowest level that misses nothing which must not be missed at a or at b.
@@ -37,7 +38,7 @@ func Both(a, b Level) Level {
 	if strictness[a] < strictness[b] {
 		a, b = b, a
 	}
-	if b == LevelBounded && (a == LevelSession || a == LevelService) {
+	if b == LevelBounded && (a == LevelSession || a == LevelService || a == LevelAuto) {
 		return LevelStrong
 	}
 	return a
@@ -158,6 +159,7 @@ type Policy struct {
 
 	Wait       time.Duration // for a follower that will do
 	Waits      [LevelCount]LevelWait
+	ShortWait  bool     // Wait is a default that nobody has chosen: see FollowerWait
 	Spent      Fallback // when that is over
 	NoFollower Fallback // when no follower is usable at all
 
@@ -176,7 +178,7 @@ type Policy struct {
 // and seen.
 func (p *Policy) Remembers() bool {
 	switch p.Level {
-	case LevelSession, LevelStrong, LevelService:
+	case LevelSession, LevelStrong, LevelService, LevelAuto:
 		return true
 	default:
 		return false
@@ -229,4 +231,22 @@ func (p *Policy) Budget() time.Duration {
 		return w.Time
 	}
 	return p.Wait
+}
+
+// ShortWait is how long a read waits for a follower when the leader can answer instead and no
+// waiting time was chosen.
+const ShortWait = 3 * time.Millisecond
+
+// WaitsBriefly reports whether reads wait only ShortWait for a follower. Whoever chooses a level,
+// a waiting time or another fallback than the leader gets the whole Budget.
+func (p *Policy) WaitsBriefly() bool {
+	return p.ShortWait && p.Level == LevelAuto && p.Spent == FallLeader && !p.Waits[LevelAuto].Set
+}
+
+// FollowerWait is the part of Budget that a read may spend waiting for a follower's replay.
+func (p *Policy) FollowerWait() time.Duration {
+	if p.WaitsBriefly() {
+		return min(p.Wait, ShortWait)
+	}
+	return p.Budget()
 }

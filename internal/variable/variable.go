@@ -52,8 +52,8 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 			p.Lost, err = placement.ParseLostWrite(value)
 		}
 	case "wait":
-		if p.Wait, p.Waits = base.Wait, base.Waits; value != "" { // at every level
-			p.Waits = [placement.LevelCount]placement.LevelWait{}
+		if p.Wait, p.Waits, p.ShortWait = base.Wait, base.Waits, base.ShortWait; value != "" { // at every level
+			p.Waits, p.ShortWait = [placement.LevelCount]placement.LevelWait{}, false
 			p.Wait, err = parseTime(value)
 		}
 	case "staleness":
@@ -90,7 +90,7 @@ func Text(p *placement.Policy, name string) string {
 	case "lost_write":
 		return p.Lost.String()
 	case "wait":
-		return timeText(p.Budget())
+		return timeText(p.FollowerWait())
 	default:
 		var bounds []string
 		if p.MaxAge > 0 {
