@@ -24,6 +24,9 @@ type Need struct {
 	Position lsn.Position
 	// Next says that the next sample will do as a rule, whatever it tells: no pause makes it a better one.
 	Next bool
+	// Flush makes the leader flush Position almost at once, instead of after Options.NudgeAfter. It needs no
+	// node to be named.
+	Flush bool
 }
 
 // Wait is one call of Await. Cancel it in every case.

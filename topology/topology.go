@@ -116,6 +116,9 @@ type Node struct {
 	// too much.
 	LagBytes uint64
 	Lag      time.Duration
+	// ReplayDelay estimates how long a follower takes to replay a new commit, from the moment at which the
+	// proxy learns of the commit. It is for choosing whether to wait, and proves nothing. 0: not measured yet.
+	ReplayDelay time.Duration
 	// Fresh is an instant: all that the leader had flushed by then a follower,
 	// Usable or Lagging, has applied. 0 if none can be told.
 	Fresh Instant
@@ -161,6 +164,12 @@ type View struct {
 	Nodes  []Node
 	Over   Snapshot // of the leader, as last sampled
 	Reigns []Reign  // that are over, the latest last
+
+	// AloneUntil is the end of this proxy's lease (see Lease). Before that instant, the leader's Commits in
+	// this View cover every commit that another proxy has acknowledged. 0: there is no lease.
+	AloneUntil Instant
+	// Proxies is the number of other proxies that were last counted on the leader.
+	Proxies int
 }
 
 // Reign is the time that a node led on one timeline, as far as it is remembered.
