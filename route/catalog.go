@@ -61,6 +61,10 @@ var bare = func() *Catalog {
 		c.operators[name] = plain
 	}
 	c.operators["!="] = plain
+	for name, e := range c.functions {
+		e.hiddenReads = readsStoredData(name)
+		c.functions[name] = e
+	}
 	c.relations["pg_prepared_statements"] = effect{reason: ReasonRelation, prepared: true}
 	c.asked = make(map[string]struct{})
 	return c
@@ -291,6 +295,11 @@ func (b *builder) function(row []string) {
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
 	system := builtin || strings.Contains(row[detail], "s")
 	e.userCode = e.userCode || !system && (row[mark] == "v" || strings.TrimSpace(row[text]) != "")
+	if builtin {
+		e.hiddenReads = readsStoredData(row[name])
+	} else {
+		e.hiddenReads = row[mark] != "i" || strings.TrimSpace(row[text]) != ""
+	}
 	b.join(b.functions, row[name], e)
 	if row[text] != "" {
 		b.bodies = append(b.bodies, source{row[name], readSource(row[text], strings.Contains(row[detail], "o"))})
@@ -339,8 +348,11 @@ func (b *builder) pass() {
 		b.leaves(source.name, b.effectOf(source.body))
 	}
 	b.noteTypes()
-	if b.odd {
-		for _, name := range populating {
+	for _, name := range populating {
+		if b.codeInTypes {
+			b.join(b.functions, name, effect{reason: ReasonRead, hiddenReads: true})
+		}
+		if b.odd {
 			b.join(b.functions, name, effect{reason: ReasonType})
 		}
 	}
@@ -351,11 +363,12 @@ func (b *builder) pass() {
 		}
 		q.seen = len(b.joined)
 		row := q.row
-		class, _ := read([]byte(row[text]), true, b.Catalog)
+		class := readDefinition(row[text], b.Catalog)
 		e := effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.timely,
 			userCode: class.RunsUserCode(), dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
+			hiddenReads: !class.Footprint.Known,
 		}
 		if row[what] == "domain" {
 			e.timed = false // said of no type
@@ -373,7 +386,7 @@ func (b *builder) pass() {
 func (b *builder) noteTypes() {
 	for _, e := range b.types {
 		b.codeInTypes = b.codeInTypes || e.userCode
-		e.userCode = false
+		e.userCode, e.hiddenReads = false, false
 		b.odd = b.odd || e != plain
 	}
 }
@@ -397,7 +410,7 @@ func (b *builder) bad(table map[string]effect, name string, e effect, r Reason) 
 
 // leaves notes what writing a relation leaves behind.
 func (b *builder) leaves(relation string, e effect) {
-	e.reason, e.timed, e.unreplicated = ReasonRead, false, false // what is written is on the leader
+	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // what is written is on the leader
 	if e != plain {
 		b.join(b.fires, relation, e)
 	}
@@ -490,7 +503,7 @@ func (b *builder) suspects(r Reason) {
 func (b *builder) finish() {
 	b.operators["!="] = b.operators["<>"] // the scanner makes one of them
 	for name := range b.byDot {
-		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode {
+		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {
 			b.columns[name] = e
 		}
 	}

@@ -53,7 +53,7 @@ WHERE t.evtenabled <> 'D'
 -- sort, group and compare are used without being written.
 UNION ALL
 SELECT DISTINCT 'operator', o.oprname::text, p.provolatile::text,
-       CASE WHEN p.compiled THEN '' ELSE p.proname::text END,
+       CASE WHEN p.compiled AND (p.builtin OR p.provolatile <> 's') THEN '' ELSE p.proname::text END,
        CASE WHEN o.oprname IN ('=', '<>', '<', '<=', '>', '>=', '~~', '!~~', '~~*', '!~~*', '~', '!~')
             THEN 'grammar'
             WHEN NOT p.compiled AND a.amopopr IS NOT NULL THEN 'index' ELSE '' END
@@ -72,7 +72,7 @@ FROM pg_catalog.pg_type t JOIN named n ON n.oid = t.typnamespace
 WHERE t.typtype <> 'c' AND t.typcategory <> 'A'
 UNION ALL
 SELECT 'cast', t.typname::text, p.provolatile::text,
-       CASE WHEN p.compiled THEN '' ELSE p.proname::text END, c.castcontext::text
+       CASE WHEN p.compiled AND (p.builtin OR p.provolatile <> 's') THEN '' ELSE p.proname::text END, c.castcontext::text
 FROM pg_catalog.pg_cast c
 JOIN routine p ON p.oid = c.castfunc
 JOIN pg_catalog.pg_type t ON t.oid = c.casttarget

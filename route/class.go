@@ -152,6 +152,21 @@ func (p Prepared) String() string {
 	return [...]string{"", "ends", "execute", "deallocate", "any"}[p]
 }
 
+// Savepoint says which savepoint command a statement is.
+type Savepoint uint8
+
+// The savepoint commands. Class.Name is the name of the savepoint.
+const (
+	SavepointNone     Savepoint = iota // also if the command is not valid, or is one of several statements
+	SavepointDefine                    // SAVEPOINT
+	SavepointRelease                   // RELEASE
+	SavepointRollback                  // ROLLBACK TO
+)
+
+func (s Savepoint) String() string {
+	return [...]string{"", "define", "release", "rollback"}[s]
+}
+
 // Class is what Classify found. Join has a rule for each field.
 type Class struct {
 	Kind   Kind
@@ -210,11 +225,14 @@ type Class struct {
 	// Ends says that one of several statements may end the transaction: see MayEndTransaction.
 	Ends bool
 
+	Savepoint Savepoint
+	Footprint Footprint
+
 	At int // where in the text the token begins that gave the reason
 
 	// Name is, of a string with one statement, the variable of Own (without "lsnproxy."),
 	// of SET and of RESET, and those of set_config that are Local, in lower
-	// case; and the statement of EXECUTE and DEALLOCATE, folded or unquoted as PostgreSQL does.
+	// case; and the statement of EXECUTE and DEALLOCATE or the savepoint, folded or unquoted as PostgreSQL does.
 	Name string
 }
 
@@ -253,7 +271,7 @@ func (c *Class) Unknown() bool { return strings.HasPrefix(c.Sets, AnySetting) }
 // nothing of the session and is not known to leave anything there, and no word of it can be meant for
 // the proxy. It may run user code.
 func Mere(sql []byte, c *Class) bool {
-	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, At: c.At} && !namesProxy(sql)
+	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !namesProxy(sql)
 }
 
 // namesProxy reports whether the proxy's name is in sql, in whatever case.

@@ -40,8 +40,18 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 // read is Classify of a text that is not known. literal says that another one, with other numbers
 // or strings in it, may be of another class.
 func read(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
+	return walk(sql, conforming, c, false)
+}
+
+// readDefinition classifies the query of a view, a policy or a domain.
+func readDefinition(sql string, c *Catalog) Class {
+	class, _ := walk([]byte(sql), true, c, true)
+	return class
+}
+
+func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class Class, literal bool) {
 	w := walkers.Get().(*walker)
-	w.lex, w.cat, w.literal = lex.Lexer{Src: sql, Conforming: conforming}, c, false
+	w.lex, w.cat, w.literal, w.definitionText = lex.Lexer{Src: sql, Conforming: conforming}, c, false, definitionText
 	class = w.classify()
 	literal = w.literal
 	w.lex.Src, w.cat = nil, nil
@@ -59,7 +69,7 @@ func (w *walker) classify() Class {
 	w.tail = tailOperand
 	w.advance()
 	w.advance()
-	all := Class{Kind: Empty, Reason: ReasonEmpty}
+	all := Class{Kind: Empty, Reason: ReasonEmpty, Footprint: Footprint{Known: true}}
 	for n := 0; ; {
 		for w.cur.Kind == lex.TSemicolon {
 			w.advance()
@@ -69,6 +79,9 @@ func (w *walker) classify() Class {
 		}
 		at := int(w.cur.From)
 		one := w.statement()
+		if !one.hasFootprint() {
+			one.Footprint = Footprint{}
+		}
 		if w.cur.Kind == lex.TBad {
 			return w.unreadable()
 		}
@@ -94,7 +107,7 @@ func (w *walker) unreadable() Class {
 
 // statement reads one statement, as far as its semicolon or the end.
 func (w *walker) statement() Class {
-	w.class = Class{Kind: Write, Reason: ReasonRead, At: int(w.cur.From)}
+	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
 	w.target, w.anywhere, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
 	w.fires, w.runs = effect{}, false
@@ -180,8 +193,12 @@ func (w *walker) command() {
 		w.finish(Commit)
 	case lex.WRollback, lex.WAbort:
 		w.finish(Rollback)
-	case lex.WSavepoint, lex.WRelease:
+	case lex.WSavepoint:
 		w.fail(ReasonSavepoint)
+		w.savepoint(SavepointDefine)
+	case lex.WRelease:
+		w.fail(ReasonSavepoint)
+		w.savepoint(SavepointRelease)
 	case lex.WSet, lex.WReset, lex.WDeallocate, lex.WDiscard, lex.WPrepare, lex.WExecute, lex.WDeclare, lex.WFetch, lex.WMove, lex.WClose,
 		lex.WListen, lex.WUnlisten, lex.WLoad:
 		w.sessionCommand()

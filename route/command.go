@@ -12,21 +12,38 @@ import (
 // READ WRITE as soon as it meets them, even if a later option takes it back.
 func (w *walker) begin() {
 	w.class.Kind, w.class.Reason = Begin, ReasonTransaction
-	only, refused, repeats := false, false, false
+	only, writes, serializable, repeats := false, false, false, false
 	for w.advance(); !w.atEnd(); w.advance() {
 		switch {
 		case w.cur.Word == lex.WOnly && w.prev.Word == lex.WRead:
 			only = true
-		case w.cur.Word == lex.WWrite && w.prev.Word == lex.WRead, w.cur.Word == lex.WSerializable:
-			refused = true
+		case w.cur.Word == lex.WWrite && w.prev.Word == lex.WRead:
+			writes = true
+		case w.cur.Word == lex.WSerializable:
+			serializable = true
 		case w.isAny("repeatable"):
 			repeats = true
 		}
 	}
-	if only && !refused {
+	if only && !writes && !serializable {
 		w.class.Kind = BeginReadOnly
 	}
-	w.class.Plain = !only && !refused && !repeats
+	w.class.Plain = !only && !serializable && !repeats
+}
+
+// savepoint reads the name that follows SAVEPOINT, RELEASE or ROLLBACK TO.
+func (w *walker) savepoint(command Savepoint) {
+	w.advance()
+	if command != SavepointDefine && w.cur.Word == lex.WSavepoint && w.next.Kind != lex.TEnd && w.next.Kind != lex.TSemicolon {
+		w.advance()
+	}
+	if w.cur.Kind != lex.TQuoted && (w.cur.Kind != lex.TWord || w.cur.Word.Reserved()) {
+		return
+	}
+	name := w.identified()
+	if w.advance(); w.atEnd() && name != "" {
+		w.class.Savepoint, w.class.Name = command, name
+	}
 }
 
 // finish reads what ends a transaction, or only seems to: a savepoint, or a
@@ -37,6 +54,10 @@ func (w *walker) finish(k Kind) {
 		switch w.cur.Word {
 		case lex.WTo:
 			w.class.Kind, w.class.Reason = Write, ReasonSavepoint
+			if k == Rollback {
+				w.savepoint(SavepointRollback)
+				return
+			}
 		case lex.WPrepared:
 			w.class.Kind = Write
 		case lex.WChain:

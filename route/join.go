@@ -35,6 +35,8 @@ func Join(a, b Class) Class {
 		Bare:   a.Bare && b.Bare,
 		Listen: a.Listen && b.Listen,
 
+		Footprint: a.Footprint.Union(b.Footprint),
+
 		Reset:   max(a.Reset, b.Reset),
 		Sets:    Union(Union(a.Sets, a.Made()), Union(b.Sets, b.Made())),
 		Reads:   Union(a.Reads, b.Reads),

@@ -2,6 +2,7 @@ package route
 
 import (
 	"hash/maphash"
+	"sync"
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
@@ -16,7 +17,7 @@ type known [knownTexts]struct {
 
 const (
 	knownTexts = 512
-	maxShape   = 1024 // a longer text is always read
+	maxShape   = 8 << 10 // a longer text is always read
 )
 
 type knownText struct {
@@ -27,9 +28,13 @@ type knownText struct {
 
 var shapeSeed = maphash.MakeSeed()
 
+// shapeBuffers avoids zeroing a buffer on the stack for each statement.
+var shapeBuffers = sync.Pool{New: func() any { return new([maxShape]byte) }}
+
 // classify is Classify for standard_conforming_strings.
 func (k *known) classify(sql []byte, c *Catalog) Class {
-	var buf [maxShape]byte
+	buf := shapeBuffers.Get().(*[maxShape]byte)
+	defer shapeBuffers.Put(buf)
 	shape, first := lex.Shape(buf[:0], sql)
 	hash := maphash.Bytes(shapeSeed, shape)
 	slot := &k[hash%knownTexts]
@@ -54,13 +59,19 @@ func (c *Catalog) KnowsMere(sql, room []byte) bool {
 
 // LookUpMere is KnowsMere, and also reports whether the read may run user code.
 func (c *Catalog) LookUpMere(sql, room []byte) (mere, userCode bool) {
+	class := c.LookUpRead(sql, room)
+	return class != nil, class != nil && class.UserCode
+}
+
+// LookUpRead is KnowsMere, but returns the cached class, or nil. The caller must not modify it.
+func (c *Catalog) LookUpRead(sql, room []byte) *Class {
 	if c.known == nil || len(sql) > maxShape {
-		return false, false
+		return nil
 	}
 	shape, _ := lex.Shape(room[:0], sql)
 	t := c.known[maphash.Bytes(shapeSeed, shape)%knownTexts].text.Load()
 	if t == nil || !t.mere || t.shape != string(shape) {
-		return false, false
+		return nil
 	}
-	return true, t.class.UserCode
+	return &t.class
 }

@@ -76,9 +76,12 @@ func (w *walker) suspicious() {
 
 // qualifier looks for the schema of temporary objects, which are the session's.
 func (w *walker) qualifier() {
-	if bytes.HasPrefix(w.fold(w.cur), []byte("pg_temp")) {
+	switch name := w.fold(w.cur); {
+	case bytes.HasPrefix(name, []byte("pg_temp")):
 		w.fail(ReasonSessionState)
 		w.pin(PinTemporary)
+	case string(name) == "information_schema":
+		w.class.Footprint = Footprint{}
 	}
 }
 
@@ -88,6 +91,7 @@ func (w *walker) relation() {
 	if w.prev.Kind != lex.TDot && w.cte(name) {
 		return
 	}
+	w.addToFootprint(name)
 	if e, ok := w.cat.relations[string(name)]; ok {
 		w.apply(e)
 		return
@@ -229,6 +233,9 @@ func (w *walker) apply(e effect) {
 	w.class.Dynamic = w.class.Dynamic || e.dynamic
 	w.class.Temporary = w.class.Temporary || e.temporary
 	w.class.Unreplicated = w.class.Unreplicated || e.unreplicated
+	if e.hiddenReads {
+		w.class.Footprint = Footprint{}
+	}
 	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
 }
 

@@ -27,6 +27,7 @@ type effect struct {
 	dynamic      bool // Class.Dynamic
 	temporary    bool // Class.Temporary
 	unreplicated bool // Class.Unreplicated
+	hiddenReads  bool // may read tables that no Footprint covers
 }
 
 // argRule says that the effect of a call depends on its arguments.
@@ -61,6 +62,7 @@ func (e effect) and(o effect) effect {
 	e.dynamic = e.dynamic || o.dynamic
 	e.temporary = e.temporary || o.temporary
 	e.unreplicated = e.unreplicated || o.unreplicated
+	e.hiddenReads = e.hiddenReads || o.hiddenReads
 	e.sets, e.reads = Union(e.sets, o.sets), Union(e.reads, o.reads)
 	return e
 }

@@ -87,7 +87,7 @@ func (b *builder) mentioned() (names []string) {
 		}
 	}
 	for _, q := range b.queries {
-		class, _ := read([]byte(q.row[text]), true, b.Catalog)
+		class := readDefinition(q.row[text], b.Catalog)
 		for name := range class.UnseenNames() {
 			mention(name)
 		}

@@ -142,6 +142,7 @@ func describe(sql []byte, c Class) string {
 		{c.Temporary, "temporary"},
 		{c.Unreplicated, "unreplicated"},
 		{c.Reset != ResetNone, "reset=" + strings.ReplaceAll(c.Reset.String(), " ", "-")},
+		{c.Savepoint != SavepointNone, "savepoint=" + c.Savepoint.String()},
 		{c.Name != "", fmt.Sprintf("name=%q", c.Name)},
 		{c.Owns != "", fmt.Sprintf("owns=%q", c.Owns)},
 	} {

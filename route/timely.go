@@ -2,27 +2,211 @@ package route
 
 import (
 	"bytes"
-	"unicode"
+	"strconv"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// timely are the words by which a text asks when its transaction began ("Current
-// Date/Time" and "Date/Time Input" in the manual).
-var timely = map[string]bool{
-	"now": true, "age": true, "transaction_timestamp": true, "today": true, "tomorrow": true, "yesterday": true,
-	"current_timestamp": true, "current_date": true, "current_time": true, "localtime": true, "localtimestamp": true,
+// Timely reports whether the text of a statement may ask for the start time of its transaction: by
+// now(), CURRENT_DATE and the like, by age() with one argument, or by a literal such as 'now'
+// ("Current Date/Time" and "Date/Time Input" in the manual). Class.Timed reports the same of the
+// functions and views that the statement names. The text ends at its first zero byte, if it has one.
+func Timely(text []byte) bool {
+	if end := bytes.IndexByte(text, 0); end >= 0 {
+		text = text[:end]
+	}
+	// standard_conforming_strings matters only to a text with a backslash.
+	return usesStartTime(text, true) || bytes.IndexByte(text, '\\') >= 0 && usesStartTime(text, false)
 }
 
-// Timely reports whether a statement may ask in its own words when its transaction
-// began, which is another time on another server. Class.Timed says it of the
-// functions and views that it names.
-func Timely(text []byte) bool {
-	if bytes.IndexByte(text, '\\') >= 0 || bytes.IndexByte(text, '&') >= 0 { // it may be written in other ways
-		return true
+func usesStartTime(text []byte, conforming bool) bool {
+	l := lex.Lexer{Src: text, Conforming: conforming}
+	var buf [lex.MaxName]byte
+	var prev2, prev lex.Token
+	is := func(t lex.Token, word string) bool {
+		return t.Kind == lex.TWord && bytes.EqualFold(text[t.From:t.To], []byte(word))
 	}
-	for word := range bytes.FieldsFuncSeq(text, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) }) {
-		if timely[string(bytes.ToLower(word))] {
+	for t, next := l.Next(), l.Next(); t.Kind != lex.TEnd; prev2, prev, t, next = prev, t, next, l.Next() {
+		token := text[t.From:t.To]
+		switch t.Kind {
+		case lex.TUnicode: // its escapes are not decoded, so it may name any function
 			return true
+		case lex.TString:
+			pattern := (is(prev, "like") || prev.Word == lex.WIlike) && next.Kind != lex.TCast
+			if is(next, "uescape") || !pattern && TimelyValue(decodeLiteral(token, conforming)) {
+				return true
+			}
+		case lex.TWord, lex.TQuoted:
+			field := prev.Kind == lex.TDot && (prev2.Kind == lex.TClose || prev2.Kind == lex.TCloseBracket || prev2.Kind == lex.TParam)
+			if next.Kind != lex.TOpen && t.Word != lex.WReserved && !field {
+				continue
+			}
+			switch string(lex.Fold(buf[:0], token)) {
+			case "now", "transaction_timestamp", "current_timestamp", "current_date", "current_time", "localtime", "localtimestamp":
+				return true
+			case "age":
+				if next.Kind != lex.TOpen || hasOneArgument(l) { // (value).age is a call, too
+					return true
+				}
+			}
 		}
 	}
 	return false
+}
+
+// hasOneArgument reports whether the argument list that l is in may end before a comma.
+func hasOneArgument(l lex.Lexer) bool {
+	depth := 0
+	for range maxArgumentTokens {
+		switch l.Next().Kind {
+		case lex.TOpen, lex.TOpenBracket:
+			depth++
+		case lex.TClose, lex.TCloseBracket:
+			if depth--; depth < 0 {
+				return true
+			}
+		case lex.TComma:
+			if depth == 0 {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// TimelyValue reports whether a value in text format, such as a parameter, may stand for the start
+// time of the transaction if it is converted to a date or time type, or to an array, range or row
+// that contains one.
+func TimelyValue(value []byte) bool {
+	if bytes.IndexByte(value, '\\') >= 0 { // arrays, ranges and rows may escape any character
+		value = bytes.ReplaceAll(value, []byte(`\`), nil)
+	}
+	relative, others := false, 0 // the words of the current element
+	for i := 0; i < len(value); i++ {
+		switch c := value[i]; {
+		case isLetter(c):
+			from := i
+			for i+1 < len(value) && isLetter(value[i+1]) {
+				i++
+			}
+			switch classifyDateWord(value[from : i+1]) {
+			case relativeDate:
+				relative = true
+			case otherWord:
+				others++
+				for i+1 < len(value) && (isLetter(value[i+1]) || bytes.IndexByte([]byte("/_+-0123456789"), value[i+1]) >= 0) {
+					i++ // as in America/Port-au-Prince
+				}
+			}
+		case bytes.IndexByte([]byte(`,"()[]{}`), c) >= 0:
+			if relative && others <= 1 {
+				return true
+			}
+			relative, others = false, 0
+		}
+	}
+	return relative && others <= 1 // one other word may be a time zone
+}
+
+func isLetter(c byte) bool { return lex.Lower[c] >= 'a' && lex.Lower[c] <= 'z' }
+
+type dateWord uint8
+
+const (
+	otherWord    dateWord = iota
+	relativeDate          // depends on the start time of the transaction
+	dateModifier          // may accompany such a word (datetktbl in utils/adt/datetime.c)
+)
+
+func classifyDateWord(word []byte) dateWord {
+	var buf [lex.MaxName]byte
+	switch string(lex.Fold(buf[:0], word)) {
+	case "now", "today", "tomorrow", "yesterday":
+		return relativeDate
+	case "am", "pm", "ad", "bc", "at", "on", "t", "dst", "allballs", "h", "mm", "s",
+		"mon", "monday", "tue", "tues", "tuesday", "wed", "weds", "wednesday", "thu", "thur", "thurs", "thursday",
+		"fri", "friday", "sat", "saturday", "sun", "sunday":
+		return dateModifier
+	}
+	return otherWord
+}
+
+// decodeLiteral returns the value of a string literal. Characters beyond ASCII that are written as
+// escapes become 0x80.
+func decodeLiteral(literal []byte, conforming bool) []byte {
+	if literal[0] == '$' {
+		content, _ := unquote(literal)
+		return content
+	}
+	prefix := lex.Lower[literal[0]]
+	content := literal[bytes.IndexByte(literal, '\'')+1 : len(literal)-1]
+	if bytes.IndexAny(content, `\'`) < 0 {
+		return content
+	}
+	value := make([]byte, 0, len(content))
+	for len(content) > 0 {
+		c, n := content[0], 1
+		switch {
+		case c == '\'' && len(content) > 1 && content[1] == '\'':
+			n = 2
+		case c == '\'':
+			content = skipContinuation(content[1:])
+			continue
+		case c != '\\' || len(content) == 1:
+		case prefix == 'u' && content[1] == '+':
+			c, n = decodeDigits(content, 2, 6, 16)
+		case prefix == 'u':
+			c, n = decodeDigits(content, 1, 4, 16)
+		case prefix == 'e' || !conforming:
+			c, n = decodeEscape(content)
+		}
+		value, content = append(value, c), content[n:]
+	}
+	return value
+}
+
+// skipContinuation skips the white space, the comments and the quote that continue a literal.
+func skipContinuation(text []byte) []byte {
+	for comment := false; len(text) > 0; text = text[1:] {
+		switch c := text[0]; {
+		case c == '\'' && !comment:
+			return text[1:]
+		case c == '-':
+			comment = true
+		case c == '\n' || c == '\r':
+			comment = false
+		}
+	}
+	return nil
+}
+
+// decodeEscape decodes the backslash escape that text begins with, and returns its length.
+func decodeEscape(text []byte) (c byte, n int) {
+	switch c := text[1]; {
+	case c == 'x':
+		return decodeDigits(text, 2, 2, 16)
+	case c == 'u':
+		return decodeDigits(text, 2, 4, 16)
+	case c == 'U':
+		return decodeDigits(text, 2, 8, 16)
+	case c >= '0' && c <= '7':
+		return decodeDigits(text, 1, 3, 8)
+	case bytes.IndexByte([]byte("bfnrtv"), c) >= 0:
+		return ' ', 2
+	default:
+		return c, 2
+	}
+}
+
+// decodeDigits decodes up to limit digits at text[from:], and returns where they end.
+func decodeDigits(text []byte, from, limit, base int) (c byte, end int) {
+	for end = min(from+limit, len(text)); end > from; end-- {
+		if code, err := strconv.ParseUint(string(text[from:end]), base, 32); err == nil {
+			if base == 8 {
+				code &= 0xff
+			}
+			return byte(min(code, 0x80)), end
+		}
+	}
+	return text[1], 2
 }

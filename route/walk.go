@@ -35,6 +35,8 @@ type walker struct {
 	dynamic  bool    // a function that runs dynamic SQL is called
 	literal  bool    // what a literal says has counted
 	name     [lex.MaxName]byte
+
+	definitionText bool // the text is that of a view, a policy or a domain, whose relations need no keys
 }
 
 const (
@@ -180,6 +182,10 @@ func (w *walker) operator() {
 		w.fail(ReasonOperator)
 	}
 	w.class.UserCode = w.class.UserCode || e.userCode || !known
+	w.class.Timed = w.class.Timed || e.timed
+	if e.hiddenReads {
+		w.class.Footprint = Footprint{}
+	}
 }
 
 // text is what a token says. If it is a literal that is asked, the class depends on it (see known).

@@ -1,0 +1,99 @@
+package route
+
+import (
+	"slices"
+	"strings"
+)
+
+// Footprint is the set of relations that a read names: tables, views and inheritance parents. The
+// relations that a view, a policy or a parent leads to are not included; whoever tracks writes must
+// mark those names too.
+//
+// The zero value stands for the whole database. It is the footprint of every statement that may read
+// a table without naming it, and of every statement that reads the system catalogs.
+type Footprint struct {
+	Keys  [23]uint16 // the first Count are the RelationKeys, in ascending order
+	Count uint8
+	Known bool
+}
+
+// RelationKey returns the key of an unqualified relation name. Different names may share a key.
+func RelationKey(name string) uint16 { return relationKey(name) }
+
+// relationKey is 32-bit FNV-1a, folded to 16 bits.
+func relationKey[T string | []byte](name T) uint16 {
+	hash := uint32(2166136261)
+	for i := range len(name) {
+		hash = (hash ^ uint32(name[i])) * 16777619
+	}
+	return uint16(hash>>16 ^ hash)
+}
+
+// Union returns the footprint of two statements.
+func (f Footprint) Union(g Footprint) Footprint {
+	if !g.Known {
+		return Footprint{}
+	}
+	for _, key := range g.Keys[:g.Count] {
+		f.add(key)
+	}
+	return f
+}
+
+// add inserts a key. A footprint that has no room for it becomes the whole database.
+func (f *Footprint) add(key uint16) {
+	i, found := slices.BinarySearch(f.Keys[:f.Count], key)
+	switch {
+	case found || !f.Known:
+	case int(f.Count) == len(f.Keys):
+		*f = Footprint{}
+	default:
+		copy(f.Keys[i+1:], f.Keys[i:f.Count])
+		f.Keys[i] = key
+		f.Count++
+	}
+}
+
+// addToFootprint records that the statement reads the relation with this folded name.
+func (w *walker) addToFootprint(name []byte) {
+	if len(name) >= len(systemPrefix) && string(name[:len(systemPrefix)]) == systemPrefix {
+		w.class.Footprint = Footprint{}
+	} else if !w.definitionText {
+		w.class.Footprint.add(relationKey(name))
+	}
+}
+
+// systemPrefix begins the names of all system catalogs and system views.
+const systemPrefix = "pg_"
+
+// hasFootprint reports whether the statement is of a kind that reads only what the walker has seen.
+func (c *Class) hasFootprint() bool {
+	switch c.Reason {
+	case ReasonRead, ReasonTransaction, ReasonSavepoint, ReasonSetting, ReasonOwn:
+		return !c.RunsUserCode()
+	case ReasonCursor:
+		return c.Opens && !c.RunsUserCode()
+	case ReasonNodeSpecific:
+		return c.Bare // SHOW
+	default:
+		return false
+	}
+}
+
+// readsStoredData reports whether a built-in function may read large objects, transaction status or
+// system catalogs other than to resolve types. The names are matched by pattern, so that a function
+// of a later release is covered.
+func readsStoredData(function string) bool {
+	switch function {
+	case "pg_typeof", "pg_sleep", "pg_sleep_for", "pg_sleep_until", "pg_size_pretty", "pg_size_bytes", "pg_client_encoding":
+		return false
+	case "mxid_age", "row_security_active", "ts_debug":
+		return true
+	}
+	for _, prefix := range []string{systemPrefix, "lo_", "txid_", "has_", "to_reg"} {
+		if strings.HasPrefix(function, prefix) {
+			return true
+		}
+	}
+	return strings.HasSuffix(function, "_description")
+}
