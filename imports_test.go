@@ -49,6 +49,7 @@ var table = map[string]row{
 	"internal/handover":    {},
 	"internal/panics":      {}, // every package may import it
 	"internal/pgbouncer":   {},
+	"internal/wal":         {"lsn", ""},
 
 	// What demo, tests and benches run on. They see the proxy from outside.
 	"internal/ports":       {},

@@ -1,0 +1,202 @@
+package wal
+
+import (
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// maxBuffered is how much of one record the reader keeps. A record can have up to
+// 1 GB. The rest contributes only to the CRC.
+const maxBuffered = 1 << 20
+
+var (
+	le         = binary.LittleEndian
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+)
+
+// reader splits a stream of WAL pages into verified records.
+type reader struct {
+	blockSize, segmentSize uint64
+	format                 *format // nil before the first page header
+
+	next     uint64 // LSN of the next input byte
+	skipTo   uint64 // input before this LSN is padding
+	previous uint64 // start of the last record, or 0 before the first
+
+	inPage        bool // the header of the current page has been read
+	pageHeader    [longPageHeaderSize]byte
+	pageHeaderLen int
+
+	// The record in progress, if it did not arrive in one piece.
+	start    uint64
+	length   uint32 // xl_tot_len, or 0 until its four bytes have arrived
+	received uint32
+	crc      uint32 // of the bytes after the record header
+	buffer   []byte
+	headless bool // the record began before the stream; length counts only the rest
+
+	record record
+}
+
+func newReader(c Config) reader {
+	return reader{blockSize: c.BlockSize, segmentSize: c.SegmentSize, next: uint64(c.Start)}
+}
+
+// read consumes a prefix of p and returns the rest. It also returns the record that
+// the prefix completes, if any. The record is valid until the next call.
+func (r *reader) read(p []byte) (*record, []byte, error) {
+	if r.next < r.skipTo {
+		n := min(r.skipTo-r.next, uint64(len(p)))
+		r.advance(n)
+		if p = p[n:]; len(p) == 0 {
+			return nil, nil, nil
+		}
+	}
+	if !r.inPage {
+		n, err := r.readPageHeader(p)
+		return nil, p[n:], err
+	}
+	page := p[:min(uint64(len(p)), r.blockSize-r.next&(r.blockSize-1))]
+	if r.received == 0 && !r.headless {
+		r.start = r.next
+		// Most records are complete in the input and are decoded without a copy.
+		if len(page) >= recordHeaderSize {
+			if n := le.Uint32(page); n >= recordHeaderSize && uint64(n) <= uint64(len(page)) {
+				r.advance(uint64(n))
+				rec, err := r.finishRecord(page[:n], crc32.Update(0, castagnoli, page[recordHeaderSize:n]))
+				return rec, p[n:], err
+			}
+		}
+	}
+	rec, n, err := r.readFragment(page)
+	return rec, p[n:], err
+}
+
+func (r *reader) advance(n uint64) {
+	if r.next += n; r.next&(r.blockSize-1) == 0 {
+		r.inPage = false
+	}
+}
+
+// readFragment adds bytes of one page to the record in progress, and returns how
+// many it consumed.
+func (r *reader) readFragment(p []byte) (*record, int, error) {
+	want := r.length
+	if want == 0 {
+		want = 4 // xl_tot_len, which alignment keeps within one page
+	}
+	p = p[:min(uint32(len(p)), want-r.received)]
+	r.buffer = append(r.buffer, p[:min(len(p), maxBuffered-len(r.buffer))]...)
+	headerPart := min(uint32(len(p)), recordHeaderSize-min(r.received, recordHeaderSize))
+	r.crc = crc32.Update(r.crc, castagnoli, p[headerPart:])
+	r.received += uint32(len(p))
+	r.advance(uint64(len(p)))
+
+	switch {
+	case r.received < want:
+		return nil, len(p), nil
+	case r.length == 0:
+		if r.length = le.Uint32(r.buffer); r.length < recordHeaderSize {
+			return nil, 0, corruptAt(r.start, "record length is %d", r.length)
+		}
+		return nil, len(p), nil
+	case r.headless:
+		r.discardFragments()
+		r.skipTo = alignUp(r.next, recordAlignment)
+		r.record = record{end: lsn.LSN(r.skipTo), headless: true}
+		return &r.record, len(p), nil
+	}
+	rec, err := r.finishRecord(r.buffer, r.crc)
+	r.discardFragments()
+	return rec, len(p), err
+}
+
+func (r *reader) discardFragments() {
+	r.length, r.received, r.crc, r.buffer, r.headless = 0, 0, 0, r.buffer[:0], false
+}
+
+// finishRecord verifies and parses the record that ends at r.next. data holds its
+// first bytes or all of them, and crc covers all bytes after the record header.
+func (r *reader) finishRecord(data []byte, crc uint32) (*record, error) {
+	if crc32.Update(crc, castagnoli, data[:recordCRCOffset]) != le.Uint32(data[recordCRCOffset:]) {
+		return nil, corruptAt(r.start, "record has an incorrect CRC")
+	}
+	if prev := le.Uint64(data[8:]); prev >= r.start || r.previous != 0 && prev != r.previous {
+		return nil, corruptAt(r.start, "record has the incorrect previous LSN %s", lsn.LSN(prev))
+	}
+	rec := &r.record
+	if !rec.parse(data, r.format) {
+		return nil, corruptAt(r.start, "record has invalid block headers")
+	}
+	r.previous = r.start
+	r.skipTo = alignUp(r.next, recordAlignment)
+	if rec.manager == rmXLOG && rec.info&typeMask == xlogSwitch {
+		// The rest of the segment is unused, and has no page headers either.
+		r.skipTo = alignUp(r.next, r.segmentSize)
+	}
+	rec.start, rec.end = lsn.LSN(r.start), lsn.LSN(r.skipTo)
+	return rec, nil
+}
+
+// readPageHeader consumes bytes of a page header and returns how many.
+func (r *reader) readPageHeader(p []byte) (int, error) {
+	address := r.next - uint64(r.pageHeaderLen)
+	header := r.pageHeader[:shortPageHeaderSize]
+	if address&(r.segmentSize-1) == 0 {
+		header = r.pageHeader[:longPageHeaderSize]
+	}
+	n := copy(header[r.pageHeaderLen:], p)
+	r.next += uint64(n)
+	if r.pageHeaderLen += n; r.pageHeaderLen < len(header) {
+		return n, nil
+	}
+	r.pageHeaderLen, r.inPage = 0, true
+	return n, r.beginPage(header, address)
+}
+
+// beginPage verifies a page header and matches it with the record in progress.
+func (r *reader) beginPage(header []byte, address uint64) error {
+	magic, flags, remaining := le.Uint16(header), le.Uint16(header[2:]), le.Uint32(header[16:])
+	first := r.format == nil
+	if first && magic != 0 {
+		if r.format = findFormat(magic); r.format == nil {
+			return &VersionError{Magic: magic}
+		}
+	}
+	long := len(header) == longPageHeaderSize
+	switch {
+	case magic == 0 || magic != r.format.magic:
+		return corruptAt(address, "page has the magic number 0x%04X", magic)
+	case flags&^pageAllFlags != 0 || long != (flags&pageLongHeader != 0):
+		return corruptAt(address, "page has the flags 0x%04X", flags)
+	case le.Uint64(header[8:]) != address:
+		return corruptAt(address, "page has the address %s", lsn.LSN(le.Uint64(header[8:])))
+	case long && (uint64(le.Uint32(header[32:])) != r.segmentSize || uint64(le.Uint32(header[36:])) != r.blockSize):
+		return corruptAt(address, "segment size is %d and block size is %d, expected %d and %d",
+			le.Uint32(header[32:]), le.Uint32(header[36:]), r.segmentSize, r.blockSize)
+	}
+	if flags&pageOverwrites != 0 {
+		// The server crashed before it wrote the rest of the record, and continued here.
+		r.discardFragments()
+	}
+	if flags&pageContinues == 0 {
+		remaining = 0
+	}
+	if first && remaining > 0 {
+		r.length, r.headless = remaining, true
+	}
+	if want := r.length - r.received; remaining != want {
+		return corruptAt(address, "page continues a record with %d bytes, expected %d", remaining, want)
+	}
+	return nil
+}
+
+// alignUp rounds n up to a multiple of unit, which is a power of two.
+func alignUp(n, unit uint64) uint64 { return (n + unit - 1) &^ (unit - 1) }
+
+func corruptAt(at uint64, format string, args ...any) error {
+	return fmt.Errorf("%w at %s: %s", ErrCorrupt, lsn.LSN(at), fmt.Sprintf(format, args...))
+}

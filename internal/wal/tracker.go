@@ -1,0 +1,322 @@
+package wal
+
+import (
+	"cmp"
+	"math"
+	"slices"
+)
+
+// Limits on the memory for open transactions, about 20 MB in total. When one is
+// exceeded, all transactions that are open at that point commit as Incomplete.
+const (
+	maxTransactions = 1 << 15 // subtransactions count separately
+	maxChanges      = 1 << 18
+	maxNewFiles     = 1 << 12
+)
+
+// recentChanges is how many of a transaction's last changes are searched for a file.
+const recentChanges = 16
+
+// transaction is what one transaction or subtransaction has written so far.
+type transaction struct {
+	changes        []Change // may list a file more than once
+	database       uint32
+	incomplete     bool
+	createsStorage bool
+}
+
+// tracker collects the changes of open transactions until they commit or abort.
+// Its 64-bit transaction IDs do not wrap around. Their upper half is arbitrary.
+type tracker struct {
+	open    map[uint64]*transaction
+	unused  []*transaction
+	changes int // total length of the changes in open
+
+	newest uint64 // highest transaction ID so far
+	// horizon is the lowest transaction ID for which open has all changes. A
+	// subtransaction has a higher ID than its parent, so checking the parent suffices.
+	horizon uint64
+
+	// newFiles has the files that were created by a transaction that had no ID yet.
+	// The number of a new relation's file equals its OID, so the invalidation
+	// messages identify the commit.
+	newFiles map[File]struct{}
+
+	commit Commit
+}
+
+func newTracker(nextXID uint32) tracker {
+	next := 1<<32 + uint64(nextXID)
+	return tracker{open: map[uint64]*transaction{}, newFiles: map[File]struct{}{}, newest: next - 1, horizon: next}
+}
+
+// widenXID converts xid to 64 bits. PostgreSQL keeps all IDs in use within 2^31 of
+// each other.
+func (t *tracker) widenXID(xid uint32) uint64 {
+	wide := t.newest + uint64(int32(xid-uint32(t.newest)))
+	t.newest = max(t.newest, wide)
+	return wide
+}
+
+// apply processes one record and returns the commit to report for it, if any.
+func (t *tracker) apply(rec *record, f *format) *Commit {
+	if rec.headless {
+		return t.applyUnknown(rec) // it may have been a commit record
+	}
+	switch rec.manager {
+	case rmHeap, rmHeap2:
+		return t.applyHeap(rec)
+	case rmTransaction:
+		return t.applyTransaction(rec, f)
+	case rmBtree, rmHash, rmGin, rmGist, rmSPGist, rmBRIN, rmSequence,
+		rmCLOG, rmMultiXact, rmCommitTs, rmReplicationOrigin, rmLogicalMessage:
+		return nil
+	case rmGeneric:
+		t.recordDatabase(rec)
+		return nil
+	case rmXLOG:
+		switch rec.info & typeMask {
+		case xlogUnusedC0, xlogUnusedF0:
+			return t.applyUnknown(rec)
+		case xlogPageImage:
+			t.recordDatabase(rec)
+		}
+		return nil
+	case rmStorage:
+		switch kind := rec.info & typeMask; {
+		case kind == storageCreate && len(rec.data) >= fileLocatorSize:
+			t.recordNewFile(rec.xid, parseFile(rec.data))
+			return nil
+		case kind == storageTruncate:
+			return nil // by VACUUM, or of a file that the transaction itself created
+		}
+	case rmStandby:
+		switch kind := rec.info & typeMask; {
+		case kind == standbyRunningXacts && len(rec.data) >= 20:
+			// Removes transactions that ended without an abort record.
+			t.forgetBefore(t.widenXID(le.Uint32(rec.data[16:]))) // oldestRunningXid
+			return nil
+		case kind == standbyLock, kind == standbyInvalidations:
+			return nil
+		}
+	}
+	// This includes databases, tablespaces and relation maps, which replay changes at once.
+	return t.applyUnknown(rec)
+}
+
+// applyUnknown handles a record that may change anything, either at once or when
+// its transaction commits.
+func (t *tracker) applyUnknown(rec *record) *Commit {
+	if rec.xid != 0 {
+		t.findOrBegin(rec.xid).incomplete = true
+	}
+	c := t.resetCommit(rec)
+	c.Incomplete = true
+	return c
+}
+
+func (t *tracker) applyHeap(rec *record) *Commit {
+	change := Change{File: rec.file}
+	switch operation := rec.info & operationMask; {
+	case rec.manager == rmHeap2:
+		if operation != heap2MultiInsert {
+			return nil
+		}
+		if len(rec.data) < 4 {
+			return t.applyUnknown(rec)
+		}
+		change.Inserts = uint32(le.Uint16(rec.data[2:]))
+	case operation == heapInsert:
+		change.Inserts = 1
+	case operation == heapUpdate, operation == heapHotUpdate:
+		change.Updates = 1
+	case operation == heapDelete:
+		change.Deletes = 1
+	default:
+		return nil
+	}
+	if rec.xid == 0 || !rec.hasFile {
+		return t.applyUnknown(rec)
+	}
+	tx := t.findOrBegin(rec.xid)
+	tx.database = cmp.Or(tx.database, rec.file.Database)
+	t.changes -= len(tx.changes)
+	tx.changes = addChange(tx.changes, change)
+	t.changes += len(tx.changes)
+	return nil
+}
+
+// recordDatabase notes the database of a transaction that writes pages in a format
+// of its own, as table access methods of extensions do.
+func (t *tracker) recordDatabase(rec *record) {
+	if rec.xid != 0 && rec.file.Database != 0 {
+		t.findOrBegin(rec.xid).database = rec.file.Database
+	}
+}
+
+func (t *tracker) recordNewFile(xid uint32, file File) {
+	if xid != 0 {
+		t.findOrBegin(xid).createsStorage = true
+		return
+	}
+	if len(t.newFiles) >= maxNewFiles {
+		clear(t.newFiles)
+		t.forgetBefore(t.newest + 1)
+	}
+	t.newFiles[file] = struct{}{}
+}
+
+func (t *tracker) applyTransaction(rec *record, f *format) *Commit {
+	switch rec.info & operationMask {
+	case xactCommit, xactCommitPrepared:
+		return t.applyCommit(rec, f)
+	case xactAbort, xactAbortPrepared:
+		// If the record is cut off, forgetBefore removes the remaining entries later.
+		done, _ := parseCompletion(rec, f)
+		t.endTransactions(&done, nil)
+		for b := done.droppedFiles; len(b) > 0; b = b[fileLocatorSize:] {
+			delete(t.newFiles, parseFile(b))
+		}
+		return nil
+	case xactPrepare, xactAssignment, xactInvalidations:
+		return nil // the commit record repeats their contents
+	}
+	return t.applyUnknown(rec)
+}
+
+func (t *tracker) applyCommit(rec *record, f *format) *Commit {
+	done, ok := parseCompletion(rec, f)
+	c := t.resetCommit(rec)
+	c.XID, c.Database = done.xid, done.database
+	c.Incomplete = !ok || done.xid == 0 || t.widenXID(done.xid) < t.horizon
+	c.Invalidates, c.DropsStorage = len(done.invalidations) > 0, len(done.droppedFiles) > 0
+	t.endTransactions(&done, c)
+	c.Changes = mergeChanges(c.Changes)
+
+	for b := done.invalidations; len(b) > 0; b = b[invalidationSize:] {
+		if b[0] != invalidationRelcache {
+			continue
+		}
+		file := File{Database: le.Uint32(b[4:]), Number: le.Uint32(b[8:])}
+		c.Relations = append(c.Relations, file.Number)
+		if _, ok := t.newFiles[file]; ok {
+			delete(t.newFiles, file)
+			c.CreatesStorage = true
+		}
+	}
+	slices.Sort(c.Relations)
+	c.Relations = slices.Compact(c.Relations)
+	return c
+}
+
+func (t *tracker) resetCommit(rec *record) *Commit {
+	c := &t.commit
+	*c = Commit{End: rec.end, Changes: c.Changes[:0], Relations: c.Relations[:0]}
+	return c
+}
+
+// endTransactions removes a transaction and the subtransactions that its commit or
+// abort record lists. If c is not nil, it adds their changes to c.
+func (t *tracker) endTransactions(done *completion, c *Commit) {
+	t.endTransaction(done.xid, c)
+	for b := done.subxacts; len(b) > 0; b = b[4:] {
+		t.endTransaction(le.Uint32(b), c)
+	}
+}
+
+func (t *tracker) endTransaction(xid uint32, c *Commit) {
+	if xid == 0 {
+		return
+	}
+	wide := t.widenXID(xid)
+	tx := t.open[wide]
+	if tx == nil {
+		return
+	}
+	if c != nil {
+		c.Changes = append(c.Changes, tx.changes...)
+		c.Database = cmp.Or(c.Database, tx.database)
+		c.Incomplete = c.Incomplete || tx.incomplete
+		c.CreatesStorage = c.CreatesStorage || tx.createsStorage
+	}
+	t.remove(wide, tx)
+}
+
+// findOrBegin returns the entry for xid, and enforces the memory limits.
+func (t *tracker) findOrBegin(xid uint32) *transaction {
+	wide := t.widenXID(xid)
+	if len(t.open) >= maxTransactions || t.changes >= maxChanges {
+		t.forgetBefore(t.newest + 1)
+	}
+	tx := t.open[wide]
+	if tx == nil {
+		if n := len(t.unused); n > 0 {
+			tx, t.unused = t.unused[n-1], t.unused[:n-1]
+		} else {
+			tx = new(transaction)
+		}
+		t.open[wide] = tx
+	}
+	return tx
+}
+
+// forgetBefore removes all transactions with an ID below horizon. If one of them
+// commits later, the commit is Incomplete.
+func (t *tracker) forgetBefore(horizon uint64) {
+	t.horizon = max(t.horizon, horizon)
+	for xid, tx := range t.open {
+		if xid < horizon {
+			t.remove(xid, tx)
+		}
+	}
+}
+
+func (t *tracker) remove(xid uint64, tx *transaction) {
+	delete(t.open, xid)
+	t.changes -= len(tx.changes)
+	if cap(tx.changes) > recentChanges {
+		tx.changes = nil // unused entries must stay small
+	}
+	*tx = transaction{changes: tx.changes[:0]}
+	t.unused = append(t.unused, tx)
+}
+
+// addChange adds a change to a list. It searches only the end of the list and merges
+// duplicates when the list is full, so a write to thousands of partitions stays cheap.
+func addChange(changes []Change, change Change) []Change {
+	for i := len(changes) - 1; i >= max(0, len(changes)-recentChanges); i-- {
+		if changes[i].File == change.File {
+			changes[i].addCounts(change)
+			return changes
+		}
+	}
+	if len(changes) == cap(changes) && len(changes) > recentChanges {
+		changes = mergeChanges(changes)
+		changes = slices.Grow(changes, len(changes))
+	}
+	return append(changes, change)
+}
+
+// mergeChanges sorts changes by file and merges those of the same file, in place.
+func mergeChanges(changes []Change) []Change {
+	slices.SortFunc(changes, func(a, b Change) int {
+		return cmp.Compare(uint64(a.Database)<<32|uint64(a.Number), uint64(b.Database)<<32|uint64(b.Number))
+	})
+	merged := changes[:0]
+	for _, change := range changes {
+		if n := len(merged); n > 0 && merged[n-1].File == change.File {
+			merged[n-1].addCounts(change)
+		} else {
+			merged = append(merged, change)
+		}
+	}
+	return merged
+}
+
+func (c *Change) addCounts(other Change) {
+	c.Inserts = addSaturating(c.Inserts, other.Inserts)
+	c.Updates = addSaturating(c.Updates, other.Updates)
+	c.Deletes = addSaturating(c.Deletes, other.Deletes)
+}
+
+func addSaturating(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
