@@ -9,6 +9,10 @@
 #   scripts/regress.sh TEST...         only these, behind test_setup
 #   scripts/regress.sh --secure ...    with TLS and passwords everywhere
 #   RUNS="direct proxy" scripts/...    only these runs
+#   scripts/regress.sh --wal [MAJOR...]  instead, compare the WAL decoder with pg_waldump over the
+#                                      suite's WAL, on these versions (default: 14 to 19).
+#                                      SUITE=DIRECTORY takes another version's src/test/regress;
+#                                      WAL_LEVEL=logical also turns wal_compression on.
 #
 # The runs, each on a cluster of its own with two followers:
 #   direct   the leader, tests in parallel as the schedule says
@@ -213,6 +217,25 @@ report() {
 		}'
 }
 
+# compare_wal MAJOR... runs the suite on each version and checks the decoder on its WAL. Tests of
+# the suite may fail on a version other than its own; their WAL is compared all the same.
+compare_wal() {
+	local version server psql
+	psql=$(command -v psql)
+	[ $# -gt 0 ] || set -- 14 15 16 17 18 19
+	[ -n "${SUITE:-}" ] || fetch
+	suite_copy=$(mktemp -d)
+	trap 'rm -rf "$suite_copy"' EXIT
+	cp -r "${SUITE:-$top/suite}/." "$suite_copy"
+	chmod -R a+rX "$suite_copy"
+	for version; do
+		server=$bin
+		[ "$version" = "$major" ] || server=$(scripts/versions.sh --bindir "$version")
+		PATH=$server:$PATH go test -count=1 -timeout 30m -v -tags torture ./internal/wal -run '^TestRegressionSuite$' \
+			-regress.suite "$suite_copy" -regress.driver "$regress" -regress.bindir "${psql%/*}" -regress.wal-level "${WAL_LEVEL:-replica}"
+	done
+}
+
 case ${1:-} in
 inside | beside)
 	"$@"
@@ -231,6 +254,12 @@ library=$("$bin/pg_config" --pkglibdir)
 major=$("$bin/pg_config" --version | sed 's/^PostgreSQL \([0-9]*\).*/\1/')
 regress=$library/pgxs/src/test/regress/pg_regress
 [ -x "$regress" ] || die "no $regress here"
+
+if [ "${1:-}" = --wal ]; then
+	shift
+	compare_wal "$@"
+	exit
+fi
 
 fetch
 for name in "${runs[@]}"; do

@@ -15,6 +15,7 @@ var formats = [...]format{
 	{magic: 0xD113, compressedImage: 0x1C, statsItemSize: 12}, // 16
 	{magic: 0xD116, compressedImage: 0x1C, statsItemSize: 12}, // 17
 	{magic: 0xD118, compressedImage: 0x1C, statsItemSize: 16}, // 18
+	{magic: 0xD122, compressedImage: 0x1C, statsItemSize: 16}, // 19
 }
 
 func findFormat(magic uint16) *format {
