@@ -24,9 +24,9 @@ type row struct{ ours, theirs string }
 // package or a module that is not named here is refused.
 var table = map[string]row{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers", "cobra viper yaml prometheus systemd"},
+	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers internal/walstream", "cobra viper yaml prometheus systemd"},
 	"admin":                {"", "prometheus"},
-	"session":              {"internal/definitions internal/memory internal/placement internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
+	"session":              {"internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/servers", "pgx"},
 	"lagwatch":             {"topology reactor lsn internal/servers", "pgx"},
 	"pool":                 {"backend reactor topology", ""},
@@ -35,7 +35,9 @@ var table = map[string]row{
 	"internal/memory":      {"topology lsn", ""},
 	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two for names that it has had
 	"internal/placement":   {"topology lsn", ""},
-	"internal/definitions": {"internal/auth internal/memory internal/placement lagwatch route backend topology lsn wire", ""},
+	"internal/definitions": {"internal/auth internal/freshness internal/walstream internal/memory internal/placement lagwatch route backend topology lsn wire", ""},
+	"internal/freshness":   {"internal/wal route lsn", ""},
+	"internal/walstream":   {"internal/freshness internal/wal internal/servers lagwatch backend topology reactor lsn wire", "pgx"},
 	"internal/setting":     {"route", ""},
 	"internal/variable":    {"internal/placement route wire", ""},
 	"route/internal/lex":   {"", ""},

@@ -26,6 +26,7 @@ func (s *Server) Configure(o Options) {
 	o.Mandate, o.Elsewhere, o.Log = was.Mandate, was.Elsewhere, was.Log
 	s.gate.forced.Clear()
 	s.present.Store(&configuration{o, s.gate.credentials(&o)})
+	s.stream.Enable(o.WALStream)
 }
 
 // credentials are what the options have of users. Passwords and md5 hashes open servers from now on.

@@ -22,6 +22,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -56,6 +57,9 @@ type Options struct {
 	// are encrypted as its TLS says.
 	Monitor backend.Login
 
+	// WALStream makes the proxy stream the leader's WAL with the Monitor login, to learn which tables each commit changes.
+	WALStream bool
+
 	PolicyOf func(database, user string) Policy // nil: the zero Policy for all
 
 	Console *Console // nil: there is none
@@ -79,6 +83,7 @@ type Server struct {
 	pool        *pool.Pool
 	board       *topology.Board
 	watch       *lagwatch.Watcher
+	stream      *walstream.Stream
 	definitions *definitions.Keeper
 	log         *slog.Logger
 
@@ -151,8 +156,9 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.present.Store(&configuration{o, s.gate.credentials(&o)})
 	s.mu.lastPID = randomSeed() // clients may come with a number from another process
 	s.followServerChanges()
+	s.startStream()
 	s.definitions = definitions.New(s.ctx, definitions.Options{
-		Board: board, Watch: watch, Template: p.SetTemplate, Log: s.log,
+		Board: board, Watch: watch, Stream: s.stream, Template: p.SetTemplate, Log: s.log,
 		Monitor: func() backend.Login { return s.options().Monitor },
 	})
 	s.accounts = newRegistry(s, s.loops[0].loop)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"strconv"
+	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
@@ -31,24 +32,37 @@ var params = []wire.Param{
 // ask asks a follower that has come as far as the leader is now, so that
 // the leader has neither the work nor an open snapshot, for which VACUUM would
 // keep old rows and not count their pages as all-visible. The leader is asked if
-// no follower is usable, and now and then when the followers do not answer.
+// no follower is usable, if sessions have no catalog and the followers are behind,
+// and now and then when the followers do not answer.
 func (k *Keeper) ask(login backend.Login, try int, w *wanted) (*part, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
 	login.Params = params
 	v := k.o.Board.View()
-	if usableFollower(v, anywhere) == placement.NoNode || try%leaderTries == 0 && v.Leader != topology.NoLeader {
-		if v.Leader == topology.NoLeader {
-			return nil, errNoNode
+	candidate := anywhere
+	if w.urgent && v.Leader != topology.NoLeader {
+		candidate = prompt
+	}
+	if usableFollower(v, candidate) != placement.NoNode && (try%leaderTries != 0 || v.Leader == topology.NoLeader) {
+		present := k.leaderNow(ctx)
+		if v.History.Contains(w.after) { // otherwise a failover has lost the change
+			present = lsn.Later(present, w.after)
 		}
-		return k.askNode(ctx, v.Leader, login, lsn.Position{}, w)
+		if follower := k.awaitCover(ctx, present, patience); follower != placement.NoNode {
+			return k.askNode(ctx, follower, login, present, w)
+		}
+		if v = k.o.Board.View(); !w.urgent || v.Leader == topology.NoLeader {
+			return nil, errBehind
+		}
 	}
-	present := k.leaderNow(ctx)
-	follower := k.awaitCover(ctx, present)
-	if follower == placement.NoNode {
-		return nil, errBehind
+	if v.Leader == topology.NoLeader {
+		return nil, errNoNode
 	}
-	return k.askNode(ctx, follower, login, present, w)
+	p, err := k.askNode(ctx, v.Leader, login, lsn.Position{}, w)
+	if err == nil {
+		p.fromLeader = true
+	}
+	return p, err
 }
 
 // preface asks how far a follower has come, before the catalog's snapshot is taken,
@@ -60,6 +74,10 @@ const preface = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplate, pg_c
 type wanted struct {
 	known *part           // to be added to; nil: it is out of date
 	names func() []string // of relations, where not all are asked for
+
+	urgent bool         // there is no catalog meanwhile
+	after  lsn.Position // the last catalog change in the WAL stream
+	xids   []uint32     // the transactions of the changes in the stream since the last load
 }
 
 // askNode asks one node, which must have come as far as present.
@@ -86,6 +104,11 @@ func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, pre
 			return nil, errBehind
 		}
 	}
+	if rows[0][0] == "" { // the leader
+		if err := awaitVisible(ctx, ask, w.xids); err != nil {
+			return nil, err
+		}
+	}
 	k.o.Template(login.Database, rows[0][1] == "t")
 	size, err := strconv.ParseInt(rows[0][2], 10, 64)
 	switch {
@@ -104,7 +127,7 @@ func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, pre
 // by now; zero if it does not tell.
 func (k *Keeper) leaderNow(ctx context.Context) lsn.Position {
 	begun := topology.Now()
-	k.awaitView(ctx, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
+	k.awaitView(ctx, patience, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
 	present, ok := memory.LeaderAt(k.o.Board.View(), begun)
 	if !ok {
 		return lsn.Position{}
@@ -112,19 +135,19 @@ func (k *Keeper) leaderNow(ctx context.Context) lsn.Position {
 	return present
 }
 
-// awaitCover waits, not for long, until a usable follower has come as far as at,
+// awaitCover waits, at most for timeout, until a usable follower has come as far as at,
 // and returns it, or placement.NoNode.
-func (k *Keeper) awaitCover(ctx context.Context, at lsn.Position) int {
+func (k *Keeper) awaitCover(ctx context.Context, at lsn.Position, timeout time.Duration) int {
 	covers := func(n *topology.Node, v *topology.View) bool { return at.IsZero() || v.History.Covers(n.Position, at) }
-	k.awaitView(ctx, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, func(v *topology.View) bool {
+	k.awaitView(ctx, timeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, func(v *topology.View) bool {
 		return usableFollower(v, covers) != placement.NoNode
 	})
 	return usableFollower(k.o.Board.View(), covers)
 }
 
-// awaitView waits, not for long, for a view that is as wanted. It blocks.
-func (k *Keeper) awaitView(ctx context.Context, need lagwatch.Need, wanted func(*topology.View) bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// awaitView waits, at most for timeout, for a view that is as wanted. It blocks.
+func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	wait := k.o.Watch.Await(need, wanted, cancel)
 	defer wait.Cancel()
@@ -133,6 +156,9 @@ func (k *Keeper) awaitView(ctx context.Context, need lagwatch.Need, wanted func(
 }
 
 func anywhere(*topology.Node, *topology.View) bool { return true }
+
+// prompt reports whether a follower can be expected to replay a new commit well within patience.
+func prompt(n *topology.Node, _ *topology.View) bool { return max(n.ReplayDelay, n.Lag) < patience/2 }
 
 // usableFollower returns the first usable follower that will do, or placement.NoNode.
 func usableFollower(v *topology.View, will func(*topology.Node, *topology.View) bool) int {

@@ -1,15 +1,17 @@
 // Package definitions keeps, for each database, what its functions and relations do to a statement
 // that names them: a route.Catalog.
 //
-// It is loaded in the background, from a follower: at the first login, after each transaction that
-// has changed a definition (DROP changes nothing for what is left) through this proxy or another of
-// its cluster (peers.go), and every half minute for other changes. Until it is there nothing is provably a read. While
+// It is loaded in the background, from a follower if one is ready: at the first login, after each catalog change
+// in the WAL stream (stream.go), and after DDL through this proxy or another of its cluster (peers.go). Without
+// the stream it is also loaded every half minute, for other changes. Until it is there nothing is provably a read. While
 // definitions keep changing there is one load at a time, and after each the servers are left alone
 // for longer than it took. What could be read only by waiting for a lock is taken to do anything.
 //
 // In a database with many relations it has the names of the ordinary tables, which is enough to read
 // them. Beyond that it has the relations that statements have named, and all that these lead to
 // (part.go). One that was never named is looked up behind the statement that names it.
+//
+// The package also loads each database's map for package freshness (relation_map.go), with the same logins.
 package definitions
 
 import (
@@ -22,6 +24,8 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/freshness"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -31,6 +35,7 @@ import (
 type Options struct {
 	Board    *topology.Board
 	Watch    *lagwatch.Watcher
+	Stream   *walstream.Stream              // must end with the Keeper's context
 	Monitor  func() backend.Login           // asks where no client's login will do; says how all connections are encrypted
 	Template func(database string, is bool) // is told whether a database is a template, which others may want to copy
 	Log      *slog.Logger
@@ -43,6 +48,8 @@ type Keeper struct {
 	running sync.WaitGroup
 	peers   peers
 
+	mapLoads chan struct{} // one element for each map that is being loaded
+
 	mu struct {
 		sync.Mutex
 		databases map[string]*Database
@@ -51,7 +58,7 @@ type Keeper struct {
 
 // New makes a Keeper that works until ctx ends.
 func New(ctx context.Context, o Options) *Keeper {
-	k := &Keeper{o: o, ctx: ctx}
+	k := &Keeper{o: o, ctx: ctx, mapLoads: make(chan struct{}, maxMapLoads)}
 	k.mu.databases = make(map[string]*Database)
 	k.running.Add(1)
 	go k.refresher() // ends with ctx; Wait waits for it
@@ -59,7 +66,10 @@ func New(ctx context.Context, o Options) *Keeper {
 }
 
 // Wait returns when nothing runs any more, after ctx has ended.
-func (k *Keeper) Wait() { k.running.Wait() }
+func (k *Keeper) Wait() {
+	k.o.Stream.Wait() // it starts loads
+	k.running.Wait()
+}
 
 // Database returns the definitions of the named database. They are looked up once somebody has
 // entered it.
@@ -72,6 +82,7 @@ func (k *Keeper) Database(name string) *Database {
 		d.mu.waiters, d.mu.named = make(map[Waiter]struct{}), make(map[string]struct{})
 		d.mu.due = 1
 		d.known.Store(&Knowledge{})
+		d.freshness = k.o.Stream.Tracker().NewDatabase(streamObserver{d})
 		k.mu.databases[name] = d
 	}
 	return d
@@ -108,6 +119,8 @@ type Database struct {
 	keeper *Keeper
 	name   string
 
+	freshness *freshness.Database
+
 	catalog atomic.Pointer[route.Catalog]
 	known   atomic.Pointer[Knowledge]
 	builtin atomic.Pointer[route.Catalog] // what the last catalog told of PostgreSQL's own functions, which no definition changes
@@ -130,6 +143,9 @@ type Database struct {
 		anew    uint64              // the load that has to ask for everything anew
 		part    *part               // what the last load has told
 		named   map[string]struct{} // relations that statements name and the catalog did not know
+
+		streamed streamedChanges
+		mapper   mapperState
 	}
 }
 
@@ -154,10 +170,11 @@ func (d *Database) Native() bool { return d.native.Load() }
 // NoteNative notes that there may be.
 func (d *Database) NoteNative() { d.native.Store(true) }
 
-// Changes counts changes of definitions that went through this proxy or another of its cluster.
+// Changes counts changes of definitions that the WAL stream has shown, or that went through this proxy or another
+// of its cluster.
 func (d *Database) Changes() uint64 { return d.changes.Load() }
 
-// Generation increases whenever DDL is reported, by a session or by another proxy, and whenever a load
+// Generation increases whenever DDL is reported, by a session, another proxy or the WAL stream, and whenever a load
 // finds that the catalog differs from the previous one. It increases before such a catalog is published.
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.found.Load() }
 
@@ -179,6 +196,7 @@ func (d *Database) Enter(login backend.Login) {
 		default:
 		}
 		d.load()
+		d.loadMap()
 	}
 }
 
@@ -193,6 +211,10 @@ func (d *Database) Stale() uint64 {
 func (d *Database) invalidate() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	return d.invalidateLocked()
+}
+
+func (d *Database) invalidateLocked() uint64 {
 	d.changes.Add(1)
 	d.catalog.Store(nil)
 	d.mu.due = d.loadLocked()

@@ -5,12 +5,13 @@ import (
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
 // A name that a client has made up is not looked for over and over.
 func TestCatalogOfDatabaseThatNobodyEntered(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	k := New(ctx, Options{}) // whatever a load needs is missing
+	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})}) // whatever a load needs is missing
 	t.Cleanup(func() { cancel(); k.Wait() })
 	d := k.Database("there_is_none")
 	d.load()

@@ -3,6 +3,8 @@ package definitions
 import (
 	"context"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
 // The generation increases with reported DDL and with a load that finds a difference, and with
@@ -14,7 +16,7 @@ func TestGeneration(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
-			k := New(ctx, Options{})
+			k := New(ctx, Options{Stream: walstream.New(walstream.Options{})})
 			t.Cleanup(func() { cancel(); k.Wait() })
 			d, f := k.Database("db"), &fake{}
 			load := func() {

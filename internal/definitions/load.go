@@ -13,6 +13,7 @@ import (
 const (
 	loadTimeout  = 10 * time.Second
 	refreshEvery = 30 * time.Second
+	refreshRare  = 10 * time.Minute // while the WAL stream reports changes
 	retryAfter   = 100 * time.Millisecond
 	loadShare    = 4           // while definitions keep changing, for one part of loading so many of leaving the servers alone
 	respite      = time.Second // but not for longer
@@ -63,7 +64,8 @@ func (d *Database) loader() {
 		d.mu.Lock()
 		d.mu.again = false
 		d.mu.begun++
-		login, load, w := d.loginLocked(), d.mu.begun, wanted{names: d.names}
+		login, load, w := d.loginLocked(), d.mu.begun, wanted{names: d.names, urgent: d.catalog.Load() == nil}
+		w.after, w.xids = d.mu.streamed.beginLoad()
 		if known := d.mu.part; known != nil && known.asked != nil && known.load >= d.mu.anew {
 			w.known = known
 		}
@@ -81,7 +83,7 @@ func (d *Database) loader() {
 			d.keeper.o.Log.Warn("functions and relations could not be looked up: everything goes to the leader meanwhile",
 				"database", d.name, "user", login.User, "error", err)
 		}
-		over = d.learn(p, err, lookup{load, try, login, time.Since(start), w.known == nil})
+		over = d.learn(p, err, lookup{load, try, login, time.Since(start), w.known == nil, len(w.xids)})
 	}
 }
 
@@ -92,6 +94,7 @@ type lookup struct {
 	login backend.Login
 	took  time.Duration
 	anew  bool // everything
+	xids  int  // how many of streamedChanges.xids it has waited for
 }
 
 // maxNamed is how many names are kept before those are forgotten that no relation has.
@@ -159,6 +162,7 @@ func (d *Database) learn(p *part, err error, l lookup) bool {
 	default:
 		if l.anew {
 			p.load = l.load
+			d.mu.streamed.endLoad(l.xids, p.fromLeader)
 			if d.mu.part == nil || d.mu.part.digest != p.digest {
 				d.found.Add(1)
 			}
@@ -200,7 +204,7 @@ func (k *Keeper) refresher() {
 		case <-tick.C:
 		}
 		for _, d := range k.all() {
-			d.load()
+			d.refresh()
 		}
 	}
 }

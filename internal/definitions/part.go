@@ -21,6 +21,7 @@ type part struct {
 
 	tablesDigest digest // of the rows that tables was built from
 	digest       digest // of all rows: equal digests mean equal catalogs
+	fromLeader   bool
 }
 
 // lacks reports whether relations are asked for by name, and not all of these were.

@@ -6,13 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 func idleKeeper(t testing.TB) *Keeper {
 	ctx, cancel := context.WithCancel(t.Context())
-	k := New(ctx, Options{})
+	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})})
 	t.Cleanup(func() { cancel(); k.Wait() })
 	return k
 }

@@ -29,6 +29,7 @@ type Login struct {
 type Conn struct {
 	net.Conn // *reactor.TLS if it is encrypted
 	Frontend *pgproto3.Frontend
+	Socket   net.Conn          // below TLS, for socket options; not valid after Attach or Take
 	Peer     net.Addr          // the server itself
 	Reported map[string]string // its parameters
 	Notices  []byte            // the NoticeResponse messages of the login
@@ -93,7 +94,7 @@ func (e *entry) try(ctx context.Context, encrypted bool) (*Conn, error) {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, func() { _ = below.SetDeadline(time.Unix(1, 0)) })
-	c := &Conn{Conn: below, Peer: below.RemoteAddr(), Reported: make(map[string]string), left: maxLogin}
+	c := &Conn{Conn: below, Socket: below, Peer: below.RemoteAddr(), Reported: make(map[string]string), left: maxLogin}
 	if encrypted {
 		config, must := e.TLS.Config(e.host)
 		c.Conn, err = encrypt(ctx, below, config, must, &c.shown)

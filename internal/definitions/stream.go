@@ -1,0 +1,108 @@
+package definitions
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/freshness"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// Freshness returns the record of when the database's tables were last changed.
+func (d *Database) Freshness() *freshness.Database { return d.freshness }
+
+// streamObserver is a Database as a freshness.Observer.
+type streamObserver struct{ *Database }
+
+func (o streamObserver) CatalogChanged(at lsn.Position, xid uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.mu.streamed.add(at, xid)
+	o.invalidateLocked()
+}
+
+func (o streamObserver) TemporaryChanged() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.mu.streamed.refresh = true
+}
+
+func (o streamObserver) MapNeeded() { o.loadMap() }
+
+// streamedChanges is what the WAL stream has reported about the catalog.
+type streamedChanges struct {
+	last lsn.Position // of the last change
+	xids []uint32     // transactions that no load is known to have seen
+	// unnamed is set if xids lacks such a transaction. A follower's position still proves that it has the
+	// change, but the leader cannot be checked.
+	unnamed bool
+	// refresh makes the next periodic refresh run. It is set by temporary tables, because a new type in the
+	// same transaction can look like a part of them, and by a load from the leader that could not be checked.
+	refresh bool
+}
+
+// maxXIDs bounds streamedChanges.xids.
+const maxXIDs = 1024
+
+func (s *streamedChanges) add(at lsn.Position, xid uint32) {
+	s.last = at
+	if xid == 0 || len(s.xids) == maxXIDs {
+		s.unnamed = true
+	} else {
+		s.xids = append(s.xids, xid)
+	}
+}
+
+// beginLoad returns what a load that starts now must see.
+func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
+
+// endLoad records a load that has seen the first count transactions.
+func (s *streamedChanges) endLoad(count int, fromLeader bool) {
+	s.xids = s.xids[count:]
+	s.refresh = s.refresh || s.unnamed && fromLeader
+	s.unnamed = s.unnamed && len(s.xids) > 0
+}
+
+// refresh loads the catalog again, unless the WAL stream would have reported a change.
+func (d *Database) refresh() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.freshness.Watched() || d.mu.streamed.refresh || time.Since(d.mu.loaded) >= refreshRare {
+		d.mu.streamed.refresh = false
+		d.loadLocked()
+	}
+}
+
+var errNotVisible = errors.New("the leader does not show the last catalog change yet")
+
+// awaitVisible waits, not for long, until transactions have ended on the leader. The stream shows a commit as soon as
+// it is flushed, but snapshots on the leader show it only after the synchronous standbys have confirmed it. A
+// transaction holds the lock on its own ID until then.
+func awaitVisible(ctx context.Context, ask asker, xids []uint32) error {
+	if len(xids) == 0 {
+		return nil
+	}
+	list := make([]string, len(xids))
+	for i, xid := range xids {
+		list[i] = strconv.FormatUint(uint64(xid), 10)
+	}
+	sql := "SELECT 1 FROM pg_catalog.pg_locks WHERE granted AND transactionid OPERATOR(pg_catalog.=) ANY ('{" + strings.Join(list, ",") + "}'::pg_catalog.xid[])"
+	for pause := time.Millisecond; pause < patience; pause *= 2 {
+		if running, err := ask(sql); err != nil || len(running) == 0 {
+			return err
+		}
+		sleep(ctx, pause)
+	}
+	return errNotVisible
+}
+
+// sleep waits for a duration, or until ctx ends.
+func sleep(ctx context.Context, d time.Duration) {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}

@@ -1,0 +1,89 @@
+package freshness
+
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/internal/wal"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// maxBacklog bounds the backlog, in units of about 20 bytes.
+const maxBacklog = 1 << 18
+
+// backlog holds the commits of databases that have no current map, so that the next map can be applied to them.
+// Without it a new map would be useless until the followers had replayed the last commit before its installation,
+// and a steady flow of temporary tables would look like catalog changes during every load.
+type backlog struct {
+	since     lsn.LSN // it has all commits that end after this position
+	databases map[uint32]*activity
+	size      int
+}
+
+// activity is the backlog of one database.
+type activity struct {
+	since   lsn.LSN
+	last    lsn.LSN
+	files   map[uint32]lsn.LSN // the last write to each file
+	commits []wal.Commit       // those that may have changed a definition
+	size    int
+}
+
+// The sizes of an empty activity and of a commit without its lists.
+const (
+	activitySize = 16
+	commitSize   = 5
+)
+
+func (b *backlog) reset(at lsn.LSN) { *b = backlog{since: at} }
+
+// restart begins a database's backlog at a position.
+func (b *backlog) restart(oid uint32, at lsn.LSN) *activity {
+	b.remove(oid)
+	if b.databases == nil {
+		b.databases = make(map[uint32]*activity)
+	}
+	a := &activity{since: at, last: at, files: make(map[uint32]lsn.LSN), size: activitySize}
+	b.databases[oid] = a
+	b.size += a.size
+	return a
+}
+
+func (b *backlog) remove(oid uint32) {
+	if a := b.databases[oid]; a != nil {
+		b.size -= a.size
+		delete(b.databases, oid)
+	}
+}
+
+// of returns a database's backlog, which may be empty.
+func (b *backlog) of(oid uint32) *activity {
+	if a := b.databases[oid]; a != nil {
+		return a
+	}
+	return &activity{since: b.since, last: b.since}
+}
+
+func (b *backlog) add(oid uint32, c *wal.Commit) {
+	a := b.databases[oid]
+	if a == nil {
+		a = b.restart(oid, b.since)
+	}
+	a.last = c.End
+	grown := -len(a.files)
+	for i := range c.Changes {
+		if c.Changes[i].Database != 0 {
+			a.files[c.Changes[i].Number] = c.End
+		}
+	}
+	grown += len(a.files)
+	if c.Invalidates || c.CreatesStorage || c.DropsStorage {
+		kept := *c
+		kept.Changes, kept.Relations = slices.Clone(c.Changes), slices.Clone(c.Relations)
+		a.commits = append(a.commits, kept)
+		grown += commitSize + len(c.Changes) + len(c.Relations)
+	}
+	a.size += grown
+	if b.size += grown; b.size > maxBacklog {
+		b.reset(c.End)
+	}
+}

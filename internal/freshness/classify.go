@@ -1,0 +1,110 @@
+package freshness
+
+import (
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/internal/wal"
+)
+
+// effect is what a commit does to the definitions of its database.
+type effect uint8
+
+const (
+	dataChange       effect = iota // nothing
+	temporaryChange                // it creates, alters or drops temporary tables
+	definitionChange               // anything else
+)
+
+// classify finds the effect of a commit. created are the permanent relations that m may lack. If m is outdated,
+// a write to a file that it lacks is expected.
+//
+// Temporary tables write the same catalogs as permanent ones. But the commit record names every relation whose
+// definition it changes, and a permanent relation is either known or new. A new one has storage that is created
+// in WAL, or a row in a catalog that temporary tables do not write (pg_rewrite, pg_partitioned_table,
+// pg_foreign_table). ANALYZE names permanent relations too, but it writes only statistics.
+func (m *Map) classify(c *wal.Commit, created *relationSet, outdated bool) effect {
+	if c.CreatesStorage || c.DropsStorage {
+		return definitionChange
+	}
+	describesRelations := false
+	var types, tables rowCounts
+	for i := range c.Changes {
+		change := &c.Changes[i]
+		if change.Database == 0 {
+			continue
+		}
+		switch m.files[change.Number].kind {
+		case definitionCatalog:
+			return definitionChange
+		case unmappedFile:
+			if c.Invalidates || !outdated {
+				return definitionChange
+			}
+			continue
+		case typeCatalog:
+			if change.Updates > 0 {
+				return definitionChange
+			}
+			types.add(change, 1)
+		case classCatalog:
+			tables.add(change, 1)
+		case untypedCatalog:
+			tables.add(change, -1)
+		case relationCatalog:
+		default:
+			continue
+		}
+		describesRelations = true
+	}
+	switch {
+	case !describesRelations:
+		return dataChange
+	case len(c.Relations) == 0,
+		types.inserts > 2*tables.inserts, types.deletes > 2*tables.deletes, // a table has a row type and an array type
+		slices.ContainsFunc(c.Relations, func(oid uint32) bool { return oid == 0 || m.hasRelation(oid) || created.has(oid) }):
+		return definitionChange
+	}
+	return temporaryChange
+}
+
+// rowCounts counts rows of catalogs.
+type rowCounts struct{ inserts, deletes int64 }
+
+func (r *rowCounts) add(c *wal.Change, sign int64) {
+	r.inserts += sign * int64(c.Inserts)
+	r.deletes += sign * int64(c.Deletes)
+}
+
+// lastDefinitionChange returns the last commit of a backlog that changes a definition, or the zero Commit. It
+// adds the relations of all such commits to created.
+func (m *Map) lastDefinitionChange(a *activity, created *relationSet) (last wal.Commit) {
+	for i := range a.commits {
+		if c := &a.commits[i]; m.classify(c, created, true) == definitionChange {
+			created.add(c.Relations)
+			last = *c
+		}
+	}
+	return last
+}
+
+// maxCreated bounds a relationSet.
+const maxCreated = 1 << 14
+
+// relationSet is a set of OIDs. When it is full it contains every OID.
+type relationSet struct{ oids map[uint32]struct{} }
+
+func (s *relationSet) add(oids []uint32) {
+	if s.oids == nil {
+		s.oids = make(map[uint32]struct{})
+	}
+	for _, oid := range oids {
+		if len(s.oids) < maxCreated {
+			s.oids[oid] = struct{}{}
+		}
+	}
+}
+
+func (s *relationSet) has(oid uint32) bool {
+	_, found := s.oids[oid]
+	return found || len(s.oids) == maxCreated
+}

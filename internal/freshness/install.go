@@ -1,0 +1,74 @@
+package freshness
+
+import "github.com/lsnproxy/lsnproxy/lsn"
+
+// Load is one attempt to load a database's map. The caller
+//
+//  1. waits until a follower has replayed From,
+//  2. asks that follower for its replay position and then runs the queries (LoadMap),
+//  3. waits until every commit that the follower may have shown has been recorded, and
+//  4. calls Install.
+type Load struct {
+	From lsn.Position
+
+	database *Database
+	run      *run
+}
+
+// NeededLoad returns the next attempt, or false if the map is current or there is no stream.
+func (d *Database) NeededLoad() (Load, bool) {
+	t := d.tracker
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r, b := t.run.Load(), d.binding.Load()
+	if r == nil || b != nil && !b.outdated {
+		return Load{}, false
+	}
+	from := t.backlog.since
+	if b != nil {
+		a := t.backlog.of(b.oid)
+		from = max(a.since, b.relations.lastDefinitionChange(a, &b.created).End)
+	}
+	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
+}
+
+// Install makes m the database's map, unless a definition may have changed after replayed, the follower's position
+// before the queries. It reports whether it did.
+func (l Load) Install(m *Map, replayed lsn.LSN) bool {
+	d, r, t := l.database, l.run, l.database.tracker
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.run.Load() != r {
+		return false
+	}
+	t.stat.MapLoads++
+	t.shared = m.shared // a file number never changes its meaning, so even an outdated list is safe
+	a, old := t.backlog.of(m.oid), d.binding.Load()
+	if other := t.byOID[m.oid]; replayed < a.since || other != nil && other != d || old != nil && (old.oid != m.oid || !old.outdated) {
+		return false
+	}
+
+	b := &binding{run: r, oid: m.oid, offset: uint16(m.oid * 40503), relations: m}
+	change := m.lastDefinitionChange(a, &b.created)
+	changed := max(a.since, change.End)
+	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {
+		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID) // it could not be recognized earlier
+	}
+	b.last.raise(a.last)
+	if b.outdated = changed > replayed; b.outdated {
+		b.whole.raise(a.last)
+	} else {
+		b.created = relationSet{}
+		b.whole.raise(changed)
+		for number, at := range a.files {
+			b.markFile(number, at)
+		}
+		t.backlog.remove(m.oid)
+	}
+	if t.byOID == nil {
+		t.byOID = make(map[uint32]*Database)
+	}
+	t.byOID[m.oid], d.lastOID = d, m.oid
+	d.binding.Store(b)
+	return !b.outdated
+}

@@ -1,0 +1,243 @@
+package freshness
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/internal/wal"
+	"github.com/lsnproxy/lsnproxy/lsn"
+)
+
+// Observer is told what happens to one database. Its methods are called with the Tracker's lock held, and before
+// the decoded position passes the commit. They must not block or call the Tracker.
+type Observer interface {
+	// CatalogChanged reports that definitions may have changed at or before a position. xid is the
+	// transaction that changed them, or 0 if it is not known.
+	CatalogChanged(at lsn.Position, xid uint32)
+	// TemporaryChanged reports a catalog write that concerns no permanent table, view or function.
+	TemporaryChanged()
+	// MapNeeded reports that the database has no current map.
+	MapNeeded()
+}
+
+// Scope is how much a commit counts as having changed.
+type Scope uint8
+
+// The scopes, from narrow to wide.
+const (
+	ScopeNone     Scope = iota // no table: an empty commit, temporary tables, statistics, large objects
+	ScopeTables                // the tables that it wrote
+	ScopeDatabase              // every table of its database
+	ScopeCluster               // every table of every database
+	ScopeCount
+)
+
+func (s Scope) String() string { return [...]string{"none", "tables", "database", "cluster"}[s] }
+
+// Tracker follows the commits of one cluster. Its zero value is ready to use. One goroutine calls Start, Record,
+// Advance and Stop; any goroutine may call the other methods.
+type Tracker struct {
+	run atomic.Pointer[run] // nil while there is no stream
+
+	mu        sync.Mutex
+	databases []*Database
+	byOID     map[uint32]*Database // those with a binding
+	shared    map[uint32]fileKind  // the files of shared catalogs, from the latest map
+	backlog   backlog
+	stat      Stat
+}
+
+// Stat is what a Tracker has counted.
+type Stat struct {
+	Commits        [ScopeCount]uint64
+	CatalogChanges uint64 // reported to observers
+	MapLoads       uint64
+	Mapped         int // databases that have a current map
+}
+
+// Stat returns the counters.
+func (t *Tracker) Stat() Stat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	stat := t.stat
+	for _, d := range t.byOID {
+		if !d.binding.Load().outdated {
+			stat.Mapped++
+		}
+	}
+	return stat
+}
+
+// NewDatabase starts to track a database. The first map tells which OID it has.
+func (t *Tracker) NewDatabase(o Observer) *Database {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	d := &Database{tracker: t, observer: o}
+	if r := t.run.Load(); r != nil {
+		d.reported = r.last.get()
+	}
+	t.databases = append(t.databases, d)
+	return d
+}
+
+// Decoded returns a position up to which all commits have been recorded. It is zero while there is no stream.
+func (t *Tracker) Decoded() lsn.Position {
+	r := t.run.Load()
+	if r == nil {
+		return lsn.Position{}
+	}
+	return lsn.Position{Timeline: r.timeline, LSN: r.decoded.get()}
+}
+
+// Start begins a stream that reports every commit that ends after at. Anything may have changed up to there.
+func (t *Tracker) Start(at lsn.Position) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r := &run{timeline: at.Timeline}
+	r.cluster.raise(at.LSN)
+	r.last.raise(at.LSN)
+	r.decoded.raise(at.LSN)
+	t.shared = nil
+	t.forgetCatalogs(at, 0)
+	t.run.Store(r)
+}
+
+// Stop ends the stream.
+func (t *Tracker) Stop() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.run.Store(nil)
+	t.unbindAll(0)
+}
+
+// Advance publishes that all commits up to a position have been recorded.
+func (t *Tracker) Advance(to lsn.LSN) { t.run.Load().decoded.raise(to) }
+
+// Record takes the next commit.
+func (t *Tracker) Record(c *wal.Commit) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	r := t.run.Load()
+	r.last.raise(c.End)
+	scope := max(t.recordShared(r, c), t.recordLocal(r, c))
+	if scope == ScopeCluster {
+		r.cluster.raise(c.End)
+	}
+	t.stat.Commits[scope]++
+}
+
+// recordShared handles what a commit does to all databases.
+func (t *Tracker) recordShared(r *run, c *wal.Commit) Scope {
+	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
+	scope := ScopeNone
+	if c.Incomplete {
+		// Every change of a definition sends invalidation messages, and those are in the commit record itself.
+		if scope = ScopeCluster; c.Invalidates {
+			t.forgetCatalogs(at, c.XID)
+			return scope
+		}
+	}
+	for i := range c.Changes {
+		change := &c.Changes[i]
+		if change.Database != 0 {
+			continue
+		}
+		r.shared.raise(c.End)
+		switch kind := t.shared[change.Number]; {
+		case kind == ignoredFile:
+			continue
+		case kind == unmappedFile, kind == databaseCatalog && (change.Updates > 0 || change.Deletes > 0):
+			t.unbindAll(c.End) // a name may now belong to another database
+		}
+		scope = ScopeCluster
+	}
+	return scope
+}
+
+// recordLocal handles what a commit does to its own database.
+func (t *Tracker) recordLocal(r *run, c *wal.Commit) Scope {
+	oid := c.Database
+	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
+		oid = c.Changes[i].Database
+	} else if oid == 0 || !c.CreatesStorage && !c.DropsStorage {
+		return ScopeNone
+	}
+	d := t.byOID[oid]
+	if d == nil {
+		t.backlog.add(oid, c)
+		return ScopeDatabase
+	}
+	b := d.binding.Load()
+	b.last.raise(c.End)
+	switch b.relations.classify(c, &b.created, b.outdated) {
+	case definitionChange:
+		b.created.add(c.Relations)
+		if !b.outdated {
+			b.outdated = true
+			t.backlog.restart(oid, c.End)
+			d.observer.MapNeeded()
+		}
+		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: c.End}, c.XID)
+	case temporaryChange:
+		d.observer.TemporaryChanged()
+	case dataChange:
+	}
+	if b.outdated {
+		b.whole.raise(c.End)
+		t.backlog.add(oid, c)
+		return ScopeDatabase
+	}
+	scope := ScopeNone
+	for i := range c.Changes {
+		if c.Changes[i].Database != 0 {
+			scope = max(scope, b.markFile(c.Changes[i].Number, c.End))
+		}
+	}
+	return scope
+}
+
+// markFile records a write to a file under the names that lead to it.
+func (b *binding) markFile(number uint32, at lsn.LSN) Scope {
+	switch f := b.relations.files[number]; f.kind {
+	case tableFile:
+		for _, key := range b.relations.keysOf(f) {
+			b.run.tables[key+b.offset].raise(at)
+		}
+		return ScopeTables
+	case wholeDatabaseFile, unmappedFile, definitionCatalog:
+		b.whole.raise(at)
+		return ScopeDatabase
+	default:
+		return ScopeNone
+	}
+}
+
+func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
+	t.stat.CatalogChanges++
+	d.reported = at.LSN
+	d.observer.CatalogChanged(at, xid)
+}
+
+// forgetCatalogs handles a position up to which any definition in any database may have changed.
+func (t *Tracker) forgetCatalogs(at lsn.Position, xid uint32) {
+	t.unbindAll(at.LSN)
+	for _, d := range t.databases {
+		t.reportChange(d, at, xid)
+	}
+}
+
+// unbindAll drops every map. The next ones must come from a follower that has replayed up to at.
+func (t *Tracker) unbindAll(at lsn.LSN) {
+	t.backlog.reset(at)
+	for _, d := range t.byOID {
+		d.reported = at
+		d.binding.Store(nil)
+	}
+	clear(t.byOID)
+	if at != 0 {
+		for _, d := range t.databases {
+			d.observer.MapNeeded()
+		}
+	}
+}

@@ -1,0 +1,118 @@
+package walstream
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// waiter is one wait for a position.
+type waiter struct {
+	at    lsn.Position
+	waker reactor.Waker
+	// done, if not nil, is closed in place of a wake-up. Such a wait is for received bytes, which may end within a record.
+	done chan struct{}
+}
+
+// over reports whether the stream has reached the position or cannot reach it.
+func (w *waiter) over(decoded lsn.Position, received lsn.LSN) bool {
+	return decoded.Timeline != w.at.Timeline || decoded.LSN >= w.at.LSN || w.done != nil && received >= w.at.LSN
+}
+
+func (w *waiter) wake() {
+	if w.done != nil {
+		close(w.done)
+	}
+	w.waker.Wake()
+}
+
+// waiters are the open waits. A waiter is added before it checks the position, and the position is published
+// before the waiters are checked, so no wake-up is lost.
+type waiters struct {
+	count atomic.Int64
+	mu    sync.Mutex
+	open  map[*waiter]struct{}
+}
+
+func (ws *waiters) add(s *Stream, w *waiter) (cancel func()) {
+	s.NoteReader()
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	if ws.open == nil {
+		ws.open = make(map[*waiter]struct{})
+	}
+	ws.open[w] = struct{}{}
+	ws.count.Store(int64(len(ws.open)))
+	if w.over(s.tracker.Decoded(), lsn.LSN(s.received.Load())) {
+		ws.removeLocked(w)
+		w.wake()
+	}
+	return func() {
+		ws.mu.Lock()
+		defer ws.mu.Unlock()
+		ws.removeLocked(w)
+	}
+}
+
+func (ws *waiters) removeLocked(w *waiter) {
+	delete(ws.open, w)
+	ws.count.Store(int64(len(ws.open)))
+}
+
+// wake ends the waits that are over.
+func (ws *waiters) wake(s *Stream) {
+	if ws.count.Load() == 0 {
+		return
+	}
+	ws.mu.Lock()
+	defer ws.mu.Unlock()
+	decoded, received := s.tracker.Decoded(), lsn.LSN(s.received.Load())
+	for w := range ws.open {
+		if w.over(decoded, received) {
+			ws.removeLocked(w)
+			w.wake()
+		}
+	}
+}
+
+// Await wakes w once when the stream has been decoded up to at, or is not streaming at's timeline. That may be at
+// once. The caller must call cancel in every case.
+func (s *Stream) Await(at lsn.Position, w reactor.Waker) (cancel func()) {
+	return s.waiters.add(s, &waiter{at: at, waker: w})
+}
+
+// AwaitFlushed blocks until every commit that the leader had flushed at the time of the call has been recorded, or
+// the stream has stopped. These include all commits that any follower had shown.
+func (s *Stream) AwaitFlushed(ctx context.Context) error {
+	begun := topology.Now()
+	var flushed lsn.Position
+	sampled := make(chan struct{})
+	defer s.o.Watch.Await(lagwatch.Need{Leader: true, Node: -1}, func(v *topology.View) bool {
+		if v.Leader == topology.NoLeader || v.Nodes[v.Leader].Sampled < begun {
+			return false
+		}
+		flushed = lsn.Position{Timeline: v.History.Timeline, LSN: v.Nodes[v.Leader].Received}
+		return true
+	}, func() { close(sampled) }).Cancel()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-sampled:
+	}
+	w := &waiter{at: flushed, done: make(chan struct{})}
+	defer s.waiters.add(s, w)()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-w.done:
+	}
+	if s.tracker.Decoded().Timeline != flushed.Timeline {
+		return errLeaderChanged
+	}
+	return nil
+}

@@ -1,0 +1,198 @@
+package walstream
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/wal"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+const connectTimeout = 10 * time.Second
+
+// reservedSenders is how many WAL senders are left free besides those for followers. pg_basebackup needs two.
+const reservedSenders = 2
+
+var (
+	errNoPrivilege      = errors.New("the role lacks the REPLICATION attribute")
+	errReplicationLogin = errors.New("replication connection")
+)
+
+// connection is a replication connection that is ready for START_REPLICATION.
+type connection struct {
+	*servers.Conn
+	timeline uint32
+	config   wal.Config
+}
+
+func (c *connection) close() {
+	_ = c.SetDeadline(time.Now().Add(time.Second))
+	c.Frontend.Send(&pgproto3.Terminate{})
+	_ = c.Frontend.Flush()
+	_ = c.Close()
+}
+
+// connect opens the replication connection. Such a connection cannot run SQL, so an ordinary one is open meanwhile.
+// That one verifies the server's identity, and finds the replication connection among the server's WAL senders.
+func (s *Stream) connect(ctx context.Context, target leader) (*connection, error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	line, err := s.openLine(ctx, target)
+	if err != nil {
+		return nil, err
+	}
+	defer line.Close()
+	if err := s.checkSenders(ctx, line, 0); err != nil {
+		return nil, err
+	}
+	login, verify := s.o.Login(), s.o.Watch.Verifier(target.node)
+	conn, err := servers.Open(ctx, s.o.Board.View().Nodes[target.node].Address, &servers.Login{
+		User: login.User, Password: login.Password, Secret: login.Secret, TLS: login.TLS,
+		Parameters: map[string]string{
+			"replication": "true", "application_name": ApplicationName,
+			// A short timeout bounds how long a frozen or unreachable proxy can delay a shutdown of the leader.
+			"wal_sender_timeout": strconv.FormatInt(s.limits.senderTimeout.Milliseconds(), 10),
+		},
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errReplicationLogin, err)
+	}
+	c := &connection{Conn: conn, timeline: target.timeline}
+	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
+	defer stop()
+	if err = c.verify(verify); err == nil {
+		err = s.checkSenders(ctx, line, c.PID) // other proxies may have connected at the same time
+	}
+	if err == nil {
+		c.config, err = queryStart(ctx, line)
+	}
+	if err != nil {
+		c.close()
+		return nil, err
+	}
+	return c, nil
+}
+
+func (c *connection) verify(check func(servers.Identity) error) error {
+	c.RequestIdentity("true")
+	if err := c.ReadIdentity(); err != nil {
+		return err
+	}
+	identity, err := c.Identity()
+	if err != nil {
+		return err
+	}
+	return check(identity)
+}
+
+// openLine opens an ordinary connection to the leader.
+func (s *Stream) openLine(ctx context.Context, target leader) (*backend.Line, error) {
+	login := s.o.Login()
+	login.Verify = s.o.Watch.Verifier(target.node)
+	login.Params = []wire.Param{
+		{Name: "application_name", Value: "lsnproxy"},
+		{Name: "search_path", Value: "pg_catalog,pg_temp"},
+		{Name: "default_transaction_isolation", Value: "read committed"},
+	}
+	return backend.Open(ctx, s.o.Board.View().Nodes[target.node].Address, login)
+}
+
+// queryNumbers runs a query that returns one row of count unsigned integers.
+func queryNumbers(ctx context.Context, line *backend.Line, sql string, count int) ([]uint64, error) {
+	rows, err := line.Ask(ctx, sql)
+	if err != nil {
+		return nil, err
+	}
+	if len(rows) != 1 || len(rows[0]) != count {
+		return nil, fmt.Errorf("unexpected answer from the leader: %.40q", rows)
+	}
+	numbers := make([]uint64, count)
+	for i, text := range rows[0] {
+		if numbers[i], err = strconv.ParseUint(text, 10, 64); err != nil {
+			return nil, err
+		}
+	}
+	return numbers, nil
+}
+
+// queryStart chooses where the stream starts: at the page that the leader is flushing.
+func queryStart(ctx context.Context, line *backend.Line) (wal.Config, error) {
+	row, err := queryNumbers(ctx, line, `SELECT pg_current_wal_flush_lsn() - '0/0',
+ pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size')`, 3)
+	if err != nil {
+		return wal.Config{}, err
+	}
+	next, err := queryNumbers(ctx, line, wal.NextXIDQuery, 1)
+	if err != nil {
+		return wal.Config{}, err
+	}
+	return wal.Config{Start: lsn.LSN(row[0] &^ (row[2] - 1)), SegmentSize: row[1], BlockSize: row[2], NextXID: uint32(next[0])}, nil
+}
+
+// senderShortage means that the stream would take a WAL sender that something else may need.
+type senderShortage struct{ limit, needed uint64 }
+
+func (e *senderShortage) Error() string {
+	return fmt.Sprintf("max_wal_senders is %d, which leaves none to spare after the followers and a base backup", e.limit)
+}
+
+// sendersQuery counts the WAL senders of streams, other WAL senders, and those with a process ID. If there are too
+// many streams, those with the highest IDs give way, so a stream counts only the streams up to its own ID.
+const sendersQuery = `SELECT current_setting('max_wal_senders'),
+ count(*) FILTER (WHERE application_name = '` + ApplicationName + `' AND (pid <= %[1]d OR %[1]d = 0)),
+ count(*) FILTER (WHERE application_name <> '` + ApplicationName + `'),
+ count(*) FILTER (WHERE application_name = '` + ApplicationName + `' AND pid = %[1]d),
+ (SELECT (rolreplication OR rolsuper)::int FROM pg_roles WHERE rolname = session_user)
+FROM pg_stat_replication`
+
+// checkSenders returns an error unless the leader has a WAL sender to spare. pid is the stream's own, or 0.
+func (s *Stream) checkSenders(ctx context.Context, line *backend.Line, pid uint32) error {
+	row, err := queryNumbers(ctx, line, fmt.Sprintf(sendersQuery, pid), 5)
+	if err != nil {
+		return err
+	}
+	limit, streams, others, found, permitted := row[0], row[1], row[2], row[3] == 1, row[4] == 1
+	switch {
+	case !permitted:
+		return errNoPrivilege
+	case pid == 0:
+		streams++
+	case !found:
+		return servers.ErrWrongServer
+	}
+	followers := uint64(s.o.Board.View().Servers() - 1) // one that is disconnected will need its sender again
+	if needed := streams + max(others, followers) + reservedSenders; needed > limit {
+		return &senderShortage{limit, needed}
+	}
+	return nil
+}
+
+// watchSenders repeats checkSenders until ctx ends, or until the stream must give up its WAL sender.
+func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(s.limits.senderCheck):
+		}
+		limited, cancel := context.WithTimeout(ctx, connectTimeout)
+		line, err := s.openLine(limited, target)
+		if err == nil {
+			err = s.checkSenders(limited, line, pid)
+			line.Close()
+		}
+		cancel()
+		// Any other error leaves the stream alone: the leader may only be out of ordinary connections.
+		if _, short := errors.AsType[*senderShortage](err); short || errors.Is(err, errNoPrivilege) {
+			return err
+		}
+	}
+}

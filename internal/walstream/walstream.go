@@ -1,0 +1,197 @@
+// Package walstream streams the leader's physical WAL, decodes it, and passes the commits to a freshness.Tracker.
+//
+// The stream must be harmless to the leader. It uses no replication slot, so it retains no WAL. It never reports a
+// flush position, so it cannot become a synchronous standby. It leaves WAL senders free for followers and base
+// backups. No guarantee depends on it: while it is down, reads wait for all commits instead of those on their tables.
+package walstream
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/freshness"
+	"github.com/lsnproxy/lsnproxy/internal/wal"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// ApplicationName is the stream's application_name on the leader.
+const ApplicationName = "lsnproxy-stream"
+
+// Options configure a Stream.
+type Options struct {
+	Board *topology.Board
+	Watch *lagwatch.Watcher
+	Login func() backend.Login // the monitor's
+	Log   *slog.Logger
+}
+
+// Stream is the connection to whichever node leads.
+type Stream struct {
+	o       Options
+	tracker freshness.Tracker
+	waiters waiters
+	pace    pace
+	limits  limits
+	running sync.WaitGroup
+	filter  atomic.Pointer[func(*wal.Commit)]
+
+	received      atomic.Uint64 // the LSN up to which WAL has been passed to the decoder
+	bytes, behind atomic.Uint64
+	starts        atomic.Uint64
+
+	toggled chan struct{} // one slot: enabled has changed
+	mu      struct {
+		sync.Mutex
+		enabled bool
+		cancel  context.CancelCauseFunc // ends the current attempt; may be nil
+		status  Status
+	}
+}
+
+// limits are constants that tests change.
+type limits struct {
+	senderTimeout time.Duration // wal_sender_timeout for this connection
+	maxBehind     uint64        // bytes of WAL that the stream may lack before it skips them
+	senderCheck   time.Duration // between checks that enough WAL senders are free
+}
+
+// The first and the longest pause between attempts. An attempt that lasted for stableAfter resets the pause.
+const (
+	firstRetry  = 50 * time.Millisecond
+	lastRetry   = 10 * time.Second
+	stableAfter = 5 * time.Second
+)
+
+// New returns a stream that is not enabled.
+func New(o Options) *Stream {
+	s := &Stream{o: o, toggled: make(chan struct{}, 1), limits: limits{4 * time.Second, 256 << 20, time.Minute}}
+	s.pace.resume = make(chan struct{}, 1)
+	s.mu.status = statusOf(errDisabled, "")
+	return s
+}
+
+// Tracker returns the tracker that the stream feeds.
+func (s *Stream) Tracker() *freshness.Tracker { return &s.tracker }
+
+// FilterCommits makes the stream pass each commit to filter before it is recorded. It breaks the guarantees: it
+// exists so that a test can show that the history checker would notice a missed write.
+func (s *Stream) FilterCommits(filter func(*wal.Commit)) { s.filter.Store(&filter) }
+
+// Enable turns the stream on or off. If it is on and not connected, it tries again at once.
+func (s *Stream) Enable(on bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if on && !s.mu.enabled {
+		s.mu.status = Status{State: Connecting}
+	}
+	if s.mu.enabled = on; !on && s.mu.cancel != nil {
+		s.mu.cancel(errDisabled)
+	}
+	select {
+	case s.toggled <- struct{}{}:
+	default:
+	}
+}
+
+// Decoded returns a position up to which every commit has been recorded. It is zero while the stream is not
+// connected to the leader of the current timeline.
+func (s *Stream) Decoded() lsn.Position {
+	if at := s.tracker.Decoded(); at.Timeline == s.o.Board.View().History.Timeline {
+		return at
+	}
+	return lsn.Position{}
+}
+
+// Start keeps the stream connected, in the background, until ctx ends.
+func (s *Stream) Start(ctx context.Context) { s.running.Go(func() { s.run(ctx) }) }
+
+// Wait returns when the stream has stopped, after the context of Start has ended.
+func (s *Stream) Wait() { s.running.Wait() }
+
+func (s *Stream) run(ctx context.Context) {
+	for retry := firstRetry; ctx.Err() == nil; {
+		target, began := leaderOf(s.o.Board.View()), time.Now()
+		err := s.attempt(ctx, target)
+		if ctx.Err() != nil {
+			return
+		}
+		s.setStatus(statusOf(err, s.o.Login().User))
+		if time.Since(began) > stableAfter || errors.Is(err, errLeaderChanged) {
+			retry = firstRetry
+		}
+		var timeout <-chan time.Time
+		if !errors.Is(err, errDisabled) && !errors.Is(err, errNoLeader) && !errors.Is(err, errNoFollower) {
+			timeout, retry = time.After(retry), min(2*retry, lastRetry)
+		}
+		changed := make(chan struct{})
+		wait := s.onLeaderChange(target, func() { close(changed) })
+		select {
+		case <-ctx.Done():
+		case <-timeout:
+		case <-s.toggled:
+			retry = firstRetry
+		case <-changed:
+			retry = firstRetry
+		}
+		wait.Cancel()
+	}
+}
+
+// leader is the server to stream from. The stream ends when any of this changes.
+type leader struct {
+	node        int
+	run         int64
+	timeline    uint32
+	hasFollower bool
+}
+
+func leaderOf(v *topology.View) leader {
+	if v.Leader == topology.NoLeader {
+		return leader{node: topology.NoLeader}
+	}
+	return leader{v.Leader, v.Nodes[v.Leader].Run, v.History.Timeline, v.Servers() > 1}
+}
+
+func (s *Stream) onLeaderChange(current leader, changed func()) *lagwatch.Wait {
+	return s.o.Watch.Await(lagwatch.Need{Node: -1}, func(v *topology.View) bool { return leaderOf(v) != current }, changed)
+}
+
+// attempt streams from one leader for as long as it can, and returns why it stopped.
+func (s *Stream) attempt(ctx context.Context, target leader) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	s.mu.Lock()
+	enabled := s.mu.enabled
+	s.mu.cancel = cancel
+	s.mu.Unlock()
+	switch {
+	case !enabled:
+		return errDisabled
+	case target.node == topology.NoLeader:
+		return errNoLeader
+	case !target.hasFollower:
+		return errNoFollower
+	}
+	defer s.onLeaderChange(target, func() { cancel(errLeaderChanged) }).Cancel()
+
+	c, err := s.connect(ctx, target)
+	if err == nil {
+		var checker sync.WaitGroup
+		checker.Go(func() { cancel(s.watchSenders(ctx, target, c.PID)) })
+		err = s.receive(ctx, c)
+		c.close()
+		cancel(err)
+		checker.Wait()
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return err
+}

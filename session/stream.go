@@ -1,0 +1,19 @@
+package session
+
+import (
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
+)
+
+// startStream creates the WAL stream. It connects only while Options.WALStream is set.
+func (s *Server) startStream() {
+	s.stream = walstream.New(walstream.Options{
+		Board: s.board, Watch: s.watch, Log: s.log,
+		Login: func() backend.Login { return s.options().Monitor },
+	})
+	s.stream.Enable(s.options().WALStream)
+	s.stream.Start(s.ctx) // Close waits for it, through definitions.Keeper.Wait
+}
+
+// StreamStat returns the state and the counters of the WAL stream.
+func (s *Server) StreamStat() walstream.Stat { return s.stream.Stat() }
