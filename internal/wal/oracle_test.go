@@ -73,7 +73,9 @@ func (s *server) dumpWAL(from, to lsn.LSN, visit func(dumpedRecord)) {
 		pgtest.Must(s.t, rows.Err())
 		return
 	}
-	cmd := exec.CommandContext(s.t.Context(), program, "--path", filepath.Join(s.node.DataDir(), "pg_wal"), "--start", from.String(), "--end", to.String())
+	// Given only a directory, pg_waldump may take the segment size from a preallocated file.
+	size := s.segmentSize()
+	cmd := exec.CommandContext(s.t.Context(), program, "--start", from.String(), "--end", to.String(), s.segmentPath(from, size), s.segmentPath(to, size))
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.StdoutPipe()

@@ -26,11 +26,15 @@ func TestRegressionSuite(t *testing.T) {
 	if *regressSuite == "" {
 		t.Skip("run scripts/regress.sh --wal")
 	}
-	settings := map[string]string{"autovacuum": "on", "wal_level": *regressLevel, "allow_in_place_tablespaces": "on"}
+	settings := map[string]string{
+		"autovacuum": "on", "wal_level": *regressLevel, "allow_in_place_tablespaces": "on",
+		"statement_timeout": "1min", // a query can get a very slow plan on another version
+	}
 	if *regressLevel == "logical" {
 		settings["wal_compression"] = "on"
 	}
 	s := startServer(t, settings)
+	s.exec("SET statement_timeout = 0")
 	c := s.currentConfig()
 	host, port, err := net.SplitHostPort(s.node.Addr())
 	pgtest.Must(t, err)

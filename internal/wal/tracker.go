@@ -61,7 +61,9 @@ func (t *tracker) widenXID(xid uint32) uint64 {
 // apply processes one record and returns the commit to report for it, if any.
 func (t *tracker) apply(rec *record, f *format) *Commit {
 	if rec.headless {
-		return t.applyUnknown(rec) // it may have been a commit record
+		c := t.applyUnknown(rec)
+		c.Invalidates = true // it may have been any commit record
+		return c
 	}
 	switch rec.manager {
 	case rmHeap, rmHeap2:
@@ -189,7 +191,7 @@ func (t *tracker) applyCommit(rec *record, f *format) *Commit {
 	c := t.resetCommit(rec)
 	c.XID, c.Database = done.xid, done.database
 	c.Incomplete = !ok || done.xid == 0 || t.widenXID(done.xid) < t.horizon
-	c.Invalidates, c.DropsStorage = len(done.invalidations) > 0, len(done.droppedFiles) > 0
+	c.Invalidates, c.DropsStorage = !ok || len(done.invalidations) > 0, len(done.droppedFiles) > 0
 	t.endTransactions(&done, c)
 	c.Changes = mergeChanges(c.Changes)
 

@@ -49,7 +49,8 @@ type Commit struct {
 	// the transaction began before the stream did, exceeded a memory limit, or
 	// wrote a record that the decoder does not understand.
 	Incomplete bool
-	// Invalidates reports whether the commit has cache invalidation messages.
+	// Invalidates reports whether the commit has cache invalidation messages, as every
+	// change of a definition does. It is also set if the commit record cannot be read.
 	Invalidates bool
 	// Relations has the OIDs in the relation cache invalidation messages, sorted and
 	// without duplicates. OID 0 stands for all relations.

@@ -102,7 +102,7 @@ func TestStartAtEveryPage(t *testing.T) {
 			t.Fatalf("from %s: %v", c.Start, err)
 		}
 		i := slices.IndexFunc(got, func(commit Commit) bool { return commit.End == all[first].End })
-		if i < 0 || !got[i].Incomplete {
+		if i < 0 || !got[i].Incomplete || got[i].XID == 0 && !got[i].Invalidates {
 			t.Fatalf("from %s: no incomplete commit at %s", c.Start, all[first].End)
 		}
 		checkCommits(t, got[i+1:], all[first+1:]...)
@@ -193,7 +193,7 @@ func TestUnknownRecords(t *testing.T) {
 	b := newBuilder(8192, 1000)
 	end := b.addRecord(rmTransaction, xactCommit|xactHasInfo, 1000, encodeMainData(encodeWords(0, 0, 1<<9)))
 	_, got := b.decode(t)
-	checkCommits(t, got, Commit{End: end, XID: 1000, Incomplete: true})
+	checkCommits(t, got, Commit{End: end, XID: 1000, Incomplete: true, Invalidates: true})
 }
 
 func TestGenericRecordGivesTheDatabase(t *testing.T) {
@@ -241,7 +241,7 @@ func TestHugeRecords(t *testing.T) {
 	d, got := b.decode(t)
 	checkCommits(t, got,
 		Commit{End: exact, XID: 1000, Database: testDatabase, Changes: insertedOnce(100)},
-		Commit{End: cut, XID: 1001, Incomplete: true})
+		Commit{End: cut, XID: 1001, Incomplete: true, Invalidates: true})
 	if n := cap(d.reader.buffer); n > 2*maxBuffered {
 		t.Errorf("the buffer has %d bytes", n)
 	}
