@@ -23,6 +23,9 @@
 // Every row carries a version that only grows. A session's own rows carry
 // versions which that session alone hands out; shared rows count up and carry
 // the mark of the write that made them, so a value seen names its write.
+//
+// That is Run. RunTables has a second workload, with several tables, views, joins,
+// DDL and writes that bypass the proxy. It checks freshness across tables.
 package history
 
 import (
