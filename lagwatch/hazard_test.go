@@ -334,7 +334,7 @@ func (h *hazards) pace(t *testing.T) {
 func (h *hazards) connections(t *testing.T) {
 	w := watch(t, Options{NudgeAfter: time.Nanosecond}, h.nodes...)
 	w.shows("leader 0: usable usable")
-	const count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"
+	const count = "SELECT count(*) FROM pg_stat_activity WHERE application_name IN ('lsnproxy-watch', 'lsnproxy-probe')"
 	on := []*pgx.Conn{h.leader, h.follower}
 	var with [2]int
 	for end := time.Now().Add(10 * time.Second); with[0] < 3 && time.Now().Before(end); { // the nudger may take its time

@@ -15,6 +15,7 @@ import (
 type sample struct {
 	watched topology.Instant // when the connection was open
 	begun   topology.Instant // just before the sample was asked for
+	ended   topology.Instant // when its answer had arrived
 
 	system      uint64
 	run         int64 // see topology.Node
@@ -31,6 +32,7 @@ type sample struct {
 	history  lsn.History // of a leader
 	commits  lsn.LSN     // likewise; worked out by the ledger (commits.go)
 	snapshot topology.Snapshot
+	peers    peerCount
 
 	fed     bool // a follower's receiver has a connection, or it needs none
 	paused  bool // its replay is
@@ -97,6 +99,7 @@ type ledger struct {
 	led      lastLeader
 	ledRun   int64 // of the server that it was
 	copies   copies
+	lease    lease
 }
 
 // lastLeader is a leader that was found; without a timeline, a dispute.
@@ -392,8 +395,9 @@ func (r *record) follows(v *topology.View) bool {
 	return r.up && !r.leader && r.member(v) && v.History.Timeline != 0 && v.History.Contains(end)
 }
 
-// show writes the state of every node into v.
+// show writes the state of every node, and the lease, into v.
 func (g *ledger) show(v *topology.View) {
+	g.showLease(v)
 	for i := range g.nodes {
 		n := &v.Nodes[i]
 		n.State, n.Detail = g.state(v, i)

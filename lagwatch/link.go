@@ -36,7 +36,7 @@ type link struct {
 
 	instead *refusal // why it has the place of a standby, and no other; nil: it has not
 
-	question []byte // that is answered with a sample
+	requests requests
 }
 
 // attach moves the link to a loop, from a goroutine: from then on its methods are
@@ -49,7 +49,7 @@ func (l *link) attach(loop *reactor.Loop) (err error) {
 // Settings of every link. A database or a login may have others as defaults: a
 // serializable transaction, for one, is refused on a follower.
 var settings = map[string]string{
-	"application_name":              "lsnproxy-watch",
+	"application_name":              probeName,
 	"default_transaction_isolation": "read committed",
 	"default_transaction_read_only": "off",
 	"statement_timeout":             "0",
@@ -198,6 +198,10 @@ const statement = `SELECT follower,
  (receiver).received_tli IS NOT NULL
  FROM (SELECT pg_is_in_recovery() AS follower, pg_stat_get_wal_receiver() AS receiver OFFSET 0) AS node`
 
+// leaderStatement replaces statement once the link has found a leader, whose role and timeline cannot change
+// while the connection lives. Reads wait for it, so it asks for nothing else.
+const leaderStatement = `SELECT pg_current_wal_insert_lsn(), pg_current_wal_flush_lsn(), pg_current_snapshot()`
+
 // facts are what never changes while a link lives. The fourth is what
 // pg_stat_get_wal_receiver() asks for, the fifth whether there is WAIT FOR LSN.
 const facts = `SELECT system_identifier, bytes_per_wal_segment, wal_block_size,
@@ -239,57 +243,111 @@ func (l *link) prepare() (sample, error) {
 	s.waits = row[4] == "t"
 	if l.instead != nil {
 		s.trouble = l.instead.Error()
-		l.question, err = inOne.Encode(nil)
-		return s, err
+		l.requests = simpleRequests
+		return s, nil
 	}
+	l.requests = preparedRequests
 	l.front.SendParse(&pgproto3.Parse{Name: "sample", Query: statement})
+	l.front.SendParse(&pgproto3.Parse{Name: "leader", Query: leaderStatement})
+	l.front.SendParse(&pgproto3.Parse{Name: "peers", Query: peersQuery})
 	l.front.SendSync(&pgproto3.Sync{})
 	if err := l.front.Flush(); err != nil {
-		return sample{}, err
-	}
-	if l.question, err = question(); err != nil {
 		return sample{}, err
 	}
 	return s, l.receive(func([][]byte) error { return nil })
 }
 
-// inOne asks for a sample where nothing can be prepared. The cursor makes the answer binary.
-var inOne = &pgproto3.Query{String: "DECLARE sample BINARY CURSOR FOR " + statement + "; FETCH sample"}
-
 // blockSize is the one lsn.Normalize knows.
 const blockSize = 8192
 
-// question is what asks for a sample.
-func question() (b []byte, err error) {
-	for _, m := range []pgproto3.FrontendMessage{
-		&pgproto3.Bind{PreparedStatement: "sample", ResultFormatCodes: []int16{pgproto3.BinaryFormat}},
-		&pgproto3.Execute{}, &pgproto3.Sync{},
-	} {
-		if b, err = m.Encode(b); err != nil {
-			return nil, err
-		}
-	}
-	return b, nil
+// requests are the encoded messages that ask for a sample.
+type requests struct {
+	full     []byte // statement
+	counting []byte // statement and peersQuery
+	leader   []byte // leaderStatement
 }
 
-// sample asks for one sample and fills in what changes from one to the next.
-func (l *link) sample(s *sample) error {
+var preparedRequests = requests{
+	full:     encode(bindBinary("sample"), &pgproto3.Execute{}, &pgproto3.Sync{}),
+	counting: encode(bindBinary("sample"), &pgproto3.Execute{}, &pgproto3.Bind{PreparedStatement: "peers"}, &pgproto3.Execute{}, &pgproto3.Sync{}),
+	leader:   encode(bindBinary("leader"), &pgproto3.Execute{}, &pgproto3.Sync{}),
+}
+
+// simpleRequests are for a WAL sender, which cannot prepare statements.
+var simpleRequests = requests{
+	full:     encode(&pgproto3.Query{String: fetchBinary(statement)}),
+	counting: encode(&pgproto3.Query{String: fetchBinary(statement) + "; " + peersQuery}),
+	leader:   encode(&pgproto3.Query{String: fetchBinary(leaderStatement)}),
+}
+
+func bindBinary(name string) *pgproto3.Bind {
+	return &pgproto3.Bind{PreparedStatement: name, ResultFormatCodes: []int16{pgproto3.BinaryFormat}}
+}
+
+// fetchBinary makes the answer to a simple query binary.
+func fetchBinary(sql string) string {
+	return "DECLARE sample BINARY CURSOR FOR " + sql + "; FETCH sample"
+}
+
+// encode is for constant messages, so an error is a bug.
+func encode(messages ...pgproto3.FrontendMessage) (b []byte) {
+	for _, m := range messages {
+		var err error
+		if b, err = m.Encode(b); err != nil {
+			panic(err)
+		}
+	}
+	return b
+}
+
+// sample asks for one sample and fills in what changes from one to the next. If peers is not nil, the same round
+// trip fills it in too.
+func (l *link) sample(s *sample, peers *peerList) error {
+	request, read := l.requests.full, (*sample).read
+	switch {
+	case peers != nil:
+		request = l.requests.counting
+	case s.leader:
+		request, read = l.requests.leader, (*sample).readLeader
+	}
 	if err := l.begin(); err != nil {
 		return err
 	}
 	s.begun = topology.Now()
-	if _, err := l.conn.Write(l.question); err != nil {
+	if _, err := l.conn.Write(request); err != nil {
 		return err
 	}
 	got := false
 	err := l.receive(func(values [][]byte) error {
-		got = true
-		return s.read(values)
+		if got && peers != nil {
+			return peers.add(values)
+		}
+		err := read(s, values)
+		got = err == nil
+		return err
 	})
+	s.ended = topology.Now()
 	if err == nil && !got {
-		err = errors.New("a sample without a row")
+		return errors.New("a sample without a row")
+	}
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && got && peers != nil && pg.SeverityUnlocalized == "ERROR" {
+		peers.err, err = err, nil
 	}
 	return err
+}
+
+// readLeader decodes the row of leaderStatement.
+func (s *sample) readLeader(row [][]byte) error {
+	ok := len(row) == 3 && len(row[0]) == 8 && len(row[1]) == 8
+	if ok {
+		s.snapshot, ok = topology.ParseSnapshot(row[2])
+	}
+	if !ok {
+		return fmt.Errorf("a sample of %d columns, or with values of unexpected size: %x", len(row), row)
+	}
+	s.at.LSN = lsn.Normalize(lsn.LSN(binary.BigEndian.Uint64(row[0])), s.segment)
+	s.received = lsn.LSN(binary.BigEndian.Uint64(row[1]))
+	return nil
 }
 
 // read decodes the row of statement. A follower that was never told to stream, but

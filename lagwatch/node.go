@@ -33,6 +33,9 @@ type node struct {
 	closed bool  // the engine is closing
 	failed bool  // the task before this one ended in a panic
 
+	countDue    topology.Instant // when other proxies are counted next; 0: with the link's first sample
+	countFailed bool
+
 	server   servers.Identity // of the latest link
 	peer     string           // the network address of that link's other end
 	departed bool             // server was still running when the address stopped leading to it alone
@@ -49,8 +52,9 @@ type node struct {
 
 	left topology.Instant // when it was removed; for SetNodes alone
 
-	removed bool // it is none of the watcher's any more; under Watcher.mu, as what follows
-	waker   reactor.Waker
+	removed  bool // it is none of the watcher's any more; under Watcher.mu, as what follows
+	waker    reactor.Waker
+	backends []string // the latest links, as peersQuery identifies them
 	schedule
 }
 
@@ -149,7 +153,7 @@ func isSilence(err error) bool {
 // closes. It returns why, and for how long it had a connection.
 func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 	var l *link
-	n.task.Offload(func() { l, err = reach(ctx, n.address, n.w.o(), nil) })
+	n.task.Offload(func() { l, err = reach(ctx, n.address, n.w.o(), map[string]string{"application_name": monitorName}) })
 	if err != nil {
 		return 0, err
 	}
@@ -179,12 +183,11 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 			"only from its next restartpoint on, and until then it counts as diverged", "node", n.address)
 	}
 	histories := past{n: n, link: l}
-	n.asked = 0
+	n.asked, n.countDue = 0, 0
 	for n.alive() {
-		if err := l.sample(&s); err != nil {
+		if err := n.takeSample(l, &s); err != nil {
 			return 0, err
 		}
-		n.samples.Add(1)
 		s.history = lsn.History{}
 		if s.leader {
 			s.history = histories.of(ctx, s.at.Timeline)
@@ -211,6 +214,24 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 		}
 	}
 	return 0, ctx.Err()
+}
+
+// takeSample updates s. It also counts the other proxies if that is due: on the leader, and once on every link,
+// so that the link's own backend is known.
+func (n *node) takeSample(l *link, s *sample) error {
+	var peers *peerList
+	if n.countDue == 0 || n.countsPeers(n.w.board.View()) && n.countDue <= topology.Now() {
+		peers = &peerList{}
+	}
+	if err := l.sample(s, peers); err != nil {
+		return err
+	}
+	n.samples.Add(1)
+	s.peers = peerCount{}
+	if peers != nil {
+		s.peers = n.countPeers(peers, s.begun)
+	}
+	return nil
 }
 
 // clear asks a follower whether it shows any of the transactions that may not be

@@ -77,8 +77,23 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 	case v.Leader == topology.NoLeader:
 		return n.ended + topology.Instant(min(leaderless, o.Interval))
 	default:
-		return n.ended + topology.Instant(o.Interval)
+		return n.regular(v)
 	}
+}
+
+// regular says when a sample is due while nobody waits.
+func (n *node) regular(v *topology.View) topology.Instant {
+	at := nextTick(n.ended, n.w.o().Interval)
+	if n.countsPeers(v) {
+		at = min(at, n.countDue)
+	}
+	return at
+}
+
+// nextTick returns the first multiple of period after an instant. Periodic work that is scheduled by it shares
+// its wake-ups.
+func nextTick(after topology.Instant, period time.Duration) topology.Instant {
+	return after - after%topology.Instant(period) + topology.Instant(period)
 }
 
 // next says when somebody who waits is served: not before an instant, and after a
@@ -129,10 +144,8 @@ func (n *node) pressed() bool {
 // tell publishes a sample and learns from it how long to wait for the next ones.
 func (n *node) tell(s sample) {
 	ended := topology.Now()
-	n.w.mu.Lock()
-	n.ended, n.took = ended, ended.Since(s.begun)
-	n.w.mu.Unlock()
 	n.w.publishOn(n.loop, n.present(func(g *ledger, v *topology.View) { g.sampled(v, n.id, s) }), func(ready []*Wait) {
+		n.ended, n.took = ended, s.ended.Since(s.begun)
 		if !s.leader {
 			n.learn(s.begun, ready, n.w.mu.waits.open)
 			n.w.doubtOthers(n)

@@ -114,7 +114,10 @@ func TestSchedule(t *testing.T) {
 		}
 		for id, want := range []time.Duration{leader, follower} {
 			n := (*w.nodes.Load())[id]
-			n.ended = now
+			n.ended, n.countDue = now, now+topology.Instant(time.Hour)
+			if want == interval {
+				want = nextTick(now, interval).Since(now)
+			}
 			if got := n.due(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
 				t.Errorf("%s: node %d pauses for %v, want %v", why, id, got, want)
 			}

@@ -2,9 +2,11 @@ package topology
 
 import "time"
 
-// Lease is how long a sample of the leader that found no other proxy remains valid. All proxies in front of the
-// same servers must agree on it, so it cannot be configured.
+// Lease is the longest time for which a proxy relies on a sample of the leader that found no other proxy. So
+// every proxy's reads see a commit once it is that old. All proxies in front of the same servers must agree
+// on it, so it cannot be configured. The rules and their proof are in lagwatch/lease.go.
 const Lease = 600 * time.Millisecond
 
-// Announced reports whether this proxy may acknowledge a commit at once.
-func (v *View) Announced(Instant) bool { return true } // no proxy takes a lease yet
+// Announced reports whether this proxy may acknowledge a commit at once, because no other proxy can hold a
+// lease that misses the commit. now must be an instant after the commit.
+func (v *View) Announced(now Instant) bool { return now < v.AnnouncedUntil }

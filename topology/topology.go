@@ -168,7 +168,10 @@ type View struct {
 	// AloneUntil is the end of this proxy's lease (see Lease). Before that instant, the leader's Commits in
 	// this View cover every commit that another proxy has acknowledged. 0: there is no lease.
 	AloneUntil Instant
-	// Proxies is the number of other proxies that were last counted on the leader.
+	// AnnouncedUntil is the instant before which Announced is true.
+	AnnouncedUntil Instant
+	// Proxies is the number of other proxies' monitor connections that were last counted on the leader. A proxy
+	// has one for each name by which it knows the leader, and one of an older version may have more.
 	Proxies int
 }
 

@@ -1,0 +1,113 @@
+package lagwatch
+
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// A proxy that is alone knows of every acknowledged commit, and need not ask the leader before each read. Proxies
+// find each other by their monitor connections on the leader (peers.go). With L = topology.Lease and
+// V = announcementValidity, the rules are:
+//
+//  1. Proxy A is alone until s + L if its sample of the leader that began at s counted no other proxy, and
+//     neither did a chain of such samples of the same leader that began before s - V and has no gap above L.
+//  2. Proxy B is announced until e + V if its sample of the leader began at e, on a connection that had been
+//     open for L, and B had known that server as the leader for L.
+//  3. B acknowledges a commit only if it has been announced at some instant since, or the commit is older than L.
+//
+// Suppose that A is alone at t, and B has acknowledged a commit by t that A's sample at s does not cover. The
+// commit is later than s, so it is not older than L, so B was announced between s and t. Then s - V < e < s + L.
+// A's chain has a count in every period of length L that ends in this range, so it has one between e - L and e.
+// That count found B's connection, which contradicts rule 1. It was a count on the same server, because one
+// server leads at a time: A's was the leader from s - V to s, and B's from e - L to e.
+//
+// Under a Ruling, B need not have known the leader for L. No other server is promoted while A may still write to
+// the previous one, and A's sessions check that right before they rely on the lease.
+//
+// The proof compares only durations. It assumes that the clocks' rates differ by less than the margins below.
+
+const (
+	// announcementValidity is V. Like topology.Lease, it must be the same in all proxies.
+	announcementValidity = 2500 * time.Millisecond
+
+	// The holder of a lease applies L and V with a margin of 5%.
+	leaseDuration = topology.Lease - topology.Lease/20
+	chainDuration = announcementValidity + announcementValidity/20
+)
+
+// leaderRun identifies one server for as long as it leads.
+type leaderRun struct {
+	run      int64
+	timeline uint32
+}
+
+// leaseSample is what the lease needs of a sample of the leader.
+type leaseSample struct {
+	leader               leaderRun
+	opened, begun, ended topology.Instant // of the connection; of the sample
+	peers                peerCount
+	ruled                bool // a Ruling names the leader
+}
+
+// lease is a proxy's state under the rules above. The zero value is neither alone nor announced.
+type lease struct {
+	leader      leaderRun
+	leaderSince topology.Instant // when its first sample as the leader ended
+
+	chainStart topology.Instant // when the chain's first sample ended; 0: there is no chain
+	lastCount  topology.Instant // when its last sample began
+	peers      int
+
+	announcedUntil topology.Instant
+}
+
+// after returns the state after a sample of the leader. Applying a sample again changes nothing.
+func (l lease) after(s leaseSample) lease {
+	established := s.begun.Since(s.opened) >= topology.Lease
+	if s.leader != l.leader {
+		// If the previous leader was not stopped in time, another proxy may have a lease on this one already.
+		if s.leader.timeline != l.leader.timeline && !established {
+			l.announcedUntil = 0
+		}
+		l = lease{leader: s.leader, leaderSince: s.ended, announcedUntil: l.announcedUntil}
+	}
+	if established && (s.ruled || s.begun.Since(l.leaderSince) >= topology.Lease) {
+		l.announcedUntil = max(l.announcedUntil, s.begun+topology.Instant(announcementValidity))
+	}
+	if !s.peers.valid || s.begun <= l.lastCount {
+		return l
+	}
+	switch {
+	case s.peers.others > 0:
+		l.chainStart = 0
+	case l.chainStart == 0 || s.ended.Since(l.lastCount) > leaseDuration:
+		l.chainStart = s.ended
+	}
+	l.lastCount, l.peers = s.begun, s.peers.others
+	return l
+}
+
+// aloneUntil returns the end of the lease, or 0 if there is none.
+func (l lease) aloneUntil() topology.Instant {
+	if l.chainStart == 0 || l.lastCount.Since(l.chainStart) < chainDuration {
+		return 0
+	}
+	return l.lastCount + topology.Instant(leaseDuration)
+}
+
+// showLease applies the leader's latest sample to the lease and writes the result into v.
+func (g *ledger) showLease(v *topology.View) {
+	v.AloneUntil, v.Proxies = 0, 0
+	if v.Leader == topology.NoLeader {
+		return
+	}
+	s := &g.nodes[v.Leader].sample
+	g.lease = g.lease.after(leaseSample{
+		leader: leaderRun{s.run, s.at.Timeline}, opened: s.watched, begun: s.begun, ended: s.ended, peers: s.peers, ruled: g.ruling != nil,
+	})
+	v.AnnouncedUntil, v.Proxies = g.lease.announcedUntil, g.lease.peers
+	if s.begun >= g.lease.lastCount { // another name of the same server can have an older sample
+		v.AloneUntil = g.lease.aloneUntil()
+	}
+}

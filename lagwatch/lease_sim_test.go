@@ -1,0 +1,230 @@
+package lagwatch
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// The simulation runs proxies and two servers in virtual time. Proxies start, stop, stall, lose their
+// connections and are cut off from one server. They commit all the time, and after each step every lease is
+// compared with the commits that have been acknowledged.
+
+const simStep = 10 * time.Millisecond
+
+type simProxy struct {
+	running  bool
+	interval time.Duration
+	rate     float64 // of its clock
+
+	stalledUntil time.Duration
+	cutUntil     [2]time.Duration
+	opened       [2]time.Duration // of its connection to each server; 0: there is none
+
+	leader   int // the server that it takes for the leader; -1: none
+	lease    lease
+	sampled  time.Duration // when the leader's sample in the View began
+	due      time.Duration
+	pending  *leaseSample // under way
+	begun    time.Duration
+	observed bool // the server has run the pending sample
+	server   int
+
+	commit time.Duration // that is not acknowledged yet; 0: none
+}
+
+func (p *simProxy) clock(now time.Duration) topology.Instant {
+	return topology.Instant(float64(now) * p.rate)
+}
+
+// simFlaw breaks one rule.
+type simFlaw struct {
+	sample        func(*leaseSample)
+	aloneUntil    func(lease) topology.Instant
+	skipsAnnounce bool
+}
+
+type simulation struct {
+	rand     *rand.Rand
+	flaw     simFlaw
+	now      time.Duration
+	proxies  [3]simProxy
+	acked    [3]time.Duration // by proxy: the time of its latest acknowledged commit
+	leader   int
+	timeline uint32
+
+	aloneSteps, promptAcks int
+}
+
+// every reports true once in d on average.
+func (s *simulation) every(d time.Duration) bool { return s.rand.Int64N(int64(d/simStep)) == 0 }
+
+func (s *simulation) upTo(d time.Duration) time.Duration {
+	return time.Duration(s.rand.Int64N(int64(d)))
+}
+
+func (s *simulation) run(d time.Duration) error {
+	for s.now = time.Second; s.now < d; s.now += simStep {
+		if s.every(15 * time.Second) { // the old leader stops, and the other server is promoted at once
+			for i := range s.proxies {
+				s.disconnect(&s.proxies[i], s.leader)
+			}
+			s.leader, s.timeline = 1-s.leader, s.timeline+1
+		}
+		for i := range s.proxies {
+			p := &s.proxies[i]
+			s.disturb(i, p)
+			if p.running && s.now >= p.stalledUntil {
+				s.sample(p)
+				s.write(i, p)
+			}
+		}
+		if err := s.check(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *simulation) disconnect(p *simProxy, server int) {
+	p.opened[server] = 0
+	if p.server == server && !p.observed {
+		p.pending = nil
+	}
+}
+
+// disturb starts and stops proxies so that the first is often alone.
+func (s *simulation) disturb(i int, p *simProxy) {
+	life, absence := 4*time.Second, 20*time.Second
+	if i == 0 {
+		life, absence = time.Minute, time.Second
+	}
+	switch {
+	case !p.running && s.every(absence):
+		intervals := []time.Duration{20, 250, 250, 250, 400, 2000, 10000}
+		*p = simProxy{
+			running: true, leader: -1, rate: 0.98 + 0.04*s.rand.Float64(),
+			interval: intervals[s.rand.IntN(len(intervals))] * time.Millisecond,
+		}
+		if s.rand.IntN(3) == 0 {
+			p.cutUntil[s.rand.IntN(2)] = s.now + s.upTo(10*time.Second)
+		}
+	case !p.running:
+	case s.every(life):
+		*p = simProxy{}
+	case s.every(8 * time.Second):
+		p.stalledUntil = s.now + s.upTo(1500*time.Millisecond)
+	case s.every(life / 2):
+		server := s.rand.IntN(2)
+		s.disconnect(p, server)
+		p.cutUntil[server] = s.now + s.upTo(5*time.Second)
+	}
+}
+
+// sample connects, and advances a sample of the leader by one of its three stages.
+func (s *simulation) sample(p *simProxy) {
+	for server := range p.opened {
+		if p.opened[server] == 0 && s.now >= p.cutUntil[server] {
+			p.opened[server] = s.now
+		}
+	}
+	switch {
+	case p.pending == nil && s.now >= p.due && p.opened[s.leader] != 0:
+		p.server, p.begun, p.observed = s.leader, s.now, false
+		p.pending = &leaseSample{leader: leaderRun{int64(s.leader + 1), s.timeline}, opened: p.clock(p.opened[s.leader]), begun: p.clock(s.now)}
+	case p.pending == nil:
+	case !p.observed:
+		p.observed, p.pending.peers.valid = true, s.rand.IntN(20) > 0
+		for i := range s.proxies {
+			if other := &s.proxies[i]; other != p && other.opened[p.server] != 0 {
+				p.pending.peers.others++
+			}
+		}
+	default:
+		p.pending.ended = p.clock(s.now)
+		if s.flaw.sample != nil {
+			s.flaw.sample(p.pending)
+		}
+		p.lease = p.lease.after(*p.pending)
+		p.leader, p.sampled, p.due, p.pending = p.server, p.begun, p.begun+p.interval, nil
+	}
+}
+
+// write commits and acknowledges. A pooled connection works without the monitor connection.
+func (s *simulation) write(i int, p *simProxy) {
+	if p.commit == 0 && p.leader == s.leader && s.every(50*time.Millisecond) {
+		p.commit = s.now
+	}
+	view := topology.View{AnnouncedUntil: p.lease.announcedUntil}
+	switch {
+	case p.commit == 0:
+	case view.Announced(p.clock(s.now)) || s.flaw.skipsAnnounce:
+		s.promptAcks++
+		fallthrough
+	case p.clock(s.now).Since(p.clock(p.commit)) >= topology.Lease:
+		s.acked[i], p.commit = p.commit, 0
+	}
+}
+
+func (s *simulation) check() error {
+	for i := range s.proxies {
+		p := &s.proxies[i]
+		until := p.lease.aloneUntil()
+		if s.flaw.aloneUntil != nil {
+			until = s.flaw.aloneUntil(p.lease)
+		}
+		if !p.running || p.clock(s.now) >= until {
+			continue
+		}
+		s.aloneSteps++
+		for j, commit := range s.acked {
+			if j != i && commit > p.sampled {
+				return fmt.Errorf("at %v proxy %d is alone with a sample of %v, and proxy %d has acknowledged a commit of %v", s.now, i, p.sampled, j, commit)
+			}
+		}
+	}
+	return nil
+}
+
+// simulate returns the first violation.
+func simulate(flaw simFlaw) (aloneSteps, promptAcks int, err error) {
+	for seed := range uint64(60) {
+		s := simulation{rand: rand.New(rand.NewPCG(seed, 1)), flaw: flaw, timeline: 1}
+		if err := s.run(20 * time.Minute); err != nil {
+			return 0, 0, fmt.Errorf("seed %d: %w", seed, err)
+		}
+		aloneSteps, promptAcks = aloneSteps+s.aloneSteps, promptAcks+s.promptAcks
+	}
+	return aloneSteps, promptAcks, nil
+}
+
+func TestLeaseSimulation(t *testing.T) {
+	aloneSteps, promptAcks, err := simulate(simFlaw{})
+	must(t, err)
+	if aloneSteps < 100_000 || promptAcks < 100_000 {
+		t.Errorf("only %d steps with a lease and %d acknowledgements without delay", aloneSteps, promptAcks)
+	}
+}
+
+// TestLeaseSimulationFindsFlaws shows that each rule is needed, and that the simulation can fail.
+func TestLeaseSimulationFindsFlaws(t *testing.T) {
+	for name, flaw := range map[string]simFlaw{
+		"acknowledges before it is announced": {skipsAnnounce: true},
+		"announced on a new connection":       {sample: func(s *leaseSample) { s.opened, s.ruled = 0, true }},
+		"announced on a new leader":           {sample: func(s *leaseSample) { s.ruled = true }},
+		"other proxies are not seen":          {sample: func(s *leaseSample) { s.peers.others = 0 }},
+		"the chain survives a failover":       {sample: func(s *leaseSample) { s.leader = leaderRun{1, 1} }},
+		"no chain": {aloneUntil: func(l lease) topology.Instant {
+			l.chainStart = min(l.chainStart, 1)
+			return l.aloneUntil()
+		}},
+		"a longer lease": {aloneUntil: func(l lease) topology.Instant { return l.aloneUntil() + topology.Instant(topology.Lease/2) }},
+	} {
+		if _, _, err := simulate(flaw); err == nil {
+			t.Errorf("%s: no violation was found", name)
+		}
+	}
+}

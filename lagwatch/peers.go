@@ -1,0 +1,107 @@
+package lagwatch
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// Values of application_name. Other proxies count the connections that have monitorName, so only the connections
+// that sample a node use it. Older versions use it for all connections.
+const (
+	monitorName = "lsnproxy-watch"
+	probeName   = "lsnproxy-probe"
+)
+
+// peersQuery lists the monitor connections of all proxies: whether it is the one that asks, and an identifier.
+// Every role sees the pid and application_name of all backends in all databases, including WAL senders, and the
+// start time of its own. The start time keeps a reused pid from being mistaken for one of this proxy's. A pooler
+// may append to the name.
+const peersQuery = `SELECT pid = pg_catalog.pg_backend_pid(), pg_catalog.concat(pid, ' ', extract(epoch FROM backend_start))
+ FROM pg_catalog.pg_stat_get_activity(NULL) WHERE pg_catalog.starts_with(application_name, '` + monitorName + `')`
+
+const (
+	// countEvery is the period of the count while no other proxy is known. It leaves more than half of a lease
+	// for delays. A longer Options.Interval replaces it.
+	countEvery = 250 * time.Millisecond
+	// recountEvery is the period while there can be no lease. The count is then needed only for status.
+	recountEvery = time.Second
+	// countRetry is the pause after the server has refused the count, which it logs as an error.
+	countRetry = time.Minute
+	// maxLeaseInterval is the longest Options.Interval that can keep a lease.
+	maxLeaseInterval = 400 * time.Millisecond
+	// maxOwnBackends is how many of its connections a node remembers. The server lists a connection that was
+	// given up until TCP notices.
+	maxOwnBackends = 16
+)
+
+// peerCount is the number of other proxies' monitor connections on a server.
+type peerCount struct {
+	valid  bool // the sample has counted
+	others int
+}
+
+// peerList is an answer to peersQuery.
+type peerList struct {
+	self     string // "": the connection that asked is not listed
+	backends []string
+	err      error // the server's, if it refused the query
+}
+
+func (p *peerList) add(row [][]byte) error {
+	if len(row) != 2 || len(p.backends) == maxRows {
+		return errors.New("unexpected answer to the query for other proxies")
+	}
+	if string(row[0]) == "t" {
+		p.self = string(row[1])
+	} else {
+		p.backends = append(p.backends, string(row[1]))
+	}
+	return nil
+}
+
+// countsPeers reports whether the node's samples count the other proxies periodically.
+func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
+
+// countPeers evaluates an answer to peersQuery and schedules the next one.
+func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
+	// A proxy that cannot see its own connection would not see the others' either.
+	o := n.w.o()
+	if list.err == nil && list.self == "" {
+		list.err = errors.New("the server does not list the monitor connection under its application_name")
+	}
+	if list.err != nil {
+		if !n.countFailed {
+			o.Log.Warn("other proxies cannot be counted: level auto asks the leader before each read",
+				"node", n.address, "why", list.err.Error())
+		}
+		n.countFailed, n.countDue = true, now+topology.Instant(countRetry)
+		return peerCount{}
+	}
+	count := peerCount{valid: true, others: n.countForeign(list)}
+	period := max(countEvery, o.Interval)
+	if count.others > 0 || o.Interval > maxLeaseInterval {
+		period = max(recountEvery, o.Interval)
+	}
+	n.countFailed, n.countDue = false, nextTick(now, period)
+	return count
+}
+
+// countForeign remembers the node's own backend, and counts those that belong to none of the nodes. A server that
+// is named twice has two connections from this proxy.
+func (n *node) countForeign(list *peerList) (count int) {
+	n.w.mu.Lock()
+	defer n.w.mu.Unlock()
+	if !slices.Contains(n.backends, list.self) {
+		n.backends = append(n.backends[max(0, len(n.backends)+1-maxOwnBackends):], list.self)
+	}
+	nodes := *n.w.nodes.Load()
+	for _, backend := range list.backends {
+		if !slices.ContainsFunc(nodes, func(n *node) bool { return slices.Contains(n.backends, backend) }) {
+			count++
+		}
+	}
+	return count
+}
