@@ -22,8 +22,16 @@ func TestCommits(t *testing.T) {
 		"flushed to the end of a page":        {func(s *sample) { s.received = blockSize }, inserted},
 		"a young transaction has ended":       {func(s *sample) { s.snapshot.Xmax++ }, inserted},
 		"an old one has":                      {func(s *sample) { s.snapshot.Running = nil }, inserted},
-		"the server may have restarted":       {func(s *sample) { s.watched++ }, inserted},
-		"another timeline":                    {func(s *sample) { s.at.Timeline++ }, inserted},
+		"the nudge has ended":                 {func(s *sample) { s.snapshot.Xmax, s.lastNudge.xid, s.received = 11, 10, 1200 }, 1200},
+		"the nudge, beside an open transaction": {func(s *sample) {
+			s.snapshot, s.lastNudge.xid, s.received = topology.Snapshot{Xmax: 12, Running: []uint64{7, 10}}, 11, 1200
+		}, 1200},
+		"the nudge and an earlier transaction": {func(s *sample) { s.snapshot.Xmax, s.lastNudge.xid = 12, 11 }, inserted},
+		"the nudge and a later transaction":    {func(s *sample) { s.snapshot.Xmax, s.lastNudge.xid = 12, 10 }, inserted},
+		"the nudge and an old transaction":     {func(s *sample) { s.snapshot, s.lastNudge.xid = topology.Snapshot{Xmax: 11}, 10 }, inserted},
+		"a nudge of another server":            {func(s *sample) { s.snapshot.Xmax, s.lastNudge = 11, transaction{1, 10} }, inserted},
+		"the server may have restarted":        {func(s *sample) { s.watched++ }, inserted},
+		"another timeline":                     {func(s *sample) { s.at.Timeline++ }, inserted},
 	} {
 		s := before
 		s.at.LSN = inserted

@@ -113,6 +113,8 @@ type Watcher struct {
 		waits  waits
 	}
 
+	wantedLSN atomic.Uint64 // of mu.waits.wanted, for Want to read without the lock
+
 	begun, woken atomic.Uint64 // waits, for Stat
 }
 
@@ -185,7 +187,7 @@ func (w *Watcher) publishOn(l *reactor.Loop, change func(g *ledger, v *topology.
 	after := w.board.Update(func(v *topology.View) { change(w.mu.ledger, v) })
 	ready := w.mu.waits.takeReady(after)
 	learn(ready)
-	stalled := w.mu.waits.stalled(after, topology.Now()-topology.Instant(w.o().NudgeAfter))
+	stalled := w.mu.waits.stalled(after, w.o())
 	w.mu.Unlock()
 
 	for _, wait := range ready {

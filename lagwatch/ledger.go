@@ -34,6 +34,8 @@ type sample struct {
 	snapshot topology.Snapshot
 	peers    peerCount
 
+	lastNudge transaction // set by the ledger
+
 	fed     bool // a follower's receiver has a connection, or it needs none
 	paused  bool // its replay is
 	patient bool // see topology.Node
@@ -100,6 +102,8 @@ type ledger struct {
 	ledRun   int64 // of the server that it was
 	copies   copies
 	lease    lease
+
+	lastNudge transaction
 }
 
 // lastLeader is a leader that was found; without a timeline, a dispute.
@@ -148,6 +152,7 @@ func (g *ledger) sampled(v *topology.View, id int, s sample) {
 		r.warning = s.trouble
 	}
 	if s.leader {
+		s.lastNudge = g.lastNudge
 		s.commits = s.commitsAfter(&r.sample)
 	}
 	met := !r.up || s.run != r.run

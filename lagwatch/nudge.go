@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"strconv"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -22,7 +25,6 @@ import (
 type nudger struct {
 	w    *Watcher
 	kick chan struct{} // one slot: a wait for a position has lasted too long
-	idle atomic.Bool   // it sleeps until kicked
 
 	link *link // to the leader; nil if there is none
 
@@ -31,13 +33,11 @@ type nudger struct {
 	done, failed atomic.Uint64
 }
 
-// poke tells the nudger to look, if it does not watch the clock already.
+// poke tells the nudger to look at the waits again.
 func (d *nudger) poke() {
-	if d.idle.Load() {
-		select {
-		case d.kick <- struct{}{}:
-		default: // it has been told already
-		}
+	select {
+	case d.kick <- struct{}{}:
+	default: // it has been told already
 	}
 }
 
@@ -45,50 +45,48 @@ func (d *nudger) poke() {
 func (d *nudger) run(ctx context.Context) {
 	defer d.drop()
 	for ctx.Err() == nil {
-		// Idle is set before looking: a wait begun after the look kicks.
-		d.idle.Store(true)
-		covered, target, due := d.look(topology.Now())
-		switch {
+		covered, target, due := d.look()
+		var timeout <-chan time.Time
+		switch left := due.Since(topology.Now()); {
 		case len(covered) == 0:
 			if d.w.board.View().Leader == topology.NoLeader {
 				d.drop() // it may be shutting down, and wait for us
 			}
-			select {
-			case <-ctx.Done():
-			case <-d.kick:
-			}
-		case due > 0:
-			d.idle.Store(false)
-			sleep(ctx, due)
-		default:
-			d.idle.Store(false)
+		case left <= 0:
 			d.serve(ctx, covered, target)
+			continue
+		case left <= flushAfter:
+			sleepBriefly(left)
+			continue
+		default:
+			timeout = time.After(left)
+		}
+		select {
+		case <-ctx.Done():
+		case <-d.kick:
+		case <-timeout:
 		}
 	}
 }
 
+// sleepBriefly blocks the thread. The timers of an idle Go runtime take at least a millisecond.
+func sleepBriefly(d time.Duration) {
+	t := syscall.NsecToTimespec(int64(d))
+	_ = syscall.Nanosleep(&t, nil) // the caller checks the time again
+}
+
 // look returns the waits that a nudge begun now would cover, the furthest of
-// their positions, and in what time the oldest of them will have lasted too
-// long. Positions on another timeline than the leader's are no matter of
-// flushing.
-func (d *nudger) look(now topology.Instant) (covered []*Wait, target lsn.LSN, due time.Duration) {
+// their positions, and when the first of them will have lasted too long.
+func (d *nudger) look() (covered []*Wait, target lsn.LSN, due topology.Instant) {
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()
-	v := d.w.board.View()
-	if v.Leader == topology.NoLeader {
-		return nil, 0, 0
-	}
-	oldest, flushed := now, v.Nodes[v.Leader].Received
-	for _, wait := range d.w.mu.waits.open {
-		p := wait.need.Position
-		if p.IsZero() || wait.flushed || p.Timeline != v.History.Timeline || p.LSN <= flushed {
-			continue
-		}
+	due = math.MaxInt64
+	for wait := range d.w.mu.waits.unflushed(d.w.board.View()) {
 		covered = append(covered, wait)
-		target = max(target, p.LSN)
-		oldest = min(oldest, wait.begun)
+		target = max(target, wait.need.Position.LSN)
+		due = min(due, wait.nudgeDue(d.w.o()))
 	}
-	return covered, target, d.w.o().NudgeAfter - now.Since(oldest)
+	return covered, target, due
 }
 
 // serve sees to it that the leader has flushed up to target.
@@ -125,10 +123,10 @@ func (d *nudger) flush(ctx context.Context, target lsn.LSN) (nudged bool, err er
 	if v.Leader == topology.NoLeader {
 		return false, errors.New("there is no leader")
 	}
-	sql := fmt.Sprintf("SELECT pg_logical_emit_message(true, '', '') WHERE pg_current_wal_flush_lsn() < '%v'", target)
+	sql := fmt.Sprintf("SELECT pg_current_xact_id(), pg_logical_emit_message(true, '', '') WHERE pg_current_wal_flush_lsn() < '%v'", target)
 	if d.link != nil && d.w.Watches(v.Leader, d.link.server) {
-		if row, err := d.query(ctx, sql); err == nil {
-			return row != nil, nil
+		if nudged, err := d.commit(ctx, sql); err == nil {
+			return nudged, nil
 		}
 		// The connection was idle and may be of an earlier run of the server.
 	}
@@ -136,8 +134,7 @@ func (d *nudger) flush(ctx context.Context, target lsn.LSN) (nudged bool, err er
 	if err := d.connect(ctx, &v.Nodes[v.Leader]); err != nil {
 		return false, err
 	}
-	row, err := d.query(ctx, sql)
-	return row != nil, err
+	return d.commit(ctx, sql)
 }
 
 // connect opens the link. A nudge is a write, so the server is verified first.
@@ -153,9 +150,21 @@ func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error)
 	return verify(d.link.server)
 }
 
-func (d *nudger) query(ctx context.Context, sql string) ([]string, error) {
+// commit runs the nudge's statement, and records its transaction if it had one.
+func (d *nudger) commit(ctx context.Context, sql string) (nudged bool, err error) {
 	defer d.link.until(ctx)()
-	return d.link.query(sql)
+	row, err := d.link.query(sql)
+	if err != nil || len(row) == 0 {
+		return false, err
+	}
+	xid, err := strconv.ParseUint(row[0], 10, 64)
+	if err != nil {
+		return false, fmt.Errorf("transaction id of a nudge: %w", err)
+	}
+	d.w.mu.Lock()
+	defer d.w.mu.Unlock()
+	d.w.mu.ledger.lastNudge = transaction{d.link.server.Run, xid}
+	return true, nil
 }
 
 // flushing makes a commit flush the log and wait for nothing else: not for the

@@ -19,6 +19,7 @@ type schedule struct {
 	ended   topology.Instant // of the last one
 	took    time.Duration
 	behind  time.Duration // how long after it is first waited for a follower has a position, as seen lately
+	delay   replayDelay
 }
 
 const (
@@ -51,6 +52,9 @@ func (n *node) plan(now topology.Instant) topology.Instant {
 	v := n.w.board.View()
 	anyway := n.anyway
 	at := n.due(v, now)
+	if wanted, ok := n.wantDue(v, now); ok && wanted < at {
+		at, n.anyway = wanted, false
+	}
 	if anyway && n.planned != 0 && n.planned <= now { // a leader was found meanwhile
 		at = n.planned
 	}
@@ -144,7 +148,15 @@ func (n *node) pressed() bool {
 // tell publishes a sample and learns from it how long to wait for the next ones.
 func (n *node) tell(s sample) {
 	ended := topology.Now()
-	n.w.publishOn(n.loop, n.present(func(g *ledger, v *topology.View) { g.sampled(v, n.id, s) }), func(ready []*Wait) {
+	change := func(g *ledger, v *topology.View) {
+		g.sampled(v, n.id, s)
+		n.w.updateWanted(v, ended)
+		v.Nodes[n.id].ReplayDelay = 0
+		if !s.leader {
+			v.Nodes[n.id].ReplayDelay = n.delay.observe(&s, v.History, flushedLSN(v))
+		}
+	}
+	n.w.publishOn(n.loop, n.present(change), func(ready []*Wait) {
 		n.ended, n.took = ended, s.ended.Since(s.begun)
 		if !s.leader {
 			n.learn(s.begun, ready, n.w.mu.waits.open)

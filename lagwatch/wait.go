@@ -1,6 +1,7 @@
 package lagwatch
 
 import (
+	"iter"
 	"slices"
 	"time"
 
@@ -74,13 +75,18 @@ func (w *Watcher) await(wait *Wait) *Wait {
 	if !done {
 		w.mu.waits.add(wait)
 		w.hasten(v, wait)
+		if wait.follows() {
+			w.measureDelays(v, wait.need.Position, wait.begun)
+		}
 	}
+	urgent := !done && wait.need.Flush && wait.needsFlush(v, flushedLSN(v))
 	w.mu.Unlock()
 	if done {
 		wait.rouse(nil)
-		return wait
 	}
-
+	if urgent { // no sample may come in time to notice the stall
+		w.nudge.poke()
+	}
 	return wait
 }
 
@@ -157,6 +163,8 @@ const recent = topology.Instant(2 * time.Millisecond)
 type waits struct {
 	open []*Wait
 	turn topology.Instant // when a node was sampled last
+
+	wanted wanted
 }
 
 func (s *waits) add(wait *Wait) {
@@ -212,17 +220,55 @@ func (s *waits) takeReady(v *topology.View) []*Wait {
 	return ready
 }
 
-// stalled reports whether one begun before an instant waits for a position that
-// the leader is not known to have flushed.
-func (s *waits) stalled(v *topology.View, before topology.Instant) bool {
-	if v.Leader == topology.NoLeader {
-		return false
+// unflushed yields the waits for a position that the leader is not known to have flushed.
+func (s *waits) unflushed(v *topology.View) iter.Seq[*Wait] {
+	return func(yield func(*Wait) bool) {
+		flushed := flushedLSN(v)
+		for _, wait := range s.open {
+			if wait.needsFlush(v, flushed) && !yield(wait) {
+				return
+			}
+		}
+		if wait := s.wanted.flush; wait != nil && wait.needsFlush(v, flushed) {
+			yield(wait)
+		}
 	}
-	flushed := v.Nodes[v.Leader].Received
-	for _, wait := range s.open {
-		if p := wait.need.Position; wait.begun < before && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline {
+}
+
+// stalled reports whether a nudge is due for one of the waits.
+func (s *waits) stalled(v *topology.View, o *Options) bool {
+	for wait := range s.unflushed(v) {
+		if wait.nudgeDue(o) < topology.Now() {
 			return true
 		}
 	}
 	return false
+}
+
+// needsFlush reports whether a nudge could help the wait. It cannot on another timeline than the leader's.
+func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
+	p := wait.need.Position
+	return v.Leader != topology.NoLeader && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline
+}
+
+// flushAfter replaces a longer Options.NudgeAfter for Need.Flush.
+const flushAfter = 500 * time.Microsecond
+
+// nudgeDue says when the leader is to be nudged for the wait.
+func (wait *Wait) nudgeDue(o *Options) topology.Instant {
+	if wait.need.Flush {
+		return wait.begun + topology.Instant(min(flushAfter, o.NudgeAfter))
+	}
+	return wait.begun + topology.Instant(o.NudgeAfter)
+}
+
+// flushedLSN returns what the leader is known to have flushed. Its followers receive nothing else, and may have
+// been sampled later.
+func flushedLSN(v *topology.View) (flushed lsn.LSN) {
+	for i := range v.Nodes {
+		if i == v.Leader || follows(v, i) {
+			flushed = max(flushed, v.Nodes[i].Received)
+		}
+	}
+	return flushed
 }

@@ -116,8 +116,8 @@ type Node struct {
 	// too much.
 	LagBytes uint64
 	Lag      time.Duration
-	// ReplayDelay estimates how long a follower takes to replay a new commit, from the moment at which the
-	// proxy learns of the commit. It is for choosing whether to wait, and proves nothing. 0: not measured yet.
+	// ReplayDelay estimates how long a follower takes to replay a position after a read has first asked for it.
+	// It is for choosing whether to wait, and proves nothing. 0: not measured yet.
 	ReplayDelay time.Duration
 	// Fresh is an instant: all that the leader had flushed by then a follower,
 	// Usable or Lagging, has applied. 0 if none can be told.
