@@ -59,9 +59,12 @@ var table = map[string]row{
 	"pgcluster/pgtest":     {"pgcluster", ""},
 	"internal/history":     {"", "pgx porcupine"},
 	"internal/equivalence": {"wire", "pgx"},
-	"bench":                {"pgcluster internal/ports", "pgx hdrhistogram"},
+	"bench":                {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx hdrhistogram"},
 	"bench/cmd/bench":      {"bench", ""},
 	"bench/cmd/crowd":      {"bench", ""},
+
+	"bench/internal/process": {},
+	"bench/internal/proxy":   {"pgcluster internal/ports bench/internal/process", "pgx"},
 }
 
 // forTests is what the tests of every package may import besides all that the

@@ -1,5 +1,5 @@
 // Package bench compares lsnproxy, its peers and direct connections under the
-// same load, on one cluster, in one run.
+// same load, in one run.
 //
 // Machines wander: a number from this morning says little about one from this
 // afternoon. So within each cell the systems take turns, round after round, the
@@ -14,8 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"time"
-
-	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 // Options say what to compare.
@@ -62,6 +60,7 @@ type Run struct {
 	// Variant sets the system apart from itself in other cells, as in "session
 	// pooling"; Note says how it is set up. Both may be empty.
 	Variant, Note string
+	Level         string `json:",omitempty"` // lsnproxy's default level, as reported before the run
 	Began         time.Time
 	Load          float64       // the machine's load average of a minute before
 	CPU           time.Duration // of the system's whole process; 0 if it has none
@@ -113,40 +112,30 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 	if err := o.find(); err != nil {
 		return nil, err
 	}
-	c, err := pgcluster.Start(ctx, pgcluster.Options{
-		PGBin: o.PGBin, Followers: max(o.Followers, 1),
-		// Two connections for each client: a proxy may hold one to each side.
-		Settings: map[string]string{"max_connections": fmt.Sprint(2*most(o.Clients) + 100)},
-	})
+	cs, err := startClusters(ctx, o)
 	if err != nil {
 		return nil, err
 	}
-	defer c.Stop()
+	defer cs.stop()
 	load := pgbench{jobs: cores(), seconds: o.Seconds, accounts: 100_000 * o.Scale}
-	if load.program, err = findPgbench(c.Program("postgres")); err != nil {
+	if load.program, err = findPgbench(cs.shared.Program("postgres")); err != nil {
 		return nil, err
 	}
-	if err := load.fill(ctx, c.Leader().ServerAddr(), o.Scale); err != nil {
+	if err := cs.createTables(ctx, o, load); err != nil {
 		return nil, err
 	}
-	if err := createFunctions(ctx, c.Leader().URL("postgres"), o.Workloads); err != nil {
-		return nil, err
-	}
-	if err := c.WaitStreaming(ctx); err != nil {
-		return nil, err
-	}
-	systems, err := startLineup(ctx, o, c)
+	systems, err := startLineup(ctx, o, cs)
 	if err != nil {
 		return nil, err
 	}
 	defer systems.stop()
 
 	report := &Report{Options: o}
-	if report.Environment, err = environment(ctx, o, c); err != nil {
+	if report.Environment, err = environment(ctx, o, cs.shared); err != nil {
 		return nil, err
 	}
 	for _, cell := range o.Cells() {
-		runs, err := systems.cell(ctx, o, c, load, cell)
+		runs, err := systems.cell(ctx, o, load, cell)
 		report.Runs = append(report.Runs, runs...)
 		if err != nil {
 			return report, err
@@ -156,17 +145,17 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 }
 
 // cell measures every system in one cell, round after round.
-func (l *lineup) cell(ctx context.Context, o Options, c *pgcluster.Cluster, load pgbench, cell Cell) ([]Run, error) {
-	runs, err := l.rounds(ctx, o, c, load, cell)
+func (l *lineup) cell(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
+	runs, err := l.rounds(ctx, o, load, cell)
 	if err != nil || !o.Latencies || workloadOf(cell.Workload).own != nil {
 		return runs, err
 	}
 	load.rate, o.Warmup = o.rated(runs), 0
-	more, err := l.rounds(ctx, o, c, load, cell)
+	more, err := l.rounds(ctx, o, load, cell)
 	return append(runs, more...), err
 }
 
-func (l *lineup) rounds(ctx context.Context, o Options, c *pgcluster.Cluster, load pgbench, cell Cell) ([]Run, error) {
+func (l *lineup) rounds(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
 	var systems []*system
 	for _, s := range l.systems {
 		if s.measure(cell) {
@@ -177,6 +166,9 @@ func (l *lineup) rounds(ctx context.Context, o Options, c *pgcluster.Cluster, lo
 	for round := range o.Rounds {
 		for i := range systems {
 			s := systems[(round+i)%len(systems)]
+			if err := s.awaitAlone(ctx); err != nil {
+				return runs, err
+			}
 			if round == 0 && o.Warmup > 0 {
 				warm := load
 				warm.seconds = o.Warmup
@@ -186,7 +178,7 @@ func (l *lineup) rounds(ctx context.Context, o Options, c *pgcluster.Cluster, lo
 			}
 			// What the run before wrote is applied first, or its replay would be
 			// charged to this one.
-			if err := c.WaitStreaming(ctx); err != nil {
+			if err := l.clusters.awaitReplay(ctx); err != nil {
 				return runs, err
 			}
 			run, err := s.run(ctx, load, cell)
@@ -205,7 +197,7 @@ func (l *lineup) rounds(ctx context.Context, o Options, c *pgcluster.Cluster, lo
 
 // run measures one system in one cell once.
 func (s *system) run(ctx context.Context, load pgbench, cell Cell) (Run, error) {
-	run := Run{Cell: cell, System: s.name, Variant: s.variant, Note: s.note, Began: time.Now(), Load: loadAverage()}
+	run := Run{Cell: cell, System: s.name, Variant: s.variant, Note: s.note, Level: s.level, Began: time.Now(), Load: loadAverage()}
 	if s.server == nil {
 		m, err := load.cell(ctx, s, cell, func() {})
 		run.Measurement = m
@@ -215,25 +207,25 @@ func (s *system) run(ctx context.Context, load pgbench, cell Cell) (Run, error) 
 	if err != nil {
 		return run, err
 	}
-	before, err := s.server.usage()
+	before, err := s.server.Usage()
 	if err != nil {
 		return run, err
 	}
 	var watchErr error
 	watch := func() {
-		rss, err := s.server.resident()
+		rss, err := s.server.Resident()
 		run.RSS, watchErr = max(run.RSS, rss), errors.Join(watchErr, err)
 	}
 	run.Measurement, err = load.cell(ctx, s, cell, watch)
 	if err != nil {
-		return run, fmt.Errorf("%w\n%s said:\n%s", err, s.name, s.server.lastWords())
+		return run, fmt.Errorf("%w\n%s said:\n%s", err, s.name, s.server.LogTail())
 	}
-	after, err := s.server.usage()
+	after, err := s.server.Usage()
 	if err != nil {
 		return run, err
 	}
 	watch()
-	run.CPU, err = after.since(before)
+	run.CPU, err = after.Since(before)
 	return run, errors.Join(err, watchErr, done())
 }
 

@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -89,13 +90,13 @@ func TestLineupEnds(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	l := &lineup{dir: t.TempDir()}
 	s := &system{name: "sleeper"}
-	err = l.launch(t.Context(), s, func(string) (*process, error) {
-		return start(nil, l.dir+"/log", path, "1000")
+	err = l.launch(t.Context(), s, func(string) (*process.Process, error) {
+		return process.Start(exec.Command(path, "1000"), nil, l.dir+"/log")
 	}, func(context.Context) error { return nil })
 	if err != nil {
 		t.Fatal(err)
 	}
-	pid := s.server.cmd.Process.Pid
+	pid := s.server.PID()
 	l.stop()
 	if err := unix.Kill(pid, 0); !errors.Is(err, unix.ESRCH) {
 		t.Errorf("the process is still there: %v", err)
@@ -103,7 +104,7 @@ func TestLineupEnds(t *testing.T) {
 
 	o := small()
 	o.Systems, o.Proxy = []string{"lsnproxy"}, "/bin/false"
-	if _, err := startLineup(t.Context(), o, c); err == nil || !strings.Contains(err.Error(), "lsnproxy is not ready") {
+	if _, err := startLineup(t.Context(), o, clusters{shared: c, proxy: c}); err == nil || !strings.Contains(err.Error(), "lsnproxy is not ready") {
 		t.Errorf("error %v, want one that says lsnproxy is not ready", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -64,7 +65,7 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 	if err := cluster.WaitStreaming(ctx); err != nil {
 		return nil, err
 	}
-	l, err := startLineup(ctx, c.Options, cluster)
+	l, err := startLineup(ctx, c.Options, clusters{shared: cluster, proxy: cluster})
 	if err != nil {
 		return nil, err
 	}
@@ -73,6 +74,9 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 	for _, s := range l.systems {
 		if s.server == nil {
 			continue
+		}
+		if err := s.awaitAlone(ctx); err != nil {
+			return all, err
 		}
 		served, err := c.serve(ctx, s)
 		if err != nil {
@@ -97,37 +101,37 @@ func (c Crowd) serve(ctx context.Context, s *system) (Served, error) {
 		return served, err
 	}
 	served.Queries = nil
-	if served.Before, err = s.server.resident(); err != nil {
+	if served.Before, err = s.server.Resident(); err != nil {
 		return served, err
 	}
-	begun, before := time.Now(), usage{}
-	if before, err = s.server.usage(); err != nil {
+	begun, before := time.Now(), process.Usage{}
+	if before, err = s.server.Usage(); err != nil {
 		return served, err
 	}
 	answers, err := c.clients(ctx, s.address, "stay", func() error { // all are connected
 		served.Login = time.Since(begun)
-		after, err := s.server.usage()
+		after, err := s.server.Usage()
 		if err != nil {
 			return err
 		}
-		served.LoginCPU = (after.exact - before.exact) / time.Duration(c.Many)
+		served.LoginCPU = (after.CPU - before.CPU) / time.Duration(c.Many)
 		before = after
-		served.Idle, err = s.server.resident()
+		served.Idle, err = s.server.Resident()
 		return err
 	})
 	if err != nil {
 		return served, err
 	}
-	after, err := s.server.usage()
+	after, err := s.server.Usage()
 	if n := served.add(answers); n > 0 {
-		served.CPU = (after.exact - before.exact) / time.Duration(n)
+		served.CPU = (after.CPU - before.CPU) / time.Duration(n)
 	}
 	return served, err
 }
 
 // cost is the processor time of a process for each of what run counts.
-func (c Crowd) cost(p *process, each *time.Duration, run func() (int, error)) error {
-	before, err := p.usage()
+func (c Crowd) cost(p *process.Process, each *time.Duration, run func() (int, error)) error {
+	before, err := p.Usage()
 	if err != nil {
 		return err
 	}
@@ -135,8 +139,8 @@ func (c Crowd) cost(p *process, each *time.Duration, run func() (int, error)) er
 	if err != nil {
 		return err
 	}
-	after, err := p.usage()
-	*each = (after.exact - before.exact) / time.Duration(max(n, 1))
+	after, err := p.Usage()
+	*each = (after.CPU - before.CPU) / time.Duration(max(n, 1))
 	return err
 }
 

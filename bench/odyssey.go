@@ -5,18 +5,21 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 )
 
 // odyssey starts Odyssey in front of the leader: it does not tell reads from writes.
 func (l *lineup) odyssey(ctx context.Context, o Options, leader string) error {
 	s := &system{name: Odyssey, measure: always, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool)}
-	return l.launch(ctx, s, func(listen string) (*process, error) {
+	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		base := filepath.Join(l.dir, "odyssey")
 		if err := os.WriteFile(base+".conf", []byte(l.odysseyConfig(o, listen, leader)), 0o600); err != nil {
 			return nil, err
 		}
-		return start(nil, base+".log", o.Odyssey, base+".conf")
+		return process.Start(exec.Command(o.Odyssey, base+".conf"), nil, base+".log")
 	}, s.reachable)
 }
 

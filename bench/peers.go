@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
@@ -198,12 +199,12 @@ log_disconnections = 0
 }
 
 func (l *lineup) pgbouncer(ctx context.Context, o Options, target string, p pgbouncer, s *system) error {
-	as, err := unprivileged() // PgBouncer refuses to run as root
+	as, err := process.Unprivileged() // PgBouncer refuses to run as root
 	if err != nil {
 		return err
 	}
 	p.certificate, p.key, p.sockets, p.users = l.certificate, l.key, l.sockets, l.users
-	return l.launch(ctx, s, func(listen string) (*process, error) {
+	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		config, err := p.config(listen, target)
 		if err != nil {
 			return nil, err
@@ -212,11 +213,11 @@ func (l *lineup) pgbouncer(ctx context.Context, o Options, target string, p pgbo
 		if err := os.WriteFile(base+".ini", []byte(config), 0o644); err != nil {
 			return nil, err
 		}
-		first, err := start(as, base+".log", o.PgBouncer, base+".ini")
+		first, err := process.Start(exec.Command(o.PgBouncer, base+".ini"), as, base+".log")
 		for i := 1; i < p.fleet && err == nil; i++ {
-			var other *process
-			if other, err = start(as, fmt.Sprintf("%s.%d.log", base, i), o.PgBouncer, base+".ini"); err == nil {
-				first.beside = append(first.beside, other)
+			var other *process.Process
+			if other, err = process.Start(exec.Command(o.PgBouncer, base+".ini"), as, fmt.Sprintf("%s.%d.log", base, i)); err == nil {
+				first.Peers = append(first.Peers, other)
 			}
 		}
 		return first, err
@@ -227,7 +228,7 @@ func (l *lineup) pgbouncer(ctx context.Context, o Options, target string, p pgbo
 // and each of those keeps a connection to each server.
 func (l *lineup) pgpool(ctx context.Context, o Options, c *pgcluster.Cluster) error {
 	s := &system{name: Pgpool, measure: always, note: "reads on all servers, statement by statement; a process and a connection to each server for each client"}
-	return l.launch(ctx, s, func(listen string) (*process, error) {
+	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		host, port, err := net.SplitHostPort(listen)
 		if err != nil {
 			return nil, err
@@ -267,7 +268,7 @@ child_life_time = 0
 		if err != nil {
 			return nil, err
 		}
-		return start(nil, base+".log", o.Pgpool, "-n", "-f", base+".conf", "-F", base+".pcp", "-a", base+".hba")
+		return process.Start(exec.Command(o.Pgpool, "-n", "-f", base+".conf", "-F", base+".pcp", "-a", base+".hba"), nil, base+".log")
 	}, s.reachable)
 }
 

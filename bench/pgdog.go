@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -18,7 +20,7 @@ func (l *lineup) pgdog(ctx context.Context, o Options, c *pgcluster.Cluster) err
 	}
 	each, note := o.poolOfEach(c)
 	s := &system{name: PgDog, measure: always, note: note}
-	return l.launch(ctx, s, func(listen string) (*process, error) {
+	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		method := "trust"
 		if o.Password {
 			method = "scram"
@@ -50,6 +52,6 @@ log_disconnections = false
 		if err := errors.Join(os.WriteFile(base+".toml", []byte(text), 0o600), os.WriteFile(base+".users.toml", []byte(users), 0o600)); err != nil {
 			return nil, err
 		}
-		return start(nil, base+".log", o.PgDog, "--config", base+".toml", "--users", base+".users.toml")
+		return process.Start(exec.Command(o.PgDog, "--config", base+".toml", "--users", base+".users.toml"), nil, base+".log")
 	}, s.reachable)
 }

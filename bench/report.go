@@ -78,11 +78,12 @@ func (r *Report) table(b *strings.Builder, workload, mode string) {
 
 // baselineTable compares lsnproxy with its baseline, round by round.
 func (r *Report) baselineTable(b *strings.Builder, workload, mode string) {
-	b.WriteString("\n| clients | tps to baseline | CPU to baseline |\n|--:|---|---|\n")
+	b.WriteString("\n| clients | tps to baseline | latency to baseline | CPU to baseline |\n|--:|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
 		s, base := r.of(cell, Proxy), r.of(cell, Baseline)
-		fmt.Fprintf(b, "| %d | %s | %s |\n", clients, format("%.3f", ratios(s.tps, base.tps)), format("%.3f", ratios(s.cpu, base.cpu)))
+		fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, format("%.3f", ratios(s.tps, base.tps)),
+			format("%.3f", ratios(s.latency, base.latency)), format("%.3f", ratios(s.cpu, base.cpu)))
 	}
 }
 
@@ -131,6 +132,9 @@ func (r *Report) of(c Cell, name string) series {
 			continue
 		}
 		s.variant, s.note = run.Variant, run.Note
+		if run.Level != "" {
+			s.note += " (level " + run.Level + ")"
+		}
 		s.tps[run.Round] = run.TPS
 		s.latency[run.Round] = float64(run.Latency) / float64(time.Millisecond)
 		s.stale[run.Round] = 100 * float64(run.Stale) / float64(run.Transactions)

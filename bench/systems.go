@@ -5,12 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
+	"github.com/lsnproxy/lsnproxy/bench/internal/proxy"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
@@ -37,15 +38,16 @@ type system struct {
 	name    string
 	variant string // what sets it apart from the system of that name in other cells
 	note    string // how it is set up
+	level   string // lsnproxy's default level, as last reported
 	address string // host:port; the host may be the folder of a Unix socket
 	leader  string // where its clients write, if not at the same address
 
-	options  string   // what its clients come with, as in PGOPTIONS
-	tls      bool     // they encrypt
-	password string   // they prove; "" if nobody asks
-	server   *process // nil for a direct connection
-	status   string   // where lsnproxy tells its metrics; "" for others
-	data     []string // folders of all servers' data, if their processor time is to be told
+	options  string           // what its clients come with, as in PGOPTIONS
+	tls      bool             // they encrypt
+	password string           // they prove; "" if nobody asks
+	server   *process.Process // nil for a direct connection
+	proxy    *proxy.Proxy     // nil unless the system is lsnproxy
+	data     []string         // data directories of all servers, if their CPU time is reported
 	measure  func(Cell) bool
 }
 
@@ -57,30 +59,31 @@ const password = "bench"
 
 // lineup is the systems under comparison, started.
 type lineup struct {
-	systems []*system
-	dir     string
+	systems  []*system
+	dir      string
+	clusters clusters
 
 	certificate, key string // files, if clients encrypt
 	sockets          string // folder of the Unix sockets, if clients use them
 	users            string // file of passwords, if clients prove them
 }
 
-// startLineup starts the systems that o asks for, on a cluster with at least one
-// follower, in a folder of its own. stop ends them.
-func startLineup(ctx context.Context, o Options, c *pgcluster.Cluster) (*lineup, error) {
+// startLineup starts the systems that o asks for, in a temporary directory. Each
+// cluster needs at least one follower. stop ends the systems.
+func startLineup(ctx context.Context, o Options, cs clusters) (*lineup, error) {
 	dir, err := os.MkdirTemp("", "lsnproxy-bench-")
 	if err != nil {
 		return nil, err
 	}
-	l := &lineup{dir: dir}
-	if err := l.start(ctx, o, c); err != nil {
+	l := &lineup{dir: dir, clusters: cs}
+	if err := l.start(ctx, o, cs); err != nil {
 		l.stop()
 		return nil, err
 	}
 	return l, nil
 }
 
-func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) error {
+func (l *lineup) start(ctx context.Context, o Options, cs clusters) error {
 	// PgBouncer reads its configuration as another user.
 	if err := os.Chmod(l.dir, 0o755); err != nil {
 		return err
@@ -102,6 +105,7 @@ func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) err
 			return err
 		}
 	}
+	c := cs.shared
 	leader, follower := c.Leader().ServerAddr(), c.Followers()[0].ServerAddr()
 	for _, name := range Systems {
 		if !slices.Contains(o.Systems, name) {
@@ -124,8 +128,8 @@ func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) err
 		case "odyssey":
 			err = l.odyssey(ctx, o, leader)
 		case "lsnproxy":
-			if err = l.lsnproxy(ctx, o, c, Proxy, o.Proxy); err == nil && o.Baseline != "" {
-				err = l.lsnproxy(ctx, o, c, Baseline, o.Baseline)
+			if err = l.lsnproxy(ctx, o, cs.proxy, Proxy, o.Proxy); err == nil && o.Baseline != "" {
+				err = l.lsnproxy(ctx, o, cs.baseline, Baseline, o.Baseline)
 			}
 		}
 		if err != nil {
@@ -133,7 +137,7 @@ func (l *lineup) start(ctx context.Context, o Options, c *pgcluster.Cluster) err
 		}
 	}
 	if o.Vary.Setting != "" {
-		for _, n := range c.Nodes() {
+		for _, n := range cs.proxy.Nodes() {
 			l.systems[len(l.systems)-1].data = append(l.systems[len(l.systems)-1].data, n.DataDir())
 		}
 		l.systems = o.Vary.systems(l.systems[len(l.systems)-1])
@@ -159,7 +163,7 @@ func (l *lineup) certify() error {
 func (l *lineup) stop() {
 	for _, s := range l.systems {
 		if s.server != nil {
-			s.server.stop() // once more does no harm where several share it
+			s.server.Stop() // once more does no harm where several share it
 		}
 	}
 	os.RemoveAll(l.dir)
@@ -180,58 +184,60 @@ func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
 func workers() int { return max(1, cores()/2) }
 
 func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster, name, program string) error {
-	status := ports.NextAddress()
 	each, note := o.poolOfEach(c)
-	s := &system{name: name, measure: always, note: note, status: status}
-	return l.launch(ctx, s, func(listen string) (*process, error) {
-		args := []string{"serve", "--listen", listen, "--http", status}
-		for _, n := range c.Nodes() {
-			args = append(args, "--node", n.ServerAddr())
-		}
-		args = append(args, "--set", fmt.Sprintf("pool.size=%d", each))
-		if o.TLS {
-			args = append(args, "--set", "tls.mode=require", "--set", "tls.cert_file="+l.certificate, "--set", "tls.key_file="+l.key)
-		}
-		if o.Sockets {
-			args = append(args, "--set", "unix_socket.dir="+l.sockets)
-		}
-		if o.Password {
-			args = append(args, "--set", "auth.method=scram-sha-256", "--set", "auth.file="+l.users)
-		}
-		args = append(args, o.ProxyArgs...)
-		return start(nil, filepath.Join(l.dir, name+".log"), program, args...)
-	}, func(ctx context.Context) error {
-		request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+status+"/readyz", nil)
-		if err != nil {
-			return err
-		}
-		request.Close = true
-		answer, err := http.DefaultClient.Do(request)
-		if err != nil {
-			return err
-		}
-		answer.Body.Close()
-		if answer.StatusCode != http.StatusOK {
-			return errors.New("/readyz: " + answer.Status)
-		}
-		return nil
-	})
+	args := []string{"--set", fmt.Sprintf("pool.size=%d", each)}
+	if o.TLS {
+		args = append(args, "--set", "tls.mode=require", "--set", "tls.cert_file="+l.certificate, "--set", "tls.key_file="+l.key)
+	}
+	if o.Sockets {
+		args = append(args, "--set", "unix_socket.dir="+l.sockets)
+	}
+	if o.Password {
+		args = append(args, "--set", "auth.method=scram-sha-256", "--set", "auth.file="+l.users)
+	}
+	p, err := proxy.Start(ctx, c, filepath.Join(l.dir, name+".log"), program, append(args, o.ProxyArgs...)...)
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	s := &system{name: name, measure: always, note: note, server: p.Process, proxy: p}
+	l.setAddress(s, p.Address)
+	l.systems = append(l.systems, s)
+	p.URL, err = s.connString(s.address)
+	return err
 }
 
-// launch starts s on a free port and waits until it is ready, at most 10
-// seconds.
-func (l *lineup) launch(ctx context.Context, s *system, start func(listen string) (*process, error), ready func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	address := ports.NextAddress()
+// awaitAlone waits until lsnproxy reports that no other proxy uses its cluster, and
+// records its level. It does nothing for other systems.
+func (s *system) awaitAlone(ctx context.Context) error {
+	if s.proxy == nil {
+		return nil
+	}
+	var err error
+	if s.level, err = s.proxy.AwaitMode(ctx, true); err != nil {
+		return fmt.Errorf("%s: %w", s.name, err)
+	}
+	return nil
+}
+
+// setAddress sets how clients reach and log in to s, which listens on a TCP address.
+func (l *lineup) setAddress(s *system, address string) {
 	s.address, s.tls = address, l.certificate != ""
 	if l.sockets != "" {
-		_, port, _ := net.SplitHostPort(address) // made above
+		_, port, _ := net.SplitHostPort(address) // from ports.NextAddress
 		s.address = l.sockets + ":" + port
 	}
 	if l.users != "" {
 		s.password = password
 	}
+}
+
+// launch starts s on a free port and waits until it is ready, at most 10
+// seconds.
+func (l *lineup) launch(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	address := ports.NextAddress()
+	l.setAddress(s, address)
 	var err error
 	if s.server, err = start(address); err != nil {
 		return fmt.Errorf("%s: %w", s.name, err)
@@ -241,8 +247,8 @@ func (l *lineup) launch(ctx context.Context, s *system, start func(listen string
 		if err = ready(ctx); err == nil {
 			return nil
 		}
-		if !s.server.running() || ctx.Err() != nil {
-			return fmt.Errorf("%s is not ready: %w; it said:\n%s", s.name, err, s.server.lastWords())
+		if !s.server.Running() || ctx.Err() != nil {
+			return fmt.Errorf("%s is not ready: %w; it said:\n%s", s.name, err, s.server.LogTail())
 		}
 		time.Sleep(50 * time.Millisecond)
 	}

@@ -4,14 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 )
 
 // Vary is a setting of the session and the values to compare. Ratios are to the
@@ -72,86 +69,46 @@ func (s *system) aside(ctx context.Context, run *Run) (end func() error, err err
 	if s.data == nil {
 		return func() error { return nil }, nil
 	}
-	before, err := serversUsage(s.data)
+	before, err := sumServerCPU(s.data)
 	if err != nil {
 		return nil, err
 	}
-	reads, onFollower, err := s.reads(ctx)
+	reads, onFollower, err := s.countReads(ctx)
 	return func() error {
-		after, err := serversUsage(s.data)
+		after, err := sumServerCPU(s.data)
 		if err != nil {
 			return err
 		}
-		for pid, used := range after {
-			run.Servers += used - before[pid]
-		}
-		run.Reads, run.OnFollower, err = s.reads(ctx)
+		run.Servers = after - before
+		run.Reads, run.OnFollower, err = s.countReads(ctx)
 		run.Reads -= reads
 		run.OnFollower -= onFollower
 		return err
 	}, err
 }
 
-// serversUsage is the processor time of every process of some servers.
-func serversUsage(data []string) (map[int]time.Duration, error) {
-	var postmasters []int
-	for _, dir := range data {
-		text, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
+// sumServerCPU adds up the CPU time of the servers with these data directories.
+func sumServerCPU(dataDirs []string) (time.Duration, error) {
+	var sum time.Duration
+	for _, dir := range dataDirs {
+		used, err := process.ServerCPU(dir)
 		if err != nil {
-			return nil, err
+			return 0, err
 		}
-		first, _, _ := strings.Cut(string(text), "\n")
-		pid, err := strconv.Atoi(first)
-		if err != nil {
-			return nil, fmt.Errorf("postmaster.pid: %w", err)
-		}
-		postmasters = append(postmasters, pid)
+		sum += used
 	}
-	ids, err := family(postmasters)
-	used := make(map[int]time.Duration)
-	for _, pid := range ids {
-		if u, err := usageOf(pid); err == nil { // else it has ended
-			used[pid] = u.exact
-		}
-	}
-	return used, err
+	return sum, nil
 }
 
-// reads asks the proxy how many reads it has served, and how many of them on
+// countReads returns how many reads the proxy has served, and how many of them on
 // followers.
-func (s *system) reads(ctx context.Context) (all, onFollower float64, err error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+s.status+"/metrics", nil)
-	if err != nil {
-		return 0, 0, err
-	}
-	request.Close = true
-	answer, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	if err != nil {
-		return 0, 0, err
-	}
-	return countReads(string(text))
-}
-
-// countReads adds up the counters of reads among metrics.
-func countReads(metrics string) (all, onFollower float64, err error) {
-	for line := range strings.Lines(metrics) {
-		if !strings.HasPrefix(line, "lsnproxy_reads_total{") {
-			continue
-		}
-		_, number, _ := cutLast(strings.TrimSpace(line), " ")
-		n, err := strconv.ParseFloat(number, 64)
-		if err != nil {
-			return 0, 0, fmt.Errorf("metrics: %q: %w", line, err)
-		}
-		all += n
-		if strings.Contains(line, `role="follower"`) {
-			onFollower += n
+func (s *system) countReads(ctx context.Context) (all, onFollower float64, err error) {
+	samples, err := s.proxy.ReadMetric(ctx, "lsnproxy_reads_total")
+	for _, sample := range samples {
+		all += sample.Value
+		if sample.Labels["role"] == "follower" {
+			onFollower += sample.Value
 		}
 	}
-	return all, onFollower, nil
+	return all, onFollower, err
 }

@@ -1,7 +1,6 @@
 package bench
 
 import (
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -52,29 +51,6 @@ func TestVariedMarkdown(t *testing.T) {
 `
 	if diff := cmp.Diff(want, table); diff != "" {
 		t.Error(diff)
-	}
-}
-
-func TestCountReads(t *testing.T) {
-	all, onFollower, err := countReads(`# HELP lsnproxy_reads_total Statements.
-lsnproxy_reads_total{level="session",node="a:1",reason="x",role="leader"} 3
-lsnproxy_reads_total{level="session",node="b:1",reason="y z",role="follower"} 1.5e+06
-lsnproxy_writes_total{node="a:1",role="leader"} 7
-`)
-	if all != 1_500_003 || onFollower != 1_500_000 || err != nil {
-		t.Errorf("%v, %v, %v", all, onFollower, err)
-	}
-	if _, _, err := countReads("lsnproxy_reads_total{} x"); err == nil {
-		t.Error("took x for a number")
-	}
-}
-
-// TestServersUsage: every process of a server counts, and none else's.
-func TestServersUsage(t *testing.T) {
-	c := pgtest.Start(t, pgcluster.Options{})
-	used, err := serversUsage([]string{c.Leader().DataDir()})
-	if err != nil || len(used) < 5 || used[os.Getpid()] != 0 {
-		t.Errorf("%v, %v", used, err)
 	}
 }
 

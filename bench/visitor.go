@@ -135,15 +135,23 @@ func (v *visitor) leave() {
 
 // connect opens one connection as pgbench would.
 func (s *system) connect(ctx context.Context, address string) (*pgconn.PgConn, error) {
-	host, port, err := net.SplitHostPort(address)
+	text, err := s.connString(address)
 	if err != nil {
 		return nil, err
+	}
+	return pgconn.Connect(ctx, text)
+}
+
+func (s *system) connString(address string) (string, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return "", err
 	}
 	mode := "disable"
 	if s.tls {
 		mode = "require"
 	}
-	return pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%s user=postgres dbname=postgres sslmode=%s password='%s'", host, port, mode, s.password))
+	return fmt.Sprintf("host=%s port=%s user=postgres dbname=postgres sslmode=%s password='%s'", host, port, mode, s.password), nil
 }
 
 // watch calls during now and then until done.

@@ -28,6 +28,10 @@ var workloads = []workload{
 	{name: "select-only", args: []string{"--builtin", "select-only"}},
 	{name: "simple-update", writes: true, args: []string{"--builtin", "simple-update"}},
 	{name: "tpcb-like", writes: true, args: []string{"--builtin", "tpcb-like"}},
+	// One short write in autocommit mode: its latency is that of a commit.
+	{name: "commit", writes: true, script: `\set aid random(1, %d)
+UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :aid;
+`},
 	// Writes a row and reads it back, each in a transaction of its own.
 	{name: "write-then-read", writes: true, script: `\set aid random(1, %d)
 UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :aid;
