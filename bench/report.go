@@ -177,22 +177,26 @@ func format(verb string, v []float64) string {
 // the first run, with its picture beside it, and returns the file's path. Durations
 // are in nanoseconds.
 func (r *Report) Save(dir string) (string, error) {
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return "", err
-	}
-	text, err := json.MarshalIndent(r, "", "\t")
-	if err != nil {
-		return "", err
-	}
 	at := time.Now()
 	if len(r.Runs) > 0 {
 		at = r.Runs[0].Began
 	}
-	path := filepath.Join(dir, at.UTC().Format("20060102T150405Z"))
-	if picture := r.SVG(); picture != "" {
-		if err := os.WriteFile(path+".svg", []byte(picture), 0o644); err != nil {
-			return "", err
-		}
+	path, err := saveJSON(dir, at, r)
+	if picture := r.SVG(); err == nil && picture != "" {
+		err = os.WriteFile(strings.TrimSuffix(path, ".json")+".svg", []byte(picture), 0o644)
 	}
-	return path + ".json", os.WriteFile(path+".json", append(text, '\n'), 0o644)
+	return path, err
+}
+
+// saveJSON writes report to a file in dir that is named after a time.
+func saveJSON(dir string, at time.Time, report any) (path string, err error) {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", err
+	}
+	text, err := json.MarshalIndent(report, "", "\t")
+	if err != nil {
+		return "", err
+	}
+	path = filepath.Join(dir, at.UTC().Format("20060102T150405Z")+".json")
+	return path, os.WriteFile(path, append(text, '\n'), 0o644)
 }

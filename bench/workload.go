@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-
-	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // workload is what the clients of a cell do. Its transactions are those of a
@@ -93,14 +91,9 @@ func workloadOf(name string) workload {
 
 // createFunctions creates what the named workloads call.
 func createFunctions(ctx context.Context, url string, names []string) error {
-	conn, err := pgconn.Connect(ctx, url)
-	if err != nil {
-		return err
-	}
-	defer conn.Close(ctx)
 	for _, w := range workloads {
 		if w.setup != "" && slices.Contains(names, w.name) {
-			if _, err := conn.Exec(ctx, w.setup).ReadAll(); err != nil {
+			if err := execute(ctx, url, w.setup); err != nil {
 				return fmt.Errorf("setting up %s: %w", w.name, err)
 			}
 		}

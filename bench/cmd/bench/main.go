@@ -45,7 +45,8 @@ func run(args []string) error {
 	flags.BoolVar(&o.Latencies, "latencies", false, "as many rounds again in which all get the same load, for percentiles")
 	check := flags.String("check", "", "say what has moved against the ratios in this `file`, and fail if something got worse")
 	keep := flags.String("keep", "", "write the ratios into this `file`")
-	workloads := flags.String("workload", "select-only", "of "+strings.Join(bench.Workloads, ", "))
+	workloads := flags.String("workload", "select-only", "of "+strings.Join(bench.Workloads, ", ")+
+		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 11")
 	modes := flags.String("modes", "simple,prepared", "of "+strings.Join(bench.Modes, ", "))
 	clients := flags.String("clients", "1,16,64", "numbers of connections")
 	flags.IntVar(&o.Seconds, "seconds", 5, "length of each run")
@@ -55,9 +56,14 @@ func run(args []string) error {
 	flags.IntVar(&o.Followers, "followers", 2, "followers of the cluster, at least 1")
 	flags.IntVar(&o.Pool, "pool", 20, "server connections of PgBouncer in transaction pooling")
 	out := flags.String("out", "bench/results", "`folder` for the raw runs")
+	webFlags := addWebFlags(flags)
 	flags.Parse(args) // exits on error
 	if flags.NArg() > 0 {
 		return fmt.Errorf("unknown argument %q", flags.Arg(0))
+	}
+	web := *workloads == bench.WebWorkload
+	if err := adjustFlags(flags, web); err != nil {
+		return err
 	}
 	o.ProxyArgs = strings.Fields(*proxyArgs)
 	if o.Systems = strings.Split(*systems, ","); *systems == "" {
@@ -88,18 +94,21 @@ func run(args []string) error {
 	if o.Seconds < 1 || o.Rounds < 1 {
 		return errors.New("-seconds and -rounds: at least 1")
 	}
-	if err := known(o.Workloads, bench.Workloads, "-workload"); err != nil {
+	if err := known(o.Modes, bench.Modes, "-modes"); err != nil {
 		return err
 	}
-	if err := known(o.Modes, bench.Modes, "-modes"); err != nil {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	if web {
+		return runWeb(ctx, o, webFlags, *out)
+	}
+	if err := known(o.Workloads, bench.Workloads, "-workload"); err != nil {
 		return err
 	}
 	if len(o.Cells()) == 0 {
 		return fmt.Errorf("%s cannot run with the %s protocol", *workloads, *modes)
 	}
 
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
 	longest := len(o.Cells()) * max(2*len(o.Systems), len(o.Vary.Values)) * (o.Rounds*o.Seconds + o.Warmup)
 	if o.Latencies {
 		longest *= 2
