@@ -11,9 +11,10 @@
 # make torture   the long tests: those called TestTorture, behind the build tag torture
 # make fuzz      every decoder and the session, a while each; FUZZTIME=1m
 # make regress   PostgreSQL's own regression suite, directly and through the proxy; takes ARGS, such as --secure
-# make bench     lsnproxy, PgBouncer and direct connections in one run; takes ARGS
+# make bench     lsnproxy, PgBouncer and direct connections in one run; takes ARGS, such as -workload web
 # make bench-check  make bench, compared with the ratios in bench/ratios.json; fails if one got worse
 # make bench-levels  what the levels of consistency cost, and the deliveries of tokens; takes ARGS
+# make apps      real applications, directly and through the proxy; installs them in bin/_apps; takes ARGS
 # make crowd     10,000 clients over 64 server connections; takes ARGS
 # make compat    real clients in many languages, directly and through the proxy; takes ARGS, such as -secure
 # make versions  what talks to servers, on other versions of PostgreSQL; takes ARGS, such as 14 18
@@ -25,7 +26,7 @@
 #
 # ARGS are passed on: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels crowd compat clients versions patroni page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither read go.mod nor fetch the Go that it names. From another
@@ -131,11 +132,15 @@ bench-check: build
 bench-levels: build
 	scripts/install.sh postgres
 	go run ./bench/cmd/bench -workload read-beside-writes -modes prepared -clients 16 \
-		-vary lsnproxy.consistency=session,service,strong,leader $(ARGS)
+		-vary lsnproxy.consistency=session,auto,service,strong,leader $(ARGS)
 	go run ./bench/cmd/bench -workload write-then-read -modes prepared -clients 16,64 \
-		-vary lsnproxy.consistency=eventual,session,service,strong,leader $(ARGS)
+		-vary lsnproxy.consistency=eventual,session,auto,service,strong,leader $(ARGS)
 	go run ./bench/cmd/bench -workload tpcb-like -modes prepared -clients 16,64 \
 		-vary lsnproxy.delivery=off,inline,lazy $(ARGS)
+
+apps: build
+	scripts/install.sh postgres venv node maven
+	go run ./bench/apps $(ARGS)
 
 crowd: build
 	scripts/install.sh postgres pgbouncer

@@ -63,6 +63,7 @@ var table = map[string]row{
 	"bench/cmd/bench":      {"bench", ""},
 	"bench/cmd/crowd":      {"bench", ""},
 
+	"bench/apps":             {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx"},
 	"bench/internal/process": {},
 	"bench/internal/proxy":   {"pgcluster internal/ports bench/internal/process", "pgx"},
 }

@@ -12,6 +12,8 @@
 #     pgbouncer   a peer to measure against
 #     sources     what unpacks the system's source packages
 #     python      psycopg2, psycopg, asyncpg and SQLAlchemy for the system's own Python
+#     venv        Python's virtual environments, with pip
+#     maven       Maven and a JDK
 #     jdbc        PostgreSQL's JDBC driver and a JDK
 #     node        Node.js and npm
 #     php         with its extension for PostgreSQL
@@ -65,6 +67,8 @@ version_in() { # postgres (PostgreSQL) 15.18 ...
 has_postgres() { [ -n "$(postgres_folders)" ]; }
 has_sources() { command -v dpkg-source >/dev/null; }
 has_python() { /usr/bin/python3 -c 'import psycopg2, psycopg, asyncpg, sqlalchemy' 2>/dev/null; }
+has_venv() { python3 -c 'import ensurepip, venv' 2>/dev/null; }
+has_maven() { command -v mvn >/dev/null && command -v javac >/dev/null; }
 has_jdbc() { command -v javac >/dev/null && [ -e /usr/share/java/postgresql.jar ]; }
 has_node() { command -v node >/dev/null && command -v npm >/dev/null; }
 has_php() { command -v php >/dev/null && php -r 'exit(extension_loaded("pgsql") ? 0 : 1);'; }
@@ -117,6 +121,8 @@ apt_promtool() {
 
 apt_chromium() { apt_install chromium fonts-dejavu-core; }
 apt_python() { apt_install python3-psycopg2 python3-psycopg python3-asyncpg python3-sqlalchemy; }
+apt_venv() { apt_install python3-venv; }
+apt_maven() { apt_install maven default-jdk-headless; }
 apt_jdbc() { apt_install default-jdk-headless libpostgresql-jdbc-java; }
 apt_node() { apt_install nodejs npm; }
 apt_php() { apt_install php-cli php-pgsql; }
@@ -133,6 +139,8 @@ dnf_postgres() { dnf_install postgresql postgresql-server postgresql-contrib; }
 dnf_pgbouncer() { dnf_install pgbouncer; }
 dnf_sources() { die "source packages are taken with apt-get only"; }
 dnf_python() { dnf_install python3-psycopg2 python3-psycopg3 python3-asyncpg python3-sqlalchemy; }
+dnf_venv() { dnf_install python3 python3-pip; }
+dnf_maven() { dnf_install maven java-devel; }
 dnf_jdbc() { dnf_install java-devel postgresql-jdbc; }
 dnf_node() { dnf_install nodejs npm; }
 dnf_php() { dnf_install php-cli php-pgsql; }
@@ -189,7 +197,7 @@ leave_stopped() {
 	END
 }
 
-known="gcc postgres pgbouncer sources python jdbc node php ruby perl patroni chromium promtool"
+known="gcc postgres pgbouncer sources python venv maven jdbc node php ruby perl patroni chromium promtool"
 [ $# -gt 0 ] || die "say what: $known"
 if [ "$*" = --upgrade ]; then
 	"$0" postgres
