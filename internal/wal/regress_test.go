@@ -28,7 +28,7 @@ func TestRegressionSuite(t *testing.T) {
 	}
 	settings := map[string]string{
 		"autovacuum": "on", "wal_level": *regressLevel, "allow_in_place_tablespaces": "on",
-		"statement_timeout": "1min", // a query can get a very slow plan on another version
+		"statement_timeout": "30s", // a query can get a very slow plan on another version
 	}
 	if *regressLevel == "logical" {
 		settings["wal_compression"] = "on"

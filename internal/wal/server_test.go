@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -286,6 +287,7 @@ func BenchmarkDecoder(b *testing.B) {
 		b.Run(workload.name, func(b *testing.B) {
 			b.SetBytes(int64(len(wal)))
 			b.ReportAllocs()
+			before := cpuSeconds(b)
 			for b.Loop() {
 				d, err := NewDecoder(c)
 				pgtest.Must(b, err)
@@ -295,6 +297,15 @@ func BenchmarkDecoder(b *testing.B) {
 					}
 				}
 			}
+			b.ReportMetric(float64(b.N*len(wal))/1e6/(cpuSeconds(b)-before), "MB/cpu-s")
 		})
 	}
+}
+
+// cpuSeconds returns the CPU time of this process, which depends less on other load than
+// the elapsed time does.
+func cpuSeconds(b *testing.B) float64 {
+	var usage syscall.Rusage
+	pgtest.Must(b, syscall.Getrusage(syscall.RUSAGE_SELF, &usage))
+	return float64(usage.Utime.Nano()+usage.Stime.Nano()) / 1e9
 }

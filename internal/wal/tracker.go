@@ -32,6 +32,10 @@ type tracker struct {
 	unused  []*transaction
 	changes int // total length of the changes in open
 
+	// last caches open[lastXID], because consecutive records often share a transaction.
+	last    *transaction
+	lastXID uint64
+
 	newest uint64 // highest transaction ID so far
 	// horizon is the lowest transaction ID for which open has all changes. A
 	// subtransaction has a higher ID than its parent, so checking the parent suffices.
@@ -206,8 +210,10 @@ func (t *tracker) applyCommit(rec *record, f *format) *Commit {
 			c.CreatesStorage = true
 		}
 	}
-	slices.Sort(c.Relations)
-	c.Relations = slices.Compact(c.Relations)
+	if len(c.Relations) > 1 {
+		slices.Sort(c.Relations)
+		c.Relations = slices.Compact(c.Relations)
+	}
 	return c
 }
 
@@ -231,7 +237,7 @@ func (t *tracker) endTransaction(xid uint32, c *Commit) {
 		return
 	}
 	wide := t.widenXID(xid)
-	tx := t.open[wide]
+	tx := t.find(wide)
 	if tx == nil {
 		return
 	}
@@ -250,7 +256,7 @@ func (t *tracker) findOrBegin(xid uint32) *transaction {
 	if len(t.open) >= maxTransactions || t.changes >= maxChanges {
 		t.forgetBefore(t.newest + 1)
 	}
-	tx := t.open[wide]
+	tx := t.find(wide)
 	if tx == nil {
 		if n := len(t.unused); n > 0 {
 			tx, t.unused = t.unused[n-1], t.unused[:n-1]
@@ -259,7 +265,15 @@ func (t *tracker) findOrBegin(xid uint32) *transaction {
 		}
 		t.open[wide] = tx
 	}
+	t.last, t.lastXID = tx, wide
 	return tx
+}
+
+func (t *tracker) find(xid uint64) *transaction {
+	if t.last != nil && t.lastXID == xid {
+		return t.last
+	}
+	return t.open[xid]
 }
 
 // forgetBefore removes all transactions with an ID below horizon. If one of them
@@ -275,6 +289,7 @@ func (t *tracker) forgetBefore(horizon uint64) {
 
 func (t *tracker) remove(xid uint64, tx *transaction) {
 	delete(t.open, xid)
+	t.last = nil
 	t.changes -= len(tx.changes)
 	if cap(tx.changes) > recentChanges {
 		tx.changes = nil // unused entries must stay small
@@ -301,6 +316,9 @@ func addChange(changes []Change, change Change) []Change {
 
 // mergeChanges sorts changes by file and merges those of the same file, in place.
 func mergeChanges(changes []Change) []Change {
+	if len(changes) < 2 {
+		return changes
+	}
 	slices.SortFunc(changes, func(a, b Change) int {
 		return cmp.Compare(uint64(a.Database)<<32|uint64(a.Number), uint64(b.Database)<<32|uint64(b.Number))
 	})

@@ -358,7 +358,9 @@ func checkChunkIndependence(t *testing.T, c Config, wal []byte, chunk uint8) {
 
 func FuzzPages(f *testing.F) {
 	b := newBuilder(1024, 1000)
-	b.addTransactions(2)
+	b.addInsert(1000, 100)
+	b.addFiller(1000)
+	b.addCompletion(xactCommit, 1000)
 	f.Add(b.bytes, uint8(7))
 	f.Fuzz(func(t *testing.T, wal []byte, chunk uint8) { checkChunkIndependence(t, b.Config, wal, chunk) })
 }
