@@ -103,10 +103,10 @@ func (s *session) advise(b *batch) {
 	a := s.peers.counts.adviceOn(key)
 	a.Count++
 	switch {
-	case there && held:
-		a.Followers++
+	case there && (s.elsewhere == onFollower && !held || s.elsewhere == hoping && reads(b.class.Kind)):
+		s.understudy(a, b)
 	case there:
-		s.understudy(a)
+		a.Followers++
 	}
 	if there && reads(b.class.Kind) {
 		s.peers.balance(s.srv, s.memory.Token(), a)
@@ -118,10 +118,10 @@ func (s *session) wouldBegin(b *batch) elsewhere {
 	switch {
 	case !b.complete || s.avoidsFollowers() != placement.WhyNothing:
 		return onLeader
+	case b.class.Kind == route.Begin && s.wouldBeOptimistic(b):
+		return hoping
 	case s.mayFollow(b):
 		return onFollower
-	case s.wouldBeOptimistic(b):
-		return hoping
 	default:
 		return onLeader
 	}
@@ -132,7 +132,7 @@ func (s *session) wouldStay(class *route.Class) bool {
 	if s.elsewhere == onFollower {
 		return stays(class)
 	}
-	return reads(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback
+	return reads(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
 // asksAtOnce reports whether the position of a commit is asked for behind it. What a dry run
@@ -154,7 +154,7 @@ type understudy struct {
 // understudy has it found out which follower would have served a read, and after how long.
 // Of what the session remembers only its writes count: its reads were on the leader, where
 // they have seen more than they would have.
-func (s *session) understudy(a *Advice) {
+func (s *session) understudy(a *Advice, b *batch) {
 	u := &understudy{}
 	if spare := &s.peers.understudies; len(*spare) > 0 {
 		u, *spare = (*spare)[len(*spare)-1], (*spare)[:len(*spare)-1]
@@ -162,7 +162,10 @@ func (s *session) understudy(a *Advice) {
 	u.policy, u.advice, u.home = *s.policy, a, s.peers
 	u.policy.Lost = placement.LostError // which tells nobody
 	x := &u.session
-	x.desk = &u.desk
+	x.desk, x.db = &u.desk, s.db
+	if x.placeByDatabase(); reads(b.class.Kind) {
+		x.footprint, x.placesStatement = b.class.Footprint, true
+	}
 	x.srv, x.peers, x.loop, x.policy, x.turn, x.memory = s.srv, &u.books, s.loop, &u.policy, s.turn, memory.New()
 	x.memory.Import(s.srv.board.View(), s.memory.Token())
 	s.loop.Start(u)

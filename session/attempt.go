@@ -25,7 +25,7 @@ func (s *session) attempt(b *batch, repeatable bool) error {
 		return errNowReadOnly
 	}
 	s.noteUserCode()
-	c.repeatable = repeatable && b.complete
+	c.repeatable, c.inReadOnlyBlock = repeatable && b.complete, s.optimistic && s.onLeader && c.binds
 	if c.commits = s.commits(&c.class); c.commits {
 		c.begun = topology.Now()
 	}
@@ -89,7 +89,13 @@ func (s *session) send(b *batch, front []string) {
 	c.keptBack = c.repeatable || s.prelude != nil
 	s.startUp()
 	shown := s.variablesToShow(b)
-	s.splice(s.conn, append(front, s.variableQueries(shown)...))
+	if front = append(front, s.variableQueries(shown)...); c.inReadOnlyBlock {
+		front = append(front, "BEGIN READ ONLY")
+	}
+	if s.splice(s.conn, front); c.inReadOnlyBlock {
+		s.askQuery("COMMIT")
+		c.sent = len(c.steps)
+	}
 	if c.endsWithOurSync {
 		s.askSync()
 		c.sent = len(c.steps)
@@ -124,10 +130,6 @@ func (s *session) hideVariables(b *batch, shown []string) {
 // it will be: so the answers come with the batch's own.
 func (s *session) askBehind(b *batch) {
 	c := &s.cycle
-	if c.class.Kind == route.Begin && !s.onLeader && !s.readOnly {
-		s.ask("SHOW transaction_isolation") // by default it may be another than READ COMMITTED
-		c.sent = len(c.steps)
-	}
 	if names := s.settingsAfter(b); len(names) > 0 {
 		s.askSettings(names, s.setsAlone(&b.class))
 	}

@@ -236,6 +236,9 @@ func (s *session) skipRest() (over bool, err error) {
 // refuse answers the batch with an error of ours; status is the transaction
 // state the client is left in.
 func (s *session) refuse(e *wire.Error, status byte) error {
+	if s.optimistic {
+		status = wire.Failed
+	}
 	if s.conn == nil {
 		again := s.retell()
 		s.out.put(nil, func(p []byte) []byte { return append(p, again...) })

@@ -86,6 +86,7 @@ func (s *session) recordNotification() {
 	if s.onLeader {
 		s.saw(s.conn.Node)
 		s.srv.acked.Elsewhere(topology.Now())
+		s.noteCommitToReport()
 	}
 }
 

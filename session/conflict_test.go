@@ -126,15 +126,14 @@ func (f *conflicts) idleInTransaction(t *testing.T) {
 	must(t, conn, "rollback", "select count(*) from seen")
 }
 
-// An optimistic transaction goes on on the leader.
+// An optimistic transaction holds no lock on a follower between its reads, so replay has nothing to cancel.
 func (f *conflicts) idleOptimistic(t *testing.T) {
 	conn := f.p.at(t, "optimistic=on")
 	must(t, conn, "set application_name = 'optimistic'", "begin", "select count(*) from locked")
-	if !f.runs(t, "optimistic", "idle in%") {
-		t.Fatal("the transaction is not on the follower")
+	if !servedByFollower(t, conn) || f.runs(t, "optimistic", "idle in%") {
+		t.Fatal("the read was not on the follower, or has left a transaction there")
 	}
 	must(t, f.leader, "truncate locked", "insert into locked values (1)")
-	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "optimistic", "idle in%") })
 	if n := count(t, conn, "select count(*) from locked"); n != 1 {
 		t.Errorf("%d rows", n)
 	}

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // counts is what the sessions of one loop have done. Only that loop touches it, so
@@ -14,8 +15,9 @@ type counts struct {
 	shortcuts uint64       // reads that took it to their end
 	reruns    [len(refusals)]uint64
 	fallbacks [placement.FallbackCount][placement.WhyCount]uint64
-	waits     Durations // of reads, for a follower that will do
-	spent     uint64    // of them, in vain
+	notReads  [route.ReasonUtility + 1]uint64 // statements that ran on the leader because they are not provably reads
+	waits     Durations                       // of reads, for a follower that will do
+	spent     uint64                          // of them, in vain
 
 	databases map[string]*Traffic // what their clients have done; "" for those that have not logged in
 	advice    map[advised]*Advice // of dry runs
@@ -24,6 +26,15 @@ type counts struct {
 type nodeCounts struct {
 	reads  [placement.LevelCount][placement.WhyCount]uint64
 	writes uint64
+}
+
+// countStatements counts the statements of a batch that is not placed as a read.
+func (s *session) countStatements(b *batch, why placement.Why) {
+	counts := &s.peers.counts
+	counts.nodes[s.conn.Node].reads[s.policy.Level][why] += b.reads
+	if s.onLeader && s.cycle.binds && b.class.Kind == route.Write {
+		counts.notReads[b.class.Reason]++
+	}
 }
 
 // WaitBounds are the upper bounds of the times that Durations tells apart.
@@ -85,6 +96,22 @@ type Fallbacks struct {
 	Count   uint64
 }
 
+// NotReads is how many statements ran on the leader because they are not provably reads.
+type NotReads struct {
+	Reason string
+	Count  uint64
+}
+
+// notReadsByReason lists the reasons that have occurred.
+func (c *counts) notReadsByReason() (list []NotReads) {
+	for reason, count := range c.notReads {
+		if count > 0 {
+			list = append(list, NotReads{route.Reason(reason).String(), count})
+		}
+	}
+	return list
+}
+
 // countUp adds the counts of all loops up. It waits for each of them.
 func (s *Server) countUp() counts {
 	all := counts{nodes: make([]nodeCounts, maxNodes)}
@@ -110,6 +137,9 @@ func (c *counts) add(o *counts) {
 		for why, n := range o.fallbacks[i] {
 			c.fallbacks[i][why] += n
 		}
+	}
+	for reason, n := range o.notReads {
+		c.notReads[reason] += n
 	}
 	for i, n := range o.reruns {
 		c.reruns[i] += n

@@ -28,6 +28,10 @@ type cycle struct {
 	ours    bool // nothing in it is the client's
 	telling bool // what the server reports of settings is passed on, though we have asked
 	expose  bool // what comes next names statements in SQL
+
+	// A read of an optimistic transaction runs on the leader inside a READ ONLY block of ours. If it
+	// wrote after all, the write would otherwise be committed at once.
+	inReadOnlyBlock bool
 }
 
 // framing is where the exchange is in the messages of both sides.

@@ -5,6 +5,8 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/route"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -13,14 +15,18 @@ import (
 // need half the memory.
 type desk struct {
 	transit
-	short      shortcut
-	cycle      cycle
-	transcript transcript
-	late       late
-	prelude    *setting.Change // goes in front of the batch that is about to be sent
-	need       lsn.Position    // what the read that is being placed has to show
-	guessed    guess           // that the read was, before it began anew
-	cut        error           // why the connection that is held was closed from here
+	short           shortcut
+	cycle           cycle
+	transcript      transcript
+	late            late
+	prelude         *setting.Change  // goes in front of the batch that is about to be sent
+	need            lsn.Position     // what the read that is being placed has to show
+	footprint       route.Footprint  // the tables that it reads; zero: all of them
+	placesStatement bool             // it is one statement's placement, not a transaction's
+	alone           bool             // level auto has placed it without asking the leader
+	ackAfter        topology.Instant // see awaitAnnouncement; 0: there is nothing to wait for
+	guessed         guess            // that the read was, before it began anew
+	cut             error            // why the connection that is held was closed from here
 
 	// While the client proves who it is:
 	stranger *list.Element // its place in peers.strangers

@@ -104,5 +104,5 @@ func (h *loopSessions) letGo(idle time.Duration) {
 // quits reports whether the client is to wait no longer for what it has asked for, since the proxy
 // ends. In a transaction it may as long as there is time.
 func (s *session) quits() bool {
-	return s.srv.urgent.Load() && (s.status == wire.Idle || s.srv.expired.Load())
+	return s.srv.urgent.Load() && (s.status == wire.Idle && !s.optimistic || s.srv.expired.Load())
 }

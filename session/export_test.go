@@ -13,3 +13,6 @@ func (s *Server) Drain(urgent, grace time.Duration) { s.drain(urgent, grace) }
 
 // CloseShortcut has every read go the whole way.
 func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }
+
+// SetAnnouncing says whether commits wait until other proxies must have noticed this one.
+func (s *Server) SetAnnouncing(on bool) { s.skipsAnnouncement.Store(!on) }

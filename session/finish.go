@@ -30,6 +30,7 @@ func (s *session) finishOn(b *batch, err error) error {
 	if c.endsWithOurSync {
 		c.ready = c.askedReady
 	}
+	c.poisoned = c.poisoned || c.inReadOnlyBlock && c.askedReady != wire.Idle
 	if err == nil {
 		err = s.takeStock()
 	}
@@ -109,7 +110,7 @@ func (s *session) settleLoss(err error) (over bool, _ error) {
 // endAnswer puts at the end of the answer what the client is told then: its token, if it has
 // written, what has become of its settings, and that the batch is over.
 func (s *session) endAnswer() {
-	ready := s.cycle.ready
+	ready := s.clientStatus(s.cycle.ready)
 	// Who waits for notifications may know no other messages than those that PostgreSQL
 	// sends in that place.
 	if s.memory.Owed() && s.delivers() && !s.cycle.class.Listen {
@@ -164,6 +165,7 @@ func (s *session) updateMemory() error {
 	s.committed = commitment{at: written, sent: c.begun}
 	s.escort(written)
 	s.srv.acked.UpTo(written)
+	s.noteCommitToReport()
 	return nil
 }
 
@@ -189,6 +191,7 @@ func (s *session) wrote(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
 	s.memory.Wrote(node, timeline, now)
 	s.srv.acked.Unseen(timeline, now)
+	s.noteCommitToReport()
 }
 
 // keep decides what becomes of the connection after a batch.
@@ -219,7 +222,7 @@ func (s *session) keep(class *route.Class) error {
 	if s.status != wire.Idle {
 		return nil
 	}
-	if s.transcript.entries != nil {
+	if s.transcript.entries != nil && !s.optimistic {
 		s.transcript = transcript{}
 	}
 	return s.letGo()

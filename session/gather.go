@@ -42,6 +42,9 @@ type batch struct {
 	complete   bool             // ends in what the server answers with ReadyForQuery
 	mixed      bool             // an error in front of the Query at its end leaves it open
 	flushed    bool             // ends in a Flush, or in front of what may be a copy's data
+	leading    bool             // is only a BEGIN at the start of what the client has sent (control.go)
+	reads      uint64           // statements that it runs which are reads
+	lastKind   route.Kind       // of the statement that was merged last
 	shows      []string         // variables of ours that SHOW asks for: their values have to be in place
 	hints      []*variable.Hint // of its statements
 	unhinted   bool             // one of them has none
@@ -74,6 +77,9 @@ func (s *session) gather() (batch, error) {
 		if ok && strayCopy(typ) {
 			s.skip = size
 			continue
+		}
+		if ok && (typ == wire.Parse || typ == wire.Bind) && s.endsWithBegin(&b) {
+			return b, nil
 		}
 		if ok && size <= len(data) {
 			if typ == wire.Flush && size == wire.HeaderLen {
@@ -170,6 +176,7 @@ func (s *session) add(b *batch, typ byte, msg []byte) error {
 		if text, _, ok := wire.CString(wire.Body(msg)); ok {
 			st.explain = s.unexplain(text)
 			b.merge(s.classify(text))
+			b.countRead()
 			b.noteHint(variable.HintOf(text))
 		} else {
 			b.merge(malformed)
@@ -236,7 +243,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		s.cycle.parsedAt = backend.Tick()
 	}
 	s.mergeStatement(b, st.stmt)
-	b.needed = b.needed || st.nameTaken || s.aborted || !s.proved(st.stmt) || !s.mustWaitForConnection()
+	b.needed = b.needed || st.nameTaken || s.aborted || s.status == wire.Failed || !s.proved(st.stmt) || !s.mustWaitForConnection()
 	s.cycle.steps = append(s.cycle.steps, st)
 	return nil
 }
@@ -250,6 +257,7 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 	st.name = s.peers.names.of(name)
 	if st.stmt = s.lookup(name); st.stmt != nil {
 		s.mergeStatement(b, st.stmt)
+		b.countRead()
 		if s.explained != nil || st.stmt.explains() {
 			s.bindExplained(portal, st.stmt.explains())
 		}
@@ -411,7 +419,7 @@ func (s *session) unknowing(c *route.Class) bool {
 // several reads are a read.
 func (b *batch) merge(c route.Class) {
 	b.texts++
-	b.only = nil
+	b.only, b.lastKind = nil, c.Kind
 	if c.Kind == route.Own {
 		if c.Kind = route.Read; !slices.Contains(b.shows, c.Name) {
 			b.shows = append(b.shows, c.Name)
@@ -440,6 +448,14 @@ func (s *session) mergeStatement(b *batch, st *statement) {
 	b.noteHint(st.hint)
 	if b.texts == 1 && b.class.Prepared == route.PreparedNone { // else it may mean another thing the next time
 		b.only = st
+	}
+}
+
+// countRead counts the statement that was merged last, if it is a read. Empty statements, which pools
+// send as health checks, and SHOW of the proxy's variables are not.
+func (b *batch) countRead() {
+	if b.lastKind == route.Read {
+		b.reads++
 	}
 }
 

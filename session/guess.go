@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A read at level strong has to show all commits that the leader tells of after the read has come.
+// A read at level strong, or auto beside other proxies, has to show all commits that the leader tells of after the read has come.
 // As a rule those are the ones that it has told of last time. So a read on the shortcut goes at once
 // to a follower that has these, and the leader is asked meanwhile. The answer lies in its socket
 // until the guess is found right. If it was wrong the answer is dropped, and the read begins anew.
@@ -53,9 +53,8 @@ func (s *session) guessObligation() (at lsn.Position, ok bool) {
 	if v.Leader == topology.NoLeader || !s.peers.luck.allows() {
 		return at, false
 	}
-	leader := &v.Nodes[v.Leader]
 	acked, _ := s.srv.acked.Latest()
-	return lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked)), true
+	return s.latestCommit(v, acked), true
 }
 
 // followerHas returns what the follower of the held connection is proved to have by now.
@@ -69,7 +68,11 @@ func (s *session) followerHas() lsn.Position {
 // confirmGuess waits for the leader's word, and reports whether the guess was right.
 func (s *session) confirmGuess() bool {
 	g, begun := &s.short.guess, time.Now()
-	at, told := s.commitsSince(g.came, begun.Add(s.policy.Budget()))
+	deadline := s.sampleDeadline(begun.Add(s.policy.Budget()))
+	at, told := s.commitsSince(g.came, deadline)
+	if told && !s.srv.board.View().History.Covers(g.had, at) {
+		at = s.awaitAndLower(at, &s.short.request.class.Footprint, deadline)
+	}
 	v := s.srv.board.View()
 	right := told && v.Epoch == s.routed.view.Epoch && s.memory.Sound(v) && v.History.Covers(g.had, at)
 	if g.waited = time.Since(begun); right {

@@ -106,6 +106,7 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 	p.watch.Start()
 	p.pool = pool.New(o.pool)
 	p.server = session.NewServer(o.session, engine, p.pool, p.board, p.watch)
+	p.server.SetAnnouncing(false)
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -2,6 +2,7 @@ package session
 
 import (
 	"cmp"
+	"sync/atomic"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
@@ -19,6 +20,8 @@ import (
 //
 //   - strong: a position of the leader sampled after the read has come, which all who wait
 //     share.
+//   - auto: while the proxy is alone (topology.Lease), the latest commit that it knows of: its own,
+//     those of the leader's last sample, and those of the WAL stream. Otherwise as strong.
 //   - service: the latest commit that this proxy has acknowledged.
 //   - bounded: that the node's state is no older than so long (Node.Fresh); if the bound is
 //     a size, the position of strong less that.
@@ -33,6 +36,11 @@ type sharedMemory struct {
 	acked          memory.Acknowledged
 	leaderSnapshot leaderSnapshot
 	readership     readership
+	isolation      isolationDefaults
+
+	stalledAt         atomic.Uint64 // the LSN at which the WAL stream has let a read wait in vain
+	missedAt          atomic.Int64  // the instant at which a short wait for a follower was last in vain
+	skipsAnnouncement atomic.Bool   // set by tests that would each wait a lease for their first commit
 }
 
 // Acknowledged tells up to where commits were acknowledged through this proxy, on the
@@ -52,12 +60,22 @@ func (s *Server) Unplaced() []uint32 {
 // obligation returns what the session's level requires of a node beside what the
 // session itself has written and seen. false: it could not be told in time.
 func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
-	switch s.policy.Level {
+	level := s.policy.Level
+	if s.mayWriteLater() {
+		level = placement.LevelStrong
+	}
+	switch level {
 	case placement.LevelBounded: // by size: what was written since the leader's last sample counts, too
 		at, ok := s.leaderSince(topology.Now(), deadline)
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
-	case placement.LevelStrong, placement.LevelAuto:
+	case placement.LevelAuto:
+		at, alone := s.latestIfAlone()
+		if s.alone = alone; alone {
+			return at, true
+		}
+		fallthrough
+	case placement.LevelStrong:
 		return s.commitsSince(cmp.Or(s.guessed.came, topology.Now()), deadline)
 	case placement.LevelService:
 		at, unknown := s.acknowledged()
@@ -75,21 +93,59 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 	}
 }
 
-// knownObligation is obligation if no server has to be asked.
-func (s *session) knownObligation() (at lsn.Position, known bool) {
+// knownObligation is obligation if no server has to be asked first. A guess has to be confirmed
+// before the read's answer is passed on.
+func (s *session) knownObligation() (at lsn.Position, known, guess bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
-		return at, s.policy.MaxBytes == 0
+		return at, s.policy.MaxBytes == 0, false
 	case placement.LevelAuto:
-		return at, false
+		if at, known = s.latestIfAlone(); known {
+			return at, true, false
+		}
+		fallthrough
 	case placement.LevelStrong:
-		return s.guessObligation()
+		at, known = s.guessObligation()
+		return at, known, true
 	case placement.LevelService:
 		at, unknown := s.acknowledged()
-		return at, unknown == 0
+		return at, unknown == 0, false
 	default:
-		return at, true
+		return at, true, false
 	}
+}
+
+// minSampleWait is the least time that level auto gives the leader to tell its position.
+const minSampleWait = 50 * time.Millisecond
+
+// sampleDeadline returns until when a read waits to learn what it needs. At level auto that does not
+// count as waiting for a follower: otherwise a waiting time of 0 would send all reads to the leader.
+func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
+	if s.policy.Level != placement.LevelAuto || s.policy.Budget() >= minSampleWait {
+		return budgetEnd
+	}
+	return budgetEnd.Add(minSampleWait)
+}
+
+// latestIfAlone returns the obligation of level auto, if it is known without asking the leader.
+func (s *session) latestIfAlone() (lsn.Position, bool) {
+	v := s.srv.board.View()
+	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.overlaps.Load() {
+		return lsn.Position{}, false
+	}
+	acked, unknown := s.srv.acked.Latest()
+	return s.latestCommit(v, acked), unknown <= v.Nodes[v.Leader].Sampled
+}
+
+// latestCommit returns the furthest of acked, the commits in the leader's last sample and the WAL stream.
+func (s *session) latestCommit(v *topology.View, acked lsn.Position) lsn.Position {
+	leader := &v.Nodes[v.Leader]
+	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
+	s.srv.stream.NoteReader()
+	if decoded := s.srv.stream.Decoded(); decoded.Timeline == at.Timeline {
+		at.LSN = max(at.LSN, decoded.LSN)
+	}
+	return at
 }
 
 // acknowledged returns, for a read at level service, what covers all commits that clients were told

@@ -23,7 +23,7 @@ type mereRead struct {
 	values []byte // of a Bind: what follows the names
 	due    string // the types of the messages that answer it, but for rows
 
-	userCode bool // it may run some
+	class *route.Class // shared, never modified
 }
 
 // What ends the extended forms.
@@ -42,10 +42,10 @@ func (s *session) recognize(r *mereRead) bool {
 	case typ == wire.Query:
 		text, behind, ok := wire.CString(body)
 		*r = mereRead{text: text, due: "TCZ"}
-		if ok = ok && len(behind)+len(rest) == 0; ok {
-			ok, r.userCode = catalog.LookUpMere(text, s.in.Space())
+		if ok && len(behind)+len(rest) == 0 {
+			r.class = catalog.LookUpRead(text, s.in.Space())
 		}
-		return ok
+		return r.class != nil
 	case body[0] != 0: // a statement or a portal with a name is made
 		return false
 	case typ == wire.Parse:
@@ -58,7 +58,7 @@ func (s *session) recognize(r *mereRead) bool {
 			return false
 		}
 		k := st.classifiedBy(catalog)
-		*r = mereRead{stmt: st, parsed: s.parsedAt[string(name)], text: st.text(), values: values, userCode: k.class.UserCode}
+		*r = mereRead{stmt: st, parsed: s.parsedAt[string(name)], text: st.text(), values: values, class: &k.class}
 		return r.endsWith(rest, "2CZ", "2TCZ") && k.mere && !st.conflicted.Load()
 	}
 	return false
@@ -69,9 +69,10 @@ func (s *session) recognize(r *mereRead) bool {
 func (s *session) parsesMere(r *mereRead, body []byte, catalog *route.Catalog) (mere bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classifiedBy(catalog)
-		r.text, mere, r.userCode = st.text(), k.mere, k.class.UserCode
+		r.text, mere, r.class = st.text(), k.mere, &k.class
 	} else if r.text, _, mere = wire.CString(body); mere {
-		mere, r.userCode = catalog.LookUpMere(r.text, s.in.Space())
+		r.class = catalog.LookUpRead(r.text, s.in.Space())
+		mere = r.class != nil
 	}
 	if mere {
 		r.stmt = s.unnamedOf("", body)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"testing"
 	"time"
 
@@ -83,7 +82,7 @@ func TestOptimistic(t *testing.T) {
 
 			// What has to be on the leader, though it reads.
 			for _, sql := range []string{
-				"savepoint a", "set local work_mem = '1MB'", "select * from hoped for update", "select now()", "select 'TODAY'::date",
+				"set local work_mem = '1MB'", "select * from hoped for update", "select now()", "select 'TODAY'::date",
 				"declare c cursor for select 1", "lock table hoped in share mode", "create temporary table hoping(i int) on commit drop",
 				"select * from hoped_since", "select hoped_when()", "select pg_advisory_xact_lock(1)", "select set_config('work_mem', '1MB', true)",
 			} {
@@ -100,7 +99,7 @@ func TestOptimistic(t *testing.T) {
 				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
 					t.Errorf("%s: %d rows", hint, n)
 				}
-				if !strings.HasPrefix(hint, "token") { // a follower that has every commit has the token, too
+				if hint == "consistency=leader" { // a follower that has every commit meets the others
 					is(false, hint)
 				}
 				must(t, conn, "rollback")
@@ -109,7 +108,7 @@ func TestOptimistic(t *testing.T) {
 			must(t, writer, "delete from hoped")
 
 			// What is no transaction at READ COMMITTED, or not a plain one.
-			for _, begin := range []string{"begin isolation level repeatable read", "begin isolation level serializable", "begin read write"} {
+			for _, begin := range []string{"begin isolation level repeatable read", "begin isolation level serializable"} {
 				must(t, conn, begin, "select 1")
 				is(false, begin)
 				must(t, conn, "commit")
@@ -185,7 +184,7 @@ func TestOptimisticRefused(t *testing.T) {
 				cut++
 			}
 		}
-		if n := count(t, conn, "select count(*) from hoped"); n != 1 || served(t, conn) != p.links[0].Addr() && cut > 0 {
+		if n := count(t, conn, "select count(*) from hoped"); n != 1 {
 			t.Errorf("%d rows on %s after %d cuts", n, served(t, conn), cut)
 		}
 		must(t, conn, "insert into hoped values (2)", "rollback")

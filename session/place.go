@@ -43,7 +43,7 @@ func (s *session) place(tried uint64, rerun bool) (routing, error) {
 
 // seek is place for a read that may run on a follower.
 func (s *session) seek(tried uint64) (routing, error) {
-	s.need = lsn.Position{}
+	s.need, s.alone = lsn.Position{}, false
 	var deadline time.Time // begun only when there is something to wait for
 	r, err := s.follow(tried, func() time.Time {
 		if deadline.IsZero() {
@@ -51,7 +51,7 @@ func (s *session) seek(tried uint64) (routing, error) {
 		}
 		return deadline
 	})
-	if r.need = s.need; !deadline.IsZero() {
+	if r.need, r.alone = s.need, s.alone; !deadline.IsZero() {
 		r.waited = s.policy.Budget() - time.Until(deadline)
 	}
 	return r, err
@@ -64,11 +64,13 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 	var beside lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
-		if beside, ok = s.obligation(begin()); !ok {
+		if beside, ok = s.obligation(s.sampleDeadline(begin())); !ok {
 			return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
 		}
 	}
-	left := noNode // to return
+	left := noNode                 // to return
+	var full, lowered lsn.Position // what was last lowered, and to what
+	var awaited lsn.Position       // the token may grow after a wait; the deadline stays
 	for waited := false; ; {
 		v := s.srv.board.View()
 		if err := s.checkAgainst(v); err != nil { // there may be a new leader since
@@ -76,19 +78,33 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 		}
 		ask := s.wish(v, tried, beside)
 		d := placement.Pick(v, ask)
+		if s.gainsByTables(d) {
+			if ask.Need != full {
+				full, lowered = ask.Need, s.awaitAndLower(ask.Need, &s.footprint, s.sampleDeadline(begin()))
+				continue // time may have passed
+			}
+			ask.Need = lowered
+			d = placement.Pick(v, ask)
+		}
 		s.need = ask.Need
 		switch {
 		case d.Why == placement.WhyNoFollower:
 			return s.fallBack(p.NoFollower, d.Why, tried)
-		case d.Wait && waited:
-			return s.fallBack(p.Spent, d.Why, tried)
+		case d.Wait && waited && awaited == ask.Need:
+			s.srv.watch.Want(ask.Need)
+			return s.fallBackUnlessCancelled(p.Spent, d.Why, tried)
+		case d.Wait && s.waitsBriefly():
+			waited, awaited = true, ask.Need
+			s.awaitFollowerBriefly(v, ask)
+			continue
 		case d.Wait && placement.Hopeless(v, ask, p.Budget()):
+			s.srv.watch.Want(ask.Need)
 			return s.fallBack(p.Spent, placement.WhyHopeless, tried)
 		case d.Wait:
 			if node := s.waitsThere(v, ask); node != noNode {
 				return routing{node: node, why: placement.WhyWaited, level: p.Level, view: v, waits: true}, nil
 			}
-			waited = true
+			waited, awaited = true, ask.Need
 			if !s.awaitFollower(v, ask, begin()) && s.cancelled {
 				return routing{}, errCancelled
 			}
@@ -97,7 +113,7 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 			if d.Why == placement.WhyReturns {
 				left = s.memory.Node()
 			}
-			if s.returnChecked = s.memory.At(); !s.settle(begin()) && d.Why != placement.WhyReturns {
+			if s.returnChecked = s.memory.At(); !s.settle(s.sampleDeadline(begin())) && d.Why != placement.WhyReturns {
 				return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
 			}
 			continue
@@ -116,6 +132,12 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 		}
 		return routing{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
 	}
+}
+
+// gainsByTables reports whether it is worth finding out what the read's own tables need: no follower
+// has all that its level asks for, or only another than the one that the session is on.
+func (p *promises) gainsByTables(d placement.Decision) bool {
+	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyCovers && p.moves(d.Node))
 }
 
 // moves reports whether a read on node would leave the one where the session has seen more than its token covers.

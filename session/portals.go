@@ -26,7 +26,7 @@ type portal struct {
 
 // watchPortals takes down what the gathered batch does with portals, before it is sent.
 func (s *session) watchPortals(b *batch) {
-	if !b.complete { // the rest of it is not looked at
+	if !b.complete && !b.leading { // the rest of it is not looked at
 		s.transcript.portals = nil
 		return
 	}

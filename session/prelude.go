@@ -33,7 +33,7 @@ func (s *session) sendPrelude(text bool) {
 	p, c := s.prelude, &s.cycle
 	s.prelude = nil
 	switch {
-	case p.Light && !c.ours && !c.open && s.status == wire.Idle && reads(c.class.Kind) && !(text && s.staysOpen()):
+	case p.Light && !c.ours && !c.open && !c.inReadOnlyBlock && s.status == wire.Idle && reads(c.class.Kind) && !(text && s.staysOpen()):
 		s.sendInside(p.Commands)
 	case p.Renames():
 		s.up = wire.AppendQuery(s.up, p.Commands[0])

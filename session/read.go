@@ -42,18 +42,18 @@ func (s *session) read(b *batch) error {
 
 // readFrom is read from a certain try on.
 func (s *session) readFrom(b *batch, t tries) error {
-	begins, text := b.class.Kind == route.BeginReadOnly || b.class.Kind == route.Begin, ""
+	begins, text := b.class.Kind == route.BeginReadOnly, ""
 	if begins {
 		s.transcript, text = transcript{policy: s.policy}, s.entryFor(&b.class)
 		s.watchPortals(b)
 	}
 	for ; ; t.count++ {
-		r, err := s.place(t.nodes, t.refused)
+		if t.refused && s.optimistic {
+			return errNeedsTransaction
+		}
+		r, err := s.placeBatch(b, &t)
 		if err != nil {
 			return err
-		}
-		if r.leader && b.class.Kind == route.Begin {
-			return s.write(b)
 		}
 		s.remembersReads = s.remembers(r)
 		if lent, err := s.lend(b, &r, &t); err != nil {
@@ -70,6 +70,26 @@ func (s *session) readFrom(b *batch, t tries) error {
 		return err
 	}
 }
+
+// placeBatch places a batch by the tables that it reads. A transaction may read any.
+func (s *session) placeBatch(b *batch, t *tries) (routing, error) {
+	if reads(b.class.Kind) {
+		s.placeByTables(b)
+		defer s.placeByDatabase()
+	}
+	return s.place(t.nodes, t.refused)
+}
+
+// placeByTables makes the following placements those of one batch of reads.
+func (s *session) placeByTables(b *batch) {
+	s.footprint, s.placesStatement = b.class.Footprint, true
+	if !s.cycle.binds { // preparing a statement reads only catalogs
+		s.footprint = route.Footprint{Known: true}
+	}
+}
+
+// placeByDatabase undoes placeByTables.
+func (d *desk) placeByDatabase() { d.footprint, d.placesStatement = route.Footprint{}, false }
 
 // lend takes a connection to where a read was placed, and makes sure that the server shows what
 // it must. false: another place has to be found.
@@ -125,7 +145,7 @@ func (s *session) runRead(b *batch, r *routing, t *tries) error {
 
 // finishRead counts a read that is not run again, and ends it.
 func (s *session) finishRead(b *batch, r *routing, err error) error {
-	s.peers.counts.nodes[r.node].reads[r.level][r.why]++
+	s.peers.counts.nodes[r.node].reads[r.level][r.why] += b.reads
 	return s.finishOn(b, err)
 }
 
@@ -172,7 +192,7 @@ func (s *session) takeBack(r *routing, t *tries) {
 	s.peers.counts.reruns[slices.Index(refusals[:], c.refusal)]++
 	conflict := isRecoveryConflict(c.refusal)
 	s.out.discard(s.conn)
-	if c.ready == wire.Idle {
+	if c.ready == wire.Idle && (!c.inReadOnlyBlock || c.askedReady == wire.Idle) {
 		s.release()
 	} else { // it has begun a transaction
 		s.destroy()

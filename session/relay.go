@@ -167,7 +167,9 @@ func (s *session) deliver() error {
 
 // flush writes to the client what has been passed.
 func (s *session) flush() error {
-	s.recordReportedCommit()
+	if s.recordReportedCommit(); s.ackAfter != 0 {
+		s.awaitAnnouncement()
+	}
 	data := s.out.take(s.conn)
 	s.traffic.Sent += uint64(len(data))
 	var err error

@@ -285,9 +285,11 @@ func (s *session) hearReady(msg []byte, lo int) error {
 	if st.typ == wire.Query && !(st.unfit && st.odd) {
 		s.unnamed, s.longName = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
-	c.ready = wire.Body(msg)[0]
+	if c.ready = wire.Body(msg)[0]; c.inReadOnlyBlock {
+		c.ready = wire.Idle // after our COMMIT
+	}
 	resets := c.ready == wire.InTx && c.class.Reset != route.ResetNone
-	if c.answered() && !s.late.any() && !s.memory.Owed() && !resets && !c.class.Signals && (c.commit == noCommit || c.ready == wire.Idle) && !(c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings())) && !s.inBlock() {
+	if c.answered() && !s.optimistic && !s.late.any() && !s.memory.Owed() && !resets && !c.class.Signals && (c.commit == noCommit || c.ready == wire.Idle) && !(c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings())) && !s.inBlock() {
 		s.out.pass(s.conn, lo, lo+len(msg)) // nothing is left to be put in front of it
 		c.passed = true
 	}
@@ -362,7 +364,7 @@ func (s *session) hearError(msg []byte, lo int) error {
 	if !simple {
 		s.skipToSync()
 	}
-	if c.keptBack && !s.onLeader && !s.readOnly && slices.Contains(refusals[:], string(wire.Field(msg, 'C'))) {
+	if c.keptBack && s.isRefusal(string(wire.Field(msg, 'C'))) {
 		c.refusal = string(wire.Field(msg, 'C'))
 		s.serializable = s.serializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
 		return nil
@@ -438,6 +440,14 @@ func (s *session) hearProbe(msg []byte) error {
 // XIDs or OIDs that cannot be assigned, a conflict with recovery, which can be a
 // deadlock with it (CheckRecoveryConflictDeadlock in storage/ipc/standby.c).
 var refusals = [...]string{"25006", "0A000", "55000", "XX000", "40001", "40P01"}
+
+// isRefusal reports whether an error may come from where a read ran, and not from the read itself.
+func (s *session) isRefusal(sqlstate string) bool {
+	if s.cycle.inReadOnlyBlock {
+		return sqlstate == "25006"
+	}
+	return !s.onLeader && !s.readOnly && slices.Contains(refusals[:], sqlstate)
+}
 
 // firstColumn copies the first column out of a whole DataRow.
 func firstColumn(msg []byte) []byte {

@@ -54,7 +54,7 @@ func (s *session) serveOne() error {
 // beginServing waits until the client may be served, and has it go by the present configuration.
 func (s *session) beginServing() error {
 	s.beginTraffic()
-	err := s.passBarrier(s.access.login.Database, s.conn == nil && s.status == wire.Idle)
+	err := s.passBarrier(s.access.login.Database, s.conn == nil && (s.status == wire.Idle || s.optimistic))
 	if o := s.srv.options(); o != s.taken && s.status == wire.Idle {
 		s.takeUp(o)
 	}
@@ -83,8 +83,8 @@ func (s *session) fail(e *wire.Error) error {
 
 // breakTransaction makes the transaction on the held connection a failed one.
 func (s *session) breakTransaction() {
-	if s.conn == nil { // an optimistic one whose follower is gone
-		s.optimistic, s.aborted, s.status = false, true, wire.Failed
+	if s.conn == nil {
+		s.aborted, s.status = !s.optimistic, wire.Failed
 		return
 	}
 	err := s.askQuietly(func() error {
@@ -97,7 +97,7 @@ func (s *session) breakTransaction() {
 	})
 	if err != nil || s.status != wire.Failed {
 		s.destroy()
-		s.optimistic, s.aborted, s.status = false, true, wire.Failed
+		s.aborted, s.status = true, wire.Failed
 	}
 }
 
@@ -112,7 +112,8 @@ func (s *session) serve(b *batch) error {
 	if s.beginsBlock(b) {
 		return errTransactionBlock
 	}
-	if s.conn == nil && !s.aborted {
+	ends := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
+	if s.conn == nil && !s.aborted && !(s.optimistic && ends) {
 		if err := s.checkToken(); err != nil {
 			return err
 		}
@@ -124,33 +125,41 @@ func (s *session) serve(b *batch) error {
 	}
 	s.briefly = s.brief(b)
 	s.noteDefaultsUse()
+	if b.class.Reads != "" {
+		s.noteCustomAsked(b.class.Reads)
+	}
+	if s.optimistic {
+		if served, err := s.serveOptimistic(b); served || err != nil {
+			return err
+		}
+	} else if deferred, err := s.deferBegin(b); deferred {
+		return err
+	}
 	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && !s.readOnly && s.status == wire.Failed && s.pinned == route.PinNone {
 		if err := s.leaveFailed(b); err != nil {
 			return s.finishOn(b, err)
 		}
 	}
-	if b.class.Reads != "" {
-		s.noteCustomAsked(b.class.Reads)
-	}
 	if s.policy.Advise && s.cycle.runs && b.shows == nil {
 		s.advise(b)
 	}
 	switch {
-	case s.optimistic && (s.conn != nil || b.needed):
-		return s.serveOptimistic(b)
 	case s.conn != nil:
 		return s.onHeld(b)
-	case !b.needed && b.size > 0 && (b.complete || b.texts == 0): // what follows a Parse is in one transaction with it
+	case s.needsNoServer(b):
 		return s.serveLocally()
 	case s.aborted:
 		return s.resumeAborted(b)
 	case b.complete && s.mayFollow(b):
 		return s.read(b)
-	case b.complete && s.mayBeOptimistic(b):
-		return s.beginOptimistic(b)
 	default:
 		return s.write(b)
 	}
+}
+
+// needsNoServer reports whether serveLocally can answer a batch.
+func (s *session) needsNoServer(b *batch) bool {
+	return !b.needed && b.size > 0 && (b.complete || b.texts == 0) // what follows a Parse is in one transaction with it
 }
 
 // brief reports whether the batch leaves nothing that the session would keep its
@@ -275,7 +284,7 @@ func (s *session) leaveFollower() {
 	} else {
 		s.release()
 	}
-	s.optimistic, s.aborted = false, true
+	s.aborted = true
 }
 
 // errStillFailed answers in a transaction that is lost for good.
@@ -306,11 +315,9 @@ func (s *session) onHeld(b *batch) error {
 			return s.finishOn(b, err)
 		}
 	}
-	switch counts := &s.peers.counts.nodes[s.conn.Node]; {
-	case reads(b.class.Kind):
-		counts.reads[s.policy.Level][placement.WhyBound]++
-	case s.onLeader && b.class.Kind == route.Write:
-		counts.writes++
+	s.countStatements(b, placement.WhyBound)
+	if s.onLeader && b.class.Kind == route.Write {
+		s.peers.counts.nodes[s.conn.Node].writes++
 	}
 	err := s.finishOn(b, s.attempt(b, false))
 	if transient && err == nil {
@@ -346,6 +353,7 @@ func (s *session) write(b *batch) error {
 				return err
 			}
 			s.runsHere(b, placement.WhyNotRead)
+			s.countStatements(b, placement.WhyNotRead)
 			s.peers.counts.nodes[node].writes++
 			err = s.attempt(b, begins)
 		}

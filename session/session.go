@@ -83,6 +83,7 @@ type routing struct {
 	why    placement.Why
 	reason route.Reason
 	level  placement.Level
+	alone  bool // level auto did not have to ask the leader
 	waits  bool // the follower of a read has to be asked to wait for what that needs
 
 	// Of a read: what else SHOW lsnproxy.route tells.
@@ -345,10 +346,6 @@ func (s *session) sever(lost *lostError) error {
 	if err := s.flush(); err != nil {
 		return err
 	}
-	if s.optimistic && s.status == wire.InTx && !lost.ends {
-		return nil // it goes on on the leader
-	}
-	s.optimistic = false
 	if lost.ends || held {
 		told.Severity = "FATAL"
 		return told // as directly; or its state went with the connection

@@ -90,9 +90,6 @@ func (s *session) takeRequest() bool {
 		s.short = shortcut{}
 		return false
 	}
-	if s.policy.Level == placement.LevelStrong {
-		s.short.guess.came = topology.Now()
-	}
 	s.short.stage, s.serving = placed, true
 	s.beginTraffic()
 	return true
@@ -104,19 +101,26 @@ func (s *session) placeAtOnce(r *routing) bool {
 	if s.toLeader(false) != placement.WhyNothing || !s.memory.Sound(v) {
 		return false
 	}
-	beside, known := s.knownObligation()
+	beside, known, guess := s.knownObligation()
 	if !known {
 		return false
 	}
+	if guess {
+		s.short.guess.came = topology.Now()
+	}
 	ask := s.wish(v, 0, beside)
 	d := placement.Pick(v, ask)
+	if s.gainsByTables(d) {
+		ask.Need, _ = s.lowerToTables(ask.Need, &s.short.request.class.Footprint)
+		d = placement.Pick(v, ask)
+	}
 	if d.Wait || d.Why == placement.WhyNoFollower || ask.Return || s.moves(d.Node) {
 		return false
 	}
 	if s.need = ask.Need; p.Level == placement.LevelBounded {
 		s.need = v.Nodes[d.Node].Position // what it was chosen for
 	}
-	*r = routing{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, need: s.need, view: v}
+	*r = routing{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, alone: !guess, need: s.need, view: v}
 	s.remembersReads = p.Remembers()
 	return !s.remembersReads || !s.sight.Ripe() // else a question goes behind it (foresees)
 }
@@ -144,7 +148,7 @@ func (s *session) passRequest() bool {
 		return false
 	}
 	s.claimConnection()
-	c.RanUserCode = c.RanUserCode || request.userCode
+	c.RanUserCode = c.RanUserCode || request.class.UserCode
 	s.short.stage, s.routed = sent, s.short.routing
 	if s.short.guess.came != 0 {
 		s.short.stage, s.short.guess.had = guessed, s.followerHas()

@@ -33,7 +33,7 @@ func (s *session) resumeRead(b *batch) (err error) {
 	short := s.short
 	s.short = shortcut{}
 	class := mereClass // whatever a newer catalog says
-	class.UserCode = short.request.userCode
+	class.UserCode, class.Footprint = short.request.class.UserCode, short.request.class.Footprint
 	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
 	r, t := &short.routing, &tries{count: 1}
 	switch {

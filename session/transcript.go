@@ -29,7 +29,7 @@ import (
 // transaction is what the session knows of its present transaction.
 type transaction struct {
 	status     byte        // as the client was last told: idle, in a transaction, failed
-	optimistic bool        // it is optimistic and still on a follower
+	optimistic bool        // it has not begun on any server (optimistic.go)
 	redefined  bool        // it may have changed definitions
 	dropped    bool        // or taken some away
 	localSet   bool        // it may have settings of its own
@@ -47,7 +47,25 @@ type transcript struct {
 
 	policy *placement.Policy // that the follower was chosen by
 	short  bool              // it may lack what a token stands for that was brought since
+
+	isolation isolation
+
+	// Of an optimistic transaction:
+	readOnly    bool              // it was begun READ ONLY
+	needsServer bool              // its next statement begins it on a server
+	savepoints  []string          // oldest first
+	readsPolicy *placement.Policy // see policyForReads
+	readsFrom   *placement.Policy // what readsPolicy was derived from
 }
+
+// isolation is what is known of a transaction's isolation level.
+type isolation uint8
+
+const (
+	isolationUnknown        isolation = iota
+	isolationPerStatement             // each statement takes a snapshot
+	isolationPerTransaction           // the first query takes the only one
+)
 
 // entry is one of them.
 type entry struct {
@@ -75,10 +93,21 @@ func (s *session) record(note string) {
 		*o = transcript{entries: []entry{{text: o.entries[0].text}}, policy: anyFollower}
 		return
 	}
-	if note != "" {
-		o.add(entry{text: note})
+	o.note(s, note)
+}
+
+// note records text, if any, and what the batch has done with portals.
+func (o *transcript) note(s *session, text string) {
+	if text != "" {
+		o.add(entry{text: text})
 	}
 	o.recordPortals(s)
+}
+
+// hasRoom reports whether a batch with this text can be recorded.
+func (o *transcript) hasRoom(text string) bool {
+	const entriesPerBatch = 3
+	return len(o.entries)+entriesPerBatch <= maxTranscript && !strings.Contains(text, "$")
 }
 
 func (o *transcript) add(d entry) {
@@ -128,6 +157,10 @@ func (s *session) stayOrMove(b *batch) (note string, err error) {
 		if err := s.catchUp(b); err != nil || s.onLeader {
 			return "", err
 		}
+	} else if s.policy.Level == placement.LevelAuto && s.status == wire.InTx && s.cycle.binds && readsRows(class) {
+		if err := s.keepCurrent(b); err != nil || s.onLeader {
+			return "", err
+		}
 	}
 	switch {
 	case s.status == wire.Idle:
@@ -160,10 +193,45 @@ func (s *session) asksMore(class *route.Class) bool {
 	if s.policy == o.policy && !o.short || s.status != wire.InTx || o.policy == nil { // nearly always; the server may have begun one by itself
 		return false
 	}
-	if class.Bare || class.Kind != route.Read && !class.Opens {
-		return false
+	return readsRows(class) && (o.short && s.policy.Remembers() || s.policy.Exceeds(o.policy))
+}
+
+// readsRows reports whether a statement is a query or opens a cursor.
+func readsRows(class *route.Class) bool {
+	return !class.Bare && (class.Kind == route.Read || class.Opens)
+}
+
+// keepCurrent holds each snapshot of a transaction on a follower to level auto. If the follower lacks
+// a commit, the transaction moves to the leader, or waits if it cannot move.
+func (s *session) keepCurrent(b *batch) error {
+	o := &s.transcript
+	if o.reads() > 0 || len(o.portals) > 0 {
+		if renews, err := s.renews(); err != nil || !renews {
+			return err
+		}
+		s.placeByTables(b)
+		defer s.placeByDatabase()
 	}
-	return o.short && s.policy.Remembers() || s.policy.Exceeds(o.policy)
+	isCurrent := func() (bool, error) {
+		r, err := s.place(^(1 << uint(s.conn.Node)), false)
+		return err == nil && (r.why == placement.WhyStale || !r.leader && s.proven()), err
+	}
+	if current, err := isCurrent(); current || err != nil {
+		return err
+	}
+	if moves, err := s.mayMove(); err != nil {
+		return err
+	} else if moves {
+		return s.moveToLeader(b)
+	}
+	was, patient := s.policy, *s.policy
+	patient.Waits[patient.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
+	s.policy = &patient
+	defer func() { s.policy = was }()
+	if current, err := isCurrent(); current || err != nil {
+		return err
+	}
+	return errKeepsSnapshot
 }
 
 // catchUp sees to it that the transaction shows what is asked of it: on its follower, if
@@ -201,14 +269,24 @@ func (s *session) catchUp(b *batch) error {
 	return s.moveToLeader(b)
 }
 
-// renews reports whether each statement of the transaction has a snapshot of its own.
+// renews reports whether each statement of the transaction has a snapshot of its own. The
+// transaction must have run a query, after which its level cannot change.
 func (s *session) renews() (bool, error) {
+	o := &s.transcript
+	if o.isolation != isolationUnknown {
+		return o.isolation == isolationPerStatement, nil
+	}
 	var level string
 	err := s.askBeforeBatch(func() (err error) {
 		level, err = s.askValue("SHOW transaction_isolation")
 		return err
 	})
-	return level == "read committed" || level == "read uncommitted", err
+	if takesSnapshotPerStatement(level) {
+		o.isolation = isolationPerStatement
+	} else if level != "" {
+		o.isolation = isolationPerTransaction
+	}
+	return o.isolation == isolationPerStatement, err
 }
 
 // errKeepsSnapshot refuses what a transaction cannot show any more.
@@ -306,7 +384,7 @@ func (s *session) mayMove() (bool, error) {
 		return err
 	})
 	level, moves := strings.CutSuffix(found, "0")
-	return moves && (o.reads() == 0 || level == "read committed" || level == "read uncommitted"), err
+	return moves && (o.reads() == 0 || takesSnapshotPerStatement(level)), err
 }
 
 // errOnFollower refuses what must not be left on a follower.
@@ -315,39 +393,99 @@ var errOnFollower = &wire.Error{
 	Hint: "Make this the first statement of the transaction, close its cursors, or begin it without READ ONLY.",
 }
 
-// moveToLeader leaves the follower and begins the transaction on the leader, by running
-// the transcript.
+// moveToLeader leaves the follower and begins the transaction on the leader.
 func (s *session) moveToLeader(b *batch) error {
 	s.endOnFollower()
-	s.status = wire.Idle
-	_, err := s.takeLeader(b)
-	if err == nil {
-		err = s.checkToken()
+	err := s.beginOnLeader(b)
+	if err != nil {
+		s.aborted, s.status = true, wire.Failed
 	}
-	replaced, snapshot := s.replacesPortal(), s.takesSnapshot(&b.class)
-	for i, d := range s.transcript.entries {
-		if err != nil || i > 0 && s.status != wire.InTx {
-			break
+	return err
+}
+
+// endOnFollower ends a transaction that has only read on a follower, unless the connection
+// is gone already.
+func (s *session) endOnFollower() {
+	if s.conn == nil {
+		return
+	}
+	if state, err := s.stateAfter(func() { s.askQuery("ROLLBACK") }); err != nil || state != wire.Idle {
+		s.destroy()
+	} else {
+		s.release()
+	}
+}
+
+// beginOnLeader runs the transcript on the leader. That writes nothing, so it is repeated on another
+// connection if one is lost or does not take the session's settings.
+func (s *session) beginOnLeader(b *batch) error {
+	s.status, s.remembersReads = wire.Idle, true
+	for try := 1; ; try++ {
+		_, err := s.takeLeader(b)
+		if err == nil {
+			err = s.checkToken()
 		}
+		if err == nil {
+			err = s.runTranscript(b)
+		}
+		if err == nil {
+			return nil
+		}
+		if isMisfit(err) && s.cycle.resets { // another session is to blame, and a new connection needs no reset
+			try--
+		}
+		s.dropFailedBegin()
+		if (isMisfit(err) || isLoss(err)) && !s.cancelled && try < maxMisfits {
+			continue
+		}
+		if misfit, ok := errors.AsType[*misfitError](err); ok {
+			return misfit.cause
+		}
+		if lost, ok := errors.AsType[*lostError](err); ok {
+			told := lostText(lost.cause, s.cycle.fatal)
+			if lost.ends {
+				told.Severity = "FATAL"
+			}
+			return told
+		}
+		return err
+	}
+}
+
+// dropFailedBegin closes the connection, if any, on which the transcript could not be run.
+func (s *session) dropFailedBegin() {
+	if s.conn != nil {
+		s.out.discard(s.conn)
+		s.dropUp()
+		s.destroy()
+	}
+	s.status, s.cycle.resets = wire.Idle, false
+}
+
+// runTranscript brings a new transaction on the held connection to where the client's is.
+func (s *session) runTranscript(b *batch) (err error) {
+	o := &s.transcript
+	replaced, snapshot := s.replacesPortal(), s.takesSnapshot(&b.class)
+	for _, d := range o.entries {
 		switch p := d.portal; {
-		case p != nil && p.stmt != nil && p.done && !(replaced && p.name == "" && d.text == haveRead): // a command costs no more by its portal
+		case p != nil && p.stmt != nil && p.done && !(replaced && p.name == ""): // the client may still use the portal
 			err = s.rerunEntry(d)
 		case d.text != "" && !(d.text == haveRead && snapshot):
 			s.status, err = s.stateAfter(func() { s.ask(d.text) })
 		}
+		switch {
+		case err != nil:
+			return err
+		case s.cancelled && s.status != wire.InTx:
+			return errCancelled
+		case s.status != wire.InTx:
+			return &lostError{cause: errors.New("the transaction could not be begun again")}
+		}
 	}
-	if err == nil && s.status == wire.InTx {
-		return nil
+	if o.reads() == 0 {
+		o.isolation = isolationUnknown // SET TRANSACTION may still change it
 	}
-	if s.conn != nil {
-		s.destroy()
-	}
-	s.aborted, s.status = true, wire.Failed
-	var told *wire.Error
-	if errors.As(err, &told) {
-		return told
-	}
-	return lostText(err, nil)
+	return nil
 }
 
 // rerunEntry runs on the leader what a portal of the client's has run.

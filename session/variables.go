@@ -277,7 +277,7 @@ func (s *session) routeText() string {
 		fmt.Fprintf(&b, name+": "+format+"\n", args...)
 	}
 	line("statement", "%v", r.reason)
-	line("level", "%v", r.level)
+	line("level", "%s", r.levelText())
 	if need := r.need; !need.IsZero() {
 		line("needed", "%v", v.Token(need))
 	}
@@ -290,6 +290,18 @@ func (s *session) routeText() string {
 		line("node", "%s %v %v at %v, %s", n.Address, n.Role, n.State, n.Position, lagText(n))
 	}
 	return strings.TrimSuffix(b.String(), "\n")
+}
+
+// levelText returns the level of a read, and for auto how it was met.
+func (r *routing) levelText() string {
+	switch {
+	case r.level != placement.LevelAuto || r.need.IsZero():
+		return r.level.String()
+	case r.alone:
+		return "auto, from known commits because this proxy is alone"
+	default:
+		return "auto, from a new sample of the leader"
+	}
 }
 
 // lagText says how far a node is behind.

@@ -200,7 +200,11 @@ func (g *glimpse) covered(v *topology.View) (lsn.Position, bool) {
 	}
 	n := &v.Nodes[g.node]
 	if n.Sampled >= g.at && n.Watched <= g.at && n.Role != topology.RoleUnknown {
-		return n.Position, n.Position.Timeline <= v.History.Timeline // or who leads that is not known yet
+		at := n.Position
+		if n.Role == topology.RoleLeader && !g.written && n.Commits != 0 { // a read does not see open transactions, whose WAL may stay unflushed
+			at.LSN = n.Commits
+		}
+		return at, n.Position.Timeline <= v.History.Timeline // or who leads that is not known yet
 	}
 	return LeaderAt(v, g.at)
 }

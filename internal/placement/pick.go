@@ -167,3 +167,23 @@ func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 	}
 	return true
 }
+
+// ReplaysWithin reports whether a usable follower can be expected to replay a new commit within wait.
+func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
+	for i := range v.Nodes {
+		if serves(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {
+			return true
+		}
+	}
+	return false
+}
+
+// SampledSince reports whether every usable follower was sampled at or after an instant.
+func SampledSince(v *topology.View, a Ask, since topology.Instant) bool {
+	for i := range v.Nodes {
+		if serves(v, i, &a) && v.Nodes[i].Sampled < since {
+			return false
+		}
+	}
+	return true
+}

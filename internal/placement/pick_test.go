@@ -142,7 +142,7 @@ func TestNames(t *testing.T) {
 		t.Error(l, err)
 	}
 	_, err := placement.ParseLevel("sesion")
-	if err == nil || err.Error() != "must be session, leader, strong, service, bounded or eventual" {
+	if err == nil || err.Error() != "must be session, leader, strong, service, bounded, eventual or auto" {
 		t.Error(err)
 	}
 }

@@ -163,8 +163,8 @@ type Policy struct {
 	Spent      Fallback // when that is over
 	NoFollower Fallback // when no follower is usable at all
 
-	// Optimistic lets explicit transactions begin on a follower, and go on on the
-	// leader from the first statement on that is not a read.
+	// Optimistic lets followers serve the reads of a transaction at READ COMMITTED. The
+	// transaction begins on the leader with its first statement that is not a read.
 	Optimistic bool
 
 	// Advise has everything run on the leader, and counts what would have run elsewhere.
@@ -249,4 +249,15 @@ func (p *Policy) FollowerWait() time.Duration {
 		return min(p.Wait, ShortWait)
 	}
 	return p.Budget()
+}
+
+// ForWritingTransaction returns the policy for reads that a later write may depend on: the session's
+// own reads count, and only the leader replaces a follower. The waiting time stays the same.
+func (p Policy) ForWritingTransaction() Policy {
+	wait := p.Waits[p.Level]
+	if strictness[p.Level] < strictness[LevelService] {
+		p.Level = LevelAuto
+	}
+	p.Waits[p.Level], p.Spent, p.NoFollower = wait, FallLeader, FallLeader
+	return p
 }

@@ -14,6 +14,7 @@ func TestStrictness(t *testing.T) {
 		bounded = 1 << iota
 		own
 		throughThisProxy
+		throughAnyProxy
 		told
 		committed
 	)
@@ -22,8 +23,9 @@ func TestStrictness(t *testing.T) {
 		placement.LevelBounded:  bounded,
 		placement.LevelSession:  own,
 		placement.LevelService:  own | throughThisProxy,
-		placement.LevelStrong:   own | throughThisProxy | told | bounded,
-		placement.LevelLeader:   own | throughThisProxy | told | bounded | committed,
+		placement.LevelAuto:     own | throughThisProxy | throughAnyProxy,
+		placement.LevelStrong:   own | throughThisProxy | throughAnyProxy | told | bounded,
+		placement.LevelLeader:   own | throughThisProxy | throughAnyProxy | told | bounded | committed,
 	}
 	for a := range placement.Level(placement.LevelCount) {
 		for b := range placement.Level(placement.LevelCount) {

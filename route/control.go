@@ -1,0 +1,86 @@
+package route
+
+import (
+	"bytes"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// Control describes a BEGIN, COMMIT or ROLLBACK that every server accepts, so that the proxy can
+// answer it without one.
+type Control struct {
+	Tag      string // of the CommandComplete message
+	Snapshot bool   // it asks for REPEATABLE READ or SERIALIZABLE
+}
+
+// ParseControl checks the whole grammar of a transaction command (TransactionStmt in gram.y), which
+// Classify does not. It reports false for any other text, and for AND CHAIN.
+func ParseControl(sql []byte) (Control, bool) {
+	p := controlParser{lexer: lex.Lexer{Src: sql, Conforming: true}}
+	p.token = p.lexer.Next()
+	var c Control
+	switch {
+	case p.accept("begin"):
+		c.Tag = "BEGIN"
+		p.acceptNoise()
+		return c, p.acceptModes(&c) && p.atEnd()
+	case p.accept("start", "transaction"):
+		c.Tag = "START TRANSACTION"
+		return c, p.acceptModes(&c) && p.atEnd()
+	case p.accept("commit"), p.accept("end"):
+		c.Tag = "COMMIT"
+	case p.accept("rollback"), p.accept("abort"):
+		c.Tag = "ROLLBACK"
+	default:
+		return c, false
+	}
+	p.acceptNoise()
+	p.accept("and", "no", "chain")
+	return c, p.atEnd()
+}
+
+type controlParser struct {
+	lexer lex.Lexer
+	token lex.Token
+}
+
+// accept consumes the words if all of them come next.
+func (p *controlParser) accept(words ...string) bool {
+	l, t := p.lexer, p.token
+	for _, word := range words {
+		if t.Kind != lex.TWord || int(t.To-t.From) != len(word) || !bytes.EqualFold(l.Src[t.From:t.To], []byte(word)) {
+			return false
+		}
+		t = l.Next()
+	}
+	p.lexer, p.token = l, t
+	return true
+}
+
+// acceptNoise consumes the optional word after a command.
+func (p *controlParser) acceptNoise() { _ = p.accept("work") || p.accept("transaction") }
+
+// acceptModes consumes a list of transaction modes, and reports false if it ends in a comma.
+func (p *controlParser) acceptModes(c *Control) bool {
+	for comma := false; ; {
+		switch {
+		case p.accept("isolation", "level", "repeatable", "read"), p.accept("isolation", "level", "serializable"):
+			c.Snapshot = true
+		case p.accept("isolation", "level", "read", "committed"), p.accept("isolation", "level", "read", "uncommitted"):
+		case p.accept("read", "only"), p.accept("read", "write"), p.accept("deferrable"), p.accept("not", "deferrable"):
+		default:
+			return !comma
+		}
+		if comma = p.token.Kind == lex.TComma; comma {
+			p.token = p.lexer.Next()
+		}
+	}
+}
+
+// atEnd reports whether only semicolons are left.
+func (p *controlParser) atEnd() bool {
+	for p.token.Kind == lex.TSemicolon {
+		p.token = p.lexer.Next()
+	}
+	return p.token.Kind == lex.TEnd
+}

@@ -1,0 +1,289 @@
+package session_test
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// shippedDefaults are the settings of a configuration without a reads section.
+func shippedDefaults(s *settings) {
+	s.session.Policy = placement.Policy{Level: placement.LevelAuto, Optimistic: true, Wait: time.Second, ShortWait: true}
+	s.session.WALStream = true
+}
+
+const hotAndQuiet = `CREATE TABLE hot (i int); CREATE TABLE quiet AS SELECT 7 AS i; CREATE TABLE probe (i int);
+	CREATE VIEW both_tables AS SELECT i FROM hot UNION ALL SELECT i FROM quiet;
+	CREATE FUNCTION count_hot() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot'`
+
+// readsOnFollower runs a query, and returns its first value and whether a follower served it.
+func (r *raw) readsOnFollower(sql string) (string, bool) {
+	value := r.firstRow(sql)
+	return value, strings.Contains(r.shown("node"), " follower:")
+}
+
+// expectOn checks a query's first value, and where it ran. A read may go to the leader on a busy
+// machine, so one that should run on a follower gets a few tries.
+func (r *raw) expectOn(follower bool, sql, want string) {
+	r.t.Helper()
+	for try := 1; ; try++ {
+		got, onFollower := r.readsOnFollower(sql)
+		if got == want && onFollower == follower {
+			return
+		}
+		if got != want || !follower || try == 5 {
+			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.shown("route"))
+			return
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// startBehind starts a proxy whose only follower replays no further commit. Tables are tracked by then.
+func startBehind(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
+	t.Helper()
+	c, p := startWithSchema(t, 1, hotAndQuiet, change)
+	r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=0"})
+	eventually(t, "tracking by table", func() bool {
+		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 0))
+		r.run("INSERT INTO probe VALUES (1)")
+		eventually(t, "the follower to catch up", func() bool { _, ok := r.readsOnFollower("SELECT count(*) FROM probe"); return ok })
+		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
+		r.run("INSERT INTO probe VALUES (1)")
+		time.Sleep(50 * time.Millisecond)
+		_, tracked := r.readsOnFollower("SELECT i FROM quiet")
+		return tracked || !p.options.WALStream
+	})
+	return c, p
+}
+
+func TestReadsWaitOnlyForTheirTables(t *testing.T) {
+	t.Parallel()
+	_, p := startBehind(t, shippedDefaults)
+	writer, rows := p.dialRaw(t, nil), 0
+	for _, level := range []string{"auto", "session", "service", "strong"} {
+		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=200ms -c lsnproxy.consistency=" + level})
+		writer.run("INSERT INTO hot VALUES (1)")
+		if rows++; level == "session" {
+			r.run("SET lsnproxy.token = '" + writer.shown("token") + "'")
+		}
+		for range 3 { // a repeated text takes the shortcut
+			r.expectOn(true, "SELECT i FROM quiet", "7")
+		}
+		for _, sql := range []string{"SELECT count(*) FROM hot", "SELECT count(*) - 1 FROM both_tables", "SELECT count_hot()", "SELECT count(*) FROM quiet, hot"} {
+			r.expectOn(false, sql, fmt.Sprint(rows))
+		}
+		r.expectOn(true, "SELECT i FROM quiet", "7") // it returns from the leader
+	}
+	eventual := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual"})
+	eventual.expectOn(true, "SELECT count(*) FROM hot", "0") // the control
+}
+
+// A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
+func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startBehind(t, shippedDefaults)
+	open, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
+	r.run("SET synchronous_commit = off")
+	open.run("BEGIN", "INSERT INTO quiet VALUES (8)")
+	r.run("INSERT INTO hot VALUES (1)")
+	r.expectOn(false, "SELECT count(*) FROM hot", "1")
+	r.expectOn(true, "SELECT max(i) FROM quiet", "7")
+}
+
+func TestWithoutStreamReadsAreCorrect(t *testing.T) {
+	t.Parallel()
+	_, p := startBehind(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
+	r := p.dialRaw(t, nil)
+	r.expectOn(false, "SELECT count(*) FROM hot", "1")
+	r.expectOn(false, "SELECT i FROM quiet", "7")
+}
+
+// A proxy that believes itself alone must not miss the first commit of one that has just started.
+func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
+	t.Parallel()
+	noStream := func(s *settings) {
+		shippedDefaults(s)
+		s.session.WALStream, s.watch.Interval = false, 250*time.Millisecond
+	}
+	c, p := startWithSchema(t, 1, hotAndQuiet, noStream)
+	r := p.dialRaw(t, nil)
+	eventually(t, "the lease", func() bool {
+		r.run("SELECT i FROM quiet")
+		return strings.Contains(r.shown("route"), "this proxy is alone")
+	})
+	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
+	other := startProxy(t, c, noStream)
+	other.server.SetAnnouncing(true)
+	writer := other.dialRaw(t, nil)
+	for i := range 3 {
+		writer.run("INSERT INTO hot VALUES (1)")
+		if i == 0 && !other.board.View().Announced(topology.Now()) && p.board.View().AloneUntil > topology.Now() {
+			t.Error("the commit was acknowledged while the first proxy had its lease")
+		}
+		r.expectRow("SELECT count(*) FROM hot", fmt.Sprint(i+1))
+	}
+}
+
+func TestTransactionPlacesEachRead(t *testing.T) {
+	t.Parallel()
+	c, p := startBehind(t, shippedDefaults)
+	bypass, rows := dialRaw(t, c.Leader().Addr(), nil), 0
+	r := p.dialRaw(t, nil)
+	for _, begin := range []string{"BEGIN", "BEGIN READ WRITE", "BEGIN READ ONLY", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
+		r.run(begin, "SAVEPOINT a")
+		r.expectOn(true, "SELECT i FROM quiet", "7")
+		if rows++; begin == "BEGIN READ ONLY" {
+			p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
+		} else {
+			bypass.run("INSERT INTO hot VALUES (1)")
+		}
+		r.expectOn(false, "SELECT count(*) FROM hot", fmt.Sprint(rows))
+		r.expectOn(true, "SELECT i FROM quiet", "7")
+		if begin != "BEGIN READ ONLY" {
+			r.run("INSERT INTO hot VALUES (2)")
+			r.expectOn(false, "SELECT count(*) FROM hot", fmt.Sprint(rows+1))
+			r.run("ROLLBACK TO a")
+		}
+		r.run("COMMIT")
+		bypass.expectRow("SELECT count(*) FROM hot", fmt.Sprint(rows))
+	}
+}
+
+// A read that turns out to write must be rolled back with its transaction, also if it was placed on the leader.
+func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
+	t.Parallel()
+	c, p := startBehind(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
+	bypass.run("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
+	r.run("BEGIN")
+	r.expectRow("SELECT count_hot()", "1")
+	r.run("ROLLBACK")
+	bypass.expectRow("SELECT count(*) FROM hot", "0")
+}
+
+// A READ ONLY transaction with a cursor is tied to its follower, and must still see new commits.
+func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 100*time.Millisecond))
+	writer, r := p.dialRaw(t, nil), p.dialRaw(t, nil)
+	for i, setup := range [][]string{
+		{"BEGIN READ ONLY", "DECLARE c CURSOR FOR SELECT 1"}, {"BEGIN READ ONLY", "SELECT now()"}, {"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"},
+	} {
+		eventually(t, "a transaction on the follower", func() bool {
+			r.say(query("ROLLBACK"))
+			r.run(setup...)
+			_, onFollower := r.readsOnFollower("SELECT count(*) FROM hot")
+			return onFollower
+		})
+		writer.run("INSERT INTO hot VALUES (1)")
+		r.expectRow("SELECT count(*) FROM hot", []string{"1", "2", "2"}[i])
+	}
+}
+
+func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	writer, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
+	r.run("BEGIN")
+	r.expectOn(true, "SELECT count(*) FROM hot", "0")
+	r.run("COMMIT")
+	pgtest.Must(t, c.Leader().Set(t.Context(), "default_transaction_isolation", "repeatable read"))
+	time.Sleep(200 * time.Millisecond)
+	r.run("BEGIN", "SELECT 1")
+	writer.run("INSERT INTO hot VALUES (1)")
+	r.expectOn(false, "SELECT count(*) FROM hot", "0")
+}
+
+// The proxy's own answers to transaction commands must be those of a server.
+func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
+	t.Parallel()
+	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	type messages = []pgproto3.FrontendMessage
+	extended := func(texts ...string) (all messages) {
+		for _, sql := range texts {
+			all = append(all, parse("", sql), bind("", ""), &pgproto3.Describe{ObjectType: 'P'}, execute("", 0))
+		}
+		return all
+	}
+	send := func(r *raw, batch messages) []string {
+		if q, simple := batch[0].(*pgproto3.Query); simple {
+			return r.say(query(q.String))
+		}
+		return r.batch(slices.Clip(batch)...)
+	}
+	for _, script := range []string{
+		"BEGIN|BEGIN|COMMIT|COMMIT", "BEGIN READ|BEGIN ,|COMMIT x", "begin|commit x|select 1|end", "BEGIN|SELECT 1/0|SELECT 1|COMMIT",
+		"BEGIN|SAVEPOINT a|SELECT 1/0|SAVEPOINT b|ROLLBACK TO a|SELECT 1|RELEASE a|RELEASE a|ROLLBACK",
+		"BEGIN|SAVEPOINT a|SAVEPOINT b|SAVEPOINT a|SELECT 1/0|ROLLBACK TO b|RELEASE a|ROLLBACK TO b|ABORT",
+		"BEGIN|SAVEPOINT a|INSERT INTO hot VALUES (1)|ROLLBACK TO a|SELECT count(*) FROM hot|COMMIT AND CHAIN|ROLLBACK",
+		"BEGIN|SELECT 1|SET TRANSACTION ISOLATION LEVEL SERIALIZABLE|ROLLBACK", "BEGIN|SET TRANSACTION ISOLATION LEVEL SERIALIZABLE|SHOW transaction_isolation|END",
+		"BEGIN READ ONLY|SELECT 1|SHOW transaction_read_only|INSERT INTO hot VALUES (1)|ROLLBACK", "BEGIN|SHOW transaction_read_only|SAVEPOINT left|COMMIT",
+		"START TRANSACTION READ ONLY, ISOLATION LEVEL REPEATABLE READ|SHOW transaction_isolation|COMMIT",
+		"BEGIN|" + strings.Repeat("SAVEPOINT a|SELECT 1|", 120) + "INSERT INTO hot VALUES (1)|ROLLBACK TO a|ROLLBACK",
+	} {
+		texts := strings.Split(script, "|")
+		var simple, apart []messages
+		for _, sql := range texts {
+			simple, apart = append(simple, messages{&pgproto3.Query{String: sql}}), append(apart, extended(sql))
+		}
+		together := slices.Concat([]messages{extended(texts[:2]...)}, apart[2:])
+		forms := [][]messages{simple, apart, together}
+		if texts[1] == "SAVEPOINT a" || texts[1] == "SELECT 1" { // its portal is still there
+			forms = append(forms, slices.Concat(apart[:2], []messages{{execute("", 0)}}, apart[2:]))
+		}
+		for _, batches := range forms {
+			r, server := p.dialRaw(t, nil), dialRaw(t, c.Leader().Addr(), nil)
+			for i, batch := range batches {
+				isStatus := func(line string) bool { return strings.HasPrefix(line, "ParameterStatus") }
+				if got, want := slices.DeleteFunc(send(r, batch), isStatus), send(server, batch); !slices.Equal(got, want) {
+					t.Errorf("%.80s, batch %d: %q, from a server %q", script, i, got, want)
+					break
+				}
+			}
+			r.say(query("ROLLBACK"))
+		}
+	}
+}
+
+func TestBeginSentWithItsFirstQuery(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, hotAndQuiet, nil)
+	for begin, optimistic := range map[string]string{"BEGIN": "on", "BEGIN READ ONLY": "off", "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY": "on"} {
+		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.optimistic=" + optimistic})
+		r.expect(flight(parse("b", begin), bind("", "b"), execute("", 1), parse("", "SELECT i FROM quiet"), bind("", ""), execute("", 0), sync),
+			"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 7", "CommandComplete SELECT 1", "ReadyForQuery T")
+		if node := r.shown("node"); !strings.Contains(node, " follower:") {
+			t.Errorf("%s: %s", begin, node)
+		}
+	}
+}
+
+func TestReadsAreCountedAsStatements(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	total := func() (sum uint64) {
+		for _, n := range p.server.Stat().Reads {
+			sum += n
+		}
+		return sum
+	}
+	r, before := p.dialRaw(t, nil), total()
+	r.batch(parse("q", "SELECT i FROM quiet"))
+	r.batch(bind("", "q"), execute("", 0), bind("", "q"), execute("", 0))
+	r.run("", "-- ping", "SHOW lsnproxy.node", "BEGIN", "SELECT 1", "INSERT INTO hot VALUES (1)", "SELECT 2", "COMMIT")
+	if got := total() - before; got != 4 {
+		t.Errorf("%d reads were counted, want 4", got)
+	}
+}
