@@ -24,7 +24,7 @@ type row struct{ ours, theirs string }
 // package or a module that is not named here is refused.
 var table = map[string]row{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers internal/walstream", "cobra viper yaml prometheus systemd"},
+	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers internal/freshness internal/walstream", "cobra viper yaml prometheus systemd"},
 	"admin":                {"", "prometheus"},
 	"session":              {"internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/servers", "pgx"},

@@ -38,6 +38,7 @@ func numbered() Snapshot {
 			},
 			Fallbacks: []Fallbacks{{To: "stale", Reason: "no usable follower"}},
 			Replays:   map[string]uint64{"25006": 701, "40001": 702},
+			NotReads:  map[string]uint64{"writes": 707},
 			Waits:     histogramOf(2),
 			Pins:      map[string]uint64{"listen": 703, "temporary object": 704},
 		},
@@ -45,7 +46,8 @@ func numbered() Snapshot {
 			{Address: "10.0.0.1:5432", Role: "leader", State: "usable", Leader: true, AgeKnown: true},
 			{Address: "10.0.0.2:5432", Role: "follower", State: "usable", Follows: true, LagKnown: true, AgeKnown: true},
 		},
-		Watch: Watch{Replicas: []Replica{{Application: "15/main", Address: "10.0.0.2"}, {Application: "15/main", Address: "10.0.0.3"}}},
+		Stream: Stream{States: map[string]bool{"streaming": true, "off": false}, Commits: map[string]uint64{"tables": 705, "database": 706}},
+		Watch:  Watch{Replicas: []Replica{{Application: "15/main", Address: "10.0.0.2"}, {Application: "15/main", Address: "10.0.0.3"}}},
 		Pools: []Pool{
 			{Node: "10.0.0.1:5432", Database: "shop", User: "app"},
 			{Node: "10.0.0.2:5432", Database: "shop\xff", User: `a"b\c` + "\n"},

@@ -14,6 +14,7 @@ func TestViews(t *testing.T) {
 	full := alone
 	full.Status = func() Status {
 		return Status{
+			Reads:   &ReadsStatus{Consistency: "auto"},
 			Version: "v1", Nodes: []NodeStatus{{Address: "10.0.0.1:5432", Position: "0/1"}}, Failover: &FailoverState{Phase: "steady", Concerns: []Concern{{Node: "n2:1"}}},
 			Cluster: &Cluster{Self: "p1", Members: []Member{{ID: "p1"}}, Failovers: []Failover{{Epoch: 3}}},
 		}

@@ -141,12 +141,13 @@ var chapters = []struct {
 	{"Clients and their statements", sessionMetrics},
 	{"Databases", databaseMetrics},
 	{"Servers and who leads", nodeMetrics},
+	{"Freshness of tables", streamMetrics},
 	{"Server connections", poolMetrics},
 	{"Dry run", adviceMetrics},
 	{"Event loops", loopMetrics},
 }
 
-var families = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, poolMetrics, loopMetrics, adviceMetrics)
+var families = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
 	gauge("clients", "Clients connected.", nil, one(func(s *Snapshot) int64 { return s.Sessions.Connected })),
@@ -161,7 +162,7 @@ var sessionMetrics = []metric{
 		one(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
 	counter("replication_connections_total", "Replication connections that have begun.", nil,
 		one(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
-	counter("reads_total", "Statements served by a node as reads, by their level of consistency and why they ran there.",
+	counter("reads_total", "Read statements executed on a node, also inside transactions, by their level of consistency and why they ran there.",
 		[]string{"node", "role", "level", "reason"}, func(s *Snapshot, out emit) {
 			for _, r := range s.Sessions.Reads {
 				out(float64(r.Count), r.Node, r.Role, r.Level, r.Reason)
@@ -169,6 +170,12 @@ var sessionMetrics = []metric{
 		}),
 	counter("writes_total", "Statements sent to the leader because they may write.", byRole,
 		perNode(func(n *Node, out emit) { out(float64(n.Writes), n.Address, n.Role) })),
+	counter("leader_statements_total", "Statements that ran on the leader because they are not provably reads, by reason.", []string{"reason"},
+		func(s *Snapshot, out emit) {
+			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.NotReads)) {
+				out(float64(s.Sessions.NotReads[reason]), reason)
+			}
+		}),
 	counter("read_fallbacks_total", "Reads that no follower would do for, by what became of them and why.", []string{"to", "reason"},
 		func(s *Snapshot, out emit) {
 			for _, f := range s.Sessions.Fallbacks {

@@ -8,6 +8,7 @@ type Snapshot struct {
 	Sessions Sessions
 	Nodes    []Node
 	Watch    Watch
+	Stream   Stream
 	Changes  Changes
 	Lease    *WriteLease // nil: this proxy needs none
 	Pools    []Pool
@@ -27,6 +28,7 @@ type Sessions struct {
 	Clients, Replications      uint64 // clients ever; replication connections that began
 	Reads                      []Reads
 	Fallbacks                  []Fallbacks
+	NotReads                   map[string]uint64 // statements that ran on the leader because they are not provably reads, by reason
 	Replays                    map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
 	Shortcuts                  uint64            // reads that had nothing special about them, and so cost least
 	Retries                    uint64            // statements run again because the connection was lost before anything was answered

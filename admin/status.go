@@ -16,6 +16,7 @@ type Status struct {
 	Cluster  *Cluster       `json:"cluster,omitempty"` // nil: one proxy alone, which takes part in no election
 	Nodes    []NodeStatus   `json:"nodes"`
 	Failover *FailoverState `json:"failover,omitempty"` // nil: nobody need say who leads
+	Reads    *ReadsStatus   `json:"reads,omitempty"`    // nil from a proxy of an earlier release
 
 	// Why nothing can be written through this proxy at the moment; "": something can.
 	ReadOnly string `json:"read_only,omitempty"`

@@ -93,6 +93,11 @@ var views = []view{
 	},
 	{"concerns", "what is amiss with the servers while there is a leader, and what to do about it", []string{"node", "why", "remedy"}, concernRows},
 	{
+		"freshness", "whether the leader's WAL is streamed, and whether reads at level auto ask the leader",
+		[]string{"consistency", "alone", "other_proxies", "wal_stream", "position", "lag_bytes", "databases", "why", "remedy"},
+		freshnessRows,
+	},
+	{
 		"advice", "what a dry run (reads.advise) has found: by kind of statement, how many would have run on followers, and how many would have been stale there without this proxy",
 		[]string{"database", "statement", "count", "followers", "waited", "wait_mean", "late", "stale"},
 		adviceRows,

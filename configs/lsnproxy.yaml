@@ -169,6 +169,8 @@ monitor:
   # Pause between two looks at a server while nobody waits for anything; it is
   # shortened to a quarter of reads.max_lag. While a read waits for a server, that is
   # asked as soon as it can be expected to have got there, whatever this says.
+  # Above 400ms the proxy cannot prove that it is the only one, so level auto asks the
+  # leader before each read.
   #interval: 250ms
   # How long connecting and each answer may take. A server that takes longer is taken
   # for down, so this bounds how soon a hanging one is noticed.
@@ -178,6 +180,12 @@ monitor:
   # leader. Proxies that take part in elections know who leads from those. Remove the
   # file when the servers are restored to an older timeline on purpose.
   #memory: ""
+  # Stream the leader's WAL to learn which tables each commit changes, so that a read
+  # waits only for commits on its own tables. It needs the REPLICATION attribute, a
+  # replication line in pg_hba.conf and one WAL sender, and receives as much as a follower
+  # does. Without it reads are just as correct, but fewer run on followers. `lsnproxy
+  # check` and `lsnproxy status` say whether it works (docs/followers.md).
+  #wal_stream: true
 
 # Settings of users. Nobody needs to be listed, unless auth.listed_users_only is set. A password,
 # or a file that holds it, is for users whom the proxy cannot log in to the servers by what
@@ -273,6 +281,7 @@ reads:
   # (docs/consistency.md):
   #   leader    nothing: it runs on the leader
   #   strong    nothing that anybody was told of before the read arrived
+  #   auto      nothing that anybody was told of through any lsnproxy
   #   service   nothing that anybody was told of through this proxy
   #   session   nothing that its own session has written or read
   #   bounded   what is newer than reads.staleness
@@ -284,11 +293,13 @@ reads:
   #staleness_bytes: 0
   # How long a read waits for a follower that will do. Followers usually need about a
   # millisecond. 0: do not wait. A read does not wait either if every follower is
-  # known to be further behind than this.
-  #wait: 50ms
+  # known to be further behind than this. auto: at level auto a read waits at most
+  # 3ms and then runs on the leader; at the other levels it waits 50ms.
+  #wait: auto
   # What levels have in its place; what is set for a session counts at every level.
   #   level_wait:
   #     strong: 200ms
+  #     auto: 20ms
   #     service: 100ms
   #     session: 100ms
   #     bounded: 0

@@ -350,7 +350,8 @@ const (
  follower AND pg_last_wal_receive_lsn() IS NULL, (EXTRACT(EPOCH FROM clock_timestamp()) * 1000000)::bigint,
  COALESCE((SELECT json_agg(json_build_object('PID', pid, 'Name', application_name, 'Host', COALESCE(host(client_addr), ''),
   'Flushed', COALESCE(flush_lsn - '0/0', 0),
-  'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication WHERE state IS DISTINCT FROM 'backup'), '[]')::text
+  'Replayed', COALESCE(replay_lsn - '0/0', 0),  'Sync', COALESCE(sync_state IN ('sync', 'quorum'), false))) FROM pg_stat_replication
+  WHERE state IS DISTINCT FROM 'backup' AND (application_name <> '` + servers.StreamName + `' OR flush_lsn IS NOT NULL)), '[]')::text
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 

@@ -15,13 +15,13 @@ import (
 // opened from then on; or after a restart. A test holds that no key is missing.
 var counts = whenOf(map[string]string{
 	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
-		monitor.interval monitor.timeout
+		monitor.interval monitor.timeout monitor.wal_stream
 		users[].name users[].max_connections users[].max_clients
 		databases[].name databases[].max_connections databases[].max_clients databases[].read_only
 		pool.mode pool.size pool.min pool.reserve pool.reserve_wait pool.wait pool.idle pool.lifetime pool.connect
 		pool.max_database_connections pool.max_user_connections
 		reads.consistency reads.staleness reads.staleness_bytes reads.wait reads.fallback reads.no_follower reads.delivery reads.lost_write reads.optimistic reads.advise
-		reads.level_wait.strong reads.level_wait.service reads.level_wait.session reads.level_wait.bounded reads.level_wait.eventual
+		reads.level_wait.auto reads.level_wait.strong reads.level_wait.service reads.level_wait.session reads.level_wait.bounded reads.level_wait.eventual
 		reads.max_lag reads.max_lag_bytes reads.prefer reads.weights[].node reads.weights[].weight reads.slow_start reads.return_after reads.silence
 		failover.patroni[].node failover.patroni[].url
 		replication.max_connections console.users console.watchers

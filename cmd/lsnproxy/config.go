@@ -64,6 +64,7 @@ type monitorConfig struct {
 	Interval     time.Duration `mapstructure:"interval"`
 	Timeout      time.Duration `mapstructure:"timeout"`
 	Memory       string        `mapstructure:"memory"` // a file; "": none
+	WALStream    bool          `mapstructure:"wal_stream"`
 }
 
 type userConfig struct {
@@ -162,10 +163,10 @@ func defaults() config {
 		HTTP:   defaultHost + ":9432", UnixSocket: unixSocketConfig{Mode: 0o777},
 		Auth: authDefaults(), TLS: tlsConfig{Mode: "auto"}, Servers: serversConfig{TLS: "prefer"},
 		DNS:     dnsConfig{Refresh: 15 * time.Second},
-		Monitor: monitorConfig{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second},
+		Monitor: monitorConfig{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
 		Pool:    poolConfig{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
 		Reads: readsConfig{
-			Staleness: time.Second, Wait: 50 * time.Millisecond,
+			Staleness: time.Second, Wait: autoWait,
 			MaxLag: 10 * time.Second, MaxLagBytes: 16 << 20, Prefer: "weight", SlowStart: 30 * time.Second, ReturnAfter: 10 * time.Second, Silence: 10 * time.Second,
 		},
 		Replication: replicationConfig{MaxConnections: 10},

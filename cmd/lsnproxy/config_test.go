@@ -114,7 +114,7 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 	reads := func(change func(*route.Policy)) *route.Policy {
 		r := defaults()
 		p := r.Reads.policy()
-		p.Wait, p.MaxAge = 0, time.Minute // as below
+		p.Wait, p.ShortWait, p.MaxAge = 0, false, time.Minute // as below
 		change(&p)
 		return &p
 	}
@@ -178,13 +178,13 @@ users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {n
 		"databases[1].name":                "d is there twice",
 		"databases[2].name":                "must not be empty",
 		"databases[2].pool.size":           "must be at least 1, not 0",
-		"databases[0].reads.consistency":   "must be session, leader, strong, service, bounded or eventual",
+		"databases[0].reads.consistency":   "must be session, leader, strong, service, bounded, eventual or auto",
 		"databases[0].reads.wait":          "must not be negative: -1s",
 		"databases[2].reads.consistency":   "bounded needs a bound: staleness or staleness_bytes",
 		"users[0].reads":                   "in database d the level is bounded, and there is no bound",
 		"users[1].reads.lost_write":        "must be error or notice",
 		"users[1].reads.level_wait.strong": "must not be negative: -1s",
-		"users[1].reads.level_wait.leader": "unknown key; did you mean users[1].reads.level_wait.bounded?",
+		"users[1].reads.level_wait.leader": "unknown key; did you mean users[1].reads.level_wait.auto?",
 		"users[1].reads.max_lag":           "unknown key; did you mean reads.max_lag?",
 		"users[0].max_conections":          "unknown key; did you mean users[0].max_connections?",
 		"users[0].pool.size":               "30 connections are to be kept open, but at most 3 may be",
@@ -226,7 +226,7 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 			"tcp.keepalive=false", "tcp.keepidle=1s", "tcp.keepintvl=2s", "tcp.keepcnt=3", "tcp.user_timeout=4s", "leader_wait=3s", "login_timeout=4s", "max_clients=5",
 			"max_prepared_statements=6", "replication.max_connections=9", "engine.loops=7", "engine.kernel=io_uring", "log.level=debug", "log.format=json", "log.connections=true", "log.disconnections=true", "log.pooler_errors=false", "log.stats=true",
 			"application_name_add_host=true", "shutdown_grace=8s",
-			"test.ignore_positions=true",
+			"test.ignore_positions=true", "monitor.wal_stream=false",
 			"cluster.id=p1", "cluster.bind=127.0.0.1:7", "cluster.advertise=h:8", "cluster.key_file=" + key, "cluster.label=x",
 			"cluster.data=d", "cluster.expect=3", "cluster.heartbeat=1ms", "cluster.election=5ms", "cluster.lease=18ms",
 			"failover.mode=promote", "failover.timeout=4s", "failover.durability=sync", "failover.max_lost_bytes=2MB",
@@ -380,7 +380,7 @@ func TestReach(t *testing.T) {
 		{[]string{"127.0.0.1:5432", "127.0.0.1:5433"}, "promote", false},
 		{[]string{"10.0.0.1:5432", "10.0.0.2:5432"}, "promote", false},
 	} {
-		args := []string{"check", "--set", "failover.mode=" + c.mode}
+		args := []string{"check", "--offline", "--set", "failover.mode=" + c.mode}
 		for _, n := range c.nodes {
 			args = append(args, "--node", n)
 		}

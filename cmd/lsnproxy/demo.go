@@ -21,6 +21,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/route"
 )
@@ -224,7 +225,8 @@ func (d *demo) attend(status func(context.Context) (admin.Status, error), log *s
 func (d *demo) awaitFollowers(ctx context.Context) error {
 	for {
 		v := d.proxy.board.View()
-		if v.Leader >= 0 && usableFollowers(v) == d.followers {
+		// A stream that starts later would invalidate the catalog that awaitReads waits for.
+		if v.Leader >= 0 && usableFollowers(v) == d.followers && d.proxy.server.StreamStat().State != walstream.Connecting {
 			return nil
 		}
 		select {

@@ -33,7 +33,7 @@ func (p *proxy) snapshot() admin.Snapshot {
 			Nudges: watch.Nudges, NudgeFailures: watch.NudgeFailures,
 		},
 	}
-	s.MaxClients = sessions.MostClients
+	s.MaxClients, s.Stream = sessions.MostClients, p.streamFigures()
 	for i := range sessions.Databases {
 		t := &sessions.Databases[i]
 		s.Databases = append(s.Databases, admin.Database{

@@ -17,6 +17,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -201,6 +202,9 @@ func (f *fleet) ready(ctx context.Context, followers int) error {
 		}
 		if s.Cluster == nil || s.Cluster.Lease.Seconds == 0 || usable < followers {
 			return fmt.Errorf("%s: %d of %d followers usable, %+v", m.id, usable, followers, s.Cluster)
+		}
+		if s.Reads != nil && s.Reads.Stream.State == string(walstream.Connecting) {
+			return fmt.Errorf("%s: the WAL stream is not connected: %s", m.id, s.Reads.Stream.Why)
 		}
 	}
 	return nil

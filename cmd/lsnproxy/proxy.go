@@ -325,6 +325,7 @@ func sessionOptions(c config, files authFiles, log *slog.Logger) session.Options
 		LoginTimeout: c.LoginTimeout, Policy: c.Reads.policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
 		Clients: c.MaxClients, Replications: c.Replication.MaxConnections, Statements: c.MaxPreparedStatements,
 		PolicyOf:        c.policyOf,
+		WALStream:       c.Monitor.WALStream,
 		IgnorePositions: c.Test.IgnorePositions,
 		NameHosts:       c.ApplicationNameAddHost,
 		Logging:         session.Logging{Connections: c.Log.Connections, Disconnections: c.Log.Disconnections, Errors: c.Log.PoolerErrors, Stats: c.Log.Stats},

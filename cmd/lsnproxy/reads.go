@@ -3,7 +3,9 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -14,7 +16,7 @@ type readsConfig struct {
 	Consistency    route.Level     `mapstructure:"consistency"`
 	Staleness      time.Duration   `mapstructure:"staleness"`       // 0: no bound
 	StalenessBytes size            `mapstructure:"staleness_bytes"` // 0: no bound
-	Wait           time.Duration   `mapstructure:"wait"`
+	Wait           readWait        `mapstructure:"wait"`
 	LevelWait      levelWait       `mapstructure:"level_wait"`
 	Fallback       route.Fallback  `mapstructure:"fallback"`
 	NoFollower     route.Fallback  `mapstructure:"no_follower"`
@@ -32,6 +34,40 @@ type readsConfig struct {
 	Silence     time.Duration  `mapstructure:"silence"`      // 0: no limit
 }
 
+// readWait is the value of reads.wait: a time, or autoWait.
+type readWait time.Duration
+
+// autoWait lets reads at level auto wait only a few milliseconds, and others for defaultWait.
+const (
+	autoWait    readWait = math.MinInt64
+	defaultWait          = 50 * time.Millisecond
+)
+
+// UnmarshalText reads "auto" or a time.
+func (w *readWait) UnmarshalText(text []byte) error {
+	if strings.EqualFold(string(text), "auto") {
+		*w = autoWait
+		return nil
+	}
+	d, err := interval(string(text))
+	*w = readWait(d)
+	return err
+}
+
+func (w readWait) String() string {
+	if w == autoWait {
+		return "auto"
+	}
+	return time.Duration(w).String()
+}
+
+func (w readWait) budget() time.Duration {
+	if w == autoWait {
+		return defaultWait
+	}
+	return time.Duration(w)
+}
+
 type weightConfig struct {
 	Node   string `mapstructure:"node"`
 	Weight int    `mapstructure:"weight"`
@@ -40,6 +76,7 @@ type weightConfig struct {
 // levelWait is what levels have in the place of wait.
 type levelWait struct {
 	Strong   *time.Duration `mapstructure:"strong"`
+	Auto     *time.Duration `mapstructure:"auto"`
 	Service  *time.Duration `mapstructure:"service"`
 	Session  *time.Duration `mapstructure:"session"`
 	Bounded  *time.Duration `mapstructure:"bounded"`
@@ -50,14 +87,14 @@ type levelWait struct {
 func (o levelWait) over(w levelWait) levelWait {
 	return levelWait{
 		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
-		Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
+		Auto: cmp.Or(o.Auto, w.Auto), Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
 	}
 }
 
 func (w *levelWait) all() [route.LevelCount]*time.Duration {
 	return [route.LevelCount]*time.Duration{
 		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
-		route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
+		route.LevelAuto: w.Auto, route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
 	}
 }
 
@@ -71,7 +108,7 @@ func (r *readsConfig) policy() route.Policy {
 	}
 	return route.Policy{
 		Level: r.Consistency, MaxAge: r.Staleness, MaxBytes: uint64(r.StalenessBytes),
-		Wait: r.Wait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
+		Wait: r.Wait.budget(), ShortWait: r.Wait == autoWait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
 		Delivery: r.Delivery, Lost: r.LostWrite, Optimistic: r.Optimistic, Advise: r.Advise,
 	}
 }
@@ -82,7 +119,7 @@ type readsOverride struct {
 	Consistency    *route.Level     `mapstructure:"consistency"`
 	Staleness      *time.Duration   `mapstructure:"staleness"`
 	StalenessBytes *size            `mapstructure:"staleness_bytes"`
-	Wait           *time.Duration   `mapstructure:"wait"`
+	Wait           *readWait        `mapstructure:"wait"`
 	LevelWait      levelWait        `mapstructure:"level_wait"`
 	Fallback       *route.Fallback  `mapstructure:"fallback"`
 	NoFollower     *route.Fallback  `mapstructure:"no_follower"`
@@ -179,7 +216,9 @@ func (c *config) checkReads(found *problems) {
 // check finds what makes no sense of the values that stand in one section, over r.
 func (o readsOverride) check(at string, r readsConfig, found *problems) {
 	notNegative(found, at+".staleness", o.Staleness)
-	notNegative(found, at+".wait", o.Wait)
+	if o.Wait != nil {
+		notNegative(found, at+".wait", new(o.Wait.budget()))
+	}
 	for level, wait := range o.LevelWait.all() {
 		notNegative(found, at+".level_wait."+route.Level(level).String(), wait)
 	}

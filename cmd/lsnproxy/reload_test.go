@@ -141,7 +141,7 @@ func TestReload(t *testing.T) {
 	write("pool: {size: 0}\nreads: {wait: 1s}\n")
 	want("a wrong file", 409, "pool.size: must be at least 1, not 0")
 	inForce("pool.size", "5")
-	inForce("reads.wait", "50ms")
+	inForce("reads.wait", "auto")
 	write("pool: {size")
 	want("no YAML", 409, "yaml")
 	inForce("pool.size", "5")

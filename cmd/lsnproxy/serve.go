@@ -143,11 +143,16 @@ func (p *proxy) announce(c config) {
 
 func checkCommand() *cobra.Command {
 	var s source
-	user := ""
+	user, offline := "", false
 	cmd := &cobra.Command{
 		Use:   "check FILE [--user NAME]",
 		Short: "Check a configuration and say everything that is wrong with it",
-		Args:  s.fileArgument,
+		Long: `Check a configuration and say everything that is wrong with it.
+
+Without --user it also asks the servers whether the proxy may stream their WAL, and says what to grant if
+not. That takes at most monitor.timeout and does not change the exit status. If no server
+can be reached, it says nothing about the stream.`,
+		Args: s.fileArgument,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := load(s)
 			if err != nil {
@@ -166,15 +171,20 @@ func checkCommand() *cobra.Command {
 			for _, r := range c.recommendations() {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note:", r)
 			}
-			if user == "" {
-				return nil
-			}
 			clearPG()
-			return c.explainUser(cmd.OutOrStdout(), user)
+			if user != "" {
+				return c.explainUser(cmd.OutOrStdout(), user)
+			}
+			if !offline {
+				c.checkStream(cmd.OutOrStdout())
+			}
+			return nil
 		},
 	}
 	s.serverFlags(cmd)
 	cmd.Flags().StringVar(&user, "user", "", "ask the servers how the user `NAME` can log in through the proxy, and what is missing for it")
+	cmd.Flags().BoolVar(&offline, "offline", false, "check only the configuration, without connecting to the servers")
+	cmd.MarkFlagsMutuallyExclusive("offline", "user")
 	return cmd
 }
 

@@ -29,10 +29,17 @@ func printStatus(to io.Writer, s *admin.Status) error {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\n", n.Address, role, n.State, n.Timeline, n.Position, n.Lag, n.Detail)
 	}
-	if err := w.Flush(); err != nil || s.Failover == nil {
+	if err := w.Flush(); err != nil {
 		return err
 	}
-	_, err := io.WriteString(to, failoverText(s.Failover))
+	text := ""
+	if s.Reads != nil {
+		text = readsText(s.Reads)
+	}
+	if s.Failover != nil {
+		text += failoverText(s.Failover)
+	}
+	_, err := io.WriteString(to, text)
 	return err
 }
 

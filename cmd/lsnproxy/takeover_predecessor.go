@@ -122,12 +122,23 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	return nil
 }
 
+// awaitAnnouncement waits until other proxies must have seen this one on the leader. Until then it would have to
+// delay the acknowledgement of each commit, while the old process can serve the clients without delay.
+func awaitAnnouncement(board *topology.Board) {
+	for end := time.Now().Add(2 * topology.Lease); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+		if v := board.View(); v.Leader == topology.NoLeader || v.Announced(topology.Now()) {
+			return
+		}
+	}
+}
+
 // succeed has this process do all that the old one does, and take its clients until that has ended.
 func (p *proxy) succeed(c config) error {
 	b := p.before
 	if err := b.awaitLeader(p.board); err != nil {
 		return err
 	}
+	awaitAnnouncement(p.board)
 	context.AfterFunc(p.ctx, func() { _ = b.link.Close() })
 	p.working.Go(func() { p.receiveClients(b) })
 	p.working.Go(b.speak) // until that ends

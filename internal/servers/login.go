@@ -16,6 +16,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
+// StreamName is the application_name of a proxy's stream of the leader's WAL. It is a WAL sender, but no standby.
+const StreamName = "lsnproxy-stream"
+
 // Login is whom to log in as, and how.
 type Login struct {
 	User, Database string

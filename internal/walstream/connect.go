@@ -45,31 +45,24 @@ func (c *connection) close() {
 func (s *Stream) connect(ctx context.Context, target leader) (*connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	line, err := s.openLine(ctx, target)
+	line, err := s.openLeader(ctx, target)
 	if err != nil {
 		return nil, err
 	}
 	defer line.Close()
-	if err := s.checkSenders(ctx, line, 0); err != nil {
+	if err := checkSenders(ctx, line, 0, s.followers()); err != nil {
 		return nil, err
 	}
-	login, verify := s.o.Login(), s.o.Watch.Verifier(target.node)
-	conn, err := servers.Open(ctx, s.o.Board.View().Nodes[target.node].Address, &servers.Login{
-		User: login.User, Password: login.Password, Secret: login.Secret, TLS: login.TLS,
-		Parameters: map[string]string{
-			"replication": "true", "application_name": ApplicationName,
-			// A short timeout bounds how long a frozen or unreachable proxy can delay a shutdown of the leader.
-			"wal_sender_timeout": strconv.FormatInt(s.limits.senderTimeout.Milliseconds(), 10),
-		},
-	})
+	verify := s.o.Watch.Verifier(target.node)
+	c, err := openReplication(ctx, s.o.Board.View().Nodes[target.node].Address, s.o.Login(), s.limits.senderTimeout)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", errReplicationLogin, err)
+		return nil, err
 	}
-	c := &connection{Conn: conn, timeline: target.timeline}
+	c.timeline = target.timeline
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
 	if err = c.verify(verify); err == nil {
-		err = s.checkSenders(ctx, line, c.PID) // other proxies may have connected at the same time
+		err = checkSenders(ctx, line, c.PID, s.followers()) // other proxies may have connected at the same time
 	}
 	if err == nil {
 		c.config, err = queryStart(ctx, line)
@@ -79,6 +72,22 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 		return nil, err
 	}
 	return c, nil
+}
+
+// openReplication opens a physical replication connection. A short senderTimeout bounds how long a frozen or
+// unreachable proxy can delay a shutdown of the leader.
+func openReplication(ctx context.Context, address string, login backend.Login, senderTimeout time.Duration) (*connection, error) {
+	conn, err := servers.Open(ctx, address, &servers.Login{
+		User: login.User, Password: login.Password, Secret: login.Secret, TLS: login.TLS,
+		Parameters: map[string]string{
+			"replication": "true", "application_name": servers.StreamName,
+			"wal_sender_timeout": strconv.FormatInt(senderTimeout.Milliseconds(), 10),
+		},
+	})
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errReplicationLogin, err)
+	}
+	return &connection{Conn: conn}, nil
 }
 
 func (c *connection) verify(check func(servers.Identity) error) error {
@@ -93,16 +102,20 @@ func (c *connection) verify(check func(servers.Identity) error) error {
 	return check(identity)
 }
 
-// openLine opens an ordinary connection to the leader.
-func (s *Stream) openLine(ctx context.Context, target leader) (*backend.Line, error) {
+// openLeader opens an ordinary connection to the leader, and verifies its identity.
+func (s *Stream) openLeader(ctx context.Context, target leader) (*backend.Line, error) {
 	login := s.o.Login()
 	login.Verify = s.o.Watch.Verifier(target.node)
+	return openLine(ctx, s.o.Board.View().Nodes[target.node].Address, login)
+}
+
+func openLine(ctx context.Context, address string, login backend.Login) (*backend.Line, error) {
 	login.Params = []wire.Param{
 		{Name: "application_name", Value: "lsnproxy"},
 		{Name: "search_path", Value: "pg_catalog,pg_temp"},
 		{Name: "default_transaction_isolation", Value: "read committed"},
 	}
-	return backend.Open(ctx, s.o.Board.View().Nodes[target.node].Address, login)
+	return backend.Open(ctx, address, login)
 }
 
 // queryNumbers runs a query that returns one row of count unsigned integers.
@@ -147,14 +160,14 @@ func (e *senderShortage) Error() string {
 // sendersQuery counts the WAL senders of streams, other WAL senders, and those with a process ID. If there are too
 // many streams, those with the highest IDs give way, so a stream counts only the streams up to its own ID.
 const sendersQuery = `SELECT current_setting('max_wal_senders'),
- count(*) FILTER (WHERE application_name = '` + ApplicationName + `' AND (pid <= %[1]d OR %[1]d = 0)),
- count(*) FILTER (WHERE application_name <> '` + ApplicationName + `'),
- count(*) FILTER (WHERE application_name = '` + ApplicationName + `' AND pid = %[1]d),
+ count(*) FILTER (WHERE application_name = '` + servers.StreamName + `' AND (pid <= %[1]d OR %[1]d = 0)),
+ count(*) FILTER (WHERE application_name <> '` + servers.StreamName + `'),
+ count(*) FILTER (WHERE application_name = '` + servers.StreamName + `' AND pid = %[1]d),
  (SELECT (rolreplication OR rolsuper)::int FROM pg_roles WHERE rolname = session_user)
 FROM pg_stat_replication`
 
 // checkSenders returns an error unless the leader has a WAL sender to spare. pid is the stream's own, or 0.
-func (s *Stream) checkSenders(ctx context.Context, line *backend.Line, pid uint32) error {
+func checkSenders(ctx context.Context, line *backend.Line, pid uint32, followers int) error {
 	row, err := queryNumbers(ctx, line, fmt.Sprintf(sendersQuery, pid), 5)
 	if err != nil {
 		return err
@@ -168,12 +181,14 @@ func (s *Stream) checkSenders(ctx context.Context, line *backend.Line, pid uint3
 	case !found:
 		return servers.ErrWrongServer
 	}
-	followers := uint64(s.o.Board.View().Servers() - 1) // one that is disconnected will need its sender again
-	if needed := streams + max(others, followers) + reservedSenders; needed > limit {
+	// A follower that is disconnected will need its sender again.
+	if needed := streams + max(others, uint64(followers)) + reservedSenders; needed > limit {
 		return &senderShortage{limit, needed}
 	}
 	return nil
 }
+
+func (s *Stream) followers() int { return s.o.Board.View().Servers() - 1 }
 
 // watchSenders repeats checkSenders until ctx ends, or until the stream must give up its WAL sender.
 func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) error {
@@ -184,9 +199,9 @@ func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) er
 		case <-time.After(s.limits.senderCheck):
 		}
 		limited, cancel := context.WithTimeout(ctx, connectTimeout)
-		line, err := s.openLine(limited, target)
+		line, err := s.openLeader(limited, target)
 		if err == nil {
-			err = s.checkSenders(limited, line, pid)
+			err = checkSenders(limited, line, pid, s.followers())
 			line.Close()
 		}
 		cancel()

@@ -13,7 +13,7 @@ import (
 // depends on the stream, the socket is read in batches.
 const (
 	batchPause   = 20 * time.Millisecond
-	batchBytes   = 64 << 10    // with this much since the last pause, the next one is skipped
+	batchBytes   = 64 << 10               // with this much since the last pause, the next one is skipped
 	readerWindow = 500 * time.Millisecond // WAL is decoded at once for one to two of these after a read
 
 	// blockedRead is the duration from which a read of the socket is assumed to have found it empty.

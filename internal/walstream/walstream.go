@@ -21,9 +21,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// ApplicationName is the stream's application_name on the leader.
-const ApplicationName = "lsnproxy-stream"
-
 // Options configure a Stream.
 type Options struct {
 	Board *topology.Board
@@ -62,6 +59,8 @@ type limits struct {
 	senderCheck   time.Duration // between checks that enough WAL senders are free
 }
 
+var defaultLimits = limits{senderTimeout: 4 * time.Second, maxBehind: 256 << 20, senderCheck: time.Minute}
+
 // The first and the longest pause between attempts. An attempt that lasted for stableAfter resets the pause.
 const (
 	firstRetry  = 50 * time.Millisecond
@@ -71,7 +70,7 @@ const (
 
 // New returns a stream that is not enabled.
 func New(o Options) *Stream {
-	s := &Stream{o: o, toggled: make(chan struct{}, 1), limits: limits{4 * time.Second, 256 << 20, time.Minute}}
+	s := &Stream{o: o, toggled: make(chan struct{}, 1), limits: defaultLimits}
 	s.pace.resume = make(chan struct{}, 1)
 	s.mu.status = statusOf(errDisabled, "")
 	return s

@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"maps"
+	"slices"
+)
+
+// ReadsStatus says how a proxy decides whether a follower is fresh enough for a read.
+type ReadsStatus struct {
+	Consistency  string       `json:"consistency"` // reads.consistency
+	Alone        bool         `json:"alone"`       // reads at level auto do not ask the leader for its position
+	OtherProxies int          `json:"other_proxies"`
+	Stream       StreamStatus `json:"wal_stream"`
+}
+
+// StreamStatus is the state of the stream of the leader's WAL.
+type StreamStatus struct {
+	State     string `json:"state"`              // off, connecting, streaming or unavailable
+	Why       string `json:"why,omitempty"`      // it is not streaming
+	Remedy    string `json:"remedy,omitempty"`   // what to grant or change
+	Position  string `json:"position,omitempty"` // decoded
+	LagBytes  uint64 `json:"lag_bytes"`
+	Databases int    `json:"databases"` // whose commits are tracked by table
+}
+
+// Stream is the figures of the stream of the leader's WAL. All but States, LagBytes and Databases are totals.
+type Stream struct {
+	States                   map[string]bool   // true for the current one
+	Commits                  map[string]uint64 // by scope
+	Bytes, LagBytes          uint64
+	Restarts                 uint64
+	CatalogChanges, MapLoads uint64
+	Databases                int
+	Alone                    bool
+}
+
+var streamMetrics = []metric{
+	gauge("wal_stream_state", "1 for the current state of the stream of the leader's WAL: off, connecting, streaming or unavailable.", []string{"state"},
+		func(s *Snapshot, out emit) {
+			for _, state := range slices.Sorted(maps.Keys(s.Stream.States)) {
+				out(truth(s.Stream.States[state]), state)
+			}
+		}),
+	counter("wal_stream_bytes_total", "WAL received from the leader.", nil, one(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
+	gauge("wal_stream_lag_bytes", "WAL that the leader had flushed and not sent yet, as of its last message.", nil,
+		one(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
+	counter("wal_stream_restarts_total", "Times the stream began again. Each counts as a write to all tables.", nil,
+		one(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
+	counter("wal_stream_commits_total", "Commits in the stream, by what reads must wait for: none, tables, database or cluster.", []string{"scope"},
+		func(s *Snapshot, out emit) {
+			for _, scope := range slices.Sorted(maps.Keys(s.Stream.Commits)) {
+				out(float64(s.Stream.Commits[scope]), scope)
+			}
+		}),
+	counter("wal_stream_catalog_changes_total", "Times the stream invalidated a database's catalog.", nil,
+		one(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
+	counter("wal_stream_map_loads_total", "Times a database's list of tables was loaded from a follower.", nil,
+		one(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
+	gauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, one(func(s *Snapshot) int { return s.Stream.Databases })),
+	gauge("alone", "1 if no other proxy is in front of the servers, so that reads at level auto do not ask the leader.", nil,
+		func(s *Snapshot, out emit) { out(truth(s.Stream.Alone)) }),
+}
+
+func freshnessRows(s *Source) [][]string {
+	r := s.status().Reads
+	if r == nil {
+		return nil
+	}
+	return [][]string{{
+		r.Consistency, yes(r.Alone), digits(r.OtherProxies),
+		r.Stream.State, r.Stream.Position, digits(r.Stream.LagBytes), digits(r.Stream.Databases), r.Stream.Why, r.Stream.Remedy,
+	}}
+}
