@@ -163,6 +163,7 @@ func (s *session) understudy(a *Advice, b *batch) {
 	u.policy.Lost = placement.LostError // which tells nobody
 	x := &u.session
 	x.desk, x.db = &u.desk, s.db
+	x.catalogID = s.catalogID
 	if x.placeByDatabase(); reads(b.class.Kind) {
 		x.footprint, x.placesStatement = b.class.Footprint, true
 	}

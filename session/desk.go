@@ -22,6 +22,7 @@ type desk struct {
 	prelude         *setting.Change  // goes in front of the batch that is about to be sent
 	need            lsn.Position     // what the read that is being placed has to show
 	footprint       route.Footprint  // the tables that it reads; zero: all of them
+	catalogID       uint64           // of the catalog before the read was classified
 	placesStatement bool             // it is one statement's placement, not a transaction's
 	alone           bool             // level auto has placed it without asking the leader
 	ackAfter        topology.Instant // see awaitAnnouncement; 0: there is nothing to wait for

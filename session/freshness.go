@@ -34,7 +34,11 @@ const (
 // has told.
 func (s *session) lowerToTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
 	s.srv.stream.NoteReader()
-	return s.db.Freshness().Reduce(need, tables)
+	lowered, ok := s.db.Freshness().Reduce(need, tables)
+	if ok && s.db.Catalog().ID() != s.catalogID { // after DDL the statement may reach other tables
+		return s.db.Freshness().Reduce(need, &route.Footprint{})
+	}
+	return lowered, ok
 }
 
 // awaitAndLower is lowerToTables after waiting for the stream, if that is worth it.

@@ -41,7 +41,7 @@ func (r *raw) expectOn(follower bool, sql, want string) {
 			return
 		}
 		if got != want || !follower || try == 5 {
-			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.shown("route"))
+			r.t.Errorf("%s: %s, want %s; on a follower: %t, want %t\n%s", sql, got, want, onFollower, follower, r.shown("node"))
 			return
 		}
 		time.Sleep(50 * time.Millisecond)
@@ -117,10 +117,10 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 		s.session.WALStream, s.watch.Interval = false, 250*time.Millisecond
 	}
 	c, p := startWithSchema(t, 1, hotAndQuiet, noStream)
-	r := p.dialRaw(t, nil)
+	r, conn := p.dialRaw(t, nil), p.at(t, "")
 	eventually(t, "the lease", func() bool {
-		r.run("SELECT i FROM quiet")
-		return strings.Contains(r.shown("route"), "this proxy is alone")
+		must(t, conn, "SELECT i FROM quiet")
+		return strings.Contains(show(t, conn, "route"), "this proxy is alone")
 	})
 	pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
 	other := startProxy(t, c, noStream)

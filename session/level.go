@@ -133,6 +133,9 @@ func (s *session) latestIfAlone() (lsn.Position, bool) {
 	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.overlaps.Load() {
 		return lsn.Position{}, false
 	}
+	if _, ok := s.srv.leads(v.Leader); !ok { // others may have another leader by now
+		return lsn.Position{}, false
+	}
 	acked, unknown := s.srv.acked.Latest()
 	return s.latestCommit(v, acked), unknown <= v.Nodes[v.Leader].Sampled
 }

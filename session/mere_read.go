@@ -35,6 +35,7 @@ const (
 // recognize reports whether the client's buffer holds a mere read and nothing else, and fills r in.
 func (s *session) recognize(r *mereRead) bool {
 	catalog := s.db.Catalog()
+	s.catalogID = catalog.ID()
 	typ, body, rest := cutMessage(s.in.Bytes())
 	switch {
 	case catalog == nil || len(body) == 0:

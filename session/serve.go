@@ -23,6 +23,9 @@ func (s *session) serveOne() error {
 	}
 	s.cycle.begin()
 	defer s.closeCycle()
+	if !s.onShortcut() {
+		s.catalogID = s.db.Catalog().ID()
+	}
 	b, err := s.gather()
 	if err != nil {
 		s.cleanAndRelease()
