@@ -1,6 +1,8 @@
 package lagwatch
 
 import (
+	"fmt"
+	"os"
 	"slices"
 	"syscall"
 	"testing"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -44,16 +47,59 @@ func BenchmarkDemand(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1, Settings: quietSettings})
 	w := watch(b, Options{}, c.Nodes()...)
 	w.shows("leader 0: usable usable")
-	used := func() time.Duration {
-		var r syscall.Rusage
-		must(b, syscall.Getrusage(syscall.RUSAGE_SELF, &r))
-		return time.Duration(r.Utime.Nano() + r.Stime.Nano())
-	}
-	first, cpu, begun := w.Stat().Nodes[1].Samples, used(), time.Now()
+	first, cpu, begun := w.Stat().Nodes[1].Samples, processCPU(b), time.Now()
 	for b.Loop() {
 		w.within(100*time.Millisecond, Need{Followers: true, Node: -1}, func(*topology.View) bool { return false })
 	}
 	samples := float64(w.Stat().Nodes[1].Samples - first)
 	b.ReportMetric(samples/time.Since(begun).Seconds(), "samples/s")
-	b.ReportMetric(float64((used()-cpu).Microseconds())/samples, "cpu-us/sample")
+	b.ReportMetric(float64((processCPU(b)-cpu).Microseconds())/samples, "cpu-us/sample")
+}
+
+// leaderReader waits for one sample of the leader after another, as the reads of a session at level strong do.
+type leaderReader struct {
+	w     *watched
+	times int
+	done  chan struct{}
+}
+
+func (r *leaderReader) Run(t *reactor.Task) {
+	defer close(r.done)
+	var since topology.Instant
+	sampled := func(v *topology.View) bool { return v.Nodes[0].Sampled >= since }
+	for range r.times {
+		since = topology.Now()
+		wait := r.w.AwaitTask(Need{Leader: true, Node: -1, Next: true}, sampled, t.Waker())
+		t.Wait(time.Time{})
+		wait.Cancel()
+	}
+}
+
+// BenchmarkNextSample reports the CPU time of a sample of the leader on demand, in this process and on the server.
+func BenchmarkNextSample(b *testing.B) {
+	c := pgtest.Start(b, pgcluster.Options{Followers: 2, Settings: quietSettings})
+	w := watch(b, Options{}, c.Nodes()...)
+	w.shows("leader 0: usable usable usable")
+	pid := get[int](b, dialNode(b, c.Leader()), "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch' ORDER BY backend_start LIMIT 1")
+	serverCPU := func() (ns float64) {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", pid))
+		must(b, err)
+		_, err = fmt.Sscan(string(stat), &ns)
+		must(b, err)
+		return ns
+	}
+	r, loop := &leaderReader{w, b.N, make(chan struct{})}, w.engine.Loops()[0]
+	proxy, server := processCPU(b), serverCPU()
+	b.ReportAllocs()
+	b.ResetTimer()
+	loop.Post(func() { loop.Start(r) })
+	<-r.done
+	b.ReportMetric(float64(processCPU(b)-proxy)/1000/float64(b.N), "proxy-us/op")
+	b.ReportMetric((serverCPU()-server)/1000/float64(b.N), "server-us/op")
+}
+
+func processCPU(b *testing.B) time.Duration {
+	var r syscall.Rusage
+	must(b, syscall.Getrusage(syscall.RUSAGE_SELF, &r))
+	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }

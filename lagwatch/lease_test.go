@@ -129,7 +129,7 @@ func TestLeaseInWALSenderSlot(t *testing.T) {
 	leader := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{
 		"max_connections": "100", "superuser_reserved_connections": "88", "max_wal_senders": "10",
 	}}).Leader()
-	exec(t, dialNode(t, leader), "CREATE ROLE watch LOGIN REPLICATION")
+	exec(t, dialNode(t, leader), "CREATE ROLE watch LOGIN REPLICATION IN ROLE pg_monitor")
 	defer fill(t, leader)()
 	a := watch(t, Options{User: "watch"}, leader)
 	a.awaitAlone()
@@ -152,6 +152,17 @@ func TestNoLeaseWithoutCounts(t *testing.T) {
 		t.Errorf("want a usable leader, no lease, and an announced proxy: %+v", v)
 	}
 	w.told(1, "other proxies cannot be counted", "42501")
+}
+
+// The count falls back to the login's own privileges.
+func TestLeaseWhenOnlyTheLoginMayCount(t *testing.T) {
+	t.Parallel()
+	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
+	exec(t, dialNode(t, leader), `CREATE ROLE watch LOGIN IN ROLE pg_monitor;
+		REVOKE EXECUTE ON FUNCTION pg_stat_get_activity(int) FROM PUBLIC; GRANT EXECUTE ON FUNCTION pg_stat_get_activity(int) TO watch`)
+	w := watch(t, Options{User: "watch"}, leader)
+	w.awaitAlone()
+	w.told(0, "other proxies cannot be counted")
 }
 
 func TestAnnouncedAfterFailover(t *testing.T) {

@@ -250,6 +250,7 @@ func (l *link) prepare() (sample, error) {
 	l.front.SendParse(&pgproto3.Parse{Name: "sample", Query: statement})
 	l.front.SendParse(&pgproto3.Parse{Name: "leader", Query: leaderStatement})
 	l.front.SendParse(&pgproto3.Parse{Name: "peers", Query: peersQuery})
+	l.front.SendParse(&pgproto3.Parse{Name: "drop", Query: dropPrivileges})
 	l.front.SendSync(&pgproto3.Sync{})
 	if err := l.front.Flush(); err != nil {
 		return sample{}, err
@@ -262,26 +263,34 @@ const blockSize = 8192
 
 // requests are the encoded messages that ask for a sample.
 type requests struct {
-	full     []byte // statement
-	counting []byte // statement and peersQuery
-	leader   []byte // leaderStatement
+	full              []byte // statement
+	leader            []byte // leaderStatement
+	count             []byte // statement and peersQuery
+	countUnprivileged []byte // statement, dropPrivileges and peersQuery
 }
 
 var preparedRequests = requests{
-	full:     encode(bindBinary("sample"), &pgproto3.Execute{}, &pgproto3.Sync{}),
-	counting: encode(bindBinary("sample"), &pgproto3.Execute{}, &pgproto3.Bind{PreparedStatement: "peers"}, &pgproto3.Execute{}, &pgproto3.Sync{}),
-	leader:   encode(bindBinary("leader"), &pgproto3.Execute{}, &pgproto3.Sync{}),
+	full:              execute("sample"),
+	leader:            execute("leader"),
+	count:             execute("sample", "peers"),
+	countUnprivileged: execute("sample", "drop", "peers"),
 }
 
 // simpleRequests are for a WAL sender, which cannot prepare statements.
 var simpleRequests = requests{
-	full:     encode(&pgproto3.Query{String: fetchBinary(statement)}),
-	counting: encode(&pgproto3.Query{String: fetchBinary(statement) + "; " + peersQuery}),
-	leader:   encode(&pgproto3.Query{String: fetchBinary(leaderStatement)}),
+	full:              encode(&pgproto3.Query{String: fetchBinary(statement)}),
+	leader:            encode(&pgproto3.Query{String: fetchBinary(leaderStatement)}),
+	count:             encode(&pgproto3.Query{String: fetchBinary(statement) + "; " + peersQuery}),
+	countUnprivileged: encode(&pgproto3.Query{String: fetchBinary(statement) + "; " + dropPrivileges + "; " + peersQuery}),
 }
 
-func bindBinary(name string) *pgproto3.Bind {
-	return &pgproto3.Bind{PreparedStatement: name, ResultFormatCodes: []int16{pgproto3.BinaryFormat}}
+// execute runs prepared statements in one transaction. Only the first one's answer is binary.
+func execute(first string, more ...string) []byte {
+	b := encode(&pgproto3.Bind{PreparedStatement: first, ResultFormatCodes: []int16{pgproto3.BinaryFormat}}, &pgproto3.Execute{})
+	for _, name := range more {
+		b = append(b, encode(&pgproto3.Bind{PreparedStatement: name}, &pgproto3.Execute{})...)
+	}
+	return append(b, encode(&pgproto3.Sync{})...)
 }
 
 // fetchBinary makes the answer to a simple query binary.
@@ -305,8 +314,10 @@ func encode(messages ...pgproto3.FrontendMessage) (b []byte) {
 func (l *link) sample(s *sample, peers *peerList) error {
 	request, read := l.requests.full, (*sample).read
 	switch {
+	case peers != nil && peers.unprivileged:
+		request = l.requests.countUnprivileged
 	case peers != nil:
-		request = l.requests.counting
+		request = l.requests.count
 	case s.leader:
 		request, read = l.requests.leader, (*sample).readLeader
 	}

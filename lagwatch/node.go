@@ -33,8 +33,7 @@ type node struct {
 	closed bool  // the engine is closing
 	failed bool  // the task before this one ended in a panic
 
-	countDue    topology.Instant // when other proxies are counted next; 0: with the link's first sample
-	countFailed bool
+	count counting
 
 	server   servers.Identity // of the latest link
 	peer     string           // the network address of that link's other end
@@ -183,7 +182,7 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 			"only from its next restartpoint on, and until then it counts as diverged", "node", n.address)
 	}
 	histories := past{n: n, link: l}
-	n.asked, n.countDue = 0, 0
+	n.asked, n.count = 0, counting{}
 	for n.alive() {
 		if err := n.takeSample(l, &s); err != nil {
 			return 0, err
@@ -216,13 +215,9 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 	return 0, ctx.Err()
 }
 
-// takeSample updates s. It also counts the other proxies if that is due: on the leader, and once on every link,
-// so that the link's own backend is known.
+// takeSample updates s, and counts the other proxies if that is due.
 func (n *node) takeSample(l *link, s *sample) error {
-	var peers *peerList
-	if n.countDue == 0 || n.countsPeers(n.w.board.View()) && n.countDue <= topology.Now() {
-		peers = &peerList{}
-	}
+	peers := n.nextPeerList()
 	if err := l.sample(s, peers); err != nil {
 		return err
 	}

@@ -22,6 +22,13 @@ const (
 const peersQuery = `SELECT pid = pg_catalog.pg_backend_pid(), pg_catalog.concat(pid, ' ', extract(epoch FROM backend_start))
  FROM pg_catalog.pg_stat_get_activity(NULL) WHERE pg_catalog.starts_with(application_name, '` + monitorName + `')`
 
+// dropPrivileges precedes peersQuery in its transaction, and returns no row. For each backend whose details the
+// role may see, pg_stat_get_activity searches the list of all processes, so its time is quadratic: with 1,000
+// backends it takes 3 ms instead of 0.8. The role is one that pg_monitor includes. It sees no start times, so this
+// is used only while the server lists no other monitor connection.
+const dropPrivileges = `SELECT WHERE CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'MEMBER')
+ THEN pg_catalog.set_config('role', 'pg_read_all_settings', true) IS NULL END`
+
 const (
 	// countEvery is the period of the count while no other proxy is known. It leaves more than half of a lease
 	// for delays. A longer Options.Interval replaces it.
@@ -45,6 +52,8 @@ type peerCount struct {
 
 // peerList is an answer to peersQuery.
 type peerList struct {
+	unprivileged bool // ask after dropPrivileges
+
 	self     string // "": the connection that asked is not listed
 	backends []string
 	err      error // the server's, if it refused the query
@@ -62,6 +71,24 @@ func (p *peerList) add(row [][]byte) error {
 	return nil
 }
 
+// counting is a link's state of the count.
+type counting struct {
+	due             topology.Instant // of the next count; 0: with the next sample
+	onlySelf        bool             // the last one listed no other connection
+	needsPrivileges bool             // the server has refused it after dropPrivileges
+	failed          bool             // the server has refused the last one
+}
+
+// nextPeerList returns the list for the next sample to fill in, or nil if no count is due. The leader is counted
+// periodically, and every link once, so that its own backend is known.
+func (n *node) nextPeerList() *peerList {
+	c := &n.count
+	if c.due != 0 && (!n.countsPeers(n.w.board.View()) || topology.Now() < c.due) {
+		return nil
+	}
+	return &peerList{unprivileged: c.onlySelf && !c.needsPrivileges}
+}
+
 // countsPeers reports whether the node's samples count the other proxies periodically.
 func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
 
@@ -72,12 +99,16 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	if list.err == nil && list.self == "" {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
 	}
+	if list.err != nil && list.unprivileged {
+		n.count.needsPrivileges = true // the count is still due
+		return peerCount{}
+	}
 	if list.err != nil {
-		if !n.countFailed {
+		if !n.count.failed {
 			o.Log.Warn("other proxies cannot be counted: level auto asks the leader before each read",
 				"node", n.address, "why", list.err.Error())
 		}
-		n.countFailed, n.countDue = true, now+topology.Instant(countRetry)
+		n.count.failed, n.count.due = true, now+topology.Instant(countRetry)
 		return peerCount{}
 	}
 	count := peerCount{valid: true, others: n.countForeign(list)}
@@ -85,7 +116,8 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	if count.others > 0 || o.Interval > maxLeaseInterval {
 		period = max(recountEvery, o.Interval)
 	}
-	n.countFailed, n.countDue = false, nextTick(now, period)
+	n.count.failed, n.count.due = false, nextTick(now, period)
+	n.count.onlySelf = len(list.backends) == 0
 	return count
 }
 
@@ -94,7 +126,7 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 func (n *node) countForeign(list *peerList) (count int) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	if !slices.Contains(n.backends, list.self) {
+	if !list.unprivileged && !slices.Contains(n.backends, list.self) {
 		n.backends = append(n.backends[max(0, len(n.backends)+1-maxOwnBackends):], list.self)
 	}
 	nodes := *n.w.nodes.Load()

@@ -20,6 +20,7 @@ type schedule struct {
 	took    time.Duration
 	behind  time.Duration // how long after it is first waited for a follower has a position, as seen lately
 	delay   replayDelay
+	gather  gathering
 }
 
 const (
@@ -61,6 +62,7 @@ func (n *node) plan(now topology.Instant) topology.Instant {
 	n.planned = at
 	if at <= now {
 		n.planned = 0
+		n.gather.beginSample()
 		if follows(v, n.id) {
 			n.w.mu.waits.turn = now
 		}
@@ -89,7 +91,7 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 func (n *node) regular(v *topology.View) topology.Instant {
 	at := nextTick(n.ended, n.w.o().Interval)
 	if n.countsPeers(v) {
-		at = min(at, n.countDue)
+		at = min(at, n.count.due)
 	}
 	return at
 }
@@ -116,21 +118,22 @@ func (n *node) next(first topology.Instant, any bool, pause time.Duration) topol
 
 // soonest says when those are served for whom any sample will do.
 func (n *node) soonest() topology.Instant {
-	return n.ended + topology.Instant(max(0, n.w.o().DemandInterval-n.took))
+	return n.ended + topology.Instant(max(n.gather.pause(), n.w.o().DemandInterval-n.took))
 }
 
 // hasten wakes the nodes that a new wait wants sampled earlier than they were
 // going to be.
 func (w *Watcher) hasten(v *topology.View, wait *Wait) {
 	for _, n := range *w.nodes.Load() {
-		if n.planned == 0 || !wait.wants(v, n) {
+		if !wait.wants(v, n) {
 			continue
 		}
 		at := n.next(wait.first(n), wait.follows(), 0)
 		if wait.need.Next {
+			n.gather.waiting++
 			at = n.soonest()
 		}
-		if at < n.planned {
+		if n.planned != 0 && at < n.planned {
 			n.planned = at
 			n.waker.Wake()
 		}
@@ -158,6 +161,7 @@ func (n *node) tell(s sample) {
 	}
 	n.w.publishOn(n.loop, n.present(change), func(ready []*Wait) {
 		n.ended, n.took = ended, s.ended.Since(s.begun)
+		n.gather.endSample(s.watched, n.took)
 		if !s.leader {
 			n.learn(s.begun, ready, n.w.mu.waits.open)
 			n.w.doubtOthers(n)

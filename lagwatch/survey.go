@@ -28,12 +28,12 @@ type Distance struct {
 	Time  time.Duration // negative: not known; PostgreSQL forgets it when there is nothing to send
 }
 
-// survey leaves out the proxies' own WAL streams (internal/walstream).
+// survey leaves out the proxies' own WAL streams, which report no replay position.
 const survey = `SELECT application_name, COALESCE(host(client_addr), ''),
  pg_wal_lsn_diff(pg_current_wal_lsn(), write_lsn), extract(epoch FROM write_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), flush_lsn), extract(epoch FROM flush_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), replay_lsn), extract(epoch FROM replay_lag)
- FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND application_name <> 'lsnproxy-stream' ORDER BY 1, 2`
+ FROM pg_stat_replication WHERE replay_lsn IS NOT NULL ORDER BY 1, 2`
 
 const surveyColumns = 8
 

@@ -114,7 +114,7 @@ func TestSchedule(t *testing.T) {
 		}
 		for id, want := range []time.Duration{leader, follower} {
 			n := (*w.nodes.Load())[id]
-			n.ended, n.countDue = now, now+topology.Instant(time.Hour)
+			n.ended, n.count.due = now, now+topology.Instant(time.Hour)
 			if want == interval {
 				want = nextTick(now, interval).Since(now)
 			}

@@ -21,6 +21,7 @@ func ParseSnapshot(b []byte) (s Snapshot, ok bool) {
 		return s, false
 	}
 	s.Xmax = binary.BigEndian.Uint64(b[12:])
+	s.Running = slices.Grow(s.Running, (len(b)-20)/8)
 	for b = b[20:]; len(b) > 0; b = b[8:] {
 		s.Running = append(s.Running, binary.BigEndian.Uint64(b))
 	}
