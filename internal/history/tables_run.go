@@ -30,9 +30,11 @@ type TableOptions struct {
 	Addresses []string      // of the proxies
 	Leader    func() string // returns the current leader's address, for writes that bypass the proxies
 	Clients   []TableClient
-	Duration  time.Duration
-	Seed      uint64 // 0: random
+	Seed      uint64   // 0: random
+	Tables    []string // if set, the only tables that are used besides the hot one
 
+	// These durations are extended on a machine that is too slow for minReadRate.
+	Duration      time.Duration
 	QuietInterval time.Duration // least time between writes to tables other than the hot one
 	DDLInterval   time.Duration // between DDL or maintenance commands; 0: none
 
@@ -47,17 +49,28 @@ type TableOptions struct {
 	Bound      time.Duration // for SeesOldCommits
 
 	// Ready runs after the tables are created. Meanwhile runs concurrently with the
-	// clients, and its context ends when they have finished.
-	Ready, Meanwhile func(context.Context) error
+	// clients, and its context ends when they have finished. Its function sleep is
+	// extended as Duration is.
+	Ready     func(context.Context) error
+	Meanwhile func(ctx context.Context, sleep func(time.Duration)) error
 }
+
+// minReadRate is the number of reads per second below which a run slows down, so that
+// it tests as much on a busy machine. It slows down by maxSlowdown at most.
+const (
+	minReadRate = 500
+	maxSlowdown = 10
+)
 
 // tableRun is the state that the clients of RunTables share.
 type tableRun struct {
 	TableOptions
-	began              time.Time
-	sessions           atomic.Int64
-	nextQuiet, nextDDL atomic.Int64 // when the next such write is due, as a time.Duration
-	ddlCount           atomic.Int64
+	began               time.Time
+	queries             []tableQuery
+	updates             []tableUpdate
+	sessions, readCount atomic.Int64
+	nextQuiet, nextDDL  atomic.Int64 // when the next such write is due, as a time.Duration
+	ddlCount            atomic.Int64
 
 	mu     sync.Mutex
 	errors map[string]int
@@ -75,6 +88,11 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 		o.Seed = rand.Uint64()
 	}
 	r := &tableRun{TableOptions: o, errors: map[string]int{}, sample: map[string]string{}}
+	unused := func(table string) bool {
+		return o.Tables != nil && table != tableHot && !slices.Contains(o.Tables, table)
+	}
+	r.queries = slices.DeleteFunc(slices.Clone(tableQueries), func(q tableQuery) bool { return slices.ContainsFunc(q.tables, unused) })
+	r.updates = slices.DeleteFunc(slices.Clone(quietUpdates), func(u tableUpdate) bool { return unused(u.table) })
 	if _, err := r.queryLeader(ctx, tablesSchema(len(o.Clients))); err != nil {
 		return nil, fmt.Errorf("history: create tables: %w", err)
 	}
@@ -90,7 +108,7 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	var faultErr error
 	faultCtx, stopFaults := context.WithCancel(ctx)
 	if o.Meanwhile != nil {
-		faults.Go(func() { faultErr = o.Meanwhile(faultCtx) })
+		faults.Go(func() { faultErr = o.Meanwhile(faultCtx, func(d time.Duration) { r.sleep(faultCtx, d) }) })
 	}
 	workers := make([]*tableWorker, len(o.Clients))
 	for i := range workers {
@@ -117,6 +135,18 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 }
 
 func (r *tableRun) now() time.Duration { return time.Since(r.began) }
+
+// progress is the clock for Duration and the intervals.
+func (r *tableRun) progress() time.Duration {
+	now := r.now()
+	return max(now/maxSlowdown, min(now, time.Duration(r.readCount.Load())*time.Second/minReadRate))
+}
+
+func (r *tableRun) sleep(ctx context.Context, d time.Duration) {
+	for end := r.progress() + d; r.progress() < end && ctx.Err() == nil; {
+		time.Sleep(10 * time.Millisecond)
+	}
+}
 
 func (r *tableRun) connect(ctx context.Context, address string, params map[string]string) (*client, error) {
 	return connect(ctx, Options{Params: params, Timeout: time.Minute}.withDefaults(), address)
@@ -155,7 +185,7 @@ func (r *tableRun) countError(err error) {
 
 // claimTurn returns true for one caller per interval.
 func (r *tableRun) claimTurn(next *atomic.Int64, interval time.Duration) bool {
-	due, now := next.Load(), r.now()
+	due, now := next.Load(), r.progress()
 	return interval > 0 && int64(now) >= due && next.CompareAndSwap(due, int64(now+interval))
 }
 
@@ -204,7 +234,7 @@ type tableWorker struct {
 func (w *tableWorker) work(ctx context.Context) {
 	defer w.disconnect(&w.proxy)
 	defer w.disconnect(&w.direct)
-	for ctx.Err() == nil && w.run.now() < w.run.Duration {
+	for ctx.Err() == nil && w.run.progress() < w.run.Duration {
 		if err := w.step(ctx); err != nil {
 			w.run.countError(err)
 			w.recoverFrom(err)
@@ -247,11 +277,11 @@ func (w *tableWorker) step(ctx context.Context) (err error) {
 	case !w.ReadOnly && r.claimTurn(&r.nextDDL, r.DDLInterval):
 		return w.runDDL(ctx)
 	case !w.ReadOnly && n < 8 && r.claimTurn(&r.nextQuiet, r.QuietInterval):
-		return w.writeAndRead(ctx, pick(w.rng, quietUpdates))
+		return w.writeAndRead(ctx, pick(w.rng, r.updates))
 	case !w.ReadOnly && n < 20:
 		return w.writeAndRead(ctx, hotUpdate)
 	case n < 80:
-		return w.read(pick(w.rng, tableQueries), tableRead{start: r.now()})
+		return w.read(pick(w.rng, w.run.queries), tableRead{start: r.now()})
 	case n < 98 || r.Token == "":
 		if err := w.beginAndRead(n%4 == 0); err != nil {
 			return err
@@ -301,6 +331,7 @@ func (w *tableWorker) read(q tableQuery, read tableRead, before ...statement) (e
 		return err
 	}
 	w.reads = append(w.reads, &read)
+	w.run.readCount.Add(1)
 	// Not after every read, because the extra round trip could hide a race.
 	if w.run.NodeQuery != "" && w.rng.IntN(2) == 0 {
 		if res, err = w.proxy.execute(Query, statement{sql: w.run.NodeQuery}); err == nil {
@@ -327,7 +358,7 @@ func (w *tableWorker) beginAndRead(readOnly bool) error {
 		if !readOnly {
 			read.start = w.run.now() // a read-only transaction is only as fresh as its BEGIN
 		}
-		if err := w.read(pick(w.rng, tableQueries), read, begin...); err != nil {
+		if err := w.read(pick(w.rng, w.run.queries), read, begin...); err != nil {
 			return err
 		}
 		begin = nil
@@ -406,7 +437,7 @@ func (w *tableWorker) writeAndRead(ctx context.Context, u tableUpdate) error {
 
 func (w *tableWorker) readTable(table string) error {
 	for {
-		if q := pick(w.rng, tableQueries); slices.Contains(q.tables, table) {
+		if q := pick(w.rng, w.run.queries); slices.Contains(q.tables, table) {
 			return w.read(q, tableRead{start: w.run.now()})
 		}
 	}

@@ -1,0 +1,130 @@
+//go:build torture
+
+package session_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+var (
+	tablesTime = flag.Duration("tables.time", 2*time.Minute, "duration of each part of TestTortureTables")
+	tablesSeed = flag.Uint64("tables.seed", 0, "seed of the clients of TestTortureTables; 0: random")
+)
+
+// TestTortureTables runs the workload with several tables under random faults and two
+// failovers. Levels also run separately, because the reads of one level make a proxy
+// sample the servers, which could hide a defect in another level.
+func TestTortureTables(t *testing.T) {
+	t.Run("all", func(t *testing.T) { tortureTables(t, tableLevels, 4, 3) })
+	t.Run("one-proxy", func(t *testing.T) { tortureTables(t, tableLevels[:1], 16, 1) })
+	t.Run("joining-proxy", tortureJoiningProxy)
+	for i, level := range tableLevels {
+		if level.perTable {
+			t.Run(level.name, func(t *testing.T) { tortureTables(t, tableLevels[i:i+1], 16, 3) })
+		}
+	}
+}
+
+func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int) {
+	const failovers = 2
+	var links []*pgcluster.Link
+	c := startTableCluster(t, 1+failovers, proxies, func(s *settings) {
+		for i, address := range s.addresses {
+			link, err := pgcluster.NewLink(address)
+			pgtest.Must(t, err)
+			t.Cleanup(link.Close)
+			links, s.addresses[i] = append(links, link), link.Addr()
+		}
+	})
+	o := c.options(levels, clients)
+	o.Seed, o.Duration = *tablesSeed, *tablesTime
+	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
+		for period := 0; ; period++ {
+			for began := time.Now(); time.Since(began) < o.Duration/(1+failovers) || period == failovers; {
+				if sleep(some(time.Second)); ctx.Err() != nil {
+					return nil
+				}
+				if err := c.injectFault(ctx, links[rand.IntN(len(links))]); err != nil {
+					return err
+				}
+			}
+			if err := c.failOver(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	c.check(c.run(o), levels, 5)
+}
+
+// tortureJoiningProxy repeatedly starts a second proxy while the first one believes
+// that it is alone, and sends half of the sessions to it at once.
+func tortureJoiningProxy(t *testing.T) {
+	c := startTableCluster(t, 1, 1, nil)
+	first := c.proxies[0]
+	link, err := pgcluster.NewLink(first.addr)
+	pgtest.Must(t, err)
+	t.Cleanup(link.Close)
+	o := c.options(tableLevels[:1], 16)
+	o.Seed, o.Duration, o.Addresses = *tablesSeed, *tablesTime, []string{first.addr, link.Addr()}
+	o.Meanwhile = func(ctx context.Context, _ func(time.Duration)) error {
+		for ; ctx.Err() == nil; wait(ctx, some(time.Second)) {
+			if first.board.View().AloneUntil == 0 {
+				continue
+			}
+			c.faults["proxy joined"]++
+			t.Run("second", func(t *testing.T) { // the proxy stops when the subtest ends
+				link.Lead(c.startProxy(t, nil).addr)
+				link.Reset()
+				wait(ctx, time.Second+some(time.Second))
+				link.Lead(first.addr)
+				link.Reset()
+			})
+		}
+		return nil
+	}
+	c.check(c.run(o), tableLevels[:1], 5)
+	if c.faults["proxy joined"] == 0 {
+		t.Error("the first proxy was never alone")
+	}
+}
+
+// injectFault causes one random fault and ends it. link is between a proxy and a server.
+func (c *tableCluster) injectFault(ctx context.Context, link *pgcluster.Link) error {
+	always := context.WithoutCancel(ctx)
+	followers := c.runningFollowers()
+	follower := followers[rand.IntN(len(followers))]
+	switch n := rand.IntN(8); n {
+	case 0:
+		c.faults["replay paused"]++
+		err := follower.PauseReplay(always)
+		wait(ctx, some(500*time.Millisecond))
+		return errors.Join(err, follower.ResumeReplay(always))
+	case 1:
+		c.faults["follower far behind"]++
+		err := follower.SetApplyDelay(always, tableApplyDelay+some(time.Second))
+		wait(ctx, some(2*time.Second))
+		return errors.Join(err, follower.SetApplyDelay(always, tableApplyDelay))
+	case 2:
+		c.faults["follower killed"]++
+		return errors.Join(follower.Kill(), follower.Start(always))
+	case 3:
+		c.faults["slow link"]++
+		link.SetDelay(some(20 * time.Millisecond))
+		wait(ctx, some(2*time.Second))
+		return link.Heal()
+	case 4:
+		c.faults["link reset"]++
+		link.Reset()
+		return nil
+	default:
+		return c.interruptStream(ctx, some(time.Second), n == 5)
+	}
+}
