@@ -27,7 +27,10 @@ type commands struct {
 	calls []string // names that a parenthesis follows, each once
 	words []string // all names, each once
 
+	operators []string // each once, up to maxOperators
+
 	templates bool // it executes a query template (body_template.go)
+	catches   bool // it has an exception handler
 
 	called map[string]bool // the words, and whether each is among the calls
 }
@@ -38,6 +41,8 @@ const (
 	// maxRestarts bounds how often the lexer is restarted after input that is not SQL. Each
 	// attempt may scan to the end of the text.
 	maxRestarts = 200
+	// maxOperators bounds the different operators that are remembered of a text.
+	maxOperators = 100
 )
 
 // readBody analyzes SQL or PL/pgSQL source.
@@ -88,6 +93,8 @@ func (r *reader) read(src []byte) (valid bool) {
 			if r.readName(i); r.otherLanguage {
 				r.readLiteral(i)
 			}
+		case lex.TOperator:
+			r.readOperator(string(r.text(i)))
 		case lex.TUnicode: // its escapes are not decoded, so it may name anything
 			r.note(dynamicSQL)
 		}
@@ -141,6 +148,17 @@ func (r *reader) name(i int) string {
 }
 
 func (r *reader) note(e effect) { r.found.own = r.found.own.and(e) }
+
+// readOperator notes an operator. A source with very many different ones counts as dynamic SQL.
+func (r *reader) readOperator(operator string) {
+	switch {
+	case slices.Contains(r.found.operators, operator):
+	case len(r.found.operators) == maxOperators:
+		r.note(dynamicSQL)
+	default:
+		r.found.operators = append(r.found.operators, operator)
+	}
+}
 
 // readLiteral analyzes the content of string literal i as SQL.
 func (r *reader) readLiteral(i int) {
@@ -223,6 +241,8 @@ func (r *reader) readKeyword(i int, word string) {
 		}
 	case word == "drop" && previous == "commit": // ON COMMIT DROP
 		r.temporary = false
+	case word == "when" && previous == "exception":
+		r.found.catches = true
 	case word == "hold" && previous == "with":
 		r.note(effect{reason: ReasonSessionState, pin: PinCursor})
 	case r.beginsCommand(i):

@@ -29,24 +29,29 @@ type Catalog struct {
 	functions map[string]effect
 	relations map[string]effect
 	operators map[string]effect
-	types     map[string]effect // those whose conversion is not harmless
-	columns   map[string]effect // functions not harmless that row.name may call
+	types     map[string]effect // those for whose values code may run, and tables that contain them (catalog_types.go)
+	columns   map[string]field  // functions not harmless that value.name may call
 	names     map[string]bool   // of types: called like functions they convert; true: in pg_catalog
 	fires     map[string]effect // what writing a relation leaves behind, if anything; "": changing a definition
 	native    bool              // there are functions in C that may keep anything
 	held      bool              // some of it could not be read for locks
-	suspect   Reason            // ReasonRead, or why nothing can be called a read
 	builtin   *Catalog
 	asked     map[string]struct{} // the names whose relations are known; nil: all are
 	tables    Tables              // of the others, those that may be read
 	known     *known              // what it has told of texts
 
-	id           uint64
-	odd          bool     // the conversion of some type may write, or leave something in the session
-	codeInTypes  bool     // a domain or a cast has user code, which any write may run
-	implicitCode bool     // an implicit cast or an operator class has user code, which any statement may run
-	libraryTypes bool     // see HasLibraryTypes
-	settings     []string // see CustomSettings
+	id               uint64
+	everywhere       effect   // of the code for built-in types that any expression may run
+	anyType          effect   // of all types together
+	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
+	libraryTypes     bool     // see HasLibraryTypes
+	settings         []string // see CustomSettings
+}
+
+// field is a function that can be called like a column.
+type field struct {
+	effect
+	ofRow bool // its argument may be the row of a table
 }
 
 // bare is the Catalog that stands in while there is none.
@@ -74,16 +79,17 @@ var lastCatalogID atomic.Uint64
 
 func newCatalog() *Catalog {
 	return &Catalog{
-		id:        lastCatalogID.Add(1),
-		functions: make(map[string]effect),
-		relations: make(map[string]effect),
-		operators: make(map[string]effect),
-		types:     make(map[string]effect),
-		columns:   make(map[string]effect),
-		names:     make(map[string]bool),
-		fires:     make(map[string]effect),
-		suspect:   ReasonRead,
-		known:     new(known),
+		id:         lastCatalogID.Add(1),
+		functions:  make(map[string]effect),
+		relations:  make(map[string]effect),
+		operators:  make(map[string]effect),
+		types:      make(map[string]effect),
+		columns:    make(map[string]field),
+		names:      make(map[string]bool),
+		fires:      make(map[string]effect),
+		everywhere: plain,
+		anyType:    plain,
+		known:      new(known),
 	}
 }
 
@@ -125,7 +131,7 @@ func (c *Catalog) Native() bool { return c.native }
 func (c *Catalog) Held() bool { return c.held }
 
 // unclear is the effect of what could not be read.
-var unclear = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true}
+var unclear = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true, hiddenReads: true}
 
 // Columns of CatalogQuery. What the others hold depends on what.
 const (
@@ -145,11 +151,15 @@ type builder struct {
 	bodies  []source
 	fired   []source
 	queries []query         // of views, policies and domains
-	links   [][]string      // rows of inherits, uses, signature, cast and operator
-	byDot   map[string]bool // functions that row.name may call
+	links   [][]string      // rows that pass an effect from one name to another
+	byDot   map[string]bool // functions that value.name may call, and whether the value may be a row
 	own     []string        // functions of pg_catalog
 	joined  []string        // names, as more became known of each
 	changed bool
+
+	conversions   map[string]effect // the part of types that converting a value to the type has
+	sources       map[string][]body // of the functions of each name
+	withoutSource map[string]bool   // names of which some function has none
 }
 
 // query is the row of a view, a policy or a domain.
@@ -157,6 +167,7 @@ type query struct {
 	row    []string
 	lower  string // its text
 	timely bool
+	calls  []string
 	seen   int // of joined, when it was read last; 0: it was not
 }
 
@@ -165,6 +176,7 @@ type query struct {
 type source struct {
 	name string
 	body
+	readOnly bool // it is declared STABLE or IMMUTABLE, so it fires no trigger
 }
 
 // NewCatalog builds a Catalog from the rows of CatalogQuery.
@@ -179,6 +191,7 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 // newBuilder takes in the rows.
 func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 	b := &builder{Catalog: newCatalog(), byDot: make(map[string]bool)}
+	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
 	b.asked = asked
 	for i, row := range rows {
 		if len(row) != width {
@@ -222,7 +235,7 @@ func (b *builder) read(row []string) error {
 		return nil
 	}
 	switch row[what] {
-	case "function": // mark: provolatile; detail: b(uiltin), d(ot), c (in C, may keep anything), h(eld), o(ther language), s(ystem: information_schema); text: source
+	case "function":
 		b.function(row)
 	case "keyword": // of the server; a word that is not known here may do anything
 		if e, ok := grammar[row[name]]; ok {
@@ -239,21 +252,21 @@ func (b *builder) read(row []string) error {
 		b.join(b.relations, row[name], e)
 	case "view", "policy", "domain": // text: a query
 		body := readBody(row[text])
-		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.code.own.timed})
+		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.code.own.timed, calls: body.code.calls})
 		if row[what] == "view" { // it may be written through
-			b.fired = append(b.fired, source{row[name], body})
+			b.fired = append(b.fired, source{name: row[name], body: body})
 		}
-	case "operator": // mark: provolatile; detail: its function unless in C; text: why it needs no token
-		b.join(b.operators, row[name], marked(row[mark], ReasonOperator))
+	case "operator":
+		b.join(b.operators, row[name], plain)
 		b.links = append(b.links, row)
 	case "type": // detail: b(uiltin), l(ibrary)
 		b.libraryTypes = b.libraryTypes || row[detail] == "l"
 		b.names[row[name]] = b.names[row[name]] || row[detail] == "b"
 	case "fires": // text: what runs
-		b.fired = append(b.fired, source{row[name], readBody(strings.TrimPrefix(row[text], "CREATE RULE "))})
+		b.fired = append(b.fired, source{name: row[name], body: readBody(strings.TrimPrefix(row[text], "CREATE RULE "))})
 	case "held":
 		b.Catalog.held = true
-	case "inherits", "cascades", "uses", "signature", "cast", "support":
+	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support":
 		b.links = append(b.links, row)
 	default:
 		return fmt.Errorf("catalog: row about %q", row[what])
@@ -269,44 +282,76 @@ func marked(volatility string, bad Reason) effect {
 	return plain
 }
 
+// function takes in the row of a function. Its mark is provolatile, its text the source and the
+// defaults of the arguments, and its detail has these letters:
+//
+//	b  built in
+//	s  of information_schema
+//	x  of a well-known extension that only computes
+//	q  not in C: the text has its source
+//	o  in a language other than SQL and PL/pgSQL
+//	c  in C, and may keep any state
+//	d  can be called like a column of a row
+//	u  can be called like a column of another value
+//	h  its source could not be read because of a lock
 func (b *builder) function(row []string) {
-	builtin := strings.Contains(row[detail], "b")
-	if builtin {
-		b.own = append(b.own, row[name])
+	function, is := row[name], func(letter string) bool { return strings.Contains(row[detail], letter) }
+	if is("d") || is("u") {
+		b.byDot[function] = b.byDot[function] || is("d")
 	}
-	e, ok := special(row[name])
+	if is("b") {
+		b.own = append(b.own, function)
+		b.withoutSource[function] = true
+		b.join(b.functions, function, builtinEffect(function, row[mark]))
+		return
+	}
+	body := readSource(row[text], is("o"))
+	_, listed := harmlessInExtensions[function]
+	if is("x") && (row[mark] == "i" || listed) && !is("h") && !body.code.own.dynamic && !body.code.templates {
+		b.join(b.functions, function, effect{reason: ReasonRead, timed: body.code.own.timed})
+		return
+	}
+	e, ok := special(function)
 	if !ok {
 		e = marked(row[mark], ReasonVolatile)
-		if _, ok := reviewed[row[name]]; !ok && builtin {
-			e = marked("v", ReasonVolatile)
-		}
-		if _, ok := harmless[row[name]]; ok && builtin {
-			e = plain
-		}
-		if strings.Contains(row[detail], "c") {
+		if is("c") {
 			e.pin = PinLibrary
 			b.Catalog.native = true
 		}
 	}
-	if strings.Contains(row[detail], "h") {
+	if is("h") {
 		e = e.and(unclear)
 	}
-	e.nextval = e.nextval || !builtin && row[text] == "" && row[mark] == "v" // in C
+	hasText := strings.TrimSpace(row[text]) != ""
+	e.nextval = e.nextval || !hasText && row[mark] == "v" // in C
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
-	system := builtin || strings.Contains(row[detail], "s")
-	e.userCode = e.userCode || !system && (row[mark] == "v" || strings.TrimSpace(row[text]) != "")
-	if builtin {
-		e.hiddenReads = readsStoredData(row[name])
+	e.userCode = e.userCode || !is("s") && (row[mark] == "v" || hasText)
+	e.hiddenReads = !is("q") && row[mark] != "i"
+	b.join(b.functions, function, e)
+	if hasText {
+		b.bodies = append(b.bodies, source{name: function, body: body, readOnly: row[mark] != "v"})
+	}
+	if is("q") {
+		b.sources[function] = append(b.sources[function], body)
 	} else {
-		e.hiddenReads = row[mark] != "i" || strings.TrimSpace(row[text]) != ""
+		b.withoutSource[function] = true
 	}
-	b.join(b.functions, row[name], e)
-	if row[text] != "" {
-		b.bodies = append(b.bodies, source{row[name], readSource(row[text], strings.Contains(row[detail], "o"))})
+}
+
+// builtinEffect returns the effect of a function of pg_catalog.
+func builtinEffect(function, volatility string) effect {
+	e, ok := special(function)
+	if !ok {
+		e = marked(volatility, ReasonVolatile)
+		if _, ok := reviewed[function]; !ok {
+			e.reason = ReasonVolatile
+		}
+		if _, ok := harmless[function]; ok {
+			e = plain
+		}
 	}
-	if strings.Contains(row[detail], "d") {
-		b.byDot[row[name]] = true
-	}
+	e.hiddenReads = readsStoredData(function)
+	return e
 }
 
 // join adds to what is known of a name.
@@ -325,8 +370,9 @@ func (b *builder) join(table map[string]effect, name string, e effect) {
 
 // settled reports whether q would be read as it was the last time: its text has none of the names
 // of which more has become known since. One that may be written in several ways could be anywhere.
+// A domain depends on the sources of its functions too.
 func (b *builder) settled(q *query) bool {
-	if q.seen == 0 || strings.Contains(q.lower, `\`) {
+	if q.seen == 0 || q.row[what] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
 	}
 	return !slices.ContainsFunc(b.joined[q.seen:], func(name string) bool {
@@ -342,20 +388,14 @@ func simple(name string) bool {
 // pass hands every effect on by one step.
 func (b *builder) pass() {
 	for _, source := range b.bodies {
-		b.join(b.functions, source.name, b.effectOf(source.body))
+		e := b.effectOfSource(source)
+		e.hiddenReads = b.mayReadTables(&source.code)
+		b.join(b.functions, source.name, e)
 	}
 	for _, source := range b.fired {
 		b.leaves(source.name, b.effectOf(source.body))
 	}
-	b.noteTypes()
-	for _, name := range populating {
-		if b.codeInTypes {
-			b.join(b.functions, name, effect{reason: ReasonRead, hiddenReads: true})
-		}
-		if b.odd {
-			b.join(b.functions, name, effect{reason: ReasonType})
-		}
-	}
+	b.linkUnnamedTypes()
 	for i := range b.queries {
 		q := &b.queries[i]
 		if b.settled(q) {
@@ -363,7 +403,11 @@ func (b *builder) pass() {
 		}
 		q.seen = len(b.joined)
 		row := q.row
-		class := readDefinition(row[text], b.Catalog)
+		catalog := b.Catalog
+		if row[what] == "domain" {
+			catalog = b.judgingBySource(q.calls)
+		}
+		class := readDefinition(row[text], catalog)
 		e := effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
 			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.timely,
@@ -371,8 +415,7 @@ func (b *builder) pass() {
 			hiddenReads: !class.Footprint.Known,
 		}
 		if row[what] == "domain" {
-			e.timed = false // said of no type
-			b.bad(b.types, row[name], e, ReasonType)
+			b.addConversion(row[name], e)
 		} else {
 			b.bad(b.relations, row[name], e, ReasonRelation)
 		}
@@ -380,22 +423,6 @@ func (b *builder) pass() {
 	for _, row := range b.links {
 		b.link(row)
 	}
-}
-
-// noteTypes records whether the conversion of any type has an effect.
-func (b *builder) noteTypes() {
-	for _, e := range b.types {
-		b.codeInTypes = b.codeInTypes || e.userCode
-		e.userCode, e.hiddenReads = false, false
-		b.odd = b.odd || e != plain
-	}
-}
-
-// populating are the functions that convert to a type that is given by a row or
-// by its name in a string.
-var populating = []string{
-	"json_populate_record", "json_populate_recordset", "jsonb_populate_record",
-	"jsonb_populate_recordset", "jsonb_populate_record_valid", "pg_input_is_valid", "pg_input_error_info",
 }
 
 // bad joins e, under another reason if it is not harmless.
@@ -417,15 +444,35 @@ func (b *builder) leaves(relation string, e effect) {
 }
 
 // effectOf returns what a function does according to its source.
-func (c *Catalog) effectOf(body body) effect {
-	e := c.effectOfCommands(&body.code)
-	if e.dynamic || body.code.templates {
-		e = e.and(c.effectOfCommands(&body.strings))
+func (c *Catalog) effectOf(body body) effect { return c.effectOfSource(source{body: body}) }
+
+func (c *Catalog) effectOfSource(s source) effect {
+	e := c.effectOfCommands(&s.code, s.readOnly)
+	if e.dynamic || s.code.templates {
+		e = e.and(c.effectOfCommands(&s.strings, s.readOnly))
 	}
 	return e
 }
 
-func (c *Catalog) effectOfCommands(found *commands) effect {
+// mayReadTables reports whether the source of a function may read a table. Any word may be the name
+// of a function or a type.
+func (c *Catalog) mayReadTables(code *commands) bool {
+	if code.own.dynamic || code.templates || c.everywhere.hiddenReads {
+		return true
+	}
+	for _, word := range code.words {
+		switch word {
+		case "from", "table", "fetch", "move", "update", "insert", "merge", "copy":
+			return true
+		}
+		if c.functions[word].hiddenReads || c.types[word].hiddenReads {
+			return true
+		}
+	}
+	return slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].hiddenReads })
+}
+
+func (c *Catalog) effectOfCommands(found *commands, readOnly bool) effect {
 	e := found.own
 	for _, call := range found.calls {
 		if called, ok := c.functions[call]; ok {
@@ -434,10 +481,11 @@ func (c *Catalog) effectOfCommands(found *commands) effect {
 		}
 	}
 	for _, word := range found.words {
-		if r, ok := c.relations[word]; ok && (r.reason != ReasonRead || r.nextval || r.timed || r.userCode) {
+		if r, ok := c.relations[word]; ok {
+			r.nextval = r.nextval && !readOnly
 			e = e.and(r)
 		}
-		if len(c.fires) > 0 {
+		if !readOnly {
 			e = e.and(c.fires[word].orPlain())
 		}
 	}
@@ -455,30 +503,8 @@ func (b *builder) link(row []string) {
 		b.leaves(row[detail], b.fires[row[name]].orPlain())
 	case "cascades": // through a foreign key, from the referenced to the referencing
 		b.leaves(row[detail], b.fires[row[name]].orPlain())
-	case "uses": // a type is made of another
-		b.bad(b.types, row[name], b.types[row[detail]].orPlain(), ReasonType)
-	case "signature": // a call converts its arguments
-		b.bad(b.functions, row[name], b.types[row[detail]].orPlain(), ReasonType)
-	case "cast": // mark: provolatile; detail: the function unless in C; text: castcontext
-		e := marked(row[mark], ReasonType).and(b.functions[row[detail]].orPlain())
-		e.timed = false
-		b.bad(b.types, row[name], e, ReasonType)
-		if row[text] == "i" && e.reason != ReasonRead {
-			b.suspects(ReasonType)
-		}
-		b.implicitCode = b.implicitCode || row[text] == "i" && e.userCode
-	case "operator":
-		e := b.functions[row[detail]].orPlain()
-		b.bad(b.operators, row[name], e, ReasonOperator)
-		if row[text] != "" && b.operators[row[name]].reason != ReasonRead {
-			b.suspects(ReasonOperator)
-		}
-		b.implicitCode = b.implicitCode || row[text] != "" && e.userCode
-	case "support": // of an index: called to sort, group and compare
-		b.implicitCode = true
-		if b.functions[row[name]].orPlain().reason != ReasonRead {
-			b.suspects(ReasonOperator)
-		}
+	default:
+		b.linkType(row)
 	}
 }
 
@@ -490,21 +516,12 @@ func (e effect) orPlain() effect {
 	return e
 }
 
-// suspects notes that statements may do more than their text shows.
-func (b *builder) suspects(r Reason) {
-	if b.suspect == ReasonRead {
-		b.suspect = r
-		b.joined = append(b.joined, "") // it is about all
-		b.changed = true
-	}
-}
-
 // finish fills in what follows from the rest.
 func (b *builder) finish() {
 	b.operators["!="] = b.operators["<>"] // the scanner makes one of them
-	for name := range b.byDot {
+	for name, ofRow := range b.byDot {
 		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {
-			b.columns[name] = e
+			b.columns[name] = field{e, ofRow}
 		}
 	}
 	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.fires} {

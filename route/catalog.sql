@@ -1,16 +1,98 @@
 -- What a Catalog is built from: what, name, mark, detail, text. Read from
 -- PostgreSQL 14 to 19 by any role; see Catalog in catalog.go. This is what its parts
 -- have in common (parts.go).
-WITH named AS (
+WITH RECURSIVE named AS (
   SELECT oid, nspname = 'pg_catalog' AS builtin
   FROM pg_catalog.pg_namespace
   WHERE nspname !~ '^pg_(temp|toast)'
+), member AS MATERIALIZED (
+  -- The functions of well-known extensions, whose C code keeps no state for the client (or state
+  -- that names.go lists). The IMMUTABLE functions of the first group, in any language, read no tables
+  -- but the extension's own.
+  SELECT d.objid AS oid, x.extname, known.computes
+  FROM (SELECT pg_catalog.unnest('{address_standardizer, bloom, btree_gin, btree_gist, citext, cube, earthdistance, fuzzystrmatch,
+          hstore, intagg, intarray, isn, ltree, pg_trgm, pgcrypto, postgis, postgis_raster, postgis_sfcgal, seg, tsm_system_rows,
+          tsm_system_time, unaccent, uuid-ossp, vector}'::pg_catalog.name[]), true
+        UNION ALL
+        SELECT pg_catalog.unnest('{adminpack, amcheck, autoinc, dblink, file_fdw, insert_username, lo, moddatetime, pageinspect,
+          pg_buffercache, pg_cron, pg_freespacemap, pg_partman, pg_prewarm, pg_repack, pg_stat_statements, pg_surgery, pg_visibility,
+          pg_walinspect, pgrowlocks, pgstattuple, postgis_topology, postgres_fdw, refint, sslinfo, tablefunc, tcn, xml2}'::pg_catalog.name[]), false
+  ) AS known(extname, computes)
+  JOIN pg_catalog.pg_extension x ON x.extname = known.extname
+  JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_extension'::pg_catalog.regclass AND d.refobjid = x.oid
+    AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.deptype = 'e'
 ), routine AS NOT MATERIALIZED (
-  SELECT p.*, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled -- internal and c (pg_language.dat)
+  SELECT p.*, n.builtin AND p.oid < 16384 AS builtin, p.prolang IN (12, 13) AS compiled, -- internal and c (pg_language.dat)
+         p.oid IN (SELECT oid FROM member WHERE computes) AS computes
   FROM pg_catalog.pg_proc p
   JOIN named n ON n.oid = p.pronamespace
+), topology_overload AS MATERIALIZED (
+  -- postgis_topology overloads geometry(), ST_SRID and others for its type topogeometry. They are
+  -- left out: the cast of that type keeps every statement that uses it on the leader.
+  SELECT p.oid FROM member m JOIN pg_catalog.pg_proc p ON p.oid = m.oid
+  WHERE m.extname = 'postgis_topology' AND (SELECT t.typname = 'topogeometry' FROM pg_catalog.pg_type t WHERE t.oid = p.proargtypes[0])
+    AND EXISTS (SELECT FROM pg_catalog.pg_proc q WHERE q.proname = p.proname AND q.oid IN (SELECT oid FROM member WHERE extname = 'postgis'))
+), callee AS NOT MATERIALIZED (
+  -- The function of a cast, an operator or an operator class. It has no name if it is trusted like a built-in one.
+  SELECT oid, compiled, provolatile::text AS mark,
+         CASE WHEN builtin OR provolatile = 'i' AND (compiled OR computes) OR provolatile = 's' AND compiled AND computes
+              THEN '' ELSE proname::text END AS function
+  FROM routine
+), closed_type AS MATERIALIZED (
+  -- Operand types to which PostgreSQL converts no value of another named type by itself.
+  SELECT t.oid, t.typtype, t.typcategory FROM pg_catalog.pg_type t
+  WHERE t.oid IN (SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM pg_catalog.pg_operator WHERE oid >= 16384
+                  UNION SELECT amproclefttype FROM pg_catalog.pg_amproc WHERE oid >= 16384)
+    AND t.oid >= 16384 AND t.typtype <> 'd' AND t.typcategory <> 'A' AND NOT t.typispreferred
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_cast c WHERE c.casttarget = t.oid AND c.castsource <> t.oid AND c.castcontext = 'i')
+    AND NOT EXISTS (SELECT FROM pg_catalog.pg_class c WHERE c.oid = t.typrelid AND c.relhassubclass)
+), any_operator AS MATERIALIZED (
+  -- by_operand: the operator is chosen only if an operand already has its closed type. Untyped
+  -- literals and ROW() convert to any type, so a built-in operator must take precedence for those,
+  -- or make them ambiguous ("Type Conversion" in the manual).
+  SELECT o.oprname, o.oprleft, o.oprright, o.oprresult, p.mark, p.function,
+         p.function <> '' AND NOT p.compiled AND EXISTS (SELECT FROM pg_catalog.pg_amop a WHERE a.amopopr = o.oid) AS sorts,
+         CASE WHEN l.oid IS NULL AND r.oid IS NULL THEN false ELSE EXISTS (
+           SELECT FROM pg_catalog.pg_operator b
+           WHERE b.oprname = o.oprname AND b.oid < 16384 AND b.oprleft = b.oprright AND CASE
+             WHEN l.typtype = 'c' OR r.typtype = 'c' THEN l.oid = r.oid AND b.oprleft = 'pg_catalog.record'::pg_catalog.regtype
+             WHEN (l.typcategory = 'S' OR r.typcategory = 'S') AND b.oprleft <> 'pg_catalog.text'::pg_catalog.regtype THEN false
+             ELSE (l.oid IS NOT NULL OR o.oprleft = b.oprleft) AND (r.oid IS NOT NULL OR o.oprright = b.oprright) END
+         ) END AS by_operand
+  FROM pg_catalog.pg_operator o
+  JOIN callee p ON p.oid = o.oprcode
+  LEFT JOIN closed_type l ON l.oid = o.oprleft
+  LEFT JOIN closed_type r ON r.oid = o.oprright
+), user_cast AS MATERIALIZED (
+  SELECT c.*, p.mark, p.function, c.castsource >= 16384 AND (c.castcontext <> 'e' OR c.casttarget < 16384) AS by_source
+  FROM pg_catalog.pg_cast c JOIN callee p ON p.oid = c.castfunc WHERE p.function <> ''
+), user_support AS MATERIALIZED (
+  SELECT a.amproclefttype, p.mark, p.function
+  FROM pg_catalog.pg_amproc a JOIN callee p ON p.oid = a.amproc WHERE NOT p.compiled AND p.function <> ''
+), type_with_code(oid, part) AS (
+  -- Types for which code may run that a statement does not name, and the types that contain them.
+  -- An operator that is chosen by its operand brings in its result type as if the operand contained it.
+  SELECT seed, 0::pg_catalog.oid FROM (
+    SELECT contypid FROM pg_catalog.pg_constraint WHERE contypid >= 16384 AND contype = 'c'
+    UNION SELECT oid FROM pg_catalog.pg_type WHERE typtype = 'd' AND typdefault LIKE '%(%'
+    UNION SELECT CASE WHEN by_source THEN castsource ELSE casttarget END FROM user_cast
+    UNION SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM any_operator WHERE function <> '' AND (by_operand OR sorts)
+    UNION SELECT amproclefttype FROM user_support) AS seeds(seed)
+  WHERE seed >= 16384
+  UNION
+  SELECT whole.oid, e.oid FROM type_with_code e CROSS JOIN LATERAL (
+    SELECT CASE WHEN d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass THEN d.objid
+                ELSE (SELECT c.reltype FROM pg_catalog.pg_class c WHERE c.oid = d.objid) END
+    FROM pg_catalog.pg_depend d
+    WHERE d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.refobjid = e.oid
+      AND d.classid IN ('pg_catalog.pg_type'::pg_catalog.regclass, 'pg_catalog.pg_class'::pg_catalog.regclass)
+    UNION ALL
+    SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM any_operator WHERE by_operand AND oprresult = e.oid
+    UNION ALL
+    SELECT castsource FROM pg_catalog.pg_cast WHERE casttarget = e.oid AND castcontext = 'i') AS whole(oid)
+  WHERE whole.oid >= 16384 AND whole.oid <> e.oid
 ), made AS (
-  SELECT a.aggfnoid, max(p.provolatile::text) AS mark,
+  SELECT a.aggfnoid, max(CASE WHEN p.compiled AND p.computes THEN 'i' ELSE p.provolatile::text END) AS mark,
          string_agg(pg_catalog.quote_ident(p.proname) || '()', ' ') FILTER (WHERE NOT p.compiled) AS text
   FROM pg_catalog.pg_aggregate a
   CROSS JOIN LATERAL unnest(ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn,

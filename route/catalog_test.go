@@ -6,8 +6,6 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
 func TestNewCatalogRefuses(t *testing.T) {
@@ -117,44 +115,6 @@ func testHeld(t *testing.T, conn, other *pgconn.PgConn) {
 		}
 	}
 	run(t, conn, "RESET lock_timeout")
-}
-
-// testSuspect makes databases in which a statement may do more than its text
-// shows: nothing in them is a read.
-func testSuspect(t *testing.T, leader *pgcluster.Node, conn *pgconn.PgConn) {
-	const kind = `CREATE TYPE kind AS (a int);
-		CREATE FUNCTION same(kind, kind) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RETURN true; END $$;
-		CREATE FUNCTION compare(kind, kind) RETURNS int LANGUAGE plpgsql AS $$ BEGIN RETURN 0; END $$;
-		CREATE FUNCTION to_number(kind) RETURNS int LANGUAGE plpgsql AS $$ BEGIN RETURN 0; END $$;`
-	for name, c := range map[string]struct {
-		sql  string
-		want Reason
-	}{
-		"harmless": {"CREATE CAST (kind AS int) WITH FUNCTION to_number(kind) AS ASSIGNMENT", ReasonRead},
-		"equals":   {"CREATE OPERATOR = (LEFTARG = kind, RIGHTARG = kind, FUNCTION = same)", ReasonOperator},
-		"converts": {"CREATE CAST (kind AS int) WITH FUNCTION to_number(kind) AS IMPLICIT", ReasonType},
-		"support": {`CREATE OPERATOR CLASS kinds FOR TYPE kind USING btree AS OPERATOR 3 pg_catalog.=(record, record),
-			FUNCTION 1 compare(kind, kind)`, ReasonOperator},
-		"index": {`CREATE OPERATOR === (LEFTARG = kind, RIGHTARG = kind, FUNCTION = same);
-			CREATE OPERATOR CLASS kinds FOR TYPE kind USING hash AS OPERATOR 1 ===`, ReasonOperator},
-	} {
-		run(t, conn, "CREATE DATABASE "+name)
-		other, err := pgconn.Connect(t.Context(), leader.URL(name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		run(t, other, kind+c.sql)
-		catalog, err := NewCatalog(run(t, other, CatalogQuery))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := Classify([]byte("SELECT 1 ORDER BY 1"), true, catalog); got.Reason != c.want {
-			t.Errorf("%s: %v, want %v", name, got.Reason, c.want)
-		}
-		if err := other.Close(t.Context()); err != nil {
-			t.Error(err)
-		}
-	}
 }
 
 // TestSettledQueries: whatever the order of the rows, a query that was not read again would have

@@ -1,20 +1,47 @@
--- What types are made of, and functions take and return: whose conversion it may call.
-SELECT DISTINCT 'uses', whole.typname::text, '', part.typname::text, ''
-FROM (SELECT oid AS whole, unnest(ARRAY[typbasetype, typelem]) AS part FROM pg_catalog.pg_type
-      UNION ALL
-      SELECT t.oid, a.atttypid FROM pg_catalog.pg_type t JOIN pg_catalog.pg_attribute a ON a.attrelid = t.typrelid
-      UNION ALL
-      SELECT rngtypid, rngsubtype FROM pg_catalog.pg_range
-      UNION ALL
-      SELECT rngmultitypid, rngtypid FROM pg_catalog.pg_range) AS use
-JOIN pg_catalog.pg_type whole ON whole.oid = use.whole
-JOIN pg_catalog.pg_type part ON part.oid = use.part
-JOIN named n ON n.oid = part.typnamespace
-WHERE use.part >= 16384 AND NOT n.builtin
+-- Types: their names, and the code that runs for them without being named (catalog_types.go).
+SELECT DISTINCT 'type', t.typname::text, '', CASE WHEN n.builtin THEN 'b'
+       WHEN t.typtype = 'b' AND (SELECT p.prolang = 13 FROM pg_catalog.pg_proc p WHERE p.oid = t.typinput) THEN 'l' ELSE '' END, ''
+FROM pg_catalog.pg_type t JOIN named n ON n.oid = t.typnamespace
+WHERE t.typtype <> 'c' AND t.typcategory <> 'A'
+-- Casts that only a value of a user-defined type can cause. An explicit cast to such a type names it.
 UNION ALL
-SELECT DISTINCT 'signature', p.proname::text, '', t.typname::text, ''
-FROM routine p
-CROSS JOIN LATERAL unnest(p.prorettype || p.proargtypes::oid[]) AS used
-JOIN pg_catalog.pg_type t ON t.oid = used
-JOIN named n ON n.oid = t.typnamespace
-WHERE p.oid >= 16384 AND t.oid >= 16384 AND NOT n.builtin
+SELECT DISTINCT 'carries', t.typname::text, c.mark, c.function, ''
+FROM user_cast c JOIN pg_catalog.pg_type t ON t.oid = c.castsource
+WHERE c.by_source
+UNION ALL
+SELECT DISTINCT 'cast', t.typname::text, c.mark, c.function, c.castcontext::text || CASE WHEN t.oid < 16384 THEN 'b' ELSE '' END
+FROM user_cast c JOIN pg_catalog.pg_type t ON t.oid = c.casttarget
+WHERE NOT c.by_source
+-- Operators. Those in the grammar itself (IN, LIKE, BETWEEN ...) and those that
+-- sort, group and compare are used without being written.
+UNION ALL
+SELECT DISTINCT 'operator', o.oprname::text, o.mark, o.function,
+       CASE WHEN o.oprname IN ('=', '<>', '<', '<=', '>', '>=', '~~', '!~~', '~~*', '!~~*', '~', '!~') THEN 'grammar'
+            WHEN o.sorts AND o.oprleft NOT IN (SELECT oid FROM closed_type) THEN 'index' ELSE '' END
+FROM any_operator o WHERE NOT o.by_operand
+UNION ALL
+SELECT DISTINCT 'carries', t.typname::text, o.mark, o.function, ''
+FROM any_operator o JOIN pg_catalog.pg_type t ON t.oid IN (o.oprleft, o.oprright)
+WHERE o.function <> '' AND (o.by_operand OR o.sorts) AND t.oid IN (SELECT oid FROM closed_type)
+UNION ALL
+SELECT DISTINCT CASE WHEN t.oid IN (SELECT oid FROM closed_type) THEN 'carries' ELSE 'support' END, t.typname::text, s.mark, s.function, ''
+FROM user_support s JOIN pg_catalog.pg_type t ON t.oid = s.amproclefttype
+-- What contains, takes or returns a type that has such code.
+UNION ALL
+SELECT DISTINCT 'uses', whole.typname::text, '', part.typname::text, ''
+FROM type_with_code e
+JOIN pg_catalog.pg_type whole ON whole.oid = e.oid
+JOIN pg_catalog.pg_type part ON part.oid = e.part
+JOIN named n ON n.oid = whole.typnamespace
+UNION ALL
+SELECT DISTINCT 'signature', p.proname::text, '', t.typname::text,
+       CASE WHEN t.oid = p.prorettype OR t.oid = ANY (p.proallargtypes) THEN 'result' ELSE '' END
+FROM pg_catalog.pg_type t
+JOIN pg_catalog.pg_depend d ON d.refclassid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.refobjid = t.oid
+  AND d.classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
+JOIN routine p ON p.oid = d.objid
+WHERE t.oid IN (SELECT oid FROM type_with_code) AND p.oid NOT IN (SELECT oid FROM topology_overload)
+UNION ALL
+SELECT DISTINCT 'operand', o.oprname::text, '', t.typname::text, CASE WHEN t.oid = o.oprresult THEN 'result' ELSE '' END
+FROM any_operator o JOIN pg_catalog.pg_type t ON t.oid IN (o.oprleft, o.oprright, o.oprresult)
+WHERE NOT o.by_operand AND t.oid IN (SELECT oid FROM type_with_code)

@@ -111,18 +111,17 @@ func (w *walker) statement() Class {
 	w.target, w.anywhere, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
 	w.fires, w.runs = effect{}, false
+	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
 	w.frames[0] = frame{fresh: true}
 	w.prev = lex.Token{} // nothing before counts
-	at, first := w.class.At, w.cur
+	first := w.cur
 	w.command()
 	declares := w.cur.Word == lex.WFor && w.class.Reason == ReasonCursor
 	if declares {
 		w.class.Reason = ReasonRead // if its query is
+		w.advance()                 // the query begins as a statement would
 	}
 	w.rest()
-	if declares {
-		w.failAt(first, ReasonCursor)
-	}
 	if w.class.Kind != Write {
 		return w.class
 	}
@@ -130,10 +129,13 @@ func (w *walker) statement() Class {
 		w.readDynamicArguments(first)
 	}
 	if !w.class.Bare && w.mayEvaluate() {
-		w.class.UserCode = w.class.UserCode || w.cat.implicitCode || w.class.Reason == ReasonUtility
+		w.applyUnnamed(first)
 	}
 	switch w.class.Reason {
 	case ReasonRead:
+		if declares {
+			w.failAt(first, ReasonCursor)
+		}
 	case ReasonUtility:
 		w.apply(w.fires.orPlain().and(w.cat.fires[""].orPlain()))
 	default:
@@ -141,11 +143,19 @@ func (w *walker) statement() Class {
 	}
 	if w.class.Reason == ReasonRead {
 		w.class.Kind, w.class.Unseen = Read, ""
-		if w.cat.suspect != ReasonRead {
-			w.class.Kind, w.class.Reason, w.class.At = Write, w.cat.suspect, at
-		}
 	}
 	return w.class
+}
+
+// applyUnnamed adds the effects of code that the statement may run without calling it by name.
+func (w *walker) applyUnnamed(first lex.Token) {
+	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
+		w.applyAt(first, w.fields)
+	}
+	if e := &w.cat.everywhere; e.reason != ReasonRead || e.userCode || e.hiddenReads {
+		w.applyAt(first, *e)
+	}
+	w.class.UserCode = w.class.UserCode || w.class.Reason == ReasonUtility
 }
 
 // mayEvaluate reports whether the statement may evaluate expressions.

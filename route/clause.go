@@ -56,6 +56,8 @@ func (w *walker) clause(f *frame) bool {
 	case lex.WOn, lex.WUsing:
 		if f.state == sAfter {
 			f.state = sOn
+		} else if w.cur.Word == lex.WUsing && w.class.Reason != ReasonRead {
+			w.sourceList = true
 		}
 	case lex.WEnd, lex.WCase:
 		w.block()
@@ -72,6 +74,7 @@ func (w *walker) from(f *frame) {
 	if f.query && !comparison {
 		f.state = sItem
 	}
+	w.sourceList = w.sourceList || !f.query && !comparison && !w.target && w.class.Reason != ReasonRead
 }
 
 // table begins TABLE t, which is SELECT * FROM t: where a query may begin. It may

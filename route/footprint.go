@@ -70,9 +70,9 @@ const systemPrefix = "pg_"
 func (c *Class) hasFootprint() bool {
 	switch c.Reason {
 	case ReasonRead, ReasonTransaction, ReasonSavepoint, ReasonSetting, ReasonOwn:
-		return !c.RunsUserCode()
+		return true
 	case ReasonCursor:
-		return c.Opens && !c.RunsUserCode()
+		return c.Opens
 	case ReasonNodeSpecific:
 		return c.Bare // SHOW
 	default:

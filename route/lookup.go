@@ -8,10 +8,10 @@ import (
 
 // identifier reads a name, or one part of a qualified name.
 func (w *walker) identifier(f *frame) {
-	if w.prev.Kind != lex.TDot {
-		w.before = w.prev
+	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
+		w.before = w.prev // a dot, if the name is a field of a value such as (x) or $1
 	}
-	w.suspicious()
+	w.suspicious(f)
 	if w.next.Kind == lex.TDot {
 		w.qualifier()
 		return
@@ -23,7 +23,7 @@ func (w *walker) identifier(f *frame) {
 			w.unseen(w.fold(w.cur))
 		}
 		w.class.Nextval = w.class.Nextval || !ok || e.nextval
-		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.codeInTypes
+		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.anyWriteRunsCode
 		return // a parenthesis begins its columns
 	}
 	switch f.state {
@@ -37,6 +37,7 @@ func (w *walker) identifier(f *frame) {
 		}
 	case sItem, sSample:
 		if w.next.Kind == lex.TOpen {
+			w.functionInFrom = true
 			w.call(f)
 		} else {
 			w.relation()
@@ -51,26 +52,59 @@ func (w *walker) identifier(f *frame) {
 }
 
 // suspicious checks a name against what catalogs rarely hold: relations that leave
-// something behind when they are written, types whose conversion may write, and
-// functions that can be called like a column (row.f).
-func (w *walker) suspicious() {
+// something behind when they are written, types that have code, and
+// functions that can be called like a column (value.f).
+func (w *walker) suspicious(f *frame) {
 	if w.anywhere {
 		w.unseen(w.fold(w.cur))
 	}
-	if len(w.cat.fires) > 0 {
+	column := w.isColumnReference(f)
+	if len(w.cat.fires) > 0 && !column {
 		if e, ok := w.cat.fires[string(w.fold(w.cur))]; ok {
 			w.fires = w.fires.orPlain().and(e)
 		}
 	}
-	if len(w.cat.types) > 0 {
-		if e, ok := w.cat.types[string(w.fold(w.cur))]; ok {
+	dotted := w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen
+	if len(w.cat.types) > 0 && (!column || dotted) {
+		switch e, ok := w.cat.types[string(w.fold(w.cur))]; {
+		case ok && column: // value.type is a cast
+			w.applyField(e)
+		case ok:
 			w.apply(e)
 		}
 	}
-	if len(w.cat.columns) > 0 && w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen {
-		if e, ok := w.cat.columns[string(w.fold(w.cur))]; ok {
-			w.apply(e)
+	if len(w.cat.columns) > 0 && dotted {
+		switch e, ok := w.cat.columns[string(w.fold(w.cur))]; {
+		case ok && e.ofRow:
+			w.apply(e.effect)
+		case ok:
+			w.applyField(e.effect)
 		}
+	}
+}
+
+// isColumnReference reports whether the present name, because of its position in a query or a data
+// modification, can name neither a type nor a relation.
+func (w *walker) isColumnReference(f *frame) bool {
+	switch {
+	case !w.runs, w.target, w.sourceList, f.state == sItem, w.next.Kind == lex.TString, w.next.Kind == lex.TOpen,
+		w.class.Reason == ReasonUtility, w.class.Prepared != PreparedNone:
+		return false
+	}
+	switch w.before.Word {
+	case lex.WSelect, lex.WDistinct, lex.WWhere, lex.WAnd, lex.WOr, lex.WNot, lex.WOn, lex.WBy, lex.WSet:
+		return true
+	}
+	return w.before.Kind == lex.TComma || w.before.Kind == lex.TOpen || w.before.Kind == lex.TOperator
+}
+
+// applyField applies the effect of x.name, where name may be a function of a value that is no row.
+// If x is a name, it is such a value only as the alias of a function in FROM.
+func (w *walker) applyField(e effect) {
+	if w.before.Kind == lex.TDot {
+		w.apply(e)
+	} else {
+		w.fields = w.fields.orPlain().and(e)
 	}
 }
 
@@ -215,9 +249,11 @@ func (w *walker) operand(t lex.Token) bool {
 	}
 }
 
-func (w *walker) apply(e effect) {
+func (w *walker) apply(e effect) { w.applyAt(w.cur, e) }
+
+func (w *walker) applyAt(t lex.Token, e effect) {
 	if e.reason != ReasonRead {
-		w.fail(e.reason)
+		w.failAt(t, e.reason)
 	}
 	w.pin(e.pin)
 	w.class.Frees |= e.frees

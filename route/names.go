@@ -39,7 +39,10 @@ const (
 	argSetting         // current_setting: harmless for a setting that is in sameSettings
 )
 
-var plain = effect{reason: ReasonRead}
+var (
+	plain       = effect{reason: ReasonRead}
+	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
+)
 
 // and joins two effects: the first that is not harmless gives the reason.
 func (e effect) and(o effect) effect {
@@ -143,6 +146,16 @@ var harmless = expand(map[effect]string{
 	plain: `clock_timestamp timeofday random random_normal gen_random_uuid uuidv4 uuidv7
 		array_shuffle array_sample pg_sleep pg_sleep_for pg_sleep_until current_query lo_get
 		pg_partition_tree pg_partition_ancestors system bernoulli`,
+})
+
+// harmlessInExtensions are the same among the STABLE and VOLATILE functions of the extensions that
+// only compute (catalog.sql). They read no table either.
+var harmlessInExtensions = expand(map[effect]string{
+	plain: `gen_random_uuid gen_random_bytes gen_salt pgp_pub_encrypt pgp_pub_encrypt_bytea pgp_sym_encrypt
+		pgp_sym_encrypt_bytea uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4 unaccent show_limit
+		similarity_op word_similarity_op word_similarity_commutator_op strict_word_similarity_op
+		strict_word_similarity_commutator_op st_asgeojson st_clusterkmeans st_generatepoints system_rows system_time
+		st_intersection st_symmetricdifference st_summary st_rotation st_setbandnodatavalue st_setvalue`,
 })
 
 // reviewed are the functions of pg_catalog in PostgreSQL 14 to 19 whose mark is not

@@ -8,7 +8,7 @@ import (
 
 // CatalogQuery asks a database of PostgreSQL 14 to 19 for what a Catalog holds.
 // Any role may run it. Its rows have five columns of text, none of them null.
-var CatalogQuery = common + functionsPart + "UNION ALL\n" + relationsPart + "UNION ALL\n" + typesPart
+var CatalogQuery = FunctionsQuery + "UNION ALL\n" + relationsPart
 
 // SystemViewsQuery asks for the rows of CatalogQuery with the queries of PostgreSQL's own views, and
 // RestQuery for all others. The first is most of the work in a small database. Its answer may serve
@@ -20,8 +20,8 @@ FROM pg_catalog.pg_class WHERE relkind OPERATOR(pg_catalog.=) 'v' AND oid OPERAT
 )
 
 // FunctionsQuery asks for the part of it that does not grow with the number of tables:
-// functions, operators and conversions.
-var FunctionsQuery = common + functionsPart
+// functions, operators, conversions, and the tables whose column types have code of their own.
+var FunctionsQuery = common + functionsPart + "UNION ALL\n" + typesPart
 
 var (
 	//go:embed catalog.sql
@@ -66,9 +66,10 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 	return c, nil, nil
 }
 
-// Odd reports whether there are types whose conversion is not harmless. What is made of them, and
-// be it the row of a table, only a Catalog of everything knows.
-func (c *Catalog) Odd() bool { return c.odd }
+// Odd reports whether a Catalog of named relations is not enough.
+//
+// Deprecated: it always is. FunctionsQuery finds the tables that contain a type with code.
+func (c *Catalog) Odd() bool { return false }
 
 // mentioned are the names that may be those of relations, and were not asked for.
 func (b *builder) mentioned() (names []string) {

@@ -12,14 +12,11 @@ import (
 // testParts classifies every statement of the scripts by a catalog that has been asked for nothing but
 // what they need: it is told the same as by the catalog of everything.
 func testParts(t *testing.T, conn *pgconn.PgConn) {
-	harmless := func(rows [][]string) [][]string { // else the catalog has to be whole
-		return slices.DeleteFunc(rows, func(row []string) bool { return row[what] == "cast" || row[what] == "domain" })
-	}
-	whole, err := NewCatalog(harmless(run(t, conn, CatalogQuery)))
+	whole, err := NewCatalog(run(t, conn, CatalogQuery))
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows, asked := harmless(run(t, conn, FunctionsQuery)), make(map[string]struct{})
+	rows, asked := run(t, conn, FunctionsQuery), make(map[string]struct{})
 	tables := NewTables(run(t, conn, TablesQuery))
 	ask := func(names []string) *Catalog {
 		for {
@@ -37,7 +34,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 		}
 	}
 	part := ask([]string{"pg_class"})
-	if part.Odd() || !part.Has("pg_class") || part.Has("pg_type") {
+	if !part.Has("pg_class") || part.Has("pg_type") {
 		t.Fatal("it is not the catalog that was asked for")
 	}
 	first, rounds := part, 0

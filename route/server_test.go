@@ -43,8 +43,11 @@ func TestServers(t *testing.T) {
 	}
 	t.Run("Catalog", func(t *testing.T) { testCatalogRows(t, leader, bare) })
 	t.Run("Parts", func(t *testing.T) { testParts(t, leader) })
-	t.Run("Suspect", func(t *testing.T) { testSuspect(t, c.Leader(), leader) })
+	t.Run("UnnamedCode", func(t *testing.T) { testUnnamedCode(t, c.Leader()) })
+	t.Run("Extensions", func(t *testing.T) { testExtensions(t, bare) })
+	t.Run("Footprints", func(t *testing.T) { testFootprints(t, leader) })
 	t.Run("Held", func(t *testing.T) { testHeld(t, leader, connect(t, c.Leader())) })
+	t.Run("Timely", func(t *testing.T) { testTimelyLiterals(t, leader) })
 	t.Run("Words", func(t *testing.T) { testReservedWords(t, leader) })
 	t.Run("Reads", func(t *testing.T) { testReads(t, leader, follower) })
 }

@@ -36,6 +36,10 @@ type walker struct {
 	literal  bool    // what a literal says has counted
 	name     [lex.MaxName]byte
 
+	fields         effect // of the names x.name that are calls if x is the alias of a function
+	functionInFrom bool
+	sourceList     bool // FROM or USING of a data modification has begun: any later name may be a relation
+
 	definitionText bool // the text is that of a view, a policy or a domain, whose relations need no keys
 }
 

@@ -138,10 +138,18 @@ func (j *judge) objection(tree *pg.ParseResult) string {
 	return w.why
 }
 
+// relationsOf returns the relations that a tree names.
+func (j *judge) relationsOf(tree *pg.ParseResult) []string {
+	w := &walk{judge: j}
+	w.value(reflect.ValueOf(tree.Stmts), nil)
+	return w.read
+}
+
 // walk goes through a tree; why is the first objection.
 type walk struct {
 	*judge
-	why string
+	why  string
+	read []string // the relations that the tree names
 }
 
 func (w *walk) object(why string) {
@@ -223,6 +231,7 @@ func (w *walk) node(n any, ctes []string) {
 		if strings.HasPrefix(n.Schemaname, "pg_temp") {
 			w.object("temporary")
 		}
+		w.read = append(w.read, n.Relname)
 		w.use(w.relations, n.Relname, "relation")
 	case *pg.FuncCall:
 		w.call(n)

@@ -86,6 +86,13 @@ func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, t
 	if got := classFacts(class, f); got != f && class.Reason != route.ReasonUnreadable && class.Pin != route.PinUnread {
 		t.Errorf("%q\nclass %+v\n  got %+v\n want %+v", sql, class, got, f)
 	}
+	if footprint := class.Footprint; footprint.Known {
+		for _, name := range b.relationsOf(tree) {
+			if !slices.Contains(footprint.Keys[:footprint.Count], route.RelationKey(name)) {
+				t.Errorf("%q\nthe footprint lacks %s", sql, name)
+			}
+		}
+	}
 	if f.kind != route.Write {
 		return
 	}
@@ -108,6 +115,9 @@ func classFacts(c route.Class, want facts) facts {
 	got := facts{
 		multi: c.Multi, copyIn: c.CopyIn, chain: c.Chain, kind: c.Kind, reset: c.Reset, name: c.Name,
 		pins: (c.Pin != route.PinNone || c.Sets != "") && want.pins, schema: c.Schema && want.schema,
+	}
+	if c.Reason == route.ReasonSavepoint {
+		got.name = ""
 	}
 	if got.kind == route.Read {
 		got.kind = route.Write
@@ -175,6 +185,7 @@ func TestGenerated(t *testing.T) {
 		sql := generate(r)
 		check(t, y, sql, b)
 		if r.IntN(4) == 0 {
+			check(t, newTally(), "DECLARE c CURSOR FOR "+sql, b)
 			checkTokens(t, sql)
 		}
 	})

@@ -52,7 +52,7 @@ CREATE FUNCTION near(t, int) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RETURN tr
 CREATE OPERATOR <~> (LEFTARG = t, RIGHTARG = int, FUNCTION = near);
 CREATE FUNCTION close(int, int) RETURNS bool LANGUAGE sql IMMUTABLE AS 'SELECT abs($1 - $2) < 2';
 CREATE OPERATOR =~= (LEFTARG = int, RIGHTARG = int, FUNCTION = close);
-CREATE FUNCTION valid(text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN RETURN true; END $$;
+CREATE FUNCTION valid(text) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN INSERT INTO t2 VALUES (1); RETURN true; END $$;
 CREATE DOMAIN checked AS text CHECK (valid(VALUE));
 CREATE DOMAIN checked_ok AS text CHECK (VALUE <> '');
 CREATE TYPE pair AS (a int, b checked);
