@@ -172,8 +172,8 @@ func (c *Catalog) ApplyParameterTypes(class *Class, types []byte) {
 	if !c.HasCodeForParameters(types) {
 		return
 	}
-	if c.anyType.reason != ReasonRead && class.Kind == Read {
-		class.Kind, class.Reason = Write, ReasonType
+	if c.anyType.reason != ReasonRead && (class.Kind == Read || class.SetsOnly || class.Reason == ReasonCursor) {
+		class.Kind, class.Reason, class.SetsOnly = Write, ReasonType, false
 	}
 	class.UserCode = class.UserCode || c.anyType.userCode
 	if c.anyType.hiddenReads || c.anyType.reason != ReasonRead {

@@ -224,6 +224,8 @@ type Class struct {
 	Unreplicated bool
 	// Ends says that one of several statements may end the transaction: see MayEndTransaction.
 	Ends bool
+	// SetsOnly says that it would be a Read but for its calls of set_config.
+	SetsOnly bool
 
 	Savepoint Savepoint
 	Footprint Footprint

@@ -141,6 +141,7 @@ func (w *walker) statement() Class {
 	default:
 		w.apply(w.fires.orPlain())
 	}
+	w.class.SetsOnly = w.class.SetsOnly && !declares
 	if w.class.Reason == ReasonRead {
 		w.class.Kind, w.class.Unseen = Read, ""
 	}

@@ -76,7 +76,7 @@ func (c *Class) hasFootprint() bool {
 	case ReasonNodeSpecific:
 		return c.Bare // SHOW
 	default:
-		return false
+		return c.SetsOnly
 	}
 }
 

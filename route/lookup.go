@@ -156,7 +156,9 @@ func (w *walker) call(f *frame) {
 	e, ok := w.cat.functions[string(w.fold(w.cur))]
 	switch {
 	case ok:
+		setsOnly := e.arg == argLocal && !e.userCode && (w.class.Reason == ReasonRead || w.class.SetsOnly)
 		w.apply(e)
+		w.class.SetsOnly = w.class.SetsOnly || setsOnly
 		w.class.Nextval = w.class.Nextval || e.nextval
 		w.dynamic = w.dynamic || e.dynamic
 	case w.syntax(f):

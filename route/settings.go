@@ -83,3 +83,23 @@ func (w *walker) reads(name string) bool {
 	w.class.Reads = Union(w.class.Reads, name)
 	return true
 }
+
+// portableSettings are settings that a follower accepts and checks as the leader does.
+var portableSettings = expand(map[effect]string{
+	plain: `application_name bytea_output client_min_messages datestyle extra_float_digits
+		idle_in_transaction_session_timeout intervalstyle lock_timeout search_path statement_timeout timezone work_mem`,
+})
+
+// SetsOnAnyServer reports whether the statement is SetsOnly and may run on a follower, outside a
+// transaction.
+func (c *Class) SetsOnAnyServer() bool {
+	if !c.SetsOnly || c.Local || c.Sets == "" || c.Reads != "" {
+		return false
+	}
+	for name := range strings.FieldsSeq(c.Sets) {
+		if _, ok := portableSettings[name]; !ok {
+			return false
+		}
+	}
+	return true
+}

@@ -107,6 +107,7 @@ func (w *walker) failAt(t lex.Token, r Reason) {
 	case ReasonUnreadable, ReasonUnknownFunction, ReasonUnknownRelation:
 		w.class.UserCode = true
 	}
+	w.class.SetsOnly = false
 	if w.class.Reason == ReasonRead {
 		w.class.Reason, w.class.At = r, int(t.From)
 	}

@@ -87,6 +87,10 @@ func parserExamples(t testing.TB) []string {
 	return all
 }
 
+// maxScript leaves out the installation scripts of large extensions: those of PostGIS have millions
+// of statements together.
+const maxScript = 64 << 10
+
 // files returns the statements of all SQL files below a folder that is there.
 func files(t testing.TB, dir string) []string {
 	if dir == "" {
@@ -94,8 +98,11 @@ func files(t testing.TB, dir string) []string {
 	}
 	var all []string
 	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if err == nil && !d.IsDir() && strings.HasSuffix(path, ".sql") {
-			all = append(all, split(read(t, path))...)
+		if err != nil || !d.Type().IsRegular() || !strings.HasSuffix(path, ".sql") {
+			return nil
+		}
+		if script := read(t, path); len(script) <= maxScript || dir == *corpusFlag {
+			all = append(all, split(script)...)
 		}
 		return nil
 	})

@@ -455,3 +455,7 @@ func Fold(dst, written []byte) []byte {
 	}
 	return dst
 }
+
+// InName reports whether c may be part of an identifier without quotes. A dollar sign does not count,
+// because it may end a dollar quote.
+func InName(c byte) bool { return classes[c]&cContinue != 0 && c != '$' }

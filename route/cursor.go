@@ -1,0 +1,117 @@
+package route
+
+import (
+	"math"
+	"strconv"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// CursorVerb is the kind of a CursorCommand.
+type CursorVerb uint8
+
+// The commands that ParseCursorCommand recognizes.
+const (
+	CursorDeclare CursorVerb = iota + 1 // DECLARE ... WITH HOLD, in text format
+	CursorFetch                         // FETCH of one or more rows forward
+	CursorClose                         // CLOSE of one cursor
+)
+
+// CursorCommand is a command on a holdable cursor.
+type CursorCommand struct {
+	Verb CursorVerb
+	Name string
+	Rows int // of FETCH; math.MaxInt32 for ALL
+
+	// Of DECLARE: where the command and its query begin in the text, and whether the query has parameters.
+	Start, Query int
+	Parameters   bool
+}
+
+// ParseCursorCommand recognizes a text that is one command in the forms that drivers send. It does
+// not check the query of DECLARE. standard_conforming_strings must be on.
+func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
+	w := walkers.Get().(*walker)
+	defer func() {
+		w.lex.Src = nil
+		walkers.Put(w)
+	}()
+	w.lex = lex.Lexer{Src: sql, Conforming: true}
+	w.advance()
+	w.advance()
+	command.Start = int(w.cur.From)
+	switch {
+	case w.accept("declare"):
+		command.Verb = CursorDeclare
+		ok = w.cursorName(&command) && w.holdableQuery(&command)
+	case w.accept("fetch"):
+		command.Verb, command.Rows = CursorFetch, w.fetchCount()
+		ok = command.Rows > 0 && (w.accept("from") || w.accept("in")) && w.cursorName(&command)
+	case w.accept("close"):
+		command.Verb = CursorClose
+		ok = w.cursorName(&command)
+	}
+	for w.cur.Kind == lex.TSemicolon {
+		w.advance()
+	}
+	return command, ok && w.cur.Kind == lex.TEnd
+}
+
+// accept reads the word if it comes next.
+func (w *walker) accept(word string) bool {
+	if !w.isAny(word) {
+		return false
+	}
+	w.advance()
+	return true
+}
+
+// cursorName reads a name that the server would not truncate. Keywords that cannot be a name without
+// quotes are refused, and some that can.
+func (w *walker) cursorName(command *CursorCommand) bool {
+	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
+		!w.isAny("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
+	if !bare && w.cur.Kind != lex.TQuoted {
+		return false
+	}
+	command.Name = string(w.fold(w.cur))
+	w.advance()
+	return command.Name != ""
+}
+
+// fetchCount reads the direction of FETCH. It returns 0 unless that is forward.
+func (w *walker) fetchCount() int {
+	if w.accept("next") {
+		return 1
+	}
+	w.accept("forward")
+	switch {
+	case w.accept("all"):
+		return math.MaxInt32
+	case w.cur.Kind == lex.TNumber:
+		rows, err := strconv.ParseInt(string(w.text(w.cur)), 10, 32)
+		if w.advance(); err != nil {
+			return 0
+		}
+		return int(rows)
+	}
+	return 1
+}
+
+// holdableQuery reads DECLARE from after the name to the end of the statement.
+func (w *walker) holdableQuery(command *CursorCommand) bool {
+	if no := w.accept("no"); !w.accept("scroll") && no {
+		return false
+	}
+	if !w.accept("cursor") || !w.accept("with") || !w.accept("hold") || !w.accept("for") {
+		return false
+	}
+	command.Query = int(w.cur.From)
+	if w.cur.Kind != lex.TOpen && !w.isAny("select", "with", "values", "table") {
+		return false
+	}
+	for ; w.cur.Kind != lex.TSemicolon && w.cur.Kind != lex.TEnd && w.cur.Kind != lex.TBad; w.advance() {
+		command.Parameters = command.Parameters || w.cur.Kind == lex.TParam
+	}
+	return true
+}

@@ -1,0 +1,110 @@
+package route
+
+import (
+	"bytes"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/route/internal/lex"
+)
+
+// LongText looks through a query string that is too long to be kept, piece by piece, for the session
+// state that a server cannot be asked to list: custom settings, libraries, and what functions in C
+// keep. It does not know where strings and comments are, so it may find more than there is.
+type LongText struct {
+	catalog *Catalog
+	pending []byte // the end of the text so far, which has not been examined
+	found   effect
+}
+
+const (
+	// lookahead is how much text after a word is examined with it.
+	lookahead = 256
+	// maxLongSettings bounds the length of the list of settings.
+	maxLongSettings = 4 << 10
+)
+
+// NewLongText returns a LongText that looks names up in c, which may be nil.
+func NewLongText(c *Catalog) *LongText {
+	if c == nil {
+		c = bare
+	}
+	return &LongText{catalog: c, found: plain}
+}
+
+// Add examines the next piece of the text.
+func (t *LongText) Add(piece []byte) {
+	t.pending = append(t.pending, piece...)
+	t.examine(len(t.pending) - lookahead)
+}
+
+// Class ends the text and returns its class. The server must be asked for all state that it can list.
+func (t *LongText) Class() Class {
+	t.examine(len(t.pending))
+	return Class{Reason: ReasonUnreadable, Pin: t.found.pin, Sets: Union(t.found.sets, AnySetting)}
+}
+
+// examine looks at the words that begin before end, and drops them.
+func (t *LongText) examine(end int) {
+	text, i := t.pending, 0
+	for i < end {
+		from := i
+		for i < len(text) && lex.InName(text[i]) {
+			i++
+		}
+		if i == from {
+			i++
+		} else if i-from <= lex.MaxName {
+			t.examineWord(text[from:i], text[from:min(from+lookahead, len(text))])
+		}
+	}
+	t.pending = text[:copy(text, text[i:])]
+}
+
+// examineWord looks at one word. context is the text from its beginning on.
+func (t *LongText) examineWord(word, context []byte) {
+	var buf [lex.MaxName]byte
+	rest := bytes.TrimLeft(context[len(word):], " \t\r\n")
+	quoted := len(context) > len(word) && context[len(word)] == '"'
+	name := word
+	if !quoted {
+		name = lex.Fold(buf[:0], word)
+	}
+	if e, ok := t.catalog.fires[string(name)]; ok {
+		t.note(e)
+	}
+	switch {
+	case string(name) == "set", string(name) == "set_config":
+		t.readSetting(context)
+	case len(rest) == 0:
+	case string(name) == "load" && (rest[0] == '\'' || rest[0] == '$'):
+		t.note(effect{pin: PinLibrary})
+	case rest[0] == '(' || rest[0] == '/' || rest[0] == '-' || quoted: // a call, perhaps after a comment
+		t.note(t.catalog.functions[string(name)])
+	}
+}
+
+// readSetting notes the custom setting that SET or set_config at the beginning of text may change.
+func (t *LongText) readSetting(text []byte) {
+	r := reader{found: &commands{own: plain}, src: text}
+	r.tokens, _ = tokenize(text)
+	switch {
+	case r.name(0) == "set_config" && r.kind(1) == lex.TOpen:
+		r.readSetConfig(1)
+	case r.kind(2) == lex.TDot || r.name(1) == "session" && r.kind(3) == lex.TDot:
+		r.readSet(1)
+	}
+	t.note(r.found.own)
+}
+
+func (t *LongText) note(e effect) {
+	t.found.pin |= e.pin
+	if len(t.found.sets) > maxLongSettings {
+		t.found.pin |= PinSetting
+		return
+	}
+	for name := range strings.FieldsSeq(e.sets) {
+		if custom(name) {
+			t.found.sets = Union(t.found.sets, name)
+		}
+	}
+}
