@@ -66,10 +66,8 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 	return c, nil, nil
 }
 
-// Odd reports whether a Catalog of named relations is not enough.
-//
-// Deprecated: it always is. FunctionsQuery finds the tables that contain a type with code.
-func (c *Catalog) Odd() bool { return false }
+// Odd reports whether there are types whose conversion is not harmless.
+func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
 // mentioned are the names that may be those of relations, and were not asked for.
 func (b *builder) mentioned() (names []string) {
