@@ -468,7 +468,7 @@ func (s *session) runTranscript(b *batch) (err error) {
 	replaced, snapshot := s.replacesPortal(), s.takesSnapshot(&b.class)
 	for _, d := range o.entries {
 		switch p := d.portal; {
-		case p != nil && p.stmt != nil && p.done && !(replaced && p.name == ""): // the client may still use the portal
+		case p != nil && p.stmt != nil && p.done && !(replaced && p.name == "" && d.text == haveRead): // a command costs no more by its portal
 			err = s.rerunEntry(d)
 		case d.text != "" && !(d.text == haveRead && snapshot):
 			s.status, err = s.stateAfter(func() { s.ask(d.text) })
