@@ -48,7 +48,7 @@ func (k *Keeper) ask(login backend.Login, try int, w *wanted) (*part, error) {
 		if v.History.Contains(w.after) { // otherwise a failover has lost the change
 			present = lsn.Later(present, w.after)
 		}
-		if follower := k.awaitCover(ctx, present, patience); follower != placement.NoNode {
+		if follower := k.awaitCover(ctx, present); follower != placement.NoNode {
 			return k.askNode(ctx, follower, login, present, w)
 		}
 		if v = k.o.Board.View(); !w.urgent || v.Leader == topology.NoLeader {
@@ -135,13 +135,16 @@ func (k *Keeper) leaderNow(ctx context.Context) lsn.Position {
 	return present
 }
 
-// awaitCover waits, at most for timeout, until a usable follower has come as far as at,
+// awaitCover waits, not for long, until a usable follower has come as far as at,
 // and returns it, or placement.NoNode.
-func (k *Keeper) awaitCover(ctx context.Context, at lsn.Position, timeout time.Duration) int {
-	covers := func(n *topology.Node, v *topology.View) bool { return at.IsZero() || v.History.Covers(n.Position, at) }
-	k.awaitView(ctx, timeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, func(v *topology.View) bool {
-		return usableFollower(v, covers) != placement.NoNode
-	})
+func (k *Keeper) awaitCover(ctx context.Context, at lsn.Position) int {
+	return k.awaitFollower(ctx, patience, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
+}
+
+// awaitFollower is awaitCover with a choice of the timeout and of what is sampled meanwhile.
+func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
+	covers := func(n *topology.Node, v *topology.View) bool { return v.History.Covers(n.Position, at) }
+	k.awaitView(ctx, timeout, need, func(v *topology.View) bool { return usableFollower(v, covers) != placement.NoNode })
 	return usableFollower(k.o.Board.View(), covers)
 }
 
@@ -158,7 +161,9 @@ func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagw
 func anywhere(*topology.Node, *topology.View) bool { return true }
 
 // prompt reports whether a follower can be expected to replay a new commit well within patience.
-func prompt(n *topology.Node, _ *topology.View) bool { return max(n.ReplayDelay, n.Lag) < patience/2 }
+func prompt(n *topology.Node, _ *topology.View) bool {
+	return n.ReplayDelay < patience/2 && n.Lag < time.Second // Lag includes the time between two samples
+}
 
 // usableFollower returns the first usable follower that will do, or placement.NoNode.
 func usableFollower(v *topology.View, will func(*topology.Node, *topology.View) bool) int {

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/freshness"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
-	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // A map is loaded from a follower, because its replay position says exactly which commits its snapshots show.
@@ -64,10 +64,8 @@ func (d *Database) runMapper() {
 
 		pause := min(loadShare*took, max(respite, took))
 		switch {
-		case err == nil, errors.Is(err, errOutdatedMap):
+		case err == nil, errors.Is(err, errOutdatedMap), errors.Is(err, errBehind):
 			failures = 0
-		case errors.Is(err, errBehind), errors.Is(err, errNoNode):
-			pause = respite
 		default:
 			if failures++; failures == leaderTries && !dropped(err) && k.ctx.Err() == nil {
 				k.o.Log.Warn("the list of tables could not be loaded from a follower: reads wait for all commits meanwhile",
@@ -87,10 +85,8 @@ func (d *Database) runMapper() {
 
 // installMap makes one attempt, and returns how long the queries took.
 func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
-	if usableFollower(k.o.Board.View(), anywhere) == placement.NoNode {
-		return 0, errNoNode
-	}
-	follower := k.awaitCover(k.ctx, load.From, mapPatience)
+	k.o.Watch.Want(load.From) // nobody waits for a map, so a modest rate of samples is enough
+	follower := k.awaitFollower(k.ctx, mapPatience, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind
 	}
@@ -138,8 +134,5 @@ func (k *Keeper) queryMap(ctx context.Context, follower int, login backend.Login
 		return nil, 0, err
 	}
 	m, err := freshness.LoadMap(func(sql string) ([][]string, error) { return line.Ask(ctx, sql) })
-	if err == nil && k.o.Board.View().Nodes[follower].Role != topology.RoleFollower {
-		err = errNoNode
-	}
 	return m, replayed, err
 }
