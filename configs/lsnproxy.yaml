@@ -154,7 +154,7 @@ servers:
 
 # The proxy's own login, the same on every server: it asks for their role, timeline
 # and position, over connections that are not from the pool. The user should be a
-# member of pg_monitor, and have REPLICATION to read the history of timelines:
+# member of pg_monitor, and have REPLICATION for the history of timelines and wal_stream:
 #   CREATE ROLE lsnproxy LOGIN REPLICATION IN ROLE pg_monitor;
 #   GRANT pg_use_reserved_connections TO lsnproxy;  -- from 16 on, with reserved_connections
 # Every 5 seconds it is looked whether the server still takes connections; with
@@ -286,7 +286,7 @@ reads:
   #   session   nothing that its own session has written or read
   #   bounded   what is newer than reads.staleness
   #   eventual  anything
-  #consistency: session
+  #consistency: auto
   # The bound of bounded: how old what is missed may be at most, and how much log it
   # may be. 0: no bound of that kind. One in bytes costs each read what strong costs.
   #staleness: 1s
@@ -320,7 +320,7 @@ reads:
   #lost_write: error
   # Explicit transactions at READ COMMITTED begin on a follower, and go on on the leader
   # from their first statement on that is not a read (docs/consistency.md).
-  #optimistic: false
+  #optimistic: true
   # A dry run: everything runs on the leader, and the proxy counts what would have run on
   # followers, how long it would have waited, and what would have been stale there without
   # this proxy. SHOW ADVICE and the page tell (docs/consistency.md).

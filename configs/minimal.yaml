@@ -8,5 +8,7 @@ nodes:
 
 # The proxy's own login on each of them, to see who leads and how far the others are:
 #   CREATE ROLE lsnproxy LOGIN REPLICATION IN ROLE pg_monitor;
+# More reads run on followers if every server's pg_hba.conf lets it stream WAL:
+#   host replication lsnproxy <address of the proxy> scram-sha-256
 monitor:
   user: lsnproxy

@@ -309,7 +309,8 @@ type Stat struct {
 	Clients, Replications       uint64   // ever connected
 	Reads, Writes               []uint64 // statements by node
 	ReadsBy                     []Reads
-	Fallbacks                   []Fallbacks       // of reads for which no follower would do
+	Fallbacks                   []Fallbacks // of reads for which no follower would do
+	NotReads                    []NotReads
 	Replays                     map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
 	Retries                     uint64
 	Shortcuts                   uint64 // reads that took the shortcut all the way
@@ -358,6 +359,7 @@ func (s *Server) Stat() Stat {
 	}
 	counted := s.countUp()
 	counted.tell(&st)
+	st.NotReads = counted.notReadsByReason()
 	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.traffic(), counted.advices()
 	for i := range m.pins {
 		if n := m.pins[i].Load(); n > 0 {

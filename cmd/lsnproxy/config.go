@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
@@ -166,7 +167,7 @@ func defaults() config {
 		Monitor: monitorConfig{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
 		Pool:    poolConfig{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
 		Reads: readsConfig{
-			Staleness: time.Second, Wait: autoWait,
+			Consistency: route.LevelAuto, Optimistic: true, Staleness: time.Second, Wait: autoWait,
 			MaxLag: 10 * time.Second, MaxLagBytes: 16 << 20, Prefer: "weight", SlowStart: 30 * time.Second, ReturnAfter: 10 * time.Second, Silence: 10 * time.Second,
 		},
 		Replication: replicationConfig{MaxConnections: 10},

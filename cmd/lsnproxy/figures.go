@@ -80,6 +80,10 @@ func (p *proxy) snapshot() admin.Snapshot {
 		s.Sessions.Reads = append(s.Sessions.Reads, admin.Reads{Node: n.Address, Role: n.Role, Level: r.Level, Reason: r.Why, Count: r.Count})
 	}
 	s.Nodes = slices.DeleteFunc(s.Nodes, func(n admin.Node) bool { return n.State == topology.Removed.String() })
+	s.Sessions.NotReads = make(map[string]uint64)
+	for _, n := range sessions.NotReads {
+		s.Sessions.NotReads[n.Reason] += n.Count
+	}
 	for _, f := range sessions.Fallbacks {
 		s.Sessions.Fallbacks = append(s.Sessions.Fallbacks, admin.Fallbacks{To: f.To, Reason: f.Why, Count: f.Count})
 	}

@@ -5,7 +5,9 @@
 # The servers, in any order.
 nodes: []
 
-# The proxy's own login.
+# The proxy's own login. With the REPLICATION attribute and a replication line in pg_hba.conf, each
+# pod streams the leader's WAL and more reads run on followers. That takes one WAL sender for each
+# pod, and one more during a rollout (docs/followers.md).
 monitor:
   user: lsnproxy
   password: ""
