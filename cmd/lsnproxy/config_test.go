@@ -392,7 +392,7 @@ func TestReach(t *testing.T) {
 		if wrong := err != nil && strings.Contains(err.Error(), "give the address by which they reach it"); wrong != c.wrong {
 			t.Errorf("%v, %s: %v", c.nodes, c.mode, err)
 		}
-		config := mustLoad(t, source{nodes: c.nodes, set: args[2:3]}) // a proxy starts with it
+		config := mustLoad(t, source{nodes: c.nodes, set: args[3:4]}) // a proxy starts with it
 		var log bytes.Buffer
 		config.warn(slog.New(slog.NewTextHandler(&log, nil)))
 		if warned := strings.Contains(log.String(), "give the address by which they reach it"); warned != c.wrong {

@@ -303,7 +303,7 @@ func shareName(ctx context.Context, r *round) error {
 // streams waits until so many followers receive from the leader.
 func (r *round) streams(ctx context.Context, count int) error {
 	return await(ctx, *patience, func(ctx context.Context) error {
-		text, err := r.leader.ask(ctx, "SELECT count(*)::text FROM pg_stat_replication WHERE state = 'streaming'")
+		text, err := r.leader.ask(ctx, "SELECT count(*)::text FROM pg_stat_replication WHERE state = 'streaming' AND application_name <> 'lsnproxy-stream'")
 		if err == nil && text != fmt.Sprint(count) {
 			err = fmt.Errorf("%s followers stream, not %d", text, count)
 		}

@@ -43,16 +43,7 @@ func (d *Database) loadMap() {
 
 func (d *Database) runMapper() {
 	k := d.keeper
-	for failures := 0; ; {
-		d.mu.Lock()
-		if d.mu.mapper.running = d.mu.mapper.again && d.mu.exists && k.ctx.Err() == nil; !d.mu.mapper.running {
-			d.mu.Unlock()
-			return
-		}
-		d.mu.mapper.again = false
-		next := d.mu.mapper.next
-		d.mu.Unlock()
-		sleep(k.ctx, time.Until(next))
+	for failures, warned := 0, false; d.awaitMapRequest(); {
 		load, needed := d.freshness.NeededLoad()
 		if !needed {
 			continue
@@ -64,23 +55,43 @@ func (d *Database) runMapper() {
 
 		pause := min(loadShare*took, max(respite, took))
 		switch {
-		case err == nil, errors.Is(err, errOutdatedMap), errors.Is(err, errBehind):
-			failures = 0
+		case err == nil:
+			failures, warned = 0, false
+		case errors.Is(err, errBehind): // it has waited already
+		case errors.Is(err, errOutdatedMap):
+			failures++
+			pause = max(pause, min(time.Millisecond<<min(failures, 10), respite))
 		default:
-			if failures++; failures == leaderTries && !dropped(err) && k.ctx.Err() == nil {
+			failures++
+			pause = min(retryAfter<<min(failures-1, 10), 5*respite)
+			if Refuses(err) || dropped(err) {
+				d.load() // the catalog's loader finds another login, or that the database is gone
+			}
+			if failures >= leaderTries && !warned && !dropped(err) && k.ctx.Err() == nil {
+				warned = true
 				k.o.Log.Warn("the list of tables could not be loaded from a follower: reads wait for all commits meanwhile",
 					"database", d.name, "user", login.User, "error", err)
 			}
-			pause = min(retryAfter<<min(failures-1, 10), refreshEvery)
 		}
 		d.mu.Lock()
-		if failures > 0 && (Refuses(err) || dropped(err)) {
-			d.loadLocked() // the catalog's loader finds another login, or that the database is gone
-		}
 		d.mu.mapper.again = d.mu.mapper.again || err != nil
 		d.mu.mapper.next = time.Now().Add(pause)
 		d.mu.Unlock()
 	}
+}
+
+// awaitMapRequest waits until the next load may start. It returns false if none is asked for, and the goroutine
+// must then end.
+func (d *Database) awaitMapRequest() bool {
+	d.mu.Lock()
+	m := &d.mu.mapper
+	running, next := m.again && d.mu.exists && d.keeper.ctx.Err() == nil, m.next
+	m.running, m.again = running, false
+	d.mu.Unlock()
+	if running {
+		sleep(d.keeper.ctx, time.Until(next))
+	}
+	return running
 }
 
 // installMap makes one attempt, and returns how long the queries took.
