@@ -104,8 +104,6 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 		case err != nil:
 			return nil, err
 		case len(names) > 0:
-		case more.catalog.Odd():
-			return whole(ask)
 		default:
 			more.digest = digestOf(append(slices.Clip(more.rows), []string{string(more.tablesDigest[:])}))
 			return more, nil

@@ -98,15 +98,11 @@ func TestRelationsByName(t *testing.T) {
 	}
 }
 
-// Where names do not tell enough, everything is asked for.
+// Everything is asked for if a name has no equivalent in the database's encoding.
 func TestEverythingIsAskedFor(t *testing.T) {
-	for name, f := range map[string]*fake{
-		"conversions that may write":                        {functions: [][]string{{"cast", "kind", "v", "", "e"}}},
-		"a name that the database's encoding does not have": {refuses: true},
-	} {
-		p, err := named(f.ask, func() []string { return []string{"łąka"} })
-		if err != nil || p.asked != nil || f.asked[len(f.asked)-1] != "everything" {
-			t.Errorf("%s: asked for %q, %v", name, f.asked, err)
-		}
+	f := &fake{refuses: true}
+	p, err := named(f.ask, func() []string { return []string{"łąka"} })
+	if err != nil || p.asked != nil || f.asked[len(f.asked)-1] != "everything" {
+		t.Errorf("asked for %q, %v", f.asked, err)
 	}
 }
