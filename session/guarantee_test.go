@@ -19,6 +19,7 @@ var levels = []struct {
 }{
 	{"leader", everything, nil},
 	{"strong", everything, nil},
+	{"auto", []history.Guarantee{history.Written, history.Bounded, history.Session, history.Service}, nil},
 	{
 		"service",
 		[]history.Guarantee{history.Written, history.Session, history.Service},
@@ -79,6 +80,7 @@ func TestGuarantees(t *testing.T) {
 	var proxies []*proxy
 	for range 3 {
 		p := startProxy(t, c, func(s *settings) { s.session.Policy.Wait = 3 * late })
+		p.server.SetAnnouncing(true)
 		p.awaitFollowers(t, 2)
 		proxies = append(proxies, p)
 	}

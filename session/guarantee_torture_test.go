@@ -42,6 +42,7 @@ func TestTortureLevels(t *testing.T) {
 					s.watch.MaxLag = 500 * time.Millisecond
 					s.session.Return = 10 * time.Millisecond // followers come and go
 				})
+				p.server.SetAnnouncing(true)
 				p.awaitFollowers(t, 2)
 				proxies = append(proxies, p)
 			}

@@ -124,9 +124,9 @@ func (c *tableCluster) run(o history.TableOptions) *history.TableResult {
 	return r
 }
 
-// check fails the test if a level broke a promise, or if less than minPercent of its
-// sampled reads ran on a follower that lacked the level's position.
-func (c *tableCluster) check(r *history.TableResult, levels []tableLevel, minPercent int) {
+// check fails the test if a level broke a promise, or if fewer than minLagging of its
+// reads provably ran on a follower that lacked the level's position.
+func (c *tableCluster) check(r *history.TableResult, levels []tableLevel, minLagging int) {
 	t := c.t
 	for _, level := range levels {
 		g := r.Groups[level.name]
@@ -140,7 +140,7 @@ func (c *tableCluster) check(r *history.TableResult, levels []tableLevel, minPer
 		}
 		n := g.OnLaggingFollower[level.promises[0]]
 		t.Logf("%s: %d of %d sampled reads ran on a follower that lacked the required position", level.name, n, g.Sampled)
-		if n == 0 || 100*n < minPercent*g.Sampled {
+		if n < minLagging {
 			t.Errorf("%s: too few reads relied on freshness per table", level.name)
 		}
 	}
@@ -246,7 +246,7 @@ func TestTableHistory(t *testing.T) {
 		return c.failOver(ctx)
 	}
 	r := c.run(o)
-	c.check(r, tableLevels, 1)
+	c.check(r, tableLevels, 5)
 	if len(c.faults) != 3 {
 		t.Errorf("not all faults were injected")
 	}
@@ -270,7 +270,7 @@ func TestTableHistoryOneProxy(t *testing.T) {
 		sleep(2 * time.Second)
 		return c.interruptStream(ctx, 500*time.Millisecond, false)
 	}
-	c.check(c.run(o), tableLevels[:1], 2)
+	c.check(c.run(o), tableLevels[:1], 50)
 }
 
 // TestTableHistoryFindsPlantedBug is the control for the table tracking. The proxy

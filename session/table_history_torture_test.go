@@ -23,20 +23,32 @@ var (
 // failovers. Levels also run separately, because the reads of one level make a proxy
 // sample the servers, which could hide a defect in another level.
 func TestTortureTables(t *testing.T) {
-	t.Run("all", func(t *testing.T) { tortureTables(t, tableLevels, 4, 3) })
-	t.Run("one-proxy", func(t *testing.T) { tortureTables(t, tableLevels[:1], 16, 1) })
-	t.Run("joining-proxy", tortureJoiningProxy)
+	for _, stream := range []bool{true, false} {
+		suffix := map[bool]string{false: "-without-stream"}[stream]
+		t.Run("all"+suffix, func(t *testing.T) { tortureTables(t, tableLevels, 4, 3, stream) })
+		t.Run("joining-proxy"+suffix, func(t *testing.T) { tortureJoiningProxy(t, stream) })
+	}
+	t.Run("one-proxy", func(t *testing.T) { tortureTables(t, tableLevels[:1], 16, 1, true) })
 	for i, level := range tableLevels {
 		if level.perTable {
-			t.Run(level.name, func(t *testing.T) { tortureTables(t, tableLevels[i:i+1], 16, 3) })
+			t.Run(level.name, func(t *testing.T) { tortureTables(t, tableLevels[i:i+1], 16, 3, true) })
 		}
 	}
 }
 
-func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int) {
+// minLaggingReads is how many reads of a level must rely on freshness per table.
+func minLaggingReads(stream bool) int {
+	if !stream {
+		return 0
+	}
+	return int(*tablesTime / (4 * time.Second))
+}
+
+func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int, stream bool) {
 	const failovers = 2
 	var links []*pgcluster.Link
 	c := startTableCluster(t, 1+failovers, proxies, func(s *settings) {
+		s.session.WALStream = stream
 		for i, address := range s.addresses {
 			link, err := pgcluster.NewLink(address)
 			pgtest.Must(t, err)
@@ -45,29 +57,36 @@ func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int) {
 		}
 	})
 	o := c.options(levels, clients)
-	o.Seed, o.Duration = *tablesSeed, *tablesTime
+	o.Seed, o.Duration, o.DDLInterval = *tablesSeed, *tablesTime, 2*time.Second
 	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
-		for period := 0; ; period++ {
-			for began := time.Now(); time.Since(began) < o.Duration/(1+failovers) || period == failovers; {
-				if sleep(some(time.Second)); ctx.Err() != nil {
-					return nil
-				}
-				if err := c.injectFault(ctx, links[rand.IntN(len(links))]); err != nil {
-					return err
-				}
+		// The faults take time too, so the failovers are further apart than a sixth of the run.
+		for slept := time.Duration(0); ; {
+			pause := some(2 * time.Second)
+			if sleep(pause); ctx.Err() != nil {
+				return nil
 			}
-			if err := c.failOver(ctx); err != nil {
+			var err error
+			if slept += pause; slept > o.Duration/6 && c.faults["failover"] < failovers {
+				slept, err = 0, c.failOver(ctx)
+			} else {
+				err = c.injectFault(ctx, links[rand.IntN(len(links))])
+			}
+			if err != nil {
 				return err
 			}
 		}
 	}
-	c.check(c.run(o), levels, 5)
+	c.check(c.run(o), levels, minLaggingReads(stream))
+	if n := c.faults["failover"]; n < failovers {
+		t.Errorf("only %d failovers happened", n)
+	}
 }
 
 // tortureJoiningProxy repeatedly starts a second proxy while the first one believes
 // that it is alone, and sends half of the sessions to it at once.
-func tortureJoiningProxy(t *testing.T) {
-	c := startTableCluster(t, 1, 1, nil)
+func tortureJoiningProxy(t *testing.T, stream bool) {
+	configure := func(s *settings) { s.session.WALStream = stream }
+	c := startTableCluster(t, 1, 1, configure)
 	first := c.proxies[0]
 	link, err := pgcluster.NewLink(first.addr)
 	pgtest.Must(t, err)
@@ -81,7 +100,7 @@ func tortureJoiningProxy(t *testing.T) {
 			}
 			c.faults["proxy joined"]++
 			t.Run("second", func(t *testing.T) { // the proxy stops when the subtest ends
-				link.Lead(c.startProxy(t, nil).addr)
+				link.Lead(c.startProxy(t, configure).addr)
 				link.Reset()
 				wait(ctx, time.Second+some(time.Second))
 				link.Lead(first.addr)
@@ -90,7 +109,7 @@ func tortureJoiningProxy(t *testing.T) {
 		}
 		return nil
 	}
-	c.check(c.run(o), tableLevels[:1], 5)
+	c.check(c.run(o), tableLevels[:1], minLaggingReads(stream))
 	if c.faults["proxy joined"] == 0 {
 		t.Error("the first proxy was never alone")
 	}
