@@ -44,14 +44,12 @@ func (w *Watcher) Doubt(node int) {
 
 // attend tries new connections to the node, while the watcher has one, until ctx ends.
 func (n *node) attend(ctx context.Context) {
-	look := time.NewTicker(doorEvery)
-	defer look.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-n.doubt:
-		case <-look.C:
+		case <-time.After(topology.UntilTick(doorEvery)):
 		}
 		if n.inside.Load() {
 			n.tryDoor(ctx)

@@ -116,7 +116,7 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	if count.others > 0 || o.Interval > maxLeaseInterval {
 		period = max(recountEvery, o.Interval)
 	}
-	n.count.failed, n.count.due = false, nextTick(now, period)
+	n.count.failed, n.count.due = false, now.NextTick(period)
 	n.count.onlySelf = len(list.backends) == 0
 	return count
 }

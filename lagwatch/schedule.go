@@ -89,17 +89,11 @@ func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
 
 // regular says when a sample is due while nobody waits.
 func (n *node) regular(v *topology.View) topology.Instant {
-	at := nextTick(n.ended, n.w.o().Interval)
+	at := n.ended.NextTick(n.w.o().Interval)
 	if n.countsPeers(v) {
 		at = min(at, n.count.due)
 	}
 	return at
-}
-
-// nextTick returns the first multiple of period after an instant. Periodic work that is scheduled by it shares
-// its wake-ups.
-func nextTick(after topology.Instant, period time.Duration) topology.Instant {
-	return after - after%topology.Instant(period) + topology.Instant(period)
 }
 
 // next says when somebody who waits is served: not before an instant, and after a

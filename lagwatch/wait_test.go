@@ -116,7 +116,7 @@ func TestSchedule(t *testing.T) {
 			n := (*w.nodes.Load())[id]
 			n.ended, n.count.due = now, now+topology.Instant(time.Hour)
 			if want == interval {
-				want = nextTick(now, interval).Since(now)
+				want = now.NextTick(interval).Since(now)
 			}
 			if got := n.due(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
 				t.Errorf("%s: node %d pauses for %v, want %v", why, id, got, want)

@@ -20,6 +20,7 @@ import (
 	"weak"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // Limits are what one group is held to.
@@ -167,13 +168,11 @@ const janitorPause = time.Second
 
 func (p *Pool) janitor() {
 	defer p.work.Done()
-	tick := time.NewTicker(janitorPause)
-	defer tick.Stop()
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
-		case now := <-tick.C:
+		case now := <-time.After(topology.UntilTick(janitorPause)):
 			for _, g := range p.Groups() {
 				g.expire(now)
 				g.keepMin()

@@ -27,6 +27,18 @@ func Now() Instant { return Instant(time.Since(processStart)) }
 // Since returns the time from earlier to i.
 func (i Instant) Since(earlier Instant) time.Duration { return time.Duration(i - earlier) }
 
+// NextTick returns the first multiple of period after i. Periodic work that is scheduled by it shares its
+// wake-ups, which cost an idle process more than the work does.
+func (i Instant) NextTick(period time.Duration) Instant {
+	return i - i%Instant(period) + Instant(period)
+}
+
+// UntilTick returns the time from now to the NextTick.
+func UntilTick(period time.Duration) time.Duration {
+	now := Now()
+	return now.NextTick(period).Since(now)
+}
+
 // Role is what a node said of itself at its last sample.
 type Role uint8
 
