@@ -76,11 +76,20 @@ func (t *LongText) examineWord(word, context []byte) {
 	case string(name) == "set", string(name) == "set_config":
 		t.readSetting(context)
 	case len(rest) == 0:
-	case string(name) == "load" && (rest[0] == '\'' || rest[0] == '$'):
+	case string(name) == "load" && beginsFileName(rest):
 		t.note(effect{pin: PinLibrary})
 	case rest[0] == '(' || rest[0] == '/' || rest[0] == '-' || quoted: // a call, perhaps after a comment
 		t.note(t.catalog.functions[string(name)])
 	}
+}
+
+// beginsFileName reports whether text may begin with the argument of LOAD. A quote before punctuation
+// ends a string whose last word is "load".
+func beginsFileName(text []byte) bool {
+	if len(text) > 1 && lex.Lower[text[0]] == 'e' {
+		text = text[1:]
+	}
+	return len(text) > 1 && (text[0] == '$' || text[0] == '\'') && (lex.InName(text[1]) || bytes.IndexByte([]byte("$/."), text[1]) >= 0)
 }
 
 // readSetting notes the custom setting that SET or set_config at the beginning of text may change.

@@ -15,7 +15,7 @@ func scanLongText(c *Catalog, text string, piece int) Class {
 }
 
 func TestLongText(t *testing.T) {
-	filler := strings.Repeat("INSERT INTO t VALUES (1, 'we set a load of settings, and setseed');\n", 10)
+	filler := strings.Repeat("INSERT INTO t VALUES (1, 'we set a load of settings, and setseed', 'load', 'a load ');\n", 10)
 	for sql, want := range map[string]Class{
 		"UPDATE t SET v = 'a.b'":                     {Sets: "?"},
 		"SET App.Tenant = 1; SET SESSION a.b TO 2":   {Sets: "? a.b app.tenant"},
