@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/spf13/viper"
+
+	"github.com/lsnproxy/lsnproxy/route"
 )
 
 // source is where a configuration comes from, the later over the earlier: the
@@ -97,6 +99,9 @@ func load(s source) (config, error) {
 	}
 	c.readPasswords(&found)
 	c.complete()
+	if c.Test.IgnorePositions && c.Reads.Consistency == route.LevelAuto {
+		c.Reads.Consistency = route.LevelSession // auto would still learn positions from the leader and its WAL
+	}
 	c.check(&found)
 	if s.nodesLater == (len(c.Nodes) > 0) {
 		what := "name the servers, as host:port, in any order"

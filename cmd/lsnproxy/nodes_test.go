@@ -111,7 +111,7 @@ func TestReloadNodes(t *testing.T) {
 	run(writer, "BEGIN")
 	run(writer, "INSERT INTO t VALUES (1)")
 	pgtest.Eventually(t, "a transaction is open on the follower", func() bool {
-		run(reader, "BEGIN READ ONLY")
+		run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // at READ COMMITTED each read is placed on its own
 		if on(reader) == 1 {
 			return true
 		}
