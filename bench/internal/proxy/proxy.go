@@ -109,15 +109,14 @@ func (p *Proxy) AwaitMode(ctx context.Context, alone bool) (level string, err er
 }
 
 func checkMode(level string, wantAlone bool) error {
-	alone := strings.Contains(level, "alone") && !strings.Contains(level, "not alone")
-	switch {
-	case !strings.HasPrefix(level, "auto") || alone == wantAlone:
-		return nil
-	case wantAlone:
-		return fmt.Errorf("the proxy should be alone, but reports level %q", level)
-	default:
-		return fmt.Errorf("the proxy should see other proxies, but reports level %q", level)
+	want := "a new sample of the leader"
+	if wantAlone {
+		want = "this proxy is alone"
 	}
+	if strings.HasPrefix(level, "auto") && !strings.HasSuffix(level, want) {
+		return fmt.Errorf("the proxy reports level %q, want one that ends with %q", level, want)
+	}
+	return nil
 }
 
 func (p *Proxy) readLevel(ctx context.Context) (string, error) {

@@ -29,8 +29,9 @@ func TestCheckMode(t *testing.T) {
 		level                 string
 		okAlone, okWithOthers bool
 	}{
-		{"auto, as service because this proxy is alone", true, false},
-		{"auto, as strong because this proxy is not alone", false, true},
+		{"auto, from known commits because this proxy is alone", true, false},
+		{"auto, from a new sample of the leader", false, true},
+		{"auto", false, false},
 		{"session", true, true},
 	} {
 		if err := checkMode(test.level, true); (err == nil) != test.okAlone {
