@@ -172,10 +172,11 @@ alerts:
 	scripts/install.sh promtool
 	go test -tags promtool -run '^TestPromtool$$' -count 1 -v ./admin
 
+# At the default level, reads see the writes without a token too.
 example: build
 	scripts/install.sh postgres python
 	go -C examples/go build -o $(CURDIR)/bin/examples/ ./...
-	bin/lsnproxy demo --apply-delay 500ms --listen 127.0.0.1:0 --http 127.0.0.1:0 --set reads.wait=2s -- examples/run.sh
+	bin/lsnproxy demo --apply-delay 500ms --listen 127.0.0.1:0 --http 127.0.0.1:0 --set reads.consistency=session --set reads.wait=2s -- examples/run.sh
 
 # Of tests that need more than make test installs.
 TAGS := torture,patroni,page,promtool
