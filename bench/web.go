@@ -20,6 +20,11 @@ const WebWorkload = "web"
 // DefaultLevel stands for sessions that do not set lsnproxy.consistency.
 const DefaultLevel = "default"
 
+// ReadOnlyLevel stands for level eventual with BEGIN READ ONLY around requests that only
+// read. It is measured in style begin only. Inside a plain BEGIN the proxy checks the
+// freshness of every read at any level, so eventual alone does not show what that costs.
+const ReadOnlyLevel = "eventual-read-only"
+
 // WebStyles are the ways in which the application sends its statements: each by
 // itself, or all of a request between BEGIN and COMMIT.
 var WebStyles = []string{"autocommit", "begin"}
@@ -33,7 +38,7 @@ type Web struct {
 	Lags    []time.Duration // recovery_min_apply_delay of the followers
 	Proxies []int           // numbers of proxies
 	Styles  []string        // of WebStyles
-	Levels  []string        // DefaultLevel or values of lsnproxy.consistency; ratios are to the first
+	Levels  []string        // DefaultLevel, ReadOnlyLevel or values of lsnproxy.consistency; ratios are to the first
 }
 
 // WebCell is one combination of the options.
@@ -81,6 +86,11 @@ func (w Web) Cells() []WebCell {
 		}
 	}
 	return cells
+}
+
+// LevelsOf returns the levels that are measured in a cell.
+func (w Web) LevelsOf(cell WebCell) []string {
+	return slices.DeleteFunc(slices.Clone(w.Levels), func(level string) bool { return level == ReadOnlyLevel && cell.Style != "begin" })
 }
 
 // Run starts a cluster and the proxies, and measures every cell. After an error the
@@ -164,9 +174,10 @@ func (w Web) measureCell(ctx context.Context, c *pgcluster.Cluster, proxies prox
 		}
 	}
 	var runs []WebRun
+	levels := w.LevelsOf(cell)
 	for round := range w.Rounds {
-		for i := range w.Levels {
-			run := WebRun{WebCell: cell, Round: round, Level: w.Levels[(round+i)%len(w.Levels)]}
+		for i := range levels {
+			run := WebRun{WebCell: cell, Round: round, Level: levels[(round+i)%len(levels)]}
 			var err error
 			if run.DefaultLevel, err = proxies.AwaitMode(ctx); err != nil {
 				return runs, err
@@ -293,8 +304,8 @@ func (r *WebReport) Markdown() string {
 	for _, mode := range w.Modes {
 		for _, clients := range w.Clients {
 			fmt.Fprintf(&b, "\n### web, %s protocol, %d clients\n\n", mode, clients)
-			fmt.Fprintf(&b, "| proxies | lag, ms | style | level | stale reads of a post | quiet reads on followers | pages per second | to %s | hot commits per second |\n", w.Levels[0])
-			b.WriteString("|--:|--:|---|---|--:|--:|---|---|---|\n")
+			fmt.Fprintf(&b, "| proxies | lag, ms | style | level | stale reads of a post | quiet reads on followers | pages per second | to %s | to %s | hot commits per second |\n", w.Levels[0], ReadOnlyLevel)
+			b.WriteString("|--:|--:|---|---|--:|--:|---|---|---|---|\n")
 			for _, cell := range w.Cells() {
 				if cell.Mode == mode && cell.Clients == clients {
 					r.writeRows(&b, cell)
@@ -312,12 +323,13 @@ func (r *WebReport) Markdown() string {
 }
 
 func (r *WebReport) writeRows(b *strings.Builder, cell WebCell) {
-	first := r.collect(cell, r.Web.Levels[0])
-	for _, level := range r.Web.Levels {
+	first, readOnly := r.collect(cell, r.Web.Levels[0]), r.collect(cell, ReadOnlyLevel)
+	for _, level := range r.Web.LevelsOf(cell) {
 		s := r.collect(cell, level)
-		fmt.Fprintf(b, "| %d | %g | %s | %s | %d of %d | %.1f%% | %s | %s | %s |\n", cell.Proxies, millis(cell.Lag), cell.Style, level,
+		fmt.Fprintf(b, "| %d | %g | %s | %s | %d of %d | %.1f%% | %s | %s | %s | %s |\n", cell.Proxies, millis(cell.Lag), cell.Style, level,
 			s.total.StalePosts, s.total.Posts, percent(s.total.OnFollower, s.total.PageReads),
-			format("%.0f", values(s.pages)), format("%.3f", ratios(s.pages, first.pages)), format("%.0f", values(s.hotCommits)))
+			format("%.0f", values(s.pages)), format("%.3f", ratios(s.pages, first.pages)),
+			format("%.3f", ratios(s.pages, readOnly.pages)), format("%.0f", values(s.hotCommits)))
 	}
 }
 

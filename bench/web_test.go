@@ -43,7 +43,7 @@ func TestWebApp(t *testing.T) {
 func TestWebReport(t *testing.T) {
 	r := WebReport{Web: Web{
 		Options: Options{Modes: []string{"simple"}, Clients: []int{4}},
-		Lags:    []time.Duration{20 * time.Millisecond}, Proxies: []int{3}, Styles: []string{"begin"}, Levels: []string{"eventual", DefaultLevel},
+		Lags:    []time.Duration{20 * time.Millisecond}, Proxies: []int{3}, Styles: []string{"begin"}, Levels: []string{"eventual", DefaultLevel, ReadOnlyLevel},
 	}}
 	add := func(round int, level string, pages, stale, onFollower int64) {
 		r.Runs = append(r.Runs, WebRun{
@@ -55,10 +55,11 @@ func TestWebReport(t *testing.T) {
 	add(0, DefaultLevel, 90, 0, 990)
 	add(1, DefaultLevel, 200, 1, 970)
 	add(1, "eventual", 200, 19, 1000)
+	add(0, ReadOnlyLevel, 200, 20, 1000)
 	text := r.Markdown()
 	for _, line := range []string{
-		"| 3 | 20 | begin | eventual | 39 of 40 | 100.0% | 150 (100 to 200) | 1.000 | 100 |\n",
-		"| 3 | 20 | begin | default | 1 of 40 | 98.0% | 145 (90 to 200) | 0.950 (0.900 to 1.000) | 100 |\n",
+		"| 3 | 20 | begin | eventual | 39 of 40 | 100.0% | 150 (100 to 200) | 1.000 | 0.500 | 100 |\n",
+		"| 3 | 20 | begin | default | 1 of 40 | 98.0% | 145 (90 to 200) | 0.950 (0.900 to 1.000) | 0.450 | 100 |\n",
 		"- proxies 3: auto\n",
 	} {
 		if strings.Count(text, line) != 1 {

@@ -47,7 +47,8 @@ var pageReads = []string{
 
 // webApp is an application with a connection pool that is spread over the proxies.
 type webApp struct {
-	cell WebCell
+	cell      WebCell
+	beginRead string // the statement that begins a request that only reads
 	// pools has the idle connections to each proxy. They are used in turn, so every
 	// connection serves pages and writes, as in a real pool.
 	pools []chan *webConn
@@ -55,7 +56,10 @@ type webApp struct {
 }
 
 func connectWebApp(ctx context.Context, addresses []string, cell WebCell, level string) (*webApp, error) {
-	a := &webApp{cell: cell}
+	a := &webApp{cell: cell, beginRead: "BEGIN"}
+	if level == ReadOnlyLevel {
+		level, a.beginRead = "eventual", "BEGIN READ ONLY"
+	}
 	// No request waits for a connection. A post holds two.
 	size := (cell.Clients+len(addresses)-1)/len(addresses) + hotWriters + 2*postWriters
 	for _, address := range addresses {
@@ -159,11 +163,11 @@ func (a *webApp) acquire(n int) (c *webConn, release func()) {
 }
 
 // runRequest calls statements, inside a transaction if that is the application's style.
-func (a *webApp) runRequest(c *webConn, statements func() error) error {
+func (a *webApp) runRequest(c *webConn, begin string, statements func() error) error {
 	if a.cell.Style != "begin" {
 		return statements()
 	}
-	if err := c.conn.Exec(context.Background(), "BEGIN").Close(); err != nil {
+	if err := c.conn.Exec(context.Background(), begin).Close(); err != nil {
 		return err
 	}
 	if err := statements(); err != nil {
@@ -175,7 +179,7 @@ func (a *webApp) runRequest(c *webConn, statements func() error) error {
 func (a *webApp) servePage(client int) error {
 	c, release := a.acquire(client)
 	defer release()
-	return a.runRequest(c, func() error {
+	return a.runRequest(c, a.beginRead, func() error {
 		for i := range readsPerPage {
 			sql := pageReads[i%len(pageReads)]
 			value, err := c.query(sql, randomKey())
@@ -193,7 +197,7 @@ func (a *webApp) servePage(client int) error {
 func (a *webApp) recordVisit(turn int) error {
 	c, release := a.acquire(turn)
 	defer release()
-	return a.runRequest(c, func() error {
+	return a.runRequest(c, "BEGIN", func() error {
 		_, err := c.query("INSERT INTO visits (product) VALUES ($1)", randomKey())
 		return err
 	})
@@ -207,14 +211,14 @@ func (a *webApp) postAndReadBack(turn int) (found bool, err error) {
 	reader, releaseReader := a.acquire(turn + 1)
 	defer releaseReader()
 	var id, read string
-	err = a.runRequest(writer, func() (err error) {
+	err = a.runRequest(writer, "BEGIN", func() (err error) {
 		id, err = writer.query("INSERT INTO posts (author) VALUES ($1) RETURNING id", randomKey())
 		return err
 	})
 	if err != nil {
 		return false, err
 	}
-	err = a.runRequest(reader, func() (err error) {
+	err = a.runRequest(reader, a.beginRead, func() (err error) {
 		read, err = reader.query("SELECT id FROM posts WHERE id = $1", id)
 		return err
 	})

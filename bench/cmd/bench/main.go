@@ -46,7 +46,7 @@ func run(args []string) error {
 	check := flags.String("check", "", "say what has moved against the ratios in this `file`, and fail if something got worse")
 	keep := flags.String("keep", "", "write the ratios into this `file`")
 	workloads := flags.String("workload", "select-only", "of "+strings.Join(bench.Workloads, ", ")+
-		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 11")
+		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 9")
 	modes := flags.String("modes", "simple,prepared", "of "+strings.Join(bench.Modes, ", "))
 	clients := flags.String("clients", "1,16,64", "numbers of connections")
 	flags.IntVar(&o.Seconds, "seconds", 5, "length of each run")

@@ -22,7 +22,7 @@ func addWebFlags(flags *flag.FlagSet) webFlags {
 		lags:    flags.String("lag", "0ms,20ms", "web: apply delays of the followers"),
 		proxies: flags.String("proxies", "1,3", "web: numbers of proxies"),
 		styles:  flags.String("styles", strings.Join(bench.WebStyles, ","), "web: whether requests are wrapped in BEGIN and COMMIT"),
-		levels:  flags.String("levels", "eventual,"+bench.DefaultLevel+",leader", "web: consistency levels to compare; ratios are to the first"),
+		levels:  flags.String("levels", "eventual,"+bench.DefaultLevel+",leader,"+bench.ReadOnlyLevel, "web: consistency levels to compare; ratios are to the first"),
 	}
 }
 
@@ -31,7 +31,7 @@ func addWebFlags(flags *flag.FlagSet) webFlags {
 func adjustFlags(flags *flag.FlagSet, web bool) error {
 	webOnly := []string{"lag", "proxies", "styles", "levels"}
 	common := []string{"lsnproxy", "lsnproxy-args", "pgbin", "workload", "modes", "clients", "seconds", "warmup", "rounds", "followers", "out"}
-	defaults := map[string]string{"modes": "extended", "clients": "16", "seconds": "2", "rounds": "11"}
+	defaults := map[string]string{"modes": "extended", "clients": "16", "seconds": "2", "rounds": "9"}
 	var errs []error
 	flags.Visit(func(f *flag.Flag) {
 		delete(defaults, f.Name)
@@ -75,7 +75,10 @@ func runWeb(ctx context.Context, o bench.Options, f webFlags, out string) error 
 	if err != nil {
 		return err
 	}
-	seconds := len(w.Cells()) * len(w.Levels) * (w.Rounds*w.Seconds + w.Warmup)
+	seconds := 0
+	for _, cell := range w.Cells() {
+		seconds += len(w.LevelsOf(cell)) * (w.Rounds*w.Seconds + w.Warmup)
+	}
 	fmt.Fprintf(os.Stderr, "the load will run for %v\n", time.Duration(seconds)*time.Second)
 	report, err := w.Run(ctx)
 	if report != nil && len(report.Runs) > 0 {
