@@ -42,13 +42,13 @@ func (s *session) lowerToTables(need lsn.Position, tables *route.Footprint) (lsn
 }
 
 // awaitAndLower is lowerToTables after waiting for the stream, if that is worth it.
-func (s *session) awaitAndLower(need lsn.Position, tables *route.Footprint, deadline time.Time) lsn.Position {
+func (s *session) awaitAndLower(need lsn.Position, tables *route.Footprint, deadline time.Time) (lsn.Position, bool) {
 	if lowered, ok := s.lowerToTables(need, tables); ok {
-		return lowered
+		return lowered, true
 	}
 	decoded := s.srv.stream.Decoded()
 	if decoded.Timeline != need.Timeline || need.LSN > decoded.LSN+maxDecoderLag || uint64(decoded.LSN) == s.srv.stalledAt.Load() {
-		return need
+		return need, false
 	}
 	end, bounded := time.Now().Add(decoderWait), true
 	if deadline.Before(end) {
@@ -64,13 +64,13 @@ func (s *session) awaitAndLower(need lsn.Position, tables *route.Footprint, dead
 		lowered, ok := s.lowerToTables(need, tables)
 		now := s.srv.stream.Decoded()
 		if ok || s.cancelled || now.Timeline != need.Timeline || cause&reactor.Closed != 0 {
-			return lowered
+			return lowered, ok
 		}
 		if cause&reactor.Deadline != 0 {
 			if bounded && now == decoded {
 				s.srv.stalledAt.Store(uint64(decoded.LSN))
 			}
-			return need
+			return need, false
 		}
 	}
 }
@@ -80,6 +80,18 @@ func (s *session) awaitAndLower(need lsn.Position, tables *route.Footprint, dead
 // places a whole transaction.
 func (s *session) waitsBriefly() bool {
 	return s.policy.WaitsBriefly() && !s.readOnly && s.placesStatement && (s.client == nil || !s.mustWaitForConnection())
+}
+
+// whyNotReplayed returns the reason of a read whose wait for a follower is over.
+func (s *session) whyNotReplayed(byTables bool) placement.Why {
+	switch {
+	case !s.waitsBriefly():
+		return placement.WhyBudget
+	case byTables:
+		return placement.WhyTablesChanged
+	default:
+		return placement.WhyUntracked
+	}
 }
 
 // awaitFollowerBriefly waits for a follower only as long as one can be expected to replay what the

@@ -71,7 +71,7 @@ func (s *session) confirmGuess() bool {
 	deadline := s.sampleDeadline(begun.Add(s.policy.Budget()))
 	at, told := s.commitsSince(g.came, deadline)
 	if told && !s.srv.board.View().History.Covers(g.had, at) {
-		at = s.awaitAndLower(at, &s.short.request.class.Footprint, deadline)
+		at, _ = s.awaitAndLower(at, &s.short.request.class.Footprint, deadline)
 	}
 	v := s.srv.board.View()
 	right := told && v.Epoch == s.routed.view.Epoch && s.memory.Sound(v) && v.History.Covers(g.had, at)

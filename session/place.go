@@ -70,6 +70,7 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 	}
 	left := noNode                 // to return
 	var full, lowered lsn.Position // what was last lowered, and to what
+	byTables := false              // the WAL stream has told that
 	var awaited lsn.Position       // the token may grow after a wait; the deadline stays
 	for waited := false; ; {
 		v := s.srv.board.View()
@@ -80,7 +81,8 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 		d := placement.Pick(v, ask)
 		if s.gainsByTables(d) {
 			if ask.Need != full {
-				full, lowered = ask.Need, s.awaitAndLower(ask.Need, &s.footprint, s.sampleDeadline(begin()))
+				full = ask.Need
+				lowered, byTables = s.awaitAndLower(full, &s.footprint, s.sampleDeadline(begin()))
 				continue // time may have passed
 			}
 			ask.Need = lowered
@@ -92,7 +94,7 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 			return s.fallBack(p.NoFollower, d.Why, tried)
 		case d.Wait && waited && awaited == ask.Need:
 			s.srv.watch.Want(ask.Need)
-			return s.fallBackUnlessCancelled(p.Spent, d.Why, tried)
+			return s.fallBackUnlessCancelled(p.Spent, s.whyNotReplayed(byTables), tried)
 		case d.Wait && s.waitsBriefly():
 			waited, awaited = true, ask.Need
 			s.awaitFollowerBriefly(v, ask)

@@ -15,26 +15,28 @@ type Why uint8
 
 // The reasons. The first group is about the statement, the second about reads.
 const (
-	WhyNothing    Why = iota // nothing has been routed yet
-	WhyBound                 // the transaction or the session holds this connection
-	WhyNotRead               // the statement may write, or is not provably a read
-	WhyRefused               // a follower refused it; run again on the leader
-	WhyNoCatalog             // what the database's functions do is not known at the moment
-	WhyLevel                 // the session's level asks for the leader
-	WhyStays                 // the follower that served the session's last read, still good
-	WhyCovers                // a follower that has applied what the session has seen
-	WhyWaited                // the same, after waiting for it
-	WhyReturns               // back to the follower that is the session's by weight
-	WhyNoFollower            // no usable follower
-	WhyBudget                // no follower got there within the waiting budget
-	WhyHopeless              // every follower is known to be further behind than the waiting budget
-	WhyNotSettled            // what the session has seen could not be told in time
-	WhyStale                 // no follower will do, and the policy allows one that does not
-	WhyAdvise                // in a dry run everything runs on the leader
+	WhyNothing       Why = iota // nothing has been routed yet
+	WhyBound                    // the transaction or the session holds this connection
+	WhyNotRead                  // the statement may write, or is not provably a read
+	WhyRefused                  // a follower refused it; run again on the leader
+	WhyNoCatalog                // what the database's functions do is not known at the moment
+	WhyLevel                    // the session's level asks for the leader
+	WhyStays                    // the follower that served the session's last read, still good
+	WhyCovers                   // a follower that has applied what the session has seen
+	WhyWaited                   // the same, after waiting for it
+	WhyReturns                  // back to the follower that is the session's by weight
+	WhyNoFollower               // no usable follower
+	WhyBudget                   // no follower got there within the waiting budget
+	WhyHopeless                 // every follower is known to be further behind than the waiting budget
+	WhyNotSettled               // what the session has seen could not be told in time
+	WhyStale                    // no follower will do, and the policy allows one that does not
+	WhyAdvise                   // in a dry run everything runs on the leader
+	WhyTablesChanged            // no follower has replayed the last commit on the read's tables, and it waits only briefly
+	WhyUntracked                // the same of the last commit on any table, because the WAL stream cannot tell which it changed
 )
 
 // WhyCount is how many reasons there are.
-const WhyCount = 16
+const WhyCount = 18
 
 func (w Why) String() string {
 	return [WhyCount]string{
@@ -43,6 +45,7 @@ func (w Why) String() string {
 		"follower reached the token while waited for", "returns to its follower", "no usable follower",
 		"no follower reached the token in time", "every follower is further behind than the waiting budget",
 		"last read's position not known in time", "stale read allowed", "dry run",
+		"no follower has replayed the last change to its tables", "no follower has replayed the last commit, whose tables are not known",
 	}[w]
 }
 
