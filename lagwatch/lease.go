@@ -25,7 +25,8 @@ import (
 // Under a Ruling, B need not have known the leader for L. No other server is promoted while A may still write to
 // the previous one, and A's sessions check that right before they rely on the lease.
 //
-// The proof compares only durations. It assumes that the clocks' rates differ by less than the margins below.
+// The proof compares only durations. It assumes that the clocks' rates differ by less than the margins below,
+// and that the monotonic clock keeps running, which it does not on a suspended machine.
 
 const (
 	// announcementValidity is V. Like topology.Lease, it must be the same in all proxies.

@@ -94,8 +94,8 @@ func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
 
 // countPeers evaluates an answer to peersQuery and schedules the next one.
 func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
-	// A proxy that cannot see its own connection would not see the others' either.
 	o := n.w.o()
+	// A proxy that cannot see its own connection would not see the others' either.
 	if list.err == nil && list.self == "" {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
 	}
