@@ -267,7 +267,7 @@ func (c *Class) MayEndTransaction() bool {
 
 // Unknown reports whether a function is called that the catalog does not know: it
 // may leave anything.
-func (c *Class) Unknown() bool { return strings.HasPrefix(c.Sets, AnySetting) }
+func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
 
 // Mere reports whether all there is to say of sql, whose class is c, is that it reads: it asks for
 // nothing of the session and is not known to leave anything there, and no word of it can be meant for

@@ -140,7 +140,7 @@ func decodeLiteral(literal []byte, conforming bool) []byte {
 	}
 	prefix := lex.Lower[literal[0]]
 	content := literal[bytes.IndexByte(literal, '\'')+1 : len(literal)-1]
-	if bytes.IndexAny(content, `\'`) < 0 {
+	if !bytes.ContainsAny(content, `\'`) {
 		return content
 	}
 	value := make([]byte, 0, len(content))
