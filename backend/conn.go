@@ -39,6 +39,7 @@ type Conn struct {
 	Set        map[string]string // what has been set on the server's side since it was opened; never changed, only replaced
 	Made       map[string]bool   // custom settings that some session has made; PostgreSQL cannot unmake them
 	Cancels    int               // cancel requests on their way to this connection's server process
+	Unfit      bool              // it has run a statement that was not classified: it is not lent again
 	Hunted     bool              // one got lost on its way and may arrive at any time
 
 	Session     uint64 // the session whose statement ran last; 0 if none has

@@ -150,8 +150,14 @@ func (s *session) askBehind(b *batch) {
 // once the session is idle again, so that its position is needed. A read in no
 // transaction has not, nor LISTEN; what else the leader was asked may have.
 func (s *session) commits(class *route.Class) bool {
-	return s.onLeader && !s.srv.options().IgnorePositions && !(s.status == wire.Idle && reads(class.Kind)) &&
+	return s.onLeader && !s.srv.options().IgnorePositions && !(s.status == wire.Idle && writesNothing(class)) &&
 		class.Kind != route.Rollback && class.Reason != route.ReasonSetting && !(class.Listen && s.status == wire.Idle)
+}
+
+// writesNothing reports whether a statement outside a transaction changes no data. FETCH can only
+// read a holdable cursor there, whose rows were computed when it was declared.
+func writesNothing(class *route.Class) bool {
+	return reads(class.Kind) || class.SetsOnly || class.Reason == route.ReasonCursor
 }
 
 // commitsNow reports whether the session will be idle after a statement of this

@@ -23,8 +23,9 @@ func (s *session) hearClient() error {
 	case c.carry > 0:
 		n := min(c.carry, s.in.Len())
 		s.up = append(s.up, s.in.Bytes()[:n]...)
-		s.in.Consume(n)
 		c.carry -= n
+		s.continueLongQuery(s.in.Bytes()[:n])
+		s.in.Consume(n)
 		return nil
 	case s.skip > 0:
 		s.skipSome()
@@ -142,9 +143,7 @@ func (s *session) carryLong(typ byte, size int) error {
 	case wire.Query, wire.FunctionCall:
 		st.fills, st.odd = typ == wire.Query, true
 		s.cycle.open = false
-		if typ == wire.FunctionCall {
-			unread.Pin = route.PinNone
-		}
+		unread.Pin = route.PinNone
 	case wire.Parse:
 		name, _, ok := wire.CString(data[wire.HeaderLen:])
 		if !ok {
@@ -174,8 +173,10 @@ func (s *session) carryLong(typ byte, size int) error {
 	s.cycle.steps = append(s.cycle.steps, st)
 	s.cycle.sent = len(s.cycle.steps)
 	s.up = append(s.up, rest...)
+	if s.cycle.carry = size - len(data); typ == wire.Query {
+		s.beginLongQuery(data[wire.HeaderLen:])
+	}
 	s.in.Consume(len(data))
-	s.cycle.carry = size - len(data)
 	s.cycle.binds, s.cycle.runs = true, typ == wire.Query
 	s.noteClass(unread, 1)
 	return nil

@@ -43,6 +43,8 @@ type framing struct {
 	broken          byte // what the client has sent behind a copy instead of its data
 	carry           int  // bytes of a client's message still to be carried to the server
 	skip            int  // bytes of a server's message still to be passed to the client
+
+	longQuery *route.LongText // of the Query that is being carried
 }
 
 // alignment is how the connection is brought in line with the session.

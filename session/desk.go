@@ -29,6 +29,9 @@ type desk struct {
 	guessed         guess            // that the read was, before it began anew
 	cut             error            // why the connection that is held was closed from here
 
+	cursors []*bufferedCursor // cursor.go
+	capture *capture          // receives what would go to the client
+
 	// While the client proves who it is:
 	stranger *list.Element // its place in peers.strangers
 	facade   *facade       // what it is shown, on TLS
@@ -81,7 +84,7 @@ func (s *session) returnDesk() {
 	s.desk = nil
 }
 
-// occupied reports whether something is on its way, or to be told.
+// occupied reports whether something is on its way, or to be told, or a cursor is buffered.
 func (d *desk) occupied() bool {
-	return d.in.Attached() || d.skip > 0 || d.upFrom != nil || len(d.out.extra) > 0 || d.late.any()
+	return d.in.Attached() || d.skip > 0 || d.upFrom != nil || len(d.out.extra) > 0 || d.late.any() || len(d.cursors) > 0
 }

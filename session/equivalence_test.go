@@ -199,7 +199,7 @@ var conversations = map[string][]turn{
 		flight(parse("l", "select length($1::text)"), sync), flight(bind("", "l", strings.Repeat("y", 300<<10)), execute("", 0), sync),
 		query("select length('" + strings.Repeat("z", 1<<20) + "')"),
 		query("select length('" + strings.Repeat("z", 6<<20) + "')"),
-		flight(parse("", "select length('"+strings.Repeat("z", 5<<20)+"')"), bind("", ""), execute("", 0), sync),
+		flight(parse("", "select length('"+strings.Repeat("z", 33<<20)+"')"), bind("", ""), execute("", 0), sync),
 		query("select 1"),
 	},
 	"wide": {

@@ -29,6 +29,9 @@ const (
 	// maxText is the longest statement text that is read to the end before it
 	// is sent on. A longer one goes to the leader unread.
 	maxText = 4 << 20
+	// maxParse is maxText for a Parse. It is larger because a statement that is not kept pins
+	// its session to the one connection that has it.
+	maxParse = 32 << 20
 )
 
 // batch is what is sent to a server in one go: a Query, a FunctionCall, or the
@@ -128,8 +131,11 @@ func (s *session) pauses() bool {
 
 // limitOf is how long a message may be to be read whole before it is sent on.
 func limitOf(typ byte) int {
-	if typ == wire.Query || typ == wire.Parse {
+	switch typ {
+	case wire.Query:
 		return maxText
+	case wire.Parse:
+		return maxParse
 	}
 	return maxHold
 }
@@ -366,7 +372,9 @@ func (s *session) classify(text []byte) route.Class {
 
 func (s *session) classOf(st *statement) route.Class {
 	if s.dialect != usualDialect {
-		return s.classify(st.text())
+		c := s.classify(st.text())
+		s.db.Names().ApplyParameterTypes(&c, st.parameterTypes())
+		return c
 	}
 	names := s.db.Names()
 	c := st.classifiedBy(names).class

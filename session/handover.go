@@ -74,7 +74,7 @@ func (h *loopSessions) handOverIdle() (woken int) {
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && s.status == wire.Idle && s.conn == nil && s.pinned == route.PinNone && !s.stays &&
 		!s.relaying && !s.aborted && !s.accused && !s.terminated && s.severed == nil && s.unresolvedLost == nil && !s.longName &&
-		s.touched == "" && (s.desk == nil || s.skip == 0 && !s.late.any() && (s.in.Len() == 0 || !s.srv.refusesInput.Load()))
+		s.touched == "" && (s.desk == nil || s.skip == 0 && !s.late.any() && len(s.cursors) == 0 && (s.in.Len() == 0 || !s.srv.refusesInput.Load()))
 }
 
 // handOver has another process serve the client, if it can. Then errEnd ends the session here,

@@ -71,7 +71,8 @@ func (s *session) parsesMere(r *mereRead, body []byte, catalog *route.Catalog) (
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classifiedBy(catalog)
 		r.text, mere, r.class = st.text(), k.mere, &k.class
-	} else if r.text, _, mere = wire.CString(body); mere {
+	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
+		r.text = text
 		r.class = catalog.LookUpRead(r.text, s.in.Space())
 		mere = r.class != nil
 	}

@@ -41,7 +41,7 @@ func TestPinsAndReleases(t *testing.T) {
 		"lock":                {"select pg_advisory_lock(4711)", "advisory lock", "select pg_advisory_unlock(4711)"},
 		"lock tried":          {"select pg_try_advisory_lock_shared(4711)", "advisory lock", "select pg_advisory_unlock_all()"},
 		"lock under an error": {"select pg_advisory_lock(4711), 1 / (select 0)", "advisory lock", "select pg_advisory_unlock_all()"},
-		"cursor":              {"declare pins_c cursor with hold for select 1", "cursor with hold", "close pins_c"},
+		"cursor":              {"declare pins_c binary cursor with hold for select 1", "cursor with hold", "close pins_c"},
 		"prepared":            {"prepare pins_p as select 1", "prepared statement", "deallocate pins_p"},
 		"several": {
 			"listen pins_a; create temp table pins_t(i int)", "listen, temporary object",

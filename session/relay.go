@@ -171,6 +171,10 @@ func (s *session) flush() error {
 		s.awaitAnnouncement()
 	}
 	data := s.out.take(s.conn)
+	if s.capture != nil {
+		s.capture.write(data)
+		data = nil
+	}
 	s.traffic.Sent += uint64(len(data))
 	var err error
 	if len(data) > 0 {

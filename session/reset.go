@@ -33,11 +33,11 @@ func (s *session) noteUserCode() {
 	}
 }
 
-// mustReplace reports whether c holds state of another session that no reset removes. A reset would
+// mustReplace reports whether c may hold state that no reset removes. A reset would
 // also remove the custom settings that a login trigger has made, which cannot be listed.
 func (s *session) mustReplace(c *backend.Conn) bool {
 	if s.db == nil { // logging in
 		return false
 	}
-	return c.Made != nil && s.findsOthersCustom(c) || c.Triggered != nil && s.needsReset(c)
+	return c.Unfit || c.Made != nil && s.findsOthersCustom(c) || c.Triggered != nil && s.needsReset(c)
 }

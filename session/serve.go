@@ -36,10 +36,16 @@ func (s *session) serveOne() error {
 		return nil
 	}
 	s.cycle.class, s.cycle.batch, s.cycle.open = b.class, b.size, !b.complete
-	if s.onShortcut() {
+	served := s.onShortcut()
+	if served {
 		err = s.resumeRead(&b)
-	} else if err = s.beginServing(); err == nil {
-		err = s.serve(&b)
+	} else if s.mayUseBufferedCursor(&b) {
+		served, err = s.serveBufferedCursor(&b)
+	}
+	if !served && err == nil {
+		if err = s.beginServing(); err == nil {
+			err = s.serve(&b)
+		}
 	}
 	if err == nil && (b.setsPolicy || s.scope.policy != nil) {
 		s.keepPolicy(&b)
@@ -173,7 +179,8 @@ func (s *session) brief(b *batch) bool {
 
 // mayFollow reports whether a follower may serve the batch.
 func (s *session) mayFollow(b *batch) bool {
-	return !b.mixed && !s.serializable && (reads(b.class.Kind) && (b.class.Reads == "" || s.carries(b.class.Reads)) || b.class.Kind == route.BeginReadOnly)
+	return !b.mixed && !s.serializable && (reads(b.class.Kind) && (b.class.Reads == "" || s.carries(b.class.Reads)) ||
+		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
 // serveLocally answers a batch that no server has to see: a Sync, or the closing of

@@ -48,13 +48,14 @@ type session struct {
 
 // activity is what the session is doing.
 type activity struct {
-	task      *reactor.Task // while it runs
-	relaying  bool          // a replication connection, or the console's: its task runs as long as it lives
-	barred    bool          // waits at the barrier of a paused database (pause.go)
-	serving   bool          // past it: what is done for the client may need a server
-	cancelled bool          // by a cancel request, while waiting for a connection or position
-	stays     bool          // no other process takes it over
-	elsewhere elsewhere     // where its transaction would be, were it not for a dry run (advice.go)
+	task             *reactor.Task // while it runs
+	relaying         bool          // a replication connection, or the console's: its task runs as long as it lives
+	barred           bool          // waits at the barrier of a paused database (pause.go)
+	serving          bool          // past it: what is done for the client may need a server
+	cancelled        bool          // by a cancel request, while waiting for a connection or position
+	declaresOnLeader bool          // a cursor of its own could not be buffered (cursor.go)
+	stays            bool          // no other process takes it over
+	elsewhere        elsewhere     // where its transaction would be, were it not for a dry run (advice.go)
 }
 
 // waker wakes the session's task; nobody while it has none.

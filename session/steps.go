@@ -93,6 +93,9 @@ type statement struct {
 
 func (st *statement) text() []byte { return st.body[:st.end] }
 
+// parameterTypes returns the rest of the Parse message after the text.
+func (st *statement) parameterTypes() []byte { return st.body[min(st.end+1, len(st.body)):] }
+
 // classified is a statement's class by one catalog.
 type classified struct {
 	catalog uint64 // its ID: a pointer would keep an old catalog in memory
@@ -106,6 +109,7 @@ func (st *statement) classifiedBy(c *route.Catalog) *classified {
 		return k
 	}
 	k := &classified{catalog: c.ID(), class: route.Classify(st.text(), true, c)}
+	c.ApplyParameterTypes(&k.class, st.parameterTypes())
 	k.mere = route.Mere(st.text(), &k.class) && !st.explains()
 	st.class.Store(k)
 	return k

@@ -22,7 +22,7 @@ import (
 type unresolved struct {
 	texts     map[string]reading
 	size      int
-	overflow  bool        // there were more than are kept
+	overflow  route.Class // of the texts that did not fit, as far as their words tell
 	discarded bool        // DISCARD ALL was the last of them
 	load      uint64      // the load of the catalog that tells
 	more      bool        // there are some of the present transaction: what it has defined is looked up after it
@@ -77,7 +77,9 @@ func (s *session) keepUnresolved() {
 			s.unresolved = &unresolved{texts: make(map[string]reading)}
 		}
 		for text, known := range c.unresolved {
-			s.unresolved.add(text, known)
+			if !s.unresolved.add(text, known) {
+				s.noteOverflow(text)
+			}
 		}
 		s.unresolved.load, s.unresolved.more = max(s.unresolved.load, c.resolvedBy), s.unresolved.more || len(c.unresolved) > 0
 	}
@@ -92,16 +94,26 @@ func (s *session) keepUnresolved() {
 	s.repin(s.pinned | route.PinDefinition)
 }
 
-func (d *unresolved) add(text string, known reading) {
+// add keeps a text, and reports whether there was room for it.
+func (d *unresolved) add(text string, known reading) bool {
 	d.discarded = false
-	switch _, ok := d.texts[text]; {
-	case ok:
-	case d.size+len(text) > maxText:
-		d.overflow = true
-	default:
-		d.texts[text] = known
-		d.size += len(text)
+	if _, ok := d.texts[text]; ok {
+		return true
 	}
+	if d.size+len(text) > maxText {
+		return false
+	}
+	d.texts[text] = known
+	d.size += len(text)
+	return true
+}
+
+// noteOverflow treats a statement that cannot be kept like a long Query (long_query.go).
+func (s *session) noteOverflow(text string) {
+	words := route.NewLongText(s.db.Known().Catalog)
+	words.Add([]byte(text))
+	s.unresolved.overflow = route.Join(s.unresolved.overflow, words.Class())
+	s.conn.Unfit = true
 }
 
 // Rouse runs the session though nobody has said anything. Any goroutine may call it.
@@ -181,9 +193,9 @@ func (s *session) tell(d *unresolved, known *route.Catalog) *route.Class {
 		c.Schema, c.Defaults = c.Schema && !was.schema, c.Defaults && !was.defaults
 		all.merge(c)
 	}
-	if d.overflow {
-		all.class.Pin |= route.PinUnread
-	}
+	all.class.Pin |= d.overflow.Pin
+	all.class.Sets = route.Union(all.class.Sets, d.overflow.Sets)
+	all.class.Nextval = all.class.Nextval || d.overflow.Unknown()
 	if all.class.Nextval && s.user.currval.Load() {
 		all.class.Pin |= route.PinSequence
 	}

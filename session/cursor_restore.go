@@ -1,0 +1,117 @@
+package session
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// restorableTypes are the built-in types, and their arrays, whose text converts back to the same
+// value (pg_type.dat). Pseudo-types such as record have no input function.
+var restorableTypes = []uint32{
+	16, 17, 18, 19, 20, 21, 23, 25, 26, 114, 650, 700, 701, 829, 869, 1042, 1043, 1082, 1083, 1114, 1184, 1186, 1266, 1560, 1562,
+	1700, 2950, 3614, 3802, 3904, 3906, 3908, 3910, 3912, 3926,
+	199, 1000, 1001, 1005, 1007, 1009, 1015, 1016, 1021, 1022, 1115, 1182, 1185, 1231, 2951, 3807,
+}
+
+// firstUserOID is FirstNormalObjectId in access/transam.h.
+const firstUserOID = 16384
+
+// resultColumn is a field of a RowDescription.
+type resultColumn struct {
+	name []byte
+	typ  uint32
+}
+
+// columnsOf returns the fields of a RowDescription message; nil if it is not valid.
+func columnsOf(description []byte) (columns []resultColumn) {
+	const attributes, typeOffset = 18, 6
+	if len(description) < wire.HeaderLen+2 {
+		return nil
+	}
+	for fields := wire.Body(description)[2:]; len(fields) > 0; {
+		name, rest, ok := wire.CString(fields)
+		if !ok || len(name) == 0 || len(rest) < attributes {
+			return nil
+		}
+		columns, fields = append(columns, resultColumn{name, binary.BigEndian.Uint32(rest[typeOffset:])}), rest[attributes:]
+	}
+	return columns
+}
+
+// isRestorable reports whether appendRestore can rebuild a result with these columns.
+func isRestorable(description []byte) bool {
+	columns := columnsOf(description)
+	return len(columns) > 0 && !slices.ContainsFunc(columns, func(c resultColumn) bool {
+		return c.typ < firstUserOID && !slices.Contains(restorableTypes, c.typ)
+	})
+}
+
+// cutValues cuts a list of values as Bind and DataRow have it off the front of data. NULL is nil.
+func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
+	if len(data) < 2 {
+		return nil, nil, false
+	}
+	rest = data[2:]
+	for range binary.BigEndian.Uint16(data) {
+		if len(rest) < 4 {
+			return nil, nil, false
+		}
+		size := int(int32(binary.BigEndian.Uint32(rest)))
+		switch rest = rest[4:]; {
+		case size == -1:
+			values = append(values, nil)
+		case size < 0 || size > len(rest):
+			return nil, nil, false
+		default:
+			values, rest = append(values, rest[:size]), rest[size:]
+		}
+	}
+	return values, rest, true
+}
+
+// appendRestore appends a batch that declares the cursor over its buffered rows and moves to its
+// position. The first row of VALUES is skipped: its parameters give the columns their types by OID.
+func (c *bufferedCursor) appendRestore(p []byte) []byte {
+	columns := columnsOf(c.description)
+	count := binary.BigEndian.AppendUint16(nil, uint16(len(columns)))
+	var targets, parameters [][]byte
+	types := slices.Clone(count)
+	for i, column := range columns {
+		targets = append(targets, appendQuoted([]byte("column"+itoa(i+1)+" AS "), column.name, `"`))
+		parameters = append(parameters, []byte("$"+itoa(i+1)))
+		types = binary.BigEndian.AppendUint32(types, column.typ)
+	}
+	comma := []byte(", ")
+	sql := slices.Concat([]byte(c.declaration+" SELECT "), bytes.Join(targets, comma), []byte(" FROM (VALUES ("), bytes.Join(parameters, comma))
+	for _, row := range c.rows {
+		values, _, _ := cutValues(wire.Body(row))
+		sql = append(sql, "), ("...)
+		for i, value := range values {
+			if i > 0 {
+				sql = append(sql, ',')
+			}
+			if value == nil {
+				sql = append(sql, "NULL"...)
+			} else {
+				sql = appendQuoted(sql, value, "'")
+			}
+		}
+	}
+	sql = append(sql, ")) AS buffered OFFSET 1\x00"...)
+	nulls := slices.Concat([]byte{0, 0}, count, bytes.Repeat([]byte{0xff}, 4*len(columns)), []byte{0, 0})
+	p = wire.AppendParse(p, "", append(sql, types...))
+	p = wire.AppendExecute(append(wire.AppendBindHead(p, nil, "", len(nulls)), nulls...), "")
+	if c.position > 0 {
+		p = appendRun(p, string(appendQuoted([]byte("MOVE FORWARD "+itoa(c.position)+" IN "), []byte(c.name), `"`)))
+	}
+	return wire.AppendEmpty(p, wire.Sync)
+}
+
+// appendQuoted appends an identifier or, with standard_conforming_strings on, a string literal.
+func appendQuoted(p, text []byte, quote string) []byte {
+	p = append(append(p, quote...), bytes.ReplaceAll(text, []byte(quote), []byte(quote+quote))...)
+	return append(p, quote...)
+}
