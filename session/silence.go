@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -19,7 +20,7 @@ import (
 // errSilent is the cause of a connection's loss when it was cut because its server is silent.
 var errSilent = errors.New("the server neither answers nor refuses")
 
-// attendanceEvery is how often the attendant looks at least.
+// attendanceEvery is how often the attendant looks at least while a node needs it.
 const attendanceEvery = 250 * time.Millisecond
 
 // attendant gives up connections to followers that have fallen silent, and to servers that
@@ -27,19 +28,8 @@ const attendanceEvery = 250 * time.Millisecond
 // waits for it.
 func (s *Server) attendant() {
 	defer s.loads.Done()
-	every := s.options().attendance()
-	look := time.NewTicker(every)
-	defer look.Stop()
-	for {
-		if now := s.options().attendance(); now != every {
-			every = now
-			look.Reset(every)
-		}
-		select {
-		case <-look.C:
-		case <-s.ctx.Done():
-			return
-		}
+	for s.awaitAttendance() {
+		every := s.options().attendance()
 		s.repeated.tell(s.log, time.Now())
 		v := s.board.View()
 		for i := range v.Nodes {
@@ -56,6 +46,35 @@ func (s *Server) attendant() {
 			}
 		}
 	}
+}
+
+// quietAttendance is how often the attendant looks while no node needs it.
+const quietAttendance = 5 * time.Second
+
+// awaitAttendance sleeps until the attendant's next round, and reports false if the server closes first.
+func (s *Server) awaitAttendance() bool {
+	pause, needed := s.options().attendance(), make(chan struct{})
+	if !needsAttendance(s.board.View()) {
+		pause = topology.UntilTick(quietAttendance)
+		defer s.watch.Await(lagwatch.Need{Node: noNode}, needsAttendance, func() { close(needed) }).Cancel()
+	}
+	select {
+	case <-time.After(pause):
+	case <-needed:
+	case <-s.ctx.Done():
+		return false
+	}
+	return true
+}
+
+// needsAttendance reports whether connections to some node may have to be closed.
+func needsAttendance(v *topology.View) bool {
+	for i := range v.Nodes {
+		if n := &v.Nodes[i]; n.State == topology.Rejecting || n.State == topology.Removed || n.Silent != 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // attendance is how often the attendant has to look.
