@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	tableApplyDelay = 100 * time.Millisecond
-	tableStaleness  = 300 * time.Millisecond
+	tableApplyDelay = 150 * time.Millisecond
+	tableStaleness  = 400 * time.Millisecond
 )
 
 // tableLevel lists what a level promises in addition to everyLevelPromises. The first
@@ -84,8 +84,9 @@ func (c *tableCluster) startProxy(t *testing.T, change func(*settings)) *proxy {
 	return p
 }
 
-// options returns a workload with the given number of clients at each level. Every
-// third client of a level only reads, and every fourth waits for a follower.
+// options returns a workload with the given number of clients at each level that
+// tracks tables, and one at the others. Every third client of a level only reads, and
+// every fourth waits for a follower.
 func (c *tableCluster) options(levels []tableLevel, clients int) history.TableOptions {
 	o := history.TableOptions{
 		Leader:        func() string { return c.cluster.Leader().ServerAddr() },
@@ -112,6 +113,9 @@ func (c *tableCluster) options(levels []tableLevel, clients int) history.TableOp
 				params["lsnproxy.wait"] = (2 * tableApplyDelay).String()
 			}
 			o.Clients = append(o.Clients, history.TableClient{Group: level.name, Params: params, ReadOnly: i%3 == 1})
+			if !level.perTable {
+				break
+			}
 		}
 	}
 	return o
@@ -233,7 +237,7 @@ func (c *tableCluster) failOver(ctx context.Context) error {
 func TestTableHistory(t *testing.T) {
 	t.Parallel()
 	c := startTableCluster(t, 2, 3, nil)
-	o := c.options(tableLevels, 2)
+	o := c.options(tableLevels, 3)
 	o.Seed, o.Duration = 1, 12*time.Second
 	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
 		for _, terminate := range []bool{false, true} {
@@ -292,7 +296,11 @@ func TestTableHistoryFindsPlantedBug(t *testing.T) {
 		c.proxies[0].server.FilterCommits(func(commit *wal.Commit) {
 			commit.Changes = slices.DeleteFunc(commit.Changes, func(c wal.Change) bool { return int64(c.Number) == file[0] })
 		})
-		return ready(ctx)
+		if err := ready(ctx); err != nil {
+			return err
+		}
+		// The longer delay keeps the table stale even if the clients are slow.
+		return c.cluster.Followers()[0].SetApplyDelay(ctx, time.Second)
 	}
 	r := c.run(o)
 	for _, level := range levels {
