@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/topology"
 )
 
 // authFiles is the parsed content of the files that the section auth names. The userlist and the
@@ -138,7 +139,7 @@ const (
 // watchAuthFiles applies changes of the files until the proxy closes.
 func (p *proxy) watchAuthFiles() {
 	var badUserlist, badHBA fileSet // the versions whose error has been logged
-	for p.sleep(authFilesInterval) {
+	for p.sleep(topology.UntilTick(authFilesInterval)) {
 		was := p.present()
 		if was.files.userlistSource.changed() && (badUserlist == nil || badUserlist.changed()) {
 			badUserlist = nil

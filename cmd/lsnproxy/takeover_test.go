@@ -271,7 +271,7 @@ func TestTakeOverPause(t *testing.T) {
 		return conn
 	}
 	left, former := connect("postgres"), connect("lsnproxy") // on TLS, and so for good
-	exec1(t, left, "BEGIN; SELECT txid_current()") // BEGIN alone takes no server connection
+	exec1(t, left, "BEGIN; SELECT txid_current()")           // BEGIN alone takes no server connection
 	next := p.upgrade(p.cmd.Process.Pid)
 	console := connect("lsnproxy")
 	if _, err := former.Exec(t.Context(), "PAUSE"); err == nil || !strings.Contains(err.Error(), "shutting down") {
