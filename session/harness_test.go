@@ -295,6 +295,9 @@ func describe(msg pgproto3.BackendMessage) string {
 	case *pgproto3.CommandComplete:
 		return "CommandComplete " + string(m.CommandTag)
 	case *pgproto3.ErrorResponse:
+		if m.Routine == "RevalidateCachedQuery" { // drivers depend on it
+			return "ErrorResponse " + m.Code + " " + m.Message + " in " + m.Routine
+		}
 		return "ErrorResponse " + m.Code + " " + m.Message
 	case *pgproto3.ParameterStatus:
 		if m.Name == "lsnproxy.token" {

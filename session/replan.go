@@ -14,7 +14,8 @@ import (
 // noStatement is a statement that no connection has: ids begin at 1.
 const noStatement = statementPrefix + "0"
 
-var errChangedResult = wire.Error{Code: "0A000", Message: "cached plan must not change result type"}
+// errChangedResult is PostgreSQL's ErrorResponse. pgjdbc and Rails recognize it by the routine's name, and prepare the statement again.
+var errChangedResult = wire.AddField((&wire.Error{Code: "0A000", Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
 // replan looks for statements among the steps to be sent that conn would have to
 // prepare anew in spite of a change of definitions, and finds out which of them
@@ -69,7 +70,7 @@ func (s *session) prepareAnew(stmt *statement, name, before string) (refused []b
 		s.cycle.insert(step{typ: wire.Close, wants: 'S', stmt: stmt})
 		return s.finishAsking()
 	})
-	return errChangedResult.Append(nil), err
+	return errChangedResult, err
 }
 
 // refer has the server fail a message about a statement that must not be run:
