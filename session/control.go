@@ -86,7 +86,7 @@ func isASCII(text []byte) bool {
 // the rest of the batch is read. Drivers send it with the first query, which is then placed by itself.
 func (s *session) endsWithBegin(b *batch) bool {
 	if b.class.Reason != route.ReasonTransaction || !s.cycle.runs || !s.mayDeferBegin(&b.class) || s.standing.Advise ||
-		b.class.Kind == route.Begin && !s.standing.Optimistic {
+		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.standing.Optimistic {
 		return false
 	}
 	b.leading = true

@@ -23,8 +23,6 @@ const (
 	decoderWait = 20 * time.Millisecond
 	// maxDecoderLag is how many bytes the stream may be behind for a read to wait for it.
 	maxDecoderLag = 4 << 20
-	// recentSample is the age up to which a follower's sample is taken as its current position.
-	recentSample = topology.Instant(2 * time.Millisecond)
 	// noWaitAfterMiss is how long reads skip the short wait after one was in vain, so that the
 	// statements of one request do not each pay for it.
 	noWaitAfterMiss = topology.Instant(50 * time.Millisecond)
@@ -82,6 +80,19 @@ func (s *session) waitsBriefly() bool {
 	return s.policy.WaitsBriefly() && !s.readOnly && s.placesStatement && (s.client == nil || !s.mustWaitForConnection())
 }
 
+// lacksKnownChange reports whether the read will run on the leader because of a commit that is known
+// already. Then the leader need not be asked for newer ones. It returns what a follower would need.
+func (s *session) lacksKnownChange(tried uint64) (lsn.Position, bool) {
+	v, decoded := s.srv.board.View(), s.srv.stream.Decoded()
+	if decoded.IsZero() || !s.policy.WaitsBriefly() {
+		return lsn.Position{}, false
+	}
+	ask := placement.Ask{Stay: noNode, Tried: tried}
+	ask.Need, _ = s.lowerToTables(decoded, &s.footprint)
+	return ask.Need, placement.Pick(v, ask).Wait && !placement.ReplaysWithin(v, ask, s.policy.FollowerWait()) &&
+		placement.SampledRecently(v, ask, topology.Now()) && s.waitsBriefly()
+}
+
 // whyNotReplayed returns the reason of a read whose wait for a follower is over.
 func (s *session) whyNotReplayed(byTables bool) placement.Why {
 	switch {
@@ -106,6 +117,6 @@ func (s *session) awaitFollowerBriefly(v *topology.View, ask placement.Ask) {
 		return
 	}
 	s.awaitView(lagwatch.Need{Followers: true, Node: noNode, Next: true}, func(v *topology.View) bool {
-		return !placement.Pick(v, ask).Wait || placement.SampledSince(v, ask, now-recentSample)
+		return !placement.Pick(v, ask).Wait || placement.SampledRecently(v, ask, now)
 	}, deadline)
 }

@@ -287,3 +287,13 @@ func TestReadsAreCountedAsStatements(t *testing.T) {
 		t.Errorf("%d reads were counted, want 4", got)
 	}
 }
+
+// A buffered cursor moves to the leader before BEGIN, and the transaction must use that connection.
+func TestBeginSentWithAFetch(t *testing.T) {
+	t.Parallel()
+	_, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
+	r := p.dialRaw(t, nil)
+	r.run("DECLARE c NO SCROLL CURSOR WITH HOLD FOR SELECT i FROM quiet")
+	r.expect(flight(parse("", "BEGIN"), bind("", ""), execute("", 0), parse("", "FETCH 1 FROM c"), bind("", ""), execute("", 0), sync),
+		"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 7", "CommandComplete FETCH 1", "ReadyForQuery T")
+}

@@ -61,6 +61,11 @@ func (s *session) seek(tried uint64) (routing, error) {
 // there is something to wait for.
 func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) {
 	p := s.policy
+	if need, lacks := s.lacksKnownChange(tried); lacks {
+		s.need = need
+		s.srv.watch.Want(need)
+		return s.fallBack(p.Spent, placement.WhyTablesChanged, tried)
+	}
 	var beside lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool

@@ -295,7 +295,7 @@ func (s *session) routeText() string {
 // levelText returns the level of a read, and for auto how it was met.
 func (r *routing) levelText() string {
 	switch {
-	case r.level != placement.LevelAuto || r.need.IsZero():
+	case r.level != placement.LevelAuto || r.need.IsZero() || r.why == placement.WhyTablesChanged:
 		return r.level.String()
 	case r.alone:
 		return "auto, from known commits because this proxy is alone"

@@ -181,10 +181,14 @@ func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	return false
 }
 
-// SampledSince reports whether every usable follower was sampled at or after an instant.
-func SampledSince(v *topology.View, a Ask, since topology.Instant) bool {
+// recentSample is the least age up to which a follower's sample is taken as its current position.
+const recentSample = 2 * time.Millisecond
+
+// SampledRecently reports whether every usable follower was sampled so shortly before now that another
+// sample would hardly show it further. That time grows with the follower's delay.
+func SampledRecently(v *topology.View, a Ask, now topology.Instant) bool {
 	for i := range v.Nodes {
-		if serves(v, i, &a) && v.Nodes[i].Sampled < since {
+		if n := &v.Nodes[i]; serves(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {
 			return false
 		}
 	}
