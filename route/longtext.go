@@ -73,7 +73,7 @@ func (t *LongText) examineWord(word, context []byte) {
 		t.note(e)
 	}
 	switch {
-	case string(name) == "set", string(name) == "set_config":
+	case string(name) == "set" && mayNameCustomSetting(rest), string(name) == "set_config":
 		t.readSetting(context)
 	case len(rest) == 0:
 	case string(name) == "load" && beginsFileName(rest):
@@ -81,6 +81,24 @@ func (t *LongText) examineWord(word, context []byte) {
 	case rest[0] == '(' || rest[0] == '/' || rest[0] == '-' || quoted: // a call, perhaps after a comment
 		t.note(t.catalog.functions[string(name)])
 	}
+}
+
+// mayNameCustomSetting reports false if the text after SET begins with three plain words. That is far
+// cheaper than to tokenize it, and the word is common in prose.
+func mayNameCustomSetting(text []byte) bool {
+	words := 0
+	for i, c := range text {
+		switch {
+		case c == ' ':
+		case !lex.InName(c):
+			return true
+		case i == 0 || text[i-1] == ' ':
+			if words++; words == 3 {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // beginsFileName reports whether text may begin with the argument of LOAD. A quote before punctuation

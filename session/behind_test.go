@@ -197,8 +197,8 @@ func TestBeginIsTakenBack(t *testing.T) {
 		w.goOn <- false
 	}()
 	for _, x := range [][2]string{
-		{"begin", "CommandComplete BEGIN|ReadyForQuery T"},
-		{"select 1", "RowDescription|DataRow 1|CommandComplete SELECT 1|ReadyForQuery T"},
+		{"begin read only", "CommandComplete BEGIN|ReadyForQuery T"},
+		{"select 1 from now()", "RowDescription|DataRow 1|CommandComplete SELECT 1|ReadyForQuery T"}, // it needs the transaction
 		{"commit", "CommandComplete COMMIT|ReadyForQuery I"},
 	} {
 		r.Send(&pgproto3.Query{String: x[0]})

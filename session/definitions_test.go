@@ -171,7 +171,7 @@ func TestWhatWritingLeavesBehind(t *testing.T) {
 		{"INSERT INTO firing.ruled VALUES (1)", "temporary object"},
 		{"INSERT INTO firing.defaulting (b) VALUES (1)", "temporary object"},
 		{"INSERT INTO firing.whole VALUES (1)", "temporary object"},
-		{"INSERT INTO firing.numbered VALUES (5)", "library"},
+		{"INSERT INTO firing.numbered VALUES (5)", ""}, // a client cannot call a trigger function to leave state in it
 		{"WITH w AS (INSERT INTO firing.whole VALUES (1) RETURNING a) SELECT * FROM w", "temporary object"},
 	} {
 		conn := p.connect(t, "default_query_exec_mode=simple_protocol")

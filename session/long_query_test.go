@@ -12,7 +12,7 @@ import (
 func TestLongStatements(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)
-	long := "select length('" + strings.Repeat("we set a load ", 5<<20/14) + "')"
+	long := "select length('" + strings.Repeat("we set a load "+strings.Repeat("x", 1009)+" ", 5<<10) + "')"
 	half := long[:3<<20] + "')"
 	for name, c := range map[string]struct {
 		turns         []turn
