@@ -177,9 +177,8 @@ func TestAnswerDoesNotWait(t *testing.T) {
 	}
 }
 
-// TestBeginIsTakenBack: behind a BEGIN that goes to a follower in hope it is asked whether the
-// transaction may stay there. A connection that is lost before the answer has begun nothing.
-func TestBeginIsTakenBack(t *testing.T) {
+// An optimistic transaction survives the loss of the follower's connection during a read.
+func TestOptimisticReadIsRunAgain(t *testing.T) {
 	t.Parallel()
 	w := startWithholder(t, lent(t).Followers()[0].Addr())
 	p := startProxy(t, nil, func(s *settings) {
@@ -189,16 +188,15 @@ func TestBeginIsTakenBack(t *testing.T) {
 	p.awaitFollowers(t, 1)
 	p.awaitDefinitions(t)
 	r := p.dialRaw(t, nil)
-	end, _ := (&pgproto3.CommandComplete{CommandTag: []byte("BEGIN")}).Encode(nil)
-	end, _ = (&pgproto3.ReadyForQuery{TxStatus: 'T'}).Encode(end)
+	end := []byte("cut_here\x00") // in the RowDescription
 	w.end.Store(&end)
-	go func() { // ends with the answer to BEGIN
+	go func() { // ends with the answer to the read
 		<-w.held
 		w.goOn <- false
 	}()
 	for _, x := range [][2]string{
-		{"begin read only", "CommandComplete BEGIN|ReadyForQuery T"},
-		{"select 1 from now()", "RowDescription|DataRow 1|CommandComplete SELECT 1|ReadyForQuery T"}, // it needs the transaction
+		{"begin", "CommandComplete BEGIN|ReadyForQuery T"},
+		{"select 1 as cut_here", "RowDescription|DataRow 1|CommandComplete SELECT 1|ReadyForQuery T"},
 		{"commit", "CommandComplete COMMIT|ReadyForQuery I"},
 	} {
 		r.Send(&pgproto3.Query{String: x[0]})
@@ -208,7 +206,7 @@ func TestBeginIsTakenBack(t *testing.T) {
 		}
 	}
 	if w.end.Load() != nil {
-		t.Error("no transaction was begun on the follower")
+		t.Error("the read was not sent to the follower")
 	}
 }
 
