@@ -136,6 +136,10 @@ func (s *session) latestIfAlone() (lsn.Position, bool) {
 	if _, ok := s.srv.leads(v.Leader); !ok { // others may have another leader by now
 		return lsn.Position{}, false
 	}
+	if s.srv.stream.Paused() { // commits of direct connections would be seen needlessly late
+		s.srv.stream.NoteReader()
+		return lsn.Position{}, false
+	}
 	acked, unknown := s.srv.acked.Latest()
 	return s.latestCommit(v, acked), unknown <= v.Nodes[v.Leader].Sampled
 }

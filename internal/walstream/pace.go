@@ -12,8 +12,8 @@ import (
 // Each commit arrives as a packet of its own, and waking up for it costs more than decoding it. So while no read
 // depends on the stream, the socket is read in batches.
 const (
-	batchPause   = 20 * time.Millisecond
-	batchBytes   = 64 << 10               // with this much since the last pause, the next one is skipped
+	batchPause   = 100 * time.Millisecond
+	batchBytes   = 256 << 10              // with this much since the last pause, the next one is skipped
 	readerWindow = 500 * time.Millisecond // WAL is decoded at once for one to two of these after a read
 
 	// blockedRead is the duration from which a read of the socket is assumed to have found it empty.
@@ -22,7 +22,8 @@ const (
 
 // pace records whether reads depend on the stream.
 type pace struct {
-	noted  atomic.Bool   // in the current window
+	noted  atomic.Bool // in the current window
+	paused atomic.Bool
 	resume chan struct{} // one slot: ends a pause
 }
 
@@ -36,6 +37,9 @@ func (s *Stream) NoteReader() {
 		}
 	}
 }
+
+// Paused reports whether WAL may be waiting in the socket because no read has needed it lately.
+func (s *Stream) Paused() bool { return s.pace.paused.Load() }
 
 // pacedReader reads the replication connection, with a timeout and with pauses.
 type pacedReader struct {
@@ -73,6 +77,8 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 
 // pause sleeps. The kernel would wake the runtime's poller for every packet meanwhile, unless it has a low-water mark.
 func (r *pacedReader) pause() {
+	r.pace.paused.Store(true)
+	defer r.pace.paused.Store(false)
 	r.setLowWater(batchBytes)
 	defer r.setLowWater(1)
 	select {
