@@ -172,6 +172,19 @@ func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	bypass.expectRow("SELECT count(*) FROM hot", "0")
 }
 
+func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
+	t.Parallel()
+	c, p := startBehind(t, shippedDefaults)
+	var answers [2]string
+	for i, r := range []*raw{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
+		r.run("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
+		answers[i] = r.say(query("PREPARE TRANSACTION 'temporary'"))[0]
+	}
+	if answers[0] != answers[1] || !strings.Contains(answers[0], "temporary objects") {
+		t.Errorf("directly %q, through the proxy %q", answers[0], answers[1])
+	}
+}
+
 // A READ ONLY transaction with a cursor is tied to its follower, and must still see new commits.
 func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 	t.Parallel()

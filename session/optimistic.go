@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -103,6 +104,9 @@ func (s *session) controlOutcome(b *batch) (tag string, status byte, ok bool) {
 // mayReadAlone reports whether a batch has the same result outside the transaction.
 func (s *session) mayReadAlone(b *batch) bool {
 	class := &b.class
+	if strings.Contains(s.path, "pg_temp") { // current_schema() may create that schema
+		return false
+	}
 	return s.status == wire.InTx && !s.transcript.needsServer && s.policy.Level != placement.LevelLeader &&
 		b.complete && b.texts > 0 && reads(class.Kind) && s.mayFollow(b) && !leavesState(class) &&
 		s.transcript.hasRoom("") && !s.sharesPortal() && !s.usesStartTime(class) && s.isReadCommitted()
