@@ -259,7 +259,7 @@ func TestAdoptTooLate(t *testing.T) {
 			if err := c.Adopt(l); !errors.Is(err, net.ErrClosed) {
 				t.Errorf("Adopt on a closing loop: %v", err)
 			}
-			if n := descriptors(t); n != before-1 {
+			if n := descriptors(t); n >= before { // those of earlier tests may be closing, too
 				t.Errorf("%d descriptors, %d before", n, before)
 			}
 			var heirs []*os.File // one of them gets the number

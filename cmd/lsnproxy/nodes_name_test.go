@@ -108,6 +108,12 @@ func TestNodesByName(t *testing.T) {
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
 	exec1(t, conn, "CREATE TABLE t (a int)")
+	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
+	pgtest.Eventually(t, "the catalog is loaded", func() bool {
+		var pinned string
+		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.pinned").Scan(&pinned))
+		return pinned == ""
+	})
 	exec1(t, conn, "BEGIN")
 	exec1(t, conn, "INSERT INTO t VALUES (1)")
 
