@@ -98,7 +98,8 @@ func (n *meanings) servers(ctx context.Context, c *config) (all []string, err er
 	}
 	n.moved = nil
 	for node, m := range known {
-		if !slices.Equal(m.resolved, n.known[node].resolved) {
+		// A name that now stands for several nodes has not moved: a check could reach any of them.
+		if len(m.servers) == 1 && !slices.Equal(m.resolved, n.known[node].resolved) {
 			n.moved = append(n.moved, node)
 		}
 		if m.err != nil && n.known[node].err == nil && ctx.Err() == nil {

@@ -95,6 +95,10 @@ func TestNodesByName(t *testing.T) {
 	}
 	ca := filepath.Join(t.TempDir(), "ca.crt")
 	pgtest.Must(t, os.WriteFile(ca, cluster.Authority().PEM(), 0o600))
+	direct, err := pgx.Connect(t.Context(), cluster.Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	exec1(t, direct, "CREATE TABLE t (a int)")
+	pgtest.Must(t, direct.Close(t.Context()))
 
 	s := newService(t)
 	leader, first, second := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr(), cluster.Nodes()[2].Addr()
@@ -107,12 +111,12 @@ func TestNodesByName(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
-	exec1(t, conn, "CREATE TABLE t (a int)")
 	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
 	pgtest.Eventually(t, "the catalog is loaded", func() bool {
-		var pinned string
-		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.pinned").Scan(&pinned))
-		return pinned == ""
+		var node string
+		exec1(t, conn, "SELECT 1")
+		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.node", pgx.QueryExecModeSimpleProtocol).Scan(&node))
+		return strings.Contains(node, "no usable follower")
 	})
 	exec1(t, conn, "BEGIN")
 	exec1(t, conn, "INSERT INTO t VALUES (1)")

@@ -9,6 +9,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -139,8 +140,22 @@ func (s *Stream) run(ctx context.Context) {
 		case <-changed:
 			retry = firstRetry
 		}
-		wait.Cancel()
+		if wait.Cancel(); errors.Is(err, errNoFollower) {
+			s.awaitDistinctNodes(ctx)
+		}
 	}
+}
+
+// awaitDistinctNodes waits, for a limited time, until no server is a node twice. When a host name gets a second
+// address, the leader is still known by that name for a while. A connection that reached the other server would
+// close all connections to the leader.
+func (s *Stream) awaitDistinctNodes(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	unsettled := func(n topology.Node) bool { return n.State == topology.Unknown || n.State == topology.Duplicate }
+	distinct := func(v *topology.View) bool { return !slices.ContainsFunc(v.Nodes, unsettled) }
+	defer s.o.Watch.Await(lagwatch.Need{Node: -1}, distinct, cancel).Cancel()
+	<-ctx.Done()
 }
 
 // leader is the server to stream from. The stream ends when any of this changes.
