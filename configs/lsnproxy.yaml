@@ -281,7 +281,7 @@ reads:
   # (docs/consistency.md):
   #   leader    nothing: it runs on the leader
   #   strong    nothing that anybody was told of before the read arrived
-  #   auto      nothing that anybody was told of through any lsnproxy
+  #   auto      no commit that was acknowledged through any lsnproxy
   #   service   nothing that anybody was told of through this proxy
   #   session   nothing that its own session has written or read
   #   bounded   what is newer than reads.staleness

@@ -53,14 +53,7 @@ func (k *known) classify(sql []byte, c *Catalog) Class {
 // standard_conforming_strings on. It reads no text that it does not know. sql must hold no zero byte.
 // room is written to, and should be as long as sql.
 func (c *Catalog) KnowsMere(sql, room []byte) bool {
-	mere, _ := c.LookUpMere(sql, room)
-	return mere
-}
-
-// LookUpMere is KnowsMere, and also reports whether the read may run user code.
-func (c *Catalog) LookUpMere(sql, room []byte) (mere, userCode bool) {
-	class := c.LookUpRead(sql, room)
-	return class != nil, class != nil && class.UserCode
+	return c.LookUpRead(sql, room) != nil
 }
 
 // LookUpRead is KnowsMere, but returns the cached class, or nil. The caller must not modify it.

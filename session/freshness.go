@@ -23,7 +23,7 @@ const (
 	decoderWait = 20 * time.Millisecond
 	// maxDecoderLag is how many bytes the stream may be behind for a read to wait for it.
 	maxDecoderLag = 4 << 20
-	// noWaitAfterMiss is how long reads skip the short wait after one was in vain, so that the
+	// noWaitAfterMiss is how long reads skip the short wait after one has timed out, so that the
 	// statements of one request do not each pay for it.
 	noWaitAfterMiss = topology.Instant(50 * time.Millisecond)
 )

@@ -38,8 +38,8 @@ type sharedMemory struct {
 	readership     readership
 	isolation      isolationDefaults
 
-	stalledAt         atomic.Uint64 // the LSN at which the WAL stream has let a read wait in vain
-	missedAt          atomic.Int64  // the instant at which a short wait for a follower was last in vain
+	stalledAt         atomic.Uint64 // the LSN at which the WAL stream was when a wait for it timed out
+	missedAt          atomic.Int64  // the instant at which a short wait for a follower last timed out
 	skipsAnnouncement atomic.Bool   // set by tests that would each wait a lease for their first commit
 }
 
