@@ -50,6 +50,7 @@ var table = map[string]row{
 	"internal/auth":        {"", "stringprep x/text"},
 	"internal/handover":    {},
 	"internal/panics":      {}, // every package may import it
+	"internal/sqlstate":    {}, // likewise
 	"internal/pgbouncer":   {},
 	"internal/wal":         {"lsn", ""},
 
@@ -117,7 +118,7 @@ func permitted(from, path string, test bool) bool {
 	}
 	may := table[from]
 	if to, ok := folder(path); ok {
-		return listed(may.ours, to) || to == "internal/panics" ||
+		return listed(may.ours, to) || to == "internal/panics" || to == "internal/sqlstate" ||
 			test && (to == from || listed(forTests.ours, to) || reaches(from, to) || listed(above[from], to))
 	}
 	name := moduleName(path)

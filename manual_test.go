@@ -11,23 +11,29 @@ import (
 	"testing"
 )
 
-// TestErrors holds docs/errors.md against the code: it has each SQLSTATE that the proxy gives
-// a client of its own accord, and no other.
+// TestErrors checks that docs/errors.md lists exactly the SQLSTATEs that the proxy itself sends to clients.
 func TestErrors(t *testing.T) {
-	given := regexp.MustCompile(`(?:Code: +|refuse\(|Refusal\{)"([0-9A-Z]{5})"`)
-	told := make(map[string]string)                                            // where
-	tools := regexp.MustCompile(`_test\.go$|^internal/(equivalence|history)/`) // of tests
-	for _, folder := range []string{"session", "admin", "backend", "internal/*"} {
-		files, err := filepath.Glob(filepath.Join(folder, "*.go"))
+	codes := make(map[string]string) // by constant name
+	for _, m := range regexp.MustCompile(`(\w+) += "([0-9A-Z]{5})"`).FindAllStringSubmatch(read(t, "internal/sqlstate/sqlstate.go"), -1) {
+		codes[m[1]] = m[2]
+	}
+	sent := regexp.MustCompile(`(?:(?:Code|SQLSTATE): +|\w\(|Refusal\{)(?:sqlstate\.(\w+)|"([0-9][0-9A-Z]{4})")`)
+	told := make(map[string]string) // file, by SQLSTATE
+	for _, directory := range []string{"session", "admin", "backend", "internal/*"} {
+		files, err := filepath.Glob(filepath.Join(directory, "*.go"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, file := range files {
-			if tools.MatchString(file) {
+			if strings.HasSuffix(file, "_test.go") {
 				continue
 			}
-			for _, m := range given.FindAllStringSubmatch(read(t, file), -1) {
-				told[m[1]] = file
+			for _, m := range sent.FindAllStringSubmatch(read(t, file), -1) {
+				if m[2] != "" {
+					t.Errorf("%s uses the literal %s instead of a constant of package sqlstate", file, m[2])
+					continue
+				}
+				told[codes[m[1]]] = file
 			}
 		}
 	}

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // Table is what a command of the console answers with.
@@ -58,7 +60,7 @@ func (s *Source) command(ctx context.Context, words []string) (Table, error) {
 		if t, ok := s.show(words[1]); ok {
 			return t, nil
 		}
-		return Table{}, &Refusal{"42704", fmt.Sprintf("there is nothing called %q to show", words[1]), helpHint}
+		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("there is nothing called %q to show", words[1]), helpHint}
 	case is(0, "switchover") && len(words) == 1:
 		return s.switchover(ctx, "")
 	case is(0, "switchover") && len(words) == 3 && is(1, "to"):
@@ -68,30 +70,30 @@ func (s *Source) command(ctx context.Context, words []string) (Table, error) {
 	case is(0, "maintenance") && is(min(1, len(words)-1), "on") && (len(words) == 2 || len(words) > 3 && is(2, "for")):
 		d, err := ParseMaintenance(strings.Trim(strings.Join(words[min(3, len(words)):], ""), `'"`))
 		if err != nil {
-			return Table{}, &Refusal{"22023", err.Error(), helpHint}
+			return Table{}, &Refusal{sqlstate.InvalidParameterValue, err.Error(), helpHint}
 		}
 		return s.maintain(ctx, d)
 	default:
-		return Table{}, &Refusal{"42601", fmt.Sprintf("the console does not know %q", strings.Join(words, " ")), helpHint}
+		return Table{}, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("the console does not know %q", strings.Join(words, " ")), helpHint}
 	}
 }
 
 func (s *Source) switchover(ctx context.Context, to string) (Table, error) {
 	if s.Switchover == nil {
-		return Table{}, &Refusal{"0A000", "this proxy does not change the leader", ""}
+		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
 	}
 	if err := s.Switchover(ctx, to); err != nil {
-		return Table{}, &Refusal{"55000", err.Error(), "SHOW NODES and SHOW FAILOVER tell how things are."}
+		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "SHOW NODES and SHOW FAILOVER tell how things are."}
 	}
 	return Table{Tag: "SWITCHOVER"}, nil
 }
 
 func (s *Source) maintain(ctx context.Context, d time.Duration) (Table, error) {
 	if s.Maintain == nil {
-		return Table{}, &Refusal{"0A000", "this proxy does not change the leader", ""}
+		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
 	}
 	if err := s.Maintain(ctx, d); err != nil {
-		return Table{}, &Refusal{"55000", err.Error(), "SHOW LEASE and SHOW FAILOVER tell how things are."}
+		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "SHOW LEASE and SHOW FAILOVER tell how things are."}
 	}
 	return Table{Tag: "MAINTENANCE"}, nil
 }

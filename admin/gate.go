@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // Gate is what PgBouncer's commands do with the proxy and with databases; "" is all of these.
@@ -97,21 +99,21 @@ func (s *Source) gated(ctx context.Context, words []string) (t Table, known bool
 	_, takes, _ := strings.Cut(gateCommands[i].form, " ")
 	switch {
 	case argument == "" && takes != "" && takes[0] != '[', argument != "" && takes == "", len(words) > 2 && words[1][0] != '"' && command != "SET":
-		return t, true, &Refusal{"42601", fmt.Sprintf("want %s, not %q", gateCommands[i].form, strings.Join(words, " ")), helpHint}
+		return t, true, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("want %s, not %q", gateCommands[i].form, strings.Join(words, " ")), helpHint}
 	case s.Gate == nil:
-		return t, true, &Refusal{"42501", "permission denied for " + command, "The proxy's console.users lists who may do more than look."}
+		return t, true, &Refusal{sqlstate.InsufficientPrivilege, "permission denied for " + command, "The proxy's console.users lists who may do more than look."}
 	case s.PgBouncer != nil && argument == s.PgBouncer.Console:
-		return t, true, &Refusal{"0A000", "the console itself stays open", ""}
+		return t, true, &Refusal{sqlstate.FeatureNotSupported, "the console itself stays open", ""}
 	case s.Gate.Stopping() && slices.Contains([]string{"PAUSE", "SUSPEND", "RESUME"}, command):
-		return t, true, &Refusal{"55000", "the proxy is shutting down", "SHUTDOWN without more ends it at once."}
+		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "SHUTDOWN without more ends it at once."}
 	}
 	var refused *Refusal
 	switch t.Notices, err = s.atGate(ctx, command, argument); {
 	case err == nil, errors.As(err, &refused):
 	case errors.Is(err, context.Canceled):
-		err = &Refusal{"57014", "canceling statement due to user request", "All goes on."}
+		err = &Refusal{sqlstate.QueryCanceled, "canceling statement due to user request", "All goes on."}
 	default:
-		err = &Refusal{"55000", err.Error(), ""}
+		err = &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), ""}
 	}
 	t.Tag = command
 	return t, true, err
@@ -122,17 +124,17 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 	switch command {
 	case "PAUSE":
 		if s.Gate.Paused(argument) {
-			return nil, &Refusal{"55000", "that is paused already", "RESUME ends it."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "that is paused already", "RESUME ends it."}
 		}
 		return nil, s.Gate.Pause(ctx, argument)
 	case "SUSPEND":
 		if s.Gate.Suspended() {
-			return nil, &Refusal{"55000", "clients are suspended already", "RESUME ends it."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "clients are suspended already", "RESUME ends it."}
 		}
 		return nil, s.Gate.Suspend(ctx)
 	case "RESUME":
 		if !s.Gate.Resume(argument) {
-			return nil, &Refusal{"55000", "that is not paused", "What was paused by its name is resumed by its name."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "that is not paused", "What was paused by its name is resumed by its name."}
 		}
 	case "DISABLE", "ENABLE":
 		s.Gate.Disable(argument, command == "DISABLE")
@@ -145,7 +147,7 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 	case "KILL_CLIENT":
 		id, err := strconv.ParseUint(argument, 10, 64)
 		if err != nil || !s.Gate.KillClient(id) {
-			return nil, &Refusal{"22023", fmt.Sprintf("there is no client %q", argument), "SHOW CLIENTS has the ids of all where the console goes by the name pgbouncer."}
+			return nil, &Refusal{sqlstate.InvalidParameterValue, fmt.Sprintf("there is no client %q", argument), "SHOW CLIENTS has the ids of all where the console goes by the name pgbouncer."}
 		}
 	case "RELOAD":
 		changes, err := s.Gate.Reload()
@@ -158,7 +160,7 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 	case "SET":
 		key, value, ok := assigned(argument)
 		if !ok {
-			return nil, &Refusal{"42601", "want SET KEY = VALUE, not SET " + argument, "SHOW CONFIG lists the keys."}
+			return nil, &Refusal{sqlstate.SyntaxError, "want SET KEY = VALUE, not SET " + argument, "SHOW CONFIG lists the keys."}
 		}
 		return nil, s.Gate.Set(key, value)
 	case "SHUTDOWN":
@@ -166,7 +168,7 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 		case AwaitNothing, AwaitClients, AwaitServers:
 			return nil, s.Gate.Shutdown(wait)
 		default:
-			return nil, &Refusal{"42601", "SHUTDOWN may wait for WAIT_FOR_CLIENTS or WAIT_FOR_SERVERS, not " + argument, ""}
+			return nil, &Refusal{sqlstate.SyntaxError, "SHUTDOWN may wait for WAIT_FOR_CLIENTS or WAIT_FOR_SERVERS, not " + argument, ""}
 		}
 	}
 	return nil, nil

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -23,9 +24,9 @@ func Unavailable(err error) bool {
 		return true
 	}
 	switch pg.Code {
-	case "57P01", "57P02", "57P03", // going down, crashed, starting up or going down
-		"53000", // it cannot make a process
-		"53300": // no connection is left, for anybody or for this user or database
+	case sqlstate.AdminShutdown, sqlstate.CrashShutdown, sqlstate.CannotConnectNow, // going down, crashed, starting up or going down
+		sqlstate.InsufficientResources, // it cannot make a process
+		sqlstate.TooManyConnections:    // no connection is left, for anybody or for this user or database
 		return true
 	}
 	return false
@@ -35,7 +36,7 @@ func Unavailable(err error) bool {
 // this user or database.
 func Full(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && pg.Code == "53300"
+	return ok && pg.Code == sqlstate.TooManyConnections
 }
 
 // Keyless reports whether a failed Dial means that the role's secret has no key for what the
@@ -64,11 +65,11 @@ func ErrorOf(err error) *wire.Error {
 	}
 	if Keyless(err) {
 		return &wire.Error{
-			Severity: "FATAL", Code: "28P01", Message: "the password was changed after this session logged in",
+			Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the password was changed after this session logged in",
 			Hint: "Connect again.",
 		}
 	}
-	return &wire.Error{Severity: "FATAL", Code: "08001", Message: "could not connect to the server", Detail: rootCause(err)}
+	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: rootCause(err)}
 }
 
 // rootCause is the innermost error's text. What is wrapped around it names the

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -318,7 +319,7 @@ func open(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
 	}
 	tag, err := conn.Exec(ctx, statement, arg)
 	var refused *pgconn.PgError
-	if errors.As(err, &refused) && refused.Code == "55000" {
+	if errors.As(err, &refused) && refused.Code == sqlstate.ObjectNotInPrerequisiteState {
 		err = nil // recovery is not in progress: it was promoted already
 	}
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {

@@ -7,6 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // enter opens a connection to a node. Where no connection is left it takes the place of a
@@ -16,7 +18,7 @@ import (
 func enter(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, c)
 	refused, ok := errors.AsType[*pgconn.PgError](err)
-	if !ok || refused.Code != "53300" || c.RuntimeParams["replication"] != "" {
+	if !ok || refused.Code != sqlstate.TooManyConnections || c.RuntimeParams["replication"] != "" {
 		return conn, err
 	}
 	as := c.Copy()

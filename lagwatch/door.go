@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -97,7 +98,7 @@ func (r *refusal) Error() string {
 }
 
 // toAll reports whether nobody is let in: the server starts, recovers or is shutting down.
-func (r *refusal) toAll() bool { return r.Code == "57P03" }
+func (r *refusal) toAll() bool { return r.Code == sqlstate.CannotConnectNow }
 
 func refusalOf(err error) *refusal {
 	r, _ := errors.AsType[*refusal](err)
@@ -109,7 +110,7 @@ func refusalOf(err error) *refusal {
 // statement at a time. The last one is left to them.
 func reach(ctx context.Context, address string, o *Options, more map[string]string) (*link, error) {
 	l, err := dial(ctx, address, o, more)
-	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != "53300" {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != sqlstate.TooManyConnections {
 		return l, refusing(err)
 	}
 	as := map[string]string{"replication": "database"}
@@ -130,7 +131,7 @@ func reach(ctx context.Context, address string, o *Options, more map[string]stri
 // refusing makes a refusal of what a server says to somebody who logs in, unless it is that he
 // was ended, by an administrator or a crash: that may have been meant for him alone.
 func refusing(err error) error {
-	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code != "57P01" && pg.Code != "57P02" {
+	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code != sqlstate.AdminShutdown && pg.Code != sqlstate.CrashShutdown {
 		return &refusal{pg}
 	}
 	return err

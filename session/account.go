@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -376,7 +377,7 @@ func (r *registry) askAccounts(accounts map[accountKey]*account, keys []accountK
 		return nil
 	}
 	rows, err := r.put(accountsText(keys))
-	if r.line != nil && err != nil && backend.ErrorOf(err).Code == "42501" { // the monitor has lost access to password hashes
+	if r.line != nil && err != nil && backend.ErrorOf(err).Code == sqlstate.InsufficientPrivilege { // the monitor has lost access to password hashes
 		r.hangUp()
 		rows, err = r.put(accountsText(keys))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -113,7 +114,7 @@ func (s *session) withServing(connect func(node int) error) error {
 	for {
 		serving := func(v *topology.View) bool { return firstServing(v) != noNode }
 		if !s.awaitView(needLeader, serving, deadline) {
-			return s.unserved(&wire.Error{Code: "57P03", Message: "no server is usable at the moment"})
+			return s.unserved(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is usable at the moment"})
 		}
 		err := connect(firstServing(s.srv.board.View()))
 		if err == nil {

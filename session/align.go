@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -93,7 +94,7 @@ func (s *session) wantsOf(c *backend.Conn) map[string]string {
 func (s *Server) lacks(c *backend.Conn, refusal *wire.Error) {
 	_, rest, _ := strings.Cut(refusal.Message, `"`)
 	name, _, _ := strings.Cut(rest, `"`)
-	if _, asked := c.Others[name]; !asked || refusal.Code != "22023" {
+	if _, asked := c.Others[name]; !asked || refusal.Code != sqlstate.InvalidParameterValue {
 		return
 	}
 	if _, known := s.lacked.LoadOrStore(lack{c.Node, name}, true); !known {

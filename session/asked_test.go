@@ -121,7 +121,7 @@ func askedInReadOnlyTransaction(t *testing.T, h *held) {
 					refused := ""
 					for _, sql := range says {
 						if refused == "" {
-							refused = sqlstate(t, conn, sql)
+							refused = errorCode(t, conn, sql)
 						}
 					}
 					if refused != "25001" {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -139,7 +140,7 @@ func (s *session) authenticate(c *claim) error {
 		required.ClientCert = o.Auth.ClientCert
 	}
 	if (required.ClientCert != "" || required.Method == auth.Cert) && (c.tls == nil || len(c.tls.VerifiedChains) == 0) {
-		return refuse("28000", "connection requires a valid client certificate", "it has shown no certificate")
+		return refuse(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "it has shown no certificate")
 	}
 	if !o.admitsUser(c) {
 		return s.refuseUnlisted(&o.Auth, c, required.Method)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -80,7 +81,7 @@ func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) err
 	fresh := auth.NewSecret(c.key.user)
 	learn(fresh)
 	switch _, proved, err := s.try(c, fresh); {
-	case err != nil && backend.ErrorOf(err).Code == "28P01":
+	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "no server takes what the client has proved")
 	case err != nil && !backend.Full(err):
 		return tellConnect(err)
@@ -100,7 +101,7 @@ func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) err
 func (s *session) proveInClear(c *claim, private bool) error {
 	if !private && !c.sameHost {
 		return &refusal{&wire.Error{
-			Severity: "FATAL", Code: "28000", Message: "the proxy cannot check passwords on this connection",
+			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
 			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read what servers keep of passwords (auth.lookup).",
 		}, "its password would be seen on the way, and the proxy may not read what servers keep of passwords"}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -43,7 +44,7 @@ func (s *session) proveBySecret(c *claim, k *credential, method auth.Method) err
 // role may not log in.
 func (s *session) accept(c *claim, k *credential, learn func(*auth.Secret)) error {
 	if !k.may {
-		return refuse("28000", `role "`+c.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
+		return refuse(sqlstate.InvalidAuthorization, `role "`+c.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
 	}
 	return s.confirm(c, k, learn)
 }
@@ -67,7 +68,7 @@ func (s *session) proveBySCRAM(c *claim, v auth.Verifier, why string) (auth.Keys
 	}
 	mechanism, message, err := wire.SASLInitial(body)
 	if err != nil {
-		return auth.Keys{}, &wire.Error{Code: "08P01", Message: err.Error()}
+		return auth.Keys{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: err.Error()}
 	}
 	challenge, err := x.First(mechanism, message)
 	if err == nil && message == nil {
@@ -114,10 +115,10 @@ func (s *session) password(question []byte) (string, error) {
 	}
 	text, err := wire.PasswordText(body)
 	if err != nil {
-		return "", &wire.Error{Code: "08P01", Message: err.Error()}
+		return "", &wire.Error{Code: sqlstate.ProtocolViolation, Message: err.Error()}
 	}
 	if text == "" {
-		return "", &wire.Error{Code: "28P01", Message: "empty password returned by client"}
+		return "", &wire.Error{Code: sqlstate.InvalidPassword, Message: "empty password returned by client"}
 	}
 	return text, nil
 }
@@ -133,11 +134,11 @@ func (s *session) demand(question []byte, most int, kind string) ([]byte, error)
 		}
 	}
 	if typ := s.in.Bytes()[0]; typ != wire.Password {
-		return nil, &wire.Error{Code: "08P01", Message: fmt.Sprintf("expected %s response, got message type %d", kind, typ)}
+		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("expected %s response, got message type %d", kind, typ)}
 	}
 	_, size, _, err := wire.Header(s.in.Bytes())
 	if err != nil || size-1 > most {
-		return nil, &wire.Error{Code: "08P01", Message: "invalid message length"}
+		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
 	}
 	s.in.Consume(wire.HeaderLen)
 	size -= wire.HeaderLen

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -47,7 +48,7 @@ func (s *session) enterStrangers() {
 			continue
 		}
 		srv.counters.StrangersDropped.Add(1)
-		_, _ = x.client.TryWrite((&wire.Error{Severity: "FATAL", Code: "53300", Message: "sorry, too many clients already"}).Append(nil))
+		_, _ = x.client.TryWrite((&wire.Error{Severity: "FATAL", Code: sqlstate.TooManyConnections, Message: "sorry, too many clients already"}).Append(nil))
 		x.leaveStrangers()
 		_ = x.client.Close()
 	}
@@ -149,7 +150,7 @@ func (s *session) verdict(c *claim, right bool, why string) error {
 
 // wrongPassword is what PostgreSQL says whatever the reason is.
 func wrongPassword(c *claim, why string) error {
-	return refuse("28P01", `password authentication failed for user "`+c.key.user+`"`, why)
+	return refuse(sqlstate.InvalidPassword, `password authentication failed for user "`+c.key.user+`"`, why)
 }
 
 // report tells the operator why a client was refused. Clients are told no more than

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -62,7 +63,7 @@ func (s *session) confirmForConsole(c *claim, k *credential, secret *auth.Secret
 // the password and that the role may log in.
 func checkConfirmation(c *claim, asked auth.Method, proved bool, err error) error {
 	switch {
-	case err != nil && backend.ErrorOf(err).Code == "28P01":
+	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "the server does not accept the password")
 	case err != nil && !(proved && backend.Full(err)):
 		return tellConnect(err)
@@ -74,7 +75,7 @@ func checkConfirmation(c *claim, asked auth.Method, proved bool, err error) erro
 
 func cannotVerify(why string) error {
 	return &refusal{&wire.Error{
-		Severity: "FATAL", Code: "57P03", Message: "the proxy cannot verify passwords at the moment",
+		Severity: "FATAL", Code: sqlstate.CannotConnectNow, Message: "the proxy cannot verify passwords at the moment",
 		Hint: "Try again later. The proxy's log has the reason.",
 	}, why}
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -57,7 +58,7 @@ func (c *claim) refuseByRule(m ruleMessage, key, why string) error {
 	if c.tls != nil {
 		encryption = "SSL encryption"
 	}
-	r := refuse("28000", start+` host "`+c.address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
+	r := refuse(sqlstate.InvalidAuthorization, start+` host "`+c.address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
 	r.told.Hint = "The proxy's " + key + " stands for pg_hba.conf."
 	return r
 }
@@ -84,7 +85,7 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	var addresses []net.Addr
 	var err error
 	if e.s.task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
-		return nil, refuse("28000", "the proxy could not list its network interfaces", err.Error())
+		return nil, refuse(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
 	}
 	var all []netip.Prefix
 	for _, a := range addresses {
@@ -123,7 +124,7 @@ func authenticationFailed(c *claim, method auth.Method, why string) error {
 	if !ok {
 		return wrongPassword(c, why)
 	}
-	return refuse("28000", name+` authentication failed for user "`+c.key.user+`"`, why)
+	return refuse(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+c.key.user+`"`, why)
 }
 
 // checkDatabase refuses an authenticated client whose database is not listed, or does not allow
@@ -131,11 +132,11 @@ func authenticationFailed(c *claim, method auth.Method, why string) error {
 func (c *claim) checkDatabase() error {
 	switch {
 	case c.policy.Unlisted:
-		return refuse("3D000", `database "`+c.database+`" does not exist`, "the database is not listed in databases")
+		return refuse(sqlstate.InvalidCatalogName, `database "`+c.database+`" does not exist`, "the database is not listed in databases")
 	case c.replicates && c.policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
-		return refuse("28000", `replication connections to read-only database "`+c.database+`" are not allowed`, "the database is read_only")
+		return refuse(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+c.database+`" are not allowed`, "the database is read_only")
 	case c.replicates && !c.logical && c.policy.ServerUser != "": // it would reach beyond this database
-		return refuse("28000", `physical replication connections to database "`+c.database+`" are not allowed`, "the database has a forced user")
+		return refuse(sqlstate.InvalidAuthorization, `physical replication connections to database "`+c.database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil
 }

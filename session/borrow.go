@@ -8,6 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -89,7 +90,7 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 		}
 		if !time.Now().Before(deadline) {
 			return noNode, &wire.Error{
-				Code: "57P03", Message: "this proxy may not write now",
+				Code: sqlstate.CannotConnectNow, Message: "this proxy may not write now",
 				Detail: fmt.Sprintf("It has had no write lease from the proxies' coordinator for %s.", s.srv.options().LeaderWait),
 				Hint:   "Nothing was run. Try again in a moment, or through another proxy.",
 			}
@@ -102,7 +103,7 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 		return noNode, errCancelled
 	}
 	return noNode, s.unserved(&wire.Error{
-		Code: "57P03", Message: "there is no leader to take this statement",
+		Code: sqlstate.CannotConnectNow, Message: "there is no leader to take this statement",
 		Detail: fmt.Sprintf("No node that accepts writes was found within %s.\n", s.srv.options().LeaderWait),
 	})
 }
@@ -130,7 +131,7 @@ func (s *session) authorize(node int) bool {
 	return ok
 }
 
-var errCancelled = &wire.Error{Code: "57014", Message: "canceling statement due to user request"}
+var errCancelled = &wire.Error{Code: sqlstate.QueryCanceled, Message: "canceling statement due to user request"}
 
 // borrow takes a connection to a node out of the pool: one to the leader, or else
 // errDeposed as soon as it is none any more.
@@ -194,12 +195,12 @@ func tellConnect(err error) error {
 		return told
 	case errors.Is(err, pool.ErrTimeout) && !backend.Full(err):
 		return &wire.Error{
-			Code: "53300", Message: "no server connection became free in time",
+			Code: sqlstate.TooManyConnections, Message: "no server connection became free in time",
 			Hint: "All connections of this database and user are in use: raise pool.size or pool.wait, or keep transactions shorter.",
 		}
 	case errors.Is(err, auth.ErrNoKeys):
 		return &wire.Error{
-			Severity: severity, Code: "28P01", Message: "the proxy has no password that the server takes for this user",
+			Severity: severity, Code: sqlstate.InvalidPassword, Message: "the proxy has no password that the server takes for this user",
 			Detail: "It was changed after the session had logged in, or the client has not been asked for one.",
 			Hint:   "Connect again. If that does not help, give the proxy the password (users).",
 		}

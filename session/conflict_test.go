@@ -102,7 +102,7 @@ func (f *conflicts) inTransaction(t *testing.T) {
 	if err := <-result; code(err) != "40001" {
 		t.Errorf("told %v", err)
 	}
-	if got := sqlstate(t, conn, "select 1"); got != "25P02" {
+	if got := errorCode(t, conn, "select 1"); got != "25P02" {
 		t.Errorf("behind it: %q", got)
 	}
 	must(t, conn, "rollback", "select count(*) from seen")
@@ -117,10 +117,10 @@ func (f *conflicts) idleInTransaction(t *testing.T) {
 	}
 	f.clean(t)
 	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "idle", "idle in%") })
-	if got := sqlstate(t, conn, "select count(*) from seen"); got != "40001" {
+	if got := errorCode(t, conn, "select count(*) from seen"); got != "40001" {
 		t.Errorf("told %q", got)
 	}
-	if got := sqlstate(t, conn, "select 1"); got != "25P02" {
+	if got := errorCode(t, conn, "select 1"); got != "25P02" {
 		t.Errorf("behind it: %q", got)
 	}
 	must(t, conn, "rollback", "select count(*) from seen")
@@ -163,10 +163,10 @@ func (f *conflicts) dropped(t *testing.T) {
 		t.Errorf("the running read is told %v", err)
 	}
 	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "doomed1", "%") })
-	if got := sqlstate(t, idle, "select count(*) from pg_class"); got != "57P04" {
+	if got := errorCode(t, idle, "select count(*) from pg_class"); got != "57P04" {
 		t.Errorf("the idle transaction is told %q", got)
 	}
-	if got := sqlstate(t, idle, "rollback"); got != "3D000" {
+	if got := errorCode(t, idle, "rollback"); got != "3D000" {
 		t.Errorf("behind it: %q", got)
 	}
 }
@@ -182,7 +182,7 @@ func (f *conflicts) locked(t *testing.T) {
 	eventually(t, "the lock on the follower", func() bool {
 		return count(t, f.follower, "select count(*) from pg_locks where relation = 'locked'::regclass and mode = 'AccessExclusiveLock'") > 0
 	})
-	if got := sqlstate(t, conn, "select count(*) from locked"); got != "57014" {
+	if got := errorCode(t, conn, "select count(*) from locked"); got != "57014" {
 		t.Errorf("with a timeout: %q", got)
 	}
 	must(t, conn, "set statement_timeout = 0")

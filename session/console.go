@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -46,7 +47,7 @@ func (s *session) console(startup wire.Startup) error {
 	c := s.srv.options().Console
 	if !c.Admits(startup.User) {
 		return &wire.Error{
-			Code: "28000", Message: `user "` + startup.User + `" may not use the console`,
+			Code: sqlstate.InvalidAuthorization, Message: `user "` + startup.User + `" may not use the console`,
 			Hint: "The proxy's console.users lists who may.",
 		}
 	}
@@ -131,7 +132,7 @@ func (s *session) consoleAnswer(c *Console, typ byte, body []byte) (answer []byt
 	case wire.Query:
 		text, _, ok := wire.CString(body)
 		if !ok {
-			return nil, &wire.Error{Code: "08P01", Message: "invalid string in message"}
+			return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid string in message"}
 		}
 		return s.consoleQuery(c, string(text)), nil
 	case wire.Sync:
@@ -142,7 +143,7 @@ func (s *session) consoleAnswer(c *Console, typ byte, body []byte) (answer []byt
 	case wire.Flush, wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil, nil
 	default:
-		return nil, &wire.Error{Code: "08P01", Message: "invalid frontend message type"}
+		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid frontend message type"}
 	}
 }
 
@@ -163,10 +164,10 @@ func (s *session) consoleRefusal(typ byte, why *wire.Error) []byte {
 	}
 }
 
-var errTooLong = &wire.Error{Code: "54000", Message: "the statement is too long for the console"}
+var errTooLong = &wire.Error{Code: sqlstate.ProgramLimitExceeded, Message: "the statement is too long for the console"}
 
 var errSimpleOnly = &wire.Error{
-	Code: "0A000", Message: "the console takes simple queries only, no prepared ones",
+	Code: sqlstate.FeatureNotSupported, Message: "the console takes simple queries only, no prepared ones",
 	Hint: "Use psql, or tell the driver to use the simple query protocol.",
 }
 
@@ -205,7 +206,7 @@ func (s *session) consoleQuery(c *Console, text string) (answer []byte) {
 			answer = wire.AppendDataRow(answer, row...)
 		}
 		for _, text := range t.Notices {
-			answer = (&wire.Error{Severity: "NOTICE", Code: "00000", Message: text}).AppendNotice(answer)
+			answer = (&wire.Error{Severity: "NOTICE", Code: sqlstate.SuccessfulCompletion, Message: text}).AppendNotice(answer)
 		}
 		answer = wire.AppendCommandComplete(answer, t.Tag)
 	}
@@ -214,7 +215,7 @@ func (s *session) consoleQuery(c *Console, text string) (answer []byte) {
 	case errors.As(err, &told):
 		answer = told.Append(answer)
 	case err != nil:
-		told = &wire.Error{Code: "XX000", Message: err.Error()}
+		told = &wire.Error{Code: sqlstate.InternalError, Message: err.Error()}
 		answer = told.Append(answer)
 	case len(tables) == 0:
 		answer = wire.AppendEmpty(answer, wire.EmptyQueryResponse)

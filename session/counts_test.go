@@ -60,7 +60,7 @@ func TestCounts(t *testing.T) {
 	for fallback, want := range map[string]string{"stale": "", "error": "LS002"} {
 		writer := p.at(t, "fallback="+fallback)
 		must(t, writer, "insert into counted values (1)")
-		if got := sqlstate(t, writer, "select i from counted"); got != want {
+		if got := errorCode(t, writer, "select i from counted"); got != want {
 			t.Errorf("fallback=%s: %q", fallback, got)
 		}
 	}

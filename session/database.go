@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -94,4 +95,4 @@ func (s *Server) pause(d time.Duration) {
 	}
 }
 
-var errNoNode = &wire.Error{Code: "57P03", Message: "no node is usable"}
+var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}

@@ -52,7 +52,7 @@ func TestCreateDatabase(t *testing.T) {
 	pgtest.Must(t, err)
 	defer direct.Close(t.Context())
 	copied := func(how string) { // PostgreSQL waits 5 s for others to leave, which a busy machine can need
-		eventually(t, "copied past the proxy: "+how, func() bool { return sqlstate(t, direct, how) != "55006" })
+		eventually(t, "copied past the proxy: "+how, func() bool { return errorCode(t, direct, how) != "55006" })
 		must(t, direct, "drop database copied")
 	}
 	copied("create database copied")

@@ -130,7 +130,7 @@ func TestLazyFate(t *testing.T) {
 		must(t, conn, "insert into lossy values (1)")
 		p.sampled(t) // not for this session, but after its commit
 		failOver(t, c, p)
-		if got := sqlstate(t, conn, "select count(*) from lossy"); got != "LS001" {
+		if got := errorCode(t, conn, "select count(*) from lossy"); got != "LS001" {
 			t.Errorf("the next read: %q", got)
 		}
 		if n := count(t, conn, "select count(*) from lossy"); n != 0 {
@@ -163,7 +163,7 @@ func TestLazyFate(t *testing.T) {
 		must(t, conn, "commit")
 		must(t, noticed, "commit")
 		failOver(t, c, p)
-		if got := sqlstate(t, conn, "select count(*) from lossy"); got != "LS003" {
+		if got := errorCode(t, conn, "select count(*) from lossy"); got != "LS003" {
 			t.Errorf("the next read: %q", got)
 		}
 		for _, conn := range []*pgx.Conn{conn, noticed} {

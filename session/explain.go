@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -66,7 +67,7 @@ func (s *session) explain() {
 func misexplained(msg []byte) bool {
 	routine := string(wire.Field(msg, 'R'))
 	return bytes.Contains(wire.Field(msg, 'M'), []byte(`"lsnproxy"`)) &&
-		(routine == "ExplainQuery" || routine == "ParseExplainOptionList") && string(wire.Field(msg, 'C')) == "42601"
+		(routine == "ExplainQuery" || routine == "ParseExplainOptionList") && string(wire.Field(msg, 'C')) == sqlstate.SyntaxError
 }
 
 const explainHint = "Write EXPLAIN (LSNPROXY) statement, without other options and without other statements in the string."

@@ -85,7 +85,7 @@ func TestExplain(t *testing.T) {
 					t.Errorf("%s: %v", bad, err)
 				}
 			}
-			if got := sqlstate(t, conn, "explain (lsnproxy) select * from nowhere"); got != "42P01" {
+			if got := errorCode(t, conn, "explain (lsnproxy) select * from nowhere"); got != "42P01" {
 				t.Errorf("of a table that is not there: %q", got)
 			}
 			if n := count(t, conn, "select count(*) from explained"); n != 0 {

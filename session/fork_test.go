@@ -94,7 +94,7 @@ func TestWhatWasKept(t *testing.T) {
 	for i, conn := range conns {
 		read := "select count(*) from lossy where i = " + fmt.Sprint(i)
 		if i != 1 {
-			if got := sqlstate(t, conn, read); got != "LS001" {
+			if got := errorCode(t, conn, read); got != "LS001" {
 				t.Errorf("session %d: the next read: %q", i, got)
 			}
 		}
@@ -137,7 +137,7 @@ func TestLossBesideAnotherToken(t *testing.T) {
 	for name, sql := range map[string]string{"show": "show lsnproxy.token", "strong": "select count(*) from lossy"} {
 		done := make(chan string, 1)
 		waiting[name] = done
-		go func() { done <- sqlstate(t, conns[name], sql) }() // waited for below
+		go func() { done <- errorCode(t, conns[name], sql) }() // waited for below
 	}
 	time.Sleep(100 * time.Millisecond) // for them to wait
 	if err := c.Nodes()[1].Promote(t.Context()); err != nil {
@@ -155,7 +155,7 @@ func TestLossBesideAnotherToken(t *testing.T) {
 		"hint": "/* lsnproxy: token=" + token + " */ select count(*) from lossy", "set": "set lsnproxy.token = '" + token + "'",
 		"chain": "rollback and chain",
 	} {
-		if got := sqlstate(t, conns[name], sql); got != "LS001" {
+		if got := errorCode(t, conns[name], sql); got != "LS001" {
 			t.Errorf("%s: %q", name, got)
 		}
 	}
@@ -198,7 +198,7 @@ func TestLossOfWhatWasRead(t *testing.T) {
 		conn *pgx.Conn
 		want string
 	}{{"what is lost", reader, "LS001"}, {"what was kept", before, ""}, {"on a follower", follower, ""}, {"nothing", late, ""}} {
-		if got := sqlstate(t, x.conn, "select count(*) from lossy"); got != x.want {
+		if got := errorCode(t, x.conn, "select count(*) from lossy"); got != x.want {
 			t.Errorf("who has read %s: %q, want %q", x.name, got, x.want)
 		}
 		if n := count(t, x.conn, "select count(*) from lossy"); n != 0 {

@@ -8,6 +8,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -470,5 +471,5 @@ func (b *batch) countRead() {
 func reads(k route.Kind) bool { return k == route.Read || k == route.Empty }
 
 func protocolError(text string) error {
-	return &wire.Error{Severity: "FATAL", Code: "08P01", Message: text}
+	return &wire.Error{Severity: "FATAL", Code: sqlstate.ProtocolViolation, Message: text}
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -97,7 +98,7 @@ func (s *session) accuse(pid uint32) {
 		if err == nil {
 			c.Close()
 		}
-		meant := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == "53300" // it takes connections, if not this one
+		meant := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
 		s.post(func() { s.judge(meant) })
 	})
 }
@@ -111,7 +112,7 @@ func (s *session) judge(meant bool) {
 }
 
 // errTerminated ends a session as pg_terminate_backend does.
-var errTerminated = &wire.Error{Severity: "FATAL", Code: "57P01", Message: "terminating connection due to administrator command"}
+var errTerminated = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 
 // terminate ends the session, and what it does. It runs on its loop.
 func (s *session) terminate() {

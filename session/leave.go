@@ -3,6 +3,7 @@ package session
 import (
 	"errors"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -18,7 +19,7 @@ var errLeft = errors.New("the server is shutting down")
 
 // left is what a client is told whose session had something on that connection: what the
 // server tells those whom it does not wait for.
-var left = wire.Error{Code: "57P01", Message: "terminating connection due to administrator command"}
+var left = wire.Error{Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 
 // leaveNode closes the connections that one loop's sessions hold to a node outside transactions,
 // and has those who stand in line for one go on.

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"unicode/utf8"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -16,7 +17,7 @@ import (
 // unfit reports whether a server fails to read messages with this SQLSTATE.
 func unfit(code string) bool {
 	switch code {
-	case "08P01", "22021", "22P05":
+	case sqlstate.ProtocolViolation, sqlstate.CharacterNotInRepertoire, sqlstate.UntranslatableCharacter:
 		return true
 	}
 	return false

@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -212,7 +213,7 @@ func (s *session) fallBack(f placement.Fallback, why placement.Why, tried uint64
 	case placement.FallError:
 		fell[f][why]++
 		return routing{}, &wire.Error{
-			Code: "LS002", Message: "no follower can serve this read at level " + s.policy.Level.String(),
+			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
 			Detail: "Reason: " + why.String() + ".",
 			Hint:   "Raise lsnproxy.wait, choose another lsnproxy.consistency, or allow the leader with lsnproxy.fallback.",
 		}

@@ -123,7 +123,7 @@ func TestLevels(t *testing.T) {
 				}
 			}
 		}
-		if got := sqlstate(t, hinting, "/* lsnproxy: consistency=sesion */ select 1"); got != "22023" {
+		if got := errorCode(t, hinting, "/* lsnproxy: consistency=sesion */ select 1"); got != "22023" {
 			t.Errorf("a bad hint: %q", got)
 		}
 		must(t, hinting, "/* lsnproxy: consistency=strong */ begin read only")

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -69,7 +70,7 @@ func (s *session) from() string {
 // complain tells the operator of an error that a client gets for want of what an operator can
 // give: a server, or room.
 func (s *session) complain(e *wire.Error) {
-	if s.srv.options().Logging.Errors && (strings.HasPrefix(e.Code, "53") || e.Code == "57P03" || e.Code == "3D000") {
+	if s.srv.options().Logging.Errors && (strings.HasPrefix(e.Code, "53") || e.Code == sqlstate.CannotConnectNow || e.Code == sqlstate.InvalidCatalogName) {
 		s.srv.repeated.note(s.srv.log, time.Now(), "client refused: "+e.Message, "sqlstate", e.Code, "client", s.from(),
 			"user", s.access.clientName(), "database", s.access.login.Database, "detail", strings.ReplaceAll(e.Detail, "\n", "; "))
 	}

@@ -75,7 +75,7 @@ func TestLog(t *testing.T) {
 		one, other := p.squeezeIn(t, "one"), p.squeezeIn(t, "other")
 		must(t, one, "begin", "create temp table held()")
 		for range 3 {
-			if got := sqlstate(t, other, "create table never()"); got != "53300" {
+			if got := errorCode(t, other, "create table never()"); got != "53300" {
 				t.Errorf("with all connections in use: %q", got)
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -61,7 +62,7 @@ func (s *session) letIn(startup wire.Startup, c *claim) error {
 	}
 	s.entered = true
 	if n, limit := s.srv.entered.Add(1), s.srv.options().Clients; limit > 0 && n > int64(limit) {
-		return &wire.Error{Code: "53300", Message: "sorry, too many clients already"}
+		return &wire.Error{Code: sqlstate.TooManyConnections, Message: "sorry, too many clients already"}
 	}
 	if c.hasForcedUser() {
 		c = c.asForcedUser()
@@ -106,7 +107,7 @@ func (s *session) readStartup() (wire.Startup, error) {
 			asked[code] = true
 			s.in.Consume(len(packet))
 			if s.in.Len() > 0 { // bytes sent ahead of our answer: see CVE-2021-23214
-				return wire.Startup{}, &wire.Error{Code: "08P01", Message: "received unencrypted data after SSL request"}
+				return wire.Startup{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "received unencrypted data after SSL request"}
 			}
 			if code == wire.SSLRequestCode {
 				err = s.answerSSL()
@@ -123,7 +124,7 @@ func (s *session) readStartup() (wire.Startup, error) {
 			startup, err := wire.ParseStartup(packet)
 			s.in.Consume(len(packet))
 			if err != nil {
-				return startup, &wire.Error{Code: "08P01", Message: err.Error()}
+				return startup, &wire.Error{Code: sqlstate.ProtocolViolation, Message: err.Error()}
 			}
 			startup.User, startup.Database = cutName(startup.User), cutName(startup.Database)
 			return startup, nil
@@ -170,7 +171,7 @@ func (s *session) negotiate(startup wire.Startup) error {
 
 func unsupported(version uint32) error {
 	return &wire.Error{
-		Code:    "0A000",
+		Code:    sqlstate.FeatureNotSupported,
 		Message: fmt.Sprintf("unsupported frontend protocol %d.%d: server supports 3.0 to 3.2", version>>16, version&0xffff),
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -66,7 +67,7 @@ func (s *session) lostDuring(l *lostError) error {
 	if unknown {
 		s.srv.metrics.outcomeUnknown.Add(1)
 		told = &wire.Error{
-			Code: "08007", Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
+			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
 			Detail: told.Message, Hint: "Look whether the change is there before you repeat it.",
 		}
 	}
@@ -135,11 +136,11 @@ func lostText(cause error, fatal *wire.Error) *wire.Error {
 		e := left
 		return &e
 	case errors.Is(cause, errServerChanged):
-		return &wire.Error{Code: "08006", Message: errServerChanged.Error()}
+		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: errServerChanged.Error()}
 	case errors.Is(cause, errSilent):
-		return &wire.Error{Code: "08006", Message: "no answer comes from the server"}
+		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "no answer comes from the server"}
 	}
-	return &wire.Error{Code: "08006", Message: "server closed the connection unexpectedly"}
+	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }
 
 // isMisfit reports whether the connection could not be brought in line.

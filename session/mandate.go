@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -37,7 +38,7 @@ var errDeposed = errors.New("the leader was replaced")
 
 // deposed is what the client is told of that.
 var deposed = wire.Error{
-	Code: "08006", Message: "the leader was replaced, or may not be written to any more",
+	Code: sqlstate.ConnectionFailure, Message: "the leader was replaced, or may not be written to any more",
 	Hint: "The transaction has to be run again.",
 }
 

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -71,7 +72,7 @@ func (s *session) askMemberships(user string) (roles []string, err error) {
 		return r.err
 	})
 	if err != nil && !errors.Is(err, errClosed) { // the cause concerns the monitor's login, so only the log has it
-		err = refuse("57P03", `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
+		err = refuse(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
 	}
 	return roles, err
 }

@@ -3,6 +3,7 @@ package session
 import (
 	"fmt"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -45,7 +46,7 @@ func (m Mode) String() string { return [...]string{"transaction", "session", "st
 
 // errTransactionBlock refuses a transaction block in statement mode, in
 // PgBouncer's words.
-var errTransactionBlock = &wire.Error{Code: "0A000", Message: "transaction blocks not allowed in statement pooling mode"}
+var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Message: "transaction blocks not allowed in statement pooling mode"}
 
 // beginsBlock reports whether the batch would begin a transaction block in
 // statement mode. One that is hidden in a batch of several statements shows

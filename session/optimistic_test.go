@@ -126,10 +126,10 @@ func TestOptimistic(t *testing.T) {
 
 			// Errors.
 			onFollower(t, conn, "begin")
-			if got := sqlstate(t, conn, "select 1/0"); got != "22012" {
+			if got := errorCode(t, conn, "select 1/0"); got != "22012" {
 				t.Errorf("%q", got)
 			}
-			if got := sqlstate(t, conn, "insert into hoped values (1)"); got != "25P02" {
+			if got := errorCode(t, conn, "insert into hoped values (1)"); got != "25P02" {
 				t.Errorf("in a failed transaction: %q", got)
 			}
 			must(t, conn, "rollback", "begin", "insert into hoped values (7)", "commit")

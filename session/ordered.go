@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -21,9 +22,9 @@ func (s *session) ordered(fatal *wire.Error) bool {
 		return false
 	}
 	switch fatal.Code {
-	case "25P03", "25P04", "57P05": // idle in a transaction, transaction too long, idle session
+	case sqlstate.IdleInTransactionTimeout, sqlstate.TransactionTimeout, sqlstate.IdleSessionTimeout: // idle in a transaction, transaction too long, idle session
 		return true
-	case "57P01":
+	case sqlstate.AdminShutdown:
 		return s.stillUp()
 	}
 	return false

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -8,7 +9,7 @@ import (
 // whatever response was pending, and its server connection is destroyed.
 
 var errInternal = &wire.Error{
-	Severity: "FATAL", Code: "XX000", Message: "terminating connection due to an internal error in lsnproxy",
+	Severity: "FATAL", Code: sqlstate.InternalError, Message: "terminating connection due to an internal error in lsnproxy",
 	Detail: "A statement that was in progress may or may not have taken effect.", Hint: "See the proxy's log.",
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -130,7 +131,7 @@ func (s *session) awaitServers(database string) error {
 // enterDatabase is pass for a client that logs in.
 func (s *session) enterDatabase(database string) error {
 	if s.srv.barrier.disabled(database) {
-		return &wire.Error{Code: "55000", Message: `database "` + database + `" is not currently accepting connections`}
+		return &wire.Error{Code: sqlstate.ObjectNotInPrerequisiteState, Message: `database "` + database + `" is not currently accepting connections`}
 	}
 	return s.passBarrier(database, true)
 }

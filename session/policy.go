@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -65,10 +66,10 @@ func crowdsOf(x *session) (database, user crowd) {
 func (s *Server) countLocked(x *session, p Policy) error {
 	database, user := crowdsOf(x)
 	if p.OfDatabase > 0 && s.mu.crowds[database] >= p.OfDatabase {
-		return &wire.Error{Code: "53300", Message: `too many connections for database "` + database.name + `"`}
+		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for database "` + database.name + `"`}
 	}
 	if p.OfUser > 0 && s.mu.crowds[user] >= p.OfUser {
-		return &wire.Error{Code: "53300", Message: `too many connections for role "` + user.name + `"`}
+		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for role "` + user.name + `"`}
 	}
 	s.mu.crowds[database]++
 	s.mu.crowds[user]++

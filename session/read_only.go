@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -14,11 +15,11 @@ import (
 
 var (
 	errNoFollower = &wire.Error{
-		Code: "57P03", Message: "no follower is available for this read-only database",
+		Code: sqlstate.CannotConnectNow, Message: "no follower is available for this read-only database",
 		Hint: "Nothing was run. Try again in a moment; lsnproxy status says what is wrong with each server.",
 	}
 	// errNowReadOnly ends a session that holds a connection to the leader after a reload.
-	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: "25006", Message: "the database has been configured as read-only"}
+	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "the database has been configured as read-only"}
 )
 
 // takeFollower borrows a connection to a follower for any batch, and aligns it.

@@ -2,6 +2,7 @@ package session
 
 import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // A follower cancels a read that holds up its replay for too long ("Handling Query Conflicts" in the
@@ -11,7 +12,9 @@ import (
 
 // isRecoveryConflict reports whether a follower has cancelled a statement with this SQLSTATE because
 // of a conflict with recovery.
-func isRecoveryConflict(code string) bool { return code == "40001" || code == "40P01" }
+func isRecoveryConflict(code string) bool {
+	return code == sqlstate.SerializationFailure || code == sqlstate.DeadlockDetected
+}
 
 // noteConflict notes that a follower has cancelled the batch for its replay's sake.
 func (s *session) noteConflict() {

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -15,7 +16,7 @@ import (
 const noStatement = statementPrefix + "0"
 
 // errChangedResult is PostgreSQL's ErrorResponse. pgjdbc and Rails recognize it by the routine's name, and prepare the statement again.
-var errChangedResult = wire.AddField((&wire.Error{Code: "0A000", Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
+var errChangedResult = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
 // replan looks for statements among the steps to be sent that conn would have to
 // prepare anew in spite of a change of definitions, and finds out which of them

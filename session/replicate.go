@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -27,7 +28,7 @@ func replication(params []wire.Param) (bool, error) {
 			asked = false
 		default:
 			return false, &wire.Error{
-				Severity: "FATAL", Code: "22023", Message: `invalid value for parameter "replication": "` + p.Value + `"`,
+				Severity: "FATAL", Code: sqlstate.InvalidParameterValue, Message: `invalid value for parameter "replication": "` + p.Value + `"`,
 				Hint: `Valid values are: "false", 0, "true", 1, "database".`,
 			}
 		}
@@ -44,7 +45,7 @@ func (s *session) replicate(startup wire.Startup, c *claim) error {
 	defer srv.replicating.Add(-1)
 	if n, most := srv.replicating.Add(1), srv.options().Replications; n > int64(most) {
 		return &wire.Error{
-			Code: "53300", Message: "too many replication connections",
+			Code: sqlstate.TooManyConnections, Message: "too many replication connections",
 			Hint: "The proxy's replication.max_connections is the limit.",
 		}
 	}

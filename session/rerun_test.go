@@ -46,7 +46,7 @@ func TestReplayedWrite(t *testing.T) {
 	}
 	must(t, conn, "set lsnproxy.consistency = eventual") // or it goes to the leader as a read
 	result := make(chan string, 1)
-	go func() { result <- sqlstate(t, conn, "select writes()") }() // waited for below
+	go func() { result <- errorCode(t, conn, "select writes()") }() // waited for below
 	eventually(t, "the write to run", func() bool {
 		return count(t, leader, "select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == 1
 	})

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -301,7 +302,7 @@ func (s *session) hearReady(msg []byte, lo int) error {
 func (s *session) hearError(msg []byte, lo int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
-		if string(wire.Field(msg, 'C')) == "08P01" { // the client's own messages are to blame
+		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // the client's own messages are to blame
 			s.out.pass(s.conn, lo, lo+len(msg))
 			c.keptBack = false
 			if err := s.flush(); err != nil {
@@ -370,11 +371,11 @@ func (s *session) hearError(msg []byte, lo int) error {
 		return nil
 	}
 	c.failed = true
-	if broken && string(wire.Field(msg, 'C')) == "08P01" {
+	if broken && string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation {
 		s.out.put(s.conn, func(b []byte) []byte { return append(b, brokenBy(c.broken, msg)...) })
 		return nil
 	}
-	if st.refused != nil && (known != nil || string(wire.Field(msg, 'C')) == "26000") {
+	if st.refused != nil && (known != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
 		if known != nil {
 			s.db.statements.unshare(known)
 		}
@@ -388,7 +389,7 @@ func (s *session) hearError(msg []byte, lo int) error {
 	if known != nil && known.shared && staleplan(msg) {
 		s.db.statements.unshare(known)
 	}
-	if known != nil && !known.unnamed && s.conn.Statements.Own == nil && string(wire.Field(msg, 'C')) == "26000" {
+	if known != nil && !known.unnamed && s.conn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
 		c.poisoned = true // somebody has deallocated what others rely on
 	}
 	if known != nil && !known.unnamed && c.skip == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(known.name)) {
@@ -403,7 +404,7 @@ func (s *session) hearError(msg []byte, lo int) error {
 // staleplan reports whether an error says that a statement has to be prepared
 // anew (RevalidateCachedQuery in utils/cache/plancache.c).
 func staleplan(msg []byte) bool {
-	return string(wire.Field(msg, 'C')) == "0A000" && string(wire.Field(msg, 'R')) == "RevalidateCachedQuery"
+	return string(wire.Field(msg, 'C')) == sqlstate.FeatureNotSupported && string(wire.Field(msg, 'R')) == "RevalidateCachedQuery"
 }
 
 // skipToSync drops the steps that the server skips after an error.
@@ -439,14 +440,17 @@ func (s *session) hearProbe(msg []byte) error {
 // take: read-only transaction, features a standby lacks, functions that need a leader,
 // XIDs or OIDs that cannot be assigned, a conflict with recovery, which can be a
 // deadlock with it (CheckRecoveryConflictDeadlock in storage/ipc/standby.c).
-var refusals = [...]string{"25006", "0A000", "55000", "XX000", "40001", "40P01"}
+var refusals = [...]string{
+	sqlstate.ReadOnlyTransaction, sqlstate.FeatureNotSupported, sqlstate.ObjectNotInPrerequisiteState,
+	sqlstate.InternalError, sqlstate.SerializationFailure, sqlstate.DeadlockDetected,
+}
 
 // isRefusal reports whether an error may come from where a read ran, and not from the read itself.
-func (s *session) isRefusal(sqlstate string) bool {
+func (s *session) isRefusal(code string) bool {
 	if s.cycle.inReadOnlyBlock {
-		return sqlstate == "25006"
+		return code == sqlstate.ReadOnlyTransaction
 	}
-	return !s.onLeader && !s.readOnly && slices.Contains(refusals[:], sqlstate)
+	return !s.onLeader && !s.readOnly && slices.Contains(refusals[:], code)
 }
 
 // firstColumn copies the first column out of a whole DataRow.

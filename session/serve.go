@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -298,7 +299,7 @@ func (s *session) leaveFollower() {
 }
 
 // errStillFailed answers in a transaction that is lost for good.
-var errStillFailed = wire.Error{Code: "25P02", Message: "current transaction is aborted, commands ignored until end of transaction block"}
+var errStillFailed = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
 // onHeld runs a batch on the connection that the transaction or the session
 // holds.

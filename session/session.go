@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -246,11 +247,11 @@ func (s *session) end(err error) {
 	var told *wire.Error
 	switch {
 	case errors.Is(err, errClosed):
-		told = &wire.Error{Severity: "FATAL", Code: "57P01", Message: "terminating connection due to administrator command"}
+		told = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 	case errors.As(err, &told):
 		s.complain(told)
 	case errors.Is(err, wire.ErrFraming):
-		told = &wire.Error{Severity: "FATAL", Code: "08P01", Message: "invalid message length"}
+		told = &wire.Error{Severity: "FATAL", Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
 	}
 	s.noteEnd(told)
 	if told != nil {

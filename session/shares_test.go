@@ -144,7 +144,7 @@ func TestNoFollowerIsNotLateFollower(t *testing.T) {
 		t.Helper()
 		for conn, want := range map[*pgx.Conn]string{patient: ofPatient, strict: ofStrict} {
 			must(t, conn, "insert into late values (1)")
-			if got := sqlstate(t, conn, "select i from late"); got != want {
+			if got := errorCode(t, conn, "select i from late"); got != want {
 				t.Errorf("%s: %q, want %q", what, got, want)
 			}
 		}
@@ -153,7 +153,7 @@ func TestNoFollowerIsNotLateFollower(t *testing.T) {
 	if err := follower.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the follower is missed", func() bool { return sqlstate(t, patient, "select i from late") == "LS002" })
-	eventually(t, "the follower is missed", func() bool { return sqlstate(t, strict, "select i from late") == "" })
+	eventually(t, "the follower is missed", func() bool { return errorCode(t, patient, "select i from late") == "LS002" })
+	eventually(t, "the follower is missed", func() bool { return errorCode(t, strict, "select i from late") == "" })
 	told("there is no follower", "LS002", "")
 }

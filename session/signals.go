@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -126,11 +127,11 @@ func (v *visit) Run(*reactor.Task) {
 	switch {
 	case err != nil:
 		v.group.Destroy(v.conn)
-		v.of.homeLost(v.conn.PID(), code == "57P01")
+		v.of.homeLost(v.conn.PID(), code == sqlstate.AdminShutdown)
 	default:
 		v.conn.Statements.Unnamed = 0
 		v.group.Release(v.conn)
-		if code == "57014" {
+		if code == sqlstate.QueryCanceled {
 			v.of.cancel(0, func() {})
 		}
 	}

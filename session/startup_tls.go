@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -122,7 +123,7 @@ func (s *session) requireTLS(c *claim) error {
 		return nil
 	}
 	return &wire.Error{
-		Severity: "FATAL", Code: "28000",
+		Severity: "FATAL", Code: sqlstate.InvalidAuthorization,
 		Message: `no pg_hba.conf entry for host "` + c.address() + `", user "` + c.key.user + `", database "` + c.database + `", no encryption`,
 		Hint:    "The proxy takes encrypted connections only (tls.mode: require). Connect with sslmode=require or better.",
 	}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -77,7 +78,7 @@ func (s *session) tellLost(e *wire.Error) error {
 // lostWrite tells of a write that is not in the leader's history.
 func lostWrite(at lsn.Position) *wire.Error {
 	return &wire.Error{
-		Code: "LS001", Message: "a write of this session may have been lost in a failover",
+		Code: sqlstate.WriteLost, Message: "a write of this session may have been lost in a failover",
 		Detail: "Position " + at.String() + " is not in the history of the present leader's timeline.",
 		Hint:   "The session goes on from the present state; check what was written last.",
 	}
@@ -92,7 +93,7 @@ func fateUnknown(d placement.Delivery) *wire.Error {
 		hint = " With lsnproxy.delivery = inline the position is learnt with the commit."
 	}
 	return &wire.Error{
-		Code: "LS003", Message: "it is not known whether a failover has lost the last write of this session",
+		Code: sqlstate.WriteStatusUnknown, Message: "it is not known whether a failover has lost the last write of this session",
 		Detail: "The leader went before the position of the write was learnt.",
 		Hint:   "The session goes on from the present state; check what was written last." + hint,
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -291,7 +292,7 @@ func (s *session) renews() (bool, error) {
 
 // errKeepsSnapshot refuses what a transaction cannot show any more.
 var errKeepsSnapshot = &wire.Error{
-	Code: "25001", Message: "this transaction cannot show what its token or level asks for by now",
+	Code: sqlstate.ActiveTransaction, Message: "this transaction cannot show what its token or level asks for by now",
 	Detail: "It is on a follower, and keeps a snapshot of that or has done too much to begin anew on the leader.",
 	Hint:   "Bring the token or choose the level with BEGIN, or before the first query; or begin the transaction without READ ONLY.",
 }
@@ -389,7 +390,7 @@ func (s *session) mayMove() (bool, error) {
 
 // errOnFollower refuses what must not be left on a follower.
 var errOnFollower = &wire.Error{
-	Code: "25006", Message: "cannot leave a lock or anything of the session behind in a read-only transaction that has read from a snapshot of a follower",
+	Code: sqlstate.ReadOnlyTransaction, Message: "cannot leave a lock or anything of the session behind in a read-only transaction that has read from a snapshot of a follower",
 	Hint: "Make this the first statement of the transaction, close its cursors, or begin it without READ ONLY.",
 }
 

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -9,7 +10,7 @@ import (
 // transaction that cannot move to the leader must not read them.
 
 var errUnreplicated = &wire.Error{
-	Code: "0A000", Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
+	Code: sqlstate.FeatureNotSupported, Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
 	Detail: "A follower does not have the leader's values. The transaction cannot move to the leader because it has a snapshot or a cursor on the follower.",
 	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -89,7 +90,7 @@ func (s *session) settleBeforeShow(b *batch) error {
 	if err := s.checkToken(); err != nil || !s.memory.Unplaced() {
 		return err
 	}
-	return &wire.Error{Code: "57P03", Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
+	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
 }
 
 // variablesOf returns the variables that statements of a class set.
@@ -136,7 +137,7 @@ func (s *session) setVariables(all []variable.Assignment) error {
 
 // errUnbounded refuses a policy that says nothing.
 var errUnbounded = &wire.Error{
-	Code: "22023", Message: "lsnproxy.consistency cannot be \"bounded\" without a bound",
+	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a bound",
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
@@ -203,7 +204,7 @@ func (s *session) importToken(text string) error {
 	refused := func(hint, format string, args ...any) error {
 		s.srv.metrics.tokensRefused.Add(1)
 		return &wire.Error{
-			Code: "22023", Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.token\": \"%s\"", text),
+			Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.token\": \"%s\"", text),
 			Detail: fmt.Sprintf(format, args...), Hint: hint,
 		}
 	}
@@ -223,7 +224,7 @@ func (s *session) importToken(text string) error {
 				"It is a token of another database system, %d; this one is %d.", t.System, v.System)
 		case !ok:
 			return &wire.Error{
-				Code: "57P03", Message: "there is no leader to hold the token against",
+				Code: sqlstate.CannotConnectNow, Message: "there is no leader to hold the token against",
 				Hint: "Try again in a moment. Without the token the statement may miss what it stands for.",
 			}
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
@@ -330,7 +331,7 @@ func (s *session) startVariables(params []wire.Param) (tokens []variable.Assignm
 			others = append(others, v)
 		default:
 			return nil, &wire.Error{
-				Code: "42704", Message: "unrecognized configuration parameter \"lsnproxy." + p.Name + "\"",
+				Code: sqlstate.UndefinedObject, Message: "unrecognized configuration parameter \"lsnproxy." + p.Name + "\"",
 				Hint: "A session can begin with lsnproxy.token, lsnproxy." + strings.Join(variable.Names, ", lsnproxy.") + ".",
 			}
 		}

@@ -21,8 +21,8 @@ func show(t testing.TB, conn *pgx.Conn, name string) string {
 	return value
 }
 
-// sqlstate returns the SQLSTATE that a statement fails with; empty if it does not.
-func sqlstate(t testing.TB, conn *pgx.Conn, sql string) string {
+// errorCode returns the SQLSTATE that a statement fails with; empty if it does not.
+func errorCode(t testing.TB, conn *pgx.Conn, sql string) string {
 	t.Helper()
 	_, err := conn.Exec(t.Context(), sql)
 	var e *pgconn.PgError
@@ -65,10 +65,10 @@ func TestSetOwnVariables(t *testing.T) {
 			is("staleness", "500ms, 16MB")
 			is("consistency", "eventual")
 
-			if got := sqlstate(t, conn, "set lsnproxy.consistency = 'sesion'"); got != "22023" {
+			if got := errorCode(t, conn, "set lsnproxy.consistency = 'sesion'"); got != "22023" {
 				t.Errorf("an unknown level: %q", got)
 			}
-			if got := sqlstate(t, conn, "set lsnproxy.node = 'x'"); got != "55P02" {
+			if got := errorCode(t, conn, "set lsnproxy.node = 'x'"); got != "55P02" {
 				t.Errorf("a variable that cannot be set: %q", got)
 			}
 			is("consistency", "eventual")
@@ -132,7 +132,7 @@ func TestSetAmongOthers(t *testing.T) {
 	must(t, conn, "commit")
 	is("session 1s ")
 	for _, bad := range []string{"consistency = 'sesion'", "token = 'nonsense'"} {
-		if got := sqlstate(t, conn, "set lsnproxy.wait = '2s'; set lsnproxy."+bad+"; select 1"); got != "22023" {
+		if got := errorCode(t, conn, "set lsnproxy.wait = '2s'; set lsnproxy."+bad+"; select 1"); got != "22023" {
 			t.Errorf("%s: %q", bad, got)
 		}
 		is("session 1s ")
@@ -146,7 +146,7 @@ func TestBoundedWithoutBound(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	conn := p.at(t, "")
 	for _, sql := range []string{"set lsnproxy.consistency = bounded", "select 1 /*lsnproxy_consistency='bounded'*/"} {
-		if got := sqlstate(t, conn, sql); got != "22023" {
+		if got := errorCode(t, conn, sql); got != "22023" {
 			t.Errorf("%s: %q", sql, got)
 		}
 	}
@@ -154,7 +154,7 @@ func TestBoundedWithoutBound(t *testing.T) {
 		t.Error("a session without a bound")
 	}
 	must(t, conn, "set lsnproxy.staleness = '1s'", "set lsnproxy.consistency = bounded")
-	if got := sqlstate(t, conn, "reset lsnproxy.staleness"); got != "22023" {
+	if got := errorCode(t, conn, "reset lsnproxy.staleness"); got != "22023" {
 		t.Errorf("the bound is taken away: %q", got)
 	}
 	must(t, conn, "begin", "reset lsnproxy.consistency", "reset lsnproxy.staleness", "commit")
@@ -171,7 +171,7 @@ func TestHintsAtTheEnd(t *testing.T) {
 		conn := p.connect(t, "default_query_exec_mode="+mode)
 		for _, begin := range []string{"begin", "begin read only"} {
 			must(t, conn, begin, "savepoint a")
-			if got := sqlstate(t, conn, "select 1"+bad); got != "22023" {
+			if got := errorCode(t, conn, "select 1"+bad); got != "22023" {
 				t.Errorf("a bad hint: %q", got)
 			}
 			must(t, conn, "rollback to a"+bad, "select 1", "commit"+bad, begin, "rollback"+bad)

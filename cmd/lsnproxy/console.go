@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/session"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -64,7 +65,7 @@ func (p *proxy) console() *session.Console {
 			case slices.Contains(now.Users, user):
 				source = &all
 			case !now.isWatcher(user):
-				return nil, &wire.Error{Code: "42501", Message: `user "` + user + `" may not use the console any more`}
+				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" may not use the console any more`}
 			}
 			answers, err := source.Console(ctx, statements)
 			tables := make([]session.Table, len(answers))

@@ -16,6 +16,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/certs"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // setup is a configuration that is in force, with what was made of it. It never changes: reload
@@ -80,15 +81,15 @@ func (p *proxy) set(key, value string) error {
 	if ours := oursFor(key); ours.to != "" { // PgBouncer's name for it, and its unit
 		converted, err := ours.convert(value)
 		if err != nil {
-			return &admin.Refusal{SQLSTATE: "22023", Message: key + ": " + err.Error()}
+			return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: key + ": " + err.Error()}
 		}
 		key, value = ours.to, fmt.Sprint(converted)
 	}
 	switch when, known := counts[key]; {
 	case known && when == admin.Restart:
-		return &admin.Refusal{SQLSTATE: "55P02", Message: fmt.Sprintf("%s can only be changed by a restart", key)}
+		return &admin.Refusal{SQLSTATE: sqlstate.CantChangeParameter, Message: fmt.Sprintf("%s can only be changed by a restart", key)}
 	case !known:
-		return &admin.Refusal{SQLSTATE: "42704", Message: fmt.Sprintf("there is no key %q%s", key, suggestion(key)), Hint: "SHOW CONFIG lists the keys."}
+		return &admin.Refusal{SQLSTATE: sqlstate.UndefinedObject, Message: fmt.Sprintf("there is no key %q%s", key, suggestion(key)), Hint: "SHOW CONFIG lists the keys."}
 	}
 	_, err := p.reconfigure(func(s source) (source, error) {
 		s.set = append(slices.Clone(s.set), key+"="+value)
@@ -96,7 +97,7 @@ func (p *proxy) set(key, value string) error {
 	})
 	var wrong *problems
 	if errors.As(err, &wrong) {
-		return &admin.Refusal{SQLSTATE: "22023", Message: wrong.all[0].Error()}
+		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: wrong.all[0].Error()}
 	}
 	if err == nil {
 		p.log.Info("configuration changed until it is read again", "key", key)

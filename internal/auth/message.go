@@ -3,17 +3,12 @@ package auth
 import (
 	"fmt"
 	"strings"
-)
 
-// SQLSTATEs of refusals.
-const (
-	protocolViolation    = "08P01"
-	featureNotSupported  = "0A000"
-	invalidAuthorization = "28000"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 func malformed(format string, args ...any) *Error {
-	return &Error{protocolViolation, "malformed SCRAM message", fmt.Sprintf(format, args...)}
+	return &Error{sqlstate.ProtocolViolation, "malformed SCRAM message", fmt.Sprintf(format, args...)}
 }
 
 // message is what is still to be read of a SCRAM message: attributes like "r=nonce",

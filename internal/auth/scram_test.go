@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // certificate stands for the hash of one.
@@ -141,13 +143,13 @@ func TestChannelBinding(t *testing.T) {
 		{mechanismPlain, "n,,n=,r=x", nil, ""},
 		{mechanismPlain, "y,,n=,r=x", nil, ""},
 		{mechanismPlain, "n,,n=,r=x", certificate, ""},
-		{mechanismPlain, "y,,n=,r=x", certificate, invalidAuthorization}, // -PLUS was taken from the list
+		{mechanismPlain, "y,,n=,r=x", certificate, sqlstate.InvalidAuthorization}, // -PLUS was taken from the list
 		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", certificate, ""},
-		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", nil, protocolViolation},
-		{mechanismPlain, "p=tls-server-end-point,,n=,r=x", certificate, protocolViolation},
-		{mechanismPlus, "p=tls-unique,,n=,r=x", certificate, protocolViolation},
-		{mechanismPlus, "n,,n=,r=x", certificate, protocolViolation},
-		{"SCRAM-SHA-1", "n,,n=,r=x", nil, protocolViolation},
+		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", nil, sqlstate.ProtocolViolation},
+		{mechanismPlain, "p=tls-server-end-point,,n=,r=x", certificate, sqlstate.ProtocolViolation},
+		{mechanismPlus, "p=tls-unique,,n=,r=x", certificate, sqlstate.ProtocolViolation},
+		{mechanismPlus, "n,,n=,r=x", certificate, sqlstate.ProtocolViolation},
+		{"SCRAM-SHA-1", "n,,n=,r=x", nil, sqlstate.ProtocolViolation},
 	} {
 		err := first(c.mechanism, c.message, c.b)
 		var refusal *Error

@@ -3,6 +3,8 @@ package auth
 import (
 	"fmt"
 	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 const (
@@ -55,7 +57,7 @@ func (s *Server) First(mechanism string, message []byte) (answer []byte, err err
 	case mechanism == mechanismPlus && s.binding != nil:
 		s.bound = true
 	case mechanism != mechanismPlain:
-		return nil, &Error{Code: protocolViolation, Message: "client selected an invalid SASL authentication mechanism"}
+		return nil, &Error{Code: sqlstate.ProtocolViolation, Message: "client selected an invalid SASL authentication mechanism"}
 	}
 	if message == nil {
 		return []byte{}, nil
@@ -88,7 +90,7 @@ func (s *Server) readHeader(m *message) {
 	case flag == 'y' && s.binding != nil:
 		// Somebody between us has taken -PLUS from the list.
 		m.fail(&Error{
-			invalidAuthorization, "SCRAM channel binding negotiation error",
+			sqlstate.InvalidAuthorization, "SCRAM channel binding negotiation error",
 			"The client supports SCRAM channel binding but thinks the server does not.  However, this server does support channel binding.",
 		})
 	default:
@@ -96,7 +98,7 @@ func (s *Server) readHeader(m *message) {
 		m.comma("Comma expected, but found character \"%s\".")
 	}
 	if m.next() == 'a' {
-		m.fail(&Error{Code: featureNotSupported, Message: "client uses authorization identity, but it is not supported"})
+		m.fail(&Error{Code: sqlstate.FeatureNotSupported, Message: "client uses authorization identity, but it is not supported"})
 	}
 	m.comma("Unexpected attribute \"%s\" in client-first-message.")
 }
@@ -107,7 +109,7 @@ func (s *Server) readBinding(m *message) {
 		return
 	}
 	if name := m.attribute('p'); m.err == nil && name != endPoint {
-		m.fail(&Error{Code: protocolViolation, Message: fmt.Sprintf("unsupported SCRAM channel-binding type %q", printableText(name))})
+		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("unsupported SCRAM channel-binding type %q", printableText(name))})
 	}
 }
 
@@ -115,12 +117,12 @@ func (s *Server) readBinding(m *message) {
 // that of the startup packet. So are extensions, unless the client insists on one.
 func readNonce(m *message) string {
 	if m.next() == 'm' {
-		m.fail(&Error{Code: featureNotSupported, Message: "client requires an unsupported SCRAM extension"})
+		m.fail(&Error{Code: sqlstate.FeatureNotSupported, Message: "client requires an unsupported SCRAM extension"})
 	}
 	m.attribute('n')
 	nonce := m.attribute('r')
 	if !isNonce(nonce) {
-		m.fail(&Error{Code: protocolViolation, Message: "non-printable characters in SCRAM nonce"})
+		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: "non-printable characters in SCRAM nonce"})
 	}
 	for m.rest != "" {
 		m.any()
@@ -139,7 +141,7 @@ func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
 	nonce := m.attribute('r')
 	unsigned, clientProof := readProof(&m, string(message))
 	if m.err == nil && (nonce != s.nonce || s.nonce == "") {
-		m.fail(&Error{protocolViolation, "invalid SCRAM response", "Nonce does not match."})
+		m.fail(&Error{sqlstate.ProtocolViolation, "invalid SCRAM response", "Nonce does not match."})
 	}
 	if m.err != nil {
 		return nil, Keys{}, m.err
@@ -159,9 +161,9 @@ func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
 func (s *Server) checkBinding(m *message, got string) {
 	switch {
 	case s.bound && got != encode(append([]byte(s.header), s.binding...)):
-		m.fail(&Error{Code: invalidAuthorization, Message: "SCRAM channel binding check failed"})
+		m.fail(&Error{Code: sqlstate.InvalidAuthorization, Message: "SCRAM channel binding check failed"})
 	case !s.bound && got != encode([]byte(s.header)):
-		m.fail(&Error{Code: protocolViolation, Message: "unexpected SCRAM channel-binding attribute in client-final-message"})
+		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: "unexpected SCRAM channel-binding attribute in client-final-message"})
 	}
 }
 

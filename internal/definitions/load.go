@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // Times of the catalog: how long a load may take, how often it is looked over
@@ -142,7 +143,9 @@ func (d *Database) retryLocked(err error, l *lookup) time.Duration {
 }
 
 // dropped reports whether the error is that there is no such database.
-func dropped(err error) bool { return err != nil && backend.ErrorOf(err).Code == "3D000" }
+func dropped(err error) bool {
+	return err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidCatalogName
+}
 
 // learn takes in what a load has told and rouses the sessions that it may be news
 // for. It reports whether no other is wanted.

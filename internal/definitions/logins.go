@@ -5,6 +5,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // logins are those that names can be looked up with: of the users whom a server has let in.
@@ -53,7 +54,7 @@ func Refuses(err error) bool {
 		return true
 	}
 	switch code := backend.ErrorOf(err).Code; code {
-	case "28000", "28P01", "42501":
+	case sqlstate.InvalidAuthorization, sqlstate.InvalidPassword, sqlstate.InsufficientPrivilege:
 		return true
 	}
 	return false

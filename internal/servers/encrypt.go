@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
@@ -90,7 +91,7 @@ func (t *TLS) Optional(host string, err error) bool {
 func refusedByRule(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	demanded, proved := Verdict(err)
-	return ok && refused.Code == "28000" && demanded == "" && !proved
+	return ok && refused.Code == sqlstate.InvalidAuthorization && demanded == "" && !proved
 }
 
 // Telling is what became of two tries, encrypted and then plain: the second, unless it says no

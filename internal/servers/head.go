@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // head is how a server begins. One that cannot make a process for the connection, for want of
@@ -29,5 +31,5 @@ func (h head) refusal() *pgconn.PgError {
 		return nil
 	}
 	text, _, _ := bytes.Cut(h[1:], []byte("\n"))
-	return &pgconn.PgError{Severity: "FATAL", Code: "53000", Message: strings.ToValidUTF8(string(text), "?")}
+	return &pgconn.PgError{Severity: "FATAL", Code: sqlstate.InsufficientResources, Message: strings.ToValidUTF8(string(text), "?")}
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // Identity tells one running server from every other. A base backup has the same system identifier and
@@ -141,7 +143,7 @@ func (c *Conn) ReadIdentity() error {
 // identityRefused converts the server's error. The client did not send the query, so a missing privilege gets a hint.
 func identityRefused(msg *pgproto3.ErrorResponse) error {
 	err := pgconn.ErrorResponseToPgError(msg)
-	if err.Code == "42501" {
+	if err.Code == sqlstate.InsufficientPrivilege {
 		err.Hint = "lsnproxy calls this function on every new connection to verify which server it has reached. Grant EXECUTE on it to the role."
 	}
 	return err

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
 // prove does what the server demands of the role, until it is let in. It demands one thing at
@@ -46,7 +47,7 @@ func (e *entry) prove(c *Conn) error {
 		}
 		if errors.Is(err, auth.ErrNoKeys) && e.Secret == nil {
 			return &pgconn.PgError{
-				Severity: "FATAL", Code: "28P01", Message: fmt.Sprintf("password authentication failed for user %q", e.User),
+				Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: fmt.Sprintf("password authentication failed for user %q", e.User),
 				Detail: "The server asks for a password, and none is configured.",
 			}
 		}
@@ -85,7 +86,7 @@ func Verdict(err error) (demanded auth.Method, proved bool) {
 
 // errClear: a server wants to be told the password over a line that others may read.
 var errClear = &pgconn.PgError{
-	Severity: "FATAL", Code: "28P01", Message: "the server asks for the password in clear over a connection that is not encrypted",
+	Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the server asks for the password in clear over a connection that is not encrypted",
 	Hint: "Give the server a certificate, or have its pg_hba.conf ask for scram-sha-256.",
 }
 

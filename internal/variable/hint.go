@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"strings"
 
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -79,7 +80,7 @@ func hinted(comment string) ([]Assignment, error) {
 
 func badHint(comment string) error {
 	return &wire.Error{
-		Code: "22023", Message: fmt.Sprintf("invalid hint \"%s\"", strings.TrimSpace(comment)),
+		Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid hint \"%s\"", strings.TrimSpace(comment)),
 		Hint: "Write it like /* lsnproxy: consistency=eventual, wait=50ms */.",
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/internal/placement"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -62,11 +63,11 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 		}
 	default:
 		hint = "The variables that can be set are lsnproxy." + strings.Join(Names, ", lsnproxy.") + "."
-		return p, &wire.Error{Code: "55P02", Message: fmt.Sprintf("parameter \"lsnproxy.%s\" cannot be changed", name), Hint: hint}
+		return p, &wire.Error{Code: sqlstate.CantChangeParameter, Message: fmt.Sprintf("parameter \"lsnproxy.%s\" cannot be changed", name), Hint: hint}
 	}
 	if err != nil {
 		return p, &wire.Error{
-			Code: "22023", Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.%s\": \"%s\"", name, value),
+			Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.%s\": \"%s\"", name, value),
 			Hint: "It " + err.Error() + ".",
 		}
 	}

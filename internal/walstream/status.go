@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/freshness"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/wal"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
@@ -79,7 +80,7 @@ func statusOf(err error, user string) Status {
 	case errors.Is(err, errNoPrivilege):
 		status.Reason = fmt.Sprintf("the role %s lacks the REPLICATION attribute", role)
 		status.Hint = fmt.Sprintf("run `ALTER ROLE %s REPLICATION`, and %s", role, hba)
-	case refused && (refusal.Code == "42501" || strings.HasPrefix(refusal.Code, "28")) && errors.Is(err, errReplicationLogin):
+	case refused && (refusal.Code == sqlstate.InsufficientPrivilege || strings.HasPrefix(refusal.Code, "28")) && errors.Is(err, errReplicationLogin):
 		status.Reason, status.Hint = refusal.Message, hba
 	default:
 		status.State = Connecting
