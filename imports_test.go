@@ -55,14 +55,14 @@ var table = map[string]row{
 	"internal/wal":         {"lsn", ""},
 
 	// What demo, tests and benches run on. They see the proxy from outside.
-	"internal/ports":       {},
-	"pgcluster":            {"internal/ports", "pgx"},
-	"pgcluster/pgtest":     {"pgcluster", ""},
-	"internal/history":     {"", "pgx porcupine"},
-	"internal/equivalence": {"wire", "pgx"},
-	"bench":                {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx hdrhistogram"},
-	"bench/cmd/bench":      {"bench", ""},
-	"bench/cmd/crowd":      {"bench", ""},
+	"internal/ports":               {},
+	"pgcluster":                    {"internal/ports", "pgx"},
+	"pgcluster/pgtest":             {"pgcluster", ""},
+	"internal/testkit/history":     {"", "pgx porcupine"},
+	"internal/testkit/equivalence": {"wire", "pgx"},
+	"bench":                        {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx hdrhistogram"},
+	"bench/cmd/bench":              {"bench", ""},
+	"bench/cmd/crowd":              {"bench", ""},
 
 	"bench/apps":             {"pgcluster internal/ports bench/internal/process bench/internal/proxy", "pgx"},
 	"bench/internal/process": {},
@@ -72,7 +72,7 @@ var table = map[string]row{
 // forTests is what the tests of every package may import besides all that the
 // package itself reaches.
 var forTests = row{
-	"pgcluster pgcluster/pgtest internal/history internal/equivalence internal/ports",
+	"pgcluster pgcluster/pgtest internal/testkit/history internal/testkit/equivalence internal/ports",
 	"pgx rapid goleak go-cmp go-internal x/sync",
 }
 
@@ -283,7 +283,7 @@ func TestPermitted(t *testing.T) {
 		{"session", "github.com/spf13/viper", false, false},
 		{"admin", "go.yaml.in/yaml/v3", false, false},
 		{"lagwatch", "github.com/prometheus/client_golang/prometheus", false, false},
-		{"internal/history", ours + "session", false, false},
+		{"internal/testkit/history", ours + "session", false, false},
 
 		{"wire", "github.com/jackc/pgproto3/v2", true, true},
 		{"wire", "github.com/jackc/pgproto3/v2", false, false},

@@ -5,7 +5,7 @@ import (
 	groups "sync"
 	"testing"
 
-	"github.com/lsnproxy/lsnproxy/internal/equivalence"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 )
 
 // maxTakeOvers is how many take-overs of a scene are carried out. Each needs a proxy.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/lsnproxy/lsnproxy/internal/equivalence"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/lsnproxy/lsnproxy/internal/equivalence"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 )
 
 // TestScenes plays what random sessions have come upon, in short. The first line of each

@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/lsnproxy/lsnproxy/internal/history"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 	"github.com/lsnproxy/lsnproxy/internal/wal"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"

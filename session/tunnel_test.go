@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/internal/equivalence"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )

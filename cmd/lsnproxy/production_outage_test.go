@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/internal/history"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 )
 
 // rule is what synchronous_standby_names says: so many of those have each commit.

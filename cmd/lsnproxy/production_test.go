@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/internal/history"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 )
 
 // What has failed can be played again from the round that failed: -seed 42 -from 7. With
