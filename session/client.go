@@ -30,7 +30,7 @@ func (s *session) hearClient() error {
 	case s.skip > 0:
 		s.skipSome()
 		return nil
-	case c.copying:
+	case c.input == inputCopy:
 		return s.copyMore()
 	default:
 		return s.spliceMore()
@@ -42,7 +42,7 @@ func (s *session) hearClient() error {
 func (s *session) wanted() int {
 	typ, size, ok, _ := wire.Header(s.in.Bytes())
 	switch {
-	case !ok || s.cycle.carry > 0 || s.skip > 0 || s.cycle.copying:
+	case !ok || s.cycle.carry > 0 || s.skip > 0 || s.cycle.input == inputCopy:
 		return wire.HeaderLen
 	case size > limitOf(typ):
 		return longHead
@@ -67,7 +67,7 @@ func (s *session) spliceMore() error {
 	for !b.complete && !flush {
 		data := s.in.Bytes()[b.size:]
 		typ, size, ok, err := s.header(data)
-		if (err != nil || ok && strayCopy(typ)) && !s.cycle.skipping && s.cycle.head < len(s.cycle.steps) {
+		if (err != nil || ok && strayCopy(typ)) && s.cycle.input != inputSkip && s.cycle.head < len(s.cycle.steps) {
 			flush = true // what is before it is answered first, and the server says whether it wants a copy's data
 			break
 		}
@@ -78,7 +78,7 @@ func (s *session) spliceMore() error {
 			if !ok || b.size > 0 || size <= limitOf(typ) {
 				break
 			}
-			if s.cycle.skipping || strayCopy(typ) {
+			if s.cycle.input == inputSkip || strayCopy(typ) {
 				s.skip = size
 				s.skipSome()
 				return nil
@@ -86,7 +86,7 @@ func (s *session) spliceMore() error {
 			return s.carryLong(typ, size)
 		}
 		switch {
-		case s.cycle.skipping && typ != wire.Sync && typ != wire.Terminate:
+		case s.cycle.input == inputSkip && typ != wire.Sync && typ != wire.Terminate:
 			b.size += size
 			s.in.Consume(b.size) // the server would ignore it as well
 			b.size = 0
@@ -141,7 +141,7 @@ func (s *session) carryLong(typ byte, size int) error {
 	rest := data
 	switch typ {
 	case wire.Query, wire.FunctionCall:
-		st.fills, st.odd = typ == wire.Query, true
+		st.fills, st.form = typ == wire.Query, formMaybeUnreadable
 		s.cycle.open = false
 		unread.Pin = route.PinNone
 	case wire.Parse:
@@ -150,7 +150,7 @@ func (s *session) carryLong(typ byte, size int) error {
 			return protocolError("statement name too long")
 		}
 		st.fills, st.slot = len(name) == 0, backend.Unknown
-		st.long, st.name, st.stmt = true, string(name), newUnnamed("", nil)
+		st.form, st.name, st.stmt = formLongParse, string(name), newUnnamed("", nil)
 	case wire.Bind:
 		portal, after, ok := wire.CString(data[wire.HeaderLen:])
 		name, after, ok2 := wire.CString(after)

@@ -26,7 +26,7 @@ func (s *session) isPlainCommand(b *batch) bool {
 		return false
 	}
 	take := func(typ byte) (st *step) {
-		if len(steps) > 0 && steps[0].typ == typ && !steps[0].raw {
+		if len(steps) > 0 && steps[0].typ == typ && steps[0].form != formMalformed {
 			st, steps = &steps[0], steps[1:]
 		}
 		return st
@@ -42,7 +42,7 @@ func (s *session) isPlainCommand(b *batch) bool {
 	}
 	parse, bind, describe, execute, sync := take(wire.Parse), take(wire.Bind), take(wire.Describe), take(wire.Execute), take(wire.Sync)
 	if len(steps) > 0 || bind == nil || bind.stmt == nil || execute == nil || sync != nil && sync.size != wire.HeaderLen ||
-		parse != nil && (parse.nameTaken || parse.stmt != bind.stmt) || describe != nil && string(s.bodyOf(describe)) != "P\x00" {
+		parse != nil && (parse.form == formDuplicateName || parse.stmt != bind.stmt) || describe != nil && string(s.bodyOf(describe)) != "P\x00" {
 		return false
 	}
 	portal, rest, _ := wire.CString(s.bodyOf(bind))

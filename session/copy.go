@@ -18,7 +18,7 @@ func strayCopy(typ byte) bool {
 // the manual): the one that counts is still to come.
 func (s *session) beginCopy(st *step) {
 	c := &s.cycle
-	c.copying, c.keptBack = true, false
+	c.input, c.keptBack = inputCopy, false
 	s.in.Consume(c.batch)
 	c.batch = 0
 	if st == nil || st.typ == wire.Query {
@@ -57,7 +57,7 @@ var messageType = regexp.MustCompile("0x[0-9A-F]{2}")
 // copyMore passes on the client's messages in copy-in mode, as they are.
 func (s *session) copyMore() error {
 	c := &s.cycle
-	for c.copying && c.carry == 0 {
+	for c.input == inputCopy && c.carry == 0 {
 		data := s.in.Bytes()
 		typ, size, ok, err := wire.Header(data)
 		if err != nil {
@@ -68,7 +68,7 @@ func (s *session) copyMore() error {
 		}
 		switch typ {
 		case wire.CopyDone, wire.CopyFail:
-			c.copying = false
+			c.input = inputNormal
 		case wire.Terminate:
 			return errEnd
 		}

@@ -81,7 +81,7 @@ func (s *session) maySeeCursors(b *batch) bool {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		switch body := s.bodyOf(st); {
-		case st.raw,
+		case st.form == formMalformed,
 			(st.typ == wire.Bind || st.typ == wire.Execute) && !bytes.HasPrefix(body, []byte{0}),
 			st.wants == 'P' && len(body) > 2:
 			return true // a cursor is a named portal
@@ -93,7 +93,7 @@ func (s *session) maySeeCursors(b *batch) bool {
 // describedCursor returns the buffered cursor that the batch only describes, as psycopg does after DECLARE.
 func (s *session) describedCursor() *bufferedCursor {
 	steps := s.cycle.steps
-	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].wants != 'P' || steps[0].raw || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
+	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].wants != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
 		return nil
 	}
 	name, _, _ := wire.CString(s.bodyOf(&steps[0])[1:])

@@ -38,14 +38,22 @@ type cycle struct {
 type framing struct {
 	open            bool // the client's Sync is still to come
 	endsWithOurSync bool // the client has stopped at a Flush: we send the Sync
-	skipping        bool // after an error the server ignores everything before the Sync
-	copying         bool // copy-in mode: the client's messages are the copy's
+	input           inputMode
 	broken          byte // what the client has sent behind a copy instead of its data
 	carry           int  // bytes of a client's message still to be carried to the server
 	skip            int  // bytes of a server's message still to be passed to the client
 
 	longQuery *route.LongText // of the Query that is being carried
 }
+
+// inputMode is how the server treats the client's next messages.
+type inputMode uint8
+
+const (
+	inputNormal inputMode = iota
+	inputCopy             // copy-in mode: the messages are the data of a COPY
+	inputSkip             // after an error, the server ignores every message before the next Sync
+)
 
 // alignment is how the connection is brought in line with the session.
 type alignment struct {
@@ -187,7 +195,7 @@ func (c *cycle) insert(st step) {
 // (resolution.go). front is queries of our own that go first.
 func (s *session) splice(conn *backend.Conn, front []string) {
 	c := &s.cycle
-	witnessed := s.mayDeallocate() && s.status != wire.Failed && !c.skipping
+	witnessed := s.mayDeallocate() && s.status != wire.Failed && c.input != inputSkip
 	if s.prelude == nil && len(front) == 0 && !c.expose && !witnessed && s.passes(conn) {
 		first, last := &c.steps[c.sent], &c.steps[len(c.steps)-1]
 		s.up = append(s.up, s.in.Bytes()[first.off:last.off+last.size]...)
@@ -207,7 +215,7 @@ func (s *session) passes(conn *backend.Conn) bool {
 	slot, next := s.slot(), steps[0].off
 	for i := range steps {
 		st := &steps[i]
-		if st.off != next || st.raw || st.long || st.refused != nil {
+		if st.off != next || st.form == formMalformed || st.form == formLongParse || st.refused != nil {
 			return false
 		}
 		next += st.size
@@ -278,14 +286,14 @@ func (s *session) translate(conn *backend.Conn, st step) {
 	msg := s.in.Bytes()[st.off : st.off+st.size]
 	known := &conn.Statements
 	switch {
-	case st.raw:
+	case st.form == formMalformed:
 		s.up = append(s.up, msg...)
 	case known.Own != nil:
 		s.translateNamed(conn, &st, msg)
 	case st.typ == wire.Parse && st.stmt.unnamed:
 		s.up = append(s.up, msg...)
 		st.fills, st.slot = true, st.stmt.id
-	case st.typ == wire.Parse && st.nameTaken:
+	case st.typ == wire.Parse && st.form == formDuplicateName:
 		_, body, _ := wire.CString(wire.Body(msg)) // it is analysed before its name is found to be taken (exec_parse_message)
 		if s.status == wire.Failed {
 			s.takeTwice(&st, body)
@@ -372,7 +380,7 @@ func (s *session) closeOthers(conn *backend.Conn, name []byte) {
 // to be remembered is on its way.
 func (c *cycle) longComing() bool {
 	for _, st := range c.steps[c.head:] {
-		if st.long && st.name == "" {
+		if st.form == formLongParse && st.name == "" {
 			return true
 		}
 	}
@@ -410,14 +418,14 @@ func (s *session) undo(st *step) {
 	}
 	known := &s.conn.Statements
 	switch {
-	case st.exposes:
+	case st.nameChange == namesExposed:
 		known.Own = nil
-	case st.takesName:
+	case st.nameChange == nameAdded:
 		delete(known.Own, st.name)
-	case st.closesName:
+	case st.nameChange == nameRemoved:
 		known.Own[st.name] = struct{}{}
-	case st.stmt == nil || st.raw || st.stmt.unnamed:
-	case st.typ == wire.Parse && st.act != answer && !st.nameTaken:
+	case st.stmt == nil || st.form == formMalformed || st.stmt.unnamed:
+	case st.typ == wire.Parse && st.act != answer && st.form != formDuplicateName:
 		known.Remove(st.stmt.id)
 		if st.act == swallow {
 			delete(known.Own, st.name)
@@ -433,7 +441,7 @@ func (s *session) closeCycle() {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		s.traffic.step(st)
-		if st.typ == wire.Parse && !st.raw && st.act != swallow && !st.stmt.unnamed && !st.nameTaken && !st.done {
+		if st.typ == wire.Parse && st.form != formMalformed && st.act != swallow && !st.stmt.unnamed && st.form != formDuplicateName && !st.done {
 			s.db.statements.drop(st.stmt)
 		}
 	}

@@ -41,7 +41,7 @@ func (s *session) prepareAsBefore() error {
 	}
 	for i := c.sent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.isPrepared(st.stmt, st.name) {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.settings == s.settings || st.typ != wire.Bind && st.typ != wire.Describe || s.isPrepared(st.stmt, st.name) {
 			continue
 		}
 		under := s.preparedUnder(st.stmt)
@@ -91,7 +91,7 @@ func (s *session) prepareDescribed(b *batch, front []string) ([]string, error) {
 		switch {
 		case st.typ == wire.Parse: // which takes one
 			return front, nil
-		case st.raw || st.typ != wire.Describe || st.stmt == nil || known.Own != nil:
+		case st.form == formMalformed || st.typ != wire.Describe || st.stmt == nil || known.Own != nil:
 			continue
 		case st.stmt.unnamed && known.Unnamed == st.stmt.id && len(front) == 0, !st.stmt.unnamed && s.isPrepared(st.stmt, st.name):
 			continue

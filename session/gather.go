@@ -181,14 +181,18 @@ func (s *session) add(b *batch, typ byte, msg []byte) error {
 	switch typ {
 	case wire.Query:
 		if text, _, ok := wire.CString(wire.Body(msg)); ok {
-			st.explain = s.unexplain(text)
+			if s.unexplain(text) {
+				st.purpose = purposeExplain
+			}
 			b.merge(s.classify(text))
 			b.countRead()
 			b.noteHint(variable.HintOf(text))
 		} else {
 			b.merge(malformed)
 		}
-		st.odd = (s.unnamed != nil || s.longName || b.mixed) && !s.legibleQuery(wire.Body(msg)) // it matters to an unnamed statement
+		if (s.unnamed != nil || s.longName || b.mixed) && !s.legibleQuery(wire.Body(msg)) { // it matters to an unnamed statement
+			st.form = formMaybeUnreadable
+		}
 		b.needed, b.complete = true, true
 		s.cycle.binds, s.cycle.runs = true, true
 	case wire.FunctionCall:
@@ -212,7 +216,9 @@ func (s *session) add(b *batch, typ byte, msg []byte) error {
 		if s.bound != nil {
 			b.merge(s.bound.class)
 		}
-		st.explain = s.explained != nil && s.runsExplained(msg)
+		if s.explained != nil && s.runsExplained(msg) {
+			st.purpose = purposeExplain
+		}
 	case wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil // the rest of a copy that has failed
 	case wire.Terminate:
@@ -238,7 +244,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 	} else {
 		st.name = string(name)
 		if taken := s.lookup(name); taken != nil {
-			st.stmt, st.nameTaken = taken, true
+			st.stmt, st.form = taken, formDuplicateName
 			b.merge(s.classify(text)) // SQL may have deallocated what has taken the name
 		} else {
 			meaning := s.meaningNow()
@@ -250,7 +256,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 		s.cycle.parsedAt = backend.Tick()
 	}
 	s.mergeStatement(b, st.stmt)
-	b.needed = b.needed || st.nameTaken || s.aborted || s.status == wire.Failed || !s.proved(st.stmt) || !s.mustWaitForConnection()
+	b.needed = b.needed || st.form == formDuplicateName || s.aborted || s.status == wire.Failed || !s.proved(st.stmt) || !s.mustWaitForConnection()
 	s.cycle.steps = append(s.cycle.steps, st)
 	return nil
 }
@@ -323,7 +329,7 @@ var malformed = route.Class{Reason: route.ReasonUnreadable}
 
 // addRaw takes in a malformed message as it is: the server says what is wrong.
 func (s *session) addRaw(b *batch, st step) error {
-	st.raw = true
+	st.form = formMalformed
 	b.merge(malformed)
 	b.needed = true
 	s.cycle.steps = append(s.cycle.steps, st)
@@ -335,13 +341,13 @@ func (s *session) addRaw(b *batch, st step) error {
 func (s *session) lookup(name []byte) *statement {
 	for i := len(s.cycle.steps) - 1; i >= s.cycle.head; i-- {
 		st := &s.cycle.steps[i]
-		if st.act == swallow || st.raw || st.name != string(name) {
+		if st.act == swallow || st.form == formMalformed || st.name != string(name) {
 			continue
 		}
 		switch {
-		case st.typ == wire.Parse && st.long:
+		case st.typ == wire.Parse && st.form == formLongParse:
 			return nil
-		case st.typ == wire.Parse && !st.nameTaken:
+		case st.typ == wire.Parse && st.form != formDuplicateName:
 			return st.stmt
 		case st.typ == wire.Close && st.wants == 'S':
 			return nil

@@ -70,7 +70,7 @@ func (s *session) checkHangUp() (again time.Time, err error) {
 // losesNothing reports whether the session can end now without anything being lost that the
 // server would have done for the client without a proxy.
 func (s *session) losesNothing() bool {
-	return !s.mayLast() || len(s.up) == 0 && !s.cycle.copying
+	return !s.mayLast() || len(s.up) == 0 && s.cycle.input != inputCopy
 }
 
 // mayLast reports whether what is under way may last though nobody hears its answer.

@@ -60,7 +60,7 @@ func (s *session) lostDuring(l *lostError) error {
 	c := &s.cycle
 	told := lostText(l.cause, c.fatal)
 	ends := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	unknown := s.onLeader && c.written && !c.failed && !c.copying && s.mayHaveCommitted(&c.class)
+	unknown := s.onLeader && c.written && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
 	if l.ends && c.class.Kind != route.Commit && !c.class.Multi {
 		unknown = false // one statement, whose server says that it was not completed
 	}

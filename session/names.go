@@ -181,7 +181,11 @@ func (s *session) swapNames(sync func()) {
 	s.repin(s.pinned | route.PinPrepared)
 	s.recheckPins = true
 	s.up = wire.AppendTarget(s.up, wire.Close, taken.name)
-	s.cycle.insert(step{typ: wire.Close, wants: 'S', exposes: s.conn.Statements.Own == nil})
+	closing := step{typ: wire.Close, wants: 'S'}
+	if s.conn.Statements.Own == nil {
+		closing.nameChange = namesExposed
+	}
+	s.cycle.insert(closing)
 	for _, id := range s.conn.Statements.Expose() {
 		s.up = wire.AppendTarget(s.up, wire.Close, statementName(id))
 		s.cycle.insert(step{typ: wire.Close, wants: 'S', stmt: &statement{id: id}})
@@ -206,7 +210,7 @@ func (s *session) coming() map[string]*statement {
 	}
 	for i := range due {
 		switch st := &due[i]; {
-		case st.act == swallow || st.raw || st.nameTaken || st.long || st.name == "":
+		case st.act == swallow || st.form == formMalformed || st.form == formDuplicateName || st.form == formLongParse || st.name == "":
 		case st.typ == wire.Parse:
 			all[st.name] = st.stmt
 		case st.typ == wire.Close && st.wants == 'S':
@@ -228,20 +232,24 @@ func (s *session) prepareNamed(conn *backend.Conn, name string, stmt *statement)
 func (s *session) translateNamed(conn *backend.Conn, st *step, msg []byte) {
 	known := &conn.Statements
 	names := st.typ == wire.Bind || st.typ == wire.Describe && st.wants == 'S'
+	st.nameChange = namesUnchanged // an earlier attempt may have set it
 	switch {
 	case st.typ == wire.Parse && st.stmt.unnamed:
 		st.fills, st.slot = true, st.stmt.id
 	case st.typ == wire.Parse:
-		if st.nameTaken { // it may have been deallocated
+		if st.form == formDuplicateName { // it may have been deallocated
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.nameTaken = s.db.statements.take(s.meaningNow(), s.settings, body, s.db.Changes()), false
+			st.stmt, st.form = s.db.statements.take(s.meaningNow(), s.settings, body, s.db.Changes()), formNormal
 		}
-		_, there := known.Own[st.name]
-		st.takesName = !there
+		if _, exists := known.Own[st.name]; !exists {
+			st.nameChange = nameAdded
+		}
 		known.Own[st.name] = struct{}{}
 	case st.typ == wire.Close && st.wants == 'S':
 		st.fills = st.name == ""
-		_, st.closesName = known.Own[st.name]
+		if _, exists := known.Own[st.name]; exists {
+			st.nameChange = nameRemoved
+		}
 		delete(known.Own, st.name) // here, and not when it is answered: a Parse of the name may follow
 	case names && st.stmt == nil:
 		s.closeOthers(conn, []byte(st.name))

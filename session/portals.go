@@ -32,7 +32,7 @@ func (s *session) watchPortals(b *batch) {
 	}
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
-		if st.raw {
+		if st.form == formMalformed {
 			continue
 		}
 		body := s.bodyOf(st)

@@ -23,9 +23,9 @@ func appendRun(b []byte, sql string) []byte {
 
 // expectRun notes that the answers to it are due.
 func (s *session) expectRun() {
-	s.cycle.insert(step{typ: wire.Parse, prelude: true, fills: true, slot: backend.Unknown})
-	s.cycle.insert(step{typ: wire.Bind, prelude: true})
-	s.cycle.insert(step{typ: wire.Execute, prelude: true})
+	s.cycle.insert(step{typ: wire.Parse, purpose: purposeSyncSettings, fills: true, slot: backend.Unknown})
+	s.cycle.insert(step{typ: wire.Bind, purpose: purposeSyncSettings})
+	s.cycle.insert(step{typ: wire.Execute, purpose: purposeSyncSettings})
 }
 
 // sendPrelude sends what brings the connection in line; text: a Query follows at once.
@@ -37,13 +37,13 @@ func (s *session) sendPrelude(text bool) {
 		s.sendInside(p.Commands)
 	case p.Renames():
 		s.up = wire.AppendQuery(s.up, p.Commands[0])
-		c.insert(step{typ: wire.Query, prelude: true, renames: true})
+		c.insert(step{typ: wire.Query, purpose: purposeSetApplicationName})
 	default:
 		s.up = append(s.up, preamble...)
 		s.expectRun()
 		for _, sql := range p.Queries() {
 			s.up = wire.AppendQuery(s.up, sql)
-			c.insert(step{typ: wire.Query, prelude: true})
+			c.insert(step{typ: wire.Query, purpose: purposeSyncSettings})
 		}
 	}
 }
@@ -63,7 +63,7 @@ func (s *session) sendInside(commands []string) {
 		s.up = appendRun(s.up, sql)
 		s.expectRun()
 	}
-	s.cycle.steps[len(s.cycle.steps)-1].aligns = true
+	s.cycle.steps[len(s.cycle.steps)-1].purpose = purposeEndSyncSettings
 	s.cycle.inside = true
 }
 

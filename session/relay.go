@@ -192,7 +192,7 @@ func (s *session) flush() error {
 // hearsClient reports whether the client's messages belong to this cycle still.
 func (s *session) hearsClient() bool {
 	c := &s.cycle
-	return c.carry > 0 || c.copying || c.open && !s.early()
+	return c.carry > 0 || c.input == inputCopy || c.open && !s.early()
 }
 
 // early reports whether what the client says next has to wait until all before it is
@@ -200,7 +200,7 @@ func (s *session) hearsClient() bool {
 // that there is none; or what ends the session.
 func (s *session) early() bool {
 	c := &s.cycle
-	if c.head == len(c.steps) || c.skipping || s.in.Len() == 0 {
+	if c.head == len(c.steps) || c.input == inputSkip || s.in.Len() == 0 {
 		return false
 	}
 	typ, _, ok, err := s.header(s.in.Bytes())

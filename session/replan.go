@@ -29,7 +29,7 @@ func (s *session) replan() error {
 	schema := s.db.Changes()
 	for i := c.sent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.raw || st.stmt == nil || st.stmt.unnamed || st.stmt.schema == schema && !s.mayHaveTemporary() || st.typ != wire.Bind && st.typ != wire.Describe {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.schema == schema && !s.mayHaveTemporary() || st.typ != wire.Bind && st.typ != wire.Describe {
 			continue
 		}
 		before := st.stmt.result.Load()

@@ -87,7 +87,7 @@ func (s *session) separateStatement(stmt *statement, name, result string) {
 // isParsedInBatch reports whether a Parse before step i prepares that step's statement.
 func (c *cycle) isParsedInBatch(i int) bool {
 	for j := i - 1; j >= c.sent; j-- {
-		if c.steps[j].typ == wire.Parse && c.steps[j].stmt == c.steps[i].stmt && !c.steps[j].nameTaken {
+		if c.steps[j].typ == wire.Parse && c.steps[j].stmt == c.steps[i].stmt && c.steps[j].form != formDuplicateName {
 			return true
 		}
 	}

@@ -39,7 +39,7 @@ func (s *session) scan() error {
 		if !ok {
 			return nil
 		}
-		if c.due() == nil && !unasked(typ) && !(typ == wire.ReadyForQuery && c.skipping) {
+		if c.due() == nil && !unasked(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
 			return &lostError{cause: errors.New("a message of type " + strconv.Quote(string(typ)) + " that answers nothing")}
 		}
 		if size > len(data) {
@@ -74,7 +74,7 @@ func passesInParts(typ byte) bool { return typ == wire.DataRow || typ == wire.Co
 // replaced by one of ours.
 func (s *session) swallowing() bool {
 	st := s.cycle.due()
-	return st != nil && (st.act == swallow || st.explain)
+	return st != nil && (st.act == swallow || st.purpose == purposeExplain)
 }
 
 // hear deals with one whole message from the server, which lies at lo.
@@ -85,13 +85,13 @@ func (s *session) hear(typ byte, msg []byte, lo int) error {
 	answered := false
 	switch typ {
 	case wire.DataRow, wire.CopyData:
-		if st != nil && st.explain {
+		if st != nil && st.purpose == purposeExplain {
 			return nil
 		}
 		c.keptBack = c.keptBack && !pass
 		switch {
 		case pass:
-		case st.settings:
+		case st.purpose == purposeReadSettings:
 			c.settings = firstColumn(msg)
 		default:
 			c.value = firstColumn(msg)
@@ -122,10 +122,10 @@ func (s *session) hear(typ byte, msg []byte, lo int) error {
 		if pass && c.commits && typ == wire.CommandComplete {
 			s.noteCommandTag(msg)
 		}
-		if st != nil && st.aligns {
+		if st != nil && st.purpose == purposeEndSyncSettings {
 			c.keptBack = c.keptBack && c.repeatable
 		}
-		if st != nil && st.explain {
+		if st != nil && st.purpose == purposeExplain {
 			s.explain()
 		}
 	case wire.FunctionCallResponse:
@@ -155,7 +155,7 @@ func (s *session) hear(typ byte, msg []byte, lo int) error {
 		case pass && prepares: // others have to be told, too
 			s.db.statements.unshare(st.stmt)
 		case !pass: // what the client is not to hear is about what nobody has asked for, or was said when it was first prepared
-			pass = !st.prelude && !st.settings && !prepares
+			pass = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
 	case wire.NotificationResponse:
 		pass = true
@@ -203,7 +203,7 @@ func (s *session) advance() {
 		s.conn.Statements.Unnamed = st.slot
 	}
 	switch {
-	case st.act == swallow || st.raw || st.nameTaken:
+	case st.act == swallow || st.form == formMalformed || st.form == formDuplicateName:
 	case st.typ == wire.Parse:
 		s.parsed(st)
 		s.prove(st.stmt)
@@ -219,7 +219,7 @@ func (s *session) parsed(st *step) {
 		return
 	}
 	st.done = true
-	if st.long {
+	if st.form == formLongParse {
 		s.forget(st.name)
 		s.longName = s.longName || st.name == ""
 		return
@@ -257,7 +257,7 @@ func (s *session) answerLocally() {
 func (s *session) hearReady(msg []byte, lo int) error {
 	c := &s.cycle
 	st := c.due()
-	if st == nil && c.skipping { // a Sync that came among the data of a copy that had failed already
+	if st == nil && c.input == inputSkip { // a Sync that came among the data of a copy that had failed already
 		c.steps = append(c.steps, step{typ: wire.Sync})
 		c.open = false
 		st = c.due()
@@ -271,30 +271,46 @@ func (s *session) hearReady(msg []byte, lo int) error {
 		return &lostError{cause: errors.New("ReadyForQuery before the end of a batch")}
 	}
 	c.head++
-	c.copying, c.skipping, c.inside = false, false, false
+	c.input, c.inside = inputNormal, false
 	if st.fills && !st.unfit {
 		s.conn.Statements.Unnamed = st.slot
 	}
 	if st.act == swallow {
 		c.askedReady = wire.Body(msg)[0]
-		if st.prelude && c.askedReady == wire.Idle {
+		if st.syncsSettings() && c.askedReady == wire.Idle {
 			c.keptBack = c.repeatable
 		}
 		s.answerLocally()
 		return nil
 	}
-	if st.typ == wire.Query && !(st.unfit && st.odd) {
+	if st.typ == wire.Query && !(st.unfit && st.form == formMaybeUnreadable) {
 		s.unnamed, s.longName = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
 	if c.ready = wire.Body(msg)[0]; c.inReadOnlyBlock {
 		c.ready = wire.Idle // after our COMMIT
 	}
-	resets := c.ready == wire.InTx && c.class.Reset != route.ResetNone
-	if c.answered() && !s.optimistic && !s.late.any() && !s.memory.Owed() && !resets && !c.class.Signals && (c.commit == noCommit || c.ready == wire.Idle) && !(c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings())) && !s.inBlock() {
-		s.out.pass(s.conn, lo, lo+len(msg)) // nothing is left to be put in front of it
+	if s.canForwardReady() {
+		s.out.pass(s.conn, lo, lo+len(msg))
 		c.passed = true
 	}
 	return nil
+}
+
+// canForwardReady reports whether the server's ReadyForQuery can go to the client at once, because
+// the proxy has nothing to query, check or send before it.
+func (s *session) canForwardReady() bool {
+	c := &s.cycle
+	switch {
+	case !c.answered(), s.optimistic, s.late.any(), s.memory.Owed(), c.class.Signals:
+		return false
+	case c.ready == wire.InTx && c.class.Reset != route.ResetNone:
+		return false
+	case c.ready != wire.Idle && c.commit != noCommit:
+		return false
+	case c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings()):
+		return false
+	}
+	return !s.inBlock()
 }
 
 // hearError deals with an ErrorResponse: what follows in the batch will not be
@@ -320,11 +336,11 @@ func (s *session) hearError(msg []byte, lo int) error {
 	if st == nil {
 		return &lostError{cause: errors.New("unexpected ErrorResponse")}
 	}
-	if st.renames { // it was cancelled, say
+	if st.purpose == purposeSetApplicationName { // it was cancelled, say
 		c.poisoned = true
 		return nil
 	}
-	if st.prelude {
+	if st.syncsSettings() {
 		refusal := &wire.Error{
 			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
 			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
@@ -335,7 +351,7 @@ func (s *session) hearError(msg []byte, lo int) error {
 		return &misfitError{refusal}
 	}
 	s.unalign()
-	st.unfit = st.raw || unfit(string(wire.Field(msg, 'C')))
+	st.unfit = st.form == formMalformed || unfit(string(wire.Field(msg, 'C')))
 	switch {
 	case !st.fills:
 	case st.unfit: // or what was run has failed like that
@@ -343,8 +359,10 @@ func (s *session) hearError(msg []byte, lo int) error {
 	case st.typ == wire.Parse: // it ends the one before it before it can fail (exec_parse_message)
 		s.conn.Statements.Unnamed = 0
 	}
-	broken := c.copying && c.broken != 0
-	c.copying = false
+	broken := c.input == inputCopy && c.broken != 0
+	if c.input == inputCopy {
+		c.input = inputNormal
+	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
 	if simple && st.act == swallow {
 		return nil // a prelude or probe that failed: its ReadyForQuery follows
@@ -354,12 +372,12 @@ func (s *session) hearError(msg []byte, lo int) error {
 		s.skipToSync()
 		return nil
 	}
-	if st.asks { // behind a statement that has failed
+	if st.purpose == purposeInternalQuery { // behind a statement that has failed
 		s.skipToSync()
 		return nil
 	}
 	known := st.stmt
-	if st.typ == wire.Parse && st.act != swallow && !st.raw && known.unnamed && !(st.unfit && !s.legibleParse(known.body)) {
+	if st.typ == wire.Parse && st.act != swallow && st.form != formMalformed && known.unnamed && !(st.unfit && !s.legibleParse(known.body)) {
 		s.unnamed, s.longName = nil, false
 	}
 	if !simple {
@@ -419,7 +437,7 @@ func (s *session) skipToSync() {
 	s.abandon(len(c.steps))
 	s.in.Consume(c.batch) // what the client says next is behind it
 	c.batch = 0
-	c.skipping, c.open, c.keptBack = true, true, false
+	c.input, c.open, c.keptBack = inputSkip, true, false
 }
 
 // hearProbe takes the value of a function that was called for the proxy itself.

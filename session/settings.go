@@ -156,7 +156,7 @@ func (s *session) askSettings(names []string, set bool) {
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
 	s.up = wire.AppendQuery(s.up, sql)
-	s.cycle.insert(step{typ: wire.Query, settings: true})
+	s.cycle.insert(step{typ: wire.Query, purpose: purposeReadSettings})
 	s.cycle.sent = len(s.cycle.steps)
 }
 

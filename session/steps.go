@@ -31,30 +31,60 @@ type step struct {
 	stmt       *statement // Parse, Bind, Describe and Close of a statement
 	name       string     // what the client calls the statement
 	wants      byte       // 'S' or 'P' for Describe and Close: statement or portal
-	nameTaken  bool       // Parse of a name that is taken: an error that the server must give
-	done       bool       // Parse whose statement the session now knows
-	raw        bool       // malformed: sent on as it is
-	long       bool       // Parse too long to be remembered: only this connection knows it
-	odd        bool       // Query that the server may not be able to read
-	unfit      bool       // perhaps it could not, and has done nothing
-	takesName  bool       // Parse of a name that the connection had not as the client's own
-	suspended  bool       // Execute that has not come to the end of its portal
-	exposes    bool       // from here on the connection has the client's own names
-	closesName bool       // Close of a name that the connection has as the client's own
-	fills      bool       // changes what the connection's unnamed slot holds, to slot
-	slot       uint64
+	form       messageForm
+	purpose    stepPurpose
+	nameChange nameChange
+
+	done      bool // Parse whose statement the session now knows
+	unfit     bool // the server may have rejected the message as unreadable, without any effect
+	suspended bool // Execute that has not come to the end of its portal
+	fills     bool // changes what the connection's unnamed slot holds, to slot
+	slot      uint64
 
 	portal *portal // Bind, Execute and Close of one, in a transaction on a follower
 
 	refused []byte // the error that the client gets for a statement that must not or cannot be run
-
-	explain  bool // runs an EXPLAIN (LSNPROXY)
-	prelude  bool // brings the connection in line: if it fails nothing of the batch is carried out
-	aligns   bool // ends that, in the transaction of the client's statement
-	renames  bool // does nothing but name the application: nothing depends on it
-	settings bool // asks for the values of settings
-	asks     bool // is part of a question of ours: what is wrong with it is not the client's business
 }
+
+// messageForm says why a client message needs special handling, if it does.
+type messageForm uint8
+
+const (
+	formNormal          messageForm = iota
+	formMalformed                   // forwarded unchanged, so that the server reports the error
+	formLongParse                   // a Parse too long to store: only this connection knows the statement
+	formDuplicateName               // a Parse of a name in use: the server must report the error
+	formMaybeUnreadable             // a Query or FunctionCall that the server may be unable to decode
+)
+
+// stepPurpose identifies the steps whose responses the proxy treats specially.
+type stepPurpose uint8
+
+const (
+	purposeNone               stepPurpose = iota
+	purposeExplain                        // the client's EXPLAIN (LSNPROXY), whose rows the proxy replaces
+	purposeSyncSettings                   // applies the session's settings; if it fails, the batch does not run
+	purposeEndSyncSettings                // the last such step, when they run in the transaction of the client's statement
+	purposeSetApplicationName             // only sets application_name; the batch runs even if it fails
+	purposeReadSettings                   // queries the current values of settings
+	purposeInternalQuery                  // part of the proxy's own query; its errors are hidden from the client
+)
+
+// syncsSettings reports whether the step applies the session's settings to the connection.
+func (st *step) syncsSettings() bool {
+	return st.purpose == purposeSyncSettings || st.purpose == purposeEndSyncSettings || st.purpose == purposeSetApplicationName
+}
+
+// nameChange records how a step changed the connection's set of client-named statements, so that
+// the change can be reverted if the server skips the step.
+type nameChange uint8
+
+const (
+	namesUnchanged nameChange = iota
+	namesExposed              // the connection switched from shared names to the client's own names
+	nameAdded                 // a Parse added the step's name
+	nameRemoved               // a Close removed the step's name
+)
 
 // bodyOf returns the body of the client's message that a step is about, while it is in the buffer.
 func (s *session) bodyOf(st *step) []byte {
