@@ -43,7 +43,7 @@ func (s *session) align(b *batch) error {
 	if p.Empty() {
 		return nil
 	}
-	s.srv.metrics.aligned.Add(1)
+	s.srv.counters.SettingsSyncs.Add(1)
 	s.prelude = &p
 	if b.complete && !b.class.MayEndTransaction() {
 		return nil

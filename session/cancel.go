@@ -53,7 +53,7 @@ func (s *Server) request(packet []byte, done func()) bool {
 	if x == nil || subtle.ConstantTimeCompare([]byte(x.key), key) != 1 {
 		return false
 	}
-	s.metrics.cancels.Add(1)
+	s.counters.Cancels.Add(1)
 	if !x.post(func() { x.cancel(looks, done) }) {
 		done()
 	}

@@ -5,11 +5,12 @@ import (
 	"sync/atomic"
 
 	"github.com/lsnproxy/lsnproxy/internal/panics"
+	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// counters are figures that only grow, counted by all loops. To add one takes a field here: the
-// metrics show it by its name, with lsnproxy_ in front, and its help. What happens for every
-// statement is counted by loop (counts).
+// counters counts events of all event loops. To add a metric, add a tagged field: it is exported
+// under its name, prefixed with lsnproxy_. Events that occur for every statement are counted per
+// loop instead, without atomic operations.
 type counters struct {
 	LoginsRefused    atomic.Uint64 `name:"logins_refused_total" help:"Clients that could not prove who they are."`
 	LoginsDelayed    atomic.Uint64 `name:"logins_delayed_total" help:"Answers to clients that waited because too many from their address could not prove who they are."`
@@ -17,11 +18,26 @@ type counters struct {
 	Lookups          atomic.Uint64 `name:"login_lookups_total" help:"Questions to servers about clients that log in."`
 	ServerResets     atomic.Uint64 `name:"server_resets_total" help:"Server connections that were reset for the next client because they had run user code or the catalog had changed."`
 	WrongGuesses     atomic.Uint64 `name:"wrong_guesses_total" help:"Reads at level strong that ran again because the leader, asked meanwhile, told of a newer commit."`
+
+	LeaderVisibilityWaits    atomic.Uint64 `name:"leader_visibility_waits_total" help:"Statements that waited for the leader to make visible a commit that their session had already read on a follower."`
+	LeaderVisibilityTimeouts atomic.Uint64 `name:"leader_visibility_timeouts_total" help:"Waits for a commit to become visible on the leader that timed out."`
+
+	// These have no tags because they reach the metrics through Stat and the released type admin.Sessions.
+	Clients, Replications            atomic.Uint64 // connections accepted
+	SilentConnections                atomic.Uint64 // closed because a follower stopped responding
+	Retries                          atomic.Uint64 // reads retried after their connection was lost
+	ReplayChecks, ReplayChecksFailed atomic.Uint64 // queries for a follower's replay LSN before a read
+	SettingsSyncs                    atomic.Uint64 // connections that were given a session's settings
+	UnknownOutcomes                  atomic.Uint64 // connections lost during a commit
+	LostWrites, UnknownWriteStatuses atomic.Uint64 // errors LS001 and LS003
+	TokensImported, TokensRefused    atomic.Uint64
+	Cancels, Panics                  atomic.Uint64
+	Pins                             [route.PinCount]atomic.Uint64 // times a session was pinned, by reason
+	Pinned                           atomic.Int64                  // sessions that are pinned now
 }
 
 // figures is what has happened so far, but for what each loop counts (counts).
 type figures struct {
-	metrics  metrics
 	counters counters
 	lately   atomic.Pointer[[]Traffic] // of the last minute
 }
@@ -30,8 +46,9 @@ type figures struct {
 func (s *Server) Counters(tell func(name, help string, value uint64)) {
 	all := reflect.ValueOf(&s.counters).Elem()
 	for i := range all.NumField() {
-		tag := all.Type().Field(i).Tag
-		tell(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
+		if tag := all.Type().Field(i).Tag; tag != "" {
+			tell(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
+		}
 	}
 	tell("recovered_panics_total", "Internal errors that the process has survived, in any of its parts. Each is a bug, and is logged with its stack.", panics.Count())
 }

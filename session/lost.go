@@ -65,7 +65,7 @@ func (s *session) lostDuring(l *lostError) error {
 		unknown = false // one statement, whose server says that it was not completed
 	}
 	if unknown {
-		s.srv.metrics.outcomeUnknown.Add(1)
+		s.srv.counters.UnknownOutcomes.Add(1)
 		told = &wire.Error{
 			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
 			Detail: told.Message, Hint: "Look whether the change is there before you repeat it.",

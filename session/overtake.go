@@ -71,7 +71,7 @@ func (s *session) overtake(class *route.Class) (epoch uint64, err error) {
 	case v.Leader == topology.NoLeader:
 		return 0, nil
 	}
-	s.srv.metrics.overtakes.Add(1)
+	s.srv.counters.LeaderVisibilityWaits.Add(1)
 	return s.awaitLeaderToShow(need)
 }
 
@@ -96,7 +96,7 @@ func (s *session) awaitLeaderToShow(need lagwatch.Need) (epoch uint64, err error
 	case s.quits():
 		return 0, errClosed
 	case !ok:
-		s.srv.metrics.overtakesSpent.Add(1)
+		s.srv.counters.LeaderVisibilityTimeouts.Add(1)
 	}
 	return v.Epoch, nil
 }

@@ -36,7 +36,7 @@ func (s *session) post(fn func()) bool {
 // abort ends the session after a panic. It closes both sockets first, because the rest of the cleanup
 // uses the state that may have caused the panic.
 func (s *session) abort() {
-	s.srv.metrics.panics.Add(1)
+	s.srv.counters.Panics.Add(1)
 	if s.task == nil && s.client.Loop() == nil { // detached for a take-over
 		_ = s.loop.Attach(s.client)
 	}

@@ -63,17 +63,17 @@ func (s *session) repin(pins route.Pin) {
 	if pins == s.pinned {
 		return
 	}
-	m := &s.srv.metrics
-	for i := range m.pins {
+	c := &s.srv.counters
+	for i := range c.Pins {
 		if (pins&^s.pinned)&(1<<i) != 0 {
-			m.pins[i].Add(1)
+			c.Pins[i].Add(1)
 		}
 	}
 	switch {
 	case s.pinned == route.PinNone && pins != route.PinNone:
-		m.pinned.Add(1)
+		c.Pinned.Add(1)
 	case s.pinned != route.PinNone && pins == route.PinNone:
-		m.pinned.Add(-1)
+		c.Pinned.Add(-1)
 	}
 	s.pinned = pins
 }

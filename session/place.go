@@ -267,7 +267,7 @@ func (s *session) assure(r *routing) (bool, error) {
 	if r.waits {
 		return s.waitHere(r), nil
 	}
-	s.srv.metrics.guards.Add(1)
+	s.srv.counters.ReplayChecks.Add(1)
 	at, err := s.guard()
 	if err != nil {
 		return false, nil // the connection is gone, the read goes elsewhere
@@ -276,7 +276,7 @@ func (s *session) assure(r *routing) (bool, error) {
 	if at != 0 && v.History.Covers(conn.Floor, s.need) {
 		return true, nil
 	}
-	s.srv.metrics.guardsShort.Add(1)
+	s.srv.counters.ReplayChecksFailed.Add(1)
 	s.release()
 	return false, nil
 }

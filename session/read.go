@@ -172,7 +172,7 @@ func (s *session) runsAgain(r *routing, t *tries, err error) bool {
 		return true
 	case c.keptBack && !t.refused && !t.lost && isLoss(err):
 		t.lost = true
-		s.srv.metrics.retries.Add(1)
+		s.srv.counters.Retries.Add(1)
 	case isMisfit(err) && (!r.leader || c.resets) && !s.cancelled: // a role, say, that it does not know yet
 	default:
 		return false

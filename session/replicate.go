@@ -62,7 +62,7 @@ func (s *session) replicate(startup wire.Startup, c *claim) error {
 	if err := srv.register(s, srv.options().policyOf(startup.Database, startup.User), startup.Version >= wire.Version32); err != nil {
 		return err
 	}
-	srv.metrics.replications.Add(1)
+	srv.counters.Replications.Add(1)
 	up := flow{from: s.client, to: conn.Net}
 	down := flow{from: conn.Net, to: s.client}
 	up.buf.Attach(s.loop.Borrow())

@@ -227,7 +227,7 @@ func (s *Server) newSession(h *loopSessions, client *reactor.Conn) *session {
 	client.OnHangUp(x.clientHungUp)
 	h.sessions[x] = struct{}{}
 	s.count.Add(1)
-	x.serial = s.metrics.clients.Add(1)
+	x.serial = s.counters.Clients.Add(1)
 	return x
 }
 
@@ -279,25 +279,6 @@ const firstNoPID = 1 << 30
 // errClosed ends a session when the server closes.
 var errClosed = errors.New("the proxy is shutting down")
 
-// metrics counts what all sessions do that is not done for every statement; that is
-// counted by loop (counts).
-type metrics struct {
-	clients                    atomic.Uint64
-	silent                     atomic.Uint64 // connections given up to followers from which nothing comes
-	retries                    atomic.Uint64 // server connection lost with nothing sent on, run again
-	guards, guardsShort        atomic.Uint64
-	overtakes, overtakesSpent  atomic.Uint64
-	aligned                    atomic.Uint64 // connections brought in line with a session's settings
-	outcomeUnknown, lostWrites atomic.Uint64
-	fatesUnknown               atomic.Uint64 // sessions told that a write may be lost and nobody knows
-	tokensImported             atomic.Uint64
-	tokensRefused              atomic.Uint64
-	cancels, panics            atomic.Uint64
-	pins                       [route.PinCount]atomic.Uint64 // times sessions began to hold their connection, by why
-	pinned                     atomic.Int64                  // sessions that do
-	replications               atomic.Uint64
-}
-
 const maxNodes = topology.MaxNodes
 
 // MaxNodes is the most nodes that can be configured.
@@ -343,26 +324,26 @@ type Stat struct {
 
 // Stat returns the figures. It waits for every loop, so it must not be called on one.
 func (s *Server) Stat() Stat {
-	m := &s.metrics
+	c := &s.counters
 	st := Stat{
-		Connected: s.count.Load(), Clients: m.clients.Load(),
-		Replicating: s.replicating.Load(), Replications: m.replications.Load(),
-		Retries: m.retries.Load(), Silent: m.silent.Load(),
-		Guards: m.guards.Load(), GuardsShort: m.guardsShort.Load(), Aligned: m.aligned.Load(),
-		Overtakes: m.overtakes.Load(), OvertakesSpent: m.overtakesSpent.Load(),
-		OutcomeUnknown: m.outcomeUnknown.Load(), LostWrites: m.lostWrites.Load(), FatesUnknown: m.fatesUnknown.Load(),
-		TokensImported: m.tokensImported.Load(), TokensRefused: m.tokensRefused.Load(),
-		Strangers: s.strangers.Load(), StrangersDropped: s.counters.StrangersDropped.Load(),
-		LoginsRefused: s.counters.LoginsRefused.Load(), LoginsDelayed: s.counters.LoginsDelayed.Load(), Lookups: s.counters.Lookups.Load(),
-		WrongGuesses: s.counters.WrongGuesses.Load(),
-		Cancels:      m.cancels.Load(), Panics: m.panics.Load(), Pinned: m.pinned.Load(), Pins: make(map[string]uint64),
+		Connected: s.count.Load(), Clients: c.Clients.Load(),
+		Replicating: s.replicating.Load(), Replications: c.Replications.Load(),
+		Retries: c.Retries.Load(), Silent: c.SilentConnections.Load(),
+		Guards: c.ReplayChecks.Load(), GuardsShort: c.ReplayChecksFailed.Load(), Aligned: c.SettingsSyncs.Load(),
+		Overtakes: c.LeaderVisibilityWaits.Load(), OvertakesSpent: c.LeaderVisibilityTimeouts.Load(),
+		OutcomeUnknown: c.UnknownOutcomes.Load(), LostWrites: c.LostWrites.Load(), FatesUnknown: c.UnknownWriteStatuses.Load(),
+		TokensImported: c.TokensImported.Load(), TokensRefused: c.TokensRefused.Load(),
+		Strangers: s.strangers.Load(), StrangersDropped: c.StrangersDropped.Load(),
+		LoginsRefused: c.LoginsRefused.Load(), LoginsDelayed: c.LoginsDelayed.Load(), Lookups: c.Lookups.Load(),
+		WrongGuesses: c.WrongGuesses.Load(),
+		Cancels:      c.Cancels.Load(), Panics: c.Panics.Load(), Pinned: c.Pinned.Load(), Pins: make(map[string]uint64),
 	}
 	counted := s.countUp()
 	counted.tell(&st)
 	st.NotReads = counted.notReadsByReason()
 	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.traffic(), counted.advices()
-	for i := range m.pins {
-		if n := m.pins[i].Load(); n > 0 {
+	for i := range c.Pins {
+		if n := c.Pins[i].Load(); n > 0 {
 			st.Pins[route.Pin(1<<i).String()] = n
 		}
 	}

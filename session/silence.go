@@ -99,7 +99,7 @@ func (h *loopSessions) giveUp(node int) {
 		if x.conn == nil || x.conn.Node != node || x.onLeader || x.cut != nil || x.conn.Net.Quiet() < x.srv.options().Silence {
 			continue
 		}
-		x.srv.metrics.silent.Add(1)
+		x.srv.counters.SilentConnections.Add(1)
 		x.cut = errSilent
 		_ = x.conn.Net.Close() // which wakes the session
 	}

@@ -53,10 +53,10 @@ func (s *session) checkAgainst(v *topology.View) error {
 	var e *wire.Error
 	switch fate, at := s.memory.Check(v, s.delivers()); fate {
 	case memory.Unknown:
-		s.srv.metrics.fatesUnknown.Add(1)
+		s.srv.counters.UnknownWriteStatuses.Add(1)
 		e = fateUnknown(s.policy.Delivery)
 	case memory.Lost:
-		s.srv.metrics.lostWrites.Add(1)
+		s.srv.counters.LostWrites.Add(1)
 		e = lostWrite(at)
 	default:
 		return nil

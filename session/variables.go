@@ -202,7 +202,7 @@ func (s *session) adoptVariable(name, value string) bool {
 // importToken makes the session's reads cover what a token stands for.
 func (s *session) importToken(text string) error {
 	refused := func(hint, format string, args ...any) error {
-		s.srv.metrics.tokensRefused.Add(1)
+		s.srv.counters.TokensRefused.Add(1)
 		return &wire.Error{
 			Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.token\": \"%s\"", text),
 			Detail: fmt.Sprintf(format, args...), Hint: hint,
@@ -228,7 +228,7 @@ func (s *session) importToken(text string) error {
 				Hint: "Try again in a moment. Without the token the statement may miss what it stands for.",
 			}
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
-			s.srv.metrics.lostWrites.Add(1)
+			s.srv.counters.LostWrites.Add(1)
 			s.memory.Import(v, v.Kept(t.Position))
 			s.memory.Owe() // the client has the lost one
 			return s.tellLost(lostWrite(t.Position))
@@ -236,7 +236,7 @@ func (s *session) importToken(text string) error {
 			return refused("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
 		}
 	}
-	s.srv.metrics.tokensImported.Add(1)
+	s.srv.counters.TokensImported.Add(1)
 	s.memory.Import(v, t.Position)
 	return nil
 }
