@@ -1,0 +1,108 @@
+package session
+
+import (
+	"reflect"
+	"slices"
+	"testing"
+
+	"github.com/lsnproxy/lsnproxy/reactor"
+)
+
+// The shortcut is a second read path. A session field that it ignores by mistake gives wrong results
+// without any error, so every field must be listed in one of the two functions below.
+
+// shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
+func shortcutGuards(s *session) []any {
+	return []any{
+		&s.db, &s.taken, &s.scope.policy, &s.dialect.conforming, &s.dialect.readable, &s.touched,
+		&s.serializable, &s.longName, &s.pinned, &s.recheckPins, &s.witnessed, &s.dropped,
+		&s.unresolvedLost, &s.accused, &s.terminated,
+	}
+}
+
+// shortcutNonGuards returns all other fields, grouped by the reason why they need no guard.
+func shortcutNonGuards(s *session) map[string][]any {
+	return map[string][]any{
+		"tested by Try before the guards": {&s.ended, &s.task, &s.desk},
+		"fixed after login": {
+			&s.srv, &s.peers, &s.loop, &s.client, &s.begun, &s.serial, &s.entered, &s.greeted,
+			&s.pid, &s.key, &s.user, &s.brought, &s.interrupted,
+		},
+		"changed by a reload, which the guard on the configuration detects": {&s.mode, &s.base},
+		"used or updated by the shortcut as by a task": {
+			&s.access, &s.readOnly, &s.policy, &s.standing, &s.memory, &s.sight, &s.conflicted,
+			&s.remembersReads, &s.turn, &s.returnChecked, &s.conn, &s.group, &s.onLeader, &s.briefly,
+			&s.home, &s.homeIn, &s.settings, &s.statements, &s.parsedAt, &s.unnamed, &s.traffic,
+			&s.spoke, &s.since, &s.rested, &s.serving, &s.cancelled, &s.routed,
+		},
+		"used only in a transaction or with a held connection, when Try finds request state and declines": {
+			&s.status, &s.optimistic, &s.redefined, &s.localSet, &s.temporary, &s.aborted, &s.severed,
+			&s.bound, &s.scope.strictest, &s.epoch, &s.unresolved, &s.explained, &s.elsewhere,
+		},
+		"used only while a task runs": {&s.relaying, &s.barred, &s.queuedFor, &s.defaultsUse, &s.hungUp, &s.probed},
+		"not affected by a simple read, and not needed to route one": {
+			&s.committed, &s.defined, &s.params, &s.meaning, &s.path, &s.declaresOnLeader, &s.stays,
+		},
+	}
+}
+
+// unlistedFields returns the names of the fields of the struct v that no pointer in listed points
+// to. A struct that is declared in this package counts as listed if all of its fields are.
+func unlistedFields(v reflect.Value, listed []any) (names []string) {
+	for field, value := range v.Fields() {
+		switch {
+		case slices.ContainsFunc(listed, func(p any) bool {
+			pointer := reflect.ValueOf(p)
+			return pointer.Pointer() == value.UnsafeAddr() && pointer.Type().Elem() == field.Type
+		}):
+		case field.Type.Kind() == reflect.Struct && field.Type.PkgPath() == v.Type().PkgPath():
+			names = append(names, unlistedFields(value, listed)...)
+		default:
+			names = append(names, v.Type().Name()+"."+field.Name)
+		}
+	}
+	return names
+}
+
+func TestShortcutConsidersEveryField(t *testing.T) {
+	s := new(session)
+	var nonGuards []any
+	for _, fields := range shortcutNonGuards(s) {
+		nonGuards = append(nonGuards, fields...)
+	}
+	v := reflect.ValueOf(s).Elem()
+	for _, name := range unlistedFields(v, append(shortcutGuards(s), nonGuards...)) {
+		t.Errorf("decide whether %s can affect a read on the shortcut, then list it in this file", name)
+	}
+	// Control: fields that are left out are reported.
+	if got := unlistedFields(v, nonGuards); len(got) < len(shortcutGuards(s)) {
+		t.Errorf("without the guards, only %v are reported", got)
+	}
+}
+
+// TestShortcutGuards checks that each field that is listed as a guard really is one.
+func TestShortcutGuards(t *testing.T) {
+	for i := range shortcutGuards(new(session)) {
+		s := &session{srv: new(Server), client: new(reactor.Conn)}
+		s.srv.present.Store(new(configuration))
+		s.db, s.taken, s.dialect, s.access = new(database), s.srv.options(), usualDialect, noAccess
+		if !s.carefree() || !s.undisturbed() {
+			t.Fatal("an ordinary session is not eligible for the shortcut")
+		}
+		switch v := reflect.ValueOf(shortcutGuards(s)[i]).Elem(); {
+		case !v.IsZero():
+			v.SetZero()
+		case v.Kind() == reflect.Bool:
+			v.SetBool(true)
+		case v.Kind() == reflect.String:
+			v.SetString("changed")
+		case v.Kind() == reflect.Pointer:
+			v.Set(reflect.New(v.Type().Elem()))
+		default:
+			v.SetUint(1)
+		}
+		if s.carefree() && s.undisturbed() {
+			t.Errorf("the session stays eligible for the shortcut after a change of guard %d", i)
+		}
+	}
+}
