@@ -19,18 +19,18 @@ import (
 // the acknowledgement to the token, and to the follower.
 func BenchmarkReadYourWrite(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1, Settings: quietSettings})
-	w := watch(b, Options{}, c.Nodes()...)
-	w.shows("leader 0: usable usable")
+	w := startWatcher(b, Options{}, c.Nodes()...)
+	w.awaitStates("leader 0: usable usable")
 	conn := dialNode(b, c.Leader())
 	exec(b, conn, "CREATE TABLE kept (k bigint)")
 	var tokens, reads []time.Duration
 	for b.Loop() {
 		exec(b, conn, "INSERT INTO kept VALUES (1)")
 		acknowledged := time.Now()
-		token := w.token()
+		token := w.currentToken()
 		tokens = append(tokens, time.Since(acknowledged))
-		need, ready := covered(1, token)
-		w.until("the follower has it", need, ready)
+		need, ready := replayCondition(1, token)
+		w.awaitView("the follower has it", need, ready)
 		reads = append(reads, time.Since(acknowledged))
 	}
 	for what, all := range map[string][]time.Duration{"token": tokens, "read": reads} {
@@ -45,11 +45,11 @@ func BenchmarkReadYourWrite(b *testing.B) {
 // the watcher's process: CPU per sample, and samples per second.
 func BenchmarkDemand(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1, Settings: quietSettings})
-	w := watch(b, Options{}, c.Nodes()...)
-	w.shows("leader 0: usable usable")
+	w := startWatcher(b, Options{}, c.Nodes()...)
+	w.awaitStates("leader 0: usable usable")
 	first, cpu, begun := w.Stat().Nodes[1].Samples, processCPU(b), time.Now()
 	for b.Loop() {
-		w.within(100*time.Millisecond, Need{Followers: true, Node: -1}, func(*topology.View) bool { return false })
+		w.awaitViewFor(100*time.Millisecond, Need{Followers: true, Node: -1}, func(*topology.View) bool { return false })
 	}
 	samples := float64(w.Stat().Nodes[1].Samples - first)
 	b.ReportMetric(samples/time.Since(begun).Seconds(), "samples/s")
@@ -58,7 +58,7 @@ func BenchmarkDemand(b *testing.B) {
 
 // leaderReader waits for one sample of the leader after another, as the reads of a session at level strong do.
 type leaderReader struct {
-	w     *watched
+	w     *testWatcher
 	times int
 	done  chan struct{}
 }
@@ -78,9 +78,9 @@ func (r *leaderReader) Run(t *reactor.Task) {
 // BenchmarkNextSample reports the CPU time of a sample of the leader on demand, in this process and on the server.
 func BenchmarkNextSample(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 2, Settings: quietSettings})
-	w := watch(b, Options{}, c.Nodes()...)
-	w.shows("leader 0: usable usable usable")
-	pid := get[int](b, dialNode(b, c.Leader()), "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch' ORDER BY backend_start LIMIT 1")
+	w := startWatcher(b, Options{}, c.Nodes()...)
+	w.awaitStates("leader 0: usable usable usable")
+	pid := queryValue[int](b, dialNode(b, c.Leader()), "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch' ORDER BY backend_start LIMIT 1")
 	serverCPU := func() (ns float64) {
 		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/schedstat", pid))
 		must(b, err)

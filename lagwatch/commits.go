@@ -18,38 +18,38 @@ import (
 //   - A nudge is flushed before it ends. If it counted like other transactions, each nudge would move the
 //     position to unflushed WAL of an open transaction, and cause the next one.
 
-// transaction identifies a transaction of one server.
-type transaction struct {
+// transactionID identifies a transaction of one server.
+type transactionID struct {
 	run int64
 	xid uint64
 }
 
-// commitsAfter returns a position that covers every commit that anybody could know of when s, a
+// commitsLSN returns a position that covers every commit that anybody could know of when s, a
 // sample of a leader, was begun. before is the node's sample before.
-func (s *sample) commitsAfter(before *sample) lsn.LSN {
+func (s *sample) commitsLSN(previous *sample) lsn.LSN {
 	switch {
-	case !before.leader || before.watched != s.watched || before.at.Timeline != s.at.Timeline,
-		s.endedTransactions(&before.snapshot):
-		return s.at.LSN
-	case s.received <= before.commits:
-		return before.commits
+	case !previous.leader || previous.connOpenedAt != s.connOpenedAt || previous.position.Timeline != s.position.Timeline,
+		s.hasNewlyEndedTransactions(&previous.snapshot):
+		return s.position.LSN
+	case s.received <= previous.commits:
+		return previous.commits
 	case s.received%blockSize == 0: // perhaps in the middle of a record, where no replay ever stops
-		return s.at.LSN
+		return s.position.LSN
 	}
-	return min(s.received, s.at.LSN)
+	return min(s.received, s.position.LSN)
 }
 
-// endedTransactions reports whether a transaction other than the last nudge has ended since an earlier snapshot.
-func (s *sample) endedTransactions(before *topology.Snapshot) bool {
+// hasNewlyEndedTransactions reports whether a transaction other than the last nudge has ended since an earlier snapshot.
+func (s *sample) hasNewlyEndedTransactions(previous *topology.Snapshot) bool {
 	now := &s.snapshot
-	if now.Xmax == before.Xmax && slices.Equal(now.Running, before.Running) {
+	if now.Xmax == previous.Xmax && slices.Equal(now.Running, previous.Running) {
 		return false
 	}
 	nudge := s.lastNudge.xid
-	if s.lastNudge.run != s.run || now.Xmax < before.Xmax || !hasEnded(now, nudge) || hasEnded(before, nudge) {
+	if s.lastNudge.run != s.run || now.Xmax < previous.Xmax || !hasEnded(now, nudge) || hasEnded(previous, nudge) {
 		return true
 	}
-	open := before.Behind(now.Xmax, len(now.Running)+1)
+	open := previous.Behind(now.Xmax, len(now.Running)+1)
 	return !slices.Equal(slices.DeleteFunc(open, func(xid uint64) bool { return xid == nudge }), now.Running)
 }
 

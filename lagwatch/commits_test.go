@@ -10,7 +10,7 @@ import (
 func TestCommits(t *testing.T) {
 	const commits, inserted = 1000, 20000
 	before := sample{
-		leader: true, watched: 1, at: lsn.Position{Timeline: 1, LSN: 1500}, received: 900, commits: commits,
+		leader: true, connOpenedAt: 1, position: lsn.Position{Timeline: 1, LSN: 1500}, received: 900, commits: commits,
 		snapshot: topology.Snapshot{Xmax: 10, Running: []uint64{7}},
 	}
 	for name, c := range map[string]struct {
@@ -29,14 +29,14 @@ func TestCommits(t *testing.T) {
 		"the nudge and an earlier transaction": {func(s *sample) { s.snapshot.Xmax, s.lastNudge.xid = 12, 11 }, inserted},
 		"the nudge and a later transaction":    {func(s *sample) { s.snapshot.Xmax, s.lastNudge.xid = 12, 10 }, inserted},
 		"the nudge and an old transaction":     {func(s *sample) { s.snapshot, s.lastNudge.xid = topology.Snapshot{Xmax: 11}, 10 }, inserted},
-		"a nudge of another server":            {func(s *sample) { s.snapshot.Xmax, s.lastNudge = 11, transaction{1, 10} }, inserted},
-		"the server may have restarted":        {func(s *sample) { s.watched++ }, inserted},
-		"another timeline":                     {func(s *sample) { s.at.Timeline++ }, inserted},
+		"a nudge of another server":            {func(s *sample) { s.snapshot.Xmax, s.lastNudge = 11, transactionID{1, 10} }, inserted},
+		"the server may have restarted":        {func(s *sample) { s.connOpenedAt++ }, inserted},
+		"another timeline":                     {func(s *sample) { s.position.Timeline++ }, inserted},
 	} {
 		s := before
-		s.at.LSN = inserted
+		s.position.LSN = inserted
 		c.change(&s)
-		if got := s.commitsAfter(&before); got != c.want {
+		if got := s.commitsLSN(&before); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}
 	}

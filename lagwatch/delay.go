@@ -15,9 +15,9 @@ import (
 // is the value between them that is nearest to the estimate, so rare samples change nothing. The estimate is the
 // median of the latest measurements, so a single stall changes nothing either.
 type replayDelay struct {
-	position lsn.Position // being measured; zero: none
-	since    topology.Instant
-	atLeast  time.Duration
+	position   lsn.Position // being measured; zero: none
+	startedAt  topology.Instant
+	lowerBound time.Duration
 
 	recent   [5]time.Duration
 	count    int // of all measurements
@@ -27,16 +27,16 @@ type replayDelay struct {
 // start begins a measurement, unless one is under way.
 func (d *replayDelay) start(p lsn.Position, now topology.Instant) {
 	if d.position.IsZero() {
-		d.position, d.since, d.atLeast = p, now, 0
+		d.position, d.startedAt, d.lowerBound = p, now, 0
 	}
 }
 
-// age returns how long the present measurement has lasted.
-func (d *replayDelay) age(now topology.Instant) time.Duration {
+// elapsed returns how long the present measurement has lasted.
+func (d *replayDelay) elapsed(now topology.Instant) time.Duration {
 	if d.position.IsZero() {
 		return 0
 	}
-	return now.Since(d.since)
+	return now.Since(d.startedAt)
 }
 
 // observe applies a sample of the follower and returns the delay to publish. flushed is what the leader is
@@ -46,20 +46,20 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 	case d.position.IsZero():
 		return d.estimate
 	case d.position.Timeline != history.Timeline:
-	case history.Covers(s.at, d.position):
-		d.record(min(max(d.estimate, d.atLeast), s.ended.Since(d.since)))
+	case history.Covers(s.position, d.position):
+		d.addMeasurement(min(max(d.estimate, d.lowerBound), s.ended.Since(d.startedAt)))
 	case d.position.LSN <= flushed:
-		d.atLeast = d.age(s.begun)
-		return max(d.estimate, d.atLeast)
-	case d.age(s.begun) < wantLifetime: // after that, it may be a position that does not exist
-		d.atLeast = d.age(s.begun)
+		d.lowerBound = d.elapsed(s.begun)
+		return max(d.estimate, d.lowerBound)
+	case d.elapsed(s.begun) < wantLifetime: // after that, it may be a position that does not exist
+		d.lowerBound = d.elapsed(s.begun)
 		return d.estimate
 	}
 	d.position = lsn.Position{}
 	return d.estimate
 }
 
-func (d *replayDelay) record(measured time.Duration) {
+func (d *replayDelay) addMeasurement(measured time.Duration) {
 	d.recent[d.count%len(d.recent)] = max(measured, time.Microsecond) // 0 means that there is no estimate
 	d.count++
 	sorted := d.recent
@@ -68,10 +68,10 @@ func (d *replayDelay) record(measured time.Duration) {
 	d.estimate = sorted[(n-1)/2]
 }
 
-// measureDelays begins to measure p on the followers that lack it. The caller holds w.mu.
-func (w *Watcher) measureDelays(v *topology.View, p lsn.Position, now topology.Instant) {
+// startDelayMeasurements begins to measure p on the followers that lack it. The caller holds w.mu.
+func (w *Watcher) startDelayMeasurements(v *topology.View, p lsn.Position, now topology.Instant) {
 	for _, n := range *w.nodes.Load() {
-		if lacks(v, n.id, p) {
+		if lacksPosition(v, n.id, p) {
 			n.delay.start(p, now)
 		}
 	}

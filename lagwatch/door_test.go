@@ -15,14 +15,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestRefusal: what a failed login says of the server.
-func TestRefusal(t *testing.T) {
+// TestLoginErrorClassification: what a failed login says of the server.
+func TestLoginErrorClassification(t *testing.T) {
 	for code, want := range map[string]string{
 		"57P03": "nobody is let in", "53300": "not let in", "28P01": "not let in", "57014": "not let in", // too slow to log in
 		"57P01": "", "57P02": "",
 	} {
 		got := ""
-		if r := refusalOf(refusing(&pgconn.PgError{Code: code})); r != nil && r.toAll() {
+		if r := asLoginError(wrapLoginError(&pgconn.PgError{Code: code})); r != nil && r.rejectsAll() {
 			got = "nobody is let in"
 		} else if r != nil {
 			got = "not let in"
@@ -31,7 +31,7 @@ func TestRefusal(t *testing.T) {
 			t.Errorf("%s: %q, want %q", code, got, want)
 		}
 	}
-	if refusalOf(refusing(nil)) != nil || refusing(io.EOF) != io.EOF {
+	if asLoginError(wrapLoginError(nil)) != nil || wrapLoginError(io.EOF) != io.EOF {
 		t.Error("what no server has said is a refusal")
 	}
 }
@@ -41,15 +41,15 @@ func TestRefusal(t *testing.T) {
 func TestSmartShutdown(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
-	w := watch(t, Options{Interval: 20 * time.Millisecond, NudgeAfter: time.Millisecond}, c.Nodes()...)
-	w.shows("leader 0: usable usable")
+	w := startWatcher(t, Options{Interval: 20 * time.Millisecond, NudgeAfter: time.Millisecond}, c.Nodes()...)
+	w.awaitStates("leader 0: usable usable")
 	for i, n := range c.Nodes() {
 		client := dialNode(t, n)
 		if i == 0 { // the nudge has a connection, too
 			exec(t, client, "BEGIN")
 			exec(t, client, "SELECT pg_logical_emit_message(true, '', 'not flushed')")
-			need, ready := covered(1, w.token())
-			w.until("a nudge has it flushed", need, ready)
+			need, ready := replayCondition(1, w.currentToken())
+			w.awaitView("a nudge has it flushed", need, ready)
 			exec(t, client, "COMMIT")
 		}
 		ended := make(chan error, 1)
@@ -65,14 +65,14 @@ func TestSmartShutdown(t *testing.T) {
 			pgtest.Eventually(t, "it takes nobody any more", refused)
 			w.Doubt(i) // the other is found out without traffic
 		}
-		w.until("it is seen to reject", Need{Node: -1}, func(v *topology.View) bool {
+		w.awaitView("it is seen to reject", Need{Node: -1}, func(v *topology.View) bool {
 			return v.Nodes[i].State == topology.Rejecting && strings.Contains(v.Nodes[i].Detail, "shutting down")
 		})
 		if v := w.board.View(); v.Leader != topology.NoLeader {
-			t.Errorf("%s is being shut down, and the view is %s", n.Name(), picture(v))
+			t.Errorf("%s is being shut down, and the view is %s", n.Name(), summarizeView(v))
 		}
 		alone := "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"
-		pgtest.Eventually(t, "the client is alone", func() bool { return get[int](t, client, alone) == 0 })
+		pgtest.Eventually(t, "the client is alone", func() bool { return queryValue[int](t, client, alone) == 0 })
 		select {
 		case err := <-ended:
 			t.Errorf("control: it has ended under its client: %v", err)
@@ -80,15 +80,15 @@ func TestSmartShutdown(t *testing.T) {
 		}
 		must(t, client.Close(soon(t)))
 		must(t, <-ended)
-		w.until("it is gone", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[i].State == topology.Down })
+		w.awaitView("it is gone", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[i].State == topology.Down })
 	}
 	must(t, c.Nodes()[0].Start(soon(t)))
-	w.shows("leader 0: usable down")
+	w.awaitStates("leader 0: usable down")
 }
 
-// TestNotLetIn: a leader whose server does not let the watcher in any more stays the
+// TestLeaderSurvivesRefusedLogin: a leader whose server does not let the watcher in any more stays the
 // leader, and that is told of, also before the watcher has lost its connection.
-func TestNotLetIn(t *testing.T) {
+func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "10"}})
 	leader := c.Leader()
@@ -140,8 +140,8 @@ func TestNotLetIn(t *testing.T) {
 		},
 	} {
 		t.Run(way.name, func(t *testing.T) {
-			w := watch(t, Options{User: "watch", Interval: 20 * time.Millisecond}, leader)
-			w.shows("leader 0: usable")
+			w := startWatcher(t, Options{User: "watch", Interval: 20 * time.Millisecond}, leader)
+			w.awaitStates("leader 0: usable")
 			lost := make(chan struct{})
 			defer w.Await(Need{Node: -1}, func(v *topology.View) bool { return v.Leader != 0 }, func() { close(lost) }).Cancel()
 			told := func(v *topology.View) bool { return strings.Contains(v.Nodes[0].Detail, way.why) }
@@ -161,34 +161,34 @@ func TestNotLetIn(t *testing.T) {
 				t.Error("there was a view without a leader")
 			default:
 			}
-			if v := w.board.View(); !told(v) || picture(v) != "leader 0: usable" {
+			if v := w.board.View(); !told(v) || summarizeView(v) != "leader 0: usable" {
 				t.Errorf("then it is shown as %+v", v.Nodes[0])
 			}
-			if n := w.log.with("WARN", way.why); n != 1 {
+			if n := w.log.countLines("WARN", way.why); n != 1 {
 				t.Errorf("%d warnings, want one", n)
 			}
 
 			way.open()
-			w.until("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool {
+			w.awaitView("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool {
 				return v.Nodes[0].Detail == "" && v.Nodes[0].Sampled > v.Nodes[0].Watched
 			})
-			w.told(2, "node changed", "usable", "was=usable")
+			w.expectLogLines(2, "node changed", "usable", "was=usable")
 		})
 	}
 
 	// The control: after a restart nothing is known of it that it does not say itself.
-	w := watch(t, Options{User: "watch", Interval: 20 * time.Millisecond}, leader)
-	w.shows("leader 0: usable")
+	w := startWatcher(t, Options{User: "watch", Interval: 20 * time.Millisecond}, leader)
+	w.awaitStates("leader 0: usable")
 	exec(t, admin, "ALTER ROLE watch CONNECTION LIMIT 0")
 	must(t, leader.Restart(soon(t)))
-	w.until("it is refused", Need{Node: -1}, func(v *topology.View) bool {
-		return picture(v) == "no leader: down" && strings.Contains(v.Nodes[0].Detail, "too many connections")
+	w.awaitView("it is refused", Need{Node: -1}, func(v *topology.View) bool {
+		return summarizeView(v) == "no leader: down" && strings.Contains(v.Nodes[0].Detail, "too many connections")
 	})
 }
 
-// TestNoProcess: a server that cannot make a process for another connection says so as
+// TestServerCannotFork: a server that cannot make a process for another connection says so as
 // servers did twenty years ago. It is at work like one that has none left.
-func TestNoProcess(t *testing.T) {
+func TestServerCannotFork(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
 	var poor atomic.Bool
@@ -201,8 +201,8 @@ func TestNoProcess(t *testing.T) {
 			return true, err
 		}
 	})
-	w := watchAddresses(t, fast, way.Addr())
-	w.shows("leader 0: usable")
+	w := startWatcherAt(t, fastOptions, way.Addr())
+	w.awaitStates("leader 0: usable")
 	lost := make(chan struct{})
 	defer w.Await(Need{Node: -1}, func(v *topology.View) bool { return v.Leader != 0 }, func() { close(lost) }).Cancel()
 	poor.Store(true)
@@ -218,12 +218,12 @@ func TestNoProcess(t *testing.T) {
 		t.Errorf("it is shown as %+v", n)
 	}
 	poor.Store(false)
-	w.until("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
+	w.awaitView("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
 }
 
-// fill takes all connections of a server that are not a superuser's, and returns what gives
+// exhaustConnections takes all connections of a server that are not a superuser's, and returns what gives
 // them back.
-func fill(t *testing.T, n *pgcluster.Node) (empty func()) {
+func exhaustConnections(t *testing.T, n *pgcluster.Node) (empty func()) {
 	t.Helper()
 	var all []*pgx.Conn
 	for {
@@ -254,45 +254,45 @@ func TestFullServers(t *testing.T) {
 	must(t, c.WaitStreaming(soon(t)))
 	follower := dialNode(t, c.Nodes()[1])
 	pgtest.Eventually(t, "the follower knows the role", func() bool {
-		return get[bool](t, follower, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = 'watch')")
+		return queryValue[bool](t, follower, "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = 'watch')")
 	})
-	emptyLeader, emptyFollower := fill(t, c.Nodes()[0]), fill(t, c.Nodes()[1])
+	emptyLeader, emptyFollower := exhaustConnections(t, c.Nodes()[0]), exhaustConnections(t, c.Nodes()[1])
 
-	o := fast
+	o := fastOptions
 	o.User, o.NudgeAfter = "watch", never
-	w := watch(t, o, c.Nodes()...)
-	v := w.shows("leader 0: usable usable")
+	w := startWatcher(t, o, c.Nodes()...)
+	v := w.awaitStates("leader 0: usable usable")
 	for _, n := range v.Nodes {
 		if !strings.Contains(n.Detail, "SQLSTATE 53300") {
 			t.Errorf("it is full, and shown as %+v", n)
 		}
 	}
 	exec(t, admin, "CREATE TABLE kept (k int)")
-	need, ready := covered(1, w.token())
-	w.until("the follower has the table", need, ready)
+	need, ready := replayCondition(1, w.currentToken())
+	w.awaitView("the follower has the table", need, ready)
 
 	const places = "SELECT 10 - count(*) FROM pg_stat_replication"
-	for get[int](t, admin, places) > 1 {
+	for queryValue[int](t, admin, places) > 1 {
 		conn, err := pgx.Connect(soon(t), c.Leader().URL("postgres")+"&replication=database")
 		must(t, err)
 		defer conn.Close(soon(t))
 	}
-	late := watch(t, o, c.Nodes()...)
-	late.until("another one finds no place", Need{Node: -1}, func(v *topology.View) bool {
+	late := startWatcher(t, o, c.Nodes()...)
+	late.awaitView("another one finds no place", Need{Node: -1}, func(v *topology.View) bool {
 		return v.Nodes[0].State == topology.Down && strings.Contains(v.Nodes[0].Detail, "SQLSTATE 53300")
 	})
-	pgtest.Eventually(t, "the last place is free again", func() bool { return get[int](t, admin, places) == 1 })
+	pgtest.Eventually(t, "the last place is free again", func() bool { return queryValue[int](t, admin, places) == 1 })
 
 	emptyLeader()
 	emptyFollower()
-	for _, w := range []*watched{w, late} {
-		w.until("all is well", Need{Node: -1}, func(v *topology.View) bool {
-			return picture(v) == "leader 0: usable usable" && v.Nodes[0].Detail+v.Nodes[1].Detail == ""
+	for _, w := range []*testWatcher{w, late} {
+		w.awaitView("all is well", Need{Node: -1}, func(v *topology.View) bool {
+			return summarizeView(v) == "leader 0: usable usable" && v.Nodes[0].Detail+v.Nodes[1].Detail == ""
 		})
 	}
 	for _, conn := range []*pgx.Conn{admin, follower} {
 		pgtest.Eventually(t, "no place of a standby is taken", func() bool {
-			return get[int](t, conn, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'lsnproxy-watch'") == 0
+			return queryValue[int](t, conn, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'lsnproxy-watch'") == 0
 		})
 	}
 }

@@ -11,53 +11,53 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// past reads the timeline history of a leader, once for each timeline.
-type past struct {
+// historyCache reads the timeline history of a leader, once for each timeline.
+type historyCache struct {
 	n    *node
-	link *link // the one the leader is sampled over
+	conn *monitorConn // the one the leader is sampled over
 
-	known lsn.History
-	tried topology.Instant // when it was last tried in vain; 0: it was not
+	cached   lsn.History
+	failedAt topology.Instant // when it was last tried in vain; 0: it was not
 }
 
-// retryHistory is the pause after a history could not be read.
-const retryHistory = time.Second
+// historyRetryDelay is the pause after a history could not be read.
+const historyRetryDelay = time.Second
 
-// of returns the history of timeline. If it cannot be read, the history comes
+// historyOf returns the history of timeline. If it cannot be read, the history comes
 // without ancestors (it is not Known), nothing can be said about positions on
 // older timelines, and it is tried again later.
-func (p *past) of(ctx context.Context, timeline uint32) lsn.History {
-	if p.known.Timeline == timeline && p.known.Known() {
-		return p.known
+func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.History {
+	if p.cached.Timeline == timeline && p.cached.Known() {
+		return p.cached
 	}
-	if p.known.Timeline != timeline {
-		p.known, p.tried = lsn.History{Timeline: timeline}, 0
+	if p.cached.Timeline != timeline {
+		p.cached, p.failedAt = lsn.History{Timeline: timeline}, 0
 	}
-	if timeline == 1 || p.tried != 0 && topology.Now().Since(p.tried) < retryHistory {
-		return p.known
+	if timeline == 1 || p.failedAt != 0 && topology.Now().Since(p.failedAt) < historyRetryDelay {
+		return p.cached
 	}
-	h, err := p.read(ctx, timeline)
+	h, err := p.fetch(ctx, timeline)
 	if err == nil {
-		p.known = h
+		p.cached = h
 		return h
 	}
-	if p.tried == 0 {
-		p.n.w.o().Log.Warn("timeline history cannot be read: positions on older timelines count as lost; "+
+	if p.failedAt == 0 {
+		p.n.w.currentOptions().Log.Warn("timeline history cannot be read: positions on older timelines count as lost; "+
 			"the monitoring login needs REPLICATION or EXECUTE on pg_read_file(text)",
 			"node", p.n.address, "timeline", timeline, "why", err.Error())
 	}
-	p.tried = topology.Now()
-	return p.known
+	p.failedAt = topology.Now()
+	return p.cached
 }
 
-// read asks for the history file with the replication command made for it, and
+// fetch asks for the history file with the replication command made for it, and
 // where that is not allowed, from the file itself.
-func (p *past) read(ctx context.Context, timeline uint32) (lsn.History, error) {
+func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History, error) {
 	var text string
 	var err error
-	p.n.task.Offload(func() { text, err = p.overReplication(ctx, timeline) })
+	p.n.task.Offload(func() { text, err = p.fetchByReplication(ctx, timeline) })
 	if err != nil {
-		row, err2 := p.link.query(fmt.Sprintf("SELECT pg_read_file('pg_wal/%08X.history')", timeline))
+		row, err2 := p.conn.queryRow(fmt.Sprintf("SELECT pg_read_file('pg_wal/%08X.history')", timeline))
 		if err2 != nil {
 			return lsn.History{}, errors.Join(err, err2)
 		}
@@ -69,20 +69,20 @@ func (p *past) read(ctx context.Context, timeline uint32) (lsn.History, error) {
 	return lsn.ParseHistory(timeline, []byte(text))
 }
 
-// overReplication uses a replication connection of the kind that is bound to a
+// fetchByReplication uses a replication connection of the kind that is bound to a
 // database: the entry in pg_hba.conf that lets the watcher in lets it in too.
-func (p *past) overReplication(ctx context.Context, timeline uint32) (string, error) {
-	l, err := dialIdentified(ctx, p.n.address, p.n.w.o(), map[string]string{"replication": "database"})
+func (p *historyCache) fetchByReplication(ctx context.Context, timeline uint32) (string, error) {
+	l, err := dialIdentified(ctx, p.n.address, p.n.w.currentOptions(), map[string]string{"replication": "database"})
 	if err != nil {
 		return "", err
 	}
 	defer l.close()
-	if l.server != p.link.server {
+	if l.server != p.conn.server {
 		p.n.reportMismatch(mismatch{l.server, l.opened})
 		return "", servers.ErrWrongServer
 	}
-	defer l.until(ctx)()
-	row, err := l.query(fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
+	defer l.closeOnCancel(ctx)()
+	row, err := l.queryRow(fmt.Sprintf("TIMELINE_HISTORY %d", timeline))
 	if err != nil {
 		return "", err
 	}

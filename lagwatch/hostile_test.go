@@ -15,20 +15,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// liar is a server that says something else than it should, at one place of each
+// corrupter is a server that says something else than it should, at one place of each
 // of the watcher's connections.
-type liar struct {
-	text  atomic.Pointer[[]byte] // nil: it tells the truth
-	rows  bool                   // in the place of a row, and of no other message
-	place atomic.Int32           // so many of them are left alone
-	told  atomic.Int32
+type corrupter struct {
+	replacement atomic.Pointer[[]byte] // nil: it tells the truth
+	rowsOnly    bool                   // in the place of a row, and of no other message
+	skip        atomic.Int32           // so many of them are left alone
+	injected    atomic.Int32
 }
 
-func (l *liar) meddle([]byte) pgtest.Meddler {
-	left := l.place.Load()
+func (l *corrupter) newMeddler([]byte) pgtest.Meddler {
+	left := l.skip.Load()
 	return func(proxy io.Writer, msg []byte) (spoilt bool, err error) {
-		text := l.text.Load()
-		if text == nil || l.rows && msg[0] != 'D' {
+		text := l.replacement.Load()
+		if text == nil || l.rowsOnly && msg[0] != 'D' {
 			_, err = proxy.Write(msg)
 			return false, err
 		}
@@ -36,29 +36,29 @@ func (l *liar) meddle([]byte) pgtest.Meddler {
 			_, err = proxy.Write(msg)
 			return false, err
 		}
-		l.told.Add(1)
+		l.injected.Add(1)
 		_, err = proxy.Write(*text)
 		return true, err
 	}
 }
 
-// lies has the server say each of texts at each of places, and looks that the
+// checkRecovery has the server say each of texts at each of places, and looks that the
 // watcher comes through and believes the server again when it tells the truth.
-func (l *liar) lies(t *testing.T, texts [][]byte, places int32) {
+func (l *corrupter) checkRecovery(t *testing.T, texts [][]byte, places int32) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	leader := pgtest.NewSpoiler(t, c.Nodes()[0].Addr(), l.meddle)
-	follower := pgtest.NewSpoiler(t, c.Nodes()[1].Addr(), l.meddle)
+	leader := pgtest.NewSpoiler(t, c.Nodes()[0].Addr(), l.newMeddler)
+	follower := pgtest.NewSpoiler(t, c.Nodes()[1].Addr(), l.newMeddler)
 	o := Options{Interval: time.Millisecond, Timeout: time.Second}
-	w := watchAddresses(t, o, leader.Addr(), follower.Addr())
-	w.shows("leader 0: usable usable")
+	w := startWatcherAt(t, o, leader.Addr(), follower.Addr())
+	w.awaitStates("leader 0: usable usable")
 	for i, text := range texts {
 		for place := range places {
-			l.place.Store(place)
-			l.told.Store(0)
-			l.text.Store(&text)
-			pgtest.Eventually(t, fmt.Sprintf("lie %d is told at place %d", i, place), func() bool { return l.told.Load() > 2 })
-			l.text.Store(nil)
-			w.shows("leader 0: usable usable")
+			l.skip.Store(place)
+			l.injected.Store(0)
+			l.replacement.Store(&text)
+			pgtest.Eventually(t, fmt.Sprintf("lie %d is told at place %d", i, place), func() bool { return l.injected.Load() > 2 })
+			l.replacement.Store(nil)
+			w.awaitStates("leader 0: usable usable")
 		}
 	}
 }
@@ -82,7 +82,7 @@ func TestHostileRows(t *testing.T) {
 			texts[i] = bytes.Repeat(text, 3)
 		}
 	}
-	(&liar{rows: true}).lies(t, texts, 3)
+	(&corrupter{rowsOnly: true}).checkRecovery(t, texts, 3)
 }
 
 // TestHostileMessages: messages that are none, that were not asked for, or do not
@@ -97,5 +97,5 @@ func TestHostileMessages(t *testing.T) {
 	flood, err := (&pgproto3.ParameterStatus{Name: "x", Value: "y"}).Encode(nil)
 	must(t, err)
 	texts = append(texts, bytes.Repeat(flood, 1<<17))
-	(&liar{}).lies(t, texts, 2)
+	(&corrupter{}).checkRecovery(t, texts, 2)
 }

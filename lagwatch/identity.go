@@ -23,16 +23,16 @@ import (
 //   - New connections reach different servers. The node is Ambiguous and is not used until they agree.
 
 const (
-	startProbes = 2           // connections that are compared with a node's first one before it is used
-	roundProbes = 8           // connections in one round of probes
-	roundPause  = time.Second // between rounds while a node is Ambiguous
-	clearRounds = 3           // consecutive rounds that must agree before it is used again
+	startProbes        = 2           // connections that are compared with a node's first one before it is used
+	roundProbes        = 8           // connections in one round of probes
+	probeRoundInterval = time.Second // between rounds while a node is Ambiguous
+	agreeingRounds     = 3           // consecutive rounds that must agree before it is used again
 )
 
 // mismatch is a connection that reached another server than the watched one.
 type mismatch struct {
-	server servers.Identity
-	dialed topology.Instant // before the connection was opened
+	server   servers.Identity
+	dialedAt topology.Instant // before the connection was opened
 }
 
 // errReconnect ends a link that no longer reaches the same server as new connections do.
@@ -82,80 +82,80 @@ func (n *node) reportMismatch(m mismatch) {
 }
 
 // adoptServer makes the server of a new link the watched one.
-func (n *node) adoptServer(ctx context.Context, l *link, s *sample) error {
+func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error {
 	first, changed := n.server == servers.Identity{}, n.server != l.server
 	peer := l.conn.Peer.String()
 	switch {
 	case first || !changed:
 	case n.departed || peer != n.peer:
 		s.moved = true
-		n.w.o().Log.Warn("node address moved to another server", "node", n.address,
+		n.w.currentOptions().Log.Warn("node address moved to another server", "node", n.address,
 			"server", l.server.String(), "peer", peer, "was", n.server.String(), "was_peer", n.peer)
 	default:
-		n.w.o().Log.Info("server restarted", "node", n.address, "server", l.server.String())
+		n.w.currentOptions().Log.Info("server restarted", "node", n.address, "server", l.server.String())
 	}
 	n.server, n.peer, n.departed = l.server, peer, false
 	if changed {
 		// The previous server may be alive although its link has failed.
-		n.publish(func(_ *ledger, v *topology.View) { v.Nodes[n.id].Run = 0 })
+		n.publish(func(_ *viewBuilder, v *topology.View) { v.Nodes[n.id].Run = 0 })
 		n.closeConnections()
-		s.watched = topology.Now()
+		s.connOpenedAt = topology.Now()
 	}
 	if !first {
 		return nil
 	}
 	// The first sample can settle the cluster's system identifier, so it must not come from an arbitrary server.
-	if seen, _ := n.probe(ctx, l.server, startProbes); len(seen) > 0 && seen[len(seen)-1] != l.server {
-		return n.investigate(ctx, l, seen[len(seen)-1])
+	if seen, _ := n.probeIdentities(ctx, l.server, startProbes); len(seen) > 0 && seen[len(seen)-1] != l.server {
+		return n.investigateMismatch(ctx, l, seen[len(seen)-1])
 	}
 	return nil
 }
 
 // checkMismatch investigates a reported mismatch. An error ends the link.
-func (n *node) checkMismatch(ctx context.Context, l *link) error {
+func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	m := n.mismatch.Swap(nil)
-	if m == nil || m.server == l.server || m.dialed < l.opened { // an older connection may have reached the previous server
+	if m == nil || m.server == l.server || m.dialedAt < l.opened { // an older connection may have reached the previous server
 		return nil
 	}
-	return n.investigate(ctx, l, m.server)
+	return n.investigateMismatch(ctx, l, m.server)
 }
 
-// investigate finds out why a new connection reached another server than l. It always ends the link.
-func (n *node) investigate(ctx context.Context, l *link, other servers.Identity) error {
-	switch now, err := l.identify(); {
+// investigateMismatch finds out why a new connection reached another server than l. It always ends the link.
+func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other servers.Identity) error {
+	switch now, err := l.queryIdentity(); {
 	case err != nil:
 		return err
 	case now != l.server: // a pooler has kept the link open through a restart
 		return errReconnect
 	}
-	seen, _ := n.probe(ctx, other, roundProbes)
-	found := appendNew([]servers.Identity{other}, seen)
+	seen, _ := n.probeIdentities(ctx, other, roundProbes)
+	found := appendUnique([]servers.Identity{other}, seen)
 	n.departed = true
 	if len(found) == 1 {
-		n.abandonServer(found, failure{moving: true, why: "the address has moved to another server, " + other.String()})
+		n.abandonServer(found, failure{moving: true, detail: "the address has moved to another server, " + other.String()})
 		return errReconnect
 	}
-	n.abandonServer(found, ambiguous(appendNew([]servers.Identity{l.server}, found)))
+	n.abandonServer(found, ambiguousFailure(appendUnique([]servers.Identity{l.server}, found)))
 	l.close()
-	n.inside.Store(false)
+	n.connected.Store(false)
 	return n.awaitOneServer(ctx)
 }
 
-// ambiguous describes an address that leads to all of these servers.
-func ambiguous(found []servers.Identity) failure {
+// ambiguousFailure describes an address that leads to all of these servers.
+func ambiguousFailure(found []servers.Identity) failure {
 	names := make([]string, len(found))
 	for i, server := range found {
 		names[i] = server.String()
 	}
 	return failure{
 		ambiguous: true,
-		why:       "the address leads to several servers (" + strings.Join(names, "; ") + ")",
+		detail:    "the address leads to several servers (" + strings.Join(names, "; ") + ")",
 	}
 }
 
 // abandonServer stops all use of the watched server through this node. others were running at the same time.
 func (n *node) abandonServer(others []servers.Identity, f failure) {
-	n.publish(func(g *ledger, v *topology.View) { g.detach(v, n.id, others, f) })
+	n.publish(func(b *viewBuilder, v *topology.View) { b.detachServer(v, n.id, others, f) })
 	n.closeConnections()
 }
 
@@ -168,12 +168,12 @@ func (n *node) closeConnections() {
 // awaitOneServer probes an Ambiguous node until its address leads to one server, or to none.
 func (n *node) awaitOneServer(ctx context.Context) error {
 	var last servers.Identity
-	for agreed := 0; agreed < clearRounds; {
-		if n.sleep(roundPause); !n.alive() {
+	for agreed := 0; agreed < agreeingRounds; {
+		if n.sleep(probeRoundInterval); !n.isRunning() {
 			return errReconnect
 		}
-		seen, err := n.probe(ctx, servers.Identity{}, roundProbes)
-		switch found := appendNew(nil, seen); {
+		seen, err := n.probeIdentities(ctx, servers.Identity{}, roundProbes)
+		switch found := appendUnique(nil, seen); {
 		case len(found) == 0:
 			return err
 		case len(found) > 1:
@@ -184,19 +184,19 @@ func (n *node) awaitOneServer(ctx context.Context) error {
 			agreed, last = 1, found[0]
 		}
 	}
-	n.w.o().Log.Info("node address leads to one server again", "node", n.address, "server", last.String())
+	n.w.currentOptions().Log.Info("node address leads to one server again", "node", n.address, "server", last.String())
 	return errReconnect
 }
 
-// probe opens up to count connections and returns the identity of each. It stops after an error, and after
+// probeIdentities opens up to count connections and returns the identity of each. It stops after an error, and after
 // a server that differs from expected, which is the first one if it is zero. The connections stay open until
 // the end, or a balancer that prefers the least used server would choose the same one each time.
-func (n *node) probe(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
+func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
 	n.task.Offload(func() {
 		for range count {
-			var l *link
-			if l, err = dialIdentified(ctx, n.address, n.w.o(), nil); err != nil {
-				err = refusing(err)
+			var l *monitorConn
+			if l, err = dialIdentified(ctx, n.address, n.w.currentOptions(), nil); err != nil {
+				err = wrapLoginError(err)
 				return
 			}
 			defer l.close()
@@ -212,8 +212,8 @@ func (n *node) probe(ctx context.Context, expected servers.Identity, count int) 
 	return seen, err
 }
 
-// appendNew appends the servers that list does not contain yet.
-func appendNew(list, more []servers.Identity) []servers.Identity {
+// appendUnique appends the servers that list does not contain yet.
+func appendUnique(list, more []servers.Identity) []servers.Identity {
 	for _, server := range more {
 		if !slices.Contains(list, server) {
 			list = append(list, server)
@@ -223,13 +223,13 @@ func appendNew(list, more []servers.Identity) []servers.Identity {
 }
 
 // dialIdentified is dial, and sets the link's server.
-func dialIdentified(ctx context.Context, address string, o *Options, more map[string]string) (*link, error) {
-	l, err := dial(ctx, address, o, more)
+func dialIdentified(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
+	l, err := dial(ctx, address, o, extraParams)
 	if err != nil {
 		return nil, err
 	}
-	release := l.until(ctx)
-	l.server, err = l.identify()
+	release := l.closeOnCancel(ctx)
+	l.server, err = l.queryIdentity()
 	if release(); err != nil {
 		l.close()
 		return nil, err
@@ -237,20 +237,20 @@ func dialIdentified(ctx context.Context, address string, o *Options, more map[st
 	return l, nil
 }
 
-// identify asks the link's server for its identity.
-func (l *link) identify() (servers.Identity, error) {
-	row, err := l.query(servers.IdentityQuery)
+// queryIdentity asks the link's server for its identity.
+func (l *monitorConn) queryIdentity() (servers.Identity, error) {
+	row, err := l.queryRow(servers.IdentityQuery)
 	if err != nil {
 		return servers.Identity{}, err
 	}
 	return servers.ParseIdentity(row)
 }
 
-// copies are servers that ran at the same time as the leader of a timeline, at the leader's address. One
+// leaderCopies are servers that ran at the same time as the leader of a timeline, at the leader's address. One
 // that claims to lead the same timeline was started from a copy of the leader's files without a promotion. Its
 // LSNs have the same numbers as the leader's and stand for other WAL, so neither tokens nor followers' positions
 // mean anything there, and lost writes cannot be detected.
-type copies struct {
+type leaderCopies struct {
 	timeline uint32
 	runs     []int64
 }
@@ -258,30 +258,30 @@ type copies struct {
 // maxCopies is how many are remembered.
 const maxCopies = 64
 
-// detach records that node id no longer stands for the server that was sampled there.
-func (g *ledger) detach(v *topology.View, id int, others []servers.Identity, f failure) {
-	r := &g.nodes[id]
-	if v.Leader != topology.NoLeader && r.is(&g.nodes[v.Leader]) {
-		if g.copies.timeline != r.at.Timeline {
-			g.copies = copies{timeline: r.at.Timeline}
+// detachServer records that node id no longer stands for the server that was sampled there.
+func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Identity, f failure) {
+	r := &b.nodes[id]
+	if v.Leader != topology.NoLeader && r.isSameServer(&b.nodes[v.Leader]) {
+		if b.copies.timeline != r.position.Timeline {
+			b.copies = leaderCopies{timeline: r.position.Timeline}
 		}
 		for _, other := range others {
-			if other.Run != r.run && !slices.Contains(g.copies.runs, other.Run) {
-				g.copies.runs = append(g.copies.runs, other.Run)
+			if other.Run != r.run && !slices.Contains(b.copies.runs, other.Run) {
+				b.copies.runs = append(b.copies.runs, other.Run)
 			}
 		}
-		g.copies.runs = g.copies.runs[max(0, len(g.copies.runs)-maxCopies):]
+		b.copies.runs = b.copies.runs[max(0, len(b.copies.runs)-maxCopies):]
 	}
 	r.run, v.Nodes[id].Run, v.Nodes[id].Role = 0, 0, topology.RoleUnknown
-	r.standing, r.reason = standing{}, notJudged
-	g.failed(v, id, f)
+	r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
+	b.applyFailure(v, id, f)
 }
 
-// isCopy reports whether the node claims to lead a timeline that another server was leading at the same time.
-func (g *ledger) isCopy(r *record) bool {
-	return r.leader && r.at.Timeline == g.copies.timeline && slices.Contains(g.copies.runs, r.run)
+// isLeaderCopy reports whether the node claims to lead a timeline that another server was leading at the same time.
+func (b *viewBuilder) isLeaderCopy(r *nodeRecord) bool {
+	return r.leader && r.position.Timeline == b.copies.timeline && slices.Contains(b.copies.runs, r.run)
 }
 
-func copyReason(timeline uint32) string {
+func leaderCopyDetail(timeline uint32) string {
 	return fmt.Sprintf("claims to lead timeline %d, which another server was leading at the same time: it is a copy that was not promoted", timeline)
 }

@@ -19,12 +19,12 @@ func TestRestartIsNoMove(t *testing.T) {
 	address, err := pgcluster.NewLink(c.Nodes()[1].Addr())
 	must(t, err)
 	t.Cleanup(address.Close)
-	w := watchAddresses(t, fast, c.Nodes()[0].Addr(), address.Addr())
-	server := identityOf(w.shows("leader 0: usable usable").Nodes[1])
+	w := startWatcherAt(t, fastOptions, c.Nodes()[0].Addr(), address.Addr())
+	server := identityOf(w.awaitStates("leader 0: usable usable").Nodes[1])
 	must(t, w.Verifier(1)(server))
 	awaitChange := func() {
 		t.Helper()
-		v := w.until("another identity", Need{Node: -1}, func(v *topology.View) bool {
+		v := w.awaitView("another identity", Need{Node: -1}, func(v *topology.View) bool {
 			return v.Nodes[1].State == topology.Usable && v.Nodes[1].Run != server.Run && v.Nodes[1].Run != 0
 		})
 		if w.Watches(1, server) {
@@ -40,14 +40,14 @@ func TestRestartIsNoMove(t *testing.T) {
 	if err := verify(old); !errors.Is(err, servers.ErrWrongServer) { // reported late, by a connection from before
 		t.Errorf("got %v", err)
 	}
-	w.told(1, "server restarted")
-	w.told(0, "moved")
+	w.expectLogLines(1, "server restarted")
+	w.expectLogLines(0, "moved")
 
 	address.Lead(c.Nodes()[2].Addr())
 	w.Doubt(1)
 	awaitChange()
-	w.told(1, "level=WARN", "node address moved to another server")
-	w.told(0, "ambiguous")
+	w.expectLogLines(1, "level=WARN", "node address moved to another server")
+	w.expectLogLines(0, "ambiguous")
 }
 
 // Two leaders behind one address from the start: neither is followed, so neither decides the system identifier.
@@ -58,14 +58,14 @@ func TestBalancerInFrontOfTwoLeaders(t *testing.T) {
 	must(t, err)
 	t.Cleanup(address.Close)
 	address.Balance(a.Addr(), b.Addr())
-	w := watchAddresses(t, fast, address.Addr())
-	w.until("ambiguous", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].State == topology.Ambiguous })
-	w.told(1, "level=WARN", "state=ambiguous", "several servers")
-	w.told(0, "leader found")
+	w := startWatcherAt(t, fastOptions, address.Addr())
+	w.awaitView("ambiguous", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].State == topology.Ambiguous })
+	w.expectLogLines(1, "level=WARN", "state=ambiguous", "several servers")
+	w.expectLogLines(0, "leader found")
 
 	address.Lead(b.Addr())
-	if v := w.shows("leader 0: usable"); v.Nodes[0].Port != get[int](t, dialNode(t, b), "SELECT current_setting('port')::int") {
+	if v := w.awaitStates("leader 0: usable"); v.Nodes[0].Port != queryValue[int](t, dialNode(t, b), "SELECT current_setting('port')::int") {
 		t.Errorf("watches the server on port %d", v.Nodes[0].Port)
 	}
-	w.told(1, "leads to one server again")
+	w.expectLogLines(1, "leads to one server again")
 }

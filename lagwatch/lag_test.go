@@ -12,9 +12,9 @@ import (
 
 const ms = topology.Instant(time.Millisecond)
 
-func TestTrail(t *testing.T) {
-	tr := trail{gap: 10 * time.Millisecond}
-	if got := tr.behind(100, 100); got != (lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}) {
+func TestMeasureLag(t *testing.T) {
+	tr := flushHistory{markInterval: 10 * time.Millisecond}
+	if got := tr.measureLag(100, 100); got != (lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}) {
 		t.Errorf("with no leader seen the lag is %+v", got)
 	}
 	tr.add(1000*ms, 100)
@@ -25,83 +25,83 @@ func TestTrail(t *testing.T) {
 		want lag
 		why  string
 	}{
-		{300, lag{fresh: 1500 * ms}, "level with the leader"},
-		{301, lag{fresh: 1500 * ms}, "ahead of the leader's last sample"},
-		{299, lag{bytes: 1, time: 250 * time.Millisecond, fresh: 1250 * ms}, "the leader was past it some time after the second sample"},
-		{200, lag{bytes: 100, time: 250 * time.Millisecond, fresh: 1250 * ms}, "level with the second sample"},
-		{199, lag{bytes: 101, time: 500 * time.Millisecond, fresh: 1000 * ms}, "just short of the second"},
-		{100, lag{bytes: 200, time: 500 * time.Millisecond, fresh: 1000 * ms}, "level with the first"},
+		{300, lag{freshAsOf: 1500 * ms}, "level with the leader"},
+		{301, lag{freshAsOf: 1500 * ms}, "ahead of the leader's last sample"},
+		{299, lag{bytes: 1, time: 250 * time.Millisecond, freshAsOf: 1250 * ms}, "the leader was past it some time after the second sample"},
+		{200, lag{bytes: 100, time: 250 * time.Millisecond, freshAsOf: 1250 * ms}, "level with the second sample"},
+		{199, lag{bytes: 101, time: 500 * time.Millisecond, freshAsOf: 1000 * ms}, "just short of the second"},
+		{100, lag{bytes: 200, time: 500 * time.Millisecond, freshAsOf: 1000 * ms}, "level with the first"},
 		{99, lag{bytes: 201, time: topology.LagUnknown}, "older than all that was seen"},
 	} {
-		if got := tr.behind(c.at, c.at); got != c.want {
+		if got := tr.measureLag(c.at, c.at); got != c.want {
 			t.Errorf("behind(%d) = %+v, want %+v: %s", c.at, got, c.want, c.why)
 		}
 	}
 }
 
-func TestIdleLeaderLeavesNobodyBehind(t *testing.T) {
-	tr := trail{gap: 10 * time.Millisecond}
+func TestIdleLeaderCausesNoLag(t *testing.T) {
+	tr := flushHistory{markInterval: 10 * time.Millisecond}
 	for at := topology.Instant(0); at < 3_600_000*ms; at += 250 * ms {
 		tr.add(at, 100)
 	}
-	if got := tr.behind(100, 100); got != (lag{fresh: 3_599_750 * ms}) {
+	if got := tr.measureLag(100, 100); got != (lag{freshAsOf: 3_599_750 * ms}) {
 		t.Errorf("behind an idle leader: %+v", got)
 	}
 	tr.add(3_600_000*ms, 108)
-	if got := tr.behind(100, 100); got != (lag{bytes: 8, time: 250 * time.Millisecond, fresh: 3_599_750 * ms}) {
+	if got := tr.measureLag(100, 100); got != (lag{bytes: 8, time: 250 * time.Millisecond, freshAsOf: 3_599_750 * ms}) {
 		t.Errorf("after the first write in an hour: %+v", got)
 	}
 }
 
 func TestUnfinishedRecordIsNoLag(t *testing.T) {
-	tr := trail{}
-	tr.add(1000*ms, 3*page)
-	tr.add(2000*ms, 20*page)
+	tr := flushHistory{}
+	tr.add(1000*ms, 3*walPageSize)
+	tr.add(2000*ms, 20*walPageSize)
 	for _, c := range []struct {
 		at, received lsn.LSN
 		late         bool
 		why          string
 	}{
-		{20*page - 5000, 20 * page, false, "has all that was flushed, and its end may be part of a record"},
-		{20*page - 5000, 20*page - 1, true, "has not received it all"},
-		{20*page - unfinished, 20 * page, true, "more than a record is left to replay"},
+		{20*walPageSize - 5000, 20 * walPageSize, false, "has all that was flushed, and its end may be part of a record"},
+		{20*walPageSize - 5000, 20*walPageSize - 1, true, "has not received it all"},
+		{20*walPageSize - maxPartialRecord, 20 * walPageSize, true, "more than a record is left to replay"},
 	} {
-		got := tr.behind(c.at, c.received)
+		got := tr.measureLag(c.at, c.received)
 		if (got.bytes > 0 || got.time > 0) != c.late {
 			t.Errorf("%s: %+v", c.why, got)
 		}
-		if got.fresh != 1000*ms {
-			t.Errorf("%s: fresh as of %d", c.why, got.fresh)
+		if got.freshAsOf != 1000*ms {
+			t.Errorf("%s: fresh as of %d", c.why, got.freshAsOf)
 		}
 	}
-	tr.add(3000*ms, 20*page+8)
-	if got := tr.behind(20*page-5000, 20*page+8); got.bytes == 0 {
+	tr.add(3000*ms, 20*walPageSize+8)
+	if got := tr.measureLag(20*walPageSize-5000, 20*walPageSize+8); got.bytes == 0 {
 		t.Error("flushed up to the end of a record, and still no lag")
 	}
 }
 
-func TestTrailAfterFailover(t *testing.T) {
-	tr := trail{}
+func TestLagAfterFailover(t *testing.T) {
+	tr := flushHistory{}
 	tr.add(1000*ms, 100)
 	tr.add(2000*ms, 500)
 	tr.add(3000*ms, 300) // the new leader never had what came after 300
-	if got := tr.behind(300, 300); got != (lag{fresh: 3000 * ms}) {
+	if got := tr.measureLag(300, 300); got != (lag{freshAsOf: 3000 * ms}) {
 		t.Errorf("level with the new leader: %+v", got)
 	}
-	if got := tr.behind(250, 250); got != (lag{bytes: 50, time: 2 * time.Second, fresh: 1000 * ms}) {
+	if got := tr.measureLag(250, 250); got != (lag{bytes: 50, time: 2 * time.Second, freshAsOf: 1000 * ms}) {
 		t.Errorf("behind the new leader: %+v", got)
 	}
 }
 
 // The lag in time is never too short: what the leader had that long ago, the
 // follower has. And it is too long by no more than a gap and a pause.
-func TestTrailBounds(t *testing.T) {
+func TestTimeLagBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		gap := time.Duration(rapid.IntRange(0, 50).Draw(t, "gap"))
-		tr := trail{gap: gap}
-		var truth []mark
+		tr := flushHistory{markInterval: gap}
+		var truth []flushMark
 		var longest time.Duration
-		now := mark{at: 1, lsn: 1}
+		now := flushMark{at: 1, lsn: 1}
 		for range rapid.IntRange(1, 300).Draw(t, "samples") {
 			tr.add(now.at, now.lsn)
 			truth = append(truth, now)
@@ -111,10 +111,10 @@ func TestTrailBounds(t *testing.T) {
 			now.lsn += lsn.LSN(rapid.IntRange(0, 3).Draw(t, "bytes"))
 		}
 		at := lsn.LSN(rapid.IntRange(0, int(now.lsn)).Draw(t, "follower"))
-		got := tr.behind(at, at)
+		got := tr.measureLag(at, at)
 		for _, was := range truth {
-			if got.fresh == was.at && was.lsn > at {
-				t.Fatalf("fresh as of %d, when the leader was at %v", got.fresh, was.lsn)
+			if got.freshAsOf == was.at && was.lsn > at {
+				t.Fatalf("fresh as of %d, when the leader was at %v", got.freshAsOf, was.lsn)
 			}
 		}
 		latest := truth[len(truth)-1]
@@ -128,24 +128,24 @@ func TestTrailBounds(t *testing.T) {
 		if got.time < least {
 			t.Fatalf("lag %v is shorter than %v", got.time, least)
 		}
-		if len(truth) <= marks && at >= 1 && got.time > least+gap+longest {
+		if len(truth) <= maxMarks && at >= 1 && got.time > least+gap+longest {
 			t.Fatalf("lag %v, more than %v + gap %v + pause %v", got.time, least, gap, longest)
 		}
 	})
 }
 
-func TestJudge(t *testing.T) {
-	l := limits{bytes: 1000, time: time.Second, calm: 500 * time.Millisecond}
-	usable := standing{state: topology.Usable}
-	lagging := standing{state: topology.Lagging}
-	unjudged := standing{}
+func TestLagStatusTransitions(t *testing.T) {
+	l := lagLimits{bytes: 1000, time: time.Second, stablePeriod: 500 * time.Millisecond}
+	usable := lagStatus{state: topology.Usable}
+	lagging := lagStatus{state: topology.Lagging}
+	unjudged := lagStatus{}
 	const second = time.Second
 	for _, c := range []struct {
 		name string
-		was  standing
+		was  lagStatus
 		lag  lag
 		now  topology.Instant
-		want standing
+		want lagStatus
 		why  string
 	}{
 		{"level", usable, lag{bytes: 0, time: 0}, 1, usable, ""},
@@ -164,8 +164,8 @@ func TestJudge(t *testing.T) {
 
 		{"paused", usable, lag{paused: true}, 1, lagging, "replay is paused"},
 		{"still paused", lagging, lag{paused: true}, 1, lagging, "replay is paused"},
-		{"no receiver for a moment", usable, lag{missing: second}, 1, usable, ""},
-		{"no receiver", usable, lag{missing: second + 1}, 1, lagging, "its receiver has had no connection for 1.000000001s, limit 1s"},
+		{"no receiver for a moment", usable, lag{disconnectedFor: second}, 1, usable, ""},
+		{"no receiver", usable, lag{disconnectedFor: second + 1}, 1, lagging, "its receiver has had no connection for 1.000000001s, limit 1s"},
 
 		{"still over", lagging, lag{bytes: 5000, time: 0}, 1, lagging, "5000 bytes behind, limit 1000"},
 		{"between half and the limit", lagging, lag{bytes: 501, time: 0}, 1, lagging, "not yet under half of the limit: 501 bytes behind, limit 500"},
@@ -174,27 +174,27 @@ func TestJudge(t *testing.T) {
 			"first under half", lagging,
 			lag{bytes: 500, time: 0},
 			7 * ms,
-			standing{topology.Lagging, 7 * ms},
+			lagStatus{topology.Lagging, 7 * ms},
 			"caught up, not for long enough yet",
 		},
 		{
 			"under half for a while",
-			standing{topology.Lagging, 7 * ms},
+			lagStatus{topology.Lagging, 7 * ms},
 			lag{bytes: 0, time: 0},
 			506 * ms,
-			standing{topology.Lagging, 7 * ms},
+			lagStatus{topology.Lagging, 7 * ms},
 			"caught up, not for long enough yet",
 		},
-		{"under half for long enough", standing{topology.Lagging, 7 * ms}, lag{bytes: 0, time: 0}, 507 * ms, usable, ""},
+		{"under half for long enough", lagStatus{topology.Lagging, 7 * ms}, lag{bytes: 0, time: 0}, 507 * ms, usable, ""},
 		{
 			"a relapse starts over",
-			standing{topology.Lagging, 7 * ms},
+			lagStatus{topology.Lagging, 7 * ms},
 			lag{bytes: 501, time: 0},
 			507 * ms,
 			lagging, "not yet under half of the limit: 501 bytes behind, limit 500",
 		},
 	} {
-		got, why := l.judge(c.was, c.lag, c.now)
+		got, why := l.nextStatus(c.was, c.lag, c.now)
 		if got != c.want || why != c.why {
 			t.Errorf("%s: %+v %q, want %+v %q", c.name, got, why, c.want, c.why)
 		}
@@ -202,8 +202,8 @@ func TestJudge(t *testing.T) {
 }
 
 // A receiver that is refused has a connection for a moment at each try.
-func TestMissing(t *testing.T) {
-	r := reception{}
+func TestReceiverDisconnectedTime(t *testing.T) {
+	r := receiverState{}
 	for _, c := range []struct {
 		now   topology.Instant
 		there bool
@@ -220,7 +220,7 @@ func TestMissing(t *testing.T) {
 		{1450, true, 0, "there"},
 		{1550, false, 100, "missing since it was seen last"},
 	} {
-		if got := r.missing(c.there, c.now, 50); got != c.want {
+		if got := r.observe(c.there, c.now, 50); got != c.want {
 			t.Errorf("%d: missing for %d, want %d: %s", c.now, got, c.want, c.why)
 		}
 	}
@@ -228,7 +228,7 @@ func TestMissing(t *testing.T) {
 
 func TestNoLimits(t *testing.T) {
 	for _, was := range []topology.State{topology.Unknown, topology.Usable} {
-		got, why := limits{}.judge(standing{state: was}, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1)
+		got, why := lagLimits{}.nextStatus(lagStatus{state: was}, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1)
 		if got.state != topology.Usable || why != "" {
 			t.Errorf("without limits, from %v: %v %q", was, got, why)
 		}

@@ -90,32 +90,32 @@ type Watcher struct {
 	board   *topology.Board
 	engine  *reactor.Engine
 	nodes   atomic.Pointer[[]*node] // by ID; never changed, only replaced: see SetNodes
-	nudge   nudger
+	nudger  nudger
 
 	onChange atomic.Pointer[func(node int)] // see OnServerChange
 
-	// life is held to start, to change the nodes and to close.
-	life struct {
+	// lifecycle is held to start, to change the nodes and to close.
+	lifecycle struct {
 		sync.Mutex
 		started bool
 	}
 
-	ctx    context.Context
-	cancel context.CancelFunc
-	all    sync.WaitGroup // every goroutine
+	ctx     context.Context
+	cancel  context.CancelFunc
+	workers sync.WaitGroup // every goroutine
 
 	// mu orders publications: who holds it may change ledger and board and sees
 	// every wait that was begun before. Nothing blocks under it; wakes are called
 	// and log lines written after it was released.
 	mu struct {
 		sync.Mutex
-		ledger *ledger
-		waits  waits
+		builder *viewBuilder
+		waits   waitSet
 	}
 
 	wantedLSN atomic.Uint64 // of mu.waits.wanted, for Want to read without the lock
 
-	begun, woken atomic.Uint64 // waits, for Stat
+	waitsBegun, waitsWoken atomic.Uint64 // waits, for Stat
 }
 
 // New makes a Watcher of board's nodes, which it samples on the loops of engine.
@@ -131,76 +131,76 @@ func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 		nodes[i] = w.newNode(n.ID, n.Address)
 	}
 	w.nodes.Store(&nodes)
-	w.mu.ledger = newLedger(len(v.Nodes), o.limits(), trail{gap: o.gap()})
-	w.mu.ledger.shares = o.shares(v)
-	w.mu.ledger.before = o.Newest
-	w.nudge = nudger{w: w, kick: make(chan struct{}, 1)}
+	w.mu.builder = newViewBuilder(len(v.Nodes), o.lagLimits(), flushHistory{markInterval: o.markInterval()})
+	w.mu.builder.shares = o.readShares(v)
+	w.mu.builder.initialTimeline = o.Newest
+	w.nudger = nudger{w: w, wakeup: make(chan struct{}, 1)}
 	return w
 }
 
 // Start begins to sample. It returns at once and must be called at most once.
 func (w *Watcher) Start() {
-	w.life.Lock()
-	defer w.life.Unlock()
-	w.life.started = true
+	w.lifecycle.Lock()
+	defer w.lifecycle.Unlock()
+	w.lifecycle.started = true
 	for _, n := range *w.nodes.Load() {
 		n.start()
 	}
-	w.all.Go(func() { w.nudge.run(w.ctx) }) // until Close, which waits for it
+	w.workers.Go(func() { w.nudger.run(w.ctx) }) // until Close, which waits for it
 }
 
 // Close ends all sampling and returns when every goroutine and connection is
 // gone. The board keeps its last View. Waits that are still open are not woken.
 // It must not be called on a loop.
 func (w *Watcher) Close() {
-	w.life.Lock()
-	defer w.life.Unlock()
+	w.lifecycle.Lock()
+	defer w.lifecycle.Unlock()
 	w.cancel()
 	for _, n := range *w.nodes.Load() {
-		n.loop.Post(n.halt)
+		n.loop.Post(n.interrupt)
 	}
-	w.all.Wait()
+	w.workers.Wait()
 }
 
 // Login returns what the watcher logs in with, for other questions of the proxy's own.
 func (w *Watcher) Login() (user, password, database string) {
-	return w.o().User, w.o().Password, w.o().Database
+	return w.currentOptions().User, w.currentOptions().Password, w.currentOptions().Database
 }
 
 // Rule makes the proxies' decree decide who leads. Until it is called, the nodes
 // themselves do: the only one that claims the highest timeline seen.
 func (w *Watcher) Rule(r Ruling) {
-	w.publish(func(g *ledger, v *topology.View) { g.rule(v, r) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.applyRuling(v, r) })
 }
 
 // publish lets change alter the View, wakes whom the new View satisfies and logs
 // what is different.
-func (w *Watcher) publish(change func(g *ledger, v *topology.View)) {
+func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
 	w.publishOn(nil, change, func([]*Wait) {})
 }
 
 // publishOn is publish on a loop, and has learn look at the waits that the View
 // has ended, under the lock.
-func (w *Watcher) publishOn(l *reactor.Loop, change func(g *ledger, v *topology.View), learn func(ready []*Wait)) {
+func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
-	after := w.board.Update(func(v *topology.View) { change(w.mu.ledger, v) })
+	after := w.board.Update(func(v *topology.View) { change(w.mu.builder, v) })
 	ready := w.mu.waits.takeReady(after)
-	learn(ready)
-	stalled := w.mu.waits.stalled(after, w.o())
+	onReady(ready)
+	stalled := w.mu.waits.isNudgeDue(after, w.currentOptions())
 	w.mu.Unlock()
 
 	for _, wait := range ready {
-		wait.rouse(l)
+		wait.notify(l)
 	}
 	if stalled || before.Leader != after.Leader { // before, there was none to nudge
-		w.nudge.poke()
+		w.nudger.wake()
 	}
-	w.report(before, after)
+	w.logChanges(before, after)
 }
 
-// report tells of the difference between two views.
-func (w *Watcher) report(before, after *topology.View) {
+// logChanges tells of the difference between two views.
+func (w *Watcher) logChanges(before, after *topology.View) {
 	for i := range before.Nodes { // of those that come and go SetNodes tells
 		was, is := &before.Nodes[i], &after.Nodes[i]
 		troubled := is.State == topology.Usable && is.Detail != ""
@@ -216,21 +216,21 @@ func (w *Watcher) report(before, after *topology.View) {
 		if !is.Position.IsZero() { // of one that is down none is known
 			what = append(what, "position", is.Position.String())
 		}
-		w.o().Log.Log(context.Background(), level, "node changed", what...)
+		w.currentOptions().Log.Log(context.Background(), level, "node changed", what...)
 	}
 	if was, is := before.System, after.System; was != is {
-		w.o().Log.Info("system found", "system", is, "was", was)
+		w.currentOptions().Log.Info("system found", "system", is, "was", was)
 	}
-	if after.History.Timeline > before.History.Timeline && w.o().Newer != nil {
-		w.o().Newer()
+	if after.History.Timeline > before.History.Timeline && w.currentOptions().Newer != nil {
+		w.currentOptions().Newer()
 	}
 	switch was, is := before.Leader, after.Leader; {
 	case was == is && before.Epoch == after.Epoch:
 	case is != topology.NoLeader:
-		w.o().Log.Info("leader found", "node", after.Nodes[is].Address, "timeline", after.History.Timeline,
+		w.currentOptions().Log.Info("leader found", "node", after.Nodes[is].Address, "timeline", after.History.Timeline,
 			"position", after.Nodes[is].Position.String(), "epoch", after.Epoch)
 	case was != topology.NoLeader:
-		w.o().Log.Warn("no leader", "was", before.Nodes[was].Address, "why", after.Nodes[was].Detail, "epoch", after.Epoch)
+		w.currentOptions().Log.Warn("no leader", "was", before.Nodes[was].Address, "why", after.Nodes[was].Detail, "epoch", after.Epoch)
 	}
 }
 
@@ -257,8 +257,8 @@ type Stat struct {
 func (w *Watcher) Stat() Stat {
 	v, nodes := w.board.View(), *w.nodes.Load()
 	s := Stat{
-		Waits: w.begun.Load(), Wakeups: w.woken.Load(),
-		Nudges: w.nudge.done.Load(), NudgeFailures: w.nudge.failed.Load(),
+		Waits: w.waitsBegun.Load(), Wakeups: w.waitsWoken.Load(),
+		Nudges: w.nudger.nudges.Load(), NudgeFailures: w.nudger.failures.Load(),
 	}
 	for i := range v.Nodes {
 		n := nodes[i]
@@ -271,7 +271,7 @@ func (w *Watcher) Stat() Stat {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	s.Timeline = w.mu.ledger.highest
+	s.Timeline = w.mu.builder.highestTimeline
 	s.Waiting = len(w.mu.waits.open)
 	return s
 }

@@ -48,7 +48,7 @@ type leaseSample struct {
 	leader               leaderRun
 	opened, begun, ended topology.Instant // of the connection; of the sample
 	peers                peerCount
-	ruled                bool // a Ruling names the leader
+	decreed              bool // a Ruling names the leader
 }
 
 // lease is a proxy's state under the rules above. The zero value is neither alone nor announced.
@@ -63,8 +63,8 @@ type lease struct {
 	announcedUntil topology.Instant
 }
 
-// after returns the state after a sample of the leader. Applying a sample again changes nothing.
-func (l lease) after(s leaseSample) lease {
+// withSample returns the state after a sample of the leader. Applying a sample again changes nothing.
+func (l lease) withSample(s leaseSample) lease {
 	established := s.begun.Since(s.opened) >= topology.Lease
 	if s.leader != l.leader {
 		// If the previous leader was not stopped in time, another proxy may have a lease on this one already.
@@ -73,7 +73,7 @@ func (l lease) after(s leaseSample) lease {
 		}
 		l = lease{leader: s.leader, leaderSince: s.ended, announcedUntil: l.announcedUntil}
 	}
-	if established && (s.ruled || s.begun.Since(l.leaderSince) >= topology.Lease) {
+	if established && (s.decreed || s.begun.Since(l.leaderSince) >= topology.Lease) {
 		l.announcedUntil = max(l.announcedUntil, s.begun+topology.Instant(announcementValidity))
 	}
 	if !s.peers.valid || s.begun <= l.lastCount {
@@ -97,18 +97,18 @@ func (l lease) aloneUntil() topology.Instant {
 	return l.lastCount + topology.Instant(leaseDuration)
 }
 
-// showLease applies the leader's latest sample to the lease and writes the result into v.
-func (g *ledger) showLease(v *topology.View) {
+// updateLease applies the leader's latest sample to the lease and writes the result into v.
+func (b *viewBuilder) updateLease(v *topology.View) {
 	v.AloneUntil, v.Proxies = 0, 0
 	if v.Leader == topology.NoLeader {
 		return
 	}
-	s := &g.nodes[v.Leader].sample
-	g.lease = g.lease.after(leaseSample{
-		leader: leaderRun{s.run, s.at.Timeline}, opened: s.watched, begun: s.begun, ended: s.ended, peers: s.peers, ruled: g.ruling != nil,
+	s := &b.nodes[v.Leader].sample
+	b.lease = b.lease.withSample(leaseSample{
+		leader: leaderRun{s.run, s.position.Timeline}, opened: s.connOpenedAt, begun: s.begun, ended: s.ended, peers: s.peers, decreed: b.ruling != nil,
 	})
-	v.AnnouncedUntil, v.Proxies = g.lease.announcedUntil, g.lease.peers
-	if s.begun >= g.lease.lastCount { // another name of the same server can have an older sample
-		v.AloneUntil = g.lease.aloneUntil()
+	v.AnnouncedUntil, v.Proxies = b.lease.announcedUntil, b.lease.peers
+	if s.begun >= b.lease.lastCount { // another name of the same server can have an older sample
+		v.AloneUntil = b.lease.aloneUntil()
 	}
 }

@@ -59,16 +59,16 @@ type simulation struct {
 	aloneSteps, promptAcks int
 }
 
-// every reports true once in d on average.
-func (s *simulation) every(d time.Duration) bool { return s.rand.Int64N(int64(d/simStep)) == 0 }
+// happensEvery reports true once in d on average.
+func (s *simulation) happensEvery(d time.Duration) bool { return s.rand.Int64N(int64(d/simStep)) == 0 }
 
-func (s *simulation) upTo(d time.Duration) time.Duration {
+func (s *simulation) randomDuration(d time.Duration) time.Duration {
 	return time.Duration(s.rand.Int64N(int64(d)))
 }
 
 func (s *simulation) run(d time.Duration) error {
 	for s.now = time.Second; s.now < d; s.now += simStep {
-		if s.every(15 * time.Second) { // the old leader stops, and the other server is promoted at once
+		if s.happensEvery(15 * time.Second) { // the old leader stops, and the other server is promoted at once
 			for i := range s.proxies {
 				s.disconnect(&s.proxies[i], s.leader)
 			}
@@ -76,13 +76,13 @@ func (s *simulation) run(d time.Duration) error {
 		}
 		for i := range s.proxies {
 			p := &s.proxies[i]
-			s.disturb(i, p)
+			s.injectFaults(i, p)
 			if p.running && s.now >= p.stalledUntil {
-				s.sample(p)
-				s.write(i, p)
+				s.advanceSample(p)
+				s.advanceCommit(i, p)
 			}
 		}
-		if err := s.check(); err != nil {
+		if err := s.checkLeases(); err != nil {
 			return err
 		}
 	}
@@ -96,36 +96,36 @@ func (s *simulation) disconnect(p *simProxy, server int) {
 	}
 }
 
-// disturb starts and stops proxies so that the first is often alone.
-func (s *simulation) disturb(i int, p *simProxy) {
+// injectFaults starts and stops proxies so that the first is often alone.
+func (s *simulation) injectFaults(i int, p *simProxy) {
 	life, absence := 4*time.Second, 20*time.Second
 	if i == 0 {
 		life, absence = time.Minute, time.Second
 	}
 	switch {
-	case !p.running && s.every(absence):
+	case !p.running && s.happensEvery(absence):
 		intervals := []time.Duration{20, 250, 250, 250, 400, 2000, 10000}
 		*p = simProxy{
 			running: true, leader: -1, rate: 0.98 + 0.04*s.rand.Float64(),
 			interval: intervals[s.rand.IntN(len(intervals))] * time.Millisecond,
 		}
 		if s.rand.IntN(3) == 0 {
-			p.cutUntil[s.rand.IntN(2)] = s.now + s.upTo(10*time.Second)
+			p.cutUntil[s.rand.IntN(2)] = s.now + s.randomDuration(10*time.Second)
 		}
 	case !p.running:
-	case s.every(life):
+	case s.happensEvery(life):
 		*p = simProxy{}
-	case s.every(8 * time.Second):
-		p.stalledUntil = s.now + s.upTo(1500*time.Millisecond)
-	case s.every(life / 2):
+	case s.happensEvery(8 * time.Second):
+		p.stalledUntil = s.now + s.randomDuration(1500*time.Millisecond)
+	case s.happensEvery(life / 2):
 		server := s.rand.IntN(2)
 		s.disconnect(p, server)
-		p.cutUntil[server] = s.now + s.upTo(5*time.Second)
+		p.cutUntil[server] = s.now + s.randomDuration(5*time.Second)
 	}
 }
 
-// sample connects, and advances a sample of the leader by one of its three stages.
-func (s *simulation) sample(p *simProxy) {
+// advanceSample connects, and advances a sample of the leader by one of its three stages.
+func (s *simulation) advanceSample(p *simProxy) {
 	for server := range p.opened {
 		if p.opened[server] == 0 && s.now >= p.cutUntil[server] {
 			p.opened[server] = s.now
@@ -148,14 +148,14 @@ func (s *simulation) sample(p *simProxy) {
 		if s.flaw.sample != nil {
 			s.flaw.sample(p.pending)
 		}
-		p.lease = p.lease.after(*p.pending)
+		p.lease = p.lease.withSample(*p.pending)
 		p.leader, p.sampled, p.due, p.pending = p.server, p.begun, p.begun+p.interval, nil
 	}
 }
 
-// write commits and acknowledges. A pooled connection works without the monitor connection.
-func (s *simulation) write(i int, p *simProxy) {
-	if p.commit == 0 && p.leader == s.leader && s.every(50*time.Millisecond) {
+// advanceCommit commits and acknowledges. A pooled connection works without the monitor connection.
+func (s *simulation) advanceCommit(i int, p *simProxy) {
+	if p.commit == 0 && p.leader == s.leader && s.happensEvery(50*time.Millisecond) {
 		p.commit = s.now
 	}
 	view := topology.View{AnnouncedUntil: p.lease.announcedUntil}
@@ -169,7 +169,7 @@ func (s *simulation) write(i int, p *simProxy) {
 	}
 }
 
-func (s *simulation) check() error {
+func (s *simulation) checkLeases() error {
 	for i := range s.proxies {
 		p := &s.proxies[i]
 		until := p.lease.aloneUntil()
@@ -213,8 +213,8 @@ func TestLeaseSimulation(t *testing.T) {
 func TestLeaseSimulationFindsFlaws(t *testing.T) {
 	for name, flaw := range map[string]simFlaw{
 		"acknowledges before it is announced": {skipsAnnounce: true},
-		"announced on a new connection":       {sample: func(s *leaseSample) { s.opened, s.ruled = 0, true }},
-		"announced on a new leader":           {sample: func(s *leaseSample) { s.ruled = true }},
+		"announced on a new connection":       {sample: func(s *leaseSample) { s.opened, s.decreed = 0, true }},
+		"announced on a new leader":           {sample: func(s *leaseSample) { s.decreed = true }},
 		"other proxies are not seen":          {sample: func(s *leaseSample) { s.peers.others = 0 }},
 		"the chain survives a failover":       {sample: func(s *leaseSample) { s.leader = leaderRun{1, 1} }},
 		"no chain": {aloneUntil: func(l lease) topology.Instant {

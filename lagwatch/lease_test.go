@@ -18,7 +18,7 @@ func millis(n int) topology.Instant { return topology.Instant(time.Duration(n) *
 func sampleUntil(l lease, s leaseSample, from, to int) lease {
 	for at := from; at <= to; at += 250 {
 		s.begun, s.ended, s.peers = millis(at), millis(at+1), peerCount{valid: true}
-		l = l.after(s)
+		l = l.withSample(s)
 	}
 	return l
 }
@@ -28,7 +28,7 @@ func TestLeaseRules(t *testing.T) {
 	steady := sampleUntil(lease{}, first, 1000, 10000)
 	promoted := leaseSample{leader: leaderRun{2, 2}, opened: millis(1000)}
 	ruled, unknown := promoted, promoted
-	ruled.ruled, unknown.opened = true, millis(10100)
+	ruled.decreed, unknown.opened = true, millis(10100)
 	for name, c := range map[string]struct {
 		lease                      lease
 		aloneUntil, announcedUntil int
@@ -38,8 +38,8 @@ func TestLeaseRules(t *testing.T) {
 		"a long chain":                        {steady, 10570, 12500},
 		"a late count":                        {sampleUntil(steady, first, 10550, 10550), 11120, 13050},
 		"a gap":                               {sampleUntil(steady, first, 10600, 12000), 0, 14350},
-		"a sample that did not count":         {steady.after(leaseSample{leader: first.leader, begun: millis(10200)}), 10570, 12700},
-		"another proxy":                       {steady.after(leaseSample{leader: first.leader, begun: millis(10200), peers: peerCount{true, 1}}), 0, 12700},
+		"a sample that did not count":         {steady.withSample(leaseSample{leader: first.leader, begun: millis(10200)}), 10570, 12700},
+		"another proxy":                       {steady.withSample(leaseSample{leader: first.leader, begun: millis(10200), peers: peerCount{true, 1}}), 0, 12700},
 		"a quick failover":                    {sampleUntil(steady, promoted, 11000, 11000), 0, 12500},
 		"a slow failover":                     {sampleUntil(steady, promoted, 20000, 20750), 0, 23250},
 		"a slow failover under a ruling":      {sampleUntil(steady, ruled, 20000, 20000), 0, 22500},
@@ -52,20 +52,20 @@ func TestLeaseRules(t *testing.T) {
 	}
 }
 
-func (w *watched) awaitAlone() {
+func (w *testWatcher) awaitAlone() {
 	w.t.Helper()
-	w.until("it is alone", Need{Node: -1}, func(v *topology.View) bool { return v.AloneUntil > topology.Now() && v.Proxies == 0 })
+	w.awaitView("it is alone", Need{Node: -1}, func(v *topology.View) bool { return v.AloneUntil > topology.Now() && v.Proxies == 0 })
 }
 
-func (w *watched) awaitProxies(count int) {
+func (w *testWatcher) awaitProxies(count int) {
 	w.t.Helper()
-	w.until("it counts the other proxies", Need{Node: -1}, func(v *topology.View) bool { return v.Proxies == count && v.AloneUntil == 0 })
+	w.awaitView("it counts the other proxies", Need{Node: -1}, func(v *topology.View) bool { return v.Proxies == count && v.AloneUntil == 0 })
 }
 
 // awaitAnnounced checks that the holder's lease has ended when w is announced.
-func (w *watched) awaitAnnounced(holder *watched) {
+func (w *testWatcher) awaitAnnounced(holder *testWatcher) {
 	w.t.Helper()
-	w.until("it is announced", Need{Leader: true, Node: -1}, func(v *topology.View) bool { return v.Announced(topology.Now()) })
+	w.awaitView("it is announced", Need{Leader: true, Node: -1}, func(v *topology.View) bool { return v.Announced(topology.Now()) })
 	if v := holder.board.View(); v.AloneUntil > topology.Now() {
 		w.t.Errorf("one proxy is announced while another is alone: %+v", v)
 	}
@@ -82,16 +82,16 @@ func TestLeaseWithOtherProxies(t *testing.T) {
 	link, err := pgcluster.NewLink(leader.Addr())
 	must(t, err)
 	t.Cleanup(link.Close)
-	a := watchAddresses(t, Options{User: "unprivileged"}, leader.Addr(), link.Addr())
-	a.shows("leader 0: usable duplicate")
-	unflushed := a.token()
+	a := startWatcherAt(t, Options{User: "unprivileged"}, leader.Addr(), link.Addr())
+	a.awaitStates("leader 0: usable duplicate")
+	unflushed := a.currentToken()
 	unflushed.LSN += 1 << 40
-	a.within(50*time.Millisecond, Need{Node: -1, Position: unflushed, Flush: true}, func(*topology.View) bool { return false })
+	a.awaitViewFor(50*time.Millisecond, Need{Node: -1, Position: unflushed, Flush: true}, func(*topology.View) bool { return false })
 	a.Doubt(0)
 	a.awaitAlone()
 
-	b := watch(t, Options{}, leader)
-	if v := b.shows("leader 0: usable"); v.AnnouncedUntil != 0 && v.Nodes[0].Sampled.Since(v.Nodes[0].Watched) < topology.Lease {
+	b := startWatcher(t, Options{}, leader)
+	if v := b.awaitStates("leader 0: usable"); v.AnnouncedUntil != 0 && v.Nodes[0].Sampled.Since(v.Nodes[0].Watched) < topology.Lease {
 		t.Error("announced on a new connection")
 	}
 	b.awaitAnnounced(a)
@@ -114,12 +114,12 @@ func TestLeaseIgnoresOwnAbandonedConnection(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
 	admin := dialNode(t, leader)
-	w := watch(t, Options{Timeout: time.Second}, leader)
-	first := w.shows("leader 0: usable").Nodes[0].Watched
-	defer stopProcess(t, get[int](t, admin, "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"))()
-	w.until("it has reconnected", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Watched > first })
+	w := startWatcher(t, Options{Timeout: time.Second}, leader)
+	first := w.awaitStates("leader 0: usable").Nodes[0].Watched
+	defer stopProcess(t, queryValue[int](t, admin, "SELECT pid FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"))()
+	w.awaitView("it has reconnected", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Watched > first })
 	w.awaitAlone()
-	if n := get[int](t, admin, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"); n != 2 {
+	if n := queryValue[int](t, admin, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'"); n != 2 {
 		t.Errorf("the server lists %d monitor connections, want 2", n)
 	}
 }
@@ -130,10 +130,10 @@ func TestLeaseInWALSenderSlot(t *testing.T) {
 		"max_connections": "100", "superuser_reserved_connections": "88", "max_wal_senders": "10",
 	}}).Leader()
 	exec(t, dialNode(t, leader), "CREATE ROLE watch LOGIN REPLICATION IN ROLE pg_monitor")
-	defer fill(t, leader)()
-	a := watch(t, Options{User: "watch"}, leader)
+	defer exhaustConnections(t, leader)()
+	a := startWatcher(t, Options{User: "watch"}, leader)
 	a.awaitAlone()
-	b := watch(t, Options{User: "watch"}, leader)
+	b := startWatcher(t, Options{User: "watch"}, leader)
 	b.awaitAnnounced(a)
 	a.awaitProxies(1)
 	b.awaitProxies(1)
@@ -144,14 +144,14 @@ func TestNoLeaseWithoutCounts(t *testing.T) {
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
 	admin := dialNode(t, leader)
 	exec(t, admin, "CREATE ROLE denied LOGIN; REVOKE EXECUTE ON FUNCTION pg_stat_get_activity(int) FROM PUBLIC")
-	w := watch(t, Options{User: "denied"}, leader)
-	w.shows("leader 0: usable")
-	if v, ok := w.within(chainDuration+time.Second, Need{Leader: true, Node: -1}, func(v *topology.View) bool {
-		return v.AloneUntil != 0 || picture(v) != "leader 0: usable"
+	w := startWatcher(t, Options{User: "denied"}, leader)
+	w.awaitStates("leader 0: usable")
+	if v, ok := w.awaitViewFor(chainDuration+time.Second, Need{Leader: true, Node: -1}, func(v *topology.View) bool {
+		return v.AloneUntil != 0 || summarizeView(v) != "leader 0: usable"
 	}); ok || !v.Announced(v.Nodes[0].Sampled) {
 		t.Errorf("want a usable leader, no lease, and an announced proxy: %+v", v)
 	}
-	w.told(1, "other proxies cannot be counted", "42501")
+	w.expectLogLines(1, "other proxies cannot be counted", "42501")
 }
 
 // The count falls back to the login's own privileges.
@@ -160,25 +160,25 @@ func TestLeaseWhenOnlyTheLoginMayCount(t *testing.T) {
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
 	exec(t, dialNode(t, leader), `CREATE ROLE watch LOGIN IN ROLE pg_monitor;
 		REVOKE EXECUTE ON FUNCTION pg_stat_get_activity(int) FROM PUBLIC; GRANT EXECUTE ON FUNCTION pg_stat_get_activity(int) TO watch`)
-	w := watch(t, Options{User: "watch"}, leader)
+	w := startWatcher(t, Options{User: "watch"}, leader)
 	w.awaitAlone()
-	w.told(0, "other proxies cannot be counted")
+	w.expectLogLines(0, "other proxies cannot be counted")
 }
 
 func TestAnnouncedAfterFailover(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	nodes := c.Nodes()
-	w := watch(t, Options{}, nodes...)
+	w := startWatcher(t, Options{}, nodes...)
 	w.awaitAlone()
 	w.Rule(Ruling{Epoch: 1, Leader: nodes[0].Addr(), Timeline: 1})
 	must(t, nodes[0].Kill())
-	v := w.until("the leader is lost", Need{Node: -1}, func(v *topology.View) bool { return v.Leader == topology.NoLeader })
+	v := w.awaitView("the leader is lost", Need{Node: -1}, func(v *topology.View) bool { return v.Leader == topology.NoLeader })
 	if v.AloneUntil != 0 {
 		t.Error("alone without a leader")
 	}
 	must(t, nodes[1].Promote(soon(t)))
-	w.until("the promotion is seen", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[1].Role == topology.RoleLeader })
+	w.awaitView("the promotion is seen", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[1].Role == topology.RoleLeader })
 	w.Rule(Ruling{Epoch: 2, Leader: nodes[1].Addr(), Timeline: 2})
 	if v = w.board.View(); v.Leader != 1 || v.AloneUntil != 0 || !v.Announced(v.Nodes[1].Sampled+millis(2000)) {
 		t.Errorf("want the new leader, no lease, and an announced proxy: %+v", v)

@@ -13,101 +13,101 @@ import (
 
 // sample is one answer of a node, with what its connection was told once.
 type sample struct {
-	watched topology.Instant // when the connection was open
-	begun   topology.Instant // just before the sample was asked for
-	ended   topology.Instant // when its answer had arrived
+	connOpenedAt topology.Instant // when the connection was open
+	begun        topology.Instant // just before the sample was asked for
+	ended        topology.Instant // when its answer had arrived
 
-	system      uint64
-	run         int64 // see topology.Node
-	port        int   // likewise
-	moved       bool  // the node's address led to another server before
-	segment     uint64
-	unsupported string // why no server built like this can be used; "" if it can
-	waits       bool   // it can be told to wait for a position
-	trouble     string // why it would not let the watcher in like others; "" if it would
+	system        uint64
+	run           int64 // see topology.Node
+	port          int   // likewise
+	moved         bool  // the node's address led to another server before
+	segmentSize   uint64
+	unsupported   string // why no server built like this can be used; "" if it can
+	canWaitForLSN bool   // it can be told to wait for a position
+	loginWarning  string // why it would not let the watcher in like others; "" if it would
 
 	leader   bool
-	at       lsn.Position
+	position lsn.Position
 	received lsn.LSN     // by a follower; flushed, by a leader
 	history  lsn.History // of a leader
 	commits  lsn.LSN     // likewise; worked out by the ledger (commits.go)
 	snapshot topology.Snapshot
 	peers    peerCount
 
-	lastNudge transaction // set by the ledger
+	lastNudge transactionID // set by the ledger
 
-	fed     bool // a follower's receiver has a connection, or it needs none
-	paused  bool // its replay is
-	patient bool // see topology.Node
-	told    bool // its receiver has told the timeline; else it may be on a newer one
+	hasWALSource         bool // a follower's receiver has a connection, or it needs none
+	paused               bool // its replay is
+	avoidsConflicts      bool // see topology.Node
+	timelineFromReceiver bool // its receiver has told the timeline; else it may be on a newer one
 }
 
-// record is what is remembered of one node. A sample outlives the connection
+// nodeRecord is what is remembered of one node. A sample outlives the connection
 // it came from only as a memory of what the node claimed to be.
-type record struct {
-	heard bool // has answered or failed at least once
-	up    bool
+type nodeRecord struct {
+	checked bool // has answered or failed at least once
+	up      bool
 	failure
-	ended   bool   // it may have been restarted since it was sampled
-	warning string // why it would not let the watcher in, though it is up; "" if it would
+	mayHaveRestarted bool   // it may have been restarted since it was sampled
+	warning          string // why it would not let the watcher in, though it is up; "" if it would
 	sample
-	shown uint32 // the highest timeline it has shown, as one of its system
-	reception
-	standing
+	highestTimeline uint32 // the highest timeline it has shown, as one of its system
+	receiverState
+	lagStatus
 	reason string // for the standing
 
 	removed bool // it is none of the nodes any more
 
-	same int // the node by which this very server is used; its own ID as a rule
+	canonicalID int // the node by which this very server is used; its own ID as a rule
 
-	served   bool             // has been a usable follower
-	returned topology.Instant // when it became one again; 0: it never stopped being one
+	wasUsable     bool             // has been a usable follower
+	usableAgainAt topology.Instant // when it became one again; 0: it never stopped being one
 }
 
 // failure says how a node could not be sampled.
 type failure struct {
-	why     string
-	silent  topology.Instant // the present, if nothing has come from it; else 0
-	rejects bool             // it answers, but takes no connections from anybody
+	detail    string
+	silentAt  topology.Instant // the present, if nothing has come from it; else 0
+	rejecting bool             // it answers, but takes no connections from anybody
 
 	moving    bool // its address leads to another server, which has not been sampled yet
 	ambiguous bool // its address leads to several servers
 }
 
-// ledger decides, from what the nodes say, what the View shows: who leads, who
+// viewBuilder decides, from what the nodes say, what the View shows: who leads, who
 // may serve, and why not. It does no I/O and reads no clock. It is not safe for
 // concurrent use.
 //
 // It takes nobody for the leader before every node has answered or failed once: the first
 // to answer may be an old leader, or of another system.
-type ledger struct {
-	limits limits
-	trail  trail
-	reign  reign
-	shares shares
-	nodes  []record
+type viewBuilder struct {
+	limits        lagLimits
+	flushHistory  flushHistory
+	leaderHistory leaderHistory
+	shares        readShares
+	nodes         []nodeRecord
 	// system is settled once a leader of it has been followed: after that no
 	// majority of strangers can change it.
-	settled bool
-	// highest is the highest timeline any node of the system has shown, leader
+	systemFixed bool
+	// highestTimeline is the highest timeline any node of the system has shown, leader
 	// or follower. A claim to lead an older one is out of date, whatever its
 	// position: the old leader may well have written more than the new one.
-	highest uint32
-	before  Timeline // the highest that was known at first
+	highestTimeline uint32
+	initialTimeline Timeline // the highest that was known at first
 	// disputed is set while more than one node claims the highest timeline. Their
 	// histories differ, so losing sight of one does not make the other right.
-	disputed bool
-	ruling   *Ruling // who leads, if not the nodes themselves say so
-	led      lastLeader
-	ledRun   int64 // of the server that it was
-	copies   copies
-	lease    lease
+	disputed      bool
+	ruling        *Ruling // who leads, if not the nodes themselves say so
+	lastLeader    leaderTerm
+	lastLeaderRun int64 // of the server that it was
+	copies        leaderCopies
+	lease         lease
 
-	lastNudge transaction
+	lastNudge transactionID
 }
 
-// lastLeader is a leader that was found; without a timeline, a dispute.
-type lastLeader struct {
+// leaderTerm is a leader that was found; without a timeline, a dispute.
+type leaderTerm struct {
 	node     int
 	timeline uint32
 }
@@ -119,162 +119,162 @@ type Ruling struct {
 	Timeline uint32 // that it writes
 }
 
-// rule makes r decide from now on who leads, and brings v into line with it.
-func (g *ledger) rule(v *topology.View, r Ruling) {
-	g.ruling = &r
-	g.match(v)
-	g.settle(v)
-	g.show(v)
+// applyRuling makes r decide from now on who leads, and brings v into line with it.
+func (b *viewBuilder) applyRuling(v *topology.View, r Ruling) {
+	b.ruling = &r
+	b.chooseCanonicalNodes(v)
+	b.updateLeader(v)
+	b.updateStates(v)
 }
 
-// notJudged is why a follower that may serve does not do so yet.
-const notJudged = "lag not measured yet"
+// lagNotMeasured is why a follower that may serve does not do so yet.
+const lagNotMeasured = "lag not measured yet"
 
-func newLedger(nodes int, l limits, t trail) *ledger {
-	g := &ledger{limits: l, trail: t, reign: reign{gap: t.gap}, nodes: make([]record, nodes)}
-	for i := range g.nodes {
-		g.nodes[i].same = i
+func newViewBuilder(nodes int, l lagLimits, t flushHistory) *viewBuilder {
+	b := &viewBuilder{limits: l, flushHistory: t, leaderHistory: leaderHistory{markInterval: t.markInterval}, nodes: make([]nodeRecord, nodes)}
+	for i := range b.nodes {
+		b.nodes[i].canonicalID = i
 	}
-	return g
+	return b
 }
 
-// sampled takes in an answer of node id and brings v into line with it.
-func (g *ledger) sampled(v *topology.View, id int, s sample) {
-	r := &g.nodes[id]
+// applySample takes in an answer of node id and brings v into line with it.
+func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
+	r := &b.nodes[id]
 	if r.up && s.begun < r.begun {
 		return
 	}
 	if r.system != s.system {
-		r.shown = 0
+		r.highestTimeline = 0
 	}
-	r.shown = max(r.shown, s.at.Timeline)
-	if s.watched != r.watched {
-		r.warning = s.trouble
+	r.highestTimeline = max(r.highestTimeline, s.position.Timeline)
+	if s.connOpenedAt != r.connOpenedAt {
+		r.warning = s.loginWarning
 	}
 	if s.leader {
-		s.lastNudge = g.lastNudge
-		s.commits = s.commitsAfter(&r.sample)
+		s.lastNudge = b.lastNudge
+		s.commits = s.commitsLSN(&r.sample)
 	}
-	met := !r.up || s.run != r.run
+	newServer := !r.up || s.run != r.run
 	if s.run != r.run {
-		g.another(r, &s)
+		b.handleRunChange(r, &s)
 	}
-	r.heard, r.up, r.failure, r.ended, r.sample = true, true, failure{}, false, s
-	if met {
-		g.match(v)
+	r.checked, r.up, r.failure, r.mayHaveRestarted, r.sample = true, true, failure{}, false, s
+	if newServer {
+		b.chooseCanonicalNodes(v)
 	}
-	g.settle(v)
+	b.updateLeader(v)
 
 	n := &v.Nodes[id]
-	n.Role, n.Received = topology.RoleFollower, max(s.received, s.at.LSN)
+	n.Role, n.Received = topology.RoleFollower, max(s.received, s.position.LSN)
 	if s.leader {
 		n.Role, n.Received = topology.RoleLeader, s.received
 	}
-	n.Run, n.Position, n.Waits, n.Patient = s.run, s.at, s.waits, s.patient && !s.leader
+	n.Run, n.Position, n.Waits, n.Patient = s.run, s.position, s.canWaitForLSN, s.avoidsConflicts && !s.leader
 	n.Port = s.port
-	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.watched, 0, s.commits
+	n.Sampled, n.Watched, n.Silent, n.Commits = s.begun, s.connOpenedAt, 0, s.commits
 	n.Lag, n.LagBytes, n.Fresh = 0, 0, 0
 	was := r.state
 	if v.Leader == id {
-		g.trail.add(s.begun, s.received)
-		g.reign.add(id, s.begun, s.at.LSN)
-	} else if r.follows(v) {
-		behind := g.trail.behind(s.at.LSN, s.received)
+		b.flushHistory.add(s.begun, s.received)
+		b.leaderHistory.add(id, s.begun, s.position.LSN)
+	} else if r.isOnLeaderHistory(v) {
+		behind := b.flushHistory.measureLag(s.position.LSN, s.received)
 		if v.Leader == topology.NoLeader { // there is nobody to receive from
-			r.reception = reception{}
+			r.receiverState = receiverState{}
 		}
-		behind.missing, behind.paused = r.missing(s.fed, s.begun, g.limits.calm), s.paused
-		n.Lag, n.LagBytes, n.Fresh = behind.time, behind.bytes, behind.fresh
-		r.standing, r.reason = g.limits.judge(r.standing, behind, s.begun)
-		r.comesBack(was, s.begun)
+		behind.disconnectedFor, behind.paused = r.observe(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
+		n.Lag, n.LagBytes, n.Fresh = behind.time, behind.bytes, behind.freshAsOf
+		r.lagStatus, r.reason = b.limits.nextStatus(r.lagStatus, behind, s.begun)
+		r.recordUsableAgain(was, s.begun)
 	} else {
-		r.standing, r.reason = standing{}, notJudged
+		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
 	}
-	n.Share = g.shares.of(id, r.returned, s.begun)
-	g.show(v)
-	g.overtake(v, id)
+	n.Share = b.shares.shareOf(id, r.usableAgainAt, s.begun)
+	b.updateStates(v)
+	b.updateVisibility(v, id)
 }
 
-// comesBack notes since when a follower that had been usable before is so again.
-func (r *record) comesBack(was topology.State, at topology.Instant) {
+// recordUsableAgain notes since when a follower that had been usable before is so again.
+func (r *nodeRecord) recordUsableAgain(was topology.State, at topology.Instant) {
 	if r.state != topology.Usable || was == topology.Usable {
 		return
 	}
-	if r.served {
-		r.returned = at
+	if r.wasUsable {
+		r.usableAgainAt = at
 	}
-	r.served = true
+	r.wasUsable = true
 }
 
-// failed notes that node id cannot be sampled. What was known of its position
+// applyFailure notes that node id cannot be sampled. What was known of its position
 // dies here: after a crash it may come back with an older one.
-func (g *ledger) failed(v *topology.View, id int, f failure) {
-	r := &g.nodes[id]
-	r.heard, r.up, r.failure, r.warning = true, false, f, ""
-	r.ended = r.ended || f.silent == 0
-	r.since, r.reception = 0, reception{}
+func (b *viewBuilder) applyFailure(v *topology.View, id int, f failure) {
+	r := &b.nodes[id]
+	r.checked, r.up, r.failure, r.warning = true, false, f, ""
+	r.mayHaveRestarted = r.mayHaveRestarted || f.silentAt == 0
+	r.caughtUpSince, r.receiverState = 0, receiverState{}
 	if r.state == topology.Usable {
-		r.standing, r.reason = standing{}, notJudged
+		r.lagStatus, r.reason = lagStatus{}, lagNotMeasured
 	}
 	n := &v.Nodes[id]
 	since := n.Silent
 	*n = topology.Node{ID: id, Address: n.Address, Role: n.Role, Run: n.Run, Port: n.Port, Share: n.Share}
-	if f.silent != 0 {
-		n.Silent = cmp.Or(since, f.silent)
+	if f.silentAt != 0 {
+		n.Silent = cmp.Or(since, f.silentAt)
 	}
-	g.match(v)
-	g.settle(v)
-	g.show(v)
+	b.chooseCanonicalNodes(v)
+	b.updateLeader(v)
+	b.updateStates(v)
 }
 
-// refused notes that node id is at work and does not let the watcher in, which has lost
+// applyLoginError notes that node id is at work and does not let the watcher in, which has lost
 // its connection: there is none left, say, or the password is another. A leader goes on
 // as one. Only a restart can make something else of it, and none was seen; sessions that
 // have a connection can write. Of a follower it has to be known how far it is.
-func (g *ledger) refused(v *topology.View, id int, why string) {
-	r := &g.nodes[id]
+func (b *viewBuilder) applyLoginError(v *topology.View, id int, why string) {
+	r := &b.nodes[id]
 	switch {
-	case !r.leader || r.ended:
-		g.failed(v, id, failure{why: why})
+	case !r.leader || r.mayHaveRestarted:
+		b.applyFailure(v, id, failure{detail: why})
 		return
 	case !r.up:
-		g.sampled(v, id, r.sample)
+		b.applySample(v, id, r.sample)
 	}
-	g.warned(v, id, why)
+	b.setWarning(v, id, why)
 }
 
-// warned notes why node id, which is up, would not let the watcher in anew; "": it would.
-func (g *ledger) warned(v *topology.View, id int, why string) {
-	g.nodes[id].warning = why
-	g.show(v)
+// setWarning notes why node id, which is up, would not let the watcher in anew; "": it would.
+func (b *viewBuilder) setWarning(v *topology.View, id int, why string) {
+	b.nodes[id].warning = why
+	b.updateStates(v)
 }
 
-// settle decides which system this is and which node leads it.
-func (g *ledger) settle(v *topology.View) {
-	if g.ruling != nil && v.Epoch != g.ruling.Epoch { // nobody leads under it who is not found to
-		v.Epoch, v.Leader = g.ruling.Epoch, topology.NoLeader
+// updateLeader decides which system this is and which node leads it.
+func (b *viewBuilder) updateLeader(v *topology.View) {
+	if b.ruling != nil && v.Epoch != b.ruling.Epoch { // nobody leads under it who is not found to
+		v.Epoch, v.Leader = b.ruling.Epoch, topology.NoLeader
 	}
-	defer g.forgetShown(v, reignOf(v))
-	ruled := g.ruling != nil && g.settled
-	if v.Leader == topology.NoLeader && !ruled && slices.ContainsFunc(g.nodes, func(r record) bool { return !r.heard }) {
+	defer b.resetVisibility(v, currentTerm(v))
+	ruled := b.ruling != nil && b.systemFixed
+	if v.Leader == topology.NoLeader && !ruled && slices.ContainsFunc(b.nodes, func(r nodeRecord) bool { return !r.checked }) {
 		return
 	}
-	if !g.settled {
-		g.chooseSystem(v)
+	if !b.systemFixed {
+		b.chooseSystem(v)
 	}
 	if v.System == 0 {
 		return
 	}
-	v.Leader = g.chooseLeader(v)
-	g.countLeaders(v)
+	v.Leader = b.chooseLeader(v)
+	b.advanceEpoch(v)
 	if v.Leader == topology.NoLeader {
 		return
 	}
-	leader := &g.nodes[v.Leader]
-	g.settled = true
-	v.Segment = leader.segment
+	leader := &b.nodes[v.Leader]
+	b.systemFixed = true
+	v.Segment = leader.segmentSize
 	if v.History.Timeline != leader.history.Timeline {
-		g.reign.over(v, v.History.Timeline)
+		b.leaderHistory.archive(v, v.History.Timeline)
 	}
 	// What was read once stays true: a leader whose history cannot be read over a
 	// new connection does not undo it.
@@ -283,26 +283,26 @@ func (g *ledger) settle(v *topology.View) {
 	}
 }
 
-// countLeaders begins a new epoch when another leader is found, or the same one on
+// advanceEpoch begins a new epoch when another leader is found, or the same one on
 // another timeline, and when it is not clear any more who leads. A leader that is
 // lost from sight and comes back is no other.
-func (g *ledger) countLeaders(v *topology.View) {
-	led := lastLeader{node: v.Leader}
+func (b *viewBuilder) advanceEpoch(v *topology.View) {
+	led := leaderTerm{node: v.Leader}
 	switch {
-	case g.ruling != nil:
+	case b.ruling != nil:
 		return
 	case v.Leader != topology.NoLeader:
-		leader := &g.nodes[v.Leader]
-		led.timeline = leader.at.Timeline
-		if led.timeline == g.led.timeline && leader.run != 0 && leader.run == g.ledRun { // by whatever name
-			g.led.node = v.Leader
+		leader := &b.nodes[v.Leader]
+		led.timeline = leader.position.Timeline
+		if led.timeline == b.lastLeader.timeline && leader.run != 0 && leader.run == b.lastLeaderRun { // by whatever name
+			b.lastLeader.node = v.Leader
 		}
-		g.ledRun = leader.run
-	case !g.disputed:
+		b.lastLeaderRun = leader.run
+	case !b.disputed:
 		return
 	}
-	if g.led != led {
-		g.led = led
+	if b.lastLeader != led {
+		b.lastLeader = led
 		v.Epoch++
 	}
 }
@@ -310,14 +310,14 @@ func (g *ledger) countLeaders(v *topology.View) {
 // chooseSystem takes the system that most nodes belong to; of equals, one that
 // has a leader; of these, that of the node listed first. So one address that
 // points into another cluster is the odd one out, even if it is a leader's.
-func (g *ledger) chooseSystem(v *topology.View) {
+func (b *viewBuilder) chooseSystem(v *topology.View) {
 	most := 0
-	for i := range g.nodes {
-		system, weight, claim := g.nodes[i].system, 0, 0
-		for j := range g.nodes {
-			if g.nodes[j].system == system && g.nodes[j].same == j {
+	for i := range b.nodes {
+		system, weight, claim := b.nodes[i].system, 0, 0
+		for j := range b.nodes {
+			if b.nodes[j].system == system && b.nodes[j].canonicalID == j {
 				weight += 2
-				if g.nodes[j].leader {
+				if b.nodes[j].leader {
 					claim = 1
 				}
 			}
@@ -330,54 +330,54 @@ func (g *ledger) chooseSystem(v *topology.View) {
 
 // chooseLeader gives the only node that claims the highest timeline ever seen,
 // if it is up.
-func (g *ledger) chooseLeader(v *topology.View) int {
-	if g.before.System == v.System {
-		g.highest = max(g.highest, g.before.Number)
+func (b *viewBuilder) chooseLeader(v *topology.View) int {
+	if b.initialTimeline.System == v.System {
+		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
 	}
-	for i := range g.nodes {
-		if r := &g.nodes[i]; r.system == v.System {
-			g.highest = max(g.highest, r.shown)
+	for i := range b.nodes {
+		if r := &b.nodes[i]; r.system == v.System {
+			b.highestTimeline = max(b.highestTimeline, r.highestTimeline)
 		}
 	}
-	if g.ruling != nil {
-		return g.ruledLeader(v)
+	if b.ruling != nil {
+		return b.decreedLeader(v)
 	}
 	claims, leader := 0, topology.NoLeader
-	for i := range g.nodes {
-		r := &g.nodes[i]
-		if r.member(v) && r.leader && r.same == i && !g.isCopy(r) && r.at.Timeline == g.highest && (r.up || g.disputed) {
+	for i := range b.nodes {
+		r := &b.nodes[i]
+		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isLeaderCopy(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
-			if r.forks(v.History) { // from one that has led, wherever it is now
+			if r.hasConflictingHistory(v.History) { // from one that has led, wherever it is now
 				claims++
 			}
 		}
 	}
-	g.disputed = claims > 1
-	if claims != 1 || !g.nodes[leader].up {
+	b.disputed = claims > 1
+	if claims != 1 || !b.nodes[leader].up {
 		return topology.NoLeader
 	}
 	return leader
 }
 
-// forks reports whether the node's history is another than h of the same timeline: it
+// hasConflictingHistory reports whether the node's history is another than h of the same timeline: it
 // was promoted without knowing of h's promotion, and so took the same number.
-func (r *record) forks(h lsn.History) bool {
+func (r *nodeRecord) hasConflictingHistory(h lsn.History) bool {
 	return h.Timeline == r.history.Timeline && h.Known() && r.history.Known() && !slices.Equal(h.Ancestors, r.history.Ancestors)
 }
 
-// ruledLeader gives the node that leads by the decree, if it is up and agrees. One proxy may know a server
+// decreedLeader gives the node that leads by the decree, if it is up and agrees. One proxy may know a server
 // by a name and another by one of the name's addresses, as long as they have not looked it up again: if no
 // node has the decree's address, the only leader among those of that name is meant.
-func (g *ledger) ruledLeader(v *topology.View) int {
-	ruled, leader := g.ruling.Leader, topology.NoLeader
-	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !g.nodes[n.ID].removed })
-	for i := range g.nodes {
+func (b *viewBuilder) decreedLeader(v *topology.View) int {
+	ruled, leader := b.ruling.Leader, topology.NoLeader
+	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !b.nodes[n.ID].removed })
+	for i := range b.nodes {
 		if a := v.Nodes[i].Address; a != ruled && (exact || servers.Node(a) != servers.Node(ruled)) {
 			continue
 		}
-		i = g.nodes[i].same
-		if r := &g.nodes[i]; i == leader || !r.up || !r.leader || !r.member(v) || g.isCopy(r) || r.at.Timeline != g.ruling.Timeline {
+		i = b.nodes[i].canonicalID
+		if r := &b.nodes[i]; i == leader || !r.up || !r.leader || !r.belongsToCluster(v) || b.isLeaderCopy(r) || r.position.Timeline != b.ruling.Timeline {
 			continue
 		}
 		if leader != topology.NoLeader {
@@ -388,78 +388,78 @@ func (g *ledger) ruledLeader(v *topology.View) int {
 	return leader
 }
 
-// member reports whether the node is of the system and can be used at all.
-func (r *record) member(v *topology.View) bool {
+// belongsToCluster reports whether the node is of the system and can be used at all.
+func (r *nodeRecord) belongsToCluster(v *topology.View) bool {
 	return r.system == v.System && r.unsupported == ""
 }
 
-// follows reports whether what the node has applied, and what it has received
+// isOnLeaderHistory reports whether what the node has applied, and what it has received
 // and may apply at any moment, is on the leader's history.
-func (r *record) follows(v *topology.View) bool {
-	end := lsn.Position{Timeline: r.at.Timeline, LSN: max(r.at.LSN, r.received)}
-	return r.up && !r.leader && r.member(v) && v.History.Timeline != 0 && v.History.Contains(end)
+func (r *nodeRecord) isOnLeaderHistory(v *topology.View) bool {
+	end := lsn.Position{Timeline: r.position.Timeline, LSN: max(r.position.LSN, r.received)}
+	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
 }
 
-// show writes the state of every node, and the lease, into v.
-func (g *ledger) show(v *topology.View) {
-	g.showLease(v)
-	for i := range g.nodes {
+// updateStates writes the state of every node, and the lease, into v.
+func (b *viewBuilder) updateStates(v *topology.View) {
+	b.updateLease(v)
+	for i := range b.nodes {
 		n := &v.Nodes[i]
-		n.State, n.Detail = g.state(v, i)
-		if g.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
+		n.State, n.Detail = b.nodeState(v, i)
+		if b.nodes[i].moved && (n.State == topology.Foreign || n.State == topology.Superseded || n.State == topology.Diverged) {
 			n.Detail = "the address has moved to another server: " + n.Detail
 		}
 	}
 }
 
-// introduction is how long a follower may take to find its leader after a start: it tries
+// receiverGracePeriod is how long a follower may take to find its leader after a start: it tries
 // every wal_retrieve_retry_interval, which is 5 s. Before that, its latest restartpoint may
 // be all that tells its timeline, and that may be of the one before.
-const introduction = 15 * time.Second
+const receiverGracePeriod = 15 * time.Second
 
-// state says whether node id may serve, and if not, why not.
-func (g *ledger) state(v *topology.View, id int) (topology.State, string) {
-	r := &g.nodes[id]
+// nodeState says whether node id may serve, and if not, why not.
+func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, string) {
+	r := &b.nodes[id]
 	switch {
 	case r.removed:
 		return topology.Removed, "it is none of the nodes any more"
-	case !r.heard:
+	case !r.checked:
 		return topology.Unknown, "not sampled yet"
 	case r.ambiguous:
-		return topology.Ambiguous, r.why
+		return topology.Ambiguous, r.detail
 	case r.moving:
-		return topology.Unknown, r.why
-	case !r.up && r.rejects:
-		return topology.Rejecting, r.why
+		return topology.Unknown, r.detail
+	case !r.up && r.rejecting:
+		return topology.Rejecting, r.detail
 	case !r.up:
-		return topology.Down, r.why
+		return topology.Down, r.detail
 	case r.unsupported != "":
 		return topology.Foreign, r.unsupported
 	case v.System == 0:
 		return topology.Unknown, "waiting for every node's first answer"
 	case r.system != v.System:
 		return topology.Foreign, fmt.Sprintf("system identifier %d, the cluster's is %d", r.system, v.System)
-	case r.same != id:
-		return topology.Duplicate, "the same server as " + v.Nodes[r.same].Address
+	case r.canonicalID != id:
+		return topology.Duplicate, "the same server as " + v.Nodes[r.canonicalID].Address
 	case id == v.Leader:
 		return topology.Usable, r.warning
-	case r.leader && r.at.Timeline < g.highest:
-		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, but timeline %d exists", r.at.Timeline, g.highest)
-	case g.isCopy(r):
-		return topology.Superseded, copyReason(r.at.Timeline)
-	case r.leader && g.ruling != nil && g.ruling.Leader == "":
-		return topology.Unknown, fmt.Sprintf("leads timeline %d, and no decree names a leader yet", r.at.Timeline)
-	case r.leader && g.ruling != nil:
-		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, which no decree says", r.at.Timeline)
-	case r.leader && g.disputed:
-		return topology.Superseded, fmt.Sprintf("not the only node that claims to lead timeline %d", r.at.Timeline)
+	case r.leader && r.position.Timeline < b.highestTimeline:
+		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, but timeline %d exists", r.position.Timeline, b.highestTimeline)
+	case b.isLeaderCopy(r):
+		return topology.Superseded, leaderCopyDetail(r.position.Timeline)
+	case r.leader && b.ruling != nil && b.ruling.Leader == "":
+		return topology.Unknown, fmt.Sprintf("leads timeline %d, and no decree names a leader yet", r.position.Timeline)
+	case r.leader && b.ruling != nil:
+		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, which no decree says", r.position.Timeline)
+	case r.leader && b.disputed:
+		return topology.Superseded, fmt.Sprintf("not the only node that claims to lead timeline %d", r.position.Timeline)
 	case v.History.Timeline == 0:
 		return topology.Unknown, "no leader seen yet"
-	case !r.follows(v) && !r.told && !r.leader && r.begun.Since(r.watched) < introduction:
+	case !r.isOnLeaderHistory(v) && !r.timelineFromReceiver && !r.leader && r.begun.Since(r.connOpenedAt) < receiverGracePeriod:
 		return topology.Unknown, "its timeline is not known before its receiver has a connection"
-	case !r.follows(v):
+	case !r.isOnLeaderHistory(v):
 		return topology.Diverged, fmt.Sprintf("replayed %v and received %v, which is not on the history of timeline %d",
-			r.at, r.received, v.History.Timeline)
+			r.position, r.received, v.History.Timeline)
 	default:
 		return r.state, cmp.Or(r.reason, r.warning)
 	}

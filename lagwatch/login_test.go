@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// certificate makes one for 127.0.0.1 that signs itself, in PEM, with its key.
-func certificate(t *testing.T) (cert, key []byte) {
+// newSelfSignedCert makes one for 127.0.0.1 that signs itself, in PEM, with its key.
+func newSelfSignedCert(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -43,13 +43,13 @@ func TestLogin(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Settings: quietSettings})
 	leader := c.Leader()
 	conn := dialNode(t, leader)
-	hush(t, leader)
+	suspendBackgroundWAL(t, leader)
 	exec(t, conn, "CREATE ROLE watch LOGIN PASSWORD 'secret'; GRANT pg_monitor TO watch")
 	// Defaults that would make a sample fail, or the nudge do nothing.
 	exec(t, conn, "ALTER ROLE watch SET default_transaction_isolation = 'serializable'")
 	exec(t, conn, "ALTER ROLE watch SET default_transaction_read_only = on")
 	exec(t, conn, "ALTER ROLE watch SET synchronous_commit = off")
-	cert, key := certificate(t)
+	cert, key := newSelfSignedCert(t)
 	must(t, leader.WriteFile("server.crt", cert))
 	must(t, leader.WriteFile("server.key", key))
 	must(t, leader.Set(soon(t), "ssl", "on"))
@@ -70,26 +70,26 @@ func TestLogin(t *testing.T) {
 	t.Setenv("PGPORT", "none")
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(cert)
-	o := fast
+	o := fastOptions
 	o.User, o.Password, o.TLS, o.NudgeAfter = "watch", "secret", &tls.Config{RootCAs: roots}, time.Millisecond
-	w := watch(t, o, leader)
-	w.shows("leader 0: usable")
-	if !get[bool](t, conn, "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'lsnproxy-watch'") {
+	w := startWatcher(t, o, leader)
+	w.awaitStates("leader 0: usable")
+	if !queryValue[bool](t, conn, "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE application_name = 'lsnproxy-watch'") {
 		t.Error("a connection without TLS")
 	}
 	exec(t, conn, "BEGIN")
 	exec(t, conn, "SELECT pg_logical_emit_message(true, '', 'unflushed')")
-	need := Need{Leader: true, Node: -1, Position: w.token()}
-	w.until("the nudge has the position flushed", need, func(v *topology.View) bool {
+	need := Need{Leader: true, Node: -1, Position: w.currentToken()}
+	w.awaitView("the nudge has the position flushed", need, func(v *topology.View) bool {
 		return v.Nodes[0].Received >= need.Position.LSN
 	})
-	w.nudged(1)
+	w.expectNudges(1)
 	full := o.withDefaults()
 	full.Database = "postgres"
-	l, err := dial(soon(t), leader.Addr(), &full, flushing)
+	l, err := dial(soon(t), leader.Addr(), &full, nudgeParameters)
 	must(t, err)
 	defer l.close()
-	row, err := l.query("SELECT current_setting('synchronous_commit'), current_setting('transaction_isolation'), current_setting('transaction_read_only')")
+	row, err := l.queryRow("SELECT current_setting('synchronous_commit'), current_setting('transaction_isolation'), current_setting('transaction_read_only')")
 	must(t, err)
 	if got := strings.Join(row, ", "); got != "local, read committed, off" {
 		t.Errorf("a nudge runs with %s", got)
@@ -102,8 +102,8 @@ func TestLogin(t *testing.T) {
 	} {
 		bad := o
 		change(&bad)
-		v := watch(t, bad, leader).until(want, Need{Node: -1}, func(v *topology.View) bool {
-			return picture(v) == "no leader: down" && strings.Contains(v.Nodes[0].Detail, want)
+		v := startWatcher(t, bad, leader).awaitView(want, Need{Node: -1}, func(v *topology.View) bool {
+			return summarizeView(v) == "no leader: down" && strings.Contains(v.Nodes[0].Detail, want)
 		})
 		if got := v.Nodes[0].Detail; strings.Contains(got, "secret") {
 			t.Errorf("the password is told: %q", got)
@@ -115,7 +115,7 @@ func TestLogin(t *testing.T) {
 func TestBadAddress(t *testing.T) {
 	for _, address := range []string{"", "nowhere", "127.0.0.1:", "127.0.0.1:70000", "127.0.0.1:x"} {
 		board := topology.NewBoard([]string{address})
-		w := New(board, engine(t), Options{User: "postgres"})
+		w := New(board, startEngine(t), Options{User: "postgres"})
 		w.Start()
 		down := make(chan struct{})
 		wait := w.Await(Need{Node: -1}, func(v *topology.View) bool {

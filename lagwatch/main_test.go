@@ -24,33 +24,33 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
 // The helpers that tests of several packages share.
 var must, soon = pgtest.Must, pgtest.Soon
 
-// lines collects log lines.
-type lines struct {
+// logBuffer collects log lines.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-// told waits until just n lines hold all of words: lines are written after those
+// expectLogLines waits until just n lines hold all of words: lines are written after those
 // who wait for a View were woken.
-func (w *watched) told(n int, words ...string) {
+func (w *testWatcher) expectLogLines(n int, words ...string) {
 	w.t.Helper()
-	for end := time.Now().Add(20 * time.Second); w.log.with(words...) < n && time.Now().Before(end); {
+	for end := time.Now().Add(20 * time.Second); w.log.countLines(words...) < n && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
-	if got := w.log.with(words...); got != n {
+	if got := w.log.countLines(words...); got != n {
 		w.t.Errorf("%d log lines with %q, want %d", got, words, n)
 	}
 }
 
-// nudged waits until the leader was nudged just n times: the nudge is counted when
+// expectNudges waits until the leader was nudged just n times: the nudge is counted when
 // its answer is there, and its effect may be seen before.
-func (w *watched) nudged(n uint64) {
+func (w *testWatcher) expectNudges(n uint64) {
 	w.t.Helper()
 	for end := time.Now().Add(20 * time.Second); w.Stat().Nudges < n && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
@@ -60,8 +60,8 @@ func (w *watched) nudged(n uint64) {
 	}
 }
 
-// with counts the lines that hold all of words.
-func (l *lines) with(words ...string) int {
+// countLines counts the lines that hold all of words.
+func (l *logBuffer) countLines(words ...string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n := 0
@@ -77,14 +77,14 @@ func (l *lines) with(words ...string) int {
 	return n
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
-// engine starts an event loop for a Watcher, and ends it after that.
-func engine(t testing.TB) *reactor.Engine {
+// startEngine starts an event loop for a Watcher, and ends it after that.
+func startEngine(t testing.TB) *reactor.Engine {
 	t.Helper()
 	e, err := reactor.New(reactor.Options{Stall: time.Minute, Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
@@ -92,34 +92,34 @@ func engine(t testing.TB) *reactor.Engine {
 	return e
 }
 
-// watched is a running Watcher and what belongs to it.
-type watched struct {
+// testWatcher is a running Watcher and what belongs to it.
+type testWatcher struct {
 	*Watcher
 	t     testing.TB
 	board *topology.Board
-	log   *lines
+	log   *logBuffer
 }
 
-// watch starts a Watcher of nodes, in that order, and closes it with the test.
-func watch(t testing.TB, o Options, nodes ...*pgcluster.Node) *watched {
+// startWatcher starts a Watcher of nodes, in that order, and closes it with the test.
+func startWatcher(t testing.TB, o Options, nodes ...*pgcluster.Node) *testWatcher {
 	t.Helper()
 	var addresses []string
 	for _, n := range nodes {
 		addresses = append(addresses, n.Addr())
 	}
-	return watchAddresses(t, o, addresses...)
+	return startWatcherAt(t, o, addresses...)
 }
 
-func watchAddresses(t testing.TB, o Options, addresses ...string) *watched {
+func startWatcherAt(t testing.TB, o Options, addresses ...string) *testWatcher {
 	t.Helper()
-	log := &lines{}
+	log := &logBuffer{}
 	if o.User == "" {
 		o.User = "postgres"
 	}
 	o.Database = "postgres"
 	o.Log = slog.New(slog.NewTextHandler(log, nil))
 	board := topology.NewBoard(addresses)
-	w := New(board, engine(t), o)
+	w := New(board, startEngine(t), o)
 	w.Start()
 	t.Cleanup(func() {
 		w.Close()
@@ -127,21 +127,21 @@ func watchAddresses(t testing.TB, o Options, addresses ...string) *watched {
 			t.Logf("the watcher said:\n%s", log)
 		}
 	})
-	return &watched{Watcher: w, t: t, board: board, log: log}
+	return &testWatcher{Watcher: w, t: t, board: board, log: log}
 }
 
-// until waits for a View that satisfies ready, with the urgency of need.
-func (w *watched) until(what string, need Need, ready func(*topology.View) bool) *topology.View {
+// awaitView waits for a View that satisfies ready, with the urgency of need.
+func (w *testWatcher) awaitView(what string, need Need, ready func(*topology.View) bool) *topology.View {
 	w.t.Helper()
-	v, ok := w.within(time.Minute, need, ready)
+	v, ok := w.awaitViewFor(time.Minute, need, ready)
 	if !ok {
-		w.t.Fatalf("after a minute still not: %s\n%s %+v", what, picture(v), v)
+		w.t.Fatalf("after a minute still not: %s\n%s %+v", what, summarizeView(v), v)
 	}
 	return v
 }
 
-// within is until with a limit of its own; it reports whether that held.
-func (w *watched) within(d time.Duration, need Need, ready func(*topology.View) bool) (*topology.View, bool) {
+// awaitViewFor is until with a limit of its own; it reports whether that held.
+func (w *testWatcher) awaitViewFor(d time.Duration, need Need, ready func(*topology.View) bool) (*topology.View, bool) {
 	var seen *topology.View
 	woken := make(chan struct{})
 	wait := w.Await(need, func(v *topology.View) bool {
@@ -160,24 +160,24 @@ func (w *watched) within(d time.Duration, need Need, ready func(*topology.View) 
 	}
 }
 
-// shows waits until the View has this leader and these states.
-func (w *watched) shows(want string) *topology.View {
+// awaitStates waits until the View has this leader and these states.
+func (w *testWatcher) awaitStates(want string) *topology.View {
 	w.t.Helper()
-	return w.until(want, Need{Node: -1}, func(v *topology.View) bool { return picture(v) == want })
+	return w.awaitView(want, Need{Node: -1}, func(v *topology.View) bool { return summarizeView(v) == want })
 }
 
-// token returns a position that covers everything acknowledged before the call.
-func (w *watched) token() lsn.Position {
+// currentToken returns a position that covers everything acknowledged before the call.
+func (w *testWatcher) currentToken() lsn.Position {
 	w.t.Helper()
 	now := topology.Now()
-	v := w.until("a sample of the leader", Need{Leader: true, Node: -1}, func(v *topology.View) bool {
+	v := w.awaitView("a sample of the leader", Need{Leader: true, Node: -1}, func(v *topology.View) bool {
 		return v.Leader != topology.NoLeader && v.Nodes[v.Leader].Sampled >= now
 	})
 	return v.Nodes[v.Leader].Position
 }
 
-// covered is the wait of a read: node id has applied need, as sampled from now on.
-func covered(id int, need lsn.Position) (Need, func(*topology.View) bool) {
+// replayCondition is the wait of a read: node id has applied need, as sampled from now on.
+func replayCondition(id int, need lsn.Position) (Need, func(*topology.View) bool) {
 	now := topology.Now()
 	return Need{Node: id, Position: need}, func(v *topology.View) bool {
 		return v.Nodes[id].State == topology.Usable && v.Proves(&v.Nodes[id], now, need)
@@ -197,14 +197,14 @@ func dialNode(t testing.TB, n *pgcluster.Node) *pgx.Conn {
 	return conn
 }
 
-// hush keeps a leader from writing by itself until goOn is called or the test ends.
-func hush(t testing.TB, n *pgcluster.Node) (goOn func()) {
+// suspendBackgroundWAL keeps a leader from writing by itself until goOn is called or the test ends.
+func suspendBackgroundWAL(t testing.TB, n *pgcluster.Node) (resume func()) {
 	t.Helper()
-	goOn, err := n.Hush(soon(t))
+	resume, err := n.Hush(soon(t))
 	must(t, err)
-	goOn = sync.OnceFunc(goOn)
-	t.Cleanup(goOn)
-	return goOn
+	resume = sync.OnceFunc(resume)
+	t.Cleanup(resume)
+	return resume
 }
 
 func exec(t testing.TB, conn *pgx.Conn, sql string, args ...any) {
@@ -213,17 +213,17 @@ func exec(t testing.TB, conn *pgx.Conn, sql string, args ...any) {
 	must(t, err)
 }
 
-func get[T any](t testing.TB, conn *pgx.Conn, sql string, args ...any) T {
+func queryValue[T any](t testing.TB, conn *pgx.Conn, sql string, args ...any) T {
 	t.Helper()
 	var v T
 	must(t, conn.QueryRow(soon(t), sql, args...).Scan(&v))
 	return v
 }
 
-// at returns a position on the node as a function tells it.
-func at(t testing.TB, conn *pgx.Conn, function string) lsn.LSN {
+// queryLSN returns a position on the node as a function tells it.
+func queryLSN(t testing.TB, conn *pgx.Conn, function string) lsn.LSN {
 	t.Helper()
-	l, err := lsn.Parse(get[string](t, conn, "SELECT "+function+"()::text"))
+	l, err := lsn.Parse(queryValue[string](t, conn, "SELECT "+function+"()::text"))
 	must(t, err)
 	return l
 }

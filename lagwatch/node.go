@@ -28,12 +28,12 @@ type node struct {
 	cancel  context.CancelFunc
 
 	// These belong to the loop.
-	task   *reactor.Task
-	link   *link // nil while there is none
-	closed bool  // the engine is closing
-	failed bool  // the task before this one ended in a panic
+	task     *reactor.Task
+	conn     *monitorConn // nil while there is none
+	closed   bool         // the engine is closing
+	panicked bool         // the task before this one ended in a panic
 
-	count counting
+	peerCounter peerCounter
 
 	server   servers.Identity // of the latest link
 	peer     string           // the network address of that link's other end
@@ -41,15 +41,15 @@ type node struct {
 
 	mismatch atomic.Pointer[mismatch] // the latest that has not been investigated
 
-	door
+	connectProbe
 
 	samples, failures atomic.Uint64
 
-	replicas atomic.Pointer[[]Replica] // while it leads
-	surveyed topology.Instant          // when it was asked for them last; 0: never
-	asked    topology.Instant          // when it was asked last, over this connection, for its patience; 0: never
+	replicas           atomic.Pointer[[]Replica] // while it leads
+	replicasQueriedAt  topology.Instant          // when it was asked for them last; 0: never
+	conflictsQueriedAt topology.Instant          // when it was asked last, over this connection, for its patience; 0: never
 
-	left topology.Instant // when it was removed; for SetNodes alone
+	removedAt topology.Instant // when it was removed; for SetNodes alone
 
 	removed  bool // it is none of the watcher's any more; under Watcher.mu, as what follows
 	waker    reactor.Waker
@@ -65,72 +65,74 @@ func (n *node) Run(t *reactor.Task) {
 	n.w.mu.Lock()
 	n.waker = t.Waker()
 	n.w.mu.Unlock()
-	if n.failed {
-		n.sleep(n.w.o().Interval)
+	if n.panicked {
+		n.sleep(n.w.currentOptions().Interval)
 	}
-	n.run(n.ctx)
-	n.w.all.Done()
+	n.reconnectLoop(n.ctx)
+	n.w.workers.Done()
 }
 
 // Panicked implements the reactor's hook: what was known dies, and all begins anew.
 func (n *node) Panicked(any) {
-	if n.link != nil {
-		n.link.raw.Close()
+	if n.conn != nil {
+		n.conn.raw.Close()
 	}
-	n.failed = true
-	n.publish(func(g *ledger, v *topology.View) { g.failed(v, n.id, failure{why: "the proxy failed at it"}) })
+	n.panicked = true
+	n.publish(func(b *viewBuilder, v *topology.View) {
+		b.applyFailure(v, n.id, failure{detail: "the proxy failed at it"})
+	})
 	n.loop.Start(n)
 }
 
-func (n *node) run(ctx context.Context) {
-	for n.alive() {
-		lived, err := n.watch(ctx)
-		if !n.alive() {
+func (n *node) reconnectLoop(ctx context.Context) {
+	for n.isRunning() {
+		lived, err := n.connectAndSample(ctx)
+		if !n.isRunning() {
 			return
 		}
-		if err == errOpen || err == errReconnect {
+		if err == errSlotAvailable || err == errReconnect {
 			continue
 		}
 		n.failures.Add(1)
 		// A connection that lived and broke may have been ended by an administrator.
 		// Try again at once, and only then take a leader for dead.
-		again := lived > n.w.o().Interval && !isTimeout(err) && refusalOf(err) == nil
+		again := lived > n.w.currentOptions().Interval && !isTimeout(err) && asLoginError(err) == nil
 		if !again || n.w.board.View().Leader != n.id {
-			n.fail(err)
+			n.publishFailure(err)
 		}
 		if !again {
-			n.sleep(n.w.o().Interval)
+			n.sleep(n.w.currentOptions().Interval)
 		}
 	}
 }
 
-// fail publishes why there is no connection to the node.
-func (n *node) fail(err error) {
-	n.publish(func(g *ledger, v *topology.View) {
-		f := failure{why: err.Error()}
+// publishFailure publishes why there is no connection to the node.
+func (n *node) publishFailure(err error) {
+	n.publish(func(b *viewBuilder, v *topology.View) {
+		f := failure{detail: err.Error()}
 		if n.mismatch.Swap(nil) != nil { // others reach a server that has never been sampled
-			g.nodes[n.id].ended = true
+			b.nodes[n.id].mayHaveRestarted = true
 		}
-		switch r := refusalOf(err); {
-		case r != nil && !r.toAll():
-			g.refused(v, n.id, f.why)
+		switch r := asLoginError(err); {
+		case r != nil && !r.rejectsAll():
+			b.applyLoginError(v, n.id, f.detail)
 			return
 		case r != nil:
-			f.rejects = true
-		case isSilence(err):
-			f.silent = topology.Now()
+			f.rejecting = true
+		case isUnresponsive(err):
+			f.silentAt = topology.Now()
 		}
-		g.failed(v, n.id, f)
+		b.applyFailure(v, n.id, f)
 	})
 }
 
-// alive reports whether to go on.
-func (n *node) alive() bool { return !n.closed && n.ctx.Err() == nil }
+// isRunning reports whether to go on.
+func (n *node) isRunning() bool { return !n.closed && n.ctx.Err() == nil }
 
-// halt makes the task see that its context has ended. It runs on the loop.
-func (n *node) halt() {
-	if n.link != nil {
-		n.link.conn.SetDeadline(time.Unix(1, 0))
+// interrupt makes the task see that its context has ended. It runs on the loop.
+func (n *node) interrupt() {
+	if n.conn != nil {
+		n.conn.conn.SetDeadline(time.Unix(1, 0))
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -142,72 +144,74 @@ func isTimeout(err error) bool {
 	return errors.As(err, &e) && e.Timeout()
 }
 
-// isSilence reports whether nothing has come from the node's host: no answer in time, or
+// isUnresponsive reports whether nothing has come from the node's host: no answer in time, or
 // the network has found nobody there.
-func isSilence(err error) bool {
+func isUnresponsive(err error) bool {
 	return isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EHOSTDOWN) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// watch opens a connection and samples over it until it fails or the watcher
+// connectAndSample opens a connection and samples over it until it fails or the watcher
 // closes. It returns why, and for how long it had a connection.
-func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
-	var l *link
-	n.task.Offload(func() { l, err = reach(ctx, n.address, n.w.o(), map[string]string{"application_name": monitorName}) })
+func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err error) {
+	var l *monitorConn
+	n.task.Offload(func() {
+		l, err = dialWithFallback(ctx, n.address, n.w.currentOptions(), map[string]string{"application_name": monitorName})
+	})
 	if err != nil {
 		return 0, err
 	}
-	n.shut.Store(nil)
-	n.open.Store(false)
+	n.rejection.Store(nil)
+	n.loginSucceeded.Store(false)
 	if err := l.attach(n.loop); err != nil {
 		return 0, err
 	}
-	n.link = l
-	n.inside.Store(true)
+	n.conn = l
+	n.connected.Store(true)
 	defer func() {
 		lived = topology.Now().Since(l.opened)
-		n.inside.Store(false)
+		n.connected.Store(false)
 		l.close()
-		n.link = nil
+		n.conn = nil
 	}()
 
-	s, err := l.prepare()
+	s, err := l.prepareSampling()
 	if err != nil {
 		return 0, err
 	}
 	if err := n.adoptServer(ctx, l, &s); err != nil {
 		return 0, err
 	}
-	if l.blind {
-		n.w.o().Log.Warn("the monitoring login lacks pg_monitor: after a failover a follower's timeline is known "+
+	if l.lacksMonitorRole {
+		n.w.currentOptions().Log.Warn("the monitoring login lacks pg_monitor: after a failover a follower's timeline is known "+
 			"only from its next restartpoint on, and until then it counts as diverged", "node", n.address)
 	}
-	histories := past{n: n, link: l}
-	n.asked, n.count = 0, counting{}
-	for n.alive() {
+	histories := historyCache{n: n, conn: l}
+	n.conflictsQueriedAt, n.peerCounter = 0, peerCounter{}
+	for n.isRunning() {
 		if err := n.takeSample(l, &s); err != nil {
 			return 0, err
 		}
 		s.history = lsn.History{}
 		if s.leader {
-			s.history = histories.of(ctx, s.at.Timeline)
+			s.history = histories.historyOf(ctx, s.position.Timeline)
 		}
-		if err := n.learnPatience(l, &s); err != nil {
+		if err := n.refreshConflictSettings(l, &s); err != nil {
 			return 0, err
 		}
-		n.tell(s)
-		if err := n.clear(l, &s); err != nil {
+		n.publishSample(s)
+		if err := n.checkVisibility(l, &s); err != nil {
 			return 0, err
 		}
-		if err := n.survey(l); err != nil {
+		if err := n.refreshReplicas(l); err != nil {
 			return 0, err
 		}
-		if r := n.shut.Load(); r != nil {
+		if r := n.rejection.Load(); r != nil {
 			return 0, r
 		}
-		if l.instead != nil && n.open.Load() {
-			return 0, errOpen
+		if l.fallbackCause != nil && n.loginSucceeded.Load() {
+			return 0, errSlotAvailable
 		}
-		n.rest()
+		n.waitForNextSample()
 		if err := n.checkMismatch(ctx, l); err != nil {
 			return 0, err
 		}
@@ -216,9 +220,9 @@ func (n *node) watch(ctx context.Context) (lived time.Duration, err error) {
 }
 
 // takeSample updates s, and counts the other proxies if that is due.
-func (n *node) takeSample(l *link, s *sample) error {
+func (n *node) takeSample(l *monitorConn, s *sample) error {
 	peers := n.nextPeerList()
-	if err := l.sample(s, peers); err != nil {
+	if err := l.querySample(s, peers); err != nil {
 		return err
 	}
 	n.samples.Add(1)
@@ -229,31 +233,31 @@ func (n *node) takeSample(l *link, s *sample) error {
 	return nil
 }
 
-// clear asks a follower whether it shows any of the transactions that may not be
+// checkVisibility asks a follower whether it shows any of the transactions that may not be
 // over on the leader, if somebody waits to know.
-func (n *node) clear(l *link, s *sample) error {
-	xids, leader := n.suspects(s)
+func (n *node) checkVisibility(l *monitorConn, s *sample) error {
+	xids, leader := n.xidsToCheck(s)
 	if len(xids) == 0 {
 		return nil
 	}
-	committed, err := l.committed(xids)
+	committed, err := l.anyCommitted(xids)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
 		return nil // nothing is known
 	}
 	if err == nil && !committed {
-		n.publish(func(g *ledger, v *topology.View) { g.cleared(v, n.id, s.begun, leader) })
+		n.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, n.id, s.begun, leader) })
 	}
 	return err
 }
 
 // sleep pauses for d or until the watcher closes.
 func (n *node) sleep(d time.Duration) {
-	for end := time.Now().Add(d); n.alive() && time.Now().Before(end); {
-		n.wait(end)
+	for end := time.Now().Add(d); n.isRunning() && time.Now().Before(end); {
+		n.waitUntil(end)
 	}
 }
 
-func (n *node) wait(until time.Time) {
+func (n *node) waitUntil(until time.Time) {
 	n.closed = n.task.Wait(until)&reactor.Closed != 0
 }
 

@@ -15,25 +15,25 @@ func TestSetNodes(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
 	a := []string{c.Nodes()[0].Addr(), c.Nodes()[1].Addr(), c.Nodes()[2].Addr()}
-	w := watchAddresses(t, fast, a[0], a[1])
-	epoch := w.shows("leader 0: usable usable").Epoch
+	w := startWatcherAt(t, fastOptions, a[0], a[1])
+	epoch := w.awaitStates("leader 0: usable usable").Epoch
 
 	must(t, w.SetNodes([]string{a[2], a[0], a[1]}))
-	w.shows("leader 0: usable usable usable")
+	w.awaitStates("leader 0: usable usable usable")
 	must(t, w.SetNodes([]string{a[0], a[2]}))
-	w.shows("leader 0: usable removed usable")
-	w.told(1, "node removed", a[1])
+	w.awaitStates("leader 0: usable removed usable")
+	w.expectLogLines(1, "node removed", a[1])
 	must(t, w.SetNodes(a))
-	if v := w.shows("leader 0: usable usable usable"); v.Epoch != epoch {
+	if v := w.awaitStates("leader 0: usable usable usable"); v.Epoch != epoch {
 		t.Errorf("the leader has stayed, and the epoch went from %d to %d", epoch, v.Epoch)
 	}
 
 	must(t, w.SetNodes(a[1:]))
-	w.shows("no leader: removed usable usable")
+	w.awaitStates("no leader: removed usable usable")
 	must(t, c.Nodes()[1].Promote(soon(t)))
-	w.shows("leader 1: removed usable usable")
+	w.awaitStates("leader 1: removed usable usable")
 	must(t, w.SetNodes(a)) // the old leader is back, and known for one
-	w.shows("leader 1: superseded usable usable")
+	w.awaitStates("leader 1: superseded usable usable")
 
 	var many []string
 	for i := range topology.MaxNodes {

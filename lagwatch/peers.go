@@ -30,13 +30,13 @@ const dropPrivileges = `SELECT WHERE CASE WHEN pg_catalog.pg_has_role('pg_read_a
  THEN pg_catalog.set_config('role', 'pg_read_all_settings', true) IS NULL END`
 
 const (
-	// countEvery is the period of the count while no other proxy is known. It leaves more than half of a lease
+	// peerCountInterval is the period of the count while no other proxy is known. It leaves more than half of a lease
 	// for delays. A longer Options.Interval replaces it.
-	countEvery = 250 * time.Millisecond
-	// recountEvery is the period while there can be no lease. The count is then needed only for status.
-	recountEvery = time.Second
-	// countRetry is the pause after the server has refused the count, which it logs as an error.
-	countRetry = time.Minute
+	peerCountInterval = 250 * time.Millisecond
+	// slowPeerCountInterval is the period while there can be no lease. The count is then needed only for status.
+	slowPeerCountInterval = time.Second
+	// peerCountRetryDelay is the pause after the server has refused the count, which it logs as an error.
+	peerCountRetryDelay = time.Minute
 	// maxLeaseInterval is the longest Options.Interval that can keep a lease.
 	maxLeaseInterval = 400 * time.Millisecond
 	// maxOwnBackends is how many of its connections a node remembers. The server lists a connection that was
@@ -59,7 +59,7 @@ type peerList struct {
 	err      error // the server's, if it refused the query
 }
 
-func (p *peerList) add(row [][]byte) error {
+func (p *peerList) addRow(row [][]byte) error {
 	if len(row) != 2 || len(p.backends) == maxRows {
 		return errors.New("unexpected answer to the query for other proxies")
 	}
@@ -71,8 +71,8 @@ func (p *peerList) add(row [][]byte) error {
 	return nil
 }
 
-// counting is a link's state of the count.
-type counting struct {
+// peerCounter is a link's state of the count.
+type peerCounter struct {
 	due             topology.Instant // of the next count; 0: with the next sample
 	onlySelf        bool             // the last one listed no other connection
 	needsPrivileges bool             // the server has refused it after dropPrivileges
@@ -82,7 +82,7 @@ type counting struct {
 // nextPeerList returns the list for the next sample to fill in, or nil if no count is due. The leader is counted
 // periodically, and every link once, so that its own backend is known.
 func (n *node) nextPeerList() *peerList {
-	c := &n.count
+	c := &n.peerCounter
 	if c.due != 0 && (!n.countsPeers(n.w.board.View()) || topology.Now() < c.due) {
 		return nil
 	}
@@ -94,36 +94,36 @@ func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
 
 // countPeers evaluates an answer to peersQuery and schedules the next one.
 func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
-	o := n.w.o()
+	o := n.w.currentOptions()
 	// A proxy that cannot see its own connection would not see the others' either.
 	if list.err == nil && list.self == "" {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
 	}
 	if list.err != nil && list.unprivileged {
-		n.count.needsPrivileges = true // the count is still due
+		n.peerCounter.needsPrivileges = true // the count is still due
 		return peerCount{}
 	}
 	if list.err != nil {
-		if !n.count.failed {
+		if !n.peerCounter.failed {
 			o.Log.Warn("other proxies cannot be counted: level auto asks the leader before each read",
 				"node", n.address, "why", list.err.Error())
 		}
-		n.count.failed, n.count.due = true, now+topology.Instant(countRetry)
+		n.peerCounter.failed, n.peerCounter.due = true, now+topology.Instant(peerCountRetryDelay)
 		return peerCount{}
 	}
-	count := peerCount{valid: true, others: n.countForeign(list)}
-	period := max(countEvery, o.Interval)
+	count := peerCount{valid: true, others: n.countOtherProxies(list)}
+	period := max(peerCountInterval, o.Interval)
 	if count.others > 0 || o.Interval > maxLeaseInterval {
-		period = max(recountEvery, o.Interval)
+		period = max(slowPeerCountInterval, o.Interval)
 	}
-	n.count.failed, n.count.due = false, now.NextTick(period)
-	n.count.onlySelf = len(list.backends) == 0
+	n.peerCounter.failed, n.peerCounter.due = false, now.NextTick(period)
+	n.peerCounter.onlySelf = len(list.backends) == 0
 	return count
 }
 
-// countForeign remembers the node's own backend, and counts those that belong to none of the nodes. A server that
+// countOtherProxies remembers the node's own backend, and counts those that belong to none of the nodes. A server that
 // is named twice has two connections from this proxy.
-func (n *node) countForeign(list *peerList) (count int) {
+func (n *node) countOtherProxies(list *peerList) (count int) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	if !list.unprivileged && !slices.Contains(n.backends, list.self) {

@@ -9,22 +9,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestReign: of a reign that is over, each instant before its last sample has a
+// TestLeaderHistory: of a reign that is over, each instant before its last sample has a
 // position that covers all that was there by then, and the marks stay few.
-func TestReign(t *testing.T) {
+func TestLeaderHistory(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
-	r := reign{gap: 10 * time.Millisecond}
+	r := leaderHistory{markInterval: 10 * time.Millisecond}
 	var samples []topology.Mark
 	for at := topology.Instant(1); len(samples) < 5000; at += topology.Instant(random.IntN(int(20 * ms))) {
 		m := topology.Mark{At: at, LSN: lsn.LSN(100 + len(samples)/3)}
 		samples = append(samples, m)
 		r.add(2, m.At, m.LSN)
 	}
-	if len(r.marks) > marks {
+	if len(r.marks) > maxMarks {
 		t.Errorf("%d marks", len(r.marks))
 	}
 	var v topology.View
-	r.over(&v, 7)
+	r.archive(&v, 7)
 	v.History.Timeline = 8
 	for i, m := range samples {
 		at, ok := v.Written(7, m.At)
@@ -44,9 +44,9 @@ func TestReign(t *testing.T) {
 	}
 	for timeline := range uint32(20) {
 		r.add(1, 1, 1)
-		r.over(&v, timeline+8)
+		r.archive(&v, timeline+8)
 	}
-	if len(v.Reigns) != reigns || v.Reigns[reigns-1].Timeline != 27 {
+	if len(v.Reigns) != maxReigns || v.Reigns[maxReigns-1].Timeline != 27 {
 		t.Errorf("%d reigns are shown, the last is %+v", len(v.Reigns), v.Reigns[len(v.Reigns)-1])
 	}
 }

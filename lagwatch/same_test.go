@@ -8,35 +8,35 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestTwoNames: a server that is named twice is used by one name, and by the other when the first
+// TestServerWithTwoAddresses: a server that is named twice is used by one name, and by the other when the first
 // leads nowhere, without anybody else leading.
-func TestTwoNames(t *testing.T) {
+func TestServerWithTwoAddresses(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
 	leader, follower := c.Nodes()[0].Addr(), c.Nodes()[1].Addr()
 	second, err := pgcluster.NewLink(leader)
 	must(t, err)
 	t.Cleanup(second.Close)
-	w := watchAddresses(t, fast, second.Addr(), leader, follower)
-	v := w.shows("leader 0: usable duplicate usable")
+	w := startWatcherAt(t, fastOptions, second.Addr(), leader, follower)
+	v := w.awaitStates("leader 0: usable duplicate usable")
 	if want := "the same server as " + second.Addr(); v.Nodes[1].Detail != want || v.Servers() != 2 {
 		t.Errorf("%q, %d servers", v.Nodes[1].Detail, v.Servers())
 	}
-	w.told(1, "node changed", "state=duplicate", "the same server as")
+	w.expectLogLines(1, "node changed", "state=duplicate", "the same server as")
 	epoch := v.Epoch
 	must(t, second.Refuse())
 	second.Reset()
-	if v = w.shows("leader 1: down usable usable"); v.Epoch != epoch {
+	if v = w.awaitStates("leader 1: down usable usable"); v.Epoch != epoch {
 		t.Errorf("epoch %d, and %d by the other name", epoch, v.Epoch)
 	}
-	w.told(1, "node changed", "state=down")
-	w.told(0, "state=down", "position=")
+	w.expectLogLines(1, "node changed", "state=down")
+	w.expectLogLines(0, "state=down", "position=")
 	must(t, second.Heal())
-	w.shows("leader 1: duplicate usable usable")
+	w.awaitStates("leader 1: duplicate usable usable")
 	before := topology.Now()
 	must(t, c.Nodes()[0].Restart(soon(t)))
-	w.until("the leader is there again", Need{Node: -1}, func(v *topology.View) bool {
+	w.awaitView("the leader is there again", Need{Node: -1}, func(v *topology.View) bool {
 		return v.Leader >= 0 && v.Leader < 2 && v.Servers() == 2 && v.Nodes[0].Sampled > before && v.Nodes[1].Sampled > before
 	})
-	w.told(0, "not the only node")
+	w.expectLogLines(0, "not the only node")
 }

@@ -14,189 +14,189 @@ import (
 // samples take more than half of the time. That is not for those who wait for
 // nothing but the sample itself (Need.Next).
 type schedule struct {
-	planned topology.Instant // of the next sample; 0 while one is under way
-	anyway  bool             // it is not for somebody who waits
-	ended   topology.Instant // of the last one
-	took    time.Duration
-	behind  time.Duration // how long after it is first waited for a follower has a position, as seen lately
-	delay   replayDelay
-	gather  gathering
+	nextSampleAt   topology.Instant // of the next sample; 0 while one is under way
+	periodic       bool             // it is not for somebody who waits
+	lastSampleAt   topology.Instant // of the last one
+	lastSampleTime time.Duration
+	expectedDelay  time.Duration // how long after it is first waited for a follower has a position, as seen lately
+	delay          replayDelay
+	batcher        sampleBatcher
 }
 
 const (
 	// The pause is at least this part of the age of the youngest wait: it makes no
 	// wait much longer than it was, and a long stall costs little.
-	slower  = 8
-	slowest = 10 * time.Millisecond
+	backoffDivisor = 8
+	maxBackoff     = 10 * time.Millisecond
 )
 
-// leaderless is the pause while there is no leader: whoever is promoted should be
+// noLeaderInterval is the pause while there is no leader: whoever is promoted should be
 // found at once.
-const leaderless = 10 * time.Millisecond
+const noLeaderInterval = 10 * time.Millisecond
 
-// rest pauses until the next sample is due, or a connection has reached another server.
-func (n *node) rest() {
-	for n.alive() && n.mismatch.Load() == nil {
+// waitForNextSample pauses until the next sample is due, or a connection has reached another server.
+func (n *node) waitForNextSample() {
+	for n.isRunning() && n.mismatch.Load() == nil {
 		now := topology.Now()
-		at := n.plan(now)
+		at := n.planNextSample(now)
 		if at <= now {
 			return
 		}
-		n.wait(time.Now().Add(at.Since(now)))
+		n.waitUntil(time.Now().Add(at.Since(now)))
 	}
 }
 
-// plan says when the next sample is due, and that it is under way if that is now.
-func (n *node) plan(now topology.Instant) topology.Instant {
+// planNextSample says when the next sample is due, and that it is under way if that is now.
+func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	v := n.w.board.View()
-	anyway := n.anyway
-	at := n.due(v, now)
-	if wanted, ok := n.wantDue(v, now); ok && wanted < at {
-		at, n.anyway = wanted, false
+	wasPeriodic := n.periodic
+	at := n.sampleDue(v, now)
+	if wanted, ok := n.wantSampleDue(v, now); ok && wanted < at {
+		at, n.periodic = wanted, false
 	}
-	if anyway && n.planned != 0 && n.planned <= now { // a leader was found meanwhile
-		at = n.planned
+	if wasPeriodic && n.nextSampleAt != 0 && n.nextSampleAt <= now { // a leader was found meanwhile
+		at = n.nextSampleAt
 	}
-	n.planned = at
+	n.nextSampleAt = at
 	if at <= now {
-		n.planned = 0
-		n.gather.beginSample()
-		if follows(v, n.id) {
-			n.w.mu.waits.turn = now
+		n.nextSampleAt = 0
+		n.batcher.beginSample()
+		if isUsableFollower(v, n.id) {
+			n.w.mu.waits.lastTurnAt = now
 		}
 	}
 	return at
 }
 
-// due says when a sample is to be taken if nobody begins to wait.
-func (n *node) due(v *topology.View, now topology.Instant) topology.Instant {
-	o := n.w.o()
-	first, youngest, any := n.w.mu.waits.wanting(v, n)
-	n.anyway = youngest == 0
+// sampleDue says when a sample is to be taken if nobody begins to wait.
+func (n *node) sampleDue(v *topology.View, now topology.Instant) topology.Instant {
+	o := n.w.currentOptions()
+	first, youngest, anyFollower := n.w.mu.waits.demandFor(v, n)
+	n.periodic = youngest == 0
 	switch {
-	case !n.anyway && n.w.mu.waits.wantNext(v, n):
-		return n.soonest()
-	case !n.anyway:
-		return n.next(first, any, min(now.Since(youngest)/slower, slowest))
+	case !n.periodic && n.w.mu.waits.needsNextSample(v, n):
+		return n.immediateSampleDue()
+	case !n.periodic:
+		return n.demandSampleDue(first, anyFollower, min(now.Since(youngest)/backoffDivisor, maxBackoff))
 	case v.Leader == topology.NoLeader:
-		return n.ended + topology.Instant(min(leaderless, o.Interval))
+		return n.lastSampleAt + topology.Instant(min(noLeaderInterval, o.Interval))
 	default:
-		return n.regular(v)
+		return n.periodicSampleDue(v)
 	}
 }
 
-// regular says when a sample is due while nobody waits.
-func (n *node) regular(v *topology.View) topology.Instant {
-	at := n.ended.NextTick(n.w.o().Interval)
+// periodicSampleDue says when a sample is due while nobody waits.
+func (n *node) periodicSampleDue(v *topology.View) topology.Instant {
+	at := n.lastSampleAt.NextTick(n.w.currentOptions().Interval)
 	if n.countsPeers(v) {
-		at = min(at, n.count.due)
+		at = min(at, n.peerCounter.due)
 	}
 	return at
 }
 
-// next says when somebody who waits is served: not before an instant, and after a
+// demandSampleDue says when somebody who waits is served: not before an instant, and after a
 // pause. With any, the followers take turns.
-func (n *node) next(first topology.Instant, any bool, pause time.Duration) topology.Instant {
-	o := n.w.o()
+func (n *node) demandSampleDue(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
+	o := n.w.currentOptions()
 	bounded := func(d time.Duration) topology.Instant {
 		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
 	}
-	at := max(first, n.ended+bounded(n.took))
-	if any { // a turn is a sample and its pause
-		at = max(at, n.w.mu.waits.turn+bounded(2*n.took))
+	at := max(first, n.lastSampleAt+bounded(n.lastSampleTime))
+	if anyFollower { // a turn is a sample and its pause
+		at = max(at, n.w.mu.waits.lastTurnAt+bounded(2*n.lastSampleTime))
 	}
 	return at
 }
 
-// soonest says when those are served for whom any sample will do.
-func (n *node) soonest() topology.Instant {
-	return n.ended + topology.Instant(max(n.gather.pause(), n.w.o().DemandInterval-n.took))
+// immediateSampleDue says when those are served for whom any sample will do.
+func (n *node) immediateSampleDue() topology.Instant {
+	return n.lastSampleAt + topology.Instant(max(n.batcher.delay(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
 }
 
-// hasten wakes the nodes that a new wait wants sampled earlier than they were
+// expediteSamples wakes the nodes that a new wait wants sampled earlier than they were
 // going to be.
-func (w *Watcher) hasten(v *topology.View, wait *Wait) {
+func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 	for _, n := range *w.nodes.Load() {
-		if !wait.wants(v, n) {
+		if !wait.needsSampleOf(v, n) {
 			continue
 		}
-		at := n.next(wait.first(n), wait.follows(), 0)
+		at := n.demandSampleDue(wait.earliestSampleAt(n), wait.isForAnyFollower(), 0)
 		if wait.need.Next {
-			n.gather.waiting++
-			at = n.soonest()
+			n.batcher.waiting++
+			at = n.immediateSampleDue()
 		}
-		if n.planned != 0 && at < n.planned {
-			n.planned = at
+		if n.nextSampleAt != 0 && at < n.nextSampleAt {
+			n.nextSampleAt = at
 			n.waker.Wake()
 		}
 	}
 }
 
-// pressed reports whether somebody waits for the node.
-func (n *node) pressed() bool {
+// hasWaiters reports whether somebody waits for the node.
+func (n *node) hasWaiters() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
-	_, youngest, _ := n.w.mu.waits.wanting(n.w.board.View(), n)
+	_, youngest, _ := n.w.mu.waits.demandFor(n.w.board.View(), n)
 	return youngest != 0
 }
 
-// tell publishes a sample and learns from it how long to wait for the next ones.
-func (n *node) tell(s sample) {
+// publishSample publishes a sample and learns from it how long to wait for the next ones.
+func (n *node) publishSample(s sample) {
 	ended := topology.Now()
-	change := func(g *ledger, v *topology.View) {
-		g.sampled(v, n.id, s)
+	change := func(b *viewBuilder, v *topology.View) {
+		b.applySample(v, n.id, s)
 		n.w.updateWanted(v, ended)
 		v.Nodes[n.id].ReplayDelay = 0
 		if !s.leader {
 			v.Nodes[n.id].ReplayDelay = n.delay.observe(&s, v.History, flushedLSN(v))
 		}
 	}
-	n.w.publishOn(n.loop, n.present(change), func(ready []*Wait) {
-		n.ended, n.took = ended, s.ended.Since(s.begun)
-		n.gather.endSample(s.watched, n.took)
+	n.w.publishOn(n.loop, n.unlessRemoved(change), func(ready []*Wait) {
+		n.lastSampleAt, n.lastSampleTime = ended, s.ended.Since(s.begun)
+		n.batcher.endSample(s.connOpenedAt, n.lastSampleTime)
 		if !s.leader {
-			n.learn(s.begun, ready, n.w.mu.waits.open)
-			n.w.doubtOthers(n)
+			n.updateExpectedDelay(s.begun, ready, n.w.mu.waits.open)
+			n.w.decayOtherDelays(n)
 		}
 	})
 }
 
-// learn brings behind in line with a sample that was begun at an instant: the
+// updateExpectedDelay brings behind in line with a sample that was begun at an instant: the
 // waits that it ended, and those that it did not.
-func (n *node) learn(begun topology.Instant, ready, open []*Wait) {
-	const most = topology.Instant(slowest)
+func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) {
+	const most = topology.Instant(maxBackoff)
 	least := most
 	for _, wait := range ready {
-		if wait.follows() {
+		if wait.isForAnyFollower() {
 			least = min(least, begun-wait.begun)
 		}
 	}
 	longest := topology.Instant(0)
 	for _, wait := range open {
-		if wait.follows() {
+		if wait.isForAnyFollower() {
 			longest = max(longest, min(begun-wait.begun, most))
 		}
 	}
 	// A sample that came too late does not tell how much: so the next one comes
 	// a little earlier each time.
-	if earlier := max(0, time.Duration(least)*7/8); earlier < n.schedule.behind {
-		n.schedule.behind -= (n.schedule.behind - earlier) / 8
+	if earlier := max(0, time.Duration(least)*7/8); earlier < n.schedule.expectedDelay {
+		n.schedule.expectedDelay -= (n.schedule.expectedDelay - earlier) / 8
 	}
-	if later := time.Duration(longest); later > n.schedule.behind {
-		n.schedule.behind += (later - n.schedule.behind) / 4
+	if later := time.Duration(longest); later > n.schedule.expectedDelay {
+		n.schedule.expectedDelay += (later - n.schedule.expectedDelay) / 4
 	}
 }
 
-// doubtOthers lets what is expected of the other followers approach what was just
+// decayOtherDelays lets what is expected of the other followers approach what was just
 // seen of n, and pass it: one that is taken for slow is not asked any more, so it could
 // never show that it is slow no longer, and all reads would go to the others.
-func (w *Watcher) doubtOthers(n *node) {
-	sooner := n.schedule.behind * 7 / 8
+func (w *Watcher) decayOtherDelays(n *node) {
+	sooner := n.schedule.expectedDelay * 7 / 8
 	for _, other := range *w.nodes.Load() {
-		if other != n && other.schedule.behind > sooner {
-			other.schedule.behind -= (other.schedule.behind - sooner) / 16
+		if other != n && other.schedule.expectedDelay > sooner {
+			other.schedule.expectedDelay -= (other.schedule.expectedDelay - sooner) / 16
 		}
 	}
 }

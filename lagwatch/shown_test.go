@@ -10,21 +10,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestShown: what followers had shown is known to be shown by the leader as far as
+// TestVisibilityTracking: what followers had shown is known to be shown by the leader as far as
 // its snapshot goes, and not any more when another leads.
-func TestShown(t *testing.T) {
-	w, _ := quiet(t)
+func TestVisibilityTracking(t *testing.T) {
+	w, _ := newManualWatcher(t)
 	clock := topology.Now()
-	say := func(id int, leader bool, timeline uint32, xmax uint64, running ...uint64) topology.Instant {
+	publishSample := func(id int, leader bool, timeline uint32, xmax uint64, running ...uint64) topology.Instant {
 		clock = max(clock+1, topology.Now())
 		s := sample{
-			system: ourSystem, segment: 16 << 20, begun: clock, leader: leader,
-			at: lsn.Position{Timeline: timeline, LSN: 50}, received: 50, snapshot: topology.Snapshot{Xmax: xmax, Running: running},
+			system: ourSystem, segmentSize: 16 << 20, begun: clock, leader: leader,
+			position: lsn.Position{Timeline: timeline, LSN: 50}, received: 50, snapshot: topology.Snapshot{Xmax: xmax, Running: running},
 		}
 		if leader {
 			s.history = lsn.History{Timeline: timeline}
 		}
-		w.publish(func(g *ledger, v *topology.View) { g.sampled(v, id, s) })
+		w.publish(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
 		return s.begun
 	}
 	shows := func(what string, by topology.Instant) {
@@ -33,31 +33,31 @@ func TestShown(t *testing.T) {
 			t.Errorf("%s: shown by %d, want %d", what, got, by)
 		}
 	}
-	say(0, true, 1, 100, 90)
-	first := say(1, false, 1, 90)
+	publishSample(0, true, 1, 100, 90)
+	first := publishSample(1, false, 1, 90)
 	shows("all is over on the leader", first)
-	second := say(1, false, 1, 95)
+	second := publishSample(1, false, 1, 95)
 	shows("one runs", first)
-	w.publish(func(g *ledger, v *topology.View) { g.cleared(v, 1, second, lastLeader{0, 1}) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, 1, second, leaderTerm{0, 1}) })
 	shows("it does not show it", second)
-	third := say(1, false, 1, 105)
+	third := publishSample(1, false, 1, 105)
 	shows("the leader has not come so far", second)
-	w.publish(func(g *ledger, v *topology.View) { g.cleared(v, 1, third, lastLeader{0, 2}) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, 1, third, leaderTerm{0, 2}) })
 	shows("as another leader had it", second)
-	say(0, true, 1, 105)
+	publishSample(0, true, 1, 105)
 	shows("now it has", third)
-	say(0, true, 2, 105)
+	publishSample(0, true, 2, 105)
 	shows("on another timeline", 0)
 }
 
-// TestShownByServers: the leader shows what a follower shows, but for a commit that
+// TestVisibilityOnRealServers: the leader shows what a follower shows, but for a commit that
 // hangs there, and a transaction that just runs changes nothing.
-func TestShownByServers(t *testing.T) {
+func TestVisibilityOnRealServers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
 	nodes := c.Nodes()
-	w := watch(t, Options{Interval: never}, nodes...)
-	w.shows("leader 0: usable usable")
+	w := startWatcher(t, Options{Interval: never}, nodes...)
+	w.awaitStates("leader 0: usable usable")
 	leader, follower, long := dialNode(t, nodes[0]), dialNode(t, nodes[1]), dialNode(t, nodes[0])
 	exec(t, leader, "CREATE TABLE seen (i int)")
 	exec(t, long, "BEGIN; INSERT INTO seen VALUES (0)") // it never ends
@@ -65,7 +65,7 @@ func TestShownByServers(t *testing.T) {
 		t.Helper()
 		by := topology.Now()
 		ready := func(v *topology.View) bool { return v.Nodes[1].Shown >= by }
-		_, ok := w.within(within, Need{Leader: true, Node: 1, Shown: by}, ready)
+		_, ok := w.awaitViewFor(within, Need{Leader: true, Node: 1, Shown: by}, ready)
 		return ok
 	}
 	exec(t, leader, "INSERT INTO seen VALUES (1)")
@@ -78,7 +78,7 @@ func TestShownByServers(t *testing.T) {
 		_, err := leader.Exec(soon(t), "INSERT INTO seen VALUES (2)")
 		hung <- err
 	}()
-	pgtest.Eventually(t, "the row on the follower", func() bool { return get[int](t, follower, "SELECT count(*) FROM seen") == 2 })
+	pgtest.Eventually(t, "the row on the follower", func() bool { return queryValue[int](t, follower, "SELECT count(*) FROM seen") == 2 })
 	if shown(100 * time.Millisecond) {
 		t.Error("the commit hangs, and the leader is said to show it")
 	}

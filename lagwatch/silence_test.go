@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestSilence: whoever refuses, or closes, is there.
-func TestSilence(t *testing.T) {
+// TestIsUnresponsive: whoever refuses, or closes, is there.
+func TestIsUnresponsive(t *testing.T) {
 	dialing := func(e syscall.Errno) error { return &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", e)} }
 	for err, want := range map[error]bool{
 		dialing(syscall.ECONNREFUSED): false, dialing(syscall.EHOSTUNREACH): true, dialing(syscall.ETIMEDOUT): true,
@@ -22,7 +22,7 @@ func TestSilence(t *testing.T) {
 		fmt.Errorf("connect: %w", context.DeadlineExceeded): true, os.ErrDeadlineExceeded: true,
 		&pgconn.PgError{Code: "53300"}: false,
 	} {
-		if got := isSilence(err); got != want {
+		if got := isUnresponsive(err); got != want {
 			t.Errorf("%v: %v", err, got)
 		}
 	}

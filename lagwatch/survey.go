@@ -28,46 +28,46 @@ type Distance struct {
 	Time  time.Duration // negative: not known; PostgreSQL forgets it when there is nothing to send
 }
 
-// survey leaves out the proxies' own WAL streams, which report no replay position.
-const survey = `SELECT application_name, COALESCE(host(client_addr), ''),
+// replicasQuery leaves out the proxies' own WAL streams, which report no replay position.
+const replicasQuery = `SELECT application_name, COALESCE(host(client_addr), ''),
  pg_wal_lsn_diff(pg_current_wal_lsn(), write_lsn), extract(epoch FROM write_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), flush_lsn), extract(epoch FROM flush_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), replay_lsn), extract(epoch FROM replay_lag)
  FROM pg_stat_replication WHERE replay_lsn IS NOT NULL ORDER BY 1, 2`
 
-const surveyColumns = 8
+const replicasColumns = 8
 
 // How often the leader is asked for its replicas: as often as this when nobody
 // waits for a sample, and for certain after the longer time.
 const (
-	surveyEvery  = time.Second
-	surveyAtMost = 10 * time.Second
+	minRefreshInterval = time.Second
+	maxRefreshInterval = 10 * time.Second
 )
 
-// survey asks the node for its replicas, if it leads and it is time.
-func (n *node) survey(l *link) error {
+// refreshReplicas asks the node for its replicas, if it leads and it is time.
+func (n *node) refreshReplicas(l *monitorConn) error {
 	now := topology.Now()
 	if n.w.board.View().Leader != n.id {
 		n.replicas.Store(nil)
 		return nil
 	}
-	since := now.Since(n.surveyed)
-	if n.surveyed != 0 && (since < surveyEvery || since < surveyAtMost && n.pressed()) {
+	since := now.Since(n.replicasQueriedAt)
+	if n.replicasQueriedAt != 0 && (since < minRefreshInterval || since < maxRefreshInterval && n.hasWaiters()) {
 		return nil
 	}
-	n.surveyed = now
-	rows, err := l.rows(survey)
+	n.replicasQueriedAt = now
+	rows, err := l.queryRows(replicasQuery)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
 		rows, err = nil, nil // the next sample tells whether more is wrong
 	}
 	replicas := make([]Replica, 0, len(rows))
 	for _, row := range rows {
-		if len(row) != surveyColumns {
+		if len(row) != replicasColumns {
 			return fmt.Errorf("replicas: got %d columns", len(row))
 		}
-		r := Replica{Application: row[0], Address: row[1], Write: distance(row[2:]), Flush: distance(row[4:]), Replay: distance(row[6:])}
+		r := Replica{Application: row[0], Address: row[1], Write: parseDistance(row[2:]), Flush: parseDistance(row[4:]), Replay: parseDistance(row[6:])}
 		if last := len(replicas) - 1; last >= 0 && replicas[last].Application == r.Application && replicas[last].Address == r.Address {
-			replicas[last].worsen(&r) // nothing tells them apart for longer than a connection lives
+			replicas[last].mergeMaxLag(&r) // nothing tells them apart for longer than a connection lives
 			continue
 		}
 		replicas = append(replicas, r)
@@ -76,8 +76,8 @@ func (n *node) survey(l *link) error {
 	return err
 }
 
-// distance reads two columns.
-func distance(columns []string) Distance {
+// parseDistance reads two columns.
+func parseDistance(columns []string) Distance {
 	d := Distance{Time: -1}
 	if bytes, err := strconv.ParseFloat(columns[0], 64); err == nil {
 		d.Bytes = uint64(max(bytes, 0))
@@ -88,8 +88,8 @@ func distance(columns []string) Distance {
 	return d
 }
 
-// worsen makes r as far behind as the further of two.
-func (r *Replica) worsen(o *Replica) {
+// mergeMaxLag makes r as far behind as the further of two.
+func (r *Replica) mergeMaxLag(o *Replica) {
 	for _, pair := range [...][2]*Distance{{&r.Write, &o.Write}, {&r.Flush, &o.Flush}, {&r.Replay, &o.Replay}} {
 		pair[0].Bytes = max(pair[0].Bytes, pair[1].Bytes)
 		pair[0].Time = max(pair[0].Time, pair[1].Time)

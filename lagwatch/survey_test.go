@@ -10,15 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestSurvey: the leader's replicas are told, and one that does not replay is seen
+// TestReplicaStats: the leader's replicas are told, and one that does not replay is seen
 // to have written and flushed all the same; after a promotion they are the new
 // leader's.
-func TestSurvey(t *testing.T) {
+func TestReplicaStats(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
 	nodes := c.Nodes()
-	w := watch(t, fast, nodes...)
-	w.shows("leader 0: usable usable usable")
+	w := startWatcher(t, fastOptions, nodes...)
+	w.awaitStates("leader 0: usable usable usable")
 	told := func(what string, ok func(r []Replica) bool) {
 		t.Helper()
 		for end := time.Now().Add(20 * time.Second); !ok(w.Stat().Replicas); time.Sleep(10 * time.Millisecond) {
@@ -54,12 +54,12 @@ func TestDistance(t *testing.T) {
 		{[]string{"1234", "0.000123"}, Distance{1234, 123 * time.Microsecond}},
 		{[]string{"-8", ""}, Distance{0, -1}},
 	} {
-		if diff := cmp.Diff(c.want, distance(c.columns)); diff != "" {
+		if diff := cmp.Diff(c.want, parseDistance(c.columns)); diff != "" {
 			t.Errorf("%q (-want +got):\n%s", c.columns, diff)
 		}
 	}
 	r := Replica{Write: Distance{1, 5}, Replay: Distance{7, -1}}
-	r.worsen(&Replica{Write: Distance{2, 3}, Replay: Distance{6, 4}})
+	r.mergeMaxLag(&Replica{Write: Distance{2, 3}, Replay: Distance{6, 4}})
 	if want := (Replica{Write: Distance{2, 5}, Replay: Distance{7, 4}}); r != want {
 		t.Errorf("%+v, want %+v", r, want)
 	}

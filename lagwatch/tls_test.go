@@ -18,7 +18,7 @@ func TestServerTLS(t *testing.T) {
 	})
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.Authority().PEM())
-	o := fast
+	o := fastOptions
 	o.User, o.Password = "postgres", pgcluster.Password
 	for _, way := range []struct {
 		tls  servers.TLS
@@ -30,6 +30,6 @@ func TestServerTLS(t *testing.T) {
 		{servers.TLS{Mode: servers.Disable}, "no leader: down down"},
 	} {
 		o.ServerTLS = &way.tls
-		watch(t, o, c.Nodes()...).shows(way.want)
+		startWatcher(t, o, c.Nodes()...).awaitStates(way.want)
 	}
 }

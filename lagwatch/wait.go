@@ -55,16 +55,16 @@ type Wait struct {
 // begun after the commit was acknowledged, and see that the same node still
 // leads on the same timeline: another leader's position says nothing about it.
 func (w *Watcher) Await(need Need, ready func(*topology.View) bool, wake func()) *Wait {
-	return w.await(&Wait{w: w, need: need, ready: ready, wake: wake})
+	return w.beginWait(&Wait{w: w, need: need, ready: ready, wake: wake})
 }
 
 // AwaitTask is Await for a task.
 func (w *Watcher) AwaitTask(need Need, ready func(*topology.View) bool, t reactor.Waker) *Wait {
-	return w.await(&Wait{w: w, need: need, ready: ready, waker: t})
+	return w.beginWait(&Wait{w: w, need: need, ready: ready, waker: t})
 }
 
-func (w *Watcher) await(wait *Wait) *Wait {
-	w.begun.Add(1)
+func (w *Watcher) beginWait(wait *Wait) *Wait {
+	w.waitsBegun.Add(1)
 	wait.begun, wait.index = topology.Now(), -1
 
 	// Under the lock either this sees the View that a node is about to publish,
@@ -74,25 +74,25 @@ func (w *Watcher) await(wait *Wait) *Wait {
 	done := wait.ready(v)
 	if !done {
 		w.mu.waits.add(wait)
-		w.hasten(v, wait)
-		if wait.follows() {
-			w.measureDelays(v, wait.need.Position, wait.begun)
+		w.expediteSamples(v, wait)
+		if wait.isForAnyFollower() {
+			w.startDelayMeasurements(v, wait.need.Position, wait.begun)
 		}
 	}
 	urgent := !done && wait.need.Flush && wait.needsFlush(v, flushedLSN(v))
 	w.mu.Unlock()
 	if done {
-		wait.rouse(nil)
+		wait.notify(nil)
 	}
 	if urgent { // no sample may come in time to notice the stall
-		w.nudge.poke()
+		w.nudger.wake()
 	}
 	return wait
 }
 
-// rouse wakes who waits, from loop l; nil: from elsewhere.
-func (wait *Wait) rouse(l *reactor.Loop) {
-	wait.w.woken.Add(1)
+// notify wakes who waits, from loop l; nil: from elsewhere.
+func (wait *Wait) notify(l *reactor.Loop) {
+	wait.w.waitsWoken.Add(1)
 	if wait.wake != nil {
 		wait.wake()
 	} else {
@@ -110,69 +110,69 @@ func (wait *Wait) Cancel() {
 	}
 }
 
-// concerns reports whether need names node id.
-func (need *Need) concerns(v *topology.View, id int) bool {
+// includesNode reports whether need names node id.
+func (need *Need) includesNode(v *topology.View, id int) bool {
 	return need.Node == id ||
 		need.Leader && id == v.Leader ||
-		need.Followers && follows(v, id)
+		need.Followers && isUsableFollower(v, id)
 }
 
-func follows(v *topology.View, id int) bool {
+func isUsableFollower(v *topology.View, id int) bool {
 	return v.Nodes[id].Role == topology.RoleFollower && v.Nodes[id].State == topology.Usable
 }
 
-// follows reports whether the wait is for any follower to apply a position.
-func (wait *Wait) follows() bool {
+// isForAnyFollower reports whether the wait is for any follower to apply a position.
+func (wait *Wait) isForAnyFollower() bool {
 	return wait.need.Followers && !wait.need.Position.IsZero() && wait.need.Shown == 0
 }
 
-// first says when a sample of node n can first be expected to end the wait.
-func (wait *Wait) first(n *node) topology.Instant {
-	if wait.follows() {
-		return wait.begun + topology.Instant(n.behind)
+// earliestSampleAt says when a sample of node n can first be expected to end the wait.
+func (wait *Wait) earliestSampleAt(n *node) topology.Instant {
+	if wait.isForAnyFollower() {
+		return wait.begun + topology.Instant(n.expectedDelay)
 	}
 	return wait.begun
 }
 
-// wants reports whether node n is to be sampled for the wait.
-func (wait *Wait) wants(v *topology.View, n *node) bool {
+// needsSampleOf reports whether node n is to be sampled for the wait.
+func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
 	need := &wait.need
 	if need.Shown == 0 {
-		return need.concerns(v, n.id)
+		return need.includesNode(v, n.id)
 	}
 	if n.id != v.Leader {
-		return need.concerns(v, n.id) && v.Nodes[n.id].Shown < need.Shown
+		return need.includesNode(v, n.id) && v.Nodes[n.id].Shown < need.Shown
 	}
 	// What was learnt of the leader a moment ago will do as a rule: followers are
 	// behind it.
-	if v.Nodes[n.id].Sampled+recent < wait.begun {
+	if v.Nodes[n.id].Sampled+recentSampleAge < wait.begun {
 		return true
 	}
 	for i := range v.Nodes {
 		f := &v.Nodes[i]
-		if i != v.Leader && need.concerns(v, i) && f.Shown < need.Shown && f.Sampled >= need.Shown {
+		if i != v.Leader && need.includesNode(v, i) && f.Shown < need.Shown && f.Sampled >= need.Shown {
 			return true
 		}
 	}
 	return false
 }
 
-const recent = topology.Instant(2 * time.Millisecond)
+const recentSampleAge = topology.Instant(2 * time.Millisecond)
 
-// waits are the open waits.
-type waits struct {
-	open []*Wait
-	turn topology.Instant // when a node was sampled last
+// waitSet are the open waits.
+type waitSet struct {
+	open       []*Wait
+	lastTurnAt topology.Instant // when a node was sampled last
 
-	wanted wanted
+	wanted wantedPosition
 }
 
-func (s *waits) add(wait *Wait) {
+func (s *waitSet) add(wait *Wait) {
 	wait.index = len(s.open)
 	s.open = append(s.open, wait)
 }
 
-func (s *waits) remove(wait *Wait) {
+func (s *waitSet) remove(wait *Wait) {
 	last := s.open[len(s.open)-1]
 	s.open[wait.index], last.index = last, wait.index
 	s.open[len(s.open)-1] = nil
@@ -180,33 +180,33 @@ func (s *waits) remove(wait *Wait) {
 	wait.index = -1
 }
 
-// wanting looks through the waits that want node n sampled: when the first sample
+// demandFor looks through the waits that want node n sampled: when the first sample
 // is worth it, when the youngest of them was begun, which is 0 if there are none,
 // and whether other followers will do as well for all of them.
-func (s *waits) wanting(v *topology.View, n *node) (first, youngest topology.Instant, any bool) {
-	any = true
+func (s *waitSet) demandFor(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
+	anyFollower = true
 	for _, wait := range s.open {
-		if !wait.wants(v, n) {
+		if !wait.needsSampleOf(v, n) {
 			continue
 		}
-		if at := wait.first(n); youngest == 0 || at < first {
+		if at := wait.earliestSampleAt(n); youngest == 0 || at < first {
 			first = at
 		}
-		any = any && wait.follows()
+		anyFollower = anyFollower && wait.isForAnyFollower()
 		youngest = max(youngest, wait.begun)
 	}
-	return first, youngest, any
+	return first, youngest, anyFollower
 }
 
-// wantNext reports whether somebody waits for the next sample of node n.
-func (s *waits) wantNext(v *topology.View, n *node) bool {
+// needsNextSample reports whether somebody waits for the next sample of node n.
+func (s *waitSet) needsNextSample(v *topology.View, n *node) bool {
 	return slices.ContainsFunc(s.open, func(wait *Wait) bool {
-		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.wants(v, n)
+		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.needsSampleOf(v, n)
 	})
 }
 
 // takeReady removes and returns the waits that v satisfies.
-func (s *waits) takeReady(v *topology.View) []*Wait {
+func (s *waitSet) takeReady(v *topology.View) []*Wait {
 	var ready []*Wait
 	for i := 0; i < len(s.open); {
 		wait := s.open[i]
@@ -220,8 +220,8 @@ func (s *waits) takeReady(v *topology.View) []*Wait {
 	return ready
 }
 
-// unflushed yields the waits for a position that the leader is not known to have flushed.
-func (s *waits) unflushed(v *topology.View) iter.Seq[*Wait] {
+// needingFlush yields the waits for a position that the leader is not known to have flushed.
+func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	return func(yield func(*Wait) bool) {
 		flushed := flushedLSN(v)
 		for _, wait := range s.open {
@@ -235,9 +235,9 @@ func (s *waits) unflushed(v *topology.View) iter.Seq[*Wait] {
 	}
 }
 
-// stalled reports whether a nudge is due for one of the waits.
-func (s *waits) stalled(v *topology.View, o *Options) bool {
-	for wait := range s.unflushed(v) {
+// isNudgeDue reports whether a nudge is due for one of the waits.
+func (s *waitSet) isNudgeDue(v *topology.View, o *Options) bool {
+	for wait := range s.needingFlush(v) {
 		if wait.nudgeDue(o) < topology.Now() {
 			return true
 		}
@@ -251,13 +251,13 @@ func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 	return v.Leader != topology.NoLeader && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline
 }
 
-// flushAfter replaces a longer Options.NudgeAfter for Need.Flush.
-const flushAfter = 500 * time.Microsecond
+// urgentNudgeDelay replaces a longer Options.NudgeAfter for Need.Flush.
+const urgentNudgeDelay = 500 * time.Microsecond
 
 // nudgeDue says when the leader is to be nudged for the wait.
 func (wait *Wait) nudgeDue(o *Options) topology.Instant {
 	if wait.need.Flush {
-		return wait.begun + topology.Instant(min(flushAfter, o.NudgeAfter))
+		return wait.begun + topology.Instant(min(urgentNudgeDelay, o.NudgeAfter))
 	}
 	return wait.begun + topology.Instant(o.NudgeAfter)
 }
@@ -266,7 +266,7 @@ func (wait *Wait) nudgeDue(o *Options) topology.Instant {
 // been sampled later.
 func flushedLSN(v *topology.View) (flushed lsn.LSN) {
 	for i := range v.Nodes {
-		if i == v.Leader || follows(v, i) {
+		if i == v.Leader || isUsableFollower(v, i) {
 			flushed = max(flushed, v.Nodes[i].Received)
 		}
 	}

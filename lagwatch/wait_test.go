@@ -12,35 +12,35 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// quiet is a Watcher of a leader and a follower that nothing samples but the
+// newManualWatcher is a Watcher of a leader and a follower that nothing samples but the
 // test.
-func quiet(t *testing.T) (*Watcher, func(id int, l lsn.LSN)) {
+func newManualWatcher(t *testing.T) (*Watcher, func(id int, l lsn.LSN)) {
 	t.Helper()
-	w := New(topology.NewBoard([]string{"a:1", "b:1"}), engine(t), Options{})
+	w := New(topology.NewBoard([]string{"a:1", "b:1"}), startEngine(t), Options{})
 	t.Cleanup(w.Close)
-	say := func(id int, l lsn.LSN) {
-		s := sample{system: ourSystem, segment: 16 << 20, begun: topology.Now(), at: lsn.Position{Timeline: 1, LSN: l}, received: l}
+	publishLSN := func(id int, l lsn.LSN) {
+		s := sample{system: ourSystem, segmentSize: 16 << 20, begun: topology.Now(), position: lsn.Position{Timeline: 1, LSN: l}, received: l}
 		if id == 0 {
 			s.leader, s.history = true, lsn.History{Timeline: 1}
 		}
-		w.publish(func(g *ledger, v *topology.View) { g.sampled(v, id, s) })
+		w.publish(func(b *viewBuilder, v *topology.View) { b.applySample(v, id, s) })
 	}
-	say(0, 1)
-	say(1, 1)
-	say(1, 1)
-	return w, say
+	publishLSN(0, 1)
+	publishLSN(1, 1)
+	publishLSN(1, 1)
+	return w, publishLSN
 }
 
-func reaches(id int, l lsn.LSN) func(*topology.View) bool {
+func hasReachedLSN(id int, l lsn.LSN) func(*topology.View) bool {
 	return func(v *topology.View) bool { return v.Nodes[id].Position.LSN >= l }
 }
 
 func TestAwaitWakesOnce(t *testing.T) {
-	w, say := quiet(t)
+	w, publishLSN := newManualWatcher(t)
 	woken := 0
-	wait := w.Await(Need{Followers: true, Node: -1}, reaches(1, 10), func() { woken++ })
+	wait := w.Await(Need{Followers: true, Node: -1}, hasReachedLSN(1, 10), func() { woken++ })
 	for l := lsn.LSN(8); l < 20; l++ {
-		say(1, l)
+		publishLSN(1, l)
 		if want := min(max(int(l)-9, 0), 1); woken != want {
 			t.Fatalf("at %d woken %d times, want %d", l, woken, want)
 		}
@@ -52,11 +52,11 @@ func TestAwaitWakesOnce(t *testing.T) {
 	}
 }
 
-func TestAwaitLooksAtOnce(t *testing.T) {
-	w, say := quiet(t)
-	say(1, 10)
+func TestAwaitChecksCurrentView(t *testing.T) {
+	w, publishLSN := newManualWatcher(t)
+	publishLSN(1, 10)
 	woken := false
-	wait := w.Await(Need{Node: 1}, reaches(1, 10), func() { woken = true })
+	wait := w.Await(Need{Node: 1}, hasReachedLSN(1, 10), func() { woken = true })
 	if !woken {
 		t.Error("the present view satisfies, and nobody was woken")
 	}
@@ -64,16 +64,16 @@ func TestAwaitLooksAtOnce(t *testing.T) {
 }
 
 func TestCancelledWaitIsNotWoken(t *testing.T) {
-	w, say := quiet(t)
+	w, publishLSN := newManualWatcher(t)
 	waits := make([]*Wait, 10)
 	var woken [10]bool
 	for i := range waits {
-		waits[i] = w.Await(Need{Followers: true, Node: -1}, reaches(1, 10), func() { woken[i] = true })
+		waits[i] = w.Await(Need{Followers: true, Node: -1}, hasReachedLSN(1, 10), func() { woken[i] = true })
 	}
 	for i := 1; i < 10; i += 2 {
 		waits[i].Cancel()
 	}
-	say(1, 10)
+	publishLSN(1, 10)
 	for i, woke := range woken {
 		if cancelled := i%2 == 1; woke == cancelled {
 			t.Errorf("wait %d: cancelled %v, woken %v", i, cancelled, woke)
@@ -84,15 +84,15 @@ func TestCancelledWaitIsNotWoken(t *testing.T) {
 
 // A wake may begin the next wait: it is called without the lock.
 func TestWakeMayAwait(t *testing.T) {
-	w, say := quiet(t)
+	w, publishLSN := newManualWatcher(t)
 	order := make([]int, 0, 2)
 	var second *Wait
-	first := w.Await(Need{Node: 1}, reaches(1, 10), func() {
+	first := w.Await(Need{Node: 1}, hasReachedLSN(1, 10), func() {
 		order = append(order, 1)
-		second = w.Await(Need{Node: 1}, reaches(1, 20), func() { order = append(order, 2) })
+		second = w.Await(Need{Node: 1}, hasReachedLSN(1, 20), func() { order = append(order, 2) })
 	})
-	say(1, 10)
-	say(1, 20)
+	publishLSN(1, 10)
+	publishLSN(1, 20)
 	first.Cancel()
 	second.Cancel()
 	if len(order) != 2 {
@@ -101,8 +101,8 @@ func TestWakeMayAwait(t *testing.T) {
 }
 
 func TestSchedule(t *testing.T) {
-	w, say := quiet(t)
-	say(1, 1)
+	w, publishLSN := newManualWatcher(t)
+	publishLSN(1, 1)
 	const demand, interval = 200 * time.Microsecond, 250 * time.Millisecond
 	// Both were sampled when the youngest wait was begun, the follower longer ago
 	// as far as turns matter.
@@ -114,11 +114,11 @@ func TestSchedule(t *testing.T) {
 		}
 		for id, want := range []time.Duration{leader, follower} {
 			n := (*w.nodes.Load())[id]
-			n.ended, n.count.due = now, now+topology.Instant(time.Hour)
+			n.lastSampleAt, n.peerCounter.due = now, now+topology.Instant(time.Hour)
 			if want == interval {
 				want = now.NextTick(interval).Since(now)
 			}
-			if got := n.due(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
+			if got := n.sampleDue(w.board.View(), now+topology.Instant(after)).Since(now); got != want {
 				t.Errorf("%s: node %d pauses for %v, want %v", why, id, got, want)
 			}
 		}
@@ -138,7 +138,7 @@ func TestSchedule(t *testing.T) {
 		{Need{Leader: true, Node: 1, Shown: 1 << 60}, interval, demand}, // the leader was sampled a moment ago
 		{Need{Leader: true, Node: 1, Shown: 1}, interval, interval},     // it is known
 	} {
-		w.publish(func(g *ledger, v *topology.View) { v.Nodes[1].Shown, v.Nodes[0].Sampled = 1, topology.Now()+1<<40 })
+		w.publish(func(b *viewBuilder, v *topology.View) { v.Nodes[1].Shown, v.Nodes[0].Sampled = 1, topology.Now()+1<<40 })
 		wait := w.Await(c.need, not, nil)
 		again := w.Await(c.need, not, nil)
 		again.Cancel()
@@ -150,37 +150,37 @@ func TestSchedule(t *testing.T) {
 	wait := w.Await(Need{Followers: true, Node: -1, Position: somewhere}, not, nil)
 	defer wait.Cancel()
 	f := (*w.nodes.Load())[1]
-	f.behind = 700 * time.Microsecond
-	expect(interval, f.behind, 0, "until it can be expected to be there")
-	f.behind, f.took = 0, time.Millisecond
+	f.expectedDelay = 700 * time.Microsecond
+	expect(interval, f.expectedDelay, 0, "until it can be expected to be there")
+	f.expectedDelay, f.lastSampleTime = 0, time.Millisecond
 	expect(interval, time.Millisecond, 0, "when a sample takes long")
-	f.took, w.mu.waits.turn = 0, wait.begun+topology.Instant(50*time.Microsecond)
+	f.lastSampleTime, w.mu.waits.lastTurnAt = 0, wait.begun+topology.Instant(50*time.Microsecond)
 	expect(interval, 250*time.Microsecond, 0, "in its turn")
-	w.mu.waits.turn = 0
+	w.mu.waits.lastTurnAt = 0
 	expect(interval, time.Millisecond, 8*time.Millisecond, "after a while")
 	expect(interval, 10*time.Millisecond, time.Hour, "in a long stall")
-	w.publish(func(g *ledger, v *topology.View) { g.failed(v, 1, failure{why: "gone"}) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 1, failure{detail: "gone"}) })
 	expect(interval, interval, 0, "nobody hurries for a follower that is down")
-	w.publish(func(g *ledger, v *topology.View) { g.failed(v, 0, failure{why: "gone"}) })
+	w.publish(func(b *viewBuilder, v *topology.View) { b.applyFailure(v, 0, failure{detail: "gone"}) })
 	expect(10*time.Millisecond, 10*time.Millisecond, 0, "without a leader")
 }
 
-// TestLearn: how far a follower is behind is found from both sides.
-func TestLearn(t *testing.T) {
+// TestExpectedDelayConverges: how far a follower is behind is found from both sides.
+func TestExpectedDelayConverges(t *testing.T) {
 	const real = 900 * time.Microsecond
 	n := &node{}
 	for range 200 { // one wait at a time, sampled when it can be expected to be over
 		wait := &Wait{need: Need{Followers: true, Node: -1, Position: lsn.Position{Timeline: 1, LSN: 1}}}
-		for at := n.behind; ; at += 200 * time.Microsecond {
+		for at := n.expectedDelay; ; at += 200 * time.Microsecond {
 			if at >= real {
-				n.learn(topology.Instant(at), []*Wait{wait}, nil)
+				n.updateExpectedDelay(topology.Instant(at), []*Wait{wait}, nil)
 				break
 			}
-			n.learn(topology.Instant(at), nil, []*Wait{wait})
+			n.updateExpectedDelay(topology.Instant(at), nil, []*Wait{wait})
 		}
 	}
-	if n.behind < real*3/4 || n.behind > real*5/4 {
-		t.Errorf("found to be behind by %v, not %v", n.behind, real)
+	if n.expectedDelay < real*3/4 || n.expectedDelay > real*5/4 {
+		t.Errorf("found to be behind by %v, not %v", n.expectedDelay, real)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestLearn(t *testing.T) {
 // comes twice.
 func TestAwaitUnderLoad(t *testing.T) {
 	const sessions, each = 8, 300
-	w, say := quiet(t)
+	w, publishLSN := newManualWatcher(t)
 	var position atomic.Uint64
 	position.Store(1)
 	stop := make(chan struct{})
@@ -199,7 +199,7 @@ func TestAwaitUnderLoad(t *testing.T) {
 			case <-stop:
 				return
 			default:
-				say(1, lsn.LSN(position.Add(1)))
+				publishLSN(1, lsn.LSN(position.Add(1)))
 			}
 		}
 	})
@@ -210,7 +210,7 @@ func TestAwaitUnderLoad(t *testing.T) {
 				target := lsn.LSN(position.Load() + rand.Uint64N(4))
 				var times atomic.Int32
 				woken := make(chan struct{})
-				wait := w.Await(Need{Followers: true, Node: -1}, reaches(1, target), func() {
+				wait := w.Await(Need{Followers: true, Node: -1}, hasReachedLSN(1, target), func() {
 					if times.Add(1) == 1 {
 						close(woken)
 					}
@@ -242,15 +242,15 @@ func TestAwaitUnderLoad(t *testing.T) {
 func BenchmarkPublish(b *testing.B) {
 	for _, n := range []int{0, 100, 1000} {
 		b.Run(map[int]string{0: "waits=0", 100: "waits=100", 1000: "waits=1000"}[n], func(b *testing.B) {
-			w := New(topology.NewBoard([]string{"a:1", "b:1", "c:1"}), engine(b), Options{})
+			w := New(topology.NewBoard([]string{"a:1", "b:1", "c:1"}), startEngine(b), Options{})
 			for range n {
-				w.Await(Need{Followers: true, Node: -1}, reaches(1, 1<<60), nil)
+				w.Await(Need{Followers: true, Node: -1}, hasReachedLSN(1, 1<<60), nil)
 			}
-			s := sample{system: ourSystem, at: lsn.Position{Timeline: 1, LSN: 1}}
+			s := sample{system: ourSystem, position: lsn.Position{Timeline: 1, LSN: 1}}
 			b.ReportAllocs()
 			for b.Loop() {
 				s.begun++
-				w.publish(func(g *ledger, v *topology.View) { g.sampled(v, 1, s) })
+				w.publish(func(builder *viewBuilder, v *topology.View) { builder.applySample(v, 1, s) })
 			}
 		})
 	}

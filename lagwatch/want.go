@@ -13,12 +13,12 @@ const (
 	// The pause between two samples for Want, of all followers together, is a quarter of the expected delay
 	// within these limits.
 	minWantPause, maxWantPause = time.Millisecond, 3 * time.Millisecond
-	// wantNudgePause is the least time between two nudges for Want. No read waits for them.
-	wantNudgePause = 50 * time.Millisecond
+	// wantNudgeInterval is the least time between two nudges for Want. No read waits for them.
+	wantNudgeInterval = 50 * time.Millisecond
 )
 
-// wanted is the newest position that Want was called for. It is under Watcher.mu.
-type wanted struct {
+// wantedPosition is the newest position that Want was called for. It is under Watcher.mu.
+type wantedPosition struct {
 	position lsn.Position // zero: none
 	since    topology.Instant
 	// flush stands for the position before the nudger. It is not among the open waits.
@@ -41,10 +41,10 @@ func (w *Watcher) Want(p lsn.Position) {
 	}
 	wanted.position, wanted.since = p, now
 	w.updateWanted(v, now)
-	w.measureDelays(v, p, now)
+	w.startDelayMeasurements(v, p, now)
 	for _, n := range *w.nodes.Load() {
-		if at, ok := n.wantDue(v, now); ok && n.planned != 0 && at < n.planned {
-			n.planned, n.anyway = at, false
+		if at, ok := n.wantSampleDue(v, now); ok && n.nextSampleAt != 0 && at < n.nextSampleAt {
+			n.nextSampleAt, n.periodic = at, false
 			n.waker.Wake()
 		}
 	}
@@ -62,32 +62,32 @@ func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 		if last.needsFlush(v, flushed) || last.need.Position == wanted.position {
 			return
 		}
-		begun = max(now, min(last.begun, now)+topology.Instant(wantNudgePause))
+		begun = max(now, min(last.begun, now)+topology.Instant(wantNudgeInterval))
 	}
 	if wanted.position.LSN > flushed {
 		wanted.flush = &Wait{need: Need{Node: -1, Position: wanted.position}, begun: begun}
 	}
 }
 
-// wantDue says when the node is to be sampled for Want; false: it is not. The followers take turns, so that
+// wantSampleDue says when the node is to be sampled for Want; false: it is not. The followers take turns, so that
 // their number does not raise the rate of samples.
-func (n *node) wantDue(v *topology.View, now topology.Instant) (topology.Instant, bool) {
-	if !lacks(v, n.id, n.w.mu.waits.wanted.position) {
+func (n *node) wantSampleDue(v *topology.View, now topology.Instant) (topology.Instant, bool) {
+	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false
 	}
 	followers := time.Duration(0)
 	for i := range v.Nodes {
-		if follows(v, i) {
+		if isUsableFollower(v, i) {
 			followers++
 		}
 	}
-	delay := max(n.delay.estimate, n.delay.age(now))
+	delay := max(n.delay.estimate, n.delay.elapsed(now))
 	turn := min(max(delay/4, minWantPause), maxWantPause)
-	pause := max(followers*turn, delay/10, n.took)
-	return max(n.ended+topology.Instant(pause), n.w.mu.waits.turn+topology.Instant(turn)), true
+	pause := max(followers*turn, delay/10, n.lastSampleTime)
+	return max(n.lastSampleAt+topology.Instant(pause), n.w.mu.waits.lastTurnAt+topology.Instant(turn)), true
 }
 
-// lacks reports whether node id is a usable follower that is not known to have replayed p.
-func lacks(v *topology.View, id int, p lsn.Position) bool {
-	return id < len(v.Nodes) && follows(v, id) && !p.IsZero() && !v.History.Covers(v.Nodes[id].Position, p)
+// lacksPosition reports whether node id is a usable follower that is not known to have replayed p.
+func lacksPosition(v *topology.View, id int, p lsn.Position) bool {
+	return id < len(v.Nodes) && isUsableFollower(v, id) && !p.IsZero() && !v.History.Covers(v.Nodes[id].Position, p)
 }

@@ -17,12 +17,12 @@ func TestReplayDelay(t *testing.T) {
 	// measure samples a follower that needs delay ms, every pause ms, and returns the highest published value.
 	measure := func(times, delay, pause int) (highest time.Duration) {
 		for range times {
-			s := sample{at: p}
+			s := sample{position: p}
 			p.LSN++
 			d.start(p, now)
-			for arrives := now + millis(delay); s.at != p; {
+			for arrives := now + millis(delay); s.position != p; {
 				if now += millis(pause); now >= arrives {
-					s.at = p
+					s.position = p
 				}
 				s.begun, s.ended = now, now
 				highest = max(highest, d.observe(&s, history, p.LSN))
@@ -51,7 +51,7 @@ func TestReplayDelay(t *testing.T) {
 
 	d.start(lsn.Position{Timeline: 1, LSN: 1 << 60}, now)
 	for _, after := range []int{1000, 3000} {
-		s := sample{at: p, begun: now + millis(after)}
+		s := sample{position: p, begun: now + millis(after)}
 		if published := d.observe(&s, history, p.LSN); published > time.Millisecond {
 			t.Errorf("%v for a position that the leader has not flushed", published)
 		}
@@ -66,16 +66,16 @@ func TestWant(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
 	leader := dialNode(t, c.Leader())
 	exec(t, leader, "CREATE TABLE kept (k int)")
-	hush(t, c.Leader())
-	start := func(t *testing.T, o Options) *watched {
+	suspendBackgroundWAL(t, c.Leader())
+	start := func(t *testing.T, o Options) *testWatcher {
 		o.Interval = never
-		w := watch(t, o, c.Nodes()...)
-		w.until("all are usable", Need{Leader: true, Node: 1}, func(v *topology.View) bool { return v.Nodes[1].State == topology.Usable })
-		w.until("all are usable", Need{Node: 2}, func(v *topology.View) bool { return v.Nodes[2].State == topology.Usable })
+		w := startWatcher(t, o, c.Nodes()...)
+		w.awaitView("all are usable", Need{Leader: true, Node: 1}, func(v *topology.View) bool { return v.Nodes[1].State == topology.Usable })
+		w.awaitView("all are usable", Need{Node: 2}, func(v *topology.View) bool { return v.Nodes[2].State == topology.Usable })
 		return w
 	}
 	arrived := func(p lsn.Position) func(*topology.View) bool {
-		return func(v *topology.View) bool { return !lacks(v, 1, p) && !lacks(v, 2, p) }
+		return func(v *topology.View) bool { return !lacksPosition(v, 1, p) && !lacksPosition(v, 2, p) }
 	}
 	setDelay := func(t *testing.T, d time.Duration) {
 		for _, n := range c.Followers() {
@@ -83,10 +83,10 @@ func TestWant(t *testing.T) {
 		}
 	}
 	// unflushed writes WAL that nothing flushes.
-	unflushed := func(t *testing.T, w *watched) lsn.Position {
+	unflushed := func(t *testing.T, w *testWatcher) lsn.Position {
 		conn := dialNode(t, c.Leader())
 		exec(t, conn, "BEGIN; INSERT INTO kept VALUES (1)")
-		return w.token()
+		return w.currentToken()
 	}
 
 	t.Run("follows the lag at a moderate rate", func(t *testing.T) {
@@ -96,14 +96,14 @@ func TestWant(t *testing.T) {
 			begun, before := time.Now(), w.Stat()
 			pgtest.Eventually(t, "the delay is measured", func() bool {
 				exec(t, leader, "INSERT INTO kept VALUES (1)")
-				p := w.token()
-				if _, ok := w.within(20*time.Millisecond, Need{Node: -1}, arrived(p)); ok {
+				p := w.currentToken()
+				if _, ok := w.awaitViewFor(20*time.Millisecond, Need{Node: -1}, arrived(p)); ok {
 					t.Fatal("control: the followers are sampled without Want")
 				}
 				exec(t, leader, "INSERT INTO kept VALUES (1)")
-				p = w.token()
+				p = w.currentToken()
 				w.Want(p)
-				delay := w.until("the followers have it", Need{Node: -1}, arrived(p)).Nodes[1].ReplayDelay
+				delay := w.awaitView("the followers have it", Need{Node: -1}, arrived(p)).Nodes[1].ReplayDelay
 				return delay > lag/2 && delay < lag+20*time.Millisecond
 			})
 			after := w.Stat()
@@ -117,25 +117,25 @@ func TestWant(t *testing.T) {
 		w := start(t, Options{})
 		p := unflushed(t, w)
 		w.Want(p)
-		w.until("the followers have it", Need{Node: -1}, arrived(p))
-		w.nudged(1)
+		w.awaitView("the followers have it", Need{Node: -1}, arrived(p))
+		w.expectNudges(1)
 	})
 	t.Run("Flush needs no node and no sample", func(t *testing.T) {
 		w := start(t, Options{NudgeAfter: never})
 		p := unflushed(t, w)
 		not := func(*topology.View) bool { return false }
 		defer w.Await(Need{Followers: true, Node: -1, Position: p}, not, nil).Cancel()
-		if time.Sleep(50 * time.Millisecond); at(t, leader, "pg_current_wal_flush_lsn") >= p.LSN {
+		if time.Sleep(50 * time.Millisecond); queryLSN(t, leader, "pg_current_wal_flush_lsn") >= p.LSN {
 			t.Fatal("control: flushed without Flush")
 		}
 		defer w.Await(Need{Node: -1, Position: p, Flush: true}, not, nil).Cancel()
-		w.nudged(1)
+		w.expectNudges(1)
 	})
 	t.Run("a nudge does not move Commits to unflushed WAL", func(t *testing.T) {
 		w := start(t, Options{})
 		p := unflushed(t, w)
 		defer w.Await(Need{Node: -1, Position: p, Flush: true}, func(*topology.View) bool { return false }, nil).Cancel()
-		w.nudged(1)
+		w.expectNudges(1)
 		unflushed(t, w)
 		n := w.board.View().Nodes[0]
 		if !slices.IsSorted([]lsn.LSN{p.LSN, n.Commits, n.Received, n.Position.LSN - 1}) {

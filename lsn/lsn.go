@@ -115,10 +115,10 @@ type Position struct {
 
 // String prints p as timeline:lsn.
 func (p Position) String() string {
-	return string(p.append(nil))
+	return string(p.appendText(nil))
 }
 
-func (p Position) append(dst []byte) []byte {
+func (p Position) appendText(dst []byte) []byte {
 	dst = strconv.AppendUint(dst, uint64(p.Timeline), 10)
 	dst = append(dst, ':')
 	return p.LSN.Append(dst)
@@ -158,7 +158,7 @@ func (t Token) Append(dst []byte) []byte {
 	}
 	dst = strconv.AppendUint(dst, t.System, 10)
 	dst = append(dst, ':')
-	return t.append(dst)
+	return t.appendText(dst)
 }
 
 // ParseToken reads what Token.String prints. The empty string is the zero token.

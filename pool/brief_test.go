@@ -7,41 +7,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestSpare: who gives a connection back after one answer gets a spare one while
+// TestBriefRequestGetsSpareConn: who gives a connection back after one answer gets a spare one while
 // others hold all that there may be, whatever startup parameters are needed, and
 // nobody else in line gets that one.
-func TestSpare(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1}})
-	g, app := r.group(), application()
+func TestBriefRequestGetsSpareConn(t *testing.T) {
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
+	g, app := r.defaultGroup(), newApplicationName()
 	held := make(chan struct{})
 	var other *backend.Conn
-	holder := r.task(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, request(app))
+	holder := r.startTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, newRequest(app))
 		task.Offload(func() { <-held })
 		g.Release(c)
 	})
 	eventually(t, "it is held", func() bool { return g.stat().Lent == 1 })
-	long := r.task(0, func(task *reactor.Task) {
-		other = acquire(t, task, g, request(app))
+	long := r.startTask(0, func(task *reactor.Task) {
+		other = mustAcquire(t, task, g, newRequest(app))
 		g.Release(other)
 	})
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	for i, name := range []string{app, app, app + ".other", app} {
-		r.on(i, func(task *reactor.Task) {
-			brief := request(name)
+		r.runTask(i, func(task *reactor.Task) {
+			brief := newRequest(name)
 			brief.Brief = true
-			c := acquire(t, task, g, brief)
+			c := mustAcquire(t, task, g, brief)
 			if s := g.stat(); s.Open != 2 || s.Waiting != 1 {
 				t.Errorf("%+v", s)
 			}
 			g.Release(c)
-			must(t, g.check())
+			must(t, g.checkInvariants())
 		})
 	}
 	close(held)
-	await(t, holder)
-	await(t, long)
-	if s := r.settled(g); s.Open != 1 || s.Opened != 5 {
+	awaitTask(t, holder)
+	awaitTask(t, long)
+	if s := r.awaitQuiescence(g); s.Open != 1 || s.Opened != 5 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -49,13 +49,13 @@ func TestSpare(t *testing.T) {
 // TestSpareIsShared: many who are brief, of several kinds, pass through one spare
 // connection, and there is never a second.
 func TestSpareIsShared(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 2}})
-	g, app := r.group(), application()
+	r := startPool(t, 2, Options{Limits: Limits{Size: 2}})
+	g, app := r.defaultGroup(), newApplicationName()
 	held := make(chan struct{})
 	var done []<-chan struct{}
 	for i := range 2 {
-		done = append(done, r.task(i, func(task *reactor.Task) {
-			c := acquire(t, task, g, request(app))
+		done = append(done, r.startTask(i, func(task *reactor.Task) {
+			c := mustAcquire(t, task, g, newRequest(app))
 			task.Offload(func() { <-held })
 			g.Release(c)
 		}))
@@ -63,23 +63,23 @@ func TestSpareIsShared(t *testing.T) {
 	eventually(t, "both are held", func() bool { return g.stat().Lent == 2 })
 	var brief []<-chan struct{}
 	for i := range 30 {
-		brief = append(brief, r.task(i, func(task *reactor.Task) {
-			req := request(app + [...]string{"", ".b", ".c"}[i%3])
+		brief = append(brief, r.startTask(i, func(task *reactor.Task) {
+			req := newRequest(app + [...]string{"", ".b", ".c"}[i%3])
 			req.Brief = true
-			c := acquire(t, task, g, req)
-			pid(t, c)
-			must(t, g.check())
+			c := mustAcquire(t, task, g, req)
+			backendPID(t, c)
+			must(t, g.checkInvariants())
 			g.Release(c)
 		}))
 	}
 	for _, b := range brief {
-		await(t, b)
+		awaitTask(t, b)
 	}
 	close(held)
 	for _, d := range done {
-		await(t, d)
+		awaitTask(t, d)
 	}
-	if s := r.settled(g); s.Open != 2 {
+	if s := r.awaitQuiescence(g); s.Open != 2 {
 		t.Errorf("%+v", s)
 	}
 }

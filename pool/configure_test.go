@@ -16,8 +16,8 @@ func TestConfigure(t *testing.T) {
 		"user":     {Limits{Size: 3, OfUser: 3}, Limits{Size: 3, OfUser: 1}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := start(t, 1, Options{Limits: bounds.wide})
-			g, req := r.group(), request(application())
+			r := startPool(t, 1, Options{Limits: bounds.wide})
+			g, req := r.defaultGroup(), newRequest(newApplicationName())
 			open := func(n int) func() bool { return func() bool { return g.stat().Open == n && g.stat().Waiting == 0 } }
 			hold := func(l Limits) {
 				l.Wait = 15 * time.Second
@@ -27,8 +27,8 @@ func TestConfigure(t *testing.T) {
 			var done []<-chan struct{}
 			borrow := func(n int) {
 				for range n {
-					done = append(done, r.task(0, func(task *reactor.Task) {
-						c := acquire(t, task, g, req)
+					done = append(done, r.startTask(0, func(task *reactor.Task) {
+						c := mustAcquire(t, task, g, req)
 						task.Offload(func() { <-free })
 						g.Release(c)
 					}))
@@ -42,7 +42,7 @@ func TestConfigure(t *testing.T) {
 			free <- struct{}{}
 			eventually(t, "two were given up when they came back", open(1))
 			borrow(2)
-			r.waiting(g, 2)
+			r.awaitWaiters(g, 2)
 			if s := g.stat(); s.Open != 1 {
 				t.Errorf("beyond the bound: %+v", s)
 			}
@@ -50,9 +50,9 @@ func TestConfigure(t *testing.T) {
 			eventually(t, "who stood in line is served", open(3))
 			close(free)
 			for _, d := range done {
-				await(t, d)
+				awaitTask(t, d)
 			}
-			if s := r.settled(g); s.Idle != 3 {
+			if s := r.awaitQuiescence(g); s.Idle != 3 {
 				t.Errorf("at home: %+v", s)
 			}
 			hold(bounds.narrow)

@@ -13,18 +13,18 @@ import (
 // TestFullServer: where the server has no connection left, sessions share those that there
 // are. Who finds none at all is told, and so is who has waited in vain, in the server's words.
 func TestFullServer(t *testing.T) {
-	sql(t, "CREATE ROLE few LOGIN CONNECTION LIMIT 2")
-	defer sql(t, "DROP ROLE few")
-	r := start(t, 2, Options{Limits: Limits{Size: 10}})
+	queryDirect(t, "CREATE ROLE few LOGIN CONNECTION LIMIT 2")
+	defer queryDirect(t, "DROP ROLE few")
+	r := startPool(t, 2, Options{Limits: Limits{Size: 10}})
 	g := r.Group(Key{Database: "postgres", User: "few"}, server.Addr())
-	req := request(application())
+	req := newRequest(newApplicationName())
 	req.Login.User = "few"
 
 	var done []<-chan struct{}
 	for i := range 12 {
-		done = append(done, r.task(i, func(task *reactor.Task) {
+		done = append(done, r.startTask(i, func(task *reactor.Task) {
 			for range 20 {
-				c := acquire(t, task, g, req)
+				c := mustAcquire(t, task, g, req)
 				if c == nil {
 					return
 				}
@@ -34,16 +34,16 @@ func TestFullServer(t *testing.T) {
 		}))
 	}
 	for _, d := range done {
-		await(t, d)
+		awaitTask(t, d)
 	}
-	if s := r.settled(g); s.Open != 2 || s.TimedOut != 0 || s.Failed == 0 {
+	if s := r.awaitQuiescence(g); s.Open != 2 || s.TimedOut != 0 || s.Failed == 0 {
 		t.Errorf("%+v", s)
 	}
 
 	var free atomic.Bool
 	for i := range 2 {
-		done[i] = r.task(i, func(task *reactor.Task) {
-			c := acquire(t, task, g, req)
+		done[i] = r.startTask(i, func(task *reactor.Task) {
+			c := mustAcquire(t, task, g, req)
 			for !free.Load() {
 				task.Sleep(time.Millisecond)
 			}
@@ -56,12 +56,12 @@ func TestFullServer(t *testing.T) {
 	}
 	vain := *req
 	vain.Within = 50 * time.Millisecond
-	other := start(t, 1, Options{Limits: Limits{Size: 10}})
-	for _, pool := range []*rig{r, other} {
+	other := startPool(t, 1, Options{Limits: Limits{Size: 10}})
+	for _, pool := range []*testPool{r, other} {
 		if pool == other {
 			vain.Within = 0 // it is told as soon as the server has answered
 		}
-		pool.on(0, func(task *reactor.Task) {
+		pool.runTask(0, func(task *reactor.Task) {
 			c, err := pool.Group(g.key, server.Addr()).Acquire(task, &vain)
 			if c != nil || !backend.Full(err) || errors.Is(err, ErrTimeout) != (pool == r) {
 				t.Errorf("%v, %v", c, err)
@@ -69,37 +69,37 @@ func TestFullServer(t *testing.T) {
 		})
 	}
 	free.Store(true)
-	await(t, done[0])
-	await(t, done[1])
-	r.settled(g)
+	awaitTask(t, done[0])
+	awaitTask(t, done[1])
+	r.awaitQuiescence(g)
 }
 
-// TestFullServerHasNoHomes: the one connection that a full server has given serves all, though
+// TestFullServerSharesHomeConn: the one connection that a full server has given serves all, though
 // it is somebody's home.
-func TestFullServerHasNoHomes(t *testing.T) {
-	sql(t, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
-	defer sql(t, "DROP ROLE single")
-	r := start(t, 1, Options{Limits: Limits{Size: 10}})
+func TestFullServerSharesHomeConn(t *testing.T) {
+	queryDirect(t, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
+	defer queryDirect(t, "DROP ROLE single")
+	r := startPool(t, 1, Options{Limits: Limits{Size: 10}})
 	g := r.Group(Key{Database: "postgres", User: "single"}, server.Addr())
-	owner := request(application())
+	owner := newRequest(newApplicationName())
 	owner.Login.User, owner.Home, owner.HomeIn = "single", &backend.Home{}, g
-	r.on(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, owner)
+	r.runTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, owner)
 		c.Settle(owner.Home)
 		g.Release(c)
-		guest := request(application())
+		guest := newRequest(newApplicationName())
 		guest.Login.User, guest.Fingerprint, guest.Within = "single", owner.Fingerprint, 20*time.Second
-		if other := acquire(t, task, g, guest); other != nil {
+		if other := mustAcquire(t, task, g, guest); other != nil {
 			if other != c {
 				t.Error("the connection was given up")
 			}
 			g.Release(other)
 		}
-		if again := acquire(t, task, g, owner); again != nil {
+		if again := mustAcquire(t, task, g, owner); again != nil {
 			g.Release(again)
 		}
 	})
-	if s := r.settled(g); s.Open != 1 || s.Opened != 1 {
+	if s := r.awaitQuiescence(g); s.Open != 1 || s.Opened != 1 {
 		t.Errorf("%+v", s)
 	}
 }

@@ -21,46 +21,46 @@ import (
 // So somebody who leaves the line loses nothing, and nobody is overtaken, but for
 // a moment by those who need other startup parameters.
 type Group struct {
-	pool    *Pool
-	key     Key
-	address string
-	held    atomic.Pointer[Limits] // to which it is; see limits
-	shares  [2]*share              // of its database and of its user
+	pool          *Pool
+	key           Key
+	address       string
+	currentLimits atomic.Pointer[Limits] // to which it is; see limits
+	sharedLimits  [2]*sharedLimit        // of its database and of its user
 
 	forgotten atomic.Bool // see Forget
 
-	renewed atomic.Int64 // a topology.Instant: what was dialed earlier is closed when it comes back
+	renewedAt atomic.Int64 // a topology.Instant: what was dialed earlier is closed when it comes back
 
 	mu struct {
 		sync.Mutex
-		idle []idle // last used last
-		line line
+		idle  []idleConn // last used last
+		queue waitQueue
 
 		// coming counts the connections on their way to the line, by fingerprint:
 		// as many of the first who need that one need nothing more. The others
 		// wait for what comes back, all places being taken.
-		coming map[string]int
+		pending map[string]int
 
-		exchanged time.Time // when a connection that others waited for was last given up
+		lastEvictionAt time.Time // when a connection that others waited for was last given up
 
-		vacant time.Time // until when nothing is to rest here
+		noIdleUntil time.Time // until when nothing is to rest here
 
 		// model is the last request and its loop, to open connections before
 		// they are needed. Only with Limits.Min.
-		model     Request
-		modelLoop *reactor.Loop
+		lastRequest Request
+		lastLoop    *reactor.Loop
 
-		open    int // idle, on loan, on their way and being closed: never above Size and Reserve, but for the spare one
-		full    full
-		failing bool // the last one could not be opened because the server was not there
-		closed  bool
-		stat    Stat
+		openConn int // idle, on loan, on their way and being closed: never above Size and Reserve, but for the spare one
+		full     fullState
+		failing  bool // the last one could not be opened because the server was not there
+		closed   bool
+		stat     Stat
 	}
 }
 
-// idle is a connection at home. It stays attached to the loop that used it
+// idleConn is a connection at home. It stays attached to the loop that used it
 // last, which watches it: a server that speaks unasked has closed it.
-type idle struct {
+type idleConn struct {
 	*backend.Conn
 	since time.Time
 }
@@ -80,8 +80,8 @@ type Request struct {
 	Brief       bool // it comes back after one answer, without the client's doing
 }
 
-// suits reports whether a connection will do.
-func (r *Request) suits(c *backend.Conn) bool {
+// accepts reports whether a connection will do.
+func (r *Request) accepts(c *backend.Conn) bool {
 	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since && !slices.Contains(r.Exclude, c.PID())
 }
 
@@ -92,11 +92,11 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 		return c, nil
 	}
 	for {
-		c, err := g.wait(t, r)
+		c, err := g.waitForConn(t, r)
 		if err != nil {
 			return nil, err
 		}
-		if c.Lent = true; g.watched(c) { // the node may have changed since c was handed over
+		if c.Lent = true; g.reachesWatchedServer(c) { // the node may have changed since c was handed over
 			return c, nil
 		}
 		g.Destroy(c)
@@ -108,34 +108,34 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.mu.line.length > 0 {
+	if g.mu.queue.length > 0 {
 		return nil
 	}
-	for i := g.choiceLocked(l, r); i >= 0; i = g.choiceLocked(l, r) {
+	for i := g.bestIdleLocked(l, r); i >= 0; i = g.bestIdleLocked(l, r) {
 		c := g.removeIdleLocked(i)
 		c.Net.OnReady(nil)
-		if quiet(c) && g.watched(c) {
+		if isOpenAndDrained(c) && g.reachesWatchedServer(c) {
 			g.mu.stat.Lent++
 			c.Lent = true
 			return c
 		}
 		c.Close()
-		g.closedLocked()
+		g.releaseSlotsLocked()
 		g.mu.stat.Destroyed++
 	}
 	return nil
 }
 
-// choiceLocked finds the idle connection of this loop that suits best: the one at
+// bestIdleLocked finds the idle connection of this loop that suits best: the one at
 // which the borrower is at home, else one that nobody has used since he did, which needs
 // no SET, else the last used; -1: none.
 // Where somebody else is at home nobody is a guest: what others do to the process
 // that the one was told would hit him.
-func (g *Group) choiceLocked(l *reactor.Loop, r *Request) int {
+func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
 	free := -1
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		c := g.mu.idle[i].Conn
-		if c.Net.Loop() != l || !r.suits(c) {
+		if c.Net.Loop() != l || !r.accepts(c) {
 			continue
 		}
 		switch home := c.Home(); {
@@ -159,7 +159,7 @@ func (g *Group) HasRoom(r *Request) bool {
 	if g.mu.full.err != nil {
 		return false
 	}
-	return g.mu.open < g.limits().Size && !g.bounded() || g.freeLocked(r) >= 0
+	return g.mu.openConn < g.limits().Size && !g.hasSharedLimit() || g.findUnownedIdleLocked(r) >= 0
 }
 
 // Room is HasRoom for a request of which only the fingerprint counts.
@@ -169,29 +169,29 @@ func (g *Group) Room(fingerprint string) bool {
 	return g.HasRoom(&Request{Fingerprint: fingerprint})
 }
 
-// wait stands in line until it is t's turn.
-func (g *Group) wait(t *reactor.Task, r *Request) (*backend.Conn, error) {
-	w := g.enter(t, r)
+// waitForConn stands in line until it is t's turn.
+func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) {
+	w := g.enqueue(t, r)
 	if w == nil {
 		return nil, ErrClosed
 	}
-	g.reclaim()
+	g.reclaimSlots()
 	deadline := w.since.Add(cmp.Or(r.Within, g.limits().Wait))
-	next := g.nextLook(w, w.since, deadline)
+	next := g.nextWakeup(w, w.since, deadline)
 	for {
 		cause := t.Wait(next)
 		if cause&reactor.Deadline != 0 && next != deadline {
 			cause &^= reactor.Deadline
 			if r.Brief {
-				g.spare(w)
+				g.openSpareConn(w)
 			}
-			g.supply() // from the reserve
-			next = g.nextLook(w, time.Now(), deadline)
+			g.supplyWaiters() // from the reserve
+			next = g.nextWakeup(w, time.Now(), deadline)
 		}
 		interrupted := r.Interrupted != nil && r.Interrupted()
-		c, err := g.turn(w, cause, interrupted)
+		c, err := g.pollWaiter(w, cause, interrupted)
 		if err != nil {
-			g.offer()
+			g.offerFreeSlots()
 			return nil, err
 		}
 		if c == nil {
@@ -199,7 +199,7 @@ func (g *Group) wait(t *reactor.Task, r *Request) (*backend.Conn, error) {
 		}
 		if c.Net.Loop() != t.Loop() {
 			if err := c.Adopt(t.Loop()); err != nil {
-				g.gone()
+				g.recordClosed()
 				return nil, err
 			}
 		}
@@ -207,39 +207,39 @@ func (g *Group) wait(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	}
 }
 
-// nextLook is when w looks again what it can be given.
-func (g *Group) nextLook(w *waiter, now, deadline time.Time) time.Time {
+// nextWakeup is when w looks again what it can be given.
+func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	next := deadline
 	limits := g.limits()
 	if pressed := w.since.Add(limits.Pressed); limits.Reserve > 0 && pressed.Before(next) && now.Before(pressed) {
 		next = pressed
 	}
-	if soon := now.Add(hurry); w.request.Brief && soon.Before(next) {
+	if soon := now.Add(briefRequestDelay); w.request.Brief && soon.Before(next) {
 		next = soon
 	}
 	return next
 }
 
-// enter puts t in line; nil if the pool is closed.
-func (g *Group) enter(t *reactor.Task, r *Request) *waiter {
+// enqueue puts t in line; nil if the pool is closed.
+func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	now := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.closed {
 		return nil
 	}
-	w := g.mu.line.join()
+	w := g.mu.queue.push()
 	w.loop, w.waker, w.request, w.since = t.Loop(), t.Waker(), *r, now
 	if g.limits().Min > 0 {
-		g.mu.model, g.mu.modelLoop = Request{Login: w.request.Login, Fingerprint: w.request.Fingerprint}, w.loop
+		g.mu.lastRequest, g.mu.lastLoop = Request{Login: w.request.Login, Fingerprint: w.request.Fingerprint}, w.loop
 	}
-	g.supplyLocked()
+	g.supplyWaitersLocked()
 	return w
 }
 
-// turn looks whether w has been served, or has to go; neither: it waits on. What
+// pollWaiter looks whether w has been served, or has to go; neither: it waits on. What
 // was handed over in the same moment is not refused.
-func (g *Group) turn(w *waiter, cause reactor.Cause, interrupted bool) (*backend.Conn, error) {
+func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, interrupted bool) (*backend.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
@@ -248,28 +248,28 @@ func (g *Group) turn(w *waiter, cause reactor.Cause, interrupted bool) (*backend
 	case w.err != nil:
 	case cause&reactor.Deadline != 0:
 		g.mu.stat.TimedOut++
-		w.err = g.timeoutLocked()
-		g.leaveLocked(w)
+		w.err = g.timeoutErrorLocked()
+		g.dequeueLocked(w)
 	case cause&reactor.Closed != 0:
 		w.err = ErrClosed
-		g.leaveLocked(w)
+		g.dequeueLocked(w)
 	case interrupted:
 		w.err = ErrInterrupted
-		g.leaveLocked(w)
+		g.dequeueLocked(w)
 	default:
 		return nil, nil
 	}
 	g.mu.stat.Waited += time.Since(w.since)
 	c, err := w.conn, w.err
-	g.mu.line.reuse(w)
+	g.mu.queue.recycle(w)
 	return c, err
 }
 
-func (g *Group) leaveLocked(w *waiter) {
-	g.mu.line.leave(w)
-	if g.mu.line.length == 0 {
-		for _, s := range g.shares {
-			s.leave(g)
+func (g *Group) dequeueLocked(w *waiter) {
+	g.mu.queue.remove(w)
+	if g.mu.queue.length == 0 {
+		for _, s := range g.sharedLimits {
+			s.dequeue(g)
 		}
 	}
 }
@@ -277,15 +277,15 @@ func (g *Group) leaveLocked(w *waiter) {
 func (g *Group) removeIdleLocked(i int) *backend.Conn {
 	c := g.mu.idle[i].Conn
 	copy(g.mu.idle[i:], g.mu.idle[i+1:])
-	g.mu.idle[len(g.mu.idle)-1] = idle{}
+	g.mu.idle[len(g.mu.idle)-1] = idleConn{}
 	g.mu.idle = g.mu.idle[:len(g.mu.idle)-1]
 	return c
 }
 
-// quiet reports whether c is open and the server has said nothing since its last
+// isOpenAndDrained reports whether c is open and the server has said nothing since its last
 // answer. If it has, it has closed the connection, or said something that nobody
 // asked for; what it said is lost. It runs on the connection's loop.
-func quiet(c *backend.Conn) bool {
+func isOpenAndDrained(c *backend.Conn) bool {
 	if !c.Net.Readable() {
 		_, err := c.Net.TryRead(nil)
 		return err == nil
@@ -301,9 +301,9 @@ func (g *Group) stat() Stat {
 	defer g.mu.Unlock()
 	s := g.mu.stat
 	s.Key, s.Address = g.key, g.address
-	s.Open, s.Idle, s.Waiting = g.mu.open, len(g.mu.idle), g.mu.line.length
+	s.Open, s.Idle, s.Waiting = g.mu.openConn, len(g.mu.idle), g.mu.queue.length
 	s.Size = g.limits().Size
-	if first := g.mu.line.first; first != nil {
+	if first := g.mu.queue.first; first != nil {
 		s.Oldest = time.Since(first.since)
 	}
 	return s

@@ -12,22 +12,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestKeyless: a server that wants a key that the role has not is left alone for a moment, but
+// TestMissingSCRAMKey: a server that wants a key that the role has not is left alone for a moment, but
 // asked at once when the role has learnt more.
-func TestKeyless(t *testing.T) {
+func TestMissingSCRAMKey(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{HBA: []string{pgcluster.DemandSCRAM}, Settings: map[string]string{"log_connections": "on"}})
-	r := start(t, 1, Options{Limits: Limits{Size: 2}})
-	g := r.at(c.Leader().Addr())
+	r := startPool(t, 1, Options{Limits: Limits{Size: 2}})
+	g := r.groupAt(c.Leader().Addr())
 	secret := auth.NewSecret("postgres")
 	secret.LearnKeys(auth.Keys{Salt: []byte("of an older password"), Iterations: 4096, Client: make([]byte, 32), Server: make([]byte, 32)})
-	q := request("keyless")
+	q := newRequest("keyless")
 	q.Login.Secret = secret
 	received := func() int {
 		text, err := os.ReadFile(c.Leader().LogFile())
 		must(t, err)
 		return strings.Count(string(text), "connection received")
 	}
-	r.on(0, func(task *reactor.Task) {
+	r.runTask(0, func(task *reactor.Task) {
 		before := received()
 		for range 5 {
 			if _, err := g.Acquire(task, q); !backend.Keyless(err) || backend.Unavailable(err) || backend.ErrorOf(err).Code != "28P01" {
@@ -38,7 +38,7 @@ func TestKeyless(t *testing.T) {
 			t.Errorf("the server was asked %d times for 5 who wanted a connection", got)
 		}
 		secret.LearnPassword(pgcluster.Password)
-		if conn := acquire(t, task, g, q); conn != nil {
+		if conn := mustAcquire(t, task, g, q); conn != nil {
 			g.Destroy(conn)
 		}
 	})

@@ -11,16 +11,16 @@ import (
 // TestIdleLimit: only connections that were unused for long enough are closed,
 // and the server has seen the last of them.
 func TestIdleLimit(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 4, Idle: time.Hour}})
-	g, app := r.group(), application()
+	r := startPool(t, 2, Options{Limits: Limits{Size: 4, Idle: time.Hour}})
+	g, app := r.defaultGroup(), newApplicationName()
 	for i := range 4 {
-		r.on(i, func(task *reactor.Task) { // each with parameters of its own: none is used twice
-			g.Release(acquire(t, task, g, request(app+"."+string(rune('a'+i)))))
+		r.runTask(i, func(task *reactor.Task) { // each with parameters of its own: none is used twice
+			g.Release(mustAcquire(t, task, g, newRequest(app+"."+string(rune('a'+i)))))
 		})
 	}
 	now := time.Now()
-	g.expire(now.Add(time.Hour - time.Minute))
-	if s := r.settled(g); s.Open != 4 {
+	g.closeExpired(now.Add(time.Hour - time.Minute))
+	if s := r.awaitQuiescence(g); s.Open != 4 {
 		t.Errorf("%+v", s)
 	}
 	g.mu.Lock() // two of them were used before the others
@@ -28,23 +28,23 @@ func TestIdleLimit(t *testing.T) {
 		g.mu.idle[i].since = now.Add(-2 * time.Minute)
 	}
 	g.mu.Unlock()
-	g.expire(now.Add(time.Hour - time.Minute))
+	g.closeExpired(now.Add(time.Hour - time.Minute))
 	eventually(t, "two are closed", func() bool { return g.stat().Open == 2 })
-	g.expire(now.Add(time.Hour + time.Minute))
+	g.closeExpired(now.Add(time.Hour + time.Minute))
 	eventually(t, "all are closed", func() bool { return g.stat().Open == 0 })
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
-	if s := r.settled(g); s.Destroyed != 4 {
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	if s := r.awaitQuiescence(g); s.Destroyed != 4 {
 		t.Errorf("%+v", s)
 	}
 }
 
 // TestVacate: the idle connections to one database are closed, no others.
 func TestVacate(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 2}})
-	g, app := r.group(), application()
-	r.on(0, func(task *reactor.Task) {
-		lent := acquire(t, task, g, request(app))
-		g.Release(acquire(t, task, g, request(app)))
+	r := startPool(t, 1, Options{Limits: Limits{Size: 2}})
+	g, app := r.defaultGroup(), newApplicationName()
+	r.runTask(0, func(task *reactor.Task) {
+		lent := mustAcquire(t, task, g, newRequest(app))
+		g.Release(mustAcquire(t, task, g, newRequest(app)))
 		r.Pool.Vacate(g.key.Node, "another")
 		r.Pool.Vacate(g.key.Node+1, g.key.Database)
 		if s := g.stat(); s.Idle != 1 {
@@ -53,8 +53,8 @@ func TestVacate(t *testing.T) {
 		r.Pool.Vacate(g.key.Node, g.key.Database)
 		g.Release(lent) // who leaves now is waited for, too
 	})
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
-	if s := r.settled(g); s.Idle != 0 || s.Destroyed != 2 {
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	if s := r.awaitQuiescence(g); s.Idle != 0 || s.Destroyed != 2 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -62,104 +62,104 @@ func TestVacate(t *testing.T) {
 // TestTemplate: connections to a database that others want to copy rest only for a moment,
 // however long and however many the limits let rest, and are not opened ahead.
 func TestTemplate(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 2, Min: 1, Idle: time.Hour}})
-	g, app := r.group(), application()
-	r.on(0, func(task *reactor.Task) { g.Release(acquire(t, task, g, request(app))) })
-	g.expire(time.Now().Add(time.Minute))
-	if s := r.settled(g); s.Idle != 1 {
+	r := startPool(t, 1, Options{Limits: Limits{Size: 2, Min: 1, Idle: time.Hour}})
+	g, app := r.defaultGroup(), newApplicationName()
+	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, newRequest(app))) })
+	g.closeExpired(time.Now().Add(time.Minute))
+	if s := r.awaitQuiescence(g); s.Idle != 1 {
 		t.Errorf("no template yet: %+v", s)
 	}
 	r.SetTemplate(g.key.Database, true)
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
-	g.keepMin()
-	if s := r.settled(g); s.Open != 0 {
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	g.openMinConns()
+	if s := r.awaitQuiescence(g); s.Open != 0 {
 		t.Errorf("opened ahead: %+v", s)
 	}
 	r.SetTemplate(g.key.Database, false)
 	eventually(t, "one is kept", func() bool { return g.stat().Idle == 1 })
 }
 
-// TestJanitor: the limits are looked after without anybody's doing.
-func TestJanitor(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 1, Idle: time.Millisecond}})
-	g, req := r.group(), request(application())
-	r.on(0, func(task *reactor.Task) { g.Release(acquire(t, task, g, req)) })
+// TestMaintenanceClosesIdleConn: the limits are looked after without anybody's doing.
+func TestMaintenanceClosesIdleConn(t *testing.T) {
+	r := startPool(t, 1, Options{Limits: Limits{Size: 1, Idle: time.Millisecond}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
+	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
 	eventually(t, "the idle connection is closed", func() bool { return g.stat().Open == 0 })
-	r.settled(g)
+	r.awaitQuiescence(g)
 }
 
 // TestLifetime: an old connection is closed when it comes back, or while it
 // rests, and whoever waits gets a new one.
 func TestLifetime(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1, Lifetime: time.Hour}})
-	g, req := r.group(), request(application())
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Lifetime: time.Hour}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	ready, free := make(chan struct{}), make(chan struct{})
 	old := ""
-	holder := r.task(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
-		old = pid(t, c)
+	holder := r.startTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
+		old = backendPID(t, c)
 		close(ready)
 		task.Offload(func() { <-free })
 		c.Born = time.Now().Add(-2 * time.Hour)
 		g.Release(c)
 	})
-	await(t, ready)
-	waiter := r.task(1, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
+	awaitTask(t, ready)
+	waiter := r.startTask(1, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
 		if c == nil {
 			return
 		}
-		if got := pid(t, c); got == old {
+		if got := backendPID(t, c); got == old {
 			t.Errorf("process %s is too old", got)
 		}
 		g.Release(c)
 	})
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	close(free)
-	await(t, holder)
-	await(t, waiter)
-	if s := r.settled(g); s.Open != 1 || s.Destroyed != 1 {
+	awaitTask(t, holder)
+	awaitTask(t, waiter)
+	if s := r.awaitQuiescence(g); s.Open != 1 || s.Destroyed != 1 {
 		t.Errorf("%+v", s)
 	}
-	g.expire(time.Now().Add(time.Hour - time.Minute))
-	if s := r.settled(g); s.Open != 1 {
+	g.closeExpired(time.Now().Add(time.Hour - time.Minute))
+	if s := r.awaitQuiescence(g); s.Open != 1 {
 		t.Errorf("%+v", s)
 	}
-	g.expire(time.Now().Add(time.Hour + time.Minute))
+	g.closeExpired(time.Now().Add(time.Hour + time.Minute))
 	eventually(t, "it is closed", func() bool { return g.stat().Open == 0 })
-	r.settled(g)
+	r.awaitQuiescence(g)
 }
 
 // TestExpiredUnderWaiter: a connection is being closed for its age when somebody
 // comes who would have used it.
 func TestExpiredUnderWaiter(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1, Idle: time.Hour}})
-	g, req := r.group(), request(application())
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Idle: time.Hour}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	for i := range 20 {
-		r.on(i, func(task *reactor.Task) { g.Release(acquire(t, task, g, req)) })
-		g.expire(time.Now().Add(2 * time.Hour))
-		must(t, g.check())
-		r.on(i/2, func(task *reactor.Task) { g.Release(acquire(t, task, g, req)) })
+		r.runTask(i, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
+		g.closeExpired(time.Now().Add(2 * time.Hour))
+		must(t, g.checkInvariants())
+		r.runTask(i/2, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
 	}
-	r.settled(g)
+	r.awaitQuiescence(g)
 }
 
 // TestClose: with sessions in line, connections being opened, at rest and on
 // loan, Close tells those who wait, ends what is under way and leaves only the
 // loans, which are closed when they come back.
 func TestClose(t *testing.T) {
-	shut := newShut(t)
-	r := start(t, 2, Options{Limits: Limits{Size: 2, Wait: time.Minute}, Connect: time.Minute})
-	app := application()
-	busy, slow := r.group(), r.Group(Key{Node: 1}, shut)
+	shut := newUnresponsiveServer(t)
+	r := startPool(t, 2, Options{Limits: Limits{Size: 2, Wait: time.Minute}, Connect: time.Minute})
+	app := newApplicationName()
+	busy, slow := r.defaultGroup(), r.Group(Key{Node: 1}, shut)
 	resting := r.Group(Key{Node: 2, Database: "postgres", User: "postgres"}, server.Addr())
-	r.on(0, func(task *reactor.Task) { resting.Release(acquire(t, task, resting, request(app))) })
+	r.runTask(0, func(task *reactor.Task) { resting.Release(mustAcquire(t, task, resting, newRequest(app))) })
 
 	ready, free := make(chan struct{}, 2), make(chan struct{})
 	var done []<-chan struct{}
 	for i := range 2 {
-		done = append(done, r.task(i, func(task *reactor.Task) {
-			c := acquire(t, task, busy, request(app))
+		done = append(done, r.startTask(i, func(task *reactor.Task) {
+			c := mustAcquire(t, task, busy, newRequest(app))
 			ready <- struct{}{}
 			task.Offload(func() { <-free })
 			if i == 0 {
@@ -172,16 +172,16 @@ func TestClose(t *testing.T) {
 	}
 	refused := func(g *Group) func(*reactor.Task) {
 		return func(task *reactor.Task) {
-			if c, err := g.Acquire(task, request(app)); c != nil || !errors.Is(err, ErrClosed) {
+			if c, err := g.Acquire(task, newRequest(app)); c != nil || !errors.Is(err, ErrClosed) {
 				t.Errorf("%v, %v", c, err)
 			}
 		}
 	}
 	for i := range 4 {
-		done = append(done, r.task(i, refused(busy)), r.task(i, refused(slow)))
+		done = append(done, r.startTask(i, refused(busy)), r.startTask(i, refused(slow)))
 	}
-	r.waiting(busy, 4)
-	r.waiting(slow, 4)
+	r.awaitWaiters(busy, 4)
+	r.awaitWaiters(slow, 4)
 	start := time.Now()
 	r.Close()
 	if time.Since(start) > 10*time.Second {
@@ -193,26 +193,26 @@ func TestClose(t *testing.T) {
 	if s := slow.stat(); s.Open != 0 {
 		t.Errorf("Close left %d connections being opened", s.Open)
 	}
-	must(t, busy.check())
-	r.on(0, refused(busy))
-	r.on(0, refused(r.Group(Key{Node: 3}, server.Addr())))
+	must(t, busy.checkInvariants())
+	r.runTask(0, refused(busy))
+	r.runTask(0, refused(r.Group(Key{Node: 3}, server.Addr())))
 	close(free)
 	for _, d := range done {
-		await(t, d)
+		awaitTask(t, d)
 	}
 	for _, g := range []*Group{busy, slow, resting} {
-		if s := r.settled(g); s.Open != 0 {
+		if s := r.awaitQuiescence(g); s.Open != 0 {
 			t.Errorf("%+v", s)
 		}
 	}
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
 	r.Close() // once more does no harm
 }
 
-// newShut is an address where connections are accepted and nobody answers.
-func newShut(t *testing.T) string {
-	at := newGate(t)
-	t.Cleanup(func() { close(at.decided) }) // before the gate waits for its connections
+// newUnresponsiveServer is an address where connections are accepted and nobody answers.
+func newUnresponsiveServer(t *testing.T) string {
+	at := newGatedForwarder(t)
+	t.Cleanup(func() { close(at.released) }) // before the gate waits for its connections
 	return at.Addr().String()
 }
 
@@ -221,44 +221,44 @@ func TestEngineClosesFirst(t *testing.T) {
 	e, err := reactor.New(reactor.Options{Loops: 2})
 	must(t, err)
 	p := New(Options{Limits: Limits{Size: 2, Wait: time.Minute}, Connect: time.Minute})
-	r := &rig{Pool: p, t: t, loops: e.Loops()}
-	app := application()
-	g, slow := r.group(), r.Group(Key{Node: 1}, newShut(t))
-	r.on(0, func(task *reactor.Task) { g.Release(acquire(t, task, g, request(app))) })
-	waiter := r.task(1, func(task *reactor.Task) {
-		if _, err := slow.Acquire(task, request(app)); !errors.Is(err, ErrClosed) {
+	r := &testPool{Pool: p, t: t, loops: e.Loops()}
+	app := newApplicationName()
+	g, slow := r.defaultGroup(), r.Group(Key{Node: 1}, newUnresponsiveServer(t))
+	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, newRequest(app))) })
+	waiter := r.startTask(1, func(task *reactor.Task) {
+		if _, err := slow.Acquire(task, newRequest(app)); !errors.Is(err, ErrClosed) {
 			t.Error(err)
 		}
 	})
-	r.waiting(slow, 1)
+	r.awaitWaiters(slow, 1)
 	e.Close()
-	await(t, waiter)
+	awaitTask(t, waiter)
 	p.Close()
-	must(t, g.check())
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
+	must(t, g.checkInvariants())
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
 }
 
-// TestOpeningAfterEngine: a connection that is opened when there is no loop any
+// TestDialAfterEngineClosed: a connection that is opened when there is no loop any
 // more is closed.
-func TestOpeningAfterEngine(t *testing.T) {
+func TestDialAfterEngineClosed(t *testing.T) {
 	e, err := reactor.New(reactor.Options{})
 	must(t, err)
 	p := New(Options{Limits: Limits{Size: 1, Wait: time.Minute}, Connect: time.Minute})
 	defer p.Close()
-	r := &rig{Pool: p, t: t, loops: e.Loops()}
-	at := newGate(t)
-	g, app := r.at(at.Addr().String()), application()
-	waiter := r.task(0, func(task *reactor.Task) {
-		if _, err := g.Acquire(task, request(app)); !errors.Is(err, ErrClosed) {
+	r := &testPool{Pool: p, t: t, loops: e.Loops()}
+	at := newGatedForwarder(t)
+	g, app := r.groupAt(at.Addr().String()), newApplicationName()
+	waiter := r.startTask(0, func(task *reactor.Task) {
+		if _, err := g.Acquire(task, newRequest(app)); !errors.Is(err, ErrClosed) {
 			t.Error(err)
 		}
 	})
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	e.Close()
-	await(t, waiter)
-	at.carry.Store(true)
-	close(at.decided)
+	awaitTask(t, waiter)
+	at.forward.Store(true)
+	close(at.released)
 	eventually(t, "the connection is dropped", func() bool { return g.stat().Open == 0 })
-	eventually(t, "the server knows", func() bool { return onServer(t, app) == 0 })
-	must(t, g.check())
+	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	must(t, g.checkInvariants())
 }

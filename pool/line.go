@@ -10,7 +10,7 @@ import (
 // waiter is a session in line. Whoever takes it out of the line, under the lock, sets conn or err
 // and then wakes it, by a copy of waker: by then the waiter may be another session.
 type waiter struct {
-	before, behind *waiter
+	prev, next *waiter
 
 	loop    *reactor.Loop
 	waker   reactor.Waker
@@ -20,54 +20,54 @@ type waiter struct {
 	request Request
 }
 
-// line is those who wait, longest first. Where there are more clients than connections every
+// waitQueue is those who wait, longest first. Where there are more clients than connections every
 // statement stands in it, so that takes no memory.
-type line struct {
+type waitQueue struct {
 	first, last *waiter
 	length      int
 
-	spare []*waiter
+	free []*waiter
 }
 
-// spareWaiters is how many a line keeps.
-const spareWaiters = 64
+// maxFreeWaiters is how many a line keeps.
+const maxFreeWaiters = 64
 
-// join puts an empty waiter at the end.
-func (l *line) join() (w *waiter) {
-	if last := len(l.spare) - 1; last >= 0 {
-		w, l.spare = l.spare[last], l.spare[:last]
+// push puts an empty waiter at the end.
+func (l *waitQueue) push() (w *waiter) {
+	if last := len(l.free) - 1; last >= 0 {
+		w, l.free = l.free[last], l.free[:last]
 	} else {
 		w = new(waiter)
 	}
-	if w.before = l.last; l.last == nil {
+	if w.prev = l.last; l.last == nil {
 		l.first = w
 	} else {
-		l.last.behind = w
+		l.last.next = w
 	}
 	l.last = w
 	l.length++
 	return w
 }
 
-// leave takes w out. It still tells who stood behind it.
-func (l *line) leave(w *waiter) {
-	if w.before == nil {
-		l.first = w.behind
+// remove takes w out. It still tells who stood behind it.
+func (l *waitQueue) remove(w *waiter) {
+	if w.prev == nil {
+		l.first = w.next
 	} else {
-		w.before.behind = w.behind
+		w.prev.next = w.next
 	}
-	if w.behind == nil {
-		l.last = w.before
+	if w.next == nil {
+		l.last = w.prev
 	} else {
-		w.behind.before = w.before
+		w.next.prev = w.prev
 	}
 	l.length--
 }
 
-// reuse takes back a waiter that has left, when its session has seen why.
-func (l *line) reuse(w *waiter) {
-	if len(l.spare) < spareWaiters {
+// recycle takes back a waiter that has left, when its session has seen why.
+func (l *waitQueue) recycle(w *waiter) {
+	if len(l.free) < maxFreeWaiters {
 		*w = waiter{}
-		l.spare = append(l.spare, w)
+		l.free = append(l.free, w)
 	}
 }

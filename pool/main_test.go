@@ -30,8 +30,8 @@ func TestMain(m *testing.M) { os.Exit(pgtest.Lone(m, &server, func() error { ret
 // The helpers that tests of several packages share.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// await waits for a task to end.
-func await(t testing.TB, done <-chan struct{}) {
+// awaitTask waits for a task to end.
+func awaitTask(t testing.TB, done <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-done:
@@ -40,15 +40,15 @@ func await(t testing.TB, done <-chan struct{}) {
 	}
 }
 
-// rig is a pool and the loops its sessions run on.
-type rig struct {
+// testPool is a pool and the loops its sessions run on.
+type testPool struct {
 	*Pool
 	t     testing.TB
 	loops []*reactor.Loop
 }
 
-// start makes a pool on an engine of some loops; both end with the test.
-func start(t testing.TB, loops int, o Options) *rig {
+// startPool makes a pool on an engine of some loops; both end with the test.
+func startPool(t testing.TB, loops int, o Options) *testPool {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	e, err := reactor.New(reactor.Options{Loops: loops, Stall: time.Minute, Log: log})
@@ -65,29 +65,29 @@ func start(t testing.TB, loops int, o Options) *rig {
 	}
 	p := New(o)
 	t.Cleanup(p.Close)
-	return &rig{Pool: p, t: t, loops: e.Loops()}
+	return &testPool{Pool: p, t: t, loops: e.Loops()}
 }
 
-// group is the superuser's group of the shared server.
-func (r *rig) group() *Group { return r.at(server.Addr()) }
+// defaultGroup is the superuser's group of the shared server.
+func (r *testPool) defaultGroup() *Group { return r.groupAt(server.Addr()) }
 
-func (r *rig) at(address string) *Group {
+func (r *testPool) groupAt(address string) *Group {
 	return r.Group(Key{Database: "postgres", User: "postgres"}, address)
 }
 
-// runner makes a Runner of a function.
-type runner func(*reactor.Task)
+// runnerFunc makes a Runner of a function.
+type runnerFunc func(*reactor.Task)
 
-func (f runner) Run(t *reactor.Task) { f(t) }
+func (f runnerFunc) Run(t *reactor.Task) { f(t) }
 
-// task runs f as a task of loop i and returns a channel that is closed when it
+// startTask runs f as a task of loop i and returns a channel that is closed when it
 // has ended.
-func (r *rig) task(i int, f func(*reactor.Task)) <-chan struct{} {
+func (r *testPool) startTask(i int, f func(*reactor.Task)) <-chan struct{} {
 	r.t.Helper()
 	done := make(chan struct{})
 	l := r.loops[i%len(r.loops)]
 	posted := l.Post(func() {
-		l.Start(runner(func(t *reactor.Task) {
+		l.Start(runnerFunc(func(t *reactor.Task) {
 			defer close(done)
 			f(t)
 		}))
@@ -98,14 +98,14 @@ func (r *rig) task(i int, f func(*reactor.Task)) <-chan struct{} {
 	return done
 }
 
-// on runs f as a task of loop i and waits for its end.
-func (r *rig) on(i int, f func(*reactor.Task)) {
+// runTask runs f as a task of loop i and waits for its end.
+func (r *testPool) runTask(i int, f func(*reactor.Task)) {
 	r.t.Helper()
-	await(r.t, r.task(i, f))
+	awaitTask(r.t, r.startTask(i, f))
 }
 
-// waiting waits until n sessions stand in line.
-func (r *rig) waiting(g *Group, n int) {
+// awaitWaiters waits until n sessions stand in line.
+func (r *testPool) awaitWaiters(g *Group, n int) {
 	r.t.Helper()
 	eventually(r.t, fmt.Sprintf("%d sessions in line", n), func() bool { return g.stat().Waiting == n })
 }
@@ -113,11 +113,11 @@ func (r *rig) waiting(g *Group, n int) {
 // lastApplication makes names that tell the connections of one test.
 var lastApplication atomic.Int64
 
-// application returns a name of its own for the connections of a test.
-func application() string { return "pool" + strconv.FormatInt(lastApplication.Add(1), 10) }
+// newApplicationName returns a name of its own for the connections of a test.
+func newApplicationName() string { return "pool" + strconv.FormatInt(lastApplication.Add(1), 10) }
 
-// request asks for a connection with that application_name.
-func request(application string) *Request {
+// newRequest asks for a connection with that application_name.
+func newRequest(application string) *Request {
 	return &Request{
 		Login: backend.Login{
 			User: "postgres", Database: "postgres",
@@ -127,8 +127,8 @@ func request(application string) *Request {
 	}
 }
 
-// acquire acquires or fails the test.
-func acquire(t testing.TB, task *reactor.Task, g *Group, r *Request) *backend.Conn {
+// mustAcquire acquires or fails the test.
+func mustAcquire(t testing.TB, task *reactor.Task, g *Group, r *Request) *backend.Conn {
 	c, err := g.Acquire(task, r)
 	if err != nil {
 		t.Errorf("Acquire: %v", err)
@@ -137,8 +137,8 @@ func acquire(t testing.TB, task *reactor.Task, g *Group, r *Request) *backend.Co
 	return c
 }
 
-// ask runs one query in a task and returns the first value of the answer.
-func ask(c *backend.Conn, query string) (string, error) {
+// queryValue runs one query in a task and returns the first value of the answer.
+func queryValue(c *backend.Conn, query string) (string, error) {
 	if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 		return "", err
 	}
@@ -177,18 +177,18 @@ func readMessage(r io.Reader) ([]byte, error) {
 	return msg, err
 }
 
-// pid asks a connection for its server process, which tells it from others.
-func pid(t testing.TB, c *backend.Conn) string {
-	v, err := ask(c, "SELECT pg_backend_pid()")
+// backendPID asks a connection for its server process, which tells it from others.
+func backendPID(t testing.TB, c *backend.Conn) string {
+	v, err := queryValue(c, "SELECT pg_backend_pid()")
 	if err != nil {
 		t.Errorf("ask for the process: %v", err)
 	}
 	return v
 }
 
-// sql runs statements on the shared server past the pool and returns the first
+// queryDirect runs statements on the shared server past the pool and returns the first
 // value.
-func sql(t testing.TB, text string) string {
+func queryDirect(t testing.TB, text string) string {
 	t.Helper()
 	rows, err := backend.Ask(soon(t), server.Addr(), backend.Login{User: "postgres", Database: "postgres"}, text)
 	must(t, err)
@@ -198,18 +198,18 @@ func sql(t testing.TB, text string) string {
 	return rows[0][0]
 }
 
-// onServer counts the server's processes for applications of that name or names
+// countBackends counts the server's processes for applications of that name or names
 // that begin with it and a dot.
-func onServer(t testing.TB, application string) int {
+func countBackends(t testing.TB, application string) int {
 	t.Helper()
-	n, err := strconv.Atoi(sql(t, fmt.Sprintf(
+	n, err := strconv.Atoi(queryDirect(t, fmt.Sprintf(
 		"SELECT count(*) FROM pg_stat_activity WHERE application_name = '%[1]s' OR application_name LIKE '%[1]s.%%'", application)))
 	must(t, err)
 	return n
 }
 
-// check looks whether the group's figures can be. It holds at every moment.
-func (g *Group) check() error {
+// checkInvariants looks whether the group's figures can be. It holds at every moment.
+func (g *Group) checkInvariants() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var wrong []string
@@ -219,29 +219,29 @@ func (g *Group) check() error {
 		}
 	}
 	under := 0
-	for f, n := range g.mu.coming {
+	for f, n := range g.mu.pending {
 		require(n > 0, "%d connections on their way for %s", n, f)
 		under += n
 	}
-	most := g.most() + 1 // a spare one
-	require(g.mu.open <= most, "%d connections, at most %d may be", g.mu.open, most)
-	require(len(g.mu.idle)+under <= g.mu.open, "%d idle and %d on their way of %d", len(g.mu.idle), under, g.mu.open)
+	most := g.maxConns() + 1 // a spare one
+	require(g.mu.openConn <= most, "%d connections, at most %d may be", g.mu.openConn, most)
+	require(len(g.mu.idle)+under <= g.mu.openConn, "%d idle and %d on their way of %d", len(g.mu.idle), under, g.mu.openConn)
 	there := int(g.mu.stat.Opened) - int(g.mu.stat.Destroyed)
-	require(there <= g.mu.open && g.mu.open <= there+under, "%d connections, but %d opened and not destroyed, %d on their way",
-		g.mu.open, there, under)
+	require(there <= g.mu.openConn && g.mu.openConn <= there+under, "%d connections, but %d opened and not destroyed, %d on their way",
+		g.mu.openConn, there, under)
 	for _, x := range g.mu.idle {
 		require(!x.Lent && x.Net != nil && x.Net.Loop() != nil, "an idle connection is on loan or nowhere")
 	}
 	if g.mu.closed {
-		require(len(g.mu.idle) == 0 && g.mu.line.length == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.line.length)
+		require(len(g.mu.idle) == 0 && g.mu.queue.length == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.queue.length)
 	}
 	// Who has nothing coming has no place to come into: nobody starves.
 	left := make(map[string]int)
-	for f, n := range g.mu.coming {
+	for f, n := range g.mu.pending {
 		left[f] = n
 	}
 	before := time.Time{}
-	for w := g.mu.line.first; w != nil; w = w.behind {
+	for w := g.mu.queue.first; w != nil; w = w.next {
 		require(w.conn == nil && w.err == nil, "somebody in line is served already")
 		require(!w.since.Before(before.Add(-time.Second)), "the line is out of order")
 		before = w.since
@@ -249,8 +249,8 @@ func (g *Group) check() error {
 		if left[f]--; left[f] >= 0 {
 			continue
 		}
-		require((g.mu.open >= g.limits().Size || g.bounded() || g.fullLocked()) && len(g.mu.idle) == 0,
-			"nothing comes for one who needs %s, with %d of %d connections, %d idle", f, g.mu.open, g.limits().Size, len(g.mu.idle))
+		require((g.mu.openConn >= g.limits().Size || g.hasSharedLimit() || g.isServerFullLocked()) && len(g.mu.idle) == 0,
+			"nothing comes for one who needs %s, with %d of %d connections, %d idle", f, g.mu.openConn, g.limits().Size, len(g.mu.idle))
 	}
 	if wrong != nil {
 		return errors.New(strings.Join(wrong, "; "))
@@ -258,15 +258,15 @@ func (g *Group) check() error {
 	return nil
 }
 
-// settled waits until nobody stands in line and nothing is on its way, and
+// awaitQuiescence waits until nobody stands in line and nothing is on its way, and
 // checks that all connections are at home and all figures add up.
-func (r *rig) settled(g *Group) Stat {
+func (r *testPool) awaitQuiescence(g *Group) Stat {
 	r.t.Helper()
 	eventually(r.t, "a quiet moment", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		return g.mu.line.length == 0 && len(g.mu.coming) == 0 && g.mu.open == len(g.mu.idle)
+		return g.mu.queue.length == 0 && len(g.mu.pending) == 0 && g.mu.openConn == len(g.mu.idle)
 	})
-	must(r.t, g.check())
+	must(r.t, g.checkInvariants())
 	return g.stat()
 }

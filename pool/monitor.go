@@ -31,8 +31,8 @@ func (p *Pool) dialVerified(ctx context.Context, node int, address string, login
 	return c, server, err
 }
 
-// watched reports whether c's node still stands for the server that c is connected to.
-func (g *Group) watched(c *backend.Conn) bool {
+// reachesWatchedServer reports whether c's node still stands for the server that c is connected to.
+func (g *Group) reachesWatchedServer(c *backend.Conn) bool {
 	m := g.pool.monitor
-	return m == nil || m.Watches(c.Node, c.Idle.(*watch).server)
+	return m == nil || m.Watches(c.Node, c.Idle.(*idleWatcher).server)
 }

@@ -7,16 +7,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// concerns reports whether the group is one of a database; "" is all of them.
-func (g *Group) concerns(database string) bool { return database == "" || g.key.Database == database }
+// matchesDatabase reports whether the group is one of a database; "" is all of them.
+func (g *Group) matchesDatabase(database string) bool {
+	return database == "" || g.key.Database == database
+}
 
 // Drain closes the idle connections to a database on all nodes, and those that come back,
 // until Refill; "" is all databases. It returns how many are left, closing ones included.
 // Who asks for one gets it nevertheless.
 func (p *Pool) Drain(database string) (left int) {
 	for _, g := range p.Groups() {
-		if g.concerns(database) {
-			g.vacate(forever)
+		if g.matchesDatabase(database) {
+			g.disableIdleFor(forever)
 			left += g.stat().Open
 		}
 	}
@@ -29,9 +31,9 @@ const forever = 10 * 365 * 24 * time.Hour
 // Refill ends Drain.
 func (p *Pool) Refill(database string) {
 	for _, g := range p.Groups() {
-		if g.concerns(database) {
+		if g.matchesDatabase(database) {
 			g.mu.Lock()
-			g.mu.vacant = time.Time{}
+			g.mu.noIdleUntil = time.Time{}
 			g.mu.Unlock()
 		}
 	}
@@ -42,21 +44,21 @@ func (p *Pool) Refill(database string) {
 func (p *Pool) Renew(database string) {
 	now := topology.Now()
 	for _, g := range p.Groups() {
-		if g.concerns(database) {
-			g.renewed.Store(int64(now))
-			g.clear()
+		if g.matchesDatabase(database) {
+			g.renewedAt.Store(int64(now))
+			g.closeIdleConns()
 		}
 	}
 }
 
 // Outdated reports whether a connection is one that Renew was about.
-func (g *Group) Outdated(c *backend.Conn) bool { return int64(c.Dialed) < g.renewed.Load() }
+func (g *Group) Outdated(c *backend.Conn) bool { return int64(c.Dialed) < g.renewedAt.Load() }
 
-// clear closes the idle connections.
-func (g *Group) clear() {
+// closeIdleConns closes the idle connections.
+func (g *Group) closeIdleConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		g.retire(g.removeIdleLocked(i))
+		g.closeOnLoop(g.removeIdleLocked(i))
 	}
 }

@@ -54,8 +54,8 @@ type Key struct {
 	DBName         string // of the database on the servers, where clients know it by another
 }
 
-// onServers is the name by which servers know the database.
-func (k *Key) onServers() string { return cmp.Or(k.DBName, k.Database) }
+// serverDBName is the name by which servers know the database.
+func (k *Key) serverDBName() string { return cmp.Or(k.DBName, k.Database) }
 
 // What Acquire fails with, beside the error of backend.Dial.
 var (
@@ -66,10 +66,10 @@ var (
 
 // Pool holds the groups.
 type Pool struct {
-	present atomic.Pointer[Options] // see Configure
-	ctx     context.Context         // ends when the pool closes: no dial outlives it
-	cancel  context.CancelFunc
-	work    sync.WaitGroup // the janitor, the dials, and what was posted to loops
+	currentOptions atomic.Pointer[Options] // see Configure
+	ctx            context.Context         // ends when the pool closes: no dial outlives it
+	cancel         context.CancelFunc
+	work           sync.WaitGroup // the janitor, the dials, and what was posted to loops
 
 	monitor Monitor // nil: connections are not verified
 
@@ -79,9 +79,9 @@ type Pool struct {
 		sync.Mutex
 		// A group lives as long as a session or a connection holds it: whoever
 		// tries one name after another leaves nothing behind.
-		groups map[Key]weak.Pointer[Group]
-		shares map[shareKey]weak.Pointer[share]
-		closed bool
+		groups       map[Key]weak.Pointer[Group]
+		sharedLimits map[sharedLimitKey]weak.Pointer[sharedLimit]
+		closed       bool
 	}
 }
 
@@ -91,13 +91,13 @@ func New(o Options) *Pool {
 		o.Log = slog.Default()
 	}
 	p := &Pool{}
-	p.present.Store(&o)
+	p.currentOptions.Store(&o)
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.mu.groups = make(map[Key]weak.Pointer[Group])
-	p.mu.shares = make(map[shareKey]weak.Pointer[share])
+	p.mu.sharedLimits = make(map[sharedLimitKey]weak.Pointer[sharedLimit])
 	p.SetTemplate("template1", true) // what CREATE DATABASE copies if nothing else is said
 	p.work.Add(1)
-	go p.janitor() // owned by the pool: ends with p.ctx, Close waits for it
+	go p.maintenanceLoop() // owned by the pool: ends with p.ctx, Close waits for it
 	return p
 }
 
@@ -111,23 +111,23 @@ func (p *Pool) Group(k Key, address string) *Group {
 	}
 	g := &Group{pool: p, key: k, address: address}
 	limits := p.options().limitsOf(k)
-	g.held.Store(limits)
-	g.shares = [...]*share{
-		p.shareLocked(shareKey{node: k.Node, name: k.Database}, limits.OfDatabase),
-		p.shareLocked(shareKey{node: k.Node, user: true, name: k.User}, limits.OfUser),
+	g.currentLimits.Store(limits)
+	g.sharedLimits = [...]*sharedLimit{
+		p.sharedLimitLocked(sharedLimitKey{node: k.Node, name: k.Database}, limits.OfDatabase),
+		p.sharedLimitLocked(sharedLimitKey{node: k.Node, user: true, name: k.User}, limits.OfUser),
 	}
 	g.mu.closed = p.mu.closed
 	p.mu.groups[k] = weak.Make(g)
-	runtime.AddCleanup(g, p.forget, k)
+	runtime.AddCleanup(g, p.removeCollectedGroup, k)
 	return g
 }
 
 // Address is where the group's connections go.
 func (g *Group) Address() string { return g.address }
 
-// forget drops the entry of a group that nobody has held any more, unless there
+// removeCollectedGroup drops the entry of a group that nobody has held any more, unless there
 // is another one by now.
-func (p *Pool) forget(k Key) {
+func (p *Pool) removeCollectedGroup(k Key) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.groups[k].Value() == nil {
@@ -163,20 +163,20 @@ func (p *Pool) Close() {
 	p.work.Wait()
 }
 
-// janitorPause is how often idle connections are looked over.
-const janitorPause = time.Second
+// maintenanceInterval is how often idle connections are looked over.
+const maintenanceInterval = time.Second
 
-func (p *Pool) janitor() {
+func (p *Pool) maintenanceLoop() {
 	defer p.work.Done()
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
-		case now := <-time.After(topology.UntilTick(janitorPause)):
+		case now := <-time.After(topology.UntilTick(maintenanceInterval)):
 			for _, g := range p.Groups() {
-				g.expire(now)
-				g.keepMin()
-				g.supply() // where the server had none left
+				g.closeExpired(now)
+				g.openMinConns()
+				g.supplyWaiters() // where the server had none left
 			}
 		}
 	}
@@ -205,22 +205,22 @@ func (p *Pool) Stat() []Stat {
 	return stats
 }
 
-// expired reports whether an idle connection, of so many open ones, is to be
+// isIdleExpired reports whether an idle connection, of so many open ones, is to be
 // closed at now.
-func (g *Group) expired(x idle, open int, now time.Time) bool {
+func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
 	limits := g.limits()
-	rest, least := limits.Idle, limits.Min
-	if g.template() {
-		rest, least = templateIdle, 0
+	idleTimeout, least := limits.Idle, limits.Min
+	if g.isTemplate() {
+		idleTimeout, least = templateIdleTimeout, 0
 	}
-	unused := rest > 0 && now.Sub(x.since) > rest && (g.template() || !x.Irreplaceable())
-	return unused && open > least || open > limits.Size || g.aged(x.Conn, now)
+	unused := idleTimeout > 0 && now.Sub(x.since) > idleTimeout && (g.isTemplate() || !x.Irreplaceable())
+	return unused && open > least || open > limits.Size || g.isObsolete(x.Conn, now)
 }
 
-// templateIdle is how long a connection to a template rests. PostgreSQL does not copy a
+// templateIdleTimeout is how long a connection to a template rests. PostgreSQL does not copy a
 // database that somebody is connected to, whoever asks, but waits some seconds for
 // those who leave (vacancy).
-const templateIdle = time.Second
+const templateIdleTimeout = time.Second
 
 // SetTemplate says whether a database is one to be copied by CREATE DATABASE.
 func (p *Pool) SetTemplate(database string, is bool) {
@@ -231,14 +231,14 @@ func (p *Pool) SetTemplate(database string, is bool) {
 	}
 }
 
-func (g *Group) template() bool {
-	_, is := g.pool.templates.Load(g.key.onServers())
+func (g *Group) isTemplate() bool {
+	_, is := g.pool.templates.Load(g.key.serverDBName())
 	return is
 }
 
-func (g *Group) aged(c *backend.Conn, now time.Time) bool {
+func (g *Group) isObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
-	return g.Outdated(c) || !g.watched(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
+	return g.Outdated(c) || !g.reachesWatchedServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
 }
 
 // Resting is a connection that nobody uses.

@@ -17,65 +17,65 @@ import (
 // TestReuse: a connection that came back is lent again, and is the one the loop
 // used last.
 func TestReuse(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 3}})
-	g, req := r.group(), request(application())
-	r.on(0, func(task *reactor.Task) {
-		a, b := acquire(t, task, g, req), acquire(t, task, g, req)
+	r := startPool(t, 1, Options{Limits: Limits{Size: 3}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
+	r.runTask(0, func(task *reactor.Task) {
+		a, b := mustAcquire(t, task, g, req), mustAcquire(t, task, g, req)
 		if a == b {
 			t.Error("one connection was lent twice")
 		}
 		g.Release(a)
 		g.Release(b)
-		if c := acquire(t, task, g, req); c != b {
+		if c := mustAcquire(t, task, g, req); c != b {
 			t.Error("not the connection used last")
 		}
 		g.Release(b)
 	})
-	if s := r.settled(g); s.Open != 2 || s.Opened != 2 || s.Lent != 3 {
+	if s := r.awaitQuiescence(g); s.Open != 2 || s.Opened != 2 || s.Lent != 3 {
 		t.Errorf("%+v", s)
 	}
 }
 
-// TestTwiceBack: a connection that comes back twice would be lent to two.
-func TestTwiceBack(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 1}})
-	g, req := r.group(), request(application())
+// TestDoubleReleasePanics: a connection that comes back twice would be lent to two.
+func TestDoubleReleasePanics(t *testing.T) {
+	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	panics := func(f func(*backend.Conn), c *backend.Conn) (did bool) {
 		defer func() { did = recover() != nil }()
 		f(c)
 		return false
 	}
-	r.on(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
+	r.runTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
 		g.Release(c)
 		if !panics(g.Release, c) || !panics(g.Destroy, c) {
 			t.Error("a connection came back twice")
 		}
 	})
-	r.settled(g)
+	r.awaitQuiescence(g)
 }
 
-// TestBound holds as many sessions as it can on two loops and looks at the
+// TestSizeLimit holds as many sessions as it can on two loops and looks at the
 // server: there are never more connections than allowed. None is closed here, so
 // the server's count is exact.
-func TestBound(t *testing.T) {
+func TestSizeLimit(t *testing.T) {
 	for _, loops := range []int{1, 2} {
 		t.Run(strconv.Itoa(loops), func(t *testing.T) {
 			const size = 3
-			r := start(t, loops, Options{Limits: Limits{Size: size}})
-			g, app := r.group(), application()
+			r := startPool(t, loops, Options{Limits: Limits{Size: size}})
+			g, app := r.defaultGroup(), newApplicationName()
 			var done []<-chan struct{}
 			var served atomic.Int64
 			end := time.Now().Add(1500 * time.Millisecond)
 			for i := range 24 {
-				done = append(done, r.task(i, func(task *reactor.Task) {
-					req := request(app)
+				done = append(done, r.startTask(i, func(task *reactor.Task) {
+					req := newRequest(app)
 					for time.Now().Before(end) {
-						c := acquire(t, task, g, req)
+						c := mustAcquire(t, task, g, req)
 						if c == nil {
 							return
 						}
-						if got, err := ask(c, "SHOW application_name"); err != nil || got != app {
+						if got, err := queryValue(c, "SHOW application_name"); err != nil || got != app {
 							t.Errorf("%q, %v", got, err)
 						}
 						served.Add(1)
@@ -85,13 +85,13 @@ func TestBound(t *testing.T) {
 			}
 			most := 0
 			for time.Now().Before(end) {
-				must(t, g.check())
-				most = max(most, onServer(t, app))
+				must(t, g.checkInvariants())
+				most = max(most, countBackends(t, app))
 			}
 			for _, d := range done {
-				await(t, d)
+				awaitTask(t, d)
 			}
-			s := r.settled(g)
+			s := r.awaitQuiescence(g)
 			if most > size || s.Open > size || s.Lent != uint64(served.Load()) {
 				t.Errorf("%d on the server, %d served, %+v", most, served.Load(), s)
 			}
@@ -102,44 +102,44 @@ func TestBound(t *testing.T) {
 	}
 }
 
-// TestLineInOrder: whoever came first is served first, across loops, and a
+// TestWaitersAreServedInOrder: whoever came first is served first, across loops, and a
 // newcomer does not overtake the line. That holds among those who need the same
 // startup parameters.
-func TestLineInOrder(t *testing.T) {
+func TestWaitersAreServedInOrder(t *testing.T) {
 	for _, fingerprints := range []int{1, 3} {
 		t.Run(strconv.Itoa(fingerprints), func(t *testing.T) {
 			const sessions = 18
-			r := start(t, 2, Options{Limits: Limits{Size: 1}})
-			g, app := r.group(), application()
+			r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
+			g, app := r.defaultGroup(), newApplicationName()
 			var order []int // one connection: whoever has it may write
 			var done []<-chan struct{}
 			ready, free := make(chan struct{}), make(chan struct{})
-			done = append(done, r.task(0, func(task *reactor.Task) {
-				c := acquire(t, task, g, request(app+".0"))
+			done = append(done, r.startTask(0, func(task *reactor.Task) {
+				c := mustAcquire(t, task, g, newRequest(app+".0"))
 				close(ready)
 				task.Offload(func() { <-free })
 				g.Release(c)
 			}))
-			await(t, ready)
+			awaitTask(t, ready)
 			for i := range sessions {
-				done = append(done, r.task(i/2, func(task *reactor.Task) {
-					req := request(fmt.Sprintf("%s.%d", app, i%fingerprints))
-					c := acquire(t, task, g, req)
+				done = append(done, r.startTask(i/2, func(task *reactor.Task) {
+					req := newRequest(fmt.Sprintf("%s.%d", app, i%fingerprints))
+					c := mustAcquire(t, task, g, req)
 					if c == nil {
 						return
 					}
 					order = append(order, i)
-					if got, err := ask(c, "SHOW application_name"); err != nil || got != req.Fingerprint {
+					if got, err := queryValue(c, "SHOW application_name"); err != nil || got != req.Fingerprint {
 						t.Errorf("%q, %v", got, err)
 					}
 					g.Release(c)
 				}))
-				r.waiting(g, i+1)
-				must(t, g.check())
+				r.awaitWaiters(g, i+1)
+				must(t, g.checkInvariants())
 			}
 			close(free)
 			for _, d := range done {
-				await(t, d)
+				awaitTask(t, d)
 			}
 			for kind := range fingerprints {
 				of := slices.DeleteFunc(slices.Clone(order), func(i int) bool { return i%fingerprints != kind })
@@ -147,17 +147,17 @@ func TestLineInOrder(t *testing.T) {
 					t.Errorf("served in the order %v", order)
 				}
 			}
-			r.settled(g)
+			r.awaitQuiescence(g)
 		})
 	}
 }
 
 // TestWaitLimit: who waits too long is told so, and has taken nothing away.
 func TestWaitLimit(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1, Wait: 50 * time.Millisecond}})
-	g, req := r.group(), request(application())
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Wait: 50 * time.Millisecond}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	ready, free := make(chan struct{}), make(chan struct{})
-	holder := r.task(0, func(task *reactor.Task) {
+	holder := r.startTask(0, func(task *reactor.Task) {
 		var c *backend.Conn
 		eventually(t, "a connection within 50 ms", func() bool {
 			c, _ = g.Acquire(task, req)
@@ -167,10 +167,10 @@ func TestWaitLimit(t *testing.T) {
 		task.Offload(func() { <-free })
 		g.Release(c)
 	})
-	await(t, ready)
+	awaitTask(t, ready)
 	before := g.stat().TimedOut
 	for i := range 2 {
-		r.on(i, func(task *reactor.Task) {
+		r.runTask(i, func(task *reactor.Task) {
 			start := time.Now()
 			c, err := g.Acquire(task, req)
 			if c != nil || !errors.Is(err, ErrTimeout) || time.Since(start) < 50*time.Millisecond {
@@ -179,37 +179,37 @@ func TestWaitLimit(t *testing.T) {
 		})
 	}
 	close(free)
-	await(t, holder)
-	if s := r.settled(g); s.TimedOut != before+2 || s.Waited < 100*time.Millisecond {
+	awaitTask(t, holder)
+	if s := r.awaitQuiescence(g); s.TimedOut != before+2 || s.Waited < 100*time.Millisecond {
 		t.Errorf("%+v", s)
 	}
 }
 
 // TestOldestWait: while somebody waits it is known for how long, and what the limit is.
 func TestOldestWait(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 1, Wait: time.Minute}})
-	g, req := r.group(), request(application())
+	r := startPool(t, 1, Options{Limits: Limits{Size: 1, Wait: time.Minute}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	ready, free := make(chan struct{}), make(chan struct{})
-	holder := r.task(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
+	holder := r.startTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
 		close(ready)
 		task.Offload(func() { <-free })
 		g.Release(c)
 	})
-	await(t, ready)
+	awaitTask(t, ready)
 	if s := g.stat(); s.Oldest != 0 || s.Size != 1 {
 		t.Errorf("nobody waits: %+v", s)
 	}
 	began := time.Now()
-	waiter := r.task(0, func(task *reactor.Task) { g.Release(acquire(t, task, g, req)) })
+	waiter := r.startTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
 	eventually(t, "somebody who has waited for 50 ms", func() bool { return g.stat().Oldest >= 50*time.Millisecond })
 	if s := g.stat(); s.Oldest > time.Since(began) {
 		t.Errorf("after %v somebody has waited for %v", time.Since(began), s.Oldest)
 	}
 	close(free)
-	await(t, holder)
-	await(t, waiter)
-	if s := r.settled(g); s.Oldest != 0 {
+	awaitTask(t, holder)
+	awaitTask(t, waiter)
+	if s := r.awaitQuiescence(g); s.Oldest != 0 {
 		t.Errorf("nobody waits any more: %+v", s)
 	}
 }
@@ -217,19 +217,19 @@ func TestOldestWait(t *testing.T) {
 // TestInterrupted: a waiting session is told of what it must see to; a wake-up
 // for nothing leaves it in line.
 func TestInterrupted(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 1}})
-	g, app := r.group(), application()
+	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
+	g, app := r.defaultGroup(), newApplicationName()
 	ready, free := make(chan reactor.Waker, 1), make(chan struct{})
-	holder := r.task(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, request(app))
+	holder := r.startTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, newRequest(app))
 		ready <- reactor.Waker{}
 		task.Offload(func() { <-free })
 		g.Release(c)
 	})
 	<-ready
 	var stop atomic.Bool
-	waiter := r.task(0, func(task *reactor.Task) {
-		req := request(app)
+	waiter := r.startTask(0, func(task *reactor.Task) {
+		req := newRequest(app)
 		req.Interrupted = stop.Load
 		ready <- task.Waker()
 		if c, err := g.Acquire(task, req); c != nil || !errors.Is(err, ErrInterrupted) {
@@ -237,32 +237,32 @@ func TestInterrupted(t *testing.T) {
 		}
 	})
 	waker := <-ready
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	for range 10 {
 		waker.Wake()
 		time.Sleep(time.Millisecond)
 	}
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	stop.Store(true)
 	waker.Wake()
-	await(t, waiter)
-	r.waiting(g, 0)
+	awaitTask(t, waiter)
+	r.awaitWaiters(g, 0)
 	close(free)
-	await(t, holder)
-	r.settled(g)
+	awaitTask(t, holder)
+	r.awaitQuiescence(g)
 }
 
-// TestLastMoment: waiting ends just as connections are handed over. None is lost.
-func TestLastMoment(t *testing.T) {
+// TestTimeoutRacesWithRelease: waiting ends just as connections are handed over. None is lost.
+func TestTimeoutRacesWithRelease(t *testing.T) {
 	const wait = 2 * time.Millisecond
-	r := start(t, 2, Options{Limits: Limits{Size: 2, Wait: wait}})
-	g, app := r.group(), application()
+	r := startPool(t, 2, Options{Limits: Limits{Size: 2, Wait: wait}})
+	g, app := r.defaultGroup(), newApplicationName()
 	var done []<-chan struct{}
 	var served, late atomic.Int64
 	end := time.Now().Add(3 * time.Second)
 	for i := range 10 {
-		done = append(done, r.task(i, func(task *reactor.Task) {
-			req := request(app)
+		done = append(done, r.startTask(i, func(task *reactor.Task) {
+			req := newRequest(app)
 			for n := 0; time.Now().Before(end); n++ {
 				c, err := g.Acquire(task, req)
 				if err != nil {
@@ -280,13 +280,13 @@ func TestLastMoment(t *testing.T) {
 		}))
 	}
 	for time.Now().Before(end) {
-		must(t, g.check())
+		must(t, g.checkInvariants())
 		time.Sleep(100 * time.Microsecond)
 	}
 	for _, d := range done {
-		await(t, d)
+		awaitTask(t, d)
 	}
-	s := r.settled(g)
+	s := r.awaitQuiescence(g)
 	if s.Lent != uint64(served.Load()) || s.TimedOut != uint64(late.Load()) || s.Destroyed != 0 {
 		t.Errorf("%d served and %d late, %+v", served.Load(), late.Load(), s)
 	}
@@ -295,17 +295,17 @@ func TestLastMoment(t *testing.T) {
 	}
 }
 
-// TestMoves: one connection goes from loop to loop and back.
-func TestMoves(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1}})
-	g, req := r.group(), request(application())
+// TestConnMovesBetweenLoops: one connection goes from loop to loop and back.
+func TestConnMovesBetweenLoops(t *testing.T) {
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	process := ""
 	use := func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
+		c := mustAcquire(t, task, g, req)
 		if c == nil {
 			return
 		}
-		got := pid(t, c)
+		got := backendPID(t, c)
 		if process == "" {
 			process = got
 		}
@@ -315,20 +315,20 @@ func TestMoves(t *testing.T) {
 		g.Release(c)
 	}
 	for i := range 20 { // at rest
-		r.on(i, use)
+		r.runTask(i, use)
 	}
 	var done []<-chan struct{}
 	for i := range 2 { // handed on
-		done = append(done, r.task(i, func(task *reactor.Task) {
+		done = append(done, r.startTask(i, func(task *reactor.Task) {
 			for range 200 {
 				use(task)
 			}
 		}))
 	}
 	for _, d := range done {
-		await(t, d)
+		awaitTask(t, d)
 	}
-	if s := r.settled(g); s.Opened != 1 || s.Lent != 420 {
+	if s := r.awaitQuiescence(g); s.Opened != 1 || s.Lent != 420 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -336,32 +336,32 @@ func TestMoves(t *testing.T) {
 // TestDestroyMakesRoom: the place of a connection that is dropped goes to the
 // line.
 func TestDestroyMakesRoom(t *testing.T) {
-	r := start(t, 2, Options{Limits: Limits{Size: 1}})
-	g, req := r.group(), request(application())
+	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
+	g, req := r.defaultGroup(), newRequest(newApplicationName())
 	ready, free := make(chan struct{}), make(chan struct{})
 	first := ""
-	holder := r.task(0, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
-		first = pid(t, c)
+	holder := r.startTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
+		first = backendPID(t, c)
 		close(ready)
 		task.Offload(func() { <-free })
 		g.Destroy(c)
 	})
-	await(t, ready)
+	awaitTask(t, ready)
 	second := ""
-	waiter := r.task(1, func(task *reactor.Task) {
-		c := acquire(t, task, g, req)
-		second = pid(t, c)
+	waiter := r.startTask(1, func(task *reactor.Task) {
+		c := mustAcquire(t, task, g, req)
+		second = backendPID(t, c)
 		g.Release(c)
 	})
-	r.waiting(g, 1)
+	r.awaitWaiters(g, 1)
 	close(free)
-	await(t, holder)
-	await(t, waiter)
+	awaitTask(t, holder)
+	awaitTask(t, waiter)
 	if first == second {
 		t.Error("the connection was lent on")
 	}
-	if s := r.settled(g); s.Opened != 2 || s.Destroyed != 1 {
+	if s := r.awaitQuiescence(g); s.Opened != 2 || s.Destroyed != 1 {
 		t.Errorf("%+v", s)
 	}
 }
@@ -372,19 +372,19 @@ func TestDestroyMakesRoom(t *testing.T) {
 func TestParametersTakeTurns(t *testing.T) {
 	for name, sessions := range map[string][]int{"even": {4, 4, 4}, "minority": {11, 1}} { // by their parameters
 		t.Run(name, func(t *testing.T) {
-			r := start(t, 2, Options{Limits: Limits{Size: 2}})
-			g, app := r.group(), application()
+			r := startPool(t, 2, Options{Limits: Limits{Size: 2}})
+			g, app := r.defaultGroup(), newApplicationName()
 			served := make([]atomic.Int64, len(sessions))
 			var longest atomic.Int64
 			var done []<-chan struct{}
 			end := time.Now().Add(3 * time.Second)
 			for kind, n := range sessions {
 				for i := range n {
-					done = append(done, r.task(i, func(task *reactor.Task) {
-						req := request(fmt.Sprintf("%s.%d", app, kind))
+					done = append(done, r.startTask(i, func(task *reactor.Task) {
+						req := newRequest(fmt.Sprintf("%s.%d", app, kind))
 						for time.Now().Before(end) {
 							before := time.Now()
-							c := acquire(t, task, g, req)
+							c := mustAcquire(t, task, g, req)
 							if c == nil {
 								return
 							}
@@ -404,13 +404,13 @@ func TestParametersTakeTurns(t *testing.T) {
 				}
 			}
 			for time.Now().Before(end) {
-				must(t, g.check())
+				must(t, g.checkInvariants())
 				time.Sleep(time.Millisecond)
 			}
 			for _, d := range done {
-				await(t, d)
+				awaitTask(t, d)
 			}
-			s := r.settled(g)
+			s := r.awaitQuiescence(g)
 			for kind := range served {
 				if n := served[kind].Load(); n < 5 {
 					t.Errorf("parameters %d were served %d times of %d", kind, n, s.Lent)
@@ -420,21 +420,21 @@ func TestParametersTakeTurns(t *testing.T) {
 				t.Errorf("somebody waited %s, %+v", longest, s)
 			}
 			t.Logf("longest wait %s, %+v", time.Duration(longest.Load()), s)
-			eventually(t, "the server has as many processes as the pool has connections", func() bool { return onServer(t, app) == g.stat().Open })
+			eventually(t, "the server has as many processes as the pool has connections", func() bool { return countBackends(t, app) == g.stat().Open })
 		})
 	}
 }
 
-// TestForgottenGroups: groups that nobody holds are forgotten, those with a
+// TestUnusedGroupsAreCollected: groups that nobody holds are forgotten, those with a
 // connection are not.
-func TestForgottenGroups(t *testing.T) {
-	r := start(t, 1, Options{Limits: Limits{Size: 1}})
-	req := request(application())
+func TestUnusedGroupsAreCollected(t *testing.T) {
+	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
+	req := newRequest(newApplicationName())
 	process := ""
-	r.on(0, func(task *reactor.Task) {
-		c := acquire(t, task, r.group(), req)
-		process = pid(t, c)
-		r.group().Release(c)
+	r.runTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, r.defaultGroup(), req)
+		process = backendPID(t, c)
+		r.defaultGroup().Release(c)
 	})
 	for i := range 1000 {
 		r.Group(Key{Database: strconv.Itoa(i)}, server.Addr())
@@ -445,14 +445,14 @@ func TestForgottenGroups(t *testing.T) {
 		defer r.mu.Unlock()
 		return len(r.mu.groups) == 1
 	})
-	r.on(0, func(task *reactor.Task) {
-		c := acquire(t, task, r.group(), req)
-		if got := pid(t, c); got != process {
+	r.runTask(0, func(task *reactor.Task) {
+		c := mustAcquire(t, task, r.defaultGroup(), req)
+		if got := backendPID(t, c); got != process {
 			t.Errorf("process %s, before %s", got, process)
 		}
-		r.group().Release(c)
+		r.defaultGroup().Release(c)
 	})
-	r.settled(r.group())
+	r.awaitQuiescence(r.defaultGroup())
 	if n := len(r.Groups()); n != 1 || len(r.Stat()) != 1 {
 		t.Errorf("%d groups, %+v", n, r.Stat())
 	}

@@ -13,21 +13,21 @@ import (
 // without session state: the next in line gets it, else it rests. It runs on
 // the connection's loop. In doubt call Destroy instead.
 func (g *Group) Release(c *backend.Conn) {
-	takeBack(c)
-	g.place(c, false)
+	markReleased(c)
+	g.putConn(c, false)
 }
 
 // Destroy closes a connection instead of taking it back. It runs on the
 // connection's loop.
 func (g *Group) Destroy(c *backend.Conn) {
-	takeBack(c)
+	markReleased(c)
 	c.Close()
-	g.gone()
+	g.recordClosed()
 }
 
-// takeBack ends a loan. Two sessions on one connection would read each other's
+// markReleased ends a loan. Two sessions on one connection would read each other's
 // rows, so a connection that comes back twice is not survived.
-func takeBack(c *backend.Conn) {
+func markReleased(c *backend.Conn) {
 	if !c.Lent {
 		panic("pool: a connection came back that is not on loan")
 	}
@@ -35,133 +35,133 @@ func takeBack(c *backend.Conn) {
 	c.Net.OnReady(nil) // the borrower may have had it watched
 }
 
-// place finds a place for a connection that nobody uses: with the first in line
+// putConn finds a place for a connection that nobody uses: with the first in line
 // whom it can serve, else among the idle ones. It is closed if it is too old, if
 // its server has closed it, or to make room for one that the first in line
 // needs. came says that it was on its way to the line. It runs on the
 // connection's loop.
-func (g *Group) place(c *backend.Conn, came bool) {
+func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 	l := c.Net.Loop()
 	now := l.Now()
-	aged := g.aged(c, now)
-	if aged || !quiet(c) {
-		if home := c.Home(); home != nil && !aged {
-			home.Lost(c.PID(), terminated(c))
+	obsolete := g.isObsolete(c, now)
+	if obsolete || !isOpenAndDrained(c) {
+		if home := c.Home(); home != nil && !obsolete {
+			home.Lost(c.PID(), wasTerminated(c))
 		}
 		c.Close()
-		if came {
-			g.lost(c.Fingerprint)
+		if wasPending {
+			g.recordPendingClosed(c.Fingerprint)
 		} else {
-			g.gone()
+			g.recordClosed()
 		}
 		return
 	}
-	next, fits := g.handOver(c, came, now)
-	if !fits {
+	next, keep := g.assignOrIdle(c, wasPending, now)
+	if !keep {
 		c.Close()
-		g.gone()
+		g.recordClosed()
 	}
 	next.WakeOn(l)
 }
 
-// handOver gives c to the first in line whom it can serve, who is then to be
+// assignOrIdle gives c to the first in line whom it can serve, who is then to be
 // woken, or lets it rest if there is none.
-func (g *Group) handOver(c *backend.Conn, came bool, now time.Time) (next reactor.Waker, fits bool) {
+func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if came {
-		g.arrivedLocked(c.Fingerprint)
+	if wasPending {
+		g.removePendingLocked(c.Fingerprint)
 	}
-	if g.mu.closed || g.claimedLocked(now) {
+	if g.mu.closed || g.yieldToOtherGroupLocked(now) {
 		return next, false
 	}
-	w, fits := g.nextLocked(c, now)
+	w, keep := g.nextWaiterLocked(c, now)
 	switch {
-	case !fits:
-	case w == nil && now.Before(g.mu.vacant):
+	case !keep:
+	case w == nil && now.Before(g.mu.noIdleUntil):
 		return next, false
 	case w == nil:
-		g.mu.idle = append(g.mu.idle, idle{Conn: c, since: now})
+		g.mu.idle = append(g.mu.idle, idleConn{Conn: c, since: now})
 		c.Net.OnReady(c.Idle)
 	default:
-		g.leaveLocked(w)
+		g.dequeueLocked(w)
 		if w.loop != c.Net.Loop() {
 			c.Net.Detach()
 		}
 		w.conn, next = c, w.waker
 	}
-	return next, fits
+	return next, keep
 }
 
-// patience is how long somebody in line may be overtaken by others whom the
+// fairnessDelay is how long somebody in line may be overtaken by others whom the
 // connections that come back can serve, while he needs one with other startup
 // parameters, and how much time passes at least before the next connection is
 // given up for such a one: a login costs as much as many queries.
-const patience = 50 * time.Millisecond
+const fairnessDelay = 50 * time.Millisecond
 
-// nextLocked finds the first in line whom c can serve, if anybody. It does not fit if
+// nextWaiterLocked finds the first in line whom c can serve, if anybody. It does not fit if
 // there is nobody, but somebody whom it cannot serve and who has nothing coming: its
 // place serves him. Nor does it if such a one is first and has been patient, or if
 // there is one too many and nobody whose request is brief.
-func (g *Group) nextLocked(c *backend.Conn, now time.Time) (w *waiter, fits bool) {
+func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
 	var left map[string]int
-	if g.mu.line.length > 0 && len(g.mu.coming) > 0 {
-		left = maps.Clone(g.mu.coming)
+	if g.mu.queue.length > 0 && len(g.mu.pending) > 0 {
+		left = maps.Clone(g.mu.pending)
 	}
-	spare := g.mu.open > g.most()
-	fits = !spare
-	for w := g.mu.line.first; w != nil; w = w.behind {
+	spare := g.mu.openConn > g.maxConns()
+	keep = !spare
+	for w := g.mu.queue.first; w != nil; w = w.next {
 		f := w.request.Fingerprint
 		switch {
 		case spare && !w.request.Brief:
-		case g.servesLocked(c, &w.request):
+		case g.canServeLocked(c, &w.request):
 			return w, true
 		case left[f] > 0:
 			left[f]--
-		case now.Sub(w.since) >= patience && now.Sub(g.mu.exchanged) >= patience:
-			g.mu.exchanged = now
+		case now.Sub(w.since) >= fairnessDelay && now.Sub(g.mu.lastEvictionAt) >= fairnessDelay:
+			g.mu.lastEvictionAt = now
 			return nil, false
 		default:
-			fits = false
+			keep = false
 		}
 	}
-	return nil, fits
+	return nil, keep
 }
 
-// terminated reports whether the server has closed c as pg_terminate_backend and a
+// wasTerminated reports whether the server has closed c as pg_terminate_backend and a
 // shutdown do. The first byte of what it said has been read.
-func terminated(c *backend.Conn) bool {
+func wasTerminated(c *backend.Conn) bool {
 	var b [512]byte
 	n, _ := c.Net.TryRead(b[:])
 	return bytes.Contains(b[:n], []byte("\x00C57P01\x00"))
 }
 
-// gone accounts for a connection that is no more; the place goes to the first
+// recordClosed accounts for a connection that is no more; the place goes to the first
 // in line who has nothing coming.
-func (g *Group) gone() {
+func (g *Group) recordClosed() {
 	g.mu.Lock()
-	g.goneLocked()
+	g.recordClosedLocked()
 	g.mu.Unlock()
-	g.offer()
+	g.offerFreeSlots()
 }
 
-func (g *Group) goneLocked() {
-	g.closedLocked()
+func (g *Group) recordClosedLocked() {
+	g.releaseSlotsLocked()
 	g.mu.stat.Destroyed++
-	g.supplyLocked()
+	g.supplyWaitersLocked()
 }
 
-// watch looks after an idle connection that becomes readable.
-type watch struct {
+// idleWatcher looks after an idle connection that becomes readable.
+type idleWatcher struct {
 	group  *Group
 	conn   *backend.Conn
 	server backend.Identity // that conn has reached; zero without a Monitor
 }
 
 // Run implements reactor.Runner.
-func (w *watch) Run(*reactor.Task) {
+func (w *idleWatcher) Run(*reactor.Task) {
 	if w.group.takeIdle(w.conn) {
-		w.group.place(w.conn, false)
+		w.group.putConn(w.conn, false)
 	}
 }
 
@@ -189,17 +189,17 @@ func (g *Group) Enter(c *backend.Conn) bool {
 	return true
 }
 
-// expire closes the connections that have been idle or alive for too long, and
+// closeExpired closes the connections that have been idle or alive for too long, and
 // what is left of the reserve.
-func (g *Group) expire(now time.Time) {
+func (g *Group) closeExpired(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	open, over := g.mu.open, g.excess()
+	open, over := g.mu.openConn, g.excessConns()
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
-		if over > 0 || g.expired(g.mu.idle[i], open, now) {
+		if over > 0 || g.isIdleExpired(g.mu.idle[i], open, now) {
 			open--
 			over--
-			g.retire(g.removeIdleLocked(i))
+			g.closeOnLoop(g.removeIdleLocked(i))
 		}
 	}
 }
@@ -210,8 +210,8 @@ func (g *Group) expire(now time.Time) {
 // (CountOtherDBBackends in procarray.c).
 func (p *Pool) Vacate(node int, database string) {
 	for _, g := range p.Groups() {
-		if g.key.Node == node && g.key.onServers() == database {
-			g.vacate(vacancy)
+		if g.key.Node == node && g.key.serverDBName() == database {
+			g.disableIdleFor(vacateDuration)
 		}
 	}
 }
@@ -221,7 +221,7 @@ func (p *Pool) Vacate(node int, database string) {
 func (p *Pool) Leave(node int, while time.Duration) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node {
-			g.vacate(while)
+			g.disableIdleFor(while)
 		}
 	}
 }
@@ -230,22 +230,22 @@ func (p *Pool) Leave(node int, while time.Duration) {
 // connections, or somebody waits for one.
 func (p *Pool) Forget(node int) bool {
 	for _, g := range p.Groups() {
-		if g.key.Node == node && !g.giveUp() {
+		if g.key.Node == node && !g.removeIfUnused() {
 			return false
 		}
 	}
 	return true
 }
 
-func (g *Group) giveUp() bool {
+func (g *Group) removeIfUnused() bool {
 	g.mu.Lock()
-	left := g.mu.open > 0 || g.mu.line.length > 0
-	if !left {
+	inUse := g.mu.openConn > 0 || g.mu.queue.length > 0
+	if !inUse {
 		g.mu.closed = true
 		g.forgotten.Store(true)
 	}
 	g.mu.Unlock()
-	if left {
+	if inUse {
 		return false
 	}
 	g.pool.mu.Lock()
@@ -259,28 +259,28 @@ func (g *Group) giveUp() bool {
 // Forgotten reports whether the group was given up: its sessions need another one.
 func (g *Group) Forgotten() bool { return g.forgotten.Load() }
 
-// vacancy is how long PostgreSQL waits.
-const vacancy = 5 * time.Second
+// vacateDuration is how long PostgreSQL waits.
+const vacateDuration = 5 * time.Second
 
-func (g *Group) vacate(while time.Duration) {
+func (g *Group) disableIdleFor(while time.Duration) {
 	g.mu.Lock()
-	if until := time.Now().Add(while); until.After(g.mu.vacant) {
-		g.mu.vacant = until
+	if until := time.Now().Add(while); until.After(g.mu.noIdleUntil) {
+		g.mu.noIdleUntil = until
 	}
 	g.mu.Unlock()
-	g.clear()
+	g.closeIdleConns()
 }
 
-// retire closes a connection that was idle until now.
-func (g *Group) retire(c *backend.Conn) {
-	g.post(c.Net.Loop(), func() {
-		closeIdle(c)
-		g.gone()
+// closeOnLoop closes a connection that was idle until now.
+func (g *Group) closeOnLoop(c *backend.Conn) {
+	g.postToLoop(c.Net.Loop(), func() {
+		closeIdleConn(c)
+		g.recordClosed()
 	})
 }
 
-// closeIdle closes a connection that is watched. It runs on its loop.
-func closeIdle(c *backend.Conn) {
+// closeIdleConn closes a connection that is watched. It runs on its loop.
+func closeIdleConn(c *backend.Conn) {
 	c.Net.OnReady(nil)
 	c.Close()
 }
@@ -289,11 +289,11 @@ func closeIdle(c *backend.Conn) {
 func (g *Group) close() {
 	g.mu.Lock()
 	g.mu.closed = true
-	told := g.dismissLocked(ErrClosed, true, "")
+	wakers := g.failWaitersLocked(ErrClosed, true, "")
 	for _, x := range g.mu.idle {
-		g.retire(x.Conn)
+		g.closeOnLoop(x.Conn)
 	}
 	g.mu.idle = nil
 	g.mu.Unlock()
-	wake(told)
+	wakeAll(wakers)
 }

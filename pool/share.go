@@ -9,163 +9,169 @@ import (
 	"weak"
 )
 
-// share is a bound that groups have in common: the connections to one node for
+// sharedLimit is a bound that groups have in common: the connections to one node for
 // one database, or for one user. Its lock is taken last, under a group's.
 //
 // A group that finds no place in it stands in line for one. The next place that
 // becomes free is that group's, and so that one does, an idle connection of
 // another group is closed, or one that comes back to a group which has had its
 // time.
-type share struct {
-	most atomic.Int64 // 0: there is none, and nobody stands in line. Changed under the lock.
+type sharedLimit struct {
+	maxConns atomic.Int64 // 0: there is none, and nobody stands in line. Changed under the lock.
 
 	mu struct {
 		sync.Mutex
-		open      int
-		hungry    []*Group  // longest first
-		since     time.Time // when the first of them became that
-		exchanged time.Time // when a connection was last given up for one of them
+		open           int
+		waiting        []*Group  // longest first
+		since          time.Time // when the first of them became that
+		lastEvictionAt time.Time // when a connection was last given up for one of them
 	}
 }
 
-// shareKey names a share: of a database, or else of a user.
-type shareKey struct {
+// sharedLimitKey names a share: of a database, or else of a user.
+type sharedLimitKey struct {
 	node int
 	user bool
 	name string
 }
 
-// shareLocked returns the share of k. There is one without a bound, too: it may be given one.
-func (p *Pool) shareLocked(k shareKey, most int) *share {
-	if s := p.mu.shares[k].Value(); s != nil {
+// sharedLimitLocked returns the share of k. There is one without a bound, too: it may be given one.
+func (p *Pool) sharedLimitLocked(k sharedLimitKey, maxConns int) *sharedLimit {
+	if s := p.mu.sharedLimits[k].Value(); s != nil {
 		return s
 	}
-	s := &share{}
-	s.most.Store(int64(most))
-	p.mu.shares[k] = weak.Make(s)
-	runtime.AddCleanup(s, p.forgetShare, k)
+	s := &sharedLimit{}
+	s.maxConns.Store(int64(maxConns))
+	p.mu.sharedLimits[k] = weak.Make(s)
+	runtime.AddCleanup(s, p.removeCollectedLimit, k)
 	return s
 }
 
-func (p *Pool) forgetShare(k shareKey) {
+func (p *Pool) removeCollectedLimit(k sharedLimitKey) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.mu.shares[k].Value() == nil {
-		delete(p.mu.shares, k)
+	if p.mu.sharedLimits[k].Value() == nil {
+		delete(p.mu.sharedLimits, k)
 	}
 }
 
-// bounded reports whether there is a bound.
-func (s *share) bounded() bool { return s.most.Load() > 0 }
+// isLimited reports whether there is a bound.
+func (s *sharedLimit) isLimited() bool { return s.maxConns.Load() > 0 }
 
-// bound makes most the bound from now on; 0: there is none.
-func (s *share) bound(most int) {
+// setMax makes most the bound from now on; 0: there is none.
+func (s *sharedLimit) setMax(maxConns int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.most.Store(int64(most)); most == 0 {
-		s.mu.hungry = nil
+	if s.maxConns.Store(int64(maxConns)); maxConns == 0 {
+		s.mu.waiting = nil
 	}
 }
 
-// fullLocked reports whether no place is free.
-func (s *share) fullLocked() bool { return s.bounded() && s.mu.open >= int(s.most.Load()) }
+// isFullLocked reports whether no place is free.
+func (s *sharedLimit) isFullLocked() bool {
+	return s.isLimited() && s.mu.open >= int(s.maxConns.Load())
+}
 
-// excess is how many connections there are beyond the bound, after that was lowered.
-func (s *share) excess() int {
-	if !s.bounded() {
+// excessConns is how many connections there are beyond the bound, after that was lowered.
+func (s *sharedLimit) excessConns() int {
+	if !s.isLimited() {
 		return 0
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.mu.open - int(s.most.Load())
+	return s.mu.open - int(s.maxConns.Load())
 }
 
-// take takes a place for g, or puts g in line for one.
-func (s *share) take(g *Group) bool {
+// acquireSlot takes a place for g, or puts g in line for one.
+func (s *sharedLimit) acquireSlot(g *Group) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.fullLocked() && (len(s.mu.hungry) == 0 || s.mu.hungry[0] == g) {
+	if !s.isFullLocked() && (len(s.mu.waiting) == 0 || s.mu.waiting[0] == g) {
 		s.mu.open++
-		s.leaveLocked(g)
+		s.dequeueLocked(g)
 		return true
 	}
-	if !slices.Contains(s.mu.hungry, g) {
-		if len(s.mu.hungry) == 0 {
+	if !slices.Contains(s.mu.waiting, g) {
+		if len(s.mu.waiting) == 0 {
 			s.mu.since = time.Now()
 		}
-		s.mu.hungry = append(s.mu.hungry, g)
+		s.mu.waiting = append(s.mu.waiting, g)
 	}
 	return false
 }
 
-// give gives a place back.
-func (s *share) give() {
+// releaseSlot gives a place back.
+func (s *sharedLimit) releaseSlot() {
 	s.mu.Lock()
 	s.mu.open--
 	s.mu.Unlock()
 }
 
-// leave says that g wants no place any more.
-func (s *share) leave(g *Group) {
-	if s.bounded() {
+// dequeue says that g wants no place any more.
+func (s *sharedLimit) dequeue(g *Group) {
+	if s.isLimited() {
 		s.mu.Lock()
-		s.leaveLocked(g)
+		s.dequeueLocked(g)
 		s.mu.Unlock()
 	}
 }
 
-func (s *share) leaveLocked(g *Group) {
-	if i := slices.Index(s.mu.hungry, g); i >= 0 {
-		s.mu.hungry = slices.Delete(s.mu.hungry, i, i+1)
+func (s *sharedLimit) dequeueLocked(g *Group) {
+	if i := slices.Index(s.mu.waiting, g); i >= 0 {
+		s.mu.waiting = slices.Delete(s.mu.waiting, i, i+1)
 		s.mu.since = time.Now()
 	}
 }
 
-// next returns the group that a free place is for, if there are both.
-func (s *share) next() *Group {
-	if !s.bounded() {
+// nextGroup returns the group that a free place is for, if there are both.
+func (s *sharedLimit) nextGroup() *Group {
+	if !s.isLimited() {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.fullLocked() && len(s.mu.hungry) > 0 {
-		return s.mu.hungry[0]
+	if !s.isFullLocked() && len(s.mu.waiting) > 0 {
+		return s.mu.waiting[0]
 	}
 	return nil
 }
 
-// claims reports whether a connection of g that comes back is to be closed for
+// claimConn reports whether a connection of g that comes back is to be closed for
 // another group: at once if nobody in g waits for it, else when that other has
 // been patient. So it is if there are too many.
-func (s *share) claims(g *Group, busy bool, now time.Time) bool {
-	if !s.bounded() {
+func (s *sharedLimit) claimConn(g *Group, busy bool, now time.Time) bool {
+	if !s.isLimited() {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.open > int(s.most.Load()) {
+	if s.mu.open > int(s.maxConns.Load()) {
 		return true
 	}
-	if len(s.mu.hungry) == 0 || s.mu.hungry[0] == g || !s.fullLocked() ||
-		busy && (now.Sub(s.mu.since) < patience || now.Sub(s.mu.exchanged) < patience) {
+	if len(s.mu.waiting) == 0 || s.mu.waiting[0] == g || !s.isFullLocked() ||
+		busy && (now.Sub(s.mu.since) < fairnessDelay || now.Sub(s.mu.lastEvictionAt) < fairnessDelay) {
 		return false
 	}
-	s.mu.exchanged = now
+	s.mu.lastEvictionAt = now
 	return true
 }
 
-// bounded reports whether others' connections may leave the group no place.
-func (g *Group) bounded() bool { return g.shares[0].bounded() || g.shares[1].bounded() }
+// hasSharedLimit reports whether others' connections may leave the group no place.
+func (g *Group) hasSharedLimit() bool {
+	return g.sharedLimits[0].isLimited() || g.sharedLimits[1].isLimited()
+}
 
-// excess is how many connections too many there are in the group's shares.
-func (g *Group) excess() int { return max(g.shares[0].excess(), g.shares[1].excess()) }
+// excessConns is how many connections too many there are in the group's shares.
+func (g *Group) excessConns() int {
+	return max(g.sharedLimits[0].excessConns(), g.sharedLimits[1].excessConns())
+}
 
-// takePlacesLocked takes a place in each of the group's shares, or in none.
-func (g *Group) takePlacesLocked() bool {
-	for i, s := range g.shares {
-		if !s.take(g) {
-			for _, taken := range g.shares[:i] {
-				taken.give()
+// acquireSlotsLocked takes a place in each of the group's shares, or in none.
+func (g *Group) acquireSlotsLocked() bool {
+	for i, s := range g.sharedLimits {
+		if !s.acquireSlot(g) {
+			for _, taken := range g.sharedLimits[:i] {
+				taken.releaseSlot()
 			}
 			return false
 		}
@@ -173,77 +179,77 @@ func (g *Group) takePlacesLocked() bool {
 	return true
 }
 
-// closedLocked accounts for one connection less.
-func (g *Group) closedLocked() {
-	g.mu.open--
-	for _, s := range g.shares {
-		s.give()
+// releaseSlotsLocked accounts for one connection less.
+func (g *Group) releaseSlotsLocked() {
+	g.mu.openConn--
+	for _, s := range g.sharedLimits {
+		s.releaseSlot()
 	}
 }
 
-// claimedLocked reports whether a connection that comes back is to be closed for
+// yieldToOtherGroupLocked reports whether a connection that comes back is to be closed for
 // another group.
-func (g *Group) claimedLocked(now time.Time) bool {
-	for _, s := range g.shares {
-		if s.claims(g, g.mu.line.length > 0, now) {
+func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
+	for _, s := range g.sharedLimits {
+		if s.claimConn(g, g.mu.queue.length > 0, now) {
 			return true
 		}
 	}
 	return false
 }
 
-// offer gives the places that have become free in the group's shares to those
+// offerFreeSlots gives the places that have become free in the group's shares to those
 // who stand in line for them. The caller holds no lock.
-func (g *Group) offer() {
-	for _, s := range g.shares {
-		for next := s.next(); next != nil; next = s.next() {
-			next.supply()
-			if s.next() == next { // those in its line have something coming after all
-				s.leave(next)
+func (g *Group) offerFreeSlots() {
+	for _, s := range g.sharedLimits {
+		for next := s.nextGroup(); next != nil; next = s.nextGroup() {
+			next.supplyWaiters()
+			if s.nextGroup() == next { // those in its line have something coming after all
+				s.dequeue(next)
 			}
 		}
 	}
 }
 
-// supply looks anew what those in line can be given.
-func (g *Group) supply() {
+// supplyWaiters looks anew what those in line can be given.
+func (g *Group) supplyWaiters() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.supplyLocked()
+	g.supplyWaitersLocked()
 }
 
-// reclaim closes the longest idle connection of the other groups in a share that
+// reclaimSlots closes the longest idle connection of the other groups in a share that
 // has no place for g. The caller holds no lock.
-func (g *Group) reclaim() {
-	for _, s := range g.shares {
-		if !s.lacks(g) {
+func (g *Group) reclaimSlots() {
+	for _, s := range g.sharedLimits {
+		if !s.isBlocking(g) {
 			continue
 		}
 		for _, other := range g.pool.Groups() {
-			if other != g && slices.Contains(other.shares[:], s) && other.yield() {
+			if other != g && slices.Contains(other.sharedLimits[:], s) && other.closeOldestIdle() {
 				break
 			}
 		}
 	}
 }
 
-// lacks reports whether g stands in line for a place, and none is free.
-func (s *share) lacks(g *Group) bool {
-	if !s.bounded() {
+// isBlocking reports whether g stands in line for a place, and none is free.
+func (s *sharedLimit) isBlocking(g *Group) bool {
+	if !s.isLimited() {
 		return false
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.fullLocked() && slices.Contains(s.mu.hungry, g)
+	return s.isFullLocked() && slices.Contains(s.mu.waiting, g)
 }
 
-// yield closes the group's longest idle connection, if it has one.
-func (g *Group) yield() bool {
+// closeOldestIdle closes the group's longest idle connection, if it has one.
+func (g *Group) closeOldestIdle() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if len(g.mu.idle) == 0 {
 		return false
 	}
-	g.retire(g.removeIdleLocked(0))
+	g.closeOnLoop(g.removeIdleLocked(0))
 	return true
 }

@@ -13,18 +13,18 @@ import (
 // rest on while there is room.
 func TestSince(t *testing.T) {
 	for _, size := range []int{1, 2} {
-		r := start(t, 1, Options{Limits: Limits{Size: size}})
-		g, old := r.group(), request(application())
+		r := startPool(t, 1, Options{Limits: Limits{Size: size}})
+		g, old := r.defaultGroup(), newRequest(newApplicationName())
 		var first uint32
-		r.on(0, func(task *reactor.Task) {
-			c := acquire(t, task, g, old)
+		r.runTask(0, func(task *reactor.Task) {
+			c := mustAcquire(t, task, g, old)
 			first = c.PID()
 			g.Release(c)
 		})
 		young := *old
 		young.Since = topology.Now()
-		r.on(0, func(task *reactor.Task) {
-			c := acquire(t, task, g, &young)
+		r.runTask(0, func(task *reactor.Task) {
+			c := mustAcquire(t, task, g, &young)
 			if c.PID() == first || c.Dialed < young.Since {
 				t.Errorf("size %d: it was lent one of before", size)
 			}
@@ -35,10 +35,10 @@ func TestSince(t *testing.T) {
 		}
 		held, free := make(chan struct{}), make(chan struct{})
 		younger := *old
-		lent := r.task(0, func(task *reactor.Task) {
+		lent := r.startTask(0, func(task *reactor.Task) {
 			var all [2]*backend.Conn
 			for i := range size {
-				all[i] = acquire(t, task, g, old)
+				all[i] = mustAcquire(t, task, g, old)
 			}
 			younger.Since = topology.Now()
 			close(held)
@@ -47,19 +47,19 @@ func TestSince(t *testing.T) {
 				g.Release(all[i])
 			}
 		})
-		await(t, held)
-		waits := r.task(0, func(task *reactor.Task) {
-			c := acquire(t, task, g, &younger)
+		awaitTask(t, held)
+		waits := r.startTask(0, func(task *reactor.Task) {
+			c := mustAcquire(t, task, g, &younger)
 			if c.Dialed < younger.Since {
 				t.Errorf("size %d: it was given one that came back", size)
 			}
 			g.Release(c)
 		})
-		r.waiting(g, 1)
+		r.awaitWaiters(g, 1)
 		close(free)
-		await(t, lent)
-		await(t, waits)
-		if err := g.check(); err != nil {
+		awaitTask(t, lent)
+		awaitTask(t, waits)
+		if err := g.checkInvariants(); err != nil {
 			t.Error(err)
 		}
 	}

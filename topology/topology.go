@@ -249,7 +249,7 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 // that are over yet: the node that led may have led an earlier one, too.
 func (v *View) TimelineOf(node int) uint32 {
 	last := len(v.Reigns) - 1
-	if v.leads(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
+	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
 		return v.History.Timeline
 	}
 	for i := last; i >= 0; i-- {
@@ -260,8 +260,8 @@ func (v *View) TimelineOf(node int) uint32 {
 	return v.History.Timeline
 }
 
-// leads reports whether a node is the leader, by this name or another.
-func (v *View) leads(node int) bool {
+// isLeader reports whether a node is the leader, by this name or another.
+func (v *View) isLeader(node int) bool {
 	return node == v.Leader || v.Leader != NoLeader && v.Nodes[node].Run != 0 && v.Nodes[node].Run == v.Nodes[v.Leader].Run
 }
 
