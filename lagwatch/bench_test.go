@@ -14,9 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// BenchmarkReadYourWrite commits, learns the token and waits until the follower
-// has it, one at a time. It reports the medians and the 99th percentiles from
-// the acknowledgement to the token, and to the follower.
+// BenchmarkReadYourWrite repeatedly commits, obtains the token, and waits until the follower has
+// replayed it. It reports the p50 and p99 of the time from the commit's acknowledgement to each of
+// those two events.
 func BenchmarkReadYourWrite(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1, Settings: quietSettings})
 	w := startWatcher(b, Options{}, c.Nodes()...)
@@ -41,8 +41,8 @@ func BenchmarkReadYourWrite(b *testing.B) {
 	b.ReportMetric(float64(w.Stat().Nudges)/float64(b.N), "nudges/op")
 }
 
-// BenchmarkDemand reports what sampling one follower for a waiting reader costs
-// the watcher's process: CPU per sample, and samples per second.
+// BenchmarkDemand reports the CPU time per sample and the samples per second while a read waits for
+// one follower.
 func BenchmarkDemand(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1, Settings: quietSettings})
 	w := startWatcher(b, Options{}, c.Nodes()...)

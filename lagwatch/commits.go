@@ -7,25 +7,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// The leader's insert position covers every commit, and with them what open transactions have
-// written. Followers get that only when something is flushed. Who asks for the commits alone need
-// not wait for it:
+// The leader's insert LSN covers every commit, but also the WAL of open transactions, which
+// followers receive only after a flush. A read that needs only the commits can use a lower LSN, by
+// these rules:
 //
-//   - While the leader's snapshot stays the same no transaction has ended there. So the insert
-//     position of the first sample with that snapshot still covers all that have.
-//   - A follower may show a commit before it has ended on the leader (shown.go), but none that
-//     the leader has not flushed.
-//   - A nudge is flushed before it ends. If it counted like other transactions, each nudge would move the
-//     position to unflushed WAL of an open transaction, and cause the next one.
+//   - While the leader's snapshot is unchanged, no transaction has ended there. So the insert LSN
+//     of the first sample with that snapshot still covers all ended transactions.
+//   - A commit can be visible on a follower before its transaction has ended on the leader (see
+//     visibility.go), but only after the leader has flushed it.
+//   - A nudge is flushed before its transaction ends. If it counted like other transactions, each
+//     nudge would move the LSN to the unflushed WAL of an open transaction, and so cause the next
+//     nudge.
 
-// transactionID identifies a transaction of one server.
+// transactionID identifies a transaction by the server's start time (topology.Node.Run) and the
+// xid.
 type transactionID struct {
 	run int64
 	xid uint64
 }
 
-// commitsLSN returns a position that covers every commit that anybody could know of when s, a
-// sample of a leader, was begun. before is the node's sample before.
+// commitsLSN returns an LSN that covers every commit that any client could have known of when s, a
+// sample of a leader, began. previous is the same node's preceding sample.
 func (s *sample) commitsLSN(previous *sample) lsn.LSN {
 	switch {
 	case !previous.leader || previous.connOpenedAt != s.connOpenedAt || previous.position.Timeline != s.position.Timeline,
@@ -33,13 +35,14 @@ func (s *sample) commitsLSN(previous *sample) lsn.LSN {
 		return s.position.LSN
 	case s.received <= previous.commits:
 		return previous.commits
-	case s.received%blockSize == 0: // perhaps in the middle of a record, where no replay ever stops
+	case s.received%blockSize == 0: // may be in the middle of a record, where replay never stops
 		return s.position.LSN
 	}
 	return min(s.received, s.position.LSN)
 }
 
-// hasNewlyEndedTransactions reports whether a transaction other than the last nudge has ended since an earlier snapshot.
+// hasNewlyEndedTransactions reports whether a transaction other than the last nudge has ended
+// between the previous snapshot and that of s.
 func (s *sample) hasNewlyEndedTransactions(previous *topology.Snapshot) bool {
 	now := &s.snapshot
 	if now.Xmax == previous.Xmax && slices.Equal(now.Running, previous.Running) {
@@ -53,6 +56,7 @@ func (s *sample) hasNewlyEndedTransactions(previous *topology.Snapshot) bool {
 	return !slices.Equal(slices.DeleteFunc(open, func(xid uint64) bool { return xid == nudge }), now.Running)
 }
 
+// hasEnded reports whether transaction xid has committed or aborted according to snapshot s.
 func hasEnded(s *topology.Snapshot, xid uint64) bool {
 	return xid < s.Xmax && !slices.Contains(s.Running, xid)
 }

@@ -8,30 +8,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// replayDelay estimates how long after a read first asks for a position a follower has replayed it
-// (topology.Node.ReplayDelay). It measures one position at a time.
+// replayDelay estimates the time from a read's first request for a position until a follower has
+// replayed that position (topology.Node.ReplayDelay). It measures one position at a time, and is
+// guarded by Watcher.mu.
 //
-// Samples give only bounds: the last one that lacked the position, and the first one that had it. A measurement
-// is the value between them that is nearest to the estimate, so rare samples change nothing. The estimate is the
-// median of the latest measurements, so a single stall changes nothing either.
+// Samples give only two bounds: the last sample that lacked the position, and the first that had
+// it. A measurement is the value within those bounds that is nearest to the current estimate, so
+// infrequent samples do not distort the estimate. The estimate is the median of the latest
+// measurements, so a single stall does not distort it either.
 type replayDelay struct {
-	position   lsn.Position // being measured; zero: none
+	position   lsn.Position // the position being measured; zero if no measurement is in progress
 	startedAt  topology.Instant
 	lowerBound time.Duration
 
 	recent   [5]time.Duration
-	count    int // of all measurements
+	count    int // total number of measurements
 	estimate time.Duration
 }
 
-// start begins a measurement, unless one is under way.
+// start begins to measure the delay of p, unless a measurement is in progress.
 func (d *replayDelay) start(p lsn.Position, now topology.Instant) {
 	if d.position.IsZero() {
 		d.position, d.startedAt, d.lowerBound = p, now, 0
 	}
 }
 
-// elapsed returns how long the present measurement has lasted.
+// elapsed returns how long the current measurement has lasted, or 0 if none is in progress.
 func (d *replayDelay) elapsed(now topology.Instant) time.Duration {
 	if d.position.IsZero() {
 		return 0
@@ -39,8 +41,9 @@ func (d *replayDelay) elapsed(now topology.Instant) time.Duration {
 	return now.Since(d.startedAt)
 }
 
-// observe applies a sample of the follower and returns the delay to publish. flushed is what the leader is
-// known to have flushed: a follower is not late with WAL that it cannot have.
+// observe applies a sample of the follower and returns the delay to publish. flushed is the
+// leader's known flush LSN. Waiting for WAL beyond it does not raise the published delay, because
+// the follower cannot have received that WAL.
 func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) time.Duration {
 	switch {
 	case d.position.IsZero():
@@ -51,7 +54,7 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 	case d.position.LSN <= flushed:
 		d.lowerBound = d.elapsed(s.begun)
 		return max(d.estimate, d.lowerBound)
-	case d.elapsed(s.begun) < wantLifetime: // after that, it may be a position that does not exist
+	case d.elapsed(s.begun) < wantLifetime: // after wantLifetime, assume that the position does not exist
 		d.lowerBound = d.elapsed(s.begun)
 		return d.estimate
 	}
@@ -60,7 +63,7 @@ func (d *replayDelay) observe(s *sample, history lsn.History, flushed lsn.LSN) t
 }
 
 func (d *replayDelay) addMeasurement(measured time.Duration) {
-	d.recent[d.count%len(d.recent)] = max(measured, time.Microsecond) // 0 means that there is no estimate
+	d.recent[d.count%len(d.recent)] = max(measured, time.Microsecond) // 0 is reserved for "no estimate"
 	d.count++
 	sorted := d.recent
 	n := min(d.count, len(sorted))
@@ -68,7 +71,8 @@ func (d *replayDelay) addMeasurement(measured time.Duration) {
 	d.estimate = sorted[(n-1)/2]
 }
 
-// startDelayMeasurements begins to measure p on the followers that lack it. The caller holds w.mu.
+// startDelayMeasurements begins to measure the replay delay of p on each follower that has not
+// replayed p. The caller holds w.mu.
 func (w *Watcher) startDelayMeasurements(v *topology.View, p lsn.Position, now topology.Instant) {
 	for _, n := range *w.nodes.Load() {
 		if lacksPosition(v, n.id, p) {

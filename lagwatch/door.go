@@ -13,37 +13,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A server that is told to stop in the smart way takes no new connections and waits for
-// those that it has to end ("Shutting Down the Server" in the manual). On these it answers
-// as ever, so that only a new one tells; and if nobody let go of them it would never stop.
-// A new one also tells by day what would keep the watcher out if it lost its own: that no
-// connection is left, or that the password was changed. And it shows whether the address still
-// leads to the same server when the pools open no connections (identity.go).
+// The watcher periodically opens a test connection to each node, for three reasons:
+//
+//   - During a smart shutdown ("Shutting Down the Server" in the PostgreSQL manual) a server
+//     refuses new connections but serves existing ones normally. Only a new connection detects the
+//     shutdown, which cannot finish until the proxy closes its connections.
+//   - It gives early warning of problems that would prevent the watcher from reconnecting, such as
+//     exhausted connection slots or a changed password.
+//   - It detects that the address leads to another server, even while the pools open no connections
+//     (see identity.go).
 
-// connectProbe is what is known of a node's taking new connections.
+// connectProbe tracks whether a node accepts new connections. The node's task and its probe
+// goroutine share it.
 type connectProbe struct {
-	probeNow       chan struct{}              // one slot: somebody was not let in
-	connected      atomic.Bool                // the watcher has its connection
-	rejection      atomic.Pointer[loginError] // nobody is let in, though the watcher has its connection
-	loginSucceeded atomic.Bool                // the watcher is let in
+	probeNow       chan struct{}              // requests an immediate probe; capacity 1
+	connected      atomic.Bool                // the monitor connection is open
+	rejection      atomic.Pointer[loginError] // set when a probe finds that the server rejects all new connections
+	loginSucceeded atomic.Bool                // a probe has logged in since the monitor connection was opened
 }
 
-// errSlotAvailable ends a link that took the place of a standby when there are other places again.
+// errSlotAvailable ends a monitor connection that occupies a WAL sender slot, once the server has
+// ordinary connection slots again.
 var errSlotAvailable = errors.New("the server has connections again")
 
-// connectProbeInterval is how often a new connection is tried.
+// connectProbeInterval is the time between test connections to a node.
 const connectProbeInterval = 5 * time.Second
 
-// Doubt says that somebody could not open a connection to a node: it is looked into at once.
-// It does not block.
+// Doubt reports that the caller failed to connect to a node, which makes the watcher probe the node
+// immediately. It does not block.
 func (w *Watcher) Doubt(node int) {
 	select {
 	case (*w.nodes.Load())[node].probeNow <- struct{}{}:
-	default: // it has been told already
+	default: // a probe is already requested
 	}
 }
 
-// runConnectProbes tries new connections to the node, while the watcher has one, until ctx ends.
+// runConnectProbes opens a test connection to the node periodically and on request, until ctx ends.
+// It probes only while the monitor connection is open.
 func (n *node) runConnectProbes(ctx context.Context) {
 	for {
 		select {
@@ -54,28 +60,30 @@ func (n *node) runConnectProbes(ctx context.Context) {
 		}
 		if n.connected.Load() {
 			n.probeConnect(ctx)
-			sleep(ctx, n.w.currentOptions().Interval) // however many are in doubt
+			sleep(ctx, n.w.currentOptions().Interval) // limits the rate of probes that Doubt can cause
 		}
 	}
 }
 
+// probeConnect opens and closes one test connection. If the server refuses the login, it publishes
+// a warning or, if the server rejects all clients, makes the node's task disconnect.
 func (n *node) probeConnect(ctx context.Context) {
 	verify := n.w.Verifier(n.id)
 	l, err := dialIdentified(ctx, n.address, n.w.currentOptions(), nil)
 	if err == nil {
 		l.close()
 		n.loginSucceeded.Store(true)
-		_ = verify(l.server) // the node's task investigates a mismatch
+		_ = verify(l.server) // the node's task investigates an identity mismatch
 	}
 	err = wrapLoginError(err)
 	r := asLoginError(err)
 	if err != nil && r == nil {
-		return // whether it is there the samples tell
+		return // sampling detects an unreachable server
 	}
 	why := ""
 	switch {
 	case r != nil && r.rejectsAll():
-		n.rejection.Store(r) // the task leaves, too
+		n.rejection.Store(r) // makes the node's task close the monitor connection
 		return
 	case r != nil:
 		why = r.Error()
@@ -87,7 +95,7 @@ func (n *node) probeConnect(ctx context.Context) {
 	})
 }
 
-// loginError is what a server says that does not take a new connection.
+// loginError is the error with which a server refused a new connection.
 type loginError struct{ *pgconn.PgError }
 
 func (r *loginError) Error() string {
@@ -97,17 +105,19 @@ func (r *loginError) Error() string {
 	return "does not let the monitoring login in: " + r.PgError.Error()
 }
 
-// rejectsAll reports whether nobody is let in: the server starts, recovers or is shutting down.
+// rejectsAll reports whether the server rejects all new connections, because it is starting,
+// recovering or shutting down.
 func (r *loginError) rejectsAll() bool { return r.Code == sqlstate.CannotConnectNow }
 
+// asLoginError returns the loginError in err's chain, or nil if there is none.
 func asLoginError(err error) *loginError {
 	r, _ := errors.AsType[*loginError](err)
 	return r
 }
 
-// dialWithFallback is dial, and where the server has no connection left takes the place of a standby:
-// those have places of their own (max_wal_senders), and may ask whatever others ask, one
-// statement at a time. The last one is left to them.
+// dialWithFallback is like dial, but if the server has no free connection slot it opens a
+// replication connection instead. WAL senders have separate slots (max_wal_senders) and can run any
+// query in the simple protocol. The last free WAL sender slot is left for standbys.
 func dialWithFallback(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	l, err := dial(ctx, address, o, extraParams)
 	if pg, ok := errors.AsType[*pgconn.PgError](err); !ok || pg.Code != sqlstate.TooManyConnections {
@@ -128,8 +138,9 @@ func dialWithFallback(ctx context.Context, address string, o *Options, extraPara
 	return s, nil
 }
 
-// wrapLoginError makes a refusal of what a server says to somebody who logs in, unless it is that he
-// was ended, by an administrator or a crash: that may have been meant for him alone.
+// wrapLoginError wraps a server's error during login in a loginError. It returns other errors
+// unchanged, and also those that report termination by an administrator or a crash, since such a
+// termination may have affected only this connection.
 func wrapLoginError(err error) error {
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code != sqlstate.AdminShutdown && pg.Code != sqlstate.CrashShutdown {
 		return &loginError{pg}

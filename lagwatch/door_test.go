@@ -15,10 +15,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestLoginErrorClassification: what a failed login says of the server.
+// TestLoginErrorClassification checks which SQLSTATEs count as a loginError, and which of those
+// mean that the server rejects all clients.
 func TestLoginErrorClassification(t *testing.T) {
 	for code, want := range map[string]string{
-		"57P03": "nobody is let in", "53300": "not let in", "28P01": "not let in", "57014": "not let in", // too slow to log in
+		"57P03": "nobody is let in", "53300": "not let in", "28P01": "not let in", "57014": "not let in", // 57014 is an authentication timeout
 		"57P01": "", "57P02": "",
 	} {
 		got := ""
@@ -36,8 +37,8 @@ func TestLoginErrorClassification(t *testing.T) {
 	}
 }
 
-// TestSmartShutdown: a server that waits for its clients to leave answers as ever on the
-// connections that it has, but it is not there any more, and the watcher leaves.
+// TestSmartShutdown checks that the watcher detects a smart shutdown, during which existing
+// connections still work, and closes its connections so that the server can stop.
 func TestSmartShutdown(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
@@ -45,7 +46,7 @@ func TestSmartShutdown(t *testing.T) {
 	w.awaitStates("leader 0: usable usable")
 	for i, n := range c.Nodes() {
 		client := dialNode(t, n)
-		if i == 0 { // the nudge has a connection, too
+		if i == 0 { // make the nudger open its connection too
 			exec(t, client, "BEGIN")
 			exec(t, client, "SELECT pg_logical_emit_message(true, '', 'not flushed')")
 			need, ready := replayCondition(1, w.currentToken())
@@ -63,7 +64,7 @@ func TestSmartShutdown(t *testing.T) {
 				return err != nil
 			}
 			pgtest.Eventually(t, "it takes nobody any more", refused)
-			w.Doubt(i) // the other is found out without traffic
+			w.Doubt(i) // for the follower, the periodic probe must detect the shutdown
 		}
 		w.awaitView("it is seen to reject", Need{Node: -1}, func(v *topology.View) bool {
 			return v.Nodes[i].State == topology.Rejecting && strings.Contains(v.Nodes[i].Detail, "shutting down")
@@ -86,8 +87,8 @@ func TestSmartShutdown(t *testing.T) {
 	w.awaitStates("leader 0: usable down")
 }
 
-// TestLeaderSurvivesRefusedLogin: a leader whose server does not let the watcher in any more stays the
-// leader, and that is told of, also before the watcher has lost its connection.
+// TestLeaderSurvivesRefusedLogin checks that a leader that refuses the watcher's logins remains the
+// leader. The warning must appear even before the monitor connection is lost.
 func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "10"}})
@@ -148,7 +149,7 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 
 			way.shut()
 			for end := time.Now().Add(20 * time.Second); !told(w.board.View()) && time.Now().Before(end); time.Sleep(time.Millisecond) {
-				w.Doubt(0) // a changed pg_hba.conf is heeded in a moment
+				w.Doubt(0) // repeated, because a reload of pg_hba.conf takes effect asynchronously
 			}
 			if !told(w.board.View()) {
 				t.Errorf("by day it is shown as %+v", w.board.View().Nodes[0])
@@ -176,7 +177,7 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 		})
 	}
 
-	// The control: after a restart nothing is known of it that it does not say itself.
+	// Control: after a restart the node's role is unknown, so a refused login makes it Down.
 	w := startWatcher(t, Options{User: "watch", Interval: 20 * time.Millisecond}, leader)
 	w.awaitStates("leader 0: usable")
 	exec(t, admin, "ALTER ROLE watch CONNECTION LIMIT 0")
@@ -186,8 +187,8 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 	})
 }
 
-// TestServerCannotFork: a server that cannot make a process for another connection says so as
-// servers did twenty years ago. It is at work like one that has none left.
+// TestServerCannotFork checks that a fork failure, which the server reports in the format of
+// protocol 2, is treated like a full server: the leader remains the leader.
 func TestServerCannotFork(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
@@ -221,8 +222,8 @@ func TestServerCannotFork(t *testing.T) {
 	w.awaitView("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
 }
 
-// exhaustConnections takes all connections of a server that are not a superuser's, and returns what gives
-// them back.
+// exhaustConnections occupies all connection slots that are not reserved for superusers, and
+// returns a function that frees them.
 func exhaustConnections(t *testing.T, n *pgcluster.Node) (empty func()) {
 	t.Helper()
 	var all []*pgx.Conn
@@ -241,9 +242,9 @@ func exhaustConnections(t *testing.T, n *pgcluster.Node) (empty func()) {
 	}
 }
 
-// TestFullServers: a watcher that may replicate finds its way into servers that have no
-// connection left, and takes an ordinary one as soon as there is one. It never takes the last
-// place of a standby.
+// TestFullServers checks that a watcher with the REPLICATION attribute monitors full servers
+// through a WAL sender slot, and returns to an ordinary slot when one is free. It must never keep
+// the last WAL sender slot.
 func TestFullServers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{

@@ -10,17 +10,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// fastOptions samples often, so that the tests are short.
+// fastOptions use a short sampling interval, to keep the tests short.
 var fastOptions = Options{Interval: 20 * time.Millisecond}
 
-// A follower is promoted while the old leader lives, writes on, and returns.
+// TestPromotion promotes a follower while the former leader keeps running and writing, and later
+// restarts.
 func TestPromotion(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
 	nodes := c.Nodes()
 	old := dialNode(t, nodes[0])
 	exec(t, old, "CREATE TABLE kept (k bigint PRIMARY KEY)")
-	// What the documentation of Options asks for, and less.
+	// The role watch has the privileges that Options documents. The role reader has the alternative
+	// ones, and the role nobody has none.
 	exec(t, old, "CREATE ROLE watch LOGIN REPLICATION; GRANT pg_monitor TO watch")
 	exec(t, old, "CREATE ROLE reader LOGIN; GRANT pg_monitor, pg_read_server_files TO reader; GRANT EXECUTE ON FUNCTION pg_read_file(text) TO reader")
 	exec(t, old, "CREATE ROLE nobody LOGIN")
@@ -43,12 +45,13 @@ func TestPromotion(t *testing.T) {
 	if v.History.Timeline != 2 || !v.History.Known() || !v.History.Contains(kept) {
 		t.Errorf("the history is %v, and what was kept %v", v.History, kept)
 	}
-	// pg_control_checkpoint() still says 1: the timeline must come from elsewhere.
+	// pg_control_checkpoint() should still report timeline 1, which shows that the watcher uses
+	// another source.
 	if stale := queryValue[int](t, dialNode(t, nodes[1]), "SELECT timeline_id FROM pg_control_checkpoint()"); stale != 1 {
 		t.Logf("control: pg_control_checkpoint() says %d already", stale)
 	}
 
-	// The old leader's writes are lost, and the follower that has them diverged.
+	// The former leader's new writes are lost, and the follower that replays them becomes Diverged.
 	exec(t, old, "INSERT INTO kept VALUES (1)")
 	lost := lsn.Position{Timeline: 1, LSN: lsn.Normalize(queryLSN(t, old, "pg_current_wal_insert_lsn"), 16<<20)}
 	v = w.awaitView("the follower has replayed what is lost", Need{Node: -1}, func(v *topology.View) bool {
@@ -91,8 +94,8 @@ func TestPromotion(t *testing.T) {
 	w.awaitStates("leader 1: down usable diverged")
 }
 
-// checkNewWatchersIgnoreFormerLeader has new watchers, which remember nothing, look at an old and a new
-// leader, in either order. None ever follows the old one.
+// checkNewWatchersIgnoreFormerLeader starts new watchers on a former and a current leader, listed
+// in either order, and checks that none chooses the former leader.
 func checkNewWatchersIgnoreFormerLeader(t *testing.T, nodes []*pgcluster.Node) {
 	for _, order := range [][]*pgcluster.Node{{nodes[0], nodes[1]}, {nodes[1], nodes[0]}} {
 		oldLeader := 0
@@ -110,8 +113,8 @@ func checkNewWatchersIgnoreFormerLeader(t *testing.T, nodes []*pgcluster.Node) {
 	}
 }
 
-// The leader dies, one follower takes over and the other follows it; then the
-// other is promoted too, to the same timeline as the first.
+// TestFailoverAndDispute kills the leader, promotes one follower and repoints another. It then
+// promotes a third follower to the same timeline, which causes a dispute.
 func TestFailoverAndDispute(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 3, Settings: quietSettings})
@@ -141,7 +144,7 @@ func TestFailoverAndDispute(t *testing.T) {
 		t.Errorf("it is on timeline %d", got)
 	}
 
-	// Without a receiver only the last checkpoint tells of a timeline, an old one.
+	// Without a WAL receiver, the follower reports only the old timeline of its last checkpoint.
 	must(t, nodes[1].Stop(pgcluster.Fast))
 	w.awaitStates("no leader: down down usable usable")
 	follower := dialNode(t, nodes[3])
@@ -159,7 +162,7 @@ func TestFailoverAndDispute(t *testing.T) {
 	must(t, nodes[1].Start(soon(t)))
 	w.awaitStates("leader 1: down usable usable usable")
 
-	// Two leaders of timeline 2: nobody may write, also when one of them is lost.
+	// With two leaders of timeline 2 the View has no leader, even after one of them stops.
 	must(t, nodes[2].Promote(soon(t)))
 	w.awaitStates("no leader: down superseded superseded usable")
 	w.expectLogLines(1, "no leader", "not the only node that claims to lead timeline 2")
@@ -172,7 +175,8 @@ func TestFailoverAndDispute(t *testing.T) {
 	}
 }
 
-// One address leads into another cluster.
+// TestForeignNode checks that a node from another cluster is marked Foreign and never becomes the
+// leader.
 func TestForeignNode(t *testing.T) {
 	t.Parallel()
 	ours := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})

@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestFollowers has followers fall behind, die and come back, and connections
-// break, under a leader that stays.
+// TestFollowers runs subtests on one cluster in which followers lag, crash and recover and
+// connections break, without a change of leader.
 func TestFollowers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Faults: true, Settings: quietSettings})
@@ -37,7 +37,7 @@ func TestFollowers(t *testing.T) {
 }
 
 type followerSuite struct {
-	nodes  []*pgcluster.Node // 0 leads
+	nodes  []*pgcluster.Node // nodes[0] is the leader
 	leader *pgx.Conn
 	key    int
 }
@@ -56,7 +56,7 @@ func (f *followerSuite) insertRow(t *testing.T) int {
 	return f.key
 }
 
-// A leader that writes nothing leaves nobody behind, however strict the limit.
+// testIdleLeader checks that an idle leader causes no lag, even with a strict limit.
 func (f *followerSuite) testIdleLeader(t *testing.T) {
 	defer suspendBackgroundWAL(t, f.nodes[0])()
 	w := f.startWatcher(t, Options{MaxLag: 100 * time.Millisecond})
@@ -69,8 +69,8 @@ func (f *followerSuite) testIdleLeader(t *testing.T) {
 	}
 }
 
-// A follower that is too far behind is dropped at once, stays dropped while it
-// catches up, and is back when it has been near for a while.
+// testByteLag checks that a follower over MaxLagBytes becomes Lagging immediately, and Usable only
+// after it has stayed under half of the limit for a while.
 func (f *followerSuite) testByteLag(t *testing.T) {
 	const limit = 100_000
 	w := f.startWatcher(t, Options{Interval: 50 * time.Millisecond, MaxLagBytes: limit})
@@ -96,7 +96,7 @@ func (f *followerSuite) testByteLag(t *testing.T) {
 	w.expectLogLines(1, "node changed", address, "was=lagging")
 }
 
-// The same in time: a follower that applies everything late.
+// testTimeLag checks that a follower with delayed replay becomes Lagging when it exceeds MaxLag.
 func (f *followerSuite) testTimeLag(t *testing.T) {
 	w := f.startWatcher(t, Options{MaxLag: 400 * time.Millisecond})
 	must(t, f.nodes[1].SetApplyDelay(soon(t), time.Hour))
@@ -104,7 +104,7 @@ func (f *followerSuite) testTimeLag(t *testing.T) {
 	begun := time.Now()
 	first := f.insertRow(t)
 	var v *topology.View
-	for dropped := false; !dropped; f.insertRow(t) { // an idle leader would leave nobody behind
+	for dropped := false; !dropped; f.insertRow(t) { // keep writing, because an idle leader causes no lag
 		v, dropped = w.awaitViewFor(20*time.Millisecond, Need{Node: -1}, func(v *topology.View) bool {
 			return summarizeView(v) == "leader 0: usable lagging usable"
 		})
@@ -112,7 +112,7 @@ func (f *followerSuite) testTimeLag(t *testing.T) {
 			t.Fatalf("not dropped: %s %+v", summarizeView(v), v)
 		}
 	}
-	// The leader was last seen where the follower is when it was level, or later.
+	// The lag cannot exceed the time since the follower was last caught up, plus one mark interval.
 	if n, most := v.Nodes[1], v.Nodes[0].Sampled.Since(level); n.Lag <= 400*time.Millisecond || n.Lag > most+400*time.Millisecond/64 {
 		t.Errorf("%v after it was level it is %v behind", most, n.Lag)
 	}
@@ -123,8 +123,8 @@ func (f *followerSuite) testTimeLag(t *testing.T) {
 	w.awaitStates("leader 0: usable usable usable")
 }
 
-// A follower whose replay is paused is dropped at once, also if it has everything
-// and whatever the limits, and comes back as others do.
+// testPausedReplay checks that a follower with paused replay becomes Lagging even without lag or
+// limits, and recovers after the usual delay.
 func (f *followerSuite) testPausedReplay(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 50 * time.Millisecond})
 	must(t, f.nodes[1].PauseReplay(soon(t)))
@@ -140,8 +140,9 @@ func (f *followerSuite) testPausedReplay(t *testing.T) {
 	}
 }
 
-// A follower whose receiver has no connection falls behind though the leader writes
-// nothing. One that has it back within the limit stays. Every login can tell.
+// testDisconnectedReceiver checks that a follower without a WAL receiver connection becomes Lagging
+// even if the leader is idle, unless it reconnects within MaxLag. Detection must work for an
+// unprivileged role.
 func (f *followerSuite) testDisconnectedReceiver(t *testing.T) {
 	const limit = 2 * time.Second
 	exec(t, f.leader, "CREATE ROLE nobody LOGIN")
@@ -165,13 +166,13 @@ func (f *followerSuite) testDisconnectedReceiver(t *testing.T) {
 	w.awaitStates(both)
 }
 
-// A receiver whose leader is mute waits for an answer without end. PostgreSQL 19 shows it
-// all the time.
+// testConnectingReceiver checks that a WAL receiver that hangs while connecting counts as
+// disconnected. PostgreSQL 19 lists such a receiver in pg_stat_wal_receiver.
 func (f *followerSuite) testConnectingReceiver(t *testing.T) {
-	mute, err := net.Listen("tcp", "127.0.0.1:0") // nobody accepts: the kernel does
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // the kernel completes the handshake, but nothing responds
 	must(t, err)
 	defer mute.Close()
-	defer suspendBackgroundWAL(t, f.nodes[0])() // only what is missing tells
+	defer suspendBackgroundWAL(t, f.nodes[0])() // so that only the missing connection can cause lag
 	const limit = 500 * time.Millisecond
 	w := f.startWatcher(t, Options{Interval: 50 * time.Millisecond, MaxLag: limit})
 	host, port, err := net.SplitHostPort(mute.Addr().String())
@@ -182,13 +183,14 @@ func (f *followerSuite) testConnectingReceiver(t *testing.T) {
 		t.Errorf("dropped because: %s", n.Detail)
 	}
 	must(t, f.nodes[1].Follow(soon(t), f.nodes[0]))
-	must(t, mute.Close()) // which ends the attempt
+	must(t, mute.Close()) // ends the receiver's connection attempt
 	w.awaitStates("leader 0: usable usable usable")
 }
 
-// A follower that is fed by an archive has no receiver to miss.
+// testArchiveRecovery checks that a follower that is not configured to stream stays Usable without
+// a WAL receiver.
 func (f *followerSuite) testArchiveRecovery(t *testing.T) {
-	defer suspendBackgroundWAL(t, f.nodes[0])() // there is no archive, so the follower has to have all before
+	defer suspendBackgroundWAL(t, f.nodes[0])() // the test has no archive, so the follower must not need more WAL
 	follower := dialNode(t, f.nodes[1])
 	pgtest.Eventually(t, "the follower has replayed everything", func() bool {
 		return queryLSN(t, follower, "pg_last_wal_replay_lsn") == lsn.Normalize(queryLSN(t, f.leader, "pg_current_wal_insert_lsn"), 16<<20)
@@ -207,11 +209,12 @@ func (f *followerSuite) testArchiveRecovery(t *testing.T) {
 	must(t, f.nodes[1].Follow(soon(t), f.nodes[0]))
 }
 
-// A follower that crashed comes back with an older position. What was known of
-// it before is forgotten with the connection and proves nothing for a new one.
+// testReplayLSNAfterCrash checks a follower that restarts after a crash with an older replay LSN.
+// Samples from before the crash must prove nothing about new connections.
 func (f *followerSuite) testReplayLSNAfterCrash(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 20 * time.Millisecond})
-	// A restart replays from here. Then the follower must not apply what follows.
+	// After the crash, replay restarts at this checkpoint, and an apply delay keeps it from
+	// reaching the later row.
 	exec(t, f.leader, "CHECKPOINT")
 	need, ready := replayCondition(1, w.currentToken())
 	w.awaitView("the follower has the checkpoint", need, ready)
@@ -219,7 +222,7 @@ func (f *followerSuite) testReplayLSNAfterCrash(t *testing.T) {
 
 	key := f.insertRow(t)
 	token := w.currentToken()
-	opened := topology.Now() // of a connection that is not there any more later
+	opened := topology.Now() // represents a connection opened before the crash
 	need, ready = replayCondition(1, token)
 	before := w.awaitView("the follower has the row", need, ready)
 	if !before.Proves(&before.Nodes[1], opened, token) {
@@ -236,7 +239,7 @@ func (f *followerSuite) testReplayLSNAfterCrash(t *testing.T) {
 	back := w.awaitStates("leader 0: usable usable usable")
 	conn := dialNode(t, f.nodes[1])
 	reopened := topology.Now()
-	// Control: the position known before the crash says that the row is there.
+	// Control: the position from before the crash covers the row, yet the row is not visible.
 	if !before.History.Covers(before.Nodes[1].Position, token) || queryValue[bool](t, conn, "SELECT EXISTS (SELECT FROM kept WHERE k = $1)", key) {
 		t.Error("control: the follower did not go back")
 	}
@@ -258,11 +261,12 @@ func (f *followerSuite) testReplayLSNAfterCrash(t *testing.T) {
 	}
 }
 
-// A single broken connection does not make a leader dead: no view without it.
+// testTerminatedConnection checks that the View never loses its leader when only the monitor
+// connection is terminated.
 func (f *followerSuite) testTerminatedConnection(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 20 * time.Millisecond})
 	before := w.board.View()
-	time.Sleep(50 * time.Millisecond) // a connection that broke at once is not tried again at once
+	time.Sleep(50 * time.Millisecond) // only a connection older than Interval is reopened immediately
 	lost := make(chan struct{})
 	defer w.Await(Need{Node: -1}, func(v *topology.View) bool { return v.Leader != 0 }, func() { close(lost) }).Cancel()
 	exec(t, f.leader, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'")
@@ -279,8 +283,8 @@ func (f *followerSuite) testTerminatedConnection(t *testing.T) {
 	}
 }
 
-// A sample counts from when it was asked for, not from when its answer came: one
-// that was under way when a commit was acknowledged may not cover it.
+// testSampleInFlight checks that a sample is dated by its start, not its end. A sample that was in
+// progress when a commit was acknowledged may not cover that commit.
 func (f *followerSuite) testSampleInFlight(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: time.Millisecond})
 	near, err := pgx.Connect(soon(t), "postgres://postgres@"+f.nodes[0].ServerAddr()+"/postgres?sslmode=disable")
@@ -288,8 +292,8 @@ func (f *followerSuite) testSampleInFlight(t *testing.T) {
 	defer near.Close(soon(t))
 	f.nodes[0].Network().SetDelay(10 * time.Millisecond)
 	defer f.nodes[0].Network().SetDelay(0)
-	late := 0               // commits acknowledged while an earlier sample was under way
-	for phase := range 25 { // of a sample that takes 20 ms
+	late := 0               // counts commits acknowledged while an earlier sample was in progress
+	for phase := range 25 { // offset in milliseconds into a sample that takes 20 ms
 		time.Sleep(time.Duration(phase) * time.Millisecond)
 		f.key++
 		exec(t, near, "INSERT INTO kept VALUES ($1)", f.key)
@@ -307,11 +311,11 @@ func (f *followerSuite) testSampleInFlight(t *testing.T) {
 	}
 }
 
-// A leader that takes connections and answers nothing is down when the timeout
-// is over; followers go on serving.
+// testUnresponsiveLeader checks that a leader that stops responding is Down after the timeout, and
+// that the followers stay Usable.
 func (f *followerSuite) testUnresponsiveLeader(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 20 * time.Millisecond, Timeout: time.Second})
-	before := w.log.countLines("no leader") // on a busy machine a sample may take so long
+	before := w.log.countLines("no leader") // on a busy machine, an earlier sample may have timed out too
 	f.nodes[0].Network().Blackhole()
 	w.awaitStates("no leader: down usable usable")
 	w.expectLogLines(before+1, "no leader")
@@ -319,8 +323,8 @@ func (f *followerSuite) testUnresponsiveLeader(t *testing.T) {
 	w.awaitStates("leader 0: usable usable usable")
 }
 
-// Lag behind a leader that is down is measured against where it was last seen.
-// When it is back it can be nudged again, over a new connection.
+// testLeaderRestart checks that followers stay Usable while the leader is down, and that nudges
+// work over a new connection after it restarts.
 func (f *followerSuite) testLeaderRestart(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 20 * time.Millisecond, MaxLag: 200 * time.Millisecond})
 	stall := func() {

@@ -6,21 +6,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// maxBatchDelay limits how long a sample of the leader is postponed so that more reads share it.
+// maxBatchDelay limits how long a sample of the leader is postponed so that more reads can share
+// it.
 const maxBatchDelay = time.Millisecond
 
-// sampleBatcher makes more reads share a sample (Need.Next) when the proxy or the leader is short of CPU time, as
-// commit_delay does for flushes. A shortage shows as samples that take longer than the fastest one. The next
-// sample is then postponed by that difference, but only until as many reads wait as did at the end of the last
-// one. So a single client is never delayed, and neither is anybody on machines that have time to spare.
+// sampleBatcher makes more reads share one sample (Need.Next) when the proxy or the leader is short
+// of CPU time, as commit_delay does for WAL flushes. A shortage shows as samples that take longer
+// than the fastest one. The next sample is postponed by that difference, but only until as many
+// reads are waiting as at the end of the last sample. So a single client is never delayed, and no
+// client is delayed on machines with spare CPU time.
 type sampleBatcher struct {
 	waiting  int // reads that have arrived since the last sample began
-	served   int // reads that waited when it began
-	expected int // both together, when it ended
+	served   int // reads that were waiting when the last sample began
+	expected int // served + waiting at the end of the last sample
 
-	connOpenedAt topology.Instant // when the last sample's link was opened
-	fastest      time.Duration    // of the samples on that link
-	queueing     time.Duration    // moving average of how much longer they take
+	connOpenedAt topology.Instant // when the last sample's connection was opened
+	fastest      time.Duration    // duration of the fastest sample on that connection
+	queueing     time.Duration    // moving average of the time that samples take beyond fastest
 }
 
 func (b *sampleBatcher) beginSample() { b.served, b.waiting = b.waiting, 0 }
@@ -33,7 +35,7 @@ func (b *sampleBatcher) endSample(connOpenedAt topology.Instant, took time.Durat
 	b.queueing += (min(took-b.fastest, 2*maxBatchDelay) - b.queueing) / 8
 }
 
-// delay returns how long after the last sample the next one may begin.
+// delay returns the minimum time between the end of the last sample and the start of the next.
 func (b *sampleBatcher) delay() time.Duration {
 	if b.waiting >= b.expected {
 		return 0

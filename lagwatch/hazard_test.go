@@ -14,14 +14,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// quietSettings keep a leader from writing on its own while a test looks.
+// quietSettings disable autovacuum and timed checkpoints, so that the leader writes little WAL of
+// its own during a test.
 var quietSettings = map[string]string{"autovacuum": "off", "checkpoint_timeout": "1h"}
 
-// never is longer than any test, for what must not happen by itself.
+// never is longer than any test. It disables a timer.
 const never = time.Hour
 
-// TestHazards reproduces what makes a wrong token, or a right one that is not
-// reached, on one cluster that stays as it is.
+// TestHazards reproduces, on one shared cluster, the situations in which a naive token is too low
+// or a correct token is never reached.
 func TestHazards(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
@@ -44,13 +45,13 @@ func TestHazards(t *testing.T) {
 
 type hazardSuite struct {
 	t                *testing.T
-	nodes            []*pgcluster.Node // 0 leads
+	nodes            []*pgcluster.Node // nodes[0] is the leader
 	leader, follower *pgx.Conn
-	noNudge          *testWatcher // never nudges
+	noNudge          *testWatcher // a watcher that never forces a WAL flush
 	key              int
 }
 
-// startWatcher starts a Watcher and waits until it can be used.
+// startWatcher starts a Watcher and waits until both nodes are Usable.
 func (h *hazardSuite) startWatcher(t *testing.T, o Options) *testWatcher {
 	t.Helper()
 	w := startWatcher(t, o, h.nodes...)
@@ -70,15 +71,15 @@ func (h *hazardSuite) followerHasRow(t *testing.T, key int) bool {
 	return queryValue[bool](t, h.follower, "SELECT EXISTS (SELECT FROM kept WHERE k = $1)", key)
 }
 
-// flushWAL ends whatever the subtest before left unflushed.
+// flushWAL flushes any WAL that an earlier subtest left unflushed.
 func (h *hazardSuite) flushWAL(t *testing.T) {
 	t.Helper()
 	exec(t, h.leader, "SELECT pg_logical_emit_message(true, '', '')")
 }
 
-// A position taken with pg_current_wal_flush_lsn() or pg_current_wal_lsn() is
-// below an asynchronous commit: it is reached before the row is there. The
-// watcher's is not, and the nudge spares the wait for the WAL writer.
+// testAsynchronousCommit shows that pg_current_wal_flush_lsn() can be below an asynchronous commit,
+// and so allow a stale read. The watcher's token covers the commit, and the nudge avoids waiting
+// for the WAL writer.
 func (h *hazardSuite) testAsynchronousCommit(t *testing.T) {
 	w := h.startWatcher(t, Options{NudgeAfter: 2 * time.Millisecond})
 	must(t, h.nodes[0].Set(soon(t), "wal_writer_delay", "10s"))
@@ -108,8 +109,8 @@ func (h *hazardSuite) testAsynchronousCommit(t *testing.T) {
 	t.Logf("of %d flushed positions %d were below the commit, %d served a stale read; %d nudges", commits, below, stale, w.Stat().Nudges)
 }
 
-// A statement in the same query string as the write runs before the commit
-// record is written; the watcher's sample begins after the acknowledgement.
+// testSampleBeforeCommitRecord shows that an LSN read in the same query string as a write precedes
+// the commit record. The watcher's sample begins after the acknowledgement and covers the commit.
 func (h *hazardSuite) testSampleBeforeCommitRecord(t *testing.T) {
 	results, err := h.leader.PgConn().Exec(soon(t), fmt.Sprintf(
 		"INSERT INTO kept VALUES (%d); SELECT pg_current_wal_insert_lsn()", h.key+1)).ReadAll()
@@ -126,9 +127,9 @@ func (h *hazardSuite) testSampleBeforeCommitRecord(t *testing.T) {
 	}
 }
 
-// insertAtPageEnd commits so that the commit record ends where a page ends, and
-// returns what pg_current_wal_insert_lsn() says then: the position after the
-// next page's header, which nobody has written.
+// insertAtPageEnd commits a transaction whose commit record ends exactly at a page boundary. It
+// returns the resulting pg_current_wal_insert_lsn(), which points after the next page's unwritten
+// header.
 func (h *hazardSuite) insertAtPageEnd(t *testing.T) lsn.LSN {
 	t.Helper()
 	commit := func(extra int) lsn.LSN {
@@ -139,7 +140,7 @@ func (h *hazardSuite) insertAtPageEnd(t *testing.T) lsn.LSN {
 		before := commit(0)
 		after := commit(0)
 		left := walPageSize - int(after%walPageSize)
-		size := int(after - before) // of a message and its commit, if both were in one page
+		size := int(after - before) // WAL size of a message and its commit record, if both are in one page
 		if before/walPageSize != after/walPageSize || left < size {
 			continue
 		}
@@ -151,8 +152,8 @@ func (h *hazardSuite) insertAtPageEnd(t *testing.T) lsn.LSN {
 	return 0
 }
 
-// replayStalls reports that the follower's replay stays short of need while the leader
-// writes nothing. It is false if the leader wrote after all.
+// replayStalls checks that the follower does not reach need while the leader is idle. It returns
+// false if the leader wrote WAL meanwhile, which makes the check inconclusive.
 func (h *hazardSuite) replayStalls(t *testing.T, need lsn.Position) bool {
 	t.Helper()
 	insert := queryLSN(t, h.leader, "pg_current_wal_insert_lsn")
@@ -168,10 +169,11 @@ func (h *hazardSuite) replayStalls(t *testing.T, need lsn.Position) bool {
 	return true
 }
 
-// followerHasNoLag is a view in which the follower counts as not behind.
+// followerHasNoLag reports whether v shows zero lag for node 1.
 func followerHasNoLag(v *topology.View) bool { return v.Nodes[1].Lag == 0 && v.Nodes[1].LagBytes == 0 }
 
-// maxAttempts bounds what must be done again when the leader wrote by itself.
+// maxAttempts limits how often a subtest retries after background WAL on the leader has disturbed
+// it.
 const maxAttempts = 8
 
 func (h *hazardSuite) testPageEnd(t *testing.T) {
@@ -210,8 +212,8 @@ func (h *hazardSuite) testSegmentEnd(t *testing.T) {
 	t.Error("the hazard could not be reproduced")
 }
 
-// The token of a commit covers what another session's open transaction has
-// written, which nobody flushes. One nudge ends the stall for all who wait.
+// testOpenTransaction checks that one nudge releases all reads whose token includes the unflushed
+// WAL of another session's open transaction.
 func (h *hazardSuite) testOpenTransaction(t *testing.T) {
 	w := h.startWatcher(t, Options{})
 	other := dialNode(t, h.nodes[0])
@@ -242,21 +244,20 @@ func (h *hazardSuite) testOpenTransaction(t *testing.T) {
 			}
 		}
 		t.Logf("%d readers went on after %v", readers, time.Since(begun))
-		w.expectNudges(1) // for all
+		w.expectNudges(1) // one nudge serves all readers
 		exec(t, other, "COMMIT")
 		return
 	}
 	t.Error("the hazard could not be reproduced")
 }
 
-// The leader flushes whole pages in the background: what it has flushed may end
-// inside a record. A flushed position is then not reached; the follower, which
-// has all it can replay, does not count as lagging.
+// testPartialRecord checks the case in which the leader's background flush ends inside a record.
+// Replay cannot reach that flush LSN, but the follower must not count as lagging.
 func (h *hazardSuite) testPartialRecord(t *testing.T) {
 	w := h.startWatcher(t, Options{})
 	other := dialNode(t, h.nodes[0])
 	for range maxAttempts {
-		// An asynchronous commit wakes the WAL writer, which then looks every 200 ms.
+		// An asynchronous commit wakes the WAL writer, which then runs every 200 ms.
 		exec(t, other, "SET synchronous_commit = off")
 		h.insertRow(t, other)
 		exec(t, other, "BEGIN")
@@ -269,7 +270,7 @@ func (h *hazardSuite) testPartialRecord(t *testing.T) {
 		flushed := v.Nodes[0].Received
 		if v.Nodes[0].Position != end || flushed >= end.LSN || !h.replayStalls(t, lsn.Position{Timeline: 1, LSN: flushed}) {
 			exec(t, other, "ROLLBACK")
-			continue // the leader wrote by itself, or the record ended with a page
+			continue // the leader wrote background WAL, or the record ended at a page boundary
 		}
 		h.noNudge.awaitView("it is no lag: the follower has replayed all that it can", Need{Node: -1}, followerHasNoLag)
 		need, ready := replayCondition(1, end)
@@ -281,8 +282,8 @@ func (h *hazardSuite) testPartialRecord(t *testing.T) {
 	t.Error("the hazard could not be reproduced")
 }
 
-// When the leader has flushed the position, a stall is the follower's and no
-// nudge can end it.
+// testDelayedReplay checks that no nudge is sent when the leader has flushed the position and only
+// the follower's replay is late.
 func (h *hazardSuite) testDelayedReplay(t *testing.T) {
 	w := h.startWatcher(t, Options{NudgeAfter: time.Millisecond})
 	must(t, h.nodes[1].SetApplyDelay(soon(t), time.Hour))
@@ -296,8 +297,8 @@ func (h *hazardSuite) testDelayedReplay(t *testing.T) {
 	w.expectNudges(0)
 }
 
-// A follower is sampled often only while somebody waits for it, and never
-// without a pause.
+// testSampleRate checks that a follower is sampled frequently only while a Wait needs it, and at
+// most once per DemandInterval.
 func (h *hazardSuite) testSampleRate(t *testing.T) {
 	const demand = 500 * time.Microsecond
 	w := h.startWatcher(t, Options{DemandInterval: demand, Interval: never})
@@ -318,7 +319,7 @@ func (h *hazardSuite) testSampleRate(t *testing.T) {
 	begun := time.Now()
 	l, f := samples()
 	pgtest.Eventually(t, "ten samples for those who wait", func() bool {
-		// Young waits: a stall would be sampled less and less.
+		// Use short Waits, because sampling backs off as a Wait ages.
 		w.awaitViewFor(time.Millisecond, Need{Followers: true, Node: -1}, func(*topology.View) bool { return false })
 		_, f2 := samples()
 		return f2-f >= 10
@@ -330,14 +331,15 @@ func (h *hazardSuite) testSampleRate(t *testing.T) {
 	idle()
 }
 
-// Close leaves no connection on any server, the nudger's included.
+// testCloseEndsConnections checks that Close leaves no connection on any server, including the
+// nudger's.
 func (h *hazardSuite) testCloseEndsConnections(t *testing.T) {
 	w := startWatcher(t, Options{NudgeAfter: time.Nanosecond}, h.nodes...)
 	w.awaitStates("leader 0: usable usable")
 	const count = "SELECT count(*) FROM pg_stat_activity WHERE application_name IN ('lsnproxy-watch', 'lsnproxy-probe')"
 	on := []*pgx.Conn{h.leader, h.follower}
 	var with [2]int
-	for end := time.Now().Add(10 * time.Second); with[0] < 3 && time.Now().Before(end); { // the nudger may take its time
+	for end := time.Now().Add(10 * time.Second); with[0] < 3 && time.Now().Before(end); { // the nudger connects asynchronously
 		w.awaitViewFor(100*time.Millisecond, Need{Node: -1, Position: lsn.Position{Timeline: 1, LSN: 1 << 60}}, func(*topology.View) bool { return false })
 		for i, conn := range on {
 			with[i] = queryValue[int](t, conn, count)
@@ -352,7 +354,7 @@ func (h *hazardSuite) testCloseEndsConnections(t *testing.T) {
 			}
 		}
 	}
-	if with[0] != 3 || with[1] != 2 { // two watchers, one nudger
+	if with[0] != 3 || with[1] != 2 { // two watchers on each node, and one nudger on the leader
 		t.Errorf("there were %v connections before", with)
 	}
 	if s := strings.TrimSpace(w.log.String()); w.log.countLines("cannot be nudged") != 0 {

@@ -11,21 +11,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// historyCache reads the timeline history of a leader, once for each timeline.
+// historyCache fetches a leader's timeline history once for each timeline.
 type historyCache struct {
 	n    *node
-	conn *monitorConn // the one the leader is sampled over
+	conn *monitorConn // the leader's monitor connection
 
 	cached   lsn.History
-	failedAt topology.Instant // when it was last tried in vain; 0: it was not
+	failedAt topology.Instant // time of the last failed fetch; 0 if none has failed
 }
 
-// historyRetryDelay is the pause after a history could not be read.
+// historyRetryDelay is the time to wait after a failed fetch of the timeline history.
 const historyRetryDelay = time.Second
 
-// historyOf returns the history of timeline. If it cannot be read, the history comes
-// without ancestors (it is not Known), nothing can be said about positions on
-// older timelines, and it is tried again later.
+// historyOf returns the history of timeline. If the fetch fails, it returns a history without
+// ancestors (Known reports false), which contains no position of an older timeline. A later call
+// retries the fetch.
 func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.History {
 	if p.cached.Timeline == timeline && p.cached.Known() {
 		return p.cached
@@ -50,8 +50,8 @@ func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.Histo
 	return p.cached
 }
 
-// fetch asks for the history file with the replication command made for it, and
-// where that is not allowed, from the file itself.
+// fetch reads the timeline history file with the TIMELINE_HISTORY replication command or, if that
+// fails, with pg_read_file.
 func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History, error) {
 	var text string
 	var err error
@@ -69,8 +69,8 @@ func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History,
 	return lsn.ParseHistory(timeline, []byte(text))
 }
 
-// fetchByReplication uses a replication connection of the kind that is bound to a
-// database: the entry in pg_hba.conf that lets the watcher in lets it in too.
+// fetchByReplication runs TIMELINE_HISTORY on a new connection with replication=database. That kind
+// of replication connection matches the same pg_hba.conf entry as the monitor connection.
 func (p *historyCache) fetchByReplication(ctx context.Context, timeline uint32) (string, error) {
 	l, err := dialIdentified(ctx, p.n.address, p.n.w.currentOptions(), map[string]string{"replication": "database"})
 	if err != nil {
@@ -89,5 +89,5 @@ func (p *historyCache) fetchByReplication(ctx context.Context, timeline uint32) 
 	if len(row) != 2 {
 		return "", fmt.Errorf("TIMELINE_HISTORY: %d columns", len(row))
 	}
-	return row[1], nil // the file's name and its text
+	return row[1], nil // the columns are the file name and the content
 }

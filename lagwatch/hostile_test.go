@@ -15,12 +15,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// corrupter is a server that says something else than it should, at one place of each
-// of the watcher's connections.
+// corrupter replaces one server message on each of the watcher's connections with other bytes.
 type corrupter struct {
-	replacement atomic.Pointer[[]byte] // nil: it tells the truth
-	rowsOnly    bool                   // in the place of a row, and of no other message
-	skip        atomic.Int32           // so many of them are left alone
+	replacement atomic.Pointer[[]byte] // if nil, messages pass unchanged
+	rowsOnly    bool                   // replace only DataRow messages
+	skip        atomic.Int32           // number of eligible messages to pass before replacing one
 	injected    atomic.Int32
 }
 
@@ -42,8 +41,8 @@ func (l *corrupter) newMeddler([]byte) pgtest.Meddler {
 	}
 }
 
-// checkRecovery has the server say each of texts at each of places, and looks that the
-// watcher comes through and believes the server again when it tells the truth.
+// checkRecovery injects each of texts at each of the first places message offsets. It checks that
+// the watcher survives, and recovers once the corruption stops.
 func (l *corrupter) checkRecovery(t *testing.T, texts [][]byte, places int32) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := pgtest.NewSpoiler(t, c.Nodes()[0].Addr(), l.newMeddler)
@@ -63,7 +62,7 @@ func (l *corrupter) checkRecovery(t *testing.T, texts [][]byte, places int32) {
 	}
 }
 
-// TestHostileRows: rows with other columns, of other types, null, none and many.
+// TestHostileRows injects rows with wrong column counts, wrong types and nulls, and repeated rows.
 func TestHostileRows(t *testing.T) {
 	var texts [][]byte
 	for _, n := range []int{0, 1, 3, 4, 7, 8, 500} {
@@ -77,7 +76,7 @@ func TestHostileRows(t *testing.T) {
 			texts = append(texts, b)
 		}
 	}
-	for i, text := range texts { // some of them more than once
+	for i, text := range texts { // repeat every seventh row three times
 		if i%7 == 0 {
 			texts[i] = bytes.Repeat(text, 3)
 		}
@@ -85,8 +84,7 @@ func TestHostileRows(t *testing.T) {
 	(&corrupter{rowsOnly: true}).checkRecovery(t, texts, 3)
 }
 
-// TestHostileMessages: messages that are none, that were not asked for, or do not
-// end.
+// TestHostileMessages injects malformed, unexpected and truncated protocol messages.
 func TestHostileMessages(t *testing.T) {
 	texts := [][]byte{nil, []byte("HTTP/1.1 400 Bad Request\r\n\r\n"), make([]byte, 64), bytes.Repeat([]byte{0xff}, 64)}
 	for _, typ := range "ZDTECS1232nRKAV" {

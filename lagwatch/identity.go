@@ -12,35 +12,40 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A sample describes only the server at the other end of the watcher's connection. A DNS name, a virtual
-// address or a balancer can send other connections elsewhere. So every connection reports its server's
-// identity when it is opened, and is used only if that is the identity in the View (Verifier). Correctness
-// depends on that check alone. The rest of this file finds out why a check failed:
+// A sample describes only the server at the other end of the monitor connection. A DNS name, a
+// virtual address or a load balancer can send other connections elsewhere. So every new connection
+// queries its server's identity, and is used only if that matches the identity in the View (see
+// Verifier). Correctness depends on this check alone. The rest of this file diagnoses a failed
+// check:
 //
-//   - The watcher's own connection is dead. The server was restarted or replaced, and the watcher reconnects.
-//   - It is alive, and all new connections reach one other server. The address has moved. The watcher has
-//     the connections to the old server closed, and then reconnects.
-//   - New connections reach different servers. The node is Ambiguous and is not used until they agree.
+//   - The monitor connection is dead. The server was restarted or replaced, and the watcher
+//     reconnects.
+//   - The monitor connection is alive, and all new connections reach one other server. The address
+//     has moved. The watcher has the connections to the old server closed, and then reconnects.
+//   - New connections reach different servers. The node is Ambiguous and is not used until they all
+//     reach the same server.
 
 const (
-	startProbes        = 2           // connections that are compared with a node's first one before it is used
+	startProbes        = 2           // connections opened to confirm a node's identity before its first use
 	roundProbes        = 8           // connections in one round of probes
-	probeRoundInterval = time.Second // between rounds while a node is Ambiguous
-	agreeingRounds     = 3           // consecutive rounds that must agree before it is used again
+	probeRoundInterval = time.Second // time between rounds of probes while a node is Ambiguous
+	agreeingRounds     = 3           // consecutive rounds that must reach one server to end the Ambiguous state
 )
 
-// mismatch is a connection that reached another server than the watched one.
+// mismatch describes a connection that reached a server other than the watched one.
 type mismatch struct {
 	server   servers.Identity
-	dialedAt topology.Instant // before the connection was opened
+	dialedAt topology.Instant // taken just before the connection was opened
 }
 
-// errReconnect ends a link that no longer reaches the same server as new connections do.
+// errReconnect ends a monitor connection that no longer reaches the same server as new connections
+// do.
 var errReconnect = errors.New("the address leads to another server")
 
-// Verifier returns the check for one connection to a node, which the caller opens afterwards. The check returns
-// servers.ErrWrongServer unless the identity is that of the server that is being watched, and then makes the
-// watcher investigate. It does not block, and it may be repeated for as long as the connection lives.
+// Verifier returns the identity check for one connection to a node. Call Verifier before opening
+// the connection. If the identity is not that of the watched server, the check returns
+// servers.ErrWrongServer and makes the watcher investigate. The check does not block, and may be
+// repeated for as long as the connection lives.
 func (w *Watcher) Verifier(node int) func(servers.Identity) error {
 	dialed := topology.Now()
 	return func(server servers.Identity) error {
@@ -56,7 +61,8 @@ func (w *Watcher) Verifier(node int) func(servers.Identity) error {
 	}
 }
 
-// Watches reports whether server is the one that is being watched at a node's address.
+// Watches reports whether server is the server that the watcher currently samples at the node's
+// address.
 func (w *Watcher) Watches(node int, server servers.Identity) bool {
 	v := w.board.View()
 	n := &v.Nodes[node]
@@ -66,14 +72,15 @@ func (w *Watcher) Watches(node int, server servers.Identity) bool {
 	return n.Run != 0 && n.Run == server.Run && n.Port == server.Port
 }
 
-// OnServerChange registers a function that closes all connections to a node. The watcher calls it when it stops
-// watching the server at the node's address, and samples the next server only after it has returned. So a sample
-// of the new server is never taken to cover a read or a write on the old one. It is not called on a loop.
+// OnServerChange registers a function that closes all connections to a node. The watcher calls it
+// when it stops watching the server at the node's address, and samples the next server only after
+// the function has returned. So a sample of the new server is never assumed to cover a read or
+// write on the old server. The function is not called on an event loop.
 func (w *Watcher) OnServerChange(closeConnections func(node int)) {
 	w.onChange.Store(&closeConnections)
 }
 
-// reportMismatch wakes the node's task to investigate. Any goroutine may call it.
+// reportMismatch records m and wakes the node's task to investigate it. Any goroutine may call it.
 func (n *node) reportMismatch(m mismatch) {
 	n.mismatch.Store(&m)
 	n.w.mu.Lock()
@@ -81,7 +88,8 @@ func (n *node) reportMismatch(m mismatch) {
 	n.waker.Wake()
 }
 
-// adoptServer makes the server of a new link the watched one.
+// adoptServer makes the server of a new monitor connection the node's watched server. If the server
+// has changed, it has all connections to the previous server closed.
 func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error {
 	first, changed := n.server == servers.Identity{}, n.server != l.server
 	peer := l.conn.Peer.String()
@@ -96,7 +104,7 @@ func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error
 	}
 	n.server, n.peer, n.departed = l.server, peer, false
 	if changed {
-		// The previous server may be alive although its link has failed.
+		// The previous server may still be running although its monitor connection has failed.
 		n.publish(func(_ *viewBuilder, v *topology.View) { v.Nodes[n.id].Run = 0 })
 		n.closeConnections()
 		s.connOpenedAt = topology.Now()
@@ -104,14 +112,16 @@ func (n *node) adoptServer(ctx context.Context, l *monitorConn, s *sample) error
 	if !first {
 		return nil
 	}
-	// The first sample can settle the cluster's system identifier, so it must not come from an arbitrary server.
+	// The first sample can determine the cluster's system identifier, so confirm that the address
+	// leads to only one server.
 	if seen, _ := n.probeIdentities(ctx, l.server, startProbes); len(seen) > 0 && seen[len(seen)-1] != l.server {
 		return n.investigateMismatch(ctx, l, seen[len(seen)-1])
 	}
 	return nil
 }
 
-// checkMismatch investigates a reported mismatch. An error ends the link.
+// checkMismatch investigates the latest reported identity mismatch, if any. After an error the
+// caller must close l.
 func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	m := n.mismatch.Swap(nil)
 	if m == nil || m.server == l.server || m.dialedAt < l.opened { // an older connection may have reached the previous server
@@ -120,12 +130,13 @@ func (n *node) checkMismatch(ctx context.Context, l *monitorConn) error {
 	return n.investigateMismatch(ctx, l, m.server)
 }
 
-// investigateMismatch finds out why a new connection reached another server than l. It always ends the link.
+// investigateMismatch finds out why a new connection reached a different server than l, and updates
+// the View. It always returns an error, after which the caller must close l.
 func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other servers.Identity) error {
 	switch now, err := l.queryIdentity(); {
 	case err != nil:
 		return err
-	case now != l.server: // a pooler has kept the link open through a restart
+	case now != l.server: // an intermediate pooler kept the connection open across a server restart
 		return errReconnect
 	}
 	seen, _ := n.probeIdentities(ctx, other, roundProbes)
@@ -141,7 +152,7 @@ func (n *node) investigateMismatch(ctx context.Context, l *monitorConn, other se
 	return n.awaitOneServer(ctx)
 }
 
-// ambiguousFailure describes an address that leads to all of these servers.
+// ambiguousFailure returns the failure of a node whose address leads to all servers in found.
 func ambiguousFailure(found []servers.Identity) failure {
 	names := make([]string, len(found))
 	for i, server := range found {
@@ -153,19 +164,23 @@ func ambiguousFailure(found []servers.Identity) failure {
 	}
 }
 
-// abandonServer stops all use of the watched server through this node. others were running at the same time.
+// abandonServer stops all use of the watched server through this node. others are the servers that
+// were found at the same address while it was running.
 func (n *node) abandonServer(others []servers.Identity, f failure) {
 	n.publish(func(b *viewBuilder, v *topology.View) { b.detachServer(v, n.id, others, f) })
 	n.closeConnections()
 }
 
+// closeConnections calls the function that OnServerChange registered, off the event loop, and waits
+// for it.
 func (n *node) closeConnections() {
 	if closeConnections := n.w.onChange.Load(); closeConnections != nil {
 		n.task.Offload(func() { (*closeConnections)(n.id) })
 	}
 }
 
-// awaitOneServer probes an Ambiguous node until its address leads to one server, or to none.
+// awaitOneServer probes an Ambiguous node until its address consistently leads to one server, and
+// then returns errReconnect. If no probe connects, it returns the connection error.
 func (n *node) awaitOneServer(ctx context.Context) error {
 	var last servers.Identity
 	for agreed := 0; agreed < agreeingRounds; {
@@ -188,9 +203,10 @@ func (n *node) awaitOneServer(ctx context.Context) error {
 	return errReconnect
 }
 
-// probeIdentities opens up to count connections and returns the identity of each. It stops after an error, and after
-// a server that differs from expected, which is the first one if it is zero. The connections stay open until
-// the end, or a balancer that prefers the least used server would choose the same one each time.
+// probeIdentities opens up to count connections and returns the server identity of each. It stops
+// at an error, or at the first identity that differs from expected. A zero expected means the first
+// identity found. The connections stay open until the end, because a least-connections load
+// balancer would otherwise choose the same server each time.
 func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, count int) (seen []servers.Identity, err error) {
 	n.task.Offload(func() {
 		for range count {
@@ -212,7 +228,7 @@ func (n *node) probeIdentities(ctx context.Context, expected servers.Identity, c
 	return seen, err
 }
 
-// appendUnique appends the servers that list does not contain yet.
+// appendUnique appends to list the identities in more that list does not contain yet.
 func appendUnique(list, more []servers.Identity) []servers.Identity {
 	for _, server := range more {
 		if !slices.Contains(list, server) {
@@ -222,7 +238,8 @@ func appendUnique(list, more []servers.Identity) []servers.Identity {
 	return list
 }
 
-// dialIdentified is dial, and sets the link's server.
+// dialIdentified is like dial, but also queries the server's identity and stores it in the
+// connection.
 func dialIdentified(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	l, err := dial(ctx, address, o, extraParams)
 	if err != nil {
@@ -237,7 +254,7 @@ func dialIdentified(ctx context.Context, address string, o *Options, extraParams
 	return l, nil
 }
 
-// queryIdentity asks the link's server for its identity.
+// queryIdentity returns the identity of the connection's server.
 func (l *monitorConn) queryIdentity() (servers.Identity, error) {
 	row, err := l.queryRow(servers.IdentityQuery)
 	if err != nil {
@@ -246,19 +263,21 @@ func (l *monitorConn) queryIdentity() (servers.Identity, error) {
 	return servers.ParseIdentity(row)
 }
 
-// leaderCopies are servers that ran at the same time as the leader of a timeline, at the leader's address. One
-// that claims to lead the same timeline was started from a copy of the leader's files without a promotion. Its
-// LSNs have the same numbers as the leader's and stand for other WAL, so neither tokens nor followers' positions
-// mean anything there, and lost writes cannot be detected.
+// leaderCopies lists servers that were found at the leader's address while the leader of a timeline
+// was running. If such a server claims to lead the same timeline, it was started from a copy of the
+// leader's files without a promotion. Its LSNs have the same values as the leader's but refer to
+// different WAL, so tokens and followers' positions are meaningless there, and lost writes cannot
+// be detected.
 type leaderCopies struct {
 	timeline uint32
 	runs     []int64
 }
 
-// maxCopies is how many are remembered.
+// maxCopies limits the number of servers in leaderCopies.
 const maxCopies = 64
 
-// detachServer records that node id no longer stands for the server that was sampled there.
+// detachServer records that node id no longer refers to the server that was sampled there. If that
+// server is the leader, others are remembered as possible copies of it.
 func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Identity, f failure) {
 	r := &b.nodes[id]
 	if v.Leader != topology.NoLeader && r.isSameServer(&b.nodes[v.Leader]) {
@@ -277,7 +296,8 @@ func (b *viewBuilder) detachServer(v *topology.View, id int, others []servers.Id
 	b.applyFailure(v, id, f)
 }
 
-// isLeaderCopy reports whether the node claims to lead a timeline that another server was leading at the same time.
+// isLeaderCopy reports whether the node claims to lead a timeline that another server was leading
+// at the same time.
 func (b *viewBuilder) isLeaderCopy(r *nodeRecord) bool {
 	return r.leader && r.position.Timeline == b.copies.timeline && slices.Contains(b.copies.runs, r.run)
 }

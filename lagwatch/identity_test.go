@@ -12,7 +12,8 @@ import (
 
 func identityOf(n topology.Node) servers.Identity { return servers.Identity{Run: n.Run, Port: n.Port} }
 
-// A restart and a move both invalidate the old identity, and the log tells them apart.
+// TestRestartIsNoMove checks that both a server restart and an address change invalidate the old
+// identity, and that they are logged differently.
 func TestRestartIsNoMove(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
@@ -37,7 +38,7 @@ func TestRestartIsNoMove(t *testing.T) {
 	old := server
 	must(t, c.Nodes()[1].Restart(soon(t)))
 	awaitChange()
-	if err := verify(old); !errors.Is(err, servers.ErrWrongServer) { // reported late, by a connection from before
+	if err := verify(old); !errors.Is(err, servers.ErrWrongServer) { // a late report from a connection opened before the restart
 		t.Errorf("got %v", err)
 	}
 	w.expectLogLines(1, "server restarted")
@@ -50,7 +51,8 @@ func TestRestartIsNoMove(t *testing.T) {
 	w.expectLogLines(0, "ambiguous")
 }
 
-// Two leaders behind one address from the start: neither is followed, so neither decides the system identifier.
+// TestBalancerInFrontOfTwoLeaders checks that an address that leads to two leaders from the start
+// is Ambiguous, so that neither determines the system identifier.
 func TestBalancerInFrontOfTwoLeaders(t *testing.T) {
 	t.Parallel()
 	a, b := pgtest.Start(t, pgcluster.Options{}).Leader(), pgtest.Start(t, pgcluster.Options{}).Leader()

@@ -8,34 +8,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// flushMark says that at instant at the leader had not flushed past lsn.
+// flushMark records an upper bound on the leader's flush LSN at a point in time.
 type flushMark struct {
 	at  topology.Instant
 	lsn lsn.LSN
 }
 
-// maxMarks is how many positions of the leader a trail remembers.
+// maxMarks limits the number of marks in a flushHistory or a leaderHistory.
 const maxMarks = 256
 
-// flushHistory remembers what the leader had flushed when. A follower at a position has
-// all that the leader had flushed by the latest mark not beyond it: so lag in
-// time needs no heartbeat table, and a leader that writes nothing leaves no
-// follower behind. Flushed and not inserted, because followers get no more: the
-// log of an open transaction may stay unflushed for many seconds.
+// flushHistory records the leader's flush LSN over time. A follower's lag in time is the age of the
+// latest mark that it has replayed, relative to the leader's latest sample. So no heartbeat table
+// is needed, and an idle leader causes no lag. The flush LSN is used, not the insert LSN, because
+// followers receive only flushed WAL, and the WAL of an open transaction may stay unflushed for
+// many seconds.
 type flushHistory struct {
-	markInterval time.Duration // least time between two marks
+	markInterval time.Duration // minimum time between two entries of marks
 	latest       flushMark
-	marks        []flushMark // oldest first, both fields increasing
-	recent       []flushMark // the latest samples, whatever the gap
+	marks        []flushMark // oldest first; time and LSN both increase
+	recent       []flushMark // the latest samples, regardless of markInterval
 }
 
-// maxRecentSamples is how many of them a trail remembers: while the leader is sampled for
-// somebody who waits, a gap would be much longer than what they wait.
+// maxRecentSamples limits flushHistory.recent. That list gives a finer resolution than markInterval
+// while waiting reads cause frequent samples of the leader.
 const maxRecentSamples = 64
 
-// add notes a sample of the leader: at is the instant before it was asked for.
+// add records the flush LSN of a sample of the leader that began at the given instant.
 func (t *flushHistory) add(at topology.Instant, l lsn.LSN) {
-	// After a failover the new leader may be behind where the old one was.
+	// After a failover, the new leader's LSN may be lower than the former leader's.
 	for len(t.marks) > 0 && t.marks[len(t.marks)-1].lsn > l {
 		t.marks = t.marks[:len(t.marks)-1]
 	}
@@ -52,7 +52,8 @@ func (t *flushHistory) add(at topology.Instant, l lsn.LSN) {
 	case n > 0 && t.marks[n-1].lsn == l:
 		t.marks[n-1].at = at
 	case n > 0 && at.Since(t.marks[n-1].at) < t.markInterval:
-		// A follower between the two counts as at the older: a little too late.
+		// Skip this mark. A follower that reaches it is measured by the previous mark, which
+		// slightly overstates its lag.
 	default:
 		if n == maxMarks {
 			copy(t.marks, t.marks[1:])
@@ -62,29 +63,29 @@ func (t *flushHistory) add(at topology.Instant, l lsn.LSN) {
 	}
 }
 
-// lag is how far a follower is behind the leader's latest known position. What
-// cannot be told has the largest value there is, so that it counts as too much.
+// lag is how far a follower is behind the leader's latest known flush LSN. An unknown amount has
+// the maximum value, so that it exceeds every limit.
 type lag struct {
 	bytes     uint64
 	time      time.Duration
-	freshAsOf topology.Instant // all that the leader had flushed by then is replayed
+	freshAsOf topology.Instant // the follower has replayed all WAL that the leader had flushed by this instant
 
-	disconnectedFor time.Duration // for how long its receiver has had no connection
-	paused          bool          // it replays nothing, whatever it has received
+	disconnectedFor time.Duration // how long the WAL receiver has been without a stable connection
+	paused          bool          // WAL replay is paused
 }
 
-// A leader flushes whole pages in the background, so that the end of what it has
-// flushed may be the first part of a record, which no follower can replay. Only
-// then is it at a page start. unfinished is how long such a part may be to be
-// taken for one; a few records are longer.
+// A leader flushes whole pages in the background, so its flushed WAL may end with a partial record,
+// which no follower can replay. This can happen only if the flush LSN is at a page boundary.
+// maxPartialRecord is the longest unreplayed tail that is assumed to be such a record; a few real
+// records are longer.
 const (
 	walPageSize      = 8192
 	maxPartialRecord = 8 * walPageSize
 )
 
-// measureLag measures a follower that has replayed up to l and received up to
-// received. The time is at most one gap and one pause between samples of the
-// leader too long, and too short only by such a part.
+// measureLag returns the lag of a follower with replay LSN l and the given receive LSN. The lag in
+// time is overstated by at most markInterval plus one sampling interval of the leader. It is
+// understated only if the unreplayed WAL is assumed to be a partial record.
 func (t *flushHistory) measureLag(l, received lsn.LSN) lag {
 	if len(t.marks) == 0 {
 		return lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}
@@ -103,20 +104,20 @@ func (t *flushHistory) measureLag(l, received lsn.LSN) lag {
 		}
 	}
 	if end%walPageSize == 0 && received >= end && end-l < maxPartialRecord {
-		g.bytes, g.time = 0, 0 // fresh stays: there may be whole records in between
+		g.bytes, g.time = 0, 0 // freshAsOf is unchanged, because the tail may contain complete records
 	}
 	return g
 }
 
-// lagLimits say when a follower is dropped and when it is taken back.
+// lagLimits determine when a lagging follower stops serving reads, and when it serves them again.
 type lagLimits struct {
-	bytes        uint64        // 0: no limit
-	time         time.Duration // 0: no limit
-	stablePeriod time.Duration // how long it must be under half of both to be taken back
+	bytes        uint64        // 0 means no limit
+	time         time.Duration // 0 means no limit
+	stablePeriod time.Duration // how long the lag must stay under half of both limits before the follower serves again
 }
 
-// check says why g is beyond the limits divided by part, or nothing if it is
-// not. measured is false if that is only because it cannot be told.
+// check compares lag g with the limits divided by divisor. It returns the reason why g exceeds
+// them, or "" if it does not. measured is false if the only reason is that the lag is unknown.
 func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 	bytes, time := l.bytes/divisor, l.time/time.Duration(divisor)
 	switch {
@@ -136,18 +137,18 @@ func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 	return "", true
 }
 
-// lagStatus is what a follower's lag has made of it.
+// lagStatus is a follower's state as determined by its lag alone.
 type lagStatus struct {
-	state topology.State // Unknown (not judged yet), Lagging or Usable
-	// caughtUpSince is when a lagging follower was first seen under half of the limits,
-	// without being seen above since; 0 if it is not.
+	state topology.State // Unknown (not evaluated yet), Lagging or Usable
+	// caughtUpSince is the time since when a lagging follower has stayed under half of the limits,
+	// or 0 if it is above that.
 	caughtUpSince topology.Instant
 }
 
-// nextStatus decides on a follower from where it stood, how far it is behind now and
-// the limits, and says why. Dropping takes one sample beyond the limit; being
-// taken back takes calm at half of it, so that a follower at the limit does
-// not come and go. One never judged before is not made to wait.
+// nextStatus returns a follower's new status, given its previous status and current lag, and the
+// reason if it is not Usable. One sample over a limit makes a follower Lagging. To become Usable
+// again it must stay under half of the limits for stablePeriod, so that a follower near a limit
+// does not flap. A follower's first evaluation needs no such period.
 func (l lagLimits) nextStatus(was lagStatus, g lag, now topology.Instant) (lagStatus, string) {
 	if why, measured := l.check(g, 1); why != "" {
 		if was.state == topology.Unknown && !measured {

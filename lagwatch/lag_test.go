@@ -84,7 +84,7 @@ func TestLagAfterFailover(t *testing.T) {
 	tr := flushHistory{}
 	tr.add(1000*ms, 100)
 	tr.add(2000*ms, 500)
-	tr.add(3000*ms, 300) // the new leader never had what came after 300
+	tr.add(3000*ms, 300) // the new leader lacks the WAL after 300
 	if got := tr.measureLag(300, 300); got != (lag{freshAsOf: 3000 * ms}) {
 		t.Errorf("level with the new leader: %+v", got)
 	}
@@ -93,8 +93,8 @@ func TestLagAfterFailover(t *testing.T) {
 	}
 }
 
-// The lag in time is never too short: what the leader had that long ago, the
-// follower has. And it is too long by no more than a gap and a pause.
+// TestTimeLagBounds checks that the lag in time is never understated, and is overstated by at most
+// one mark interval plus one sampling interval.
 func TestTimeLagBounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		gap := time.Duration(rapid.IntRange(0, 50).Draw(t, "gap"))
@@ -118,8 +118,8 @@ func TestTimeLagBounds(t *testing.T) {
 			}
 		}
 		latest := truth[len(truth)-1]
-		// The first sample past the follower: the leader passed it between that
-		// sample and the one before.
+		// Find the first sample with an LSN beyond the follower's. The leader passed the follower's
+		// LSN between that sample and the previous one.
 		passed := latest.at
 		for i := len(truth) - 1; i >= 0 && truth[i].lsn > at; i-- {
 			passed = truth[i].at
@@ -201,7 +201,8 @@ func TestLagStatusTransitions(t *testing.T) {
 	}
 }
 
-// A receiver that is refused has a connection for a moment at each try.
+// TestReceiverDisconnectedTime checks that the brief connections of a refused WAL receiver do not
+// reset its disconnected time.
 func TestReceiverDisconnectedTime(t *testing.T) {
 	r := receiverState{}
 	for _, c := range []struct {

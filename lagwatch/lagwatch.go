@@ -1,10 +1,3 @@
-// Package lagwatch watches the servers and is the only writer of the topology.
-//
-// It samples every node's role, timeline and position over connections of its
-// own, decides who leads and who may serve, and publishes that as a View. Who
-// needs a position that no View shows yet says so with Await: the nodes that
-// matter are then sampled with urgency, and the waiter is woken by the first
-// View that satisfies it.
 package lagwatch
 
 import (
@@ -21,58 +14,58 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Options say how to watch. The zero value of a duration means its default.
+// Options configure a Watcher. A zero duration selects the default given in its comment.
 type Options struct {
-	// User, Password and Database are the monitoring login, the same on every
-	// node. It needs pg_monitor (to see a follower's timeline) and REPLICATION or
-	// the right to pg_read_file (to read the timeline history); all else is
-	// allowed to everybody. An empty password is for trust and peer.
+	// User, Password and Database are the credentials of the monitoring role, the same on every
+	// node. The role needs pg_monitor (to see a follower's timeline), and REPLICATION or EXECUTE on
+	// pg_read_file (to read the timeline history). Leave Password empty for trust and peer
+	// authentication.
 	User, Password, Database string
-	// TLS is used on every TCP connection; nil for none. Without a ServerName a
-	// node's certificate is checked against the node's host.
+	// TLS is used on every TCP connection; nil disables TLS. Without a ServerName, a node's
+	// certificate is verified against the node's host name.
 	//
-	// Deprecated: ServerTLS goes before it.
+	// Deprecated: use ServerTLS, which takes precedence.
 	TLS *tls.Config
-	// ServerTLS says how connections to the nodes are encrypted; nil: as TLS says.
+	// ServerTLS configures the encryption of connections to the nodes. If it is nil, TLS applies.
 	ServerTLS *servers.TLS
 
-	Interval       time.Duration // pause between samples of a node; 250ms, and at most a quarter of MaxLag
-	DemandInterval time.Duration // least pause while somebody waits; 200us
-	Timeout        time.Duration // to connect, and for each answer: a node that takes longer is down; 2s
-	MaxLagBytes    uint64        // a follower further behind is dropped; 0 for no limit
-	MaxLag         time.Duration // the same in time; 0 for no limit
-	// WeightOf gives a node's part of the reads that any follower may serve, by its address; nil: Weights
-	// do, in the order of the first nodes, and all are alike where there is none.
+	Interval       time.Duration // time between samples of a node; default 250ms, and at most a quarter of MaxLag
+	DemandInterval time.Duration // minimum time between samples while a Wait needs them; default 200us
+	Timeout        time.Duration // for connecting and for each response, after which the node is Down; default 2s
+	MaxLagBytes    uint64        // a follower with more lag serves no reads; 0 for no limit
+	MaxLag         time.Duration // like MaxLagBytes, for lag in time; 0 for no limit
+	// WeightOf returns the load-balancing weight of the node with the given address. If it is nil,
+	// Weights applies, which is indexed by node ID. A node without an entry has weight 1.
 	WeightOf   func(address string) uint
 	Weights    []uint
-	SlowStart  time.Duration // in which the part of a follower that comes back grows to that; 0: at once
-	NudgeAfter time.Duration // how long a wait stalls before the leader is made to flush; 5ms
+	SlowStart  time.Duration // time over which a recovered follower ramps up to its full weight; 0 disables the ramp
+	NudgeAfter time.Duration // how long a Wait for unflushed WAL lasts before the leader is made to flush; default 5ms
 
-	// Forget has everybody give up what they have of a removed node (SetNodes), and reports whether nothing
-	// is left of it, so that its ID may be another's. nil: no ID is ever given again.
+	// Forget releases all resources held for a node that SetNodes has removed. It reports whether
+	// none remain, so that the node's ID can be reused. If Forget is nil, IDs are never reused.
 	Forget func(node int) bool
 
-	// Newest is the newest timeline that an earlier Watcher has seen a leader of: one of an
-	// older timeline is not followed, though it be all that can be reached now. Newer is
-	// called when the View shows a newer one, by any goroutine, which it must not hold up;
-	// nil for nobody.
+	// Newest is the newest timeline on which an earlier Watcher has seen a leader. A server on an
+	// older timeline is not accepted as the leader, even if it is the only one reachable. Newer, if
+	// not nil, is called when the View moves to a newer timeline. It may be called on any goroutine
+	// and must not block.
 	Newest Timeline
 	Newer  func()
 
-	Log *slog.Logger // one line per change of a role, a state or the leader; nil for none
+	Log *slog.Logger // receives changes of roles, states and the leader; nil disables logging
 }
 
-// Timeline names one of a database system.
+// Timeline identifies a timeline by system identifier and timeline ID.
 type Timeline struct {
 	System uint64
 	Number uint32
 }
 
-// withDefaults fills in what was left out.
+// withDefaults returns o with defaults in place of zero values.
 func (o Options) withDefaults() Options {
 	o.Interval = cmp.Or(o.Interval, 250*time.Millisecond)
 	if o.MaxLag > 0 {
-		// Lag in time is told to within one pause between samples.
+		// Lag in time is accurate only to within one sampling interval.
 		o.Interval = max(min(o.Interval, o.MaxLag/4), time.Millisecond)
 	}
 	o.DemandInterval = cmp.Or(o.DemandInterval, 200*time.Microsecond)
@@ -84,17 +77,18 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Watcher samples the nodes of a Board.
+// Watcher samples the nodes of a Board and publishes the results there. Its methods are safe for
+// concurrent use.
 type Watcher struct {
-	options atomic.Pointer[Options] // see SetOptions
+	options atomic.Pointer[Options] // replaced by SetOptions
 	board   *topology.Board
 	engine  *reactor.Engine
-	nodes   atomic.Pointer[[]*node] // by ID; never changed, only replaced: see SetNodes
+	nodes   atomic.Pointer[[]*node] // indexed by node ID; SetNodes replaces the slice and never modifies it
 	nudger  nudger
 
-	onChange atomic.Pointer[func(node int)] // see OnServerChange
+	onChange atomic.Pointer[func(node int)] // set by OnServerChange
 
-	// lifecycle is held to start, to change the nodes and to close.
+	// lifecycle serializes Start, SetNodes and Close.
 	lifecycle struct {
 		sync.Mutex
 		started bool
@@ -102,24 +96,24 @@ type Watcher struct {
 
 	ctx     context.Context
 	cancel  context.CancelFunc
-	workers sync.WaitGroup // every goroutine
+	workers sync.WaitGroup // counts the watcher's tasks and goroutines
 
-	// mu orders publications: who holds it may change ledger and board and sees
-	// every wait that was begun before. Nothing blocks under it; wakes are called
-	// and log lines written after it was released.
+	// mu serializes the publication of Views. Its holder may change the builder and the board, and
+	// sees every Wait begun earlier. No code blocks while holding mu; waiters are woken and changes
+	// are logged after it is released.
 	mu struct {
 		sync.Mutex
 		builder *viewBuilder
 		waits   waitSet
 	}
 
-	wantedLSN atomic.Uint64 // of mu.waits.wanted, for Want to read without the lock
+	wantedLSN atomic.Uint64 // copy of the LSN in mu.waits.wanted, which Want reads without the lock
 
-	waitsBegun, waitsWoken atomic.Uint64 // waits, for Stat
+	waitsBegun, waitsWoken atomic.Uint64 // counters for Stat
 }
 
-// New makes a Watcher of board's nodes, which it samples on the loops of engine.
-// It does nothing before Start.
+// New returns a Watcher for the nodes of board, which it samples on the event loops of engine.
+// Sampling begins with Start.
 func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 	o = o.withDefaults()
 	w := &Watcher{board: board, engine: engine}
@@ -138,7 +132,7 @@ func New(board *topology.Board, engine *reactor.Engine, o Options) *Watcher {
 	return w
 }
 
-// Start begins to sample. It returns at once and must be called at most once.
+// Start begins sampling. It does not block and must be called at most once.
 func (w *Watcher) Start() {
 	w.lifecycle.Lock()
 	defer w.lifecycle.Unlock()
@@ -146,12 +140,12 @@ func (w *Watcher) Start() {
 	for _, n := range *w.nodes.Load() {
 		n.start()
 	}
-	w.workers.Go(func() { w.nudger.run(w.ctx) }) // until Close, which waits for it
+	w.workers.Go(func() { w.nudger.run(w.ctx) }) // runs until Close, which waits for it
 }
 
-// Close ends all sampling and returns when every goroutine and connection is
-// gone. The board keeps its last View. Waits that are still open are not woken.
-// It must not be called on a loop.
+// Close stops sampling and returns when all goroutines have ended and all connections are closed.
+// The board keeps its last View. Open Waits are not woken. Close must not be called on an event
+// loop.
 func (w *Watcher) Close() {
 	w.lifecycle.Lock()
 	defer w.lifecycle.Unlock()
@@ -162,25 +156,27 @@ func (w *Watcher) Close() {
 	w.workers.Wait()
 }
 
-// Login returns what the watcher logs in with, for other questions of the proxy's own.
+// Login returns the credentials of the monitoring role, for use by the proxy's other internal
+// queries.
 func (w *Watcher) Login() (user, password, database string) {
 	return w.currentOptions().User, w.currentOptions().Password, w.currentOptions().Database
 }
 
-// Rule makes the proxies' decree decide who leads. Until it is called, the nodes
-// themselves do: the only one that claims the highest timeline seen.
+// Rule sets the decree (the leader record that the proxies agreed on) that determines the leader
+// from now on. Before the first call, the leader is the only node that claims to lead the highest
+// timeline seen.
 func (w *Watcher) Rule(r Ruling) {
 	w.publish(func(b *viewBuilder, v *topology.View) { b.applyRuling(v, r) })
 }
 
-// publish lets change alter the View, wakes whom the new View satisfies and logs
-// what is different.
+// publish applies change to a copy of the View and publishes the result. It wakes the Waits that
+// the new View satisfies and logs the differences.
 func (w *Watcher) publish(change func(b *viewBuilder, v *topology.View)) {
 	w.publishOn(nil, change, func([]*Wait) {})
 }
 
-// publishOn is publish on a loop, and has learn look at the waits that the View
-// has ended, under the lock.
+// publishOn is publish for a caller on event loop l. It also calls onReady, with w.mu held, with
+// the Waits that the new View satisfies.
 func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topology.View), onReady func(ready []*Wait)) {
 	w.mu.Lock()
 	before := w.board.View()
@@ -193,15 +189,16 @@ func (w *Watcher) publishOn(l *reactor.Loop, change func(b *viewBuilder, v *topo
 	for _, wait := range ready {
 		wait.notify(l)
 	}
-	if stalled || before.Leader != after.Leader { // before, there was none to nudge
+	if stalled || before.Leader != after.Leader { // a new leader may need a nudge that could not be sent earlier
 		w.nudger.wake()
 	}
 	w.logChanges(before, after)
 }
 
-// logChanges tells of the difference between two views.
+// logChanges logs the differences between two Views, and calls Options.Newer if the timeline has
+// advanced.
 func (w *Watcher) logChanges(before, after *topology.View) {
-	for i := range before.Nodes { // of those that come and go SetNodes tells
+	for i := range before.Nodes { // SetNodes logs added and removed nodes
 		was, is := &before.Nodes[i], &after.Nodes[i]
 		troubled := is.State == topology.Usable && is.Detail != ""
 		same := was.Role == is.Role && was.State == is.State && troubled == (is.State == topology.Usable && was.Detail != "")
@@ -213,7 +210,7 @@ func (w *Watcher) logChanges(before, after *topology.View) {
 			level = slog.LevelWarn
 		}
 		what := []any{"node", is.Address, "role", is.Role.String(), "state", is.State.String(), "was", was.State.String(), "why", is.Detail}
-		if !is.Position.IsZero() { // of one that is down none is known
+		if !is.Position.IsZero() { // a node that is down has no known position
 			what = append(what, "position", is.Position.String())
 		}
 		w.currentOptions().Log.Log(context.Background(), level, "node changed", what...)
@@ -234,26 +231,26 @@ func (w *Watcher) logChanges(before, after *topology.View) {
 	}
 }
 
-// NodeStat is what metrics and the console show of one node.
+// NodeStat is a node's state and counters, for metrics and the console.
 type NodeStat struct {
 	topology.Node
 	Samples, Failures uint64
 }
 
-// Stat is a snapshot for metrics. Counters grow from 0 at New.
+// Stat is a snapshot of the watcher's state for metrics. Its counters start at 0 in New.
 type Stat struct {
 	Nodes    []NodeStat
-	Timeline uint32    // the highest seen; a leader on a lower one is refused
-	Waiting  int       // waits open now
-	Waits    uint64    // waits ever begun
-	Wakeups  uint64    // waits that ended in a wake-up
-	Nudges   uint64    // times the leader was made to flush
-	Replicas []Replica // of the leader, not older than some seconds
-	// NudgeFailures counts nudges that could not be carried out.
+	Timeline uint32    // highest timeline seen
+	Waiting  int       // Waits currently open
+	Waits    uint64    // total Waits begun
+	Wakeups  uint64    // Waits that were satisfied
+	Nudges   uint64    // WAL flushes forced on the leader
+	Replicas []Replica // the leader's pg_stat_replication, up to about ten seconds old
+	// NudgeFailures counts failed attempts to force a WAL flush.
 	NudgeFailures uint64
 }
 
-// Stat returns a snapshot.
+// Stat returns the current state and counters.
 func (w *Watcher) Stat() Stat {
 	v, nodes := w.board.View(), *w.nodes.Load()
 	s := Stat{

@@ -6,68 +6,78 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A proxy that is alone knows of every acknowledged commit, and need not ask the leader before each read. Proxies
-// find each other by their monitor connections on the leader (peers.go). With L = topology.Lease and
-// V = announcementValidity, the rules are:
+// A proxy that is alone (the only proxy in front of the servers) knows of every acknowledged
+// commit, and need not query the leader before each read. The lease in this file is the time for
+// which a proxy may assume that it is alone; it is unrelated to the write lease of package
+// election. Proxies detect each other by counting monitor connections on the leader (peers.go).
+// With L = topology.Lease and V = announcementValidity, the rules are:
 //
-//  1. Proxy A is alone until s + L if its sample of the leader that began at s counted no other proxy, and
-//     neither did a chain of such samples of the same leader that began before s - V and has no gap above L.
-//  2. Proxy B is announced until e + V if its sample of the leader began at e, on a connection that had been
-//     open for L, and B had known that server as the leader for L.
-//  3. B acknowledges a commit only if it has been announced at some instant since, or the commit is older than L.
+//  1. Proxy A is alone until s + L if its sample of the leader that began at s counted no other
+//     proxy, and neither did a chain of such samples of the same leader that began before s - V and
+//     has no gap above L.
+//  2. Proxy B is announced until e + V if its sample of the leader began at e, on a connection that
+//     had been open for L, and B had known that server as the leader for L.
+//  3. B acknowledges a commit only if B has been announced at some instant since the commit, or the
+//     commit is older than L.
 //
-// Suppose that A is alone at t, and B has acknowledged a commit by t that A's sample at s does not cover. The
-// commit is later than s, so it is not older than L, so B was announced between s and t. Then s - V < e < s + L.
-// A's chain has a count in every period of length L that ends in this range, so it has one between e - L and e.
-// That count found B's connection, which contradicts rule 1. It was a count on the same server, because one
-// server leads at a time: A's was the leader from s - V to s, and B's from e - L to e.
+// Proof: suppose that A is alone at t, and that by t B has acknowledged a commit that A's sample at
+// s does not cover. The commit is later than s, so it is not older than L, so B was announced
+// between s and t. Then s - V < e < s + L. A's chain has a count in every period of length L that
+// ends in this range, so it has one between e - L and e. That count found B's connection, which
+// contradicts rule 1. The count ran on the same server, because one server leads at a time: A's was
+// the leader from s - V to s, and B's from e - L to e.
 //
-// Under a Ruling, B need not have known the leader for L. No other server is promoted while A may still write to
-// the previous one, and A's sessions check that right before they rely on the lease.
+// Under a Ruling, B need not have known the leader for L. No other server is promoted while A may
+// still write to the previous one, and A's sessions check that right before they rely on the lease.
 //
-// The proof compares only durations. It assumes that the clocks' rates differ by less than the margins below,
-// and that the monotonic clock keeps running, which it does not on a suspended machine.
+// The proof compares only durations. It assumes that the clocks' rates differ by less than the
+// margins below, and that the monotonic clock keeps running, which it does not on a suspended
+// machine.
 
 const (
-	// announcementValidity is V. Like topology.Lease, it must be the same in all proxies.
+	// announcementValidity is how long one sample of the leader keeps a proxy announced (V in the
+	// rules above). Like topology.Lease, it must be the same in all proxies.
 	announcementValidity = 2500 * time.Millisecond
 
-	// The holder of a lease applies L and V with a margin of 5%.
+	// The lease holder applies both durations with a safety margin of 5% for clock drift.
 	leaseDuration = topology.Lease - topology.Lease/20
 	chainDuration = announcementValidity + announcementValidity/20
 )
 
-// leaderRun identifies one server for as long as it leads.
+// leaderRun identifies a leader by its start time and timeline.
 type leaderRun struct {
 	run      int64
 	timeline uint32
 }
 
-// leaseSample is what the lease needs of a sample of the leader.
+// leaseSample holds the parts of a leader's sample that the lease rules use.
 type leaseSample struct {
 	leader               leaderRun
-	opened, begun, ended topology.Instant // of the connection; of the sample
+	opened, begun, ended topology.Instant // when the connection was opened, and when the sample began and ended
 	peers                peerCount
 	decreed              bool // a Ruling names the leader
 }
 
-// lease is a proxy's state under the rules above. The zero value is neither alone nor announced.
+// lease is a proxy's state under the lease rules at the top of this file. The zero value is neither
+// alone nor announced.
 type lease struct {
 	leader      leaderRun
-	leaderSince topology.Instant // when its first sample as the leader ended
+	leaderSince topology.Instant // when the first sample of this leader ended
 
-	chainStart topology.Instant // when the chain's first sample ended; 0: there is no chain
-	lastCount  topology.Instant // when its last sample began
+	chainStart topology.Instant // when the current series of samples without other proxies started; 0 if there is none
+	lastCount  topology.Instant // start of the last sample that counted the other proxies
 	peers      int
 
 	announcedUntil topology.Instant
 }
 
-// withSample returns the state after a sample of the leader. Applying a sample again changes nothing.
+// withSample returns the lease state after a sample of the leader. Applying the same sample again
+// changes nothing.
 func (l lease) withSample(s leaseSample) lease {
 	established := s.begun.Since(s.opened) >= topology.Lease
 	if s.leader != l.leader {
-		// If the previous leader was not stopped in time, another proxy may have a lease on this one already.
+		// If the previous leader was not stopped in time, another proxy may already hold a lease
+		// based on the new leader.
 		if s.leader.timeline != l.leader.timeline && !established {
 			l.announcedUntil = 0
 		}
@@ -89,7 +99,8 @@ func (l lease) withSample(s leaseSample) lease {
 	return l
 }
 
-// aloneUntil returns the end of the lease, or 0 if there is none.
+// aloneUntil returns the instant until which this proxy may assume that it is the only one, or 0 if
+// it has no lease.
 func (l lease) aloneUntil() topology.Instant {
 	if l.chainStart == 0 || l.lastCount.Since(l.chainStart) < chainDuration {
 		return 0
@@ -108,7 +119,7 @@ func (b *viewBuilder) updateLease(v *topology.View) {
 		leader: leaderRun{s.run, s.position.Timeline}, opened: s.connOpenedAt, begun: s.begun, ended: s.ended, peers: s.peers, decreed: b.ruling != nil,
 	})
 	v.AnnouncedUntil, v.Proxies = b.lease.announcedUntil, b.lease.peers
-	if s.begun >= b.lease.lastCount { // another name of the same server can have an older sample
+	if s.begun >= b.lease.lastCount { // another node for the same server can have an older sample
 		v.AloneUntil = b.lease.aloneUntil()
 	}
 }

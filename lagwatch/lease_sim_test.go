@@ -18,29 +18,29 @@ const simStep = 10 * time.Millisecond
 type simProxy struct {
 	running  bool
 	interval time.Duration
-	rate     float64 // of its clock
+	rate     float64 // speed of the proxy's clock relative to simulated time
 
 	stalledUntil time.Duration
 	cutUntil     [2]time.Duration
-	opened       [2]time.Duration // of its connection to each server; 0: there is none
+	opened       [2]time.Duration // when the connection to each server was opened; 0 if disconnected
 
-	leader   int // the server that it takes for the leader; -1: none
+	leader   int // the server that this proxy considers the leader; -1 for none
 	lease    lease
 	sampled  time.Duration // when the leader's sample in the View began
 	due      time.Duration
-	pending  *leaseSample // under way
+	pending  *leaseSample // the sample in progress, or nil
 	begun    time.Duration
 	observed bool // the server has run the pending sample
 	server   int
 
-	commit time.Duration // that is not acknowledged yet; 0: none
+	commit time.Duration // time of the unacknowledged commit; 0 if there is none
 }
 
 func (p *simProxy) clock(now time.Duration) topology.Instant {
 	return topology.Instant(float64(now) * p.rate)
 }
 
-// simFlaw breaks one rule.
+// simFlaw deliberately breaks one lease rule, to show that the simulation detects it.
 type simFlaw struct {
 	sample        func(*leaseSample)
 	aloneUntil    func(lease) topology.Instant
@@ -52,14 +52,14 @@ type simulation struct {
 	flaw     simFlaw
 	now      time.Duration
 	proxies  [3]simProxy
-	acked    [3]time.Duration // by proxy: the time of its latest acknowledged commit
+	acked    [3]time.Duration // time of each proxy's latest acknowledged commit
 	leader   int
 	timeline uint32
 
 	aloneSteps, promptAcks int
 }
 
-// happensEvery reports true once in d on average.
+// happensEvery returns true at random, on average once per d of simulated time.
 func (s *simulation) happensEvery(d time.Duration) bool { return s.rand.Int64N(int64(d/simStep)) == 0 }
 
 func (s *simulation) randomDuration(d time.Duration) time.Duration {
@@ -96,7 +96,8 @@ func (s *simulation) disconnect(p *simProxy, server int) {
 	}
 }
 
-// injectFaults starts and stops proxies so that the first is often alone.
+// injectFaults randomly starts, stops, stalls and disconnects proxy i. Proxy 0 runs most of the
+// time, so that it is often alone.
 func (s *simulation) injectFaults(i int, p *simProxy) {
 	life, absence := 4*time.Second, 20*time.Second
 	if i == 0 {
@@ -124,7 +125,8 @@ func (s *simulation) injectFaults(i int, p *simProxy) {
 	}
 }
 
-// advanceSample connects, and advances a sample of the leader by one of its three stages.
+// advanceSample reconnects p where possible, and advances its sample of the leader by one of three
+// stages: send, execute, receive.
 func (s *simulation) advanceSample(p *simProxy) {
 	for server := range p.opened {
 		if p.opened[server] == 0 && s.now >= p.cutUntil[server] {
@@ -153,7 +155,8 @@ func (s *simulation) advanceSample(p *simProxy) {
 	}
 }
 
-// advanceCommit commits and acknowledges. A pooled connection works without the monitor connection.
+// advanceCommit randomly commits a write through p, and acknowledges it when the lease rules allow.
+// Writes do not depend on the monitor connection.
 func (s *simulation) advanceCommit(i int, p *simProxy) {
 	if p.commit == 0 && p.leader == s.leader && s.happensEvery(50*time.Millisecond) {
 		p.commit = s.now
@@ -189,7 +192,8 @@ func (s *simulation) checkLeases() error {
 	return nil
 }
 
-// simulate returns the first violation.
+// simulate runs the simulation with 60 seeds, and returns the first violation of the lease
+// guarantee as an error.
 func simulate(flaw simFlaw) (aloneSteps, promptAcks int, err error) {
 	for seed := range uint64(60) {
 		s := simulation{rand: rand.New(rand.NewPCG(seed, 1)), flaw: flaw, timeline: 1}

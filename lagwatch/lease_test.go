@@ -14,7 +14,8 @@ import (
 
 func millis(n int) topology.Instant { return topology.Instant(time.Duration(n) * time.Millisecond) }
 
-// sampleUntil applies a sample without other proxies every 250 ms, from one instant to another in milliseconds.
+// sampleUntil applies a sample that finds no other proxy every 250 ms. from and to are in
+// milliseconds.
 func sampleUntil(l lease, s leaseSample, from, to int) lease {
 	for at := from; at <= to; at += 250 {
 		s.begun, s.ended, s.peers = millis(at), millis(at+1), peerCount{valid: true}
@@ -62,7 +63,7 @@ func (w *testWatcher) awaitProxies(count int) {
 	w.awaitView("it counts the other proxies", Need{Node: -1}, func(v *topology.View) bool { return v.Proxies == count && v.AloneUntil == 0 })
 }
 
-// awaitAnnounced checks that the holder's lease has ended when w is announced.
+// awaitAnnounced waits until w is announced, and checks that holder's lease has ended by then.
 func (w *testWatcher) awaitAnnounced(holder *testWatcher) {
 	w.t.Helper()
 	w.awaitView("it is announced", Need{Leader: true, Node: -1}, func(v *topology.View) bool { return v.Announced(topology.Now()) })
@@ -78,7 +79,8 @@ func TestLeaseWithOtherProxies(t *testing.T) {
 	exec(t, admin, "CREATE ROLE unprivileged LOGIN")
 	exec(t, admin, "CREATE DATABASE other")
 
-	// Its second name for the server, its nudger and its probes are not other proxies.
+	// A proxy must not count its own second node for the server, its nudger or its probes as other
+	// proxies.
 	link, err := pgcluster.NewLink(leader.Addr())
 	must(t, err)
 	t.Cleanup(link.Close)
@@ -100,7 +102,8 @@ func TestLeaseWithOtherProxies(t *testing.T) {
 	b.Close()
 	a.awaitProxies(0)
 
-	// What an older version opens: in another database, and in the slot of a WAL sender.
+	// Connections that an older version may open must be counted too: in another database, and in a
+	// WAL sender slot.
 	for i, parameters := range []string{"", "&replication=database"} {
 		conn, err := pgx.Connect(soon(t), leader.URL("other")+"&application_name=lsnproxy-watch"+parameters)
 		must(t, err)
@@ -109,7 +112,8 @@ func TestLeaseWithOtherProxies(t *testing.T) {
 	}
 }
 
-// A connection that the proxy has given up stays on the server until TCP notices.
+// TestLeaseIgnoresOwnAbandonedConnection checks that a proxy does not count its own abandoned
+// connection, which the server lists until TCP detects the loss.
 func TestLeaseIgnoresOwnAbandonedConnection(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()
@@ -154,7 +158,8 @@ func TestNoLeaseWithoutCounts(t *testing.T) {
 	w.expectLogLines(1, "other proxies cannot be counted", "42501")
 }
 
-// The count falls back to the login's own privileges.
+// TestLeaseWhenOnlyTheLoginMayCount checks that the count of proxies falls back to the monitoring
+// role's own privileges.
 func TestLeaseWhenOnlyTheLoginMayCount(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{}).Leader()

@@ -11,115 +11,117 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// sample is one answer of a node, with what its connection was told once.
+// sample is the result of one health check of a node, together with the server properties that are
+// read once per connection.
 type sample struct {
-	connOpenedAt topology.Instant // when the connection was open
-	begun        topology.Instant // just before the sample was asked for
-	ended        topology.Instant // when its answer had arrived
+	connOpenedAt topology.Instant // when the monitor connection was opened
+	begun        topology.Instant // taken just before the query was sent
+	ended        topology.Instant // when the response arrived
 
 	system        uint64
-	run           int64 // see topology.Node
-	port          int   // likewise
-	moved         bool  // the node's address led to another server before
+	run           int64 // the server's start time; see topology.Node.Run
+	port          int   // the server's port setting
+	moved         bool  // the node's address previously led to another server
 	segmentSize   uint64
-	unsupported   string // why no server built like this can be used; "" if it can
-	canWaitForLSN bool   // it can be told to wait for a position
-	loginWarning  string // why it would not let the watcher in like others; "" if it would
+	unsupported   string // why the server's build is unsupported; "" if it is supported
+	canWaitForLSN bool   // the server supports WAIT FOR LSN
+	loginWarning  string // why the server refused an ordinary connection; "" if it did not
 
 	leader   bool
 	position lsn.Position
-	received lsn.LSN     // by a follower; flushed, by a leader
-	history  lsn.History // of a leader
-	commits  lsn.LSN     // likewise; worked out by the ledger (commits.go)
+	received lsn.LSN     // receive LSN of a follower, flush LSN of a leader
+	history  lsn.History // set only for a leader
+	commits  lsn.LSN     // covers all commits of a leader; set by the viewBuilder (see commitsLSN)
 	snapshot topology.Snapshot
 	peers    peerCount
 
-	lastNudge transactionID // set by the ledger
+	lastNudge transactionID // set by the viewBuilder
 
-	hasWALSource         bool // a follower's receiver has a connection, or it needs none
-	paused               bool // its replay is
-	avoidsConflicts      bool // see topology.Node
-	timelineFromReceiver bool // its receiver has told the timeline; else it may be on a newer one
+	hasWALSource         bool // the follower's WAL receiver is connected, or the follower does not stream
+	paused               bool // WAL replay is paused
+	avoidsConflicts      bool // see topology.Node.Patient
+	timelineFromReceiver bool // the WAL receiver reported the timeline; if false, the real timeline may be newer
 }
 
-// nodeRecord is what is remembered of one node. A sample outlives the connection
-// it came from only as a memory of what the node claimed to be.
+// nodeRecord is the viewBuilder's state for one node. After the monitor connection is lost, the
+// embedded sample only records what the node last claimed to be.
 type nodeRecord struct {
-	checked bool // has answered or failed at least once
+	checked bool // at least one health check has succeeded or failed
 	up      bool
 	failure
-	mayHaveRestarted bool   // it may have been restarted since it was sampled
-	warning          string // why it would not let the watcher in, though it is up; "" if it would
+	mayHaveRestarted bool   // the server may have restarted since its last sample
+	warning          string // why the server, although up, refuses new monitor connections; "" if it accepts them
 	sample
-	highestTimeline uint32 // the highest timeline it has shown, as one of its system
+	highestTimeline uint32 // highest timeline that the node has reported for its current system identifier
 	receiverState
 	lagStatus
-	reason string // for the standing
+	reason string // explains lagStatus
 
-	removed bool // it is none of the nodes any more
+	removed bool // SetNodes has removed the node
 
-	canonicalID int // the node by which this very server is used; its own ID as a rule
+	canonicalID int // ID of the node through which this server is used; usually the node's own ID
 
-	wasUsable     bool             // has been a usable follower
-	usableAgainAt topology.Instant // when it became one again; 0: it never stopped being one
+	wasUsable     bool             // the node has been a usable follower at some time
+	usableAgainAt topology.Instant // when the follower last became usable again; 0 if it never had to recover
 }
 
-// failure says how a node could not be sampled.
+// failure describes why a node could not be sampled.
 type failure struct {
 	detail    string
-	silentAt  topology.Instant // the present, if nothing has come from it; else 0
-	rejecting bool             // it answers, but takes no connections from anybody
+	silentAt  topology.Instant // time of the failure if the host did not respond at all; otherwise 0
+	rejecting bool             // the server responds, but rejects all new connections
 
-	moving    bool // its address leads to another server, which has not been sampled yet
-	ambiguous bool // its address leads to several servers
+	moving    bool // the address leads to another server, which has not been sampled yet
+	ambiguous bool // the address leads to several servers
 }
 
-// viewBuilder decides, from what the nodes say, what the View shows: who leads, who
-// may serve, and why not. It does no I/O and reads no clock. It is not safe for
-// concurrent use.
+// viewBuilder turns samples into the View: it determines the leader, which nodes may serve, and why
+// the others may not. It does no I/O and reads no clock. It is not safe for concurrent use;
+// Watcher.mu guards it.
 //
-// It takes nobody for the leader before every node has answered or failed once: the first
-// to answer may be an old leader, or of another system.
+// It chooses no leader before every node has responded or failed once, because the first node to
+// respond may be a former leader or belong to another database system.
 type viewBuilder struct {
 	limits        lagLimits
 	flushHistory  flushHistory
 	leaderHistory leaderHistory
 	shares        readShares
 	nodes         []nodeRecord
-	// system is settled once a leader of it has been followed: after that no
-	// majority of strangers can change it.
+	// systemFixed is set once a leader has been accepted. From then on the cluster's system
+	// identifier cannot change, even if most nodes report another one.
 	systemFixed bool
-	// highestTimeline is the highest timeline any node of the system has shown, leader
-	// or follower. A claim to lead an older one is out of date, whatever its
-	// position: the old leader may well have written more than the new one.
+	// highestTimeline is the highest timeline that any node of the system, leader or follower, has
+	// reported. A node that claims to lead an older timeline is a former leader regardless of its
+	// LSN, since it may have written more WAL than the new leader.
 	highestTimeline uint32
-	initialTimeline Timeline // the highest that was known at first
-	// disputed is set while more than one node claims the highest timeline. Their
-	// histories differ, so losing sight of one does not make the other right.
+	initialTimeline Timeline // from Options.Newest
+	// disputed is set while more than one node claims to lead the highest timeline. Their histories
+	// differ, so the dispute continues even if one of them becomes unreachable.
 	disputed      bool
-	ruling        *Ruling // who leads, if not the nodes themselves say so
+	ruling        *Ruling // the decree that names the leader; nil if the nodes' own claims decide
 	lastLeader    leaderTerm
-	lastLeaderRun int64 // of the server that it was
+	lastLeaderRun int64 // start time of the server in lastLeader
 	copies        leaderCopies
 	lease         lease
 
 	lastNudge transactionID
 }
 
-// leaderTerm is a leader that was found; without a timeline, a dispute.
+// leaderTerm identifies a leader by node and timeline. In viewBuilder.lastLeader, a zero timeline
+// records a dispute.
 type leaderTerm struct {
 	node     int
 	timeline uint32
 }
 
-// Ruling is what the proxies have agreed on: who leads the database.
+// Ruling is the decree: the proxies' agreed record of which node is the leader.
 type Ruling struct {
-	Epoch    uint64 // of the decree that says so
-	Leader   string // the node's address; "" for nobody
-	Timeline uint32 // that it writes
+	Epoch    uint64 // epoch of the decree
+	Leader   string // the leader's address; "" if there is no leader
+	Timeline uint32 // the leader's timeline
 }
 
-// applyRuling makes r decide from now on who leads, and brings v into line with it.
+// applyRuling makes r determine the leader from now on, and updates v accordingly.
 func (b *viewBuilder) applyRuling(v *topology.View, r Ruling) {
 	b.ruling = &r
 	b.chooseCanonicalNodes(v)
@@ -127,7 +129,8 @@ func (b *viewBuilder) applyRuling(v *topology.View, r Ruling) {
 	b.updateStates(v)
 }
 
-// lagNotMeasured is why a follower that may serve does not do so yet.
+// lagNotMeasured is the detail of a follower that serves no reads because its lag has not been
+// evaluated yet.
 const lagNotMeasured = "lag not measured yet"
 
 func newViewBuilder(nodes int, l lagLimits, t flushHistory) *viewBuilder {
@@ -138,7 +141,8 @@ func newViewBuilder(nodes int, l lagLimits, t flushHistory) *viewBuilder {
 	return b
 }
 
-// applySample takes in an answer of node id and brings v into line with it.
+// applySample records a sample of node id and updates v. It ignores a sample that is older than the
+// node's current one.
 func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	r := &b.nodes[id]
 	if r.up && s.begun < r.begun {
@@ -180,7 +184,7 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 		b.leaderHistory.add(id, s.begun, s.position.LSN)
 	} else if r.isOnLeaderHistory(v) {
 		behind := b.flushHistory.measureLag(s.position.LSN, s.received)
-		if v.Leader == topology.NoLeader { // there is nobody to receive from
+		if v.Leader == topology.NoLeader { // without a leader, the WAL receiver is expected to be disconnected
 			r.receiverState = receiverState{}
 		}
 		behind.disconnectedFor, behind.paused = r.observe(s.hasWALSource, s.begun, b.limits.stablePeriod), s.paused
@@ -195,7 +199,8 @@ func (b *viewBuilder) applySample(v *topology.View, id int, s sample) {
 	b.updateVisibility(v, id)
 }
 
-// recordUsableAgain notes since when a follower that had been usable before is so again.
+// recordUsableAgain records the time at which a formerly usable follower became usable again, which
+// begins its slow start.
 func (r *nodeRecord) recordUsableAgain(was topology.State, at topology.Instant) {
 	if r.state != topology.Usable || was == topology.Usable {
 		return
@@ -206,8 +211,8 @@ func (r *nodeRecord) recordUsableAgain(was topology.State, at topology.Instant) 
 	r.wasUsable = true
 }
 
-// applyFailure notes that node id cannot be sampled. What was known of its position
-// dies here: after a crash it may come back with an older one.
+// applyFailure records that node id cannot be sampled, and updates v. The node's position is
+// cleared, because after a crash the server may return with an older one.
 func (b *viewBuilder) applyFailure(v *topology.View, id int, f failure) {
 	r := &b.nodes[id]
 	r.checked, r.up, r.failure, r.warning = true, false, f, ""
@@ -227,10 +232,10 @@ func (b *viewBuilder) applyFailure(v *topology.View, id int, f failure) {
 	b.updateStates(v)
 }
 
-// applyLoginError notes that node id is at work and does not let the watcher in, which has lost
-// its connection: there is none left, say, or the password is another. A leader goes on
-// as one. Only a restart can make something else of it, and none was seen; sessions that
-// have a connection can write. Of a follower it has to be known how far it is.
+// applyLoginError records that node id is running but refuses the watcher's attempt to reconnect,
+// for example because it has no free slot or the password has changed. A leader remains the leader
+// unless it may have restarted: only a restart can change its role, and sessions that have a
+// connection can still write. A follower is marked Down, because its replay LSN is unknown.
 func (b *viewBuilder) applyLoginError(v *topology.View, id int, why string) {
 	r := &b.nodes[id]
 	switch {
@@ -243,15 +248,17 @@ func (b *viewBuilder) applyLoginError(v *topology.View, id int, why string) {
 	b.setWarning(v, id, why)
 }
 
-// setWarning notes why node id, which is up, would not let the watcher in anew; "": it would.
+// setWarning records why node id, which is up, refuses new monitor connections. An empty why clears
+// the warning.
 func (b *viewBuilder) setWarning(v *topology.View, id int, why string) {
 	b.nodes[id].warning = why
 	b.updateStates(v)
 }
 
-// updateLeader decides which system this is and which node leads it.
+// updateLeader determines the cluster's system identifier, leader and timeline history, and writes
+// them into v.
 func (b *viewBuilder) updateLeader(v *topology.View) {
-	if b.ruling != nil && v.Epoch != b.ruling.Epoch { // nobody leads under it who is not found to
+	if b.ruling != nil && v.Epoch != b.ruling.Epoch { // a new decree has no leader until a node is found to match it
 		v.Epoch, v.Leader = b.ruling.Epoch, topology.NoLeader
 	}
 	defer b.resetVisibility(v, currentTerm(v))
@@ -276,16 +283,16 @@ func (b *viewBuilder) updateLeader(v *topology.View) {
 	if v.History.Timeline != leader.history.Timeline {
 		b.leaderHistory.archive(v, v.History.Timeline)
 	}
-	// What was read once stays true: a leader whose history cannot be read over a
-	// new connection does not undo it.
+	// Keep a known history of this timeline even if it cannot be fetched again over a new
+	// connection.
 	if leader.history.Known() || v.History.Timeline != leader.history.Timeline {
 		v.History = leader.history
 	}
 }
 
-// advanceEpoch begins a new epoch when another leader is found, or the same one on
-// another timeline, and when it is not clear any more who leads. A leader that is
-// lost from sight and comes back is no other.
+// advanceEpoch increments v.Epoch when the leader or its timeline changes, or a dispute begins. A
+// leader that becomes unreachable and returns does not start a new epoch. Under a decree it does
+// nothing.
 func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	led := leaderTerm{node: v.Leader}
 	switch {
@@ -294,7 +301,7 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	case v.Leader != topology.NoLeader:
 		leader := &b.nodes[v.Leader]
 		led.timeline = leader.position.Timeline
-		if led.timeline == b.lastLeader.timeline && leader.run != 0 && leader.run == b.lastLeaderRun { // by whatever name
+		if led.timeline == b.lastLeader.timeline && leader.run != 0 && leader.run == b.lastLeaderRun { // same server
 			b.lastLeader.node = v.Leader
 		}
 		b.lastLeaderRun = leader.run
@@ -307,9 +314,9 @@ func (b *viewBuilder) advanceEpoch(v *topology.View) {
 	}
 }
 
-// chooseSystem takes the system that most nodes belong to; of equals, one that
-// has a leader; of these, that of the node listed first. So one address that
-// points into another cluster is the odd one out, even if it is a leader's.
+// chooseSystem sets v.System to the system identifier that most servers report. A tie goes to a
+// system that has a leader, and then to the node listed first. So a single address that points into
+// another cluster is outvoted, even if it points to a leader.
 func (b *viewBuilder) chooseSystem(v *topology.View) {
 	most := 0
 	for i := range b.nodes {
@@ -328,8 +335,8 @@ func (b *viewBuilder) chooseSystem(v *topology.View) {
 	}
 }
 
-// chooseLeader gives the only node that claims the highest timeline ever seen,
-// if it is up.
+// chooseLeader returns the ID of the leader, or NoLeader. Without a decree, the leader is the only
+// node that claims to lead the highest timeline ever seen, provided that it is up.
 func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	if b.initialTimeline.System == v.System {
 		b.highestTimeline = max(b.highestTimeline, b.initialTimeline.Number)
@@ -348,7 +355,7 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 		if r.belongsToCluster(v) && r.leader && r.canonicalID == i && !b.isLeaderCopy(r) && r.position.Timeline == b.highestTimeline && (r.up || b.disputed) {
 			claims++
 			leader = i
-			if r.hasConflictingHistory(v.History) { // from one that has led, wherever it is now
+			if r.hasConflictingHistory(v.History) { // conflicts with an earlier leader of this timeline, even an unreachable one
 				claims++
 			}
 		}
@@ -360,15 +367,16 @@ func (b *viewBuilder) chooseLeader(v *topology.View) int {
 	return leader
 }
 
-// hasConflictingHistory reports whether the node's history is another than h of the same timeline: it
-// was promoted without knowing of h's promotion, and so took the same number.
+// hasConflictingHistory reports whether the node has the same timeline ID as h but different
+// ancestors. This happens when a server is promoted without knowing of an earlier promotion.
 func (r *nodeRecord) hasConflictingHistory(h lsn.History) bool {
 	return h.Timeline == r.history.Timeline && h.Known() && r.history.Known() && !slices.Equal(h.Ancestors, r.history.Ancestors)
 }
 
-// decreedLeader gives the node that leads by the decree, if it is up and agrees. One proxy may know a server
-// by a name and another by one of the name's addresses, as long as they have not looked it up again: if no
-// node has the decree's address, the only leader among those of that name is meant.
+// decreedLeader returns the node that the decree names, if it is up and leads the decree's
+// timeline, and otherwise NoLeader. Until both have resolved a host name again, one proxy may know
+// a server by that name and another by one of its IP addresses. So if no node has the decree's
+// exact address, the only leader among the nodes with the same host name is chosen.
 func (b *viewBuilder) decreedLeader(v *topology.View) int {
 	ruled, leader := b.ruling.Leader, topology.NoLeader
 	exact := slices.ContainsFunc(v.Nodes, func(n topology.Node) bool { return n.Address == ruled && !b.nodes[n.ID].removed })
@@ -388,13 +396,15 @@ func (b *viewBuilder) decreedLeader(v *topology.View) int {
 	return leader
 }
 
-// belongsToCluster reports whether the node is of the system and can be used at all.
+// belongsToCluster reports whether the node has the cluster's system identifier and a supported
+// build.
 func (r *nodeRecord) belongsToCluster(v *topology.View) bool {
 	return r.system == v.System && r.unsupported == ""
 }
 
-// isOnLeaderHistory reports whether what the node has applied, and what it has received
-// and may apply at any moment, is on the leader's history.
+// isOnLeaderHistory reports whether the node is a running follower whose WAL lies on the leader's
+// timeline history. That includes WAL that is received but not yet replayed, which the node may
+// replay at any moment.
 func (r *nodeRecord) isOnLeaderHistory(v *topology.View) bool {
 	end := lsn.Position{Timeline: r.position.Timeline, LSN: max(r.position.LSN, r.received)}
 	return r.up && !r.leader && r.belongsToCluster(v) && v.History.Timeline != 0 && v.History.Contains(end)
@@ -412,12 +422,12 @@ func (b *viewBuilder) updateStates(v *topology.View) {
 	}
 }
 
-// receiverGracePeriod is how long a follower may take to find its leader after a start: it tries
-// every wal_retrieve_retry_interval, which is 5 s. Before that, its latest restartpoint may
-// be all that tells its timeline, and that may be of the one before.
+// receiverGracePeriod is how long a restarted follower may take to connect to its leader; it
+// retries every wal_retrieve_retry_interval (5 s by default). Until it connects, its timeline is
+// known only from its latest restartpoint, which may be on the previous timeline.
 const receiverGracePeriod = 15 * time.Second
 
-// nodeState says whether node id may serve, and if not, why not.
+// nodeState returns the state of node id and a human-readable explanation.
 func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, string) {
 	r := &b.nodes[id]
 	switch {

@@ -17,7 +17,7 @@ const (
 	otherSystem = 7002
 )
 
-// fakeCluster drives a ledger as the nodes' goroutines would.
+// fakeCluster feeds made-up samples to a viewBuilder, as the nodes' tasks would.
 type fakeCluster struct {
 	t       interface{ Fatalf(string, ...any) }
 	builder *viewBuilder
@@ -42,8 +42,8 @@ func (c *fakeCluster) applySample(id int, s sample) {
 	c.board.Update(func(v *topology.View) { c.builder.applySample(v, id, s) })
 }
 
-// sampleLeader has node id say that it leads timeline at l; ends are the switch points
-// of the timelines before it.
+// sampleLeader applies a sample in which node id leads timeline at LSN l. ends are the switch
+// points of the earlier timelines.
 func (c *fakeCluster) sampleLeader(id int, timeline uint32, l lsn.LSN, ends ...lsn.LSN) {
 	h := lsn.History{Timeline: timeline}
 	for i, end := range ends {
@@ -52,7 +52,7 @@ func (c *fakeCluster) sampleLeader(id int, timeline uint32, l lsn.LSN, ends ...l
 	c.applySample(id, sample{leader: true, position: lsn.Position{Timeline: timeline, LSN: l}, received: l, history: h})
 }
 
-// sampleFollower has node id say that it has replayed up to l and received no more.
+// sampleFollower applies a sample in which follower id has received and replayed WAL up to l.
 func (c *fakeCluster) sampleFollower(id int, timeline uint32, l lsn.LSN) {
 	c.applySample(id, sample{position: lsn.Position{Timeline: timeline, LSN: l}, received: l, timelineFromReceiver: true})
 }
@@ -62,7 +62,8 @@ func (c *fakeCluster) failNode(id int) {
 	c.board.Update(func(v *topology.View) { c.builder.applyFailure(v, id, failure{detail: "connection refused"}) })
 }
 
-// expectView compares leader and states with want: "leader 1: superseded usable down".
+// expectView fails the test unless the View's leader and states match want, such as "leader 1:
+// superseded usable down".
 func (c *fakeCluster) expectView(want string) {
 	if h, ok := c.t.(*testing.T); ok {
 		h.Helper()
@@ -86,12 +87,12 @@ func summarizeView(v *topology.View) string {
 
 func TestNoLeaderBeforeAllNodesAreChecked(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
-	c.sampleLeader(0, 1, 900) // an old leader that is back, and the first to answer
+	c.sampleLeader(0, 1, 900) // a former leader responds first
 	c.expectView("no leader: unknown unknown unknown")
 	c.sampleFollower(2, 2, 300)
 	c.expectView("no leader: unknown unknown unknown")
 	c.sampleLeader(1, 2, 300, 200)
-	// Node 2 answered when there was no leader to compare it with.
+	// Node 2 stays Unknown, because it was sampled before a leader was known.
 	c.expectView("leader 1: superseded usable unknown")
 	c.sampleFollower(2, 2, 300)
 	c.expectView("leader 1: superseded usable usable")
@@ -130,18 +131,18 @@ func TestLeaderFailsAndAFollowerIsPromoted(t *testing.T) {
 		t.Errorf("the history is %v", v.History)
 	}
 
-	// The old leader returns as one, with more log than the new.
+	// The former leader returns, still claiming to lead, with more WAL than the new leader.
 	c.sampleLeader(0, 1, 9000)
 	c.expectView("leader 1: superseded usable usable")
 	if got := c.board.View().Nodes[0].Detail; got != "claims to lead timeline 1, but timeline 2 exists" {
 		t.Errorf("the old leader is superseded because it %s", got)
 	}
-	// Also while the new one is out of sight.
+	// The former leader stays Superseded while the new leader is unreachable.
 	c.failNode(1)
 	c.expectView("no leader: superseded down usable")
 	c.sampleLeader(0, 1, 9900)
 	c.expectView("no leader: superseded down usable")
-	// Rewound, it follows.
+	// After a rewind, the former leader is a usable follower.
 	c.sampleLeader(1, 2, 500, 400)
 	c.sampleFollower(0, 2, 500)
 	c.expectView("leader 1: usable usable usable")
@@ -151,7 +152,7 @@ func TestFollowerReportsNewerTimeline(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	c.sampleLeader(0, 1, 500)
 	c.sampleFollower(1, 1, 400)
-	c.sampleFollower(1, 2, 450) // of a leader that is not on the list
+	c.sampleFollower(1, 2, 450) // timeline 2 belongs to a leader that is not configured
 	c.expectView("no leader: superseded diverged")
 	c.sampleLeader(0, 1, 600)
 	c.expectView("no leader: superseded diverged")
@@ -184,9 +185,8 @@ func TestDivergedFollowers(t *testing.T) {
 	}
 }
 
-// A follower that was started anew since the last change of the leader has nothing but its
-// restartpoint to tell its timeline until its receiver is connected: so long nothing is
-// wrong with it.
+// TestFollowerFindsItsLeader checks that a restarted follower, which reports the old timeline of
+// its restartpoint until its WAL receiver connects, is not marked Diverged during the grace period.
 func TestFollowerFindsItsLeader(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	c.sampleLeader(0, 2, 500, 400)
@@ -202,8 +202,8 @@ func TestFollowerFindsItsLeader(t *testing.T) {
 	c.expectView("leader 0: usable diverged")
 }
 
-// A leader that does not let the watcher in any more goes on as one, unless it may have
-// been restarted; a follower does not, of which nothing can be known.
+// TestApplyLoginError checks that a leader that refuses the watcher's login remains the leader
+// unless it may have restarted, and that such a follower is Down.
 func TestApplyLoginError(t *testing.T) {
 	c := newFakeCluster(t, 2, lagLimits{})
 	refused := func(id int) {
@@ -232,7 +232,7 @@ func TestApplyLoginError(t *testing.T) {
 	refused(1)
 	c.expectView("leader 0: usable down")
 
-	c.failNode(0) // nobody listens
+	c.failNode(0) // connection refused, so the server may have restarted
 	refused(0)
 	c.expectView("no leader: down down")
 	refused(0)
@@ -244,22 +244,22 @@ func TestTwoLeadersOnOneTimeline(t *testing.T) {
 	c.sampleLeader(0, 1, 500)
 	c.sampleFollower(1, 1, 500)
 	c.sampleFollower(2, 1, 500)
-	c.sampleLeader(1, 1, 510) // lost its standby.signal
+	c.sampleLeader(1, 1, 510) // node 1 has lost its standby.signal file
 	c.expectView("no leader: superseded superseded usable")
 	if got := c.board.View().Nodes[1].Detail; got != "not the only node that claims to lead timeline 1" {
 		t.Errorf("it is superseded because it is %s", got)
 	}
-	// Losing sight of one does not make the other right.
+	// The dispute continues when one claimant becomes unreachable.
 	c.failNode(0)
 	c.sampleLeader(1, 1, 520)
 	c.expectView("no leader: down superseded usable")
-	// Nor does seeing it again.
+	// The dispute also continues when that claimant returns.
 	c.sampleLeader(0, 1, 520)
 	c.expectView("no leader: superseded superseded usable")
-	// It ends when one gives up its claim.
+	// The dispute ends when one claimant becomes a follower.
 	c.sampleFollower(1, 1, 510)
 	c.expectView("leader 0: usable usable usable")
-	// Or when a later timeline decides.
+	// A dispute also ends when a node leads a newer timeline.
 	c.sampleLeader(1, 1, 510)
 	c.expectView("no leader: superseded superseded usable")
 	c.sampleLeader(2, 2, 530, 500)
@@ -267,7 +267,7 @@ func TestTwoLeadersOnOneTimeline(t *testing.T) {
 }
 
 func TestLeaderMovesWithinATimeline(t *testing.T) {
-	c := newFakeCluster(t, 2, lagLimits{}) // a data folder attached to another host
+	c := newFakeCluster(t, 2, lagLimits{}) // simulates a data directory that is moved to another host
 	c.failNode(1)
 	c.sampleLeader(0, 1, 500)
 	c.failNode(0)
@@ -283,7 +283,8 @@ func TestLeaderOfAnotherSystem(t *testing.T) {
 	c.sampleFollower(3, 1, 500)
 	c.sampleFollower(2, 1, 500)
 	c.expectView("leader 1: foreign usable usable usable")
-	// While our leader is down the other does not become it, nor count as newer.
+	// While the cluster's leader is down, the foreign leader must not replace it or raise the
+	// highest timeline.
 	c.failNode(1)
 	c.expectView("no leader: foreign down usable usable")
 	c.sampleLeader(1, 1, 500)
@@ -296,7 +297,7 @@ func TestSystemIsFixedOnceLeaderIsFound(t *testing.T) {
 	c.failNode(1)
 	c.failNode(2)
 	c.expectView("leader 0: usable down down")
-	for _, id := range []int{1, 2} { // now strangers are the majority
+	for _, id := range []int{1, 2} { // nodes of the other system are now the majority
 		c.applySample(id, sample{system: otherSystem, position: lsn.Position{Timeline: 1, LSN: 500}})
 	}
 	c.expectView("leader 0: usable foreign foreign")
@@ -329,7 +330,7 @@ func TestHistoryStaysKnown(t *testing.T) {
 	c.sampleLeader(0, 2, 500) // over a new connection, the history cannot be read
 	c.sampleFollower(1, 1, 300)
 	c.expectView("leader 0: usable usable")
-	c.sampleLeader(0, 3, 600) // of a new timeline nothing is known
+	c.sampleLeader(0, 3, 600) // the history of the new timeline is unknown
 	c.sampleFollower(1, 1, 300)
 	c.expectView("leader 0: usable diverged")
 	c.sampleLeader(0, 3, 600, 400, 550)
@@ -355,7 +356,7 @@ func TestLaggingFollower(t *testing.T) {
 	c.sampleFollower(1, 1, 450)
 	c.expectView("leader 0: usable usable")
 	c.sampleLeader(0, 1, 1000)
-	c.expectView("leader 0: usable usable") // judged by its own next sample only
+	c.expectView("leader 0: usable usable") // the follower's lag is evaluated only at its own next sample
 	c.sampleFollower(1, 1, 460)
 	c.expectView("leader 0: usable lagging")
 	if n := c.board.View().Nodes[1]; n.LagBytes != 540 || n.Lag != 30*time.Millisecond || n.Detail != "540 bytes behind, limit 100" {
@@ -368,7 +369,7 @@ func TestLaggingFollower(t *testing.T) {
 	c.sampleFollower(1, 1, 990)
 	c.expectView("leader 0: usable usable")
 
-	// While the leader is down, lag is measured against where it was last seen.
+	// While the leader is down, lag is measured against its last known flush LSN.
 	c.failNode(0)
 	c.sampleFollower(1, 1, 990)
 	c.expectView("no leader: down usable")
@@ -376,7 +377,7 @@ func TestLaggingFollower(t *testing.T) {
 		t.Errorf("%d bytes behind a leader last seen at 1000", n.LagBytes)
 	}
 
-	// A follower that was dropped and then lost comes back as one that was dropped.
+	// A Lagging follower that goes down is still Lagging when it returns.
 	c.sampleFollower(1, 1, 800)
 	c.expectView("no leader: down lagging")
 	c.failNode(1)
@@ -396,9 +397,9 @@ func TestOlderSampleIsDiscarded(t *testing.T) {
 	}
 }
 
-// Whatever the nodes say: the leader is the only one that claims the highest
-// timeline shown so far, nobody serves who is off its history, and a follower
-// serves only within the limits.
+// TestViewInvariants checks, for random samples, that only a node on the highest timeline seen
+// serves as the leader, and that every usable follower is on the leader's history and within the
+// lag limit.
 func TestViewInvariants(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const nodes = 4
@@ -443,8 +444,8 @@ func TestViewInvariants(t *testing.T) {
 	})
 }
 
-// With a decree, what a node claims makes it nobody's leader, and the one that
-// leads by the decree leads only once it agrees.
+// TestRuling checks that under a decree a node's own claim never makes it the leader, and that the
+// decreed node becomes the leader only once its sample matches.
 func TestRuling(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
 	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyRuling(v, r) }) }
@@ -455,15 +456,15 @@ func TestRuling(t *testing.T) {
 	c.sampleFollower(1, 1, 1000)
 	c.expectView("leader 0: usable usable usable")
 
-	rule(Ruling{Epoch: 2}) // fenced: followers go on
+	rule(Ruling{Epoch: 2}) // the leader is fenced; the followers stay usable
 	c.expectView("no leader: unknown usable usable")
-	c.sampleLeader(1, 2, 1100, 1000) // promoted, and no decree says so yet: nothing to warn of
+	c.sampleLeader(1, 2, 1100, 1000) // promoted but not yet decreed, so Unknown and not Superseded
 	c.expectView("no leader: superseded unknown usable")
 
 	rule(Ruling{Epoch: 3, Leader: "n1:5432", Timeline: 2})
 	c.sampleFollower(2, 2, 1100)
 	c.expectView("leader 1: superseded usable usable")
-	c.sampleLeader(0, 3, 2000, 1000, 1000) // promoted past us: a higher timeline is no argument
+	c.sampleLeader(0, 3, 2000, 1000, 1000) // promoted outside the proxies; a higher timeline does not override the decree
 	c.expectView("leader 1: superseded usable usable")
 	if v := c.board.View(); v.Epoch != 3 {
 		t.Errorf("the view's epoch is %d, want 3", v.Epoch)
@@ -473,8 +474,8 @@ func TestRuling(t *testing.T) {
 	c.expectView("no leader: superseded superseded usable")
 }
 
-// TestRulingByAddress: the proxy that has decided knows a server by one of its name's addresses, and this
-// one by the name. Where the address is a node no other is meant.
+// TestRulingByAddress checks that a decree matches a node whether it names the host or one of the
+// host's IP addresses. If a node has the decree's exact address, no other node matches.
 func TestRulingByAddress(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
 	rule := func(r Ruling) { c.board.Update(func(v *topology.View) { c.builder.applyRuling(v, r) }) }
@@ -493,9 +494,9 @@ func TestRulingByAddress(t *testing.T) {
 	c.expectView("no leader: superseded usable usable")
 }
 
-// A node that is promoted without having heard of the last promotion takes the same
-// timeline's number for another history. It is not followed, though nobody else is
-// there to claim it.
+// TestSameTimelineTwice promotes a node that has missed the last promotion, so that it reuses a
+// timeline ID with a different history. It must not become the leader, even while the other
+// claimant is down.
 func TestSameTimelineTwice(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
 	c.sampleLeader(0, 1, 1000)
@@ -511,12 +512,13 @@ func TestSameTimelineTwice(t *testing.T) {
 	c.expectView("no leader: superseded down usable")
 	c.sampleLeader(1, 2, 1150, 1000)
 	c.expectView("no leader: superseded superseded usable")
-	c.sampleFollower(0, 2, 1150) // rewound
+	c.sampleFollower(0, 2, 1150) // node 0 was rewound and follows
 	c.expectView("leader 1: usable usable usable")
 }
 
-// TestAddressMovesToAnotherServer: of two names of the leader one comes to lead to a follower, while the connection by
-// the other lives: that goes on leading. And after a restart no name disputes what another claims.
+// TestAddressMovesToAnotherServer configures the leader under two addresses and moves one to a
+// follower; the other must take over as the leader. After a restart, the two addresses must not
+// cause a dispute.
 func TestAddressMovesToAnotherServer(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{})
 	take := func(id int, run int64, watched topology.Instant, leader bool) {
@@ -543,7 +545,7 @@ func TestAddressMovesToAnotherServer(t *testing.T) {
 
 	take(0, 1, c.now+ms, true)
 	c.expectView("leader 1: duplicate usable usable")
-	take(0, 3, c.now+ms, true) // restarted, and the other connection is not found broken yet
+	take(0, 3, c.now+ms, true) // the server has restarted, and node 1 has not noticed yet
 	c.expectView("leader 1: duplicate usable usable")
 	c.failNode(1)
 	c.expectView("leader 0: usable down usable")

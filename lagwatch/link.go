@@ -20,34 +20,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// monitorConn is one connection of the watcher's own. A sample is three messages out and one row
-// back, several thousand times a second while somebody waits.
+// monitorConn is one of the watcher's own server connections. It uses the wire protocol directly,
+// because a node may be sampled several thousand times a second while reads are waiting.
 //
-// All but close belong to one goroutine.
+// Only close may be called concurrently with other methods.
 type monitorConn struct {
 	conn             *servers.Conn
-	raw              *reactor.Conn // in conn, once attached
+	raw              *reactor.Conn // the socket under conn; set by attach
 	ctx              context.Context
 	frontend         *pgproto3.Frontend
 	timeout          time.Duration // for one round trip
 	opened           topology.Instant
-	server           servers.Identity // set by prepare and dialIdentified
-	lacksMonitorRole bool             // the login may not see a follower's timeline
+	server           servers.Identity // set by prepareSampling and dialIdentified
+	lacksMonitorRole bool             // the role lacks the privilege to see a follower's timeline
 
-	fallbackCause *loginError // why it has the place of a standby, and no other; nil: it has not
+	fallbackCause *loginError // the error that forced this connection into a WAL sender slot; nil for an ordinary connection
 
 	requests sampleRequests
 }
 
-// attach moves the link to a loop, from a goroutine: from then on its methods are
-// for the tasks of that loop.
+// attach moves the connection to an event loop. Afterwards only tasks of that loop may use it.
 func (l *monitorConn) attach(loop *reactor.Loop) (err error) {
 	l.raw, err = l.conn.Attach(loop)
 	return err
 }
 
-// Settings of every link. A database or a login may have others as defaults: a
-// serializable transaction, for one, is refused on a follower.
+// startupParameters are sent on every connection of the watcher. They override defaults of the
+// database or role that could break monitoring: for example, a follower refuses serializable
+// transactions.
 var startupParameters = map[string]string{
 	"application_name":              probeName,
 	"default_transaction_isolation": "read committed",
@@ -55,16 +55,16 @@ var startupParameters = map[string]string{
 	"statement_timeout":             "0",
 }
 
-// What is taken from a server at most: in one message, and as rows of one answer. The longest
-// of the messages is the history of timelines.
+// Limits on the size of one server message and on the rows of one response. The longest expected
+// message is the timeline history.
 const (
 	maxMessage = 1 << 20
 	maxRows    = 10_000
 )
 
-// dial opens a link to address (host:port; a host that begins with a slash is
-// the folder of a Unix socket). more are further startup parameters. It gives up
-// when o.Timeout or ctx ends.
+// dial opens a connection to address (host:port; a host that begins with a slash is the directory
+// of a Unix socket). extraParams are additional startup parameters. It fails after o.Timeout or
+// when ctx ends.
 func dial(ctx context.Context, address string, o *Options, extraParams map[string]string) (*monitorConn, error) {
 	login := servers.Login{User: o.User, Password: o.Password, Database: o.Database, TLS: o.ServerTLS, Parameters: maps.Clone(startupParameters)}
 	if login.TLS == nil && o.TLS != nil {
@@ -81,19 +81,19 @@ func dial(ctx context.Context, address string, o *Options, extraParams map[strin
 	return &monitorConn{conn: conn, ctx: ctx, frontend: conn.Frontend, timeout: o.Timeout, opened: topology.Now()}, nil
 }
 
-// close says goodbye and closes. It may be called from any goroutine and more
-// than once; a round trip under way ends with an error.
+// close sends Terminate and closes the connection. It may be called from any goroutine and more
+// than once. A round trip in progress fails.
 func (l *monitorConn) close() {
 	l.conn.SetWriteDeadline(time.Now().Add(l.timeout))
 	l.conn.Write([]byte{'X', 0, 0, 0, 4}) // Terminate
 	l.conn.Close()
 }
 
-// closeOnCancel closes the link when ctx ends, unless release is called first. After
-// release nothing of it is left running.
+// closeOnCancel closes the connection when ctx ends, unless release is called first. No goroutine
+// is left running after release returns.
 func (l *monitorConn) closeOnCancel(ctx context.Context) (release func()) {
 	closed := make(chan struct{})
-	// The goroutine of AfterFunc ends by itself; release waits for it.
+	// If AfterFunc has started its goroutine, release waits for it.
 	stop := context.AfterFunc(ctx, func() {
 		l.close()
 		close(closed)
@@ -105,7 +105,8 @@ func (l *monitorConn) closeOnCancel(ctx context.Context) (release func()) {
 	}
 }
 
-// beginRoundTrip begins a round trip, unless the watcher closes.
+// beginRoundTrip sets the deadline for one round trip. It fails if the connection's context has
+// ended.
 func (l *monitorConn) beginRoundTrip() error {
 	if err := l.ctx.Err(); err != nil {
 		return err
@@ -113,9 +114,9 @@ func (l *monitorConn) beginRoundTrip() error {
 	return l.conn.SetDeadline(time.Now().Add(l.timeout))
 }
 
-// readResponse reads to the end of an answer and gives each row to row. The values
-// are valid only during the call. What the server said goes before what became of
-// the connection.
+// readResponse reads messages up to ReadyForQuery and calls row for each DataRow. The values are
+// valid only during the call. An error from the server or from row takes precedence over a
+// connection error.
 func (l *monitorConn) readResponse(row func(values [][]byte) error) error {
 	var failed error
 	for {
@@ -136,8 +137,8 @@ func (l *monitorConn) readResponse(row func(values [][]byte) error) error {
 	}
 }
 
-// queryRow runs one statement of the simple protocol and returns the text of the
-// first row's columns, or nil if there was no row.
+// queryRow runs sql in the simple protocol and returns the columns of the first row as text, or nil
+// if there is no row.
 func (l *monitorConn) queryRow(sql string) ([]string, error) {
 	rows, err := l.queryRows(sql)
 	if len(rows) == 0 {
@@ -146,7 +147,8 @@ func (l *monitorConn) queryRow(sql string) ([]string, error) {
 	return rows[0], err
 }
 
-// queryRows is query for all rows.
+// queryRows runs sql in the simple protocol and returns all rows as text. It fails if there are
+// more than maxRows.
 func (l *monitorConn) queryRows(sql string) ([][]string, error) {
 	if err := l.beginRoundTrip(); err != nil {
 		return nil, err
@@ -170,23 +172,24 @@ func (l *monitorConn) queryRows(sql string) ([][]string, error) {
 	return rows, err
 }
 
-// sampleQuery is the sample: role, position, end of the log on disk, timeline,
-// which transactions are over, and of a follower whether its receiver has a
-// connection, whether its replay is paused and whether the timeline is its receiver's.
+// sampleQuery is the health check. It returns the node's role, its replay or insert LSN, its
+// receive or flush LSN, its timeline and its snapshot. For a follower it also returns whether the
+// WAL receiver is connected, whether replay is paused, and whether the timeline comes from the WAL
+// receiver.
 //
-// The role is read once, in a subquery that OFFSET keeps apart, and the rest
-// follows from it, so that a promotion in between cannot mix the two: a leader
-// does not become a follower without a restart, and pg_last_wal_replay_lsn() of
-// a follower promoted a moment ago is what it had replayed.
+// The role is read once, in a subquery that OFFSET prevents from being inlined, and the other
+// columns depend on that value. So a concurrent promotion cannot mix the two roles: a leader does
+// not become a follower without a restart, and on a newly promoted follower
+// pg_last_wal_replay_lsn() still returns the end of replay.
 //
-// pg_control_checkpoint() is stale after a promotion. The file name of the
-// insert position is not; on a follower the receiver knows, and while it does
-// not run (or the login lacks pg_monitor) the last checkpoint is a lower bound.
-// That there is one every login may see, by its pid; that it only tries to connect,
-// which PostgreSQL 19 shows as well, those with pg_monitor.
+// pg_control_checkpoint() is stale after a promotion, so a leader's timeline comes from the WAL
+// file name of its insert LSN. A follower's comes from the WAL receiver. While no receiver runs, or
+// if the role lacks pg_monitor, the last checkpoint gives a lower bound. Every role can see the
+// receiver's pid. Only roles with pg_monitor can see that a receiver is still connecting, a state
+// that PostgreSQL 19 also lists.
 //
-// pg_is_wal_replay_paused() is an error on a leader, so the role is asked again
-// right before.
+// pg_is_wal_replay_paused() raises an error on a leader, so the role is checked again right before
+// it.
 const sampleQuery = `SELECT follower,
  CASE WHEN follower THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END,
  CASE WHEN follower THEN pg_last_wal_receive_lsn() ELSE pg_current_wal_flush_lsn() END,
@@ -198,18 +201,20 @@ const sampleQuery = `SELECT follower,
  (receiver).received_tli IS NOT NULL
  FROM (SELECT pg_is_in_recovery() AS follower, pg_stat_get_wal_receiver() AS receiver OFFSET 0) AS node`
 
-// leaderSampleQuery replaces statement once the link has found a leader, whose role and timeline cannot change
-// while the connection lives. Reads wait for it, so it asks for nothing else.
+// leaderSampleQuery replaces sampleQuery once the connection has found a leader, whose role and
+// timeline cannot change while the connection lives. It is minimal because reads wait for it.
 const leaderSampleQuery = `SELECT pg_current_wal_insert_lsn(), pg_current_wal_flush_lsn(), pg_current_snapshot()`
 
-// serverFactsQuery are what never changes while a link lives. The fourth is what
-// pg_stat_get_wal_receiver() asks for, the fifth whether there is WAIT FOR LSN.
+// serverFactsQuery reads the server properties that are constant for a connection. The fourth
+// column is the privilege that pg_stat_get_wal_receiver() requires, and the fifth is whether the
+// server supports WAIT FOR LSN.
 const serverFactsQuery = `SELECT system_identifier, bytes_per_wal_segment, wal_block_size,
  pg_has_role('pg_read_all_stats', 'USAGE'), current_setting('server_version_num')::int >= 190000,
  ` + servers.IdentityColumns + `
  FROM pg_control_system(), pg_control_init()`
 
-// prepareSampling makes the link ready for sample and fills in what it is told once.
+// prepareSampling prepares the statements for querySample, and returns a sample that holds only the
+// constant server properties.
 func (l *monitorConn) prepareSampling() (sample, error) {
 	row, err := l.queryRow(serverFactsQuery)
 	if err != nil {
@@ -223,7 +228,7 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 	if err != nil {
 		return sample{}, fmt.Errorf("system identifier: %w", err)
 	}
-	s.system = uint64(system) // a bigint that is printed signed
+	s.system = uint64(system) // PostgreSQL prints this unsigned value as a signed bigint
 	if l.server, err = servers.ParseIdentity(row[5:]); err != nil {
 		return sample{}, err
 	}
@@ -231,8 +236,9 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 	if s.segmentSize, err = strconv.ParseUint(row[1], 10, 64); err != nil {
 		return sample{}, fmt.Errorf("segment size: %w", err)
 	}
-	// What initdb allows (--wal-segsize; in src/include/access/xlog_internal.h,
-	// IsValidWalSegSize): anything else is no answer to the question, to be asked again.
+	// Accept only segment sizes that initdb allows (IsValidWalSegSize in
+	// src/include/access/xlog_internal.h). Any other value is a corrupt response, and the caller
+	// reconnects.
 	if s.segmentSize < 1<<20 || s.segmentSize > 1<<30 || s.segmentSize&(s.segmentSize-1) != 0 || system == 0 {
 		return sample{}, fmt.Errorf("control file: segments of %d bytes, system identifier %d", s.segmentSize, system)
 	}
@@ -258,15 +264,15 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 	return s, l.readResponse(func([][]byte) error { return nil })
 }
 
-// blockSize is the one lsn.Normalize knows.
+// blockSize is the only wal_block_size that lsn.Normalize supports.
 const blockSize = 8192
 
-// sampleRequests are the encoded messages that ask for a sample.
+// sampleRequests holds the encoded protocol messages for each kind of sample.
 type sampleRequests struct {
-	full              []byte // statement
-	leader            []byte // leaderSampleQuery
-	count             []byte // statement and peersQuery
-	countUnprivileged []byte // statement, dropPrivileges and peersQuery
+	full              []byte // runs sampleQuery
+	leader            []byte // runs leaderSampleQuery
+	count             []byte // runs sampleQuery and peersQuery
+	countUnprivileged []byte // runs sampleQuery, dropPrivileges and peersQuery
 }
 
 var preparedRequests = sampleRequests{
@@ -276,7 +282,7 @@ var preparedRequests = sampleRequests{
 	countUnprivileged: encodeExecute("sample", "drop", "peers"),
 }
 
-// simpleRequests are for a WAL sender, which cannot prepare statements.
+// simpleRequests use the simple protocol, because a WAL sender cannot prepare statements.
 var simpleRequests = sampleRequests{
 	full:              mustEncode(&pgproto3.Query{String: binaryCursorQuery(sampleQuery)}),
 	leader:            mustEncode(&pgproto3.Query{String: binaryCursorQuery(leaderSampleQuery)}),
@@ -284,7 +290,8 @@ var simpleRequests = sampleRequests{
 	countUnprivileged: mustEncode(&pgproto3.Query{String: binaryCursorQuery(sampleQuery) + "; " + dropPrivileges + "; " + peersQuery}),
 }
 
-// encodeExecute runs prepared statements in one transaction. Only the first one's answer is binary.
+// encodeExecute returns the messages that run the named prepared statements in one transaction.
+// Only the first statement returns binary results.
 func encodeExecute(first string, more ...string) []byte {
 	b := mustEncode(&pgproto3.Bind{PreparedStatement: first, ResultFormatCodes: []int16{pgproto3.BinaryFormat}}, &pgproto3.Execute{})
 	for _, name := range more {
@@ -293,12 +300,12 @@ func encodeExecute(first string, more ...string) []byte {
 	return append(b, mustEncode(&pgproto3.Sync{})...)
 }
 
-// binaryCursorQuery makes the answer to a simple query binary.
+// binaryCursorQuery wraps sql in a binary cursor, which makes a simple query return binary results.
 func binaryCursorQuery(sql string) string {
 	return "DECLARE sample BINARY CURSOR FOR " + sql + "; FETCH sample"
 }
 
-// mustEncode is for constant messages, so an error is a bug.
+// mustEncode encodes constant protocol messages, and panics on an error.
 func mustEncode(messages ...pgproto3.FrontendMessage) (b []byte) {
 	for _, m := range messages {
 		var err error
@@ -309,8 +316,8 @@ func mustEncode(messages ...pgproto3.FrontendMessage) (b []byte) {
 	return b
 }
 
-// querySample asks for one sample and fills in what changes from one to the next. If peers is not nil, the same round
-// trip fills it in too.
+// querySample takes one sample and updates the variable fields of s. If peers is not nil, the same
+// round trip also lists the proxies' monitor connections in it.
 func (l *monitorConn) querySample(s *sample, peers *peerList) error {
 	request, read := l.requests.full, (*sample).decodeRow
 	switch {
@@ -347,7 +354,7 @@ func (l *monitorConn) querySample(s *sample, peers *peerList) error {
 	return err
 }
 
-// decodeLeaderRow decodes the row of leaderSampleQuery.
+// decodeLeaderRow decodes the result of leaderSampleQuery into s.
 func (s *sample) decodeLeaderRow(row [][]byte) error {
 	ok := len(row) == 3 && len(row[0]) == 8 && len(row[1]) == 8
 	if ok {
@@ -361,8 +368,8 @@ func (s *sample) decodeLeaderRow(row [][]byte) error {
 	return nil
 }
 
-// decodeRow decodes the row of statement. A follower that was never told to stream, but
-// reads an archive, has received nothing, so that its third column is null.
+// decodeRow decodes the result of sampleQuery into s. The third column (the receive LSN) is null on
+// a follower that restores from an archive and has never streamed.
 func (s *sample) decodeRow(row [][]byte) error {
 	if len(row) != 8 || len(row[0]) != 1 || len(row[1]) != 8 || len(row[2])%8 != 0 || len(row[3]) != 4 ||
 		len(row[5]) != 1 || len(row[6]) != 1 || len(row[7]) != 1 {
@@ -387,7 +394,7 @@ func (s *sample) decodeRow(row [][]byte) error {
 		s.position.Timeline = timeline
 		return nil
 	}
-	// Without a receiver the answer may be an older timeline than was seen before.
+	// Without a WAL receiver, the query may return an older timeline than an earlier sample did.
 	s.position.Timeline = max(s.position.Timeline, timeline)
 	return nil
 }

@@ -19,7 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newSelfSignedCert makes one for 127.0.0.1 that signs itself, in PEM, with its key.
+// newSelfSignedCert returns a self-signed certificate for 127.0.0.1 and its key, both in PEM
+// format.
 func newSelfSignedCert(t *testing.T) (cert, key []byte) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -37,15 +38,15 @@ func newSelfSignedCert(t *testing.T) (cert, key []byte) {
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
 }
 
-// The watcher logs in with a password over TLS where it must, and says why where
-// it cannot. What the environment holds for other clients does not matter.
+// TestLogin checks that the watcher authenticates with a password over TLS, reports the reason for
+// a failed login, and ignores libpq's environment variables.
 func TestLogin(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Settings: quietSettings})
 	leader := c.Leader()
 	conn := dialNode(t, leader)
 	suspendBackgroundWAL(t, leader)
 	exec(t, conn, "CREATE ROLE watch LOGIN PASSWORD 'secret'; GRANT pg_monitor TO watch")
-	// Defaults that would make a sample fail, or the nudge do nothing.
+	// These role defaults would break sampling or the nudge if the watcher did not override them.
 	exec(t, conn, "ALTER ROLE watch SET default_transaction_isolation = 'serializable'")
 	exec(t, conn, "ALTER ROLE watch SET default_transaction_read_only = on")
 	exec(t, conn, "ALTER ROLE watch SET synchronous_commit = off")
@@ -111,7 +112,7 @@ func TestLogin(t *testing.T) {
 	}
 }
 
-// An address that is none is a node that is down, and says so.
+// TestBadAddress checks that a node with a malformed address is Down and has a detail message.
 func TestBadAddress(t *testing.T) {
 	for _, address := range []string{"", "nowhere", "127.0.0.1:", "127.0.0.1:70000", "127.0.0.1:x"} {
 		board := topology.NewBoard([]string{address})

@@ -21,10 +21,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
 
-// The helpers that tests of several packages share.
+// Short names for the shared test helpers of pgtest.
 var must, soon = pgtest.Must, pgtest.Soon
 
-// logBuffer collects log lines.
+// logBuffer collects log output. It is safe for concurrent use.
 type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -36,8 +36,8 @@ func (l *logBuffer) Write(p []byte) (int, error) {
 	return l.text.Write(p)
 }
 
-// expectLogLines waits until just n lines hold all of words: lines are written after those
-// who wait for a View were woken.
+// expectLogLines checks that exactly n log lines contain all of words. It polls, because the
+// watcher logs a change after waking the waiters.
 func (w *testWatcher) expectLogLines(n int, words ...string) {
 	w.t.Helper()
 	for end := time.Now().Add(20 * time.Second); w.log.countLines(words...) < n && time.Now().Before(end); {
@@ -48,8 +48,8 @@ func (w *testWatcher) expectLogLines(n int, words ...string) {
 	}
 }
 
-// expectNudges waits until the leader was nudged just n times: the nudge is counted when
-// its answer is there, and its effect may be seen before.
+// expectNudges checks that exactly n nudges succeeded and none failed. It polls, because a nudge's
+// effect can be visible before it is counted.
 func (w *testWatcher) expectNudges(n uint64) {
 	w.t.Helper()
 	for end := time.Now().Add(20 * time.Second); w.Stat().Nudges < n && time.Now().Before(end); {
@@ -60,7 +60,7 @@ func (w *testWatcher) expectNudges(n uint64) {
 	}
 }
 
-// countLines counts the lines that hold all of words.
+// countLines returns the number of log lines that contain all of words.
 func (l *logBuffer) countLines(words ...string) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -83,7 +83,7 @@ func (l *logBuffer) String() string {
 	return l.text.String()
 }
 
-// startEngine starts an event loop for a Watcher, and ends it after that.
+// startEngine starts a reactor engine for a Watcher. Test cleanup closes it after the Watcher.
 func startEngine(t testing.TB) *reactor.Engine {
 	t.Helper()
 	e, err := reactor.New(reactor.Options{Stall: time.Minute, Log: slog.New(slog.DiscardHandler)})
@@ -92,7 +92,7 @@ func startEngine(t testing.TB) *reactor.Engine {
 	return e
 }
 
-// testWatcher is a running Watcher and what belongs to it.
+// testWatcher is a running Watcher with its board and log output.
 type testWatcher struct {
 	*Watcher
 	t     testing.TB
@@ -100,7 +100,7 @@ type testWatcher struct {
 	log   *logBuffer
 }
 
-// startWatcher starts a Watcher of nodes, in that order, and closes it with the test.
+// startWatcher starts a Watcher for nodes, whose IDs follow their order. Test cleanup closes it.
 func startWatcher(t testing.TB, o Options, nodes ...*pgcluster.Node) *testWatcher {
 	t.Helper()
 	var addresses []string
@@ -130,7 +130,8 @@ func startWatcherAt(t testing.TB, o Options, addresses ...string) *testWatcher {
 	return &testWatcher{Watcher: w, t: t, board: board, log: log}
 }
 
-// awaitView waits for a View that satisfies ready, with the urgency of need.
+// awaitView waits for a View that satisfies ready, and fails the test after a minute. need selects
+// the nodes to sample more often.
 func (w *testWatcher) awaitView(what string, need Need, ready func(*topology.View) bool) *topology.View {
 	w.t.Helper()
 	v, ok := w.awaitViewFor(time.Minute, need, ready)
@@ -140,7 +141,8 @@ func (w *testWatcher) awaitView(what string, need Need, ready func(*topology.Vie
 	return v
 }
 
-// awaitViewFor is until with a limit of its own; it reports whether that held.
+// awaitViewFor waits up to d for a View that satisfies ready, and reports whether one was
+// published.
 func (w *testWatcher) awaitViewFor(d time.Duration, need Need, ready func(*topology.View) bool) (*topology.View, bool) {
 	var seen *topology.View
 	woken := make(chan struct{})
@@ -160,13 +162,14 @@ func (w *testWatcher) awaitViewFor(d time.Duration, need Need, ready func(*topol
 	}
 }
 
-// awaitStates waits until the View has this leader and these states.
+// awaitStates waits until the View's leader and node states match want, in the format of
+// summarizeView.
 func (w *testWatcher) awaitStates(want string) *topology.View {
 	w.t.Helper()
 	return w.awaitView(want, Need{Node: -1}, func(v *topology.View) bool { return summarizeView(v) == want })
 }
 
-// currentToken returns a position that covers everything acknowledged before the call.
+// currentToken returns a position that covers every commit acknowledged before the call.
 func (w *testWatcher) currentToken() lsn.Position {
 	w.t.Helper()
 	now := topology.Now()
@@ -176,7 +179,8 @@ func (w *testWatcher) currentToken() lsn.Position {
 	return v.Nodes[v.Leader].Position
 }
 
-// replayCondition is the wait of a read: node id has applied need, as sampled from now on.
+// replayCondition returns the arguments for Await that wait until a new sample shows that node id
+// has replayed need.
 func replayCondition(id int, need lsn.Position) (Need, func(*topology.View) bool) {
 	now := topology.Now()
 	return Need{Node: id, Position: need}, func(v *topology.View) bool {
@@ -184,7 +188,7 @@ func replayCondition(id int, need lsn.Position) (Need, func(*topology.View) bool
 	}
 }
 
-// dial opens a connection to a node that the test closes.
+// dialNode opens a superuser connection to a node. Test cleanup closes it.
 func dialNode(t testing.TB, n *pgcluster.Node) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(soon(t), n.URL("postgres"))
@@ -197,7 +201,8 @@ func dialNode(t testing.TB, n *pgcluster.Node) *pgx.Conn {
 	return conn
 }
 
-// suspendBackgroundWAL keeps a leader from writing by itself until goOn is called or the test ends.
+// suspendBackgroundWAL keeps a leader from writing background WAL until resume is called or the
+// test ends.
 func suspendBackgroundWAL(t testing.TB, n *pgcluster.Node) (resume func()) {
 	t.Helper()
 	resume, err := n.Hush(soon(t))
@@ -220,7 +225,7 @@ func queryValue[T any](t testing.TB, conn *pgx.Conn, sql string, args ...any) T 
 	return v
 }
 
-// queryLSN returns a position on the node as a function tells it.
+// queryLSN calls the named SQL function on conn and returns its result as an LSN.
 func queryLSN(t testing.TB, conn *pgx.Conn, function string) lsn.LSN {
 	t.Helper()
 	l, err := lsn.Parse(queryValue[string](t, conn, "SELECT "+function+"()::text"))

@@ -16,49 +16,48 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// node watches one server. It is a task of an event loop: a sample on a goroutine
-// of its own, which the Go scheduler puts to sleep and wakes twice for each,
-// takes five times as much of the processor.
+// node samples one configured server. It runs as a task on an event loop, because a goroutine,
+// which the Go scheduler parks and wakes twice per sample, needs five times as much CPU time.
 type node struct {
 	w       *Watcher
 	id      int
 	address string
 	loop    *reactor.Loop
-	ctx     context.Context // ends when it is removed, or the watcher closes
+	ctx     context.Context // ends when the node is removed or the watcher closes
 	cancel  context.CancelFunc
 
-	// These belong to the loop.
+	// The following fields are used only on the node's event loop.
 	task     *reactor.Task
-	conn     *monitorConn // nil while there is none
+	conn     *monitorConn // nil while disconnected
 	closed   bool         // the engine is closing
-	panicked bool         // the task before this one ended in a panic
+	panicked bool         // the previous task ended in a panic
 
 	peerCounter peerCounter
 
-	server   servers.Identity // of the latest link
-	peer     string           // the network address of that link's other end
-	departed bool             // server was still running when the address stopped leading to it alone
+	server   servers.Identity // identity of the server that the latest monitor connection reached
+	peer     string           // remote network address of the latest monitor connection
+	departed bool             // the server was still running when the address began to lead elsewhere
 
-	mismatch atomic.Pointer[mismatch] // the latest that has not been investigated
+	mismatch atomic.Pointer[mismatch] // the latest identity mismatch not yet investigated
 
 	connectProbe
 
 	samples, failures atomic.Uint64
 
-	replicas           atomic.Pointer[[]Replica] // while it leads
-	replicasQueriedAt  topology.Instant          // when it was asked for them last; 0: never
-	conflictsQueriedAt topology.Instant          // when it was asked last, over this connection, for its patience; 0: never
+	replicas           atomic.Pointer[[]Replica] // nil unless the node is the leader
+	replicasQueriedAt  topology.Instant          // 0 before the first query
+	conflictsQueriedAt topology.Instant          // 0 before the first query on the current connection
 
-	removedAt topology.Instant // when it was removed; for SetNodes alone
+	removedAt topology.Instant // used only by SetNodes
 
-	removed  bool // it is none of the watcher's any more; under Watcher.mu, as what follows
+	removed  bool // set by SetNodes; this field and the following ones are guarded by Watcher.mu
 	waker    reactor.Waker
-	backends []string // the latest links, as peersQuery identifies them
+	backends []string // the node's latest monitor connections, as peersQuery identifies them
 	schedule
 }
 
-// Run implements reactor.Runner: it samples the node over one connection after
-// another until it is removed or the watcher closes.
+// Run implements reactor.Runner. It samples the node, reconnecting as needed, until the node is
+// removed or the watcher closes.
 func (n *node) Run(t *reactor.Task) {
 	n.task = t
 	t.Resident()
@@ -72,7 +71,8 @@ func (n *node) Run(t *reactor.Task) {
 	n.w.workers.Done()
 }
 
-// Panicked implements the reactor's hook: what was known dies, and all begins anew.
+// Panicked is called by the reactor after a panic in Run. It marks the node as Down and starts a
+// new task.
 func (n *node) Panicked(any) {
 	if n.conn != nil {
 		n.conn.raw.Close()
@@ -84,6 +84,7 @@ func (n *node) Panicked(any) {
 	n.loop.Start(n)
 }
 
+// reconnectLoop calls connectAndSample repeatedly and publishes its failures, until the node stops.
 func (n *node) reconnectLoop(ctx context.Context) {
 	for n.isRunning() {
 		lived, err := n.connectAndSample(ctx)
@@ -94,8 +95,8 @@ func (n *node) reconnectLoop(ctx context.Context) {
 			continue
 		}
 		n.failures.Add(1)
-		// A connection that lived and broke may have been ended by an administrator.
-		// Try again at once, and only then take a leader for dead.
+		// An established connection may have been terminated by an administrator. Reconnect
+		// immediately, and mark a leader as Down only if that fails too.
 		again := lived > n.w.currentOptions().Interval && !isTimeout(err) && asLoginError(err) == nil
 		if !again || n.w.board.View().Leader != n.id {
 			n.publishFailure(err)
@@ -106,11 +107,11 @@ func (n *node) reconnectLoop(ctx context.Context) {
 	}
 }
 
-// publishFailure publishes why there is no connection to the node.
+// publishFailure publishes err as the reason why the node cannot be sampled.
 func (n *node) publishFailure(err error) {
 	n.publish(func(b *viewBuilder, v *topology.View) {
 		f := failure{detail: err.Error()}
-		if n.mismatch.Swap(nil) != nil { // others reach a server that has never been sampled
+		if n.mismatch.Swap(nil) != nil { // other connections have reached a server that was never sampled
 			b.nodes[n.id].mayHaveRestarted = true
 		}
 		switch r := asLoginError(err); {
@@ -126,10 +127,11 @@ func (n *node) publishFailure(err error) {
 	})
 }
 
-// isRunning reports whether to go on.
+// isRunning reports whether the node's task should continue.
 func (n *node) isRunning() bool { return !n.closed && n.ctx.Err() == nil }
 
-// interrupt makes the task see that its context has ended. It runs on the loop.
+// interrupt aborts the task's current I/O or wait, so that it notices its cancelled context. It
+// runs on the node's event loop.
 func (n *node) interrupt() {
 	if n.conn != nil {
 		n.conn.conn.SetDeadline(time.Unix(1, 0))
@@ -144,14 +146,14 @@ func isTimeout(err error) bool {
 	return errors.As(err, &e) && e.Timeout()
 }
 
-// isUnresponsive reports whether nothing has come from the node's host: no answer in time, or
-// the network has found nobody there.
+// isUnresponsive reports whether err means that the host did not respond at all: a timeout, or an
+// unreachable host or network.
 func isUnresponsive(err error) bool {
 	return isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EHOSTDOWN) || errors.Is(err, syscall.ENETUNREACH)
 }
 
-// connectAndSample opens a connection and samples over it until it fails or the watcher
-// closes. It returns why, and for how long it had a connection.
+// connectAndSample opens a monitor connection and takes samples until an error occurs or the node
+// stops. It returns how long the connection was open, and the error.
 func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err error) {
 	var l *monitorConn
 	n.task.Offload(func() {
@@ -219,7 +221,7 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 	return 0, ctx.Err()
 }
 
-// takeSample updates s, and counts the other proxies if that is due.
+// takeSample updates s with a new sample, and counts the other proxies if a count is due.
 func (n *node) takeSample(l *monitorConn, s *sample) error {
 	peers := n.nextPeerList()
 	if err := l.querySample(s, peers); err != nil {
@@ -233,8 +235,9 @@ func (n *node) takeSample(l *monitorConn, s *sample) error {
 	return nil
 }
 
-// checkVisibility asks a follower whether it shows any of the transactions that may not be
-// over on the leader, if somebody waits to know.
+// checkVisibility runs when a Wait has Need.Shown set. It queries a follower for the transactions
+// that may still be running on the leader. If none has committed on the follower, it advances the
+// follower's Node.Shown.
 func (n *node) checkVisibility(l *monitorConn, s *sample) error {
 	xids, leader := n.xidsToCheck(s)
 	if len(xids) == 0 {
@@ -242,7 +245,7 @@ func (n *node) checkVisibility(l *monitorConn, s *sample) error {
 	}
 	committed, err := l.anyCommitted(xids)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
-		return nil // nothing is known
+		return nil // the server refused the query, so visibility stays unknown
 	}
 	if err == nil && !committed {
 		n.publish(func(b *viewBuilder, v *topology.View) { b.confirmVisibility(v, n.id, s.begun, leader) })
@@ -250,7 +253,7 @@ func (n *node) checkVisibility(l *monitorConn, s *sample) error {
 	return err
 }
 
-// sleep pauses for d or until the watcher closes.
+// sleep parks the node's task for d, or until the node stops.
 func (n *node) sleep(d time.Duration) {
 	for end := time.Now().Add(d); n.isRunning() && time.Now().Before(end); {
 		n.waitUntil(end)

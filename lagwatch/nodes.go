@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newNode makes what watches one server; start has it begin.
+// newNode returns the sampler for one server. Sampling begins with start.
 func (w *Watcher) newNode(id int, address string) *node {
 	loops := w.engine.Loops()
 	n := &node{w: w, id: id, address: address, loop: loops[id%len(loops)], connectProbe: connectProbe{probeNow: make(chan struct{}, 1)}}
@@ -18,8 +18,8 @@ func (w *Watcher) newNode(id int, address string) *node {
 	return n
 }
 
-// start begins a task and a goroutine, which end with the node's context. The watcher's Close
-// waits for them.
+// start launches the node's sampling task and its probe goroutine. Both end with the node's
+// context, and Watcher.Close waits for them.
 func (n *node) start() {
 	n.w.workers.Add(1)
 	if !n.loop.Post(func() { n.loop.Start(n) }) { // the engine has ended
@@ -28,12 +28,12 @@ func (n *node) start() {
 	n.w.workers.Go(func() { n.runConnectProbes(n.ctx) })
 }
 
-// publish is the watcher's, for as long as the node is one of its own.
+// publish calls Watcher.publish with change, which is skipped if the node has been removed.
 func (n *node) publish(change func(b *viewBuilder, v *topology.View)) {
 	n.w.publish(n.unlessRemoved(change))
 }
 
-// unlessRemoved has change do nothing once the node was removed.
+// unlessRemoved wraps change so that it does nothing once the node has been removed.
 func (n *node) unlessRemoved(change func(b *viewBuilder, v *topology.View)) func(*viewBuilder, *topology.View) {
 	return func(b *viewBuilder, v *topology.View) {
 		if !n.removed {
@@ -42,9 +42,9 @@ func (n *node) unlessRemoved(change func(b *viewBuilder, v *topology.View)) func
 	}
 }
 
-// SetNodes has the watcher look after the servers at these addresses from now on. One that is not named any
-// more stays in the View as topology.Removed, and is itself again if it comes back, unless its ID was needed for
-// another since (Options.Forget). An error changes nothing.
+// SetNodes replaces the set of watched addresses. A node that is no longer listed stays in the View
+// as topology.Removed. If its address is listed again it gets the same ID, unless the ID has been
+// reused (see Options.Forget). On error the set of nodes is unchanged.
 func (w *Watcher) SetNodes(addresses []string) error {
 	w.lifecycle.Lock()
 	defer w.lifecycle.Unlock()
@@ -73,14 +73,14 @@ func (w *Watcher) SetNodes(addresses []string) error {
 		added = append(added, nodes[id])
 	}
 	if len(removed)+len(added) > 0 {
-		w.nodes.Store(&nodes) // before a View has them
+		w.nodes.Store(&nodes) // must happen before a View contains the new IDs
 		w.applyNodeChanges(removed, added)
 	}
 	return nil
 }
 
-// assignIDs gives each address an ID: its own if it has or had one, else that of a removed node of which nothing is
-// left, else the next.
+// assignIDs returns a node ID for each address: the ID that it has or had, otherwise a reclaimed ID
+// of a removed node, otherwise a new ID. It fails if more than topology.MaxNodes are needed.
 func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 	ids, next := make([]int, len(addresses)), len(nodes)
 	for i, address := range addresses {
@@ -101,11 +101,13 @@ func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 	return ids, nil
 }
 
-// idReuseDelay is for how long a node must have been removed before its ID may be another's. By then nobody goes on
-// who had chosen it, and the leader shows all that it has shown.
+// idReuseDelay is how long a node must have been removed before its ID may be reused. By then no
+// request that chose the node is still in progress, and every commit that was visible on the node
+// is visible on the leader.
 const idReuseDelay = 5 * time.Second
 
-// tryReclaimID reports whether the ID of a node may be another's.
+// tryReclaimID reports whether the ID of n may be reused. If the node has been removed for long
+// enough, it calls Options.Forget to release the node's resources.
 func (w *Watcher) tryReclaimID(n *node) bool {
 	forget := w.currentOptions().Forget
 	if forget == nil || !n.removed || topology.Now().Since(n.removedAt) < idReuseDelay {
@@ -117,13 +119,14 @@ func (w *Watcher) tryReclaimID(n *node) bool {
 	return !remembered && forget(n.id)
 }
 
-// isFormerLeader reports whether a node is known as a leader of the past.
+// isFormerLeader reports whether node id is still referenced as a current or former leader.
 func (b *viewBuilder) isFormerLeader(v *topology.View, id int) bool {
 	return b.lastLeader.node == id || b.leaderHistory.node == id && len(b.leaderHistory.marks) > 0 ||
 		slices.ContainsFunc(v.Reigns, func(r topology.Reign) bool { return r.Node == id })
 }
 
-// applyNodeChanges has some nodes leave and others come.
+// applyNodeChanges publishes the removed and added nodes, then stops the former and starts the
+// latter.
 func (w *Watcher) applyNodeChanges(removed, added []*node) {
 	w.publish(func(b *viewBuilder, v *topology.View) {
 		for _, n := range removed {
@@ -151,7 +154,7 @@ func (w *Watcher) applyNodeChanges(removed, added []*node) {
 	}
 }
 
-// addNode takes up a node.
+// addNode adds a node to the builder and to v, or resets the entry of a reused ID.
 func (b *viewBuilder) addNode(v *topology.View, id int, address string) {
 	if id == len(v.Nodes) {
 		v.Nodes, b.nodes = append(v.Nodes, topology.Node{}), append(b.nodes, nodeRecord{})
@@ -159,7 +162,8 @@ func (b *viewBuilder) addNode(v *topology.View, id int, address string) {
 	v.Nodes[id], b.nodes[id] = topology.Node{ID: id, Address: address, Share: 1}, nodeRecord{canonicalID: id}
 }
 
-// removeNode gives a node up. What it has shown of newer timelines stays true.
+// removeNode marks a node as removed. The highest timeline seen is kept, even if this node reported
+// it.
 func (b *viewBuilder) removeNode(v *topology.View, id int) {
 	if v.Leader == id {
 		v.Leader = topology.NoLeader

@@ -10,7 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestSetNodes: nodes come and go while the watcher runs, the leader among them, and each keeps its ID.
+// TestSetNodes adds and removes nodes, including the leader, while the watcher runs, and checks
+// that each keeps its ID.
 func TestSetNodes(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})
@@ -32,7 +33,7 @@ func TestSetNodes(t *testing.T) {
 	w.awaitStates("no leader: removed usable usable")
 	must(t, c.Nodes()[1].Promote(soon(t)))
 	w.awaitStates("leader 1: removed usable usable")
-	must(t, w.SetNodes(a)) // the old leader is back, and known for one
+	must(t, w.SetNodes(a)) // the former leader is added again and must be Superseded
 	w.awaitStates("leader 1: superseded usable usable")
 
 	var many []string

@@ -14,34 +14,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nudger ends stalls on a quiet leader. A right token may stand for log that
-// nobody flushes for many seconds: that of another session's open transaction,
-// or of an asynchronous commit. Followers get only what is flushed. A commit
-// with an xid of its own flushes everything before it, so one nudge serves all
-// who wait.
+// nudger forces a WAL flush (a nudge) on an idle leader when reads are waiting. A token may include
+// WAL that stays unflushed for many seconds, such as that of another session's open transaction or
+// of an asynchronous commit, and followers receive only flushed WAL. Committing a transaction that
+// has an xid flushes all earlier WAL, so one nudge serves all waiting reads.
 //
-// One goroutine, one connection (opened when first needed and kept), at most
-// one nudge at a time and at most one for each wait.
+// The nudger has one goroutine and one connection, which is opened on first use and kept. It sends
+// one nudge at a time, and at most one for each Wait.
 type nudger struct {
 	w      *Watcher
-	wakeup chan struct{} // one slot: a wait for a position has lasted too long
+	wakeup chan struct{} // signals that a nudge may be due; capacity 1
 
-	conn *monitorConn // to the leader; nil if there is none
+	conn *monitorConn // connection to the leader; nil while disconnected
 
-	failing bool // the last nudge could not be carried out
+	failing bool // the last nudge failed
 
 	nudges, failures atomic.Uint64
 }
 
-// wake tells the nudger to look at the waits again.
+// wake makes the nudger's goroutine check the open Waits again. It does not block.
 func (d *nudger) wake() {
 	select {
 	case d.wakeup <- struct{}{}:
-	default: // it has been told already
+	default: // a wake-up is already pending
 	}
 }
 
-// run nudges the leader whenever a wait has lasted too long, until ctx ends.
+// run nudges the leader whenever a Wait for unflushed WAL has lasted too long, until ctx ends.
 func (d *nudger) run(ctx context.Context) {
 	defer d.closeConn()
 	for ctx.Err() == nil {
@@ -50,7 +49,7 @@ func (d *nudger) run(ctx context.Context) {
 		switch left := due.Since(topology.Now()); {
 		case len(covered) == 0:
 			if d.w.board.View().Leader == topology.NoLeader {
-				d.closeConn() // it may be shutting down, and wait for us
+				d.closeConn() // the former leader may be waiting for this connection to close in order to shut down
 			}
 		case left <= 0:
 			d.flushForWaits(ctx, covered, target)
@@ -69,14 +68,15 @@ func (d *nudger) run(ctx context.Context) {
 	}
 }
 
-// sleepBriefly blocks the thread. The timers of an idle Go runtime take at least a millisecond.
+// sleepBriefly blocks the thread for d. It is used for short delays because timers in an idle Go
+// runtime take at least a millisecond.
 func sleepBriefly(d time.Duration) {
 	t := syscall.NsecToTimespec(int64(d))
 	_ = syscall.Nanosleep(&t, nil) // the caller checks the time again
 }
 
-// pendingWaits returns the waits that a nudge begun now would cover, the furthest of
-// their positions, and when the first of them will have lasted too long.
+// pendingWaits returns the Waits that need a WAL flush, the highest LSN among them, and the
+// earliest time at which a nudge is due.
 func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.Instant) {
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()
@@ -89,7 +89,8 @@ func (d *nudger) pendingWaits() (covered []*Wait, target lsn.LSN, due topology.I
 	return covered, target, due
 }
 
-// flushForWaits sees to it that the leader has flushed up to target.
+// flushForWaits makes the leader flush WAL up to target and marks the covered Waits as flushed.
+// After a failure it sleeps for one sampling interval.
 func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.LSN) {
 	nudged, err := d.flushLeader(ctx, target)
 	if ctx.Err() != nil {
@@ -116,8 +117,8 @@ func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.
 	}
 }
 
-// flushLeader commits an empty message on the leader, unless it has flushed up to
-// target already: then the stall is the follower's. It reports whether it did.
+// flushLeader commits an empty logical message on the leader, unless the leader has already flushed
+// up to target. It reports whether it committed a message.
 func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, err error) {
 	v := d.w.board.View()
 	if v.Leader == topology.NoLeader {
@@ -128,7 +129,7 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 		if nudged, err := d.commitNudge(ctx, sql); err == nil {
 			return nudged, nil
 		}
-		// The connection was idle and may be of an earlier run of the server.
+		// The idle connection may have been broken by a server restart, so reconnect and retry.
 	}
 	d.closeConn()
 	if err := d.connect(ctx, &v.Nodes[v.Leader]); err != nil {
@@ -137,7 +138,8 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 	return d.commitNudge(ctx, sql)
 }
 
-// connect opens the link. A nudge is a write, so the server is verified first.
+// connect opens the connection to the leader. It verifies the server's identity, because a nudge is
+// a write.
 func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error) {
 	verify := d.w.Verifier(leader.ID)
 	if d.conn, err = dialWithFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters); err != nil {
@@ -150,7 +152,8 @@ func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error)
 	return verify(d.conn.server)
 }
 
-// commitNudge runs the nudge's statement, and records its transaction if it had one.
+// commitNudge runs the nudge's statement and, if that wrote a message, records the transaction's
+// ID.
 func (d *nudger) commitNudge(ctx context.Context, sql string) (nudged bool, err error) {
 	defer d.conn.closeOnCancel(ctx)()
 	row, err := d.conn.queryRow(sql)
@@ -167,11 +170,11 @@ func (d *nudger) commitNudge(ctx context.Context, sql string) (nudged bool, err 
 	return true, nil
 }
 
-// nudgeParameters makes a commit flush the log and wait for nothing else: not for the
-// answer of a synchronous standby, which may be the one that stalls.
+// nudgeParameters make a commit wait only for the local WAL flush, and not for a synchronous
+// standby, which may itself be stalled.
 var nudgeParameters = map[string]string{"synchronous_commit": "local"}
 
-// closeConn closes the connection.
+// closeConn closes the connection to the leader, if one is open.
 func (d *nudger) closeConn() {
 	if d.conn != nil {
 		d.conn.close()

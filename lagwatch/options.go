@@ -6,11 +6,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// currentOptions returns the options as they are now.
+// currentOptions returns the options in effect. The caller must not modify them.
 func (w *Watcher) currentOptions() *Options { return w.options.Load() }
 
-// SetOptions has the watcher go on as o says: the login from the next connection on, all else at
-// once. Newest, Newer and Log stay what they are.
+// SetOptions replaces the options. Connection settings apply to new connections, and all others
+// immediately. Newest, Newer and Log are not changed.
 func (w *Watcher) SetOptions(o Options) {
 	was := w.currentOptions()
 	o.Newest, o.Newer, o.Log = was.Newest, was.Newer, was.Log
@@ -22,10 +22,10 @@ func (w *Watcher) SetOptions(o Options) {
 	})
 }
 
-// markInterval is the least time between two marks of a trail.
+// markInterval returns the minimum time between two marks of a flushHistory or a leaderHistory.
 func (o *Options) markInterval() time.Duration {
 	if o.MaxLag > 0 {
-		return o.MaxLag / 64 // so that the trail spans four times the limit
+		return o.MaxLag / 64 // so that maxMarks marks span four times MaxLag
 	}
 	return o.Interval
 }
@@ -33,7 +33,7 @@ func (o *Options) markInterval() time.Duration {
 func (o *Options) lagLimits() lagLimits {
 	return lagLimits{
 		bytes: o.MaxLagBytes, time: o.MaxLag,
-		stablePeriod: 2 * o.Interval, // three samples in a row at the slow pace
+		stablePeriod: 2 * o.Interval, // three consecutive periodic samples
 	}
 }
 

@@ -8,13 +8,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A follower cancels reads that hold up its replay for longer than
-// max_standby_streaming_delay ("Handling Query Conflicts" in the manual). One that would
-// rather fall behind for ever, or that has its leader keep what its reads may see
-// (hot_standby_feedback), suits reads that others have cancelled.
+// conflictSettingsQuery returns whether a follower is configured to avoid cancelling reads. By
+// default a follower cancels reads that block replay for longer than max_standby_streaming_delay
+// ("Handling Query Conflicts" in the PostgreSQL manual). A follower with an unlimited delay or with
+// hot_standby_feedback is a good place to retry such reads.
 const conflictSettingsQuery = `SELECT current_setting('hot_standby_feedback') = 'on' OR current_setting('max_standby_streaming_delay') = '-1'`
 
-// refreshConflictSettings asks a follower, if it is time, whether it is such a one.
+// refreshConflictSettings runs conflictSettingsQuery on a follower, at most once per
+// maxRefreshInterval, and stores the result in s.
 func (n *node) refreshConflictSettings(l *monitorConn, s *sample) error {
 	now := topology.Now()
 	if s.leader || n.conflictsQueriedAt != 0 && now.Since(n.conflictsQueriedAt) < maxRefreshInterval {
@@ -23,7 +24,7 @@ func (n *node) refreshConflictSettings(l *monitorConn, s *sample) error {
 	n.conflictsQueriedAt = now
 	row, err := l.queryRow(conflictSettingsQuery)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
-		return nil // the next sample tells whether more is wrong
+		return nil // the next sample detects any wider problem
 	}
 	s.avoidsConflicts = len(row) == 1 && row[0] == "t"
 	return err

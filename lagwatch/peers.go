@@ -15,48 +15,52 @@ const (
 	probeName   = "lsnproxy-probe"
 )
 
-// peersQuery lists the monitor connections of all proxies: whether it is the one that asks, and an identifier.
-// Every role sees the pid and application_name of all backends in all databases, including WAL senders, and the
-// start time of its own. The start time keeps a reused pid from being mistaken for one of this proxy's. A pooler
-// may append to the name.
+// peersQuery lists the monitor connections of all proxies. Each row says whether it is the querying
+// connection, and gives an identifier. Every role sees the pid and application_name of all backends
+// in all databases, including WAL senders, and the start time of its own backends. The start time
+// prevents a reused pid from being mistaken for a connection of this proxy. The name is matched by
+// prefix because a pooler may append to it.
 const peersQuery = `SELECT pid = pg_catalog.pg_backend_pid(), pg_catalog.concat(pid, ' ', extract(epoch FROM backend_start))
  FROM pg_catalog.pg_stat_get_activity(NULL) WHERE pg_catalog.starts_with(application_name, '` + monitorName + `')`
 
-// dropPrivileges precedes peersQuery in its transaction, and returns no row. For each backend whose details the
-// role may see, pg_stat_get_activity searches the list of all processes, so its time is quadratic: with 1,000
-// backends it takes 3 ms instead of 0.8. The role is one that pg_monitor includes. It sees no start times, so this
-// is used only while the server lists no other monitor connection.
+// dropPrivileges switches to a less privileged role to speed up peersQuery, which follows in the
+// same transaction. It returns no row. For each backend whose details the role may see,
+// pg_stat_get_activity searches the list of all processes, so its time is quadratic: with 1,000
+// backends it takes 3 ms instead of 0.8. The chosen role is included in pg_monitor. It sees no
+// start times, so it is used only while the server lists no other monitor connection.
 const dropPrivileges = `SELECT WHERE CASE WHEN pg_catalog.pg_has_role('pg_read_all_settings', 'MEMBER')
  THEN pg_catalog.set_config('role', 'pg_read_all_settings', true) IS NULL END`
 
 const (
-	// peerCountInterval is the period of the count while no other proxy is known. It leaves more than half of a lease
-	// for delays. A longer Options.Interval replaces it.
+	// peerCountInterval is how often other proxies are counted while none is known. It leaves more
+	// than half of a lease for delays. A longer Options.Interval overrides it.
 	peerCountInterval = 250 * time.Millisecond
-	// slowPeerCountInterval is the period while there can be no lease. The count is then needed only for status.
+	// slowPeerCountInterval is how often other proxies are counted while no lease is possible. The
+	// count is then needed only for status output.
 	slowPeerCountInterval = time.Second
-	// peerCountRetryDelay is the pause after the server has refused the count, which it logs as an error.
+	// peerCountRetryDelay is the time to wait after peersQuery has failed. It is long because the
+	// server logs an error each time.
 	peerCountRetryDelay = time.Minute
 	// maxLeaseInterval is the longest Options.Interval that can keep a lease.
 	maxLeaseInterval = 400 * time.Millisecond
-	// maxOwnBackends is how many of its connections a node remembers. The server lists a connection that was
-	// given up until TCP notices.
+	// maxOwnBackends is how many of its past monitor connections a node remembers. The server lists
+	// an abandoned connection until TCP detects the loss.
 	maxOwnBackends = 16
 )
 
 // peerCount is the number of other proxies' monitor connections on a server.
 type peerCount struct {
-	valid  bool // the sample has counted
+	valid  bool // the sample included a successful count
 	others int
 }
 
-// peerList is an answer to peersQuery.
+// peerList is the result of peersQuery.
 type peerList struct {
-	unprivileged bool // ask after dropPrivileges
+	unprivileged bool // run dropPrivileges before the query
 
-	self     string // "": the connection that asked is not listed
+	self     string // identifier of the querying connection; "" if the server did not list it
 	backends []string
-	err      error // the server's, if it refused the query
+	err      error // set if the server refused the query
 }
 
 func (p *peerList) addRow(row [][]byte) error {
@@ -71,16 +75,17 @@ func (p *peerList) addRow(row [][]byte) error {
 	return nil
 }
 
-// peerCounter is a link's state of the count.
+// peerCounter schedules the counting of other proxies on one monitor connection.
 type peerCounter struct {
-	due             topology.Instant // of the next count; 0: with the next sample
-	onlySelf        bool             // the last one listed no other connection
-	needsPrivileges bool             // the server has refused it after dropPrivileges
-	failed          bool             // the server has refused the last one
+	due             topology.Instant // time of the next count; 0 means with the next sample
+	onlySelf        bool             // the last count listed no other connection
+	needsPrivileges bool             // peersQuery has failed after dropPrivileges
+	failed          bool             // the last count failed
 }
 
-// nextPeerList returns the list for the next sample to fill in, or nil if no count is due. The leader is counted
-// periodically, and every link once, so that its own backend is known.
+// nextPeerList returns an empty list for the next sample to fill in, or nil if no count is due.
+// Counts run periodically on the leader, and once on every new connection so that the node learns
+// its own backend.
 func (n *node) nextPeerList() *peerList {
 	c := &n.peerCounter
 	if c.due != 0 && (!n.countsPeers(n.w.board.View()) || topology.Now() < c.due) {
@@ -92,15 +97,17 @@ func (n *node) nextPeerList() *peerList {
 // countsPeers reports whether the node's samples count the other proxies periodically.
 func (n *node) countsPeers(v *topology.View) bool { return v.Leader == n.id }
 
-// countPeers evaluates an answer to peersQuery and schedules the next one.
+// countPeers returns the number of other proxies in a result of peersQuery, and schedules the next
+// count.
 func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	o := n.w.currentOptions()
-	// A proxy that cannot see its own connection would not see the others' either.
+	// If the server does not list this proxy's connection, it would not list those of other proxies
+	// either.
 	if list.err == nil && list.self == "" {
 		list.err = errors.New("the server does not list the monitor connection under its application_name")
 	}
 	if list.err != nil && list.unprivileged {
-		n.peerCounter.needsPrivileges = true // the count is still due
+		n.peerCounter.needsPrivileges = true // the next sample retries without dropPrivileges
 		return peerCount{}
 	}
 	if list.err != nil {
@@ -121,8 +128,9 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	return count
 }
 
-// countOtherProxies remembers the node's own backend, and counts those that belong to none of the nodes. A server that
-// is named twice has two connections from this proxy.
+// countOtherProxies remembers the node's own backend and returns the number of listed backends that
+// belong to no node of this proxy. A server that is configured under two addresses has two
+// connections from this proxy.
 func (n *node) countOtherProxies(list *peerList) (count int) {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()

@@ -6,19 +6,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// receiverState is what is remembered of a follower's receiver. One without a
-// connection brings nothing, so that its follower falls behind from then on,
-// whether the leader writes or not. It may be back in moments: after a restart of
-// the leader it tries again every wal_retrieve_retry_interval.
+// receiverState tracks the connection of a follower's WAL receiver. The time without a connection
+// counts as lag, whether or not the leader writes. Short outages are normal: after a restart of the
+// leader, the receiver retries every wal_retrieve_retry_interval.
 type receiverState struct {
-	// connectedSince is since when the receiver has been there at each sample; 0: it is not.
-	// One that is refused is there for a moment at each try.
+	// connectedSince is the time since when every sample has found the receiver connected, or 0 if
+	// it is disconnected. A receiver that the leader refuses appears connected briefly at each
+	// attempt.
 	connectedSince topology.Instant
-	lastStableAt   topology.Instant // when it was there for good, or was not to be expected to be
+	lastStableAt   topology.Instant // last time the receiver had a stable connection, or when tracking began
 }
 
-// observe takes in whether the receiver is there now, and says for how long it has not
-// been. It must be there for as long as calm to count.
+// observe records whether the WAL receiver is connected now, and returns how long it has been
+// without a stable connection. A connection is stable once it has lasted for stablePeriod.
 func (r *receiverState) observe(connected bool, now topology.Instant, stablePeriod time.Duration) time.Duration {
 	switch {
 	case !connected:

@@ -8,16 +8,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// leaderHistory remembers when the present leader was where, so that a commit whose
-// position nobody has asked for can still be held against the history when the
-// leader is gone: the first position sampled after it covers it.
+// leaderHistory records the current leader's insert LSN over time. After a failover, it gives an
+// upper bound for a commit whose LSN was never queried: the first LSN sampled after the commit.
+// That bound can be checked against the new timeline history.
 type leaderHistory struct {
-	markInterval time.Duration // least time between two marks but the last two
+	markInterval time.Duration // minimum time between marks, except between the last two
 	node         int
-	marks        []topology.Mark // oldest first, both fields not decreasing; the last is the latest sample
+	marks        []topology.Mark // oldest first; time and LSN never decrease; the last mark is the latest sample
 }
 
-// add notes a sample of the leader, begun at an instant.
+// add records the insert LSN of a sample of the leader that began at the given instant.
 func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
 	r.node = node
 	n := len(r.marks)
@@ -34,10 +34,11 @@ func (r *leaderHistory) add(node int, at topology.Instant, l lsn.LSN) {
 	r.marks = append(r.marks[:n], topology.Mark{At: at, LSN: l})
 }
 
-// maxReigns is how many that are over a View shows.
+// maxReigns is how many former leaders' histories View.Reigns keeps.
 const maxReigns = 8
 
-// archive moves the reign, on a timeline that is no more the leader's, into v.
+// archive appends the recorded marks to v.Reigns as those of a timeline that has ended, and clears
+// them.
 func (r *leaderHistory) archive(v *topology.View, timeline uint32) {
 	if timeline == 0 || len(r.marks) == 0 {
 		return

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestLeaderHistory: of a reign that is over, each instant before its last sample has a
-// position that covers all that was there by then, and the marks stay few.
+// TestLeaderHistory checks that after a change of leader, View.Written covers every sample of the
+// former leader, and that the numbers of marks and reigns stay bounded.
 func TestLeaderHistory(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	r := leaderHistory{markInterval: 10 * time.Millisecond}

@@ -4,12 +4,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// One server may be reached under several names: a host's and a virtual address, a service's and
-// its pods'. Names and settings do not tell, and what is on a disk may be copied; but no two
-// servers were started in the same microsecond. Each server is used by one of its names. When that
-// leads nowhere, or to another server, the next one takes its place, and nothing else changes.
+// Several nodes may refer to one server: a host name and a virtual address, or a Kubernetes service
+// and its pod. Names, settings and files (which may be copied) cannot identify a server, so its
+// start time in microseconds is used. Each server is used through one canonical node, and its other
+// nodes are Duplicate. If the canonical node fails or leads to another server, a duplicate replaces
+// it without a change of leader or epoch.
 
-// chooseCanonicalNodes finds by which of its names each server is used.
+// chooseCanonicalNodes groups the nodes by server, and sets each node's canonicalID to the
+// highest-ranked node of its group.
 func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 	done := make([]bool, len(b.nodes))
 	for i := range b.nodes {
@@ -30,9 +32,10 @@ func (b *viewBuilder) chooseCanonicalNodes(v *topology.View) {
 	}
 }
 
-// handleRunChange notes that s is of another run than what was behind a name before. If a name is known to lead
-// there, this one has moved, and the other goes on being used. Else, as a rule, the server was restarted,
-// and its other names lead to that run, too; if one does not, its next sample says so.
+// handleRunChange handles a sample whose server start time differs from the node's previous one. If
+// another node already refers to the sampled server, this node's address has moved, and the other
+// node stays canonical. Otherwise the server is assumed to have restarted, and its other nodes get
+// the new start time too. Their next samples correct a wrong assumption.
 func (b *viewBuilder) handleRunChange(was *nodeRecord, s *sample) {
 	for i := range b.nodes {
 		if r := &b.nodes[i]; was.checked && r != was && r.run == s.run && r.system == s.system {
@@ -47,16 +50,17 @@ func (b *viewBuilder) handleRunChange(was *nodeRecord, s *sample) {
 	}
 }
 
-// noCanonicalID is record.same of a name that has just moved.
+// noCanonicalID is the canonicalID of a node whose address has just moved to another server.
 const noCanonicalID = -1
 
-// isSameServer reports whether both are one server.
+// isSameServer reports whether both nodes refer to the same running server.
 func (r *nodeRecord) isSameServer(o *nodeRecord) bool {
 	return r.run != 0 && r.run == o.run && r.system == o.system
 }
 
-// canonicalRank says how well a name of a server suits: it must lead there; others may know the server by
-// what the decree calls it; and what is used already stays.
+// canonicalRank scores node id as the canonical node of its server. In order of importance: the
+// node is up, it has the address in the decree (which other proxies use), and it is already
+// canonical.
 func (b *viewBuilder) canonicalRank(v *topology.View, id int) (rank int) {
 	if b.nodes[id].up {
 		rank += 4

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestServerWithTwoAddresses: a server that is named twice is used by one name, and by the other when the first
-// leads nowhere, without anybody else leading.
+// TestServerWithTwoAddresses checks that a server configured twice is used through one node, and
+// through the other when the first fails, without a new epoch.
 func TestServerWithTwoAddresses(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})

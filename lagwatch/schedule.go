@@ -6,35 +6,36 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// schedule says when a node is sampled next. It is under Watcher.mu.
+// schedule determines when a node is sampled next. It is guarded by Watcher.mu.
 //
-// Samples cost what they measure: on a busy machine they take the processor from
-// the replay that they wait for. So a follower is sampled when it can be expected
-// to have what is waited for, one follower after the other, and never so that
-// samples take more than half of the time. That is not for those who wait for
-// nothing but the sample itself (Need.Next).
+// On a busy machine, samples take CPU time from the WAL replay that reads are waiting for. So a
+// follower is sampled only when it can be expected to have replayed the awaited position, followers
+// take turns, and sampling takes at most half of the time. These limits do not apply to Waits that
+// need only the next sample (Need.Next).
 type schedule struct {
-	nextSampleAt   topology.Instant // of the next sample; 0 while one is under way
-	periodic       bool             // it is not for somebody who waits
-	lastSampleAt   topology.Instant // of the last one
+	nextSampleAt   topology.Instant // 0 while a sample is in progress
+	periodic       bool             // the next sample is periodic, not requested by a Wait
+	lastSampleAt   topology.Instant // when the last sample ended
 	lastSampleTime time.Duration
-	expectedDelay  time.Duration // how long after it is first waited for a follower has a position, as seen lately
+	expectedDelay  time.Duration // recent typical time from the start of a Wait until this follower has replayed its position
 	delay          replayDelay
 	batcher        sampleBatcher
 }
 
 const (
-	// The pause is at least this part of the age of the youngest wait: it makes no
-	// wait much longer than it was, and a long stall costs little.
+	// The interval between samples is at least the age of the youngest Wait divided by
+	// backoffDivisor, up to maxBackoff. This prolongs a Wait only slightly, and makes a long stall
+	// cheap.
 	backoffDivisor = 8
 	maxBackoff     = 10 * time.Millisecond
 )
 
-// noLeaderInterval is the pause while there is no leader: whoever is promoted should be
-// found at once.
+// noLeaderInterval is the sampling interval while there is no leader. It is short so that a
+// promotion is detected quickly.
 const noLeaderInterval = 10 * time.Millisecond
 
-// waitForNextSample pauses until the next sample is due, or a connection has reached another server.
+// waitForNextSample parks the task until the next sample is due, an identity mismatch is reported,
+// or the node stops.
 func (n *node) waitForNextSample() {
 	for n.isRunning() && n.mismatch.Load() == nil {
 		now := topology.Now()
@@ -46,7 +47,8 @@ func (n *node) waitForNextSample() {
 	}
 }
 
-// planNextSample says when the next sample is due, and that it is under way if that is now.
+// planNextSample returns when the next sample is due. If it is due now, it also marks the sample as
+// in progress.
 func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -56,7 +58,7 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	if wanted, ok := n.wantSampleDue(v, now); ok && wanted < at {
 		at, n.periodic = wanted, false
 	}
-	if wasPeriodic && n.nextSampleAt != 0 && n.nextSampleAt <= now { // a leader was found meanwhile
+	if wasPeriodic && n.nextSampleAt != 0 && n.nextSampleAt <= now { // do not postpone a periodic sample that is already due
 		at = n.nextSampleAt
 	}
 	n.nextSampleAt = at
@@ -70,7 +72,8 @@ func (n *node) planNextSample(now topology.Instant) topology.Instant {
 	return at
 }
 
-// sampleDue says when a sample is to be taken if nobody begins to wait.
+// sampleDue returns when the next sample is due, given the Waits that are open now. It also sets
+// n.periodic.
 func (n *node) sampleDue(v *topology.View, now topology.Instant) topology.Instant {
 	o := n.w.currentOptions()
 	first, youngest, anyFollower := n.w.mu.waits.demandFor(v, n)
@@ -87,7 +90,7 @@ func (n *node) sampleDue(v *topology.View, now topology.Instant) topology.Instan
 	}
 }
 
-// periodicSampleDue says when a sample is due while nobody waits.
+// periodicSampleDue returns when the next sample is due if no Wait needs the node.
 func (n *node) periodicSampleDue(v *topology.View) topology.Instant {
 	at := n.lastSampleAt.NextTick(n.w.currentOptions().Interval)
 	if n.countsPeers(v) {
@@ -96,27 +99,29 @@ func (n *node) periodicSampleDue(v *topology.View) topology.Instant {
 	return at
 }
 
-// demandSampleDue says when somebody who waits is served: not before an instant, and after a
-// pause. With any, the followers take turns.
+// demandSampleDue returns when to sample the node for a Wait: not before first, and only after a
+// pause since the last sample. If anyFollower is set, any follower can satisfy the Wait, and the
+// followers take turns.
 func (n *node) demandSampleDue(first topology.Instant, anyFollower bool, pause time.Duration) topology.Instant {
 	o := n.w.currentOptions()
 	bounded := func(d time.Duration) topology.Instant {
 		return topology.Instant(min(max(o.DemandInterval, d, pause), max(o.Interval, o.DemandInterval)))
 	}
 	at := max(first, n.lastSampleAt+bounded(n.lastSampleTime))
-	if anyFollower { // a turn is a sample and its pause
+	if anyFollower { // one turn lasts for a sample and an equally long pause
 		at = max(at, n.w.mu.waits.lastTurnAt+bounded(2*n.lastSampleTime))
 	}
 	return at
 }
 
-// immediateSampleDue says when those are served for whom any sample will do.
+// immediateSampleDue returns when to sample the node for Waits that need only the next sample
+// (Need.Next).
 func (n *node) immediateSampleDue() topology.Instant {
 	return n.lastSampleAt + topology.Instant(max(n.batcher.delay(), n.w.currentOptions().DemandInterval-n.lastSampleTime))
 }
 
-// expediteSamples wakes the nodes that a new wait wants sampled earlier than they were
-// going to be.
+// expediteSamples moves the next sample forward on each node that the new wait needs earlier than
+// planned. The caller holds w.mu.
 func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 	for _, n := range *w.nodes.Load() {
 		if !wait.needsSampleOf(v, n) {
@@ -134,7 +139,7 @@ func (w *Watcher) expediteSamples(v *topology.View, wait *Wait) {
 	}
 }
 
-// hasWaiters reports whether somebody waits for the node.
+// hasWaiters reports whether an open Wait needs a sample of the node.
 func (n *node) hasWaiters() bool {
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -142,7 +147,7 @@ func (n *node) hasWaiters() bool {
 	return youngest != 0
 }
 
-// publishSample publishes a sample and learns from it how long to wait for the next ones.
+// publishSample publishes s and updates the timing estimates that schedule the next samples.
 func (n *node) publishSample(s sample) {
 	ended := topology.Now()
 	change := func(b *viewBuilder, v *topology.View) {
@@ -163,8 +168,8 @@ func (n *node) publishSample(s sample) {
 	})
 }
 
-// updateExpectedDelay brings behind in line with a sample that was begun at an instant: the
-// waits that it ended, and those that it did not.
+// updateExpectedDelay adjusts expectedDelay after a sample that began at begun. ready are the Waits
+// that the sample satisfied, and open are the others.
 func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) {
 	const most = topology.Instant(maxBackoff)
 	least := most
@@ -179,8 +184,8 @@ func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) 
 			longest = max(longest, min(begun-wait.begun, most))
 		}
 	}
-	// A sample that came too late does not tell how much: so the next one comes
-	// a little earlier each time.
+	// A sample that satisfies a Wait gives only an upper bound on the delay, so aim slightly
+	// earlier each time.
 	if earlier := max(0, time.Duration(least)*7/8); earlier < n.schedule.expectedDelay {
 		n.schedule.expectedDelay -= (n.schedule.expectedDelay - earlier) / 8
 	}
@@ -189,9 +194,9 @@ func (n *node) updateExpectedDelay(begun topology.Instant, ready, open []*Wait) 
 	}
 }
 
-// decayOtherDelays lets what is expected of the other followers approach what was just
-// seen of n, and pass it: one that is taken for slow is not asked any more, so it could
-// never show that it is slow no longer, and all reads would go to the others.
+// decayOtherDelays moves the expectedDelay of slower followers toward a value slightly below that
+// of n. Otherwise a follower that was once slow would not be sampled for Waits again, its estimate
+// would never recover, and all reads would go to the other followers.
 func (w *Watcher) decayOtherDelays(n *node) {
 	sooner := n.schedule.expectedDelay * 7 / 8
 	for _, other := range *w.nodes.Load() {

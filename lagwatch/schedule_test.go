@@ -8,13 +8,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestFollowersTakeTurns: of two followers that are equally fast both are sampled
-// for those who wait for any, though one of them was slow once.
+// TestFollowersTakeTurns checks that two equally fast followers are both sampled for Waits, even if
+// one of them was slow earlier.
 func TestFollowersTakeTurns(t *testing.T) {
 	const replayed, took = 300 * time.Microsecond, 100 * time.Microsecond
 	w := New(topology.NewBoard([]string{"a:1", "b:1", "c:1"}), startEngine(t), Options{})
 	t.Cleanup(w.Close)
-	w.mu.Lock() // nothing samples them but the test
+	w.mu.Lock() // the watcher is not started, so the test drives the schedule itself
 	defer w.mu.Unlock()
 	quick, slow := (*w.nodes.Load())[1], (*w.nodes.Load())[2]
 	quick.expectedDelay, slow.expectedDelay = replayed, maxBackoff

@@ -6,19 +6,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// readShares say how the reads that any follower may serve are spread.
+// readShares determines how load-balanced reads are distributed among the followers.
 type readShares struct {
-	weights []uint // by node; 1 where there is none
-	// A follower that becomes usable again has cold caches: its share grows from
-	// almost nothing to its weight in this time. 0: at once.
+	weights []uint // indexed by node ID; a node without an entry has weight 1
+	// slowStart is the time over which the share of a recovered follower, whose caches are cold,
+	// grows from almost zero to its full weight. 0 disables the ramp.
 	slowStart time.Duration
 }
 
 // shareUnit is the share of a follower of weight 1.
 const shareUnit = 1000
 
-// shareOf returns node id's share at now. returned is when it became usable again;
-// 0: long ago.
+// shareOf returns the share of node id at now. usableAgainAt is when the node last recovered, or 0
+// if it never had to.
 func (s *readShares) shareOf(id int, usableAgainAt, now topology.Instant) uint {
 	full := uint(shareUnit)
 	if id < len(s.weights) {

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// TestSlowStart: the share of a follower that comes back grows to its weight, and
-// one that was never away has it from the beginning.
+// TestSlowStart checks that a recovered follower's share ramps up to its weight, and that a
+// follower starts with its full share.
 func TestSlowStart(t *testing.T) {
 	c := newFakeCluster(t, 3, lagLimits{bytes: 100})
 	c.builder.shares = readShares{weights: []uint{1, 2, 1}, slowStart: 100 * time.Millisecond}
@@ -14,14 +14,14 @@ func TestSlowStart(t *testing.T) {
 	c.sampleLeader(0, 1, 500)
 	c.sampleFollower(1, 1, 500)
 	c.sampleFollower(2, 1, 500)
-	c.sampleLeader(0, 1, 500) // now that every node was heard
+	c.sampleLeader(0, 1, 500) // sample again, now that every node has responded once
 	c.sampleFollower(1, 1, 500)
 	c.sampleFollower(2, 1, 500)
 	if share(1) != 2*shareUnit || share(2) != shareUnit {
 		t.Fatalf("at the beginning: %d and %d", share(1), share(2))
 	}
 	c.failNode(1)
-	c.sampleFollower(1, 1, 500) // 10 ms later each, from here on
+	c.sampleFollower(1, 1, 500) // each sample advances the clock by 10 ms
 	if share(1) != 1 {
 		t.Errorf("just back: %d", share(1))
 	}

@@ -8,20 +8,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A follower may show a commit before the leader does: the leader's own
-// backends see a transaction only when it has left the list of running ones
-// (ProcArrayEndTransaction), which is after its commit record was flushed, sent
-// and, while that backend waits for a processor or for a synchronous standby,
-// perhaps replayed. Positions say nothing about it. So each sample brings the
-// node's snapshot along: once the leader's says that all is over that may be over
-// by a follower's, the leader shows what the follower had shown by the time its
-// sample was begun. When the leader's was taken does not matter.
+// A commit can be visible on a follower before it is visible on the leader. The leader's backends
+// see a transaction only after it has left the list of running transactions
+// (ProcArrayEndTransaction). By then its commit record has been flushed and sent, and a follower
+// may have replayed it while the committing backend waited for a CPU or a synchronous standby. LSNs
+// do not reveal this, so each sample includes the node's snapshot. Once every transaction that may
+// have ended in a follower's snapshot has ended in the leader's, all commits that were visible on
+// the follower when its sample began are visible on the leader. It does not matter when the
+// leader's snapshot was taken.
 
-// maxCheckedXIDs is how many transactions are asked about one by one.
+// maxCheckedXIDs is the most transactions whose status one query checks on a follower.
 const maxCheckedXIDs = 1000
 
-// updateVisibility notes what the leader shows of what followers have shown, after a
-// sample of node id.
+// updateVisibility runs after a sample of node id. It advances Node.Shown of each follower whose
+// visible commits are all visible on the leader.
 func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 	if v.Leader == topology.NoLeader {
 		return
@@ -36,8 +36,8 @@ func (b *viewBuilder) updateVisibility(v *topology.View, id int) {
 	}
 }
 
-// resetVisibility forgets it unless the same leads as before. On another timeline the
-// same numbers stand for other transactions.
+// resetVisibility clears all visibility information if the leader or its timeline has changed,
+// because on another timeline the same xids denote different transactions.
 func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 	if currentTerm(v) == before {
 		return
@@ -46,25 +46,25 @@ func (b *viewBuilder) resetVisibility(v *topology.View, before leaderTerm) {
 	for i := range v.Nodes {
 		v.Nodes[i].Shown = 0
 		if i != v.Leader {
-			b.nodes[i].snapshot = topology.Snapshot{Xmax: math.MaxUint64} // until it is sampled again
+			b.nodes[i].snapshot = topology.Snapshot{Xmax: math.MaxUint64} // proves nothing until the node is sampled again
 		}
 	}
 }
 
-// currentTerm names who leads, and on which timeline.
+// currentTerm returns the leader and timeline of v.
 func currentTerm(v *topology.View) leaderTerm { return leaderTerm{v.Leader, v.History.Timeline} }
 
-// confirmVisibility notes that the leader, if it is still the same, shows what node id had
-// shown by an instant.
+// confirmVisibility records that all commits visible on follower id at the given instant are
+// visible on the leader. It does nothing if the leader has changed.
 func (b *viewBuilder) confirmVisibility(v *topology.View, id int, by topology.Instant, leader leaderTerm) {
 	if n := &v.Nodes[id]; currentTerm(v) == leader && b.nodes[id].up && !b.nodes[id].leader {
 		n.Shown = max(n.Shown, by)
 	}
 }
 
-// xidsToCheck returns the transactions that node n, as sampled, may show and the
-// leader, which it names, may not, if somebody waits to know and they are not too
-// many.
+// xidsToCheck returns the transactions that may have ended in the follower's sample s but not on
+// the leader, together with the current leader term. It returns nil if no Wait needs the result or
+// there are more than maxCheckedXIDs.
 func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
 	w := n.w
 	w.mu.Lock()
@@ -83,7 +83,7 @@ func (n *node) xidsToCheck(s *sample) ([]uint64, leaderTerm) {
 	return xids, currentTerm(v)
 }
 
-// anyCommitted reports whether any of the transactions is committed on the node.
+// anyCommitted reports whether any of the transactions has committed on the connection's server.
 func (l *monitorConn) anyCommitted(xids []uint64) (bool, error) {
 	sql := "SELECT count(*) FROM unnest('{"
 	for i, xid := range xids {

@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestVisibilityTracking: what followers had shown is known to be shown by the leader as far as
-// its snapshot goes, and not any more when another leads.
+// TestVisibilityTracking checks that Node.Shown advances as the leader's snapshot passes the
+// follower's, and is reset when the timeline changes.
 func TestVisibilityTracking(t *testing.T) {
 	w, _ := newManualWatcher(t)
 	clock := topology.Now()
@@ -50,8 +50,8 @@ func TestVisibilityTracking(t *testing.T) {
 	shows("on another timeline", 0)
 }
 
-// TestVisibilityOnRealServers: the leader shows what a follower shows, but for a commit that
-// hangs there, and a transaction that just runs changes nothing.
+// TestVisibilityOnRealServers checks that Node.Shown advances despite a long-running transaction,
+// but not while a commit that is visible on the follower is blocked on the leader.
 func TestVisibilityOnRealServers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: quietSettings})
@@ -60,7 +60,7 @@ func TestVisibilityOnRealServers(t *testing.T) {
 	w.awaitStates("leader 0: usable usable")
 	leader, follower, long := dialNode(t, nodes[0]), dialNode(t, nodes[1]), dialNode(t, nodes[0])
 	exec(t, leader, "CREATE TABLE seen (i int)")
-	exec(t, long, "BEGIN; INSERT INTO seen VALUES (0)") // it never ends
+	exec(t, long, "BEGIN; INSERT INTO seen VALUES (0)") // this transaction stays open for the whole test
 	shown := func(within time.Duration) bool {
 		t.Helper()
 		by := topology.Now()
@@ -74,7 +74,7 @@ func TestVisibilityOnRealServers(t *testing.T) {
 	}
 	must(t, nodes[0].Set(soon(t), "synchronous_standby_names", "nobody"))
 	hung := make(chan error, 1)
-	go func() { // ends when the setting is taken back; waited for below
+	go func() { // ends when synchronous_standby_names is reset below
 		_, err := leader.Exec(soon(t), "INSERT INTO seen VALUES (2)")
 		hung <- err
 	}()

@@ -13,7 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestIsUnresponsive: whoever refuses, or closes, is there.
+// TestIsUnresponsive checks that timeouts and unreachable hosts count as unresponsive, and refused
+// or closed connections do not.
 func TestIsUnresponsive(t *testing.T) {
 	dialing := func(e syscall.Errno) error { return &net.OpError{Op: "dial", Err: os.NewSyscallError("connect", e)} }
 	for err, want := range map[error]bool{

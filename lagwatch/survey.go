@@ -11,24 +11,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Replica is a standby or a subscriber as the leader sees it, in its
-// pg_stat_replication. It is for metrics only: nothing is decided by it.
+// Replica is a standby or subscriber as listed in the leader's pg_stat_replication. It is used only
+// for metrics, never for routing.
 type Replica struct {
 	Application string // application_name of its connection: by default the standby's cluster_name, or walreceiver
-	Address     string // it connects from; "" for a Unix socket
+	Address     string // client address; "" for a Unix socket
 
-	// How much of what the leader has written it has not written, flushed and
-	// replayed; and how long the latest that it has took to be.
+	// Write, Flush and Replay are the replica's write, flush and replay lag.
 	Write, Flush, Replay Distance
 }
 
-// Distance is one of a replica's lags.
+// Distance is a replication lag in bytes and in time.
 type Distance struct {
 	Bytes uint64
-	Time  time.Duration // negative: not known; PostgreSQL forgets it when there is nothing to send
+	Time  time.Duration // negative if unknown; PostgreSQL reports null once there is no WAL to send
 }
 
-// replicasQuery leaves out the proxies' own WAL streams, which report no replay position.
+// replicasQuery lists the leader's replicas. It omits the proxies' own WAL streams, which report no
+// replay LSN.
 const replicasQuery = `SELECT application_name, COALESCE(host(client_addr), ''),
  pg_wal_lsn_diff(pg_current_wal_lsn(), write_lsn), extract(epoch FROM write_lag),
  pg_wal_lsn_diff(pg_current_wal_lsn(), flush_lsn), extract(epoch FROM flush_lag),
@@ -37,14 +37,14 @@ const replicasQuery = `SELECT application_name, COALESCE(host(client_addr), ''),
 
 const replicasColumns = 8
 
-// How often the leader is asked for its replicas: as often as this when nobody
-// waits for a sample, and for certain after the longer time.
+// The leader's replicas are queried every minRefreshInterval, or every maxRefreshInterval while
+// Waits need the leader's samples.
 const (
 	minRefreshInterval = time.Second
 	maxRefreshInterval = 10 * time.Second
 )
 
-// refreshReplicas asks the node for its replicas, if it leads and it is time.
+// refreshReplicas queries pg_stat_replication if the node is the leader and a refresh is due.
 func (n *node) refreshReplicas(l *monitorConn) error {
 	now := topology.Now()
 	if n.w.board.View().Leader != n.id {
@@ -58,7 +58,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 	n.replicasQueriedAt = now
 	rows, err := l.queryRows(replicasQuery)
 	if refused := (*pgconn.PgError)(nil); errors.As(err, &refused) {
-		rows, err = nil, nil // the next sample tells whether more is wrong
+		rows, err = nil, nil // the next sample detects any wider problem
 	}
 	replicas := make([]Replica, 0, len(rows))
 	for _, row := range rows {
@@ -67,7 +67,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 		}
 		r := Replica{Application: row[0], Address: row[1], Write: parseDistance(row[2:]), Flush: parseDistance(row[4:]), Replay: parseDistance(row[6:])}
 		if last := len(replicas) - 1; last >= 0 && replicas[last].Application == r.Application && replicas[last].Address == r.Address {
-			replicas[last].mergeMaxLag(&r) // nothing tells them apart for longer than a connection lives
+			replicas[last].mergeMaxLag(&r) // replicas with the same name and address have no stable identifier
 			continue
 		}
 		replicas = append(replicas, r)
@@ -76,7 +76,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 	return err
 }
 
-// parseDistance reads two columns.
+// parseDistance parses a lag from two columns: bytes and seconds.
 func parseDistance(columns []string) Distance {
 	d := Distance{Time: -1}
 	if bytes, err := strconv.ParseFloat(columns[0], 64); err == nil {
@@ -88,7 +88,7 @@ func parseDistance(columns []string) Distance {
 	return d
 }
 
-// mergeMaxLag makes r as far behind as the further of two.
+// mergeMaxLag sets each lag of r to the larger of its values in r and o.
 func (r *Replica) mergeMaxLag(o *Replica) {
 	for _, pair := range [...][2]*Distance{{&r.Write, &o.Write}, {&r.Flush, &o.Flush}, {&r.Replay, &o.Replay}} {
 		pair[0].Bytes = max(pair[0].Bytes, pair[1].Bytes)

@@ -10,9 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReplicaStats: the leader's replicas are told, and one that does not replay is seen
-// to have written and flushed all the same; after a promotion they are the new
-// leader's.
+// TestReplicaStats checks that Stat lists the leader's replicas, that a paused replica has only
+// replay lag, and that the list follows a promotion.
 func TestReplicaStats(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: quietSettings})

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestServerTLS: servers that take no connection without TLS are watched in every mode but
-// disable.
+// TestServerTLS checks that servers that require TLS are Usable, unless TLS is disabled or their CA
+// is not trusted.
 func TestServerTLS(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{

@@ -10,55 +10,54 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Need says which nodes to sample with urgency while a wait lasts. Make one
-// with Node: -1 unless it is about one node.
+// Need specifies the nodes that are sampled more often while a Wait is open. Set Node to -1 unless
+// the Wait is for one specific node.
 type Need struct {
-	Leader    bool // the leader
-	Followers bool // every usable follower
-	Node      int  // this node; -1 for none
-	// Shown, if not 0, is for what the followers named above had shown by then: the
-	// leader is to show it, too (topology.Node.Shown).
+	Leader    bool // sample the leader
+	Followers bool // sample every usable follower
+	Node      int  // ID of a node to sample; -1 for none
+	// Shown, if not 0, means that the Wait is for the leader to make visible all commits that were
+	// visible on the selected followers at that instant (see topology.Node.Shown).
 	Shown topology.Instant
-	// Position is the one waited for, if it is one on the leader's log: the
-	// nudger sees to it that it does not stay unflushed. The zero Position for
-	// none.
+	// Position is the WAL position being waited for, or zero for none. The watcher forces the
+	// leader to flush it if necessary.
 	Position lsn.Position
-	// Next says that the next sample will do as a rule, whatever it tells: no pause makes it a better one.
+	// Next means that the next sample normally satisfies the Wait, whatever its result, so there is
+	// no reason to delay it.
 	Next bool
-	// Flush makes the leader flush Position almost at once, instead of after Options.NudgeAfter. It needs no
-	// node to be named.
+	// Flush makes the leader flush Position almost immediately, instead of after
+	// Options.NudgeAfter. It works even if no node is selected.
 	Flush bool
 }
 
-// Wait is one call of Await. Cancel it in every case.
+// Wait is a pending call of Await. The caller must always call Cancel.
 type Wait struct {
 	w     *Watcher
 	need  Need
 	ready func(*topology.View) bool
-	wake  func() // nil: waker
+	wake  func() // if nil, waker is used instead
 	waker reactor.Waker
 	begun topology.Instant
 
-	// Both under Watcher.mu.
-	index   int  // in waits.open; -1 when over
-	flushed bool // Position is known to be flushed on the leader
+	// index and flushed are guarded by Watcher.mu.
+	index   int  // index in waitSet.open; -1 once the Wait has ended
+	flushed bool // the leader is known to have flushed need.Position
 }
 
-// Await calls wake once, as soon as a published View satisfies ready: from
-// within Await if the present one does, else from one of the watcher's tasks or
-// goroutines, which it must not hold up. ready runs there, too, under
-// a lock, against immutable data; it must be pure and quick and must not call
-// the Watcher. A View published later may not satisfy ready any more: who still
-// needs it then calls Await again.
+// Await calls wake once, as soon as a published View satisfies ready. If the current View does,
+// wake is called before Await returns. Otherwise it is called on one of the watcher's tasks or
+// goroutines, and must not block. ready is called there too, under a lock; it must be fast and free
+// of side effects, and must not call the Watcher. A later View may no longer satisfy ready, in
+// which case the caller can call Await again.
 //
-// To learn a position that covers a commit, wait for a sample of the leader
-// begun after the commit was acknowledged, and see that the same node still
-// leads on the same timeline: another leader's position says nothing about it.
+// To learn a position that covers a commit, wait for a sample of the leader that began after the
+// commit was acknowledged. Then check that the same node still leads on the same timeline, because
+// another leader's position says nothing about the commit.
 func (w *Watcher) Await(need Need, ready func(*topology.View) bool, wake func()) *Wait {
 	return w.beginWait(&Wait{w: w, need: need, ready: ready, wake: wake})
 }
 
-// AwaitTask is Await for a task.
+// AwaitTask is like Await, but wakes a task instead of calling a function.
 func (w *Watcher) AwaitTask(need Need, ready func(*topology.View) bool, t reactor.Waker) *Wait {
 	return w.beginWait(&Wait{w: w, need: need, ready: ready, waker: t})
 }
@@ -67,8 +66,8 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 	w.waitsBegun.Add(1)
 	wait.begun, wait.index = topology.Now(), -1
 
-	// Under the lock either this sees the View that a node is about to publish,
-	// or that node sees this wait.
+	// The lock prevents a lost wake-up: either this call sees the View that a node is about to
+	// publish, or that node sees this Wait.
 	w.mu.Lock()
 	v := w.board.View()
 	done := wait.ready(v)
@@ -84,13 +83,14 @@ func (w *Watcher) beginWait(wait *Wait) *Wait {
 	if done {
 		wait.notify(nil)
 	}
-	if urgent { // no sample may come in time to notice the stall
+	if urgent { // the next sample may come too late to trigger the nudge
 		w.nudger.wake()
 	}
 	return wait
 }
 
-// notify wakes who waits, from loop l; nil: from elsewhere.
+// notify wakes the waiting caller. l is the current event loop, or nil if notify is not called on
+// one.
 func (wait *Wait) notify(l *reactor.Loop) {
 	wait.w.waitsWoken.Add(1)
 	if wait.wake != nil {
@@ -100,8 +100,8 @@ func (wait *Wait) notify(l *reactor.Loop) {
 	}
 }
 
-// Cancel ends the wait. It may be called from any goroutine and again. When it
-// returns, wake has been called, is just being called, or will not be.
+// Cancel ends the Wait. It may be called from any goroutine and more than once. When it returns,
+// wake has been called, is being called, or will never be called.
 func (wait *Wait) Cancel() {
 	wait.w.mu.Lock()
 	defer wait.w.mu.Unlock()
@@ -110,7 +110,7 @@ func (wait *Wait) Cancel() {
 	}
 }
 
-// includesNode reports whether need names node id.
+// includesNode reports whether need selects node id.
 func (need *Need) includesNode(v *topology.View, id int) bool {
 	return need.Node == id ||
 		need.Leader && id == v.Leader ||
@@ -121,12 +121,13 @@ func isUsableFollower(v *topology.View, id int) bool {
 	return v.Nodes[id].Role == topology.RoleFollower && v.Nodes[id].State == topology.Usable
 }
 
-// isForAnyFollower reports whether the wait is for any follower to apply a position.
+// isForAnyFollower reports whether the Wait ends when any follower has replayed its position.
 func (wait *Wait) isForAnyFollower() bool {
 	return wait.need.Followers && !wait.need.Position.IsZero() && wait.need.Shown == 0
 }
 
-// earliestSampleAt says when a sample of node n can first be expected to end the wait.
+// earliestSampleAt returns the earliest time at which a sample of node n is expected to satisfy the
+// Wait.
 func (wait *Wait) earliestSampleAt(n *node) topology.Instant {
 	if wait.isForAnyFollower() {
 		return wait.begun + topology.Instant(n.expectedDelay)
@@ -134,7 +135,7 @@ func (wait *Wait) earliestSampleAt(n *node) topology.Instant {
 	return wait.begun
 }
 
-// needsSampleOf reports whether node n is to be sampled for the wait.
+// needsSampleOf reports whether the Wait requires node n to be sampled.
 func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
 	need := &wait.need
 	if need.Shown == 0 {
@@ -143,8 +144,8 @@ func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
 	if n.id != v.Leader {
 		return need.includesNode(v, n.id) && v.Nodes[n.id].Shown < need.Shown
 	}
-	// What was learnt of the leader a moment ago will do as a rule: followers are
-	// behind it.
+	// A very recent snapshot of the leader is usually sufficient, because followers lag behind the
+	// leader.
 	if v.Nodes[n.id].Sampled+recentSampleAge < wait.begun {
 		return true
 	}
@@ -159,10 +160,10 @@ func (wait *Wait) needsSampleOf(v *topology.View, n *node) bool {
 
 const recentSampleAge = topology.Instant(2 * time.Millisecond)
 
-// waitSet are the open waits.
+// waitSet holds the open Waits. It is guarded by Watcher.mu.
 type waitSet struct {
 	open       []*Wait
-	lastTurnAt topology.Instant // when a node was sampled last
+	lastTurnAt topology.Instant // when the latest sample of any usable follower began
 
 	wanted wantedPosition
 }
@@ -180,9 +181,9 @@ func (s *waitSet) remove(wait *Wait) {
 	wait.index = -1
 }
 
-// demandFor looks through the waits that want node n sampled: when the first sample
-// is worth it, when the youngest of them was begun, which is 0 if there are none,
-// and whether other followers will do as well for all of them.
+// demandFor summarizes the Waits that need a sample of node n. It returns the earliest time at
+// which a sample is useful, the start of the youngest such Wait (0 if there is none), and whether
+// any follower can satisfy all of them.
 func (s *waitSet) demandFor(v *topology.View, n *node) (first, youngest topology.Instant, anyFollower bool) {
 	anyFollower = true
 	for _, wait := range s.open {
@@ -198,14 +199,14 @@ func (s *waitSet) demandFor(v *topology.View, n *node) (first, youngest topology
 	return first, youngest, anyFollower
 }
 
-// needsNextSample reports whether somebody waits for the next sample of node n.
+// needsNextSample reports whether a Wait with Need.Next is waiting for the next sample of node n.
 func (s *waitSet) needsNextSample(v *topology.View, n *node) bool {
 	return slices.ContainsFunc(s.open, func(wait *Wait) bool {
 		return wait.need.Next && wait.begun > v.Nodes[n.id].Sampled && wait.needsSampleOf(v, n)
 	})
 }
 
-// takeReady removes and returns the waits that v satisfies.
+// takeReady removes and returns the Waits that v satisfies.
 func (s *waitSet) takeReady(v *topology.View) []*Wait {
 	var ready []*Wait
 	for i := 0; i < len(s.open); {
@@ -215,12 +216,12 @@ func (s *waitSet) takeReady(v *topology.View) []*Wait {
 			continue
 		}
 		ready = append(ready, wait)
-		s.remove(wait) // puts another one in its place
+		s.remove(wait) // moves the last Wait to index i
 	}
 	return ready
 }
 
-// needingFlush yields the waits for a position that the leader is not known to have flushed.
+// needingFlush yields the Waits for a position that the leader is not known to have flushed.
 func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	return func(yield func(*Wait) bool) {
 		flushed := flushedLSN(v)
@@ -235,7 +236,7 @@ func (s *waitSet) needingFlush(v *topology.View) iter.Seq[*Wait] {
 	}
 }
 
-// isNudgeDue reports whether a nudge is due for one of the waits.
+// isNudgeDue reports whether any Wait for unflushed WAL has lasted long enough to force a flush.
 func (s *waitSet) isNudgeDue(v *topology.View, o *Options) bool {
 	for wait := range s.needingFlush(v) {
 		if wait.nudgeDue(o) < topology.Now() {
@@ -245,16 +246,17 @@ func (s *waitSet) isNudgeDue(v *topology.View, o *Options) bool {
 	return false
 }
 
-// needsFlush reports whether a nudge could help the wait. It cannot on another timeline than the leader's.
+// needsFlush reports whether the Wait is for a position on the leader's timeline that is not known
+// to be flushed, so that a nudge could help.
 func (wait *Wait) needsFlush(v *topology.View, flushed lsn.LSN) bool {
 	p := wait.need.Position
 	return v.Leader != topology.NoLeader && !wait.flushed && p.LSN > flushed && p.Timeline == v.History.Timeline
 }
 
-// urgentNudgeDelay replaces a longer Options.NudgeAfter for Need.Flush.
+// urgentNudgeDelay caps Options.NudgeAfter for Waits with Need.Flush.
 const urgentNudgeDelay = 500 * time.Microsecond
 
-// nudgeDue says when the leader is to be nudged for the wait.
+// nudgeDue returns when the leader should be made to flush WAL for the Wait.
 func (wait *Wait) nudgeDue(o *Options) topology.Instant {
 	if wait.need.Flush {
 		return wait.begun + topology.Instant(min(urgentNudgeDelay, o.NudgeAfter))
@@ -262,8 +264,9 @@ func (wait *Wait) nudgeDue(o *Options) topology.Instant {
 	return wait.begun + topology.Instant(o.NudgeAfter)
 }
 
-// flushedLSN returns what the leader is known to have flushed. Its followers receive nothing else, and may have
-// been sampled later.
+// flushedLSN returns the highest LSN that the leader is known to have flushed. The followers'
+// receive LSNs count too, because followers receive only flushed WAL and may have been sampled
+// later.
 func flushedLSN(v *topology.View) (flushed lsn.LSN) {
 	for i := range v.Nodes {
 		if i == v.Leader || isUsableFollower(v, i) {

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newManualWatcher is a Watcher of a leader and a follower that nothing samples but the
-// test.
+// newManualWatcher returns an unstarted Watcher with one leader and one follower, and a function
+// that publishes a sample for either node.
 func newManualWatcher(t *testing.T) (*Watcher, func(id int, l lsn.LSN)) {
 	t.Helper()
 	w := New(topology.NewBoard([]string{"a:1", "b:1"}), startEngine(t), Options{})
@@ -82,7 +82,8 @@ func TestCancelledWaitIsNotWoken(t *testing.T) {
 	}
 }
 
-// A wake may begin the next wait: it is called without the lock.
+// TestWakeMayAwait checks that a wake function can call Await, which requires that it is called
+// without the lock.
 func TestWakeMayAwait(t *testing.T) {
 	w, publishLSN := newManualWatcher(t)
 	order := make([]int, 0, 2)
@@ -104,8 +105,8 @@ func TestSchedule(t *testing.T) {
 	w, publishLSN := newManualWatcher(t)
 	publishLSN(1, 1)
 	const demand, interval = 200 * time.Microsecond, 250 * time.Millisecond
-	// Both were sampled when the youngest wait was begun, the follower longer ago
-	// as far as turns matter.
+	// expect checks the delay until each node's next sample, assuming that both were last sampled
+	// when the youngest Wait began.
 	expect := func(leader, follower, after time.Duration, why string) {
 		t.Helper()
 		now := topology.Now()
@@ -136,7 +137,7 @@ func TestSchedule(t *testing.T) {
 		{Need{Node: 1}, interval, demand},
 		{Need{Node: 0}, demand, interval},
 		{Need{Leader: true, Node: 1, Shown: 1 << 60}, interval, demand}, // the leader was sampled a moment ago
-		{Need{Leader: true, Node: 1, Shown: 1}, interval, interval},     // it is known
+		{Need{Leader: true, Node: 1, Shown: 1}, interval, interval},     // Node.Shown already satisfies the Wait
 	} {
 		w.publish(func(b *viewBuilder, v *topology.View) { v.Nodes[1].Shown, v.Nodes[0].Sampled = 1, topology.Now()+1<<40 })
 		wait := w.Await(c.need, not, nil)
@@ -165,11 +166,11 @@ func TestSchedule(t *testing.T) {
 	expect(10*time.Millisecond, 10*time.Millisecond, 0, "without a leader")
 }
 
-// TestExpectedDelayConverges: how far a follower is behind is found from both sides.
+// TestExpectedDelayConverges checks that expectedDelay converges on a follower's real replay delay.
 func TestExpectedDelayConverges(t *testing.T) {
 	const real = 900 * time.Microsecond
 	n := &node{}
-	for range 200 { // one wait at a time, sampled when it can be expected to be over
+	for range 200 { // one Wait at a time, first sampled after the expected delay
 		wait := &Wait{need: Need{Followers: true, Node: -1, Position: lsn.Position{Timeline: 1, LSN: 1}}}
 		for at := n.expectedDelay; ; at += 200 * time.Microsecond {
 			if at >= real {
@@ -184,8 +185,8 @@ func TestExpectedDelayConverges(t *testing.T) {
 	}
 }
 
-// Waits come, go and are satisfied at the same time: no wake-up is lost, none
-// comes twice.
+// TestAwaitUnderLoad begins, cancels and satisfies Waits concurrently, and checks that no wake-up
+// is lost or duplicated.
 func TestAwaitUnderLoad(t *testing.T) {
 	const sessions, each = 8, 300
 	w, publishLSN := newManualWatcher(t)

@@ -10,24 +10,27 @@ import (
 const (
 	// wantLifetime is how long the followers are sampled for a position after Want was first called for it.
 	wantLifetime = 2 * time.Second
-	// The pause between two samples for Want, of all followers together, is a quarter of the expected delay
-	// within these limits.
+	// minWantPause and maxWantPause bound the interval between samples for Want, across all
+	// followers. Within these bounds the interval is a quarter of the expected replay delay.
 	minWantPause, maxWantPause = time.Millisecond, 3 * time.Millisecond
-	// wantNudgeInterval is the least time between two nudges for Want. No read waits for them.
+	// wantNudgeInterval is the minimum time between two nudges for Want. It can be long because no
+	// read waits for these nudges.
 	wantNudgeInterval = 50 * time.Millisecond
 )
 
-// wantedPosition is the newest position that Want was called for. It is under Watcher.mu.
+// wantedPosition is the newest position that Want was called for. It is guarded by Watcher.mu.
 type wantedPosition struct {
-	position lsn.Position // zero: none
+	position lsn.Position // zero if no position is wanted
 	since    topology.Instant
-	// flush stands for the position before the nudger. It is not among the open waits.
+	// flush is a placeholder Wait that asks the nudger to flush the position. It is not in
+	// waitSet.open.
 	flush *Wait
 }
 
-// Want says that a read could have used a follower that has replayed p. The followers that lack p are then
-// sampled at a moderate rate, and the leader is nudged if it has not flushed p. Want does not block, and
-// costs one atomic load if it was called for p or a later position before.
+// Want reports that a read could have used a follower if one had replayed p. The followers that
+// lack p are then sampled at a moderate rate, and the leader is nudged if it has not flushed p.
+// Want does not block, and costs one atomic load if it was already called for p or a later
+// position.
 func (w *Watcher) Want(p lsn.Position) {
 	if uint64(p.LSN) <= w.wantedLSN.Load() || p.Timeline != w.board.View().History.Timeline {
 		return
@@ -50,7 +53,8 @@ func (w *Watcher) Want(p lsn.Position) {
 	}
 }
 
-// updateWanted forgets a position that is too old, and passes one that may be unflushed to the nudger.
+// updateWanted clears the wanted position if it has expired or the timeline has changed, and
+// requests a nudge if the position may be unflushed. The caller holds w.mu.
 func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 	wanted := &w.mu.waits.wanted
 	if now.Since(wanted.since) > wantLifetime || wanted.position.Timeline != v.History.Timeline {
@@ -69,8 +73,9 @@ func (w *Watcher) updateWanted(v *topology.View, now topology.Instant) {
 	}
 }
 
-// wantSampleDue says when the node is to be sampled for Want; false: it is not. The followers take turns, so that
-// their number does not raise the rate of samples.
+// wantSampleDue returns when to sample the node for the wanted position, or false if no sample is
+// needed. The followers take turns, so that the total rate of samples does not grow with their
+// number.
 func (n *node) wantSampleDue(v *topology.View, now topology.Instant) (topology.Instant, bool) {
 	if !lacksPosition(v, n.id, n.w.mu.waits.wanted.position) {
 		return 0, false

@@ -14,7 +14,8 @@ import (
 func TestReplayDelay(t *testing.T) {
 	var d replayDelay
 	history, now, p := lsn.History{Timeline: 1}, millis(1000), lsn.Position{Timeline: 1}
-	// measure samples a follower that needs delay ms, every pause ms, and returns the highest published value.
+	// measure simulates a follower with a replay delay of delay ms that is sampled every pause ms.
+	// It returns the highest published estimate.
 	measure := func(times, delay, pause int) (highest time.Duration) {
 		for range times {
 			s := sample{position: p}
@@ -82,7 +83,7 @@ func TestWant(t *testing.T) {
 			must(t, n.SetApplyDelay(soon(t), d))
 		}
 	}
-	// unflushed writes WAL that nothing flushes.
+	// unflushed writes WAL in an open transaction, and returns a position that covers it.
 	unflushed := func(t *testing.T, w *testWatcher) lsn.Position {
 		conn := dialNode(t, c.Leader())
 		exec(t, conn, "BEGIN; INSERT INTO kept VALUES (1)")

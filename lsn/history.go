@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// Switch says where an ancestor timeline ended: its successor inherited
-// everything up to End and nothing after it.
+// Switch is the switch point at which an ancestor timeline ended. The next timeline inherited the
+// WAL up to End and none after it.
 type Switch struct {
 	Timeline uint32
 	End      LSN
 }
 
-// History is the descent of one timeline, oldest ancestor first.
+// History is a timeline and its ancestors, oldest first.
 type History struct {
 	Timeline  uint32   // the timeline whose history this is
 	Ancestors []Switch // must not be changed once published
@@ -57,16 +57,16 @@ func ParseHistory(timeline uint32, file []byte) (History, error) {
 	return h, nil
 }
 
-// Known reports whether the ancestors are known. Only timeline 1 has none; for
-// any other an empty list means that its history file could not be read, and
-// then nothing can be said about positions on older timelines.
+// Known reports whether the ancestors are known. Only timeline 1 has none. For any other timeline,
+// an empty list means that the history file could not be read, so positions on older timelines
+// cannot be compared.
 func (h History) Known() bool {
 	return h.Timeline == 1 || len(h.Ancestors) > 0
 }
 
-// Contains reports whether position p lies on this history: on the timeline
-// itself, or on an ancestor at or before the point where that one ended. A
-// position it does not contain stands for log that this timeline never had.
+// Contains reports whether position p lies on this history: on the timeline itself, or on an
+// ancestor at or before its switch point. Any other position refers to WAL that this timeline does
+// not include.
 func (h History) Contains(p Position) bool {
 	if p.Timeline == h.Timeline {
 		return true
@@ -79,9 +79,8 @@ func (h History) Contains(p Position) bool {
 	return false
 }
 
-// Covers reports whether a node that has applied everything up to at, which h
-// must contain, has applied what need stands for. The zero need is covered by
-// every node.
+// Covers reports whether a node that has applied WAL up to at has also applied need. Both positions
+// must lie on h. A zero need is always covered.
 func (h History) Covers(at, need Position) bool {
 	if need.IsZero() {
 		return true

@@ -11,7 +11,7 @@ import (
 )
 
 func TestParseHistory(t *testing.T) {
-	// As the server writes it (writeTimeLineHistory in access/transam/timeline.c).
+	// The format is that of writeTimeLineHistory in access/transam/timeline.c.
 	file := "1\t0/4030540\tno recovery target specified\n\n2\t1/A0\tbefore 2026-11-23 08:00:00+00\n"
 	want := lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: 0x4030540}, {Timeline: 2, End: 0x1000000A0}}}
 	for name, text := range map[string]string{
@@ -52,7 +52,8 @@ func TestParseHistoryRefuses(t *testing.T) {
 	}
 }
 
-// family is timeline 3, forked off 2 at 200, which forked off 1 at 100.
+// family is the history of timeline 3, which forked from timeline 2 at LSN 200. Timeline 2 forked
+// from timeline 1 at LSN 100.
 var family = lsn.History{Timeline: 3, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}, {Timeline: 2, End: 200}}}
 
 func TestContains(t *testing.T) {
@@ -108,7 +109,7 @@ func TestCovers(t *testing.T) {
 	}
 }
 
-// onFamily draws a position that family contains.
+// onFamily generates random positions that lie on the history family.
 var onFamily = rapid.Custom(func(t *rapid.T) lsn.Position {
 	timeline := rapid.Uint32Range(1, 3).Draw(t, "timeline")
 	return lsn.Position{Timeline: timeline, LSN: lsn.LSN(rapid.Uint64Range(0, uint64(timeline)*100).Draw(t, "lsn"))}
@@ -130,7 +131,7 @@ func TestLaterCoversBoth(t *testing.T) {
 	})
 }
 
-// Coverage must be transitive: a session that moves from node to node stands on it.
+// Covers must be transitive, because a session that moves from node to node relies on that.
 func TestCoversIsTransitive(t *testing.T) {
 	anywhere := rapid.Custom(func(t *rapid.T) lsn.Position {
 		return lsn.Position{

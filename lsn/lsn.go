@@ -1,10 +1,11 @@
-// Package lsn parses, prints and compares log positions.
+// Package lsn parses, prints and compares WAL positions.
 //
-// An LSN is a byte offset in one history of the write-ahead log. It means
-// nothing without the history it was taken on, so two more types carry that:
-// Position adds the timeline, Token adds the system identifier. History says
-// where each ancestor timeline ended and so lets a Position of an older
-// timeline be compared on the present one.
+// An LSN is a byte offset in the write-ahead log (WAL), and is meaningful only within one timeline
+// history. Position adds the timeline to an LSN, and Token adds the system identifier to a
+// Position. History records where each ancestor timeline ended, so that positions on different
+// timelines can be compared.
+//
+// All types are plain values, and the package does no I/O.
 package lsn
 
 import (
@@ -14,7 +15,7 @@ import (
 	"strings"
 )
 
-// LSN is a position in the write-ahead log, in bytes from its beginning.
+// LSN is a log sequence number: a byte offset in the WAL.
 type LSN uint64
 
 // String prints l as PostgreSQL prints a pg_lsn: two hexadecimal halves.
@@ -60,8 +61,7 @@ func Parse(s string) (LSN, error) {
 	return LSN(h)<<32 | LSN(l), nil
 }
 
-// parseHex takes 1 to 8 hexadecimal digits and nothing else: no sign, no
-// underscore, no prefix, all of which strconv would let through in some base.
+// parseHex parses 1 to 8 hexadecimal digits. It rejects signs, underscores and prefixes.
 func parseHex(s string) (uint32, error) {
 	if len(s) == 0 || len(s) > 8 {
 		return 0, errors.New("want 1 to 8 hexadecimal digits")
@@ -73,8 +73,8 @@ func parseHex(s string) (uint32, error) {
 	return uint32(v), nil
 }
 
-// blockSize is XLOG_BLCKSZ. It is a build option of the server; SHOW
-// wal_block_size tells it, and lagwatch refuses a server with another one.
+// blockSize is XLOG_BLCKSZ, a build option of the server (SHOW wal_block_size). Package lagwatch
+// refuses a server with another value.
 const blockSize = 8192
 
 // Sizes of the page headers that XLogBytePosToRecPtr adds at a page start
@@ -84,15 +84,14 @@ const (
 	shortHeader = 24
 )
 
-// Normalize turns what pg_current_wal_insert_lsn() returns into the position
-// that replay will report for the same byte.
+// Normalize converts a result of pg_current_wal_insert_lsn() to the LSN that replay reports for the
+// same byte. segment is wal_segment_size in bytes.
 //
-// When the last record ends exactly on a page end, the insert position already
-// points past the next page's header, and replay stays before that header
-// until more is written: an unnormalised token would stall on a quiet leader.
-// XLogBytePosToRecPtr and XLogBytePosToEndRecPtr (access/transam/xlog.c) differ
-// in just this case, and no record can end on either header's end, so the
-// mapping loses nothing. segment is wal_segment_size in bytes.
+// When the last record ends exactly at a page boundary, the insert LSN already points after the
+// next page's header, but replay stays before that header until more WAL is written. A wait for
+// such an LSN would stall on an idle leader. XLogBytePosToRecPtr and XLogBytePosToEndRecPtr
+// (access/transam/xlog.c) differ only in this case, and no record can end at the end of a page
+// header, so the conversion loses no information.
 func Normalize(l LSN, segment uint64) LSN {
 	if segment == 0 {
 		return l
@@ -107,7 +106,7 @@ func Normalize(l LSN, segment uint64) LSN {
 	return l
 }
 
-// Position is a place on one timeline.
+// Position is an LSN on a specific timeline.
 type Position struct {
 	Timeline uint32
 	LSN      LSN
@@ -124,13 +123,12 @@ func (p Position) appendText(dst []byte) []byte {
 	return p.LSN.Append(dst)
 }
 
-// IsZero reports whether p stands for nothing: every node covers it.
+// IsZero reports whether p is the zero Position, which every node covers.
 func (p Position) IsZero() bool { return p == Position{} }
 
-// Later returns the later of two positions that lie on one history: whatever
-// has applied it has applied both. Along one history only the LSN counts, also
-// across timelines: a follower that already receives timeline 2 may still be
-// replaying what timeline 2 inherited from 1, before a position taken on 1.
+// Later returns the later of two positions on one history; a node that has applied the result has
+// applied both. The LSN decides, even across timelines, because a follower that already receives
+// timeline 2 may still be replaying WAL inherited from timeline 1.
 func Later(a, b Position) Position {
 	if b.LSN > a.LSN || (b.LSN == a.LSN && b.Timeline > a.Timeline) {
 		return b
@@ -138,8 +136,8 @@ func Later(a, b Position) Position {
 	return a
 }
 
-// Token is a Position of one database system. It is what a session carries and
-// what a client may hand to another connection or another proxy.
+// Token is a session token: a Position together with the system identifier. A client may pass it to
+// another connection or another proxy.
 type Token struct {
 	System uint64
 	Position
@@ -151,7 +149,7 @@ func (t Token) String() string {
 	return string(t.Append(nil))
 }
 
-// Append appends the text of t to dst. The zero token prints as nothing.
+// Append appends the text of t to dst. It appends nothing for the zero token.
 func (t Token) Append(dst []byte) []byte {
 	if t == (Token{}) {
 		return dst
@@ -161,7 +159,7 @@ func (t Token) Append(dst []byte) []byte {
 	return t.appendText(dst)
 }
 
-// ParseToken reads what Token.String prints. The empty string is the zero token.
+// ParseToken parses the format of Token.String. The empty string is the zero token.
 func ParseToken(s string) (Token, error) {
 	if s == "" {
 		return Token{}, nil

@@ -54,18 +54,17 @@ func TestLSNMalformed(t *testing.T) {
 	}
 }
 
-// The sizes that XLogBytePosToRecPtr and XLogBytePosToEndRecPtr of
-// access/transam/xlog.c calculate with.
+// The page and header sizes that XLogBytePosToRecPtr and XLogBytePosToEndRecPtr use
+// (access/transam/xlog.c).
 const (
 	block       = 8192
 	longHeader  = 40
 	shortHeader = 24
 )
 
-// insertAndEnd gives the two log positions the server makes of one usable byte
-// position: what pg_current_wal_insert_lsn() returns, and what the end of a
-// record there is called, which is what replay reports. It follows the two
-// functions of xlog.c and shares nothing with Normalize.
+// insertAndEnd converts a usable byte position to the two LSNs that the server derives from it: the
+// insert LSN, and the end-of-record LSN that replay reports. It models the two functions of xlog.c
+// independently of Normalize.
 func insertAndEnd(bytePos, segment uint64) (insert, end lsn.LSN) {
 	perPage := uint64(block - shortHeader)
 	perSegment := segment/block*perPage - (longHeader - shortHeader)
@@ -95,7 +94,8 @@ func TestNormalizeIsTheEndOfTheRecord(t *testing.T) {
 		perPage := uint64(block - shortHeader)
 		pos := rapid.OneOf(
 			rapid.Uint64Range(0, 1<<40),
-			// Page starts are rare among all positions and are what matters.
+			// Page boundaries are the interesting case, and uniform random positions rarely hit
+			// them.
 			rapid.Map(rapid.Uint64Range(1, 1<<20), func(page uint64) uint64 {
 				perSegment := segment/block*perPage - (longHeader - shortHeader)
 				pages := segment / block
@@ -112,15 +112,15 @@ func TestNormalizeIsTheEndOfTheRecord(t *testing.T) {
 	})
 }
 
-// The positions were seen on PostgreSQL 15 with segments of 16 MB.
+// These LSNs were observed on PostgreSQL 15 with 16 MB segments.
 func TestNormalizeSeen(t *testing.T) {
 	const segment = 16 << 20
 	for _, c := range []struct{ insert, want string }{
-		{"0/4160018", "0/4160000"}, // a record ended with a page
+		{"0/4160018", "0/4160000"}, // a record ended at a page boundary
 		{"0/5000028", "0/5000000"}, // after pg_switch_wal
-		{"0/5000018", "0/5000018"}, // inside a segment's own header: never reported
+		{"0/5000018", "0/5000018"}, // inside a segment's long header, which the server never reports
 		{"0/5002018", "0/5002000"},
-		{"0/4160028", "0/4160028"}, // 40 into a page that does not begin a segment
+		{"0/4160028", "0/4160028"}, // 40 bytes into a page that does not begin a segment
 		{"0/4160038", "0/4160038"},
 		{"0/4160000", "0/4160000"},
 	} {
@@ -169,8 +169,8 @@ func TestTokenMalformed(t *testing.T) {
 	}
 }
 
-// A token comes from clients. Whatever is taken must mean the same thing after
-// it was printed, or two proxies would disagree about it.
+// Tokens come from clients. Every accepted token must survive printing and parsing unchanged, or
+// two proxies could interpret it differently.
 func FuzzParseToken(f *testing.F) {
 	for _, seed := range []string{"", "7711278194643005477:1:16/B374D848", "1:1:0/0", "01:02:0a/0B", "1:1:0/00000000"} {
 		f.Add(seed)

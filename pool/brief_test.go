@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestBriefRequestGetsSpareConn: who gives a connection back after one answer gets a spare one while
-// others hold all that there may be, whatever startup parameters are needed, and
-// nobody else in line gets that one.
+// TestBriefRequestGetsSpareConn checks that a brief request gets a spare connection while all
+// regular ones are held, whatever its startup parameters, and that ordinary waiters never get the
+// spare.
 func TestBriefRequestGetsSpareConn(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -46,8 +46,8 @@ func TestBriefRequestGetsSpareConn(t *testing.T) {
 	}
 }
 
-// TestSpareIsShared: many who are brief, of several kinds, pass through one spare
-// connection, and there is never a second.
+// TestSpareIsShared checks that many brief requests with different startup parameters share one
+// spare connection, and that a second spare is never opened.
 func TestSpareIsShared(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 2}})
 	g, app := r.defaultGroup(), newApplicationName()

@@ -1,27 +1,27 @@
 package pool
 
-// options are those of the moment.
+// options returns the options in effect. The caller must not modify them.
 func (p *Pool) options() *Options { return p.currentOptions.Load() }
 
-// Configure has other options hold from now on; Log stays what it is. Connections beyond a bound
-// that was lowered are closed as soon as nobody uses them.
+// Configure replaces the pool's options, except for Log. If a limit is lowered, the excess
+// connections are closed once they are no longer in use.
 func (p *Pool) Configure(o Options) {
 	o.Log = p.options().Log
 	p.currentOptions.Store(&o)
-	groups := p.Groups() // one that is made meanwhile has the new options
+	groups := p.Groups() // a group created after this call already has the new options
 	for _, g := range groups {
 		limits := o.limitsOf(g.key)
 		g.currentLimits.Store(limits)
 		g.sharedLimits[0].setMax(limits.OfDatabase)
 		g.sharedLimits[1].setMax(limits.OfUser)
 	}
-	for _, g := range groups { // there may be room for who stands in line
+	for _, g := range groups { // higher limits may allow connections for waiting sessions
 		g.supplyWaiters()
 		g.offerFreeSlots()
 	}
 }
 
-// limitsOf are the limits of one group. They are never changed.
+// limitsOf returns the limits for the group with key k. The result must not be modified.
 func (o *Options) limitsOf(k Key) *Limits {
 	limits := o.Limits
 	if o.LimitsOf != nil {
@@ -31,5 +31,5 @@ func (o *Options) limitsOf(k Key) *Limits {
 	return &limits
 }
 
-// limits are what the group is held to at the moment.
+// limits returns the limits currently in effect for the group.
 func (g *Group) limits() *Limits { return g.currentLimits.Load() }

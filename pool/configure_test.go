@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestConfigure: with lower bounds connections that come back are closed until there are few
-// enough, and idle ones, too; with higher ones who stands in line is served.
+// TestConfigure checks that lowering a limit closes released and idle connections until the limit
+// is met, and that raising it serves the waiters.
 func TestConfigure(t *testing.T) {
 	for name, bounds := range map[string]struct{ wide, narrow Limits }{
 		"size":     {Limits{Size: 3}, Limits{Size: 1}},

@@ -20,7 +20,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// logBuffer collects log lines.
+// logBuffer collects log output. It is safe for concurrent use.
 type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer
@@ -38,9 +38,8 @@ func (l *logBuffer) count(what string) int {
 	return strings.Count(l.text.String(), what)
 }
 
-// gatedForwarder stands in front of the shared server. Connections are kept waiting until
-// decided is closed; then, and if they come later, they are carried to the server
-// or dropped.
+// gatedForwarder is a TCP forwarder in front of the shared server. It stalls connections until
+// released is closed. From then on it forwards them if forward is set, and otherwise drops them.
 type gatedForwarder struct {
 	net.Listener
 	forward  atomic.Bool
@@ -48,7 +47,7 @@ type gatedForwarder struct {
 	work     sync.WaitGroup
 }
 
-// newGatedForwarder makes one that is taken down with the test, after the pools that were
+// newGatedForwarder starts a forwarder. Test cleanup stops it, after closing any pool that was
 // started later.
 func newGatedForwarder(t *testing.T) *gatedForwarder {
 	t.Helper()
@@ -90,8 +89,8 @@ func (g *gatedForwarder) handleConn(c net.Conn) {
 	_, _ = c.(*net.TCPConn).WriteTo(to)
 }
 
-// TestRefusedServer: that the server is not there concerns everybody in line,
-// and the log is told once.
+// TestRefusedServer checks that an unavailable server fails all waiters, and that the outage is
+// logged once.
 func TestRefusedServer(t *testing.T) {
 	log, at := &logBuffer{}, newGatedForwarder(t)
 	r := startPool(t, 2, Options{Limits: Limits{Size: 2}, Log: slog.New(slog.NewTextHandler(log, nil))})
@@ -120,7 +119,7 @@ func TestRefusedServer(t *testing.T) {
 	if s := r.awaitQuiescence(g); s.Open != 0 || s.Failed != 2 || s.TimedOut != 0 {
 		t.Errorf("%+v", s)
 	}
-	r.runTask(0, func(task *reactor.Task) { // the gate drops at once now
+	r.runTask(0, func(task *reactor.Task) { // the forwarder now drops connections immediately
 		if _, err := g.Acquire(task, req); err == nil {
 			t.Error("there is a server")
 		}
@@ -134,8 +133,7 @@ func TestRefusedServer(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestRefusedLogin: that a server does not want these startup parameters
-// concerns those who gave them.
+// TestRefusedLogin checks that invalid startup parameters fail only the waiters that sent them.
 func TestRefusedLogin(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -177,8 +175,8 @@ func TestRefusedLogin(t *testing.T) {
 	}
 }
 
-// TestDialFailsAfterWaiterLeft: the session an opening was for has left when it fails.
-// Nobody else is told, and whoever came meanwhile is served.
+// TestDialFailsAfterWaiterLeft checks that a dial that fails after its waiter has timed out does
+// not affect later requests.
 func TestDialFailsAfterWaiterLeft(t *testing.T) {
 	at := newGatedForwarder(t)
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1, Wait: 200 * time.Millisecond}})
@@ -193,7 +191,7 @@ func TestDialFailsAfterWaiterLeft(t *testing.T) {
 	at.forward.Store(true)
 	r.runTask(0, func(task *reactor.Task) {
 		var c *backend.Conn
-		eventually(t, "a connection", func() bool { // within 200 ms, which the machine may fail
+		eventually(t, "a connection", func() bool { // retried, because a busy machine may exceed the 200 ms timeout
 			c, _ = g.Acquire(task, newRequest(app))
 			return c != nil
 		})
@@ -202,8 +200,8 @@ func TestDialFailsAfterWaiterLeft(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestDialSucceedsAfterWaiterLeft: the session an opening was for has left when it succeeds. The
-// connection is kept.
+// TestDialSucceedsAfterWaiterLeft checks that a connection that opens after its waiter has timed
+// out is kept idle.
 func TestDialSucceedsAfterWaiterLeft(t *testing.T) {
 	at := newGatedForwarder(t)
 	at.forward.Store(true)
@@ -221,7 +219,8 @@ func TestDialSucceedsAfterWaiterLeft(t *testing.T) {
 	}
 }
 
-// TestClosedByServer: an idle connection that the server has closed is not lent.
+// TestClosedByServer checks that Acquire never returns an idle connection that the server has
+// closed.
 func TestClosedByServer(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 2}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -233,7 +232,7 @@ func TestClosedByServer(t *testing.T) {
 			g.Release(c)
 		})
 		queryDirect(t, "SELECT pg_terminate_backend("+process+", 10000)")
-		r.runTask(i/2, func(task *reactor.Task) { // on either loop, while the end may not have been noticed
+		r.runTask(i/2, func(task *reactor.Task) { // on either event loop, possibly before the pool has noticed the termination
 			c := mustAcquire(t, task, g, req)
 			if c == nil {
 				return
@@ -250,8 +249,8 @@ func TestClosedByServer(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestClosedWhileChangingLoops: a connection that is fetched from another loop turns out
-// to have been closed by the server. Whoever waits for it gets another one.
+// TestClosedWhileChangingLoops checks that a waiter gets a new connection if the one being fetched
+// from another event loop turns out to be closed.
 func TestClosedWhileChangingLoops(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Wait: 10 * time.Second}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -262,7 +261,7 @@ func TestClosedWhileChangingLoops(t *testing.T) {
 		g.Release(c)
 	})
 	busy, free := make(chan struct{}), make(chan struct{})
-	blocker := r.startTask(0, func(*reactor.Task) { // the loop does not look at its connections meanwhile
+	blocker := r.startTask(0, func(*reactor.Task) { // blocks the event loop, so that it cannot notice the closed connection
 		close(busy)
 		<-free
 	})
@@ -288,8 +287,8 @@ func TestClosedWhileChangingLoops(t *testing.T) {
 	}
 }
 
-// TestRestart: sessions on two loops live through restarts of the server, and
-// are served again as soon as it is back.
+// TestRestart checks that sessions on two event loops survive server restarts, and are served again
+// as soon as the server is back.
 func TestRestart(t *testing.T) {
 	node := pgtest.Start(t, pgcluster.Options{}).Leader()
 	r := startPool(t, 2, Options{Limits: Limits{Size: 3}})
@@ -342,7 +341,7 @@ func TestRestart(t *testing.T) {
 	}
 	r.awaitQuiescence(g)
 
-	// At rest: what was idle before is not lent after.
+	// Connections that were idle before a restart must not be returned after it.
 	must(t, node.Restart(soon(t)))
 	for i := range 2 {
 		r.runTask(i, func(task *reactor.Task) {

@@ -8,27 +8,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// A server that has no connection left for a user is there, and those that the group has are
-// as good as ever. So who stands in line waits for one of them to come back, as if there were
-// no room for more, and the janitor has a new one tried now and then.
+// A server that has no free connection slot is still running, and the group's existing connections
+// still work. So waiters wait for a released connection, as if the group were at its size limit,
+// and the maintenance loop periodically tries to open a new one.
 
-// fullState is what is known of a server's being full.
+// fullState records that the server has refused a connection for lack of slots.
 type fullState struct {
-	until time.Time // no new connection is tried before
-	err   error     // what the server said
+	until time.Time // no new connection is attempted before this time
+	err   error     // the server's error; nil if the server is not full
 
 	missingKey missingKeyState
 }
 
-// missingKeyState is what is known of a server's asking for a key that the role has not: a follower
-// that has not replayed a change of the password, or a server that has.
+// missingKeyState records that a login failed because the proxy has no SCRAM keys for the server's
+// verifier of the role. This happens around a password change, which the server may or may not have
+// replayed.
 type missingKeyState struct {
-	until         time.Time // nothing is tried before, so that reads go elsewhere at once
+	until         time.Time // dials fail immediately until this time, so that reads move to another node
 	err           error
-	secretVersion int // how much the role's secret had learnt: with more it is tried again
+	secretVersion int // Secret.Learned at the time of the failure; a change allows an immediate retry
 }
 
-// openConn opens a connection.
+// openConn dials and verifies a connection for r. After a failure for missing SCRAM keys it returns
+// that error without dialing, until serverRetryDelay has passed or the role's secret has changed.
 func (g *Group) openConn(ctx context.Context, r *Request) (*backend.Conn, error) {
 	learned := r.Login.Secret.Learned()
 	g.mu.Lock()
@@ -49,11 +51,12 @@ func (g *Group) openConn(ctx context.Context, r *Request) (*backend.Conn, error)
 	return c, err
 }
 
-// serverRetryDelay is how long nothing is tried: the janitor comes by as often.
+// serverRetryDelay is how long the group waits before dialing again after the server was full or
+// SCRAM keys were missing.
 const serverRetryDelay = maintenanceInterval
 
-// recordServerFullLocked notes that a connection could not be had for err, and reports whether it was
-// only that the server has none left, and the group has some.
+// recordServerFullLocked reports whether err means that the server is full while the group still
+// has connections. If so, it suspends dialing for serverRetryDelay.
 func (g *Group) recordServerFullLocked(err error) bool {
 	if !backend.Full(err) || g.mu.openConn == 0 {
 		return false
@@ -62,12 +65,13 @@ func (g *Group) recordServerFullLocked(err error) bool {
 	return true
 }
 
-// isServerFullLocked reports whether no new connection is to be tried.
+// isServerFullLocked reports whether dialing is suspended because the server was recently full.
 func (g *Group) isServerFullLocked() bool {
 	return g.mu.full.err != nil && time.Now().Before(g.mu.full.until)
 }
 
-// timeoutErrorLocked is why who has waited in vain is told so.
+// timeoutErrorLocked returns the error for a waiter that timed out: ErrTimeout, joined with the
+// server's error if the server is full.
 func (g *Group) timeoutErrorLocked() error {
 	if g.mu.full.err != nil {
 		return errors.Join(ErrTimeout, g.mu.full.err)

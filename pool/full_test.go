@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestFullServer: where the server has no connection left, sessions share those that there
-// are. Who finds none at all is told, and so is who has waited in vain, in the server's words.
+// TestFullServer checks that sessions share the existing connections when the server is full. A
+// session gets the server's error if its group has no connection or its wait times out.
 func TestFullServer(t *testing.T) {
 	queryDirect(t, "CREATE ROLE few LOGIN CONNECTION LIMIT 2")
 	defer queryDirect(t, "DROP ROLE few")
@@ -59,7 +59,7 @@ func TestFullServer(t *testing.T) {
 	other := startPool(t, 1, Options{Limits: Limits{Size: 10}})
 	for _, pool := range []*testPool{r, other} {
 		if pool == other {
-			vain.Within = 0 // it is told as soon as the server has answered
+			vain.Within = 0 // this pool has no connection, so Acquire fails without waiting for a timeout
 		}
 		pool.runTask(0, func(task *reactor.Task) {
 			c, err := pool.Group(g.key, server.Addr()).Acquire(task, &vain)
@@ -74,8 +74,8 @@ func TestFullServer(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestFullServerSharesHomeConn: the one connection that a full server has given serves all, though
-// it is somebody's home.
+// TestFullServerSharesHomeConn checks that the only connection to a full server serves all
+// sessions, although it is one session's home connection.
 func TestFullServerSharesHomeConn(t *testing.T) {
 	queryDirect(t, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
 	defer queryDirect(t, "DROP ROLE single")

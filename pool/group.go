@@ -12,81 +12,82 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Group is the connections of one Key. Its lock is never held over anything
-// that blocks, and never together with another group's.
+// Group is the connection pool for one Key. It is safe for concurrent use. Its lock is never held
+// during a blocking call, or together with another group's lock.
 //
-// Sessions that find no idle connection stand in line. A connection on its way
-// to the line, because it is being opened or fetched from another loop, is not
-// meant for one of them: the first that it can serve gets it when it arrives.
-// So somebody who leaves the line loses nothing, and nobody is overtaken, but for
-// a moment by those who need other startup parameters.
+// Sessions that find no idle connection wait in a queue. A pending connection (one that is being
+// opened or fetched from another event loop) is not reserved for a particular waiter: when it
+// arrives, it goes to the first waiter that it can serve. So no connection is lost when a waiter
+// leaves, and waiters are served in order, except that those with different startup parameters may
+// briefly overtake each other.
 type Group struct {
 	pool          *Pool
 	key           Key
 	address       string
-	currentLimits atomic.Pointer[Limits] // to which it is; see limits
-	sharedLimits  [2]*sharedLimit        // of its database and of its user
+	currentLimits atomic.Pointer[Limits] // replaced by Configure
+	sharedLimits  [2]*sharedLimit        // the per-database limit and the per-user limit
 
-	forgotten atomic.Bool // see Forget
+	forgotten atomic.Bool // set by Pool.Forget
 
-	renewedAt atomic.Int64 // a topology.Instant: what was dialed earlier is closed when it comes back
+	renewedAt atomic.Int64 // topology.Instant of the last Renew; older connections are closed on release
 
 	mu struct {
 		sync.Mutex
-		idle  []idleConn // last used last
+		idle  []idleConn // most recently used last
 		queue waitQueue
 
-		// coming counts the connections on their way to the line, by fingerprint:
-		// as many of the first who need that one need nothing more. The others
-		// wait for what comes back, all places being taken.
+		// pending counts, by fingerprint, the connections that are being opened or fetched for the
+		// queue. They cover that many of the first waiters with the fingerprint. The remaining
+		// waiters wait for a released connection, because all slots are taken.
 		pending map[string]int
 
-		lastEvictionAt time.Time // when a connection that others waited for was last given up
+		lastEvictionAt time.Time // when a connection was last closed to make room for a waiter with other startup parameters
 
-		noIdleUntil time.Time // until when nothing is to rest here
+		noIdleUntil time.Time // until this time, released connections are closed instead of kept idle
 
-		// model is the last request and its loop, to open connections before
-		// they are needed. Only with Limits.Min.
+		// lastRequest and lastLoop are those of the latest waiter. They are set only if Limits.Min
+		// is positive, and are used to open connections in advance.
 		lastRequest Request
 		lastLoop    *reactor.Loop
 
-		openConn int // idle, on loan, on their way and being closed: never above Size and Reserve, but for the spare one
+		openConn int // idle, acquired, pending and closing connections; at most Size + Reserve, plus one spare
 		full     fullState
-		failing  bool // the last one could not be opened because the server was not there
+		failing  bool // the server was unavailable, and no dial has succeeded since
 		closed   bool
 		stat     Stat
 	}
 }
 
-// idleConn is a connection at home. It stays attached to the loop that used it
-// last, which watches it: a server that speaks unasked has closed it.
+// idleConn is an idle connection. It stays attached to the event loop that last used it, which
+// watches the socket: unexpected input means that the server has closed the connection.
 type idleConn struct {
 	*backend.Conn
 	since time.Time
 }
 
-// Request says what a session needs.
+// Request describes the connection that a session needs.
 type Request struct {
 	Login       backend.Login
-	Fingerprint string            // of Login.Params: equal fingerprints may share connections
-	Since       topology.Instant  // no connection that was dialed earlier will do
-	Exclude     []uint32          // process ids of connections that will not do
-	Interrupted func() bool       // asked when the task is woken for something else
-	Within      time.Duration     // how long to wait, if not Limits.Wait
-	Settings    *backend.Settings // a connection that is in line with them is preferred
-	Home        *backend.Home     // whose connection is preferred, in HomeIn; nobody is lent another's
+	Fingerprint string            // identifies Login.Params; requests with equal fingerprints may share connections
+	Since       topology.Instant  // connections dialed before this instant are not accepted
+	Exclude     []uint32          // backend PIDs of connections that are not accepted
+	Interrupted func() bool       // called whenever the waiting task wakes; true ends the wait with ErrInterrupted
+	Within      time.Duration     // wait timeout; 0 means Limits.Wait
+	Settings    *backend.Settings // a connection that already has these settings is preferred
+	Home        *backend.Home     // the session's home connection (whose PID the client knows), preferred in group HomeIn
 	HomeIn      *Group
-	Fresh       bool // Deprecated: one that is nobody else's home is lent to everybody
-	Brief       bool // it comes back after one answer, without the client's doing
+	Fresh       bool // Deprecated: ignored; any request may get a connection that is not another session's home.
+	Brief       bool // the connection will be released after one response, regardless of the client
 }
 
-// accepts reports whether a connection will do.
+// accepts reports whether c matches the request's Fingerprint, Since and Exclude.
 func (r *Request) accepts(c *backend.Conn) bool {
 	return c.Fingerprint == r.Fingerprint && c.Dialed >= r.Since && !slices.Contains(r.Exclude, c.PID())
 }
 
-// Acquire lends a connection to task t, waiting in line up to Limits.Wait. The
-// borrower gives it back with Release or Destroy.
+// Acquire returns a connection for task t, waiting in the queue for up to Request.Within or
+// Limits.Wait. The caller must pass the connection to Release or Destroy. Acquire fails with
+// ErrTimeout, ErrInterrupted, ErrClosed or a dial error.
 func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	if c := g.TryAcquire(t.Loop(), r); c != nil {
 		return c, nil
@@ -96,15 +97,15 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.Lent = true; g.reachesWatchedServer(c) { // the node may have changed since c was handed over
+		if c.Lent = true; g.reachesWatchedServer(c) { // the node may refer to another server since c was assigned
 			return c, nil
 		}
 		g.Destroy(c)
 	}
 }
 
-// TryAcquire is Acquire without a wait: it lends an idle connection of loop l, on which it runs,
-// if nobody is in line. Else it returns nil.
+// TryAcquire returns an idle connection of event loop l without waiting. It returns nil if none is
+// suitable or other sessions are waiting. It must be called on l.
 func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -126,11 +127,10 @@ func (g *Group) TryAcquire(l *reactor.Loop, r *Request) *backend.Conn {
 	return nil
 }
 
-// bestIdleLocked finds the idle connection of this loop that suits best: the one at
-// which the borrower is at home, else one that nobody has used since he did, which needs
-// no SET, else the last used; -1: none.
-// Where somebody else is at home nobody is a guest: what others do to the process
-// that the one was told would hit him.
+// bestIdleLocked returns the index of the best idle connection for r on event loop l, or -1. It
+// prefers the session's home connection, then one that already has the session's settings and needs
+// no SET, then the most recently used. It never returns another session's home connection, because
+// a signal sent to that session's PID would hit the wrong query.
 func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
 	free := -1
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
@@ -150,9 +150,9 @@ func (g *Group) bestIdleLocked(l *reactor.Loop, r *Request) int {
 	return free
 }
 
-// HasRoom reports whether somebody can have a connection that is nobody's home without
-// waiting for others. While the server has none left nobody can: there the sessions share
-// what the group has, and would wait for ever for one that another has made his home.
+// HasRoom reports whether r can get a connection that is no session's home without waiting for
+// other sessions. It reports false while the server is full: sessions must then share the group's
+// connections, and could wait forever for one that is not a home.
 func (g *Group) HasRoom(r *Request) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -162,14 +162,15 @@ func (g *Group) HasRoom(r *Request) bool {
 	return g.mu.openConn < g.limits().Size && !g.hasSharedLimit() || g.findUnownedIdleLocked(r) >= 0
 }
 
-// Room is HasRoom for a request of which only the fingerprint counts.
+// Room calls HasRoom with a request that has only a fingerprint.
 //
 // Deprecated: use HasRoom.
 func (g *Group) Room(fingerprint string) bool {
 	return g.HasRoom(&Request{Fingerprint: fingerprint})
 }
 
-// waitForConn stands in line until it is t's turn.
+// waitForConn queues task t and parks it until it gets a connection, which is attached to t's event
+// loop, or an error.
 func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) {
 	w := g.enqueue(t, r)
 	if w == nil {
@@ -185,7 +186,7 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 			if r.Brief {
 				g.openSpareConn(w)
 			}
-			g.supplyWaiters() // from the reserve
+			g.supplyWaiters() // the waiter may now be entitled to a reserve connection
 			next = g.nextWakeup(w, time.Now(), deadline)
 		}
 		interrupted := r.Interrupted != nil && r.Interrupted()
@@ -207,7 +208,8 @@ func (g *Group) waitForConn(t *reactor.Task, r *Request) (*backend.Conn, error) 
 	}
 }
 
-// nextWakeup is when w looks again what it can be given.
+// nextWakeup returns when waiter w must wake next: at its deadline, or earlier to request a reserve
+// or spare connection.
 func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	next := deadline
 	limits := g.limits()
@@ -220,7 +222,8 @@ func (g *Group) nextWakeup(w *waiter, now, deadline time.Time) time.Time {
 	return next
 }
 
-// enqueue puts t in line; nil if the pool is closed.
+// enqueue adds task t to the queue and starts to supply a connection for it. It returns nil if the
+// group is closed.
 func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	now := time.Now()
 	g.mu.Lock()
@@ -237,8 +240,8 @@ func (g *Group) enqueue(t *reactor.Task, r *Request) *waiter {
 	return w
 }
 
-// pollWaiter looks whether w has been served, or has to go; neither: it waits on. What
-// was handed over in the same moment is not refused.
+// pollWaiter returns the connection or error that ends w's wait, or two nils if w must keep
+// waiting. A connection that was already assigned takes precedence over a timeout or interruption.
 func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, interrupted bool) (*backend.Conn, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -265,6 +268,8 @@ func (g *Group) pollWaiter(w *waiter, cause reactor.Cause, interrupted bool) (*b
 	return c, err
 }
 
+// dequeueLocked removes w from the queue. If that empties the queue, the group stops waiting for
+// slots in its shared limits.
 func (g *Group) dequeueLocked(w *waiter) {
 	g.mu.queue.remove(w)
 	if g.mu.queue.length == 0 {
@@ -282,15 +287,15 @@ func (g *Group) removeIdleLocked(i int) *backend.Conn {
 	return c
 }
 
-// isOpenAndDrained reports whether c is open and the server has said nothing since its last
-// answer. If it has, it has closed the connection, or said something that nobody
-// asked for; what it said is lost. It runs on the connection's loop.
+// isOpenAndDrained reports whether c is open and the server has sent nothing since its last
+// response. It consumes one byte of any unexpected input, so after a false result c must be closed.
+// It runs on the connection's event loop.
 func isOpenAndDrained(c *backend.Conn) bool {
 	if !c.Net.Readable() {
 		_, err := c.Net.TryRead(nil)
 		return err == nil
 	}
-	// A read that filled its buffer to the last byte leaves it looking readable.
+	// A read that exactly filled its buffer leaves the socket marked as readable, so try to read.
 	var b [1]byte
 	_, err := c.Net.TryRead(b[:])
 	return err == reactor.ErrAgain

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestMissingSCRAMKey: a server that wants a key that the role has not is left alone for a moment, but
-// asked at once when the role has learnt more.
+// TestMissingSCRAMKey checks that dialing pauses after a login fails for missing SCRAM keys, and
+// resumes as soon as the role's secret is updated.
 func TestMissingSCRAMKey(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{HBA: []string{pgcluster.DemandSCRAM}, Settings: map[string]string{"log_connections": "on"}})
 	r := startPool(t, 1, Options{Limits: Limits{Size: 2}})

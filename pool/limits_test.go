@@ -8,13 +8,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestIdleLimit: only connections that were unused for long enough are closed,
-// and the server has seen the last of them.
+// TestIdleLimit checks that only connections that have reached the idle timeout are closed, and
+// that their backends exit.
 func TestIdleLimit(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 4, Idle: time.Hour}})
 	g, app := r.defaultGroup(), newApplicationName()
 	for i := range 4 {
-		r.runTask(i, func(task *reactor.Task) { // each with parameters of its own: none is used twice
+		r.runTask(i, func(task *reactor.Task) { // distinct startup parameters force four separate connections
 			g.Release(mustAcquire(t, task, g, newRequest(app+"."+string(rune('a'+i)))))
 		})
 	}
@@ -23,7 +23,7 @@ func TestIdleLimit(t *testing.T) {
 	if s := r.awaitQuiescence(g); s.Open != 4 {
 		t.Errorf("%+v", s)
 	}
-	g.mu.Lock() // two of them were used before the others
+	g.mu.Lock() // make two connections appear idle for longer
 	for i := range 2 {
 		g.mu.idle[i].since = now.Add(-2 * time.Minute)
 	}
@@ -38,7 +38,7 @@ func TestIdleLimit(t *testing.T) {
 	}
 }
 
-// TestVacate: the idle connections to one database are closed, no others.
+// TestVacate checks that Vacate closes only the connections to the given node and database.
 func TestVacate(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 2}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -51,7 +51,7 @@ func TestVacate(t *testing.T) {
 			t.Errorf("others were closed too: %+v", s)
 		}
 		r.Pool.Vacate(g.key.Node, g.key.Database)
-		g.Release(lent) // who leaves now is waited for, too
+		g.Release(lent) // a connection released just after Vacate is closed too
 	})
 	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
 	if s := r.awaitQuiescence(g); s.Idle != 0 || s.Destroyed != 2 {
@@ -59,8 +59,8 @@ func TestVacate(t *testing.T) {
 	}
 }
 
-// TestTemplate: connections to a database that others want to copy rest only for a moment,
-// however long and however many the limits let rest, and are not opened ahead.
+// TestTemplate checks that idle connections to a template database are closed quickly regardless of
+// Limits.Idle and Limits.Min, and are not opened in advance.
 func TestTemplate(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 2, Min: 1, Idle: time.Hour}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -79,7 +79,8 @@ func TestTemplate(t *testing.T) {
 	eventually(t, "one is kept", func() bool { return g.stat().Idle == 1 })
 }
 
-// TestMaintenanceClosesIdleConn: the limits are looked after without anybody's doing.
+// TestMaintenanceClosesIdleConn checks that the background maintenance loop enforces the idle
+// timeout.
 func TestMaintenanceClosesIdleConn(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1, Idle: time.Millisecond}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -88,8 +89,8 @@ func TestMaintenanceClosesIdleConn(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestLifetime: an old connection is closed when it comes back, or while it
-// rests, and whoever waits gets a new one.
+// TestLifetime checks that a connection past its lifetime is closed on release or while idle, and
+// that a waiter gets a new one.
 func TestLifetime(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Lifetime: time.Hour}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -130,8 +131,8 @@ func TestLifetime(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestExpiredUnderWaiter: a connection is being closed for its age when somebody
-// comes who would have used it.
+// TestExpiredUnderWaiter acquires a connection while the only idle connection is being closed as
+// expired.
 func TestExpiredUnderWaiter(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Idle: time.Hour}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -144,9 +145,8 @@ func TestExpiredUnderWaiter(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestClose: with sessions in line, connections being opened, at rest and on
-// loan, Close tells those who wait, ends what is under way and leaves only the
-// loans, which are closed when they come back.
+// TestClose checks that Close fails the waiters, aborts dials and closes idle connections. Acquired
+// connections stay open until they are released.
 func TestClose(t *testing.T) {
 	shut := newUnresponsiveServer(t)
 	r := startPool(t, 2, Options{Limits: Limits{Size: 2, Wait: time.Minute}, Connect: time.Minute})
@@ -206,17 +206,18 @@ func TestClose(t *testing.T) {
 		}
 	}
 	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
-	r.Close() // once more does no harm
+	r.Close() // a second Close is harmless
 }
 
-// newUnresponsiveServer is an address where connections are accepted and nobody answers.
+// newUnresponsiveServer returns an address that accepts connections and never responds.
 func newUnresponsiveServer(t *testing.T) string {
 	at := newGatedForwarder(t)
-	t.Cleanup(func() { close(at.released) }) // before the gate waits for its connections
+	t.Cleanup(func() { close(at.released) }) // must run before the forwarder's cleanup, which waits for its connections
 	return at.Addr().String()
 }
 
-// TestEngineClosesFirst: the wrong order loses nothing and blocks nobody.
+// TestEngineClosesFirst checks that closing the engine before the pool neither leaks connections
+// nor blocks.
 func TestEngineClosesFirst(t *testing.T) {
 	e, err := reactor.New(reactor.Options{Loops: 2})
 	must(t, err)
@@ -238,8 +239,8 @@ func TestEngineClosesFirst(t *testing.T) {
 	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
 }
 
-// TestDialAfterEngineClosed: a connection that is opened when there is no loop any
-// more is closed.
+// TestDialAfterEngineClosed checks that a connection is closed if its dial completes after the
+// event loops have ended.
 func TestDialAfterEngineClosed(t *testing.T) {
 	e, err := reactor.New(reactor.Options{})
 	must(t, err)

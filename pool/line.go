@@ -7,8 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// waiter is a session in line. Whoever takes it out of the line, under the lock, sets conn or err
-// and then wakes it, by a copy of waker: by then the waiter may be another session.
+// waiter is a session in the queue. The code that dequeues it sets conn or err under the group's
+// lock, and then wakes it through a copy of waker, because the waiter may be recycled once the lock
+// is released.
 type waiter struct {
 	prev, next *waiter
 
@@ -20,8 +21,9 @@ type waiter struct {
 	request Request
 }
 
-// waitQueue is those who wait, longest first. Where there are more clients than connections every
-// statement stands in it, so that takes no memory.
+// waitQueue is a doubly linked list of waiters, oldest first, guarded by the group's lock. Waiters
+// are recycled to avoid allocations, since every statement passes through the queue when clients
+// outnumber connections.
 type waitQueue struct {
 	first, last *waiter
 	length      int
@@ -29,10 +31,10 @@ type waitQueue struct {
 	free []*waiter
 }
 
-// maxFreeWaiters is how many a line keeps.
+// maxFreeWaiters is how many unused waiters a queue keeps for reuse.
 const maxFreeWaiters = 64
 
-// push puts an empty waiter at the end.
+// push appends a zeroed waiter to the queue and returns it.
 func (l *waitQueue) push() (w *waiter) {
 	if last := len(l.free) - 1; last >= 0 {
 		w, l.free = l.free[last], l.free[:last]
@@ -49,7 +51,7 @@ func (l *waitQueue) push() (w *waiter) {
 	return w
 }
 
-// remove takes w out. It still tells who stood behind it.
+// remove unlinks w from the queue. w.next stays valid, so that an iteration can continue.
 func (l *waitQueue) remove(w *waiter) {
 	if w.prev == nil {
 		l.first = w.next
@@ -64,7 +66,8 @@ func (l *waitQueue) remove(w *waiter) {
 	l.length--
 }
 
-// recycle takes back a waiter that has left, when its session has seen why.
+// recycle keeps a removed waiter for reuse. Call it only after the session has read the waiter's
+// result.
 func (l *waitQueue) recycle(w *waiter) {
 	if len(l.free) < maxFreeWaiters {
 		*w = waiter{}

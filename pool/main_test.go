@@ -22,15 +22,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// server is a lone leader that tests use which do not stop it.
+// server is a leader without followers, shared by all tests that do not stop it.
 var server *pgcluster.Node
 
 func TestMain(m *testing.M) { os.Exit(pgtest.Lone(m, &server, func() error { return goleak.Find() })) }
 
-// The helpers that tests of several packages share.
+// Short names for the shared test helpers of pgtest.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// awaitTask waits for a task to end.
+// awaitTask waits for a task to end, and fails the test after 90 seconds.
 func awaitTask(t testing.TB, done <-chan struct{}) {
 	t.Helper()
 	select {
@@ -40,14 +40,15 @@ func awaitTask(t testing.TB, done <-chan struct{}) {
 	}
 }
 
-// testPool is a pool and the loops its sessions run on.
+// testPool is a pool together with the event loops on which its sessions run.
 type testPool struct {
 	*Pool
 	t     testing.TB
 	loops []*reactor.Loop
 }
 
-// startPool makes a pool on an engine of some loops; both end with the test.
+// startPool starts a pool and an engine with the given number of event loops. Test cleanup closes
+// both.
 func startPool(t testing.TB, loops int, o Options) *testPool {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
@@ -68,20 +69,20 @@ func startPool(t testing.TB, loops int, o Options) *testPool {
 	return &testPool{Pool: p, t: t, loops: e.Loops()}
 }
 
-// defaultGroup is the superuser's group of the shared server.
+// defaultGroup returns the superuser's group on the shared server.
 func (r *testPool) defaultGroup() *Group { return r.groupAt(server.Addr()) }
 
 func (r *testPool) groupAt(address string) *Group {
 	return r.Group(Key{Database: "postgres", User: "postgres"}, address)
 }
 
-// runnerFunc makes a Runner of a function.
+// runnerFunc adapts a function to reactor.Runner.
 type runnerFunc func(*reactor.Task)
 
 func (f runnerFunc) Run(t *reactor.Task) { f(t) }
 
-// startTask runs f as a task of loop i and returns a channel that is closed when it
-// has ended.
+// startTask starts f as a task on event loop i (modulo the number of loops), and returns a channel
+// that is closed when f ends.
 func (r *testPool) startTask(i int, f func(*reactor.Task)) <-chan struct{} {
 	r.t.Helper()
 	done := make(chan struct{})
@@ -98,25 +99,26 @@ func (r *testPool) startTask(i int, f func(*reactor.Task)) <-chan struct{} {
 	return done
 }
 
-// runTask runs f as a task of loop i and waits for its end.
+// runTask runs f as a task on event loop i and waits for it to end.
 func (r *testPool) runTask(i int, f func(*reactor.Task)) {
 	r.t.Helper()
 	awaitTask(r.t, r.startTask(i, f))
 }
 
-// awaitWaiters waits until n sessions stand in line.
+// awaitWaiters waits until exactly n sessions are in the group's queue.
 func (r *testPool) awaitWaiters(g *Group, n int) {
 	r.t.Helper()
 	eventually(r.t, fmt.Sprintf("%d sessions in line", n), func() bool { return g.stat().Waiting == n })
 }
 
-// lastApplication makes names that tell the connections of one test.
+// lastApplication is the counter for newApplicationName.
 var lastApplication atomic.Int64
 
-// newApplicationName returns a name of its own for the connections of a test.
+// newApplicationName returns a unique application_name, which identifies a test's connections on
+// the server.
 func newApplicationName() string { return "pool" + strconv.FormatInt(lastApplication.Add(1), 10) }
 
-// newRequest asks for a connection with that application_name.
+// newRequest returns a Request for a superuser connection with the given application_name.
 func newRequest(application string) *Request {
 	return &Request{
 		Login: backend.Login{
@@ -127,7 +129,7 @@ func newRequest(application string) *Request {
 	}
 }
 
-// mustAcquire acquires or fails the test.
+// mustAcquire acquires a connection. On error it marks the test as failed and returns nil.
 func mustAcquire(t testing.TB, task *reactor.Task, g *Group, r *Request) *backend.Conn {
 	c, err := g.Acquire(task, r)
 	if err != nil {
@@ -137,7 +139,8 @@ func mustAcquire(t testing.TB, task *reactor.Task, g *Group, r *Request) *backen
 	return c
 }
 
-// queryValue runs one query in a task and returns the first value of the answer.
+// queryValue runs a query on c and returns the first value of the result. It must be called in a
+// task.
 func queryValue(c *backend.Conn, query string) (string, error) {
 	if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 		return "", err
@@ -177,7 +180,7 @@ func readMessage(r io.Reader) ([]byte, error) {
 	return msg, err
 }
 
-// backendPID asks a connection for its server process, which tells it from others.
+// backendPID queries the process ID of c's backend, which identifies the connection.
 func backendPID(t testing.TB, c *backend.Conn) string {
 	v, err := queryValue(c, "SELECT pg_backend_pid()")
 	if err != nil {
@@ -186,8 +189,7 @@ func backendPID(t testing.TB, c *backend.Conn) string {
 	return v
 }
 
-// queryDirect runs statements on the shared server past the pool and returns the first
-// value.
+// queryDirect runs SQL on the shared server, bypassing the pool, and returns the first value.
 func queryDirect(t testing.TB, text string) string {
 	t.Helper()
 	rows, err := backend.Ask(soon(t), server.Addr(), backend.Login{User: "postgres", Database: "postgres"}, text)
@@ -198,8 +200,8 @@ func queryDirect(t testing.TB, text string) string {
 	return rows[0][0]
 }
 
-// countBackends counts the server's processes for applications of that name or names
-// that begin with it and a dot.
+// countBackends returns the number of backends whose application_name is application, or begins
+// with application and a dot.
 func countBackends(t testing.TB, application string) int {
 	t.Helper()
 	n, err := strconv.Atoi(queryDirect(t, fmt.Sprintf(
@@ -208,7 +210,8 @@ func countBackends(t testing.TB, application string) int {
 	return n
 }
 
-// checkInvariants looks whether the group's figures can be. It holds at every moment.
+// checkInvariants returns an error if the group's counters, idle list and queue are inconsistent.
+// It may be called at any time.
 func (g *Group) checkInvariants() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -223,7 +226,7 @@ func (g *Group) checkInvariants() error {
 		require(n > 0, "%d connections on their way for %s", n, f)
 		under += n
 	}
-	most := g.maxConns() + 1 // a spare one
+	most := g.maxConns() + 1 // allows for the spare connection
 	require(g.mu.openConn <= most, "%d connections, at most %d may be", g.mu.openConn, most)
 	require(len(g.mu.idle)+under <= g.mu.openConn, "%d idle and %d on their way of %d", len(g.mu.idle), under, g.mu.openConn)
 	there := int(g.mu.stat.Opened) - int(g.mu.stat.Destroyed)
@@ -235,7 +238,8 @@ func (g *Group) checkInvariants() error {
 	if g.mu.closed {
 		require(len(g.mu.idle) == 0 && g.mu.queue.length == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.queue.length)
 	}
-	// Who has nothing coming has no place to come into: nobody starves.
+	// No starvation: a waiter may lack a pending connection only if no slot or idle connection is
+	// available.
 	left := make(map[string]int)
 	for f, n := range g.mu.pending {
 		left[f] = n
@@ -258,8 +262,8 @@ func (g *Group) checkInvariants() error {
 	return nil
 }
 
-// awaitQuiescence waits until nobody stands in line and nothing is on its way, and
-// checks that all connections are at home and all figures add up.
+// awaitQuiescence waits until the queue is empty and all connections are idle, checks the
+// invariants, and returns the group's statistics.
 func (r *testPool) awaitQuiescence(g *Group) Stat {
 	r.t.Helper()
 	eventually(r.t, "a quiet moment", func() bool {

@@ -6,19 +6,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// Monitor knows which server each node stands for at the moment. Its methods must not block.
+// Monitor reports which server each node currently refers to. Its methods must not block.
 type Monitor interface {
 	// Verifier returns backend.Login.Verify for one new connection to a node.
 	Verifier(node int) func(backend.Identity) error
-	// Watches reports whether a node stands for this server.
+	// Watches reports whether the node currently refers to this server.
 	Watches(node int, server backend.Identity) bool
 }
 
-// SetMonitor makes the pool open and lend only connections to the servers that m watches. It must be called
+// SetMonitor restricts the pool to connections to the servers that m watches. It must be called
 // before the pool opens a connection.
 func (p *Pool) SetMonitor(m Monitor) { p.monitor = m }
 
-// dialVerified is backend.Dial, and fails if the connection reaches another server than the watched one.
+// dialVerified calls backend.Dial and also returns the server's identity. It fails if the
+// connection reaches a server other than the watched one.
 func (p *Pool) dialVerified(ctx context.Context, node int, address string, login backend.Login) (c *backend.Conn, server backend.Identity, err error) {
 	if p.monitor != nil {
 		verify := p.monitor.Verifier(node)
@@ -31,7 +32,7 @@ func (p *Pool) dialVerified(ctx context.Context, node int, address string, login
 	return c, server, err
 }
 
-// reachesWatchedServer reports whether c's node still stands for the server that c is connected to.
+// reachesWatchedServer reports whether c's node still refers to the server that c is connected to.
 func (g *Group) reachesWatchedServer(c *backend.Conn) bool {
 	m := g.pool.monitor
 	return m == nil || m.Watches(c.Node, c.Idle.(*idleWatcher).server)

@@ -7,14 +7,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// matchesDatabase reports whether the group is one of a database; "" is all of them.
+// matchesDatabase reports whether the group belongs to database. An empty name matches every group.
 func (g *Group) matchesDatabase(database string) bool {
 	return database == "" || g.key.Database == database
 }
 
-// Drain closes the idle connections to a database on all nodes, and those that come back,
-// until Refill; "" is all databases. It returns how many are left, closing ones included.
-// Who asks for one gets it nevertheless.
+// Drain closes the idle connections to a database on all nodes, and keeps closing released
+// connections until Refill. An empty name means all databases. It returns the number of connections
+// that are still open or closing. Acquire continues to work.
 func (p *Pool) Drain(database string) (left int) {
 	for _, g := range p.Groups() {
 		if g.matchesDatabase(database) {
@@ -25,10 +25,10 @@ func (p *Pool) Drain(database string) (left int) {
 	return left
 }
 
-// forever is longer than anybody waits.
+// forever is a duration that never expires in practice.
 const forever = 10 * 365 * 24 * time.Hour
 
-// Refill ends Drain.
+// Refill ends the effect of Drain, so that released connections are kept idle again.
 func (p *Pool) Refill(database string) {
 	for _, g := range p.Groups() {
 		if g.matchesDatabase(database) {
@@ -39,8 +39,8 @@ func (p *Pool) Refill(database string) {
 	}
 }
 
-// Renew closes the connections to a database that are open now: idle ones at once, others
-// when they come back. New ones take their place. "" is all databases.
+// Renew replaces all current connections to a database. Idle connections are closed immediately,
+// and the others when they are released. An empty name means all databases.
 func (p *Pool) Renew(database string) {
 	now := topology.Now()
 	for _, g := range p.Groups() {
@@ -51,10 +51,10 @@ func (p *Pool) Renew(database string) {
 	}
 }
 
-// Outdated reports whether a connection is one that Renew was about.
+// Outdated reports whether c was dialed before the last Renew of its database.
 func (g *Group) Outdated(c *backend.Conn) bool { return int64(c.Dialed) < g.renewedAt.Load() }
 
-// closeIdleConns closes the idle connections.
+// closeIdleConns closes all idle connections of the group.
 func (g *Group) closeIdleConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

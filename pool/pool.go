@@ -1,11 +1,3 @@
-// Package pool lends server connections: a bounded number for each node,
-// database and user, first come first served.
-//
-// A connection on loan belongs to one session and lives on that session's loop.
-// It comes back idle and clean or it is destroyed; the pool never repairs one.
-// Sessions of one user may have logged in with different startup parameters; a
-// connection serves only sessions that gave the same ones, because that alone
-// makes RESET and DISCARD return to the right values. They share the bound.
 package pool
 
 import (
@@ -23,62 +15,62 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Limits are what one group is held to.
+// Limits are the size limits and timeouts of one group.
 type Limits struct {
-	Size     int           // most connections to one node for one database and user
-	Min      int           // connections kept open once there has been one
-	Reserve  int           // connections beyond Size when somebody has waited for long
-	Pressed  time.Duration // that is how long
+	Size     int           // maximum connections to one node for one database and user
+	Min      int           // connections kept open after the group's first use
+	Reserve  int           // extra connections allowed beyond Size for sessions that have waited for Pressed
+	Pressed  time.Duration // how long a session waits before it may use the reserve
 	Wait     time.Duration // how long a session waits for a connection
-	Idle     time.Duration // a connection unused for so long is closed; 0: never
-	Lifetime time.Duration // a connection this old is closed when it comes back; 0: never
+	Idle     time.Duration // idle timeout; 0 disables it
+	Lifetime time.Duration // maximum age, after which a connection is closed once it is not in use; 0 disables it
 
-	// Most connections to one node for the database, whoever the user, and for
-	// the user, whatever the database. 0: no limit but Size.
+	// OfDatabase limits the connections to one node for a database, across all users. OfUser limits
+	// them for a user, across all databases. 0 means no limit.
 	OfDatabase, OfUser int
 }
 
-// Options are what the groups of the pool are held to.
+// Options configure a Pool.
 type Options struct {
 	Limits
-	LimitsOf func(database, user string) Limits // in their place, if not nil
+	LimitsOf func(database, user string) Limits // if not nil, overrides Limits for each group
 
-	Connect time.Duration // how long opening a connection may take
+	Connect time.Duration // timeout for opening a connection
 	Log     *slog.Logger  // default slog.Default()
 }
 
-// Key names a group of connections that share one bound.
+// Key identifies a group: the connections to one node for one database and user.
 type Key struct {
 	Node           int
 	Database, User string
-	DBName         string // of the database on the servers, where clients know it by another
+	DBName         string // the database's name on the servers, if clients use an alias
 }
 
-// serverDBName is the name by which servers know the database.
+// serverDBName returns the name of the database on the servers.
 func (k *Key) serverDBName() string { return cmp.Or(k.DBName, k.Database) }
 
-// What Acquire fails with, beside the error of backend.Dial.
+// Errors that Acquire returns, in addition to those of backend.Dial.
 var (
 	ErrTimeout     = errors.New("no server connection became free in time")
 	ErrInterrupted = errors.New("interrupted while waiting for a server connection")
 	ErrClosed      = errors.New("the pool is closed")
 )
 
-// Pool holds the groups.
+// Pool holds one Group for each Key in use. It is safe for concurrent use.
 type Pool struct {
-	currentOptions atomic.Pointer[Options] // see Configure
-	ctx            context.Context         // ends when the pool closes: no dial outlives it
+	currentOptions atomic.Pointer[Options] // replaced by Configure
+	ctx            context.Context         // cancelled by Close, which aborts all dials
 	cancel         context.CancelFunc
-	work           sync.WaitGroup // the janitor, the dials, and what was posted to loops
+	work           sync.WaitGroup // counts the maintenance loop, the dials, and functions posted to event loops
 
-	monitor Monitor // nil: connections are not verified
+	monitor Monitor // if nil, server identities are not verified
 
-	templates sync.Map // names of databases that are copied: true
+	templates sync.Map // set of the names of template databases
 
 	mu struct {
 		sync.Mutex
-		// A group lives as long as a session or a connection holds it: whoever
-		// tries one name after another leaves nothing behind.
+		// The pointers are weak, so a group lives only while a session or connection refers to it.
+		// A client that tries many database or user names therefore leaks no memory.
 		groups       map[Key]weak.Pointer[Group]
 		sharedLimits map[sharedLimitKey]weak.Pointer[sharedLimit]
 		closed       bool
@@ -95,14 +87,14 @@ func New(o Options) *Pool {
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.mu.groups = make(map[Key]weak.Pointer[Group])
 	p.mu.sharedLimits = make(map[sharedLimitKey]weak.Pointer[sharedLimit])
-	p.SetTemplate("template1", true) // what CREATE DATABASE copies if nothing else is said
+	p.SetTemplate("template1", true) // the default template of CREATE DATABASE
 	p.work.Add(1)
 	go p.maintenanceLoop() // owned by the pool: ends with p.ctx, Close waits for it
 	return p
 }
 
-// Group returns the group of k, whose connections go to address. Sessions keep
-// it: looking it up is not on the path of a query.
+// Group returns the group for k, creating it with the given address if necessary. Sessions keep the
+// result, so that queries need no lookup.
 func (p *Pool) Group(k Key, address string) *Group {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -122,11 +114,11 @@ func (p *Pool) Group(k Key, address string) *Group {
 	return g
 }
 
-// Address is where the group's connections go.
+// Address returns the address of the group's server.
 func (g *Group) Address() string { return g.address }
 
-// removeCollectedGroup drops the entry of a group that nobody has held any more, unless there
-// is another one by now.
+// removeCollectedGroup deletes the map entry of a garbage-collected group, unless a new group has
+// replaced it.
 func (p *Pool) removeCollectedGroup(k Key) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,7 +127,7 @@ func (p *Pool) removeCollectedGroup(k Key) {
 	}
 }
 
-// Groups returns all groups there are.
+// Groups returns all existing groups.
 func (p *Pool) Groups() []*Group {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -148,10 +140,9 @@ func (p *Pool) Groups() []*Group {
 	return all
 }
 
-// Close fails the sessions that wait, closes the idle connections, and returns
-// when that is done and the pool's goroutines have ended. Connections on loan
-// are closed when they come back. The loops must still be running, and it must
-// not be called on one.
+// Close fails all waiters, closes the idle connections, and waits for the pool's goroutines to end.
+// Acquired connections are closed when they are released. The event loops must still be running,
+// and Close must not be called on one.
 func (p *Pool) Close() {
 	p.mu.Lock()
 	p.mu.closed = true
@@ -163,7 +154,7 @@ func (p *Pool) Close() {
 	p.work.Wait()
 }
 
-// maintenanceInterval is how often idle connections are looked over.
+// maintenanceInterval is how often the pool closes expired connections and opens missing ones.
 const maintenanceInterval = time.Second
 
 func (p *Pool) maintenanceLoop() {
@@ -176,26 +167,27 @@ func (p *Pool) maintenanceLoop() {
 			for _, g := range p.Groups() {
 				g.closeExpired(now)
 				g.openMinConns()
-				g.supplyWaiters() // where the server had none left
+				g.supplyWaiters() // retries dialing if the server was full
 			}
 		}
 	}
 }
 
-// Stat is what one group has and has done.
+// Stat holds the current state and the counters of one group. Lent counts acquisitions, and
+// Destroyed counts closed connections.
 type Stat struct {
 	Key
 	Address string
 
 	Open, Idle, Waiting                       int
 	Opened, Failed, Destroyed, TimedOut, Lent uint64
-	Waited                                    time.Duration // by all sessions together
+	Waited                                    time.Duration // total wait time of all sessions
 
-	Size   int           // most that may be open, the reserve aside
-	Oldest time.Duration // how long the first in line waits by now
+	Size   int           // the group's Limits.Size
+	Oldest time.Duration // how long the first waiter has been waiting
 }
 
-// Stat returns the figures of every group.
+// Stat returns the statistics of every group.
 func (p *Pool) Stat() []Stat {
 	groups := p.Groups()
 	stats := make([]Stat, len(groups))
@@ -205,8 +197,8 @@ func (p *Pool) Stat() []Stat {
 	return stats
 }
 
-// isIdleExpired reports whether an idle connection, of so many open ones, is to be
-// closed at now.
+// isIdleExpired reports whether idle connection x should be closed at now, given that the group has
+// open connections in total.
 func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
 	limits := g.limits()
 	idleTimeout, least := limits.Idle, limits.Min
@@ -217,12 +209,13 @@ func (g *Group) isIdleExpired(x idleConn, open int, now time.Time) bool {
 	return unused && open > least || open > limits.Size || g.isObsolete(x.Conn, now)
 }
 
-// templateIdleTimeout is how long a connection to a template rests. PostgreSQL does not copy a
-// database that somebody is connected to, whoever asks, but waits some seconds for
-// those who leave (vacancy).
+// templateIdleTimeout is the idle timeout for connections to a template database. PostgreSQL
+// refuses to copy a database that has connections, but first waits a few seconds for them to close
+// (see vacateDuration).
 const templateIdleTimeout = time.Second
 
-// SetTemplate says whether a database is one to be copied by CREATE DATABASE.
+// SetTemplate sets whether a database is a template for CREATE DATABASE. Idle connections to a
+// template are closed quickly.
 func (p *Pool) SetTemplate(database string, is bool) {
 	if is {
 		p.templates.Store(database, true)
@@ -236,21 +229,23 @@ func (g *Group) isTemplate() bool {
 	return is
 }
 
+// isObsolete reports whether c must not be reused: it predates Renew, its node refers to another
+// server, or it has exceeded Limits.Lifetime.
 func (g *Group) isObsolete(c *backend.Conn, now time.Time) bool {
 	lifetime := g.limits().Lifetime
 	return g.Outdated(c) || !g.reachesWatchedServer(c) || lifetime > 0 && now.Sub(c.Born) > lifetime
 }
 
-// Resting is a connection that nobody uses.
+// Resting describes an idle connection.
 type Resting struct {
 	Key
 	Address     string
-	PID         uint32 // of the server's process
+	PID         uint32 // backend process ID
 	Born, Since time.Time
-	File        int // the number of its socket
+	File        int // the socket's file descriptor
 }
 
-// Resting tells of all of them.
+// Resting returns all idle connections of the pool.
 func (p *Pool) Resting() []Resting {
 	var all []Resting
 	for _, g := range p.Groups() {

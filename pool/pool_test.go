@@ -14,8 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestReuse: a connection that came back is lent again, and is the one the loop
-// used last.
+// TestReuse checks that released connections are reused, the most recently used first.
 func TestReuse(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 3}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -36,7 +35,8 @@ func TestReuse(t *testing.T) {
 	}
 }
 
-// TestDoubleReleasePanics: a connection that comes back twice would be lent to two.
+// TestDoubleReleasePanics checks that a second Release or Destroy panics, since it could give one
+// connection to two sessions.
 func TestDoubleReleasePanics(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -55,9 +55,8 @@ func TestDoubleReleasePanics(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestSizeLimit holds as many sessions as it can on two loops and looks at the
-// server: there are never more connections than allowed. None is closed here, so
-// the server's count is exact.
+// TestSizeLimit runs many sessions and checks that the server never has more connections than
+// Limits.Size. No connection is closed during the test, so the server's count is exact.
 func TestSizeLimit(t *testing.T) {
 	for _, loops := range []int{1, 2} {
 		t.Run(strconv.Itoa(loops), func(t *testing.T) {
@@ -102,16 +101,15 @@ func TestSizeLimit(t *testing.T) {
 	}
 }
 
-// TestWaitersAreServedInOrder: whoever came first is served first, across loops, and a
-// newcomer does not overtake the line. That holds among those who need the same
-// startup parameters.
+// TestWaitersAreServedInOrder checks that waiters with the same startup parameters are served first
+// come, first served, across event loops.
 func TestWaitersAreServedInOrder(t *testing.T) {
 	for _, fingerprints := range []int{1, 3} {
 		t.Run(strconv.Itoa(fingerprints), func(t *testing.T) {
 			const sessions = 18
 			r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
 			g, app := r.defaultGroup(), newApplicationName()
-			var order []int // one connection: whoever has it may write
+			var order []int // needs no lock: only the holder of the single connection appends
 			var done []<-chan struct{}
 			ready, free := make(chan struct{}), make(chan struct{})
 			done = append(done, r.startTask(0, func(task *reactor.Task) {
@@ -152,7 +150,8 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	}
 }
 
-// TestWaitLimit: who waits too long is told so, and has taken nothing away.
+// TestWaitLimit checks that a waiter fails with ErrTimeout after Limits.Wait, and leaks no
+// connection.
 func TestWaitLimit(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Wait: 50 * time.Millisecond}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -185,7 +184,7 @@ func TestWaitLimit(t *testing.T) {
 	}
 }
 
-// TestOldestWait: while somebody waits it is known for how long, and what the limit is.
+// TestOldestWait checks that Stat reports the age of the oldest waiter and the size limit.
 func TestOldestWait(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1, Wait: time.Minute}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -214,8 +213,8 @@ func TestOldestWait(t *testing.T) {
 	}
 }
 
-// TestInterrupted: a waiting session is told of what it must see to; a wake-up
-// for nothing leaves it in line.
+// TestInterrupted checks that Request.Interrupted ends a wait, and that a spurious wake-up does
+// not.
 func TestInterrupted(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -252,7 +251,8 @@ func TestInterrupted(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestTimeoutRacesWithRelease: waiting ends just as connections are handed over. None is lost.
+// TestTimeoutRacesWithRelease checks that no connection is lost when waits time out just as
+// connections are released.
 func TestTimeoutRacesWithRelease(t *testing.T) {
 	const wait = 2 * time.Millisecond
 	r := startPool(t, 2, Options{Limits: Limits{Size: 2, Wait: wait}})
@@ -295,7 +295,8 @@ func TestTimeoutRacesWithRelease(t *testing.T) {
 	}
 }
 
-// TestConnMovesBetweenLoops: one connection goes from loop to loop and back.
+// TestConnMovesBetweenLoops checks that a single connection can move back and forth between two
+// event loops.
 func TestConnMovesBetweenLoops(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -314,11 +315,11 @@ func TestConnMovesBetweenLoops(t *testing.T) {
 		}
 		g.Release(c)
 	}
-	for i := range 20 { // at rest
+	for i := range 20 { // the connection moves while it is idle
 		r.runTask(i, use)
 	}
 	var done []<-chan struct{}
-	for i := range 2 { // handed on
+	for i := range 2 { // the connection passes directly to a waiter
 		done = append(done, r.startTask(i, func(task *reactor.Task) {
 			for range 200 {
 				use(task)
@@ -333,8 +334,7 @@ func TestConnMovesBetweenLoops(t *testing.T) {
 	}
 }
 
-// TestDestroyMakesRoom: the place of a connection that is dropped goes to the
-// line.
+// TestDestroyMakesRoom checks that Destroy frees a slot for a waiter.
 func TestDestroyMakesRoom(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -366,11 +366,10 @@ func TestDestroyMakesRoom(t *testing.T) {
 	}
 }
 
-// TestParametersTakeTurns: at the bound, sessions with other startup parameters
-// get their share, whether many need them or one: nobody waits long, and logins
-// do not eat up the time.
+// TestParametersTakeTurns checks that at the size limit, sessions with different startup parameters
+// are all served, even a minority. No wait may be long, and reconnects must not dominate.
 func TestParametersTakeTurns(t *testing.T) {
-	for name, sessions := range map[string][]int{"even": {4, 4, 4}, "minority": {11, 1}} { // by their parameters
+	for name, sessions := range map[string][]int{"even": {4, 4, 4}, "minority": {11, 1}} { // sessions per fingerprint
 		t.Run(name, func(t *testing.T) {
 			r := startPool(t, 2, Options{Limits: Limits{Size: 2}})
 			g, app := r.defaultGroup(), newApplicationName()
@@ -425,8 +424,8 @@ func TestParametersTakeTurns(t *testing.T) {
 	}
 }
 
-// TestUnusedGroupsAreCollected: groups that nobody holds are forgotten, those with a
-// connection are not.
+// TestUnusedGroupsAreCollected checks that unreferenced groups are garbage-collected, and that a
+// group with a connection is kept.
 func TestUnusedGroupsAreCollected(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 1}})
 	req := newRequest(newApplicationName())

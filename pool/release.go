@@ -9,37 +9,36 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// Release takes back a connection that is idle, at a message boundary and
-// without session state: the next in line gets it, else it rests. It runs on
-// the connection's loop. In doubt call Destroy instead.
+// Release returns c to the group, which gives it to a waiter or keeps it idle. c must be idle, at a
+// message boundary and without session state; if in doubt, call Destroy instead. Release must be
+// called on the connection's event loop.
 func (g *Group) Release(c *backend.Conn) {
 	markReleased(c)
 	g.putConn(c, false)
 }
 
-// Destroy closes a connection instead of taking it back. It runs on the
-// connection's loop.
+// Destroy closes an acquired connection and frees its slot. It must be called on the connection's
+// event loop.
 func (g *Group) Destroy(c *backend.Conn) {
 	markReleased(c)
 	c.Close()
 	g.recordClosed()
 }
 
-// markReleased ends a loan. Two sessions on one connection would read each other's
-// rows, so a connection that comes back twice is not survived.
+// markReleased marks c as no longer acquired. It panics on a double release, because two sessions
+// that shared a connection would read each other's rows.
 func markReleased(c *backend.Conn) {
 	if !c.Lent {
 		panic("pool: a connection came back that is not on loan")
 	}
 	c.Lent = false
-	c.Net.OnReady(nil) // the borrower may have had it watched
+	c.Net.OnReady(nil) // the session may have registered a readiness callback
 }
 
-// putConn finds a place for a connection that nobody uses: with the first in line
-// whom it can serve, else among the idle ones. It is closed if it is too old, if
-// its server has closed it, or to make room for one that the first in line
-// needs. came says that it was on its way to the line. It runs on the
-// connection's loop.
+// putConn gives an unused connection to the first waiter that it can serve, or adds it to the idle
+// list. It closes the connection instead if it is obsolete, the server has closed it, or its slot
+// is needed for another connection. wasPending says that c is counted in mu.pending. putConn runs
+// on the connection's event loop.
 func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 	l := c.Net.Loop()
 	now := l.Now()
@@ -64,8 +63,8 @@ func (g *Group) putConn(c *backend.Conn, wasPending bool) {
 	next.WakeOn(l)
 }
 
-// assignOrIdle gives c to the first in line whom it can serve, who is then to be
-// woken, or lets it rest if there is none.
+// assignOrIdle assigns c to the first waiter that it can serve and returns that waiter's waker, or
+// adds c to the idle list. If keep is false it did neither, and the caller must close c.
 func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (next reactor.Waker, keep bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -93,16 +92,19 @@ func (g *Group) assignOrIdle(c *backend.Conn, wasPending bool, now time.Time) (n
 	return next, keep
 }
 
-// fairnessDelay is how long somebody in line may be overtaken by others whom the
-// connections that come back can serve, while he needs one with other startup
-// parameters, and how much time passes at least before the next connection is
-// given up for such a one: a login costs as much as many queries.
+// fairnessDelay is how long a waiter that needs different startup parameters may be overtaken
+// before a released connection is closed to make room for it. It is also the minimum interval
+// between such evictions, because a login costs as much as many queries. It applies likewise to
+// groups that wait for a shared limit.
 const fairnessDelay = 50 * time.Millisecond
 
-// nextWaiterLocked finds the first in line whom c can serve, if anybody. It does not fit if
-// there is nobody, but somebody whom it cannot serve and who has nothing coming: its
-// place serves him. Nor does it if such a one is first and has been patient, or if
-// there is one too many and nobody whose request is brief.
+// nextWaiterLocked returns the first waiter that c can serve, or nil. keep is false if c should be
+// closed to free its slot, which happens in three cases:
+//
+//   - c can serve no waiter, and some waiter has no pending connection.
+//   - An earlier waiter that c cannot serve has no pending connection and has waited for
+//     fairnessDelay.
+//   - The group is over its limit, and c can serve no brief request.
 func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, keep bool) {
 	var left map[string]int
 	if g.mu.queue.length > 0 && len(g.mu.pending) > 0 {
@@ -128,16 +130,16 @@ func (g *Group) nextWaiterLocked(c *backend.Conn, now time.Time) (w *waiter, kee
 	return nil, keep
 }
 
-// wasTerminated reports whether the server has closed c as pg_terminate_backend and a
-// shutdown do. The first byte of what it said has been read.
+// wasTerminated reports whether the server closed c with SQLSTATE 57P01, as pg_terminate_backend
+// and a shutdown do. The first byte of the server's message has already been consumed.
 func wasTerminated(c *backend.Conn) bool {
 	var b [512]byte
 	n, _ := c.Net.TryRead(b[:])
 	return bytes.Contains(b[:n], []byte("\x00C57P01\x00"))
 }
 
-// recordClosed accounts for a connection that is no more; the place goes to the first
-// in line who has nothing coming.
+// recordClosed frees the slot of a closed connection and offers it to the waiters of this group and
+// of groups that share a limit.
 func (g *Group) recordClosed() {
 	g.mu.Lock()
 	g.recordClosedLocked()
@@ -151,11 +153,12 @@ func (g *Group) recordClosedLocked() {
 	g.supplyWaitersLocked()
 }
 
-// idleWatcher looks after an idle connection that becomes readable.
+// idleWatcher handles an idle connection that becomes readable, which normally means that the
+// server has closed it.
 type idleWatcher struct {
 	group  *Group
 	conn   *backend.Conn
-	server backend.Identity // that conn has reached; zero without a Monitor
+	server backend.Identity // identity of conn's server; zero if the pool has no Monitor
 }
 
 // Run implements reactor.Runner.
@@ -165,7 +168,7 @@ func (w *idleWatcher) Run(*reactor.Task) {
 	}
 }
 
-// takeIdle takes c out of the idle ones; false if it is not among them any more.
+// takeIdle removes c from the idle list. It returns false if c is not in the list.
 func (g *Group) takeIdle(c *backend.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -178,8 +181,8 @@ func (g *Group) takeIdle(c *backend.Conn) bool {
 	return false
 }
 
-// Enter lends c to somebody who has a question for that very process, if nobody uses it. It
-// runs on the connection's loop.
+// Enter acquires the specific connection c, for a query that must run in that backend process. It
+// returns false if c is not idle. It must be called on the connection's event loop.
 func (g *Group) Enter(c *backend.Conn) bool {
 	if !g.takeIdle(c) {
 		return false
@@ -189,8 +192,8 @@ func (g *Group) Enter(c *backend.Conn) bool {
 	return true
 }
 
-// closeExpired closes the connections that have been idle or alive for too long, and
-// what is left of the reserve.
+// closeExpired closes the idle connections that are obsolete, have reached the idle timeout, or
+// exceed a size limit (which includes reserve connections).
 func (g *Group) closeExpired(now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -204,10 +207,9 @@ func (g *Group) closeExpired(now time.Time) {
 	}
 }
 
-// Vacate closes the idle connections to a database of a node, and those that come
-// back in the next few seconds. PostgreSQL neither drops nor copies a database that
-// somebody is connected to, but waits so long for those who leave
-// (CountOtherDBBackends in procarray.c).
+// Vacate closes the idle connections to a database on one node, and those released in the next few
+// seconds. PostgreSQL neither drops nor copies a database that has connections, but waits that long
+// for them to close (CountOtherDBBackends in procarray.c).
 func (p *Pool) Vacate(node int, database string) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node && g.key.serverDBName() == database {
@@ -216,8 +218,8 @@ func (p *Pool) Vacate(node int, database string) {
 	}
 }
 
-// Leave closes the idle connections to a node, and those that come back for a while:
-// while a server is shutting down it waits for them to end.
+// Leave closes the idle connections to a node, and those released within the given duration. This
+// lets a server finish a smart shutdown, which waits for all connections to end.
 func (p *Pool) Leave(node int, while time.Duration) {
 	for _, g := range p.Groups() {
 		if g.key.Node == node {
@@ -226,8 +228,8 @@ func (p *Pool) Leave(node int, while time.Duration) {
 	}
 }
 
-// Forget gives up the groups of a node that was removed, so that its number may be another's. false: there are
-// connections, or somebody waits for one.
+// Forget deletes the groups of a removed node, so that its ID can be reused. It returns false if
+// one of them still has connections or waiters.
 func (p *Pool) Forget(node int) bool {
 	for _, g := range p.Groups() {
 		if g.key.Node == node && !g.removeIfUnused() {
@@ -237,6 +239,8 @@ func (p *Pool) Forget(node int) bool {
 	return true
 }
 
+// removeIfUnused closes the group and deletes it from the pool, unless it has connections or
+// waiters. It reports whether it did.
 func (g *Group) removeIfUnused() bool {
 	g.mu.Lock()
 	inUse := g.mu.openConn > 0 || g.mu.queue.length > 0
@@ -256,12 +260,15 @@ func (g *Group) removeIfUnused() bool {
 	return true
 }
 
-// Forgotten reports whether the group was given up: its sessions need another one.
+// Forgotten reports whether Forget has deleted the group. If so, its sessions must look up a new
+// group.
 func (g *Group) Forgotten() bool { return g.forgotten.Load() }
 
-// vacateDuration is how long PostgreSQL waits.
+// vacateDuration is how long DROP DATABASE and CREATE DATABASE wait for other connections to close.
 const vacateDuration = 5 * time.Second
 
+// disableIdleFor closes the idle connections, and keeps released connections from becoming idle for
+// the given duration.
 func (g *Group) disableIdleFor(while time.Duration) {
 	g.mu.Lock()
 	if until := time.Now().Add(while); until.After(g.mu.noIdleUntil) {
@@ -271,7 +278,8 @@ func (g *Group) disableIdleFor(while time.Duration) {
 	g.closeIdleConns()
 }
 
-// closeOnLoop closes a connection that was idle until now.
+// closeOnLoop closes c, which was just removed from the idle list, on its event loop and frees its
+// slot.
 func (g *Group) closeOnLoop(c *backend.Conn) {
 	g.postToLoop(c.Net.Loop(), func() {
 		closeIdleConn(c)
@@ -279,13 +287,14 @@ func (g *Group) closeOnLoop(c *backend.Conn) {
 	})
 }
 
-// closeIdleConn closes a connection that is watched. It runs on its loop.
+// closeIdleConn removes the readiness callback of an idle connection and closes it. It runs on the
+// connection's event loop.
 func closeIdleConn(c *backend.Conn) {
 	c.Net.OnReady(nil)
 	c.Close()
 }
 
-// close fails everybody in line and closes the idle connections.
+// close fails all waiters with ErrClosed and closes the idle connections.
 func (g *Group) close() {
 	g.mu.Lock()
 	g.mu.closed = true

@@ -9,33 +9,34 @@ import (
 	"weak"
 )
 
-// sharedLimit is a bound that groups have in common: the connections to one node for
-// one database, or for one user. Its lock is taken last, under a group's.
+// sharedLimit is a connection limit that several groups share: the limit for one database, or for
+// one user, on one node. Its lock may be taken while a group's lock is held, but not the reverse.
 //
-// A group that finds no place in it stands in line for one. The next place that
-// becomes free is that group's, and so that one does, an idle connection of
-// another group is closed, or one that comes back to a group which has had its
-// time.
+// A group that finds no free slot waits in a queue, and the next free slot goes to the first group
+// there. To free a slot, the pool closes an idle connection of another group, or a released
+// connection of a busy group after fairnessDelay.
 type sharedLimit struct {
-	maxConns atomic.Int64 // 0: there is none, and nobody stands in line. Changed under the lock.
+	maxConns atomic.Int64 // 0 means no limit and no waiting groups; written only under mu
 
 	mu struct {
 		sync.Mutex
 		open           int
-		waiting        []*Group  // longest first
-		since          time.Time // when the first of them became that
-		lastEvictionAt time.Time // when a connection was last given up for one of them
+		waiting        []*Group  // groups that wait for a slot, oldest first
+		since          time.Time // when the queue became non-empty, or a group last left it
+		lastEvictionAt time.Time // when a connection was last closed for a waiting group
 	}
 }
 
-// sharedLimitKey names a share: of a database, or else of a user.
+// sharedLimitKey identifies the shared limit of a user (if user is set) or of a database on one
+// node.
 type sharedLimitKey struct {
 	node int
 	user bool
 	name string
 }
 
-// sharedLimitLocked returns the share of k. There is one without a bound, too: it may be given one.
+// sharedLimitLocked returns the shared limit for k, creating it if necessary. It is created even if
+// maxConns is 0, because Configure may set a limit later.
 func (p *Pool) sharedLimitLocked(k sharedLimitKey, maxConns int) *sharedLimit {
 	if s := p.mu.sharedLimits[k].Value(); s != nil {
 		return s
@@ -55,10 +56,10 @@ func (p *Pool) removeCollectedLimit(k sharedLimitKey) {
 	}
 }
 
-// isLimited reports whether there is a bound.
+// isLimited reports whether a limit is set.
 func (s *sharedLimit) isLimited() bool { return s.maxConns.Load() > 0 }
 
-// setMax makes most the bound from now on; 0: there is none.
+// setMax sets the maximum number of connections; 0 removes the limit.
 func (s *sharedLimit) setMax(maxConns int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -67,12 +68,13 @@ func (s *sharedLimit) setMax(maxConns int) {
 	}
 }
 
-// isFullLocked reports whether no place is free.
+// isFullLocked reports whether all slots are taken.
 func (s *sharedLimit) isFullLocked() bool {
 	return s.isLimited() && s.mu.open >= int(s.maxConns.Load())
 }
 
-// excessConns is how many connections there are beyond the bound, after that was lowered.
+// excessConns returns the number of open connections above the limit, which is positive only after
+// the limit was lowered.
 func (s *sharedLimit) excessConns() int {
 	if !s.isLimited() {
 		return 0
@@ -82,7 +84,7 @@ func (s *sharedLimit) excessConns() int {
 	return s.mu.open - int(s.maxConns.Load())
 }
 
-// acquireSlot takes a place for g, or puts g in line for one.
+// acquireSlot takes a slot for g and returns true, or queues g for a slot and returns false.
 func (s *sharedLimit) acquireSlot(g *Group) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -100,14 +102,14 @@ func (s *sharedLimit) acquireSlot(g *Group) bool {
 	return false
 }
 
-// releaseSlot gives a place back.
+// releaseSlot frees one slot.
 func (s *sharedLimit) releaseSlot() {
 	s.mu.Lock()
 	s.mu.open--
 	s.mu.Unlock()
 }
 
-// dequeue says that g wants no place any more.
+// dequeue removes g from the groups that wait for a slot.
 func (s *sharedLimit) dequeue(g *Group) {
 	if s.isLimited() {
 		s.mu.Lock()
@@ -123,7 +125,7 @@ func (s *sharedLimit) dequeueLocked(g *Group) {
 	}
 }
 
-// nextGroup returns the group that a free place is for, if there are both.
+// nextGroup returns the first waiting group if a slot is free, and otherwise nil.
 func (s *sharedLimit) nextGroup() *Group {
 	if !s.isLimited() {
 		return nil
@@ -136,9 +138,9 @@ func (s *sharedLimit) nextGroup() *Group {
 	return nil
 }
 
-// claimConn reports whether a connection of g that comes back is to be closed for
-// another group: at once if nobody in g waits for it, else when that other has
-// been patient. So it is if there are too many.
+// claimConn reports whether a released connection of g must be closed to free a slot, and records
+// the eviction. That is the case if the limit is exceeded, or if another group is waiting. If g is
+// busy (has its own waiters), the other group must first have waited for fairnessDelay.
 func (s *sharedLimit) claimConn(g *Group, busy bool, now time.Time) bool {
 	if !s.isLimited() {
 		return false
@@ -156,17 +158,18 @@ func (s *sharedLimit) claimConn(g *Group, busy bool, now time.Time) bool {
 	return true
 }
 
-// hasSharedLimit reports whether others' connections may leave the group no place.
+// hasSharedLimit reports whether a per-database or per-user limit applies to the group.
 func (g *Group) hasSharedLimit() bool {
 	return g.sharedLimits[0].isLimited() || g.sharedLimits[1].isLimited()
 }
 
-// excessConns is how many connections too many there are in the group's shares.
+// excessConns returns the larger excess of open connections over the group's two shared limits.
 func (g *Group) excessConns() int {
 	return max(g.sharedLimits[0].excessConns(), g.sharedLimits[1].excessConns())
 }
 
-// acquireSlotsLocked takes a place in each of the group's shares, or in none.
+// acquireSlotsLocked takes a slot in both of the group's shared limits, or in neither, and reports
+// whether it succeeded.
 func (g *Group) acquireSlotsLocked() bool {
 	for i, s := range g.sharedLimits {
 		if !s.acquireSlot(g) {
@@ -179,7 +182,7 @@ func (g *Group) acquireSlotsLocked() bool {
 	return true
 }
 
-// releaseSlotsLocked accounts for one connection less.
+// releaseSlotsLocked frees one connection's slot in the group and in its shared limits.
 func (g *Group) releaseSlotsLocked() {
 	g.mu.openConn--
 	for _, s := range g.sharedLimits {
@@ -187,8 +190,8 @@ func (g *Group) releaseSlotsLocked() {
 	}
 }
 
-// yieldToOtherGroupLocked reports whether a connection that comes back is to be closed for
-// another group.
+// yieldToOtherGroupLocked reports whether a released connection must be closed to free a slot in a
+// shared limit.
 func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
 	for _, s := range g.sharedLimits {
 		if s.claimConn(g, g.mu.queue.length > 0, now) {
@@ -198,28 +201,28 @@ func (g *Group) yieldToOtherGroupLocked(now time.Time) bool {
 	return false
 }
 
-// offerFreeSlots gives the places that have become free in the group's shares to those
-// who stand in line for them. The caller holds no lock.
+// offerFreeSlots offers the free slots of the group's shared limits to the groups that wait for
+// them. The caller holds no lock.
 func (g *Group) offerFreeSlots() {
 	for _, s := range g.sharedLimits {
 		for next := s.nextGroup(); next != nil; next = s.nextGroup() {
 			next.supplyWaiters()
-			if s.nextGroup() == next { // those in its line have something coming after all
+			if s.nextGroup() == next { // the group did not take the slot, so it no longer needs one
 				s.dequeue(next)
 			}
 		}
 	}
 }
 
-// supplyWaiters looks anew what those in line can be given.
+// supplyWaiters locks the group and calls supplyWaitersLocked.
 func (g *Group) supplyWaiters() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.supplyWaitersLocked()
 }
 
-// reclaimSlots closes the longest idle connection of the other groups in a share that
-// has no place for g. The caller holds no lock.
+// reclaimSlots closes one idle connection of another group for each shared limit that is blocking
+// g. The caller holds no lock.
 func (g *Group) reclaimSlots() {
 	for _, s := range g.sharedLimits {
 		if !s.isBlocking(g) {
@@ -233,7 +236,7 @@ func (g *Group) reclaimSlots() {
 	}
 }
 
-// isBlocking reports whether g stands in line for a place, and none is free.
+// isBlocking reports whether g is waiting for a slot and none is free.
 func (s *sharedLimit) isBlocking(g *Group) bool {
 	if !s.isLimited() {
 		return false
@@ -243,7 +246,8 @@ func (s *sharedLimit) isBlocking(g *Group) bool {
 	return s.isFullLocked() && slices.Contains(s.mu.waiting, g)
 }
 
-// closeOldestIdle closes the group's longest idle connection, if it has one.
+// closeOldestIdle closes the connection that has been idle longest. It returns false if the group
+// has no idle connection.
 func (g *Group) closeOldestIdle() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestReserve: connections beyond the size are opened for who has waited for
-// long, and closed when they rest.
+// TestReserve checks that reserve connections are opened for sessions that have waited long enough,
+// and closed once idle.
 func TestReserve(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 1, Reserve: 1, Pressed: 30 * time.Millisecond}})
 	g, req := r.defaultGroup(), newRequest(newApplicationName())
@@ -46,8 +46,8 @@ func TestReserve(t *testing.T) {
 	r.awaitQuiescence(g)
 }
 
-// TestMin: as many connections as are to be kept are there once there has been
-// one, and again when they were lost.
+// TestMin checks that the pool opens Limits.Min connections after its first use, and replaces them
+// when they are lost.
 func TestMin(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 4, Min: 3, Idle: time.Millisecond}})
 	g, app := r.defaultGroup(), newApplicationName()
@@ -66,14 +66,14 @@ func TestMin(t *testing.T) {
 	eventually(t, "three others", func() bool { return g.stat().Opened >= 6 && there() })
 }
 
-// userLoad is sessions of one user that use connections all the time.
+// userLoad is a set of sessions of one user that run queries continuously.
 type userLoad struct {
 	group *Group
 	uses  atomic.Int64
 	done  []<-chan struct{}
 }
 
-// startUserLoad starts n sessions of a user which it makes.
+// startUserLoad creates a role and starts n sessions for it, which run until stop is set.
 func (r *testPool) startUserLoad(n int, user string, stop *atomic.Bool) *userLoad {
 	r.t.Helper()
 	queryDirect(r.t, "DROP ROLE IF EXISTS "+user+"; CREATE ROLE "+user+" LOGIN")
@@ -98,8 +98,8 @@ func (r *testPool) startUserLoad(n int, user string, stop *atomic.Bool) *userLoa
 	return c
 }
 
-// TestDatabaseLimit: three users who are busy all the time share two connections
-// to a database, and none of them starves.
+// TestDatabaseLimit checks that three continuously busy users share a per-database limit of two
+// connections without starvation.
 func TestDatabaseLimit(t *testing.T) {
 	r := startPool(t, 2, Options{Limits: Limits{Size: 5, OfDatabase: 2}})
 	var stop atomic.Bool
@@ -109,7 +109,7 @@ func TestDatabaseLimit(t *testing.T) {
 	}
 	eventually(t, "everybody has had many turns", func() bool {
 		open := 0
-		for _, c := range crowds { // all at once: a connection of one is given up for another
+		for _, c := range crowds { // lock all groups together, because slots move between them
 			c.group.mu.Lock()
 			open += c.group.mu.openConn
 		}
@@ -136,8 +136,8 @@ func TestDatabaseLimit(t *testing.T) {
 	}
 }
 
-// TestUserLimit: the idle connection of a user to one database makes room for
-// that user's to another, and a connection on loan does not.
+// TestUserLimit checks that under a per-user limit, an idle connection to one database is closed to
+// make room for another database, but an acquired connection is not.
 func TestUserLimit(t *testing.T) {
 	r := startPool(t, 1, Options{Limits: Limits{Size: 5, OfUser: 1, Wait: 2 * time.Second}})
 	one := r.defaultGroup()
@@ -158,7 +158,8 @@ func TestUserLimit(t *testing.T) {
 	r.awaitQuiescence(one)
 }
 
-// TestUnusedSharedLimitsAreCollected: whoever tries one name after another leaves nothing behind.
+// TestUnusedSharedLimitsAreCollected checks that trying many database and user names leaks no
+// groups or shared limits.
 func TestUnusedSharedLimitsAreCollected(t *testing.T) {
 	p := startPool(t, 1, Options{Limits: Limits{Size: 1, OfDatabase: 1, OfUser: 1}})
 	for i := range 100 {

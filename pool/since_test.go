@@ -8,9 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestSince: who needs a younger connection is not lent an older one, neither one that
-// rests nor one that comes back while he stands in line, and takes away none that others
-// rest on while there is room.
+// TestSince checks that a request with Since never gets an older connection, whether idle or
+// released while it waits. Older idle connections stay open if the group has room.
 func TestSince(t *testing.T) {
 	for _, size := range []int{1, 2} {
 		r := startPool(t, 1, Options{Limits: Limits{Size: size}})

@@ -17,14 +17,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// stressCounters is what the sessions of a stress test have seen, to be held against the
-// pool's own figures.
+// stressCounters counts the events that the sessions of a stress test observe, for comparison with
+// the pool's statistics.
 type stressCounters struct {
 	lent, timedOut, interrupted, destroyed atomic.Uint64
-	users                                  sync.Map // of *backend.Conn: *atomic.Int32, sessions that have it
+	users                                  sync.Map // maps *backend.Conn to an *atomic.Int32 count of the sessions that hold it
 }
 
-// recordAcquire and give watch that no connection has two users.
+// recordAcquire counts an acquisition, and fails the test if another session holds c.
 func (y *stressCounters) recordAcquire(t *testing.T, c *backend.Conn) {
 	y.lent.Add(1)
 	n, _ := y.users.LoadOrStore(c, new(atomic.Int32))
@@ -38,9 +38,9 @@ func (y *stressCounters) recordRelease(c *backend.Conn) {
 	n.(*atomic.Int32).Add(-1)
 }
 
-// TestStress: sessions on several loops, with several startup parameters, do at
-// random all that sessions do. At every moment the figures are possible, and at
-// the end they add up: no connection was lost, none lent twice, nobody starved.
+// TestStress runs random operations in sessions on several event loops with several sets of startup
+// parameters. The invariants must hold throughout, and the final counters must show that no
+// connection was lost or acquired twice.
 func TestStress(t *testing.T) {
 	for _, loops := range []int{1, 2, 3} {
 		t.Run(fmt.Sprint(loops, " loops"), func(t *testing.T) { runStress(t, loops, 4*time.Second) })
@@ -54,7 +54,7 @@ func runStress(t *testing.T, loops int, d time.Duration) {
 	r := startPool(t, loops, Options{Limits: Limits{Size: size, Wait: 30 * time.Millisecond}})
 	g, app := r.defaultGroup(), newApplicationName()
 	var seen stressCounters
-	var wakers sync.Map // of int: reactor.Waker
+	var wakers sync.Map // maps a session's index to its reactor.Waker
 	var interrupt [sessions]atomic.Bool
 	end := time.Now().Add(d)
 
@@ -80,7 +80,7 @@ func runStress(t *testing.T, loops int, d time.Duration) {
 			w.(reactor.Waker).Wake()
 		}
 		if n%200 == 0 {
-			g.closeExpired(time.Now().Add(time.Hour)) // Options has no limits: nothing may happen
+			g.closeExpired(time.Now().Add(time.Hour)) // must close nothing, since no idle timeout or lifetime is set
 			most = max(most, countBackends(t, app))
 		}
 		time.Sleep(100 * time.Microsecond)
@@ -96,7 +96,7 @@ func runStress(t *testing.T, loops int, d time.Duration) {
 		t.Errorf("the sessions destroyed %d, the pool %+v", seen.destroyed.Load(), s)
 	}
 	eventually(t, "the server has a process for each connection", func() bool { return countBackends(t, app) == g.stat().Open })
-	// A process that was told to end takes a moment.
+	// Allow some excess, because the backend of a closed connection takes a moment to exit.
 	if most > 3*size {
 		t.Errorf("%d connections on the server, at most %d may be", most, size)
 	}
@@ -115,7 +115,8 @@ type stressSession struct {
 	request *Request
 }
 
-// runIteration borrows a connection, does something, and gives it back or not.
+// runIteration acquires a connection, performs a random operation, and releases or closes the
+// connection.
 func (s *stressSession) runIteration(task *reactor.Task) {
 	c, err := s.g.Acquire(task, s.request)
 	switch {
@@ -126,8 +127,8 @@ func (s *stressSession) runIteration(task *reactor.Task) {
 		s.seen.interrupted.Add(1)
 		return
 	case err != nil:
-		// Another session's victim was just being opened: to the pool it looks as if
-		// the server were going down, or were gone if the victim was being asked its settings.
+		// Another session may have terminated this backend while it was being opened. The dial then
+		// fails with SQLSTATE 57P01 or a broken connection, which is expected here.
 		gone := errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) ||
 			errors.Is(err, syscall.ENOTCONN)
 		if pg := (*pgconn.PgError)(nil); !gone && (!errors.As(err, &pg) || pg.Code != "57P01") {
@@ -149,7 +150,7 @@ func (s *stressSession) runIteration(task *reactor.Task) {
 	}
 }
 
-// useConn does something on the connection and reports whether it is still good.
+// useConn performs a random operation on c and reports whether c can be reused.
 func (s *stressSession) useConn(task *reactor.Task, c *backend.Conn) bool {
 	if c.Net.Loop() != task.Loop() || c.Fingerprint != s.request.Fingerprint {
 		s.t.Errorf("a connection for %s on another loop or for %s", s.request.Fingerprint, c.Fingerprint)
@@ -165,12 +166,12 @@ func (s *stressSession) useConn(task *reactor.Task, c *backend.Conn) bool {
 		if err == nil && name != s.request.Fingerprint {
 			s.t.Errorf("%s reads %s", s.request.Fingerprint, name)
 		}
-		// The server of an idle connection may have ended it a moment before it
-		// was lent: nobody can know that.
+		// An error is allowed: the backend may have been terminated just before the connection was
+		// acquired, which the pool cannot detect.
 		return err == nil
 	case n < 95:
 		return false
-	case n < 98: // another's, at rest or on loan
+	case n < 98: // terminate another backend, idle or in use
 		_, err := queryValue(c, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid() AND application_name = '"+
 			s.request.Fingerprint+"' LIMIT 1")
 		return err == nil

@@ -10,16 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// supplyWaitersLocked sets a connection on its way for everybody in line who has none
-// coming, in their order, as far as the bound allows. It is called whenever
-// somebody has come into the line, a place has become free, or what was coming
-// does not come.
+// supplyWaitersLocked arranges a connection for each waiter that has none pending, in queue order,
+// as far as the limits allow. It is called whenever a waiter is added, a slot becomes free, or a
+// pending connection is lost.
 func (g *Group) supplyWaitersLocked() {
 	if g.mu.closed {
 		return
 	}
 	var left map[string]int
-	if len(g.mu.pending) > 0 { // seldom, and everybody who gets in line comes by here
+	if len(g.mu.pending) > 0 { // avoids an allocation in the common case, since every new waiter runs this code
 		left = maps.Clone(g.mu.pending)
 	}
 	for w := g.mu.queue.first; w != nil; w = w.next {
@@ -31,9 +30,9 @@ func (g *Group) supplyWaitersLocked() {
 	}
 }
 
-// supplyWaiterLocked sets a connection that can serve w on its way, if the bound allows
-// it: one that is idle on another loop, a new one, or a new one in the place of
-// the longest idle one with other startup parameters.
+// supplyWaiterLocked arranges a pending connection for w. In order of preference it fetches an idle
+// connection from its event loop, dials a new one, or closes the oldest idle connection (which
+// cannot serve w) to make room. It returns false if none of these is possible.
 func (g *Group) supplyWaiterLocked(w *waiter) bool {
 	f := w.request.Fingerprint
 	i := g.findIdleLocked(&w.request)
@@ -51,7 +50,7 @@ func (g *Group) supplyWaiterLocked(w *waiter) bool {
 		c := g.removeIdleLocked(0)
 		g.postToLoop(c.Net.Loop(), func() {
 			closeIdleConn(c)
-			g.recordPendingClosed(f) // and a new one is opened
+			g.recordPendingClosed(f) // frees the slot, so that a new connection is dialed
 		})
 	default:
 		return false
@@ -60,7 +59,7 @@ func (g *Group) supplyWaiterLocked(w *waiter) bool {
 	return true
 }
 
-// addPendingLocked counts one more connection on its way to the line.
+// addPendingLocked increments the count of pending connections with this fingerprint.
 func (g *Group) addPendingLocked(fingerprint string) {
 	if g.mu.pending == nil {
 		g.mu.pending = make(map[string]int)
@@ -68,26 +67,26 @@ func (g *Group) addPendingLocked(fingerprint string) {
 	g.mu.pending[fingerprint]++
 }
 
-// canOpenLocked reports whether one more connection may be opened for w.
+// canOpenLocked reports whether the group's limits allow one more connection for w, including the
+// reserve if w has waited long enough.
 func (g *Group) canOpenLocked(w *waiter) bool {
 	l := g.limits()
 	return g.mu.openConn < l.Size || g.mu.openConn < l.Size+l.Reserve && time.Since(w.since) >= l.Pressed
 }
 
-// maxConns is how many connections the limits allow.
+// maxConns returns the group's connection limit, including the reserve.
 func (g *Group) maxConns() int {
 	l := g.limits()
 	return l.Size + l.Reserve
 }
 
-// briefRequestDelay is how long a brief request waits while others hold all connections.
+// briefRequestDelay is how long a brief request waits before a spare connection is opened for it.
 const briefRequestDelay = 100 * time.Millisecond
 
-// openSpareConn opens a connection for a brief request, one more than the limits of the
-// group allow. Those who hold the others may be waiting for it: a client that
-// prepares a statement, say, while transactions are open on other connections of
-// its own, which it goes on with when that is done. The spare one serves brief
-// requests alone, so it never becomes one more that is held.
+// openSpareConn opens one connection beyond the group's limits for a brief request. This prevents a
+// deadlock: for example, a client may hold all connections in open transactions, and wait for a
+// Parse on another session before it continues them. The spare connection serves only brief
+// requests, so it is never held for long.
 func (g *Group) openSpareConn(w *waiter) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -98,8 +97,8 @@ func (g *Group) openSpareConn(w *waiter) {
 	}
 }
 
-// openMinConns opens connections, as far as the shares allow, until there are as many
-// as are to be kept. Nobody waits for them.
+// openMinConns opens connections in advance until the group has Limits.Min, as far as the shared
+// limits allow.
 func (g *Group) openMinConns() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -118,15 +117,17 @@ func (g *Group) openMinConns() {
 	}
 }
 
-// startDialLocked begins to open a connection, whose place in the shares is taken.
+// startDialLocked begins to open a connection in the background. The caller has acquired its slots
+// in the shared limits.
 func (g *Group) startDialLocked(l *reactor.Loop, r *Request) {
 	g.mu.openConn++
 	g.pool.work.Add(1)
-	own := *r                  // its session may be served before, and change it
+	own := *r                  // copied because the waiter may be served and recycled before the dial ends
 	go g.dialForQueue(l, &own) // owned by the pool: bounded by Options.Connect, Close waits for it
 }
 
-// findIdleLocked finds the last used idle connection that can serve r; -1: none.
+// findIdleLocked returns the index of the most recently used idle connection that can serve r, or
+// -1.
 func (g *Group) findIdleLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		if g.canServeLocked(g.mu.idle[i].Conn, r) {
@@ -136,15 +137,16 @@ func (g *Group) findIdleLocked(r *Request) int {
 	return -1
 }
 
-// canServeLocked reports whether c can serve r: it suits, and nobody else is at home there.
-// Where the server has no connection left that does not count: a place that is given up is
-// another's, and a guest whom a signal to the process may hit is better off than who gets nothing.
+// canServeLocked reports whether r accepts c and c is not another session's home connection. While
+// the server is full, homes are shared: a slot that is freed may go to another client, and the risk
+// of a misdirected signal is better than having no connection.
 func (g *Group) canServeLocked(c *backend.Conn, r *Request) bool {
 	home := c.Home()
 	return r.accepts(c) && (home == nil || home == r.Home || g.mu.full.err != nil)
 }
 
-// findUnownedIdleLocked is findIdleLocked for those that are nobody's home.
+// findUnownedIdleLocked returns the index of the most recently used idle connection that r accepts
+// and that is no session's home, or -1.
 func (g *Group) findUnownedIdleLocked(r *Request) int {
 	for i := len(g.mu.idle) - 1; i >= 0; i-- {
 		if c := g.mu.idle[i].Conn; r.accepts(c) && c.Home() == nil {
@@ -154,9 +156,9 @@ func (g *Group) findUnownedIdleLocked(r *Request) int {
 	return -1
 }
 
-// postToLoop runs f on loop l; Pool.Close waits for it. false, and f never runs, if the
-// loop has ended: then its connections are closed, and those who waited have
-// been told.
+// postToLoop runs f on event loop l, and makes Pool.Close wait for it. If the loop has ended, it
+// returns false and f never runs; the loop's connections are then already closed and its waiters
+// woken.
 func (g *Group) postToLoop(l *reactor.Loop, f func()) bool {
 	g.pool.work.Add(1)
 	posted := l.Post(func() {
@@ -169,8 +171,8 @@ func (g *Group) postToLoop(l *reactor.Loop, f func()) bool {
 	return posted
 }
 
-// Dial opens a connection that belongs to no group: it serves one session, which
-// closes it.
+// Dial opens a dedicated connection that belongs to no group and counts toward no limit. The
+// calling session must close it.
 func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Login) (*backend.Conn, error) {
 	var c *backend.Conn
 	var err error
@@ -185,7 +187,8 @@ func (p *Pool) Dial(t *reactor.Task, node int, address string, login backend.Log
 	return c, c.Adopt(t.Loop())
 }
 
-// dialForQueue opens a connection for the line. l is the loop it is attached to first.
+// dialForQueue opens a pending connection, attaches it to event loop l, and passes it to putConn.
+// It runs on its own goroutine.
 func (g *Group) dialForQueue(l *reactor.Loop, r *Request) {
 	defer g.pool.work.Done()
 	ctx, cancel := context.WithTimeout(g.pool.ctx, g.pool.options().Connect)
@@ -211,6 +214,7 @@ func (g *Group) dialForQueue(l *reactor.Loop, r *Request) {
 	}
 }
 
+// recordOpened counts a successful dial and clears the group's failure state.
 func (g *Group) recordOpened() {
 	g.mu.Lock()
 	g.mu.stat.Opened++
@@ -222,15 +226,16 @@ func (g *Group) recordOpened() {
 	}
 }
 
-// handleDialError tells of a connection that could not be opened: everybody in line if
-// the server is not there, else the first who wanted just this login; nobody if the
-// server has none left and the group has some. The log is told when it begins.
+// handleDialError frees the slot of a failed dial and reports err to the waiters. If the server is
+// unavailable, all waiters fail. If it is full and the group has other connections, none fails.
+// Otherwise the first waiter with r's fingerprint fails. Only the first failure of an outage is
+// logged.
 func (g *Group) handleDialError(r *Request, err error) {
 	all := backend.Unavailable(err)
 	g.mu.Lock()
 	g.releaseSlotsLocked()
 	g.mu.stat.Failed++
-	firstFailure := all && !g.mu.failing && !g.mu.closed && !backend.WrongServer(err) // the monitor logs that
+	firstFailure := all && !g.mu.failing && !g.mu.closed && !backend.WrongServer(err) // the monitor logs identity mismatches
 	g.mu.failing = g.mu.failing || firstFailure
 	g.removePendingLocked(r.Fingerprint)
 	var wakers []reactor.Waker
@@ -246,8 +251,8 @@ func (g *Group) handleDialError(r *Request, err error) {
 	g.offerFreeSlots()
 }
 
-// failWaitersLocked ends the wait of everybody in line, or else of the first who
-// needs that fingerprint, with an error. They are then to be woken.
+// failWaitersLocked dequeues all waiters, or only the first with the given fingerprint, and sets
+// their error. It returns their wakers, which the caller must wake.
 func (g *Group) failWaitersLocked(err error, all bool, fingerprint string) []reactor.Waker {
 	var wakers []reactor.Waker
 	for w := g.mu.queue.first; w != nil && (all || len(wakers) == 0); w = w.next {
@@ -266,8 +271,8 @@ func wakeAll(all []reactor.Waker) {
 	}
 }
 
-// recordPendingClosed says that one of the connections on their way to the line, with these
-// parameters, is no more. Another takes its place.
+// recordPendingClosed frees the slot of a pending connection that was closed, and supplies a
+// replacement if a waiter needs one.
 func (g *Group) recordPendingClosed(fingerprint string) {
 	g.mu.Lock()
 	g.removePendingLocked(fingerprint)
@@ -276,14 +281,14 @@ func (g *Group) recordPendingClosed(fingerprint string) {
 	g.offerFreeSlots()
 }
 
-// removePendingLocked takes one connection off those on their way.
+// removePendingLocked decrements the count of pending connections with this fingerprint.
 func (g *Group) removePendingLocked(fingerprint string) {
 	if g.mu.pending[fingerprint]--; g.mu.pending[fingerprint] == 0 {
 		delete(g.mu.pending, fingerprint)
 	}
 }
 
-// logAttr names the group in a log line.
+// logAttr returns the log attributes that identify the group.
 func (g *Group) logAttr() slog.Attr {
 	return slog.Group("pool", "server", g.address, "database", g.key.Database, "user", g.key.User)
 }

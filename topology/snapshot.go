@@ -5,17 +5,17 @@ import (
 	"slices"
 )
 
-// Snapshot is what pg_current_snapshot() tells: every transaction before Xmax
-// is over, but those in Running. A follower names none of these (GetSnapshotData
-// in storage/ipc/procarray.c puts them where only subtransactions are looked for).
-// The zero Snapshot says of none that it is over.
+// Snapshot is the result of pg_current_snapshot(): every transaction below Xmax has ended, except
+// those in Running. On a follower Running is always empty, because GetSnapshotData
+// (storage/ipc/procarray.c) stores those xids in the subtransaction array. In the zero Snapshot no
+// transaction has ended.
 type Snapshot struct {
 	Xmax    uint64
 	Running []uint64
 }
 
-// ParseSnapshot decodes what pg_snapshot_send in utils/adt/xid8funcs.c makes: a
-// count, xmin, xmax, and the transactions between them that run.
+// ParseSnapshot decodes the binary format of pg_snapshot_send (utils/adt/xid8funcs.c): a count,
+// xmin, xmax, and the running transactions between them. ok is false if the length is wrong.
 func ParseSnapshot(b []byte) (s Snapshot, ok bool) {
 	if len(b) < 20 || len(b) != 20+8*int(binary.BigEndian.Uint32(b)) {
 		return s, false
@@ -28,15 +28,14 @@ func ParseSnapshot(b []byte) (s Snapshot, ok bool) {
 	return s, true
 }
 
-// Passed reports whether here all is over that may be over where the snapshot
-// ends at xmax.
+// Passed reports whether every transaction below xmax has ended in this snapshot.
 func (here *Snapshot) Passed(xmax uint64) bool {
 	return here.Xmax >= xmax && !slices.ContainsFunc(here.Running, func(xid uint64) bool { return xid < xmax })
 }
 
-// Behind returns the transactions that are not over here and may be where the
-// snapshot ends at xmax: those that run, and those from here's on. When there are
-// more than most, it names one more than that.
+// Behind returns the transactions below xmax that have not ended in this snapshot: those in
+// Running, and those from its Xmax on. It stops enumerating the latter once the result is longer
+// than most.
 func (here *Snapshot) Behind(xmax uint64, most int) []uint64 {
 	var xids []uint64
 	for _, xid := range here.Running {

@@ -2,7 +2,8 @@ package topology
 
 import "strings"
 
-// Text says what is known of every node, on a line for each.
+// Text returns one line for each node that is not Removed, with its address, role, state and
+// detail.
 func (v *View) Text() string {
 	var lines []string
 	for i := range v.Nodes {

@@ -1,8 +1,9 @@
-// Package topology holds the proxy's picture of the cluster.
+// Package topology defines the View, the proxy's immutable snapshot of the cluster: the nodes with
+// their roles, states and positions, the leader, and the timeline history.
 //
-// A View is one immutable picture. The Board publishes it through one atomic
-// pointer: readers never lock and never see a picture half changed, writers
-// copy. lagwatch writes, everybody else reads.
+// A Board publishes the current View through an atomic pointer. Readers take no lock and never see
+// a partial update, because writers modify a copy. Package lagwatch writes the View, and all other
+// packages only read it.
 package topology
 
 import (
@@ -14,9 +15,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// Instant is a point on the process's monotonic clock, in nanoseconds. Order of
-// instants is what the consistency rules stand on (a sample proves something
-// only about reads that ended before it began), so they are never wall time.
+// Instant is a point on the process's monotonic clock, in nanoseconds. It is never wall-clock time,
+// because the consistency rules depend on the order of instants: a sample proves something only
+// about reads that ended before it began.
 type Instant int64
 
 var processStart = time.Now()
@@ -39,10 +40,10 @@ func UntilTick(period time.Duration) time.Duration {
 	return now.NextTick(period).Since(now)
 }
 
-// Role is what a node said of itself at its last sample.
+// Role is the role, leader or follower, that a node reported in its last sample.
 type Role uint8
 
-// The roles. Unknown is treated as neither: no write and no read goes there.
+// The roles of a node. A node with RoleUnknown receives neither reads nor writes.
 const (
 	RoleUnknown Role = iota
 	RoleLeader
@@ -63,18 +64,18 @@ func (r Role) String() string {
 // State says whether a node may serve, and if not, why not.
 type State uint8
 
-// The states of a node. Only Usable serves.
+// The states of a node. Only a Usable node serves queries.
 const (
 	Unknown    State = iota // not sampled yet
 	Down                    // not reachable, or the last sample failed
-	Foreign                 // another system identifier, or an unsupported build
-	Superseded              // says it is the leader, but a newer timeline or a second claimant exists
-	Diverged                // its timeline or position is not on the leader's history
-	Lagging                 // beyond the limits of lag, with its replay paused, or only just back from that
+	Foreign                 // has another system identifier, or an unsupported build
+	Superseded              // claims to be the leader, but a newer timeline, another claimant or the decree contradicts it
+	Diverged                // its timeline or LSN is not on the leader's timeline history
+	Lagging                 // exceeds a lag limit, has paused replay, or has only just caught up
 	Usable
-	Rejecting // answers, but takes no new connections: it starts, or is shutting down
-	Duplicate // the same server as another node, which serves
-	Removed   // none of the nodes any more
+	Rejecting // responds, but rejects new connections because it is starting or shutting down
+	Duplicate // refers to the same server as another node, which is used instead
+	Removed   // no longer configured
 	Ambiguous // its address leads to several servers
 )
 
@@ -82,125 +83,126 @@ func (s State) String() string {
 	return [...]string{"unknown", "down", "foreign", "superseded", "diverged", "lagging", "usable", "rejecting", "duplicate", "removed", "ambiguous"}[s]
 }
 
-// Node is one server as last sampled. ID is its index in View.Nodes and stays
-// the same as long as anything is left of it, also when it was removed.
+// Node is one configured server as of its last sample. ID is its index in View.Nodes. The ID stays
+// the same after the node is removed, until all its resources are released and the ID is reused.
 type Node struct {
 	ID      int
 	Address string // host:port, as configured
 	Role    Role
 	State   State
-	Detail  string // why it is in that state, for people; of one that is Usable, what is wrong all the same
+	Detail  string // human-readable reason for State; for a Usable node, a warning or ""
 
-	// Run is when the server was started, in microseconds of its own clock. It tells servers
-	// apart, whatever they are called, and one from what a copy of its disk makes. Of one that is
-	// down it is what was seen last. 0: not known.
+	// Run is the server's start time, in microseconds on its own clock. It identifies a running
+	// server regardless of its address, and distinguishes it from a server started from a copy of
+	// its files. For a node that is down, Run is the last value seen. It is 0 if unknown.
 	Run int64
-	// Port is the server's own setting. With Run it is the identity that every connection to the node must report.
+	// Port is the server's port setting. Run and Port form the identity that every connection to
+	// the node must report.
 	Port int
 
-	// Position is what the node had at the sample: the replayed position of a
-	// follower, the normalised insert position of a leader.
+	// Position is the replay position of a follower, or the normalized insert position of a leader,
+	// at the last sample.
 	Position lsn.Position
-	// Sampled is the instant just before the sample was asked for: Position
-	// covers everything the node had applied by then.
+	// Sampled is the instant just before the last sample was requested. Position covers all WAL
+	// that the node had applied by then.
 	Sampled Instant
-	// Watched is the instant the watcher's present connection to the node was
-	// opened. While that connection lives the server has not restarted, so its
-	// position has not gone back.
+	// Watched is when the watcher's current connection to the node was opened. While that
+	// connection lives the server has not restarted, so its position has not moved backward.
 	Watched Instant
 
-	// Silent is the instant since when nothing comes from a node that is Down: it
-	// neither answers nor refuses, so that its connections may stay open for ever. 0: it
-	// does one or the other.
+	// Silent is the instant since when a Down node has neither responded nor refused connections,
+	// so that existing connections to it may hang indefinitely. It is 0 otherwise.
 	Silent Instant
 
-	// Received is the end of the log the node holds on disk: what a follower has
-	// received, never less than it has replayed; what a leader has flushed.
+	// Received is the end of the node's WAL on disk: a leader's flush LSN, or a follower's receive
+	// LSN (never less than its replay LSN).
 	Received lsn.LSN
 
-	// Commits covers, of a leader, every commit that it or any follower had shown when it was
-	// Sampled. It is short of Position by what open transactions have written since.
+	// Commits, set for a leader, is an LSN that covers every commit that was visible on the leader
+	// or any follower at Sampled. Unlike Position, it may exclude later WAL of open transactions.
 	Commits lsn.LSN
 
-	// LagBytes and Lag say how far a follower, Usable or Lagging, was behind what
-	// the leader had flushed when it was last sampled: everything flushed by Lag
-	// before that sample has been replayed. LagUnknown and LagBytesUnknown count as
-	// too much.
+	// LagBytes and Lag are how far a Usable or Lagging follower was behind the leader's flush LSN
+	// at the leader's last sample. The follower has replayed all WAL that was flushed at least Lag
+	// before that sample. LagUnknown and LagBytesUnknown exceed every limit.
 	LagBytes uint64
 	Lag      time.Duration
-	// ReplayDelay estimates how long a follower takes to replay a position after a read has first asked for it.
-	// It is for choosing whether to wait, and proves nothing. 0: not measured yet.
+	// ReplayDelay estimates how long a follower takes to replay a position after a read first needs
+	// it. It only guides the decision whether to wait, and guarantees nothing. It is 0 until
+	// measured.
 	ReplayDelay time.Duration
-	// Fresh is an instant: all that the leader had flushed by then a follower,
-	// Usable or Lagging, has applied. 0 if none can be told.
+	// Fresh is an instant such that a Usable or Lagging follower has replayed all WAL that the
+	// leader had flushed by then. It is 0 if unknown.
 	Fresh Instant
 
-	// Shown is an instant: all that a follower had shown to anybody by then the
-	// leader shows, too. Positions do not tell it: see lagwatch.
+	// Shown is an instant such that every commit visible on this follower by then is also visible
+	// on the leader. LSNs cannot establish this; see lagwatch/visibility.go.
 	Shown Instant
 
-	// Waits says that the server can be told to wait for a position (WAIT FOR LSN).
+	// Waits reports whether the server supports WAIT FOR LSN.
 	Waits bool
 
-	// Patient says that a follower cancels no read for its replay's sake, or hardly any.
+	// Patient reports whether a follower rarely or never cancels reads for recovery conflicts: it
+	// has hot_standby_feedback on, or an unlimited max_standby_streaming_delay.
 	Patient bool
 
-	// Share is the node's part of the reads that any follower may serve: its
-	// weight, less while it has only just become usable. Only the proportion
-	// counts; 0 is none unless nobody else will do.
+	// Share is the node's relative share of load-balanced reads: its weight, reduced during slow
+	// start. A node with share 0 is used only if no other node can serve the read.
 	Share uint
 }
 
-// The lag of a follower of which it cannot be told.
+// Values of Node.Lag and Node.LagBytes for a follower whose lag is unknown.
 const (
 	LagUnknown      = time.Duration(math.MaxInt64)
 	LagBytesUnknown = uint64(math.MaxUint64)
 )
 
-// MaxNodes is the most that a View holds, those that were removed among them: which of them a session
-// has tried is noted in 64 bits.
+// MaxNodes is the maximum number of nodes in a View, including removed ones. A session records the
+// nodes that it has tried in a 64-bit mask.
 const MaxNodes = 64
 
-// NoLeader is View.Leader while no node may take writes.
+// NoLeader is the value of View.Leader while no node may accept writes.
 const NoLeader = -1
 
-// View is one picture of the cluster. It is never changed once published.
+// View is a snapshot of the cluster. It is immutable once published, so any goroutine may read it.
 type View struct {
-	System  uint64 // system identifier; 0 until a node was sampled
+	System  uint64 // system identifier; 0 until determined
 	Segment uint64 // wal_segment_size in bytes
 	History lsn.History
-	Leader  int // ID of the node that takes writes, or NoLeader
-	// Epoch is that of the decree which says so. Where the servers themselves do, it
-	// counts the leaders seen.
+	Leader  int // ID of the node that accepts writes, or NoLeader
+	// Epoch is the epoch of the decree that names the leader. Without a decree, it is incremented
+	// at each change of leader.
 	Epoch  uint64
 	Nodes  []Node
-	Over   Snapshot // of the leader, as last sampled
-	Reigns []Reign  // that are over, the latest last
+	Over   Snapshot // the leader's transaction snapshot at its last sample
+	Reigns []Reign  // LSN histories of former leaders, oldest first
 
-	// AloneUntil is the end of this proxy's lease (see Lease). Before that instant, the leader's Commits in
-	// this View cover every commit that another proxy has acknowledged. 0: there is no lease.
+	// AloneUntil is the instant until which this proxy may assume that it is the only proxy (see
+	// Lease), or 0 if it may not. Before that instant, the leader's Commits in this View cover
+	// every commit that another proxy has acknowledged.
 	AloneUntil Instant
 	// AnnouncedUntil is the instant before which Announced is true.
 	AnnouncedUntil Instant
-	// Proxies is the number of other proxies' monitor connections that were last counted on the leader. A proxy
-	// has one for each name by which it knows the leader, and one of an older version may have more.
+	// Proxies is the number of other proxies' monitor connections at the last count on the leader.
+	// A proxy has one connection for each address under which it knows the leader; older versions
+	// may have more.
 	Proxies int
 }
 
-// Reign is the time that a node led on one timeline, as far as it is remembered.
+// Reign is the LSN history of a former leader on one timeline. Only the most recent marks are kept.
 type Reign struct {
 	Node     int
 	Timeline uint32
 	Marks    []Mark // oldest first
 }
 
-// Mark says that all that was committed by At lies before LSN.
+// Mark records that every transaction committed by At lies before LSN.
 type Mark struct {
 	At  Instant
 	LSN lsn.LSN
 }
 
-// Servers is how many servers there are, each counted once, whatever names it has.
+// Servers returns the number of distinct servers, which excludes Duplicate and Removed nodes.
 func (v *View) Servers() (count int) {
 	for i := range v.Nodes {
 		if s := v.Nodes[i].State; s != Duplicate && s != Removed {
@@ -210,8 +212,8 @@ func (v *View) Servers() (count int) {
 	return count
 }
 
-// Written returns a position that covers all that was committed by at on a
-// timeline whose leader is gone. false: it was not sampled since.
+// Written returns a position that covers every commit made up to the given instant on a former
+// leader's timeline. It returns false if that leader was not sampled at or after the instant.
 func (v *View) Written(timeline uint32, at Instant) (lsn.Position, bool) {
 	for i := range v.Reigns {
 		if r := &v.Reigns[i]; r.Timeline == timeline {
@@ -225,8 +227,9 @@ func (v *View) Written(timeline uint32, at Instant) (lsn.Position, bool) {
 	return lsn.Position{}, false
 }
 
-// Kept returns a position that covers what the present history has of all that p stands
-// for: p itself, or where that history left the one of p, if p lies beyond.
+// Kept returns a position that covers the part of the WAL up to p that survives on the current
+// timeline history. That is p itself, or the switch point if p lies beyond the point where the
+// history left p's timeline.
 func (v *View) Kept(p lsn.Position) lsn.Position {
 	h := &v.History
 	if p.IsZero() || p.Timeline >= h.Timeline || h.Contains(p) {
@@ -237,16 +240,16 @@ func (v *View) Kept(p lsn.Position) lsn.Position {
 			return lsn.Position{Timeline: a.Timeline, LSN: min(a.End, p.LSN)}
 		}
 	}
-	kept := lsn.Position{Timeline: h.Timeline, LSN: p.LSN} // where that was is not known
+	kept := lsn.Position{Timeline: h.Timeline, LSN: p.LSN} // the switch point is unknown
 	if v.Leader != NoLeader {
 		kept.LSN = min(kept.LSN, v.Nodes[v.Leader].Position.LSN)
 	}
 	return kept
 }
 
-// TimelineOf returns the timeline on which a node that takes writes, or has taken
-// some a moment ago, did so. While nobody leads, the latest reign is not among those
-// that are over yet: the node that led may have led an earlier one, too.
+// TimelineOf returns the timeline on which a node accepts writes, or most recently accepted them.
+// While there is no leader, the last leader's term is not in Reigns yet, so an older entry there
+// for the same node must not be used.
 func (v *View) TimelineOf(node int) uint32 {
 	last := len(v.Reigns) - 1
 	if v.isLeader(node) || v.Leader == NoLeader && (last < 0 || v.Reigns[last].Node != node) {
@@ -260,13 +263,13 @@ func (v *View) TimelineOf(node int) uint32 {
 	return v.History.Timeline
 }
 
-// isLeader reports whether a node is the leader, by this name or another.
+// isLeader reports whether node is the leader, or refers to the same server as the leader.
 func (v *View) isLeader(node int) bool {
 	return node == v.Leader || v.Leader != NoLeader && v.Nodes[node].Run != 0 && v.Nodes[node].Run == v.Nodes[v.Leader].Run
 }
 
-// Rejects reports whether the node of an address takes no new connections, and may be
-// waiting for those that it has to end.
+// Rejects reports whether the node with this address is in state Rejecting. Such a server may be
+// waiting for its connections to close in order to shut down.
 func (v *View) Rejects(address string) bool {
 	for i := range v.Nodes {
 		if v.Nodes[i].Address == address {
@@ -287,18 +290,18 @@ func (v *View) ServerAt(address string) (run int64, ambiguous bool) {
 	return 0, false
 }
 
-// Token makes a token of position p in this system.
+// Token returns the session token for position p in this cluster.
 func (v *View) Token(p lsn.Position) lsn.Token {
 	return lsn.Token{System: v.System, Position: p}
 }
 
-// Proves reports whether what is known of node n proves that a connection to
-// it opened at opened and still alive has applied need.
+// Proves reports whether the last sample of node n proves that the server behind a live connection,
+// opened at the given instant, has applied need.
 //
-// A follower's position goes backwards when it restarts after a crash, and a
-// restart ends every connection. So a sample begun after the connection was
-// opened and the connection itself belong to the same run of the server, in
-// which positions only grow; a sample begun before may be of an earlier run.
+// A follower's position can move backward when it restarts after a crash, and a restart ends every
+// connection. So a sample that began after the connection was opened describes the same server run
+// as the connection, and within one run positions only grow. An earlier sample may describe a
+// previous run.
 func (v *View) Proves(n *Node, opened Instant, need lsn.Position) bool {
 	if need.IsZero() {
 		return true
@@ -306,13 +309,13 @@ func (v *View) Proves(n *Node, opened Instant, need lsn.Position) bool {
 	return n.Sampled >= opened && v.History.Covers(n.Position, need)
 }
 
-// Board publishes the present View.
+// Board publishes the current View. It is safe for concurrent use.
 type Board struct {
 	view atomic.Pointer[View]
-	mu   sync.Mutex // held by writers, so that none overwrites another's change
+	mu   sync.Mutex // serializes Update calls
 }
 
-// NewBoard starts with a picture of nodes of which nothing is known yet.
+// NewBoard returns a Board whose View has one unsampled node for each address, and no leader.
 func NewBoard(addresses []string) *Board {
 	v := &View{Leader: NoLeader, Nodes: make([]Node, len(addresses))}
 	for i, a := range addresses {
@@ -323,11 +326,11 @@ func NewBoard(addresses []string) *Board {
 	return b
 }
 
-// View returns the present picture; the caller must not change it.
+// View returns the current View, which the caller must not modify.
 func (b *Board) View() *View { return b.view.Load() }
 
-// Update publishes a changed copy of the present picture and returns it. change
-// gets a copy whose Nodes it may write; it must not block.
+// Update calls change with a copy of the current View, then publishes and returns the copy. change
+// may modify the elements of Nodes, and must not block.
 func (b *Board) Update(change func(*View)) *View {
 	b.mu.Lock()
 	defer b.mu.Unlock()

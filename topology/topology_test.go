@@ -115,8 +115,8 @@ func TestInstants(t *testing.T) {
 	}
 }
 
-// Two nodes lead in turn. A commit that one of them answers when it leads no more was
-// made on the timeline that it led last, also if it led another one before.
+// TestTimelineOf lets two nodes lead in turn. A commit that a former leader acknowledges belongs to
+// the last timeline that it led, even if it also led an earlier one.
 func TestTimelineOf(t *testing.T) {
 	v := topology.View{Leader: topology.NoLeader, History: lsn.History{Timeline: 1}}
 	led := func(what string, node int, want uint32) {
@@ -142,7 +142,7 @@ func TestTimelineOf(t *testing.T) {
 	led("both are names of one server", 1, 3)
 }
 
-// What is kept of a position covers all that it stood for and the present history has.
+// TestKept checks that Kept covers all WAL up to a position that survives on the current history.
 func TestKept(t *testing.T) {
 	at := func(timeline uint32, l lsn.LSN) lsn.Position { return lsn.Position{Timeline: timeline, LSN: l} }
 	v := topology.View{Leader: topology.NoLeader, History: lsn.History{Timeline: 4, Ancestors: []lsn.Switch{{Timeline: 1, End: 100}, {Timeline: 3, End: 200}}}}

@@ -1,0 +1,54 @@
+// Package lagwatch monitors the PostgreSQL servers and publishes their state as a [topology.View].
+//
+// A [Watcher] samples each node: it queries the node's role, timeline and LSNs over a connection of
+// its own, so that a full connection pool cannot block monitoring. From the samples it determines
+// the leader and which followers may serve reads.
+//
+// # Life cycle
+//
+// [New] creates a Watcher, [Watcher.Start] begins sampling and [Watcher.Close] ends it. Each node
+// has one task on an event loop, which takes the samples, and one goroutine, which tests whether
+// the server accepts new connections. One more goroutine forces WAL flushes (nudges) on the leader.
+//
+// Nodes are sampled every Options.Interval. A caller that needs a newer position calls
+// [Watcher.Await]. The relevant nodes are then sampled more often, and the first View that
+// satisfies the caller wakes it.
+//
+// # Invariants
+//
+//   - The Watcher is the only writer of the View, and publishes it under one mutex, so no wake-up
+//     is lost.
+//   - No leader is chosen before every node has responded or failed once.
+//   - Without a decree ([Ruling]), a node that claims to lead a timeline older than the highest one
+//     seen is never the leader. With a decree, only the decreed node on the decreed timeline is.
+//   - A node's position is cleared when the node is marked Down, because a server can restart with
+//     an older one.
+//   - A sample is dated by the instant before its query was sent.
+//
+// # Files
+//
+// The Watcher and its API:
+//
+//   - lagwatch.go, options.go: Watcher, Options, Stat and the publication of Views
+//   - nodes.go: adding and removing nodes
+//   - wait.go, want.go: waiting for a position, and requesting one without waiting
+//
+// Sampling:
+//
+//   - node.go: the task that samples one node
+//   - conn.go: the monitor connection and its queries
+//   - schedule.go, batch.go, delay.go: when to sample, and the replay delay estimate
+//   - connect_probe.go: servers that refuse new connections
+//   - identity.go: addresses that move or lead to several servers
+//   - history.go, replicas.go, conflicts.go, peers.go: additional queries
+//   - nudge.go: forced WAL flushes
+//
+// From samples to the View:
+//
+//   - view_builder.go: the choice of the leader, and the state of each node
+//   - lag.go, receiver.go, share.go: lag, its limits, and load-balancing shares
+//   - commits.go, leader_history.go: LSNs that cover the leader's commits
+//   - visibility.go: commits that are visible on a follower before the leader
+//   - duplicates.go: several nodes that refer to one server
+//   - lease.go: whether this proxy is the only one
+package lagwatch
