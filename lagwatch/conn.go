@@ -229,11 +229,13 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 		return sample{}, fmt.Errorf("system identifier: %w", err)
 	}
 	s.system = uint64(system) // PostgreSQL prints this unsigned value as a signed bigint
-	if l.server, err = servers.ParseIdentity(row[5:]); err != nil {
+	l.server, err = servers.ParseIdentity(row[5:])
+	if err != nil {
 		return sample{}, err
 	}
 	s.run, s.port = l.server.Run, l.server.Port
-	if s.segmentSize, err = strconv.ParseUint(row[1], 10, 64); err != nil {
+	s.segmentSize, err = strconv.ParseUint(row[1], 10, 64)
+	if err != nil {
 		return sample{}, fmt.Errorf("segment size: %w", err)
 	}
 	// Accept only segment sizes that initdb allows (IsValidWalSegSize in
@@ -376,7 +378,8 @@ func (s *sample) decodeRow(row [][]byte) error {
 		return fmt.Errorf("a sample of %d columns, or with values of unexpected size: %x", len(row), row)
 	}
 	var ok bool
-	if s.snapshot, ok = topology.ParseSnapshot(row[4]); !ok {
+	s.snapshot, ok = topology.ParseSnapshot(row[4])
+	if !ok {
 		return fmt.Errorf("a sample with a snapshot of unexpected size: %x", row[4])
 	}
 	s.leader = row[0][0] == 0

@@ -142,11 +142,13 @@ func (d *nudger) flushLeader(ctx context.Context, target lsn.LSN) (nudged bool, 
 // a write.
 func (d *nudger) connect(ctx context.Context, leader *topology.Node) (err error) {
 	verify := d.w.Verifier(leader.ID)
-	if d.conn, err = dialWithFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters); err != nil {
+	d.conn, err = dialWithFallback(ctx, leader.Address, d.w.currentOptions(), nudgeParameters)
+	if err != nil {
 		return err
 	}
 	defer d.conn.closeOnCancel(ctx)()
-	if d.conn.server, err = d.conn.queryIdentity(); err != nil {
+	d.conn.server, err = d.conn.queryIdentity()
+	if err != nil {
 		return err
 	}
 	return verify(d.conn.server)

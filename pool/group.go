@@ -97,7 +97,8 @@ func (g *Group) Acquire(t *reactor.Task, r *Request) (*backend.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.Lent = true; g.reachesWatchedServer(c) { // the node may refer to another server since c was assigned
+		c.Lent = true
+		if g.reachesWatchedServer(c) { // the node may refer to another server since c was assigned
 			return c, nil
 		}
 		g.Destroy(c)

@@ -41,7 +41,8 @@ func (l *waitQueue) push() (w *waiter) {
 	} else {
 		w = new(waiter)
 	}
-	if w.prev = l.last; l.last == nil {
+	w.prev = l.last
+	if l.last == nil {
 		l.first = w
 	} else {
 		l.last.next = w

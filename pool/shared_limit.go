@@ -63,7 +63,8 @@ func (s *sharedLimit) isLimited() bool { return s.maxConns.Load() > 0 }
 func (s *sharedLimit) setMax(maxConns int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.maxConns.Store(int64(maxConns)); maxConns == 0 {
+	s.maxConns.Store(int64(maxConns))
+	if maxConns == 0 {
 		s.mu.waiting = nil
 	}
 }
