@@ -19,7 +19,7 @@ type access struct {
 	groups      []*pool.Group    // by node
 	clientUser  string           // the client's own name, if login.User is a forced user
 	closed      *closedHomes     // of the account; nil after a take-over
-	leaderTrial *trial           // the last one of checkCredential
+	leaderTrial *loginTrial      // the last one of checkCredential
 }
 
 // clientName returns the user name that the client has logged in with.

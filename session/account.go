@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -27,31 +28,37 @@ import (
 // connection. What the catalog does not show is checked by trial logins (login_trial.go). Existing
 // sessions keep what they began with, as on a direct connection.
 
-// account is what the leader says about a user in a database. Only the fields after mu change.
-type account struct {
+// Account is what the leader says about a user in a database. Only the fields after mu change.
+type loginAccount struct {
 	text  string           // all that the answer depends on; compared, not read
 	files files            // the leader's own
-	since topology.Instant // what was dialed earlier may have found something else
-	open  bool             // nothing in the catalog keeps the user out
+	Since topology.Instant // what was dialed earlier may have found something else
+	Open  bool             // nothing in the catalog keeps the user out
 
-	unknown  bool // no server has answered
-	triggers bool // login triggers may refuse any login, and set anything
-	dated    bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
+	unknown      bool // no server has answered
+	Triggers     bool // login triggers may refuse any login, and set anything
+	HasDateStyle bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
 
-	closed closedHomes
+	callerOnce sync.Once
+	callerData any // see CallerData
 
-	mu        sync.Mutex
-	password  string                     // a digest of the role's password hash, if the monitor can read that
-	greetings map[string]*greeting       // by the fingerprint of the connections
-	brought   map[string]checkedSettings // by the startup settings that were checked
-	trials    map[trialKey]*trial
+	mu       sync.Mutex
+	password string // a digest of the role's password hash, if the monitor can read that
+	trials   map[trialKey]*loginTrial
+}
+
+// CallerData returns the value that the caller keeps with the account, and calls create for it the
+// first time. The value is dropped with the account, so it suits whatever a catalog change invalidates.
+func (a *loginAccount) CallerData(create func() any) any {
+	a.callerOnce.Do(func() { a.callerData = create() })
+	return a.callerData
 }
 
 // unknownAccount assumes the worst, so that the client needs a new server connection.
-func unknownAccount() *account { return &account{open: true, unknown: true, triggers: true} }
+func unknownAccount() *loginAccount { return &loginAccount{Open: true, unknown: true, Triggers: true} }
 
 // notePassword discards the trial logins if the role's password has changed.
-func (a *account) notePassword(digest string) {
+func (a *loginAccount) notePassword(digest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.password != digest {
@@ -68,11 +75,11 @@ func (f files) changed(now files) bool { return now.started != f.started || now.
 // accountKey names one.
 type accountKey struct{ user, database string }
 
-// maxGreetings bounds what an account keeps: clients may make up any number of startup
+// maxTrials bounds what an account keeps: clients may make up any number of startup
 // parameters. maxAccounts is more than there are, as a rule.
 const (
-	maxGreetings = 1000
-	maxAccounts  = 50_000
+	maxTrials   = 1000
+	maxAccounts = 50_000
 )
 
 // featuresQuery asks which optional parts accountQuery can have.
@@ -139,7 +146,7 @@ const accountFresh = time.Second
 // registry keeps the accounts and asks for them. It is a task like the sessions that wait for
 // it, so that an answer costs them no change of thread.
 type registry struct {
-	srv  *Server
+	auth *loginAuthenticator
 	loop *reactor.Loop
 
 	identRuns func() bool // identServerRuns, except in tests
@@ -148,21 +155,19 @@ type registry struct {
 		sync.Mutex
 		task  reactor.Waker // the registry's own, once it runs
 		next  *inquiry      // that has not begun yet
-		known map[accountKey]*account
+		known map[accountKey]*loginAccount
 		roles map[string]*credential // as last read
 
 		trusted map[string]time.Time // see recordTrust
 	}
 
 	// The task's own.
-	task    *reactor.Task
-	line    *backend.Line
-	address string         // where it leads
-	by      *configuration // by which it was opened
-	until   time.Time      // when its present use has to be over
-	reads   bool           // the line can ask for secrets
-	path    string         // the command that sets the search path for reading secrets
-	rounds  int            // of hashing that servers give new secrets; 0: not known
+	task        *reactor.Task
+	line        *backend.Line
+	address     string        // where it leads
+	by          *activeConfig // by which it was opened
+	until       time.Time     // when its present use has to be over
+	secretQuery               // of line
 
 	refused   error // the last refusal of the monitor's login
 	refusedAt time.Time
@@ -170,8 +175,8 @@ type registry struct {
 
 // inquiry is one question, for all who came before it began.
 type inquiry struct {
-	accounts map[accountKey]*account // nil until the answer is there, and if there is none
-	roles    map[string]*credential  // likewise, of those who have to prove themselves
+	accounts map[accountKey]*loginAccount // nil until the answer is there, and if there is none
+	roles    map[string]*credential       // likewise, of those who have to prove themselves
 	waiting  []reactor.Waker
 	over     atomic.Bool
 	panicked bool // valid once it is over
@@ -184,19 +189,19 @@ func (r *registry) look() {
 	r.mu.task.Wake()
 }
 
-func newRegistry(s *Server, loop *reactor.Loop) *registry {
-	r := &registry{srv: s, loop: loop, identRuns: identServerRuns}
+func newRegistry(g *loginAuthenticator, loop *reactor.Loop) *registry {
+	r := &registry{auth: g, loop: loop, identRuns: identServerRuns}
 	r.mu.trusted = make(map[string]time.Time)
-	r.mu.known = make(map[accountKey]*account)
+	r.mu.known = make(map[accountKey]*loginAccount)
 	r.mu.roles = make(map[string]*credential)
 	return r
 }
 
 // start begins to ask, until stop.
 func (r *registry) start() {
-	r.srv.loads.Add(1)
+	r.auth.env.Background.Add(1)
 	if !r.loop.Post(func() { r.loop.Start(r) }) { // the engine has ended
-		r.srv.loads.Done()
+		r.auth.env.Background.Done()
 	}
 }
 
@@ -210,20 +215,14 @@ func (r *registry) stop() {
 	})
 }
 
-// account returns what a server says now of the one that logs in, or unknownAccount.
-func (r *registry) account(s *session, key accountKey) (*account, error) {
-	a, _, err := r.inquire(s, key, false)
-	return a, err
-}
-
 // inquire is account, and with proof also what servers keep of the role to prove it by. If no
 // server answers, that is the outdated credential, or nil.
-func (r *registry) inquire(s *session, key accountKey, proof bool) (*account, *credential, error) {
-	q := r.join(key, proof, s)
+func (r *registry) inquire(client *loginClient, key accountKey, proof bool) (*loginAccount, *credential, error) {
+	q := r.join(key, proof, client)
 	deadline := time.Now().Add(2 * accountTimeout)
 	for !q.over.Load() {
-		switch cause := s.task.Wait(deadline); {
-		case cause&reactor.Closed != 0 || s.srv.closing.Load():
+		switch cause := client.Task.Wait(deadline); {
+		case cause&reactor.Closed != 0 || r.auth.env.Closing.Load():
 			return nil, nil, errClosed
 		case cause&reactor.Deadline != 0:
 			return unknownAccount(), r.outdatedCredential(key.user), nil
@@ -243,19 +242,19 @@ func (r *registry) inquire(s *session, key accountKey, proof bool) (*account, *c
 }
 
 // join has a session take part in the next question.
-func (r *registry) join(key accountKey, proof bool, s *session) *inquiry {
+func (r *registry) join(key accountKey, proof bool, client *loginClient) *inquiry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.next == nil {
-		r.mu.next = &inquiry{accounts: make(map[accountKey]*account), roles: make(map[string]*credential)}
-		r.mu.task.WakeOn(s.loop)
+		r.mu.next = &inquiry{accounts: make(map[accountKey]*loginAccount), roles: make(map[string]*credential)}
+		r.mu.task.WakeOn(client.Loop)
 	}
 	q := r.mu.next
 	q.accounts[key] = nil
 	if proof {
 		q.roles[key.user] = nil
 	}
-	q.waiting = append(q.waiting, s.waker())
+	q.waiting = append(q.waiting, client.Task.Waker())
 	return q
 }
 
@@ -286,8 +285,8 @@ func (r *registry) Run(t *reactor.Task) {
 	r.mu.Lock()
 	r.mu.task = t.Waker()
 	r.mu.Unlock()
-	for r.srv.ctx.Err() == nil {
-		if r.line != nil && r.srv.board.View().Rejects(r.address) {
+	for r.auth.ctx.Err() == nil {
+		if r.line != nil && r.auth.env.Board.View().Rejects(r.address) {
 			r.hangUp() // the server waits for it
 		}
 		if q := r.next(); q != nil {
@@ -297,7 +296,7 @@ func (r *registry) Run(t *reactor.Task) {
 		}
 	}
 	r.hangUp()
-	r.srv.loads.Done()
+	r.auth.env.Background.Done()
 }
 
 // Panicked implements the reactor's hook: the task starts again with a new connection.
@@ -320,7 +319,7 @@ func (r *registry) next() *inquiry {
 
 // answer asks what is to be known, and tells who waits for it.
 func (r *registry) answer(q *inquiry) {
-	r.srv.counters.Lookups.Add(1)
+	r.auth.env.Lookups.Add(1)
 	q.panicked = true // stands if ask panics
 	defer func() {
 		q.over.Store(true)
@@ -328,8 +327,8 @@ func (r *registry) answer(q *inquiry) {
 			w.WakeOn(r.loop)
 		}
 	}()
-	if err := r.ask(q); err != nil && r.srv.ctx.Err() == nil {
-		r.srv.repeated.note(r.srv.log, time.Now(), "cannot look up roles: each login needs a new server connection", "error", err)
+	if err := r.ask(q); err != nil && r.auth.ctx.Err() == nil {
+		r.auth.env.WarnRepeated("cannot look up roles: each login needs a new server connection", "error", err)
 	}
 	q.panicked = false
 }
@@ -372,7 +371,7 @@ func (r *registry) askable(q *inquiry) (keys []accountKey, users []string) {
 }
 
 // askAccounts fills in the accounts.
-func (r *registry) askAccounts(accounts map[accountKey]*account, keys []accountKey) error {
+func (r *registry) askAccounts(accounts map[accountKey]*loginAccount, keys []accountKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -400,7 +399,7 @@ func accountsText(keys []accountKey) string {
 	var sql strings.Builder
 	sql.WriteString(catalogPath)
 	for i, key := range keys {
-		sql.WriteString("EXECUTE account(" + itoa(i+1) + ", " + quoted(key.user) + ", " + quoted(key.database) + ");")
+		sql.WriteString("EXECUTE account(" + strconv.Itoa(i+1) + ", " + quoted(key.user) + ", " + quoted(key.database) + ");")
 	}
 	return sql.String()
 }
@@ -412,7 +411,7 @@ func (r *registry) put(sql string) ([][]string, error) {
 
 // query puts one on the line that is in use.
 func (r *registry) query(sql string) ([][]string, error) {
-	if err := r.srv.ctx.Err(); err != nil {
+	if err := r.auth.ctx.Err(); err != nil {
 		return nil, err
 	}
 	return r.line.AskUntil(r.until, sql)
@@ -421,7 +420,7 @@ func (r *registry) query(sql string) ([][]string, error) {
 // use has ask use a line to a server that serves, once more a new one if the old one is lost.
 func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 	for {
-		v := r.srv.board.View()
+		v := r.auth.env.Board.View()
 		node := firstServing(v)
 		if node == noNode {
 			return nil, errNoNode
@@ -430,7 +429,7 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 		if r.address != address {
 			r.hangUp()
 		}
-		if r.by != r.srv.options() {
+		if r.by != r.auth.config.Load() {
 			r.reconnect(node)
 		}
 		r.until = time.Now().Add(accountTimeout)
@@ -445,7 +444,7 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 		}
 		if !backend.Refused(err) || backend.Unavailable(err) {
 			r.hangUp()
-			if old && r.srv.ctx.Err() == nil {
+			if old && r.auth.ctx.Err() == nil {
 				continue
 			}
 		}
@@ -457,14 +456,14 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 // the monitor's password may have changed on the server before it has in the configuration.
 func (r *registry) reconnect(node int) {
 	old, reads, before := r.line, r.reads, r.by
-	r.by, r.refused = r.srv.options(), nil
+	r.by, r.refused = r.auth.config.Load(), nil
 	if old == nil || before.Auth.Lookup != r.by.Auth.Lookup {
 		r.hangUp()
 		return
 	}
 	r.line, r.reads, r.until = nil, false, time.Now().Add(accountTimeout)
 	if err := r.dial(node, r.address); err != nil {
-		r.srv.log.Warn("cannot connect with the reloaded configuration: roles are looked up over the old connection", "error", err)
+		r.auth.env.Log.Warn("cannot connect with the reloaded configuration: roles are looked up over the old connection", "error", err)
 		r.line, r.reads = old, reads
 		return
 	}
@@ -472,11 +471,11 @@ func (r *registry) reconnect(node int) {
 }
 
 // monitorLogin is the login for the proxy's own queries about roles.
-func (s *Server) monitorLogin(node int) backend.Login {
-	user, password, database := s.watch.Login()
+func (g *loginAuthenticator) monitorLogin(node int) backend.Login {
+	user, password, database := g.env.Watcher.Login()
 	return backend.Login{
 		User: user, Password: password, Database: database, Params: accountParams,
-		TLS: s.options().Monitor.TLS, Verify: s.watch.Verifier(node),
+		TLS: g.config.Load().ServerTLS, Verify: g.env.Watcher.Verifier(node),
 	}
 }
 
@@ -487,9 +486,9 @@ func (r *registry) dial(node int, address string) (err error) {
 	if r.refused != nil && time.Since(r.refusedAt) < redialPause {
 		return r.refused
 	}
-	ctx, cancel := context.WithDeadline(r.srv.ctx, r.until)
+	ctx, cancel := context.WithDeadline(r.auth.ctx, r.until)
 	defer cancel()
-	login := r.srv.monitorLogin(node)
+	login := r.auth.monitorLogin(node)
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
 	if refusesLogin(err) {
@@ -528,10 +527,10 @@ func (r *registry) hangUp() {
 }
 
 // learn takes in what a server has said of keys.
-func (r *registry) learn(accounts map[accountKey]*account, keys []accountKey, rows [][]string) {
+func (r *registry) learn(accounts map[accountKey]*loginAccount, keys []accountKey, rows [][]string) {
 	now := topology.Now()
 	for _, key := range keys {
-		accounts[key] = &account{since: now} // there is none
+		accounts[key] = &loginAccount{Since: now} // there is none
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -548,8 +547,8 @@ func (r *registry) learn(accounts map[accountKey]*account, keys []accountKey, ro
 		if a != nil && (read.started == "" || !a.files.changed(read)) { // a follower answers while the leader is not seen: its files are others
 			read = a.files
 		}
-		if a == nil || a.text != text || a.files != read || a.open != open || a.triggers != triggers {
-			a = &account{text: text, files: read, since: now, open: open, triggers: triggers, dated: strings.Contains(strings.ToLower(text), "datestyle=")}
+		if a == nil || a.text != text || a.files != read || a.Open != open || a.Triggers != triggers {
+			a = &loginAccount{text: text, files: read, Since: now, Open: open, Triggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(text), "datestyle=")}
 			storeBounded(r.mu.known, key, a)
 		}
 		a.notePassword(row[6])
@@ -570,3 +569,13 @@ func storeBounded[K comparable, V any](m map[K]V, key K, value V) {
 
 // quoted makes a string constant.
 func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
+
+var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
+
+// firstServing returns the leader, or else a usable follower.
+func firstServing(v *topology.View) int {
+	if v.Leader != topology.NoLeader {
+		return v.Leader
+	}
+	return placement.Pick(v, placement.Ask{Stay: noNode}).Node
+}

@@ -10,8 +10,8 @@ import (
 func TestAccountStays(t *testing.T) {
 	r := newRegistry(nil, nil)
 	keys := []accountKey{{"app", "app"}}
-	says := func(text, started, loaded string) *account {
-		all := make(map[accountKey]*account)
+	says := func(text, started, loaded string) *loginAccount {
+		all := make(map[accountKey]*loginAccount)
 		r.learn(all, keys, [][]string{{"1", "t", "f", text, started, loaded, ""}})
 		return all[keys[0]]
 	}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/lsnproxy/lsnproxy/backend"
-	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -18,7 +16,7 @@ import (
 // is told before its first request. The first client with certain login data
 // waits for a server connection to be opened with them: the server checks them,
 // and what it reports is what the client is told.
-func (s *session) admit(startup wire.Startup, c *claim) error {
+func (s *session) admit(startup wire.Startup, c *loginAttempt) error {
 	if err := s.enterDatabase(startup.Database); err != nil {
 		return err
 	}
@@ -33,23 +31,22 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	}
 	settings, rest := splitStartup(params)
 	if s.srv.options().NameHosts {
-		nameHost(settings, c.address())
+		nameHost(settings, c.Address())
 	}
 	startup.Params = rest
 	s.aim(s.loginOf(startup, c))
-	s.access.clientUser = c.clientUser
-	account := c.account
-	if account == nil || account.unknown || time.Since(c.asked) > accountFresh { // a client may take its time to prove itself
-		if account, err = s.srv.accounts.account(s, c.key); err != nil {
-			return err
-		}
+	s.access.clientUser = c.ClientUser
+	found, err := c.Account()
+	if err != nil {
+		return err
 	}
-	s.access.since, s.access.closed = account.since, &account.closed
-	if account.triggers { // they run on a connection that is opened for this login
+	account := withCaches(found)
+	s.access.since, s.access.closed = account.Since, &account.closed
+	if account.Triggers { // they run on a connection that is opened for this login
 		s.access.since = topology.Now()
 	}
-	if !account.open {
-		if err := s.knock(); err != nil {
+	if !account.Open {
+		if err := c.ProbeLogin(s.access.login); err != nil {
 			return err
 		}
 	}
@@ -57,8 +54,8 @@ func (s *session) admit(startup wire.Startup, c *claim) error {
 	if err != nil {
 		return err
 	}
-	if account.open && !account.triggers { // otherwise a server has just accepted this login
-		if err := s.recheckLogin(account); err != nil {
+	if account.Open && !account.Triggers { // otherwise a server has just accepted this login
+		if err := c.Recheck(found, s.access.login, s.access.fingerprint); err != nil {
 			return err
 		}
 	}
@@ -127,23 +124,6 @@ func (s *session) withServing(connect func(node int) error) error {
 			return errClosed
 		}
 	}
-}
-
-// firstServing returns the leader, or else a usable follower.
-func firstServing(v *topology.View) int {
-	if v.Leader != topology.NoLeader {
-		return v.Leader
-	}
-	return placement.Pick(v, placement.Ask{Stay: noNode}).Node
-}
-
-// knock has a server decide whether the client may log in at all. Its connections that are
-// there are for the sessions that are.
-func (s *session) knock() error {
-	if err := s.dialServing(s.access.login, func(*backend.Conn) {}); err != nil {
-		return tellConnect(err)
-	}
-	return nil
 }
 
 func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }

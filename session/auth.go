@@ -1,17 +1,23 @@
 package session
 
 import (
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
-	"net"
+	"log/slog"
 	"net/netip"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/lagwatch"
+	"github.com/lsnproxy/lsnproxy/pool"
+	"github.com/lsnproxy/lsnproxy/reactor"
+	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -53,20 +59,49 @@ type Auth struct {
 	Strangers int
 }
 
-const (
-	defaultRecheck   = 30 * time.Second
-	defaultStrangers = 1000
-)
+const defaultRecheck = 30 * time.Second
 
-// entrance is what decides who may come in.
-type entrance struct {
-	accounts *registry
-	gate     *gate
-	away     atomic.Pointer[net.Addr] // where tests have all clients come from; else nil
+// Env is what an Authenticator uses of the rest of the proxy. All fields are required.
+type loginEnv struct {
+	Board   *topology.Board
+	Watcher *lagwatch.Watcher // provides the monitor's login and verifies the identity of servers
+	Pool    *pool.Pool
+	Loop    *reactor.Loop // runs the task that looks up roles
+
+	// SaltSeed determines the SCRAM salts that are shown for roles that do not exist. It should be
+	// secret and equal on all proxies. If it is empty, a random seed is used.
+	SaltSeed string
+
+	Closing    *atomic.Bool    // true once the proxy has begun to shut down
+	Background *sync.WaitGroup // counts the Authenticator's task and goroutines
+
+	Log          *slog.Logger
+	WarnRepeated func(message string, args ...any) // logs a warning that may recur at every login
+
+	// Counters of refused logins, of responses that the throttle delayed, and of role lookups.
+	Refused, Delayed, Lookups *atomic.Uint64
 }
 
-// gate is what the server keeps to have clients prove who they are.
-type gate struct {
+// Config is the part of an Authenticator's configuration that a reload can change.
+type loginConfig struct {
+	Auth      Auth
+	Passwords map[string]string // by user; these take precedence over Options.Secrets
+	ServerTLS *backend.TLS      // for all connections to servers
+}
+
+// activeConfig is a Config with its passwords parsed. It is immutable.
+type activeConfig struct {
+	loginConfig
+	known map[string]*credential // by user; of those for whom it has a secret
+}
+
+// Authenticator authenticates the clients of one proxy. It is safe for concurrent use.
+type loginAuthenticator struct {
+	ctx      context.Context
+	env      loginEnv
+	config   atomic.Pointer[activeConfig]
+	accounts *registry
+
 	made     []byte        // what made-up salts are made of: the same on all proxies, if it can be
 	key      []byte        // of the digests of passwords
 	judging  chan struct{} // has room for as many as may have a server judge a password at once
@@ -92,28 +127,76 @@ type role struct {
 // judges bounds how many passwords servers judge at once: each costs them a process.
 const judges = 8
 
-func newGate(o *Options) *gate {
-	g := &gate{
-		roles: make(map[string]*role),
-		made:  []byte(o.Monitor.Password), key: make([]byte, sha256.Size), judging: make(chan struct{}, judges),
+// New returns an Authenticator and starts its lookup task. To shut it down, cancel ctx, call Stop
+// and wait for env.Background.
+func loginNew(ctx context.Context, env loginEnv, config loginConfig) *loginAuthenticator {
+	g := &loginAuthenticator{
+		ctx: ctx, env: env, roles: make(map[string]*role),
+		made: []byte(env.SaltSeed), key: make([]byte, sha256.Size), judging: make(chan struct{}, judges),
 		failures: failures{by: make(map[netip.Addr]*blame)},
 	}
 	_, _ = rand.Read(g.key) // never fails
 	if len(g.made) == 0 {
 		g.made = g.key
 	}
+	g.Configure(config)
+	g.accounts = newRegistry(g, env.Loop)
+	g.accounts.start()
 	return g
 }
 
-// secretOf returns what opens servers for a role.
-func (g *gate) secretOf(user string) *auth.Secret {
+// Stop interrupts the lookup task. The context given to New must have been canceled.
+func (g *loginAuthenticator) Stop() { g.accounts.stop() }
+
+// LeaveRejectingNode makes the lookup task close its connection if that leads to a node that no
+// longer accepts connections. An open connection would delay that server's shutdown.
+func (g *loginAuthenticator) LeaveRejectingNode() { g.accounts.look() }
+
+// Configure replaces the configuration. It takes effect at once, also for logins in progress.
+func (g *loginAuthenticator) Configure(config loginConfig) {
+	g.forced.Clear()
+	g.config.Store(&activeConfig{config, g.credentials(&config)})
+}
+
+// credentials are what the options have of users. Passwords and md5 hashes open servers from now on.
+func (g *loginAuthenticator) credentials(o *loginConfig) map[string]*credential {
+	known := make(map[string]*credential)
+	for _, secrets := range []map[string]string{o.Auth.Secrets, o.Passwords} {
+		for user, text := range secrets {
+			v, err := auth.ParseVerifier(text)
+			if err != nil {
+				g.env.Log.Warn("the configured password cannot be used", "user", user, "error", err)
+			}
+			if v.Method() == "" {
+				continue // it names the user without a password
+			}
+			known[user] = &credential{Verifier: v, text: text, may: true}
+			learnConfigured(g.RoleSecret(user), v, text)
+		}
+	}
+	return known
+}
+
+// learnConfigured adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
+// used to log in.
+func learnConfigured(secret *auth.Secret, v auth.Verifier, text string) {
+	switch v.Method() {
+	case auth.Password:
+		secret.LearnPassword(text)
+	case auth.MD5:
+		secret.LearnMD5(text)
+	}
+}
+
+// RoleSecret returns what opens servers for a role.
+func (g *loginAuthenticator) RoleSecret(user string) *auth.Secret {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.roleLocked(user).secret
 }
 
 // roleLocked returns what is known of a role. Who needs no proof may call himself anything.
-func (g *gate) roleLocked(user string) *role {
+func (g *loginAuthenticator) roleLocked(user string) *role {
 	r := g.roles[user]
 	if r == nil {
 		if len(g.roles) >= maxAccounts {
@@ -128,11 +211,11 @@ func (g *gate) roleLocked(user string) *role {
 	return r
 }
 
-// authenticate has a client show that it is who it says. All that clients can get is behind it:
+// Authenticate has a client show that it is who it says. All that clients can get is behind it:
 // sessions, replication and the console. Only a cancel request needs nothing but its key.
-func (s *session) authenticate(c *claim) error {
-	o := s.srv.options()
-	required, err := s.findRequirement(&o.Auth, c)
+func (c *loginAttempt) Authenticate() error {
+	o := c.auth.config.Load()
+	required, err := c.findRequirement(&o.Auth)
 	if err != nil {
 		return err
 	}
@@ -143,13 +226,13 @@ func (s *session) authenticate(c *claim) error {
 		return refuse(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "it has shown no certificate")
 	}
 	if !o.admitsUser(c) {
-		return s.refuseUnlisted(&o.Auth, c, required.Method)
+		return c.refuseUnlisted(&o.Auth, required.Method)
 	}
-	if err := s.proveByMethod(&o.Auth, c, required); err != nil {
+	if err := c.proveByMethod(&o.Auth, required); err != nil {
 		return err
 	}
 	if required.ClientCert == auth.VerifyFull || required.Method == auth.Cert {
-		if err := s.checkCertificateName(&o.Auth, c, required); err != nil {
+		if err := c.checkCertificateName(&o.Auth, required); err != nil {
 			return err
 		}
 	}
@@ -157,63 +240,63 @@ func (s *session) authenticate(c *claim) error {
 }
 
 // admitsUser reports whether the user is listed, or need not be.
-func (o *Options) admitsUser(c *claim) bool {
+func (o *loginConfig) admitsUser(c *loginAttempt) bool {
 	listedOnly := o.Auth.ListedUsersOnly
-	if c.policy.ListedUsersOnly != nil {
-		listedOnly = *c.policy.ListedUsersOnly
+	if c.Policy.ListedUsersOnly != nil {
+		listedOnly = *c.Policy.ListedUsersOnly
 	}
 	_, inUsers := o.Passwords[c.key.user]
 	_, inFile := o.Auth.Secrets[c.key.user]
 	return !listedOnly || inUsers || inFile
 }
 
-func (s *session) proveByMethod(o *Auth, c *claim, required auth.Requirement) error {
+func (c *loginAttempt) proveByMethod(o *Auth, required auth.Requirement) error {
 	switch required.Method {
-	case auth.Trust, auth.Cert: // authenticate checks the certificate
+	case auth.Trust, auth.Cert: // Authenticate checks the certificate
 		return nil
 	case auth.Peer:
-		return s.proveByPeer(o, c, required)
+		return c.proveByPeer(o, required)
 	case auth.Password:
-		return s.proveInClear(c, o.allowsCleartext(c))
+		return c.proveInClear(o.allowsCleartext(c))
 	case auth.SCRAM, auth.MD5:
-		k, err := s.credentialOf(c)
+		k, err := c.credentialOf()
 		if err != nil {
 			return err
 		}
-		return s.proveBySecret(c, k, required.Method)
+		return c.proveBySecret(k, required.Method)
 	default:
-		return s.proveSomehow(c)
+		return c.proveSomehow()
 	}
 }
 
 // allowsCleartext reports whether the method password may ask this client, wherever it is. An hba
 // file says so itself, by the connection type of the entry.
-func (o *Auth) allowsCleartext(c *claim) bool {
+func (o *Auth) allowsCleartext(c *loginAttempt) bool {
 	return c.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
 
 // proveSomehow is the method auto.
-func (s *session) proveSomehow(c *claim) error {
+func (c *loginAttempt) proveSomehow() error {
 	// That a server asks nothing of the client's own role, which need not even exist, does not
 	// entitle the client to a forced user's privileges.
 	if c.sameHost && !c.hasForcedUser() {
-		if open, err := s.isOpen(c); open || err != nil {
+		if open, err := c.isOpen(); open || err != nil {
 			return err
 		}
 	}
-	k, err := s.credentialOf(c)
+	k, err := c.credentialOf()
 	switch {
 	case err != nil:
 		return err
 	case k.unreadable:
-		return s.proveInClear(c, c.tls != nil && s.facade.genuine)
+		return c.proveInClear(c.tls != nil && c.client.VerifiableCert)
 	}
-	return s.proveBySecret(c, k, auth.Auto)
+	return c.proveBySecret(k, auth.Auto)
 }
 
 // credentialOf returns what the client's proof is held against.
-func (s *session) credentialOf(c *claim) (*credential, error) {
-	if k := s.srv.options().known[c.key.user]; k != nil {
+func (c *loginAttempt) credentialOf() (*credential, error) {
+	if k := c.auth.config.Load().known[c.key.user]; k != nil {
 		return k, nil
 	}
 	if c.credential != nil {
@@ -222,26 +305,26 @@ func (s *session) credentialOf(c *claim) (*credential, error) {
 	var k *credential
 	ask := func(int) (err error) {
 		c.asked = time.Now()
-		c.account, k, err = s.srv.accounts.inquire(s, c.key, true)
+		c.account, k, err = c.auth.accounts.inquire(&c.client, c.key, true)
 		if err == nil && k == nil {
 			err = errNoNode
 		}
 		return err
 	}
 	err := ask(noNode)
-	if err != nil && !c.console { // which is for the time when no server answers
-		err = s.withServing(ask)
+	if err != nil && !c.Console { // which is for the time when no server answers
+		err = c.client.Host.OnAnyNode(ask)
 	}
 	return k, err
 }
 
 // checkCertificateName checks that the client's verified certificate belongs to the user.
-func (s *session) checkCertificateName(o *Auth, c *claim, required auth.Requirement) error {
+func (c *loginAttempt) checkCertificateName(o *Auth, required auth.Requirement) error {
 	name, err := auth.CertificateName(c.tls.VerifiedChains[0][0], required.UseDN)
 	if err != nil {
 		return authenticationFailed(c, required.Method, err.Error())
 	}
-	if ok, err := s.mapsToUser(o, c, required, name, o.Certificates); ok || err != nil {
+	if ok, err := c.mapsToUser(o, required, name, o.Certificates); ok || err != nil {
 		return err
 	}
 	return authenticationFailed(c, required.Method, "its certificate is for "+name)
@@ -249,12 +332,12 @@ func (s *session) checkCertificateName(o *Auth, c *claim, required auth.Requirem
 
 // mapsToUser reports whether a system user's or certificate's name may log in as the client's
 // user: by the required map if there is one, else by equality or by the user's aliases.
-func (s *session) mapsToUser(o *Auth, c *claim, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
+func (c *loginAttempt) mapsToUser(o *Auth, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
 	switch {
 	case name == "":
 		return false, nil
 	case required.Map != "":
-		return o.UserMaps.Allows(required.Map, name, c.key.user, loginEnvironment{s, c})
+		return o.UserMaps.Allows(required.Map, name, c.key.user, loginEnvironment{c})
 	}
 	return name == c.key.user || slices.Contains(aliases[c.key.user], name), nil
 }

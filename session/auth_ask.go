@@ -15,11 +15,11 @@ import (
 
 // try logs in to a server that serves as the client would, with fresh alone, and reports what
 // the server has asked for, and whether it was satisfied, also if it refuses the login.
-func (s *session) try(c *claim, fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
-	g := s.srv.gate
-	s.task.Offload(func() { g.judging <- struct{}{} })
+func (c *loginAttempt) try(fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
+	g := c.auth
+	c.client.Task.Offload(func() { g.judging <- struct{}{} })
 	defer func() { <-g.judging }()
-	err = s.dialServing(s.srv.loginAs(c, fresh), func(conn *backend.Conn) { asked, proved = conn.Demanded, true })
+	err = c.dialServing(c.loginAs(fresh), func(conn *backend.Conn) { asked, proved = conn.Demanded, true })
 	if err != nil {
 		asked, proved = backend.Verdict(err)
 	}
@@ -28,10 +28,10 @@ func (s *session) try(c *claim, fresh *auth.Secret) (asked auth.Method, proved b
 
 // dialServing logs in to a server that serves, for use alone. What a server refuses is not
 // tried again, also if it has no connection left: those who come directly are told at once, too.
-func (s *session) dialServing(login backend.Login, use func(*backend.Conn)) error {
+func (c *loginAttempt) dialServing(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
-	err := s.withServing(func(node int) error {
-		conn, err := s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)
+	err := c.client.Host.OnAnyNode(func(node int) error {
+		conn, err := c.auth.env.Pool.Dial(c.client.Task, node, c.auth.env.Board.View().Nodes[node].Address, login)
 		if err == nil {
 			use(conn)
 			conn.Close()
@@ -47,13 +47,22 @@ func (s *session) dialServing(login backend.Login, use func(*backend.Conn)) erro
 	return err
 }
 
+// ProbeLogin opens a new server connection with login and closes it, so that a server decides
+// whether the client may log in at all. It returns the error for the client if the server refuses.
+func (c *loginAttempt) ProbeLogin(login backend.Login) error {
+	if err := c.dialServing(login, func(*backend.Conn) {}); err != nil {
+		return tellConnect(err)
+	}
+	return nil
+}
+
 // loginAs is what a client's claim is tried with.
-func (s *Server) loginAs(c *claim, secret *auth.Secret) backend.Login {
-	login := backend.Login{User: c.key.user, Database: c.key.database, Secret: secret, TLS: s.options().Monitor.TLS}
+func (c *loginAttempt) loginAs(secret *auth.Secret) backend.Login {
+	login := backend.Login{User: c.key.user, Database: c.key.database, Secret: secret, TLS: c.auth.config.Load().ServerTLS}
 	switch {
-	case c.logical:
+	case c.Replication == loginLogicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "database"}}
-	case c.replicates:
+	case c.Replication == loginPhysicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "true"}}
 	}
 	return login
@@ -62,16 +71,16 @@ func (s *Server) loginAs(c *claim, secret *auth.Secret) backend.Login {
 // confirm has a server confirm what a proof was held against, when that is new: of what is not
 // the server's own a warm pool would not tell. From then on the role's sessions log in with
 // what the proof has told.
-func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) error {
+func (c *loginAttempt) confirm(k *credential, learn func(*auth.Secret)) error {
 	if k.outdated {
-		return s.confirmOutdated(c, k, learn)
+		return c.confirmOutdated(k, learn)
 	}
 	// The users of the console and of a database with a forced user do not log in to servers. A
 	// configured password opens servers itself.
-	if c.console || c.hasForcedUser() || k.Method() == auth.Password {
+	if c.Console || c.hasForcedUser() || k.Method() == auth.Password {
 		return nil
 	}
-	g := s.srv.gate
+	g := c.auth
 	g.mu.Lock()
 	known := g.roleLocked(c.key.user).confirmed == k.text
 	g.mu.Unlock()
@@ -80,7 +89,7 @@ func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) err
 	}
 	fresh := auth.NewSecret(c.key.user)
 	learn(fresh)
-	switch _, proved, err := s.try(c, fresh); {
+	switch _, proved, err := c.try(fresh); {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "no server takes what the client has proved")
 	case err != nil && !backend.Full(err):
@@ -98,37 +107,37 @@ func (s *session) confirm(c *claim, k *credential, learn func(*auth.Secret)) err
 
 // proveInClear asks for the password itself, and has a server judge it. Only one that has
 // asked for a password has judged it.
-func (s *session) proveInClear(c *claim, private bool) error {
+func (c *loginAttempt) proveInClear(private bool) error {
 	if !private && !c.sameHost {
 		return &refusal{&wire.Error{
 			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
 			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read what servers keep of passwords (auth.lookup).",
 		}, "its password would be seen on the way, and the proxy may not read what servers keep of passwords"}
 	}
-	password, err := s.password(wire.AppendAuthenticationCleartext(nil))
+	password, err := c.password(wire.AppendAuthenticationCleartext(nil))
 	if err != nil {
 		return err
 	}
-	g := s.srv.gate
-	if k := s.srv.options().known[c.key.user]; k != nil {
+	g := c.auth
+	if k := c.auth.config.Load().known[c.key.user]; k != nil {
 		var right bool
-		s.task.Offload(func() { right = k.CheckPassword(c.key.user, password) })
-		return s.verdict(c, right, "the password is not the configured one")
+		c.client.Task.Offload(func() { right = k.CheckPassword(c.key.user, password) })
+		return c.verdict(right, "the password is not the configured one")
 	}
 	digest := g.digest(c.key.user, password)
-	if g.judged(c.key.user, digest, s.srv.options().Auth.recheckInterval()) {
-		return s.verdict(c, true, "")
+	if g.judged(c.key.user, digest, c.auth.RecheckInterval()) {
+		return c.verdict(true, "")
 	}
 	fresh := auth.NewSecret(c.key.user)
 	fresh.LearnPassword(password)
-	asked, proved, err := s.try(c, fresh)
+	asked, proved, err := c.try(fresh)
 	switch {
 	case asked != "" && !proved:
-		return s.verdict(c, false, "a server has refused the password")
+		return c.verdict(false, "a server has refused the password")
 	case asked == "" && proved:
-		return s.verdict(c, false, "the server has not asked for the password, so nobody has judged it")
+		return c.verdict(false, "the server has not asked for the password, so nobody has judged it")
 	case !proved || err != nil && !backend.Full(err):
-		_ = s.verdict(c, true, "") // for the time it takes
+		_ = c.verdict(true, "") // for the time it takes
 		return tellConnect(err)
 	}
 	g.mu.Lock()
@@ -136,11 +145,11 @@ func (s *session) proveInClear(c *claim, private bool) error {
 	r.judged, r.at = digest, time.Now()
 	r.secret.LearnPassword(password)
 	g.mu.Unlock()
-	return s.verdict(c, true, "")
+	return c.verdict(true, "")
 }
 
 // digest is what is remembered of a password to know it again.
-func (g *gate) digest(user, password string) (sum [sha256.Size]byte) {
+func (g *loginAuthenticator) digest(user, password string) (sum [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, g.key)
 	mac.Write([]byte(user + "\x00" + password))
 	mac.Sum(sum[:0])
@@ -148,7 +157,7 @@ func (g *gate) digest(user, password string) (sum [sha256.Size]byte) {
 }
 
 // judged reports whether a server has accepted that password not long ago.
-func (g *gate) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
+func (g *loginAuthenticator) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := g.roleLocked(user)

@@ -5,69 +5,112 @@ import (
 	"crypto/tls"
 	"net"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// claim is who a client says it is, and where it comes from.
-type claim struct {
-	key        accountKey // under which servers know it
-	database   string     // that it has asked for
-	policy     Policy     // of that database and the user, when the client came
-	console    bool
-	replicates bool
-	logical    bool // replicates, in a database: which counts as any connection to that in pg_hba.conf
+// Host is the session in which a client logs in. Its methods run on the client's task.
+type loginHost interface {
+	// ReadMore waits for more bytes from the client and appends them to Client.In.
+	ReadMore() error
+	// OnAnyNode calls connect with the leader, or with a usable follower if there is no leader.
+	// It retries for a limited time while the node is unreachable.
+	OnAnyNode(connect func(node int) error) error
+	// OnLeader is like OnAnyNode, but waits for a leader.
+	OnLeader(connect func(node int) error) error
+}
+
+// Client is the connection of a client that logs in, and the task that serves it.
+type loginClient struct {
+	Host loginHost
+	Conn *reactor.Conn
+	In   *wire.Buffer // bytes received from Conn and not consumed yet
+	Task *reactor.Task
+	Loop *reactor.Loop // runs Task
+	Addr net.Addr      // the client's address
+
+	// These two are used only if Conn uses TLS.
+	Binding        auth.Binding // channel binding data of the proxy's certificate
+	VerifiableCert bool         // the certificate is a configured one, which the client can verify
+}
+
+// Request is what a client asks for in its startup packet, with the policy that applies to it.
+type loginRequest struct {
+	User        string
+	Database    string // the name that the client uses; see Policy.DBName
+	Console     bool   // Database is the admin console
+	Replication loginReplication
+	Policy      loginPolicy // zero for the console
+}
+
+// Replication is the kind of replication connection that a client asks for.
+type loginReplication uint8
+
+// The kinds of replication connection.
+const (
+	loginNoReplication       loginReplication = iota
+	loginPhysicalReplication                  // matches only the database keyword "replication" in pg_hba.conf
+	loginLogicalReplication                   // matches pg_hba.conf like an ordinary connection to its database
+)
+
+// Policy is the part of the configuration for one database and user that affects a login.
+type loginPolicy struct {
+	DBName          string // the database's name on the servers; "": the name that the client uses
+	Unlisted        bool   // clients are told that the database does not exist
+	ListedUsersOnly *bool  // nil: Options.ListedUsersOnly applies
+	ReadOnly        bool   // replication connections are refused
+
+	// ServerUser is the forced user: the role that server connections log in as; "": the client's
+	// own. ServerPassword is its password or MD5 hash; "": the secret that the proxy has for that role.
+	ServerUser, ServerPassword string
+}
+
+// Attempt is one client's login. Only the client's task may use it.
+type loginAttempt struct {
+	loginRequest
+	// ClientUser is the name that the client authenticated with if User is a forced user, else "".
+	ClientUser string
+
+	auth   *loginAuthenticator
+	client loginClient
+	key    accountKey // under which servers know it
 
 	from     netip.Addr // not valid: it came by a Unix socket
 	sameHost bool       // from the proxy's own host, as whose user it could ask the servers itself
 	tls      *tls.ConnectionState
 
-	account    *account    // what was learnt of it meanwhile
-	credential *credential // likewise, if that was asked for
-	asked      time.Time   // when that was begun to be asked for
-	memberOf   *[]string   // its role memberships; nil until a rule needs them
-
-	clientUser string // the name that the client authenticated with, once key names a forced user
+	account    *loginAccount // what was learnt of it meanwhile
+	credential *credential   // likewise, if that was asked for
+	asked      time.Time     // when that was begun to be asked for
+	memberOf   *[]string     // its role memberships; nil until a rule needs them
 }
 
-// facade is what the proxy has shown a client on TLS.
-type facade struct {
-	binding auth.Binding // to the certificate, as the client sees it
-	genuine bool         // the certificate is a configured one: whoever stands between has no such
+// NewAttempt begins the login of a client whose startup packet has been read.
+func (g *loginAuthenticator) NewAttempt(client loginClient, r loginRequest) *loginAttempt {
+	c := &loginAttempt{
+		loginRequest: r, auth: g, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
+		sameHost: sameHost(client.Addr), tls: client.Conn.TLS(),
+	}
+	if r.Console {
+		_, _, c.key.database = g.env.Watcher.Login()
+	}
+	if tcp, ok := client.Addr.(*net.TCPAddr); ok {
+		c.from = tcp.AddrPort().Addr().Unmap()
+	}
+	return c
 }
 
-// claimOf reads what a startup packet claims.
-func (s *session) claimOf(startup wire.Startup) (*claim, error) {
-	c := &claim{key: accountKey{startup.User, startup.Database}, database: startup.Database, tls: s.client.TLS()}
-	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
-		c.console = true
-		_, _, c.key.database = s.srv.watch.Login()
-	} else {
-		c.policy = o.policyOf(startup.Database, startup.User)
-		c.key.database = cmp.Or(c.policy.DBName, startup.Database)
-		var err error
-		if c.replicates, err = replication(startup.Params); err != nil {
-			return nil, err
-		}
-		c.logical = c.replicates && slices.Contains(startup.Params, wire.Param{Name: "replication", Value: "database"})
+// Account returns what the catalog says about the client's role and database. It reuses the
+// result that Authenticate got if that is recent, and otherwise queries a server.
+func (c *loginAttempt) Account() (*loginAccount, error) {
+	if a := c.account; a != nil && !a.unknown && time.Since(c.asked) <= accountFresh { // a client may be slow to authenticate
+		return a, nil
 	}
-	address := s.remote()
-	c.sameHost = sameHost(address)
-	if a, ok := address.(*net.TCPAddr); ok {
-		c.from = a.AddrPort().Addr().Unmap()
-	}
-	return c, nil
-}
-
-// remote is where the client comes from.
-func (s *session) remote() net.Addr {
-	if away := s.srv.away.Load(); away != nil {
-		return *away
-	}
-	return s.client.RemoteAddr()
+	a, _, err := c.auth.accounts.inquire(&c.client, c.key, false)
+	return a, err
 }
 
 // sameHost reports whether that is the proxy's own host.
@@ -76,8 +119,8 @@ func sameHost(a net.Addr) bool {
 	return !ok || tcp.IP.IsLoopback()
 }
 
-// address tells of c.from in messages.
-func (c *claim) address() string {
+// Address tells of c.from in messages.
+func (c *loginAttempt) Address() string {
 	if !c.from.IsValid() {
 		return "[local]"
 	}

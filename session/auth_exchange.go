@@ -12,7 +12,7 @@ import (
 
 // proveBySecret has the client prove that it knows the password that k was made of. Where
 // nobody can log in the conversation is the same, and so is what it ends with.
-func (s *session) proveBySecret(c *claim, k *credential, method auth.Method) error {
+func (c *loginAttempt) proveBySecret(k *credential, method auth.Method) error {
 	v, why := k.Verifier, "the password is wrong"
 	switch {
 	case k.unreadable:
@@ -25,44 +25,44 @@ func (s *session) proveBySecret(c *claim, k *credential, method auth.Method) err
 		v, why = auth.Verifier{}, "its password is kept as an md5 hash, and auth asks for scram-sha-256"
 	}
 	if v.Method() == auth.MD5 || v.Method() == auth.Password && method == auth.MD5 {
-		if err := s.proveByMD5(c, v, why); err != nil {
+		if err := c.proveByMD5(v, why); err != nil {
 			return err
 		}
-		return s.accept(c, k, func(x *auth.Secret) { x.LearnMD5(k.text) })
+		return c.accept(k, func(x *auth.Secret) { x.LearnMD5(k.text) })
 	}
 	if v.Method() == "" {
-		v = auth.MadeUp(s.srv.gate.made, c.key.user, k.rounds)
+		v = auth.MadeUp(c.auth.made, c.key.user, k.rounds)
 	}
-	keys, err := s.proveBySCRAM(c, v, why)
+	keys, err := c.proveBySCRAM(v, why)
 	if err != nil {
 		return err
 	}
-	return s.accept(c, k, func(x *auth.Secret) { x.LearnKeys(keys) })
+	return c.accept(k, func(x *auth.Secret) { x.LearnKeys(keys) })
 }
 
 // accept goes on with a client that has proved who it is: only such a one is told that its
 // role may not log in.
-func (s *session) accept(c *claim, k *credential, learn func(*auth.Secret)) error {
+func (c *loginAttempt) accept(k *credential, learn func(*auth.Secret)) error {
 	if !k.may {
 		return refuse(sqlstate.InvalidAuthorization, `role "`+c.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
 	}
-	return s.confirm(c, k, learn)
+	return c.confirm(k, learn)
 }
 
 // proveBySCRAM speaks SCRAM-SHA-256 with the client. Its proof tells keys.
-func (s *session) proveBySCRAM(c *claim, v auth.Verifier, why string) (auth.Keys, error) {
+func (c *loginAttempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, error) {
 	var binding auth.Binding
 	if c.tls != nil {
-		binding = s.facade.binding
+		binding = c.client.Binding
 	}
 	var x *auth.Server
 	begin := func() { x = auth.NewServer(v, c.tls != nil, binding) }
 	if v.Method() == auth.Password {
-		s.task.Offload(begin) // it is hashed when it is asked for first
+		c.client.Task.Offload(begin) // it is hashed when it is asked for first
 	} else {
 		begin()
 	}
-	body, err := s.demand(wire.AppendAuthenticationSASL(nil, x.Mechanisms()), wire.MaxSASL, "SASL")
+	body, err := c.demand(wire.AppendAuthenticationSASL(nil, x.Mechanisms()), wire.MaxSASL, "SASL")
 	if err != nil {
 		return auth.Keys{}, err
 	}
@@ -72,7 +72,7 @@ func (s *session) proveBySCRAM(c *claim, v auth.Verifier, why string) (auth.Keys
 	}
 	challenge, err := x.First(mechanism, message)
 	if err == nil && message == nil {
-		if message, err = s.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+		if message, err = c.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 			return auth.Keys{}, err
 		}
 		challenge, err = x.First(mechanism, message)
@@ -80,36 +80,36 @@ func (s *session) proveBySCRAM(c *claim, v auth.Verifier, why string) (auth.Keys
 	if err != nil {
 		return auth.Keys{}, tellExchange(err)
 	}
-	if message, err = s.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+	if message, err = c.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 		return auth.Keys{}, err
 	}
 	final, keys, err := x.Final(message)
 	if err != nil && !errors.Is(err, auth.ErrProof) {
 		return auth.Keys{}, tellExchange(err)
 	}
-	if err := s.verdict(c, err == nil, why); err != nil {
+	if err := c.verdict(err == nil, why); err != nil {
 		return auth.Keys{}, err
 	}
-	if _, err := s.client.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
+	if _, err := c.client.Conn.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
 		return auth.Keys{}, errEnd
 	}
 	return keys, nil
 }
 
 // proveByMD5 asks for the hash of the password.
-func (s *session) proveByMD5(c *claim, v auth.Verifier, why string) error {
+func (c *loginAttempt) proveByMD5(v auth.Verifier, why string) error {
 	var salt [4]byte
 	_, _ = rand.Read(salt[:]) // never fails
-	answer, err := s.password(wire.AppendAuthenticationMD5(nil, salt))
+	answer, err := c.password(wire.AppendAuthenticationMD5(nil, salt))
 	if err != nil {
 		return err
 	}
-	return s.verdict(c, v.CheckMD5(c.key.user, answer, salt), why)
+	return c.verdict(v.CheckMD5(c.key.user, answer, salt), why)
 }
 
 // password asks for a PasswordMessage.
-func (s *session) password(question []byte) (string, error) {
-	body, err := s.demand(question, wire.MaxPassword, "password")
+func (c *loginAttempt) password(question []byte) (string, error) {
+	body, err := c.demand(question, wire.MaxPassword, "password")
 	if err != nil {
 		return "", err
 	}
@@ -124,33 +124,33 @@ func (s *session) password(question []byte) (string, error) {
 }
 
 // demand sends a question and returns the body of the answer, whose length word may be most.
-func (s *session) demand(question []byte, most int, kind string) ([]byte, error) {
-	if _, err := s.client.Write(question); err != nil {
+func (c *loginAttempt) demand(question []byte, most int, kind string) ([]byte, error) {
+	if _, err := c.client.Conn.Write(question); err != nil {
 		return nil, errEnd
 	}
-	for s.in.Len() < wire.HeaderLen {
-		if err := s.listen(); err != nil {
+	for c.client.In.Len() < wire.HeaderLen {
+		if err := c.client.Host.ReadMore(); err != nil {
 			return nil, err
 		}
 	}
-	if typ := s.in.Bytes()[0]; typ != wire.Password {
+	if typ := c.client.In.Bytes()[0]; typ != wire.Password {
 		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("expected %s response, got message type %d", kind, typ)}
 	}
-	_, size, _, err := wire.Header(s.in.Bytes())
+	_, size, _, err := wire.Header(c.client.In.Bytes())
 	if err != nil || size-1 > most {
 		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
 	}
-	s.in.Consume(wire.HeaderLen)
+	c.client.In.Consume(wire.HeaderLen)
 	size -= wire.HeaderLen
 	body := make([]byte, 0, size)
 	for {
-		n := min(size-len(body), s.in.Len())
-		body = append(body, s.in.Bytes()[:n]...)
-		s.in.Consume(n)
+		n := min(size-len(body), c.client.In.Len())
+		body = append(body, c.client.In.Bytes()[:n]...)
+		c.client.In.Consume(n)
 		if len(body) == size {
 			return body, nil
 		}
-		if err := s.listen(); err != nil {
+		if err := c.client.Host.ReadMore(); err != nil {
 			return nil, err
 		}
 	}

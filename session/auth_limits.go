@@ -1,10 +1,6 @@
 package session
 
 import (
-	"errors"
-	"net/netip"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
@@ -12,14 +8,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What clients may do that have not proved who they are.
+// This file limits the clients that have not authenticated yet.
 
 const (
-	impolite  = 10          // failed proofs from an address in a minute: from then on answers wait
-	remorse   = time.Minute // for as long as the count goes back
-	hesitance = time.Second // is how long they wait
-	courtesy  = time.Second // a client is not sent away sooner than that for others
-	maxBlamed = 10_000      // addresses that are counted
+	courtesy         = time.Second // a client is not disconnected for others sooner than this
+	defaultStrangers = 1000        // the default of Auth.Strangers without a limit on clients
 )
 
 // listen reads more of what a client that has not proved itself says. If too many are listened
@@ -70,100 +63,4 @@ func (s *Server) maxStrangers() int64 {
 		return int64(max(s.options().Clients/4, 1))
 	}
 	return defaultStrangers
-}
-
-// failures counts failed proofs by where they come from.
-type failures struct {
-	mu sync.Mutex
-	by map[netip.Addr]*blame
-}
-
-type blame struct {
-	count int
-	since time.Time
-}
-
-// whence is what is blamed: of IPv6 a host has a whole network.
-func whence(a netip.Addr) netip.Addr {
-	if a.Is6() {
-		p, _ := a.WithZone("").Prefix(64)
-		return p.Addr()
-	}
-	return a
-}
-
-// blame counts a failure.
-func (f *failures) blame(a netip.Addr) {
-	now := time.Now()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	b := f.by[whence(a)]
-	if b == nil || now.Sub(b.since) >= remorse {
-		if len(f.by) >= maxBlamed {
-			f.forgiveLocked(now)
-		}
-		b = &blame{since: now}
-		f.by[whence(a)] = b
-	}
-	b.count++
-}
-
-// forgiveLocked makes room: those whose time is over go, or else anybody.
-func (f *failures) forgiveLocked(now time.Time) {
-	for a, b := range f.by {
-		if now.Sub(b.since) >= remorse {
-			delete(f.by, a)
-		}
-	}
-	for a := range f.by {
-		if len(f.by) < maxBlamed {
-			return
-		}
-		delete(f.by, a)
-	}
-}
-
-// many reports whether there were too many.
-func (f *failures) many(a netip.Addr) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	b := f.by[whence(a)]
-	return b != nil && b.count >= impolite && time.Since(b.since) < remorse
-}
-
-// verdict is what comes of a proof; why is for the log. Who guesses passwords is to wait for
-// the answer, whatever it is, or no answer would be one.
-func (s *session) verdict(c *claim, right bool, why string) error {
-	f := &s.srv.gate.failures
-	if !c.sameHost && f.many(c.from) {
-		s.srv.counters.LoginsDelayed.Add(1)
-		s.task.Sleep(hesitance)
-	}
-	if right {
-		return nil
-	}
-	if !c.sameHost {
-		f.blame(c.from)
-	}
-	return wrongPassword(c, why)
-}
-
-// wrongPassword is what PostgreSQL says whatever the reason is.
-func wrongPassword(c *claim, why string) error {
-	return refuse(sqlstate.InvalidPassword, `password authentication failed for user "`+c.key.user+`"`, why)
-}
-
-// report tells the operator why a client was refused. Clients are told no more than
-// PostgreSQL tells them.
-func (s *session) report(c *claim, err error) {
-	var why string
-	if r, ok := errors.AsType[*refusal](err); ok {
-		why = r.why
-	} else if told, ok := errors.AsType[*wire.Error](err); ok && strings.HasPrefix(told.Code, "28") {
-		why = told.Message
-	} else {
-		return
-	}
-	s.srv.counters.LoginsRefused.Add(1)
-	s.srv.log.Warn("login refused", "user", c.key.user, "database", c.database, "client", c.address(), "why", why)
 }

@@ -61,9 +61,15 @@ func verifierQuery(way string) string {
 		" FROM (" + strings.TrimRight(way, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
 }
 
+// secretQuery is the state of the prepared statement that reads password hashes on one connection.
+type secretQuery struct {
+	reads  bool   // the line can ask for secrets
+	path   string // the command that sets the search path for reading secrets
+	rounds int    // of hashing that servers give new secrets; 0: not known
+}
+
 // findWay prepares the line for asking for secrets, if there is a way.
-func (r *registry) findWay(query func(sql string) ([][]string, error)) error {
-	lookup := r.srv.options().Auth.Lookup
+func (r *secretQuery) findWay(lookup string, query func(sql string) ([][]string, error)) error {
 	if r.reads || lookup == "off" {
 		return nil
 	}
@@ -124,7 +130,7 @@ func (r *registry) askRoles(roles map[string]*credential, users []string) error 
 // verifiers asks for the secrets of users.
 func (r *registry) verifiers(roles map[string]*credential, users []string) error {
 	rows, err := r.use(func() ([][]string, error) {
-		if err := r.findWay(r.query); err != nil || !r.reads {
+		if err := r.findWay(r.auth.config.Load().Auth.Lookup, r.query); err != nil || !r.reads {
 			return nil, err
 		}
 		return r.query(r.verifiersText(users))
@@ -159,7 +165,7 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 		}
 		verifier, err := auth.ParseVerifier(row[3])
 		if err != nil {
-			r.srv.log.Warn("what a server keeps of a password cannot be used", "user", row[0], "error", err)
+			r.auth.env.Log.Warn("what a server keeps of a password cannot be used", "user", row[0], "error", err)
 		}
 		c := &credential{Verifier: verifier, text: row[3], may: row[1] == "t", expired: row[2] == "t", rounds: r.rounds, read: time.Now()}
 		roles[row[0]] = c

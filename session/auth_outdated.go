@@ -14,14 +14,14 @@ import (
 // A server has to accept the same proof on a new connection.
 
 // confirmOutdated decides on a client whose proof matches the outdated credential k.
-func (s *session) confirmOutdated(c *claim, k *credential, learn func(*auth.Secret)) error {
+func (c *loginAttempt) confirmOutdated(k *credential, learn func(*auth.Secret)) error {
 	secret := auth.NewSecret(c.key.user)
 	learn(secret)
-	if c.console {
-		return s.confirmForConsole(c, k, secret)
+	if c.Console {
+		return c.confirmForConsole(k, secret)
 	}
 	// The lookup may only have been slow. Repeating it is cheaper than a connection per client.
-	_, current, err := s.srv.accounts.inquire(s, c.key, true)
+	_, current, err := c.auth.accounts.inquire(&c.client, c.key, true)
 	switch {
 	case err != nil:
 		return err
@@ -29,21 +29,21 @@ func (s *session) confirmOutdated(c *claim, k *credential, learn func(*auth.Secr
 		if current.text != k.text || current.expired {
 			return wrongPassword(c, "the password has changed or expired")
 		}
-		return s.accept(c, current, learn)
+		return c.accept(current, learn)
 	}
-	asked, proved, err := s.try(c, secret)
+	asked, proved, err := c.try(secret)
 	if err := checkConfirmation(c, asked, proved, err); err != nil {
 		return err
 	}
-	learn(s.srv.gate.secretOf(c.key.user))
+	learn(c.auth.RoleSecret(c.key.user))
 	return nil
 }
 
 // confirmForConsole does not wait for a server. If none can be reached, k counts for consoleGrace.
-func (s *session) confirmForConsole(c *claim, k *credential, secret *auth.Secret) error {
-	v := s.srv.board.View()
+func (c *loginAttempt) confirmForConsole(k *credential, secret *auth.Secret) error {
+	v := c.auth.env.Board.View()
 	if node := firstServing(v); node != noNode {
-		conn, err := s.srv.pool.Dial(s.task, node, v.Nodes[node].Address, s.srv.loginAs(c, secret))
+		conn, err := c.auth.env.Pool.Dial(c.client.Task, node, v.Nodes[node].Address, c.loginAs(secret))
 		asked, proved := backend.Verdict(err)
 		if err == nil {
 			asked, proved = conn.Demanded, true
@@ -61,7 +61,7 @@ func (s *session) confirmForConsole(c *claim, k *credential, secret *auth.Secret
 
 // checkConfirmation returns nil if the outcome of a trial login shows that the server has verified
 // the password and that the role may log in.
-func checkConfirmation(c *claim, asked auth.Method, proved bool, err error) error {
+func checkConfirmation(c *loginAttempt, asked auth.Method, proved bool, err error) error {
 	switch {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "the server does not accept the password")

@@ -13,9 +13,9 @@ import (
 // excludes whatever they prove.
 
 // findRequirement returns what the hba file, the rules or the default method require of the client.
-func (s *session) findRequirement(o *Auth, c *claim) (auth.Requirement, error) {
-	conn := auth.Connection{User: c.key.user, Database: c.database, Address: c.from, TLS: c.tls != nil}
-	if c.replicates && !c.logical { // whatever database it names, it copies all of them
+func (c *loginAttempt) findRequirement(o *Auth) (auth.Requirement, error) {
+	conn := auth.Connection{User: c.key.user, Database: c.Database, Address: c.from, TLS: c.tls != nil}
+	if c.Replication == loginPhysicalReplication { // whatever database it names, it copies all of them
 		conn.Database = ""
 	}
 	if o.HBA == nil {
@@ -28,7 +28,7 @@ func (s *session) findRequirement(o *Auth, c *claim) (auth.Requirement, error) {
 		}
 		return required, nil
 	}
-	entry, err := o.HBA.Match(conn, loginEnvironment{s, c})
+	entry, err := o.HBA.Match(conn, loginEnvironment{c})
 	switch {
 	case err != nil:
 		return auth.Requirement{}, err
@@ -50,29 +50,28 @@ var (
 )
 
 // refuseByRule returns PostgreSQL's error with a hint that names the configuration key.
-func (c *claim) refuseByRule(m ruleMessage, key, why string) error {
-	start, database, encryption := m.ordinary, `, database "`+c.database+`"`, "no encryption"
-	if c.replicates && !c.logical {
+func (c *loginAttempt) refuseByRule(m ruleMessage, key, why string) error {
+	start, database, encryption := m.ordinary, `, database "`+c.Database+`"`, "no encryption"
+	if c.Replication == loginPhysicalReplication {
 		start, database = m.physical, ""
 	}
 	if c.tls != nil {
 		encryption = "SSL encryption"
 	}
-	r := refuse(sqlstate.InvalidAuthorization, start+` host "`+c.address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
+	r := refuse(sqlstate.InvalidAuthorization, start+` host "`+c.Address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
 	r.told.Hint = "The proxy's " + key + " stands for pg_hba.conf."
 	return r
 }
 
 // loginEnvironment answers what entries of the hba and ident files ask about a client.
 type loginEnvironment struct {
-	s *session
-	c *claim
+	c *loginAttempt
 }
 
 // Roles implements auth.Environment. The leader is asked at most once per login.
 func (e loginEnvironment) Roles() (roles []string, err error) {
 	if e.c.memberOf == nil {
-		if roles, err = e.s.askMemberships(e.c.key.user); err != nil {
+		if roles, err = e.c.askMemberships(e.c.key.user); err != nil {
 			return nil, err
 		}
 		e.c.memberOf = &roles
@@ -84,7 +83,7 @@ func (e loginEnvironment) Roles() (roles []string, err error) {
 func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	var addresses []net.Addr
 	var err error
-	if e.s.task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
+	if e.c.client.Task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
 		return nil, refuse(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
 	}
 	var all []netip.Prefix
@@ -98,28 +97,28 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 
 // refuseUnlisted refuses a user that is not listed. The client goes through the exchange that a
 // listed user with a wrong password would, so it cannot tell which users are listed.
-func (s *session) refuseUnlisted(o *Auth, c *claim, method auth.Method) error {
+func (c *loginAttempt) refuseUnlisted(o *Auth, method auth.Method) error {
 	const why = "the user is not listed in users or auth.file"
 	switch method {
 	case auth.Trust, auth.Cert, auth.Peer:
 		return authenticationFailed(c, method, why)
 	case auth.MD5:
-		return s.proveByMD5(c, auth.Verifier{}, why)
+		return c.proveByMD5(auth.Verifier{}, why)
 	case auth.Password:
 		if !o.allowsCleartext(c) && !c.sameHost {
-			return s.proveInClear(c, false) // refuses every user before it asks for a password
+			return c.proveInClear(false) // refuses every user before it asks for a password
 		}
-		if _, err := s.password(wire.AppendAuthenticationCleartext(nil)); err != nil {
+		if _, err := c.password(wire.AppendAuthenticationCleartext(nil)); err != nil {
 			return err
 		}
-		return s.verdict(c, false, why)
+		return c.verdict(false, why)
 	}
-	_, err := s.proveBySCRAM(c, auth.MadeUp(s.srv.gate.made, c.key.user, 0), why)
+	_, err := c.proveBySCRAM(auth.MadeUp(c.auth.made, c.key.user, 0), why)
 	return err
 }
 
 // authenticationFailed is the error that PostgreSQL reports for a failure with that method.
-func authenticationFailed(c *claim, method auth.Method, why string) error {
+func authenticationFailed(c *loginAttempt, method auth.Method, why string) error {
 	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
 	if !ok {
 		return wrongPassword(c, why)
@@ -129,14 +128,27 @@ func authenticationFailed(c *claim, method auth.Method, why string) error {
 
 // checkDatabase refuses an authenticated client whose database is not listed, or does not allow
 // its kind of connection.
-func (c *claim) checkDatabase() error {
+func (c *loginAttempt) checkDatabase() error {
 	switch {
-	case c.policy.Unlisted:
-		return refuse(sqlstate.InvalidCatalogName, `database "`+c.database+`" does not exist`, "the database is not listed in databases")
-	case c.replicates && c.policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
-		return refuse(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+c.database+`" are not allowed`, "the database is read_only")
-	case c.replicates && !c.logical && c.policy.ServerUser != "": // it would reach beyond this database
-		return refuse(sqlstate.InvalidAuthorization, `physical replication connections to database "`+c.database+`" are not allowed`, "the database has a forced user")
+	case c.Policy.Unlisted:
+		return refuse(sqlstate.InvalidCatalogName, `database "`+c.Database+`" does not exist`, "the database is not listed in databases")
+	case c.Replication != loginNoReplication && c.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
+		return refuse(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+c.Database+`" are not allowed`, "the database is read_only")
+	case c.Replication == loginPhysicalReplication && c.Policy.ServerUser != "": // it would reach beyond this database
+		return refuse(sqlstate.InvalidAuthorization, `physical replication connections to database "`+c.Database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil
+}
+
+// RequireTLS returns an error if the client uses TCP without TLS. It is the error that PostgreSQL
+// reports if pg_hba.conf has no host line.
+func (c *loginAttempt) RequireTLS() error {
+	if c.tls != nil || !c.from.IsValid() {
+		return nil
+	}
+	return &wire.Error{
+		Severity: "FATAL", Code: sqlstate.InvalidAuthorization,
+		Message: `no pg_hba.conf entry for host "` + c.Address() + `", user "` + c.key.user + `", database "` + c.Database + `", no encryption`,
+		Hint:    "The proxy takes encrypted connections only (tls.mode: require). Connect with sslmode=require or better.",
+	}
 }

@@ -25,21 +25,21 @@ import (
 const consoleGrace = time.Hour
 
 // isOpen reports whether the servers trust the proxy's host for the client's role.
-func (s *session) isOpen(c *claim) (open bool, err error) {
+func (c *loginAttempt) isOpen() (open bool, err error) {
 	c.asked = time.Now()
-	proves := s.srv.accounts.proves(c.key.user) // it will most likely have to again
-	account, credential, err := s.srv.accounts.inquire(s, c.key, proves)
+	proves := c.auth.accounts.proves(c.key.user) // it will most likely have to again
+	account, credential, err := c.auth.accounts.inquire(&c.client, c.key, proves)
 	if err != nil {
 		return false, err
 	}
 	if c.account = account; proves {
 		c.credential = credential
 	}
-	if c.console {
-		return s.isConsoleOpen(c), nil
+	if c.Console {
+		return c.isConsoleOpen(), nil
 	}
-	err = s.withServing(func(node int) (err error) {
-		open, err = s.awaitTrial(s.srv.trustTrial(c, node))
+	err = c.client.Host.OnAnyNode(func(node int) (err error) {
+		open, err = c.trustTrial(node).Wait(c.client.Task)
 		return err
 	})
 	return open, err
@@ -47,15 +47,15 @@ func (s *session) isOpen(c *claim) (open bool, err error) {
 
 // isConsoleOpen is isOpen for the console, which does not wait for a server. A user whom the
 // server refuses may still have a configured password.
-func (s *session) isConsoleOpen(c *claim) bool {
-	if node := firstServing(s.srv.board.View()); node != noNode {
-		open, err := s.awaitTrial(s.srv.trustTrial(c, node))
+func (c *loginAttempt) isConsoleOpen() bool {
+	if node := firstServing(c.auth.env.Board.View()); node != noNode {
+		open, err := c.trustTrial(node).Wait(c.client.Task)
 		if err == nil || !unreachable(err) {
-			s.srv.accounts.recordTrust(c.key.user, open)
+			c.auth.accounts.recordTrust(c.key.user, open)
 			return open
 		}
 	}
-	return s.srv.accounts.wasTrusted(c.key.user)
+	return c.auth.accounts.wasTrusted(c.key.user)
 }
 
 // recordTrust remembers for the console whether a server trusts this host for user.
@@ -75,16 +75,16 @@ func (r *registry) wasTrusted(user string) bool {
 }
 
 // trustTrial returns a trial login without a password.
-func (s *Server) trustTrial(c *claim, node int) *trial {
-	address, login := s.board.View().Nodes[node].Address, s.loginAs(c, auth.NewSecret(c.key.user))
-	return s.shareTrial(c.account, trialKey{fingerprint: fingerprint(login.User, login.Params)}, func(ctx context.Context) (bool, error) {
-		return s.trustsHost(ctx, node, address, login)
+func (c *loginAttempt) trustTrial(node int) *loginTrial {
+	address, login := c.auth.env.Board.View().Nodes[node].Address, c.loginAs(auth.NewSecret(c.key.user))
+	return c.auth.shareTrial(c.account, trialKey{replication: c.Replication}, func(ctx context.Context) (bool, error) {
+		return c.auth.trustsHost(ctx, node, address, login)
 	})
 }
 
 // trustsHost reports whether the server accepts login from any process on this host.
-func (s *Server) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
-	login.Verify = s.watch.Verifier(node)
+func (g *loginAuthenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+	login.Verify = g.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
 	switch {
@@ -103,7 +103,7 @@ func (s *Server) trustsHost(ctx context.Context, node int, address string, login
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}
-	return !s.accounts.identRuns() || s.lacksIdentRules(ctx, node, address), nil
+	return !g.accounts.identRuns() || g.lacksIdentRules(ctx, node, address), nil
 }
 
 // isAnonymous reports whether the server has no authenticated identity for the connection. That
@@ -121,8 +121,8 @@ func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool
 }
 
 // lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
-func (s *Server) lacksIdentRules(ctx context.Context, node int, address string) bool {
-	rows, err := backend.Ask(ctx, address, s.monitorLogin(node),
+func (g *loginAuthenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
+	rows, err := backend.Ask(ctx, address, g.monitorLogin(node),
 		catalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
 	return err == nil && singleValue(rows) == "t"
 }

@@ -5,9 +5,6 @@ import (
 	"testing"
 )
 
-// PretendIdentServer makes the server assume that an ident server runs on its host.
-func (s *Server) PretendIdentServer() { s.accounts.identRuns = func() bool { return true } }
-
 func TestListensForIdent(t *testing.T) {
 	for line, want := range map[string]bool{
 		"0: 00000000:0071 00000000:0000 0A 0":                                                 true,

@@ -44,10 +44,10 @@ func (s *session) checkCredential(node int, refused error) error {
 		return &credentialLostError{refused}
 	}
 	a := s.access
-	if !a.leaderTrial.reusable(leaderRecheck) {
-		a.leaderTrial = s.srv.startTrial(s.srv.loginTo(leader, a.login))
+	if !a.leaderTrial.IsReusable(leaderRecheck) {
+		a.leaderTrial = s.srv.auth.StartTrial(leader, a.login)
 	}
-	if _, err := s.awaitTrial(a.leaderTrial); refusesLogin(err) {
+	if _, err := a.leaderTrial.Wait(s.task); refusesLogin(err) {
 		return &credentialLostError{err}
 	}
 	return refused

@@ -6,10 +6,8 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // database is what the sessions of one database share.
@@ -94,5 +92,3 @@ func (s *Server) pause(d time.Duration) {
 	case <-time.After(d):
 	}
 }
-
-var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}

@@ -76,7 +76,7 @@ func (s *Server) drain(urgent, grace time.Duration) {
 	s.awaitClients(begun.Add(grace), nil)
 	s.expired.Store(true)
 	s.stop()
-	s.accounts.stop()
+	s.auth.Stop()
 	s.definitions.Wait()
 	s.loads.Wait()
 }

@@ -16,3 +16,6 @@ func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }
 
 // SetAnnouncing says whether commits wait until other proxies must have noticed this one.
 func (s *Server) SetAnnouncing(on bool) { s.skipsAnnouncement.Store(!on) }
+
+// PretendIdentServer makes the server assume that an ident server runs on its host.
+func (s *Server) PretendIdentServer() { s.auth.AssumeIdentServer() }

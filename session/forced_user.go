@@ -7,28 +7,34 @@ import "github.com/lsnproxy/lsnproxy/internal/auth"
 // respect: account check, pools and limits.
 
 // hasForcedUser reports whether the session will use other credentials than the client's own.
-func (c *claim) hasForcedUser() bool {
-	p := &c.policy
+func (c *loginAttempt) hasForcedUser() bool {
+	p := &c.Policy
 	return p.ServerUser != "" && (p.ServerUser != c.key.user || p.ServerPassword != "")
 }
 
-// asForcedUser returns the claim that an authenticated client goes on with. It drops what was
-// learned about the client's own role.
-func (c *claim) asForcedUser() *claim {
-	return &claim{
-		key: accountKey{c.policy.ServerUser, c.key.database}, clientUser: c.key.user, database: c.database, policy: c.policy,
-		replicates: c.replicates, logical: c.logical, from: c.from, sameHost: c.sameHost, tls: c.tls,
+// WithForcedUser returns the attempt that an authenticated client continues with: c itself if the
+// database has no forced user, and otherwise a new one for that user, without the lookup results
+// for the client's own role.
+func (c *loginAttempt) WithForcedUser() *loginAttempt {
+	if !c.hasForcedUser() {
+		return c
 	}
+	forced := &loginAttempt{
+		loginRequest: c.loginRequest, ClientUser: c.key.user, auth: c.auth, client: c.client,
+		key: accountKey{c.Policy.ServerUser, c.key.database}, from: c.from, sameHost: c.sameHost, tls: c.tls,
+	}
+	forced.User = forced.key.user
+	return forced
 }
 
 type forcedLogin struct{ user, password string }
 
-// serverSecret returns what logs in to servers as user in a database with that policy. A
+// ServerSecret returns what logs in to servers as user in a database with that policy. A
 // database's password is kept apart from the role's own secret. Otherwise it would also serve
 // clients that ask for that role in other databases.
-func (g *gate) serverSecret(user string, p Policy) *auth.Secret {
+func (g *loginAuthenticator) ServerSecret(user string, p loginPolicy) *auth.Secret {
 	if p.ServerUser != user || p.ServerPassword == "" {
-		return g.secretOf(user)
+		return g.RoleSecret(user)
 	}
 	key := forcedLogin{user, p.ServerPassword}
 	secret, ok := g.forced.Load(key)

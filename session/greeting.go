@@ -11,6 +11,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
+// account is a login.Account with what sessions cache for its role and database. A change in the
+// catalog replaces the login.Account, and so drops these caches.
+type account struct {
+	*loginAccount
+	closed closedHomes
+
+	mu        sync.Mutex
+	greetings map[string]*greeting       // by the fingerprint of the connections
+	brought   map[string]checkedSettings // by the startup settings that were checked
+}
+
+// withCaches returns the account for a, which all of its clients share.
+func withCaches(a *loginAccount) *account {
+	return a.CallerData(func() any { return &account{loginAccount: a} }).(*account)
+}
+
+// maxGreetings bounds each cache of an account: clients may send any number of different startup parameters.
+const maxGreetings = 1000
+
 // greeting is what clients are told when they connect, but for what they bring, and what
 // their sessions begin with.
 type greeting struct {
@@ -49,8 +68,8 @@ func greetingOf(params map[string]string) *greeting {
 // with all that this client has given: then the server checks it, and its refusal is what the
 // client is told. params are the startup parameters, settings those of them that SET may give.
 func (s *session) meet(a *account, settings map[string]string, params []wire.Param) (g *greeting, brought map[string]string, err error) {
-	s.access.login.Triggers = a.triggers
-	if _, dated := settings["datestyle"]; !(dated && a.dated) && !a.triggers {
+	s.access.login.Triggers = a.Triggers
+	if _, dated := settings["datestyle"]; !(dated && a.HasDateStyle) && !a.Triggers {
 		if g, err = s.greet(a); err != nil {
 			return nil, nil, err
 		}
@@ -60,7 +79,7 @@ func (s *session) meet(a *account, settings map[string]string, params []wire.Par
 		}
 	}
 	brought = nil
-	if name := settings["application_name"]; !a.triggers && plainApplication(name) { // each client may have its own, and any server takes it
+	if name := settings["application_name"]; !a.Triggers && plainApplication(name) { // each client may have its own, and any server takes it
 		others := slices.DeleteFunc(slices.Clone(params), func(p wire.Param) bool { return p.Name == "application_name" })
 		if len(others) < len(params) {
 			params, brought = others, map[string]string{"application_name": name}
@@ -97,12 +116,12 @@ func (s *session) greet(a *account) (*greeting, error) {
 		}
 		return nil
 	})
-	if err != nil || a.triggers {
+	if err != nil || a.Triggers {
 		return g, err
 	}
+	a.RecordLogin(s.access.login, kind, dialed)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.storeTrialLocked(s.access.trialKey(), passedTrial(dialed))
 	if a.greetings == nil || len(a.greetings) >= maxGreetings {
 		a.greetings = make(map[string]*greeting)
 	}

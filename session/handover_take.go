@@ -146,7 +146,7 @@ func (s *session) restore(p *sessionState, settings []*backend.Settings) error {
 	if err := s.recallMemory(p); err != nil {
 		return err
 	}
-	login := backend.Login{User: p.User.of, Database: p.Database.of, DBName: p.DBName.of, Secret: s.srv.gate.secretOf(p.User.of), Triggers: p.Triggers}
+	login := backend.Login{User: p.User.of, Database: p.Database.of, DBName: p.DBName.of, Secret: s.srv.auth.RoleSecret(p.User.of), Triggers: p.Triggers}
 	if p.ClientUser.of != "" { // a forced user's password is for this database only
 		login.Secret = auth.NewSecret(p.User.of)
 	}

@@ -30,9 +30,8 @@ func Inquire(ctx context.Context, address string, login backend.Login, lookup, u
 		return role, err
 	}
 	role.Exists, role.MayLogin = true, rows[0][0] == "t"
-	r := registry{srv: &Server{}, line: line}
-	r.srv.present.Store(&configuration{Options: Options{Auth: Auth{Lookup: lookup}}})
-	if err := r.findWay(func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
+	var r secretQuery
+	if err := r.findWay(lookup, func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
 	if role.Readable = r.reads; !r.reads {

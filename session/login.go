@@ -40,36 +40,34 @@ func (s *session) login() error {
 	if err != nil {
 		return err
 	}
-	if err = s.requireTLS(c); err == nil && !c.console {
-		err = s.awaitServers(c.database)
+	if err = s.requireTLS(c); err == nil && !c.Console {
+		err = s.awaitServers(c.Database)
 	}
 	if err == nil {
-		err = s.authenticate(c)
+		err = c.Authenticate()
 	}
 	if err == nil {
 		err = s.letIn(startup, c)
 	}
-	s.report(c, err)
+	c.LogRefusal(err)
 	return err
 }
 
 // letIn gives a client what it has come for, once it has proved who it is.
-func (s *session) letIn(startup wire.Startup, c *claim) error {
+func (s *session) letIn(startup wire.Startup, c *loginAttempt) error {
 	_ = s.client.SetReadDeadline(time.Time{})
 	s.facade = nil
-	if c.console {
+	if c.Console {
 		return s.console(startup)
 	}
 	s.entered = true
 	if n, limit := s.srv.entered.Add(1), s.srv.options().Clients; limit > 0 && n > int64(limit) {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: "sorry, too many clients already"}
 	}
-	if c.hasForcedUser() {
-		c = c.asForcedUser()
-		startup.User = c.key.user
-	}
-	s.readOnly = c.policy.ReadOnly
-	if c.replicates {
+	c = c.WithForcedUser()
+	startup.User = c.User
+	s.readOnly = c.Policy.ReadOnly
+	if c.Replication != loginNoReplication {
 		return s.replicate(startup, c)
 	}
 	if err := s.admit(startup, c); err != nil {
@@ -80,10 +78,10 @@ func (s *session) letIn(startup wire.Startup, c *claim) error {
 }
 
 // loginOf is what the proxy logs in to servers with, in the client's name.
-func (s *session) loginOf(startup wire.Startup, c *claim) backend.Login {
+func (s *session) loginOf(startup wire.Startup, c *loginAttempt) backend.Login {
 	return backend.Login{
-		User: startup.User, Secret: s.srv.gate.serverSecret(startup.User, c.policy), Database: startup.Database, Params: startup.Params,
-		DBName: c.policy.DBName, TLS: s.srv.options().Monitor.TLS,
+		User: startup.User, Secret: s.srv.auth.ServerSecret(startup.User, c.Policy), Database: startup.Database, Params: startup.Params,
+		DBName: c.Policy.DBName, TLS: s.srv.options().Monitor.TLS,
 	}
 }
 

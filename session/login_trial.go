@@ -19,8 +19,8 @@ import (
 // trialTimeout bounds one trial login.
 const trialTimeout = 5 * time.Second
 
-// trial is one trial login, running or finished.
-type trial struct {
+// Trial is one trial login, running or finished.
+type loginTrial struct {
 	started topology.Instant
 
 	done     atomic.Bool // admitted and err are set
@@ -33,27 +33,28 @@ type trial struct {
 
 // trialKey identifies the trials of an account that have the same result.
 type trialKey struct {
-	fingerprint string       // of the startup parameters
-	secret      *auth.Secret // nil: the trial has no password
+	fingerprint string           // of the startup parameters
+	secret      *auth.Secret     // nil: the trial has no password
+	replication loginReplication // of a trial without a password, which has no other parameters
 }
 
 // passedTrial stands for a connection that was opened for another purpose.
-func passedTrial(dialed topology.Instant) *trial {
-	t := &trial{started: dialed, admitted: true}
+func passedTrial(dialed topology.Instant) *loginTrial {
+	t := &loginTrial{started: dialed, admitted: true}
 	t.done.Store(true)
 	return t
 }
 
-// reusable reports whether t is running, or finished without an error and is younger than maxAge.
-func (t *trial) reusable(maxAge time.Duration) bool {
+// IsReusable reports whether t is running, or finished without an error and is younger than maxAge.
+func (t *loginTrial) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
 // startTrial runs login in the background.
-func (s *Server) startTrial(login func(context.Context) (admitted bool, err error)) *trial {
-	t := &trial{started: topology.Now()}
-	s.loads.Go(func() { // ends within trialTimeout; Server.Close waits for it
-		ctx, cancel := context.WithTimeout(s.ctx, trialTimeout)
+func (g *loginAuthenticator) startTrial(login func(context.Context) (admitted bool, err error)) *loginTrial {
+	t := &loginTrial{started: topology.Now()}
+	g.env.Background.Go(func() { // ends within trialTimeout; Server.Close waits for it
+		ctx, cancel := context.WithTimeout(g.ctx, trialTimeout)
 		defer cancel()
 		t.admitted, t.err = login(ctx)
 		t.mu.Lock()
@@ -67,15 +68,15 @@ func (s *Server) startTrial(login func(context.Context) (admitted bool, err erro
 	return t
 }
 
-// awaitTrial returns the result of t.
-func (s *session) awaitTrial(t *trial) (admitted bool, err error) {
+// Wait parks task until the trial has finished, and returns its result.
+func (t *loginTrial) Wait(task *reactor.Task) (admitted bool, err error) {
 	t.mu.Lock()
 	if !t.done.Load() {
-		t.waiting = append(t.waiting, s.waker())
+		t.waiting = append(t.waiting, task.Waker())
 	}
 	t.mu.Unlock()
 	for !t.done.Load() {
-		if s.task.Wait(noDeadline)&reactor.Closed != 0 {
+		if task.Wait(time.Time{})&reactor.Closed != 0 {
 			return false, errClosed
 		}
 	}
@@ -83,26 +84,27 @@ func (s *session) awaitTrial(t *trial) (admitted bool, err error) {
 }
 
 // shareTrial returns the account's trial for key, and starts one if the last has expired.
-func (s *Server) shareTrial(a *account, key trialKey, login func(context.Context) (bool, error)) *trial {
+func (g *loginAuthenticator) shareTrial(a *loginAccount, key trialKey, login func(context.Context) (bool, error)) *loginTrial {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := a.trials[key]
-	if !t.reusable(s.options().Auth.recheckInterval()) {
-		t = s.startTrial(login)
+	if !t.IsReusable(g.RecheckInterval()) {
+		t = g.startTrial(login)
 		a.storeTrialLocked(key, t)
 	}
 	return t
 }
 
-func (a *account) storeTrialLocked(key trialKey, t *trial) {
-	if a.trials == nil || len(a.trials) >= maxGreetings {
-		a.trials = make(map[trialKey]*trial)
+func (a *loginAccount) storeTrialLocked(key trialKey, t *loginTrial) {
+	if a.trials == nil || len(a.trials) >= maxTrials {
+		a.trials = make(map[trialKey]*loginTrial)
 	}
 	a.trials[key] = t
 }
 
-// recheckInterval is how long the result of a login to a server is reused.
-func (o *Auth) recheckInterval() time.Duration {
+// RecheckInterval returns how long the result of a login to a server is reused.
+func (g *loginAuthenticator) RecheckInterval() time.Duration {
+	o := &g.config.Load().Auth
 	if o.Recheck <= 0 {
 		return defaultRecheck
 	}
@@ -111,9 +113,9 @@ func (o *Auth) recheckInterval() time.Duration {
 
 // loginTo returns a trial that opens a connection to node and closes it. A full server is no
 // error: its limits apply to server connections, and clients share those that are open.
-func (s *Server) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
-	address := s.board.View().Nodes[node].Address
-	login.Verify = s.watch.Verifier(node)
+func (g *loginAuthenticator) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
+	address := g.env.Board.View().Nodes[node].Address
+	login.Verify = g.env.Watcher.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
 		conn, err := backend.Dial(ctx, node, address, login)
 		switch {
@@ -127,12 +129,26 @@ func (s *Server) loginTo(node int, login backend.Login) func(context.Context) (b
 	}
 }
 
-// recheckLogin returns the server's error if it refuses a new connection for this client.
-func (s *session) recheckLogin(a *account) error {
-	return s.withServing(func(node int) error {
-		_, err := s.awaitTrial(s.srv.shareTrial(a, s.access.trialKey(), s.srv.loginTo(node, s.access.login)))
+// StartTrial starts a trial login to node in the background.
+func (g *loginAuthenticator) StartTrial(node int, login backend.Login) *loginTrial {
+	return g.startTrial(g.loginTo(node, login))
+}
+
+// Recheck returns the server's error if it refuses a new connection with login. The result is
+// shared for RecheckInterval among the account's clients with the same secret and the same
+// fingerprint of their startup parameters.
+func (c *loginAttempt) Recheck(a *loginAccount, login backend.Login, fingerprint string) error {
+	return c.client.Host.OnAnyNode(func(node int) error {
+		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
+		_, err := c.auth.shareTrial(a, key, c.auth.loginTo(node, login)).Wait(c.client.Task)
 		return err
 	})
 }
 
-func (a *access) trialKey() trialKey { return trialKey{a.fingerprint, a.login.Secret} }
+// RecordLogin records that a server accepted a connection that was dialed with login at the given
+// time. Recheck then needs no trial login for the same secret and fingerprint.
+func (a *loginAccount) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.storeTrialLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, passedTrial(dialed))
+}

@@ -59,12 +59,12 @@ type membershipRequest struct {
 
 // askMemberships returns the user's role and all roles that it is a member of. A follower may not
 // have replayed the latest GRANT or REVOKE, so without a leader the login fails.
-func (s *session) askMemberships(user string) (roles []string, err error) {
-	err = s.withLeader(func(int) error {
-		r := &membershipRequest{user: user, waker: s.waker()}
-		s.srv.queueMembershipRequest(r)
+func (c *loginAttempt) askMemberships(user string) (roles []string, err error) {
+	err = c.client.Host.OnLeader(func(int) error {
+		r := &membershipRequest{user: user, waker: c.client.Task.Waker()}
+		c.auth.queueMembershipRequest(r)
 		for !r.done.Load() {
-			if s.task.Wait(noDeadline)&reactor.Closed != 0 {
+			if c.client.Task.Wait(time.Time{})&reactor.Closed != 0 {
 				return errClosed
 			}
 		}
@@ -77,15 +77,15 @@ func (s *session) askMemberships(user string) (roles []string, err error) {
 	return roles, err
 }
 
-func (s *Server) queueMembershipRequest(r *membershipRequest) {
-	l := &s.gate.memberships
+func (g *loginAuthenticator) queueMembershipRequest(r *membershipRequest) {
+	l := &g.memberships
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pending = append(l.pending, r)
 	if l.wake == nil {
 		wake := make(chan struct{}, 1)
 		l.wake = wake
-		s.loads.Go(func() { s.serveMembershipRequests(wake) }) // Server.Close waits for it
+		g.env.Background.Go(func() { g.serveMembershipRequests(wake) }) // Server.Close waits for it
 	}
 	select {
 	case l.wake <- struct{}{}:
@@ -94,9 +94,9 @@ func (s *Server) queueMembershipRequest(r *membershipRequest) {
 }
 
 // serveMembershipRequests answers requests until none has come for membershipIdle.
-func (s *Server) serveMembershipRequests(wake <-chan struct{}) {
-	l := &s.gate.memberships
-	conn := membershipConn{srv: s}
+func (g *loginAuthenticator) serveMembershipRequests(wake <-chan struct{}) {
+	l := &g.memberships
+	conn := membershipConn{auth: g}
 	defer conn.close()
 	for {
 		idle := false
@@ -104,7 +104,7 @@ func (s *Server) serveMembershipRequests(wake <-chan struct{}) {
 		case <-wake:
 		case <-time.After(membershipIdle):
 			idle = true
-		case <-s.ctx.Done():
+		case <-g.ctx.Done():
 			idle = true
 		}
 		l.mu.Lock()
@@ -130,7 +130,7 @@ func (s *Server) serveMembershipRequests(wake <-chan struct{}) {
 
 // membershipConn is the monitor's connection to the leader for these queries.
 type membershipConn struct {
-	srv    *Server
+	auth   *loginAuthenticator
 	line   *backend.Line
 	server *topology.Node // as it was when line was opened; its address may since lead to another server
 }
@@ -184,17 +184,17 @@ func readMemberships(rows [][]string, batch []*membershipRequest) error {
 
 // query runs sql on the current leader. It closes the connection after an error.
 func (c *membershipConn) query(sql string) (rows [][]string, err error) {
-	v := c.srv.board.View()
+	v := c.auth.env.Board.View()
 	if v.Leader == topology.NoLeader {
 		return nil, errDeposed
 	}
-	ctx, cancel := context.WithTimeout(c.srv.ctx, membershipTimeout)
+	ctx, cancel := context.WithTimeout(c.auth.ctx, membershipTimeout)
 	defer cancel()
 	if leader := &v.Nodes[v.Leader]; c.line == nil || c.server.Address != leader.Address || c.server.Run != leader.Run {
 		c.close()
-		user, password, database := c.srv.watch.Login()
-		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: c.srv.options().Monitor.TLS}
-		login.Verify = c.srv.watch.Verifier(v.Leader)
+		user, password, database := c.auth.env.Watcher.Login()
+		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: c.auth.config.Load().ServerTLS}
+		login.Verify = c.auth.env.Watcher.Verifier(v.Leader)
 		if c.line, err = backend.Open(ctx, leader.Address, login); err != nil {
 			return nil, err
 		}

@@ -3,7 +3,6 @@ package session
 import (
 	"slices"
 
-	"github.com/lsnproxy/lsnproxy/internal/auth"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/route"
@@ -13,7 +12,6 @@ import (
 // each session takes that up between two of its transactions.
 type configuration struct {
 	Options
-	known map[string]*credential // by user; of those for whom it has a secret
 }
 
 // options are those of the moment.
@@ -24,39 +22,9 @@ func (s *Server) options() *configuration { return s.present.Load() }
 func (s *Server) Configure(o Options) {
 	was := s.options()
 	o.Mandate, o.Elsewhere, o.Log = was.Mandate, was.Elsewhere, was.Log
-	s.gate.forced.Clear()
-	s.present.Store(&configuration{o, s.gate.credentials(&o)})
+	s.auth.Configure(o.forLogin()) // first, so that no login combines a new Policy with old authentication rules
+	s.present.Store(&configuration{o})
 	s.stream.Enable(o.WALStream)
-}
-
-// credentials are what the options have of users. Passwords and md5 hashes open servers from now on.
-func (g *gate) credentials(o *Options) map[string]*credential {
-	known := make(map[string]*credential)
-	for _, secrets := range []map[string]string{o.Auth.Secrets, o.Passwords} {
-		for user, text := range secrets {
-			v, err := auth.ParseVerifier(text)
-			if err != nil {
-				o.Log.Warn("the configured password cannot be used", "user", user, "error", err)
-			}
-			if v.Method() == "" {
-				continue // it names the user without a password
-			}
-			known[user] = &credential{Verifier: v, text: text, may: true}
-			learnConfigured(g.secretOf(user), v, text)
-		}
-	}
-	return known
-}
-
-// learnConfigured adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
-// used to log in.
-func learnConfigured(secret *auth.Secret, v auth.Verifier, text string) {
-	switch v.Method() {
-	case auth.Password:
-		secret.LearnPassword(text)
-	case auth.MD5:
-		secret.LearnMD5(text)
-	}
 }
 
 // takeUp has the session go by another configuration. What it has said itself about its reads
@@ -66,7 +34,7 @@ func (s *session) takeUp(o *configuration) {
 	p := o.policyOf(login.Database, login.User)
 	secret := login.Secret
 	if p.ServerUser == login.User { // its password may have changed; a session never changes its role
-		secret = s.srv.gate.serverSecret(login.User, p)
+		secret = s.srv.auth.ServerSecret(login.User, p.forLogin())
 	}
 	if s.taken = o; login.TLS != o.Monitor.TLS || login.Secret != secret {
 		own := *s.access

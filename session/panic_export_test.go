@@ -19,13 +19,5 @@ func (s *Server) BreakShortcut() {
 	})
 }
 
-// BreakRegistry makes the registry panic in learn when it stores an account, until the result is called.
-func (s *Server) BreakRegistry() (repair func()) {
-	set := func(known map[accountKey]*account) {
-		s.accounts.mu.Lock()
-		defer s.accounts.mu.Unlock()
-		s.accounts.mu.known = known
-	}
-	set(nil)
-	return func() { set(make(map[accountKey]*account)) }
-}
+// BreakRegistry makes role lookups panic until repair is called.
+func (s *Server) BreakRegistry() (repair func()) { return s.auth.BreakLookups() }

@@ -90,7 +90,7 @@ type Server struct {
 	// Each of these is declared in the file that is about it.
 	shutdown     // drain.go: how far its end has come, and what that waits for
 	succession   // handover.go: another process that serves clients, too
-	entrance     // auth.go: who may come in
+	entrance     // auth_host.go: who may come in
 	attendance   // how many clients are there
 	figures      // counters.go: what has happened
 	sharedMemory // level.go: what all sessions together know of the leader's commits
@@ -152,8 +152,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.byPID = make(map[uint32]*session)
 	s.mu.crowds = make(map[crowd]int)
 	s.mu.reads = make(map[placement.Policy]*placement.Policy)
-	s.gate = newGate(&o)
-	s.present.Store(&configuration{o, s.gate.credentials(&o)})
+	s.present.Store(&configuration{o})
 	s.mu.lastPID = randomSeed() // clients may come with a number from another process
 	s.followServerChanges()
 	s.startStream()
@@ -161,8 +160,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 		Board: board, Watch: watch, Stream: s.stream, Template: p.SetTemplate, Log: s.log,
 		Monitor: func() backend.Login { return s.options().Monitor },
 	})
-	s.accounts = newRegistry(s, s.loops[0].loop)
-	s.accounts.start()
+	s.auth = s.newAuthenticator(&o)
 	s.loads.Add(3)
 	go s.warden()    // owned by the server: ends with ctx, Close waits for it
 	go s.attendant() // likewise

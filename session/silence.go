@@ -36,7 +36,7 @@ func (s *Server) attendant() {
 			switch n := &v.Nodes[i]; {
 			case n.State == topology.Rejecting:
 				s.pool.Leave(i, 4*every)
-				s.accounts.look()
+				s.auth.LeaveRejectingNode()
 				s.onEachLoop(func(h *loopSessions) { h.leaveNode(i) })
 			case n.State == topology.Removed:
 				s.pool.Leave(i, 4*every)

@@ -125,7 +125,7 @@ func (s *session) bring(a *account, settings map[string]string) (told map[string
 	}
 	if len(settings) > 0 {
 		key := inOrder(settings)
-		if told, ok = a.recall(key, s.srv.options().Auth.recheckInterval()); !ok {
+		if told, ok = a.recall(key, s.srv.auth.RecheckInterval()); !ok {
 			if told, err = s.tryOn(settings); err != nil {
 				return nil, false, err
 			}

@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // TLS says how connections of clients are encrypted. The zero value: not at all.
@@ -25,6 +23,12 @@ type TLS struct {
 	Config  func() *tls.Config
 	Genuine bool // clients can know the certificate, so that it is safe to ask them for a password in clear
 	Require bool // refuse whoever comes by TCP without
+}
+
+// facade is what the proxy has shown a client on TLS.
+type facade struct {
+	binding auth.Binding // to the certificate, as the client sees it
+	genuine bool         // the certificate is a configured one: whoever stands between has no such
 }
 
 // handshakeTime bounds a handshake, besides LoginTimeout.
@@ -118,13 +122,9 @@ func rejection(err error) error {
 }
 
 // requireTLS refuses a client that should have encrypted, as PostgreSQL does without a host line.
-func (s *session) requireTLS(c *claim) error {
-	if !s.srv.options().TLS.Require || c.tls != nil || !c.from.IsValid() {
+func (s *session) requireTLS(c *loginAttempt) error {
+	if !s.srv.options().TLS.Require {
 		return nil
 	}
-	return &wire.Error{
-		Severity: "FATAL", Code: sqlstate.InvalidAuthorization,
-		Message: `no pg_hba.conf entry for host "` + c.address() + `", user "` + c.key.user + `", database "` + c.database + `", no encryption`,
-		Hint:    "The proxy takes encrypted connections only (tls.mode: require). Connect with sslmode=require or better.",
-	}
+	return c.RequireTLS()
 }
