@@ -6,6 +6,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/pool"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -19,7 +20,7 @@ type access struct {
 	groups      []*pool.Group    // by node
 	clientUser  string           // the client's own name, if login.User is a forced user
 	closed      *closedHomes     // of the account; nil after a take-over
-	leaderTrial *loginTrial      // the last one of checkCredential
+	leaderTrial *login.Trial     // the last one of checkCredential
 }
 
 // clientName returns the user name that the client has logged in with.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/internal/variable"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -16,7 +18,7 @@ import (
 // is told before its first request. The first client with certain login data
 // waits for a server connection to be opened with them: the server checks them,
 // and what it reports is what the client is told.
-func (s *session) admit(startup wire.Startup, c *loginAttempt) error {
+func (s *session) admit(startup wire.Startup, c *login.Attempt) error {
 	if err := s.enterDatabase(startup.Database); err != nil {
 		return err
 	}
@@ -41,11 +43,11 @@ func (s *session) admit(startup wire.Startup, c *loginAttempt) error {
 		return err
 	}
 	account := withCaches(found)
-	s.access.since, s.access.closed = account.Since, &account.closed
-	if account.Triggers { // they run on a connection that is opened for this login
+	s.access.since, s.access.closed = account.ChangedAt, &account.closed
+	if account.HasLoginTriggers { // they run on a connection that is opened for this login
 		s.access.since = topology.Now()
 	}
-	if !account.Open {
+	if !account.MayLogIn {
 		if err := c.ProbeLogin(s.access.login); err != nil {
 			return err
 		}
@@ -54,7 +56,7 @@ func (s *session) admit(startup wire.Startup, c *loginAttempt) error {
 	if err != nil {
 		return err
 	}
-	if account.Open && !account.Triggers { // otherwise a server has just accepted this login
+	if account.MayLogIn && !account.HasLoginTriggers { // otherwise a server has just accepted this login
 		if err := c.Recheck(found, s.access.login, s.access.fingerprint); err != nil {
 			return err
 		}
@@ -109,16 +111,16 @@ func (s *session) appendHello(hello []byte, o *opening) []byte {
 func (s *session) withServing(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
-		serving := func(v *topology.View) bool { return firstServing(v) != noNode }
+		serving := func(v *topology.View) bool { return login.ServingNode(v) != noNode }
 		if !s.awaitView(needLeader, serving, deadline) {
 			return s.unserved(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is usable at the moment"})
 		}
-		err := connect(firstServing(s.srv.board.View()))
+		err := connect(login.ServingNode(s.srv.board.View()))
 		if err == nil {
 			return nil
 		}
-		if !unreachable(err) && !errors.Is(err, errDeposed) || time.Now().After(deadline) {
-			return tellConnect(err)
+		if !clienterr.IsUnreachable(err) && !errors.Is(err, errDeposed) || time.Now().After(deadline) {
+			return clienterr.FromConnect(err)
 		}
 		if s.task.Sleep(leaderPause); s.srv.closing.Load() {
 			return errClosed

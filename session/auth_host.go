@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
@@ -13,13 +14,13 @@ import (
 
 // entrance holds the server's state for authenticating clients.
 type entrance struct {
-	auth *loginAuthenticator
+	auth *login.Authenticator
 	away atomic.Pointer[net.Addr] // replaces the address of every client in tests; otherwise nil
 }
 
 // newAuthenticator returns the server's Authenticator, with its lookup task started.
-func (s *Server) newAuthenticator(o *Options) *loginAuthenticator {
-	return loginNew(s.ctx, loginEnv{
+func (s *Server) newAuthenticator(o *Options) *login.Authenticator {
+	return login.New(s.ctx, login.Env{
 		Board: s.board, Watcher: s.watch, Pool: s.pool, Loop: s.loops[0].loop, SaltSeed: o.Monitor.Password,
 		Closing: &s.closing, Background: &s.loads, Log: s.log,
 		WarnRepeated: func(message string, args ...any) { s.repeated.note(s.log, time.Now(), message, args...) },
@@ -28,13 +29,13 @@ func (s *Server) newAuthenticator(o *Options) *loginAuthenticator {
 }
 
 // forLogin returns the options that the Authenticator uses.
-func (o *Options) forLogin() loginConfig {
-	return loginConfig{Auth: o.Auth, Passwords: o.Passwords, ServerTLS: o.Monitor.TLS}
+func (o *Options) forLogin() login.Config {
+	return login.Config{Auth: o.Auth, Passwords: o.Passwords, ServerTLS: o.Monitor.TLS}
 }
 
 // forLogin returns the part of the policy that the Authenticator uses.
-func (p Policy) forLogin() loginPolicy {
-	return loginPolicy{
+func (p Policy) forLogin() login.Policy {
+	return login.Policy{
 		DBName: p.DBName, Unlisted: p.Unlisted, ListedUsersOnly: p.ListedUsersOnly, ReadOnly: p.ReadOnly,
 		ServerUser: p.ServerUser, ServerPassword: p.ServerPassword,
 	}
@@ -48,8 +49,8 @@ func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.
 func (h sessionHost) OnLeader(connect func(node int) error) error  { return h.s.withLeader(connect) }
 
 // claimOf returns the login attempt for a startup packet. It fails if the parameter replication is invalid.
-func (s *session) claimOf(startup wire.Startup) (*loginAttempt, error) {
-	r := loginRequest{User: startup.User, Database: startup.Database}
+func (s *session) claimOf(startup wire.Startup) (*login.Attempt, error) {
+	r := login.Request{User: startup.User, Database: startup.Database}
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		r.Console = true
 	} else {
@@ -58,12 +59,12 @@ func (s *session) claimOf(startup wire.Startup) (*loginAttempt, error) {
 		case err != nil:
 			return nil, err
 		case replicates && slices.Contains(startup.Params, wire.Param{Name: "replication", Value: "database"}):
-			r.Replication = loginLogicalReplication
+			r.Replication = login.LogicalReplication
 		case replicates:
-			r.Replication = loginPhysicalReplication
+			r.Replication = login.PhysicalReplication
 		}
 	}
-	client := loginClient{Host: sessionHost{s}, Conn: s.client, In: &s.in, Task: s.task, Loop: s.loop, Addr: s.remote()}
+	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.in, Task: s.task, Loop: s.loop, Addr: s.remote()}
 	if s.facade != nil {
 		client.Binding, client.VerifiableCert = s.facade.binding, s.facade.genuine
 	}

@@ -6,7 +6,8 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
-	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/setting"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -70,8 +71,8 @@ func (s *session) withLeader(connect func(node int) error) error {
 		if errors.Is(err, errDeposed) {
 			continue
 		}
-		if !unreachable(err) || time.Now().After(deadline) {
-			return tellConnect(err)
+		if !clienterr.IsUnreachable(err) || time.Now().After(deadline) {
+			return clienterr.FromConnect(err)
 		}
 		s.task.Sleep(leaderPause)
 		if s.quits() {
@@ -112,7 +113,7 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 // have proved who they are, and those on the proxy's own host.
 func (s *session) unserved(e *wire.Error) *wire.Error {
 	e.Hint = "Nothing was run. Try again in a moment; lsnproxy status on the proxy's host says what is wrong with each server."
-	if s.entered || sameHost(s.remote()) {
+	if s.entered || login.IsLocal(s.remote()) {
 		e.Detail += s.srv.board.View().Text()
 	}
 	return e
@@ -131,7 +132,7 @@ func (s *session) authorize(node int) bool {
 	return ok
 }
 
-var errCancelled = &wire.Error{Code: sqlstate.QueryCanceled, Message: "canceling statement due to user request"}
+var errCancelled = clienterr.ErrCanceled
 
 // borrow takes a connection to a node out of the pool: one to the leader, or else
 // errDeposed as soon as it is none any more.
@@ -157,10 +158,10 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 	}
 	s.queuedFor = noNode
 	s.traffic.lent(s.loop.Clock() - asked)
-	if err != nil && unreachable(err) {
+	if err != nil && clienterr.IsUnreachable(err) {
 		s.srv.watch.Doubt(node)
 	}
-	if refusesLogin(err) && s.db != nil { // during the login, every error ends the session
+	if clienterr.IsLoginRefused(err) && s.db != nil { // during the login, every error ends the session
 		err = s.checkCredential(node, err)
 	}
 	if err != nil {
@@ -173,43 +174,4 @@ func (s *session) borrow(node int, leader bool) (*backend.Conn, *pool.Group, err
 // that is none any more: the line may not move, and nobody may have that connection.
 func (s *session) forsaken() bool {
 	return s.queuedFor != noNode && s.queuedFor != s.srv.board.View().Leader
-}
-
-// unreachable reports whether a connection could not be had because the server
-// is not there.
-func unreachable(err error) bool {
-	return !errors.Is(err, pool.ErrTimeout) && !errors.Is(err, pool.ErrInterrupted) &&
-		!errors.Is(err, pool.ErrClosed) && backend.Unavailable(err)
-}
-
-// tellConnect turns the reason that no connection could be had into what the
-// client is told.
-func tellConnect(err error) error {
-	severity := "ERROR"
-	if isCredentialLost(err) {
-		severity = "FATAL"
-	}
-	var told *wire.Error
-	switch {
-	case errors.As(err, &told):
-		return told
-	case errors.Is(err, pool.ErrTimeout) && !backend.Full(err):
-		return &wire.Error{
-			Code: sqlstate.TooManyConnections, Message: "no server connection became free in time",
-			Hint: "All connections of this database and user are in use: raise pool.size or pool.wait, or keep transactions shorter.",
-		}
-	case errors.Is(err, auth.ErrNoKeys):
-		return &wire.Error{
-			Severity: severity, Code: sqlstate.InvalidPassword, Message: "the proxy has no password that the server takes for this user",
-			Detail: "It was changed after the session had logged in, or the client has not been asked for one.",
-			Hint:   "Connect again. If that does not help, give the proxy the password (users).",
-		}
-	case errors.Is(err, pool.ErrInterrupted):
-		return errCancelled
-	case errors.Is(err, pool.ErrClosed):
-		return errClosed
-	}
-	told = backend.ErrorOf(err)
-	told.Severity = severity
-	return told
 }

@@ -7,6 +7,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/topology"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -14,7 +16,7 @@ import (
 // account is a login.Account with what sessions cache for its role and database. A change in the
 // catalog replaces the login.Account, and so drops these caches.
 type account struct {
-	*loginAccount
+	*login.Account
 	closed closedHomes
 
 	mu        sync.Mutex
@@ -23,8 +25,8 @@ type account struct {
 }
 
 // withCaches returns the account for a, which all of its clients share.
-func withCaches(a *loginAccount) *account {
-	return a.CallerData(func() any { return &account{loginAccount: a} }).(*account)
+func withCaches(a *login.Account) *account {
+	return a.CallerData(func() any { return &account{Account: a} }).(*account)
 }
 
 // maxGreetings bounds each cache of an account: clients may send any number of different startup parameters.
@@ -68,8 +70,8 @@ func greetingOf(params map[string]string) *greeting {
 // with all that this client has given: then the server checks it, and its refusal is what the
 // client is told. params are the startup parameters, settings those of them that SET may give.
 func (s *session) meet(a *account, settings map[string]string, params []wire.Param) (g *greeting, brought map[string]string, err error) {
-	s.access.login.Triggers = a.Triggers
-	if _, dated := settings["datestyle"]; !(dated && a.HasDateStyle) && !a.Triggers {
+	s.access.login.Triggers = a.HasLoginTriggers
+	if _, dated := settings["datestyle"]; !(dated && a.HasDateStyle) && !a.HasLoginTriggers {
 		if g, err = s.greet(a); err != nil {
 			return nil, nil, err
 		}
@@ -79,7 +81,7 @@ func (s *session) meet(a *account, settings map[string]string, params []wire.Par
 		}
 	}
 	brought = nil
-	if name := settings["application_name"]; !a.Triggers && plainApplication(name) { // each client may have its own, and any server takes it
+	if name := settings["application_name"]; !a.HasLoginTriggers && plainApplication(name) { // each client may have its own, and any server takes it
 		others := slices.DeleteFunc(slices.Clone(params), func(p wire.Param) bool { return p.Name == "application_name" })
 		if len(others) < len(params) {
 			params, brought = others, map[string]string{"application_name": name}
@@ -104,7 +106,7 @@ func (s *session) greet(a *account) (*greeting, error) {
 	var dialed topology.Instant
 	err := s.onAny(func(c *backend.Conn) error {
 		if !speaksItself(c.Params) {
-			return errAnswer
+			return clienterr.ErrUnexpectedResponse
 		}
 		g, dialed = greetingOf(c.Params), c.Dialed
 		g.notices = c.Notices
@@ -116,7 +118,7 @@ func (s *session) greet(a *account) (*greeting, error) {
 		}
 		return nil
 	})
-	if err != nil || a.Triggers {
+	if err != nil || a.HasLoginTriggers {
 		return g, err
 	}
 	a.RecordLogin(s.access.login, kind, dialed)

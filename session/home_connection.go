@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/pool"
@@ -44,10 +45,10 @@ func (s *session) moveIn() error {
 	r.Within = moveInWait
 	c, err := g.Acquire(s.task, &r)
 	switch {
-	case errors.Is(err, pool.ErrTimeout), err != nil && unreachable(err):
+	case errors.Is(err, pool.ErrTimeout), err != nil && clienterr.IsUnreachable(err):
 		return nil
 	case err != nil:
-		return tellConnect(err)
+		return clienterr.FromConnect(err)
 	}
 	if c.Home() == nil {
 		s.makeHome(c, g)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -54,7 +55,7 @@ func (s *session) login() error {
 }
 
 // letIn gives a client what it has come for, once it has proved who it is.
-func (s *session) letIn(startup wire.Startup, c *loginAttempt) error {
+func (s *session) letIn(startup wire.Startup, c *login.Attempt) error {
 	_ = s.client.SetReadDeadline(time.Time{})
 	s.facade = nil
 	if c.Console {
@@ -67,7 +68,7 @@ func (s *session) letIn(startup wire.Startup, c *loginAttempt) error {
 	c = c.WithForcedUser()
 	startup.User = c.User
 	s.readOnly = c.Policy.ReadOnly
-	if c.Replication != loginNoReplication {
+	if c.Replication != login.NoReplication {
 		return s.replicate(startup, c)
 	}
 	if err := s.admit(startup, c); err != nil {
@@ -78,7 +79,7 @@ func (s *session) letIn(startup wire.Startup, c *loginAttempt) error {
 }
 
 // loginOf is what the proxy logs in to servers with, in the client's name.
-func (s *session) loginOf(startup wire.Startup, c *loginAttempt) backend.Login {
+func (s *session) loginOf(startup wire.Startup, c *login.Attempt) backend.Login {
 	return backend.Login{
 		User: startup.User, Secret: s.srv.auth.ServerSecret(startup.User, c.Policy), Database: startup.Database, Params: startup.Params,
 		DBName: c.Policy.DBName, TLS: s.srv.options().Monitor.TLS,

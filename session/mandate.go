@@ -1,9 +1,9 @@
 package session
 
 import (
-	"errors"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -34,7 +34,7 @@ type Mandate interface {
 
 // errDeposed is the cause of a connection's loss when it was cut because its
 // server leads no more, or may not be written to from here any more.
-var errDeposed = errors.New("the leader was replaced")
+var errDeposed = clienterr.ErrLeaderChanged
 
 // deposed is what the client is told of that.
 var deposed = wire.Error{

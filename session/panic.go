@@ -1,17 +1,11 @@
 package session
 
-import (
-	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/wire"
-)
+import "github.com/lsnproxy/lsnproxy/internal/clienterr"
 
 // After a panic nothing is known about the session's state. Its client gets an error instead of
 // whatever response was pending, and its server connection is destroyed.
 
-var errInternal = &wire.Error{
-	Severity: "FATAL", Code: sqlstate.InternalError, Message: "terminating connection due to an internal error in lsnproxy",
-	Detail: "A statement that was in progress may or may not have taken effect.", Hint: "See the proxy's log.",
-}
+var errInternal = clienterr.ErrInternal
 
 // Panicked implements the reactor's hook for a panic in the session's task or on the shortcut.
 func (s *session) Panicked(any) {

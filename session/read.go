@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/route"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -152,8 +153,8 @@ func (s *session) finishRead(b *batch, r *routing, err error) error {
 // passOver decides what a read does when no connection to its node can be had.
 func (s *session) passOver(node, try int, err error) error {
 	v := s.srv.board.View()
-	if errors.Is(err, errCancelled) || isCredentialLost(err) || try >= maxTries || node == v.Leader && !backend.Unavailable(err) {
-		return tellConnect(err)
+	if errors.Is(err, errCancelled) || clienterr.IsCredentialLost(err) || try >= maxTries || node == v.Leader && !backend.Unavailable(err) {
+		return clienterr.FromConnect(err)
 	}
 	if node == v.Leader && s.task.Sleep(leaderPause) != 0 && s.quits() {
 		return errClosed

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/wire"
@@ -40,7 +41,7 @@ func replication(params []wire.Param) (bool, error) {
 // in the manual): a connection of its own to the leader, whose bytes pass both
 // ways unseen until either end closes. It returns an error always, which ends
 // the session.
-func (s *session) replicate(startup wire.Startup, c *loginAttempt) error {
+func (s *session) replicate(startup wire.Startup, c *login.Attempt) error {
 	srv := s.srv
 	defer srv.replicating.Add(-1)
 	if n, most := srv.replicating.Add(1), srv.options().Replications; n > int64(most) {

@@ -11,7 +11,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"errors"
 	"log/slog"
 	"net"
 	"sync"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/definitions"
 	"github.com/lsnproxy/lsnproxy/internal/memory"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
@@ -275,7 +275,7 @@ func (s *Server) register(x *session, p Policy, longKey bool) error {
 const firstNoPID = 1 << 30
 
 // errClosed ends a session when the server closes.
-var errClosed = errors.New("the proxy is shutting down")
+var errClosed = clienterr.ErrShutdown
 
 const maxNodes = topology.MaxNodes
 

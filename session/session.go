@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/lsn"
@@ -123,7 +124,7 @@ func (d *dialect) note(name, value string) {
 var noDeadline time.Time
 
 // errEnd ends a session without a word: the client has left or must go.
-var errEnd = errors.New("session ended")
+var errEnd = clienterr.ErrDisconnect
 
 // Run implements reactor.Runner: the client is there, or has said something, or
 // the connection that the session holds has.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/login"
 )
 
 // TLS says how connections of clients are encrypted. The zero value: not at all.
@@ -122,7 +123,7 @@ func rejection(err error) error {
 }
 
 // requireTLS refuses a client that should have encrypted, as PostgreSQL does without a host line.
-func (s *session) requireTLS(c *loginAttempt) error {
+func (s *session) requireTLS(c *login.Attempt) error {
 	if !s.srv.options().TLS.Require {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package session
+package login
 
 import "github.com/lsnproxy/lsnproxy/internal/auth"
 
@@ -7,7 +7,7 @@ import "github.com/lsnproxy/lsnproxy/internal/auth"
 // respect: account check, pools and limits.
 
 // hasForcedUser reports whether the session will use other credentials than the client's own.
-func (c *loginAttempt) hasForcedUser() bool {
+func (c *Attempt) hasForcedUser() bool {
 	p := &c.Policy
 	return p.ServerUser != "" && (p.ServerUser != c.key.user || p.ServerPassword != "")
 }
@@ -15,12 +15,12 @@ func (c *loginAttempt) hasForcedUser() bool {
 // WithForcedUser returns the attempt that an authenticated client continues with: c itself if the
 // database has no forced user, and otherwise a new one for that user, without the lookup results
 // for the client's own role.
-func (c *loginAttempt) WithForcedUser() *loginAttempt {
+func (c *Attempt) WithForcedUser() *Attempt {
 	if !c.hasForcedUser() {
 		return c
 	}
-	forced := &loginAttempt{
-		loginRequest: c.loginRequest, ClientUser: c.key.user, auth: c.auth, client: c.client,
+	forced := &Attempt{
+		Request: c.Request, ClientUser: c.key.user, auth: c.auth, client: c.client,
 		key: accountKey{c.Policy.ServerUser, c.key.database}, from: c.from, sameHost: c.sameHost, tls: c.tls,
 	}
 	forced.User = forced.key.user
@@ -32,7 +32,7 @@ type forcedLogin struct{ user, password string }
 // ServerSecret returns what logs in to servers as user in a database with that policy. A
 // database's password is kept apart from the role's own secret. Otherwise it would also serve
 // clients that ask for that role in other databases.
-func (g *loginAuthenticator) ServerSecret(user string, p loginPolicy) *auth.Secret {
+func (g *Authenticator) ServerSecret(user string, p Policy) *auth.Secret {
 	if p.ServerUser != user || p.ServerPassword == "" {
 		return g.RoleSecret(user)
 	}

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"crypto/hmac"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -15,7 +16,7 @@ import (
 
 // try logs in to a server that serves as the client would, with fresh alone, and reports what
 // the server has asked for, and whether it was satisfied, also if it refuses the login.
-func (c *loginAttempt) try(fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
+func (c *Attempt) try(fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
 	g := c.auth
 	c.client.Task.Offload(func() { g.judging <- struct{}{} })
 	defer func() { <-g.judging }()
@@ -28,7 +29,7 @@ func (c *loginAttempt) try(fresh *auth.Secret) (asked auth.Method, proved bool, 
 
 // dialServing logs in to a server that serves, for use alone. What a server refuses is not
 // tried again, also if it has no connection left: those who come directly are told at once, too.
-func (c *loginAttempt) dialServing(login backend.Login, use func(*backend.Conn)) error {
+func (c *Attempt) dialServing(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
 	err := c.client.Host.OnAnyNode(func(node int) error {
 		conn, err := c.auth.env.Pool.Dial(c.client.Task, node, c.auth.env.Board.View().Nodes[node].Address, login)
@@ -36,7 +37,7 @@ func (c *loginAttempt) dialServing(login backend.Login, use func(*backend.Conn))
 			use(conn)
 			conn.Close()
 		}
-		if err != nil && (!unreachable(err) || backend.Full(err)) {
+		if err != nil && (!clienterr.IsUnreachable(err) || backend.Full(err)) {
 			refused, err = err, nil
 		}
 		return err
@@ -49,20 +50,20 @@ func (c *loginAttempt) dialServing(login backend.Login, use func(*backend.Conn))
 
 // ProbeLogin opens a new server connection with login and closes it, so that a server decides
 // whether the client may log in at all. It returns the error for the client if the server refuses.
-func (c *loginAttempt) ProbeLogin(login backend.Login) error {
+func (c *Attempt) ProbeLogin(login backend.Login) error {
 	if err := c.dialServing(login, func(*backend.Conn) {}); err != nil {
-		return tellConnect(err)
+		return clienterr.FromConnect(err)
 	}
 	return nil
 }
 
 // loginAs is what a client's claim is tried with.
-func (c *loginAttempt) loginAs(secret *auth.Secret) backend.Login {
+func (c *Attempt) loginAs(secret *auth.Secret) backend.Login {
 	login := backend.Login{User: c.key.user, Database: c.key.database, Secret: secret, TLS: c.auth.config.Load().ServerTLS}
 	switch {
-	case c.Replication == loginLogicalReplication:
+	case c.Replication == LogicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "database"}}
-	case c.Replication == loginPhysicalReplication:
+	case c.Replication == PhysicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "true"}}
 	}
 	return login
@@ -71,7 +72,7 @@ func (c *loginAttempt) loginAs(secret *auth.Secret) backend.Login {
 // confirm has a server confirm what a proof was held against, when that is new: of what is not
 // the server's own a warm pool would not tell. From then on the role's sessions log in with
 // what the proof has told.
-func (c *loginAttempt) confirm(k *credential, learn func(*auth.Secret)) error {
+func (c *Attempt) confirm(k *credential, learn func(*auth.Secret)) error {
 	if k.outdated {
 		return c.confirmOutdated(k, learn)
 	}
@@ -93,7 +94,7 @@ func (c *loginAttempt) confirm(k *credential, learn func(*auth.Secret)) error {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "no server takes what the client has proved")
 	case err != nil && !backend.Full(err):
-		return tellConnect(err)
+		return clienterr.FromConnect(err)
 	case !proved: // it was full before it asked: the next login has it confirm
 		return nil
 	}
@@ -107,7 +108,7 @@ func (c *loginAttempt) confirm(k *credential, learn func(*auth.Secret)) error {
 
 // proveInClear asks for the password itself, and has a server judge it. Only one that has
 // asked for a password has judged it.
-func (c *loginAttempt) proveInClear(private bool) error {
+func (c *Attempt) proveInClear(private bool) error {
 	if !private && !c.sameHost {
 		return &refusal{&wire.Error{
 			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
@@ -138,7 +139,7 @@ func (c *loginAttempt) proveInClear(private bool) error {
 		return c.verdict(false, "the server has not asked for the password, so nobody has judged it")
 	case !proved || err != nil && !backend.Full(err):
 		_ = c.verdict(true, "") // for the time it takes
-		return tellConnect(err)
+		return clienterr.FromConnect(err)
 	}
 	g.mu.Lock()
 	r := g.roleLocked(c.key.user)
@@ -149,7 +150,7 @@ func (c *loginAttempt) proveInClear(private bool) error {
 }
 
 // digest is what is remembered of a password to know it again.
-func (g *loginAuthenticator) digest(user, password string) (sum [sha256.Size]byte) {
+func (g *Authenticator) digest(user, password string) (sum [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, g.key)
 	mac.Write([]byte(user + "\x00" + password))
 	mac.Sum(sum[:0])
@@ -157,7 +158,7 @@ func (g *loginAuthenticator) digest(user, password string) (sum [sha256.Size]byt
 }
 
 // judged reports whether a server has accepted that password not long ago.
-func (g *loginAuthenticator) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
+func (g *Authenticator) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	r := g.roleLocked(user)

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	osuser "os/user"
@@ -9,7 +9,7 @@ import (
 
 // proveByPeer takes the kernel's word on which system user is at the other end of a Unix socket
 // ("Peer Authentication" in the manual).
-func (c *loginAttempt) proveByPeer(o *Auth, required auth.Requirement) error {
+func (c *Attempt) proveByPeer(o *Options, required auth.Requirement) error {
 	refused := func(why string) error { return authenticationFailed(c, auth.Peer, why) }
 	if c.from.IsValid() {
 		return refused("it has not come by a Unix socket")

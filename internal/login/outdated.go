@@ -1,10 +1,12 @@
-package session
+package login
 
 import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
@@ -14,7 +16,7 @@ import (
 // A server has to accept the same proof on a new connection.
 
 // confirmOutdated decides on a client whose proof matches the outdated credential k.
-func (c *loginAttempt) confirmOutdated(k *credential, learn func(*auth.Secret)) error {
+func (c *Attempt) confirmOutdated(k *credential, learn func(*auth.Secret)) error {
 	secret := auth.NewSecret(c.key.user)
 	learn(secret)
 	if c.Console {
@@ -40,16 +42,16 @@ func (c *loginAttempt) confirmOutdated(k *credential, learn func(*auth.Secret)) 
 }
 
 // confirmForConsole does not wait for a server. If none can be reached, k counts for consoleGrace.
-func (c *loginAttempt) confirmForConsole(k *credential, secret *auth.Secret) error {
+func (c *Attempt) confirmForConsole(k *credential, secret *auth.Secret) error {
 	v := c.auth.env.Board.View()
-	if node := firstServing(v); node != noNode {
+	if node := ServingNode(v); node != placement.NoNode {
 		conn, err := c.auth.env.Pool.Dial(c.client.Task, node, v.Nodes[node].Address, c.loginAs(secret))
 		asked, proved := backend.Verdict(err)
 		if err == nil {
 			asked, proved = conn.Demanded, true
 			conn.Close()
 		}
-		if proved || !unreachable(err) {
+		if proved || !clienterr.IsUnreachable(err) {
 			return checkConfirmation(c, asked, proved, err)
 		}
 	}
@@ -61,12 +63,12 @@ func (c *loginAttempt) confirmForConsole(k *credential, secret *auth.Secret) err
 
 // checkConfirmation returns nil if the outcome of a trial login shows that the server has verified
 // the password and that the role may log in.
-func checkConfirmation(c *loginAttempt, asked auth.Method, proved bool, err error) error {
+func checkConfirmation(c *Attempt, asked auth.Method, proved bool, err error) error {
 	switch {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
 		return wrongPassword(c, "the server does not accept the password")
 	case err != nil && !(proved && backend.Full(err)):
-		return tellConnect(err)
+		return clienterr.FromConnect(err)
 	case asked == "" || asked == auth.Cert:
 		return cannotVerify("the monitor cannot read password hashes, and the server does not ask for the password")
 	}

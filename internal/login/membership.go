@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -59,25 +60,25 @@ type membershipRequest struct {
 
 // askMemberships returns the user's role and all roles that it is a member of. A follower may not
 // have replayed the latest GRANT or REVOKE, so without a leader the login fails.
-func (c *loginAttempt) askMemberships(user string) (roles []string, err error) {
+func (c *Attempt) askMemberships(user string) (roles []string, err error) {
 	err = c.client.Host.OnLeader(func(int) error {
 		r := &membershipRequest{user: user, waker: c.client.Task.Waker()}
 		c.auth.queueMembershipRequest(r)
 		for !r.done.Load() {
 			if c.client.Task.Wait(time.Time{})&reactor.Closed != 0 {
-				return errClosed
+				return clienterr.ErrShutdown
 			}
 		}
 		roles = r.roles
 		return r.err
 	})
-	if err != nil && !errors.Is(err, errClosed) { // the cause concerns the monitor's login, so only the log has it
+	if err != nil && !errors.Is(err, clienterr.ErrShutdown) { // the cause concerns the monitor's login, so only the log has it
 		err = refuse(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
 	}
 	return roles, err
 }
 
-func (g *loginAuthenticator) queueMembershipRequest(r *membershipRequest) {
+func (g *Authenticator) queueMembershipRequest(r *membershipRequest) {
 	l := &g.memberships
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -94,7 +95,7 @@ func (g *loginAuthenticator) queueMembershipRequest(r *membershipRequest) {
 }
 
 // serveMembershipRequests answers requests until none has come for membershipIdle.
-func (g *loginAuthenticator) serveMembershipRequests(wake <-chan struct{}) {
+func (g *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 	l := &g.memberships
 	conn := membershipConn{auth: g}
 	defer conn.close()
@@ -130,7 +131,7 @@ func (g *loginAuthenticator) serveMembershipRequests(wake <-chan struct{}) {
 
 // membershipConn is the monitor's connection to the leader for these queries.
 type membershipConn struct {
-	auth   *loginAuthenticator
+	auth   *Authenticator
 	line   *backend.Line
 	server *topology.Node // as it was when line was opened; its address may since lead to another server
 }
@@ -148,8 +149,8 @@ func (c *membershipConn) answer(batch []*membershipRequest) error {
 	return readMemberships(rows, batch)
 }
 
-// Memberships asks the server at address for the user's role and all roles that it is a member of.
-func Memberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
+// LookUpMemberships asks the server at address for the user's role and all roles that it is a member of.
+func LookUpMemberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
 	batch := []*membershipRequest{{user: user}}
 	login.Params = membershipParams
 	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+membershipsText(batch))
@@ -170,12 +171,12 @@ func membershipsText(batch []*membershipRequest) string {
 func readMemberships(rows [][]string, batch []*membershipRequest) error {
 	for _, row := range rows {
 		if len(row) != 2 {
-			return errAnswer
+			return clienterr.ErrUnexpectedResponse
 		}
 		i, badNumber := strconv.Atoi(row[0])
 		role, badName := hex.DecodeString(row[1])
 		if badNumber != nil || badName != nil || i < 0 || i >= len(batch) {
-			return errAnswer
+			return clienterr.ErrUnexpectedResponse
 		}
 		batch[i].roles = append(batch[i].roles, string(role))
 	}
@@ -186,7 +187,7 @@ func readMemberships(rows [][]string, batch []*membershipRequest) error {
 func (c *membershipConn) query(sql string) (rows [][]string, err error) {
 	v := c.auth.env.Board.View()
 	if v.Leader == topology.NoLeader {
-		return nil, errDeposed
+		return nil, clienterr.ErrLeaderChanged
 	}
 	ctx, cancel := context.WithTimeout(c.auth.ctx, membershipTimeout)
 	defer cancel()

@@ -1,18 +1,18 @@
-package session
+package login
 
 // The methods in this file exist for tests in other packages, which need a running proxy.
 
 // AssumeIdentServer makes the Authenticator assume that an ident server runs on its host. It must
 // be called before the first login.
-func (g *loginAuthenticator) AssumeIdentServer() { g.accounts.identRuns = func() bool { return true } }
+func (g *Authenticator) AssumeIdentServer() { g.accounts.identRuns = func() bool { return true } }
 
 // BreakLookups makes the lookup task panic when it stores an account, until repair is called.
-func (g *loginAuthenticator) BreakLookups() (repair func()) {
-	set := func(known map[accountKey]*loginAccount) {
+func (g *Authenticator) BreakLookups() (repair func()) {
+	set := func(known map[accountKey]*Account) {
 		g.accounts.mu.Lock()
 		defer g.accounts.mu.Unlock()
 		g.accounts.mu.known = known
 	}
 	set(nil)
-	return func() { set(make(map[accountKey]*loginAccount)) }
+	return func() { set(make(map[accountKey]*Account)) }
 }

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"crypto/rand"
@@ -6,13 +6,14 @@ import (
 	"fmt"
 
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
 // proveBySecret has the client prove that it knows the password that k was made of. Where
 // nobody can log in the conversation is the same, and so is what it ends with.
-func (c *loginAttempt) proveBySecret(k *credential, method auth.Method) error {
+func (c *Attempt) proveBySecret(k *credential, method auth.Method) error {
 	v, why := k.Verifier, "the password is wrong"
 	switch {
 	case k.unreadable:
@@ -42,7 +43,7 @@ func (c *loginAttempt) proveBySecret(k *credential, method auth.Method) error {
 
 // accept goes on with a client that has proved who it is: only such a one is told that its
 // role may not log in.
-func (c *loginAttempt) accept(k *credential, learn func(*auth.Secret)) error {
+func (c *Attempt) accept(k *credential, learn func(*auth.Secret)) error {
 	if !k.may {
 		return refuse(sqlstate.InvalidAuthorization, `role "`+c.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
 	}
@@ -50,7 +51,7 @@ func (c *loginAttempt) accept(k *credential, learn func(*auth.Secret)) error {
 }
 
 // proveBySCRAM speaks SCRAM-SHA-256 with the client. Its proof tells keys.
-func (c *loginAttempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, error) {
+func (c *Attempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, error) {
 	var binding auth.Binding
 	if c.tls != nil {
 		binding = c.client.Binding
@@ -91,13 +92,13 @@ func (c *loginAttempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, err
 		return auth.Keys{}, err
 	}
 	if _, err := c.client.Conn.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
-		return auth.Keys{}, errEnd
+		return auth.Keys{}, clienterr.ErrDisconnect
 	}
 	return keys, nil
 }
 
 // proveByMD5 asks for the hash of the password.
-func (c *loginAttempt) proveByMD5(v auth.Verifier, why string) error {
+func (c *Attempt) proveByMD5(v auth.Verifier, why string) error {
 	var salt [4]byte
 	_, _ = rand.Read(salt[:]) // never fails
 	answer, err := c.password(wire.AppendAuthenticationMD5(nil, salt))
@@ -108,7 +109,7 @@ func (c *loginAttempt) proveByMD5(v auth.Verifier, why string) error {
 }
 
 // password asks for a PasswordMessage.
-func (c *loginAttempt) password(question []byte) (string, error) {
+func (c *Attempt) password(question []byte) (string, error) {
 	body, err := c.demand(question, wire.MaxPassword, "password")
 	if err != nil {
 		return "", err
@@ -124,9 +125,9 @@ func (c *loginAttempt) password(question []byte) (string, error) {
 }
 
 // demand sends a question and returns the body of the answer, whose length word may be most.
-func (c *loginAttempt) demand(question []byte, most int, kind string) ([]byte, error) {
+func (c *Attempt) demand(question []byte, most int, kind string) ([]byte, error) {
 	if _, err := c.client.Conn.Write(question); err != nil {
-		return nil, errEnd
+		return nil, clienterr.ErrDisconnect
 	}
 	for c.client.In.Len() < wire.HeaderLen {
 		if err := c.client.Host.ReadMore(); err != nil {

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"cmp"
@@ -13,7 +13,7 @@ import (
 )
 
 // Host is the session in which a client logs in. Its methods run on the client's task.
-type loginHost interface {
+type Host interface {
 	// ReadMore waits for more bytes from the client and appends them to Client.In.
 	ReadMore() error
 	// OnAnyNode calls connect with the leader, or with a usable follower if there is no leader.
@@ -24,8 +24,8 @@ type loginHost interface {
 }
 
 // Client is the connection of a client that logs in, and the task that serves it.
-type loginClient struct {
-	Host loginHost
+type Client struct {
+	Host Host
 	Conn *reactor.Conn
 	In   *wire.Buffer // bytes received from Conn and not consumed yet
 	Task *reactor.Task
@@ -38,26 +38,26 @@ type loginClient struct {
 }
 
 // Request is what a client asks for in its startup packet, with the policy that applies to it.
-type loginRequest struct {
+type Request struct {
 	User        string
 	Database    string // the name that the client uses; see Policy.DBName
 	Console     bool   // Database is the admin console
-	Replication loginReplication
-	Policy      loginPolicy // zero for the console
+	Replication Replication
+	Policy      Policy // zero for the console
 }
 
 // Replication is the kind of replication connection that a client asks for.
-type loginReplication uint8
+type Replication uint8
 
 // The kinds of replication connection.
 const (
-	loginNoReplication       loginReplication = iota
-	loginPhysicalReplication                  // matches only the database keyword "replication" in pg_hba.conf
-	loginLogicalReplication                   // matches pg_hba.conf like an ordinary connection to its database
+	NoReplication       Replication = iota
+	PhysicalReplication             // matches only the database keyword "replication" in pg_hba.conf
+	LogicalReplication              // matches pg_hba.conf like an ordinary connection to its database
 )
 
 // Policy is the part of the configuration for one database and user that affects a login.
-type loginPolicy struct {
+type Policy struct {
 	DBName          string // the database's name on the servers; "": the name that the client uses
 	Unlisted        bool   // clients are told that the database does not exist
 	ListedUsersOnly *bool  // nil: Options.ListedUsersOnly applies
@@ -69,30 +69,30 @@ type loginPolicy struct {
 }
 
 // Attempt is one client's login. Only the client's task may use it.
-type loginAttempt struct {
-	loginRequest
+type Attempt struct {
+	Request
 	// ClientUser is the name that the client authenticated with if User is a forced user, else "".
 	ClientUser string
 
-	auth   *loginAuthenticator
-	client loginClient
+	auth   *Authenticator
+	client Client
 	key    accountKey // under which servers know it
 
 	from     netip.Addr // not valid: it came by a Unix socket
 	sameHost bool       // from the proxy's own host, as whose user it could ask the servers itself
 	tls      *tls.ConnectionState
 
-	account    *loginAccount // what was learnt of it meanwhile
-	credential *credential   // likewise, if that was asked for
-	asked      time.Time     // when that was begun to be asked for
-	memberOf   *[]string     // its role memberships; nil until a rule needs them
+	account    *Account    // what was learnt of it meanwhile
+	credential *credential // likewise, if that was asked for
+	asked      time.Time   // when that was begun to be asked for
+	memberOf   *[]string   // its role memberships; nil until a rule needs them
 }
 
 // NewAttempt begins the login of a client whose startup packet has been read.
-func (g *loginAuthenticator) NewAttempt(client loginClient, r loginRequest) *loginAttempt {
-	c := &loginAttempt{
-		loginRequest: r, auth: g, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
-		sameHost: sameHost(client.Addr), tls: client.Conn.TLS(),
+func (g *Authenticator) NewAttempt(client Client, r Request) *Attempt {
+	c := &Attempt{
+		Request: r, auth: g, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
+		sameHost: IsLocal(client.Addr), tls: client.Conn.TLS(),
 	}
 	if r.Console {
 		_, _, c.key.database = g.env.Watcher.Login()
@@ -105,7 +105,7 @@ func (g *loginAuthenticator) NewAttempt(client loginClient, r loginRequest) *log
 
 // Account returns what the catalog says about the client's role and database. It reuses the
 // result that Authenticate got if that is recent, and otherwise queries a server.
-func (c *loginAttempt) Account() (*loginAccount, error) {
+func (c *Attempt) Account() (*Account, error) {
 	if a := c.account; a != nil && !a.unknown && time.Since(c.asked) <= accountFresh { // a client may be slow to authenticate
 		return a, nil
 	}
@@ -113,14 +113,14 @@ func (c *loginAttempt) Account() (*loginAccount, error) {
 	return a, err
 }
 
-// sameHost reports whether that is the proxy's own host.
-func sameHost(a net.Addr) bool {
+// IsLocal reports whether that is the proxy's own host.
+func IsLocal(a net.Addr) bool {
 	tcp, ok := a.(*net.TCPAddr)
 	return !ok || tcp.IP.IsLoopback()
 }
 
 // Address tells of c.from in messages.
-func (c *loginAttempt) Address() string {
+func (c *Attempt) Address() string {
 	if !c.from.IsValid() {
 		return "[local]"
 	}

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/reactor"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
@@ -20,7 +21,7 @@ import (
 const trialTimeout = 5 * time.Second
 
 // Trial is one trial login, running or finished.
-type loginTrial struct {
+type Trial struct {
 	started topology.Instant
 
 	done     atomic.Bool // admitted and err are set
@@ -33,26 +34,26 @@ type loginTrial struct {
 
 // trialKey identifies the trials of an account that have the same result.
 type trialKey struct {
-	fingerprint string           // of the startup parameters
-	secret      *auth.Secret     // nil: the trial has no password
-	replication loginReplication // of a trial without a password, which has no other parameters
+	fingerprint string       // of the startup parameters
+	secret      *auth.Secret // nil: the trial has no password
+	replication Replication  // of a trial without a password, which has no other parameters
 }
 
 // passedTrial stands for a connection that was opened for another purpose.
-func passedTrial(dialed topology.Instant) *loginTrial {
-	t := &loginTrial{started: dialed, admitted: true}
+func passedTrial(dialed topology.Instant) *Trial {
+	t := &Trial{started: dialed, admitted: true}
 	t.done.Store(true)
 	return t
 }
 
 // IsReusable reports whether t is running, or finished without an error and is younger than maxAge.
-func (t *loginTrial) IsReusable(maxAge time.Duration) bool {
+func (t *Trial) IsReusable(maxAge time.Duration) bool {
 	return t != nil && (!t.done.Load() || t.err == nil && topology.Now().Since(t.started) < maxAge)
 }
 
 // startTrial runs login in the background.
-func (g *loginAuthenticator) startTrial(login func(context.Context) (admitted bool, err error)) *loginTrial {
-	t := &loginTrial{started: topology.Now()}
+func (g *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
+	t := &Trial{started: topology.Now()}
 	g.env.Background.Go(func() { // ends within trialTimeout; Server.Close waits for it
 		ctx, cancel := context.WithTimeout(g.ctx, trialTimeout)
 		defer cancel()
@@ -69,7 +70,7 @@ func (g *loginAuthenticator) startTrial(login func(context.Context) (admitted bo
 }
 
 // Wait parks task until the trial has finished, and returns its result.
-func (t *loginTrial) Wait(task *reactor.Task) (admitted bool, err error) {
+func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 	t.mu.Lock()
 	if !t.done.Load() {
 		t.waiting = append(t.waiting, task.Waker())
@@ -77,14 +78,14 @@ func (t *loginTrial) Wait(task *reactor.Task) (admitted bool, err error) {
 	t.mu.Unlock()
 	for !t.done.Load() {
 		if task.Wait(time.Time{})&reactor.Closed != 0 {
-			return false, errClosed
+			return false, clienterr.ErrShutdown
 		}
 	}
 	return t.admitted, t.err
 }
 
 // shareTrial returns the account's trial for key, and starts one if the last has expired.
-func (g *loginAuthenticator) shareTrial(a *loginAccount, key trialKey, login func(context.Context) (bool, error)) *loginTrial {
+func (g *Authenticator) shareTrial(a *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	t := a.trials[key]
@@ -95,15 +96,15 @@ func (g *loginAuthenticator) shareTrial(a *loginAccount, key trialKey, login fun
 	return t
 }
 
-func (a *loginAccount) storeTrialLocked(key trialKey, t *loginTrial) {
+func (a *Account) storeTrialLocked(key trialKey, t *Trial) {
 	if a.trials == nil || len(a.trials) >= maxTrials {
-		a.trials = make(map[trialKey]*loginTrial)
+		a.trials = make(map[trialKey]*Trial)
 	}
 	a.trials[key] = t
 }
 
 // RecheckInterval returns how long the result of a login to a server is reused.
-func (g *loginAuthenticator) RecheckInterval() time.Duration {
+func (g *Authenticator) RecheckInterval() time.Duration {
 	o := &g.config.Load().Auth
 	if o.Recheck <= 0 {
 		return defaultRecheck
@@ -113,7 +114,7 @@ func (g *loginAuthenticator) RecheckInterval() time.Duration {
 
 // loginTo returns a trial that opens a connection to node and closes it. A full server is no
 // error: its limits apply to server connections, and clients share those that are open.
-func (g *loginAuthenticator) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
+func (g *Authenticator) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := g.env.Board.View().Nodes[node].Address
 	login.Verify = g.env.Watcher.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
@@ -130,14 +131,14 @@ func (g *loginAuthenticator) loginTo(node int, login backend.Login) func(context
 }
 
 // StartTrial starts a trial login to node in the background.
-func (g *loginAuthenticator) StartTrial(node int, login backend.Login) *loginTrial {
+func (g *Authenticator) StartTrial(node int, login backend.Login) *Trial {
 	return g.startTrial(g.loginTo(node, login))
 }
 
 // Recheck returns the server's error if it refuses a new connection with login. The result is
 // shared for RecheckInterval among the account's clients with the same secret and the same
 // fingerprint of their startup parameters.
-func (c *loginAttempt) Recheck(a *loginAccount, login backend.Login, fingerprint string) error {
+func (c *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
 	return c.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
 		_, err := c.auth.shareTrial(a, key, c.auth.loginTo(node, login)).Wait(c.client.Task)
@@ -147,7 +148,7 @@ func (c *loginAttempt) Recheck(a *loginAccount, login backend.Login, fingerprint
 
 // RecordLogin records that a server accepted a connection that was dialed with login at the given
 // time. Recheck then needs no trial login for the same secret and fingerprint.
-func (a *loginAccount) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
+func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.storeTrialLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, passedTrial(dialed))

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"testing"
@@ -10,8 +10,8 @@ import (
 func TestAccountStays(t *testing.T) {
 	r := newRegistry(nil, nil)
 	keys := []accountKey{{"app", "app"}}
-	says := func(text, started, loaded string) *loginAccount {
-		all := make(map[accountKey]*loginAccount)
+	says := func(text, started, loaded string) *Account {
+		all := make(map[accountKey]*Account)
 		r.learn(all, keys, [][]string{{"1", "t", "f", text, started, loaded, ""}})
 		return all[keys[0]]
 	}

@@ -1,13 +1,13 @@
-package session
+package login
 
 import (
-	"errors"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 )
 
 // What clients prove themselves by is what the servers themselves keep of their roles, read
@@ -47,8 +47,6 @@ const waysQuery = "SELECT current_setting('scram_iterations', true)," + // since
 	" AND p.prosecdef AND has_function_privilege(p.oid, 'EXECUTE')" +
 	" JOIN pg_roles o ON o.oid = p.proowner AND o.rolsuper ORDER BY known.i LIMIT 1)"
 
-var errAnswer = errors.New("a server has answered something else than was asked")
-
 // catalogWay reads secrets from the catalog.
 const catalogWay = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
@@ -78,7 +76,7 @@ func (r *secretQuery) findWay(lookup string, query func(sql string) ([][]string,
 		return err
 	}
 	if len(rows) != 1 || len(rows[0]) != 3 {
-		return errAnswer
+		return clienterr.ErrUnexpectedResponse
 	}
 	r.rounds, _ = strconv.Atoi(rows[0][0])
 	way := rows[0][2]
@@ -161,7 +159,7 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 	}
 	for _, row := range rows {
 		if len(row) != 4 || roles[row[0]] == nil {
-			return errAnswer
+			return clienterr.ErrUnexpectedResponse
 		}
 		verifier, err := auth.ParseVerifier(row[3])
 		if err != nil {

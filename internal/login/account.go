@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"context"
@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -29,36 +30,38 @@ import (
 // sessions keep what they began with, as on a direct connection.
 
 // Account is what the leader says about a user in a database. Only the fields after mu change.
-type loginAccount struct {
-	text  string           // all that the answer depends on; compared, not read
-	files files            // the leader's own
-	Since topology.Instant // what was dialed earlier may have found something else
-	Open  bool             // nothing in the catalog keeps the user out
+type Account struct {
+	text      string           // all that the answer depends on; compared, not read
+	files     files            // the leader's own
+	ChangedAt topology.Instant // what was dialed earlier may have found something else
+	MayLogIn  bool             // nothing in the catalog keeps the user out
 
-	unknown      bool // no server has answered
-	Triggers     bool // login triggers may refuse any login, and set anything
-	HasDateStyle bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
+	unknown          bool // no server has answered
+	HasLoginTriggers bool // login triggers may refuse any login, and set anything
+	HasDateStyle     bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
 
 	callerOnce sync.Once
 	callerData any // see CallerData
 
 	mu       sync.Mutex
 	password string // a digest of the role's password hash, if the monitor can read that
-	trials   map[trialKey]*loginTrial
+	trials   map[trialKey]*Trial
 }
 
 // CallerData returns the value that the caller keeps with the account, and calls create for it the
 // first time. The value is dropped with the account, so it suits whatever a catalog change invalidates.
-func (a *loginAccount) CallerData(create func() any) any {
+func (a *Account) CallerData(create func() any) any {
 	a.callerOnce.Do(func() { a.callerData = create() })
 	return a.callerData
 }
 
 // unknownAccount assumes the worst, so that the client needs a new server connection.
-func unknownAccount() *loginAccount { return &loginAccount{Open: true, unknown: true, Triggers: true} }
+func unknownAccount() *Account {
+	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
+}
 
 // notePassword discards the trial logins if the role's password has changed.
-func (a *loginAccount) notePassword(digest string) {
+func (a *Account) notePassword(digest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.password != digest {
@@ -88,7 +91,7 @@ const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + r
 // accountQuery prepares the query for an account. Its parameters are a number, which is returned,
 // and the names of user and database. It is planned once: that costs more than the answer.
 //
-// Memberships decide the startup parameter role, ALTER ROLE ... SET role, privileges on parameters
+// LookUpMemberships decide the startup parameter role, ALTER ROLE ... SET role, privileges on parameters
 // and +group in pg_hba.conf. So the answer covers every role that the user is a direct or indirect
 // member of, and every grant on the way with its options.
 func accountQuery(parameterPrivileges, hashes bool) string {
@@ -146,7 +149,7 @@ const accountFresh = time.Second
 // registry keeps the accounts and asks for them. It is a task like the sessions that wait for
 // it, so that an answer costs them no change of thread.
 type registry struct {
-	auth *loginAuthenticator
+	auth *Authenticator
 	loop *reactor.Loop
 
 	identRuns func() bool // identServerRuns, except in tests
@@ -155,7 +158,7 @@ type registry struct {
 		sync.Mutex
 		task  reactor.Waker // the registry's own, once it runs
 		next  *inquiry      // that has not begun yet
-		known map[accountKey]*loginAccount
+		known map[accountKey]*Account
 		roles map[string]*credential // as last read
 
 		trusted map[string]time.Time // see recordTrust
@@ -175,8 +178,8 @@ type registry struct {
 
 // inquiry is one question, for all who came before it began.
 type inquiry struct {
-	accounts map[accountKey]*loginAccount // nil until the answer is there, and if there is none
-	roles    map[string]*credential       // likewise, of those who have to prove themselves
+	accounts map[accountKey]*Account // nil until the answer is there, and if there is none
+	roles    map[string]*credential  // likewise, of those who have to prove themselves
 	waiting  []reactor.Waker
 	over     atomic.Bool
 	panicked bool // valid once it is over
@@ -189,10 +192,10 @@ func (r *registry) look() {
 	r.mu.task.Wake()
 }
 
-func newRegistry(g *loginAuthenticator, loop *reactor.Loop) *registry {
+func newRegistry(g *Authenticator, loop *reactor.Loop) *registry {
 	r := &registry{auth: g, loop: loop, identRuns: identServerRuns}
 	r.mu.trusted = make(map[string]time.Time)
-	r.mu.known = make(map[accountKey]*loginAccount)
+	r.mu.known = make(map[accountKey]*Account)
 	r.mu.roles = make(map[string]*credential)
 	return r
 }
@@ -217,19 +220,19 @@ func (r *registry) stop() {
 
 // inquire is account, and with proof also what servers keep of the role to prove it by. If no
 // server answers, that is the outdated credential, or nil.
-func (r *registry) inquire(client *loginClient, key accountKey, proof bool) (*loginAccount, *credential, error) {
+func (r *registry) inquire(client *Client, key accountKey, proof bool) (*Account, *credential, error) {
 	q := r.join(key, proof, client)
 	deadline := time.Now().Add(2 * accountTimeout)
 	for !q.over.Load() {
 		switch cause := client.Task.Wait(deadline); {
 		case cause&reactor.Closed != 0 || r.auth.env.Closing.Load():
-			return nil, nil, errClosed
+			return nil, nil, clienterr.ErrShutdown
 		case cause&reactor.Deadline != 0:
 			return unknownAccount(), r.outdatedCredential(key.user), nil
 		}
 	}
 	if q.panicked {
-		return nil, nil, errInternal
+		return nil, nil, clienterr.ErrInternal
 	}
 	a, c := q.accounts[key], q.roles[key.user]
 	if a == nil {
@@ -242,11 +245,11 @@ func (r *registry) inquire(client *loginClient, key accountKey, proof bool) (*lo
 }
 
 // join has a session take part in the next question.
-func (r *registry) join(key accountKey, proof bool, client *loginClient) *inquiry {
+func (r *registry) join(key accountKey, proof bool, client *Client) *inquiry {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.next == nil {
-		r.mu.next = &inquiry{accounts: make(map[accountKey]*loginAccount), roles: make(map[string]*credential)}
+		r.mu.next = &inquiry{accounts: make(map[accountKey]*Account), roles: make(map[string]*credential)}
 		r.mu.task.WakeOn(client.Loop)
 	}
 	q := r.mu.next
@@ -371,7 +374,7 @@ func (r *registry) askable(q *inquiry) (keys []accountKey, users []string) {
 }
 
 // askAccounts fills in the accounts.
-func (r *registry) askAccounts(accounts map[accountKey]*loginAccount, keys []accountKey) error {
+func (r *registry) askAccounts(accounts map[accountKey]*Account, keys []accountKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -421,8 +424,8 @@ func (r *registry) query(sql string) ([][]string, error) {
 func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
-		node := firstServing(v)
-		if node == noNode {
+		node := ServingNode(v)
+		if node == placement.NoNode {
 			return nil, errNoNode
 		}
 		address := v.Nodes[node].Address
@@ -471,7 +474,7 @@ func (r *registry) reconnect(node int) {
 }
 
 // monitorLogin is the login for the proxy's own queries about roles.
-func (g *loginAuthenticator) monitorLogin(node int) backend.Login {
+func (g *Authenticator) monitorLogin(node int) backend.Login {
 	user, password, database := g.env.Watcher.Login()
 	return backend.Login{
 		User: user, Password: password, Database: database, Params: accountParams,
@@ -491,7 +494,7 @@ func (r *registry) dial(node int, address string) (err error) {
 	login := r.auth.monitorLogin(node)
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
-	if refusesLogin(err) {
+	if clienterr.IsLoginRefused(err) {
 		r.refused, r.refusedAt = err, time.Now()
 	}
 	if err != nil {
@@ -513,7 +516,7 @@ func (r *registry) prepareAccountQuery() error {
 		return err
 	}
 	if len(rows) != 1 || len(rows[0]) != 2 {
-		return errAnswer
+		return clienterr.ErrUnexpectedResponse
 	}
 	_, err = r.query(catalogPath + accountQuery(rows[0][0] == "t", rows[0][1] == "t" && r.by.Auth.Lookup != "off"))
 	return err
@@ -527,10 +530,10 @@ func (r *registry) hangUp() {
 }
 
 // learn takes in what a server has said of keys.
-func (r *registry) learn(accounts map[accountKey]*loginAccount, keys []accountKey, rows [][]string) {
+func (r *registry) learn(accounts map[accountKey]*Account, keys []accountKey, rows [][]string) {
 	now := topology.Now()
 	for _, key := range keys {
-		accounts[key] = &loginAccount{Since: now} // there is none
+		accounts[key] = &Account{ChangedAt: now} // there is none
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -547,8 +550,8 @@ func (r *registry) learn(accounts map[accountKey]*loginAccount, keys []accountKe
 		if a != nil && (read.started == "" || !a.files.changed(read)) { // a follower answers while the leader is not seen: its files are others
 			read = a.files
 		}
-		if a == nil || a.text != text || a.files != read || a.Open != open || a.Triggers != triggers {
-			a = &loginAccount{text: text, files: read, Since: now, Open: open, Triggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(text), "datestyle=")}
+		if a == nil || a.text != text || a.files != read || a.MayLogIn != open || a.HasLoginTriggers != triggers {
+			a = &Account{text: text, files: read, ChangedAt: now, MayLogIn: open, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(text), "datestyle=")}
 			storeBounded(r.mu.known, key, a)
 		}
 		a.notePassword(row[6])
@@ -572,10 +575,10 @@ func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", "''
 
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
-// firstServing returns the leader, or else a usable follower.
-func firstServing(v *topology.View) int {
+// ServingNode returns the leader, or else a usable follower.
+func ServingNode(v *topology.View) int {
 	if v.Leader != topology.NoLeader {
 		return v.Leader
 	}
-	return placement.Pick(v, placement.Ask{Stay: noNode}).Node
+	return placement.Pick(v, placement.Ask{Stay: placement.NoNode}).Node
 }

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"context"
@@ -16,9 +16,9 @@ type Role struct {
 	Method   auth.Method // of what it keeps of the role's; "": nothing, or it is not readable
 }
 
-// Inquire asks the server at address for a role, with the login and in the way in which
+// LookUpRole asks the server at address for a role, with the login and in the way in which
 // sessions are logged in: lookup is that of Auth.
-func Inquire(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
+func LookUpRole(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
 	login.Params = accountParams
 	line, err := backend.Open(ctx, address, login)
 	if err != nil {

@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"errors"
@@ -79,7 +79,7 @@ func (f *failures) many(a netip.Addr) bool {
 
 // verdict is what comes of a proof; why is for the log. Who guesses passwords is to wait for
 // the answer, whatever it is, or no answer would be one.
-func (c *loginAttempt) verdict(right bool, why string) error {
+func (c *Attempt) verdict(right bool, why string) error {
 	f := &c.auth.failures
 	if !c.sameHost && f.many(c.from) {
 		c.auth.env.Delayed.Add(1)
@@ -95,13 +95,13 @@ func (c *loginAttempt) verdict(right bool, why string) error {
 }
 
 // wrongPassword is what PostgreSQL says whatever the reason is.
-func wrongPassword(c *loginAttempt, why string) error {
+func wrongPassword(c *Attempt, why string) error {
 	return refuse(sqlstate.InvalidPassword, `password authentication failed for user "`+c.key.user+`"`, why)
 }
 
 // LogRefusal tells the operator why a client was refused. Clients are told no more than
 // PostgreSQL tells them.
-func (c *loginAttempt) LogRefusal(err error) {
+func (c *Attempt) LogRefusal(err error) {
 	var why string
 	if r, ok := errors.AsType[*refusal](err); ok {
 		why = r.why

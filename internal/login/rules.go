@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"net"
@@ -13,9 +13,9 @@ import (
 // excludes whatever they prove.
 
 // findRequirement returns what the hba file, the rules or the default method require of the client.
-func (c *loginAttempt) findRequirement(o *Auth) (auth.Requirement, error) {
+func (c *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 	conn := auth.Connection{User: c.key.user, Database: c.Database, Address: c.from, TLS: c.tls != nil}
-	if c.Replication == loginPhysicalReplication { // whatever database it names, it copies all of them
+	if c.Replication == PhysicalReplication { // whatever database it names, it copies all of them
 		conn.Database = ""
 	}
 	if o.HBA == nil {
@@ -50,9 +50,9 @@ var (
 )
 
 // refuseByRule returns PostgreSQL's error with a hint that names the configuration key.
-func (c *loginAttempt) refuseByRule(m ruleMessage, key, why string) error {
+func (c *Attempt) refuseByRule(m ruleMessage, key, why string) error {
 	start, database, encryption := m.ordinary, `, database "`+c.Database+`"`, "no encryption"
-	if c.Replication == loginPhysicalReplication {
+	if c.Replication == PhysicalReplication {
 		start, database = m.physical, ""
 	}
 	if c.tls != nil {
@@ -65,7 +65,7 @@ func (c *loginAttempt) refuseByRule(m ruleMessage, key, why string) error {
 
 // loginEnvironment answers what entries of the hba and ident files ask about a client.
 type loginEnvironment struct {
-	c *loginAttempt
+	c *Attempt
 }
 
 // Roles implements auth.Environment. The leader is asked at most once per login.
@@ -97,7 +97,7 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 
 // refuseUnlisted refuses a user that is not listed. The client goes through the exchange that a
 // listed user with a wrong password would, so it cannot tell which users are listed.
-func (c *loginAttempt) refuseUnlisted(o *Auth, method auth.Method) error {
+func (c *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 	const why = "the user is not listed in users or auth.file"
 	switch method {
 	case auth.Trust, auth.Cert, auth.Peer:
@@ -118,7 +118,7 @@ func (c *loginAttempt) refuseUnlisted(o *Auth, method auth.Method) error {
 }
 
 // authenticationFailed is the error that PostgreSQL reports for a failure with that method.
-func authenticationFailed(c *loginAttempt, method auth.Method, why string) error {
+func authenticationFailed(c *Attempt, method auth.Method, why string) error {
 	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
 	if !ok {
 		return wrongPassword(c, why)
@@ -128,13 +128,13 @@ func authenticationFailed(c *loginAttempt, method auth.Method, why string) error
 
 // checkDatabase refuses an authenticated client whose database is not listed, or does not allow
 // its kind of connection.
-func (c *loginAttempt) checkDatabase() error {
+func (c *Attempt) checkDatabase() error {
 	switch {
 	case c.Policy.Unlisted:
 		return refuse(sqlstate.InvalidCatalogName, `database "`+c.Database+`" does not exist`, "the database is not listed in databases")
-	case c.Replication != loginNoReplication && c.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
+	case c.Replication != NoReplication && c.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
 		return refuse(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+c.Database+`" are not allowed`, "the database is read_only")
-	case c.Replication == loginPhysicalReplication && c.Policy.ServerUser != "": // it would reach beyond this database
+	case c.Replication == PhysicalReplication && c.Policy.ServerUser != "": // it would reach beyond this database
 		return refuse(sqlstate.InvalidAuthorization, `physical replication connections to database "`+c.Database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil
@@ -142,7 +142,7 @@ func (c *loginAttempt) checkDatabase() error {
 
 // RequireTLS returns an error if the client uses TCP without TLS. It is the error that PostgreSQL
 // reports if pg_hba.conf has no host line.
-func (c *loginAttempt) RequireTLS() error {
+func (c *Attempt) RequireTLS() error {
 	if c.tls != nil || !c.from.IsValid() {
 		return nil
 	}

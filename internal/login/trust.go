@@ -1,4 +1,4 @@
-package session
+package login
 
 import (
 	"bufio"
@@ -13,6 +13,8 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/backend"
 	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/clienterr"
+	"github.com/lsnproxy/lsnproxy/internal/placement"
 )
 
 // A client on the proxy's own host could connect to the servers itself. So if they trust that
@@ -25,7 +27,7 @@ import (
 const consoleGrace = time.Hour
 
 // isOpen reports whether the servers trust the proxy's host for the client's role.
-func (c *loginAttempt) isOpen() (open bool, err error) {
+func (c *Attempt) isOpen() (open bool, err error) {
 	c.asked = time.Now()
 	proves := c.auth.accounts.proves(c.key.user) // it will most likely have to again
 	account, credential, err := c.auth.accounts.inquire(&c.client, c.key, proves)
@@ -47,10 +49,10 @@ func (c *loginAttempt) isOpen() (open bool, err error) {
 
 // isConsoleOpen is isOpen for the console, which does not wait for a server. A user whom the
 // server refuses may still have a configured password.
-func (c *loginAttempt) isConsoleOpen() bool {
-	if node := firstServing(c.auth.env.Board.View()); node != noNode {
+func (c *Attempt) isConsoleOpen() bool {
+	if node := ServingNode(c.auth.env.Board.View()); node != placement.NoNode {
 		open, err := c.trustTrial(node).Wait(c.client.Task)
-		if err == nil || !unreachable(err) {
+		if err == nil || !clienterr.IsUnreachable(err) {
 			c.auth.accounts.recordTrust(c.key.user, open)
 			return open
 		}
@@ -75,7 +77,7 @@ func (r *registry) wasTrusted(user string) bool {
 }
 
 // trustTrial returns a trial login without a password.
-func (c *loginAttempt) trustTrial(node int) *loginTrial {
+func (c *Attempt) trustTrial(node int) *Trial {
 	address, login := c.auth.env.Board.View().Nodes[node].Address, c.loginAs(auth.NewSecret(c.key.user))
 	return c.auth.shareTrial(c.account, trialKey{replication: c.Replication}, func(ctx context.Context) (bool, error) {
 		return c.auth.trustsHost(ctx, node, address, login)
@@ -83,7 +85,7 @@ func (c *loginAttempt) trustTrial(node int) *loginTrial {
 }
 
 // trustsHost reports whether the server accepts login from any process on this host.
-func (g *loginAuthenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+func (g *Authenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
 	login.Verify = g.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
@@ -121,7 +123,7 @@ func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool
 }
 
 // lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
-func (g *loginAuthenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
+func (g *Authenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
 	rows, err := backend.Ask(ctx, address, g.monitorLogin(node),
 		catalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
 	return err == nil && singleValue(rows) == "t"
