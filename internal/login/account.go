@@ -158,10 +158,10 @@ type registry struct {
 		sync.Mutex
 		task  reactor.Waker // the registry's own, once it runs
 		next  *inquiry      // that has not begun yet
-		known map[accountKey]*Account
-		roles map[string]*credential // as last read
+		known boundedMap[accountKey, *Account]
+		roles boundedMap[string, *credential] // as last read
 
-		trusted map[string]time.Time // see recordTrust
+		trusted boundedMap[string, time.Time] // see recordTrust
 	}
 
 	// The task's own.
@@ -194,9 +194,9 @@ func (r *registry) look() {
 
 func newRegistry(g *Authenticator, loop *reactor.Loop) *registry {
 	r := &registry{auth: g, loop: loop, identRuns: identServerRuns}
-	r.mu.trusted = make(map[string]time.Time)
-	r.mu.known = make(map[accountKey]*Account)
-	r.mu.roles = make(map[string]*credential)
+	r.mu.trusted = newBoundedMap[string, time.Time](maxAccounts)
+	r.mu.known = newBoundedMap[accountKey, *Account](maxAccounts)
+	r.mu.roles = newBoundedMap[string, *credential](maxAccounts)
 	return r
 }
 
@@ -265,14 +265,14 @@ func (r *registry) join(key accountKey, proof bool, client *Client) *inquiry {
 func (r *registry) proves(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.mu.roles[user] != nil
+	return r.mu.roles.get(user) != nil
 }
 
 // outdatedCredential returns the credential that was read last, marked as outdated, or nil.
 func (r *registry) outdatedCredential(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	last := r.mu.roles[user]
+	last := r.mu.roles.get(user)
 	if last == nil {
 		return nil
 	}
@@ -546,28 +546,17 @@ func (r *registry) learn(accounts map[accountKey]*Account, keys []accountKey, ro
 			continue
 		}
 		key, open, triggers, text, read := keys[i-1], row[1] == "t", row[2] == "t", row[3], files{row[4], row[5]}
-		a := r.mu.known[key]
+		a := r.mu.known.get(key)
 		if a != nil && (read.started == "" || !a.files.changed(read)) { // a follower answers while the leader is not seen: its files are others
 			read = a.files
 		}
 		if a == nil || a.text != text || a.files != read || a.MayLogIn != open || a.HasLoginTriggers != triggers {
 			a = &Account{text: text, files: read, ChangedAt: now, MayLogIn: open, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(text), "datestyle=")}
-			storeBounded(r.mu.known, key, a)
+			r.mu.known.set(key, a)
 		}
 		a.notePassword(row[6])
 		accounts[key] = a
 	}
-}
-
-// storeBounded sets m[key], and evicts an arbitrary entry if m would exceed maxAccounts.
-func storeBounded[K comparable, V any](m map[K]V, key K, value V) {
-	if _, present := m[key]; !present && len(m) >= maxAccounts {
-		for other := range m {
-			delete(m, other)
-			break
-		}
-	}
-	m[key] = value
 }
 
 // quoted makes a string constant.

@@ -112,7 +112,7 @@ type Authenticator struct {
 	forced      sync.Map // of forcedLogin to *auth.Secret; emptied when the configuration changes
 
 	mu    sync.Mutex
-	roles map[string]*role
+	roles boundedMap[string, *role]
 }
 
 // role is what clients of that name have proved.
@@ -132,9 +132,9 @@ const judges = 8
 // and wait for env.Background.
 func New(ctx context.Context, env Env, config Config) *Authenticator {
 	g := &Authenticator{
-		ctx: ctx, env: env, roles: make(map[string]*role),
+		ctx: ctx, env: env, roles: newBoundedMap[string, *role](maxAccounts),
 		made: []byte(env.SaltSeed), key: make([]byte, sha256.Size), judging: make(chan struct{}, judges),
-		failures: failures{by: make(map[netip.Addr]*blame)},
+		failures: failures{by: newBoundedMap[netip.Addr, *blame](maxBlamed)},
 	}
 	_, _ = rand.Read(g.key) // never fails
 	if len(g.made) == 0 {
@@ -198,16 +198,10 @@ func (g *Authenticator) RoleSecret(user string) *auth.Secret {
 
 // roleLocked returns what is known of a role. Who needs no proof may call himself anything.
 func (g *Authenticator) roleLocked(user string) *role {
-	r := g.roles[user]
+	r := g.roles.get(user)
 	if r == nil {
-		if len(g.roles) >= maxAccounts {
-			for any := range g.roles {
-				delete(g.roles, any)
-				break
-			}
-		}
 		r = &role{secret: auth.NewSecret(user)}
-		g.roles[user] = r
+		g.roles.set(user, r)
 	}
 	return r
 }

@@ -155,7 +155,7 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 	defer r.mu.Unlock()
 	for _, user := range users {
 		roles[user] = &credential{unreadable: !r.reads, rounds: r.rounds}
-		delete(r.mu.roles, user)
+		r.mu.roles.delete(user)
 	}
 	for _, row := range rows {
 		if len(row) != 4 || roles[row[0]] == nil {
@@ -167,7 +167,7 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 		}
 		c := &credential{Verifier: verifier, text: row[3], may: row[1] == "t", expired: row[2] == "t", rounds: r.rounds, read: time.Now()}
 		roles[row[0]] = c
-		storeBounded(r.mu.roles, row[0], c)
+		r.mu.roles.set(row[0], c)
 	}
 	return nil
 }

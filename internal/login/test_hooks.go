@@ -11,7 +11,7 @@ func (g *Authenticator) BreakLookups() (repair func()) {
 	set := func(known map[accountKey]*Account) {
 		g.accounts.mu.Lock()
 		defer g.accounts.mu.Unlock()
-		g.accounts.mu.known = known
+		g.accounts.mu.known.entries = known
 	}
 	set(nil)
 	return func() { set(make(map[accountKey]*Account)) }

@@ -21,7 +21,7 @@ const (
 // failures counts failed proofs by where they come from.
 type failures struct {
 	mu sync.Mutex
-	by map[netip.Addr]*blame
+	by boundedMap[netip.Addr, *blame]
 }
 
 type blame struct {
@@ -43,37 +43,22 @@ func (f *failures) blame(a netip.Addr) {
 	now := time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.by[whence(a)]
+	b := f.by.get(whence(a))
 	if b == nil || now.Sub(b.since) >= remorse {
-		if len(f.by) >= maxBlamed {
-			f.forgiveLocked(now)
+		if f.by.isFull() { // evict expired counts before current ones
+			f.by.deleteFunc(func(_ netip.Addr, b *blame) bool { return now.Sub(b.since) >= remorse })
 		}
 		b = &blame{since: now}
-		f.by[whence(a)] = b
+		f.by.set(whence(a), b)
 	}
 	b.count++
-}
-
-// forgiveLocked makes room: those whose time is over go, or else anybody.
-func (f *failures) forgiveLocked(now time.Time) {
-	for a, b := range f.by {
-		if now.Sub(b.since) >= remorse {
-			delete(f.by, a)
-		}
-	}
-	for a := range f.by {
-		if len(f.by) < maxBlamed {
-			return
-		}
-		delete(f.by, a)
-	}
 }
 
 // many reports whether there were too many.
 func (f *failures) many(a netip.Addr) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	b := f.by[whence(a)]
+	b := f.by.get(whence(a))
 	return b != nil && b.count >= impolite && time.Since(b.since) < remorse
 }
 

@@ -64,8 +64,9 @@ func (c *Attempt) isConsoleOpen() bool {
 func (r *registry) recordTrust(user string, trusted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if delete(r.mu.trusted, user); trusted {
-		storeBounded(r.mu.trusted, user, time.Now())
+	r.mu.trusted.delete(user)
+	if trusted {
+		r.mu.trusted.set(user, time.Now())
 	}
 }
 
@@ -73,7 +74,7 @@ func (r *registry) recordTrust(user string, trusted bool) {
 func (r *registry) wasTrusted(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return time.Since(r.mu.trusted[user]) < consoleGrace
+	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
 // trustTrial returns a trial login without a password.
