@@ -17,14 +17,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// acceptPause is how long nobody is accepted when descriptors or memory have run out.
-const acceptPause = 100 * time.Millisecond
+// acceptRetryDelay is how long nobody is accepted when descriptors or memory have run out.
+const acceptRetryDelay = 100 * time.Millisecond
 
 // Accept accepts the connections of ln on the engine's first loop and hands each over as a
 // non-blocking descriptor, which is each's to close or to give to Loop.Welcome. In all else it is
 // Admit.
 func (e *Engine) Accept(ln net.Listener, each func(fd int, remote net.Addr)) (stop func(), err error) {
-	return e.admit(ln, e.loops[:1], func(_ *Loop, c *Conn) { each(c.fd, c.RemoteAddr()) })
+	return e.startAcceptors(ln, e.loops[:1], func(_ *Loop, c *Conn) { each(c.fd, c.RemoteAddr()) })
 }
 
 // Admit has the loops accept the connections of ln, whichever has time. On the loop each gets the
@@ -33,10 +33,10 @@ func (e *Engine) Accept(ln net.Listener, each func(fd int, remote net.Addr)) (st
 // stop ends it and leaves ln open; until then the socket is open though ln be closed. It must not be
 // called on a loop. The error tells of a listener that is neither TCP nor Unix.
 func (e *Engine) Admit(ln net.Listener, each func(l *Loop, c *Conn)) (stop func(), err error) {
-	return e.admit(ln, e.loops, each)
+	return e.startAcceptors(ln, e.loops, each)
 }
 
-func (e *Engine) admit(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) (stop func(), err error) {
+func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) (stop func(), err error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
 		return nil, fmt.Errorf("accept on a %T: not a socket", ln)
@@ -49,50 +49,50 @@ func (e *Engine) admit(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) 
 		return nil, fmt.Errorf("accept: %w", err)
 	}
 	_, isUnix := ln.Addr().(*net.UnixAddr)
-	passesOn := isUnix || e.setInherited(raw) == nil
-	var doors []*door
+	inheritsOptions := isUnix || e.setListenerOptions(raw) == nil
+	var acceptors []*acceptor
 	for _, l := range loops {
-		fd, err := duplicate(raw)
+		fd, err := dupSocket(raw)
 		if err != nil {
-			for _, d := range doors {
-				d.socket.Close()
+			for _, a := range acceptors {
+				a.socket.Close()
 			}
 			return nil, fmt.Errorf("accept: %w", err)
 		}
-		doors = append(doors, &door{loop: l, socket: &Conn{fd: fd, listens: true}, each: each, passesOn: passesOn, shut: make(chan struct{})})
+		acceptors = append(acceptors, &acceptor{loop: l, socket: &Conn{fd: fd, isListener: true}, onAccept: each, inheritsOptions: inheritsOptions, done: make(chan struct{})})
 	}
-	for _, d := range doors {
-		if !d.loop.Post(func() { d.loop.Start(d) }) { // the engine has ended
-			d.socket.Close()
-			close(d.shut)
+	for _, a := range acceptors {
+		if !a.loop.Post(func() { a.loop.Start(a) }) { // the engine has ended
+			a.socket.Close()
+			close(a.done)
 		}
 	}
 	return func() {
-		for _, d := range doors {
-			d.loop.Post(d.stop)
+		for _, a := range acceptors {
+			a.loop.Post(a.stop)
 		}
-		for _, d := range doors {
-			<-d.shut
+		for _, a := range acceptors {
+			<-a.done
 		}
 	}, nil
 }
 
-// setInherited gives a listening socket the options of a connection.
-func (e *Engine) setInherited(ln syscall.RawConn) error {
+// setListenerOptions gives a listening socket the options of a connection.
+func (e *Engine) setListenerOptions(ln syscall.RawConn) error {
 	var err error
-	outer := ln.Control(func(fd uintptr) { err = setOptions(int(fd), e.options.Keepalive) })
+	outer := ln.Control(func(fd uintptr) { err = setTCPOptions(int(fd), e.options.Keepalive) })
 	return errors.Join(outer, err)
 }
 
-// door is where one loop accepts the connections of a listening socket. The kernel tells one of the
+// acceptor is where one loop accepts the connections of a listening socket. The kernel tells one of the
 // loops that wait, and that one accepts until nobody is left.
-type door struct {
-	loop   *Loop
-	socket *Conn // a duplicate of its own
-	each   func(*Loop, *Conn)
-	shut   chan struct{} // closed when the task has ended
+type acceptor struct {
+	loop     *Loop
+	socket   *Conn // a duplicate of its own
+	onAccept func(*Loop, *Conn)
+	done     chan struct{} // closed when the task has ended
 
-	admitting *Conn // the connection that each is being called with
+	current *Conn // the connection that each is being called with
 
 	stopping bool
 	waker    Waker // the task's
@@ -100,104 +100,104 @@ type door struct {
 	// Connections have their options from the listening socket (tcp(7)), unless it speaks
 	// MPTCP, which does not take all of them, or they had connected before Admit, and so
 	// are accepted first.
-	passesOn bool
-	caughtUp bool
+	inheritsOptions bool
+	backlogDrained  bool
 }
 
-func (d *door) stop() {
-	d.stopping = true
-	d.waker.WakeOn(d.loop)
+func (a *acceptor) stop() {
+	a.stopping = true
+	a.waker.WakeOn(a.loop)
 }
 
 // Run implements Runner.
-func (d *door) Run(t *Task) {
+func (a *acceptor) Run(t *Task) {
 	t.Resident()
-	d.waker = t.Waker()
-	if d.socket.loop == nil { // else each has panicked
-		_ = d.loop.Attach(d.socket) // fails only while the engine ends
+	a.waker = t.Waker()
+	if a.socket.loop == nil { // else each has panicked
+		_ = a.loop.Attach(a.socket) // fails only while the engine ends
 	}
-	for !d.stopping && !d.loop.closing {
-		if d.accept(t) {
-			t.Wait(time.Time{}, Interest{Conn: d.socket})
+	for !a.stopping && !a.loop.closing {
+		if a.acceptAll(t) {
+			t.Wait(time.Time{}, Interest{Conn: a.socket})
 		}
 	}
 	// Of whom this loop was told, no other was, and another process may go on with the socket.
-	d.socket.Detach()
-	d.accept(t)
-	d.socket.Close()
-	close(d.shut)
+	a.socket.Detach()
+	a.acceptAll(t)
+	a.socket.Close()
+	close(a.done)
 }
 
 // Panicked closes the connection on which each has panicked, and goes on accepting.
-func (d *door) Panicked(any) {
-	if c := d.admitting; c != nil {
-		d.admitting = nil
+func (a *acceptor) Panicked(any) {
+	if c := a.current; c != nil {
+		a.current = nil
 		_ = c.Close()
 	}
-	d.loop.Start(d)
+	a.loop.Start(a)
 }
 
-// accept accepts all who are there. If it cannot, it pauses and reports false.
-func (d *door) accept(t *Task) (all bool) {
-	for !d.loop.closing {
-		c, err := d.next()
+// acceptAll accepts all who are there. If it cannot, it pauses and reports false.
+func (a *acceptor) acceptAll(t *Task) (drained bool) {
+	for !a.loop.closing {
+		c, err := a.acceptOne()
 		switch {
 		case err == nil:
-			d.admitting = c
-			d.each(d.loop, c)
-			d.admitting = nil
-			t.spent++
-			t.giveWay()
+			a.current = c
+			a.onAccept(a.loop, c)
+			a.current = nil
+			t.opsUsed++
+			t.maybeYield()
 		case errors.Is(err, unix.EAGAIN):
-			d.caughtUp = true
-			d.socket.ready &^= canRead
+			a.backlogDrained = true
+			a.socket.ready &^= canRead
 			return true
-		case !passing(err):
-			d.loop.engine.options.Log.Error("cannot accept connections, trying again", "error", os.NewSyscallError("accept4", err), "pause", acceptPause)
-			t.Wait(time.Now().Add(acceptPause))
+		case !isPerConnError(err):
+			a.loop.engine.options.Log.Error("cannot accept connections, trying again", "error", os.NewSyscallError("accept4", err), "pause", acceptRetryDelay)
+			t.Wait(time.Now().Add(acceptRetryDelay))
 			return false
 		}
 	}
 	return true
 }
 
-// duplicate returns another descriptor of a socket.
-func duplicate(raw syscall.RawConn) (fd int, err error) {
+// dupSocket returns another descriptor of a socket.
+func dupSocket(raw syscall.RawConn) (fd int, err error) {
 	outer := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
 	return fd, errors.Join(outer, os.NewSyscallError("fcntl", err))
 }
 
-// next accepts one connection.
-func (d *door) next() (c *Conn, err error) {
-	switch ln := d.socket; {
+// acceptOne accepts one connection.
+func (a *acceptor) acceptOne() (c *Conn, err error) {
+	switch ln := a.socket; {
 	case ln.loop != nil:
-		c, err = ln.loop.kernel.accept(ln)
-	case ln.luggage != nil && len(ln.luggage.accepted) > 0:
-		c, err = connOf(ln.luggage.accepted[0])
-		ln.luggage.accepted = ln.luggage.accepted[1:]
+		c, err = ln.loop.poller.accept(ln)
+	case ln.buffered != nil && len(ln.buffered.accepted) > 0:
+		c, err = newAcceptedConn(ln.buffered.accepted[0])
+		ln.buffered.accepted = ln.buffered.accepted[1:]
 	default:
-		c, err = accept(ln.fd)
+		c, err = acceptSocket(ln.fd)
 	}
-	if err == nil && !c.unix && !(d.passesOn && d.caughtUp) {
-		_ = setOptions(c.fd, d.loop.engine.options.Keepalive) // fails only for a connection that is dead
+	if err == nil && !c.unix && !(a.inheritsOptions && a.backlogDrained) {
+		_ = setTCPOptions(c.fd, a.loop.engine.options.Keepalive) // fails only for a connection that is dead
 	}
 	return c, err
 }
 
-// connOf makes a connection of a descriptor that was accepted without its peer's address.
-func connOf(fd int) (*Conn, error) {
+// newAcceptedConn makes a connection of a descriptor that was accepted without its peer's address.
+func newAcceptedConn(fd int) (*Conn, error) {
 	peer, err := unix.Getpeername(fd)
 	if err != nil { // it is gone already
 		unix.Close(fd)
 		return nil, unix.ECONNABORTED
 	}
 	c := &Conn{fd: fd}
-	c.remote, c.unix = addrPort(peer)
+	c.remote, c.unix = toAddrPort(peer)
 	return c, nil
 }
 
-// accept accepts a connection from a listening socket.
-func accept(ln int) (*Conn, error) {
+// acceptSocket accepts a connection from a listening socket.
+func acceptSocket(ln int) (*Conn, error) {
 	var peer unix.RawSockaddrAny
 	size := uint32(unix.SizeofSockaddrAny)
 	// Accept4 of x/sys would also ask the kernel for the protocol.
@@ -210,25 +210,25 @@ func accept(ln int) (*Conn, error) {
 	switch peer.Addr.Family {
 	case unix.AF_INET:
 		from := (*unix.RawSockaddrInet4)(unsafe.Pointer(&peer))
-		c.remote, _ = addrPort(&unix.SockaddrInet4{Addr: from.Addr, Port: port(from.Port)})
+		c.remote, _ = toAddrPort(&unix.SockaddrInet4{Addr: from.Addr, Port: decodePort(from.Port)})
 	case unix.AF_INET6:
 		from := (*unix.RawSockaddrInet6)(unsafe.Pointer(&peer))
-		c.remote, _ = addrPort(&unix.SockaddrInet6{Addr: from.Addr, Port: port(from.Port), ZoneId: from.Scope_id})
+		c.remote, _ = toAddrPort(&unix.SockaddrInet6{Addr: from.Addr, Port: decodePort(from.Port), ZoneId: from.Scope_id})
 	default:
 		c.unix = true
 	}
 	return c, nil
 }
 
-// port reads the number of a port that is in network order.
-func port(n uint16) int {
+// decodePort reads the number of a port that is in network order.
+func decodePort(n uint16) int {
 	return int(binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, n)))
 }
 
-// passing reports whether an error of accept concerns one connection only: the
+// isPerConnError reports whether an error of accept concerns one connection only: the
 // next may be accepted at once. The list is that of accept(2), where Linux
 // passes on errors that were pending on the new connection.
-func passing(err error) bool {
+func isPerConnError(err error) bool {
 	for _, e := range [...]unix.Errno{
 		unix.EINTR, unix.ECONNABORTED, unix.EPROTO, unix.ENETDOWN, unix.ENOPROTOOPT,
 		unix.EHOSTDOWN, unix.ENONET, unix.EHOSTUNREACH, unix.EOPNOTSUPP, unix.ENETUNREACH,
@@ -253,14 +253,14 @@ func Take(c net.Conn) (fd int, err error) {
 	if err != nil {
 		return -1, fmt.Errorf("take the socket: %w", err)
 	}
-	if fd, err = duplicate(raw); err != nil {
+	if fd, err = dupSocket(raw); err != nil {
 		return -1, fmt.Errorf("take the socket: %w", err)
 	}
 	return fd, nil
 }
 
-// addrPort is a socket address in short form: zero, and true, for a Unix one.
-func addrPort(sa unix.Sockaddr) (addr netip.AddrPort, isUnix bool) {
+// toAddrPort is a socket address in short form: zero, and true, for a Unix one.
+func toAddrPort(sa unix.Sockaddr) (addr netip.AddrPort, isUnix bool) {
 	switch sa := sa.(type) {
 	case *unix.SockaddrInet4:
 		return netip.AddrPortFrom(netip.AddrFrom4(sa.Addr), uint16(sa.Port)), false
@@ -275,12 +275,12 @@ func addrPort(sa unix.Sockaddr) (addr netip.AddrPort, isUnix bool) {
 	}
 }
 
-// netAddr is a socket address as package net has it.
-func netAddr(sa unix.Sockaddr) net.Addr {
+// toNetAddr is a socket address as package net has it.
+func toNetAddr(sa unix.Sockaddr) net.Addr {
 	if sa, ok := sa.(*unix.SockaddrUnix); ok {
 		return &net.UnixAddr{Name: sa.Name, Net: "unix"}
 	}
-	addr, isUnix := addrPort(sa)
+	addr, isUnix := toAddrPort(sa)
 	if isUnix {
 		return &net.UnixAddr{Net: "unix"}
 	}

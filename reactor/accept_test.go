@@ -110,7 +110,7 @@ func TestAdmitAfterAPanic(t *testing.T) {
 			t.Errorf("the connection was not closed: %v", err)
 		}
 	}
-	await(t, got)
+	waitDone(t, got)
 	stop()
 }
 
@@ -159,7 +159,7 @@ func TestAdmitWhileAnotherStops(t *testing.T) {
 			}
 			_ = c.Close()
 		}
-		await(t, stopped)
+		waitDone(t, stopped)
 		stop = next
 	}
 	stop()
@@ -174,8 +174,8 @@ func TestAdmitWhileAnotherStops(t *testing.T) {
 
 // Without a free descriptor nothing can be accepted; once there is one again,
 // it goes on by itself.
-func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
-	log := &lines{}
+func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
+	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.NewTextHandler(log, nil))})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -187,7 +187,7 @@ func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
 	l.Post(func() { <-lowered }) // io_uring goes by the limit of when it was told to accept
 	stop, err := e.Accept(ln, func(fd int, _ net.Addr) {
 		l.Post(func() {
-			s := &echo{conn: adopt(t, l, fd)}
+			s := &echoRunner{conn: adopt(t, l, fd)}
 			s.conn.OnReady(s)
 		})
 	})
@@ -199,7 +199,7 @@ func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
 	free := useUpDescriptors(t)
 	close(lowered)
 	defer free()
-	client.say(ln.Addr(), 1)
+	client.writeLine(ln.Addr(), 1)
 	deadline := time.Now().Add(10 * time.Second)
 	for !strings.Contains(log.String(), "too many open files") {
 		if time.Now().After(deadline) {
@@ -211,7 +211,7 @@ func TestAcceptOutlivesAShortageOfDescriptors(t *testing.T) {
 		t.Errorf("accepted %d without a descriptor", n)
 	}
 	free()
-	if got := client.line(); got != "connected" {
+	if got := client.readLine(); got != "connected" {
 		t.Errorf("client: %s", got)
 	}
 }

@@ -10,13 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// aio writes to several sockets by one call of the kernel, where there is no io_uring: by
+// aioWriter writes to several sockets by one call of the kernel, where there is no io_uring: by
 // io_submit(2), which containers allow. On sockets there is nothing asynchronous about it: all
 // is done when the call returns.
-type aio struct {
+type aioWriter struct {
 	context  *aioRing // nil: not to be had, and each write is a call of its own
-	blocks   [mostLetters]iocb
-	pointers [mostLetters]*iocb
+	blocks   [maxPendingWrites]iocb
+	pointers [maxPendingWrites]*iocb
 }
 
 // iocb and ioEvent are those of the kernel's include/uapi/linux/aio_abi.h, on little-endian machines.
@@ -44,86 +44,86 @@ type aioRing struct {
 }
 
 const (
-	aioWrite = 1          // IOCB_CMD_PWRITE
-	aioMagic = 0xa10a10a1 // AIO_RING_MAGIC
+	aioOpWrite = 1          // IOCB_CMD_PWRITE
+	aioMagic   = 0xa10a10a1 // AIO_RING_MAGIC
 )
 
-// known reports whether the ring is laid out as it is here.
-func (r *aioRing) known() bool {
+// hasKnownLayout reports whether the ring is laid out as it is here.
+func (r *aioRing) hasKnownLayout() bool {
 	return r.magic == aioMagic && r.incompatible == 0 && uintptr(r.length) == unsafe.Sizeof(*r)
 }
 
-// reap notes in the letters what has become of them.
-func (r *aioRing) reap(letters []letter) {
+// collectResults notes in the letters what has become of them.
+func (r *aioRing) collectResults(writes []pendingWrite) {
 	results := unsafe.Slice((*ioEvent)(unsafe.Add(unsafe.Pointer(r), r.length)), r.size)
 	tail := r.tail.Load()
 	for i := r.head.Load(); i != tail; i = (i + 1) % r.size {
-		l, result := &letters[results[i].data], results[i].result
+		l, result := &writes[results[i].data], results[i].result
 		l.sent, l.errno = int(max(0, result)), unix.Errno(max(0, -result))
 	}
 	r.head.Store(tail)
 }
 
-// letter is what is to be written to a socket, and what has become of it.
-type letter struct {
-	key
+// pendingWrite is what is to be written to a socket, and what has become of it.
+type pendingWrite struct {
+	connKey
 	fd    int
-	text  []byte
+	buf   []byte
 	sent  int
 	errno unix.Errno
 }
 
 // open asks the kernel for a context, and keeps it if it works: older kernels and
 // sandboxes have the calls, but not for sockets.
-func (a *aio) open() {
+func (a *aioWriter) open() {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return
 	}
 	defer unix.Close(pair[0])
 	defer unix.Close(pair[1])
-	if _, _, errno := syscall.Syscall(unix.SYS_IO_SETUP, mostLetters, uintptr(unsafe.Pointer(&a.context)), 0); errno != 0 {
+	if _, _, errno := syscall.Syscall(unix.SYS_IO_SETUP, maxPendingWrites, uintptr(unsafe.Pointer(&a.context)), 0); errno != 0 {
 		return
 	}
-	if trial := []letter{{fd: pair[0], text: trialText}}; !a.context.known() || a.submit(trial) != 1 || trial[0].sent != len(trialText) {
+	if trial := []pendingWrite{{fd: pair[0], buf: probeByte}}; !a.context.hasKnownLayout() || a.submit(trial) != 1 || trial[0].sent != len(probeByte) {
 		a.close()
 	}
 }
 
-var trialText = []byte{0} // on no stack: see address
+var probeByte = []byte{0} // on no stack: see address
 
-func (a *aio) close() {
+func (a *aioWriter) close() {
 	if a.context != nil {
 		_, _, _ = syscall.Syscall(unix.SYS_IO_DESTROY, uintptr(unsafe.Pointer(a.context)), 0, 0)
 		a.context = nil
 	}
 }
 
-// send writes as much of each letter as its socket has room for.
-func (a *aio) send(letters []letter) {
+// sendAll writes as much of each letter as its socket has room for.
+func (a *aioWriter) sendAll(writes []pendingWrite) {
 	done := 0
-	if a.context != nil && len(letters) > 1 {
-		done = a.submit(letters)
+	if a.context != nil && len(writes) > 1 {
+		done = a.submit(writes)
 	}
-	for i := done; i < len(letters); i++ {
-		l := &letters[i]
-		l.sent, l.errno = send(l.fd, l.text)
+	for i := done; i < len(writes); i++ {
+		l := &writes[i]
+		l.sent, l.errno = sendSocket(l.fd, l.buf)
 	}
 }
 
 // submit is send by one call. It returns how many of the letters the kernel has seen to. A broken
 // pipe raises SIGPIPE, which a Go program does not mind.
-func (a *aio) submit(letters []letter) int {
-	for i := range letters {
-		l := &letters[i]
-		a.blocks[i] = iocb{data: uint64(i), flags: unix.RWF_NOWAIT, op: aioWrite, fd: uint32(l.fd), address: address(l.text), length: uint64(len(l.text))}
+func (a *aioWriter) submit(writes []pendingWrite) int {
+	for i := range writes {
+		l := &writes[i]
+		a.blocks[i] = iocb{data: uint64(i), flags: unix.RWF_NOWAIT, op: aioOpWrite, fd: uint32(l.fd), address: addressOf(l.buf), length: uint64(len(l.buf))}
 		a.pointers[i] = &a.blocks[i]
 		l.errno = unix.EIO // until it is known
 	}
-	n, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(a.context)), uintptr(len(letters)), uintptr(unsafe.Pointer(&a.pointers)))
+	n, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(a.context)), uintptr(len(writes)), uintptr(unsafe.Pointer(&a.pointers)))
 	if errno != 0 {
 		return 0
 	}
-	a.context.reap(letters)
+	a.context.collectResults(writes)
 	return int(n)
 }

@@ -9,37 +9,37 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestLetters: each is told the same by one call for all as by one for each, where io_submit is not to be had.
-func TestLetters(t *testing.T) {
-	together := new(aio)
+// TestSendAllResults: each is told the same by one call for all as by one for each, where io_submit is not to be had.
+func TestSendAllResults(t *testing.T) {
+	together := new(aioWriter)
 	together.open()
 	defer together.close()
-	for _, a := range []*aio{together, new(aio)} {
-		letters := make([]letter, 3)
-		for i := range letters {
+	for _, a := range []*aioWriter{together, new(aioWriter)} {
+		writes := make([]pendingWrite, 3)
+		for i := range writes {
 			pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer unix.Close(pair[0])
 			defer unix.Close(pair[1])
-			letters[i] = letter{fd: pair[0], text: trialText}
+			writes[i] = pendingWrite{fd: pair[0], buf: probeByte}
 		}
-		broken, full, open := &letters[0], &letters[1], &letters[2]
-		_ = shutdown(broken.fd)
+		broken, full, open := &writes[0], &writes[1], &writes[2]
+		_ = shutdownWrite(broken.fd)
 		for n := 1; n > 0; {
-			n, _ = send(full.fd, make([]byte, 4096))
+			n, _ = sendSocket(full.fd, make([]byte, 4096))
 		}
-		a.send(letters)
+		a.sendAll(writes)
 		if broken.errno != unix.EPIPE || full.errno != unix.EAGAIN || full.sent != 0 || open.errno != 0 || open.sent != 1 {
-			t.Errorf("with the context %p: %+v", a.context, letters)
+			t.Errorf("with the context %p: %+v", a.context, writes)
 		}
 	}
 }
 
 // Results are found, and their room is given back, when the kernel's ring has gone round.
-func TestLettersGoRound(t *testing.T) {
-	a := new(aio)
+func TestAIORingWrapsAround(t *testing.T) {
+	a := new(aioWriter)
 	a.open()
 	defer a.close()
 	if a.context == nil {
@@ -51,12 +51,12 @@ func TestLettersGoRound(t *testing.T) {
 	}
 	defer unix.Close(pair[0])
 	defer unix.Close(pair[1])
-	text := bytes.Repeat(trialText, 16)
+	text := bytes.Repeat(probeByte, 16)
 	for i := range int(a.context.size) + 1 {
-		letters := []letter{{fd: pair[0], text: text[:1+i%5]}, {fd: pair[0], text: text[:1+i%7]}}
-		if n := a.submit(letters); n != 2 || letters[0].sent != 1+i%5 || letters[1].sent != 1+i%7 {
-			t.Fatalf("call %d has taken %d: %+v", i, n, letters)
+		writes := []pendingWrite{{fd: pair[0], buf: text[:1+i%5]}, {fd: pair[0], buf: text[:1+i%7]}}
+		if n := a.submit(writes); n != 2 || writes[0].sent != 1+i%5 || writes[1].sent != 1+i%7 {
+			t.Fatalf("call %d has taken %d: %+v", i, n, writes)
 		}
-		receive(pair[1], text)
+		recvSocket(pair[1], text)
 	}
 }

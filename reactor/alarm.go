@@ -42,16 +42,16 @@ func (a *alarm) set(until int64) (wait bool) {
 	case until == noLimit, a.at != 0 && a.at <= until:
 		return true
 	}
-	left := until - now()
-	if left <= 0 {
+	remaining := until - now()
+	if remaining <= 0 {
 		return false
 	}
-	if err := unix.TimerfdSettime(a.fd, 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(left)}, nil); err != nil {
+	if err := unix.TimerfdSettime(a.fd, 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(remaining)}, nil); err != nil {
 		panic(fmt.Sprintf("reactor: timerfd_settime: %v", err)) // the descriptor is ours: a broken invariant
 	}
 	a.at = until
 	return true
 }
 
-// rang takes note of its event.
-func (a *alarm) rang() { a.at = 0 }
+// markFired takes note of its event.
+func (a *alarm) markFired() { a.at = 0 }

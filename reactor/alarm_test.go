@@ -16,23 +16,23 @@ func TestWaitsEnd(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		waitsEnd(t, k)
+		checkWaitsEnd(t, k)
 	})
 	t.Run("io_uring", func(t *testing.T) {
 		k, err := newUring()
 		if err != nil {
 			t.Skipf("no io_uring here: %v", err)
 		}
-		waitsEnd(t, k)
+		checkWaitsEnd(t, k)
 	})
 }
 
-func waitsEnd(t *testing.T, k kernel) {
+func checkWaitsEnd(t *testing.T, k poller) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer k.close()
 	defer time.AfterFunc(20*time.Second, k.wake).Stop() // for one that does not end
-	k.begin()
+	k.start()
 	wait := func(until int64, want bool) {
 		t.Helper()
 		if events, woken, err := k.wait(until, false); len(events) != 0 || woken != want || err != nil {
@@ -55,12 +55,12 @@ func waitsEnd(t *testing.T, k kernel) {
 	const tolerance = 200 * time.Millisecond
 	for _, before := range []time.Duration{time.Hour, time.Millisecond, 0} {
 		for _, d := range []time.Duration{0, 300 * time.Microsecond, 5 * time.Millisecond} {
-			least := time.Hour
-			for try := 0; try < 20 && least > tolerance; try++ { // the machine may have no time for us
-				least = min(least, late(before, d))
+			minComplete := time.Hour
+			for try := 0; try < 20 && minComplete > tolerance; try++ { // the machine may have no time for us
+				minComplete = min(minComplete, late(before, d))
 			}
-			if least > tolerance {
-				t.Errorf("a wait for %v, behind one for %v, ends %v late", d, before, least)
+			if minComplete > tolerance {
+				t.Errorf("a wait for %v, behind one for %v, ends %v late", d, before, minComplete)
 			}
 		}
 	}

@@ -21,7 +21,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 	idle, _ := tcpPair(t)
 	for name, serve := range map[string]func(*reactor.Task, *reactor.Conn){
 		"a task started by readiness": func(_ *reactor.Task, c *reactor.Conn) {
-			s := &echo{conn: c}
+			s := &echoRunner{conn: c}
 			c.OnReady(s)
 		},
 		"a task parked in Read": func(_ *reactor.Task, c *reactor.Conn) {
@@ -61,7 +61,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 			l := e.Loops()[0]
 			a, b := unixPair(t)
 			unix.SetNonblock(b, false)
-			done := do(t, l, func(task *reactor.Task) { serve(task, adopt(t, l, a)) })
+			done := startTask(t, l, func(task *reactor.Task) { serve(task, adopt(t, l, a)) })
 			buffer := make([]byte, 1)
 			n := testing.AllocsPerRun(500, func() {
 				unix.Write(b, buffer)
@@ -73,7 +73,7 @@ func TestSteadyStateAllocatesNothing(t *testing.T) {
 				t.Errorf("%v allocations per round trip", n)
 			}
 			unix.Close(b)
-			await(t, done)
+			waitDone(t, done)
 		})
 	}
 }

@@ -13,7 +13,7 @@ import (
 // fails, with net.ErrClosed when the engine is closing.
 func (l *Loop) Adopt(fd int) (*Conn, error) {
 	c := &Conn{fd: fd}
-	if err := c.prepare(l.engine.options.Keepalive); err != nil {
+	if err := c.initSocket(l.engine.options.Keepalive); err != nil {
 		unix.Close(fd)
 		return nil, err
 	}
@@ -36,28 +36,28 @@ func (l *Loop) Welcome(fd int, remote net.Addr) (*Conn, error) {
 	return c, nil
 }
 
-// prepare sets the socket's options and learns its peer.
-func (c *Conn) prepare(k Keepalive) error {
+// initSocket sets the socket's options and learns its peer.
+func (c *Conn) initSocket(k Keepalive) error {
 	peer, err := unix.Getpeername(c.fd)
 	if err != nil {
 		return os.NewSyscallError("getpeername", err)
 	}
-	c.remote, c.unix = addrPort(peer)
+	c.remote, c.unix = toAddrPort(peer)
 	if err := unix.SetNonblock(c.fd, true); err != nil {
 		return os.NewSyscallError("fcntl", err)
 	}
 	if c.unix {
 		return nil
 	}
-	return setOptions(c.fd, k)
+	return setTCPOptions(c.fd, k)
 }
 
-// setOptions sets those of a TCP socket.
-func setOptions(fd int, k Keepalive) error {
+// setTCPOptions sets those of a TCP socket.
+func setTCPOptions(fd int, k Keepalive) error {
 	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1); err != nil {
 		return os.NewSyscallError("setsockopt", err)
 	}
-	return k.set(fd)
+	return k.apply(fd)
 }
 
 // Attach takes over a detached connection. It is closed if that fails, with
@@ -72,9 +72,9 @@ func (l *Loop) Attach(c *Conn) error {
 		c.Close()
 		return net.ErrClosed
 	}
-	c.key = l.seat(c)
-	if err := l.kernel.attach(c); err != nil {
-		l.unseat(c.key)
+	c.key = l.allocSlot(c)
+	if err := l.poller.attach(c); err != nil {
+		l.freeSlot(c.key)
 		c.Close()
 		return err
 	}
@@ -82,35 +82,35 @@ func (l *Loop) Attach(c *Conn) error {
 	// Most often there is room to write, and the kernel's word on it comes
 	// only with the next turn: a write may be tried until then.
 	c.ready = canWrite
-	if c.luggage != nil && len(c.luggage.unread) > 0 {
+	if c.buffered != nil && len(c.buffered.unread) > 0 {
 		c.ready |= canRead
 	}
 	return nil
 }
 
-// seat gives c a slot.
-func (l *Loop) seat(c *Conn) key {
-	if !c.listens {
+// allocSlot gives c a slot.
+func (l *Loop) allocSlot(c *Conn) connKey {
+	if !c.isListener {
 		l.count.connections.Add(1)
 	}
-	last := len(l.free) - 1
+	last := len(l.freeSlots) - 1
 	if last < 0 {
 		l.slots = append(l.slots, slot{conn: c})
-		return key{slot: uint32(len(l.slots) - 1)}
+		return connKey{slot: uint32(len(l.slots) - 1)}
 	}
-	n := l.free[last]
-	l.free = l.free[:last]
+	n := l.freeSlots[last]
+	l.freeSlots = l.freeSlots[:last]
 	l.slots[n].conn = c
-	return key{n, l.slots[n].generation}
+	return connKey{n, l.slots[n].generation}
 }
 
-// unseat frees a slot; events still on their way to it will be recognised.
-func (l *Loop) unseat(k key) {
-	if !l.slots[k.slot].conn.listens {
+// freeSlot frees a slot; events still on their way to it will be recognised.
+func (l *Loop) freeSlot(k connKey) {
+	if !l.slots[k.slot].conn.isListener {
 		l.count.connections.Add(-1)
 	}
 	l.slots[k.slot] = slot{generation: k.generation + 1}
-	l.free = append(l.free, k.slot)
+	l.freeSlots = append(l.freeSlots, k.slot)
 }
 
 // Descriptor returns the socket, for another process to be given a copy of; -1 once it is
@@ -120,7 +120,7 @@ func (c *Conn) Descriptor() int { return c.fd }
 // Whole reports whether the socket of a detached connection is all there is of it: nothing that has
 // come, or is to go, lies here. Only then another process can go on with the socket.
 func (c *Conn) Whole() bool {
-	return c.tls == nil && (c.luggage == nil || len(c.luggage.unread)+len(c.luggage.unsent) == 0)
+	return c.tls == nil && (c.buffered == nil || len(c.buffered.unread)+len(c.buffered.unsent) == 0)
 }
 
 // Detach deregisters the connection, so that another loop may Attach it.
@@ -133,8 +133,8 @@ func (c *Conn) Detach() {
 	if c.reader != nil || c.writer != nil {
 		panic("reactor: Detach of a connection that a task waits for")
 	}
-	c.unexpect()
-	c.loop.kernel.detach(c)
-	c.loop.unseat(c.key)
+	c.clearExpected()
+	c.loop.poller.detach(c)
+	c.loop.freeSlot(c.key)
 	c.loop, c.onReady, c.ready = nil, nil, 0
 }

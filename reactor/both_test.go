@@ -29,10 +29,10 @@ func TestOverTLS(t *testing.T) {
 		"closed by another task":     TestClosedByAnotherTask,
 		"deadline moved":             TestDeadlineMovedUnderAParkedRead,
 		"deadlines":                  TestDeadlines,
-		"disarming":                  TestOnReadyOfWhatIsReadableAlreadyAndDisarming,
+		"disarming":                  TestOnReadyWhenReadableAndDisarm,
 		"echo":                       TestEchoOneByteAtATime,
 		"half close and read on":     TestHalfCloseAndReadOn,
-		"idle":                       TestIdleConnectionWakesItsRunner,
+		"idle":                       TestIdleConnectionStartsRunner,
 		"moving between loops":       TestMovingBetweenLoopsLosesNothing,
 		"peer half-closes":           TestPeerHalfCloses,
 		"reset while reading":        TestResetWhileReading,
@@ -43,19 +43,19 @@ func TestOverTLS(t *testing.T) {
 	}
 }
 
-func overTLS(t testing.TB) bool { return strings.Contains(t.Name(), "TLS/") }
+func usesTLS(t testing.TB) bool { return strings.Contains(t.Name(), "TLS/") }
 
-// secured are the TLS ends whose descriptors wait for adopt.
-var secured sync.Map
+// pendingTLS are the TLS ends whose descriptors wait for adopt.
+var pendingTLS sync.Map
 
 // tlsPair puts TLS on two connected sockets and takes the near one.
-func tlsPair(t testing.TB, near net.Conn, peer *net.TCPConn) (raw int, _ far) {
+func tlsPair(t testing.TB, near net.Conn, peer *net.TCPConn) (raw int, _ peerConn) {
 	t.Helper()
-	raw, client := secure(t, near, peer)
-	return raw, tlsFar{client, peer}
+	raw, client := handshakeTLS(t, near, peer)
+	return raw, tlsPeer{client, peer}
 }
 
-func secure(t testing.TB, near, peer net.Conn) (raw int, client *tls.Conn) {
+func handshakeTLS(t testing.TB, near, peer net.Conn) (raw int, client *tls.Conn) {
 	t.Helper()
 	own, roots := certificate()
 	client = tls.Client(peer, &tls.Config{RootCAs: roots, ServerName: "localhost"})
@@ -72,39 +72,39 @@ func secure(t testing.TB, near, peer net.Conn) (raw int, client *tls.Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	secured.Store(raw, server)
-	t.Cleanup(func() { secured.CompareAndDelete(raw, server) }) // else the next to have this number finds it
+	pendingTLS.Store(raw, server)
+	t.Cleanup(func() { pendingTLS.CompareAndDelete(raw, server) }) // else the next to have this number finds it
 	return raw, client
 }
 
-// tlsFar ends its side as libpq does: for TLS and for TCP.
-type tlsFar struct {
+// tlsPeer ends its side as libpq does: for TLS and for TCP.
+type tlsPeer struct {
 	*tls.Conn
 	socket *net.TCPConn
 }
 
-func (f tlsFar) CloseWrite() error {
+func (f tlsPeer) CloseWrite() error {
 	if err := f.Conn.CloseWrite(); err != nil {
 		return err
 	}
 	return f.socket.CloseWrite()
 }
 
-func (f tlsFar) SetLinger(seconds int) error { return f.socket.SetLinger(seconds) }
+func (f tlsPeer) SetLinger(seconds int) error { return f.socket.SetLinger(seconds) }
 
 // A record of which the end does not come says nothing: nobody is told to read, and nobody's
 // read parks for it. What comes is all there is to read, whatever records it came in.
-func TestTLSReadableIsTrue(t *testing.T) {
+func TestTLSReadableIsAccurate(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
-	fd, peer, below := hesitantPair(t)
-	done := do(t, l, func(task *reactor.Task) {
+	fd, peer, below := holdingPair(t)
+	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		task.Sleep(5 * time.Millisecond) // the kernel has told all it has to tell
 		if c.Readable() {
 			t.Error("readable, and nothing was sent")
 		}
-		below.pass = 7
+		below.passBytes = 7
 		peer.Write([]byte("one"))
 		task.Sleep(5 * time.Millisecond)
 		if c.Readable() {
@@ -124,7 +124,7 @@ func TestTLSReadableIsTrue(t *testing.T) {
 			}
 		}
 		fired := false
-		c.OnReady(runner(func(*reactor.Task) { fired = true }))
+		c.OnReady(runnerFunc(func(*reactor.Task) { fired = true }))
 		task.Yield()
 		if !fired {
 			t.Error("crypto/tls has the last byte, and OnReady does not fire")
@@ -133,17 +133,17 @@ func TestTLSReadableIsTrue(t *testing.T) {
 			t.Errorf("read %q, %v, readable after it: %v", b[:n], err, c.Readable())
 		}
 	})
-	await(t, done)
+	waitDone(t, done)
 }
 
 // A client that reads nothing stops whoever writes to it, after what two sockets and one
 // record hold; what was taken arrives.
 func TestTLSTryWriteStopsAndLosesNothing(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
-	fd, peer, _ := hesitantPair(t)
-	want := pattern(64 << 20)
+	fd, peer, _ := holdingPair(t)
+	want := patternBytes(64 << 20)
 	taken := 0
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		n, err := c.TryWrite(want)
 		if err != nil || n == len(want) || n == 0 || c.Writable() {
@@ -167,38 +167,38 @@ func TestTLSTryWriteStopsAndLosesNothing(t *testing.T) {
 	time.Sleep(20 * time.Millisecond)
 	got, err := io.ReadAll(peer)
 	peer.Close()
-	await(t, done)
+	waitDone(t, done)
 	if err != nil || !bytes.Equal(got, want[:taken]) {
 		t.Errorf("%d bytes taken, %d arrived, %v", taken, len(got), err)
 	}
 }
 
-// hesitant is a socket that can keep back the end of what is written to it.
-type hesitant struct {
+// holdingConn is a socket that can keep back the end of what is written to it.
+type holdingConn struct {
 	*net.TCPConn
-	pass int    // bytes to go through; negative: all
-	kept []byte // of what came behind them
+	passBytes int    // bytes to go through; negative: all
+	held      []byte // of what came behind them
 }
 
-func (h *hesitant) Write(p []byte) (int, error) {
-	if h.pass < 0 {
+func (h *holdingConn) Write(p []byte) (int, error) {
+	if h.passBytes < 0 {
 		return h.TCPConn.Write(p)
 	}
-	n := min(h.pass, len(p))
-	h.pass -= n
-	h.kept = append(h.kept, p[n:]...)
+	n := min(h.passBytes, len(p))
+	h.passBytes -= n
+	h.held = append(h.held, p[n:]...)
 	_, err := h.TCPConn.Write(p[:n])
 	return len(p), err
 }
 
-func (h *hesitant) release() error {
-	h.pass = -1
-	_, err := h.TCPConn.Write(h.kept)
+func (h *holdingConn) release() error {
+	h.passBytes = -1
+	_, err := h.TCPConn.Write(h.held)
 	return err
 }
 
-// hesitantPair is tcpPair with TLS, and the socket below the peer's.
-func hesitantPair(t testing.TB) (raw int, peer *tls.Conn, below *hesitant) {
+// holdingPair is tcpPair with TLS, and the socket below the peer's.
+func holdingPair(t testing.TB) (raw int, peer *tls.Conn, below *holdingConn) {
 	t.Helper()
 	plain, socket := tcpPair(t)
 	file := os.NewFile(uintptr(plain), "near")
@@ -207,16 +207,16 @@ func hesitantPair(t testing.TB) (raw int, peer *tls.Conn, below *hesitant) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	below = &hesitant{TCPConn: socket.(*net.TCPConn), pass: -1}
-	raw, peer = secure(t, near, below)
+	below = &holdingConn{TCPConn: socket.(*net.TCPConn), passBytes: -1}
+	raw, peer = handshakeTLS(t, near, below)
 	return raw, peer, below
 }
 
 // A full buffer is one record, and one write.
 func TestFullBufferIsOneRecord(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
-	fd, _, below := hesitantPair(t)
-	done := do(t, l, func(*reactor.Task) {
+	fd, _, below := holdingPair(t)
+	done := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		b := l.Borrow()
@@ -232,21 +232,21 @@ func TestFullBufferIsOneRecord(t *testing.T) {
 	if size := int(head[3])<<8 | int(head[4]); size < 16<<10 {
 		t.Errorf("the first record has %d bytes", size)
 	}
-	await(t, done)
+	waitDone(t, done)
 }
 
-// TestIdleTLSCosts holds what an idle connection costs over which a long record has come. The
+// TestIdleTLSMemory holds what an idle connection costs over which a long record has come. The
 // far ends forget their TLS, so that it is not counted.
-func TestIdleTLSCosts(t *testing.T) {
+func TestIdleTLSMemory(t *testing.T) {
 	const conns, most = 200, 8 << 10
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	connect := func() {
-		fd, peer, below := hesitantPair(t)
+		fd, peer, below := holdingPair(t)
 		idle := make(chan struct{})
 		l.Post(func() {
 			c := adopt(t, l, fd)
 			left := 16 << 10
-			var hear runner
+			var hear runnerFunc
 			hear = func(task *reactor.Task) {
 				b := l.Borrow()
 				defer l.Return(b)
@@ -264,8 +264,8 @@ func TestIdleTLSCosts(t *testing.T) {
 		if _, err := peer.Write(make([]byte, 16<<10)); err != nil {
 			t.Fatal(err)
 		}
-		await(t, idle)
-		below.kept = nil
+		waitDone(t, idle)
+		below.held = nil
 	}
 	heap := func() int64 {
 		runtime.GC()

@@ -4,7 +4,7 @@ package reactor
 
 import "fmt"
 
-const maxBuffers = 128 // returned buffers a loop keeps
+const maxFreeBuffers = 128 // returned buffers a loop keeps
 
 // Borrow lends a buffer of Options.BufferSize bytes, for use on this loop.
 func (l *Loop) Borrow() []byte {
@@ -26,7 +26,7 @@ func (l *Loop) Return(b []byte) {
 		panic(fmt.Sprintf("reactor: Return of a buffer of %d bytes not borrowed", cap(b)))
 	}
 	l.count.buffers.Add(-1)
-	if len(l.buffers) < maxBuffers {
+	if len(l.buffers) < maxFreeBuffers {
 		l.buffers = append(l.buffers, b[:cap(b)])
 	}
 }

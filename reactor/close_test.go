@@ -23,7 +23,7 @@ func TestCloseEndsEverything(t *testing.T) {
 		l := e.Loops()[total%2]
 		fd, peer := tcpPair(t)
 		started := make(chan struct{})
-		do(t, l, func(task *reactor.Task) {
+		startTask(t, l, func(task *reactor.Task) {
 			defer ended.Add(1)
 			c := adopt(t, l, fd)
 			close(started)
@@ -35,7 +35,7 @@ func TestCloseEndsEverything(t *testing.T) {
 				t.Errorf("wait after Close: %v", why)
 			}
 		})
-		await(t, started)
+		waitDone(t, started)
 		t.Cleanup(func() {
 			peer.SetReadDeadline(time.Now().Add(20 * time.Second))
 			if _, err := io.Copy(io.Discard, peer); err != nil && err != io.ErrUnexpectedEOF { // TLS tells that there was more to come
@@ -44,7 +44,7 @@ func TestCloseEndsEverything(t *testing.T) {
 		})
 	}
 	park(func(_ *reactor.Task, c *reactor.Conn) { c.Read(make([]byte, 1)) })
-	park(func(_ *reactor.Task, c *reactor.Conn) { c.Write(flood) })
+	park(func(_ *reactor.Task, c *reactor.Conn) { c.Write(hugePayload) })
 	park(func(task *reactor.Task, c *reactor.Conn) {
 		if why := task.Wait(time.Now().Add(time.Hour)); why != reactor.Closed {
 			t.Errorf("wait without interest: %v", why)
@@ -64,13 +64,13 @@ func TestCloseEndsEverything(t *testing.T) {
 	// One that will not take Closed for an answer does not keep others from ending.
 	stubborn := false
 	l := e.Loops()[total%2]
-	do(t, l, func(task *reactor.Task) {
+	startTask(t, l, func(task *reactor.Task) {
 		for !stubborn {
 			task.Sleep(time.Hour)
 			task.Wait(time.Time{})
 		}
 	})
-	do(t, l, func(task *reactor.Task) {
+	startTask(t, l, func(task *reactor.Task) {
 		task.Offload(func() { time.Sleep(50 * time.Millisecond) })
 		stubborn = true
 	})
@@ -80,18 +80,18 @@ func TestCloseEndsEverything(t *testing.T) {
 	fd, _ := tcpPair(t)
 	l.Post(func() {
 		c := adopt(t, l, fd)
-		c.OnReady(runner(func(task *reactor.Task) {
+		c.OnReady(runnerFunc(func(task *reactor.Task) {
 			defer ended.Add(1)
 			if _, err := c.TryRead(make([]byte, 1)); err != net.ErrClosed {
 				t.Errorf("armed runner: %v", err)
 			}
 			e.Loops()[1].Post(func() {
-				e.Loops()[1].Start(runner(func(task *reactor.Task) { task.Yield(); ended.Add(1) }))
+				e.Loops()[1].Start(runnerFunc(func(task *reactor.Task) { task.Yield(); ended.Add(1) }))
 			})
 		}))
 	})
 	for _, l := range e.Loops() {
-		settle(l)
+		syncLoop(l)
 	}
 	go e.Close() // twice at once
 	e.Close()
@@ -112,7 +112,7 @@ func TestAttachToAClosingEngine(t *testing.T) {
 	movedFd, movedPeer := tcpPair(t)
 	newFd, newPeer := tcpPair(t)
 	started := make(chan struct{})
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		moved := adopt(t, l, movedFd)
 		moved.Detach()
 		close(started)
@@ -124,10 +124,10 @@ func TestAttachToAClosingEngine(t *testing.T) {
 			t.Errorf("adopt: %v", err)
 		}
 	})
-	await(t, started)
+	waitDone(t, started)
 	e.Close()
-	await(t, done)
-	for _, p := range []far{movedPeer, newPeer} {
+	waitDone(t, done)
+	for _, p := range []peerConn{movedPeer, newPeer} {
 		p.SetReadDeadline(time.Now().Add(20 * time.Second))
 		if _, err := p.Read(make([]byte, 1)); err != io.EOF {
 			t.Errorf("the peer was not told: %v", err)
@@ -140,7 +140,7 @@ func TestDetached(t *testing.T) {
 	l := e.Loops()[0]
 	a, b := unixPair(t)
 	defer unix.Close(b)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, a)
 		c.Detach()
 		c.Detach()
@@ -165,7 +165,7 @@ func TestDetached(t *testing.T) {
 	}
 }
 
-func TestAdoptOfWhatIsNotASocket(t *testing.T) {
+func TestAdoptRejectsNonSocket(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	var p [2]int
@@ -173,7 +173,7 @@ func TestAdoptOfWhatIsNotASocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(p[1])
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		if c, err := l.Adopt(p[0]); c != nil || err == nil {
 			t.Errorf("adopted a pipe: %v", err)
 		}

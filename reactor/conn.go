@@ -13,16 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// again is the type of ErrAgain: a temporary net.Error, after which crypto/tls
+// againError is the type of ErrAgain: a temporary net.Error, after which crypto/tls
 // goes on.
-type again struct{}
+type againError struct{}
 
-func (again) Error() string   { return "reactor: not ready" }
-func (again) Timeout() bool   { return true }
-func (again) Temporary() bool { return true }
+func (againError) Error() string   { return "reactor: not ready" }
+func (againError) Timeout() bool   { return true }
+func (againError) Temporary() bool { return true }
 
 // ErrAgain says that nothing can be read now.
-var ErrAgain net.Error = again{}
+var ErrAgain net.Error = againError{}
 
 var errDetached = errors.New("reactor: connection is not attached to a loop")
 
@@ -31,22 +31,22 @@ var errDetached = errors.New("reactor: connection is not attached to a loop")
 // may write. All errors but io.EOF, ErrAgain, net.ErrClosed,
 // os.ErrDeadlineExceeded and those of crypto/tls are *os.SyscallError.
 type Conn struct {
-	loop    *Loop // nil while detached
-	fd      int   // -1 once closed
-	key     key
-	ready   readiness // announced and not consumed
-	nonpark bool      // Read answers ErrAgain instead of parking
-	unix    bool
-	expects bool     // an answer is due (Expect)
-	listens bool     // it is a listening socket (accept.go)
-	tls     *TLS     // between the socket and whoever uses it; nil: nothing is
-	luggage *luggage // nil: none
+	loop            *Loop // nil while detached
+	fd              int   // -1 once closed
+	key             connKey
+	ready           readiness // announced and not consumed
+	nonpark         bool      // Read answers ErrAgain instead of parking
+	unix            bool
+	expectsResponse bool        // an answer is due (Expect)
+	isListener      bool        // it is a listening socket (accept.go)
+	tls             *TLS        // between the socket and whoever uses it; nil: nothing is
+	buffered        *bufferedIO // nil: none
 
 	onReady        Runner
 	onHangUp       func()
 	reader, writer *Task // who waits
-	readBy         int64 // deadlines, instants
-	writeBy        int64
+	readDeadline   int64 // deadlines, instants
+	writeDeadline  int64
 	remote         netip.AddrPort // kept, for a log line after the peer has gone
 }
 
@@ -71,25 +71,25 @@ func (c *Conn) Unread() bool {
 	switch {
 	case c.fd < 0:
 		return false
-	case c.luggage != nil && len(c.luggage.unread) > 0:
+	case c.buffered != nil && len(c.buffered.unread) > 0:
 		return true
 	case c.loop == nil:
-		return pending(c.fd)
+		return hasUnreadBytes(c.fd)
 	}
-	return c.loop.kernel.unread(c)
+	return c.loop.poller.unread(c)
 }
 
 // OnReady makes the loop start r, once, when the connection is or becomes
 // readable, hangs up or is closed, and no task waits to read it. nil disarms.
 // It may fire with nothing to read.
 func (c *Conn) OnReady(r Runner) {
-	c.unexpect()
+	c.clearExpected()
 	c.onReady = r
 	switch {
-	case c.loop != nil && c.worth(false):
-		c.fire()
+	case c.loop != nil && c.isReady(false):
+		c.startOnReady()
 	case c.tls != nil:
-		c.tls.thin()
+		c.tls.releaseBuffers()
 	}
 }
 
@@ -97,14 +97,14 @@ func (c *Conn) OnReady(r Runner) {
 // counts it among what is in flight, as if a task waited for it.
 func (c *Conn) Expect(r Runner) {
 	if c.OnReady(r); c.onReady != nil {
-		c.expects = true
+		c.expectsResponse = true
 		c.loop.expected++
 	}
 }
 
-func (c *Conn) unexpect() {
-	if c.expects {
-		c.expects = false
+func (c *Conn) clearExpected() {
+	if c.expectsResponse {
+		c.expectsResponse = false
 		c.loop.expected--
 	}
 }
@@ -120,32 +120,32 @@ func (c *Conn) HungUp() bool { return c.ready&hungUp != 0 }
 // host has not answered for too long.
 func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 
-// fire starts what OnReady armed.
-func (c *Conn) fire() {
+// startOnReady starts what OnReady armed.
+func (c *Conn) startOnReady() {
 	if r := c.onReady; r != nil {
-		c.unexpect()
+		c.clearExpected()
 		c.onReady = nil
 		c.loop.Start(r)
 	}
 }
 
-// announce notes readiness and resumes who waits for it.
-func (c *Conn) announce(r readiness) {
-	news := r &^ c.ready & (hungUp | dead)
+// markReady notes readiness and resumes who waits for it.
+func (c *Conn) markReady(r readiness) {
+	newlyDown := r &^ c.ready & (hungUp | dead)
 	c.ready |= r
-	if news != 0 && c.onHangUp != nil {
+	if newlyDown != 0 && c.onHangUp != nil {
 		c.onHangUp()
 	}
-	if r&canWrite != 0 && (c.tls == nil || c.tls.room()) && c.writer != nil {
-		c.loop.rouse(c.writer, Ready)
+	if r&canWrite != 0 && (c.tls == nil || c.tls.flushUnsent()) && c.writer != nil {
+		c.loop.unpark(c.writer, Ready)
 	}
 	if r&canRead == 0 {
 		return
 	}
 	if c.reader != nil {
-		c.loop.rouse(c.reader, Ready)
+		c.loop.unpark(c.reader, Ready)
 	} else {
-		c.fire()
+		c.startOnReady()
 	}
 }
 
@@ -153,7 +153,7 @@ func (c *Conn) announce(r readiness) {
 // not consumed, or the connection is closed.
 func (c *Conn) Readable() bool {
 	if c.tls != nil && c.fd >= 0 {
-		return c.tls.readable()
+		return c.tls.isReadable()
 	}
 	return c.fd < 0 || c.ready&canRead != 0
 }
@@ -161,8 +161,8 @@ func (c *Conn) Readable() bool {
 // Writable reports whether a write is worth trying.
 func (c *Conn) Writable() bool { return c.ready&canWrite != 0 }
 
-// worth reports whether trying would tell something: data, room, or the end.
-func (c *Conn) worth(write bool) bool {
+// isReady reports whether trying would tell something: data, room, or the end.
+func (c *Conn) isReady(write bool) bool {
 	if c.fd < 0 {
 		return true
 	}
@@ -172,16 +172,16 @@ func (c *Conn) worth(write bool) bool {
 	return c.Readable()
 }
 
-// await names the task that waits in one direction; nil: nobody any more.
-func (c *Conn) await(t *Task, write bool) {
-	who := &c.reader
+// setWaiter names the task that waits in one direction; nil: nobody any more.
+func (c *Conn) setWaiter(t *Task, write bool) {
+	waiter := &c.reader
 	if write {
-		who = &c.writer
+		waiter = &c.writer
 	}
-	if t != nil && (*who != nil || c.loop != t.loop) {
+	if t != nil && (*waiter != nil || c.loop != t.loop) {
 		panic("reactor: a connection is waited for by two tasks, or by one of another loop")
 	}
-	*who = t
+	*waiter = t
 }
 
 // TryRead reads what is there, up to len(p) bytes, and never parks: n, nil |
@@ -190,11 +190,11 @@ func (c *Conn) TryRead(p []byte) (int, error) {
 	if c.tls != nil {
 		return c.tls.tryRead(p)
 	}
-	return c.receive(p)
+	return c.readRaw(p)
 }
 
-// receive is TryRead of what comes over the wire.
-func (c *Conn) receive(p []byte) (int, error) {
+// readRaw is TryRead of what comes over the wire.
+func (c *Conn) readRaw(p []byte) (int, error) {
 	switch {
 	case c.fd < 0:
 		return 0, net.ErrClosed
@@ -205,13 +205,13 @@ func (c *Conn) receive(p []byte) (int, error) {
 	case c.ready&canRead == 0:
 		return 0, ErrAgain
 	}
-	c.spend()
-	if c.luggage != nil && len(c.luggage.unread) > 0 {
-		n := copy(p, c.luggage.unread)
-		c.luggage.unread = c.luggage.unread[n:]
+	c.countOp()
+	if c.buffered != nil && len(c.buffered.unread) > 0 {
+		n := copy(p, c.buffered.unread)
+		c.buffered.unread = c.buffered.unread[n:]
 		return n, nil
 	}
-	n, more, errno := c.loop.kernel.read(c, p)
+	n, more, errno := c.loop.poller.read(c, p)
 	switch {
 	case errno == unix.EAGAIN:
 		c.ready &^= canRead
@@ -234,11 +234,11 @@ func (c *Conn) TryWrite(p []byte) (int, error) {
 	if c.tls != nil {
 		return c.tls.tryWrite(p)
 	}
-	return c.send(p)
+	return c.writeRaw(p)
 }
 
-// send is TryWrite of what goes over the wire.
-func (c *Conn) send(p []byte) (int, error) {
+// writeRaw is TryWrite of what goes over the wire.
+func (c *Conn) writeRaw(p []byte) (int, error) {
 	switch {
 	case c.fd < 0:
 		return 0, net.ErrClosed
@@ -247,9 +247,9 @@ func (c *Conn) send(p []byte) (int, error) {
 	}
 	done := 0
 	for done < len(p) && c.Writable() {
-		c.spend()
+		c.countOp()
 		rest := p[done:min(len(p), done+maxTransfer)]
-		n, errno := c.loop.kernel.write(c, rest)
+		n, errno := c.loop.poller.write(c, rest)
 		if errno != 0 && errno != unix.EAGAIN {
 			return done, os.NewSyscallError("send", errno)
 		}
@@ -261,24 +261,24 @@ func (c *Conn) send(p []byte) (int, error) {
 	return done, nil
 }
 
-// spend counts a read or write against the share of the task that makes it.
-func (c *Conn) spend() {
+// countOp counts a read or write against the share of the task that makes it.
+func (c *Conn) countOp() {
 	if t := c.loop.current; t != nil {
-		t.spent++
+		t.opsUsed++
 	}
 }
 
 // Read reads up to len(p) bytes, and parks the task until there are some.
 func (c *Conn) Read(p []byte) (int, error) {
 	for {
-		n, err := 0, c.before(c.readBy)
+		n, err := 0, c.yieldAndCheckDeadline(c.readDeadline)
 		if err == nil {
 			n, err = c.TryRead(p)
 		}
 		if err != ErrAgain || c.nonpark {
 			return n, err
 		}
-		c.park(false, c.readBy)
+		c.park(false, c.readDeadline)
 	}
 }
 
@@ -286,32 +286,32 @@ func (c *Conn) Read(p []byte) (int, error) {
 func (c *Conn) Write(p []byte) (int, error) {
 	done := 0
 	for {
-		if err := c.before(c.writeBy); err != nil {
+		if err := c.yieldAndCheckDeadline(c.writeDeadline); err != nil {
 			return done, err
 		}
 		part := p[done:min(len(p), done+maxTransfer)]
 		n, err := c.TryWrite(part)
 		done += n
-		unsent := c.tls != nil && len(c.tls.below.unsent) > 0
+		unsent := c.tls != nil && len(c.tls.transport.unsent) > 0
 		if err != nil || done == len(p) && !unsent {
 			return done, err
 		}
 		if n < len(part) || unsent {
-			c.park(true, c.writeBy)
+			c.park(true, c.writeDeadline)
 		}
 	}
 }
 
-// before answers os.ErrDeadlineExceeded if the instant by has passed, and lets
+// yieldAndCheckDeadline answers os.ErrDeadlineExceeded if the instant by has passed, and lets
 // others have their turn.
-func (c *Conn) before(by int64) error {
+func (c *Conn) yieldAndCheckDeadline(deadline int64) error {
 	if c.loop == nil {
 		return nil // TryRead and TryWrite know why
 	}
-	if t := c.loop.current; t != nil && t.spent >= share && !c.nonpark {
-		t.giveWay()
+	if t := c.loop.current; t != nil && t.opsUsed >= opBudget && !c.nonpark {
+		t.maybeYield()
 	}
-	if by != 0 && now() >= by {
+	if deadline != 0 && now() >= deadline {
 		return os.ErrDeadlineExceeded
 	}
 	return nil
@@ -319,14 +319,14 @@ func (c *Conn) before(by int64) error {
 
 // park parks the current task until the connection is worth trying in one
 // direction, the instant by passes, or it must look again.
-func (c *Conn) park(write bool, by int64) {
+func (c *Conn) park(write bool, deadline int64) {
 	t := c.loop.current
 	if t == nil {
 		panic("reactor: Read or Write outside a task would block the loop")
 	}
-	c.await(t, write)
-	t.park(Ready|Deadline, by)
-	c.await(nil, write)
+	c.setWaiter(t, write)
+	t.park(Ready|Deadline, deadline)
+	c.setWaiter(nil, write)
 }
 
 // SetNonpark makes Read answer ErrAgain where it would park. Through
@@ -343,18 +343,20 @@ func (c *Conn) SetDeadline(t time.Time) error {
 }
 
 // SetReadDeadline bounds Read, one that is parked included.
-func (c *Conn) SetReadDeadline(t time.Time) error { return c.setDeadline(&c.readBy, c.reader, t) }
+func (c *Conn) SetReadDeadline(t time.Time) error { return c.setDeadline(&c.readDeadline, c.reader, t) }
 
 // SetWriteDeadline bounds Write, one that is parked included.
-func (c *Conn) SetWriteDeadline(t time.Time) error { return c.setDeadline(&c.writeBy, c.writer, t) }
+func (c *Conn) SetWriteDeadline(t time.Time) error {
+	return c.setDeadline(&c.writeDeadline, c.writer, t)
+}
 
-func (c *Conn) setDeadline(by *int64, waiter *Task, t time.Time) error {
+func (c *Conn) setDeadline(deadline *int64, waiter *Task, t time.Time) error {
 	if c.fd < 0 {
 		return net.ErrClosed
 	}
-	*by = instant(t)
-	if waiter != nil && waiter.parked&Woken == 0 { // in Read or Write, not in Wait
-		c.loop.rouse(waiter, Ready)
+	*deadline = toInstant(t)
+	if waiter != nil && waiter.waitingFor&Woken == 0 { // in Read or Write, not in Wait
+		c.loop.unpark(waiter, Ready)
 	}
 	return nil
 }
@@ -369,9 +371,9 @@ func (c *Conn) CloseWrite() error {
 		return nil // the end follows the rest
 	}
 	if c.loop == nil {
-		return shutdown(c.fd)
+		return shutdownWrite(c.fd)
 	}
-	return c.loop.kernel.closeWrite(c)
+	return c.loop.poller.closeWrite(c)
 }
 
 // Close closes the connection, attached or detached. Who waits for it is
@@ -382,23 +384,23 @@ func (c *Conn) Close() error {
 		return net.ErrClosed
 	}
 	if c.tls != nil {
-		c.tls.farewell()
+		c.tls.sendCloseNotify()
 	}
 	var err error
 	if c.loop != nil {
-		err = c.loop.kernel.closeSocket(c)
+		err = c.loop.poller.closeSocket(c)
 	} else {
 		err = os.NewSyscallError("close", unix.Close(c.fd))
 	}
-	c.fd, c.ready, c.luggage = -1, 0, nil
+	c.fd, c.ready, c.buffered = -1, 0, nil
 	if l := c.loop; l != nil {
-		l.unseat(c.key)
+		l.freeSlot(c.key)
 		for _, t := range [...]*Task{c.reader, c.writer} {
 			if t != nil {
-				l.rouse(t, Ready)
+				l.unpark(t, Ready)
 			}
 		}
-		c.fire()
+		c.startOnReady()
 	}
 	return err
 }
@@ -412,7 +414,7 @@ func (c *Conn) LocalAddr() net.Addr {
 	if err != nil {
 		return nil
 	}
-	return netAddr(own)
+	return toNetAddr(own)
 }
 
 // File returns the number of the socket's descriptor, for a list of those; -1 once it is closed.

@@ -22,7 +22,7 @@ func TestEchoOneByteAtATime(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		b := make([]byte, 1)
@@ -41,7 +41,7 @@ func TestEchoOneByteAtATime(t *testing.T) {
 			}
 		}
 	})
-	want := pattern(3000)
+	want := patternBytes(3000)
 	go func() {
 		for i := range want {
 			peer.Write(want[i : i+1])
@@ -52,16 +52,16 @@ func TestEchoOneByteAtATime(t *testing.T) {
 	if err != nil || !bytes.Equal(got, want) {
 		t.Fatalf("echoed %d of %d bytes, %v", len(got), len(want), err)
 	}
-	await(t, done)
+	waitDone(t, done)
 }
 
-// flood is more than the buffers of two sockets hold.
-var flood = make([]byte, 32<<20)
+// hugePayload is more than the buffers of two sockets hold.
+var hugePayload = make([]byte, 32<<20)
 
-// pattern is n bytes in which every place is recognisable.
+// patternBytes is n bytes in which every place is recognisable.
 //
 //go:norace
-func pattern(n int) []byte {
+func patternBytes(n int) []byte {
 	b := make([]byte, n)
 	for i := range b {
 		b[i] = byte(i ^ i>>8 ^ i>>16)
@@ -76,7 +76,7 @@ func TestPeerHalfCloses(t *testing.T) {
 		e := newEngine(t, reactor.Options{})
 		l := e.Loops()[0]
 		fd, peer := tcpPair(t)
-		done := do(t, l, func(task *reactor.Task) {
+		done := startTask(t, l, func(task *reactor.Task) {
 			c := adopt(t, l, fd)
 			defer c.Close()
 			b := make([]byte, 100)
@@ -110,7 +110,7 @@ func TestPeerHalfCloses(t *testing.T) {
 		if string(got) != "answer" || err != nil {
 			t.Errorf("peer read %q, %v", got, err)
 		}
-		await(t, done)
+		waitDone(t, done)
 		e.Close()
 	}
 }
@@ -119,7 +119,7 @@ func TestHalfCloseAndReadOn(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		c.Write([]byte("request"))
@@ -134,12 +134,12 @@ func TestHalfCloseAndReadOn(t *testing.T) {
 	}
 	peer.Write(make([]byte, 1<<20))
 	peer.Close()
-	await(t, done)
+	waitDone(t, done)
 }
 
-// reset makes the peer's close send RST instead of FIN.
-func reset(peer far) {
-	if f, ok := peer.(tlsFar); ok {
+// resetConn makes the peer's close send RST instead of FIN.
+func resetConn(peer peerConn) {
+	if f, ok := peer.(tlsPeer); ok {
 		peer = f.socket
 	}
 	peer.SetLinger(0)
@@ -151,7 +151,7 @@ func TestResetWhileReading(t *testing.T) {
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
 	reading := make(chan struct{})
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		close(reading)
@@ -164,20 +164,20 @@ func TestResetWhileReading(t *testing.T) {
 			t.Errorf("write after the reset: %v", err)
 		}
 	})
-	await(t, reading)
+	waitDone(t, reading)
 	time.Sleep(5 * time.Millisecond)
-	reset(peer)
-	await(t, done)
+	resetConn(peer)
+	waitDone(t, done)
 }
 
 func TestResetWhileWriting(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
-		n, err := c.Write(flood)
+		n, err := c.Write(hugePayload)
 		if n <= 0 || !errors.Is(err, syscall.ECONNRESET) && !errors.Is(err, syscall.EPIPE) {
 			t.Errorf("wrote %d, %v", n, err)
 		}
@@ -186,15 +186,15 @@ func TestResetWhileWriting(t *testing.T) {
 		t.Error(err)
 	}
 	time.Sleep(20 * time.Millisecond) // until both socket buffers are full
-	reset(peer)
-	await(t, done)
+	resetConn(peer)
+	waitDone(t, done)
 }
 
-func TestIdleConnectionWakesItsRunner(t *testing.T) {
-	for name, speak := range map[string]func(far){
-		"reset": reset,
-		"end":   func(p far) { p.Close() },
-		"data":  func(p far) { p.Write([]byte("hello")) },
+func TestIdleConnectionStartsRunner(t *testing.T) {
+	for name, speak := range map[string]func(peerConn){
+		"reset": resetConn,
+		"end":   func(p peerConn) { p.Close() },
+		"data":  func(p peerConn) { p.Write([]byte("hello")) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			e := newEngine(t, reactor.Options{})
@@ -203,7 +203,7 @@ func TestIdleConnectionWakesItsRunner(t *testing.T) {
 			heard := make(chan string, 10)
 			l.Post(func() {
 				c := adopt(t, l, fd)
-				c.OnReady(runner(func(task *reactor.Task) {
+				c.OnReady(runnerFunc(func(task *reactor.Task) {
 					b := make([]byte, 10)
 					n, err := c.TryRead(b)
 					switch {
@@ -219,7 +219,7 @@ func TestIdleConnectionWakesItsRunner(t *testing.T) {
 					}
 				}))
 			})
-			settle(l)
+			syncLoop(l)
 			if s := e.Stat().Loops[0]; s.Tasks != 0 || s.Connections != 1 {
 				t.Errorf("while idle: %+v", s)
 			}
@@ -236,32 +236,32 @@ func TestIdleConnectionWakesItsRunner(t *testing.T) {
 	}
 }
 
-func TestOnReadyOfWhatIsReadableAlreadyAndDisarming(t *testing.T) {
+func TestOnReadyWhenReadableAndDisarm(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
 	peer.Write([]byte("hello"))
 	fired := make(chan struct{})
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		task.Wait(time.Time{}, reactor.Interest{Conn: c})
-		c.OnReady(runner(func(*reactor.Task) { close(fired) }))
+		c.OnReady(runnerFunc(func(*reactor.Task) { close(fired) }))
 		task.Yield()
 		c.TryRead(make([]byte, 100))
-		c.OnReady(runner(func(*reactor.Task) { t.Error("disarmed, and fired") }))
+		c.OnReady(runnerFunc(func(*reactor.Task) { t.Error("disarmed, and fired") }))
 		c.OnReady(nil)
 		peer.Write([]byte("more"))
 		task.Sleep(5 * time.Millisecond)
 		c.Close()
 	})
-	await(t, done)
-	await(t, fired)
+	waitDone(t, done)
+	waitDone(t, fired)
 }
 
 func TestClosedByAnotherTask(t *testing.T) {
 	waits := map[string]func(*reactor.Task, *reactor.Conn) error{
 		"read":  func(_ *reactor.Task, c *reactor.Conn) error { _, err := c.Read(make([]byte, 1)); return err },
-		"write": func(_ *reactor.Task, c *reactor.Conn) error { _, err := c.Write(flood); return err },
+		"write": func(_ *reactor.Task, c *reactor.Conn) error { _, err := c.Write(hugePayload); return err },
 		"wait": func(task *reactor.Task, c *reactor.Conn) error {
 			if why := task.Wait(time.Time{}, reactor.Interest{Conn: c}); why != reactor.Ready {
 				return errors.New(why.String())
@@ -276,7 +276,7 @@ func TestClosedByAnotherTask(t *testing.T) {
 			l := e.Loops()[0]
 			fd, _ := tcpPair(t)
 			conn := make(chan *reactor.Conn, 1)
-			waiter := do(t, l, func(task *reactor.Task) {
+			waiter := startTask(t, l, func(task *reactor.Task) {
 				c := adopt(t, l, fd)
 				conn <- c
 				if err := wait(task, c); err != net.ErrClosed {
@@ -284,7 +284,7 @@ func TestClosedByAnotherTask(t *testing.T) {
 				}
 			})
 			c := <-conn
-			closer := do(t, l, func(task *reactor.Task) {
+			closer := startTask(t, l, func(task *reactor.Task) {
 				task.Sleep(10 * time.Millisecond)
 				if err := c.Close(); err != nil {
 					t.Error(err)
@@ -293,8 +293,8 @@ func TestClosedByAnotherTask(t *testing.T) {
 					t.Errorf("second close: %v", err)
 				}
 			})
-			await(t, closer)
-			await(t, waiter)
+			waitDone(t, closer)
+			waitDone(t, waiter)
 		})
 	}
 }
@@ -313,7 +313,7 @@ func TestStaleEventDoesNotReachTheSuccessor(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(dup)
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		adopt(t, l, first).Close()
 		c := adopt(t, l, second)
 		defer c.Close()
@@ -331,7 +331,7 @@ func TestStaleEventDoesNotReachTheSuccessor(t *testing.T) {
 		}
 		adopt(t, l, third).Close()
 	})
-	await(t, done)
+	waitDone(t, done)
 }
 
 func TestDeadlines(t *testing.T) {
@@ -342,7 +342,7 @@ func TestDeadlines(t *testing.T) {
 		var ne net.Error
 		return errors.Is(err, os.ErrDeadlineExceeded) && errors.As(err, &ne) && ne.Timeout()
 	}
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		b := make([]byte, 10)
@@ -364,11 +364,11 @@ func TestDeadlines(t *testing.T) {
 			t.Errorf("read without deadline: %d, %v", n, err)
 		}
 		c.SetWriteDeadline(time.Now().Add(300 * time.Millisecond))
-		if n, err := c.Write(flood); n == 0 || !timedOut(err) {
+		if n, err := c.Write(hugePayload); n == 0 || !timedOut(err) {
 			t.Errorf("write: %d, %v", n, err)
 		}
 	})
-	await(t, done)
+	waitDone(t, done)
 }
 
 // A deadline set by another task bounds the Read that is parked.
@@ -378,7 +378,7 @@ func TestDeadlineMovedUnderAParkedRead(t *testing.T) {
 	fd, _ := tcpPair(t)
 	conn := make(chan *reactor.Conn, 1)
 	start := time.Now()
-	reader := do(t, l, func(*reactor.Task) {
+	reader := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		c.SetReadDeadline(start.Add(time.Hour))
 		conn <- c
@@ -388,14 +388,14 @@ func TestDeadlineMovedUnderAParkedRead(t *testing.T) {
 	})
 	c := <-conn
 	l.Post(func() { c.SetDeadline(time.Now().Add(10 * time.Millisecond)) })
-	await(t, reader)
+	waitDone(t, reader)
 }
 
 // TestUnread: what has come is known before the loop hears of it.
 func TestUnread(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	a, b := unixPair(t)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		defer unix.Close(a)
 		to := adopt(t, l, b)
 		if to.Unread() {
@@ -418,7 +418,7 @@ func TestTryReadAndTryWriteNeverPark(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	a, b := unixPair(t)
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		from, to := adopt(t, l, a), adopt(t, l, b)
 		defer from.Close()
 		defer to.Close()
@@ -449,7 +449,7 @@ func TestTryReadAndTryWriteNeverPark(t *testing.T) {
 			t.Errorf("room again: %v", why)
 		}
 	})
-	await(t, done)
+	waitDone(t, done)
 }
 
 func TestAddresses(t *testing.T) {
@@ -458,7 +458,7 @@ func TestAddresses(t *testing.T) {
 	fd, peer := tcpPair(t)
 	a, b := unixPair(t)
 	defer unix.Close(b)
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		c, u := adopt(t, l, fd), adopt(t, l, a)
 		if c.LocalAddr().String() != peer.RemoteAddr().String() || c.LocalAddr().Network() != "tcp" {
 			t.Errorf("local %v", c.LocalAddr())
@@ -475,7 +475,7 @@ func TestAddresses(t *testing.T) {
 		}
 		u.Close()
 	})
-	await(t, done)
+	waitDone(t, done)
 }
 
 // What two tasks must not do to one connection is caught where it happens.
@@ -484,7 +484,7 @@ func TestMisusePanics(t *testing.T) {
 	l := e.Loops()[0]
 	fd, _ := tcpPair(t)
 	conn := make(chan *reactor.Conn, 1)
-	reader := do(t, l, func(*reactor.Task) {
+	reader := startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		conn <- c
 		c.Read(make([]byte, 1))
@@ -498,7 +498,7 @@ func TestMisusePanics(t *testing.T) {
 		}()
 		f()
 	}
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		wants("two tasks", func() { c.Read(make([]byte, 1)) })
 		wants("two tasks", func() { task.Wait(time.Time{}, reactor.Interest{Conn: c}) })
 		wants("that a task waits for", c.Detach)
@@ -509,5 +509,5 @@ func TestMisusePanics(t *testing.T) {
 		l.Return(b[:10])
 		c.Close()
 	}))
-	await(t, reader)
+	waitDone(t, reader)
 }

@@ -13,13 +13,13 @@ import (
 )
 
 const (
-	crowd = 6                      // tasks in flight that are worth gathering the answers of
-	sight = 12                     // passes through the scheduler between two decisions, slice apart at least
-	fair  = 500 * time.Microsecond // what a courteous loop waits for a processor at most, on average
-	rest  = 50                     // decisions for which a loop that waited longer does not try again
+	batchMinTasks      = 6                      // tasks in flight that are worth gathering the answers of
+	samplesPerDecision = 12                     // passes through the scheduler between two decisions, slice apart at least
+	maxRunQueueWait    = 500 * time.Microsecond // what a courteous loop waits for a processor at most, on average
+	batchBackoff       = 50                     // decisions for which a loop that waited longer does not try again
 )
 
-// courtesy is whether a loop that wakes up lets others finish what they are at.
+// batchScheduling is whether a loop that wakes up lets others finish what they are at.
 //
 // A thread that wakes up is given the processor of one that has run for long,
 // at once. With many tasks in flight and no processor free that is a bad
@@ -30,84 +30,84 @@ const (
 // machine. With few tasks in flight there is nothing to gather, and beside
 // programs that never sleep the wait has no end in sight: the loop is an
 // ordinary thread then.
-type courtesy struct {
-	stat  int  // the descriptor of its thread's schedstat; -1: not to be had, and the loop stays ordinary
-	batch bool // it is courteous
+type batchScheduling struct {
+	statFD  int  // the descriptor of its thread's schedstat; -1: not to be had, and the loop stays ordinary
+	enabled bool // it is courteous
 
-	passes, tasks int       // since the last decision, and the tasks in flight at each, added up
-	before        schedstat // at the last decision
-	resting       int       // decisions to come before it may be courteous again
+	samples, taskSum int       // since the last decision, and the tasks in flight at each, added up
+	lastStat         schedstat // at the last decision
+	backoff          int       // decisions to come before it may be courteous again
 }
 
 // schedstat is how long a thread has waited for a processor, and how often it
 // got one (Documentation/scheduler/sched-stats.rst of the kernel).
 type schedstat struct {
-	waited time.Duration
-	turns  int64
+	waited     time.Duration
+	timeslices int64
 }
 
-// newCourtesy is that of the thread that calls it.
-func newCourtesy() *courtesy {
+// newBatchScheduling is that of the thread that calls it.
+func newBatchScheduling() *batchScheduling {
 	path := fmt.Sprintf("/proc/self/task/%d/schedstat", unix.Gettid())
 	stat, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		stat = -1
 	}
-	return &courtesy{stat: stat}
+	return &batchScheduling{statFD: stat}
 }
 
-func (c *courtesy) close() {
-	if c.stat >= 0 {
-		unix.Close(c.stat)
+func (c *batchScheduling) close() {
+	if c.statFD >= 0 {
+		unix.Close(c.statFD)
 	}
 }
 
-// observe takes note of the tasks in flight, and from time to time draws the
+// update takes note of the tasks in flight, and from time to time draws the
 // conclusion for the calling thread. It reports whether the loop is courteous.
-func (c *courtesy) observe(tasks int) bool {
-	if c.stat < 0 {
+func (c *batchScheduling) update(tasks int) bool {
+	if c.statFD < 0 {
 		return false
 	}
-	c.passes++
-	c.tasks += tasks
-	if c.passes < sight {
-		return c.batch
+	c.samples++
+	c.taskSum += tasks
+	if c.samples < samplesPerDecision {
+		return c.enabled
 	}
-	after, ok := c.read()
-	wait := (after.waited - c.before.waited) / time.Duration(max(1, after.turns-c.before.turns))
-	batch := ok && c.decide(c.tasks/c.passes, wait)
-	c.before, c.passes, c.tasks = after, 0, 0
-	if batch != c.batch {
-		if !schedule(batch) { // a sandbox forbids it
+	after, ok := c.readSchedstat()
+	wait := (after.waited - c.lastStat.waited) / time.Duration(max(1, after.timeslices-c.lastStat.timeslices))
+	batch := ok && c.shouldEnable(c.taskSum/c.samples, wait)
+	c.lastStat, c.samples, c.taskSum = after, 0, 0
+	if batch != c.enabled {
+		if !setSchedPolicy(batch) { // a sandbox forbids it
 			batch = false
-			c.resting = rest
+			c.backoff = batchBackoff
 		}
-		c.batch = batch
+		c.enabled = batch
 	}
-	return c.batch
+	return c.enabled
 }
 
-// decide says whether a loop with so many tasks in flight, which has waited so
+// shouldEnable says whether a loop with so many tasks in flight, which has waited so
 // long for a processor each time it needed one, is to be courteous.
-func (c *courtesy) decide(tasks int, wait time.Duration) bool {
+func (c *batchScheduling) shouldEnable(tasks int, wait time.Duration) bool {
 	switch {
-	case tasks < crowd/2, tasks < crowd && !c.batch:
+	case tasks < batchMinTasks/2, tasks < batchMinTasks && !c.enabled:
 		return false
-	case c.batch && wait > fair:
-		c.resting = rest
+	case c.enabled && wait > maxRunQueueWait:
+		c.backoff = batchBackoff
 		return false
-	case c.resting > 0:
-		c.resting--
+	case c.backoff > 0:
+		c.backoff--
 		return false
 	}
 	return true
 }
 
-// read reads the thread's schedstat: the time it ran and the time it waited in
+// readSchedstat reads the thread's schedstat: the time it ran and the time it waited in
 // nanoseconds, and the number of times it got a processor.
-func (c *courtesy) read() (s schedstat, ok bool) {
+func (c *batchScheduling) readSchedstat() (s schedstat, ok bool) {
 	var b [96]byte
-	n, err := unix.Pread(c.stat, b[:], 0)
+	n, err := unix.Pread(c.statFD, b[:], 0)
 	if err != nil {
 		return s, false
 	}
@@ -120,12 +120,12 @@ func (c *courtesy) read() (s schedstat, ok bool) {
 		return s, false
 	}
 	s.waited = time.Duration(waited)
-	s.turns, err = strconv.ParseInt(string(fields[2]), 10, 64)
+	s.timeslices, err = strconv.ParseInt(string(fields[2]), 10, 64)
 	return s, err == nil
 }
 
-// schedule makes the calling thread courteous or ordinary; its nice value stays.
-func schedule(batch bool) bool {
+// setSchedPolicy makes the calling thread courteous or ordinary; its nice value stays.
+func setSchedPolicy(batch bool) bool {
 	policy := unix.SCHED_NORMAL
 	if batch {
 		policy = unix.SCHED_BATCH

@@ -20,14 +20,14 @@ const (
 // epoll is the kernel interface of every Linux. A socket is registered once,
 // edge-triggered, for both directions and for the peer's hang-up.
 type epoll struct {
-	fd      int
-	eventfd int
-	alarm   alarm
-	raw     [128]unix.EpollEvent
-	events  [128]event
-	told    int // how many by the last wait
+	fd             int
+	eventfd        int
+	alarm          alarm
+	raw            [128]unix.EpollEvent
+	events         [128]event
+	lastEventCount int // how many by the last wait
 
-	outbox // epoll_write.go
+	writeQueue // epoll_write.go
 }
 
 func newEpoll() (*epoll, error) {
@@ -45,20 +45,20 @@ func newEpoll() (*epoll, error) {
 	// the count need never be read.
 	const edges = unix.EPOLLIN | unix.EPOLLET
 	if err = k.alarm.open(); err == nil {
-		err = cmp.Or(k.add(eventfd, edges, key{slot: wakeSlot}), k.add(k.alarm.fd, edges, key{slot: alarmSlot}))
+		err = cmp.Or(k.register(eventfd, edges, connKey{slot: wakeSlot}), k.register(k.alarm.fd, edges, connKey{slot: alarmSlot}))
 	}
 	if err != nil {
 		k.close()
 		return nil, err
 	}
-	k.texts, k.trails = make([]byte, 0, mostLetters*mostQueued), make(map[key]*trail)
+	k.writeBuf, k.partialWrites = make([]byte, 0, maxPendingWrites*maxQueuedWriteSize), make(map[connKey]*partialWrite)
 	k.aio.open()
 	return k, nil
 }
 
 func (k *epoll) close() {
-	for _, t := range k.trails {
-		if t.closed {
+	for _, t := range k.partialWrites {
+		if t.closePending {
 			unix.Close(t.fd)
 		}
 	}
@@ -68,41 +68,41 @@ func (k *epoll) close() {
 	unix.Close(k.fd)
 }
 
-func (k *epoll) begin() {}
+func (k *epoll) start() {}
 
 func (k *epoll) attach(c *Conn) error {
-	if c.listens {
-		return k.add(c.fd, unix.EPOLLIN|unix.EPOLLET|unix.EPOLLEXCLUSIVE, c.key)
+	if c.isListener {
+		return k.register(c.fd, unix.EPOLLIN|unix.EPOLLET|unix.EPOLLEXCLUSIVE, c.key)
 	}
-	err := k.add(c.fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP|unix.EPOLLET, c.key)
-	if err == nil && c.luggage != nil && len(c.luggage.unsent) > 0 {
-		k.trails[c.key] = &trail{fd: c.fd, rest: c.luggage.unsent}
-		c.luggage.unsent = nil
+	err := k.register(c.fd, unix.EPOLLIN|unix.EPOLLOUT|unix.EPOLLRDHUP|unix.EPOLLET, c.key)
+	if err == nil && c.buffered != nil && len(c.buffered.unsent) > 0 {
+		k.partialWrites[c.key] = &partialWrite{fd: c.fd, remaining: c.buffered.unsent}
+		c.buffered.unsent = nil
 	}
 	return err
 }
 
-// add registers fd. The 64 bits of data that come back with an event are Fd
+// register registers fd. The 64 bits of data that come back with an event are Fd
 // and Pad in x/sys: the slot and its generation here.
-func (k *epoll) add(fd int, events uint32, id key) error {
+func (k *epoll) register(fd int, events uint32, id connKey) error {
 	e := unix.EpollEvent{Events: events, Fd: int32(id.slot), Pad: int32(id.generation)}
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(k.fd, unix.EPOLL_CTL_ADD, fd, &e))
 }
 
 func (k *epoll) detach(c *Conn) {
-	if t := k.settle(c); t != nil {
-		c.luggage = cmp.Or(c.luggage, &luggage{})
-		c.luggage.unsent = t.rest
-		delete(k.trails, c.key)
+	if t := k.flushConn(c); t != nil {
+		c.buffered = cmp.Or(c.buffered, &bufferedIO{})
+		c.buffered.unsent = t.remaining
+		delete(k.partialWrites, c.key)
 	}
 	_ = unix.EpollCtl(k.fd, unix.EPOLL_CTL_DEL, c.fd, nil) // fails only for a descriptor that is not registered
 }
 
-func (k *epoll) wake() { wake(k.eventfd) }
+func (k *epoll) wake() { signalEventfd(k.eventfd) }
 
 func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err error) {
-	if len(k.letters) > 0 {
-		k.flush()
+	if len(k.pendingWrites) > 0 {
+		k.flushWrites()
 	}
 	got, errno := k.poll(k.alarm.set(until), idle)
 	if errno == unix.EINTR {
@@ -119,16 +119,16 @@ func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err er
 			woken = true
 			continue
 		case alarmSlot:
-			k.alarm.rang()
+			k.alarm.markFired()
 			continue
 		}
-		k.events[n] = event{key{uint32(e.Fd), uint32(e.Pad)}, readinessOf(e.Events)}
-		if len(k.trails) > 0 && k.events[n].ready&canWrite != 0 {
-			k.push(k.events[n].key)
+		k.events[n] = event{connKey{uint32(e.Fd), uint32(e.Pad)}, toReadiness(e.Events)}
+		if len(k.partialWrites) > 0 && k.events[n].ready&canWrite != 0 {
+			k.resumeWrite(k.events[n].connKey)
 		}
 		n++
 	}
-	k.told = n
+	k.lastEventCount = n
 	return k.events[:n], woken, nil
 }
 
@@ -139,11 +139,11 @@ func (k *epoll) poll(wait, idle bool) (int, unix.Errno) {
 		return int(n), errno
 	}
 	const forever = ^uintptr(0) // -1
-	n, errno := block(idle, unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever)
+	n, errno := blockingSyscall(idle, unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever)
 	return int(n), errno
 }
 
-func readinessOf(events uint32) readiness {
+func toReadiness(events uint32) readiness {
 	var r readiness
 	if events&unix.EPOLLIN != 0 {
 		r |= canRead
@@ -162,10 +162,10 @@ func readinessOf(events uint32) readiness {
 
 // A short read has emptied the socket: the next byte makes a new edge.
 func (k *epoll) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
-	n, errno = receive(c.fd, p)
+	n, errno = recvSocket(c.fd, p)
 	return n, n == min(len(p), maxTransfer), errno
 }
 
-func (k *epoll) unread(c *Conn) bool { return pending(c.fd) }
+func (k *epoll) unread(c *Conn) bool { return hasUnreadBytes(c.fd) }
 
-func (k *epoll) accept(ln *Conn) (*Conn, error) { return accept(ln.fd) }
+func (k *epoll) accept(ln *Conn) (*Conn, error) { return acceptSocket(ln.fd) }

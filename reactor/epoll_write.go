@@ -13,126 +13,126 @@ import (
 // returns. The loop goes on later, with cold caches. So short writes are gathered while there are
 // several things to do in a turn, and go together at its end.
 
-// mostLetters is how many writes are gathered: the first is not to wait long for the last.
-const mostLetters = 32
+// maxPendingWrites is how many writes are gathered: the first is not to wait long for the last.
+const maxPendingWrites = 32
 
-// outbox is what was written and is not in the sockets yet.
-type outbox struct {
-	aio     aio
-	texts   []byte   // of the letters; it never grows, for they point into it
-	letters []letter // one for a socket, so that what one has no room for cannot be overtaken
-	trails  map[key]*trail
+// writeQueue is what was written and is not in the sockets yet.
+type writeQueue struct {
+	aio           aioWriter
+	writeBuf      []byte         // of the letters; it never grows, for they point into it
+	pendingWrites []pendingWrite // one for a socket, so that what one has no room for cannot be overtaken
+	partialWrites map[connKey]*partialWrite
 }
 
-// trail is what has become of a letter that did not go whole. Nothing else is written before it has.
-type trail struct {
-	fd     int
-	rest   []byte
-	errno  unix.Errno // why it never will
-	ended  bool       // the end of the outgoing direction is to follow
-	closed bool       // the socket is open only for this
+// partialWrite is what has become of a letter that did not go whole. Nothing else is written before it has.
+type partialWrite struct {
+	fd              int
+	remaining       []byte
+	errno           unix.Errno // why it never will
+	shutdownPending bool       // the end of the outgoing direction is to follow
+	closePending    bool       // the socket is open only for this
 }
 
 func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
-	if t := k.settle(c); t != nil {
-		return 0, t.refusal()
+	if t := k.flushConn(c); t != nil {
+		return 0, t.writeErrno()
 	}
-	if len(p) > mostQueued || k.told < company {
-		return send(c.fd, p)
+	if len(p) > maxQueuedWriteSize || k.lastEventCount < minEventsToQueue {
+		return sendSocket(c.fd, p)
 	}
-	if len(k.letters) == mostLetters {
-		k.flush()
+	if len(k.pendingWrites) == maxPendingWrites {
+		k.flushWrites()
 	}
-	from := len(k.texts)
-	k.texts = append(k.texts, p...)
-	k.letters = append(k.letters, letter{key: c.key, fd: c.fd, text: k.texts[from:]})
+	from := len(k.writeBuf)
+	k.writeBuf = append(k.writeBuf, p...)
+	k.pendingWrites = append(k.pendingWrites, pendingWrite{connKey: c.key, fd: c.fd, buf: k.writeBuf[from:]})
 	return len(p), 0
 }
 
-// refusal is what a write behind the trail is told.
-func (t *trail) refusal() unix.Errno {
+// writeErrno is what a write behind the trail is told.
+func (t *partialWrite) writeErrno() unix.Errno {
 	switch {
 	case t.errno != 0:
 		return t.errno
-	case t.ended:
+	case t.shutdownPending:
 		return unix.EPIPE
 	}
 	return unix.EAGAIN
 }
 
-// settle sends what was written to c, and returns what is left of it; nil: nothing.
-func (k *epoll) settle(c *Conn) *trail {
-	for i := range k.letters {
-		if k.letters[i].key == c.key {
-			k.flush()
+// flushConn sends what was written to c, and returns what is left of it; nil: nothing.
+func (k *epoll) flushConn(c *Conn) *partialWrite {
+	for i := range k.pendingWrites {
+		if k.pendingWrites[i].connKey == c.key {
+			k.flushWrites()
 			break
 		}
 	}
-	if len(k.trails) == 0 {
+	if len(k.partialWrites) == 0 {
 		return nil
 	}
-	return k.trails[c.key]
+	return k.partialWrites[c.key]
 }
 
-// flush sends all letters.
-func (k *epoll) flush() {
-	k.aio.send(k.letters)
-	for i := range k.letters {
-		switch l := &k.letters[i]; {
-		case l.sent == len(l.text):
+// flushWrites sends all letters.
+func (k *epoll) flushWrites() {
+	k.aio.sendAll(k.pendingWrites)
+	for i := range k.pendingWrites {
+		switch l := &k.pendingWrites[i]; {
+		case l.sent == len(l.buf):
 		case l.errno == 0 || l.errno == unix.EAGAIN:
-			k.trails[l.key] = &trail{fd: l.fd, rest: bytes.Clone(l.text[l.sent:])}
+			k.partialWrites[l.connKey] = &partialWrite{fd: l.fd, remaining: bytes.Clone(l.buf[l.sent:])}
 		default:
-			t := &trail{fd: l.fd}
+			t := &partialWrite{fd: l.fd}
 			t.fail(l.errno)
-			k.trails[l.key] = t
+			k.partialWrites[l.connKey] = t
 		}
 	}
-	k.texts, k.letters = k.texts[:0], k.letters[:0]
+	k.writeBuf, k.pendingWrites = k.writeBuf[:0], k.pendingWrites[:0]
 }
 
 // fail gives the trail up. Whoever has written it may wait for an answer: the end of the
 // connection tells him.
-func (t *trail) fail(errno unix.Errno) {
-	t.rest, t.errno = nil, errno
+func (t *partialWrite) fail(errno unix.Errno) {
+	t.remaining, t.errno = nil, errno
 	_ = unix.Shutdown(t.fd, unix.SHUT_RDWR)
 }
 
-// push goes on with the trail of a socket that has room again, if it has one.
-func (k *epoll) push(id key) {
-	t := k.trails[id]
+// resumeWrite goes on with the trail of a socket that has room again, if it has one.
+func (k *epoll) resumeWrite(id connKey) {
+	t := k.partialWrites[id]
 	if t == nil || t.errno != 0 {
 		return
 	}
-	n, errno := send(t.fd, t.rest)
-	if t.rest = t.rest[n:]; errno != 0 && errno != unix.EAGAIN {
+	n, errno := sendSocket(t.fd, t.remaining)
+	if t.remaining = t.remaining[n:]; errno != 0 && errno != unix.EAGAIN {
 		t.fail(errno)
 	}
 	switch {
-	case len(t.rest) > 0, t.errno != 0 && !t.closed:
+	case len(t.remaining) > 0, t.errno != 0 && !t.closePending:
 		return
-	case t.closed:
+	case t.closePending:
 		unix.Close(t.fd)
-	case t.ended:
-		_ = shutdown(t.fd)
+	case t.shutdownPending:
+		_ = shutdownWrite(t.fd)
 	}
-	delete(k.trails, id)
+	delete(k.partialWrites, id)
 }
 
 func (k *epoll) closeWrite(c *Conn) error {
-	if t := k.settle(c); t != nil {
-		t.ended = true
+	if t := k.flushConn(c); t != nil {
+		t.shutdownPending = true
 		return nil
 	}
-	return shutdown(c.fd)
+	return shutdownWrite(c.fd)
 }
 
 func (k *epoll) closeSocket(c *Conn) error {
-	if t := k.settle(c); t != nil && t.errno == 0 {
-		t.closed = true
-		linger(c.fd)
+	if t := k.flushConn(c); t != nil && t.errno == 0 {
+		t.closePending = true
+		setLingerTimeout(c.fd)
 		return nil
 	}
-	delete(k.trails, c.key)
+	delete(k.partialWrites, c.key)
 	return os.NewSyscallError("close", unix.Close(c.fd))
 }

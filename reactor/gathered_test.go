@@ -13,14 +13,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestGatheredWrites: of more sockets than are written to by one call, each gets its own bytes, in
+// TestQueuedWrites: of more sockets than are written to by one call, each gets its own bytes, in
 // order and then the end, though all become full; and of a peer that has gone its writer alone hears.
-func TestGatheredWrites(t *testing.T) {
+func TestQueuedWrites(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	const sockets, gone, piece = 40, 7, 3000
-	want := pattern(8 << 20)
+	want := patternBytes(8 << 20)
 	var peers, taken [sockets]int
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		var conns [sockets]*reactor.Conn
 		for i := range conns {
 			var own int
@@ -28,7 +28,7 @@ func TestGatheredWrites(t *testing.T) {
 			conns[i] = adopt(t, l, own)
 		}
 		unix.Close(peers[gone])
-		haveCompany(t, task)
+		makeTurnBusy(t, task)
 		var failed [sockets]error
 		for moved := true; moved; {
 			moved = false

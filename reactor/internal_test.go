@@ -12,9 +12,9 @@ import (
 
 // The heap is held against a plain list under random adding, cancelling and
 // expiring.
-func TestTimersAgainstAList(t *testing.T) {
+func TestTimerHeapMatchesList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var h timers
+		var h timerHeap
 		var list []timer
 		byInstant := func(a, b timer) int { return int(a.at - b.at) }
 		t.Repeat(map[string]func(*rapid.T){
@@ -37,8 +37,8 @@ func TestTimersAgainstAList(t *testing.T) {
 					t.Skip("empty")
 				}
 				first := slices.MinFunc(list, byInstant)
-				if h.next() != first.at {
-					t.Fatalf("next is %d, want %d", h.next(), first.at)
+				if h.earliest() != first.at {
+					t.Fatalf("next is %d, want %d", h.earliest(), first.at)
 				}
 				task := h[0].task
 				h.remove(task)
@@ -49,8 +49,8 @@ func TestTimersAgainstAList(t *testing.T) {
 					t.Fatalf("%d timers, want %d", len(h), len(list))
 				}
 				for i, x := range h {
-					if x.task.timed != i+1 {
-						t.Fatalf("timer %d thinks it is %d", i, x.task.timed-1)
+					if x.task.timerPos != i+1 {
+						t.Fatalf("timer %d thinks it is %d", i, x.task.timerPos-1)
 					}
 					if i > 0 && h[(i-1)/2].at > x.at {
 						t.Fatalf("timer %d is before its parent", i)
@@ -62,7 +62,7 @@ func TestTimersAgainstAList(t *testing.T) {
 }
 
 // Whoever asks crypto/tls for answers all the time, as for new keys, and reads none is given up.
-func TestWhatIsUnsentIsBounded(t *testing.T) {
+func TestUnsentTLSDataIsBounded(t *testing.T) {
 	e, err := New(Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func TestWhatIsUnsentIsBounded(t *testing.T) {
 			t.Error(err)
 			return
 		}
-		f, answer := floor{loop: c}, make([]byte, 1000)
+		f, answer := tlsTransport{loopConn: c}, make([]byte, 1000)
 		for c.Writable() {
 			if n, err := f.Write(answer); n != len(answer) || err != nil {
 				t.Errorf("wrote %d, %v", n, err)
@@ -92,7 +92,7 @@ func TestWhatIsUnsentIsBounded(t *testing.T) {
 		for ; err == nil && taken < 1<<20; taken += len(answer) {
 			_, err = f.Write(answer)
 		}
-		if err != errUnread || len(f.unsent) > maxUnsent {
+		if err != errUnsentOverflow || len(f.unsent) > maxUnsent {
 			t.Errorf("took %d bytes and keeps %d, %v", taken, len(f.unsent), err)
 		}
 	})

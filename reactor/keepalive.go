@@ -22,8 +22,8 @@ type Keepalive struct {
 	UserTimeout time.Duration
 }
 
-// set makes the socket do so.
-func (k Keepalive) set(fd int) error {
+// apply makes the socket do so.
+func (k Keepalive) apply(fd int) error {
 	on := 0
 	if k.On {
 		on = 1

@@ -68,16 +68,16 @@ func TestKeepalive(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		inherits(t, e, ln, c.say)
+		checkInheritedOptions(t, e, ln, c.say)
 		_ = early.Close()
 		_ = ln.Close()
 		e.Close()
 	}
 }
 
-// inherits checks that what is accepted has its options from the listening socket, and what had
+// checkInheritedOptions checks that what is accepted has its options from the listening socket, and what had
 // connected before, too.
-func inherits(t *testing.T, e *Engine, ln net.Listener, say Keepalive) {
+func checkInheritedOptions(t *testing.T, e *Engine, ln net.Listener, say Keepalive) {
 	t.Helper()
 	l, done := e.Loops()[0], make(chan struct{}, 2)
 	stop, err := e.Accept(ln, func(fd int, remote net.Addr) {

@@ -6,11 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is what a loop asks of the operating system. Every method but wake and
+// poller is what a loop asks of the operating system. Every method but wake and
 // close is called on the loop's thread only.
-type kernel interface {
-	// begin is the first call on the loop's thread.
-	begin()
+type poller interface {
+	// start is the first call on the loop's thread.
+	start()
 	// attach begins to report readiness of c's socket under c's key, the present
 	// readiness first, but for room to write, which is taken for granted.
 	attach(c *Conn) error
@@ -43,25 +43,25 @@ type kernel interface {
 }
 
 const (
-	mostQueued = 4 << 10 // longer writes are made at once, without a copy
-	company    = 2       // events in one turn that are worth gathering the answers to
+	maxQueuedWriteSize = 4 << 10 // longer writes are made at once, without a copy
+	minEventsToQueue   = 2       // events in one turn that are worth gathering the answers to
 )
 
-// luggage is what a detached connection carries to its next loop: bytes that are
+// bufferedIO is what a detached connection carries to its next loop: bytes that are
 // no longer in its socket, or not yet.
-type luggage struct {
+type bufferedIO struct {
 	unread, unsent []byte
 	accepted       []int // of a listening socket: descriptors
 }
 
-// key names a connection to the kernel: its slot in the loop's table, and the
+// connKey names a connection to the kernel: its slot in the loop's table, and the
 // slot's generation, by which an event of a closed connection is told from one
 // of its successor in the slot.
-type key struct{ slot, generation uint32 }
+type connKey struct{ slot, generation uint32 }
 
 // event says that the connection under the key has become ready.
 type event struct {
-	key
+	connKey
 	ready readiness
 }
 

@@ -21,9 +21,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// wanderer echoes, and moves to another loop between any two messages, with
+// migratingEcho echoes, and moves to another loop between any two messages, with
 // data that has arrived already or not.
-type wanderer struct {
+type migratingEcho struct {
 	t     testing.TB
 	loops []*reactor.Loop
 	conn  *reactor.Conn
@@ -31,7 +31,7 @@ type wanderer struct {
 	ended *sync.WaitGroup
 }
 
-func (w *wanderer) Run(task *reactor.Task) {
+func (w *migratingEcho) Run(task *reactor.Task) {
 	l := task.Loop()
 	b := l.Borrow()
 	defer l.Return(b)
@@ -78,7 +78,7 @@ func TestMovingBetweenLoopsLosesNothing(t *testing.T) {
 	for i := range conns {
 		fd, peer := tcpPair(t)
 		l := e.Loops()[i%3]
-		w := &wanderer{t: t, loops: e.Loops(), moves: &moves, ended: &ended}
+		w := &migratingEcho{t: t, loops: e.Loops(), moves: &moves, ended: &ended}
 		l.Post(func() {
 			w.conn = adopt(t, l, fd)
 			w.conn.OnReady(w)
@@ -109,7 +109,7 @@ func TestMovingBetweenLoopsLosesNothing(t *testing.T) {
 	clients.Wait()
 	ended.Wait()
 	for i, l := range e.Loops() {
-		settle(l)
+		syncLoop(l)
 		if s := e.Stat().Loops[i]; s.Connections != 0 || s.Buffers != 0 || s.Tasks != 0 {
 			t.Errorf("left behind on loop %d: %+v", i, s)
 		}
@@ -127,7 +127,7 @@ func TestBackPressure(t *testing.T) {
 	l := e.Loops()[0]
 	fromFd, source := tcpPair(t)
 	toFd, client := tcpPair(t)
-	done := do(t, l, func(*reactor.Task) {
+	done := startTask(t, l, func(*reactor.Task) {
 		from, to := adopt(t, l, fromFd), adopt(t, l, toFd)
 		defer from.Close()
 		defer to.Close()
@@ -158,7 +158,7 @@ func TestBackPressure(t *testing.T) {
 		}
 		source.CloseWrite()
 	}()
-	before := heldHeap()
+	before := liveHeap()
 	stopped := int64(-1)
 	for still := 0; still < 5; still++ { // until nothing moves any more
 		if now := sent.Load(); now != stopped {
@@ -166,7 +166,7 @@ func TestBackPressure(t *testing.T) {
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	after := heldHeap()
+	after := liveHeap()
 	if stopped >= total/2 {
 		t.Errorf("the source has sent %d bytes to a client that reads nothing", stopped)
 	}
@@ -185,14 +185,14 @@ func TestBackPressure(t *testing.T) {
 	if n != total || err != nil {
 		t.Errorf("client read %d of %d bytes, %v", n, total, err)
 	}
-	await(t, done)
-	if grown := heldHeap() - before; grown > 4<<20 {
+	waitDone(t, done)
+	if grown := liveHeap() - before; grown > 4<<20 {
 		t.Errorf("heap has grown by %d bytes", grown)
 	}
 }
 
-// heldHeap is how much of the heap is in use, without what the collector has yet to find.
-func heldHeap() int64 {
+// liveHeap is how much of the heap is in use, without what the collector has yet to find.
+func liveHeap() int64 {
 	runtime.GC()
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -213,10 +213,10 @@ func TestTenThousandIdleConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer ln.Close()
-	heap, all := memory(t)
+	heap, all := memoryUsage(t)
 	stop, err := e.Accept(ln, func(fd int, _ net.Addr) {
 		l.Post(func() {
-			s := &echo{conn: adopt(t, l, fd)}
+			s := &echoRunner{conn: adopt(t, l, fd)}
 			s.conn.OnReady(s)
 		})
 	})
@@ -227,37 +227,37 @@ func TestTenThousandIdleConnections(t *testing.T) {
 	var crowds []*child
 	for range children {
 		c := startChild(t, "crowd")
-		c.say(ln.Addr(), each)
+		c.writeLine(ln.Addr(), each)
 		crowds = append(crowds, c)
 	}
 	for _, c := range crowds {
-		c.line() // connected, each answered once
+		c.readLine() // connected, each answered once
 	}
-	settle(l)
+	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Connections != children*each || s.Tasks != 0 || s.Buffers != 0 {
 		t.Errorf("while idle: %+v", s)
 	}
-	heapIdle, allIdle := memory(t)
+	heapIdle, allIdle := memoryUsage(t)
 	perConn := func(a, b int64) int64 { return (b - a) / (children * each) }
 	t.Logf("per idle connection: %d bytes of heap, %d bytes resident in all", perConn(heap, heapIdle), perConn(all, allIdle))
 	if perConn(heap, heapIdle) > 1000 {
 		t.Error("an idle connection costs too much")
 	}
 	for _, c := range crowds {
-		c.say("speak")
+		c.writeLine("speak")
 	}
 	for _, c := range crowds {
-		if got := c.line(); got != strconv.Itoa(each) {
+		if got := c.readLine(); got != strconv.Itoa(each) {
 			t.Errorf("answered %s of %d", got, each)
 		}
-		c.say("end")
+		c.writeLine("end")
 		c.wait()
 	}
 }
 
-// memory returns the heap in use and the resident size of this process, in
+// memoryUsage returns the heap in use and the resident size of this process, in
 // bytes, after a collection.
-func memory(t testing.TB) (heap, resident int64) {
+func memoryUsage(t testing.TB) (heap, resident int64) {
 	t.Helper()
 	runtime.GC()
 	runtime.GC()
@@ -274,10 +274,10 @@ func memory(t testing.TB) (heap, resident int64) {
 	return int64(m.HeapAlloc), pages * int64(os.Getpagesize())
 }
 
-// echo answers what it is told.
-type echo struct{ conn *reactor.Conn }
+// echoRunner answers what it is told.
+type echoRunner struct{ conn *reactor.Conn }
 
-func (s *echo) Run(t *reactor.Task) {
+func (s *echoRunner) Run(t *reactor.Task) {
 	l := t.Loop()
 	b := l.Borrow()
 	defer l.Return(b)
@@ -297,10 +297,10 @@ func (s *echo) Run(t *reactor.Task) {
 	}
 }
 
-func init() { childRoles["crowd"] = crowdChild }
+func init() { childRoles["crowd"] = runClientsChild }
 
-// crowdChild connects many clients, which speak once now and once when told.
-func crowdChild() {
+// runClientsChild connects many clients, which speak once now and once when told.
+func runClientsChild() {
 	in := bufio.NewReader(os.Stdin)
 	var address, word string
 	var n int

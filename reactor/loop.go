@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	maxResumes = 512 // tasks run in one turn before the kernel is asked again
-	maxPooled  = 128 // idle coroutines a loop keeps
+	maxResumesPerTurn = 512 // tasks run in one turn before the kernel is asked again
+	maxPooledTasks    = 128 // idle coroutines a loop keeps
 )
 
 // Loop is one event loop: a goroutine, the connections attached to it, and the
@@ -25,38 +25,38 @@ const (
 // called on the loop.
 type Loop struct {
 	engine *Engine
-	kernel kernel
+	poller poller
 
-	slots []slot   // attached connections by key.slot
-	free  []uint32 // slots without a connection
+	slots     []slot   // attached connections by key.slot
+	freeSlots []uint32 // slots without a connection
 
-	queue   []runnable // what runs this turn, from head on
-	head    int
-	later   []*Task // tasks that gave way: they run after the kernel was asked again
-	tasks   []*Task // every task that runs, is queued to go on, or is parked
-	pool    []*Task // coroutines that wait for a runner
-	current *Task   // the task that runs now
-	timers  timers
-	buffers [][]byte
-	closing bool
+	queue    []runnable // what runs this turn, from head on
+	head     int
+	yielded  []*Task // tasks that gave way: they run after the kernel was asked again
+	tasks    []*Task // every task that runs, is queued to go on, or is parked
+	taskPool []*Task // coroutines that wait for a runner
+	current  *Task   // the task that runs now
+	timers   timerHeap
+	buffers  [][]byte
+	closing  bool
 
-	mu     sync.Mutex
-	posted []posted // what other goroutines ask for
-	asleep bool     // the loop waits, or is about to wait, in the kernel
-	deaf   bool     // the loop has ended
+	mu      sync.Mutex
+	posted  []postedWork // what other goroutines ask for
+	asleep  bool         // the loop waits, or is about to wait, in the kernel
+	stopped bool         // the loop has ended
 
-	batch []posted // what was posted and is being done
-	spare []posted // the emptied array, to be filled again
+	batch []postedWork // what was posted and is being done
+	spare []postedWork // the emptied array, to be filled again
 
 	// Work begun and work done here: posted functions and tasks.
 	started, finished atomic.Uint64
 	count             counters
-	rhythm            rhythm
+	activity          activityTracker
 	clock             int64 // instant at which the turn began, or its last task parked or ended
-	courtesy          *courtesy
+	batchSched        *batchScheduling
 	residents         int   // of tasks, those that are none in flight
 	expected          int   // connections from which an answer is due that no task waits for
-	stallsLogged      int64 // instant of the last log line about a stall
+	lastStallLogAt    int64 // instant of the last log line about a stall
 }
 
 type slot struct {
@@ -70,22 +70,22 @@ type runnable struct {
 	runner Runner
 }
 
-// posted is a function to run, or a task of that generation to resume for why.
-type posted struct {
+// postedWork is a function to run, or a task of that generation to resume for why.
+type postedWork struct {
 	fn         func()
 	task       *Task
 	generation uint64
 	why        Cause
 }
 
-func newLoop(e *Engine, k kernel) *Loop { return &Loop{engine: e, kernel: k} }
+func newLoop(e *Engine, k poller) *Loop { return &Loop{engine: e, poller: k} }
 
 // Post makes fn run on the loop, outside any task: fn must not park. Functions
 // posted by one goroutine run in their order. A panic in fn is logged and
 // counted. It returns false, and fn never runs, if the loop has ended.
 func (l *Loop) Post(fn func()) bool {
 	l.started.Add(1)
-	if l.post(posted{fn: fn}) {
+	if l.enqueue(postedWork{fn: fn}) {
 		return true
 	}
 	l.finished.Add(1)
@@ -111,16 +111,16 @@ func (l *Loop) Call(fn func()) bool {
 	return true
 }
 
-func (l *Loop) post(p posted) bool {
+func (l *Loop) enqueue(p postedWork) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.deaf {
+	if l.stopped {
 		return false
 	}
 	l.posted = append(l.posted, p)
 	if l.asleep {
 		l.asleep = false
-		l.kernel.wake()
+		l.poller.wake()
 	}
 	return true
 }
@@ -143,15 +143,15 @@ func (l *Loop) run() {
 	runtime.LockOSThread()
 	loopsRunning.Add(1)
 	defer loopsRunning.Add(-1)
-	l.courtesy = newCourtesy()
-	defer l.courtesy.close()
-	l.kernel.begin()
-	l.turns()
+	l.batchSched = newBatchScheduling()
+	defer l.batchSched.close()
+	l.poller.start()
+	l.runTurns()
 }
 
-// turns is the loop: it does what was asked, resumes whom something has come
+// runTurns is the loop: it does what was asked, resumes whom something has come
 // for, and asks the kernel for more.
-func (l *Loop) turns() {
+func (l *Loop) runTurns() {
 	ended := false
 	defer func() {
 		if !ended {
@@ -160,25 +160,25 @@ func (l *Loop) turns() {
 			// returned. The loop goes on in this one, on its thread.
 			if t := l.current; t != nil {
 				l.current = nil
-				l.dismiss(t)
+				l.finishTask(t)
 			}
-			l.turns()
+			l.runTurns()
 		}
 	}()
 	for {
 		l.clock = now()
-		l.rhythm.begin(l.clock)
-		l.drain()
-		l.expire()
+		l.activity.recordTurn(l.clock)
+		l.runPosted()
+		l.expireTimers()
 		l.resumeQueued()
-		if l.over() {
+		if l.tryStop() {
 			break
 		}
 		l.reschedule()
 		l.poll()
 	}
-	_, _, _ = l.kernel.wait(noWait, false) // what was put off to the next wait
-	for _, t := range l.pool {
+	_, _, _ = l.poller.wait(noWait, false) // what was put off to the next wait
+	for _, t := range l.taskPool {
 		t.stop()
 	}
 	l.count.pooled.Store(0)
@@ -199,34 +199,34 @@ func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(n
 // reschedule passes through the Go scheduler if it is time (scheduler.go), and sees whether the loop
 // is to be courteous.
 func (l *Loop) reschedule() {
-	if !l.rhythm.due(l.clock) {
+	if !l.activity.claimYield(l.clock) {
 		return
 	}
-	l.count.courteous.Store(l.courtesy.observe(len(l.tasks) - l.residents + l.expected))
-	if !l.rhythm.idle() {
-		pass()
+	l.count.batchScheduled.Store(l.batchSched.update(len(l.tasks) - l.residents + l.expected))
+	if !l.activity.isIdle() {
+		yieldToScheduler()
 	}
 }
 
-// over reports whether the loop may end, and if so closes its door.
-func (l *Loop) over() bool {
+// tryStop reports whether the loop may end, and if so closes its door.
+func (l *Loop) tryStop() bool {
 	if !l.closing {
 		return false
 	}
-	if l.engine.quiescent() {
-		l.engine.end()
+	if l.engine.isQuiescent() {
+		l.engine.stopLoops()
 	}
 	if !l.engine.ended.Load() || len(l.queue)+len(l.tasks) > 0 {
 		return false
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.deaf = len(l.posted) == 0
-	return l.deaf
+	l.stopped = len(l.posted) == 0
+	return l.stopped
 }
 
-// shut begins the end of the loop.
-func (l *Loop) shut() {
+// beginShutdown begins the end of the loop.
+func (l *Loop) beginShutdown() {
 	l.closing = true
 	for i := range l.slots {
 		if c := l.slots[i].conn; c != nil {
@@ -234,12 +234,12 @@ func (l *Loop) shut() {
 		}
 	}
 	for _, t := range l.tasks {
-		l.rouse(t, Closed)
+		l.unpark(t, Closed)
 	}
 }
 
-// drain does what other goroutines have asked for.
-func (l *Loop) drain() {
+// runPosted does what other goroutines have asked for.
+func (l *Loop) runPosted() {
 	l.mu.Lock()
 	l.asleep = false
 	if len(l.batch) == 0 { // always, but after a Goexit
@@ -253,10 +253,10 @@ func (l *Loop) drain() {
 	array := l.batch[:0]
 	for len(l.batch) > 0 {
 		p := l.batch[0]
-		l.batch[0] = posted{}
+		l.batch[0] = postedWork{}
 		l.batch = l.batch[1:]
 		if p.fn != nil {
-			l.call(p.fn)
+			l.callPosted(p.fn)
 		} else if p.task.generation == p.generation {
 			p.task.wake(p.why)
 		}
@@ -267,8 +267,8 @@ func (l *Loop) drain() {
 	l.clock = now()
 }
 
-// call runs a posted function.
-func (l *Loop) call(fn func()) {
+// callPosted runs a posted function.
+func (l *Loop) callPosted(fn func()) {
 	defer l.finished.Add(1)
 	defer func() {
 		if v := recover(); v != nil {
@@ -279,86 +279,86 @@ func (l *Loop) call(fn func()) {
 	fn()
 }
 
-// expire resumes the tasks whose deadline has come.
-func (l *Loop) expire() {
+// expireTimers resumes the tasks whose deadline has come.
+func (l *Loop) expireTimers() {
 	for len(l.timers) > 0 && l.timers[0].at <= l.clock {
 		t := l.timers[0].task
 		l.timers.remove(t)
-		l.rouse(t, Deadline)
+		l.unpark(t, Deadline)
 	}
 }
 
 // resumeQueued runs what is queued and what that queues in turn, up to a
 // limit, and watches the clock for tasks that do not park.
 func (l *Loop) resumeQueued() {
-	for _, t := range l.later {
-		l.rouse(t, turn)
+	for _, t := range l.yielded {
+		l.unpark(t, proceed)
 	}
-	l.later = l.later[:0]
+	l.yielded = l.yielded[:0]
 	if len(l.queue) == 0 {
 		return
 	}
 	l.count.runnable.Store(int64(len(l.queue) - l.head))
-	for n := 0; l.head < len(l.queue) && n < maxResumes; n++ {
+	for n := 0; l.head < len(l.queue) && n < maxResumesPerTurn; n++ {
 		next := l.queue[l.head]
 		l.queue[l.head] = runnable{}
 		l.head++
-		if p, ok := next.runner.(Prompt); ok && l.try(p) {
+		if p, ok := next.runner.(Prompt); ok && l.tryWithoutTask(p) {
 			l.count.tasks.Add(-1)
 			l.finished.Add(1)
 			continue
 		}
 		before := l.clock
-		runner := l.resume(next)
+		runner := l.resumeTask(next)
 		l.clock = now()
 		if ran := time.Duration(l.clock - before); ran > l.engine.options.Stall {
-			l.stalled(runner, ran, l.clock)
+			l.recordStall(runner, ran, l.clock)
 		}
 	}
 	left := copy(l.queue, l.queue[l.head:])
 	clear(l.queue[left:])
 	l.queue, l.head = l.queue[:left], 0
-	l.count.runnable.Store(int64(left + len(l.later)))
+	l.count.runnable.Store(int64(left + len(l.yielded)))
 }
 
-// resume runs a task until it parks or ends.
-func (l *Loop) resume(next runnable) Runner {
+// resumeTask runs a task until it parks or ends.
+func (l *Loop) resumeTask(next runnable) Runner {
 	t := next.task
 	if t == nil {
-		t = l.engage(next.runner)
+		t = l.acquireTask(next.runner)
 	}
 	runner := t.runner
-	t.spent = 0
+	t.opsUsed = 0
 	l.current = t
 	t.next()
 	l.current = nil
 	l.count.resumes.Add(1)
 	if t.runner == nil {
-		l.dismiss(t)
-		l.keep(t)
+		l.finishTask(t)
+		l.recycleTask(t)
 	}
 	return runner
 }
 
-// rouse queues a parked task to be resumed if why is among what it waits for.
+// unpark queues a parked task to be resumed if why is among what it waits for.
 // This is the only way a parked task comes back, and it clears what the task
 // waits for: a second cause finds it not parked.
-func (l *Loop) rouse(t *Task, why Cause) {
-	if t.parked&why == 0 {
+func (l *Loop) unpark(t *Task, why Cause) {
+	if t.waitingFor&why == 0 {
 		return
 	}
-	t.parked = 0
-	t.why = why
+	t.waitingFor = 0
+	t.resumeCause = why
 	l.timers.remove(t)
 	l.queue = append(l.queue, runnable{task: t})
 }
 
-// engage makes a task that runs r.
-func (l *Loop) engage(r Runner) *Task {
+// acquireTask makes a task that runs r.
+func (l *Loop) acquireTask(r Runner) *Task {
 	var t *Task
-	if last := len(l.pool) - 1; last >= 0 {
-		t = l.pool[last]
-		l.pool = slices.Delete(l.pool, last, last+1)
+	if last := len(l.taskPool) - 1; last >= 0 {
+		t = l.taskPool[last]
+		l.taskPool = slices.Delete(l.taskPool, last, last+1)
 		l.count.pooled.Add(-1)
 	} else {
 		t = newTask(l)
@@ -369,8 +369,8 @@ func (l *Loop) engage(r Runner) *Task {
 	return t
 }
 
-// dismiss takes a task that has ended off the books.
-func (l *Loop) dismiss(t *Task) {
+// finishTask takes a task that has ended off the books.
+func (l *Loop) finishTask(t *Task) {
 	t.generation++
 	t.woken = false
 	last := len(l.tasks) - 1
@@ -387,30 +387,30 @@ func (l *Loop) dismiss(t *Task) {
 	l.finished.Add(1)
 }
 
-// keep pools the coroutine of a task that has ended, or ends it too.
-func (l *Loop) keep(t *Task) {
-	if len(l.pool) == maxPooled {
+// recycleTask pools the coroutine of a task that has ended, or ends it too.
+func (l *Loop) recycleTask(t *Task) {
+	if len(l.taskPool) == maxPooledTasks {
 		t.stop()
 		return
 	}
-	l.pool = append(l.pool, t)
+	l.taskPool = append(l.taskPool, t)
 	l.count.pooled.Add(1)
 }
 
-// stalled counts a task that kept the loop too long, and logs it, once a second at
+// recordStall counts a task that kept the loop too long, and logs it, once a second at
 // most. That a loop is late now and then is for those who look for the cause: on a
 // busy machine it is the want of a processor. When it was gone for a hundred times as
 // long, its clients have noticed, and their operator should read why.
-func (l *Loop) stalled(r Runner, ran time.Duration, at int64) {
+func (l *Loop) recordStall(r Runner, ran time.Duration, at int64) {
 	n := l.count.stalls.Add(1)
 	level := slog.LevelDebug
 	switch {
 	case ran >= 100*l.engine.options.Stall:
 		level = slog.LevelWarn
-	case l.stallsLogged != 0 && at-l.stallsLogged < int64(time.Second):
+	case l.lastStallLogAt != 0 && at-l.lastStallLogAt < int64(time.Second):
 		return
 	default:
-		l.stallsLogged = at
+		l.lastStallLogAt = at
 	}
 	l.engine.options.Log.Log(context.Background(), level, "task kept its event loop", "task", fmt.Sprintf("%T", r), "ran", ran, "stalls", n)
 }
@@ -418,7 +418,7 @@ func (l *Loop) stalled(r Runner, ran time.Duration, at int64) {
 // poll asks the kernel what has become ready, and waits if there is nothing
 // else to do.
 func (l *Loop) poll() {
-	events, woken, err := l.kernel.wait(l.limit(), l.rhythm.idle())
+	events, woken, err := l.poller.wait(l.prepareWait(), l.activity.isIdle())
 	if err != nil {
 		panic(fmt.Sprintf("reactor: %v", err)) // the descriptor is ours: a broken invariant
 	}
@@ -430,15 +430,15 @@ func (l *Loop) poll() {
 		e := &events[i]
 		s := &l.slots[e.slot]
 		if s.generation == e.generation && s.conn != nil {
-			s.conn.announce(e.ready)
+			s.conn.markReady(e.ready)
 		}
 	}
 }
 
-// limit is until when the kernel may wait: not at all if something was asked
+// prepareWait is until when the kernel may wait: not at all if something was asked
 // for meanwhile. From here until drain, post wakes the kernel.
-func (l *Loop) limit() int64 {
-	if len(l.queue)+len(l.later) > 0 {
+func (l *Loop) prepareWait() int64 {
+	if len(l.queue)+len(l.yielded) > 0 {
 		return noWait
 	}
 	l.mu.Lock()
@@ -446,5 +446,5 @@ func (l *Loop) limit() int64 {
 	if l.asleep = len(l.posted) == 0 && !l.engine.ended.Load(); !l.asleep {
 		return noWait
 	}
-	return l.timers.next()
+	return l.timers.earliest()
 }

@@ -11,9 +11,9 @@ import (
 // PeerUser is the system user of the process at the other end of a Unix socket, as of when it
 // connected: unix(7), SO_PEERCRED.
 func (c *Conn) PeerUser() (uid uint32, err error) {
-	who, err := unix.GetsockoptUcred(c.fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+	cred, err := unix.GetsockoptUcred(c.fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
 		return 0, os.NewSyscallError("getsockopt", err)
 	}
-	return who.Uid, nil
+	return cred.Uid, nil
 }

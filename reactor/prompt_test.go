@@ -10,13 +10,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// hasty answers each byte: 't' in Try, 'r' in Run, and 'p' when it is told of the panic that this causes.
-type hasty struct {
+// promptEcho answers each byte: 't' in Try, 'r' in Run, and 'p' when it is told of the panic that this causes.
+type promptEcho struct {
 	conn *reactor.Conn
 	got  [1]byte
 }
 
-func (h *hasty) Try() bool {
+func (h *promptEcho) Try() bool {
 	if n, err := h.conn.TryRead(h.got[:]); n == 0 {
 		if err == reactor.ErrAgain {
 			h.conn.Expect(h)
@@ -29,14 +29,14 @@ func (h *hasty) Try() bool {
 	case 'r':
 		return false
 	}
-	h.answer('t')
+	h.reply('t')
 	return true
 }
 
-func (h *hasty) Run(t *reactor.Task) { t.Yield(); h.answer('r') }
-func (h *hasty) Panicked(any)        { h.answer('p') }
+func (h *promptEcho) Run(t *reactor.Task) { t.Yield(); h.reply('r') }
+func (h *promptEcho) Panicked(any)        { h.reply('p') }
 
-func (h *hasty) answer(b byte) {
+func (h *promptEcho) reply(b byte) {
 	_, _ = h.conn.TryWrite([]byte{b}) // or the peer misses it
 	h.conn.Expect(h)
 }
@@ -46,11 +46,11 @@ func TestPrompt(t *testing.T) {
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)})
 	l := e.Loops()[0]
 	fd, peer := tcpPair(t)
-	await(t, do(t, l, func(*reactor.Task) {
-		h := &hasty{conn: adopt(t, l, fd)}
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
+		h := &promptEcho{conn: adopt(t, l, fd)}
 		h.conn.Expect(h)
 	}))
-	settle(l)
+	syncLoop(l)
 	before := e.Stat().Loops[0]
 	for _, b := range []byte("ttrptt") {
 		got := []byte{b}
@@ -61,7 +61,7 @@ func TestPrompt(t *testing.T) {
 			t.Fatalf("%c is answered %c, %v", b, got[0], err)
 		}
 	}
-	settle(l)
+	syncLoop(l)
 	if after := e.Stat().Loops[0]; after.Resumes-before.Resumes != 2 || after.Panics != 1 || after.Tasks != 0 {
 		t.Errorf("want one task that went on twice, and one panic: from %+v to %+v", before, after)
 	}

@@ -42,7 +42,7 @@ func TestQuiet(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		await(t, got)
+		waitDone(t, got)
 		stop()
 		q.SetUnlinkOnClose(unlink)
 		if err := q.Close(); err != nil {

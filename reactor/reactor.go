@@ -47,12 +47,12 @@ const (
 
 // Engine is a set of loops that start and end together.
 type Engine struct {
-	options  Options
-	loops    []*Loop
-	ended    atomic.Bool // no work is left anywhere: the loops may go
-	closed   sync.Once
-	running  sync.WaitGroup
-	offloads sync.WaitGroup
+	options   Options
+	loops     []*Loop
+	ended     atomic.Bool // no work is left anywhere: the loops may go
+	closeOnce sync.Once
+	running   sync.WaitGroup
+	offloads  sync.WaitGroup
 }
 
 // New starts the loops. The error is the kernel's refusal of an epoll or
@@ -73,17 +73,17 @@ func New(o Options) (*Engine, error) {
 	if o.Kernel == "" {
 		o.Kernel = Epoll
 	}
-	kernels, err := newKernels(o.Kernel, o.Loops)
+	pollers, err := newPollers(o.Kernel, o.Loops)
 	if err != nil && o.Kernel == IOUring {
 		o.Log.Warn("io_uring cannot be had, using epoll", "error", err)
 		o.Kernel = Epoll
-		kernels, err = newKernels(o.Kernel, o.Loops)
+		pollers, err = newPollers(o.Kernel, o.Loops)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("start event loop: %w", err)
 	}
 	e := &Engine{options: o}
-	for _, k := range kernels {
+	for _, k := range pollers {
 		e.loops = append(e.loops, newLoop(e, k))
 	}
 	e.running.Add(len(e.loops))
@@ -95,24 +95,24 @@ func New(o Options) (*Engine, error) {
 	return e, nil
 }
 
-// newKernels makes one for each loop, or none.
-func newKernels(which Kernel, loops int) (kernels []kernel, err error) {
+// newPollers makes one for each loop, or none.
+func newPollers(which Kernel, loops int) (pollers []poller, err error) {
 	for range loops {
-		var k kernel
+		var k poller
 		if which == IOUring {
 			k, err = newUring()
 		} else {
 			k, err = newEpoll()
 		}
 		if err != nil {
-			for _, made := range kernels {
+			for _, made := range pollers {
 				made.close()
 			}
 			return nil, err
 		}
-		kernels = append(kernels, k)
+		pollers = append(pollers, k)
 	}
-	return kernels, nil
+	return pollers, nil
 }
 
 // Kernel is the interface that the engine uses.
@@ -128,23 +128,23 @@ func (e *Engine) Loops() []*Loop { return e.loops }
 // ended. Connections detached at that moment stay their holder's to close.
 // Close must not be called on a loop.
 func (e *Engine) Close() {
-	e.closed.Do(func() {
+	e.closeOnce.Do(func() {
 		for _, l := range e.loops {
-			l.Post(l.shut)
+			l.Post(l.beginShutdown)
 		}
 		e.running.Wait()
 		e.offloads.Wait()
 		for _, l := range e.loops {
-			l.kernel.close()
+			l.poller.close()
 		}
 	})
 }
 
-// quiescent reports whether no task or posted function exists anywhere. All
+// isQuiescent reports whether no task or posted function exists anywhere. All
 // that is finished is summed before all that is started: finished <= started
 // holds at every moment, so equal sums mean they were equal in between, and
 // nothing but work starts work.
-func (e *Engine) quiescent() bool {
+func (e *Engine) isQuiescent() bool {
 	var finished, started uint64
 	for _, l := range e.loops {
 		finished += l.finished.Load()
@@ -155,13 +155,13 @@ func (e *Engine) quiescent() bool {
 	return finished == started
 }
 
-// end lets all loops go.
-func (e *Engine) end() {
+// stopLoops lets all loops go.
+func (e *Engine) stopLoops() {
 	if e.ended.Swap(true) {
 		return
 	}
 	for _, l := range e.loops {
-		l.kernel.wake()
+		l.poller.wake()
 	}
 }
 
@@ -172,8 +172,8 @@ var epoch = time.Now().Add(-time.Millisecond)
 // now is the present instant.
 func now() int64 { return int64(time.Since(epoch)) }
 
-// instant turns a deadline into an instant; the zero time becomes 0, "none".
-func instant(t time.Time) int64 {
+// toInstant turns a deadline into an instant; the zero time becomes 0, "none".
+func toInstant(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
 	}
@@ -207,7 +207,7 @@ type LoopStat struct {
 func (e *Engine) Stat() Stat {
 	s := Stat{Loops: make([]LoopStat, len(e.loops))}
 	for i, l := range e.loops {
-		s.Loops[i] = l.count.stat()
+		s.Loops[i] = l.count.snapshot()
 	}
 	return s
 }
@@ -216,10 +216,10 @@ func (e *Engine) Stat() Stat {
 type counters struct {
 	connections, tasks, runnable, pooled, buffers atomic.Int64
 	turns, wakeups, resumes, stalls, panics       atomic.Uint64
-	courteous                                     atomic.Bool
+	batchScheduled                                atomic.Bool
 }
 
-func (c *counters) stat() LoopStat {
+func (c *counters) snapshot() LoopStat {
 	tasks, runnable := int(c.tasks.Load()), int(c.runnable.Load())
 	return LoopStat{
 		Connections: int(c.connections.Load()),
@@ -228,7 +228,7 @@ func (c *counters) stat() LoopStat {
 		Parked:      max(0, tasks-runnable),
 		Pooled:      int(c.pooled.Load()),
 		Buffers:     int(c.buffers.Load()),
-		Courteous:   c.courteous.Load(),
+		Courteous:   c.batchScheduled.Load(),
 		Turns:       c.turns.Load(),
 		Wakeups:     c.wakeups.Load(),
 		Resumes:     c.resumes.Load(),

@@ -24,10 +24,10 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// runner makes a Runner of a function.
-type runner func(*reactor.Task)
+// runnerFunc makes a Runner of a function.
+type runnerFunc func(*reactor.Task)
 
-func (f runner) Run(t *reactor.Task) { f(t) }
+func (f runnerFunc) Run(t *reactor.Task) { f(t) }
 
 // newEngine starts an engine that ends with the test.
 func newEngine(t testing.TB, o reactor.Options) *reactor.Engine {
@@ -38,7 +38,7 @@ func newEngine(t testing.TB, o reactor.Options) *reactor.Engine {
 	if o.Stall == 0 {
 		o.Stall = time.Second
 	}
-	if byIOUring(t) {
+	if usesIOUring(t) {
 		o.Kernel = reactor.IOUring
 	}
 	e, err := reactor.New(o)
@@ -49,13 +49,13 @@ func newEngine(t testing.TB, o reactor.Options) *reactor.Engine {
 	return e
 }
 
-// do runs f as a task of the loop and returns a channel that is closed when it
+// startTask runs f as a task of the loop and returns a channel that is closed when it
 // has ended.
-func do(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) <-chan struct{} {
+func startTask(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) <-chan struct{} {
 	t.Helper()
 	done := make(chan struct{})
 	l.Post(func() {
-		l.Start(runner(func(task *reactor.Task) {
+		l.Start(runnerFunc(func(task *reactor.Task) {
 			defer close(done)
 			f(task)
 		}))
@@ -63,8 +63,8 @@ func do(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) <-chan struct{} {
 	return done
 }
 
-// await fails the test if done is not closed soon.
-func await(t testing.TB, done <-chan struct{}) {
+// waitDone fails the test if done is not closed soon.
+func waitDone(t testing.TB, done <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-done:
@@ -73,15 +73,15 @@ func await(t testing.TB, done <-chan struct{}) {
 	}
 }
 
-// settle returns when the loop has done with what ran before.
-func settle(l *reactor.Loop) {
+// syncLoop returns when the loop has done with what ran before.
+func syncLoop(l *reactor.Loop) {
 	done := make(chan struct{})
 	l.Post(func() { close(done) })
 	<-done
 }
 
-// far is the other side of a connection.
-type far interface {
+// peerConn is the other side of a connection.
+type peerConn interface {
 	net.Conn
 	CloseWrite() error
 	SetLinger(seconds int) error
@@ -89,7 +89,7 @@ type far interface {
 
 // tcpPair connects two TCP sockets over loopback: the raw one is for adopt. In TestOverTLS
 // they have TLS on them.
-func tcpPair(t testing.TB) (raw int, peer far) {
+func tcpPair(t testing.TB) (raw int, peer peerConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -105,7 +105,7 @@ func tcpPair(t testing.TB) (raw int, peer far) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if overTLS(t) {
+	if usesTLS(t) {
 		return tlsPair(t, s, c.(*net.TCPConn))
 	}
 	raw, err = reactor.Take(s)
@@ -129,7 +129,7 @@ func unixPair(t testing.TB) (a, b int) {
 func adopt(t testing.TB, l *reactor.Loop, fd int) *reactor.Conn {
 	var c *reactor.Conn
 	var err error
-	if own, ok := secured.LoadAndDelete(fd); ok {
+	if own, ok := pendingTLS.LoadAndDelete(fd); ok {
 		c, err = l.AdoptTLS(fd, own.(*reactor.TLS))
 	} else {
 		c, err = l.Adopt(fd)
@@ -145,9 +145,9 @@ func adopt(t testing.TB, l *reactor.Loop, fd int) *reactor.Conn {
 func TestLoopKeepsItsThread(t *testing.T) {
 	l := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)}).Loops()[0]
 	var first int
-	await(t, do(t, l, func(*reactor.Task) { first = unix.Gettid() }))
+	waitDone(t, startTask(t, l, func(*reactor.Task) { first = unix.Gettid() }))
 	for range 10 {
-		await(t, do(t, l, func(task *reactor.Task) {
+		waitDone(t, startTask(t, l, func(task *reactor.Task) {
 			for range 5 {
 				task.Sleep(2 * time.Millisecond)
 				if id := unix.Gettid(); id != first {
@@ -155,6 +155,6 @@ func TestLoopKeepsItsThread(t *testing.T) {
 				}
 			}
 		}))
-		await(t, do(t, l, func(*reactor.Task) { runtime.Goexit() }))
+		waitDone(t, startTask(t, l, func(*reactor.Task) { runtime.Goexit() }))
 	}
 }

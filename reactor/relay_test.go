@@ -20,13 +20,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// session relays requests of a client to a server and answers back, as a proxy
+// relaySession relays requests of a client to a server and answers back, as a proxy
 // does: between a request and the next it is a plain struct without a task.
-type session struct {
+type relaySession struct {
 	client, server *reactor.Conn
 }
 
-func (s *session) Run(t *reactor.Task) {
+func (s *relaySession) Run(t *reactor.Task) {
 	l := t.Loop()
 	b := l.Borrow()
 	defer l.Return(b)
@@ -62,37 +62,37 @@ func BenchmarkRelay(b *testing.B) {
 		for _, loops := range []int{1, 2} {
 			b.Run(fmt.Sprintf("loops=%d/conns=%d", loops, conns), func(b *testing.B) {
 				e := newEngine(b, reactor.Options{Loops: loops})
-				relay(b, conns, func(ln net.Listener, server string) func() {
+				benchmarkRelay(b, conns, func(ln net.Listener, server string) func() {
 					return serveLoops(b, e, ln, server)
 				})
 			})
 		}
 		b.Run(fmt.Sprintf("goroutines/conns=%d", conns), func(b *testing.B) {
-			relay(b, conns, serveGoroutines)
+			benchmarkRelay(b, conns, serveGoroutines)
 		})
 	}
 }
 
-// relay runs b.N round trips through what serve starts.
-func relay(b *testing.B, conns int, serve func(net.Listener, string) (stop func())) {
+// benchmarkRelay runs b.N round trips through what serve starts.
+func benchmarkRelay(b *testing.B, conns int, serve func(net.Listener, string) (stop func())) {
 	ends := startChild(b, "ends")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		b.Fatal(err)
 	}
 	defer ln.Close()
-	stop := serve(ln, ends.line())
+	stop := serve(ln, ends.readLine())
 	defer stop()
-	ends.say(ln.Addr().String(), conns, b.N)
-	ends.line() // connected
+	ends.writeLine(ln.Addr().String(), conns, b.N)
+	ends.readLine() // connected
 	b.ResetTimer()
-	before := processorTime()
-	ends.say("go")
-	ends.line() // done
-	used := processorTime() - before
+	before := cpuTime()
+	ends.writeLine("go")
+	ends.readLine() // done
+	used := cpuTime() - before
 	b.StopTimer()
 	b.ReportMetric(float64(used.Nanoseconds())/float64(b.N)/1000, "cpu-us/op")
-	ends.say("end")
+	ends.writeLine("end")
 	ends.wait()
 }
 
@@ -112,7 +112,7 @@ func serveLoops(b *testing.B, e *reactor.Engine, ln net.Listener, server string)
 		l := e.Loops()[next%len(e.Loops())]
 		next++
 		l.Post(func() {
-			s := &session{client: adopt(b, l, fd), server: adopt(b, l, outFd)}
+			s := &relaySession{client: adopt(b, l, fd), server: adopt(b, l, outFd)}
 			s.client.OnReady(s)
 		})
 	})
@@ -159,8 +159,8 @@ func serveGoroutines(ln net.Listener, server string) func() {
 	return func() { ln.Close(); all.Wait() }
 }
 
-// endsChild is the other process of BenchmarkRelay: echo server and clients.
-func endsChild() {
+// runEndpointsChild is the other process of BenchmarkRelay: echo server and clients.
+func runEndpointsChild() {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(err)
 	go func() {
@@ -212,8 +212,8 @@ func must(err error) {
 	}
 }
 
-// processorTime is what this process has used so far.
-func processorTime() time.Duration {
+// cpuTime is what this process has used so far.
+func cpuTime() time.Duration {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
 		return 0
@@ -232,7 +232,7 @@ type child struct {
 
 const childEnv = "REACTOR_TEST_CHILD"
 
-var childRoles = map[string]func(){"ends": endsChild}
+var childRoles = map[string]func(){"ends": runEndpointsChild}
 
 func startChild(t testing.TB, role string) *child {
 	t.Helper()
@@ -258,8 +258,8 @@ func startChild(t testing.TB, role string) *child {
 	return c
 }
 
-// line is the child's next line.
-func (c *child) line() string {
+// readLine is the child's next line.
+func (c *child) readLine() string {
 	c.t.Helper()
 	s, err := c.out.ReadString('\n')
 	if err != nil {
@@ -268,7 +268,7 @@ func (c *child) line() string {
 	return strings.TrimSpace(s)
 }
 
-func (c *child) say(words ...any) {
+func (c *child) writeLine(words ...any) {
 	c.t.Helper()
 	if _, err := fmt.Fprintln(c.in, words...); err != nil {
 		c.t.Fatal(err)

@@ -14,18 +14,18 @@ import (
 // The kernel's interface, from its include/uapi/linux/io_uring.h.
 
 const (
-	opPoll      = 6  // IORING_OP_POLL_ADD
-	opAccept    = 13 // IORING_OP_ACCEPT
-	opCancel    = 14 // IORING_OP_ASYNC_CANCEL
-	opClose     = 19 // IORING_OP_CLOSE
-	opSend      = 26 // IORING_OP_SEND
-	opReceive   = 27 // IORING_OP_RECV
-	fromRing    = 1 << 5
-	quietly     = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure is told
-	multishot   = 1 << 1 // IORING_RECV_MULTISHOT
-	multiAccept = 1 << 0 // IORING_ACCEPT_MULTISHOT
-	multiPoll   = 1 << 0 // IORING_POLL_ADD_MULTI
-	moreToCome  = 1 << 1 // IORING_CQE_F_MORE
+	opPoll          = 6  // IORING_OP_POLL_ADD
+	opAccept        = 13 // IORING_OP_ACCEPT
+	opCancel        = 14 // IORING_OP_ASYNC_CANCEL
+	opClose         = 19 // IORING_OP_CLOSE
+	opSend          = 26 // IORING_OP_SEND
+	opReceive       = 27 // IORING_OP_RECV
+	sqeBufferSelect = 1 << 5
+	sqeSkipSuccess  = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure is told
+	recvMultishot   = 1 << 1 // IORING_RECV_MULTISHOT
+	acceptMultishot = 1 << 0 // IORING_ACCEPT_MULTISHOT
+	pollMultishot   = 1 << 0 // IORING_POLL_ADD_MULTI
+	cqeMore         = 1 << 1 // IORING_CQE_F_MORE
 
 	// One thread submits, and the kernel does what is left to do only when that
 	// thread waits: nothing interrupts a task.
@@ -40,7 +40,7 @@ const (
 	registerEnable  = 12 // IORING_REGISTER_ENABLE_RINGS
 	registerBuffers = 22 // IORING_REGISTER_PBUF_RING
 
-	overflown = 1 << 1 // IORING_SQ_CQ_OVERFLOW
+	sqCQOverflow = 1 << 1 // IORING_SQ_CQ_OVERFLOW
 )
 
 type ringParams struct {
@@ -84,13 +84,13 @@ const (
 
 // ring is an io_uring: requests go in at one end, completions come out at the other.
 type ring struct {
-	fd       int
-	shared   []byte // the memory of both ends, and of the requests
-	slab     []byte
-	requests *[ringRequests]request
-	tail     uint32 // of the requests; up to sent the kernel knows them
-	sent     uint32
-	idle     bool // for block
+	fd         int
+	ringMem    []byte // the memory of both ends, and of the requests
+	requestMem []byte
+	requests   *[ringRequests]request
+	tail       uint32 // of the requests; up to sent the kernel knows them
+	submitted  uint32
+	idle       bool // for block
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion
@@ -105,17 +105,17 @@ func newRing() (*ring, error) {
 	r := &ring{fd: int(fd)}
 	size := max(p.sq.array+ringRequests*4, p.cq.cqes+ringCompletions*uint32(unsafe.Sizeof(completion{})))
 	var err error
-	if r.shared, err = unix.Mmap(r.fd, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE); err == nil {
-		r.slab, err = unix.Mmap(r.fd, 0x10000000, ringRequests*int(unsafe.Sizeof(request{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	if r.ringMem, err = unix.Mmap(r.fd, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE); err == nil {
+		r.requestMem, err = unix.Mmap(r.fd, 0x10000000, ringRequests*int(unsafe.Sizeof(request{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	}
 	if err != nil {
 		r.close()
 		return nil, os.NewSyscallError("mmap", err)
 	}
-	at := func(offset uint32) *uint32 { return (*uint32)(unsafe.Pointer(&r.shared[offset])) }
+	at := func(offset uint32) *uint32 { return (*uint32)(unsafe.Pointer(&r.ringMem[offset])) }
 	r.sqTail, r.sqFlags, r.cqHead, r.cqTail = at(p.sq.tail), at(p.sq.flags), at(p.cq.head), at(p.cq.tail)
-	r.requests = (*[ringRequests]request)(unsafe.Pointer(&r.slab[0]))
-	r.completions = (*[ringCompletions]completion)(unsafe.Pointer(&r.shared[p.cq.cqes]))
+	r.requests = (*[ringRequests]request)(unsafe.Pointer(&r.requestMem[0]))
+	r.completions = (*[ringCompletions]completion)(unsafe.Pointer(&r.ringMem[p.cq.cqes]))
 	for i := range uint32(ringRequests) { // requests go in their own order
 		*at(p.sq.array + 4*i) = i
 	}
@@ -123,11 +123,11 @@ func newRing() (*ring, error) {
 }
 
 func (r *ring) close() {
-	if r.shared != nil {
-		_ = unix.Munmap(r.shared)
+	if r.ringMem != nil {
+		_ = unix.Munmap(r.ringMem)
 	}
-	if r.slab != nil {
-		_ = unix.Munmap(r.slab)
+	if r.requestMem != nil {
+		_ = unix.Munmap(r.requestMem)
 	}
 	unix.Close(r.fd)
 }
@@ -140,9 +140,9 @@ func (r *ring) register(op int, arg unsafe.Pointer, n int) error {
 	return nil
 }
 
-// put hands in a request with the next call of the kernel.
-func (r *ring) put(q request) *request {
-	for r.tail-r.sent == ringRequests { // full
+// queueRequest hands in a request with the next call of the kernel.
+func (r *ring) queueRequest(q request) *request {
+	for r.tail-r.submitted == ringRequests { // full
 		r.submit()
 	}
 	at := &r.requests[r.tail%ringRequests]
@@ -154,33 +154,33 @@ func (r *ring) put(q request) *request {
 // submit has the kernel take the requests, and leaves the completions where they are.
 func (r *ring) submit() {
 	atomic.StoreUint32(r.sqTail, r.tail)
-	n, _, errno := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), 0, 0, 0, 0)
+	n, _, errno := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), 0, 0, 0, 0)
 	if errno == 0 {
-		r.sent += uint32(n)
+		r.submitted += uint32(n)
 	}
 }
 
 // enter submits what was put, and waits until there are so many completions at least.
-func (r *ring) enter(least uintptr) unix.Errno {
+func (r *ring) enter(minComplete uintptr) unix.Errno {
 	atomic.StoreUint32(r.sqTail, r.tail)
 	var n uintptr
 	var errno unix.Errno
-	if least == 0 { // what cannot block is not worth telling the scheduler of
-		n, _, errno = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), 0, enterGetEvents, 0, 0)
+	if minComplete == 0 { // what cannot block is not worth telling the scheduler of
+		n, _, errno = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), 0, enterGetEvents, 0, 0)
 	} else {
-		n, errno = block(r.idle, unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.sent), least, enterGetEvents)
+		n, errno = blockingSyscall(r.idle, unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), minComplete, enterGetEvents)
 	}
 	switch errno {
 	case 0:
-		r.sent += uint32(n)
+		r.submitted += uint32(n)
 	case unix.EINTR, unix.EAGAIN, unix.EBUSY: // nothing was submitted, or the kernel is short of memory
 		return 0
 	}
 	return errno
 }
 
-// next takes a completion out.
-func (r *ring) next() (c completion, ok bool) {
+// nextCompletion takes a completion out.
+func (r *ring) nextCompletion() (c completion, ok bool) {
 	head := *r.cqHead // nobody else writes it
 	if head == atomic.LoadUint32(r.cqTail) {
 		return c, false
@@ -190,5 +190,5 @@ func (r *ring) next() (c completion, ok bool) {
 	return c, true
 }
 
-// overflown reports whether the kernel keeps completions for which there was no place.
-func (r *ring) overflown() bool { return atomic.LoadUint32(r.sqFlags)&overflown != 0 }
+// hasOverflow reports whether the kernel keeps completions for which there was no place.
+func (r *ring) hasOverflow() bool { return atomic.LoadUint32(r.sqFlags)&sqCQOverflow != 0 }

@@ -22,53 +22,55 @@ import (
 // The three functions for that are not exported, but the runtime keeps them for those who link to them.
 
 const (
-	slice    = 8 * time.Millisecond  // between two passes through the scheduler
-	longWait = 12 * time.Millisecond // from which on the monitor is likely to take the processor
-	fewTurns = 24                    // between two long waits: with more, the loop is busy
+	yieldInterval = 8 * time.Millisecond  // between two passes through the scheduler
+	longWait      = 12 * time.Millisecond // from which on the monitor is likely to take the processor
+	busyTurns     = 24                    // between two long waits: with more, the loop is busy
 )
 
-// rhythm is how a loop's turns follow each other.
-type rhythm struct {
-	last      int64 // instant at which the last turn began
-	scheduled int64 // instant of the last pass through the scheduler
-	turns     int   // since the last long wait
-	usual     int   // between two long waits, on average, times memory
+// activityTracker is how a loop's turns follow each other.
+type activityTracker struct {
+	lastTurnAt     int64 // instant at which the last turn began
+	lastYieldAt    int64 // instant of the last pass through the scheduler
+	turns          int   // since the last long wait
+	scaledAvgTurns int   // between two long waits, on average, times memory
 }
 
-// memory is how many long waits the average goes back, about.
-const memory = 8
+// avgWindow is how many long waits the average goes back, about.
+const avgWindow = 8
 
-// begin notes that a turn begins.
-func (r *rhythm) begin(now int64) {
-	if r.turns < 4*fewTurns { // or it would take long to forget a busy time
+// recordTurn notes that a turn begins.
+func (r *activityTracker) recordTurn(now int64) {
+	if r.turns < 4*busyTurns { // or it would take long to forget a busy time
 		r.turns++
 	}
-	if now-r.last > int64(longWait) {
-		r.usual += r.turns - r.usual/memory
+	if now-r.lastTurnAt > int64(longWait) {
+		r.scaledAvgTurns += r.turns - r.scaledAvgTurns/avgWindow
 		r.turns = 0
 	}
-	r.last = now
+	r.lastTurnAt = now
 }
 
-// idle reports whether the loop often waits for long.
-func (r *rhythm) idle() bool { return r.usual < memory*fewTurns && r.turns < 2*fewTurns }
+// isIdle reports whether the loop often waits for long.
+func (r *activityTracker) isIdle() bool {
+	return r.scaledAvgTurns < avgWindow*busyTurns && r.turns < 2*busyTurns
+}
 
-// due reports whether a busy loop is to pass through the scheduler now, and notes that it does.
+// claimYield reports whether a busy loop is to pass through the scheduler now, and notes that it does.
 // It is not done more often, because a goroutine that keeps to its thread passes by way of another one.
-func (r *rhythm) due(now int64) bool {
-	if now-r.scheduled < int64(slice) {
+func (r *activityTracker) claimYield(now int64) bool {
+	if now-r.lastYieldAt < int64(yieldInterval) {
 		return false
 	}
-	r.scheduled = now
+	r.lastYieldAt = now
 	return true
 }
 
 // loopsRunning counts the loops of all engines.
 var loopsRunning atomic.Int64
 
-// pass passes through the scheduler. Gosched also wakes a thread to look for work, but only so
+// yieldToScheduler passes through the scheduler. Gosched also wakes a thread to look for work, but only so
 // those in the scheduler's global queue get their turn while loops keep all processors.
-func pass() {
+func yieldToScheduler() {
 	if loopsRunning.Load() < int64(runtime.GOMAXPROCS(0)) {
 		goyield()
 	} else {
@@ -76,10 +78,10 @@ func pass() {
 	}
 }
 
-// block makes a system call that waits. An idle loop gives up its processor before.
-func block(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
+// blockingSyscall makes a system call that waits. An idle loop gives up its processor before.
+func blockingSyscall(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	if idle {
-		return blockForLong(trap, a1, a2, a3, a4)
+		return syscallReleasingP(trap, a1, a2, a3, a4)
 	}
 	n, _, errno := syscall.Syscall6(trap, a1, a2, a3, a4, 0, 0)
 	return n, errno
@@ -89,7 +91,7 @@ func block(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 //
 //go:nosplit
 //go:norace
-func blockForLong(trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
+func syscallReleasingP(trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	entersyscallblock()
 	n, _, errno := syscall.RawSyscall6(trap, a1, a2, a3, a4, 0, 0)
 	exitsyscall()

@@ -8,8 +8,8 @@ import (
 )
 
 // A loop is idle where few turns lie between long waits, and finds that out soon in both directions.
-func TestRhythm(t *testing.T) {
-	var r rhythm
+func TestActivityTracker(t *testing.T) {
+	var r activityTracker
 	at := int64(0)
 	// play plays so many bursts of turns, each behind a long wait, and returns how many turns were idle.
 	play := func(bursts, turns int) (idle int) {
@@ -17,7 +17,7 @@ func TestRhythm(t *testing.T) {
 			at += int64(2 * longWait)
 			for range turns {
 				at += int64(100 * time.Microsecond)
-				if r.begin(at); r.idle() {
+				if r.recordTurn(at); r.isIdle() {
 					idle++
 				}
 			}
@@ -27,14 +27,14 @@ func TestRhythm(t *testing.T) {
 	if idle := play(100, 2); idle != 200 {
 		t.Errorf("now and then a query: %d turns of 200 are idle", idle)
 	}
-	if idle := play(1, 100_000); idle > 2*fewTurns {
+	if idle := play(1, 100_000); idle > 2*busyTurns {
 		t.Errorf("a rush: %d turns are idle", idle)
 	}
-	play(2*memory, 3*fewTurns)
-	if idle := play(100, 3*fewTurns); idle != 0 {
+	play(2*avgWindow, 3*busyTurns)
+	if idle := play(100, 3*busyTurns); idle != 0 {
 		t.Errorf("many queries behind each pause: %d turns are idle", idle)
 	}
-	play(2*memory, 2)
+	play(2*avgWindow, 2)
 	if idle := play(100, 2); idle != 200 {
 		t.Errorf("now and then a query again: %d turns of 200 are idle", idle)
 	}

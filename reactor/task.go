@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// share is how many reads, writes and waits that need not wait a task may make
+// opBudget is how many reads, writes and waits that need not wait a task may make
 // before it gives way to the others of its loop.
-const share = 64
+const opBudget = 64
 
 // Runner is what a task runs. A runner that also has a method Panicked(v any)
 // is told there of the panic that ended its Run, still on the loop and as the
@@ -38,7 +38,7 @@ const (
 	Deadline                   // the deadline has passed
 	Closed                     // the engine is closing
 
-	turn // internal: its turn has come again, or its offload is done
+	proceed // internal: its turn has come again, or its offload is done
 )
 
 func (c Cause) String() string {
@@ -63,12 +63,12 @@ type Task struct {
 	// Waker of an earlier one is recognised.
 	generation uint64
 
-	parked Cause // what may resume it; 0 while it runs or is queued to run
-	why    Cause // what resumed it
-	woken  bool  // a wake-up came and no Wait has told of it
-	spent  int   // of its share, since it was last resumed
-	timed  int   // 1 + its place in loop.timers, or 0
-	index  int   // its place in loop.tasks
+	waitingFor  Cause // what may resume it; 0 while it runs or is queued to run
+	resumeCause Cause // what resumed it
+	woken       bool  // a wake-up came and no Wait has told of it
+	opsUsed     int   // of its share, since it was last resumed
+	timerPos    int   // 1 + its place in loop.timers, or 0
+	index       int   // its place in loop.tasks
 
 	resident bool
 
@@ -79,15 +79,15 @@ type Task struct {
 
 func newTask(l *Loop) *Task {
 	t := &Task{loop: l}
-	t.next, t.stop = iter.Pull(t.serve)
+	t.next, t.stop = iter.Pull(t.runCoroutine)
 	return t
 }
 
-// serve is the coroutine: it runs one runner after another.
-func (t *Task) serve(yield func(struct{}) bool) {
+// runCoroutine is the coroutine: it runs one runner after another.
+func (t *Task) runCoroutine(yield func(struct{}) bool) {
 	t.yield = yield
 	for {
-		t.run()
+		t.runOnce()
 		t.runner = nil
 		if !yield(struct{}{}) {
 			return
@@ -99,8 +99,8 @@ func (t *Task) serve(yield func(struct{}) bool) {
 // runtime.Goexit, as testing.T.FailNow does.
 var errGoexit = errors.New("reactor: the task called runtime.Goexit")
 
-// run runs the runner; a panic ends with it.
-func (t *Task) run() {
+// runOnce runs the runner; a panic ends with it.
+func (t *Task) runOnce() {
 	returned := false
 	defer func() {
 		if returned {
@@ -110,39 +110,39 @@ func (t *Task) run() {
 		if v == nil {
 			v = errGoexit
 		}
-		t.loop.panicked(t.runner, v)
+		t.loop.handlePanic(t.runner, v)
 	}()
 	t.runner.Run(t)
 	returned = true
 }
 
-// try reports whether a runner has done without a task.
-func (l *Loop) try(p Prompt) (done bool) {
+// tryWithoutTask reports whether a runner has done without a task.
+func (l *Loop) tryWithoutTask(p Prompt) (done bool) {
 	defer func() {
 		if v := recover(); v != nil {
-			l.panicked(p, v)
+			l.handlePanic(p, v)
 			done = true
 		}
 	}()
 	return p.Try()
 }
 
-// panicked reports the panic that has ended a runner, and tells the runner of it.
-func (l *Loop) panicked(r Runner, v any) {
-	l.report(v)
+// handlePanic reports the panic that has ended a runner, and tells the runner of it.
+func (l *Loop) handlePanic(r Runner, v any) {
+	l.logPanic(v)
 	if r, ok := r.(interface{ Panicked(v any) }); ok {
 		defer func() {
 			if v := recover(); v != nil {
-				l.report(v)
+				l.logPanic(v)
 			}
 		}()
 		r.Panicked(v)
 	}
 }
 
-// report logs and counts a panic, from a deferred function, so that the stack
+// logPanic logs and counts a panic, from a deferred function, so that the stack
 // is the one that panicked.
-func (l *Loop) report(v any) {
+func (l *Loop) logPanic(v any) {
 	l.count.panics.Add(1)
 	l.engine.options.Log.Error("panic in a task", "panic", v, "stack", panics.Record(v))
 }
@@ -169,9 +169,9 @@ func (t *Task) park(causes Cause, at int64) Cause {
 	if at != 0 {
 		t.loop.timers.add(t, at)
 	}
-	t.parked = causes
+	t.waitingFor = causes
 	t.yield(struct{}{})
-	return t.why
+	return t.resumeCause
 }
 
 // Interest is a direction of a connection in which a task waits to go on.
@@ -186,27 +186,27 @@ type Interest struct {
 // read or write is worth trying. No two tasks may wait for the same direction
 // of a connection.
 func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
-	why := t.pending(on)
+	why := t.pendingCauses(on)
 	if why != 0 {
-		t.spent++
-		t.giveWay()
+		t.opsUsed++
+		t.maybeYield()
 		return why
 	}
 	for _, i := range on {
-		i.Conn.await(t, i.Write)
+		i.Conn.setWaiter(t, i.Write)
 	}
-	why = t.park(Ready|Woken|Deadline|Closed, instant(deadline))
+	why = t.park(Ready|Woken|Deadline|Closed, toInstant(deadline))
 	for _, i := range on {
-		i.Conn.await(nil, i.Write)
+		i.Conn.setWaiter(nil, i.Write)
 	}
-	return why | t.pending(on)
+	return why | t.pendingCauses(on)
 }
 
-// pending tells what a Wait need not wait for.
-func (t *Task) pending(on []Interest) Cause {
+// pendingCauses tells what a Wait need not wait for.
+func (t *Task) pendingCauses(on []Interest) Cause {
 	var why Cause
 	for _, i := range on {
-		if i.Conn.worth(i.Write) {
+		if i.Conn.isReady(i.Write) {
 			why |= Ready
 		}
 	}
@@ -222,15 +222,15 @@ func (t *Task) pending(on []Interest) Cause {
 
 // Yield lets the other tasks of the loop run, and the loop look for news.
 func (t *Task) Yield() {
-	t.loop.later = append(t.loop.later, t)
-	t.park(turn, 0)
+	t.loop.yielded = append(t.loop.yielded, t)
+	t.park(proceed, 0)
 }
 
-// giveWay yields if the task has had its share, and always while the engine
+// maybeYield yields if the task has had its share, and always while the engine
 // closes: waiting ends at once then, and a task that tries again and again must
 // not keep the others from ending.
-func (t *Task) giveWay() {
-	if t.spent >= share || t.loop.closing {
+func (t *Task) maybeYield() {
+	if t.opsUsed >= opBudget || t.loop.closing {
 		t.Yield()
 	}
 }
@@ -239,7 +239,7 @@ func (t *Task) giveWay() {
 // is closing. Wake-ups stay for the next Wait.
 func (t *Task) Sleep(d time.Duration) Cause {
 	if t.loop.closing {
-		t.giveWay()
+		t.maybeYield()
 		return Closed
 	}
 	return t.park(Deadline|Closed, now()+int64(max(d, 0)))
@@ -251,10 +251,10 @@ func (t *Task) Sleep(d time.Duration) Cause {
 func (t *Task) Offload(fn func()) {
 	e := t.loop.engine
 	var failure any
-	done := posted{task: t, generation: t.generation, why: turn}
+	done := postedWork{task: t, generation: t.generation, why: proceed}
 	// Ends with fn. The task waits for fn, Engine.Close for the goroutine.
 	e.offloads.Go(func() {
-		defer t.loop.post(done)
+		defer t.loop.enqueue(done)
 		defer func() {
 			if failure = recover(); failure != nil {
 				e.options.Log.Error("panic in an offload", "panic", failure, "stack", string(debug.Stack()))
@@ -262,7 +262,7 @@ func (t *Task) Offload(fn func()) {
 		}()
 		fn()
 	})
-	t.park(turn, 0)
+	t.park(proceed, 0)
 	if failure != nil {
 		panic(failure)
 	}
@@ -283,7 +283,7 @@ type Waker struct {
 // nothing if the task has ended. Any goroutine may call it; it never blocks.
 func (w Waker) Wake() {
 	if w.task != nil {
-		w.task.loop.post(posted{task: w.task, generation: w.generation, why: Woken})
+		w.task.loop.enqueue(postedWork{task: w.task, generation: w.generation, why: Woken})
 	}
 }
 
@@ -304,5 +304,5 @@ func (t *Task) wake(why Cause) {
 	if why == Woken {
 		t.woken = true
 	}
-	t.loop.rouse(t, why)
+	t.loop.unpark(t, why)
 }

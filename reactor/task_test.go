@@ -29,7 +29,7 @@ func TestWaitForWhicheverComesFirst(t *testing.T) {
 			f()
 		}
 	}()
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		c, s := adopt(t, l, clientFd), adopt(t, l, serverFd)
 		defer c.Close()
 		defer s.Close()
@@ -72,7 +72,7 @@ func TestWaitForWhicheverComesFirst(t *testing.T) {
 		expect("both came", both(time.Hour), reactor.Ready|reactor.Woken)
 		expect("a wake-up is told of once", both(time.Hour), reactor.Ready)
 	})
-	await(t, done)
+	waitDone(t, done)
 	close(speak)
 }
 
@@ -81,7 +81,7 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 	l := e.Loops()[0]
 	var old reactor.Waker
 	old.Wake() // the zero Waker: nobody
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		old = task.Waker()
 		old.Wake()
 		old.Wake()
@@ -94,7 +94,7 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 		}
 	}))
 	// The same coroutine serves the next task; the old waker must not reach it.
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		if task.Waker() == old {
 			t.Error("wakers of two tasks are equal")
 		}
@@ -103,7 +103,7 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 			t.Errorf("woken by a waker of another task: %v", why)
 		}
 	}))
-	settle(l)
+	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Pooled != 1 {
 		t.Errorf("pooled coroutines: %d", s.Pooled)
 	}
@@ -117,7 +117,7 @@ func TestWakeOnTheLoop(t *testing.T) {
 	turns := func() uint64 { return e.Stat().Loops[0].Turns }
 	var at, resumed uint64
 	wakers := make(chan reactor.Waker, 1)
-	sleeper := do(t, here, func(task *reactor.Task) {
+	sleeper := startTask(t, here, func(task *reactor.Task) {
 		wakers <- task.Waker()
 		if why := task.Wait(time.Now().Add(time.Hour)); why != reactor.Woken {
 			t.Errorf("woken on its loop: %v", why)
@@ -125,23 +125,23 @@ func TestWakeOnTheLoop(t *testing.T) {
 		resumed = turns()
 	})
 	w := <-wakers
-	settle(here)
-	await(t, do(t, here, func(*reactor.Task) {
+	syncLoop(here)
+	waitDone(t, startTask(t, here, func(*reactor.Task) {
 		reactor.Waker{}.WakeOn(here)
 		at = turns()
 		w.WakeOn(here)
 	}))
-	await(t, sleeper)
+	waitDone(t, sleeper)
 	if resumed != at {
 		t.Errorf("woken in turn %d, resumed in turn %d", at, resumed)
 	}
-	await(t, do(t, here, func(task *reactor.Task) {
+	waitDone(t, startTask(t, here, func(task *reactor.Task) {
 		w.WakeOn(here)
 		if why := task.Wait(time.Now().Add(10 * time.Millisecond)); why != reactor.Deadline {
 			t.Errorf("woken by a waker of another task: %v", why)
 		}
 		own := task.Waker()
-		do(t, there, func(*reactor.Task) { own.WakeOn(there) })
+		startTask(t, there, func(*reactor.Task) { own.WakeOn(there) })
 		if why := task.Wait(time.Now().Add(time.Hour)); why != reactor.Woken {
 			t.Errorf("woken from another loop: %v", why)
 		}
@@ -156,7 +156,7 @@ func TestWakeStorm(t *testing.T) {
 	const senders, each = 8, 2000
 	var sent, got atomic.Int64
 	wakers := make(chan reactor.Waker, 1)
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		wakers <- task.Waker()
 		for got.Load() < senders*each {
 			task.Wait(time.Now().Add(time.Duration(rand.IntN(1000)) * time.Microsecond))
@@ -174,7 +174,7 @@ func TestWakeStorm(t *testing.T) {
 		})
 	}
 	all.Wait()
-	await(t, done)
+	waitDone(t, done)
 }
 
 func TestPostStormKeepsOrder(t *testing.T) {
@@ -223,7 +223,7 @@ func TestSleepersWakeInOrder(t *testing.T) {
 	l.Post(func() {
 		for range n {
 			d := time.Duration(rand.IntN(50_000)) * time.Microsecond
-			l.Start(runner(func(task *reactor.Task) {
+			l.Start(runnerFunc(func(task *reactor.Task) {
 				defer all.Done()
 				at := start.Add(d)
 				if why := task.Wait(at); why != reactor.Deadline {
@@ -245,15 +245,15 @@ func TestSleepersWakeInOrder(t *testing.T) {
 }
 
 func TestOffload(t *testing.T) {
-	log := &lines{}
+	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.NewTextHandler(log, nil))})
 	l := e.Loops()[0]
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		result := ""
 		w := task.Waker()
 		task.Offload(func() {
-			w.Wake()                                   // must not end the offload early
-			await(t, do(t, l, func(*reactor.Task) {})) // the loop goes on meanwhile
+			w.Wake()                                             // must not end the offload early
+			waitDone(t, startTask(t, l, func(*reactor.Task) {})) // the loop goes on meanwhile
 			time.Sleep(5 * time.Millisecond)
 			result = "done"
 		})
@@ -273,41 +273,41 @@ func TestOffload(t *testing.T) {
 		}()
 		task.Offload(runtime.Goexit)
 	})
-	await(t, done)
+	waitDone(t, done)
 	if got := log.String(); !strings.Contains(got, "boom") || !strings.Contains(got, "TestOffload") {
 		t.Errorf("logged: %s", got)
 	}
 }
 
-// casualty panics, and is told of it.
-type casualty struct {
-	run  func(*reactor.Task)
-	told chan any
+// panickingRunner panics, and is told of it.
+type panickingRunner struct {
+	run    func(*reactor.Task)
+	panics chan any
 }
 
-func (c *casualty) Run(t *reactor.Task) { c.run(t) }
-func (c *casualty) Panicked(v any)      { c.told <- v; panic("again") }
+func (c *panickingRunner) Run(t *reactor.Task) { c.run(t) }
+func (c *panickingRunner) Panicked(v any)      { c.panics <- v; panic("again") }
 
 func TestPanicEndsOneTaskOnly(t *testing.T) {
-	log := &lines{}
+	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.NewTextHandler(log, nil))})
 	l := e.Loops()[0]
 	told := make(chan any, 1)
-	bystander := do(t, l, func(task *reactor.Task) { task.Sleep(20 * time.Millisecond) })
+	bystander := startTask(t, l, func(task *reactor.Task) { task.Sleep(20 * time.Millisecond) })
 	for name, run := range map[string]func(*reactor.Task){
 		"boom":                        func(*reactor.Task) { panic("boom") },
 		"boom later":                  func(task *reactor.Task) { task.Sleep(time.Millisecond); panic("boom later") },
-		"nil pointer dereference":     func(*reactor.Task) { var c *casualty; c.told <- 1 },
+		"nil pointer dereference":     func(*reactor.Task) { var c *panickingRunner; c.panics <- 1 },
 		"the task called runtime.Goe": func(*reactor.Task) { runtime.Goexit() },
 	} {
-		l.Post(func() { l.Start(&casualty{run: run, told: told}) })
+		l.Post(func() { l.Start(&panickingRunner{run: run, panics: told}) })
 		if v := fmt.Sprint(<-told); !strings.Contains(v, name) {
 			t.Errorf("told of %q, want %q", v, name)
 		}
 	}
 	l.Post(func() { panic("in a posted function") })
-	await(t, bystander)
-	settle(l)
+	waitDone(t, bystander)
+	syncLoop(l)
 	s := e.Stat().Loops[0]
 	if s.Panics != 9 { // four tasks, each twice, and a posted function
 		t.Errorf("panics counted: %d", s.Panics)
@@ -332,66 +332,66 @@ func TestCallPassesPanicOn(t *testing.T) {
 	l.Call(func() { panic("boom") })
 }
 
-// lines is a log to look at.
-type lines struct {
+// logBuffer is a log to look at.
+type logBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
 }
 
-func (l *lines) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(p)
 }
 
-func (l *lines) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
 }
 
 func TestStallIsCountedAndLogged(t *testing.T) {
-	log := &lines{}
+	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Stall: 500 * time.Millisecond, Log: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	l := e.Loops()[0]
-	await(t, do(t, l, func(task *reactor.Task) { task.Sleep(600 * time.Millisecond) })) // parked is not stalled
-	settle(l)
+	waitDone(t, startTask(t, l, func(task *reactor.Task) { task.Sleep(600 * time.Millisecond) })) // parked is not stalled
+	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Stalls != 0 {
 		t.Errorf("stalls: %d", s.Stalls)
 	}
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		time.Sleep(600 * time.Millisecond)
 		task.Yield()
 	}))
-	settle(l)
+	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Stalls != 1 || !strings.Contains(log.String(), "reactor_test.runner") || strings.Contains(log.String(), "WARN") {
 		t.Errorf("stalls: %d, log: %s", s.Stalls, log)
 	}
 }
 
-func TestLongStallIsWorthAWarning(t *testing.T) {
-	log := &lines{}
+func TestLongStallLogsWarning(t *testing.T) {
+	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Stall: 3 * time.Millisecond, Log: slog.New(slog.NewTextHandler(log, nil))})
 	l := e.Loops()[0]
 	for range 2 {
-		await(t, do(t, l, func(task *reactor.Task) {
+		waitDone(t, startTask(t, l, func(task *reactor.Task) {
 			time.Sleep(300 * time.Millisecond)
 			task.Yield()
 		}))
 	}
-	settle(l)
+	syncLoop(l)
 	if n := strings.Count(log.String(), "level=WARN msg=\"task kept its event loop\""); n != 2 {
 		t.Errorf("%d warnings, want 2: %s", n, log)
 	}
 }
 
 // A relay whose both ends are always ready gives way to the other tasks.
-func TestGreedyTaskGivesWay(t *testing.T) {
+func TestBusyTaskYields(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	a, b := unixPair(t)
 	stop := false
-	greedy := do(t, l, func(*reactor.Task) {
+	greedy := startTask(t, l, func(*reactor.Task) {
 		in, out := adopt(t, l, a), adopt(t, l, b)
 		defer in.Close()
 		defer out.Close()
@@ -405,22 +405,22 @@ func TestGreedyTaskGivesWay(t *testing.T) {
 			}
 		}
 	})
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		for range 10 {
 			task.Sleep(time.Millisecond)
 		}
 		stop = true
 	}))
-	await(t, greedy)
+	waitDone(t, greedy)
 }
 
-func TestStartFromEverywhere(t *testing.T) {
+func TestStartFromTasksAndPosts(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	const n = 3000 // more than one turn resumes
 	started := 0
 	done := make(chan struct{})
-	var again runner
+	var again runnerFunc
 	again = func(task *reactor.Task) {
 		if started++; started == n {
 			close(done)
@@ -429,19 +429,19 @@ func TestStartFromEverywhere(t *testing.T) {
 		task.Loop().Start(again)
 	}
 	l.Post(func() { l.Start(again) })
-	await(t, done)
+	waitDone(t, done)
 	var parked sync.WaitGroup
 	parked.Add(n)
 	l.Post(func() {
 		for range n {
-			l.Start(runner(func(task *reactor.Task) {
+			l.Start(runnerFunc(func(task *reactor.Task) {
 				defer parked.Done()
 				task.Sleep(5 * time.Millisecond)
 			}))
 		}
 	})
 	parked.Wait()
-	settle(l)
+	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Pooled == 0 || s.Pooled > 200 {
 		t.Errorf("pooled coroutines: %d", s.Pooled)
 	}

@@ -2,56 +2,56 @@
 
 package reactor
 
-// timers is a binary heap of parked tasks by the instant at which they are to
+// timerHeap is a binary heap of parked tasks by the instant at which they are to
 // be resumed. The place of each task is kept in the task, so cancelling is
 // O(log n) and nothing is allocated but the heap's own array.
-type timers []timer
+type timerHeap []timer
 
 type timer struct {
 	at   int64 // instant
 	task *Task
 }
 
-// next returns the earliest instant, or 0 if there is none.
-func (h timers) next() int64 {
+// earliest returns the earliest instant, or 0 if there is none.
+func (h timerHeap) earliest() int64 {
 	if len(h) == 0 {
 		return 0
 	}
 	return h[0].at
 }
 
-func (h *timers) add(t *Task, at int64) {
+func (h *timerHeap) add(t *Task, at int64) {
 	*h = append(*h, timer{})
-	h.up(len(*h)-1, timer{at, t})
+	h.siftUp(len(*h)-1, timer{at, t})
 }
 
 // remove cancels t's timer, if it has one.
-func (h *timers) remove(t *Task) {
-	if t.timed == 0 {
+func (h *timerHeap) remove(t *Task) {
+	if t.timerPos == 0 {
 		return
 	}
-	i, last := t.timed-1, len(*h)-1
+	i, last := t.timerPos-1, len(*h)-1
 	moved := (*h)[last]
 	(*h)[last] = timer{}
 	*h = (*h)[:last]
-	t.timed = 0
+	t.timerPos = 0
 	if i == last {
 		return
 	}
 	if i > 0 && moved.at < (*h)[(i-1)/2].at {
-		h.up(i, moved)
+		h.siftUp(i, moved)
 	} else {
-		h.down(i, moved)
+		h.siftDown(i, moved)
 	}
 }
 
-func (h timers) put(i int, x timer) {
+func (h timerHeap) put(i int, x timer) {
 	h[i] = x
-	x.task.timed = i + 1
+	x.task.timerPos = i + 1
 }
 
-// up puts x at i or above it.
-func (h timers) up(i int, x timer) {
+// siftUp puts x at i or above it.
+func (h timerHeap) siftUp(i int, x timer) {
 	for i > 0 {
 		parent := (i - 1) / 2
 		if h[parent].at <= x.at {
@@ -63,8 +63,8 @@ func (h timers) up(i int, x timer) {
 	h.put(i, x)
 }
 
-// down puts x at i or below it.
-func (h timers) down(i int, x timer) {
+// siftDown puts x at i or below it.
+func (h timerHeap) siftDown(i int, x timer) {
 	for {
 		child := 2*i + 1
 		if child >= len(h) {

@@ -75,37 +75,37 @@ func TestTLSBothWays(t *testing.T) {
 			} else {
 				nearTLS, farTLS = serverTLS(near), clientTLS(far)
 			}
-			done := []<-chan struct{}{do(t, l, func(task *reactor.Task) { bothWays(t, task, nearTLS) })}
+			done := []<-chan struct{}{startTask(t, l, func(task *reactor.Task) { exchangeOnLoop(t, task, nearTLS) })}
 			if role == "both" {
 				other := e.Loops()[1]
 				fd, err := reactor.Take(far)
 				if err != nil {
 					t.Fatal(err)
 				}
-				done = append(done, do(t, other, func(task *reactor.Task) {
-					bothWays(t, task, clientTLS(adopt(t, other, fd)))
+				done = append(done, startTask(t, other, func(task *reactor.Task) {
+					exchangeOnLoop(t, task, clientTLS(adopt(t, other, fd)))
 				}))
 			} else {
-				exchange(t, farTLS)
+				exchangeBlocking(t, farTLS)
 			}
 			for _, d := range done {
-				await(t, d)
+				waitDone(t, d)
 			}
 		})
 	}
 }
 
-var tenMegabytes = pattern(10 << 20)
+var tenMegabytes = patternBytes(10 << 20)
 
-// bothWays exchanges ten megabytes; this task reads and another writes.
-func bothWays(t *testing.T, task *reactor.Task, c *tls.Conn) {
+// exchangeOnLoop exchanges ten megabytes; this task reads and another writes.
+func exchangeOnLoop(t *testing.T, task *reactor.Task, c *tls.Conn) {
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	if err := c.Handshake(); err != nil {
 		t.Errorf("handshake: %v", err)
 		return
 	}
 	me, written := task.Waker(), false
-	task.Loop().Start(runner(func(*reactor.Task) {
+	task.Loop().Start(runnerFunc(func(*reactor.Task) {
 		if _, err := c.Write(tenMegabytes); err != nil {
 			t.Errorf("write: %v", err)
 		}
@@ -130,8 +130,8 @@ func bothWays(t *testing.T, task *reactor.Task, c *tls.Conn) {
 	}
 }
 
-// exchange is the same on package net.
-func exchange(t *testing.T, c *tls.Conn) {
+// exchangeBlocking is the same on package net.
+func exchangeBlocking(t *testing.T, c *tls.Conn) {
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	if err := c.Handshake(); err != nil {
 		t.Errorf("far handshake: %v", err)
@@ -158,7 +158,7 @@ func TestTLSDeadlines(t *testing.T) {
 
 	// A client that says nothing must not hold a handshake open.
 	silent, _ := tcpPair(t)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		c := serverTLS(adopt(t, l, silent))
 		defer c.Close()
 		c.SetDeadline(time.Now().Add(10 * time.Millisecond))
@@ -177,7 +177,7 @@ func TestTLSDeadlines(t *testing.T) {
 		}
 		c.Close()
 	}()
-	await(t, do(t, l, func(task *reactor.Task) {
+	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		raw := adopt(t, l, fd)
 		c := serverTLS(raw)
 		defer c.Close()
@@ -253,7 +253,7 @@ func TestStartTLS(t *testing.T) {
 	}}
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer := tcpPair(t)
-	done := do(t, l, func(task *reactor.Task) {
+	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		if c.TLS() != nil || c.Certificate() != nil {
@@ -280,7 +280,7 @@ func TestStartTLS(t *testing.T) {
 	if _, err := c.Write([]byte("hello")); err != nil {
 		t.Fatal(err)
 	}
-	await(t, done)
+	waitDone(t, done)
 	if signed != 1 {
 		t.Errorf("signed off the loop %d times", signed)
 	}

@@ -13,33 +13,33 @@ func (k *uring) accept(ln *Conn) (*Conn, error) {
 	s := &k.sockets[ln.key.slot]
 	if fds := k.accepted[ln.key]; len(fds) > 0 {
 		k.accepted[ln.key] = fds[1:]
-		return connOf(fds[0])
+		return newAcceptedConn(fds[0])
 	}
 	if s.armed {
 		return nil, unix.EAGAIN
 	}
-	c, err := accept(ln.fd)
+	c, err := acceptSocket(ln.fd)
 	if err == unix.EAGAIN {
 		s.armed = true
-		k.put(request{op: opAccept, priority: multiAccept, fd: s.fd, opFlags: unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC, data: ln.key.data(aboutArrival)})
+		k.queueRequest(request{op: opAccept, priority: acceptMultishot, fd: s.fd, opFlags: unix.SOCK_NONBLOCK | unix.SOCK_CLOEXEC, data: ln.key.userData(tagAccept)})
 	}
 	return c, err
 }
 
-// arrival is a connection that the kernel has accepted, or why it does not go on.
-func (k *uring) arrival(id key, s *stream, c completion) {
+// handleAccept is a connection that the kernel has accepted, or why it does not go on.
+func (k *uring) handleAccept(id connKey, s *socketState, c completion) {
 	if c.result >= 0 {
 		k.accepted[id] = append(k.accepted[id], int(c.result))
 	}
-	s.armed = c.flags&moreToCome != 0
-	k.tell(id, canRead)
+	s.armed = c.flags&cqeMore != 0
+	k.addEvent(id, canRead)
 }
 
 // stopAccepting returns who was accepted and not taken, once nobody is any more.
 func (k *uring) stopAccepting(ln *Conn) (fds []int) {
 	s := &k.sockets[ln.key.slot]
 	if s.armed {
-		k.cancel(ln.key.data(aboutArrival))
+		k.cancelRequest(ln.key.userData(tagAccept))
 	}
 	for s.armed {
 		k.enter(1)

@@ -23,9 +23,9 @@ func TestByIOUring(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"accepting":                 TestAccept,
 		"accepting, another stops":  TestAdmitWhileAnotherStops,
-		"accepting, none are free":  TestAcceptOutlivesAShortageOfDescriptors,
+		"accepting, none are free":  TestAcceptSurvivesDescriptorShortage,
 		"addresses":                 TestAddresses,
-		"attach to what is none":    TestAdoptOfWhatIsNotASocket,
+		"attach to what is none":    TestAdoptRejectsNonSocket,
 		"attach, closing":           TestAttachToAClosingEngine,
 		"back-pressure":             TestBackPressure,
 		"close ends everything":     TestCloseEndsEverything,
@@ -33,13 +33,13 @@ func TestByIOUring(t *testing.T) {
 		"deadline moved":            TestDeadlineMovedUnderAParkedRead,
 		"deadlines":                 TestDeadlines,
 		"detached":                  TestDetached,
-		"disarming":                 TestOnReadyOfWhatIsReadableAlreadyAndDisarming,
+		"disarming":                 TestOnReadyWhenReadableAndDisarm,
 		"echo":                      TestEchoOneByteAtATime,
-		"gathered writes":           TestGatheredWrites,
+		"gathered writes":           TestQueuedWrites,
 		"half close and read on":    TestHalfCloseAndReadOn,
-		"hang-up":                   TestHangUpBehindWhatNobodyReads,
-		"idle":                      TestIdleConnectionWakesItsRunner,
-		"lonely write":              TestLonelyWriteGoesAtOnce,
+		"hang-up":                   TestHangUpAfterUnreadData,
+		"idle":                      TestIdleConnectionStartsRunner,
+		"lonely write":              TestSingleWriteIsNotQueued,
 		"moving between loops":      TestMovingBetweenLoopsLosesNothing,
 		"over TLS":                  TestOverTLS,
 		"peer half-closes":          TestPeerHalfCloses,
@@ -49,27 +49,27 @@ func TestByIOUring(t *testing.T) {
 		"stale event":               TestStaleEventDoesNotReachTheSuccessor,
 		"start TLS":                 TestStartTLS,
 		"prompt":                    TestPrompt,
-		"speaking at once":          TestManySpeakAtOnce,
+		"speaking at once":          TestManyPeersSendAtOnce,
 		"thread":                    TestLoopKeepsItsThread,
 		"try and never park":        TestTryReadAndTryWriteNeverPark,
 		"unread":                    TestUnread,
 		"wake storm":                TestWakeStorm,
-		"what was taken arrives":    TestWhatWasTakenArrives,
+		"what was taken arrives":    TestAcceptedWritesArrive,
 		"whichever comes first":     TestWaitForWhicheverComesFirst,
 		"TryWrite over TLS stops":   TestTLSTryWriteStopsAndLosesNothing,
-		"readable over TLS is true": TestTLSReadableIsTrue,
+		"readable over TLS is true": TestTLSReadableIsAccurate,
 	} {
 		t.Run(name, test)
 	}
 }
 
-func byIOUring(t testing.TB) bool { return strings.Contains(t.Name(), "ByIOUring/") }
+func usesIOUring(t testing.TB) bool { return strings.Contains(t.Name(), "ByIOUring/") }
 
 // What a write has taken arrives, in order, though the peer reads late, the connection has gone to
 // another loop in between and is closed at once.
-func TestWhatWasTakenArrives(t *testing.T) {
+func TestAcceptedWritesArrive(t *testing.T) {
 	loops := newEngine(t, reactor.Options{Loops: 2}).Loops()
-	want := pattern(64 << 20)
+	want := patternBytes(64 << 20)
 	for i, size := range []int{100, 100, 5000, 300 << 10} {
 		fd, peer := tcpPair(t)
 		taken := 0
@@ -84,18 +84,18 @@ func TestWhatWasTakenArrives(t *testing.T) {
 			}
 		}
 		var c *reactor.Conn
-		await(t, do(t, loops[0], func(task *reactor.Task) {
+		waitDone(t, startTask(t, loops[0], func(task *reactor.Task) {
 			c = adopt(t, loops[0], fd)
 			for range 3 {
 				if i > 0 {
-					haveCompany(t, task)
+					makeTurnBusy(t, task)
 				}
 				fill(c)
 				task.Sleep(time.Millisecond)
 			}
 			c.Detach()
 		}))
-		await(t, do(t, loops[1], func(*reactor.Task) {
+		waitDone(t, startTask(t, loops[1], func(*reactor.Task) {
 			if err := loops[1].Attach(c); err != nil {
 				t.Error(err)
 			}
@@ -109,8 +109,8 @@ func TestWhatWasTakenArrives(t *testing.T) {
 	}
 }
 
-// haveCompany makes other things happen in the present turn of the task's loop.
-func haveCompany(t *testing.T, task *reactor.Task) {
+// makeTurnBusy makes other things happen in the present turn of the task's loop.
+func makeTurnBusy(t *testing.T, task *reactor.Task) {
 	for range 2 {
 		fd, peer := tcpPair(t)
 		c := adopt(t, task.Loop(), fd)
@@ -121,10 +121,10 @@ func haveCompany(t *testing.T, task *reactor.Task) {
 }
 
 // What is written while nothing else goes on is on its way before the loop waits.
-func TestLonelyWriteGoesAtOnce(t *testing.T) {
+func TestSingleWriteIsNotQueued(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer := tcpPair(t)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
 		if _, err := c.Write([]byte("x")); err != nil {
@@ -139,22 +139,22 @@ func TestLonelyWriteGoesAtOnce(t *testing.T) {
 
 // A peer that has gone is noticed though much came before that nobody reads, and then is there to
 // be read.
-func TestHangUpBehindWhatNobodyReads(t *testing.T) {
+func TestHangUpAfterUnreadData(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer := tcpPair(t)
-	want, gone := pattern(20000), make(chan struct{})
+	want, gone := patternBytes(20000), make(chan struct{})
 	var c *reactor.Conn
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		c = adopt(t, l, fd)
 		c.OnHangUp(func() { close(gone) })
 	}))
 	for part := range slices.Chunk(want, 1000) {
 		peer.Write(part)
-		settle(l) // each comes by itself
+		syncLoop(l) // each comes by itself
 	}
 	peer.Close()
-	await(t, gone)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, gone)
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		defer c.Close()
 		got, err := io.ReadAll(c)
 		if !bytes.Equal(got, want) || err != nil {
@@ -164,19 +164,19 @@ func TestHangUpBehindWhatNobodyReads(t *testing.T) {
 }
 
 // More peers speak while the loop is busy than the kernel has buffers for.
-func TestManySpeakAtOnce(t *testing.T) {
+func TestManyPeersSendAtOnce(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	peers := make([]int, 600)
-	await(t, do(t, l, func(*reactor.Task) {
+	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		for i := range peers {
 			a, b := unixPair(t)
 			peers[i] = b
-			s := &echo{conn: adopt(t, l, a)}
+			s := &echoRunner{conn: adopt(t, l, a)}
 			s.conn.OnReady(s)
 		}
 	}))
 	for round := range byte(3) {
-		await(t, do(t, l, func(*reactor.Task) {
+		waitDone(t, startTask(t, l, func(*reactor.Task) {
 			for _, peer := range peers {
 				unix.Write(peer, []byte{round})
 			}
@@ -197,16 +197,16 @@ func TestManySpeakAtOnce(t *testing.T) {
 // Where a sandbox forbids io_uring, the engine says so once and goes on with epoll.
 func TestIOUringForbidden(t *testing.T) {
 	c := startChild(t, "forbidden")
-	if got := c.line(); got != "epoll 1" {
+	if got := c.readLine(); got != "epoll 1" {
 		t.Errorf("the kernel interface and the warnings: %s", got)
 	}
 	c.wait()
 }
 
-func init() { childRoles["forbidden"] = forbiddenChild }
+func init() { childRoles["forbidden"] = runNoIOUringChild }
 
-// forbiddenChild forbids io_uring to itself, as containers do: seccomp(2).
-func forbiddenChild() {
+// runNoIOUringChild forbids io_uring to itself, as containers do: seccomp(2).
+func runNoIOUringChild() {
 	filter := []unix.SockFilter{
 		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the call
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jf: 1},
