@@ -17,25 +17,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// acceptRetryDelay is how long nobody is accepted when descriptors or memory have run out.
+// acceptRetryDelay is how long accepting pauses after an error such as running out of file
+// descriptors or memory.
 const acceptRetryDelay = 100 * time.Millisecond
 
-// Accept accepts the connections of ln on the engine's first loop and hands each over as a
-// non-blocking descriptor, which is each's to close or to give to Loop.Welcome. In all else it is
-// Admit.
+// Accept is like Admit, but accepts on the engine's first loop only and passes each connection as a
+// non-blocking file descriptor. The callback owns the descriptor: it must close it or pass it to
+// Loop.Welcome.
 func (e *Engine) Accept(ln net.Listener, each func(fd int, remote net.Addr)) (stop func(), err error) {
 	return e.startAcceptors(ln, e.loops[:1], func(_ *Loop, c *Conn) { each(c.fd, c.RemoteAddr()) })
 }
 
-// Admit has the loops accept the connections of ln, whichever has time. On the loop each gets the
-// connection, detached: it is to Attach it there or elsewhere, or to close it, and must not
-// block. When descriptors run out that is said in the log, and tried again until some are free.
-// stop ends it and leaves ln open; until then the socket is open though ln be closed. It must not be
-// called on a loop. The error tells of a listener that is neither TCP nor Unix.
+// Admit accepts the connections of ln on all loops of the engine. It calls each with every new
+// connection, still detached, on the loop that accepted it. The callback must attach the connection
+// to some loop or close it, and must not block. If file descriptors run out, the loop logs the
+// error and retries until some are free.
+//
+// The returned stop function ends accepting and leaves ln open; it must not be called on a loop.
+// Until stop is called the socket keeps listening, even if ln is closed. Admit fails if ln is
+// closed or is not a TCP or Unix listener.
 func (e *Engine) Admit(ln net.Listener, each func(l *Loop, c *Conn)) (stop func(), err error) {
 	return e.startAcceptors(ln, e.loops, each)
 }
 
+// startAcceptors starts an acceptor for ln on each of the given loops. It implements Accept and
+// Admit.
 func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) (stop func(), err error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
@@ -45,7 +51,7 @@ func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop,
 	if err != nil {
 		return nil, fmt.Errorf("accept: %w", err)
 	}
-	if err := raw.Control(func(fd uintptr) { _ = unix.SetNonblock(int(fd), true) }); err != nil { // a loop must not wait in accept4
+	if err := raw.Control(func(fd uintptr) { _ = unix.SetNonblock(int(fd), true) }); err != nil { // accept4 must never block a loop
 		return nil, fmt.Errorf("accept: %w", err)
 	}
 	_, isUnix := ln.Addr().(*net.UnixAddr)
@@ -62,7 +68,7 @@ func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop,
 		acceptors = append(acceptors, &acceptor{loop: l, socket: &Conn{fd: fd, isListener: true}, onAccept: each, inheritsOptions: inheritsOptions, done: make(chan struct{})})
 	}
 	for _, a := range acceptors {
-		if !a.loop.Post(func() { a.loop.Start(a) }) { // the engine has ended
+		if !a.loop.Post(func() { a.loop.Start(a) }) { // the engine has stopped
 			a.socket.Close()
 			close(a.done)
 		}
@@ -77,29 +83,32 @@ func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop,
 	}, nil
 }
 
-// setListenerOptions gives a listening socket the options of a connection.
+// setListenerOptions sets TCP_NODELAY and the keepalive options on a listening socket, so that
+// accepted connections inherit them.
 func (e *Engine) setListenerOptions(ln syscall.RawConn) error {
 	var err error
 	outer := ln.Control(func(fd uintptr) { err = setTCPOptions(int(fd), e.options.Keepalive) })
 	return errors.Join(outer, err)
 }
 
-// acceptor is where one loop accepts the connections of a listening socket. The kernel tells one of the
-// loops that wait, and that one accepts until nobody is left.
+// acceptor is the task that accepts connections from a listening socket on one loop. The kernel
+// wakes one of the waiting loops, whose acceptor then drains the backlog. An acceptor is used only
+// on its loop.
 type acceptor struct {
 	loop     *Loop
-	socket   *Conn // a duplicate of its own
+	socket   *Conn // this acceptor's own duplicate of the listening socket
 	onAccept func(*Loop, *Conn)
 	done     chan struct{} // closed when the task has ended
 
-	current *Conn // the connection that each is being called with
+	current *Conn // the connection that onAccept is handling now
 
 	stopping bool
-	waker    Waker // the task's
+	waker    Waker // wakes the acceptor's task
 
-	// Connections have their options from the listening socket (tcp(7)), unless it speaks
-	// MPTCP, which does not take all of them, or they had connected before Admit, and so
-	// are accepted first.
+	// Accepted connections inherit the options of the listening socket (tcp(7)), with two
+	// exceptions. An MPTCP listener rejects some options, and inheritsOptions is then false.
+	// Connections that were in the backlog before Admit predate the options; they come first, until
+	// backlogDrained is set.
 	inheritsOptions bool
 	backlogDrained  bool
 }
@@ -113,22 +122,23 @@ func (a *acceptor) stop() {
 func (a *acceptor) Run(t *Task) {
 	t.Resident()
 	a.waker = t.Waker()
-	if a.socket.loop == nil { // else each has panicked
-		_ = a.loop.Attach(a.socket) // fails only while the engine ends
+	if a.socket.loop == nil { // already attached if Run restarts after a panic
+		_ = a.loop.Attach(a.socket) // fails only while the engine is closing
 	}
 	for !a.stopping && !a.loop.closing {
 		if a.acceptAll(t) {
 			t.Wait(time.Time{}, Interest{Conn: a.socket})
 		}
 	}
-	// Of whom this loop was told, no other was, and another process may go on with the socket.
+	// Drain the backlog once more. The kernel notified only this loop of those connections, so
+	// another process that goes on using the socket would not be woken for them.
 	a.socket.Detach()
 	a.acceptAll(t)
 	a.socket.Close()
 	close(a.done)
 }
 
-// Panicked closes the connection on which each has panicked, and goes on accepting.
+// Panicked closes the connection whose callback panicked, and restarts the acceptor.
 func (a *acceptor) Panicked(any) {
 	if c := a.current; c != nil {
 		a.current = nil
@@ -137,7 +147,8 @@ func (a *acceptor) Panicked(any) {
 	a.loop.Start(a)
 }
 
-// acceptAll accepts all who are there. If it cannot, it pauses and reports false.
+// acceptAll accepts connections until the backlog is empty. If accept fails for a reason that is
+// not specific to one connection, it logs the error, waits for acceptRetryDelay and returns false.
 func (a *acceptor) acceptAll(t *Task) (drained bool) {
 	for !a.loop.closing {
 		c, err := a.acceptOne()
@@ -161,13 +172,13 @@ func (a *acceptor) acceptAll(t *Task) (drained bool) {
 	return true
 }
 
-// dupSocket returns another descriptor of a socket.
+// dupSocket returns a close-on-exec duplicate of the socket's file descriptor.
 func dupSocket(raw syscall.RawConn) (fd int, err error) {
 	outer := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) })
 	return fd, errors.Join(outer, os.NewSyscallError("fcntl", err))
 }
 
-// acceptOne accepts one connection.
+// acceptOne accepts one connection, and sets its TCP options unless it inherited them.
 func (a *acceptor) acceptOne() (c *Conn, err error) {
 	switch ln := a.socket; {
 	case ln.loop != nil:
@@ -179,15 +190,16 @@ func (a *acceptor) acceptOne() (c *Conn, err error) {
 		c, err = acceptSocket(ln.fd)
 	}
 	if err == nil && !c.unix && !(a.inheritsOptions && a.backlogDrained) {
-		_ = setTCPOptions(c.fd, a.loop.engine.options.Keepalive) // fails only for a connection that is dead
+		_ = setTCPOptions(c.fd, a.loop.engine.options.Keepalive) // fails only if the connection is already dead
 	}
 	return c, err
 }
 
-// newAcceptedConn makes a connection of a descriptor that was accepted without its peer's address.
+// newAcceptedConn returns a detached Conn for a descriptor that was accepted without its peer's
+// address. If the peer is gone, it closes fd and returns ECONNABORTED.
 func newAcceptedConn(fd int) (*Conn, error) {
 	peer, err := unix.Getpeername(fd)
-	if err != nil { // it is gone already
+	if err != nil { // the peer has already disconnected
 		unix.Close(fd)
 		return nil, unix.ECONNABORTED
 	}
@@ -196,11 +208,11 @@ func newAcceptedConn(fd int) (*Conn, error) {
 	return c, nil
 }
 
-// acceptSocket accepts a connection from a listening socket.
+// acceptSocket accepts one connection from the listening socket ln and returns it detached.
 func acceptSocket(ln int) (*Conn, error) {
 	var peer unix.RawSockaddrAny
 	size := uint32(unix.SizeofSockaddrAny)
-	// Accept4 of x/sys would also ask the kernel for the protocol.
+	// unix.Accept4 would make an extra system call to query the socket's protocol.
 	fd, _, errno := unix.RawSyscall6(unix.SYS_ACCEPT4, uintptr(ln), uintptr(unsafe.Pointer(&peer)),
 		uintptr(unsafe.Pointer(&size)), unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0, 0)
 	if errno != 0 {
@@ -220,14 +232,14 @@ func acceptSocket(ln int) (*Conn, error) {
 	return c, nil
 }
 
-// decodePort reads the number of a port that is in network order.
+// decodePort converts a port number from network byte order.
 func decodePort(n uint16) int {
 	return int(binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, n)))
 }
 
-// isPerConnError reports whether an error of accept concerns one connection only: the
-// next may be accepted at once. The list is that of accept(2), where Linux
-// passes on errors that were pending on the new connection.
+// isPerConnError reports whether an error from accept affects only one connection, so that the next
+// can be accepted at once. The list comes from accept(2): Linux reports errors that were already
+// pending on the new connection.
 func isPerConnError(err error) bool {
 	for _, e := range [...]unix.Errno{
 		unix.EINTR, unix.ECONNABORTED, unix.EPROTO, unix.ENETDOWN, unix.ENOPROTOOPT,
@@ -240,9 +252,9 @@ func isPerConnError(err error) bool {
 	return false
 }
 
-// Take takes the socket out of a connection of package net (not of crypto/tls)
-// and closes that: the descriptor returned is the caller's, for Adopt. Nothing
-// that was read ahead is lost, since package net does not read ahead.
+// Take returns a duplicate of the file descriptor of c, and closes c. The caller owns the
+// descriptor and can pass it to Adopt. c must be a connection of package net, not of crypto/tls. No
+// input is lost, because package net does not read ahead.
 func Take(c net.Conn) (fd int, err error) {
 	defer c.Close()
 	s, ok := c.(syscall.Conn)
@@ -259,7 +271,8 @@ func Take(c net.Conn) (fd int, err error) {
 	return fd, nil
 }
 
-// toAddrPort is a socket address in short form: zero, and true, for a Unix one.
+// toAddrPort converts a socket address to a netip.AddrPort. For a Unix socket it returns the zero
+// value and true.
 func toAddrPort(sa unix.Sockaddr) (addr netip.AddrPort, isUnix bool) {
 	switch sa := sa.(type) {
 	case *unix.SockaddrInet4:
@@ -275,7 +288,7 @@ func toAddrPort(sa unix.Sockaddr) (addr netip.AddrPort, isUnix bool) {
 	}
 }
 
-// toNetAddr is a socket address as package net has it.
+// toNetAddr converts a socket address to a net.Addr.
 func toNetAddr(sa unix.Sockaddr) net.Addr {
 	if sa, ok := sa.(*unix.SockaddrUnix); ok {
 		return &net.UnixAddr{Name: sa.Name, Net: "unix"}

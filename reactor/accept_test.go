@@ -60,7 +60,7 @@ func TestAccept(t *testing.T) {
 		}
 		stop()
 		stop()
-		// The listener is still open, and another may go on with it.
+		// The listener is still open after stop, and a new Accept can use it.
 		c, err := net.Dial(network, ln.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -80,7 +80,7 @@ func TestAccept(t *testing.T) {
 	}
 }
 
-// A panic costs the connection that it is about, and no other.
+// A panic in the Admit callback closes only that connection, and accepting continues.
 func TestAdmitAfterAPanic(t *testing.T) {
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)})
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -114,7 +114,8 @@ func TestAdmitAfterAPanic(t *testing.T) {
 	stop()
 }
 
-// Who comes while one engine stops to accept and another goes on is accepted by one of them, once.
+// A client that connects while one engine stops accepting and another continues is accepted exactly
+// once.
 func TestAdmitWhileAnotherStops(t *testing.T) {
 	engines := []*reactor.Engine{newEngine(t, reactor.Options{Loops: 2}), newEngine(t, reactor.Options{Loops: 2})}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -172,8 +173,8 @@ func TestAdmitWhileAnotherStops(t *testing.T) {
 	}
 }
 
-// Without a free descriptor nothing can be accepted; once there is one again,
-// it goes on by itself.
+// Accepting fails while no file descriptor is free, and resumes by itself when one is available
+// again.
 func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.NewTextHandler(log, nil))})
@@ -184,7 +185,7 @@ func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 	defer ln.Close()
 	l := e.Loops()[0]
 	lowered := make(chan struct{})
-	l.Post(func() { <-lowered }) // io_uring goes by the limit of when it was told to accept
+	l.Post(func() { <-lowered }) // io_uring uses the limit in force when the accept request was made
 	stop, err := e.Accept(ln, func(fd int, _ net.Addr) {
 		l.Post(func() {
 			s := &echoRunner{conn: adopt(t, l, fd)}
@@ -195,7 +196,7 @@ func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stop()
-	client := startChild(t, "crowd") // connects from elsewhere: here is no descriptor left for it
+	client := startChild(t, "crowd") // a separate process, since this one will have no free descriptor
 	free := useUpDescriptors(t)
 	close(lowered)
 	defer free()
@@ -216,8 +217,8 @@ func TestAcceptSurvivesDescriptorShortage(t *testing.T) {
 	}
 }
 
-// useUpDescriptors opens all the descriptors this process may have, under a
-// lowered limit; the function returned closes them and lifts it.
+// useUpDescriptors lowers the limit on open files and opens descriptors until it is reached. The
+// returned function closes them and restores the limit.
 func useUpDescriptors(t *testing.T) (free func()) {
 	t.Helper()
 	var old unix.Rlimit

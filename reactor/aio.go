@@ -10,16 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// aioWriter writes to several sockets by one call of the kernel, where there is no io_uring: by
-// io_submit(2), which containers allow. On sockets there is nothing asynchronous about it: all
-// is done when the call returns.
+// aioWriter writes to several sockets with one system call, for loops that use epoll. It uses
+// io_submit(2), which containers allow. On sockets the call is not asynchronous: all writes have
+// finished when it returns.
 type aioWriter struct {
-	context  *aioRing // nil: not to be had, and each write is a call of its own
+	context  *aioRing // nil if io_submit is unavailable: one system call per write
 	blocks   [maxPendingWrites]iocb
 	pointers [maxPendingWrites]*iocb
 }
 
-// iocb and ioEvent are those of the kernel's include/uapi/linux/aio_abi.h, on little-endian machines.
+// iocb and ioEvent mirror the structs in the kernel's include/uapi/linux/aio_abi.h, on
+// little-endian machines.
 type iocb struct {
 	data     uint64
 	_, flags uint32
@@ -35,8 +36,9 @@ type ioEvent struct {
 	result, _ int64
 }
 
-// aioRing is what a context points to: memory of the kernel's, with the results behind this head
-// (fs/aio.c). To take them from there, as fio does, saves a call.
+// aioRing is the header of the kernel memory that an AIO context points to (fs/aio.c). The
+// completion events follow the header. Reading them directly, as fio does, saves a call to
+// io_getevents.
 type aioRing struct {
 	_, size                        uint32
 	head, tail                     atomic.Uint32
@@ -48,12 +50,13 @@ const (
 	aioMagic   = 0xa10a10a1 // AIO_RING_MAGIC
 )
 
-// hasKnownLayout reports whether the ring is laid out as it is here.
+// hasKnownLayout reports whether the kernel's ring header matches aioRing.
 func (r *aioRing) hasKnownLayout() bool {
 	return r.magic == aioMagic && r.incompatible == 0 && uintptr(r.length) == unsafe.Sizeof(*r)
 }
 
-// collectResults notes in the letters what has become of them.
+// collectResults copies each completion from the ring into its entry of writes, and empties the
+// ring.
 func (r *aioRing) collectResults(writes []pendingWrite) {
 	results := unsafe.Slice((*ioEvent)(unsafe.Add(unsafe.Pointer(r), r.length)), r.size)
 	tail := r.tail.Load()
@@ -64,7 +67,7 @@ func (r *aioRing) collectResults(writes []pendingWrite) {
 	r.head.Store(tail)
 }
 
-// pendingWrite is what is to be written to a socket, and what has become of it.
+// pendingWrite is a queued write to one socket. Sending it fills in sent and errno.
 type pendingWrite struct {
 	connKey
 	fd    int
@@ -73,8 +76,8 @@ type pendingWrite struct {
 	errno unix.Errno
 }
 
-// open asks the kernel for a context, and keeps it if it works: older kernels and
-// sandboxes have the calls, but not for sockets.
+// open creates an AIO context and keeps it if a test write succeeds. Older kernels and some
+// sandboxes have the system calls but do not support sockets.
 func (a *aioWriter) open() {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -90,7 +93,7 @@ func (a *aioWriter) open() {
 	}
 }
 
-var probeByte = []byte{0} // on no stack: see address
+var probeByte = []byte{0} // a global, because addressOf must not be given stack memory
 
 func (a *aioWriter) close() {
 	if a.context != nil {
@@ -99,7 +102,8 @@ func (a *aioWriter) close() {
 	}
 }
 
-// sendAll writes as much of each letter as its socket has room for.
+// sendAll sends as much of each write as its socket has room for, and records the results in
+// writes.
 func (a *aioWriter) sendAll(writes []pendingWrite) {
 	done := 0
 	if a.context != nil && len(writes) > 1 {
@@ -111,14 +115,14 @@ func (a *aioWriter) sendAll(writes []pendingWrite) {
 	}
 }
 
-// submit is send by one call. It returns how many of the letters the kernel has seen to. A broken
-// pipe raises SIGPIPE, which a Go program does not mind.
+// submit sends the writes with one io_submit call and returns how many of them the kernel
+// processed. A broken pipe raises SIGPIPE, which the Go runtime ignores for sockets.
 func (a *aioWriter) submit(writes []pendingWrite) int {
 	for i := range writes {
 		l := &writes[i]
 		a.blocks[i] = iocb{data: uint64(i), flags: unix.RWF_NOWAIT, op: aioOpWrite, fd: uint32(l.fd), address: addressOf(l.buf), length: uint64(len(l.buf))}
 		a.pointers[i] = &a.blocks[i]
-		l.errno = unix.EIO // until it is known
+		l.errno = unix.EIO // overwritten by the actual result
 	}
 	n, _, errno := syscall.RawSyscall(unix.SYS_IO_SUBMIT, uintptr(unsafe.Pointer(a.context)), uintptr(len(writes)), uintptr(unsafe.Pointer(&a.pointers)))
 	if errno != 0 {

@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSendAllResults: each is told the same by one call for all as by one for each, where io_submit is not to be had.
+// TestSendAllResults checks that each write gets the same result with io_submit as with one system
+// call per write.
 func TestSendAllResults(t *testing.T) {
 	together := new(aioWriter)
 	together.open()
@@ -37,7 +38,8 @@ func TestSendAllResults(t *testing.T) {
 	}
 }
 
-// Results are found, and their room is given back, when the kernel's ring has gone round.
+// Results are still collected, and their entries freed, after the kernel's AIO ring has wrapped
+// around.
 func TestAIORingWrapsAround(t *testing.T) {
 	a := new(aioWriter)
 	a.open()

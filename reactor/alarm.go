@@ -9,18 +9,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// What a wait may last until, beside an instant.
+// Special values for the deadline of a poller's wait. Any other value is an instant (see epoch).
 const (
-	noLimit = 0 // as for deadlines
+	noLimit = 0 // wait indefinitely; 0 also means "none" for deadlines
 	noWait  = -1
 )
 
-// alarm ends waits, which have no timeouts of their own: for those the kernel would start a timer
-// and stop it again, twice for each query. The alarm stays set from wait to wait. So it may ring for
-// a deadline that is gone, which costs an idle turn.
+// alarm is a timerfd that ends a poller's wait at its deadline. The waits have no timeout of their
+// own, because the kernel would start and cancel a timer for each, twice per query. The alarm stays
+// set across waits, so it may fire for a deadline that no longer applies, which costs one empty
+// turn of the loop.
 type alarm struct {
-	fd int   // a timerfd. Each ring is an event of its own; the count need never be read
-	at int64 // the instant that it is set to; 0: it is not
+	fd int   // each expiry is a separate event, so the timerfd is never read
+	at int64 // the instant at which the alarm fires; 0 if not set
 }
 
 func (a *alarm) open() (err error) {
@@ -34,7 +35,8 @@ func (a *alarm) close() {
 	}
 }
 
-// set has it ring at until, or earlier, and reports whether there is time to wait before that.
+// set arranges for the alarm to fire no later than until. It reports whether the caller may block,
+// which is false for noWait and for a deadline that has passed.
 func (a *alarm) set(until int64) (wait bool) {
 	switch {
 	case until == noWait:
@@ -47,11 +49,11 @@ func (a *alarm) set(until int64) (wait bool) {
 		return false
 	}
 	if err := unix.TimerfdSettime(a.fd, 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(remaining)}, nil); err != nil {
-		panic(fmt.Sprintf("reactor: timerfd_settime: %v", err)) // the descriptor is ours: a broken invariant
+		panic(fmt.Sprintf("reactor: timerfd_settime: %v", err)) // cannot fail on a valid timerfd
 	}
 	a.at = until
 	return true
 }
 
-// markFired takes note of its event.
+// markFired records that the alarm has fired and is no longer set.
 func (a *alarm) markFired() { a.at = 0 }

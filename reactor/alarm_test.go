@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// A wait ends at its limit, whatever those before have left the alarm set to. A wake-up that came
-// before it ends it at once.
+// A poller's wait ends at its deadline, however earlier waits left the alarm set. An earlier call
+// of wake ends it at once.
 func TestWaitsEnd(t *testing.T) {
 	t.Run("epoll", func(t *testing.T) {
 		k, err := newEpoll()
@@ -31,7 +31,7 @@ func checkWaitsEnd(t *testing.T, k poller) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer k.close()
-	defer time.AfterFunc(20*time.Second, k.wake).Stop() // for one that does not end
+	defer time.AfterFunc(20*time.Second, k.wake).Stop() // unblocks a wait that never ends
 	k.start()
 	wait := func(until int64, want bool) {
 		t.Helper()
@@ -42,12 +42,12 @@ func checkWaitsEnd(t *testing.T, k poller) {
 	late := func(before, d time.Duration) time.Duration {
 		k.wake()
 		wait(now()+int64(before), true)
-		wait(noWait, false) // each wake-up is told once, though nothing reads the eventfd
+		wait(noWait, false) // each wake-up is reported once, although the eventfd is never read
 		until, waits := now()+int64(d), 1
 		for wait(until, false); now() < until; waits++ {
 			wait(until, false)
 		}
-		if waits > 10 { // signals end them, too
+		if waits > 10 { // signals also end a wait, so allow a few
 			t.Errorf("%d waits for %v, behind one for %v", waits, d, before)
 		}
 		return time.Duration(now() - until)
@@ -56,7 +56,7 @@ func checkWaitsEnd(t *testing.T, k poller) {
 	for _, before := range []time.Duration{time.Hour, time.Millisecond, 0} {
 		for _, d := range []time.Duration{0, 300 * time.Microsecond, 5 * time.Millisecond} {
 			minComplete := time.Hour
-			for try := 0; try < 20 && minComplete > tolerance; try++ { // the machine may have no time for us
+			for try := 0; try < 20 && minComplete > tolerance; try++ { // retry, since a busy machine may delay the test
 				minComplete = min(minComplete, late(before, d))
 			}
 			if minComplete > tolerance {

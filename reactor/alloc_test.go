@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// Once everything has been used once, a round trip allocates nothing, however
-// the task comes to it. AllocsPerRun counts all goroutines.
+// After warm-up a round trip allocates nothing, whether the task is started by OnReady or parked in
+// Read or Wait. AllocsPerRun counts all goroutines.
 func TestSteadyStateAllocatesNothing(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Adopt takes over the stream socket fd and attaches it. It is closed if that
-// fails, with net.ErrClosed when the engine is closing.
+// Adopt takes ownership of the stream socket fd, sets its options and attaches it to the loop. On
+// failure it closes fd. It returns net.ErrClosed if the engine is closing.
 func (l *Loop) Adopt(fd int) (*Conn, error) {
 	c := &Conn{fd: fd}
 	if err := c.initSocket(l.engine.options.Keepalive); err != nil {
@@ -23,8 +23,8 @@ func (l *Loop) Adopt(fd int) (*Conn, error) {
 	return c, nil
 }
 
-// Welcome is Adopt for a socket that Accept has handed over: its peer is known, and
-// its options are those of the listening socket.
+// Welcome is like Adopt for a socket that came from Engine.Accept. The peer's address is known and
+// the options are already set, so it skips those system calls.
 func (l *Loop) Welcome(fd int, remote net.Addr) (*Conn, error) {
 	c := &Conn{fd: fd, unix: true}
 	if a, ok := remote.(*net.TCPAddr); ok {
@@ -36,7 +36,7 @@ func (l *Loop) Welcome(fd int, remote net.Addr) (*Conn, error) {
 	return c, nil
 }
 
-// initSocket sets the socket's options and learns its peer.
+// initSocket records the peer's address, makes the socket non-blocking and sets its TCP options.
 func (c *Conn) initSocket(k Keepalive) error {
 	peer, err := unix.Getpeername(c.fd)
 	if err != nil {
@@ -52,7 +52,7 @@ func (c *Conn) initSocket(k Keepalive) error {
 	return setTCPOptions(c.fd, k)
 }
 
-// setTCPOptions sets those of a TCP socket.
+// setTCPOptions sets TCP_NODELAY and the keepalive options on fd.
 func setTCPOptions(fd int, k Keepalive) error {
 	if err := unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1); err != nil {
 		return os.NewSyscallError("setsockopt", err)
@@ -60,8 +60,8 @@ func setTCPOptions(fd int, k Keepalive) error {
 	return k.apply(fd)
 }
 
-// Attach takes over a detached connection. It is closed if that fails, with
-// net.ErrClosed when the engine is closing.
+// Attach attaches a detached connection to the loop. On failure it closes the connection. It
+// returns net.ErrClosed if the engine is closing.
 func (l *Loop) Attach(c *Conn) error {
 	switch {
 	case c.loop != nil:
@@ -79,8 +79,8 @@ func (l *Loop) Attach(c *Conn) error {
 		return err
 	}
 	c.loop = l
-	// Most often there is room to write, and the kernel's word on it comes
-	// only with the next turn: a write may be tried until then.
+	// Assume that the socket is writable. It usually is, and the kernel would not report that until
+	// the next turn of the loop.
 	c.ready = canWrite
 	if c.buffered != nil && len(c.buffered.unread) > 0 {
 		c.ready |= canRead
@@ -88,7 +88,7 @@ func (l *Loop) Attach(c *Conn) error {
 	return nil
 }
 
-// allocSlot gives c a slot.
+// allocSlot stores c in the loop's connection table and returns its key.
 func (l *Loop) allocSlot(c *Conn) connKey {
 	if !c.isListener {
 		l.count.connections.Add(1)
@@ -104,7 +104,8 @@ func (l *Loop) allocSlot(c *Conn) connKey {
 	return connKey{n, l.slots[n].generation}
 }
 
-// freeSlot frees a slot; events still on their way to it will be recognised.
+// freeSlot frees the slot of k and increments its generation, so that late events for the old
+// connection are ignored.
 func (l *Loop) freeSlot(k connKey) {
 	if !l.slots[k.slot].conn.isListener {
 		l.count.connections.Add(-1)
@@ -113,19 +114,19 @@ func (l *Loop) freeSlot(k connKey) {
 	l.freeSlots = append(l.freeSlots, k.slot)
 }
 
-// Descriptor returns the socket, for another process to be given a copy of; -1 once it is
-// closed. It stays c's.
+// Descriptor returns the socket's file descriptor, or -1 after Close, so that a copy can be sent to
+// another process. c still owns the descriptor.
 func (c *Conn) Descriptor() int { return c.fd }
 
-// Whole reports whether the socket of a detached connection is all there is of it: nothing that has
-// come, or is to go, lies here. Only then another process can go on with the socket.
+// Whole reports whether all state of a detached connection is in its socket: it does not use TLS,
+// and this process buffers none of its input or output. Only then can another process take over the
+// socket.
 func (c *Conn) Whole() bool {
 	return c.tls == nil && (c.buffered == nil || len(c.buffered.unread)+len(c.buffered.unsent) == 0)
 }
 
-// Detach deregisters the connection, so that another loop may Attach it.
-// Nothing is lost: what is ready then is announced there. No task may wait for
-// it; OnReady is disarmed.
+// Detach removes the connection from its loop, so that another loop can Attach it. No data or
+// readiness is lost. It cancels OnReady, and panics if a task is waiting on the connection.
 func (c *Conn) Detach() {
 	if c.loop == nil || c.fd < 0 {
 		return

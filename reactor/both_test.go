@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestOverTLS runs the tests of connections once more with TLS on them: whoever uses a Conn
-// does not notice.
+// TestOverTLS reruns the connection tests over TLS, which must make no difference to the user of a
+// Conn.
 func TestOverTLS(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"attach to a closing engine": TestAttachToAClosingEngine,
@@ -45,10 +45,12 @@ func TestOverTLS(t *testing.T) {
 
 func usesTLS(t testing.TB) bool { return strings.Contains(t.Name(), "TLS/") }
 
-// pendingTLS are the TLS ends whose descriptors wait for adopt.
+// pendingTLS maps each descriptor returned by handshakeTLS to its *reactor.TLS, until adopt uses
+// it.
 var pendingTLS sync.Map
 
-// tlsPair puts TLS on two connected sockets and takes the near one.
+// tlsPair runs a TLS handshake over two connected sockets. It returns the server's descriptor and
+// the client.
 func tlsPair(t testing.TB, near net.Conn, peer *net.TCPConn) (raw int, _ peerConn) {
 	t.Helper()
 	raw, client := handshakeTLS(t, near, peer)
@@ -73,11 +75,11 @@ func handshakeTLS(t testing.TB, near, peer net.Conn) (raw int, client *tls.Conn)
 		t.Fatal(err)
 	}
 	pendingTLS.Store(raw, server)
-	t.Cleanup(func() { pendingTLS.CompareAndDelete(raw, server) }) // else the next to have this number finds it
+	t.Cleanup(func() { pendingTLS.CompareAndDelete(raw, server) }) // a later socket may reuse the descriptor number
 	return raw, client
 }
 
-// tlsPeer ends its side as libpq does: for TLS and for TCP.
+// tlsPeer is a TLS client whose CloseWrite shuts down both TLS and TCP.
 type tlsPeer struct {
 	*tls.Conn
 	socket *net.TCPConn
@@ -92,15 +94,15 @@ func (f tlsPeer) CloseWrite() error {
 
 func (f tlsPeer) SetLinger(seconds int) error { return f.socket.SetLinger(seconds) }
 
-// A record of which the end does not come says nothing: nobody is told to read, and nobody's
-// read parks for it. What comes is all there is to read, whatever records it came in.
+// An incomplete TLS record does not make a connection readable. A read returns all available data
+// across record boundaries.
 func TestTLSReadableIsAccurate(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer, below := holdingPair(t)
 	done := startTask(t, l, func(task *reactor.Task) {
 		c := adopt(t, l, fd)
 		defer c.Close()
-		task.Sleep(5 * time.Millisecond) // the kernel has told all it has to tell
+		task.Sleep(5 * time.Millisecond) // let the loop process all pending events
 		if c.Readable() {
 			t.Error("readable, and nothing was sent")
 		}
@@ -136,8 +138,8 @@ func TestTLSReadableIsAccurate(t *testing.T) {
 	waitDone(t, done)
 }
 
-// A client that reads nothing stops whoever writes to it, after what two sockets and one
-// record hold; what was taken arrives.
+// TryWrite to a TLS client that reads nothing stops once the socket buffers and one record are
+// full. All accepted data is delivered later.
 func TestTLSTryWriteStopsAndLosesNothing(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer, _ := holdingPair(t)
@@ -173,11 +175,11 @@ func TestTLSTryWriteStopsAndLosesNothing(t *testing.T) {
 	}
 }
 
-// holdingConn is a socket that can keep back the end of what is written to it.
+// holdingConn is a TCP connection that can hold back the end of the data written to it.
 type holdingConn struct {
 	*net.TCPConn
-	passBytes int    // bytes to go through; negative: all
-	held      []byte // of what came behind them
+	passBytes int    // bytes still to let through; negative means all
+	held      []byte // data held back until release
 }
 
 func (h *holdingConn) Write(p []byte) (int, error) {
@@ -197,7 +199,8 @@ func (h *holdingConn) release() error {
 	return err
 }
 
-// holdingPair is tcpPair with TLS, and the socket below the peer's.
+// holdingPair is like tcpPair with TLS. It also returns the holdingConn beneath the peer's TLS
+// layer.
 func holdingPair(t testing.TB) (raw int, peer *tls.Conn, below *holdingConn) {
 	t.Helper()
 	plain, socket := tcpPair(t)
@@ -212,7 +215,7 @@ func holdingPair(t testing.TB) (raw int, peer *tls.Conn, below *holdingConn) {
 	return raw, peer, below
 }
 
-// A full buffer is one record, and one write.
+// A full buffer from Loop.Borrow is sent as a single TLS record.
 func TestFullBufferIsOneRecord(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, _, below := holdingPair(t)
@@ -235,8 +238,8 @@ func TestFullBufferIsOneRecord(t *testing.T) {
 	waitDone(t, done)
 }
 
-// TestIdleTLSMemory holds what an idle connection costs over which a long record has come. The
-// far ends forget their TLS, so that it is not counted.
+// TestIdleTLSMemory limits the heap used by an idle TLS connection that has received a long record.
+// The clients' TLS state is dropped, so it is not counted.
 func TestIdleTLSMemory(t *testing.T) {
 	const conns, most = 200, 8 << 10
 	l := newEngine(t, reactor.Options{}).Loops()[0]
@@ -269,7 +272,7 @@ func TestIdleTLSMemory(t *testing.T) {
 	}
 	heap := func() int64 {
 		runtime.GC()
-		runtime.GC() // pools are emptied by the second
+		runtime.GC() // the second collection empties sync.Pools
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
 		return int64(m.HeapAlloc)

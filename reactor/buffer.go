@@ -4,9 +4,10 @@ package reactor
 
 import "fmt"
 
-const maxFreeBuffers = 128 // returned buffers a loop keeps
+const maxFreeBuffers = 128 // limit on the unused buffers that a loop keeps for reuse
 
-// Borrow lends a buffer of Options.BufferSize bytes, for use on this loop.
+// Borrow acquires a buffer of Options.BufferSize bytes, for use on this loop. Release it with
+// Return.
 func (l *Loop) Borrow() []byte {
 	l.count.buffers.Add(1)
 	last := len(l.buffers) - 1
@@ -19,8 +20,8 @@ func (l *Loop) Borrow() []byte {
 	return b
 }
 
-// Return takes back a buffer that Borrow lent, however it was sliced from its
-// beginning.
+// Return releases a buffer that came from Borrow. b may have any length, but must start at the
+// beginning of the buffer.
 func (l *Loop) Return(b []byte) {
 	if cap(b) != l.engine.options.BufferSize {
 		panic(fmt.Sprintf("reactor: Return of a buffer of %d bytes not borrowed", cap(b)))

@@ -38,7 +38,7 @@ func TestCloseEndsEverything(t *testing.T) {
 		waitDone(t, started)
 		t.Cleanup(func() {
 			peer.SetReadDeadline(time.Now().Add(20 * time.Second))
-			if _, err := io.Copy(io.Discard, peer); err != nil && err != io.ErrUnexpectedEOF { // TLS tells that there was more to come
+			if _, err := io.Copy(io.Discard, peer); err != nil && err != io.ErrUnexpectedEOF { // a truncated TLS record
 				t.Errorf("the peer was not told: %v", err)
 			}
 		})
@@ -61,7 +61,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	park(func(task *reactor.Task, c *reactor.Conn) {
 		task.Offload(func() { time.Sleep(50 * time.Millisecond) })
 	})
-	// One that will not take Closed for an answer does not keep others from ending.
+	// A task that ignores Closed and keeps waiting must not stop other tasks from ending.
 	stubborn := false
 	l := e.Loops()[total%2]
 	startTask(t, l, func(task *reactor.Task) {
@@ -74,7 +74,8 @@ func TestCloseEndsEverything(t *testing.T) {
 		task.Offload(func() { time.Sleep(50 * time.Millisecond) })
 		stubborn = true
 	})
-	// An armed runner is started to see the end, and may still start others.
+	// A runner registered with OnReady is started to see its connection closed, and may still start
+	// other tasks.
 	total += 2
 	l = e.Loops()[0]
 	fd, _ := tcpPair(t)
@@ -93,7 +94,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	for _, l := range e.Loops() {
 		syncLoop(l)
 	}
-	go e.Close() // twice at once
+	go e.Close() // two concurrent calls of Close
 	e.Close()
 	if ended.Load() != total {
 		t.Errorf("%d of %d tasks had ended when Close returned", ended.Load(), total)
@@ -105,7 +106,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	}
 }
 
-// Connections that reach a closing engine are closed, not lost.
+// Connections attached to a closing engine are closed, not leaked.
 func TestAttachToAClosingEngine(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]

@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// againError is the type of ErrAgain: a temporary net.Error, after which crypto/tls
-// goes on.
+// againError is the type of ErrAgain. It is a temporary net.Error, so crypto/tls stays usable after
+// receiving it.
 type againError struct{}
 
 func (againError) Error() string   { return "reactor: not ready" }
 func (againError) Timeout() bool   { return true }
 func (againError) Temporary() bool { return true }
 
-// ErrAgain says that nothing can be read now.
+// ErrAgain is returned by a non-blocking read when no data is available.
 var ErrAgain net.Error = againError{}
 
 var errDetached = errors.New("reactor: connection is not attached to a loop")
@@ -34,26 +34,26 @@ type Conn struct {
 	loop            *Loop // nil while detached
 	fd              int   // -1 once closed
 	key             connKey
-	ready           readiness // announced and not consumed
-	nonpark         bool      // Read answers ErrAgain instead of parking
+	ready           readiness // reported by the poller and not yet consumed
+	nonpark         bool      // Read returns ErrAgain instead of parking
 	unix            bool
-	expectsResponse bool        // an answer is due (Expect)
-	isListener      bool        // it is a listening socket (accept.go)
-	tls             *TLS        // between the socket and whoever uses it; nil: nothing is
-	buffered        *bufferedIO // nil: none
+	expectsResponse bool        // set by Expect; counted in Loop.expected
+	isListener      bool        // the socket is a listening socket
+	tls             *TLS        // nil if the connection is not encrypted
+	buffered        *bufferedIO // data carried over from the previous loop, or nil
 
 	onReady        Runner
 	onHangUp       func()
-	reader, writer *Task // who waits
-	readDeadline   int64 // deadlines, instants
+	reader, writer *Task // the tasks waiting to read and to write, or nil
+	readDeadline   int64 // deadlines are instants (see epoch); 0 means none
 	writeDeadline  int64
-	remote         netip.AddrPort // kept, for a log line after the peer has gone
+	remote         netip.AddrPort // cached, so that it can be logged after the peer has gone
 }
 
 // Loop returns the loop the connection is attached to, nil if none.
 func (c *Conn) Loop() *Loop { return c.loop }
 
-// Quiet returns for how long nothing has come from the peer; 0 if that is not known.
+// Quiet returns the time since data was last received from the peer, or 0 if that is unknown.
 func (c *Conn) Quiet() time.Duration {
 	if c.fd < 0 || c.unix {
 		return 0
@@ -65,8 +65,8 @@ func (c *Conn) Quiet() time.Duration {
 	return time.Duration(info.Last_data_recv) * time.Millisecond
 }
 
-// Unread reports whether something has come from the peer that nobody has taken yet, also if the
-// loop has not heard of it.
+// Unread reports whether the peer has sent data that has not been read yet, even if the loop has
+// not received the readiness event.
 func (c *Conn) Unread() bool {
 	switch {
 	case c.fd < 0:
@@ -79,9 +79,9 @@ func (c *Conn) Unread() bool {
 	return c.loop.poller.unread(c)
 }
 
-// OnReady makes the loop start r, once, when the connection is or becomes
-// readable, hangs up or is closed, and no task waits to read it. nil disarms.
-// It may fire with nothing to read.
+// OnReady makes the loop start r, once, when the connection is or becomes readable, hangs up or is
+// closed, unless a task is waiting to read it. A nil r cancels the request. r may be started with
+// nothing to read.
 func (c *Conn) OnReady(r Runner) {
 	c.clearExpected()
 	c.onReady = r
@@ -93,8 +93,8 @@ func (c *Conn) OnReady(r Runner) {
 	}
 }
 
-// Expect is OnReady for an answer that is due on an attached connection: until it comes, the loop
-// counts it among what is in flight, as if a task waited for it.
+// Expect is like OnReady for an attached connection on which a response is due. Until the response
+// arrives, the loop counts the connection as a request in flight, as if a task were waiting for it.
 func (c *Conn) Expect(r Runner) {
 	if c.OnReady(r); c.onReady != nil {
 		c.expectsResponse = true
@@ -102,6 +102,7 @@ func (c *Conn) Expect(r Runner) {
 	}
 }
 
+// clearExpected stops counting the connection as a request in flight.
 func (c *Conn) clearExpected() {
 	if c.expectsResponse {
 		c.expectsResponse = false
@@ -109,18 +110,19 @@ func (c *Conn) clearExpected() {
 	}
 }
 
-// OnHangUp makes the loop call f, outside any task, when the peer ends its side, and when the
-// connection is found dead, whoever waits for it and whatever there is to read.
+// OnHangUp makes the loop call f, outside any task, when the peer closes its side and when the
+// connection is found dead. f is called even if a task is waiting on the connection or unread data
+// remains.
 func (c *Conn) OnHangUp(f func()) { c.onHangUp = f }
 
-// HungUp reports whether the peer sends nothing any more; it may still read.
+// HungUp reports whether the peer has stopped sending. The peer may still be reading.
 func (c *Conn) HungUp() bool { return c.ready&hungUp != 0 }
 
-// Dead reports whether the connection is known to be over both ways: it was reset, or the peer's
-// host has not answered for too long.
+// Dead reports whether the connection is known to be closed in both directions, for example because
+// it was reset or TCP timed out.
 func (c *Conn) Dead() bool { return c.ready&dead != 0 }
 
-// startOnReady starts what OnReady armed.
+// startOnReady starts the runner that OnReady registered, if any, and clears the registration.
 func (c *Conn) startOnReady() {
 	if r := c.onReady; r != nil {
 		c.clearExpected()
@@ -129,7 +131,8 @@ func (c *Conn) startOnReady() {
 	}
 }
 
-// markReady notes readiness and resumes who waits for it.
+// markReady records readiness reported by the poller. It resumes the waiting tasks, and runs the
+// OnHangUp and OnReady callbacks.
 func (c *Conn) markReady(r readiness) {
 	newlyDown := r &^ c.ready & (hungUp | dead)
 	c.ready |= r
@@ -149,8 +152,8 @@ func (c *Conn) markReady(r readiness) {
 	}
 }
 
-// Readable reports whether a read is worth trying: readiness was announced and
-// not consumed, or the connection is closed.
+// Readable reports whether a read is worth trying: the poller reported readiness that has not been
+// consumed, or the connection is closed.
 func (c *Conn) Readable() bool {
 	if c.tls != nil && c.fd >= 0 {
 		return c.tls.isReadable()
@@ -161,7 +164,8 @@ func (c *Conn) Readable() bool {
 // Writable reports whether a write is worth trying.
 func (c *Conn) Writable() bool { return c.ready&canWrite != 0 }
 
-// isReady reports whether trying would tell something: data, room, or the end.
+// isReady reports whether a read, or a write if write is set, is worth trying. A closed connection
+// is always ready.
 func (c *Conn) isReady(write bool) bool {
 	if c.fd < 0 {
 		return true
@@ -172,7 +176,7 @@ func (c *Conn) isReady(write bool) bool {
 	return c.Readable()
 }
 
-// setWaiter names the task that waits in one direction; nil: nobody any more.
+// setWaiter registers t as the task that waits to read or write. A nil t clears the registration.
 func (c *Conn) setWaiter(t *Task, write bool) {
 	waiter := &c.reader
 	if write {
@@ -184,8 +188,8 @@ func (c *Conn) setWaiter(t *Task, write bool) {
 	*waiter = t
 }
 
-// TryRead reads what is there, up to len(p) bytes, and never parks: n, nil |
-// 0, ErrAgain | 0, io.EOF | 0, an error.
+// TryRead reads up to len(p) bytes without parking. It returns either data and a nil error, or 0
+// and an error: ErrAgain if no data is available, io.EOF at the end of the stream.
 func (c *Conn) TryRead(p []byte) (int, error) {
 	if c.tls != nil {
 		return c.tls.tryRead(p)
@@ -193,7 +197,7 @@ func (c *Conn) TryRead(p []byte) (int, error) {
 	return c.readRaw(p)
 }
 
-// readRaw is TryRead of what comes over the wire.
+// readRaw is TryRead without the TLS layer.
 func (c *Conn) readRaw(p []byte) (int, error) {
 	switch {
 	case c.fd < 0:
@@ -221,15 +225,15 @@ func (c *Conn) readRaw(p []byte) (int, error) {
 	case n == 0:
 		return 0, io.EOF
 	case !more && c.ready&hungUp == 0:
-		// The next byte makes a new event. After a hang-up there is none to come,
-		// only the end to read.
+		// The socket is drained, and new data will cause a new event. After a hang-up no event
+		// follows, so the connection stays readable for the EOF.
 		c.ready &^= canRead
 	}
 	return n, nil
 }
 
-// TryWrite writes what there is room for and never parks: n < len(p) with no
-// error means that the socket is full.
+// TryWrite writes as much of p as the socket has room for, without parking. A short count with a
+// nil error means that the socket is full.
 func (c *Conn) TryWrite(p []byte) (int, error) {
 	if c.tls != nil {
 		return c.tls.tryWrite(p)
@@ -237,7 +241,7 @@ func (c *Conn) TryWrite(p []byte) (int, error) {
 	return c.writeRaw(p)
 }
 
-// writeRaw is TryWrite of what goes over the wire.
+// writeRaw is TryWrite without the TLS layer.
 func (c *Conn) writeRaw(p []byte) (int, error) {
 	switch {
 	case c.fd < 0:
@@ -261,14 +265,14 @@ func (c *Conn) writeRaw(p []byte) (int, error) {
 	return done, nil
 }
 
-// countOp counts a read or write against the share of the task that makes it.
+// countOp charges one read or write to the current task's opBudget.
 func (c *Conn) countOp() {
 	if t := c.loop.current; t != nil {
 		t.opsUsed++
 	}
 }
 
-// Read reads up to len(p) bytes, and parks the task until there are some.
+// Read reads up to len(p) bytes, parking the task until data is available.
 func (c *Conn) Read(p []byte) (int, error) {
 	for {
 		n, err := 0, c.yieldAndCheckDeadline(c.readDeadline)
@@ -282,7 +286,7 @@ func (c *Conn) Read(p []byte) (int, error) {
 	}
 }
 
-// Write writes all of p, and parks the task while there is no room.
+// Write writes all of p, parking the task while the socket is full.
 func (c *Conn) Write(p []byte) (int, error) {
 	done := 0
 	for {
@@ -302,11 +306,11 @@ func (c *Conn) Write(p []byte) (int, error) {
 	}
 }
 
-// yieldAndCheckDeadline answers os.ErrDeadlineExceeded if the instant by has passed, and lets
-// others have their turn.
+// yieldAndCheckDeadline yields to other tasks if the current task has used up its opBudget. It then
+// returns os.ErrDeadlineExceeded if the deadline has passed.
 func (c *Conn) yieldAndCheckDeadline(deadline int64) error {
 	if c.loop == nil {
-		return nil // TryRead and TryWrite know why
+		return nil // TryRead and TryWrite return the error
 	}
 	if t := c.loop.current; t != nil && t.opsUsed >= opBudget && !c.nonpark {
 		t.maybeYield()
@@ -317,8 +321,8 @@ func (c *Conn) yieldAndCheckDeadline(deadline int64) error {
 	return nil
 }
 
-// park parks the current task until the connection is worth trying in one
-// direction, the instant by passes, or it must look again.
+// park parks the current task until the connection is ready in the given direction, or the deadline
+// passes or is changed.
 func (c *Conn) park(write bool, deadline int64) {
 	t := c.loop.current
 	if t == nil {
@@ -329,9 +333,8 @@ func (c *Conn) park(write bool, deadline int64) {
 	c.setWaiter(nil, write)
 }
 
-// SetNonpark makes Read answer ErrAgain where it would park. Through
-// crypto/tls, which tolerates it, this makes a Read that takes what has come
-// and returns.
+// SetNonpark makes Read return ErrAgain instead of parking. crypto/tls tolerates that error, so a
+// tls.Conn on top of c then returns the available data without waiting.
 func (c *Conn) SetNonpark(on bool) { c.nonpark = on }
 
 // SetDeadline sets both deadlines; the zero time means none.
@@ -342,10 +345,10 @@ func (c *Conn) SetDeadline(t time.Time) error {
 	return c.SetWriteDeadline(t)
 }
 
-// SetReadDeadline bounds Read, one that is parked included.
+// SetReadDeadline sets the deadline for Read, including a Read that is already parked.
 func (c *Conn) SetReadDeadline(t time.Time) error { return c.setDeadline(&c.readDeadline, c.reader, t) }
 
-// SetWriteDeadline bounds Write, one that is parked included.
+// SetWriteDeadline sets the deadline for Write, including a Write that is already parked.
 func (c *Conn) SetWriteDeadline(t time.Time) error {
 	return c.setDeadline(&c.writeDeadline, c.writer, t)
 }
@@ -355,20 +358,19 @@ func (c *Conn) setDeadline(deadline *int64, waiter *Task, t time.Time) error {
 		return net.ErrClosed
 	}
 	*deadline = toInstant(t)
-	if waiter != nil && waiter.waitingFor&Woken == 0 { // in Read or Write, not in Wait
+	if waiter != nil && waiter.waitingFor&Woken == 0 { // parked in Read or Write, not in Wait
 		c.loop.unpark(waiter, Ready)
 	}
 	return nil
 }
 
-// CloseWrite ends the outgoing direction: the peer reads what was written and
-// then the end.
+// CloseWrite shuts down the sending side. The peer reads the data already written and then EOF.
 func (c *Conn) CloseWrite() error {
 	if c.fd < 0 {
 		return net.ErrClosed
 	}
 	if c.tls != nil && !c.tls.closeWrite() {
-		return nil // the end follows the rest
+		return nil // the shutdown happens once the buffered TLS data is sent
 	}
 	if c.loop == nil {
 		return shutdownWrite(c.fd)
@@ -376,9 +378,8 @@ func (c *Conn) CloseWrite() error {
 	return c.loop.poller.closeWrite(c)
 }
 
-// Close closes the connection, attached or detached. Who waits for it is
-// resumed, and what OnReady armed is started: a read will tell them
-// net.ErrClosed.
+// Close closes the connection, whether attached or detached. It resumes the waiting tasks and
+// starts the runner registered with OnReady; their next read returns net.ErrClosed.
 func (c *Conn) Close() error {
 	if c.fd < 0 {
 		return net.ErrClosed
@@ -417,10 +418,10 @@ func (c *Conn) LocalAddr() net.Addr {
 	return toNetAddr(own)
 }
 
-// File returns the number of the socket's descriptor, for a list of those; -1 once it is closed.
+// File returns the socket's file descriptor number for display, or -1 after Close.
 func (c *Conn) File() int { return c.fd }
 
-// RemoteAddr returns the peer's address, also after it has gone.
+// RemoteAddr returns the peer's address, even after the peer has disconnected.
 func (c *Conn) RemoteAddr() net.Addr {
 	if c.unix {
 		return &net.UnixAddr{Net: "unix"}

@@ -55,10 +55,11 @@ func TestEchoOneByteAtATime(t *testing.T) {
 	waitDone(t, done)
 }
 
-// hugePayload is more than the buffers of two sockets hold.
+// hugePayload is larger than the buffers of two sockets together.
 var hugePayload = make([]byte, 32<<20)
 
-// patternBytes is n bytes in which every place is recognisable.
+// patternBytes returns n bytes whose values depend on their offset, so that lost or reordered data
+// is detected.
 //
 //go:norace
 func patternBytes(n int) []byte {
@@ -69,8 +70,8 @@ func patternBytes(n int) []byte {
 	return b
 }
 
-// A hang-up that comes with the last bytes, or just after them, is noticed
-// after they were read, though the read was short.
+// A hang-up that arrives with the last bytes, or just after them, is detected once they are read,
+// even though that read was short.
 func TestPeerHalfCloses(t *testing.T) {
 	for _, pause := range []time.Duration{0, 5 * time.Millisecond} {
 		e := newEngine(t, reactor.Options{})
@@ -137,7 +138,7 @@ func TestHalfCloseAndReadOn(t *testing.T) {
 	waitDone(t, done)
 }
 
-// resetConn makes the peer's close send RST instead of FIN.
+// resetConn closes the peer's socket with RST instead of FIN.
 func resetConn(peer peerConn) {
 	if f, ok := peer.(tlsPeer); ok {
 		peer = f.socket
@@ -185,7 +186,7 @@ func TestResetWhileWriting(t *testing.T) {
 	if _, err := io.ReadFull(peer, make([]byte, 1)); err != nil {
 		t.Error(err)
 	}
-	time.Sleep(20 * time.Millisecond) // until both socket buffers are full
+	time.Sleep(20 * time.Millisecond) // wait until both socket buffers are full
 	resetConn(peer)
 	waitDone(t, done)
 }
@@ -227,7 +228,7 @@ func TestIdleConnectionStartsRunner(t *testing.T) {
 			if got := <-heard; got != name {
 				t.Errorf("heard %q", got)
 			}
-			peer.Close() // armed once: a second event starts nothing
+			peer.Close() // OnReady fires once, so a second event starts nothing
 			time.Sleep(5 * time.Millisecond)
 			if len(heard) != 0 {
 				t.Error("OnReady fired twice")
@@ -299,9 +300,8 @@ func TestClosedByAnotherTask(t *testing.T) {
 	}
 }
 
-// The descriptor of a closed connection is duplicated, so its registration
-// lives on and its events come: they must not reach the next connection in the
-// same slot.
+// A duplicate descriptor keeps a closed connection registered with epoll, so its events still
+// arrive. They must not reach the next connection in the same slot.
 func TestStaleEventDoesNotReachTheSuccessor(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
@@ -354,7 +354,7 @@ func TestDeadlines(t *testing.T) {
 		if d := time.Since(start); d < 10*time.Millisecond {
 			t.Errorf("read ended after %v", d)
 		}
-		peer.Write([]byte("x")) // a passed deadline fails reads of what is there, as in package net
+		peer.Write([]byte("x")) // an expired deadline fails a read even if data is available, as in package net
 		task.Sleep(time.Millisecond)
 		if _, err := c.Read(b); !timedOut(err) {
 			t.Errorf("read after the deadline: %v", err)
@@ -371,7 +371,7 @@ func TestDeadlines(t *testing.T) {
 	waitDone(t, done)
 }
 
-// A deadline set by another task bounds the Read that is parked.
+// A deadline set by other code on the loop applies to a Read that is already parked.
 func TestDeadlineMovedUnderAParkedRead(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
@@ -391,7 +391,7 @@ func TestDeadlineMovedUnderAParkedRead(t *testing.T) {
 	waitDone(t, reader)
 }
 
-// TestUnread: what has come is known before the loop hears of it.
+// TestUnread checks that Unread sees data before the loop has received the event for it.
 func TestUnread(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	a, b := unixPair(t)
@@ -478,7 +478,8 @@ func TestAddresses(t *testing.T) {
 	waitDone(t, done)
 }
 
-// What two tasks must not do to one connection is caught where it happens.
+// Misuse of a connection or a loop, such as two tasks reading one connection, panics at the faulty
+// call.
 func TestMisusePanics(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]

@@ -13,40 +13,40 @@ import (
 )
 
 const (
-	batchMinTasks      = 6                      // tasks in flight that are worth gathering the answers of
-	samplesPerDecision = 12                     // passes through the scheduler between two decisions, slice apart at least
-	maxRunQueueWait    = 500 * time.Microsecond // what a courteous loop waits for a processor at most, on average
-	batchBackoff       = 50                     // decisions for which a loop that waited longer does not try again
+	batchMinTasks      = 6                      // tasks in flight at which a loop switches to SCHED_BATCH
+	samplesPerDecision = 12                     // calls of update per decision, at least yieldInterval apart
+	maxRunQueueWait    = 500 * time.Microsecond // highest average wait for a CPU that is tolerated under SCHED_BATCH
+	batchBackoff       = 50                     // decisions to stay in SCHED_NORMAL after a longer wait
 )
 
-// batchScheduling is whether a loop that wakes up lets others finish what they are at.
+// batchScheduling switches a loop's thread between SCHED_NORMAL and SCHED_BATCH (sched(7)). It is
+// used only on that thread.
 //
-// A thread that wakes up is given the processor of one that has run for long,
-// at once. With many tasks in flight and no processor free that is a bad
-// bargain: the loop interrupts a server that has its answer nearly ready, finds
-// one answer where it could have found several, and sleeps again, at the price
-// of two switches each time. A SCHED_BATCH thread (sched(7)) interrupts nobody:
-// it gets the next processor that becomes free, which is at once on an idle
-// machine. With few tasks in flight there is nothing to gather, and beside
-// programs that never sleep the wait has no end in sight: the loop is an
-// ordinary thread then.
+// A normal thread that wakes up immediately preempts a thread that has run for a long time. With
+// many tasks in flight and no free CPU, that is wasteful: the loop preempts a server that has
+// nearly finished its response, finds one response where it could have found several, and sleeps
+// again, at the cost of two context switches each time. A SCHED_BATCH thread never preempts on
+// wake-up. It gets the next free CPU, which on an idle machine is immediate.
+//
+// The loop stays in SCHED_NORMAL when few tasks are in flight, since there is nothing to batch, and
+// when CPU-bound programs make it wait too long for a CPU.
 type batchScheduling struct {
-	statFD  int  // the descriptor of its thread's schedstat; -1: not to be had, and the loop stays ordinary
-	enabled bool // it is courteous
+	statFD  int  // the thread's schedstat file; -1 if unavailable, which disables SCHED_BATCH
+	enabled bool // the thread currently runs as SCHED_BATCH
 
-	samples, taskSum int       // since the last decision, and the tasks in flight at each, added up
-	lastStat         schedstat // at the last decision
-	backoff          int       // decisions to come before it may be courteous again
+	samples, taskSum int       // calls of update since the last decision, and the sum of their task counts
+	lastStat         schedstat // schedstat at the last decision
+	backoff          int       // decisions left before SCHED_BATCH may be enabled again
 }
 
-// schedstat is how long a thread has waited for a processor, and how often it
-// got one (Documentation/scheduler/sched-stats.rst of the kernel).
+// schedstat holds how long a thread has waited for a CPU and how many timeslices it has run
+// (Documentation/scheduler/sched-stats.rst in the kernel).
 type schedstat struct {
 	waited     time.Duration
 	timeslices int64
 }
 
-// newBatchScheduling is that of the thread that calls it.
+// newBatchScheduling returns a batchScheduling for the calling thread.
 func newBatchScheduling() *batchScheduling {
 	path := fmt.Sprintf("/proc/self/task/%d/schedstat", unix.Gettid())
 	stat, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -62,8 +62,8 @@ func (c *batchScheduling) close() {
 	}
 }
 
-// update takes note of the tasks in flight, and from time to time draws the
-// conclusion for the calling thread. It reports whether the loop is courteous.
+// update records the number of tasks in flight and, every samplesPerDecision calls, chooses the
+// calling thread's scheduling policy. It reports whether the thread runs as SCHED_BATCH.
 func (c *batchScheduling) update(tasks int) bool {
 	if c.statFD < 0 {
 		return false
@@ -78,7 +78,7 @@ func (c *batchScheduling) update(tasks int) bool {
 	batch := ok && c.shouldEnable(c.taskSum/c.samples, wait)
 	c.lastStat, c.samples, c.taskSum = after, 0, 0
 	if batch != c.enabled {
-		if !setSchedPolicy(batch) { // a sandbox forbids it
+		if !setSchedPolicy(batch) { // for example, a sandbox forbids the call
 			batch = false
 			c.backoff = batchBackoff
 		}
@@ -87,8 +87,8 @@ func (c *batchScheduling) update(tasks int) bool {
 	return c.enabled
 }
 
-// shouldEnable says whether a loop with so many tasks in flight, which has waited so
-// long for a processor each time it needed one, is to be courteous.
+// shouldEnable reports whether the loop should run as SCHED_BATCH, given the average number of
+// tasks in flight and the average wait for a CPU. It also starts and counts down the backoff.
 func (c *batchScheduling) shouldEnable(tasks int, wait time.Duration) bool {
 	switch {
 	case tasks < batchMinTasks/2, tasks < batchMinTasks && !c.enabled:
@@ -103,8 +103,8 @@ func (c *batchScheduling) shouldEnable(tasks int, wait time.Duration) bool {
 	return true
 }
 
-// readSchedstat reads the thread's schedstat: the time it ran and the time it waited in
-// nanoseconds, and the number of times it got a processor.
+// readSchedstat reads the thread's schedstat file. Its three fields are the time on a CPU and the
+// time spent waiting, both in nanoseconds, and the number of timeslices.
 func (c *batchScheduling) readSchedstat() (s schedstat, ok bool) {
 	var b [96]byte
 	n, err := unix.Pread(c.statFD, b[:], 0)
@@ -124,13 +124,14 @@ func (c *batchScheduling) readSchedstat() (s schedstat, ok bool) {
 	return s, err == nil
 }
 
-// setSchedPolicy makes the calling thread courteous or ordinary; its nice value stays.
+// setSchedPolicy sets the calling thread's policy to SCHED_BATCH or SCHED_NORMAL and reports
+// whether it succeeded. The nice value is unchanged.
 func setSchedPolicy(batch bool) bool {
 	policy := unix.SCHED_NORMAL
 	if batch {
 		policy = unix.SCHED_BATCH
 	}
-	var priority int32 // the only one that these policies have
+	var priority int32 // both policies require priority 0
 	_, _, errno := unix.RawSyscall(unix.SYS_SCHED_SETSCHEDULER, 0, uintptr(policy), uintptr(unsafe.Pointer(&priority)))
 	return errno == 0
 }

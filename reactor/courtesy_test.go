@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A loop is courteous from a crowd on, stays so for half of one, and is not
-// while that makes it wait long, nor for a while after.
+// SCHED_BATCH is enabled at batchMinTasks and stays on down to half that number. A long wait for a
+// CPU disables it for batchBackoff decisions.
 func TestBatchSchedulingDecision(t *testing.T) {
 	const short, long = maxRunQueueWait / 10, 2 * maxRunQueueWait
 	var c batchScheduling
@@ -22,13 +22,13 @@ func TestBatchSchedulingDecision(t *testing.T) {
 	}{
 		{0, short, false},
 		{batchMinTasks - 1, short, false},
-		{batchMinTasks, long, true}, // an ordinary thread's wait says nothing
+		{batchMinTasks, long, true}, // waits under SCHED_NORMAL are ignored
 		{batchMinTasks - 1, short, true},
 		{batchMinTasks / 2, maxRunQueueWait, true},
 		{batchMinTasks/2 - 1, short, false},
 		{batchMinTasks - 1, short, false},
 		{batchMinTasks, short, true},
-		{0, long, false}, // the few waits of a loop at rest are no reason to rest
+		{0, long, false}, // long waits of an idle loop do not start the backoff
 		{batchMinTasks, short, true},
 		{10 * batchMinTasks, long, false},
 	} {
@@ -46,8 +46,7 @@ func TestBatchSchedulingDecision(t *testing.T) {
 	}
 }
 
-// The calling thread becomes a SCHED_BATCH one and an ordinary one again, and
-// keeps its nice value.
+// The calling thread switches to SCHED_BATCH and back to SCHED_NORMAL, and keeps its nice value.
 func TestBatchSchedulingSetsPolicy(t *testing.T) {
 	runtime.LockOSThread() // never unlocked: the thread ends with the test
 	policy := func() (uint32, int32) {
@@ -79,8 +78,7 @@ func TestBatchSchedulingSetsPolicy(t *testing.T) {
 	}
 }
 
-// Without the kernel's figures a loop
-// stays an ordinary thread.
+// Without a schedstat file, a loop never switches to SCHED_BATCH.
 func TestBatchSchedulingWithoutSchedstat(t *testing.T) {
 	c := &batchScheduling{statFD: -1}
 	for range 2 * samplesPerDecision {

@@ -11,23 +11,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The slot numbers under which the eventfd and the alarm are registered.
+// Reserved slot numbers, under which the eventfd and the alarm are registered with epoll.
 const (
 	wakeSlot = ^uint32(iota)
 	alarmSlot
 )
 
-// epoll is the kernel interface of every Linux. A socket is registered once,
-// edge-triggered, for both directions and for the peer's hang-up.
+// epoll is the default poller, available on every Linux. Each socket is registered once,
+// edge-triggered, for reading, writing and the peer's hang-up.
 type epoll struct {
 	fd             int
 	eventfd        int
 	alarm          alarm
 	raw            [128]unix.EpollEvent
 	events         [128]event
-	lastEventCount int // how many by the last wait
+	lastEventCount int // number of socket events that the last wait returned
 
-	writeQueue // epoll_write.go
+	writeQueue // see epoll_write.go
 }
 
 func newEpoll() (*epoll, error) {
@@ -41,8 +41,8 @@ func newEpoll() (*epoll, error) {
 		return nil, os.NewSyscallError("eventfd", err)
 	}
 	k := &epoll{fd: fd, eventfd: eventfd}
-	// Edge-triggered, every write to the eventfd is an event of its own, and
-	// the count need never be read.
+	// In edge-triggered mode every write to the eventfd is a separate event, so its counter never
+	// has to be read.
 	const edges = unix.EPOLLIN | unix.EPOLLET
 	if err = k.alarm.open(); err == nil {
 		err = cmp.Or(k.register(eventfd, edges, connKey{slot: wakeSlot}), k.register(k.alarm.fd, edges, connKey{slot: alarmSlot}))
@@ -82,8 +82,8 @@ func (k *epoll) attach(c *Conn) error {
 	return err
 }
 
-// register registers fd. The 64 bits of data that come back with an event are Fd
-// and Pad in x/sys: the slot and its generation here.
+// register adds fd to the epoll set. The slot and generation of id go into the event's 64 bits of
+// user data, which x/sys calls Fd and Pad.
 func (k *epoll) register(fd int, events uint32, id connKey) error {
 	e := unix.EpollEvent{Events: events, Fd: int32(id.slot), Pad: int32(id.generation)}
 	return os.NewSyscallError("epoll_ctl", unix.EpollCtl(k.fd, unix.EPOLL_CTL_ADD, fd, &e))
@@ -132,13 +132,14 @@ func (k *epoll) wait(until int64, idle bool) (events []event, woken bool, err er
 	return k.events[:n], woken, nil
 }
 
-// poll fetches events, and may wait for the first.
+// poll fetches events into k.raw and returns their number. If wait is set, it blocks until there is
+// at least one.
 func (k *epoll) poll(wait, idle bool) (int, unix.Errno) {
-	if !wait { // what cannot block is not worth telling the scheduler of
+	if !wait { // a call that cannot block need not notify the Go scheduler
 		n, _, errno := syscall.RawSyscall6(unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), 0, 0, 0)
 		return int(n), errno
 	}
-	const forever = ^uintptr(0) // -1
+	const forever = ^uintptr(0) // a timeout of -1
 	n, errno := blockingSyscall(idle, unix.SYS_EPOLL_PWAIT, uintptr(k.fd), uintptr(unsafe.Pointer(&k.raw)), uintptr(len(k.raw)), forever)
 	return int(n), errno
 }
@@ -160,7 +161,8 @@ func toReadiness(events uint32) readiness {
 	return r
 }
 
-// A short read has emptied the socket: the next byte makes a new edge.
+// read receives from the socket. A short read means that the socket is drained, so new data will
+// trigger a new edge.
 func (k *epoll) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 	n, errno = recvSocket(c.fd, p)
 	return n, n == min(len(p), maxTransfer), errno

@@ -9,28 +9,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A write wakes its reader, and on a busy machine that one takes the processor as soon as the call
-// returns. The loop goes on later, with cold caches. So short writes are gathered while there are
-// several things to do in a turn, and go together at its end.
+// A write wakes the process that reads the socket, and on a busy machine that process takes the CPU
+// as soon as the system call returns. The loop resumes later, with cold caches. So when a turn of
+// the loop has several events to handle, short writes are queued and sent together at the end of
+// the turn.
 
-// maxPendingWrites is how many writes are gathered: the first is not to wait long for the last.
+// maxPendingWrites limits the number of queued writes, so that the first one is not delayed for
+// long.
 const maxPendingWrites = 32
 
-// writeQueue is what was written and is not in the sockets yet.
+// writeQueue holds data that the epoll poller has accepted for writing but not yet passed to the
+// sockets.
 type writeQueue struct {
 	aio           aioWriter
-	writeBuf      []byte         // of the letters; it never grows, for they point into it
-	pendingWrites []pendingWrite // one for a socket, so that what one has no room for cannot be overtaken
+	writeBuf      []byte         // data of pendingWrites; never reallocated, since they point into it
+	pendingWrites []pendingWrite // at most one per socket, so that a short write cannot reorder data
 	partialWrites map[connKey]*partialWrite
 }
 
-// partialWrite is what has become of a letter that did not go whole. Nothing else is written before it has.
+// partialWrite is the unsent remainder of a queued write, or its error. The socket accepts no
+// further write until the remainder is sent.
 type partialWrite struct {
 	fd              int
 	remaining       []byte
-	errno           unix.Errno // why it never will
-	shutdownPending bool       // the end of the outgoing direction is to follow
-	closePending    bool       // the socket is open only for this
+	errno           unix.Errno // set if the write failed permanently
+	shutdownPending bool       // shut down the sending side after the remainder is sent
+	closePending    bool       // the Conn is closed; close the socket after the remainder is sent
 }
 
 func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
@@ -49,7 +53,7 @@ func (k *epoll) write(c *Conn, p []byte) (int, unix.Errno) {
 	return len(p), 0
 }
 
-// writeErrno is what a write behind the trail is told.
+// writeErrno returns the error for a new write to a socket that still has this partial write.
 func (t *partialWrite) writeErrno() unix.Errno {
 	switch {
 	case t.errno != 0:
@@ -60,7 +64,8 @@ func (t *partialWrite) writeErrno() unix.Errno {
 	return unix.EAGAIN
 }
 
-// flushConn sends what was written to c, and returns what is left of it; nil: nothing.
+// flushConn flushes the queue if it holds a write for c. It returns the partial write of c, or nil
+// if everything was sent.
 func (k *epoll) flushConn(c *Conn) *partialWrite {
 	for i := range k.pendingWrites {
 		if k.pendingWrites[i].connKey == c.key {
@@ -74,7 +79,8 @@ func (k *epoll) flushConn(c *Conn) *partialWrite {
 	return k.partialWrites[c.key]
 }
 
-// flushWrites sends all letters.
+// flushWrites sends all queued writes, and records a partialWrite for each that was short or
+// failed.
 func (k *epoll) flushWrites() {
 	k.aio.sendAll(k.pendingWrites)
 	for i := range k.pendingWrites {
@@ -91,14 +97,14 @@ func (k *epoll) flushWrites() {
 	k.writeBuf, k.pendingWrites = k.writeBuf[:0], k.pendingWrites[:0]
 }
 
-// fail gives the trail up. Whoever has written it may wait for an answer: the end of the
-// connection tells him.
+// fail discards the remainder and shuts the socket down in both directions. The task that wrote the
+// data may be waiting for a response, and the shutdown wakes it.
 func (t *partialWrite) fail(errno unix.Errno) {
 	t.remaining, t.errno = nil, errno
 	_ = unix.Shutdown(t.fd, unix.SHUT_RDWR)
 }
 
-// resumeWrite goes on with the trail of a socket that has room again, if it has one.
+// resumeWrite continues the partial write, if any, of a socket that has become writable.
 func (k *epoll) resumeWrite(id connKey) {
 	t := k.partialWrites[id]
 	if t == nil || t.errno != 0 {

@@ -13,8 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestQueuedWrites: of more sockets than are written to by one call, each gets its own bytes, in
-// order and then the end, though all become full; and of a peer that has gone its writer alone hears.
+// TestQueuedWrites writes to more sockets than fit in one batch, until all are full. Each peer must
+// receive its own bytes in order, then EOF. A closed peer causes an error only on its own
+// connection.
 func TestQueuedWrites(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	const sockets, gone, piece = 40, 7, 3000

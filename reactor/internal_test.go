@@ -10,8 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The heap is held against a plain list under random adding, cancelling and
-// expiring.
+// The timer heap must agree with a plain list under random additions, cancellations and expiries.
 func TestTimerHeapMatchesList(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var h timerHeap
@@ -29,7 +28,7 @@ func TestTimerHeapMatchesList(t *testing.T) {
 				}
 				i := rapid.IntRange(0, len(list)-1).Draw(t, "which")
 				h.remove(list[i].task)
-				h.remove(list[i].task) // a second time: nothing
+				h.remove(list[i].task) // a second remove does nothing
 				list = slices.Delete(list, i, i+1)
 			},
 			"expire": func(t *rapid.T) {
@@ -61,7 +60,8 @@ func TestTimerHeapMatchesList(t *testing.T) {
 	})
 }
 
-// Whoever asks crypto/tls for answers all the time, as for new keys, and reads none is given up.
+// A write fails once maxUnsent bytes are buffered, as when a peer keeps requesting TLS key updates
+// and never reads the replies.
 func TestUnsentTLSDataIsBounded(t *testing.T) {
 	e, err := New(Options{})
 	if err != nil {

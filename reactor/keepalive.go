@@ -9,20 +9,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Keepalive says how TCP finds out that the peer of a connection is gone without a word
-// (tcp(7)). Where a time or the count is 0, the kernel's own holds.
+// Keepalive holds the TCP options that detect a peer that has vanished without closing the
+// connection (tcp(7)). A zero duration or count leaves the socket's current value in place.
 type Keepalive struct {
-	On       bool          // ask a peer from which nothing comes whether it is there
-	Idle     time.Duration // for so long, before it is asked first
-	Interval time.Duration // and so often then
-	Count    int           // unanswered, that many end the connection
+	On       bool          // send keepalive probes on an idle connection
+	Idle     time.Duration // idle time before the first probe
+	Interval time.Duration // time between probes
+	Count    int           // unanswered probes after which the connection is dropped
 
-	// UserTimeout ends a connection on which something that was sent has not been
-	// acknowledged, or was not even taken, for so long. It goes before Count.
+	// UserTimeout drops a connection whose data has stayed unacknowledged, or unsent because the
+	// peer's window is full, for this long. It takes precedence over Count.
 	UserTimeout time.Duration
 }
 
-// apply makes the socket do so.
+// apply sets the TCP keepalive options on fd.
 func (k Keepalive) apply(fd int) error {
 	on := 0
 	if k.On {

@@ -10,14 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestKeepalive: what the options say holds for connections, and what came with them not.
+// TestKeepalive checks that the engine's keepalive options replace those that a socket had before.
 func TestKeepalive(t *testing.T) {
 	for _, c := range []struct {
 		say                       Keepalive
 		on, idle, interval, count int
 		user                      int
 	}{
-		{Keepalive{}, 0, 15, 15, 9, 0}, // package net's, and not in force
+		{Keepalive{}, 0, 15, 15, 9, 0}, // package net's values remain, but keepalive is off
 		{Keepalive{On: true, Idle: 30 * time.Second, Interval: 1500 * time.Millisecond, Count: 4, UserTimeout: 20 * time.Second}, 1, 30, 2, 4, 20000},
 		{Keepalive{UserTimeout: time.Second}, 0, 15, 15, 9, 1000},
 	} {
@@ -26,7 +26,7 @@ func TestKeepalive(t *testing.T) {
 			t.Fatal(err)
 		}
 		var lc net.ListenConfig
-		lc.SetMultipathTCP(c.say.On) // which takes other options
+		lc.SetMultipathTCP(c.say.On) // an MPTCP listener accepts different socket options
 		ln, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
@@ -75,8 +75,8 @@ func TestKeepalive(t *testing.T) {
 	}
 }
 
-// checkInheritedOptions checks that what is accepted has its options from the listening socket, and what had
-// connected before, too.
+// checkInheritedOptions checks that accepted connections have the engine's TCP options, including
+// one that connected before Accept was called.
 func checkInheritedOptions(t *testing.T, e *Engine, ln net.Listener, say Keepalive) {
 	t.Helper()
 	l, done := e.Loops()[0], make(chan struct{}, 2)

@@ -6,71 +6,72 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// poller is what a loop asks of the operating system. Every method but wake and
-// close is called on the loop's thread only.
+// poller is the interface through which a loop does socket I/O and waits for events. It is
+// implemented by epoll and uring. All methods except wake and close are called only on the loop's
+// thread.
 type poller interface {
-	// start is the first call on the loop's thread.
+	// start is called once on the loop's thread, before the loop's first turn.
 	start()
-	// attach begins to report readiness of c's socket under c's key, the present
-	// readiness first, but for room to write, which is taken for granted.
+	// attach starts reporting the readiness of c's socket under c's key, beginning with its current
+	// state. Initial writability need not be reported, because the caller assumes it.
 	attach(c *Conn) error
-	// detach ends the reports; events already on their way may still come. What
-	// the kernel interface has of c's bytes by then, c keeps in its luggage.
+	// detach stops reporting events for c, although events that are already queued may still
+	// arrive. Any data of c that the poller holds moves to c.buffered.
 	detach(c *Conn)
-	// wait tells what has happened. It waits for the first event until an instant at
-	// most, or noLimit, or noWait. The events are good until the next wait. woken says
-	// that wake was called since the last one. idle is for block.
+	// wait returns the pending events, blocking for the first one until the given instant, noLimit
+	// or noWait. The slice is valid until the next wait. woken reports whether wake was called
+	// since the previous wait. idle is passed to blockingSyscall.
 	wait(until int64, idle bool) (events []event, woken bool, err error)
-	// wake makes the present or the next wait return; any goroutine.
+	// wake makes the current or the next wait return. Any goroutine may call it.
 	wake()
-	// read and write never block: EAGAIN, or less written than asked, means not
-	// now, and a later event says when. more says that another read is worth
-	// trying before that. A write may fail after it was taken, and be told of by
-	// an event and the next read or write. What was taken arrives, if the peer
-	// reads it, though c be closed behind it.
+	// read and write never block. EAGAIN or a short write means that the socket is not ready, and a
+	// later event reports when it is. more reports that another read is worth trying without
+	// waiting for an event. A write can fail after it was accepted; an event and the next read or
+	// write then report the failure. Accepted data is delivered to a peer that reads it, even if c
+	// is closed afterwards.
 	read(c *Conn, p []byte) (n int, more bool, errno unix.Errno)
 	write(c *Conn, p []byte) (int, unix.Errno)
-	// accept takes a connection from a listening socket, and never blocks: EAGAIN means
-	// that there is none, and a later event says when there is.
+	// accept accepts a connection from a listening socket without blocking. EAGAIN means that the
+	// backlog is empty; a later event reports a new connection.
 	accept(ln *Conn) (*Conn, error)
-	// unread reports whether there is something to read, also if no event told.
+	// unread reports whether c has data to read, even if no event has reported it yet.
 	unread(c *Conn) bool
-	// closeWrite ends the outgoing direction behind what was written.
+	// closeWrite shuts down the sending side once the data already written has been sent.
 	closeWrite(c *Conn) error
-	// closeSocket closes c's socket, which is attached.
+	// closeSocket closes the socket of the attached connection c.
 	closeSocket(c *Conn) error
 	close()
 }
 
 const (
-	maxQueuedWriteSize = 4 << 10 // longer writes are made at once, without a copy
-	minEventsToQueue   = 2       // events in one turn that are worth gathering the answers to
+	maxQueuedWriteSize = 4 << 10 // longer writes are sent at once, without a copy
+	minEventsToQueue   = 2       // a turn with fewer events sends its writes at once
 )
 
-// bufferedIO is what a detached connection carries to its next loop: bytes that are
-// no longer in its socket, or not yet.
+// bufferedIO is the data that a detached connection carries to its next loop: input already taken
+// from the socket, and output not yet passed to it.
 type bufferedIO struct {
 	unread, unsent []byte
-	accepted       []int // of a listening socket: descriptors
+	accepted       []int // for a listening socket: descriptors that are already accepted
 }
 
-// connKey names a connection to the kernel: its slot in the loop's table, and the
-// slot's generation, by which an event of a closed connection is told from one
-// of its successor in the slot.
+// connKey identifies a connection to the poller by its slot in the loop's table and the slot's
+// generation. The generation distinguishes late events of a closed connection from those of the
+// next connection in the same slot.
 type connKey struct{ slot, generation uint32 }
 
-// event says that the connection under the key has become ready.
+// event reports that the connection with the given key has become ready.
 type event struct {
 	connKey
 	ready readiness
 }
 
-// readiness is a set of what a socket is ready for.
+// readiness is a bit set of the states of a socket.
 type readiness uint8
 
 const (
 	canRead  readiness = 1 << iota
-	canWrite           // never reported alone after hungUp: the write tells the error
-	hungUp             // the peer has ended its side, or the connection is dead
-	dead               // it is: nothing can be sent either
+	canWrite           // never reported alone after hungUp; the write returns the error
+	hungUp             // the peer has closed its side, or the connection is dead
+	dead               // the connection is closed in both directions
 )

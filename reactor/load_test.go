@@ -21,8 +21,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// migratingEcho echoes, and moves to another loop between any two messages, with
-// data that has arrived already or not.
+// migratingEcho echoes its input and moves to a random loop between messages, with or without
+// unread data.
 type migratingEcho struct {
 	t     testing.TB
 	loops []*reactor.Loop
@@ -120,8 +120,8 @@ func TestMovingBetweenLoopsLosesNothing(t *testing.T) {
 	}
 }
 
-// A client that does not read stops the server that sends to it: the relay
-// holds one buffer, whatever the server would like to send.
+// A client that does not read blocks the server that sends to it. The relay holds one buffer,
+// however much the server wants to send.
 func TestBackPressure(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
@@ -160,7 +160,7 @@ func TestBackPressure(t *testing.T) {
 	}()
 	before := liveHeap()
 	stopped := int64(-1)
-	for still := 0; still < 5; still++ { // until nothing moves any more
+	for still := 0; still < 5; still++ { // wait until the source stops making progress
 		if now := sent.Load(); now != stopped {
 			stopped, still = now, 0
 		}
@@ -191,7 +191,7 @@ func TestBackPressure(t *testing.T) {
 	}
 }
 
-// liveHeap is how much of the heap is in use, without what the collector has yet to find.
+// liveHeap returns the bytes of heap in use after a garbage collection.
 func liveHeap() int64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -199,8 +199,8 @@ func liveHeap() int64 {
 	return int64(m.HeapAlloc)
 }
 
-// Ten thousand clients in other processes connect and are silent: each costs
-// its Conn, its session and a slot. Then all speak and are answered.
+// Ten thousand clients in child processes connect and stay idle. Each may cost only its Conn, its
+// runner and a slot. Then every client sends a message and must get it back.
 func TestTenThousandIdleConnections(t *testing.T) {
 	if testing.Short() {
 		t.Skip("10,000 connections")
@@ -231,7 +231,7 @@ func TestTenThousandIdleConnections(t *testing.T) {
 		crowds = append(crowds, c)
 	}
 	for _, c := range crowds {
-		c.readLine() // connected, each answered once
+		c.readLine() // wait until all clients have connected and completed one round trip
 	}
 	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Connections != children*each || s.Tasks != 0 || s.Buffers != 0 {
@@ -255,8 +255,8 @@ func TestTenThousandIdleConnections(t *testing.T) {
 	}
 }
 
-// memoryUsage returns the heap in use and the resident size of this process, in
-// bytes, after a collection.
+// memoryUsage returns the heap in use and the resident size of this process, in bytes, after a
+// garbage collection.
 func memoryUsage(t testing.TB) (heap, resident int64) {
 	t.Helper()
 	runtime.GC()
@@ -274,7 +274,7 @@ func memoryUsage(t testing.TB) (heap, resident int64) {
 	return int64(m.HeapAlloc), pages * int64(os.Getpagesize())
 }
 
-// echoRunner answers what it is told.
+// echoRunner writes back everything that it reads.
 type echoRunner struct{ conn *reactor.Conn }
 
 func (s *echoRunner) Run(t *reactor.Task) {
@@ -299,7 +299,8 @@ func (s *echoRunner) Run(t *reactor.Task) {
 
 func init() { childRoles["crowd"] = runClientsChild }
 
-// runClientsChild connects many clients, which speak once now and once when told.
+// runClientsChild is a child process that connects many clients. Each makes one round trip at once,
+// and another when the parent asks.
 func runClientsChild() {
 	in := bufio.NewReader(os.Stdin)
 	var address, word string

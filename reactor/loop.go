@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	maxResumesPerTurn = 512 // tasks run in one turn before the kernel is asked again
-	maxPooledTasks    = 128 // idle coroutines a loop keeps
+	maxResumesPerTurn = 512 // tasks that run in one turn before the loop polls again
+	maxPooledTasks    = 128 // idle coroutines that a loop keeps for reuse
 )
 
 // Loop is one event loop: a goroutine, the connections attached to it, and the
@@ -27,36 +27,37 @@ type Loop struct {
 	engine *Engine
 	poller poller
 
-	slots     []slot   // attached connections by key.slot
-	freeSlots []uint32 // slots without a connection
+	slots     []slot   // attached connections, indexed by connKey.slot
+	freeSlots []uint32 // indexes of the unused slots
 
-	queue    []runnable // what runs this turn, from head on
+	queue    []runnable // run queue; entries before head have already run
 	head     int
-	yielded  []*Task // tasks that gave way: they run after the kernel was asked again
-	tasks    []*Task // every task that runs, is queued to go on, or is parked
-	taskPool []*Task // coroutines that wait for a runner
-	current  *Task   // the task that runs now
+	yielded  []*Task // tasks that called Yield; they run after the next poll
+	tasks    []*Task // all tasks that are running, queued or parked
+	taskPool []*Task // idle coroutines, kept for reuse
+	current  *Task   // the running task, or nil
 	timers   timerHeap
 	buffers  [][]byte
 	closing  bool
 
 	mu      sync.Mutex
-	posted  []postedWork // what other goroutines ask for
-	asleep  bool         // the loop waits, or is about to wait, in the kernel
-	stopped bool         // the loop has ended
+	posted  []postedWork // work posted by any goroutine; guarded by mu
+	asleep  bool         // the loop is blocked in the poller, or about to be; guarded by mu
+	stopped bool         // the loop accepts no more posts; guarded by mu
 
-	batch []postedWork // what was posted and is being done
-	spare []postedWork // the emptied array, to be filled again
+	batch []postedWork // the posted work that runPosted is processing
+	spare []postedWork // an emptied slice, reused as the next posted
 
-	// Work begun and work done here: posted functions and tasks.
+	// Counts of the posted functions and tasks that have started and finished on this loop. See
+	// Engine.isQuiescent.
 	started, finished atomic.Uint64
 	count             counters
 	activity          activityTracker
-	clock             int64 // instant at which the turn began, or its last task parked or ended
+	clock             int64 // cached instant: when the turn began, or a task last parked or ended
 	batchSched        *batchScheduling
-	residents         int   // of tasks, those that are none in flight
-	expected          int   // connections from which an answer is due that no task waits for
-	lastStallLogAt    int64 // instant of the last log line about a stall
+	residents         int   // tasks that called Resident; they do not count as in flight
+	expected          int   // connections that await a response through Conn.Expect
+	lastStallLogAt    int64 // instant of the last debug message about a stall
 }
 
 type slot struct {
@@ -70,7 +71,8 @@ type runnable struct {
 	runner Runner
 }
 
-// postedWork is a function to run, or a task of that generation to resume for why.
+// postedWork is a request from another goroutine: either call fn, or resume task with the cause why
+// if its generation still matches.
 type postedWork struct {
 	fn         func()
 	task       *Task
@@ -80,9 +82,9 @@ type postedWork struct {
 
 func newLoop(e *Engine, k poller) *Loop { return &Loop{engine: e, poller: k} }
 
-// Post makes fn run on the loop, outside any task: fn must not park. Functions
-// posted by one goroutine run in their order. A panic in fn is logged and
-// counted. It returns false, and fn never runs, if the loop has ended.
+// Post queues fn to run on the loop, outside any task, so fn must not park. Functions posted by one
+// goroutine run in order. A panic in fn is logged and counted. If the loop has stopped, Post
+// returns false and fn never runs.
 func (l *Loop) Post(fn func()) bool {
 	l.started.Add(1)
 	if l.enqueue(postedWork{fn: fn}) {
@@ -111,6 +113,8 @@ func (l *Loop) Call(fn func()) bool {
 	return true
 }
 
+// enqueue adds p to the posted work and wakes the loop if necessary. It returns false if the loop
+// has stopped.
 func (l *Loop) enqueue(p postedWork) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -136,9 +140,9 @@ func (l *Loop) Start(r Runner) {
 	l.queue = append(l.queue, runnable{runner: r})
 }
 
-// run is the loop's goroutine. It keeps to one thread: the scheduler would move
-// it from one to another every few waits, and its caches with it. The thread
-// ends with the goroutine, as the tasks' coroutines are bound to its lock.
+// run is the loop's goroutine. It locks itself to one thread, because the Go scheduler would
+// otherwise move it every few waits and leave its CPU caches cold. It never unlocks, because the
+// tasks' coroutines are bound to the lock, so the thread ends with the goroutine.
 func (l *Loop) run() {
 	runtime.LockOSThread()
 	loopsRunning.Add(1)
@@ -149,15 +153,15 @@ func (l *Loop) run() {
 	l.runTurns()
 }
 
-// runTurns is the loop: it does what was asked, resumes whom something has come
-// for, and asks the kernel for more.
+// runTurns runs the loop until the engine stops. Each turn runs the posted work, expires timers,
+// resumes ready tasks and polls for events.
 func (l *Loop) runTurns() {
 	ended := false
 	defer func() {
 		if !ended {
-			// A task called runtime.Goexit, which ends the goroutine that
-			// resumed it too, but not before its deferred calls have
-			// returned. The loop goes on in this one, on its thread.
+			// A task called runtime.Goexit. That also ends the goroutine that resumed the task, but
+			// only after its deferred calls return. So the loop continues inside this deferred
+			// call, on the same thread.
 			if t := l.current; t != nil {
 				l.current = nil
 				l.finishTask(t)
@@ -177,7 +181,7 @@ func (l *Loop) runTurns() {
 		l.reschedule()
 		l.poll()
 	}
-	_, _, _ = l.poller.wait(noWait, false) // what was put off to the next wait
+	_, _, _ = l.poller.wait(noWait, false) // send the writes that are still queued
 	for _, t := range l.taskPool {
 		t.stop()
 	}
@@ -186,18 +190,19 @@ func (l *Loop) runTurns() {
 	l.engine.running.Done()
 }
 
-// Clock tells when the turn began or its last task parked, as the time since some moment before.
-// Unlike a look at the clock that costs nothing, and it does not move while a task runs.
+// Clock returns the loop's cached monotonic time, measured from an arbitrary origin. It is updated
+// when a turn begins and when a task parks. It costs less than reading the clock, and does not
+// advance while a task runs.
 func (l *Loop) Clock() time.Duration { return time.Duration(l.clock) }
 
-// Now is Clock as a time.
+// Now returns Clock as a time.Time.
 func (l *Loop) Now() time.Time { return epoch.Add(l.Clock()) }
 
-// Since tells how long ago it was what Clock told.
+// Since returns the time elapsed since clock, an earlier result of Clock.
 func (l *Loop) Since(clock time.Duration) time.Duration { return time.Duration(now()) - clock }
 
-// reschedule passes through the Go scheduler if it is time (scheduler.go), and sees whether the loop
-// is to be courteous.
+// reschedule runs at most once per yieldInterval. It updates the thread's scheduling policy and, if
+// the loop is busy, yields to the Go scheduler (see scheduler.go).
 func (l *Loop) reschedule() {
 	if !l.activity.claimYield(l.clock) {
 		return
@@ -208,7 +213,8 @@ func (l *Loop) reschedule() {
 	}
 }
 
-// tryStop reports whether the loop may end, and if so closes its door.
+// tryStop reports whether the loop may stop: the engine is closing and no work is left. If so, the
+// loop refuses further posts.
 func (l *Loop) tryStop() bool {
 	if !l.closing {
 		return false
@@ -225,7 +231,7 @@ func (l *Loop) tryStop() bool {
 	return l.stopped
 }
 
-// beginShutdown begins the end of the loop.
+// beginShutdown closes the loop's connections and resumes its waiting tasks with Closed.
 func (l *Loop) beginShutdown() {
 	l.closing = true
 	for i := range l.slots {
@@ -238,11 +244,11 @@ func (l *Loop) beginShutdown() {
 	}
 }
 
-// runPosted does what other goroutines have asked for.
+// runPosted runs the functions and delivers the wake-ups that were posted to the loop.
 func (l *Loop) runPosted() {
 	l.mu.Lock()
 	l.asleep = false
-	if len(l.batch) == 0 { // always, but after a Goexit
+	if len(l.batch) == 0 { // false only if a Goexit interrupted the previous batch
 		l.batch, l.posted, l.spare = l.posted, l.spare, nil
 	}
 	l.mu.Unlock()
@@ -261,13 +267,13 @@ func (l *Loop) runPosted() {
 			p.task.wake(p.why)
 		}
 	}
-	if cap(array) <= 4096 { // a storm's array is not kept
+	if cap(array) <= 4096 { // do not keep a slice that a burst has enlarged
 		l.spare = array
 	}
 	l.clock = now()
 }
 
-// callPosted runs a posted function.
+// callPosted runs a posted function, and logs and counts a panic in it.
 func (l *Loop) callPosted(fn func()) {
 	defer l.finished.Add(1)
 	defer func() {
@@ -279,7 +285,7 @@ func (l *Loop) callPosted(fn func()) {
 	fn()
 }
 
-// expireTimers resumes the tasks whose deadline has come.
+// expireTimers queues the tasks whose deadline has passed.
 func (l *Loop) expireTimers() {
 	for len(l.timers) > 0 && l.timers[0].at <= l.clock {
 		t := l.timers[0].task
@@ -288,8 +294,8 @@ func (l *Loop) expireTimers() {
 	}
 }
 
-// resumeQueued runs what is queued and what that queues in turn, up to a
-// limit, and watches the clock for tasks that do not park.
+// resumeQueued runs the queued tasks, including tasks queued meanwhile, up to maxResumesPerTurn. It
+// records a stall for each task that runs longer than Options.Stall.
 func (l *Loop) resumeQueued() {
 	for _, t := range l.yielded {
 		l.unpark(t, proceed)
@@ -321,7 +327,7 @@ func (l *Loop) resumeQueued() {
 	l.count.runnable.Store(int64(left + len(l.yielded)))
 }
 
-// resumeTask runs a task until it parks or ends.
+// resumeTask runs a task until it parks or ends, and returns its runner.
 func (l *Loop) resumeTask(next runnable) Runner {
 	t := next.task
 	if t == nil {
@@ -340,9 +346,9 @@ func (l *Loop) resumeTask(next runnable) Runner {
 	return runner
 }
 
-// unpark queues a parked task to be resumed if why is among what it waits for.
-// This is the only way a parked task comes back, and it clears what the task
-// waits for: a second cause finds it not parked.
+// unpark queues a parked task to resume if why is among the causes that it waits for. This is the
+// only way to resume a parked task. It clears those causes, so a second event cannot queue the task
+// twice.
 func (l *Loop) unpark(t *Task, why Cause) {
 	if t.waitingFor&why == 0 {
 		return
@@ -353,7 +359,7 @@ func (l *Loop) unpark(t *Task, why Cause) {
 	l.queue = append(l.queue, runnable{task: t})
 }
 
-// acquireTask makes a task that runs r.
+// acquireTask returns a task that will run r, reusing a pooled coroutine if there is one.
 func (l *Loop) acquireTask(r Runner) *Task {
 	var t *Task
 	if last := len(l.taskPool) - 1; last >= 0 {
@@ -369,7 +375,7 @@ func (l *Loop) acquireTask(r Runner) *Task {
 	return t
 }
 
-// finishTask takes a task that has ended off the books.
+// finishTask removes an ended task from the loop's list and counters, and invalidates its Wakers.
 func (l *Loop) finishTask(t *Task) {
 	t.generation++
 	t.woken = false
@@ -387,7 +393,7 @@ func (l *Loop) finishTask(t *Task) {
 	l.finished.Add(1)
 }
 
-// recycleTask pools the coroutine of a task that has ended, or ends it too.
+// recycleTask pools the coroutine of an ended task, or stops it if the pool is full.
 func (l *Loop) recycleTask(t *Task) {
 	if len(l.taskPool) == maxPooledTasks {
 		t.stop()
@@ -397,10 +403,10 @@ func (l *Loop) recycleTask(t *Task) {
 	l.count.pooled.Add(1)
 }
 
-// recordStall counts a task that kept the loop too long, and logs it, once a second at
-// most. That a loop is late now and then is for those who look for the cause: on a
-// busy machine it is the want of a processor. When it was gone for a hundred times as
-// long, its clients have noticed, and their operator should read why.
+// recordStall counts and logs a task that held the loop longer than Options.Stall. A short stall
+// usually means that a busy machine had no free CPU, so it is logged at debug level, at most once
+// per second. A stall of 100 times the limit is noticeable to clients and is always logged as a
+// warning.
 func (l *Loop) recordStall(r Runner, ran time.Duration, at int64) {
 	n := l.count.stalls.Add(1)
 	level := slog.LevelDebug
@@ -415,12 +421,12 @@ func (l *Loop) recordStall(r Runner, ran time.Duration, at int64) {
 	l.engine.options.Log.Log(context.Background(), level, "task kept its event loop", "task", fmt.Sprintf("%T", r), "ran", ran, "stalls", n)
 }
 
-// poll asks the kernel what has become ready, and waits if there is nothing
-// else to do.
+// poll fetches events from the poller and delivers them to the connections. It blocks if the loop
+// has nothing else to do.
 func (l *Loop) poll() {
 	events, woken, err := l.poller.wait(l.prepareWait(), l.activity.isIdle())
 	if err != nil {
-		panic(fmt.Sprintf("reactor: %v", err)) // the descriptor is ours: a broken invariant
+		panic(fmt.Sprintf("reactor: %v", err)) // cannot fail while the poller's descriptor is valid
 	}
 	l.count.turns.Add(1)
 	if woken {
@@ -435,8 +441,8 @@ func (l *Loop) poll() {
 	}
 }
 
-// prepareWait is until when the kernel may wait: not at all if something was asked
-// for meanwhile. From here until drain, post wakes the kernel.
+// prepareWait returns the deadline for the poller's wait, which is noWait if work is pending.
+// Otherwise it marks the loop as asleep, so that enqueue wakes the poller.
 func (l *Loop) prepareWait() int64 {
 	if len(l.queue)+len(l.yielded) > 0 {
 		return noWait

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// PeerUser is the system user of the process at the other end of a Unix socket, as of when it
-// connected: unix(7), SO_PEERCRED.
+// PeerUser returns the user ID that the peer process of a Unix socket had when it connected
+// (SO_PEERCRED in unix(7)).
 func (c *Conn) PeerUser() (uid uint32, err error) {
 	cred, err := unix.GetsockoptUcred(c.fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {

@@ -10,7 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// promptEcho answers each byte: 't' in Try, 'r' in Run, and 'p' when it is told of the panic that this causes.
+// promptEcho echoes each byte by a different path: 't' in Try, 'r' in Run, and 'p' in Panicked
+// after Try has panicked.
 type promptEcho struct {
 	conn *reactor.Conn
 	got  [1]byte
@@ -37,11 +38,12 @@ func (h *promptEcho) Run(t *reactor.Task) { t.Yield(); h.reply('r') }
 func (h *promptEcho) Panicked(any)        { h.reply('p') }
 
 func (h *promptEcho) reply(b byte) {
-	_, _ = h.conn.TryWrite([]byte{b}) // or the peer misses it
+	_, _ = h.conn.TryWrite([]byte{b}) // a failed write shows up as a missing reply
 	h.conn.Expect(h)
 }
 
-// TestPrompt: a task is made only where Try has not done, and a panic there ends nothing else.
+// TestPrompt checks that a task is created only when Try returns false, and that a panic in Try
+// affects nothing else.
 func TestPrompt(t *testing.T) {
 	e := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)})
 	l := e.Loops()[0]

@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Quiet takes the socket out of a listener of package net, and closes that. The Go runtime
-// waits at each of those, and would wake a thread whenever a loop is to accept a connection.
+// Quiet moves the socket of ln out of the Go runtime's network poller: it duplicates the descriptor
+// and closes ln. The runtime polls every listener of package net, and would otherwise wake a thread
+// for each connection that a loop accepts.
 func Quiet(ln net.Listener) (*QuietListener, error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
@@ -35,13 +36,14 @@ func Quiet(ln net.Listener) (*QuietListener, error) {
 	return q, nil
 }
 
-// QuietListener is a listening socket for Engine.Admit, which alone can accept there.
+// QuietListener is a listening socket that the Go runtime does not poll. Only an Engine can accept
+// on it; its Accept method always fails. It is safe for concurrent use.
 type QuietListener struct {
 	addr net.Addr
 
 	mu     sync.Mutex
 	fd     int  // -1 once closed
-	unlink bool // the file of a Unix socket, by Close
+	unlink bool // Close removes the file of a Unix socket
 }
 
 func (q *QuietListener) Addr() net.Addr                        { return q.addr }
@@ -60,8 +62,8 @@ func (q *QuietListener) Control(f func(uintptr)) error {
 	return nil
 }
 
-// SetUnlinkOnClose says whether Close removes the file of a Unix socket. Unlike that of a
-// net.UnixListener it stays where nothing is said.
+// SetUnlinkOnClose sets whether Close removes the file of a Unix socket. Unlike a net.UnixListener,
+// a QuietListener keeps the file by default.
 func (q *QuietListener) SetUnlinkOnClose(unlink bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

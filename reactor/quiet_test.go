@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// The socket goes on listening without the listener that it came from, and its file goes when that
-// is wanted.
+// A QuietListener keeps listening after the original listener is closed, and removes its socket
+// file only if asked to.
 func TestQuiet(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	for _, unlink := range []bool{false, true} {

@@ -1,21 +1,5 @@
 //go:build linux
 
-// Package reactor runs tasks on event loops.
-//
-// A Loop is one goroutine that owns a set of connections and the tasks that
-// use them. A Task is straight-line code on a coroutine: where it would block
-// it parks, and its loop resumes it when the thing it waits for has come. A
-// Conn is a net.Conn whose Read and Write park the task that calls them, so
-// crypto/tls runs on it unchanged and back-pressure is natural: a task that
-// cannot write does not read.
-//
-// Everything that belongs to a loop (its connections, its tasks, its buffers)
-// is touched only on that loop: in a task, or in a function given to
-// Loop.Post. Post and Waker.Wake are the two doors for other goroutines.
-// Nothing on a loop may block: slow work goes through Task.Offload.
-//
-// An idle connection needs neither task nor buffer: Conn.OnReady names the
-// Runner that takes it up again when it speaks.
 package reactor
 
 import (
@@ -29,34 +13,36 @@ import (
 
 // Options are the engine's settings; the zero value of each means its default.
 type Options struct {
-	Loops      int           // event loops; default 1
-	BufferSize int           // bytes of a buffer from Loop.Borrow; default 16384
-	Stall      time.Duration // a task that runs longer between parks is counted, and logged for debugging, or as a warning from a hundred times that on; default 10ms
-	Keepalive  Keepalive     // of all TCP connections; default off
-	Kernel     Kernel        // by which loops hear of their connections; default Epoll
-	Log        *slog.Logger  // default slog.Default()
+	Loops      int // number of event loops; default 1
+	BufferSize int // size in bytes of the buffers from Loop.Borrow; default 16384
+	// Stall is how long a task may run without parking before it is counted and logged at debug
+	// level. At 100 times this value it is logged as a warning. The default is 10ms.
+	Stall     time.Duration
+	Keepalive Keepalive    // applies to all TCP connections; default off
+	Kernel    Kernel       // the I/O interface that the loops use; default Epoll
+	Log       *slog.Logger // default slog.Default()
 }
 
-// Kernel names an interface of the kernel.
+// Kernel names the kernel I/O interface that an engine uses: epoll or io_uring.
 type Kernel string
 
 const (
-	Epoll   Kernel = "epoll"    // every Linux has it
-	IOUring Kernel = "io_uring" // from Linux 6.1 on, where it is not forbidden; else the engine says so and takes Epoll
+	Epoll   Kernel = "epoll"    // available on every Linux
+	IOUring Kernel = "io_uring" // needs Linux 6.1; if unavailable, New logs a warning and uses Epoll
 )
 
-// Engine is a set of loops that start and end together.
+// Engine is a set of event loops that start and stop together. It is safe for concurrent use.
 type Engine struct {
 	options   Options
 	loops     []*Loop
-	ended     atomic.Bool // no work is left anywhere: the loops may go
+	ended     atomic.Bool // set once the engine is closing and no loop has work left
 	closeOnce sync.Once
 	running   sync.WaitGroup
 	offloads  sync.WaitGroup
 }
 
-// New starts the loops. The error is the kernel's refusal of an epoll or
-// eventfd descriptor.
+// New starts an engine. It fails if the kernel refuses to create an epoll, eventfd or timerfd
+// descriptor.
 func New(o Options) (*Engine, error) {
 	if o.Loops <= 0 {
 		o.Loops = 1
@@ -88,14 +74,13 @@ func New(o Options) (*Engine, error) {
 	}
 	e.running.Add(len(e.loops))
 	for _, l := range e.loops {
-		// The loop ends itself when Close was called and no work is left;
-		// Close waits for it.
+		// The goroutine ends when Close has been called and no work is left. Close waits for it.
 		go l.run()
 	}
 	return e, nil
 }
 
-// newPollers makes one for each loop, or none.
+// newPollers creates one poller per loop. On failure it closes the pollers already created.
 func newPollers(which Kernel, loops int) (pollers []poller, err error) {
 	for range loops {
 		var k poller
@@ -115,17 +100,17 @@ func newPollers(which Kernel, loops int) (pollers []poller, err error) {
 	return pollers, nil
 }
 
-// Kernel is the interface that the engine uses.
+// Kernel returns the I/O interface in use, which is Epoll if io_uring was requested but
+// unavailable.
 func (e *Engine) Kernel() Kernel { return e.options.Kernel }
 
 // Loops returns the engine's loops, always the same ones in the same order.
 func (e *Engine) Loops() []*Loop { return e.loops }
 
-// Close ends the engine: every attached connection is closed, parked tasks are
-// resumed (Read and Write answer net.ErrClosed, Wait and Sleep answer Closed),
-// runners armed with OnReady are started to see the end of their connection,
-// and Close returns when all tasks, posted functions, offloads and loops have
-// ended. Connections detached at that moment stay their holder's to close.
+// Close stops the engine. It closes every attached connection, resumes parked tasks (Read and Write
+// return net.ErrClosed; Wait and Sleep return Closed) and starts the runners registered with
+// OnReady, so that they see their connection closed. It returns when all tasks, posted functions,
+// offloaded functions and loops have ended. Detached connections must be closed by their owners.
 // Close must not be called on a loop.
 func (e *Engine) Close() {
 	e.closeOnce.Do(func() {
@@ -140,10 +125,10 @@ func (e *Engine) Close() {
 	})
 }
 
-// isQuiescent reports whether no task or posted function exists anywhere. All
-// that is finished is summed before all that is started: finished <= started
-// holds at every moment, so equal sums mean they were equal in between, and
-// nothing but work starts work.
+// isQuiescent reports whether no loop has a task or a posted function left. It sums all finished
+// counters before the started counters. Since finished <= started always holds, equal sums mean
+// that the totals were equal at some moment between the two passes, and only running work can start
+// more work.
 func (e *Engine) isQuiescent() bool {
 	var finished, started uint64
 	for _, l := range e.loops {
@@ -155,7 +140,7 @@ func (e *Engine) isQuiescent() bool {
 	return finished == started
 }
 
-// stopLoops lets all loops go.
+// stopLoops tells all loops to stop, and wakes them.
 func (e *Engine) stopLoops() {
 	if e.ended.Swap(true) {
 		return
@@ -165,14 +150,15 @@ func (e *Engine) stopLoops() {
 	}
 }
 
-// Instants are nanoseconds on the monotonic clock since the epoch, which lies a
-// moment before the start of the process: 0 is free to mean "none".
+// epoch is the origin of instants. An instant is a number of nanoseconds on the monotonic clock.
+// The epoch lies just before the start of the process, so 0 can mean "none".
 var epoch = time.Now().Add(-time.Millisecond)
 
-// now is the present instant.
+// now returns the current time as an instant: nanoseconds since epoch.
 func now() int64 { return int64(time.Since(epoch)) }
 
-// toInstant turns a deadline into an instant; the zero time becomes 0, "none".
+// toInstant converts a deadline to nanoseconds since epoch. The zero time becomes 0, meaning no
+// deadline.
 func toInstant(t time.Time) int64 {
 	if t.IsZero() {
 		return 0
@@ -180,30 +166,30 @@ func toInstant(t time.Time) int64 {
 	return max(1, int64(t.Sub(epoch)))
 }
 
-// Stat is what the engine is doing.
+// Stat is a snapshot of an engine's statistics.
 type Stat struct {
 	Loops []LoopStat
 }
 
-// LoopStat is what one loop is doing. The first group are numbers of the
-// moment, the second count since the start.
+// LoopStat holds the statistics of one loop. The first group of fields are current values; the
+// second are totals since the loop started.
 type LoopStat struct {
-	Connections int  // attached
-	Tasks       int  // started and not ended
-	Runnable    int  // of Tasks: running, or with their turn coming
-	Parked      int  // of Tasks: waiting
-	Pooled      int  // idle coroutines kept for the next task
-	Buffers     int  // borrowed and not returned
-	Courteous   bool // it waits for a free processor instead of interrupting others
+	Connections int  // attached connections
+	Tasks       int  // tasks started and not yet ended, except resident tasks
+	Runnable    int  // tasks that are running or queued to run
+	Parked      int  // tasks that are waiting
+	Pooled      int  // idle coroutines kept for reuse
+	Buffers     int  // buffers acquired with Borrow and not yet returned
+	Courteous   bool // the loop's thread runs as SCHED_BATCH
 
-	Turns   uint64 // passes through the loop
-	Wakeups uint64 // turns begun because another goroutine wanted something
+	Turns   uint64 // iterations of the loop
+	Wakeups uint64 // turns caused by a wake-up from another goroutine
 	Resumes uint64 // times a task was started or resumed
 	Stalls  uint64 // times a task ran longer than Options.Stall between parks
 	Panics  uint64 // tasks and posted functions ended by a panic
 }
 
-// Stat returns the present numbers; any goroutine.
+// Stat returns the current statistics. Any goroutine may call it.
 func (e *Engine) Stat() Stat {
 	s := Stat{Loops: make([]LoopStat, len(e.loops))}
 	for i, l := range e.loops {
@@ -212,7 +198,7 @@ func (e *Engine) Stat() Stat {
 	return s
 }
 
-// counters are written by their loop alone and read by anyone.
+// counters holds a loop's statistics. Only the loop writes them; any goroutine may read them.
 type counters struct {
 	connections, tasks, runnable, pooled, buffers atomic.Int64
 	turns, wakeups, resumes, stalls, panics       atomic.Uint64

@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// runnerFunc makes a Runner of a function.
+// runnerFunc adapts a function to the Runner interface.
 type runnerFunc func(*reactor.Task)
 
 func (f runnerFunc) Run(t *reactor.Task) { f(t) }
@@ -49,8 +49,7 @@ func newEngine(t testing.TB, o reactor.Options) *reactor.Engine {
 	return e
 }
 
-// startTask runs f as a task of the loop and returns a channel that is closed when it
-// has ended.
+// startTask runs f as a task of the loop and returns a channel that is closed when f has ended.
 func startTask(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) <-chan struct{} {
 	t.Helper()
 	done := make(chan struct{})
@@ -63,7 +62,7 @@ func startTask(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) <-chan stru
 	return done
 }
 
-// waitDone fails the test if done is not closed soon.
+// waitDone waits until done is closed, and fails the test after a minute.
 func waitDone(t testing.TB, done <-chan struct{}) {
 	t.Helper()
 	select {
@@ -73,22 +72,22 @@ func waitDone(t testing.TB, done <-chan struct{}) {
 	}
 }
 
-// syncLoop returns when the loop has done with what ran before.
+// syncLoop waits until the loop has finished its current work and run all functions posted earlier.
 func syncLoop(l *reactor.Loop) {
 	done := make(chan struct{})
 	l.Post(func() { close(done) })
 	<-done
 }
 
-// peerConn is the other side of a connection.
+// peerConn is the remote end of a test connection.
 type peerConn interface {
 	net.Conn
 	CloseWrite() error
 	SetLinger(seconds int) error
 }
 
-// tcpPair connects two TCP sockets over loopback: the raw one is for adopt. In TestOverTLS
-// they have TLS on them.
+// tcpPair connects two TCP sockets over loopback, and returns a descriptor for adopt and its peer.
+// Under TestOverTLS both ends use TLS.
 func tcpPair(t testing.TB) (raw int, peer peerConn) {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -125,7 +124,8 @@ func unixPair(t testing.TB) (a, b int) {
 	return p[0], p[1]
 }
 
-// adopt adopts fd in a task or posted function.
+// adopt attaches fd to the loop, with TLS if fd came from handshakeTLS. It must be called on the
+// loop.
 func adopt(t testing.TB, l *reactor.Loop, fd int) *reactor.Conn {
 	var c *reactor.Conn
 	var err error
@@ -140,8 +140,8 @@ func adopt(t testing.TB, l *reactor.Loop, fd int) *reactor.Conn {
 	return c
 }
 
-// TestLoopKeepsItsThread: also after a pass through the Go scheduler, and after
-// a task has ended the goroutine it ran on.
+// TestLoopKeepsItsThread checks that a loop stays on one thread, even after yielding to the Go
+// scheduler and after a task calls runtime.Goexit.
 func TestLoopKeepsItsThread(t *testing.T) {
 	l := newEngine(t, reactor.Options{Log: slog.New(slog.DiscardHandler)}).Loops()[0]
 	var first int

@@ -20,8 +20,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// relaySession relays requests of a client to a server and answers back, as a proxy
-// does: between a request and the next it is a plain struct without a task.
+// relaySession relays a client's requests to a server and the responses back, as a proxy does.
+// Between requests it has no task.
 type relaySession struct {
 	client, server *reactor.Conn
 }
@@ -53,10 +53,9 @@ func (s *relaySession) Run(t *reactor.Task) {
 	}
 }
 
-// BenchmarkRelay sends 64-byte requests from clients in another process
-// through a relay to an echo server in that process, and reports the processor
-// time of this process, the relay's, per round trip. goroutines is the same
-// relay on package net, for comparison.
+// BenchmarkRelay sends 64-byte requests from clients in another process through a relay to an echo
+// server in that process. It reports the relay's CPU time per round trip. The "goroutines" variant
+// is the same relay on package net, for comparison.
 func BenchmarkRelay(b *testing.B) {
 	for _, conns := range []int{1, 16, 64} {
 		for _, loops := range []int{1, 2} {
@@ -73,7 +72,7 @@ func BenchmarkRelay(b *testing.B) {
 	}
 }
 
-// benchmarkRelay runs b.N round trips through what serve starts.
+// benchmarkRelay runs b.N round trips through the relay that serve starts.
 func benchmarkRelay(b *testing.B, conns int, serve func(net.Listener, string) (stop func())) {
 	ends := startChild(b, "ends")
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -84,11 +83,11 @@ func benchmarkRelay(b *testing.B, conns int, serve func(net.Listener, string) (s
 	stop := serve(ln, ends.readLine())
 	defer stop()
 	ends.writeLine(ln.Addr().String(), conns, b.N)
-	ends.readLine() // connected
+	ends.readLine() // wait for "connected"
 	b.ResetTimer()
 	before := cpuTime()
 	ends.writeLine("go")
-	ends.readLine() // done
+	ends.readLine() // wait for "done"
 	used := cpuTime() - before
 	b.StopTimer()
 	b.ReportMetric(float64(used.Nanoseconds())/float64(b.N)/1000, "cpu-us/op")
@@ -159,7 +158,8 @@ func serveGoroutines(ln net.Listener, server string) func() {
 	return func() { ln.Close(); all.Wait() }
 }
 
-// runEndpointsChild is the other process of BenchmarkRelay: echo server and clients.
+// runEndpointsChild is the child process of BenchmarkRelay. It runs the echo server and the
+// clients.
 func runEndpointsChild() {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(err)
@@ -212,7 +212,7 @@ func must(err error) {
 	}
 }
 
-// cpuTime is what this process has used so far.
+// cpuTime returns the CPU time that this process has used so far.
 func cpuTime() time.Duration {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
@@ -221,8 +221,8 @@ func cpuTime() time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// child is this test binary run as another process, in the role that
-// childRoles knows, and spoken with by lines.
+// child is a copy of this test binary that runs one of childRoles. The test exchanges lines of text
+// with it.
 type child struct {
 	t   testing.TB
 	cmd *exec.Cmd
@@ -258,7 +258,7 @@ func startChild(t testing.TB, role string) *child {
 	return c
 }
 
-// readLine is the child's next line.
+// readLine returns the next line that the child prints.
 func (c *child) readLine() string {
 	c.t.Helper()
 	s, err := c.out.ReadString('\n')

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The kernel's interface, from its include/uapi/linux/io_uring.h.
+// Constants from the kernel's include/uapi/linux/io_uring.h.
 
 const (
 	opPoll          = 6  // IORING_OP_POLL_ADD
@@ -21,19 +21,19 @@ const (
 	opSend          = 26 // IORING_OP_SEND
 	opReceive       = 27 // IORING_OP_RECV
 	sqeBufferSelect = 1 << 5
-	sqeSkipSuccess  = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure is told
+	sqeSkipSuccess  = 1 << 6 // IOSQE_CQE_SKIP_SUCCESS: only a failure produces a completion
 	recvMultishot   = 1 << 1 // IORING_RECV_MULTISHOT
 	acceptMultishot = 1 << 0 // IORING_ACCEPT_MULTISHOT
 	pollMultishot   = 1 << 0 // IORING_POLL_ADD_MULTI
 	cqeMore         = 1 << 1 // IORING_CQE_F_MORE
 
-	// One thread submits, and the kernel does what is left to do only when that
-	// thread waits: nothing interrupts a task.
+	// Only one thread submits requests, and the kernel defers completion work until that thread
+	// waits, so that it never interrupts a task.
 	setupFlags = 1<<3 | // IORING_SETUP_CQSIZE
-		1<<6 | // IORING_SETUP_R_DISABLED: the thread is the one that begins, not the one that makes the ring
+		1<<6 | // IORING_SETUP_R_DISABLED: the submitter is the thread that enables the ring
 		1<<7 | // IORING_SETUP_SUBMIT_ALL
 		1<<12 | // IORING_SETUP_SINGLE_ISSUER
-		1<<13 // IORING_SETUP_DEFER_TASKRUN, which is the youngest: Linux 6.1
+		1<<13 // IORING_SETUP_DEFER_TASKRUN, the newest of these flags (Linux 6.1)
 
 	enterGetEvents = 1 << 0
 
@@ -43,6 +43,7 @@ const (
 	sqCQOverflow = 1 << 1 // IORING_SQ_CQ_OVERFLOW
 )
 
+// ringParams is the kernel's struct io_uring_params.
 type ringParams struct {
 	sqEntries, cqEntries, flags, sqThreadCPU, sqThreadIdle, features, wqFD uint32
 	_                                                                      [3]uint32
@@ -56,7 +57,7 @@ type ringParams struct {
 	}
 }
 
-// request is an io_uring_sqe.
+// request is a submission queue entry (struct io_uring_sqe).
 type request struct {
 	op, flags uint8
 	priority  uint16
@@ -70,7 +71,7 @@ type request struct {
 	_ [24]byte
 }
 
-// completion is an io_uring_cqe.
+// completion is a completion queue entry (struct io_uring_cqe).
 type completion struct {
 	data   uint64
 	result int32
@@ -78,19 +79,19 @@ type completion struct {
 }
 
 const (
-	ringRequests    = 1024 // between two calls of the kernel
-	ringCompletions = 4096 // the kernel keeps more, if need be
+	ringRequests    = 1024 // size of the submission queue
+	ringCompletions = 4096 // size of the completion queue; the kernel buffers any overflow
 )
 
-// ring is an io_uring: requests go in at one end, completions come out at the other.
+// ring is an io_uring instance: a submission queue and a completion queue shared with the kernel.
 type ring struct {
 	fd         int
-	ringMem    []byte // the memory of both ends, and of the requests
+	ringMem    []byte // mapping of both queues; requestMem maps the submission entries
 	requestMem []byte
 	requests   *[ringRequests]request
-	tail       uint32 // of the requests; up to sent the kernel knows them
+	tail       uint32 // number of requests queued; submitted counts those that the kernel has taken
 	submitted  uint32
-	idle       bool // for block
+	idle       bool // passed to blockingSyscall
 
 	sqTail, sqFlags, cqHead, cqTail *uint32
 	completions                     *[ringCompletions]completion
@@ -116,7 +117,7 @@ func newRing() (*ring, error) {
 	r.sqTail, r.sqFlags, r.cqHead, r.cqTail = at(p.sq.tail), at(p.sq.flags), at(p.cq.head), at(p.cq.tail)
 	r.requests = (*[ringRequests]request)(unsafe.Pointer(&r.requestMem[0]))
 	r.completions = (*[ringCompletions]completion)(unsafe.Pointer(&r.ringMem[p.cq.cqes]))
-	for i := range uint32(ringRequests) { // requests go in their own order
+	for i := range uint32(ringRequests) { // submission queue index i always refers to request i
 		*at(p.sq.array + 4*i) = i
 	}
 	return r, nil
@@ -140,9 +141,10 @@ func (r *ring) register(op int, arg unsafe.Pointer, n int) error {
 	return nil
 }
 
-// queueRequest hands in a request with the next call of the kernel.
+// queueRequest adds q to the submission queue, for the next io_uring_enter call, and returns its
+// entry.
 func (r *ring) queueRequest(q request) *request {
-	for r.tail-r.submitted == ringRequests { // full
+	for r.tail-r.submitted == ringRequests { // the submission queue is full
 		r.submit()
 	}
 	at := &r.requests[r.tail%ringRequests]
@@ -151,7 +153,7 @@ func (r *ring) queueRequest(q request) *request {
 	return at
 }
 
-// submit has the kernel take the requests, and leaves the completions where they are.
+// submit passes the queued requests to the kernel without fetching completions.
 func (r *ring) submit() {
 	atomic.StoreUint32(r.sqTail, r.tail)
 	n, _, errno := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), 0, 0, 0, 0)
@@ -160,12 +162,12 @@ func (r *ring) submit() {
 	}
 }
 
-// enter submits what was put, and waits until there are so many completions at least.
+// enter submits the queued requests and waits until at least minComplete completions are available.
 func (r *ring) enter(minComplete uintptr) unix.Errno {
 	atomic.StoreUint32(r.sqTail, r.tail)
 	var n uintptr
 	var errno unix.Errno
-	if minComplete == 0 { // what cannot block is not worth telling the scheduler of
+	if minComplete == 0 { // a call that cannot block need not notify the Go scheduler
 		n, _, errno = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), 0, enterGetEvents, 0, 0)
 	} else {
 		n, errno = blockingSyscall(r.idle, unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(r.tail-r.submitted), minComplete, enterGetEvents)
@@ -179,9 +181,9 @@ func (r *ring) enter(minComplete uintptr) unix.Errno {
 	return errno
 }
 
-// nextCompletion takes a completion out.
+// nextCompletion removes and returns the oldest completion. ok is false if there is none.
 func (r *ring) nextCompletion() (c completion, ok bool) {
-	head := *r.cqHead // nobody else writes it
+	head := *r.cqHead // only this thread writes cqHead
 	if head == atomic.LoadUint32(r.cqTail) {
 		return c, false
 	}
@@ -190,5 +192,6 @@ func (r *ring) nextCompletion() (c completion, ok bool) {
 	return c, true
 }
 
-// hasOverflow reports whether the kernel keeps completions for which there was no place.
+// hasOverflow reports whether the kernel holds completions that did not fit in the completion
+// queue.
 func (r *ring) hasOverflow() bool { return atomic.LoadUint32(r.sqFlags)&sqCQOverflow != 0 }

@@ -10,37 +10,43 @@ import (
 	_ "unsafe" // for go:linkname
 )
 
-// The Go runtime has a monitor thread (sysmon in runtime/proc.go). It takes the processor from a
-// goroutine that has been in one system call for 10 ms, or has not passed through the scheduler
-// for so long. Each time it then wakes up some sixty times in a row, which costs as much as twenty
-// queries. A loop gives it no cause:
+// The Go runtime's monitor thread (sysmon in runtime/proc.go) takes the P (the runtime's logical
+// processor) away from a goroutine that has spent 10 ms in one system call, or has not passed
+// through the scheduler for that long. After each such event sysmon wakes up many times in quick
+// succession, which costs far more CPU time than a query. A loop avoids triggering it:
 //
-//   - While it is busy, it keeps its processor as it waits, and passes through the scheduler in time.
-//   - While it often waits for long, it gives the processor up before each wait. That wakes the
-//     monitor twice, so it is not for a loop that is busy.
+//   - A busy loop keeps its P while it waits, and yields to the scheduler before the 10 ms are
+//     over.
+//   - A mostly idle loop releases its P before each wait. That wakes sysmon twice, which is too
+//     expensive for a busy loop.
 //
-// The three functions for that are not exported, but the runtime keeps them for those who link to them.
+// This needs three unexported runtime functions, reached by go:linkname. At a Go upgrade, check in
+// runtime/proc.go that entersyscallblock, exitsyscall and goyield still exist, take no arguments
+// and are still marked for linkname use. The linker reports a missing function but not a changed
+// signature. Also check that forcePreemptNS and the system call limit in retake are still 10 ms,
+// because the constants below depend on that.
 
 const (
-	yieldInterval = 8 * time.Millisecond  // between two passes through the scheduler
-	longWait      = 12 * time.Millisecond // from which on the monitor is likely to take the processor
-	busyTurns     = 24                    // between two long waits: with more, the loop is busy
+	yieldInterval = 8 * time.Millisecond  // time between two yields of a busy loop
+	longWait      = 12 * time.Millisecond // a wait this long probably makes sysmon take the P
+	busyTurns     = 24                    // a loop that averages this many turns between long waits is busy
 )
 
-// activityTracker is how a loop's turns follow each other.
+// activityTracker classifies a loop as busy or mostly idle, from the number of turns between its
+// long waits.
 type activityTracker struct {
 	lastTurnAt     int64 // instant at which the last turn began
-	lastYieldAt    int64 // instant of the last pass through the scheduler
-	turns          int   // since the last long wait
-	scaledAvgTurns int   // between two long waits, on average, times memory
+	lastYieldAt    int64 // instant at which claimYield last returned true
+	turns          int   // turns since the last long wait
+	scaledAvgTurns int   // moving average of the turns between long waits, times avgWindow
 }
 
-// avgWindow is how many long waits the average goes back, about.
+// avgWindow is roughly how many long waits the moving average covers.
 const avgWindow = 8
 
-// recordTurn notes that a turn begins.
+// recordTurn records that a turn of the loop begins at the instant now.
 func (r *activityTracker) recordTurn(now int64) {
-	if r.turns < 4*busyTurns { // or it would take long to forget a busy time
+	if r.turns < 4*busyTurns { // capped, so that the average recovers quickly after a busy period
 		r.turns++
 	}
 	if now-r.lastTurnAt > int64(longWait) {
@@ -50,13 +56,14 @@ func (r *activityTracker) recordTurn(now int64) {
 	r.lastTurnAt = now
 }
 
-// isIdle reports whether the loop often waits for long.
+// isIdle reports whether the loop is mostly idle: it runs only a few turns between long waits.
 func (r *activityTracker) isIdle() bool {
 	return r.scaledAvgTurns < avgWindow*busyTurns && r.turns < 2*busyTurns
 }
 
-// claimYield reports whether a busy loop is to pass through the scheduler now, and notes that it does.
-// It is not done more often, because a goroutine that keeps to its thread passes by way of another one.
+// claimYield reports whether yieldInterval has passed since it last returned true. Yielding more
+// often would be expensive, because a goroutine that is locked to its thread yields by way of a
+// second thread.
 func (r *activityTracker) claimYield(now int64) bool {
 	if now-r.lastYieldAt < int64(yieldInterval) {
 		return false
@@ -68,8 +75,9 @@ func (r *activityTracker) claimYield(now int64) bool {
 // loopsRunning counts the loops of all engines.
 var loopsRunning atomic.Int64
 
-// yieldToScheduler passes through the scheduler. Gosched also wakes a thread to look for work, but only so
-// those in the scheduler's global queue get their turn while loops keep all processors.
+// yieldToScheduler passes through the Go scheduler. It prefers goyield, because Gosched also wakes
+// a thread to look for work. When the loops could occupy every P it uses Gosched, since only that
+// lets goroutines in the global run queue run.
 func yieldToScheduler() {
 	if loopsRunning.Load() < int64(runtime.GOMAXPROCS(0)) {
 		goyield()
@@ -78,7 +86,8 @@ func yieldToScheduler() {
 	}
 }
 
-// blockingSyscall makes a system call that waits. An idle loop gives up its processor before.
+// blockingSyscall makes a system call that may block. If idle is set, it releases the goroutine's P
+// first.
 func blockingSyscall(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.Errno) {
 	if idle {
 		return syscallReleasingP(trap, a1, a2, a3, a4)
@@ -87,7 +96,8 @@ func blockingSyscall(idle bool, trap, a1, a2, a3, a4 uintptr) (uintptr, syscall.
 	return n, errno
 }
 
-// Without a processor the stack must not grow, and the race detector must not be called.
+// syscallReleasingP releases the goroutine's P and makes a blocking system call. Without a P, the
+// stack must not grow and the race detector must not be called.
 //
 //go:nosplit
 //go:norace

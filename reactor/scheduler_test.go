@@ -7,11 +7,13 @@ import (
 	"time"
 )
 
-// A loop is idle where few turns lie between long waits, and finds that out soon in both directions.
+// A loop counts as idle when it runs few turns between long waits, and the classification adapts
+// quickly in both directions.
 func TestActivityTracker(t *testing.T) {
 	var r activityTracker
 	at := int64(0)
-	// play plays so many bursts of turns, each behind a long wait, and returns how many turns were idle.
+	// play simulates bursts of turns, each after a long wait, and returns how many turns counted as
+	// idle.
 	play := func(bursts, turns int) (idle int) {
 		for range bursts {
 			at += int64(2 * longWait)

@@ -10,14 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxTransfer bounds one read or write in bytes. They are made without telling
-// the Go scheduler, so a garbage collection that must stop this thread waits
-// for them.
+// maxTransfer limits the bytes of one read or write. These calls do not notify the Go scheduler, so
+// a garbage collection that must stop this thread has to wait for them.
 const maxTransfer = 256 << 10
 
-// receive and send go by recvfrom and sendto: a little shorter in the kernel than
-// read and write, and a broken pipe is an error without a signal. Calls on the way of a query
-// are those of package syscall: x/sys reaches them by two more jumps.
+// recvSocket reads from fd without blocking.
+//
+// recvSocket and sendSocket use recvfrom and sendto, which take a slightly shorter path in the
+// kernel than read and write, and report a broken pipe without a signal. System calls on a query's
+// path use package syscall, because x/sys adds two jumps.
 
 func recvSocket(fd int, p []byte) (int, unix.Errno) {
 	p = p[:min(len(p), maxTransfer)]
@@ -30,6 +31,7 @@ func recvSocket(fd int, p []byte) (int, unix.Errno) {
 	}
 }
 
+// sendSocket writes to fd without blocking, and returns the number of bytes written.
 func sendSocket(fd int, p []byte) (int, unix.Errno) {
 	p = p[:min(len(p), maxTransfer)]
 	for {
@@ -48,31 +50,31 @@ func byteCount(n uintptr, errno unix.Errno) int {
 	return int(n)
 }
 
-// hasUnreadBytes reports whether the socket holds something to read.
+// hasUnreadBytes reports whether the socket's receive queue holds data.
 func hasUnreadBytes(fd int) bool {
 	n, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
 	return err == nil && n > 0
 }
 
-// shutdownWrite ends the outgoing direction.
+// shutdownWrite shuts down the sending side of the socket.
 func shutdownWrite(fd int) error {
 	return os.NewSyscallError("shutdown", unix.Shutdown(fd, unix.SHUT_WR))
 }
 
-// setLingerTimeout bounds how long a socket that is open only for the rest of what was written waits for a
-// peer that does not read.
+// setLingerTimeout limits how long a socket that stays open only to send its remaining data waits
+// for a peer that does not read.
 func setLingerTimeout(fd int) {
 	const milliseconds = 60_000
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, milliseconds) // a Unix socket has no such thing
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, milliseconds) // fails harmlessly on a Unix socket
 }
 
-// signalEventfd adds one to an eventfd.
+// signalEventfd adds one to an eventfd, which wakes the loop that polls it.
 func signalEventfd(eventfd int) {
 	one := [8]byte{1}
 	for {
 		_, err := unix.Write(eventfd, one[:])
 		if err != unix.EINTR {
-			return // EAGAIN: the count is full, after 2^64 wake-ups
+			return // ignore EAGAIN: the counter fills only after 2^64 wake-ups
 		}
 	}
 }

@@ -11,34 +11,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// opBudget is how many reads, writes and waits that need not wait a task may make
-// before it gives way to the others of its loop.
+// opBudget is how many reads, writes and non-parking waits a task may perform before it yields to
+// the other tasks of its loop.
 const opBudget = 64
 
-// Runner is what a task runs. A runner that also has a method Panicked(v any)
-// is told there of the panic that ended its Run, still on the loop and as the
-// same task.
+// Runner is the code that a task runs. If Run panics and the runner also has a method Panicked(v
+// any), that method is called with the panic value, on the loop and in the same task.
 type Runner interface{ Run(*Task) }
 
-// Prompt is a Runner that can often do without a task. Whenever it is to be run, Try is called first,
-// on the loop and outside any task: it must not park. Unless it reports done, Run follows at once.
-// A panic in Try is dealt with as one in Run.
+// Prompt is a Runner with a fast path that needs no task. Whenever the runner is started, the loop
+// first calls Try outside any task, so Try must not park. If Try returns false, Run follows
+// immediately. A panic in Try is handled like a panic in Run.
 type Prompt interface {
 	Runner
 	Try() (done bool)
 }
 
-// Cause says why a task was resumed: a set.
+// Cause is a bit set of the reasons why a task was resumed.
 type Cause uint8
 
-// The causes.
+// The reasons for resuming a task.
 const (
-	Ready    Cause = 1 << iota // an interest is ready, or its connection was closed
+	Ready    Cause = 1 << iota // a connection is ready, or was closed
 	Woken                      // Waker.Wake was called
 	Deadline                   // the deadline has passed
 	Closed                     // the engine is closing
 
-	proceed // internal: its turn has come again, or its offload is done
+	proceed // internal: the task may continue after Yield or Offload
 )
 
 func (c Cause) String() string {
@@ -54,27 +53,27 @@ func (c Cause) String() string {
 	return s[1:]
 }
 
-// Task is one run of a Runner: a coroutine of its loop. It is valid until Run
-// returns; its methods may be called by the task itself only.
+// Task is one run of a Runner, on a coroutine of its loop. It is valid until Run returns. Only the
+// task itself may call its methods.
 type Task struct {
 	loop   *Loop
 	runner Runner
-	// generation counts the runners this coroutine has served, so that a
-	// Waker of an earlier one is recognised.
+	// generation counts the runners that this coroutine has finished, so that the Waker of an
+	// earlier runner can be ignored.
 	generation uint64
 
-	waitingFor  Cause // what may resume it; 0 while it runs or is queued to run
-	resumeCause Cause // what resumed it
-	woken       bool  // a wake-up came and no Wait has told of it
-	opsUsed     int   // of its share, since it was last resumed
-	timerPos    int   // 1 + its place in loop.timers, or 0
-	index       int   // its place in loop.tasks
+	waitingFor  Cause // causes that may resume the task; 0 while it runs or is queued
+	resumeCause Cause // the cause that last resumed the task
+	woken       bool  // Wake was called, and no Wait has reported it yet
+	opsUsed     int   // part of opBudget used since the task was last resumed
+	timerPos    int   // 1 + the task's index in loop.timers; 0 if it has no timer
+	index       int   // the task's index in loop.tasks
 
 	resident bool
 
 	next  func() (struct{}, bool) // runs the coroutine until it yields
 	stop  func()                  // ends the idle coroutine
-	yield func(struct{}) bool     // gives control back to next
+	yield func(struct{}) bool     // returns control to the caller of next
 }
 
 func newTask(l *Loop) *Task {
@@ -83,7 +82,7 @@ func newTask(l *Loop) *Task {
 	return t
 }
 
-// runCoroutine is the coroutine: it runs one runner after another.
+// runCoroutine is the body of the coroutine. It runs one runner after another until it is stopped.
 func (t *Task) runCoroutine(yield func(struct{}) bool) {
 	t.yield = yield
 	for {
@@ -95,11 +94,11 @@ func (t *Task) runCoroutine(yield func(struct{}) bool) {
 	}
 }
 
-// errGoexit is what Panicked is told when Run did not return because it called
-// runtime.Goexit, as testing.T.FailNow does.
+// errGoexit is passed to Panicked when Run ends by calling runtime.Goexit, as testing.T.FailNow
+// does.
 var errGoexit = errors.New("reactor: the task called runtime.Goexit")
 
-// runOnce runs the runner; a panic ends with it.
+// runOnce calls the runner's Run method and recovers from a panic in it.
 func (t *Task) runOnce() {
 	returned := false
 	defer func() {
@@ -116,7 +115,8 @@ func (t *Task) runOnce() {
 	returned = true
 }
 
-// tryWithoutTask reports whether a runner has done without a task.
+// tryWithoutTask calls p.Try and reports whether the runner has finished. A panic also finishes the
+// runner.
 func (l *Loop) tryWithoutTask(p Prompt) (done bool) {
 	defer func() {
 		if v := recover(); v != nil {
@@ -127,7 +127,8 @@ func (l *Loop) tryWithoutTask(p Prompt) (done bool) {
 	return p.Try()
 }
 
-// handlePanic reports the panic that has ended a runner, and tells the runner of it.
+// handlePanic logs the panic that ended a runner, and calls the runner's Panicked method if it has
+// one.
 func (l *Loop) handlePanic(r Runner, v any) {
 	l.logPanic(v)
 	if r, ok := r.(interface{ Panicked(v any) }); ok {
@@ -140,15 +141,15 @@ func (l *Loop) handlePanic(r Runner, v any) {
 	}
 }
 
-// logPanic logs and counts a panic, from a deferred function, so that the stack
-// is the one that panicked.
+// logPanic logs and counts a panic. It must be called from a deferred function, so that the stack
+// trace shows where the panic happened.
 func (l *Loop) logPanic(v any) {
 	l.count.panics.Add(1)
 	l.engine.options.Log.Error("panic in a task", "panic", v, "stack", panics.Record(v))
 }
 
-// Resident says that the task stays as long as the loop does: it is none of those
-// that are in flight, of which the loop counts how many there are.
+// Resident marks the task as a background task that lives as long as its loop. The loop does not
+// count it among the tasks in flight.
 func (t *Task) Resident() {
 	if !t.resident {
 		t.resident = true
@@ -160,8 +161,8 @@ func (t *Task) Resident() {
 // Loop returns the task's loop.
 func (t *Task) Loop() *Loop { return t.loop }
 
-// park gives control back to the loop until one of the causes comes, or the
-// instant at (0: none), and returns what came first.
+// park suspends the task until one of the causes occurs, and returns that cause. at is the instant
+// of the deadline, or 0 for none.
 func (t *Task) park(causes Cause, at int64) Cause {
 	if t.loop.current != t {
 		panic("reactor: a task was asked to park while another runs")
@@ -174,17 +175,16 @@ func (t *Task) park(causes Cause, at int64) Cause {
 	return t.resumeCause
 }
 
-// Interest is a direction of a connection in which a task waits to go on.
+// Interest names a connection, and the direction in which a task waits for it to become ready.
 type Interest struct {
 	Conn  *Conn
-	Write bool // for room to write; false: for something to read
+	Write bool // wait until writable; if false, until readable
 }
 
-// Wait parks the task until one of the interests is ready, it is woken, the
-// deadline (zero: none) passes or the engine closes, and tells which. What is
-// so already is told at once. A wake-up is told of once; Ready means that a
-// read or write is worth trying. No two tasks may wait for the same direction
-// of a connection.
+// Wait parks the task until one of the interests is ready, the task is woken, the deadline passes
+// or the engine closes, and returns the causes. A zero deadline means none. If a cause already
+// applies, Wait returns at once. Each wake-up is reported once. Ready means only that a read or
+// write is worth trying. Two tasks must not wait for the same direction of a connection.
 func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
 	why := t.pendingCauses(on)
 	if why != 0 {
@@ -202,7 +202,7 @@ func (t *Task) Wait(deadline time.Time, on ...Interest) Cause {
 	return why | t.pendingCauses(on)
 }
 
-// pendingCauses tells what a Wait need not wait for.
+// pendingCauses returns the causes that already apply, and consumes a pending wake-up.
 func (t *Task) pendingCauses(on []Interest) Cause {
 	var why Cause
 	for _, i := range on {
@@ -220,23 +220,23 @@ func (t *Task) pendingCauses(on []Interest) Cause {
 	return why
 }
 
-// Yield lets the other tasks of the loop run, and the loop look for news.
+// Yield suspends the task until the other queued tasks have run and the loop has polled for events.
 func (t *Task) Yield() {
 	t.loop.yielded = append(t.loop.yielded, t)
 	t.park(proceed, 0)
 }
 
-// maybeYield yields if the task has had its share, and always while the engine
-// closes: waiting ends at once then, and a task that tries again and again must
-// not keep the others from ending.
+// maybeYield yields if the task has used up its opBudget. It always yields while the engine is
+// closing: waits then return immediately, and a task that keeps retrying must not stop the others
+// from ending.
 func (t *Task) maybeYield() {
 	if t.opsUsed >= opBudget || t.loop.closing {
 		t.Yield()
 	}
 }
 
-// Sleep parks the task for d; Closed instead of Deadline says that the engine
-// is closing. Wake-ups stay for the next Wait.
+// Sleep parks the task for d and returns Deadline, or returns Closed early if the engine is
+// closing. A wake-up does not end the sleep; the next Wait reports it.
 func (t *Task) Sleep(d time.Duration) Cause {
 	if t.loop.closing {
 		t.maybeYield()
@@ -245,14 +245,14 @@ func (t *Task) Sleep(d time.Duration) Cause {
 	return t.park(Deadline|Closed, now()+int64(max(d, 0)))
 }
 
-// Offload runs fn on a goroutine of its own and parks the task until fn has
-// returned, whatever else happens: fn must end by itself. A panic in fn is
-// logged with its stack and raised again in the task.
+// Offload runs fn on a new goroutine and parks the task until fn returns. Nothing interrupts the
+// wait, not even closing the engine, so fn must end by itself. A panic in fn is logged with its
+// stack and raised again in the task.
 func (t *Task) Offload(fn func()) {
 	e := t.loop.engine
 	var failure any
 	done := postedWork{task: t, generation: t.generation, why: proceed}
-	// Ends with fn. The task waits for fn, Engine.Close for the goroutine.
+	// The goroutine ends when fn returns. Engine.Close waits for it.
 	e.offloads.Go(func() {
 		defer t.loop.enqueue(done)
 		defer func() {
@@ -268,27 +268,27 @@ func (t *Task) Offload(fn func()) {
 	}
 }
 
-// Waker returns the handle by which others wake this task out of Wait. Whoever runs on
-// the task's loop may ask for it.
+// Waker returns a handle that wakes this task from Wait. Any code on the task's loop may call this
+// method.
 func (t *Task) Waker() Waker { return Waker{t, t.generation} }
 
-// Waker wakes one task; the zero Waker wakes nobody. It may be copied, kept
-// longer than the task lives, and compared.
+// Waker wakes one task. The zero Waker does nothing. A Waker may be copied, compared, and kept
+// after its task has ended.
 type Waker struct {
 	task       *Task
 	generation uint64
 }
 
-// Wake makes the task's present Wait, or its next one, return Woken. It does
-// nothing if the task has ended. Any goroutine may call it; it never blocks.
+// Wake makes the task's current or next Wait return Woken. It does nothing if the task has ended.
+// Any goroutine may call it, and it never blocks.
 func (w Waker) Wake() {
 	if w.task != nil {
 		w.task.loop.enqueue(postedWork{task: w.task, generation: w.generation, why: Woken})
 	}
 }
 
-// WakeOn is Wake for somebody who runs on loop l. A task of that loop goes on in
-// this turn, without another look at the kernel.
+// WakeOn is like Wake for a caller that runs on loop l. If the task belongs to l, it resumes in the
+// current turn, without another poll.
 func (w Waker) WakeOn(l *Loop) {
 	switch {
 	case w.task == nil:
@@ -299,7 +299,7 @@ func (w Waker) WakeOn(l *Loop) {
 	}
 }
 
-// wake is a wake-up that has reached the loop.
+// wake delivers a wake-up to the task. It must be called on the task's loop.
 func (t *Task) wake(why Cause) {
 	if why == Woken {
 		t.woken = true

@@ -68,7 +68,7 @@ func TestWaitForWhicheverComesFirst(t *testing.T) {
 		expect("room", task.Wait(time.Time{}, reactor.Interest{Conn: c}, reactor.Interest{Conn: c, Write: true}), reactor.Ready)
 		w.Wake()
 		client.Write([]byte("c"))
-		task.Sleep(10 * time.Millisecond) // keeps the wake-up for Wait
+		task.Sleep(10 * time.Millisecond) // Sleep leaves the wake-up for Wait
 		expect("both came", both(time.Hour), reactor.Ready|reactor.Woken)
 		expect("a wake-up is told of once", both(time.Hour), reactor.Ready)
 	})
@@ -80,7 +80,7 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 	var old reactor.Waker
-	old.Wake() // the zero Waker: nobody
+	old.Wake() // the zero Waker does nothing
 	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		old = task.Waker()
 		old.Wake()
@@ -93,7 +93,7 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 			t.Errorf("second wait: %v", why)
 		}
 	}))
-	// The same coroutine serves the next task; the old waker must not reach it.
+	// The same coroutine runs the next task, which the old Waker must not wake.
 	waitDone(t, startTask(t, l, func(task *reactor.Task) {
 		if task.Waker() == old {
 			t.Error("wakers of two tasks are equal")
@@ -109,8 +109,8 @@ func TestWakeIsStickyAndEndsWithTheTask(t *testing.T) {
 	}
 }
 
-// A task that another of its loop wakes goes on in the same turn; one of another
-// loop, and one that has ended, as with Wake.
+// WakeOn resumes a task of the same loop in the same turn. For a task of another loop, or one that
+// has ended, it behaves like Wake.
 func TestWakeOnTheLoop(t *testing.T) {
 	e := newEngine(t, reactor.Options{Loops: 2})
 	here, there := e.Loops()[0], e.Loops()[1]
@@ -148,8 +148,8 @@ func TestWakeOnTheLoop(t *testing.T) {
 	}))
 }
 
-// Wakes from many goroutines meet deadlines and readiness; the task must count
-// every token it is sent, and never be resumed twice at once.
+// Wake-ups from many goroutines race with deadlines. The task must see every increment of the
+// counter, and must never be resumed twice at once.
 func TestWakeStorm(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
@@ -253,7 +253,7 @@ func TestOffload(t *testing.T) {
 		w := task.Waker()
 		task.Offload(func() {
 			w.Wake()                                             // must not end the offload early
-			waitDone(t, startTask(t, l, func(*reactor.Task) {})) // the loop goes on meanwhile
+			waitDone(t, startTask(t, l, func(*reactor.Task) {})) // the loop keeps running meanwhile
 			time.Sleep(5 * time.Millisecond)
 			result = "done"
 		})
@@ -279,7 +279,8 @@ func TestOffload(t *testing.T) {
 	}
 }
 
-// panickingRunner panics, and is told of it.
+// panickingRunner sends the value passed to its Panicked method on a channel, and then panics
+// again.
 type panickingRunner struct {
 	run    func(*reactor.Task)
 	panics chan any
@@ -315,7 +316,7 @@ func TestPanicEndsOneTaskOnly(t *testing.T) {
 	if got := log.String(); !strings.Contains(got, "task_test.go") || !strings.Contains(got, "in a posted function") {
 		t.Errorf("logged: %s", got)
 	}
-	e.Close() // and nothing is left behind
+	e.Close() // must not hang on a task that panicked
 }
 
 func TestCallPassesPanicOn(t *testing.T) {
@@ -332,7 +333,7 @@ func TestCallPassesPanicOn(t *testing.T) {
 	l.Call(func() { panic("boom") })
 }
 
-// logBuffer is a log to look at.
+// logBuffer collects log output. It is safe for concurrent use.
 type logBuffer struct {
 	mu sync.Mutex
 	b  strings.Builder
@@ -354,7 +355,7 @@ func TestStallIsCountedAndLogged(t *testing.T) {
 	log := &logBuffer{}
 	e := newEngine(t, reactor.Options{Stall: 500 * time.Millisecond, Log: slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 	l := e.Loops()[0]
-	waitDone(t, startTask(t, l, func(task *reactor.Task) { task.Sleep(600 * time.Millisecond) })) // parked is not stalled
+	waitDone(t, startTask(t, l, func(task *reactor.Task) { task.Sleep(600 * time.Millisecond) })) // time spent parked is not a stall
 	syncLoop(l)
 	if s := e.Stat().Loops[0]; s.Stalls != 0 {
 		t.Errorf("stalls: %d", s.Stalls)
@@ -385,7 +386,7 @@ func TestLongStallLogsWarning(t *testing.T) {
 	}
 }
 
-// A relay whose both ends are always ready gives way to the other tasks.
+// A task whose reads and writes are always ready still yields to the other tasks.
 func TestBusyTaskYields(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
@@ -417,7 +418,7 @@ func TestBusyTaskYields(t *testing.T) {
 func TestStartFromTasksAndPosts(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
-	const n = 3000 // more than one turn resumes
+	const n = 3000 // more tasks than one turn resumes
 	started := 0
 	done := make(chan struct{})
 	var again runnerFunc

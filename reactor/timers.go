@@ -2,17 +2,16 @@
 
 package reactor
 
-// timerHeap is a binary heap of parked tasks by the instant at which they are to
-// be resumed. The place of each task is kept in the task, so cancelling is
-// O(log n) and nothing is allocated but the heap's own array.
+// timerHeap is a binary min-heap of parked tasks, ordered by deadline. Each task stores its own
+// position, so cancelling is O(log n) and only the heap's array is allocated.
 type timerHeap []timer
 
 type timer struct {
-	at   int64 // instant
+	at   int64 // the deadline, as an instant
 	task *Task
 }
 
-// earliest returns the earliest instant, or 0 if there is none.
+// earliest returns the earliest deadline, or 0 if the heap is empty.
 func (h timerHeap) earliest() int64 {
 	if len(h) == 0 {
 		return 0
@@ -50,7 +49,7 @@ func (h timerHeap) put(i int, x timer) {
 	x.task.timerPos = i + 1
 }
 
-// siftUp puts x at i or above it.
+// siftUp stores x at position i or, if heap order requires, closer to the root.
 func (h timerHeap) siftUp(i int, x timer) {
 	for i > 0 {
 		parent := (i - 1) / 2
@@ -63,7 +62,7 @@ func (h timerHeap) siftUp(i int, x timer) {
 	h.put(i, x)
 }
 
-// siftDown puts x at i or below it.
+// siftDown stores x at position i or, if heap order requires, closer to the leaves.
 func (h timerHeap) siftDown(i int, x timer) {
 	for {
 		child := 2*i + 1

@@ -20,26 +20,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TLS is one end of a TLS connection. It can begin on a blocking connection of package
-// net, which it is then itself, and go on on a loop: TakeTLS takes it from there, and
-// Loop.AdoptTLS makes it a Conn like any other. crypto/tls does not notice, since it
-// stands on a socket that can be exchanged below it.
+// TLS is one end of a TLS connection that can move from a blocking net.Conn to a loop. At first it
+// is itself a blocking net.Conn. TakeTLS then extracts its socket, and Loop.AdoptTLS turns it into
+// an ordinary Conn. crypto/tls does not notice, because it runs on a tlsTransport whose socket can
+// be replaced.
 //
-// On a loop crypto/tls never waits, but for the handshake. So nothing that it locks is
-// held while a task is parked, and what it writes is taken whole: of a record that is
-// cut off the peer could make nothing.
+// On a loop, crypto/tls never parks except during the handshake, so none of its locks is held while
+// a task is parked. Its writes are always accepted in full, because the peer could not use a
+// truncated record.
 type TLS struct {
 	*tls.Conn
 	transport tlsTransport
 
-	// On a loop.
-	mayHaveData bool    // crypto/tls may hold something that has come, or an error
-	hasPeeked   bool    // first has been read and nobody has got it
-	peeked      [1]byte // by Readable
-	writeClosed bool    // by CloseWrite
+	// The remaining fields are used only on a loop.
+	mayHaveData bool    // crypto/tls may hold buffered input or an error
+	hasPeeked   bool    // peeked holds a byte that the caller has not read yet
+	peeked      [1]byte // read ahead by isReadable
+	writeClosed bool    // CloseWrite was called
 }
 
-// NewTLS makes a TLS connection on c; client says which side it is.
+// NewTLS returns the client or the server side of a TLS connection over c.
 func NewTLS(c net.Conn, config *tls.Config, client bool) *TLS {
 	t := &TLS{transport: tlsTransport{Conn: c}}
 	if client {
@@ -50,14 +50,14 @@ func NewTLS(c net.Conn, config *tls.Config, client bool) *TLS {
 	return t
 }
 
-// Handshake shakes hands, on a blocking connection.
+// Handshake runs the TLS handshake on a blocking connection.
 func (t *TLS) Handshake(ctx context.Context) error { return t.HandshakeContext(ctx) }
 
-// TakeTLS is Take for a TLS connection after its handshake: the descriptor is for AdoptTLS.
-// In between t is of no use.
+// TakeTLS is like Take for a TLS connection whose handshake is complete. t is unusable until it and
+// the descriptor are passed to AdoptTLS.
 func TakeTLS(t *TLS) (fd int, err error) { return Take(t.transport.Conn) }
 
-// AdoptTLS is Adopt for a descriptor of TakeTLS.
+// AdoptTLS is like Adopt for a descriptor returned by TakeTLS(t).
 func (l *Loop) AdoptTLS(fd int, t *TLS) (*Conn, error) {
 	c, err := l.Adopt(fd)
 	if err != nil {
@@ -67,12 +67,12 @@ func (l *Loop) AdoptTLS(fd int, t *TLS) (*Conn, error) {
 	return c, nil
 }
 
-// StartTLS shakes hands as a server, for the task that calls it, within the deadlines of the
-// connection. From then on all that is read and written is encrypted. begun is what was read of
-// the client's first record. After an error the connection is good for nothing but to be closed.
+// StartTLS runs the server side of a TLS handshake in the calling task, subject to the connection's
+// deadlines. All later reads and writes are encrypted. prefix holds any bytes of the client's first
+// record that the caller has already read. After an error the connection can only be closed.
 func (c *Conn) StartTLS(config *tls.Config, prefix ...byte) error {
 	t := NewTLS(c, config, false)
-	t.transport.prefix = prefix // which is over before the handshake is: the client waits for an answer
+	t.transport.prefix = prefix // consumed during the handshake, since the client waits for the server's reply
 	if err := t.Handshake(context.Background()); err != nil {
 		return err
 	}
@@ -80,9 +80,10 @@ func (c *Conn) StartTLS(config *tls.Config, prefix ...byte) error {
 	return nil
 }
 
-// Show notes that a server is about to show cert in the handshake that hello begins, for
-// Conn.Certificate, and returns it with a key that signs off the loop if that takes long. It is
-// for GetCertificate of a tls.Config.
+// Show records cert as the server certificate of the handshake that hello begins, for
+// Conn.Certificate. Call it from the GetCertificate function of a tls.Config and return its result.
+// For an RSA key, the returned certificate signs on a separate goroutine, so that the loop is not
+// blocked.
 func Show(hello *tls.ClientHelloInfo, cert *tls.Certificate) *tls.Certificate {
 	f, ok := hello.Conn.(*tlsTransport)
 	if !ok {
@@ -99,7 +100,8 @@ func Show(hello *tls.ClientHelloInfo, cert *tls.Certificate) *tls.Certificate {
 	return &wrapped
 }
 
-// offloadedSigner signs on a goroutine of its own: by RSA that takes a millisecond.
+// offloadedSigner signs on a separate goroutine, because an RSA signature takes about a
+// millisecond.
 type offloadedSigner struct {
 	crypto.Signer
 	task *Task
@@ -110,7 +112,7 @@ func (o offloadedSigner) Sign(random io.Reader, digest []byte, opts crypto.Signe
 	return signature, err
 }
 
-// Certificate is what the peer was shown in the handshake, if Show was told; else nil.
+// Certificate returns the server certificate that Show recorded during the handshake, or nil.
 func (c *Conn) Certificate() *x509.Certificate {
 	if c.tls == nil {
 		return nil
@@ -118,14 +120,14 @@ func (c *Conn) Certificate() *x509.Certificate {
 	return c.tls.transport.serverCert
 }
 
-// enableTLS puts t between c and whoever uses it.
+// enableTLS routes all further reads and writes of c through t.
 func (c *Conn) enableTLS(t *TLS) {
 	t.transport.Conn, t.transport.prefix, t.transport.loopConn = nil, nil, c
 	t.mayHaveData = true
 	c.tls = t
 }
 
-// TLS tells of the connection's encryption; nil: there is none.
+// TLS returns the connection's TLS state, or nil if it is not encrypted.
 func (c *Conn) TLS() *tls.ConnectionState {
 	if c.tls == nil {
 		return nil
@@ -134,8 +136,9 @@ func (c *Conn) TLS() *tls.ConnectionState {
 	return &state
 }
 
-// isReadable reports whether a read tells something. That bytes have come does not say so: they
-// may be half a record, or one that is for crypto/tls alone. So a byte is read ahead.
+// isReadable reports whether a read would return data or an error. A readable socket is not enough:
+// it may hold half a record, or a record without application data. So isReadable reads one byte
+// ahead.
 func (t *TLS) isReadable() bool {
 	c := t.transport.loopConn
 	if t.hasPeeked || c.loop == nil || !t.mayHaveData && c.ready&canRead == 0 {
@@ -147,7 +150,7 @@ func (t *TLS) isReadable() bool {
 	return t.mayHaveData
 }
 
-// tryRead is TryRead: all that has come, whatever records it came in.
+// tryRead implements Conn.TryRead for TLS. It reads the available data, across record boundaries.
 func (t *TLS) tryRead(p []byte) (n int, err error) {
 	c := t.transport.loopConn
 	switch {
@@ -168,7 +171,7 @@ func (t *TLS) tryRead(p []byte) (n int, err error) {
 		n += got
 		t.mayHaveData = err != ErrAgain
 		if err != nil {
-			break // crypto/tls says it again if it is for good
+			break // crypto/tls repeats a permanent error on the next read
 		}
 	}
 	switch {
@@ -180,11 +183,11 @@ func (t *TLS) tryRead(p []byte) (n int, err error) {
 	return 0, err
 }
 
-// maxRecord is the most that one record carries (RFC 8446, 5.1).
+// maxRecord is the maximum plaintext size of a TLS record (RFC 8446, 5.1).
 const maxRecord = 16 << 10
 
-// tryWrite is TryWrite. What it reports as written is with the kernel but for the end of the
-// last record, and that goes before anything else is taken.
+// tryWrite implements Conn.TryWrite for TLS. The end of the last record that it counts as written
+// may still be buffered; that part is sent before any new data is accepted.
 func (t *TLS) tryWrite(p []byte) (n int, err error) {
 	c := t.transport.loopConn
 	switch {
@@ -206,8 +209,8 @@ func (t *TLS) tryWrite(p []byte) (n int, err error) {
 	return n, err
 }
 
-// flushUnsent sends what is left of records, once the socket has room, and reports whether there
-// is more than that needs, or an error to be told.
+// flushUnsent sends buffered record data after the socket has become writable. It reports whether a
+// waiting writer should be resumed, because the buffer is empty or an error occurred.
 func (t *TLS) flushUnsent() bool {
 	err := t.transport.flush()
 	if t.writeClosed && len(t.transport.unsent) == 0 {
@@ -216,25 +219,33 @@ func (t *TLS) flushUnsent() bool {
 	return err != nil || len(t.transport.unsent) == 0
 }
 
-// closeWrite ends the outgoing direction, and reports whether everything is sent.
+// closeWrite sends a close_notify alert and reports whether all buffered data has been sent.
 func (t *TLS) closeWrite() bool {
 	t.writeClosed = true
 	_ = t.CloseWrite()
 	return len(t.transport.unsent) == 0
 }
 
-// sendCloseNotify tells the peer that the connection ends, if there is room for that.
+// sendCloseNotify sends a close_notify alert before the connection is closed, if the socket has
+// room for it.
 func (t *TLS) sendCloseNotify() {
 	if c := t.transport.loopConn; c.loop != nil && c.Writable() && !c.Dead() && len(t.transport.unsent) == 0 {
 		_ = t.CloseWrite()
 	}
 }
 
-// crypto/tls keeps for good the memory that the handshake has needed, and the longest record
-// since. An idle connection gives it back, where this Go has it in the same place.
+// rawInputOffset and handOffset locate two unexported buffers in tls.Conn. crypto/tls never shrinks
+// them, so they keep the memory needed by the handshake and by the longest record. releaseBuffers
+// frees them on idle connections. If a field is renamed or changes type, its offset is 0 and that
+// buffer is left alone.
+//
+// At a Go upgrade, check in crypto/tls/conn.go that rawInput and hand are still bytes.Buffer fields
+// of Conn, and that it is still safe to replace an empty one with the zero value after a Read has
+// found no more data.
 var rawInputOffset, handOffset = tlsBufferOffset("rawInput"), tlsBufferOffset("hand")
 
-// tlsBufferOffset is where in a tls.Conn a buffer lies; 0: there is none of that name.
+// tlsBufferOffset returns the offset of the named bytes.Buffer field in tls.Conn, or 0 if there is
+// no such field.
 func tlsBufferOffset(name string) uintptr {
 	field, ok := reflect.TypeFor[tls.Conn]().FieldByName(name)
 	if !ok || field.Type != reflect.TypeFor[bytes.Buffer]() {
@@ -243,10 +254,11 @@ func tlsBufferOffset(name string) uintptr {
 	return field.Offset
 }
 
-// maxKeptInputBuffer is a buffer that most requests fit in, which is kept.
+// maxKeptInputBuffer is the largest TLS input buffer that an idle connection keeps. Most requests
+// fit in it.
 const maxKeptInputBuffer = 4 << 10
 
-// releaseBuffers gives back what crypto/tls does not need while nothing comes.
+// releaseBuffers frees the empty buffers of crypto/tls while the connection is idle.
 func (t *TLS) releaseBuffers() {
 	if t.mayHaveData || t.hasPeeked {
 		return
@@ -262,17 +274,18 @@ func (t *TLS) releaseBuffers() {
 	}
 }
 
-// tlsTransport is what crypto/tls stands on: first a connection that waits, then one on a loop that
-// does not.
+// tlsTransport is the net.Conn beneath crypto/tls. It forwards to a blocking connection at first,
+// and to a non-blocking Conn after enableTLS.
 type tlsTransport struct {
-	net.Conn                     // the first
-	loopConn   *Conn             // the second
-	prefix     []byte            // was read before crypto/tls came
-	unsent     []byte            // of records, in the order in which they were written
-	serverCert *x509.Certificate // to the peer
+	net.Conn                     // the blocking connection; nil after enableTLS
+	loopConn   *Conn             // the connection on a loop; nil before enableTLS
+	prefix     []byte            // input that was read before the handshake began
+	unsent     []byte            // record data that the socket had no room for, in order
+	serverCert *x509.Certificate // the certificate recorded by Show
 }
 
-// maxUnsent bounds what a peer can make crypto/tls say that does not read it.
+// maxUnsent limits the buffered output. A peer could otherwise make crypto/tls produce replies,
+// such as key updates, without ever reading them.
 const maxUnsent = 4 * maxRecord
 
 var errUnsentOverflow = errors.New("reactor: the peer asks for answers and does not read them")
@@ -289,7 +302,8 @@ func (f *tlsTransport) Read(p []byte) (int, error) {
 	return f.Conn.Read(p)
 }
 
-// Write takes all of p: what the socket has no room for is sent later.
+// Write accepts all of p. On a loop, it buffers the part that the socket has no room for, up to
+// maxUnsent.
 func (f *tlsTransport) Write(p []byte) (int, error) {
 	if f.loopConn == nil {
 		return f.Conn.Write(p)
@@ -311,7 +325,7 @@ func (f *tlsTransport) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flush sends what there is room for of what is unsent.
+// flush sends as much of the buffered output as the socket has room for.
 func (f *tlsTransport) flush() error {
 	if len(f.unsent) == 0 {
 		return nil
@@ -323,7 +337,8 @@ func (f *tlsTransport) flush() error {
 	return err
 }
 
-// On a loop the deadlines are those of the Conn. crypto/tls sets one to say goodbye.
+// SetWriteDeadline does nothing on a loop, where the deadlines of the Conn apply. crypto/tls calls
+// it before it sends close_notify.
 
 func (f *tlsTransport) SetWriteDeadline(t time.Time) error {
 	if f.loopConn == nil {

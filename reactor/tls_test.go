@@ -22,7 +22,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// certificate is a self-signed one for localhost, and the pool that trusts it.
+// certificate returns a self-signed certificate for localhost, and a pool that trusts it.
 var certificate = sync.OnceValues(func() (tls.Certificate, *x509.CertPool) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -57,8 +57,8 @@ func clientTLS(c net.Conn) *tls.Conn {
 	return tls.Client(c, &tls.Config{RootCAs: pool, ServerName: "localhost"})
 }
 
-// Ten megabytes go each way at once, the loop's side being server or client,
-// the other side package net; a task reads and another writes.
+// Ten megabytes are sent in each direction at once through crypto/tls, with a loop as the server,
+// the client or both. On a loop, one task reads while another writes.
 func TestTLSBothWays(t *testing.T) {
 	for _, role := range []string{"server", "client", "both"} {
 		t.Run(role, func(t *testing.T) {
@@ -97,7 +97,8 @@ func TestTLSBothWays(t *testing.T) {
 
 var tenMegabytes = patternBytes(10 << 20)
 
-// exchangeOnLoop exchanges ten megabytes; this task reads and another writes.
+// exchangeOnLoop sends and receives ten megabytes. The calling task reads while a second task
+// writes.
 func exchangeOnLoop(t *testing.T, task *reactor.Task, c *tls.Conn) {
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	if err := c.Handshake(); err != nil {
@@ -130,7 +131,7 @@ func exchangeOnLoop(t *testing.T, task *reactor.Task, c *tls.Conn) {
 	}
 }
 
-// exchangeBlocking is the same on package net.
+// exchangeBlocking is like exchangeOnLoop for a connection of package net.
 func exchangeBlocking(t *testing.T, c *tls.Conn) {
 	c.SetDeadline(time.Now().Add(30 * time.Second))
 	if err := c.Handshake(); err != nil {
@@ -156,7 +157,7 @@ func TestTLSDeadlines(t *testing.T) {
 	e := newEngine(t, reactor.Options{})
 	l := e.Loops()[0]
 
-	// A client that says nothing must not hold a handshake open.
+	// A client that sends nothing must not hold a handshake open.
 	silent, _ := tcpPair(t)
 	waitDone(t, startTask(t, l, func(*reactor.Task) {
 		c := serverTLS(adopt(t, l, silent))
@@ -182,7 +183,7 @@ func TestTLSDeadlines(t *testing.T) {
 		c := serverTLS(raw)
 		defer c.Close()
 		b := make([]byte, 100)
-		task.Offload(func() { speak <- "one" }) // the client's handshake waits for ours
+		task.Offload(func() { speak <- "one" }) // the client's handshake waits for the server's
 		expect := func(want string) {
 			t.Helper()
 			if n, err := c.Read(b); string(b[:n]) != want || err != nil {
@@ -226,8 +227,8 @@ func TestTLSDeadlines(t *testing.T) {
 	}))
 }
 
-// A server that signs by RSA does so off the loop, and knows what it has shown. begun is the
-// client's hello, which somebody has read before the handshake.
+// StartTLS signs with an RSA key off the loop, records the server certificate, and accepts a
+// ClientHello whose first bytes were already read.
 func TestStartTLS(t *testing.T) {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

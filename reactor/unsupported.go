@@ -2,6 +2,6 @@
 
 package reactor
 
-// The engine stands on epoll, eventfd and accept4: Linux is the platform, and
-// this line is here to say so when the package is compiled for another one.
+// The engine needs epoll, eventfd and accept4, so it runs only on Linux. On other platforms this
+// undefined name produces a compile error that says so.
 var _ = lsnproxy_runs_on_Linux_only

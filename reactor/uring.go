@@ -12,67 +12,69 @@ import (
 )
 
 const (
-	numRecvBuffers = 256      // that the kernel receives into: a power of two
-	recvBufferSize = 16 << 10 // of which short messages touch the first page only
-	maxHeldBuffers = 8        // buffers that a connection holds before its socket is left alone
+	numRecvBuffers = 256      // buffers that the kernel receives into; must be a power of two
+	recvBufferSize = 16 << 10 // short messages touch only a buffer's first page
+	maxHeldBuffers = 8        // unread buffers on a socket at which its multishot receive is cancelled
 	writeBufSize   = 256 << 10
 )
 
-// uring is the kernel interface by io_uring. What sockets receive lies in buffers
-// of ours before a task reads it, and what tasks write goes with the next wait:
-// in the best case a turn of the loop is one call of the kernel.
+// uring is the poller that uses io_uring. The kernel receives into the poller's buffers before a
+// task reads, and writes are submitted with the next wait. In the best case a turn of the loop
+// makes a single system call.
 //
-// With one thing to do in a turn there is nothing to gather, and what is written goes at once: the
-// peer is at work on it while the task ends, and often has answered before the loop would sleep.
+// In a turn with only one event there is nothing to batch, so writes are sent at once. The peer
+// then works while the task finishes, and has often responded before the loop would sleep.
 //
-// A socket of which more comes than is read is left alone: it is read by hand then,
-// as with epoll, until it is empty.
+// If a socket receives data faster than its task reads, the multishot receive is cancelled. The
+// socket is then read with direct system calls, as with epoll, until it is drained.
 type uring struct {
 	*ring
 	eventfd    int
 	alarm      alarm
-	sockets    []socketState // by slot
-	events     []event       // for the next wait
-	lastEvents []event       // by the last one
+	sockets    []socketState // indexed by connKey.slot
+	events     []event       // events that the next wait will return
+	lastEvents []event       // events that the last wait returned
 	woken      bool
 
-	recvMem     []byte                        // a ring by which the kernel gets buffers for what comes, and these
-	bufRing     *[numRecvBuffers]bufRingEntry // the ring
-	bufRingTail uint16                        // its end
+	recvMem     []byte                        // mapping that holds bufRing, followed by the receive buffers
+	bufRing     *[numRecvBuffers]bufRingEntry // ring through which free buffers are provided to the kernel
+	bufRingTail uint16                        // tail index of bufRing
 	recvRanges  [numRecvBuffers]recvRange
 
-	// What was written since requests were last submitted: one parcel for a socket,
-	// so that what one has no room for cannot be overtaken.
+	// The writes queued since requests were last submitted. Each socket has at most one queuedSend,
+	// so that a short write cannot reorder its data.
 	writeBuf    []byte
 	queuedSends []queuedSend
-	batch       uint32 // the number of that lot, from 1 on
+	batch       uint32 // sequence number of the current set of queuedSends, starting at 1
 
-	// partialWrites are what sockets had no room for, by the data of the request.
+	// partialWrites holds the data that sockets had no room for, keyed by the user data of the
+	// request that sends it.
 	partialWrites map[uint64][]byte
 
-	accepted map[connKey][]int // by listening socket: descriptors that nobody has taken yet
+	accepted map[connKey][]int // accepted descriptors not yet returned by accept, per listening socket
 }
 
-// socketState is an attached socket.
+// socketState is the io_uring poller's state for one attached socket.
 type socketState struct {
 	generation      uint32
-	fd              int32 // -1: there is none in the slot
+	fd              int32 // -1 if the slot is unused
 	batch           uint32
-	first, last     uint16 // of the received buffers, from 1 on; 0: none
-	held            uint16 // how many
-	readError       uint16 // an errno; with over
+	first, last     uint16 // list of buffers with unread data, as buffer ID + 1; 0 if empty
+	held            uint16 // length of that list
+	readError       uint16 // errno that ended the input; valid if inputEnded
 	writeError      uint16
-	inputEnded      bool // nothing comes any more
-	armed           bool // the kernel receives, or accepts
-	cancelling      bool // it was told not to
-	pollingHangUp   bool // the kernel looks for a hang-up
-	hungUp          bool // and has found one
-	hasPartialWrite bool // a trail is under way
-	writeClosed     bool // by closeWrite
-	detaching       bool // what is cancelled is not begun again
+	inputEnded      bool // EOF or a receive error has occurred
+	armed           bool // a multishot receive or accept is active
+	cancelling      bool // cancellation of the receive has been requested
+	pollingHangUp   bool // a poll request for a hang-up is active
+	hungUp          bool // that poll has reported the peer's hang-up
+	hasPartialWrite bool // the remainder of a short write is being sent
+	writeClosed     bool // closeWrite was called
+	detaching       bool // detach is in progress; cancelled requests are not restarted
 }
 
-// bufRingEntry is an io_uring_buf. The end of the ring of them lies in the first one.
+// bufRingEntry is the kernel's struct io_uring_buf. The tail field of the first entry holds the
+// tail index of the whole ring.
 type bufRingEntry struct {
 	address uint64
 	length  uint32
@@ -80,18 +82,19 @@ type bufRingEntry struct {
 	tail    uint16
 }
 
-// recvRange is what of a buffer was received and not read, and the next one of its socket.
+// recvRange is the unread part of a receive buffer. next links to the following buffer of the same
+// socket.
 type recvRange struct{ from, to, next uint16 }
 
-// queuedSend is what was written to a socket: a part of the outbox.
+// queuedSend is a queued write to one socket: the range from:to of uring.writeBuf.
 type queuedSend struct {
 	connKey
 	from, to int
-	request  uint32 // its number
+	request  uint32 // position of the request in the submission queue
 }
 
-// What a completion is about stands in the first byte of its data. The rest is the
-// connection's key, or the number of a parcel.
+// The top byte of a request's user data is a tag that gives the kind of request. The other bytes
+// hold the connection's key, or the index of a queuedSend.
 const (
 	tagNone = iota << 56
 	tagWake
@@ -156,25 +159,27 @@ func (k *uring) close() {
 
 func (k *uring) start() {
 	if err := k.register(registerEnable, nil, 0); err != nil {
-		panic(fmt.Sprintf("reactor: %v", err)) // it is ours, and was made to be enabled
+		panic(fmt.Sprintf("reactor: %v", err)) // the ring was created disabled, so enabling it cannot fail
 	}
 	k.pollReadable(k.eventfd, tagWake)
 	k.pollReadable(k.alarm.fd, tagAlarm)
 }
 
-// pollReadable makes each event of the eventfd or the alarm a completion; the count need never be read.
+// pollReadable starts a multishot poll on the eventfd or the alarm. Each signal produces a
+// completion, so the descriptor never has to be read.
 func (k *uring) pollReadable(fd int, tag uint64) {
 	k.queueRequest(request{op: opPoll, fd: int32(fd), length: pollMultishot, opFlags: unix.POLLIN, data: tag})
 }
 
 func (k *uring) wake() { signalEventfd(k.eventfd) }
 
-// provideBuffer gives the kernel a buffer to receive into.
+// provideBuffer gives the kernel the buffer with the given ID to receive into.
 func (k *uring) provideBuffer(id uint16) {
 	o := &k.bufRing[k.bufRingTail%numRecvBuffers]
 	o.address, o.length, o.id = uint64(uintptr(unsafe.Pointer(&k.buffer(id)[0]))), recvBufferSize, id
 	k.bufRingTail++
-	// The kernel looks at it only when this thread calls it.
+	// No memory barrier is needed: the kernel reads the tail only during this thread's system
+	// calls.
 	k.bufRing[0].tail = k.bufRingTail
 }
 
@@ -199,20 +204,20 @@ func (k *uring) attach(c *Conn) error {
 	return nil
 }
 
-// startRecv has the kernel receive whatever comes.
+// startRecv starts a multishot receive on the socket.
 func (k *uring) startRecv(id connKey, s *socketState) {
 	s.armed = true
 	k.queueRequest(request{op: opReceive, flags: sqeBufferSelect, priority: recvMultishot, fd: s.fd, data: id.userData(tagRecv)})
 }
 
-// pollHangUp has the kernel tell of the hang-up of a socket that it does not receive from; after the
-// end of the input, of the connection's.
+// pollHangUp starts a poll for a hang-up on a socket that has no active receive. If the peer has
+// already closed its side, the poll waits for the connection to close completely.
 func (k *uring) pollHangUp(id connKey, s *socketState) {
 	if s.pollingHangUp || s.detaching {
 		return
 	}
 	s.pollingHangUp = true
-	var events uint32 // POLLHUP and POLLERR are always told
+	var events uint32 // POLLHUP and POLLERR are always reported
 	if !s.inputEnded && !s.hungUp {
 		events = unix.POLLRDHUP
 	}
@@ -269,7 +274,8 @@ func (k *uring) closeSocket(c *Conn) error {
 	for s.first != 0 {
 		k.releaseFirstBuffer(s)
 	}
-	// A request keeps the socket open. A trail is to do so.
+	// An active request keeps the socket open. That is intended for a partial write; the other
+	// requests are cancelled.
 	if s.hasPartialWrite {
 		setLingerTimeout(c.fd)
 	}
@@ -279,7 +285,8 @@ func (k *uring) closeSocket(c *Conn) error {
 	if s.pollingHangUp {
 		k.cancelRequest(c.key.userData(tagHangUp))
 	}
-	// Behind all requests that name the descriptor, before somebody else gets it.
+	// Close through the ring, so that the descriptor number cannot be reused before the earlier
+	// requests that refer to it are submitted.
 	k.queueRequest(request{op: opClose, flags: sqeSkipSuccess, fd: s.fd, data: tagNone})
 	*s = socketState{fd: -1}
 	return nil
@@ -290,7 +297,7 @@ func (k *uring) closeWrite(c *Conn) error {
 	k.flushSocket(s)
 	s.writeClosed = true
 	if s.hasPartialWrite {
-		return nil // the end follows the trail
+		return nil // the shutdown happens after the partial write is sent
 	}
 	return shutdownWrite(c.fd)
 }
@@ -310,13 +317,14 @@ func (k *uring) read(c *Conn, p []byte) (n int, more bool, errno unix.Errno) {
 	}
 	n, errno = recvSocket(c.fd, p)
 	if errno == unix.EAGAIN || errno == 0 && 0 < n && n < min(len(p), maxTransfer) {
-		k.startRecv(c.key, s) // it is empty
+		k.startRecv(c.key, s) // the socket is drained
 		return n, false, errno
 	}
 	return n, true, errno
 }
 
-// copyReceived reads what was received.
+// copyReceived copies data from the socket's receive buffers into p, and returns the number of
+// bytes.
 func (k *uring) copyReceived(s *socketState, p []byte) int {
 	n := 0
 	for n < len(p) && s.first != 0 {
@@ -330,7 +338,7 @@ func (k *uring) copyReceived(s *socketState, p []byte) int {
 	return n
 }
 
-// releaseFirstBuffer gives the first of a socket's buffers back.
+// releaseFirstBuffer returns the socket's oldest receive buffer to the kernel.
 func (k *uring) releaseFirstBuffer(s *socketState) {
 	id := s.first - 1
 	s.first = k.recvRanges[id].next
@@ -354,14 +362,15 @@ func (k *uring) write(c *Conn, p []byte) (int, unix.Errno) {
 	case len(p) > maxQueuedWriteSize, len(k.lastEvents) < minEventsToQueue:
 		return k.writeNow(c, s, p)
 	}
-	for len(k.writeBuf)+len(p) > writeBufSize { // it must not move: the requests say where it is
+	for len(k.writeBuf)+len(p) > writeBufSize { // queued requests point into writeBuf, so it must not be reallocated
 		k.enter(0)
 	}
 	from := len(k.writeBuf)
 	k.writeBuf = append(k.writeBuf, p...)
 	k.queuedSends = append(k.queuedSends, queuedSend{c.key, from, len(k.writeBuf), k.tail})
 	s.batch = k.batch
-	// Whole or not at all, which is then told, and now.
+	// With these flags the send never waits, and a short write counts as a failure, so it produces
+	// a completion immediately.
 	k.queueRequest(request{
 		op: opSend, flags: sqeSkipSuccess, fd: s.fd, address: addressOf(k.writeBuf[from:]), length: uint32(len(p)),
 		opFlags: unix.MSG_DONTWAIT | unix.MSG_WAITALL | unix.MSG_NOSIGNAL, data: tagQueuedSend | uint64(len(k.queuedSends)-1),
@@ -369,7 +378,8 @@ func (k *uring) write(c *Conn, p []byte) (int, unix.Errno) {
 	return len(p), 0
 }
 
-// extendLastSend adds p to the last parcel, if that is the socket's and not on its way.
+// extendLastSend appends p to the last queued send and reports whether it could. That send must
+// belong to the same socket and must not have been submitted yet.
 func (k *uring) extendLastSend(id connKey, p []byte) bool {
 	last := &k.queuedSends[len(k.queuedSends)-1]
 	if last.connKey != id || last.request-k.submitted >= ringRequests || len(k.writeBuf)+len(p) > writeBufSize {
@@ -381,15 +391,15 @@ func (k *uring) extendLastSend(id connKey, p []byte) bool {
 	return true
 }
 
-// flushSocket submits what was written to a socket, and finds out whether there was room.
+// flushSocket submits the socket's queued send, if any, and processes its result.
 func (k *uring) flushSocket(s *socketState) {
-	for s.batch == k.batch { // once, unless the kernel is short of memory
+	for s.batch == k.batch { // runs once, unless the kernel is short of memory
 		k.enter(0)
 	}
 }
 
-// writeNow writes at once. If there is no room for all of p, it takes a little more than
-// there is: when that has gone, there is room again.
+// writeNow writes p with a direct system call. After a short write it passes a little more of p to
+// sendRemainder, whose completion signals that the socket is writable again.
 func (k *uring) writeNow(c *Conn, s *socketState, p []byte) (int, unix.Errno) {
 	n, errno := sendSocket(c.fd, p)
 	if errno != 0 && errno != unix.EAGAIN || n == min(len(p), maxTransfer) {
@@ -400,7 +410,7 @@ func (k *uring) writeNow(c *Conn, s *socketState, p []byte) (int, unix.Errno) {
 	return n + more, 0
 }
 
-// sendRemainder has the kernel write p, which is kept, when there is room.
+// sendRemainder copies p and asks the kernel to send it when the socket has room.
 func (k *uring) sendRemainder(id connKey, s *socketState, p []byte) {
 	p = bytes.Clone(p)
 	data := id.userData(tagPartialWrite)
@@ -412,7 +422,8 @@ func (k *uring) sendRemainder(id connKey, s *socketState, p []byte) {
 	})
 }
 
-// addressOf is where b lies. The collector moves nothing but stacks.
+// addressOf returns the address of b's first byte, for use by the kernel. b must not be on a stack,
+// the only memory that the Go runtime moves.
 func addressOf(b []byte) uint64 { return uint64(uintptr(unsafe.Pointer(unsafe.SliceData(b)))) }
 
 func (k *uring) wait(until int64, idle bool) ([]event, bool, error) {
@@ -428,10 +439,11 @@ func (k *uring) wait(until int64, idle bool) ([]event, bool, error) {
 	return k.lastEvents, woken, nil
 }
 
-// enter submits requests, waits for so many completions at least, and sees to them.
+// enter submits the queued requests, waits for at least minComplete completions and handles all
+// that are available.
 func (k *uring) enter(minComplete uintptr) {
 	if errno := k.ring.enter(minComplete); errno != 0 {
-		panic(fmt.Sprintf("reactor: io_uring_enter: %v", errno)) // the descriptor is ours: a broken invariant
+		panic(fmt.Sprintf("reactor: io_uring_enter: %v", errno)) // cannot fail while the ring's descriptor is valid
 	}
 	sent := k.submitted == k.tail
 	for {
@@ -443,7 +455,7 @@ func (k *uring) enter(minComplete uintptr) {
 		}
 		k.ring.enter(0)
 	}
-	if sent { // and those parcels that did not go were told of
+	if sent { // all queued sends were submitted, and the short ones have been handled
 		k.writeBuf, k.queuedSends = k.writeBuf[:0], k.queuedSends[:0]
 		k.batch++
 	}
@@ -473,7 +485,7 @@ func (k *uring) handleCompletion(c completion) {
 	id := connKey{uint32(rest >> 32), uint32(rest)}
 	s := &k.sockets[id.slot]
 	if s.fd < 0 || s.generation != id.generation {
-		s = nil // closed
+		s = nil // the connection has been closed
 	}
 	switch {
 	case tag == tagAccept:
@@ -491,7 +503,7 @@ func (k *uring) handleCompletion(c completion) {
 
 func (k *uring) addEvent(id connKey, r readiness) { k.events = append(k.events, event{id, r}) }
 
-// handleRecv is what the kernel has received from s, or why it does not go on.
+// handleRecv handles a completion of the multishot receive: data, EOF or an error.
 func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	ready := canRead
 	switch errno := unix.Errno(-c.result); {
@@ -504,7 +516,7 @@ func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	case c.result == 0:
 		s.inputEnded = true
 		ready |= hungUp
-	case errno == unix.ENOBUFS, errno == unix.ECANCELED: // it is read by hand
+	case errno == unix.ENOBUFS, errno == unix.ECANCELED: // read falls back to direct system calls
 	default:
 		s.inputEnded, s.readError, s.writeError = true, uint16(errno), uint16(unix.EPIPE)
 		ready |= canWrite | hungUp | dead
@@ -518,7 +530,7 @@ func (k *uring) handleRecv(id connKey, s *socketState, c completion) {
 	k.addEvent(id, ready)
 }
 
-// appendBuffer adds a buffer to those that a task is to read.
+// appendBuffer adds a buffer with n received bytes to the socket's list of unread buffers.
 func (k *uring) appendBuffer(s *socketState, id, n uint16) {
 	k.recvRanges[id] = recvRange{to: n}
 	if s.first == 0 {
@@ -530,11 +542,11 @@ func (k *uring) appendBuffer(s *socketState, id, n uint16) {
 	s.held++
 }
 
-// handleHangUp is a hang-up of a socket that the kernel does not receive from.
+// handleHangUp handles the completion of the poll that pollHangUp started.
 func (k *uring) handleHangUp(id connKey, s *socketState, c completion) {
 	s.pollingHangUp = false
 	switch {
-	case c.result < 0: // cancelled
+	case c.result < 0: // the poll was cancelled
 	case c.result&(unix.POLLHUP|unix.POLLERR) != 0:
 		k.addEvent(id, canRead|canWrite|hungUp|dead)
 	default:
@@ -544,7 +556,7 @@ func (k *uring) handleHangUp(id connKey, s *socketState, c completion) {
 	}
 }
 
-// handleShortSend is a parcel for which a socket had no room, or not enough.
+// handleShortSend handles a queued send that failed or was only partly written.
 func (k *uring) handleShortSend(p *queuedSend, result int32) {
 	s := &k.sockets[p.slot]
 	if errno := unix.Errno(-result); result < 0 && errno != unix.EAGAIN {
@@ -555,7 +567,7 @@ func (k *uring) handleShortSend(p *queuedSend, result int32) {
 	k.sendRemainder(p.connKey, s, k.writeBuf[p.from+max(0, int(result)):p.to])
 }
 
-// handleRemainderSent is the end of a trail.
+// handleRemainderSent handles the completion of the send that sendRemainder started.
 func (k *uring) handleRemainderSent(id connKey, s *socketState, c completion) {
 	data := id.userData(tagPartialWrite)
 	left := k.partialWrites[data][max(0, c.result):]
@@ -570,7 +582,7 @@ func (k *uring) handleRemainderSent(id connKey, s *socketState, c completion) {
 		return
 	case c.result < 0:
 		s.writeError = uint16(errno)
-	case len(left) > 0: // an error came in between, and will be told
+	case len(left) > 0: // an error interrupted the send; the retry will report it
 		k.sendRemainder(id, s, left)
 		return
 	case s.writeClosed:

@@ -6,8 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A listening socket is like one that receives: it is emptied by hand, and from then on the kernel
-// accepts whoever comes, until an error ends that. Then it is by hand again, which tells the error.
+// accept first drains the backlog with direct system calls, and then starts a multishot accept
+// request. If an error ends that request, accept falls back to the direct call, which returns the
+// error.
 
 func (k *uring) accept(ln *Conn) (*Conn, error) {
 	s := &k.sockets[ln.key.slot]
@@ -26,7 +27,8 @@ func (k *uring) accept(ln *Conn) (*Conn, error) {
 	return c, err
 }
 
-// handleAccept is a connection that the kernel has accepted, or why it does not go on.
+// handleAccept handles a completion of the multishot accept: a new connection, or the end of the
+// request.
 func (k *uring) handleAccept(id connKey, s *socketState, c completion) {
 	if c.result >= 0 {
 		k.accepted[id] = append(k.accepted[id], int(c.result))
@@ -35,7 +37,8 @@ func (k *uring) handleAccept(id connKey, s *socketState, c completion) {
 	k.addEvent(id, canRead)
 }
 
-// stopAccepting returns who was accepted and not taken, once nobody is any more.
+// stopAccepting cancels the multishot accept and waits for it to end. It returns the descriptors
+// that the kernel accepted and accept has not yet returned.
 func (k *uring) stopAccepting(ln *Conn) (fds []int) {
 	s := &k.sockets[ln.key.slot]
 	if s.armed {

@@ -18,7 +18,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// TestByIOUring runs the tests of connections and loops once more on io_uring, where it can be had.
+// TestByIOUring reruns the connection and loop tests on io_uring, if it is available.
 func TestByIOUring(t *testing.T) {
 	for name, test := range map[string]func(*testing.T){
 		"accepting":                 TestAccept,
@@ -65,8 +65,8 @@ func TestByIOUring(t *testing.T) {
 
 func usesIOUring(t testing.TB) bool { return strings.Contains(t.Name(), "ByIOUring/") }
 
-// What a write has taken arrives, in order, though the peer reads late, the connection has gone to
-// another loop in between and is closed at once.
+// Data that a write has accepted is delivered in order, even if the peer reads late and the
+// connection moves to another loop and is closed at once.
 func TestAcceptedWritesArrive(t *testing.T) {
 	loops := newEngine(t, reactor.Options{Loops: 2}).Loops()
 	want := patternBytes(64 << 20)
@@ -109,7 +109,7 @@ func TestAcceptedWritesArrive(t *testing.T) {
 	}
 }
 
-// makeTurnBusy makes other things happen in the present turn of the task's loop.
+// makeTurnBusy resumes the task in a turn that has several events, so that its writes are queued.
 func makeTurnBusy(t *testing.T, task *reactor.Task) {
 	for range 2 {
 		fd, peer := tcpPair(t)
@@ -120,7 +120,7 @@ func makeTurnBusy(t *testing.T, task *reactor.Task) {
 	task.Yield()
 }
 
-// What is written while nothing else goes on is on its way before the loop waits.
+// A write on an otherwise idle loop is sent at once, not at the loop's next wait.
 func TestSingleWriteIsNotQueued(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer := tcpPair(t)
@@ -137,8 +137,8 @@ func TestSingleWriteIsNotQueued(t *testing.T) {
 	}))
 }
 
-// A peer that has gone is noticed though much came before that nobody reads, and then is there to
-// be read.
+// A hang-up is detected even when much unread data precedes it, and that data can still be read
+// afterwards.
 func TestHangUpAfterUnreadData(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	fd, peer := tcpPair(t)
@@ -150,7 +150,7 @@ func TestHangUpAfterUnreadData(t *testing.T) {
 	}))
 	for part := range slices.Chunk(want, 1000) {
 		peer.Write(part)
-		syncLoop(l) // each comes by itself
+		syncLoop(l) // make each part arrive separately
 	}
 	peer.Close()
 	waitDone(t, gone)
@@ -163,7 +163,8 @@ func TestHangUpAfterUnreadData(t *testing.T) {
 	}))
 }
 
-// More peers speak while the loop is busy than the kernel has buffers for.
+// While the loop is busy, more peers send data than io_uring has receive buffers. All must get
+// their reply.
 func TestManyPeersSendAtOnce(t *testing.T) {
 	l := newEngine(t, reactor.Options{}).Loops()[0]
 	peers := make([]int, 600)
@@ -194,7 +195,7 @@ func TestManyPeersSendAtOnce(t *testing.T) {
 	}
 }
 
-// Where a sandbox forbids io_uring, the engine says so once and goes on with epoll.
+// If a sandbox forbids io_uring, the engine logs one warning and uses epoll.
 func TestIOUringForbidden(t *testing.T) {
 	c := startChild(t, "forbidden")
 	if got := c.readLine(); got != "epoll 1" {
@@ -205,10 +206,11 @@ func TestIOUringForbidden(t *testing.T) {
 
 func init() { childRoles["forbidden"] = runNoIOUringChild }
 
-// runNoIOUringChild forbids io_uring to itself, as containers do: seccomp(2).
+// runNoIOUringChild is a child process that blocks io_uring with seccomp(2), as containers do, and
+// then starts an engine.
 func runNoIOUringChild() {
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the call
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
