@@ -111,7 +111,8 @@ func (k *epoll) resumeWrite(id connKey) {
 		return
 	}
 	n, errno := sendSocket(t.fd, t.remaining)
-	if t.remaining = t.remaining[n:]; errno != 0 && errno != unix.EAGAIN {
+	t.remaining = t.remaining[n:]
+	if errno != 0 && errno != unix.EAGAIN {
 		t.fail(errno)
 	}
 	switch {

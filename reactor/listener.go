@@ -26,7 +26,8 @@ func Quiet(ln net.Listener) (*QuietListener, error) {
 		return nil, fmt.Errorf("take the socket: %w", err)
 	}
 	q := &QuietListener{addr: ln.Addr()}
-	if q.fd, err = dupSocket(raw); err != nil {
+	q.fd, err = dupSocket(raw)
+	if err != nil {
 		return nil, fmt.Errorf("take the socket: %w", err)
 	}
 	if u, ok := ln.(*net.UnixListener); ok {

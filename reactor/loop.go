@@ -449,7 +449,8 @@ func (l *Loop) prepareWait() int64 {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.asleep = len(l.posted) == 0 && !l.engine.ended.Load(); !l.asleep {
+	l.asleep = len(l.posted) == 0 && !l.engine.ended.Load()
+	if !l.asleep {
 		return noWait
 	}
 	return l.timers.earliest()

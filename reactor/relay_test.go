@@ -248,7 +248,8 @@ func startChild(t testing.TB, role string) *child {
 		t.Fatal(err)
 	}
 	c.out = bufio.NewReader(out)
-	if c.in, err = c.cmd.StdinPipe(); err != nil {
+	c.in, err = c.cmd.StdinPipe()
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := c.cmd.Start(); err != nil {

@@ -106,7 +106,8 @@ func newRing() (*ring, error) {
 	r := &ring{fd: int(fd)}
 	size := max(p.sq.array+ringRequests*4, p.cq.cqes+ringCompletions*uint32(unsafe.Sizeof(completion{})))
 	var err error
-	if r.ringMem, err = unix.Mmap(r.fd, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE); err == nil {
+	r.ringMem, err = unix.Mmap(r.fd, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	if err == nil {
 		r.requestMem, err = unix.Mmap(r.fd, 0x10000000, ringRequests*int(unsafe.Sizeof(request{})), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	}
 	if err != nil {

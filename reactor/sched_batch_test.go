@@ -32,12 +32,14 @@ func TestBatchSchedulingDecision(t *testing.T) {
 		{batchMinTasks, short, true},
 		{10 * batchMinTasks, long, false},
 	} {
-		if c.enabled = c.shouldEnable(step.tasks, step.wait); c.enabled != step.want {
+		c.enabled = c.shouldEnable(step.tasks, step.wait)
+		if c.enabled != step.want {
 			t.Fatalf("step %d: %+v: courteous is %t", i, step, c.enabled)
 		}
 	}
 	for n := range batchBackoff {
-		if c.enabled = c.shouldEnable(10*batchMinTasks, short); c.enabled {
+		c.enabled = c.shouldEnable(10*batchMinTasks, short)
+		if c.enabled {
 			t.Fatalf("courteous again after %d of %d decisions", n, batchBackoff)
 		}
 	}

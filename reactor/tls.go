@@ -331,7 +331,8 @@ func (f *tlsTransport) flush() error {
 		return nil
 	}
 	n, err := f.loopConn.writeRaw(f.unsent)
-	if f.unsent = f.unsent[n:]; len(f.unsent) == 0 {
+	f.unsent = f.unsent[n:]
+	if len(f.unsent) == 0 {
 		f.unsent = nil
 	}
 	return err

@@ -121,11 +121,13 @@ func newUring() (*uring, error) {
 		k.close()
 		return nil, err
 	}
-	if k.eventfd, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil {
+	k.eventfd, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err != nil {
 		k.close()
 		return nil, os.NewSyscallError("eventfd", err)
 	}
-	if k.recvMem, err = unix.Mmap(-1, 0, bufRingSize+numRecvBuffers*recvBufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE); err != nil {
+	k.recvMem, err = unix.Mmap(-1, 0, bufRingSize+numRecvBuffers*recvBufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	if err != nil {
 		k.close()
 		return nil, os.NewSyscallError("mmap", err)
 	}
@@ -331,7 +333,8 @@ func (k *uring) copyReceived(s *socketState, p []byte) int {
 		r := &k.recvRanges[s.first-1]
 		taken := copy(p[n:], k.buffer(s.first - 1)[r.from:r.to])
 		n += taken
-		if r.from += uint16(taken); r.from == r.to {
+		r.from += uint16(taken)
+		if r.from == r.to {
 			k.releaseFirstBuffer(s)
 		}
 	}
