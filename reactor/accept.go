@@ -45,7 +45,7 @@ func (e *Engine) Admit(ln net.Listener, each func(l *Loop, c *Conn)) (stop func(
 func (e *Engine) startAcceptors(ln net.Listener, loops []*Loop, each func(*Loop, *Conn)) (stop func(), err error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
-		return nil, fmt.Errorf("accept on a %T: not a socket", ln)
+		return nil, fmt.Errorf("cannot accept on %T: not a socket", ln)
 	}
 	raw, err := socket.SyscallConn()
 	if err != nil {
@@ -164,7 +164,7 @@ func (a *acceptor) acceptAll(t *Task) (drained bool) {
 			a.socket.ready &^= canRead
 			return true
 		case !isPerConnError(err):
-			a.loop.engine.options.Log.Error("cannot accept connections, trying again", "error", os.NewSyscallError("accept4", err), "pause", acceptRetryDelay)
+			a.loop.engine.options.Log.Error("could not accept connection; retrying", "error", os.NewSyscallError("accept4", err), "pause", acceptRetryDelay)
 			t.Wait(time.Now().Add(acceptRetryDelay))
 			return false
 		}
@@ -259,7 +259,7 @@ func Take(c net.Conn) (fd int, err error) {
 	defer c.Close()
 	s, ok := c.(syscall.Conn)
 	if !ok {
-		return -1, fmt.Errorf("take the socket of a %T: not a socket", c)
+		return -1, fmt.Errorf("cannot take socket from %T: not a socket", c)
 	}
 	raw, err := s.SyscallConn()
 	if err != nil {

@@ -48,7 +48,7 @@ func checkWaitsEnd(t *testing.T, k poller) {
 			wait(until, false)
 		}
 		if waits > 10 { // signals also end a wait, so allow a few
-			t.Errorf("%d waits for %v, behind one for %v", waits, d, before)
+			t.Errorf("%d waits for %v, after one for %v", waits, d, before)
 		}
 		return time.Duration(now() - until)
 	}
@@ -60,7 +60,7 @@ func checkWaitsEnd(t *testing.T, k poller) {
 				minComplete = min(minComplete, late(before, d))
 			}
 			if minComplete > tolerance {
-				t.Errorf("a wait for %v, behind one for %v, ends %v late", d, before, minComplete)
+				t.Errorf("a wait for %v, after one for %v, ends %v late", d, before, minComplete)
 			}
 		}
 	}

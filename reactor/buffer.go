@@ -24,7 +24,7 @@ func (l *Loop) Borrow() []byte {
 // beginning of the buffer.
 func (l *Loop) Return(b []byte) {
 	if cap(b) != l.engine.options.BufferSize {
-		panic(fmt.Sprintf("reactor: Return of a buffer of %d bytes not borrowed", cap(b)))
+		panic(fmt.Sprintf("reactor: Return called with a %d-byte buffer that is not from Borrow", cap(b)))
 	}
 	l.count.buffers.Add(-1)
 	if len(l.buffers) < maxFreeBuffers {

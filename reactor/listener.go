@@ -19,7 +19,7 @@ import (
 func Quiet(ln net.Listener) (*QuietListener, error) {
 	socket, ok := ln.(syscall.Conn)
 	if !ok {
-		return nil, fmt.Errorf("take the socket of a %T: not a socket", ln)
+		return nil, fmt.Errorf("cannot take socket from %T: not a socket", ln)
 	}
 	raw, err := socket.SyscallConn()
 	if err != nil {

@@ -133,7 +133,7 @@ func (l *Loop) enqueue(p postedWork) bool {
 // coroutine.
 func (l *Loop) Start(r Runner) {
 	if r == nil {
-		panic("reactor: Start of no runner")
+		panic("reactor: Start called with a nil runner")
 	}
 	l.started.Add(1)
 	l.count.tasks.Add(1)
@@ -418,7 +418,7 @@ func (l *Loop) recordStall(r Runner, ran time.Duration, at int64) {
 	default:
 		l.lastStallLogAt = at
 	}
-	l.engine.options.Log.Log(context.Background(), level, "task kept its event loop", "task", fmt.Sprintf("%T", r), "ran", ran, "stalls", n)
+	l.engine.options.Log.Log(context.Background(), level, "task blocked its event loop", "task", fmt.Sprintf("%T", r), "ran", ran, "stalls", n)
 }
 
 // poll fetches events from the poller and delivers them to the connections. It blocks if the loop

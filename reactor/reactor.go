@@ -61,7 +61,7 @@ func New(o Options) (*Engine, error) {
 	}
 	pollers, err := newPollers(o.Kernel, o.Loops)
 	if err != nil && o.Kernel == IOUring {
-		o.Log.Warn("io_uring cannot be had, using epoll", "error", err)
+		o.Log.Warn("io_uring is not available; using epoll", "error", err)
 		o.Kernel = Epoll
 		pollers, err = newPollers(o.Kernel, o.Loops)
 	}

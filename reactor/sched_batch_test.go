@@ -34,17 +34,17 @@ func TestBatchSchedulingDecision(t *testing.T) {
 	} {
 		c.enabled = c.shouldEnable(step.tasks, step.wait)
 		if c.enabled != step.want {
-			t.Fatalf("step %d: %+v: courteous is %t", i, step, c.enabled)
+			t.Fatalf("step %d: %+v: SCHED_BATCH is %t", i, step, c.enabled)
 		}
 	}
 	for n := range batchBackoff {
 		c.enabled = c.shouldEnable(10*batchMinTasks, short)
 		if c.enabled {
-			t.Fatalf("courteous again after %d of %d decisions", n, batchBackoff)
+			t.Fatalf("SCHED_BATCH enabled again after %d of %d decisions", n, batchBackoff)
 		}
 	}
 	if !c.shouldEnable(batchMinTasks, short) {
-		t.Fatal("not courteous after its rest")
+		t.Fatal("SCHED_BATCH not enabled after the backoff")
 	}
 }
 
@@ -85,7 +85,7 @@ func TestBatchSchedulingWithoutSchedstat(t *testing.T) {
 	c := &batchScheduling{statFD: -1}
 	for range 2 * samplesPerDecision {
 		if c.update(batchMinTasks) {
-			t.Fatal("courteous without knowing how long it waits")
+			t.Fatal("SCHED_BATCH enabled without schedstat")
 		}
 	}
 }

@@ -27,17 +27,17 @@ func TestActivityTracker(t *testing.T) {
 		return idle
 	}
 	if idle := play(100, 2); idle != 200 {
-		t.Errorf("now and then a query: %d turns of 200 are idle", idle)
+		t.Errorf("occasional queries: %d turns of 200 are idle", idle)
 	}
 	if idle := play(1, 100_000); idle > 2*busyTurns {
-		t.Errorf("a rush: %d turns are idle", idle)
+		t.Errorf("a long burst: %d turns are idle", idle)
 	}
 	play(2*avgWindow, 3*busyTurns)
 	if idle := play(100, 3*busyTurns); idle != 0 {
-		t.Errorf("many queries behind each pause: %d turns are idle", idle)
+		t.Errorf("many queries after each pause: %d turns are idle", idle)
 	}
 	play(2*avgWindow, 2)
 	if idle := play(100, 2); idle != 200 {
-		t.Errorf("now and then a query again: %d turns of 200 are idle", idle)
+		t.Errorf("occasional queries again: %d turns of 200 are idle", idle)
 	}
 }

@@ -257,7 +257,7 @@ func (t *Task) Offload(fn func()) {
 		defer t.loop.enqueue(done)
 		defer func() {
 			if failure = recover(); failure != nil {
-				e.options.Log.Error("panic in an offload", "panic", failure, "stack", string(debug.Stack()))
+				e.options.Log.Error("panic in an offloaded function", "panic", failure, "stack", string(debug.Stack()))
 			}
 		}()
 		fn()

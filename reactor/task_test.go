@@ -381,7 +381,7 @@ func TestLongStallLogsWarning(t *testing.T) {
 		}))
 	}
 	syncLoop(l)
-	if n := strings.Count(log.String(), "level=WARN msg=\"task kept its event loop\""); n != 2 {
+	if n := strings.Count(log.String(), "level=WARN msg=\"task blocked its event loop\""); n != 2 {
 		t.Errorf("%d warnings, want 2: %s", n, log)
 	}
 }

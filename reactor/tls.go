@@ -288,7 +288,7 @@ type tlsTransport struct {
 // such as key updates, without ever reading them.
 const maxUnsent = 4 * maxRecord
 
-var errUnsentOverflow = errors.New("reactor: the peer asks for answers and does not read them")
+var errUnsentOverflow = errors.New("reactor: too much unsent TLS data: the peer is not reading")
 
 func (f *tlsTransport) Read(p []byte) (int, error) {
 	switch {
