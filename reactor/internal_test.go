@@ -98,3 +98,13 @@ func TestUnsentTLSDataIsBounded(t *testing.T) {
 	})
 	<-done
 }
+
+// TestTLSBufferFieldsExist fails if a Go upgrade renames or retypes the unexported fields of
+// tls.Conn that releaseBuffers resets. Idle TLS connections would then silently keep that memory.
+func TestTLSBufferFieldsExist(t *testing.T) {
+	for name, offset := range map[string]uintptr{"rawInput": rawInputOffset, "hand": handOffset} {
+		if offset == 0 {
+			t.Errorf("tls.Conn has no bytes.Buffer field %q; update tls.go for this version of Go", name)
+		}
+	}
+}
