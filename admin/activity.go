@@ -25,16 +25,16 @@ func activityRows(s *Source) (rows [][]string) {
 	if s.Clients != nil {
 		for _, c := range s.Clients() {
 			if c.Node != "" {
-				clients[process{c.Node, digits(c.ServerPID)}] = c
+				clients[process{c.Node, formatNumber(c.ServerPID)}] = c
 			}
 		}
 	}
 	for _, a := range s.Activity() {
-		client, told := "", ""
+		client, clientPID := "", ""
 		if c, ok := clients[process{a.Node, a.PID}]; ok {
-			client, told = c.Address, digits(c.PID)
+			client, clientPID = c.Address, formatNumber(c.PID)
 		}
-		rows = append(rows, []string{a.Node, a.PID, a.Database, a.User, a.App, a.State, a.Wait, a.Since, client, told, a.Query})
+		rows = append(rows, []string{a.Node, a.PID, a.Database, a.User, a.App, a.State, a.Wait, a.Since, client, clientPID, a.Query})
 	}
 	slices.SortStableFunc(rows, func(a, b []string) int { return slices.Compare(a[:2], b[:2]) })
 	return rows

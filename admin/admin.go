@@ -67,7 +67,7 @@ type Source struct {
 func NewRegistry(source Source, version string) *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	if source.Counters != nil {
-		r.MustRegister(counted(source.Counters))
+		r.MustRegister(counterCollector(source.Counters))
 	}
 	r.MustRegister(
 		&collector{snapshot: source.Snapshot, version: version},
@@ -95,25 +95,25 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		io.WriteString(w, "alive\n")
 	})
-	mux.HandleFunc("GET /readyz", source.readyz)
-	source.statusHandlers(mux)
-	source.switchoverHandler(mux)
-	source.maintenanceHandlers(mux)
-	source.gateHandlers(mux)
-	source.showHandler(mux)
-	source.pageHandlers(mux)
+	mux.HandleFunc("GET /readyz", source.handleReadyz)
+	source.registerStatusHandlers(mux)
+	source.registerSwitchoverHandler(mux)
+	source.registerMaintenanceHandlers(mux)
+	source.registerGateHandlers(mux)
+	source.registerShowHandler(mux)
+	source.registerPageHandlers(mux)
 	return mux
 }
 
-// readyz answers GET /readyz. A proxy that may only read is ready, unless it is asked
+// handleReadyz answers GET /readyz. A proxy that may only read is ready, unless it is asked
 // whether it may write.
-func (s *Source) readyz(w http.ResponseWriter, r *http.Request) {
+func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	text, err := s.Ready()
 	if err == nil && s.Writes != nil {
-		if why := s.Writes(); why != nil && r.URL.Query().Has("write") {
-			err = why
-		} else if why != nil {
-			text += ", reads only: " + why.Error()
+		if writeErr := s.Writes(); writeErr != nil && r.URL.Query().Has("write") {
+			err = writeErr
+		} else if writeErr != nil {
+			text += ", reads only: " + writeErr.Error()
 		}
 	}
 	if err != nil {

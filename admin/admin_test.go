@@ -25,11 +25,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
 
-var quiet = slog.New(slog.DiscardHandler)
+var discardLogger = slog.New(slog.DiscardHandler)
 
-// numbered is a Snapshot in which every number is another one, so that none can
+// numberedSnapshot is a Snapshot in which every number is another one, so that none can
 // be mistaken for another or left out.
-func numbered() Snapshot {
+func numberedSnapshot() Snapshot {
 	s := Snapshot{
 		Sessions: Sessions{
 			Reads: []Reads{
@@ -39,7 +39,7 @@ func numbered() Snapshot {
 			Fallbacks: []Fallbacks{{To: "stale", Reason: "no usable follower"}},
 			Replays:   map[string]uint64{"25006": 701, "40001": 702},
 			NotReads:  map[string]uint64{"writes": 707},
-			Waits:     histogramOf(2),
+			Waits:     newHistogram(2),
 			Pins:      map[string]uint64{"listen": 703, "temporary object": 704},
 		},
 		Nodes: []Node{
@@ -53,34 +53,34 @@ func numbered() Snapshot {
 			{Node: "10.0.0.2:5432", Database: "shop\xff", User: `a"b\c` + "\n"},
 		},
 		Databases: []Database{
-			{Name: "shop", OnLeader: histogramOf(2), OnFollowers: histogramOf(2)},
-			{Name: "shop\xff", OnLeader: histogramOf(1), OnFollowers: histogramOf(1)},
+			{Name: "shop", OnLeader: newHistogram(2), OnFollowers: newHistogram(2)},
+			{Name: "shop\xff", OnLeader: newHistogram(1), OnFollowers: newHistogram(1)},
 		},
-		Advice:  []Advice{{Database: "shop", Statement: "reads only", Waits: histogramOf(2)}},
+		Advice:  []Advice{{Database: "shop", Statement: "reads only", Waits: newHistogram(2)}},
 		Loops:   make([]Loop, 2),
 		Changes: Changes{Foreseen: true}, Lease: &WriteLease{Coordinator: true},
 		Certificate: new(time.Duration),
 	}
 	next := 1
-	number(reflect.ValueOf(&s).Elem(), &next)
+	assignNumbers(reflect.ValueOf(&s).Elem(), &next)
 	return s
 }
 
-func histogramOf(bounds int) Histogram {
+func newHistogram(bounds int) Histogram {
 	return Histogram{Bounds: make([]time.Duration, bounds), Counts: make([]uint64, bounds+1)}
 }
 
-func number(v reflect.Value, next *int) {
+func assignNumbers(v reflect.Value, next *int) {
 	switch v.Kind() {
 	case reflect.Pointer:
-		number(v.Elem(), next)
+		assignNumbers(v.Elem(), next)
 	case reflect.Struct:
 		for i := range v.NumField() {
-			number(v.Field(i), next)
+			assignNumbers(v.Field(i), next)
 		}
 	case reflect.Slice:
 		for i := range v.Len() {
-			number(v.Index(i), next)
+			assignNumbers(v.Index(i), next)
 		}
 	case reflect.Int, reflect.Int64:
 		if v.Type() == reflect.TypeFor[time.Duration]() {
@@ -95,7 +95,7 @@ func number(v reflect.Value, next *int) {
 	}
 }
 
-func registry(s Snapshot) *prometheus.Registry {
+func newTestRegistry(s Snapshot) *prometheus.Registry {
 	r := prometheus.NewPedanticRegistry()
 	r.MustRegister(&collector{snapshot: func() Snapshot { return s }, version: "v1"})
 	return r
@@ -103,12 +103,12 @@ func registry(s Snapshot) *prometheus.Registry {
 
 var rewrite = flag.Bool("rewrite", false, "write what is shown into testdata")
 
-const golden = "testdata/metrics.txt"
+const goldenFile = "testdata/metrics.txt"
 
 // TestMetrics compares all that is shown of the numbered snapshot with a file.
 func TestMetrics(t *testing.T) {
 	recorder := httptest.NewRecorder()
-	promhttp.HandlerFor(registry(numbered()), promhttp.HandlerOpts{}).
+	promhttp.HandlerFor(newTestRegistry(numberedSnapshot()), promhttp.HandlerOpts{}).
 		ServeHTTP(recorder, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	var shown strings.Builder
 	for line := range strings.Lines(recorder.Body.String()) {
@@ -117,11 +117,11 @@ func TestMetrics(t *testing.T) {
 		}
 	}
 	if *rewrite {
-		if err := os.WriteFile(golden, []byte(shown.String()), 0o644); err != nil {
+		if err := os.WriteFile(goldenFile, []byte(shown.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want, err := os.ReadFile(golden)
+	want, err := os.ReadFile(goldenFile)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func TestMetrics(t *testing.T) {
 // TestEveryNumberIsShown: no field of a Snapshot is forgotten.
 func TestEveryNumberIsShown(t *testing.T) {
 	shown := make(map[float64]bool)
-	got, err := registry(numbered()).Gather()
+	got, err := newTestRegistry(numberedSnapshot()).Gather()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,8 +152,8 @@ func TestEveryNumberIsShown(t *testing.T) {
 		}
 	}
 	next := 1
-	s := numbered()
-	number(reflect.ValueOf(&s).Elem(), &next)
+	s := numberedSnapshot()
+	assignNumbers(reflect.ValueOf(&s).Elem(), &next)
 	// A leader's lag is not: it follows nobody.
 	leader := s.Nodes[0]
 	for n := 1; n < next; n++ {
@@ -164,7 +164,7 @@ func TestEveryNumberIsShown(t *testing.T) {
 }
 
 func TestLint(t *testing.T) {
-	problems, err := testutil.GatherAndLint(registry(numbered()))
+	problems, err := testutil.GatherAndLint(newTestRegistry(numberedSnapshot()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -173,14 +173,14 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// TestUnknown: what is not known of a node is infinite where it is a lag, and
+// TestUnknownNodeValues: what is not known of a node is infinite where it is a lag, and
 // else not there. The zero snapshot is that of a proxy that has just begun.
-func TestUnknown(t *testing.T) {
-	if _, err := registry(Snapshot{}).Gather(); err != nil {
+func TestUnknownNodeValues(t *testing.T) {
+	if _, err := newTestRegistry(Snapshot{}).Gather(); err != nil {
 		t.Error(err)
 	}
 	s := Snapshot{Nodes: []Node{{Address: "a:1", Role: "follower", State: "down", Follows: true, LagBytes: math.MaxUint64}}}
-	err := testutil.GatherAndCompare(registry(s), strings.NewReader(`
+	err := testutil.GatherAndCompare(newTestRegistry(s), strings.NewReader(`
 # HELP lsnproxy_node_lag_bytes Log that the leader has flushed and a follower has not applied; +Inf if not known.
 # TYPE lsnproxy_node_lag_bytes gauge
 lsnproxy_node_lag_bytes{node="a:1"} +Inf
@@ -197,28 +197,28 @@ lsnproxy_node_lag_seconds{node="a:1"} +Inf
 func TestServer(t *testing.T) {
 	var notReady, readsOnly error
 	source := Source{
-		Snapshot: numbered,
+		Snapshot: numberedSnapshot,
 		Ready:    func() (string, error) { return "leader a:1", notReady },
 		Writes:   func() error { return readsOnly },
 	}
-	s, err := Listen("127.0.0.1:0", Handler(source, "v1", quiet), quiet)
+	s, err := Listen("127.0.0.1:0", Handler(source, "v1", discardLogger), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
 	base := "http://" + s.Addr().String()
 	want := func(path string, status int, body string) {
 		t.Helper()
-		answer, err := http.Get(base + path)
+		response, err := http.Get(base + path)
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer answer.Body.Close()
-		text, err := io.ReadAll(answer.Body)
+		defer response.Body.Close()
+		text, err := io.ReadAll(response.Body)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if answer.StatusCode != status || !strings.Contains(string(text), body) {
-			t.Errorf("%s: %d %s, want %d %s", path, answer.StatusCode, text, status, body)
+		if response.StatusCode != status || !strings.Contains(string(text), body) {
+			t.Errorf("%s: %d %s, want %d %s", path, response.StatusCode, text, status, body)
 		}
 	}
 	want("/healthz", 200, "alive\n")
@@ -237,7 +237,7 @@ func TestServer(t *testing.T) {
 		want("/metrics", 200, line)
 	}
 	// The answer parses, and all of it is what was gathered.
-	text, err := os.ReadFile(golden)
+	text, err := os.ReadFile(goldenFile)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -251,7 +251,7 @@ func TestServer(t *testing.T) {
 		t.Error(err)
 	}
 
-	if second, err := Listen(s.Addr().String(), http.NotFoundHandler(), quiet); err == nil {
+	if second, err := Listen(s.Addr().String(), http.NotFoundHandler(), discardLogger); err == nil {
 		second.Close()
 		t.Error("two listen on one address")
 	}
@@ -269,7 +269,7 @@ func TestCloseDoesNotWait(t *testing.T) {
 		close(began)
 		<-r.Context().Done()
 		close(release)
-	}), quiet)
+	}), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -279,9 +279,9 @@ func TestCloseDoesNotWait(t *testing.T) {
 		failed <- err
 	}()
 	<-began
-	begun := time.Now()
+	start := time.Now()
 	s.Close()
-	if took := time.Since(begun); took > 5*time.Second {
+	if took := time.Since(start); took > 5*time.Second {
 		t.Errorf("it took %v", took)
 	}
 	if err := <-failed; err == nil {

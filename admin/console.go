@@ -36,7 +36,7 @@ func (s *Source) Console(ctx context.Context, statements string) (all []Table, e
 		if len(words) == 0 {
 			continue
 		}
-		t, err := s.command(ctx, words)
+		t, err := s.runCommand(ctx, words)
 		if err != nil {
 			return all, err
 		}
@@ -45,40 +45,40 @@ func (s *Source) Console(ctx context.Context, statements string) (all []Table, e
 	return all, nil
 }
 
-func (s *Source) command(ctx context.Context, words []string) (Table, error) {
-	is := func(i int, word string) bool { return strings.EqualFold(words[i], word) }
-	if t, known, err := s.gated(ctx, words); known {
+func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) {
+	wordIs := func(i int, word string) bool { return strings.EqualFold(words[i], word) }
+	if t, handled, err := s.tryGateCommand(ctx, words); handled {
 		return t, err
 	}
 	switch {
-	case is(0, "show") && len(words) == 2:
+	case wordIs(0, "show") && len(words) == 2:
 		if s.PgBouncer != nil {
-			if t, ok := s.bouncerShow(words[1]); ok {
+			if t, ok := s.showBouncerTable(words[1]); ok {
 				return t, nil
 			}
 		}
-		if t, ok := s.show(words[1]); ok {
+		if t, ok := s.showTable(words[1]); ok {
 			return t, nil
 		}
 		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("there is nothing called %q to show", words[1]), helpHint}
-	case is(0, "switchover") && len(words) == 1:
-		return s.switchover(ctx, "")
-	case is(0, "switchover") && len(words) == 3 && is(1, "to"):
-		return s.switchover(ctx, strings.Trim(words[2], `'"`))
-	case is(0, "maintenance") && len(words) == 2 && is(1, "off"):
-		return s.maintain(ctx, 0)
-	case is(0, "maintenance") && is(min(1, len(words)-1), "on") && (len(words) == 2 || len(words) > 3 && is(2, "for")):
+	case wordIs(0, "switchover") && len(words) == 1:
+		return s.runSwitchover(ctx, "")
+	case wordIs(0, "switchover") && len(words) == 3 && wordIs(1, "to"):
+		return s.runSwitchover(ctx, strings.Trim(words[2], `'"`))
+	case wordIs(0, "maintenance") && len(words) == 2 && wordIs(1, "off"):
+		return s.setMaintenance(ctx, 0)
+	case wordIs(0, "maintenance") && wordIs(min(1, len(words)-1), "on") && (len(words) == 2 || len(words) > 3 && wordIs(2, "for")):
 		d, err := ParseMaintenance(strings.Trim(strings.Join(words[min(3, len(words)):], ""), `'"`))
 		if err != nil {
 			return Table{}, &Refusal{sqlstate.InvalidParameterValue, err.Error(), helpHint}
 		}
-		return s.maintain(ctx, d)
+		return s.setMaintenance(ctx, d)
 	default:
 		return Table{}, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("the console does not know %q", strings.Join(words, " ")), helpHint}
 	}
 }
 
-func (s *Source) switchover(ctx context.Context, to string) (Table, error) {
+func (s *Source) runSwitchover(ctx context.Context, to string) (Table, error) {
 	if s.Switchover == nil {
 		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
 	}
@@ -88,7 +88,7 @@ func (s *Source) switchover(ctx context.Context, to string) (Table, error) {
 	return Table{Tag: "SWITCHOVER"}, nil
 }
 
-func (s *Source) maintain(ctx context.Context, d time.Duration) (Table, error) {
+func (s *Source) setMaintenance(ctx context.Context, d time.Duration) (Table, error) {
 	if s.Maintain == nil {
 		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
 	}
@@ -98,17 +98,17 @@ func (s *Source) maintain(ctx context.Context, d time.Duration) (Table, error) {
 	return Table{Tag: "MAINTENANCE"}, nil
 }
 
-// view is one thing that can be shown.
-type view struct {
-	name, about string
-	columns     []string
-	rows        func(*Source) [][]string
+// showCommand is one thing that can be shown.
+type showCommand struct {
+	name, description string
+	columns           []string
+	rows              func(*Source) [][]string
 }
 
-// show gives what is called name.
-func (s *Source) show(name string) (Table, bool) {
-	all := append(slices.Clone(views), view{"help", "", []string{"command", "about"}, helpRows})
-	i := slices.IndexFunc(all, func(v view) bool { return strings.EqualFold(v.name, name) })
+// showTable gives what is called name.
+func (s *Source) showTable(name string) (Table, bool) {
+	all := append(slices.Clone(showCommands), showCommand{"help", "", []string{"command", "about"}, helpRows})
+	i := slices.IndexFunc(all, func(v showCommand) bool { return strings.EqualFold(v.name, name) })
 	if i < 0 {
 		return Table{}, false
 	}
@@ -117,15 +117,15 @@ func (s *Source) show(name string) (Table, bool) {
 
 func helpRows(s *Source) [][]string {
 	rows := [][]string{{"SHOW HELP", "this list"}}
-	for _, v := range views {
-		rows = append(rows, []string{"SHOW " + strings.ToUpper(v.name), v.about})
+	for _, v := range showCommands {
+		rows = append(rows, []string{"SHOW " + strings.ToUpper(v.name), v.description})
 	}
 	if s.PgBouncer != nil {
-		rows = s.bouncerHelp(rows)
+		rows = s.addBouncerHelp(rows)
 	}
 	if s.Gate != nil {
 		for _, c := range gateCommands {
-			rows = append(rows, []string{c.form, c.about})
+			rows = append(rows, []string{c.syntax, c.description})
 		}
 	}
 	if s.Switchover != nil {
@@ -138,17 +138,17 @@ func helpRows(s *Source) [][]string {
 	return rows
 }
 
-// showHandler answers GET /show/NAME with what SHOW NAME shows, as a list of objects.
-func (s *Source) showHandler(mux *http.ServeMux) {
+// registerShowHandler answers GET /show/NAME with what SHOW NAME shows, as a list of objects.
+func (s *Source) registerShowHandler(mux *http.ServeMux) {
 	mux.HandleFunc("GET /show/{name}", func(w http.ResponseWriter, r *http.Request) {
-		t, ok := s.show(r.PathValue("name"))
+		t, ok := s.showTable(r.PathValue("name"))
 		if !ok {
 			http.Error(w, "there is nothing of this name to show; /show/help lists what there is", http.StatusNotFound)
 			return
 		}
-		rows := make([]object, len(t.Rows))
+		rows := make([]jsonRow, len(t.Rows))
 		for i, row := range t.Rows {
-			rows[i] = object{t.Columns, row}
+			rows[i] = jsonRow{t.Columns, row}
 		}
 		w.Header().Set("Content-Type", "application/json")
 		e := json.NewEncoder(w)
@@ -157,10 +157,10 @@ func (s *Source) showHandler(mux *http.ServeMux) {
 	})
 }
 
-// object is a row in JSON, with the columns in their order.
-type object struct{ columns, values []string }
+// jsonRow is a row in JSON, with the columns in their order.
+type jsonRow struct{ columns, values []string }
 
-func (o object) MarshalJSON() ([]byte, error) {
+func (o jsonRow) MarshalJSON() ([]byte, error) {
 	var b bytes.Buffer
 	b.WriteByte('{')
 	for i, value := range o.values {

@@ -7,10 +7,10 @@ import (
 	"time"
 )
 
-// TestViews: every row that is shown has a value for each column, with and without
+// TestShowCommands: every row that is shown has a value for each column, with and without
 // other proxies, and with nothing to show it from.
-func TestViews(t *testing.T) {
-	alone := Source{Snapshot: numbered}
+func TestShowCommands(t *testing.T) {
+	alone := Source{Snapshot: numberedSnapshot}
 	full := alone
 	full.Status = func() Status {
 		return Status{
@@ -50,15 +50,15 @@ func TestViews(t *testing.T) {
 // TestMaintenanceCommand: how long may be written as PostgreSQL or as Go has it, and it
 // always ends.
 func TestMaintenanceCommand(t *testing.T) {
-	var asked time.Duration
-	s := Source{Maintain: func(_ context.Context, d time.Duration) error { asked = d; return nil }}
+	var requested time.Duration
+	s := Source{Maintain: func(_ context.Context, d time.Duration) error { requested = d; return nil }}
 	for text, want := range map[string]time.Duration{
 		"MAINTENANCE ON": 10 * time.Minute, "maintenance on for 90s": 90 * time.Second, "Maintenance On For '30min'": 30 * time.Minute,
 		"MAINTENANCE ON FOR '2 h';": 2 * time.Hour, "MAINTENANCE OFF": 0,
 	} {
-		asked = -1
-		if tables, err := s.Console(t.Context(), text); err != nil || len(tables) != 1 || tables[0].Tag != "MAINTENANCE" || asked != want {
-			t.Errorf("%s: %v, %v, %v", text, tables, err, asked)
+		requested = -1
+		if tables, err := s.Console(t.Context(), text); err != nil || len(tables) != 1 || tables[0].Tag != "MAINTENANCE" || requested != want {
+			t.Errorf("%s: %v, %v, %v", text, tables, err, requested)
 		}
 	}
 	for text, code := range map[string]string{
@@ -74,10 +74,10 @@ func TestMaintenanceCommand(t *testing.T) {
 
 // TestSwitchoverCommand: the node may be written in several ways.
 func TestSwitchoverCommand(t *testing.T) {
-	var asked []string
+	var requested []string
 	failed := errors.New("not now")
 	s := Source{Switchover: func(_ context.Context, to string) error {
-		asked = append(asked, to)
+		requested = append(requested, to)
 		if to == "n3:1" {
 			return failed
 		}
@@ -88,8 +88,8 @@ func TestSwitchoverCommand(t *testing.T) {
 			t.Errorf("%s: %v, %v", text, tables, err)
 		}
 	}
-	if len(asked) != 4 || asked[0] != "" || asked[1] != "n2:1" || asked[2] != "n2:1" || asked[3] != "n2:1" {
-		t.Errorf("%q", asked)
+	if len(requested) != 4 || requested[0] != "" || requested[1] != "n2:1" || requested[2] != "n2:1" || requested[3] != "n2:1" {
+		t.Errorf("%q", requested)
 	}
 	for text, code := range map[string]string{"SWITCHOVER TO": "42601", "SWITCHOVER n2:1": "42601", "SWITCHOVER TO n3:1": "55000", "SHOW": "42601", "SHOW x": "42704"} {
 		var refused *Refusal

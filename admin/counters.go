@@ -2,17 +2,17 @@ package admin
 
 import "github.com/prometheus/client_golang/prometheus"
 
-// counted collects the counters that a package describes by itself (Source.Counters). Which there
+// counterCollector collects the counters that a package describes by itself (Source.Counters). Which there
 // are is known only when they are asked for, so nothing is described before.
-type counted func(tell func(name, help string, value uint64))
+type counterCollector func(tell func(name, help string, value uint64))
 
 // Describe is part of prometheus.Collector.
-func (counted) Describe(chan<- *prometheus.Desc) {}
+func (counterCollector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect is part of prometheus.Collector.
-func (c counted) Collect(out chan<- prometheus.Metric) {
+func (c counterCollector) Collect(out chan<- prometheus.Metric) {
 	c(func(name, help string, value uint64) {
-		m := counter(name, help, nil, nil)
+		m := newCounter(name, help, nil, nil)
 		out <- prometheus.MustNewConstMetric(m.desc, m.kind, float64(value))
 	})
 }

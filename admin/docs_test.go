@@ -27,11 +27,11 @@ for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
 
     histogram_quantile(0.99, sum by (le, database) (rate(lsnproxy_statement_seconds_bucket[5m])))
 `)
-	for i, c := range chapters {
+	for i, c := range metricGroups {
 		fmt.Fprintf(&page, "\n## %s\n\n| metric | type | labels | |\n|---|---|---|---|\n", c.title)
 		for _, m := range c.metrics {
 			kind := map[prometheus.ValueType]string{prometheus.GaugeValue: "gauge", prometheus.CounterValue: "counter"}[m.kind]
-			if m.times != nil {
+			if m.collectHistograms != nil {
 				kind = "histogram"
 			}
 			fmt.Fprintf(&page, "| `%s` | %s | %s | %s |\n", m.name, kind, strings.Join(m.labels, ", "), m.help)
@@ -59,7 +59,7 @@ for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
 
 // TestHelpStandsAlone: Prometheus and Grafana show a text without its neighbours.
 func TestHelpStandsAlone(t *testing.T) {
-	for _, m := range families {
+	for _, m := range allMetrics {
 		for _, word := range []string{"Such ", "Those ", "Likewise", "The same", "They "} {
 			if strings.HasPrefix(m.help, word) {
 				t.Errorf("%s: %s", m.name, m.help)

@@ -68,7 +68,7 @@ const (
 	Restart        = "restart"
 )
 
-type gateCommand struct{ form, about string }
+type gateCommand struct{ syntax, description string }
 
 // gateCommands are the commands for all that.
 var gateCommands = []gateCommand{
@@ -89,17 +89,17 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// gated runs a command that is about the gate; known is false if it is another.
-func (s *Source) gated(ctx context.Context, words []string) (t Table, known bool, err error) {
-	command, argument := strings.ToUpper(words[0]), unquoted(strings.Join(words[1:], " "))
-	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.form+" ", command+" ") })
+// tryGateCommand runs a command that is about the gate; known is false if it is another.
+func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
+	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
+	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })
 	if i < 0 {
 		return t, false, nil
 	}
-	_, takes, _ := strings.Cut(gateCommands[i].form, " ")
+	_, argumentSyntax, _ := strings.Cut(gateCommands[i].syntax, " ")
 	switch {
-	case argument == "" && takes != "" && takes[0] != '[', argument != "" && takes == "", len(words) > 2 && words[1][0] != '"' && command != "SET":
-		return t, true, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("want %s, not %q", gateCommands[i].form, strings.Join(words, " ")), helpHint}
+	case argument == "" && argumentSyntax != "" && argumentSyntax[0] != '[', argument != "" && argumentSyntax == "", len(words) > 2 && words[1][0] != '"' && command != "SET":
+		return t, true, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("want %s, not %q", gateCommands[i].syntax, strings.Join(words, " ")), helpHint}
 	case s.Gate == nil:
 		return t, true, &Refusal{sqlstate.InsufficientPrivilege, "permission denied for " + command, "The proxy's console.users lists who may do more than look."}
 	case s.PgBouncer != nil && argument == s.PgBouncer.Console:
@@ -108,7 +108,7 @@ func (s *Source) gated(ctx context.Context, words []string) (t Table, known bool
 		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "SHUTDOWN without more ends it at once."}
 	}
 	var refused *Refusal
-	switch t.Notices, err = s.atGate(ctx, command, argument); {
+	switch t.Notices, err = s.runGateCommand(ctx, command, argument); {
 	case err == nil, errors.As(err, &refused):
 	case errors.Is(err, context.Canceled):
 		err = &Refusal{sqlstate.QueryCanceled, "canceling statement due to user request", "All goes on."}
@@ -119,8 +119,8 @@ func (s *Source) gated(ctx context.Context, words []string) (t Table, known bool
 	return t, true, err
 }
 
-// atGate does what a command says, and returns what there is to tell of it.
-func (s *Source) atGate(ctx context.Context, command, argument string) (notices []string, err error) {
+// runGateCommand does what a command says, and returns what there is to tell of it.
+func (s *Source) runGateCommand(ctx context.Context, command, argument string) (notices []string, err error) {
 	switch command {
 	case "PAUSE":
 		if s.Gate.Paused(argument) {
@@ -158,7 +158,7 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 		}
 		return notices, err
 	case "SET":
-		key, value, ok := assigned(argument)
+		key, value, ok := parseAssignment(argument)
 		if !ok {
 			return nil, &Refusal{sqlstate.SyntaxError, "want SET KEY = VALUE, not SET " + argument, "SHOW CONFIG lists the keys."}
 		}
@@ -174,8 +174,8 @@ func (s *Source) atGate(ctx context.Context, command, argument string) (notices 
 	return nil, nil
 }
 
-// assigned parts KEY = VALUE, or KEY TO VALUE. The value may stand in quotes.
-func assigned(text string) (key, value string, ok bool) {
+// parseAssignment parts KEY = VALUE, or KEY TO VALUE. The value may stand in quotes.
+func parseAssignment(text string) (key, value string, ok bool) {
 	key, value, ok = strings.Cut(text, "=")
 	if !ok {
 		words := strings.Fields(text)
@@ -191,9 +191,9 @@ func assigned(text string) (key, value string, ok bool) {
 	return key, value, key != ""
 }
 
-// unquoted is a name without the quotes that it may stand in. As in PgBouncer's console, and
+// unquoteIdentifier is a name without the quotes that it may stand in. As in PgBouncer's console, and
 // unlike in SQL, others keep their capitals.
-func unquoted(name string) string {
+func unquoteIdentifier(name string) string {
 	if n := len(name); n > 1 && name[0] == '"' && name[n-1] == '"' {
 		return strings.ReplaceAll(name[1:n-1], `""`, `"`)
 	}

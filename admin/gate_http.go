@@ -8,12 +8,12 @@ import (
 	"time"
 )
 
-// gateHandlers answers POST /reload with the changes in JSON, and POST /pause.
-func (s *Source) gateHandlers(mux *http.ServeMux) {
+// registerGateHandlers answers POST /reload with the changes in JSON, and POST /pause.
+func (s *Source) registerGateHandlers(mux *http.ServeMux) {
 	if s.Gate == nil {
 		return
 	}
-	mux.HandleFunc("POST /pause", s.pause)
+	mux.HandleFunc("POST /pause", s.handlePause)
 	mux.HandleFunc("POST /reload", func(w http.ResponseWriter, r *http.Request) {
 		changes, err := s.Gate.Reload()
 		if err != nil {
@@ -25,13 +25,13 @@ func (s *Source) gateHandlers(mux *http.ServeMux) {
 	})
 }
 
-// pauseLook is how often it is looked whether a pause still lasts.
-const pauseLook = time.Second
+// pausePollInterval is how often it is looked whether a pause still lasts.
+const pausePollInterval = time.Second
 
-// pause pauses all databases for as long as the request stays open: whoever asks for it need not
+// handlePause pauses all databases for as long as the request stays open: whoever asks for it need not
 // live to end it. The answer begins when all is still, and is over before the request if
 // somebody else has ended the pause.
-func (s *Source) pause(w http.ResponseWriter, r *http.Request) {
+func (s *Source) handlePause(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case s.Gate.Stopping():
 		Answer(w, r, errors.New("the proxy is shutting down"))
@@ -46,11 +46,11 @@ func (s *Source) pause(w http.ResponseWriter, r *http.Request) {
 	}
 	_, _ = io.WriteString(w, "paused until you hang up\n") // who is gone already has ended it
 	_ = http.NewResponseController(w).Flush()
-	look := time.NewTicker(pauseLook)
-	defer look.Stop()
+	ticker := time.NewTicker(pausePollInterval)
+	defer ticker.Stop()
 	for s.Gate.Paused("") {
 		select {
-		case <-look.C:
+		case <-ticker.C:
 		case <-r.Context().Done():
 			s.Gate.Resume("")
 			return

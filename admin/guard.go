@@ -12,26 +12,26 @@ import (
 // the token; with the token "" only the former are allowed. Cross-origin commands from a browser
 // are always refused.
 func Guard(handler http.Handler, token string) http.Handler {
-	why := "a command from another host needs the proxy's http_token: " + howToSendToken
+	refusal := "a command from another host needs the proxy's http_token: " + howToSendToken
 	if token == "" {
-		why = "this proxy has no http_token, so it takes commands from its own host only: set http_token or http_token_file, the same on all proxies"
+		refusal = "this proxy has no http_token, so it takes commands from its own host only: set http_token or http_token_file, the same on all proxies"
 	}
-	return guardCommands(handler, why, func(r *http.Request) bool { return fromHere(r) || token != "" && bears(r, token) })
+	return guardCommands(handler, refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
 }
 
 // RequireToken is Guard without the exception for the proxy's own host, where a sidecar may pass
 // on the requests of others. With the token "" it refuses every command.
 func RequireToken(handler http.Handler, token string) http.Handler {
-	why := "every command needs the proxy's http_token: " + howToSendToken
+	refusal := "every command needs the proxy's http_token: " + howToSendToken
 	if token == "" {
-		why = "this proxy takes no commands over HTTP: it has http_token_required and no http_token"
+		refusal = "this proxy takes no commands over HTTP: it has http_token_required and no http_token"
 	}
-	return guardCommands(handler, why, func(r *http.Request) bool { return token != "" && bears(r, token) })
+	return guardCommands(handler, refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
 }
 
 const howToSendToken = "give it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
 
-func guardCommands(handler http.Handler, why string, allowed func(*http.Request) bool) http.Handler {
+func guardCommands(handler http.Handler, refusal string, allowed func(*http.Request) bool) http.Handler {
 	commands := http.NewCrossOriginProtection().Handler(handler)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -41,23 +41,23 @@ func guardCommands(handler http.Handler, why string, allowed func(*http.Request)
 			commands.ServeHTTP(w, r)
 		default:
 			w.Header().Set("WWW-Authenticate", "Bearer")
-			http.Error(w, why, http.StatusUnauthorized)
+			http.Error(w, refusal, http.StatusUnauthorized)
 		}
 	})
 }
 
-// fromHere reports whether a request comes from this host. One that an HTTP proxy has passed on
+// isLocalRequest reports whether a request comes from this host. One that an HTTP proxy has passed on
 // may come from anywhere. Local programs connect from 127.0.0.1 or ::1; another loopback address
 // is one that a sidecar has chosen, as Istio does with 127.0.0.6.
-func fromHere(r *http.Request) bool {
+func isLocalRequest(r *http.Request) bool {
 	from, err := netip.ParseAddrPort(r.RemoteAddr)
 	address := from.Addr().Unmap()
 	return err == nil && (address == netip.AddrFrom4([4]byte{127, 0, 0, 1}) || address == netip.IPv6Loopback()) &&
 		r.Header.Get("Forwarded") == "" && r.Header.Get("X-Forwarded-For") == ""
 }
 
-// bears reports whether a request has the token. How long that takes tells nothing of it.
-func bears(r *http.Request, token string) bool {
+// hasBearerToken reports whether a request has the token. How long that takes tells nothing of it.
+func hasBearerToken(r *http.Request, token string) bool {
 	scheme, given, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	got, want := sha256.Sum256([]byte(strings.TrimSpace(given))), sha256.Sum256([]byte(token))
 	return strings.EqualFold(scheme, "Bearer") && subtle.ConstantTimeCompare(got[:], want[:]) == 1

@@ -12,32 +12,32 @@ import (
 
 // TestGuard: only commands from other hosts need the token.
 func TestGuard(t *testing.T) {
-	const here, there = "127.0.0.1:4000", "192.0.2.7:4000"
+	const local, remote = "127.0.0.1:4000", "192.0.2.7:4000"
 	for _, c := range []struct {
 		token, method, from, header, value string
 		status                             int
 		body                               string
 	}{
-		{"", "GET", there, "", "", 204, ""},
-		{"", "HEAD", there, "", "", 204, ""},
-		{"", "POST", here, "", "", 204, ""},
+		{"", "GET", remote, "", "", 204, ""},
+		{"", "HEAD", remote, "", "", 204, ""},
+		{"", "POST", local, "", "", 204, ""},
 		{"", "POST", "[::1]:4000", "", "", 204, ""},
 		{"", "POST", "[::ffff:127.0.0.1]:4000", "", "", 204, ""},
-		{"", "POST", there, "", "", 401, "set http_token"},
-		{"", "POST", there, "Authorization", "Bearer ", 401, "set http_token"},
+		{"", "POST", remote, "", "", 401, "set http_token"},
+		{"", "POST", remote, "Authorization", "Bearer ", 401, "set http_token"},
 		{"", "POST", "@", "", "", 401, ""},
-		{"secret", "GET", there, "", "", 204, ""},
-		{"secret", "POST", here, "", "", 204, ""},
-		{"secret", "POST", here, "X-Forwarded-For", "192.0.2.7", 401, ""},
+		{"secret", "GET", remote, "", "", 204, ""},
+		{"secret", "POST", local, "", "", 204, ""},
+		{"secret", "POST", local, "X-Forwarded-For", "192.0.2.7", 401, ""},
 		{"secret", "POST", "127.0.0.6:4000", "", "", 401, ""}, // a sidecar
-		{"secret", "POST", here, "Forwarded", "for=192.0.2.7", 401, ""},
-		{"secret", "POST", there, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
-		{"secret", "PUT", there, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
-		{"secret", "DELETE", there, "Authorization", "Bearer secre", 401, ""},
-		{"secret", "DELETE", there, "Authorization", "Basic secret", 401, ""},
-		{"secret", "DELETE", there, "Authorization", "Bearer secret", 204, ""},
-		{"secret", "POST", there, "Authorization", "bearer secret", 204, ""},
-		{"secret", "POST", here, "Sec-Fetch-Site", "cross-site", 403, ""},
+		{"secret", "POST", local, "Forwarded", "for=192.0.2.7", 401, ""},
+		{"secret", "POST", remote, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
+		{"secret", "PUT", remote, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
+		{"secret", "DELETE", remote, "Authorization", "Bearer secre", 401, ""},
+		{"secret", "DELETE", remote, "Authorization", "Basic secret", 401, ""},
+		{"secret", "DELETE", remote, "Authorization", "Bearer secret", 204, ""},
+		{"secret", "POST", remote, "Authorization", "bearer secret", 204, ""},
+		{"secret", "POST", local, "Sec-Fetch-Site", "cross-site", 403, ""},
 	} {
 		served := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) })
 		r := httptest.NewRequest(c.method, "/switchover", nil)
@@ -86,7 +86,7 @@ func TestListenTLS(t *testing.T) {
 	example := httptest.NewTLSServer(nil) // has a certificate for 127.0.0.1
 	defer example.Close()
 	s, err := ListenTLS("127.0.0.1:0", &tls.Config{Certificates: example.TLS.Certificates, MinVersion: tls.VersionTLS12},
-		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "in secret") }), quiet)
+		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "in secret") }), discardLogger)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,12 +96,12 @@ func TestListenTLS(t *testing.T) {
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}}
 	defer client.CloseIdleConnections()
 	for address, want := range map[string]string{"https://" + s.Addr().String(): "in secret", s.Addr().String(): "HTTPS server"} {
-		answer, err := client.Get(BaseURL(address))
+		response, err := client.Get(BaseURL(address))
 		if err != nil {
 			t.Fatal(err)
 		}
-		text, err := io.ReadAll(answer.Body)
-		_ = answer.Body.Close()
+		text, err := io.ReadAll(response.Body)
+		_ = response.Body.Close()
 		if err != nil || !strings.Contains(string(text), want) {
 			t.Errorf("%s: %q, %v", address, text, err)
 		}

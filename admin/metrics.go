@@ -17,105 +17,105 @@ type collector struct {
 	version  string
 }
 
-// emit gives one value with the values of the metric's labels.
-type emit func(value float64, labels ...string)
+// emitFunc gives one value with the values of the metric's labels.
+type emitFunc func(value float64, labels ...string)
 
 // metric is one family: how it is called and where in a Snapshot its values are.
 type metric struct {
 	name, help string
 	labels     []string
 
-	desc  *prometheus.Desc
-	kind  prometheus.ValueType
-	each  func(s *Snapshot, out emit)
-	times func(s *Snapshot, out emitTimes) // in place of each
+	desc              *prometheus.Desc
+	kind              prometheus.ValueType
+	collectValues     func(s *Snapshot, out emitFunc)
+	collectHistograms func(s *Snapshot, out emitHistogramFunc) // in place of each
 }
 
-// emitTimes is emit for histograms.
-type emitTimes func(h *Histogram, labels ...string)
+// emitHistogramFunc is emit for histograms.
+type emitHistogramFunc func(h *Histogram, labels ...string)
 
-func family(name, help string, labels []string) metric {
+func newMetric(name, help string, labels []string) metric {
 	name = "lsnproxy_" + name
 	return metric{name: name, help: help, labels: labels, desc: prometheus.NewDesc(name, help, labels, nil)}
 }
 
-func gauge(name, help string, labels []string, each func(*Snapshot, emit)) metric {
-	m := family(name, help, labels)
-	m.kind, m.each = prometheus.GaugeValue, each
+func newGauge(name, help string, labels []string, collect func(*Snapshot, emitFunc)) metric {
+	m := newMetric(name, help, labels)
+	m.kind, m.collectValues = prometheus.GaugeValue, collect
 	return m
 }
 
-func counter(name, help string, labels []string, each func(*Snapshot, emit)) metric {
-	m := family(name, help, labels)
-	m.kind, m.each = prometheus.CounterValue, each
+func newCounter(name, help string, labels []string, collect func(*Snapshot, emitFunc)) metric {
+	m := newMetric(name, help, labels)
+	m.kind, m.collectValues = prometheus.CounterValue, collect
 	return m
 }
 
-func histogram(name, help string, labels []string, times func(*Snapshot, emitTimes)) metric {
-	m := family(name, help, labels)
-	m.times = times
+func newHistogramMetric(name, help string, labels []string, collect func(*Snapshot, emitHistogramFunc)) metric {
+	m := newMetric(name, help, labels)
+	m.collectHistograms = collect
 	return m
 }
 
-// one is the value of a metric without labels.
-func one[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) { out(float64(value(s))) }
+// unlabeled is the value of a metric without labels.
+func unlabeled[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) { out(float64(value(s))) }
 }
 
-func leased(value func(*WriteLease) float64) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func fromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		if s.Lease != nil {
 			out(value(s.Lease))
 		}
 	}
 }
 
-func perNode(value func(n *Node, out emit)) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perNode(value func(n *Node, out emitFunc)) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Nodes {
 			value(&s.Nodes[i], out)
 		}
 	}
 }
 
-func perReplica(value func(d *Distance, out func(float64))) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perReplica(value func(d *Distance, out func(float64))) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Watch.Replicas {
 			r := &s.Watch.Replicas[i]
-			value(&r.Write, func(v float64) { out(v, label(r.Application), r.Address, "write") })
-			value(&r.Flush, func(v float64) { out(v, label(r.Application), r.Address, "flush") })
-			value(&r.Replay, func(v float64) { out(v, label(r.Application), r.Address, "replay") })
+			value(&r.Write, func(v float64) { out(v, sanitizeLabel(r.Application), r.Address, "write") })
+			value(&r.Flush, func(v float64) { out(v, sanitizeLabel(r.Application), r.Address, "flush") })
+			value(&r.Replay, func(v float64) { out(v, sanitizeLabel(r.Application), r.Address, "replay") })
 		}
 	}
 }
 
-func perPool(value func(*Pool) float64) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perPool(value func(*Pool) float64) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Pools {
 			p := &s.Pools[i]
-			out(value(p), p.Node, label(p.Database), label(p.User))
+			out(value(p), p.Node, sanitizeLabel(p.Database), sanitizeLabel(p.User))
 		}
 	}
 }
 
-func perDatabase(value func(*Database) float64) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perDatabase(value func(*Database) float64) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Databases {
-			out(value(&s.Databases[i]), label(s.Databases[i].Name))
+			out(value(&s.Databases[i]), sanitizeLabel(s.Databases[i].Name))
 		}
 	}
 }
 
-func perAdvice(value func(*Advice) uint64) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perAdvice(value func(*Advice) uint64) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Advice {
-			out(float64(value(&s.Advice[i])), label(s.Advice[i].Database), s.Advice[i].Statement)
+			out(float64(value(&s.Advice[i])), sanitizeLabel(s.Advice[i].Database), s.Advice[i].Statement)
 		}
 	}
 }
 
-func perLoop[T int | uint64 | float64](value func(*Loop) T) func(*Snapshot, emit) {
-	return func(s *Snapshot, out emit) {
+func perLoop[T int | uint64 | float64](value func(*Loop) T) func(*Snapshot, emitFunc) {
+	return func(s *Snapshot, out emitFunc) {
 		for i := range s.Loops {
 			out(float64(value(&s.Loops[i])), strconv.Itoa(i))
 		}
@@ -133,8 +133,8 @@ var (
 	byAdvice   = []string{"database", "statement"}
 )
 
-// chapters are the metrics by what they tell of, as docs/metrics.md has them.
-var chapters = []struct {
+// metricGroups are the metrics by what they tell of, as docs/metrics.md has them.
+var metricGroups = []struct {
 	title   string
 	metrics []metric
 }{
@@ -147,85 +147,85 @@ var chapters = []struct {
 	{"Event loops", loopMetrics},
 }
 
-var families = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
+var allMetrics = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
-	gauge("clients", "Clients connected.", nil, one(func(s *Snapshot) int64 { return s.Sessions.Connected })),
-	gauge("max_clients", "Most clients that may be connected at once; 0: no limit.", nil, one(func(s *Snapshot) int { return s.MaxClients })),
-	counter("clients_accepted_total", "Clients that have connected.", nil, one(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
-	gauge("certificate_seconds", "Until the certificate that clients are shown ends.", nil, func(s *Snapshot, out emit) {
+	newGauge("clients", "Clients connected.", nil, unlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
+	newGauge("max_clients", "Most clients that may be connected at once; 0: no limit.", nil, unlabeled(func(s *Snapshot) int { return s.MaxClients })),
+	newCounter("clients_accepted_total", "Clients that have connected.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
+	newGauge("certificate_seconds", "Until the certificate that clients are shown ends.", nil, func(s *Snapshot, out emitFunc) {
 		if s.Certificate != nil {
 			out(s.Certificate.Seconds())
 		}
 	}),
-	gauge("replication_connections", "Clients that are replication connections.", nil,
-		one(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
-	counter("replication_connections_total", "Replication connections that have begun.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
-	counter("reads_total", "Read statements executed on a node, also inside transactions, by their level of consistency and why they ran there.",
-		[]string{"node", "role", "level", "reason"}, func(s *Snapshot, out emit) {
+	newGauge("replication_connections", "Clients that are replication connections.", nil,
+		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
+	newCounter("replication_connections_total", "Replication connections that have begun.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
+	newCounter("reads_total", "Read statements executed on a node, also inside transactions, by their level of consistency and why they ran there.",
+		[]string{"node", "role", "level", "reason"}, func(s *Snapshot, out emitFunc) {
 			for _, r := range s.Sessions.Reads {
 				out(float64(r.Count), r.Node, r.Role, r.Level, r.Reason)
 			}
 		}),
-	counter("writes_total", "Statements sent to the leader because they may write.", byRole,
-		perNode(func(n *Node, out emit) { out(float64(n.Writes), n.Address, n.Role) })),
-	counter("leader_statements_total", "Statements that ran on the leader because they are not provably reads, by reason.", []string{"reason"},
-		func(s *Snapshot, out emit) {
+	newCounter("writes_total", "Statements sent to the leader because they may write.", byRole,
+		perNode(func(n *Node, out emitFunc) { out(float64(n.Writes), n.Address, n.Role) })),
+	newCounter("leader_statements_total", "Statements that ran on the leader because they are not provably reads, by reason.", []string{"reason"},
+		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.NotReads)) {
 				out(float64(s.Sessions.NotReads[reason]), reason)
 			}
 		}),
-	counter("read_fallbacks_total", "Reads that no follower would do for, by what became of them and why.", []string{"to", "reason"},
-		func(s *Snapshot, out emit) {
+	newCounter("read_fallbacks_total", "Reads that no follower would do for, by what became of them and why.", []string{"to", "reason"},
+		func(s *Snapshot, out emitFunc) {
 			for _, f := range s.Sessions.Fallbacks {
 				out(float64(f.Count), f.To, f.Reason)
 			}
 		}),
-	counter("replays_total", "Statements run again on the leader because a follower refused them, by its SQLSTATE.", []string{"sqlstate"},
-		func(s *Snapshot, out emit) {
+	newCounter("replays_total", "Statements run again on the leader because a follower refused them, by its SQLSTATE.", []string{"sqlstate"},
+		func(s *Snapshot, out emitFunc) {
 			for _, code := range slices.Sorted(maps.Keys(s.Sessions.Replays)) {
 				out(float64(s.Sessions.Replays[code]), code)
 			}
 		}),
-	counter("shortcuts_total", "Reads on followers that had nothing special about them, and so cost the proxy least.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
-	counter("retries_total", "Statements run again because the server connection was lost before anything was answered.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
-	counter("silent_connections_total", "Server connections given up because nothing came from the follower.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
-	histogram("read_wait_seconds", "Time reads have waited for a follower to apply what they must not miss.", nil,
-		func(s *Snapshot, out emitTimes) { out(&s.Sessions.Waits) }),
-	counter("read_waits_spent_total", "Reads that waited for a follower in vain.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.WaitsSpent })),
-	counter("guards_total", "Reads sent behind a question for the follower's position.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Guards })),
-	counter("guards_short_total", "Reads that went elsewhere because the follower, asked for its position, was not there yet.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.GuardsShort })),
-	counter("probes_total", "Positions asked for to learn what a session has written or read.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Probes })),
-	counter("aligned_total", "Server connections brought in line with the settings of the session they are lent to.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Aligned })),
-	counter("outcome_unknown_total", "Requests whose server connection was lost when they may have committed.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.OutcomeUnknown })),
-	counter("lost_writes_total", "Sessions told that a write of theirs may have been lost in a failover.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.LostWrites })),
-	counter("fates_unknown_total", "Sessions told that it is not known whether a failover has lost their last write.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.FatesUnknown })),
-	counter("stale_reads_allowed_total", "Reads run on a follower that had not applied what their level asks for, because their policy allows it.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.StaleAllowed })),
-	counter("tokens_imported_total", "Tokens that sessions were given by their clients.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.TokensImported })),
-	counter("tokens_refused_total", "Tokens refused: malformed, of another system, or ahead of the leader.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.TokensRefused })),
-	counter("cancels_total", "Cancel requests that were for a session.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Cancels })),
-	counter("panics_total", "Sessions ended by an error in the proxy's own code.", nil,
-		one(func(s *Snapshot) uint64 { return s.Sessions.Panics })),
-	gauge("sessions_pinned", "Sessions that hold on to a server connection because of what they have left there.", nil,
-		one(func(s *Snapshot) int64 { return s.Sessions.Pinned })),
-	counter("pins_total", "Times a session left something on its server connection that cannot be carried to another, by what.", []string{"reason"},
-		func(s *Snapshot, out emit) {
+	newCounter("shortcuts_total", "Reads on followers that had nothing special about them, and so cost the proxy least.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
+	newCounter("retries_total", "Statements run again because the server connection was lost before anything was answered.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
+	newCounter("silent_connections_total", "Server connections given up because nothing came from the follower.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
+	newHistogramMetric("read_wait_seconds", "Time reads have waited for a follower to apply what they must not miss.", nil,
+		func(s *Snapshot, out emitHistogramFunc) { out(&s.Sessions.Waits) }),
+	newCounter("read_waits_spent_total", "Reads that waited for a follower in vain.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.WaitsSpent })),
+	newCounter("guards_total", "Reads sent behind a question for the follower's position.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Guards })),
+	newCounter("guards_short_total", "Reads that went elsewhere because the follower, asked for its position, was not there yet.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.GuardsShort })),
+	newCounter("probes_total", "Positions asked for to learn what a session has written or read.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Probes })),
+	newCounter("aligned_total", "Server connections brought in line with the settings of the session they are lent to.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Aligned })),
+	newCounter("outcome_unknown_total", "Requests whose server connection was lost when they may have committed.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.OutcomeUnknown })),
+	newCounter("lost_writes_total", "Sessions told that a write of theirs may have been lost in a failover.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.LostWrites })),
+	newCounter("fates_unknown_total", "Sessions told that it is not known whether a failover has lost their last write.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.FatesUnknown })),
+	newCounter("stale_reads_allowed_total", "Reads run on a follower that had not applied what their level asks for, because their policy allows it.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.StaleAllowed })),
+	newCounter("tokens_imported_total", "Tokens that sessions were given by their clients.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensImported })),
+	newCounter("tokens_refused_total", "Tokens refused: malformed, of another system, or ahead of the leader.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensRefused })),
+	newCounter("cancels_total", "Cancel requests that were for a session.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Cancels })),
+	newCounter("panics_total", "Sessions ended by an error in the proxy's own code.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Panics })),
+	newGauge("sessions_pinned", "Sessions that hold on to a server connection because of what they have left there.", nil,
+		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Pinned })),
+	newCounter("pins_total", "Times a session left something on its server connection that cannot be carried to another, by what.", []string{"reason"},
+		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.Pins)) {
 				out(float64(s.Sessions.Pins[reason]), reason)
 			}
@@ -233,172 +233,172 @@ var sessionMetrics = []metric{
 }
 
 var databaseMetrics = []metric{
-	histogram("statement_seconds", "How long requests took, from their arrival to the end of the answer, waits in the proxy included, by where the last statement of each ran.",
-		[]string{"database", "role"}, func(s *Snapshot, out emitTimes) {
+	newHistogramMetric("statement_seconds", "How long requests took, from their arrival to the end of the answer, waits in the proxy included, by where the last statement of each ran.",
+		[]string{"database", "role"}, func(s *Snapshot, out emitHistogramFunc) {
 			for i := range s.Databases {
 				d := &s.Databases[i]
-				out(&d.OnLeader, label(d.Name), "leader")
-				out(&d.OnFollowers, label(d.Name), "follower")
+				out(&d.OnLeader, sanitizeLabel(d.Name), "leader")
+				out(&d.OnFollowers, sanitizeLabel(d.Name), "follower")
 			}
 		}),
-	counter("transactions_total", "Transactions that have ended; a statement outside any is one of its own.", byDatabase,
+	newCounter("transactions_total", "Transactions that have ended; a statement outside any is one of its own.", byDatabase,
 		perDatabase(func(d *Database) float64 { return float64(d.Transactions) })),
-	counter("transaction_seconds_total", "How long transactions took, added up.", byDatabase,
+	newCounter("transaction_seconds_total", "How long transactions took, added up.", byDatabase,
 		perDatabase(func(d *Database) float64 { return d.InTransactions.Seconds() })),
-	counter("received_bytes_total", "Bytes received from clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Received) })),
-	counter("sent_bytes_total", "Bytes sent to clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Sent) })),
-	counter("logins_total", "Clients that have logged in.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Logins) })),
+	newCounter("received_bytes_total", "Bytes received from clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Received) })),
+	newCounter("sent_bytes_total", "Bytes sent to clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Sent) })),
+	newCounter("logins_total", "Clients that have logged in.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Logins) })),
 }
 
 var adviceMetrics = []metric{
-	counter("advice_statements_total", "Statements that a dry run (reads.advise) has looked at, by what they are.", byAdvice,
+	newCounter("advice_statements_total", "Statements that a dry run (reads.advise) has looked at, by what they are.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Count })),
-	counter("advice_on_followers_total", "Statements that would have run on a follower, were it not for the dry run.", byAdvice,
+	newCounter("advice_on_followers_total", "Statements that would have run on a follower, were it not for the dry run.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Followers })),
-	counter("advice_late_total", "Statements that would have run on the leader, were it not for the dry run, because no follower got there in time.", byAdvice,
+	newCounter("advice_late_total", "Statements that would have run on the leader, were it not for the dry run, because no follower got there in time.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Late })),
-	counter("advice_stale_total", "Statements that would have missed what their session has written, were followers read in turn whatever they have replayed.", byAdvice,
+	newCounter("advice_stale_total", "Statements that would have missed what their session has written, were followers read in turn whatever they have replayed.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Stale })),
-	histogram("advice_wait_seconds", "How long statements would have waited for a follower, were it not for the dry run.", byAdvice,
-		func(s *Snapshot, out emitTimes) {
+	newHistogramMetric("advice_wait_seconds", "How long statements would have waited for a follower, were it not for the dry run.", byAdvice,
+		func(s *Snapshot, out emitHistogramFunc) {
 			for i := range s.Advice {
-				out(&s.Advice[i].Waits, label(s.Advice[i].Database), s.Advice[i].Statement)
+				out(&s.Advice[i].Waits, sanitizeLabel(s.Advice[i].Database), s.Advice[i].Statement)
 			}
 		}),
 }
 
 var nodeMetrics = []metric{
-	gauge("leaders", "Servers that say that they lead; while there are two, whoever connects to the wrong one directly writes what will be lost.", nil,
-		func(s *Snapshot, out emit) {
+	newGauge("leaders", "Servers that say that they lead; while there are two, whoever connects to the wrong one directly writes what will be lost.", nil,
+		func(s *Snapshot, out emitFunc) {
 			claims := 0
 			for i := range s.Nodes {
-				if s.Nodes[i].leads() {
+				if s.Nodes[i].claimsLeadership() {
 					claims++
 				}
 			}
 			out(float64(claims))
 		}),
-	gauge("node_state", "1 for the role and state a node is in.", []string{"node", "role", "state"},
-		perNode(func(n *Node, out emit) { out(1, n.Address, n.Role, n.State) })),
-	gauge("node_leader", "1 for the node that takes the writes, 0 for others.", byNode,
-		perNode(func(n *Node, out emit) { out(truth(n.Leader), n.Address) })),
-	gauge("node_lag_bytes", "Log that the leader has flushed and a follower has not applied; +Inf if not known.", byNode,
-		perNode(func(n *Node, out emit) {
+	newGauge("node_state", "1 for the role and state a node is in.", []string{"node", "role", "state"},
+		perNode(func(n *Node, out emitFunc) { out(1, n.Address, n.Role, n.State) })),
+	newGauge("node_leader", "1 for the node that takes the writes, 0 for others.", byNode,
+		perNode(func(n *Node, out emitFunc) { out(boolToFloat(n.Leader), n.Address) })),
+	newGauge("node_lag_bytes", "Log that the leader has flushed and a follower has not applied; +Inf if not known.", byNode,
+		perNode(func(n *Node, out emitFunc) {
 			if n.Follows {
-				out(known(n.LagKnown, float64(n.LagBytes)), n.Address)
+				out(valueOrInf(n.LagKnown, float64(n.LagBytes)), n.Address)
 			}
 		})),
-	gauge("node_lag_seconds", "How long ago the leader was where a follower is; +Inf if not known.", byNode,
-		perNode(func(n *Node, out emit) {
+	newGauge("node_lag_seconds", "How long ago the leader was where a follower is; +Inf if not known.", byNode,
+		perNode(func(n *Node, out emitFunc) {
 			if n.Follows {
-				out(known(n.LagKnown, n.Lag.Seconds()), n.Address)
+				out(valueOrInf(n.LagKnown, n.Lag.Seconds()), n.Address)
 			}
 		})),
-	gauge("replication_lag_bytes", "Log that the leader has written and a replica has not written, flushed or replayed, by pg_stat_replication.", byLag,
+	newGauge("replication_lag_bytes", "Log that the leader has written and a replica has not written, flushed or replayed, by pg_stat_replication.", byLag,
 		perReplica(func(d *Distance, out func(float64)) { out(float64(d.Bytes)) })),
-	gauge("replication_lag_seconds", "How long the latest log that a replica has took to be written, flushed or replayed there, by pg_stat_replication.", byLag,
+	newGauge("replication_lag_seconds", "How long the latest log that a replica has took to be written, flushed or replayed there, by pg_stat_replication.", byLag,
 		perReplica(func(d *Distance, out func(float64)) {
 			if d.Time >= 0 {
 				out(d.Time.Seconds())
 			}
 		})),
-	gauge("node_timeline", "Timeline of a node's position.", byNode, perNode(func(n *Node, out emit) {
+	newGauge("node_timeline", "Timeline of a node's position.", byNode, perNode(func(n *Node, out emitFunc) {
 		if n.Timeline != 0 {
 			out(float64(n.Timeline), n.Address)
 		}
 	})),
-	gauge("node_position_bytes", "Position in the log (LSN) that a follower has applied, or a leader written.", byNode,
-		perNode(func(n *Node, out emit) {
+	newGauge("node_position_bytes", "Position in the log (LSN) that a follower has applied, or a leader written.", byNode,
+		perNode(func(n *Node, out emitFunc) {
 			if n.Position != 0 {
 				out(float64(n.Position), n.Address)
 			}
 		})),
-	gauge("node_received_bytes", "Position in the log (LSN) up to which a node holds it.", byNode,
-		perNode(func(n *Node, out emit) {
+	newGauge("node_received_bytes", "Position in the log (LSN) up to which a node holds it.", byNode,
+		perNode(func(n *Node, out emitFunc) {
 			if n.Received != 0 {
 				out(float64(n.Received), n.Address)
 			}
 		})),
-	gauge("node_sample_age_seconds", "How old the last sample of a node is.", byNode, perNode(func(n *Node, out emit) {
+	newGauge("node_sample_age_seconds", "How old the last sample of a node is.", byNode, perNode(func(n *Node, out emitFunc) {
 		if n.AgeKnown {
 			out(n.Age.Seconds(), n.Address)
 		}
 	})),
-	counter("node_samples_total", "Times a node answered the watcher.", byNode,
-		perNode(func(n *Node, out emit) { out(float64(n.Samples), n.Address) })),
-	counter("node_failures_total", "Times a node could not be connected to or did not answer the watcher.", byNode,
-		perNode(func(n *Node, out emit) { out(float64(n.Failures), n.Address) })),
-	gauge("timeline", "Highest timeline seen; a leader on a lower one is refused.", nil,
-		func(s *Snapshot, out emit) { out(float64(s.Watch.Timeline)) }),
-	gauge("watch_waiting", "Waits for a position that are open.", nil, one(func(s *Snapshot) int { return s.Watch.Waiting })),
-	counter("watch_waits_total", "Waits for a position.", nil, one(func(s *Snapshot) uint64 { return s.Watch.Waits })),
-	counter("watch_wakeups_total", "Waits for a position that ended because it was reached.", nil,
-		one(func(s *Snapshot) uint64 { return s.Watch.Wakeups })),
-	counter("nudges_total", "Times a quiet leader was made to flush its log because someone waited for it.", nil,
-		one(func(s *Snapshot) uint64 { return s.Watch.Nudges })),
-	gauge("failover_blocked", "1 while a change of the leader waits for a person or for a server, on the proxy that coordinates it.", nil,
-		func(s *Snapshot, out emit) {
+	newCounter("node_samples_total", "Times a node answered the watcher.", byNode,
+		perNode(func(n *Node, out emitFunc) { out(float64(n.Samples), n.Address) })),
+	newCounter("node_failures_total", "Times a node could not be connected to or did not answer the watcher.", byNode,
+		perNode(func(n *Node, out emitFunc) { out(float64(n.Failures), n.Address) })),
+	newGauge("timeline", "Highest timeline seen; a leader on a lower one is refused.", nil,
+		func(s *Snapshot, out emitFunc) { out(float64(s.Watch.Timeline)) }),
+	newGauge("watch_waiting", "Waits for a position that are open.", nil, unlabeled(func(s *Snapshot) int { return s.Watch.Waiting })),
+	newCounter("watch_waits_total", "Waits for a position.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Watch.Waits })),
+	newCounter("watch_wakeups_total", "Waits for a position that ended because it was reached.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Wakeups })),
+	newCounter("nudges_total", "Times a quiet leader was made to flush its log because someone waited for it.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Nudges })),
+	newGauge("failover_blocked", "1 while a change of the leader waits for a person or for a server, on the proxy that coordinates it.", nil,
+		func(s *Snapshot, out emitFunc) {
 			if s.Changes.Blocked {
 				out(1)
 			} else {
 				out(0)
 			}
 		}),
-	gauge("failover_foreseen_blocked", "1 while nobody could be promoted if the leader were lost, as this proxy sees it; SHOW FAILOVER tells why.", nil,
-		func(s *Snapshot, out emit) {
+	newGauge("failover_foreseen_blocked", "1 while nobody could be promoted if the leader were lost, as this proxy sees it; SHOW FAILOVER tells why.", nil,
+		func(s *Snapshot, out emitFunc) {
 			if s.Changes.Foreseen {
-				out(truth(s.Changes.Stuck))
+				out(boolToFloat(s.Changes.Stuck))
 			}
 		}),
-	gauge("failover_concerns", "Things that are amiss with the servers while there is a leader; SHOW CONCERNS lists them.", nil,
-		one(func(s *Snapshot) int { return s.Changes.Concerns })),
-	gauge("failover_maintenance_seconds", "What is left of the maintenance that was announced, in which a silent leader is not replaced.", nil,
-		func(s *Snapshot, out emit) { out(s.Changes.Maintenance.Seconds()) }),
-	gauge("lease_seconds", "What is left of this proxy's write lease; 0: it may not write.", nil,
-		leased(func(l *WriteLease) float64 { return l.Left.Seconds() })),
-	gauge("coordinator_known", "1 while this proxy knows who coordinates the proxies.", nil,
-		leased(func(l *WriteLease) float64 { return truth(l.Coordinator) })),
-	gauge("voters", "Proxies that elect the coordinator.", nil, leased(func(l *WriteLease) float64 { return float64(l.Voters) })),
-	gauge("voters_present", "Proxies that elect the coordinator and are here, as this proxy sees it; it takes more than half of all.", nil,
-		leased(func(l *WriteLease) float64 { return float64(l.Present) })),
-	counter("failover_steps_total", "Things this proxy has decided or done to servers to change or keep the leader.", nil,
-		one(func(s *Snapshot) uint64 { return s.Changes.Steps })),
-	counter("failover_step_failures_total", "Steps to change or keep the leader that could not be carried out.", nil,
-		one(func(s *Snapshot) uint64 { return s.Changes.Failures })),
-	counter("failover_leaders_total", "Leaders that this proxy has decreed.", nil,
-		one(func(s *Snapshot) uint64 { return s.Changes.Leaders })),
-	counter("nudge_failures_total", "Times a quiet leader could not be made to flush its log for somebody who waited.", nil,
-		one(func(s *Snapshot) uint64 { return s.Watch.NudgeFailures })),
+	newGauge("failover_concerns", "Things that are amiss with the servers while there is a leader; SHOW CONCERNS lists them.", nil,
+		unlabeled(func(s *Snapshot) int { return s.Changes.Concerns })),
+	newGauge("failover_maintenance_seconds", "What is left of the maintenance that was announced, in which a silent leader is not replaced.", nil,
+		func(s *Snapshot, out emitFunc) { out(s.Changes.Maintenance.Seconds()) }),
+	newGauge("lease_seconds", "What is left of this proxy's write lease; 0: it may not write.", nil,
+		fromLease(func(l *WriteLease) float64 { return l.Left.Seconds() })),
+	newGauge("coordinator_known", "1 while this proxy knows who coordinates the proxies.", nil,
+		fromLease(func(l *WriteLease) float64 { return boolToFloat(l.Coordinator) })),
+	newGauge("voters", "Proxies that elect the coordinator.", nil, fromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),
+	newGauge("voters_present", "Proxies that elect the coordinator and are here, as this proxy sees it; it takes more than half of all.", nil,
+		fromLease(func(l *WriteLease) float64 { return float64(l.Present) })),
+	newCounter("failover_steps_total", "Things this proxy has decided or done to servers to change or keep the leader.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Steps })),
+	newCounter("failover_step_failures_total", "Steps to change or keep the leader that could not be carried out.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Failures })),
+	newCounter("failover_leaders_total", "Leaders that this proxy has decreed.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Leaders })),
+	newCounter("nudge_failures_total", "Times a quiet leader could not be made to flush its log for somebody who waited.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Watch.NudgeFailures })),
 }
 
 var poolMetrics = []metric{
-	gauge("pool_open", "Server connections open.", byPool, perPool(func(p *Pool) float64 { return float64(p.Open) })),
-	gauge("pool_idle", "Server connections that nobody uses.", byPool, perPool(func(p *Pool) float64 { return float64(p.Idle) })),
-	gauge("pool_waiting", "Sessions that wait for a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Waiting) })),
-	gauge("pool_size", "Most server connections that a pool may open, its reserve aside.", byPool, perPool(func(p *Pool) float64 { return float64(p.Size) })),
-	gauge("pool_oldest_wait_seconds", "How long the session that has waited longest for a server connection waits by now; 0: nobody waits.", byPool,
+	newGauge("pool_open", "Server connections open.", byPool, perPool(func(p *Pool) float64 { return float64(p.Open) })),
+	newGauge("pool_idle", "Server connections that nobody uses.", byPool, perPool(func(p *Pool) float64 { return float64(p.Idle) })),
+	newGauge("pool_waiting", "Sessions that wait for a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Waiting) })),
+	newGauge("pool_size", "Most server connections that a pool may open, its reserve aside.", byPool, perPool(func(p *Pool) float64 { return float64(p.Size) })),
+	newGauge("pool_oldest_wait_seconds", "How long the session that has waited longest for a server connection waits by now; 0: nobody waits.", byPool,
 		perPool(func(p *Pool) float64 { return p.OldestWait.Seconds() })),
-	counter("pool_opened_total", "Server connections opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Opened) })),
-	counter("pool_failed_total", "Server connections that could not be opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Failed) })),
-	counter("pool_destroyed_total", "Server connections closed.", byPool, perPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
-	counter("pool_timeouts_total", "Sessions that got no server connection in time.", byPool, perPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
-	counter("pool_lent_total", "Times a server connection was lent to a session.", byPool, perPool(func(p *Pool) float64 { return float64(p.Lent) })),
-	counter("pool_wait_seconds_total", "Time sessions have waited for a server connection, added up.", byPool,
+	newCounter("pool_opened_total", "Server connections opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Opened) })),
+	newCounter("pool_failed_total", "Server connections that could not be opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Failed) })),
+	newCounter("pool_destroyed_total", "Server connections closed.", byPool, perPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
+	newCounter("pool_timeouts_total", "Sessions that got no server connection in time.", byPool, perPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
+	newCounter("pool_lent_total", "Times a server connection was lent to a session.", byPool, perPool(func(p *Pool) float64 { return float64(p.Lent) })),
+	newCounter("pool_wait_seconds_total", "Time sessions have waited for a server connection, added up.", byPool,
 		perPool(func(p *Pool) float64 { return p.Waited.Seconds() })),
 }
 
 var loopMetrics = []metric{
-	gauge("loop_connections", "Connections attached to an event loop.", byLoop, perLoop(func(l *Loop) int { return l.Connections })),
-	gauge("loop_tasks", "Tasks of a loop that have begun and not ended.", byLoop, perLoop(func(l *Loop) int { return l.Tasks })),
-	gauge("loop_tasks_runnable", "Tasks of a loop that run or have their turn coming.", byLoop, perLoop(func(l *Loop) int { return l.Runnable })),
-	gauge("loop_buffers", "Buffers in use on a loop.", byLoop, perLoop(func(l *Loop) int { return l.Buffers })),
-	gauge("loop_courteous", "1: the loop has many tasks in flight, and waits for a free processor instead of interrupting others.", byLoop,
-		perLoop(func(l *Loop) float64 { return truth(l.Courteous) })),
-	counter("loop_turns_total", "Passes through a loop.", byLoop, perLoop(func(l *Loop) uint64 { return l.Turns })),
-	counter("loop_wakeups_total", "Passes that began because another goroutine wanted something.", byLoop, perLoop(func(l *Loop) uint64 { return l.Wakeups })),
-	counter("loop_resumes_total", "Times a task was begun or resumed.", byLoop, perLoop(func(l *Loop) uint64 { return l.Resumes })),
-	counter("loop_stalls_total", "Times a task kept its loop for too long.", byLoop, perLoop(func(l *Loop) uint64 { return l.Stalls })),
-	counter("loop_panics_total", "Tasks and functions on a loop that ended by an error in the proxy's own code.", byLoop, perLoop(func(l *Loop) uint64 { return l.Panics })),
+	newGauge("loop_connections", "Connections attached to an event loop.", byLoop, perLoop(func(l *Loop) int { return l.Connections })),
+	newGauge("loop_tasks", "Tasks of a loop that have begun and not ended.", byLoop, perLoop(func(l *Loop) int { return l.Tasks })),
+	newGauge("loop_tasks_runnable", "Tasks of a loop that run or have their turn coming.", byLoop, perLoop(func(l *Loop) int { return l.Runnable })),
+	newGauge("loop_buffers", "Buffers in use on a loop.", byLoop, perLoop(func(l *Loop) int { return l.Buffers })),
+	newGauge("loop_courteous", "1: the loop has many tasks in flight, and waits for a free processor instead of interrupting others.", byLoop,
+		perLoop(func(l *Loop) float64 { return boolToFloat(l.Courteous) })),
+	newCounter("loop_turns_total", "Passes through a loop.", byLoop, perLoop(func(l *Loop) uint64 { return l.Turns })),
+	newCounter("loop_wakeups_total", "Passes that began because another goroutine wanted something.", byLoop, perLoop(func(l *Loop) uint64 { return l.Wakeups })),
+	newCounter("loop_resumes_total", "Times a task was begun or resumed.", byLoop, perLoop(func(l *Loop) uint64 { return l.Resumes })),
+	newCounter("loop_stalls_total", "Times a task kept its loop for too long.", byLoop, perLoop(func(l *Loop) uint64 { return l.Stalls })),
+	newCounter("loop_panics_total", "Tasks and functions on a loop that ended by an error in the proxy's own code.", byLoop, perLoop(func(l *Loop) uint64 { return l.Panics })),
 }
 
 var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "1, with what the program was built from.", []string{"version", "goversion"}, nil)
@@ -406,7 +406,7 @@ var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "1, with what the prog
 // Describe is part of prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	out <- buildInfo
-	for _, m := range families {
+	for _, m := range allMetrics {
 		out <- m.desc
 	}
 }
@@ -415,19 +415,19 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(buildInfo, prometheus.GaugeValue, 1, c.version, runtime.Version())
 	s := c.snapshot()
-	for _, m := range families {
-		if m.times != nil {
-			m.times(&s, func(h *Histogram, labels ...string) { out <- h.metric(m.desc, labels) })
+	for _, m := range allMetrics {
+		if m.collectHistograms != nil {
+			m.collectHistograms(&s, func(h *Histogram, labels ...string) { out <- h.toPrometheus(m.desc, labels) })
 			continue
 		}
-		m.each(&s, func(value float64, labels ...string) {
+		m.collectValues(&s, func(value float64, labels ...string) {
 			out <- prometheus.MustNewConstMetric(m.desc, m.kind, value, labels...)
 		})
 	}
 }
 
-// metric is h as Prometheus has it: with the counts added up.
-func (h *Histogram) metric(desc *prometheus.Desc, labels []string) prometheus.Metric {
+// toPrometheus is h as Prometheus has it: with the counts added up.
+func (h *Histogram) toPrometheus(desc *prometheus.Desc, labels []string) prometheus.Metric {
 	buckets := make(map[float64]uint64, len(h.Bounds))
 	sum := uint64(0)
 	for i, count := range h.Counts {
@@ -438,24 +438,24 @@ func (h *Histogram) metric(desc *prometheus.Desc, labels []string) prometheus.Me
 	return prometheus.MustNewConstHistogram(desc, sum, h.Sum.Seconds(), buckets, labels...)
 }
 
-func truth(b bool) float64 {
+func boolToFloat(b bool) float64 {
 	if b {
 		return 1
 	}
 	return 0
 }
 
-// known is value, or +Inf in place of one that is not known: an alert on too
+// valueOrInf is value, or +Inf in place of one that is not known: an alert on too
 // much lag must fire then too.
-func known(ok bool, value float64) float64 {
+func valueOrInf(ok bool, value float64) float64 {
 	if !ok {
 		return math.Inf(1)
 	}
 	return value
 }
 
-// label makes a name that a client has chosen fit for a label, which must be UTF-8.
-func label(name string) string {
+// sanitizeLabel makes a name that a client has chosen fit for a label, which must be UTF-8.
+func sanitizeLabel(name string) string {
 	if utf8.ValidString(name) {
 		return name
 	}

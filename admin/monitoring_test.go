@@ -16,7 +16,7 @@ const (
 	runbookFile   = "../docs/runbook.md"
 )
 
-func text(t *testing.T, file string) string {
+func readFile(t *testing.T, file string) string {
 	t.Helper()
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -25,30 +25,30 @@ func text(t *testing.T, file string) string {
 	return string(b)
 }
 
-// expressions are those of the dashboard.
-func expressions(t *testing.T) (all []string) {
+// dashboardExpressions are those of the dashboard.
+func dashboardExpressions(t *testing.T) (all []string) {
 	t.Helper()
 	var dashboard any
-	if err := json.Unmarshal([]byte(text(t, dashboardFile)), &dashboard); err != nil {
+	if err := json.Unmarshal([]byte(readFile(t, dashboardFile)), &dashboard); err != nil {
 		t.Fatal(err)
 	}
-	var look func(any)
-	look = func(v any) {
+	var walk func(any)
+	walk = func(v any) {
 		switch v := v.(type) {
 		case []any:
 			for _, x := range v {
-				look(x)
+				walk(x)
 			}
 		case map[string]any:
 			for key, x := range v {
 				if expr, ok := x.(string); ok && (key == "expr" || key == "query" && strings.Contains(expr, "lsnproxy_")) {
 					all = append(all, expr)
 				}
-				look(x)
+				walk(x)
 			}
 		}
 	}
-	look(dashboard)
+	walk(dashboard)
 	return all
 }
 
@@ -56,15 +56,15 @@ func expressions(t *testing.T) (all []string) {
 // are. Whoever renames one would otherwise silence an alert.
 func TestNamesInConfigs(t *testing.T) {
 	known := map[string][]string{"lsnproxy_build_info": {"version", "goversion"}}
-	for _, m := range families {
+	for _, m := range allMetrics {
 		known[m.name] = m.labels
-		if m.times != nil {
+		if m.collectHistograms != nil {
 			for _, part := range []string{"_bucket", "_sum", "_count"} {
 				known[m.name+part] = append([]string{"le"}, m.labels...)
 			}
 		}
 	}
-	texts := append(expressions(t), text(t, alertsFile), text(t, alertsTest))
+	texts := append(dashboardExpressions(t), readFile(t, alertsFile), readFile(t, alertsTest))
 	if len(texts) < 20 {
 		t.Fatalf("only %d texts were found", len(texts))
 	}
@@ -87,7 +87,7 @@ func TestNamesInConfigs(t *testing.T) {
 
 // TestRunbook: each alert has a paragraph there, and a test.
 func TestRunbook(t *testing.T) {
-	alerts, tests, runbook := text(t, alertsFile), text(t, alertsTest), text(t, runbookFile)
+	alerts, tests, runbook := readFile(t, alertsFile), readFile(t, alertsTest), readFile(t, runbookFile)
 	names := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(alerts, -1)
 	if len(names) < 10 {
 		t.Fatalf("only %d alerts were found", len(names))

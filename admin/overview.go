@@ -91,7 +91,7 @@ type Spread struct {
 	Sum    float64   `json:"sum_seconds"`
 }
 
-func (h *Histogram) spread() Spread {
+func (h *Histogram) toSpread() Spread {
 	s := Spread{Counts: h.Counts, Sum: h.Sum.Seconds()}
 	for _, b := range h.Bounds {
 		s.Bounds = append(s.Bounds, b.Seconds())
@@ -99,47 +99,47 @@ func (h *Histogram) spread() Spread {
 	return s
 }
 
-// overview gathers all of it.
-func (s *Source) overview() Overview {
-	figures, status := s.Snapshot(), s.status()
-	f := facts{Snapshot: &figures, status: &status}
+// buildOverview gathers all of it.
+func (s *Source) buildOverview() Overview {
+	snapshot, status := s.Snapshot(), s.status()
+	f := healthState{Snapshot: &snapshot, status: &status}
 	if s.Ready != nil {
-		_, f.ready = s.Ready()
+		_, f.readyErr = s.Ready()
 	}
 	if s.Writes != nil {
-		f.writes = s.Writes()
+		f.writeErr = s.Writes()
 	}
 	o := Overview{
-		At: time.Now(), Version: status.Version, Clients: figures.Sessions.Connected, MaxClients: figures.MaxClients,
-		Waits: figures.Sessions.Waits.spread(),
+		At: time.Now(), Version: status.Version, Clients: snapshot.Sessions.Connected, MaxClients: snapshot.MaxClients,
+		Waits: snapshot.Sessions.Waits.toSpread(),
 	}
-	o.Verdict, o.Concerns = f.judge()
+	o.Verdict, o.Concerns = f.evaluate()
 	reads := make(map[string]uint64)
-	for _, r := range figures.Sessions.Reads {
+	for _, r := range snapshot.Sessions.Reads {
 		reads[r.Node] += r.Count
 	}
-	for i := range figures.Nodes {
-		n := &figures.Nodes[i]
-		o.Nodes = append(o.Nodes, n.overview(reads[n.Address], f.detail(n.Address)))
+	for i := range snapshot.Nodes {
+		n := &snapshot.Nodes[i]
+		o.Nodes = append(o.Nodes, n.toOverview(reads[n.Address], f.nodeDetail(n.Address)))
 	}
-	for i := range figures.Databases {
-		d := &figures.Databases[i]
+	for i := range snapshot.Databases {
+		d := &snapshot.Databases[i]
 		o.Databases = append(o.Databases, DatabaseOverview{
 			Name: d.Name, Transactions: d.Transactions, Received: d.Received, Sent: d.Sent,
-			OnLeader: d.OnLeader.spread(), OnFollowers: d.OnFollowers.spread(),
+			OnLeader: d.OnLeader.toSpread(), OnFollowers: d.OnFollowers.toSpread(),
 		})
 	}
-	for _, p := range figures.Pools {
+	for _, p := range snapshot.Pools {
 		o.Pools = append(o.Pools, PoolOverview{
 			Node: p.Node, Database: p.Database, User: p.User, Active: p.Open - p.Idle, Idle: p.Idle, Size: p.Size, Waiting: p.Waiting, Oldest: p.OldestWait.Seconds(),
 		})
 	}
-	for _, x := range figures.Sessions.Fallbacks {
+	for _, x := range snapshot.Sessions.Fallbacks {
 		o.Fallbacks = append(o.Fallbacks, FallbackOverview(x))
 	}
-	for i := range figures.Advice {
-		a := &figures.Advice[i]
-		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.spread(), a.Late, a.Stale})
+	for i := range snapshot.Advice {
+		a := &snapshot.Advice[i]
+		o.Advice = append(o.Advice, AdviceOverview{a.Database, a.Statement, a.Count, a.Followers, a.Waits.toSpread(), a.Late, a.Stale})
 	}
 	if c := status.Cluster; c != nil {
 		o.Proxy, o.Coordinator, o.Proxies, o.Changes = c.Self, c.Coordinator, c.Members, c.Failovers
@@ -149,7 +149,7 @@ func (s *Source) overview() Overview {
 	return o
 }
 
-func (n *Node) overview(reads uint64, detail string) NodeOverview {
+func (n *Node) toOverview(reads uint64, detail string) NodeOverview {
 	o := NodeOverview{
 		Address: n.Address, Role: n.Role, State: n.State, Detail: detail, Leader: n.Leader, Timeline: n.Timeline,
 		Position: n.Position, Received: n.Received, Reads: reads, Writes: n.Writes,

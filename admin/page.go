@@ -16,10 +16,10 @@ import (
 //go:embed page
 var pageFiles embed.FS
 
-// page is the page at /, which shows the Overview and asks for it again and again. It is one
+// pageHTML is the page at /, which shows the Overview and asks for it again and again. It is one
 // file that needs no other: it works where there is no internet, behind another proxy for HTTP,
 // and as a copy that somebody has kept of a bad night.
-var page, pagePolicy = assemblePage()
+var pageHTML, pagePolicy = assemblePage()
 
 // assemblePage also returns the policy by which a browser runs nothing but what is in the page,
 // loads nothing, and sends nothing anywhere but to the proxy.
@@ -44,8 +44,8 @@ func assemblePage() (text, policy string) {
 		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 }
 
-// pageHandlers answers GET / and GET /overview.
-func (s *Source) pageHandlers(mux *http.ServeMux) {
+// registerPageHandlers answers GET / and GET /overview.
+func (s *Source) registerPageHandlers(mux *http.ServeMux) {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		h := w.Header()
 		h.Set("Content-Type", "text/html; charset=utf-8")
@@ -53,11 +53,11 @@ func (s *Source) pageHandlers(mux *http.ServeMux) {
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
 		h.Set("Cache-Control", "no-cache") // the next version of the proxy has another
-		io.WriteString(w, page)
+		io.WriteString(w, pageHTML)
 	})
 	mux.HandleFunc("GET /overview", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Cache-Control", "no-store")
-		_ = json.NewEncoder(w).Encode(s.overview()) // fails if the one who asked is gone
+		_ = json.NewEncoder(w).Encode(s.buildOverview()) // fails if the one who asked is gone
 	})
 }

@@ -12,17 +12,17 @@ import (
 	"time"
 )
 
-// get asks the handler of s.
-func get(t *testing.T, s *Source, path string) *httptest.ResponseRecorder {
+// serveGet asks the handler of s.
+func serveGet(t *testing.T, s *Source, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
-	Handler(*s, "v1", quiet).ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
+	Handler(*s, "v1", discardLogger).ServeHTTP(w, httptest.NewRequest(http.MethodGet, path, nil))
 	return w
 }
 
 // TestPage: it is one file with all that it needs, and a browser runs nothing else in it.
 func TestPage(t *testing.T) {
-	w := get(t, &Source{Snapshot: numbered}, "/")
+	w := serveGet(t, &Source{Snapshot: numberedSnapshot}, "/")
 	if w.Code != 200 || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/html") {
 		t.Fatalf("%d %v", w.Code, w.Header())
 	}
@@ -45,7 +45,7 @@ func TestPage(t *testing.T) {
 		t.Errorf("the page has %q", elsewhere)
 	}
 	for _, path := range []string{"/page/page.js", "/nothing"} {
-		if w := get(t, &Source{Snapshot: numbered}, path); w.Code != 404 {
+		if w := serveGet(t, &Source{Snapshot: numberedSnapshot}, path); w.Code != 404 {
 			t.Errorf("%s: %d", path, w.Code)
 		}
 	}
@@ -53,7 +53,7 @@ func TestPage(t *testing.T) {
 
 // TestOverview: all that the page shows is there, whatever is known.
 func TestOverview(t *testing.T) {
-	s := &Source{Snapshot: numbered}
+	s := &Source{Snapshot: numberedSnapshot}
 	s.Changes = func() []Failover {
 		return []Failover{{Old: "a:1", New: "b:1", Trigger: "observed", PromotedAt: time.Now()}}
 	}
@@ -66,21 +66,21 @@ func TestOverview(t *testing.T) {
 				}
 			}
 		}
-		w := get(t, s, "/overview")
+		w := serveGet(t, s, "/overview")
 		var o Overview
 		if err := json.Unmarshal(w.Body.Bytes(), &o); err != nil || w.Code != 200 {
 			t.Fatal(w.Code, err)
 		}
-		figures := numbered()
-		if o.Verdict.Title == "" || len(o.Nodes) != 2 || o.Nodes[0].Lag != nil || o.Nodes[1].Lag == nil || *o.Nodes[1].LagBytes != figures.Nodes[1].LagBytes ||
-			o.Nodes[0].Reads != figures.Sessions.Reads[0].Count || len(o.Databases) != 2 || len(o.Pools) != 2 || len(o.Waits.Counts) != len(o.Waits.Bounds)+1 {
+		snapshot := numberedSnapshot()
+		if o.Verdict.Title == "" || len(o.Nodes) != 2 || o.Nodes[0].Lag != nil || o.Nodes[1].Lag == nil || *o.Nodes[1].LagBytes != snapshot.Nodes[1].LagBytes ||
+			o.Nodes[0].Reads != snapshot.Sessions.Reads[0].Count || len(o.Databases) != 2 || len(o.Pools) != 2 || len(o.Waits.Counts) != len(o.Waits.Bounds)+1 {
 			t.Errorf("%+v", o)
 		}
 		if known && (o.Proxy != "p1" || len(o.Proxies) != 2 || len(o.Changes) != 2 || o.Nodes[1].Detail != "<b>why</b>") || !known && len(o.Changes) != 1 {
 			t.Errorf("known %v: %+v", known, o)
 		}
 	}
-	if w := get(t, &Source{Snapshot: func() Snapshot { return Snapshot{} }}, "/overview"); w.Code != 200 {
+	if w := serveGet(t, &Source{Snapshot: func() Snapshot { return Snapshot{} }}, "/overview"); w.Code != 200 {
 		t.Errorf("of nothing: %d", w.Code)
 	}
 }

@@ -47,25 +47,25 @@ type Limits struct {
 const Null = "\x00"
 
 // The types of columns, by the numbers that PostgreSQL has for them.
-var types = map[string]uint32{"text": 25, "int4": 23, "int8": 20, "numeric": 1700, "bytea": 17}
+var typeOIDs = map[string]uint32{"text": 25, "int4": 23, "int8": 20, "numeric": 1700, "bytea": 17}
 
-// table is one that PgBouncer has: "type column column ..." for each run of columns of a type.
-type table struct {
+// bouncerTable is one that PgBouncer has: "type column column ..." for each run of columns of a type.
+type bouncerTable struct {
 	columns []string
 	rows    func(*Source) [][]string
 }
 
-var bouncerTables = map[string]table{
-	"stats": {slices.Concat([]string{"text database"}, prefixed("total_", totals), prefixed("avg_", averages), []string{"numeric total_requests"}), (*Source).bouncerStats},
+var bouncerTables = map[string]bouncerTable{
+	"stats": {slices.Concat([]string{"text database"}, numericColumns("total_", totalColumns), numericColumns("avg_", averageColumns), []string{"numeric total_requests"}), (*Source).bouncerStats},
 	"stats_totals": {[]string{
 		"text database", "numeric server_assignment_count xact_count query_count bytes_received bytes_sent xact_time query_time wait_time" +
 			" client_parse_count server_parse_count bind_count client_login_count",
-	}, (*Source).bouncerTotals},
+	}, (*Source).bouncerStatsTotals},
 	"stats_averages": {[]string{
 		"text database", "numeric server_assignment_count xact_count query_count bytes_received bytes_sent xact_time query_time wait_time" +
 			" avg_client_parse_count avg_server_parse_count avg_bind_count avg_client_login_count",
-	}, (*Source).bouncerAverages},
-	"totals": {[]string{"text name", "numeric value"}, (*Source).bouncerSums},
+	}, (*Source).bouncerStatsAverages},
+	"totals": {[]string{"text name", "numeric value"}, (*Source).bouncerGrandTotals},
 	"pools": {[]string{
 		"text database user", "int4 cl_active cl_waiting cl_active_cancel_req cl_waiting_cancel_req sv_active sv_active_cancel" +
 			" sv_being_canceled sv_idle sv_used sv_tested sv_login maxwait maxwait_us", "text pool_mode load_balance_hosts",
@@ -79,81 +79,81 @@ var bouncerTables = map[string]table{
 		"int4 max_user_connections current_connections max_user_client_connections current_client_connections",
 	}, (*Source).bouncerUsers},
 	"lists":          {[]string{"text list", "int4 items"}, (*Source).bouncerLists},
-	"clients":        {socket, (*Source).bouncerClients},
-	"servers":        {socket, (*Source).bouncerServers},
-	"sockets":        {slices.Concat(socket, buffers), (*Source).bouncerSockets},
-	"active_sockets": {slices.Concat(socket, buffers), (*Source).bouncerActiveSockets},
-	"fds":            {[]string{"int4 fd", "text task user database addr", "int4 port", "int8 cancel", "int4 link", "text client_encoding std_strings datestyle timezone password", "bytea scram_client_key scram_server_key"}, (*Source).bouncerFiles},
+	"clients":        {socketColumns, (*Source).bouncerClients},
+	"servers":        {socketColumns, (*Source).bouncerServers},
+	"sockets":        {slices.Concat(socketColumns, bufferColumns), (*Source).bouncerSockets},
+	"active_sockets": {slices.Concat(socketColumns, bufferColumns), (*Source).bouncerActiveSockets},
+	"fds":            {[]string{"int4 fd", "text task user database addr", "int4 port", "int8 cancel", "int4 link", "text client_encoding std_strings datestyle timezone password", "bytea scram_client_key scram_server_key"}, (*Source).bouncerFDs},
 	"config":         {[]string{"text key value default changeable"}, (*Source).bouncerConfig},
 	"mem":            {[]string{"text name", "int4 size used free memtotal"}, (*Source).bouncerMemory},
 	"state":          {[]string{"text key value"}, (*Source).bouncerState},
 	"version":        {[]string{"text version"}, (*Source).bouncerVersion},
-	"dns_hosts":      {[]string{"text hostname", "int8 ttl", "text addrs"}, none},
-	"dns_zones":      {[]string{"text zonename", "int8 serial", "int4 count"}, none},
-	"peers":          {[]string{"int4 peer_id", "text host", "int4 port pool_size"}, none},
-	"peer_pools":     {[]string{"int4 peer_id cl_active_cancel_req cl_waiting_cancel_req sv_active_cancel sv_login"}, none},
+	"dns_hosts":      {[]string{"text hostname", "int8 ttl", "text addrs"}, noRows},
+	"dns_zones":      {[]string{"text zonename", "int8 serial", "int4 count"}, noRows},
+	"peers":          {[]string{"int4 peer_id", "text host", "int4 port pool_size"}, noRows},
+	"peer_pools":     {[]string{"int4 peer_id cl_active_cancel_req cl_waiting_cancel_req sv_active_cancel sv_login"}, noRows},
 }
 
 const (
-	totals = "server_assignment_count xact_count query_count received sent xact_time query_time wait_time" +
+	totalColumns = "server_assignment_count xact_count query_count received sent xact_time query_time wait_time" +
 		" client_parse_count server_parse_count bind_count client_login_count"
-	averages = "server_assignment_count xact_count query_count recv sent xact_time query_time wait_time" +
+	averageColumns = "server_assignment_count xact_count query_count recv sent xact_time query_time wait_time" +
 		" client_parse_count server_parse_count bind_count client_login_count"
 )
 
 var (
-	socket = []string{
+	socketColumns = []string{
 		"text type user database replication state addr", "int4 port", "text local_addr", "int4 local_port", "text connect_time request_time",
 		"int4 wait wait_us close_needed", "text ptr link", "int4 remote_pid", "text tls application_name", "int4 prepared_statements id",
 	}
-	buffers = []string{"int4 recv_pos pkt_pos pkt_remain send_pos send_remain pkt_avail send_avail"}
+	bufferColumns = []string{"int4 recv_pos pkt_pos pkt_remain send_pos send_remain pkt_avail send_avail"}
 )
 
-func none(*Source) [][]string { return nil }
+func noRows(*Source) [][]string { return nil }
 
-func prefixed(prefix, names string) []string {
+func numericColumns(prefix, names string) []string {
 	return []string{"numeric " + prefix + strings.Join(strings.Fields(names), " "+prefix)}
 }
 
-// bouncerShow gives what PgBouncer calls name.
-func (s *Source) bouncerShow(name string) (Table, bool) {
+// showBouncerTable gives what PgBouncer calls name.
+func (s *Source) showBouncerTable(name string) (Table, bool) {
 	t, ok := bouncerTables[strings.ToLower(name)]
 	if !ok {
 		return Table{}, false
 	}
-	answer := Table{Columns: []string{}, Rows: t.rows(s), Tag: "SHOW"}
+	result := Table{Columns: []string{}, Rows: t.rows(s), Tag: "SHOW"}
 	for _, run := range t.columns {
 		words := strings.Fields(run)
-		answer.Columns = append(answer.Columns, words[1:]...)
-		answer.Types = append(answer.Types, slices.Repeat([]uint32{types[words[0]]}, len(words)-1)...)
+		result.Columns = append(result.Columns, words[1:]...)
+		result.Types = append(result.Types, slices.Repeat([]uint32{typeOIDs[words[0]]}, len(words)-1)...)
 	}
-	return answer, true
+	return result, true
 }
 
-// sums are the figures of the columns totals.
-func (t *Traffic) sums() []string {
+// totalValues are the figures of the columns totals.
+func (t *Traffic) totalValues() []string {
 	return []string{
-		digits(t.Lent), digits(t.Transactions), digits(t.Queries), digits(t.Received), digits(t.Sent),
-		micros(t.InTransactions), micros(t.InQueries), micros(t.Waited), digits(t.Parsed), digits(t.Prepared), digits(t.Bound), digits(t.Logins),
+		formatNumber(t.Lent), formatNumber(t.Transactions), formatNumber(t.Queries), formatNumber(t.Received), formatNumber(t.Sent),
+		formatMicros(t.InTransactions), formatMicros(t.InQueries), formatMicros(t.Waited), formatNumber(t.Parsed), formatNumber(t.Prepared), formatNumber(t.Bound), formatNumber(t.Logins),
 	}
 }
 
-// means are the figures of the columns averages: of times for each that took some, of all
+// averageValues are the figures of the columns averages: of times for each that took some, of all
 // else for each second. t is what was done in a minute.
-func (t *Traffic) means() []string {
-	each := func(d time.Duration, n uint64) string { return micros(d / time.Duration(max(n, 1))) }
-	second := func(n uint64) string { return digits(n / 60) }
+func (t *Traffic) averageValues() []string {
+	timePer := func(d time.Duration, n uint64) string { return formatMicros(d / time.Duration(max(n, 1))) }
+	perSecond := func(n uint64) string { return formatNumber(n / 60) }
 	return []string{
-		second(t.Lent), second(t.Transactions), second(t.Queries), second(t.Received), second(t.Sent),
-		each(t.InTransactions, t.Transactions), each(t.InQueries, t.Queries), each(t.Waited, t.Lent),
-		second(t.Parsed), second(t.Prepared), second(t.Bound), second(t.Logins),
+		perSecond(t.Lent), perSecond(t.Transactions), perSecond(t.Queries), perSecond(t.Received), perSecond(t.Sent),
+		timePer(t.InTransactions, t.Transactions), timePer(t.InQueries, t.Queries), timePer(t.Waited, t.Lent),
+		perSecond(t.Parsed), perSecond(t.Prepared), perSecond(t.Bound), perSecond(t.Logins),
 	}
 }
 
-func micros(d time.Duration) string { return digits(d.Microseconds()) }
+func formatMicros(d time.Duration) string { return formatNumber(d.Microseconds()) }
 
-// lately is what was done in the last minute, by database.
-func (s *Source) lately() map[string]Traffic {
+// lastMinuteTraffic is what was done in the last minute, by database.
+func (s *Source) lastMinuteTraffic() map[string]Traffic {
 	all := make(map[string]Traffic)
 	for _, t := range s.PgBouncer.Lately() {
 		all[t.Database] = t
@@ -162,44 +162,44 @@ func (s *Source) lately() map[string]Traffic {
 }
 
 func (s *Source) bouncerStats() (rows [][]string) {
-	lately := s.lately()
+	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
-		mean := lately[t.Database]
-		rows = append(rows, slices.Concat([]string{t.Database}, t.sums(), mean.means(), []string{digits(t.Queries)}))
+		mean := lastMinute[t.Database]
+		rows = append(rows, slices.Concat([]string{t.Database}, t.totalValues(), mean.averageValues(), []string{formatNumber(t.Queries)}))
 	}
 	return rows
 }
 
-func (s *Source) bouncerTotals() (rows [][]string) {
+func (s *Source) bouncerStatsTotals() (rows [][]string) {
 	for _, t := range s.PgBouncer.Traffic() {
-		rows = append(rows, append([]string{t.Database}, t.sums()...))
+		rows = append(rows, append([]string{t.Database}, t.totalValues()...))
 	}
 	return rows
 }
 
-func (s *Source) bouncerAverages() (rows [][]string) {
-	lately := s.lately()
+func (s *Source) bouncerStatsAverages() (rows [][]string) {
+	lastMinute := s.lastMinuteTraffic()
 	for _, t := range s.PgBouncer.Traffic() {
-		mean := lately[t.Database]
-		rows = append(rows, append([]string{t.Database}, mean.means()...))
+		mean := lastMinute[t.Database]
+		rows = append(rows, append([]string{t.Database}, mean.averageValues()...))
 	}
 	return rows
 }
 
-func (s *Source) bouncerSums() (rows [][]string) {
+func (s *Source) bouncerGrandTotals() (rows [][]string) {
 	names := strings.Fields("server_assignment_count xact_count query_count client_bytes server_bytes xact_time query_time wait_time" +
 		" ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count")
-	all, lately := together(s.PgBouncer.Traffic()), together(s.PgBouncer.Lately())
-	for i, value := range all.sums() {
+	all, lastMinute := sumTraffic(s.PgBouncer.Traffic()), sumTraffic(s.PgBouncer.Lately())
+	for i, value := range all.totalValues() {
 		rows = append(rows, []string{"total_" + names[i], value})
 	}
-	for i, value := range lately.means() {
+	for i, value := range lastMinute.averageValues() {
 		rows = append(rows, []string{"avg_" + names[i], value})
 	}
 	return rows
 }
 
-func together(all []Traffic) (sum Traffic) {
+func sumTraffic(all []Traffic) (sum Traffic) {
 	for _, t := range all {
 		sum.Logins += t.Logins
 		sum.Queries += t.Queries
@@ -217,60 +217,60 @@ func together(all []Traffic) (sum Traffic) {
 	return sum
 }
 
-// crew is the connections of a user in a database.
-type crew struct {
+// poolUsage is the connections of a user in a database.
+type poolUsage struct {
 	clients, waiting, active, idle int
-	waited                         time.Duration
+	maxWait                        time.Duration
 }
 
-type crewKey struct{ database, user string }
+type poolKey struct{ database, user string }
 
-// crews are all there are.
-func (s *Source) crews() map[crewKey]*crew {
-	all := make(map[crewKey]*crew)
-	of := func(database, user string) *crew {
-		k := crewKey{database, user}
+// usageByPool are all there are.
+func (s *Source) usageByPool() map[poolKey]*poolUsage {
+	all := make(map[poolKey]*poolUsage)
+	usageOf := func(database, user string) *poolUsage {
+		k := poolKey{database, user}
 		if all[k] == nil {
-			all[k] = &crew{}
+			all[k] = &poolUsage{}
 		}
 		return all[k]
 	}
 	for _, c := range s.Clients() {
-		x := of(c.Database, c.User)
+		x := usageOf(c.Database, c.User)
 		if x.clients++; c.Waiting {
 			x.waiting++
-			x.waited = max(x.waited, c.Waits)
+			x.maxWait = max(x.maxWait, c.Waits)
 		}
 	}
 	for _, p := range s.Snapshot().Pools {
-		x := of(p.Database, p.User)
+		x := usageOf(p.Database, p.User)
 		x.idle += p.Idle
 		x.active += p.Open - p.Idle
 	}
-	delete(all, crewKey{}) // those that have not said who they are
+	delete(all, poolKey{}) // those that have not said who they are
 	return all
 }
 
 func (s *Source) bouncerPools() (rows [][]string) {
-	for k, c := range s.crews() {
+	for k, c := range s.usageByPool() {
 		rows = append(rows, []string{
-			k.database, k.user, digits(c.clients - c.waiting), digits(c.waiting), "0", "0", digits(c.active), "0", "0", digits(c.idle), "0", "0", "0",
-			digits(int(c.waited.Seconds())), digits(c.waited.Microseconds() % 1e6), s.modeOf(k.database), Null,
+			k.database, k.user, formatNumber(c.clients - c.waiting), formatNumber(c.waiting), "0", "0", formatNumber(c.active), "0", "0", formatNumber(c.idle), "0", "0", "0",
+			formatNumber(int(c.maxWait.Seconds())), formatNumber(c.maxWait.Microseconds() % 1e6), s.poolMode(k.database), Null,
 		})
 	}
-	return ordered(rows)
+	return sortRows(rows)
 }
 
-// modeOf is the pool mode of a database.
-func (s *Source) modeOf(database string) string {
+// poolMode is the pool mode of a database.
+func (s *Source) poolMode(database string) string {
 	if database == s.PgBouncer.Console {
 		return "statement"
 	}
 	return s.PgBouncer.Databases(database).Mode
 }
 
-// databases are those of the configuration, those that have had clients, and the console.
-func (s *Source) databases() []string {
+// databaseNames are those of the configuration, those that have had clients, and the console.
+func (s *Source) databaseNames() []string {
 	names, _ := s.PgBouncer.Names()
 	for _, t := range s.PgBouncer.Traffic() {
 		names = append(names, t.Database)
@@ -280,10 +280,10 @@ func (s *Source) databases() []string {
 	return slices.Compact(names)
 }
 
-// users are those of the configuration, and those that are there.
-func (s *Source) users(crews map[crewKey]*crew) []string {
+// userNames are those of the configuration, and those that are there.
+func (s *Source) userNames(pools map[poolKey]*poolUsage) []string {
 	_, names := s.PgBouncer.Names()
-	for k := range crews {
+	for k := range pools {
 		names = append(names, k.user)
 	}
 	slices.Sort(names)
@@ -291,10 +291,10 @@ func (s *Source) users(crews map[crewKey]*crew) []string {
 }
 
 func (s *Source) bouncerDatabases() (rows [][]string) {
-	crews := s.crews()
-	for _, name := range s.databases() {
+	pools := s.usageByPool()
+	for _, name := range s.databaseNames() {
 		clients, connections := 0, 0
-		for k, c := range crews {
+		for k, c := range pools {
 			if k.database == name {
 				clients, connections = clients+c.clients, connections+c.active+c.idle
 			}
@@ -308,11 +308,11 @@ func (s *Source) bouncerDatabases() (rows [][]string) {
 			disabled = "1"
 		}
 		row := []string{
-			name, l.Host, l.Port, cmp.Or(l.DBName, name), Null, digits(l.Size), digits(l.Min), digits(l.Reserve), digits(int(l.Lifetime.Seconds())), l.Mode, Null,
-			digits(l.MaxConnections), digits(connections), digits(l.MaxClients), digits(clients), paused, disabled,
+			name, l.Host, l.Port, cmp.Or(l.DBName, name), Null, formatNumber(l.Size), formatNumber(l.Min), formatNumber(l.Reserve), formatNumber(int(l.Lifetime.Seconds())), l.Mode, Null,
+			formatNumber(l.MaxConnections), formatNumber(connections), formatNumber(l.MaxClients), formatNumber(clients), paused, disabled,
 		}
 		if name == s.PgBouncer.Console { // where no servers are
-			row = []string{name, Null, Null, name, name, "0", "0", "0", "0", "statement", Null, "0", "0", "0", digits(clients), "0", "0"}
+			row = []string{name, Null, Null, name, name, "0", "0", "0", "0", "statement", Null, "0", "0", "0", formatNumber(clients), "0", "0"}
 		}
 		rows = append(rows, row)
 	}
@@ -320,44 +320,44 @@ func (s *Source) bouncerDatabases() (rows [][]string) {
 }
 
 func (s *Source) bouncerUsers() (rows [][]string) {
-	crews := s.crews()
-	for _, name := range s.users(crews) {
+	pools := s.usageByPool()
+	for _, name := range s.userNames(pools) {
 		clients, connections := 0, 0
-		for k, c := range crews {
+		for k, c := range pools {
 			if k.user == name {
 				clients, connections = clients+c.clients, connections+c.active+c.idle
 			}
 		}
 		l := s.PgBouncer.Users(name)
 		rows = append(rows, []string{
-			name, digits(l.Size), digits(l.Reserve), l.Mode, digits(l.MaxConnections), digits(connections), digits(l.MaxClients), digits(clients),
+			name, formatNumber(l.Size), formatNumber(l.Reserve), l.Mode, formatNumber(l.MaxConnections), formatNumber(connections), formatNumber(l.MaxClients), formatNumber(clients),
 		})
 	}
 	return rows
 }
 
 func (s *Source) bouncerLists() [][]string {
-	crews, servers, login := s.crews(), 0, 0
+	pools, servers, login := s.usageByPool(), 0, 0
 	clients := s.Clients()
 	for _, c := range clients {
 		if c.State == "login" {
 			login++
 		}
 	}
-	for _, c := range crews {
+	for _, c := range pools {
 		servers += c.active + c.idle
 	}
 	return [][]string{
-		{"databases", digits(len(s.databases()))},
-		{"users", digits(len(s.users(crews)))},
+		{"databases", formatNumber(len(s.databaseNames()))},
+		{"users", formatNumber(len(s.userNames(pools)))},
 		{"peers", "0"},
-		{"pools", digits(len(crews))},
+		{"pools", formatNumber(len(pools))},
 		{"peer_pools", "0"},
 		{"free_clients", "0"},
-		{"used_clients", digits(len(clients))},
-		{"login_clients", digits(login)},
+		{"used_clients", formatNumber(len(clients))},
+		{"login_clients", formatNumber(login)},
 		{"free_servers", "0"},
-		{"used_servers", digits(servers)},
+		{"used_servers", formatNumber(servers)},
 		{"dns_names", "0"},
 		{"dns_zones", "0"},
 		{"dns_queries", "0"},
@@ -379,13 +379,13 @@ func (s *Source) bouncerClients() (rows [][]string) {
 			state = "active"
 		}
 		if c.Node != "" {
-			link = pointer("S", uint64(c.ServerPID))
+			link = formatPtr("S", uint64(c.ServerPID))
 		}
 		rows = append(rows, slices.Concat(
-			[]string{"C", c.User, c.Database, replication, state}, hostPort(c.Address), hostPort(c.Local),
+			[]string{"C", c.User, c.Database, replication, state}, splitAddress(c.Address), splitAddress(c.Local),
 			[]string{
-				clock(c.Begun), clock(c.Asked), digits(int(c.Waits.Seconds())), digits(c.Waits.Microseconds() % 1e6), "0",
-				pointer("C", c.ID), link, "0", "", c.Application, digits(c.Statements), digits(c.ID),
+				formatBouncerTime(c.Begun), formatBouncerTime(c.Asked), formatNumber(int(c.Waits.Seconds())), formatNumber(c.Waits.Microseconds() % 1e6), "0",
+				formatPtr("C", c.ID), link, "0", "", c.Application, formatNumber(c.Statements), formatNumber(c.ID),
 			}))
 	}
 	return rows
@@ -395,16 +395,16 @@ func (s *Source) bouncerServers() (rows [][]string) {
 	for _, c := range s.Servers() {
 		link := ""
 		if c.Client != "" {
-			link = pointer("C", c.ClientID)
+			link = formatPtr("C", c.ClientID)
 		}
 		rows = append(rows, slices.Concat(
-			[]string{"S", c.User, c.Database, "none", c.State}, hostPort(c.Node), []string{"", "0"},
+			[]string{"S", c.User, c.Database, "none", c.State}, splitAddress(c.Node), []string{"", "0"},
 			[]string{
-				clock(c.Begun), clock(cmp.Or(c.Used, c.Begun)), "0", "0", "0",
-				pointer("S", uint64(c.PID)), link, digits(c.PID), "", c.Application, "0", digits(c.PID),
+				formatBouncerTime(c.Begun), formatBouncerTime(cmp.Or(c.Used, c.Begun)), "0", "0", "0",
+				formatPtr("S", uint64(c.PID)), link, formatNumber(c.PID), "", c.Application, "0", formatNumber(c.PID),
 			}))
 	}
-	return ordered(rows)
+	return sortRows(rows)
 }
 
 func (s *Source) bouncerSockets() (rows [][]string) {
@@ -418,14 +418,14 @@ func (s *Source) bouncerActiveSockets() [][]string {
 	return slices.DeleteFunc(s.bouncerSockets(), func(row []string) bool { return row[4] != "active" })
 }
 
-// bouncerFiles are the open sockets. What could open a session to others is not told.
-func (s *Source) bouncerFiles() (rows [][]string) {
+// bouncerFDs are the open sockets. What could open a session to others is not told.
+func (s *Source) bouncerFDs() (rows [][]string) {
 	row := func(fd int, task, user, database, address string, link int) {
 		linked := Null
 		if link > 0 {
-			linked = digits(link)
+			linked = formatNumber(link)
 		}
-		rows = append(rows, slices.Concat([]string{digits(fd), task, user, database}, hostPort(address), []string{Null, linked}, slices.Repeat([]string{Null}, 7)))
+		rows = append(rows, slices.Concat([]string{formatNumber(fd), task, user, database}, splitAddress(address), []string{Null, linked}, slices.Repeat([]string{Null}, 7)))
 	}
 	for _, c := range s.Clients() {
 		row(c.File, "client", c.User, c.Database, c.Address, c.ServerFile)
@@ -436,15 +436,15 @@ func (s *Source) bouncerFiles() (rows [][]string) {
 	return rows
 }
 
-// pointer names a connection, as PgBouncer does by an address in its memory.
-func pointer(kind string, id uint64) string { return kind + strconv.FormatUint(id, 10) }
+// formatPtr names a connection, as PgBouncer does by an address in its memory.
+func formatPtr(kind string, id uint64) string { return kind + strconv.FormatUint(id, 10) }
 
-// clock is a time as PgBouncer writes it.
-func clock(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
+// formatBouncerTime is a time as PgBouncer writes it.
+func formatBouncerTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// hostPort parts an address; that of a Unix socket has no port. Of one of several servers by the same name
+// splitAddress parts an address; that of a Unix socket has no port. Of one of several servers by the same name
 // only its own address is told.
-func hostPort(address string) []string {
+func splitAddress(address string) []string {
 	i := strings.LastIndexByte(address, ':')
 	if i < 0 {
 		return []string{cmp.Or(address, "unix"), "0"}
@@ -458,7 +458,7 @@ func hostPort(address string) []string {
 
 func (s *Source) bouncerConfig() (rows [][]string) {
 	for _, c := range s.PgBouncer.Config() {
-		rows = append(rows, []string{c.Key, c.Value, c.Default, yes(c.Changes != "" && c.Changes != Restart)})
+		rows = append(rows, []string{c.Key, c.Value, c.Default, formatBool(c.Changes != "" && c.Changes != Restart)})
 	}
 	return rows
 }
@@ -468,22 +468,22 @@ func (s *Source) bouncerMemory() [][]string {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	row := func(name string, used, free uint64) []string {
-		return []string{name, "1024", digits(used >> 10), digits(free >> 10), digits(min(used+free, math.MaxInt32))}
+		return []string{name, "1024", formatNumber(used >> 10), formatNumber(free >> 10), formatNumber(min(used+free, math.MaxInt32))}
 	}
 	return [][]string{row("heap", m.HeapInuse, m.HeapIdle-m.HeapReleased), row("stacks", m.StackInuse, 0)}
 }
 
 func (s *Source) bouncerState() [][]string {
 	paused, suspended := s.Gate != nil && s.Gate.Paused(""), s.Gate != nil && s.Gate.Suspended()
-	return [][]string{{"active", yes(!paused && !suspended)}, {"paused", yes(paused)}, {"suspended", yes(suspended)}}
+	return [][]string{{"active", formatBool(!paused && !suspended)}, {"paused", formatBool(paused)}, {"suspended", formatBool(suspended)}}
 }
 
 func (s *Source) bouncerVersion() [][]string {
 	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.status().Version + ")"}}
 }
 
-// bouncerHelp puts PgBouncer's tables in the place of those that have the same name.
-func (s *Source) bouncerHelp(own [][]string) [][]string {
+// addBouncerHelp puts PgBouncer's tables in the place of those that have the same name.
+func (s *Source) addBouncerHelp(own [][]string) [][]string {
 	rows := slices.DeleteFunc(own, func(row []string) bool {
 		_, hidden := bouncerTables[strings.ToLower(strings.TrimPrefix(row[0], "SHOW "))]
 		return hidden

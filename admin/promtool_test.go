@@ -15,7 +15,7 @@ import (
 func TestPromtool(t *testing.T) {
 	var rules strings.Builder
 	rules.WriteString("groups:\n  - name: dashboard\n    rules:\n")
-	for i, expr := range expressions(t) {
+	for i, expr := range dashboardExpressions(t) {
 		if strings.HasPrefix(expr, "label_values(") { // Grafana's own
 			continue
 		}

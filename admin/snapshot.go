@@ -169,5 +169,5 @@ type Loop struct {
 	Courteous                               bool
 }
 
-// leads reports whether a server says that it leads, whether it is believed or not.
-func (n *Node) leads() bool { return n.Role == "leader" && n.State != "down" }
+// claimsLeadership reports whether a server says that it leads, whether it is believed or not.
+func (n *Node) claimsLeadership() bool { return n.Role == "leader" && n.State != "down" }

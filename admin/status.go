@@ -143,8 +143,8 @@ func BaseURL(address string) string {
 	return "http://" + address
 }
 
-// statusHandlers answers GET /status, and PUT and DELETE /voters/ID.
-func (s *Source) statusHandlers(mux *http.ServeMux) {
+// registerStatusHandlers answers GET /status, and PUT and DELETE /voters/ID.
+func (s *Source) registerStatusHandlers(mux *http.ServeMux) {
 	if s.Status != nil {
 		mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
@@ -173,8 +173,8 @@ func (s *Source) statusHandlers(mux *http.ServeMux) {
 	}
 }
 
-// maintenanceHandlers answers PUT /maintenance?for=10m and DELETE /maintenance.
-func (s *Source) maintenanceHandlers(mux *http.ServeMux) {
+// registerMaintenanceHandlers answers PUT /maintenance?for=10m and DELETE /maintenance.
+func (s *Source) registerMaintenanceHandlers(mux *http.ServeMux) {
 	if s.Maintain == nil {
 		return
 	}
@@ -208,8 +208,8 @@ func ParseMaintenance(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// switchoverHandler answers POST /switchover?to=HOST:PORT.
-func (s *Source) switchoverHandler(mux *http.ServeMux) {
+// registerSwitchoverHandler answers POST /switchover?to=HOST:PORT.
+func (s *Source) registerSwitchoverHandler(mux *http.ServeMux) {
 	if s.Switchover == nil {
 		return
 	}

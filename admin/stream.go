@@ -35,30 +35,30 @@ type Stream struct {
 }
 
 var streamMetrics = []metric{
-	gauge("wal_stream_state", "1 for the current state of the stream of the leader's WAL: off, connecting, streaming or unavailable.", []string{"state"},
-		func(s *Snapshot, out emit) {
+	newGauge("wal_stream_state", "1 for the current state of the stream of the leader's WAL: off, connecting, streaming or unavailable.", []string{"state"},
+		func(s *Snapshot, out emitFunc) {
 			for _, state := range slices.Sorted(maps.Keys(s.Stream.States)) {
-				out(truth(s.Stream.States[state]), state)
+				out(boolToFloat(s.Stream.States[state]), state)
 			}
 		}),
-	counter("wal_stream_bytes_total", "WAL received from the leader.", nil, one(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
-	gauge("wal_stream_lag_bytes", "WAL that the leader had flushed and not sent yet, as of its last message.", nil,
-		one(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
-	counter("wal_stream_restarts_total", "Times the stream began again. Each counts as a write to all tables.", nil,
-		one(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
-	counter("wal_stream_commits_total", "Commits in the stream, by what reads must wait for: none, tables, database or cluster.", []string{"scope"},
-		func(s *Snapshot, out emit) {
+	newCounter("wal_stream_bytes_total", "WAL received from the leader.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Stream.Bytes })),
+	newGauge("wal_stream_lag_bytes", "WAL that the leader had flushed and not sent yet, as of its last message.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Stream.LagBytes })),
+	newCounter("wal_stream_restarts_total", "Times the stream began again. Each counts as a write to all tables.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Stream.Restarts })),
+	newCounter("wal_stream_commits_total", "Commits in the stream, by what reads must wait for: none, tables, database or cluster.", []string{"scope"},
+		func(s *Snapshot, out emitFunc) {
 			for _, scope := range slices.Sorted(maps.Keys(s.Stream.Commits)) {
 				out(float64(s.Stream.Commits[scope]), scope)
 			}
 		}),
-	counter("wal_stream_catalog_changes_total", "Times the stream invalidated a database's catalog.", nil,
-		one(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
-	counter("wal_stream_map_loads_total", "Times a database's list of tables was loaded from a follower.", nil,
-		one(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
-	gauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, one(func(s *Snapshot) int { return s.Stream.Databases })),
-	gauge("alone", "1 if no other proxy is in front of the servers, so that reads at level auto do not ask the leader.", nil,
-		func(s *Snapshot, out emit) { out(truth(s.Stream.Alone)) }),
+	newCounter("wal_stream_catalog_changes_total", "Times the stream invalidated a database's catalog.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Stream.CatalogChanges })),
+	newCounter("wal_stream_map_loads_total", "Times a database's list of tables was loaded from a follower.", nil,
+		unlabeled(func(s *Snapshot) uint64 { return s.Stream.MapLoads })),
+	newGauge("wal_stream_databases", "Databases whose commits are tracked by table.", nil, unlabeled(func(s *Snapshot) int { return s.Stream.Databases })),
+	newGauge("alone", "1 if no other proxy is in front of the servers, so that reads at level auto do not ask the leader.", nil,
+		func(s *Snapshot, out emitFunc) { out(boolToFloat(s.Stream.Alone)) }),
 }
 
 func freshnessRows(s *Source) [][]string {
@@ -67,7 +67,7 @@ func freshnessRows(s *Source) [][]string {
 		return nil
 	}
 	return [][]string{{
-		r.Consistency, yes(r.Alone), digits(r.OtherProxies),
-		r.Stream.State, r.Stream.Position, digits(r.Stream.LagBytes), digits(r.Stream.Databases), r.Stream.Why, r.Stream.Remedy,
+		r.Consistency, formatBool(r.Alone), formatNumber(r.OtherProxies),
+		r.Stream.State, r.Stream.Position, formatNumber(r.Stream.LagBytes), formatNumber(r.Stream.Databases), r.Stream.Why, r.Stream.Remedy,
 	}}
 }

@@ -25,56 +25,56 @@ func TestVerdict(t *testing.T) {
 		remedy        string
 	}{
 		"all is well": {
-			nodes: []Node{leader, follower("n2:5432", "usable")}, state: good, title: "All is well",
+			nodes: []Node{leader, follower("n2:5432", "usable")}, state: verdictGood, title: "All is well",
 		},
 		"a follower lags": {
-			nodes: []Node{leader, follower("n2:5432", "lagging")}, state: care, title: "Reads and writes work", concerns: []string{"is lagging: 31 MB behind"},
+			nodes: []Node{leader, follower("n2:5432", "lagging")}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"is lagging: 31 MB behind"},
 			status: Status{Nodes: []NodeStatus{{Address: "n2:5432", Detail: "31 MB behind"}}},
 		},
 		"the old leader is back": {
-			nodes: []Node{{Address: "n2:5432", Role: "leader", State: "superseded"}, leader}, state: care, title: "Reads and writes work",
+			nodes: []Node{{Address: "n2:5432", Role: "leader", State: "superseded"}, leader}, state: verdictWarning, title: "Reads and writes work",
 			status:   Status{Failover: &FailoverState{Concerns: []Concern{{"n2:5432", "it has left", "lsnproxy rejoin"}}}},
 			concerns: []string{"leads, too"},
 		},
 		"nobody leads, others promote": {
-			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: bad, title: "Nothing can be written until somebody helps",
+			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "Nothing can be written until somebody helps",
 			status: Status{Failover: &FailoverState{Coordinates: true, Phase: "unled", Blocked: true, Why: "no server leads", Remedy: "start the leader"}},
 			remedy: "Start the leader.", concerns: []string{"is down"},
 		},
 		"a failover is under way": {
-			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: bad, title: "Another server is taking over as leader",
+			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "Another server is taking over as leader",
 			status: Status{Failover: &FailoverState{Coordinates: true, Phase: "fence"}}, concerns: []string{"is down"},
 		},
 		"two lead": {
 			nodes:  []Node{{Address: "n1:5432", Role: "leader", State: "superseded"}, {Address: "n2:5432", Role: "leader", State: "superseded"}},
-			writes: noLeader, state: bad, title: "2 servers say that they lead, so nothing is written", remedy: "stop the other", concerns: []string{"leads, too", "leads, too"},
+			writes: noLeader, state: verdictBad, title: "2 servers say that they lead, so nothing is written", remedy: "stop the other", concerns: []string{"leads, too", "leads, too"},
 		},
 		"no lease": {
-			nodes: []Node{leader}, writes: errors.New("this proxy has no write lease"), state: bad, title: "Nothing can be written through this proxy", remedy: "other proxies",
+			nodes: []Node{leader}, writes: errors.New("this proxy has no write lease"), state: verdictBad, title: "Nothing can be written through this proxy", remedy: "other proxies",
 		},
 		"nothing at all": {
 			nodes: []Node{down}, ready: errors.New("neither a leader nor a usable follower\nn1:5432: leader, down"), writes: noLeader,
-			state: bad, title: "Nothing works through this proxy", concerns: []string{"is down"},
+			state: verdictBad, title: "Nothing works through this proxy", concerns: []string{"is down"},
 		},
 		"pools are full": {
-			nodes: []Node{leader}, state: care, title: "Reads and writes work", concerns: []string{"3 clients of app in shop"},
+			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"3 clients of app in shop"},
 			change: func(s *Snapshot) {
 				s.Pools = []Pool{{Node: "n1:5432", Database: "shop", User: "app", Waiting: 3, OldestWait: 12 * time.Second, Size: 20}}
 			},
 		},
 		"nobody could take over, and other things": {
-			nodes: []Node{leader}, state: care, title: "Reads and writes work", concerns: []string{"95 of at most 100", "nobody could take its place", "ends in 3 days"},
+			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"95 of at most 100", "nobody could take its place", "ends in 3 days"},
 			change: func(s *Snapshot) {
 				s.MaxClients, s.Sessions.Connected, s.Certificate = 100, 95, new(80*time.Hour)
 			},
 			status: Status{Failover: &FailoverState{Forecast: &Forecast{Blocked: true, Why: "no follower"}}},
 		},
 	} {
-		figures := Snapshot{Nodes: c.nodes}
+		snapshot := Snapshot{Nodes: c.nodes}
 		if c.change != nil {
-			c.change(&figures)
+			c.change(&snapshot)
 		}
-		v, concerns := (&facts{Snapshot: &figures, status: &c.status, ready: c.ready, writes: c.writes}).judge()
+		v, concerns := (&healthState{Snapshot: &snapshot, status: &c.status, readyErr: c.ready, writeErr: c.writes}).evaluate()
 		if v.State != c.state || v.Title != c.title || !strings.Contains(v.Remedy, c.remedy) || len(concerns) != len(c.concerns) {
 			t.Errorf("%s: %+v, %+v", name, v, concerns)
 			continue
@@ -87,11 +87,11 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestSentence(t *testing.T) {
+func TestToSentence(t *testing.T) {
 	for text, want := range map[string]string{
 		"": "", "there is none": "There is none.", "n1:5432 is down": "n1:5432 is down.", "ist es über?": "Ist es über?", "über": "Über.",
 	} {
-		if got := sentence(text); got != want {
+		if got := toSentence(text); got != want {
 			t.Errorf("%q: %q", text, got)
 		}
 	}

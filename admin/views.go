@@ -47,8 +47,8 @@ type Setting struct {
 	Changes             string // when a new value counts that is read while the proxy runs; see Change
 }
 
-// views are what SHOW shows, in the order of SHOW HELP.
-var views = []view{
+// showCommands are what SHOW shows, in the order of SHOW HELP.
+var showCommands = []showCommand{
 	{
 		"nodes", "the servers, and who leads",
 		[]string{"node", "role", "state", "leader", "timeline", "position", "received", "lag_bytes", "lag", "age", "reads", "writes", "detail"},
@@ -105,7 +105,7 @@ var views = []view{
 	{
 		"failovers", "the changes of the leader so far, also when the database is down",
 		[]string{"epoch", "old_leader", "new_leader", "trigger", "timeline", "began", "promoted_at", "lag_at_promotion", "lag_complete"},
-		changeRows,
+		failoverHistoryRows,
 	},
 }
 
@@ -135,14 +135,14 @@ func nodeRows(s *Source) (rows [][]string) {
 	for _, n := range snapshot.Nodes {
 		lagBytes, lag, age := "", "", ""
 		if n.Follows && n.LagKnown {
-			lagBytes, lag = digits(n.LagBytes), n.Lag.Round(time.Millisecond).String()
+			lagBytes, lag = formatNumber(n.LagBytes), n.Lag.Round(time.Millisecond).String()
 		}
 		if n.AgeKnown {
 			age = n.Age.Round(time.Millisecond).String()
 		}
 		rows = append(rows, []string{
-			n.Address, n.Role, n.State, yes(n.Leader), digits(n.Timeline), known[n.Address].Position,
-			fmt.Sprintf("%X/%X", n.Received>>32, uint32(n.Received)), lagBytes, lag, age, digits(reads[n.Address]), digits(n.Writes),
+			n.Address, n.Role, n.State, formatBool(n.Leader), formatNumber(n.Timeline), known[n.Address].Position,
+			fmt.Sprintf("%X/%X", n.Received>>32, uint32(n.Received)), lagBytes, lag, age, formatNumber(reads[n.Address]), formatNumber(n.Writes),
 			known[n.Address].Detail,
 		})
 	}
@@ -152,11 +152,11 @@ func nodeRows(s *Source) (rows [][]string) {
 func poolRows(s *Source) (rows [][]string) {
 	for _, p := range s.Snapshot().Pools {
 		rows = append(rows, []string{
-			p.Node, p.Database, p.User, digits(p.Open), digits(p.Idle), digits(p.Open - p.Idle), digits(p.Waiting),
-			digits(p.Opened), digits(p.Failed), digits(p.Destroyed), digits(p.TimedOut), digits(p.Lent), p.Waited.String(),
+			p.Node, p.Database, p.User, formatNumber(p.Open), formatNumber(p.Idle), formatNumber(p.Open - p.Idle), formatNumber(p.Waiting),
+			formatNumber(p.Opened), formatNumber(p.Failed), formatNumber(p.Destroyed), formatNumber(p.TimedOut), formatNumber(p.Lent), p.Waited.String(),
 		})
 	}
-	return ordered(rows)
+	return sortRows(rows)
 }
 
 func clientRows(s *Source) (rows [][]string) {
@@ -168,9 +168,9 @@ func clientRows(s *Source) (rows [][]string) {
 	for _, c := range all {
 		server := ""
 		if c.Node != "" {
-			server = digits(c.ServerPID)
+			server = formatNumber(c.ServerPID)
 		}
-		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, digits(c.PID), moment(c.Begun), c.Pinned, c.Node, server, c.Token})
+		rows = append(rows, []string{c.Address, c.User, c.Database, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Pinned, c.Node, server, c.Token})
 	}
 	return rows
 }
@@ -180,9 +180,9 @@ func serverRows(s *Source) (rows [][]string) {
 		return nil
 	}
 	for _, c := range s.Servers() {
-		rows = append(rows, []string{c.Node, c.Database, c.User, c.State, digits(c.PID), moment(c.Begun), c.Client})
+		rows = append(rows, []string{c.Node, c.Database, c.User, c.State, formatNumber(c.PID), formatTime(c.Begun), c.Client})
 	}
-	return ordered(rows)
+	return sortRows(rows)
 }
 
 func configRows(s *Source) (rows [][]string) {
@@ -201,7 +201,7 @@ func memberRows(s *Source) (rows [][]string) {
 		return nil
 	}
 	for _, m := range c.Members {
-		rows = append(rows, []string{m.ID, yes(m.Votes), m.Health, moment(m.Since), m.Address, m.Client, m.HTTP, m.Version, yes(m.ID == c.Coordinator)})
+		rows = append(rows, []string{m.ID, formatBool(m.Votes), m.Health, formatTime(m.Since), m.Address, m.Client, m.HTTP, m.Version, formatBool(m.ID == c.Coordinator)})
 	}
 	return rows
 }
@@ -212,8 +212,8 @@ func leaseRows(s *Source) [][]string {
 		return nil
 	}
 	return [][]string{{
-		c.Self, digits(c.Decree.Epoch), c.Decree.Leader, digits(c.Decree.Timeline), digits(c.Lease.Epoch),
-		strconv.FormatFloat(c.Lease.Seconds, 'f', 3, 64), yes(c.Lease.Retiring), c.Coordinator, digits(c.Term), yes(c.Quorum), c.Trouble,
+		c.Self, formatNumber(c.Decree.Epoch), c.Decree.Leader, formatNumber(c.Decree.Timeline), formatNumber(c.Lease.Epoch),
+		strconv.FormatFloat(c.Lease.Seconds, 'f', 3, 64), formatBool(c.Lease.Retiring), c.Coordinator, formatNumber(c.Term), formatBool(c.Quorum), c.Trouble,
 	}}
 }
 
@@ -225,13 +225,13 @@ func failoverRows(s *Source) [][]string {
 	next, maintenance := Forecast{}, ""
 	blocked := ""
 	if f.Forecast != nil {
-		next, blocked = *f.Forecast, yes(f.Forecast.Blocked)
+		next, blocked = *f.Forecast, formatBool(f.Forecast.Blocked)
 	}
 	if f.Maintenance != nil {
-		maintenance = moment(*f.Maintenance)
+		maintenance = formatTime(*f.Maintenance)
 	}
 	return [][]string{{
-		yes(f.Coordinates), f.Phase, yes(f.Blocked), f.Why, f.Remedy, next.Leader, blocked, next.Why, next.Remedy, maintenance,
+		formatBool(f.Coordinates), f.Phase, formatBool(f.Blocked), f.Why, f.Remedy, next.Leader, blocked, next.Why, next.Remedy, maintenance,
 	}}
 }
 
@@ -250,37 +250,37 @@ func adviceRows(s *Source) (rows [][]string) {
 		if waited > 0 {
 			mean = (a.Waits.Sum / time.Duration(waited)).Round(time.Microsecond).String()
 		}
-		rows = append(rows, []string{a.Database, a.Statement, digits(a.Count), digits(a.Followers), digits(waited), mean, digits(a.Late), digits(a.Stale)})
+		rows = append(rows, []string{a.Database, a.Statement, formatNumber(a.Count), formatNumber(a.Followers), formatNumber(waited), mean, formatNumber(a.Late), formatNumber(a.Stale)})
 	}
 	return rows
 }
 
-func changeRows(s *Source) (rows [][]string) {
+func failoverHistoryRows(s *Source) (rows [][]string) {
 	c, ok := s.cluster()
 	if !ok {
 		return nil
 	}
 	for _, f := range c.Failovers {
 		rows = append(rows, []string{
-			digits(f.Epoch), f.Old, f.New, f.Trigger, digits(f.Timeline), moment(f.Began), moment(f.PromotedAt), digits(f.LostAtMost), yes(!f.Unplaced),
+			formatNumber(f.Epoch), f.Old, f.New, f.Trigger, formatNumber(f.Timeline), formatTime(f.Began), formatTime(f.PromotedAt), formatNumber(f.LostAtMost), formatBool(!f.Unplaced),
 		})
 	}
 	return rows
 }
 
-// ordered sorts rows by their columns, the first first.
-func ordered(rows [][]string) [][]string {
+// sortRows sorts rows by their columns, the first first.
+func sortRows(rows [][]string) [][]string {
 	slices.SortFunc(rows, slices.Compare[[]string])
 	return rows
 }
 
-func digits[T cmp.Ordered](n T) string { return fmt.Sprint(n) }
+func formatNumber[T cmp.Ordered](n T) string { return fmt.Sprint(n) }
 
-func yes(b bool) string {
+func formatBool(b bool) string {
 	if b {
 		return "yes"
 	}
 	return "no"
 }
 
-func moment(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.000Z07:00") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05.000Z07:00") }

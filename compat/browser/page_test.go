@@ -30,40 +30,40 @@ func TestPage(t *testing.T) {
 	if web == "" {
 		t.Fatal("there is no proxy to look at: make page starts one")
 	}
-	stop := load(t)
+	stop := startLoad(t)
 	defer stop()
-	p := open(t, "http://"+web+"/")
+	p := openPage(t, "http://"+web+"/")
 
-	p.await("all is well", `document.querySelector('#verdict.good') && document.querySelectorAll('.node').length === 3`)
-	p.await("reads on followers", `[...document.querySelectorAll('.node:not(.leads) .rates')].every(r => parseFloat(r.textContent) > 0)`)
-	p.await("a log that moves", `(() => { const now = document.querySelector('.leads .role span').textContent; const then = window.then ?? now; window.then = now; return now !== then; })()`)
-	p.await("names as they are", `document.querySelector('#databases').textContent.includes('`+hostile+`') && !document.querySelector('img')`)
-	leader := p.text(".leads .address")
+	p.waitFor("all is well", `document.querySelector('#verdict.good') && document.querySelectorAll('.node').length === 3`)
+	p.waitFor("reads on followers", `[...document.querySelectorAll('.node:not(.leads) .rates')].every(r => parseFloat(r.textContent) > 0)`)
+	p.waitFor("a log that moves", `(() => { const now = document.querySelector('.leads .role span').textContent; const then = window.then ?? now; window.then = now; return now !== then; })()`)
+	p.waitFor("names as they are", `document.querySelector('#databases').textContent.includes('`+markupDatabaseName+`') && !document.querySelector('img')`)
+	leader := p.textOf(".leads .address")
 	time.Sleep(20 * time.Second) // so that the pictures have curves
-	p.pictures("well")
+	p.takeScreenshots("well")
 
 	killLeader(t)
-	p.await("that the leader is lost", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)
-	p.pictures("lost")
-	p.await("that another one leads", fmt.Sprintf(`(() => { const l = document.querySelector('.leads .address'); return l && l.textContent !== '%s' && !document.querySelector('#verdict.bad'); })()`, leader))
-	p.await("the failover on record", fmt.Sprintf(`document.querySelector('#changes li.failover')?.textContent.includes('%s')`, leader))
-	p.await("that all is well again", `document.querySelector('#verdict.good')`)
+	p.waitFor("that the leader is lost", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)
+	p.takeScreenshots("lost")
+	p.waitFor("that another one leads", fmt.Sprintf(`(() => { const l = document.querySelector('.leads .address'); return l && l.textContent !== '%s' && !document.querySelector('#verdict.bad'); })()`, leader))
+	p.waitFor("the failover on record", fmt.Sprintf(`document.querySelector('#changes li.failover')?.textContent.includes('%s')`, leader))
+	p.waitFor("that all is well again", `document.querySelector('#verdict.good')`)
 	time.Sleep(15 * time.Second)
-	p.pictures("after")
-	p.front()
+	p.takeScreenshots("after")
+	p.takeReadmeScreenshot()
 }
 
-// hostile is the name of a database that would like to be more than text.
-const hostile = `<img src=x onerror=alert(1)>`
+// markupDatabaseName is the name of a database that would like to be more than text.
+const markupDatabaseName = `<img src=x onerror=alert(1)>`
 
-// load has clients read and write until stop. Errors are what a failover brings.
-func load(t *testing.T) (stop func()) {
+// startLoad has clients read and write until stop. Errors are what a failover brings.
+func startLoad(t *testing.T) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	conn, err := pgx.Connect(ctx, "")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, sql := range []string{"CREATE TABLE page (i int, t text)", "CREATE DATABASE " + pgx.Identifier{hostile}.Sanitize()} {
+	for _, sql := range []string{"CREATE TABLE page (i int, t text)", "CREATE DATABASE " + pgx.Identifier{markupDatabaseName}.Sanitize()} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			t.Fatal(err)
 		}
@@ -73,7 +73,7 @@ func load(t *testing.T) (stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Database = hostile
+	c.Database = markupDatabaseName
 	if conn, err = pgx.ConnectConfig(ctx, c); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +83,7 @@ func load(t *testing.T) (stop func()) {
 		clients.Go(func() {
 			for ctx.Err() == nil {
 				if conn, err := pgx.Connect(ctx, ""); err == nil {
-					if err := work(ctx, conn, i); err != nil {
+					if err := runWorkload(ctx, conn, i); err != nil {
 						t.Error(err)
 					}
 					_ = conn.Close(context.Background())
@@ -95,8 +95,8 @@ func load(t *testing.T) (stop func()) {
 	return func() { cancel(); clients.Wait() }
 }
 
-// work reads and writes until something fails. Its error is one that no failover explains.
-func work(ctx context.Context, conn *pgx.Conn, client int) error {
+// runWorkload reads and writes until something fails. Its error is one that no failover explains.
+func runWorkload(ctx context.Context, conn *pgx.Conn, client int) error {
 	for n := 0; ctx.Err() == nil; n++ {
 		sql := "SELECT count(*) FROM (SELECT FROM page LIMIT 100) AS few"
 		if n%8 == client {
@@ -134,8 +134,8 @@ type page struct {
 	ctx context.Context
 }
 
-// open shows a page. What its code or the browser complains of fails the test.
-func open(t *testing.T, url string) *page {
+// openPage shows a page. What its code or the browser complains of fails the test.
+func openPage(t *testing.T, url string) *page {
 	t.Helper()
 	o := []chromedp.ExecAllocatorOption{
 		chromedp.WindowSize(1120, 900), chromedp.Flag("hide-scrollbars", true),
@@ -146,7 +146,7 @@ func open(t *testing.T, url string) *page {
 	if os.Geteuid() == 0 {
 		o = append(o, chromedp.NoSandbox)
 	}
-	ctx, end := chromedp.NewContext(t.Context(), chromedp.WithAllocatorOptions(o...), chromedp.WithListener(func(event any) {
+	ctx, cancel := chromedp.NewContext(t.Context(), chromedp.WithAllocatorOptions(o...), chromedp.WithListener(func(event any) {
 		switch e := event.(type) {
 		case *runtime.EventExceptionThrown:
 			t.Errorf("the page: %v", e.ExceptionDetails)
@@ -156,7 +156,7 @@ func open(t *testing.T, url string) *page {
 			}
 		}
 	}))
-	t.Cleanup(end)
+	t.Cleanup(cancel)
 	if _, err := chromedp.Call(ctx, log.Enable, cdp.Empty{}); err != nil {
 		t.Fatal(err)
 	}
@@ -166,16 +166,16 @@ func open(t *testing.T, url string) *page {
 	return &page{t, ctx}
 }
 
-// await waits until the page shows something.
-func (p *page) await(what, condition string) {
+// waitFor waits until the page shows something.
+func (p *page) waitFor(what, condition string) {
 	p.Helper()
 	if _, err := chromedp.Run(p.ctx, chromedp.Poll[bool]("Boolean("+condition+")", chromedp.WithPollingInterval(50*time.Millisecond), chromedp.WithPollingTimeout(5*time.Minute))); err != nil {
-		p.pictures("missing")
-		p.Fatalf("the page does not show %s: %v\n%s", what, err, p.text("body"))
+		p.takeScreenshots("missing")
+		p.Fatalf("the page does not show %s: %v\n%s", what, err, p.textOf("body"))
 	}
 }
 
-func (p *page) text(selector string) string {
+func (p *page) textOf(selector string) string {
 	p.Helper()
 	text, err := chromedp.Run(p.ctx, chromedp.Text(chromedp.CSS(selector)))
 	if err != nil {
@@ -184,33 +184,33 @@ func (p *page) text(selector string) string {
 	return strings.TrimSpace(text)
 }
 
-// pictures takes one in light, one in dark, and one as wide as a telephone.
-func (p *page) pictures(name string) {
+// takeScreenshots takes one in light, one in dark, and one as wide as a telephone.
+func (p *page) takeScreenshots(name string) {
 	p.Helper()
-	for _, look := range []struct {
+	for _, variant := range []struct {
 		kind, scheme string
 		width        int64
 	}{{"light", "light", 1120}, {"dark", "dark", 1120}, {"telephone", "light", 390}} {
-		media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: look.scheme}}}
+		media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: variant.scheme}}}
 		if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, media); err != nil {
 			p.Fatal(err)
 		}
-		if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(look.width, 900), chromedp.Sleep(300*time.Millisecond)); err != nil {
+		if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(variant.width, 900), chromedp.Sleep(300*time.Millisecond)); err != nil {
 			p.Fatal(err)
 		}
-		picture, err := chromedp.Run(p.ctx, chromedp.FullScreenshot(100))
+		screenshot, err := chromedp.Run(p.ctx, chromedp.FullScreenshot(100))
 		if err != nil {
 			p.Fatal(err)
 		}
-		p.keep(name+"-"+look.kind+".png", picture)
+		p.saveScreenshot(name+"-"+variant.kind+".png", screenshot)
 		if wide, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool]("document.documentElement.scrollWidth > innerWidth")); err != nil || wide {
-			p.Errorf("at a width of %d the page has to be moved sideways (%v)", look.width, err)
+			p.Errorf("at a width of %d the page has to be moved sideways (%v)", variant.width, err)
 		}
 	}
 }
 
-// front takes the picture that the README shows: the upper part of the page, as a small file.
-func (p *page) front() {
+// takeReadmeScreenshot takes the picture that the README shows: the upper part of the page, as a small file.
+func (p *page) takeReadmeScreenshot() {
 	p.Helper()
 	if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(1120, 900), chromedp.Sleep(2*time.Second)); err != nil {
 		p.Fatal(err)
@@ -219,23 +219,23 @@ func (p *page) front() {
 	if err != nil {
 		p.Fatal(err)
 	}
-	picture, err := chromedp.Call(p.ctx, cdppage.CaptureScreenshot, cdppage.CaptureScreenshotParams{
+	screenshot, err := chromedp.Call(p.ctx, cdppage.CaptureScreenshot, cdppage.CaptureScreenshotParams{
 		Format: cdppage.CaptureScreenshotFormatWebp, Quality: new(int64(80)), Clip: &cdppage.Viewport{Width: 1120, Height: height, Scale: 1},
 	})
 	if err != nil {
 		p.Fatal(err)
 	}
-	p.keep("front.webp", picture.Data)
+	p.saveScreenshot("front.webp", screenshot.Data)
 }
 
-// keep writes a picture.
-func (p *page) keep(name string, picture []byte) {
+// saveScreenshot writes a picture.
+func (p *page) saveScreenshot(name string, screenshot []byte) {
 	p.Helper()
-	folder := filepath.Join("..", "..", "bin", "page")
-	if err := os.MkdirAll(folder, 0o755); err != nil {
+	dir := filepath.Join("..", "..", "bin", "page")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
 		p.Fatal(err)
 	}
-	if err := os.WriteFile(filepath.Join(folder, name), picture, 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, name), screenshot, 0o644); err != nil {
 		p.Fatal(err)
 	}
 }
