@@ -1,49 +1,49 @@
-// What is on the page is changed in place, and only where it differs: so a screen reader is not
-// disturbed, and an address that somebody is about to copy stays selected. Text is only ever
-// set as text: names come from clients and servers.
+// DOM helpers. They update elements in place, and only when a value has changed, so that screen
+// readers are not interrupted and selected text stays selected. They never set HTML, because
+// names come from clients and servers.
 
-const find = (id) => document.getElementById(id);
+const byId = (id) => document.getElementById(id);
 
-function make(tag, parent, name) {
+function createElement(tag, parent, className) {
   const svg = ['svg', 'path'].includes(tag);
-  const made = svg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
-  if (name) made.setAttribute('class', name);
-  parent?.append(made);
-  return made;
+  const element = svg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
+  if (className) element.setAttribute('class', className);
+  parent?.append(element);
+  return element;
 }
 
-function say(at, text) {
+function setText(element, text) {
   text = text ?? '';
-  if (at.textContent !== text) at.textContent = text;
+  if (element.textContent !== text) element.textContent = text;
 }
 
-function show(at, visible) {
-  if (at.hidden === visible) at.hidden = !visible;
+function setVisible(element, visible) {
+  if (element.hidden === visible) element.hidden = !visible;
 }
 
-function mark(at, names) {
-  if (at.getAttribute('class') !== names) at.setAttribute('class', names);
+function setClass(element, className) {
+  if (element.getAttribute('class') !== className) element.setAttribute('class', className);
 }
 
-// list gives parent a child for each item, made by create and filled by fill.
-function list(parent, items, create, fill) {
+// renderList gives parent one child per item. create adds a missing child, and fill updates a child.
+function renderList(parent, items, create, fill) {
   while (parent.children.length > items.length) parent.lastElementChild.remove();
   items.forEach((item, i) => fill(parent.children[i] ?? create(parent), item));
 }
 
-// table fills one. Columns are titles; those of numbers begin with #.
-function table(at, columns, rows) {
-  if (!at.tHead) at.createTHead().insertRow();
-  if (!at.tBodies.length) at.createTBody();
+// renderTable fills a table element. columns holds the headings; a leading # marks a numeric column.
+function renderTable(element, columns, rows) {
+  if (!element.tHead) element.createTHead().insertRow();
+  if (!element.tBodies.length) element.createTBody();
   const numeric = (i) => (columns[i].startsWith('#') ? 'number' : '');
-  list(at.tHead.rows[0], columns, (row) => make('th', row), (cell, title) => {
-    say(cell, title.replace('#', ''));
-    mark(cell, numeric(cell.cellIndex));
+  renderList(element.tHead.rows[0], columns, (row) => createElement('th', row), (cell, title) => {
+    setText(cell, title.replace('#', ''));
+    setClass(cell, numeric(cell.cellIndex));
   });
-  list(at.tBodies[0], rows, (body) => make('tr', body), (row, values) => {
-    list(row, values, (into) => make('td', into), (cell, value) => {
-      say(cell, String(value));
-      mark(cell, numeric(cell.cellIndex));
+  renderList(element.tBodies[0], rows, (body) => createElement('tr', body), (row, values) => {
+    renderList(row, values, (into) => createElement('td', into), (cell, value) => {
+      setText(cell, String(value));
+      setClass(cell, numeric(cell.cellIndex));
     });
   });
 }

@@ -1,137 +1,139 @@
-// Asks the proxy once a second how things are, and shows it. It only reads.
+// Polls /overview once a second and renders the response. The web UI sends no commands.
 
-const kept = 300; // looks: five minutes
-const lately = 10; // looks that rates are made from
-const looks = []; // the last ones, each with what was reckoned from it
-let seen = { title: '', at: 0 }; // the verdict, and when it was first seen here
+const maxSamples = 300; // five minutes of responses
+const rateWindow = 10; // number of samples over which rates are computed
+const samples = []; // recent responses, oldest first, with the values derived from them
+let shownVerdict = { title: '', at: 0 }; // the current title, and when this page first showed it
 
-async function look() {
+async function poll() {
   try {
-    const answer = await fetch('overview', { signal: AbortSignal.timeout(5000) });
-    if (!answer.ok) throw new Error(answer.statusText);
-    take(await answer.json());
+    const response = await fetch('overview', { signal: AbortSignal.timeout(5000) });
+    if (!response.ok) throw new Error(response.statusText);
+    renderOverview(await response.json());
   } catch {
-    miss();
+    renderUnreachable();
   }
-  setTimeout(look, pause);
+  setTimeout(poll, pollInterval);
 }
 
-function take(o) {
+function renderOverview(o) {
   o.when = Date.parse(o.at) / 1000;
-  const last = looks.at(-1);
-  if (last && (o.when <= last.when || statements(o) < statements(last))) looks.length = 0; // the proxy has begun anew
-  const past = looks.at(-1);
-  o.read = (past?.read ?? 0) + readSince(past, o, () => true);
-  o.followed = (past?.followed ?? 0) + readSince(past, o, (n) => !n.leader);
-  looks.push(o);
-  if (looks.length > kept) looks.shift();
-  const before = looks.at(-1 - lately) ?? looks[0];
+  const last = samples.at(-1);
+  if (last && (o.when <= last.when || requestCount(o) < requestCount(last))) samples.length = 0; // the proxy has restarted
+  const previous = samples.at(-1);
+  o.totalReads = (previous?.totalReads ?? 0) + readsSince(previous, o, () => true);
+  o.followerReads = (previous?.followerReads ?? 0) + readsSince(previous, o, (n) => !n.leader);
+  samples.push(o);
+  if (samples.length > maxSamples) samples.shift();
+  const before = samples.at(-1 - rateWindow) ?? samples[0];
   const span = Math.max(1e-3, o.when - before.when);
   const rate = (value) => (o === before ? 0 : Math.max(0, value(o) - value(before)) / span);
 
-  mark(document.documentElement, '');
-  say(find('name'), o.proxy ? `lsnproxy ${o.proxy}` : 'lsnproxy');
-  say(find('pulse'), new Date(o.at).toLocaleTimeString());
-  say(find('version'), o.version);
-  judge(o.verdict, o.concerns ?? []);
-  draw(o.nodes ?? [], new Map((o.nodes ?? []).map((n) => [n.address, {
-    reads: rate((x) => node(x, n.address).reads), writes: rate((x) => node(x, n.address).writes),
+  setClass(document.documentElement, '');
+  setText(byId('name'), o.proxy ? `lsnproxy ${o.proxy}` : 'lsnproxy');
+  setText(byId('pulse'), new Date(o.at).toLocaleTimeString());
+  setText(byId('version'), o.version);
+  renderVerdict(o.verdict, o.concerns ?? []);
+  renderNodes(o.nodes ?? [], new Map((o.nodes ?? []).map((n) => [n.address, {
+    reads: rate((x) => findNode(x, n.address).reads), writes: rate((x) => findNode(x, n.address).writes),
   }])));
-  tiles(o, before, rate);
-  changes(o.changes ?? []);
-  tables(o, before, span);
+  renderTiles(o, before, rate);
+  renderLeaderChanges(o.changes ?? []);
+  renderTables(o, before, span);
 }
 
-const took = (d) => together([d.on_leader, d.on_followers]);
-const counted = (spread) => total(spread.counts, (n) => n);
-const statements = (o) => total(o.databases, (d) => counted(took(d)));
-const node = (o, address) => (o.nodes ?? []).find((n) => n.address === address) ?? { reads: 0, writes: 0 };
-const pair = (of, same) => (of ?? []).find(same);
+const requestDurations = (d) => addHistograms([d.on_leader, d.on_followers]);
+const observationCount = (histogram) => sumBy(histogram.counts, (n) => n);
+const requestCount = (o) => sumBy(o.databases, (d) => observationCount(requestDurations(d)));
+const findNode = (o, address) => (o.nodes ?? []).find((n) => n.address === address) ?? { reads: 0, writes: 0 };
+const findIn = (items, matches) => (items ?? []).find(matches);
 
-// readSince counts the reads on some servers since the look before. Who leads may differ from one to the next.
-function readSince(past, o, which) {
-  return past ? total(o.nodes.filter(which), (n) => n.reads - (pair(past.nodes, (x) => x.address === n.address)?.reads ?? n.reads)) : 0;
+// readsSince counts the reads since the previous sample on the nodes that match the filter. It compares
+// node by node, because the leader can change between two samples.
+function readsSince(previous, o, filter) {
+  return previous ? sumBy(o.nodes.filter(filter), (n) => n.reads - (findIn(previous.nodes, (x) => x.address === n.address)?.reads ?? n.reads)) : 0;
 }
 
-// miss tells that there is no answer, when there was none for a while.
-function miss() {
-  const last = looks.at(-1);
-  if (last && Date.now() - Date.parse(last.at) < 3 * pause) return;
-  mark(document.documentElement, 'stale');
-  judge({
+// renderUnreachable reports that the proxy does not respond, unless the last response is less than
+// three poll intervals old.
+function renderUnreachable() {
+  const last = samples.at(-1);
+  if (last && Date.now() - Date.parse(last.at) < 3 * pollInterval) return;
+  setClass(document.documentElement, 'stale');
+  renderVerdict({
     state: 'bad', title: 'This proxy does not answer',
     why: last ? `What is below is from ${new Date(last.at).toLocaleTimeString()}.` : 'It may be down, or cannot be reached from here.',
     remedy: (last?.proxies ?? []).length > 1 ? 'Ask another proxy: they are listed below.' : 'Look whether the process runs, and what its log says.',
   }, []);
 }
 
-const signs = { good: 'M5 13l4.5 4.5L19 7.5', care: 'M12 4.5v9.5M12 19v.01', bad: 'M6 6l12 12M18 6L6 18' };
-const marks = { good: '✓', care: '!', bad: '✗' };
+const iconPaths = { good: 'M5 13l4.5 4.5L19 7.5', care: 'M12 4.5v9.5M12 19v.01', bad: 'M6 6l12 12M18 6L6 18' };
+const titleMarks = { good: '✓', care: '!', bad: '✗' };
 
-function judge(v, concerns) {
-  if (seen.title !== v.title) seen = { title: v.title, at: Date.now() };
-  mark(find('verdict'), v.state);
-  find('sign').setAttribute('d', signs[v.state] ?? '');
-  say(find('title'), v.title);
-  say(find('why'), v.why);
-  say(find('remedy'), v.remedy);
-  show(find('remedy'), Boolean(v.remedy));
-  document.title = `${marks[v.state] ?? ''} ${v.title}`;
-  const age = (Date.now() - seen.at) / 1000;
-  say(find('since'), `Seen here since ${new Date(seen.at).toLocaleTimeString()}, for ${time(Math.floor(age))}.`);
-  show(find('since'), v.state === 'bad' && age >= 1);
-  list(find('concerns'), concerns, (parent) => {
-    const item = make('li', parent);
-    item.parts = [make('b', item), make('span', item), make('p', item, 'remedy')];
+function renderVerdict(v, concerns) {
+  if (shownVerdict.title !== v.title) shownVerdict = { title: v.title, at: Date.now() };
+  setClass(byId('verdict'), v.state);
+  byId('sign').setAttribute('d', iconPaths[v.state] ?? '');
+  setText(byId('title'), v.title);
+  setText(byId('why'), v.why);
+  setText(byId('remedy'), v.remedy);
+  setVisible(byId('remedy'), Boolean(v.remedy));
+  document.title = `${titleMarks[v.state] ?? ''} ${v.title}`;
+  const age = (Date.now() - shownVerdict.at) / 1000;
+  setText(byId('since'), `Seen here since ${new Date(shownVerdict.at).toLocaleTimeString()}, for ${formatDuration(Math.floor(age))}.`);
+  setVisible(byId('since'), v.state === 'bad' && age >= 1);
+  renderList(byId('concerns'), concerns, (parent) => {
+    const item = createElement('li', parent);
+    item.parts = [createElement('b', item), createElement('span', item), createElement('p', item, 'remedy')];
     return item;
   }, (item, c) => {
     const [who, why, remedy] = item.parts;
-    say(who, c.node);
-    say(why, c.node ? ` ${c.why}` : c.why[0].toUpperCase() + c.why.slice(1));
-    say(remedy, c.remedy);
-    show(remedy, Boolean(c.remedy));
+    setText(who, c.node);
+    setText(why, c.node ? ` ${c.why}` : c.why[0].toUpperCase() + c.why.slice(1));
+    setText(remedy, c.remedy);
+    setVisible(remedy, Boolean(c.remedy));
   });
 }
 
-function tiles(o, before, rate) {
-  const everything = (x) => together((x.databases ?? []).map(took));
-  const spread = since(everything(o), everything(before));
-  const waits = since(o.waits, before.waits);
-  const waited = counted(waits);
-  const fell = total(o.fallbacks, (f) => f.count) - total(before.fallbacks, (f) => f.count);
-  const reads = o.read - before.read;
-  const waiting = total(o.pools, (p) => p.waiting);
-  o.reckoned = { reads: rate((x) => x.read), writes: rate((x) => total(x.nodes, (n) => n.writes)), slow: within99(spread) ?? 0, waits: waited, clients: o.clients };
-  const figures = [
-    ['reads', 'Reads', `${number(o.reckoned.reads)}/s`, reads > 0 ? `${percent(o.followed - before.followed, reads)} on followers` : 'none at the moment'],
-    ['writes', 'Writes', `${number(o.reckoned.writes)}/s`, 'on the leader'],
-    ['slow', 'Statements take', spell(within50(spread)), spread.counts.some((n) => n) ? `or less, half of them; 99 % up to ${spell(within99(spread))}` : 'none at the moment'],
-    ['waits', 'Reads that waited', percent(waited, Math.max(reads, waited)),
-      [waited ? `for a follower, ${time(waits.sum / waited)} on average` : 'for a follower', fell > 0 ? `${number(fell)} in vain` : ''].filter(Boolean).join('; ')],
-    ['clients', 'Clients', number(o.clients), [o.max_clients ? `of at most ${number(o.max_clients)}` : '', waiting ? `${number(waiting)} wait for a connection` : ''].filter(Boolean).join(', ')],
+function renderTiles(o, before, rate) {
+  const allDurations = (x) => addHistograms((x.databases ?? []).map(requestDurations));
+  const durations = subtractHistograms(allDurations(o), allDurations(before));
+  const waits = subtractHistograms(o.waits, before.waits);
+  const waited = observationCount(waits);
+  const fallbacks = sumBy(o.fallbacks, (f) => f.count) - sumBy(before.fallbacks, (f) => f.count);
+  const reads = o.totalReads - before.totalReads;
+  const waiting = sumBy(o.pools, (p) => p.waiting);
+  o.derived = { reads: rate((x) => x.totalReads), writes: rate((x) => sumBy(x.nodes, (n) => n.writes)), slow: p99(durations) ?? 0, waits: waited, clients: o.clients };
+  const tiles = [
+    ['reads', 'Reads', `${formatNumber(o.derived.reads)}/s`, reads > 0 ? `${formatPercent(o.followerReads - before.followerReads, reads)} on followers` : 'none at the moment'],
+    ['writes', 'Writes', `${formatNumber(o.derived.writes)}/s`, 'on the leader'],
+    ['slow', 'Statements take', formatOptionalDuration(p50(durations)), durations.counts.some((n) => n) ? `or less, half of them; 99 % up to ${formatOptionalDuration(p99(durations))}` : 'none at the moment'],
+    ['waits', 'Reads that waited', formatPercent(waited, Math.max(reads, waited)),
+      [waited ? `for a follower, ${formatDuration(waits.sum / waited)} on average` : 'for a follower', fallbacks > 0 ? `${formatNumber(fallbacks)} in vain` : ''].filter(Boolean).join('; ')],
+    ['clients', 'Clients', formatNumber(o.clients), [o.max_clients ? `of at most ${formatNumber(o.max_clients)}` : '', waiting ? `${formatNumber(waiting)} wait for a connection` : ''].filter(Boolean).join(', ')],
   ];
-  list(find('tiles'), figures, (parent) => {
-    const tile = make('div', parent, 'tile');
-    tile.parts = [make('h3', tile), make('strong', tile), make('span', tile)];
-    const chart = make('svg', tile);
+  renderList(byId('tiles'), tiles, (parent) => {
+    const tile = createElement('div', parent, 'tile');
+    tile.parts = [createElement('h3', tile), createElement('strong', tile), createElement('span', tile)];
+    const chart = createElement('svg', tile);
     chart.setAttribute('viewBox', '0 0 100 30');
     chart.setAttribute('preserveAspectRatio', 'none');
     chart.setAttribute('aria-hidden', 'true');
-    tile.curves = [make('path', chart, 'under'), make('path', chart, 'curve')];
+    tile.curves = [createElement('path', chart, 'under'), createElement('path', chart, 'curve')];
     return tile;
   }, (tile, [key, ...texts]) => {
-    tile.parts.forEach((part, i) => say(part, texts[i]));
-    curve(tile.curves, looks.map((x) => x.reckoned?.[key] ?? 0));
+    tile.parts.forEach((part, i) => setText(part, texts[i]));
+    drawSparkline(tile.curves, samples.map((x) => x.derived?.[key] ?? 0));
   });
 }
 
-// curve draws a minute, and up to five as time goes by, the present on the right.
-function curve([under, over], values) {
-  const most = Math.max(...values, 1e-9);
+// drawSparkline plots values with the newest on the right. The time axis grows from one minute to five.
+function drawSparkline([area, line], values) {
+  const peak = Math.max(...values, 1e-9);
   const wide = Math.max(60, values.length);
-  const points = values.map((v, i) => `${(100 * (wide - values.length + i) / (wide - 1)).toFixed(2)} ${(28 - 25 * (v / most)).toFixed(2)}`);
-  over.setAttribute('d', `M${points.join('L')}`);
-  under.setAttribute('d', `M${points.join('L')}V30H${points[0].split(' ')[0]}Z`);
+  const points = values.map((v, i) => `${(100 * (wide - values.length + i) / (wide - 1)).toFixed(2)} ${(28 - 25 * (v / peak)).toFixed(2)}`);
+  line.setAttribute('d', `M${points.join('L')}`);
+  area.setAttribute('d', `M${points.join('L')}V30H${points[0].split(' ')[0]}Z`);
 }
 
 const causes = {
@@ -139,70 +141,71 @@ const causes = {
   returned: (c) => `${c.new} came back before another was promoted`,
 };
 
-function changes(all) {
-  show(find('unchanged'), !all.length);
-  list(find('changes'), [...all].reverse().slice(0, 12), (parent) => {
-    const item = make('li', parent);
-    item.parts = [make('b', item), make('div', item), make('div', item, 'quiet')];
+function renderLeaderChanges(all) {
+  setVisible(byId('unchanged'), !all.length);
+  renderList(byId('changes'), [...all].reverse().slice(0, 12), (parent) => {
+    const item = createElement('li', parent);
+    item.parts = [createElement('b', item), createElement('div', item), createElement('div', item, 'quiet')];
     return item;
   }, (item, c) => {
     const at = new Date(c.promoted_at);
     const [what, why, when] = item.parts;
     const today = at.toDateString() === new Date().toDateString();
-    const took = (at - new Date(c.began)) / 1000;
-    const lost = c.unplaced ? 'what was lost is not known' : c.lost_at_most ? `at most ${bytes(c.lost_at_most)} of log lost` : 'nothing lost';
-    mark(item, c.trigger);
-    say(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'nobody yet'}` : c.new);
-    say(why, [causes[c.trigger]?.(c) ?? c.trigger, took > 0 ? `over after ${time(took)}` : '', lost].filter(Boolean).join(', '));
-    say(when, `${today ? at.toLocaleTimeString() : at.toLocaleString()}, ${time(Math.max(1, Math.floor((Date.now() - at) / 1000)))} ago`);
+    const seconds = (at - new Date(c.began)) / 1000;
+    const lost = c.unplaced ? 'what was lost is not known' : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of log lost` : 'nothing lost';
+    setClass(item, c.trigger);
+    setText(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'nobody yet'}` : c.new);
+    setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `over after ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));
+    setText(when, `${today ? at.toLocaleTimeString() : at.toLocaleString()}, ${formatDuration(Math.max(1, Math.floor((Date.now() - at) / 1000)))} ago`);
   });
 }
 
-const byName = (pools) => [...(pools ?? [])].sort((a, b) => [a.database, a.user, a.node].join('\n').localeCompare([b.database, b.user, b.node].join('\n')));
+const sortPools = (pools) => [...(pools ?? [])].sort((a, b) => [a.database, a.user, a.node].join('\n').localeCompare([b.database, b.user, b.node].join('\n')));
 
-function tables(o, before, span) {
-  const rate = (now, then) => number(Math.max(0, now - (then ?? 0)) / span);
-  table(find('databases'), ['database', '#statements/s', '#transactions/s', '#in/s', '#out/s', '#half take', '#99 % take'], (o.databases ?? []).map((d) => {
-    const then = pair(before.databases, (x) => x.name === d.name);
-    const lately = since(took(d), then && took(then));
+function renderTables(o, before, span) {
+  const rate = (now, then) => formatNumber(Math.max(0, now - (then ?? 0)) / span);
+  renderTable(byId('databases'), ['database', '#statements/s', '#transactions/s', '#in/s', '#out/s', '#half take', '#99 % take'], (o.databases ?? []).map((d) => {
+    const then = findIn(before.databases, (x) => x.name === d.name);
+    const recent = subtractHistograms(requestDurations(d), then && requestDurations(then));
     return [
-      d.name, number(counted(lately) / span), rate(d.transactions, then?.transactions),
-      bytes(Math.max(0, d.received_bytes - (then?.received_bytes ?? 0)) / span), bytes(Math.max(0, d.sent_bytes - (then?.sent_bytes ?? 0)) / span),
-      spell(within50(lately)), spell(within99(lately)),
+      d.name, formatNumber(observationCount(recent) / span), rate(d.transactions, then?.transactions),
+      formatBytes(Math.max(0, d.received_bytes - (then?.received_bytes ?? 0)) / span), formatBytes(Math.max(0, d.sent_bytes - (then?.sent_bytes ?? 0)) / span),
+      formatOptionalDuration(p50(recent)), formatOptionalDuration(p99(recent)),
     ];
   }));
-  table(find('pools'), ['server', 'database', 'user', '#in use', '#idle', '#at most', '#clients waiting'], byName(o.pools).map((p) => [
-    p.node, p.database, p.user, p.active, p.idle, p.size, p.waiting ? `${p.waiting}, up to ${time(p.oldest_wait_seconds)}` : 0,
+  renderTable(byId('pools'), ['server', 'database', 'user', '#in use', '#idle', '#at most', '#clients waiting'], sortPools(o.pools).map((p) => [
+    p.node, p.database, p.user, p.active, p.idle, p.size, p.waiting ? `${p.waiting}, up to ${formatDuration(p.oldest_wait_seconds)}` : 0,
   ]));
-  show(find('advice-card'), Boolean(o.advice?.length));
-  table(find('advice'), ['database', 'statement', '#all', '#on followers', '#would have waited', '#too late for followers', '#stale without this proxy'], (o.advice ?? []).map((a) => {
-    const waited = counted(a.waits);
+  setVisible(byId('advice-card'), Boolean(o.advice?.length));
+  renderTable(byId('advice'), ['database', 'statement', '#all', '#on followers', '#would have waited', '#too late for followers', '#stale without this proxy'], (o.advice ?? []).map((a) => {
+    const waited = observationCount(a.waits);
     return [
-      a.database, a.statement, number(a.count), percent(a.followers, a.count),
-      waited ? `${number(waited)}, ${time(a.waits.sum_seconds / waited)} on average` : 0, number(a.late), number(a.stale),
+      a.database, a.statement, formatNumber(a.count), formatPercent(a.followers, a.count),
+      waited ? `${formatNumber(waited)}, ${formatDuration(a.waits.sum_seconds / waited)} on average` : 0, formatNumber(a.late), formatNumber(a.stale),
     ];
   }));
-  show(find('reasons-card'), Boolean(o.fallbacks?.length));
-  table(find('reasons'), ['why', 'what became of them', '#reads'], (o.fallbacks ?? []).map((f) => [
-    f.reason, { leader: 'ran on the leader', stale: 'ran on a follower all the same', error: 'failed' }[f.to] ?? f.to, number(f.count),
+  setVisible(byId('reasons-card'), Boolean(o.fallbacks?.length));
+  renderTable(byId('reasons'), ['why', 'what became of them', '#reads'], (o.fallbacks ?? []).map((f) => [
+    f.reason, { leader: 'ran on the leader', stale: 'ran on a follower all the same', error: 'failed' }[f.to] ?? f.to, formatNumber(f.count),
   ]));
-  show(find('proxies-card'), (o.proxies ?? []).length > 1);
-  list(find('proxies'), o.proxies ?? [], (parent) => {
-    const item = make('li', parent);
-    item.parts = [make('a', item), make('span', item, 'quiet')];
+  setVisible(byId('proxies-card'), (o.proxies ?? []).length > 1);
+  renderList(byId('proxies'), o.proxies ?? [], (parent) => {
+    const item = createElement('li', parent);
+    item.parts = [createElement('a', item), createElement('span', item, 'quiet')];
     return item;
   }, (item, p) => {
     const [link, about] = item.parts;
-    say(link, p.id);
-    const page = pageOf(p.http);
+    setText(link, p.id);
+    const page = webUIURL(p.http);
     if (page && p.id !== o.proxy) link.href = page;
     else link.removeAttribute('href');
-    say(about, [` ${p.health}`, p.id === o.proxy ? 'this one' : '', p.id === o.coordinator ? 'coordinates' : '', p.version].filter(Boolean).join(', '));
+    setText(about, [` ${p.health}`, p.id === o.proxy ? 'this one' : '', p.id === o.coordinator ? 'coordinates' : '', p.version].filter(Boolean).join(', '));
   });
 }
 
-// pageOf is the address of another proxy's page, if what that says of itself is one.
-function pageOf(address) {
+// webUIURL returns the URL of another proxy's web UI, or '' if the address that the other proxy advertises
+// is not an HTTP or HTTPS address.
+function webUIURL(address) {
   try {
     const url = new URL(address.includes('://') ? address : `http://${address}`);
     return ['http:', 'https:'].includes(url.protocol) ? url.origin : '';
@@ -211,4 +214,4 @@ function pageOf(address) {
   }
 }
 
-look();
+poll();
