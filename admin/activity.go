@@ -2,20 +2,21 @@ package admin
 
 import "slices"
 
-// Activity is one process that serves a client, on whatever server.
+// Activity is one row of a node's pg_stat_activity: a backend that serves a client.
 type Activity struct {
 	Node  string
 	PID   string
 	User  string
 	App   string // application_name
-	State string // as pg_stat_activity has it; of a server that does not tell, why not
-	Since string // when the statement began
+	State string // as in pg_stat_activity, or the error if the node could not be queried
+	Since string // start time of the statement
 	Query string
 
 	Database, Wait string
 }
 
-// activityRows tells whose each process is, too, where it is a client's of this proxy.
+// activityRows returns the rows of SHOW ACTIVITY. For a backend that serves a client of this proxy,
+// the row includes that client's address and PID.
 func activityRows(s *Source) (rows [][]string) {
 	if s.Activity == nil {
 		return nil

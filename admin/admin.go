@@ -1,8 +1,3 @@
-// Package admin is the operator's doors: metrics, health and commands over HTTP, and what
-// the SQL console answers.
-//
-// It sees the rest of the proxy only through a Source. What it shows is read
-// when somebody asks; nothing here costs a query anything.
 package admin
 
 import (
@@ -21,49 +16,53 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Source is what admin shows. Its functions are called by any goroutine, once
-// per request that needs them.
+// Source supplies the data that admin reports and the commands that it runs. Its functions must be
+// safe for concurrent use: they are called from the goroutine of each request that needs them.
 type Source struct {
-	// Snapshot gives the figures of the moment.
+	// Snapshot returns the current statistics.
 	Snapshot func() Snapshot
-	// Counters tells of counters that are no part of it: their names, without lsnproxy_, what
-	// they count, and how far they are; nil: there are none.
+	// Counters calls its argument for each counter that is not part of Snapshot, with the counter's
+	// name (without the lsnproxy_ prefix), help text and value. It may be nil.
 	Counters func(tell func(name, help string, value uint64))
-	// Ready says, for people, in what way the proxy can serve; the error why it
-	// cannot.
+	// Ready returns a description of what the proxy can serve, or an error that says why it cannot
+	// serve clients.
 	Ready func() (string, error)
-	// Status gives what this proxy knows of the others and of the servers; nil: no
-	// /status.
+	// Status returns the state of the nodes and of the other proxies. If it is nil, /status is not
+	// served.
 	Status func() Status
-	// Vote gives a member a vote or takes it away; nil: nobody can.
+	// Vote adds a member to the voters or removes it. If it is nil, /voters/ID is not served.
 	Vote func(ctx context.Context, id string, add bool) error
-	// Clients, Servers and Config are for SHOW; nil: there is nothing to show.
+	// Clients, Servers and Config return the rows of the SHOW commands of the same name. A nil
+	// function gives an empty table, but Clients and Servers are required if PgBouncer is set.
 	Clients func() []Client
 	Servers func() []Server
 	Config  func() []Setting
-	// Writes says why nothing new can be written through this proxy at the moment; nil:
-	// something can, or nobody knows.
+	// Writes returns an error that says why this proxy currently accepts no new writes, or nil if
+	// it accepts them. If the function is nil, writes are assumed to work.
 	Writes func() error
-	// VoteAlone makes this proxy the only voter; nil: it cannot.
+	// VoteAlone makes this proxy the only voter. If it is nil, /voters/alone is not served.
 	VoteAlone func(ctx context.Context) error
-	// Maintain announces work on the servers for a while, or with 0 ends it; nil: nobody can.
+	// Maintain starts a maintenance window of length d, or ends the window if d is 0. If it is nil,
+	// maintenance commands are not supported.
 	Maintain func(ctx context.Context, d time.Duration) error
-	// Activity asks the servers what they are doing, for SHOW ACTIVITY; nil: they are not
-	// asked. The texts of statements are among it.
+	// Activity queries pg_stat_activity on the nodes, for SHOW ACTIVITY. The result includes the
+	// text of statements. If it is nil, the table is empty.
 	Activity func() []Activity
-	// Switchover has another server lead, the one named or the best; nil: nobody can.
+	// Switchover promotes the given node, or the best candidate if the address is empty. If the
+	// function is nil, switchover is not supported.
 	Switchover func(ctx context.Context, to string) error
-	// Gate pauses databases, and the like; nil: nobody can.
+	// Gate runs PAUSE, RESUME, RELOAD and the other control commands. If it is nil, they are
+	// refused.
 	Gate Gate
-	// Changes are those of the leader that this proxy has seen, where Status has no record of
-	// them; nil: it has seen none.
+	// Changes returns the leader changes that this proxy has observed. It is used only if Status
+	// has no Cluster, and may be nil.
 	Changes func() []Failover
-	// PgBouncer has the console answer as PgBouncer's does; nil: it does not.
+	// PgBouncer, if set, makes the console return PgBouncer's tables for the SHOW commands that
+	// PgBouncer has.
 	PgBouncer *PgBouncer
 }
 
-// NewRegistry makes a registry of the proxy's metrics, of those of the Go runtime
-// and of those of the process.
+// NewRegistry returns a registry with the metrics of the proxy, the Go runtime and the process.
 func NewRegistry(source Source, version string) *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	if source.Counters != nil {
@@ -77,18 +76,23 @@ func NewRegistry(source Source, version string) *prometheus.Registry {
 	return r
 }
 
-// Handler answers on these paths: / with a page for people, which is made from /overview;
-// /metrics in Prometheus's formats; /healthz
-// with 200 while the process lives; /readyz with 200 while the proxy can serve,
-// else 503, and the reason in either case; /readyz?write likewise while it can write;
-// /status with a Status in JSON; /show/NAME with what the console's SHOW NAME shows; PUT and
-// DELETE /voters/ID and /maintenance; POST /voters/alone, /switchover, /pause and /reload.
+// Handler returns the HTTP API and the web UI. It serves:
+//
+//   - GET /: the web UI, which polls GET /overview
+//   - GET /metrics: metrics in Prometheus's formats
+//   - GET /healthz: 200 while the process runs
+//   - GET /readyz: 200 while the proxy can serve clients, otherwise 503; the body gives the reason
+//   - GET /readyz?write: like /readyz, but also 503 while the proxy cannot write
+//   - GET /status: a Status as JSON
+//   - GET /show/NAME: the rows of the console's SHOW NAME as JSON
+//   - PUT and DELETE /voters/ID and /maintenance
+//   - POST /voters/alone, /switchover, /pause and /reload
 func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	registry := NewRegistry(source, version)
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelError),
-		// One bad figure must not hide the others.
+		// An error in one metric must not hide the other metrics.
 		ErrorHandling: promhttp.ContinueOnError,
 		Registry:      registry,
 	}))
@@ -105,8 +109,8 @@ func Handler(source Source, version string, log *slog.Logger) http.Handler {
 	return mux
 }
 
-// handleReadyz answers GET /readyz. A proxy that may only read is ready, unless it is asked
-// whether it may write.
+// handleReadyz serves GET /readyz. A proxy that can only serve reads is ready, unless the request
+// has the write parameter.
 func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	text, err := s.Ready()
 	if err == nil && s.Writes != nil {
@@ -123,19 +127,19 @@ func (s *Source) handleReadyz(w http.ResponseWriter, r *http.Request) {
 	io.WriteString(w, "ready: "+text+"\n")
 }
 
-// Port serves a handler on one address.
+// Port is an HTTP server that listens on one address.
 type Port struct {
 	listener net.Listener
 	http     *http.Server
 	done     chan struct{}
 }
 
-// Listen opens address and serves handler there until Close.
+// Listen listens on address and serves handler until Close is called.
 func Listen(address string, handler http.Handler, log *slog.Logger) (*Port, error) {
 	return ListenTLS(address, nil, handler, log)
 }
 
-// ListenTLS is Listen where all is encrypted, unless config is nil.
+// ListenTLS is like Listen, but serves HTTPS unless config is nil.
 func ListenTLS(address string, config *tls.Config, handler http.Handler, log *slog.Logger) (*Port, error) {
 	ln, err := net.Listen("tcp", address)
 	if err != nil {
@@ -144,7 +148,7 @@ func ListenTLS(address string, config *tls.Config, handler http.Handler, log *sl
 	return Serve(ln, config, handler, log), nil
 }
 
-// Serve is ListenTLS on a socket that is open. It closes it in the end.
+// Serve is like ListenTLS, but uses an open listener. Closing the Port closes the listener.
 func Serve(ln net.Listener, config *tls.Config, handler http.Handler, log *slog.Logger) *Port {
 	if config != nil {
 		ln = tls.NewListener(ln, config)
@@ -153,13 +157,13 @@ func Serve(ln net.Listener, config *tls.Config, handler http.Handler, log *slog.
 		listener: ln,
 		http: &http.Server{
 			Handler:           recordPanics(handler, log),
-			ReadHeaderTimeout: 5 * time.Second, // whoever connects and says nothing is let go
+			ReadHeaderTimeout: 5 * time.Second, // disconnects clients that send no request
 			IdleTimeout:       2 * time.Minute,
 			ErrorLog:          slog.NewLogLogger(log.Handler(), slog.LevelWarn),
 		},
 		done: make(chan struct{}),
 	}
-	// Ended by Close, which waits for it.
+	// Close stops this goroutine and waits for it.
 	go func() {
 		defer close(s.done)
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
@@ -169,10 +173,11 @@ func Serve(ln net.Listener, config *tls.Config, handler http.Handler, log *slog.
 	return s
 }
 
-// Addr is the address it listens on.
+// Addr returns the listener's address.
 func (s *Port) Addr() net.Addr { return s.listener.Addr() }
 
-// Close stops listening, gives answers under way a second and cuts off the rest.
+// Close stops listening, waits up to a second for running requests, and then closes their
+// connections.
 func (s *Port) Close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -27,8 +27,8 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(pgtest.FailOnPanics(m)) }
 
 var discardLogger = slog.New(slog.DiscardHandler)
 
-// numberedSnapshot is a Snapshot in which every number is another one, so that none can
-// be mistaken for another or left out.
+// numberedSnapshot returns a Snapshot in which all numbers differ, so that a test notices a value
+// that is swapped or omitted.
 func numberedSnapshot() Snapshot {
 	s := Snapshot{
 		Sessions: Sessions{
@@ -70,6 +70,7 @@ func newHistogram(bounds int) Histogram {
 	return Histogram{Bounds: make([]time.Duration, bounds), Counts: make([]uint64, bounds+1)}
 }
 
+// assignNumbers sets the integers and durations in v to consecutive values, starting at *next.
 func assignNumbers(v reflect.Value, next *int) {
 	switch v.Kind() {
 	case reflect.Pointer:
@@ -105,14 +106,14 @@ var rewrite = flag.Bool("rewrite", false, "write what is shown into testdata")
 
 const goldenFile = "testdata/metrics.txt"
 
-// TestMetrics compares all that is shown of the numbered snapshot with a file.
+// TestMetrics compares the metrics of numberedSnapshot with the golden file.
 func TestMetrics(t *testing.T) {
 	recorder := httptest.NewRecorder()
 	promhttp.HandlerFor(newTestRegistry(numberedSnapshot()), promhttp.HandlerOpts{}).
 		ServeHTTP(recorder, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	var shown strings.Builder
 	for line := range strings.Lines(recorder.Body.String()) {
-		if !strings.Contains(line, "lsnproxy_build_info") { // it tells Go's version
+		if !strings.Contains(line, "lsnproxy_build_info") { // includes the Go version
 			shown.WriteString(line)
 		}
 	}
@@ -130,7 +131,7 @@ func TestMetrics(t *testing.T) {
 	}
 }
 
-// TestEveryNumberIsShown: no field of a Snapshot is forgotten.
+// TestEveryNumberIsShown checks that every numeric field of a Snapshot appears in a metric.
 func TestEveryNumberIsShown(t *testing.T) {
 	shown := make(map[float64]bool)
 	got, err := newTestRegistry(numberedSnapshot()).Gather()
@@ -154,7 +155,7 @@ func TestEveryNumberIsShown(t *testing.T) {
 	next := 1
 	s := numberedSnapshot()
 	assignNumbers(reflect.ValueOf(&s).Elem(), &next)
-	// A leader's lag is not: it follows nobody.
+	// The leader's lag fields are the exception: lag is reported only for followers.
 	leader := s.Nodes[0]
 	for n := 1; n < next; n++ {
 		if f := float64(n); !shown[f] && uint64(n) != leader.LagBytes && f != leader.Lag.Seconds() {
@@ -173,8 +174,9 @@ func TestLint(t *testing.T) {
 	}
 }
 
-// TestUnknownNodeValues: what is not known of a node is infinite where it is a lag, and
-// else not there. The zero snapshot is that of a proxy that has just begun.
+// TestUnknownNodeValues checks that a node's unknown lag is reported as +Inf and that its other
+// unknown values are omitted. It also gathers the zero Snapshot, which a proxy has just after
+// startup.
 func TestUnknownNodeValues(t *testing.T) {
 	if _, err := newTestRegistry(Snapshot{}).Gather(); err != nil {
 		t.Error(err)
@@ -236,7 +238,7 @@ func TestServer(t *testing.T) {
 	} {
 		want("/metrics", 200, line)
 	}
-	// The answer parses, and all of it is what was gathered.
+	// The HTTP response must parse and match the golden file.
 	text, err := os.ReadFile(goldenFile)
 	if err != nil {
 		t.Fatal(err)
@@ -262,7 +264,7 @@ func TestServer(t *testing.T) {
 	}
 }
 
-// TestCloseDoesNotWait for a client that does not read its answer.
+// TestCloseDoesNotWait checks that Close ends a request that would never finish.
 func TestCloseDoesNotWait(t *testing.T) {
 	began, release := make(chan struct{}), make(chan struct{})
 	s, err := Listen("127.0.0.1:0", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {

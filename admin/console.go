@@ -13,23 +13,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// Table is what a command of the console answers with.
+// Table is the result of a console command.
 type Table struct {
-	Columns []string // nil: there are no rows to be
-	Types   []uint32 // of the columns, by PostgreSQL's numbers; nil: text
+	Columns []string // nil if the command returns no rows
+	Types   []uint32 // type OIDs of the columns; nil if all are text
 	Rows    [][]string
 	Tag     string
-	Notices []string // to be told before that
+	Notices []string // sent to the client before the result
 }
 
-// Refusal is why the console does not do what it was asked to.
+// Refusal is an error of a console command, with the fields of a PostgreSQL ErrorResponse.
 type Refusal struct{ SQLSTATE, Message, Hint string }
 
 func (r *Refusal) Error() string { return r.Message }
 
 const helpHint = "SHOW HELP lists what the console knows."
 
-// Console answers statements, which semicolons part, up to the first that fails.
+// Console runs semicolon-separated console commands and returns their results. It stops at the
+// first error, and returns it with the results so far.
 func (s *Source) Console(ctx context.Context, statements string) (all []Table, err error) {
 	for statement := range strings.SplitSeq(statements, ";") {
 		words := strings.Fields(statement)
@@ -45,6 +46,7 @@ func (s *Source) Console(ctx context.Context, statements string) (all []Table, e
 	return all, nil
 }
 
+// runCommand runs one console command, given as a non-empty list of words.
 func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) {
 	wordIs := func(i int, word string) bool { return strings.EqualFold(words[i], word) }
 	if t, handled, err := s.tryGateCommand(ctx, words); handled {
@@ -98,14 +100,14 @@ func (s *Source) setMaintenance(ctx context.Context, d time.Duration) (Table, er
 	return Table{Tag: "MAINTENANCE"}, nil
 }
 
-// showCommand is one thing that can be shown.
+// showCommand defines one SHOW command of the console.
 type showCommand struct {
 	name, description string
 	columns           []string
 	rows              func(*Source) [][]string
 }
 
-// showTable gives what is called name.
+// showTable returns the result of SHOW name, or false if there is no such command.
 func (s *Source) showTable(name string) (Table, bool) {
 	all := append(slices.Clone(showCommands), showCommand{"help", "", []string{"command", "about"}, helpRows})
 	i := slices.IndexFunc(all, func(v showCommand) bool { return strings.EqualFold(v.name, name) })
@@ -138,7 +140,8 @@ func helpRows(s *Source) [][]string {
 	return rows
 }
 
-// registerShowHandler answers GET /show/NAME with what SHOW NAME shows, as a list of objects.
+// registerShowHandler registers GET /show/NAME, which returns the rows of SHOW NAME as a JSON array
+// of objects.
 func (s *Source) registerShowHandler(mux *http.ServeMux) {
 	mux.HandleFunc("GET /show/{name}", func(w http.ResponseWriter, r *http.Request) {
 		t, ok := s.showTable(r.PathValue("name"))
@@ -153,11 +156,11 @@ func (s *Source) registerShowHandler(mux *http.ServeMux) {
 		w.Header().Set("Content-Type", "application/json")
 		e := json.NewEncoder(w)
 		e.SetIndent("", "  ")
-		_ = e.Encode(rows) // fails if the one who asked is gone
+		_ = e.Encode(rows) // fails only if the client has disconnected
 	})
 }
 
-// jsonRow is a row in JSON, with the columns in their order.
+// jsonRow is a table row that marshals to a JSON object with its keys in column order.
 type jsonRow struct{ columns, values []string }
 
 func (o jsonRow) MarshalJSON() ([]byte, error) {

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestShowCommands: every row that is shown has a value for each column, with and without
-// other proxies, and with nothing to show it from.
+// TestShowCommands checks that every row of every SHOW command has a value for each column, both
+// for a Source with all data and for a Source with only a Snapshot.
 func TestShowCommands(t *testing.T) {
 	alone := Source{Snapshot: numberedSnapshot}
 	full := alone
@@ -31,7 +31,7 @@ func TestShowCommands(t *testing.T) {
 		}
 		for _, command := range help[0].Rows {
 			if command[0][0] != 'S' || command[0][1] != 'H' {
-				continue // what it does is for others to try
+				continue // other tests cover the commands that are not SHOW
 			}
 			tables, err := s.Console(t.Context(), command[0])
 			if err != nil || len(tables) != 1 || name == "full" && len(tables[0].Rows) == 0 {
@@ -47,8 +47,8 @@ func TestShowCommands(t *testing.T) {
 	}
 }
 
-// TestMaintenanceCommand: how long may be written as PostgreSQL or as Go has it, and it
-// always ends.
+// TestMaintenanceCommand checks that the duration can be written in PostgreSQL's or Go's syntax,
+// and that it must be positive and at most 24 hours.
 func TestMaintenanceCommand(t *testing.T) {
 	var requested time.Duration
 	s := Source{Maintain: func(_ context.Context, d time.Duration) error { requested = d; return nil }}
@@ -72,7 +72,7 @@ func TestMaintenanceCommand(t *testing.T) {
 	}
 }
 
-// TestSwitchoverCommand: the node may be written in several ways.
+// TestSwitchoverCommand checks the accepted ways to name the target node, and the errors.
 func TestSwitchoverCommand(t *testing.T) {
 	var requested []string
 	failed := errors.New("not now")

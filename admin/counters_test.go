@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 )
 
-// TestCounters: counters that come with their own description are among the metrics.
+// TestCounters checks that the counters of Source.Counters are exported as metrics.
 func TestCounters(t *testing.T) {
 	registry := NewRegistry(Source{
 		Snapshot: func() Snapshot { return Snapshot{} },

@@ -14,7 +14,8 @@ import (
 
 const metricsPage = "../docs/metrics.md"
 
-// TestMetricsPage: docs/metrics.md lists what there is.
+// TestMetricsPage checks that docs/metrics.md matches the metric definitions. With -rewrite it
+// regenerates the file.
 func TestMetricsPage(t *testing.T) {
 	var page strings.Builder
 	page.WriteString(`# Metrics
@@ -57,7 +58,8 @@ for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
 	}
 }
 
-// TestHelpStandsAlone: Prometheus and Grafana show a text without its neighbours.
+// TestHelpStandsAlone checks that no help text begins by referring to the previous metric, because
+// Prometheus and Grafana show each text alone.
 func TestHelpStandsAlone(t *testing.T) {
 	for _, m := range allMetrics {
 		for _, word := range []string{"Such ", "Those ", "Likewise", "The same", "They "} {

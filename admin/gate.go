@@ -11,57 +11,62 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// Gate is what PgBouncer's commands do with the proxy and with databases; "" is all of these.
+// Gate runs the control commands that the console shares with PgBouncer, such as PAUSE, KILL and
+// RELOAD. An empty database name means all databases.
 type Gate interface {
-	// Pause lets nothing new begin, and returns when all server connections are given back and closed.
+	// Pause makes new transactions wait, and returns when all server connections have been released
+	// and closed.
 	Pause(ctx context.Context, database string) error
-	// Resume ends Pause or Kill, and reports whether there was one.
+	// Resume ends the pause that Pause or Kill began, and reports whether there was one.
 	Resume(database string) bool
 	Paused(database string) bool
-	// Suspend has all clients wait with their next request, in a transaction or not, and returns when
-	// all that was asked before is answered. Resume ends it.
+	// Suspend makes every client's next request wait, even inside a transaction, and returns when
+	// all earlier requests have completed. Resume ends the suspension.
 	Suspend(ctx context.Context) error
 	Suspended() bool
-	// Disable has new clients refused, or taken again.
+	// Disable refuses new clients of the database if on is true, and accepts them again otherwise.
+	// It reports whether the state changed.
 	Disable(database string, on bool) bool
 	Disabled(database string) bool
-	// Reconnect has all server connections opened anew, each when it is given back.
+	// Reconnect closes each server connection when it is released, so that a new connection
+	// replaces it.
 	Reconnect(database string)
-	// Reconnected returns when that is done.
+	// Reconnected waits until the connections that Reconnect replaces are closed.
 	Reconnected(ctx context.Context, database string) error
-	// Kill ends all clients, and pauses.
+	// Kill disconnects all clients of the database and pauses it.
 	Kill(database string)
-	// KillClient ends one client, if there is one of that number.
+	// KillClient disconnects the client with the given ID, and reports whether it exists.
 	KillClient(id uint64) bool
-	// Shutdown ends the proxy as SIGTERM does: at once, or when that is over what it is told to wait
-	// for. It does not wait itself.
+	// Shutdown starts a shutdown as SIGTERM does, immediately or after the awaited condition holds.
+	// It does not block.
 	Shutdown(Awaited) error
-	// Stopping reports whether Shutdown waits.
+	// Stopping reports whether a shutdown is waiting for its condition.
 	Stopping() bool
-	// Reload reads the configuration again and returns what has changed. An error changes nothing.
+	// Reload reloads the configuration and returns the changes. After an error the configuration is
+	// unchanged.
 	Reload() ([]Change, error)
-	// Set gives one key another value until Reload.
+	// Set changes one configuration key until the next Reload.
 	Set(key, value string) error
 }
 
-// Awaited is what a shutdown waits for, with no new clients let in.
+// Awaited is the condition that a shutdown waits for. New clients are refused during the wait.
 type Awaited string
 
-// What that can be.
+// The conditions that a shutdown can wait for.
 const (
 	AwaitNothing Awaited = ""
-	AwaitClients Awaited = "WAIT_FOR_CLIENTS" // all of them have left
-	AwaitServers Awaited = "WAIT_FOR_SERVERS" // all transactions are over, and nothing new begins
+	AwaitClients Awaited = "WAIT_FOR_CLIENTS" // all clients have disconnected
+	AwaitServers Awaited = "WAIT_FOR_SERVERS" // all transactions have ended; no new ones start
 )
 
-// Change is a key of the configuration that has another value than before, or a list or section
-// in which one has.
+// Change is a configuration key whose value changed in a reload, or a list or section that contains
+// such a key.
 type Change struct {
 	Key  string `json:"key"`
-	When string `json:"when"` // that counts; see the constants
+	When string `json:"when"` // AtOnce, NewConnections or Restart
 }
 
-// When a change of the configuration counts.
+// The times at which a configuration change can take effect.
 const (
 	AtOnce         = "at once"
 	NewConnections = "new connections"
@@ -70,7 +75,8 @@ const (
 
 type gateCommand struct{ syntax, description string }
 
-// gateCommands are the commands for all that.
+// gateCommands lists the console commands that a Gate runs, with their syntax and their SHOW HELP
+// text.
 var gateCommands = []gateCommand{
 	{"PAUSE [DATABASE]", "let transactions end, close all server connections, and have new statements wait: for a restart of the servers"},
 	{"SUSPEND", "have all clients wait with their next request, in the middle of a transaction, too"},
@@ -89,7 +95,8 @@ var gateCommands = []gateCommand{
 	},
 }
 
-// tryGateCommand runs a command that is about the gate; known is false if it is another.
+// tryGateCommand validates and runs a command of gateCommands. handled is false if words is any
+// other command.
 func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, handled bool, err error) {
 	command, argument := strings.ToUpper(words[0]), unquoteIdentifier(strings.Join(words[1:], " "))
 	i := slices.IndexFunc(gateCommands, func(c gateCommand) bool { return strings.HasPrefix(c.syntax+" ", command+" ") })
@@ -119,7 +126,7 @@ func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, h
 	return t, true, err
 }
 
-// runGateCommand does what a command says, and returns what there is to tell of it.
+// runGateCommand calls the Gate method for a command, and returns the notices for the client.
 func (s *Source) runGateCommand(ctx context.Context, command, argument string) (notices []string, err error) {
 	switch command {
 	case "PAUSE":
@@ -174,7 +181,7 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 	return nil, nil
 }
 
-// parseAssignment parts KEY = VALUE, or KEY TO VALUE. The value may stand in quotes.
+// parseAssignment splits "KEY = VALUE" or "KEY TO VALUE". The value may be in single quotes.
 func parseAssignment(text string) (key, value string, ok bool) {
 	key, value, ok = strings.Cut(text, "=")
 	if !ok {
@@ -191,8 +198,8 @@ func parseAssignment(text string) (key, value string, ok bool) {
 	return key, value, key != ""
 }
 
-// unquoteIdentifier is a name without the quotes that it may stand in. As in PgBouncer's console, and
-// unlike in SQL, others keep their capitals.
+// unquoteIdentifier removes the double quotes around a name. An unquoted name keeps its case, as in
+// PgBouncer's console and unlike in SQL.
 func unquoteIdentifier(name string) string {
 	if n := len(name); n > 1 && name[0] == '"' && name[n-1] == '"' {
 		return strings.ReplaceAll(name[1:n-1], `""`, `"`)

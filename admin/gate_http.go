@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// registerGateHandlers answers POST /reload with the changes in JSON, and POST /pause.
+// registerGateHandlers registers POST /pause, and POST /reload, which returns the changes as JSON.
 func (s *Source) registerGateHandlers(mux *http.ServeMux) {
 	if s.Gate == nil {
 		return
@@ -21,16 +21,16 @@ func (s *Source) registerGateHandlers(mux *http.ServeMux) {
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(append([]Change{}, changes...)) // fails if the one who asked is gone
+		_ = json.NewEncoder(w).Encode(append([]Change{}, changes...)) // fails only if the client has disconnected
 	})
 }
 
-// pausePollInterval is how often it is looked whether a pause still lasts.
+// pausePollInterval is how often handlePause checks whether the pause has ended.
 const pausePollInterval = time.Second
 
-// handlePause pauses all databases for as long as the request stays open: whoever asks for it need not
-// live to end it. The answer begins when all is still, and is over before the request if
-// somebody else has ended the pause.
+// handlePause pauses all databases for as long as the request stays open, so that the pause ends
+// even if the caller crashes. The response starts when the pause is complete, and ends if another
+// command resumes the databases.
 func (s *Source) handlePause(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case s.Gate.Stopping():
@@ -44,7 +44,7 @@ func (s *Source) handlePause(w http.ResponseWriter, r *http.Request) {
 		Answer(w, r, err)
 		return
 	}
-	_, _ = io.WriteString(w, "paused until you hang up\n") // who is gone already has ended it
+	_, _ = io.WriteString(w, "paused until you hang up\n") // the loop below notices a disconnect
 	_ = http.NewResponseController(w).Flush()
 	ticker := time.NewTicker(pausePollInterval)
 	defer ticker.Stop()

@@ -8,9 +8,9 @@ import (
 	"strings"
 )
 
-// Guard allows requests that only read. A command must come from the proxy's own host or carry
-// the token; with the token "" only the former are allowed. Cross-origin commands from a browser
-// are always refused.
+// Guard wraps handler with access control. GET and HEAD requests are always allowed. A command must
+// come from the proxy's own host or carry the bearer token; if token is empty, only local commands
+// are allowed. Cross-origin commands from a browser are always refused.
 func Guard(handler http.Handler, token string) http.Handler {
 	refusal := "a command from another host needs the proxy's http_token: " + howToSendToken
 	if token == "" {
@@ -19,8 +19,8 @@ func Guard(handler http.Handler, token string) http.Handler {
 	return guardCommands(handler, refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
 }
 
-// RequireToken is Guard without the exception for the proxy's own host, where a sidecar may pass
-// on the requests of others. With the token "" it refuses every command.
+// RequireToken is like Guard, but local commands need the token too, because a sidecar may forward
+// remote requests from the proxy's own host. If token is empty, every command is refused.
 func RequireToken(handler http.Handler, token string) http.Handler {
 	refusal := "every command needs the proxy's http_token: " + howToSendToken
 	if token == "" {
@@ -46,9 +46,9 @@ func guardCommands(handler http.Handler, refusal string, allowed func(*http.Requ
 	})
 }
 
-// isLocalRequest reports whether a request comes from this host. One that an HTTP proxy has passed on
-// may come from anywhere. Local programs connect from 127.0.0.1 or ::1; another loopback address
-// is one that a sidecar has chosen, as Istio does with 127.0.0.6.
+// isLocalRequest reports whether a request comes from this host. A request that an HTTP proxy has
+// forwarded is not local. Local programs connect from 127.0.0.1 or ::1; other loopback addresses
+// are used by sidecars, such as 127.0.0.6 by Istio.
 func isLocalRequest(r *http.Request) bool {
 	from, err := netip.ParseAddrPort(r.RemoteAddr)
 	address := from.Addr().Unmap()
@@ -56,7 +56,7 @@ func isLocalRequest(r *http.Request) bool {
 		r.Header.Get("Forwarded") == "" && r.Header.Get("X-Forwarded-For") == ""
 }
 
-// hasBearerToken reports whether a request has the token. How long that takes tells nothing of it.
+// hasBearerToken reports whether a request carries the token. The comparison takes constant time.
 func hasBearerToken(r *http.Request, token string) bool {
 	scheme, given, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	got, want := sha256.Sum256([]byte(strings.TrimSpace(given))), sha256.Sum256([]byte(token))

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// TestGuard: only commands from other hosts need the token.
+// TestGuard checks that only commands from other hosts need the token.
 func TestGuard(t *testing.T) {
 	const local, remote = "127.0.0.1:4000", "192.0.2.7:4000"
 	for _, c := range []struct {
@@ -29,7 +29,7 @@ func TestGuard(t *testing.T) {
 		{"secret", "GET", remote, "", "", 204, ""},
 		{"secret", "POST", local, "", "", 204, ""},
 		{"secret", "POST", local, "X-Forwarded-For", "192.0.2.7", 401, ""},
-		{"secret", "POST", "127.0.0.6:4000", "", "", 401, ""}, // a sidecar
+		{"secret", "POST", "127.0.0.6:4000", "", "", 401, ""}, // Istio's sidecar address
 		{"secret", "POST", local, "Forwarded", "for=192.0.2.7", 401, ""},
 		{"secret", "POST", remote, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
 		{"secret", "PUT", remote, "", "", 401, "LSNPROXY_HTTP_TOKEN"},
@@ -56,7 +56,8 @@ func TestGuard(t *testing.T) {
 	}
 }
 
-// TestRequireToken: commands from loopback need the token too, and health checks do not.
+// TestRequireToken checks that commands from loopback need the token too, and that GET requests do
+// not.
 func TestRequireToken(t *testing.T) {
 	for _, c := range []struct {
 		token, method, authorization string
@@ -81,9 +82,9 @@ func TestRequireToken(t *testing.T) {
 	}
 }
 
-// TestListenTLS: whoever knows the certificate is answered, and nobody in clear.
+// TestListenTLS checks that the port serves HTTPS and rejects cleartext requests.
 func TestListenTLS(t *testing.T) {
-	example := httptest.NewTLSServer(nil) // has a certificate for 127.0.0.1
+	example := httptest.NewTLSServer(nil) // used only for its certificate, which is valid for 127.0.0.1
 	defer example.Close()
 	s, err := ListenTLS("127.0.0.1:0", &tls.Config{Certificates: example.TLS.Certificates, MinVersion: tls.VersionTLS12},
 		http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "in secret") }), discardLogger)

@@ -11,16 +11,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// collector turns a Snapshot into metrics at every scrape.
+// collector is a prometheus.Collector that takes a Snapshot at every scrape and converts it to
+// metrics.
 type collector struct {
 	snapshot func() Snapshot
 	version  string
 }
 
-// emitFunc gives one value with the values of the metric's labels.
+// emitFunc reports one value of a metric, with its label values.
 type emitFunc func(value float64, labels ...string)
 
-// metric is one family: how it is called and where in a Snapshot its values are.
+// metric defines one metric family: its name, help text and labels, and how to read its values from
+// a Snapshot.
 type metric struct {
 	name, help string
 	labels     []string
@@ -28,10 +30,10 @@ type metric struct {
 	desc              *prometheus.Desc
 	kind              prometheus.ValueType
 	collectValues     func(s *Snapshot, out emitFunc)
-	collectHistograms func(s *Snapshot, out emitHistogramFunc) // in place of each
+	collectHistograms func(s *Snapshot, out emitHistogramFunc) // set instead of collectValues for a histogram
 }
 
-// emitHistogramFunc is emit for histograms.
+// emitHistogramFunc reports one histogram of a metric, with its label values.
 type emitHistogramFunc func(h *Histogram, labels ...string)
 
 func newMetric(name, help string, labels []string) metric {
@@ -57,11 +59,13 @@ func newHistogramMetric(name, help string, labels []string, collect func(*Snapsh
 	return m
 }
 
-// unlabeled is the value of a metric without labels.
+// unlabeled returns the collect function of a metric that has a single value and no labels.
 func unlabeled[T int | int64 | uint64](value func(*Snapshot) T) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) { out(float64(value(s))) }
 }
 
+// fromLease returns the collect function of a metric that exists only if the proxy needs a write
+// lease.
 func fromLease(value func(*WriteLease) float64) func(*Snapshot, emitFunc) {
 	return func(s *Snapshot, out emitFunc) {
 		if s.Lease != nil {
@@ -133,7 +137,7 @@ var (
 	byAdvice   = []string{"database", "statement"}
 )
 
-// metricGroups are the metrics by what they tell of, as docs/metrics.md has them.
+// metricGroups lists the metrics by the sections of docs/metrics.md.
 var metricGroups = []struct {
 	title   string
 	metrics []metric
@@ -403,7 +407,7 @@ var loopMetrics = []metric{
 
 var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "1, with what the program was built from.", []string{"version", "goversion"}, nil)
 
-// Describe is part of prometheus.Collector.
+// Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	out <- buildInfo
 	for _, m := range allMetrics {
@@ -411,7 +415,7 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 	}
 }
 
-// Collect is part of prometheus.Collector.
+// Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
 	out <- prometheus.MustNewConstMetric(buildInfo, prometheus.GaugeValue, 1, c.version, runtime.Version())
 	s := c.snapshot()
@@ -426,7 +430,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 }
 
-// toPrometheus is h as Prometheus has it: with the counts added up.
+// toPrometheus converts h to a Prometheus histogram, whose bucket counts are cumulative.
 func (h *Histogram) toPrometheus(desc *prometheus.Desc, labels []string) prometheus.Metric {
 	buckets := make(map[float64]uint64, len(h.Bounds))
 	sum := uint64(0)
@@ -445,8 +449,8 @@ func boolToFloat(b bool) float64 {
 	return 0
 }
 
-// valueOrInf is value, or +Inf in place of one that is not known: an alert on too
-// much lag must fire then too.
+// valueOrInf returns value if ok is true, and otherwise +Inf, so that an alert on high lag also
+// fires when the lag is unknown.
 func valueOrInf(ok bool, value float64) float64 {
 	if !ok {
 		return math.Inf(1)
@@ -454,7 +458,8 @@ func valueOrInf(ok bool, value float64) float64 {
 	return value
 }
 
-// sanitizeLabel makes a name that a client has chosen fit for a label, which must be UTF-8.
+// sanitizeLabel quotes a name that is not valid UTF-8. Label values must be UTF-8, and clients can
+// choose any name.
 func sanitizeLabel(name string) string {
 	if utf8.ValidString(name) {
 		return name

@@ -25,7 +25,7 @@ func readFile(t *testing.T, file string) string {
 	return string(b)
 }
 
-// dashboardExpressions are those of the dashboard.
+// dashboardExpressions returns the PromQL expressions of the Grafana dashboard.
 func dashboardExpressions(t *testing.T) (all []string) {
 	t.Helper()
 	var dashboard any
@@ -52,8 +52,8 @@ func dashboardExpressions(t *testing.T) (all []string) {
 	return all
 }
 
-// TestNamesInConfigs: alerts, their tests and the dashboard ask for metrics and labels that there
-// are. Whoever renames one would otherwise silence an alert.
+// TestNamesInConfigs checks that the alerts, their tests and the dashboard use only metrics and
+// labels that exist. Otherwise renaming a metric would silently disable an alert.
 func TestNamesInConfigs(t *testing.T) {
 	known := map[string][]string{"lsnproxy_build_info": {"version", "goversion"}}
 	for _, m := range allMetrics {
@@ -85,7 +85,8 @@ func TestNamesInConfigs(t *testing.T) {
 	}
 }
 
-// TestRunbook: each alert has a paragraph there, and a test.
+// TestRunbook checks that each alert has a section in the runbook, a link to that section, and
+// tests.
 func TestRunbook(t *testing.T) {
 	alerts, tests, runbook := readFile(t, alertsFile), readFile(t, alertsTest), readFile(t, runbookFile)
 	names := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(alerts, -1)

@@ -2,59 +2,59 @@ package admin
 
 import "time"
 
-// Overview is the proxy and its servers at one moment, as the page shows them. What is
-// counted grows from the start of the process: whoever asks twice can tell how much it is
-// in a second.
+// Overview is the response of GET /overview: the state of the proxy and its nodes that the web UI
+// shows. Counters are totals since the process started, so the web UI computes rates from two
+// responses.
 type Overview struct {
 	At      time.Time `json:"at"`
 	Version string    `json:"version"`
-	Proxy   string    `json:"proxy,omitempty"` // this one's name among the others
+	Proxy   string    `json:"proxy,omitempty"` // this proxy's member ID
 
 	Verdict  Verdict   `json:"verdict"`
 	Concerns []Concern `json:"concerns"`
 
 	Nodes      []NodeOverview     `json:"nodes"`
 	Clients    int64              `json:"clients"`
-	MaxClients int                `json:"max_clients"` // 0: no limit
+	MaxClients int                `json:"max_clients"` // 0 means no limit
 	Databases  []DatabaseOverview `json:"databases"`
 	Pools      []PoolOverview     `json:"pools"`
-	Waits      Spread             `json:"waits"` // of reads for a follower
+	Waits      Spread             `json:"waits"` // time that reads waited for a follower
 	Fallbacks  []FallbackOverview `json:"fallbacks"`
 
-	Advice []AdviceOverview `json:"advice,omitempty"` // of dry runs
+	Advice []AdviceOverview `json:"advice,omitempty"` // results of dry runs
 
-	Changes     []Failover `json:"changes"` // of the leader, the latest last
+	Changes     []Failover `json:"changes"` // leader changes, oldest first
 	Proxies     []Member   `json:"proxies"`
 	Coordinator string     `json:"coordinator,omitempty"`
 }
 
-// NodeOverview is one server. What is not known is not there.
+// NodeOverview is one node in an Overview. Unknown values are omitted from the JSON.
 type NodeOverview struct {
 	Address  string   `json:"address"`
 	Role     string   `json:"role"`
 	State    string   `json:"state"`
-	Detail   string   `json:"detail,omitempty"` // why it is in that state
-	Leader   bool     `json:"leader"`           // takes the writes
+	Detail   string   `json:"detail,omitempty"` // the reason for State
+	Leader   bool     `json:"leader"`           // writes are sent to this node
 	Timeline uint32   `json:"timeline,omitempty"`
-	Position uint64   `json:"position,omitempty"` // bytes of log applied, or written by a leader
-	Received uint64   `json:"received,omitempty"` // bytes of log that it holds
+	Position uint64   `json:"position,omitempty"` // replay LSN of a follower, insert LSN of a leader
+	Received uint64   `json:"received,omitempty"` // LSN up to which the node has WAL on disk
 	LagBytes *uint64  `json:"lag_bytes,omitempty"`
 	Lag      *float64 `json:"lag_seconds,omitempty"`
 	Reads    uint64   `json:"reads"`
 	Writes   uint64   `json:"writes"`
 }
 
-// DatabaseOverview is what the clients of one database have done.
+// DatabaseOverview holds the traffic statistics of one database.
 type DatabaseOverview struct {
 	Name         string `json:"name"`
 	Transactions uint64 `json:"transactions"`
 	Received     uint64 `json:"received_bytes"`
 	Sent         uint64 `json:"sent_bytes"`
-	OnLeader     Spread `json:"on_leader"` // statements, by where they ran
+	OnLeader     Spread `json:"on_leader"` // durations of the requests that ran on the leader
 	OnFollowers  Spread `json:"on_followers"`
 }
 
-// PoolOverview is the server connections to one node, for one database and user.
+// PoolOverview describes the pool of server connections for one node, database and user.
 type PoolOverview struct {
 	Node     string  `json:"node"`
 	Database string  `json:"database"`
@@ -66,28 +66,28 @@ type PoolOverview struct {
 	Oldest   float64 `json:"oldest_wait_seconds"`
 }
 
-// FallbackOverview is how many reads no follower would do for.
+// FallbackOverview counts the reads that no follower could serve, for one fallback and reason.
 type FallbackOverview struct {
 	To     string `json:"to"`
 	Reason string `json:"reason"`
 	Count  uint64 `json:"count"`
 }
 
-// AdviceOverview is what a dry run has found of one kind of statement in a database.
+// AdviceOverview holds the dry-run results for one kind of statement in one database.
 type AdviceOverview struct {
 	Database  string `json:"database"`
 	Statement string `json:"statement"`
 	Count     uint64 `json:"count"`
-	Followers uint64 `json:"followers"` // would have run on a follower
-	Waits     Spread `json:"waits"`     // of them, those that would have waited for it
-	Late      uint64 `json:"late"`      // no follower would have got there in time
-	Stale     uint64 `json:"stale"`     // would have been stale, were followers read in turn
+	Followers uint64 `json:"followers"` // statements that would have run on a follower
+	Waits     Spread `json:"waits"`     // waits for a follower that would have occurred
+	Late      uint64 `json:"late"`      // no follower would have caught up in time
+	Stale     uint64 `json:"stale"`     // would have been stale with round-robin balancing
 }
 
-// Spread is how often something took how long.
+// Spread is a histogram of durations in its JSON form.
 type Spread struct {
-	Bounds []float64 `json:"bounds"` // upper ones, in seconds
-	Counts []uint64  `json:"counts"` // to each of Bounds from the one before; the last: longer
+	Bounds []float64 `json:"bounds"` // upper bounds of the buckets, in seconds
+	Counts []uint64  `json:"counts"` // per bucket, not cumulative; the extra last bucket is unbounded
 	Sum    float64   `json:"sum_seconds"`
 }
 
@@ -99,7 +99,7 @@ func (h *Histogram) toSpread() Spread {
 	return s
 }
 
-// buildOverview gathers all of it.
+// buildOverview collects the current Overview from the Source.
 func (s *Source) buildOverview() Overview {
 	snapshot, status := s.Snapshot(), s.status()
 	f := healthState{Snapshot: &snapshot, status: &status}

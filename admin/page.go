@@ -11,23 +11,23 @@ import (
 	"strings"
 )
 
-// pageFiles are what the page at / is made of.
+// pageFiles holds the source files of the web UI.
 //
 //go:embed page
 var pageFiles embed.FS
 
-// pageHTML is the page at /, which shows the Overview and asks for it again and again. It is one
-// file that needs no other: it works where there is no internet, behind another proxy for HTTP,
-// and as a copy that somebody has kept of a bad night.
+// pageHTML is the web UI, which polls /overview, and pagePolicy is its Content-Security-Policy. The
+// UI is a single self-contained document, so that it works without internet access, behind a
+// reverse proxy, and as a saved copy.
 var pageHTML, pagePolicy = assemblePage()
 
-// assemblePage also returns the policy by which a browser runs nothing but what is in the page,
-// loads nothing, and sends nothing anywhere but to the proxy.
+// assemblePage inlines the icon, style sheet and scripts into page.html. The returned
+// Content-Security-Policy allows only that inline content, and connections only to the proxy.
 func assemblePage() (text, policy string) {
 	file := func(name string) string {
 		b, err := pageFiles.ReadFile("page/" + name)
 		if err != nil {
-			panic(err) // it was there when this was compiled
+			panic(err) // unreachable: the files are embedded
 		}
 		return string(b)
 	}
@@ -44,7 +44,7 @@ func assemblePage() (text, policy string) {
 		"base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
 }
 
-// registerPageHandlers answers GET / and GET /overview.
+// registerPageHandlers registers GET / and GET /overview.
 func (s *Source) registerPageHandlers(mux *http.ServeMux) {
 	mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, _ *http.Request) {
 		h := w.Header()
@@ -52,12 +52,12 @@ func (s *Source) registerPageHandlers(mux *http.ServeMux) {
 		h.Set("Content-Security-Policy", pagePolicy)
 		h.Set("X-Content-Type-Options", "nosniff")
 		h.Set("Referrer-Policy", "no-referrer")
-		h.Set("Cache-Control", "no-cache") // the next version of the proxy has another
+		h.Set("Cache-Control", "no-cache") // the page changes when the proxy is upgraded
 		io.WriteString(w, pageHTML)
 	})
 	mux.HandleFunc("GET /overview", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Cache-Control", "no-store")
-		_ = json.NewEncoder(w).Encode(s.buildOverview()) // fails if the one who asked is gone
+		_ = json.NewEncoder(w).Encode(s.buildOverview()) // fails only if the client has disconnected
 	})
 }

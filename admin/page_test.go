@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// serveGet asks the handler of s.
+// serveGet sends a GET request to the Handler of s and returns the response.
 func serveGet(t *testing.T, s *Source, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -20,7 +20,8 @@ func serveGet(t *testing.T, s *Source, path string) *httptest.ResponseRecorder {
 	return w
 }
 
-// TestPage: it is one file with all that it needs, and a browser runs nothing else in it.
+// TestPage checks that the web UI is one self-contained document, and that its
+// Content-Security-Policy allows nothing else.
 func TestPage(t *testing.T) {
 	w := serveGet(t, &Source{Snapshot: numberedSnapshot}, "/")
 	if w.Code != 200 || !strings.HasPrefix(w.Header().Get("Content-Type"), "text/html") {
@@ -30,7 +31,7 @@ func TestPage(t *testing.T) {
 	if strings.Contains(page, "{{") || !strings.Contains(policy, "default-src 'none'") || strings.Contains(policy, "unsafe") || strings.Contains(policy, "*") {
 		t.Errorf("the policy is %q", policy)
 	}
-	// What the page has of code and style is what the policy names, by a hash of what stands between the tags.
+	// The policy must contain the hashes of the page's only script and style elements.
 	for _, tag := range []string{"script", "style"} {
 		parts := regexp.MustCompile(`(?s)<`+tag+`[^>]*>(.*?)</`+tag+`>`).FindAllStringSubmatch(page, -1)
 		if len(parts) != 1 {
@@ -51,7 +52,8 @@ func TestPage(t *testing.T) {
 	}
 }
 
-// TestOverview: all that the page shows is there, whatever is known.
+// TestOverview checks the response of /overview with and without a Status, and for an empty
+// Snapshot.
 func TestOverview(t *testing.T) {
 	s := &Source{Snapshot: numberedSnapshot}
 	s.Changes = func() []Failover {

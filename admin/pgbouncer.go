@@ -11,21 +11,21 @@ import (
 	"time"
 )
 
-// PgBouncer feeds the tables of PgBouncer's console, beside what the others are made from. The
-// names, the order and the types of their columns are those of release 1.25, so that whoever
-// reads them by program goes on.
+// PgBouncer supplies the additional data for the PgBouncer-compatible SHOW commands. Their columns
+// have the names, order and types of PgBouncer 1.25, so that existing monitoring tools keep
+// working.
 type PgBouncer struct {
-	Console   string                             // the database that the console goes as
-	Version   string                             // of PgBouncer, whose tables these are
-	Traffic   func() []Traffic                   // what the clients of each database have done
-	Lately    func() []Traffic                   // likewise, in the last whole minute
-	Databases func(string) Limits                // what holds for a database
-	Users     func(string) Limits                // what holds for a user
-	Names     func() (databases, users []string) // that the configuration has
+	Console   string                             // database name of the console
+	Version   string                             // PgBouncer version to report
+	Traffic   func() []Traffic                   // totals for each database
+	Lately    func() []Traffic                   // totals for each database in the last full minute
+	Databases func(string) Limits                // effective limits of a database
+	Users     func(string) Limits                // effective limits of a user
+	Names     func() (databases, users []string) // databases and users named in the configuration
 	Config    func() []Setting
 }
 
-// Traffic is what the clients of a database have done.
+// Traffic holds the statistics of one database for PgBouncer's SHOW STATS.
 type Traffic struct {
 	Database string
 
@@ -34,22 +34,26 @@ type Traffic struct {
 	Parsed, Prepared, Bound                             uint64
 }
 
-// Limits are what a database or a user is held to.
+// Limits holds the pool settings and connection limits of a database or a user.
 type Limits struct {
-	Host, Port, DBName         string // of the leader, for a database; its name there, if that is another
+	// For a database: the leader's host and port, and the database's name on the server if that
+	// differs.
+	Host, Port, DBName         string
 	Size, Min, Reserve         int
 	Lifetime                   time.Duration
 	Mode                       string
 	MaxConnections, MaxClients int
 }
 
-// Null is a value that stands for SQL's NULL: no text of PostgreSQL's can hold a zero.
+// Null represents SQL NULL in a Table. It cannot be confused with data, because PostgreSQL text
+// cannot contain a zero byte.
 const Null = "\x00"
 
-// The types of columns, by the numbers that PostgreSQL has for them.
+// typeOIDs maps the names of column types to their PostgreSQL OIDs.
 var typeOIDs = map[string]uint32{"text": 25, "int4": 23, "int8": 20, "numeric": 1700, "bytea": 17}
 
-// bouncerTable is one that PgBouncer has: "type column column ..." for each run of columns of a type.
+// bouncerTable defines one of PgBouncer's SHOW commands. Each entry of columns has the form "type
+// name name ..." and lists consecutive columns of one type.
 type bouncerTable struct {
 	columns []string
 	rows    func(*Source) [][]string
@@ -115,7 +119,8 @@ func numericColumns(prefix, names string) []string {
 	return []string{"numeric " + prefix + strings.Join(strings.Fields(names), " "+prefix)}
 }
 
-// showBouncerTable gives what PgBouncer calls name.
+// showBouncerTable returns the result of PgBouncer's SHOW name, or false if PgBouncer has no such
+// command.
 func (s *Source) showBouncerTable(name string) (Table, bool) {
 	t, ok := bouncerTables[strings.ToLower(name)]
 	if !ok {
@@ -130,7 +135,7 @@ func (s *Source) showBouncerTable(name string) (Table, bool) {
 	return result, true
 }
 
-// totalValues are the figures of the columns totals.
+// totalValues returns the values for totalColumns.
 func (t *Traffic) totalValues() []string {
 	return []string{
 		formatNumber(t.Lent), formatNumber(t.Transactions), formatNumber(t.Queries), formatNumber(t.Received), formatNumber(t.Sent),
@@ -138,8 +143,8 @@ func (t *Traffic) totalValues() []string {
 	}
 }
 
-// averageValues are the figures of the columns averages: of times for each that took some, of all
-// else for each second. t is what was done in a minute.
+// averageValues returns the values for averageColumns, given one minute of traffic in t. Times are
+// averages per transaction, query or acquired connection; all other values are per second.
 func (t *Traffic) averageValues() []string {
 	timePer := func(d time.Duration, n uint64) string { return formatMicros(d / time.Duration(max(n, 1))) }
 	perSecond := func(n uint64) string { return formatNumber(n / 60) }
@@ -152,7 +157,7 @@ func (t *Traffic) averageValues() []string {
 
 func formatMicros(d time.Duration) string { return formatNumber(d.Microseconds()) }
 
-// lastMinuteTraffic is what was done in the last minute, by database.
+// lastMinuteTraffic returns the traffic of the last full minute, by database.
 func (s *Source) lastMinuteTraffic() map[string]Traffic {
 	all := make(map[string]Traffic)
 	for _, t := range s.PgBouncer.Lately() {
@@ -217,7 +222,7 @@ func sumTraffic(all []Traffic) (sum Traffic) {
 	return sum
 }
 
-// poolUsage is the connections of a user in a database.
+// poolUsage counts the client and server connections of one database and user, over all nodes.
 type poolUsage struct {
 	clients, waiting, active, idle int
 	maxWait                        time.Duration
@@ -225,7 +230,7 @@ type poolUsage struct {
 
 type poolKey struct{ database, user string }
 
-// usageByPool are all there are.
+// usageByPool returns the usage of every database and user pair that has a client or a pool.
 func (s *Source) usageByPool() map[poolKey]*poolUsage {
 	all := make(map[poolKey]*poolUsage)
 	usageOf := func(database, user string) *poolUsage {
@@ -247,7 +252,7 @@ func (s *Source) usageByPool() map[poolKey]*poolUsage {
 		x.idle += p.Idle
 		x.active += p.Open - p.Idle
 	}
-	delete(all, poolKey{}) // those that have not said who they are
+	delete(all, poolKey{}) // clients that have not sent a startup message yet
 	return all
 }
 
@@ -261,7 +266,7 @@ func (s *Source) bouncerPools() (rows [][]string) {
 	return sortRows(rows)
 }
 
-// poolMode is the pool mode of a database.
+// poolMode returns the pool mode of a database.
 func (s *Source) poolMode(database string) string {
 	if database == s.PgBouncer.Console {
 		return "statement"
@@ -269,7 +274,8 @@ func (s *Source) poolMode(database string) string {
 	return s.PgBouncer.Databases(database).Mode
 }
 
-// databaseNames are those of the configuration, those that have had clients, and the console.
+// databaseNames returns the sorted names of the configured databases, the databases that have had
+// clients, and the console.
 func (s *Source) databaseNames() []string {
 	names, _ := s.PgBouncer.Names()
 	for _, t := range s.PgBouncer.Traffic() {
@@ -280,7 +286,7 @@ func (s *Source) databaseNames() []string {
 	return slices.Compact(names)
 }
 
-// userNames are those of the configuration, and those that are there.
+// userNames returns the sorted names of the configured users and the users in pools.
 func (s *Source) userNames(pools map[poolKey]*poolUsage) []string {
 	_, names := s.PgBouncer.Names()
 	for k := range pools {
@@ -311,7 +317,7 @@ func (s *Source) bouncerDatabases() (rows [][]string) {
 			name, l.Host, l.Port, cmp.Or(l.DBName, name), Null, formatNumber(l.Size), formatNumber(l.Min), formatNumber(l.Reserve), formatNumber(int(l.Lifetime.Seconds())), l.Mode, Null,
 			formatNumber(l.MaxConnections), formatNumber(connections), formatNumber(l.MaxClients), formatNumber(clients), paused, disabled,
 		}
-		if name == s.PgBouncer.Console { // where no servers are
+		if name == s.PgBouncer.Console { // the console has no server connections
 			row = []string{name, Null, Null, name, name, "0", "0", "0", "0", "statement", Null, "0", "0", "0", formatNumber(clients), "0", "0"}
 		}
 		rows = append(rows, row)
@@ -418,7 +424,8 @@ func (s *Source) bouncerActiveSockets() [][]string {
 	return slices.DeleteFunc(s.bouncerSockets(), func(row []string) bool { return row[4] != "active" })
 }
 
-// bouncerFDs are the open sockets. What could open a session to others is not told.
+// bouncerFDs returns the rows of SHOW FDS: the open client and server sockets. Cancel keys,
+// passwords and SCRAM keys are always NULL.
 func (s *Source) bouncerFDs() (rows [][]string) {
 	row := func(fd int, task, user, database, address string, link int) {
 		linked := Null
@@ -436,14 +443,15 @@ func (s *Source) bouncerFDs() (rows [][]string) {
 	return rows
 }
 
-// formatPtr names a connection, as PgBouncer does by an address in its memory.
+// formatPtr returns the ID of a connection for the ptr and link columns, where PgBouncer shows a
+// memory address.
 func formatPtr(kind string, id uint64) string { return kind + strconv.FormatUint(id, 10) }
 
-// formatBouncerTime is a time as PgBouncer writes it.
+// formatBouncerTime formats t as PgBouncer does.
 func formatBouncerTime(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
 
-// splitAddress parts an address; that of a Unix socket has no port. Of one of several servers by the same name
-// only its own address is told.
+// splitAddress splits an address into host and port. A Unix socket has port 0. For a node that is
+// one of several with one DNS name ("name/IP:port"), the host is the IP address.
 func splitAddress(address string) []string {
 	i := strings.LastIndexByte(address, ':')
 	if i < 0 {
@@ -463,7 +471,7 @@ func (s *Source) bouncerConfig() (rows [][]string) {
 	return rows
 }
 
-// bouncerMemory tells of the memory in pieces of 1 kB.
+// bouncerMemory returns the rows of SHOW MEM: Go's heap and stacks, in units of 1 kB.
 func (s *Source) bouncerMemory() [][]string {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
@@ -482,7 +490,8 @@ func (s *Source) bouncerVersion() [][]string {
 	return [][]string{{"PgBouncer " + s.PgBouncer.Version + " (lsnproxy " + s.status().Version + ")"}}
 }
 
-// addBouncerHelp puts PgBouncer's tables in the place of those that have the same name.
+// addBouncerHelp adds PgBouncer's commands to the rows of SHOW HELP, replacing the proxy's own
+// commands of the same name.
 func (s *Source) addBouncerHelp(own [][]string) [][]string {
 	rows := slices.DeleteFunc(own, func(row []string) bool {
 		_, hidden := bouncerTables[strings.ToLower(strings.TrimPrefix(row[0], "SHOW "))]

@@ -11,12 +11,13 @@ import (
 	"testing"
 )
 
-// TestPromtool has Prometheus' own tool judge what is in configs: make alerts.
+// TestPromtool checks the scrape configuration, the alert rules and the dashboard's expressions
+// with promtool. Run it with make alerts.
 func TestPromtool(t *testing.T) {
 	var rules strings.Builder
 	rules.WriteString("groups:\n  - name: dashboard\n    rules:\n")
 	for i, expr := range dashboardExpressions(t) {
-		if strings.HasPrefix(expr, "label_values(") { // Grafana's own
+		if strings.HasPrefix(expr, "label_values(") { // a Grafana function, not PromQL
 			continue
 		}
 		expr = strings.NewReplacer("$__rate_interval", "5m", "$job", "lsnproxy", "$proxy", ".*").Replace(expr)

@@ -2,69 +2,69 @@ package admin
 
 import "time"
 
-// Snapshot is the figures of one moment. Fields called totals grow from 0 at
-// the start of the process.
+// Snapshot holds the proxy's statistics at one moment. Totals count from the start of the process.
 type Snapshot struct {
 	Sessions Sessions
 	Nodes    []Node
 	Watch    Watch
 	Stream   Stream
 	Changes  Changes
-	Lease    *WriteLease // nil: this proxy needs none
+	Lease    *WriteLease // nil if this proxy needs no write lease
 	Pools    []Pool
 	Loops    []Loop
 
 	Databases  []Database
-	MaxClients int // 0: no limit
+	MaxClients int // 0 means no limit
 
-	Certificate *time.Duration // until the one that clients are shown ends; nil: there is none
+	Certificate *time.Duration // time until the TLS certificate for clients expires; nil without one
 
-	Advice []Advice // of dry runs
+	Advice []Advice // results of dry runs
 }
 
-// Sessions is what clients do. All but Connected and Replicating are totals.
+// Sessions holds the statistics of client sessions. All fields except Connected, Replicating and
+// Pinned are totals.
 type Sessions struct {
-	Connected, Replicating     int64  // clients now; of them, replication connections
-	Clients, Replications      uint64 // clients ever; replication connections that began
+	Connected, Replicating     int64  // current clients, and the replication connections among them
+	Clients, Replications      uint64 // accepted clients, and the replication connections among them
 	Reads                      []Reads
 	Fallbacks                  []Fallbacks
 	NotReads                   map[string]uint64 // statements that ran on the leader because they are not provably reads, by reason
-	Replays                    map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
-	Shortcuts                  uint64            // reads that had nothing special about them, and so cost least
-	Retries                    uint64            // statements run again because the connection was lost before anything was answered
-	Silent                     uint64            // connections given up to followers from which nothing came
-	Waits                      Histogram         // of reads for a follower
-	WaitsSpent                 uint64            // of them, those that ended without one
-	Guards, GuardsShort        uint64            // positions asked for ahead of a read; those that fell short
-	Probes                     uint64            // of a position after the fact
-	Aligned                    uint64            // connections brought in line with a session's settings
+	Replays                    map[string]uint64 // reads that a follower rejected and that were retried, by SQLSTATE
+	Shortcuts                  uint64            // reads served by the shortcut, without a task
+	Retries                    uint64            // reads retried after losing the server connection
+	Silent                     uint64            // connections closed because their follower stopped responding
+	Waits                      Histogram         // time that reads waited for a follower
+	WaitsSpent                 uint64            // waits for a follower that timed out
+	Guards, GuardsShort        uint64            // replay LSN checks before a read, and those that found the follower behind
+	Probes                     uint64            // LSN lookups after a commit
+	Aligned                    uint64            // times a session's settings were applied to a server connection
 	OutcomeUnknown, LostWrites uint64
-	FatesUnknown               uint64 // sessions told that nobody knows whether a write of theirs is lost
-	StaleAllowed               uint64 // reads that policy let miss something
-	TokensImported             uint64 // by SET lsnproxy.token and the like
+	FatesUnknown               uint64 // sessions told that it is unknown whether a failover lost their write
+	StaleAllowed               uint64 // reads that fell back to a possibly stale follower
+	TokensImported             uint64 // tokens supplied by clients, for example with SET lsnproxy.token
 	TokensRefused              uint64
 	Cancels, Panics            uint64
-	Pins                       map[string]uint64 // times a session began to hold on to its connection, by why
-	Pinned                     int64             // sessions that do now
+	Pins                       map[string]uint64 // pins acquired by sessions, by reason
+	Pinned                     int64             // sessions that are currently pinned
 }
 
-// Reads is how many reads ran on a node, at a level of consistency, for a reason.
+// Reads counts the reads that ran on one node, at one consistency level and for one routing reason.
 type Reads struct {
 	Node, Role, Level, Reason string
 	Count                     uint64
 }
 
-// Fallbacks is how many reads no follower would do for, for a reason, and what they
-// did then: run on the leader, run on a follower all the same (stale), or fail.
+// Fallbacks counts the reads that no follower could serve, for one reason. To says what happened
+// instead: the read ran on the leader, ran on a stale follower, or failed.
 type Fallbacks struct {
 	To, Reason string
 	Count      uint64
 }
 
-// Histogram is how often something took how long.
+// Histogram is a distribution of durations.
 type Histogram struct {
-	Bounds []time.Duration // upper ones
-	Counts []uint64        // to each of Bounds from the one before; the last: longer
+	Bounds []time.Duration // upper bounds of the buckets
+	Counts []uint64        // per bucket, not cumulative; the extra last bucket is unbounded
 	Sum    time.Duration
 }
 
@@ -75,99 +75,103 @@ func (h *Histogram) count() (all uint64) {
 	return all
 }
 
-// Node is one server.
+// Node holds the state and statistics of one PostgreSQL server.
 type Node struct {
 	Address, Role, State string
-	Leader               bool // takes the writes at the moment
+	Leader               bool // writes are currently sent to this node
 	Writes               uint64
 	Samples, Failures    uint64
 
 	Timeline uint32
-	Position uint64 // bytes of log applied, or written by a leader; 0: not known
-	Received uint64 // bytes of log it holds; 0: not known
+	Position uint64 // replay LSN of a follower, insert LSN of a leader; 0 if unknown
+	Received uint64 // LSN up to which the node has WAL on disk; 0 if unknown
 
-	// How far a follower is behind. Unknown counts as infinitely far.
+	// Follows is true for a follower. LagBytes and Lag are its replication lag, which metrics
+	// report as infinite unless LagKnown is true.
 	Follows            bool
 	LagBytes           uint64
 	Lag                time.Duration
 	LagKnown, AgeKnown bool
-	Age                time.Duration // of the sample all this comes from
+	Age                time.Duration // time since the node's last sample
 }
 
-// Changes is what this proxy does about the leader; nothing unless it coordinates.
+// Changes holds the failover state and statistics. Blocked, Steps, Failures and Leaders change only
+// while this proxy is the coordinator.
 type Changes struct {
-	Blocked         bool // a person is needed, or time
+	Blocked         bool // a leader change is waiting for an operator or a server
 	Steps, Failures uint64
-	Leaders         uint64 // published by this proxy
+	Leaders         uint64 // new leaders that this proxy has published
 
-	Foreseen    bool          // it is known what would come of it if the leader were lost now:
-	Stuck       bool          // nobody could be promoted
-	Concerns    int           // things that are amiss with the servers
-	Maintenance time.Duration // that is left of it
+	Foreseen    bool          // a failover forecast exists, so Stuck is valid
+	Stuck       bool          // no follower could be promoted if the leader failed now
+	Concerns    int           // number of warnings about the nodes
+	Maintenance time.Duration // time left in the maintenance window
 }
 
-// WriteLease is this proxy's right to write, and who gives it.
+// WriteLease holds the state of this proxy's write lease and of the election that grants it.
 type WriteLease struct {
-	Left            time.Duration // 0: it may not write
-	Coordinator     bool          // one is known
+	Left            time.Duration // remaining lease time; 0 if the proxy may not write
+	Coordinator     bool          // this proxy knows a coordinator
 	Voters, Present int
 }
 
-// Watch is what the watcher of the nodes does.
+// Watch holds the statistics of the watcher, which samples the nodes.
 type Watch struct {
-	Timeline              uint32 // the highest seen
-	Waiting               int    // waits open now
+	Timeline              uint32 // highest timeline seen
+	Waiting               int    // current waits for a node to reach an LSN
 	Waits, Wakeups        uint64
 	Nudges, NudgeFailures uint64
 	Replicas              []Replica
 }
 
-// Replica is a standby or a subscriber as the leader's pg_stat_replication has it.
+// Replica is a standby or a logical subscriber, as listed in the leader's pg_stat_replication.
 type Replica struct {
 	Application, Address string
 	Write, Flush, Replay Distance
 }
 
-// Distance is one of a replica's lags. A negative time is not known.
+// Distance is a replica's write, flush or replay lag. A negative Time means that the time is
+// unknown.
 type Distance struct {
 	Bytes uint64
 	Time  time.Duration
 }
 
-// Pool is the server connections to one node, for one database and user.
+// Pool holds the statistics of the server connections for one node, database and user.
 type Pool struct {
 	Node, Database, User                      string
 	Open, Idle, Waiting                       int
 	Opened, Failed, Destroyed, TimedOut, Lent uint64
 	Waited                                    time.Duration
-	Size                                      int           // most that may be open
-	OldestWait                                time.Duration // of those who wait now
+	Size                                      int           // maximum number of connections, without the reserve
+	OldestWait                                time.Duration // longest current wait for a connection
 }
 
-// Database is what the clients of one database have done.
+// Database holds the traffic statistics of one database.
 type Database struct {
 	Name                                 string
-	Logins, Transactions, Received, Sent uint64 // the last two in bytes
+	Logins, Transactions, Received, Sent uint64 // Received and Sent are in bytes
 	InTransactions                       time.Duration
-	OnLeader, OnFollowers                Histogram // statements, by where they ran
+	OnLeader, OnFollowers                Histogram // request durations, by where the last statement ran
 }
 
-// Advice is what a dry run has found of one kind of statement in a database.
+// Advice holds the dry-run results for one kind of statement in one database.
 type Advice struct {
 	Database, Statement string
 	Count               uint64
-	Followers           uint64    // would have run on a follower
-	Waits               Histogram // of them, those that would have waited for it
-	Late                uint64    // may run on a follower, and none would have got there in time
-	Stale               uint64    // would have been stale, were followers read in turn whatever they have replayed
+	Followers           uint64    // statements that would have run on a follower
+	Waits               Histogram // waits for a follower that would have occurred
+	Late                uint64    // reads for which no follower would have caught up in time
+	Stale               uint64    // reads that would have been stale with round-robin balancing
 }
 
-// Loop is one event loop.
+// Loop holds the statistics of one event loop.
 type Loop struct {
 	Connections, Tasks, Runnable, Buffers   int
 	Turns, Wakeups, Resumes, Stalls, Panics uint64
 	Courteous                               bool
 }
 
-// claimsLeadership reports whether a server says that it leads, whether it is believed or not.
+// claimsLeadership reports whether the node is up and reports itself as a primary, whether or not
+// the proxy accepts it as the leader.
 func (n *Node) claimsLeadership() bool { return n.Role == "leader" && n.State != "down" }

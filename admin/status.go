@@ -10,65 +10,68 @@ import (
 	"time"
 )
 
-// Status is what one proxy knows of the others and of the servers.
+// Status is the response of GET /status: what one proxy knows about the nodes and the other
+// proxies.
 type Status struct {
 	Version  string         `json:"version"`
-	Cluster  *Cluster       `json:"cluster,omitempty"` // nil: one proxy alone, which takes part in no election
+	Cluster  *Cluster       `json:"cluster,omitempty"` // nil if the proxy takes part in no election
 	Nodes    []NodeStatus   `json:"nodes"`
-	Failover *FailoverState `json:"failover,omitempty"` // nil: nobody need say who leads
-	Reads    *ReadsStatus   `json:"reads,omitempty"`    // nil from a proxy of an earlier release
+	Failover *FailoverState `json:"failover,omitempty"` // nil if the proxy reports no failover state
+	Reads    *ReadsStatus   `json:"reads,omitempty"`    // nil in the response of an older release
 
-	// Why nothing can be written through this proxy at the moment; "": something can.
+	// ReadOnly says why this proxy currently accepts no writes. It is empty if the proxy accepts
+	// them.
 	ReadOnly string `json:"read_only,omitempty"`
 }
 
-// FailoverState is how far a change of the leader has come, as the coordinator sees it.
+// FailoverState is the progress of a leader change, as the coordinator sees it.
 type FailoverState struct {
-	Coordinates bool   `json:"coordinates"` // this proxy does
+	Coordinates bool   `json:"coordinates"` // this proxy is the coordinator
 	Phase       string `json:"phase"`
-	Blocked     bool   `json:"blocked"` // a person is needed, or time
+	Blocked     bool   `json:"blocked"` // the change is waiting for an operator or a server
 	Why         string `json:"why"`
-	Remedy      string `json:"remedy,omitempty"` // what to do if it is blocked
+	Remedy      string `json:"remedy,omitempty"` // suggested action if the change is blocked
 
-	// What this proxy sees by day, whether it coordinates or not.
-	Forecast    *Forecast  `json:"forecast,omitempty"` // nil: there is no leader, or it was not looked at yet
+	// The remaining fields are also set on a proxy that is not the coordinator.
+	Forecast    *Forecast  `json:"forecast,omitempty"` // nil without a leader, and before the first evaluation
 	Concerns    []Concern  `json:"concerns,omitempty"`
-	Maintenance *time.Time `json:"maintenance,omitempty"` // until when it was announced; nil: it was not
+	Maintenance *time.Time `json:"maintenance,omitempty"` // end of the maintenance window; nil without one
 }
 
-// Forecast is what would come of it if the leader were lost now.
+// Forecast is the predicted outcome of a failover if the leader failed now.
 type Forecast struct {
-	Leader  string `json:"leader"`  // who would lead, or should be promoted by whoever promotes; "": nobody
-	Blocked bool   `json:"blocked"` // nobody could be promoted
+	Leader  string `json:"leader"`  // best candidate for promotion; empty if there is none
+	Blocked bool   `json:"blocked"` // no follower could be promoted
 	Why     string `json:"why,omitempty"`
 	Remedy  string `json:"remedy,omitempty"`
 }
 
-// Concern is something that is amiss while there is a leader, and what to do about it.
+// Concern is a warning about a problem that exists while there is a leader. Remedy is the suggested
+// action.
 type Concern struct {
 	Node   string `json:"node"`
 	Why    string `json:"why"`
 	Remedy string `json:"remedy"`
 }
 
-// NodeStatus is one server of the database.
+// NodeStatus is the state of one PostgreSQL server.
 type NodeStatus struct {
 	Address  string `json:"address"`
 	Role     string `json:"role"`
 	State    string `json:"state"`
-	Leader   bool   `json:"leader"` // takes the writes
+	Leader   bool   `json:"leader"` // writes are sent to this node
 	Timeline uint32 `json:"timeline"`
-	Position string `json:"position"`         // applied, or written by a leader
-	Lag      string `json:"lag"`              // "" for a leader, or if it is not known
-	Detail   string `json:"detail,omitempty"` // why it is in that state
+	Position string `json:"position"`         // replay LSN of a follower, insert LSN of a leader
+	Lag      string `json:"lag"`              // empty for a leader, or if the lag is unknown
+	Detail   string `json:"detail,omitempty"` // the reason for State
 }
 
-// Cluster is the proxies.
+// Cluster is the state of the election among the proxies.
 type Cluster struct {
 	Self        string     `json:"self"`
 	Members     []Member   `json:"members"`
 	Voters      []string   `json:"voters"`
-	Coordinator string     `json:"coordinator"` // "": none known
+	Coordinator string     `json:"coordinator"` // empty if no coordinator is known
 	Term        uint64     `json:"term"`
 	Quorum      bool       `json:"quorum"`
 	Decree      Decree     `json:"decree"`
@@ -77,10 +80,10 @@ type Cluster struct {
 	Trouble     string     `json:"trouble,omitempty"`
 }
 
-// Member is one of them.
+// Member is one proxy in a Cluster.
 type Member struct {
 	ID      string    `json:"id"`
-	Address string    `json:"address"` // of its gossip
+	Address string    `json:"address"` // gossip address
 	Client  string    `json:"client"`
 	HTTP    string    `json:"http"`
 	Version string    `json:"version"`
@@ -89,23 +92,23 @@ type Member struct {
 	Votes   bool      `json:"votes"`
 }
 
-// Decree is who leads the database, as the proxies have agreed.
+// Decree is the leader record: the database leader that the proxies have agreed on.
 type Decree struct {
 	Epoch    uint64          `json:"epoch"`
 	SystemID uint64          `json:"system_id"`
-	Leader   string          `json:"leader"` // "": nobody may write
+	Leader   string          `json:"leader"` // empty while no proxy may write
 	Timeline uint32          `json:"timeline"`
 	Plan     json.RawMessage `json:"plan,omitempty"`
 }
 
-// Lease is this proxy's right to write.
+// Lease is this proxy's write lease.
 type Lease struct {
 	Epoch    uint64  `json:"epoch"`
-	Seconds  float64 `json:"seconds"` // that are left of it; 0: there is none
+	Seconds  float64 `json:"seconds"` // remaining time; 0 without a lease
 	Retiring bool    `json:"retiring,omitempty"`
 }
 
-// Failover is one that is over.
+// Failover is the record of a completed leader change.
 type Failover struct {
 	Epoch      uint64    `json:"epoch"`
 	Old        string    `json:"old"`
@@ -115,17 +118,17 @@ type Failover struct {
 	Began      time.Time `json:"began"`
 	PromotedAt time.Time `json:"promoted_at"`
 	LostAtMost uint64    `json:"lost_at_most"`
-	// The new timeline branched off from one at a position: what the former has beyond
-	// it is lost.
+	// The new timeline branched off timeline From at the LSN Branch. WAL after that LSN on the old
+	// timeline is lost.
 	From   uint32 `json:"from"`
 	Branch string `json:"branch"`
-	// More may be lost than LostAtMost: commits were acknowledged whose position nobody
-	// knows.
+	// Unplaced means that more than LostAtMost bytes may be lost, because the LSN of an
+	// acknowledged commit or the branch point is unknown.
 	Unplaced bool `json:"unplaced,omitempty"`
 }
 
-// Elsewhere is the error of what only the coordinator can do. HTTP is its
-// address, with https:// in front if it speaks TLS, "" if none is known.
+// Elsewhere is the error for a command that only the coordinator can run. HTTP is the coordinator's
+// HTTP address, with the prefix https:// if it uses TLS, or empty if it is unknown.
 type Elsewhere struct{ Coordinator, HTTP string }
 
 func (e *Elsewhere) Error() string {
@@ -135,7 +138,7 @@ func (e *Elsewhere) Error() string {
 	return "only the coordinator can do this: " + e.Coordinator
 }
 
-// BaseURL is the URL of an HTTP port, of which host:port is enough if it is not encrypted.
+// BaseURL returns the URL for an HTTP address. It adds http:// if the address has no scheme.
 func BaseURL(address string) string {
 	if strings.Contains(address, "://") {
 		return address
@@ -143,14 +146,14 @@ func BaseURL(address string) string {
 	return "http://" + address
 }
 
-// registerStatusHandlers answers GET /status, and PUT and DELETE /voters/ID.
+// registerStatusHandlers registers GET /status, PUT and DELETE /voters/ID, and POST /voters/alone.
 func (s *Source) registerStatusHandlers(mux *http.ServeMux) {
 	if s.Status != nil {
 		mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
 			e := json.NewEncoder(w)
 			e.SetIndent("", "  ")
-			_ = e.Encode(s.Status()) // fails if the one who asked is gone
+			_ = e.Encode(s.Status()) // fails only if the client has disconnected
 		})
 	}
 	if s.Vote != nil {
@@ -173,7 +176,7 @@ func (s *Source) registerStatusHandlers(mux *http.ServeMux) {
 	}
 }
 
-// registerMaintenanceHandlers answers PUT /maintenance?for=10m and DELETE /maintenance.
+// registerMaintenanceHandlers registers PUT /maintenance?for=10m and DELETE /maintenance.
 func (s *Source) registerMaintenanceHandlers(mux *http.ServeMux) {
 	if s.Maintain == nil {
 		return
@@ -190,13 +193,15 @@ func (s *Source) registerMaintenanceHandlers(mux *http.ServeMux) {
 	})
 }
 
-// How long a maintenance is if nothing is said, and at most: it must end by itself.
+// The default and maximum length of a maintenance window. The limit ensures that a forgotten window
+// ends.
 const (
 	DefaultMaintenance = 10 * time.Minute
 	MaxMaintenance     = 24 * time.Hour
 )
 
-// ParseMaintenance reads how long one is to be: 90s, 10min, 2h; "" for the default.
+// ParseMaintenance parses the length of a maintenance window, such as 90s, 10min or 2h. An empty
+// text gives DefaultMaintenance. The length must be positive and at most MaxMaintenance.
 func ParseMaintenance(text string) (time.Duration, error) {
 	if text == "" {
 		return DefaultMaintenance, nil
@@ -208,7 +213,7 @@ func ParseMaintenance(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// registerSwitchoverHandler answers POST /switchover?to=HOST:PORT.
+// registerSwitchoverHandler registers POST /switchover?to=HOST:PORT.
 func (s *Source) registerSwitchoverHandler(mux *http.ServeMux) {
 	if s.Switchover == nil {
 		return
@@ -218,8 +223,8 @@ func (s *Source) registerSwitchoverHandler(mux *http.ServeMux) {
 	})
 }
 
-// Answer tells how a command went: 204 if well; a redirection to the coordinator
-// if it is that one's to do; else 409 and the reason.
+// Answer writes the HTTP response for the result of a command: 204 if err is nil, a redirect if err
+// is an Elsewhere with the coordinator's address, and otherwise 409 with the error text.
 func Answer(w http.ResponseWriter, r *http.Request, err error) {
 	var elsewhere *Elsewhere
 	switch {

@@ -7,8 +7,8 @@ import (
 
 // ReadsStatus says how a proxy decides whether a follower is fresh enough for a read.
 type ReadsStatus struct {
-	Consistency  string       `json:"consistency"` // reads.consistency
-	Alone        bool         `json:"alone"`       // reads at level auto do not ask the leader for its position
+	Consistency  string       `json:"consistency"` // the value of the key reads.consistency
+	Alone        bool         `json:"alone"`       // no other proxy runs, so reads at level auto skip the leader's LSN query
 	OtherProxies int          `json:"other_proxies"`
 	Stream       StreamStatus `json:"wal_stream"`
 }
@@ -16,17 +16,18 @@ type ReadsStatus struct {
 // StreamStatus is the state of the stream of the leader's WAL.
 type StreamStatus struct {
 	State     string `json:"state"`              // off, connecting, streaming or unavailable
-	Why       string `json:"why,omitempty"`      // it is not streaming
-	Remedy    string `json:"remedy,omitempty"`   // what to grant or change
-	Position  string `json:"position,omitempty"` // decoded
+	Why       string `json:"why,omitempty"`      // why the proxy is not streaming
+	Remedy    string `json:"remedy,omitempty"`   // suggested action, such as a missing GRANT
+	Position  string `json:"position,omitempty"` // LSN up to which WAL is decoded
 	LagBytes  uint64 `json:"lag_bytes"`
-	Databases int    `json:"databases"` // whose commits are tracked by table
+	Databases int    `json:"databases"` // number of databases whose commits are tracked by table
 }
 
-// Stream is the figures of the stream of the leader's WAL. All but States, LagBytes and Databases are totals.
+// Stream holds the statistics of the stream of the leader's WAL. All fields except States,
+// LagBytes, Databases and Alone are totals.
 type Stream struct {
-	States                   map[string]bool   // true for the current one
-	Commits                  map[string]uint64 // by scope
+	States                   map[string]bool   // true for the current state
+	Commits                  map[string]uint64 // by scope: none, tables, database or cluster
 	Bytes, LagBytes          uint64
 	Restarts                 uint64
 	CatalogChanges, MapLoads uint64

@@ -9,29 +9,29 @@ import (
 	"unicode/utf8"
 )
 
-// Verdict answers what somebody who was woken at night asks first: does it work?
+// Verdict is the health summary at the top of the web UI. It says whether reads and writes work.
 type Verdict struct {
-	State  string `json:"state"` // good, care or bad
+	State  string `json:"state"` // "good", "care" or "bad"
 	Title  string `json:"title"`
 	Why    string `json:"why,omitempty"`
-	Remedy string `json:"remedy,omitempty"` // what to do
+	Remedy string `json:"remedy,omitempty"` // suggested action
 }
 
 // The states of a Verdict.
 const (
 	verdictGood    = "good"
-	verdictWarning = "care" // all works, and something is amiss
-	verdictBad     = "bad"  // something does not work
+	verdictWarning = "care" // reads and writes work, but there are warnings
+	verdictBad     = "bad"  // reads or writes fail
 )
 
-// healthState are what a Verdict rests on.
+// healthState holds the inputs from which a Verdict is computed.
 type healthState struct {
 	*Snapshot
 	status             *Status
-	readyErr, writeErr error // why the proxy cannot serve, or nothing can be written
+	readyErr, writeErr error // results of Source.Ready and Source.Writes
 }
 
-// evaluate says whether all works, and what is amiss beside that, the gravest first.
+// evaluate returns the health summary and the list of warnings.
 func (f *healthState) evaluate() (Verdict, []Concern) {
 	concerns := f.listConcerns()
 	switch {
@@ -61,9 +61,9 @@ func (f *healthState) evaluate() (Verdict, []Concern) {
 	return v, nil
 }
 
-// notReadyVerdict is the verdict while nothing works.
+// notReadyVerdict returns the Verdict for a proxy that can serve neither reads nor writes.
 func (f *healthState) notReadyVerdict() Verdict {
-	why, _, _ := strings.Cut(f.readyErr.Error(), "\n") // what follows is about the nodes, which the page shows
+	why, _, _ := strings.Cut(f.readyErr.Error(), "\n") // the other lines describe the nodes, which the web UI shows separately
 	v := Verdict{State: verdictBad, Title: "Nothing works through this proxy", Why: toSentence(why)}
 	if failover := f.coordinatorState(); failover != nil {
 		v.Remedy = toSentence(failover.Remedy)
@@ -71,7 +71,7 @@ func (f *healthState) notReadyVerdict() Verdict {
 	return v
 }
 
-// readOnlyVerdict is the verdict while there are reads only.
+// readOnlyVerdict returns the Verdict for a proxy that serves reads but no writes.
 func (f *healthState) readOnlyVerdict() Verdict {
 	v := Verdict{State: verdictBad, Title: "Nothing can be written", Why: toSentence(f.writeErr.Error())}
 	if f.leaderAddress() != "" {
@@ -109,7 +109,7 @@ func (f *healthState) readOnlyVerdict() Verdict {
 	return v
 }
 
-// coordinatorState is how far a change of the leader has come; nil if another proxy has to tell.
+// coordinatorState returns the failover state if this proxy is the coordinator, and nil otherwise.
 func (f *healthState) coordinatorState() *FailoverState {
 	if s := f.status.Failover; s != nil && s.Coordinates {
 		return s
@@ -117,12 +117,13 @@ func (f *healthState) coordinatorState() *FailoverState {
 	return nil
 }
 
-// inProgress reports whether the leader is being replaced, and nobody has to help.
+// inProgress reports whether a leader change is running and is not blocked. c may be nil.
 func (c *FailoverState) inProgress() bool {
 	return c != nil && !c.Blocked && c.Phase != "steady" && c.Phase != "maintenance"
 }
 
-// listConcerns are what is amiss though the proxy may serve.
+// listConcerns returns warnings about nodes, full pools, the client limit, failover and the TLS
+// certificate, in that order.
 func (f *healthState) listConcerns() []Concern {
 	var all []Concern
 	add := func(node, why, remedy string) { all = append(all, Concern{node, why, remedy}) }
@@ -164,7 +165,7 @@ func (f *healthState) listConcerns() []Concern {
 			add("", "if the leader were lost now, nobody could take its place: "+next.Why, next.Remedy)
 		}
 		for _, c := range s.Concerns {
-			if n := f.findNode(c.Node); n == nil || n.Leader || n.servesReads() { // the others have been told of
+			if n := f.findNode(c.Node); n == nil || n.Leader || n.servesReads() { // the first loop has reported all other nodes
 				add(c.Node, c.Why, c.Remedy)
 			}
 		}
@@ -182,7 +183,7 @@ func (f *healthState) listConcerns() []Concern {
 	return all
 }
 
-// servesReads reports whether reads may run on a follower.
+// servesReads reports whether the node is a follower that can serve reads.
 func (n *Node) servesReads() bool { return n.Follows && n.State == "usable" }
 
 func (f *healthState) leaderAddress() string {
@@ -194,7 +195,7 @@ func (f *healthState) leaderAddress() string {
 	return ""
 }
 
-// claimedLeaders are the servers that say that they lead.
+// claimedLeaders returns the addresses of the nodes that report themselves as a primary.
 func (f *healthState) claimedLeaders() (all []string) {
 	for i := range f.Nodes {
 		if n := &f.Nodes[i]; n.claimsLeadership() {
@@ -213,7 +214,8 @@ func (f *healthState) findNode(address string) *Node {
 	return nil
 }
 
-// nodeDetail is why a node is in its state. Its address is told beside that.
+// nodeDetail returns the reason for a node's state. It removes the prefix of a dial error, which
+// repeats the node's address.
 func (f *healthState) nodeDetail(address string) string {
 	for i := range f.status.Nodes {
 		if f.status.Nodes[i].Address == address {
@@ -225,12 +227,12 @@ func (f *healthState) nodeDetail(address string) string {
 
 var dialErrorPrefix = regexp.MustCompile(`^dial \S+ \S+: (connect: )?`)
 
-// toSentence makes one of a reason.
+// toSentence capitalizes text and adds a period unless it ends with punctuation.
 func toSentence(text string) string {
 	if text == "" {
 		return ""
 	}
-	if word, _, _ := strings.Cut(text, " "); !strings.ContainsAny(word, ".:/") { // else it is a server's name
+	if word, _, _ := strings.Cut(text, " "); !strings.ContainsAny(word, ".:/") { // do not capitalize a node's address
 		first, size := utf8.DecodeRuneInString(text)
 		text = string(unicode.ToUpper(first)) + text[size:]
 	}
@@ -240,7 +242,7 @@ func toSentence(text string) string {
 	return text
 }
 
-// pluralize is a number of things: 1 follower, 2 followers.
+// pluralize formats a count with its noun, as in "1 follower" and "2 followers".
 func pluralize(n int, thing string) string {
 	if n != 1 {
 		thing += "s"

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// TestVerdict: the first thing that is said is whether it works, and then what to do.
+// TestVerdict checks the state, title, suggested action and warnings for typical situations.
 func TestVerdict(t *testing.T) {
 	leader := Node{Address: "n1:5432", Role: "leader", State: "usable", Leader: true}
 	follower := func(address, state string) Node {
@@ -21,7 +21,7 @@ func TestVerdict(t *testing.T) {
 		status        Status
 		ready, writes error
 		state, title  string
-		concerns      []string // words of each
+		concerns      []string // a substring of each expected warning
 		remedy        string
 	}{
 		"all is well": {

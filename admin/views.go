@@ -8,46 +8,46 @@ import (
 	"time"
 )
 
-// Client is one client.
+// Client describes one client connection, for SHOW CLIENTS.
 type Client struct {
 	Address, User, Database, State string
-	PID                            uint32 // that it was told
+	PID                            uint32 // process ID that the client received at login
 	Begun                          time.Time
-	Pinned                         string // why it holds its server connection beyond the transaction
-	Node                           string // of that connection; "" if it holds none
+	Pinned                         string // why the session keeps its server connection between transactions
+	Node                           string // node of the client's server connection; empty if it holds none
 	ServerPID                      uint32
 	Token                          string
 
-	// For PgBouncer's tables:
+	// The remaining fields are used only by the PgBouncer-compatible tables.
 	ID                 uint64
 	Local, Application string
-	Statements         int // prepared by name
+	Statements         int // number of named prepared statements
 	Asked              time.Time
-	Waiting            bool // for a server connection
+	Waiting            bool // the client is waiting for a server connection
 	Waits              time.Duration
-	File, ServerFile   int // the numbers of its socket, and of that of its server connection; 0: none
+	File, ServerFile   int // file descriptors of the client and server connections; 0 if none
 }
 
-// Server is one connection to a server.
+// Server describes one server connection, for SHOW SERVERS.
 type Server struct {
-	Node, Database, User, State string // active or idle
-	PID                         uint32 // of the server's process
+	Node, Database, User, State string // State is "active" or "idle"
+	PID                         uint32 // backend process ID
 	Begun                       time.Time
-	Client                      string // who uses it
-	ClientID                    uint64 // likewise
-	Application                 string // likewise
+	Client                      string // address of the client that holds the connection
+	ClientID                    uint64 // Client.ID of the client that holds the connection
+	Application                 string // application_name of the client that holds the connection
 	Used                        time.Time
 
-	File, ClientFile int // the numbers of its socket, and of that of who uses it; 0: nobody
+	File, ClientFile int // file descriptors of the server and client connections; 0 if none
 }
 
-// Setting is one of the configuration.
+// Setting is one configuration key, for SHOW CONFIG.
 type Setting struct {
 	Key, Value, Default string
-	Changes             string // when a new value counts that is read while the proxy runs; see Change
+	Changes             string // when a reloaded value takes effect; see Change.When
 }
 
-// showCommands are what SHOW shows, in the order of SHOW HELP.
+// showCommands lists the console's SHOW commands, in the order of SHOW HELP.
 var showCommands = []showCommand{
 	{
 		"nodes", "the servers, and who leads",
@@ -116,7 +116,7 @@ func (s *Source) status() Status {
 	return s.Status()
 }
 
-// cluster is what the proxies have agreed; false: this one is alone.
+// cluster returns the state of the election, or false if this proxy takes part in none.
 func (s *Source) cluster() (*Cluster, bool) {
 	c := s.status().Cluster
 	return c, c != nil
@@ -268,7 +268,7 @@ func failoverHistoryRows(s *Source) (rows [][]string) {
 	return rows
 }
 
-// sortRows sorts rows by their columns, the first first.
+// sortRows sorts rows in place, column by column from the left, and returns them.
 func sortRows(rows [][]string) [][]string {
 	slices.SortFunc(rows, slices.Compare[[]string])
 	return rows

@@ -1,2 +1,2 @@
-// Package browser looks at the proxy's page with Chromium: make page.
+// Package browser tests the proxy's web UI in Chromium. Run it with make page.
 package browser

@@ -24,7 +24,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestPage watches the page while the leader is killed. lsnproxy demo starts it (make page).
+// TestPage checks the web UI before, during and after a failover, and saves screenshots. make page
+// runs it under lsnproxy demo.
 func TestPage(t *testing.T) {
 	web := os.Getenv("LSNPROXY_HTTP")
 	if web == "" {
@@ -39,7 +40,7 @@ func TestPage(t *testing.T) {
 	p.waitFor("a log that moves", `(() => { const now = document.querySelector('.leads .role span').textContent; const then = window.then ?? now; window.then = now; return now !== then; })()`)
 	p.waitFor("names as they are", `document.querySelector('#databases').textContent.includes('`+markupDatabaseName+`') && !document.querySelector('img')`)
 	leader := p.textOf(".leads .address")
-	time.Sleep(20 * time.Second) // so that the pictures have curves
+	time.Sleep(20 * time.Second) // collect enough data for the charts in the screenshots
 	p.takeScreenshots("well")
 
 	killLeader(t)
@@ -53,10 +54,11 @@ func TestPage(t *testing.T) {
 	p.takeReadmeScreenshot()
 }
 
-// markupDatabaseName is the name of a database that would like to be more than text.
+// markupDatabaseName is a database name that contains HTML. The web UI must show it as text.
 const markupDatabaseName = `<img src=x onerror=alert(1)>`
 
-// startLoad has clients read and write until stop. Errors are what a failover brings.
+// startLoad runs clients that read and write until stop is called. They reconnect after the errors
+// that a failover causes.
 func startLoad(t *testing.T) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	conn, err := pgx.Connect(ctx, "")
@@ -95,7 +97,8 @@ func startLoad(t *testing.T) (stop func()) {
 	return func() { cancel(); clients.Wait() }
 }
 
-// runWorkload reads and writes until something fails. Its error is one that no failover explains.
+// runWorkload reads and writes until a statement fails. It returns only errors that a failover
+// cannot explain (SQLSTATE class 42).
 func runWorkload(ctx context.Context, conn *pgx.Conn, client int) error {
 	for n := 0; ctx.Err() == nil; n++ {
 		sql := "SELECT count(*) FROM (SELECT FROM page LIMIT 100) AS few"
@@ -113,7 +116,8 @@ func runWorkload(ctx context.Context, conn *pgx.Conn, client int) error {
 	return nil
 }
 
-// killLeader ends the server that leads, and nothing else: the one that made this demo's cluster.
+// killLeader sends SIGKILL to the postmaster of the demo cluster's initial leader, and to no other
+// process.
 func killLeader(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), os.Getenv("LSNPROXY_LEADER"))
 	if err != nil {
@@ -128,18 +132,18 @@ func killLeader(t *testing.T) {
 	}
 }
 
-// page is one that a browser shows.
+// page is a web page that is open in the browser.
 type page struct {
 	*testing.T
 	ctx context.Context
 }
 
-// openPage shows a page. What its code or the browser complains of fails the test.
+// openPage opens url in Chromium. A JavaScript exception or a browser error fails the test.
 func openPage(t *testing.T, url string) *page {
 	t.Helper()
 	o := []chromedp.ExecAllocatorOption{
 		chromedp.WindowSize(1120, 900), chromedp.Flag("hide-scrollbars", true),
-		// The page needs nothing from elsewhere, and the browser shall not look there for itself.
+		// The web UI needs no other host, so keep Chromium from contacting any.
 		chromedp.Flag("disable-component-update", true), chromedp.Flag("disable-quic", true),
 		chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"),
 	}
@@ -166,7 +170,8 @@ func openPage(t *testing.T, url string) *page {
 	return &page{t, ctx}
 }
 
-// waitFor waits until the page shows something.
+// waitFor waits until the JavaScript condition is true. what describes the condition in the failure
+// message.
 func (p *page) waitFor(what, condition string) {
 	p.Helper()
 	if _, err := chromedp.Run(p.ctx, chromedp.Poll[bool]("Boolean("+condition+")", chromedp.WithPollingInterval(50*time.Millisecond), chromedp.WithPollingTimeout(5*time.Minute))); err != nil {
@@ -184,7 +189,8 @@ func (p *page) textOf(selector string) string {
 	return strings.TrimSpace(text)
 }
 
-// takeScreenshots takes one in light, one in dark, and one as wide as a telephone.
+// takeScreenshots saves screenshots in the light theme, in the dark theme and at phone width. It
+// fails the test if the page scrolls horizontally.
 func (p *page) takeScreenshots(name string) {
 	p.Helper()
 	for _, variant := range []struct {
@@ -209,7 +215,8 @@ func (p *page) takeScreenshots(name string) {
 	}
 }
 
-// takeReadmeScreenshot takes the picture that the README shows: the upper part of the page, as a small file.
+// takeReadmeScreenshot saves the upper part of the page as the small WebP image that the README
+// shows.
 func (p *page) takeReadmeScreenshot() {
 	p.Helper()
 	if err := chromedp.Do(p.ctx, chromedp.EmulateViewport(1120, 900), chromedp.Sleep(2*time.Second)); err != nil {
@@ -228,7 +235,7 @@ func (p *page) takeReadmeScreenshot() {
 	p.saveScreenshot("front.webp", screenshot.Data)
 }
 
-// saveScreenshot writes a picture.
+// saveScreenshot writes a screenshot to bin/page.
 func (p *page) saveScreenshot(name string, screenshot []byte) {
 	p.Helper()
 	dir := filepath.Join("..", "..", "bin", "page")
