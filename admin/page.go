@@ -36,7 +36,7 @@ func assemblePage() (text, policy string) {
 		return "'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
 	}
 	style := file("page.css")
-	code := file("dom.js") + file("figures.js") + file("picture.js") + file("page.js")
+	code := file("dom.js") + file("format.js") + file("nodes.js") + file("page.js")
 	text = strings.NewReplacer(
 		"{{icon}}", "data:image/svg+xml,"+url.PathEscape(strings.TrimSpace(file("icon.svg"))), "{{style}}", style, "{{code}}", code,
 	).Replace(file("page.html"))
