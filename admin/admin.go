@@ -167,7 +167,7 @@ func Serve(ln net.Listener, config *tls.Config, handler http.Handler, log *slog.
 	go func() {
 		defer close(s.done)
 		if err := s.http.Serve(ln); !errors.Is(err, http.ErrServerClosed) {
-			log.Error("the HTTP port is closed", "error", err)
+			log.Error("HTTP server stopped unexpectedly", "error", err)
 		}
 	}()
 	return s

@@ -102,7 +102,7 @@ func newTestRegistry(s Snapshot) *prometheus.Registry {
 	return r
 }
 
-var rewrite = flag.Bool("rewrite", false, "write what is shown into testdata")
+var rewrite = flag.Bool("rewrite", false, "regenerate testdata/metrics.txt and docs/metrics.md")
 
 const goldenFile = "testdata/metrics.txt"
 
@@ -127,7 +127,7 @@ func TestMetrics(t *testing.T) {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(want), shown.String()); diff != "" {
-		t.Errorf("run with -rewrite if it is right (-want +got):\n%s", diff)
+		t.Errorf("metrics differ; run with -rewrite if the change is intended (-want +got):\n%s", diff)
 	}
 }
 
@@ -159,7 +159,7 @@ func TestEveryNumberIsShown(t *testing.T) {
 	leader := s.Nodes[0]
 	for n := 1; n < next; n++ {
 		if f := float64(n); !shown[f] && uint64(n) != leader.LagBytes && f != leader.Lag.Seconds() {
-			t.Errorf("%d is not shown: %+v", n, s)
+			t.Errorf("the value %d appears in no metric: %+v", n, s)
 		}
 	}
 }
@@ -183,10 +183,10 @@ func TestUnknownNodeValues(t *testing.T) {
 	}
 	s := Snapshot{Nodes: []Node{{Address: "a:1", Role: "follower", State: "down", Follows: true, LagBytes: math.MaxUint64}}}
 	err := testutil.GatherAndCompare(newTestRegistry(s), strings.NewReader(`
-# HELP lsnproxy_node_lag_bytes Log that the leader has flushed and a follower has not applied; +Inf if not known.
+# HELP lsnproxy_node_lag_bytes Replication lag in bytes: WAL that the leader has flushed and the follower has not replayed; +Inf if unknown.
 # TYPE lsnproxy_node_lag_bytes gauge
 lsnproxy_node_lag_bytes{node="a:1"} +Inf
-# HELP lsnproxy_node_lag_seconds How long ago the leader was where a follower is; +Inf if not known.
+# HELP lsnproxy_node_lag_seconds Replication lag in time: how long ago the leader was at the follower's replay LSN; +Inf if unknown.
 # TYPE lsnproxy_node_lag_seconds gauge
 lsnproxy_node_lag_seconds{node="a:1"} +Inf
 `), "lsnproxy_node_lag_bytes", "lsnproxy_node_lag_seconds", "lsnproxy_node_position_bytes", "lsnproxy_node_timeline",
@@ -255,12 +255,12 @@ func TestServer(t *testing.T) {
 
 	if second, err := Listen(s.Addr().String(), http.NotFoundHandler(), discardLogger); err == nil {
 		second.Close()
-		t.Error("two listen on one address")
+		t.Error("a second Listen on the same address succeeded")
 	}
 	http.DefaultClient.CloseIdleConnections()
 	s.Close()
 	if _, err := http.Get(base + "/healthz"); err == nil {
-		t.Error("it still answers")
+		t.Error("the server still responds after Close")
 	}
 }
 
@@ -284,7 +284,7 @@ func TestCloseDoesNotWait(t *testing.T) {
 	start := time.Now()
 	s.Close()
 	if took := time.Since(start); took > 5*time.Second {
-		t.Errorf("it took %v", took)
+		t.Errorf("Close took %v", took)
 	}
 	if err := <-failed; err == nil {
 		t.Error("the request was answered")

@@ -27,7 +27,10 @@ type Refusal struct{ SQLSTATE, Message, Hint string }
 
 func (r *Refusal) Error() string { return r.Message }
 
-const helpHint = "SHOW HELP lists what the console knows."
+const (
+	helpHint      = "Run SHOW HELP to list the available commands."
+	adminUserHint = "Connect as a user that is listed in console.users."
+)
 
 // Console runs semicolon-separated console commands and returns their results. It stops at the
 // first error, and returns it with the results so far.
@@ -62,7 +65,7 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 		if t, ok := s.showTable(words[1]); ok {
 			return t, nil
 		}
-		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("there is nothing called %q to show", words[1]), helpHint}
+		return Table{}, &Refusal{sqlstate.UndefinedObject, fmt.Sprintf("unrecognized SHOW command %q", words[1]), helpHint}
 	case wordIs(0, "switchover") && len(words) == 1:
 		return s.runSwitchover(ctx, "")
 	case wordIs(0, "switchover") && len(words) == 3 && wordIs(1, "to"):
@@ -76,26 +79,26 @@ func (s *Source) runCommand(ctx context.Context, words []string) (Table, error) 
 		}
 		return s.setMaintenance(ctx, d)
 	default:
-		return Table{}, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("the console does not know %q", strings.Join(words, " ")), helpHint}
+		return Table{}, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("unrecognized console command %q", strings.Join(words, " ")), helpHint}
 	}
 }
 
 func (s *Source) runSwitchover(ctx context.Context, to string) (Table, error) {
 	if s.Switchover == nil {
-		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
+		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "SWITCHOVER is not available in this session", adminUserHint}
 	}
 	if err := s.Switchover(ctx, to); err != nil {
-		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "SHOW NODES and SHOW FAILOVER tell how things are."}
+		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "Check SHOW NODES and SHOW FAILOVER for the current state."}
 	}
 	return Table{Tag: "SWITCHOVER"}, nil
 }
 
 func (s *Source) setMaintenance(ctx context.Context, d time.Duration) (Table, error) {
 	if s.Maintain == nil {
-		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "this proxy does not change the leader", ""}
+		return Table{}, &Refusal{sqlstate.FeatureNotSupported, "MAINTENANCE is not available in this session", adminUserHint}
 	}
 	if err := s.Maintain(ctx, d); err != nil {
-		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "SHOW LEASE and SHOW FAILOVER tell how things are."}
+		return Table{}, &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), "Check SHOW LEASE and SHOW FAILOVER for the current state."}
 	}
 	return Table{Tag: "MAINTENANCE"}, nil
 }
@@ -118,7 +121,7 @@ func (s *Source) showTable(name string) (Table, bool) {
 }
 
 func helpRows(s *Source) [][]string {
-	rows := [][]string{{"SHOW HELP", "this list"}}
+	rows := [][]string{{"SHOW HELP", "list the console commands"}}
 	for _, v := range showCommands {
 		rows = append(rows, []string{"SHOW " + strings.ToUpper(v.name), v.description})
 	}
@@ -131,11 +134,11 @@ func helpRows(s *Source) [][]string {
 		}
 	}
 	if s.Switchover != nil {
-		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT']", "have another server lead, without an error for anybody"})
+		rows = append(rows, []string{"SWITCHOVER [TO 'HOST:PORT']", "promote a follower to leader in a planned switchover"})
 	}
 	if s.Maintain != nil {
-		rows = append(rows, []string{"MAINTENANCE ON [FOR '10min']", "announce that servers are restarted: a leader that does not answer is not replaced"},
-			[]string{"MAINTENANCE OFF", "end that, before it ends by itself"})
+		rows = append(rows, []string{"MAINTENANCE ON [FOR '10min']", "start a maintenance window, during which an unresponsive leader is not replaced"},
+			[]string{"MAINTENANCE OFF", "end the maintenance window early"})
 	}
 	return rows
 }
@@ -146,7 +149,7 @@ func (s *Source) registerShowHandler(mux *http.ServeMux) {
 	mux.HandleFunc("GET /show/{name}", func(w http.ResponseWriter, r *http.Request) {
 		t, ok := s.showTable(r.PathValue("name"))
 		if !ok {
-			http.Error(w, "there is nothing of this name to show; /show/help lists what there is", http.StatusNotFound)
+			http.Error(w, "unrecognized SHOW command; /show/help lists the available commands", http.StatusNotFound)
 			return
 		}
 		rows := make([]jsonRow, len(t.Rows))

@@ -20,16 +20,22 @@ func TestMetricsPage(t *testing.T) {
 	var page strings.Builder
 	page.WriteString(`# Metrics
 
-What ` + "`GET /metrics`" + ` tells, at the HTTP address. ` + "`configs/prometheus`" + ` has a scrape example and alerts, which the [runbook](runbook.md)
-explains; ` + "`configs/grafana/lsnproxy.json`" + ` is a dashboard. Beside these there are Go's own (` + "`go_*`" + `) and the process's (` + "`process_*`" + `).
+The proxy exports Prometheus metrics at ` + "`GET /metrics`" + ` on its HTTP address. In addition to the metrics below, it exports the standard
+metrics of the Go runtime (` + "`go_*`" + `) and of the process (` + "`process_*`" + `).
 
-Counters grow from the start of the process: use ` + "`rate()`" + `. Times are in seconds, sizes in bytes. What is not known of a server is left out, but
-for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
+- ` + "`configs/prometheus`" + ` has an example scrape configuration and alert rules. The [runbook](runbook.md) explains each alert.
+- ` + "`configs/grafana/lsnproxy.json`" + ` is a Grafana dashboard.
+
+A node is one PostgreSQL server. The leader is the primary, and a follower is a standby (read replica). The ` + "`role`" + ` label is the
+node's role, such as ` + "`leader`" + ` or ` + "`follower`" + `, and not a database role.
+
+Counters start at 0 when the process starts, so query them with ` + "`rate()`" + `. Times are in seconds and sizes in bytes. A node's value is omitted
+while it is unknown, except for a follower's lag, which is then ` + "`+Inf`" + `. Compute percentiles from the histograms, for example the p99 latency:
 
     histogram_quantile(0.99, sum by (le, database) (rate(lsnproxy_statement_seconds_bucket[5m])))
 `)
 	for i, c := range metricGroups {
-		fmt.Fprintf(&page, "\n## %s\n\n| metric | type | labels | |\n|---|---|---|---|\n", c.title)
+		fmt.Fprintf(&page, "\n## %s\n\n| metric | type | labels | description |\n|---|---|---|---|\n", c.title)
 		for _, m := range c.metrics {
 			kind := map[prometheus.ValueType]string{prometheus.GaugeValue: "gauge", prometheus.CounterValue: "counter"}[m.kind]
 			if m.collectHistograms != nil {
@@ -43,7 +49,7 @@ for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
 			})
 		}
 	}
-	fmt.Fprintf(&page, "\n`lsnproxy_build_info` is always 1; its labels tell the version.\n")
+	fmt.Fprintf(&page, "\n## Version\n\n`lsnproxy_build_info` is always 1. Its labels `version` and `goversion` give the versions of lsnproxy and Go.\n")
 	if *rewrite {
 		if err := os.WriteFile(metricsPage, []byte(page.String()), 0o644); err != nil {
 			t.Fatal(err)
@@ -54,7 +60,7 @@ for its lag, which is ` + "`+Inf`" + ` then. Percentiles come from histograms:
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(string(have), page.String()); diff != "" {
-		t.Errorf("docs/metrics.md is old: go test ./admin -run TestMetricsPage -rewrite (-there +wanted):\n%s", diff)
+		t.Errorf("docs/metrics.md is out of date; run go test ./admin -run TestMetricsPage -rewrite (-got +want):\n%s", diff)
 	}
 }
 

@@ -78,20 +78,20 @@ type gateCommand struct{ syntax, description string }
 // gateCommands lists the console commands that a Gate runs, with their syntax and their SHOW HELP
 // text.
 var gateCommands = []gateCommand{
-	{"PAUSE [DATABASE]", "let transactions end, close all server connections, and have new statements wait: for a restart of the servers"},
-	{"SUSPEND", "have all clients wait with their next request, in the middle of a transaction, too"},
-	{"RESUME [DATABASE]", "let them go on, after PAUSE, SUSPEND or KILL"},
-	{"DISABLE DATABASE", "refuse new clients"},
-	{"ENABLE DATABASE", "take them again"},
-	{"RECONNECT [DATABASE]", "open all server connections anew, each when its client gives it back"},
-	{"WAIT_CLOSE [DATABASE]", "wait until that is done"},
-	{"KILL [DATABASE]", "end all clients and server connections at once, and have new clients wait for RESUME"},
-	{"KILL_CLIENT ID", "end one client, by its id in SHOW CLIENTS"},
-	{"RELOAD", "read the configuration again"},
-	{"SET KEY = VALUE", "change one key of the configuration until the next RELOAD"},
+	{"PAUSE [DATABASE]", "wait for transactions to finish, close all server connections and hold new statements, for example to restart PostgreSQL"},
+	{"SUSPEND", "hold the next request of every client, even inside a transaction"},
+	{"RESUME [DATABASE]", "continue after PAUSE, SUSPEND or KILL"},
+	{"DISABLE DATABASE", "refuse new client connections"},
+	{"ENABLE DATABASE", "accept new client connections again"},
+	{"RECONNECT [DATABASE]", "replace each server connection when it is released"},
+	{"WAIT_CLOSE [DATABASE]", "wait until the connections that RECONNECT replaces are closed"},
+	{"KILL [DATABASE]", "close all client and server connections immediately; new clients wait for RESUME"},
+	{"KILL_CLIENT ID", "disconnect one client, by the id column of the PgBouncer-compatible SHOW CLIENTS"},
+	{"RELOAD", "reload the configuration"},
+	{"SET KEY = VALUE", "change one configuration key until the next RELOAD"},
 	{
 		"SHUTDOWN [WAIT_FOR_CLIENTS|WAIT_FOR_SERVERS]",
-		"end the proxy; transactions may finish within shutdown_grace. Or let nobody in any more, and end when all clients have left, or all transactions are over",
+		"stop the proxy, giving transactions shutdown_grace to finish; with an option, refuse new clients and stop when all clients have disconnected or all transactions have finished",
 	},
 }
 
@@ -106,19 +106,19 @@ func (s *Source) tryGateCommand(ctx context.Context, words []string) (t Table, h
 	_, argumentSyntax, _ := strings.Cut(gateCommands[i].syntax, " ")
 	switch {
 	case argument == "" && argumentSyntax != "" && argumentSyntax[0] != '[', argument != "" && argumentSyntax == "", len(words) > 2 && words[1][0] != '"' && command != "SET":
-		return t, true, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("want %s, not %q", gateCommands[i].syntax, strings.Join(words, " ")), helpHint}
+		return t, true, &Refusal{sqlstate.SyntaxError, fmt.Sprintf("syntax error: expected %s, got %q", gateCommands[i].syntax, strings.Join(words, " ")), helpHint}
 	case s.Gate == nil:
-		return t, true, &Refusal{sqlstate.InsufficientPrivilege, "permission denied for " + command, "The proxy's console.users lists who may do more than look."}
+		return t, true, &Refusal{sqlstate.InsufficientPrivilege, "permission denied for " + command, adminUserHint}
 	case s.PgBouncer != nil && argument == s.PgBouncer.Console:
-		return t, true, &Refusal{sqlstate.FeatureNotSupported, "the console itself stays open", ""}
+		return t, true, &Refusal{sqlstate.FeatureNotSupported, command + " cannot be used on the console database", ""}
 	case s.Gate.Stopping() && slices.Contains([]string{"PAUSE", "SUSPEND", "RESUME"}, command):
-		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "SHUTDOWN without more ends it at once."}
+		return t, true, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "the proxy is shutting down", "Run SHUTDOWN without an option to stop waiting."}
 	}
 	var refused *Refusal
 	switch t.Notices, err = s.runGateCommand(ctx, command, argument); {
 	case err == nil, errors.As(err, &refused):
 	case errors.Is(err, context.Canceled):
-		err = &Refusal{sqlstate.QueryCanceled, "canceling statement due to user request", "All goes on."}
+		err = &Refusal{sqlstate.QueryCanceled, "canceling statement due to user request", "The proxy continues to serve clients."}
 	default:
 		err = &Refusal{sqlstate.ObjectNotInPrerequisiteState, err.Error(), ""}
 	}
@@ -131,17 +131,17 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 	switch command {
 	case "PAUSE":
 		if s.Gate.Paused(argument) {
-			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "that is paused already", "RESUME ends it."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "already paused", "Run RESUME to end the pause."}
 		}
 		return nil, s.Gate.Pause(ctx, argument)
 	case "SUSPEND":
 		if s.Gate.Suspended() {
-			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "clients are suspended already", "RESUME ends it."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "already suspended", "Run RESUME to end the suspension."}
 		}
 		return nil, s.Gate.Suspend(ctx)
 	case "RESUME":
 		if !s.Gate.Resume(argument) {
-			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "that is not paused", "What was paused by its name is resumed by its name."}
+			return nil, &Refusal{sqlstate.ObjectNotInPrerequisiteState, "not paused", "If a database was paused by name, give the same name to RESUME."}
 		}
 	case "DISABLE", "ENABLE":
 		s.Gate.Disable(argument, command == "DISABLE")
@@ -154,20 +154,20 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 	case "KILL_CLIENT":
 		id, err := strconv.ParseUint(argument, 10, 64)
 		if err != nil || !s.Gate.KillClient(id) {
-			return nil, &Refusal{sqlstate.InvalidParameterValue, fmt.Sprintf("there is no client %q", argument), "SHOW CLIENTS has the ids of all where the console goes by the name pgbouncer."}
+			return nil, &Refusal{sqlstate.InvalidParameterValue, fmt.Sprintf("client %q does not exist", argument), "Use the id column of SHOW CLIENTS. The column exists only if the console database is named pgbouncer."}
 		}
 	case "RELOAD":
 		changes, err := s.Gate.Reload()
 		for _, c := range changes {
 			if c.When == Restart {
-				notices = append(notices, c.Key+" has changed, which counts after a restart")
+				notices = append(notices, c.Key+" has changed; the change takes effect after a restart")
 			}
 		}
 		return notices, err
 	case "SET":
 		key, value, ok := parseAssignment(argument)
 		if !ok {
-			return nil, &Refusal{sqlstate.SyntaxError, "want SET KEY = VALUE, not SET " + argument, "SHOW CONFIG lists the keys."}
+			return nil, &Refusal{sqlstate.SyntaxError, "syntax error: expected SET KEY = VALUE, got SET " + argument, "Run SHOW CONFIG to list the keys."}
 		}
 		return nil, s.Gate.Set(key, value)
 	case "SHUTDOWN":
@@ -175,7 +175,7 @@ func (s *Source) runGateCommand(ctx context.Context, command, argument string) (
 		case AwaitNothing, AwaitClients, AwaitServers:
 			return nil, s.Gate.Shutdown(wait)
 		default:
-			return nil, &Refusal{sqlstate.SyntaxError, "SHUTDOWN may wait for WAIT_FOR_CLIENTS or WAIT_FOR_SERVERS, not " + argument, ""}
+			return nil, &Refusal{sqlstate.SyntaxError, "unrecognized SHUTDOWN option " + argument, "Use WAIT_FOR_CLIENTS, WAIT_FOR_SERVERS or no option."}
 		}
 	}
 	return nil, nil

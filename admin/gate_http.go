@@ -37,14 +37,14 @@ func (s *Source) handlePause(w http.ResponseWriter, r *http.Request) {
 		Answer(w, r, errors.New("the proxy is shutting down"))
 		return
 	case s.Gate.Paused(""):
-		Answer(w, r, errors.New("that is paused already"))
+		Answer(w, r, errors.New("already paused"))
 		return
 	}
 	if err := s.Gate.Pause(r.Context(), ""); err != nil {
 		Answer(w, r, err)
 		return
 	}
-	_, _ = io.WriteString(w, "paused until you hang up\n") // the loop below notices a disconnect
+	_, _ = io.WriteString(w, "paused until this connection is closed\n") // the loop below notices a disconnect
 	_ = http.NewResponseController(w).Flush()
 	ticker := time.NewTicker(pausePollInterval)
 	defer ticker.Stop()

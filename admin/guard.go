@@ -14,7 +14,7 @@ import (
 func Guard(handler http.Handler, token string) http.Handler {
 	refusal := "a command from another host needs the proxy's http_token: " + howToSendToken
 	if token == "" {
-		refusal = "this proxy has no http_token, so it takes commands from its own host only: set http_token or http_token_file, the same on all proxies"
+		refusal = "this proxy has no http_token, so it accepts commands from its own host only: set http_token or http_token_file to the same token on all proxies"
 	}
 	return guardCommands(handler, refusal, func(r *http.Request) bool { return isLocalRequest(r) || token != "" && hasBearerToken(r, token) })
 }
@@ -24,12 +24,12 @@ func Guard(handler http.Handler, token string) http.Handler {
 func RequireToken(handler http.Handler, token string) http.Handler {
 	refusal := "every command needs the proxy's http_token: " + howToSendToken
 	if token == "" {
-		refusal = "this proxy takes no commands over HTTP: it has http_token_required and no http_token"
+		refusal = "this proxy accepts no commands over HTTP: http_token_required is set, but http_token is not"
 	}
 	return guardCommands(handler, refusal, func(r *http.Request) bool { return token != "" && hasBearerToken(r, token) })
 }
 
-const howToSendToken = "give it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
+const howToSendToken = "pass it in $LSNPROXY_HTTP_TOKEN or with --http-token-file, or as the header Authorization: Bearer TOKEN"
 
 func guardCommands(handler http.Handler, refusal string, allowed func(*http.Request) bool) http.Handler {
 	commands := http.NewCrossOriginProtection().Handler(handler)

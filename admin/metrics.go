@@ -142,11 +142,11 @@ var metricGroups = []struct {
 	title   string
 	metrics []metric
 }{
-	{"Clients and their statements", sessionMetrics},
+	{"Clients and statements", sessionMetrics},
 	{"Databases", databaseMetrics},
-	{"Servers and who leads", nodeMetrics},
-	{"Freshness of tables", streamMetrics},
-	{"Server connections", poolMetrics},
+	{"Nodes, replication and failover", nodeMetrics},
+	{"WAL stream", streamMetrics},
+	{"Connection pools", poolMetrics},
 	{"Dry run", adviceMetrics},
 	{"Event loops", loopMetrics},
 }
@@ -154,81 +154,81 @@ var metricGroups = []struct {
 var allMetrics = slices.Concat(sessionMetrics, databaseMetrics, nodeMetrics, streamMetrics, poolMetrics, loopMetrics, adviceMetrics)
 
 var sessionMetrics = []metric{
-	newGauge("clients", "Clients connected.", nil, unlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
-	newGauge("max_clients", "Most clients that may be connected at once; 0: no limit.", nil, unlabeled(func(s *Snapshot) int { return s.MaxClients })),
-	newCounter("clients_accepted_total", "Clients that have connected.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
-	newGauge("certificate_seconds", "Until the certificate that clients are shown ends.", nil, func(s *Snapshot, out emitFunc) {
+	newGauge("clients", "Client connections currently open.", nil, unlabeled(func(s *Snapshot) int64 { return s.Sessions.Connected })),
+	newGauge("max_clients", "Configured limit on client connections; 0 means no limit.", nil, unlabeled(func(s *Snapshot) int { return s.MaxClients })),
+	newCounter("clients_accepted_total", "Client connections accepted, including those that failed to log in.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Clients })),
+	newGauge("certificate_seconds", "Time until the TLS certificate that the proxy presents to clients expires. Absent without a certificate.", nil, func(s *Snapshot, out emitFunc) {
 		if s.Certificate != nil {
 			out(s.Certificate.Seconds())
 		}
 	}),
-	newGauge("replication_connections", "Clients that are replication connections.", nil,
+	newGauge("replication_connections", "Replication connections currently open through the proxy.", nil,
 		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Replicating })),
-	newCounter("replication_connections_total", "Replication connections that have begun.", nil,
+	newCounter("replication_connections_total", "Replication connections started through the proxy.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Replications })),
-	newCounter("reads_total", "Read statements executed on a node, also inside transactions, by their level of consistency and why they ran there.",
+	newCounter("reads_total", "Read statements executed, including those inside transactions, by node, consistency level and routing reason.",
 		[]string{"node", "role", "level", "reason"}, func(s *Snapshot, out emitFunc) {
 			for _, r := range s.Sessions.Reads {
 				out(float64(r.Count), r.Node, r.Role, r.Level, r.Reason)
 			}
 		}),
-	newCounter("writes_total", "Statements sent to the leader because they may write.", byRole,
+	newCounter("writes_total", "Requests sent to the leader because they may write.", byRole,
 		perNode(func(n *Node, out emitFunc) { out(float64(n.Writes), n.Address, n.Role) })),
-	newCounter("leader_statements_total", "Statements that ran on the leader because they are not provably reads, by reason.", []string{"reason"},
+	newCounter("leader_statements_total", "Requests that ran on the leader because the proxy could not prove that they only read, by reason.", []string{"reason"},
 		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.NotReads)) {
 				out(float64(s.Sessions.NotReads[reason]), reason)
 			}
 		}),
-	newCounter("read_fallbacks_total", "Reads that no follower would do for, by what became of them and why.", []string{"to", "reason"},
+	newCounter("read_fallbacks_total", "Reads that no follower could serve at their consistency level, by the fallback used (leader, stale or error) and the reason.", []string{"to", "reason"},
 		func(s *Snapshot, out emitFunc) {
 			for _, f := range s.Sessions.Fallbacks {
 				out(float64(f.Count), f.To, f.Reason)
 			}
 		}),
-	newCounter("replays_total", "Statements run again on the leader because a follower refused them, by its SQLSTATE.", []string{"sqlstate"},
+	newCounter("replays_total", "Reads that a follower rejected and that were retried on the leader, or on another follower after a recovery conflict, by SQLSTATE. Not related to WAL replay.", []string{"sqlstate"},
 		func(s *Snapshot, out emitFunc) {
 			for _, code := range slices.Sorted(maps.Keys(s.Sessions.Replays)) {
 				out(float64(s.Sessions.Replays[code]), code)
 			}
 		}),
-	newCounter("shortcuts_total", "Reads on followers that had nothing special about them, and so cost the proxy least.", nil,
+	newCounter("shortcuts_total", "Reads served entirely by the shortcut, the proxy's cheapest read path.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Shortcuts })),
-	newCounter("retries_total", "Statements run again because the server connection was lost before anything was answered.", nil,
+	newCounter("retries_total", "Reads retried because the server connection was lost before any response reached the client.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Retries })),
-	newCounter("silent_connections_total", "Server connections given up because nothing came from the follower.", nil,
+	newCounter("silent_connections_total", "Server connections closed because their follower stopped responding for reads.silence.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Silent })),
-	newHistogramMetric("read_wait_seconds", "Time reads have waited for a follower to apply what they must not miss.", nil,
+	newHistogramMetric("read_wait_seconds", "Time that reads waited for a follower to replay the WAL that they need. Reads that did not wait are not included.", nil,
 		func(s *Snapshot, out emitHistogramFunc) { out(&s.Sessions.Waits) }),
-	newCounter("read_waits_spent_total", "Reads that waited for a follower in vain.", nil,
+	newCounter("read_waits_spent_total", "Waits of reads for a follower that timed out or were interrupted.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.WaitsSpent })),
-	newCounter("guards_total", "Reads sent behind a question for the follower's position.", nil,
+	newCounter("guards_total", "Replay LSN checks: queries sent to a follower before a read, to confirm that it has replayed the WAL that the read needs.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Guards })),
-	newCounter("guards_short_total", "Reads that went elsewhere because the follower, asked for its position, was not there yet.", nil,
+	newCounter("guards_short_total", "Replay LSN checks that found the follower too far behind, so that the read was routed again.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.GuardsShort })),
-	newCounter("probes_total", "Positions asked for to learn what a session has written or read.", nil,
+	newCounter("probes_total", "LSN lookups on the leader directly after a commit, to set the session token.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Probes })),
-	newCounter("aligned_total", "Server connections brought in line with the settings of the session they are lent to.", nil,
+	newCounter("aligned_total", "Times the proxy sent commands to a server connection to make its settings match those of the session that acquired it.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Aligned })),
-	newCounter("outcome_unknown_total", "Requests whose server connection was lost when they may have committed.", nil,
+	newCounter("outcome_unknown_total", "Requests that lost their connection to the leader and may or may not have committed.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.OutcomeUnknown })),
-	newCounter("lost_writes_total", "Sessions told that a write of theirs may have been lost in a failover.", nil,
+	newCounter("lost_writes_total", "Errors sent to sessions because a failover may have lost a write that they made or read, or that their imported token covers.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.LostWrites })),
-	newCounter("fates_unknown_total", "Sessions told that it is not known whether a failover has lost their last write.", nil,
+	newCounter("fates_unknown_total", "Errors sent to sessions because the proxy cannot determine whether a failover lost their last write.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.FatesUnknown })),
-	newCounter("stale_reads_allowed_total", "Reads run on a follower that had not applied what their level asks for, because their policy allows it.", nil,
+	newCounter("stale_reads_allowed_total", "Reads that ran on a follower that may be too stale for their consistency level, because the fallback is stale or the database is read-only.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.StaleAllowed })),
-	newCounter("tokens_imported_total", "Tokens that sessions were given by their clients.", nil,
+	newCounter("tokens_imported_total", "Session tokens that clients supplied and the proxy accepted.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensImported })),
-	newCounter("tokens_refused_total", "Tokens refused: malformed, of another system, or ahead of the leader.", nil,
+	newCounter("tokens_refused_total", "Session tokens rejected because they were malformed, from another cluster, or ahead of the leader.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.TokensRefused })),
-	newCounter("cancels_total", "Cancel requests that were for a session.", nil,
+	newCounter("cancels_total", "Cancel requests that matched a session of this proxy.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Cancels })),
-	newCounter("panics_total", "Sessions ended by an error in the proxy's own code.", nil,
+	newCounter("panics_total", "Sessions terminated by an internal error (a panic) in the proxy.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Sessions.Panics })),
-	newGauge("sessions_pinned", "Sessions that hold on to a server connection because of what they have left there.", nil,
+	newGauge("sessions_pinned", "Sessions currently pinned to a server connection, because they have state there that cannot be moved.", nil,
 		unlabeled(func(s *Snapshot) int64 { return s.Sessions.Pinned })),
-	newCounter("pins_total", "Times a session left something on its server connection that cannot be carried to another, by what.", []string{"reason"},
+	newCounter("pins_total", "Times a session created state that pins it to its server connection, by reason.", []string{"reason"},
 		func(s *Snapshot, out emitFunc) {
 			for _, reason := range slices.Sorted(maps.Keys(s.Sessions.Pins)) {
 				out(float64(s.Sessions.Pins[reason]), reason)
@@ -237,7 +237,7 @@ var sessionMetrics = []metric{
 }
 
 var databaseMetrics = []metric{
-	newHistogramMetric("statement_seconds", "How long requests took, from their arrival to the end of the answer, waits in the proxy included, by where the last statement of each ran.",
+	newHistogramMetric("statement_seconds", "Request duration from arrival at the proxy to the end of the response, including waits in the proxy, by the role of the node that ran the last statement.",
 		[]string{"database", "role"}, func(s *Snapshot, out emitHistogramFunc) {
 			for i := range s.Databases {
 				d := &s.Databases[i]
@@ -245,25 +245,25 @@ var databaseMetrics = []metric{
 				out(&d.OnFollowers, sanitizeLabel(d.Name), "follower")
 			}
 		}),
-	newCounter("transactions_total", "Transactions that have ended; a statement outside any is one of its own.", byDatabase,
+	newCounter("transactions_total", "Transactions completed. A statement outside a transaction block counts as one.", byDatabase,
 		perDatabase(func(d *Database) float64 { return float64(d.Transactions) })),
-	newCounter("transaction_seconds_total", "How long transactions took, added up.", byDatabase,
+	newCounter("transaction_seconds_total", "Total time spent in transactions.", byDatabase,
 		perDatabase(func(d *Database) float64 { return d.InTransactions.Seconds() })),
 	newCounter("received_bytes_total", "Bytes received from clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Received) })),
 	newCounter("sent_bytes_total", "Bytes sent to clients.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Sent) })),
-	newCounter("logins_total", "Clients that have logged in.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Logins) })),
+	newCounter("logins_total", "Successful client logins.", byDatabase, perDatabase(func(d *Database) float64 { return float64(d.Logins) })),
 }
 
 var adviceMetrics = []metric{
-	newCounter("advice_statements_total", "Statements that a dry run (reads.advise) has looked at, by what they are.", byAdvice,
+	newCounter("advice_statements_total", "Statements examined by a dry run (reads.advise), by kind of statement.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Count })),
-	newCounter("advice_on_followers_total", "Statements that would have run on a follower, were it not for the dry run.", byAdvice,
+	newCounter("advice_on_followers_total", "Dry run: statements that would have run on a follower.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Followers })),
-	newCounter("advice_late_total", "Statements that would have run on the leader, were it not for the dry run, because no follower got there in time.", byAdvice,
+	newCounter("advice_late_total", "Dry run: reads that would have fallen back because no follower caught up in time.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Late })),
-	newCounter("advice_stale_total", "Statements that would have missed what their session has written, were followers read in turn whatever they have replayed.", byAdvice,
+	newCounter("advice_stale_total", "Dry run: reads that would have missed their own session's writes with plain round-robin balancing over the followers.", byAdvice,
 		perAdvice(func(a *Advice) uint64 { return a.Stale })),
-	newHistogramMetric("advice_wait_seconds", "How long statements would have waited for a follower, were it not for the dry run.", byAdvice,
+	newHistogramMetric("advice_wait_seconds", "Dry run: time that reads would have waited for a follower. Reads that would not have waited are not included.", byAdvice,
 		func(s *Snapshot, out emitHistogramFunc) {
 			for i := range s.Advice {
 				out(&s.Advice[i].Waits, sanitizeLabel(s.Advice[i].Database), s.Advice[i].Statement)
@@ -272,7 +272,7 @@ var adviceMetrics = []metric{
 }
 
 var nodeMetrics = []metric{
-	newGauge("leaders", "Servers that say that they lead; while there are two, whoever connects to the wrong one directly writes what will be lost.", nil,
+	newGauge("leaders", "Nodes that are up and report themselves as a primary. More than 1 risks split brain: direct writes to the wrong node will be lost.", nil,
 		func(s *Snapshot, out emitFunc) {
 			claims := 0
 			for i := range s.Nodes {
@@ -282,65 +282,65 @@ var nodeMetrics = []metric{
 			}
 			out(float64(claims))
 		}),
-	newGauge("node_state", "1 for the role and state a node is in.", []string{"node", "role", "state"},
+	newGauge("node_state", "Always 1; the labels give the node's current role and state.", []string{"node", "role", "state"},
 		perNode(func(n *Node, out emitFunc) { out(1, n.Address, n.Role, n.State) })),
-	newGauge("node_leader", "1 for the node that takes the writes, 0 for others.", byNode,
+	newGauge("node_leader", "1 for the node that this proxy treats as the leader, 0 for all others.", byNode,
 		perNode(func(n *Node, out emitFunc) { out(boolToFloat(n.Leader), n.Address) })),
-	newGauge("node_lag_bytes", "Log that the leader has flushed and a follower has not applied; +Inf if not known.", byNode,
+	newGauge("node_lag_bytes", "Replication lag in bytes: WAL that the leader has flushed and the follower has not replayed; +Inf if unknown.", byNode,
 		perNode(func(n *Node, out emitFunc) {
 			if n.Follows {
 				out(valueOrInf(n.LagKnown, float64(n.LagBytes)), n.Address)
 			}
 		})),
-	newGauge("node_lag_seconds", "How long ago the leader was where a follower is; +Inf if not known.", byNode,
+	newGauge("node_lag_seconds", "Replication lag in time: how long ago the leader was at the follower's replay LSN; +Inf if unknown.", byNode,
 		perNode(func(n *Node, out emitFunc) {
 			if n.Follows {
 				out(valueOrInf(n.LagKnown, n.Lag.Seconds()), n.Address)
 			}
 		})),
-	newGauge("replication_lag_bytes", "Log that the leader has written and a replica has not written, flushed or replayed, by pg_stat_replication.", byLag,
+	newGauge("replication_lag_bytes", "WAL that the leader has written and a replica has not yet written, flushed or replayed, from the leader's pg_stat_replication.", byLag,
 		perReplica(func(d *Distance, out func(float64)) { out(float64(d.Bytes)) })),
-	newGauge("replication_lag_seconds", "How long the latest log that a replica has took to be written, flushed or replayed there, by pg_stat_replication.", byLag,
+	newGauge("replication_lag_seconds", "A replica's write_lag, flush_lag and replay_lag, from the leader's pg_stat_replication.", byLag,
 		perReplica(func(d *Distance, out func(float64)) {
 			if d.Time >= 0 {
 				out(d.Time.Seconds())
 			}
 		})),
-	newGauge("node_timeline", "Timeline of a node's position.", byNode, perNode(func(n *Node, out emitFunc) {
+	newGauge("node_timeline", "Timeline that the node is on.", byNode, perNode(func(n *Node, out emitFunc) {
 		if n.Timeline != 0 {
 			out(float64(n.Timeline), n.Address)
 		}
 	})),
-	newGauge("node_position_bytes", "Position in the log (LSN) that a follower has applied, or a leader written.", byNode,
+	newGauge("node_position_bytes", "Replay LSN of a follower, or insert LSN of a leader, as a number.", byNode,
 		perNode(func(n *Node, out emitFunc) {
 			if n.Position != 0 {
 				out(float64(n.Position), n.Address)
 			}
 		})),
-	newGauge("node_received_bytes", "Position in the log (LSN) up to which a node holds it.", byNode,
+	newGauge("node_received_bytes", "LSN up to which the node has WAL on disk (received by a follower, flushed by a leader), as a number.", byNode,
 		perNode(func(n *Node, out emitFunc) {
 			if n.Received != 0 {
 				out(float64(n.Received), n.Address)
 			}
 		})),
-	newGauge("node_sample_age_seconds", "How old the last sample of a node is.", byNode, perNode(func(n *Node, out emitFunc) {
+	newGauge("node_sample_age_seconds", "Time since the last successful health check of the node.", byNode, perNode(func(n *Node, out emitFunc) {
 		if n.AgeKnown {
 			out(n.Age.Seconds(), n.Address)
 		}
 	})),
-	newCounter("node_samples_total", "Times a node answered the watcher.", byNode,
+	newCounter("node_samples_total", "Successful health checks of the node. Each reads the node's LSNs.", byNode,
 		perNode(func(n *Node, out emitFunc) { out(float64(n.Samples), n.Address) })),
-	newCounter("node_failures_total", "Times a node could not be connected to or did not answer the watcher.", byNode,
+	newCounter("node_failures_total", "Failed health checks of the node, including failed connection attempts.", byNode,
 		perNode(func(n *Node, out emitFunc) { out(float64(n.Failures), n.Address) })),
-	newGauge("timeline", "Highest timeline seen; a leader on a lower one is refused.", nil,
+	newGauge("timeline", "Highest timeline seen on any node. The proxy rejects a leader on a lower timeline.", nil,
 		func(s *Snapshot, out emitFunc) { out(float64(s.Watch.Timeline)) }),
-	newGauge("watch_waiting", "Waits for a position that are open.", nil, unlabeled(func(s *Snapshot) int { return s.Watch.Waiting })),
-	newCounter("watch_waits_total", "Waits for a position.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Watch.Waits })),
-	newCounter("watch_wakeups_total", "Waits for a position that ended because it was reached.", nil,
+	newGauge("watch_waiting", "Current waits for a change of the cluster state, such as a follower reaching an LSN. Includes the proxy's own background waits.", nil, unlabeled(func(s *Snapshot) int { return s.Watch.Waiting })),
+	newCounter("watch_waits_total", "Waits started for a change of the cluster state, such as a follower reaching an LSN.", nil, unlabeled(func(s *Snapshot) uint64 { return s.Watch.Waits })),
+	newCounter("watch_wakeups_total", "Waits for a change of the cluster state that ended because the change occurred.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Wakeups })),
-	newCounter("nudges_total", "Times a quiet leader was made to flush its log because someone waited for it.", nil,
+	newCounter("nudges_total", "WAL flushes forced on an idle leader, so that followers can receive the WAL that the proxy is waiting for.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Watch.Nudges })),
-	newGauge("failover_blocked", "1 while a change of the leader waits for a person or for a server, on the proxy that coordinates it.", nil,
+	newGauge("failover_blocked", "1 while a leader change is waiting for an operator or a server. Always 0 on proxies other than the coordinator.", nil,
 		func(s *Snapshot, out emitFunc) {
 			if s.Changes.Blocked {
 				out(1)
@@ -348,64 +348,64 @@ var nodeMetrics = []metric{
 				out(0)
 			}
 		}),
-	newGauge("failover_foreseen_blocked", "1 while nobody could be promoted if the leader were lost, as this proxy sees it; SHOW FAILOVER tells why.", nil,
+	newGauge("failover_foreseen_blocked", "1 if this proxy predicts that no follower could be promoted if the leader failed now. SHOW FAILOVER gives the reason.", nil,
 		func(s *Snapshot, out emitFunc) {
 			if s.Changes.Foreseen {
 				out(boolToFloat(s.Changes.Stuck))
 			}
 		}),
-	newGauge("failover_concerns", "Things that are amiss with the servers while there is a leader; SHOW CONCERNS lists them.", nil,
+	newGauge("failover_concerns", "Current warnings about the nodes while there is a leader. SHOW CONCERNS lists them.", nil,
 		unlabeled(func(s *Snapshot) int { return s.Changes.Concerns })),
-	newGauge("failover_maintenance_seconds", "What is left of the maintenance that was announced, in which a silent leader is not replaced.", nil,
+	newGauge("failover_maintenance_seconds", "Time left in the maintenance window, during which an unresponsive leader is not replaced; 0 outside a window.", nil,
 		func(s *Snapshot, out emitFunc) { out(s.Changes.Maintenance.Seconds()) }),
-	newGauge("lease_seconds", "What is left of this proxy's write lease; 0: it may not write.", nil,
+	newGauge("lease_seconds", "Time left on this proxy's write lease; 0 means that it may not write. Absent if the proxy needs no lease.", nil,
 		fromLease(func(l *WriteLease) float64 { return l.Left.Seconds() })),
-	newGauge("coordinator_known", "1 while this proxy knows who coordinates the proxies.", nil,
+	newGauge("coordinator_known", "1 if this proxy knows which proxy is the coordinator, otherwise 0.", nil,
 		fromLease(func(l *WriteLease) float64 { return boolToFloat(l.Coordinator) })),
-	newGauge("voters", "Proxies that elect the coordinator.", nil, fromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),
-	newGauge("voters_present", "Proxies that elect the coordinator and are here, as this proxy sees it; it takes more than half of all.", nil,
+	newGauge("voters", "Proxies that vote in the election of the coordinator.", nil, fromLease(func(l *WriteLease) float64 { return float64(l.Voters) })),
+	newGauge("voters_present", "Voting proxies that this proxy sees as alive. A quorum is more than half of all voters.", nil,
 		fromLease(func(l *WriteLease) float64 { return float64(l.Present) })),
-	newCounter("failover_steps_total", "Things this proxy has decided or done to servers to change or keep the leader.", nil,
+	newCounter("failover_steps_total", "Failover steps that this proxy attempted as the coordinator: decisions, and actions on nodes such as promoting or repointing.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Steps })),
-	newCounter("failover_step_failures_total", "Steps to change or keep the leader that could not be carried out.", nil,
+	newCounter("failover_step_failures_total", "Failover steps that failed.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Failures })),
-	newCounter("failover_leaders_total", "Leaders that this proxy has decreed.", nil,
+	newCounter("failover_leaders_total", "New leaders that this proxy published as the coordinator.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Changes.Leaders })),
-	newCounter("nudge_failures_total", "Times a quiet leader could not be made to flush its log for somebody who waited.", nil,
+	newCounter("nudge_failures_total", "Failed attempts to force a WAL flush on an idle leader.", nil,
 		unlabeled(func(s *Snapshot) uint64 { return s.Watch.NudgeFailures })),
 }
 
 var poolMetrics = []metric{
-	newGauge("pool_open", "Server connections open.", byPool, perPool(func(p *Pool) float64 { return float64(p.Open) })),
-	newGauge("pool_idle", "Server connections that nobody uses.", byPool, perPool(func(p *Pool) float64 { return float64(p.Idle) })),
-	newGauge("pool_waiting", "Sessions that wait for a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Waiting) })),
-	newGauge("pool_size", "Most server connections that a pool may open, its reserve aside.", byPool, perPool(func(p *Pool) float64 { return float64(p.Size) })),
-	newGauge("pool_oldest_wait_seconds", "How long the session that has waited longest for a server connection waits by now; 0: nobody waits.", byPool,
+	newGauge("pool_open", "Server connections currently open.", byPool, perPool(func(p *Pool) float64 { return float64(p.Open) })),
+	newGauge("pool_idle", "Server connections that are open and not in use.", byPool, perPool(func(p *Pool) float64 { return float64(p.Idle) })),
+	newGauge("pool_waiting", "Sessions currently waiting for a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Waiting) })),
+	newGauge("pool_size", "Maximum number of server connections in the pool, not counting its reserve.", byPool, perPool(func(p *Pool) float64 { return float64(p.Size) })),
+	newGauge("pool_oldest_wait_seconds", "Longest current wait of a session for a server connection; 0 if no session is waiting.", byPool,
 		perPool(func(p *Pool) float64 { return p.OldestWait.Seconds() })),
 	newCounter("pool_opened_total", "Server connections opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Opened) })),
-	newCounter("pool_failed_total", "Server connections that could not be opened.", byPool, perPool(func(p *Pool) float64 { return float64(p.Failed) })),
-	newCounter("pool_destroyed_total", "Server connections closed.", byPool, perPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
-	newCounter("pool_timeouts_total", "Sessions that got no server connection in time.", byPool, perPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
-	newCounter("pool_lent_total", "Times a server connection was lent to a session.", byPool, perPool(func(p *Pool) float64 { return float64(p.Lent) })),
-	newCounter("pool_wait_seconds_total", "Time sessions have waited for a server connection, added up.", byPool,
+	newCounter("pool_failed_total", "Failed attempts to open a server connection.", byPool, perPool(func(p *Pool) float64 { return float64(p.Failed) })),
+	newCounter("pool_destroyed_total", "Server connections closed, for any reason.", byPool, perPool(func(p *Pool) float64 { return float64(p.Destroyed) })),
+	newCounter("pool_timeouts_total", "Waits for a server connection that timed out.", byPool, perPool(func(p *Pool) float64 { return float64(p.TimedOut) })),
+	newCounter("pool_lent_total", "Times a session acquired a server connection from the pool.", byPool, perPool(func(p *Pool) float64 { return float64(p.Lent) })),
+	newCounter("pool_wait_seconds_total", "Total time that sessions waited for a server connection.", byPool,
 		perPool(func(p *Pool) float64 { return p.Waited.Seconds() })),
 }
 
 var loopMetrics = []metric{
-	newGauge("loop_connections", "Connections attached to an event loop.", byLoop, perLoop(func(l *Loop) int { return l.Connections })),
-	newGauge("loop_tasks", "Tasks of a loop that have begun and not ended.", byLoop, perLoop(func(l *Loop) int { return l.Tasks })),
-	newGauge("loop_tasks_runnable", "Tasks of a loop that run or have their turn coming.", byLoop, perLoop(func(l *Loop) int { return l.Runnable })),
-	newGauge("loop_buffers", "Buffers in use on a loop.", byLoop, perLoop(func(l *Loop) int { return l.Buffers })),
-	newGauge("loop_courteous", "1: the loop has many tasks in flight, and waits for a free processor instead of interrupting others.", byLoop,
+	newGauge("loop_connections", "Client and server connections attached to the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Connections })),
+	newGauge("loop_tasks", "Tasks (coroutines that serve clients) that have started on the event loop and not finished.", byLoop, perLoop(func(l *Loop) int { return l.Tasks })),
+	newGauge("loop_tasks_runnable", "Tasks that are running or ready to run on the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Runnable })),
+	newGauge("loop_buffers", "I/O buffers in use on the event loop.", byLoop, perLoop(func(l *Loop) int { return l.Buffers })),
+	newGauge("loop_courteous", "1 while the event loop is busy and runs under SCHED_BATCH, so that it waits for a free CPU instead of preempting other threads.", byLoop,
 		perLoop(func(l *Loop) float64 { return boolToFloat(l.Courteous) })),
-	newCounter("loop_turns_total", "Passes through a loop.", byLoop, perLoop(func(l *Loop) uint64 { return l.Turns })),
-	newCounter("loop_wakeups_total", "Passes that began because another goroutine wanted something.", byLoop, perLoop(func(l *Loop) uint64 { return l.Wakeups })),
-	newCounter("loop_resumes_total", "Times a task was begun or resumed.", byLoop, perLoop(func(l *Loop) uint64 { return l.Resumes })),
-	newCounter("loop_stalls_total", "Times a task kept its loop for too long.", byLoop, perLoop(func(l *Loop) uint64 { return l.Stalls })),
-	newCounter("loop_panics_total", "Tasks and functions on a loop that ended by an error in the proxy's own code.", byLoop, perLoop(func(l *Loop) uint64 { return l.Panics })),
+	newCounter("loop_turns_total", "Iterations of the event loop.", byLoop, perLoop(func(l *Loop) uint64 { return l.Turns })),
+	newCounter("loop_wakeups_total", "Iterations of the event loop that began because another goroutine woke it.", byLoop, perLoop(func(l *Loop) uint64 { return l.Wakeups })),
+	newCounter("loop_resumes_total", "Times the event loop started or resumed a task.", byLoop, perLoop(func(l *Loop) uint64 { return l.Resumes })),
+	newCounter("loop_stalls_total", "Times a task blocked the event loop by running for more than 10 ms without yielding.", byLoop, perLoop(func(l *Loop) uint64 { return l.Stalls })),
+	newCounter("loop_panics_total", "Tasks and callbacks on the event loop that ended with an internal error (a panic).", byLoop, perLoop(func(l *Loop) uint64 { return l.Panics })),
 }
 
-var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "1, with what the program was built from.", []string{"version", "goversion"}, nil)
+var buildInfo = prometheus.NewDesc("lsnproxy_build_info", "Always 1; the labels give the versions of lsnproxy and Go.", []string{"version", "goversion"}, nil)
 
 // Describe implements prometheus.Collector.
 func (c *collector) Describe(out chan<- *prometheus.Desc) {

@@ -95,13 +95,13 @@ func TestRunbook(t *testing.T) {
 	}
 	for _, name := range names {
 		if !strings.Contains(runbook, "\n### "+name[1]+"\n") {
-			t.Errorf("docs/runbook.md does not tell what to do about %s", name[1])
+			t.Errorf("docs/runbook.md has no section for %s", name[1])
 		}
 		if !strings.Contains(alerts, "runbook: docs/runbook.md#"+strings.ToLower(name[1])+"\n") {
-			t.Errorf("%s does not lead to its paragraph", name[1])
+			t.Errorf("%s does not link to its runbook section", name[1])
 		}
 		if strings.Count(tests, "alertname: "+name[1]) < 2 {
-			t.Errorf("there is no test that %s is quiet and speaks up", name[1])
+			t.Errorf("%s needs one test in which it fires and one in which it does not", name[1])
 		}
 	}
 }

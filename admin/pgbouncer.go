@@ -498,7 +498,7 @@ func (s *Source) addBouncerHelp(own [][]string) [][]string {
 		return hidden
 	})
 	for _, name := range slices.Sorted(maps.Keys(bouncerTables)) {
-		rows = append(rows, []string{"SHOW " + strings.ToUpper(name), "as PgBouncer's"})
+		rows = append(rows, []string{"SHOW " + strings.ToUpper(name), "PgBouncer-compatible table"})
 	}
 	return rows
 }

@@ -118,7 +118,7 @@ type WriteLease struct {
 // Watch holds the statistics of the watcher, which samples the nodes.
 type Watch struct {
 	Timeline              uint32 // highest timeline seen
-	Waiting               int    // current waits for a node to reach an LSN
+	Waiting               int    // current waits for a change of the View
 	Waits, Wakeups        uint64
 	Nudges, NudgeFailures uint64
 	Replicas              []Replica

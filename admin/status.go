@@ -133,9 +133,9 @@ type Elsewhere struct{ Coordinator, HTTP string }
 
 func (e *Elsewhere) Error() string {
 	if e.Coordinator == "" {
-		return "no proxy coordinates the others at the moment; lsnproxy status tells why, and what to do"
+		return "there is currently no coordinator; run lsnproxy status for the reason and a suggested action"
 	}
-	return "only the coordinator can do this: " + e.Coordinator
+	return "this command must run on the coordinator: " + e.Coordinator
 }
 
 // BaseURL returns the URL for an HTTP address. It adds http:// if the address has no scheme.
@@ -208,7 +208,7 @@ func ParseMaintenance(text string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(strings.Replace(strings.ReplaceAll(text, " ", ""), "min", "m", 1))
 	if err != nil || d <= 0 || d > MaxMaintenance {
-		return 0, fmt.Errorf("a maintenance lasts up to 24h, as in 90s, 10min or 2h; not %q", text)
+		return 0, fmt.Errorf("invalid maintenance duration %q: expected a positive duration of at most 24h, such as 90s, 10min or 2h", text)
 	}
 	return d, nil
 }

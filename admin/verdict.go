@@ -40,22 +40,22 @@ func (f *healthState) evaluate() (Verdict, []Concern) {
 	case f.writeErr != nil:
 		return f.readOnlyVerdict(), concerns
 	case len(concerns) == 1:
-		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: "One thing needs a look."}, concerns
+		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: "1 warning needs attention."}, concerns
 	case len(concerns) > 0:
-		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: fmt.Sprintf("%d things need a look.", len(concerns))}, concerns
+		return Verdict{State: verdictWarning, Title: "Reads and writes work", Why: fmt.Sprintf("%d warnings need attention.", len(concerns))}, concerns
 	}
-	v := Verdict{State: verdictGood, Title: "All is well"}
+	v := Verdict{State: verdictGood, Title: "Healthy"}
 	followers := 0
 	for i := range f.Nodes {
 		switch n := &f.Nodes[i]; {
 		case n.Leader:
-			v.Why = n.Address + " takes the writes"
+			v.Why = n.Address + " is the leader"
 		case n.servesReads():
 			followers++
 		}
 	}
 	if followers > 0 {
-		v.Why += fmt.Sprintf(", and reads have %s", pluralize(followers, "follower"))
+		v.Why += fmt.Sprintf(", with %s available for reads", pluralize(followers, "follower"))
 	}
 	v.Why += "."
 	return v, nil
@@ -64,7 +64,7 @@ func (f *healthState) evaluate() (Verdict, []Concern) {
 // notReadyVerdict returns the Verdict for a proxy that can serve neither reads nor writes.
 func (f *healthState) notReadyVerdict() Verdict {
 	why, _, _ := strings.Cut(f.readyErr.Error(), "\n") // the other lines describe the nodes, which the web UI shows separately
-	v := Verdict{State: verdictBad, Title: "Nothing works through this proxy", Why: toSentence(why)}
+	v := Verdict{State: verdictBad, Title: "This proxy cannot serve reads or writes", Why: toSentence(why)}
 	if failover := f.coordinatorState(); failover != nil {
 		v.Remedy = toSentence(failover.Remedy)
 	}
@@ -73,33 +73,33 @@ func (f *healthState) notReadyVerdict() Verdict {
 
 // readOnlyVerdict returns the Verdict for a proxy that serves reads but no writes.
 func (f *healthState) readOnlyVerdict() Verdict {
-	v := Verdict{State: verdictBad, Title: "Nothing can be written", Why: toSentence(f.writeErr.Error())}
+	v := Verdict{State: verdictBad, Title: "Writes are unavailable", Why: toSentence(f.writeErr.Error())}
 	if f.leaderAddress() != "" {
 		v.Title += " through this proxy"
-		v.Remedy = "Others may do so: see the pages of the other proxies."
+		v.Remedy = "Check the web UI of the other proxies: they may still accept writes."
 		return v
 	}
 	leaders, failover := f.claimedLeaders(), f.coordinatorState()
 	switch {
 	case len(leaders) > 1:
-		v.Title = fmt.Sprintf("%d servers say that they lead, so nothing is written", len(leaders))
-		v.Why = toSentence(strings.Join(leaders, " and ") + " each take writes from whoever connects to them directly")
-		v.Remedy = "Find out which of them has the data that counts, and stop the other."
+		v.Title = fmt.Sprintf("Writes are unavailable: %d servers claim to be the leader", len(leaders))
+		v.Why = toSentence(strings.Join(leaders, " and ") + " each accept writes from clients that connect to them directly")
+		v.Remedy = "Determine which server has the data to keep, and stop the others."
 	case failover.inProgress():
-		v.Title = "Another server is taking over as leader"
+		v.Title = "A leader change is in progress"
 	case failover != nil && failover.Blocked:
-		v.Title = "Nothing can be written until somebody helps"
+		v.Title = "Writes are unavailable: the leader change is blocked"
 	}
 	if failover == nil {
 		if c := f.status.Cluster; c != nil && c.Coordinator != "" {
-			v.Why = toSentence(f.writeErr.Error()) + " " + c.Coordinator + " coordinates the proxies: its page tells more."
+			v.Why = toSentence(f.writeErr.Error()) + " " + c.Coordinator + " is the coordinator; see its web UI for details."
 		}
 		return v
 	}
 	switch {
 	case len(leaders) > 1:
 	case failover.inProgress():
-		v.Why = "That takes seconds. Writes wait meanwhile, and reads go on."
+		v.Why = "This usually takes a few seconds. Writes wait, and reads continue."
 	case failover.Why != "":
 		v.Why = toSentence(failover.Why)
 	}
@@ -134,7 +134,7 @@ func (f *healthState) listConcerns() []Concern {
 		}
 		why, remedy := "is "+n.State, ""
 		if n.claimsLeadership() {
-			why = "says that it leads, too"
+			why = "claims to be the leader"
 		}
 		if detail := f.nodeDetail(n.Address); detail != "" {
 			why += ": " + detail
@@ -150,19 +150,19 @@ func (f *healthState) listConcerns() []Concern {
 	}
 	for _, p := range f.Pools {
 		if p.OldestWait >= time.Second {
-			add(p.Node, fmt.Sprintf("has no connection left for %s of %s in %s, one of whom has waited for %v", pluralize(p.Waiting, "client"), p.User, p.Database, p.OldestWait.Round(time.Second/10)),
+			add(p.Node, fmt.Sprintf("has no free pool connection for %s of user %s in database %s; the longest wait is %v", pluralize(p.Waiting, "client"), p.User, p.Database, p.OldestWait.Round(time.Second/10)),
 				"look for long transactions in SHOW CLIENTS and SHOW ACTIVITY; pool.size is "+fmt.Sprint(p.Size))
 		}
 	}
 	if limit := int64(f.MaxClients); limit > 0 && f.Sessions.Connected*10 >= limit*9 {
-		add("", fmt.Sprintf("%d of at most %d clients are connected", f.Sessions.Connected, limit), "raise max_clients, or find out who opens so many connections: SHOW CLIENTS")
+		add("", fmt.Sprintf("%d of at most %d clients are connected", f.Sessions.Connected, limit), "raise max_clients, or use SHOW CLIENTS to find the source of the connections")
 	}
 	if s := f.status.Failover; s != nil {
 		if s.Coordinates && s.Blocked && f.writeErr == nil {
-			add("", "a change of the leader is not over: "+s.Why, s.Remedy)
+			add("", "a leader change is blocked: "+s.Why, s.Remedy)
 		}
 		if next := s.Forecast; next != nil && next.Blocked && f.writeErr == nil {
-			add("", "if the leader were lost now, nobody could take its place: "+next.Why, next.Remedy)
+			add("", "no follower could be promoted if the leader failed now: "+next.Why, next.Remedy)
 		}
 		for _, c := range s.Concerns {
 			if n := f.findNode(c.Node); n == nil || n.Leader || n.servesReads() { // the first loop has reported all other nodes
@@ -170,15 +170,15 @@ func (f *healthState) listConcerns() []Concern {
 			}
 		}
 		if s.Maintenance != nil {
-			add("", "maintenance is announced until "+s.Maintenance.UTC().Format("15:04 MST")+": a leader that does not answer is not replaced", "lsnproxy maintenance off ends it")
+			add("", "a maintenance window lasts until "+s.Maintenance.UTC().Format("15:04 MST")+": an unresponsive leader will not be replaced", "run lsnproxy maintenance off to end it early")
 		}
 	}
 	if left := f.Certificate; left != nil && *left < 14*24*time.Hour {
-		why := fmt.Sprintf("the certificate that clients are shown ends in %s", pluralize(int(left.Hours()/24), "day"))
+		why := fmt.Sprintf("the TLS certificate for clients expires in %s", pluralize(int(left.Hours()/24), "day"))
 		if *left <= 0 {
-			why = "the certificate that clients are shown has ended"
+			why = "the TLS certificate for clients has expired"
 		}
-		add("", why, "put a new one in the place of tls.cert_file: it is taken up by itself")
+		add("", why, "replace the file tls.cert_file; the proxy loads the new certificate automatically")
 	}
 	return all
 }

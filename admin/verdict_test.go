@@ -24,8 +24,8 @@ func TestVerdict(t *testing.T) {
 		concerns      []string // a substring of each expected warning
 		remedy        string
 	}{
-		"all is well": {
-			nodes: []Node{leader, follower("n2:5432", "usable")}, state: verdictGood, title: "All is well",
+		"healthy": {
+			nodes: []Node{leader, follower("n2:5432", "usable")}, state: verdictGood, title: "Healthy",
 		},
 		"a follower lags": {
 			nodes: []Node{leader, follower("n2:5432", "lagging")}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"is lagging: 31 MB behind"},
@@ -34,36 +34,36 @@ func TestVerdict(t *testing.T) {
 		"the old leader is back": {
 			nodes: []Node{{Address: "n2:5432", Role: "leader", State: "superseded"}, leader}, state: verdictWarning, title: "Reads and writes work",
 			status:   Status{Failover: &FailoverState{Concerns: []Concern{{"n2:5432", "it has left", "lsnproxy rejoin"}}}},
-			concerns: []string{"leads, too"},
+			concerns: []string{"claims to be the leader"},
 		},
-		"nobody leads, others promote": {
-			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "Nothing can be written until somebody helps",
+		"no leader, and failover is external": {
+			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "Writes are unavailable: the leader change is blocked",
 			status: Status{Failover: &FailoverState{Coordinates: true, Phase: "unled", Blocked: true, Why: "no server leads", Remedy: "start the leader"}},
 			remedy: "Start the leader.", concerns: []string{"is down"},
 		},
 		"a failover is under way": {
-			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "Another server is taking over as leader",
+			nodes: []Node{down, follower("n2:5432", "usable")}, writes: noLeader, state: verdictBad, title: "A leader change is in progress",
 			status: Status{Failover: &FailoverState{Coordinates: true, Phase: "fence"}}, concerns: []string{"is down"},
 		},
-		"two lead": {
+		"two leaders": {
 			nodes:  []Node{{Address: "n1:5432", Role: "leader", State: "superseded"}, {Address: "n2:5432", Role: "leader", State: "superseded"}},
-			writes: noLeader, state: verdictBad, title: "2 servers say that they lead, so nothing is written", remedy: "stop the other", concerns: []string{"leads, too", "leads, too"},
+			writes: noLeader, state: verdictBad, title: "Writes are unavailable: 2 servers claim to be the leader", remedy: "stop the others", concerns: []string{"claims to be the leader", "claims to be the leader"},
 		},
 		"no lease": {
-			nodes: []Node{leader}, writes: errors.New("this proxy has no write lease"), state: verdictBad, title: "Nothing can be written through this proxy", remedy: "other proxies",
+			nodes: []Node{leader}, writes: errors.New("this proxy has no write lease"), state: verdictBad, title: "Writes are unavailable through this proxy", remedy: "other proxies",
 		},
-		"nothing at all": {
+		"not ready": {
 			nodes: []Node{down}, ready: errors.New("neither a leader nor a usable follower\nn1:5432: leader, down"), writes: noLeader,
-			state: verdictBad, title: "Nothing works through this proxy", concerns: []string{"is down"},
+			state: verdictBad, title: "This proxy cannot serve reads or writes", concerns: []string{"is down"},
 		},
 		"pools are full": {
-			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"3 clients of app in shop"},
+			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"3 clients of user app in database shop"},
 			change: func(s *Snapshot) {
 				s.Pools = []Pool{{Node: "n1:5432", Database: "shop", User: "app", Waiting: 3, OldestWait: 12 * time.Second, Size: 20}}
 			},
 		},
-		"nobody could take over, and other things": {
-			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"95 of at most 100", "nobody could take its place", "ends in 3 days"},
+		"several warnings": {
+			nodes: []Node{leader}, state: verdictWarning, title: "Reads and writes work", concerns: []string{"95 of at most 100", "no follower could be promoted", "expires in 3 days"},
 			change: func(s *Snapshot) {
 				s.MaxClients, s.Sessions.Connected, s.Certificate = 100, 95, new(80*time.Hour)
 			},

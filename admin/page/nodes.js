@@ -16,7 +16,7 @@ function renderNodes(nodes, rates) {
   const known = nodes.filter((n) => n.position);
   const needed = Math.max(2 ** 16, 4 * Math.abs(last - walEnd.to) * (walEnd.to > 0), 1.3 * Math.max(0, ...known.map((n) => last - n.position)));
   if (needed > span || needed < span / 8) span = 2 ** Math.ceil(Math.log2(needed));
-  setText(byId('scale'), known.length ? `the last ${formatBytes(span)} of the log` : '');
+  setText(byId('scale'), known.length ? `the last ${formatBytes(span)} of WAL` : '');
 
   // All bars move together. Skip the animation if the distance is large or the page was hidden.
   const jump = !painted || !walEnd.now || Math.abs(last - walEnd.now) >= span;
@@ -50,8 +50,8 @@ function createNodeRow(parent) {
 }
 
 const stateLabels = {
-  down: 'down', unknown: 'not looked at yet', foreign: 'left out', superseded: 'not followed', diverged: 'left out',
-  lagging: 'left out', rejecting: 'takes no connections', ambiguous: 'left out',
+  down: 'down', unknown: 'not checked yet', foreign: 'out of rotation', superseded: 'not accepted as leader', diverged: 'out of rotation',
+  lagging: 'out of rotation', rejecting: 'not accepting connections', ambiguous: 'out of rotation',
 };
 
 function updateNodeRow(row, n, rate, jump) {
@@ -59,7 +59,7 @@ function updateNodeRow(row, n, rate, jump) {
   const { address, role, place, reads, writes, detail } = row.parts;
   setClass(row, `node ${n.leader ? 'leads' : serves ? '' : 'out'} ${n.position ? '' : 'lost'}`.trim());
   setText(address, n.address);
-  setText(role, n.leader ? 'leads' : serves ? 'follower' : stateLabels[n.state] ?? n.state);
+  setText(role, n.leader ? 'leader' : serves ? 'follower' : stateLabels[n.state] ?? n.state);
   setText(place, describeProgress(n));
   setText(reads, `${formatNumber(rate?.reads ?? 0)} reads/s`);
   setText(writes, n.leader || rate?.writes ? `${formatNumber(rate?.writes ?? 0)} writes/s` : '');
@@ -75,9 +75,9 @@ function updateNodeRow(row, n, rate, jump) {
 
 // describeProgress returns the node's LSN or lag as text.
 function describeProgress(n) {
-  if (n.leader) return ` at ${formatLSN(n.position)}, timeline ${n.timeline}`;
+  if (n.leader) return ` at LSN ${formatLSN(n.position)}, timeline ${n.timeline}`;
   if (!n.position) return '';
-  if (n.lag_bytes === undefined) return ` at ${formatLSN(n.position)}, timeline ${n.timeline}`;
+  if (n.lag_bytes === undefined) return ` at LSN ${formatLSN(n.position)}, timeline ${n.timeline}`;
   if (n.lag_bytes === 0) return ', caught up';
   return `, ${formatBytes(n.lag_bytes)} and ${formatDuration(n.lag_seconds)} behind`;
 }

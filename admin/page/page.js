@@ -61,9 +61,9 @@ function renderUnreachable() {
   if (last && Date.now() - Date.parse(last.at) < 3 * pollInterval) return;
   setClass(document.documentElement, 'stale');
   renderVerdict({
-    state: 'bad', title: 'This proxy does not answer',
-    why: last ? `What is below is from ${new Date(last.at).toLocaleTimeString()}.` : 'It may be down, or cannot be reached from here.',
-    remedy: (last?.proxies ?? []).length > 1 ? 'Ask another proxy: they are listed below.' : 'Look whether the process runs, and what its log says.',
+    state: 'bad', title: 'This proxy is not responding',
+    why: last ? `The data below is from ${new Date(last.at).toLocaleTimeString()}.` : 'It may be down or unreachable from this browser.',
+    remedy: (last?.proxies ?? []).length > 1 ? 'Open one of the other proxies listed below.' : 'Check that the process is running, and read its log.',
   }, []);
 }
 
@@ -80,7 +80,7 @@ function renderVerdict(v, concerns) {
   setVisible(byId('remedy'), Boolean(v.remedy));
   document.title = `${titleMarks[v.state] ?? ''} ${v.title}`;
   const age = (Date.now() - shownVerdict.at) / 1000;
-  setText(byId('since'), `Seen here since ${new Date(shownVerdict.at).toLocaleTimeString()}, for ${formatDuration(Math.floor(age))}.`);
+  setText(byId('since'), `First seen on this page at ${new Date(shownVerdict.at).toLocaleTimeString()}, ${formatDuration(Math.floor(age))} ago.`);
   setVisible(byId('since'), v.state === 'bad' && age >= 1);
   renderList(byId('concerns'), concerns, (parent) => {
     const item = createElement('li', parent);
@@ -107,10 +107,10 @@ function renderTiles(o, before, rate) {
   const tiles = [
     ['reads', 'Reads', `${formatNumber(o.derived.reads)}/s`, reads > 0 ? `${formatPercent(o.followerReads - before.followerReads, reads)} on followers` : 'none at the moment'],
     ['writes', 'Writes', `${formatNumber(o.derived.writes)}/s`, 'on the leader'],
-    ['slow', 'Statements take', formatOptionalDuration(p50(durations)), durations.counts.some((n) => n) ? `or less, half of them; 99 % up to ${formatOptionalDuration(p99(durations))}` : 'none at the moment'],
+    ['slow', 'Latency (p50)', formatOptionalDuration(p50(durations)), durations.counts.some((n) => n) ? `p99: ${formatOptionalDuration(p99(durations))}` : 'none at the moment'],
     ['waits', 'Reads that waited', formatPercent(waited, Math.max(reads, waited)),
-      [waited ? `for a follower, ${formatDuration(waits.sum / waited)} on average` : 'for a follower', fallbacks > 0 ? `${formatNumber(fallbacks)} in vain` : ''].filter(Boolean).join('; ')],
-    ['clients', 'Clients', formatNumber(o.clients), [o.max_clients ? `of at most ${formatNumber(o.max_clients)}` : '', waiting ? `${formatNumber(waiting)} wait for a connection` : ''].filter(Boolean).join(', ')],
+      [waited ? `for a follower, ${formatDuration(waits.sum / waited)} on average` : 'for a follower', fallbacks > 0 ? `${formatNumber(fallbacks)} fell back` : ''].filter(Boolean).join('; ')],
+    ['clients', 'Clients', formatNumber(o.clients), [o.max_clients ? `of at most ${formatNumber(o.max_clients)}` : '', waiting ? `${formatNumber(waiting)} waiting for a connection` : ''].filter(Boolean).join(', ')],
   ];
   renderList(byId('tiles'), tiles, (parent) => {
     const tile = createElement('div', parent, 'tile');
@@ -137,8 +137,8 @@ function drawSparkline([area, line], values) {
 }
 
 const causes = {
-  failover: (c) => `${c.old || 'the leader'} was lost`, switchover: () => 'as somebody asked', observed: () => 'promoted by others',
-  returned: (c) => `${c.new} came back before another was promoted`,
+  failover: (c) => `${c.old || 'the leader'} failed`, switchover: () => 'requested switchover', observed: () => 'promoted externally',
+  returned: (c) => `${c.new} came back before a follower was promoted`,
 };
 
 function renderLeaderChanges(all) {
@@ -152,10 +152,10 @@ function renderLeaderChanges(all) {
     const [what, why, when] = item.parts;
     const today = at.toDateString() === new Date().toDateString();
     const seconds = (at - new Date(c.began)) / 1000;
-    const lost = c.unplaced ? 'what was lost is not known' : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of log lost` : 'nothing lost';
+    const lost = c.unplaced ? 'amount of lost WAL unknown' : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of WAL lost` : 'no WAL lost';
     setClass(item, c.trigger);
-    setText(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'nobody yet'}` : c.new);
-    setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `over after ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));
+    setText(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'no leader yet'}` : c.new);
+    setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `took ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));
     setText(when, `${today ? at.toLocaleTimeString() : at.toLocaleString()}, ${formatDuration(Math.max(1, Math.floor((Date.now() - at) / 1000)))} ago`);
   });
 }
@@ -164,7 +164,7 @@ const sortPools = (pools) => [...(pools ?? [])].sort((a, b) => [a.database, a.us
 
 function renderTables(o, before, span) {
   const rate = (now, then) => formatNumber(Math.max(0, now - (then ?? 0)) / span);
-  renderTable(byId('databases'), ['database', '#statements/s', '#transactions/s', '#in/s', '#out/s', '#half take', '#99 % take'], (o.databases ?? []).map((d) => {
+  renderTable(byId('databases'), ['database', '#statements/s', '#transactions/s', '#in/s', '#out/s', '#p50', '#p99'], (o.databases ?? []).map((d) => {
     const then = findIn(before.databases, (x) => x.name === d.name);
     const recent = subtractHistograms(requestDurations(d), then && requestDurations(then));
     return [
@@ -173,11 +173,11 @@ function renderTables(o, before, span) {
       formatOptionalDuration(p50(recent)), formatOptionalDuration(p99(recent)),
     ];
   }));
-  renderTable(byId('pools'), ['server', 'database', 'user', '#in use', '#idle', '#at most', '#clients waiting'], sortPools(o.pools).map((p) => [
+  renderTable(byId('pools'), ['server', 'database', 'user', '#in use', '#idle', '#pool size', '#clients waiting'], sortPools(o.pools).map((p) => [
     p.node, p.database, p.user, p.active, p.idle, p.size, p.waiting ? `${p.waiting}, up to ${formatDuration(p.oldest_wait_seconds)}` : 0,
   ]));
   setVisible(byId('advice-card'), Boolean(o.advice?.length));
-  renderTable(byId('advice'), ['database', 'statement', '#all', '#on followers', '#would have waited', '#too late for followers', '#stale without this proxy'], (o.advice ?? []).map((a) => {
+  renderTable(byId('advice'), ['database', 'statement', '#total', '#on followers', '#would have waited', '#no follower in time', '#stale with round-robin'], (o.advice ?? []).map((a) => {
     const waited = observationCount(a.waits);
     return [
       a.database, a.statement, formatNumber(a.count), formatPercent(a.followers, a.count),
@@ -185,8 +185,8 @@ function renderTables(o, before, span) {
     ];
   }));
   setVisible(byId('reasons-card'), Boolean(o.fallbacks?.length));
-  renderTable(byId('reasons'), ['why', 'what became of them', '#reads'], (o.fallbacks ?? []).map((f) => [
-    f.reason, { leader: 'ran on the leader', stale: 'ran on a follower all the same', error: 'failed' }[f.to] ?? f.to, formatNumber(f.count),
+  renderTable(byId('reasons'), ['reason', 'fallback', '#reads'], (o.fallbacks ?? []).map((f) => [
+    f.reason, { leader: 'ran on the leader', stale: 'ran on a stale follower', error: 'failed' }[f.to] ?? f.to, formatNumber(f.count),
   ]));
   setVisible(byId('proxies-card'), (o.proxies ?? []).length > 1);
   renderList(byId('proxies'), o.proxies ?? [], (parent) => {
@@ -199,7 +199,7 @@ function renderTables(o, before, span) {
     const page = webUIURL(p.http);
     if (page && p.id !== o.proxy) link.href = page;
     else link.removeAttribute('href');
-    setText(about, [` ${p.health}`, p.id === o.proxy ? 'this one' : '', p.id === o.coordinator ? 'coordinates' : '', p.version].filter(Boolean).join(', '));
+    setText(about, [` ${p.health}`, p.id === o.proxy ? 'this proxy' : '', p.id === o.coordinator ? 'coordinator' : '', p.version].filter(Boolean).join(', '));
   });
 }
 

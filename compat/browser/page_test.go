@@ -29,26 +29,26 @@ import (
 func TestPage(t *testing.T) {
 	web := os.Getenv("LSNPROXY_HTTP")
 	if web == "" {
-		t.Fatal("there is no proxy to look at: make page starts one")
+		t.Fatal("LSNPROXY_HTTP is not set; run this test with make page")
 	}
 	stop := startLoad(t)
 	defer stop()
 	p := openPage(t, "http://"+web+"/")
 
-	p.waitFor("all is well", `document.querySelector('#verdict.good') && document.querySelectorAll('.node').length === 3`)
+	p.waitFor("a healthy cluster", `document.querySelector('#verdict.good') && document.querySelectorAll('.node').length === 3`)
 	p.waitFor("reads on followers", `[...document.querySelectorAll('.node:not(.leads) .rates')].every(r => parseFloat(r.textContent) > 0)`)
-	p.waitFor("a log that moves", `(() => { const now = document.querySelector('.leads .role span').textContent; const then = window.then ?? now; window.then = now; return now !== then; })()`)
-	p.waitFor("names as they are", `document.querySelector('#databases').textContent.includes('`+markupDatabaseName+`') && !document.querySelector('img')`)
+	p.waitFor("an advancing LSN", `(() => { const now = document.querySelector('.leads .role span').textContent; const then = window.then ?? now; window.then = now; return now !== then; })()`)
+	p.waitFor("the database name as text", `document.querySelector('#databases').textContent.includes('`+markupDatabaseName+`') && !document.querySelector('img')`)
 	leader := p.textOf(".leads .address")
 	time.Sleep(20 * time.Second) // collect enough data for the charts in the screenshots
-	p.takeScreenshots("well")
+	p.takeScreenshots("healthy")
 
 	killLeader(t)
-	p.waitFor("that the leader is lost", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)
+	p.waitFor("the leader failure", `document.querySelector('#verdict.bad') && document.querySelector('#title').textContent.length > 10`)
 	p.takeScreenshots("lost")
-	p.waitFor("that another one leads", fmt.Sprintf(`(() => { const l = document.querySelector('.leads .address'); return l && l.textContent !== '%s' && !document.querySelector('#verdict.bad'); })()`, leader))
-	p.waitFor("the failover on record", fmt.Sprintf(`document.querySelector('#changes li.failover')?.textContent.includes('%s')`, leader))
-	p.waitFor("that all is well again", `document.querySelector('#verdict.good')`)
+	p.waitFor("the new leader", fmt.Sprintf(`(() => { const l = document.querySelector('.leads .address'); return l && l.textContent !== '%s' && !document.querySelector('#verdict.bad'); })()`, leader))
+	p.waitFor("the failover in the history", fmt.Sprintf(`document.querySelector('#changes li.failover')?.textContent.includes('%s')`, leader))
+	p.waitFor("a healthy cluster again", `document.querySelector('#verdict.good')`)
 	time.Sleep(15 * time.Second)
 	p.takeScreenshots("after")
 	p.takeReadmeScreenshot()
@@ -196,7 +196,7 @@ func (p *page) takeScreenshots(name string) {
 	for _, variant := range []struct {
 		kind, scheme string
 		width        int64
-	}{{"light", "light", 1120}, {"dark", "dark", 1120}, {"telephone", "light", 390}} {
+	}{{"light", "light", 1120}, {"dark", "dark", 1120}, {"phone", "light", 390}} {
 		media := emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: variant.scheme}}}
 		if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, media); err != nil {
 			p.Fatal(err)
@@ -210,7 +210,7 @@ func (p *page) takeScreenshots(name string) {
 		}
 		p.saveScreenshot(name+"-"+variant.kind+".png", screenshot)
 		if wide, err := chromedp.Run(p.ctx, chromedp.Evaluate[bool]("document.documentElement.scrollWidth > innerWidth")); err != nil || wide {
-			p.Errorf("at a width of %d the page has to be moved sideways (%v)", variant.width, err)
+			p.Errorf("at a width of %d the page scrolls horizontally (%v)", variant.width, err)
 		}
 	}
 }

@@ -1,7 +1,8 @@
-# Alerts for lsnproxy. What each means and what to do is in docs/runbook.md, under its name.
+# Alerts for lsnproxy. docs/runbook.md has a section for each alert, with its meaning and what to do.
 #
-# critical: something does not work, and does not mend itself. warning: it works, and will not
-# for ever. What several proxies see of a server is one alert, not one for each proxy.
+# Severity critical means that something is failing and is not recovering by itself. Severity warning
+# means that the service works but is at risk. Alerts about a PostgreSQL server are aggregated over
+# all proxies, so each problem fires one alert.
 groups:
   - name: lsnproxy
     rules:
@@ -10,7 +11,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The proxy {{ $labels.instance }} does not answer"
+          summary: "Proxy {{ $labels.instance }} cannot be scraped"
           runbook: docs/runbook.md#lsnproxydown
 
       - alert: LsnproxyNoLeader
@@ -18,7 +19,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "No server takes writes"
+          summary: "There is no leader, so writes are unavailable"
           runbook: docs/runbook.md#lsnproxynoleader
 
       - alert: LsnproxyTwoLeaders
@@ -26,7 +27,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} servers say that they lead"
+          summary: "{{ $value }} servers claim to be the leader (possible split brain)"
           runbook: docs/runbook.md#lsnproxytwoleaders
 
       - alert: LsnproxyFailoverBlocked
@@ -34,7 +35,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "A change of the leader waits for somebody"
+          summary: "A leader change is blocked and may need an operator"
           runbook: docs/runbook.md#lsnproxyfailoverblocked
 
       - alert: LsnproxyCannotWrite
@@ -42,14 +43,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The proxy {{ $labels.instance }} may not write"
+          summary: "Proxy {{ $labels.instance }} has no write lease and cannot write"
           runbook: docs/runbook.md#lsnproxycannotwrite
 
       - alert: LsnproxyPoolTimeouts
         expr: sum by (job, node, database, user) (increase(lsnproxy_pool_timeouts_total[5m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "Clients of {{ $labels.user }} in {{ $labels.database }} get no connection to {{ $labels.node }}"
+          summary: "Clients of user {{ $labels.user }} in database {{ $labels.database }} time out waiting for a connection to {{ $labels.node }}"
           runbook: docs/runbook.md#lsnproxypooltimeouts
 
       - alert: LsnproxyPoolWaits
@@ -57,7 +58,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.user }} in {{ $labels.database }} wait for connections to {{ $labels.node }}"
+          summary: "Clients of user {{ $labels.user }} in database {{ $labels.database }} wait more than 1s for a connection to {{ $labels.node }}"
           runbook: docs/runbook.md#lsnproxypoolwaits
 
       - alert: LsnproxyServerDown
@@ -65,7 +66,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} cannot be reached"
+          summary: "{{ $labels.node }} is down or not accepting connections"
           runbook: docs/runbook.md#lsnproxyserverdown
 
       - alert: LsnproxyServerDiverged
@@ -73,7 +74,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} has other data than the leader and serves nobody"
+          summary: "{{ $labels.node }} is out of rotation: it has diverged from the leader, belongs to another cluster, or has an ambiguous address"
           runbook: docs/runbook.md#lsnproxyserverdiverged
 
       - alert: LsnproxyFollowerLagging
@@ -81,7 +82,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }} is {{ $value | humanizeDuration }} behind and serves no reads"
+          summary: "Follower {{ $labels.node }} has a replication lag of {{ $value | humanizeDuration }}"
           runbook: docs/runbook.md#lsnproxyfollowerlagging
 
       - alert: LsnproxyNoHeir
@@ -89,7 +90,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "If the leader were lost now, nobody could take its place"
+          summary: "No follower could be promoted if the leader failed now"
           runbook: docs/runbook.md#lsnproxynoheir
 
       - alert: LsnproxyVoterMissing
@@ -97,7 +98,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} of the proxies that elect the coordinator are missing"
+          summary: "Voting proxies missing from the election: {{ $value }}"
           runbook: docs/runbook.md#lsnproxyvotermissing
 
       - alert: LsnproxyClientsNearLimit
@@ -105,7 +106,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value }} clients, near its limit"
+          summary: "{{ $labels.instance }} has {{ $value }} clients, more than 90% of max_clients"
           runbook: docs/runbook.md#lsnproxyclientsnearlimit
 
       - alert: LsnproxyReadsOnLeader
@@ -115,14 +116,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "More than a fifth of the reads find no follower that will do"
+          summary: "More than 20% of reads fall back to the leader"
           runbook: docs/runbook.md#lsnproxyreadsonleader
 
       - alert: LsnproxyLostWrites
         expr: sum by (job) (increase(lsnproxy_lost_writes_total[10m]) + increase(lsnproxy_fates_unknown_total[10m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Sessions were told that writes may be lost"
+          summary: "Sessions were told that a failover may have lost their writes"
           runbook: docs/runbook.md#lsnproxylostwrites
 
       - alert: LsnproxyCertificateExpires
@@ -130,5 +131,5 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          summary: "The TLS certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook: docs/runbook.md#lsnproxycertificateexpires

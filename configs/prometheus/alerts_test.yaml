@@ -1,10 +1,10 @@
-# Tests of the alerts: promtool test rules alerts_test.yaml. All of them are quiet while all is
-# well, and each speaks up when what it is about happens.
+# Tests of the alert rules. Run them with: promtool test rules alerts_test.yaml
+# The first test checks that no alert fires on a healthy cluster. Each other test makes one alert fire.
 rule_files: [alerts.yaml]
 evaluation_interval: 15s
 
 tests:
-  - name: all is well
+  - name: healthy cluster
     interval: 15s
     input_series:
       - {series: 'up{job="lsnproxy",instance="p1:9432"}', values: 1x500}
@@ -55,7 +55,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical, instance: "p1:9432"}
             exp_annotations:
-              summary: "The proxy p1:9432 does not answer"
+              summary: "Proxy p1:9432 cannot be scraped"
               runbook: docs/runbook.md#lsnproxydown
 
   - name: LsnproxyNoLeader
@@ -69,7 +69,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
-              summary: "No server takes writes"
+              summary: "There is no leader, so writes are unavailable"
               runbook: docs/runbook.md#lsnproxynoleader
 
   - name: LsnproxyTwoLeaders
@@ -82,7 +82,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
-              summary: "2 servers say that they lead"
+              summary: "2 servers claim to be the leader (possible split brain)"
               runbook: docs/runbook.md#lsnproxytwoleaders
 
   - name: LsnproxyFailoverBlocked
@@ -96,7 +96,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical}
             exp_annotations:
-              summary: "A change of the leader waits for somebody"
+              summary: "A leader change is blocked and may need an operator"
               runbook: docs/runbook.md#lsnproxyfailoverblocked
 
   - name: LsnproxyCannotWrite
@@ -109,7 +109,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical, instance: "p1:9432"}
             exp_annotations:
-              summary: "The proxy p1:9432 may not write"
+              summary: "Proxy p1:9432 has no write lease and cannot write"
               runbook: docs/runbook.md#lsnproxycannotwrite
 
   - name: LsnproxyPoolTimeouts
@@ -122,7 +122,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: critical, node: "n1:5432", database: shop, user: app}
             exp_annotations:
-              summary: "Clients of app in shop get no connection to n1:5432"
+              summary: "Clients of user app in database shop time out waiting for a connection to n1:5432"
               runbook: docs/runbook.md#lsnproxypooltimeouts
 
   - name: LsnproxyPoolWaits
@@ -135,7 +135,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n1:5432", database: shop, user: app}
             exp_annotations:
-              summary: "Clients of app in shop wait for connections to n1:5432"
+              summary: "Clients of user app in database shop wait more than 1s for a connection to n1:5432"
               runbook: docs/runbook.md#lsnproxypoolwaits
 
   - name: LsnproxyServerDown
@@ -148,7 +148,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
-              summary: "n2:5432 cannot be reached"
+              summary: "n2:5432 is down or not accepting connections"
               runbook: docs/runbook.md#lsnproxyserverdown
 
   - name: LsnproxyServerDiverged
@@ -161,7 +161,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
-              summary: "n2:5432 has other data than the leader and serves nobody"
+              summary: "n2:5432 is out of rotation: it has diverged from the leader, belongs to another cluster, or has an ambiguous address"
               runbook: docs/runbook.md#lsnproxyserverdiverged
 
   - name: LsnproxyFollowerLagging
@@ -176,7 +176,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, node: "n2:5432"}
             exp_annotations:
-              summary: "n2:5432 is 1m 30s behind and serves no reads"
+              summary: "Follower n2:5432 has a replication lag of 1m 30s"
               runbook: docs/runbook.md#lsnproxyfollowerlagging
 
   - name: LsnproxyNoHeir
@@ -189,7 +189,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
-              summary: "If the leader were lost now, nobody could take its place"
+              summary: "No follower could be promoted if the leader failed now"
               runbook: docs/runbook.md#lsnproxynoheir
 
   - name: LsnproxyVoterMissing
@@ -203,7 +203,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
-              summary: "1 of the proxies that elect the coordinator are missing"
+              summary: "Voting proxies missing from the election: 1"
               runbook: docs/runbook.md#lsnproxyvotermissing
 
   - name: LsnproxyClientsNearLimit
@@ -217,7 +217,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, instance: "p1:9432"}
             exp_annotations:
-              summary: "p1:9432 has 95 clients, near its limit"
+              summary: "p1:9432 has 95 clients, more than 90% of max_clients"
               runbook: docs/runbook.md#lsnproxyclientsnearlimit
 
   - name: LsnproxyReadsOnLeader
@@ -231,7 +231,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
-              summary: "More than a fifth of the reads find no follower that will do"
+              summary: "More than 20% of reads fall back to the leader"
               runbook: docs/runbook.md#lsnproxyreadsonleader
 
   - name: LsnproxyLostWrites
@@ -245,7 +245,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning}
             exp_annotations:
-              summary: "Sessions were told that writes may be lost"
+              summary: "Sessions were told that a failover may have lost their writes"
               runbook: docs/runbook.md#lsnproxylostwrites
 
   - name: LsnproxyCertificateExpires
@@ -258,5 +258,5 @@ tests:
         exp_alerts:
           - exp_labels: {job: lsnproxy, severity: warning, instance: "p1:9432"}
             exp_annotations:
-              summary: "The certificate of p1:9432 ends in 10d 0h 0m 0s"
+              summary: "The TLS certificate of p1:9432 expires in 10d 0h 0m 0s"
               runbook: docs/runbook.md#lsnproxycertificateexpires

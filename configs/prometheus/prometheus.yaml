@@ -1,5 +1,6 @@
-# A scrape example: copy the job into your Prometheus' own file, and alerts.yaml beside it.
-# Each proxy is a target, at its HTTP address. With http_tls: true add "scheme: https".
+# Example scrape configuration. Copy the job into your Prometheus configuration, and put alerts.yaml
+# in the same directory. List the HTTP address of each proxy as a target. If the proxies have
+# http_tls: true, add "scheme: https" to the job.
 global:
   scrape_interval: 15s
 
