@@ -37,8 +37,10 @@ $(if $(OLD_GO),$(error This needs Go $(shell sed -n 's/^go //p' go.mod), which h
 endif
 
 TOOLS := $(CURDIR)/bin/tools
-# Modules of their own below this one. tools has no packages, only versions.
-NESTED := $(patsubst %/go.mod,%,$(filter-out tools/%,$(wildcard */go.mod */*/go.mod)))
+# The modules below this one.
+NESTED := $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
+# The latest release, whose exported Go API make lint compares with.
+RELEASED := 402ea07
 # What scripts/install.sh calls the clients of compat.
 COMPAT := python jdbc node php ruby perl
 # The release that this is on the way to, and the commit where there is a repository.
@@ -182,17 +184,19 @@ example: build
 TAGS := torture,patroni,page,promtool
 
 # The brackets keep the last pattern from finding itself.
-lint: $(TOOLS)/staticcheck
+lint: $(TOOLS)/apicheck
 	@scripts/install.sh gcc
 	@test -z "$$($(TOOLS)/gofumpt -l . | tee /dev/stderr)" || { echo "lint: run $(TOOLS)/gofumpt -w on these"; exit 1; }
 	@for m in . $(NESTED); do echo "lint: vet and staticcheck in $$m"; \
 		(cd $$m && go vet -tags $(TAGS) ./... && $(TOOLS)/staticcheck -tags $(TAGS) ./...) || exit 1; done
-	@for m in . tools $(NESTED); do go -C $$m mod tidy -diff || exit 1; done
+	@for m in . $(NESTED); do go -C $$m mod tidy -diff || exit 1; done
+	@scripts/check-api.sh $(RELEASED)
 	@git grep -nIE '(^|[^[:alnum:]_.-])/([w]ork|[r]oot|[h]ome)/|TO[D]O|FIX[M]E'; \
 		test $$? -eq 1 || { echo "lint: no machine paths, no unfinished work"; exit 1; }
 
-$(TOOLS)/staticcheck: tools/go.mod tools/go.sum
+$(TOOLS)/apicheck: tools/go.mod tools/go.sum $(wildcard tools/apicheck/*.go)
 	go -C tools build -o $(TOOLS)/ tool
+	@touch $@
 
 # By itself, and not in tools/go.mod: it brings 70 modules, and only who makes packages needs it.
 $(TOOLS)/nfpm:
