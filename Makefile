@@ -26,7 +26,7 @@
 #
 # ARGS are passed on: make bench ARGS="-clients 16 -seconds 5"
 
-.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni page alerts example help
+.PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni page alerts example help
 .DEFAULT_GOAL := build
 
 # Go before 1.21 can neither read go.mod nor fetch the Go that it names. From another
@@ -92,7 +92,7 @@ test-raced:
 
 test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
-	$(MAKE) -j1 test-allocations test-clients
+	$(MAKE) -j1 test-allocations test-io-uring test-clients
 
 # These two run without the race detector: the first only computes, on one goroutine; the second
 # counts allocations, and the detector makes some.
@@ -103,6 +103,11 @@ test-simulations:
 ALLOCATIONS := ^TestSteady
 test-allocations:
 	go test -vet=off -run '$(ALLOCATIONS)' ./reactor ./session
+
+# The session tests that depend most on socket I/O run a second time on io_uring.
+IO_URING := ^Test(QueryThroughProxy|RawProtocol|Token|Cancel|Scenes|SameAsDirect|ShortcutChangesNothing|ShortcutInterrupted|ClientGone|HalfClosed|ClientThatDoesNotRead|NotifiedWhileIdle|TLSWithLibpq|HandOver|Drain)$$
+test-io-uring:
+	LSNPROXY_TEST_KERNEL=io_uring go test -vet=off -run '$(IO_URING)' ./session
 
 test-nested:
 	for m in $(NESTED); do go -C $$m test -vet=off -timeout 12m ./... || exit 1; done
