@@ -208,7 +208,7 @@ func (db *database) beat(p *election.Proxy) {
 		for _, s := range db.servers {
 			n := failover.Node{Address: s.address, Refused: map[failover.Do]string{}}
 			if db.weak {
-				n.Refused[failover.Quiet] = "denied"
+				n.Refused[failover.StopReceiver] = "denied"
 			}
 			r.nodes = append(r.nodes, n)
 		}
@@ -362,7 +362,7 @@ func (db *database) carryOut(p *election.Proxy, r *runner, step failover.Step, i
 	switch step.Do {
 	case failover.Wait, failover.Refuse:
 		return
-	case failover.Note:
+	case failover.RecordChange:
 		r.recorded = true
 		return
 	case failover.Decide:
@@ -400,24 +400,24 @@ func (db *database) carryOut(p *election.Proxy, r *runner, step failover.Step, i
 // do is the effect of one statement on a server.
 func (db *database) do(s *server, r *runner, step failover.Step, in *failover.Input) {
 	switch step.Do {
-	case failover.Quiet:
+	case failover.StopReceiver:
 		if !s.leader {
 			s.quieted, s.quietedIn, s.streams, s.upstream = true, in.Decree.Epoch, false, "nowhere:1"
 		}
 	case failover.ReadOnly:
 		s.fenced = true
-	case failover.MarkEnd:
+	case failover.FlushWAL:
 		if s.leader {
 			r.mark = s.received
 		}
-	case failover.Hasten:
+	case failover.ResumeReplay:
 		s.slow = false
 		s.replayed = s.received
-	case failover.Open:
+	case failover.PromoteNode:
 		db.open(s, in)
-	case failover.Ready:
+	case failover.PrepareLeader:
 		s.fenced = false
-	case failover.Point:
+	case failover.RepointNode:
 		if !s.leader {
 			s.upstream, s.quieted, s.quietedIn = step.To, false, 0
 		}

@@ -30,7 +30,7 @@ func (r *Runner) do(ctx context.Context, state *election.State, in *Input, s Ste
 	case Refuse:
 		r.answer(errors.New(s.Why))
 		return nil
-	case Note:
+	case RecordChange:
 		return r.note(ctx, in)
 	}
 	p := r.probe(s.Node)
@@ -69,23 +69,23 @@ func (r *Runner) do(ctx context.Context, state *election.State, in *Input, s Ste
 // shows reports whether a node shows that a step was done to it.
 func (s *Step) shows(n *Node) bool {
 	switch s.Do {
-	case Quiet:
+	case StopReceiver:
 		return n.Quieted
 	case ReadOnly:
 		return n.Fenced
-	case Hasten:
+	case ResumeReplay:
 		return !n.Held
-	case Open:
+	case PromoteNode:
 		return !n.Follower
-	case Ready:
+	case PrepareLeader:
 		return !n.Fenced && n.Names == s.To
-	case Point:
+	case RepointNode:
 		return n.Upstream == s.To
-	case Unslot:
+	case DropSlot:
 		return !slices.Contains(n.Unused, s.To)
-	case Identify:
+	case CreateMarkerSlot:
 		return n.Identity.Mark != "" && n.Identity.Mark != s.To
-	case Unlist:
+	case SetStandbySlots:
 		return n.Awaited == s.To
 	default:
 		return true
@@ -121,31 +121,31 @@ func (r *Runner) probe(address string) *probe {
 func (r *Runner) act(ctx context.Context, p *probe, in *Input, s Step) error {
 	return r.withServer(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
-		case Quiet:
+		case StopReceiver:
 			return redirect(ctx, conn, func(c conninfo) (conninfo, error) { return c.at(quietedIn(in.Decree.Epoch), ""), nil })
-		case Point:
+		case RepointNode:
 			if err := r.slot(ctx, conn, s.To); err != nil {
 				return err
 			}
 			return redirect(ctx, conn, func(c conninfo) (conninfo, error) { return c.to(s.To) })
 		case ReadOnly:
 			return readOnly(ctx, conn, in.Decree.Leader != "")
-		case MarkEnd:
+		case FlushWAL:
 			end, err := mark(ctx, conn)
 			r.mark = end
 			return err
-		case Unslot:
+		case DropSlot:
 			_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", s.To)
 			return err
-		case Hasten:
+		case ResumeReplay:
 			return hasten(ctx, conn)
-		case Open:
+		case PromoteNode:
 			return open(ctx, conn, in.Decree.Epoch, in.node(s.Node))
-		case Ready:
+		case PrepareLeader:
 			return ready(ctx, conn, s.To)
-		case Identify:
+		case CreateMarkerSlot:
 			return identify(ctx, conn, s.To)
-		case Unlist:
+		case SetStandbySlots:
 			return set(ctx, conn, "synchronized_standby_slots", s.To)
 		default:
 			return fmt.Errorf("nobody knows how to %v", s.Do)
@@ -314,7 +314,7 @@ func hasten(ctx context.Context, conn *pgx.Conn) error {
 // another leader. Otherwise nothing happens, and the next look shows why.
 func open(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
 	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+quietedIn(epoch)+"'"
-	if n.Refused[Quiet] != "" {
+	if n.Refused[StopReceiver] != "" {
 		statement, arg = "SELECT pg_promote(false) WHERE pg_last_wal_replay_lsn() = $1::text::pg_lsn", n.Replayed.String()
 	}
 	tag, err := conn.Exec(ctx, statement, arg)

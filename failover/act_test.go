@@ -78,7 +78,7 @@ func TestUnlist(t *testing.T) {
 	in := w.input()
 	n := &in.Nodes[0]
 	n.Slot, n.Awaited = "n1", "n1, n2,n3"
-	if s := Next(in); s.Do != Unlist || s.Node != n.Address || s.To != "n2, n3" {
+	if s := Next(in); s.Do != SetStandbySlots || s.Node != n.Address || s.To != "n2, n3" {
 		t.Errorf("%+v", s)
 	}
 	n.Awaited = "n2, n3"

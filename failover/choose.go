@@ -25,8 +25,8 @@ func (in *Input) choose() Step {
 			// Whoever follows where the old leader was is a follower.
 		case !n.ok():
 			missing = append(missing, n.Address)
-		case n.Follower && !n.Quieted && n.Refused[Quiet] == "":
-			return Step{Do: Quiet, Phase: Measure, Node: n.Address, Why: "so that its position stays"}
+		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
+			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that its position stays"}
 		case n.Unread && (n.Held || n.Delayed) && in.overdue():
 			missing = append(missing, n.Address) // it may take hours to come to its own end
 		case n.Follower && !in.measured(n):
@@ -101,8 +101,8 @@ func (in *Input) acked(timeline uint32) (end lsn.LSN) {
 // answers, on the newest timeline. Whoever is on an older one may have log that the
 // newest does not have, and would open a timeline of a number that exists.
 func (in *Input) eligible(n *Node) bool {
-	unread := n.Unread && n.Refused[Quiet] == ""
-	return in.ours(n) && n.ok() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[Open] == ""
+	unread := n.Unread && n.Refused[StopReceiver] == ""
+	return in.ours(n) && n.ok() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
 // best is the eligible node that no eligible other is ahead of; of equals, the one that
@@ -155,8 +155,8 @@ func (in *Input) standing() string {
 			why = "of another system"
 		case !n.Follower:
 			why = "not a follower"
-		case n.Refused[Open] != "":
-			why = n.Refused[Open]
+		case n.Refused[PromoteNode] != "":
+			why = n.Refused[PromoteNode]
 		case n.Unread:
 			why = "has not read all of its own log yet"
 		default:

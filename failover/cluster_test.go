@@ -98,7 +98,7 @@ func TestLatePromotion(t *testing.T) {
 	w.rows(0, 1)
 	w.received(1)
 	w.shows(1, "SELECT count(*) FROM kept", "1")
-	before := Node{Replayed: w.probe(address).node().Replayed, Refused: map[Do]string{Quiet: "denied"}}
+	before := Node{Replayed: w.probe(address).node().Replayed, Refused: map[Do]string{StopReceiver: "denied"}}
 	w.rows(0, 1)
 	w.shows(1, "SELECT count(*) FROM kept", "2")
 	late(before)
@@ -408,7 +408,7 @@ func TestRepointedAtOnce(t *testing.T) {
 	t.Parallel()
 	w := watch(t, quick(), two)
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.probe(w.nodes[2].Addr()).refuse(Point, "the leader is gone")
+	w.probe(w.nodes[2].Addr()).refuse(RepointNode, "the leader is gone")
 	must(t, w.nodes[0].Kill())
 	w.decrees(1, 2)
 	if info, want := w.get(2, "SELECT current_setting('primary_conninfo')"), w.nodes[1].Addr()[len("127.0.0.1:"):]; !strings.Contains(info, want) {
@@ -423,7 +423,7 @@ func TestLostWhileWaitedFor(t *testing.T) {
 	w := watch(t, quick(), two)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	astray := w.probe(w.nodes[2].Addr())
-	astray.refuse(Point, "not yet")
+	astray.refuse(RepointNode, "not yet")
 	must(t, w.nodes[2].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port=1"))
 	eventually(t, "it is seen to follow nobody for long", func() bool {
 		n := astray.node()

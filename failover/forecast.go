@@ -41,7 +41,7 @@ func (in Input) forecast(end lsn.LSN) Forecast {
 		}
 		n.Received, n.Replayed = min(n.Received, end), min(n.Replayed, end)
 		n.Refused = maps.Clone(n.Refused)
-		delete(n.Refused, Quiet)
+		delete(n.Refused, StopReceiver)
 		n.Seen, n.Quieted, n.Receiving, n.Streaming = min(n.Seen, 1)*in.Now, true, false, false
 	}
 	if in.Mode == Observe {
@@ -134,7 +134,7 @@ func (in *Input) grants() (ways []string) {
 	for _, missing := range []struct {
 		do    Do
 		grant string
-	}{{Open, "GRANT EXECUTE ON FUNCTION pg_promote"}, {Ready, "GRANT ALTER SYSTEM ON PARAMETER synchronous_standby_names, default_transaction_read_only"}} {
+	}{{PromoteNode, "GRANT EXECUTE ON FUNCTION pg_promote"}, {PrepareLeader, "GRANT ALTER SYSTEM ON PARAMETER synchronous_standby_names, default_transaction_read_only"}} {
 		if slices.ContainsFunc(in.Nodes, func(n Node) bool { return strings.Contains(n.Refused[missing.do], "permission denied") }) {
 			ways = append(ways, missing.grant+" to the login of failover.user")
 		}

@@ -97,7 +97,7 @@ func TestConcerns(t *testing.T) {
 			in.Decree.Timeline, in.Nodes[0].Timeline, in.Nodes[1].Timeline, in.Nodes[2].Streaming = 2, 2, 2, false
 		}, []string{"have its primary_conninfo lead to n1:5432"}},
 		"a right is missing": {func(in *Input) {
-			in.Nodes[1].Refused = map[Do]string{Open: "permission denied for function pg_promote"}
+			in.Nodes[1].Refused = map[Do]string{PromoteNode: "permission denied for function pg_promote"}
 		}, []string{"GRANT EXECUTE ON FUNCTION pg_promote"}},
 		"one is down":               {func(in *Input) { in.Nodes[2].Failed = "connection refused" }, []string{"start it"}},
 		"all stream":                {func(in *Input) { synchronous(in, "ANY 1 (n1, n2, n3)", "n2", "n3") }, nil},

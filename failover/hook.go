@@ -57,9 +57,9 @@ func (h *hooks) command(hook string) []string {
 // stands gives the hook that stands in for SQL.
 func stands(do Do) string {
 	switch do {
-	case Open:
+	case PromoteNode:
 		return "promote"
-	case Point:
+	case RepointNode:
 		return "repoint"
 	case ReadOnly:
 		return "fence"

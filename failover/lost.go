@@ -87,8 +87,8 @@ func (in *Input) back() bool {
 func (in *Input) giveBack(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
-	if old := in.node(c.Old); old != nil && old.Fenced && old.Refused[Ready] == "" {
-		return Step{Do: Ready, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
+	if old := in.node(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
+		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
 	}
 	return in.decide(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
@@ -100,11 +100,11 @@ func (in *Input) measured(n *Node) bool {
 	if !n.ok() || n.Seen < in.Since {
 		return false
 	}
-	if n.Refused[Quiet] == "" && (n.Unread || !n.Quieted) {
+	if n.Refused[StopReceiver] == "" && (n.Unread || !n.Quieted) {
 		return false
 	}
 	// One whose replay waits does not heed its settings meanwhile, and goes on to receive.
-	if n.Refused[Quiet] == "" && !(n.Held || n.Delayed) {
+	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) {
 		return !n.Receiving
 	}
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4

@@ -59,7 +59,7 @@ func TestRecordWaits(t *testing.T) {
 		t.Errorf("while it is asked: %+v", s)
 	}
 	in.Nodes[0].Asked = false
-	if s := Next(in); s.Do != Note {
+	if s := Next(in); s.Do != RecordChange {
 		t.Errorf("when it is known: %+v", s)
 	}
 }

@@ -178,20 +178,20 @@ type Do uint8
 
 // The things to do.
 const (
-	Wait     Do = iota // nothing, for now
-	Decide             // have Step.Decree recorded
-	Quiet              // stop Node from receiving log
-	ReadOnly           // make Node refuse writes, as far as that goes
-	MarkEnd            // have Node, the old leader, flush all and tell how far that is: Input.Mark
-	Hasten             // have Node replay what it has received without delay or pause
-	Open               // promote Node
-	Ready              // make Node fit to lead: not read-only, the right synchronous standbys
-	Point              // have Node stream from Step.To
-	Unslot             // drop the replication slot Step.To on Node
-	Note               // write the record
-	Refuse             // tell who wished for a switchover that it will not be
-	Identify           // give Node a mark, Identity.Mark, in place of Step.To, if that is one
-	Unlist             // have Node's logical replication wait for the slots Step.To only
+	Wait             Do = iota // nothing, for now
+	Decide                     // have Step.Decree recorded
+	StopReceiver               // stop Node from receiving log
+	ReadOnly                   // make Node refuse writes, as far as that goes
+	FlushWAL                   // have Node, the old leader, flush all and tell how far that is: Input.Mark
+	ResumeReplay               // have Node replay what it has received without delay or pause
+	PromoteNode                // promote Node
+	PrepareLeader              // make Node fit to lead: not read-only, the right synchronous standbys
+	RepointNode                // have Node stream from Step.To
+	DropSlot                   // drop the replication slot Step.To on Node
+	RecordChange               // write the record
+	Refuse                     // tell who wished for a switchover that it will not be
+	CreateMarkerSlot           // give Node a mark, Identity.Mark, in place of Step.To, if that is one
+	SetStandbySlots            // have Node's logical replication wait for the slots Step.To only
 )
 
 func (d Do) String() string {
@@ -203,7 +203,7 @@ type Step struct {
 	Do      Do
 	Phase   Phase
 	Node    string // whom it is done to
-	To      string // Point: the leader; Ready: the synchronous_standby_names to set; Unslot: the slot; Unlist: the slots
+	To      string // RepointNode: the leader; PrepareLeader: the synchronous_standby_names to set; DropSlot: the slot; SetStandbySlots: the slots
 	Decree  Decree // Decide
 	Blocked bool   // a person is needed, or time
 	Why     string

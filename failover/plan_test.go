@@ -38,7 +38,7 @@ func TestFailoverPlan(t *testing.T) {
 		{"slow replay that may not be hastened", func(w *world) {
 			w.kill(400)
 			w.servers[2].replayed, w.servers[2].slow = 2000, true
-			w.servers[2].refuses[Hasten] = "denied"
+			w.servers[2].refuses[ResumeReplay] = "denied"
 		}, "n3:5432", ""},
 		{"an older timeline does not count", func(w *world) {
 			w.kill(400)
@@ -50,12 +50,12 @@ func TestFailoverPlan(t *testing.T) {
 		}, "n2:5432", ""},
 		{"no rights to stop the receivers", func(w *world) {
 			w.kill(400)
-			w.servers[1].refuses[Quiet], w.servers[2].refuses[Quiet] = "denied", "denied"
+			w.servers[1].refuses[StopReceiver], w.servers[2].refuses[StopReceiver] = "denied", "denied"
 		}, "n3:5432", ""},
 		{"no rights to promote", func(w *world) {
 			w.kill(400)
 			for _, s := range w.servers {
-				s.refuses[Open] = "permission denied for function pg_promote"
+				s.refuses[PromoteNode] = "permission denied for function pg_promote"
 			}
 		}, "", "permission denied for function pg_promote"},
 		{"too much would be lost", func(w *world) {
@@ -218,7 +218,7 @@ func TestSwitchoverPlan(t *testing.T) {
 		}, "n1:5432", ""},
 		{"no rights but to promote", "n3:5432", func(w *world) {
 			for _, s := range w.servers {
-				s.refuses[Quiet], s.refuses[ReadOnly], s.refuses[Ready] = "denied", "denied", "denied"
+				s.refuses[StopReceiver], s.refuses[ReadOnly], s.refuses[PrepareLeader] = "denied", "denied", "denied"
 			}
 		}, "n3:5432", ""},
 	} {
@@ -234,7 +234,7 @@ func TestSwitchoverPlan(t *testing.T) {
 				t.Errorf("refused: %q, want %q", refused, c.refused)
 			}
 			for _, s := range w.servers[1:] {
-				if s.up && s.refuses[Quiet] == "" && s.quieted && !s.leader {
+				if s.up && s.refuses[StopReceiver] == "" && s.quieted && !s.leader {
 					t.Errorf("%s was left without a leader", s.address)
 				}
 			}
@@ -380,7 +380,7 @@ func TestThaw(t *testing.T) {
 		w.write(5000)
 		w.servers[0].frozen = true
 		w.before = func(s Step) bool {
-			if s.Do == Open {
+			if s.Do == PromoteNode {
 				w.servers[0].frozen = false
 				w.servers[1].quieted, w.servers[1].quietedIn = true, w.decree.Epoch
 				w.pass(0)

@@ -59,7 +59,7 @@ type refusal struct {
 // believed is how long a refusal is; one of what nothing hangs on for long, since each
 // attempt is told of.
 func believed(do Do) time.Duration {
-	if do == Identify || do == Unlist {
+	if do == CreateMarkerSlot || do == SetStandbySlots {
 		return time.Hour
 	}
 	return 10 * time.Second

@@ -29,18 +29,18 @@ func (in *Input) promote() Step {
 		return in.publish(n)
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[Open] != "" && in.back():
-		return in.giveBack(c.Old + " answers again, and nobody may be promoted: " + n.Refused[Open])
-	case n.Refused[Open] != "":
-		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[Open]}
-	case n.QuietedIn != in.Decree.Epoch && n.Refused[Quiet] == "":
-		return Step{Do: Quiet, Phase: Promotion, Node: n.Address, Why: "so that it is promoted now or not at all"}
-	case n.Held && n.Refused[Hasten] == "":
-		return Step{Do: Hasten, Phase: Replay, Node: n.Address, Why: "its replay is delayed or paused"}
+	case n.Refused[PromoteNode] != "" && in.back():
+		return in.giveBack(c.Old + " answers again, and nobody may be promoted: " + n.Refused[PromoteNode])
+	case n.Refused[PromoteNode] != "":
+		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
+	case n.QuietedIn != in.Decree.Epoch && n.Refused[StopReceiver] == "":
+		return Step{Do: StopReceiver, Phase: Promotion, Node: n.Address, Why: "so that it is promoted now or not at all"}
+	case n.Held && n.Refused[ResumeReplay] == "":
+		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "its replay is delayed or paused"}
 	case n.Replayed < n.Received && !n.Delayed && !in.stopped(n): // a promotion ends a delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
 	}
-	return Step{Do: Open, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("at %v", n.Received)}
+	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("at %v", n.Received)}
 }
 
 // stopped reports whether a follower's replay has come to its end. What it has received
@@ -54,11 +54,11 @@ func (in *Input) stopped(n *Node) bool {
 func (in *Input) publish(n *Node) Step {
 	c := *in.Decree.Change
 	names := in.standbys(n)
-	if n.Refused[Ready] == "" && (n.Fenced || names != n.Names) {
-		return Step{Do: Ready, Phase: Promotion, Node: n.Address, To: names, Why: "making it fit to lead"}
+	if n.Refused[PrepareLeader] == "" && (n.Fenced || names != n.Names) {
+		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "making it fit to lead"}
 	}
 	if in.Sync && names != n.Names {
-		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[Ready]}
+		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[PrepareLeader]}
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
@@ -95,7 +95,7 @@ func (in *Input) finish() Step {
 		return Step{Phase: Record, Node: n.Address, Why: "waiting to know where its timeline began, and so what was lost"}
 	}
 	if !in.Recorded {
-		return Step{Do: Note, Phase: Record, Node: in.Decree.Leader, Why: "writing the record"}
+		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "writing the record"}
 	}
 	return in.decide(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s leads timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
@@ -117,9 +117,9 @@ func (in *Input) tend() Step {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Sync && n.ok() && in.ours(n) && n.Refused[Identify] == "" && (n.Identity.Mark == "" || in.copied(i)) {
+		if in.Sync && n.ok() && in.ours(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.copied(i)) {
 			return Step{
-				Do: Identify, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
+				Do: CreateMarkerSlot, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
 				Why: "so that it is known again, whatever it is called then",
 			}
 		}
@@ -142,11 +142,11 @@ func (in *Input) unlist() Step {
 	n := in.node(in.Decree.Leader)
 	slots := splitNames(n.Awaited)
 	i := slices.Index(slots, n.Slot)
-	if i < 0 || !n.ok() || n.Refused[Unlist] != "" {
+	if i < 0 || !n.ok() || n.Refused[SetStandbySlots] != "" {
 		return Step{Phase: Steady}
 	}
 	to := strings.Join(slices.Delete(slots, i, i+1), ", ")
-	return Step{Do: Unlist, Phase: Steady, Node: n.Address, To: to, Why: "it received by slot " + n.Slot + " itself"}
+	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "it received by slot " + n.Slot + " itself"}
 }
 
 // release finds a follower that led once and still holds log for one of the others,
@@ -155,14 +155,14 @@ func (in *Input) unlist() Step {
 func (in *Input) release() (Step, bool) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !n.ok() || !in.ours(n) || !n.Follower || !n.Streaming || n.Timeline != in.Decree.Timeline || n.Refused[Unslot] != "" {
+		if !n.ok() || !in.ours(n) || !n.Follower || !n.Streaming || n.Timeline != in.Decree.Timeline || n.Refused[DropSlot] != "" {
 			continue
 		}
 		for j := range in.Nodes {
 			o := &in.Nodes[j]
 			elsewhere := o.Address == in.Decree.Leader || o.Upstream == in.Decree.Leader
 			if i != j && o.ok() && elsewhere && o.Slot != "" && slices.Contains(n.Unused, o.Slot) {
-				return Step{Do: Unslot, Phase: Steady, Node: n.Address, To: o.Slot, Why: o.Address + " does not receive from it any more"}, true
+				return Step{Do: DropSlot, Phase: Steady, Node: n.Address, To: o.Slot, Why: o.Address + " does not receive from it any more"}, true
 			}
 		}
 	}
@@ -178,7 +178,7 @@ func (in *Input) repoint(patience time.Duration) (Step, bool) {
 	leader := in.Decree.Leader
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n.Address == leader || !n.ok() || !in.ours(n) || !n.Follower || n.Refused[Point] != "" || n.Upstream == leader || in.stray(n) {
+		if n.Address == leader || !n.ok() || !in.ours(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.stray(n) {
 			continue
 		}
 		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() {
@@ -187,7 +187,7 @@ func (in *Input) repoint(patience time.Duration) (Step, bool) {
 		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < patience {
 			continue
 		}
-		return Step{Do: Point, Phase: Repoint, Node: n.Address, To: leader, Why: "it does not receive timeline " + fmt.Sprint(in.Decree.Timeline)}, true
+		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "it does not receive timeline " + fmt.Sprint(in.Decree.Timeline)}, true
 	}
 	return Step{}, false
 }

@@ -56,11 +56,11 @@ func (r *Runner) lacks(ctx context.Context, address string) (map[Do]string, erro
 		if err != nil {
 			return err
 		}
-		if !promotes && !r.hooks.can(Open) {
-			lacking[Open] = "permission denied for function pg_promote"
+		if !promotes && !r.hooks.can(PromoteNode) {
+			lacking[PromoteNode] = "permission denied for function pg_promote"
 		}
 		if !sets && r.o.Sync {
-			lacking[Ready] = `permission denied to set parameter "synchronous_standby_names"`
+			lacking[PrepareLeader] = `permission denied to set parameter "synchronous_standby_names"`
 		}
 		return nil
 	})

@@ -83,13 +83,13 @@ func (in *Input) handOver() Step {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n != heir && n != old && n.ok() && in.ours(n) && n.Follower && !n.Quieted && n.Refused[Quiet] == "" {
-			return Step{Do: Quiet, Phase: Measure, Node: n.Address, Why: "so that it does not get ahead of " + heir.Address}
+		if n != heir && n != old && n.ok() && in.ours(n) && n.Follower && !n.Quieted && n.Refused[StopReceiver] == "" {
+			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that it does not get ahead of " + heir.Address}
 		}
 	}
 	switch {
 	case in.Mark == 0:
-		return Step{Do: MarkEnd, Phase: Measure, Node: old.Address, Why: "where its log ends"}
+		return Step{Do: FlushWAL, Phase: Measure, Node: old.Address, Why: "where its log ends"}
 	case heir.Seen < in.Since || heir.Replayed < in.Mark:
 		return Step{Phase: Replay, Node: heir.Address, Why: in.lateness(heir)}
 	}

@@ -397,24 +397,24 @@ func (w *world) apply(s Step) {
 	case Wait:
 	case Decide:
 		w.decided(s.Decree)
-	case Quiet:
+	case StopReceiver:
 		n.quieted, n.quietedIn = true, w.decree.Epoch
 	case ReadOnly:
 		n.fenced = true
-	case MarkEnd:
+	case FlushWAL:
 		w.mark = n.received
-	case Hasten:
+	case ResumeReplay:
 		n.slow = false
-	case Identify:
+	case CreateMarkerSlot:
 		w.runs++
 		n.mark = fmt.Sprint(marks, w.runs)
-	case Open:
+	case PromoteNode:
 		w.open(n)
-	case Ready:
+	case PrepareLeader:
 		n.fenced, n.names = false, s.To
-	case Point:
+	case RepointNode:
 		n.upstream, n.quieted, n.quietedIn = s.To, false, 0
-	case Note:
+	case RecordChange:
 		w.recorded = true
 		w.notes = append(w.notes, *w.decree.Change)
 	case Refuse:
@@ -446,7 +446,7 @@ func (w *world) decided(d Decree) {
 	if d.Change != nil && d.Change.Phase == Promotion {
 		w.asked = make(map[string]bool)
 		for _, s := range w.servers {
-			w.asked[s.address] = s.answers() && !s.stranger && s.refuses[Quiet] == ""
+			w.asked[s.address] = s.answers() && !s.stranger && s.refuses[StopReceiver] == ""
 		}
 	}
 	w.decree = d
@@ -457,7 +457,7 @@ func (w *world) open(n *server) {
 	if n.leader {
 		return
 	}
-	if n.quietedIn != w.decree.Epoch && n.refuses[Quiet] == "" {
+	if n.quietedIn != w.decree.Epoch && n.refuses[StopReceiver] == "" {
 		return // as act.go's open does nothing then
 	}
 	c := w.decree.Change
@@ -468,7 +468,7 @@ func (w *world) open(n *server) {
 	if !w.fenced() {
 		w.fail("%s was promoted while somebody may write", n.address)
 	}
-	if n.replayed < n.received && n.refuses[Hasten] == "" {
+	if n.replayed < n.received && n.refuses[ResumeReplay] == "" {
 		w.fail("%s was promoted at %v with %v received", n.address, n.replayed, n.received)
 	}
 	for _, o := range w.servers {
