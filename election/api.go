@@ -18,7 +18,7 @@ import (
 // more. After an error other than ErrNotCoordinator and ErrChanged it may stand
 // nevertheless, now or later: look at State.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
-	if !to.follows(from) {
+	if !to.canFollow(from) {
 		return fmt.Errorf("this decree of epoch %d cannot follow one of epoch %d: a new rule needs the next epoch", to.Epoch, from.Epoch)
 	}
 	if len(to.Plan) > maxPlan {
@@ -35,15 +35,15 @@ func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 		}
 		*plan = same
 	}
-	return n.request(ctx, func(c *core) requestID {
-		return c.request(command{Decide: &decision{from, to}})
+	return n.submitAndWait(ctx, func(c *core) requestID {
+		return c.submitCommand(command{Decide: &decision{from, to}})
 	})
 }
 
 // Record adds a failover that is over to the log. One of the same epoch is
 // replaced, so that it can be done again. Only on the coordinator.
 func (n *Node) Record(ctx context.Context, f Failover) error {
-	return n.request(ctx, func(c *core) requestID { return c.request(command{Record: &f}) })
+	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Record: &f}) })
 }
 
 // MayWrite says whether something new may be written now, and under which
@@ -75,7 +75,7 @@ func (n *Node) Acknowledge(epoch uint64) {
 			break
 		}
 	}
-	n.poke()
+	n.wakeLoop()
 }
 
 // IsFenced reports whether nobody writes any more under a decree before that of
@@ -83,7 +83,7 @@ func (n *Node) Acknowledge(epoch uint64) {
 // surely run out. Only the coordinator knows; elsewhere it is false.
 func (n *Node) IsFenced(epoch uint64) bool {
 	fenced := false
-	n.call(func(c *core) { fenced = c.fenced(epoch) })
+	n.callInStep(func(c *core) { fenced = c.isFenced(epoch) })
 	return fenced
 }
 
@@ -93,7 +93,7 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	defer every.Stop()
 	for {
 		fenced, coordinates := false, false
-		if !n.call(func(c *core) { fenced, coordinates = c.fenced(epoch), c.coordinates() }) {
+		if !n.callInStep(func(c *core) { fenced, coordinates = c.isFenced(epoch), c.isCoordinator() }) {
 			return ErrStopped
 		}
 		if fenced {
@@ -122,7 +122,7 @@ func (n *Node) Report(body json.RawMessage) error {
 		return fmt.Errorf("the report is not JSON: %w", err)
 	}
 	n.report.Store(&same)
-	n.poke()
+	n.wakeLoop()
 	return nil
 }
 
@@ -134,17 +134,17 @@ func (n *Node) Reports() (all []Report) {
 		id    string
 		votes bool
 	}
-	n.call(func(c *core) {
-		latest := map[author]*holder{}
+	n.callInStep(func(c *core) {
+		latest := map[author]*leaseHolder{}
 		for id, h := range c.coordinator.holders {
-			_, votes := c.record.Voters[h.number]
+			_, votes := c.state.Voters[h.number]
 			by := author{id.id, votes}
-			if old := latest[by]; len(h.report) > 0 && (old == nil || old.reported < h.reported) {
+			if old := latest[by]; len(h.report) > 0 && (old == nil || old.reportedAt < h.reportedAt) {
 				latest[by] = h
 			}
 		}
 		for by, h := range latest {
-			all = append(all, Report{Member: by.id, Votes: by.votes, At: n.began.Add(h.reported), Body: h.report})
+			all = append(all, Report{Member: by.id, Votes: by.votes, At: n.began.Add(h.reportedAt), Body: h.report})
 		}
 	})
 	slices.SortFunc(all, func(a, b Report) int { return cmp.Compare(a.Member, b.Member) })
@@ -154,18 +154,18 @@ func (n *Node) Reports() (all []Report) {
 // Maintain announces work on the servers until a moment, or ends it. Only on the
 // coordinator.
 func (n *Node) Maintain(ctx context.Context, m Maintenance) error {
-	return n.request(ctx, func(c *core) requestID { return c.request(command{Maintenance: &m}) })
+	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Maintenance: &m}) })
 }
 
 // AddVoter gives a member a vote. Only on the coordinator.
 func (n *Node) AddVoter(ctx context.Context, id string) error {
 	var refused error
-	err := n.request(ctx, func(c *core) requestID {
+	err := n.submitAndWait(ctx, func(c *core) requestID {
 		p, known := c.members[id]
-		number, votes := c.record.voter(id)
+		number, votes := c.state.voterNumber(id)
 		switch {
-		case !c.coordinates(): // what is known here may be old
-			return c.vote(pb.ConfChangeAddNode, p.number, id)
+		case !c.isCoordinator(): // what is known here may be old
+			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		case votes && (!known || p.number == number):
 			refused = fmt.Errorf("%s votes already", id)
 		case votes:
@@ -175,9 +175,9 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 		case p.cluster != 0 && p.cluster != c.self.cluster:
 			refused = fmt.Errorf("%s is in another cluster: start it with an empty cluster.data first", id)
 		default:
-			return c.vote(pb.ConfChangeAddNode, p.number, id)
+			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		}
-		return c.refuse()
+		return c.completedRequest()
 	})
 	return cmp.Or(refused, err)
 }
@@ -185,19 +185,19 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 // RemoveVoter takes a voter's vote away. Only on the coordinator.
 func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 	var refused error
-	err := n.request(ctx, func(c *core) requestID {
-		number, votes := c.record.voter(id)
+	err := n.submitAndWait(ctx, func(c *core) requestID {
+		number, votes := c.state.voterNumber(id)
 		switch {
-		case !c.coordinates():
-			return c.vote(pb.ConfChangeRemoveNode, number, id)
+		case !c.isCoordinator():
+			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
 		case !votes:
 			refused = fmt.Errorf("%s does not vote", id)
-		case len(c.record.Voters) == 1:
+		case len(c.state.Voters) == 1:
 			refused = fmt.Errorf("%s cannot go: it is the last voter", id)
 		default:
-			return c.vote(pb.ConfChangeRemoveNode, number, id)
+			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
 		}
-		return c.refuse()
+		return c.completedRequest()
 	})
 	return cmp.Or(refused, err)
 }
@@ -222,9 +222,9 @@ func (n *Node) Forward(to string, body []byte) error {
 	}
 }
 
-// forward sends what Forward was given.
-func (c *core) forward(m outgoing) {
-	for _, p := range sorted(c.members) {
+// sendForwarded sends what Forward was given.
+func (c *core) sendForwarded(m outgoing) {
+	for _, p := range sortedPeers(c.members) {
 		if !p.gone && (m.to == "" || m.to == p.id) {
 			c.sendRaw(p.id, kindForward, m.body)
 		}

@@ -25,45 +25,45 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m), goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
-// web is the loopback network between the proxies of a test. Pairs of them can be
+// testNetwork is the loopback network between the proxies of a test. Pairs of them can be
 // kept from hearing each other, in whatever they say.
-type web struct {
+type testNetwork struct {
 	mu  sync.Mutex
 	cut map[[2]string]bool // by addresses, both ways
 }
 
-func (w *web) blocked(a, b string) bool {
+func (w *testNetwork) isBlocked(a, b string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.cut[[2]string{a, b}] || w.cut[[2]string{b, a}]
 }
 
-// strand is one proxy's way into it.
-type strand struct {
+// testTransport is one proxy's way into it.
+type testTransport struct {
 	*memberlist.NetTransport
-	web  *web
-	self string
+	network *testNetwork
+	self    string
 }
 
 var errCut = errors.New("cut by the test")
 
-func (s *strand) WriteTo(b []byte, to string) (time.Time, error) {
+func (s *testTransport) WriteTo(b []byte, to string) (time.Time, error) {
 	return s.WriteToAddress(b, memberlist.Address{Addr: to})
 }
 
-func (s *strand) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
-	if s.web.blocked(s.self, to.Addr) {
+func (s *testTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+	if s.network.isBlocked(s.self, to.Addr) {
 		return time.Now(), nil // a datagram is lost
 	}
 	return s.NetTransport.WriteToAddress(b, to)
 }
 
-func (s *strand) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
+func (s *testTransport) DialTimeout(to string, timeout time.Duration) (net.Conn, error) {
 	return s.DialAddressTimeout(memberlist.Address{Addr: to}, timeout)
 }
 
-func (s *strand) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if s.web.blocked(s.self, to.Addr) {
+func (s *testTransport) DialAddressTimeout(to memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	if s.network.isBlocked(s.self, to.Addr) {
 		return nil, errCut
 	}
 	return s.NetTransport.DialAddressTimeout(to, timeout)
@@ -72,14 +72,14 @@ func (s *strand) DialAddressTimeout(to memberlist.Address, timeout time.Duration
 // group is several proxies on loopback.
 type group struct {
 	t       *testing.T
-	web     *web
+	network *testNetwork
 	options map[string]Options
 	nodes   map[string]*Node
 }
 
 func newGroup(t *testing.T, ids ...string) *group {
 	t.Helper()
-	g := &group{t: t, web: &web{cut: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
+	g := &group{t: t, network: &testNetwork{cut: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
 	var addresses []string
 	for range ids {
 		addresses = append(addresses, ports.NextAddress())
@@ -89,22 +89,22 @@ func newGroup(t *testing.T, ids ...string) *group {
 			ID: id, Bind: addresses[i], Join: addresses, Dir: t.TempDir(), Voters: ids,
 			Heartbeat: 20 * time.Millisecond, Election: 200 * time.Millisecond, Lease: time.Second,
 			Log:       slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelInfo})).With("proxy", id),
-			transport: g.web.transport,
+			transport: g.network.transport,
 		}
 	}
 	t.Cleanup(func() {
 		for _, n := range g.nodes {
-			n.Stop(soon(t, time.Second))
+			n.Stop(timeoutContext(t, time.Second))
 		}
 	})
 	return g
 }
 
-func (w *web) transport(host string, port int) (memberlist.Transport, error) {
+func (w *testNetwork) transport(host string, port int) (memberlist.Transport, error) {
 	tr, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 		BindAddrs: []string{host}, BindPort: port, Logger: slog.NewLogLogger(slog.DiscardHandler, 0),
 	})
-	return &strand{tr, w, fmt.Sprintf("%s:%d", host, port)}, err
+	return &testTransport{tr, w, fmt.Sprintf("%s:%d", host, port)}, err
 }
 
 // testLog shows logs of failed tests only; a proxy may speak after its test's end.
@@ -117,7 +117,7 @@ func (l testLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func soon(t *testing.T, d time.Duration) context.Context {
+func timeoutContext(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx
@@ -136,25 +136,25 @@ func (g *group) start(ids ...string) {
 
 // kill ends a proxy without a goodbye: it cannot reach anybody while it ends.
 func (g *group) kill(id string) {
-	g.cut(id, true)
-	g.nodes[id].Stop(soon(g.t, time.Millisecond))
+	g.setPartitioned(id, true)
+	g.nodes[id].Stop(timeoutContext(g.t, time.Millisecond))
 	delete(g.nodes, id)
-	g.cut(id, false)
+	g.setPartitioned(id, false)
 }
 
-// cut parts a proxy from all others, or heals that.
-func (g *group) cut(id string, cut bool) {
-	g.web.mu.Lock()
-	defer g.web.mu.Unlock()
+// setPartitioned parts a proxy from all others, or heals that.
+func (g *group) setPartitioned(id string, cut bool) {
+	g.network.mu.Lock()
+	defer g.network.mu.Unlock()
 	for other, o := range g.options {
 		if other != id {
-			g.web.cut[[2]string{g.options[id].Bind, o.Bind}] = cut
+			g.network.cut[[2]string{g.options[id].Bind, o.Bind}] = cut
 		}
 	}
 }
 
-// until waits for something to be so.
-func (g *group) until(what string, so func() bool) {
+// waitFor waits for something to be so.
+func (g *group) waitFor(what string, so func() bool) {
 	g.t.Helper()
 	for end := time.Now().Add(time.Minute); !so(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
@@ -166,11 +166,11 @@ func (g *group) until(what string, so func() bool) {
 	}
 }
 
-// coordinator waits until those named agree on one of them, and gives it.
-func (g *group) coordinator(among ...string) *Node {
+// awaitCoordinator waits until those named agree on one of them, and gives it.
+func (g *group) awaitCoordinator(among ...string) *Node {
 	g.t.Helper()
 	var found *Node
-	g.until("one coordinator among "+fmt.Sprint(among), func() bool {
+	g.waitFor("one coordinator among "+fmt.Sprint(among), func() bool {
 		id := g.nodes[among[0]].State().Coordinator
 		for _, a := range among {
 			if g.nodes[a].State().Coordinator != id {
@@ -187,11 +187,11 @@ func (g *group) coordinator(among ...string) *Node {
 func (g *group) decide(leader string, among ...string) Decree {
 	g.t.Helper()
 	var to Decree
-	g.until("decided that "+leader+" leads", func() bool {
-		n := g.coordinator(among...)
+	g.waitFor("decided that "+leader+" leads", func() bool {
+		n := g.awaitCoordinator(among...)
 		from := n.State().Decree
 		to = Decree{Epoch: from.Epoch + 1, SystemID: 9, Leader: leader, Timeline: uint32(from.Epoch + 1)}
-		return n.Decide(soon(g.t, time.Second), from, to) == nil
+		return n.Decide(timeoutContext(g.t, time.Second), from, to) == nil
 	})
 	return to
 }
@@ -211,7 +211,7 @@ func TestThree(t *testing.T) {
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
 	for _, id := range three {
-		g.until(id+" may write", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
+		g.waitFor(id+" may write", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
 		s := g.nodes[id].State()
 		if !s.Decree.Equal(first) {
 			t.Errorf("%s has the decree %v", id, s.Decree)
@@ -220,16 +220,16 @@ func TestThree(t *testing.T) {
 			t.Errorf("%s says that it is at %s", id, s.Self.Address)
 		}
 	}
-	gone := g.coordinator(three...).options.ID
+	gone := g.awaitCoordinator(three...).options.ID
 	rest := slices.DeleteFunc(slices.Clone(three), func(id string) bool { return id == gone })
 	g.kill(gone)
 	second := g.decide("pg2:5432", rest...)
 	for _, id := range rest {
-		g.until(id+" may write", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
+		g.waitFor(id+" may write", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
 	}
 	g.start(gone)
-	g.until("the killed one is back", func() bool { return mayWrite(g.nodes[gone], second.Epoch) })
-	g.coordinator(three...)
+	g.waitFor("the killed one is back", func() bool { return mayWrite(g.nodes[gone], second.Epoch) })
+	g.awaitCoordinator(three...)
 }
 
 // A fence waits for a proxy that cannot be reached until its lease has run out,
@@ -239,13 +239,13 @@ func TestFence(t *testing.T) {
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
 	for _, id := range three {
-		g.until(id+" may write", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
+		g.waitFor(id+" may write", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
 	}
-	n := g.coordinator(three...)
+	n := g.awaitCoordinator(three...)
 	lost := three[(slices.Index(three, n.options.ID)+1)%3]
-	g.cut(lost, true)
+	g.setPartitioned(lost, true)
 	fence := Decree{Epoch: first.Epoch + 1, SystemID: 9}
-	if err := n.Decide(soon(t, 5*time.Second), first, fence); err != nil {
+	if err := n.Decide(timeoutContext(t, 5*time.Second), first, fence); err != nil {
 		t.Fatal(err)
 	}
 	for id, other := range g.nodes {
@@ -257,7 +257,7 @@ func TestFence(t *testing.T) {
 	if n.IsFenced(fence.Epoch) && g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}
-	if err := n.Fenced(soon(t, 10*time.Second), fence.Epoch); err != nil {
+	if err := n.Fenced(timeoutContext(t, 10*time.Second), fence.Epoch); err != nil {
 		t.Fatal(err)
 	}
 	if g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
@@ -266,6 +266,6 @@ func TestFence(t *testing.T) {
 	if s := g.nodes[lost].State(); s.Decree.Epoch != first.Epoch {
 		t.Errorf("the one cut off has heard of epoch %d", s.Decree.Epoch)
 	}
-	g.cut(lost, false)
-	g.until("the lost one knows", func() bool { return g.nodes[lost].State().Decree.Epoch == fence.Epoch })
+	g.setPartitioned(lost, false)
+	g.waitFor("the lost one knows", func() bool { return g.nodes[lost].State().Decree.Epoch == fence.Epoch })
 }

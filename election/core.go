@@ -27,32 +27,32 @@ type core struct {
 	self peer
 	now  time.Duration
 
-	founding founding
-	assembly assembly
-	storage  *raft.MemoryStorage
-	snapshot *pb.Snapshot // in storage
-	raft     *raft.RawNode
-	record   record
-	applied  uint64        // index of the last entry in record
-	appliedT uint64        // its term
-	voting   *pb.ConfState // as of applied
-	nextTick time.Duration
+	bootstrap       bootstrapState
+	pendingProposal pendingProposal
+	storage         *raft.MemoryStorage
+	snapshot        *pb.Snapshot // in storage
+	raft            *raft.RawNode
+	state           replicatedState
+	applied         uint64        // index of the last entry in record
+	appliedTerm     uint64        // its term
+	confState       *pb.ConfState // as of applied
+	nextTick        time.Duration
 
 	members  map[string]peer   // what gossip says, by name; without this proxy
 	names    map[uint64]string // of those who have sent raft's messages
 	waiting  map[requestID]struct{}
 	requests uint64 // made so far
 
-	snapshots []uint64 // to whom raft has sent one since the last heartbeat
-	changed   bool     // the voters, since the last snapshot of our own
+	snapshotsSent []uint64 // to whom raft has sent one since the last heartbeat
+	votersChanged bool     // the voters, since the last snapshot of our own
 
-	writer      writer
+	client      leaseClient
 	coordinator coordinator
-	notice      noticed
-	company     company
+	notice      receivedNotice
+	sharing     identitySharing
 
-	out   effects
-	flaws flaws
+	out  effects
+	bugs injectedBugs
 }
 
 // settings are what core takes from Options.
@@ -61,7 +61,7 @@ type settings struct {
 	hold                       time.Duration // lease and drift
 	voters                     []string
 	expect                     int
-	alone                      bool
+	standalone                 bool
 	warn                       func(text string, args ...any)
 }
 
@@ -75,42 +75,42 @@ type peer struct {
 	gone        bool // gossip says that it has failed or left
 }
 
-// flaws are mistakes that the simulation must find. None is ever set outside tests.
-type flaws struct {
-	unconfirmed bool // leases are granted without asking a majority who leads
-	hasty       bool // a new coordinator does not wait for leases of earlier ones
-	forgetful   bool // votes are not written down
-	shared      bool // a guest's leases are its host's, whose word is taken for both
+// injectedBugs are mistakes that the simulation must find. None is ever set outside tests.
+type injectedBugs struct {
+	skipReadIndex   bool // leases are granted without asking a majority who leads
+	skipLeaseWait   bool // a new coordinator does not wait for leases of earlier ones
+	dropVotes       bool // votes are not written down
+	mergeGuestLease bool // a guest's leases are its host's, whose word is taken for both
 }
 
 // effects are what a step wants done, in this order: what is to be kept must be
 // on disk before anything is sent, told or shown.
 type effects struct {
-	keep     []write
+	persist  []diskWrite
 	send     []outgoing
-	answered []answer
+	results  []requestResult
 	received []delivery
-	// shown: State differs; renewed: only the lease has a new end.
-	shown, renewed bool
+	// stateChanged: State differs; renewed: only the lease has a new end.
+	stateChanged, leaseRenewed bool
 }
 
-// write is what must be on disk. What is nil does not change.
-type write struct {
-	founding *founding
-	snapshot *pb.Snapshot // takes the place of all entries up to its index; cleared: of all
-	cleared  bool
-	entries  []*pb.Entry // take the place of all from the first one's index on
-	hard     *pb.HardState
+// diskWrite is what must be on disk. What is nil does not change.
+type diskWrite struct {
+	bootstrap    *bootstrapState
+	snapshot     *pb.Snapshot // takes the place of all entries up to its index; cleared: of all
+	clearEntries bool
+	entries      []*pb.Entry // take the place of all from the first one's index on
+	hardState    *pb.HardState
 }
 
 type outgoing struct {
-	to   string
-	body []byte
-	back bool // to the guest of this process, and not to to
+	to      string
+	body    []byte
+	toGuest bool // to the guest of this process, and not to to
 }
 
-// answer ends a request that core was given.
-type answer struct {
+// requestResult ends a request that core was given.
+type requestResult struct {
 	to  requestID
 	err error
 }
@@ -121,37 +121,37 @@ type delivery struct {
 	body []byte
 }
 
-// kept is what was found on disk.
-type kept struct {
-	founding founding
-	hard     *pb.HardState
-	snapshot *pb.Snapshot // nil: not founded, or not told yet
-	entries  []*pb.Entry
-	seat     *seat // of a proxy alone, left by the process before this one; nil: there was none
+// storedState is what was found on disk.
+type storedState struct {
+	bootstrap bootstrapState
+	hardState *pb.HardState
+	snapshot  *pb.Snapshot // nil: not founded, or not told yet
+	entries   []*pb.Entry
+	handover  *handoverState // of a proxy alone, left by the process before this one; nil: there was none
 }
 
 // newCore goes on from what is on disk.
-func newCore(s settings, self peer, k kept) *core {
+func newCore(s settings, self peer, k storedState) *core {
 	if s.warn == nil {
 		s.warn = func(string, ...any) {}
 	}
 	c := &core{
-		settings: s, self: self, founding: k.founding, storage: raft.NewMemoryStorage(),
+		settings: s, self: self, bootstrap: k.bootstrap, storage: raft.NewMemoryStorage(),
 		members: map[string]peer{}, names: map[uint64]string{}, waiting: map[requestID]struct{}{},
 	}
-	c.self.cluster = k.founding.Cluster
+	c.self.cluster = k.bootstrap.Cluster
 	if k.snapshot != nil {
 		must(c.storage.ApplySnapshot(k.snapshot))
 	}
 	must(c.storage.Append(k.entries))
-	if k.hard != nil {
+	if k.hardState != nil {
 		// The commit index alone is not always written down; what is in a snapshot was committed.
-		k.hard.Commit = new(max(k.hard.GetCommit(), k.snapshot.GetMetadata().GetIndex()))
-		must(c.storage.SetHardState(k.hard))
+		k.hardState.Commit = new(max(k.hardState.GetCommit(), k.snapshot.GetMetadata().GetIndex()))
+		must(c.storage.SetHardState(k.hardState))
 	}
-	c.boot()
-	if s.alone {
-		c.beginAlone(k.seat)
+	c.startRaft()
+	if s.standalone {
+		c.initStandalone(k.handover)
 	}
 	return c
 }
@@ -163,18 +163,18 @@ func must(err error) {
 	}
 }
 
-// boot starts raft from what is in storage.
-func (c *core) boot() {
+// startRaft starts raft from what is in storage.
+func (c *core) startRaft() {
 	s, err := c.storage.Snapshot()
 	must(err)
-	c.snapshot, c.changed, c.snapshots = s, false, nil
-	c.record = record{}
+	c.snapshot, c.votersChanged, c.snapshotsSent = s, false, nil
+	c.state = replicatedState{}
 	if len(s.GetData()) > 0 {
-		c.record, err = decodeRecord(s.GetData())
+		c.state, err = decodeState(s.GetData())
 		must(err)
 	}
-	c.applied, c.appliedT = s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
-	c.voting = s.GetMetadata().GetConfState()
+	c.applied, c.appliedTerm = s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
+	c.confState = s.GetMetadata().GetConfState()
 	c.coordinator = coordinator{}
 	c.raft, err = raft.NewRawNode(&raft.Config{
 		ID: c.self.number, Storage: c.storage, Applied: c.applied,
@@ -182,11 +182,11 @@ func (c *core) boot() {
 		PreVote: true, CheckQuorum: true, StepDownOnRemoval: true,
 		DisableProposalForwarding: true,
 		MaxSizePerMsg:             maxMessage / 4, MaxInflightMsgs: 64, MaxUncommittedEntriesSize: maxMessage,
-		Logger: quiet{},
+		Logger: raftLogger{},
 	})
 	must(err)
-	c.writer.learn(c.record.Decree)
-	c.out.shown = true
+	c.client.learnDecree(c.state.Decree)
+	c.out.stateChanged = true
 }
 
 // step lets time pass until now, does what has happened, and gives the effects.
@@ -196,8 +196,8 @@ func (c *core) step(now time.Duration, happened func()) effects {
 	if happened != nil {
 		happened()
 	}
-	c.drain()
-	c.settle()
+	c.processReady()
+	c.finishStep()
 	out := c.out
 	c.out = effects{}
 	return out
@@ -210,137 +210,137 @@ func (c *core) tick() {
 		c.nextTick = due
 	}
 	for ; c.nextTick <= c.now; c.nextTick += c.heartbeat {
-		c.guard(c.raft.Tick)
-		c.sentSnapshots()
-		c.drain()
-		c.found()
-		c.tell()
-		c.renew()
+		c.recoverRaftPanic(c.raft.Tick)
+		c.reportSnapshotsSent()
+		c.processReady()
+		c.tryBootstrap()
+		c.sendNotices()
+		c.renewLease()
 	}
 }
 
-// guard runs what may make raft panic, which a message can do that no proxy
+// recoverRaftPanic runs what may make raft panic, which a message can do that no proxy
 // sends. Then raft starts anew from storage, as after a crash: nothing has been
 // sent that storage does not have.
-func (c *core) guard(f func()) {
+func (c *core) recoverRaftPanic(f func()) {
 	defer func() {
 		if p := recover(); p != nil {
 			c.warn("election started anew", "reason", p, "stack", panics.Record(p))
-			c.fail(ErrUnknown)
-			c.boot()
+			c.failRequests(ErrUnknown)
+			c.startRaft()
 		}
 	}()
 	f()
 }
 
-// drain carries out what raft wants, until it wants nothing more.
-func (c *core) drain() {
+// processReady carries out what raft wants, until it wants nothing more.
+func (c *core) processReady() {
 	for c.raft.HasReady() {
 		rd := c.raft.Ready()
-		c.keep(rd)
+		c.persistReady(rd)
 		for _, m := range rd.Messages {
-			c.post(m)
+			c.sendRaftMessage(m)
 		}
 		for _, e := range rd.CommittedEntries {
-			c.apply(e)
+			c.applyEntry(e)
 		}
 		for _, r := range rd.ReadStates {
-			c.confirmed(r)
+			c.confirmLeaseRequests(r)
 		}
 		if rd.SoftState != nil {
-			c.out.shown = true
+			c.out.stateChanged = true
 		}
 		c.raft.Advance(rd)
 	}
-	c.compact()
+	c.compactLog()
 }
 
-// keep stores what raft wants stored, in memory and by the effects on disk.
-func (c *core) keep(rd raft.Ready) {
-	var w write
+// persistReady stores what raft wants stored, in memory and by the effects on disk.
+func (c *core) persistReady(rd raft.Ready) {
+	var w diskWrite
 	if !raft.IsEmptySnap(rd.Snapshot) {
-		w.snapshot, w.cleared = rd.Snapshot, true
+		w.snapshot, w.clearEntries = rd.Snapshot, true
 		must(c.storage.ApplySnapshot(rd.Snapshot))
-		c.restore(rd.Snapshot)
+		c.restoreSnapshot(rd.Snapshot)
 	}
 	w.entries = rd.Entries
 	must(c.storage.Append(rd.Entries))
 	if !raft.IsEmptyHardState(rd.HardState) {
 		must(c.storage.SetHardState(rd.HardState))
-		if rd.MustSync || w.cleared {
-			w.hard = c.written(rd.HardState)
+		if rd.MustSync || w.clearEntries {
+			w.hardState = c.hardStateToPersist(rd.HardState)
 		}
 	}
-	if w.snapshot != nil || len(w.entries) > 0 || w.hard != nil {
-		c.out.keep = append(c.out.keep, w)
+	if w.snapshot != nil || len(w.entries) > 0 || w.hardState != nil {
+		c.out.persist = append(c.out.persist, w)
 	}
 }
 
-// written is what is written down of raft's state.
-func (c *core) written(h *pb.HardState) *pb.HardState {
-	if c.flaws.forgetful {
+// hardStateToPersist is what is written down of raft's state.
+func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
+	if c.bugs.dropVotes {
 		return &pb.HardState{Term: new(h.GetTerm()), Vote: new(uint64), Commit: new(h.GetCommit())}
 	}
 	return h
 }
 
-// restore takes the record out of a snapshot that another voter has sent.
-func (c *core) restore(s *pb.Snapshot) {
-	r, err := decodeRecord(s.GetData())
+// restoreSnapshot takes the record out of a snapshot that another voter has sent.
+func (c *core) restoreSnapshot(s *pb.Snapshot) {
+	r, err := decodeState(s.GetData())
 	must(err) // checked when it came in
-	c.snapshot, c.changed = s, false
-	c.record, c.applied, c.appliedT = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
-	c.voting = s.GetMetadata().GetConfState()
-	c.writer.learn(c.record.Decree)
-	c.out.shown = true
+	c.snapshot, c.votersChanged = s, false
+	c.state, c.applied, c.appliedTerm = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
+	c.confState = s.GetMetadata().GetConfState()
+	c.client.learnDecree(c.state.Decree)
+	c.out.stateChanged = true
 }
 
-// apply applies a committed entry to the record.
-func (c *core) apply(e *pb.Entry) {
+// applyEntry applies a committed entry to the record.
+func (c *core) applyEntry(e *pb.Entry) {
 	d, err := decodeEntry(e)
 	if err == nil && d.change != nil {
-		c.voting = c.raft.ApplyConfChange(d.change)
-		c.record.change(d.change, d.command.Voter)
-		c.changed, c.coordinator.voting = true, false
+		c.confState = c.raft.ApplyConfChange(d.change)
+		c.state.applyVoterChange(d.change, d.command.Voter)
+		c.votersChanged, c.coordinator.voterChangePending = true, false
 	} else if err == nil {
-		err = c.record.apply(d.command)
+		err = c.state.apply(d.command)
 	}
-	c.applied, c.appliedT = e.GetIndex(), e.GetTerm()
-	if c.writer.learn(c.record.Decree) || d.command.Maintenance != nil {
-		c.coordinator.told = 0 // everybody is to hear of it at once
+	c.applied, c.appliedTerm = e.GetIndex(), e.GetTerm()
+	if c.client.learnDecree(c.state.Decree) || d.command.Maintenance != nil {
+		c.coordinator.lastNotice = 0 // everybody is to hear of it at once
 	}
-	c.answer(d.command.ID, err)
-	c.out.shown = true
+	c.completeRequest(d.command.ID, err)
+	c.out.stateChanged = true
 }
 
 // Entries kept in memory and on disk: snapshot every so many, and so many older
 // ones for who is a little behind.
 const (
-	snapshotEvery = 256
-	trailing      = 64
+	snapshotEvery   = 256
+	trailingEntries = 64
 )
 
-// compact puts a snapshot in the place of old entries. A new voter takes only one
+// compactLog puts a snapshot in the place of old entries. A new voter takes only one
 // that it is in, so each change of voters makes one.
-func (c *core) compact() {
+func (c *core) compactLog() {
 	last := c.snapshot.GetMetadata().GetIndex()
-	if c.applied < last+snapshotEvery && !c.changed || c.applied <= last {
+	if c.applied < last+snapshotEvery && !c.votersChanged || c.applied <= last {
 		return
 	}
-	s, err := c.storage.CreateSnapshot(c.applied, c.voting, c.record.encode())
+	s, err := c.storage.CreateSnapshot(c.applied, c.confState, c.state.encode())
 	must(err)
-	c.snapshot, c.changed = s, false
-	if first, _ := c.storage.FirstIndex(); c.applied >= first+trailing {
-		must(c.storage.Compact(c.applied - trailing))
+	c.snapshot, c.votersChanged = s, false
+	if first, _ := c.storage.FirstIndex(); c.applied >= first+trailingEntries {
+		must(c.storage.Compact(c.applied - trailingEntries))
 	}
-	c.out.keep = append(c.out.keep, write{snapshot: s})
+	c.out.persist = append(c.out.persist, diskWrite{snapshot: s})
 }
 
-// post sends one of raft's messages.
-func (c *core) post(m *pb.Message) {
+// sendRaftMessage sends one of raft's messages.
+func (c *core) sendRaftMessage(m *pb.Message) {
 	name := c.nameOf(m.GetTo())
 	if m.GetType() == pb.MsgSnap {
-		c.snapshots = append(c.snapshots, m.GetTo())
+		c.snapshotsSent = append(c.snapshotsSent, m.GetTo())
 	}
 	if name == "" {
 		return
@@ -348,18 +348,18 @@ func (c *core) post(m *pb.Message) {
 	c.sendRaw(name, kindRaft, marshal(m))
 }
 
-// sentSnapshots has raft go on with those whom it has sent a snapshot since the
+// reportSnapshotsSent has raft go on with those whom it has sent a snapshot since the
 // last heartbeat. Whether it has arrived it finds out by itself.
-func (c *core) sentSnapshots() {
-	for _, to := range c.snapshots {
+func (c *core) reportSnapshotsSent() {
+	for _, to := range c.snapshotsSent {
 		c.raft.ReportSnapshot(to, raft.SnapshotFinish)
 	}
-	c.snapshots = nil
+	c.snapshotsSent = nil
 }
 
 // nameOf gives the name of a storage's number, "" if nobody is known by it.
 func (c *core) nameOf(number uint64) string {
-	if name, ok := c.record.Voters[number]; ok {
+	if name, ok := c.state.Voters[number]; ok {
 		return name
 	}
 	for _, p := range c.members {
@@ -370,53 +370,53 @@ func (c *core) nameOf(number uint64) string {
 	return c.names[number]
 }
 
-// leads reports whether raft takes this proxy for the leader.
-func (c *core) leads() bool {
+// isRaftLeader reports whether raft takes this proxy for the leader.
+func (c *core) isRaftLeader() bool {
 	return c.raft.BasicStatus().RaftState == raft.StateLeader
 }
 
-// coordinates reports whether this proxy leads and has applied everything that
+// isCoordinator reports whether this proxy leads and has applied everything that
 // was decided before it did.
-func (c *core) coordinates() bool {
+func (c *core) isCoordinator() bool {
 	s := c.raft.BasicStatus()
-	return s.RaftState == raft.StateLeader && c.appliedT == s.GetTerm()
+	return s.RaftState == raft.StateLeader && c.appliedTerm == s.GetTerm()
 }
 
-// settle follows up on what the step has changed in raft.
-func (c *core) settle() {
-	if !c.leads() {
-		c.leave()
+// finishStep follows up on what the step has changed in raft.
+func (c *core) finishStep() {
+	if !c.isRaftLeader() {
+		c.stepDown()
 	} else if term := c.raft.BasicStatus().GetTerm(); c.coordinator.term != term {
-		c.leave()
-		c.coordinator = coordinator{term: term, since: c.now, holders: map[holderID]*holder{}}
+		c.stepDown()
+		c.coordinator = coordinator{term: term, since: c.now, holders: map[holderID]*leaseHolder{}}
 	}
-	c.serve()
+	c.grantConfirmedLeases()
 	c.notice.expire(c)
-	c.writer.settle(c)
-	c.informGuest()
+	c.client.updateLease(c)
+	c.notifyGuest()
 }
 
-// leave ends this proxy's time as coordinator. Whoever waits for an outcome does
+// stepDown ends this proxy's time as coordinator. Whoever waits for an outcome does
 // not learn it.
-func (c *core) leave() {
+func (c *core) stepDown() {
 	if c.coordinator.term == 0 {
 		return
 	}
 	c.coordinator = coordinator{}
-	c.fail(ErrUnknown)
-	c.out.shown = true
+	c.failRequests(ErrUnknown)
+	c.out.stateChanged = true
 }
 
-// fail ends all requests.
-func (c *core) fail(err error) {
+// failRequests ends all requests.
+func (c *core) failRequests(err error) {
 	for _, id := range slices.SortedFunc(maps.Keys(c.waiting), func(a, b requestID) int { return int(a.Number) - int(b.Number) }) {
-		c.answer(id, err)
+		c.completeRequest(id, err)
 	}
 }
 
-func (c *core) answer(id requestID, err error) {
+func (c *core) completeRequest(id requestID, err error) {
 	if _, ok := c.waiting[id]; ok {
 		delete(c.waiting, id)
-		c.out.answered = append(c.out.answered, answer{id, err})
+		c.out.results = append(c.out.results, requestResult{id, err})
 	}
 }

@@ -25,18 +25,18 @@ type Decree struct {
 }
 
 // Equal reports whether two decrees are the same, the plans byte for byte.
-func (d Decree) Equal(o Decree) bool { return d.sameRule(o) && bytes.Equal(d.Plan, o.Plan) }
+func (d Decree) Equal(o Decree) bool { return d.equalExceptPlan(o) && bytes.Equal(d.Plan, o.Plan) }
 
-// sameRule reports whether only the plans may differ.
-func (d Decree) sameRule(o Decree) bool {
+// equalExceptPlan reports whether only the plans may differ.
+func (d Decree) equalExceptPlan(o Decree) bool {
 	return d.Epoch == o.Epoch && d.SystemID == o.SystemID && d.Leader == o.Leader && d.Timeline == o.Timeline
 }
 
-// follows says whether a decree may come next after from: a new epoch for a new
+// canFollow says whether a decree may come next after from: a new epoch for a new
 // rule, the same epoch for a new plan.
-func (d Decree) follows(from Decree) bool {
+func (d Decree) canFollow(from Decree) bool {
 	if d.Epoch == from.Epoch {
-		return d.sameRule(from)
+		return d.equalExceptPlan(from)
 	}
 	return d.Epoch == from.Epoch+1
 }

@@ -19,29 +19,29 @@ import (
 type disk struct{ db *bbolt.DB }
 
 var (
-	metaBucket  = []byte("meta")
-	entryBucket = []byte("entries") // by index, 8 bytes
-	foundingKey = []byte("founding")
-	hardKey     = []byte("hard")
-	snapshotKey = []byte("snapshot")
+	metaBucket   = []byte("meta")
+	entryBucket  = []byte("entries") // by index, 8 bytes
+	bootstrapKey = []byte("founding")
+	hardStateKey = []byte("hard")
+	snapshotKey  = []byte("snapshot")
 )
 
 // openDisk opens the file in dir, or makes it. A new one gets a number of its own:
 // to lose the file is to lose the vote, because the number that votes is gone.
-func openDisk(dir string) (*disk, kept, error) {
+func openDisk(dir string) (*disk, storedState, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, kept{}, err
+		return nil, storedState{}, err
 	}
 	path := filepath.Join(dir, "election.db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
-		return nil, kept{}, fmt.Errorf("open %s (does another process use it?): %w", path, err)
+		return nil, storedState{}, fmt.Errorf("open %s (does another process use it?): %w", path, err)
 	}
 	d := &disk{db}
 	k, err := d.load()
 	if err != nil {
 		db.Close()
-		return nil, kept{}, fmt.Errorf("%s: %w", path, err)
+		return nil, storedState{}, fmt.Errorf("%s: %w", path, err)
 	}
 	return d, k, nil
 }
@@ -55,7 +55,7 @@ func randomNumber() uint64 {
 	return binary.BigEndian.Uint64(b[:])>>1 | 1
 }
 
-func (d *disk) load() (k kept, err error) {
+func (d *disk) load() (k storedState, err error) {
 	err = d.db.Update(func(tx *bbolt.Tx) error {
 		meta, err := tx.CreateBucketIfNotExists(metaBucket)
 		if err != nil {
@@ -65,8 +65,8 @@ func (d *disk) load() (k kept, err error) {
 		if err != nil {
 			return err
 		}
-		if meta.Get(foundingKey) == nil {
-			if err := meta.Put(foundingKey, marshalJSON(founding{Number: randomNumber()})); err != nil {
+		if meta.Get(bootstrapKey) == nil {
+			if err := meta.Put(bootstrapKey, marshalJSON(bootstrapState{Number: randomNumber()})); err != nil {
 				return err
 			}
 		}
@@ -76,8 +76,8 @@ func (d *disk) load() (k kept, err error) {
 	return k, err
 }
 
-func loadFrom(meta, entries *bbolt.Bucket) (k kept, err error) {
-	if err := json.Unmarshal(meta.Get(foundingKey), &k.founding); err != nil {
+func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
+	if err := json.Unmarshal(meta.Get(bootstrapKey), &k.bootstrap); err != nil {
 		return k, err
 	}
 	if b := meta.Get(snapshotKey); b != nil {
@@ -89,9 +89,9 @@ func loadFrom(meta, entries *bbolt.Bucket) (k kept, err error) {
 			return k, err
 		}
 	}
-	if b := meta.Get(hardKey); b != nil {
-		k.hard = new(pb.HardState)
-		if err := proto.Unmarshal(b, k.hard); err != nil {
+	if b := meta.Get(hardStateKey); b != nil {
+		k.hardState = new(pb.HardState)
+		if err := proto.Unmarshal(b, k.hardState); err != nil {
 			return k, err
 		}
 	}
@@ -115,14 +115,14 @@ func loadFrom(meta, entries *bbolt.Bucket) (k kept, err error) {
 }
 
 // write makes writes durable, all or none.
-func (d *disk) write(all []write) error {
+func (d *disk) write(all []diskWrite) error {
 	if len(all) == 0 {
 		return nil
 	}
 	return d.db.Update(func(tx *bbolt.Tx) error {
 		meta, entries := tx.Bucket(metaBucket), tx.Bucket(entryBucket)
 		for _, w := range all {
-			if err := w.into(meta, entries); err != nil {
+			if err := w.applyTo(meta, entries); err != nil {
 				return err
 			}
 		}
@@ -130,9 +130,9 @@ func (d *disk) write(all []write) error {
 	})
 }
 
-func (w write) into(meta, entries *bbolt.Bucket) error {
-	if w.founding != nil {
-		if err := meta.Put(foundingKey, marshalJSON(w.founding)); err != nil {
+func (w diskWrite) applyTo(meta, entries *bbolt.Bucket) error {
+	if w.bootstrap != nil {
+		if err := meta.Put(bootstrapKey, marshalJSON(w.bootstrap)); err != nil {
 			return err
 		}
 	}
@@ -141,13 +141,13 @@ func (w write) into(meta, entries *bbolt.Bucket) error {
 			return err
 		}
 		index := w.snapshot.GetMetadata().GetIndex()
-		if err := remove(entries, func(i uint64) bool { return w.cleared || i <= index }); err != nil {
+		if err := deleteEntries(entries, func(i uint64) bool { return w.clearEntries || i <= index }); err != nil {
 			return err
 		}
 	}
 	if len(w.entries) > 0 {
 		first := w.entries[0].GetIndex()
-		if err := remove(entries, func(i uint64) bool { return i >= first }); err != nil {
+		if err := deleteEntries(entries, func(i uint64) bool { return i >= first }); err != nil {
 			return err
 		}
 	}
@@ -156,17 +156,17 @@ func (w write) into(meta, entries *bbolt.Bucket) error {
 			return err
 		}
 	}
-	if w.hard != nil {
-		return meta.Put(hardKey, marshal(w.hard))
+	if w.hardState != nil {
+		return meta.Put(hardStateKey, marshal(w.hardState))
 	}
 	return nil
 }
 
-// remove deletes the entries whose index is one of which.
-func remove(entries *bbolt.Bucket, which func(uint64) bool) error {
+// deleteEntries deletes the entries whose index is one of which.
+func deleteEntries(entries *bbolt.Bucket, match func(uint64) bool) error {
 	var keys [][]byte
 	_ = entries.ForEach(func(key, _ []byte) error {
-		if which(binary.BigEndian.Uint64(key)) {
+		if match(binary.BigEndian.Uint64(key)) {
 			keys = append(keys, append([]byte(nil), key...))
 		}
 		return nil

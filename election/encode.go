@@ -25,24 +25,24 @@ func marshalJSON(v any) []byte {
 	return b
 }
 
-// sorted gives the members by name, so that what is done is the same each time.
-func sorted(members map[string]peer) []peer {
+// sortedPeers gives the members by name, so that what is done is the same each time.
+func sortedPeers(members map[string]peer) []peer {
 	return slices.SortedFunc(maps.Values(members), func(a, b peer) int { return cmp.Compare(a.id, b.id) })
 }
 
-// quiet is raft's log, of which only what it panics at is of use.
-type quiet struct{}
+// raftLogger is raft's log, of which only what it panics at is of use.
+type raftLogger struct{}
 
-func (quiet) Debug(...any)            {}
-func (quiet) Debugf(string, ...any)   {}
-func (quiet) Info(...any)             {}
-func (quiet) Infof(string, ...any)    {}
-func (quiet) Warning(...any)          {}
-func (quiet) Warningf(string, ...any) {}
-func (quiet) Error(...any)            {}
-func (quiet) Errorf(string, ...any)   {}
+func (raftLogger) Debug(...any)            {}
+func (raftLogger) Debugf(string, ...any)   {}
+func (raftLogger) Info(...any)             {}
+func (raftLogger) Infof(string, ...any)    {}
+func (raftLogger) Warning(...any)          {}
+func (raftLogger) Warningf(string, ...any) {}
+func (raftLogger) Error(...any)            {}
+func (raftLogger) Errorf(string, ...any)   {}
 
-func (quiet) Fatal(v ...any)                 { panic(fmt.Sprint(v...)) }
-func (quiet) Fatalf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }
-func (quiet) Panic(v ...any)                 { panic(fmt.Sprint(v...)) }
-func (quiet) Panicf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }
+func (raftLogger) Fatal(v ...any)                 { panic(fmt.Sprint(v...)) }
+func (raftLogger) Fatalf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }
+func (raftLogger) Panic(v ...any)                 { panic(fmt.Sprint(v...)) }
+func (raftLogger) Panicf(format string, v ...any) { panic(fmt.Sprintf(format, v...)) }

@@ -22,14 +22,14 @@ const RaceEnabled = raceEnabled
 func NewWorld(t testing.TB, seed uint64, plan func(*World, *Proxy)) *World {
 	w := newWorld(t, seed)
 	w.plan = func(*world, *proxy) {}
-	w.each = plan
+	w.onTick = plan
 	return w
 }
 
 func (w *world) Run(steps int)                    { w.run(steps) }
 func (w *world) Heal()                            { w.heal() }
-func (w *world) Calm() bool                       { return w.calm }
-func (w *world) Broken() []string                 { return w.broken }
+func (w *world) Calm() bool                       { return w.healed }
+func (w *world) Broken() []string                 { return w.violations }
 func (w *world) Fail(format string, args ...any)  { w.fail(format, args...) }
 func (w *world) Steps() int                       { return w.steps }
 func (w *world) Now() time.Duration               { return w.now }
@@ -42,7 +42,7 @@ func (w *world) Random() *rand.Rand               { return w.Rand }
 func (w *world) Writers() []*proxy { return w.writers() }
 
 // Live gives what a proxy may still write, and where.
-func (w *world) Live(p *proxy) (epoch uint64, leader string) { return w.live(p) }
+func (w *world) Live(p *proxy) (epoch uint64, leader string) { return w.validLease(p) }
 
 // Latest is the latest decree that stands anywhere.
 func (w *world) Latest() (d Decree) {
@@ -55,7 +55,7 @@ func (w *world) Latest() (d Decree) {
 }
 
 func (p *proxy) ID() string   { return p.id }
-func (p *proxy) Process() int { return p.born }
+func (p *proxy) Process() int { return p.generation }
 func (p *proxy) Up() bool     { return p.core != nil && !p.frozen }
 
 // Guest is the process that had the seat before, if it lives and is not frozen; else nil.
@@ -66,22 +66,22 @@ func (p *proxy) Guest() *proxy {
 	return p.guest
 }
 
-func (p *proxy) Coordinates() bool      { return p.core.coordinates() }
-func (p *proxy) Decree() Decree         { return p.core.writer.decree }
-func (p *proxy) Voters() int            { return len(p.core.record.Voters) }
-func (p *proxy) Fenced(e uint64) bool   { return p.core.fenced(e) }
+func (p *proxy) Coordinates() bool      { return p.core.isCoordinator() }
+func (p *proxy) Decree() Decree         { return p.core.client.decree }
+func (p *proxy) Voters() int            { return len(p.core.state.Voters) }
+func (p *proxy) Fenced(e uint64) bool   { return p.core.isFenced(e) }
 func (p *proxy) Busy() bool             { return len(p.core.waiting) > 0 }
-func (p *proxy) Decide(from, to Decree) { p.core.request(command{Decide: &decision{from, to}}) }
+func (p *proxy) Decide(from, to Decree) { p.core.submitCommand(command{Decide: &decision{from, to}}) }
 
-func (p *proxy) Report(body json.RawMessage) { p.core.tellReport(body) }
+func (p *proxy) Report(body json.RawMessage) { p.core.setReport(body) }
 
 // Reports gives what the voters have reported, and how old each is.
 func (p *proxy) Reports() (bodies []json.RawMessage, ages []time.Duration) {
 	c := p.core
-	for _, o := range sorted(c.members) {
+	for _, o := range sortedPeers(c.members) {
 		h := c.coordinator.holders[holderID{o.id, o.incarnation}]
-		if _, votes := c.record.Voters[o.number]; h != nil && votes && len(h.report) > 0 {
-			bodies, ages = append(bodies, h.report), append(ages, c.now-h.reported)
+		if _, votes := c.state.Voters[o.number]; h != nil && votes && len(h.report) > 0 {
+			bodies, ages = append(bodies, h.report), append(ages, c.now-h.reportedAt)
 		}
 	}
 	return bodies, ages

@@ -19,18 +19,18 @@ import (
 
 // database is the model of three servers.
 type database struct {
-	w       *election.World
-	servers []*server
-	runners map[string]*runner
-	cut     map[[2]string]bool // proxy or server, and server
-	opened  map[uint32]string  // who was promoted to a timeline
-	written uint32             // the newest timeline that a write was accepted on
-	asked   map[string]bool    // who answered when the target was chosen
-	calm    bool
-	weak    bool // nobody may stop what followers receive
-	bug     func(*failover.Input)
-	stat    struct{ writes, promotions int }
-	last    failover.Step
+	w                     *election.World
+	servers               []*server
+	runners               map[string]*runner
+	cut                   map[[2]string]bool // proxy or server, and server
+	promoted              map[uint32]string  // who was promoted to a timeline
+	newestWrittenTimeline uint32             // the newest timeline that a write was accepted on
+	measured              map[string]bool    // who answered when the target was chosen
+	healed                bool
+	cannotStopReceivers   bool // nobody may stop what followers receive
+	bug                   func(*failover.Input)
+	stat                  struct{ writes, promotions int }
+	last                  failover.Step
 }
 
 // String tells how things stand, for who looks into a failure.
@@ -52,15 +52,15 @@ type server struct {
 	replayed   lsn.LSN
 	history    map[uint32]lsn.LSN // where earlier timelines of its log ended
 	upstream   string
-	quieted    bool
-	quietedIn  uint64
+	detached   bool
+	detachedIn uint64
 	fenced     bool
 	slow       bool
-	heard      time.Duration // true time of the last word from its upstream
+	lastHeard  time.Duration // true time of the last word from its upstream
 	streams    bool
 }
 
-func (s *server) answers() bool { return s.up && !s.frozen }
+func (s *server) isResponsive() bool { return s.up && !s.frozen }
 
 // runner is what one process of a proxy remembers of the servers.
 type runner struct {
@@ -72,15 +72,15 @@ type runner struct {
 	since    topology.Instant
 	mark     lsn.LSN
 	recorded bool
-	doing    bool
+	busy     bool
 	serial   int // of what it does
 }
 
-const patience = 1500 * time.Millisecond
+const failoverTimeout = 1500 * time.Millisecond
 
 func newDatabase(t testing.TB, seed uint64) *database {
-	db := &database{runners: map[string]*runner{}, cut: map[[2]string]bool{}, opened: map[uint32]string{}}
-	db.w = election.NewWorld(t, seed, func(_ *election.World, p *election.Proxy) { db.beat(p) })
+	db := &database{runners: map[string]*runner{}, cut: map[[2]string]bool{}, promoted: map[uint32]string{}}
+	db.w = election.NewWorld(t, seed, func(_ *election.World, p *election.Proxy) { db.tick(p) })
 	for i := range 3 {
 		db.servers = append(db.servers, &server{
 			address: fmt.Sprintf("n%d:5432", i+1), up: true, timeline: 1, received: 1000, replayed: 1000,
@@ -88,13 +88,13 @@ func newDatabase(t testing.TB, seed uint64) *database {
 		})
 	}
 	db.servers[0].leader, db.servers[0].upstream = true, ""
-	db.weak = seed%4 == 0
+	db.cannotStopReceivers = seed%4 == 0
 	db.w.After(0, db.replicate)
-	db.w.After(0, db.mischief)
+	db.w.After(0, db.injectFault)
 	return db
 }
 
-func (db *database) at(address string) *server {
+func (db *database) serverAt(address string) *server {
 	for _, s := range db.servers {
 		if s.address == address {
 			return s
@@ -103,23 +103,23 @@ func (db *database) at(address string) *server {
 	return nil
 }
 
-// reaches reports whether a proxy or a server gets an answer from a server.
-func (db *database) reaches(from string, s *server) bool {
-	return s.answers() && !db.cut[[2]string{from, s.address}]
+// canReach reports whether a proxy or a server gets an answer from a server.
+func (db *database) canReach(from string, s *server) bool {
+	return s.isResponsive() && !db.cut[[2]string{from, s.address}]
 }
 
 // replicate has the followers receive and replay.
 func (db *database) replicate() {
 	for _, s := range db.servers {
 		s.streams = false
-		if !s.answers() || s.leader {
+		if !s.isResponsive() || s.leader {
 			continue
 		}
-		up := db.at(s.upstream)
-		if !s.quieted && up != nil && up != s && db.reaches(s.address, up) && s.fits(up) {
+		up := db.serverAt(s.upstream)
+		if !s.detached && up != nil && up != s && db.canReach(s.address, up) && s.canFollow(up) {
 			s.received, s.timeline = up.received, up.timeline
 			s.history = up.history
-			s.heard, s.streams = db.w.Now(), true
+			s.lastHeard, s.streams = db.w.Now(), true
 		}
 		if !s.slow {
 			s.replayed = s.received
@@ -128,8 +128,8 @@ func (db *database) replicate() {
 	db.w.After(40*time.Millisecond, db.replicate)
 }
 
-// fits reports whether a server's log is the beginning of another's.
-func (s *server) fits(up *server) bool {
+// canFollow reports whether a server's log is the beginning of another's.
+func (s *server) canFollow(up *server) bool {
 	if s.timeline == up.timeline {
 		return s.received <= up.received
 	}
@@ -137,8 +137,8 @@ func (s *server) fits(up *server) bool {
 	return ok && s.received <= end
 }
 
-// mischief breaks something about the servers now and then, and mends it.
-func (db *database) mischief() {
+// injectFault breaks something about the servers now and then, and mends it.
+func (db *database) injectFault() {
 	r := db.w.Random()
 	s := db.servers[r.IntN(len(db.servers))]
 	for _, o := range db.servers {
@@ -146,8 +146,8 @@ func (db *database) mischief() {
 			s = o
 		}
 	}
-	long := time.Duration(r.ExpFloat64() * float64(2*patience))
-	if !db.calm {
+	long := time.Duration(r.ExpFloat64() * float64(2*failoverTimeout))
+	if !db.healed {
 		switch r.IntN(8) {
 		case 0, 1:
 			s.up = false
@@ -173,14 +173,14 @@ func (db *database) mischief() {
 	} else {
 		db.rejoin()
 	}
-	db.w.After(time.Duration(r.ExpFloat64()*float64(patience)), db.mischief)
+	db.w.After(time.Duration(r.ExpFloat64()*float64(failoverTimeout)), db.injectFault)
 }
 
 // rejoin rewinds what does not fit the leader that is decreed, as people or a hook do.
 func (db *database) rejoin() {
 	var newest *server
 	for _, s := range db.servers {
-		if s.leader && s.answers() && (newest == nil || s.timeline > newest.timeline) && s.address == db.w.Latest().Leader && s.timeline == db.w.Latest().Timeline {
+		if s.leader && s.isResponsive() && (newest == nil || s.timeline > newest.timeline) && s.address == db.w.Latest().Leader && s.timeline == db.w.Latest().Timeline {
 			newest = s
 		}
 	}
@@ -188,26 +188,26 @@ func (db *database) rejoin() {
 		return
 	}
 	for _, s := range db.servers {
-		if s != newest && s.answers() && !s.fits(newest) || s.leader && s.timeline < newest.timeline {
-			s.leader, s.fenced, s.quieted, s.slow = false, false, false, false
+		if s != newest && s.isResponsive() && !s.canFollow(newest) || s.leader && s.timeline < newest.timeline {
+			s.leader, s.fenced, s.detached, s.slow = false, false, false, false
 			s.timeline, s.received, s.replayed, s.history = newest.timeline, newest.received, newest.received, newest.history
-			s.upstream, s.quietedIn = newest.address, 0
+			s.upstream, s.detachedIn = newest.address, 0
 		}
 	}
 }
 
-// beat is a heartbeat of one proxy: it looks at the servers, reports, writes, and does
+// tick is a heartbeat of one proxy: it looks at the servers, reports, writes, and does
 // what the plan says if it coordinates.
-func (db *database) beat(p *election.Proxy) {
-	if db.w.Calm() && !db.calm {
-		db.mend()
+func (db *database) tick(p *election.Proxy) {
+	if db.w.Calm() && !db.healed {
+		db.heal()
 	}
 	r := db.runners[p.ID()]
 	if r == nil || r.process != p.Process() {
 		r = &runner{process: p.Process()}
 		for _, s := range db.servers {
 			n := failover.Node{Address: s.address, Refused: map[failover.Do]string{}}
-			if db.weak {
+			if db.cannotStopReceivers {
 				n.Refused[failover.StopReceiver] = "denied"
 			}
 			r.nodes = append(r.nodes, n)
@@ -215,9 +215,9 @@ func (db *database) beat(p *election.Proxy) {
 		db.runners[p.ID()] = r
 	}
 	for i := range db.servers {
-		db.look(p, r, i)
+		db.checkServer(p, r, i)
 	}
-	body, err := json.Marshal(db.sight(p, r))
+	body, err := json.Marshal(db.leaderSight(p, r))
 	if err != nil {
 		panic(err)
 	}
@@ -226,14 +226,14 @@ func (db *database) beat(p *election.Proxy) {
 	if g := p.Guest(); g != nil {
 		db.write(g)
 	}
-	if p.Coordinates() && !p.Busy() && !r.doing {
-		db.decide(p, r)
+	if p.Coordinates() && !p.Busy() && !r.busy {
+		db.planStep(p, r)
 	}
 }
 
-// mend ends all faults of the servers.
-func (db *database) mend() {
-	db.calm = true
+// heal ends all faults of the servers.
+func (db *database) heal() {
+	db.healed = true
 	clear(db.cut)
 	for _, s := range db.servers {
 		s.up, s.frozen = true, false
@@ -242,18 +242,18 @@ func (db *database) mend() {
 
 func (db *database) clock(p *election.Proxy) topology.Instant { return topology.Instant(db.w.Clock(p)) }
 
-// look is one look of a proxy at a server.
-func (db *database) look(p *election.Proxy, r *runner, i int) {
+// checkServer is one look of a proxy at a server.
+func (db *database) checkServer(p *election.Proxy, r *runner, i int) {
 	s, n, now := db.servers[i], &r.nodes[i], db.clock(p)
-	if !db.reaches(p.ID(), s) {
+	if !db.canReach(p.ID(), s) {
 		n.Failed = "no answer"
 		return
 	}
 	was := *n
 	*n = failover.Node{
 		Address: s.address, Seen: now, System: 7, Follower: !s.leader, Timeline: s.timeline,
-		Received: s.received, Replayed: s.replayed, Still: was.Still, Calm: was.Calm, Alone: was.Alone, Quieted: s.quieted, QuietedIn: s.quietedIn,
-		Streaming: s.streams, Receiving: s.streams, Heard: db.w.Now() - s.heard, Sender: s.upstream, Upstream: s.upstream,
+		Received: s.received, Replayed: s.replayed, Still: was.Still, Calm: was.Calm, Alone: was.Alone, Quieted: s.detached, QuietedIn: s.detachedIn,
+		Streaming: s.streams, Receiving: s.streams, Heard: db.w.Now() - s.lastHeard, Sender: s.upstream, Upstream: s.upstream,
 		Held: s.slow, Name: s.address[:2], Fenced: s.fenced, Refused: was.Refused, Switched: s.history[s.timeline-1],
 	}
 	if s.leader {
@@ -273,9 +273,9 @@ func (db *database) look(p *election.Proxy, r *runner, i int) {
 	}
 }
 
-// sight is what a proxy sees of the leader, or of the one that is to be replaced.
-func (db *database) sight(p *election.Proxy, r *runner) failover.Sight {
-	d, c := planOf(p.Decree())
+// leaderSight is what a proxy sees of the leader, or of the one that is to be replaced.
+func (db *database) leaderSight(p *election.Proxy, r *runner) failover.Sight {
+	d, c := decodeDecree(p.Decree())
 	about := d.Leader
 	if about == "" && c != nil {
 		about = c.Old
@@ -285,7 +285,7 @@ func (db *database) sight(p *election.Proxy, r *runner) failover.Sight {
 		r.sight = failover.Sight{Leader: about, Timeline: d.Timeline}
 		r.answered = now
 	}
-	if s := db.at(about); s != nil && db.reaches(p.ID(), s) && s.leader && s.timeline >= d.Timeline {
+	if s := db.serverAt(about); s != nil && db.canReach(p.ID(), s) && s.leader && s.timeline >= d.Timeline {
 		r.answered, r.sight.End, r.sight.Timeline = now, s.received, s.timeline
 		r.sight.Sync = failover.Sync{Seen: true}
 	}
@@ -293,7 +293,7 @@ func (db *database) sight(p *election.Proxy, r *runner) failover.Sight {
 	return r.sight
 }
 
-func planOf(d election.Decree) (failover.Decree, *failover.Change) {
+func decodeDecree(d election.Decree) (failover.Decree, *failover.Change) {
 	f := failover.Decree{Epoch: d.Epoch, System: d.SystemID, Leader: d.Leader, Timeline: d.Timeline}
 	if len(d.Plan) > 0 {
 		f.Change = new(failover.Change)
@@ -308,22 +308,22 @@ func planOf(d election.Decree) (failover.Decree, *failover.Change) {
 // was written before is lost by some and seen by others: what all this is to prevent.
 func (db *database) write(p *election.Proxy) {
 	_, leader := db.w.Live(p)
-	s := db.at(leader)
-	if s == nil || !s.leader || s.fenced || !db.reaches(p.ID(), s) {
+	s := db.serverAt(leader)
+	if s == nil || !s.leader || s.fenced || !db.canReach(p.ID(), s) {
 		return
 	}
 	db.stat.writes++
 	s.received += lsn.LSN(1 + db.w.Random().IntN(50))
 	s.replayed = s.received
-	if s.timeline < db.written {
-		db.w.Fail("%s writes to %s on timeline %d after a write on %d", p.ID(), leader, s.timeline, db.written)
+	if s.timeline < db.newestWrittenTimeline {
+		db.w.Fail("%s writes to %s on timeline %d after a write on %d", p.ID(), leader, s.timeline, db.newestWrittenTimeline)
 	}
-	db.written = max(db.written, s.timeline)
+	db.newestWrittenTimeline = max(db.newestWrittenTimeline, s.timeline)
 }
 
-// decide asks the plan what to do, and does it.
-func (db *database) decide(p *election.Proxy, r *runner) {
-	d, _ := planOf(p.Decree())
+// planStep asks the plan what to do, and does it.
+func (db *database) planStep(p *election.Proxy, r *runner) {
+	d, _ := decodeDecree(p.Decree())
 	if r.epoch != d.Epoch {
 		r.epoch, r.since, r.mark, r.recorded = d.Epoch, 0, 0, false
 	}
@@ -333,14 +333,14 @@ func (db *database) decide(p *election.Proxy, r *runner) {
 		r.since = now
 	}
 	in := failover.Input{
-		Settings: failover.Settings{Mode: failover.Promote, Timeout: patience, MaxLost: 1 << 30, Drain: 2 * patience},
+		Settings: failover.Settings{Mode: failover.Promote, Timeout: failoverTimeout, MaxLost: 1 << 30, Drain: 2 * failoverTimeout},
 		Now:      now, Decree: d, Fenced: fenced, Since: r.since, Voters: p.Voters(), Nodes: slices.Clone(r.nodes),
 		Mark: r.mark, Recorded: r.recorded, Sights: []failover.Sight{r.sight},
 	}
 	bodies, ages := p.Reports()
 	for i, body := range bodies {
 		var said failover.Sight
-		if json.Unmarshal(body, &said) != nil || ages[i] > patience {
+		if json.Unmarshal(body, &said) != nil || ages[i] > failoverTimeout {
 			continue
 		}
 		if said.Silent > 0 {
@@ -355,10 +355,10 @@ func (db *database) decide(p *election.Proxy, r *runner) {
 		db.bug(&in)
 	}
 	db.last = failover.Next(in)
-	db.carryOut(p, r, db.last, in)
+	db.executeStep(p, r, db.last, in)
 }
 
-func (db *database) carryOut(p *election.Proxy, r *runner, step failover.Step, in failover.Input) {
+func (db *database) executeStep(p *election.Proxy, r *runner, step failover.Step, in failover.Input) {
 	switch step.Do {
 	case failover.Wait, failover.Refuse:
 		return
@@ -370,9 +370,9 @@ func (db *database) carryOut(p *election.Proxy, r *runner, step failover.Step, i
 		if c := step.Decree.Change; c != nil {
 			to.Plan, _ = json.Marshal(c)
 			if c.Phase == failover.Promotion {
-				db.asked = map[string]bool{}
+				db.measured = map[string]bool{}
 				for _, n := range in.Nodes {
-					db.asked[n.Address] = n.Failed == "" && n.Seen >= in.Since
+					db.measured[n.Address] = n.Failed == "" && n.Seen >= in.Since
 				}
 			}
 		}
@@ -380,29 +380,29 @@ func (db *database) carryOut(p *election.Proxy, r *runner, step failover.Step, i
 		return
 	}
 	// The process may be frozen, dead, or no coordinator any more when it is done.
-	r.doing = true
+	r.busy = true
 	serial := r.serial + 1
 	r.serial = serial
-	done := func() { r.doing = r.doing && r.serial != serial }
-	db.w.After(patience, done) // it waits no longer, but what it has asked for may come later
+	done := func() { r.busy = r.busy && r.serial != serial }
+	db.w.After(failoverTimeout, done) // it waits no longer, but what it has asked for may come later
 	delay := 5 * time.Millisecond
-	if !db.calm && db.w.Random().IntN(8) == 0 {
-		delay = patience << (2 * db.w.Random().IntN(3))
+	if !db.healed && db.w.Random().IntN(8) == 0 {
+		delay = failoverTimeout << (2 * db.w.Random().IntN(3))
 	}
 	db.w.After(time.Duration(db.w.Random().ExpFloat64()*float64(delay)), func() {
 		done()
-		if s := db.at(step.Node); db.reaches(p.ID(), s) {
-			db.do(s, r, step, &in)
+		if s := db.serverAt(step.Node); db.canReach(p.ID(), s) {
+			db.applyStep(s, r, step, &in)
 		}
 	})
 }
 
-// do is the effect of one statement on a server.
-func (db *database) do(s *server, r *runner, step failover.Step, in *failover.Input) {
+// applyStep is the effect of one statement on a server.
+func (db *database) applyStep(s *server, r *runner, step failover.Step, in *failover.Input) {
 	switch step.Do {
 	case failover.StopReceiver:
 		if !s.leader {
-			s.quieted, s.quietedIn, s.streams, s.upstream = true, in.Decree.Epoch, false, "nowhere:1"
+			s.detached, s.detachedIn, s.streams, s.upstream = true, in.Decree.Epoch, false, "nowhere:1"
 		}
 	case failover.ReadOnly:
 		s.fenced = true
@@ -414,22 +414,22 @@ func (db *database) do(s *server, r *runner, step failover.Step, in *failover.In
 		s.slow = false
 		s.replayed = s.received
 	case failover.PromoteNode:
-		db.open(s, in)
+		db.promote(s, in)
 	case failover.PrepareLeader:
 		s.fenced = false
 	case failover.RepointNode:
 		if !s.leader {
-			s.upstream, s.quieted, s.quietedIn = step.To, false, 0
+			s.upstream, s.detached, s.detachedIn = step.To, false, 0
 		}
 	}
 }
 
-// open promotes a follower, and judges whether that may be. The statement that does it
+// promote promotes a follower, and judges whether that may be. The statement that does it
 // does nothing to a server to which anybody has done something since it was quieted in
 // the same epoch, or where it cannot be quieted, that has replayed anything since.
-func (db *database) open(s *server, in *failover.Input) {
+func (db *database) promote(s *server, in *failover.Input) {
 	i := slices.IndexFunc(in.Nodes, func(n failover.Node) bool { return n.Address == s.address })
-	if s.leader || !db.weak && s.quietedIn != in.Decree.Epoch || db.weak && s.replayed != in.Nodes[i].Replayed {
+	if s.leader || !db.cannotStopReceivers && s.detachedIn != in.Decree.Epoch || db.cannotStopReceivers && s.replayed != in.Nodes[i].Replayed {
 		return
 	}
 	for _, p := range db.w.Writers() {
@@ -439,7 +439,7 @@ func (db *database) open(s *server, in *failover.Input) {
 	}
 	for _, o := range db.servers {
 		// Who cannot be quieted may receive more after it was measured.
-		if !db.weak && o != s && db.asked[o.address] && o.answers() && !o.leader && o.timeline == s.timeline && o.received > s.received {
+		if !db.cannotStopReceivers && o != s && db.measured[o.address] && o.isResponsive() && !o.leader && o.timeline == s.timeline && o.received > s.received {
 			db.w.Fail("%s is promoted at %v, and %s is at %v", s.address, s.received, o.address, o.received)
 		}
 	}
@@ -447,10 +447,10 @@ func (db *database) open(s *server, in *failover.Input) {
 	s.leader, s.timeline = true, s.timeline+1
 	s.received += 100
 	s.replayed = s.received
-	if other := db.opened[s.timeline]; other != "" && other != s.address {
+	if other := db.promoted[s.timeline]; other != "" && other != s.address {
 		db.w.Fail("%s and %s are both promoted to timeline %d", other, s.address, s.timeline)
 	}
-	db.opened[s.timeline] = s.address
+	db.promoted[s.timeline] = s.address
 	db.stat.promotions++
 }
 

@@ -13,14 +13,14 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// founding is what a storage remembers of how its cluster began.
+// bootstrapState is what a storage remembers of how its cluster began.
 //
 // A cluster is founded once. The smallest of those who are to vote proposes them
 // all, with the numbers of their storages; each promises itself to one founder
 // and never to another; with every promise in hand the founder writes down the
 // first record. Two groups that share a member can so never both be founded.
 // The others get the record by raft, like any voter that is behind.
-type founding struct {
+type bootstrapState struct {
 	Number  uint64 `json:"number"`  // of this storage, drawn when it was made
 	Cluster uint64 `json:"cluster"` // that it belongs to; 0: to none yet
 	Founder uint64 `json:"founder"` // to whom it has promised itself; 0: to nobody
@@ -38,11 +38,11 @@ type promise struct {
 	Serial uint64 `json:"serial"`
 }
 
-// assembly is a proposal under way. Only its founder has one.
-type assembly struct {
+// pendingProposal is a proposal under way. Only its founder has one.
+type pendingProposal struct {
 	proposal
 	promised map[uint64]bool
-	next     time.Duration // to ask those who have not promised
+	nextSend time.Duration // to ask those who have not promised
 }
 
 // clusterNumber is the number of the cluster that a proposal founds.
@@ -52,29 +52,29 @@ func clusterNumber(founder, serial uint64) uint64 {
 	return binary.BigEndian.Uint64(h[:]) | 1
 }
 
-// may reports whether a storage without a cluster may enter one: any, unless it
+// mayJoin reports whether a storage without a cluster may enter one: any, unless it
 // has promised itself.
-func (f founding) may(cluster uint64) bool {
+func (f bootstrapState) mayJoin(cluster uint64) bool {
 	return f.Founder == 0 || cluster == clusterNumber(f.Founder, f.Serial)
 }
 
-// enter makes this storage belong to a cluster for good.
-func (c *core) enter(cluster uint64) {
-	c.founding.Cluster, c.self.cluster = cluster, cluster
-	c.keepFounding()
-	c.out.shown = true
+// joinCluster makes this storage belong to a cluster for good.
+func (c *core) joinCluster(cluster uint64) {
+	c.bootstrap.Cluster, c.self.cluster = cluster, cluster
+	c.persistBootstrap()
+	c.out.stateChanged = true
 }
 
-func (c *core) keepFounding() {
-	f := c.founding
-	c.out.keep = append(c.out.keep, write{founding: &f})
+func (c *core) persistBootstrap() {
+	f := c.bootstrap
+	c.out.persist = append(c.out.persist, diskWrite{bootstrap: &f})
 }
 
-// electorate gives those who are to found the cluster, by the numbers of their
+// initialVoters gives those who are to found the cluster, by the numbers of their
 // storages, once all of them are there; else whom it waits for.
-func (c *core) electorate() (voters map[uint64]string, missing string) {
+func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	present := map[string]uint64{c.self.id: c.self.number}
-	for _, p := range sorted(c.members) {
+	for _, p := range sortedPeers(c.members) {
 		if p.cluster != 0 {
 			return nil, fmt.Sprintf("others have a cluster already: lsnproxy voter remove %s, then lsnproxy voter add %s; if nobody coordinates there, lsnproxy status on %s tells what to do",
 				c.self.id, c.self.id, p.id)
@@ -108,29 +108,29 @@ func (c *core) electorate() (voters map[uint64]string, missing string) {
 	return voters, ""
 }
 
-// found goes on with founding the cluster, if that is this proxy's to do.
-func (c *core) found() {
-	if c.self.cluster != 0 || c.founding.Founder != 0 && c.founding.Founder != c.self.number {
+// tryBootstrap goes on with founding the cluster, if that is this proxy's to do.
+func (c *core) tryBootstrap() {
+	if c.self.cluster != 0 || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
 		return
 	}
-	voters, missing := c.electorate()
+	voters, missing := c.initialVoters()
 	if missing != "" || voters[c.self.number] == "" || slices.Min(slices.Collect(maps.Values(voters))) != c.self.id {
 		return
 	}
-	a := &c.assembly
+	a := &c.pendingProposal
 	if !maps.Equal(a.Voters, voters) {
-		c.founding.Founder, c.founding.Serial = c.self.number, c.founding.Serial+1
-		c.keepFounding()
-		*a = assembly{proposal{c.founding.Serial, voters}, map[uint64]bool{c.self.number: true}, 0}
+		c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
+		c.persistBootstrap()
+		*a = pendingProposal{proposal{c.bootstrap.Serial, voters}, map[uint64]bool{c.self.number: true}, 0}
 	}
 	if len(a.promised) == len(a.Voters) {
-		c.establish()
+		c.finishBootstrap()
 		return
 	}
-	if c.now < a.next {
+	if c.now < a.nextSend {
 		return
 	}
-	a.next = c.now + c.election
+	a.nextSend = c.now + c.election
 	for _, number := range slices.Sorted(maps.Keys(voters)) {
 		if !a.promised[number] {
 			c.send(voters[number], kindPropose, a.proposal)
@@ -138,10 +138,10 @@ func (c *core) found() {
 	}
 }
 
-// proposed answers another's proposal.
-func (c *core) proposed(from peer, p proposal) {
-	f := &c.founding
-	if c.self.cluster != 0 || !c.agrees(from, p) {
+// handleProposal answers another's proposal.
+func (c *core) handleProposal(from peer, p proposal) {
+	f := &c.bootstrap
+	if c.self.cluster != 0 || !c.matchesConfig(from, p) {
 		return
 	}
 	own := f.Founder == c.self.number // our own proposal, which ends here: it lacks our promise
@@ -151,15 +151,15 @@ func (c *core) proposed(from peer, p proposal) {
 	}
 	if f.Founder != from.number || f.Serial != p.Serial {
 		f.Founder, f.Serial = from.number, p.Serial
-		c.assembly = assembly{}
-		c.keepFounding()
-		c.out.shown = true
+		c.pendingProposal = pendingProposal{}
+		c.persistBootstrap()
+		c.out.stateChanged = true
 	}
 	c.send(from.id, kindPromise, promise{p.Serial})
 }
 
-// agrees reports whether a proposal is one that this proxy was told to take part in.
-func (c *core) agrees(from peer, p proposal) bool {
+// matchesConfig reports whether a proposal is one that this proxy was told to take part in.
+func (c *core) matchesConfig(from peer, p proposal) bool {
 	names := slices.Sorted(maps.Values(p.Voters))
 	if p.Voters[c.self.number] != c.self.id || p.Voters[from.number] != from.id || names[0] != from.id {
 		return false
@@ -170,22 +170,22 @@ func (c *core) agrees(from peer, p proposal) bool {
 	return slices.Equal(names, slices.Sorted(slices.Values(c.voters)))
 }
 
-// promisedBy counts a promise.
-func (c *core) promisedBy(from peer, p promise) {
-	a := &c.assembly
-	if a.Voters[from.number] == from.id && a.Serial == p.Serial && c.founding.Founder == c.self.number {
+// handlePromise counts a promise.
+func (c *core) handlePromise(from peer, p promise) {
+	a := &c.pendingProposal
+	if a.Voters[from.number] == from.id && a.Serial == p.Serial && c.bootstrap.Founder == c.self.number {
 		a.promised[from.number] = true
 	}
 }
 
-// establish writes down the first record: everybody has promised.
-func (c *core) establish() {
-	r := record{Voters: c.assembly.Voters, Hold: c.hold}
-	c.begin(r, clusterNumber(c.founding.Founder, c.founding.Serial))
+// finishBootstrap writes down the first record: everybody has promised.
+func (c *core) finishBootstrap() {
+	r := replicatedState{Voters: c.pendingProposal.Voters, Hold: c.hold}
+	c.initCluster(r, clusterNumber(c.bootstrap.Founder, c.bootstrap.Serial))
 }
 
-// begin begins a cluster's log with a record.
-func (c *core) begin(r record, cluster uint64) {
+// initCluster begins a cluster's log with a record.
+func (c *core) initCluster(r replicatedState, cluster uint64) {
 	s := &pb.Snapshot{Data: r.encode(), Metadata: &pb.SnapshotMetadata{
 		Index: new(uint64(1)), Term: new(uint64(1)),
 		ConfState: &pb.ConfState{Voters: slices.Sorted(maps.Keys(r.Voters)), AutoLeave: new(false)},
@@ -193,78 +193,78 @@ func (c *core) begin(r record, cluster uint64) {
 	hard := &pb.HardState{Term: new(uint64(1)), Vote: new(uint64), Commit: new(uint64(1))}
 	must(c.storage.ApplySnapshot(s))
 	must(c.storage.SetHardState(hard))
-	c.out.keep = append(c.out.keep, write{snapshot: s, cleared: true, hard: hard})
-	c.assembly = assembly{}
-	c.enter(cluster)
-	c.boot()
-	c.guard(func() { _ = c.raft.Campaign() })
+	c.out.persist = append(c.out.persist, diskWrite{snapshot: s, clearEntries: true, hardState: hard})
+	c.pendingProposal = pendingProposal{}
+	c.joinCluster(cluster)
+	c.startRaft()
+	c.recoverRaftPanic(func() { _ = c.raft.Campaign() })
 }
 
-// beginAlone makes a cluster of this proxy alone, or goes on with the one that was left to it.
-func (c *core) beginAlone(left *seat) {
-	r, cluster := record{}, clusterNumber(c.self.number, 1)
-	if left != nil && left.Record != nil {
-		r, cluster = *left.Record, left.Cluster
+// initStandalone makes a cluster of this proxy alone, or goes on with the one that was left to it.
+func (c *core) initStandalone(handover *handoverState) {
+	r, cluster := replicatedState{}, clusterNumber(c.self.number, 1)
+	if handover != nil && handover.Record != nil {
+		r, cluster = *handover.Record, handover.Cluster
 	}
 	r.Voters, r.Hold = map[uint64]string{c.self.number: c.self.id}, max(r.Hold, c.hold)
-	c.begin(r, cluster)
+	c.initCluster(r, cluster)
 }
 
-// meet takes what gossip says of the other members.
-func (c *core) meet(members map[string]peer) {
+// setMembers takes what gossip says of the other members.
+func (c *core) setMembers(members map[string]peer) {
 	c.members = members
-	c.out.shown = true
+	c.out.stateChanged = true
 }
 
 // receive takes a message from the network, which may hold anything.
 func (c *core) receive(b []byte) {
 	h, body, err := decode(b)
-	if err != nil || h.name == c.self.id && !c.company.visits { // whose host has the same name
+	if err != nil || h.name == c.self.id && !c.sharing.isGuest { // whose host has the same name
 		return
 	}
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}
 	switch h.kind {
 	case kindPropose:
-		take(body, func(p proposal) { c.proposed(from, p) })
+		withDecoded(body, func(p proposal) { c.handleProposal(from, p) })
 		return
 	case kindPromise:
-		take(body, func(p promise) { c.promisedBy(from, p) })
+		withDecoded(body, func(p promise) { c.handlePromise(from, p) })
 		return
 	case kindForward:
 		c.out.received = append(c.out.received, delivery{h.name, body})
 		return
 	}
-	if h.kind == kindNotice && c.forsaken(h.cluster) {
-		c.notice = noticed{}
-		c.enter(h.cluster)
+	if h.kind == kindNotice && c.maySwitchCluster(h.cluster) {
+		c.notice = receivedNotice{}
+		c.joinCluster(h.cluster)
 	}
 	if h.cluster == 0 || c.self.cluster != 0 && h.cluster != c.self.cluster ||
-		c.self.cluster == 0 && !c.founding.may(h.cluster) {
+		c.self.cluster == 0 && !c.bootstrap.mayJoin(h.cluster) {
 		return
 	}
 	switch h.kind {
 	case kindRaft:
 		c.receiveRaft(h, body)
 	case kindNotice:
-		c.adopt(h.cluster)
-		take(body, func(n notice) { c.takeNotice(h.name, n) })
-	case kindGrant:
-		take(body, func(g grant) {
-			if _, own := c.writer.asked[g.Nonce]; !own {
-				c.sendBack(h.name, kindGrant, g) // a guest's, or one that comes late
+		c.joinIfUnassigned(h.cluster)
+		withDecoded(body, func(n notice) { c.handleNotice(h.name, n) })
+	case kindLeaseGrant:
+		withDecoded(body, func(g leaseGrant) {
+			if _, own := c.client.sentAt[g.Nonce]; !own {
+				c.sendToGuest(h.name, kindLeaseGrant, g) // a guest's, or one that comes late
 				return
 			}
-			c.granted(g)
+			c.handleLeaseGrant(g)
 		})
-	case kindAsk:
-		take(body, func(a ask) { c.asked(from, a) })
+	case kindLeaseRequest:
+		withDecoded(body, func(a leaseRequest) { c.handleLeaseRequest(from, a) })
 	}
 }
 
-// adopt has a storage without a cluster enter the one that speaks to it.
-func (c *core) adopt(cluster uint64) {
+// joinIfUnassigned has a storage without a cluster enter the one that speaks to it.
+func (c *core) joinIfUnassigned(cluster uint64) {
 	if c.self.cluster == 0 {
-		c.enter(cluster)
+		c.joinCluster(cluster)
 	}
 }
 
@@ -275,15 +275,15 @@ func (c *core) receiveRaft(h header, body []byte) {
 	if err != nil {
 		return
 	}
-	c.adopt(h.cluster)
+	c.joinIfUnassigned(h.cluster)
 	if len(c.names) < maxHolders {
 		c.names[h.sender] = h.name
 	}
-	c.guard(func() { _ = c.raft.Step(m) }) // an error is that of a message out of place
+	c.recoverRaftPanic(func() { _ = c.raft.Step(m) }) // an error is that of a message out of place
 }
 
-// take decodes a body and hands it on, if it is what it should be.
-func take[T any](body []byte, do func(T)) {
+// withDecoded decodes a body and hands it on, if it is what it should be.
+func withDecoded[T any](body []byte, do func(T)) {
 	var v T
 	if json.Unmarshal(body, &v) == nil {
 		do(v)

@@ -45,7 +45,7 @@ type member struct {
 	since  time.Time
 	// Large messages, on their way by a goroutine of its own: a connection that is
 	// not answered must hold up nobody else.
-	large chan []byte
+	largeQueue chan []byte
 }
 
 // meta is what members tell of themselves, in at most memberlist.MetaMaxSize bytes.
@@ -61,10 +61,10 @@ type meta struct {
 }
 
 const (
-	maxText     = 80   // bytes of each text in meta
-	maxDatagram = 1200 // bytes of a message that goes as one datagram
-	maxLarge    = 64   // messages that wait for a connection
-	joinEvery   = 2 * time.Second
+	maxText       = 80   // bytes of each text in meta
+	maxDatagram   = 1200 // bytes of a message that goes as one datagram
+	maxLargeQueue = 64   // messages that wait for a connection
+	joinInterval  = 2 * time.Second
 )
 
 // startGossip opens the port and begins to look for the others.
@@ -80,7 +80,7 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	c.EnableCompression = false // messages are small
 	c.TCPTimeout = 2 * time.Second
 	c.DeadNodeReclaimTime = 10 * time.Second // a proxy may come back with another address
-	c.Logger = log.New(lines{o.Log}, "", 0)
+	c.Logger = log.New(memberlistLogWriter{o.Log}, "", 0)
 	var err error
 	if c.BindAddr, c.BindPort, err = splitAddress(o.Bind); err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 		return nil, fmt.Errorf("open the port for gossip: %w", err)
 	}
 	// Ended by close, which waits for it.
-	g.wait.Go(g.seek)
+	g.wait.Go(g.joinLoop)
 	return g, nil
 }
 
@@ -125,18 +125,18 @@ func (g *gossip) address() string {
 	return g.mu.address
 }
 
-// seek joins the others, again and again while some are missing, and tells them
+// joinLoop joins the others, again and again while some are missing, and tells them
 // what has changed about this proxy.
-func (g *gossip) seek() {
-	every := time.NewTicker(joinEvery)
+func (g *gossip) joinLoop() {
+	every := time.NewTicker(joinInterval)
 	defer every.Stop()
-	for quiet := false; ; {
-		if len(g.join) > 0 && g.lonely() {
-			if _, err := g.list.Join(g.join); err != nil && !quiet {
+	for warned := false; ; {
+		if len(g.join) > 0 && g.hasMissingMembers() {
+			if _, err := g.list.Join(g.join); err != nil && !warned {
 				g.log.Warn("no other proxy found; going on trying", "join", g.join, "error", err)
-				quiet = true
+				warned = true
 			} else if err == nil {
-				quiet = false
+				warned = false
 			}
 		}
 		select {
@@ -151,8 +151,8 @@ func (g *gossip) seek() {
 	}
 }
 
-// lonely reports whether anybody is missing, as far as is known.
-func (g *gossip) lonely() bool {
+// hasMissingMembers reports whether anybody is missing, as far as is known.
+func (g *gossip) hasMissingMembers() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	missing := len(g.mu.members) < len(g.join)
@@ -162,8 +162,8 @@ func (g *gossip) lonely() bool {
 	return missing
 }
 
-// tell changes what this proxy tells of itself.
-func (g *gossip) tell(cluster uint64) {
+// advertiseCluster changes what this proxy tells of itself.
+func (g *gossip) advertiseCluster(cluster uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.mu.meta.Cluster != cluster {
@@ -196,21 +196,21 @@ func (g *gossip) send(to string, body []byte) {
 
 // sendLarge puts a message in the member's line; mu is held.
 func (g *gossip) sendLarge(m *member, body []byte) {
-	if m.large == nil {
-		m.large = make(chan []byte, maxLarge)
+	if m.largeQueue == nil {
+		m.largeQueue = make(chan []byte, maxLargeQueue)
 		// Ended by close, which waits for it.
-		g.wait.Go(func() { g.deliver(m) })
+		g.wait.Go(func() { g.sendLargeLoop(m) })
 	}
 	select {
-	case m.large <- body:
+	case m.largeQueue <- body:
 	default: // raft sends again what is missing
 	}
 }
 
-func (g *gossip) deliver(m *member) {
+func (g *gossip) sendLargeLoop(m *member) {
 	for {
 		select {
-		case body := <-m.large:
+		case body := <-m.largeQueue:
 			g.mu.Lock()
 			node := m.node
 			g.mu.Unlock()
@@ -225,22 +225,22 @@ func (g *gossip) deliver(m *member) {
 
 // close says goodbye, for at most as long as patience, and waits for all that
 // startGossip began.
-func (g *gossip) close(patience time.Duration) {
+func (g *gossip) close(timeout time.Duration) {
 	close(g.stop)
 	g.mu.Lock()
 	g.mu.meta.Leaving = true
 	g.mu.Unlock()
-	patience = max(patience, time.Millisecond)
-	if err := errors.Join(g.list.UpdateNode(patience/2), g.list.Leave(patience/2)); err != nil {
+	timeout = max(timeout, time.Millisecond)
+	if err := errors.Join(g.list.UpdateNode(timeout/2), g.list.Leave(timeout/2)); err != nil {
 		g.log.Debug("goodbye was not heard by all", "error", err)
 	}
 	_ = g.list.Shutdown() // errors are of ports that are closed by then
 	g.wait.Wait()
 }
 
-// vanish closes the port without a word: another process answers there in a moment. What it does not
+// closeSilently closes the port without a word: another process answers there in a moment. What it does not
 // wait for ends by itself.
-func (g *gossip) vanish() {
+func (g *gossip) closeSilently() {
 	close(g.stop)
 	_ = g.list.Shutdown()
 }
@@ -265,9 +265,9 @@ func (g *gossip) LocalState(bool) []byte          { return nil }
 func (g *gossip) MergeRemoteState([]byte, bool)   {}
 
 // NotifyJoin, NotifyLeave and NotifyUpdate make it an EventDelegate.
-func (g *gossip) NotifyJoin(n *memberlist.Node)   { g.note(n, Alive) }
-func (g *gossip) NotifyLeave(n *memberlist.Node)  { g.note(n, Failed) }
-func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.note(n, Alive) }
+func (g *gossip) NotifyJoin(n *memberlist.Node)   { g.updateMember(n, Alive) }
+func (g *gossip) NotifyLeave(n *memberlist.Node)  { g.updateMember(n, Failed) }
+func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.updateMember(n, Alive) }
 
 // NotifyConflict makes it a ConflictDelegate.
 func (g *gossip) NotifyConflict(existing, other *memberlist.Node) {
@@ -277,8 +277,8 @@ func (g *gossip) NotifyConflict(existing, other *memberlist.Node) {
 // maxMembers bounds who is remembered, those who are gone included.
 const maxMembers = 256
 
-// note takes what memberlist says of a member; its locks are held.
-func (g *gossip) note(n *memberlist.Node, health Health) {
+// updateMember takes what memberlist says of a member; its locks are held.
+func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 	if n.Name == g.id {
 		g.mu.Lock()
 		g.mu.address = n.Address()
@@ -313,25 +313,25 @@ func (g *gossip) note(n *memberlist.Node, health Health) {
 	g.changed()
 }
 
-// picture gives the other members, for people and for core.
-func (g *gossip) picture() (map[string]Member, map[string]peer) {
+// snapshotMembers gives the other members, for people and for core.
+func (g *gossip) snapshotMembers() (map[string]Member, map[string]peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	people, peers := map[string]Member{}, map[string]peer{}
+	members, peers := map[string]Member{}, map[string]peer{}
 	for id, m := range g.mu.members {
-		people[id] = Member{
+		members[id] = Member{
 			ID: id, Address: m.node.Address(), Version: m.meta.Version, Client: m.meta.Client,
 			Cancel: m.meta.Cancel, HTTP: m.meta.HTTP, Health: m.health, Since: m.since,
 		}
 		peers[id] = peer{id: id, number: m.meta.Number, cluster: m.meta.Cluster, incarnation: m.meta.Incarnation, gone: m.health != Alive}
 	}
-	return people, peers
+	return members, peers
 }
 
-// lines takes memberlist's log, a line at a time.
-type lines struct{ log *slog.Logger }
+// memberlistLogWriter takes memberlist's log, a line at a time.
+type memberlistLogWriter struct{ log *slog.Logger }
 
-func (l lines) Write(b []byte) (int, error) {
+func (l memberlistLogWriter) Write(b []byte) (int, error) {
 	text := strings.TrimSpace(string(b))
 	level := slog.LevelDebug
 	if strings.HasPrefix(text, "[ERR]") || strings.HasPrefix(text, "[WARN]") {

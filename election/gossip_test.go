@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
-// with changes the options of some.
-func (g *group) with(change func(*Options), ids ...string) {
+// setOptions changes the options of some.
+func (g *group) setOptions(change func(*Options), ids ...string) {
 	for _, id := range ids {
 		o := g.options[id]
 		change(&o)
@@ -43,11 +43,11 @@ func TestKeyAndLabel(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			g := newGroup(t, three...)
-			g.with(func(o *Options) { o.Key, o.Label, o.Voters = key, "ours", []string{"a", "b"} }, three...)
-			g.with(change, "c")
+			g.setOptions(func(o *Options) { o.Key, o.Label, o.Voters = key, "ours", []string{"a", "b"} }, three...)
+			g.setOptions(change, "c")
 			g.start(three...)
 			first := g.decide("pg1:5432", "a", "b")
-			g.until("both may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) && mayWrite(g.nodes["b"], first.Epoch) })
+			g.waitFor("both may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) && mayWrite(g.nodes["b"], first.Epoch) })
 			if n := len(g.nodes["c"].State().Members); n != 1 {
 				t.Errorf("the stranger sees %d members", n)
 			}
@@ -63,16 +63,16 @@ func TestLeave(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	g.decide("pg1:5432", three...)
-	n := g.coordinator(three...)
+	n := g.awaitCoordinator(three...)
 	id := n.options.ID
 	rest := slices.DeleteFunc(slices.Clone(three), func(o string) bool { return o == id })
-	n.Stop(soon(t, 3*time.Second))
+	n.Stop(timeoutContext(t, 3*time.Second))
 	delete(g.nodes, id)
-	g.coordinator(rest...)
+	g.awaitCoordinator(rest...)
 	for _, o := range rest {
-		g.until(o+" knows who has left", func() bool { return g.health(o, id) == Left })
+		g.waitFor(o+" knows who has left", func() bool { return g.health(o, id) == Left })
 	}
-	if err := n.Decide(soon(t, time.Second), Decree{}, Decree{Epoch: 1}); !errors.Is(err, ErrStopped) {
+	if err := n.Decide(timeoutContext(t, time.Second), Decree{}, Decree{Epoch: 1}); !errors.Is(err, ErrStopped) {
 		t.Errorf("decides after its stop: %v", err)
 	}
 	if _, _, ok := n.MayWrite(time.Now()); ok {
@@ -86,19 +86,19 @@ func TestPartition(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	old := g.coordinator(three...)
+	old := g.awaitCoordinator(three...)
 	id := old.options.ID
 	rest := slices.DeleteFunc(slices.Clone(three), func(o string) bool { return o == id })
-	g.until("it may write", func() bool { return mayWrite(old, first.Epoch) })
-	g.cut(id, true)
-	g.until("it steps down", func() bool { return old.State().Coordinator == "" })
+	g.waitFor("it may write", func() bool { return mayWrite(old, first.Epoch) })
+	g.setPartitioned(id, true)
+	g.waitFor("it steps down", func() bool { return old.State().Coordinator == "" })
 	second := g.decide("pg2:5432", rest...)
-	g.until("its lease runs out", func() bool { return !old.MayFinish(first.Epoch, time.Now()) })
+	g.waitFor("its lease runs out", func() bool { return !old.MayFinish(first.Epoch, time.Now()) })
 	if old.State().Decree.Epoch != first.Epoch {
 		t.Error("it has heard of what was decided without it")
 	}
-	g.cut(id, false)
-	g.until("it writes again as the others do", func() bool { return mayWrite(old, second.Epoch) })
+	g.setPartitioned(id, false)
+	g.waitFor("it writes again as the others do", func() bool { return mayWrite(old, second.Epoch) })
 }
 
 // All are killed and come back: what was decided stands, and they agree.
@@ -106,8 +106,8 @@ func TestRestartOfAll(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	n := g.coordinator(three...)
-	if err := n.Record(soon(t, 5*time.Second), Failover{Epoch: 1, Old: "pg0:5432", New: "pg1:5432", Trigger: "test"}); err != nil {
+	n := g.awaitCoordinator(three...)
+	if err := n.Record(timeoutContext(t, 5*time.Second), Failover{Epoch: 1, Old: "pg0:5432", New: "pg1:5432", Trigger: "test"}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range three {
@@ -115,7 +115,7 @@ func TestRestartOfAll(t *testing.T) {
 	}
 	g.start(three...)
 	for _, id := range three {
-		g.until(id+" may write again", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
+		g.waitFor(id+" may write again", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
 		if f := g.nodes[id].State().Failovers; len(f) != 1 || f[0].Old != "pg0:5432" {
 			t.Errorf("%s remembers %v", id, f)
 		}
@@ -126,15 +126,15 @@ func TestRestartOfAll(t *testing.T) {
 // removed and added. One that never had a vote holds leases like the others.
 func TestLostDirectory(t *testing.T) {
 	g := newGroup(t, "a", "b", "c", "d")
-	g.with(func(o *Options) { o.Voters = three }, "a", "b", "c", "d")
+	g.setOptions(func(o *Options) { o.Voters = three }, "a", "b", "c", "d")
 	g.start("a", "b", "c", "d")
 	first := g.decide("pg1:5432", three...)
-	g.until("the one without a vote may write", func() bool { return mayWrite(g.nodes["d"], first.Epoch) })
-	lost := three[(slices.Index(three, g.coordinator(three...).options.ID)+1)%3]
+	g.waitFor("the one without a vote may write", func() bool { return mayWrite(g.nodes["d"], first.Epoch) })
+	lost := three[(slices.Index(three, g.awaitCoordinator(three...).options.ID)+1)%3]
 	g.kill(lost)
-	g.with(func(o *Options) { o.Dir = t.TempDir() }, lost)
+	g.setOptions(func(o *Options) { o.Dir = t.TempDir() }, lost)
 	g.start(lost)
-	g.until("it may write, without a vote", func() bool {
+	g.waitFor("it may write, without a vote", func() bool {
 		s := g.nodes[lost].State()
 		return mayWrite(g.nodes[lost], first.Epoch) && !s.Self.Votes && s.Trouble != ""
 	})
@@ -143,8 +143,8 @@ func TestLostDirectory(t *testing.T) {
 		t.Helper()
 		var err error
 		unknown := false // it may have happened before, and is refused now
-		g.until("voters are changed", func() bool {
-			err = change(g.coordinator(rest...))
+		g.waitFor("voters are changed", func() bool {
+			err = change(g.awaitCoordinator(rest...))
 			unknown = unknown || errors.Is(err, ErrUnknown)
 			return err == nil || !errors.Is(err, ErrNotCoordinator) && !errors.Is(err, ErrUnknown)
 		})
@@ -152,12 +152,12 @@ func TestLostDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := g.coordinator(rest...).AddVoter(soon(t, time.Second), lost); err == nil {
+	if err := g.awaitCoordinator(rest...).AddVoter(timeoutContext(t, time.Second), lost); err == nil {
 		t.Error("has a second vote under one name")
 	}
-	voters(func(n *Node) error { return n.RemoveVoter(soon(t, 5*time.Second), lost) })
-	voters(func(n *Node) error { return n.AddVoter(soon(t, 5*time.Second), lost) })
-	g.until("it votes", func() bool { s := g.nodes[lost].State(); return s.Self.Votes && s.Trouble == "" })
+	voters(func(n *Node) error { return n.RemoveVoter(timeoutContext(t, 5*time.Second), lost) })
+	voters(func(n *Node) error { return n.AddVoter(timeoutContext(t, 5*time.Second), lost) })
+	g.waitFor("it votes", func() bool { s := g.nodes[lost].State(); return s.Self.Votes && s.Trouble == "" })
 	g.kill(rest[0])
 	g.decide("pg2:5432", lost, rest[1]) // with its vote
 }
@@ -168,34 +168,34 @@ func TestVoteAlone(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	if err := g.nodes["a"].VoteAlone(soon(t, time.Second)); err == nil || !strings.Contains(err.Error(), "coordinates") {
+	if err := g.nodes["a"].VoteAlone(timeoutContext(t, time.Second)); err == nil || !strings.Contains(err.Error(), "coordinates") {
 		t.Fatalf("with a coordinator: %v", err)
 	}
 	until := time.Now().Add(time.Hour).Round(0)
-	if err := g.coordinator(three...).Maintain(soon(t, 5*time.Second), Maintenance{until}); err != nil {
+	if err := g.awaitCoordinator(three...).Maintain(timeoutContext(t, 5*time.Second), Maintenance{until}); err != nil {
 		t.Fatal(err)
 	}
 	for _, id := range three {
-		g.until(id+" knows of the maintenance", func() bool { return g.nodes[id].State().Maintenance.Until.Equal(until) })
+		g.waitFor(id+" knows of the maintenance", func() bool { return g.nodes[id].State().Maintenance.Until.Equal(until) })
 	}
 	for _, id := range []string{"a", "b"} {
 		g.kill(id)
-		g.with(func(o *Options) { o.Dir = t.TempDir() }, id)
+		g.setOptions(func(o *Options) { o.Dir = t.TempDir() }, id)
 		g.start(id)
 		if id == "a" { // one belongs to the old cluster by then, without a vote; the other to none
-			g.until("it is taken in", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
+			g.waitFor("it is taken in", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
 		}
 	}
 	left := g.nodes["c"]
-	g.until("nobody coordinates, and it is told what to do", func() bool {
+	g.waitFor("nobody coordinates, and it is told what to do", func() bool {
 		return !slices.ContainsFunc([]string{"a", "c"}, func(id string) bool {
 			return !strings.Contains(g.nodes[id].State().Trouble, "lsnproxy voter alone on c")
 		})
 	})
-	if err := g.nodes["a"].VoteAlone(soon(t, 5*time.Second)); err == nil {
+	if err := g.nodes["a"].VoteAlone(timeoutContext(t, 5*time.Second)); err == nil {
 		t.Fatal("it goes on without knowing anything")
 	}
-	if err := left.VoteAlone(soon(t, 5*time.Second)); err != nil {
+	if err := left.VoteAlone(timeoutContext(t, 5*time.Second)); err != nil {
 		t.Fatal(err)
 	}
 	second := g.decide("pg2:5432", "c")
@@ -203,13 +203,13 @@ func TestVoteAlone(t *testing.T) {
 		t.Errorf("epoch %d follows %d", second.Epoch, first.Epoch)
 	}
 	for _, id := range []string{"a", "b"} {
-		g.until(id+" is taken in", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
-		g.until(id+" has a vote", func() bool {
-			_ = g.coordinator("c", id).AddVoter(soon(t, 5*time.Second), id) // the outcome may be unknown at first
+		g.waitFor(id+" is taken in", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
+		g.waitFor(id+" has a vote", func() bool {
+			_ = g.awaitCoordinator("c", id).AddVoter(timeoutContext(t, 5*time.Second), id) // the outcome may be unknown at first
 			return g.nodes[id].State().Self.Votes
 		})
 	}
-	if err := g.nodes["b"].VoteAlone(soon(t, 5*time.Second)); err == nil {
+	if err := g.nodes["b"].VoteAlone(timeoutContext(t, 5*time.Second)); err == nil {
 		t.Error("there are two who go on")
 	}
 	g.kill("a")
@@ -217,7 +217,7 @@ func TestVoteAlone(t *testing.T) {
 	g.kill("c")
 	g.start("a", "c")
 	for _, id := range three {
-		g.until(id+" goes on from its disk", func() bool {
+		g.waitFor(id+" goes on from its disk", func() bool {
 			return mayWrite(g.nodes[id], third.Epoch) && g.nodes[id].State().Maintenance.Until.Equal(until)
 		})
 	}
@@ -228,13 +228,13 @@ func TestForward(t *testing.T) {
 	g := newGroup(t, three...)
 	got := make(chan string, 16)
 	for _, id := range three {
-		g.with(func(o *Options) {
+		g.setOptions(func(o *Options) {
 			o.Received = func(from string, body []byte) { got <- from + " to " + id + ": " + string(body) }
 		}, id)
 	}
 	g.start(three...)
-	g.coordinator(three...)
-	g.until("all know all", func() bool { return len(g.nodes["a"].State().Members) == 3 })
+	g.awaitCoordinator(three...)
+	g.waitFor("all know all", func() bool { return len(g.nodes["a"].State().Members) == 3 })
 	want := func(message string) {
 		t.Helper()
 		select {
@@ -280,12 +280,12 @@ func TestReports(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	g.until("all reports are there", func() bool {
-		all := g.coordinator(three...).Reports()
+	g.waitFor("all reports are there", func() bool {
+		all := g.awaitCoordinator(three...).Reports()
 		return len(all) == 3 && string(all[0].Body) == `{"leader":"up"}` && string(all[1].Body) == large && all[2].Votes
 	})
 	// To report is no change of the state: who reports at each change would not rest.
-	g.until("a state lasts", func() bool {
+	g.waitFor("a state lasts", func() bool {
 		changed := g.nodes["a"].Changed()
 		for i := range 10 {
 			if err := g.nodes["a"].Report(marshalJSON(i)); err != nil {
@@ -311,15 +311,15 @@ func TestReports(t *testing.T) {
 // As many as are expected found a cluster: the smallest ids vote.
 func TestExpect(t *testing.T) {
 	g := newGroup(t, "a", "b", "c", "d")
-	g.with(func(o *Options) { o.Voters, o.Expect = nil, 3 }, "a", "b", "c", "d")
+	g.setOptions(func(o *Options) { o.Voters, o.Expect = nil, 3 }, "a", "b", "c", "d")
 	g.start("d", "b")
 	time.Sleep(300 * time.Millisecond)
 	if s := g.nodes["b"].State(); len(s.Voters) > 0 || s.Trouble == "" {
 		t.Fatalf("founded by two: %+v", s)
 	}
 	g.start("a")
-	g.coordinator("a", "b", "d")
-	g.until("the three vote", func() bool {
+	g.awaitCoordinator("a", "b", "d")
+	g.waitFor("the three vote", func() bool {
 		var names []string
 		for _, v := range g.nodes["d"].State().Voters {
 			names = append(names, v.ID)
@@ -327,7 +327,7 @@ func TestExpect(t *testing.T) {
 		return slices.Equal(names, []string{"a", "b", "d"})
 	})
 	g.start("c")
-	g.until("the late one is a member without a vote", func() bool {
+	g.waitFor("the late one is a member without a vote", func() bool {
 		s := g.nodes["c"].State()
 		return s.Coordinator != "" && !s.Self.Votes && len(s.Voters) == 3
 	})
@@ -338,22 +338,22 @@ func TestDiskFails(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	g.until("a may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) })
+	g.waitFor("a may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) })
 	a := g.nodes["a"]
 	if err := a.disk.db.Close(); err != nil { // as if pulled out
 		t.Fatal(err)
 	}
 	second := Decree{Epoch: first.Epoch + 1, SystemID: 9, Leader: "pg2:5432", Timeline: first.Timeline + 1}
-	g.until("another leader is decided without it", func() bool {
+	g.waitFor("another leader is decided without it", func() bool {
 		for _, n := range g.nodes {
 			if n.State().Coordinates {
-				_ = n.Decide(soon(t, time.Second), first, second)
+				_ = n.Decide(timeoutContext(t, time.Second), first, second)
 			}
 		}
 		return g.nodes["b"].State().Decree.Equal(second) && g.nodes["c"].State().Decree.Equal(second)
 	})
-	g.until("a stops", func() bool { return a.State().Trouble != "" && a.State().Lease == (Lease{}) })
-	if err := a.Fenced(soon(t, time.Second), second.Epoch); !errors.Is(err, ErrStopped) {
+	g.waitFor("a stops", func() bool { return a.State().Trouble != "" && a.State().Lease == (Lease{}) })
+	if err := a.Fenced(timeoutContext(t, time.Second), second.Epoch); !errors.Is(err, ErrStopped) {
 		t.Errorf("asked afterwards: %v", err)
 	}
 }

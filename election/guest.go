@@ -13,96 +13,96 @@ import (
 // The rules of the write lease are the same for that. To the coordinator these are two processes, as
 // when a proxy was killed and started again (holderID), and a fence waits for both.
 
-// company is what a process has to do with others of the same seat.
-type company struct {
-	visits bool // another one has the seat now, and this one is its guest
-	hosts  bool // another one had the seat before, and is a guest of this one
+// identitySharing is what a process has to do with others of the same seat.
+type identitySharing struct {
+	isGuest  bool // another one has the seat now, and this one is its guest
+	hasGuest bool // another one had the seat before, and is a guest of this one
 
-	epoch uint64        // of the decree that the guest was told of last
-	next  time.Duration // when it is told again
+	notifiedEpoch uint64        // of the decree that the guest was told of last
+	nextNotice    time.Duration // when it is told again
 }
 
-// seat is what the next process gets besides the disk.
-type seat struct {
-	Cluster uint64   `json:"cluster"`
-	Join    []string `json:"join,omitempty"`   // where the others gossip
-	Record  *record  `json:"record,omitempty"` // of a proxy alone, which has no disk
+// handoverState is what the next process gets besides the disk.
+type handoverState struct {
+	Cluster uint64           `json:"cluster"`
+	Join    []string         `json:"join,omitempty"`   // where the others gossip
+	Record  *replicatedState `json:"record,omitempty"` // of a proxy alone, which has no disk
 }
 
-// visit gives the core of the guest that this process becomes. The lease goes on, and what was asked
+// newGuestCore gives the core of the guest that this process becomes. The lease goes on, and what was asked
 // for is remembered: each answer counts from its own asking.
-func (c *core) visit() *core {
+func (c *core) newGuestCore() *core {
 	s := c.settings
-	s.alone = false
-	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, kept{founding: founding{Cluster: c.self.cluster}})
-	g.goOnFrom(c)
-	g.company.visits = true
-	g.writer.lease.until = min(g.writer.lease.until, c.now+c.lease) // that of a proxy alone had no end
-	g.record.Failovers = c.record.Failovers
+	s.standalone = false
+	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
+	g.inheritFrom(c)
+	g.sharing.isGuest = true
+	g.client.lease.until = min(g.client.lease.until, c.now+c.lease) // that of a proxy alone had no end
+	g.state.Failovers = c.state.Failovers
 	g.notice = c.notice
-	if !c.noticed() {
-		g.notice = noticed{c.coordinatorID(), c.raft.BasicStatus().GetTerm(), c.now, c.record.Voters, c.record.Maintenance}
+	if !c.hasCurrentNotice() {
+		g.notice = receivedNotice{c.coordinatorID(), c.raft.BasicStatus().GetTerm(), c.now, c.state.Voters, c.state.Maintenance}
 	}
 	return g
 }
 
-// comeHome gives the core of a guest that has its seat again, with what is on disk.
-func (c *core) comeHome(s settings, k kept) *core {
-	if k.seat != nil && c.writer.decree.Epoch > k.seat.Record.Decree.Epoch {
-		k.seat.Record.Decree = c.writer.decree // of who had the seat meanwhile
+// newMemberCore gives the core of a guest that has its seat again, with what is on disk.
+func (c *core) newMemberCore(s settings, k storedState) *core {
+	if k.handover != nil && c.client.decree.Epoch > k.handover.Record.Decree.Epoch {
+		k.handover.Record.Decree = c.client.decree // of who had the seat meanwhile
 	}
-	h := newCore(s, peer{id: c.self.id, number: k.founding.Number, incarnation: c.self.incarnation}, k)
-	stands := h.writer.decree
-	h.goOnFrom(c)
-	h.company.visits = false
-	h.writer.learn(stands)
-	if s.alone && stands.Leader != "" {
-		h.writer.lease = lease{} // it gives itself another, without end
+	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
+	current := h.client.decree
+	h.inheritFrom(c)
+	h.sharing.isGuest = false
+	h.client.learnDecree(current)
+	if s.standalone && current.Leader != "" {
+		h.client.lease = lease{} // it gives itself another, without end
 	}
 	return h
 }
 
-// goOnFrom has this core go on as the same process.
-func (c *core) goOnFrom(old *core) {
-	old.fail(ErrUnknown) // nobody else can answer
-	c.flaws, c.company, c.writer = old.flaws, old.company, old.writer
+// inheritFrom has this core go on as the same process.
+func (c *core) inheritFrom(old *core) {
+	old.failRequests(ErrUnknown) // nobody else can answer
+	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
 	c.now, c.nextTick, c.requests = old.now, old.nextTick, old.requests
-	c.out.answered = old.out.answered
+	c.out.results = old.out.results
 }
 
-// informGuest tells a guest what the coordinator tells members without a vote: often enough that it
+// notifyGuest tells a guest what the coordinator tells members without a vote: often enough that it
 // knows of one, and of each decree at once.
-func (c *core) informGuest() {
-	k, from := &c.company, c.coordinatorID()
-	if d := c.writer.decree; k.hosts && from != "" && (d.Epoch != k.epoch || c.now >= k.next) {
-		k.epoch, k.next = d.Epoch, c.now+c.heartbeat
+func (c *core) notifyGuest() {
+	k, from := &c.sharing, c.coordinatorID()
+	if d := c.client.decree; k.hasGuest && from != "" && (d.Epoch != k.notifiedEpoch || c.now >= k.nextNotice) {
+		k.notifiedEpoch, k.nextNotice = d.Epoch, c.now+c.heartbeat
 		d.Plan = nil
-		n := notice{Term: max(c.raft.BasicStatus().GetTerm(), c.notice.term), Decree: d, Voters: c.electors(), Maintenance: c.record.Maintenance}
-		if c.noticed() {
+		n := notice{Term: max(c.raft.BasicStatus().GetTerm(), c.notice.term), Decree: d, Voters: c.knownVoters(), Maintenance: c.state.Maintenance}
+		if c.hasCurrentNotice() {
 			n.Maintenance = c.notice.maintenance
 		}
-		c.sendBack(from, kindNotice, n)
+		c.sendToGuest(from, kindNotice, n)
 	}
 }
 
-// sendBack sends a guest what comes from the coordinator.
-func (c *core) sendBack(from string, k kind, v any) {
+// sendToGuest sends a guest what comes from the coordinator.
+func (c *core) sendToGuest(from string, k kind, v any) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: from}
-	c.out.send = append(c.out.send, outgoing{back: true, body: encode(h, marshalJSON(v))})
+	c.out.send = append(c.out.send, outgoing{toGuest: true, body: encode(h, marshalJSON(v))})
 }
 
-// sendOn takes what a guest has to say to the coordinator.
-func (c *core) sendOn(m outgoing) {
+// relayFromGuest takes what a guest has to say to the coordinator.
+func (c *core) relayFromGuest(m outgoing) {
 	h, body, err := decode(m.body)
-	if err != nil || h.kind != kindAsk {
+	if err != nil || h.kind != kindLeaseRequest {
 		return
 	}
-	take(body, func(a ask) {
-		if c.flaws.shared {
+	withDecoded(body, func(a leaseRequest) {
+		if c.bugs.mergeGuestLease {
 			a.Incarnation = c.self.incarnation
 		}
-		if m.to == c.self.id && !c.company.visits {
-			c.asked(peer{id: h.name, number: h.sender}, a)
+		if m.to == c.self.id && !c.sharing.isGuest {
+			c.handleLeaseRequest(peer{id: h.name, number: h.sender}, a)
 			return
 		}
 		c.out.send = append(c.out.send, outgoing{to: m.to, body: encode(h, marshalJSON(a))})

@@ -16,8 +16,8 @@ import (
 //
 //	version kind cluster(8) sender(8) length(1) name body
 const (
-	format    = 1
-	headerMin = 19
+	formatVersion = 1
+	minHeaderSize = 19
 	// maxMessage bounds what is decoded: a snapshot with every plan and failover in it.
 	maxMessage = 1 << 20
 )
@@ -26,13 +26,13 @@ const (
 type kind byte
 
 const (
-	kindRaft    kind = iota + 1 // one of raft's own, in its encoding
-	kindAsk                     // ask
-	kindGrant                   // grant
-	kindNotice                  // notice
-	kindPropose                 // proposal
-	kindPromise                 // promise
-	kindForward                 // bytes for Options.Received
+	kindRaft         kind = iota + 1 // one of raft's own, in its encoding
+	kindLeaseRequest                 // ask
+	kindLeaseGrant                   // grant
+	kindNotice                       // notice
+	kindPropose                      // proposal
+	kindPromise                      // promise
+	kindForward                      // bytes for Options.Received
 )
 
 type header struct {
@@ -42,8 +42,8 @@ type header struct {
 	name    string
 }
 
-// ask asks the coordinator for a write lease, and tells it how things are here.
-type ask struct {
+// leaseRequest asks the coordinator for a write lease, and tells it how things are here.
+type leaseRequest struct {
 	Nonce        uint64          `json:"nonce"` // of this asking alone
 	Incarnation  uint64          `json:"incarnation"`
 	Acknowledged uint64          `json:"acknowledged"`       // nothing is written under earlier epochs
@@ -51,8 +51,8 @@ type ask struct {
 	Report       json.RawMessage `json:"report,omitempty"`
 }
 
-// grant answers: the decree that stands, and a lease under it if it has a leader.
-type grant struct {
+// leaseGrant answers: the decree that stands, and a lease under it if it has a leader.
+type leaseGrant struct {
 	Nonce  uint64 `json:"nonce"`
 	Lease  int64  `json:"lease"` // nanoseconds from the asking
 	Decree Decree `json:"decree"`
@@ -69,8 +69,8 @@ type notice struct {
 
 // encode puts a header before a body. Names are at most MaxID long.
 func encode(h header, body []byte) []byte {
-	b := make([]byte, 0, headerMin+len(h.name)+len(body))
-	b = append(b, format, byte(h.kind))
+	b := make([]byte, 0, minHeaderSize+len(h.name)+len(body))
+	b = append(b, formatVersion, byte(h.kind))
 	b = binary.BigEndian.AppendUint64(b, h.cluster)
 	b = binary.BigEndian.AppendUint64(b, h.sender)
 	b = append(b, byte(len(h.name)))
@@ -80,25 +80,25 @@ func encode(h header, body []byte) []byte {
 
 // decode takes the header off. What comes from the network is anybody's.
 func decode(b []byte) (h header, body []byte, err error) {
-	if len(b) < headerMin || len(b) > maxMessage {
+	if len(b) < minHeaderSize || len(b) > maxMessage {
 		return h, nil, fmt.Errorf("a message of %d bytes", len(b))
 	}
-	if b[0] != format {
+	if b[0] != formatVersion {
 		return h, nil, fmt.Errorf("a message of format %d", b[0])
 	}
 	h.kind = kind(b[1])
 	h.cluster = binary.BigEndian.Uint64(b[2:])
 	h.sender = binary.BigEndian.Uint64(b[10:])
 	name := int(b[18])
-	if name == 0 || name > MaxID || len(b) < headerMin+name {
+	if name == 0 || name > MaxID || len(b) < minHeaderSize+name {
 		return h, nil, fmt.Errorf("a name of %d bytes", name)
 	}
-	h.name = string(b[headerMin : headerMin+name])
-	return h, b[headerMin+name:], nil
+	h.name = string(b[minHeaderSize : minHeaderSize+name])
+	return h, b[minHeaderSize+name:], nil
 }
 
-// fromNetwork are the types of raft's messages that come from others.
-var fromNetwork = map[pb.MessageType]bool{
+// acceptedRaftTypes are the types of raft's messages that come from others.
+var acceptedRaftTypes = map[pb.MessageType]bool{
 	pb.MsgApp: true, pb.MsgAppResp: true, pb.MsgVote: true, pb.MsgVoteResp: true, pb.MsgPreVote: true,
 	pb.MsgPreVoteResp: true, pb.MsgSnap: true, pb.MsgHeartbeat: true, pb.MsgHeartbeatResp: true, pb.MsgTimeoutNow: true,
 }
@@ -111,7 +111,7 @@ func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 		return nil, err
 	}
 	switch {
-	case !fromNetwork[m.GetType()]:
+	case !acceptedRaftTypes[m.GetType()]:
 		return nil, fmt.Errorf("a message of type %v", m.GetType())
 	case m.GetTo() != self || m.GetFrom() != sender || sender == self || raft.IsLocalMsgTarget(sender):
 		return nil, errors.New("a message to or from somebody else")
@@ -153,6 +153,6 @@ func checkSnapshot(s *pb.Snapshot) error {
 	if len(c.GetLearners())+len(c.GetLearnersNext())+len(c.GetVotersOutgoing()) > 0 || c.GetAutoLeave() {
 		return errors.New("a snapshot of a kind that is never made")
 	}
-	_, err := decodeRecord(s.GetData())
+	_, err := decodeState(s.GetData())
 	return err
 }

@@ -26,7 +26,7 @@ func TestHeader(t *testing.T) {
 		if got, rest, err := decode(b); err != nil || got != h || !bytes.Equal(rest, body) {
 			t.Fatalf("%+v, %v, %v", got, rest, err)
 		}
-		for cut := range headerMin + len(h.name) {
+		for cut := range minHeaderSize + len(h.name) {
 			if _, _, err := decode(b[:cut]); err == nil {
 				t.Fatalf("%d bytes of %d are taken for a message", cut, len(b))
 			}
@@ -34,13 +34,13 @@ func TestHeader(t *testing.T) {
 	})
 }
 
-// lively is a core in the middle of its life: founded, coordinating, with a log.
-func lively(seed uint64) (*world, *proxy) {
-	w := &world{Rand: rand.New(rand.NewPCG(seed, 3)), disks: map[uint64]*kept{}}
-	p := &proxy{id: "p0", disk: &kept{founding: founding{Number: 7}}}
+// newRunningCoordinator is a core in the middle of its life: founded, coordinating, with a log.
+func newRunningCoordinator(seed uint64) (*world, *proxy) {
+	w := &world{Rand: rand.New(rand.NewPCG(seed, 3)), disks: map[uint64]*storedState{}}
+	p := &proxy{id: "p0", disk: &storedState{bootstrap: bootstrapState{Number: 7}}}
 	s := w.settings()
 	s.voters = []string{"p0"}
-	p.core = newCore(s, peer{id: "p0", number: 7, incarnation: 9}, kept{founding: p.disk.founding})
+	p.core = newCore(s, peer{id: "p0", number: 7, incarnation: 9}, storedState{bootstrap: p.disk.bootstrap})
 	for range 3 {
 		w.now += simHeartbeat
 		p.core.step(w.now, nil)
@@ -51,9 +51,9 @@ func lively(seed uint64) (*world, *proxy) {
 // FuzzReceive feeds a coordinator what the network may hold. It must go on, and
 // whoever is not there must not have changed who votes or what stands.
 func FuzzReceive(f *testing.F) {
-	_, p := lively(1)
+	_, p := newRunningCoordinator(1)
 	c := p.core
-	if !c.coordinates() {
+	if !c.isCoordinator() {
 		f.Fatal("does not coordinate")
 	}
 	h := header{cluster: c.self.cluster, sender: 8, name: "p1"}
@@ -76,14 +76,14 @@ func FuzzReceive(f *testing.F) {
 		m.To, m.From, m.Term = new(uint64(7)), new(uint64(8)), new(uint64(10))
 		add(kindRaft, marshal(m))
 	}
-	add(kindAsk, []byte(`{"nonce":1,"incarnation":2,"acknowledged":18446744073709551615,"report":{}}`))
-	add(kindGrant, []byte(`{"nonce":10,"lease":9223372036854775807,"decree":{"epoch":18446744073709551615,"leader":"x"}}`))
+	add(kindLeaseRequest, []byte(`{"nonce":1,"incarnation":2,"acknowledged":18446744073709551615,"report":{}}`))
+	add(kindLeaseGrant, []byte(`{"nonce":10,"lease":9223372036854775807,"decree":{"epoch":18446744073709551615,"leader":"x"}}`))
 	add(kindNotice, []byte(`{"term":99,"decree":{"epoch":9},"voters":{"8":"p1"}}`))
 	add(kindPropose, []byte(`{"serial":1,"voters":{}}`))
 	add(kindPromise, []byte(`{"serial":1}`))
 	add(kindForward, []byte("anything"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		w, p := lively(1)
+		w, p := newRunningCoordinator(1)
 		for range 3 { // the same again, and time goes on
 			w.now += simHeartbeat
 			p.core.step(w.now, func() { p.core.receive(b) })
@@ -106,7 +106,7 @@ func TestReceiveMangled(t *testing.T) {
 		}
 	}
 	w.run(6000)
-	w.calm = true
+	w.healed = true
 	for i, body := range seen {
 		p := w.proxies[i%len(w.proxies)]
 		if p.core == nil || p.frozen {
@@ -154,7 +154,7 @@ func TestDecodeRaft(t *testing.T) {
 
 // A record goes through its encoding unchanged, and the log of failovers is bounded.
 func TestRecord(t *testing.T) {
-	r := record{Voters: map[uint64]string{1: "a"}, Hold: time.Second}
+	r := replicatedState{Voters: map[uint64]string{1: "a"}, Hold: time.Second}
 	for epoch := range uint64(maxFailovers + 5) {
 		must(r.apply(command{Record: &Failover{Epoch: epoch + 1, New: "x"}}))
 	}
@@ -168,22 +168,22 @@ func TestRecord(t *testing.T) {
 	}
 	shorter := time.Millisecond
 	must(r.apply(command{Hold: &shorter}))
-	got, err := decodeRecord(r.encode())
+	got, err := decodeState(r.encode())
 	if err != nil || got.Hold != time.Second || !got.Decree.Equal(r.Decree) || !maps.Equal(got.Voters, r.Voters) || len(got.Failovers) != maxFailovers {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
 
 // Two groups that share a member are never both founded, whoever proposes first.
-func TestFoundingOnce(t *testing.T) {
+func TestBootstrapOnce(t *testing.T) {
 	times := 0
 	for range 60 {
-		w := &world{Rand: rand.New(rand.NewPCG(1, rand.Uint64())), disks: map[uint64]*kept{}}
+		w := &world{Rand: rand.New(rand.NewPCG(1, rand.Uint64())), disks: map[uint64]*storedState{}}
 		s := w.settings()
 		s.voters, s.expect = nil, 3
 		cores := map[string]*core{}
 		for i, id := range []string{"a", "b", "c", "d", "e"} {
-			cores[id] = newCore(s, peer{id: id, number: uint64(i + 1)}, kept{founding: founding{Number: uint64(i + 1)}})
+			cores[id] = newCore(s, peer{id: id, number: uint64(i + 1)}, storedState{bootstrap: bootstrapState{Number: uint64(i + 1)}})
 		}
 		var mail []outgoing
 		step := func(id string, do func(c *core)) {
@@ -200,7 +200,7 @@ func TestFoundingOnce(t *testing.T) {
 					}
 				}
 				if w.IntN(4) == 0 {
-					step(id, func(*core) { c.meet(sees) })
+					step(id, func(*core) { c.setMembers(sees) })
 				}
 			}
 			for len(mail) > 0 && w.IntN(8) > 0 {
@@ -239,17 +239,17 @@ func TestDisk(t *testing.T) {
 		}
 		want := k
 		index, term := uint64(1), uint64(1)
-		begin := record{Voters: map[uint64]string{k.founding.Number: "a"}}
+		begin := replicatedState{Voters: map[uint64]string{k.bootstrap.Number: "a"}}
 		snapshot := func() *pb.Snapshot {
 			return &pb.Snapshot{Data: begin.encode(), Metadata: &pb.SnapshotMetadata{
-				Index: new(index), Term: new(term), ConfState: &pb.ConfState{Voters: []uint64{k.founding.Number}, AutoLeave: new(false)},
+				Index: new(index), Term: new(term), ConfState: &pb.ConfState{Voters: []uint64{k.bootstrap.Number}, AutoLeave: new(false)},
 			}}
 		}
-		all := []write{{snapshot: snapshot(), cleared: true, hard: &pb.HardState{Term: new(term), Vote: new(uint64), Commit: new(index)}}}
+		all := []diskWrite{{snapshot: snapshot(), clearEntries: true, hardState: &pb.HardState{Term: new(term), Vote: new(uint64), Commit: new(index)}}}
 		if err := d.write(all); err != nil {
 			r.Fatal(err)
 		}
-		want.keep(all)
+		want.applyWrites(all)
 		for range rapid.IntRange(0, 8).Draw(r, "writes") {
 			all = nil
 			switch rapid.IntRange(0, 3).Draw(r, "kind") {
@@ -259,27 +259,27 @@ func TestDisk(t *testing.T) {
 				if n := len(want.entries); n > 0 {
 					first += uint64(rapid.IntRange(0, n).Draw(r, "kept"))
 				}
-				var w write
+				var w diskWrite
 				for i := range uint64(rapid.IntRange(1, 5).Draw(r, "entries")) {
 					w.entries = append(w.entries, &pb.Entry{Index: new(first + i), Term: new(term), Data: marshalJSON(command{})})
 				}
 				all = append(all, w)
 			case 1:
-				all = append(all, write{hard: &pb.HardState{Term: new(term), Vote: new(uint64(3)), Commit: new(index)}})
+				all = append(all, diskWrite{hardState: &pb.HardState{Term: new(term), Vote: new(uint64(3)), Commit: new(index)}})
 			case 2:
 				if n := len(want.entries); n > 0 {
 					index = want.entries[rapid.IntRange(0, n-1).Draw(r, "snapshot")].GetIndex()
-					all = append(all, write{snapshot: snapshot()})
+					all = append(all, diskWrite{snapshot: snapshot()})
 				}
 			default:
-				f := want.founding
+				f := want.bootstrap
 				f.Serial++
-				all = append(all, write{founding: &f})
+				all = append(all, diskWrite{bootstrap: &f})
 			}
 			if err := d.write(all); err != nil {
 				r.Fatal(err)
 			}
-			want.keep(all)
+			want.applyWrites(all)
 		}
 		if err := d.close(); err != nil {
 			r.Fatal(err)
@@ -289,7 +289,7 @@ func TestDisk(t *testing.T) {
 			r.Fatal(err)
 		}
 		defer d.close()
-		same := got.founding == want.founding && proto.Equal(got.hard, want.hard) && proto.Equal(got.snapshot, want.snapshot) && len(got.entries) == len(want.entries)
+		same := got.bootstrap == want.bootstrap && proto.Equal(got.hardState, want.hardState) && proto.Equal(got.snapshot, want.snapshot) && len(got.entries) == len(want.entries)
 		for i := range got.entries {
 			same = same && proto.Equal(got.entries[i], want.entries[i])
 		}

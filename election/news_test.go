@@ -13,28 +13,28 @@ import (
 // Raft drops a second change of voters while one is under way, and says nothing. Whoever
 // asks is told at once, and may ask again when the first is applied.
 func TestVotersOneByOne(t *testing.T) {
-	w, p := lively(1)
+	w, p := newRunningCoordinator(1)
 	var first, second requestID
-	step := func(happened func()) []answer {
+	step := func(happened func()) []requestResult {
 		w.now += simHeartbeat
-		return p.core.step(w.now, happened).answered
+		return p.core.step(w.now, happened).results
 	}
 	got := step(func() {
-		first = p.core.vote(pb.ConfChangeAddNode, 8, "p1")
-		second = p.core.vote(pb.ConfChangeAddNode, 9, "p2")
+		first = p.core.proposeVoterChange(pb.ConfChangeAddNode, 8, "p1")
+		second = p.core.proposeVoterChange(pb.ConfChangeAddNode, 9, "p2")
 	})
-	want := []answer{{second, ErrVoting}, {first, nil}}
+	want := []requestResult{{second, ErrVoting}, {first, nil}}
 	if !slices.Equal(got, want) {
 		t.Errorf("answered %v, want %v", got, want)
 	}
-	if got := step(func() { p.core.vote(pb.ConfChangeRemoveNode, 8, "p1") }); slices.ContainsFunc(got, func(a answer) bool { return errors.Is(a.err, ErrVoting) }) {
+	if got := step(func() { p.core.proposeVoterChange(pb.ConfChangeRemoveNode, 8, "p1") }); slices.ContainsFunc(got, func(a requestResult) bool { return errors.Is(a.err, ErrVoting) }) {
 		t.Errorf("refused when the first was applied: %v", got)
 	}
 }
 
 // What the log tells: a lease that ran out at once, trouble when it lasts, each once, and
 // nothing of what is over within one lease or of a leader that is being replaced.
-func TestNews(t *testing.T) {
+func TestStatusLogger(t *testing.T) {
 	began := time.Now()
 	at := func(d time.Duration) time.Time { return began.Add(d * time.Second) }
 	led := Decree{Epoch: 3, Leader: "a:1"}
@@ -61,10 +61,10 @@ func TestNews(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := news{patience: 4 * time.Second}
+			w := statusLogger{minDuration: 4 * time.Second}
 			var got []slog.Level
 			for i, s := range c.states {
-				for _, l := range w.look(&s, at(time.Duration(i))) {
+				for _, l := range w.linesFor(&s, at(time.Duration(i))) {
 					got = append(got, l.level)
 					t.Log(l)
 				}

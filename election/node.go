@@ -21,24 +21,24 @@ type Node struct {
 	began   time.Time // core's time is counted from here
 	state   atomic.Pointer[State]
 
-	acknowledged atomic.Uint64
-	report       atomic.Pointer[[]byte]
-	met          atomic.Bool   // gossip has news of the members
-	poked        chan struct{} // one of these has changed
+	acknowledged   atomic.Uint64
+	report         atomic.Pointer[[]byte]
+	membersChanged atomic.Bool   // gossip has news of the members
+	wakeup         chan struct{} // one of these has changed
 
-	inbox    chan []byte
-	errands  chan errand
-	forwards chan outgoing
-	guest    chan outgoing // what it says
-	stop     chan struct{}
-	stopped  chan struct{} // the loop has ended
+	inbox     chan []byte
+	calls     chan loopCall
+	forwards  chan outgoing
+	fromGuest chan outgoing // what it says
+	stop      chan struct{}
+	stopped   chan struct{} // the loop has ended
 
 	// Of the loop once it runs.
-	gossip *gossip      // nil: alone, or a guest
-	disk   *disk        // likewise
-	host   func([]byte) // takes what this process says as a guest; nil: it is none
+	gossip     *gossip      // nil: alone, or a guest
+	disk       *disk        // likewise
+	sendToHost func([]byte) // takes what this process says as a guest; nil: it is none
 
-	remains sync.WaitGroup // of gossip that has ended
+	oldGossip sync.WaitGroup // of gossip that has ended
 
 	mu struct {
 		sync.Mutex
@@ -62,26 +62,26 @@ func Start(o Options) (*Node, error) {
 		return nil, err
 	}
 	n := &Node{
-		options: o, began: time.Now(), poked: make(chan struct{}, 1),
-		inbox: make(chan []byte, maxInbox), errands: make(chan errand),
-		forwards: make(chan outgoing, maxForwards), guest: make(chan outgoing, maxForwards),
+		options: o, began: time.Now(), wakeup: make(chan struct{}, 1),
+		inbox: make(chan []byte, maxInbox), calls: make(chan loopCall),
+		forwards: make(chan outgoing, maxForwards), fromGuest: make(chan outgoing, maxForwards),
 		stop: make(chan struct{}), stopped: make(chan struct{}),
 	}
 	n.mu.changed, n.mu.waiting = make(chan struct{}), map[requestID]chan<- error{}
-	left, err := decodeSeat(o.Seat)
+	handover, err := decodeHandover(o.Seat)
 	if err != nil {
 		return nil, err
 	}
 	incarnation := randomNumber()
-	s, err := n.takeSeat(incarnation, left)
+	s, err := n.openResources(incarnation, handover)
 	if err != nil {
 		return nil, err
 	}
 	n.gossip, n.disk = s.gossip, s.disk
-	c := newCore(o.settings(), peer{id: o.ID, number: s.kept.founding.Number, incarnation: incarnation}, s.kept)
-	c.company.hosts = left != nil
-	if err := n.carryOut(c, c.step(0, nil)); err != nil {
-		n.end(0)
+	c := newCore(o.settings(), peer{id: o.ID, number: s.stored.bootstrap.Number, incarnation: incarnation}, s.stored)
+	c.sharing.hasGuest = handover != nil
+	if err := n.applyEffects(c, c.step(0, nil)); err != nil {
+		n.closeResources(0)
 		return nil, err
 	}
 	// Ended by Stop, which waits for it.
@@ -93,30 +93,30 @@ func (o *Options) settings() settings {
 	return settings{
 		heartbeat: o.Heartbeat, election: o.Election, lease: o.Lease,
 		hold:   o.Lease + time.Duration(float64(o.Lease)*o.Drift),
-		voters: o.Voters, expect: o.Expect, alone: o.Bind == "", warn: o.Log.Warn,
+		voters: o.Voters, expect: o.Expect, standalone: o.Bind == "", warn: o.Log.Warn,
 	}
 }
 
-// deliver takes a message from the network.
-func (n *Node) deliver(b []byte) {
+// enqueueMessage takes a message from the network.
+func (n *Node) enqueueMessage(b []byte) {
 	select {
 	case n.inbox <- b:
 	default:
 	}
 }
 
-// poke has the loop look at what has changed.
-func (n *Node) poke() {
+// wakeLoop has the loop look at what has changed.
+func (n *Node) wakeLoop() {
 	select {
-	case n.poked <- struct{}{}:
+	case n.wakeup <- struct{}{}:
 	default:
 	}
 }
 
-// meet has the loop look at the members.
-func (n *Node) meet() {
-	n.met.Store(true)
-	n.poke()
+// onMembersChanged has the loop look at the members.
+func (n *Node) onMembersChanged() {
+	n.membersChanged.Store(true)
+	n.wakeLoop()
 }
 
 // loop owns core. If the disk fails it ends: a proxy that cannot write down its
@@ -125,72 +125,72 @@ func (n *Node) loop(c *core) {
 	defer close(n.stopped)
 	heartbeat := time.NewTicker(n.options.Heartbeat)
 	defer heartbeat.Stop()
-	w := news{patience: n.options.Lease}
+	w := statusLogger{minDuration: n.options.Lease}
 	for {
 		var happened func()
-		var e errand
+		var e loopCall
 		select {
 		case b := <-n.inbox:
 			happened = func() { c.receive(b) }
-		case e = <-n.errands:
-			if e.between {
+		case e = <-n.calls:
+			if e.betweenSteps {
 				e.run(c)
 			} else {
 				happened = func() { e.run(c) }
 			}
 		case m := <-n.forwards:
-			happened = func() { c.forward(m) }
-		case m := <-n.guest:
-			happened = func() { c.sendOn(m) }
-		case <-n.poked:
-			happened = func() { n.lookAround(c) }
+			happened = func() { c.sendForwarded(m) }
+		case m := <-n.fromGuest:
+			happened = func() { c.relayFromGuest(m) }
+		case <-n.wakeup:
+			happened = func() { n.applyPendingInputs(c) }
 		case <-heartbeat.C:
 		case <-n.stop:
-			n.finish(nil)
+			n.publishStopped(nil)
 			return
 		}
-		if err := n.carryOut(c, c.step(time.Since(n.began), happened)); err != nil {
+		if err := n.applyEffects(c, c.step(time.Since(n.began), happened)); err != nil {
 			n.options.Log.Error("this proxy takes no part in elections any more", "error", err)
-			n.finish(err)
+			n.publishStopped(err)
 			return
 		}
 		if e.done != nil {
 			close(e.done)
 		}
-		n.tellNews(&w)
+		n.logStatusChanges(&w)
 	}
 }
 
-// lookAround hands what others have left for the loop to core.
-func (n *Node) lookAround(c *core) {
+// applyPendingInputs hands what others have left for the loop to core.
+func (n *Node) applyPendingInputs(c *core) {
 	c.acknowledge(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
-		c.tellReport(*r)
+		c.setReport(*r)
 	}
-	if n.gossip != nil && n.met.Swap(false) {
-		_, peers := n.gossip.picture()
-		c.meet(peers)
+	if n.gossip != nil && n.membersChanged.Swap(false) {
+		_, peers := n.gossip.snapshotMembers()
+		c.setMembers(peers)
 	}
 }
 
-// carryOut does what a step wants done, in the order that makes it safe.
-func (n *Node) carryOut(c *core, e effects) error {
+// applyEffects does what a step wants done, in the order that makes it safe.
+func (n *Node) applyEffects(c *core, e effects) error {
 	if n.disk != nil {
-		if err := n.disk.write(e.keep); err != nil {
+		if err := n.disk.write(e.persist); err != nil {
 			return err
 		}
 	}
-	if e.shown || e.renewed {
-		n.show(c, e.shown)
+	if e.stateChanged || e.leaseRenewed {
+		n.publishState(c, e.stateChanged)
 	}
 	for _, m := range e.send {
 		n.send(m)
 	}
 	if n.gossip != nil {
-		n.gossip.tell(c.self.cluster)
+		n.gossip.advertiseCluster(c.self.cluster)
 	}
-	for _, a := range e.answered {
-		n.answer(a)
+	for _, a := range e.results {
+		n.deliverResult(a)
 	}
 	for _, r := range e.received {
 		if n.options.Received != nil {
@@ -203,18 +203,18 @@ func (n *Node) carryOut(c *core, e effects) error {
 // send sends a message by the way that there is.
 func (n *Node) send(m outgoing) {
 	switch {
-	case m.back:
+	case m.toGuest:
 		if n.options.Guest != nil {
 			n.options.Guest(m.body)
 		}
-	case n.host != nil:
-		n.host(m.encode())
+	case n.sendToHost != nil:
+		n.sendToHost(m.encode())
 	case n.gossip != nil:
 		n.gossip.send(m.to, m.body)
 	}
 }
 
-func (n *Node) answer(a answer) {
+func (n *Node) deliverResult(a requestResult) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if waiting, ok := n.mu.waiting[a.to]; ok {
@@ -223,23 +223,23 @@ func (n *Node) answer(a answer) {
 	}
 }
 
-// show publishes a new picture of the state.
-func (n *Node) show(c *core, changed bool) {
-	n.state.Store(n.picture(c))
+// publishState publishes a new picture of the state.
+func (n *Node) publishState(c *core, changed bool) {
+	n.state.Store(n.buildState(c))
 	if changed {
-		n.wake()
+		n.notifyChanged()
 	}
 }
 
-func (n *Node) wake() {
+func (n *Node) notifyChanged() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	close(n.mu.changed)
 	n.mu.changed = make(chan struct{})
 }
 
-// finish ends all that waits for the loop, and takes the lease back.
-func (n *Node) finish(err error) {
+// publishStopped ends all that waits for the loop, and takes the lease back.
+func (n *Node) publishStopped(err error) {
 	s := *n.State()
 	s.Lease, s.Coordinates, s.Coordinator, s.Quorum = Lease{}, false, "", false
 	s.Trouble = "stopped"
@@ -247,7 +247,7 @@ func (n *Node) finish(err error) {
 		s.Trouble = "the disk has failed: " + err.Error()
 	}
 	n.state.Store(&s)
-	n.wake()
+	n.notifyChanged()
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for id, waiting := range n.mu.waiting {
@@ -256,24 +256,26 @@ func (n *Node) finish(err error) {
 	}
 }
 
-// errand is something that the loop does for another goroutine.
-type errand struct {
-	run     func(*core)
-	between bool          // two steps, when nothing is half done; else as a part of one
-	done    chan struct{} // closed when its effects are carried out
+// loopCall is something that the loop does for another goroutine.
+type loopCall struct {
+	run          func(*core)
+	betweenSteps bool          // two steps, when nothing is half done; else as a part of one
+	done         chan struct{} // closed when its effects are carried out
 }
 
-// call runs f in a step of the loop, and reports whether it did.
-func (n *Node) call(f func(*core)) bool { return n.do(errand{run: f}) }
+// callInStep runs f in a step of the loop, and reports whether it did.
+func (n *Node) callInStep(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
 
-// move is call between two steps.
-func (n *Node) move(f func(*core)) bool { return n.do(errand{run: f, between: true}) }
+// callBetweenSteps is call between two steps.
+func (n *Node) callBetweenSteps(f func(*core)) bool {
+	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
+}
 
-// do returns when State shows what has come of the errand, and all that it had to say is said.
-func (n *Node) do(e errand) bool {
+// runOnLoop returns when State shows what has come of the errand, and all that it had to say is said.
+func (n *Node) runOnLoop(e loopCall) bool {
 	e.done = make(chan struct{})
 	select {
-	case n.errands <- e:
+	case n.calls <- e:
 	case <-n.stopped:
 		return false
 	}
@@ -284,11 +286,11 @@ func (n *Node) do(e errand) bool {
 	return true
 }
 
-// request has core ask the voters for something, and waits for the outcome.
-func (n *Node) request(ctx context.Context, f func(*core) requestID) error {
+// submitAndWait has core ask the voters for something, and waits for the outcome.
+func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error {
 	outcome := make(chan error, 1)
 	var id requestID
-	ok := n.call(func(c *core) {
+	ok := n.callInStep(func(c *core) {
 		id = f(c)
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -321,22 +323,22 @@ func (n *Node) Stop(ctx context.Context) {
 		return
 	}
 	n.Release()
-	n.handOver(ctx)
+	n.awaitNewCoordinator(ctx)
 	close(n.stop)
 	<-n.stopped
-	patience := time.Second
+	timeout := time.Second
 	if until, ok := ctx.Deadline(); ok {
-		patience = min(patience, time.Until(until))
+		timeout = min(timeout, time.Until(until))
 	}
-	n.end(patience)
+	n.closeResources(timeout)
 }
 
 // Release gives the lease back for good, before Stop does, and the office of the coordinator. When it
 // returns, that has been said.
-func (n *Node) Release() { n.call((*core).release) }
+func (n *Node) Release() { n.callInStep((*core).releaseLease) }
 
-// handOver waits until another coordinates, if this proxy does and another can.
-func (n *Node) handOver(ctx context.Context) {
+// awaitNewCoordinator waits until another coordinates, if this proxy does and another can.
+func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, n.options.Election)
 	defer cancel()
 	others := false
@@ -359,17 +361,17 @@ func (n *Node) handOver(ctx context.Context) {
 	}
 }
 
-// end closes the network and the disk.
-func (n *Node) end(patience time.Duration) {
+// closeResources closes the network and the disk.
+func (n *Node) closeResources(timeout time.Duration) {
 	if n.gossip != nil {
-		n.gossip.close(patience)
+		n.gossip.close(timeout)
 	}
 	if n.disk != nil {
 		if err := n.disk.close(); err != nil {
 			n.options.Log.Warn("closing the record of elections", "error", err)
 		}
 	}
-	n.remains.Wait()
+	n.oldGossip.Wait()
 }
 
 // State is what this proxy knows now. It never waits.

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// alone starts a proxy that nobody else votes with.
-func alone(t *testing.T) *Node {
+// startStandalone starts a proxy that nobody else votes with.
+func startStandalone(t *testing.T) *Node {
 	t.Helper()
 	n, err := Start(Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 200 * time.Millisecond})
 	if err != nil {
@@ -22,7 +22,7 @@ func alone(t *testing.T) *Node {
 // A proxy alone coordinates itself, holds a lease without end under a decree
 // with a leader, and gives it up when the decree is replaced.
 func TestAlone(t *testing.T) {
-	n, ctx := alone(t), context.Background()
+	n, ctx := startStandalone(t), context.Background()
 	s := n.State()
 	if !s.Coordinates || s.Coordinator != "only" || !s.Quorum {
 		t.Fatalf("does not coordinate itself: %+v", s)
@@ -74,8 +74,8 @@ func TestAlone(t *testing.T) {
 }
 
 // What is not acknowledged is fenced once the lease has run out.
-func TestAloneRunsOut(t *testing.T) {
-	n, ctx := alone(t), context.Background()
+func TestAloneLeaseExpires(t *testing.T) {
+	n, ctx := startStandalone(t), context.Background()
 	first := Decree{Epoch: 1, Leader: "a:5432"}
 	for _, d := range [][2]Decree{{{}, first}, {first, {Epoch: 2}}} {
 		if err := n.Decide(ctx, d[0], d[1]); err != nil {

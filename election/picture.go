@@ -8,24 +8,24 @@ import (
 	"strings"
 )
 
-// picture makes the State of the moment.
-func (n *Node) picture(c *core) *State {
-	people := map[string]Member{}
+// buildState makes the State of the moment.
+func (n *Node) buildState(c *core) *State {
+	members := map[string]Member{}
 	self := Member{
 		ID: n.options.ID, Version: n.options.Version, Client: n.options.Client, Cancel: n.options.Cancel, HTTP: n.options.HTTP,
 		Health: Alive, Since: n.began,
 	}
 	if n.gossip != nil {
 		self.Address = n.gossip.address()
-		people, _ = n.gossip.picture()
+		members, _ = n.gossip.snapshotMembers()
 	}
-	people[self.ID] = self
-	voters := c.electors()
+	members[self.ID] = self
+	voters := c.knownVoters()
 	s := &State{
-		Coordinator: c.coordinatorID(), Coordinates: c.coordinates(), Term: c.raft.BasicStatus().GetTerm(),
-		Decree: c.writer.decree, Failovers: c.record.Failovers, Trouble: c.trouble(), Maintenance: c.record.Maintenance,
+		Coordinator: c.coordinatorID(), Coordinates: c.isCoordinator(), Term: c.raft.BasicStatus().GetTerm(),
+		Decree: c.client.decree, Failovers: c.state.Failovers, Trouble: c.describeTrouble(), Maintenance: c.state.Maintenance,
 	}
-	if c.noticed() {
+	if c.hasCurrentNotice() {
 		s.Maintenance = c.notice.maintenance
 	}
 	s.Quorum = s.Coordinator != ""
@@ -33,76 +33,76 @@ func (n *Node) picture(c *core) *State {
 	for number, id := range voters {
 		present := number == c.self.number || c.members[id].number == number && !c.members[id].gone
 		s.Voters = append(s.Voters, Voter{ID: id, Present: present})
-		if m, ok := people[id]; ok && (present || c.members[id].number == number) { // a vote is kept by who is gone
+		if m, ok := members[id]; ok && (present || c.members[id].number == number) { // a vote is kept by who is gone
 			m.Votes = true
-			people[id] = m
+			members[id] = m
 		}
 	}
 	slices.SortFunc(s.Voters, func(a, b Voter) int { return cmp.Compare(a.ID, b.ID) })
-	s.Members = slices.SortedFunc(maps.Values(people), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
-	s.Self = people[self.ID]
-	if l := c.writer.lease; l.until != 0 {
-		s.Lease = Lease{Epoch: l.epoch, Until: n.began.Add(min(l.until, forever/2)), Retiring: l.epoch != c.writer.decree.Epoch}
+	s.Members = slices.SortedFunc(maps.Values(members), func(a, b Member) int { return cmp.Compare(a.ID, b.ID) })
+	s.Self = members[self.ID]
+	if l := c.client.lease; l.until != 0 {
+		s.Lease = Lease{Epoch: l.epoch, Until: n.began.Add(min(l.until, forever/2)), Retiring: l.epoch != c.client.decree.Epoch}
 	}
 	return s
 }
 
-// electors gives the voters: from the record, or as the coordinator has told.
-func (c *core) electors() map[uint64]string {
-	if c.noticed() {
+// knownVoters gives the voters: from the record, or as the coordinator has told.
+func (c *core) knownVoters() map[uint64]string {
+	if c.hasCurrentNotice() {
 		return c.notice.voters
 	}
-	if len(c.record.Voters) == 0 { // it never had the record
+	if len(c.state.Voters) == 0 { // it never had the record
 		return c.notice.voters
 	}
-	return c.record.Voters
+	return c.state.Voters
 }
 
-// noticed reports whether the coordinator's word is newer than the record.
-func (c *core) noticed() bool {
+// hasCurrentNotice reports whether the coordinator's word is newer than the record.
+func (c *core) hasCurrentNotice() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }
 
-// trouble says why nobody coordinates, or why this proxy does not vote.
-func (c *core) trouble() string {
-	if c.company.visits {
+// describeTrouble says why nobody coordinates, or why this proxy does not vote.
+func (c *core) describeTrouble() string {
+	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
 			return "the process that has taken this one's place tells of no coordinator"
 		}
 		return ""
 	}
 	if c.self.cluster == 0 {
-		if f := c.founding.Founder; f != 0 && f != c.self.number {
+		if f := c.bootstrap.Founder; f != 0 && f != c.self.number {
 			return "the first start waits for " + cmp.Or(c.nameOf(f), "another proxy") + ", to which this one has promised its vote"
 		}
-		_, missing := c.electorate()
+		_, missing := c.initialVoters()
 		return missing
 	}
-	voters := c.electors()
+	voters := c.knownVoters()
 	if c.coordinatorID() != "" {
 		if _, votes := voters[c.self.number]; !votes && slices.Contains(slices.Collect(maps.Values(voters)), c.self.id) {
 			return fmt.Sprintf("this proxy's vote was lost with its directory: lsnproxy voter remove %s, then lsnproxy voter add %s", c.self.id, c.self.id)
 		}
 		return ""
 	}
-	if other := c.stranger(); other != "" {
+	if other := c.foreignMember(); other != "" {
 		return fmt.Sprintf("no coordinator, and %s is in another cluster: if that one goes on, start this proxy with an empty cluster.data, then lsnproxy voter add %s",
 			other, c.self.id)
 	}
-	present, absent := c.roll()
+	present, absent := c.votersByPresence()
 	if len(absent) == 0 {
 		return "no coordinator yet"
 	}
 	why := fmt.Sprintf("no coordinator: of %d voters these are not here: %s", len(voters), strings.Join(absent, ", "))
 	if len(present) <= len(absent) {
-		why += "; start them, or if they are gone for good: lsnproxy voter alone on " + c.successor(present)
+		why += "; start them, or if they are gone for good: lsnproxy voter alone on " + c.recoveryCandidate(present)
 	}
 	return why
 }
 
-// roll parts the voters, by what gossip says, into those who are here and those who are not.
-func (c *core) roll() (present, absent []string) {
-	for number, id := range c.electors() {
+// votersByPresence parts the voters, by what gossip says, into those who are here and those who are not.
+func (c *core) votersByPresence() (present, absent []string) {
+	for number, id := range c.knownVoters() {
 		if p := c.members[id]; number == c.self.number || p.number == number && !p.gone {
 			present = append(present, id)
 		} else {
@@ -114,11 +114,11 @@ func (c *core) roll() (present, absent []string) {
 	return present, absent
 }
 
-// refuse answers a request at once, with an error that its caller knows.
-func (c *core) refuse() requestID {
+// completedRequest answers a request at once, with an error that its caller knows.
+func (c *core) completedRequest() requestID {
 	c.requests++
 	id := requestID{c.self.incarnation, c.requests}
 	c.waiting[id] = struct{}{}
-	c.answer(id, nil)
+	c.completeRequest(id, nil)
 	return id
 }

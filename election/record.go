@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// record is the state that raft replicates. What is applied is replaced, never
+// replicatedState is the state that raft replicates. What is applied is replaced, never
 // modified: pictures of the state share it.
-type record struct {
+type replicatedState struct {
 	Voters    map[uint64]string `json:"voters"` // their numbers and names
 	Decree    Decree            `json:"decree"`
 	Failovers []Failover        `json:"failovers,omitempty"`
@@ -24,7 +24,7 @@ type record struct {
 	Maintenance Maintenance   `json:"maintenance,omitzero"`
 }
 
-func (r *record) encode() []byte {
+func (r *replicatedState) encode() []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
 		panic(err) // numbers, text and what was valid JSON before
@@ -32,8 +32,8 @@ func (r *record) encode() []byte {
 	return b
 }
 
-func decodeRecord(b []byte) (record, error) {
-	var r record
+func decodeState(b []byte) (replicatedState, error) {
+	var r replicatedState
 	if err := json.Unmarshal(b, &r); err != nil {
 		return r, err
 	}
@@ -94,7 +94,7 @@ func decodeEntry(e *pb.Entry) (entry, error) {
 
 // apply changes the record by one command. The error is for who asked; the
 // outcome is the same everywhere.
-func (r *record) apply(c command) error {
+func (r *replicatedState) apply(c command) error {
 	switch {
 	case c.Decide != nil:
 		if !r.Decree.Equal(c.Decide.From) {
@@ -113,8 +113,8 @@ func (r *record) apply(c command) error {
 	return nil
 }
 
-// change changes who votes.
-func (r *record) change(c *pb.ConfChange, name string) {
+// applyVoterChange changes who votes.
+func (r *replicatedState) applyVoterChange(c *pb.ConfChange, name string) {
 	r.Voters = maps.Clone(r.Voters)
 	if c.GetType() == pb.ConfChangeAddNode {
 		r.Voters[c.GetNodeId()] = name
@@ -123,8 +123,8 @@ func (r *record) change(c *pb.ConfChange, name string) {
 	}
 }
 
-// voter gives the number of the voter called name.
-func (r *record) voter(name string) (uint64, bool) {
+// voterNumber gives the number of the voter called name.
+func (r *replicatedState) voterNumber(name string) (uint64, bool) {
 	for number, n := range r.Voters {
 		if n == name {
 			return number, true

@@ -9,31 +9,31 @@ import (
 	"time"
 )
 
-// taken is what belongs to a seat while this process has it.
-type taken struct {
+// memberResources is what belongs to a seat while this process has it.
+type memberResources struct {
 	disk   *disk
 	gossip *gossip
-	kept   kept
+	stored storedState
 }
 
-// takeSeat opens the disk and the port. left is what the process before this one has left; nil: there
+// openResources opens the disk and the port. left is what the process before this one has left; nil: there
 // was none.
-func (n *Node) takeSeat(incarnation uint64, left *seat) (s taken, err error) {
+func (n *Node) openResources(incarnation uint64, handover *handoverState) (s memberResources, err error) {
 	o := n.options
 	if o.Bind == "" {
-		s.kept = kept{founding: founding{Number: randomNumber()}, seat: left}
+		s.stored = storedState{bootstrap: bootstrapState{Number: randomNumber()}, handover: handover}
 		return s, nil
 	}
-	if s.disk, s.kept, err = openDisk(o.Dir); err != nil {
+	if s.disk, s.stored, err = openDisk(o.Dir); err != nil {
 		return s, err
 	}
-	if left != nil { // who is surely there answers at once
-		o.Join = append(slices.Clone(left.Join), o.Join...)
+	if handover != nil { // who is surely there answers at once
+		o.Join = append(slices.Clone(handover.Join), o.Join...)
 	}
 	s.gossip, err = startGossip(o, meta{
 		Version: o.Version, Client: o.Client, Cancel: o.Cancel, HTTP: o.HTTP,
-		Number: s.kept.founding.Number, Cluster: s.kept.founding.Cluster, Incarnation: incarnation,
-	}, n.deliver, n.meet)
+		Number: s.stored.bootstrap.Number, Cluster: s.stored.bootstrap.Cluster, Incarnation: incarnation,
+	}, n.enqueueMessage, n.onMembersChanged)
 	if err != nil {
 		s.disk.close()
 	}
@@ -46,25 +46,25 @@ func (n *Node) takeSeat(incarnation uint64, left *seat) (s taken, err error) {
 // it has its write lease and knows of decrees by way of that. host takes what it says, for
 // HearGuest there; it must not block for long.
 func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
-	n.call((*core).resign)
-	n.handOver(ctx)
-	var left []byte
-	ok := n.move(func(c *core) {
-		s := seat{Cluster: c.self.cluster}
-		if c.alone {
-			s.Record = &c.record
+	n.callInStep((*core).resign)
+	n.awaitNewCoordinator(ctx)
+	var handover []byte
+	ok := n.callBetweenSteps(func(c *core) {
+		s := handoverState{Cluster: c.self.cluster}
+		if c.standalone {
+			s.Record = &c.state
 		}
 		for _, m := range n.State().Members {
 			if m.Health == Alive && m.ID != n.options.ID {
 				s.Join = append(s.Join, m.Address)
 			}
 		}
-		left = marshalJSON(s)
-		*c = *c.visit()
-		n.host = host
+		handover = marshalJSON(s)
+		*c = *c.newGuestCore()
+		n.sendToHost = host
 		if n.gossip != nil {
-			n.gossip.vanish()
-			n.remains.Go(n.gossip.wait.Wait)
+			n.gossip.closeSilently()
+			n.oldGossip.Go(n.gossip.wait.Wait)
 			if err := n.disk.close(); err != nil {
 				n.options.Log.Warn("closing the record of elections", "error", err)
 			}
@@ -74,33 +74,33 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 	if !ok {
 		return nil, ErrStopped
 	}
-	return left, nil
+	return handover, nil
 }
 
 // Return takes the seat again that Leave gave up, as soon as no other process has it, if that happens
 // before ctx ends.
-func (n *Node) Return(ctx context.Context, left []byte) error {
-	old, err := decodeSeat(left)
+func (n *Node) Return(ctx context.Context, handover []byte) error {
+	old, err := decodeHandover(handover)
 	if err != nil {
 		return err
 	}
 	incarnation := uint64(0)
-	if !n.call(func(c *core) { incarnation = c.self.incarnation }) {
+	if !n.callInStep(func(c *core) { incarnation = c.self.incarnation }) {
 		return ErrStopped
 	}
-	s, err := n.takeSeat(incarnation, old)
-	for ; err != nil; s, err = n.takeSeat(incarnation, old) {
+	s, err := n.openResources(incarnation, old)
+	for ; err != nil; s, err = n.openResources(incarnation, old) {
 		select {
 		case <-ctx.Done():
 			return err
 		case <-time.After(n.options.Heartbeat):
 		}
 	}
-	if !n.move(func(c *core) {
-		*c = *c.comeHome(n.options.settings(), s.kept)
-		n.gossip, n.disk, n.host = s.gossip, s.disk, nil
-		n.met.Store(true)
-		n.poke()
+	if !n.callBetweenSteps(func(c *core) {
+		*c = *c.newMemberCore(n.options.settings(), s.stored)
+		n.gossip, n.disk, n.sendToHost = s.gossip, s.disk, nil
+		n.membersChanged.Store(true)
+		n.wakeLoop()
 	}) {
 		if s.gossip != nil {
 			s.gossip.close(0)
@@ -112,7 +112,7 @@ func (n *Node) Return(ctx context.Context, left []byte) error {
 }
 
 // Hear takes what the host of this process has for it (Options.Guest there). It does not wait.
-func (n *Node) Hear(b []byte) { n.deliver(b) }
+func (n *Node) Hear(b []byte) { n.enqueueMessage(b) }
 
 // HearGuest takes what the guest of this process says. It does not wait.
 func (n *Node) HearGuest(b []byte) {
@@ -121,16 +121,16 @@ func (n *Node) HearGuest(b []byte) {
 		return
 	}
 	select {
-	case n.guest <- m:
+	case n.fromGuest <- m:
 	default: // it asks again
 	}
 }
 
-func decodeSeat(b []byte) (*seat, error) {
+func decodeHandover(b []byte) (*handoverState, error) {
 	if b == nil {
 		return nil, nil
 	}
-	s := new(seat)
+	s := new(handoverState)
 	if err := json.Unmarshal(b, s); err != nil {
 		return nil, fmt.Errorf("what the process before this one has left is not understood: %w", err)
 	}

@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-// replace has a new process take a proxy's seat, and returns the old one, which is its guest then.
-func (g *group) replace(id string) (old *Node) {
+// takeOver has a new process take a proxy's seat, and returns the old one, which is its guest then.
+func (g *group) takeOver(id string) (old *Node) {
 	g.t.Helper()
 	old = g.nodes[id]
 	o := g.options[id]
 	var next *Node
 	ready := make(chan struct{})
-	left, err := old.Leave(soon(g.t, time.Minute), func(b []byte) {
+	left, err := old.Leave(timeoutContext(g.t, time.Minute), func(b []byte) {
 		select {
 		case <-ready:
 			next.HearGuest(b)
@@ -29,39 +29,39 @@ func (g *group) replace(id string) (old *Node) {
 	}
 	close(ready)
 	g.nodes[id] = next
-	g.t.Cleanup(func() { old.Stop(soon(g.t, time.Second)) })
+	g.t.Cleanup(func() { old.Stop(timeoutContext(g.t, time.Second)) })
 	return old
 }
 
-// renewed waits until a proxy has a lease that it has asked for from now on.
-func (g *group) renewed(what string, n *Node, epoch uint64) {
+// awaitRenewal waits until a proxy has a lease that it has asked for from now on.
+func (g *group) awaitRenewal(what string, n *Node, epoch uint64) {
 	g.t.Helper()
 	beyond := time.Now().Add(n.options.Lease)
-	g.until(what, func() bool {
+	g.waitFor(what, func() bool {
 		e, until, ok := n.MayWrite(time.Now())
 		return ok && e == epoch && until.After(beyond)
 	})
 }
 
-// TestSeat: each proxy's place is taken by another process, the coordinator's, too, and one's again while the
+// TestTakeOver: each proxy's place is taken by another process, the coordinator's, too, and one's again while the
 // first process lives. All may write for as long as they like, hear of a fence, and hold it up until they have
 // acknowledged.
-func TestSeat(t *testing.T) {
+func TestTakeOver(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	d := g.decide("pg1:5432", three...)
 	for _, id := range three {
-		g.renewed(id+" may write", g.nodes[id], d.Epoch)
+		g.awaitRenewal(id+" may write", g.nodes[id], d.Epoch)
 	}
 	var guests []*Node
 	for _, id := range append(three, three[0]) {
-		g.coordinator(three...)
-		old := g.replace(id)
-		g.renewed("the new process of "+id+" may write", g.nodes[id], d.Epoch)
-		g.renewed("the old process of "+id+" may write yet", old, d.Epoch)
+		g.awaitCoordinator(three...)
+		old := g.takeOver(id)
+		g.awaitRenewal("the new process of "+id+" may write", g.nodes[id], d.Epoch)
+		g.awaitRenewal("the old process of "+id+" may write yet", old, d.Epoch)
 		guests = append(guests, old)
 	}
-	g.renewed("the first process may write yet", guests[0], d.Epoch)
+	g.awaitRenewal("the first process may write yet", guests[0], d.Epoch)
 	if s := guests[0].State(); s.Trouble != "" || s.Coordinates || s.Coordinator == "" {
 		t.Errorf("a guest has the state %+v", s)
 	}
@@ -71,39 +71,39 @@ func TestSeat(t *testing.T) {
 		g.nodes[id].Acknowledge(fence.Epoch)
 	}
 	for _, old := range guests {
-		g.until("the guests hear of the fence", func() bool { return old.State().Decree.Epoch == fence.Epoch })
-		if g.coordinator(three...).IsFenced(fence.Epoch) && old.MayFinish(d.Epoch, time.Now()) {
+		g.waitFor("the guests hear of the fence", func() bool { return old.State().Decree.Epoch == fence.Epoch })
+		if g.awaitCoordinator(three...).IsFenced(fence.Epoch) && old.MayFinish(d.Epoch, time.Now()) {
 			t.Error("fenced while a guest may write")
 		}
 		old.Acknowledge(fence.Epoch)
 	}
-	g.until("the fence is in force", func() bool { return g.coordinator(three...).IsFenced(fence.Epoch) })
+	g.waitFor("the fence is in force", func() bool { return g.awaitCoordinator(three...).IsFenced(fence.Epoch) })
 }
 
-// TestSeatReturned: the old process goes on as before if nobody takes its seat, or who did is gone.
-func TestSeatReturned(t *testing.T) {
+// TestTakeOverAborted: the old process goes on as before if nobody takes its seat, or who did is gone.
+func TestTakeOverAborted(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	d := g.decide("pg1:5432", three...)
-	n := g.coordinator(three...)
-	left, err := n.Leave(soon(t, time.Minute), func([]byte) {})
+	n := g.awaitCoordinator(three...)
+	left, err := n.Leave(timeoutContext(t, time.Minute), func([]byte) {})
 	if err == nil {
-		err = n.Return(soon(t, time.Minute), left)
+		err = n.Return(timeoutContext(t, time.Minute), left)
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	g.renewed("it may write", n, d.Epoch)
+	g.awaitRenewal("it may write", n, d.Epoch)
 	if again := g.decide("pg2:5432", three...); again.Epoch != d.Epoch+1 {
 		t.Errorf("the epoch after %d is %d", d.Epoch, again.Epoch)
 	}
 }
 
-// TestSeatAlone: a proxy alone leaves what it has decided, and the next one fences nobody before the old
+// TestTakeOverAlone: a proxy alone leaves what it has decided, and the next one fences nobody before the old
 // one has acknowledged, or its lease is over, which has an end now.
-func TestSeatAlone(t *testing.T) {
+func TestTakeOverAlone(t *testing.T) {
 	ctx := context.Background()
-	old := alone(t)
+	old := startStandalone(t)
 	d := Decree{Epoch: 1, SystemID: 7, Leader: "a:5432", Timeline: 1}
 	if err := old.Decide(ctx, Decree{}, d); err != nil {
 		t.Fatal(err)
@@ -125,13 +125,13 @@ func TestSeatAlone(t *testing.T) {
 	}
 
 	g := &group{t: t, nodes: map[string]*Node{"only": old}, options: map[string]Options{"only": old.options}}
-	old = g.replace("only")
+	old = g.takeOver("only")
 	n := g.nodes["only"]
 	t.Cleanup(func() { n.Stop(ctx) })
 	if s := n.State(); !s.Decree.Equal(d) {
 		t.Errorf("the next process has the decree %+v", s.Decree)
 	}
-	g.renewed("the guest may write", old, d.Epoch)
+	g.awaitRenewal("the guest may write", old, d.Epoch)
 	fence := Decree{Epoch: 2, SystemID: 7}
 	if err := n.Decide(ctx, d, fence); err != nil {
 		t.Fatal(err)

@@ -5,56 +5,56 @@ import (
 	"time"
 )
 
-// replace has another process take the place of a proxy's, whose guest the old one is then until it
+// takeOver has another process take the place of a proxy's, whose guest the old one is then until it
 // ends. If the new one does not come, the old one has its seat again.
-func (w *world) replace(p *proxy) {
+func (w *world) takeOver(p *proxy) {
 	if p.core == nil || p.frozen || p.guest != nil {
 		return
 	}
 	w.stat.replaced++
-	g := &proxy{at: p.at, id: p.id, host: p, born: p.born, epoch: p.epoch, core: p.core.visit()}
+	g := &proxy{index: p.index, id: p.id, host: p, generation: p.generation, epoch: p.epoch, core: p.core.newGuestCore()}
 	p.core, p.guest = nil, g
-	w.beat(g, g.born)
+	w.tick(g, g.generation)
 	gap := time.Duration(w.ExpFloat64() * float64(simHeartbeat))
 	if w.IntN(8) == 0 {
 		gap = time.Duration(w.ExpFloat64() * float64(simLease))
 	}
 	comes := w.IntN(4) > 0
 	w.after(gap, func() {
-		if !comes && w.comeHome(p) {
+		if !comes && w.abortTakeOver(p) {
 			return
 		}
 		if w.start(p); p.core != nil {
-			p.core.company.hosts, g.partner = true, p.born
+			p.core.sharing.hasGuest, g.hostGeneration = true, p.generation
 		}
 	})
-	w.after(time.Duration(w.ExpFloat64()*float64(2*simLease)), func() { w.leave(g) })
+	w.after(time.Duration(w.ExpFloat64()*float64(2*simLease)), func() { w.exitGuest(g) })
 }
 
-// leave is the end of a guest whose clients have left.
-func (w *world) leave(g *proxy) {
+// exitGuest is the end of a guest whose clients have left.
+func (w *world) exitGuest(g *proxy) {
 	switch {
 	case g.core == nil:
 	case g.frozen:
-		w.after(simLease, func() { w.leave(g) })
+		w.after(simLease, func() { w.exitGuest(g) })
 	default:
-		w.step(g, func() { g.core.release() })
+		w.step(g, func() { g.core.releaseLease() })
 		g.host.endGuest(g)
 	}
 }
 
-// comeHome has the guest of a proxy that is down take the seat again, and reports whether there is one.
-func (w *world) comeHome(p *proxy) bool {
+// abortTakeOver has the guest of a proxy that is down take the seat again, and reports whether there is one.
+func (w *world) abortTakeOver(p *proxy) bool {
 	g := p.guest
 	if p.core != nil || g == nil || g.frozen {
 		return false
 	}
 	w.stat.returned++
-	p.born++
+	p.generation++
 	p.frozen, p.epoch, p.term = false, g.epoch, 0
-	p.core = g.core.comeHome(w.settings(), copyOf(p.disk))
+	p.core = g.core.newMemberCore(w.settings(), cloneStored(p.disk))
 	p.endGuest(g)
-	w.begin(p)
+	w.startTimers(p)
 	return true
 }
 
@@ -66,29 +66,29 @@ func (p *proxy) endGuest(g *proxy) {
 	}
 }
 
-// sendBeside sends a message between the two processes of a seat, which breaks with either.
-func (w *world) sendBeside(from *proxy, m outgoing) {
-	p, back := from, m.back
+// sendLocal sends a message between the two processes of a seat, which breaks with either.
+func (w *world) sendLocal(from *proxy, m outgoing) {
+	p, back := from, m.toGuest
 	if !back {
 		p = from.host
 	}
-	if p.guest == nil || p.guest.forsaken() {
+	if p.guest == nil || p.guest.isOrphaned() {
 		return
 	}
-	g, born := p.guest, p.born
+	g, born := p.guest, p.generation
 	w.after(time.Duration(w.ExpFloat64()*float64(time.Millisecond)), func() {
 		switch {
-		case p.guest != g || p.born != born:
+		case p.guest != g || p.generation != born:
 		case back:
 			w.step(g, func() { g.core.receive(m.body) })
 		default:
-			w.step(p, func() { p.core.sendOn(m) })
+			w.step(p, func() { p.core.relayFromGuest(m) })
 		}
 	})
 }
 
-// forsaken reports whether a guest's host has died.
-func (p *proxy) forsaken() bool { return p.host != nil && p.partner != p.host.born }
+// isOrphaned reports whether a guest's host has died.
+func (p *proxy) isOrphaned() bool { return p.host != nil && p.hostGeneration != p.host.generation }
 
 // writers are all processes that may have a lease.
 func (w *world) writers() []*proxy {

@@ -4,13 +4,13 @@ import (
 	"fmt"
 )
 
-// live gives what a proxy may still do: the lease that its clock finds running, even
+// validLease gives what a proxy may still do: the lease that its clock finds running, even
 // if the process is frozen and wakes up at this moment.
-func (w *world) live(p *proxy) (epoch uint64, leader string) {
+func (w *world) validLease(p *proxy) (epoch uint64, leader string) {
 	if p.core == nil {
 		return 0, ""
 	}
-	wr := &p.core.writer
+	wr := &p.core.client
 	if w.clock(p) >= wr.lease.until || wr.acknowledged > wr.lease.epoch {
 		return 0, ""
 	}
@@ -18,23 +18,23 @@ func (w *world) live(p *proxy) (epoch uint64, leader string) {
 }
 
 func (w *world) fail(format string, args ...any) {
-	w.broken = append(w.broken, fmt.Sprintf("seed %d, step %d, %v: ", w.seed, w.steps, w.now)+fmt.Sprintf(format, args...))
+	w.violations = append(w.violations, fmt.Sprintf("seed %d, step %d, %v: ", w.seed, w.steps, w.now)+fmt.Sprintf(format, args...))
 }
 
-// judge looks whether a promise is broken, after a step of p.
-func (w *world) judge(p *proxy) {
+// checkInvariants looks whether a promise is broken, after a step of p.
+func (w *world) checkInvariants(p *proxy) {
 	c := p.core
-	if d := c.writer.decree; d.Epoch < p.epoch {
+	if d := c.client.decree; d.Epoch < p.epoch {
 		w.fail("%s goes back from epoch %d to %d", p.id, p.epoch, d.Epoch)
 	} else {
 		p.epoch = d.Epoch
 	}
-	w.judgeRecord(p)
-	if c.coordinates() && c.coordinator.term != p.term {
+	w.checkReplicatedState(p)
+	if c.isCoordinator() && c.coordinator.term != p.term {
 		p.term = c.coordinator.term
 		w.stat.coordinators++
 		for _, o := range w.proxies {
-			if o != p && o.core != nil && o.core.leads() && o.core.coordinator.term == p.term {
+			if o != p && o.core != nil && o.core.isRaftLeader() && o.core.coordinator.term == p.term {
 				w.fail("%s and %s both coordinate in term %d", p.id, o.id, p.term)
 			}
 		}
@@ -42,7 +42,7 @@ func (w *world) judge(p *proxy) {
 	var epoch uint64
 	var holder string
 	for _, o := range w.writers() {
-		switch e, _ := w.live(o); {
+		switch e, _ := w.validLease(o); {
 		case e == 0 || e == epoch:
 		case epoch == 0:
 			epoch, holder = e, o.id
@@ -52,44 +52,44 @@ func (w *world) judge(p *proxy) {
 	}
 }
 
-// judgeRecord compares what a proxy has applied with what others have, and looks
+// checkReplicatedState compares what a proxy has applied with what others have, and looks
 // whether a majority had it on disk when it was first applied.
-func (w *world) judgeRecord(p *proxy) {
+func (w *world) checkReplicatedState(p *proxy) {
 	c := p.core
 	if c.applied <= 1 {
 		return
 	}
 	seen, ok := w.applied[c.applied]
 	if !ok {
-		w.applied[c.applied] = ruleOf(c.record)
-		w.judgeMajority(p)
-	} else if seen != ruleOf(c.record) {
-		w.fail("%s has %s at index %d, another %s", p.id, ruleOf(c.record), c.applied, seen)
+		w.applied[c.applied] = stateSummary(c.state)
+		w.checkMajority(p)
+	} else if seen != stateSummary(c.state) {
+		w.fail("%s has %s at index %d, another %s", p.id, stateSummary(c.state), c.applied, seen)
 	}
-	d := c.record.Decree
+	d := c.state.Decree
 	if first, ok := w.decrees[d.Epoch]; !ok {
 		w.decrees[d.Epoch] = d
-	} else if !first.sameRule(d) {
+	} else if !first.equalExceptPlan(d) {
 		w.fail("%s has the decree %+v, another %+v", p.id, d, first)
 	}
 }
 
-// ruleOf is what must be the same everywhere.
-func ruleOf(r record) string {
+// stateSummary is what must be the same everywhere.
+func stateSummary(r replicatedState) string {
 	d := r.Decree
 	return fmt.Sprint(d.Epoch, d.Leader, d.Timeline, len(r.Voters))
 }
 
-func (w *world) judgeMajority(p *proxy) {
+func (w *world) checkMajority(p *proxy) {
 	c := p.core
 	has := 0
-	for number := range c.record.Voters {
-		if d := w.disks[number]; d != nil && d.has(c.applied, c.appliedT) {
+	for number := range c.state.Voters {
+		if d := w.disks[number]; d != nil && d.hasEntry(c.applied, c.appliedTerm) {
 			has++
 		}
 	}
 	// A change of voters is recorded by a majority of those before it.
-	if has <= len(c.record.Voters)/2 && has+1 <= len(c.record.Voters)/2 {
-		w.fail("%s has applied index %d, which %d of %d voters have on disk", p.id, c.applied, has, len(c.record.Voters))
+	if has <= len(c.state.Voters)/2 && has+1 <= len(c.state.Voters)/2 {
+		w.fail("%s has applied index %d, which %d of %d voters have on disk", p.id, c.applied, has, len(c.state.Voters))
 	}
 }

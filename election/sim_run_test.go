@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// mischief breaks something now and then, and mends it.
-func (w *world) mischief() {
-	if w.calm {
+// injectFault breaks something now and then, and mends it.
+func (w *world) injectFault() {
+	if w.healed {
 		return
 	}
 	p := w.proxies[w.IntN(len(w.proxies))]
@@ -23,13 +23,13 @@ func (w *world) mischief() {
 		both := w.IntN(3) > 0
 		for _, a := range w.proxies {
 			for _, b := range w.proxies {
-				w.cut[[2]int{a.at, b.at}] = part>>a.at&1 == 1 && part>>b.at&1 == 0 || both && part>>a.at&1 == 0 && part>>b.at&1 == 1
+				w.cut[[2]int{a.index, b.index}] = part>>a.index&1 == 1 && part>>b.index&1 == 0 || both && part>>a.index&1 == 0 && part>>b.index&1 == 1
 			}
 		}
 		w.after(long, func() { clear(w.cut) })
 	case 2: // a pair
 		o := w.proxies[w.IntN(len(w.proxies))]
-		w.cut[[2]int{p.at, o.at}] = true
+		w.cut[[2]int{p.index, o.index}] = true
 		w.after(long, func() { clear(w.cut) })
 	case 3:
 		if p.core != nil && !p.frozen {
@@ -39,26 +39,26 @@ func (w *world) mischief() {
 		p.frozen = true
 		w.after(long, func() { p.frozen = false })
 	case 6, 7:
-		w.replace(p)
+		w.takeOver(p)
 	case 8:
 		if g := p.guest; g != nil {
 			g.frozen = true
 			w.after(long, func() { g.frozen = false })
 		}
 	default:
-		w.drift(p)
+		w.changeClockRate(p)
 	}
-	w.after(time.Duration(w.ExpFloat64()*float64(simElection)), w.mischief)
+	w.after(time.Duration(w.ExpFloat64()*float64(simElection)), w.injectFault)
 }
 
 // run lets the world go on for so many steps, and no longer than a promise holds.
 func (w *world) run(steps int) {
-	for w.steps < steps && len(w.broken) == 0 {
-		w.next()
+	for w.steps < steps && len(w.violations) == 0 {
+		w.runNextEvent()
 	}
 }
 
-func (w *world) next() {
+func (w *world) runNextEvent() {
 	e := heap.Pop(&w.events).(event)
 	w.now = max(w.now, e.at)
 	e.do()
@@ -67,30 +67,30 @@ func (w *world) next() {
 // heal mends everything for good, and looks whether the proxies get anywhere: within
 // a time that is long enough for any election and fence, all may write.
 func (w *world) heal() {
-	w.calm, w.nervous = true, false
+	w.healed, w.crashAfterVote = true, false
 	clear(w.cut)
 	for _, p := range w.writers() {
 		p.frozen = false
 	}
 	epoch := uint64(0)
-	for end := w.now + 30*simLease; w.now < end && len(w.broken) == 0; w.next() {
+	for end := w.now + 30*simLease; w.now < end && len(w.violations) == 0; w.runNextEvent() {
 		epoch = 0
 		all := true
 		for _, p := range w.writers() {
-			e, leader := w.live(p)
-			all = all && (leader != "" && (epoch == 0 || e == epoch) || p.forsaken())
+			e, leader := w.validLease(p)
+			all = all && (leader != "" && (epoch == 0 || e == epoch) || p.isOrphaned())
 			epoch = e
 		}
-		if all && w.whole() {
+		if all && w.allVotersHaveDisks() {
 			return
 		}
 	}
-	if len(w.broken) == 0 {
+	if len(w.violations) == 0 {
 		var text strings.Builder
 		for _, p := range w.proxies {
 			if c := p.core; c != nil {
-				fmt.Fprintf(&text, "\n%s: %+v lead %s coordinates %v voters %v lease %+v at %v trouble %q", p.id, c.raft.BasicStatus(), c.coordinatorID(), c.coordinates(),
-					slices.Sorted(maps.Values(c.record.Voters)), c.writer.lease, w.clock(p), c.trouble())
+				fmt.Fprintf(&text, "\n%s: %+v lead %s coordinates %v voters %v lease %+v at %v trouble %q", p.id, c.raft.BasicStatus(), c.coordinatorID(), c.isCoordinator(),
+					slices.Sorted(maps.Values(c.state.Voters)), c.client.lease, w.clock(p), c.describeTrouble())
 			}
 		}
 		w.fail("healed, and not all may write after a long time%s", text.String())
@@ -98,18 +98,18 @@ func (w *world) heal() {
 }
 
 // simulate runs worlds of so many steps each, and gives what was broken.
-func simulate(t testing.TB, first uint64, worlds, steps int, f flaws) (broken []string, total int) {
+func simulate(t testing.TB, first uint64, worlds, steps int, f injectedBugs) (broken []string, total int) {
 	for seed := first; seed < first+uint64(worlds); seed++ {
 		w := newWorld(t, seed)
-		w.flaws = f
+		w.bugs = f
 		w.run(steps)
 		w.heal()
 		total += w.steps
 		if testing.Verbose() && seed == first {
 			t.Logf("seed %d: %d steps, %v, %+v, epoch %d", seed, w.steps, w.now, w.stat, len(w.decrees))
 		}
-		if len(w.broken) > 0 {
-			return w.broken, total
+		if len(w.violations) > 0 {
+			return w.violations, total
 		}
 	}
 	return nil, total
@@ -120,22 +120,22 @@ func TestSimulation(t *testing.T) {
 	if raceEnabled {
 		worlds = 3
 	}
-	broken, steps := simulate(t, 1, worlds, 10_000, flaws{})
+	broken, steps := simulate(t, 1, worlds, 10_000, injectedBugs{})
 	for _, b := range broken {
 		t.Error(b)
 	}
 	t.Logf("%d steps", steps)
 }
 
-// TestSimulationFindsFlaws: a simulation that finds nothing shows nothing, unless
+// TestSimulationFindsInjectedBugs: a simulation that finds nothing shows nothing, unless
 // it would have found what is wrong.
-func TestSimulationFindsFlaws(t *testing.T) {
+func TestSimulationFindsInjectedBugs(t *testing.T) {
 	worlds := 1000
-	for name, f := range map[string]flaws{
-		"unconfirmed": {unconfirmed: true}, "hasty": {hasty: true}, "forgetful": {forgetful: true},
-		"shared": {shared: true},
+	for name, f := range map[string]injectedBugs{
+		"unconfirmed": {skipReadIndex: true}, "hasty": {skipLeaseWait: true}, "forgetful": {dropVotes: true},
+		"shared": {mergeGuestLease: true},
 	} {
-		if raceEnabled && !f.hasty {
+		if raceEnabled && !f.skipLeaseWait {
 			continue // takes a million steps; the one that takes few shows that the test works
 		}
 		t.Run(name, func(t *testing.T) {
@@ -149,13 +149,13 @@ func TestSimulationFindsFlaws(t *testing.T) {
 	}
 }
 
-// TestSimulationIsTheSame: a seed gives the same run each time, so that what it
+// TestSimulationIsDeterministic: a seed gives the same run each time, so that what it
 // finds can be looked at.
-func TestSimulationIsTheSame(t *testing.T) {
+func TestSimulationIsDeterministic(t *testing.T) {
 	run := func() string {
 		w := newWorld(t, 7)
 		w.run(5_000)
-		return fmt.Sprint(w.now, w.stat, len(w.applied), w.open)
+		return fmt.Sprint(w.now, w.stat, len(w.applied), w.writable)
 	}
 	if a, b := run(), run(); a != b {
 		t.Errorf("%s, then %s", a, b)

@@ -19,55 +19,55 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// do carries out one step. What a node refuses is noted with the node; the plan goes
+// executeStep carries out one step. What a node refuses is noted with the node; the plan goes
 // on without it where that is safe.
-func (r *Runner) do(ctx context.Context, state *election.State, in *Input, s Step) error {
+func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Input, s Step) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 	defer cancel()
 	switch s.Do {
 	case Decide:
-		return r.decide(ctx, state, in, s)
+		return r.commitDecree(ctx, state, in, s)
 	case Refuse:
-		r.answer(errors.New(s.Why))
+		r.finishSwitchover(errors.New(s.Why))
 		return nil
 	case RecordChange:
-		return r.note(ctx, in)
+		return r.recordChange(ctx, in)
 	}
-	p := r.probe(s.Node)
+	p := r.probeFor(s.Node)
 	if p == nil {
 		return nil // it was removed a moment ago
 	}
-	err := r.act(ctx, p, in, s)
+	err := r.executeOnNode(ctx, p, in, s)
 	if errors.Is(err, errOtherServer) { // the step was meant for another server: decide again
-		p.look()
+		p.requestCheck()
 		return err
 	}
-	if err != nil && ctx.Err() == nil && r.hooks.can(s.Do) {
-		err = r.hooks.instead(ctx, r.event(s, in), err)
+	if err != nil && ctx.Err() == nil && r.hooks.hasFallback(s.Do) {
+		err = r.hooks.runFallback(ctx, r.hookEvent(s, in), err)
 	}
 	if err != nil && !isTimeout(err) {
-		p.refuse(s.Do, firstLine(err))
+		p.recordRefusal(s.Do, firstLine(err))
 	}
 	// The server's processes read a new setting one after the other: the one that is asked
 	// may not have yet.
-	for patience := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {
-		p.look()
-		if late := p.await(ctx, topology.Now()); err != nil || late != nil {
-			return errors.Join(err, late)
+	for deadline := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {
+		p.requestCheck()
+		if waitErr := p.awaitCheck(ctx, topology.Now()); err != nil || waitErr != nil {
+			return errors.Join(err, waitErr)
 		}
-		n := p.node()
-		if !n.ok() || s.shows(&n) {
+		n := p.snapshot()
+		if !n.isReachable() || s.tookEffect(&n) {
 			return nil
 		}
-		if topology.Now() > patience { // a setting on the command line, or a hook that takes its time
-			p.refuse(s.Do, "it was done and has no effect yet")
+		if topology.Now() > deadline { // a setting on the command line, or a hook that takes its time
+			p.recordRefusal(s.Do, "it was done and has no effect yet")
 			return nil
 		}
 	}
 }
 
-// shows reports whether a node shows that a step was done to it.
-func (s *Step) shows(n *Node) bool {
+// tookEffect reports whether a node shows that a step was done to it.
+func (s *Step) tookEffect(n *Node) bool {
 	switch s.Do {
 	case StopReceiver:
 		return n.Quieted
@@ -92,11 +92,11 @@ func (s *Step) shows(n *Node) bool {
 	}
 }
 
-// await waits until the node was looked at once more, so that the next decision knows
+// awaitCheck waits until the node was looked at once more, so that the next decision knows
 // what the last step did.
-func (p *probe) await(ctx context.Context, since topology.Instant) error {
+func (p *probe) awaitCheck(ctx context.Context, since topology.Instant) error {
 	for {
-		n := p.node()
+		n := p.snapshot()
 		if n.Seen >= since || n.Failed != "" {
 			return nil
 		}
@@ -108,8 +108,8 @@ func (p *probe) await(ctx context.Context, since topology.Instant) error {
 	}
 }
 
-func (r *Runner) probe(address string) *probe {
-	for _, p := range r.nodes() {
+func (r *Runner) probeFor(address string) *probe {
+	for _, p := range r.allProbes() {
 		if p.address == address {
 			return p
 		}
@@ -117,65 +117,65 @@ func (r *Runner) probe(address string) *probe {
 	return nil
 }
 
-// act does one step to one node.
-func (r *Runner) act(ctx context.Context, p *probe, in *Input, s Step) error {
-	return r.withServer(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
+// executeOnNode does one step to one node.
+func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step) error {
+	return r.withConnToRun(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case StopReceiver:
-			return redirect(ctx, conn, func(c conninfo) (conninfo, error) { return c.at(quietedIn(in.Decree.Epoch), ""), nil })
+			return editPrimaryConninfo(ctx, conn, func(c Conninfo) (Conninfo, error) { return c.WithHost(DetachedHost(in.Decree.Epoch), ""), nil })
 		case RepointNode:
-			if err := r.slot(ctx, conn, s.To); err != nil {
+			if err := r.ensureSlotOnLeader(ctx, conn, s.To); err != nil {
 				return err
 			}
-			return redirect(ctx, conn, func(c conninfo) (conninfo, error) { return c.to(s.To) })
+			return editPrimaryConninfo(ctx, conn, func(c Conninfo) (Conninfo, error) { return c.WithAddress(s.To) })
 		case ReadOnly:
-			return readOnly(ctx, conn, in.Decree.Leader != "")
+			return setReadOnly(ctx, conn, in.Decree.Leader != "")
 		case FlushWAL:
-			end, err := mark(ctx, conn)
+			end, err := ForceFlush(ctx, conn)
 			r.mark = end
 			return err
 		case DropSlot:
 			_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1 AND NOT active", s.To)
 			return err
 		case ResumeReplay:
-			return hasten(ctx, conn)
+			return resumeReplay(ctx, conn)
 		case PromoteNode:
-			return open(ctx, conn, in.Decree.Epoch, in.node(s.Node))
+			return promoteNode(ctx, conn, in.Decree.Epoch, in.node(s.Node))
 		case PrepareLeader:
-			return ready(ctx, conn, s.To)
+			return prepareLeader(ctx, conn, s.To)
 		case CreateMarkerSlot:
-			return identify(ctx, conn, s.To)
+			return createMarkerSlot(ctx, conn, s.To)
 		case SetStandbySlots:
-			return set(ctx, conn, "synchronized_standby_slots", s.To)
+			return alterSystem(ctx, conn, "synchronized_standby_slots", s.To)
 		default:
 			return fmt.Errorf("nobody knows how to %v", s.Do)
 		}
 	})
 }
 
-// with calls f with a connection of its own to the server that was last seen at address.
-func (r *Runner) with(ctx context.Context, address string, f func(*pgx.Conn) error) error {
-	return r.withServer(ctx, address, r.probedRun(address), f)
+// withConn calls f with a connection of its own to the server that was last seen at address.
+func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn) error) error {
+	return r.withConnToRun(ctx, address, r.probedRun(address), f)
 }
 
-// withServer is with for the server that was started at run.
-func (r *Runner) withServer(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
-	conn, err := r.connectTo(ctx, address, "", run)
+// withConnToRun is with for the server that was started at run.
+func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
+	conn, err := r.connectToRun(ctx, address, "", run)
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
+	defer CloseConn(conn)
 	return f(conn)
 }
 
-// redirect changes where a follower receives from. All else that primary_conninfo
+// editPrimaryConninfo changes where a follower receives from. All else that primary_conninfo
 // says is kept.
-func redirect(ctx context.Context, conn *pgx.Conn, change func(conninfo) (conninfo, error)) error {
+func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(Conninfo) (Conninfo, error)) error {
 	var text string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_conninfo')").Scan(&text); err != nil {
 		return err
 	}
-	c, err := parseConninfo(text)
+	c, err := ParseConninfo(text)
 	if err != nil {
 		return err
 	}
@@ -185,12 +185,12 @@ func redirect(ctx context.Context, conn *pgx.Conn, change func(conninfo) (connin
 	if c.String() == text {
 		return nil
 	}
-	return set(ctx, conn, "primary_conninfo", c.String())
+	return alterSystem(ctx, conn, "primary_conninfo", c.String())
 }
 
-// set changes a setting for good and waits until the server has read it. A nil value
+// alterSystem changes a setting for good and waits until the server has read it. A nil value
 // takes back what ALTER SYSTEM has set.
-func set(ctx context.Context, conn *pgx.Conn, name string, value any) error {
+func alterSystem(ctx context.Context, conn *pgx.Conn, name string, value any) error {
 	statement := "ALTER SYSTEM RESET " + name
 	if value != nil {
 		quoted, err := conn.PgConn().EscapeString(value.(string))
@@ -202,12 +202,12 @@ func set(ctx context.Context, conn *pgx.Conn, name string, value any) error {
 	if _, err := conn.Exec(ctx, statement); err != nil {
 		return err
 	}
-	return reload(ctx, conn)
+	return reloadConfig(ctx, conn)
 }
 
-// reload has the server read its configuration, and waits until it has: the
+// reloadConfig has the server read its configuration, and waits until it has: the
 // postmaster reads first, and then tells its children, of which conn's backend is one.
-func reload(ctx context.Context, conn *pgx.Conn) error {
+func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	var before time.Time
 	if err := conn.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&before); err != nil {
 		return err
@@ -215,11 +215,11 @@ func reload(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, "SELECT pg_reload_conf()"); err != nil {
 		return err
 	}
-	return until(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
+	return WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
 }
 
-// until asks the yes-or-no question sql every few milliseconds until the answer is yes.
-func until(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
+// WaitUntil asks the yes-or-no question sql every few milliseconds until the answer is yes.
+func WaitUntil(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	for {
 		var yes bool
 		if err := conn.QueryRow(ctx, sql, args...).Scan(&yes); err != nil || yes {
@@ -233,18 +233,18 @@ func until(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	}
 }
 
-// slot makes the replication slot on the leader that the follower of conn asks for.
-func (r *Runner) slot(ctx context.Context, conn *pgx.Conn, leader string) error {
+// ensureSlotOnLeader makes the replication slot on the leader that the follower of conn asks for.
+func (r *Runner) ensureSlotOnLeader(ctx context.Context, conn *pgx.Conn, leader string) error {
 	var name string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_slot_name')").Scan(&name); err != nil || name == "" {
 		return err
 	}
-	return r.with(ctx, leader, func(conn *pgx.Conn) error { return makeSlot(ctx, conn, name) })
+	return r.withConn(ctx, leader, func(conn *pgx.Conn) error { return ensureSlot(ctx, conn, name) })
 }
 
-// makeSlot makes a physical replication slot unless there is one. One that has lost its log is
+// ensureSlot makes a physical replication slot unless there is one. One that has lost its log is
 // of no use to anybody any more: PostgreSQL lets nobody receive by it.
-func makeSlot(ctx context.Context, conn *pgx.Conn, name string) error {
+func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	_, err := conn.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
  WHERE slot_name = $1 AND slot_type = 'physical' AND wal_status = 'lost' AND NOT active`, name)
 	if err == nil {
@@ -254,23 +254,23 @@ func makeSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	return err
 }
 
-// identify gives a node a mark, unless another coordinator has.
-func identify(ctx context.Context, conn *pgx.Conn, former string) error {
+// createMarkerSlot gives a node a mark, unless another coordinator has.
+func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error {
 	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", former)
 	if err != nil {
 		return err
 	}
 	_, err = conn.Exec(ctx, `SELECT pg_create_physical_replication_slot($1)
- WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name::text, $2))`, marks+strings.ToLower(rand.Text()), marks)
+ WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE starts_with(slot_name::text, $2))`, markerSlotPrefix+strings.ToLower(rand.Text()), markerSlotPrefix)
 	return err
 }
 
-// readOnly has an old leader begin its transactions read-only. It is a hedge, no wall: a
+// setReadOnly has an old leader begin its transactions read-only. It is a hedge, no wall: a
 // client may still ask for READ WRITE. Sessions are ended once another node leads: in a
 // switchover they are the proxies', which have nothing to write any more. A superuser's
 // can only be ended by another one: to try it is an error, and would end the statement.
-func readOnly(ctx context.Context, conn *pgx.Conn, end bool) error {
-	if err := set(ctx, conn, "default_transaction_read_only", "on"); err != nil || !end {
+func setReadOnly(ctx context.Context, conn *pgx.Conn, terminate bool) error {
+	if err := alterSystem(ctx, conn, "default_transaction_read_only", "on"); err != nil || !terminate {
 		return err
 	}
 	_, err := conn.Exec(ctx, `SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles AS r ON r.oid = usesysid
@@ -279,10 +279,10 @@ func readOnly(ctx context.Context, conn *pgx.Conn, end bool) error {
 	return err
 }
 
-// mark has the leader write and flush one record more and tells where it ends: behind
+// ForceFlush has the leader write and flush one record more and tells where it ends: behind
 // all that was ever acknowledged. The commit of a transaction that has written flushes
 // everything before it.
-func mark(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
+func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SET LOCAL synchronous_commit = local"); err != nil {
 			return err
@@ -297,14 +297,14 @@ func mark(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 	return end, err
 }
 
-// hasten has a follower go on to replay. A delay that is configured stays: a promotion ends
+// resumeReplay has a follower go on to replay. A delay that is configured stays: a promotion ends
 // it for the log that is there, and a server that follows again is delayed again.
-func hasten(ctx context.Context, conn *pgx.Conn) error {
+func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 	_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
 	return err
 }
 
-// open promotes a follower and waits until it accepts writes. PostgreSQL replays all
+// promoteNode promotes a follower and waits until it accepts writes. PostgreSQL replays all
 // that was received first.
 //
 // This may come late: the process was frozen, or the network slow, and another
@@ -312,8 +312,8 @@ func hasten(ctx context.Context, conn *pgx.Conn) error {
 // done anything to the node since it was quieted in this epoch; or, if it cannot be
 // quieted, if it has replayed nothing since it was looked at, as it would have from
 // another leader. Otherwise nothing happens, and the next look shows why.
-func open(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
-	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+quietedIn(epoch)+"'"
+func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
+	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+DetachedHost(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
 		statement, arg = "SELECT pg_promote(false) WHERE pg_last_wal_replay_lsn() = $1::text::pg_lsn", n.Replayed.String()
 	}
@@ -325,25 +325,25 @@ func open(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {
 		return err
 	}
-	return until(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+	return WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }
 
-// ready makes a promoted node fit to lead.
-func ready(ctx context.Context, conn *pgx.Conn, names string) error {
+// prepareLeader makes a promoted node fit to lead.
+func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	var now string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now); err != nil {
 		return err
 	}
 	if now != names {
-		if err := set(ctx, conn, "synchronous_standby_names", names); err != nil {
+		if err := alterSystem(ctx, conn, "synchronous_standby_names", names); err != nil {
 			return err
 		}
 	}
-	return set(ctx, conn, "default_transaction_read_only", nil)
+	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
 }
 
-// decide has a decree recorded.
-func (r *Runner) decide(ctx context.Context, state *election.State, in *Input, s Step) error {
+// commitDecree has a decree recorded.
+func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *Input, s Step) error {
 	d := election.Decree{Epoch: s.Decree.Epoch, SystemID: s.Decree.System, Leader: s.Decree.Leader, Timeline: s.Decree.Timeline}
 	if s.Decree.Change != nil {
 		text, err := json.Marshal(s.Decree.Change)
@@ -357,7 +357,7 @@ func (r *Runner) decide(ctx context.Context, state *election.State, in *Input, s
 	}
 	if d.Leader != "" && d.Leader != in.Decree.Leader {
 		r.outcome = s.Why
-		r.counts.changes.Add(1)
+		r.counters.changes.Add(1)
 		r.o.Log.Info("leader decreed", "node", d.Leader, "timeline", d.Timeline, "epoch", d.Epoch)
 	}
 	return nil

@@ -11,56 +11,56 @@ import (
 
 // With the rights that are documented and no more, an old leader's sessions are ended, though a
 // superuser's is among them, and a server gets its mark, a follower too.
-func TestOrdinaryRights(t *testing.T) {
+func TestDocumentedPrivileges(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), pgcluster.Options{Followers: 1})
+	w := startCluster(t, fastOptions(), pgcluster.Options{Followers: 1})
 	w.exec(0, "CREATE ROLE app LOGIN", "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor, pg_signal_backend",
 		"GRANT EXECUTE ON FUNCTION pg_reload_conf TO failover", "GRANT ALTER SYSTEM ON PARAMETER default_transaction_read_only TO failover")
-	w.received(1)
-	w.shows(1, "SELECT count(*) FROM pg_roles WHERE rolname = 'failover'", "1")
+	w.awaitReceived(1)
+	w.awaitValue(1, "SELECT count(*) FROM pg_roles WHERE rolname = 'failover'", "1")
 	as := func(i int, user string) *pgx.Conn {
 		c, err := pgx.ParseConfig(w.nodes[i].URL("postgres"))
 		must(t, err)
 		c.User = user
 		conn, err := pgx.ConnectConfig(soon(t), c)
 		must(t, err)
-		t.Cleanup(func() { closeConn(conn) })
+		t.Cleanup(func() { CloseConn(conn) })
 		return conn
 	}
 	first, superuser, last := as(0, "app"), as(0, "postgres"), as(0, "app")
-	must(t, readOnly(soon(t), as(0, "failover"), true))
+	must(t, setReadOnly(soon(t), as(0, "failover"), true))
 	eventually(t, "the sessions are ended", func() bool { return first.Ping(soon(t)) != nil && last.Ping(soon(t)) != nil })
 	must(t, superuser.Ping(soon(t)))
 
 	for i := range w.nodes {
-		must(t, identify(soon(t), as(i, "failover"), ""))
-		must(t, identify(soon(t), as(i, "failover"), "")) // it has one
-		w.shows(i, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'lsnproxy_node_%' AND restart_lsn IS NULL", "1")
+		must(t, createMarkerSlot(soon(t), as(i, "failover"), ""))
+		must(t, createMarkerSlot(soon(t), as(i, "failover"), "")) // it has one
+		w.awaitValue(i, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'lsnproxy_node_%' AND restart_lsn IS NULL", "1")
 	}
 }
 
 // A follower that is pointed to another leader can receive by its slot there, whatever became of
 // the one that it had, and one that keeps log for it stays.
-func TestMakeSlot(t *testing.T) {
+func TestEnsureSlot(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{
 		"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off",
 	}}).Leader()
 	conn, err := pgx.Connect(soon(t), leader.URL("postgres"))
 	must(t, err)
-	defer closeConn(conn)
+	defer CloseConn(conn)
 	const state = "SELECT coalesce(wal_status, 'unused') FROM pg_replication_slots WHERE slot_name = 'own'"
 	makes := func(before, after string) {
 		t.Helper()
 		if got := query(t, leader, state); got != before {
 			t.Fatalf("the slot is %s, not %s", got, before)
 		}
-		must(t, makeSlot(soon(t), conn, "own"))
+		must(t, ensureSlot(soon(t), conn, "own"))
 		if got := query(t, leader, state); got != after {
 			t.Errorf("it was %s and is %s, not %s", before, got, after)
 		}
 	}
-	must(t, makeSlot(soon(t), conn, "own"))
+	must(t, ensureSlot(soon(t), conn, "own"))
 	makes("unused", "unused")
 	query(t, leader, "SELECT pg_drop_replication_slot('own')")
 	query(t, leader, "SELECT slot_name FROM pg_create_physical_replication_slot('own', true)")
@@ -73,7 +73,7 @@ func TestMakeSlot(t *testing.T) {
 }
 
 // A leader's logical replication does not wait for the slot that it received by itself.
-func TestUnlist(t *testing.T) {
+func TestSetStandbySlots(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	in := w.input()
 	n := &in.Nodes[0]

@@ -9,22 +9,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 )
 
-// ask is a switchover that somebody waits for.
-type ask struct {
-	wish   Wish
-	epoch  uint64 // of the decree that stood
-	leader string
-	begun  time.Time
-	reply  chan error // one slot
+// switchoverRequest is a switchover that somebody waits for.
+type switchoverRequest struct {
+	wish      Wish
+	epoch     uint64 // of the decree that stood
+	leader    string
+	startedAt time.Time
+	reply     chan error // one slot
 }
 
 // Switchover has the leader changed while it lives, to the named node or, if that is
 // "", to the best one, and waits until that is done or was given up. Only the
 // coordinator does it; elsewhere the error is election.ErrNotCoordinator.
 func (r *Runner) Switchover(ctx context.Context, to string) error {
-	a := &ask{wish: Wish{To: to}, reply: make(chan error, 1)}
+	a := &switchoverRequest{wish: Wish{To: to}, reply: make(chan error, 1)}
 	select {
-	case r.asks <- a:
+	case r.switchovers <- a:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -36,8 +36,8 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 	}
 }
 
-// take begins with what was asked for.
-func (r *Runner) take(a *ask) {
+// startSwitchover begins with what was asked for.
+func (r *Runner) startSwitchover(a *switchoverRequest) {
 	state := r.decider.State()
 	d := state.Decree
 	switch {
@@ -45,38 +45,38 @@ func (r *Runner) take(a *ask) {
 		a.reply <- election.ErrNotCoordinator
 	case r.o.Mode != Promote:
 		a.reply <- errors.New("failover.mode is observe: ask whoever promotes")
-	case r.asked != nil:
+	case r.switchover != nil:
 		a.reply <- errors.New("a switchover is under way already")
 	case d.Leader == "" || len(d.Plan) > 0:
 		a.reply <- errors.New("a change of the leader is under way already")
 	default:
-		a.epoch, a.leader, a.begun = d.Epoch, d.Leader, time.Now()
-		r.asked = a
+		a.epoch, a.leader, a.startedAt = d.Epoch, d.Leader, time.Now()
+		r.switchover = a
 	}
 }
 
-// answer tells whoever waits for a switchover how it ended.
-func (r *Runner) answer(err error) {
-	if r.asked != nil {
-		r.asked.reply <- err
-		r.asked = nil
+// finishSwitchover tells whoever waits for a switchover how it ended.
+func (r *Runner) finishSwitchover(err error) {
+	if r.switchover != nil {
+		r.switchover.reply <- err
+		r.switchover = nil
 	}
 }
 
-// settle answers once the decrees tell how it ended.
-func (r *Runner) settle(state *election.State, d Decree) {
-	a := r.asked
+// checkSwitchoverOutcome answers once the decrees tell how it ended.
+func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
+	a := r.switchover
 	switch {
 	case a == nil:
 	case !state.Coordinates:
-		r.answer(errors.New("this proxy coordinates no longer; the next one goes on with what was begun"))
-	case d.Epoch == a.epoch && time.Since(a.begun) > r.o.Drain:
-		r.answer(fmt.Errorf("not begun within %v: %s", r.o.Drain, r.why))
+		r.finishSwitchover(errors.New("this proxy coordinates no longer; the next one goes on with what was begun"))
+	case d.Epoch == a.epoch && time.Since(a.startedAt) > r.o.Drain:
+		r.finishSwitchover(fmt.Errorf("not begun within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// It has not begun, or is under way.
 	case d.Leader == a.leader:
-		r.answer(fmt.Errorf("the switchover was given up, %s leads as before: %s", d.Leader, r.outcome))
+		r.finishSwitchover(fmt.Errorf("the switchover was given up, %s leads as before: %s", d.Leader, r.outcome))
 	default:
-		r.answer(nil)
+		r.finishSwitchover(nil)
 	}
 }

@@ -8,23 +8,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// wakefulness notices that this process has stood still, or starved: what it has not
+// stallDetector notices that this process has stood still, or starved: what it has not
 // heard meanwhile says nothing of the leader. It has a clock of its own, because a step
 // that waits for a node that does not answer is no standstill.
-type wakefulness struct {
-	most time.Duration // a longer pause between two beats is a standstill
+type stallDetector struct {
+	maxGap time.Duration // a longer pause between two beats is a standstill
 
-	mu   sync.Mutex
-	last topology.Instant // beat
-	from topology.Instant // since when there was no standstill
+	mu           sync.Mutex
+	lastTick     topology.Instant // beat
+	runningSince topology.Instant // since when there was no standstill
 }
 
 // run beats until ctx ends.
-func (w *wakefulness) run(ctx context.Context) {
-	beats := time.NewTicker(w.most / 4)
+func (w *stallDetector) run(ctx context.Context) {
+	beats := time.NewTicker(w.maxGap / 4)
 	defer beats.Stop()
 	for {
-		w.since(topology.Now())
+		w.tick(topology.Now())
 		select {
 		case <-ctx.Done():
 			return
@@ -33,14 +33,14 @@ func (w *wakefulness) run(ctx context.Context) {
 	}
 }
 
-// since tells from when on the process has not stood still. To ask is a beat: whoever
+// tick tells from when on the process has not stood still. To ask is a beat: whoever
 // wakes first after a standstill finds it.
-func (w *wakefulness) since(now topology.Instant) topology.Instant {
+func (w *stallDetector) tick(now topology.Instant) topology.Instant {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if now.Since(w.last) > w.most {
-		w.from = now
+	if now.Since(w.lastTick) > w.maxGap {
+		w.runningSince = now
 	}
-	w.last = max(w.last, now)
-	return w.from
+	w.lastTick = max(w.lastTick, now)
+	return w.runningSince
 }

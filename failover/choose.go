@@ -7,88 +7,88 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// choose goes from the fence to the choice: every follower that answers stops to
+// planFailover goes from the fence to the choice: every follower that answers stops to
 // receive, is measured, and the furthest one is decreed the target.
-func (in *Input) choose() Step {
+func (in *Input) planFailover() Step {
 	if !in.Fenced {
-		return in.fencing()
+		return in.waitForFence()
 	}
 	c := in.Decree.Change
-	if in.back() {
-		return in.giveBack(fmt.Sprintf("%s answers again before anybody was promoted", c.Old))
+	if in.isOldLeaderBack() {
+		return in.restoreOldLeader(fmt.Sprintf("%s answers again before anybody was promoted", c.Old))
 	}
 	var missing []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		switch {
-		case n.Address == c.Old && !(n.ok() && n.Follower), n.Seen != 0 && !in.ours(n):
+		case n.Address == c.Old && !(n.isReachable() && n.Follower), n.Seen != 0 && !in.inCluster(n):
 			// Whoever follows where the old leader was is a follower.
-		case !n.ok():
+		case !n.isReachable():
 			missing = append(missing, n.Address)
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that its position stays"}
-		case n.Unread && (n.Held || n.Delayed) && in.overdue():
+		case n.Unread && (n.Held || n.Delayed) && in.isOverdue():
 			missing = append(missing, n.Address) // it may take hours to come to its own end
-		case n.Follower && !in.measured(n):
+		case n.Follower && !in.hasFinalLSN(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
 	}
-	if len(missing) > 0 && !in.overdue() {
+	if len(missing) > 0 && !in.isOverdue() {
 		return Step{Phase: Measure, Why: "waiting for " + strings.Join(missing, ", ")}
 	}
 	if len(missing) > 0 && in.RequireAll {
-		return in.blocked("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
+		return in.blockedStep("%s cannot be measured, and failover.require_all_followers is set", strings.Join(missing, ", "))
 	}
-	return in.elect()
+	return in.selectTarget()
 }
 
-// elect chooses among the followers as they stand.
-func (in *Input) elect() Step {
+// selectTarget chooses among the followers as they stand.
+func (in *Input) selectTarget() Step {
 	c := in.Decree.Change
-	best := in.best(c.Want)
+	best := in.bestCandidate(c.Want)
 	if best == nil {
-		return in.blocked("no follower on timeline %d can be promoted: %s", c.Timeline, in.standing())
+		return in.blockedStep("no follower on timeline %d can be promoted: %s", c.Timeline, in.describeCandidates())
 	}
 	if in.Sync {
-		if why := in.incomplete(best); why != "" {
-			return in.blocked("durability is sync: %s", why)
+		if why := in.checkSyncCommits(best); why != "" {
+			return in.blockedStep("durability is sync: %s", why)
 		}
 	}
-	lost := distance(in.end(), best.Received)
+	lost := bytesBehind(in.oldLeaderEndLSN(), best.Received)
 	if lost > in.MaxLost {
-		return in.blocked("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
+		return in.blockedStep("%s lacks %d bytes of what %s had written, failover.max_lost_bytes is %d", best.Address, lost, c.Old, in.MaxLost)
 	}
-	return in.target(best, lost)
+	return in.decreeTarget(best, lost)
 }
 
-func (in *Input) blocked(why string, args ...any) Step {
+func (in *Input) blockedStep(why string, args ...any) Step {
 	return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf(why, args...)}
 }
 
-// target decrees whom to promote. From then on it is this node or none.
-func (in *Input) target(n *Node, lost uint64) Step {
+// decreeTarget decrees whom to promote. From then on it is this node or none.
+func (in *Input) decreeTarget(n *Node, lost uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost
-	c.End = in.end()
-	return in.decide(Choose, "", in.Decree.Timeline, &c, "%s has received up to %v, nobody more", n.Address, n.Received)
+	c.End = in.oldLeaderEndLSN()
+	return in.decreeStep(Choose, "", in.Decree.Timeline, &c, "%s has received up to %v, nobody more", n.Address, n.Received)
 }
 
-// end is the furthest position of the old leader's log that anybody is known to have
+// oldLeaderEndLSN is the furthest position of the old leader's log that anybody is known to have
 // seen: the proxies when it still answered, or acknowledged a commit, and every follower,
 // also one that does not answer now.
-func (in *Input) end() lsn.LSN {
+func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
-	end := max(c.End, in.Mark, in.acked(c.Timeline))
+	end := max(c.End, in.Mark, in.ackedLSN(c.Timeline))
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.ours(n) && n.Follower && n.Timeline == c.Timeline {
+		if n := &in.Nodes[i]; in.inCluster(n) && n.Follower && n.Timeline == c.Timeline {
 			end = max(end, n.Received)
 		}
 	}
 	return end
 }
 
-// acked is up to where commits on a timeline were acknowledged, as far as is known.
-func (in *Input) acked(timeline uint32) (end lsn.LSN) {
+// ackedLSN is up to where commits on a timeline were acknowledged, as far as is known.
+func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
 	for _, p := range in.Acked {
 		if p.Timeline == timeline {
 			end = max(end, p.LSN)
@@ -97,40 +97,40 @@ func (in *Input) acked(timeline uint32) (end lsn.LSN) {
 	return end
 }
 
-// eligible reports whether n could be promoted: a follower of this system that
+// isPromotable reports whether n could be promoted: a follower of this system that
 // answers, on the newest timeline. Whoever is on an older one may have log that the
 // newest does not have, and would open a timeline of a number that exists.
-func (in *Input) eligible(n *Node) bool {
+func (in *Input) isPromotable(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
-	return in.ours(n) && n.ok() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
+	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
-// best is the eligible node that no eligible other is ahead of; of equals, the one that
+// bestCandidate is the eligible node that no eligible other is ahead of; of equals, the one that
 // is before the others.
-func (in *Input) best(want string) *Node {
+func (in *Input) bestCandidate(want string) *Node {
 	var best *Node
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !in.eligible(n) {
+		if !in.isPromotable(n) {
 			continue
 		}
-		if best == nil || n.Received > best.Received || n.Received == best.Received && in.before(n, best, want) {
+		if best == nil || n.Received > best.Received || n.Received == best.Received && in.isPreferred(n, best, want) {
 			best = n
 		}
 	}
 	return best
 }
 
-// before reports whether n is preferred to another one that has received as much: the
+// isPreferred reports whether n is preferred to another one that has received as much: the
 // wanted one is, then one that is synchronous, then one that is not delayed on purpose, then
 // one that has replayed more.
-func (in *Input) before(n, other *Node, want string) bool {
+func (in *Input) isPreferred(n, other *Node, want string) bool {
 	if n.Address == want || other.Address == want {
 		return n.Address == want
 	}
 	if in.Sync {
-		now := in.synchronous(in.Decree.Change).Now
-		if a, b := contains(now, n.Name), contains(now, other.Name); a != b {
+		now := in.latestSync(in.Decree.Change).Now
+		if a, b := containsFold(now, n.Name), containsFold(now, other.Name); a != b {
 			return a
 		}
 	}
@@ -140,18 +140,18 @@ func (in *Input) before(n, other *Node, want string) bool {
 	return n.Replayed > other.Replayed
 }
 
-// standing says why each node cannot be promoted.
-func (in *Input) standing() string {
+// describeCandidates says why each node cannot be promoted.
+func (in *Input) describeCandidates() string {
 	var all []string
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		why := ""
 		switch {
-		case n.Address == in.Decree.Change.Old && !(n.ok() && n.Follower):
+		case n.Address == in.Decree.Change.Old && !(n.isReachable() && n.Follower):
 			why = "the old leader"
-		case !n.ok():
+		case !n.isReachable():
 			why = n.Failed
-		case !in.ours(n):
+		case !in.inCluster(n):
 			why = "of another system"
 		case !n.Follower:
 			why = "not a follower"
@@ -167,7 +167,7 @@ func (in *Input) standing() string {
 	return strings.Join(all, "; ")
 }
 
-func contains(names []string, name string) bool {
+func containsFold(names []string, name string) bool {
 	for _, n := range names {
 		if strings.EqualFold(n, name) {
 			return true

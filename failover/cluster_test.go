@@ -16,24 +16,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-var two = pgcluster.Options{Followers: 2}
+var twoFollowers = pgcluster.Options{Followers: 2}
 
 // The leader is killed. A follower leads, the other one follows it, the record says so,
 // and the old leader is made read-only when it returns.
 func TestKill(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
-	w.rows(0, 100)
+	w := startCluster(t, fastOptions(), twoFollowers)
+	w.insertRows(0, 100)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	old := w.nodes[0].Addr()
 	must(t, w.nodes[0].Kill())
-	w.decrees(1, 2)
-	w.shows(1, "SELECT count(*) FROM kept", "100")
-	w.rows(1, 1)
-	w.shows(2, "SELECT count(*) FROM kept", "101")
-	w.shows(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
+	w.awaitLeader(1, 2)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "100")
+	w.insertRows(1, 1)
+	w.awaitValue(2, "SELECT count(*) FROM kept", "101")
+	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
 
-	w.shows(2, "SELECT count(*) FROM lsnproxy.failover_log", "1")
+	w.awaitValue(2, "SELECT count(*) FROM lsnproxy.failover_log", "1")
 	// The old leader may have flushed the beginning of a record that it never ended.
 	f := w.decider.Node.State().Failovers
 	if len(f) != 1 || f[0].New != w.nodes[1].Addr() || f[0].Old != old || f[0].Trigger != "failover" || f[0].LostAtMost >= 8192 {
@@ -42,68 +42,68 @@ func TestKill(t *testing.T) {
 	want := fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), f[0].LostAtMost)
 	const record = `SELECT string_agg(ROW(o.address, n.address, trigger, lag_at_promotion)::text, ' ' ORDER BY epoch)
  FROM lsnproxy.failover_log JOIN lsnproxy.replication_node o ON o.id = old_leader_id JOIN lsnproxy.replication_node n ON n.id = new_leader_id`
-	w.shows(2, record, want)
-	w.shows(2, "SELECT string_agg(role, ' ' ORDER BY address = '"+old+"', role DESC) FROM lsnproxy.replication_node", "leader follower unknown")
-	w.shows(2, "SELECT count(*) FROM lsnproxy.leader_lease JOIN lsnproxy.replication_node n ON n.id = leader_id WHERE role = 'leader'", "1")
+	w.awaitValue(2, record, want)
+	w.awaitValue(2, "SELECT string_agg(role, ' ' ORDER BY address = '"+old+"', role DESC) FROM lsnproxy.replication_node", "leader follower unknown")
+	w.awaitValue(2, "SELECT count(*) FROM lsnproxy.leader_lease JOIN lsnproxy.replication_node n ON n.id = leader_id WHERE role = 'leader'", "1")
 
 	must(t, w.nodes[0].Start(soon(t)))
-	w.shows(0, "SELECT current_setting('default_transaction_read_only')", "on")
-	w.decrees(1, 2)
+	w.awaitValue(0, "SELECT current_setting('default_transaction_read_only')", "on")
+	w.awaitLeader(1, 2)
 
 	// A proxy that was cut off comes back and tells what it has acknowledged.
 	const more = 8192 + 77
 	branch := f[0].Branch
-	w.decider.say("late", Sight{Acked: []lsn.Position{{Timeline: 1, LSN: branch + more}, {Timeline: 2, LSN: branch + 2*more}}})
-	w.shows(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
+	w.decider.addReport("late", Sight{Acked: []lsn.Position{{Timeline: 1, LSN: branch + more}, {Timeline: 2, LSN: branch + 2*more}}})
+	w.awaitValue(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].LostAtMost != more || f[0].Unplaced {
 		t.Errorf("the decrees' log: %+v", f)
 	}
-	w.shows(2, "SELECT lag_complete FROM lsnproxy.failover_log", "true")
+	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "true")
 
 	// Another one has acknowledged commits of which nobody knows where they were.
-	w.decider.say("later", Sight{Unplaced: []uint32{1}})
-	w.shows(2, "SELECT lag_complete FROM lsnproxy.failover_log", "false")
-	w.shows(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
+	w.decider.addReport("later", Sight{Unplaced: []uint32{1}})
+	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "false")
+	w.awaitValue(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
 }
 
 // A leader that the other proxies reach is not lost.
 func TestOthersReachIt(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	seen := Sight{Leader: w.nodes[0].Addr(), Timeline: 1}
-	w.decider.say("second", seen)
-	w.decider.say("third", seen)
+	w.decider.addReport("second", seen)
+	w.decider.addReport("third", seen)
 	must(t, w.nodes[0].Kill())
 	eventually(t, "it is suspected", func() bool { return w.Status().Phase == Suspect })
 	seen.Silent = time.Second
-	w.decider.say("second", seen)
-	w.decrees(1, 2)
+	w.decider.addReport("second", seen)
+	w.awaitLeader(1, 2)
 }
 
 // A promotion that comes late, when the node was given another leader or another
 // coordinator is about to choose, does nothing.
 func TestLatePromotion(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	address := w.nodes[1].Addr()
 	late := func(n Node) {
 		t.Helper()
-		must(t, w.with(soon(t), address, func(conn *pgx.Conn) error { return open(soon(t), conn, 1, &n) }))
-		if got := w.get(1, "SELECT pg_is_in_recovery()"); got != "true" {
+		must(t, w.withConn(soon(t), address, func(conn *pgx.Conn) error { return promoteNode(soon(t), conn, 1, &n) }))
+		if got := w.mustQuery(1, "SELECT pg_is_in_recovery()"); got != "true" {
 			t.Errorf("promoted in an epoch that is over: in recovery %s", got)
 		}
 	}
 	late(Node{})
-	w.rows(0, 1)
-	w.received(1)
-	w.shows(1, "SELECT count(*) FROM kept", "1")
-	before := Node{Replayed: w.probe(address).node().Replayed, Refused: map[Do]string{StopReceiver: "denied"}}
-	w.rows(0, 1)
-	w.shows(1, "SELECT count(*) FROM kept", "2")
+	w.insertRows(0, 1)
+	w.awaitReceived(1)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "1")
+	before := Node{Replayed: w.probeFor(address).snapshot().Replayed, Refused: map[Do]string{StopReceiver: "denied"}}
+	w.insertRows(0, 1)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "2")
 	late(before)
-	must(t, w.with(soon(t), address, func(conn *pgx.Conn) error {
-		return redirect(soon(t), conn, func(c conninfo) (conninfo, error) { return c.at(quietedIn(12), ""), nil })
+	must(t, w.withConn(soon(t), address, func(conn *pgx.Conn) error {
+		return editPrimaryConninfo(soon(t), conn, func(c Conninfo) (Conninfo, error) { return c.WithHost(DetachedHost(12), ""), nil })
 	}))
 	late(Node{})
 }
@@ -111,138 +111,138 @@ func TestLatePromotion(t *testing.T) {
 // The leader hangs and wakes up after another one was promoted.
 func TestFreeze(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
-	w.rows(0, 100)
+	w := startCluster(t, fastOptions(), twoFollowers)
+	w.insertRows(0, 100)
 	must(t, w.cluster.WaitStreaming(soon(t)))
 	must(t, w.nodes[0].Freeze())
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	must(t, w.nodes[0].Thaw())
-	w.shows(0, "SELECT current_setting('default_transaction_read_only')", "on")
-	w.rows(1, 1)
-	w.shows(2, "SELECT count(*) FROM kept", "101")
+	w.awaitValue(0, "SELECT current_setting('default_transaction_read_only')", "on")
+	w.insertRows(1, 1)
+	w.awaitValue(2, "SELECT count(*) FROM kept", "101")
 }
 
 // Whoever has received most is promoted, not whoever has replayed most; what it has
 // received is replayed first, though it was to be delayed or is paused.
 func TestFurthest(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	w.exec(0, "CREATE TABLE kept (k int)")
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.deaf(1)
+	w.breakStreaming(1)
 	must(t, w.nodes[2].PauseReplay(soon(t)))
 	must(t, w.nodes[2].SetApplyDelay(soon(t), time.Hour))
-	w.rows(0, 100)
-	w.received(2)
+	w.insertRows(0, 100)
+	w.awaitReceived(2)
 	must(t, w.nodes[0].Kill())
-	w.decrees(2, 2)
-	w.shows(2, "SELECT count(*) FROM kept", "100")
-	w.hears(2)
-	w.shows(1, "SELECT count(*) FROM kept", "100")
+	w.awaitLeader(2, 2)
+	w.awaitValue(2, "SELECT count(*) FROM kept", "100")
+	w.restoreStreaming(2)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "100")
 }
 
 // Nobody is promoted who lacks more than is allowed; the leader's return ends that.
 func TestMaxLost(t *testing.T) {
 	t.Parallel()
-	o := quick()
+	o := fastOptions()
 	o.MaxLost = 1000
-	w := watch(t, o, two)
+	w := startCluster(t, o, twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.deaf(1)
-	w.deaf(2)
-	w.rows(0, 1000)
-	end := w.get(0, "SELECT pg_current_wal_flush_lsn()")
+	w.breakStreaming(1)
+	w.breakStreaming(2)
+	w.insertRows(0, 1000)
+	end := w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")
 	eventually(t, "the proxy has seen what was written", func() bool { return w.Status().Nodes[0].Received.String() == end })
 	must(t, w.nodes[0].Kill())
-	w.blocks("failover.max_lost_bytes is 1000")
+	w.awaitBlocked("failover.max_lost_bytes is 1000")
 	must(t, w.nodes[0].Start(soon(t)))
-	w.decrees(0, 1)
-	w.hears(0)
-	w.shows(1, "SELECT count(*) FROM kept", "1000")
-	w.shows(2, "SELECT count(*) FROM kept", "1000")
+	w.awaitLeader(0, 1)
+	w.restoreStreaming(0)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "1000")
+	w.awaitValue(2, "SELECT count(*) FROM kept", "1000")
 }
 
 // With durability sync only a synchronous standby is promoted, and the new leader asks
 // for as many.
 func TestSync(t *testing.T) {
 	t.Parallel()
-	o := quick()
+	o := fastOptions()
 	o.Sync = true
-	w := watch(t, o, two)
+	w := startCluster(t, o, twoFollowers)
 	must(t, w.nodes[0].Set(soon(t), "synchronous_standby_names", "ANY 1 (node2, node3)"))
-	w.synchronous(0, 2)
-	w.deaf(1)
-	w.rows(0, 100)
-	w.received(2)
+	w.awaitSyncStandbys(0, 2)
+	w.breakStreaming(1)
+	w.insertRows(0, 100)
+	w.awaitReceived(2)
 	must(t, w.nodes[0].Kill())
-	w.decrees(2, 2)
-	w.shows(2, "SELECT current_setting('synchronous_standby_names')", `ANY 1 ("node2", "node1")`)
-	w.hears(2)
-	w.rows(2, 1)
-	w.shows(1, "SELECT count(*) FROM kept", "101")
+	w.awaitLeader(2, 2)
+	w.awaitValue(2, "SELECT current_setting('synchronous_standby_names')", `ANY 1 ("node2", "node1")`)
+	w.restoreStreaming(2)
+	w.insertRows(2, 1)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "101")
 
 	// The old leader is listed, too, and has been away: it cannot have the last commit.
-	w.synchronous(2, 1)
+	w.awaitSyncStandbys(2, 1)
 	eventually(t, "the proxy has seen who that is", func() bool { return w.Status().Forecast.Leader == w.nodes[1].Addr() })
 	must(t, w.nodes[2].Kill())
-	w.decrees(1, 3)
-	w.shows(1, "SELECT count(*) FROM kept", "101")
+	w.awaitLeader(1, 3)
+	w.awaitValue(1, "SELECT count(*) FROM kept", "101")
 }
 
-// synchronous waits until the proxy has seen so many synchronous standbys of a leader.
-func (w *watched) synchronous(leader, n int) {
+// awaitSyncStandbys waits until the proxy has seen so many synchronous standbys of a leader.
+func (w *testCluster) awaitSyncStandbys(leader, n int) {
 	w.t.Helper()
 	eventually(w.t, "the proxy has seen the synchronous standbys", func() bool {
-		return len(w.probe(w.nodes[leader].Addr()).sight(1, 0, 0, time.Hour).Sync.Now) == n
+		return len(w.probeFor(w.nodes[leader].Addr()).leaderSight(1, 0, 0, time.Hour).Sync.Now) == n
 	})
 }
 
 // A role with no more rights than it needs, and with fewer.
-func TestRights(t *testing.T) {
+func TestMissingPrivileges(t *testing.T) {
 	t.Parallel()
-	o := quick()
+	o := fastOptions()
 	o.User = "failover"
 	o.NoRecord = true
-	cluster := two
-	w := &watched{t: t, options: o}
-	admin := watch(t, quick(), cluster)
+	cluster := twoFollowers
+	w := &testCluster{t: t, options: o}
+	admin := startCluster(t, fastOptions(), cluster)
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor")
 	must(t, admin.cluster.WaitStreaming(soon(t)))
 	admin.Close()
 	w.cluster, w.nodes = admin.cluster, admin.nodes
-	w.run()
-	w.decrees(0, 1)
+	w.startProxy()
+	w.awaitLeader(0, 1)
 	eventually(t, "it is foreseen that nobody may be promoted", func() bool {
 		s := w.Status()
 		return s.Forecast.Blocked && strings.Contains(s.Forecast.Remedy, "GRANT EXECUTE ON FUNCTION pg_promote") && len(s.Concerns) == 1
 	})
 	must(t, w.nodes[0].Kill())
-	w.blocks("permission denied for function pg_promote")
+	w.awaitBlocked("permission denied for function pg_promote")
 	must(t, w.nodes[0].Start(soon(t)))
-	w.decrees(0, 1)
+	w.awaitLeader(0, 1)
 
 	w.exec(0, "GRANT EXECUTE ON FUNCTION pg_promote TO failover")
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.forgive()
+	w.clearRefusals()
 	must(t, w.nodes[0].Kill())
-	w.decrees(1, 2)
-	if got := w.get(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, nowhere) {
+	w.awaitLeader(1, 2)
+	if got := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, DetachedDir) {
 		t.Errorf("without the right to, it was repointed: %s", got)
 	}
 	w.exec(1, `GRANT EXECUTE ON FUNCTION pg_reload_conf, pg_wal_replay_resume TO failover`,
 		`GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, recovery_min_apply_delay, default_transaction_read_only, synchronous_standby_names TO failover`)
 	// The follower is not repointed before it is: it learns of the rights from the leader.
 	must(t, w.nodes[2].Follow(soon(t), w.nodes[1]))
-	w.shows(2, "SELECT has_parameter_privilege('failover', 'primary_conninfo', 'ALTER SYSTEM')", "true")
-	w.forgive()
+	w.awaitValue(2, "SELECT has_parameter_privilege('failover', 'primary_conninfo', 'ALTER SYSTEM')", "true")
+	w.clearRefusals()
 	must(t, w.nodes[1].Kill())
-	w.decrees(2, 3)
+	w.awaitLeader(2, 3)
 }
 
-// forgive has every refusal forgotten.
-func (w *watched) forgive() {
-	for _, p := range w.Runner.nodes() {
-		p.forgive()
+// clearRefusals has every refusal forgotten.
+func (w *testCluster) clearRefusals() {
+	for _, p := range w.Runner.allProbes() {
+		p.clearRefusals()
 	}
 }
 
@@ -252,26 +252,26 @@ func TestTakeOver(t *testing.T) {
 	for _, when := range []string{"before", "after"} {
 		for at := range 4 {
 			t.Run(fmt.Sprintf("%s decree %d", when, at), func(t *testing.T) {
-				w := watch(t, quick(), two)
-				w.rows(0, 100)
+				w := startCluster(t, fastOptions(), twoFollowers)
+				w.insertRows(0, 100)
 				must(t, w.cluster.WaitStreaming(soon(t)))
-				w.deaf(1)
-				w.rows(0, 10)
-				w.received(2)
+				w.breakStreaming(1)
+				w.insertRows(0, 10)
+				w.awaitReceived(2)
 				must(t, w.cluster.Nodes()[0].Kill())
-				w.die(when, at)
-				w.decrees(2, 2)
-				w.hears(2)
-				w.shows(2, "SELECT count(*) FROM kept", "110")
-				w.shows(1, "SELECT count(*) FROM kept", "110")
-				w.shows(1, "SELECT count(*) FROM lsnproxy.failover_log", "1")
+				w.killRunnerAt(when, at)
+				w.awaitLeader(2, 2)
+				w.restoreStreaming(2)
+				w.awaitValue(2, "SELECT count(*) FROM kept", "110")
+				w.awaitValue(1, "SELECT count(*) FROM kept", "110")
+				w.awaitValue(1, "SELECT count(*) FROM lsnproxy.failover_log", "1")
 			})
 		}
 	}
 }
 
-// die has the Runner end at the decree of that number from now, and another one go on.
-func (w *watched) die(when string, at int) {
+// killRunnerAt has the Runner end at the decree of that number from now, and another one go on.
+func (w *testCluster) killRunnerAt(when string, at int) {
 	first, dead := w.Runner, make(chan struct{})
 	count := 0
 	reached := func() bool { count++; return count == at+1 }
@@ -302,7 +302,7 @@ func (w *watched) die(when string, at int) {
 		w.t.Fatalf("decree %d never came", at)
 	}
 	first.Close()
-	w.takeOver()
+	w.startRunner()
 }
 
 // An old leader that has written what nobody got becomes a follower again, rewound; one
@@ -310,12 +310,12 @@ func (w *watched) die(when string, at int) {
 func TestRejoin(t *testing.T) {
 	for _, rewindable := range []bool{true, false} {
 		t.Run(fmt.Sprintf("rewindable %v", rewindable), func(t *testing.T) {
-			w := watch(t, quick(), two)
-			w.rows(0, 100)
-			w.shows(1, "SELECT count(*) FROM kept", "100")
-			w.shows(2, "SELECT count(*) FROM kept", "100")
+			w := startCluster(t, fastOptions(), twoFollowers)
+			w.insertRows(0, 100)
+			w.awaitValue(1, "SELECT count(*) FROM kept", "100")
+			w.awaitValue(2, "SELECT count(*) FROM kept", "100")
 			must(t, w.nodes[0].Freeze())
-			heir := w.heir(2)
+			target := w.awaitAnyLeader(2)
 			must(t, w.nodes[0].Thaw())
 			eventually(t, "the old leader writes", func() bool { // while it is being fenced, which ends sessions
 				conn, err := pgx.Connect(soon(t), w.nodes[0].URL("postgres"))
@@ -326,10 +326,10 @@ func TestRejoin(t *testing.T) {
 				return err == nil
 			})
 			must(t, w.nodes[0].Kill())
-			w.rows(heir, 10)
+			w.insertRows(target, 10)
 
 			r := Rejoin{
-				Data: w.nodes[0].DataDir(), Source: w.nodes[heir].URL("postgres"), Bin: filepath.Dir(w.cluster.Program("postgres")),
+				Data: w.nodes[0].DataDir(), Source: w.nodes[target].URL("postgres"), Bin: filepath.Dir(w.cluster.Program("postgres")),
 				Slot: "node1", Command: w.nodes[0].Command, NoSync: true,
 			}
 			if !rewindable {
@@ -337,17 +337,17 @@ func TestRejoin(t *testing.T) {
 			}
 			must(t, r.Run(soon(t)))
 			must(t, w.nodes[0].Start(soon(t)))
-			w.shows(0, "SELECT count(*) FROM kept", "110")
-			w.shows(0, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
-			w.shows(0, "SELECT pg_is_in_recovery()", "true")
+			w.awaitValue(0, "SELECT count(*) FROM kept", "110")
+			w.awaitValue(0, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
+			w.awaitValue(0, "SELECT pg_is_in_recovery()", "true")
 
 			// It may lead again.
 			must(t, w.cluster.WaitStreaming(soon(t)))
 			eventually(t, "it is seen as a follower", func() bool { return w.Status().Nodes[0].Streaming })
 			must(t, w.Switchover(soon(t), w.nodes[0].Addr()))
-			w.decrees(0, 3)
-			w.rows(0, 1)
-			w.shows(3-heir, "SELECT count(*) FROM kept", "111")
+			w.awaitLeader(0, 3)
+			w.insertRows(0, 1)
+			w.awaitValue(3-target, "SELECT count(*) FROM kept", "111")
 		})
 	}
 }
@@ -356,23 +356,23 @@ func TestRejoin(t *testing.T) {
 // somebody else has it hold stays.
 func TestUnusedSlots(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	w.exec(2, "SELECT pg_drop_replication_slot('node1'), pg_drop_replication_slot('node2')",
 		"SELECT pg_create_physical_replication_slot(n, true) FROM unnest(ARRAY['node1', 'node2', 'mine']) AS n")
-	w.shows(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots", "mine")
+	w.awaitValue(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots", "mine")
 
 	// They are there again when it leads.
 	eventually(t, "it is seen as a follower", func() bool { return w.Status().Nodes[2].Streaming })
 	must(t, w.Switchover(soon(t), w.nodes[2].Addr()))
-	w.decrees(2, 2)
-	w.shows(2, "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots", "mine node2")
-	w.shows(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots WHERE active", "node2")
+	w.awaitLeader(2, 2)
+	w.awaitValue(2, "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots", "mine node2")
+	w.awaitValue(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots WHERE active", "node2")
 }
 
 // Rejoin refuses a source that does not lead.
 func TestRejoinFollower(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	r := Rejoin{
 		Data: w.nodes[2].DataDir(), Source: w.nodes[1].URL("postgres"), Bin: filepath.Dir(w.cluster.Program("postgres")),
 		Command: w.nodes[2].Command,
@@ -383,9 +383,9 @@ func TestRejoinFollower(t *testing.T) {
 }
 
 // A proxy that stood still does not take that for the leader's silence.
-func TestAwake(t *testing.T) {
+func TestStallIsNotLeaderSilence(t *testing.T) {
 	const second = topology.Instant(time.Second)
-	p := newProbe(New(nil, quick()), "n1:5432", "")
+	p := newProbe(New(nil, fastOptions()), "n1:5432", "")
 	p.mu.began, p.mu.answered = second, 10*second
 	for _, c := range []struct {
 		now, awake topology.Instant
@@ -396,7 +396,7 @@ func TestAwake(t *testing.T) {
 		{70 * second, 70 * second, 0},
 		{72 * second, 70 * second, 2 * time.Second},
 	} {
-		if got := p.sight(1, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
+		if got := p.leaderSight(1, c.now, c.awake, 100*time.Millisecond).Silent; got != c.silent {
 			t.Errorf("at %v, awake since %v: silent for %v, want %v", c.now, c.awake, got, c.silent)
 		}
 	}
@@ -406,12 +406,12 @@ func TestAwake(t *testing.T) {
 // the change counts as over: until then nobody could take over from that one.
 func TestRepointedAtOnce(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.probe(w.nodes[2].Addr()).refuse(RepointNode, "the leader is gone")
+	w.probeFor(w.nodes[2].Addr()).recordRefusal(RepointNode, "the leader is gone")
 	must(t, w.nodes[0].Kill())
-	w.decrees(1, 2)
-	if info, want := w.get(2, "SELECT current_setting('primary_conninfo')"), w.nodes[1].Addr()[len("127.0.0.1:"):]; !strings.Contains(info, want) {
+	w.awaitLeader(1, 2)
+	if info, want := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"), w.nodes[1].Addr()[len("127.0.0.1:"):]; !strings.Contains(info, want) {
 		t.Errorf("it was left at %s, and %s leads", info, want)
 	}
 }
@@ -420,18 +420,18 @@ func TestRepointedAtOnce(t *testing.T) {
 // finding that it is lost.
 func TestLostWhileWaitedFor(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	astray := w.probe(w.nodes[2].Addr())
-	astray.refuse(RepointNode, "not yet")
+	astray := w.probeFor(w.nodes[2].Addr())
+	astray.recordRefusal(RepointNode, "not yet")
 	must(t, w.nodes[2].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port=1"))
 	eventually(t, "it is seen to follow nobody for long", func() bool {
-		n := astray.node()
+		n := astray.snapshot()
 		return n.Alone != 0 && topology.Now().Since(n.Alone) > w.o.Timeout
 	})
 	must(t, w.nodes[0].Freeze())
-	w.forgive() // from now on it is to be pointed to the leader, and its slot made there first
-	w.decrees(1, 2)
+	w.clearRefusals() // from now on it is to be pointed to the leader, and its slot made there first
+	w.awaitLeader(1, 2)
 }
 
 // Hooks are told, and stand in for SQL that a server refuses.
@@ -439,18 +439,18 @@ func TestHooks(t *testing.T) {
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
 	hook := []string{"sh", "-c", "cat >> " + heard}
-	o := quick()
+	o := fastOptions()
 	o.Hooks = Hooks{Suspect: hook, Fence: hook, Promote: hook, Repoint: hook, Rejoin: hook}
 	o.User, o.NoRecord = "failover", true
-	admin := watch(t, quick(), two)
+	admin := startCluster(t, fastOptions(), twoFollowers)
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor", "GRANT EXECUTE ON FUNCTION pg_promote TO failover")
 	must(t, admin.cluster.WaitStreaming(soon(t)))
 	admin.Close()
-	w := &watched{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
-	w.run()
-	w.decrees(0, 1)
+	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
+	w.startProxy()
+	w.awaitLeader(0, 1)
 	must(t, w.nodes[0].Freeze())
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	must(t, w.nodes[0].Thaw())
 	for hook, node := range map[string]int{"suspect": 0, "repoint": 2, "rejoin": 0} {
 		eventually(t, "hook "+hook+" is told", func() bool {
@@ -465,23 +465,23 @@ func TestHooks(t *testing.T) {
 func TestDiverged(t *testing.T) {
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
-	o := quick()
+	o := fastOptions()
 	o.Hooks.Rejoin = []string{"sh", "-c", "cat >> " + heard}
-	w := watch(t, o, two)
+	w := startCluster(t, o, twoFollowers)
 	w.exec(0, "CREATE TABLE kept (k int)")
 	must(t, w.cluster.WaitStreaming(soon(t)))
-	w.deaf(1)
-	w.rows(0, 10)
-	w.received(2)
+	w.breakStreaming(1)
+	w.insertRows(0, 10)
+	w.awaitReceived(2)
 	must(t, w.nodes[2].Freeze())
 	must(t, w.nodes[0].Kill())
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	must(t, w.nodes[2].Thaw())
 	eventually(t, "hook rejoin is told", func() bool {
 		text, _ := os.ReadFile(heard)
 		return strings.Contains(string(text), fmt.Sprintf(`{"hook":"rejoin","node":%q,"leader":%q`, w.nodes[2].Addr(), w.nodes[1].Addr()))
 	})
-	if info := w.get(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(info, fmt.Sprint(w.nodes[1].Addr()[len("127.0.0.1:"):])) {
+	if info := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(info, fmt.Sprint(w.nodes[1].Addr()[len("127.0.0.1:"):])) {
 		t.Errorf("it was pointed to a leader that it cannot follow: %s", info)
 	}
 }
@@ -490,16 +490,16 @@ func TestDiverged(t *testing.T) {
 // goes on where it was; afterwards it is. The next coordinator knows of it.
 func TestMaintenance(t *testing.T) {
 	t.Parallel()
-	w := watch(t, quick(), two)
+	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.decider.Maintain(soon(t), election.Maintenance{Until: time.Now().Add(time.Hour)}))
 	must(t, w.nodes[0].Kill())
 	eventually(t, "its silence is told of", func() bool { return w.Status().Phase == Maintained })
 	w.Close()
-	w.takeOver()
+	w.startRunner()
 	eventually(t, "the next one goes by it", func() bool { return w.Status().Phase == Maintained })
 	must(t, w.nodes[0].Start(soon(t)))
-	eventually(t, "it leads as before", func() bool { return w.Status().Phase == Steady && w.Status().Nodes[0].ok() })
-	w.decrees(0, 1)
+	eventually(t, "it leads as before", func() bool { return w.Status().Phase == Steady && w.Status().Nodes[0].isReachable() })
+	w.awaitLeader(0, 1)
 	must(t, w.nodes[0].Kill())
 	eventually(t, "its silence is told of", func() bool { return w.Status().Phase == Maintained })
 	must(t, w.decider.Maintain(soon(t), election.Maintenance{}))

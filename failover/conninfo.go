@@ -15,35 +15,35 @@ import (
 // right before its promotion, and pg_promote runs only where the path still stands. Without the
 // right to change it, only where nothing was replayed since the last look.
 
-// conninfo is a connection string of libpq in the form of keywords and values
+// Conninfo is a connection string of libpq in the form of keywords and values
 // ("Connection Strings" in the manual), in order. Only where it leads is changed;
 // users, passwords and certificates stay as the administrator wrote them.
-type conninfo []keyword
+type Conninfo []Keyword
 
-type keyword struct{ name, value string }
+type Keyword struct{ Name, Value string }
 
-// nowhere is a folder that does not exist. A follower whose primary_conninfo leads
+// DetachedDir is a folder that does not exist. A follower whose primary_conninfo leads
 // there receives from nobody, and nothing else of it is lost.
-const nowhere = "/nobody-chosen-by-lsnproxy"
+const DetachedDir = "/nobody-chosen-by-lsnproxy"
 
-// quietedIn is the folder in nowhere that stands for an epoch. What is done to a node
+// DetachedHost is the folder in nowhere that stands for an epoch. What is done to a node
 // because it is quieted is done only if it is so in the same epoch.
-func quietedIn(epoch uint64) string { return nowhere + "/" + strconv.FormatUint(epoch, 10) }
+func DetachedHost(epoch uint64) string { return DetachedDir + "/" + strconv.FormatUint(epoch, 10) }
 
-// quieted gives the epoch in which a follower was made to receive from nobody.
-func (c conninfo) quieted() (epoch uint64, ok bool) {
-	text, ok := strings.CutPrefix(c.get("host"), nowhere+"/")
+// DetachedEpoch gives the epoch in which a follower was made to receive from nobody.
+func (c Conninfo) DetachedEpoch() (epoch uint64, ok bool) {
+	text, ok := strings.CutPrefix(c.Get("host"), DetachedDir+"/")
 	epoch, err := strconv.ParseUint(text, 10, 64)
 	return epoch, ok && err == nil
 }
 
-// parseConninfo reads either form, as conninfo_parse and conninfo_uri_parse in
+// ParseConninfo reads either form, as conninfo_parse and conninfo_uri_parse in
 // fe-connect.c do.
-func parseConninfo(text string) (conninfo, error) {
+func ParseConninfo(text string) (Conninfo, error) {
 	if strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://") {
 		return parseURI(text)
 	}
-	var c conninfo
+	var c Conninfo
 	for rest := strings.TrimLeft(text, " \t\n\r"); rest != ""; rest = strings.TrimLeft(rest, " \t\n\r") {
 		name, after, ok := strings.Cut(rest, "=")
 		if name = strings.TrimSpace(name); !ok || name == "" || strings.ContainsAny(name, " \t\n\r'\\") {
@@ -53,7 +53,7 @@ func parseConninfo(text string) (conninfo, error) {
 		if err != nil {
 			return nil, err
 		}
-		c = append(c, keyword{name, value})
+		c = append(c, Keyword{name, value})
 		rest = after
 	}
 	return c, nil
@@ -87,15 +87,15 @@ func parseValue(text string) (value, rest string, err error) {
 	return b.String(), "", nil
 }
 
-func parseURI(text string) (conninfo, error) {
+func parseURI(text string) (Conninfo, error) {
 	u, err := url.Parse(text)
 	if err != nil {
 		return nil, errors.New("primary_conninfo: not a valid URI") // the error would show a password
 	}
-	var c conninfo
+	var c Conninfo
 	add := func(name, value string) {
 		if value != "" {
-			c = append(c, keyword{name, value})
+			c = append(c, Keyword{name, value})
 		}
 	}
 	add("host", u.Hostname())
@@ -110,48 +110,48 @@ func parseURI(text string) (conninfo, error) {
 	return c, nil
 }
 
-// get gives a keyword's value; the last one counts.
-func (c conninfo) get(name string) string {
+// Get gives a keyword's value; the last one counts.
+func (c Conninfo) Get(name string) string {
 	value := ""
 	for _, k := range c {
-		if k.name == name {
-			value = k.value
+		if k.Name == name {
+			value = k.Value
 		}
 	}
 	return value
 }
 
-// address is host:port, or "" if it does not lead to one host.
-func (c conninfo) address() string {
-	host, port := c.get("host"), c.get("port")
-	if address := c.get("hostaddr"); address != "" && host == "" {
+// Address is host:port, or "" if it does not lead to one host.
+func (c Conninfo) Address() string {
+	host, port := c.Get("host"), c.Get("port")
+	if address := c.Get("hostaddr"); address != "" && host == "" {
 		host = address
 	}
 	if port == "" {
 		port = "5432"
 	}
-	if host == "" || strings.Contains(host, ",") || strings.HasPrefix(host, nowhere) {
+	if host == "" || strings.Contains(host, ",") || strings.HasPrefix(host, DetachedDir) {
 		return ""
 	}
 	return net.JoinHostPort(host, port)
 }
 
-// to leads to address; all but where it leads stays as it is.
-func (c conninfo) to(address string) (conninfo, error) {
+// WithAddress leads to address; all but where it leads stays as it is.
+func (c Conninfo) WithAddress(address string) (Conninfo, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
 	}
-	return c.at(host, port), nil
+	return c.WithHost(host, port), nil
 }
 
-func (c conninfo) at(host, port string) conninfo {
-	next := conninfo{{"host", host}}
+func (c Conninfo) WithHost(host, port string) Conninfo {
+	next := Conninfo{{"host", host}}
 	if port != "" {
-		next = append(next, keyword{"port", port})
+		next = append(next, Keyword{"port", port})
 	}
 	for _, k := range c {
-		switch k.name {
+		switch k.Name {
 		case "host", "port", "hostaddr", "target_session_attrs", "load_balance_hosts":
 			// They say where to, and of several hosts which one.
 		default:
@@ -161,11 +161,11 @@ func (c conninfo) at(host, port string) conninfo {
 	return next
 }
 
-func (c conninfo) String() string {
+func (c Conninfo) String() string {
 	quote := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 	var words []string
 	for _, k := range c {
-		words = append(words, k.name+"='"+quote.Replace(k.value)+"'")
+		words = append(words, k.Name+"='"+quote.Replace(k.Value)+"'")
 	}
 	return strings.Join(words, " ")
 }

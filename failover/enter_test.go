@@ -14,7 +14,7 @@ import (
 // one of them is promoted.
 func TestFullFollowers(t *testing.T) {
 	t.Parallel()
-	admin := watch(t, quick(), pgcluster.Options{Followers: 2, Settings: map[string]string{
+	admin := startCluster(t, fastOptions(), pgcluster.Options{Followers: 2, Settings: map[string]string{
 		"max_connections": "100", "superuser_reserved_connections": "88",
 	}})
 	admin.exec(0, "CREATE ROLE failover LOGIN REPLICATION IN ROLE pg_monitor",
@@ -36,12 +36,12 @@ func TestFullFollowers(t *testing.T) {
 		}
 	}
 
-	o := quick()
+	o := fastOptions()
 	o.User, o.NoRecord = "failover", true
-	w := &watched{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
-	w.run()
-	w.decrees(0, 1)
+	w := &testCluster{t: t, options: o, cluster: admin.cluster, nodes: admin.nodes}
+	w.startProxy()
+	w.awaitLeader(0, 1)
 	must(t, w.nodes[0].Kill())
-	w.decrees(1, 2)
-	w.shows(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
+	w.awaitLeader(1, 2)
+	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
 }

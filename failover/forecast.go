@@ -23,13 +23,13 @@ type Forecast struct {
 // Known reports whether there is one: a leader is decreed and was looked at.
 func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 
-// forecast asks the plan whom it would choose, the leader being gone and all else as it
+// forecastFailover asks the plan whom it would choose, the leader being gone and all else as it
 // was seen last. end is what the leader had written some time before the others were
 // looked at: what has been written since is on its way to them. So all that have
 // received that much are equals here, however busy the leader is.
-func (in Input) forecast(end lsn.LSN) Forecast {
+func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	c := in.newChange(Failover, "")
-	c.End, c.Sync = end, c.Sync.upTo(end)
+	c.End, c.Sync = end, c.Sync.cappedAt(end)
 	in.Decree.Leader, in.Decree.Change = "", c
 	in.Fenced, in.Since, in.Mark, in.Acked = true, in.Now-topology.Instant(in.Timeout), 0, nil
 	in.Nodes = slices.Clone(in.Nodes)
@@ -47,10 +47,10 @@ func (in Input) forecast(end lsn.LSN) Forecast {
 	if in.Mode == Observe {
 		in.Sync, in.RequireAll, in.MaxLost = false, false, ^uint64(0)
 	}
-	s := in.choose()
+	s := in.planFailover()
 	switch {
 	case s.Blocked:
-		return Forecast{Blocked: true, Why: s.Why, Remedy: in.prevention()}
+		return Forecast{Blocked: true, Why: s.Why, Remedy: in.preventionAdvice()}
 	case s.Do != Decide || s.Decree.Change == nil:
 		return Forecast{}
 	case in.Mode == Observe:
@@ -59,51 +59,51 @@ func (in Input) forecast(end lsn.LSN) Forecast {
 	return Forecast{Leader: s.Decree.Change.Target}
 }
 
-// prevention says what keeps a failover from being blocked, as long as the leader lives.
-func (in *Input) prevention() string {
+// preventionAdvice says what keeps a failover from being blocked, as long as the leader lives.
+func (in *Input) preventionAdvice() string {
 	c := in.Decree.Change
-	var ways []string
-	if r, ok := parseRule(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
-		ways = append(ways, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
-			c.Old, strings.Join(in.followers(), ", ")))
-	} else if absent := r.absent(c.Sync.Now); in.Sync && len(absent) > 0 {
-		ways = append(ways, "have standbys stream by the names (cluster_name or application_name) that synchronous_standby_names lists")
+	var advice []string
+	if r, ok := parseSyncRule(c.Sync.Names); in.Sync && c.Sync.Seen && !ok {
+		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
+			c.Old, strings.Join(in.followerNames(), ", ")))
+	} else if absent := r.missingNames(c.Sync.Now); in.Sync && len(absent) > 0 {
+		advice = append(advice, "have standbys stream by the names (cluster_name or application_name) that synchronous_standby_names lists")
 	}
-	if ways = append(in.starts(ways), in.grants()...); len(ways) == 0 {
+	if advice = append(in.appendStartAdvice(advice), in.missingGrants()...); len(advice) == 0 {
 		return "see in their logs why the followers do not receive from " + c.Old
 	}
-	return strings.Join(ways, "; ")
+	return strings.Join(advice, "; ")
 }
 
-// remedy says what ends the blocking of a step.
-func (in *Input) remedy(s Step) string {
+// remedyFor says what ends the blocking of a step.
+func (in *Input) remedyFor(s Step) string {
 	c := in.Decree.Change
 	switch {
 	case !s.Blocked:
 		return ""
 	case s.Phase == Unled:
-		if f := in.forecast(math.MaxUint64); f.Leader != "" {
+		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
 			return fmt.Sprintf("start %s, or have whoever promotes (Patroni, a person: SELECT pg_promote()) promote %s, which has received most", s.Node, f.Leader)
 		}
 		return "start " + s.Node
 	case c == nil || c.Trigger == Observed:
-		return in.claims()
+		return in.singleLeaderAdvice()
 	case c.Phase == Promotion:
-		if grants := in.grants(); len(grants) > 0 {
+		if grants := in.missingGrants(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
 		}
 		return fmt.Sprintf("start %s: nobody else may be promoted, since it may have been", c.Target)
 	}
-	ways := in.starts([]string{fmt.Sprintf("start %s, which goes on to lead then", c.Old)})
-	ways = append(ways, in.grants()...)
-	if n := in.furthest(); n != nil {
-		ways = append(ways, fmt.Sprintf("or give up what %s lacks: SELECT pg_promote() on it", n.Address))
+	advice := in.appendStartAdvice([]string{fmt.Sprintf("start %s, which goes on to lead then", c.Old)})
+	advice = append(advice, in.missingGrants()...)
+	if n := in.furthestCandidate(); n != nil {
+		advice = append(advice, fmt.Sprintf("or give up what %s lacks: SELECT pg_promote() on it", n.Address))
 	}
-	return strings.Join(ways, "; ")
+	return strings.Join(advice, "; ")
 }
 
-// claims says how to come to a single leader, where the servers themselves say who leads.
-func (in *Input) claims() string {
+// singleLeaderAdvice says how to come to a single leader, where the servers themselves say who leads.
+func (in *Input) singleLeaderAdvice() string {
 	leaders, denied := 0, false
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Seen != 0 && !n.Follower && n.Timeline >= in.Decree.Timeline {
@@ -119,61 +119,61 @@ func (in *Input) claims() string {
 	return "start the leader, or SELECT pg_promote() on the follower that has received most"
 }
 
-// starts adds that followers which do not answer are to be started.
-func (in *Input) starts(ways []string) []string {
+// appendStartAdvice adds that followers which do not answer are to be started.
+func (in *Input) appendStartAdvice(advice []string) []string {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.ok() {
-			ways = append(ways, "start "+n.Address)
+		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
+			advice = append(advice, "start "+n.Address)
 		}
 	}
-	return ways
+	return advice
 }
 
-// grants are the rights that were found missing.
-func (in *Input) grants() (ways []string) {
+// missingGrants are the rights that were found missing.
+func (in *Input) missingGrants() (advice []string) {
 	for _, missing := range []struct {
 		do    Do
 		grant string
 	}{{PromoteNode, "GRANT EXECUTE ON FUNCTION pg_promote"}, {PrepareLeader, "GRANT ALTER SYSTEM ON PARAMETER synchronous_standby_names, default_transaction_read_only"}} {
 		if slices.ContainsFunc(in.Nodes, func(n Node) bool { return strings.Contains(n.Refused[missing.do], "permission denied") }) {
-			ways = append(ways, missing.grant+" to the login of failover.user")
+			advice = append(advice, missing.grant+" to the login of failover.user")
 		}
 	}
-	return ways
+	return advice
 }
 
-// followers are the names by which the followers that answer stream.
-func (in *Input) followers() (names []string) {
+// followerNames are the names by which the followers that answer stream.
+func (in *Input) followerNames() (names []string) {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.ok() && in.ours(n) && n.Follower {
+		if n := &in.Nodes[i]; n.isReachable() && in.inCluster(n) && n.Follower {
 			names = append(names, `"`+n.Name+`"`)
 		}
 	}
 	return names
 }
 
-// furthest is the follower that has received most.
-func (in *Input) furthest() (best *Node) {
+// furthestCandidate is the follower that has received most.
+func (in *Input) furthestCandidate() (best *Node) {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; in.eligible(n) && (best == nil || n.Received > best.Received) {
+		if n := &in.Nodes[i]; in.isPromotable(n) && (best == nil || n.Received > best.Received) {
 			best = n
 		}
 	}
 	return best
 }
 
-// absent are the names that a rule lists and under which nobody streams, given those who
+// missingNames are the names that a rule lists and under which nobody streams, given those who
 // are synchronous now. By ANY all are that stream; by FIRST, those listed behind may
 // stand by unseen, unless more are needed.
-func (r rule) absent(now []string) (names []string) {
+func (r syncRule) missingNames(now []string) (names []string) {
 	last := len(r.names) - 1
 	if !r.any && len(now) >= r.count {
-		for last >= 0 && !contains(now, r.names[last]) {
+		for last >= 0 && !containsFold(now, r.names[last]) {
 			last--
 		}
 	}
 	for _, name := range r.names[:last+1] {
-		if name != "*" && !contains(now, name) {
+		if name != "*" && !containsFold(now, name) {
 			names = append(names, name)
 		}
 	}
@@ -187,49 +187,49 @@ type Concern struct {
 	Remedy string
 }
 
-// concerns finds them: servers that do not follow, and standbys that are listed and not
+// findConcerns finds them: servers that do not follow, and standbys that are listed and not
 // there.
-func (in *Input) concerns() (all []Concern) {
+func (in *Input) findConcerns() (all []Concern) {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil {
 		return nil
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		led := n.Seen != 0 && in.ours(n) && !n.Follower && n.Timeline < in.Decree.Timeline
+		led := n.Seen != 0 && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline
 		switch {
 		case n == leader:
 		case led:
 			all = append(all, Concern{n.Address, fmt.Sprintf("it led timeline %d, which is over", n.Timeline), RejoinCommand(n.Address, leader.Address)})
-		case in.stray(n):
+		case in.needsRejoin(n):
 			all = append(all, Concern{n.Address, fmt.Sprintf("it has replayed what timeline %d does not have", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case n.Failed != "":
 			all = append(all, Concern{n.Address, "it does not answer: " + n.Failed, "start it; if it does not follow then, " + RejoinCommand(n.Address, leader.Address)})
-		case n.ok() && in.ours(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
+		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
 			all = append(all, Concern{
 				n.Address, fmt.Sprintf("it does not receive timeline %d", in.Decree.Timeline),
 				"have its primary_conninfo lead to " + leader.Address + ", and look in its log",
 			})
 		}
 	}
-	if grants := in.grants(); len(grants) > 0 {
+	if grants := in.missingGrants(); len(grants) > 0 {
 		all = append(all, Concern{leader.Address, "failover.user lacks rights that a failover needs", strings.Join(grants, "; ")})
 	}
-	if c, ok := in.unlisted(leader); ok {
+	if c, ok := in.missingStandbyConcern(leader); ok {
 		all = append(all, c)
 	}
 	return all
 }
 
-// unlisted finds out whether the leader waits for fewer standbys than its
+// missingStandbyConcern finds out whether the leader waits for fewer standbys than its
 // synchronous_standby_names lists.
-func (in *Input) unlisted(leader *Node) (Concern, bool) {
+func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 	sync := in.newChange(Failover, "").Sync
-	r, ok := parseRule(sync.Names)
-	if !ok || !leader.ok() || len(sync.Now) >= len(in.Nodes)-1 {
+	r, ok := parseSyncRule(sync.Names)
+	if !ok || !leader.isReachable() || len(sync.Now) >= len(in.Nodes)-1 {
 		return Concern{}, false
 	}
-	absent := slices.DeleteFunc(r.absent(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
+	absent := slices.DeleteFunc(r.missingNames(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
 	why := fmt.Sprintf("synchronous_standby_names is %s, and nobody streams as %s", sync.Names, strings.Join(absent, ", "))
 	remedy := "start that standby, or have it stream by that name (cluster_name or application_name)"
 	if len(sync.Now) < r.count {

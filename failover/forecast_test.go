@@ -43,13 +43,13 @@ func TestForecast(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newWorld(t, 3, 3)
 			c.prepare(w)
-			w.look()
-			f := w.input().forecast(w.servers[0].received)
+			w.checkServers()
+			f := w.input().forecastFailover(w.servers[0].received)
 			if f.Leader != c.leader || f.Blocked != (c.leader == "") || !strings.Contains(f.Why, c.why) || !strings.Contains(f.Remedy, c.remedy) {
 				t.Errorf("foreseen: %+v", f)
 			}
 			w.servers[0].up = false
-			last := w.settle()
+			last := w.runUntilStable()
 			if w.decree.Leader != f.Leader || last.Blocked != f.Blocked {
 				t.Errorf("foreseen: %+v; it came out as %q, %+v", f, w.decree.Leader, last)
 			}
@@ -62,7 +62,7 @@ func TestForecast(t *testing.T) {
 
 func (w *world) remedy(s Step) string {
 	in := w.input()
-	return in.remedy(s)
+	return in.remedyFor(s)
 }
 
 // What is written while the servers are looked at one after the other is no lag, and
@@ -73,11 +73,11 @@ func TestForecastOfBusyLeader(t *testing.T) {
 	end := w.servers[0].received
 	w.write(1000)
 	w.replicate()
-	w.look()
+	w.checkServers()
 	w.write(5000)
 	w.servers[2].received += 3000 // looked at later than the others
-	w.look()
-	if f := w.input().forecast(end); f.Leader != "n2:5432" {
+	w.checkServers()
+	if f := w.input().forecastFailover(end); f.Leader != "n2:5432" {
 		t.Errorf("%+v", f)
 	}
 }
@@ -100,12 +100,12 @@ func TestConcerns(t *testing.T) {
 			in.Nodes[1].Refused = map[Do]string{PromoteNode: "permission denied for function pg_promote"}
 		}, []string{"GRANT EXECUTE ON FUNCTION pg_promote"}},
 		"one is down":               {func(in *Input) { in.Nodes[2].Failed = "connection refused" }, []string{"start it"}},
-		"all stream":                {func(in *Input) { synchronous(in, "ANY 1 (n1, n2, n3)", "n2", "n3") }, nil},
-		"one does not":              {func(in *Input) { synchronous(in, "ANY 1 (n1, n2, n3)", "n2") }, []string{"nobody streams as n3"}},
-		"none does":                 {func(in *Input) { synchronous(in, "ANY 1 (n2, n3)") }, []string{"every commit waits"}},
-		"the second stands by":      {func(in *Input) { synchronous(in, "FIRST 1 (n2, n3)", "n2") }, nil},
-		"the second has taken over": {func(in *Input) { synchronous(in, "n2, n3", "n3") }, []string{"nobody streams as n2"}},
-		"everyone":                  {func(in *Input) { synchronous(in, "*", "n3") }, nil},
+		"all stream":                {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2", "n3") }, nil},
+		"one does not":              {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2") }, []string{"nobody streams as n3"}},
+		"none does":                 {func(in *Input) { setSyncStandbys(in, "ANY 1 (n2, n3)") }, []string{"every commit waits"}},
+		"the second stands by":      {func(in *Input) { setSyncStandbys(in, "FIRST 1 (n2, n3)", "n2") }, nil},
+		"the second has taken over": {func(in *Input) { setSyncStandbys(in, "n2, n3", "n3") }, []string{"nobody streams as n2"}},
+		"everyone":                  {func(in *Input) { setSyncStandbys(in, "*", "n3") }, nil},
 		"a change is under way": {func(in *Input) {
 			in.Nodes[2].Failed, in.Decree.Change = "connection refused", &Change{}
 		}, nil},
@@ -113,7 +113,7 @@ func TestConcerns(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			in := newWorld(t, 3, 3).input()
 			c.change(&in)
-			got := in.concerns()
+			got := in.findConcerns()
 			if len(got) != len(c.want) {
 				t.Fatalf("%+v", got)
 			}
@@ -126,21 +126,21 @@ func TestConcerns(t *testing.T) {
 	}
 }
 
-func synchronous(in *Input, names string, now ...string) {
+func setSyncStandbys(in *Input, names string, now ...string) {
 	in.Sights = []Sight{{Leader: "n1:5432", Timeline: 1, Sync: Sync{Seen: true, Names: names, Now: now}}}
 }
 
 // The log is told once of what has lasted, and not of a restart, nor of a maintenance.
-func TestComplain(t *testing.T) {
+func TestLogLastingProblems(t *testing.T) {
 	w := newWorld(t, 3, 3)
-	var o outlook
+	var o advisor
 	var log []string
 	look := func(seconds int) {
 		for range seconds {
-			w.pass(time.Second)
+			w.advance(time.Second)
 			in := w.input()
-			o.foresee(&in, time.Second)
-			o.complain(&in, func(text string, _ ...any) { log = append(log, text) })
+			o.update(&in, time.Second)
+			o.logLastingProblems(&in, func(text string, _ ...any) { log = append(log, text) })
 		}
 	}
 	look(20)
@@ -163,9 +163,9 @@ func TestComplain(t *testing.T) {
 		t.Errorf("%+v", o)
 	}
 	w.servers[0].up = false // what was foreseen stands
-	w.look()
+	w.checkServers()
 	in := w.input()
-	if o.foresee(&in, time.Second); !o.Blocked || o.taken != topology.Instant(0) {
+	if o.update(&in, time.Second); !o.Blocked || o.leaderLSNAt != topology.Instant(0) {
 		t.Errorf("without the leader: %+v", o)
 	}
 }

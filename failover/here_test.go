@@ -2,7 +2,7 @@ package failover
 
 import "testing"
 
-func TestHere(t *testing.T) {
+func TestIsOwnAddress(t *testing.T) {
 	for _, c := range []struct {
 		host, own string
 		here      bool
@@ -17,7 +17,7 @@ func TestHere(t *testing.T) {
 		{"127.0.1.2", "127.0.1.1", false}, // several servers on one host, each with an address
 		{"", "10.0.0.1", false},
 	} {
-		if got := here(c.host, c.own); got != c.here {
+		if got := isOwnAddress(c.host, c.own); got != c.here {
 			t.Errorf("from %q, at %q: %v", c.host, c.own, got)
 		}
 	}

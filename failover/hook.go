@@ -31,15 +31,15 @@ type Event struct {
 	Why       string  `json:"why"`
 }
 
-// hooks runs them.
-type hooks struct {
+// hookRunner runs them.
+type hookRunner struct {
 	commands Hooks
 	timeout  time.Duration
 	log      *slog.Logger
 	running  sync.WaitGroup
 }
 
-func (h *hooks) command(hook string) []string {
+func (h *hookRunner) command(hook string) []string {
 	switch hook {
 	case "suspect":
 		return h.commands.Suspect
@@ -54,8 +54,8 @@ func (h *hooks) command(hook string) []string {
 	}
 }
 
-// stands gives the hook that stands in for SQL.
-func stands(do Do) string {
+// fallbackHookName gives the hook that stands in for SQL.
+func fallbackHookName(do Do) string {
 	switch do {
 	case PromoteNode:
 		return "promote"
@@ -68,10 +68,12 @@ func stands(do Do) string {
 	}
 }
 
-func (h *hooks) can(do Do) bool { return stands(do) != "" && len(h.command(stands(do))) > 0 }
+func (h *hookRunner) hasFallback(do Do) bool {
+	return fallbackHookName(do) != "" && len(h.command(fallbackHookName(do))) > 0
+}
 
-// instead runs the hook for what SQL could not do.
-func (h *hooks) instead(ctx context.Context, e Event, why error) error {
+// runFallback runs the hook for what SQL could not do.
+func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
 	e.Why = firstLine(why)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
 		return fmt.Errorf("%w; and hook %s: %w", why, e.Hook, err)
@@ -79,8 +81,8 @@ func (h *hooks) instead(ctx context.Context, e Event, why error) error {
 	return nil
 }
 
-// tell runs a hook and does not wait for it.
-func (h *hooks) tell(e Event) {
+// runAsync runs a hook and does not wait for it.
+func (h *hookRunner) runAsync(e Event) {
 	if len(h.command(e.Hook)) == 0 {
 		return
 	}
@@ -92,9 +94,9 @@ func (h *hooks) tell(e Event) {
 	})
 }
 
-func (h *hooks) wait() { h.running.Wait() }
+func (h *hookRunner) wait() { h.running.Wait() }
 
-func (h *hooks) run(ctx context.Context, e Event) error {
+func (h *hookRunner) run(ctx context.Context, e Event) error {
 	ctx, cancel := context.WithTimeout(ctx, h.timeout)
 	defer cancel()
 	input, err := json.Marshal(e)
@@ -113,27 +115,27 @@ func (h *hooks) run(ctx context.Context, e Event) error {
 	return nil
 }
 
-// event is what a hook is told about a step.
-func (r *Runner) event(s Step, in *Input) Event {
-	e := Event{Hook: stands(s.Do), Node: s.Node, Leader: s.To, Timeline: in.Decree.Timeline, Epoch: in.Decree.Epoch, Why: s.Why}
+// hookEvent is what a hook is told about a step.
+func (r *Runner) hookEvent(s Step, in *Input) Event {
+	e := Event{Hook: fallbackHookName(s.Do), Node: s.Node, Leader: s.To, Timeline: in.Decree.Timeline, Epoch: in.Decree.Epoch, Why: s.Why}
 	if c := in.Decree.Change; c != nil {
 		e.OldLeader, e.Trigger = c.Old, c.Trigger
 	}
 	return e
 }
 
-// hook tells the hooks what has happened, once each.
-func (r *Runner) hook(s Step, in *Input) {
+// notifyHooks tells the hooks what has happened, once each.
+func (r *Runner) notifyHooks(s Step, in *Input) {
 	once := func(key string, e Event) {
-		if r.hooked == nil {
-			r.hooked = make(map[string]bool)
+		if r.notified == nil {
+			r.notified = make(map[string]bool)
 		}
-		if !r.hooked[key] {
-			r.hooked[key] = true
-			r.hooks.tell(e)
+		if !r.notified[key] {
+			r.notified[key] = true
+			r.hooks.runAsync(e)
 		}
 	}
-	event := r.event(s, in)
+	event := r.hookEvent(s, in)
 	c := in.Decree.Change
 	switch {
 	case s.Phase == Suspect, s.Phase == Agree, s.Do == Decide && s.Decree.Change != nil && s.Decree.Change.Trigger == Failover && in.Decree.Leader != "":
@@ -145,7 +147,7 @@ func (r *Runner) hook(s Step, in *Input) {
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Mode == Promote && in.Decree.Leader != "" && in.stray(n) {
+		if in.Mode == Promote && in.Decree.Leader != "" && in.needsRejoin(n) {
 			once("rejoin "+n.Address, Event{
 				Hook: "rejoin", Node: n.Address, Leader: in.Decree.Leader, Timeline: in.Decree.Timeline,
 				Epoch: in.Decree.Epoch, Why: fmt.Sprintf("it is on timeline %d", n.Timeline),
@@ -154,11 +156,11 @@ func (r *Runner) hook(s Step, in *Input) {
 	}
 }
 
-// stray reports whether a node has to be rewound to be a follower again: it leads an
+// needsRejoin reports whether a node has to be rewound to be a follower again: it leads an
 // older timeline, or has replayed what the newest one does not have. What it has only
 // received does not count: a part of a record that nobody has the rest of is no harm.
-func (in *Input) stray(n *Node) bool {
-	if !n.ok() || !in.ours(n) || n.Address == in.Decree.Leader {
+func (in *Input) needsRejoin(n *Node) bool {
+	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader {
 		return false
 	}
 	if !n.Follower {

@@ -19,8 +19,8 @@ var (
 	errAmbiguous   = errors.New("the address leads to several servers")
 )
 
-// connectTo is connect, and fails unless it reaches the server that was started at run. 0 accepts any.
-func (r *Runner) connectTo(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
+// connectToRun is connect, and fails unless it reaches the server that was started at run. 0 accepts any.
+func (r *Runner) connectToRun(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
 	if err != nil || run == 0 {
 		return conn, err
@@ -30,7 +30,7 @@ func (r *Runner) connectTo(ctx context.Context, address, replication string, run
 		err = errOtherServer
 	}
 	if err != nil {
-		closeConn(conn)
+		CloseConn(conn)
 		return nil, err
 	}
 	return conn, nil
@@ -52,7 +52,7 @@ func queryIdentity(ctx context.Context, conn *pgx.Conn) (servers.Identity, error
 
 // currentRun is the start time of the node's server, or 0 if the node is unknown or does not answer.
 func (n *Node) currentRun() int64 {
-	if n == nil || !n.ok() {
+	if n == nil || !n.isReachable() {
 		return 0
 	}
 	return n.Identity.Run
@@ -60,24 +60,24 @@ func (n *Node) currentRun() int64 {
 
 // probedRun is currentRun of the node at an address, as of its latest look.
 func (r *Runner) probedRun(address string) int64 {
-	p := r.probe(address)
+	p := r.probeFor(address)
 	if p == nil {
 		return 0
 	}
-	n := p.node()
+	n := p.snapshot()
 	return n.currentRun()
 }
 
-// watched is Options.Watched for the probe's node.
-func (p *probe) watched() (run int64, ambiguous bool) {
+// watcherServer is Options.Watched for the probe's node.
+func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	if p.r.o.Watched == nil {
 		return 0, false
 	}
 	return p.r.o.Watched(p.address)
 }
 
-// leftBehind reports whether the watcher has gone on to another server than the probe's.
-func (p *probe) leftBehind() bool {
-	run, ambiguous := p.watched()
-	return ambiguous || run != 0 && run != p.node().Identity.Run
+// watcherMovedOn reports whether the watcher has gone on to another server than the probe's.
+func (p *probe) watcherMovedOn() bool {
+	run, ambiguous := p.watcherServer()
+	return ambiguous || run != 0 && run != p.snapshot().Identity.Run
 }

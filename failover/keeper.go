@@ -12,62 +12,62 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// recordEvery is the pause between two entries of how the nodes are, and the time that
+// historyInterval is the pause between two entries of how the nodes are, and the time that
 // one may take.
-const recordEvery = 10 * time.Second
+const historyInterval = 10 * time.Second
 
-// keeper keeps the record in the database, over a connection of its own. It is a
+// historyWriter keeps the record in the database, over a connection of its own. It is a
 // goroutine of the runner's: a server that is slow or far away, or will not have the
 // record, holds nothing else up.
-type keeper struct {
-	r      *Runner
-	latest atomic.Pointer[page] // that is not written yet
-	wake   chan struct{}        // one slot
+type historyWriter struct {
+	r       *Runner
+	pending atomic.Pointer[historyUpdate] // that is not written yet
+	wake    chan struct{}                 // one slot
 
-	due time.Time // of the goroutine that decides: when to hand in the next page
+	nextDue time.Time // of the goroutine that decides: when to hand in the next page
 
 	// Of the keeper's own.
-	conn      *pgx.Conn
-	address   string
-	serverRun int64               // start time of the server that conn was verified to reach
-	whole     bool                // the table has the column lag_complete
-	written   []election.Failover // on that leader
-	failed    bool                // and the log was told
+	conn           *pgx.Conn
+	address        string
+	serverRun      int64               // start time of the server that conn was verified to reach
+	hasLagComplete bool                // the table has the column lag_complete
+	written        []election.Failover // on that leader
+	failed         bool                // and the log was told
 }
 
-// page is what is to be written.
-type page struct {
+// historyUpdate is what is to be written.
+type historyUpdate struct {
 	decree  Decree
 	observe bool // only where somebody has made the schema
 	nodes   []Node
-	log     []election.Failover
+	changes []election.Failover
 }
 
-// tend hands in the next page when it is time. Only the coordinator does.
-func (k *keeper) tend(in *Input, log []election.Failover) {
+// submitIfDue hands in the next page when it is time. Only the coordinator does.
+func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
 	leader := in.node(in.Decree.Leader)
-	if k.r.o.NoRecord || leader == nil || !leader.ok() || time.Now().Before(k.due) {
+	if k.r.o.NoRecord || leader == nil || !leader.isReachable() || time.Now().Before(k.nextDue) {
 		return
 	}
-	k.due = time.Now().Add(recordEvery)
-	k.latest.Store(&page{in.Decree, in.Mode == Observe, in.Nodes, log})
+	k.nextDue = time.Now().Add(historyInterval)
+	k.pending.Store(&historyUpdate{in.Decree, in.Mode == Observe, in.Nodes, changes})
 	select {
 	case k.wake <- struct{}{}:
 	default:
 	}
 }
 
-// hurry makes it time.
-func (k *keeper) hurry() { k.due = time.Time{} }
+// makeDue makes it time.
+func (k *historyWriter) makeDue() { k.nextDue = time.Time{} }
 
 // run writes until ctx ends. It lets go of a connection that is not used any more.
-func (k *keeper) run(ctx context.Context) {
+func (k *historyWriter) run(ctx context.Context) {
 	defer k.close()
 	for {
-		idle := time.NewTimer(3 * recordEvery)
+		idle := time.NewTimer(3 * historyInterval)
 		select {
 		case <-k.wake:
-			k.write(ctx, k.latest.Swap(nil))
+			k.write(ctx, k.pending.Swap(nil))
 		case <-idle.C:
 			k.close()
 		case <-ctx.Done():
@@ -79,13 +79,13 @@ func (k *keeper) run(ctx context.Context) {
 }
 
 // write writes a page. The log is told of the first failure and of the end of them.
-func (k *keeper) write(ctx context.Context, p *page) {
+func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	if p == nil {
 		return
 	}
-	limited, cancel := context.WithTimeout(ctx, recordEvery)
+	limited, cancel := context.WithTimeout(ctx, historyInterval)
 	defer cancel()
-	err := k.try(limited, p)
+	err := k.writeOnce(limited, p)
 	switch {
 	case err == nil && k.failed:
 		k.failed = false
@@ -99,69 +99,69 @@ func (k *keeper) write(ctx context.Context, p *page) {
 	}
 }
 
-// try takes four round trips over a new connection and one over the one that is there,
+// writeOnce takes four round trips over a new connection and one over the one that is there,
 // however much there is to write.
-func (k *keeper) try(ctx context.Context, p *page) error {
+func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
 	run := k.r.probedRun(p.decree.Leader)
 	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader || run != 0 && run != k.serverRun {
 		k.close()
-		conn, err := k.r.connectTo(ctx, p.decree.Leader, "", run)
+		conn, err := k.r.connectToRun(ctx, p.decree.Leader, "", run)
 		if err != nil {
 			return err
 		}
 		// What was written may be lost with the server's latest moments, or the last leader's.
 		k.conn, k.address, k.serverRun, k.written = conn, p.decree.Leader, run, nil
-		if ready, err := k.prepare(ctx, p.observe); err != nil || !ready {
+		if ready, err := k.prepareSchema(ctx, p.observe); err != nil || !ready {
 			k.close()
 			return err
 		}
 	}
-	b := p.batch(k.whole, k.written)
+	b := p.buildBatch(k.hasLagComplete, k.written)
 	if err := k.conn.SendBatch(ctx, b).Close(); err != nil {
 		return err
 	}
-	k.written = p.log
+	k.written = p.changes
 	return nil
 }
 
-// prepare makes the connection fit for it, and the tables unless they are there. false:
+// prepareSchema makes the connection fit for it, and the tables unless they are there. false:
 // there is to be no record.
-func (k *keeper) prepare(ctx context.Context, observe bool) (ready bool, err error) {
+func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready bool, err error) {
 	// Nobody waits for what is written here, and it is written where others may not.
 	_, err = k.conn.Exec(ctx, "SET synchronous_commit = off; SET default_transaction_read_only = off")
 	if err != nil {
 		return false, err
 	}
-	var made, tables bool
+	var hasSchema, hasTables bool
 	err = k.conn.QueryRow(ctx, `SELECT to_regnamespace('lsnproxy') IS NOT NULL, to_regclass('lsnproxy.failover_log') IS NOT NULL, EXISTS (
- SELECT FROM pg_attribute WHERE attrelid = to_regclass('lsnproxy.failover_log') AND attname = 'lag_complete')`).Scan(&made, &tables, &k.whole)
+ SELECT FROM pg_attribute WHERE attrelid = to_regclass('lsnproxy.failover_log') AND attname = 'lag_complete')`).Scan(&hasSchema, &hasTables, &k.hasLagComplete)
 	switch {
-	case err != nil || observe && !made:
+	case err != nil || observe && !hasSchema:
 		return false, err
-	case !tables:
+	case !hasTables:
 		for _, statement := range schema {
 			if _, err := k.conn.Exec(ctx, statement); err != nil {
 				return false, err
 			}
 		}
-		k.whole = true
-	case !k.whole:
+		k.hasLagComplete = true
+	case !k.hasLagComplete:
 		// Made by an earlier version. If it belongs to somebody else it stays as it is.
 		_, err := k.conn.Exec(ctx, "ALTER TABLE lsnproxy.failover_log ADD COLUMN lag_complete boolean NOT NULL DEFAULT true")
-		k.whole = err == nil
+		k.hasLagComplete = err == nil
 	}
 	return true, nil
 }
 
-func (k *keeper) close() {
+func (k *historyWriter) close() {
 	if k.conn != nil {
-		closeConn(k.conn)
+		CloseConn(k.conn)
 		k.conn = nil
 	}
 }
 
-// batch is what brings the record up to date, in one transaction.
-func (p *page) batch(whole bool, written []election.Failover) *pgx.Batch {
+// buildBatch is what brings the record up to date, in one transaction.
+func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failover) *pgx.Batch {
 	b := new(pgx.Batch)
 	// First nobody leads, because only one may at any moment.
 	b.Queue("UPDATE lsnproxy.replication_node SET role = 'unknown' WHERE role = 'leader' AND address <> $1", p.decree.Leader)
@@ -169,7 +169,7 @@ func (p *page) batch(whole bool, written []election.Failover) *pgx.Batch {
 	var applied []*string
 	var heard []*time.Time
 	for i := range p.nodes {
-		role, at, when := p.entry(&p.nodes[i])
+		role, at, when := p.nodeRow(&p.nodes[i])
 		roles, addresses = append(roles, role), append(addresses, p.nodes[i].Address)
 		applied, heard = append(applied, at), append(heard, when)
 	}
@@ -185,18 +185,18 @@ func (p *page) batch(whole bool, written []election.Failover) *pgx.Batch {
  SELECT CASE WHEN last.epoch IS NULL OR last.epoch < $1 THEN $1 WHEN last.leader_id = leader.id THEN last.epoch ELSE last.epoch + 1 END,
   leader.id, now(), now() + $3 * interval '1 millisecond' FROM leader LEFT JOIN last ON true
  ON CONFLICT (epoch) DO UPDATE SET lease_expires_at = excluded.lease_expires_at`,
-		int64(p.decree.Epoch), p.decree.Leader, (2 * recordEvery).Milliseconds())
-	p.failovers(b, whole, written)
+		int64(p.decree.Epoch), p.decree.Leader, (2 * historyInterval).Milliseconds())
+	p.queueFailovers(b, hasLagComplete, written)
 	return b
 }
 
-// entry is what is written of a node. What is not known keeps what was written before.
-func (p *page) entry(n *Node) (role string, applied *string, heard *time.Time) {
+// nodeRow is what is written of a node. What is not known keeps what was written before.
+func (p *historyUpdate) nodeRow(n *Node) (role string, applied *string, heard *time.Time) {
 	role = "unknown"
 	switch {
 	case n.Address == p.decree.Leader:
 		role = "leader"
-	case n.ok() && n.Follower:
+	case n.isReachable() && n.Follower:
 		role = "follower"
 	}
 	if n.Seen != 0 {
@@ -206,13 +206,13 @@ func (p *page) entry(n *Node) (role string, applied *string, heard *time.Time) {
 	return role, nil, nil
 }
 
-// failovers adds those that are not written yet.
-func (p *page) failovers(b *pgx.Batch, whole bool, written []election.Failover) {
+// queueFailovers adds those that are not written yet.
+func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, written []election.Failover) {
 	var epochs, lost []int64
 	var olds, news, triggers []string
 	var promoted []time.Time
 	var complete []bool
-	for _, f := range p.log {
+	for _, f := range p.changes {
 		if slices.Contains(written, f) {
 			continue
 		}
@@ -228,11 +228,11 @@ func (p *page) failovers(b *pgx.Batch, whole bool, written []election.Failover) 
  SELECT DISTINCT 'unknown', a FROM unnest($1::text[] || $2::text[]) AS a
  WHERE a <> '' AND NOT EXISTS (SELECT FROM lsnproxy.replication_node WHERE address = a)`, olds, news)
 	column, value, worse := "", "", ""
-	if whole {
+	if hasLagComplete {
 		column, value, worse = ", lag_complete", ", f.complete", " OR l.lag_complete AND NOT excluded.lag_complete"
 	}
 	set := "lag_at_promotion = excluded.lag_at_promotion"
-	if whole {
+	if hasLagComplete {
 		set += ", lag_complete = excluded.lag_complete"
 	}
 	b.Queue(`INSERT INTO lsnproxy.failover_log AS l (epoch, old_leader_id, new_leader_id, trigger, promoted_at, lag_at_promotion`+column+`)

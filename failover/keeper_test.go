@@ -12,26 +12,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestKeeper tries the keeper by itself before a server.
-func TestKeeper(t *testing.T) {
+// TestHistoryWriter tries the keeper by itself before a server.
+func TestHistoryWriter(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Faults: true})
-	for name, test := range map[string]func(*keeper, *watched){
-		"from afar": recordFromAfar, "founded anew": recordFoundedAnew, "others' tables": recordOfOthers, "no answer": recordHangs,
+	for name, test := range map[string]func(*historyWriter, *testCluster){
+		"from afar": testHistoryRoundTrips, "founded anew": testHistoryAfterNewBootstrap, "others' tables": testHistoryForeignTables, "no answer": testHistoryServerHangs,
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := &watched{t: t, cluster: cluster, nodes: cluster.Nodes()}
+			w := &testCluster{t: t, cluster: cluster, nodes: cluster.Nodes()}
 			must(t, w.nodes[0].Network().Heal())
 			w.nodes[0].Network().SetDelay(0)
 			w.exec(0, "DROP SCHEMA IF EXISTS lsnproxy CASCADE")
-			r := New(nil, quick())
-			t.Cleanup(r.keeper.close)
-			test(&r.keeper, w)
+			r := New(nil, fastOptions())
+			t.Cleanup(r.history.close)
+			test(&r.history, w)
 		})
 	}
 }
 
-func entries(address string, n int) (log []election.Failover) {
+func makeFailovers(address string, n int) (log []election.Failover) {
 	for i := range n {
 		log = append(log, election.Failover{
 			Epoch: uint64(i + 1), Old: fmt.Sprintf("old%d:5432", i%3), New: address, Trigger: "failover", Timeline: uint32(i + 2),
@@ -43,93 +43,93 @@ func entries(address string, n int) (log []election.Failover) {
 
 // A hundred failovers are written to a server that is 20 ms away in as many round trips
 // as one, and what is written already is not written again.
-func recordFromAfar(k *keeper, w *watched) {
+func testHistoryRoundTrips(k *historyWriter, w *testCluster) {
 	t := w.t
 	link := w.nodes[0].Network()
 	link.SetDelay(20 * time.Millisecond)
 	leader := w.nodes[0].Addr()
-	p := page{decree: Decree{Epoch: 100, Leader: leader, Timeline: 101}, nodes: []Node{{Address: leader, Seen: topology.Now(), Replayed: 77}, {Address: "never:1"}}}
-	p.log = entries(leader, 100)
+	p := historyUpdate{decree: Decree{Epoch: 100, Leader: leader, Timeline: 101}, nodes: []Node{{Address: leader, Seen: topology.Now(), Replayed: 77}, {Address: "never:1"}}}
+	p.changes = makeFailovers(leader, 100)
 	write := func() time.Duration {
 		t.Helper()
 		began := time.Now()
-		must(t, k.try(soon(t), &p))
+		must(t, k.writeOnce(soon(t), &p))
 		return time.Since(began)
 	}
-	if all := len(p.batch(true, nil).QueuedQueries); all != 5 {
-		t.Errorf("%d statements for %d failovers", all, len(p.log))
+	if all := len(p.buildBatch(true, nil).QueuedQueries); all != 5 {
+		t.Errorf("%d statements for %d failovers", all, len(p.changes))
 	}
 	write()
-	w.shows(0, "SELECT count(*) || ' ' || sum(lag_at_promotion) || ' ' || bool_and(lag_complete) FROM lsnproxy.failover_log", "100 4950 true")
-	w.shows(0, "SELECT string_agg(address || ' ' || role, ', ' ORDER BY address) FROM lsnproxy.replication_node WHERE address NOT LIKE 'old%'",
+	w.awaitValue(0, "SELECT count(*) || ' ' || sum(lag_at_promotion) || ' ' || bool_and(lag_complete) FROM lsnproxy.failover_log", "100 4950 true")
+	w.awaitValue(0, "SELECT string_agg(address || ' ' || role, ', ' ORDER BY address) FROM lsnproxy.replication_node WHERE address NOT LIKE 'old%'",
 		leader+" leader, never:1 unknown")
-	if one, all := write(), len(p.batch(true, k.written).QueuedQueries); all != 3 {
+	if one, all := write(), len(p.buildBatch(true, k.written).QueuedQueries); all != 3 {
 		t.Errorf("%d statements (%v) for what is written already", all, one)
 	}
 	// One entry has changed: it alone is written, for all that others have made of the rest.
 	w.exec(0, "UPDATE lsnproxy.failover_log SET lag_at_promotion = 0")
-	p.log = entries(leader, 100)
-	p.log[5].LostAtMost, p.log[5].Unplaced = 500, true
+	p.changes = makeFailovers(leader, 100)
+	p.changes[5].LostAtMost, p.changes[5].Unplaced = 500, true
 	write()
-	w.shows(0, "SELECT string_agg(epoch || ' ' || lag_at_promotion || ' ' || lag_complete, ',') FROM lsnproxy.failover_log WHERE lag_at_promotion > 0", "6 500 false")
+	w.awaitValue(0, "SELECT string_agg(epoch || ' ' || lag_at_promotion || ' ' || lag_complete, ',') FROM lsnproxy.failover_log WHERE lag_at_promotion > 0", "6 500 false")
 }
 
 // Proxies that are founded anew count from 1 again, and rewrite nothing.
-func recordFoundedAnew(k *keeper, w *watched) {
+func testHistoryAfterNewBootstrap(k *historyWriter, w *testCluster) {
 	t := w.t
 	leader := w.nodes[0].Addr()
 	nodes := []Node{{Address: leader}, {Address: "n2:1"}}
 	write := func(epoch uint64, address string) {
 		t.Helper()
-		p := page{decree: Decree{Epoch: epoch, Leader: address}, nodes: nodes}
-		must(t, k.conn.SendBatch(soon(t), p.batch(true, nil)).Close())
+		p := historyUpdate{decree: Decree{Epoch: epoch, Leader: address}, nodes: nodes}
+		must(t, k.conn.SendBatch(soon(t), p.buildBatch(true, nil)).Close())
 	}
-	must(t, k.try(soon(t), &page{decree: Decree{Epoch: 1, Leader: leader}, nodes: nodes}))
+	must(t, k.writeOnce(soon(t), &historyUpdate{decree: Decree{Epoch: 1, Leader: leader}, nodes: nodes}))
 	const all = "SELECT string_agg(epoch || ' ' || address, ', ' ORDER BY epoch) FROM lsnproxy.leader_lease JOIN lsnproxy.replication_node n ON n.id = leader_id"
 	write(1, leader)
 	write(3, "n2:1")
 	write(5, leader)
-	w.shows(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s", leader, leader))
+	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s", leader, leader))
 	write(1, "n2:1") // by others
 	write(1, "n2:1")
 	write(3, leader)
-	w.shows(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s", leader, leader, leader))
+	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s", leader, leader, leader))
 	write(9, "n2:1")
-	w.shows(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s, 9 n2:1", leader, leader, leader))
+	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s, 9 n2:1", leader, leader, leader))
 }
 
 // Tables of an earlier version get what they lack; those that belong to somebody else are
 // written to as they are. An observer makes none.
-func recordOfOthers(k *keeper, w *watched) {
+func testHistoryForeignTables(k *historyWriter, w *testCluster) {
 	t := w.t
 	leader := w.nodes[0].Addr()
-	p := page{decree: Decree{Epoch: 1, Leader: leader}, nodes: []Node{{Address: leader}}, log: entries(leader, 1), observe: true}
+	p := historyUpdate{decree: Decree{Epoch: 1, Leader: leader}, nodes: []Node{{Address: leader}}, changes: makeFailovers(leader, 1), observe: true}
 	write := func() {
 		t.Helper()
 		k.close()
 		k.written = nil
-		must(t, k.try(soon(t), &p))
+		must(t, k.writeOnce(soon(t), &p))
 	}
 	write()
-	w.shows(0, "SELECT to_regnamespace('lsnproxy') IS NULL", "true")
+	w.awaitValue(0, "SELECT to_regnamespace('lsnproxy') IS NULL", "true")
 	w.exec(0, "CREATE SCHEMA lsnproxy")
 	write()
-	w.shows(0, "SELECT count(*) FROM lsnproxy.failover_log WHERE lag_complete", "1")
+	w.awaitValue(0, "SELECT count(*) FROM lsnproxy.failover_log WHERE lag_complete", "1")
 	w.exec(0, "ALTER TABLE lsnproxy.failover_log DROP lag_complete", "CREATE ROLE keeper LOGIN", "GRANT USAGE ON SCHEMA lsnproxy TO keeper",
 		"GRANT ALL ON ALL TABLES IN SCHEMA lsnproxy TO keeper")
 	k.r.o.User = "keeper"
-	p.log = entries(leader, 2)
+	p.changes = makeFailovers(leader, 2)
 	write()
-	w.shows(0, "SELECT count(*) FROM lsnproxy.failover_log", "2")
+	w.awaitValue(0, "SELECT count(*) FROM lsnproxy.failover_log", "2")
 	k.r.o.User = "postgres"
-	p.log = entries(leader, 3)
+	p.changes = makeFailovers(leader, 3)
 	write()
-	w.shows(0, "SELECT count(*) FROM lsnproxy.failover_log WHERE lag_complete", "3")
+	w.awaitValue(0, "SELECT count(*) FROM lsnproxy.failover_log WHERE lag_complete", "3")
 }
 
 // A server that takes the connection and says nothing more holds nobody up, and the log
 // is told once.
-func recordHangs(k *keeper, w *watched) {
+func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	t := w.t
 	w.nodes[0].Network().Blackhole()
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
@@ -137,13 +137,13 @@ func recordHangs(k *keeper, w *watched) {
 	began := time.Now()
 	address := w.nodes[0].Addr()
 	in := &Input{Decree: Decree{Epoch: 1, Leader: address}, Nodes: []Node{{Address: address, Seen: 1}}}
-	k.tend(in, nil)
-	k.hurry()
-	k.tend(in, nil)
+	k.submitIfDue(in, nil)
+	k.makeDue()
+	k.submitIfDue(in, nil)
 	if took := time.Since(began); took > 5*time.Second {
 		t.Errorf("handing in took %v", took)
 	}
-	if err := k.try(ctx, k.latest.Load()); err == nil {
+	if err := k.writeOnce(ctx, k.pending.Load()); err == nil {
 		t.Error("it was written")
 	}
 }

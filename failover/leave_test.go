@@ -13,13 +13,13 @@ func TestSmartShutdown(t *testing.T) {
 	t.Parallel()
 	var stopping atomic.Bool
 	var leader string
-	o := quick()
+	o := fastOptions()
 	o.Rejects = func(address string) bool { return stopping.Load() && address == leader }
-	w := watch(t, o, pgcluster.Options{Followers: 1})
+	w := startCluster(t, o, pgcluster.Options{Followers: 1})
 	leader = w.nodes[0].Addr()
 	ended := make(chan error, 1)
 	go func() { ended <- w.nodes[0].Stop(pgcluster.Smart) }() // ends with the server
 	stopping.Store(true)
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	must(t, <-ended)
 }

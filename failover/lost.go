@@ -4,10 +4,10 @@ import (
 	"fmt"
 )
 
-// lost decides whether the leader is lost: this proxy cannot reach it, a majority of
+// checkLeaderLost decides whether the leader is lost: this proxy cannot reach it, a majority of
 // the voters cannot either, and no follower hears from it. A leader that answers late
 // still sends its followers something, so slow is not dead.
-func (in *Input) lost() (Step, bool) {
+func (in *Input) checkLeaderLost() (Step, bool) {
 	own := in.Sights[0]
 	if own.Leader != in.Decree.Leader || own.Silent < in.Timeout {
 		return Step{}, false
@@ -15,31 +15,33 @@ func (in *Input) lost() (Step, bool) {
 	if in.Maintenance {
 		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " does not answer, and is not replaced during the maintenance that was announced"}, true
 	}
-	silent := in.silent(own.Leader)
+	silent := in.countSilent(own.Leader)
 	if 2*silent <= in.Voters {
 		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			own.Leader, own.Silent, silent, in.Voters)}, true
 	}
-	if n := in.alive(); n != nil && !in.follows(in.node(own.Leader)) {
+	if n := in.followerHearingLeader(); n != nil && !in.isNowFollower(in.node(own.Leader)) {
 		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			own.Leader, n.Address, n.Heard)}, true
 	}
 	c := in.newChange(Failover, fmt.Sprintf("%s has not answered %d of %d proxies for %v", own.Leader, silent, in.Voters, own.Silent))
-	return in.decide(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
+	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
 }
 
-// follows reports whether a node that led answers as a follower: it was built anew, or
+// isNowFollower reports whether a node that led answers as a follower: it was built anew, or
 // restarted as one. Whoever hears from it hears from no leader.
-func (in *Input) follows(old *Node) bool { return old.ok() && in.ours(old) && old.Follower }
-
-// unheard reports whether neither this proxy nor a majority of the voters can reach the leader.
-func (in *Input) unheard() bool {
-	own := in.Sights[0]
-	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.silent(own.Leader) > in.Voters
+func (in *Input) isNowFollower(old *Node) bool {
+	return old.isReachable() && in.inCluster(old) && old.Follower
 }
 
-// silent counts the voters that cannot reach the leader.
-func (in *Input) silent(leader string) int {
+// isLeaderUnreachable reports whether neither this proxy nor a majority of the voters can reach the leader.
+func (in *Input) isLeaderUnreachable() bool {
+	own := in.Sights[0]
+	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countSilent(own.Leader) > in.Voters
+}
+
+// countSilent counts the voters that cannot reach the leader.
+func (in *Input) countSilent(leader string) int {
 	count := 0
 	for _, s := range in.Sights {
 		if s.Leader == leader && s.Silent >= in.Timeout {
@@ -49,15 +51,15 @@ func (in *Input) silent(leader string) int {
 	return count
 }
 
-// alive gives a follower that has heard from the leader lately. One that streams from
+// followerHearingLeader gives a follower that has heard from the leader lately. One that streams from
 // another follower proves nothing.
-func (in *Input) alive() *Node {
+func (in *Input) followerHearingLeader() *Node {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !n.ok() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
+		if !n.isReachable() || !n.Follower || !n.Streaming || in.Now.Since(n.Seen) > in.Timeout {
 			continue
 		}
-		if n.elsewhere(in.Decree.Leader, in.Nodes) {
+		if n.streamsFromOther(in.Decree.Leader, in.Nodes) {
 			continue
 		}
 		if n.Heard+in.Now.Since(n.Seen) < in.Timeout {
@@ -67,11 +69,11 @@ func (in *Input) alive() *Node {
 	return nil
 }
 
-// back reports whether the old leader answers a majority again, as the leader it was.
-func (in *Input) back() bool {
+// isOldLeaderBack reports whether the old leader answers a majority again, as the leader it was.
+func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
 	old := in.node(c.Old)
-	if old == nil || !old.ok() || old.Follower || !in.ours(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
+	if old == nil || !old.isReachable() || old.Follower || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
 	answered := 0
@@ -83,21 +85,21 @@ func (in *Input) back() bool {
 	return 2*answered > in.Voters
 }
 
-// giveBack decrees the old leader again, which nobody was promoted in place of.
-func (in *Input) giveBack(why string) Step {
+// restoreOldLeader decrees the old leader again, which nobody was promoted in place of.
+func (in *Input) restoreOldLeader(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
 	if old := in.node(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
 		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
 	}
-	return in.decide(Publish, c.Old, c.Timeline, &c, "%s", why)
+	return in.decreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
 
-// measured reports whether n's position is final: looked at after everybody had
+// hasFinalLSN reports whether n's position is final: looked at after everybody had
 // stopped to write, with its receiver stopped, or, if it would not let it be stopped,
 // unchanged for a while.
-func (in *Input) measured(n *Node) bool {
-	if !n.ok() || n.Seen < in.Since {
+func (in *Input) hasFinalLSN(n *Node) bool {
+	if !n.isReachable() || n.Seen < in.Since {
 		return false
 	}
 	if n.Refused[StopReceiver] == "" && (n.Unread || !n.Quieted) {
@@ -110,6 +112,6 @@ func (in *Input) measured(n *Node) bool {
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
 }
 
-// overdue reports whether what is waited for since everybody stopped to write
+// isOverdue reports whether what is waited for since everybody stopped to write
 // has not come.
-func (in *Input) overdue() bool { return in.Now.Since(in.Since) >= in.Timeout }
+func (in *Input) isOverdue() bool { return in.Now.Since(in.Since) >= in.Timeout }

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(callerVariable); dir != "" {
-		_, err := (&Rejoin{Bin: dir}).run(context.Background(), "program")
+		_, err := (&Rejoin{Bin: dir}).runProgram(context.Background(), "program")
 		panic(err) // it is killed before
 	}
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m))
@@ -31,29 +31,29 @@ func TestMain(m *testing.M) {
 // The helpers that tests of several packages share.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// quick is what the tests do not wait long for.
-func quick() Options {
+// fastOptions is what the tests do not wait long for.
+func fastOptions() Options {
 	return Options{
 		Settings: Settings{Mode: Promote, Timeout: time.Second, MaxLost: 1 << 20, Drain: 5 * time.Second},
 		User:     "postgres", Database: "postgres", HookTimeout: 20 * time.Second,
 	}
 }
 
-// watched is a cluster that a Runner looks after: one proxy alone, whose sessions give
+// testCluster is a cluster that a Runner looks after: one proxy alone, whose sessions give
 // up what they write at once when there is no leader.
-type watched struct {
+type testCluster struct {
 	*Runner
 	t       *testing.T
 	cluster *pgcluster.Cluster
 	nodes   []*pgcluster.Node
 	aliases []string // other addresses of some of them
-	decider *sessions
+	decider *testDecider
 	options Options
 }
 
-// sessions is an election.Node with what sessions do about decrees. Steps of the
+// testDecider is an election.Node with what sessions do about decrees. Steps of the
 // decree can be watched, and stopped at.
-type sessions struct {
+type testDecider struct {
 	*election.Node
 	mu     sync.Mutex
 	before func(to election.Decree) error // of each Decide
@@ -61,7 +61,7 @@ type sessions struct {
 	others []election.Report // what other proxies report
 }
 
-func (s *sessions) Decide(ctx context.Context, from, to election.Decree) error {
+func (s *testDecider) Decide(ctx context.Context, from, to election.Decree) error {
 	s.mu.Lock()
 	before, after := s.before, s.after
 	s.mu.Unlock()
@@ -80,7 +80,7 @@ func (s *sessions) Decide(ctx context.Context, from, to election.Decree) error {
 	return err
 }
 
-func (s *sessions) State() *election.State {
+func (s *testDecider) State() *election.State {
 	state := *s.Node.State()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -90,14 +90,14 @@ func (s *sessions) State() *election.State {
 	return &state
 }
 
-func (s *sessions) Reports() []election.Report {
+func (s *testDecider) Reports() []election.Report {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return append(s.Node.Reports(), s.others...)
 }
 
-// say has another proxy report.
-func (s *sessions) say(member string, r Sight) {
+// addReport has another proxy report.
+func (s *testDecider) addReport(member string, r Sight) {
 	body, err := json.Marshal(r)
 	if err != nil {
 		panic(err)
@@ -108,14 +108,14 @@ func (s *sessions) say(member string, r Sight) {
 	s.others = append(s.others, election.Report{Member: member, Votes: true, At: time.Now(), Body: body})
 }
 
-// watch starts a cluster and a Runner that has found its leader.
-func watch(t *testing.T, o Options, cluster pgcluster.Options) *watched {
+// startCluster starts a cluster and a Runner that has found its leader.
+func startCluster(t *testing.T, o Options, cluster pgcluster.Options) *testCluster {
 	t.Helper()
-	w := &watched{t: t, cluster: pgtest.Start(t, cluster)}
+	w := &testCluster{t: t, cluster: pgtest.Start(t, cluster)}
 	w.nodes = w.cluster.Nodes()
 	w.options = o
-	w.run()
-	w.decrees(0, 1)
+	w.startProxy()
+	w.awaitLeader(0, 1)
 	eventually(t, "every node is known, and the leader's standbys", func() bool {
 		for _, n := range w.Status().Nodes {
 			if n.Seen == 0 || n.Follower && !n.Streaming {
@@ -127,18 +127,18 @@ func watch(t *testing.T, o Options, cluster pgcluster.Options) *watched {
 	return w
 }
 
-// run starts the proxy.
-func (w *watched) run() {
+// startProxy starts the proxy.
+func (w *testCluster) startProxy() {
 	w.t.Helper()
 	node, err := election.Start(election.Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 300 * time.Millisecond})
 	must(w.t, err)
 	w.t.Cleanup(func() { node.Stop(context.Background()) })
-	w.decider = &sessions{Node: node}
-	w.takeOver()
+	w.decider = &testDecider{Node: node}
+	w.startRunner()
 }
 
-// takeOver starts a Runner that knows nothing but the decree.
-func (w *watched) takeOver() {
+// startRunner starts a Runner that knows nothing but the decree.
+func (w *testCluster) startRunner() {
 	o := w.options
 	o.Nodes = slices.Clone(w.aliases)
 	for _, n := range w.nodes {
@@ -161,9 +161,9 @@ func (l testLog) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// decrees waits until node number i is decreed the leader of a timeline, with nothing
+// awaitLeader waits until node number i is decreed the leader of a timeline, with nothing
 // left to do.
-func (w *watched) decrees(i int, timeline uint32) {
+func (w *testCluster) awaitLeader(i int, timeline uint32) {
 	w.t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
 		d := w.decider.Node.State().Decree
@@ -176,8 +176,8 @@ func (w *watched) decrees(i int, timeline uint32) {
 	}
 }
 
-// heir waits until a server is decreed to lead a timeline, and returns which it is.
-func (w *watched) heir(timeline uint32) (i int) {
+// awaitAnyLeader waits until a server is decreed to lead a timeline, and returns which it is.
+func (w *testCluster) awaitAnyLeader(timeline uint32) (i int) {
 	w.t.Helper()
 	eventually(w.t, fmt.Sprintf("somebody leads timeline %d", timeline), func() bool {
 		d := w.decider.Node.State().Decree
@@ -187,8 +187,8 @@ func (w *watched) heir(timeline uint32) (i int) {
 	return i
 }
 
-// blocks waits until the plan is blocked for a reason that has text in it.
-func (w *watched) blocks(text string) {
+// awaitBlocked waits until the plan is blocked for a reason that has text in it.
+func (w *testCluster) awaitBlocked(text string) {
 	w.t.Helper()
 	eventually(w.t, "blocked: "+text, func() bool {
 		s := w.Status()
@@ -197,7 +197,7 @@ func (w *watched) blocks(text string) {
 }
 
 // exec runs statements on a node, past the proxy.
-func (w *watched) exec(i int, sql ...string) {
+func (w *testCluster) exec(i int, sql ...string) {
 	w.t.Helper()
 	conn, err := pgx.Connect(soon(w.t), w.nodes[i].URL("postgres"))
 	must(w.t, err)
@@ -209,17 +209,17 @@ func (w *watched) exec(i int, sql ...string) {
 	}
 }
 
-// get asks a node for one value as text.
-func (w *watched) get(i int, sql string) string {
+// mustQuery asks a node for one value as text.
+func (w *testCluster) mustQuery(i int, sql string) string {
 	w.t.Helper()
-	value, err := w.ask(i, sql)
+	value, err := w.query(i, sql)
 	if err != nil {
 		w.t.Fatalf("%s: %v", sql, err)
 	}
 	return value
 }
 
-func (w *watched) ask(i int, sql string) (string, error) {
+func (w *testCluster) query(i int, sql string) (string, error) {
 	conn, err := pgx.Connect(soon(w.t), w.nodes[i].URL("postgres"))
 	if err != nil {
 		return "", err
@@ -230,12 +230,12 @@ func (w *watched) ask(i int, sql string) (string, error) {
 	return value, err
 }
 
-// shows waits until a node answers a question with want.
-func (w *watched) shows(i int, sql, want string) {
+// awaitValue waits until a node answers a question with want.
+func (w *testCluster) awaitValue(i int, sql, want string) {
 	w.t.Helper()
 	got := ""
 	for begun := time.Now(); time.Since(begun) < time.Minute; pgtest.Pause(begun) {
-		value, err := w.ask(i, sql)
+		value, err := w.query(i, sql)
 		if got = value; err != nil {
 			got = err.Error() // a table may not have come yet
 		} else if got == want {
@@ -245,28 +245,28 @@ func (w *watched) shows(i int, sql, want string) {
 	w.t.Fatalf("%s on %s is %s, want %s", sql, w.nodes[i].Name(), got, want)
 }
 
-// rows inserts a number of rows into table kept on a node.
-func (w *watched) rows(i, n int) {
+// insertRows inserts a number of rows into table kept on a node.
+func (w *testCluster) insertRows(i, n int) {
 	w.t.Helper()
 	w.exec(i, fmt.Sprintf("CREATE TABLE IF NOT EXISTS kept (k int); INSERT INTO kept SELECT generate_series(1, %d)", n))
 }
 
-// deaf has a follower receive nothing from now on. It looks for its leader at the
+// breakStreaming has a follower receive nothing from now on. It looks for its leader at the
 // right address, else it would be repointed.
-func (w *watched) deaf(i int) {
+func (w *testCluster) breakStreaming(i int) {
 	w.t.Helper()
 	must(w.t, w.nodes[i].Set(soon(w.t), "primary_conninfo", "host="+strings.Replace(w.nodes[0].ServerAddr(), ":", " port=", 1)+" user=nobody"))
-	w.shows(i, "SELECT count(*) FROM pg_stat_wal_receiver", "0")
+	w.awaitValue(i, "SELECT count(*) FROM pg_stat_wal_receiver", "0")
 }
 
-// hears ends that: the leader lets the deaf ones in.
-func (w *watched) hears(leader int) {
+// restoreStreaming ends that: the leader lets the deaf ones in.
+func (w *testCluster) restoreStreaming(leader int) {
 	w.t.Helper()
 	w.exec(leader, "SET synchronous_commit = local", "CREATE ROLE nobody LOGIN REPLICATION")
 }
 
-// received waits until a follower has received all that the leader has flushed.
-func (w *watched) received(i int) {
+// awaitReceived waits until a follower has received all that the leader has flushed.
+func (w *testCluster) awaitReceived(i int) {
 	w.t.Helper()
-	w.shows(i, "SELECT pg_last_wal_receive_lsn() >= '"+w.get(0, "SELECT pg_current_wal_flush_lsn()")+"'", "true")
+	w.awaitValue(i, "SELECT pg_last_wal_receive_lsn() >= '"+w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")+"'", "true")
 }

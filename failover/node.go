@@ -74,12 +74,12 @@ type Node struct {
 	Refused map[Do]string
 }
 
-func (n *Node) ok() bool { return n.Failed == "" && n.Seen != 0 }
+func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
 // After is what is known of a node when n is what a look has shown and was is what was
 // known before.
 func (n Node) After(was *Node) Node {
-	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.is(n.Identity))
+	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.isSameServer(n.Identity))
 	if same {
 		if n.Follower {
 			n.Timeline = max(n.Timeline, was.Timeline) // without a receiver it may show an older one
@@ -101,7 +101,7 @@ func (n Node) After(was *Node) Node {
 	case n.Alone == 0:
 		n.Alone = n.Seen
 	}
-	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.began(was), n.runs(was)
+	n.Answered, n.Led, n.Ended, n.Began, n.Runs = n.Seen, was.Led, was.Ended, n.runFirstSeen(was), n.earlierRuns(was)
 	if !n.Follower {
 		n.Led, n.Ended = n.Seen, 0
 	} else if n.Led != 0 && n.Ended == 0 {
@@ -137,23 +137,23 @@ func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	return n
 }
 
-// rule is synchronous_standby_names read: so many of these must have each commit
+// syncRule is synchronous_standby_names read: so many of these must have each commit
 // ("Synchronous Replication" in the manual; the grammar is syncrep_gram.y).
-type rule struct {
+type syncRule struct {
 	any   bool // ANY; else FIRST
 	count int
 	names []string // lower case, as they are compared; "*" for everyone
 }
 
-// parseRule reads synchronous_standby_names. ok is false if nobody is synchronous.
-func parseRule(text string) (r rule, ok bool) {
+// parseSyncRule reads synchronous_standby_names. ok is false if nobody is synchronous.
+func parseSyncRule(text string) (r syncRule, ok bool) {
 	text = strings.TrimSpace(text)
 	if text == "" {
-		return rule{}, false
+		return syncRule{}, false
 	}
 	r.count = 1
 	list := text
-	if open := unquotedParen(text); open >= 0 {
+	if open := indexUnquotedParen(text); open >= 0 {
 		words := strings.Fields(text[:open])
 		number := ""
 		switch {
@@ -165,7 +165,7 @@ func parseRule(text string) (r rule, ok bool) {
 		}
 		n, err := strconv.Atoi(number)
 		if err != nil || n < 1 {
-			return rule{}, false
+			return syncRule{}, false
 		}
 		r.count = n
 		list = strings.TrimSuffix(strings.TrimSpace(text[open+1:]), ")")
@@ -174,7 +174,7 @@ func parseRule(text string) (r rule, ok bool) {
 	return r, len(r.names) > 0
 }
 
-func unquotedParen(text string) int {
+func indexUnquotedParen(text string) int {
 	quoted := false
 	for i := range len(text) {
 		switch {
@@ -214,14 +214,14 @@ func splitNames(list string) []string {
 	return names
 }
 
-// lists reports whether the rule names a standby.
-func (r rule) lists(name string) bool {
+// includes reports whether the rule names a standby.
+func (r syncRule) includes(name string) bool {
 	return slices.Contains(r.names, "*") || slices.Contains(r.names, strings.ToLower(name))
 }
 
-// without is the rule as the new leader needs it: in its own place stands the old
+// forNewLeader is the rule as the new leader needs it: in its own place stands the old
 // leader, which will be its follower. A rule for everyone stays as it is.
-func (r rule) without(own, old string) string {
+func (r syncRule) forNewLeader(own, old string) string {
 	names := slices.Clone(r.names)
 	if i := slices.Index(names, strings.ToLower(own)); i >= 0 {
 		if old = strings.ToLower(old); old != "" && !slices.Contains(names, old) {

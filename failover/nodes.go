@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// nodes are the probes of all nodes.
-func (r *Runner) nodes() []*probe { return *r.probes.Load() }
+// allProbes are the probes of all nodes.
+func (r *Runner) allProbes() []*probe { return *r.probes.Load() }
 
-// begin has a probe look until its node is removed or the runner closes, which waits for it.
-func (r *Runner) begin(p *probe) {
+// startProbe has a probe look until its node is removed or the runner closes, which waits for it.
+func (r *Runner) startProbe(p *probe) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	p.cancel = cancel
-	r.all.Go(func() { p.run(ctx) })
-	if p.agent != "" && r.o.Mode == Observe {
-		r.all.Go(func() { p.consult(ctx, p.agent) })
+	r.goroutines.Go(func() { p.run(ctx) })
+	if p.patroniURL != "" && r.o.Mode == Observe {
+		r.goroutines.Go(func() { p.pollPatroni(ctx, p.patroniURL) })
 	}
 }
 
@@ -22,13 +22,13 @@ func (r *Runner) begin(p *probe) {
 // (Options.Patroni). Of those that are not named any more all is forgotten: if the leader is one of them,
 // nobody leads until another of the nodes does.
 func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
-	r.life.Lock()
-	defer r.life.Unlock()
-	was := r.nodes()
+	r.lifecycleMu.Lock()
+	defer r.lifecycleMu.Unlock()
+	was := r.allProbes()
 	now := make([]*probe, len(addresses))
 	for i, address := range addresses {
 		agent := patroni[address]
-		if at := slices.IndexFunc(was, func(p *probe) bool { return p.address == address && p.agent == agent }); at >= 0 {
+		if at := slices.IndexFunc(was, func(p *probe) bool { return p.address == address && p.patroniURL == agent }); at >= 0 {
 			now[i] = was[at]
 		} else {
 			now[i] = newProbe(r, address, agent)
@@ -45,7 +45,7 @@ func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 	}
 	for _, p := range now {
 		if p.cancel == nil {
-			r.begin(p)
+			r.startProbe(p)
 		}
 	}
 }

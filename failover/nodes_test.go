@@ -9,11 +9,11 @@ import (
 // TestSetNodes: a server that was added leads when the leader is lost; one that was removed is left alone.
 func TestSetNodes(t *testing.T) {
 	t.Parallel()
-	w := &watched{t: t, cluster: pgtest.Start(t, two), options: quick()}
+	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers), options: fastOptions()}
 	all := w.cluster.Nodes()
 	w.nodes = all[:2]
-	w.run()
-	w.decrees(0, 1)
+	w.startProxy()
+	w.awaitLeader(0, 1)
 	w.nodes = all
 	w.SetNodes([]string{all[0].Addr(), all[2].Addr()}, nil)
 	eventually(t, "the new one is known to stream", func() bool {
@@ -21,8 +21,8 @@ func TestSetNodes(t *testing.T) {
 		return len(n) == 2 && n[1].Address == all[2].Addr() && n[1].Streaming
 	})
 	must(t, all[0].Kill())
-	w.decrees(2, 2)
-	if got := w.get(1, "SELECT pg_is_in_recovery() AND strpos(current_setting('primary_conninfo'), 'lsnproxy') = 0"); got != "true" {
-		t.Errorf("the removed one was not left alone: %s", w.get(1, "current_setting('primary_conninfo')"))
+	w.awaitLeader(2, 2)
+	if got := w.mustQuery(1, "SELECT pg_is_in_recovery() AND strpos(current_setting('primary_conninfo'), 'lsnproxy') = 0"); got != "true" {
+		t.Errorf("the removed one was not left alone: %s", w.mustQuery(1, "current_setting('primary_conninfo')"))
 	}
 }

@@ -20,29 +20,29 @@ import (
 // write to the other; two claimants are not.
 func TestObserve(t *testing.T) {
 	t.Parallel()
-	o := quick()
+	o := fastOptions()
 	o.Mode = Observe
-	w := watch(t, o, two)
+	w := startCluster(t, o, twoFollowers)
 	must(t, w.nodes[1].Promote(soon(t)))
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	f := w.decider.Node.State().Failovers
 	if len(f) != 1 || f[0].Trigger != string(Observed) || f[0].Old != w.nodes[0].Addr() || f[0].New != w.nodes[1].Addr() || f[0].Unplaced {
 		t.Errorf("the record: %+v", f)
 	}
 	must(t, w.nodes[1].Kill())
-	w.blocks("others have to promote")
+	w.awaitBlocked("others have to promote")
 	if s := w.Status(); s.Phase != Unled || !strings.Contains(s.Remedy, "start "+w.nodes[1].Addr()) {
 		t.Errorf("nobody promotes: %+v", s)
 	}
 	must(t, w.nodes[1].Start(soon(t)))
 	must(t, w.nodes[0].Kill())
 	must(t, w.nodes[2].Promote(soon(t)))
-	w.blocks("both claim to lead timeline 2")
+	w.awaitBlocked("both claim to lead timeline 2")
 	if d := w.decider.Node.State().Decree; d.Leader != "" {
 		t.Errorf("two claimants, and the decree is %+v", d)
 	}
 	must(t, w.nodes[2].Stop(pgcluster.Fast))
-	w.blocks("both claim to lead timeline 2")
+	w.awaitBlocked("both claim to lead timeline 2")
 	if err := w.Switchover(soon(t), ""); err == nil || !strings.Contains(err.Error(), "observe") {
 		t.Errorf("switchover while observing: %v", err)
 	}
@@ -83,9 +83,9 @@ func TestPatroniCertificate(t *testing.T) {
 			})
 			ctx, cancel := context.WithCancel(t.Context())
 			var done sync.WaitGroup
-			done.Go(func() { r.nodes()[0].consult(ctx, agent.URL) })
+			done.Go(func() { r.allProbes()[0].pollPatroni(ctx, agent.URL) })
 			if ca != nil {
-				eventually(t, "it is heard", func() bool { return r.nodes()[0].node().Denial != "" })
+				eventually(t, "it is heard", func() bool { return r.allProbes()[0].snapshot().Denial != "" })
 			} else {
 				eventually(t, "it is told of", func() bool { return strings.Contains(log.String(), "certificate") })
 				time.Sleep(400 * time.Millisecond) // in which it is asked twice more
@@ -120,7 +120,7 @@ func (b *lockedBuffer) String() string {
 func TestObservePatroni(t *testing.T) {
 	t.Parallel()
 	answers := make([]atomic.Int32, 3) // the status; 0: none
-	o := quick()
+	o := fastOptions()
 	o.Mode, o.Patroni = Observe, make(map[string]string)
 	agent := func(i int) string {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -133,31 +133,31 @@ func TestObservePatroni(t *testing.T) {
 		t.Cleanup(s.Close)
 		return s.URL
 	}
-	w := &watched{t: t, cluster: pgtest.Start(t, two)}
+	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers)}
 	w.nodes, w.options = w.cluster.Nodes(), o
 	for i, n := range w.nodes {
 		o.Patroni[n.Addr()] = agent(i)
 		answers[i].Store(http.StatusServiceUnavailable)
 	}
-	w.run()
-	w.blocks("claims to lead, and Patroni denies it")
+	w.startProxy()
+	w.awaitBlocked("claims to lead, and Patroni denies it")
 	answers[0].Store(http.StatusOK)
-	w.decrees(0, 1)
+	w.awaitLeader(0, 1)
 	answers[0].Store(0) // an agent that is gone says nothing
 	must(t, w.nodes[1].Promote(soon(t)))
-	w.blocks(w.nodes[1].Addr() + " claims to lead, and Patroni denies it")
+	w.awaitBlocked(w.nodes[1].Addr() + " claims to lead, and Patroni denies it")
 	answers[1].Store(http.StatusOK)
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].Trigger != string(Observed) {
 		t.Errorf("the record: %+v", f)
 	}
 	answers[1].Store(http.StatusServiceUnavailable)
-	w.blocks("denies")
+	w.awaitBlocked("denies")
 	if d := w.decider.Node.State().Decree; d.Leader != "" {
 		t.Errorf("Patroni denies that anybody leads, and the decree is %+v", d)
 	}
 	answers[1].Store(0)
-	w.decrees(1, 2)
+	w.awaitLeader(1, 2)
 	if f := w.decider.Node.State().Failovers; len(f) != 2 || f[1].Trigger != string(Returned) || f[1].LostAtMost != 0 {
 		t.Errorf("the record: %+v", f)
 	}

@@ -10,12 +10,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// consult asks the agent of Patroni beside a node, again and again, whether the node is
+// pollPatroni asks the agent of Patroni beside a node, again and again, whether the node is
 // the primary: GET /primary answers 200 if it is and holds the leader lock ("Patroni
 // REST API" in its documentation). Its word only ever makes us more careful: a node that
 // claims to lead and whose agent denies it is not believed; an agent that does not
 // answer has said nothing, and the log is told of one that has not for a while.
-func (p *probe) consult(ctx context.Context, url string) {
+func (p *probe) pollPatroni(ctx context.Context, url string) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = &tls.Config{RootCAs: p.r.o.PatroniCA, MinVersion: tls.VersionTLS12}
 	client := &http.Client{
@@ -23,19 +23,19 @@ func (p *probe) consult(ctx context.Context, url string) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	defer client.CloseIdleConnections()
-	heard, told := topology.Now(), false
+	lastResponse, warned := topology.Now(), false
 	every := time.NewTicker(p.r.interval())
 	defer every.Stop()
 	for {
-		denied, err := denies(ctx, client, url+"/primary")
+		denied, err := queryPatroniDenial(ctx, client, url+"/primary")
 		switch {
 		case err == nil:
-			if told {
+			if warned {
 				p.r.o.Log.Info("Patroni's agent answers again", "node", p.address)
 			}
-			heard, told = topology.Now(), false
-		case !told && ctx.Err() == nil && topology.Now().Since(heard) >= p.r.o.Timeout:
-			told = true
+			lastResponse, warned = topology.Now(), false
+		case !warned && ctx.Err() == nil && topology.Now().Since(lastResponse) >= p.r.o.Timeout:
+			warned = true
 			p.r.o.Log.Warn("Patroni's agent cannot be asked: the server's word counts alone", "node", p.address, "error", err)
 		}
 		p.mu.Lock()
@@ -47,7 +47,7 @@ func (p *probe) consult(ctx context.Context, url string) {
 		}
 		p.mu.denial = denied
 		p.mu.Unlock()
-		p.tell()
+		p.wakeRunner()
 		select {
 		case <-ctx.Done():
 			return
@@ -56,8 +56,8 @@ func (p *probe) consult(ctx context.Context, url string) {
 	}
 }
 
-// denies is how an agent says that its node is not the primary; "" if it does not say so.
-func denies(ctx context.Context, client *http.Client, url string) (string, error) {
+// queryPatroniDenial is how an agent says that its node is not the primary; "" if it does not say so.
+func queryPatroniDenial(ctx context.Context, client *http.Client, url string) (string, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", err
@@ -73,8 +73,8 @@ func denies(ctx context.Context, client *http.Client, url string) (string, error
 	return fmt.Sprintf("%s answers %s", url, response.Status), nil
 }
 
-// deposed reports whether the decreed leader's agent has denied it for so long that it
+// isDeniedByPatroni reports whether the decreed leader's agent has denied it for so long that it
 // is not a change under way. Whoever Patroni has taken the lock from is about to stop.
-func (in *Input) deposed(leader *Node) bool {
+func (in *Input) isDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
 }

@@ -212,64 +212,64 @@ type Step struct {
 // Next tells the one thing to do now. Only the coordinator may do it.
 func Next(in Input) Step {
 	c := in.Decree.Change
-	if s, ok := in.renamed(); ok {
+	if s, ok := in.checkLeaderRenamed(); ok {
 		return s
 	}
-	if s, ok := in.overtaken(); ok {
+	if s, ok := in.checkExternalPromotion(); ok {
 		return s
 	}
 	switch {
 	case c == nil && in.Decree.Leader == "":
-		return in.adopt()
+		return in.adoptLeader()
 	case c == nil || c.Phase == Repoint:
-		return in.guard()
+		return in.superviseLeader()
 	case c.Trigger == Observed:
-		return in.follow()
+		return in.publishObservedLeader()
 	case c.Phase == Promotion:
-		return in.promote()
+		return in.planPromotion()
 	case c.Trigger == Switchover:
-		return in.handOver()
+		return in.planSwitchover()
 	default:
-		return in.choose()
+		return in.planFailover()
 	}
 }
 
-// adopt makes the node that leads the decree's leader, when there is none: at the
+// adoptLeader makes the node that leads the decree's leader, when there is none: at the
 // first start, and in mode Observe. A node on an older timeline than one that was
 // ever decreed is an old leader.
-func (in *Input) adopt() Step {
-	leader, why := in.claimant()
+func (in *Input) adoptLeader() Step {
+	leader, why := in.soleLeader()
 	if leader == nil {
-		return Step{Phase: Choose, Blocked: why != notLooked, Why: why}
+		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
 		return Step{Phase: Fence, Why: "waiting until every proxy has stopped to write"}
 	}
-	return in.decide(Publish, leader.Address, leader.Timeline, nil, "leads timeline %d", leader.Timeline)
+	return in.decreeStep(Publish, leader.Address, leader.Timeline, nil, "leads timeline %d", leader.Timeline)
 }
 
-const notLooked = "not every node was looked at yet"
+const reasonNotChecked = "not every node was looked at yet"
 
-// claimant is the only node that claims to lead the newest timeline.
-func (in *Input) claimant() (*Node, string) {
+// soleLeader is the only node that claims to lead the newest timeline.
+func (in *Input) soleLeader() (*Node, string) {
 	newest := in.Decree.Timeline
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == 0 && n.Failed == "" {
-			return nil, notLooked
+			return nil, reasonNotChecked
 		}
-		if in.ours(n) {
+		if in.inCluster(n) {
 			newest = max(newest, n.Timeline)
 		}
 	}
 	var leader *Node
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !in.ours(n) || n.Follower || n.Timeline < newest {
+		if !in.inCluster(n) || n.Follower || n.Timeline < newest {
 			continue
 		}
-		if leader != nil && n.sameAs(leader) {
-			if !leader.ok() {
+		if leader != nil && n.isSameServer(leader) {
+			if !leader.isReachable() {
 				leader = n
 			}
 			continue
@@ -282,7 +282,7 @@ func (in *Input) claimant() (*Node, string) {
 	switch {
 	case leader == nil:
 		return nil, fmt.Sprintf("no node accepts writes on timeline %d or later", newest)
-	case !leader.ok():
+	case !leader.isReachable():
 		return nil, leader.Address + " does not answer: " + leader.Failed
 	case in.Mode == Observe && leader.Denial != "":
 		return nil, leader.Address + " claims to lead, and Patroni denies it: " + leader.Denial
@@ -290,49 +290,49 @@ func (in *Input) claimant() (*Node, string) {
 	return leader, ""
 }
 
-// guard looks after a leader that is decreed: is it there, is a switchover wished
+// superviseLeader looks after a leader that is decreed: is it there, is a switchover wished
 // for, do the others follow it, is the change that made it leader recorded?
-func (in *Input) guard() Step {
+func (in *Input) superviseLeader() Step {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil {
-		return in.decide(Fence, "", in.Decree.Timeline, nil, "%s is not one of the nodes any more", in.Decree.Leader)
+		return in.decreeStep(Fence, "", in.Decree.Timeline, nil, "%s is not one of the nodes any more", in.Decree.Leader)
 	}
 	if in.Mode == Observe {
-		if in.deposed(leader) {
+		if in.isDeniedByPatroni(leader) {
 			c := in.newChange(Observed, fmt.Sprintf("Patroni denies that %s leads: %s", leader.Address, leader.Denial))
-			return in.decide(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
+			return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why)
 		}
 		if in.Decree.Change != nil {
-			return in.finish()
+			return in.finishChange()
 		}
-		return in.unled()
+		return in.checkObservedLeader()
 	}
-	if s, lost := in.lost(); lost {
+	if s, lost := in.checkLeaderLost(); lost {
 		return s
 	}
 	if in.Decree.Change != nil {
-		return in.finish()
+		return in.finishChange()
 	}
 	if in.Wish != nil {
-		return in.begin(leader)
+		return in.beginSwitchover(leader)
 	}
-	return in.tend()
+	return in.planUpkeep()
 }
 
-// overtaken notices that somebody else has promoted a node: one that leads a newer
+// checkExternalPromotion notices that somebody else has promoted a node: one that leads a newer
 // timeline than the decree's, or the same one beside the decreed leader. Whatever was
 // under way is over then.
-func (in *Input) overtaken() (Step, bool) {
+func (in *Input) checkExternalPromotion() (Step, bool) {
 	d := &in.Decree
 	if d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
 		return Step{}, false
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !in.ours(n) || !n.ok() || n.Follower || n.Timeline < d.Timeline {
+		if !in.inCluster(n) || !n.isReachable() || n.Follower || n.Timeline < d.Timeline {
 			continue
 		}
-		if n.Timeline == d.Timeline && (d.Leader == "" || n.Address == d.Leader || in.alias(n)) ||
+		if n.Timeline == d.Timeline && (d.Leader == "" || n.Address == d.Leader || in.mayBeLeaderAlias(n)) ||
 			n.Timeline > d.Timeline && d.Leader == "" && n.Address == d.Change.Target {
 			continue
 		}
@@ -345,17 +345,17 @@ func (in *Input) overtaken() (Step, bool) {
 			changed.Trigger, changed.Phase, changed.Why, changed.Target = Observed, Fence, why, ""
 			c = &changed
 		}
-		return in.decide(Fence, "", d.Timeline, c, "%s", why), true
+		return in.decreeStep(Fence, "", d.Timeline, c, "%s", why), true
 	}
 	return Step{}, false
 }
 
-// follow publishes what somebody else has promoted, once nobody writes elsewhere.
-func (in *Input) follow() Step {
+// publishObservedLeader publishes what somebody else has promoted, once nobody writes elsewhere.
+func (in *Input) publishObservedLeader() Step {
 	if !in.Fenced {
-		return in.fencing()
+		return in.waitForFence()
 	}
-	leader, why := in.claimant()
+	leader, why := in.soleLeader()
 	if leader == nil {
 		return Step{Phase: Choose, Blocked: true, Why: why}
 	}
@@ -364,12 +364,12 @@ func (in *Input) follow() Step {
 	if leader.Address == c.Old && leader.Timeline == c.Timeline {
 		c.Trigger = Returned
 	} else if leader.Switched != 0 {
-		c.Lost = distance(max(c.End, in.acked(c.Timeline)), leader.Switched)
+		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), leader.Switched)
 	}
-	return in.decide(Publish, leader.Address, leader.Timeline, &c, "leads timeline %d", leader.Timeline)
+	return in.decreeStep(Publish, leader.Address, leader.Timeline, &c, "leads timeline %d", leader.Timeline)
 }
 
-func (in *Input) fencing() Step {
+func (in *Input) waitForFence() Step {
 	return Step{Phase: Fence, Why: "waiting until every proxy has stopped to write"}
 }
 
@@ -384,23 +384,23 @@ func (in *Input) newChange(trigger Trigger, why string) *Change {
 			c.End = s.End
 		}
 	}
-	c.Sync = in.synchronous(c)
-	c.Returned = in.returned(c)
+	c.Sync = in.latestSync(c)
+	c.Returned = in.possiblyReturnedStandbys(c)
 	return c
 }
 
-// decide is the step that has a decree recorded.
-func (in *Input) decide(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
-	d := Decree{Epoch: in.Decree.Epoch, System: in.system(), Leader: leader, Timeline: timeline, Change: c}
+// decreeStep is the step that has a decree recorded.
+func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
+	d := Decree{Epoch: in.Decree.Epoch, System: in.systemID(), Leader: leader, Timeline: timeline, Change: c}
 	if was := in.Decree; leader != was.Leader || timeline != was.Timeline || d.System != was.System {
 		d.Epoch++
 	}
 	return Step{Do: Decide, Phase: phase, Node: leader, Decree: d, Why: fmt.Sprintf(why, args...)}
 }
 
-// system is the identifier of the database system: the decreed one, or else that of
+// systemID is the identifier of the database system: the decreed one, or else that of
 // most nodes.
-func (in *Input) system() uint64 {
+func (in *Input) systemID() uint64 {
 	if in.Decree.System != 0 {
 		return in.Decree.System
 	}
@@ -417,8 +417,8 @@ func (in *Input) system() uint64 {
 	return best
 }
 
-// ours reports whether n was ever seen and is of this system.
-func (in *Input) ours(n *Node) bool { return n.Seen != 0 && n.System == in.system() }
+// inCluster reports whether n was ever seen and is of this system.
+func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }
 
 func (in *Input) node(address string) *Node {
 	for i := range in.Nodes {
@@ -429,8 +429,8 @@ func (in *Input) node(address string) *Node {
 	return nil
 }
 
-// distance is how far b is behind a.
-func distance(a, b lsn.LSN) uint64 {
+// bytesBehind is how far b is behind a.
+func bytesBehind(a, b lsn.LSN) uint64 {
 	if a <= b {
 		return 0
 	}

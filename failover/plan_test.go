@@ -11,15 +11,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// kill ends the leader when the first follower has received less than the second.
-func (w *world) kill(behind lsn.LSN) {
+// killLeader ends the leader when the first follower has received less than the second.
+func (w *world) killLeader(behind lsn.LSN) {
 	w.write(5000)
 	w.replicate()
 	w.write(10)
 	w.servers[1].received -= behind
 	w.servers[1].replayed = w.servers[1].received
 	w.servers[0].up = false
-	w.look()
+	w.checkServers()
 }
 
 func TestFailoverPlan(t *testing.T) {
@@ -29,31 +29,31 @@ func TestFailoverPlan(t *testing.T) {
 		leader  string
 		blocked string // part of why; "" for none
 	}{
-		{"the furthest", func(w *world) { w.kill(400) }, "n3:5432", ""},
-		{"of equals the first", func(w *world) { w.kill(0) }, "n2:5432", ""},
+		{"the furthest", func(w *world) { w.killLeader(400) }, "n3:5432", ""},
+		{"of equals the first", func(w *world) { w.killLeader(0) }, "n2:5432", ""},
 		{"received counts, not replayed", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].replayed, w.servers[2].slow = 2000, true
 		}, "n3:5432", ""},
 		{"slow replay that may not be hastened", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].replayed, w.servers[2].slow = 2000, true
 			w.servers[2].refuses[ResumeReplay] = "denied"
 		}, "n3:5432", ""},
 		{"an older timeline does not count", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].timeline, w.decree.Timeline = 1, 2
 			w.servers[0].timeline, w.servers[1].timeline = 2, 2
 			w.servers[0].upstream, w.servers[2].upstream = "", "nowhere:1"
-			w.restart()
-			w.look()
+			w.replaceCoordinator()
+			w.checkServers()
 		}, "n2:5432", ""},
 		{"no rights to stop the receivers", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[1].refuses[StopReceiver], w.servers[2].refuses[StopReceiver] = "denied", "denied"
 		}, "n3:5432", ""},
 		{"no rights to promote", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			for _, s := range w.servers {
 				s.refuses[PromoteNode] = "permission denied for function pg_promote"
 			}
@@ -61,60 +61,60 @@ func TestFailoverPlan(t *testing.T) {
 		{"too much would be lost", func(w *world) {
 			w.settings.MaxLost = 100
 			w.write(5000)
-			w.look()
+			w.checkServers()
 			w.servers[0].up = false
 		}, "", "failover.max_lost_bytes is 100"},
 		{"a follower that is gone had more", func(w *world) {
 			w.settings.MaxLost = 100
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].up = false
 		}, "", "lacks 400 bytes"},
 		{"a proxy has acknowledged more than anybody has seen", func(w *world) {
 			w.settings.MaxLost = 100
-			w.kill(0)
+			w.killLeader(0)
 			w.acked = []lsn.Position{{Timeline: 2, LSN: 1 << 30}, {Timeline: 1, LSN: w.servers[1].received + 101}}
 		}, "", "lacks 101 bytes"},
 		{"a follower that is gone, and enough is left", func(w *world) {
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].up = false
 		}, "n2:5432", ""},
 		{"all are required", func(w *world) {
 			w.settings.RequireAll = true
-			w.kill(400)
+			w.killLeader(400)
 			w.servers[2].up = false
 		}, "", "failover.require_all_followers"},
 		{"nobody is left", func(w *world) {
-			w.kill(0)
+			w.killLeader(0)
 			w.servers[1].up, w.servers[2].up = false, false
 		}, "", "no follower on timeline 1"},
 		{"sync, and nobody was synchronous", func(w *world) {
 			w.settings.Sync = true
-			w.kill(0)
+			w.killLeader(0)
 		}, "", "had no synchronous standby"},
 		{"sync", func(w *world) {
 			w.settings.Sync = true
 			w.servers[0].names = `ANY 1 ("n2", "n3")`
-			w.look()
-			w.kill(400)
+			w.checkServers()
+			w.killLeader(400)
 		}, "n3:5432", ""},
 		{"sync, and who may hold the last commit is gone", func(w *world) {
 			w.settings.Sync = true
 			w.servers[0].names = `ANY 1 ("n2", "n3")`
-			w.look()
-			w.kill(0)
+			w.checkServers()
+			w.killLeader(0)
 			w.servers[2].up = false
 		}, "", "may be only with n3 (n3:5432)"},
 		{"sync with both, one gone", func(w *world) {
 			w.settings.Sync = true
 			w.servers[0].names = `FIRST 2 (*)`
-			w.look()
-			w.kill(0)
+			w.checkServers()
+			w.killLeader(0)
 			w.servers[2].up = false
 		}, "n2:5432", ""},
 		{"frozen", func(w *world) { w.servers[0].frozen = true }, "n2:5432", ""},
 		{"back before the end of the timeout", func(w *world) {
 			w.servers[0].up = false
-			w.pass(2 * time.Second)
+			w.advance(2 * time.Second)
 			w.servers[0].up = true
 		}, "n1:5432", ""},
 		{"promoted by somebody else", func(w *world) {
@@ -125,7 +125,7 @@ func TestFailoverPlan(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(t, 3, 3)
 			c.prepare(w)
-			last := w.settle()
+			last := w.runUntilStable()
 			switch {
 			case c.blocked == "" && (last.Blocked || w.decree.Leader != c.leader):
 				t.Errorf("leader %q, want %s; last %+v", w.decree.Leader, c.leader, last)
@@ -144,7 +144,7 @@ func TestFailoverPlan(t *testing.T) {
 func TestNotLost(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.servers[0].up = false
-	w.pass(4 * time.Second)
+	w.advance(4 * time.Second)
 	in := w.input()
 	in.Sights[1].Silent, in.Sights[2].Silent = 0, 0
 	if s := Next(in); s.Phase != Suspect || s.Do != Wait {
@@ -165,8 +165,8 @@ func TestNotLost(t *testing.T) {
 		t.Errorf("a follower's last message is old: %+v", s)
 	}
 	in.Settings.Mode = Observe
-	if s := Next(in); s.Do != Wait || s.Phase != Unled || !s.Blocked || !strings.Contains(in.remedy(s), "n2:5432") {
-		t.Errorf("observing: %+v: %s", s, in.remedy(s))
+	if s := Next(in); s.Do != Wait || s.Phase != Unled || !s.Blocked || !strings.Contains(in.remedyFor(s), "n2:5432") {
+		t.Errorf("observing: %+v: %s", s, in.remedyFor(s))
 	}
 	in.Settings.Mode, in.Maintenance = Promote, true
 	if s := Next(in); s.Do != Wait || s.Phase != Maintained || s.Blocked {
@@ -178,21 +178,21 @@ func TestNotLost(t *testing.T) {
 func TestReturn(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.settings.RequireAll = true
-	w.kill(0)
+	w.killLeader(0)
 	w.servers[2].up = false
-	if s := w.settle(); !s.Blocked {
+	if s := w.runUntilStable(); !s.Blocked {
 		t.Fatalf("not blocked: %+v", s)
 	}
 	w.servers[0].up = true
-	w.pass(0)
-	if s := w.settle(); s.Blocked || w.decree.Leader != "n1:5432" || w.decree.Timeline != 1 {
+	w.advance(0)
+	if s := w.runUntilStable(); s.Blocked || w.decree.Leader != "n1:5432" || w.decree.Timeline != 1 {
 		t.Fatalf("%+v, %+v\n%s", s, w.decree, strings.Join(w.log, "\n"))
 	}
-	if f := w.servers[1]; f.quieted || f.upstream != "n1:5432" {
+	if f := w.servers[1]; f.detached || f.upstream != "n1:5432" {
 		t.Errorf("a follower was left without a leader: %+v", f)
 	}
-	if len(w.notes) != 1 || w.notes[0].Trigger != Returned {
-		t.Errorf("notes: %+v", w.notes)
+	if len(w.records) != 1 || w.records[0].Trigger != Returned {
+		t.Errorf("notes: %+v", w.records)
 	}
 }
 
@@ -225,16 +225,16 @@ func TestSwitchoverPlan(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			w := newWorld(t, 3, 3)
 			c.prepare(w)
-			w.pass(time.Millisecond)
+			w.advance(time.Millisecond)
 			w.wish = &Wish{To: c.to}
-			if s := w.settle(); s.Blocked || w.decree.Leader != c.leader {
+			if s := w.runUntilStable(); s.Blocked || w.decree.Leader != c.leader {
 				t.Errorf("leader %q, want %s; last %+v\n%s", w.decree.Leader, c.leader, s, strings.Join(w.log, "\n"))
 			}
 			if refused := strings.Join(w.refused, ""); !strings.Contains(refused, c.refused) || (refused != "") != (c.refused != "") {
 				t.Errorf("refused: %q, want %q", refused, c.refused)
 			}
 			for _, s := range w.servers[1:] {
-				if s.up && s.refuses[StopReceiver] == "" && s.quieted && !s.leader {
+				if s.up && s.refuses[StopReceiver] == "" && s.detached && !s.leader {
 					t.Errorf("%s was left without a leader", s.address)
 				}
 			}
@@ -248,27 +248,27 @@ func TestSwitchoverPlan(t *testing.T) {
 // Whatever fails, and however often the coordinator changes in the middle of it: nobody
 // is promoted who should not be, and once all is well there is a leader.
 func TestPlanHolds(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) { play(rt, rt, nil) })
+	rapid.Check(t, func(rt *rapid.T) { runRandomHistory(rt, rt, nil) })
 }
 
-// play plays a random history; a bug may be put in.
-func play(rt *rapid.T, j judge, seed func(*Input)) {
+// runRandomHistory plays a random history; a bug may be put in.
+func runRandomHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
 	w := newWorld(j, rapid.IntRange(2, 4).Draw(rt, "servers"), rapid.IntRange(1, 3).Draw(rt, "proxies"))
-	w.seed = seed
-	w.history(rt, 11)
+	w.injectBug = injectBug
+	w.applyRandomEvents(rt, 11)
 	for _, s := range w.servers {
 		s.up, s.frozen, s.slow = true, false, false
 	}
-	w.pass(0)
-	if last := w.settle(); w.decree.Leader == "" && !last.Blocked {
+	w.advance(0)
+	if last := w.runUntilStable(); w.decree.Leader == "" && !last.Blocked {
 		w.fail("all is well and there is no leader: %+v", last)
 	} else if w.decree.Leader == "" {
 		w.fail("all is well and it is blocked: %+v", last)
 	}
 }
 
-// history is a random one, of the events up to a number.
-func (w *world) history(rt *rapid.T, events int) {
+// applyRandomEvents is a random one, of the events up to a number.
+func (w *world) applyRandomEvents(rt *rapid.T, events int) {
 	someone := rapid.IntRange(0, len(w.servers)-1)
 	for range rapid.IntRange(5, 60).Draw(rt, "events") {
 		switch rapid.IntRange(0, events).Draw(rt, "event") {
@@ -283,36 +283,36 @@ func (w *world) history(rt *rapid.T, events int) {
 			s := w.servers[someone.Draw(rt, "who")]
 			s.slow = !s.slow
 		case 3:
-			w.restart()
+			w.replaceCoordinator()
 		case 4:
 			w.wish = &Wish{To: rapid.SampledFrom([]string{"", "n2:5432"}).Draw(rt, "to")}
 		case 5, 6:
 			w.write(lsn.LSN(rapid.IntRange(1, 5000).Draw(rt, "bytes")))
 		case 7:
 			s := w.servers[someone.Draw(rt, "who")] // receives a part of what there is
-			if w.streams(s) {
-				w.receive(s, s.received+(w.at(s.upstream).received-s.received)/2)
+			if w.isStreaming(s) {
+				w.receive(s, s.received+(w.serverAt(s.upstream).received-s.received)/2)
 			}
 		case 8:
-			w.pass(time.Duration(rapid.IntRange(1, 4000).Draw(rt, "ms")) * time.Millisecond)
+			w.advance(time.Duration(rapid.IntRange(1, 4000).Draw(rt, "ms")) * time.Millisecond)
 		case 9:
 			if w.decree.Leader == "" {
 				w.mayWrite[0], w.mayWrite[len(w.mayWrite)-1] = false, false
 			}
 		case 12:
 			s, from := w.servers[someone.Draw(rt, "who")], w.servers[someone.Draw(rt, "from")]
-			if s != from && from.answers() && (!s.leader || !s.up) {
+			if s != from && from.isResponsive() && (!s.leader || !s.up) {
 				w.rebuild(s, from)
 			}
 		case 14:
 			s, from := w.servers[someone.Draw(rt, "who")], w.servers[someone.Draw(rt, "from")]
-			if s != from && from.answers() && (!s.leader || !s.up) {
+			if s != from && from.isResponsive() && (!s.leader || !s.up) {
 				w.rebuild(s, from)
 				s.mark = from.mark // a copy of the disk, with its slots
 			}
 		case 15: // by the documented way: the name is the server's own
-			s, from := w.servers[someone.Draw(rt, "who")], w.at(w.decree.Leader)
-			if from != nil && s != from && from.answers() && from.leader {
+			s, from := w.servers[someone.Draw(rt, "who")], w.serverAt(w.decree.Leader)
+			if from != nil && s != from && from.isResponsive() && from.leader {
 				w.rebuild(s, from)
 				s.name = strings.TrimSuffix(s.address, ":5432")
 			}
@@ -320,9 +320,9 @@ func (w *world) history(rt *rapid.T, events int) {
 			w.servers[someone.Draw(rt, "who")].name = fmt.Sprintf("n%d", rapid.IntRange(1, 4).Draw(rt, "name"))
 		default:
 			for range rapid.IntRange(1, 6).Draw(rt, "steps") {
-				w.look()
+				w.checkServers()
 				if w.step().Do == Wait {
-					w.pass(500 * time.Millisecond)
+					w.advance(500 * time.Millisecond)
 				}
 			}
 		}
@@ -331,7 +331,7 @@ func (w *world) history(rt *rapid.T, events int) {
 
 // A bug that is put in on purpose is found: what never fails shows nothing.
 func TestPlanFindsBugs(t *testing.T) {
-	for name, seed := range map[string]func(*Input){
+	for name, injectBug := range map[string]func(*Input){
 		"choice inverted": func(in *Input) {
 			for i := range in.Nodes {
 				in.Nodes[i].Received = 1<<40 - in.Nodes[i].Received
@@ -351,12 +351,12 @@ func TestPlanFindsBugs(t *testing.T) {
 		"fence skipped": func(in *Input) { in.Fenced = true },
 	} {
 		t.Run(name, func(t *testing.T) {
-			found := &finder{}
-			for seedling := 0; seedling < 3000 && found.first == ""; seedling++ {
+			found := &failureRecorder{}
+			for seed := 0; seed < 3000 && found.first == ""; seed++ {
 				rapid.Custom(func(rt *rapid.T) int {
-					play(rt, found, seed)
+					runRandomHistory(rt, found, injectBug)
 					return 0
-				}).Example(seedling)
+				}).Example(seed)
 			}
 			if found.first == "" {
 				t.Error("not found")
@@ -373,34 +373,34 @@ func TestThaw(t *testing.T) {
 			in.Nodes[i].Quieted, in.Nodes[i].QuietedIn, in.Nodes[i].Receiving = true, in.Decree.Epoch, false
 		}
 	}
-	for _, seed := range []func(*Input){nil, notStopped} {
-		found := &finder{}
+	for _, injectBug := range []func(*Input){nil, notStopped} {
+		found := &failureRecorder{}
 		w := newWorld(found, 3, 3)
-		w.seed = seed
+		w.injectBug = injectBug
 		w.write(5000)
 		w.servers[0].frozen = true
 		w.before = func(s Step) bool {
 			if s.Do == PromoteNode {
 				w.servers[0].frozen = false
-				w.servers[1].quieted, w.servers[1].quietedIn = true, w.decree.Epoch
-				w.pass(0)
+				w.servers[1].detached, w.servers[1].detachedIn = true, w.decree.Epoch
+				w.advance(0)
 			}
 			return true
 		}
-		w.settle()
-		if (found.first == "") != (seed == nil) {
-			t.Errorf("a bug was put in: %v; found: %q\n%s", seed != nil, found.first, strings.Join(w.log, "\n"))
+		w.runUntilStable()
+		if (found.first == "") != (injectBug == nil) {
+			t.Errorf("a bug was put in: %v; found: %q\n%s", injectBug != nil, found.first, strings.Join(w.log, "\n"))
 		}
 	}
 }
 
-// finder notes the first thing that fails, of those whose text has of in it.
-type finder struct{ of, first string }
+// failureRecorder notes the first thing that fails, of those whose text has of in it.
+type failureRecorder struct{ filter, first string }
 
-func (f *finder) Helper() {}
+func (f *failureRecorder) Helper() {}
 
-func (f *finder) Errorf(format string, args ...any) {
-	if f.first == "" && strings.Contains(format, f.of) {
+func (f *failureRecorder) Errorf(format string, args ...any) {
+	if f.first == "" && strings.Contains(format, f.filter) {
 		f.first = format
 	}
 }
@@ -409,7 +409,7 @@ func (f *finder) Errorf(format string, args ...any) {
 // same node is promoted and the same record is written.
 func TestResume(t *testing.T) {
 	for name, begin := range map[string]func(*world){
-		"failover":   func(w *world) { w.kill(400) },
+		"failover":   func(w *world) { w.killLeader(400) },
 		"switchover": func(w *world) { w.wish = &Wish{To: "n3:5432"} },
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -431,16 +431,16 @@ func TestResume(t *testing.T) {
 							w.apply(s)
 						}
 						wish := w.wish
-						w.restart()
+						w.replaceCoordinator()
 						w.wish = wish
 						return false
 					}
-					w.settle()
+					w.runUntilStable()
 					if at == 0 && !done {
 						steps = count
 					}
-					if w.decree.Leader != "n3:5432" || w.decree.Timeline != 2 || len(w.notes) == 0 || w.servers[1].upstream != "n3:5432" {
-						t.Errorf("replaced at step %d (done %v): %+v, notes %v\n%s", at, done, w.decree, w.notes, strings.Join(w.log, "\n"))
+					if w.decree.Leader != "n3:5432" || w.decree.Timeline != 2 || len(w.records) == 0 || w.servers[1].upstream != "n3:5432" {
+						t.Errorf("replaced at step %d (done %v): %+v, notes %v\n%s", at, done, w.decree, w.records, strings.Join(w.log, "\n"))
 					}
 				}
 			}

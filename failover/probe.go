@@ -25,16 +25,16 @@ import (
 
 // probe looks at one node, again and again, over a connection of its own.
 type probe struct {
-	r       *Runner
-	address string
-	agent   string             // http://host:port of Patroni's beside the node; "": none is asked
-	cancel  context.CancelFunc // ends its goroutines
-	hurry   atomic.Bool
-	kick    chan struct{} // one slot: look now
+	r           *Runner
+	address     string
+	patroniURL  string             // http://host:port of Patroni's beside the node; "": none is asked
+	cancel      context.CancelFunc // ends its goroutines
+	fastPolling atomic.Bool
+	wake        chan struct{} // one slot: look now
 
 	// Of the goroutine that looks: what deep was told, and where the node was then.
-	askedAt lsn.LSN
-	replays uint32
+	timelineQueriedAt lsn.LSN
+	replayTimeline    uint32
 
 	mu struct {
 		sync.Mutex
@@ -56,9 +56,9 @@ type refusal struct {
 	at  topology.Instant
 }
 
-// believed is how long a refusal is; one of what nothing hangs on for long, since each
+// refusalTTL is how long a refusal is; one of what nothing hangs on for long, since each
 // attempt is told of.
-func believed(do Do) time.Duration {
+func refusalTTL(do Do) time.Duration {
 	if do == CreateMarkerSlot || do == SetStandbySlots {
 		return time.Hour
 	}
@@ -66,52 +66,52 @@ func believed(do Do) time.Duration {
 }
 
 func newProbe(r *Runner, address, agent string) *probe {
-	p := &probe{r: r, address: address, agent: agent, kick: make(chan struct{}, 1)}
+	p := &probe{r: r, address: address, patroniURL: agent, wake: make(chan struct{}, 1)}
 	p.mu.Address = address
 	p.mu.refused = make(map[Do]refusal)
 	return p
 }
 
-// node is what the looks have shown so far.
-func (p *probe) node() Node {
+// snapshot is what the looks have shown so far.
+func (p *probe) snapshot() Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := p.mu.Node
 	n.Denial, n.Denied = p.mu.denial, p.mu.denied
 	n.Refused = make(map[Do]string, len(p.mu.refused))
 	now := topology.Now()
-	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > believed(do) })
+	maps.DeleteFunc(p.mu.refused, func(do Do, why refusal) bool { return now.Since(why.at) > refusalTTL(do) })
 	for do, why := range p.mu.refused {
 		n.Refused[do] = why.why
 	}
 	return n
 }
 
-// refuse notes that something cannot be done to the node.
-func (p *probe) refuse(do Do, why string) {
+// recordRefusal notes that something cannot be done to the node.
+func (p *probe) recordRefusal(do Do, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.refused[do] = refusal{why, topology.Now()}
 }
 
-// forgive forgets what was refused: under another decree something else is asked for. A
+// clearRefusals forgets what was refused: under another decree something else is asked for. A
 // follower may not have been pointed to a leader just because that one was gone.
-func (p *probe) forgive() {
+func (p *probe) clearRefusals() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.mu.refused)
 }
 
-// leads notes that the node was decreed the leader: it has not been silent as one so far.
-func (p *probe) leads() {
+// resetSilence notes that the node was decreed the leader: it has not been silent as one so far.
+func (p *probe) resetSilence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.answered = topology.Now()
 }
 
-// sight tells how the node, as the leader, looks from here. Silence before awake does
+// leaderSight tells how the node, as the leader, looks from here. Silence before awake does
 // not count.
-func (p *probe) sight(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
+func (p *probe) leaderSight(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := Sight{Leader: p.address, Timeline: timeline, Sync: p.mu.sync}
@@ -125,10 +125,10 @@ func (p *probe) sight(timeline uint32, now, awake topology.Instant, interval tim
 	return s
 }
 
-// look asks for a look as soon as possible.
-func (p *probe) look() {
+// requestCheck asks for a look as soon as possible.
+func (p *probe) requestCheck() {
 	select {
-	case p.kick <- struct{}{}:
+	case p.wake <- struct{}{}:
 	default: // it has been told already
 	}
 }
@@ -139,15 +139,15 @@ func (p *probe) run(ctx context.Context) {
 	p.mu.began = topology.Now()
 	p.mu.Unlock()
 	for ctx.Err() == nil {
-		looks, err := p.watch(ctx)
+		checks, err := p.pollConnection(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if looks > 1 && !isTimeout(err) {
+		if checks > 1 && !isTimeout(err) {
 			continue // it may have been ended by an administrator; try again at once
 		}
-		p.failed(err)
-		p.rest(ctx)
+		p.recordFailure(err)
+		p.sleepUntilNextCheck(ctx)
 	}
 }
 
@@ -156,18 +156,18 @@ func isTimeout(err error) bool {
 	return errors.Is(err, context.DeadlineExceeded) || errors.As(err, &e) && e.Timeout()
 }
 
-func (p *probe) failed(err error) {
+func (p *probe) recordFailure(err error) {
 	p.mu.Lock()
-	p.mu.Node = p.mu.Without(topology.Now(), silence(err), firstLine(err))
-	if spoke(err) {
+	p.mu.Node = p.mu.Without(topology.Now(), classifySilence(err), firstLine(err))
+	if isServerAlive(err) {
 		p.mu.answered = topology.Now()
 	}
 	p.mu.Unlock()
-	p.tell()
+	p.wakeRunner()
 }
 
-// silence tells what an error says of whether there is a server.
-func silence(err error) Silence {
+// classifySilence tells what an error says of whether there is a server.
+func classifySilence(err error) Silence {
 	var refused *pgconn.PgError
 	switch {
 	case errors.As(err, &refused), err == errAmbiguous:
@@ -179,10 +179,10 @@ func silence(err error) Silence {
 	}
 }
 
-// spoke reports whether it was a server at work that refused: one with too many
+// isServerAlive reports whether it was a server at work that refused: one with too many
 // connections, for one, is not lost. One that starts or stops (57P01 to 57P03) does not
 // take part.
-func spoke(err error) bool {
+func isServerAlive(err error) bool {
 	var refused *pgconn.PgError
 	return err == errAmbiguous || errors.As(err, &refused) && !strings.HasPrefix(refused.Code, "57P")
 }
@@ -196,17 +196,17 @@ func firstLine(err error) string {
 	return line
 }
 
-// tell wakes the runner.
-func (p *probe) tell() {
+// wakeRunner wakes the runner.
+func (p *probe) wakeRunner() {
 	select {
-	case p.r.kick <- struct{}{}:
+	case p.r.wake <- struct{}{}:
 	default:
 	}
 }
 
-// watch looks over one connection until it fails, and tells how often.
-func (p *probe) watch(ctx context.Context) (looks int, err error) {
-	if _, ambiguous := p.watched(); ambiguous {
+// pollConnection looks over one connection until it fails, and tells how often.
+func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
+	if _, ambiguous := p.watcherServer(); ambiguous {
 		return 0, errAmbiguous
 	}
 	dialing, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
@@ -215,29 +215,29 @@ func (p *probe) watch(ctx context.Context) (looks int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer closeConn(conn)
-	p.askedAt, p.replays = 0, 0 // another server may be there now
-	for opened := time.Now(); !overdrawn(conn, opened) && (looks < 2 || !p.leftBehind()); looks++ {
-		if err := p.once(ctx, conn); err != nil {
-			return looks, err
+	defer CloseConn(conn)
+	p.timelineQueriedAt, p.replayTimeline = 0, 0 // another server may be there now
+	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherMovedOn()); checks++ {
+		if err := p.check(ctx, conn); err != nil {
+			return checks, err
 		}
-		p.branch(ctx)
-		p.tell()
-		if !p.rest(ctx) {
-			return looks, ctx.Err()
+		p.updateSwitchPoint(ctx)
+		p.wakeRunner()
+		if !p.sleepUntilNextCheck(ctx) {
+			return checks, ctx.Err()
 		}
 	}
-	return looks, nil
+	return checks, nil
 }
 
-// rest pauses until the next look; false when ctx has ended.
-func (p *probe) rest(ctx context.Context) bool {
+// sleepUntilNextCheck pauses until the next look; false when ctx has ended.
+func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 	pause := p.r.interval()
-	if p.hurry.Load() {
-		pause = min(pause, urgent)
+	if p.fastPolling.Load() {
+		pause = min(pause, fastInterval)
 	}
-	if p.r.lacking.Load() {
-		pause = min(pause, p.r.o.Timeout/watchful)
+	if p.r.standbyMissing.Load() {
+		pause = min(pause, p.r.o.Timeout/checksPerTimeout)
 	}
 	t := time.NewTimer(pause)
 	defer t.Stop()
@@ -245,35 +245,35 @@ func (p *probe) rest(ctx context.Context) bool {
 	case <-ctx.Done():
 		return false
 	case <-t.C:
-	case <-p.kick:
+	case <-p.wake:
 	}
 	return true
 }
 
-// watchful is how often within Settings.Timeout nodes are looked at while a follower is away
+// checksPerTimeout is how often within Settings.Timeout nodes are looked at while a follower is away
 // and durability is sync. What the leader streams to when it is lost should be known to a
 // tenth of a second: a server takes as long to start and to catch up.
-const watchful = 30
+const checksPerTimeout = 30
 
-// deep is the timeline that a follower without a receiver replays, which may be a newer
+// cachedReplayTimeline is the timeline that a follower without a receiver replays, which may be a newer
 // one than any look has shown: its leader may have been lost right after it led it there.
 // It is asked for again when the follower has replayed more.
-func (p *probe) deep(ctx context.Context, n *Node) uint32 {
-	if !n.Receiving && p.askedAt != n.Replayed {
-		p.askedAt, p.replays = n.Replayed, p.replayed(ctx, n.Identity.Run)
+func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
+	if !n.Receiving && p.timelineQueriedAt != n.Replayed {
+		p.timelineQueriedAt, p.replayTimeline = n.Replayed, p.queryReplayTimeline(ctx, n.Identity.Run)
 	}
-	return p.replays
+	return p.replayTimeline
 }
 
-// replayed asks a follower for the timeline it replays, which only IDENTIFY_SYSTEM
+// queryReplayTimeline asks a follower for the timeline it replays, which only IDENTIFY_SYSTEM
 // tells when there is no receiver ("Streaming Replication Protocol" in the manual). 0
 // if the login may not replicate.
-func (p *probe) replayed(ctx context.Context, run int64) uint32 {
-	conn, err := p.r.connectTo(ctx, p.address, "database", run)
+func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
+	conn, err := p.r.connectToRun(ctx, p.address, "database", run)
 	if err != nil {
 		return 0
 	}
-	defer closeConn(conn)
+	defer CloseConn(conn)
 	results, err := conn.PgConn().Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
 	if err != nil || len(results) == 0 || len(results[0].Rows) == 0 {
 		return 0
@@ -282,9 +282,9 @@ func (p *probe) replayed(ctx context.Context, run int64) uint32 {
 	return uint32(timeline)
 }
 
-// branch finds out where a leader's timeline began, once. It leaves time to look whether the leader lives.
-func (p *probe) branch(ctx context.Context) {
-	n := p.node()
+// updateSwitchPoint finds out where a leader's timeline began, once. It leaves time to look whether the leader lives.
+func (p *probe) updateSwitchPoint(ctx context.Context) {
+	n := p.snapshot()
 	p.mu.Lock()
 	known := p.mu.history == n.Timeline
 	p.mu.Unlock()
@@ -293,7 +293,7 @@ func (p *probe) branch(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout/2)
 	defer cancel()
-	end, err := p.r.branched(ctx, p.address, n.Timeline)
+	end, err := p.r.querySwitchPoint(ctx, p.address, n.Timeline)
 	if isTimeout(err) || err == errOtherServer {
 		return // it is asked again after the next look
 	}
@@ -305,12 +305,12 @@ func (p *probe) branch(ctx context.Context) {
 	p.mu.history, p.mu.Switched, p.mu.Asked = n.Timeline, end, false
 }
 
-func (r *Runner) branched(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
-	conn, err := r.connectTo(ctx, address, "database", r.probedRun(address))
+func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline uint32) (lsn.LSN, error) {
+	conn, err := r.connectToRun(ctx, address, "database", r.probedRun(address))
 	if err != nil {
 		return 0, err
 	}
-	defer closeConn(conn)
+	defer CloseConn(conn)
 	results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", timeline)).ReadAll()
 	if err != nil {
 		return 0, err
@@ -337,7 +337,7 @@ const (
  COALESCE((SELECT setting = 'on' AND sourcefile LIKE '%/postgresql.auto.conf' FROM pg_settings WHERE name = 'default_transaction_read_only'), false),
  current_setting('primary_slot_name'),
  COALESCE((SELECT array_agg(slot_name::text) FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT active AND restart_lsn IS NOT NULL), '{}'),
- COALESCE((SELECT min(slot_name::text) FROM pg_replication_slots WHERE starts_with(slot_name::text, '` + marks + `')), ''),
+ COALESCE((SELECT min(slot_name::text) FROM pg_replication_slots WHERE starts_with(slot_name::text, '` + markerSlotPrefix + `')), ''),
  (EXTRACT(EPOCH FROM pg_postmaster_start_time()) * 1000000)::bigint,
  current_setting('port')::int, COALESCE(host(inet_server_addr()), ''), COALESCE(current_setting('synchronized_standby_slots', true), '')
  FROM (SELECT 1) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true`
@@ -355,8 +355,8 @@ const (
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
-// once looks once.
-func (p *probe) once(ctx context.Context, conn *pgx.Conn) error {
+// check looks once.
+func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
 	n := Node{Address: p.address, Seen: topology.Now()}
@@ -382,19 +382,19 @@ func (p *probe) once(ctx context.Context, conn *pgx.Conn) error {
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)
 	n.Heard = time.Duration(heard * float64(time.Second))
-	if senderPort == n.Port && here(n.Sender, n.Host) {
+	if senderPort == n.Port && isOwnAddress(n.Sender, n.Host) {
 		n.Streaming, n.Receiving = false, false // from itself, so that nothing ever comes
 	}
 	if n.Sender != "" {
 		n.Sender = net.JoinHostPort(n.Sender, strconv.Itoa(senderPort))
 	}
-	c, err := parseConninfo(info)
+	c, err := ParseConninfo(info)
 	if err != nil {
 		return fmt.Errorf("%s: %w", p.address, err)
 	}
-	n.Upstream = c.address()
-	n.QuietedIn, n.Quieted = c.quieted()
-	n.Name = c.get("application_name")
+	n.Upstream = c.Address()
+	n.QuietedIn, n.Quieted = c.DetachedEpoch()
+	n.Name = c.Get("application_name")
 	if n.Name == "" {
 		n.Name = cluster
 	}
@@ -403,28 +403,28 @@ func (p *probe) once(ctx context.Context, conn *pgx.Conn) error {
 	}
 	if n.Follower {
 		n.Received = max(n.Received, n.Replayed)
-		n.Timeline = max(n.Timeline, p.deep(ctx, &n))
+		n.Timeline = max(n.Timeline, p.cachedReplayTimeline(ctx, &n))
 	}
-	p.seen(n)
+	p.recordCheck(n)
 	return nil
 }
 
-// here reports whether a server finds itself at host, where own is its address. A loopback
+// isOwnAddress reports whether a server finds itself at host, where own is its address. A loopback
 // address is its own host's; but where own is one, too, servers may have one each.
-func here(host, own string) bool {
+func isOwnAddress(host, own string) bool {
 	loopback := func(text string) bool { ip := net.ParseIP(text); return ip != nil && ip.IsLoopback() }
 	return host != "" && (host == own || host == "localhost" || host[0] == '/' || loopback(host) && !loopback(own))
 }
 
-// seen takes in what a look has shown.
-func (p *probe) seen(n Node) {
+// recordCheck takes in what a look has shown.
+func (p *probe) recordCheck(n Node) {
 	var others []Node
 	if !n.Follower {
-		for _, o := range p.r.nodes() {
-			others = append(others, o.node())
+		for _, o := range p.r.allProbes() {
+			others = append(others, o.snapshot())
 		}
-		others = (&Decree{Leader: p.address}).distinct(others)
-		p.r.lacking.Store(p.r.o.Sync && slices.ContainsFunc(others, func(o Node) bool { return o.Address != p.address && !o.Streaming }))
+		others = (&Decree{Leader: p.address}).dedupNodes(others)
+		p.r.standbyMissing.Store(p.r.o.Sync && slices.ContainsFunc(others, func(o Node) bool { return o.Address != p.address && !o.Streaming }))
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -451,7 +451,7 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	if err != nil {
 		return nil, err
 	}
-	c, err := pgx.ParseConfig(neutral)
+	c, err := pgx.ParseConfig(baseConninfo)
 	if err != nil {
 		return nil, err
 	}
@@ -462,28 +462,28 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	c.Host, c.Port, c.Fallbacks = host, uint16(number), nil
 	login := r.login.Load()
 	c.User, c.Password, c.Database = login.User, login.Password, r.o.Database
-	dial := r.links.dialer(address)
+	dial := r.conns.dialer(address)
 	c.DialFunc, c.AfterNetConnect = login.TLS.Dialer(name, dial), servers.Guard
 	c.RuntimeParams = map[string]string{"application_name": "lsnproxy-failover", "statement_timeout": "0"}
 	if replication != "" {
 		c.RuntimeParams["replication"] = replication
 	}
-	conn, err := enter(ctx, c)
+	conn, err := connectWithFallback(ctx, c)
 	if err == nil || !login.TLS.Optional(name, err) {
 		return conn, err
 	}
 	c.DialFunc = dial
-	conn, plain := enter(ctx, c)
+	conn, plain := connectWithFallback(ctx, c)
 	return conn, servers.Telling(err, plain)
 }
 
-// neutral is what connect starts from, because pgx insists on a configuration it has
+// baseConninfo is what connect starts from, because pgx insists on a configuration it has
 // parsed. It overrules what the environment holds for other clients.
-const neutral = `host=/ port=5432 user=x dbname=x passfile=/dev/null sslmode=disable sslcert='' sslkey='' sslrootcert=''
+const baseConninfo = `host=/ port=5432 user=x dbname=x passfile=/dev/null sslmode=disable sslcert='' sslkey='' sslrootcert=''
  connect_timeout=0 target_session_attrs=any channel_binding=prefer require_auth='' min_protocol_version=3.0 max_protocol_version=3.0`
 
-// closeConn closes within a moment, also when the node does not answer.
-func closeConn(conn *pgx.Conn) {
+// CloseConn closes within a moment, also when the node does not answer.
+func CloseConn(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
 	_ = conn.Close(ctx)

@@ -7,53 +7,53 @@ import (
 	"time"
 )
 
-// promote opens the target that the decree names, and publishes it once it writes on
+// planPromotion opens the target that the decree names, and publishes it once it writes on
 // a timeline of its own. There is no way back from here, unless the target refuses:
 // one that does not answer may have been promoted, and another one beside it would open
 // a timeline of the same number.
-func (in *Input) promote() Step {
+func (in *Input) planPromotion() Step {
 	if !in.Fenced {
-		return in.fencing()
+		return in.waitForFence()
 	}
 	c := in.Decree.Change
 	n := in.node(c.Target)
 	switch {
 	case n == nil:
 		return Step{Phase: Promotion, Blocked: true, Why: c.Target + ", which was to be promoted, is not one of the nodes any more"}
-	case !n.ok() || n.Seen < in.Since:
+	case !n.isReachable() || n.Seen < in.Since:
 		return Step{
-			Phase: Promotion, Node: n.Address, Blocked: in.overdue(),
+			Phase: Promotion, Node: n.Address, Blocked: in.isOverdue(),
 			Why: fmt.Sprintf("%s, which may have been promoted, does not answer: %s", n.Address, n.Failed),
 		}
 	case !n.Follower && n.Timeline > c.Timeline:
-		return in.publish(n)
+		return in.publishLeader(n)
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
-	case n.Refused[PromoteNode] != "" && in.back():
-		return in.giveBack(c.Old + " answers again, and nobody may be promoted: " + n.Refused[PromoteNode])
+	case n.Refused[PromoteNode] != "" && in.isOldLeaderBack():
+		return in.restoreOldLeader(c.Old + " answers again, and nobody may be promoted: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
 	case n.QuietedIn != in.Decree.Epoch && n.Refused[StopReceiver] == "":
 		return Step{Do: StopReceiver, Phase: Promotion, Node: n.Address, Why: "so that it is promoted now or not at all"}
 	case n.Held && n.Refused[ResumeReplay] == "":
 		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "its replay is delayed or paused"}
-	case n.Replayed < n.Received && !n.Delayed && !in.stopped(n): // a promotion ends a delay
+	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ends a delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("at %v", n.Received)}
 }
 
-// stopped reports whether a follower's replay has come to its end. What it has received
+// hasReplayStopped reports whether a follower's replay has come to its end. What it has received
 // may end in the middle of a record, which nobody can replay. Nothing hangs on this: a
 // server that is promoted replays all that it has first; it only takes longer then.
-func (in *Input) stopped(n *Node) bool {
+func (in *Input) hasReplayStopped(n *Node) bool {
 	return in.Now.Since(max(n.Calm, in.Since)) >= in.Timeout/4
 }
 
-// publish lets everybody write to the promoted node.
-func (in *Input) publish(n *Node) Step {
+// publishLeader lets everybody write to the promoted node.
+func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
-	names := in.standbys(n)
+	names := in.standbyNamesFor(n)
 	if n.Refused[PrepareLeader] == "" && (n.Fenced || names != n.Names) {
 		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "making it fit to lead"}
 	}
@@ -62,106 +62,106 @@ func (in *Input) publish(n *Node) Step {
 	}
 	c.Phase, c.Promoted = Repoint, in.Wall
 	if n.Switched != 0 {
-		c.Lost = distance(max(c.End, in.acked(c.Timeline)), n.Switched)
+		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 	}
-	return in.decide(Publish, n.Address, n.Timeline, &c, "%s leads timeline %d", n.Address, n.Timeline)
+	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s leads timeline %d", n.Address, n.Timeline)
 }
 
-// standbys is what synchronous_standby_names must be on the new leader: what it was
+// standbyNamesFor is what synchronous_standby_names must be on the new leader: what it was
 // on the old one, which was set there and not replicated. Without durability sync it
 // is left alone. The old leader's name is the one that it bore when it led: somebody else
 // may answer at its address.
-func (in *Input) standbys(n *Node) string {
+func (in *Input) standbyNamesFor(n *Node) string {
 	if !in.Sync {
 		return n.Names
 	}
-	sync := in.synchronous(in.Decree.Change)
-	r, ok := parseRule(sync.Names)
+	sync := in.latestSync(in.Decree.Change)
+	r, ok := parseSyncRule(sync.Names)
 	if !ok {
 		return n.Names
 	}
-	if !r.lists(n.Name) || r.lists("*") {
+	if !r.includes(n.Name) || r.includes("*") {
 		return sync.Names
 	}
-	return r.without(n.Name, sync.Own)
+	return r.forNewLeader(n.Name, sync.Own)
 }
 
-// finish repoints the followers, has the change recorded, and ends it.
-func (in *Input) finish() Step {
-	if s, ok := in.repoint(0); ok {
+// finishChange repoints the followers, has the change recorded, and ends it.
+func (in *Input) finishChange() Step {
+	if s, ok := in.planRepoint(0); ok {
 		return s
 	}
-	if n := in.node(in.Decree.Leader); !in.Recorded && n != nil && n.ok() && n.Asked {
+	if n := in.node(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
 		return Step{Phase: Record, Node: n.Address, Why: "waiting to know where its timeline began, and so what was lost"}
 	}
 	if !in.Recorded {
 		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "writing the record"}
 	}
-	return in.decide(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s leads timeline %d", in.Decree.Leader, in.Decree.Timeline)
+	return in.decreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s leads timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
 
-// tend keeps followers on the leader, old leaders from being written to, and those that
+// planUpkeep keeps followers on the leader, old leaders from being written to, and those that
 // follow now from holding log for nobody.
-func (in *Input) tend() Step {
-	if s, ok := in.repoint(in.Timeout); ok {
+func (in *Input) planUpkeep() Step {
+	if s, ok := in.planRepoint(in.Timeout); ok {
 		return s
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n.ok() && in.ours(n) && !n.Follower && n.Timeline < in.Decree.Timeline && !n.Fenced && n.Refused[ReadOnly] == "" {
+		if n.isReachable() && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline && !n.Fenced && n.Refused[ReadOnly] == "" {
 			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("it led timeline %d, which is over", n.Timeline)}
 		}
 	}
-	if s, ok := in.release(); ok {
+	if s, ok := in.planSlotDrop(); ok {
 		return s
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if in.Sync && n.ok() && in.ours(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.copied(i)) {
+		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.sharesMarker(i)) {
 			return Step{
 				Do: CreateMarkerSlot, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
 				Why: "so that it is known again, whatever it is called then",
 			}
 		}
 	}
-	return in.unlist()
+	return in.planStandbySlots()
 }
 
-// copied reports whether a node's disk is a copy of that of one before it, or the other way
+// sharesMarker reports whether a node's disk is a copy of that of one before it, or the other way
 // round, with the mark on it.
-func (in *Input) copied(i int) bool {
+func (in *Input) sharesMarker(i int) bool {
 	n := &in.Nodes[i]
 	return slices.ContainsFunc(in.Nodes[:i], func(o Node) bool {
-		return o.ok() && o.Identity.Mark == n.Identity.Mark && !o.Identity.sameRun(n.Identity)
+		return o.isReachable() && o.Identity.Mark == n.Identity.Mark && !o.Identity.isSameRun(n.Identity)
 	})
 }
 
-// unlist has the leader's logical replication not wait for the slot by which the leader
+// planStandbySlots has the leader's logical replication not wait for the slot by which the leader
 // itself received before: where all servers have the same list, it is in it.
-func (in *Input) unlist() Step {
+func (in *Input) planStandbySlots() Step {
 	n := in.node(in.Decree.Leader)
 	slots := splitNames(n.Awaited)
 	i := slices.Index(slots, n.Slot)
-	if i < 0 || !n.ok() || n.Refused[SetStandbySlots] != "" {
+	if i < 0 || !n.isReachable() || n.Refused[SetStandbySlots] != "" {
 		return Step{Phase: Steady}
 	}
 	to := strings.Join(slices.Delete(slots, i, i+1), ", ")
 	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "it received by slot " + n.Slot + " itself"}
 }
 
-// release finds a follower that led once and still holds log for one of the others,
+// planSlotDrop finds a follower that led once and still holds log for one of the others,
 // which receive from the leader now: it would for ever, and fill its disk. Before any of
 // them is pointed there again its slot is made again.
-func (in *Input) release() (Step, bool) {
+func (in *Input) planSlotDrop() (Step, bool) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if !n.ok() || !in.ours(n) || !n.Follower || !n.Streaming || n.Timeline != in.Decree.Timeline || n.Refused[DropSlot] != "" {
+		if !n.isReachable() || !in.inCluster(n) || !n.Follower || !n.Streaming || n.Timeline != in.Decree.Timeline || n.Refused[DropSlot] != "" {
 			continue
 		}
 		for j := range in.Nodes {
 			o := &in.Nodes[j]
 			elsewhere := o.Address == in.Decree.Leader || o.Upstream == in.Decree.Leader
-			if i != j && o.ok() && elsewhere && o.Slot != "" && slices.Contains(n.Unused, o.Slot) {
+			if i != j && o.isReachable() && elsewhere && o.Slot != "" && slices.Contains(n.Unused, o.Slot) {
 				return Step{Do: DropSlot, Phase: Steady, Node: n.Address, To: o.Slot, Why: o.Address + " does not receive from it any more"}, true
 			}
 		}
@@ -169,22 +169,22 @@ func (in *Input) release() (Step, bool) {
 	return Step{}, false
 }
 
-// repoint finds a follower that has received nothing of the present timeline for a
+// planRepoint finds a follower that has received nothing of the present timeline for a
 // while and does not look for it at the leader.
-func (in *Input) repoint(patience time.Duration) (Step, bool) {
+func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 	if in.Mode == Observe {
 		return Step{}, false
 	}
 	leader := in.Decree.Leader
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n.Address == leader || !n.ok() || !in.ours(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.stray(n) {
+		if n.Address == leader || !n.isReachable() || !in.inCluster(n) || !n.Follower || n.Refused[RepointNode] != "" || n.Upstream == leader || in.needsRejoin(n) {
 			continue
 		}
 		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() {
 			continue // from another follower, or by an address that is not among ours
 		}
-		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < patience {
+		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
 			continue
 		}
 		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "it does not receive timeline " + fmt.Sprint(in.Decree.Timeline)}, true

@@ -45,9 +45,9 @@ var schema = []string{
 	`CREATE INDEX IF NOT EXISTS failover_log_promoted ON lsnproxy.failover_log (promoted_at)`,
 }
 
-// note writes the record of the change that is over, in the replicated decrees. The
+// recordChange writes the record of the change that is over, in the replicated decrees. The
 // keeper takes it into the database from there.
-func (r *Runner) note(ctx context.Context, in *Input) error {
+func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 	c := in.Decree.Change
 	f := election.Failover{
 		Epoch: in.Decree.Epoch, Old: c.Old, New: in.Decree.Leader, Trigger: string(c.Trigger), Timeline: in.Decree.Timeline,
@@ -57,7 +57,7 @@ func (r *Runner) note(ctx context.Context, in *Input) error {
 	if n := in.node(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
 		if f.Timeline != f.From { // which may not have been known when the leader was published
-			f.LostAtMost = distance(max(c.End, in.acked(c.Timeline)), n.Switched)
+			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {
 		f.Unplaced = true // nobody measured it before it was promoted
@@ -66,15 +66,15 @@ func (r *Runner) note(ctx context.Context, in *Input) error {
 		return err
 	}
 	r.recorded = true
-	r.keeper.hurry()
+	r.history.makeDue()
 	return nil
 }
 
-// amend raises what was lost in changes that are over, when a proxy tells of more that it
+// amendLostBytes raises what was lost in changes that are over, when a proxy tells of more that it
 // has acknowledged: one that was cut off meanwhile, or that has only just found out.
-func (r *Runner) amend(ctx context.Context, state *election.State, in *Input) {
+func (r *Runner) amendLostBytes(ctx context.Context, state *election.State, in *Input) {
 	for _, f := range state.Failovers {
-		lost, unplaced := distance(in.acked(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
+		lost, unplaced := bytesBehind(in.ackedLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)
 		if f.Timeline == f.From || lost <= f.LostAtMost && (f.Unplaced || !unplaced) {
 			continue
 		}
@@ -88,6 +88,6 @@ func (r *Runner) amend(ctx context.Context, state *election.State, in *Input) {
 			r.o.Log.Warn("failover: the record cannot be amended", "epoch", f.Epoch, "error", err)
 			return
 		}
-		r.keeper.hurry()
+		r.history.makeDue()
 	}
 }

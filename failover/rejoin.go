@@ -48,11 +48,11 @@ type Rejoin struct {
 // it cannot be rewound, a fresh copy of the leader takes the place of its folder, which
 // is kept beside it if it may hold what nobody else has.
 func (r *Rejoin) Run(ctx context.Context) error {
-	j, err := r.begin(ctx)
+	j, err := r.newJob(ctx)
 	if err != nil {
 		return err
 	}
-	defer j.end()
+	defer j.close()
 	return j.run(ctx)
 }
 
@@ -60,40 +60,40 @@ func (r *Rejoin) Run(ctx context.Context) error {
 // waits until it receives from the leader what is written there. "" stands for the
 // options that it ran with last.
 func (r *Rejoin) Follow(ctx context.Context, options string) error {
-	j, err := r.begin(ctx)
+	j, err := r.newJob(ctx)
 	if err != nil {
 		return err
 	}
-	defer j.end()
+	defer j.close()
 	if err := j.run(ctx); err != nil {
 		return err
 	}
-	err = j.start(ctx, options)
-	if !errors.Is(err, errLogGone) || j.copied {
+	err = j.startAndAwaitStreaming(ctx, options)
+	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
 	}
 	// It was there a moment ago.
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
-	if err := j.copy(ctx, err); err != nil {
-		return j.left(err)
+	if err := j.replaceWithBackup(ctx, err); err != nil {
+		return j.withServerState(err)
 	}
-	return j.start(ctx, options)
+	return j.startAndAwaitStreaming(ctx, options)
 }
 
 // Start starts a server that was made a follower by Run, with options for its command
 // line, and waits until it accepts connections.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
-	r.defaults()
-	h, err := r.look(ctx)
+	r.setDefaults()
+	h, err := r.findServer(ctx)
 	if err != nil {
 		return err
 	}
-	return h.launch(ctx, options)
+	return h.startServer(ctx, options)
 }
 
-func (r *Rejoin) defaults() {
+func (r *Rejoin) setDefaults() {
 	if r.Log == nil {
 		r.Log = slog.New(slog.DiscardHandler)
 	}
@@ -105,107 +105,107 @@ func (r *Rejoin) defaults() {
 	}
 }
 
-// rejoining is one time that a server rejoins.
-type rejoining struct {
-	*host
-	leader *source
+// job is one time that a server rejoins.
+type job struct {
+	*localServer
+	leader *leaderConn
 
-	size     uint64   // of a segment of log
-	archive  bool     // the server can restore log from one
-	name     string   // by which the leader will know it
-	upstream conninfo // what it will receive by
-	limits   []string // settings in which it is below the leader, which a follower must not be
+	segmentSize    uint64   // of a segment of log
+	hasArchive     bool     // the server can restore log from one
+	standbyName    string   // by which the leader will know it
+	upstream       Conninfo // what it will receive by
+	raisedSettings []string // settings in which it is below the leader, which a follower must not be
 
-	replace error // why the data folder has to be replaced in any case
+	copyReason error // why the data folder has to be replaced in any case
 
-	unique  bool // the data folder may hold what nobody else has
-	copied  bool // a fresh copy has taken its place
-	spoiled bool // it is neither what it was nor what it is to be
+	mayHaveUniqueData bool // the data folder may hold what nobody else has
+	copied            bool // a fresh copy has taken its place
+	inconsistent      bool // it is neither what it was nor what it is to be
 }
 
-// begin asks and checks all that can be while the server may still run.
-func (r *Rejoin) begin(ctx context.Context) (*rejoining, error) {
-	r.defaults()
-	h, err := r.look(ctx)
+// newJob asks and checks all that can be while the server may still run.
+func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
+	r.setDefaults()
+	h, err := r.findServer(ctx)
 	if err != nil {
 		return nil, err
 	}
-	j := &rejoining{host: h, unique: true}
-	control, err := h.control(ctx)
+	j := &job{localServer: h, mayHaveUniqueData: true}
+	control, err := h.readControlFile(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if j.size, err = segmentSize(control); err != nil {
+	if j.segmentSize, err = parseSegmentSize(control); err != nil {
 		return nil, err
 	}
-	command, err := h.setting(ctx, "restore_command")
+	command, err := h.readSetting(ctx, "restore_command")
 	if err != nil {
 		return nil, err
 	}
-	j.archive = command != ""
-	conninfo, err := h.setting(ctx, "primary_conninfo")
+	j.hasArchive = command != ""
+	conninfo, err := h.readSetting(ctx, "primary_conninfo")
 	if err != nil {
 		return nil, err
 	}
-	if err := h.mkdir(h.aside()); err != nil {
+	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("log has to be kept beside the data folder: %w", err)
 	}
-	if j.leader, err = r.meet(ctx, h); err != nil {
-		j.clear()
+	if j.leader, err = r.connectLeader(ctx, h); err != nil {
+		j.removeWorkDir()
 		return nil, fmt.Errorf("the leader: %w", err)
 	}
-	if j.limits, err = j.leader.limits(ctx, h); err != nil {
-		j.end()
+	if j.raisedSettings, err = j.leader.settingsToRaise(ctx, h); err != nil {
+		j.close()
 		return nil, err
 	}
-	if j.replace, err = j.newSpaces(ctx); err != nil {
-		j.end()
+	if j.copyReason, err = j.prepareNewTablespaces(ctx); err != nil {
+		j.close()
 		return nil, fmt.Errorf("the leader: %w", err)
 	}
-	if h.unfinished {
-		j.replace, j.spoiled = errors.New("an earlier rewind was cut short"), true
+	if h.interruptedRewind {
+		j.copyReason, j.inconsistent = errors.New("an earlier rewind was cut short"), true
 	}
-	j.upstream = j.leader.upstream(ctx, conninfo)
-	if j.name = j.upstream.get("application_name"); j.name == "" {
-		if j.name, err = h.setting(ctx, "cluster_name"); err != nil {
-			j.end()
+	j.upstream = j.leader.primaryConninfo(ctx, conninfo)
+	if j.standbyName = j.upstream.Get("application_name"); j.standbyName == "" {
+		if j.standbyName, err = h.readSetting(ctx, "cluster_name"); err != nil {
+			j.close()
 			return nil, err
 		}
 	}
 	return j, nil
 }
 
-func (j *rejoining) end() {
-	j.clear()
-	j.leader.release()
+func (j *job) close() {
+	j.removeWorkDir()
+	j.leader.close()
 }
 
 // run stops the server and makes it a follower.
-func (j *rejoining) run(ctx context.Context) error {
-	if err := j.keepLog(); err != nil {
+func (j *job) run(ctx context.Context) error {
+	if err := j.saveWAL(); err != nil {
 		return err
 	}
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
-	err := j.replace
+	err := j.copyReason
 	if err == nil {
 		err = j.rewind(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		err = j.copy(ctx, err)
+		err = j.replaceWithBackup(ctx, err)
 	}
 	if err != nil {
-		return j.left(err)
+		return j.withServerState(err)
 	}
-	j.leader.made = false // the slot has an owner
-	j.leader.named(ctx, j.name)
+	j.leader.slotCreated = false // the slot has an owner
+	j.leader.warnDuplicateName(ctx, j.standbyName)
 	return nil
 }
 
-// left adds to an error how the server was left.
-func (j *rejoining) left(err error) error {
-	if j.spoiled {
+// withServerState adds to an error how the server was left.
+func (j *job) withServerState(err error) error {
+	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped, and must not be started before it has rejoined: try again", err)
 	}
 	return fmt.Errorf("%w; the server is stopped, and %s is as it was", err, j.data)

@@ -13,10 +13,10 @@ import (
 // is copied anew: with its tablespace where there is room for it on its host, with its log on
 // the disk that it had, and with its own delay.
 func TestRejoinCopies(t *testing.T) {
-	s := settle(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
+	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
 	theirs, ours, log := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space"), s.path("../wal")
 	for _, folder := range []string{theirs, ours, log} {
-		s.own(os.Mkdir(folder, 0o700), must2(filepath.Rel(s.node.DataDir(), folder)))
+		s.chown(os.Mkdir(folder, 0o700), mustValue(filepath.Rel(s.node.DataDir(), folder)))
 	}
 	// Both are on one host: it gets the tablespace by a copy that puts it elsewhere.
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own', true)")
@@ -24,12 +24,12 @@ func TestRejoinCopies(t *testing.T) {
 	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000) AS k")
 	must(t, os.RemoveAll(s.path("pg_wal")))
 	must(t, os.Symlink(log, s.path("pg_wal")))
-	s.away()
-	s.add("postgresql.auto.conf", "recovery_min_apply_delay = '1ms'")
-	r := s.rejoin()
+	s.loseSlot()
+	s.appendLines("postgresql.auto.conf", "recovery_min_apply_delay = '1ms'")
+	r := s.newRejoin()
 	r.TablespaceMapping = []string{theirs + "=" + ours}
 	must(t, r.Follow(soon(t), ""))
-	s.follows()
+	s.checkFollows()
 	// Nobody has looked whether it had something of its own.
 	kept, _ := filepath.Glob(s.path("../data.*"))
 	if len(kept) != 1 {
@@ -43,20 +43,20 @@ func TestRejoinCopies(t *testing.T) {
 		if err != nil || len(links) != 1 {
 			t.Fatal(links, err)
 		}
-		return must2(os.Readlink(links[0]))
+		return mustValue(os.Readlink(links[0]))
 	}
 	if got := location(); got != ours {
 		t.Errorf("the tablespace is in %s", got)
 	}
 	for range 2 {
 		must(t, s.stop("fast"))
-		s.away()
-		must(t, s.rejoin().Follow(soon(t), ""))
-		s.follows()
+		s.loseSlot()
+		must(t, s.newRejoin().Follow(soon(t), ""))
+		s.checkFollows()
 		if got := location(); filepath.Dir(got) != ours || query(t, s.node, "SELECT count(*) FROM spacious") != "1000" {
 			t.Errorf("the tablespace is in %s", got)
 		}
-		if got := must2(os.Readlink(s.path("pg_wal"))); filepath.Dir(got) != log {
+		if got := mustValue(os.Readlink(s.path("pg_wal"))); filepath.Dir(got) != log {
 			t.Errorf("the log is in %s", got)
 		}
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
@@ -74,8 +74,8 @@ func TestRejoinCopies(t *testing.T) {
 	}
 }
 
-// away has the leader's log go on for so long that what the stopped server needs is removed.
-func (s *lone) away() {
+// loseSlot has the leader's log go on for so long that what the stopped server needs is removed.
+func (s *testServer) loseSlot() {
 	s.t.Helper()
 	for range 4 {
 		query(s.t, s.leader, "SELECT pg_logical_emit_message(false, '', repeat('x', 100)), pg_switch_wal()")
@@ -87,18 +87,18 @@ func (s *lone) away() {
 }
 
 // Of the folders that may hold what was lost, one is kept, and can be started.
-func TestRejoinKeepsOne(t *testing.T) {
-	s := settle(t, pgcluster.Options{})
+func TestRejoinKeepsOneOldDataDir(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
 	s.start()
 	earlier := s.path("../data.20260102T030405")
 	must(t, os.Mkdir(earlier, 0o700))
 	for range 2 {
-		s.parts()
+		s.diverge()
 		must(t, s.stop("fast"))
 		must(t, os.Rename(s.path("pg_wal"), s.path("../wal")))
-		s.own(os.Mkdir(s.path("pg_wal"), 0o700), "pg_wal")
-		must(t, s.rejoin().Follow(soon(t), ""))
-		s.follows()
+		s.chown(os.Mkdir(s.path("pg_wal"), 0o700), "pg_wal")
+		must(t, s.newRejoin().Follow(soon(t), ""))
+		s.checkFollows()
 		if _, err := os.Stat(earlier); err != nil {
 			t.Errorf("what an earlier release has kept: %v", err)
 		}
@@ -118,7 +118,7 @@ func TestRejoinKeepsOne(t *testing.T) {
 	}
 }
 
-func must2[T any](value T, err error) T {
+func mustValue[T any](value T, err error) T {
 	if err != nil {
 		panic(err)
 	}

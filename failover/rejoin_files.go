@@ -16,8 +16,8 @@ import (
 // Both pg_rewind and pg_basebackup bring all that is in the leader's data folder, its
 // configuration, certificates and logs, too. Those of the server are kept.
 
-// belongs reports whether an entry of a data folder is the server's own and no data.
-func belongs(name string) bool {
+// isLocalFile reports whether an entry of a data folder is the server's own and no data.
+func isLocalFile(name string) bool {
 	switch name {
 	case "pg_hba.conf", "pg_ident.conf", "pg_log", "postmaster.opts":
 		return true
@@ -29,9 +29,9 @@ func belongs(name string) bool {
 	return !strings.HasPrefix(name, "pg_")
 }
 
-// carry has the server's own files of one folder in another one, in place of those that
+// copyLocalFiles has the server's own files of one folder in another one, in place of those that
 // came from the leader.
-func (h *host) carry(from, to string) error {
+func (h *localServer) copyLocalFiles(from, to string) error {
 	// Where the leader has its configuration is not where this server is to look.
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
 		if err := os.RemoveAll(filepath.Join(to, name)); err != nil {
@@ -43,7 +43,7 @@ func (h *host) carry(from, to string) error {
 		return err
 	}
 	for _, e := range entries {
-		if !belongs(e.Name()) {
+		if !isLocalFile(e.Name()) {
 			continue
 		}
 		if err := os.RemoveAll(filepath.Join(to, e.Name())); err != nil {
@@ -57,7 +57,7 @@ func (h *host) carry(from, to string) error {
 }
 
 // linkTree makes a copy of a file, or of a folder with all that is in it.
-func (h *host) linkTree(from, to string) error {
+func (h *localServer) linkTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -73,7 +73,7 @@ func (h *host) linkTree(from, to string) error {
 		if err := os.Mkdir(next, st.Mode().Perm()); err != nil {
 			return err
 		}
-		return h.own(next)
+		return h.chown(next)
 	})
 }
 
@@ -105,32 +105,32 @@ func copyFile(from, to string) error {
 }
 
 // mkdir makes a folder that the server's programs can read.
-func (h *host) mkdir(path string) error {
+func (h *localServer) mkdir(path string) error {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return err
 	}
 	for ; filepath.Dir(path) != filepath.Dir(h.data); path = filepath.Dir(path) {
-		if err := h.own(path); err != nil {
+		if err := h.chown(path); err != nil {
 			return err
 		}
 	}
-	return h.own(path)
+	return h.chown(path)
 }
 
-// aside is the folder for what a rewind must not touch. It is gone when all is done, or
+// workDir is the folder for what a rewind must not touch. It is gone when all is done, or
 // nothing was begun.
-func (h *host) aside() string { return h.data + ".rejoin" }
+func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
-// setAside takes the server's own files out of the data folder for the time of a rewind, which
+// saveLocalFiles takes the server's own files out of the data folder for the time of a rewind, which
 // would write into them.
-func (h *host) setAside() error {
-	own, next := filepath.Join(h.aside(), "own"), filepath.Join(h.aside(), "own.new")
+func (h *localServer) saveLocalFiles() error {
+	own, next := filepath.Join(h.workDir(), "own"), filepath.Join(h.workDir(), "own.new")
 	err := os.RemoveAll(next)
 	if err == nil {
 		err = h.mkdir(next)
 	}
 	if err == nil {
-		err = h.carry(h.data, next)
+		err = h.copyLocalFiles(h.data, next)
 	}
 	if err == nil {
 		err = os.Rename(next, own) // from here on a rewind is unfinished
@@ -140,46 +140,46 @@ func (h *host) setAside() error {
 	}
 	entries, err := os.ReadDir(h.data)
 	for _, e := range entries {
-		if err == nil && belongs(e.Name()) {
+		if err == nil && isLocalFile(e.Name()) {
 			err = os.RemoveAll(h.path(e.Name()))
 		}
 	}
 	return err
 }
 
-// restoreOwn brings back what an earlier run has set aside that was cut short.
-func (h *host) restoreOwn(ctx context.Context) error {
-	own := filepath.Join(h.aside(), "own")
+// restoreLocalFiles brings back what an earlier run has set aside that was cut short.
+func (h *localServer) restoreLocalFiles(ctx context.Context) error {
+	own := filepath.Join(h.workDir(), "own")
 	if _, err := os.Stat(own); err != nil {
 		return nil
 	}
-	h.unfinished = true
-	if h.runs(ctx) {
+	h.interruptedRewind = true
+	if h.isRunning(ctx) {
 		return nil
 	}
-	return h.carry(own, h.data)
+	return h.copyLocalFiles(own, h.data)
 }
 
-// clear removes what was set aside, unless it is still needed.
-func (h *host) clear() {
-	if _, err := os.Stat(filepath.Join(h.aside(), "own")); err == nil {
+// removeWorkDir removes what was set aside, unless it is still needed.
+func (h *localServer) removeWorkDir() {
+	if _, err := os.Stat(filepath.Join(h.workDir(), "own")); err == nil {
 		return
 	}
-	if err := os.RemoveAll(h.aside()); err != nil {
-		h.Log.Warn("a folder is left that nobody needs", "folder", h.aside(), "error", err)
+	if err := os.RemoveAll(h.workDir()); err != nil {
+		h.Log.Warn("a folder is left that nobody needs", "folder", h.workDir(), "error", err)
 	}
 }
 
-var assignment = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
+var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
 
-// following is what postgresql.auto.conf says when the server follows by primary_conninfo and a
+// standbyAutoConf is what postgresql.auto.conf says when the server follows by primary_conninfo and a
 // slot. All else that was set there is the server's own and stays, but for what keeps it
 // from following and what the proxies have set for a moment: an old leader is made
 // read-only, and a follower that is promoted is not delayed.
-func following(conf, conninfo, slot string) string {
+func standbyAutoConf(conf, conninfo, slot string) string {
 	var b strings.Builder
 	for line := range strings.Lines(conf) {
-		if m := assignment.FindStringSubmatch(line); m != nil {
+		if m := settingLine.FindStringSubmatch(line); m != nil {
 			name := strings.ToLower(m[1])
 			switch {
 			case slices.Contains([]string{"primary_conninfo", "primary_slot_name", "default_transaction_read_only"}, name),

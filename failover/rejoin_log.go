@@ -18,11 +18,11 @@ import (
 // The log of a server is in files of one size, its segments, which are numbered. A file's
 // name is its timeline and its number ("Write-Ahead Log" in the manual).
 
-// errLogGone says that the leader has not kept what the server needs.
-var errLogGone = errors.New("the leader has removed log that this server needs")
+// errWALRemoved says that the leader has not kept what the server needs.
+var errWALRemoved = errors.New("the leader has removed log that this server needs")
 
-// segmentSize is how many bytes of log are in a segment.
-func segmentSize(control map[string]string) (uint64, error) {
+// parseSegmentSize is how many bytes of log are in a segment.
+func parseSegmentSize(control map[string]string) (uint64, error) {
 	size, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
 	if err != nil || size == 0 {
 		return 0, errors.New("the control file does not tell the size of a log file")
@@ -30,8 +30,8 @@ func segmentSize(control map[string]string) (uint64, error) {
 	return size, nil
 }
 
-// segmentNumber is that of the file of log by a name.
-func segmentNumber(name string, size uint64) (number uint64, ok bool) {
+// parseSegmentName is that of the file of log by a name.
+func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
 	if len(name) != 24 {
 		return 0, false
 	}
@@ -40,10 +40,10 @@ func segmentNumber(name string, size uint64) (number uint64, ok bool) {
 	return high*(1<<32/size) + low, err == nil && err2 == nil
 }
 
-// begun reports whether a file of log has been written to as the segment of that number. Those
+// isSegmentInUse reports whether a file of log has been written to as the segment of that number. Those
 // that are prepared for later hold zeros, or what they held as earlier ones. The position
 // of a page is in its header (XLogPageHeaderData in PostgreSQL's xlog_internal.h).
-func begun(path string, number, size uint64) bool {
+func isSegmentInUse(path string, number, size uint64) bool {
 	f, err := os.Open(path)
 	if err != nil {
 		return false
@@ -54,26 +54,26 @@ func begun(path string, number, size uint64) bool {
 	return err == nil && binary.NativeEndian.Uint64(header[8:]) == number*size
 }
 
-// segments gives the numbers of the files of log in a folder, by name.
-func segments(folder string, size uint64) (map[string]uint64, error) {
-	files, err := os.ReadDir(folder)
+// listSegments gives the numbers of the files of log in a folder, by name.
+func listSegments(dir string, size uint64) (map[string]uint64, error) {
+	files, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, nil
 	}
 	all := make(map[string]uint64)
 	for _, f := range files {
-		if n, ok := segmentNumber(f.Name(), size); ok && begun(filepath.Join(folder, f.Name()), n, size) {
+		if n, ok := parseSegmentName(f.Name(), size); ok && isSegmentInUse(filepath.Join(dir, f.Name()), n, size) {
 			all[f.Name()] = n
 		}
 	}
 	return all, err
 }
 
-// keepLog keeps what pg_wal holds at the moment: a server that stops, or recovers from a
+// saveWAL keeps what pg_wal holds at the moment: a server that stops, or recovers from a
 // crash, ends with a checkpoint and removes what is older, which pg_rewind has to read.
-func (j *rejoining) keepLog() error {
-	kept := filepath.Join(j.aside(), "pg_wal")
-	all, err := segments(j.path("pg_wal"), j.size)
+func (j *job) saveWAL() error {
+	kept := filepath.Join(j.workDir(), "pg_wal")
+	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
 		return err
 	}
@@ -88,10 +88,10 @@ func (j *rejoining) keepLog() error {
 	return nil
 }
 
-// returnLog puts back what is missing in pg_wal of the kept segments before a number.
-func (j *rejoining) returnLog(before uint64) error {
-	kept := filepath.Join(j.aside(), "pg_wal")
-	all, err := segments(kept, j.size)
+// restoreWAL puts back what is missing in pg_wal of the kept segments before a number.
+func (j *job) restoreWAL(before uint64) error {
+	kept := filepath.Join(j.workDir(), "pg_wal")
+	all, err := listSegments(kept, j.segmentSize)
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (j *rejoining) returnLog(before uint64) error {
 			err = linkFile(from, to)
 		}
 		if err == nil {
-			err = j.own(to)
+			err = j.chown(to)
 		}
 		if err != nil {
 			return err
@@ -117,18 +117,18 @@ func (j *rejoining) returnLog(before uint64) error {
 	return nil
 }
 
-var startOfBackup = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
+var backupStartLine = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
 
-// wants is the number of the segment that the server will ask its leader for first: the last
+// firstNeededSegment is the number of the segment that the server will ask its leader for first: the last
 // one that it has itself without a gap, from where it begins to replay.
-func (j *rejoining) wants(ctx context.Context) (uint64, error) {
-	control, err := j.control(ctx)
+func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
+	control, err := j.readControlFile(ctx)
 	if err != nil {
 		return 0, err
 	}
 	from := control["Latest checkpoint's REDO location"]
 	if label, err := os.ReadFile(j.path("backup_label")); err == nil {
-		if m := startOfBackup.FindSubmatch(label); m != nil {
+		if m := backupStartLine.FindSubmatch(label); m != nil {
 			from = string(m[1])
 		}
 	}
@@ -136,7 +136,7 @@ func (j *rejoining) wants(ctx context.Context) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("where replay begins: %w", err)
 	}
-	all, err := segments(j.path("pg_wal"), j.size)
+	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
 		return 0, err
 	}
@@ -144,32 +144,32 @@ func (j *rejoining) wants(ctx context.Context) (uint64, error) {
 	for _, n := range all {
 		has[n] = true
 	}
-	n := uint64(at) / j.size
+	n := uint64(at) / j.segmentSize
 	for has[n+1] && has[n] {
 		n++
 	}
 	return n, nil
 }
 
-// available reports whether the server will get the segment of a number. What the leader lacks
+// checkSegmentAvailable reports whether the server will get the segment of a number. What the leader lacks
 // may be in an archive, if the server has one to restore from.
-func (j *rejoining) available(ctx context.Context, number uint64) error {
-	if j.archive {
+func (j *job) checkSegmentAvailable(ctx context.Context, number uint64) error {
+	if j.hasArchive {
 		return nil
 	}
-	return j.leader.has(ctx, number, j.size)
+	return j.leader.checkHasSegment(ctx, number, j.segmentSize)
 }
 
-// has reports whether the leader has a segment, or will write it yet: it removes the oldest first.
-func (s *source) has(ctx context.Context, number, size uint64) error {
-	names, err := s.segments(ctx)
+// checkHasSegment reports whether the leader has a segment, or will write it yet: it removes the oldest first.
+func (s *leaderConn) checkHasSegment(ctx context.Context, number, size uint64) error {
+	names, err := s.listWALFiles(ctx)
 	if err != nil {
 		return err
 	}
 	for _, name := range names {
-		if n, ok := segmentNumber(name, size); ok && n <= number {
+		if n, ok := parseSegmentName(name, size); ok && n <= number {
 			return nil
 		}
 	}
-	return errLogGone
+	return errWALRemoved
 }

@@ -17,9 +17,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// lone is a follower as an administrator has set it up: what it is called and where it
+// testServer is a follower as an administrator has set it up: what it is called and where it
 // listens stands in its configuration, and nothing on its command line.
-type lone struct {
+type testServer struct {
 	t      *testing.T
 	leader *pgcluster.Node
 	third  *pgcluster.Node // another follower, if there is one
@@ -28,12 +28,12 @@ type lone struct {
 	log    bytes.Buffer // what rejoining says
 }
 
-// settle takes over the second node of a new cluster.
-func settle(t *testing.T, o pgcluster.Options) *lone {
+// newTestServer takes over the second node of a new cluster.
+func newTestServer(t *testing.T, o pgcluster.Options) *testServer {
 	t.Helper()
 	o.Followers = max(o.Followers, 1)
 	cluster := pgtest.Start(t, o)
-	s := &lone{t: t, leader: cluster.Nodes()[0], node: cluster.Nodes()[1], bin: filepath.Dir(cluster.Program("postgres"))}
+	s := &testServer{t: t, leader: cluster.Nodes()[0], node: cluster.Nodes()[1], bin: filepath.Dir(cluster.Program("postgres"))}
 	if o.Followers > 1 {
 		s.third = cluster.Nodes()[2]
 	}
@@ -41,9 +41,9 @@ func settle(t *testing.T, o pgcluster.Options) *lone {
 	must(t, os.Remove(s.path("postmaster.opts")))
 	_, port, err := net.SplitHostPort(s.node.ServerAddr())
 	must(t, err)
-	s.add("postgresql.conf", "port = "+port, "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''",
+	s.appendLines("postgresql.conf", "port = "+port, "listen_addresses = '127.0.0.1'", "unix_socket_directories = ''",
 		"cluster_name = 'own'", "include_dir = 'conf.d'")
-	s.own(os.Mkdir(s.path("conf.d"), 0o700), "conf.d")
+	s.chown(os.Mkdir(s.path("conf.d"), 0o700), "conf.d")
 	must(t, s.node.WriteFile("conf.d/more.conf", []byte("archive_timeout = 4242\nprimary_slot_name = 'own'\n")))
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -54,23 +54,23 @@ func settle(t *testing.T, o pgcluster.Options) *lone {
 	return s
 }
 
-func (s *lone) path(name string) string { return filepath.Join(s.node.DataDir(), name) }
+func (s *testServer) path(name string) string { return filepath.Join(s.node.DataDir(), name) }
 
-// own gives what was made to the server's user.
-func (s *lone) own(err error, name string) {
+// chown gives what was made to the server's user.
+func (s *testServer) chown(err error, name string) {
 	s.t.Helper()
 	must(s.t, err)
-	must(s.t, (&host{data: s.node.DataDir()}).own(s.path(name)))
+	must(s.t, (&localServer{data: s.node.DataDir()}).chown(s.path(name)))
 }
 
-func (s *lone) add(file string, lines ...string) {
+func (s *testServer) appendLines(file string, lines ...string) {
 	s.t.Helper()
 	text, err := os.ReadFile(s.path(file))
 	must(s.t, err)
 	must(s.t, s.node.WriteFile(file, []byte(string(text)+strings.Join(lines, "\n")+"\n")))
 }
 
-func (s *lone) run(program string, args ...string) error {
+func (s *testServer) run(program string, args ...string) error {
 	out, err := s.node.Command(filepath.Join(s.bin, program), args...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", program, err, out)
@@ -78,39 +78,39 @@ func (s *lone) run(program string, args ...string) error {
 	return nil
 }
 
-func (s *lone) start(options ...string) {
+func (s *testServer) start(options ...string) {
 	s.t.Helper()
 	must(s.t, s.run("pg_ctl", append([]string{"start", "-w", "-D", s.node.DataDir(), "-l", s.node.DataDir() + ".log"}, options...)...))
 }
 
-func (s *lone) stop(mode string) error {
+func (s *testServer) stop(mode string) error {
 	return s.run("pg_ctl", "stop", "-w", "-D", s.node.DataDir(), "-m", mode)
 }
 
-// rejoin is what the command does.
-func (s *lone) rejoin() *Rejoin {
+// newRejoin is what the command does.
+func (s *testServer) newRejoin() *Rejoin {
 	return &Rejoin{
 		Data: s.node.DataDir(), Source: s.leader.URL("postgres"), Bin: s.bin, Command: s.node.Command, NoSync: true,
 		Log: slog.New(slog.NewTextHandler(&s.log, nil)),
 	}
 }
 
-// parts has the server lead a timeline of its own and write what nobody else gets.
-func (s *lone) parts() {
+// diverge has the server lead a timeline of its own and write what nobody else gets.
+func (s *testServer) diverge() {
 	s.t.Helper()
 	must(s.t, s.run("pg_ctl", "promote", "-w", "-D", s.node.DataDir()))
 	query(s.t, s.node, "CREATE TABLE alone AS SELECT generate_series(1, 1000) AS k")
 }
 
-// follows checks that it receives from the leader under its name and at its address.
-func (s *lone) follows() {
+// checkFollows checks that it receives from the leader under its name and at its address.
+func (s *testServer) checkFollows() {
 	s.t.Helper()
 	query(s.t, s.leader, "DROP TABLE IF EXISTS kept; CREATE TABLE kept (k int); INSERT INTO kept VALUES (1)")
 	if got := query(s.t, s.leader, "SELECT string_agg(application_name || ' ' || state, ',') FROM pg_stat_replication"); got != "own streaming" {
 		s.t.Errorf("the leader sends to %q", got)
 	}
 	eventually(s.t, "it has the leader's rows, and none of its own", func() bool {
-		return try(s.node, "SELECT count(*) FROM kept") == "1" && strings.Contains(try(s.node, "SELECT count(*) FROM alone"), "does not exist")
+		return tryQuery(s.node, "SELECT count(*) FROM kept") == "1" && strings.Contains(tryQuery(s.node, "SELECT count(*) FROM alone"), "does not exist")
 	})
 	if got := query(s.t, s.node, "SELECT current_setting('archive_timeout') || current_setting('cluster_name')"); got != "4242sown" {
 		s.t.Errorf("its settings are %s", got)
@@ -120,14 +120,14 @@ func (s *lone) follows() {
 // query runs statements on a server and gives the last value.
 func query(t *testing.T, n *pgcluster.Node, sql string) string {
 	t.Helper()
-	got := try(n, sql)
+	got := tryQuery(n, sql)
 	if text, ok := strings.CutPrefix(got, "error: "); ok {
 		t.Fatalf("%s: %s", sql, text)
 	}
 	return got
 }
 
-func try(n *pgcluster.Node, sql string) string {
+func tryQuery(n *pgcluster.Node, sql string) string {
 	ctx := context.Background()
 	conn, err := pgx.Connect(ctx, n.URL("postgres"))
 	if err != nil {
@@ -146,8 +146,8 @@ func try(n *pgcluster.Node, sql string) string {
 
 // What was started by hand with its configuration in the data folder or outside is found
 // again, and keeps its name, address and settings through a rewind and through a copy.
-func TestRejoinKeepsItsOwn(t *testing.T) {
-	s := settle(t, pgcluster.Options{})
+func TestRejoinKeepsLocalConfiguration(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
 	s.start()
 	// Every write of the leader waits for it, so that it has to be found under its name.
 	must(t, s.leader.Set(soon(t), "synchronous_standby_names", "own"))
@@ -174,11 +174,11 @@ func TestRejoinKeepsItsOwn(t *testing.T) {
 		ok := t.Run(c.name, func(t *testing.T) {
 			s.t = t
 			s.log.Reset()
-			s.parts()
-			r := s.rejoin()
+			s.diverge()
+			r := s.newRejoin()
 			c.do(r)
 			must(t, r.Follow(soon(t), ""))
-			s.follows()
+			s.checkFollows()
 			if !strings.Contains(s.log.String(), c.want) {
 				t.Errorf("want %s in:\n%s", c.want, &s.log)
 			}
@@ -190,27 +190,27 @@ func TestRejoinKeepsItsOwn(t *testing.T) {
 }
 
 // moveConfiguration lays the configuration out as Debian does.
-func (s *lone) moveConfiguration() {
+func (s *testServer) moveConfiguration() {
 	s.t.Helper()
 	must(s.t, os.Mkdir(s.path("../etc"), 0o700))
-	s.own(nil, "../etc")
+	s.chown(nil, "../etc")
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf", "lsnproxy.conf", "conf.d"} {
 		must(s.t, os.Rename(s.path(name), s.path("../etc/"+name)))
 	}
-	s.add("../etc/postgresql.conf", "data_directory = '"+s.node.DataDir()+"'")
+	s.appendLines("../etc/postgresql.conf", "data_directory = '"+s.node.DataDir()+"'")
 }
 
 // The log after the point where the two have parted need not have been begun by the leader: that is
 // not the same as removed.
 func TestRejoinIdleLeader(t *testing.T) {
-	s := settle(t, pgcluster.Options{Settings: map[string]string{"wal_recycle": "off"}})
+	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_recycle": "off"}})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")
 	s.start()
 	end := query(t, s.leader, "SELECT pg_switch_wal(); SELECT pg_current_wal_flush_lsn()")
-	eventually(t, "it has received all", func() bool { return try(s.node, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'") == "t" })
-	s.parts()
-	must(t, s.rejoin().Follow(soon(t), ""))
-	s.follows()
+	eventually(t, "it has received all", func() bool { return tryQuery(s.node, "SELECT pg_last_wal_replay_lsn() >= '"+end+"'") == "t" })
+	s.diverge()
+	must(t, s.newRejoin().Follow(soon(t), ""))
+	s.checkFollows()
 	if !strings.Contains(s.log.String(), "msg=rewound") {
 		t.Errorf("it was copied:\n%s", &s.log)
 	}

@@ -19,36 +19,36 @@ import (
 // elsewhere. The first is put beside the present one. The others are often disks of their own,
 // so that a copy is put into a folder in them: the former data folder stays complete.
 
-// stampForm is the time in the names of folders that copies have made or replaced.
-const stampForm = "20060102T150405"
+// timestampLayout is the time in the names of folders that copies have made or replaced.
+const timestampLayout = "20060102T150405"
 
 var (
-	stamped = regexp.MustCompile(`^rejoined-\d{8}T\d{6}$`)
-	former  = regexp.MustCompile(`\.\d{8}T\d{6}` + formerEnd + `$`)
+	copyDirName      = regexp.MustCompile(`^rejoined-\d{8}T\d{6}$`)
+	oldDataDirSuffix = regexp.MustCompile(`\.\d{8}T\d{6}` + oldDataDirMark + `$`)
 )
 
-// formerEnd is what the name of a former data folder ends with. Those without it are of a release
+// oldDataDirMark is what the name of a former data folder ends with. Those without it are of a release
 // that kept all of them: whoever has them may count on that.
-const formerEnd = "Z"
+const oldDataDirMark = "Z"
 
-// place is where a copy goes that is to replace what is in a folder.
-func place(folder, stamp string) string {
-	if stamped.MatchString(filepath.Base(folder)) {
-		folder = filepath.Dir(folder)
+// copyDirFor is where a copy goes that is to replace what is in a folder.
+func copyDirFor(dir, stamp string) string {
+	if copyDirName.MatchString(filepath.Base(dir)) {
+		dir = filepath.Dir(dir)
 	}
-	return filepath.Join(folder, "rejoined-"+stamp)
+	return filepath.Join(dir, "rejoined-"+stamp)
 }
 
 // tablespace is one of the leader's, and where it goes here.
 type tablespace struct {
 	location string // on the leader
-	here     string
+	localDir string
 	missing  bool   // this server does not have it yet
 	size     uint64 // 0: we have no right to know
 }
 
-// tablespaces gives the leader's, but for those in the data folder, and where copies of them go.
-func (s *source) tablespaces(ctx context.Context, h *host, stamp string) (all []tablespace, err error) {
+// listTablespaces gives the leader's, but for those in the data folder, and where copies of them go.
+func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp string) (all []tablespace, err error) {
 	rows, err := s.conn.Query(ctx, `SELECT oid, pg_tablespace_location(oid),
  CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN COALESCE(pg_tablespace_size(oid), 0) ELSE 0 END
  FROM pg_tablespace WHERE pg_tablespace_location(oid) LIKE '/%'`)
@@ -57,12 +57,12 @@ func (s *source) tablespaces(ctx context.Context, h *host, stamp string) (all []
 	}
 	var oid uint32
 	var t tablespace
-	s.spaces = nil
+	s.tablespaceDirs = nil
 	_, err = pgx.ForEachRow(rows, []any{&oid, &t.location, &t.size}, func() error {
-		s.spaces = append(s.spaces, t.location)
-		t.here, t.missing = s.mapped(t.location), true
-		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.owns(here) {
-			t.here, t.missing = place(here, stamp), false
+		s.tablespaceDirs = append(s.tablespaceDirs, t.location)
+		t.localDir, t.missing = s.mapTablespace(t.location), true
+		if here, err := os.Readlink(h.path("pg_tblspc/" + strconv.FormatUint(uint64(oid), 10))); err == nil && !s.usesDir(here) {
+			t.localDir, t.missing = copyDirFor(here, stamp), false
 		}
 		all = append(all, t)
 		return nil
@@ -70,34 +70,36 @@ func (s *source) tablespaces(ctx context.Context, h *host, stamp string) (all []
 	return all, err
 }
 
-// owns reports whether a folder on this host is a tablespace of the leader, which may be on it.
-func (s *source) owns(folder string) bool { return s.neighbour && slices.Contains(s.spaces, folder) }
+// usesDir reports whether a folder on this host is a tablespace of the leader, which may be on it.
+func (s *leaderConn) usesDir(dir string) bool {
+	return s.sameHost && slices.Contains(s.tablespaceDirs, dir)
+}
 
-// newSpaces sees to the tablespaces that the leader has made while the server was away. When they are
+// prepareNewTablespaces sees to the tablespaces that the leader has made while the server was away. When they are
 // replayed they get the places that they have there; in any other a copy has to put them.
-func (j *rejoining) newSpaces(ctx context.Context) (elsewhere, err error) {
-	all, err := j.leader.tablespaces(ctx, j.host, "")
+func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error) {
+	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	for _, t := range all {
 		switch {
 		case !t.missing:
-		case j.leader.owns(t.here):
+		case j.leader.usesDir(t.localDir):
 			return nil, fmt.Errorf("its tablespace %s cannot have the same folder here: name another one (--tablespace-mapping)", t.location)
-		case t.here != t.location:
-			elsewhere = fmt.Errorf("the tablespace %s has to be put into %s", t.location, t.here)
+		case t.localDir != t.location:
+			copyReason = fmt.Errorf("the tablespace %s has to be put into %s", t.location, t.localDir)
 		default:
-			if err := os.MkdirAll(t.here, 0o700); err != nil {
+			if err := os.MkdirAll(t.localDir, 0o700); err != nil {
 				return nil, fmt.Errorf("its tablespace has no folder here: make it, or name another one (--tablespace-mapping): %w", err)
 			}
-			if err := j.own(t.here); err != nil {
+			if err := j.chown(t.localDir); err != nil {
 				return nil, err
 			}
 		}
 	}
-	return elsewhere, err
+	return copyReason, err
 }
 
-// mapped is where a tablespace goes that this server does not have.
-func (r *Rejoin) mapped(location string) string {
+// mapTablespace is where a tablespace goes that this server does not have.
+func (r *Rejoin) mapTablespace(location string) string {
 	for _, m := range r.TablespaceMapping {
 		if from, to, ok := strings.Cut(m, "="); ok && from == location {
 			return to
@@ -106,9 +108,9 @@ func (r *Rejoin) mapped(location string) string {
 	return location
 }
 
-// room looks whether a copy has enough of it. Former folders that would be removed after it are
+// ensureDiskSpace looks whether a copy has enough of it. Former folders that would be removed after it are
 // removed before if it has not.
-func (j *rejoining) room(ctx context.Context, spaces []tablespace) error {
+func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	var size uint64
 	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
 	if err != nil {
@@ -117,18 +119,18 @@ func (j *rejoining) room(ctx context.Context, spaces []tablespace) error {
 	need := make(map[uint64]uint64)
 	at := make(map[uint64]string)
 	for _, s := range spaces {
-		d, path := device(s.here)
+		d, path := deviceOf(s.localDir)
 		need[d] += s.size
 		at[d] = path
 		size -= min(size, s.size)
 	}
-	d, path := device(filepath.Dir(j.data))
-	if j.mounted() {
+	d, path := deviceOf(filepath.Dir(j.data))
+	if j.isMountPoint() {
 		return nil // it is emptied first
 	}
 	need[d] += size
 	at[d] = path
-	short := func() error {
+	checkFree := func() error {
 		for d, path := range at {
 			var st syscall.Statfs_t
 			if err := syscall.Statfs(path, &st); err != nil {
@@ -140,17 +142,17 @@ func (j *rejoining) room(ctx context.Context, spaces []tablespace) error {
 		}
 		return nil
 	}
-	if short() == nil {
+	if checkFree() == nil {
 		return nil
 	}
-	if err := j.prune(max(j.Keep-1, 0)); err != nil {
+	if err := j.pruneOldDataDirs(max(j.Keep-1, 0)); err != nil {
 		return err
 	}
-	return short()
+	return checkFree()
 }
 
-// device is the disk that a path is on, or will be, and the part of it that exists.
-func device(path string) (uint64, string) {
+// deviceOf is the disk that a path is on, or will be, and the part of it that exists.
+func deviceOf(path string) (uint64, string) {
 	for {
 		st, err := os.Stat(path)
 		if err == nil {
@@ -163,40 +165,40 @@ func device(path string) (uint64, string) {
 	}
 }
 
-// prune removes former data folders but for the latest ones.
-func (j *rejoining) prune(keep int) error {
+// pruneOldDataDirs removes former data folders but for the latest ones.
+func (j *job) pruneOldDataDirs(keep int) error {
 	entries, err := os.ReadDir(filepath.Dir(j.data))
 	if err != nil {
 		return err
 	}
 	var all []string
 	for _, e := range entries {
-		if base := filepath.Base(j.data); e.IsDir() && former.ReplaceAllString(e.Name(), "") == base && e.Name() != base {
+		if base := filepath.Base(j.data); e.IsDir() && oldDataDirSuffix.ReplaceAllString(e.Name(), "") == base && e.Name() != base {
 			all = append(all, filepath.Join(filepath.Dir(j.data), e.Name()))
 		}
 	}
 	slices.Sort(all)
 	for _, old := range all[:max(len(all)-keep, 0)] {
 		j.Log.Warn("an older folder is removed", "folder", old)
-		err = errors.Join(err, j.discard(old))
+		err = errors.Join(err, j.removeOldDataDir(old))
 	}
 	return err
 }
 
-// discard removes a former data folder, and what it alone has elsewhere.
-func (j *rejoining) discard(old string) error {
-	present := j.elsewhere(j.data)
+// removeOldDataDir removes a former data folder, and what it alone has elsewhere.
+func (j *job) removeOldDataDir(old string) error {
+	present := j.linkedDirs(j.data)
 	var err error
-	for _, folder := range j.elsewhere(old) {
+	for _, dir := range j.linkedDirs(old) {
 		switch {
-		case slices.Contains(present, folder) || j.leader.owns(folder):
-		case stamped.MatchString(filepath.Base(folder)):
-			err = errors.Join(err, os.RemoveAll(folder))
+		case slices.Contains(present, dir) || j.leader.usesDir(dir):
+		case copyDirName.MatchString(filepath.Base(dir)):
+			err = errors.Join(err, os.RemoveAll(dir))
 		default: // later copies are in it, and perhaps what others have put there
-			entries, _ := os.ReadDir(folder) // it may be gone
+			entries, _ := os.ReadDir(dir) // it may be gone
 			for _, e := range entries {
-				if theirs.MatchString(e.Name()) {
-					err = errors.Join(err, os.RemoveAll(filepath.Join(folder, e.Name())))
+				if postgresEntry.MatchString(e.Name()) {
+					err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
 				}
 			}
 		}
@@ -204,15 +206,15 @@ func (j *rejoining) discard(old string) error {
 	return errors.Join(err, os.RemoveAll(old))
 }
 
-// theirs matches what PostgreSQL keeps in the folder of a tablespace, or of the log.
-var theirs = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
+// postgresEntry matches what PostgreSQL keeps in the folder of a tablespace, or of the log.
+var postgresEntry = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
 
-// elsewhere gives the folders that a data folder leads to: tablespaces, and the log.
-func (j *rejoining) elsewhere(data string) (all []string) {
+// linkedDirs gives the folders that a data folder leads to: tablespaces, and the log.
+func (j *job) linkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
-		if folder, err := os.Readlink(link); err == nil {
-			all = append(all, folder)
+		if dir, err := os.Readlink(link); err == nil {
+			all = append(all, dir)
 		}
 	}
 	return all

@@ -17,14 +17,14 @@ import (
 // What can be known to fail is refused while the server runs, and leaves nothing behind.
 func TestRejoinRefuses(t *testing.T) {
 	t.Parallel()
-	s := settle(t, pgcluster.Options{})
+	s := newTestServer(t, pgcluster.Options{})
 	s.start()
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
 	query(t, s.leader, "CREATE ROLE narrow LOGIN REPLICATION; CREATE ROLE reader LOGIN")
 	rights := `GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
  pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO reader`
 	query(t, s.leader, rights)
-	source := s.rejoin().Source
+	source := s.newRejoin().Source
 	for _, c := range []struct {
 		name string
 		do   func(*Rejoin)
@@ -43,7 +43,7 @@ func TestRejoinRefuses(t *testing.T) {
 		{"no folder", func(r *Rejoin) { r.Data = t.TempDir() }, "is no data folder of a server"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := s.rejoin()
+			r := s.newRejoin()
 			r.Slot = "fresh"
 			c.do(r)
 			if err := r.Follow(soon(t), ""); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -63,10 +63,10 @@ func TestRejoinRefuses(t *testing.T) {
 	// see what the leader sends. Its database need not be named.
 	query(t, s.leader, "ALTER ROLE reader REPLICATION")
 	must(t, s.node.WriteFile("conf.d/more.conf", []byte("archive_timeout = 4242\n")))
-	r := s.rejoin()
+	r := s.newRejoin()
 	r.Source = "host=127.0.0.1 user=reader port=" + s.leader.ServerAddr()[len("127.0.0.1:"):]
 	must(t, r.Follow(soon(t), ""))
-	s.follows()
+	s.checkFollows()
 	if got := query(t, s.leader, "SELECT count(*) FROM pg_replication_slots WHERE active"); got != "0" {
 		t.Errorf("it has a slot")
 	}
@@ -74,11 +74,11 @@ func TestRejoinRefuses(t *testing.T) {
 
 // A rewind that was cut short is known the next time: the folder is replaced, and the server's
 // own files are still its own.
-func TestRejoinUnfinished(t *testing.T) {
-	s := settle(t, pgcluster.Options{})
+func TestRejoinAfterInterruptedRewind(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{})
 	s.start()
-	s.parts()
-	r := s.rejoin()
+	s.diverge()
+	r := s.newRejoin()
 	ctx, cancel := context.WithCancel(soon(t))
 	r.Command = func(program string, args ...string) *exec.Cmd {
 		if filepath.Base(program) == "pg_rewind" && !slices.Contains(args, "--dry-run") {
@@ -89,8 +89,8 @@ func TestRejoinUnfinished(t *testing.T) {
 	if err := r.Follow(ctx, ""); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "must not be started") {
 		t.Fatal(err)
 	}
-	must(t, s.rejoin().Follow(soon(t), ""))
-	s.follows()
+	must(t, s.newRejoin().Follow(soon(t), ""))
+	s.checkFollows()
 	if !strings.Contains(s.log.String(), "cut short") {
 		t.Errorf("it was not known:\n%s", &s.log)
 	}
@@ -98,22 +98,22 @@ func TestRejoinUnfinished(t *testing.T) {
 
 // A follower that has received what the new leader never had, and not replayed it, does not do
 // so when it is started.
-func TestRejoinForgets(t *testing.T) {
-	s := settle(t, pgcluster.Options{Followers: 2})
+func TestRejoinRemovesDivergedWAL(t *testing.T) {
+	s := newTestServer(t, pgcluster.Options{Followers: 2})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")
 	s.start()
 	must(t, s.third.Set(soon(t), "primary_conninfo", "host=/nowhere"))
-	eventually(t, "the third receives nothing", func() bool { return try(s.third, "SELECT count(*) FROM pg_stat_wal_receiver") == "0" })
+	eventually(t, "the third receives nothing", func() bool { return tryQuery(s.third, "SELECT count(*) FROM pg_stat_wal_receiver") == "0" })
 	query(t, s.node, "SELECT pg_wal_replay_pause()")
-	eventually(t, "it does not replay", func() bool { return try(s.node, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
+	eventually(t, "it does not replay", func() bool { return tryQuery(s.node, "SELECT pg_get_wal_replay_pause_state()") == "paused" })
 	query(t, s.leader, "CREATE TABLE alone AS SELECT generate_series(1, 1000) AS k")
 	end := query(t, s.leader, "SELECT pg_current_wal_flush_lsn()")
-	eventually(t, "it has received all", func() bool { return try(s.node, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
+	eventually(t, "it has received all", func() bool { return tryQuery(s.node, "SELECT pg_last_wal_receive_lsn() >= '"+end+"'") == "t" })
 	must(t, s.leader.Kill())
 	must(t, s.third.Promote(soon(t)))
 	s.leader = s.third
-	must(t, s.rejoin().Follow(soon(t), ""))
-	s.follows()
+	must(t, s.newRejoin().Follow(soon(t), ""))
+	s.checkFollows()
 	if !strings.Contains(s.log.String(), "no rewind required") {
 		t.Errorf("it was another way:\n%s", &s.log)
 	}

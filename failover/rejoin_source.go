@@ -16,61 +16,61 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// patience is for what should take a moment.
-const patience = 10 * time.Second
+// shortTimeout is for what should take a moment.
+const shortTimeout = 10 * time.Second
 
-// source is the leader that a server rejoins.
-type source struct {
+// leaderConn is the leader that a server rejoins.
+type leaderConn struct {
 	*Rejoin
-	info      conninfo  // with what the environment adds to the connection string
-	conn      *pgx.Conn // open for as long as we are at it: a temporary slot ends with it
-	spaces    []string  // folders of its tablespaces
-	neighbour bool      // it is on the same host: what is at a path there is the same here
-	slot      string    // has the leader keep the log that we need
-	made      bool      // we have made the slot, and nobody uses it yet
+	info           Conninfo  // with what the environment adds to the connection string
+	conn           *pgx.Conn // open for as long as we are at it: a temporary slot ends with it
+	tablespaceDirs []string  // folders of its tablespaces
+	sameHost       bool      // it is on the same host: what is at a path there is the same here
+	slot           string    // has the leader keep the log that we need
+	slotCreated    bool      // we have made the slot, and nobody uses it yet
 }
 
-// meet connects to the leader, asks whether the server can follow it, and has it keep its
+// connectLeader connects to the leader, asks whether the server can follow it, and has it keep its
 // log from now on.
-func (r *Rejoin) meet(ctx context.Context, h *host) (*source, error) {
-	s := &source{Rejoin: r, slot: r.Slot}
+func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn, error) {
+	s := &leaderConn{Rejoin: r, slot: r.Slot}
 	var err error
-	if s.info, err = sourceInfo(r.Source); err != nil {
+	if s.info, err = parseSource(r.Source); err != nil {
 		return nil, err
 	}
-	if s.conn, err = connectTo(ctx, s.info, ""); err != nil {
+	if s.conn, err = connect(ctx, s.info, ""); err != nil {
 		return nil, err
 	}
 	if s.slot == "" {
-		s.slot, err = h.setting(ctx, "primary_slot_name")
+		s.slot, err = h.readSetting(ctx, "primary_slot_name")
 	}
-	for _, f := range []func(context.Context, *host) error{s.fits, s.allows, s.keep, s.settled} {
+	for _, f := range []func(context.Context, *localServer) error{s.checkCompatible, s.checkPrivileges, s.reserveWAL, s.awaitTimelineCheckpoint} {
 		if err == nil {
 			err = f(ctx, h)
 		}
 	}
 	if err != nil {
-		s.release()
+		s.close()
 		return nil, err
 	}
 	return s, nil
 }
 
-// release lets the leader remove its log again. A slot that nobody has come to use would
+// close lets the leader remove its log again. A slot that nobody has come to use would
 // have it keep all for ever.
-func (s *source) release() {
-	if s.made {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+func (s *leaderConn) close() {
+	if s.slotCreated {
+		ctx, cancel := context.WithTimeout(context.Background(), shortTimeout)
 		defer cancel()
 		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
 			s.Log.Warn("a replication slot is left on the leader", "slot", s.slot, "error", err)
 		}
 	}
-	closeConn(s.conn)
+	CloseConn(s.conn)
 }
 
-// fits looks whether the server can be a follower of the leader at all.
-func (s *source) fits(ctx context.Context, h *host) error {
+// checkCompatible looks whether the server can be a follower of the leader at all.
+func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error {
 	var follower bool
 	var version int
 	var system string
@@ -79,7 +79,7 @@ func (s *source) fits(ctx context.Context, h *host) error {
 	if err != nil {
 		return err
 	}
-	control, err := h.control(ctx)
+	control, err := h.readControlFile(ctx)
 	switch {
 	case err != nil:
 		return err
@@ -94,9 +94,9 @@ func (s *source) fits(ctx context.Context, h *host) error {
 	return nil
 }
 
-// allows looks whether the login may do all that is needed: read files, as pg_rewind does,
+// checkPrivileges looks whether the login may do all that is needed: read files, as pg_rewind does,
 // and receive log. The leader must not be the very server that is to follow it.
-func (s *source) allows(ctx context.Context, h *host) error {
+func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error {
 	var missing []string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(array_agg(f), '{}') FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)',
  'pg_stat_file(text, boolean)', 'pg_read_binary_file(text)', 'pg_read_binary_file(text, bigint, bigint, boolean)']) AS f
@@ -117,19 +117,19 @@ func (s *source) allows(ctx context.Context, h *host) error {
 	}
 	if lines := strings.Split(string(theirs), "\n"); len(lines) > 1 {
 		ours, _ := os.ReadFile(filepath.Join(lines[1], "postmaster.pid"))
-		s.neighbour = bytes.Equal(ours, theirs)
+		s.sameHost = bytes.Equal(ours, theirs)
 	}
-	conn, err := connectTo(ctx, s.info, "true")
+	conn, err := connect(ctx, s.info, "true")
 	if err != nil {
 		return fmt.Errorf("nothing can be received by this login: %w", err)
 	}
-	closeConn(conn)
+	CloseConn(conn)
 	return nil
 }
 
-// keep has the leader keep its log from its last checkpoint on, by the slot that the server
+// reserveWAL has the leader keep its log from its last checkpoint on, by the slot that the server
 // will receive by, or by one of our own. A slot that has lost its log is made anew.
-func (s *source) keep(ctx context.Context, _ *host) error {
+func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	if s.slot == "" {
 		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot('lsnproxy_rejoin_' || pg_backend_pid(), true, true)")
 		if err != nil {
@@ -142,7 +142,7 @@ func (s *source) keep(ctx context.Context, _ *host) error {
  FROM pg_replication_slots WHERE slot_name = $1`, s.slot).Scan(&physical, &active, &useless)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		s.made = true
+		s.slotCreated = true
 	case err != nil:
 		return err
 	case !physical:
@@ -156,31 +156,31 @@ func (s *source) keep(ctx context.Context, _ *host) error {
 		}
 	}
 	if _, err = s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", s.slot); err != nil {
-		s.made = false
+		s.slotCreated = false
 		return fmt.Errorf("make slot %s: %w", s.slot, err)
 	}
 	return nil
 }
 
-// settled waits until the leader's control file tells its timeline, which before 16 pg_rewind
+// awaitTimelineCheckpoint waits until the leader's control file tells its timeline, which before 16 pg_rewind
 // goes by, and which is true only after the first checkpoint that follows a promotion. Without
 // the right to make one, that which a promotion begins is waited for.
-func (s *source) settled(ctx context.Context, _ *host) error {
-	const told = `SELECT timeline_id = ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int
+func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer) error {
+	const timelineIsCurrent = `SELECT timeline_id = ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int
  FROM pg_control_checkpoint()`
 	var yes bool
-	if err := s.conn.QueryRow(ctx, told).Scan(&yes); err != nil || yes {
+	if err := s.conn.QueryRow(ctx, timelineIsCurrent).Scan(&yes); err != nil || yes {
 		return err
 	}
 	if _, err := s.conn.Exec(ctx, "CHECKPOINT"); err == nil {
 		return nil
 	}
-	return until(ctx, s.conn, told)
+	return WaitUntil(ctx, s.conn, timelineIsCurrent)
 }
 
-// limits gives the settings in which the server is below the leader: a follower stops
+// settingsToRaise gives the settings in which the server is below the leader: a follower stops
 // replaying when that matters ("Administrator's Overview" of hot standby in the manual).
-func (s *source) limits(ctx context.Context, h *host) (more []string, err error) {
+func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
 	for _, name := range []string{
 		"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction",
 	} {
@@ -188,7 +188,7 @@ func (s *source) limits(ctx context.Context, h *host) (more []string, err error)
 		if err := s.conn.QueryRow(ctx, "SELECT current_setting($1)::int", name).Scan(&theirs); err != nil {
 			return nil, err
 		}
-		text, err := h.setting(ctx, name)
+		text, err := h.readSetting(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -200,9 +200,9 @@ func (s *source) limits(ctx context.Context, h *host) (more []string, err error)
 	return more, nil
 }
 
-// named warns if the leader, or another of its followers, bears the server's name: nobody can tell them
+// warnDuplicateName warns if the leader, or another of its followers, bears the server's name: nobody can tell them
 // apart then, synchronous_standby_names least of all.
-func (s *source) named(ctx context.Context, name string) {
+func (s *leaderConn) warnDuplicateName(ctx context.Context, name string) {
 	var taken bool
 	err := s.conn.QueryRow(ctx, `SELECT $1 = current_setting('cluster_name') OR EXISTS (
  SELECT FROM pg_stat_replication WHERE application_name = $1 AND pid IS DISTINCT FROM
@@ -212,8 +212,8 @@ func (s *source) named(ctx context.Context, name string) {
 	}
 }
 
-// segments are the names of the files in the leader's pg_wal.
-func (s *source) segments(ctx context.Context) ([]string, error) {
+// listWALFiles are the names of the files in the leader's pg_wal.
+func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 	rows, err := s.conn.Query(ctx, "SELECT pg_ls_dir('pg_wal', true, false)")
 	if err != nil {
 		return nil, err
@@ -221,35 +221,35 @@ func (s *source) segments(ctx context.Context) ([]string, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// program runs one of the programs that connect to the leader. They are told the password
+// runClient runs one of the programs that connect to the leader. They are told the password
 // in their environment, which others on the host do not see.
-func (s *source) program(ctx context.Context, program, option string, args ...string) (string, error) {
+func (s *leaderConn) runClient(ctx context.Context, program, option string, args ...string) (string, error) {
 	env := []string{"LC_ALL=C"}
 	if password := s.conn.Config().Password; password != "" {
 		env = append(env, "PGPASSWORD="+password)
 	}
-	c := s.info.without("password", "application_name")
-	out, err := s.call(ctx, env, program, append(args, option+"="+c.String())...)
-	return out.all, err
+	c := s.info.Without("password", "application_name")
+	out, err := s.runProgramEnv(ctx, env, program, append(args, option+"="+c.String())...)
+	return out.combined, err
 }
 
-// upstream is the server's own primary_conninfo, led to the leader, if that lets it in, else
+// primaryConninfo is the server's own primary_conninfo, led to the leader, if that lets it in, else
 // what we connect by. A name that is given there is the server's name as a standby.
-func (s *source) upstream(ctx context.Context, own string) conninfo {
-	next := s.info.without("dbname")
-	was, err := parseConninfo(own)
+func (s *leaderConn) primaryConninfo(ctx context.Context, own string) Conninfo {
+	next := s.info.Without("dbname")
+	was, err := ParseConninfo(own)
 	if err != nil || len(was) == 0 {
 		return next
 	}
-	if name := was.get("application_name"); name != "" && next.get("application_name") == "" {
-		next = append(next, keyword{"application_name", name})
+	if name := was.Get("application_name"); name != "" && next.Get("application_name") == "" {
+		next = append(next, Keyword{"application_name", name})
 	}
-	if host := s.info.get("host"); host != "" && !strings.Contains(host, ",") && s.info.get("hostaddr") == "" && was.get("user") != "" {
-		was = was.at(host, s.info.get("port"))
-		if conn, err := connectTo(ctx, was, "true"); err == nil {
-			closeConn(conn)
-			if name := next.get("application_name"); name != "" {
-				was = append(was.without("application_name"), keyword{"application_name", name})
+	if host := s.info.Get("host"); host != "" && !strings.Contains(host, ",") && s.info.Get("hostaddr") == "" && was.Get("user") != "" {
+		was = was.WithHost(host, s.info.Get("port"))
+		if conn, err := connect(ctx, was, "true"); err == nil {
+			CloseConn(conn)
+			if name := next.Get("application_name"); name != "" {
+				was = append(was.Without("application_name"), Keyword{"application_name", name})
 			}
 			return was
 		}
@@ -257,11 +257,11 @@ func (s *source) upstream(ctx context.Context, own string) conninfo {
 	return next
 }
 
-// sourceInfo reads a connection string and adds what libpq takes from the environment: the
+// parseSource reads a connection string and adds what libpq takes from the environment: the
 // server that will follow does not have ours. The database is postgres unless said otherwise:
 // libpq's default, one by the user's name, is seldom there.
-func sourceInfo(text string) (conninfo, error) {
-	c, err := parseConninfo(text)
+func parseSource(text string) (Conninfo, error) {
+	c, err := ParseConninfo(text)
 	if err != nil {
 		return nil, errors.New(strings.Replace(err.Error(), "primary_conninfo", "the connection string", 1))
 	}
@@ -271,7 +271,7 @@ func sourceInfo(text string) (conninfo, error) {
 			host, port, _ := strings.Cut(one, ":")
 			hosts, ports = append(hosts, host), append(ports, port)
 		}
-		c = append(c, keyword{"host", strings.Join(hosts, ",")}, keyword{"port", strings.Join(ports, ",")})
+		c = append(c, Keyword{"host", strings.Join(hosts, ",")}, Keyword{"port", strings.Join(ports, ",")})
 	}
 	for _, d := range []struct{ name, variable, value string }{
 		{"host", "PGHOST", ""},
@@ -292,42 +292,42 @@ func sourceInfo(text string) (conninfo, error) {
 		if value == "" {
 			value = d.value
 		}
-		if value != "" && c.get(d.name) == "" && (d.name != "host" || c.get("hostaddr") == "") {
-			c = append(c, keyword{d.name, value})
+		if value != "" && c.Get(d.name) == "" && (d.name != "host" || c.Get("hostaddr") == "") {
+			c = append(c, Keyword{d.name, value})
 		}
 	}
 	home, err := os.UserHomeDir()
-	if file := filepath.Join(home, ".pgpass"); err == nil && c.get("password") == "" && c.get("passfile") == "" {
+	if file := filepath.Join(home, ".pgpass"); err == nil && c.Get("password") == "" && c.Get("passfile") == "" {
 		if _, err := os.Stat(file); err == nil {
-			c = append(c, keyword{"passfile", file})
+			c = append(c, Keyword{"passfile", file})
 		}
 	}
 	return c, nil
 }
 
-// without leaves keywords out.
-func (c conninfo) without(names ...string) conninfo {
-	return slices.DeleteFunc(slices.Clone(c), func(k keyword) bool { return slices.Contains(names, k.name) })
+// Without leaves keywords out.
+func (c Conninfo) Without(names ...string) Conninfo {
+	return slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return slices.Contains(names, k.Name) })
 }
 
-// connectTo connects as libpq would. What only libpq knows, pgx would send to the server as
+// connect connects as libpq would. What only libpq knows, pgx would send to the server as
 // a setting. replication is the startup parameter of that name.
-func connectTo(ctx context.Context, c conninfo, replication string) (*pgx.Conn, error) {
-	known := slices.DeleteFunc(slices.Clone(c), func(k keyword) bool {
+func connect(ctx context.Context, c Conninfo, replication string) (*pgx.Conn, error) {
+	known := slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool {
 		return !slices.Contains([]string{
 			"host", "port", "user", "password", "passfile", "dbname", "connect_timeout", "options", "service", "servicefile",
 			"sslmode", "sslcert", "sslkey", "sslrootcert", "sslpassword", "sslsni", "sslnegotiation", "channel_binding", "target_session_attrs", "krbsrvname",
-		}, k.name)
+		}, k.Name)
 	})
-	if address := c.get("hostaddr"); address != "" && c.get("host") == "" {
-		known = append(known, keyword{"host", address})
+	if address := c.Get("hostaddr"); address != "" && c.Get("host") == "" {
+		known = append(known, Keyword{"host", address})
 	}
 	config, err := pgx.ParseConfig(known.String())
 	if err != nil {
 		return nil, err
 	}
 	if config.ConnectTimeout == 0 {
-		config.ConnectTimeout = patience
+		config.ConnectTimeout = shortTimeout
 	}
 	config.RuntimeParams["application_name"] = "lsnproxy-rejoin"
 	if replication != "" {

@@ -13,9 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// start starts the server and waits until it receives what the leader writes.
-func (j *rejoining) start(ctx context.Context, options string) error {
-	end, err := mark(ctx, j.leader.conn) // so that there is something to receive
+// startAndAwaitStreaming starts the server and waits until it receives what the leader writes.
+func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
+	end, err := ForceFlush(ctx, j.leader.conn) // so that there is something to receive
 	if err != nil {
 		return err
 	}
@@ -23,32 +23,32 @@ func (j *rejoining) start(ctx context.Context, options string) error {
 	if err := j.leader.conn.QueryRow(ctx, "SELECT clock_timestamp()").Scan(&since); err != nil {
 		return err
 	}
-	if err = j.launch(ctx, options); err == nil {
-		err = j.wait(ctx, func() (bool, string, error) {
-			at, err := j.received(ctx, since)
+	if err = j.startServer(ctx, options); err == nil {
+		err = j.waitWhileProgressing(ctx, func() (bool, string, error) {
+			at, err := j.receivedLSN(ctx, since)
 			return at >= end, at.String(), err
 		})
 	}
 	if err == nil {
-		j.Log.Info("it follows", "data", j.Data, "leader", j.leader.info.get("host"), "slot", j.leader.slot)
+		j.Log.Info("it follows", "data", j.Data, "leader", j.leader.info.Get("host"), "slot", j.leader.slot)
 		return nil
 	}
-	if next, wrong := j.wants(ctx); wrong == nil && errors.Is(j.leader.has(ctx, next, j.size), errLogGone) {
-		return errLogGone
+	if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
+		return errWALRemoved
 	}
 	return fmt.Errorf("it does not follow: %w", err)
 }
 
-// launch starts the server, with options for its command line, or those that it had last,
+// startServer starts the server, with options for its command line, or those that it had last,
 // and waits until it accepts connections.
-func (h *host) launch(ctx context.Context, options string) error {
+func (h *localServer) startServer(ctx context.Context, options string) error {
 	if options == "" {
-		options = shell(h.options)
+		options = shellQuote(h.options)
 	}
-	options = strings.TrimSpace(shell(h.arguments()) + " " + options)
+	options = strings.TrimSpace(shellQuote(h.serverArgs()) + " " + options)
 	log := h.logFile()
 	if st, err := os.Stat(log); err == nil {
-		h.heard = st.Size()
+		h.logOffset = st.Size()
 	}
 	// How long pg_ctl waits is for us to say.
 	ctx, cancel := context.WithCancel(ctx)
@@ -56,21 +56,21 @@ func (h *host) launch(ctx context.Context, options string) error {
 	defer func() { cancel(); <-ended }()
 	go func() {
 		defer close(ended)
-		_, err = h.run(ctx, "pg_ctl", "start", "-D", h.folder, "-w", "-t", "1000000", "-l", log, "-o", options)
+		_, err = h.runProgram(ctx, "pg_ctl", "start", "-D", h.startDir, "-w", "-t", "1000000", "-l", log, "-o", options)
 	}()
-	return h.wait(ctx, func() (bool, string, error) {
+	return h.waitWhileProgressing(ctx, func() (bool, string, error) {
 		select {
 		case <-ended:
 			return true, "", err
 		default:
-			return false, h.title("startup"), nil // it has the file of log that is replayed
+			return false, h.processTitle("startup"), nil // it has the file of log that is replayed
 		}
 	})
 }
 
-// wait asks again and again whether something is done, for as long as what it tells of its
+// waitWhileProgressing asks again and again whether something is done, for as long as what it tells of its
 // progress changes now and then.
-func (h *host) wait(ctx context.Context, done func() (yes bool, progress string, err error)) error {
+func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes bool, progress string, err error)) error {
 	last, changed := "", time.Now()
 	for {
 		yes, progress, err := done()
@@ -84,7 +84,7 @@ func (h *host) wait(ctx context.Context, done func() (yes bool, progress string,
 			err = fmt.Errorf("there was no progress for %v", h.Timeout)
 		}
 		if err != nil {
-			return fmt.Errorf("%w; its log, %s, says: %s", err, h.logFile(), h.complaint())
+			return fmt.Errorf("%w; its log, %s, says: %s", err, h.logFile(), h.lastLoggedError())
 		}
 		select {
 		case <-ctx.Done():
@@ -94,8 +94,8 @@ func (h *host) wait(ctx context.Context, done func() (yes bool, progress string,
 	}
 }
 
-// title is that of the server's process of a kind, such as "startup".
-func (h *host) title(kind string) string {
+// processTitle is that of the server's process of a kind, such as "startup".
+func (h *localServer) processTitle(kind string) string {
 	lock, _ := os.ReadFile(h.path("postmaster.pid")) // it may not be there yet
 	pid, _, _ := strings.Cut(string(lock), "\n")
 	children, _ := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
@@ -110,7 +110,7 @@ func (h *host) title(kind string) string {
 
 // logFile is where the server's log goes when we start it: to Debian's place if it is one of
 // Debian's clusters.
-func (h *host) logFile() string {
+func (h *localServer) logFile() string {
 	if cluster, ok := strings.CutPrefix(filepath.Dir(h.config), "/etc/postgresql/"); ok {
 		path := "/var/log/postgresql/postgresql-" + strings.ReplaceAll(cluster, "/", "-") + ".log"
 		if f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0); err == nil {
@@ -121,11 +121,11 @@ func (h *host) logFile() string {
 	return h.path("rejoin.log")
 }
 
-var complaints = regexp.MustCompile(`(?m)^.*(FATAL|PANIC|ERROR): .*$`)
+var errorLine = regexp.MustCompile(`(?m)^.*(FATAL|PANIC|ERROR): .*$`)
 
-// complaint is the last error in the server's log since it was started.
-func (h *host) complaint() string {
-	path, from := h.logFile(), h.heard
+// lastLoggedError is the last error in the server's log since it was started.
+func (h *localServer) lastLoggedError() string {
+	path, from := h.logFile(), h.logOffset
 	// A collector of its own has the rest ("current_logfiles" in the manual).
 	if now, err := os.ReadFile(h.path("current_logfiles")); err == nil {
 		if _, name, ok := strings.Cut(strings.TrimSpace(lastLine(string(now))), " "); ok {
@@ -139,26 +139,26 @@ func (h *host) complaint() string {
 		return err.Error()
 	}
 	text = text[min(int(from), len(text)):]
-	if all := complaints.FindAll(text, -1); len(all) > 0 {
+	if all := errorLine.FindAll(text, -1); len(all) > 0 {
 		return string(all[len(all)-1])
 	}
 	return lastLine(string(text))
 }
 
-var receiving = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9A-F]+)`)
+var walReceiverTitle = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9A-F]+)`)
 
-// received is how far the server has received since a time: as its slot says, or without one
+// receivedLSN is how far the server has received since a time: as its slot says, or without one
 // the title of its receiver. If titles are not kept up to date (update_process_title), the
 // leader tells those who may see it.
-func (j *rejoining) received(ctx context.Context, since time.Time) (lsn.LSN, error) {
-	if m := receiving.FindStringSubmatch(j.title("walreceiver")); m != nil && j.leader.slot == "" {
+func (j *job) receivedLSN(ctx context.Context, since time.Time) (lsn.LSN, error) {
+	if m := walReceiverTitle.FindStringSubmatch(j.processTitle("walreceiver")); m != nil && j.leader.slot == "" {
 		return lsn.Parse(m[1])
 	}
 	var text string
 	err := j.leader.conn.QueryRow(ctx, `SELECT COALESCE(CASE WHEN $1 <> ''
  THEN (SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = $1 AND active)
  ELSE (SELECT max(flush_lsn) FROM pg_stat_replication WHERE state = 'streaming' AND backend_start > $2 AND application_name = $3)
- END, '0/0')::text`, j.leader.slot, since, j.name).Scan(&text)
+ END, '0/0')::text`, j.leader.slot, since, j.standbyName).Scan(&text)
 	if err != nil {
 		return 0, err
 	}

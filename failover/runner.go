@@ -83,51 +83,51 @@ func (o Options) withDefaults() Options {
 // Runner looks at the nodes, tells the coordinator what it sees, and while this proxy
 // is the coordinator does what Next says.
 type Runner struct {
-	o       Options
-	login   atomic.Pointer[Login]
-	decider Decider
-	probes  atomic.Pointer[[]*probe] // never changed, only replaced: see SetNodes
-	links   links
-	kick    chan struct{} // one slot: a look has brought something
-	asks    chan *ask
-	hooks   hooks
-	awake   wakefulness
-	lacking atomic.Bool // durability is sync, and the leader does not stream to all others
+	o              Options
+	login          atomic.Pointer[Login]
+	decider        Decider
+	probes         atomic.Pointer[[]*probe] // never changed, only replaced: see SetNodes
+	conns          connSet
+	wake           chan struct{} // one slot: a look has brought something
+	switchovers    chan *switchoverRequest
+	hooks          hookRunner
+	stalls         stallDetector
+	standbyMissing atomic.Bool // durability is sync, and the leader does not stream to all others
 
-	// life is held to start, to change the nodes and to close.
-	life   sync.Mutex
-	ctx    context.Context // nil before Start
-	cancel context.CancelFunc
-	all    sync.WaitGroup // every goroutine
+	// lifecycleMu is held to start, to change the nodes and to close.
+	lifecycleMu sync.Mutex
+	ctx         context.Context // nil before Start
+	cancel      context.CancelFunc
+	goroutines  sync.WaitGroup // every goroutine
 
-	status atomic.Pointer[Status]
-	counts counts
+	status   atomic.Pointer[Status]
+	counters counters
 
 	// Of the goroutine that runs.
-	memory
-	phase   Phase
-	blocked bool
-	why     string
-	asked   *ask
-	decreed uint64 // the epoch that this proxy was in when it looked last
-	outcome string // why the last decree with a leader was made
-	keeper  keeper
-	outlook outlook
-	rights  rights
-	planned bool // maintenance was announced when this proxy looked last
+	epochState
+	phase            Phase
+	blocked          bool
+	why              string
+	switchover       *switchoverRequest
+	lastEpoch        uint64 // the epoch that this proxy was in when it looked last
+	outcome          string // why the last decree with a leader was made
+	history          historyWriter
+	advisor          advisor
+	privileges       privilegeAudit
+	wasInMaintenance bool // maintenance was announced when this proxy looked last
 }
 
-// memory is what a coordinator remembers only for itself, of the decree it is at.
-type memory struct {
+// epochState is what a coordinator remembers only for itself, of the decree it is at.
+type epochState struct {
 	epoch    uint64
-	since    topology.Instant
+	fencedAt topology.Instant
 	mark     lsn.LSN // see Input.Mark
 	recorded bool
-	hooked   map[string]bool
+	notified map[string]bool
 }
 
-// counts are for metrics.
-type counts struct {
+// counters are for metrics.
+type counters struct {
 	steps, failures, changes atomic.Uint64
 }
 
@@ -156,44 +156,44 @@ type Stat struct {
 
 // New makes a Runner that does nothing before Start.
 func New(decider Decider, o Options) *Runner {
-	r := &Runner{o: o.withDefaults(), decider: decider, kick: make(chan struct{}, 1), asks: make(chan *ask)}
+	r := &Runner{o: o.withDefaults(), decider: decider, wake: make(chan struct{}, 1), switchovers: make(chan *switchoverRequest)}
 	r.SetLogin(Login{User: o.User, Password: o.Password, TLS: o.TLS})
 	r.probes.Store(new([]*probe))
 	r.SetNodes(o.Nodes, o.Patroni)
-	r.hooks = hooks{commands: r.o.Hooks, timeout: r.o.HookTimeout, log: r.o.Log}
-	r.keeper.r, r.keeper.wake = r, make(chan struct{}, 1)
-	r.awake.most = r.o.Timeout / 2
+	r.hooks = hookRunner{commands: r.o.Hooks, timeout: r.o.HookTimeout, log: r.o.Log}
+	r.history.r, r.history.wake = r, make(chan struct{}, 1)
+	r.stalls.maxGap = r.o.Timeout / 2
 	r.status.Store(&Status{Phase: Steady})
 	return r
 }
 
 // Start begins. It returns at once and must be called at most once.
 func (r *Runner) Start() {
-	r.life.Lock()
-	defer r.life.Unlock()
+	r.lifecycleMu.Lock()
+	defer r.lifecycleMu.Unlock()
 	ctx, cancel := context.WithCancel(context.Background())
 	r.ctx, r.cancel = ctx, cancel
 	// A goroutine for each node, one that notices standstills, one that keeps the record, one
 	// that looks whether rights are missing and one that decides; Close ends them and waits.
-	r.all.Go(func() { r.awake.run(ctx) })
-	r.all.Go(func() { r.keeper.run(ctx) })
+	r.goroutines.Go(func() { r.stalls.run(ctx) })
+	r.goroutines.Go(func() { r.history.run(ctx) })
 	if r.o.Mode == Promote {
-		r.all.Go(func() { r.audit(ctx) })
+		r.goroutines.Go(func() { r.auditLoop(ctx) })
 	}
-	for _, p := range r.nodes() {
-		r.begin(p)
+	for _, p := range r.allProbes() {
+		r.startProbe(p)
 	}
-	r.all.Go(func() { r.run(ctx) })
-	r.all.Go(func() { r.leave(ctx) })
+	r.goroutines.Go(func() { r.run(ctx) })
+	r.goroutines.Go(func() { r.closeRejectingLoop(ctx) })
 }
 
 // Close ends everything that Start began, and returns when it is gone. What the
 // runner was doing may be half done; the next coordinator goes on with it.
 func (r *Runner) Close() {
-	r.life.Lock()
-	defer r.life.Unlock()
+	r.lifecycleMu.Lock()
+	defer r.lifecycleMu.Unlock()
 	r.cancel()
-	r.all.Wait()
+	r.goroutines.Wait()
 	r.hooks.wait()
 }
 
@@ -204,7 +204,7 @@ func (r *Runner) Status() *Status { return r.status.Load() }
 func (r *Runner) Stat() Stat {
 	return Stat{
 		Status: *r.status.Load(),
-		Steps:  r.counts.steps.Load(), Failures: r.counts.failures.Load(), Changes: r.counts.changes.Load(),
+		Steps:  r.counters.steps.Load(), Failures: r.counters.failures.Load(), Changes: r.counters.changes.Load(),
 	}
 }
 
@@ -212,80 +212,80 @@ func (r *Runner) Stat() Stat {
 // something is.
 func (r *Runner) interval() time.Duration { return r.o.Timeout / 6 }
 
-const urgent = 20 * time.Millisecond
+const fastInterval = 20 * time.Millisecond
 
 func (r *Runner) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		changed := r.decider.Changed()
-		pause := r.turn(ctx)
+		pause := r.runOnce(ctx)
 		timer := time.NewTimer(pause)
 		select {
 		case <-ctx.Done():
 		case <-changed:
-		case <-r.kick:
+		case <-r.wake:
 		case <-timer.C:
-		case a := <-r.asks:
-			r.take(a)
+		case a := <-r.switchovers:
+			r.startSwitchover(a)
 		}
 		timer.Stop()
 	}
-	r.answer(errors.New("this proxy is shutting down"))
+	r.finishSwitchover(errors.New("this proxy is shutting down"))
 }
 
-// turn makes one decision and carries it out. It returns how long to wait at most.
-func (r *Runner) turn(ctx context.Context) time.Duration {
+// runOnce makes one decision and carries it out. It returns how long to wait at most.
+func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	state := r.decider.State()
-	in, err := r.input(state)
+	in, err := r.buildInput(state)
 	if err != nil {
-		r.show(state, nil, Step{Phase: Steady, Blocked: true, Why: err.Error()})
+		r.publishStatus(state, nil, Step{Phase: Steady, Blocked: true, Why: err.Error()})
 		return r.interval()
 	}
-	r.outlook.foresee(r.rights.known(*in), r.interval())
-	r.announce(in.Maintenance, state.Maintenance.Until)
-	r.report(in.Sights[0])
-	r.settle(state, in.Decree)
+	r.advisor.update(r.privileges.applyTo(*in), r.interval())
+	r.logMaintenanceChange(in.Maintenance, state.Maintenance.Until)
+	r.sendReport(in.Sights[0])
+	r.checkSwitchoverOutcome(state, in.Decree)
 	if !state.Coordinates {
-		r.memory = memory{}
-		r.hurry(Step{Phase: Steady})
-		r.show(state, in, Step{Phase: Steady, Why: "another proxy coordinates"})
+		r.epochState = epochState{}
+		r.setPollingRate(Step{Phase: Steady})
+		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy coordinates"})
 		return r.interval()
 	}
 	step := Next(*in)
-	r.show(state, in, step)
-	r.outlook.complain(in, r.o.Log.Warn)
-	r.hurry(step)
-	r.hook(step, in)
+	r.publishStatus(state, in, step)
+	r.advisor.logLastingProblems(in, r.o.Log.Warn)
+	r.setPollingRate(step)
+	r.notifyHooks(step, in)
 	if step.Do == Wait {
 		if step.Phase == Steady {
-			r.amend(ctx, state, in)
-			r.keeper.tend(in, state.Failovers)
+			r.amendLostBytes(ctx, state, in)
+			r.history.submitIfDue(in, state.Failovers)
 		}
-		if step.calm() {
+		if step.isIdle() {
 			return r.interval()
 		}
-		return urgent
+		return fastInterval
 	}
-	r.counts.steps.Add(1)
-	if err := r.do(ctx, state, in, step); err != nil && ctx.Err() == nil {
-		r.counts.failures.Add(1)
+	r.counters.steps.Add(1)
+	if err := r.executeStep(ctx, state, in, step); err != nil && ctx.Err() == nil {
+		r.counters.failures.Add(1)
 		r.o.Log.Warn("failover: "+step.Do.String()+" failed", "node", step.Node, "error", err)
-		return urgent
+		return fastInterval
 	}
 	return 0
 }
 
-// hurry has the nodes looked at often while something is going on.
-func (r *Runner) hurry(s Step) {
-	for _, p := range r.nodes() {
-		on := !s.calm()
-		if p.hurry.Swap(on) != on && on {
-			p.look()
+// setPollingRate has the nodes looked at often while something is going on.
+func (r *Runner) setPollingRate(s Step) {
+	for _, p := range r.allProbes() {
+		on := !s.isIdle()
+		if p.fastPolling.Swap(on) != on && on {
+			p.requestCheck()
 		}
 	}
 }
 
-// input gathers what Next decides from.
-func (r *Runner) input(state *election.State) (*Input, error) {
+// buildInput gathers what Next decides from.
+func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	d := Decree{Epoch: state.Decree.Epoch, System: state.Decree.SystemID, Leader: state.Decree.Leader, Timeline: state.Decree.Timeline}
 	if len(state.Decree.Plan) > 0 {
 		d.Change = new(Change)
@@ -295,31 +295,31 @@ func (r *Runner) input(state *election.State) (*Input, error) {
 	}
 	now := topology.Now()
 	if r.epoch != d.Epoch {
-		r.memory = memory{epoch: d.Epoch}
-		for _, p := range r.nodes() {
-			p.forgive()
+		r.epochState = epochState{epoch: d.Epoch}
+		for _, p := range r.allProbes() {
+			p.clearRefusals()
 		}
 	}
-	if r.decreed != d.Epoch { // memory is emptied again and again where nobody coordinates
-		r.decreed = d.Epoch
-		if p := r.probe(d.Leader); p != nil {
-			p.leads()
+	if r.lastEpoch != d.Epoch { // memory is emptied again and again where nobody coordinates
+		r.lastEpoch = d.Epoch
+		if p := r.probeFor(d.Leader); p != nil {
+			p.resetSilence()
 		}
 	}
 	fenced := r.decider.IsFenced(d.Epoch)
-	if fenced && r.since == 0 {
-		r.since = now
+	if fenced && r.fencedAt == 0 {
+		r.fencedAt = now
 	}
 	in := &Input{
 		Settings: r.o.Settings, Now: now, Wall: time.Now().UnixMilli(),
-		Decree: d, Fenced: fenced, Since: r.since, Voters: len(state.Voters),
-		Mark: r.mark, Recorded: r.recorded, Maintenance: maintained(state),
+		Decree: d, Fenced: fenced, Since: r.fencedAt, Voters: len(state.Voters),
+		Mark: r.mark, Recorded: r.recorded, Maintenance: inMaintenance(state),
 	}
-	for _, p := range r.nodes() {
-		in.Nodes = append(in.Nodes, p.node())
+	for _, p := range r.allProbes() {
+		in.Nodes = append(in.Nodes, p.snapshot())
 	}
-	in.Nodes = d.distinct(in.Nodes)
-	own := r.sight(&d, now)
+	in.Nodes = d.dedupNodes(in.Nodes)
+	own := r.leaderSight(&d, now)
 	if r.o.Acknowledged != nil {
 		own.Acked = r.o.Acknowledged()
 	}
@@ -327,29 +327,29 @@ func (r *Runner) input(state *election.State) (*Input, error) {
 		own.Unplaced = r.o.Unplaced()
 	}
 	in.Sights, in.Acked, in.Unplaced = append(in.Sights, own), slices.Clone(own.Acked), slices.Clone(own.Unplaced)
-	r.hear(in, state.Self.ID)
-	if r.asked != nil && r.asked.epoch == d.Epoch {
-		in.Wish = &r.asked.wish
+	r.addPeerReports(in, state.Self.ID)
+	if r.switchover != nil && r.switchover.epoch == d.Epoch {
+		in.Wish = &r.switchover.wish
 	}
 	return in, nil
 }
 
-// sight is what this proxy sees of the leader, or of the one that is to be replaced.
-func (r *Runner) sight(d *Decree, now topology.Instant) Sight {
+// leaderSight is what this proxy sees of the leader, or of the one that is to be replaced.
+func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	leader := d.Leader
 	if leader == "" && d.Change != nil {
 		leader = d.Change.Old
 	}
-	for _, p := range r.nodes() {
+	for _, p := range r.allProbes() {
 		if p.address == leader {
-			return p.sight(d.Timeline, now, r.awake.since(now), r.interval())
+			return p.leaderSight(d.Timeline, now, r.stalls.tick(now), r.interval())
 		}
 	}
 	return Sight{Leader: leader}
 }
 
-// hear adds what the other voters report.
-func (r *Runner) hear(in *Input, self string) {
+// addPeerReports adds what the other voters report.
+func (r *Runner) addPeerReports(in *Input, self string) {
 	for _, other := range r.decider.Reports() {
 		age := time.Since(other.At)
 		var said Sight
@@ -367,8 +367,8 @@ func (r *Runner) hear(in *Input, self string) {
 	}
 }
 
-// report tells the coordinator what this proxy sees.
-func (r *Runner) report(s Sight) {
+// sendReport tells the coordinator what this proxy sees.
+func (r *Runner) sendReport(s Sight) {
 	text, err := json.Marshal(s)
 	if err == nil {
 		err = r.decider.Report(text)
@@ -378,16 +378,16 @@ func (r *Runner) report(s Sight) {
 	}
 }
 
-// show publishes and logs what the runner is at, a line for each phase.
-func (r *Runner) show(state *election.State, in *Input, s Step) {
+// publishStatus publishes and logs what the runner is at, a line for each phase.
+func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	now := &Status{
 		Coordinates: state.Coordinates, Phase: s.Phase, Blocked: s.Blocked, Why: s.Why,
-		Forecast: r.outlook.Forecast, Concerns: r.outlook.Concerns,
+		Forecast: r.advisor.Forecast, Concerns: r.advisor.Concerns,
 	}
 	if in != nil {
-		now.Remedy, now.Change, now.Nodes = in.remedy(s), in.Decree.Change, in.Nodes
+		now.Remedy, now.Change, now.Nodes = in.remedyFor(s), in.Decree.Change, in.Nodes
 	}
-	if maintained(state) {
+	if inMaintenance(state) {
 		now.Maintenance = state.Maintenance.Until
 	}
 	r.status.Store(now)

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestDistinct: each server counts once, by the name that the decree has for it.
-func TestDistinct(t *testing.T) {
+// TestDedupNodes: each server counts once, by the name that the decree has for it.
+func TestDedupNodes(t *testing.T) {
 	node := func(address string, run int64, failed string) Node {
 		return Node{Address: address, System: 7, Seen: 1, Identity: Identity{Run: run}, Failed: failed}
 	}
@@ -32,7 +32,7 @@ func TestDistinct(t *testing.T) {
 		{Decree{}, []Node{node("a", 0, "down"), node("b", 0, "down")}, "a b"}, // never seen
 	} {
 		var got []string
-		for _, n := range c.decree.distinct(c.nodes) {
+		for _, n := range c.decree.dedupNodes(c.nodes) {
 			got = append(got, n.Address)
 		}
 		if text := strings.Join(got, " "); text != c.want {
@@ -79,28 +79,28 @@ func TestAlias(t *testing.T) {
 		{"it lacks some of the log", gone(node("a", 1, 10, 5)), restarted(func(n *Node) { n.Received = 999 }), true},
 	} {
 		in.Nodes = []Node{c.a, c.b}
-		if _, disputed := in.overtaken(); disputed != c.disputed {
+		if _, disputed := in.checkExternalPromotion(); disputed != c.disputed {
 			t.Errorf("%s: disputed %v", c.why, disputed)
 		}
 	}
 }
 
-// leaderOfTwoNames starts a leader that is decreed by an alias, and a follower. two tells whether both answer
+// startLeaderWithAlias starts a leader that is decreed by an alias, and a follower. two tells whether both answer
 // and count as two.
-func leaderOfTwoNames(t *testing.T) (w *watched, alias *pgcluster.Link, two func() bool) {
-	o := quick()
+func startLeaderWithAlias(t *testing.T) (w *testCluster, alias *pgcluster.Link, two func() bool) {
+	o := fastOptions()
 	o.Mode = Observe
-	w = &watched{t: t, cluster: pgtest.Start(t, pgcluster.Options{Followers: 1}), options: o}
+	w = &testCluster{t: t, cluster: pgtest.Start(t, pgcluster.Options{Followers: 1}), options: o}
 	w.nodes = w.cluster.Nodes()
 	alias, err := pgcluster.NewLink(w.nodes[0].Addr())
 	must(t, err)
 	t.Cleanup(alias.Close)
 	w.aliases = []string{alias.Addr()}
-	w.run()
+	w.startProxy()
 	eventually(t, "it leads by its first name", func() bool { return w.decider.Node.State().Decree.Leader == alias.Addr() })
 	two = func() bool {
 		nodes := w.Status().Nodes
-		return len(nodes) == 2 && nodes[0].ok() && nodes[1].ok()
+		return len(nodes) == 2 && nodes[0].isReachable() && nodes[1].isReachable()
 	}
 	eventually(t, "the servers are two", two)
 	return w, alias, two
@@ -110,11 +110,11 @@ func leaderOfTwoNames(t *testing.T) (w *watched, alias *pgcluster.Link, two func
 // The decree takes the other, and nobody has to step in.
 func TestNameLostInRestart(t *testing.T) {
 	t.Parallel()
-	w, alias, _ := leaderOfTwoNames(t)
+	w, alias, _ := startLeaderWithAlias(t)
 	must(t, alias.Refuse())
 	alias.Reset()
 	must(t, w.nodes[0].Restart(soon(t)))
-	w.decrees(0, 1)
+	w.awaitLeader(0, 1)
 	if f := w.decider.Node.State().Failovers; len(f) > 0 {
 		t.Errorf("the record: %+v", f)
 	}
@@ -125,13 +125,13 @@ func TestNameLostInRestart(t *testing.T) {
 // that leads the same timeline is a dispute.
 func TestLeaderOfTwoNames(t *testing.T) {
 	t.Parallel()
-	w, alias, two := leaderOfTwoNames(t)
+	w, alias, two := startLeaderWithAlias(t)
 	decree := func() election.Decree { return w.decider.Node.State().Decree }
 
 	epoch, before := decree().Epoch, topology.Now()
 	must(t, w.nodes[0].Restart(soon(t)))
 	eventually(t, "both names have shown the restart", func() bool {
-		return w.probe(alias.Addr()).node().Began > before && w.probe(w.nodes[0].Addr()).node().Began > before && two()
+		return w.probeFor(alias.Addr()).snapshot().Began > before && w.probeFor(w.nodes[0].Addr()).snapshot().Began > before && two()
 	})
 	if d := decree(); d.Epoch != epoch {
 		t.Errorf("a restart is taken for a dispute: %+v", d)
@@ -139,7 +139,7 @@ func TestLeaderOfTwoNames(t *testing.T) {
 
 	must(t, alias.Refuse())
 	alias.Reset()
-	w.decrees(0, 1)
+	w.awaitLeader(0, 1)
 	if f := w.decider.Node.State().Failovers; len(f) > 0 {
 		t.Errorf("the record: %+v", f)
 	}
@@ -147,5 +147,5 @@ func TestLeaderOfTwoNames(t *testing.T) {
 	must(t, w.nodes[1].Stop(pgcluster.Fast))
 	must(t, os.Remove(filepath.Join(w.nodes[1].DataDir(), "standby.signal")))
 	must(t, w.nodes[1].Start(soon(t)))
-	w.blocks("both claim to lead timeline 1")
+	w.awaitBlocked("both claim to lead timeline 1")
 }

@@ -23,14 +23,16 @@ type Identity struct {
 	Run int64 `json:"run,omitempty"`
 }
 
-// marks is what the names of such slots begin with.
-const marks = "lsnproxy_node_"
+// markerSlotPrefix is what the names of such slots begin with.
+const markerSlotPrefix = "lsnproxy_node_"
 
-// is reports whether both are of the same server. A disk that was copied with its slots
+// isSameServer reports whether both are of the same server. A disk that was copied with its slots
 // is two servers with one mark, which only a run tells apart.
-func (i Identity) is(o Identity) bool { return i.sameRun(o) || i.Mark != "" && i.Mark == o.Mark }
+func (i Identity) isSameServer(o Identity) bool {
+	return i.isSameRun(o) || i.Mark != "" && i.Mark == o.Mark
+}
 
-func (i Identity) sameRun(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
+func (i Identity) isSameRun(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
 
 // Sender is a connection over which a leader streams.
 type Sender struct {
@@ -86,25 +88,25 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		Seen: true, Names: leader.Names, At: max(leader.Received, 1), Clock: leader.Clock,
 		Own: leader.Name, Identity: leader.Identity, Least: s.Least,
 	}
-	if s.At == 0 || s.Names != leader.Names || !s.Identity.is(leader.Identity) {
+	if s.At == 0 || s.Names != leader.Names || !s.Identity.isSameServer(leader.Identity) {
 		// Until here, others may have been waited for, or nobody.
 		s.Standbys, next.Least = nil, next.At
 	}
-	rule, _ := parseRule(leader.Names)
-	sameRun := s.Identity.sameRun(leader.Identity) // else its processes are others
-	least := next.At                               // that all of them have
+	rule, _ := parseSyncRule(leader.Names)
+	sameRun := s.Identity.isSameRun(leader.Identity) // else its processes are others
+	least := next.At                                 // that all of them have
 	for _, sender := range leader.Senders {
 		if sender.Sync {
 			next.Now = append(next.Now, sender.Name)
 		}
-		if !rule.lists(sender.Name) {
+		if !rule.includes(sender.Name) {
 			continue
 		}
 		standby := Standby{Name: sender.Name, PID: sender.PID, Replayed: sender.Replayed}
 		if i := slices.IndexFunc(s.Standbys, func(o Standby) bool { return sameRun && o.PID == sender.PID && o.Left == 0 }); i >= 0 {
 			standby.Identity, standby.Shared = s.Standbys[i].Identity, s.Standbys[i].Shared
 		}
-		if all := bearers(leader, sender.Name, nodes); len(all) > 0 {
+		if all := nodesStreamingAs(leader, sender.Name, nodes); len(all) > 0 {
 			same := func(o Standby) bool { return strings.EqualFold(o.Name, sender.Name) }
 			before := len(slices.DeleteFunc(slices.Clone(next.Standbys), func(o Standby) bool { return !same(o) }))
 			standby.Identity, standby.Shared = all[before].Identity, len(all) > 1
@@ -112,26 +114,26 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 		next.Standbys = append(next.Standbys, standby)
 		least = min(least, sender.Flushed)
 	}
-	there := next.Standbys
+	connected := next.Standbys
 	all := slices.Clone(s.Standbys)
 	for i := range nodes {
 		// One that was away may have been back between the two looks, and be gone again.
-		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.lists(n.Name) && n.mayStream(leader.Address, since, nodes) {
-			all = slices.DeleteFunc(all, func(o Standby) bool { return o.Left != 0 && o.Identity.is(n.Identity) })
+		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.includes(n.Name) && n.mayHaveStreamed(leader.Address, since, nodes) {
+			all = slices.DeleteFunc(all, func(o Standby) bool { return o.Left != 0 && o.Identity.isSameServer(n.Identity) })
 			all = append(all, Standby{Name: n.Name, Identity: n.Identity, Left: next.At})
 		}
 	}
 	for _, gone := range all {
-		if gone.Shared && gone.Left == 0 && !slices.ContainsFunc(there, func(o Standby) bool { return sameRun && o.PID == gone.PID }) {
+		if gone.Shared && gone.Left == 0 && !slices.ContainsFunc(connected, func(o Standby) bool { return sameRun && o.PID == gone.PID }) {
 			gone.Identity = Identity{} // one of them has left, and it is not known which
 		}
-		if slices.ContainsFunc(there, func(o Standby) bool {
-			return sameRun && gone.Left == 0 && o.PID == gone.PID || o.Identity.is(gone.Identity)
+		if slices.ContainsFunc(connected, func(o Standby) bool {
+			return sameRun && gone.Left == 0 && o.PID == gone.PID || o.Identity.isSameServer(gone.Identity)
 		}) {
 			continue // it is there, or back
 		}
 		gone.Left = cmp.Or(gone.Left, next.At)
-		if len(there) > 0 && least >= gone.Left || len(next.Standbys) >= maxStandbys {
+		if len(connected) > 0 && least >= gone.Left || len(next.Standbys) >= maxStandbys {
 			next.Least = max(next.Least, gone.Left) // the others have all that it may have
 			continue
 		}
@@ -140,14 +142,14 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	return next
 }
 
-// bearers are the nodes that receive from a leader under a name, if all its connections of
+// nodesStreamingAs are the nodes that receive from a leader under a name, if all its connections of
 // that name are theirs. Where there are several, it is not known which is whose.
-func bearers(leader *Node, name string, nodes []Node) []*Node {
+func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	var found []*Node
 	for i := range nodes {
 		n := &nodes[i]
-		if n.Address == leader.Address || !n.ok() || !n.Streaming || !strings.EqualFold(n.Name, name) || n.elsewhere(leader.Address, nodes) ||
-			slices.ContainsFunc(found, func(o *Node) bool { return o.Identity.sameRun(n.Identity) }) {
+		if n.Address == leader.Address || !n.isReachable() || !n.Streaming || !strings.EqualFold(n.Name, name) || n.streamsFromOther(leader.Address, nodes) ||
+			slices.ContainsFunc(found, func(o *Node) bool { return o.Identity.isSameRun(n.Identity) }) {
 			continue
 		}
 		found = append(found, n)
@@ -170,8 +172,8 @@ func bearers(leader *Node, name string, nodes []Node) []*Node {
 	return found
 }
 
-// upTo is what would be known if no more than end had been written.
-func (s Sync) upTo(end lsn.LSN) Sync {
+// cappedAt is what would be known if no more than end had been written.
+func (s Sync) cappedAt(end lsn.LSN) Sync {
 	s.Least, s.Standbys = min(s.Least, end), slices.Clone(s.Standbys)
 	for i := range s.Standbys {
 		o := &s.Standbys[i]
@@ -180,23 +182,23 @@ func (s Sync) upTo(end lsn.LSN) Sync {
 	return s
 }
 
-// later reports whether s is what a leader said after it had said o.
-func (s Sync) later(o Sync) bool {
+// isNewerThan reports whether s is what a leader said after it had said o.
+func (s Sync) isNewerThan(o Sync) bool {
 	return s.At > o.At || s.At == o.At && s.Clock > o.Clock
 }
 
-// synchronous is what the old leader said last of its standbys, to whichever proxy.
-func (in *Input) synchronous(c *Change) Sync {
+// latestSync is what the old leader said last of its standbys, to whichever proxy.
+func (in *Input) latestSync(c *Change) Sync {
 	last := c.Sync
 	for _, s := range in.Sights {
-		if s.Leader == c.Old && s.Timeline == c.Timeline && s.Sync.Seen && (!last.Seen || s.Sync.later(last)) {
+		if s.Leader == c.Old && s.Timeline == c.Timeline && s.Sync.Seen && (!last.Seen || s.Sync.isNewerThan(last)) {
 			last = s.Sync
 		}
 	}
 	return last
 }
 
-// incomplete says why the furthest of the followers that are measured may lack a commit
+// checkSyncCommits says why the furthest of the followers that are measured may lack a commit
 // that was acknowledged by synchronous standbys; "" if it cannot.
 //
 // A commit is with so many of those that the old leader streamed to under the names that
@@ -207,10 +209,10 @@ func (in *Input) synchronous(c *Change) Sync {
 // What is left: one that was away may have come back, confirmed a commit that no other
 // has, and been lost together with the leader, all of it between two looks at the leader.
 // They are close together while one is away (watchful).
-func (in *Input) incomplete(best *Node) string {
+func (in *Input) checkSyncCommits(best *Node) string {
 	c := in.Decree.Change
-	sync := in.synchronous(c)
-	rule, ok := parseRule(sync.Names)
+	sync := in.latestSync(c)
+	rule, ok := parseSyncRule(sync.Names)
 	switch {
 	case !sync.Seen:
 		return c.Old + " was never asked for its synchronous standbys"
@@ -218,7 +220,7 @@ func (in *Input) incomplete(best *Node) string {
 		return c.Old + " had no synchronous standby (synchronous_standby_names was empty)"
 	case sync.At == 0:
 		return "only a proxy of an older version has seen the synchronous standbys of " + c.Old
-	case in.measuredAs(sync.Identity, sync.Least):
+	case in.isMeasured(sync.Identity, sync.Least):
 		return "" // the old leader's own log is there
 	case best.Received < sync.Least:
 		return fmt.Sprintf("%s has received up to %v, and what %s had committed up to %v may be elsewhere", best.Address, best.Received, c.Old, sync.Least)
@@ -228,14 +230,14 @@ func (in *Input) incomplete(best *Node) string {
 		if s.Shared {
 			s.Replayed = 0
 		}
-		if !in.measuredAs(s.Identity, s.Replayed) && (s.Left == 0 || s.Left > best.Received) {
-			missing = append(missing, in.describe(s))
+		if !in.isMeasured(s.Identity, s.Replayed) && (s.Left == 0 || s.Left > best.Received) {
+			missing = append(missing, in.describeStandby(s))
 		}
 	}
 	for _, s := range c.Returned {
-		ledBefore := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.ok() && !n.Follower && n.Identity.is(s.Identity) })
-		if !in.measuredAs(s.Identity, 0) && !ledBefore {
-			missing = append(missing, in.describe(s)+", which may have come back just before")
+		ledBefore := slices.ContainsFunc(in.Nodes, func(n Node) bool { return n.isReachable() && !n.Follower && n.Identity.isSameServer(s.Identity) })
+		if !in.isMeasured(s.Identity, 0) && !ledBefore {
+			missing = append(missing, in.describeStandby(s)+", which may have come back just before")
 		}
 	}
 	if len(missing) < rule.count {
@@ -245,20 +247,20 @@ func (in *Input) incomplete(best *Node) string {
 		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
 }
 
-// measuredAs reports whether a server was measured, and is what it was when it was at
+// isMeasured reports whether a server was measured, and is what it was when it was at
 // least so far. Where a disk was copied with its slots, one of several may be the one: then
 // all of them must be measured.
-func (in *Input) measuredAs(id Identity, least lsn.LSN) bool {
+func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
 	alike, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
-		if n.Seen == 0 || !n.Identity.is(id) {
+		if n.Seen == 0 || !n.Identity.isSameServer(id) {
 			continue
 		}
-		if n.Identity.sameRun(id) {
-			return in.eligible(n) && n.Received >= least
+		if n.Identity.isSameRun(id) {
+			return in.isPromotable(n) && n.Received >= least
 		}
-		if !in.eligible(n) {
+		if !in.isPromotable(n) {
 			return false
 		}
 		alike, furthest = alike+1, max(furthest, n.Received)
@@ -266,10 +268,10 @@ func (in *Input) measuredAs(id Identity, least lsn.LSN) bool {
 	return alike > 0 && furthest >= least
 }
 
-// describe tells people which server is meant.
-func (in *Input) describe(s Standby) string {
+// describeStandby tells people which server is meant.
+func (in *Input) describeStandby(s Standby) string {
 	for i := range in.Nodes {
-		if n := &in.Nodes[i]; n.Identity.is(s.Identity) {
+		if n := &in.Nodes[i]; n.Identity.isSameServer(s.Identity) {
 			return fmt.Sprintf("%s (%s)", s.Name, n.Address)
 		}
 	}
@@ -279,32 +281,32 @@ func (in *Input) describe(s Standby) string {
 	return s.Name + " (which does not answer, or is not the server that it was)"
 }
 
-// mayStream reports whether a node may have received from a leader after since: something
+// mayHaveStreamed reports whether a node may have received from a leader after since: something
 // has answered there, and not to show that it does not.
-func (n *Node) mayStream(leader string, since topology.Instant, nodes []Node) bool {
+func (n *Node) mayHaveStreamed(leader string, since topology.Instant, nodes []Node) bool {
 	if n.Answered == 0 || n.Answered < since {
 		return false
 	}
-	return n.Seen != n.Answered || n.Follower && n.Alone == 0 && !n.elsewhere(leader, nodes)
+	return n.Seen != n.Answered || n.Follower && n.Alone == 0 && !n.streamsFromOther(leader, nodes)
 }
 
-// elsewhere reports whether a follower was seen to receive from another node than leader.
-func (n *Node) elsewhere(leader string, nodes []Node) bool {
+// streamsFromOther reports whether a follower was seen to receive from another node than leader.
+func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
 	return n.Sender != leader && slices.ContainsFunc(nodes, func(o Node) bool { return o.Address == n.Sender })
 }
 
-// returned is whoever may have received from the old leader after that was seen last,
+// possiblyReturnedStandbys is whoever may have received from the old leader after that was seen last,
 // though it did not then, and may by now be gone, or be another server. It is told apart
 // while the leader has just been lost: later answers say nothing.
-func (in *Input) returned(c *Change) (all []Standby) {
-	sync, old := in.synchronous(c), in.node(c.Old)
-	rule, _ := parseRule(sync.Names)
+func (in *Input) possiblyReturnedStandbys(c *Change) (all []Standby) {
+	sync, old := in.latestSync(c), in.node(c.Old)
+	rule, _ := parseSyncRule(sync.Names)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		known := slices.ContainsFunc(sync.Standbys, func(s Standby) bool {
-			return s.Left == 0 && (s.Identity.is(n.Identity) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
+			return s.Left == 0 && (s.Identity.isSameServer(n.Identity) || s.Identity == (Identity{}) && strings.EqualFold(s.Name, n.Name))
 		})
-		if old != nil && n != old && !known && (n.Name == "" || rule.lists(n.Name)) && in.mayHaveReturned(n, old) {
+		if old != nil && n != old && !known && (n.Name == "" || rule.includes(n.Name)) && in.mayHaveReturned(n, old) {
 			all = append(all, Standby{Name: cmp.Or(n.Name, n.Address), Identity: n.Identity})
 		}
 	}
@@ -313,9 +315,9 @@ func (in *Input) returned(c *Change) (all []Standby) {
 
 func (in *Input) mayHaveReturned(n, old *Node) bool {
 	switch {
-	case n.mayStream(old.Address, old.Led, in.Nodes):
+	case n.mayHaveStreamed(old.Address, old.Led, in.Nodes):
 		return true
-	case n.ok(), n.Down != 0 && n.Down <= old.Led:
+	case n.isReachable(), n.Down != 0 && n.Down <= old.Led:
 		return false // it did not stream, or nobody has listened there all the time
 	case old.Led == 0:
 		return true // this proxy was started too late to know

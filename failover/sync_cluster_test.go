@@ -12,23 +12,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// waits starts a cluster with durability sync, whose leader waits as rule says.
-func waits(t *testing.T, followers int, rule string) *watched {
+// startSyncCluster starts a cluster with durability sync, whose leader waits as rule says.
+func startSyncCluster(t *testing.T, followers int, rule string) *testCluster {
 	t.Helper()
-	o := quick()
+	o := fastOptions()
 	o.Sync = true
-	w := watch(t, o, pgcluster.Options{Followers: followers})
-	w.rows(0, 1)
+	w := startCluster(t, o, pgcluster.Options{Followers: followers})
+	w.insertRows(0, 1)
 	must(t, w.nodes[0].Set(soon(t), "synchronous_standby_names", rule))
-	w.known()
+	w.awaitStandbysIdentified()
 	return w
 }
 
-// known waits until every node has its mark and the leader was looked at since.
-func (w *watched) known() {
+// awaitStandbysIdentified waits until every node has its mark and the leader was looked at since.
+func (w *testCluster) awaitStandbysIdentified() {
 	w.t.Helper()
 	eventually(w.t, "every standby is known", func() bool {
-		sync := w.probe(w.decider.Node.State().Decree.Leader).sight(1, 0, 0, 0).Sync
+		sync := w.probeFor(w.decider.Node.State().Decree.Leader).leaderSight(1, 0, 0, 0).Sync
 		marked := 0
 		for _, s := range sync.Standbys {
 			if s.Identity.Mark != "" {
@@ -39,18 +39,18 @@ func (w *watched) known() {
 	})
 }
 
-// apart has a client write 50 rows that only one follower receives, and ends the leader and
+// killWithOnlyCopy has a client write 50 rows that only one follower receives, and ends the leader and
 // that follower. What has reached the others' hosts by then is not read either.
-func (w *watched) apart(only int, others ...int) {
+func (w *testCluster) killWithOnlyCopy(only int, others ...int) {
 	w.t.Helper()
 	var receivers []int
 	for _, i := range others {
-		pid, err := strconv.Atoi(w.get(i, "SELECT pid FROM pg_stat_wal_receiver"))
+		pid, err := strconv.Atoi(w.mustQuery(i, "SELECT pid FROM pg_stat_wal_receiver"))
 		must(w.t, err)
 		must(w.t, syscall.Kill(pid, syscall.SIGSTOP))
 		receivers = append(receivers, pid)
 	}
-	w.rows(0, 50)
+	w.insertRows(0, 50)
 	must(w.t, w.nodes[0].Kill())
 	must(w.t, w.nodes[only].Kill())
 	for _, pid := range receivers {
@@ -60,7 +60,7 @@ func (w *watched) apart(only int, others ...int) {
 }
 
 // rebuild makes a server anew from another one's base backup, as whom it streams.
-func (w *watched) rebuild(i, from int, as string) {
+func (w *testCluster) rebuild(i, from int, as string) {
 	w.t.Helper()
 	n := w.nodes[i]
 	must(w.t, os.RemoveAll(n.DataDir()))
@@ -84,58 +84,58 @@ func portOf(n *pgcluster.Node) string {
 // While nobody can be promoted, a follower is built where the old leader was, by the name of
 // the one it was copied from. It does not stand for whoever has the last commit.
 func TestSyncRebuilt(t *testing.T) {
-	w := waits(t, 2, "ANY 1 (node2, node3)")
-	w.apart(2, 1)
-	w.blocks("may be only with node3")
+	w := startSyncCluster(t, 2, "ANY 1 (node2, node3)")
+	w.killWithOnlyCopy(2, 1)
+	w.awaitBlocked("may be only with node3")
 	w.rebuild(0, 1, "node2")
 	eventually(t, "the new follower is measured", func() bool {
 		n := w.Status().Nodes[0]
-		return n.ok() && n.Follower && n.Quieted
+		return n.isReachable() && n.Follower && n.Quieted
 	})
-	w.blocks("may be only with node3")
+	w.awaitBlocked("may be only with node3")
 	must(t, w.nodes[2].Start(soon(t)))
-	w.decrees(2, 2)
-	w.shows(2, "SELECT count(*) FROM kept", "51")
+	w.awaitLeader(2, 2)
+	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
 }
 
 // A server that bears the name of a synchronous standby does not stand for it.
-func TestSyncNamesake(t *testing.T) {
-	w := waits(t, 3, "ANY 1 (node2, node3)")
+func TestSyncDuplicateName(t *testing.T) {
+	w := startSyncCluster(t, 3, "ANY 1 (node2, node3)")
 	must(t, w.nodes[3].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port="+portOf(w.nodes[0])+" user=postgres application_name=node3"))
-	w.shows(0, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'node3' AND state = 'streaming'", "2")
+	w.awaitValue(0, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'node3' AND state = 'streaming'", "2")
 	eventually(t, "the proxy has seen both", func() bool {
-		seen := w.probe(w.nodes[0].Addr()).sight(1, 0, 0, 0).Sync.Standbys
+		seen := w.probeFor(w.nodes[0].Addr()).leaderSight(1, 0, 0, 0).Sync.Standbys
 		return len(seen) == 3 && !slices.ContainsFunc(seen, func(s Standby) bool { return s.Identity == (Identity{}) })
 	})
-	w.apart(2, 1, 3)
-	w.blocks("may be only with")
+	w.killWithOnlyCopy(2, 1, 3)
+	w.awaitBlocked("may be only with")
 	must(t, w.nodes[2].Start(soon(t)))
-	w.decrees(2, 2)
-	w.shows(2, "SELECT count(*) FROM kept", "51")
+	w.awaitLeader(2, 2)
+	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
 }
 
 // A standby that has every commit is promoted, though another follower comes first, or one
 // that is listed has been away.
 func TestSyncComplete(t *testing.T) {
 	t.Run("the second of the nodes", func(t *testing.T) {
-		w := waits(t, 2, "FIRST 1 (node3, node2)")
-		w.rows(0, 50)
-		w.received(1)
-		w.received(2)
+		w := startSyncCluster(t, 2, "FIRST 1 (node3, node2)")
+		w.insertRows(0, 50)
+		w.awaitReceived(1)
+		w.awaitReceived(2)
 		must(t, w.nodes[0].Kill())
-		w.decrees(2, 2)
+		w.awaitLeader(2, 2)
 	})
 	t.Run("one is away", func(t *testing.T) {
-		w := waits(t, 2, "ANY 1 (node2, node3)")
+		w := startSyncCluster(t, 2, "ANY 1 (node2, node3)")
 		must(t, w.nodes[2].Kill())
-		w.shows(0, "SELECT count(*) FROM pg_stat_replication", "1")
-		w.rows(0, 50)
+		w.awaitValue(0, "SELECT count(*) FROM pg_stat_replication", "1")
+		w.insertRows(0, 50)
 		eventually(t, "the proxy has seen that it is away", func() bool {
-			s := w.probe(w.nodes[0].Addr()).sight(1, 0, 0, 0).Sync
-			return len(s.Now) == 1 && len(s.Standbys) == 1 && s.At.String() == w.get(0, "SELECT pg_current_wal_flush_lsn()")
+			s := w.probeFor(w.nodes[0].Addr()).leaderSight(1, 0, 0, 0).Sync
+			return len(s.Now) == 1 && len(s.Standbys) == 1 && s.At.String() == w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")
 		})
 		must(t, w.nodes[0].Kill())
-		w.decrees(1, 2)
-		w.shows(1, "SELECT count(*) FROM kept", "51")
+		w.awaitLeader(1, 2)
+		w.awaitValue(1, "SELECT count(*) FROM kept", "51")
 	})
 }

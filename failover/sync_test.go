@@ -15,21 +15,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// waiting is a world with durability sync, whose leader waits as rule says.
-func waiting(t judge, servers int, rule string) *world {
+// newSyncWorld is a world with durability sync, whose leader waits as rule says.
+func newSyncWorld(t failureReporter, servers int, rule string) *world {
 	w := newWorld(t, servers, 3)
 	w.settings.Sync = true
 	w.servers[0].names = rule
-	w.settle()
+	w.runUntilStable()
 	w.write(5000)
-	w.pass(time.Second)
+	w.advance(time.Second)
 	return w
 }
 
 // writeTo has a client write what only some followers receive before all others are as
 // they are for good.
 func (w *world) writeTo(followers ...int) {
-	w.look()
+	w.checkServers()
 	w.write(10)
 	for _, i := range followers {
 		w.receive(w.servers[i], w.servers[0].received)
@@ -47,34 +47,34 @@ func TestSyncPlan(t *testing.T) {
 		{"a follower is built where the old leader was", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
-			w.settle()
+			w.runUntilStable()
 			w.rebuild(w.servers[0], w.servers[1])
 		}, ""},
 		{"a follower is built where the one with the last commit was", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
-			w.settle()
+			w.runUntilStable()
 			w.rebuild(w.servers[2], w.servers[1])
 			w.servers[2].name = "n3"
 		}, ""},
 		{"another server has the name of the one with the last commit", "ANY 1 (n2, n3)", func(w *world) {
 			w.servers[3].name = "n3"
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
 		}, ""},
 		{"one that is none of the nodes has the last commit", "ANY 1 (n2, n3)", func(w *world) {
 			w.servers[2].up = false
-			w.servers[3].stranger, w.servers[3].name = true, "n3"
-			w.restart()
-			w.pass(time.Second)
+			w.servers[3].unconfigured, w.servers[3].name = true, "n3"
+			w.replaceCoordinator()
+			w.advance(time.Second)
 			w.writeTo(3)
 			w.servers[0].up, w.servers[2].up = false, true
 		}, ""},
 		{"it returns", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
-			w.settle()
+			w.runUntilStable()
 			w.servers[2].up = true
 		}, "n3:5432"},
 		{"only the second is synchronous", "FIRST 1 (n3, n2)", func(w *world) {
@@ -89,23 +89,23 @@ func TestSyncPlan(t *testing.T) {
 		}, "n2:5432"},
 		{"a listed one has been away", "ANY 1 (n2, n3)", func(w *world) {
 			w.servers[2].up = false
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.write(10)
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.servers[0].up = false
 		}, "n2:5432"},
 		{"a listed one has been away, and only it has what was committed before", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[2].up = false
-			w.look()
+			w.checkServers()
 			w.servers[0].up = false
 		}, ""},
 		{"a listed one was away and may have been back", "ANY 1 (n2, n3)", func(w *world) {
 			w.servers[2].up = false
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.servers[2].up, w.servers[2].starting = true, true
 			w.seen[0].Failed, w.servers[0].frozen = "no answer", true
-			w.look()
+			w.checkServers()
 			w.servers[0].frozen = false
 			w.write(10)
 			w.receive(w.servers[2], w.servers[0].received)
@@ -113,26 +113,26 @@ func TestSyncPlan(t *testing.T) {
 		}, ""},
 		{"the old leader has the name of the one that was promoted", "ANY 1 (n2, n3)", func(w *world) {
 			w.servers[0].up = false
-			w.settle()
+			w.runUntilStable()
 			w.rebuild(w.servers[0], w.servers[1])
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.write(10)
-			w.pass(time.Second)
+			w.advance(time.Second)
 			w.servers[1].up = false
 		}, "n3:5432"},
 		{"the old leader's own log is there, as a follower's", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
 			w.servers[0].up, w.servers[2].up = false, false
-			w.settle()
+			w.runUntilStable()
 			w.servers[0].up, w.servers[0].leader, w.servers[0].upstream = true, false, "nowhere:1"
 		}, "n1:5432"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := waiting(t, 4, c.rule)
+			w := newSyncWorld(t, 4, c.rule)
 			c.prepare(w)
-			w.pass(time.Millisecond)
-			w.pass(time.Millisecond)
-			last := w.settle()
+			w.advance(time.Millisecond)
+			w.advance(time.Millisecond)
+			last := w.runUntilStable()
 			if w.decree.Leader != c.leader || last.Blocked != (c.leader == "") {
 				t.Errorf("leader %q, want %q; last %+v\n%s", w.decree.Leader, c.leader, last, strings.Join(w.log, "\n"))
 			}
@@ -142,74 +142,74 @@ func TestSyncPlan(t *testing.T) {
 
 // Servers are built anew from others, take each other's names and come and go.
 func TestSyncPlanHolds(t *testing.T) {
-	rapid.Check(t, func(rt *rapid.T) { playSync(rt, rt, nil) })
+	rapid.Check(t, func(rt *rapid.T) { runRandomSyncHistory(rt, rt, nil) })
 }
 
-func playSync(rt *rapid.T, j judge, seed func(*Input)) {
+func runRandomSyncHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
 	rule := rapid.SampledFrom([]string{"ANY 1 (n1, n2, n3)", "ANY 1 (n2, n3)", "FIRST 1 (n3, n2)", "ANY 2 (n2, n3, n4)", "FIRST 2 (*)", "n2"}).Draw(rt, "rule")
-	w := waiting(j, rapid.IntRange(2, 4).Draw(rt, "servers"), rule)
-	w.seed = seed
-	w.servers[len(w.servers)-1].stranger = len(w.servers) > 2 && rapid.Bool().Draw(rt, "stranger")
-	w.restart()
-	w.look()
+	w := newSyncWorld(j, rapid.IntRange(2, 4).Draw(rt, "servers"), rule)
+	w.injectBug = injectBug
+	w.servers[len(w.servers)-1].unconfigured = len(w.servers) > 2 && rapid.Bool().Draw(rt, "stranger")
+	w.replaceCoordinator()
+	w.checkServers()
 	losses := rapid.Bool().Draw(rt, "losses")
 	if losses {
-		w.losses(rt)
+		w.applyRandomLosses(rt)
 	} else {
-		w.history(rt, 15)
+		w.applyRandomEvents(rt, 15)
 	}
 	for _, s := range w.servers {
 		s.frozen = false
 	}
-	w.pass(0)
-	w.pass(0)
-	if last := w.settle(); last.Blocked && losses && w.complete() {
+	w.advance(0)
+	w.advance(0)
+	if last := w.runUntilStable(); last.Blocked && losses && w.hasProvablyCompleteStandby() {
 		w.fail("a complete standby lives, and nobody leads: %s", last.Why)
 	}
 }
 
-// losses are rounds of what costs most: the leader is lost, and others with it, when not all
+// applyRandomLosses are rounds of what costs most: the leader is lost, and others with it, when not all
 // have the last commit; then some return, and others are built anew.
-func (w *world) losses(rt *rapid.T) {
+func (w *world) applyRandomLosses(rt *rapid.T) {
 	likely := rapid.IntRange(0, 2)
 	for range rapid.IntRange(1, 3).Draw(rt, "rounds") {
-		leader := w.at(w.decree.Leader)
+		leader := w.serverAt(w.decree.Leader)
 		if leader == nil || !leader.leader {
 			return
 		}
 		if likely.Draw(rt, "renamed") == 0 {
 			w.servers[rapid.IntRange(0, len(w.servers)-1).Draw(rt, "who")].name = fmt.Sprintf("n%d", rapid.IntRange(1, 4).Draw(rt, "name"))
-			w.settle()
+			w.runUntilStable()
 		}
 		for _, s := range w.servers {
 			s.up = s.up && (s == leader || likely.Draw(rt, "away") > 0)
 		}
-		w.pass(time.Second)
+		w.advance(time.Second)
 		w.write(10)
-		w.pass(time.Second)
+		w.advance(time.Second)
 		for _, s := range w.servers {
-			if !s.up && !s.stranger && rapid.Bool().Draw(rt, "returns") { // of others only the leader can tell
+			if !s.up && !s.unconfigured && rapid.Bool().Draw(rt, "returns") { // of others only the leader can tell
 				s.up, s.starting = true, true
 			}
 		}
-		w.look()
+		w.checkServers()
 		w.write(10)
 		for _, s := range w.servers {
-			if w.streams(s) && rapid.Bool().Draw(rt, "receives") {
-				w.receive(s, w.at(s.upstream).received)
+			if w.isStreaming(s) && rapid.Bool().Draw(rt, "receives") {
+				w.receive(s, w.serverAt(s.upstream).received)
 			}
 		}
 		for _, s := range w.servers {
 			s.up = s.up && s != leader && likely.Draw(rt, "lost") > 0
 		}
-		w.pass(time.Second)
-		w.settle()
+		w.advance(time.Second)
+		w.runUntilStable()
 		for i, s := range w.servers {
 			from := w.servers[rapid.IntRange(0, len(w.servers)-1).Draw(rt, "from")]
 			switch {
 			case s.up:
 			case likely.Draw(rt, "stays away") == 0:
-			case from.answers() && rapid.Bool().Draw(rt, "built anew"):
+			case from.isResponsive() && rapid.Bool().Draw(rt, "built anew"):
 				w.rebuild(s, from)
 				if rapid.Bool().Draw(rt, "has its name") {
 					s.name = fmt.Sprintf("n%d", i+1)
@@ -218,29 +218,29 @@ func (w *world) losses(rt *rapid.T) {
 				s.up, s.starting = true, true
 			}
 		}
-		w.pass(time.Second)
-		w.pass(time.Second)
-		w.settle()
+		w.advance(time.Second)
+		w.advance(time.Second)
+		w.runUntilStable()
 	}
 }
 
-// complete reports whether it can be known that a follower has all that clients were told
+// hasProvablyCompleteStandby reports whether it can be known that a follower has all that clients were told
 // of: so many of those that the leader streamed to under the names that it lists live, as
 // they were, that one of them must have the last commit; no other can have come back
 // meanwhile and gone again, or have what was committed before it left; and no two bear one
 // name.
-func (w *world) complete() bool {
+func (w *world) hasProvablyCompleteStandby() bool {
 	lost, names := 0, map[string]bool{}
 	for _, h := range w.holders {
 		i := slices.IndexFunc(w.servers, func(s *server) bool { return s.disk == h })
-		if i < 0 || w.servers[i].stranger || !w.servers[i].answers() || w.servers[i].leader {
+		if i < 0 || w.servers[i].unconfigured || !w.servers[i].isResponsive() || w.servers[i].leader {
 			lost++
 			continue
 		}
 	}
 	furthest := lsn.LSN(0)
 	for _, s := range w.servers {
-		if s.answers() && !s.leader && !s.stranger {
+		if s.isResponsive() && !s.leader && !s.unconfigured {
 			furthest = max(furthest, s.received)
 		}
 	}
@@ -252,27 +252,27 @@ func (w *world) complete() bool {
 			return false
 		}
 		names[s.name] = true
-		from := w.at(s.upstream)
-		if !s.answers() && !slices.Contains(w.holders, s.disk) && (from != nil && from.stranger || max(s.started, w.began) >= w.led || furthest < w.sight.End) {
+		from := w.serverAt(s.upstream)
+		if !s.isResponsive() && !slices.Contains(w.holders, s.disk) && (from != nil && from.unconfigured || max(s.started, w.began) >= w.leaderSeenAt || furthest < w.sight.End) {
 			return false
 		}
 	}
-	return !w.doubt && len(w.holders) >= w.needed && w.needed > 0 && lost < w.needed
+	return !w.uncertain && len(w.holders) >= w.needed && w.needed > 0 && lost < w.needed
 }
 
 // A plan that takes a server for what it calls itself is found out.
 func TestSyncPlanFindsBugs(t *testing.T) {
-	for name, seed := range map[string]func(*Input){
+	for name, injectBug := range map[string]func(*Input){
 		"known by name": func(in *Input) {
 			for i := range in.Nodes {
 				in.Nodes[i].Identity = Identity{Mark: in.Nodes[i].Name}
 			}
 			for i := range in.Sights {
-				byName(&in.Sights[i].Sync)
+				identifyByName(&in.Sights[i].Sync)
 			}
 			if c := in.Decree.Change; c != nil {
 				changed := *c
-				byName(&changed.Sync)
+				identifyByName(&changed.Sync)
 				in.Decree.Change = &changed
 			}
 		},
@@ -290,12 +290,12 @@ func TestSyncPlanFindsBugs(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			found := &finder{of: "acknowledged"}
-			for seedling := 0; seedling < 5000 && found.first == ""; seedling++ {
+			found := &failureRecorder{filter: "acknowledged"}
+			for seed := 0; seed < 5000 && found.first == ""; seed++ {
 				rapid.Custom(func(rt *rapid.T) int {
-					playSync(rt, found, seed)
+					runRandomSyncHistory(rt, found, injectBug)
 					return 0
-				}).Example(seedling)
+				}).Example(seed)
 			}
 			if found.first == "" {
 				t.Error("not found")
@@ -304,7 +304,7 @@ func TestSyncPlanFindsBugs(t *testing.T) {
 	}
 }
 
-func byName(s *Sync) {
+func identifyByName(s *Sync) {
 	s.Standbys = slices.Clone(s.Standbys)
 	for i := range s.Standbys {
 		s.Standbys[i].Identity = Identity{Mark: s.Standbys[i].Name}
@@ -313,23 +313,23 @@ func byName(s *Sync) {
 
 // A proxy that does not coordinate finds the leader silent, too: what it forgets with each
 // turn is not that.
-func TestSilentToAll(t *testing.T) {
-	r := New(aside{}, Options{Nodes: []string{"n1:5432"}, Settings: Settings{Timeout: 60 * time.Millisecond}})
-	r.nodes()[0].mu.began = topology.Now()
+func TestNonCoordinatorSeesSilence(t *testing.T) {
+	r := New(nonCoordinator{}, Options{Nodes: []string{"n1:5432"}, Settings: Settings{Timeout: 60 * time.Millisecond}})
+	r.allProbes()[0].mu.began = topology.Now()
 	eventually(t, "the leader is silent", func() bool {
-		r.turn(t.Context())
-		in, err := r.input(r.decider.State())
+		r.runOnce(t.Context())
+		in, err := r.buildInput(r.decider.State())
 		must(t, err)
 		return in.Sights[0].Silent >= r.o.Timeout
 	})
 }
 
-// aside is the election as a proxy sees it that does not coordinate.
-type aside struct{ Decider }
+// nonCoordinator is the election as a proxy sees it that does not coordinate.
+type nonCoordinator struct{ Decider }
 
-func (aside) State() *election.State {
+func (nonCoordinator) State() *election.State {
 	return &election.State{Decree: election.Decree{Epoch: 3, Leader: "n1:5432", Timeline: 1}}
 }
-func (aside) IsFenced(uint64) bool         { return false }
-func (aside) Reports() []election.Report   { return nil }
-func (aside) Report(json.RawMessage) error { return nil }
+func (nonCoordinator) IsFenced(uint64) bool         { return false }
+func (nonCoordinator) Reports() []election.Report   { return nil }
+func (nonCoordinator) Report(json.RawMessage) error { return nil }
