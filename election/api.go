@@ -12,11 +12,10 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Decide replaces the decree: only on the coordinator, and only if from is the
-// one that stands. It returns nil once a majority has recorded it and it stands
-// here. If the epoch stays the same only the plan may differ; else it must be one
-// more. After an error other than ErrNotCoordinator and ErrChanged it may stand
-// nevertheless, now or later: look at State.
+// Decide replaces the current decree, from, with to. It works only on the coordinator, and returns
+// nil once a majority has stored the decree and this proxy has applied it. to must have the next
+// epoch, unless only the plan changes. After an error other than ErrNotCoordinator and ErrChanged
+// the decree may still take effect, now or later; check State.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 	if !to.canFollow(from) {
 		return fmt.Errorf("this decree of epoch %d cannot follow one of epoch %d: a new rule needs the next epoch", to.Epoch, from.Epoch)
@@ -29,7 +28,7 @@ func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 			*plan = nil
 			continue
 		}
-		same, err := json.Marshal(*plan) // as it will come out of the log
+		same, err := json.Marshal(*plan) // normalize the plan to the form that it has in the Raft log
 		if err != nil {
 			return fmt.Errorf("the plan is not JSON: %w", err)
 		}
@@ -40,34 +39,32 @@ func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 	})
 }
 
-// Record adds a failover that is over to the log. One of the same epoch is
-// replaced, so that it can be done again. Only on the coordinator.
+// Record adds a completed leader change to the failover history. It replaces an entry with the same
+// epoch, so it can be repeated. It works only on the coordinator.
 func (n *Node) Record(ctx context.Context, f Failover) error {
 	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Record: &f}) })
 }
 
-// MayWrite says whether something new may be written now, and under which
-// epoch's decree. It costs one atomic load. The decree's leader is the only node
-// that may be written to, and an answer that comes after until proves nothing:
-// by then the lease must have been renewed, else the outcome is unknown.
+// MayWrite reports whether this proxy may start a write now, and returns the epoch and the expiry
+// of its write lease. It costs one atomic load. Writes may go only to that decree's leader. If a
+// response arrives after until and the lease has not been renewed, the write's outcome is unknown.
 func (n *Node) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	l := &n.state.Load().Lease
 	return l.Epoch, l.Until, !l.Retiring && now.Before(l.Until)
 }
 
-// MayFinish says whether what began under the decree of epoch may still go on: a
-// later decree may stand, but no other node is opened for writing before the
-// lease has run out or Acknowledge has given it up. It costs two atomic loads.
+// MayFinish reports whether a write that began in the given epoch may continue. A newer decree may
+// exist, but no other node becomes writable until the write lease expires or Acknowledge gives it
+// up. It costs two atomic loads.
 func (n *Node) MayFinish(epoch uint64, now time.Time) bool {
 	l := &n.state.Load().Lease
 	return l.Epoch == epoch && now.Before(l.Until) && n.acknowledged.Load() <= epoch
 }
 
-// Acknowledge says that this proxy writes nothing any more under decrees before
-// that of epoch: transactions are over, their connections are cut. The rest of an
-// older lease is given up, and the coordinator need not wait for it to run out.
-// It does not wait; an epoch that this proxy has not heard of yet counts as the
-// latest one it has.
+// Acknowledge declares that this proxy has stopped writing under all decrees before the given
+// epoch: its transactions have ended or their connections are closed. That gives up any older write
+// lease, so the coordinator need not wait for it to expire. Acknowledge does not block. An epoch
+// that this proxy has not seen yet counts as the latest one that it has seen.
 func (n *Node) Acknowledge(epoch uint64) {
 	for {
 		old := n.acknowledged.Load()
@@ -78,16 +75,17 @@ func (n *Node) Acknowledge(epoch uint64) {
 	n.wakeLoop()
 }
 
-// IsFenced reports whether nobody writes any more under a decree before that of
-// epoch: each proxy has acknowledged it, or every write lease it may have has
-// surely run out. Only the coordinator knows; elsewhere it is false.
+// IsFenced reports whether all writes under decrees before the given epoch have stopped: every
+// proxy has acknowledged the epoch, or its write leases have certainly expired. It always returns
+// false on a proxy that is not the coordinator.
 func (n *Node) IsFenced(epoch uint64) bool {
 	fenced := false
 	n.callInStep(func(c *core) { fenced = c.isFenced(epoch) })
 	return fenced
 }
 
-// Fenced waits until IsFenced.
+// Fenced waits until IsFenced(epoch) is true. It fails with ErrNotCoordinator, ErrStopped or the
+// error of ctx.
 func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	every := time.NewTicker(max(n.options.Heartbeat/4, time.Millisecond))
 	defer every.Stop()
@@ -110,9 +108,9 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 	}
 }
 
-// Report tells the coordinator what this proxy sees of the database: at once if it
-// differs from the last, and with each renewal of the lease. At most MaxReport
-// bytes of JSON; it does not wait.
+// Report sets this proxy's report on the database, at most MaxReport bytes of JSON. The report is
+// sent to the coordinator within a heartbeat if it has changed, and with every lease renewal.
+// Report does not block.
 func (n *Node) Report(body json.RawMessage) error {
 	if len(body) > MaxReport {
 		return fmt.Errorf("the report has %d bytes; the most is %d", len(body), MaxReport)
@@ -126,9 +124,9 @@ func (n *Node) Report(body json.RawMessage) error {
 	return nil
 }
 
-// Reports are the latest of every proxy, this one's too, by ID, and beside them those of
-// processes whose seat was taken, without a vote. Only the coordinator has them, and only
-// those that came since it took office.
+// Reports returns the latest report of every proxy, including this one, sorted by ID. The old
+// process of a take-over has a separate report, without a vote. Only the coordinator has reports,
+// and only those received during its term.
 func (n *Node) Reports() (all []Report) {
 	type author struct {
 		id    string
@@ -151,20 +149,19 @@ func (n *Node) Reports() (all []Report) {
 	return all
 }
 
-// Maintain announces work on the servers until a moment, or ends it. Only on the
-// coordinator.
+// Maintain starts or ends a maintenance window. It works only on the coordinator.
 func (n *Node) Maintain(ctx context.Context, m Maintenance) error {
 	return n.submitAndWait(ctx, func(c *core) requestID { return c.submitCommand(command{Maintenance: &m}) })
 }
 
-// AddVoter gives a member a vote. Only on the coordinator.
+// AddVoter makes a member a voter. It works only on the coordinator.
 func (n *Node) AddVoter(ctx context.Context, id string) error {
 	var refused error
 	err := n.submitAndWait(ctx, func(c *core) requestID {
 		p, known := c.members[id]
 		number, votes := c.state.voterNumber(id)
 		switch {
-		case !c.isCoordinator(): // what is known here may be old
+		case !c.isCoordinator(): // the local state may be stale, so skip the checks; this fails with ErrNotCoordinator
 			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		case votes && (!known || p.number == number):
 			refused = fmt.Errorf("%s votes already", id)
@@ -182,7 +179,7 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 	return cmp.Or(refused, err)
 }
 
-// RemoveVoter takes a voter's vote away. Only on the coordinator.
+// RemoveVoter makes a voter a non-voting member. It works only on the coordinator.
 func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 	var refused error
 	err := n.submitAndWait(ctx, func(c *core) requestID {
@@ -202,11 +199,11 @@ func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 	return cmp.Or(refused, err)
 }
 
-// MaxForward bounds what Forward takes, in bytes.
+// MaxForward is the largest body that Forward accepts, in bytes.
 const MaxForward = 1024
 
-// Forward sends a few bytes to Options.Received of another member, or of all
-// others if to is "". It does not wait, and nobody learns whether they arrive.
+// Forward sends a small message to Options.Received on the member to, or on all other members if to
+// is empty. It does not block, and delivery is not confirmed.
 func (n *Node) Forward(to string, body []byte) error {
 	if len(body) > MaxForward {
 		return fmt.Errorf("cannot forward %d bytes; the most is %d", len(body), MaxForward)
@@ -222,7 +219,7 @@ func (n *Node) Forward(to string, body []byte) error {
 	}
 }
 
-// sendForwarded sends what Forward was given.
+// sendForwarded sends a message from Forward to its live recipients.
 func (c *core) sendForwarded(m outgoing) {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && (m.to == "" || m.to == p.id) {

@@ -19,17 +19,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestMain looks whether anything is left running. A look of memberlist's at a member that is gone ends by
-// itself, up to a second after its Shutdown.
+// TestMain checks for leaked goroutines. It ignores memberlist's probe of a departed member, which
+// ends up to a second after Shutdown.
 func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m), goleak.IgnoreTopFunction("github.com/hashicorp/memberlist.(*Memberlist).probeNode"))
 }
 
-// testNetwork is the loopback network between the proxies of a test. Pairs of them can be
-// kept from hearing each other, in whatever they say.
+// testNetwork is the loopback network between the proxies of a test. It can drop all traffic
+// between chosen pairs.
 type testNetwork struct {
 	mu  sync.Mutex
-	cut map[[2]string]bool // by addresses, both ways
+	cut map[[2]string]bool // blocked address pairs; either order blocks both directions
 }
 
 func (w *testNetwork) isBlocked(a, b string) bool {
@@ -38,7 +38,7 @@ func (w *testNetwork) isBlocked(a, b string) bool {
 	return w.cut[[2]string{a, b}] || w.cut[[2]string{b, a}]
 }
 
-// testTransport is one proxy's way into it.
+// testTransport is one proxy's memberlist transport on a testNetwork.
 type testTransport struct {
 	*memberlist.NetTransport
 	network *testNetwork
@@ -53,7 +53,7 @@ func (s *testTransport) WriteTo(b []byte, to string) (time.Time, error) {
 
 func (s *testTransport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	if s.network.isBlocked(s.self, to.Addr) {
-		return time.Now(), nil // a datagram is lost
+		return time.Now(), nil // drop the datagram silently
 	}
 	return s.NetTransport.WriteToAddress(b, to)
 }
@@ -69,7 +69,7 @@ func (s *testTransport) DialAddressTimeout(to memberlist.Address, timeout time.D
 	return s.NetTransport.DialAddressTimeout(to, timeout)
 }
 
-// group is several proxies on loopback.
+// group is a set of proxies on the loopback interface.
 type group struct {
 	t       *testing.T
 	network *testNetwork
@@ -107,7 +107,8 @@ func (w *testNetwork) transport(host string, port int) (memberlist.Transport, er
 	return &testTransport{tr, w, fmt.Sprintf("%s:%d", host, port)}, err
 }
 
-// testLog shows logs of failed tests only; a proxy may speak after its test's end.
+// testLog writes the proxies' logs to standard error if ELECTION_LOG is set. It avoids t.Log,
+// because a proxy may log after its test has ended.
 type testLog struct{ t *testing.T }
 
 func (l testLog) Write(b []byte) (int, error) {
@@ -134,7 +135,8 @@ func (g *group) start(ids ...string) {
 	}
 }
 
-// kill ends a proxy without a goodbye: it cannot reach anybody while it ends.
+// kill simulates a crash: it stops a proxy while it is partitioned, so that no leave message gets
+// out.
 func (g *group) kill(id string) {
 	g.setPartitioned(id, true)
 	g.nodes[id].Stop(timeoutContext(g.t, time.Millisecond))
@@ -142,7 +144,7 @@ func (g *group) kill(id string) {
 	g.setPartitioned(id, false)
 }
 
-// setPartitioned parts a proxy from all others, or heals that.
+// setPartitioned cuts a proxy off from all others, or reconnects it.
 func (g *group) setPartitioned(id string, cut bool) {
 	g.network.mu.Lock()
 	defer g.network.mu.Unlock()
@@ -153,7 +155,7 @@ func (g *group) setPartitioned(id string, cut bool) {
 	}
 }
 
-// waitFor waits for something to be so.
+// waitFor waits up to a minute until so returns true, and fails the test otherwise.
 func (g *group) waitFor(what string, so func() bool) {
 	g.t.Helper()
 	for end := time.Now().Add(time.Minute); !so(); time.Sleep(5 * time.Millisecond) {
@@ -166,7 +168,7 @@ func (g *group) waitFor(what string, so func() bool) {
 	}
 }
 
-// awaitCoordinator waits until those named agree on one of them, and gives it.
+// awaitCoordinator waits until the named proxies agree on a coordinator among them, and returns it.
 func (g *group) awaitCoordinator(among ...string) *Node {
 	g.t.Helper()
 	var found *Node
@@ -183,7 +185,8 @@ func (g *group) awaitCoordinator(among ...string) *Node {
 	return found
 }
 
-// decide has the coordinator among some decide that leader leads, in a new epoch.
+// decide commits a decree with the given leader and the next epoch, through the coordinator among
+// the named proxies.
 func (g *group) decide(leader string, among ...string) Decree {
 	g.t.Helper()
 	var to Decree
@@ -203,9 +206,8 @@ func mayWrite(n *Node, epoch uint64) bool {
 
 var three = []string{"a", "b", "c"}
 
-// Three proxies found a cluster, elect a coordinator, and all write under what it
-// decides. With the coordinator killed, the other two go on; with it back from
-// its disk, all agree again.
+// Three proxies bootstrap a cluster, elect a coordinator and get write leases. After the
+// coordinator is killed, the other two continue. It then restarts from its disk and catches up.
 func TestThree(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -232,8 +234,8 @@ func TestThree(t *testing.T) {
 	g.awaitCoordinator(three...)
 }
 
-// A fence waits for a proxy that cannot be reached until its lease has run out,
-// and for none that has acknowledged.
+// A fence waits for an unreachable proxy's write lease to expire, but not for proxies that have
+// acknowledged.
 func TestFence(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -253,7 +255,7 @@ func TestFence(t *testing.T) {
 			other.Acknowledge(fence.Epoch)
 		}
 	}
-	// What is asked of the lost one afterwards was so before, too.
+	// Call IsFenced first: a lease that is still valid afterwards was also valid then.
 	if n.IsFenced(fence.Epoch) && g.nodes[lost].MayFinish(first.Epoch, time.Now()) {
 		t.Error("fenced while a proxy may write")
 	}

@@ -11,17 +11,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// Messages come from anybody: they are decoded with bounds, and what raft would panic at is
-// refused. The effects of a step say what to keep on disk, then to send, then to answer, in that
-// order. A snapshot is made at each change of voters, because raft gives a new voter only one
-// that it is in.
+// Messages are untrusted: decoding is bounded, and input that would make raft panic is rejected.
 
-// core is all that decides: raft, the replicated record, and the rules of write
-// leases. It knows no clock, starts nothing and touches nothing: step says what
-// time it is and what has happened, and its effects say what is to be done. The
-// same steps have the same effects.
+// core is the election's deterministic state machine: Raft, the replicated state and the write
+// lease rules. It reads no clock, starts no goroutine and does no I/O. step passes in the time and
+// an event, and returns the effects to carry out. A core is not safe for concurrent use.
 //
-// Times are durations since some beginning, on a clock that never goes back.
+// Times are durations since an arbitrary start, on a monotonic clock.
 type core struct {
 	settings
 	self peer
@@ -30,21 +26,21 @@ type core struct {
 	bootstrap       bootstrapState
 	pendingProposal pendingProposal
 	storage         *raft.MemoryStorage
-	snapshot        *pb.Snapshot // in storage
+	snapshot        *pb.Snapshot // the latest snapshot in storage
 	raft            *raft.RawNode
 	state           replicatedState
-	applied         uint64        // index of the last entry in record
-	appliedTerm     uint64        // its term
-	confState       *pb.ConfState // as of applied
+	applied         uint64        // index of the last entry applied to state
+	appliedTerm     uint64        // term of that entry
+	confState       *pb.ConfState // Raft's voter configuration as of applied
 	nextTick        time.Duration
 
-	members  map[string]peer   // what gossip says, by name; without this proxy
-	names    map[uint64]string // of those who have sent raft's messages
+	members  map[string]peer   // the other members according to gossip, by ID
+	names    map[uint64]string // IDs of the senders of Raft messages, by storage number
 	waiting  map[requestID]struct{}
-	requests uint64 // made so far
+	requests uint64 // number of requests submitted so far
 
-	snapshotsSent []uint64 // to whom raft has sent one since the last heartbeat
-	votersChanged bool     // the voters, since the last snapshot of our own
+	snapshotsSent []uint64 // recipients of a snapshot since the last heartbeat
+	votersChanged bool     // the voters have changed since the last local snapshot
 
 	client      leaseClient
 	coordinator coordinator
@@ -55,82 +51,83 @@ type core struct {
 	bugs injectedBugs
 }
 
-// settings are what core takes from Options.
+// settings holds the parts of Options that core uses.
 type settings struct {
 	heartbeat, election, lease time.Duration
-	hold                       time.Duration // lease and drift
+	hold                       time.Duration // the lease duration plus the allowance for clock drift
 	voters                     []string
 	expect                     int
 	standalone                 bool
 	warn                       func(text string, args ...any)
 }
 
-// peer is one process: its name, the number of its storage, by which it votes,
-// and the cluster that this storage belongs to.
+// peer describes one proxy process. number identifies its storage and serves as its Raft ID.
+// cluster is the cluster that the storage belongs to, and incarnation is random for each process.
 type peer struct {
 	id          string
 	number      uint64
 	cluster     uint64
 	incarnation uint64
-	gone        bool // gossip says that it has failed or left
+	gone        bool // gossip reports that the member has failed or left
 }
 
-// injectedBugs are mistakes that the simulation must find. None is ever set outside tests.
+// injectedBugs are deliberate bugs that the simulation must detect. Only tests set them.
 type injectedBugs struct {
-	skipReadIndex   bool // leases are granted without asking a majority who leads
-	skipLeaseWait   bool // a new coordinator does not wait for leases of earlier ones
-	dropVotes       bool // votes are not written down
-	mergeGuestLease bool // a guest's leases are its host's, whose word is taken for both
+	skipReadIndex   bool // grant leases without confirming leadership with a majority
+	skipLeaseWait   bool // a new coordinator does not wait for its predecessors' leases
+	dropVotes       bool // do not persist votes
+	mergeGuestLease bool // treat a guest and its host as one lease holder
 }
 
-// effects are what a step wants done, in this order: what is to be kept must be
-// on disk before anything is sent, told or shown.
+// effects are the outputs of one step. The writes in persist must be on disk before any message,
+// result or new State is released.
 type effects struct {
 	persist  []diskWrite
 	send     []outgoing
 	results  []requestResult
 	received []delivery
-	// stateChanged: State differs; renewed: only the lease has a new end.
+	// stateChanged means that State has changed. leaseRenewed means that only the lease's expiry
+	// has.
 	stateChanged, leaseRenewed bool
 }
 
-// diskWrite is what must be on disk. What is nil does not change.
+// diskWrite is one update of the stored state. Nil fields are left unchanged.
 type diskWrite struct {
 	bootstrap    *bootstrapState
-	snapshot     *pb.Snapshot // takes the place of all entries up to its index; cleared: of all
+	snapshot     *pb.Snapshot // replaces the entries up to its index, or all of them if clearEntries is set
 	clearEntries bool
-	entries      []*pb.Entry // take the place of all from the first one's index on
+	entries      []*pb.Entry // replace the stored entries from the first one's index onward
 	hardState    *pb.HardState
 }
 
 type outgoing struct {
 	to      string
 	body    []byte
-	toGuest bool // to the guest of this process, and not to to
+	toGuest bool // send to this process's guest, ignoring to
 }
 
-// requestResult ends a request that core was given.
+// requestResult is the outcome of a request submitted to core.
 type requestResult struct {
 	to  requestID
 	err error
 }
 
-// delivery is bytes for Options.Received.
+// delivery is a message for Options.Received.
 type delivery struct {
 	from string
 	body []byte
 }
 
-// storedState is what was found on disk.
+// storedState is the state that a core starts from, normally read from disk.
 type storedState struct {
 	bootstrap bootstrapState
 	hardState *pb.HardState
-	snapshot  *pb.Snapshot // nil: not founded, or not told yet
+	snapshot  *pb.Snapshot // nil until the cluster is bootstrapped and its state has arrived
 	entries   []*pb.Entry
-	handover  *handoverState // of a proxy alone, left by the process before this one; nil: there was none
+	handover  *handoverState // from the old process of a standalone proxy's take-over; otherwise nil
 }
 
-// newCore goes on from what is on disk.
+// newCore returns a core that resumes from the stored state k.
 func newCore(s settings, self peer, k storedState) *core {
 	if s.warn == nil {
 		s.warn = func(string, ...any) {}
@@ -145,7 +142,8 @@ func newCore(s settings, self peer, k storedState) *core {
 	}
 	must(c.storage.Append(k.entries))
 	if k.hardState != nil {
-		// The commit index alone is not always written down; what is in a snapshot was committed.
+		// A change of only the commit index is not persisted, but a snapshot is known to be
+		// committed.
 		k.hardState.Commit = new(max(k.hardState.GetCommit(), k.snapshot.GetMetadata().GetIndex()))
 		must(c.storage.SetHardState(k.hardState))
 	}
@@ -156,14 +154,14 @@ func newCore(s settings, self peer, k storedState) *core {
 	return c
 }
 
-// must is for what cannot fail in memory.
+// must panics if err is not nil. It is for in-memory operations that cannot fail.
 func must(err error) {
 	if err != nil {
 		panic(err)
 	}
 }
 
-// startRaft starts raft from what is in storage.
+// startRaft starts or restarts Raft from the in-memory storage.
 func (c *core) startRaft() {
 	s, err := c.storage.Snapshot()
 	must(err)
@@ -189,7 +187,7 @@ func (c *core) startRaft() {
 	c.out.stateChanged = true
 }
 
-// step lets time pass until now, does what has happened, and gives the effects.
+// step advances the time to now, runs happened if it is not nil, and returns the resulting effects.
 func (c *core) step(now time.Duration, happened func()) effects {
 	c.now = max(c.now, now)
 	c.tick()
@@ -203,8 +201,8 @@ func (c *core) step(now time.Duration, happened func()) effects {
 	return out
 }
 
-// tick runs the heartbeats that are due. Who was away for long need not live
-// through all of it: two election times are enough to lose any office.
+// tick runs the heartbeats that are due. After a long pause it runs only those of the last two
+// election timeouts, which is enough for a stale leader to step down.
 func (c *core) tick() {
 	if due := c.now - 2*c.election; c.nextTick < due {
 		c.nextTick = due
@@ -219,9 +217,9 @@ func (c *core) tick() {
 	}
 }
 
-// recoverRaftPanic runs what may make raft panic, which a message can do that no proxy
-// sends. Then raft starts anew from storage, as after a crash: nothing has been
-// sent that storage does not have.
+// recoverRaftPanic runs f, which calls into raft. A malformed message can make raft panic; Raft is
+// then restarted from storage, as after a crash. That is safe because messages are sent only after
+// their state is stored.
 func (c *core) recoverRaftPanic(f func()) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -233,7 +231,7 @@ func (c *core) recoverRaftPanic(f func()) {
 	f()
 }
 
-// processReady carries out what raft wants, until it wants nothing more.
+// processReady handles raft's Ready batches until there are no more, and then compacts the log.
 func (c *core) processReady() {
 	for c.raft.HasReady() {
 		rd := c.raft.Ready()
@@ -255,7 +253,7 @@ func (c *core) processReady() {
 	c.compactLog()
 }
 
-// persistReady stores what raft wants stored, in memory and by the effects on disk.
+// persistReady stores a Ready batch in the in-memory storage and queues it for the disk.
 func (c *core) persistReady(rd raft.Ready) {
 	var w diskWrite
 	if !raft.IsEmptySnap(rd.Snapshot) {
@@ -276,7 +274,7 @@ func (c *core) persistReady(rd raft.Ready) {
 	}
 }
 
-// hardStateToPersist is what is written down of raft's state.
+// hardStateToPersist returns h, without the vote if the dropVotes bug is injected.
 func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
 	if c.bugs.dropVotes {
 		return &pb.HardState{Term: new(h.GetTerm()), Vote: new(uint64), Commit: new(h.GetCommit())}
@@ -284,10 +282,10 @@ func (c *core) hardStateToPersist(h *pb.HardState) *pb.HardState {
 	return h
 }
 
-// restoreSnapshot takes the record out of a snapshot that another voter has sent.
+// restoreSnapshot replaces the replicated state with a snapshot from the Raft leader.
 func (c *core) restoreSnapshot(s *pb.Snapshot) {
 	r, err := decodeState(s.GetData())
-	must(err) // checked when it came in
+	must(err) // the snapshot was validated on receipt
 	c.snapshot, c.votersChanged = s, false
 	c.state, c.applied, c.appliedTerm = r, s.GetMetadata().GetIndex(), s.GetMetadata().GetTerm()
 	c.confState = s.GetMetadata().GetConfState()
@@ -295,7 +293,7 @@ func (c *core) restoreSnapshot(s *pb.Snapshot) {
 	c.out.stateChanged = true
 }
 
-// applyEntry applies a committed entry to the record.
+// applyEntry applies a committed entry to the replicated state.
 func (c *core) applyEntry(e *pb.Entry) {
 	d, err := decodeEntry(e)
 	if err == nil && d.change != nil {
@@ -307,21 +305,21 @@ func (c *core) applyEntry(e *pb.Entry) {
 	}
 	c.applied, c.appliedTerm = e.GetIndex(), e.GetTerm()
 	if c.client.learnDecree(c.state.Decree) || d.command.Maintenance != nil {
-		c.coordinator.lastNotice = 0 // everybody is to hear of it at once
+		c.coordinator.lastNotice = 0 // notify the non-voting members at once
 	}
 	c.completeRequest(d.command.ID, err)
 	c.out.stateChanged = true
 }
 
-// Entries kept in memory and on disk: snapshot every so many, and so many older
-// ones for who is a little behind.
+// A snapshot is taken every snapshotEvery entries. trailingEntries older entries stay in memory for
+// voters that lag slightly.
 const (
 	snapshotEvery   = 256
 	trailingEntries = 64
 )
 
-// compactLog puts a snapshot in the place of old entries. A new voter takes only one
-// that it is in, so each change of voters makes one.
+// compactLog replaces old entries with a snapshot. It also takes one after every voter change,
+// because a new voter accepts only a snapshot that includes it.
 func (c *core) compactLog() {
 	last := c.snapshot.GetMetadata().GetIndex()
 	if c.applied < last+snapshotEvery && !c.votersChanged || c.applied <= last {
@@ -336,7 +334,7 @@ func (c *core) compactLog() {
 	c.out.persist = append(c.out.persist, diskWrite{snapshot: s})
 }
 
-// sendRaftMessage sends one of raft's messages.
+// sendRaftMessage queues a Raft message, or drops it if the recipient is unknown.
 func (c *core) sendRaftMessage(m *pb.Message) {
 	name := c.nameOf(m.GetTo())
 	if m.GetType() == pb.MsgSnap {
@@ -348,8 +346,8 @@ func (c *core) sendRaftMessage(m *pb.Message) {
 	c.sendRaw(name, kindRaft, marshal(m))
 }
 
-// reportSnapshotsSent has raft go on with those whom it has sent a snapshot since the
-// last heartbeat. Whether it has arrived it finds out by itself.
+// reportSnapshotsSent tells raft that the snapshots sent since the last heartbeat were delivered,
+// so that replication resumes. Raft detects a lost snapshot by itself.
 func (c *core) reportSnapshotsSent() {
 	for _, to := range c.snapshotsSent {
 		c.raft.ReportSnapshot(to, raft.SnapshotFinish)
@@ -357,7 +355,7 @@ func (c *core) reportSnapshotsSent() {
 	c.snapshotsSent = nil
 }
 
-// nameOf gives the name of a storage's number, "" if nobody is known by it.
+// nameOf returns the ID of the member with the given storage number, or "" if it is unknown.
 func (c *core) nameOf(number uint64) string {
 	if name, ok := c.state.Voters[number]; ok {
 		return name
@@ -370,19 +368,20 @@ func (c *core) nameOf(number uint64) string {
 	return c.names[number]
 }
 
-// isRaftLeader reports whether raft takes this proxy for the leader.
+// isRaftLeader reports whether this proxy is the Raft leader.
 func (c *core) isRaftLeader() bool {
 	return c.raft.BasicStatus().RaftState == raft.StateLeader
 }
 
-// isCoordinator reports whether this proxy leads and has applied everything that
-// was decided before it did.
+// isCoordinator reports whether this proxy is the Raft leader and has applied all entries of
+// earlier terms.
 func (c *core) isCoordinator() bool {
 	s := c.raft.BasicStatus()
 	return s.RaftState == raft.StateLeader && c.appliedTerm == s.GetTerm()
 }
 
-// finishStep follows up on what the step has changed in raft.
+// finishStep reacts to a change of Raft leadership, grants and renews leases, and notifies the
+// guest.
 func (c *core) finishStep() {
 	if !c.isRaftLeader() {
 		c.stepDown()
@@ -396,8 +395,8 @@ func (c *core) finishStep() {
 	c.notifyGuest()
 }
 
-// stepDown ends this proxy's time as coordinator. Whoever waits for an outcome does
-// not learn it.
+// stepDown discards the coordinator's state, if there is any, and fails pending requests with
+// ErrUnknown.
 func (c *core) stepDown() {
 	if c.coordinator.term == 0 {
 		return
@@ -407,7 +406,7 @@ func (c *core) stepDown() {
 	c.out.stateChanged = true
 }
 
-// failRequests ends all requests.
+// failRequests completes all pending requests with err.
 func (c *core) failRequests(err error) {
 	for _, id := range slices.SortedFunc(maps.Keys(c.waiting), func(a, b requestID) int { return int(a.Number) - int(b.Number) }) {
 		c.completeRequest(id, err)

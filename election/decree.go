@@ -8,32 +8,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// Decree is what the coordinator has decided and a majority of the voters has
-// recorded: who leads the database.
+// Decree is the leader record: it names the database leader. The coordinator proposes it, and it
+// takes effect once a majority of the voters has stored it.
 type Decree struct {
-	// Epoch grows by one whenever anything but Plan changes. 0: nothing decided yet.
+	// Epoch increases by one whenever a field other than Plan changes. It is 0 before the first
+	// decree.
 	Epoch uint64 `json:"epoch"`
-	// SystemID is the database system that all this is about (pg_control_system).
+	// SystemID is the PostgreSQL cluster's system identifier (pg_control_system).
 	SystemID uint64 `json:"system_id,omitempty"`
-	// Leader is the address of the node that takes writes; "" while nobody may write.
+	// Leader is the address of the node that accepts writes, or "" while no proxy may write.
 	Leader string `json:"leader,omitempty"`
-	// Timeline is the one that the leader writes.
+	// Timeline is the leader's timeline.
 	Timeline uint32 `json:"timeline,omitempty"`
-	// Plan is the record of a change in progress, which the next coordinator goes on
-	// with. What it says is its writer's business. Only voters see it.
+	// Plan describes a leader change in progress, so that the next coordinator can continue it.
+	// This package does not interpret it. Only voters receive it.
 	Plan json.RawMessage `json:"plan,omitempty"`
 }
 
-// Equal reports whether two decrees are the same, the plans byte for byte.
+// Equal reports whether two decrees are equal, comparing the plans byte for byte.
 func (d Decree) Equal(o Decree) bool { return d.equalExceptPlan(o) && bytes.Equal(d.Plan, o.Plan) }
 
-// equalExceptPlan reports whether only the plans may differ.
+// equalExceptPlan reports whether two decrees are equal in all fields but Plan.
 func (d Decree) equalExceptPlan(o Decree) bool {
 	return d.Epoch == o.Epoch && d.SystemID == o.SystemID && d.Leader == o.Leader && d.Timeline == o.Timeline
 }
 
-// canFollow says whether a decree may come next after from: a new epoch for a new
-// rule, the same epoch for a new plan.
+// canFollow reports whether d may replace from: it has the next epoch, or differs only in the plan.
 func (d Decree) canFollow(from Decree) bool {
 	if d.Epoch == from.Epoch {
 		return d.equalExceptPlan(from)
@@ -41,36 +41,36 @@ func (d Decree) canFollow(from Decree) bool {
 	return d.Epoch == from.Epoch+1
 }
 
-// Failover is the record of one that is over.
+// Failover is the history entry of a completed leader change.
 type Failover struct {
-	Epoch      uint64    `json:"epoch"` // of the decree that published the new leader
+	Epoch      uint64    `json:"epoch"` // epoch of the decree that published the new leader
 	Old        string    `json:"old"`
 	New        string    `json:"new"`
 	Trigger    string    `json:"trigger"`
-	Timeline   uint32    `json:"timeline"` // the new leader's
+	Timeline   uint32    `json:"timeline"` // the new leader's timeline
 	Began      time.Time `json:"began"`
 	PromotedAt time.Time `json:"promoted_at"`
-	LostAtMost uint64    `json:"lost_at_most"` // bytes of log, as far as is known by now
-	// The new timeline branched off from one at a position: what the former has beyond
-	// it is lost.
+	LostAtMost uint64    `json:"lost_at_most"` // upper bound on the bytes of WAL lost, as currently known
+	// The new timeline branched from timeline From at the LSN Branch. WAL after Branch on From is
+	// lost.
 	From   uint32  `json:"from"`
 	Branch lsn.LSN `json:"branch"`
-	// Unplaced says that more may be lost than LostAtMost: commits were acknowledged whose
-	// position nobody has learnt, or it is not known where the new timeline branched off.
+	// Unplaced means that the loss may exceed LostAtMost, because the LSN of an acknowledged commit
+	// or of the branch point is unknown.
 	Unplaced bool `json:"unplaced,omitempty"`
 }
 
-// Maintenance is work on the servers that was announced. It ends by itself, by the clock
-// on the wall of whoever asks: the proxies' clocks should agree to a few seconds.
+// Maintenance is a maintenance window for the servers. Each proxy compares its end with its own
+// wall clock, so the proxies' clocks should agree to within a few seconds.
 type Maintenance struct {
-	Until time.Time `json:"until"` // zero: there is none
+	Until time.Time `json:"until"` // zero if there is no window
 }
 
-// On reports whether it has not ended.
+// On reports whether the maintenance window is open at now.
 func (m Maintenance) On(now time.Time) bool { return now.Before(m.Until) }
 
-// maxFailovers is how many of them are remembered.
+// maxFailovers is the number of entries that the failover history keeps.
 const maxFailovers = 100
 
-// maxPlan bounds Decree.Plan: it travels in one message.
+// maxPlan limits the size of Decree.Plan, which must fit in one message.
 const maxPlan = 64 << 10

@@ -14,20 +14,20 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// disk is where votes, decrees and the founding are kept, in one file. What write
-// returns without an error survives a crash.
+// disk stores the Raft state, the Raft log and the bootstrap state in one bbolt file. A successful
+// write survives a crash.
 type disk struct{ db *bbolt.DB }
 
 var (
 	metaBucket   = []byte("meta")
-	entryBucket  = []byte("entries") // by index, 8 bytes
+	entryBucket  = []byte("entries") // keyed by the 8-byte big-endian index
 	bootstrapKey = []byte("founding")
 	hardStateKey = []byte("hard")
 	snapshotKey  = []byte("snapshot")
 )
 
-// openDisk opens the file in dir, or makes it. A new one gets a number of its own:
-// to lose the file is to lose the vote, because the number that votes is gone.
+// openDisk opens or creates the file in dir and returns its contents. A new file gets a random
+// storage number, which is its Raft ID. A proxy that loses the file therefore loses its vote.
 func openDisk(dir string) (*disk, storedState, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, storedState{}, err
@@ -48,7 +48,7 @@ func openDisk(dir string) (*disk, storedState, error) {
 
 func (d *disk) close() error { return d.db.Close() }
 
-// randomNumber draws a number that nobody else has.
+// randomNumber returns a random, nonzero 63-bit number for use as a unique ID.
 func randomNumber() uint64 {
 	var b [8]byte
 	rand.Read(b[:]) // never fails
@@ -114,7 +114,7 @@ func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
 	return k, err
 }
 
-// write makes writes durable, all or none.
+// write applies all writes in one durable transaction.
 func (d *disk) write(all []diskWrite) error {
 	if len(all) == 0 {
 		return nil
@@ -162,7 +162,7 @@ func (w diskWrite) applyTo(meta, entries *bbolt.Bucket) error {
 	return nil
 }
 
-// deleteEntries deletes the entries whose index is one of which.
+// deleteEntries deletes the entries whose index satisfies match.
 func deleteEntries(entries *bbolt.Bucket, match func(uint64) bool) error {
 	var keys [][]byte
 	_ = entries.ForEach(func(key, _ []byte) error {

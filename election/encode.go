@@ -10,27 +10,27 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// marshal encodes one of raft's own values, which cannot fail.
+// marshal encodes one of raft's protobuf values, which cannot fail.
 func marshal(m proto.Message) []byte {
 	b, err := proto.Marshal(m)
 	must(err)
 	return b
 }
 
-// marshalJSON encodes one of ours. They hold numbers, text, and JSON that was
-// checked when it came in.
+// marshalJSON encodes one of this package's values. That cannot fail, because they hold only
+// numbers, strings and validated JSON.
 func marshalJSON(v any) []byte {
 	b, err := json.Marshal(v)
 	must(err)
 	return b
 }
 
-// sortedPeers gives the members by name, so that what is done is the same each time.
+// sortedPeers returns the members sorted by ID, which keeps core deterministic.
 func sortedPeers(members map[string]peer) []peer {
 	return slices.SortedFunc(maps.Values(members), func(a, b peer) int { return cmp.Compare(a.id, b.id) })
 }
 
-// raftLogger is raft's log, of which only what it panics at is of use.
+// raftLogger is a raft.Logger that discards all messages and panics on fatal ones.
 type raftLogger struct{}
 
 func (raftLogger) Debug(...any)            {}

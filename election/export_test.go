@@ -7,18 +7,16 @@ import (
 	"time"
 )
 
-// World and Proxy open the simulation to the tests of the package that is built on
-// this one, whose plan it then drives.
+// World and Proxy export the simulation to the external tests, which run the failover plan on it.
 type (
 	World = world
 	Proxy = proxy
 )
 
-// RaceEnabled says that everything takes ten times as long.
+// RaceEnabled reports whether the race detector is on, which slows the simulation about tenfold.
 const RaceEnabled = raceEnabled
 
-// NewWorld makes a world whose coordinators do as plan says, at each of their
-// heartbeats. begin is called at the start of each process.
+// NewWorld returns a simulation that calls plan at every heartbeat of every proxy.
 func NewWorld(t testing.TB, seed uint64, plan func(*World, *Proxy)) *World {
 	w := newWorld(t, seed)
 	w.plan = func(*world, *proxy) {}
@@ -38,13 +36,14 @@ func (w *world) Clock(p *proxy) time.Duration     { return w.clock(p) }
 func (w *world) Proxies() []*proxy                { return w.proxies }
 func (w *world) Random() *rand.Rand               { return w.Rand }
 
-// Writers are all processes that may write: those of Proxies, and whose seat these have taken.
+// Writers returns all processes that may write: the proxies and their guests.
 func (w *world) Writers() []*proxy { return w.writers() }
 
-// Live gives what a proxy may still write, and where.
+// Live returns the epoch and the leader of the proxy's write lease, or zero values if it has no
+// valid lease.
 func (w *world) Live(p *proxy) (epoch uint64, leader string) { return w.validLease(p) }
 
-// Latest is the latest decree that stands anywhere.
+// Latest returns the newest decree that any proxy has applied.
 func (w *world) Latest() (d Decree) {
 	for epoch, o := range w.decrees {
 		if epoch >= d.Epoch {
@@ -58,7 +57,7 @@ func (p *proxy) ID() string   { return p.id }
 func (p *proxy) Process() int { return p.generation }
 func (p *proxy) Up() bool     { return p.core != nil && !p.frozen }
 
-// Guest is the process that had the seat before, if it lives and is not frozen; else nil.
+// Guest returns the old process of a take-over, or nil if there is none or it is frozen.
 func (p *proxy) Guest() *proxy {
 	if p.guest == nil || p.guest.frozen {
 		return nil
@@ -75,7 +74,7 @@ func (p *proxy) Decide(from, to Decree) { p.core.submitCommand(command{Decide: &
 
 func (p *proxy) Report(body json.RawMessage) { p.core.setReport(body) }
 
-// Reports gives what the voters have reported, and how old each is.
+// Reports returns the other voters' reports and their ages.
 func (p *proxy) Reports() (bodies []json.RawMessage, ages []time.Duration) {
 	c := p.core
 	for _, o := range sortedPeers(c.members) {

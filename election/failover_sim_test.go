@@ -13,27 +13,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// The simulation with the real plan of failovers on top: proxies as in TestSimulation,
-// and servers that die, freeze, return and are cut off, as the proxies see them and do
-// things to them, late or not at all.
+// This file runs the real failover plan on the election simulation of TestSimulation. It adds
+// PostgreSQL servers that crash, freeze, restart and become partitioned. The proxies' statements
+// may reach them late or never.
 
-// database is the model of three servers.
+// database is a model of a cluster of three PostgreSQL servers.
 type database struct {
 	w                     *election.World
 	servers               []*server
 	runners               map[string]*runner
-	cut                   map[[2]string]bool // proxy or server, and server
-	promoted              map[uint32]string  // who was promoted to a timeline
-	newestWrittenTimeline uint32             // the newest timeline that a write was accepted on
-	measured              map[string]bool    // who answered when the target was chosen
+	cut                   map[[2]string]bool // blocked connections, from a proxy or server to a server
+	promoted              map[uint32]string  // address of the server promoted to each timeline
+	newestWrittenTimeline uint32             // the newest timeline that accepted a write
+	measured              map[string]bool    // servers that were reachable when the target was chosen
 	healed                bool
-	cannotStopReceivers   bool // nobody may stop what followers receive
+	cannotStopReceivers   bool // the role lacks the privilege to stop WAL receivers
 	bug                   func(*failover.Input)
 	stat                  struct{ writes, promotions int }
 	last                  failover.Step
 }
 
-// String tells how things stand, for who looks into a failure.
+// String describes the last step and all servers, for failure messages.
 func (db *database) String() string {
 	text := fmt.Sprintf("%v %v %s: %s", db.last.Phase, db.last.Do, db.last.Node, db.last.Why)
 	for _, s := range db.servers {
@@ -42,7 +42,7 @@ func (db *database) String() string {
 	return text
 }
 
-// server is a PostgreSQL server as far as a change of the leader is concerned.
+// server models the parts of a PostgreSQL server that matter in a leader change.
 type server struct {
 	address    string
 	up, frozen bool
@@ -50,30 +50,30 @@ type server struct {
 	timeline   uint32
 	received   lsn.LSN
 	replayed   lsn.LSN
-	history    map[uint32]lsn.LSN // where earlier timelines of its log ended
+	history    map[uint32]lsn.LSN // end LSN of each earlier timeline
 	upstream   string
 	detached   bool
 	detachedIn uint64
 	fenced     bool
 	slow       bool
-	lastHeard  time.Duration // true time of the last word from its upstream
+	lastHeard  time.Duration // true time of the last message from its upstream
 	streams    bool
 }
 
 func (s *server) isResponsive() bool { return s.up && !s.frozen }
 
-// runner is what one process of a proxy remembers of the servers.
+// runner is the local failover state of one proxy process.
 type runner struct {
 	process  int
 	nodes    []failover.Node
-	answered time.Duration // on its clock: when the leader did
+	answered time.Duration // the leader's last response, on the proxy's clock
 	sight    failover.Sight
 	epoch    uint64
 	since    topology.Instant
 	mark     lsn.LSN
 	recorded bool
 	busy     bool
-	serial   int // of what it does
+	serial   int // number of the step being executed
 }
 
 const failoverTimeout = 1500 * time.Millisecond
@@ -103,12 +103,12 @@ func (db *database) serverAt(address string) *server {
 	return nil
 }
 
-// canReach reports whether a proxy or a server gets an answer from a server.
+// canReach reports whether the proxy or server named from gets a response from s.
 func (db *database) canReach(from string, s *server) bool {
 	return s.isResponsive() && !db.cut[[2]string{from, s.address}]
 }
 
-// replicate has the followers receive and replay.
+// replicate makes the followers receive and replay WAL, and schedules itself again.
 func (db *database) replicate() {
 	for _, s := range db.servers {
 		s.streams = false
@@ -128,7 +128,7 @@ func (db *database) replicate() {
 	db.w.After(40*time.Millisecond, db.replicate)
 }
 
-// canFollow reports whether a server's log is the beginning of another's.
+// canFollow reports whether the WAL of s is a prefix of the WAL of up.
 func (s *server) canFollow(up *server) bool {
 	if s.timeline == up.timeline {
 		return s.received <= up.received
@@ -137,7 +137,7 @@ func (s *server) canFollow(up *server) bool {
 	return ok && s.received <= end
 }
 
-// injectFault breaks something about the servers now and then, and mends it.
+// injectFault injects a random server fault, schedules its repair, and schedules itself again.
 func (db *database) injectFault() {
 	r := db.w.Random()
 	s := db.servers[r.IntN(len(db.servers))]
@@ -176,7 +176,8 @@ func (db *database) injectFault() {
 	db.w.After(time.Duration(r.ExpFloat64()*float64(failoverTimeout)), db.injectFault)
 }
 
-// rejoin rewinds what does not fit the leader that is decreed, as people or a hook do.
+// rejoin rewinds the servers that have diverged from the decreed leader, as an operator or a hook
+// would.
 func (db *database) rejoin() {
 	var newest *server
 	for _, s := range db.servers {
@@ -196,8 +197,8 @@ func (db *database) rejoin() {
 	}
 }
 
-// tick is a heartbeat of one proxy: it looks at the servers, reports, writes, and does
-// what the plan says if it coordinates.
+// tick is one heartbeat of a proxy: it checks the servers, reports and writes. The coordinator also
+// executes a step of the plan.
 func (db *database) tick(p *election.Proxy) {
 	if db.w.Calm() && !db.healed {
 		db.heal()
@@ -231,7 +232,7 @@ func (db *database) tick(p *election.Proxy) {
 	}
 }
 
-// heal ends all faults of the servers.
+// heal ends all server faults.
 func (db *database) heal() {
 	db.healed = true
 	clear(db.cut)
@@ -242,7 +243,7 @@ func (db *database) heal() {
 
 func (db *database) clock(p *election.Proxy) topology.Instant { return topology.Instant(db.w.Clock(p)) }
 
-// checkServer is one look of a proxy at a server.
+// checkServer simulates a proxy's health check of server i.
 func (db *database) checkServer(p *election.Proxy, r *runner, i int) {
 	s, n, now := db.servers[i], &r.nodes[i], db.clock(p)
 	if !db.canReach(p.ID(), s) {
@@ -273,7 +274,8 @@ func (db *database) checkServer(p *election.Proxy, r *runner, i int) {
 	}
 }
 
-// leaderSight is what a proxy sees of the leader, or of the one that is to be replaced.
+// leaderSight returns a proxy's report on the decreed leader or, during a change, on the former
+// leader.
 func (db *database) leaderSight(p *election.Proxy, r *runner) failover.Sight {
 	d, c := decodeDecree(p.Decree())
 	about := d.Leader
@@ -304,8 +306,8 @@ func decodeDecree(d election.Decree) (failover.Decree, *failover.Change) {
 	return f, f.Change
 }
 
-// write writes where the proxy's lease says. A write on an older timeline than one that
-// was written before is lost by some and seen by others: what all this is to prevent.
+// write writes to the leader of the proxy's write lease. It fails the test if a newer timeline has
+// already accepted a write, which is the split brain that fencing must prevent.
 func (db *database) write(p *election.Proxy) {
 	_, leader := db.w.Live(p)
 	s := db.serverAt(leader)
@@ -321,7 +323,7 @@ func (db *database) write(p *election.Proxy) {
 	db.newestWrittenTimeline = max(db.newestWrittenTimeline, s.timeline)
 }
 
-// planStep asks the plan what to do, and does it.
+// planStep calls failover.Next and executes the resulting step.
 func (db *database) planStep(p *election.Proxy, r *runner) {
 	d, _ := decodeDecree(p.Decree())
 	if r.epoch != d.Epoch {
@@ -379,12 +381,13 @@ func (db *database) executeStep(p *election.Proxy, r *runner, step failover.Step
 		p.Decide(p.Decree(), to)
 		return
 	}
-	// The process may be frozen, dead, or no coordinator any more when it is done.
+	// The statement arrives after a delay, when its proxy may be frozen, dead or no longer the
+	// coordinator.
 	r.busy = true
 	serial := r.serial + 1
 	r.serial = serial
 	done := func() { r.busy = r.busy && r.serial != serial }
-	db.w.After(failoverTimeout, done) // it waits no longer, but what it has asked for may come later
+	db.w.After(failoverTimeout, done) // the runner times out, but the statement may still arrive
 	delay := 5 * time.Millisecond
 	if !db.healed && db.w.Random().IntN(8) == 0 {
 		delay = failoverTimeout << (2 * db.w.Random().IntN(3))
@@ -397,7 +400,7 @@ func (db *database) executeStep(p *election.Proxy, r *runner, step failover.Step
 	})
 }
 
-// applyStep is the effect of one statement on a server.
+// applyStep simulates the effect of a step's statement on a server.
 func (db *database) applyStep(s *server, r *runner, step failover.Step, in *failover.Input) {
 	switch step.Do {
 	case failover.StopReceiver:
@@ -424,9 +427,9 @@ func (db *database) applyStep(s *server, r *runner, step failover.Step, in *fail
 	}
 }
 
-// promote promotes a follower, and judges whether that may be. The statement that does it
-// does nothing to a server to which anybody has done something since it was quieted in
-// the same epoch, or where it cannot be quieted, that has replayed anything since.
+// promote promotes a follower and fails the test if that was unsafe. Like the real statement, it
+// does nothing unless the server is still detached in the step's epoch or, if it cannot be
+// detached, has an unchanged replay LSN.
 func (db *database) promote(s *server, in *failover.Input) {
 	i := slices.IndexFunc(in.Nodes, func(n failover.Node) bool { return n.Address == s.address })
 	if s.leader || !db.cannotStopReceivers && s.detachedIn != in.Decree.Epoch || db.cannotStopReceivers && s.replayed != in.Nodes[i].Replayed {
@@ -438,7 +441,7 @@ func (db *database) promote(s *server, in *failover.Input) {
 		}
 	}
 	for _, o := range db.servers {
-		// Who cannot be quieted may receive more after it was measured.
+		// A follower that cannot be detached may receive more WAL after it was measured.
 		if !db.cannotStopReceivers && o != s && db.measured[o.address] && o.isResponsive() && !o.leader && o.timeline == s.timeline && o.received > s.received {
 			db.w.Fail("%s is promoted at %v, and %s is at %v", s.address, s.received, o.address, o.received)
 		}
@@ -483,8 +486,7 @@ func TestSimulationOfFailovers(t *testing.T) {
 	}
 }
 
-// TestSimulationFindsBugs: a plan that does not wait for the fence, or takes whoever is
-// first, is found out.
+// The simulation detects a plan that skips the fence or picks the follower with the least WAL.
 func TestSimulationFindsBugs(t *testing.T) {
 	if election.RaceEnabled {
 		t.Skip("takes many steps; runs without the race detector")

@@ -13,52 +13,52 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// bootstrapState is what a storage remembers of how its cluster began.
+// bootstrapState is the stored record of how this proxy's cluster was bootstrapped.
 //
-// A cluster is founded once. The smallest of those who are to vote proposes them
-// all, with the numbers of their storages; each promises itself to one founder
-// and never to another; with every promise in hand the founder writes down the
-// first record. Two groups that share a member can so never both be founded.
-// The others get the record by raft, like any voter that is behind.
+// A cluster is bootstrapped once. The initial voter with the smallest ID, the founder, proposes the
+// set of voters with their storage numbers. Each voter promises to join one founder only. With all
+// promises, the founder writes the initial state, and the others receive it through Raft. Two
+// groups that share a member can therefore never both bootstrap.
 type bootstrapState struct {
-	Number  uint64 `json:"number"`  // of this storage, drawn when it was made
-	Cluster uint64 `json:"cluster"` // that it belongs to; 0: to none yet
-	Founder uint64 `json:"founder"` // to whom it has promised itself; 0: to nobody
-	Serial  uint64 `json:"serial"`  // of the proposal promised to
+	Number  uint64 `json:"number"`  // this storage's random number, its Raft ID
+	Cluster uint64 `json:"cluster"` // the cluster that the storage belongs to; 0 if none yet
+	Founder uint64 `json:"founder"` // storage number of the founder that has its promise; 0 if none
+	Serial  uint64 `json:"serial"`  // serial number of the promised proposal
 }
 
-// proposal names those who are to vote.
+// proposal is the founder's message that lists the initial voters.
 type proposal struct {
 	Serial uint64            `json:"serial"`
 	Voters map[uint64]string `json:"voters"`
 }
 
-// promise answers one.
+// promise is a voter's acceptance of a proposal.
 type promise struct {
 	Serial uint64 `json:"serial"`
 }
 
-// pendingProposal is a proposal under way. Only its founder has one.
+// pendingProposal is the founder's state while it collects promises.
 type pendingProposal struct {
 	proposal
 	promised map[uint64]bool
-	nextSend time.Duration // to ask those who have not promised
+	nextSend time.Duration // when to resend to the voters that have not promised
 }
 
-// clusterNumber is the number of the cluster that a proposal founds.
+// clusterNumber derives the cluster's number from the founder's storage number and the proposal's
+// serial.
 func clusterNumber(founder, serial uint64) uint64 {
 	b := binary.BigEndian.AppendUint64(nil, founder)
 	h := sha256.Sum256(binary.BigEndian.AppendUint64(b, serial))
 	return binary.BigEndian.Uint64(h[:]) | 1
 }
 
-// mayJoin reports whether a storage without a cluster may enter one: any, unless it
-// has promised itself.
+// mayJoin reports whether a storage without a cluster may join the given one. After a promise it
+// may join only the promised cluster.
 func (f bootstrapState) mayJoin(cluster uint64) bool {
 	return f.Founder == 0 || cluster == clusterNumber(f.Founder, f.Serial)
 }
 
-// joinCluster makes this storage belong to a cluster for good.
+// joinCluster assigns this storage to a cluster and persists that.
 func (c *core) joinCluster(cluster uint64) {
 	c.bootstrap.Cluster, c.self.cluster = cluster, cluster
 	c.persistBootstrap()
@@ -70,8 +70,8 @@ func (c *core) persistBootstrap() {
 	c.out.persist = append(c.out.persist, diskWrite{bootstrap: &f})
 }
 
-// initialVoters gives those who are to found the cluster, by the numbers of their
-// storages, once all of them are there; else whom it waits for.
+// initialVoters returns the voters to bootstrap with, by storage number. If the cluster cannot be
+// bootstrapped yet, it returns the reason in missing.
 func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	present := map[string]uint64{c.self.id: c.self.number}
 	for _, p := range sortedPeers(c.members) {
@@ -108,7 +108,8 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	return voters, ""
 }
 
-// tryBootstrap goes on with founding the cluster, if that is this proxy's to do.
+// tryBootstrap advances the bootstrap if this proxy is the founder: it sends the proposal, and
+// creates the cluster once all voters have promised.
 func (c *core) tryBootstrap() {
 	if c.self.cluster != 0 || c.bootstrap.Founder != 0 && c.bootstrap.Founder != c.self.number {
 		return
@@ -138,13 +139,14 @@ func (c *core) tryBootstrap() {
 	}
 }
 
-// handleProposal answers another's proposal.
+// handleProposal replies to a founder's proposal with a promise, unless this proxy has promised
+// another founder.
 func (c *core) handleProposal(from peer, p proposal) {
 	f := &c.bootstrap
 	if c.self.cluster != 0 || !c.matchesConfig(from, p) {
 		return
 	}
-	own := f.Founder == c.self.number // our own proposal, which ends here: it lacks our promise
+	own := f.Founder == c.self.number // this proxy may abandon its own proposal, which can then never complete
 	again := f.Founder == from.number && f.Serial <= p.Serial
 	if f.Founder != 0 && !own && !again {
 		return
@@ -158,7 +160,8 @@ func (c *core) handleProposal(from peer, p proposal) {
 	c.send(from.id, kindPromise, promise{p.Serial})
 }
 
-// matchesConfig reports whether a proposal is one that this proxy was told to take part in.
+// matchesConfig reports whether a proposal includes this proxy, comes from the voter with the
+// smallest ID, and matches the configured voters.
 func (c *core) matchesConfig(from peer, p proposal) bool {
 	names := slices.Sorted(maps.Values(p.Voters))
 	if p.Voters[c.self.number] != c.self.id || p.Voters[from.number] != from.id || names[0] != from.id {
@@ -170,7 +173,7 @@ func (c *core) matchesConfig(from peer, p proposal) bool {
 	return slices.Equal(names, slices.Sorted(slices.Values(c.voters)))
 }
 
-// handlePromise counts a promise.
+// handlePromise records a voter's promise for the pending proposal.
 func (c *core) handlePromise(from peer, p promise) {
 	a := &c.pendingProposal
 	if a.Voters[from.number] == from.id && a.Serial == p.Serial && c.bootstrap.Founder == c.self.number {
@@ -178,13 +181,14 @@ func (c *core) handlePromise(from peer, p promise) {
 	}
 }
 
-// finishBootstrap writes down the first record: everybody has promised.
+// finishBootstrap creates the cluster after all voters have promised.
 func (c *core) finishBootstrap() {
 	r := replicatedState{Voters: c.pendingProposal.Voters, Hold: c.hold}
 	c.initCluster(r, clusterNumber(c.bootstrap.Founder, c.bootstrap.Serial))
 }
 
-// initCluster begins a cluster's log with a record.
+// initCluster starts a new cluster's Raft log with r as the initial state, and campaigns for
+// leadership.
 func (c *core) initCluster(r replicatedState, cluster uint64) {
 	s := &pb.Snapshot{Data: r.encode(), Metadata: &pb.SnapshotMetadata{
 		Index: new(uint64(1)), Term: new(uint64(1)),
@@ -200,7 +204,8 @@ func (c *core) initCluster(r replicatedState, cluster uint64) {
 	c.recoverRaftPanic(func() { _ = c.raft.Campaign() })
 }
 
-// initStandalone makes a cluster of this proxy alone, or goes on with the one that was left to it.
+// initStandalone creates a cluster with this proxy as the only voter. After a take-over it
+// continues with the old process's state.
 func (c *core) initStandalone(handover *handoverState) {
 	r, cluster := replicatedState{}, clusterNumber(c.self.number, 1)
 	if handover != nil && handover.Record != nil {
@@ -210,16 +215,16 @@ func (c *core) initStandalone(handover *handoverState) {
 	c.initCluster(r, cluster)
 }
 
-// setMembers takes what gossip says of the other members.
+// setMembers replaces the other members with the latest list from gossip.
 func (c *core) setMembers(members map[string]peer) {
 	c.members = members
 	c.out.stateChanged = true
 }
 
-// receive takes a message from the network, which may hold anything.
+// receive handles an untrusted message from the network.
 func (c *core) receive(b []byte) {
 	h, body, err := decode(b)
-	if err != nil || h.name == c.self.id && !c.sharing.isGuest { // whose host has the same name
+	if err != nil || h.name == c.self.id && !c.sharing.isGuest { // only a guest gets messages with its own ID, from its host
 		return
 	}
 	from := peer{id: h.name, number: h.sender, cluster: h.cluster}
@@ -251,7 +256,7 @@ func (c *core) receive(b []byte) {
 	case kindLeaseGrant:
 		withDecoded(body, func(g leaseGrant) {
 			if _, own := c.client.sentAt[g.Nonce]; !own {
-				c.sendToGuest(h.name, kindLeaseGrant, g) // a guest's, or one that comes late
+				c.sendToGuest(h.name, kindLeaseGrant, g) // the grant is for the guest, or is late
 				return
 			}
 			c.handleLeaseGrant(g)
@@ -261,7 +266,7 @@ func (c *core) receive(b []byte) {
 	}
 }
 
-// joinIfUnassigned has a storage without a cluster enter the one that speaks to it.
+// joinIfUnassigned joins the given cluster if this storage does not belong to one yet.
 func (c *core) joinIfUnassigned(cluster uint64) {
 	if c.self.cluster == 0 {
 		c.joinCluster(cluster)
@@ -279,10 +284,10 @@ func (c *core) receiveRaft(h header, body []byte) {
 	if len(c.names) < maxHolders {
 		c.names[h.sender] = h.name
 	}
-	c.recoverRaftPanic(func() { _ = c.raft.Step(m) }) // an error is that of a message out of place
+	c.recoverRaftPanic(func() { _ = c.raft.Step(m) }) // an error only means an unexpected message
 }
 
-// withDecoded decodes a body and hands it on, if it is what it should be.
+// withDecoded decodes a JSON body and passes the value to do. It ignores an invalid body.
 func withDecoded[T any](body []byte, do func(T)) {
 	var v T
 	if json.Unmarshal(body, &v) == nil {
@@ -290,7 +295,7 @@ func withDecoded[T any](body []byte, do func(T)) {
 	}
 }
 
-// send sends a message of ours, sendRaw one that is encoded.
+// send queues a message with v encoded as JSON.
 func (c *core) send(to string, k kind, v any) { c.sendRaw(to, k, marshalJSON(v)) }
 
 func (c *core) sendRaw(to string, k kind, body []byte) {

@@ -16,15 +16,15 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// gossip is membership and the way for messages. It says who is there, which
-// informs people and decides nothing.
+// gossip wraps memberlist, which provides the member list and the message transport. The safety of
+// the election does not depend on the member list. Its methods are safe for concurrent use.
 type gossip struct {
 	id      string
 	list    *memberlist.Memberlist
 	join    []string
 	log     *slog.Logger
-	receive func([]byte) // a message, which is the callee's; must not block
-	changed func()       // the members have; must not block
+	receive func([]byte) // called with each message, which it may keep; must not block
+	changed func()       // called when the members have changed; must not block
 	stop    chan struct{}
 	wait    sync.WaitGroup
 
@@ -33,22 +33,22 @@ type gossip struct {
 		meta    meta
 		address string
 		members map[string]*member
-		again   chan struct{} // meta is to be told anew
+		again   chan struct{} // signals that meta must be advertised again
 	}
 }
 
-// member is what gossip knows of another proxy.
+// member is what gossip knows about another proxy.
 type member struct {
-	node   memberlist.Node // a copy
+	node   memberlist.Node // a copy, because memberlist modifies the original
 	meta   meta
 	health Health
 	since  time.Time
-	// Large messages, on their way by a goroutine of its own: a connection that is
-	// not answered must hold up nobody else.
+	// largeQueue holds messages that need TCP. Each member has its own sending goroutine, so that
+	// an unresponsive member does not delay the others.
 	largeQueue chan []byte
 }
 
-// meta is what members tell of themselves, in at most memberlist.MetaMaxSize bytes.
+// meta is the metadata that a member advertises, in at most memberlist.MetaMaxSize bytes.
 type meta struct {
 	Version     string `json:"v,omitempty"`
 	Client      string `json:"c,omitempty"`
@@ -57,17 +57,17 @@ type meta struct {
 	Number      uint64 `json:"n"`
 	Cluster     uint64 `json:"k,omitempty"`
 	Incarnation uint64 `json:"i"`
-	Leaving     bool   `json:"l,omitempty"` // memberlist does not tell who left from who failed
+	Leaving     bool   `json:"l,omitempty"` // memberlist's events do not distinguish leaving from failing
 }
 
 const (
-	maxText       = 80   // bytes of each text in meta
-	maxDatagram   = 1200 // bytes of a message that goes as one datagram
-	maxLargeQueue = 64   // messages that wait for a connection
+	maxText       = 80   // maximum length of each string in meta
+	maxDatagram   = 1200 // largest message that is sent over UDP
+	maxLargeQueue = 64   // capacity of member.largeQueue
 	joinInterval  = 2 * time.Second
 )
 
-// startGossip opens the port and begins to look for the others.
+// startGossip opens the gossip port and starts joining the other members.
 func startGossip(o Options, m meta, receive func([]byte), changed func()) (*gossip, error) {
 	if largest := marshalJSON(meta{m.Version, m.Client, m.Cancel, m.HTTP, math.MaxUint64, math.MaxUint64, math.MaxUint64, true}); len(largest) > memberlist.MetaMaxSize {
 		return nil, errors.New("version and addresses are too long to tell the others") // memberlist would panic
@@ -79,7 +79,7 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	c.Delegate, c.Events, c.Conflict = g, g, g
 	c.EnableCompression = false // messages are small
 	c.TCPTimeout = 2 * time.Second
-	c.DeadNodeReclaimTime = 10 * time.Second // a proxy may come back with another address
+	c.DeadNodeReclaimTime = 10 * time.Second // a proxy may restart with a different address
 	c.Logger = log.New(memberlistLogWriter{o.Log}, "", 0)
 	var err error
 	if c.BindAddr, c.BindPort, err = splitAddress(o.Bind); err != nil {
@@ -99,12 +99,13 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	if g.list, err = memberlist.Create(c); err != nil {
 		return nil, fmt.Errorf("open the port for gossip: %w", err)
 	}
-	// Ended by close, which waits for it.
+	// close stops this goroutine and waits for it.
 	g.wait.Go(g.joinLoop)
 	return g, nil
 }
 
-// splitAddress splits host:port. memberlist wants addresses, not names.
+// splitAddress resolves host:port to an IP address and a port, because memberlist does not accept
+// host names.
 func splitAddress(address string) (string, int, error) {
 	a, err := net.ResolveTCPAddr("tcp", address)
 	if err != nil {
@@ -117,16 +118,16 @@ func splitAddress(address string) (string, int, error) {
 	return host, a.Port, nil
 }
 
-// address is where others reach this proxy's gossip. memberlist's own answer,
-// LocalNode, is a pointer to what it changes.
+// address returns this proxy's advertised gossip address. It avoids memberlist's LocalNode, which
+// returns a pointer to data that memberlist modifies.
 func (g *gossip) address() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.address
 }
 
-// joinLoop joins the others, again and again while some are missing, and tells them
-// what has changed about this proxy.
+// joinLoop retries the join addresses while members are missing, and advertises changes of this
+// proxy's metadata.
 func (g *gossip) joinLoop() {
 	every := time.NewTicker(joinInterval)
 	defer every.Stop()
@@ -151,7 +152,8 @@ func (g *gossip) joinLoop() {
 	}
 }
 
-// hasMissingMembers reports whether anybody is missing, as far as is known.
+// hasMissingMembers reports whether a known member is not alive, or fewer members are known than
+// join addresses.
 func (g *gossip) hasMissingMembers() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -162,7 +164,7 @@ func (g *gossip) hasMissingMembers() bool {
 	return missing
 }
 
-// advertiseCluster changes what this proxy tells of itself.
+// advertiseCluster sets the cluster number in this proxy's metadata.
 func (g *gossip) advertiseCluster(cluster uint64) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -175,8 +177,8 @@ func (g *gossip) advertiseCluster(cluster uint64) {
 	}
 }
 
-// send sends a message to a member, by a datagram if it fits in one. It may be
-// lost in either case, and nobody learns of it.
+// send sends a message to a member, over UDP if it is small enough and otherwise over TCP. In both
+// cases it may be lost silently.
 func (g *gossip) send(to string, body []byte) {
 	g.mu.Lock()
 	m := g.mu.members[to]
@@ -194,16 +196,16 @@ func (g *gossip) send(to string, body []byte) {
 	_ = g.list.SendBestEffort(&node, body)
 }
 
-// sendLarge puts a message in the member's line; mu is held.
+// sendLarge queues a message for sending over TCP. The caller must hold mu.
 func (g *gossip) sendLarge(m *member, body []byte) {
 	if m.largeQueue == nil {
 		m.largeQueue = make(chan []byte, maxLargeQueue)
-		// Ended by close, which waits for it.
+		// close stops this goroutine and waits for it.
 		g.wait.Go(func() { g.sendLargeLoop(m) })
 	}
 	select {
 	case m.largeQueue <- body:
-	default: // raft sends again what is missing
+	default: // the queue is full; Raft resends lost messages
 	}
 }
 
@@ -223,8 +225,8 @@ func (g *gossip) sendLargeLoop(m *member) {
 	}
 }
 
-// close says goodbye, for at most as long as patience, and waits for all that
-// startGossip began.
+// close announces that this proxy is leaving, for at most timeout. It then closes the port and
+// waits for gossip's goroutines.
 func (g *gossip) close(timeout time.Duration) {
 	close(g.stop)
 	g.mu.Lock()
@@ -234,19 +236,19 @@ func (g *gossip) close(timeout time.Duration) {
 	if err := errors.Join(g.list.UpdateNode(timeout/2), g.list.Leave(timeout/2)); err != nil {
 		g.log.Debug("goodbye was not heard by all", "error", err)
 	}
-	_ = g.list.Shutdown() // errors are of ports that are closed by then
+	_ = g.list.Shutdown() // it can only fail for ports that are already closed
 	g.wait.Wait()
 }
 
-// closeSilently closes the port without a word: another process answers there in a moment. What it does not
-// wait for ends by itself.
+// closeSilently closes the port without a leave message, because a new process is about to open it.
+// It does not wait for gossip's goroutines.
 func (g *gossip) closeSilently() {
 	close(g.stop)
 	_ = g.list.Shutdown()
 }
 
-// NodeMeta, NotifyMsg, GetBroadcasts, LocalState and MergeRemoteState make gossip
-// a memberlist.Delegate.
+// NodeMeta implements memberlist.Delegate, as do NotifyMsg, GetBroadcasts, LocalState and
+// MergeRemoteState.
 func (g *gossip) NodeMeta(int) []byte {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -264,20 +266,20 @@ func (g *gossip) GetBroadcasts(int, int) [][]byte { return nil }
 func (g *gossip) LocalState(bool) []byte          { return nil }
 func (g *gossip) MergeRemoteState([]byte, bool)   {}
 
-// NotifyJoin, NotifyLeave and NotifyUpdate make it an EventDelegate.
+// NotifyJoin implements memberlist.EventDelegate, as do NotifyLeave and NotifyUpdate.
 func (g *gossip) NotifyJoin(n *memberlist.Node)   { g.updateMember(n, Alive) }
 func (g *gossip) NotifyLeave(n *memberlist.Node)  { g.updateMember(n, Failed) }
 func (g *gossip) NotifyUpdate(n *memberlist.Node) { g.updateMember(n, Alive) }
 
-// NotifyConflict makes it a ConflictDelegate.
+// NotifyConflict implements memberlist.ConflictDelegate.
 func (g *gossip) NotifyConflict(existing, other *memberlist.Node) {
 	g.log.Error("two proxies have the same id", "id", existing.Name, "one", existing.Address(), "other", other.Address())
 }
 
-// maxMembers bounds who is remembered, those who are gone included.
+// maxMembers limits the number of known members, including failed and departed ones.
 const maxMembers = 256
 
-// updateMember takes what memberlist says of a member; its locks are held.
+// updateMember records a membership event. memberlist calls it with its own locks held.
 func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 	if n.Name == g.id {
 		g.mu.Lock()
@@ -313,7 +315,7 @@ func (g *gossip) updateMember(n *memberlist.Node, health Health) {
 	g.changed()
 }
 
-// snapshotMembers gives the other members, for people and for core.
+// snapshotMembers returns the other members by ID, in the forms used by State and by core.
 func (g *gossip) snapshotMembers() (map[string]Member, map[string]peer) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -328,16 +330,16 @@ func (g *gossip) snapshotMembers() (map[string]Member, map[string]peer) {
 	return members, peers
 }
 
-// memberlistLogWriter takes memberlist's log, a line at a time.
+// memberlistLogWriter forwards memberlist's log lines to a slog.Logger.
 type memberlistLogWriter struct{ log *slog.Logger }
 
 func (l memberlistLogWriter) Write(b []byte) (int, error) {
 	text := strings.TrimSpace(string(b))
 	level := slog.LevelDebug
 	if strings.HasPrefix(text, "[ERR]") || strings.HasPrefix(text, "[WARN]") {
-		level = slog.LevelInfo // such as a member that does not answer, which State tells too
+		level = slog.LevelInfo // for example an unresponsive member, which State also shows
 	}
-	if strings.Contains(text, "Refuting an alive message for") { // about the process whose seat this one has
+	if strings.Contains(text, "Refuting an alive message for") { // expected after a take-over
 		level = slog.LevelDebug
 	}
 	_, text, _ = strings.Cut(text, "] ")

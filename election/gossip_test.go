@@ -13,7 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
-// setOptions changes the options of some.
+// setOptions applies change to the options of the named proxies.
 func (g *group) setOptions(change func(*Options), ids ...string) {
 	for _, id := range ids {
 		o := g.options[id]
@@ -22,7 +22,7 @@ func (g *group) setOptions(change func(*Options), ids ...string) {
 	}
 }
 
-// health is what gossip tells one proxy of another; "": nothing.
+// health returns the health of other as seen by the proxy of, or "" if it is unknown there.
 func (g *group) health(of, other string) Health {
 	for _, m := range g.nodes[of].State().Members {
 		if m.ID == other {
@@ -32,8 +32,8 @@ func (g *group) health(of, other string) Health {
 	return ""
 }
 
-// Proxies with a key hear each other; who has another key, none, or another label
-// is not heard, and hears nobody.
+// Proxies with the same key and label communicate. A proxy with another key, no key or another
+// label is isolated.
 func TestKeyAndLabel(t *testing.T) {
 	key := bytes.Repeat([]byte{7}, 32)
 	for name, change := range map[string]func(*Options){
@@ -58,7 +58,7 @@ func TestKeyAndLabel(t *testing.T) {
 	}
 }
 
-// Whoever says goodbye is known to have left, and the office goes on at once.
+// A coordinator that stops cleanly is shown as Left, and another proxy becomes the coordinator.
 func TestLeave(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -80,8 +80,8 @@ func TestLeave(t *testing.T) {
 	}
 }
 
-// A coordinator that is cut off steps down, and stops writing when its lease runs
-// out, while the others go on; afterwards all are one again.
+// A partitioned coordinator steps down and stops writing when its lease expires, while the others
+// continue. It catches up when the partition ends.
 func TestPartition(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -101,7 +101,7 @@ func TestPartition(t *testing.T) {
 	g.waitFor("it writes again as the others do", func() bool { return mayWrite(old, second.Epoch) })
 }
 
-// All are killed and come back: what was decided stands, and they agree.
+// The decree and the failover history survive a crash of all proxies.
 func TestRestartOfAll(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -122,8 +122,8 @@ func TestRestartOfAll(t *testing.T) {
 	}
 }
 
-// A voter that has lost its directory is a member without a vote until it is
-// removed and added. One that never had a vote holds leases like the others.
+// A voter that has lost its data directory has no vote until it is removed and added again.
+// Non-voting members get write leases like voters.
 func TestLostDirectory(t *testing.T) {
 	g := newGroup(t, "a", "b", "c", "d")
 	g.setOptions(func(o *Options) { o.Voters = three }, "a", "b", "c", "d")
@@ -142,7 +142,7 @@ func TestLostDirectory(t *testing.T) {
 	voters := func(change func(n *Node) error) {
 		t.Helper()
 		var err error
-		unknown := false // it may have happened before, and is refused now
+		unknown := false // an earlier attempt may have succeeded, so a retry may be refused
 		g.waitFor("voters are changed", func() bool {
 			err = change(g.awaitCoordinator(rest...))
 			unknown = unknown || errors.Is(err, ErrUnknown)
@@ -159,11 +159,11 @@ func TestLostDirectory(t *testing.T) {
 	voters(func(n *Node) error { return n.AddVoter(timeoutContext(t, 5*time.Second), lost) })
 	g.waitFor("it votes", func() bool { s := g.nodes[lost].State(); return s.Self.Votes && s.Trouble == "" })
 	g.kill(rest[0])
-	g.decide("pg2:5432", lost, rest[1]) // with its vote
+	g.decide("pg2:5432", lost, rest[1]) // needs the vote of the re-added proxy
 }
 
-// Two of three voters have lost their directories, so that nothing brings a coordinator
-// back. The one that is left goes on alone with what it knows, and takes the others in.
+// Two of three voters lose their data directories, so no coordinator can be elected. VoteAlone lets
+// the third continue with its state and add the others again.
 func TestVoteAlone(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -182,7 +182,7 @@ func TestVoteAlone(t *testing.T) {
 		g.kill(id)
 		g.setOptions(func(o *Options) { o.Dir = t.TempDir() }, id)
 		g.start(id)
-		if id == "a" { // one belongs to the old cluster by then, without a vote; the other to none
+		if id == "a" { // a joins the old cluster as a non-voter; b joins no cluster
 			g.waitFor("it is taken in", func() bool { return mayWrite(g.nodes[id], first.Epoch) })
 		}
 	}
@@ -205,7 +205,7 @@ func TestVoteAlone(t *testing.T) {
 	for _, id := range []string{"a", "b"} {
 		g.waitFor(id+" is taken in", func() bool { return mayWrite(g.nodes[id], second.Epoch) })
 		g.waitFor(id+" has a vote", func() bool {
-			_ = g.awaitCoordinator("c", id).AddVoter(timeoutContext(t, 5*time.Second), id) // the outcome may be unknown at first
+			_ = g.awaitCoordinator("c", id).AddVoter(timeoutContext(t, 5*time.Second), id) // the first attempts may fail with ErrUnknown
 			return g.nodes[id].State().Self.Votes
 		})
 	}
@@ -223,7 +223,7 @@ func TestVoteAlone(t *testing.T) {
 	}
 }
 
-// What one sends reaches another, or all others.
+// Forward delivers to one member or to all other members.
 func TestForward(t *testing.T) {
 	g := newGroup(t, three...)
 	got := make(chan string, 16)
@@ -270,7 +270,7 @@ func TestForward(t *testing.T) {
 	}
 }
 
-// What proxies report reaches the coordinator, large or small.
+// Small and large reports reach the coordinator.
 func TestReports(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -284,7 +284,7 @@ func TestReports(t *testing.T) {
 		all := g.awaitCoordinator(three...).Reports()
 		return len(all) == 3 && string(all[0].Body) == `{"leader":"up"}` && string(all[1].Body) == large && all[2].Votes
 	})
-	// To report is no change of the state: who reports at each change would not rest.
+	// A report must not signal Changed, or a caller that reports on every change would spin.
 	g.waitFor("a state lasts", func() bool {
 		changed := g.nodes["a"].Changed()
 		for i := range 10 {
@@ -308,7 +308,8 @@ func TestReports(t *testing.T) {
 	}
 }
 
-// As many as are expected found a cluster: the smallest ids vote.
+// With Expect set, the cluster bootstraps once that many proxies are present, and those become the
+// voters.
 func TestExpect(t *testing.T) {
 	g := newGroup(t, "a", "b", "c", "d")
 	g.setOptions(func(o *Options) { o.Voters, o.Expect = nil, 3 }, "a", "b", "c", "d")
@@ -333,14 +334,14 @@ func TestExpect(t *testing.T) {
 	})
 }
 
-// A proxy whose disk fails takes no part any more, and writes nothing.
+// A proxy whose disk fails leaves the election and loses its write lease.
 func TestDiskFails(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
 	g.waitFor("a may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) })
 	a := g.nodes["a"]
-	if err := a.disk.db.Close(); err != nil { // as if pulled out
+	if err := a.disk.db.Close(); err != nil { // simulates a disk failure
 		t.Fatal(err)
 	}
 	second := Decree{Epoch: first.Epoch + 1, SystemID: 9, Leader: "pg2:5432", Timeline: first.Timeline + 1}
@@ -358,7 +359,7 @@ func TestDiskFails(t *testing.T) {
 	}
 }
 
-// One directory serves one process.
+// Two processes cannot use the same data directory.
 func TestDirectoryInUse(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start("a")

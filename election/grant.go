@@ -9,51 +9,53 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// coordinator is what the coordinator remembers for as long as it is one.
+// coordinator is the unreplicated state that the coordinator keeps during its term.
 type coordinator struct {
-	term               uint64        // of its office; 0: this proxy is none
-	since              time.Duration // took office
+	term               uint64        // the Raft term; 0 if this proxy is not the Raft leader
+	since              time.Duration // when the term began
 	holders            map[holderID]*leaseHolder
-	pending            []pendingLease // asked for, and a majority is being asked who leads
-	reads              uint64         // number of the latest such question
+	pending            []pendingLease // lease requests that wait for a majority to confirm leadership
+	reads              uint64         // number of the latest ReadIndex request
 	lastNotice         time.Duration
-	holdProposed       bool // a longer hold has been proposed
-	voterChangePending bool // a change of voters was proposed and is not applied yet
+	holdProposed       bool // a longer Hold has been proposed
+	voterChangePending bool // a voter change was proposed and is not applied yet
 }
 
-// holderID is one process. Another one of the same name is another holder.
+// holderID identifies one process. Two processes with the same member ID are different lease
+// holders.
 type holderID struct {
 	id          string
 	incarnation uint64
 }
 
-// leaseHolder is what one process was granted and has told.
+// leaseHolder holds the leases granted to one process, and its latest acknowledgement and report.
 type leaseHolder struct {
 	number       uint64
 	acknowledged uint64
-	leases       map[uint64]time.Duration // by epoch, when they have surely run out
+	leases       map[uint64]time.Duration // by epoch, the time at which the lease has certainly expired
 	lastHeard    time.Duration
 	report       json.RawMessage
 	reportedAt   time.Duration
 }
 
-// pendingLease is a lease that was asked for.
+// pendingLease is a lease request that has not been granted yet.
 type pendingLease struct {
 	to        holderID
 	nonce     uint64
 	read      uint64
-	index     uint64 // of the log, up to which the record must be applied
+	index     uint64 // Raft log index that must be applied before the grant
 	confirmed bool
 }
 
-// Bounds on what others can make a coordinator remember.
+// Limits on the coordinator state that other processes can cause.
 const (
 	maxHolders = 1024
 	maxPending = 4096
 )
 
-// handleLeaseRequest takes an asking for a lease. That this proxy leads is confirmed by a
-// majority after the asking, and so long after the lease began to run.
+// handleLeaseRequest records a lease request and asks a majority to confirm this proxy's
+// leadership. The confirmation thus comes after the request was sent, which is when the lease
+// starts.
 func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 	if c.coordinator.term == 0 || !c.isRaftLeader() {
 		return
@@ -86,7 +88,8 @@ func (c *core) handleLeaseRequest(from peer, a leaseRequest) {
 	c.recoverRaftPanic(func() { c.raft.ReadIndex(binary.BigEndian.AppendUint64(nil, p.read)) })
 }
 
-// holderFor finds or makes what is remembered of one process; nil if that is too much.
+// holderFor returns the leaseHolder of a process, creating it if necessary. It returns nil if there
+// are already maxHolders active ones.
 func (c *core) holderFor(id holderID) *leaseHolder {
 	all := c.coordinator.holders
 	if h := all[id]; h != nil {
@@ -94,7 +97,7 @@ func (c *core) holderFor(id holderID) *leaseHolder {
 	}
 	if len(all) >= maxHolders {
 		for old, h := range all {
-			if c.now-h.lastHeard > 2*c.state.Hold { // its leases are over
+			if c.now-h.lastHeard > 2*c.state.Hold { // all of its leases have expired
 				delete(all, old)
 			}
 		}
@@ -107,8 +110,7 @@ func (c *core) holderFor(id holderID) *leaseHolder {
 	return h
 }
 
-// confirmLeaseRequests notes that a majority took this proxy for the leader after a lease
-// was asked for.
+// confirmLeaseRequests marks the lease request whose ReadIndex a majority has confirmed.
 func (c *core) confirmLeaseRequests(r raft.ReadState) {
 	for i := range c.coordinator.pending {
 		p := &c.coordinator.pending[i]
@@ -118,7 +120,8 @@ func (c *core) confirmLeaseRequests(r raft.ReadState) {
 	}
 }
 
-// grantConfirmedLeases grants what may be granted.
+// grantConfirmedLeases grants the confirmed lease requests whose log index has been applied, and
+// sends notices that are due at once.
 func (c *core) grantConfirmedLeases() {
 	if c.coordinator.term == 0 || !c.isCoordinator() {
 		return
@@ -138,11 +141,12 @@ func (c *core) grantConfirmedLeases() {
 	}
 }
 
-// grantLease grants a lease under the decree that stands, or tells that it has no leader.
+// grantLease replies to a request with the current decree. The reply is a write lease only if the
+// decree has a leader.
 func (c *core) grantLease(p pendingLease) {
 	h := c.coordinator.holders[p.to]
 	if h == nil {
-		return // released meanwhile
+		return // the process has released its lease meanwhile
 	}
 	d := c.state.Decree
 	d.Plan = nil
@@ -160,13 +164,14 @@ func (c *core) grantLease(p pendingLease) {
 		return
 	}
 	if p.to.id == c.self.id {
-		c.sendToGuest(c.self.id, kindLeaseGrant, g) // to another process of this seat
+		c.sendToGuest(c.self.id, kindLeaseGrant, g) // the requester is this process's guest
 		return
 	}
 	c.send(p.to.id, kindLeaseGrant, g)
 }
 
-// maxLeaseDuration is the longest lease that every coordinator after this one will wait for.
+// maxLeaseDuration returns the longest lease that the replicated Hold covers, which every later
+// coordinator will wait for.
 func (c *core) maxLeaseDuration() time.Duration {
 	if c.hold <= c.state.Hold {
 		return c.lease
@@ -174,7 +179,8 @@ func (c *core) maxLeaseDuration() time.Duration {
 	return time.Duration(float64(c.state.Hold) * (float64(c.lease) / float64(c.hold)))
 }
 
-// proposeLongerHold has longer leases recorded before they are granted.
+// proposeLongerHold proposes a larger Hold if this proxy's configured lease needs one. Until it is
+// applied, shorter leases are granted.
 func (c *core) proposeLongerHold() {
 	if c.hold > c.state.Hold && !c.coordinator.holdProposed {
 		c.coordinator.holdProposed = true
@@ -182,7 +188,7 @@ func (c *core) proposeLongerHold() {
 	}
 }
 
-// isFenced reports whether nobody writes under a decree before that of epoch.
+// isFenced reports whether no process can still write under a decree before the given epoch.
 func (c *core) isFenced(epoch uint64) bool {
 	if !c.isCoordinator() || c.state.Decree.Epoch < epoch {
 		return false
@@ -194,7 +200,7 @@ func (c *core) isFenced(epoch uint64) bool {
 		return true
 	}
 	if c.coordinator.term == 0 || c.now < c.coordinator.since+c.state.Hold && !c.bugs.skipLeaseWait {
-		return false // anybody may hold a lease of an earlier coordinator
+		return false // leases of an earlier coordinator may still be valid
 	}
 	for _, h := range c.coordinator.holders {
 		if h.acknowledged >= epoch {
@@ -209,8 +215,8 @@ func (c *core) isFenced(epoch uint64) bool {
 	return true
 }
 
-// sendNotices tells the members that do not vote how things stand: now and then, and at
-// once when the decree has changed.
+// sendNotices sends the current decree and voters to the non-voting members, twice per election
+// timeout and immediately after a change.
 func (c *core) sendNotices() {
 	if c.coordinator.term == 0 || !c.isCoordinator() || c.coordinator.lastNotice != 0 && c.now < c.coordinator.lastNotice+c.election/2 {
 		return
@@ -226,7 +232,8 @@ func (c *core) sendNotices() {
 	}
 }
 
-// submitCommand proposes a command. Its outcome comes among the effects.
+// submitCommand proposes a command. Its result appears in effects.results, in this step or a later
+// one.
 func (c *core) submitCommand(x command) requestID {
 	c.requests++
 	x.ID = requestID{c.self.incarnation, c.requests}
@@ -234,7 +241,7 @@ func (c *core) submitCommand(x command) requestID {
 	if !c.isCoordinator() {
 		c.completeRequest(x.ID, ErrNotCoordinator)
 	} else if x.Decide != nil && !c.state.Decree.Equal(x.Decide.From) {
-		c.completeRequest(x.ID, ErrChanged) // no need to ask anybody
+		c.completeRequest(x.ID, ErrChanged) // the command would fail when applied
 	} else if err := c.propose(x); err != nil {
 		c.completeRequest(x.ID, err)
 	}
@@ -246,8 +253,9 @@ func (c *core) propose(x command) (err error) {
 	return err
 }
 
-// proposeVoterChange proposes a change of voters. Its outcome comes among the effects. Raft would put
-// nothing in the place of a second one while the first is not applied, and tell nobody.
+// proposeVoterChange proposes adding or removing a voter; the result appears in effects.results. It
+// fails with ErrVoting while an earlier change is not applied, because raft would silently drop the
+// second one.
 func (c *core) proposeVoterChange(t pb.ConfChangeType, number uint64, name string) requestID {
 	c.requests++
 	x := command{ID: requestID{c.self.incarnation, c.requests}, Voter: name}

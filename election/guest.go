@@ -5,39 +5,40 @@ import (
 	"time"
 )
 
-// A process can take the place of another one on the same host and get its seat: the member's name,
-// its port and what it has on disk, the vote among it. The old process may have transactions that go
-// on. It is the guest of the new one then: like any proxy without a vote it holds a lease of its own.
-// What it and the coordinator say to each other goes by way of its host.
+// In a take-over, a new process on the same host gets the old process's member identity: its ID,
+// its gossip port and its disk, including the vote. The old process may still have open
+// transactions. It becomes a "guest" of the new process, its "host". Like any non-voting member, a
+// guest holds its own write lease. The host relays its messages to and from the coordinator.
 //
-// The rules of the write lease are the same for that. To the coordinator these are two processes, as
-// when a proxy was killed and started again (holderID), and a fence waits for both.
+// The write lease rules are unchanged. The coordinator sees two lease holders (see holderID), as
+// after a crash and restart, and a fence waits for both.
 
-// identitySharing is what a process has to do with others of the same seat.
+// identitySharing is a process's state as the guest or the host in a take-over.
 type identitySharing struct {
-	isGuest  bool // another one has the seat now, and this one is its guest
-	hasGuest bool // another one had the seat before, and is a guest of this one
+	isGuest  bool // a newer process has the member identity
+	hasGuest bool // this process took the member identity from an older one
 
-	notifiedEpoch uint64        // of the decree that the guest was told of last
-	nextNotice    time.Duration // when it is told again
+	notifiedEpoch uint64        // epoch in the last notice to the guest
+	nextNotice    time.Duration // when the next notice to the guest is due
 }
 
-// handoverState is what the next process gets besides the disk.
+// handoverState is what the old process passes to the new one, in addition to the disk.
 type handoverState struct {
 	Cluster uint64           `json:"cluster"`
-	Join    []string         `json:"join,omitempty"`   // where the others gossip
-	Record  *replicatedState `json:"record,omitempty"` // of a proxy alone, which has no disk
+	Join    []string         `json:"join,omitempty"`   // gossip addresses of the live members
+	Record  *replicatedState `json:"record,omitempty"` // set only by a standalone proxy, which has no disk
 }
 
-// newGuestCore gives the core of the guest that this process becomes. The lease goes on, and what was asked
-// for is remembered: each answer counts from its own asking.
+// newGuestCore returns the core with which this process continues as a guest. It keeps the write
+// lease and the pending lease requests, so each grant still counts from the time of its request.
 func (c *core) newGuestCore() *core {
 	s := c.settings
 	s.standalone = false
 	g := newCore(s, peer{id: c.self.id, number: randomNumber(), incarnation: c.self.incarnation}, storedState{bootstrap: bootstrapState{Cluster: c.self.cluster}})
 	g.inheritFrom(c)
 	g.sharing.isGuest = true
-	g.client.lease.until = min(g.client.lease.until, c.now+c.lease) // that of a proxy alone had no end
+	// A standalone proxy's lease had no expiry until now.
+	g.client.lease.until = min(g.client.lease.until, c.now+c.lease)
 	g.state.Failovers = c.state.Failovers
 	g.notice = c.notice
 	if !c.hasCurrentNotice() {
@@ -46,10 +47,11 @@ func (c *core) newGuestCore() *core {
 	return g
 }
 
-// newMemberCore gives the core of a guest that has its seat again, with what is on disk.
+// newMemberCore returns the core with which a guest resumes its member identity, from the stored
+// state k.
 func (c *core) newMemberCore(s settings, k storedState) *core {
 	if k.handover != nil && c.client.decree.Epoch > k.handover.Record.Decree.Epoch {
-		k.handover.Record.Decree = c.client.decree // of who had the seat meanwhile
+		k.handover.Record.Decree = c.client.decree // a newer decree, made by the host
 	}
 	h := newCore(s, peer{id: c.self.id, number: k.bootstrap.Number, incarnation: c.self.incarnation}, k)
 	current := h.client.decree
@@ -57,21 +59,21 @@ func (c *core) newMemberCore(s settings, k storedState) *core {
 	h.sharing.isGuest = false
 	h.client.learnDecree(current)
 	if s.standalone && current.Leader != "" {
-		h.client.lease = lease{} // it gives itself another, without end
+		h.client.lease = lease{} // grantStandalone replaces it with a lease that does not expire
 	}
 	return h
 }
 
-// inheritFrom has this core go on as the same process.
+// inheritFrom copies the per-process state from old, the core that c replaces.
 func (c *core) inheritFrom(old *core) {
-	old.failRequests(ErrUnknown) // nobody else can answer
+	old.failRequests(ErrUnknown) // the new core cannot complete the old core's requests
 	c.bugs, c.sharing, c.client = old.bugs, old.sharing, old.client
 	c.now, c.nextTick, c.requests = old.now, old.nextTick, old.requests
 	c.out.results = old.out.results
 }
 
-// notifyGuest tells a guest what the coordinator tells members without a vote: often enough that it
-// knows of one, and of each decree at once.
+// notifyGuest sends the guest the notice that non-voting members get from the coordinator: every
+// heartbeat, and immediately after a new decree.
 func (c *core) notifyGuest() {
 	k, from := &c.sharing, c.coordinatorID()
 	if d := c.client.decree; k.hasGuest && from != "" && (d.Epoch != k.notifiedEpoch || c.now >= k.nextNotice) {
@@ -85,13 +87,13 @@ func (c *core) notifyGuest() {
 	}
 }
 
-// sendToGuest sends a guest what comes from the coordinator.
+// sendToGuest queues a message to the guest that appears to come from the coordinator named from.
 func (c *core) sendToGuest(from string, k kind, v any) {
 	h := header{kind: k, cluster: c.self.cluster, sender: c.self.number, name: from}
 	c.out.send = append(c.out.send, outgoing{toGuest: true, body: encode(h, marshalJSON(v))})
 }
 
-// relayFromGuest takes what a guest has to say to the coordinator.
+// relayFromGuest passes a guest's lease request on to the coordinator, and ignores other messages.
 func (c *core) relayFromGuest(m outgoing) {
 	h, body, err := decode(m.body)
 	if err != nil || h.kind != kindLeaseRequest {
@@ -109,7 +111,7 @@ func (c *core) relayFromGuest(m outgoing) {
 	})
 }
 
-// encode puts the addressee before a message.
+// encode prefixes the message with its recipient, for the channel from a guest to its host.
 func (m outgoing) encode() []byte {
 	return append(append([]byte{byte(len(m.to))}, m.to...), m.body...)
 }

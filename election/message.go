@@ -11,27 +11,28 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A message is a header and a body: the format's version, the kind, the
-// cluster's number (0: not founded), the sender's number and name.
+// A message is a header followed by a body. The header holds the format version, the kind, the
+// cluster number (0 before the bootstrap), and the sender's storage number and ID:
 //
 //	version kind cluster(8) sender(8) length(1) name body
 const (
 	formatVersion = 1
 	minHeaderSize = 19
-	// maxMessage bounds what is decoded: a snapshot with every plan and failover in it.
+	// maxMessage is the largest message that is decoded. It fits a snapshot with the largest plan
+	// and a full failover history.
 	maxMessage = 1 << 20
 )
 
-// kind says what a message's body is.
+// kind is the type of a message's body.
 type kind byte
 
 const (
-	kindRaft         kind = iota + 1 // one of raft's own, in its encoding
-	kindLeaseRequest                 // ask
-	kindLeaseGrant                   // grant
-	kindNotice                       // notice
-	kindPropose                      // proposal
-	kindPromise                      // promise
+	kindRaft         kind = iota + 1 // a Raft message in protobuf encoding
+	kindLeaseRequest                 // a leaseRequest in JSON
+	kindLeaseGrant                   // a leaseGrant in JSON
+	kindNotice                       // a notice in JSON
+	kindPropose                      // a proposal in JSON
+	kindPromise                      // a promise in JSON
 	kindForward                      // bytes for Options.Received
 )
 
@@ -42,24 +43,26 @@ type header struct {
 	name    string
 }
 
-// leaseRequest asks the coordinator for a write lease, and tells it how things are here.
+// leaseRequest asks the coordinator for a write lease, and carries the sender's acknowledgement and
+// report.
 type leaseRequest struct {
-	Nonce        uint64          `json:"nonce"` // of this asking alone
+	Nonce        uint64          `json:"nonce"` // unique for each request
 	Incarnation  uint64          `json:"incarnation"`
-	Acknowledged uint64          `json:"acknowledged"`       // nothing is written under earlier epochs
-	Released     bool            `json:"released,omitempty"` // this process writes nothing any more, ever
+	Acknowledged uint64          `json:"acknowledged"`       // the sender has stopped writing under earlier epochs
+	Released     bool            `json:"released,omitempty"` // the sender has stopped writing permanently
 	Report       json.RawMessage `json:"report,omitempty"`
 }
 
-// leaseGrant answers: the decree that stands, and a lease under it if it has a leader.
+// leaseGrant is the reply to a leaseRequest. It holds the current decree, and is a write lease if
+// the decree has a leader.
 type leaseGrant struct {
 	Nonce  uint64 `json:"nonce"`
-	Lease  int64  `json:"lease"` // nanoseconds from the asking
+	Lease  int64  `json:"lease"` // duration in nanoseconds, counted from when the request was sent
 	Decree Decree `json:"decree"`
 }
 
-// notice tells members that do not vote who coordinates, and what raft tells the
-// voters.
+// notice is the coordinator's message to non-voting members. It carries the state that voters get
+// through Raft.
 type notice struct {
 	Term        uint64            `json:"term"`
 	Decree      Decree            `json:"decree"`
@@ -67,7 +70,7 @@ type notice struct {
 	Maintenance Maintenance       `json:"maintenance,omitzero"`
 }
 
-// encode puts a header before a body. Names are at most MaxID long.
+// encode returns a message with the given header and body. h.name must be at most MaxID bytes long.
 func encode(h header, body []byte) []byte {
 	b := make([]byte, 0, minHeaderSize+len(h.name)+len(body))
 	b = append(b, formatVersion, byte(h.kind))
@@ -78,7 +81,7 @@ func encode(h header, body []byte) []byte {
 	return append(b, body...)
 }
 
-// decode takes the header off. What comes from the network is anybody's.
+// decode splits an untrusted message into its header and body.
 func decode(b []byte) (h header, body []byte, err error) {
 	if len(b) < minHeaderSize || len(b) > maxMessage {
 		return h, nil, fmt.Errorf("a message of %d bytes", len(b))
@@ -97,14 +100,14 @@ func decode(b []byte) (h header, body []byte, err error) {
 	return h, b[minHeaderSize+name:], nil
 }
 
-// acceptedRaftTypes are the types of raft's messages that come from others.
+// acceptedRaftTypes are the Raft message types that are accepted from the network.
 var acceptedRaftTypes = map[pb.MessageType]bool{
 	pb.MsgApp: true, pb.MsgAppResp: true, pb.MsgVote: true, pb.MsgVoteResp: true, pb.MsgPreVote: true,
 	pb.MsgPreVoteResp: true, pb.MsgSnap: true, pb.MsgHeartbeat: true, pb.MsgHeartbeatResp: true, pb.MsgTimeoutNow: true,
 }
 
-// decodeRaft decodes one of raft's messages to self and refuses what raft would
-// panic at. last is the last index of our log.
+// decodeRaft decodes a Raft message addressed to self, and rejects input that would make raft
+// panic. last is the last index of the local log.
 func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 	m := new(pb.Message)
 	if err := proto.Unmarshal(body, m); err != nil {
@@ -129,7 +132,8 @@ func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 	return m, nil
 }
 
-// checkEntries wants what is to be appended in a row and of terms that do not fall.
+// checkEntries checks that the entries of an append message are valid, with consecutive indexes and
+// nondecreasing terms.
 func checkEntries(m *pb.Message) error {
 	index, term := m.GetIndex(), m.GetLogTerm()
 	for _, e := range m.GetEntries() {

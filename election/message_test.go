@@ -14,7 +14,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What is encoded is decoded to the same, and a message cut short is refused.
+// A message survives encoding and decoding, and a truncated header is rejected.
 func TestHeader(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h := header{
@@ -34,7 +34,8 @@ func TestHeader(t *testing.T) {
 	})
 }
 
-// newRunningCoordinator is a core in the middle of its life: founded, coordinating, with a log.
+// newRunningCoordinator returns a proxy that has bootstrapped a one-voter cluster and is its
+// coordinator.
 func newRunningCoordinator(seed uint64) (*world, *proxy) {
 	w := &world{Rand: rand.New(rand.NewPCG(seed, 3)), disks: map[uint64]*storedState{}}
 	p := &proxy{id: "p0", disk: &storedState{bootstrap: bootstrapState{Number: 7}}}
@@ -48,8 +49,7 @@ func newRunningCoordinator(seed uint64) (*world, *proxy) {
 	return w, p
 }
 
-// FuzzReceive feeds a coordinator what the network may hold. It must go on, and
-// whoever is not there must not have changed who votes or what stands.
+// FuzzReceive feeds arbitrary messages to a coordinator, which must not panic.
 func FuzzReceive(f *testing.F) {
 	_, p := newRunningCoordinator(1)
 	c := p.core
@@ -84,7 +84,7 @@ func FuzzReceive(f *testing.F) {
 	add(kindForward, []byte("anything"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		w, p := newRunningCoordinator(1)
-		for range 3 { // the same again, and time goes on
+		for range 3 { // deliver duplicates as time passes
 			w.now += simHeartbeat
 			p.core.step(w.now, func() { p.core.receive(b) })
 		}
@@ -93,8 +93,8 @@ func FuzzReceive(f *testing.F) {
 	})
 }
 
-// TestReceiveMangled is what fuzzing does, on messages that proxies really sent:
-// each with a few bytes changed, to a proxy in the middle of its life.
+// TestReceiveMangled changes a few bytes in messages captured from the simulation and delivers them
+// to running proxies, which must not panic.
 func TestReceiveMangled(t *testing.T) {
 	w := newWorld(t, 3)
 	var seen [][]byte
@@ -121,7 +121,7 @@ func TestReceiveMangled(t *testing.T) {
 	}
 }
 
-// What raft would panic at is refused before it comes there.
+// decodeRaft rejects messages that would make raft panic.
 func TestDecodeRaft(t *testing.T) {
 	good := func() *pb.Message {
 		return &pb.Message{Type: pb.MsgApp.Enum(), To: new(uint64(7)), From: new(uint64(8)), Term: new(uint64(3)), Index: new(uint64(4)), LogTerm: new(uint64(2)), Entries: []*pb.Entry{
@@ -152,7 +152,7 @@ func TestDecodeRaft(t *testing.T) {
 	}
 }
 
-// A record goes through its encoding unchanged, and the log of failovers is bounded.
+// The replicated state survives encoding and decoding, and the failover history is bounded.
 func TestRecord(t *testing.T) {
 	r := replicatedState{Voters: map[uint64]string{1: "a"}, Hold: time.Second}
 	for epoch := range uint64(maxFailovers + 5) {
@@ -174,7 +174,7 @@ func TestRecord(t *testing.T) {
 	}
 }
 
-// Two groups that share a member are never both founded, whoever proposes first.
+// Two groups that share a member never both bootstrap, whichever proposes first.
 func TestBootstrapOnce(t *testing.T) {
 	times := 0
 	for range 60 {
@@ -193,7 +193,7 @@ func TestBootstrapOnce(t *testing.T) {
 		for range 400 {
 			w.now += simHeartbeat / 4
 			for id, c := range cores {
-				sees := map[string]peer{} // gossip is incomplete
+				sees := map[string]peer{} // each proxy sees a random subset of the members
 				for other, o := range cores {
 					if other != id && w.IntN(3) > 0 {
 						sees[other] = o.self
@@ -228,8 +228,7 @@ func TestBootstrapOnce(t *testing.T) {
 	}
 }
 
-// What is on disk is read back: after any writes, a new process has what the last
-// one had.
+// After any sequence of writes, reopening the disk returns the written state.
 func TestDisk(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		dir := t.TempDir()
@@ -253,7 +252,7 @@ func TestDisk(t *testing.T) {
 		for range rapid.IntRange(0, 8).Draw(r, "writes") {
 			all = nil
 			switch rapid.IntRange(0, 3).Draw(r, "kind") {
-			case 0: // entries, perhaps in the place of others
+			case 0: // append entries, possibly overwriting some
 				term++
 				first := want.snapshot.GetMetadata().GetIndex() + 1
 				if n := len(want.entries); n > 0 {

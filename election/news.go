@@ -7,25 +7,25 @@ import (
 	"time"
 )
 
-// statusLogger tells the log what people must hear of: that this proxy may not write, and why
-// there is no coordinator. What is over within one lease was none: writing went on.
+// statusLogger decides what to log about an expired write lease and about State.Trouble. Trouble
+// that ends within minDuration, one lease, is not logged, because writes were not interrupted.
 type statusLogger struct {
 	minDuration    time.Duration
-	trouble        string    // of the latest state
-	since          time.Time // when it came up
-	loggedTrouble  string    // of it; "": nothing, or that it is over
-	lastLeaseEpoch uint64    // the epoch of the lease that was held last
-	leaseExpired   bool      // it ran out, and there is no other
+	trouble        string    // Trouble of the latest State
+	since          time.Time // when trouble first had this value
+	loggedTrouble  string    // the trouble last logged; "" if none, or if its end was logged
+	lastLeaseEpoch uint64    // epoch of the last valid lease
+	leaseExpired   bool      // the expiry was logged, and there is no new lease yet
 }
 
-// logLine is one for the log.
+// logLine is a message to log, with an optional reason.
 type logLine struct {
 	level slog.Level
 	text  string
 	why   string
 }
 
-// linesFor compares a state with what was told.
+// linesFor returns the lines to log for the state s, and records them as logged.
 func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 	if s.Trouble != w.trouble {
 		w.trouble, w.since = s.Trouble, now
@@ -59,7 +59,7 @@ func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 	return lines
 }
 
-// logStatusChanges logs what is new, but for what comes of a stop.
+// logStatusChanges logs changes of the lease and of Trouble, unless the node is stopping.
 func (n *Node) logStatusChanges(w *statusLogger) {
 	for _, l := range w.linesFor(n.State(), time.Now()) {
 		n.mu.Lock()

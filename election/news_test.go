@@ -10,8 +10,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 )
 
-// Raft drops a second change of voters while one is under way, and says nothing. Whoever
-// asks is told at once, and may ask again when the first is applied.
+// Raft silently drops a voter change while another is pending. The caller gets ErrVoting instead,
+// and may retry once the first change is applied.
 func TestVotersOneByOne(t *testing.T) {
 	w, p := newRunningCoordinator(1)
 	var first, second requestID
@@ -32,8 +32,8 @@ func TestVotersOneByOne(t *testing.T) {
 	}
 }
 
-// What the log tells: a lease that ran out at once, trouble when it lasts, each once, and
-// nothing of what is over within one lease or of a leader that is being replaced.
+// An expired lease is logged immediately and lasting trouble after a delay, each once. Brief
+// trouble and an ordinary failover are not logged.
 func TestStatusLogger(t *testing.T) {
 	began := time.Now()
 	at := func(d time.Duration) time.Time { return began.Add(d * time.Second) }
@@ -43,7 +43,7 @@ func TestStatusLogger(t *testing.T) {
 	}
 	lost := State{Decree: led, Trouble: "no coordinator yet"}
 	for name, c := range map[string]struct {
-		states []State // one each second
+		states []State // one state per second
 		want   []slog.Level
 	}{
 		"a healthy start": {[]State{{Trouble: "the first start waits for p2"}, {Trouble: "no coordinator yet"}, leased(9), leased(9)}, nil},

@@ -1,10 +1,3 @@
-// Package election decides who coordinates the proxies, which decree stands, and
-// who holds a write lease: memberlist membership and messages carry etcd's raft
-// core.
-//
-// Gossip informs, it never decides. A decree stands once a majority of the
-// voters has it on disk. A proxy writes only under a lease of the decree that
-// stands; docs/failover.md has the rules and why they suffice.
 package election
 
 import (
@@ -14,48 +7,49 @@ import (
 	"time"
 )
 
-// Node is this proxy's part in the election: core, and around it the clock, the
-// disk and the network.
+// Node is this proxy's participant in the election. It runs core on one goroutine, the loop, and
+// provides its clock, disk and network. Its exported methods are safe for concurrent use.
 type Node struct {
 	options Options
-	began   time.Time // core's time is counted from here
+	began   time.Time // the zero point of core's clock
 	state   atomic.Pointer[State]
 
 	acknowledged   atomic.Uint64
 	report         atomic.Pointer[[]byte]
-	membersChanged atomic.Bool   // gossip has news of the members
-	wakeup         chan struct{} // one of these has changed
+	membersChanged atomic.Bool   // gossip has a new member list
+	wakeup         chan struct{} // signals a change of the three fields above
 
 	inbox     chan []byte
 	calls     chan loopCall
 	forwards  chan outgoing
-	fromGuest chan outgoing // what it says
+	fromGuest chan outgoing // messages from this process's guest
 	stop      chan struct{}
-	stopped   chan struct{} // the loop has ended
+	stopped   chan struct{} // closed when the loop has ended
 
-	// Of the loop once it runs.
-	gossip     *gossip      // nil: alone, or a guest
-	disk       *disk        // likewise
-	sendToHost func([]byte) // takes what this process says as a guest; nil: it is none
+	// Only the loop uses these fields while it runs.
+	gossip     *gossip      // nil for a standalone proxy and for a guest
+	disk       *disk        // nil for a standalone proxy and for a guest
+	sendToHost func([]byte) // nil unless this process is a guest
 
-	oldGossip sync.WaitGroup // of gossip that has ended
+	oldGossip sync.WaitGroup // goroutines of a gossip that Leave has closed
 
 	mu struct {
 		sync.Mutex
-		changed chan struct{} // closed at the next change
+		changed chan struct{} // closed at the next change of State
 		waiting map[requestID]chan<- error
 		closing bool
 	}
 }
 
-// How many messages wait for the loop; more are dropped, which raft is made for, and
-// cancel requests are, too.
+// Capacities of the loop's message queues. Excess messages are dropped, which Raft and forwarded
+// cancel requests both tolerate.
 const (
 	maxInbox    = 1024
 	maxForwards = 64
 )
 
-// Start takes part. The proxy's part ends with Stop.
+// Start validates the options, opens the disk and the gossip port, and joins the election. The
+// caller must call Stop.
 func Start(o Options) (*Node, error) {
 	o.setDefaults()
 	if err := o.Check(); err != nil {
@@ -84,7 +78,7 @@ func Start(o Options) (*Node, error) {
 		n.closeResources(0)
 		return nil, err
 	}
-	// Ended by Stop, which waits for it.
+	// Stop ends the loop and waits for it.
 	go n.loop(c)
 	return n, nil
 }
@@ -97,7 +91,7 @@ func (o *Options) settings() settings {
 	}
 }
 
-// enqueueMessage takes a message from the network.
+// enqueueMessage queues a received message for the loop, or drops it if the queue is full.
 func (n *Node) enqueueMessage(b []byte) {
 	select {
 	case n.inbox <- b:
@@ -105,7 +99,7 @@ func (n *Node) enqueueMessage(b []byte) {
 	}
 }
 
-// wakeLoop has the loop look at what has changed.
+// wakeLoop makes the loop call applyPendingInputs.
 func (n *Node) wakeLoop() {
 	select {
 	case n.wakeup <- struct{}{}:
@@ -113,14 +107,14 @@ func (n *Node) wakeLoop() {
 	}
 }
 
-// onMembersChanged has the loop look at the members.
+// onMembersChanged makes the loop read the member list again.
 func (n *Node) onMembersChanged() {
 	n.membersChanged.Store(true)
 	n.wakeLoop()
 }
 
-// loop owns core. If the disk fails it ends: a proxy that cannot write down its
-// vote has none, and its lease runs out.
+// loop runs core until Stop is called or a disk write fails. A proxy that cannot persist its vote
+// must not take part, so it then loses its write lease.
 func (n *Node) loop(c *core) {
 	defer close(n.stopped)
 	heartbeat := time.NewTicker(n.options.Heartbeat)
@@ -161,7 +155,7 @@ func (n *Node) loop(c *core) {
 	}
 }
 
-// applyPendingInputs hands what others have left for the loop to core.
+// applyPendingInputs passes the latest acknowledgement, report and member list to core.
 func (n *Node) applyPendingInputs(c *core) {
 	c.acknowledge(n.acknowledged.Load())
 	if r := n.report.Load(); r != nil {
@@ -173,7 +167,8 @@ func (n *Node) applyPendingInputs(c *core) {
 	}
 }
 
-// applyEffects does what a step wants done, in the order that makes it safe.
+// applyEffects carries out a step's effects. It writes to disk first, and does nothing else if that
+// fails.
 func (n *Node) applyEffects(c *core, e effects) error {
 	if n.disk != nil {
 		if err := n.disk.write(e.persist); err != nil {
@@ -200,7 +195,7 @@ func (n *Node) applyEffects(c *core, e effects) error {
 	return nil
 }
 
-// send sends a message by the way that there is.
+// send sends a message to the guest, through the host, or over gossip.
 func (n *Node) send(m outgoing) {
 	switch {
 	case m.toGuest:
@@ -219,11 +214,11 @@ func (n *Node) deliverResult(a requestResult) {
 	defer n.mu.Unlock()
 	if waiting, ok := n.mu.waiting[a.to]; ok {
 		delete(n.mu.waiting, a.to)
-		waiting <- a.err // has room for one
+		waiting <- a.err // the channel has capacity 1, so this does not block
 	}
 }
 
-// publishState publishes a new picture of the state.
+// publishState stores a new State, and signals Changed if changed is set.
 func (n *Node) publishState(c *core, changed bool) {
 	n.state.Store(n.buildState(c))
 	if changed {
@@ -238,7 +233,8 @@ func (n *Node) notifyChanged() {
 	n.mu.changed = make(chan struct{})
 }
 
-// publishStopped ends all that waits for the loop, and takes the lease back.
+// publishStopped publishes a final State without a write lease and fails all pending requests. err
+// is the disk error that ended the loop, if any.
 func (n *Node) publishStopped(err error) {
 	s := *n.State()
 	s.Lease, s.Coordinates, s.Coordinator, s.Quorum = Lease{}, false, "", false
@@ -256,22 +252,23 @@ func (n *Node) publishStopped(err error) {
 	}
 }
 
-// loopCall is something that the loop does for another goroutine.
+// loopCall is a function that the loop runs for another goroutine.
 type loopCall struct {
 	run          func(*core)
-	betweenSteps bool          // two steps, when nothing is half done; else as a part of one
-	done         chan struct{} // closed when its effects are carried out
+	betweenSteps bool          // run between two steps instead of inside one
+	done         chan struct{} // closed once the call's effects are applied
 }
 
-// callInStep runs f in a step of the loop, and reports whether it did.
+// callInStep runs f on the loop, inside a step. It returns false if the loop has ended.
 func (n *Node) callInStep(f func(*core)) bool { return n.runOnLoop(loopCall{run: f}) }
 
-// callBetweenSteps is call between two steps.
+// callBetweenSteps is like callInStep, but runs f between two steps, where f may replace the core.
 func (n *Node) callBetweenSteps(f func(*core)) bool {
 	return n.runOnLoop(loopCall{run: f, betweenSteps: true})
 }
 
-// runOnLoop returns when State shows what has come of the errand, and all that it had to say is said.
+// runOnLoop runs a call on the loop and waits until its effects are applied: State is updated and
+// its messages are sent. It returns false if the loop had already ended.
 func (n *Node) runOnLoop(e loopCall) bool {
 	e.done = make(chan struct{})
 	select {
@@ -281,12 +278,13 @@ func (n *Node) runOnLoop(e loopCall) bool {
 	}
 	select {
 	case <-e.done:
-	case <-n.stopped: // the disk has failed in that step
+	case <-n.stopped: // the disk failed during this step
 	}
 	return true
 }
 
-// submitAndWait has core ask the voters for something, and waits for the outcome.
+// submitAndWait runs f, which submits a request to core, and waits for the request's result or the
+// end of ctx.
 func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error {
 	outcome := make(chan error, 1)
 	var id requestID
@@ -310,9 +308,8 @@ func (n *Node) submitAndWait(ctx context.Context, f func(*core) requestID) error
 	return ctx.Err()
 }
 
-// Stop gives back the lease and, if another can take it, the office of the
-// coordinator, says goodbye to the others, and ends everything that Start began.
-// Until ctx ends it waits for the others to hear of it.
+// Stop releases the write lease, transfers the coordinator role if possible, announces that this
+// proxy is leaving, and stops all goroutines. ctx limits the wait for the other members.
 func (n *Node) Stop(ctx context.Context) {
 	n.mu.Lock()
 	again := n.mu.closing
@@ -333,11 +330,12 @@ func (n *Node) Stop(ctx context.Context) {
 	n.closeResources(timeout)
 }
 
-// Release gives the lease back for good, before Stop does, and the office of the coordinator. When it
-// returns, that has been said.
+// Release permanently gives up the write lease and starts to transfer the coordinator role, ahead
+// of Stop. The messages have been sent when it returns.
 func (n *Node) Release() { n.callInStep((*core).releaseLease) }
 
-// awaitNewCoordinator waits until another coordinates, if this proxy does and another can.
+// awaitNewCoordinator waits up to one election timeout until another proxy is the coordinator. It
+// returns at once if no other voter is present.
 func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, n.options.Election)
 	defer cancel()
@@ -361,7 +359,7 @@ func (n *Node) awaitNewCoordinator(ctx context.Context) {
 	}
 }
 
-// closeResources closes the network and the disk.
+// closeResources closes gossip and the disk.
 func (n *Node) closeResources(timeout time.Duration) {
 	if n.gossip != nil {
 		n.gossip.close(timeout)
@@ -374,12 +372,11 @@ func (n *Node) closeResources(timeout time.Duration) {
 	n.oldGossip.Wait()
 }
 
-// State is what this proxy knows now. It never waits.
+// State returns the latest state without blocking.
 func (n *Node) State() *State { return n.state.Load() }
 
-// Changed gives a channel that is closed at the next change of the state. Ask for
-// it before looking at the state, and no change is missed. Renewals of the lease
-// are no change.
+// Changed returns a channel that is closed at the next change of State. Call it before State to
+// avoid missing a change. A lease renewal does not count as a change.
 func (n *Node) Changed() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()

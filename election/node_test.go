@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// startStandalone starts a proxy that nobody else votes with.
+// startStandalone starts a proxy without a cluster.
 func startStandalone(t *testing.T) *Node {
 	t.Helper()
 	n, err := Start(Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 200 * time.Millisecond})
@@ -19,8 +19,8 @@ func startStandalone(t *testing.T) *Node {
 	return n
 }
 
-// A proxy alone coordinates itself, holds a lease without end under a decree
-// with a leader, and gives it up when the decree is replaced.
+// A standalone proxy is its own coordinator. Its write lease does not expire while the decree has a
+// leader, and ends when the decree is replaced.
 func TestAlone(t *testing.T) {
 	n, ctx := startStandalone(t), context.Background()
 	s := n.State()
@@ -73,7 +73,7 @@ func TestAlone(t *testing.T) {
 	}
 }
 
-// What is not acknowledged is fenced once the lease has run out.
+// Without an acknowledgement, the fence takes effect when the lease expires.
 func TestAloneLeaseExpires(t *testing.T) {
 	n, ctx := startStandalone(t), context.Background()
 	first := Decree{Epoch: 1, Leader: "a:5432"}

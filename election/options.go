@@ -9,53 +9,56 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Options say who this proxy is and whom it votes with. The zero value with an
-// ID is one proxy alone: it coordinates itself at once, opens no port and its
-// write lease has no end.
+// Options configure a Node. With only ID set, the proxy is standalone: it is immediately its own
+// coordinator, opens no port, and its write lease does not expire.
 type Options struct {
-	// ID names this proxy among the others, and stays the same through restarts.
+	// ID is this proxy's unique name in the cluster. It must stay the same across restarts.
 	ID string
-	// Version, Client, Cancel and HTTP are told to the other members: the program's
-	// version, and where clients, cancel requests and commands are taken.
+	// Version, Client, Cancel and HTTP are advertised to the other members: the program's version
+	// and its addresses for clients, cancel requests and the admin API.
 	Version, Client, Cancel, HTTP string
 
-	// Bind is the address for gossip, on TCP and UDP; "": no cluster. Advertise is
-	// how others reach it, if that differs.
+	// Bind is the TCP and UDP address for gossip; if it is empty, the proxy is standalone.
+	// Advertise is the address that other members use, if that differs.
 	Bind, Advertise string
-	// Join are gossip addresses of some of the others. They are tried until one answers.
+	// Join lists gossip addresses of other members. They are retried while members are missing.
 	Join []string
-	// Key encrypts all gossip: 16, 24 or 32 bytes; none: in the clear.
+	// Key encrypts all gossip and must be 16, 24 or 32 bytes long. Without a key, gossip is in
+	// cleartext.
 	Key []byte
-	// Label keeps clusters apart that share a network.
+	// Label separates clusters that share a network.
 	Label string
-	// Dir is where votes and decrees are kept. Needed whenever Bind is set.
+	// Dir is the directory that stores votes and decrees. It is required if Bind is set.
 	Dir string
 
-	// Voters are the IDs of those who vote, or Expect is their number; both matter at
-	// the first start only, and neither makes a proxy that does not vote until it is
-	// added. See founding in docs/failover.md.
+	// Voters lists the IDs of the initial voters; alternatively, Expect gives their number. Both
+	// apply only to the bootstrap. With neither, the proxy does not vote until AddVoter is called.
+	// See docs/failover.md.
 	Voters []string
 	Expect int
 
-	// Heartbeat, Election and Lease are the times of docs/failover.md; Drift is by
-	// how much one proxy's clock may run faster than another's (0.01: one percent).
+	// Heartbeat is the Raft heartbeat interval, Election the election timeout and Lease the
+	// duration of a write lease; see CheckTimes. Drift is how much faster one proxy's clock may run
+	// than another's, where 0.01 is one percent.
 	Heartbeat, Election, Lease time.Duration
 	Drift                      float64
 
-	// Received takes what another member has sent with Forward. It must not block.
+	// Received is called with each message that another member sends with Forward. It must not
+	// block.
 	Received func(from string, body []byte)
 
-	// Seat is what Node.Leave of another process on this host has returned, whose place this one takes;
-	// nil: nobody's. Guest takes what that is to Hear from now on. It must not block for long.
+	// Seat is the member identity in a take-over: the data that Node.Leave returned in the old
+	// process, or nil. Guest must deliver its argument to Node.Hear in the old process, and must
+	// not block for long.
 	Seat  []byte
 	Guest func([]byte)
 
 	Log *slog.Logger
 
-	transport func(host string, port int) (memberlist.Transport, error) // tests put a fault in the way
+	transport func(host string, port int) (memberlist.Transport, error) // lets tests inject network faults
 }
 
-// Defaults for what is left zero in Options.
+// Defaults for zero fields of Options.
 const (
 	DefaultHeartbeat = 100 * time.Millisecond
 	DefaultElection  = time.Second
@@ -63,7 +66,7 @@ const (
 	DefaultDrift     = 0.01
 )
 
-// MaxID bounds Options.ID, in bytes.
+// MaxID is the maximum length of Options.ID, in bytes.
 const MaxID = 64
 
 func (o *Options) setDefaults() {
@@ -84,7 +87,7 @@ func (o *Options) setDefaults() {
 	}
 }
 
-// Check finds what makes no sense. It is what Start refuses.
+// Check returns an error if the options are invalid. Start calls it.
 func (o Options) Check() error {
 	o.setDefaults()
 	if o.ID == "" || len(o.ID) > MaxID {
@@ -117,17 +120,16 @@ func (o Options) Check() error {
 	return nil
 }
 
-// CheckTimes refuses times that leave no room for each other. Three rules:
+// CheckTimes returns an error unless the timing parameters satisfy these rules:
 //
 //	election >= 5 x heartbeat
 //	lease    >= 3 x election + 3 x heartbeat
 //	0 < drift <= 0.1
 //
-// The first keeps a few lost heartbeats from costing the coordinator its office.
-// The second lets a new coordinator be elected while the leases that the old one
-// gave still run: they are renewed each third, so two thirds of one remain, and an
-// election takes up to twice its time and a round trip. None of this is needed
-// for safety, which rests on the wait of lease x (1 + drift) alone.
+// The first rule keeps a few lost heartbeats from causing an election. The second lets a new
+// coordinator be elected before the existing leases expire: a lease is renewed after a third of its
+// duration, so two thirds remain, and an election takes up to two election timeouts and a round
+// trip. Safety does not depend on these rules, only on waiting for lease x (1 + drift).
 func CheckTimes(heartbeat, election, lease time.Duration, drift float64) error {
 	switch {
 	case heartbeat < time.Millisecond:

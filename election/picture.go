@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// buildState makes the State of the moment.
+// buildState returns a new State from core and gossip.
 func (n *Node) buildState(c *core) *State {
 	members := map[string]Member{}
 	self := Member{
@@ -33,7 +33,7 @@ func (n *Node) buildState(c *core) *State {
 	for number, id := range voters {
 		present := number == c.self.number || c.members[id].number == number && !c.members[id].gone
 		s.Voters = append(s.Voters, Voter{ID: id, Present: present})
-		if m, ok := members[id]; ok && (present || c.members[id].number == number) { // a vote is kept by who is gone
+		if m, ok := members[id]; ok && (present || c.members[id].number == number) { // a failed voter keeps its vote
 			m.Votes = true
 			members[id] = m
 		}
@@ -47,23 +47,26 @@ func (n *Node) buildState(c *core) *State {
 	return s
 }
 
-// knownVoters gives the voters: from the record, or as the coordinator has told.
+// knownVoters returns the voters from the coordinator's notice if that is current, and otherwise
+// from the replicated state.
 func (c *core) knownVoters() map[uint64]string {
 	if c.hasCurrentNotice() {
 		return c.notice.voters
 	}
-	if len(c.state.Voters) == 0 { // it never had the record
+	if len(c.state.Voters) == 0 { // this proxy has never received the replicated state
 		return c.notice.voters
 	}
 	return c.state.Voters
 }
 
-// hasCurrentNotice reports whether the coordinator's word is newer than the record.
+// hasCurrentNotice reports whether this proxy has an unexpired notice that is at least as recent as
+// its Raft term.
 func (c *core) hasCurrentNotice() bool {
 	return c.notice.from != "" && c.notice.term >= c.raft.BasicStatus().GetTerm()
 }
 
-// describeTrouble says why nobody coordinates, or why this proxy does not vote.
+// describeTrouble returns the text of State.Trouble: why there is no coordinator, or why this proxy
+// has lost its vote.
 func (c *core) describeTrouble() string {
 	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
@@ -100,7 +103,8 @@ func (c *core) describeTrouble() string {
 	return why
 }
 
-// votersByPresence parts the voters, by what gossip says, into those who are here and those who are not.
+// votersByPresence returns the sorted IDs of the voters that gossip shows as alive, and of the
+// others.
 func (c *core) votersByPresence() (present, absent []string) {
 	for number, id := range c.knownVoters() {
 		if p := c.members[id]; number == c.self.number || p.number == number && !p.gone {
@@ -114,7 +118,8 @@ func (c *core) votersByPresence() (present, absent []string) {
 	return present, absent
 }
 
-// completedRequest answers a request at once, with an error that its caller knows.
+// completedRequest returns the ID of a new request that has already succeeded. Callers that need no
+// Raft proposal use it, and report any error themselves.
 func (c *core) completedRequest() requestID {
 	c.requests++
 	id := requestID{c.self.incarnation, c.requests}

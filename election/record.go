@@ -12,14 +12,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// replicatedState is the state that raft replicates. What is applied is replaced, never
-// modified: pictures of the state share it.
+// replicatedState is the state that Raft replicates. Its maps and slices are replaced and never
+// modified, because published States share them.
 type replicatedState struct {
-	Voters    map[uint64]string `json:"voters"` // their numbers and names
+	Voters    map[uint64]string `json:"voters"` // member IDs by storage number
 	Decree    Decree            `json:"decree"`
 	Failovers []Failover        `json:"failovers,omitempty"`
-	// Hold is how long a new coordinator takes it that anybody may hold a lease of
-	// an earlier one: the longest lease there may be, and the drift. It only grows.
+	// Hold is how long a new coordinator must assume that its predecessors' leases are valid: the
+	// longest lease ever granted plus the clock drift. It never decreases.
 	Hold        time.Duration `json:"hold"`
 	Maintenance Maintenance   `json:"maintenance,omitzero"`
 }
@@ -27,7 +27,7 @@ type replicatedState struct {
 func (r *replicatedState) encode() []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
-		panic(err) // numbers, text and what was valid JSON before
+		panic(err) // unreachable: the state holds only numbers, strings and validated JSON
 	}
 	return b
 }
@@ -43,31 +43,32 @@ func decodeState(b []byte) (replicatedState, error) {
 	return r, nil
 }
 
-// command is an entry of the log: one change of the record. One pointer is set.
+// command is the payload of a Raft log entry: one change to the replicated state. At most one
+// pointer field is set.
 type command struct {
 	ID     requestID      `json:"id"`
 	Decide *decision      `json:"decide,omitempty"`
 	Record *Failover      `json:"record,omitempty"`
 	Hold   *time.Duration `json:"hold,omitempty"`
-	Voter  string         `json:"voter,omitempty"` // in the context of a change of voters
+	Voter  string         `json:"voter,omitempty"` // the member's ID, in a voter change
 
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 }
 
-// requestID names one request of one process.
+// requestID identifies one request of one process.
 type requestID struct {
 	Incarnation, Number uint64
 }
 
 type decision struct{ From, To Decree }
 
-// entry is a decoded entry of the log.
+// entry is a decoded Raft log entry.
 type entry struct {
 	command command
-	change  *pb.ConfChange // nil: not one of voters
+	change  *pb.ConfChange // nil unless the entry is a voter change
 }
 
-// decodeEntry decodes an entry. An empty one begins a coordinator's term.
+// decodeEntry decodes and validates a Raft log entry. An empty entry marks the start of a term.
 func decodeEntry(e *pb.Entry) (entry, error) {
 	var d entry
 	data := e.GetData()
@@ -92,8 +93,8 @@ func decodeEntry(e *pb.Entry) (entry, error) {
 	return d, json.Unmarshal(data, &d.command)
 }
 
-// apply changes the record by one command. The error is for who asked; the
-// outcome is the same everywhere.
+// apply applies one command. The result is the same on every voter; the error is returned to the
+// caller that submitted the command.
 func (r *replicatedState) apply(c command) error {
 	switch {
 	case c.Decide != nil:
@@ -113,7 +114,7 @@ func (r *replicatedState) apply(c command) error {
 	return nil
 }
 
-// applyVoterChange changes who votes.
+// applyVoterChange adds or removes a voter.
 func (r *replicatedState) applyVoterChange(c *pb.ConfChange, name string) {
 	r.Voters = maps.Clone(r.Voters)
 	if c.GetType() == pb.ConfChangeAddNode {
@@ -123,7 +124,7 @@ func (r *replicatedState) applyVoterChange(c *pb.ConfChange, name string) {
 	}
 }
 
-// voterNumber gives the number of the voter called name.
+// voterNumber returns the storage number of the voter with the given ID, and whether there is one.
 func (r *replicatedState) voterNumber(name string) (uint64, bool) {
 	for number, n := range r.Voters {
 		if n == name {

@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-// memberResources is what belongs to a seat while this process has it.
+// memberResources are the resources that only the process with the member identity holds.
 type memberResources struct {
 	disk   *disk
 	gossip *gossip
 	stored storedState
 }
 
-// openResources opens the disk and the port. left is what the process before this one has left; nil: there
-// was none.
+// openResources opens the disk and the gossip port, unless the proxy is standalone. handover is the
+// old process's state in a take-over, and nil otherwise.
 func (n *Node) openResources(incarnation uint64, handover *handoverState) (s memberResources, err error) {
 	o := n.options
 	if o.Bind == "" {
@@ -27,7 +27,7 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 	if s.disk, s.stored, err = openDisk(o.Dir); err != nil {
 		return s, err
 	}
-	if handover != nil { // who is surely there answers at once
+	if handover != nil { // try the members known to be alive first
 		o.Join = append(slices.Clone(handover.Join), o.Join...)
 	}
 	s.gossip, err = startGossip(o, meta{
@@ -40,11 +40,13 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 	return s, err
 }
 
-// Leave gives this process's seat up for another one on this host, which begins with what is returned
-// (Options.Seat): first the office of the coordinator, if it can be had by another proxy before ctx
-// ends, then all else. This process has no say in anything any more and is the guest of the other one:
-// it has its write lease and knows of decrees by way of that. host takes what it says, for
-// HearGuest there; it must not block for long.
+// Leave hands this process's member identity over to a new process on the same host, and returns
+// the data for that process's Options.Seat. It first transfers the coordinator role, if another
+// proxy can take it before ctx ends, and then closes the gossip port and the disk.
+//
+// Afterwards this process is a guest without a vote, which gets its write lease and decrees through
+// the new process. host must deliver its argument to HearGuest in the new process, and must not
+// block for long.
 func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 	n.callInStep((*core).resign)
 	n.awaitNewCoordinator(ctx)
@@ -77,8 +79,8 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 	return handover, nil
 }
 
-// Return takes the seat again that Leave gave up, as soon as no other process has it, if that happens
-// before ctx ends.
+// Return undoes Leave, given the data that Leave returned. It retries until no other process holds
+// the disk and the gossip port, or until ctx ends.
 func (n *Node) Return(ctx context.Context, handover []byte) error {
 	old, err := decodeHandover(handover)
 	if err != nil {
@@ -111,10 +113,12 @@ func (n *Node) Return(ctx context.Context, handover []byte) error {
 	return nil
 }
 
-// Hear takes what the host of this process has for it (Options.Guest there). It does not wait.
+// Hear delivers a message that the new process of a take-over passed to its Options.Guest. It does
+// not block.
 func (n *Node) Hear(b []byte) { n.enqueueMessage(b) }
 
-// HearGuest takes what the guest of this process says. It does not wait.
+// HearGuest delivers a message from this process's guest, the old process of a take-over. It does
+// not block.
 func (n *Node) HearGuest(b []byte) {
 	m, err := decodeOutgoing(b)
 	if err != nil {
@@ -122,7 +126,7 @@ func (n *Node) HearGuest(b []byte) {
 	}
 	select {
 	case n.fromGuest <- m:
-	default: // it asks again
+	default: // the queue is full; the guest will retry
 	}
 }
 

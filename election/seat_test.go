@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// takeOver has a new process take a proxy's seat, and returns the old one, which is its guest then.
+// takeOver starts a new process with a proxy's member identity, and returns the old process, now
+// its guest.
 func (g *group) takeOver(id string) (old *Node) {
 	g.t.Helper()
 	old = g.nodes[id]
@@ -17,7 +18,7 @@ func (g *group) takeOver(id string) (old *Node) {
 		select {
 		case <-ready:
 			next.HearGuest(b)
-		default: // nobody is there yet
+		default: // the new process has not started yet
 		}
 	})
 	if err != nil {
@@ -33,7 +34,7 @@ func (g *group) takeOver(id string) (old *Node) {
 	return old
 }
 
-// awaitRenewal waits until a proxy has a lease that it has asked for from now on.
+// awaitRenewal waits until a proxy holds a lease that it requested after this call began.
 func (g *group) awaitRenewal(what string, n *Node, epoch uint64) {
 	g.t.Helper()
 	beyond := time.Now().Add(n.options.Lease)
@@ -43,9 +44,8 @@ func (g *group) awaitRenewal(what string, n *Node, epoch uint64) {
 	})
 }
 
-// TestTakeOver: each proxy's place is taken by another process, the coordinator's, too, and one's again while the
-// first process lives. All may write for as long as they like, hear of a fence, and hold it up until they have
-// acknowledged.
+// Every proxy is taken over, including the coordinator, and one of them twice. Old and new
+// processes keep renewing their leases, learn of a fence, and delay it until they acknowledge.
 func TestTakeOver(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -80,7 +80,7 @@ func TestTakeOver(t *testing.T) {
 	g.waitFor("the fence is in force", func() bool { return g.awaitCoordinator(three...).IsFenced(fence.Epoch) })
 }
 
-// TestTakeOverAborted: the old process goes on as before if nobody takes its seat, or who did is gone.
+// The old process resumes its member identity if no new process takes it.
 func TestTakeOverAborted(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
@@ -99,8 +99,8 @@ func TestTakeOverAborted(t *testing.T) {
 	}
 }
 
-// TestTakeOverAlone: a proxy alone leaves what it has decided, and the next one fences nobody before the old
-// one has acknowledged, or its lease is over, which has an end now.
+// A standalone proxy hands over its decree. The old process's lease then gets an expiry, and the
+// new process's fence waits for that or for an acknowledgement.
 func TestTakeOverAlone(t *testing.T) {
 	ctx := context.Background()
 	old := startStandalone(t)
@@ -108,7 +108,7 @@ func TestTakeOverAlone(t *testing.T) {
 	if err := old.Decide(ctx, Decree{}, d); err != nil {
 		t.Fatal(err)
 	}
-	for range 500 { // the lease has changed by the time that each returns
+	for range 500 { // the lease must have changed by the time Leave or Return returns
 		left, err := old.Leave(ctx, func([]byte) {})
 		if err != nil {
 			t.Fatal(err)

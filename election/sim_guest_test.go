@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// takeOver has another process take the place of a proxy's, whose guest the old one is then until it
-// ends. If the new one does not come, the old one has its seat again.
+// takeOver simulates a take-over, in which the old process becomes a guest until it exits.
+// Sometimes the new process fails to start, and the old one resumes its member identity.
 func (w *world) takeOver(p *proxy) {
 	if p.core == nil || p.frozen || p.guest != nil {
 		return
@@ -31,7 +31,7 @@ func (w *world) takeOver(p *proxy) {
 	w.after(time.Duration(w.ExpFloat64()*float64(2*simLease)), func() { w.exitGuest(g) })
 }
 
-// exitGuest is the end of a guest whose clients have left.
+// exitGuest makes a guest release its lease and exit, as it does when its last client has left.
 func (w *world) exitGuest(g *proxy) {
 	switch {
 	case g.core == nil:
@@ -43,7 +43,8 @@ func (w *world) exitGuest(g *proxy) {
 	}
 }
 
-// abortTakeOver has the guest of a proxy that is down take the seat again, and reports whether there is one.
+// abortTakeOver makes the guest of a stopped proxy resume its member identity. It reports whether
+// there was a guest that could.
 func (w *world) abortTakeOver(p *proxy) bool {
 	g := p.guest
 	if p.core != nil || g == nil || g.frozen {
@@ -58,7 +59,7 @@ func (w *world) abortTakeOver(p *proxy) bool {
 	return true
 }
 
-// endGuest is the end of the process that had the seat before.
+// endGuest terminates the guest process g.
 func (p *proxy) endGuest(g *proxy) {
 	g.core = nil
 	if p.guest == g {
@@ -66,7 +67,8 @@ func (p *proxy) endGuest(g *proxy) {
 	}
 }
 
-// sendLocal sends a message between the two processes of a seat, which breaks with either.
+// sendLocal sends a message between a guest and its host. The message is lost if either process
+// ends.
 func (w *world) sendLocal(from *proxy, m outgoing) {
 	p, back := from, m.toGuest
 	if !back {
@@ -87,10 +89,10 @@ func (w *world) sendLocal(from *proxy, m outgoing) {
 	})
 }
 
-// isOrphaned reports whether a guest's host has died.
+// isOrphaned reports whether p is a guest whose host process has died.
 func (p *proxy) isOrphaned() bool { return p.host != nil && p.hostGeneration != p.host.generation }
 
-// writers are all processes that may have a lease.
+// writers returns all processes that may hold a lease: the proxies and their guests.
 func (w *world) writers() []*proxy {
 	all := slices.Clone(w.proxies)
 	for _, p := range w.proxies {

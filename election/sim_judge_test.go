@@ -4,8 +4,8 @@ import (
 	"fmt"
 )
 
-// validLease gives what a proxy may still do: the lease that its clock finds running, even
-// if the process is frozen and wakes up at this moment.
+// validLease returns the epoch and the leader of p's lease, if that is valid by p's own clock. A
+// frozen process counts, because it may resume at any moment.
 func (w *world) validLease(p *proxy) (epoch uint64, leader string) {
 	if p.core == nil {
 		return 0, ""
@@ -21,7 +21,7 @@ func (w *world) fail(format string, args ...any) {
 	w.violations = append(w.violations, fmt.Sprintf("seed %d, step %d, %v: ", w.seed, w.steps, w.now)+fmt.Sprintf(format, args...))
 }
 
-// checkInvariants looks whether a promise is broken, after a step of p.
+// checkInvariants checks the election's safety properties after a step of p.
 func (w *world) checkInvariants(p *proxy) {
 	c := p.core
 	if d := c.client.decree; d.Epoch < p.epoch {
@@ -52,8 +52,8 @@ func (w *world) checkInvariants(p *proxy) {
 	}
 }
 
-// checkReplicatedState compares what a proxy has applied with what others have, and looks
-// whether a majority had it on disk when it was first applied.
+// checkReplicatedState checks that p has applied the same state as the other proxies, and that a
+// majority had each entry on disk when it was first applied.
 func (w *world) checkReplicatedState(p *proxy) {
 	c := p.core
 	if c.applied <= 1 {
@@ -74,7 +74,7 @@ func (w *world) checkReplicatedState(p *proxy) {
 	}
 }
 
-// stateSummary is what must be the same everywhere.
+// stateSummary returns the parts of the replicated state that are compared between proxies.
 func stateSummary(r replicatedState) string {
 	d := r.Decree
 	return fmt.Sprint(d.Epoch, d.Leader, d.Timeline, len(r.Voters))
@@ -88,7 +88,7 @@ func (w *world) checkMajority(p *proxy) {
 			has++
 		}
 	}
-	// A change of voters is recorded by a majority of those before it.
+	// Allow one fewer: a voter change is committed by a majority of the previous voters.
 	if has <= len(c.state.Voters)/2 && has+1 <= len(c.state.Voters)/2 {
 		w.fail("%s has applied index %d, which %d of %d voters have on disk", p.id, c.applied, has, len(c.state.Voters))
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// injectFault breaks something now and then, and mends it.
+// injectFault injects a random fault, schedules its repair, and schedules itself again.
 func (w *world) injectFault() {
 	if w.healed {
 		return
@@ -18,7 +18,7 @@ func (w *world) injectFault() {
 	p := w.proxies[w.IntN(len(w.proxies))]
 	long := time.Duration(w.ExpFloat64() * float64(simLease))
 	switch w.IntN(10) {
-	case 0, 1: // a part of the proxies is cut off from the rest, perhaps one way
+	case 0, 1: // partition the proxies, possibly in one direction only
 		part := w.IntN(1 << len(w.proxies))
 		both := w.IntN(3) > 0
 		for _, a := range w.proxies {
@@ -27,7 +27,7 @@ func (w *world) injectFault() {
 			}
 		}
 		w.after(long, func() { clear(w.cut) })
-	case 2: // a pair
+	case 2: // cut the link from one proxy to another
 		o := w.proxies[w.IntN(len(w.proxies))]
 		w.cut[[2]int{p.index, o.index}] = true
 		w.after(long, func() { clear(w.cut) })
@@ -35,7 +35,7 @@ func (w *world) injectFault() {
 		if p.core != nil && !p.frozen {
 			w.crash(p)
 		}
-	case 4, 5: // frozen, and thawed
+	case 4, 5: // freeze a proxy for a while
 		p.frozen = true
 		w.after(long, func() { p.frozen = false })
 	case 6, 7:
@@ -51,7 +51,7 @@ func (w *world) injectFault() {
 	w.after(time.Duration(w.ExpFloat64()*float64(simElection)), w.injectFault)
 }
 
-// run lets the world go on for so many steps, and no longer than a promise holds.
+// run runs the simulation until the given total of steps or the first violation.
 func (w *world) run(steps int) {
 	for w.steps < steps && len(w.violations) == 0 {
 		w.runNextEvent()
@@ -64,8 +64,8 @@ func (w *world) runNextEvent() {
 	e.do()
 }
 
-// heal mends everything for good, and looks whether the proxies get anywhere: within
-// a time that is long enough for any election and fence, all may write.
+// heal ends all faults and checks liveness: every process must get a write lease within a time that
+// suffices for any election and fence.
 func (w *world) heal() {
 	w.healed, w.crashAfterVote = true, false
 	clear(w.cut)
@@ -97,7 +97,8 @@ func (w *world) heal() {
 	}
 }
 
-// simulate runs worlds of so many steps each, and gives what was broken.
+// simulate runs the given number of worlds, with consecutive seeds. It returns the violations of
+// the first failing world and the total number of steps.
 func simulate(t testing.TB, first uint64, worlds, steps int, f injectedBugs) (broken []string, total int) {
 	for seed := first; seed < first+uint64(worlds); seed++ {
 		w := newWorld(t, seed)
@@ -127,8 +128,7 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d steps", steps)
 }
 
-// TestSimulationFindsInjectedBugs: a simulation that finds nothing shows nothing, unless
-// it would have found what is wrong.
+// The simulation detects each injected bug, which shows that it tests something.
 func TestSimulationFindsInjectedBugs(t *testing.T) {
 	worlds := 1000
 	for name, f := range map[string]injectedBugs{
@@ -136,7 +136,7 @@ func TestSimulationFindsInjectedBugs(t *testing.T) {
 		"shared": {mergeGuestLease: true},
 	} {
 		if raceEnabled && !f.skipLeaseWait {
-			continue // takes a million steps; the one that takes few shows that the test works
+			continue // too slow under the race detector; skipLeaseWait is found quickly
 		}
 		t.Run(name, func(t *testing.T) {
 			broken, steps := simulate(t, 1, worlds, 10_000, f)
@@ -149,8 +149,7 @@ func TestSimulationFindsInjectedBugs(t *testing.T) {
 	}
 }
 
-// TestSimulationIsDeterministic: a seed gives the same run each time, so that what it
-// finds can be looked at.
+// A seed always produces the same run, so failures can be reproduced.
 func TestSimulationIsDeterministic(t *testing.T) {
 	run := func() string {
 		w := newWorld(t, 7)

@@ -14,56 +14,56 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The simulation runs several cores over a network and disks that fail, on clocks
-// that drift, all in virtual time. The same seed gives the same run. After every
-// step it looks whether a promise is broken.
+// The simulation runs several cores in virtual time, with a faulty network, failing disks and
+// drifting clocks. The same seed gives the same run. The safety properties are checked after every
+// step.
 
-// world is everything in one run.
+// world is the state of one simulation run.
 type world struct {
 	*rand.Rand
 	seed           uint64
-	now            time.Duration // true time, which no proxy knows
+	now            time.Duration // true time, which no proxy can read
 	events         queue
 	serial         int
 	steps          int
 	proxies        []*proxy
-	disks          map[uint64]*storedState // by number; those that were lost too
+	disks          map[uint64]*storedState // by storage number, including lost disks
 	cut            map[[2]int]bool
-	healed         bool // nothing fails any more
-	crashAfterVote bool // whoever writes down a vote may crash at once
-	failoverPeriod int  // one in so many heartbeats changes the leader of the database
+	healed         bool // no more faults are injected
+	crashAfterVote bool // proxies often crash right after persisting a vote
+	failoverPeriod int  // on average, one in this many heartbeats starts a failover
 	bugs           injectedBugs
 
-	// What the proxies do with the election, as a failover would: called at a tick
-	// of the one that takes itself for the coordinator, within its step.
+	// plan stands in for the failover logic. It is called inside the step of each heartbeat of a
+	// proxy that believes it is the coordinator.
 	plan     func(*world, *proxy)
-	onTick   func(*world, *proxy) // called at every proxy's tick, within its step
-	writable map[string]uint32    // the database's servers that take writes, by the highest timeline each has
+	onTick   func(*world, *proxy) // called inside the step of every proxy's heartbeat
+	writable map[string]uint32    // the promoted database servers, each with its highest timeline
 
-	decrees    map[uint64]Decree // as first applied anywhere
-	applied    map[uint64]string // record after each index, as first applied anywhere
+	decrees    map[uint64]Decree // the first decree applied in each epoch
+	applied    map[uint64]string // the first stateSummary seen at each log index
 	violations []string
 	stat       struct{ coordinators, promotions, publications, crashes, wipes, replaced, returned int }
 }
 
-// proxy is one process after another, on one host.
+// proxy is one simulated host, on which processes run one after another.
 type proxy struct {
 	index      int
 	id         string
-	core       *core // nil: down
+	core       *core // nil while the process is down
 	disk       *storedState
 	frozen     bool
-	rate       float64 // of its clock; 1 is the slowest
+	rate       float64 // clock speed relative to true time; at least 1
 	offset     time.Duration
-	since      time.Duration // true time from which rate holds
-	epoch      uint64        // highest shown by this process
-	term       uint64        // last one in which it took office
-	generation int           // process, for events that are for one of them
+	since      time.Duration // true time at which rate was set
+	epoch      uint64        // highest epoch that this process has seen
+	term       uint64        // last term in which this process became the coordinator
+	generation int           // counts process starts, so that stale events can be ignored
 	spy        func(outgoing)
 
-	guest          *proxy // the process that had the seat before, as long as it lives
-	host           *proxy // whose guest this one is
-	hostGeneration int    // the process of host that it speaks to
+	guest          *proxy // the old process of a take-over, while it runs
+	host           *proxy // set if this process is a guest
+	hostGeneration int    // generation of the host process that this guest talks to
 }
 
 const (
@@ -99,7 +99,7 @@ func (w *world) after(d time.Duration, do func()) {
 	heap.Push(&w.events, event{w.now + d, w.serial, do})
 }
 
-// seededReader gives raft the same randomness in each run.
+// seededReader replaces crypto/rand.Reader, so that raft's random timeouts are reproducible.
 type seededReader struct{ *rand.Rand }
 
 func (s seededReader) Read(b []byte) (int, error) {
@@ -129,21 +129,21 @@ func newWorld(t testing.TB, seed uint64) *world {
 	return w
 }
 
-// clock is what a proxy's clock says.
+// clock returns the time on p's own clock.
 func (w *world) clock(p *proxy) time.Duration {
-	if p.host != nil { // on the same machine
+	if p.host != nil { // a guest shares its host's clock
 		p = p.host
 	}
 	return p.offset + time.Duration(float64(w.now-p.since)*p.rate)
 }
 
-// changeClockRate changes how fast a proxy's clock runs.
+// changeClockRate gives p's clock a new random speed.
 func (w *world) changeClockRate(p *proxy) {
 	p.offset, p.since = w.clock(p), w.now
 	p.rate = 1 + simDrift*w.Float64()
 }
 
-// voters are the first three; the others, if any, do not vote.
+// settings returns the settings of every simulated proxy. The first three proxies are the voters.
 func (w *world) settings() settings {
 	return settings{
 		heartbeat: simHeartbeat, election: simElection, lease: simLease,
@@ -152,7 +152,7 @@ func (w *world) settings() settings {
 	}
 }
 
-// start starts a process, with what the last one has left on disk.
+// start starts a new process from p's disk, unless one is running.
 func (w *world) start(p *proxy) {
 	if p.core != nil {
 		return
@@ -165,14 +165,14 @@ func (w *world) start(p *proxy) {
 	w.startTimers(p)
 }
 
-// startTimers has a process do what it does all the time.
+// startTimers runs a process's first step and starts its heartbeat and gossip timers.
 func (w *world) startTimers(p *proxy) {
 	w.step(p, func() {})
 	w.tick(p, p.generation)
 	w.gossipMembers(p, p.generation)
 }
 
-// cloneStored is what is read from a disk.
+// cloneStored returns a deep copy of k, as if it were read from disk.
 func cloneStored(k *storedState) storedState {
 	c := storedState{bootstrap: k.bootstrap}
 	if k.hardState != nil {
@@ -187,7 +187,7 @@ func cloneStored(k *storedState) storedState {
 	return c
 }
 
-// applyWrites is what disk.write does.
+// applyWrites is the in-memory equivalent of disk.write.
 func (k *storedState) applyWrites(all []diskWrite) {
 	for _, w := range all {
 		if w.bootstrap != nil {
@@ -211,7 +211,7 @@ func (k *storedState) applyWrites(all []diskWrite) {
 	}
 }
 
-// hasEntry reports whether the disk holds an entry, or a snapshot that does.
+// hasEntry reports whether the disk holds the given entry or a snapshot that covers it.
 func (k *storedState) hasEntry(index, term uint64) bool {
 	if k.snapshot.GetMetadata().GetIndex() >= index {
 		return true
@@ -219,8 +219,8 @@ func (k *storedState) hasEntry(index, term uint64) bool {
 	return slices.ContainsFunc(k.entries, func(e *pb.Entry) bool { return e.GetIndex() == index && e.GetTerm() == term })
 }
 
-// step has something happen to a proxy, and carries out the effects. It may crash
-// before they are on disk, or after and before anything is sent.
+// step runs one step of a proxy and applies its effects. The proxy may crash before the disk write,
+// or between the write and the sends.
 func (w *world) step(p *proxy, happened func()) {
 	if p.core == nil || p.frozen {
 		return
@@ -239,7 +239,7 @@ func (w *world) step(p *proxy, happened func()) {
 		w.crash(p)
 		return
 	}
-	// The voter is gone as soon as its vote is on its way.
+	// Crash the voter right after it has sent its vote.
 	if w.crashAfterVote && persistsVote(e) && w.IntN(8) == 0 {
 		defer w.crash(p)
 	}
@@ -255,7 +255,7 @@ func (w *world) step(p *proxy, happened func()) {
 	}
 }
 
-// persistsVote reports whether a vote was written down.
+// persistsVote reports whether the effects write Raft's hard state, which holds the vote.
 func persistsVote(e effects) bool {
 	return slices.ContainsFunc(e.persist, func(k diskWrite) bool { return k.hardState != nil })
 }
@@ -284,14 +284,14 @@ func (w *world) crash(p *proxy) {
 	})
 }
 
-// wipeDisk gives a proxy an empty disk. The old one counts as what was recorded.
+// wipeDisk gives a proxy an empty disk. The old disk stays in w.disks for the majority check.
 func (w *world) wipeDisk(p *proxy) {
 	p.disk = &storedState{bootstrap: bootstrapState{Number: w.Uint64()>>1 | 1}}
 	w.disks[p.disk.bootstrap.Number] = p.disk
 }
 
-// allVotersHaveDisks reports whether every voter has its storage: only then one may lose it,
-// because a majority of lost storages is the end of any cluster.
+// allVotersHaveDisks reports whether there is a coordinator with three voters that all have their
+// disks. Only then may a disk be wiped, because no cluster survives the loss of a majority.
 func (w *world) allVotersHaveDisks() bool {
 	for _, p := range w.proxies {
 		c := p.core
@@ -307,7 +307,7 @@ func (w *world) allVotersHaveDisks() bool {
 	return slices.ContainsFunc(w.proxies, func(p *proxy) bool { return p.core != nil && p.core.isCoordinator() && len(p.core.state.Voters) == 3 })
 }
 
-// send sends a message, which may be lost, doubled, late, and overtaken.
+// send sends a message, which may be lost, duplicated, delayed or reordered.
 func (w *world) send(from *proxy, m outgoing) {
 	to := w.proxies[m.to[1]-'0']
 	lost, late := 0.05, 5*time.Millisecond
@@ -328,7 +328,7 @@ func (w *world) send(from *proxy, m outgoing) {
 	}
 }
 
-// tick is the ticker of one process, with all that a proxy does now and then.
+// tick runs one heartbeat of a process, with its periodic work, and schedules the next one.
 func (w *world) tick(p *proxy, generation int) {
 	if p.core == nil || p.generation != generation {
 		return
@@ -348,7 +348,7 @@ func (w *world) tick(p *proxy, generation int) {
 	w.after(time.Duration(float64(simHeartbeat)*(0.8+0.4*w.Float64())), func() { w.tick(p, generation) })
 }
 
-// gossipMembers is gossip: who is up and not cut off, now and then.
+// gossipMembers gives a process the list of reachable members, and schedules itself again.
 func (w *world) gossipMembers(p *proxy, generation int) {
 	if p.core == nil || p.generation != generation {
 		return
@@ -371,7 +371,7 @@ func (w *world) gossipMembers(p *proxy, generation int) {
 	w.after(time.Duration(float64(simElection)*(0.5+w.Float64())), func() { w.gossipMembers(p, generation) })
 }
 
-// repairVoters is the operator, who gives proxies that have lost their storage a vote.
+// repairVoters acts as the operator, who removes and re-adds voters that have lost their disks.
 func (w *world) repairVoters(p *proxy) {
 	c := p.core
 	if len(c.waiting) > 0 || w.IntN(5) > 0 {
@@ -392,9 +392,8 @@ func (w *world) repairVoters(p *proxy) {
 	}
 }
 
-// simplePlan changes the leader of the database now and then, in the order of a
-// failover: fence, promote, publish. What it has in mind stands in the decree's
-// plan, so that the next coordinator goes on with it.
+// simplePlan occasionally changes the database leader in the order of a failover: fence, promote,
+// publish. It stores the target in the decree's plan, so that the next coordinator can continue.
 func simplePlan(w *world, p *proxy) {
 	c := p.core
 	if len(c.waiting) > 0 {
@@ -419,8 +418,8 @@ func simplePlan(w *world, p *proxy) {
 	}
 }
 
-// promote opens a server of the database for writing. Nobody may hold a lease then
-// under which another one is written to.
+// promote makes a database server writable, and fails the run if any process holds a write lease
+// for another server.
 func (w *world) promote(server string, timeline uint32) {
 	if w.writable[server] < timeline {
 		w.writable[server] = timeline

@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// TestTortureSimulation goes on where TestSimulation ends, with other seeds each
-// time, which failures tell.
+// TestTortureSimulation is TestSimulation with many more, random seeds. A failure prints its seed.
 func TestTortureSimulation(t *testing.T) {
 	first := rand.Uint64() >> 1
 	broken, steps := simulate(t, first, 1_000, 20_000, injectedBugs{})

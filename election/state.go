@@ -6,17 +6,16 @@ import (
 	"time"
 )
 
-// State is one immutable picture of what this proxy knows. Do not modify it.
+// State is an immutable snapshot of what this proxy knows about the election.
 type State struct {
 	Self    Member
-	Members []Member // by ID, with this proxy
-	Voters  []Voter  // by ID; none before the cluster is founded
+	Members []Member // sorted by ID; includes this proxy
+	Voters  []Voter  // sorted by ID; empty before the bootstrap
 
-	Coordinator string // its ID; "": none known
-	Coordinates bool   // this proxy does, and has applied all that was decided before
+	Coordinator string // the coordinator's ID; "" if none is known
+	Coordinates bool   // this proxy is the coordinator and has applied all earlier decisions
 	Term        uint64
-	// Quorum says that this proxy is in touch with a coordinator that a majority
-	// stands behind.
+	// Quorum reports whether this proxy is in contact with a coordinator that has a majority.
 	Quorum bool
 
 	Decree    Decree
@@ -25,71 +24,73 @@ type State struct {
 
 	Maintenance Maintenance
 
-	// Trouble says, for people, why there is no coordinator or why this proxy does
-	// not vote; "" if nothing is wrong.
+	// Trouble explains to operators why there is no coordinator or why this proxy has lost its
+	// vote. It is empty if all is well.
 	Trouble string
 }
 
-// Member is a proxy that gossips.
+// Member is a proxy in the gossip member list.
 type Member struct {
 	ID      string    `json:"id"`
-	Address string    `json:"address"` // of its gossip
+	Address string    `json:"address"` // gossip address
 	Version string    `json:"version"`
 	Client  string    `json:"client"`
 	Cancel  string    `json:"cancel"`
 	HTTP    string    `json:"http"`
 	Health  Health    `json:"health"`
-	Since   time.Time `json:"since"` // the health is what it is
+	Since   time.Time `json:"since"` // when Health last changed
 	Votes   bool      `json:"votes"`
 }
 
-// Health is what gossip says of a member. It informs and decides nothing.
+// Health is a member's liveness according to gossip. The safety of the election does not depend on
+// it.
 type Health string
 
-// The three healths of a member.
+// The values of Health.
 const (
 	Alive  Health = "alive"
-	Failed Health = "failed" // stopped answering
-	Left   Health = "left"   // said goodbye
+	Failed Health = "failed" // stopped responding
+	Left   Health = "left"   // announced that it was leaving
 )
 
-// Voter is one of those who elect the coordinator and record decrees.
+// Voter is a member that takes part in electing the coordinator and storing decrees.
 type Voter struct {
 	ID      string `json:"id"`
-	Present bool   `json:"present"` // gossip says it is alive, with the storage that votes
+	Present bool   `json:"present"` // the member is alive and still has the storage that holds its vote
 }
 
-// Lease is the right to write under the decree of one epoch.
+// Lease is the write lease: the right to write under the decree of one epoch.
 type Lease struct {
 	Epoch uint64
-	Until time.Time // on the monotonic clock; zero: there is none
-	// Retiring: a later decree stands. What runs may finish, nothing may begin.
+	Until time.Time // expiry on the monotonic clock; zero if there is no lease
+	// Retiring means that a newer decree exists. Running writes may finish, but no new ones may
+	// start.
 	Retiring bool
 }
 
-// Report is what one proxy told the coordinator with Node.Report.
+// Report is the latest data that one proxy has sent to the coordinator with Node.Report.
 type Report struct {
 	Member string
 	Votes  bool
-	At     time.Time // received here
+	At     time.Time // when the coordinator received the report
 	Body   json.RawMessage
 }
 
-// MaxReport bounds what Node.Report takes, in bytes.
+// MaxReport is the largest body that Node.Report accepts, in bytes.
 const MaxReport = 16 << 10
 
-// What can go wrong. Everything else is a context's error.
+// Errors returned by the methods of Node.
 var (
-	// ErrNotCoordinator: only the coordinator does this. Nothing has happened.
+	// ErrNotCoordinator means that the operation needs the coordinator. Nothing was changed.
 	ErrNotCoordinator = errors.New("this proxy is not the coordinator")
-	// ErrChanged: another decree stands than the one that was to be replaced.
-	// Nothing has happened.
+	// ErrChanged means that the decree to be replaced is no longer the current one. Nothing was
+	// changed.
 	ErrChanged = errors.New("another decree stands by now")
-	// ErrUnknown: the coordinator lost its office while a majority was asked. It may
-	// have happened; the decree that stands later tells.
+	// ErrUnknown means that this proxy stopped being the coordinator while the request was pending.
+	// The request may have taken effect; a later State shows whether it did.
 	ErrUnknown = errors.New("this proxy ceased to be the coordinator: outcome unknown")
-	// ErrVoting: voters are changed one after the other. Nothing has happened.
+	// ErrVoting means that another voter change is pending. Nothing was changed.
 	ErrVoting = errors.New("another change of the voters is under way: try again in a moment")
-	// ErrStopped: the node has been stopped.
+	// ErrStopped means that the Node has stopped.
 	ErrStopped = errors.New("stopped")
 )

@@ -9,10 +9,10 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// VoteAlone makes this proxy the only voter, when the majority is gone for good: nothing
-// else brings writing back then. It goes on with all that it knows, in a new cluster, so
-// that nobody who votes in the old one can take part in this; those come back with an
-// empty directory only. That they do is for a person to know.
+// VoteAlone makes this proxy the only voter, which is the only way to resume writes after a
+// majority of the voters is lost permanently. The proxy keeps its state but starts a new cluster,
+// so that the old voters can rejoin only with an empty data directory. The operator must ensure
+// that they do not return with their old data.
 func (n *Node) VoteAlone(ctx context.Context) error {
 	if n.options.Bind == "" {
 		return errors.New("this proxy is alone")
@@ -43,7 +43,7 @@ func (c *core) voteAlone() error {
 	r.Voters = map[uint64]string{c.self.number: c.self.id}
 	r.Hold = max(r.Hold, c.hold)
 	if c.client.decree.Epoch > r.Decree.Epoch {
-		r.Decree = c.client.decree // as the coordinator has told
+		r.Decree = c.client.decree // a newer decree, from the coordinator's notice
 	}
 	c.failRequests(ErrUnknown)
 	c.bootstrap.Founder, c.bootstrap.Serial = c.self.number, c.bootstrap.Serial+1
@@ -52,8 +52,8 @@ func (c *core) voteAlone() error {
 	return nil
 }
 
-// recoveryCandidate is who should go on alone, given the voters that are here: this proxy if it
-// votes or none does, else the first.
+// recoveryCandidate returns the proxy on which VoteAlone should be run: this one if it votes or no
+// voter is present, and otherwise the first present voter.
 func (c *core) recoveryCandidate(present []string) string {
 	if _, votes := c.knownVoters()[c.self.number]; votes || len(present) == 0 {
 		return c.self.id
@@ -61,7 +61,7 @@ func (c *core) recoveryCandidate(present []string) string {
 	return present[0]
 }
 
-// foreignMember is a member that is here and in another cluster; "" if there is none.
+// foreignMember returns the ID of a live member that belongs to another cluster, or "".
 func (c *core) foreignMember() string {
 	for _, p := range sortedPeers(c.members) {
 		if !p.gone && p.cluster != 0 && p.cluster != c.self.cluster {
@@ -71,8 +71,8 @@ func (c *core) foreignMember() string {
 	return ""
 }
 
-// maySwitchCluster reports whether this proxy may leave its cluster for another: nobody
-// coordinates there, and it has never had a say in it.
+// maySwitchCluster reports whether this proxy may leave its cluster for other: its cluster has no
+// coordinator, and this proxy has never taken part in its Raft.
 func (c *core) maySwitchCluster(other uint64) bool {
 	return c.self.cluster != 0 && other != 0 && other != c.self.cluster && c.coordinatorID() == "" &&
 		len(c.state.Voters) == 0 && c.raft.BasicStatus().GetTerm() == 0

@@ -7,32 +7,32 @@ import (
 	"time"
 )
 
-// forever is the end of a lease without end.
+// forever is the expiry of a lease that does not expire.
 const forever = time.Duration(math.MaxInt64)
 
-// leaseClient is this proxy's own part in writing: the lease that it holds.
+// leaseClient holds this process's write lease and the state for renewing it.
 type leaseClient struct {
-	decree       Decree // the latest heard of
+	decree       Decree // the newest known decree
 	lease        lease
 	acknowledged uint64
 	released     bool
 	report       json.RawMessage
 
-	sentAt          map[uint64]time.Duration // when each of the latest nonces was sent
+	sentAt          map[uint64]time.Duration // send time of each recent request, by nonce
 	nonce           uint64
-	nextRequest     time.Duration // to ask
-	lastRequest     time.Duration // asked
-	lastCoordinator string        // was asked last
+	nextRequest     time.Duration // when to send the next request
+	lastRequest     time.Duration // when the last request was sent
+	lastCoordinator string        // ID of the coordinator that requests currently go to
 }
 
-// lease is the right to write under the decree of epoch until some time.
+// lease is the right to write under the decree of epoch until the time until.
 type lease struct {
 	epoch uint64
 	until time.Duration
 }
 
-// learnDecree takes a decree out of the record; it reports whether it is news. Older
-// ones than one has heard of come when the log is read again.
+// learnDecree stores a decree from the replicated state, and reports whether its epoch is new. It
+// ignores older decrees, which appear when the Raft log is replayed.
 func (w *leaseClient) learnDecree(d Decree) bool {
 	if d.Epoch < w.decree.Epoch {
 		return false
@@ -45,12 +45,13 @@ func (w *leaseClient) learnDecree(d Decree) bool {
 	return newer
 }
 
-// learnNewerDecree takes a decree that the coordinator has told, without its plan.
+// learnNewerDecree stores a decree from a grant or a notice only if its epoch is new, because such
+// a decree has no plan. It reports whether it stored the decree.
 func (w *leaseClient) learnNewerDecree(d Decree) bool {
 	return d.Epoch > w.decree.Epoch && w.learnDecree(d)
 }
 
-// coordinatorID gives the coordinator's name, "" if none is known.
+// coordinatorID returns the coordinator's ID, or "" if none is known.
 func (c *core) coordinatorID() string {
 	if lead := c.raft.BasicStatus().Lead; lead != 0 {
 		return c.nameOrOwnID(lead)
@@ -65,12 +66,12 @@ func (c *core) nameOrOwnID(number uint64) string {
 	return c.nameOf(number)
 }
 
-// renewalsPerLease is how often a lease is renewed while it runs.
+// renewalsPerLease is the number of renewals within one lease duration.
 const renewalsPerLease = 3
 
-// renewLease asks for a lease when it is time: a third of the lease after the last
-// one began, two heartbeats after a request that was not answered, and at once
-// when there is news.
+// renewLease sends a lease request if one is due: a third of a lease after the last granted
+// request, two heartbeats after an unanswered one, or immediately after a new decree or
+// coordinator.
 func (c *core) renewLease() {
 	w := &c.client
 	to := c.coordinatorID()
@@ -84,7 +85,7 @@ func (c *core) renewLease() {
 	w.nextRequest, w.lastRequest = c.now+2*c.heartbeat, c.now
 	if w.sentAt == nil {
 		w.sentAt = map[uint64]time.Duration{}
-		w.nonce = c.self.incarnation // so that no other process's answers are taken
+		w.nonce = c.self.incarnation // a random start keeps other processes' grants from matching
 	}
 	w.nonce++
 	w.sentAt[w.nonce] = c.now
@@ -97,7 +98,8 @@ func (c *core) renewLease() {
 	c.sendLeaseRequest(to, a)
 }
 
-// sendLeaseRequest brings an asking before the coordinator.
+// sendLeaseRequest sends a request to the coordinator, or handles it directly if that is this
+// process.
 func (c *core) sendLeaseRequest(to string, a leaseRequest) {
 	if to == c.self.id && !c.sharing.isGuest {
 		c.handleLeaseRequest(c.self, a)
@@ -106,8 +108,8 @@ func (c *core) sendLeaseRequest(to string, a leaseRequest) {
 	}
 }
 
-// handleLeaseGrant takes what the coordinator has answered. The lease runs from the moment
-// of asking, so that it does not matter how long the answer took.
+// handleLeaseGrant applies the coordinator's reply. The lease counts from when the request was
+// sent, so a delayed reply cannot extend it.
 func (c *core) handleLeaseGrant(g leaseGrant) {
 	w := &c.client
 	asked, ok := w.sentAt[g.Nonce]
@@ -134,7 +136,8 @@ func (c *core) handleLeaseGrant(g leaseGrant) {
 	}
 }
 
-// updateLease does what a change of the decree means for the lease.
+// updateLease runs at the end of each step. It clears an expired lease and renews the lease when
+// that is due.
 func (w *leaseClient) updateLease(c *core) {
 	if c.standalone {
 		w.grantStandalone(c)
@@ -146,8 +149,8 @@ func (w *leaseClient) updateLease(c *core) {
 	c.renewLease()
 }
 
-// grantStandalone gives an only proxy its lease. Under a decree with a leader it has
-// no end; under the next one it has, so that what runs can finish.
+// grantStandalone manages a standalone proxy's lease. The lease does not expire while the decree
+// has a leader. Under a decree without one it gets an expiry, so that running writes can finish.
 func (w *leaseClient) grantStandalone(c *core) {
 	switch {
 	case w.released || w.decree.Epoch == w.lease.epoch:
@@ -160,7 +163,8 @@ func (w *leaseClient) grantStandalone(c *core) {
 	}
 }
 
-// acknowledge says that nothing is written under decrees before that of epoch.
+// acknowledge records that this process has stopped writing under decrees before the given epoch,
+// and drops any older lease.
 func (c *core) acknowledge(epoch uint64) {
 	w := &c.client
 	epoch = min(epoch, w.decree.Epoch)
@@ -174,7 +178,7 @@ func (c *core) acknowledge(epoch uint64) {
 	c.out.stateChanged = true
 }
 
-// setReport has the coordinator told what this proxy sees.
+// setReport sets the report that lease requests carry. A changed report is sent within a heartbeat.
 func (c *core) setReport(body json.RawMessage) {
 	w := &c.client
 	if !bytes.Equal(w.report, body) {
@@ -183,7 +187,8 @@ func (c *core) setReport(body json.RawMessage) {
 	}
 }
 
-// releaseLease gives the lease back for good, and the office of the coordinator.
+// releaseLease permanently gives up the write lease, tells the coordinator, and resigns as the
+// coordinator.
 func (c *core) releaseLease() {
 	c.client.released, c.client.lease = true, lease{}
 	c.out.stateChanged = true
@@ -193,15 +198,15 @@ func (c *core) releaseLease() {
 	c.resign()
 }
 
-// resign gives the office of the coordinator, if this proxy has it, to the voter that is
-// furthest.
+// resign transfers Raft leadership, if this proxy has it, to the most up-to-date voter.
 func (c *core) resign() {
 	if target := c.bestTransferTarget(); target != 0 && c.isRaftLeader() {
 		c.recoverRaftPanic(func() { c.raft.TransferLeader(target) })
 	}
 }
 
-// bestTransferTarget is the voter that has most of the log; 0 if there is no other.
+// bestTransferTarget returns the storage number of the other live voter with the longest Raft log,
+// or 0 if there is none.
 func (c *core) bestTransferTarget() uint64 {
 	var best, match uint64
 	for _, p := range sortedPeers(c.members) {
@@ -215,7 +220,8 @@ func (c *core) bestTransferTarget() uint64 {
 	return best
 }
 
-// receivedNotice is what the coordinator has told this proxy, which raft tells nothing.
+// receivedNotice is the latest notice that this non-voting member has received from the
+// coordinator.
 type receivedNotice struct {
 	from   string
 	term   uint64
@@ -225,7 +231,8 @@ type receivedNotice struct {
 	maintenance Maintenance
 }
 
-// handleNotice takes the coordinator's word where raft has none.
+// handleNotice applies a notice from the coordinator. From a notice of an older term it takes only
+// a newer decree.
 func (c *core) handleNotice(from string, n notice) {
 	if c.client.learnNewerDecree(n.Decree) {
 		c.out.stateChanged = true
@@ -239,7 +246,7 @@ func (c *core) handleNotice(from string, n notice) {
 	c.notice = receivedNotice{from, n.Term, c.now, n.Voters, n.Maintenance}
 }
 
-// expire forgets a coordinator that has not been heard of for long.
+// expire forgets the coordinator if no notice has arrived for two election timeouts.
 func (n *receivedNotice) expire(c *core) {
 	if n.from != "" && c.now > n.at+2*c.election {
 		n.from = ""

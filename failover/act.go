@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// executeStep carries out one step. What a node refuses is noted with the node; the plan goes
-// on without it where that is safe.
+// executeStep carries out one step and waits until a health check shows its effect. If the node
+// refuses, the refusal is recorded, and the plan continues without the step where that is safe.
 func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Input, s Step) error {
 	ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 	defer cancel()
@@ -35,10 +35,10 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	}
 	p := r.probeFor(s.Node)
 	if p == nil {
-		return nil // it was removed a moment ago
+		return nil // the node has just been removed from the configuration
 	}
 	err := r.executeOnNode(ctx, p, in, s)
-	if errors.Is(err, errOtherServer) { // the step was meant for another server: decide again
+	if errors.Is(err, errOtherServer) { // the step was planned for another server, so plan again
 		p.requestCheck()
 		return err
 	}
@@ -48,8 +48,8 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 	if err != nil && !isTimeout(err) {
 		p.recordRefusal(s.Do, firstLine(err))
 	}
-	// The server's processes read a new setting one after the other: the one that is asked
-	// may not have yet.
+	// The server's processes reload settings one after another, so the probe's backend may still
+	// have the old value. Check repeatedly.
 	for deadline := topology.Now() + topology.Instant(r.o.Timeout/2); ; time.Sleep(time.Millisecond) {
 		p.requestCheck()
 		if waitErr := p.awaitCheck(ctx, topology.Now()); err != nil || waitErr != nil {
@@ -59,14 +59,14 @@ func (r *Runner) executeStep(ctx context.Context, state *election.State, in *Inp
 		if !n.isReachable() || s.tookEffect(&n) {
 			return nil
 		}
-		if topology.Now() > deadline { // a setting on the command line, or a hook that takes its time
+		if topology.Now() > deadline { // overridden on the command line, or a hook is slow
 			p.recordRefusal(s.Do, "it was done and has no effect yet")
 			return nil
 		}
 	}
 }
 
-// tookEffect reports whether a node shows that a step was done to it.
+// tookEffect reports whether the state of n shows the effect of the step.
 func (s *Step) tookEffect(n *Node) bool {
 	switch s.Do {
 	case StopReceiver:
@@ -92,8 +92,8 @@ func (s *Step) tookEffect(n *Node) bool {
 	}
 }
 
-// awaitCheck waits until the node was looked at once more, so that the next decision knows
-// what the last step did.
+// awaitCheck waits until the node has had a health check that began at or after since, or is
+// unreachable. The next decision then sees the effect of the last step.
 func (p *probe) awaitCheck(ctx context.Context, since topology.Instant) error {
 	for {
 		n := p.snapshot()
@@ -117,7 +117,7 @@ func (r *Runner) probeFor(address string) *probe {
 	return nil
 }
 
-// executeOnNode does one step to one node.
+// executeOnNode runs the SQL for a step on the step's node.
 func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step) error {
 	return r.withConnToRun(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
@@ -153,12 +153,12 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 	})
 }
 
-// withConn calls f with a connection of its own to the server that was last seen at address.
+// withConn calls f with a new connection to the server that was last seen at address.
 func (r *Runner) withConn(ctx context.Context, address string, f func(*pgx.Conn) error) error {
 	return r.withConnToRun(ctx, address, r.probedRun(address), f)
 }
 
-// withConnToRun is with for the server that was started at run.
+// withConnToRun is like withConn, but requires the server whose start time is run.
 func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f func(*pgx.Conn) error) error {
 	conn, err := r.connectToRun(ctx, address, "", run)
 	if err != nil {
@@ -168,8 +168,8 @@ func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f
 	return f(conn)
 }
 
-// editPrimaryConninfo changes where a follower receives from. All else that primary_conninfo
-// says is kept.
+// editPrimaryConninfo applies change to a follower's primary_conninfo and stores the result if it
+// differs.
 func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(Conninfo) (Conninfo, error)) error {
 	var text string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_conninfo')").Scan(&text); err != nil {
@@ -188,8 +188,8 @@ func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(Connin
 	return alterSystem(ctx, conn, "primary_conninfo", c.String())
 }
 
-// alterSystem changes a setting for good and waits until the server has read it. A nil value
-// takes back what ALTER SYSTEM has set.
+// alterSystem sets a parameter with ALTER SYSTEM and waits until the server has reloaded it. A nil
+// value resets the parameter.
 func alterSystem(ctx context.Context, conn *pgx.Conn, name string, value any) error {
 	statement := "ALTER SYSTEM RESET " + name
 	if value != nil {
@@ -205,8 +205,8 @@ func alterSystem(ctx context.Context, conn *pgx.Conn, name string, value any) er
 	return reloadConfig(ctx, conn)
 }
 
-// reloadConfig has the server read its configuration, and waits until it has: the
-// postmaster reads first, and then tells its children, of which conn's backend is one.
+// reloadConfig makes the server reload its configuration and waits until conn's backend has done
+// so. The postmaster reloads before it signals its children.
 func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	var before time.Time
 	if err := conn.QueryRow(ctx, "SELECT pg_conf_load_time()").Scan(&before); err != nil {
@@ -218,7 +218,8 @@ func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	return WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
 }
 
-// WaitUntil asks the yes-or-no question sql every few milliseconds until the answer is yes.
+// WaitUntil runs a boolean query every few milliseconds until it returns true, it fails, or ctx
+// ends.
 func WaitUntil(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	for {
 		var yes bool
@@ -233,7 +234,8 @@ func WaitUntil(ctx context.Context, conn *pgx.Conn, sql string, args ...any) err
 	}
 }
 
-// ensureSlotOnLeader makes the replication slot on the leader that the follower of conn asks for.
+// ensureSlotOnLeader creates on the leader the slot that primary_slot_name names on the follower
+// behind conn.
 func (r *Runner) ensureSlotOnLeader(ctx context.Context, conn *pgx.Conn, leader string) error {
 	var name string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_slot_name')").Scan(&name); err != nil || name == "" {
@@ -242,8 +244,8 @@ func (r *Runner) ensureSlotOnLeader(ctx context.Context, conn *pgx.Conn, leader 
 	return r.withConn(ctx, leader, func(conn *pgx.Conn) error { return ensureSlot(ctx, conn, name) })
 }
 
-// ensureSlot makes a physical replication slot unless there is one. One that has lost its log is
-// of no use to anybody any more: PostgreSQL lets nobody receive by it.
+// ensureSlot creates a physical replication slot unless it exists. An invalidated slot is
+// recreated, because PostgreSQL does not allow streaming from it.
 func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	_, err := conn.Exec(ctx, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
  WHERE slot_name = $1 AND slot_type = 'physical' AND wal_status = 'lost' AND NOT active`, name)
@@ -254,7 +256,8 @@ func ensureSlot(ctx context.Context, conn *pgx.Conn, name string) error {
 	return err
 }
 
-// createMarkerSlot gives a node a mark, unless another coordinator has.
+// createMarkerSlot drops the marker slot named former and creates one with a random name, unless
+// another coordinator has already created one.
 func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error {
 	_, err := conn.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = $1", former)
 	if err != nil {
@@ -265,10 +268,13 @@ func createMarkerSlot(ctx context.Context, conn *pgx.Conn, former string) error 
 	return err
 }
 
-// setReadOnly has an old leader begin its transactions read-only. It is a hedge, no wall: a
-// client may still ask for READ WRITE. Sessions are ended once another node leads: in a
-// switchover they are the proxies', which have nothing to write any more. A superuser's
-// can only be ended by another one: to try it is an error, and would end the statement.
+// setReadOnly turns on default_transaction_read_only on a former leader. This is only a safeguard,
+// since a client can still request READ WRITE.
+//
+// If terminate is set, it also terminates client sessions. The caller sets it only once another
+// node leads: during a switchover the sessions belong to the proxies, which have stopped writing.
+// Superuser sessions are skipped unless the role is a superuser, because the attempt would fail the
+// whole statement.
 func setReadOnly(ctx context.Context, conn *pgx.Conn, terminate bool) error {
 	if err := alterSystem(ctx, conn, "default_transaction_read_only", "on"); err != nil || !terminate {
 		return err
@@ -279,9 +285,9 @@ func setReadOnly(ctx context.Context, conn *pgx.Conn, terminate bool) error {
 	return err
 }
 
-// ForceFlush has the leader write and flush one record more and tells where it ends: behind
-// all that was ever acknowledged. The commit of a transaction that has written flushes
-// everything before it.
+// ForceFlush makes the leader write and flush one WAL record, and returns the LSN of its end. That
+// LSN is after every commit acknowledged so far, because committing the record flushes all earlier
+// WAL.
 func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "SET LOCAL synchronous_commit = local"); err != nil {
@@ -297,21 +303,21 @@ func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
 	return end, err
 }
 
-// resumeReplay has a follower go on to replay. A delay that is configured stays: a promotion ends
-// it for the log that is there, and a server that follows again is delayed again.
+// resumeReplay resumes a follower's paused replay. It leaves recovery_min_apply_delay unchanged: a
+// promotion ignores the delay, and the server should be delayed again if it later follows.
 func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 	_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
 	return err
 }
 
-// promoteNode promotes a follower and waits until it accepts writes. PostgreSQL replays all
-// that was received first.
+// promoteNode promotes a follower and waits until it has left recovery. PostgreSQL first replays
+// all received WAL.
 //
-// This may come late: the process was frozen, or the network slow, and another
-// coordinator has gone on meanwhile. So one statement promotes, and only if nobody has
-// done anything to the node since it was quieted in this epoch; or, if it cannot be
-// quieted, if it has replayed nothing since it was looked at, as it would have from
-// another leader. Otherwise nothing happens, and the next look shows why.
+// The statement may arrive late, after a frozen process or a slow network, when another coordinator
+// has moved on. It therefore promotes only if the node is still detached in this epoch. If the node
+// cannot be detached, it promotes only if the replay LSN is unchanged since the last health check;
+// following another leader would have advanced it. Otherwise nothing happens, and the next check
+// shows why.
 func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
 	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+DetachedHost(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
@@ -320,7 +326,7 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	tag, err := conn.Exec(ctx, statement, arg)
 	var refused *pgconn.PgError
 	if errors.As(err, &refused) && refused.Code == sqlstate.ObjectNotInPrerequisiteState {
-		err = nil // recovery is not in progress: it was promoted already
+		err = nil // "recovery is not in progress": already promoted
 	}
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {
 		return err
@@ -328,7 +334,7 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	return WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }
 
-// prepareLeader makes a promoted node fit to lead.
+// prepareLeader sets synchronous_standby_names to names and resets default_transaction_read_only.
 func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	var now string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('synchronous_standby_names')").Scan(&now); err != nil {
@@ -342,7 +348,7 @@ func prepareLeader(ctx context.Context, conn *pgx.Conn, names string) error {
 	return alterSystem(ctx, conn, "default_transaction_read_only", nil)
 }
 
-// commitDecree has a decree recorded.
+// commitDecree proposes the step's decree and waits until a majority has recorded it.
 func (r *Runner) commitDecree(ctx context.Context, state *election.State, in *Input, s Step) error {
 	d := election.Decree{Epoch: s.Decree.Epoch, SystemID: s.Decree.System, Leader: s.Decree.Leader, Timeline: s.Decree.Timeline}
 	if s.Decree.Change != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// With the rights that are documented and no more, an old leader's sessions are ended, though a
-// superuser's is among them, and a server gets its mark, a follower too.
+// The documented privileges suffice to terminate a former leader's sessions, even with a superuser
+// session among them, and to create marker slots on a leader and a follower.
 func TestDocumentedPrivileges(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), pgcluster.Options{Followers: 1})
@@ -34,13 +34,12 @@ func TestDocumentedPrivileges(t *testing.T) {
 
 	for i := range w.nodes {
 		must(t, createMarkerSlot(soon(t), as(i, "failover"), ""))
-		must(t, createMarkerSlot(soon(t), as(i, "failover"), "")) // it has one
+		must(t, createMarkerSlot(soon(t), as(i, "failover"), "")) // a second call changes nothing
 		w.awaitValue(i, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE 'lsnproxy_node_%' AND restart_lsn IS NULL", "1")
 	}
 }
 
-// A follower that is pointed to another leader can receive by its slot there, whatever became of
-// the one that it had, and one that keeps log for it stays.
+// ensureSlot creates a missing slot, recreates an invalidated one, and leaves a usable one alone.
 func TestEnsureSlot(t *testing.T) {
 	t.Parallel()
 	leader := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{
@@ -72,7 +71,7 @@ func TestEnsureSlot(t *testing.T) {
 	makes("lost", "unused")
 }
 
-// A leader's logical replication does not wait for the slot that it received by itself.
+// A leader's own former slot is removed from its synchronized_standby_slots.
 func TestSetStandbySlots(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	in := w.input()

@@ -9,18 +9,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 )
 
-// switchoverRequest is a switchover that somebody waits for.
+// switchoverRequest is a switchover that an operator has requested and is waiting for.
 type switchoverRequest struct {
 	wish      Wish
-	epoch     uint64 // of the decree that stood
+	epoch     uint64 // epoch of the decree at the time of the request
 	leader    string
 	startedAt time.Time
-	reply     chan error // one slot
+	reply     chan error // has capacity 1
 }
 
-// Switchover has the leader changed while it lives, to the named node or, if that is
-// "", to the best one, and waits until that is done or was given up. Only the
-// coordinator does it; elsewhere the error is election.ErrNotCoordinator.
+// Switchover replaces the running leader with the node at address to, or with the best follower if
+// to is empty. It waits until the switchover has completed or was aborted. On a proxy that is not
+// the coordinator it returns election.ErrNotCoordinator.
 func (r *Runner) Switchover(ctx context.Context, to string) error {
 	a := &switchoverRequest{wish: Wish{To: to}, reply: make(chan error, 1)}
 	select {
@@ -36,7 +36,7 @@ func (r *Runner) Switchover(ctx context.Context, to string) error {
 	}
 }
 
-// startSwitchover begins with what was asked for.
+// startSwitchover accepts a switchover request, or replies with the reason that it cannot start.
 func (r *Runner) startSwitchover(a *switchoverRequest) {
 	state := r.decider.State()
 	d := state.Decree
@@ -55,7 +55,7 @@ func (r *Runner) startSwitchover(a *switchoverRequest) {
 	}
 }
 
-// finishSwitchover tells whoever waits for a switchover how it ended.
+// finishSwitchover sends the result to the pending switchover request, if there is one.
 func (r *Runner) finishSwitchover(err error) {
 	if r.switchover != nil {
 		r.switchover.reply <- err
@@ -63,7 +63,7 @@ func (r *Runner) finishSwitchover(err error) {
 	}
 }
 
-// checkSwitchoverOutcome answers once the decrees tell how it ended.
+// checkSwitchoverOutcome finishes the pending switchover request once the decree shows its outcome.
 func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 	a := r.switchover
 	switch {
@@ -73,7 +73,7 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 	case d.Epoch == a.epoch && time.Since(a.startedAt) > r.o.Drain:
 		r.finishSwitchover(fmt.Errorf("not begun within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
-		// It has not begun, or is under way.
+		// The switchover has not begun or is still in progress.
 	case d.Leader == a.leader:
 		r.finishSwitchover(fmt.Errorf("the switchover was given up, %s leads as before: %s", d.Leader, r.outcome))
 	default:

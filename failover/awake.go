@@ -8,18 +8,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// stallDetector notices that this process has stood still, or starved: what it has not
-// heard meanwhile says nothing of the leader. It has a clock of its own, because a step
-// that waits for a node that does not answer is no standstill.
+// stallDetector detects that this process was suspended or starved of CPU. Missing responses during
+// such a stall say nothing about the leader. The detector has its own ticker, so that a step
+// waiting for an unresponsive node does not count as a stall. It is safe for concurrent use.
 type stallDetector struct {
-	maxGap time.Duration // a longer pause between two beats is a standstill
+	maxGap time.Duration // a longer gap between two ticks is a stall
 
 	mu           sync.Mutex
-	lastTick     topology.Instant // beat
-	runningSince topology.Instant // since when there was no standstill
+	lastTick     topology.Instant
+	runningSince topology.Instant // end of the latest stall
 }
 
-// run beats until ctx ends.
+// run calls tick periodically until ctx ends.
 func (w *stallDetector) run(ctx context.Context) {
 	beats := time.NewTicker(w.maxGap / 4)
 	defer beats.Stop()
@@ -33,8 +33,8 @@ func (w *stallDetector) run(ctx context.Context) {
 	}
 }
 
-// tick tells from when on the process has not stood still. To ask is a beat: whoever
-// wakes first after a standstill finds it.
+// tick records that the process is running and returns the end of the latest stall. Whichever
+// goroutine calls it first after a stall detects that stall.
 func (w *stallDetector) tick(now topology.Instant) topology.Instant {
 	w.mu.Lock()
 	defer w.mu.Unlock()

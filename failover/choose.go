@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// planFailover goes from the fence to the choice: every follower that answers stops to
-// receive, is measured, and the furthest one is decreed the target.
+// planFailover plans a failover from the fence to the choice of the target. It stops the WAL
+// receiver of every reachable follower, waits for their final LSNs, and then selects the target.
 func (in *Input) planFailover() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -22,13 +22,14 @@ func (in *Input) planFailover() Step {
 		n := &in.Nodes[i]
 		switch {
 		case n.Address == c.Old && !(n.isReachable() && n.Follower), n.Seen != 0 && !in.inCluster(n):
-			// Whoever follows where the old leader was is a follower.
+			// Skip the former leader and nodes of another cluster. A follower at the former
+			// leader's address is not skipped.
 		case !n.isReachable():
 			missing = append(missing, n.Address)
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
 			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that its position stays"}
 		case n.Unread && (n.Held || n.Delayed) && in.isOverdue():
-			missing = append(missing, n.Address) // it may take hours to come to its own end
+			missing = append(missing, n.Address) // reaching the end of its local WAL may take hours
 		case n.Follower && !in.hasFinalLSN(n):
 			return Step{Phase: Measure, Node: n.Address, Why: "waiting for its final position"}
 		}
@@ -42,7 +43,8 @@ func (in *Input) planFailover() Step {
 	return in.selectTarget()
 }
 
-// selectTarget chooses among the followers as they stand.
+// selectTarget decrees the best follower as the target, or returns a blocked step if promoting it
+// would lose too much.
 func (in *Input) selectTarget() Step {
 	c := in.Decree.Change
 	best := in.bestCandidate(c.Want)
@@ -65,7 +67,8 @@ func (in *Input) blockedStep(why string, args ...any) Step {
 	return Step{Phase: Choose, Blocked: true, Why: fmt.Sprintf(why, args...)}
 }
 
-// decreeTarget decrees whom to promote. From then on it is this node or none.
+// decreeTarget returns the step that records n as the target. From then on no other node may be
+// promoted.
 func (in *Input) decreeTarget(n *Node, lost uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost
@@ -73,9 +76,9 @@ func (in *Input) decreeTarget(n *Node, lost uint64) Step {
 	return in.decreeStep(Choose, "", in.Decree.Timeline, &c, "%s has received up to %v, nobody more", n.Address, n.Received)
 }
 
-// oldLeaderEndLSN is the furthest position of the old leader's log that anybody is known to have
-// seen: the proxies when it still answered, or acknowledged a commit, and every follower,
-// also one that does not answer now.
+// oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses
+// the proxies' health checks, their acknowledged commits, and every follower's receive LSN,
+// including those of unreachable followers.
 func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	c := in.Decree.Change
 	end := max(c.End, in.Mark, in.ackedLSN(c.Timeline))
@@ -87,7 +90,7 @@ func (in *Input) oldLeaderEndLSN() lsn.LSN {
 	return end
 }
 
-// ackedLSN is up to where commits on a timeline were acknowledged, as far as is known.
+// ackedLSN returns the highest known LSN of a commit acknowledged to a client on the timeline.
 func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
 	for _, p := range in.Acked {
 		if p.Timeline == timeline {
@@ -97,16 +100,16 @@ func (in *Input) ackedLSN(timeline uint32) (end lsn.LSN) {
 	return end
 }
 
-// isPromotable reports whether n could be promoted: a follower of this system that
-// answers, on the newest timeline. Whoever is on an older one may have log that the
-// newest does not have, and would open a timeline of a number that exists.
+// isPromotable reports whether n is a reachable follower of this cluster, on the former leader's
+// timeline, that has not refused promotion. A follower on an older timeline may have diverged, and
+// promoting it would reuse a timeline number.
 func (in *Input) isPromotable(n *Node) bool {
 	unread := n.Unread && n.Refused[StopReceiver] == ""
 	return in.inCluster(n) && n.isReachable() && n.Follower && !unread && n.Timeline == in.Decree.Change.Timeline && n.Refused[PromoteNode] == ""
 }
 
-// bestCandidate is the eligible node that no eligible other is ahead of; of equals, the one that
-// is before the others.
+// bestCandidate returns the promotable node with the highest receive LSN, or nil. isPreferred
+// breaks ties.
 func (in *Input) bestCandidate(want string) *Node {
 	var best *Node
 	for i := range in.Nodes {
@@ -121,9 +124,9 @@ func (in *Input) bestCandidate(want string) *Node {
 	return best
 }
 
-// isPreferred reports whether n is preferred to another one that has received as much: the
-// wanted one is, then one that is synchronous, then one that is not delayed on purpose, then
-// one that has replayed more.
+// isPreferred reports whether n is a better target than other, which has the same receive LSN. The
+// criteria are, in order: being the requested node, being a synchronous standby, having no apply
+// delay, and having the higher replay LSN.
 func (in *Input) isPreferred(n, other *Node, want string) bool {
 	if n.Address == want || other.Address == want {
 		return n.Address == want
@@ -140,7 +143,7 @@ func (in *Input) isPreferred(n, other *Node, want string) bool {
 	return n.Replayed > other.Replayed
 }
 
-// describeCandidates says why each node cannot be promoted.
+// describeCandidates lists the nodes, each with the reason that it cannot be promoted.
 func (in *Input) describeCandidates() string {
 	var all []string
 	for i := range in.Nodes {

@@ -18,8 +18,8 @@ import (
 
 var twoFollowers = pgcluster.Options{Followers: 2}
 
-// The leader is killed. A follower leads, the other one follows it, the record says so,
-// and the old leader is made read-only when it returns.
+// When the leader is killed, one follower is promoted, the other is repointed, and the history
+// tables record the change. The former leader is made read-only when it returns.
 func TestKill(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -34,7 +34,7 @@ func TestKill(t *testing.T) {
 	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
 
 	w.awaitValue(2, "SELECT count(*) FROM lsnproxy.failover_log", "1")
-	// The old leader may have flushed the beginning of a record that it never ended.
+	// The former leader may have flushed part of a WAL record, so LostAtMost need not be 0.
 	f := w.decider.Node.State().Failovers
 	if len(f) != 1 || f[0].New != w.nodes[1].Addr() || f[0].Old != old || f[0].Trigger != "failover" || f[0].LostAtMost >= 8192 {
 		t.Fatalf("the decrees' log: %+v", f)
@@ -50,7 +50,7 @@ func TestKill(t *testing.T) {
 	w.awaitValue(0, "SELECT current_setting('default_transaction_read_only')", "on")
 	w.awaitLeader(1, 2)
 
-	// A proxy that was cut off comes back and tells what it has acknowledged.
+	// A partitioned proxy returns and reports the commits that it acknowledged.
 	const more = 8192 + 77
 	branch := f[0].Branch
 	w.decider.addReport("late", Sight{Acked: []lsn.Position{{Timeline: 1, LSN: branch + more}, {Timeline: 2, LSN: branch + 2*more}}})
@@ -60,13 +60,13 @@ func TestKill(t *testing.T) {
 	}
 	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "true")
 
-	// Another one has acknowledged commits of which nobody knows where they were.
+	// Another proxy reports acknowledged commits with unknown LSNs.
 	w.decider.addReport("later", Sight{Unplaced: []uint32{1}})
 	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "false")
 	w.awaitValue(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
 }
 
-// A leader that the other proxies reach is not lost.
+// The leader is not replaced while a majority of the proxies can reach it.
 func TestOthersReachIt(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -80,8 +80,8 @@ func TestOthersReachIt(t *testing.T) {
 	w.awaitLeader(1, 2)
 }
 
-// A promotion that comes late, when the node was given another leader or another
-// coordinator is about to choose, does nothing.
+// A delayed promotion statement has no effect if the node has since replayed more WAL or was
+// detached in another epoch.
 func TestLatePromotion(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -108,7 +108,7 @@ func TestLatePromotion(t *testing.T) {
 	late(Node{})
 }
 
-// The leader hangs and wakes up after another one was promoted.
+// The leader freezes, and resumes after another node was promoted.
 func TestFreeze(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -122,8 +122,8 @@ func TestFreeze(t *testing.T) {
 	w.awaitValue(2, "SELECT count(*) FROM kept", "101")
 }
 
-// Whoever has received most is promoted, not whoever has replayed most; what it has
-// received is replayed first, though it was to be delayed or is paused.
+// The follower with the highest receive LSN is promoted, regardless of replay LSNs. It replays all
+// its WAL first, even if replay was delayed or paused.
 func TestFurthest(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -141,7 +141,8 @@ func TestFurthest(t *testing.T) {
 	w.awaitValue(1, "SELECT count(*) FROM kept", "100")
 }
 
-// Nobody is promoted who lacks more than is allowed; the leader's return ends that.
+// No follower is promoted if it would lose more than MaxLost. The failover ends when the leader
+// returns.
 func TestMaxLost(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()
@@ -162,8 +163,8 @@ func TestMaxLost(t *testing.T) {
 	w.awaitValue(2, "SELECT count(*) FROM kept", "1000")
 }
 
-// With durability sync only a synchronous standby is promoted, and the new leader asks
-// for as many.
+// With durability sync, a synchronous standby is promoted, and the new leader requires as many
+// synchronous standbys as the former one.
 func TestSync(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()
@@ -181,7 +182,8 @@ func TestSync(t *testing.T) {
 	w.insertRows(2, 1)
 	w.awaitValue(1, "SELECT count(*) FROM kept", "101")
 
-	// The old leader is listed, too, and has been away: it cannot have the last commit.
+	// The former leader is now a listed standby, but it has been down and cannot have the last
+	// commit.
 	w.awaitSyncStandbys(2, 1)
 	eventually(t, "the proxy has seen who that is", func() bool { return w.Status().Forecast.Leader == w.nodes[1].Addr() })
 	must(t, w.nodes[2].Kill())
@@ -189,7 +191,7 @@ func TestSync(t *testing.T) {
 	w.awaitValue(1, "SELECT count(*) FROM kept", "101")
 }
 
-// awaitSyncStandbys waits until the proxy has seen so many synchronous standbys of a leader.
+// awaitSyncStandbys waits until the proxy has seen n synchronous standbys on the given leader.
 func (w *testCluster) awaitSyncStandbys(leader, n int) {
 	w.t.Helper()
 	eventually(w.t, "the proxy has seen the synchronous standbys", func() bool {
@@ -197,7 +199,8 @@ func (w *testCluster) awaitSyncStandbys(leader, n int) {
 	})
 }
 
-// A role with no more rights than it needs, and with fewer.
+// Failovers run with too few privileges, with the privilege to promote only, and with all
+// documented privileges.
 func TestMissingPrivileges(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()
@@ -231,7 +234,7 @@ func TestMissingPrivileges(t *testing.T) {
 	}
 	w.exec(1, `GRANT EXECUTE ON FUNCTION pg_reload_conf, pg_wal_replay_resume TO failover`,
 		`GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, recovery_min_apply_delay, default_transaction_read_only, synchronous_standby_names TO failover`)
-	// The follower is not repointed before it is: it learns of the rights from the leader.
+	// Repoint the follower by hand, because it receives the new grants only through replication.
 	must(t, w.nodes[2].Follow(soon(t), w.nodes[1]))
 	w.awaitValue(2, "SELECT has_parameter_privilege('failover', 'primary_conninfo', 'ALTER SYSTEM')", "true")
 	w.clearRefusals()
@@ -239,15 +242,15 @@ func TestMissingPrivileges(t *testing.T) {
 	w.awaitLeader(2, 3)
 }
 
-// clearRefusals has every refusal forgotten.
+// clearRefusals clears the recorded refusals of all nodes.
 func (w *testCluster) clearRefusals() {
 	for _, p := range w.Runner.allProbes() {
 		p.clearRefusals()
 	}
 }
 
-// The proxy dies at each decree of a failover, before or after it stands, and another
-// one goes on.
+// The Runner dies just before or after each decree of a failover, and a new Runner completes the
+// failover.
 func TestTakeOver(t *testing.T) {
 	for _, when := range []string{"before", "after"} {
 		for at := range 4 {
@@ -270,7 +273,8 @@ func TestTakeOver(t *testing.T) {
 	}
 }
 
-// killRunnerAt has the Runner end at the decree of that number from now, and another one go on.
+// killRunnerAt stops the Runner before or after its decree number at, counted from 0, and starts a
+// new Runner.
 func (w *testCluster) killRunnerAt(when string, at int) {
 	first, dead := w.Runner, make(chan struct{})
 	count := 0
@@ -305,8 +309,8 @@ func (w *testCluster) killRunnerAt(when string, at int) {
 	w.startRunner()
 }
 
-// An old leader that has written what nobody got becomes a follower again, rewound; one
-// that cannot be rewound is copied anew. What it had written alone is gone from it.
+// A former leader with unreplicated writes rejoins as a follower, by pg_rewind or else by a base
+// backup. The unreplicated writes are gone afterwards.
 func TestRejoin(t *testing.T) {
 	for _, rewindable := range []bool{true, false} {
 		t.Run(fmt.Sprintf("rewindable %v", rewindable), func(t *testing.T) {
@@ -317,7 +321,7 @@ func TestRejoin(t *testing.T) {
 			must(t, w.nodes[0].Freeze())
 			target := w.awaitAnyLeader(2)
 			must(t, w.nodes[0].Thaw())
-			eventually(t, "the old leader writes", func() bool { // while it is being fenced, which ends sessions
+			eventually(t, "the old leader writes", func() bool { // retry, because fencing terminates sessions
 				conn, err := pgx.Connect(soon(t), w.nodes[0].URL("postgres"))
 				if err == nil {
 					defer conn.Close(soon(t))
@@ -341,7 +345,7 @@ func TestRejoin(t *testing.T) {
 			w.awaitValue(0, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
 			w.awaitValue(0, "SELECT pg_is_in_recovery()", "true")
 
-			// It may lead again.
+			// The rejoined server can become the leader again.
 			must(t, w.cluster.WaitStreaming(soon(t)))
 			eventually(t, "it is seen as a follower", func() bool { return w.Status().Nodes[0].Streaming })
 			must(t, w.Switchover(soon(t), w.nodes[0].Addr()))
@@ -352,8 +356,8 @@ func TestRejoin(t *testing.T) {
 	}
 }
 
-// A follower that has led does not hold log for those that receive from another now. What
-// somebody else has it hold stays.
+// A follower drops its inactive slots for nodes that stream from the leader, and keeps unrelated
+// slots.
 func TestUnusedSlots(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -361,7 +365,7 @@ func TestUnusedSlots(t *testing.T) {
 		"SELECT pg_create_physical_replication_slot(n, true) FROM unnest(ARRAY['node1', 'node2', 'mine']) AS n")
 	w.awaitValue(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots", "mine")
 
-	// They are there again when it leads.
+	// The needed slots are created again when the node becomes the leader.
 	eventually(t, "it is seen as a follower", func() bool { return w.Status().Nodes[2].Streaming })
 	must(t, w.Switchover(soon(t), w.nodes[2].Addr()))
 	w.awaitLeader(2, 2)
@@ -369,7 +373,7 @@ func TestUnusedSlots(t *testing.T) {
 	w.awaitValue(2, "SELECT string_agg(slot_name, ' ') FROM pg_replication_slots WHERE active", "node2")
 }
 
-// Rejoin refuses a source that does not lead.
+// Rejoin refuses a source that is not a leader.
 func TestRejoinFollower(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -382,7 +386,7 @@ func TestRejoinFollower(t *testing.T) {
 	}
 }
 
-// A proxy that stood still does not take that for the leader's silence.
+// A stall of the proxy itself does not count as silence of the leader.
 func TestStallIsNotLeaderSilence(t *testing.T) {
 	const second = topology.Instant(time.Second)
 	p := newProbe(New(nil, fastOptions()), "n1:5432", "")
@@ -402,8 +406,8 @@ func TestStallIsNotLeaderSilence(t *testing.T) {
 	}
 }
 
-// Who could not be pointed to the leader that was lost is pointed to the next one before
-// the change counts as over: until then nobody could take over from that one.
+// A follower that could not be repointed to the lost leader is repointed to the new one before the
+// change ends. Until then it could not replace the new leader.
 func TestRepointedAtOnce(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -416,8 +420,8 @@ func TestRepointedAtOnce(t *testing.T) {
 	}
 }
 
-// A step that waits for the leader that was lost is no standstill: it keeps nobody from
-// finding that it is lost.
+// A step that waits for the frozen leader does not count as a stall, so the loss of the leader is
+// still detected.
 func TestLostWhileWaitedFor(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)
@@ -430,11 +434,11 @@ func TestLostWhileWaitedFor(t *testing.T) {
 		return n.Alone != 0 && topology.Now().Since(n.Alone) > w.o.Timeout
 	})
 	must(t, w.nodes[0].Freeze())
-	w.clearRefusals() // from now on it is to be pointed to the leader, and its slot made there first
+	w.clearRefusals() // the Runner now tries to create the follower's slot on the frozen leader
 	w.awaitLeader(1, 2)
 }
 
-// Hooks are told, and stand in for SQL that a server refuses.
+// Hooks are notified of events, and run in place of SQL that a server refuses.
 func TestHooks(t *testing.T) {
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
@@ -460,8 +464,8 @@ func TestHooks(t *testing.T) {
 	}
 }
 
-// A follower that hung while another one was chosen, and has received more than that
-// one: it cannot follow any more, and whoever rewinds is told.
+// A follower that was frozen during the failover has more WAL than the new leader. It is not
+// repointed, and the rejoin hook is run for it.
 func TestDiverged(t *testing.T) {
 	t.Parallel()
 	heard := filepath.Join(t.TempDir(), "heard")
@@ -486,8 +490,8 @@ func TestDiverged(t *testing.T) {
 	}
 }
 
-// A leader that is silent is not replaced during a maintenance that was announced, and
-// goes on where it was; afterwards it is. The next coordinator knows of it.
+// An unresponsive leader is not replaced during a maintenance window, even by a new coordinator. It
+// is replaced after the window ends.
 func TestMaintenance(t *testing.T) {
 	t.Parallel()
 	w := startCluster(t, fastOptions(), twoFollowers)

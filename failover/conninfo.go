@@ -8,37 +8,39 @@ import (
 	"strings"
 )
 
-// A follower's receiver is stopped by leading primary_conninfo to a socket that does not exist:
-// to blank it would lose its other keywords, a password among them. The path of that socket
-// holds the epoch. A statement may take effect long after it was decided on, when its sender was
-// frozen and another coordinator has gone on: so the target is stopped in the present epoch
-// right before its promotion, and pg_promote runs only where the path still stands. Without the
-// right to change it, only where nothing was replayed since the last look.
+// A failover stops a follower's WAL receiver by pointing primary_conninfo at a socket directory
+// that does not exist. Clearing the setting would lose its other keywords, such as the password.
+//
+// The directory's name includes the epoch. A statement can take effect long after it was planned,
+// for example if its proxy was frozen and another coordinator has taken over. So the target is
+// detached in the current epoch just before its promotion, and pg_promote runs only if
+// primary_conninfo still names that epoch.
 
-// Conninfo is a connection string of libpq in the form of keywords and values
-// ("Connection Strings" in the manual), in order. Only where it leads is changed;
-// users, passwords and certificates stay as the administrator wrote them.
+// Conninfo is a libpq connection string as an ordered list of keywords ("Connection Strings" in the
+// manual). It lets callers change the address and keep the user, password and certificates as the
+// administrator wrote them.
 type Conninfo []Keyword
 
+// Keyword is one name=value pair of a connection string.
 type Keyword struct{ Name, Value string }
 
-// DetachedDir is a folder that does not exist. A follower whose primary_conninfo leads
-// there receives from nobody, and nothing else of it is lost.
+// DetachedDir is a socket directory that does not exist. A follower whose primary_conninfo points
+// below it receives no WAL.
 const DetachedDir = "/nobody-chosen-by-lsnproxy"
 
-// DetachedHost is the folder in nowhere that stands for an epoch. What is done to a node
-// because it is quieted is done only if it is so in the same epoch.
+// DetachedHost returns the host value that detaches a follower in the given epoch.
 func DetachedHost(epoch uint64) string { return DetachedDir + "/" + strconv.FormatUint(epoch, 10) }
 
-// DetachedEpoch gives the epoch in which a follower was made to receive from nobody.
+// DetachedEpoch returns the epoch in which the follower was detached. ok is false if the host did
+// not come from DetachedHost.
 func (c Conninfo) DetachedEpoch() (epoch uint64, ok bool) {
 	text, ok := strings.CutPrefix(c.Get("host"), DetachedDir+"/")
 	epoch, err := strconv.ParseUint(text, 10, 64)
 	return epoch, ok && err == nil
 }
 
-// ParseConninfo reads either form, as conninfo_parse and conninfo_uri_parse in
-// fe-connect.c do.
+// ParseConninfo parses a keyword/value string or a URI, like conninfo_parse and conninfo_uri_parse
+// in PostgreSQL's fe-connect.c.
 func ParseConninfo(text string) (Conninfo, error) {
 	if strings.HasPrefix(text, "postgres://") || strings.HasPrefix(text, "postgresql://") {
 		return parseURI(text)
@@ -59,8 +61,8 @@ func ParseConninfo(text string) (Conninfo, error) {
 	return c, nil
 }
 
-// parseValue reads one value: up to a space, or in single quotes; a backslash takes
-// the next letter as it is.
+// parseValue parses one value, which ends at white space or is in single quotes. A backslash
+// escapes the next character.
 func parseValue(text string) (value, rest string, err error) {
 	var b strings.Builder
 	quoted := strings.HasPrefix(text, "'")
@@ -90,7 +92,7 @@ func parseValue(text string) (value, rest string, err error) {
 func parseURI(text string) (Conninfo, error) {
 	u, err := url.Parse(text)
 	if err != nil {
-		return nil, errors.New("primary_conninfo: not a valid URI") // the error would show a password
+		return nil, errors.New("primary_conninfo: not a valid URI") // err would reveal the password
 	}
 	var c Conninfo
 	add := func(name, value string) {
@@ -110,7 +112,7 @@ func parseURI(text string) (Conninfo, error) {
 	return c, nil
 }
 
-// Get gives a keyword's value; the last one counts.
+// Get returns the last value of the named keyword, or "" if there is none.
 func (c Conninfo) Get(name string) string {
 	value := ""
 	for _, k := range c {
@@ -121,7 +123,7 @@ func (c Conninfo) Get(name string) string {
 	return value
 }
 
-// Address is host:port, or "" if it does not lead to one host.
+// Address returns host:port, or "" if c names no host, several hosts or DetachedDir.
 func (c Conninfo) Address() string {
 	host, port := c.Get("host"), c.Get("port")
 	if address := c.Get("hostaddr"); address != "" && host == "" {
@@ -136,7 +138,7 @@ func (c Conninfo) Address() string {
 	return net.JoinHostPort(host, port)
 }
 
-// WithAddress leads to address; all but where it leads stays as it is.
+// WithAddress is like WithHost for an address of the form host:port.
 func (c Conninfo) WithAddress(address string) (Conninfo, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -145,6 +147,7 @@ func (c Conninfo) WithAddress(address string) (Conninfo, error) {
 	return c.WithHost(host, port), nil
 }
 
+// WithHost returns a copy of c that connects to host and port. An empty port is omitted.
 func (c Conninfo) WithHost(host, port string) Conninfo {
 	next := Conninfo{{"host", host}}
 	if port != "" {
@@ -153,7 +156,7 @@ func (c Conninfo) WithHost(host, port string) Conninfo {
 	for _, k := range c {
 		switch k.Name {
 		case "host", "port", "hostaddr", "target_session_attrs", "load_balance_hosts":
-			// They say where to, and of several hosts which one.
+			// Drop the keywords that select a server.
 		default:
 			next = append(next, k)
 		}
@@ -161,6 +164,7 @@ func (c Conninfo) WithHost(host, port string) Conninfo {
 	return next
 }
 
+// String returns c in keyword/value form, with every value quoted.
 func (c Conninfo) String() string {
 	quote := strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 	var words []string

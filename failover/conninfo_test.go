@@ -40,7 +40,7 @@ func TestConninfo(t *testing.T) {
 	}
 }
 
-// What is written is read back, by us and by another reader of libpq's syntax.
+// ParseConninfo and pgconn both read back what String writes.
 func TestConninfoRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		value := rapid.StringMatching(`[ -~]{0,12}`)
@@ -65,7 +65,7 @@ func TestSyncRule(t *testing.T) {
 		any     bool
 		count   int
 		names   []string
-		without string // for node b, in place of the old leader a
+		without string // the rule after b has replaced the former leader a
 	}{
 		{"b", false, 1, []string{"b"}, `FIRST 1 ("a")`},
 		{"b, C", false, 1, []string{"b", "c"}, `FIRST 1 ("a", "c")`},

@@ -11,10 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// connectWithFallback opens a connection to a node. Where no connection is left it takes the place of a
-// standby: those have places of their own (max_wal_senders), and may ask and do whatever
-// others may, one statement at a time. A follower that is full can be promoted so. The last
-// place is left to the standbys.
+// connectWithFallback connects to a node. If the node has reached max_connections, it opens a
+// replication connection instead. Those count against max_wal_senders and can run SQL with the
+// simple query protocol, so even a full follower can be promoted. The last WAL sender slot is left
+// free for standbys.
 func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := pgx.ConnectConfig(ctx, c)
 	refused, ok := errors.AsType[*pgconn.PgError](err)
@@ -37,10 +37,12 @@ func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, err
 	return conn, nil
 }
 
-// maxWALSenderUse is how long such a place is kept before an ordinary one is tried again.
+// maxWALSenderUse is how long a probe keeps a fallback replication connection before it tries an
+// ordinary connection again.
 const maxWALSenderUse = 10 * time.Second
 
-// heldWALSenderTooLong reports whether a connection, opened at an instant, has had one for so long.
+// heldWALSenderTooLong reports whether conn is a replication connection that has been open for
+// longer than maxWALSenderUse.
 func heldWALSenderTooLong(conn *pgx.Conn, opened time.Time) bool {
 	return conn.Config().RuntimeParams["replication"] != "" && time.Since(opened) > maxWALSenderUse
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// TestFullFollowers: followers that have no connection left are looked at all the same, and
-// one of them is promoted.
+// Followers that have reached max_connections are still checked, and one of them is promoted.
 func TestFullFollowers(t *testing.T) {
 	t.Parallel()
 	admin := startCluster(t, fastOptions(), pgcluster.Options{Followers: 2, Settings: map[string]string{

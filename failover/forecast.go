@@ -12,21 +12,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Forecast is what would come of it if the leader were lost now.
+// Forecast is the predicted outcome of a failover if the leader were lost now.
 type Forecast struct {
-	Leader  string // who would lead next, or should be promoted by whoever promotes
-	Blocked bool   // nobody would lead before somebody does something
+	Leader  string // the node that would be promoted; in mode Observe, the recommended node
+	Blocked bool   // the failover would need an operator's intervention
 	Why     string
-	Remedy  string // what to do about it by day
+	Remedy  string // what the operator can do now to prevent that
 }
 
-// Known reports whether there is one: a leader is decreed and was looked at.
+// Known reports whether a forecast is available, which requires a decreed leader that has been
+// checked.
 func (f *Forecast) Known() bool { return f.Leader != "" || f.Blocked }
 
-// forecastFailover asks the plan whom it would choose, the leader being gone and all else as it
-// was seen last. end is what the leader had written some time before the others were
-// looked at: what has been written since is on its way to them. So all that have
-// received that much are equals here, however busy the leader is.
+// forecastFailover runs the plan as if the leader were lost and the other nodes were as last seen.
+// end is the leader's flush LSN from before the followers were checked. LSNs are capped at end, so
+// that WAL in transit from a busy leader does not count as lag.
 func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	c := in.newChange(Failover, "")
 	c.End, c.Sync = end, c.Sync.cappedAt(end)
@@ -59,7 +59,8 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	return Forecast{Leader: s.Decree.Change.Target}
 }
 
-// preventionAdvice says what keeps a failover from being blocked, as long as the leader lives.
+// preventionAdvice returns what an operator can do, while the leader is up, so that a failover
+// would not be blocked.
 func (in *Input) preventionAdvice() string {
 	c := in.Decree.Change
 	var advice []string
@@ -75,7 +76,7 @@ func (in *Input) preventionAdvice() string {
 	return strings.Join(advice, "; ")
 }
 
-// remedyFor says what ends the blocking of a step.
+// remedyFor returns what an operator can do to unblock the step, or "" if it is not blocked.
 func (in *Input) remedyFor(s Step) string {
 	c := in.Decree.Change
 	switch {
@@ -102,7 +103,8 @@ func (in *Input) remedyFor(s Step) string {
 	return strings.Join(advice, "; ")
 }
 
-// singleLeaderAdvice says how to come to a single leader, where the servers themselves say who leads.
+// singleLeaderAdvice returns advice on getting exactly one leader, for the case that the leader is
+// observed and not promoted by the proxy.
 func (in *Input) singleLeaderAdvice() string {
 	leaders, denied := 0, false
 	for i := range in.Nodes {
@@ -119,7 +121,7 @@ func (in *Input) singleLeaderAdvice() string {
 	return "start the leader, or SELECT pg_promote() on the follower that has received most"
 }
 
-// appendStartAdvice adds that followers which do not answer are to be started.
+// appendStartAdvice appends the advice to start each unreachable follower.
 func (in *Input) appendStartAdvice(advice []string) []string {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Address != in.Decree.Change.Old && !n.isReachable() {
@@ -129,7 +131,7 @@ func (in *Input) appendStartAdvice(advice []string) []string {
 	return advice
 }
 
-// missingGrants are the rights that were found missing.
+// missingGrants returns GRANT advice for the privileges that were found to be missing.
 func (in *Input) missingGrants() (advice []string) {
 	for _, missing := range []struct {
 		do    Do
@@ -142,7 +144,7 @@ func (in *Input) missingGrants() (advice []string) {
 	return advice
 }
 
-// followerNames are the names by which the followers that answer stream.
+// followerNames returns the quoted application names of the reachable followers.
 func (in *Input) followerNames() (names []string) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.isReachable() && in.inCluster(n) && n.Follower {
@@ -152,7 +154,7 @@ func (in *Input) followerNames() (names []string) {
 	return names
 }
 
-// furthestCandidate is the follower that has received most.
+// furthestCandidate returns the promotable follower with the highest receive LSN, or nil.
 func (in *Input) furthestCandidate() (best *Node) {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; in.isPromotable(n) && (best == nil || n.Received > best.Received) {
@@ -162,9 +164,10 @@ func (in *Input) furthestCandidate() (best *Node) {
 	return best
 }
 
-// missingNames are the names that a rule lists and under which nobody streams, given those who
-// are synchronous now. By ANY all are that stream; by FIRST, those listed behind may
-// stand by unseen, unless more are needed.
+// missingNames returns the names in the rule under which no standby streams, given the names that
+// are synchronous now. With ANY, every streaming standby is synchronous. With FIRST, a standby
+// listed after the synchronous ones may be streaming as a potential standby, so it counts as
+// missing only if there are too few.
 func (r syncRule) missingNames(now []string) (names []string) {
 	last := len(r.names) - 1
 	if !r.any && len(now) >= r.count {
@@ -180,15 +183,15 @@ func (r syncRule) missingNames(now []string) (names []string) {
 	return names
 }
 
-// Concern is something that is amiss while there is a leader.
+// Concern is a warning about a node while the cluster has a leader, with a suggested action.
 type Concern struct {
 	Node   string
 	Why    string
 	Remedy string
 }
 
-// findConcerns finds them: servers that do not follow, and standbys that are listed and not
-// there.
+// findConcerns returns warnings about nodes that do not follow the leader, missing privileges and
+// missing synchronous standbys.
 func (in *Input) findConcerns() (all []Concern) {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil {
@@ -221,8 +224,8 @@ func (in *Input) findConcerns() (all []Concern) {
 	return all
 }
 
-// missingStandbyConcern finds out whether the leader waits for fewer standbys than its
-// synchronous_standby_names lists.
+// missingStandbyConcern returns a warning if standbys listed in the leader's
+// synchronous_standby_names are not streaming.
 func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 	sync := in.newChange(Failover, "").Sync
 	r, ok := parseSyncRule(sync.Names)
@@ -243,8 +246,9 @@ func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 	return Concern{leader.Address, why, remedy}, true
 }
 
-// RejoinCommand is the command that makes a server a follower again.
+// RejoinCommand returns advice with the lsnproxy rejoin command that makes node a follower of
+// leader.
 func RejoinCommand(node, leader string) string {
-	_, host, port, _ := servers.Split(leader) // it was checked when it was configured
+	_, host, port, _ := servers.Split(leader) // the address was validated with the configuration
 	return fmt.Sprintf(`on the host of %s: lsnproxy rejoin --data FOLDER --source "host=%s port=%s user=..."`, node, host, port)
 }

@@ -9,13 +9,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// What is foreseen while the leader lives is what comes when it is lost.
+// The forecast made while the leader is up matches the outcome of the failover.
 func TestForecast(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(w *world)
-		leader  string // foreseen; "": nobody
-		why     string // part of why not
-		remedy  string // part of what to do
+		leader  string // the predicted leader; "" if the failover is blocked
+		why     string // substring of Forecast.Why
+		remedy  string // substring of Forecast.Remedy
 	}{
 		"of equals the first": {func(*world) {}, "n2:5432", "", ""},
 		"one is gone":         {func(w *world) { w.servers[1].up = false }, "n3:5432", "", ""},
@@ -65,8 +65,8 @@ func (w *world) remedy(s Step) string {
 	return in.remedyFor(s)
 }
 
-// What is written while the servers are looked at one after the other is no lag, and
-// changes nothing of who is foreseen.
+// WAL written between the checks of different nodes does not count as lag and does not change the
+// forecast.
 func TestForecastOfBusyLeader(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.settings.MaxLost = 100
@@ -75,19 +75,19 @@ func TestForecastOfBusyLeader(t *testing.T) {
 	w.replicate()
 	w.checkServers()
 	w.write(5000)
-	w.servers[2].received += 3000 // looked at later than the others
+	w.servers[2].received += 3000 // this server was checked later than the others
 	w.checkServers()
 	if f := w.input().forecastFailover(end); f.Leader != "n2:5432" {
 		t.Errorf("%+v", f)
 	}
 }
 
-// Servers that do not follow are named with the command that mends them, and so are
-// standbys that are listed and not there; healthy ones are not.
+// Servers that do not follow and missing synchronous standbys each get a warning with advice.
+// Healthy servers get none.
 func TestConcerns(t *testing.T) {
 	for name, c := range map[string]struct {
 		change func(in *Input)
-		want   []string // each a part of one
+		want   []string // one substring for each expected warning
 	}{
 		"all is well": {func(*Input) {}, nil},
 		"the old leader is back": {func(in *Input) {
@@ -130,7 +130,7 @@ func setSyncStandbys(in *Input, names string, now ...string) {
 	in.Sights = []Sight{{Leader: "n1:5432", Timeline: 1, Sync: Sync{Seen: true, Names: names, Now: now}}}
 }
 
-// The log is told once of what has lasted, and not of a restart, nor of a maintenance.
+// A lasting problem is logged once. A brief one, such as a restart, is not logged.
 func TestLogLastingProblems(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	var o advisor
@@ -162,7 +162,7 @@ func TestLogLastingProblems(t *testing.T) {
 	if !o.Blocked || len(o.Concerns) != 2 {
 		t.Errorf("%+v", o)
 	}
-	w.servers[0].up = false // what was foreseen stands
+	w.servers[0].up = false // the last forecast remains
 	w.checkServers()
 	in := w.input()
 	if o.update(&in, time.Second); !o.Blocked || o.leaderLSNAt != topology.Instant(0) {

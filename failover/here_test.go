@@ -14,7 +14,7 @@ func TestIsOwnAddress(t *testing.T) {
 		{"localhost", "10.0.0.1", true},
 		{"/run/postgresql", "10.0.0.1", true},
 		{"127.0.1.1", "127.0.1.1", true},
-		{"127.0.1.2", "127.0.1.1", false}, // several servers on one host, each with an address
+		{"127.0.1.2", "127.0.1.1", false}, // several servers on one host, each with its own loopback address
 		{"", "10.0.0.1", false},
 	} {
 		if got := isOwnAddress(c.host, c.own); got != c.here {

@@ -12,26 +12,26 @@ import (
 	"time"
 )
 
-// Hooks are commands that are run at certain moments, with an Event as JSON on their
-// standard input. Promote and Repoint are run instead of SQL that a node refuses, and
-// must succeed; the others are told and not waited for. An empty one is not run.
+// Hooks are external commands that receive an Event as JSON on standard input. Promote, Repoint and
+// Fence run as a fallback when a node refuses the corresponding SQL, and must succeed. Suspect,
+// Fence and Rejoin run as notifications, in the background. An empty command is not run.
 type Hooks struct {
 	Suspect, Fence, Promote, Repoint, Rejoin []string
 }
 
-// Event is what a hook is told.
+// Event is the input of a hook.
 type Event struct {
 	Hook      string  `json:"hook"`
-	Node      string  `json:"node,omitempty"`   // whom it is about
-	Leader    string  `json:"leader,omitempty"` // whom Node should follow
+	Node      string  `json:"node,omitempty"`   // the node that the event concerns
+	Leader    string  `json:"leader,omitempty"` // the leader that Node should follow
 	OldLeader string  `json:"old_leader,omitempty"`
-	Timeline  uint32  `json:"timeline"` // the newest
+	Timeline  uint32  `json:"timeline"` // the timeline in the current decree
 	Epoch     uint64  `json:"epoch"`
 	Trigger   Trigger `json:"trigger,omitempty"`
 	Why       string  `json:"why"`
 }
 
-// hookRunner runs them.
+// hookRunner runs the configured hook commands.
 type hookRunner struct {
 	commands Hooks
 	timeout  time.Duration
@@ -54,7 +54,7 @@ func (h *hookRunner) command(hook string) []string {
 	}
 }
 
-// fallbackHookName gives the hook that stands in for SQL.
+// fallbackHookName returns the name of the hook that can replace the SQL of an action, or "".
 func fallbackHookName(do Do) string {
 	switch do {
 	case PromoteNode:
@@ -72,7 +72,7 @@ func (h *hookRunner) hasFallback(do Do) bool {
 	return fallbackHookName(do) != "" && len(h.command(fallbackHookName(do))) > 0
 }
 
-// runFallback runs the hook for what SQL could not do.
+// runFallback runs a hook in place of SQL that failed with the error why.
 func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
 	e.Why = firstLine(why)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
@@ -81,12 +81,12 @@ func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error 
 	return nil
 }
 
-// runAsync runs a hook and does not wait for it.
+// runAsync runs the event's hook, if one is configured, in the background.
 func (h *hookRunner) runAsync(e Event) {
 	if len(h.command(e.Hook)) == 0 {
 		return
 	}
-	// Ends with the command, which its time limit ends; wait waits for it.
+	// The hook timeout bounds this goroutine, and hookRunner.wait waits for it.
 	h.running.Go(func() {
 		if err := h.run(context.Background(), e); err != nil {
 			h.log.Warn("hook failed", "hook", e.Hook, "node", e.Node, "error", err)
@@ -106,7 +106,7 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	command := h.command(e.Hook)
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin = bytes.NewReader(append(input, '\n'))
-	cmd.WaitDelay = time.Second // a child may hold the output a little longer
+	cmd.WaitDelay = time.Second // a child of the hook may keep the output pipe open
 	output, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(string(output[max(0, len(output)-500):])))
@@ -115,7 +115,7 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	return nil
 }
 
-// hookEvent is what a hook is told about a step.
+// hookEvent builds the Event that describes a step.
 func (r *Runner) hookEvent(s Step, in *Input) Event {
 	e := Event{Hook: fallbackHookName(s.Do), Node: s.Node, Leader: s.To, Timeline: in.Decree.Timeline, Epoch: in.Decree.Epoch, Why: s.Why}
 	if c := in.Decree.Change; c != nil {
@@ -124,7 +124,8 @@ func (r *Runner) hookEvent(s Step, in *Input) Event {
 	return e
 }
 
-// notifyHooks tells the hooks what has happened, once each.
+// notifyHooks runs the suspect, fence and rejoin notification hooks, each at most once per epoch
+// and node.
 func (r *Runner) notifyHooks(s Step, in *Input) {
 	once := func(key string, e Event) {
 		if r.notified == nil {
@@ -156,9 +157,9 @@ func (r *Runner) notifyHooks(s Step, in *Input) {
 	}
 }
 
-// needsRejoin reports whether a node has to be rewound to be a follower again: it leads an
-// older timeline, or has replayed what the newest one does not have. What it has only
-// received does not count: a part of a record that nobody has the rest of is no harm.
+// needsRejoin reports whether a node must be rewound before it can follow: it is a leader on an
+// older timeline, or has replayed past the start of the current timeline. WAL that was only
+// received does not count, because it may be a harmless partial record.
 func (in *Input) needsRejoin(n *Node) bool {
 	if !n.isReachable() || !in.inCluster(n) || n.Address == in.Decree.Leader {
 		return false

@@ -9,17 +9,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
-// Decisions rest on what a probe has seen over its connection, and are carried out over other connections. An
-// address that moves, or a balancer, must not send those to another server. A probe follows the watcher to the
-// server that an address leads to, and an address that leads to several counts as a server that refuses logins:
-// it is neither lost nor a candidate.
+// The plan is based on what a probe saw on its connection, but steps run on other connections. A
+// moving address or a load balancer must not send a step to a different server. A probe reconnects
+// when the watcher finds a new server at its address. An address that resolves to several servers
+// is treated like a server that refuses connections: it is neither lost nor a candidate.
 
 var (
 	errOtherServer = errors.New("the connection reached another server than the one that was examined")
 	errAmbiguous   = errors.New("the address leads to several servers")
 )
 
-// connectToRun is connect, and fails unless it reaches the server that was started at run. 0 accepts any.
+// connectToRun connects to address and returns errOtherServer unless the server's start time is
+// run. A run of 0 accepts any server.
 func (r *Runner) connectToRun(ctx context.Context, address, replication string, run int64) (*pgx.Conn, error) {
 	conn, err := r.connect(ctx, address, replication)
 	if err != nil || run == 0 {
@@ -50,7 +51,7 @@ func queryIdentity(ctx context.Context, conn *pgx.Conn) (servers.Identity, error
 	return servers.ParseIdentity(row)
 }
 
-// currentRun is the start time of the node's server, or 0 if the node is unknown or does not answer.
+// currentRun returns the start time of the node's server, or 0 if the node is nil or unreachable.
 func (n *Node) currentRun() int64 {
 	if n == nil || !n.isReachable() {
 		return 0
@@ -58,7 +59,7 @@ func (n *Node) currentRun() int64 {
 	return n.Identity.Run
 }
 
-// probedRun is currentRun of the node at an address, as of its latest look.
+// probedRun returns currentRun for the node at address, as of its latest health check.
 func (r *Runner) probedRun(address string) int64 {
 	p := r.probeFor(address)
 	if p == nil {
@@ -68,7 +69,7 @@ func (r *Runner) probedRun(address string) int64 {
 	return n.currentRun()
 }
 
-// watcherServer is Options.Watched for the probe's node.
+// watcherServer returns the result of Options.Watched for the probe's node.
 func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	if p.r.o.Watched == nil {
 		return 0, false
@@ -76,7 +77,8 @@ func (p *probe) watcherServer() (run int64, ambiguous bool) {
 	return p.r.o.Watched(p.address)
 }
 
-// watcherMovedOn reports whether the watcher has gone on to another server than the probe's.
+// watcherMovedOn reports whether the watcher sees a different server, or several, at the probe's
+// address.
 func (p *probe) watcherMovedOn() bool {
 	run, ambiguous := p.watcherServer()
 	return ambiguous || run != 0 && run != p.snapshot().Identity.Run

@@ -12,38 +12,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// historyInterval is the pause between two entries of how the nodes are, and the time that
-// one may take.
+// historyInterval is the interval between updates of the history tables, and the timeout of one
+// update.
 const historyInterval = 10 * time.Second
 
-// historyWriter keeps the record in the database, over a connection of its own. It is a
-// goroutine of the runner's: a server that is slow or far away, or will not have the
-// record, holds nothing else up.
+// historyWriter maintains the tables in schema lsnproxy on the leader. It has its own goroutine and
+// connection, so that a slow or refusing server does not delay the Runner.
 type historyWriter struct {
 	r       *Runner
-	pending atomic.Pointer[historyUpdate] // that is not written yet
-	wake    chan struct{}                 // one slot
+	pending atomic.Pointer[historyUpdate] // the latest update that is not written yet
+	wake    chan struct{}                 // has capacity 1
 
-	nextDue time.Time // of the goroutine that decides: when to hand in the next page
+	nextDue time.Time // when to submit the next update; used only by the Runner's main goroutine
 
-	// Of the keeper's own.
+	// The remaining fields are used only by the writer's goroutine.
 	conn           *pgx.Conn
 	address        string
 	serverRun      int64               // start time of the server that conn was verified to reach
-	hasLagComplete bool                // the table has the column lag_complete
-	written        []election.Failover // on that leader
-	failed         bool                // and the log was told
+	hasLagComplete bool                // failover_log has the column lag_complete
+	written        []election.Failover // the changes already written over conn
+	failed         bool                // the last write failed, and the failure was logged
 }
 
-// historyUpdate is what is to be written.
+// historyUpdate is the data for one update of the history tables.
 type historyUpdate struct {
 	decree  Decree
-	observe bool // only where somebody has made the schema
+	observe bool // mode Observe: write only if the schema already exists
 	nodes   []Node
 	changes []election.Failover
 }
 
-// submitIfDue hands in the next page when it is time. Only the coordinator does.
+// submitIfDue passes the current state to the writer's goroutine if an update is due. Only the
+// coordinator calls it.
 func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
 	leader := in.node(in.Decree.Leader)
 	if k.r.o.NoRecord || leader == nil || !leader.isReachable() || time.Now().Before(k.nextDue) {
@@ -57,10 +57,11 @@ func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
 	}
 }
 
-// makeDue makes it time.
+// makeDue makes the next call of submitIfDue submit an update.
 func (k *historyWriter) makeDue() { k.nextDue = time.Time{} }
 
-// run writes until ctx ends. It lets go of a connection that is not used any more.
+// run writes submitted updates until ctx ends. It closes the connection when it has been idle for
+// three intervals.
 func (k *historyWriter) run(ctx context.Context) {
 	defer k.close()
 	for {
@@ -78,7 +79,7 @@ func (k *historyWriter) run(ctx context.Context) {
 	}
 }
 
-// write writes a page. The log is told of the first failure and of the end of them.
+// write writes one update. It logs the first failure and the first success after failures.
 func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	if p == nil {
 		return
@@ -99,8 +100,8 @@ func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	}
 }
 
-// writeOnce takes four round trips over a new connection and one over the one that is there,
-// however much there is to write.
+// writeOnce writes an update, connecting first if necessary. It takes four round trips on a new
+// connection and one on an existing connection, whatever the size of the update.
 func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
 	run := k.r.probedRun(p.decree.Leader)
 	if k.conn == nil || k.conn.IsClosed() || k.address != p.decree.Leader || run != 0 && run != k.serverRun {
@@ -109,7 +110,7 @@ func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
 		if err != nil {
 			return err
 		}
-		// What was written may be lost with the server's latest moments, or the last leader's.
+		// Write all changes again: earlier writes may have been lost in a crash or a failover.
 		k.conn, k.address, k.serverRun, k.written = conn, p.decree.Leader, run, nil
 		if ready, err := k.prepareSchema(ctx, p.observe); err != nil || !ready {
 			k.close()
@@ -124,10 +125,10 @@ func (k *historyWriter) writeOnce(ctx context.Context, p *historyUpdate) error {
 	return nil
 }
 
-// prepareSchema makes the connection fit for it, and the tables unless they are there. false:
-// there is to be no record.
+// prepareSchema sets up the connection and creates or upgrades the tables. ready is false if no
+// history is to be written.
 func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready bool, err error) {
-	// Nobody waits for what is written here, and it is written where others may not.
+	// These writes need not be durable, and must work even if the database defaults to read-only.
 	_, err = k.conn.Exec(ctx, "SET synchronous_commit = off; SET default_transaction_read_only = off")
 	if err != nil {
 		return false, err
@@ -146,7 +147,8 @@ func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready 
 		}
 		k.hasLagComplete = true
 	case !k.hasLagComplete:
-		// Made by an earlier version. If it belongs to somebody else it stays as it is.
+		// An earlier version created the table. If another role owns it, it is used without the
+		// column.
 		_, err := k.conn.Exec(ctx, "ALTER TABLE lsnproxy.failover_log ADD COLUMN lag_complete boolean NOT NULL DEFAULT true")
 		k.hasLagComplete = err == nil
 	}
@@ -160,10 +162,10 @@ func (k *historyWriter) close() {
 	}
 }
 
-// buildBatch is what brings the record up to date, in one transaction.
+// buildBatch returns the statements that update the history tables in one transaction.
 func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failover) *pgx.Batch {
 	b := new(pgx.Batch)
-	// First nobody leads, because only one may at any moment.
+	// Demote the former leader's row first, because a unique index allows only one leader.
 	b.Queue("UPDATE lsnproxy.replication_node SET role = 'unknown' WHERE role = 'leader' AND address <> $1", p.decree.Leader)
 	var roles, addresses []string
 	var applied []*string
@@ -177,8 +179,8 @@ func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failo
  SELECT role, address, apply_lsn::pg_lsn, heard FROM unnest($1::text[], $2::text[], $3::text[], $4::timestamptz[]) AS new (role, address, apply_lsn, heard)
  ON CONFLICT (address) DO UPDATE SET role = excluded.role, apply_lsn = COALESCE(excluded.apply_lsn, n.apply_lsn),
   last_heartbeat_at = COALESCE(excluded.last_heartbeat_at, n.last_heartbeat_at)`, roles, addresses, applied, heard)
-	// Proxies that were founded anew count their epochs from 1 again. What was written before
-	// stays, and theirs go on behind it. If the leader is the same its entry does, too.
+	// Epochs restart at 1 when the proxies are bootstrapped again. Existing rows are kept, and the
+	// new epoch is numbered after them. If the leader is unchanged, its last row is extended.
 	b.Queue(`WITH leader AS (SELECT id FROM lsnproxy.replication_node WHERE address = $2),
   last AS (SELECT epoch, leader_id FROM lsnproxy.leader_lease ORDER BY epoch DESC LIMIT 1)
  INSERT INTO lsnproxy.leader_lease (epoch, leader_id, lease_granted_at, lease_expires_at)
@@ -190,7 +192,7 @@ func (p *historyUpdate) buildBatch(hasLagComplete bool, written []election.Failo
 	return b
 }
 
-// nodeRow is what is written of a node. What is not known keeps what was written before.
+// nodeRow returns the replication_node values for a node. A nil value keeps the stored one.
 func (p *historyUpdate) nodeRow(n *Node) (role string, applied *string, heard *time.Time) {
 	role = "unknown"
 	switch {
@@ -206,7 +208,7 @@ func (p *historyUpdate) nodeRow(n *Node) (role string, applied *string, heard *t
 	return role, nil, nil
 }
 
-// queueFailovers adds those that are not written yet.
+// queueFailovers adds to b the statements for the leader changes that are not in written.
 func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, written []election.Failover) {
 	var epochs, lost []int64
 	var olds, news, triggers []string
@@ -223,7 +225,7 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
 	if len(epochs) == 0 {
 		return
 	}
-	// A node that has been taken from the configuration is not among the others.
+	// A node that was removed from the configuration may have no row yet.
 	b.Queue(`INSERT INTO lsnproxy.replication_node (role, address)
  SELECT DISTINCT 'unknown', a FROM unnest($1::text[] || $2::text[]) AS a
  WHERE a <> '' AND NOT EXISTS (SELECT FROM lsnproxy.replication_node WHERE address = a)`, olds, news)

@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestHistoryWriter tries the keeper by itself before a server.
+// TestHistoryWriter tests the history writer against a real server, without a running Runner.
 func TestHistoryWriter(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Faults: true})
@@ -41,8 +41,8 @@ func makeFailovers(address string, n int) (log []election.Failover) {
 	return log
 }
 
-// A hundred failovers are written to a server that is 20 ms away in as many round trips
-// as one, and what is written already is not written again.
+// Writing a hundred failovers takes as many statements as writing one, and written entries are not
+// written again.
 func testHistoryRoundTrips(k *historyWriter, w *testCluster) {
 	t := w.t
 	link := w.nodes[0].Network()
@@ -66,7 +66,7 @@ func testHistoryRoundTrips(k *historyWriter, w *testCluster) {
 	if one, all := write(), len(p.buildBatch(true, k.written).QueuedQueries); all != 3 {
 		t.Errorf("%d statements (%v) for what is written already", all, one)
 	}
-	// One entry has changed: it alone is written, for all that others have made of the rest.
+	// Only the changed entry is written again; external edits to the other rows remain.
 	w.exec(0, "UPDATE lsnproxy.failover_log SET lag_at_promotion = 0")
 	p.changes = makeFailovers(leader, 100)
 	p.changes[5].LostAtMost, p.changes[5].Unplaced = 500, true
@@ -74,7 +74,7 @@ func testHistoryRoundTrips(k *historyWriter, w *testCluster) {
 	w.awaitValue(0, "SELECT string_agg(epoch || ' ' || lag_at_promotion || ' ' || lag_complete, ',') FROM lsnproxy.failover_log WHERE lag_at_promotion > 0", "6 500 false")
 }
 
-// Proxies that are founded anew count from 1 again, and rewrite nothing.
+// Proxies that are bootstrapped again restart at epoch 1 and do not overwrite earlier rows.
 func testHistoryAfterNewBootstrap(k *historyWriter, w *testCluster) {
 	t := w.t
 	leader := w.nodes[0].Addr()
@@ -90,7 +90,7 @@ func testHistoryAfterNewBootstrap(k *historyWriter, w *testCluster) {
 	write(3, "n2:1")
 	write(5, leader)
 	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s", leader, leader))
-	write(1, "n2:1") // by others
+	write(1, "n2:1") // epochs restart after a new bootstrap
 	write(1, "n2:1")
 	write(3, leader)
 	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s", leader, leader, leader))
@@ -98,8 +98,8 @@ func testHistoryAfterNewBootstrap(k *historyWriter, w *testCluster) {
 	w.awaitValue(0, all, fmt.Sprintf("1 %s, 3 n2:1, 5 %s, 6 n2:1, 7 %s, 9 n2:1", leader, leader, leader))
 }
 
-// Tables of an earlier version get what they lack; those that belong to somebody else are
-// written to as they are. An observer makes none.
+// Tables of an earlier version are upgraded, unless another role owns them. Mode Observe does not
+// create the schema.
 func testHistoryForeignTables(k *historyWriter, w *testCluster) {
 	t := w.t
 	leader := w.nodes[0].Addr()
@@ -127,8 +127,7 @@ func testHistoryForeignTables(k *historyWriter, w *testCluster) {
 	w.awaitValue(0, "SELECT count(*) FROM lsnproxy.failover_log WHERE lag_complete", "3")
 }
 
-// A server that takes the connection and says nothing more holds nobody up, and the log
-// is told once.
+// An unresponsive server does not block the submission of updates, and the write fails.
 func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	t := w.t
 	w.nodes[0].Network().Blackhole()

@@ -7,16 +7,16 @@ import (
 	"time"
 )
 
-// connSet are the open connections to the nodes. A server that is shut down in the smart way
-// waits for them to end, and answers on them as ever; so they are closed when the watcher
-// sees that it takes no others (topology.Rejecting). Then it counts as one that does not
-// answer, and when it has stopped its followers hear no more from it either.
+// connSet tracks the open connections to the nodes. A server in smart shutdown keeps serving
+// existing connections and waits for them to end. So they are closed once the watcher sees that the
+// server rejects new ones (topology.Rejecting). The server then counts as unreachable and can
+// finish its shutdown. A connSet is safe for concurrent use.
 type connSet struct {
 	mu   sync.Mutex
 	open map[*trackedConn]struct{}
 }
 
-// trackedConn is a connection to a node that is known until it is closed.
+// trackedConn is a connection that removes itself from its connSet when it is closed.
 type trackedConn struct {
 	net.Conn
 	address string
@@ -31,7 +31,7 @@ func (l *trackedConn) Close() error {
 	return l.Conn.Close()
 }
 
-// dialer opens connections to a node.
+// dialer returns a dial function that tracks its connections under the node address to.
 func (s *connSet) dialer(to string) func(ctx context.Context, network, address string) (net.Conn, error) {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
@@ -49,7 +49,8 @@ func (s *connSet) dialer(to string) func(ctx context.Context, network, address s
 	}
 }
 
-// closeRejectingLoop closes the connections to nodes that take no new ones, until ctx ends.
+// closeRejectingLoop periodically closes the connections to nodes that reject new connections,
+// until ctx ends.
 func (r *Runner) closeRejectingLoop(ctx context.Context) {
 	if r.o.Rejects == nil {
 		return
@@ -76,7 +77,7 @@ func (s *connSet) closeAll(to string) {
 	for l := range s.open {
 		if l.address == to {
 			delete(s.open, l)
-			_ = l.Conn.Close() // whoever uses it finds it closed
+			_ = l.Conn.Close() // the connection's user gets an error
 		}
 	}
 }

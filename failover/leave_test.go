@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// TestSmartShutdown: a leader that waits for its clients to leave does not wait for the
-// runner, and when it has stopped, another one leads.
+// The Runner's connections do not hold up a leader's smart shutdown, and a follower is promoted
+// afterwards.
 func TestSmartShutdown(t *testing.T) {
 	t.Parallel()
 	var stopping atomic.Bool
@@ -18,7 +18,7 @@ func TestSmartShutdown(t *testing.T) {
 	w := startCluster(t, o, pgcluster.Options{Followers: 1})
 	leader = w.nodes[0].Addr()
 	ended := make(chan error, 1)
-	go func() { ended <- w.nodes[0].Stop(pgcluster.Smart) }() // ends with the server
+	go func() { ended <- w.nodes[0].Stop(pgcluster.Smart) }() // returns when the server has stopped
 	stopping.Store(true)
 	w.awaitLeader(1, 2)
 	must(t, <-ended)

@@ -2,11 +2,11 @@ package failover
 
 import "github.com/lsnproxy/lsnproxy/internal/servers"
 
-// Login is how connections to the nodes are opened.
+// Login holds the credentials and TLS settings for connections to the nodes.
 type Login struct {
 	User, Password string
-	TLS            *servers.TLS // nil: they are not encrypted
+	TLS            *servers.TLS // nil disables TLS
 }
 
-// SetLogin has connections that are opened from now on log in otherwise than Options say.
+// SetLogin replaces the credentials and TLS settings from Options for all later connections.
 func (r *Runner) SetLogin(l Login) { r.login.Store(&l) }

@@ -4,9 +4,10 @@ import (
 	"fmt"
 )
 
-// checkLeaderLost decides whether the leader is lost: this proxy cannot reach it, a majority of
-// the voters cannot either, and no follower hears from it. A leader that answers late
-// still sends its followers something, so slow is not dead.
+// checkLeaderLost returns false while this proxy can reach the leader. Otherwise it returns a
+// waiting step, or starts a failover if a majority of the voters cannot reach the leader and no
+// follower hears from it. An overloaded leader still sends messages to its followers, so it is not
+// replaced.
 func (in *Input) checkLeaderLost() (Step, bool) {
 	own := in.Sights[0]
 	if own.Leader != in.Decree.Leader || own.Silent < in.Timeout {
@@ -28,19 +29,20 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "%s", c.Why), true
 }
 
-// isNowFollower reports whether a node that led answers as a follower: it was built anew, or
-// restarted as one. Whoever hears from it hears from no leader.
+// isNowFollower reports whether the former leader responds as a follower, after being rebuilt or
+// restarted as one. Messages from it then do not prove that a leader is alive.
 func (in *Input) isNowFollower(old *Node) bool {
 	return old.isReachable() && in.inCluster(old) && old.Follower
 }
 
-// isLeaderUnreachable reports whether neither this proxy nor a majority of the voters can reach the leader.
+// isLeaderUnreachable reports whether this proxy and a majority of the voters have been unable to
+// reach the leader for Timeout.
 func (in *Input) isLeaderUnreachable() bool {
 	own := in.Sights[0]
 	return own.Leader == in.Decree.Leader && own.Silent >= in.Timeout && 2*in.countSilent(own.Leader) > in.Voters
 }
 
-// countSilent counts the voters that cannot reach the leader.
+// countSilent returns the number of voters that have been unable to reach leader for Timeout.
 func (in *Input) countSilent(leader string) int {
 	count := 0
 	for _, s := range in.Sights {
@@ -51,8 +53,8 @@ func (in *Input) countSilent(leader string) int {
 	return count
 }
 
-// followerHearingLeader gives a follower that has heard from the leader lately. One that streams from
-// another follower proves nothing.
+// followerHearingLeader returns a follower that received a message from the leader within Timeout,
+// or nil. Cascading followers do not count.
 func (in *Input) followerHearingLeader() *Node {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -69,7 +71,8 @@ func (in *Input) followerHearingLeader() *Node {
 	return nil
 }
 
-// isOldLeaderBack reports whether the old leader answers a majority again, as the leader it was.
+// isOldLeaderBack reports whether a majority of the voters can reach the former leader again, still
+// as the leader of its timeline.
 func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
 	old := in.node(c.Old)
@@ -85,7 +88,8 @@ func (in *Input) isOldLeaderBack() bool {
 	return 2*answered > in.Voters
 }
 
-// restoreOldLeader decrees the old leader again, which nobody was promoted in place of.
+// restoreOldLeader aborts a change before any promotion: it makes the former leader writable, if
+// necessary, and decrees it again.
 func (in *Input) restoreOldLeader(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
@@ -95,9 +99,9 @@ func (in *Input) restoreOldLeader(why string) Step {
 	return in.decreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)
 }
 
-// hasFinalLSN reports whether n's position is final: looked at after everybody had
-// stopped to write, with its receiver stopped, or, if it would not let it be stopped,
-// unchanged for a while.
+// hasFinalLSN reports whether n's receive LSN can no longer grow. That requires a check after the
+// fence with the WAL receiver stopped or, if it cannot be stopped, an LSN unchanged for a quarter
+// of Timeout.
 func (in *Input) hasFinalLSN(n *Node) bool {
 	if !n.isReachable() || n.Seen < in.Since {
 		return false
@@ -105,13 +109,13 @@ func (in *Input) hasFinalLSN(n *Node) bool {
 	if n.Refused[StopReceiver] == "" && (n.Unread || !n.Quieted) {
 		return false
 	}
-	// One whose replay waits does not heed its settings meanwhile, and goes on to receive.
+	// While replay is paused or delayed, a follower ignores the new primary_conninfo and keeps
+	// receiving.
 	if n.Refused[StopReceiver] == "" && !(n.Held || n.Delayed) {
 		return !n.Receiving
 	}
 	return in.Now.Since(max(n.Still, in.Since)) >= in.Timeout/4
 }
 
-// isOverdue reports whether what is waited for since everybody stopped to write
-// has not come.
+// isOverdue reports whether Timeout has passed since the fence took effect.
 func (in *Input) isOverdue() bool { return in.Now.Since(in.Since) >= in.Timeout }

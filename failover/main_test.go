@@ -23,15 +23,15 @@ import (
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(callerVariable); dir != "" {
 		_, err := (&Rejoin{Bin: dir}).runProgram(context.Background(), "program")
-		panic(err) // it is killed before
+		panic(err) // not reached: the test kills this process first
 	}
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m))
 }
 
-// The helpers that tests of several packages share.
+// Short names for the shared test helpers.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// fastOptions is what the tests do not wait long for.
+// fastOptions returns Options with short timeouts.
 func fastOptions() Options {
 	return Options{
 		Settings: Settings{Mode: Promote, Timeout: time.Second, MaxLost: 1 << 20, Drain: 5 * time.Second},
@@ -39,26 +39,26 @@ func fastOptions() Options {
 	}
 }
 
-// testCluster is a cluster that a Runner looks after: one proxy alone, whose sessions give
-// up what they write at once when there is no leader.
+// testCluster is a PostgreSQL cluster managed by the Runner of a single proxy, which acknowledges
+// every decree immediately.
 type testCluster struct {
 	*Runner
 	t       *testing.T
 	cluster *pgcluster.Cluster
 	nodes   []*pgcluster.Node
-	aliases []string // other addresses of some of them
+	aliases []string // additional addresses of some nodes
 	decider *testDecider
 	options Options
 }
 
-// testDecider is an election.Node with what sessions do about decrees. Steps of the
-// decree can be watched, and stopped at.
+// testDecider wraps an election.Node and acknowledges each decree, as the session layer would. Its
+// callbacks let a test observe or fail a Decide call.
 type testDecider struct {
 	*election.Node
 	mu     sync.Mutex
-	before func(to election.Decree) error // of each Decide
+	before func(to election.Decree) error // called before each Decide
 	after  func(to election.Decree)
-	others []election.Report // what other proxies report
+	others []election.Report // simulated reports of other proxies
 }
 
 func (s *testDecider) Decide(ctx context.Context, from, to election.Decree) error {
@@ -96,7 +96,7 @@ func (s *testDecider) Reports() []election.Report {
 	return append(s.Node.Reports(), s.others...)
 }
 
-// addReport has another proxy report.
+// addReport simulates a report from another voting proxy.
 func (s *testDecider) addReport(member string, r Sight) {
 	body, err := json.Marshal(r)
 	if err != nil {
@@ -108,7 +108,7 @@ func (s *testDecider) addReport(member string, r Sight) {
 	s.others = append(s.others, election.Report{Member: member, Votes: true, At: time.Now(), Body: body})
 }
 
-// startCluster starts a cluster and a Runner that has found its leader.
+// startCluster starts a cluster and a Runner, and waits until the Runner has seen every node.
 func startCluster(t *testing.T, o Options, cluster pgcluster.Options) *testCluster {
 	t.Helper()
 	w := &testCluster{t: t, cluster: pgtest.Start(t, cluster)}
@@ -127,7 +127,7 @@ func startCluster(t *testing.T, o Options, cluster pgcluster.Options) *testClust
 	return w
 }
 
-// startProxy starts the proxy.
+// startProxy starts an election node and a Runner.
 func (w *testCluster) startProxy() {
 	w.t.Helper()
 	node, err := election.Start(election.Options{ID: "only", Heartbeat: 10 * time.Millisecond, Election: 50 * time.Millisecond, Lease: 300 * time.Millisecond})
@@ -137,7 +137,7 @@ func (w *testCluster) startProxy() {
 	w.startRunner()
 }
 
-// startRunner starts a Runner that knows nothing but the decree.
+// startRunner starts a new Runner, which knows only the current decree.
 func (w *testCluster) startRunner() {
 	o := w.options
 	o.Nodes = slices.Clone(w.aliases)
@@ -151,7 +151,7 @@ func (w *testCluster) startRunner() {
 	w.t.Cleanup(r.Close)
 }
 
-// testLog writes a log to a test's.
+// testLog is an io.Writer that writes to the test's log.
 type testLog struct{ t *testing.T }
 
 func (l testLog) Write(p []byte) (int, error) {
@@ -161,8 +161,8 @@ func (l testLog) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// awaitLeader waits until node number i is decreed the leader of a timeline, with nothing
-// left to do.
+// awaitLeader waits until node i is the decreed leader on the given timeline and no change is in
+// progress.
 func (w *testCluster) awaitLeader(i int, timeline uint32) {
 	w.t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
@@ -176,7 +176,8 @@ func (w *testCluster) awaitLeader(i int, timeline uint32) {
 	}
 }
 
-// awaitAnyLeader waits until a server is decreed to lead a timeline, and returns which it is.
+// awaitAnyLeader waits until some node is the decreed leader on the given timeline, and returns its
+// index.
 func (w *testCluster) awaitAnyLeader(timeline uint32) (i int) {
 	w.t.Helper()
 	eventually(w.t, fmt.Sprintf("somebody leads timeline %d", timeline), func() bool {
@@ -187,7 +188,7 @@ func (w *testCluster) awaitAnyLeader(timeline uint32) (i int) {
 	return i
 }
 
-// awaitBlocked waits until the plan is blocked for a reason that has text in it.
+// awaitBlocked waits until the plan is blocked for a reason that contains text.
 func (w *testCluster) awaitBlocked(text string) {
 	w.t.Helper()
 	eventually(w.t, "blocked: "+text, func() bool {
@@ -196,7 +197,7 @@ func (w *testCluster) awaitBlocked(text string) {
 	})
 }
 
-// exec runs statements on a node, past the proxy.
+// exec runs statements directly on node i.
 func (w *testCluster) exec(i int, sql ...string) {
 	w.t.Helper()
 	conn, err := pgx.Connect(soon(w.t), w.nodes[i].URL("postgres"))
@@ -209,7 +210,7 @@ func (w *testCluster) exec(i int, sql ...string) {
 	}
 }
 
-// mustQuery asks a node for one value as text.
+// mustQuery returns the value of an SQL expression on node i as text.
 func (w *testCluster) mustQuery(i int, sql string) string {
 	w.t.Helper()
 	value, err := w.query(i, sql)
@@ -230,14 +231,14 @@ func (w *testCluster) query(i int, sql string) (string, error) {
 	return value, err
 }
 
-// awaitValue waits until a node answers a question with want.
+// awaitValue waits until sql returns want on node i.
 func (w *testCluster) awaitValue(i int, sql, want string) {
 	w.t.Helper()
 	got := ""
 	for begun := time.Now(); time.Since(begun) < time.Minute; pgtest.Pause(begun) {
 		value, err := w.query(i, sql)
 		if got = value; err != nil {
-			got = err.Error() // a table may not have come yet
+			got = err.Error() // a table may not be replicated yet
 		} else if got == want {
 			return
 		}
@@ -245,27 +246,27 @@ func (w *testCluster) awaitValue(i int, sql, want string) {
 	w.t.Fatalf("%s on %s is %s, want %s", sql, w.nodes[i].Name(), got, want)
 }
 
-// insertRows inserts a number of rows into table kept on a node.
+// insertRows inserts n rows into the table "kept" on node i.
 func (w *testCluster) insertRows(i, n int) {
 	w.t.Helper()
 	w.exec(i, fmt.Sprintf("CREATE TABLE IF NOT EXISTS kept (k int); INSERT INTO kept SELECT generate_series(1, %d)", n))
 }
 
-// breakStreaming has a follower receive nothing from now on. It looks for its leader at the
-// right address, else it would be repointed.
+// breakStreaming stops follower i from streaming by giving it a role that does not exist. The
+// address stays correct, so that the Runner does not repoint it.
 func (w *testCluster) breakStreaming(i int) {
 	w.t.Helper()
 	must(w.t, w.nodes[i].Set(soon(w.t), "primary_conninfo", "host="+strings.Replace(w.nodes[0].ServerAddr(), ":", " port=", 1)+" user=nobody"))
 	w.awaitValue(i, "SELECT count(*) FROM pg_stat_wal_receiver", "0")
 }
 
-// restoreStreaming ends that: the leader lets the deaf ones in.
+// restoreStreaming undoes breakStreaming by creating the missing role on the leader.
 func (w *testCluster) restoreStreaming(leader int) {
 	w.t.Helper()
 	w.exec(leader, "SET synchronous_commit = local", "CREATE ROLE nobody LOGIN REPLICATION")
 }
 
-// awaitReceived waits until a follower has received all that the leader has flushed.
+// awaitReceived waits until follower i has received all WAL that node 0 has flushed.
 func (w *testCluster) awaitReceived(i int) {
 	w.t.Helper()
 	w.awaitValue(i, "SELECT pg_last_wal_receive_lsn() >= '"+w.mustQuery(0, "SELECT pg_current_wal_flush_lsn()")+"'", "true")

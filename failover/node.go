@@ -11,81 +11,82 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// What a follower has received may end in the middle of a record, so "all received is replayed"
-// may never come true: replay that stands still has come to its end.
+// Received WAL may end in the middle of a record, so the replay LSN may never reach the receive
+// LSN. Replay that makes no progress is therefore treated as complete.
 
-// Node is what a look at one node has shown. What could not be seen, for want of
-// rights, is left out, and Refused says so.
+// Node is the state of one PostgreSQL server as of its latest health check. Fields that the role
+// lacks the privileges to read are left empty.
 type Node struct {
 	Address string
-	Seen    topology.Instant // just before the latest look that was answered began; 0: never
-	Failed  string           // why the latest look was not answered; "" if it was
+	Seen    topology.Instant // start of the latest successful check; 0 if there was none
+	Failed  string           // error of the latest check; "" if it succeeded
 
-	Answered topology.Instant // when anything answered there last, if only to refuse
-	Down     topology.Instant // since when nobody has listened there; 0: somebody may
-	Led      topology.Instant // when it was seen leading last
-	Ended    topology.Instant // when it was first found not to lead any more; 0: not yet
-	Began    topology.Instant // when the present run of the server was seen first
+	Answered topology.Instant // time of the last response, even a refusal
+	Down     topology.Instant // since when the port has been closed; 0 if it may be open
+	Led      topology.Instant // when the node was last seen as a leader
+	Ended    topology.Instant // when a former leader was first found not to lead; 0 if not yet
+	Began    topology.Instant // when the server was first seen since its latest start
 
-	Host     string // its own address, as it sees the connection to us
-	Port     int    // its own, likewise
+	Host     string // the server's own IP address (inet_server_addr)
+	Port     int    // the server's own port setting
 	Identity Identity
-	Runs     []int64 // earlier ones of the same server, as in Identity; the latest last
+	Runs     []int64 // earlier values of Identity.Run for this server, oldest first
 	System   uint64
 	Follower bool
-	Timeline uint32           // the newest it has shown
-	Received lsn.LSN          // by a follower: the greater of received and replayed; flushed, by a leader
-	Replayed lsn.LSN          // by a follower; inserted, by a leader
-	Still    topology.Instant // since when Received has been what it is
-	Calm     topology.Instant // since when Replayed has been what it is
-	Switched lsn.LSN          // of a leader: where its timeline began; 0 if not known
-	Asked    bool             // of a leader: it is being asked where that was
+	Timeline uint32           // the newest timeline seen on the node
+	Received lsn.LSN          // follower: the greater of receive and replay LSN; leader: flush LSN
+	Replayed lsn.LSN          // follower: replay LSN; leader: insert LSN
+	Still    topology.Instant // when Received last changed
+	Calm     topology.Instant // when Replayed last changed
+	Switched lsn.LSN          // leader: the LSN at which its timeline began; 0 if unknown
+	Asked    bool             // leader: the query for Switched has not finished yet
 
-	// Of a follower.
-	Unread    bool             // it has not come to the end of its own log since it was started
-	Quieted   bool             // it was made to receive from nobody
-	QuietedIn uint64           // in this epoch
-	Alone     topology.Instant // since when it has not been streaming; 0: it streams
-	Streaming bool             // its receiver streams
-	Receiving bool             // it has a receiver, streaming or not
-	Heard     time.Duration    // how old the receiver's last message is; meaningless without Receiving
-	Sender    string           // host:port that the receiver is connected to
-	Held      bool             // its replay is paused
-	Delayed   bool             // its replay is, by recovery_min_apply_delay
-	Upstream  string           // host:port of primary_conninfo; "" if it cannot be seen
+	// The following fields apply to followers.
+	Unread    bool             // has not reached the end of its local WAL since it started
+	Quieted   bool             // detached: its WAL receiver was stopped by StopReceiver
+	QuietedIn uint64           // the epoch in which it was detached
+	Alone     topology.Instant // since when it has not been streaming; 0 while it streams
+	Streaming bool             // its WAL receiver is streaming
+	Receiving bool             // it has a connected WAL receiver, streaming or not
+	Heard     time.Duration    // age of the WAL receiver's last message; valid only if Receiving
+	Sender    string           // host:port that the WAL receiver is connected to
+	Held      bool             // replay is paused
+	Delayed   bool             // recovery_min_apply_delay is set
+	Upstream  string           // host:port in primary_conninfo; "" if unknown
 	Slot      string           // primary_slot_name
-	Unused    []string         // physical slots on it that nobody uses and that hold log
+	Unused    []string         // inactive physical slots on the node that retain WAL
 
-	Name    string   // by which its leader knows it, or would: application_name
-	Senders []Sender // whom it streams to
-	Clock   int64    // what its own clock says, in microseconds
+	Name    string   // the application_name that the node uses as a standby
+	Senders []Sender // the node's WAL sender connections
+	Clock   int64    // the server's clock, in Unix microseconds
 
-	Awaited string // synchronized_standby_slots (since 17): logical replication waits for these
+	Awaited string // synchronized_standby_slots (PostgreSQL 17): slots that logical replication waits for
 
 	Fenced bool   // default_transaction_read_only was set by ALTER SYSTEM
 	Names  string // synchronous_standby_names
 
-	// What the agent of Patroni beside it says against its leading, and since when; "" if
-	// nothing.
+	// Denial is the response with which the node's Patroni agent denies that the node is the
+	// primary, or "" if it does not. Denied is when the denial began.
 	Denial string
 	Denied topology.Instant
 
-	// Refused is what this node would not let itself be done, and why.
+	// Refused holds the actions that recently failed on this node, each with its error message.
 	Refused map[Do]string
 }
 
+// isReachable reports whether the latest health check succeeded.
 func (n *Node) isReachable() bool { return n.Failed == "" && n.Seen != 0 }
 
-// After is what is known of a node when n is what a look has shown and was is what was
-// known before.
+// After merges n, the result of a successful health check, with was, the node's previous state, and
+// returns the new state.
 func (n Node) After(was *Node) Node {
 	same := was.Seen != 0 && was.System == n.System && (was.Identity.Mark == "" || n.Identity.Mark == "" || was.Identity.isSameServer(n.Identity))
 	if same {
 		if n.Follower {
-			n.Timeline = max(n.Timeline, was.Timeline) // without a receiver it may show an older one
+			n.Timeline = max(n.Timeline, was.Timeline) // without a WAL receiver, a follower may report an older timeline
 		}
 		if n.Unread && n.Timeline == was.Timeline {
-			n.Received = max(n.Received, was.Received) // which is on its disk
+			n.Received = max(n.Received, was.Received) // the WAL received before the restart is still on disk
 		}
 		n.Still, n.Calm, n.Alone = was.Still, was.Calm, was.Alone
 	}
@@ -110,17 +111,17 @@ func (n Node) After(was *Node) Node {
 	return n
 }
 
-// Silence is how a look was not answered.
+// Silence is the way in which a health check failed.
 type Silence uint8
 
-// The silences.
+// The ways in which a health check can fail.
 const (
-	Mute    Silence = iota // nothing came
-	Refused                // a server refused, one that starts or stops among them
-	Closed                 // there is a host, and nobody listens
+	Mute    Silence = iota // no response
+	Refused                // the server refused the connection, perhaps while starting or stopping
+	Closed                 // the host is up, but the port is closed
 )
 
-// Without is what is known of a node when a look at it was not answered.
+// Without returns the node's state after a failed health check. why is the error message.
 func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	n.Failed, n.Streaming, n.Receiving = why, false, false
 	switch how {
@@ -137,15 +138,15 @@ func (n Node) Without(now topology.Instant, how Silence, why string) Node {
 	return n
 }
 
-// syncRule is synchronous_standby_names read: so many of these must have each commit
-// ("Synchronous Replication" in the manual; the grammar is syncrep_gram.y).
+// syncRule is a parsed synchronous_standby_names: count of the named standbys must confirm each
+// commit ("Synchronous Replication" in the manual; the grammar is syncrep_gram.y).
 type syncRule struct {
-	any   bool // ANY; else FIRST
+	any   bool // true for ANY, false for FIRST
 	count int
-	names []string // lower case, as they are compared; "*" for everyone
+	names []string // in lower case; "*" matches every standby
 }
 
-// parseSyncRule reads synchronous_standby_names. ok is false if nobody is synchronous.
+// parseSyncRule parses synchronous_standby_names. ok is false if the text is empty or invalid.
 func parseSyncRule(text string) (r syncRule, ok bool) {
 	text = strings.TrimSpace(text)
 	if text == "" {
@@ -187,8 +188,8 @@ func indexUnquotedParen(text string) int {
 	return -1
 }
 
-// splitNames parts a list of identifiers, some of them quoted. They are compared
-// without regard to case (pg_strcasecmp in syncrep.c), so all are made lower case.
+// splitNames splits a list of optionally quoted identifiers. It converts them to lower case,
+// because PostgreSQL compares them case-insensitively (pg_strcasecmp in syncrep.c).
 func splitNames(list string) []string {
 	var names []string
 	for list != "" {
@@ -214,13 +215,14 @@ func splitNames(list string) []string {
 	return names
 }
 
-// includes reports whether the rule names a standby.
+// includes reports whether the rule matches the standby name.
 func (r syncRule) includes(name string) bool {
 	return slices.Contains(r.names, "*") || slices.Contains(r.names, strings.ToLower(name))
 }
 
-// forNewLeader is the rule as the new leader needs it: in its own place stands the old
-// leader, which will be its follower. A rule for everyone stays as it is.
+// forNewLeader returns the synchronous_standby_names for a newly promoted leader. It replaces the
+// new leader's name, own, with that of the former leader, old, which will become a follower. A "*"
+// is kept.
 func (r syncRule) forNewLeader(own, old string) string {
 	names := slices.Clone(r.names)
 	if i := slices.Index(names, strings.ToLower(own)); i >= 0 {

@@ -5,10 +5,11 @@ import (
 	"slices"
 )
 
-// allProbes are the probes of all nodes.
+// allProbes returns the probes of all nodes. The caller must not modify the slice.
 func (r *Runner) allProbes() []*probe { return *r.probes.Load() }
 
-// startProbe has a probe look until its node is removed or the runner closes, which waits for it.
+// startProbe starts the probe's goroutines. They run until the node is removed or the Runner is
+// closed.
 func (r *Runner) startProbe(p *probe) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	p.cancel = cancel
@@ -18,9 +19,9 @@ func (r *Runner) startProbe(p *probe) {
 	}
 }
 
-// SetNodes has the runner look after these servers from now on, and ask these agents of Patroni
-// (Options.Patroni). Of those that are not named any more all is forgotten: if the leader is one of them,
-// nobody leads until another of the nodes does.
+// SetNodes replaces the managed nodes and their Patroni URLs (see Options.Patroni). The state of
+// removed nodes is discarded. If the leader is removed, there is no leader until one of the
+// remaining nodes accepts writes.
 func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()

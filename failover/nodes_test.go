@@ -6,7 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestSetNodes: a server that was added leads when the leader is lost; one that was removed is left alone.
+// An added node can be promoted, and a removed node is left untouched.
 func TestSetNodes(t *testing.T) {
 	t.Parallel()
 	w := &testCluster{t: t, cluster: pgtest.Start(t, twoFollowers), options: fastOptions()}

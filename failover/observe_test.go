@@ -16,8 +16,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// In mode observe whoever was promoted by somebody else is followed, once nobody may
-// write to the other; two claimants are not.
+// In mode Observe, an externally promoted node becomes the leader after the fence. If two nodes
+// claim the same timeline, neither does.
 func TestObserve(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()
@@ -48,7 +48,7 @@ func TestObserve(t *testing.T) {
 	}
 }
 
-// TestRecordWaits: the record of a change is not written before it is known where the new timeline began.
+// A change is not recorded until the start LSN of the new timeline is known.
 func TestRecordWaits(t *testing.T) {
 	leader := Node{Address: "b", System: 7, Seen: 1, Timeline: 2, Asked: true}
 	in := Input{
@@ -64,13 +64,13 @@ func TestRecordWaits(t *testing.T) {
 	}
 }
 
-// An agent with a certificate of a private authority is heard if that one is known; one
-// that cannot be asked is told of, once.
+// A Patroni agent with a certificate from a private CA is trusted if PatroniCA holds that CA.
+// Otherwise the failure is logged once.
 func TestPatroniCertificate(t *testing.T) {
 	agent := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) }))
 	defer agent.Close()
 	agent.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, 0)
-	_, err := x509.SystemCertPool() // to read it takes longer than an agent may, on a busy machine
+	_, err := x509.SystemCertPool() // load the roots now: on a busy machine that exceeds the request timeout
 	must(t, err)
 	private := x509.NewCertPool()
 	private.AddCert(agent.Certificate())
@@ -88,7 +88,7 @@ func TestPatroniCertificate(t *testing.T) {
 				eventually(t, "it is heard", func() bool { return r.allProbes()[0].snapshot().Denial != "" })
 			} else {
 				eventually(t, "it is told of", func() bool { return strings.Contains(log.String(), "certificate") })
-				time.Sleep(400 * time.Millisecond) // in which it is asked twice more
+				time.Sleep(400 * time.Millisecond) // long enough for two more requests
 			}
 			cancel()
 			done.Wait()
@@ -116,10 +116,10 @@ func (b *lockedBuffer) String() string {
 	return b.Builder.String()
 }
 
-// What Patroni's agents say can only keep a node from leading.
+// A Patroni agent can prevent a node from being the leader, but cannot make it the leader.
 func TestObservePatroni(t *testing.T) {
 	t.Parallel()
-	answers := make([]atomic.Int32, 3) // the status; 0: none
+	answers := make([]atomic.Int32, 3) // each agent's HTTP status; 0 for no response
 	o := fastOptions()
 	o.Mode, o.Patroni = Observe, make(map[string]string)
 	agent := func(i int) string {
@@ -143,7 +143,7 @@ func TestObservePatroni(t *testing.T) {
 	w.awaitBlocked("claims to lead, and Patroni denies it")
 	answers[0].Store(http.StatusOK)
 	w.awaitLeader(0, 1)
-	answers[0].Store(0) // an agent that is gone says nothing
+	answers[0].Store(0) // an unreachable agent denies nothing
 	must(t, w.nodes[1].Promote(soon(t)))
 	w.awaitBlocked(w.nodes[1].Addr() + " claims to lead, and Patroni denies it")
 	answers[1].Store(http.StatusOK)

@@ -9,7 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// checkObservedLeader says, in mode Observe, that the leader is lost and whom somebody has to promote.
+// checkObservedLeader returns, in mode Observe, a blocked step if the leader is unreachable and
+// needs an external promotion.
 func (in *Input) checkObservedLeader() Step {
 	own := in.Sights[0]
 	if !in.isLeaderUnreachable() || in.Maintenance {
@@ -19,33 +20,33 @@ func (in *Input) checkObservedLeader() Step {
 	return Step{Phase: Unled, Blocked: true, Node: own.Leader, Why: why}
 }
 
-// isIdle reports whether a step leaves things as they are for long.
+// isIdle reports whether the step only waits, in a phase that needs no fast polling.
 func (s *Step) isIdle() bool {
 	return s.Do == Wait && (s.Phase == Steady || s.Phase == Maintained || s.Phase == Unled)
 }
 
-// advisor is what is to be known by day: who would lead next, and what is amiss. It is
-// the runner's.
+// advisor computes the failover forecast and the warnings about nodes. Only the Runner's main
+// goroutine uses it.
 type advisor struct {
 	Forecast
 	Concerns []Concern
 
 	epoch       uint64
-	leaderLSN   lsn.LSN          // of the leader, which the followers are held against
-	leaderLSNAt topology.Instant // when that was
+	leaderLSN   lsn.LSN          // the leader's flush LSN, which the followers are compared with
+	leaderLSNAt topology.Instant // when leaderLSN was taken; 0 if it is not valid
 	problems    map[string]*problem
 }
 
-// problem is something that is amiss. What is over soon, as a server's restart, is not
-// worth a line.
+// problem tracks how long a warning has lasted, so that brief ones, such as a restart, are not
+// logged.
 type problem struct {
 	since    topology.Instant
 	logged   bool
 	resolved bool
 }
 
-// update renews the outlook. The forecast is made anew when every follower was looked at
-// after the leader's position was taken.
+// update recomputes the warnings. It recomputes the forecast once every reachable follower has been
+// checked after leaderLSN was taken.
 func (o *advisor) update(in *Input, pause time.Duration) {
 	if o.epoch != in.Decree.Epoch {
 		*o = advisor{epoch: in.Decree.Epoch}
@@ -53,7 +54,7 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	o.Concerns = in.findConcerns()
 	leader := in.node(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil || !leader.isReachable() {
-		o.leaderLSNAt = 0 // what was foreseen last stands
+		o.leaderLSNAt = 0 // keep the last forecast
 		return
 	}
 	if o.leaderLSNAt != 0 {
@@ -67,7 +68,8 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 	o.leaderLSN, o.leaderLSNAt = leader.Received, in.Now
 }
 
-// logLastingProblems has the log told, once, what has been amiss for a while, and what to do.
+// logLastingProblems logs, once each, the problems that have lasted three times Timeout, with their
+// remedies.
 func (o *advisor) logLastingProblems(in *Input, log func(text string, args ...any)) {
 	if in.Maintenance || in.Decree.Leader == "" {
 		return
@@ -103,10 +105,10 @@ func (o *advisor) logLastingProblems(in *Input, log func(text string, args ...an
 	}
 }
 
-// inMaintenance reports whether work on the servers is announced.
+// inMaintenance reports whether a maintenance window is open.
 func inMaintenance(s *election.State) bool { return s.Maintenance.On(time.Now()) }
 
-// logMaintenanceChange has the log told when a maintenance begins and ends.
+// logMaintenanceChange logs the start and the end of a maintenance window.
 func (r *Runner) logMaintenanceChange(on bool, until time.Time) {
 	switch {
 	case on && !r.wasInMaintenance:

@@ -10,11 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// pollPatroni asks the agent of Patroni beside a node, again and again, whether the node is
-// the primary: GET /primary answers 200 if it is and holds the leader lock ("Patroni
-// REST API" in its documentation). Its word only ever makes us more careful: a node that
-// claims to lead and whose agent denies it is not believed; an agent that does not
-// answer has said nothing, and the log is told of one that has not for a while.
+// pollPatroni asks the node's Patroni agent periodically whether the node is the primary, until ctx
+// ends. GET /primary returns 200 if the node is the primary and holds the leader lock ("Patroni
+// REST API" in Patroni's documentation). The agent can only veto a leader. An unreachable agent
+// vetoes nothing, and is logged after Timeout.
 func (p *probe) pollPatroni(ctx context.Context, url string) {
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = &tls.Config{RootCAs: p.r.o.PatroniCA, MinVersion: tls.VersionTLS12}
@@ -56,7 +55,8 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	}
 }
 
-// queryPatroniDenial is how an agent says that its node is not the primary; "" if it does not say so.
+// queryPatroniDenial returns a description of the agent's response if it denies that its node is
+// the primary, and "" otherwise.
 func queryPatroniDenial(ctx context.Context, client *http.Client, url string) (string, error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -73,8 +73,8 @@ func queryPatroniDenial(ctx context.Context, client *http.Client, url string) (s
 	return fmt.Sprintf("%s answers %s", url, response.Status), nil
 }
 
-// isDeniedByPatroni reports whether the decreed leader's agent has denied it for so long that it
-// is not a change under way. Whoever Patroni has taken the lock from is about to stop.
+// isDeniedByPatroni reports whether the leader's Patroni agent has denied it for Timeout, which
+// rules out a brief transition. A leader that has lost Patroni's lock is about to be stopped.
 func (in *Input) isDeniedByPatroni(leader *Node) bool {
 	return leader.Denial != "" && in.Now.Since(leader.Denied) >= in.Timeout
 }

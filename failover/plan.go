@@ -1,15 +1,3 @@
-// Package failover changes the leader of the database: a pure plan, and the runner
-// that carries it out while this proxy is the coordinator.
-//
-// The plan is a function, Next: from what the decree says, what the nodes show and
-// what the proxies report it tells the one thing to do now. All that must outlive a
-// coordinator is in the decree's Change, so that the next one goes on where this one
-// stopped; everything else is looked at afresh. Each thing to do may be done twice.
-//
-// The order of a failover is fence, measure, choose, promote, publish, repoint,
-// record. Nothing is promoted before every proxy has stopped to write (fence), and
-// the node to be promoted is decreed before it is, so that no two coordinators ever
-// promote two nodes.
 package failover
 
 import (
@@ -20,35 +8,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Settings are what an operator decides. See configs/lsnproxy.yaml.
+// Settings are the operator's failover settings. See configs/lsnproxy.yaml.
 type Settings struct {
 	Mode Mode
-	// Timeout is how long a leader must not have answered before it counts as lost;
-	// the age up to which a message from it to a follower proves that it lives; and
-	// how long a follower that does not answer is waited for before one is chosen.
+	// Timeout is how long the leader must be unreachable to count as lost. It is also the maximum
+	// age of a message to a follower that proves the leader alive, and how long a failover waits
+	// for unreachable followers.
 	Timeout time.Duration
-	// Sync: promote only a node that was a synchronous standby, and only when nobody
-	// else can hold a commit that it lacks.
+	// Sync allows a promotion only if the target is sure to have every commit that synchronous
+	// standbys confirmed.
 	Sync bool
-	// MaxLost is how many bytes of the old leader's log, as far as anybody knows it
-	// to have been written, the new one may lack.
+	// MaxLost is the number of bytes of the former leader's known WAL that the target may lack.
 	MaxLost uint64
-	// RequireAll: choose only when every node but the old leader was measured.
+	// RequireAll allows a promotion only if the final LSN of every follower is known.
 	RequireAll bool
-	// Drain is how long a switchover may hold writes before it is given up.
+	// Drain is how long a switchover may block writes before it is aborted.
 	Drain time.Duration
 }
 
-// Mode says who decides on the leader.
+// Mode determines whether the proxies promote followers or only observe promotions.
 type Mode uint8
 
 // The modes.
 const (
-	Observe Mode = iota // others promote; whoever leads the newest timeline is followed
-	Promote             // this package promotes
+	Observe Mode = iota // another tool promotes; the leader of the newest timeline is used
+	Promote             // the coordinator promotes
 )
 
-// UnmarshalText is part of encoding.TextUnmarshaler.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (m *Mode) UnmarshalText(text []byte) error {
 	switch string(text) {
 	case "observe":
@@ -63,11 +50,11 @@ func (m *Mode) UnmarshalText(text []byte) error {
 
 func (m Mode) String() string { return [...]string{"observe", "promote"}[m] }
 
-// Trigger is why the leader was changed.
+// Trigger is the cause of a leader change.
 type Trigger string
 
-// The triggers. Observed is a promotion by somebody else, Returned the old leader's
-// own return before another node was promoted.
+// The triggers. Observed is a promotion by another tool. Returned means that the former leader came
+// back before any node was promoted.
 const (
 	Failover   Trigger = "failover"
 	Switchover Trigger = "switchover"
@@ -75,12 +62,12 @@ const (
 	Returned   Trigger = "returned"
 )
 
-// Phase is how far a change has come.
+// Phase is the stage that a leader change has reached.
 type Phase string
 
-// The phases. Those that a Change may hold are Fence (nobody may write, nobody was
-// chosen), Promotion (Target was chosen: it and no other node may be promoted) and
-// Repoint (Target leads); the others tell people what is going on.
+// The phases. A Change stores only Fence (writes are stopped and no target is chosen), Promotion
+// (only Target may be promoted) and Repoint (Target is the leader). The others appear only in
+// status and logs.
 const (
 	Steady    Phase = "steady"
 	Suspect   Phase = "suspect"
@@ -88,128 +75,131 @@ const (
 	Fence     Phase = "fence"
 	Measure   Phase = "measure"
 	Choose    Phase = "choose"
-	Replay    Phase = "drain" // of the target's replay
+	Replay    Phase = "drain" // waiting for the target to replay its WAL
 	Promotion Phase = "promote"
 	Publish   Phase = "publish"
 	Repoint   Phase = "repoint"
 	Record    Phase = "record"
 
-	Maintained Phase = "maintenance" // the leader is silent, as was announced
-	Unled      Phase = "unled"       // others promote, and have not
+	Maintained Phase = "maintenance" // the leader is unreachable during a maintenance window
+	Unled      Phase = "unled"       // mode Observe: there is no leader, and none was promoted yet
 )
 
-// Change is one change of the leader as far as it has come.
+// Change is the progress of one leader change. It is stored in the decree as JSON, so that the next
+// coordinator can continue the change.
 type Change struct {
 	Trigger  Trigger `json:"trigger"`
 	Phase    Phase   `json:"phase"`
 	Why      string  `json:"why"`
-	Began    int64   `json:"began"` // Unix milliseconds, for people
+	Began    int64   `json:"began"` // Unix milliseconds; informational only
 	Old      string  `json:"old,omitempty"`
-	Timeline uint32  `json:"timeline"`       // the old leader's
-	Want     string  `json:"want,omitempty"` // a switchover's wish; "" for the best
-	// End is the furthest position of the old leader's log that anybody has seen.
+	Timeline uint32  `json:"timeline"`       // the former leader's timeline
+	Want     string  `json:"want,omitempty"` // the requested switchover target; "" for the best follower
+	// End is the highest LSN that the former leader is known to have written.
 	End lsn.LSN `json:"end"`
-	// Sync is what the old leader said last of its synchronous standbys.
+	// Sync is the former leader's last known synchronous replication state.
 	Sync Sync `json:"sync"`
-	// Returned is whoever may have been among its standbys again when it was lost.
+	// Returned lists the standbys that may have reconnected to the former leader just before it was
+	// lost.
 	Returned []Standby `json:"returned,omitempty"`
 
 	Target   string  `json:"target,omitempty"`
-	Position lsn.LSN `json:"position,omitempty"` // what Target had received when chosen
-	Lost     uint64  `json:"lost,omitempty"`     // End less Position
-	Promoted int64   `json:"promoted,omitempty"` // Unix milliseconds, for the record
+	Position lsn.LSN `json:"position,omitempty"` // Target's receive LSN when it was chosen
+	Lost     uint64  `json:"lost,omitempty"`     // bytes of WAL lost: End minus Position
+	Promoted int64   `json:"promoted,omitempty"` // when Target was published, in Unix milliseconds
 }
 
-// Decree is what a majority of the proxies has recorded.
+// Decree is the leader record that a majority of the proxies has stored, with its plan decoded.
 type Decree struct {
 	Epoch    uint64
 	System   uint64
-	Leader   string // "": nobody may write
+	Leader   string // the leader's address; "" while no proxy may write
 	Timeline uint32
-	Change   *Change // nil: none in progress
+	Change   *Change // nil if no change is in progress
 }
 
-// Sight is what one proxy sees of the leader: what proxies report.
+// Sight is one proxy's report on the leader, which it sends to the coordinator.
 type Sight struct {
 	Leader   string        `json:"leader"`
-	Silent   time.Duration `json:"silent"` // since when it has not answered as a leader; 0: it does
+	Silent   time.Duration `json:"silent"` // how long the node has not responded as a leader; 0 if it responds
 	Timeline uint32        `json:"timeline"`
-	End      lsn.LSN       `json:"end"` // what it had flushed when it answered last
-	// Acked is up to where clients of this proxy were told that they have committed, on
-	// the latest timelines.
+	End      lsn.LSN       `json:"end"` // the leader's flush LSN at its last response
+	// Acked holds, for each recent timeline, the highest position of a commit that this proxy
+	// acknowledged to a client.
 	Acked []lsn.Position `json:"acked,omitempty"`
-	// Unplaced are timelines on which they were told so of commits without a position.
+	// Unplaced lists the timelines on which this proxy acknowledged commits with an unknown LSN.
 	Unplaced []uint32 `json:"unplaced,omitempty"`
 	Sync     Sync     `json:"sync"`
 }
 
-// Wish is a switchover that was asked for.
+// Wish is a switchover request.
 type Wish struct {
-	To string `json:"to"` // "" for the best
+	To string `json:"to"` // the target's address; "" for the best follower
 }
 
-// Input is all that a decision is made from.
+// Input is everything that Next bases its decision on.
 type Input struct {
 	Settings
 	Now    topology.Instant
-	Wall   int64 // Unix milliseconds
+	Wall   int64 // wall clock time in Unix milliseconds
 	Decree Decree
-	Fenced bool             // every proxy has acknowledged the decree, or its lease of an earlier one has run out
-	Since  topology.Instant // when Fenced was first seen under this decree
+	Fenced bool             // every proxy has acknowledged the decree, or its older write lease has expired
+	Since  topology.Instant // when Fenced was first true in this epoch
 	Voters int
-	Sights []Sight // of voters, this one's own included, fresh ones only
-	// Acked is Sight.Acked of every proxy that has ever reported to this coordinator.
+	Sights []Sight // recent reports of the voters; this proxy's comes first
+	// Acked combines Sight.Acked of all proxies that have reported to this coordinator.
 	Acked    []lsn.Position
-	Unplaced []uint32 // likewise
+	Unplaced []uint32 // combines Sight.Unplaced in the same way
 	Nodes    []Node
 	Wish     *Wish
-	// Mark is what the old leader had written once nobody wrote any more, as far as
-	// this coordinator knows: a switchover's target must reach it. 0: not asked yet.
+	// Mark is the former leader's flush LSN after the fence, which a switchover's target must
+	// reach. It is 0 until this coordinator has run FlushWAL.
 	Mark lsn.LSN
-	// Recorded tells that the record of the present change is written, or that it
-	// cannot be.
+	// Recorded is set once this coordinator has added the current change to the failover history.
 	Recorded bool
-	// Maintenance was announced: a leader that is silent is not replaced.
+	// Maintenance is set during a maintenance window, in which an unreachable leader is not
+	// replaced.
 	Maintenance bool
 }
 
-// Do is a thing to do.
+// Do is the action of a Step.
 type Do uint8
 
-// The things to do.
+// The actions.
 const (
-	Wait             Do = iota // nothing, for now
-	Decide                     // have Step.Decree recorded
-	StopReceiver               // stop Node from receiving log
-	ReadOnly                   // make Node refuse writes, as far as that goes
-	FlushWAL                   // have Node, the old leader, flush all and tell how far that is: Input.Mark
-	ResumeReplay               // have Node replay what it has received without delay or pause
+	Wait             Do = iota // do nothing for now
+	Decide                     // commit Step.Decree
+	StopReceiver               // detach Node: stop its WAL receiver
+	ReadOnly                   // turn on default_transaction_read_only on Node
+	FlushWAL                   // flush the WAL of Node, the former leader, and store its end in Input.Mark
+	ResumeReplay               // resume paused replay on Node
 	PromoteNode                // promote Node
-	PrepareLeader              // make Node fit to lead: not read-only, the right synchronous standbys
-	RepointNode                // have Node stream from Step.To
+	PrepareLeader              // make Node writable and set its synchronous_standby_names to Step.To
+	RepointNode                // make Node stream from Step.To
 	DropSlot                   // drop the replication slot Step.To on Node
-	RecordChange               // write the record
-	Refuse                     // tell who wished for a switchover that it will not be
-	CreateMarkerSlot           // give Node a mark, Identity.Mark, in place of Step.To, if that is one
-	SetStandbySlots            // have Node's logical replication wait for the slots Step.To only
+	RecordChange               // add the change to the failover history
+	Refuse                     // reject the switchover request
+	CreateMarkerSlot           // create a marker slot (Identity.Mark) on Node, replacing Step.To if that is set
+	SetStandbySlots            // set synchronized_standby_slots on Node to Step.To
 )
 
 func (d Do) String() string {
 	return [...]string{"wait", "decide", "quiet", "read-only", "mark", "hasten", "promote", "ready", "repoint", "drop slot", "record", "refuse", "identify", "unlist"}[d]
 }
 
-// Step is the one thing to do now.
+// Step is the next action of the plan, with the reason for it.
 type Step struct {
 	Do      Do
 	Phase   Phase
-	Node    string // whom it is done to
-	To      string // RepointNode: the leader; PrepareLeader: the synchronous_standby_names to set; DropSlot: the slot; SetStandbySlots: the slots
-	Decree  Decree // Decide
-	Blocked bool   // a person is needed, or time
+	Node    string // address of the node to act on
+	To      string // the action's argument; see the constants of Do
+	Decree  Decree // the new decree, for Decide
+	Blocked bool   // no progress is possible until an operator acts or a node returns
 	Why     string
 }
 
-// Next tells the one thing to do now. Only the coordinator may do it.
+// Next returns the next step for the given state. It has no side effects. Only the coordinator may
+// execute the step.
 func Next(in Input) Step {
 	c := in.Decree.Change
 	if s, ok := in.checkLeaderRenamed(); ok {
@@ -234,9 +224,9 @@ func Next(in Input) Step {
 	}
 }
 
-// adoptLeader makes the node that leads the decree's leader, when there is none: at the
-// first start, and in mode Observe. A node on an older timeline than one that was
-// ever decreed is an old leader.
+// adoptLeader decrees the node that already accepts writes, if the decree has no leader and no
+// change is in progress, as at the first start. A node on a timeline older than the decree's is a
+// former leader and is ignored.
 func (in *Input) adoptLeader() Step {
 	leader, why := in.soleLeader()
 	if leader == nil {
@@ -250,7 +240,8 @@ func (in *Input) adoptLeader() Step {
 
 const reasonNotChecked = "not every node was looked at yet"
 
-// soleLeader is the only node that claims to lead the newest timeline.
+// soleLeader returns the only node that is a leader on the newest timeline, or else nil and the
+// reason.
 func (in *Input) soleLeader() (*Node, string) {
 	newest := in.Decree.Timeline
 	for i := range in.Nodes {
@@ -290,8 +281,9 @@ func (in *Input) soleLeader() (*Node, string) {
 	return leader, ""
 }
 
-// superviseLeader looks after a leader that is decreed: is it there, is a switchover wished
-// for, do the others follow it, is the change that made it leader recorded?
+// superviseLeader plans the next step while the decree has a leader. In order, it checks whether
+// the leader is lost, finishes the last change, starts a requested switchover, and does routine
+// upkeep.
 func (in *Input) superviseLeader() Step {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil {
@@ -319,9 +311,9 @@ func (in *Input) superviseLeader() Step {
 	return in.planUpkeep()
 }
 
-// checkExternalPromotion notices that somebody else has promoted a node: one that leads a newer
-// timeline than the decree's, or the same one beside the decreed leader. Whatever was
-// under way is over then.
+// checkExternalPromotion detects a node that was promoted outside the plan: a leader on a newer
+// timeline than the decree's, or a second leader on the same timeline. It then returns a fence step
+// that replaces any change in progress.
 func (in *Input) checkExternalPromotion() (Step, bool) {
 	d := &in.Decree
 	if d.Leader == "" && (d.Change == nil || d.Change.Trigger == Observed) {
@@ -350,7 +342,8 @@ func (in *Input) checkExternalPromotion() (Step, bool) {
 	return Step{}, false
 }
 
-// publishObservedLeader publishes what somebody else has promoted, once nobody writes elsewhere.
+// publishObservedLeader decrees an externally promoted node as the leader, once the fence is in
+// effect.
 func (in *Input) publishObservedLeader() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -373,7 +366,7 @@ func (in *Input) waitForFence() Step {
 	return Step{Phase: Fence, Why: "waiting until every proxy has stopped to write"}
 }
 
-// newChange begins a change of the decreed leader.
+// newChange returns a Change that starts to replace the decreed leader.
 func (in *Input) newChange(trigger Trigger, why string) *Change {
 	c := &Change{
 		Trigger: trigger, Phase: Fence, Why: why, Began: in.Wall,
@@ -389,7 +382,8 @@ func (in *Input) newChange(trigger Trigger, why string) *Change {
 	return c
 }
 
-// decreeStep is the step that has a decree recorded.
+// decreeStep returns a Decide step for a new decree. The epoch is incremented if the leader, the
+// timeline or the system identifier changes.
 func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Change, why string, args ...any) Step {
 	d := Decree{Epoch: in.Decree.Epoch, System: in.systemID(), Leader: leader, Timeline: timeline, Change: c}
 	if was := in.Decree; leader != was.Leader || timeline != was.Timeline || d.System != was.System {
@@ -398,8 +392,8 @@ func (in *Input) decreeStep(phase Phase, leader string, timeline uint32, c *Chan
 	return Step{Do: Decide, Phase: phase, Node: leader, Decree: d, Why: fmt.Sprintf(why, args...)}
 }
 
-// systemID is the identifier of the database system: the decreed one, or else that of
-// most nodes.
+// systemID returns the decree's system identifier or, if it has none, the most common one among the
+// nodes.
 func (in *Input) systemID() uint64 {
 	if in.Decree.System != 0 {
 		return in.Decree.System
@@ -417,7 +411,7 @@ func (in *Input) systemID() uint64 {
 	return best
 }
 
-// inCluster reports whether n was ever seen and is of this system.
+// inCluster reports whether n has been seen and has the cluster's system identifier.
 func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }
 
 func (in *Input) node(address string) *Node {
@@ -429,7 +423,7 @@ func (in *Input) node(address string) *Node {
 	return nil
 }
 
-// bytesBehind is how far b is behind a.
+// bytesBehind returns a - b, or 0 if b is not behind a.
 func bytesBehind(a, b lsn.LSN) uint64 {
 	if a <= b {
 		return 0

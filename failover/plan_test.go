@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// killLeader ends the leader when the first follower has received less than the second.
+// killLeader stops the leader while the first follower lags the second by behind bytes.
 func (w *world) killLeader(behind lsn.LSN) {
 	w.write(5000)
 	w.replicate()
@@ -27,7 +27,7 @@ func TestFailoverPlan(t *testing.T) {
 		name    string
 		prepare func(w *world)
 		leader  string
-		blocked string // part of why; "" for none
+		blocked string // expected substring of the reason; "" if the plan is not blocked
 	}{
 		{"the furthest", func(w *world) { w.killLeader(400) }, "n3:5432", ""},
 		{"of equals the first", func(w *world) { w.killLeader(0) }, "n2:5432", ""},
@@ -139,8 +139,7 @@ func TestFailoverPlan(t *testing.T) {
 	}
 }
 
-// A leader that some proxies cannot reach is not lost, nor one that a follower hears
-// from.
+// The leader is not lost while a majority of the proxies can reach it or a follower hears from it.
 func TestNotLost(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.servers[0].up = false
@@ -174,7 +173,7 @@ func TestNotLost(t *testing.T) {
 	}
 }
 
-// The old leader comes back while nobody can be promoted.
+// The former leader returns while the failover is blocked.
 func TestReturn(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.settings.RequireAll = true
@@ -245,13 +244,14 @@ func TestSwitchoverPlan(t *testing.T) {
 	}
 }
 
-// Whatever fails, and however often the coordinator changes in the middle of it: nobody
-// is promoted who should not be, and once all is well there is a leader.
+// Under random faults and coordinator changes, no wrong node is promoted, and there is a leader
+// once the faults end.
 func TestPlanHolds(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) { runRandomHistory(rt, rt, nil) })
 }
 
-// runRandomHistory plays a random history; a bug may be put in.
+// runRandomHistory applies random events, heals all servers and checks that a leader results.
+// injectBug, if not nil, corrupts the plan's input.
 func runRandomHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
 	w := newWorld(j, rapid.IntRange(2, 4).Draw(rt, "servers"), rapid.IntRange(1, 3).Draw(rt, "proxies"))
 	w.injectBug = injectBug
@@ -267,7 +267,7 @@ func runRandomHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)) {
 	}
 }
 
-// applyRandomEvents is a random one, of the events up to a number.
+// applyRandomEvents applies a random sequence of the event kinds numbered 0 to events.
 func (w *world) applyRandomEvents(rt *rapid.T, events int) {
 	someone := rapid.IntRange(0, len(w.servers)-1)
 	for range rapid.IntRange(5, 60).Draw(rt, "events") {
@@ -289,7 +289,7 @@ func (w *world) applyRandomEvents(rt *rapid.T, events int) {
 		case 5, 6:
 			w.write(lsn.LSN(rapid.IntRange(1, 5000).Draw(rt, "bytes")))
 		case 7:
-			s := w.servers[someone.Draw(rt, "who")] // receives a part of what there is
+			s := w.servers[someone.Draw(rt, "who")] // this server receives half of its missing WAL
 			if w.isStreaming(s) {
 				w.receive(s, s.received+(w.serverAt(s.upstream).received-s.received)/2)
 			}
@@ -308,9 +308,9 @@ func (w *world) applyRandomEvents(rt *rapid.T, events int) {
 			s, from := w.servers[someone.Draw(rt, "who")], w.servers[someone.Draw(rt, "from")]
 			if s != from && from.isResponsive() && (!s.leader || !s.up) {
 				w.rebuild(s, from)
-				s.mark = from.mark // a copy of the disk, with its slots
+				s.mark = from.mark // a disk-level copy includes the slots
 			}
-		case 15: // by the documented way: the name is the server's own
+		case 15: // a rejoin as documented: the server keeps its own name
 			s, from := w.servers[someone.Draw(rt, "who")], w.serverAt(w.decree.Leader)
 			if from != nil && s != from && from.isResponsive() && from.leader {
 				w.rebuild(s, from)
@@ -329,7 +329,7 @@ func (w *world) applyRandomEvents(rt *rapid.T, events int) {
 	}
 }
 
-// A bug that is put in on purpose is found: what never fails shows nothing.
+// The random histories detect deliberately injected bugs, which shows that they test something.
 func TestPlanFindsBugs(t *testing.T) {
 	for name, injectBug := range map[string]func(*Input){
 		"choice inverted": func(in *Input) {
@@ -365,8 +365,8 @@ func TestPlanFindsBugs(t *testing.T) {
 	}
 }
 
-// A frozen leader thaws when the target is chosen and not yet promoted. The follower
-// that was not chosen must not get ahead of it, and does if its receiver goes on.
+// A frozen leader resumes after the target is chosen but before it is promoted. The other follower
+// must not get ahead of the target, which it does if its WAL receiver is not stopped.
 func TestThaw(t *testing.T) {
 	notStopped := func(in *Input) {
 		for i := range in.Nodes {
@@ -394,7 +394,7 @@ func TestThaw(t *testing.T) {
 	}
 }
 
-// failureRecorder notes the first thing that fails, of those whose text has of in it.
+// failureRecorder records the first failure whose format string contains filter.
 type failureRecorder struct{ filter, first string }
 
 func (f *failureRecorder) Helper() {}
@@ -405,8 +405,8 @@ func (f *failureRecorder) Errorf(format string, args ...any) {
 	}
 }
 
-// Wherever the coordinator is replaced, before or after what it did took effect, the
-// same node is promoted and the same record is written.
+// The coordinator is replaced before or after each step. The same node is always promoted, and the
+// change is recorded.
 func TestResume(t *testing.T) {
 	for name, begin := range map[string]func(*world){
 		"failover":   func(w *world) { w.killLeader(400) },

@@ -23,41 +23,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// probe looks at one node, again and again, over a connection of its own.
+// probe runs periodic health checks on one node over its own connection. Its methods that use only
+// mu and the channels are safe for concurrent use.
 type probe struct {
 	r           *Runner
 	address     string
-	patroniURL  string             // http://host:port of Patroni's beside the node; "": none is asked
-	cancel      context.CancelFunc // ends its goroutines
+	patroniURL  string             // base URL of the node's Patroni agent; "" if there is none
+	cancel      context.CancelFunc // stops the probe's goroutines
 	fastPolling atomic.Bool
-	wake        chan struct{} // one slot: look now
+	wake        chan struct{} // requests an immediate check; has capacity 1
 
-	// Of the goroutine that looks: what deep was told, and where the node was then.
+	// The cache of cachedReplayTimeline: the replay LSN at the last query, and the result. Only the
+	// probe's goroutine uses these.
 	timelineQueriedAt lsn.LSN
 	replayTimeline    uint32
 
 	mu struct {
 		sync.Mutex
 		Node
-		answered topology.Instant // when it answered last, and not as a follower; 0: never
-		began    topology.Instant // when it was first looked at
-		history  uint32           // the timeline whose history Switched is from
-		sync     Sync             // when it last led
+		answered topology.Instant // when the node last responded other than as a follower; 0 if never
+		began    topology.Instant // when the probe started
+		history  uint32           // the timeline that Switched belongs to
+		sync     Sync             // synchronous replication state when the node was last a leader
 		refused  map[Do]refusal
-		denial   string           // how the agent beside it denies that it leads; "" if it does not
-		denied   topology.Instant // since when it has
+		denial   string           // see Node.Denial
+		denied   topology.Instant // see Node.Denied
 	}
 }
 
-// refusal is why a node would not let something be done to it. It is tried again
-// after a while: rights may have been granted.
+// refusal records why and when an action failed on a node. It expires, because missing privileges
+// may be granted later.
 type refusal struct {
 	why string
 	at  topology.Instant
 }
 
-// refusalTTL is how long a refusal is; one of what nothing hangs on for long, since each
-// attempt is told of.
+// refusalTTL returns how long a refused action is not retried. Nonessential actions wait longer,
+// because every failed attempt is logged.
 func refusalTTL(do Do) time.Duration {
 	if do == CreateMarkerSlot || do == SetStandbySlots {
 		return time.Hour
@@ -72,7 +74,7 @@ func newProbe(r *Runner, address, agent string) *probe {
 	return p
 }
 
-// snapshot is what the looks have shown so far.
+// snapshot returns the node's current state, with the refusals that have not expired.
 func (p *probe) snapshot() Node {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -87,30 +89,31 @@ func (p *probe) snapshot() Node {
 	return n
 }
 
-// recordRefusal notes that something cannot be done to the node.
+// recordRefusal records that an action failed on the node.
 func (p *probe) recordRefusal(do Do, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.refused[do] = refusal{why, topology.Now()}
 }
 
-// clearRefusals forgets what was refused: under another decree something else is asked for. A
-// follower may not have been pointed to a leader just because that one was gone.
+// clearRefusals discards all refusals, which may not apply under a new decree. For example,
+// repointing may have failed only because the former leader was down.
 func (p *probe) clearRefusals() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.mu.refused)
 }
 
-// resetSilence notes that the node was decreed the leader: it has not been silent as one so far.
+// resetSilence restarts the node's silence timer. It is called when the node becomes the decreed
+// leader.
 func (p *probe) resetSilence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.answered = topology.Now()
 }
 
-// leaderSight tells how the node, as the leader, looks from here. Silence before awake does
-// not count.
+// leaderSight returns this proxy's report on the node as the leader. Silence before awake, the end
+// of the proxy's latest stall, does not count.
 func (p *probe) leaderSight(timeline uint32, now, awake topology.Instant, interval time.Duration) Sight {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -125,15 +128,15 @@ func (p *probe) leaderSight(timeline uint32, now, awake topology.Instant, interv
 	return s
 }
 
-// requestCheck asks for a look as soon as possible.
+// requestCheck requests a health check as soon as possible.
 func (p *probe) requestCheck() {
 	select {
 	case p.wake <- struct{}{}:
-	default: // it has been told already
+	default: // a request is already pending
 	}
 }
 
-// run looks over one connection after another until ctx ends.
+// run checks the node, reconnecting as needed, until ctx ends.
 func (p *probe) run(ctx context.Context) {
 	p.mu.Lock()
 	p.mu.began = topology.Now()
@@ -144,7 +147,7 @@ func (p *probe) run(ctx context.Context) {
 			return
 		}
 		if checks > 1 && !isTimeout(err) {
-			continue // it may have been ended by an administrator; try again at once
+			continue // an administrator may have terminated the connection; reconnect at once
 		}
 		p.recordFailure(err)
 		p.sleepUntilNextCheck(ctx)
@@ -166,7 +169,7 @@ func (p *probe) recordFailure(err error) {
 	p.wakeRunner()
 }
 
-// classifySilence tells what an error says of whether there is a server.
+// classifySilence returns the kind of failure that a health check's error indicates.
 func classifySilence(err error) Silence {
 	var refused *pgconn.PgError
 	switch {
@@ -179,9 +182,9 @@ func classifySilence(err error) Silence {
 	}
 }
 
-// isServerAlive reports whether it was a server at work that refused: one with too many
-// connections, for one, is not lost. One that starts or stops (57P01 to 57P03) does not
-// take part.
+// isServerAlive reports whether err came from a running server, such as "too many connections".
+// Such a server is not lost. The errors of a server that is starting or stopping (57P01 to 57P03)
+// do not count.
 func isServerAlive(err error) bool {
 	var refused *pgconn.PgError
 	return err == errAmbiguous || errors.As(err, &refused) && !strings.HasPrefix(refused.Code, "57P")
@@ -196,7 +199,7 @@ func firstLine(err error) string {
 	return line
 }
 
-// wakeRunner wakes the runner.
+// wakeRunner makes the Runner plan again.
 func (p *probe) wakeRunner() {
 	select {
 	case p.r.wake <- struct{}{}:
@@ -204,7 +207,8 @@ func (p *probe) wakeRunner() {
 	}
 }
 
-// pollConnection looks over one connection until it fails, and tells how often.
+// pollConnection opens a connection and checks the node over it, until a check fails or the
+// connection should be replaced. It returns the number of successful checks.
 func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 	if _, ambiguous := p.watcherServer(); ambiguous {
 		return 0, errAmbiguous
@@ -216,7 +220,7 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 		return 0, err
 	}
 	defer CloseConn(conn)
-	p.timelineQueriedAt, p.replayTimeline = 0, 0 // another server may be there now
+	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
 	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherMovedOn()); checks++ {
 		if err := p.check(ctx, conn); err != nil {
 			return checks, err
@@ -230,7 +234,8 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 	return checks, nil
 }
 
-// sleepUntilNextCheck pauses until the next look; false when ctx has ended.
+// sleepUntilNextCheck waits until the next check is due or requested. It returns false if ctx has
+// ended.
 func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 	pause := p.r.interval()
 	if p.fastPolling.Load() {
@@ -250,14 +255,14 @@ func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
 	return true
 }
 
-// checksPerTimeout is how often within Settings.Timeout nodes are looked at while a follower is away
-// and durability is sync. What the leader streams to when it is lost should be known to a
-// tenth of a second: a server takes as long to start and to catch up.
+// checksPerTimeout is the number of checks per Settings.Timeout while durability is sync and a
+// follower is not streaming. The leader's standbys should be known to within 100 ms at the default
+// timeout, because a server can start and catch up in about that time.
 const checksPerTimeout = 30
 
-// cachedReplayTimeline is the timeline that a follower without a receiver replays, which may be a newer
-// one than any look has shown: its leader may have been lost right after it led it there.
-// It is asked for again when the follower has replayed more.
+// cachedReplayTimeline returns the timeline that a follower without a WAL receiver is replaying. It
+// may be newer than any check has shown, if the leader was lost right after a timeline switch. The
+// timeline is queried again whenever the replay LSN has changed.
 func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
 	if !n.Receiving && p.timelineQueriedAt != n.Replayed {
 		p.timelineQueriedAt, p.replayTimeline = n.Replayed, p.queryReplayTimeline(ctx, n.Identity.Run)
@@ -265,9 +270,9 @@ func (p *probe) cachedReplayTimeline(ctx context.Context, n *Node) uint32 {
 	return p.replayTimeline
 }
 
-// queryReplayTimeline asks a follower for the timeline it replays, which only IDENTIFY_SYSTEM
-// tells when there is no receiver ("Streaming Replication Protocol" in the manual). 0
-// if the login may not replicate.
+// queryReplayTimeline returns a follower's replay timeline. Without a WAL receiver, only
+// IDENTIFY_SYSTEM reports it ("Streaming Replication Protocol" in the manual). The result is 0 on
+// any error, for example if the role lacks REPLICATION.
 func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
 	conn, err := p.r.connectToRun(ctx, p.address, "database", run)
 	if err != nil {
@@ -282,7 +287,8 @@ func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
 	return uint32(timeline)
 }
 
-// updateSwitchPoint finds out where a leader's timeline began, once. It leaves time to look whether the leader lives.
+// updateSwitchPoint queries the LSN at which a leader's timeline began, once per timeline. It takes
+// at most half of Timeout, so that the leader does not appear unreachable meanwhile.
 func (p *probe) updateSwitchPoint(ctx context.Context) {
 	n := p.snapshot()
 	p.mu.Lock()
@@ -295,7 +301,7 @@ func (p *probe) updateSwitchPoint(ctx context.Context) {
 	defer cancel()
 	end, err := p.r.querySwitchPoint(ctx, p.address, n.Timeline)
 	if isTimeout(err) || err == errOtherServer {
-		return // it is asked again after the next look
+		return // retried after the next check
 	}
 	if err != nil {
 		p.r.o.Log.Warn("the timeline history cannot be read", "node", p.address, "error", err)
@@ -325,8 +331,8 @@ func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline 
 	return h.Ancestors[len(h.Ancestors)-1].End, nil
 }
 
-// What follows is asked in two statements, the receiver first: a receiver that is
-// gone by then writes nothing after the positions were taken.
+// A health check runs these two queries in order. If the first finds no WAL receiver, the LSNs from
+// the second are final.
 const (
 	receiverQuery = `SELECT r.pid IS NOT NULL AND r.status IS DISTINCT FROM 'connecting', r.status IS NOT DISTINCT FROM 'streaming',
  COALESCE(r.sender_host, ''), COALESCE(r.sender_port, 0), COALESCE(r.received_tli, 0),
@@ -355,7 +361,7 @@ const (
  FROM (SELECT pg_is_in_recovery() AS follower OFFSET 0) AS node, pg_control_system()`
 )
 
-// check looks once.
+// check runs one health check and records the result.
 func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, p.r.o.Timeout)
 	defer cancel()
@@ -378,12 +384,12 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	if err := json.Unmarshal([]byte(senders), &n.Senders); err != nil {
 		return err
 	}
-	n.System = uint64(system) // a bigint that is printed signed
+	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)
 	n.Heard = time.Duration(heard * float64(time.Second))
 	if senderPort == n.Port && isOwnAddress(n.Sender, n.Host) {
-		n.Streaming, n.Receiving = false, false // from itself, so that nothing ever comes
+		n.Streaming, n.Receiving = false, false // the node streams from itself, so it receives nothing
 	}
 	if n.Sender != "" {
 		n.Sender = net.JoinHostPort(n.Sender, strconv.Itoa(senderPort))
@@ -409,14 +415,14 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-// isOwnAddress reports whether a server finds itself at host, where own is its address. A loopback
-// address is its own host's; but where own is one, too, servers may have one each.
+// isOwnAddress reports whether host refers to the server whose IP address is own. A loopback
+// address does, unless own is a different loopback address, as when several servers share a host.
 func isOwnAddress(host, own string) bool {
 	loopback := func(text string) bool { ip := net.ParseIP(text); return ip != nil && ip.IsLoopback() }
 	return host != "" && (host == own || host == "localhost" || host[0] == '/' || loopback(host) && !loopback(own))
 }
 
-// recordCheck takes in what a look has shown.
+// recordCheck merges the result of a successful health check into the probe's state.
 func (p *probe) recordCheck(n Node) {
 	var others []Node
 	if !n.Follower {
@@ -444,8 +450,8 @@ func (p *probe) recordCheck(n Node) {
 	}
 }
 
-// connect opens a connection to a node. replication is the startup parameter of that
-// name: for "database" pg_hba.conf needs no entry but the one that lets us in anyway.
+// connect opens a connection to a node. replication is the startup parameter of that name; the
+// value "database" needs no extra entry in pg_hba.conf.
 func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx.Conn, error) {
 	name, host, port, err := servers.Split(address)
 	if err != nil {
@@ -477,12 +483,12 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 	return conn, servers.Telling(err, plain)
 }
 
-// baseConninfo is what connect starts from, because pgx insists on a configuration it has
-// parsed. It overrules what the environment holds for other clients.
+// baseConninfo is parsed to get an initial configuration, because pgx accepts only configurations
+// that it has parsed. It overrides the PG* environment variables.
 const baseConninfo = `host=/ port=5432 user=x dbname=x passfile=/dev/null sslmode=disable sslcert='' sslkey='' sslrootcert=''
  connect_timeout=0 target_session_attrs=any channel_binding=prefer require_auth='' min_protocol_version=3.0 max_protocol_version=3.0`
 
-// CloseConn closes within a moment, also when the node does not answer.
+// CloseConn closes conn, waiting at most 100 ms for an unresponsive server.
 func CloseConn(conn *pgx.Conn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()

@@ -7,10 +7,9 @@ import (
 	"time"
 )
 
-// planPromotion opens the target that the decree names, and publishes it once it writes on
-// a timeline of its own. There is no way back from here, unless the target refuses:
-// one that does not answer may have been promoted, and another one beside it would open
-// a timeline of the same number.
+// planPromotion promotes the decreed target and publishes it once it is on a new timeline. The
+// change can be aborted only if the target refuses promotion. An unreachable target may already be
+// promoted, and promoting another node would create a second timeline with the same number.
 func (in *Input) planPromotion() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -37,20 +36,20 @@ func (in *Input) planPromotion() Step {
 		return Step{Do: StopReceiver, Phase: Promotion, Node: n.Address, Why: "so that it is promoted now or not at all"}
 	case n.Held && n.Refused[ResumeReplay] == "":
 		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "its replay is delayed or paused"}
-	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ends a delay
+	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ignores the apply delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
 	}
 	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("at %v", n.Received)}
 }
 
-// hasReplayStopped reports whether a follower's replay has come to its end. What it has received
-// may end in the middle of a record, which nobody can replay. Nothing hangs on this: a
-// server that is promoted replays all that it has first; it only takes longer then.
+// hasReplayStopped reports whether a follower's replay LSN has been unchanged for a quarter of
+// Timeout. Received WAL may end in a partial record, which is never replayed. A wrong answer is
+// harmless, because a promotion first replays all available WAL.
 func (in *Input) hasReplayStopped(n *Node) bool {
 	return in.Now.Since(max(n.Calm, in.Since)) >= in.Timeout/4
 }
 
-// publishLeader lets everybody write to the promoted node.
+// publishLeader prepares the promoted node for writes and then decrees it as the leader.
 func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
 	names := in.standbyNamesFor(n)
@@ -67,10 +66,10 @@ func (in *Input) publishLeader(n *Node) Step {
 	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s leads timeline %d", n.Address, n.Timeline)
 }
 
-// standbyNamesFor is what synchronous_standby_names must be on the new leader: what it was
-// on the old one, which was set there and not replicated. Without durability sync it
-// is left alone. The old leader's name is the one that it bore when it led: somebody else
-// may answer at its address.
+// standbyNamesFor returns the synchronous_standby_names that the new leader n needs. With
+// durability sync, that is derived from the former leader's value, because the setting is not
+// replicated. Otherwise it is n's current value. The former leader's name is the one recorded while
+// it led, since a different server may now be at its address.
 func (in *Input) standbyNamesFor(n *Node) string {
 	if !in.Sync {
 		return n.Names
@@ -86,7 +85,8 @@ func (in *Input) standbyNamesFor(n *Node) string {
 	return r.forNewLeader(n.Name, sync.Own)
 }
 
-// finishChange repoints the followers, has the change recorded, and ends it.
+// finishChange repoints the followers, records the change in the history, and removes it from the
+// decree.
 func (in *Input) finishChange() Step {
 	if s, ok := in.planRepoint(0); ok {
 		return s
@@ -100,8 +100,8 @@ func (in *Input) finishChange() Step {
 	return in.decreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s leads timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
 
-// planUpkeep keeps followers on the leader, old leaders from being written to, and those that
-// follow now from holding log for nobody.
+// planUpkeep returns the next routine step while no change is in progress: repointing a follower,
+// making a former leader read-only, or maintaining replication slots.
 func (in *Input) planUpkeep() Step {
 	if s, ok := in.planRepoint(in.Timeout); ok {
 		return s
@@ -127,8 +127,8 @@ func (in *Input) planUpkeep() Step {
 	return in.planStandbySlots()
 }
 
-// sharesMarker reports whether a node's disk is a copy of that of one before it, or the other way
-// round, with the mark on it.
+// sharesMarker reports whether node i has the same marker slot as a different server earlier in
+// Nodes. That happens when a disk was copied with its slots.
 func (in *Input) sharesMarker(i int) bool {
 	n := &in.Nodes[i]
 	return slices.ContainsFunc(in.Nodes[:i], func(o Node) bool {
@@ -136,8 +136,9 @@ func (in *Input) sharesMarker(i int) bool {
 	})
 }
 
-// planStandbySlots has the leader's logical replication not wait for the slot by which the leader
-// itself received before: where all servers have the same list, it is in it.
+// planStandbySlots removes from the leader's synchronized_standby_slots the slot that the leader
+// itself used as a follower. The slot is listed if all servers share one setting, and logical
+// replication would wait for it forever.
 func (in *Input) planStandbySlots() Step {
 	n := in.node(in.Decree.Leader)
 	slots := splitNames(n.Awaited)
@@ -149,9 +150,9 @@ func (in *Input) planStandbySlots() Step {
 	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "it received by slot " + n.Slot + " itself"}
 }
 
-// planSlotDrop finds a follower that led once and still holds log for one of the others,
-// which receive from the leader now: it would for ever, and fill its disk. Before any of
-// them is pointed there again its slot is made again.
+// planSlotDrop finds an inactive slot on a follower, typically a former leader, that belongs to a
+// node that no longer streams from it. Such a slot would retain WAL until the disk is full.
+// Repointing creates the slot again when it is needed.
 func (in *Input) planSlotDrop() (Step, bool) {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
@@ -169,8 +170,9 @@ func (in *Input) planSlotDrop() (Step, bool) {
 	return Step{}, false
 }
 
-// planRepoint finds a follower that has received nothing of the present timeline for a
-// while and does not look for it at the leader.
+// planRepoint finds a follower that is not configured to stream from the leader and is not
+// receiving the current timeline from elsewhere. A follower that stopped streaming less than grace
+// ago is skipped, unless it was detached.
 func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 	if in.Mode == Observe {
 		return Step{}, false
@@ -182,7 +184,7 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 			continue
 		}
 		if n.Streaming && n.Timeline == in.Decree.Timeline && n.Sender != in.formerLeader() {
-			continue // from another follower, or by an address that is not among ours
+			continue // it streams from another follower, or from the leader under another address
 		}
 		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
 			continue

@@ -8,13 +8,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/election"
 )
 
-// What a change has lost at most is told by where the old leader's log ended, as far as anybody
-// knows: what proxies saw of it, and up to where they have acknowledged commits
-// (session.Server.Acknowledged), which they report with what they see of the leader. A proxy
-// that was cut off reports later (amend); for that the entry holds where the new timeline
-// branched off.
+// The WAL lost in a leader change is bounded by the former leader's highest known LSN. That comes
+// from the proxies' health checks and from the commits that they acknowledged to clients
+// (Options.Acknowledged). A partitioned proxy may report its commits later, so each history entry
+// stores the LSN at which the new timeline began, and amendLostBytes corrects the entry.
 
-// schema is the record. It is kept on the leader, and so on every follower.
+// schema creates the history tables. They are written on the leader and replicated to the
+// followers.
 var schema = []string{
 	`CREATE SCHEMA IF NOT EXISTS lsnproxy`,
 	`CREATE TABLE IF NOT EXISTS lsnproxy.replication_node (
@@ -45,8 +45,8 @@ var schema = []string{
 	`CREATE INDEX IF NOT EXISTS failover_log_promoted ON lsnproxy.failover_log (promoted_at)`,
 }
 
-// recordChange writes the record of the change that is over, in the replicated decrees. The
-// keeper takes it into the database from there.
+// recordChange adds the completed change to the failover history that the election replicates. The
+// historyWriter later copies it to the database.
 func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 	c := in.Decree.Change
 	f := election.Failover{
@@ -56,11 +56,11 @@ func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 	}
 	if n := in.node(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
-		if f.Timeline != f.From { // which may not have been known when the leader was published
+		if f.Timeline != f.From { // Switched may have been unknown when the leader was published
 			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 		}
 	} else if c.Trigger == Observed && f.Timeline != f.From {
-		f.Unplaced = true // nobody measured it before it was promoted
+		f.Unplaced = true // the node's LSN before its promotion is unknown
 	}
 	if err := r.decider.Record(ctx, f); err != nil {
 		return err
@@ -70,8 +70,8 @@ func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 	return nil
 }
 
-// amendLostBytes raises what was lost in changes that are over, when a proxy tells of more that it
-// has acknowledged: one that was cut off meanwhile, or that has only just found out.
+// amendLostBytes raises the recorded loss of past changes when a proxy reports more acknowledged
+// commits, for example after a network partition.
 func (r *Runner) amendLostBytes(ctx context.Context, state *election.State, in *Input) {
 	for _, f := range state.Failovers {
 		lost, unplaced := bytesBehind(in.ackedLSN(f.From), f.Branch), slices.Contains(in.Unplaced, f.From)

@@ -9,44 +9,45 @@ import (
 	"time"
 )
 
-// Rejoin says how to make an old leader, or a follower that has diverged or was away for
-// long, a follower of the present leader. It works on files and so runs on the server's
-// own host, as the server's user.
+// Rejoin holds the options for turning a former leader, or a follower that has diverged or fallen
+// too far behind, into a follower of the current leader. It works on files, so it must run on the
+// server's host as the server's operating system user.
 //
-// What belongs to the server stays its own, in whatever file it stands: its name, port and
-// addresses, certificates, slot, tablespaces' places. Only the data comes from the leader.
+// The server keeps its own configuration, whichever file holds it: name, port, listen addresses,
+// certificates, replication slot and tablespace locations. Only the data comes from the leader.
 type Rejoin struct {
-	Data   string // the server's data folder
-	Source string // connection string to the leader, for rewinding and for replication
-	Bin    string // folder of PostgreSQL's programs
-	Slot   string // to receive by; "": the one the server is configured with, if any
+	Data   string // the server's data directory
+	Source string // connection string of the leader, for pg_rewind and for replication
+	Bin    string // directory of PostgreSQL's programs
+	Slot   string // replication slot to stream from; "" means the server's primary_slot_name, if any
 	Log    *slog.Logger
 
-	// Config is the server's configuration file; "": where the server had it when it ran
-	// last, in the data folder, or where Debian has it.
+	// Config is the server's configuration file. If it is empty, Rejoin tries the file that the
+	// server last ran with, then the data directory, then Debian's location.
 	Config string
 
-	// TablespaceMapping has OLD=NEW for tablespaces that the leader has and this server
-	// does not: where they are put on this host instead of OLD.
+	// TablespaceMapping holds OLD=NEW pairs for tablespaces that the leader has and this server
+	// lacks. The tablespace at OLD on the leader is created at NEW on this host.
 	TablespaceMapping []string
 
-	// Keep is how many former data folders stay beside the present one when copies have
-	// taken their places; 0 stands for one, and less for none.
+	// Keep is how many old data directories to keep after base backups have replaced them. Zero
+	// means one, and a negative value means none.
 	Keep int
 
-	// Timeout is how long the server may make no progress before it follows; 0: a minute.
+	// Timeout is how long the starting server may go without progress. Zero means one minute.
 	Timeout time.Duration
 
-	// NoSync leaves it to the system when files get to the disk: for tests.
+	// NoSync passes --no-sync to pg_rewind and pg_basebackup. It is meant for tests.
 	NoSync bool
 
-	// Command prepares a program; nil for one that runs as ourselves.
+	// Command builds the command that runs a PostgreSQL program. If it is nil, exec.Command is
+	// used.
 	Command func(program string, args ...string) *exec.Cmd
 }
 
-// Run stops the server if it runs and makes it a follower, which is not started. If
-// it cannot be rewound, a fresh copy of the leader takes the place of its folder, which
-// is kept beside it if it may hold what nobody else has.
+// Run stops the server if it is running and configures it as a follower, without starting it. If
+// pg_rewind cannot be used, a base backup of the leader replaces the data directory. The old
+// directory is kept next to the new one if it may hold data that no other server has.
 func (r *Rejoin) Run(ctx context.Context) error {
 	j, err := r.newJob(ctx)
 	if err != nil {
@@ -56,9 +57,8 @@ func (r *Rejoin) Run(ctx context.Context) error {
 	return j.run(ctx)
 }
 
-// Follow does what Run does, starts the server, with options for its command line, and
-// waits until it receives from the leader what is written there. "" stands for the
-// options that it ran with last.
+// Follow calls Run, starts the server with the given command-line options, and waits until it
+// streams current WAL from the leader. Empty options mean those that the server last ran with.
 func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	j, err := r.newJob(ctx)
 	if err != nil {
@@ -72,7 +72,8 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	if !errors.Is(err, errWALRemoved) || j.copied {
 		return err
 	}
-	// It was there a moment ago.
+	// The leader removed the needed WAL after the rewind checked for it. Fall back to a base
+	// backup.
 	if err := j.stop(ctx); err != nil {
 		return err
 	}
@@ -82,8 +83,8 @@ func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	return j.startAndAwaitStreaming(ctx, options)
 }
 
-// Start starts a server that was made a follower by Run, with options for its command
-// line, and waits until it accepts connections.
+// Start starts a server that Run has made a follower, with the given command-line options, and
+// waits until it accepts connections.
 func (r *Rejoin) Start(ctx context.Context, options string) error {
 	r.setDefaults()
 	h, err := r.findServer(ctx)
@@ -105,25 +106,25 @@ func (r *Rejoin) setDefaults() {
 	}
 }
 
-// job is one time that a server rejoins.
+// job is the state of one rejoin of one server.
 type job struct {
 	*localServer
 	leader *leaderConn
 
-	segmentSize    uint64   // of a segment of log
-	hasArchive     bool     // the server can restore log from one
-	standbyName    string   // by which the leader will know it
-	upstream       Conninfo // what it will receive by
-	raisedSettings []string // settings in which it is below the leader, which a follower must not be
+	segmentSize    uint64   // WAL segment size in bytes
+	hasArchive     bool     // the server has a restore_command
+	standbyName    string   // the server's application_name, as the leader will see it
+	upstream       Conninfo // the primary_conninfo to write
+	raisedSettings []string // configuration lines that raise settings to the leader's values
 
-	copyReason error // why the data folder has to be replaced in any case
+	copyReason error // if not nil, why a base backup is needed instead of a rewind
 
-	mayHaveUniqueData bool // the data folder may hold what nobody else has
-	copied            bool // a fresh copy has taken its place
-	inconsistent      bool // it is neither what it was nor what it is to be
+	mayHaveUniqueData bool // the data directory may hold data that no other server has
+	copied            bool // a base backup has replaced the data directory
+	inconsistent      bool // the data directory is partly rewritten, so the server must not start
 }
 
-// newJob asks and checks all that can be while the server may still run.
+// newJob connects to the leader and runs every check that does not need the server to be stopped.
 func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	r.setDefaults()
 	h, err := r.findServer(ctx)
@@ -198,12 +199,12 @@ func (j *job) run(ctx context.Context) error {
 	if err != nil {
 		return j.withServerState(err)
 	}
-	j.leader.slotCreated = false // the slot has an owner
+	j.leader.slotCreated = false // the server uses the slot now, so do not drop it
 	j.leader.warnDuplicateName(ctx, j.standbyName)
 	return nil
 }
 
-// withServerState adds to an error how the server was left.
+// withServerState adds to err the state in which the server was left.
 func (j *job) withServerState(err error) error {
 	if j.inconsistent {
 		return fmt.Errorf("%w; the server is stopped, and must not be started before it has rejoined: try again", err)

@@ -10,10 +10,12 @@ import (
 	"time"
 )
 
-// replaceWithBackup puts a base backup of the leader in the place of the data folder.
+// replaceWithBackup replaces the data directory with a base backup of the leader. why is the reason
+// that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 	j.Log.Warn("it cannot be rewound: a fresh copy takes its place", "data", j.Data, "error", why)
-	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second))) // a copy before this one may have the present second in its names
+	// Wait for the next second: an earlier backup may have used this one in its directory names.
+	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	stamp := time.Now().UTC().Format(timestampLayout)
 	spaces, err := j.leader.listTablespaces(ctx, j.localServer, stamp)
 	if err == nil {
@@ -46,8 +48,8 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 	return os.RemoveAll(filepath.Join(j.workDir(), "own"))
 }
 
-// takeBaseBackup makes the copy, with the server's own files. It tells what has to be removed again if
-// nothing comes of it.
+// takeBaseBackup runs pg_basebackup into newDir and copies the server's local files there. It
+// returns the directories that the caller must remove if the rejoin fails.
 func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces []tablespace) (created []string, err error) {
 	args := []string{"--pgdata=" + newDir, "--checkpoint=fast"}
 	if j.NoSync {
@@ -68,7 +70,7 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 			created = append(created, s.localDir)
 		}
 	}
-	if walDir, err := os.Readlink(j.path("pg_wal")); err == nil { // it has a disk of its own
+	if walDir, err := os.Readlink(j.path("pg_wal")); err == nil { // pg_wal is a link to another directory
 		walDir = copyDirFor(walDir, stamp)
 		created = append(created, walDir)
 		args = append(args, "--waldir="+walDir)
@@ -76,15 +78,15 @@ func (j *job) takeBaseBackup(ctx context.Context, newDir, stamp string, spaces [
 	if _, err := j.leader.runClient(ctx, "pg_basebackup", "--dbname", args...); err != nil {
 		return created, err
 	}
-	own := filepath.Join(j.workDir(), "own") // of a rewind that was cut short
+	own := filepath.Join(j.workDir(), "own") // left by an interrupted rewind
 	if _, err := os.Stat(own); err != nil {
 		own = j.data
 	}
 	return created, j.copyLocalFiles(own, newDir)
 }
 
-// swapDataDir puts the copy in the place of the data folder, which is kept if it may hold what nobody
-// else has.
+// swapDataDir renames the data directory to old and puts newDir in its place. It keeps old only if
+// that may hold data that no other server has.
 func (j *job) swapDataDir(newDir, old string) error {
 	if err := os.Rename(j.data, old); err != nil {
 		return err
@@ -104,14 +106,15 @@ func (j *job) swapDataDir(newDir, old string) error {
 	return nil
 }
 
-// isMountPoint reports whether the data folder is a disk of its own: nothing can take its place.
+// isMountPoint reports whether the data directory is a mount point, which cannot be renamed.
 func (j *job) isMountPoint() bool {
 	here, _ := deviceOf(j.data)
 	above, _ := deviceOf(filepath.Dir(j.data))
 	return here != above
 }
 
-// emptyDataDir deletes what is in the data folder, but for the server's own files, which are set aside.
+// emptyDataDir saves the server's local files and deletes the contents of the data directory. It
+// fails unless Keep allows the old data to be lost.
 func (j *job) emptyDataDir() error {
 	if j.Keep > 0 {
 		return fmt.Errorf("%s is a disk of its own, where a copy finds no place beside what is there: save what you want to keep, and try again with --keep 0, which deletes it first", j.data)

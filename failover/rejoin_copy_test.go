@@ -9,16 +9,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// A follower that was away until the leader had removed what it needs, and its slot was lost,
-// is copied anew: with its tablespace where there is room for it on its host, with its log on
-// the disk that it had, and with its own delay.
+// A follower whose slot was invalidated, and whose WAL the leader has removed, gets a base backup.
+// It keeps its tablespace location, its separate WAL directory and its recovery_min_apply_delay.
 func TestRejoinCopies(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
 	theirs, ours, log := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space"), s.path("../wal")
 	for _, folder := range []string{theirs, ours, log} {
 		s.chown(os.Mkdir(folder, 0o700), mustValue(filepath.Rel(s.node.DataDir(), folder)))
 	}
-	// Both are on one host: it gets the tablespace by a copy that puts it elsewhere.
+	// Both servers are on one host, so the follower needs a mapping to get the new tablespace.
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own', true)")
 	query(t, s.leader, "CREATE TABLESPACE space LOCATION '"+theirs+"'")
 	query(t, s.leader, "CREATE TABLE spacious TABLESPACE space AS SELECT generate_series(1, 1000) AS k")
@@ -30,7 +29,7 @@ func TestRejoinCopies(t *testing.T) {
 	r.TablespaceMapping = []string{theirs + "=" + ours}
 	must(t, r.Follow(soon(t), ""))
 	s.checkFollows()
-	// Nobody has looked whether it had something of its own.
+	// No rewind checked the old data directory for unique data, so it is kept.
 	kept, _ := filepath.Glob(s.path("../data.*"))
 	if len(kept) != 1 {
 		t.Fatalf("kept: %q", kept)
@@ -62,7 +61,7 @@ func TestRejoinCopies(t *testing.T) {
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
 			t.Errorf("recovery_min_apply_delay is %s", got)
 		}
-		// It had nothing of its own: nothing is left of what it had before.
+		// The old data directory held no unique data, so all of it was removed.
 		for pattern, want := range map[string]int{"../data.*": 0, "../space/*": 1, "../wal/*": 1} {
 			if got, _ := filepath.Glob(s.path(pattern)); len(got) != want {
 				t.Errorf("%s: %q", pattern, got)
@@ -74,7 +73,7 @@ func TestRejoinCopies(t *testing.T) {
 	}
 }
 
-// loseSlot has the leader's log go on for so long that what the stopped server needs is removed.
+// loseSlot advances the leader's WAL until the stopped server's slot is invalidated.
 func (s *testServer) loseSlot() {
 	s.t.Helper()
 	for range 4 {
@@ -86,7 +85,8 @@ func (s *testServer) loseSlot() {
 	}
 }
 
-// Of the folders that may hold what was lost, one is kept, and can be started.
+// Only the latest old data directory that may hold lost commits is kept, and a server can be
+// started from it.
 func TestRejoinKeepsOneOldDataDir(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	s.start()

@@ -13,10 +13,12 @@ import (
 	"syscall"
 )
 
-// Both pg_rewind and pg_basebackup bring all that is in the leader's data folder, its
-// configuration, certificates and logs, too. Those of the server are kept.
+// Both pg_rewind and pg_basebackup copy everything in the leader's data directory, including its
+// configuration, certificates and log files. The code in this file preserves the server's own
+// versions of these "local files".
 
-// isLocalFile reports whether an entry of a data folder is the server's own and no data.
+// isLocalFile reports whether an entry of a data directory is specific to the server, such as
+// configuration, and not database content.
 func isLocalFile(name string) bool {
 	switch name {
 	case "pg_hba.conf", "pg_ident.conf", "pg_log", "postmaster.opts":
@@ -29,10 +31,10 @@ func isLocalFile(name string) bool {
 	return !strings.HasPrefix(name, "pg_")
 }
 
-// copyLocalFiles has the server's own files of one folder in another one, in place of those that
-// came from the leader.
+// copyLocalFiles copies the server's local files from one directory to another, replacing the files
+// that came from the leader.
 func (h *localServer) copyLocalFiles(from, to string) error {
-	// Where the leader has its configuration is not where this server is to look.
+	// Remove the leader's configuration files, even if this server keeps its own elsewhere.
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf", "pg_ident.conf"} {
 		if err := os.RemoveAll(filepath.Join(to, name)); err != nil {
 			return err
@@ -56,7 +58,7 @@ func (h *localServer) copyLocalFiles(from, to string) error {
 	return nil
 }
 
-// linkTree makes a copy of a file, or of a folder with all that is in it.
+// linkTree copies a file or a directory tree, using hard links where possible.
 func (h *localServer) linkTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -77,7 +79,7 @@ func (h *localServer) linkTree(from, to string) error {
 	})
 }
 
-// linkFile gives a file a second name, or makes a copy if that is on another disk.
+// linkFile creates a hard link, or copies the file if the target is on another file system.
 func linkFile(from, to string) error {
 	err := os.Link(from, to)
 	if errors.Is(err, syscall.EXDEV) {
@@ -104,7 +106,7 @@ func copyFile(from, to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// mkdir makes a folder that the server's programs can read.
+// mkdir creates a directory next to or below the data directory, owned by the server's user.
 func (h *localServer) mkdir(path string) error {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return err
@@ -117,12 +119,12 @@ func (h *localServer) mkdir(path string) error {
 	return h.chown(path)
 }
 
-// workDir is the folder for what a rewind must not touch. It is gone when all is done, or
-// nothing was begun.
+// workDir returns the directory that holds saved local files and WAL during a rewind. It is removed
+// afterwards, unless the rewind was interrupted.
 func (h *localServer) workDir() string { return h.data + ".rejoin" }
 
-// saveLocalFiles takes the server's own files out of the data folder for the time of a rewind, which
-// would write into them.
+// saveLocalFiles moves the server's local files out of the data directory, because pg_rewind would
+// overwrite them.
 func (h *localServer) saveLocalFiles() error {
 	own, next := filepath.Join(h.workDir(), "own"), filepath.Join(h.workDir(), "own.new")
 	err := os.RemoveAll(next)
@@ -133,7 +135,7 @@ func (h *localServer) saveLocalFiles() error {
 		err = h.copyLocalFiles(h.data, next)
 	}
 	if err == nil {
-		err = os.Rename(next, own) // from here on a rewind is unfinished
+		err = os.Rename(next, own) // from now on, this directory marks a rewind as unfinished
 	}
 	if err != nil {
 		return err
@@ -147,7 +149,8 @@ func (h *localServer) saveLocalFiles() error {
 	return err
 }
 
-// restoreLocalFiles brings back what an earlier run has set aside that was cut short.
+// restoreLocalFiles detects an interrupted rewind and, unless the server is running, puts back the
+// local files that the rewind saved.
 func (h *localServer) restoreLocalFiles(ctx context.Context) error {
 	own := filepath.Join(h.workDir(), "own")
 	if _, err := os.Stat(own); err != nil {
@@ -160,7 +163,7 @@ func (h *localServer) restoreLocalFiles(ctx context.Context) error {
 	return h.copyLocalFiles(own, h.data)
 }
 
-// removeWorkDir removes what was set aside, unless it is still needed.
+// removeWorkDir removes the work directory, unless it still holds the saved local files.
 func (h *localServer) removeWorkDir() {
 	if _, err := os.Stat(filepath.Join(h.workDir(), "own")); err == nil {
 		return
@@ -172,10 +175,10 @@ func (h *localServer) removeWorkDir() {
 
 var settingLine = regexp.MustCompile(`^\s*([A-Za-z_.]+)\s*=\s*'(.*)'\s*$`)
 
-// standbyAutoConf is what postgresql.auto.conf says when the server follows by primary_conninfo and a
-// slot. All else that was set there is the server's own and stays, but for what keeps it
-// from following and what the proxies have set for a moment: an old leader is made
-// read-only, and a follower that is promoted is not delayed.
+// standbyAutoConf returns the contents of postgresql.auto.conf, conf, with primary_conninfo and
+// primary_slot_name replaced. It keeps the other settings, except for recovery targets, which would
+// end recovery, and overrides that a failover may have left: default_transaction_read_only and a
+// recovery_min_apply_delay of 0.
 func standbyAutoConf(conf, conninfo, slot string) string {
 	var b strings.Builder
 	for line := range strings.Lines(conf) {

@@ -14,25 +14,26 @@ import (
 	"syscall"
 )
 
-// localServer is the server that rejoins, as it is found on its host.
+// localServer describes the PostgreSQL server on this host that is being rejoined.
 type localServer struct {
 	*Rejoin
-	data     string // the data folder, without symbolic links on the way
-	startDir string // what the server is started with as -D: where it looks for pg_hba.conf, too
-	major    int    // version of PostgreSQL
+	data     string // the data directory, with symbolic links resolved
+	startDir string // the server's -D argument, which is also where it looks for pg_hba.conf
+	major    int    // PostgreSQL major version
 	config   string // the configuration file
 
-	// An earlier rewind was cut short: the folder is neither what it was nor what it was to be.
+	// interruptedRewind is set if an earlier rewind did not finish, which leaves the data directory
+	// inconsistent.
 	interruptedRewind bool
 
-	logOffset int64 // of its log, before it was started
+	logOffset int64 // size of the server's log file before the server was started
 
-	// What the server was started with last, but for the folder and the file above:
-	// addresses and names may be given there, too.
+	// options are the command-line options that the server last ran with, without -D and
+	// config_file. They may set its addresses and name.
 	options []string
 }
 
-// findServer finds the server and its configuration.
+// findServer locates the server's data directory and configuration.
 func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	version, err := os.ReadFile(filepath.Join(r.Data, "PG_VERSION"))
 	if err != nil {
@@ -54,11 +55,11 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	return h, h.findConfig(ctx)
 }
 
-// findConfig finds the configuration: where the server had it when it ran last, in the data
-// folder, or where Debian has it. It may stand elsewhere and say where the data is; then -D may
-// name its folder.
+// findConfig locates the configuration file: the one that the server last ran with, the one in the
+// data directory, or Debian's. A file outside the data directory may set data_directory, in which
+// case -D may name the file's directory.
 func (h *localServer) findConfig(ctx context.Context) error {
-	last, _ := os.ReadFile(h.path("postmaster.opts")) // it need not have run here
+	last, _ := os.ReadFile(h.path("postmaster.opts")) // missing if the server never ran here
 	dir, file, options := parseOptions(string(last))
 	h.options = options
 	version, cluster := filepath.Base(filepath.Dir(h.data)), filepath.Base(h.data)
@@ -87,7 +88,8 @@ func (h *localServer) findConfig(ctx context.Context) error {
 		h.startDir, h.config = t.dir, t.config
 		data, err := h.readSetting(ctx, "data_directory")
 		if home := filepath.Dir(t.config); data == h.data && isDataDir(home) {
-			data = home // another server's, which need not say so
+			// The file belongs to another data directory, and does not set data_directory.
+			data = home
 		}
 		if err == nil {
 			data, err = filepath.EvalSymlinks(data)
@@ -107,14 +109,14 @@ func (h *localServer) findConfig(ctx context.Context) error {
 	return lastErr
 }
 
-// isDataDir reports whether a folder is a server's data folder.
+// isDataDir reports whether dir is a PostgreSQL data directory.
 func isDataDir(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, "PG_VERSION"))
 	return err == nil
 }
 
-// parseOptions reads postmaster.opts: the program, and each option in quotes. It gives
-// the -D and the config_file of the command line, and the rest of it.
+// parseOptions parses postmaster.opts, which holds the program and then each argument in double
+// quotes. It returns the -D directory, the config_file value and the remaining arguments.
 func parseOptions(text string) (dir, file string, rest []string) {
 	_, text, _ = strings.Cut(strings.TrimSpace(text), ` "`)
 	all := strings.Split(strings.TrimSuffix(text, `"`), `" "`)
@@ -140,10 +142,10 @@ func parseOptions(text string) (dir, file string, rest []string) {
 	return dir, file, rest
 }
 
-// hasExternalConfig reports whether the configuration is not in the data folder.
+// hasExternalConfig reports whether the configuration file is outside the data directory.
 func (h *localServer) hasExternalConfig() bool { return filepath.Dir(h.config) != h.data }
 
-// serverArgs are those of the server's command line but for -D, with options of its own.
+// serverArgs returns options, preceded by a config_file option if the server needs one.
 func (h *localServer) serverArgs(options ...string) []string {
 	if h.config == filepath.Join(h.startDir, "postgresql.conf") {
 		return options
@@ -151,14 +153,14 @@ func (h *localServer) serverArgs(options ...string) []string {
 	return append([]string{"-c", "config_file=" + h.config}, options...)
 }
 
-// readSetting asks for the value that a setting has when the server is started.
+// readSetting returns the value that a setting will have when the server starts, using postgres -C.
 func (h *localServer) readSetting(ctx context.Context, name string) (string, error) {
 	args := append([]string{"-D", h.startDir}, h.serverArgs(h.options...)...)
 	out, err := h.runProgramEnv(ctx, nil, "postgres", append(args, "-C", name)...)
 	return strings.TrimRight(out.stdout, "\n"), err
 }
 
-// readControlFile reads the server's control file, as pg_controldata prints it.
+// readControlFile returns the fields that pg_controldata prints, by name.
 func (h *localServer) readControlFile(ctx context.Context) (map[string]string, error) {
 	out, err := h.runProgramEnv(ctx, []string{"LC_ALL=C"}, "pg_controldata", h.data)
 	if err != nil {
@@ -177,7 +179,7 @@ func (h *localServer) isRunning(ctx context.Context) bool {
 	return err == nil
 }
 
-// stop stops the server: at once if it does not stop in time, because then it hangs.
+// stop shuts the server down in fast mode, and in immediate mode if that fails or times out.
 func (h *localServer) stop(ctx context.Context) error {
 	if !h.isRunning(ctx) {
 		return ctx.Err()
@@ -189,8 +191,8 @@ func (h *localServer) stop(ctx context.Context) error {
 	return err
 }
 
-// recoverFromCrash has a server that crashed replay its log, without letting anybody in: only one
-// that was stopped can be rewound.
+// recoverFromCrash runs crash recovery, without accepting connections, if the server was not shut
+// down cleanly. pg_rewind requires a clean shutdown.
 func (h *localServer) recoverFromCrash(ctx context.Context) error {
 	control, err := h.readControlFile(ctx)
 	if err != nil || strings.HasPrefix(control["Database cluster state"], "shut down") {
@@ -201,7 +203,8 @@ func (h *localServer) recoverFromCrash(ctx context.Context) error {
 		_, err := h.runProgram(ctx, "postgres", append(args, "template1")...)
 		return err
 	}
-	// A follower cannot run alone in that way. What it has not replayed does not matter.
+	// A standby cannot run in single-user mode, so start and stop it. It need not replay all its
+	// WAL.
 	opts, err := os.ReadFile(h.path("postmaster.opts"))
 	if err == nil {
 		defer func() { _ = h.writeFile(h.path("postmaster.opts"), opts) }()
@@ -213,10 +216,10 @@ func (h *localServer) recoverFromCrash(ctx context.Context) error {
 	return h.stop(ctx)
 }
 
-// path is that of a file in the data folder.
+// path returns the path of a file in the data directory.
 func (h *localServer) path(name string) string { return filepath.Join(h.data, name) }
 
-// writeFile writes a file in one piece.
+// writeFile replaces a file atomically and gives it to the server's user.
 func (h *localServer) writeFile(path string, text []byte) error {
 	next := path + ".new"
 	if err := os.WriteFile(next, text, 0o600); err != nil {
@@ -228,7 +231,7 @@ func (h *localServer) writeFile(path string, text []byte) error {
 	return os.Rename(next, path)
 }
 
-// chown gives a path to the owner of the data folder, if we are somebody else.
+// chown gives path to the owner of the data directory, if this process runs as another user.
 func (h *localServer) chown(path string) error {
 	st, err := os.Stat(h.data)
 	if err != nil {
@@ -241,7 +244,7 @@ func (h *localServer) chown(path string) error {
 	return os.Lchown(path, int(owner.Uid), int(owner.Gid))
 }
 
-// shellQuote is a command line that sh reads as args.
+// shellQuote quotes args as a command line for sh.
 func shellQuote(args []string) string {
 	var b strings.Builder
 	for _, a := range args {
@@ -250,20 +253,20 @@ func shellQuote(args []string) string {
 	return strings.TrimSpace(b.String())
 }
 
-// programOutput is what a program has printed.
+// programOutput is the output of a PostgreSQL program.
 type programOutput struct {
-	stdout   string // on its standard output
-	combined string // and on standard error after it
+	stdout   string
+	combined string // standard output followed by standard error
 }
 
-// runProgram runs one of PostgreSQL's programs and returns what it printed.
+// runProgram runs a PostgreSQL program and returns its combined output.
 func (r *Rejoin) runProgram(ctx context.Context, program string, args ...string) (string, error) {
 	out, err := r.runProgramEnv(ctx, nil, program, args...)
 	return out.combined, err
 }
 
-// runProgramEnv runs one of PostgreSQL's programs with more in its environment. The program
-// dies with us: a server that has gone silent would keep it for ever.
+// runProgramEnv runs a PostgreSQL program with additional environment variables. The program is
+// killed if this process dies, because it could otherwise wait forever for an unresponsive server.
 func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string, args ...string) (programOutput, error) {
 	path := program
 	if r.Bin != "" {
@@ -283,7 +286,7 @@ func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
-	runtime.LockOSThread() // whose death it is
+	runtime.LockOSThread() // Pdeathsig fires when the parent thread exits
 	defer runtime.UnlockOSThread()
 	if err := cmd.Start(); err != nil {
 		return programOutput{}, err
@@ -301,8 +304,8 @@ func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string
 	return out, err
 }
 
-// failureReason returns what a program gives as the reason of its failure. What it says behind that is how it
-// cleans up.
+// failureReason returns the first error line of a program's output, or else the last line. The
+// lines after an error only describe the cleanup.
 func failureReason(text string) string {
 	for line := range strings.Lines(text) {
 		if strings.Contains(line, "error: ") || strings.Contains(line, "fatal: ") {

@@ -15,13 +15,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// The log of a server is in files of one size, its segments, which are numbered. A file's
-// name is its timeline and its number ("Write-Ahead Log" in the manual).
+// WAL is stored in numbered segment files of equal size. A file's name encodes its timeline and its
+// segment number ("Write-Ahead Log" in the manual).
 
-// errWALRemoved says that the leader has not kept what the server needs.
+// errWALRemoved means that the leader no longer has WAL that the server needs.
 var errWALRemoved = errors.New("the leader has removed log that this server needs")
 
-// parseSegmentSize is how many bytes of log are in a segment.
+// parseSegmentSize returns the WAL segment size in bytes from the output of pg_controldata.
 func parseSegmentSize(control map[string]string) (uint64, error) {
 	size, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
 	if err != nil || size == 0 {
@@ -30,7 +30,7 @@ func parseSegmentSize(control map[string]string) (uint64, error) {
 	return size, nil
 }
 
-// parseSegmentName is that of the file of log by a name.
+// parseSegmentName returns the segment number that a WAL file name encodes.
 func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
 	if len(name) != 24 {
 		return 0, false
@@ -40,9 +40,9 @@ func parseSegmentName(name string, size uint64) (number uint64, ok bool) {
 	return high*(1<<32/size) + low, err == nil && err2 == nil
 }
 
-// isSegmentInUse reports whether a file of log has been written to as the segment of that number. Those
-// that are prepared for later hold zeros, or what they held as earlier ones. The position
-// of a page is in its header (XLogPageHeaderData in PostgreSQL's xlog_internal.h).
+// isSegmentInUse reports whether a WAL file has been written as the segment with the given number.
+// Preallocated and recycled files hold zeros or an older segment. The test uses the page address in
+// the first page header (XLogPageHeaderData in PostgreSQL's xlog_internal.h).
 func isSegmentInUse(path string, number, size uint64) bool {
 	f, err := os.Open(path)
 	if err != nil {
@@ -54,7 +54,7 @@ func isSegmentInUse(path string, number, size uint64) bool {
 	return err == nil && binary.NativeEndian.Uint64(header[8:]) == number*size
 }
 
-// listSegments gives the numbers of the files of log in a folder, by name.
+// listSegments maps the names of the written WAL files in dir to their segment numbers.
 func listSegments(dir string, size uint64) (map[string]uint64, error) {
 	files, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -69,8 +69,8 @@ func listSegments(dir string, size uint64) (map[string]uint64, error) {
 	return all, err
 }
 
-// saveWAL keeps what pg_wal holds at the moment: a server that stops, or recovers from a
-// crash, ends with a checkpoint and removes what is older, which pg_rewind has to read.
+// saveWAL links the current WAL files into the work directory. A shutdown or a crash recovery ends
+// with a checkpoint that removes older WAL, which pg_rewind may need to read.
 func (j *job) saveWAL() error {
 	kept := filepath.Join(j.workDir(), "pg_wal")
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
@@ -82,13 +82,14 @@ func (j *job) saveWAL() error {
 	}
 	for name := range all {
 		if err := linkFile(j.path("pg_wal/"+name), filepath.Join(kept, name)); err != nil && !errors.Is(err, os.ErrExist) && !errors.Is(err, os.ErrNotExist) {
-			return err // it may have been removed meanwhile
+			return err // a file that was removed meanwhile is not an error
 		}
 	}
 	return nil
 }
 
-// restoreWAL puts back what is missing in pg_wal of the kept segments before a number.
+// restoreWAL puts saved segments with a number below before back into pg_wal, if they are missing
+// there.
 func (j *job) restoreWAL(before uint64) error {
 	kept := filepath.Join(j.workDir(), "pg_wal")
 	all, err := listSegments(kept, j.segmentSize)
@@ -100,7 +101,7 @@ func (j *job) restoreWAL(before uint64) error {
 		if _, err := os.Lstat(to); err == nil || n >= before {
 			continue
 		}
-		// The server may go on to use the file under another name, as a later one.
+		// Copy a file that has other links: the server may have recycled it as a later segment.
 		st, err := os.Stat(from)
 		if err == nil && st.Sys().(*syscall.Stat_t).Nlink > 1 {
 			err = copyFile(from, to)
@@ -119,8 +120,8 @@ func (j *job) restoreWAL(before uint64) error {
 
 var backupStartLine = regexp.MustCompile(`(?m)^START WAL LOCATION: ([0-9A-F]+/[0-9A-F]+) `)
 
-// firstNeededSegment is the number of the segment that the server will ask its leader for first: the last
-// one that it has itself without a gap, from where it begins to replay.
+// firstNeededSegment returns the number of the first segment that the server will request from the
+// leader. That is the last segment of the unbroken run that starts at its redo location.
 func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	control, err := j.readControlFile(ctx)
 	if err != nil {
@@ -151,8 +152,8 @@ func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	return n, nil
 }
 
-// checkSegmentAvailable reports whether the server will get the segment of a number. What the leader lacks
-// may be in an archive, if the server has one to restore from.
+// checkSegmentAvailable returns errWALRemoved if the leader no longer has the given segment. A
+// server with a restore_command is assumed to find the segment in the archive.
 func (j *job) checkSegmentAvailable(ctx context.Context, number uint64) error {
 	if j.hasArchive {
 		return nil
@@ -160,7 +161,8 @@ func (j *job) checkSegmentAvailable(ctx context.Context, number uint64) error {
 	return j.leader.checkHasSegment(ctx, number, j.segmentSize)
 }
 
-// checkHasSegment reports whether the leader has a segment, or will write it yet: it removes the oldest first.
+// checkHasSegment returns errWALRemoved unless the leader has the given segment or has yet to write
+// it. PostgreSQL removes the oldest segments first.
 func (s *leaderConn) checkHasSegment(ctx context.Context, number, size uint64) error {
 	names, err := s.listWALFiles(ctx)
 	if err != nil {

@@ -17,18 +17,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// testServer is a follower as an administrator has set it up: what it is called and where it
-// listens stands in its configuration, and nothing on its command line.
+// testServer is a follower set up as an administrator would: its name and addresses are in its
+// configuration files, not on its command line.
 type testServer struct {
 	t      *testing.T
 	leader *pgcluster.Node
 	third  *pgcluster.Node // another follower, if there is one
-	node   *pgcluster.Node // whose folder and port it has
+	node   *pgcluster.Node // provides the data directory and the port
 	bin    string
-	log    bytes.Buffer // what rejoining says
+	log    bytes.Buffer // the log output of Rejoin
 }
 
-// newTestServer takes over the second node of a new cluster.
+// newTestServer starts a cluster and turns its second node into a stopped testServer.
 func newTestServer(t *testing.T, o pgcluster.Options) *testServer {
 	t.Helper()
 	o.Followers = max(o.Followers, 1)
@@ -56,7 +56,7 @@ func newTestServer(t *testing.T, o pgcluster.Options) *testServer {
 
 func (s *testServer) path(name string) string { return filepath.Join(s.node.DataDir(), name) }
 
-// chown gives what was made to the server's user.
+// chown fails the test if err is not nil, and gives the named file to the server's user.
 func (s *testServer) chown(err error, name string) {
 	s.t.Helper()
 	must(s.t, err)
@@ -87,7 +87,7 @@ func (s *testServer) stop(mode string) error {
 	return s.run("pg_ctl", "stop", "-w", "-D", s.node.DataDir(), "-m", mode)
 }
 
-// newRejoin is what the command does.
+// newRejoin returns options like those that the rejoin command uses.
 func (s *testServer) newRejoin() *Rejoin {
 	return &Rejoin{
 		Data: s.node.DataDir(), Source: s.leader.URL("postgres"), Bin: s.bin, Command: s.node.Command, NoSync: true,
@@ -95,14 +95,14 @@ func (s *testServer) newRejoin() *Rejoin {
 	}
 }
 
-// diverge has the server lead a timeline of its own and write what nobody else gets.
+// diverge promotes the server and writes rows that no other server receives.
 func (s *testServer) diverge() {
 	s.t.Helper()
 	must(s.t, s.run("pg_ctl", "promote", "-w", "-D", s.node.DataDir()))
 	query(s.t, s.node, "CREATE TABLE alone AS SELECT generate_series(1, 1000) AS k")
 }
 
-// checkFollows checks that it receives from the leader under its name and at its address.
+// checkFollows checks that the server streams from the leader with its own name, port and settings.
 func (s *testServer) checkFollows() {
 	s.t.Helper()
 	query(s.t, s.leader, "DROP TABLE IF EXISTS kept; CREATE TABLE kept (k int); INSERT INTO kept VALUES (1)")
@@ -117,7 +117,7 @@ func (s *testServer) checkFollows() {
 	}
 }
 
-// query runs statements on a server and gives the last value.
+// query runs SQL on a server and returns the first value of the last result.
 func query(t *testing.T, n *pgcluster.Node, sql string) string {
 	t.Helper()
 	got := tryQuery(n, sql)
@@ -144,12 +144,13 @@ func tryQuery(n *pgcluster.Node, sql string) string {
 	return ""
 }
 
-// What was started by hand with its configuration in the data folder or outside is found
-// again, and keeps its name, address and settings through a rewind and through a copy.
+// Rejoin finds the configuration of a manually started server, inside or outside the data
+// directory. The server keeps its name, address and settings through a rewind and through a base
+// backup.
 func TestRejoinKeepsLocalConfiguration(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	s.start()
-	// Every write of the leader waits for it, so that it has to be found under its name.
+	// Make the server a synchronous standby, so that commits hang unless it keeps its name.
 	must(t, s.leader.Set(soon(t), "synchronous_standby_names", "own"))
 	for _, c := range []struct {
 		name string
@@ -189,7 +190,7 @@ func TestRejoinKeepsLocalConfiguration(t *testing.T) {
 	}
 }
 
-// moveConfiguration lays the configuration out as Debian does.
+// moveConfiguration moves the configuration files out of the data directory, as on Debian.
 func (s *testServer) moveConfiguration() {
 	s.t.Helper()
 	must(s.t, os.Mkdir(s.path("../etc"), 0o700))
@@ -200,8 +201,8 @@ func (s *testServer) moveConfiguration() {
 	s.appendLines("../etc/postgresql.conf", "data_directory = '"+s.node.DataDir()+"'")
 }
 
-// The log after the point where the two have parted need not have been begun by the leader: that is
-// not the same as removed.
+// An idle leader may not have started the segment after the divergence point. Rejoin must not
+// mistake that segment for a removed one.
 func TestRejoinIdleLeader(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_recycle": "off"}})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")

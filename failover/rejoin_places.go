@@ -15,11 +15,12 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A copy needs a place for the data folder, for each tablespace, and for the log if that is
-// elsewhere. The first is put beside the present one. The others are often disks of their own,
-// so that a copy is put into a folder in them: the former data folder stays complete.
+// A base backup needs directories for the data, for each tablespace, and for the WAL if pg_wal is a
+// link. The new data directory is created next to the current one. The other locations are often
+// mount points, so the backup uses a new subdirectory of each. The old data directory thus stays
+// complete.
 
-// timestampLayout is the time in the names of folders that copies have made or replaced.
+// timestampLayout formats the time in the names of new and replaced directories.
 const timestampLayout = "20060102T150405"
 
 var (
@@ -27,11 +28,11 @@ var (
 	oldDataDirSuffix = regexp.MustCompile(`\.\d{8}T\d{6}` + oldDataDirMark + `$`)
 )
 
-// oldDataDirMark is what the name of a former data folder ends with. Those without it are of a release
-// that kept all of them: whoever has them may count on that.
+// oldDataDirMark ends the name of a replaced data directory that may be pruned. Directories without
+// it come from an earlier release, which kept all of them, so they are never removed.
 const oldDataDirMark = "Z"
 
-// copyDirFor is where a copy goes that is to replace what is in a folder.
+// copyDirFor returns the directory for a copy that replaces the contents of dir.
 func copyDirFor(dir, stamp string) string {
 	if copyDirName.MatchString(filepath.Base(dir)) {
 		dir = filepath.Dir(dir)
@@ -39,15 +40,16 @@ func copyDirFor(dir, stamp string) string {
 	return filepath.Join(dir, "rejoined-"+stamp)
 }
 
-// tablespace is one of the leader's, and where it goes here.
+// tablespace is one of the leader's tablespaces, with its directory on this host.
 type tablespace struct {
-	location string // on the leader
+	location string // directory on the leader
 	localDir string
 	missing  bool   // this server does not have it yet
-	size     uint64 // 0: we have no right to know
+	size     uint64 // in bytes; 0 if the role may not read the size
 }
 
-// listTablespaces gives the leader's, but for those in the data folder, and where copies of them go.
+// listTablespaces returns the leader's tablespaces outside its data directory, each with the local
+// directory for its copy.
 func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp string) (all []tablespace, err error) {
 	rows, err := s.conn.Query(ctx, `SELECT oid, pg_tablespace_location(oid),
  CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN COALESCE(pg_tablespace_size(oid), 0) ELSE 0 END
@@ -70,13 +72,14 @@ func (s *leaderConn) listTablespaces(ctx context.Context, h *localServer, stamp 
 	return all, err
 }
 
-// usesDir reports whether a folder on this host is a tablespace of the leader, which may be on it.
+// usesDir reports whether the leader runs on this host and has a tablespace in dir.
 func (s *leaderConn) usesDir(dir string) bool {
 	return s.sameHost && slices.Contains(s.tablespaceDirs, dir)
 }
 
-// prepareNewTablespaces sees to the tablespaces that the leader has made while the server was away. When they are
-// replayed they get the places that they have there; in any other a copy has to put them.
+// prepareNewTablespaces creates directories for the tablespaces that the leader added while the
+// server was away. Replay can only create a tablespace at the leader's location, so copyReason is
+// not nil if one is mapped elsewhere and needs a base backup.
 func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error) {
 	all, err := j.leader.listTablespaces(ctx, j.localServer, "")
 	for _, t := range all {
@@ -98,7 +101,7 @@ func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error)
 	return copyReason, err
 }
 
-// mapTablespace is where a tablespace goes that this server does not have.
+// mapTablespace returns the local directory for a new tablespace, according to TablespaceMapping.
 func (r *Rejoin) mapTablespace(location string) string {
 	for _, m := range r.TablespaceMapping {
 		if from, to, ok := strings.Cut(m, "="); ok && from == location {
@@ -108,8 +111,8 @@ func (r *Rejoin) mapTablespace(location string) string {
 	return location
 }
 
-// ensureDiskSpace looks whether a copy has enough of it. Former folders that would be removed after it are
-// removed before if it has not.
+// ensureDiskSpace fails if a base backup does not fit. If space is short, it first removes the old
+// data directories that would be pruned after the backup anyway.
 func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	var size uint64
 	err := j.leader.conn.QueryRow(ctx, "SELECT COALESCE(sum(pg_database_size(oid)), 0)::bigint FROM pg_database WHERE has_database_privilege(oid, 'CONNECT')").Scan(&size)
@@ -126,7 +129,7 @@ func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	}
 	d, path := deviceOf(filepath.Dir(j.data))
 	if j.isMountPoint() {
-		return nil // it is emptied first
+		return nil // the data directory is emptied before the backup
 	}
 	need[d] += size
 	at[d] = path
@@ -151,7 +154,8 @@ func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 	return checkFree()
 }
 
-// deviceOf is the disk that a path is on, or will be, and the part of it that exists.
+// deviceOf returns the device number and the path of the closest existing ancestor of path, which
+// may be path itself.
 func deviceOf(path string) (uint64, string) {
 	for {
 		st, err := os.Stat(path)
@@ -165,7 +169,7 @@ func deviceOf(path string) (uint64, string) {
 	}
 }
 
-// pruneOldDataDirs removes former data folders but for the latest ones.
+// pruneOldDataDirs removes all but the newest keep of the replaced data directories.
 func (j *job) pruneOldDataDirs(keep int) error {
 	entries, err := os.ReadDir(filepath.Dir(j.data))
 	if err != nil {
@@ -185,7 +189,8 @@ func (j *job) pruneOldDataDirs(keep int) error {
 	return err
 }
 
-// removeOldDataDir removes a former data folder, and what it alone has elsewhere.
+// removeOldDataDir removes a replaced data directory, and the tablespace and WAL directories that
+// only it uses.
 func (j *job) removeOldDataDir(old string) error {
 	present := j.linkedDirs(j.data)
 	var err error
@@ -194,8 +199,8 @@ func (j *job) removeOldDataDir(old string) error {
 		case slices.Contains(present, dir) || j.leader.usesDir(dir):
 		case copyDirName.MatchString(filepath.Base(dir)):
 			err = errors.Join(err, os.RemoveAll(dir))
-		default: // later copies are in it, and perhaps what others have put there
-			entries, _ := os.ReadDir(dir) // it may be gone
+		default: // the directory also holds later copies, and possibly unrelated files
+			entries, _ := os.ReadDir(dir) // the directory may no longer exist
 			for _, e := range entries {
 				if postgresEntry.MatchString(e.Name()) {
 					err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
@@ -206,10 +211,10 @@ func (j *job) removeOldDataDir(old string) error {
 	return errors.Join(err, os.RemoveAll(old))
 }
 
-// postgresEntry matches what PostgreSQL keeps in the folder of a tablespace, or of the log.
+// postgresEntry matches the entries that PostgreSQL creates in a tablespace or WAL directory.
 var postgresEntry = regexp.MustCompile(`^(PG_\d+_\d+|[0-9A-F]{24}(\..*)?|[0-9A-F]{8}\.history|archive_status|summaries)$`)
 
-// linkedDirs gives the folders that a data folder leads to: tablespaces, and the log.
+// linkedDirs returns the targets of a data directory's tablespace links and pg_wal link.
 func (j *job) linkedDirs(data string) (all []string) {
 	links, _ := filepath.Glob(filepath.Join(data, "pg_tblspc", "*")) // the pattern is well formed
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {

@@ -14,7 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// What can be known to fail is refused while the server runs, and leaves nothing behind.
+// Predictable failures are reported before the server is stopped, and leave no slot or directory
+// behind.
 func TestRejoinRefuses(t *testing.T) {
 	t.Parallel()
 	s := newTestServer(t, pgcluster.Options{})
@@ -59,8 +60,8 @@ func TestRejoinRefuses(t *testing.T) {
 		})
 	}
 
-	// The login that the manual names does, also for a server without a slot, though it does not
-	// see what the leader sends. Its database need not be named.
+	// The documented privileges suffice, even for a server without a slot, although the role cannot
+	// see the details of pg_stat_replication. The connection string need not name a database.
 	query(t, s.leader, "ALTER ROLE reader REPLICATION")
 	must(t, s.node.WriteFile("conf.d/more.conf", []byte("archive_timeout = 4242\n")))
 	r := s.newRejoin()
@@ -72,8 +73,8 @@ func TestRejoinRefuses(t *testing.T) {
 	}
 }
 
-// A rewind that was cut short is known the next time: the folder is replaced, and the server's
-// own files are still its own.
+// The next run detects an interrupted rewind, replaces the data directory, and keeps the server's
+// local files.
 func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{})
 	s.start()
@@ -96,8 +97,8 @@ func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	}
 }
 
-// A follower that has received what the new leader never had, and not replayed it, does not do
-// so when it is started.
+// A follower must not replay WAL that it received from the former leader and that the new leader
+// never had.
 func TestRejoinRemovesDivergedWAL(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{Followers: 2})
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own')")

@@ -13,12 +13,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// What pg_rewind says about the point where two servers have parted (its messages are not
-// translated for us). Only servers on different timelines have.
+// divergencePoint matches the LSN at which pg_rewind says that the servers diverged. pg_rewind runs
+// with LC_ALL=C, and prints this line only for servers on different timelines.
 var divergencePoint = regexp.MustCompile(`diverged at WAL location ([0-9A-F]+/[0-9A-F]+) `)
 
-// rewind makes a stopped server a follower of what it has, if that is possible. Until it is
-// certain that it is, nothing is changed.
+// rewind turns the stopped server into a follower by reusing its data directory. It does a dry run
+// first and rewrites data files only if that succeeds.
 func (j *job) rewind(ctx context.Context) error {
 	if err := j.recoverFromCrash(ctx); err != nil {
 		return fmt.Errorf("it does not recover from its crash: %w", err)
@@ -29,7 +29,7 @@ func (j *job) rewind(ctx context.Context) error {
 	target := "--target-pgdata=" + j.data
 	dryRunArgs := []string{target, "--dry-run"}
 	if j.hasArchive && (!j.hasExternalConfig() || j.major >= 15) {
-		dryRunArgs = append(dryRunArgs, "--restore-target-wal") // into pg_wal, where it stays
+		dryRunArgs = append(dryRunArgs, "--restore-target-wal") // restored files stay in pg_wal
 		if j.hasExternalConfig() {
 			dryRunArgs = append(dryRunArgs, "--config-file="+j.config)
 		}
@@ -38,7 +38,7 @@ func (j *job) rewind(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	split := uint64(math.MaxUint64) // the segment where they have parted
+	split := uint64(math.MaxUint64) // the segment in which the servers diverged
 	if m := divergencePoint.FindStringSubmatch(out); m != nil {
 		at, err := lsn.Parse(m[1])
 		if err != nil {
@@ -70,12 +70,13 @@ func (j *job) rewind(ctx context.Context) error {
 	return nil
 }
 
-// runPgRewind has pg_rewind do it.
+// runPgRewind runs pg_rewind, preserving the server's local files and the WAL before the segment
+// split.
 func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (string, error) {
 	if err := j.checkSegmentAvailable(ctx, split); err != nil {
 		return "", err
 	}
-	if err := j.saveWAL(); err != nil { // what was restored, too
+	if err := j.saveWAL(); err != nil { // also saves the files restored from the archive
 		return "", err
 	}
 	if err := j.saveLocalFiles(); err != nil {
@@ -89,7 +90,7 @@ func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (st
 	if err != nil {
 		return "", err
 	}
-	// It removes log that the leader does not have any more, and the replay begins with.
+	// pg_rewind removes WAL files that the leader no longer has, but replay may start in them.
 	if err := j.restoreWAL(split); err != nil {
 		return "", err
 	}
@@ -100,8 +101,9 @@ func (j *job) runPgRewind(ctx context.Context, split uint64, args ...string) (st
 	return out, os.RemoveAll(own)
 }
 
-// removeDivergedWAL removes log that was received and not replayed, from the segment on where the leader
-// has gone another way. A server would replay it when it starts.
+// removeDivergedWAL removes the WAL files from the segment split onward. They may hold records that
+// were received but not replayed and that the leader does not have. The server would replay those
+// at startup.
 func (j *job) removeDivergedWAL(split uint64) error {
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
@@ -115,7 +117,8 @@ func (j *job) removeDivergedWAL(split uint64) error {
 	return err
 }
 
-// writeStandbyConfig has the server of a data folder follow the leader when it is started.
+// writeStandbyConfig writes postgresql.auto.conf and standby.signal in the data directory data, so
+// that the server follows the leader when it starts.
 func (j *job) writeStandbyConfig(data string) error {
 	const name = "postgresql.auto.conf"
 	conf, err := os.ReadFile(filepath.Join(data, name))

@@ -16,22 +16,22 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// shortTimeout is for what should take a moment.
+// shortTimeout limits quick operations on the leader, such as connecting.
 const shortTimeout = 10 * time.Second
 
-// leaderConn is the leader that a server rejoins.
+// leaderConn is the connection to the leader that the server will follow.
 type leaderConn struct {
 	*Rejoin
-	info           Conninfo  // with what the environment adds to the connection string
-	conn           *pgx.Conn // open for as long as we are at it: a temporary slot ends with it
-	tablespaceDirs []string  // folders of its tablespaces
-	sameHost       bool      // it is on the same host: what is at a path there is the same here
-	slot           string    // has the leader keep the log that we need
-	slotCreated    bool      // we have made the slot, and nobody uses it yet
+	info           Conninfo  // the connection string, completed from the environment
+	conn           *pgx.Conn // open during the whole rejoin, because a temporary slot ends with it
+	tablespaceDirs []string  // the leader's tablespace directories
+	sameHost       bool      // the leader runs on this host
+	slot           string    // the replication slot that retains the needed WAL
+	slotCreated    bool      // this rejoin created the slot, and no server uses it yet
 }
 
-// connectLeader connects to the leader, asks whether the server can follow it, and has it keep its
-// log from now on.
+// connectLeader connects to the leader, checks that the server can follow it, and makes it retain
+// WAL from now on.
 func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn, error) {
 	s := &leaderConn{Rejoin: r, slot: r.Slot}
 	var err error
@@ -56,8 +56,8 @@ func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn
 	return s, nil
 }
 
-// close lets the leader remove its log again. A slot that nobody has come to use would
-// have it keep all for ever.
+// close closes the connection. It drops a slot that was created but never used, which would
+// otherwise retain WAL forever.
 func (s *leaderConn) close() {
 	if s.slotCreated {
 		ctx, cancel := context.WithTimeout(context.Background(), shortTimeout)
@@ -69,7 +69,8 @@ func (s *leaderConn) close() {
 	CloseConn(s.conn)
 }
 
-// checkCompatible looks whether the server can be a follower of the leader at all.
+// checkCompatible fails unless the leader is a primary with the server's major version and system
+// identifier.
 func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error {
 	var follower bool
 	var version int
@@ -94,8 +95,8 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	return nil
 }
 
-// checkPrivileges looks whether the login may do all that is needed: read files, as pg_rewind does,
-// and receive log. The leader must not be the very server that is to follow it.
+// checkPrivileges fails unless the role can read files, as pg_rewind does, and open a replication
+// connection. It also fails if the leader is the local server itself, and sets sameHost.
 func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error {
 	var missing []string
 	err := s.conn.QueryRow(ctx, `SELECT COALESCE(array_agg(f), '{}') FROM unnest(ARRAY['pg_ls_dir(text, boolean, boolean)',
@@ -111,7 +112,7 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 	if err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file('postmaster.pid')").Scan(&theirs); err != nil {
 		return err
 	}
-	ours, _ := os.ReadFile(h.path("postmaster.pid")) // it need not run
+	ours, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
 	if bytes.Equal(ours, theirs) {
 		return fmt.Errorf("it is the server of %s itself", h.data)
 	}
@@ -127,8 +128,8 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 	return nil
 }
 
-// reserveWAL has the leader keep its log from its last checkpoint on, by the slot that the server
-// will receive by, or by one of our own. A slot that has lost its log is made anew.
+// reserveWAL makes the leader retain WAL from its last checkpoint onward, using the server's slot
+// or else a temporary one. A slot that retains no WAL is recreated.
 func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	if s.slot == "" {
 		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot('lsnproxy_rejoin_' || pg_backend_pid(), true, true)")
@@ -162,9 +163,10 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	return nil
 }
 
-// awaitTimelineCheckpoint waits until the leader's control file tells its timeline, which before 16 pg_rewind
-// goes by, and which is true only after the first checkpoint that follows a promotion. Without
-// the right to make one, that which a promotion begins is waited for.
+// awaitTimelineCheckpoint waits until the leader's control file shows its current timeline. Before
+// PostgreSQL 16, pg_rewind reads the timeline from there, and it is updated only by the first
+// checkpoint after a promotion. If the role may not run CHECKPOINT, the function waits for the
+// checkpoint that the promotion started.
 func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer) error {
 	const timelineIsCurrent = `SELECT timeline_id = ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int
  FROM pg_control_checkpoint()`
@@ -178,8 +180,9 @@ func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer
 	return WaitUntil(ctx, s.conn, timelineIsCurrent)
 }
 
-// settingsToRaise gives the settings in which the server is below the leader: a follower stops
-// replaying when that matters ("Administrator's Overview" of hot standby in the manual).
+// settingsToRaise returns configuration lines for the settings that are lower on the server than on
+// the leader. A standby stops replaying in that case ("Administrator's Overview" of hot standby in
+// the manual).
 func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more []string, err error) {
 	for _, name := range []string{
 		"max_connections", "max_worker_processes", "max_wal_senders", "max_prepared_transactions", "max_locks_per_transaction",
@@ -200,8 +203,8 @@ func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more 
 	return more, nil
 }
 
-// warnDuplicateName warns if the leader, or another of its followers, bears the server's name: nobody can tell them
-// apart then, synchronous_standby_names least of all.
+// warnDuplicateName logs a warning if the leader or another of its followers has the server's name,
+// because synchronous_standby_names could not distinguish them.
 func (s *leaderConn) warnDuplicateName(ctx context.Context, name string) {
 	var taken bool
 	err := s.conn.QueryRow(ctx, `SELECT $1 = current_setting('cluster_name') OR EXISTS (
@@ -212,7 +215,7 @@ func (s *leaderConn) warnDuplicateName(ctx context.Context, name string) {
 	}
 }
 
-// listWALFiles are the names of the files in the leader's pg_wal.
+// listWALFiles returns the names of the files in the leader's pg_wal.
 func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 	rows, err := s.conn.Query(ctx, "SELECT pg_ls_dir('pg_wal', true, false)")
 	if err != nil {
@@ -221,8 +224,8 @@ func (s *leaderConn) listWALFiles(ctx context.Context) ([]string, error) {
 	return pgx.CollectRows(rows, pgx.RowTo[string])
 }
 
-// runClient runs one of the programs that connect to the leader. They are told the password
-// in their environment, which others on the host do not see.
+// runClient runs a program that connects to the leader, passing the connection string in the named
+// option. The password goes in the environment, where other users cannot see it.
 func (s *leaderConn) runClient(ctx context.Context, program, option string, args ...string) (string, error) {
 	env := []string{"LC_ALL=C"}
 	if password := s.conn.Config().Password; password != "" {
@@ -233,8 +236,9 @@ func (s *leaderConn) runClient(ctx context.Context, program, option string, args
 	return out.combined, err
 }
 
-// primaryConninfo is the server's own primary_conninfo, led to the leader, if that lets it in, else
-// what we connect by. A name that is given there is the server's name as a standby.
+// primaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
+// own, with the leader's address, if the leader accepts that. Otherwise it uses Source. The
+// server's application_name is kept unless Source sets one.
 func (s *leaderConn) primaryConninfo(ctx context.Context, own string) Conninfo {
 	next := s.info.Without("dbname")
 	was, err := ParseConninfo(own)
@@ -257,9 +261,9 @@ func (s *leaderConn) primaryConninfo(ctx context.Context, own string) Conninfo {
 	return next
 }
 
-// parseSource reads a connection string and adds what libpq takes from the environment: the
-// server that will follow does not have ours. The database is postgres unless said otherwise:
-// libpq's default, one by the user's name, is seldom there.
+// parseSource parses a connection string and adds the values that libpq would take from the
+// environment, because the server will not inherit this environment. The database defaults to
+// postgres, since libpq's default, the user's name, rarely exists.
 func parseSource(text string) (Conninfo, error) {
 	c, err := ParseConninfo(text)
 	if err != nil {
@@ -305,13 +309,13 @@ func parseSource(text string) (Conninfo, error) {
 	return c, nil
 }
 
-// Without leaves keywords out.
+// Without returns a copy of c without the named keywords.
 func (c Conninfo) Without(names ...string) Conninfo {
 	return slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return slices.Contains(names, k.Name) })
 }
 
-// connect connects as libpq would. What only libpq knows, pgx would send to the server as
-// a setting. replication is the startup parameter of that name.
+// connect opens a connection with the keywords of c that pgx understands; pgx would send any others
+// to the server as settings. replication is the startup parameter of that name.
 func connect(ctx context.Context, c Conninfo, replication string) (*pgx.Conn, error) {
 	known := slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool {
 		return !slices.Contains([]string{

@@ -13,9 +13,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// startAndAwaitStreaming starts the server and waits until it receives what the leader writes.
+// startAndAwaitStreaming starts the server and waits until it has received the leader's current
+// WAL.
 func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
-	end, err := ForceFlush(ctx, j.leader.conn) // so that there is something to receive
+	end, err := ForceFlush(ctx, j.leader.conn) // gives the server some WAL to receive
 	if err != nil {
 		return err
 	}
@@ -39,8 +40,8 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 	return fmt.Errorf("it does not follow: %w", err)
 }
 
-// startServer starts the server, with options for its command line, or those that it had last,
-// and waits until it accepts connections.
+// startServer starts the server with the given command-line options, or else its previous ones, and
+// waits until it accepts connections.
 func (h *localServer) startServer(ctx context.Context, options string) error {
 	if options == "" {
 		options = shellQuote(h.options)
@@ -50,7 +51,7 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 	if st, err := os.Stat(log); err == nil {
 		h.logOffset = st.Size()
 	}
-	// How long pg_ctl waits is for us to say.
+	// pg_ctl gets a practically unlimited timeout; waitWhileProgressing decides when to give up.
 	ctx, cancel := context.WithCancel(ctx)
 	ended, err := make(chan struct{}), error(nil)
 	defer func() { cancel(); <-ended }()
@@ -63,13 +64,13 @@ func (h *localServer) startServer(ctx context.Context, options string) error {
 		case <-ended:
 			return true, "", err
 		default:
-			return false, h.processTitle("startup"), nil // it has the file of log that is replayed
+			return false, h.processTitle("startup"), nil // the title names the WAL file being replayed
 		}
 	})
 }
 
-// waitWhileProgressing asks again and again whether something is done, for as long as what it tells of its
-// progress changes now and then.
+// waitWhileProgressing polls done until it returns true. It fails if done fails or if the progress
+// text stays the same for Timeout.
 func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes bool, progress string, err error)) error {
 	last, changed := "", time.Now()
 	for {
@@ -94,9 +95,10 @@ func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes
 	}
 }
 
-// processTitle is that of the server's process of a kind, such as "startup".
+// processTitle returns the title of the postmaster's child process of the given kind, such as
+// "startup", or "" if there is none.
 func (h *localServer) processTitle(kind string) string {
-	lock, _ := os.ReadFile(h.path("postmaster.pid")) // it may not be there yet
+	lock, _ := os.ReadFile(h.path("postmaster.pid")) // the file may not exist yet
 	pid, _, _ := strings.Cut(string(lock), "\n")
 	children, _ := os.ReadFile(filepath.Join("/proc", pid, "task", pid, "children"))
 	for child := range strings.FieldsSeq(string(children)) {
@@ -108,8 +110,8 @@ func (h *localServer) processTitle(kind string) string {
 	return ""
 }
 
-// logFile is where the server's log goes when we start it: to Debian's place if it is one of
-// Debian's clusters.
+// logFile returns the log file to start the server with: Debian's for a Debian cluster, otherwise
+// rejoin.log in the data directory.
 func (h *localServer) logFile() string {
 	if cluster, ok := strings.CutPrefix(filepath.Dir(h.config), "/etc/postgresql/"); ok {
 		path := "/var/log/postgresql/postgresql-" + strings.ReplaceAll(cluster, "/", "-") + ".log"
@@ -123,10 +125,11 @@ func (h *localServer) logFile() string {
 
 var errorLine = regexp.MustCompile(`(?m)^.*(FATAL|PANIC|ERROR): .*$`)
 
-// lastLoggedError is the last error in the server's log since it was started.
+// lastLoggedError returns the last error that the server has logged since it was started, or else
+// the last line of its log.
 func (h *localServer) lastLoggedError() string {
 	path, from := h.logFile(), h.logOffset
-	// A collector of its own has the rest ("current_logfiles" in the manual).
+	// With the logging collector, messages go to the file named in current_logfiles.
 	if now, err := os.ReadFile(h.path("current_logfiles")); err == nil {
 		if _, name, ok := strings.Cut(strings.TrimSpace(lastLine(string(now))), " "); ok {
 			if path, from = name, 0; !filepath.IsAbs(name) {
@@ -147,9 +150,9 @@ func (h *localServer) lastLoggedError() string {
 
 var walReceiverTitle = regexp.MustCompile(`walreceiver streaming ([0-9A-F]+/[0-9A-F]+)`)
 
-// receivedLSN is how far the server has received since a time: as its slot says, or without one
-// the title of its receiver. If titles are not kept up to date (update_process_title), the
-// leader tells those who may see it.
+// receivedLSN returns how far the server has received WAL, according to its slot or, without a
+// slot, the process title of its WAL receiver. If update_process_title is off, it reads
+// pg_stat_replication for connections opened after since, which needs privileges.
 func (j *job) receivedLSN(ctx context.Context, since time.Time) (lsn.LSN, error) {
 	if m := walReceiverTitle.FindStringSubmatch(j.processTitle("walreceiver")); m != nil && j.leader.slot == "" {
 		return lsn.Parse(m[1])

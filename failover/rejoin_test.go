@@ -10,11 +10,11 @@ import (
 	"testing"
 )
 
-// callerVariable makes the test binary run the program in that folder as rejoining
-// does, instead of tests.
+// callerVariable names an environment variable that holds a directory. If it is set, the test
+// binary runs the file "program" there through Rejoin, instead of running tests.
 const callerVariable = "LSNPROXY_TEST_CALLER"
 
-// A program that rejoining has started ends when lsnproxy is killed.
+// A program started by Rejoin ends when lsnproxy is killed.
 func TestProgramsDieWithTheirCaller(t *testing.T) {
 	dir := t.TempDir()
 	told := filepath.Join(dir, "pid")
@@ -33,6 +33,6 @@ func TestProgramsDieWithTheirCaller(t *testing.T) {
 	_ = caller.Wait()
 	eventually(t, "the program has ended", func() bool {
 		stat, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-		return err != nil || strings.Contains(string(stat), ") Z ") // whoever inherits it reaps it when it likes
+		return err != nil || strings.Contains(string(stat), ") Z ") // the new parent may not have reaped the zombie yet
 	})
 }

@@ -10,17 +10,17 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// privilegeAudit are what the login lacks on each server, by its address: what nobody is promoted
-// without, or opened afterwards. They count for what is told by day; a failover tries all
-// the same.
+// privilegeAudit holds the privileges for promotion that the role lacks, by node address and
+// action. They affect only the forecast and the warnings; a failover attempts every action anyway.
+// It is safe for concurrent use.
 type privilegeAudit struct {
 	missing atomic.Pointer[map[string]map[Do]string]
 }
 
-// auditInterval is the pause between two looks.
+// auditInterval is the interval between two privilege checks.
 const auditInterval = 30 * time.Second
 
-// auditLoop looks at them until ctx ends.
+// auditLoop checks the role's privileges on every node periodically, until ctx ends.
 func (r *Runner) auditLoop(ctx context.Context) {
 	every := time.NewTicker(auditInterval)
 	defer every.Stop()
@@ -42,11 +42,12 @@ func (r *Runner) auditLoop(ctx context.Context) {
 	}
 }
 
-// missingPrivileges asks one server.
+// missingPrivileges returns the actions that the role may not perform on one node, each with the
+// expected error message.
 func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]string, error) {
 	missing := make(map[Do]string)
 	err := r.withConn(ctx, address, func(conn *pgx.Conn) error {
-		var promotes, sets bool // before 15 only a superuser may set a parameter
+		var promotes, sets bool // before PostgreSQL 15, only a superuser may run ALTER SYSTEM
 		var version int
 		err := conn.QueryRow(ctx, `SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'),
  current_setting('is_superuser') = 'on', current_setting('server_version_num')::int`).Scan(&promotes, &sets, &version)
@@ -67,7 +68,7 @@ func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]
 	return missing, err
 }
 
-// applyTo is the input with what is lacking among what the servers have refused.
+// applyTo returns a copy of in with the missing privileges added to each node's refusals.
 func (r *privilegeAudit) applyTo(in Input) *Input {
 	missing := r.missing.Load()
 	if missing == nil {

@@ -19,7 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Decider records decrees: *election.Node.
+// Decider stores decrees and exchanges reports among the proxies. It is implemented by
+// *election.Node.
 type Decider interface {
 	State() *election.State
 	Changed() <-chan struct{}
@@ -30,43 +31,44 @@ type Decider interface {
 	Reports() []election.Report
 }
 
-// Options say how to look after a database.
+// Options configure a Runner.
 type Options struct {
 	Settings
 	Nodes []string // host:port
 
-	// User and Password log in to every node, Database is where the record is kept;
-	// docs/failover.md tells the rights. NoRecord: there is no record.
+	// User and Password are used on every node; docs/failover.md lists the required privileges.
+	// Database holds the history tables. NoRecord disables writing them.
 	User, Password, Database string
 	NoRecord                 bool
-	TLS                      *servers.TLS // how connections to the nodes are encrypted; nil: not at all
+	TLS                      *servers.TLS // TLS settings for connections to the nodes; nil disables TLS
 
-	// Patroni is where the agents beside the nodes answer, http://host:port by the node's
-	// address. Only in mode Observe.
+	// Patroni maps a node's address to the base URL of its Patroni agent, such as http://host:port.
+	// It is used only in mode Observe.
 	Patroni map[string]string
-	// PatroniCA vouches for their certificates; nil: the system's.
+	// PatroniCA holds the CAs for the agents' certificates. If it is nil, the system's CAs are
+	// used.
 	PatroniCA *x509.CertPool
 
-	// Rejects tells whether a node takes no new connections, and may be waiting for those
-	// that it has to end; nil: none does.
+	// Rejects reports whether a node rejects new connections, and so may be waiting in a smart
+	// shutdown. It may be nil.
 	Rejects func(address string) bool
-	// Watched is topology.View.ServerAt of the latest View; nil: no watcher runs.
+	// Watched returns topology.View.ServerAt for the latest View. It is nil if no watcher runs.
 	Watched func(address string) (run int64, ambiguous bool)
 
 	Hooks       Hooks
-	HookTimeout time.Duration // 30s
+	HookTimeout time.Duration // default 30 seconds
 
-	// Acknowledged tells up to where clients were told that they have committed, on the
-	// latest timelines; nil: there are no clients.
+	// Acknowledged returns, for each recent timeline, the highest position of a commit acknowledged
+	// to a client. It may be nil.
 	Acknowledged func() []lsn.Position
-	// Unplaced tells on which timelines that are over they were told so of commits whose
-	// position nobody has learnt; nil: on none.
+	// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. It
+	// may be nil.
 	Unplaced func() []uint32
 
 	Log *slog.Logger
 }
 
-// DefaultTimeout is Settings.Timeout where nothing is said.
+// DefaultTimeout is the default of Settings.Timeout.
 const DefaultTimeout = 3 * time.Second
 
 func (o Options) withDefaults() Options {
@@ -80,44 +82,45 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// Runner looks at the nodes, tells the coordinator what it sees, and while this proxy
-// is the coordinator does what Next says.
+// Runner checks the nodes and reports the leader's state to the coordinator. While this proxy is
+// the coordinator, it also executes the steps that Next returns. Its exported methods are safe for
+// concurrent use.
 type Runner struct {
 	o              Options
 	login          atomic.Pointer[Login]
 	decider        Decider
-	probes         atomic.Pointer[[]*probe] // never changed, only replaced: see SetNodes
+	probes         atomic.Pointer[[]*probe] // SetNodes replaces the slice; it is never modified
 	conns          connSet
-	wake           chan struct{} // one slot: a look has brought something
+	wake           chan struct{} // signals a new health check result; has capacity 1
 	switchovers    chan *switchoverRequest
 	hooks          hookRunner
 	stalls         stallDetector
-	standbyMissing atomic.Bool // durability is sync, and the leader does not stream to all others
+	standbyMissing atomic.Bool // durability is sync, and some follower is not streaming
 
-	// lifecycleMu is held to start, to change the nodes and to close.
+	// lifecycleMu serializes Start, SetNodes and Close.
 	lifecycleMu sync.Mutex
 	ctx         context.Context // nil before Start
 	cancel      context.CancelFunc
-	goroutines  sync.WaitGroup // every goroutine
+	goroutines  sync.WaitGroup // all goroutines that Close waits for
 
 	status   atomic.Pointer[Status]
 	counters counters
 
-	// Of the goroutine that runs.
+	// The remaining fields belong to the main goroutine, except as their types document.
 	epochState
 	phase            Phase
 	blocked          bool
 	why              string
 	switchover       *switchoverRequest
-	lastEpoch        uint64 // the epoch that this proxy was in when it looked last
-	outcome          string // why the last decree with a leader was made
+	lastEpoch        uint64 // the epoch at the previous iteration
+	outcome          string // the reason given for the last decree that changed the leader
 	history          historyWriter
 	advisor          advisor
 	privileges       privilegeAudit
-	wasInMaintenance bool // maintenance was announced when this proxy looked last
+	wasInMaintenance bool // a maintenance window was open at the previous iteration
 }
 
-// epochState is what a coordinator remembers only for itself, of the decree it is at.
+// epochState is the coordinator's local, unreplicated state for the current epoch.
 type epochState struct {
 	epoch    uint64
 	fencedAt topology.Instant
@@ -126,35 +129,35 @@ type epochState struct {
 	notified map[string]bool
 }
 
-// counters are for metrics.
+// counters back the metrics in Stat.
 type counters struct {
 	steps, failures, changes atomic.Uint64
 }
 
-// Status is what the runner is at, for people.
+// Status describes the Runner's current state for operators.
 type Status struct {
 	Coordinates bool
 	Phase       Phase
 	Blocked     bool
 	Why         string
-	Remedy      string // what to do if it is blocked
+	Remedy      string // the suggested action if Blocked is set
 	Change      *Change
 	Nodes       []Node
 
-	Forecast    Forecast // by what this proxy sees, coordinator or not
+	Forecast    Forecast // based on this proxy's checks, even if it is not the coordinator
 	Concerns    []Concern
-	Maintenance time.Time // until when it was announced; zero: it was not
+	Maintenance time.Time // end of the maintenance window; zero if there is none
 }
 
-// Stat is a snapshot for metrics. Counters grow from 0 at New.
+// Stat is a snapshot for metrics. Its counters start at 0 in New.
 type Stat struct {
 	Status
-	Steps    uint64 // things done to nodes or decided
-	Failures uint64 // of them
-	Changes  uint64 // of leader that this proxy has published
+	Steps    uint64 // steps executed, including decrees
+	Failures uint64 // steps that failed
+	Changes  uint64 // leader changes that this proxy has published
 }
 
-// New makes a Runner that does nothing before Start.
+// New returns a Runner, which is idle until Start is called.
 func New(decider Decider, o Options) *Runner {
 	r := &Runner{o: o.withDefaults(), decider: decider, wake: make(chan struct{}, 1), switchovers: make(chan *switchoverRequest)}
 	r.SetLogin(Login{User: o.User, Password: o.Password, TLS: o.TLS})
@@ -167,14 +170,13 @@ func New(decider Decider, o Options) *Runner {
 	return r
 }
 
-// Start begins. It returns at once and must be called at most once.
+// Start starts the Runner's goroutines and returns. It must be called at most once.
 func (r *Runner) Start() {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()
 	ctx, cancel := context.WithCancel(context.Background())
 	r.ctx, r.cancel = ctx, cancel
-	// A goroutine for each node, one that notices standstills, one that keeps the record, one
-	// that looks whether rights are missing and one that decides; Close ends them and waits.
+	// Close cancels ctx and waits for all of these goroutines.
 	r.goroutines.Go(func() { r.stalls.run(ctx) })
 	r.goroutines.Go(func() { r.history.run(ctx) })
 	if r.o.Mode == Promote {
@@ -187,8 +189,8 @@ func (r *Runner) Start() {
 	r.goroutines.Go(func() { r.closeRejectingLoop(ctx) })
 }
 
-// Close ends everything that Start began, and returns when it is gone. What the
-// runner was doing may be half done; the next coordinator goes on with it.
+// Close stops the Runner and waits for its goroutines and hooks. A leader change may be left
+// unfinished; the next coordinator continues it.
 func (r *Runner) Close() {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()
@@ -197,10 +199,10 @@ func (r *Runner) Close() {
 	r.hooks.wait()
 }
 
-// Status tells what the runner is at.
+// Status returns the latest status. The caller must not modify it.
 func (r *Runner) Status() *Status { return r.status.Load() }
 
-// Stat returns a snapshot.
+// Stat returns the status and the counters.
 func (r *Runner) Stat() Stat {
 	return Stat{
 		Status: *r.status.Load(),
@@ -208,8 +210,8 @@ func (r *Runner) Stat() Stat {
 	}
 }
 
-// interval is the pause between looks while nothing is going on, urgent while
-// something is.
+// interval returns the time between health checks in the steady state. During a leader change
+// fastInterval applies.
 func (r *Runner) interval() time.Duration { return r.o.Timeout / 6 }
 
 const fastInterval = 20 * time.Millisecond
@@ -232,7 +234,7 @@ func (r *Runner) run(ctx context.Context) {
 	r.finishSwitchover(errors.New("this proxy is shutting down"))
 }
 
-// runOnce makes one decision and carries it out. It returns how long to wait at most.
+// runOnce plans one step and executes it. It returns the longest time to wait before the next call.
 func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	state := r.decider.State()
 	in, err := r.buildInput(state)
@@ -274,7 +276,7 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	return 0
 }
 
-// setPollingRate has the nodes looked at often while something is going on.
+// setPollingRate turns fast polling on for all probes unless the step is idle.
 func (r *Runner) setPollingRate(s Step) {
 	for _, p := range r.allProbes() {
 		on := !s.isIdle()
@@ -284,7 +286,7 @@ func (r *Runner) setPollingRate(s Step) {
 	}
 }
 
-// buildInput gathers what Next decides from.
+// buildInput collects the input for Next.
 func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	d := Decree{Epoch: state.Decree.Epoch, System: state.Decree.SystemID, Leader: state.Decree.Leader, Timeline: state.Decree.Timeline}
 	if len(state.Decree.Plan) > 0 {
@@ -300,7 +302,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 			p.clearRefusals()
 		}
 	}
-	if r.lastEpoch != d.Epoch { // memory is emptied again and again where nobody coordinates
+	if r.lastEpoch != d.Epoch { // not epochState.epoch, which a non-coordinator resets in every iteration
 		r.lastEpoch = d.Epoch
 		if p := r.probeFor(d.Leader); p != nil {
 			p.resetSilence()
@@ -334,7 +336,8 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	return in, nil
 }
 
-// leaderSight is what this proxy sees of the leader, or of the one that is to be replaced.
+// leaderSight returns this proxy's report on the decreed leader or, during a change, on the former
+// leader.
 func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	leader := d.Leader
 	if leader == "" && d.Change != nil {
@@ -348,12 +351,15 @@ func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	return Sight{Leader: leader}
 }
 
-// addPeerReports adds what the other voters report.
+// addPeerReports adds the other proxies' reports to in. Acknowledged commits are taken from all
+// reports, Sights only from recent reports of voters.
 func (r *Runner) addPeerReports(in *Input, self string) {
 	for _, other := range r.decider.Reports() {
 		age := time.Since(other.At)
 		var said Sight
-		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &said) != nil { // who coordinates votes
+		// Skip the coordinator's own report. A report with its ID but no vote is from the old
+		// process of a take-over.
+		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &said) != nil {
 			continue
 		}
 		in.Acked, in.Unplaced = append(in.Acked, said.Acked...), append(in.Unplaced, said.Unplaced...)
@@ -367,7 +373,7 @@ func (r *Runner) addPeerReports(in *Input, self string) {
 	}
 }
 
-// sendReport tells the coordinator what this proxy sees.
+// sendReport sends this proxy's report to the coordinator.
 func (r *Runner) sendReport(s Sight) {
 	text, err := json.Marshal(s)
 	if err == nil {
@@ -378,7 +384,8 @@ func (r *Runner) sendReport(s Sight) {
 	}
 }
 
-// publishStatus publishes and logs what the runner is at, a line for each phase.
+// publishStatus stores the new Status. On the coordinator it logs a line when the phase or the
+// reason for blocking changes.
 func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	now := &Status{
 		Coordinates: state.Coordinates, Phase: s.Phase, Blocked: s.Blocked, Why: s.Why,

@@ -6,22 +6,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// One server may be among the nodes under several names: a host's and a virtual address, a
-// service's and its pods'. It counts once, or it would dispute its own lead.
+// One server may be configured under several addresses, such as a host name and a virtual IP
+// address, or a service and its pod. It must count once, or it would look like two competing
+// leaders.
 
-// isSameServer reports whether both nodes were one server when they were seen last.
+// isSameServer reports whether both nodes were the same server when they were last seen.
 func (n *Node) isSameServer(o *Node) bool {
 	return n.System == o.System && (n.Identity.isSameRun(o.Identity) || n.restartedFrom(o) || o.restartedFrom(n))
 }
 
-// restartedFrom reports whether both were one server until a restart that only n has shown, because o does not answer
-// any more.
+// restartedFrom reports whether n is the server of o after a restart that o has not shown, because
+// o is unreachable.
 func (n *Node) restartedFrom(o *Node) bool {
 	return o.Failed != "" && o.Seen < n.Began && slices.Contains(n.Runs, o.Identity.Run)
 }
 
-// earlierRuns are the earlier ones of the server that n shows and was has shown. It is the same after a restart if it is
-// where it was, and has the log that it had. So a name that has come to lead to another server has none.
+// earlierRuns returns the new value of Runs for n, given the node's previous state. A restarted
+// server counts as the same one if its address is unchanged and it has lost no WAL. If the node is
+// now a different server, the result is nil.
 func (n *Node) earlierRuns(was *Node) []int64 {
 	switch {
 	case n.Identity.isSameRun(was.Identity):
@@ -33,13 +35,14 @@ func (n *Node) earlierRuns(was *Node) []int64 {
 	return append(slices.Clone(was.Runs[max(0, len(was.Runs)+1-most):]), was.Identity.Run)
 }
 
-// dedupNodes leaves of each server one name: what the decree calls it, if it does, or else one that
-// answers. A name of the decree's that leads nowhere stays beside one that answers.
+// dedupNodes keeps one node for each server: the one that the decree names or else a reachable one.
+// A node that the decree names is kept even if it is unreachable, next to a reachable alias.
 func (d *Decree) dedupNodes(all []Node) []Node {
 	named := func(n *Node) bool {
 		return n.Address == d.Leader || d.Change != nil && (n.Address == d.Change.Old || n.Address == d.Change.Target)
 	}
-	// before reports whether o, which stands before n or behind it, is to be shown in its place.
+	// isPreferred reports whether o should replace n. first is true if o comes before n in the
+	// list.
 	isPreferred := func(o, n *Node, first bool) bool {
 		switch {
 		case named(o):
@@ -62,9 +65,9 @@ func (d *Decree) dedupNodes(all []Node) []Node {
 	return kept
 }
 
-// mayBeLeaderAlias reports whether n, which leads, may be the decreed leader under another name. A restart shows by
-// one name before it does by the other: as long as one of them has not been looked at since, and has
-// answered or may yet answer in time, they are taken for one.
+// mayBeLeaderAlias reports whether n, a leader, may be the decreed leader under another address. A
+// restart is seen through one address before the other. Until both have been checked since the
+// restart, or Timeout has passed, they count as one server.
 func (in *Input) mayBeLeaderAlias(n *Node) bool {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil {
@@ -74,8 +77,9 @@ func (in *Input) mayBeLeaderAlias(n *Node) bool {
 	return n.isSameServer(leader) || unclear && in.Now.Since(max(leader.Answered, n.Began)) < in.Timeout
 }
 
-// checkLeaderRenamed finds that the decreed leader, which would count as lost, answers by another of its names. It
-// goes on to lead by that: no other server is concerned. After a restart the decreed name has time to show it, too.
+// checkLeaderRenamed detects that the decreed leader is unreachable but responds under another
+// address. It then returns a step that decrees that address, without a failover. After a restart,
+// the decreed address first gets Timeout to respond again.
 func (in *Input) checkLeaderRenamed() (Step, bool) {
 	d, leader := &in.Decree, in.node(in.Decree.Leader)
 	if leader == nil || leader.isReachable() || !in.isLeaderUnreachable() {
@@ -96,7 +100,7 @@ func (in *Input) checkLeaderRenamed() (Step, bool) {
 	return Step{}, false
 }
 
-// runFirstSeen is since when a server has been seen in the run that n shows.
+// runFirstSeen returns when the server was first seen since its latest start.
 func (n *Node) runFirstSeen(was *Node) topology.Instant {
 	if was.Seen != 0 && n.Identity.isSameRun(was.Identity) {
 		return was.Began

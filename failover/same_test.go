@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestDedupNodes: each server counts once, by the name that the decree has for it.
+// Each server counts once, under the address that the decree uses for it.
 func TestDedupNodes(t *testing.T) {
 	node := func(address string, run int64, failed string) Node {
 		return Node{Address: address, System: 7, Seen: 1, Identity: Identity{Run: run}, Failed: failed}
@@ -29,7 +29,7 @@ func TestDedupNodes(t *testing.T) {
 		{Decree{Leader: "b"}, []Node{node("a", 1, ""), node("b", 1, "down"), node("d", 1, "")}, "a b"},
 		{Decree{Leader: "b"}, []Node{node("a", 1, "down"), node("b", 1, "down"), node("c", 2, "")}, "b c"},
 		{Decree{Change: change}, []Node{node("a", 1, "down"), node("b", 1, "down"), node("d", 2, ""), node("c", 2, "")}, "a c"},
-		{Decree{}, []Node{node("a", 0, "down"), node("b", 0, "down")}, "a b"}, // never seen
+		{Decree{}, []Node{node("a", 0, "down"), node("b", 0, "down")}, "a b"}, // nodes that were never seen
 	} {
 		var got []string
 		for _, n := range c.decree.dedupNodes(c.nodes) {
@@ -41,8 +41,8 @@ func TestDedupNodes(t *testing.T) {
 	}
 }
 
-// TestAlias: a second leader of the decree's timeline disputes it, unless it is the same server, or may be
-// for all that was seen since a restart.
+// A second leader on the decree's timeline is a conflict, unless it is the same server or may be
+// the same server after a restart.
 func TestAlias(t *testing.T) {
 	in := Input{Settings: Settings{Timeout: 100}, Now: 120, Decree: Decree{Epoch: 1, System: 7, Leader: "a", Timeline: 3}}
 	node := func(address string, run int64, seen, began topology.Instant) Node {
@@ -50,7 +50,7 @@ func TestAlias(t *testing.T) {
 	}
 	refusing := func(n Node) Node { return n.Without(110, Refused, "too many connections") }
 	gone := func(n Node) Node { return n.Without(110, Mute, "timeout") }
-	// restarted is b in a second run, after one that a has shown, too.
+	// restarted returns node b after a restart, where its earlier run was also seen through a.
 	restarted := func(change func(n *Node)) Node {
 		was, n := node("b", 1, 10, 5), node("b", 2, 15, 0)
 		was.Host, was.Received = "10.0.0.1", 1000
@@ -85,8 +85,8 @@ func TestAlias(t *testing.T) {
 	}
 }
 
-// startLeaderWithAlias starts a leader that is decreed by an alias, and a follower. two tells whether both answer
-// and count as two.
+// startLeaderWithAlias starts a leader that is decreed under an alias address, and a follower. two
+// reports whether the status shows exactly two nodes, both reachable.
 func startLeaderWithAlias(t *testing.T) (w *testCluster, alias *pgcluster.Link, two func() bool) {
 	o := fastOptions()
 	o.Mode = Observe
@@ -106,8 +106,8 @@ func startLeaderWithAlias(t *testing.T) (w *testCluster, alias *pgcluster.Link, 
 	return w, alias, two
 }
 
-// TestNameLostInRestart: a leader is restarted, and the name that the decree has for it leads nowhere from then on.
-// The decree takes the other, and nobody has to step in.
+// The leader restarts, and its decreed address stays unreachable. The decree switches to the other
+// address without an operator.
 func TestNameLostInRestart(t *testing.T) {
 	t.Parallel()
 	w, alias, _ := startLeaderWithAlias(t)
@@ -120,9 +120,9 @@ func TestNameLostInRestart(t *testing.T) {
 	}
 }
 
-// TestLeaderOfTwoNames: a leader that is named twice is no dispute, nor is its restart. When the decree's
-// name leads nowhere any more, the decree takes the other, and no failover is recorded. Another server
-// that leads the same timeline is a dispute.
+// A leader with two addresses is no conflict, even across a restart. When the decreed address
+// becomes unreachable, the decree switches to the other one and no failover is recorded. A
+// different server that leads the same timeline is a conflict.
 func TestLeaderOfTwoNames(t *testing.T) {
 	t.Parallel()
 	w, alias, two := startLeaderWithAlias(t)

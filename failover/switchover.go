@@ -2,12 +2,14 @@ package failover
 
 import "fmt"
 
-// beginSwitchover starts the switchover that was wished for, or refuses it.
+// beginSwitchover starts the requested switchover, or refuses it.
 func (in *Input) beginSwitchover(leader *Node) Step {
 	refuse := func(why string, args ...any) Step {
 		return Step{Do: Refuse, Phase: Steady, Why: fmt.Sprintf(why, args...)}
 	}
-	if !in.Fenced { // a new coordinator would have to wait for leases that it knows nothing of, and everybody with it
+	// A new coordinator must wait out its predecessor's write leases. Wait now, while clients can
+	// still write.
+	if !in.Fenced {
 		return Step{Phase: Steady, Node: leader.Address, Why: "waiting until it is known who may write"}
 	}
 	if !leader.isReachable() || leader.Follower {
@@ -31,12 +33,13 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	return in.decreeStep(Fence, "", in.Decree.Timeline, c, "switchover to %s", to.Address)
 }
 
-// maxSwitchoverLag is how far behind a follower may be for a switchover to begin: what
-// it has to catch up with is waited for by every writer.
+// maxSwitchoverLag is the largest replay lag in bytes at which a switchover may start. Writes are
+// blocked while the target catches up.
 const maxSwitchoverLag = 16 << 20
 
-// switchoverTarget is the follower that a switchover goes to: the wanted one if it streams, or the
-// furthest that does.
+// switchoverTarget returns the requested follower or, if none was requested, the one with the
+// highest replay LSN. It returns nil unless that follower is streaming and, with durability sync,
+// synchronous.
 func (in *Input) switchoverTarget() *Node {
 	want := in.Decree.Change.Want
 	var target *Node
@@ -55,9 +58,10 @@ func (in *Input) switchoverTarget() *Node {
 	return target
 }
 
-// planSwitchover goes from the fence to the choice in a switchover: the old leader is made
-// read-only, the others stop to receive, the heir reaches the old leader's end. If that
-// takes too long, the old leader is given back; if it dies, this is a failover.
+// planSwitchover plans a switchover from the fence to the choice of the target. It makes the former
+// leader read-only, detaches the other followers, and waits until the target has replayed all WAL.
+// After Drain it restores the former leader. If the former leader is lost, the change becomes a
+// failover.
 func (in *Input) planSwitchover() Step {
 	if !in.Fenced {
 		return in.waitForFence()
@@ -99,7 +103,7 @@ func (in *Input) planSwitchover() Step {
 	return in.decreeTarget(target, 0)
 }
 
-// candidateAheadOf gives an eligible node that has received more than n.
+// candidateAheadOf returns a promotable node with a higher receive LSN than n, or nil.
 func (in *Input) candidateAheadOf(n *Node) *Node {
 	for i := range in.Nodes {
 		if o := &in.Nodes[i]; in.isPromotable(o) && o.Received > n.Received {

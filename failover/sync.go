@@ -10,91 +10,91 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Identity tells a server from others, whatever it calls itself and wherever it answers.
-// A base backup and a rewind copy a server's names, settings and system identifier; what
-// is in pg_replslot they do not copy, and a rewind even removes it.
+// Identity identifies a server regardless of its name and address. A base backup or a rewind copies
+// a server's names, settings and system identifier, but not its replication slots; a rewind even
+// removes them. So a slot serves as the marker.
 type Identity struct {
-	// Mark is the name of a replication slot that holds no log and that nobody uses: the
-	// coordinator has given it to this server. It stays for as long as the server's own
-	// log does.
+	// Mark is the name of the server's marker slot, an unused replication slot that retains no WAL
+	// and that the coordinator created. It lasts as long as the server's own WAL does.
 	Mark string `json:"mark,omitempty"`
-	// Run is when the server was started, in microseconds. It tells servers apart, too,
-	// but only for as long as they run.
+	// Run is the server's start time in Unix microseconds. It identifies the server only until the
+	// next restart.
 	Run int64 `json:"run,omitempty"`
 }
 
-// markerSlotPrefix is what the names of such slots begin with.
+// markerSlotPrefix begins the name of every marker slot.
 const markerSlotPrefix = "lsnproxy_node_"
 
-// isSameServer reports whether both are of the same server. A disk that was copied with its slots
-// is two servers with one mark, which only a run tells apart.
+// isSameServer reports whether both identities have the same start time or the same marker. Copying
+// a disk with its slots yields two servers with one marker, which only Run distinguishes.
 func (i Identity) isSameServer(o Identity) bool {
 	return i.isSameRun(o) || i.Mark != "" && i.Mark == o.Mark
 }
 
 func (i Identity) isSameRun(o Identity) bool { return i.Run != 0 && i.Run == o.Run }
 
-// Sender is a connection over which a leader streams.
+// Sender is one WAL sender of a leader: a row of pg_stat_replication.
 type Sender struct {
 	PID               int32
 	Name              string  // application_name
-	Host              string  // address of the other end
-	Flushed, Replayed lsn.LSN // by the other end
-	Sync              bool    // it is synchronous at the moment
+	Host              string  // the standby's IP address
+	Flushed, Replayed lsn.LSN // the standby's flush and replay LSNs
+	Sync              bool    // the standby is currently synchronous
 }
 
-// Sync is what a leader says of its synchronous standbys.
+// Sync is a leader's synchronous replication state.
 type Sync struct {
-	Seen  bool     `json:"seen"`            // it could be asked
+	Seen  bool     `json:"seen"`            // the leader has been checked
 	Names string   `json:"names,omitempty"` // synchronous_standby_names
-	Now   []string `json:"now,omitempty"`   // names of those that were synchronous
+	Now   []string `json:"now,omitempty"`   // names of the standbys that were synchronous at the check
 
-	// What follows is not known to older proxies.
+	// Proxies of older versions do not send the following fields.
 
-	At       lsn.LSN   `json:"at,omitempty"`       // what it had flushed then; 0: an older proxy tells
-	Clock    int64     `json:"clock,omitempty"`    // what its own clock said then, in microseconds
-	Own      string    `json:"own,omitempty"`      // its name as a follower
-	Identity Identity  `json:"identity,omitzero"`  // its own
-	Standbys []Standby `json:"standbys,omitempty"` // whoever may have a commit that others lack
-	// Least is what a standby must have, besides: up to there, commits may be with some that
-	// are not among Standbys.
+	At       lsn.LSN   `json:"at,omitempty"`       // the leader's flush LSN; 0 if an older proxy sent the report
+	Clock    int64     `json:"clock,omitempty"`    // the leader's clock, in Unix microseconds
+	Own      string    `json:"own,omitempty"`      // the leader's own application_name as a standby
+	Identity Identity  `json:"identity,omitzero"`  // the leader's identity
+	Standbys []Standby `json:"standbys,omitempty"` // the standbys that may have a commit that the others lack
+	// Least is the minimum receive LSN for a target. Commits up to this LSN may have been confirmed
+	// by servers that are not in Standbys.
 	Least lsn.LSN `json:"least,omitempty"`
 }
 
-// Standby is a server to which a leader has streamed under a name that its
-// synchronous_standby_names lists.
+// Standby is a server that has streamed from the leader under a name listed in
+// synchronous_standby_names.
 type Standby struct {
 	Name     string   `json:"name"`
-	PID      int32    `json:"pid,omitempty"`     // of the leader's process for it
-	Identity Identity `json:"identity,omitzero"` // empty: not known, or it is none of our nodes
-	// Shared: others have that name, too, and Identity may be that of one of them.
+	PID      int32    `json:"pid,omitempty"`     // process ID of its WAL sender on the leader
+	Identity Identity `json:"identity,omitzero"` // zero if unknown or not a configured node
+	// Shared is set if several standbys have this name, so that Identity may belong to another of
+	// them.
 	Shared bool `json:"shared,omitempty"`
-	// Replayed is how far it had replayed the log: if it is not as far any more, an older copy
-	// of its disk is there.
+	// Replayed is the standby's replay LSN. A server that later shows a lower LSN was restored from
+	// an older copy of its disk.
 	Replayed lsn.LSN `json:"replayed,omitempty"`
-	// Left is what the leader had flushed when it was found not to stream to it any more: no
-	// later commit can be there. 0: it streams.
+	// Left is the leader's flush LSN when the standby was found disconnected, so the standby has no
+	// later commit. It is 0 while the standby streams.
 	Left lsn.LSN `json:"left,omitempty"`
 }
 
-// maxStandbys bounds Sync.Standbys: they travel in reports.
+// maxStandbys limits the length of Sync.Standbys, which is sent in reports.
 const maxStandbys = 32
 
-// After is what is known once the leader was looked at again. Names are what PostgreSQL
-// goes by; a name is taken for one of our nodes only while one connection and one node
-// that streams bear it. since is when the look before this one began.
+// After returns the state after a new health check of the leader. since is the start of the
+// previous check. PostgreSQL identifies standbys only by name, so a WAL sender is matched to a
+// configured node only if the senders and the streaming nodes with that name correspond.
 func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	next := Sync{
 		Seen: true, Names: leader.Names, At: max(leader.Received, 1), Clock: leader.Clock,
 		Own: leader.Name, Identity: leader.Identity, Least: s.Least,
 	}
 	if s.At == 0 || s.Names != leader.Names || !s.Identity.isSameServer(leader.Identity) {
-		// Until here, others may have been waited for, or nobody.
+		// Earlier commits may have waited for other standbys, or for none.
 		s.Standbys, next.Least = nil, next.At
 	}
 	rule, _ := parseSyncRule(leader.Names)
-	sameRun := s.Identity.isSameRun(leader.Identity) // else its processes are others
-	least := next.At                                 // that all of them have
+	sameRun := s.Identity.isSameRun(leader.Identity) // PIDs are comparable only within one run
+	least := next.At                                 // lowest flush LSN among the connected standbys
 	for _, sender := range leader.Senders {
 		if sender.Sync {
 			next.Now = append(next.Now, sender.Name)
@@ -117,7 +117,7 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	connected := next.Standbys
 	all := slices.Clone(s.Standbys)
 	for i := range nodes {
-		// One that was away may have been back between the two looks, and be gone again.
+		// A disconnected standby may have reconnected and left again between the two checks.
 		if n := &nodes[i]; n.Address != leader.Address && n.Name != "" && rule.includes(n.Name) && n.mayHaveStreamed(leader.Address, since, nodes) {
 			all = slices.DeleteFunc(all, func(o Standby) bool { return o.Left != 0 && o.Identity.isSameServer(n.Identity) })
 			all = append(all, Standby{Name: n.Name, Identity: n.Identity, Left: next.At})
@@ -125,16 +125,16 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	}
 	for _, gone := range all {
 		if gone.Shared && gone.Left == 0 && !slices.ContainsFunc(connected, func(o Standby) bool { return sameRun && o.PID == gone.PID }) {
-			gone.Identity = Identity{} // one of them has left, and it is not known which
+			gone.Identity = Identity{} // it is unknown which of the standbys with this name has left
 		}
 		if slices.ContainsFunc(connected, func(o Standby) bool {
 			return sameRun && gone.Left == 0 && o.PID == gone.PID || o.Identity.isSameServer(gone.Identity)
 		}) {
-			continue // it is there, or back
+			continue // still connected, or reconnected
 		}
 		gone.Left = cmp.Or(gone.Left, next.At)
 		if len(connected) > 0 && least >= gone.Left || len(next.Standbys) >= maxStandbys {
-			next.Least = max(next.Least, gone.Left) // the others have all that it may have
+			next.Least = max(next.Least, gone.Left) // the target must cover this standby's commits
 			continue
 		}
 		next.Standbys = append(next.Standbys, gone)
@@ -142,8 +142,9 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 	return next
 }
 
-// nodesStreamingAs are the nodes that receive from a leader under a name, if all its connections of
-// that name are theirs. Where there are several, it is not known which is whose.
+// nodesStreamingAs returns the nodes that stream from the leader under name, or nil unless they
+// account for all of the leader's WAL senders with that name. With several nodes, it is unknown
+// which sender belongs to which.
 func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	var found []*Node
 	for i := range nodes {
@@ -160,8 +161,8 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 			continue
 		}
 		count++
-		// A node may know the leader by another address, or receive from somebody else while a
-		// server that is none of the nodes has its name.
+		// Match by either address: a node may reach the leader under another address, or stream
+		// from elsewhere while an unconfigured server uses its name.
 		if !slices.ContainsFunc(found, func(n *Node) bool { return n.Sender == leader.Address || n.Host == s.Host }) {
 			return nil
 		}
@@ -172,7 +173,7 @@ func nodesStreamingAs(leader *Node, name string, nodes []Node) []*Node {
 	return found
 }
 
-// cappedAt is what would be known if no more than end had been written.
+// cappedAt returns a copy of s in which the standbys' LSNs and Least are at most end.
 func (s Sync) cappedAt(end lsn.LSN) Sync {
 	s.Least, s.Standbys = min(s.Least, end), slices.Clone(s.Standbys)
 	for i := range s.Standbys {
@@ -182,12 +183,13 @@ func (s Sync) cappedAt(end lsn.LSN) Sync {
 	return s
 }
 
-// isNewerThan reports whether s is what a leader said after it had said o.
+// isNewerThan reports whether s comes from a later check of the leader than o.
 func (s Sync) isNewerThan(o Sync) bool {
 	return s.At > o.At || s.At == o.At && s.Clock > o.Clock
 }
 
-// latestSync is what the old leader said last of its standbys, to whichever proxy.
+// latestSync returns the newest synchronous replication state of the former leader that any proxy
+// has seen.
 func (in *Input) latestSync(c *Change) Sync {
 	last := c.Sync
 	for _, s := range in.Sights {
@@ -198,17 +200,16 @@ func (in *Input) latestSync(c *Change) Sync {
 	return last
 }
 
-// checkSyncCommits says why the furthest of the followers that are measured may lack a commit
-// that was acknowledged by synchronous standbys; "" if it cannot.
+// checkSyncCommits returns the reason why best may lack a commit that synchronous standbys
+// confirmed, or "" if it has all of them.
 //
-// A commit is with so many of those that the old leader streamed to under the names that
-// it lists (FIRST or ANY count). Which ones changes from one moment to the next. But if
-// all of them but count-1 are measured, and are the servers that they were, one has it,
-// and so has whoever is at least as far on the same timeline.
+// Each commit is on at least count of the listed standbys (FIRST or ANY count), but the set varies
+// from commit to commit. If fewer than count of those standbys are unmeasured or replaced, a
+// measured one has the commit. So does any node on the same timeline with at least its LSN.
 //
-// What is left: one that was away may have come back, confirmed a commit that no other
-// has, and been lost together with the leader, all of it between two looks at the leader.
-// They are close together while one is away (watchful).
+// One risk remains. Between two checks of the leader, a disconnected standby may reconnect, be the
+// only one to confirm a commit, and be lost together with the leader. Checks are therefore frequent
+// while a standby is disconnected; see checksPerTimeout.
 func (in *Input) checkSyncCommits(best *Node) string {
 	c := in.Decree.Change
 	sync := in.latestSync(c)
@@ -221,7 +222,7 @@ func (in *Input) checkSyncCommits(best *Node) string {
 	case sync.At == 0:
 		return "only a proxy of an older version has seen the synchronous standbys of " + c.Old
 	case in.isMeasured(sync.Identity, sync.Least):
-		return "" // the old leader's own log is there
+		return "" // the former leader is now a follower and still has its WAL
 	case best.Received < sync.Least:
 		return fmt.Sprintf("%s has received up to %v, and what %s had committed up to %v may be elsewhere", best.Address, best.Received, c.Old, sync.Least)
 	}
@@ -247,9 +248,8 @@ func (in *Input) checkSyncCommits(best *Node) string {
 		c.Old, sync.Names, strings.Join(missing, " and "), c.Old)
 }
 
-// isMeasured reports whether a server was measured, and is what it was when it was at
-// least so far. Where a disk was copied with its slots, one of several may be the one: then
-// all of them must be measured.
+// isMeasured reports whether the server with the given identity is promotable and has received WAL
+// up to least. If several nodes share its marker, all of them must be promotable.
 func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
 	alike, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
@@ -268,7 +268,7 @@ func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
 	return alike > 0 && furthest >= least
 }
 
-// describeStandby tells people which server is meant.
+// describeStandby returns the standby's name and address for use in a message.
 func (in *Input) describeStandby(s Standby) string {
 	for i := range in.Nodes {
 		if n := &in.Nodes[i]; n.Identity.isSameServer(s.Identity) {
@@ -281,8 +281,8 @@ func (in *Input) describeStandby(s Standby) string {
 	return s.Name + " (which does not answer, or is not the server that it was)"
 }
 
-// mayHaveStreamed reports whether a node may have received from a leader after since: something
-// has answered there, and not to show that it does not.
+// mayHaveStreamed reports whether the node may have streamed from leader after since: it responded
+// in that time, and the response did not rule out streaming.
 func (n *Node) mayHaveStreamed(leader string, since topology.Instant, nodes []Node) bool {
 	if n.Answered == 0 || n.Answered < since {
 		return false
@@ -290,14 +290,15 @@ func (n *Node) mayHaveStreamed(leader string, since topology.Instant, nodes []No
 	return n.Seen != n.Answered || n.Follower && n.Alone == 0 && !n.streamsFromOther(leader, nodes)
 }
 
-// streamsFromOther reports whether a follower was seen to receive from another node than leader.
+// streamsFromOther reports whether the follower's WAL receiver is connected to a configured node
+// other than leader.
 func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
 	return n.Sender != leader && slices.ContainsFunc(nodes, func(o Node) bool { return o.Address == n.Sender })
 }
 
-// possiblyReturnedStandbys is whoever may have received from the old leader after that was seen last,
-// though it did not then, and may by now be gone, or be another server. It is told apart
-// while the leader has just been lost: later answers say nothing.
+// possiblyReturnedStandbys returns the nodes that were not streaming at the former leader's last
+// check but may have reconnected afterwards. It must be called when the leader has just been lost,
+// because those nodes may later fail or be rebuilt.
 func (in *Input) possiblyReturnedStandbys(c *Change) (all []Standby) {
 	sync, old := in.latestSync(c), in.node(c.Old)
 	rule, _ := parseSyncRule(sync.Names)
@@ -318,12 +319,13 @@ func (in *Input) mayHaveReturned(n, old *Node) bool {
 	case n.mayHaveStreamed(old.Address, old.Led, in.Nodes):
 		return true
 	case n.isReachable(), n.Down != 0 && n.Down <= old.Led:
-		return false // it did not stream, or nobody has listened there all the time
+		return false // the node was not streaming, or its port was closed the whole time
 	case old.Led == 0:
-		return true // this proxy was started too late to know
+		return true // this proxy never saw the former leader as a leader
 	case old.Ended != 0 && old.Ended-old.Led <= topology.Instant(in.Timeout/2):
-		return false // the leader was gone at once
+		return false // the leader stopped right after its last check
 	}
-	// It is cut off like the leader. If a proxy is, too, that may have gone on to write.
+	// The node is unreachable like the leader. A proxy that is partitioned with them may have kept
+	// writing.
 	return len(in.Sights) < in.Voters
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// startSyncCluster starts a cluster with durability sync, whose leader waits as rule says.
+// startSyncCluster starts a cluster with durability sync and sets the leader's
+// synchronous_standby_names to rule.
 func startSyncCluster(t *testing.T, followers int, rule string) *testCluster {
 	t.Helper()
 	o := fastOptions()
@@ -24,7 +25,8 @@ func startSyncCluster(t *testing.T, followers int, rule string) *testCluster {
 	return w
 }
 
-// awaitStandbysIdentified waits until every node has its mark and the leader was looked at since.
+// awaitStandbysIdentified waits until the proxy knows the marker slot of every standby of the
+// leader.
 func (w *testCluster) awaitStandbysIdentified() {
 	w.t.Helper()
 	eventually(w.t, "every standby is known", func() bool {
@@ -39,8 +41,8 @@ func (w *testCluster) awaitStandbysIdentified() {
 	})
 }
 
-// killWithOnlyCopy has a client write 50 rows that only one follower receives, and ends the leader and
-// that follower. What has reached the others' hosts by then is not read either.
+// killWithOnlyCopy commits 50 rows that only the follower only receives, and then kills that
+// follower and the leader. The other followers' WAL receivers end without reading their sockets.
 func (w *testCluster) killWithOnlyCopy(only int, others ...int) {
 	w.t.Helper()
 	var receivers []int
@@ -59,7 +61,7 @@ func (w *testCluster) killWithOnlyCopy(only int, others ...int) {
 	}
 }
 
-// rebuild makes a server anew from another one's base backup, as whom it streams.
+// rebuild recreates node i from a base backup of node from, and makes it stream under the name as.
 func (w *testCluster) rebuild(i, from int, as string) {
 	w.t.Helper()
 	n := w.nodes[i]
@@ -81,8 +83,8 @@ func portOf(n *pgcluster.Node) string {
 	return n.ServerAddr()[strings.LastIndexByte(n.ServerAddr(), ':')+1:]
 }
 
-// While nobody can be promoted, a follower is built where the old leader was, by the name of
-// the one it was copied from. It does not stand for whoever has the last commit.
+// During a blocked failover, the former leader is rebuilt as a follower with another standby's
+// name. It must not count as the standby that has the last commit.
 func TestSyncRebuilt(t *testing.T) {
 	w := startSyncCluster(t, 2, "ANY 1 (node2, node3)")
 	w.killWithOnlyCopy(2, 1)
@@ -98,7 +100,7 @@ func TestSyncRebuilt(t *testing.T) {
 	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
 }
 
-// A server that bears the name of a synchronous standby does not stand for it.
+// A second server with the name of a synchronous standby does not count as that standby.
 func TestSyncDuplicateName(t *testing.T) {
 	w := startSyncCluster(t, 3, "ANY 1 (node2, node3)")
 	must(t, w.nodes[3].Set(soon(t), "primary_conninfo", "host=127.0.0.1 port="+portOf(w.nodes[0])+" user=postgres application_name=node3"))
@@ -114,8 +116,8 @@ func TestSyncDuplicateName(t *testing.T) {
 	w.awaitValue(2, "SELECT count(*) FROM kept", "51")
 }
 
-// A standby that has every commit is promoted, though another follower comes first, or one
-// that is listed has been away.
+// A standby that has every commit is promoted, even if another follower is configured first or a
+// listed standby is down.
 func TestSyncComplete(t *testing.T) {
 	t.Run("the second of the nodes", func(t *testing.T) {
 		w := startSyncCluster(t, 2, "FIRST 1 (node3, node2)")

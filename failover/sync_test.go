@@ -15,7 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// newSyncWorld is a world with durability sync, whose leader waits as rule says.
+// newSyncWorld returns a world with durability sync in which the leader's synchronous_standby_names
+// is rule.
 func newSyncWorld(t failureReporter, servers int, rule string) *world {
 	w := newWorld(t, servers, 3)
 	w.settings.Sync = true
@@ -26,8 +27,7 @@ func newSyncWorld(t failureReporter, servers int, rule string) *world {
 	return w
 }
 
-// writeTo has a client write what only some followers receive before all others are as
-// they are for good.
+// writeTo commits a write that only the given followers receive.
 func (w *world) writeTo(followers ...int) {
 	w.checkServers()
 	w.write(10)
@@ -36,13 +36,13 @@ func (w *world) writeTo(followers ...int) {
 	}
 }
 
-// Whoever answers where the old leader did, and by whatever name: a commit that clients
-// were told of is not given up, and a standby that has them all is promoted.
+// Whatever names and addresses the servers take, no acknowledged commit is lost, and a standby that
+// has all commits is promoted.
 func TestSyncPlan(t *testing.T) {
 	for _, c := range []struct {
 		name, rule string
 		prepare    func(w *world)
-		leader     string // "": blocked
+		leader     string // "" if the failover is blocked
 	}{
 		{"a follower is built where the old leader was", "ANY 1 (n2, n3)", func(w *world) {
 			w.writeTo(2)
@@ -140,7 +140,7 @@ func TestSyncPlan(t *testing.T) {
 	}
 }
 
-// Servers are built anew from others, take each other's names and come and go.
+// No acknowledged commit is lost while servers are randomly rebuilt, renamed, stopped and started.
 func TestSyncPlanHolds(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) { runRandomSyncHistory(rt, rt, nil) })
 }
@@ -168,8 +168,8 @@ func runRandomSyncHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)
 	}
 }
 
-// applyRandomLosses are rounds of what costs most: the leader is lost, and others with it, when not all
-// have the last commit; then some return, and others are built anew.
+// applyRandomLosses runs rounds of the worst case: the leader and some followers fail while not all
+// have the last commit. Then some servers return and others are rebuilt.
 func (w *world) applyRandomLosses(rt *rapid.T) {
 	likely := rapid.IntRange(0, 2)
 	for range rapid.IntRange(1, 3).Draw(rt, "rounds") {
@@ -188,7 +188,7 @@ func (w *world) applyRandomLosses(rt *rapid.T) {
 		w.write(10)
 		w.advance(time.Second)
 		for _, s := range w.servers {
-			if !s.up && !s.unconfigured && rapid.Bool().Draw(rt, "returns") { // of others only the leader can tell
+			if !s.up && !s.unconfigured && rapid.Bool().Draw(rt, "returns") { // only the leader could observe the return of an unconfigured server
 				s.up, s.starting = true, true
 			}
 		}
@@ -224,11 +224,10 @@ func (w *world) applyRandomLosses(rt *rapid.T) {
 	}
 }
 
-// hasProvablyCompleteStandby reports whether it can be known that a follower has all that clients were told
-// of: so many of those that the leader streamed to under the names that it lists live, as
-// they were, that one of them must have the last commit; no other can have come back
-// meanwhile and gone again, or have what was committed before it left; and no two bear one
-// name.
+// hasProvablyCompleteStandby reports whether the plan could know that a follower has every
+// acknowledged commit. Enough of the listed standbys must be up and unchanged that one has the last
+// commit. No other server may have reconnected unseen or hold an earlier commit alone, and all
+// names must be unique.
 func (w *world) hasProvablyCompleteStandby() bool {
 	lost, names := 0, map[string]bool{}
 	for _, h := range w.holders {
@@ -244,7 +243,7 @@ func (w *world) hasProvablyCompleteStandby() bool {
 			furthest = max(furthest, s.received)
 		}
 	}
-	if furthest < w.sight.Sync.Least { // it had led for a moment only, or had just been told whom to wait for
+	if furthest < w.sight.Sync.Least { // the leader or its synchronous_standby_names was very recent
 		return false
 	}
 	for _, s := range w.servers {
@@ -260,7 +259,7 @@ func (w *world) hasProvablyCompleteStandby() bool {
 	return !w.uncertain && len(w.holders) >= w.needed && w.needed > 0 && lost < w.needed
 }
 
-// A plan that takes a server for what it calls itself is found out.
+// The random histories detect injected bugs, such as identifying servers by name.
 func TestSyncPlanFindsBugs(t *testing.T) {
 	for name, injectBug := range map[string]func(*Input){
 		"known by name": func(in *Input) {
@@ -311,8 +310,8 @@ func identifyByName(s *Sync) {
 	}
 }
 
-// A proxy that does not coordinate finds the leader silent, too: what it forgets with each
-// turn is not that.
+// A proxy that is not the coordinator also sees the leader's silence grow, although it resets its
+// epochState in every iteration.
 func TestNonCoordinatorSeesSilence(t *testing.T) {
 	r := New(nonCoordinator{}, Options{Nodes: []string{"n1:5432"}, Settings: Settings{Timeout: 60 * time.Millisecond}})
 	r.allProbes()[0].mu.began = topology.Now()
@@ -324,7 +323,7 @@ func TestNonCoordinatorSeesSilence(t *testing.T) {
 	})
 }
 
-// nonCoordinator is the election as a proxy sees it that does not coordinate.
+// nonCoordinator is the Decider of a proxy that is not the coordinator.
 type nonCoordinator struct{ Decider }
 
 func (nonCoordinator) State() *election.State {

@@ -9,8 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// TestTLS: a leader is replaced where servers take no connection without TLS, and the other
-// follower follows the new one with the encryption that it has always had.
+// A failover works when the servers require TLS, and the repointed follower keeps using TLS.
 func TestTLS(t *testing.T) {
 	t.Parallel()
 	o := fastOptions()
@@ -28,7 +27,7 @@ func TestTLS(t *testing.T) {
 	w.awaitValue(1, "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)", "true")
 }
 
-// A server that rejoins a leader which lets nobody in without TLS goes on checking its certificate.
+// A server that rejoins a leader that requires TLS still verifies the leader's certificate.
 func TestRejoinOverTLS(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"}})
 	s.start()

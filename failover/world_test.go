@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// world is a model of a database and of the coordinator that looks after it: what
-// Next is judged by. Time is a number, and nothing in it waits.
+// world is a model of a PostgreSQL cluster and its coordinator, used to test Next. It runs in
+// virtual time.
 type world struct {
 	t        failureReporter
 	now      topology.Instant
@@ -19,74 +19,74 @@ type world struct {
 	decree   Decree
 	servers  []*server
 	voters   int
-	mayWrite []bool // by proxy: it has a lease of an epoch with a leader
+	mayWrite []bool // for each proxy, whether it holds a write lease
 
-	// What the coordinator remembers only for itself.
+	// The coordinator's local state.
 	since               topology.Instant
 	mark                lsn.LSN
 	seen                []Node
 	wish                *Wish
-	leaderSeenAt, began topology.Instant // when the leader was seen last, and when this coordinator began
-	uncertain           bool             // somebody started when the leader was about to be lost, and is another server by now
+	leaderSeenAt, began topology.Instant // when the leader was last seen, and when this coordinator started
+	uncertain           bool             // a server started just before the leader was lost and has since been rebuilt
 	recorded            bool
 	sight               Sight
 	acked               []lsn.Position
 
-	commits   int               // how many there were
-	runs      int64             // of servers
-	lastAcked commit            // the last one that a client was told of
-	holders   []*disk           // what the leader's log was streamed to, under listed names, when it was seen last
-	needed    int               // so many of them have each commit
-	promoted  map[uint32]string // who was promoted to a timeline
-	measured  map[string]bool   // who answered when the target was chosen
+	commits   int               // number of commits so far
+	runs      int64             // counter for server start times and marker names
+	lastAcked commit            // the last commit acknowledged to a client
+	holders   []*disk           // disks of the leader's listed standbys at its last check
+	needed    int               // number of standbys that must confirm each commit
+	promoted  map[uint32]string // address of the server promoted to each timeline
+	measured  map[string]bool   // servers that were reachable when the target was chosen
 	records   []Change
 	refused   []string
 	log       []string
-	before    func(Step) bool // called before a step is done; false: it is not
-	injectBug func(*Input)    // a bug that was put in on purpose
+	before    func(Step) bool // called before each step; returning false skips the step
+	injectBug func(*Input)    // if not nil, corrupts the plan's input
 }
 
-// failureReporter is a test, of package testing or of rapid.
+// failureReporter is the common part of testing.T and rapid.T.
 type failureReporter interface {
 	Errorf(format string, args ...any)
 	Helper()
 }
 
-// commit is a transaction's, and where its record ends.
+// commit is a committed transaction and the LSN of the end of its commit record.
 type commit struct {
 	number int
 	end    lsn.LSN
 }
 
-// disk is what a server is, whatever it calls itself and wherever it answers: a base
-// backup or a rewind makes another one of it.
+// disk is a server's storage, which gives the server its identity. A base backup or a rewind
+// creates a new disk.
 type disk struct {
 	commits []commit
-	mark    string // a slot on it
+	mark    string // name of the marker slot
 }
 
-// server is one of its servers. The last ones may be strangers: they stream, and are none
-// of the nodes.
+// server is a simulated PostgreSQL server. An unconfigured server streams but is not one of the
+// proxy's nodes.
 type server struct {
 	*disk
 	address                   string
-	name                      string // as application_name and cluster_name say
+	name                      string // application_name and cluster_name
 	unconfigured              bool
-	run                       int64 // which time it was started
+	run                       int64 // distinguishes one start of the server from another
 	started                   topology.Instant
-	streamingRun, upstreamRun int64 // which run of it was seen streaming, and from which of its leader
+	streamingRun, upstreamRun int64 // its run and its upstream's run when it was last seen streaming
 	running                   bool
-	starting                  bool // it refuses everybody (57P03), and does not stream yet
+	starting                  bool // refuses connections (57P03) and does not stream yet
 	up, frozen, leader        bool
 	timeline                  uint32
 	received, replayed        lsn.LSN
 	upstream                  string
 	detached, fenced          bool
 	detachedIn                uint64
-	slow                      bool // replays nothing by itself
+	slow                      bool // replay is paused
 	names                     string
 	refuses                   map[Do]string
-	lastHeard                 topology.Instant // when it heard from its upstream last
+	lastHeard                 topology.Instant // time of the last message from the leader
 }
 
 func newWorld(t failureReporter, servers, voters int) *world {
@@ -117,10 +117,10 @@ func (w *world) serverAt(address string) *server {
 	return nil
 }
 
-// isResponsive reports whether a server is at work.
+// isResponsive reports whether the server is running and accepts connections.
 func (s *server) isResponsive() bool { return s.up && !s.frozen && !s.starting }
 
-// replaceCoordinator makes another proxy the coordinator, which has seen nothing yet.
+// replaceCoordinator simulates a new coordinator, which has no local state.
 func (w *world) replaceCoordinator() {
 	w.since, w.mark, w.recorded = 0, 0, false
 	w.seen, w.began = nil, w.now
@@ -131,7 +131,7 @@ func (w *world) replaceCoordinator() {
 	}
 }
 
-// checkServers is a look at every server.
+// checkServers simulates a health check of every server.
 func (w *world) checkServers() {
 	for _, s := range w.servers {
 		if s.up && !s.running {
@@ -171,13 +171,13 @@ func (w *world) checkServers() {
 		}
 		*n = next.After(n)
 	}
-	// Whoever starts refuses a look at least before it streams.
+	// A starting server refuses at least one check before it streams.
 	defer func() {
 		for _, s := range w.servers {
 			s.starting = false
 		}
 	}()
-	// The sight of the leader, which all proxies share here.
+	// Update the report on the leader, which is the same for all simulated proxies.
 	about := w.decree.Leader
 	if about == "" && w.decree.Change != nil {
 		about = w.decree.Change.Old
@@ -191,7 +191,7 @@ func (w *world) checkServers() {
 		if r, ok := parseSyncRule(s.names); ok {
 			w.needed = r.count
 			for _, f := range w.standbys(s, r) {
-				if f.streamingRun == f.run && f.mark != "" && !w.sharesMarker(f) { // else it cannot be known again
+				if f.streamingRun == f.run && f.mark != "" && !w.sharesMarker(f) { // otherwise the standby cannot be identified later
 					w.holders = append(w.holders, f.disk)
 				} else {
 					w.holders = append(w.holders, nil)
@@ -205,12 +205,12 @@ func (w *world) checkServers() {
 	}
 }
 
-// sharesMarker reports whether another server has the same slots.
+// sharesMarker reports whether another server has the same marker slot as s.
 func (w *world) sharesMarker(s *server) bool {
 	return slices.ContainsFunc(w.servers, func(o *server) bool { return o != s && o.mark == s.mark })
 }
 
-// senders are what a leader says of its connections.
+// senders returns the leader's simulated pg_stat_replication.
 func (w *world) senders(leader *server) (all []Sender) {
 	r, _ := parseSyncRule(leader.names)
 	synchronous := w.standbys(leader, r)
@@ -225,13 +225,13 @@ func (w *world) senders(leader *server) (all []Sender) {
 	return all
 }
 
-// isStreaming reports whether a follower receives what its upstream writes.
+// isStreaming reports whether a follower receives WAL from its upstream server.
 func (w *world) isStreaming(s *server) bool {
 	up := w.serverAt(s.upstream)
 	return s.isResponsive() && !s.leader && !s.detached && up != nil && up != s && up.isResponsive() && s.canFollow(up)
 }
 
-// canFollow reports whether a server's log is the beginning of another's.
+// canFollow reports whether the WAL of s is a prefix of the WAL of up.
 func (s *server) canFollow(up *server) bool {
 	if s.timeline > up.timeline || s.received > up.received {
 		return false
@@ -240,10 +240,9 @@ func (s *server) canFollow(up *server) bool {
 	return i == 0 || i <= len(up.commits) && up.commits[i-1] == s.commits[i-1]
 }
 
-// standbys are the servers that a leader's synchronous_standby_names lists and that it
-// streams to, in the order in which FIRST takes them. PostgreSQL counts connections, not
-// names: two servers of one name are two (syncrep.c). One that is frozen still has its
-// connection.
+// standbys returns the leader's connected standbys that r lists, in FIRST priority order.
+// PostgreSQL counts connections, so two servers with one name count twice (syncrep.c). A frozen
+// standby stays connected.
 func (w *world) standbys(leader *server, r syncRule) []*server {
 	var all []*server
 	for _, name := range r.names {
@@ -257,8 +256,8 @@ func (w *world) standbys(leader *server, r syncRule) []*server {
 	return all
 }
 
-// receive has a follower flush its upstream's log up to a position, and the leader's
-// clients hear of the commits that enough standbys have by then.
+// receive makes a follower flush its upstream's WAL up to end, and acknowledges the commits that
+// enough standbys then have.
 func (w *world) receive(s *server, end lsn.LSN) {
 	up := w.serverAt(s.upstream)
 	s.received = end
@@ -270,7 +269,8 @@ func (w *world) receive(s *server, end lsn.LSN) {
 	w.acknowledge()
 }
 
-// acknowledge tells clients of commits, as SyncRepReleaseWaiters does.
+// acknowledge releases the commits that enough standbys have confirmed, like SyncRepReleaseWaiters
+// in PostgreSQL.
 func (w *world) acknowledge() {
 	leader := w.serverAt(w.decree.Leader)
 	if leader == nil || !leader.isResponsive() || !leader.leader {
@@ -298,8 +298,8 @@ func (w *world) acknowledge() {
 	}
 }
 
-// rebuild makes a server anew from another one's base backup, which brings all settings
-// along, the name among them. What it was is gone. A rewind does the same.
+// rebuild replaces s with a base backup of from, including its settings and name. A rewind has the
+// same effect.
 func (w *world) rebuild(s, from *server) {
 	w.uncertain = w.uncertain || max(s.started, w.began) >= w.leaderSeenAt && !slices.Contains(w.holders, s.disk)
 	s.disk = &disk{commits: slices.Clip(from.commits)}
@@ -309,7 +309,7 @@ func (w *world) rebuild(s, from *server) {
 	s.name, s.names = from.name, from.names
 }
 
-// advance lets time go by.
+// advance moves virtual time forward by d, replicates and checks the servers.
 func (w *world) advance(d time.Duration) {
 	w.now += topology.Instant(d)
 	if s := w.serverAt(w.sight.Leader); s == nil || !s.isResponsive() || !s.leader {
@@ -319,7 +319,7 @@ func (w *world) advance(d time.Duration) {
 	w.checkServers()
 }
 
-// replicate has the followers receive and replay what there is.
+// replicate makes the followers receive and replay all available WAL.
 func (w *world) replicate() {
 	for _, s := range w.servers {
 		if !s.isResponsive() || s.leader {
@@ -334,7 +334,7 @@ func (w *world) replicate() {
 	}
 }
 
-// write is a client's write, where it is allowed.
+// write commits a transaction of the given WAL size, if the leader is up and some proxy may write.
 func (w *world) write(bytes lsn.LSN) {
 	if s := w.serverAt(w.decree.Leader); s != nil && s.isResponsive() && s.leader && slices.Contains(w.mayWrite, true) {
 		s.received += bytes
@@ -345,7 +345,7 @@ func (w *world) write(bytes lsn.LSN) {
 	}
 }
 
-// isFenced is the truth, and what the coordinator is told of it.
+// isFenced reports whether no proxy holds a write lease.
 func (w *world) isFenced() bool { return !slices.Contains(w.mayWrite, true) }
 
 func (w *world) input() Input {
@@ -366,7 +366,7 @@ func (w *world) input() Input {
 	return in
 }
 
-// step asks for the next thing and does it.
+// step calls Next and applies the resulting step.
 func (w *world) step() Step {
 	s := Next(w.input())
 	w.log = append(w.log, fmt.Sprintf("%v %v %s: %s", s.Phase, s.Do, s.Node, s.Why))
@@ -377,7 +377,7 @@ func (w *world) step() Step {
 	return s
 }
 
-// apply does what a step says, and judges it.
+// apply simulates the effect of a step and checks that it was safe.
 func (w *world) apply(s Step) {
 	n := w.serverAt(s.Node)
 	refuse := func() bool {
@@ -452,13 +452,13 @@ func (w *world) applyDecree(d Decree) {
 	w.decree = d
 }
 
-// promote promotes a server, as PostgreSQL does, and judges whether it should have been.
+// promote simulates pg_promote and fails the test if the promotion was unsafe.
 func (w *world) promote(n *server) {
 	if n.leader {
 		return
 	}
 	if n.detachedIn != w.decree.Epoch && n.refuses[StopReceiver] == "" {
-		return // as act.go's open does nothing then
+		return // like promoteNode, do nothing unless the node was detached in this epoch
 	}
 	c := w.decree.Change
 	if c == nil || c.Target != n.address {
@@ -493,8 +493,8 @@ func (w *world) fail(format string, args ...any) {
 	w.t.Errorf(format+"\n%s", append(args, strings.Join(w.log, "\n"))...)
 }
 
-// runUntilStable steps until nothing is to be done under a decree with a leader, or until the
-// plan is blocked; it returns the last step.
+// runUntilStable runs steps until the cluster is steady with a leader or the plan stays blocked. It
+// returns the last step.
 func (w *world) runUntilStable() Step {
 	var s Step
 	for range 400 {
