@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
-	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -122,16 +122,18 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 	return r.withConnToRun(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case StopReceiver:
-			return editPrimaryConninfo(ctx, conn, func(c Conninfo) (Conninfo, error) { return c.WithHost(DetachedHost(in.Decree.Epoch), ""), nil })
+			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
+				return c.WithHost(pgops.DetachedHost(in.Decree.Epoch), ""), nil
+			})
 		case RepointNode:
 			if err := r.ensureSlotOnLeader(ctx, conn, s.To); err != nil {
 				return err
 			}
-			return editPrimaryConninfo(ctx, conn, func(c Conninfo) (Conninfo, error) { return c.WithAddress(s.To) })
+			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) { return c.WithAddress(s.To) })
 		case ReadOnly:
 			return setReadOnly(ctx, conn, in.Decree.Leader != "")
 		case FlushWAL:
-			end, err := ForceFlush(ctx, conn)
+			end, err := pgops.ForceFlush(ctx, conn)
 			r.mark = end
 			return err
 		case DropSlot:
@@ -164,18 +166,18 @@ func (r *Runner) withConnToRun(ctx context.Context, address string, run int64, f
 	if err != nil {
 		return err
 	}
-	defer CloseConn(conn)
+	defer pgops.CloseConn(conn)
 	return f(conn)
 }
 
 // editPrimaryConninfo applies change to a follower's primary_conninfo and stores the result if it
 // differs.
-func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(Conninfo) (Conninfo, error)) error {
+func editPrimaryConninfo(ctx context.Context, conn *pgx.Conn, change func(pgops.Conninfo) (pgops.Conninfo, error)) error {
 	var text string
 	if err := conn.QueryRow(ctx, "SELECT current_setting('primary_conninfo')").Scan(&text); err != nil {
 		return err
 	}
-	c, err := ParseConninfo(text)
+	c, err := pgops.ParseConninfo(text)
 	if err != nil {
 		return err
 	}
@@ -215,23 +217,7 @@ func reloadConfig(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, "SELECT pg_reload_conf()"); err != nil {
 		return err
 	}
-	return WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
-}
-
-// WaitUntil runs a boolean query every few milliseconds until it returns true, it fails, or ctx
-// ends.
-func WaitUntil(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
-	for {
-		var yes bool
-		if err := conn.QueryRow(ctx, sql, args...).Scan(&yes); err != nil || yes {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(3 * time.Millisecond):
-		}
-	}
+	return pgops.WaitUntil(ctx, conn, "SELECT pg_conf_load_time() > $1", before)
 }
 
 // ensureSlotOnLeader creates on the leader the slot that primary_slot_name names on the follower
@@ -285,24 +271,6 @@ func setReadOnly(ctx context.Context, conn *pgx.Conn, terminate bool) error {
 	return err
 }
 
-// ForceFlush makes the leader write and flush one WAL record, and returns the LSN of its end. That
-// LSN is after every commit acknowledged so far, because committing the record flushes all earlier
-// WAL.
-func ForceFlush(ctx context.Context, conn *pgx.Conn) (end lsn.LSN, err error) {
-	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{AccessMode: pgx.ReadWrite}, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, "SET LOCAL synchronous_commit = local"); err != nil {
-			return err
-		}
-		var text string
-		if err := tx.QueryRow(ctx, "SELECT pg_logical_emit_message(true, '', '')::text").Scan(&text); err != nil {
-			return err
-		}
-		end, err = lsn.Parse(text)
-		return err
-	})
-	return end, err
-}
-
 // resumeReplay resumes a follower's paused replay. It leaves recovery_min_apply_delay unchanged: a
 // promotion ignores the delay, and the server should be delayed again if it later follows.
 func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
@@ -319,7 +287,7 @@ func resumeReplay(ctx context.Context, conn *pgx.Conn) error {
 // following another leader would have advanced it. Otherwise nothing happens, and the next check
 // shows why.
 func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) error {
-	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+DetachedHost(epoch)+"'"
+	statement, arg := "SELECT pg_promote(false) WHERE strpos(current_setting('primary_conninfo'), $1) > 0", "host='"+pgops.DetachedHost(epoch)+"'"
 	if n.Refused[StopReceiver] != "" {
 		statement, arg = "SELECT pg_promote(false) WHERE pg_last_wal_replay_lsn() = $1::text::pg_lsn", n.Replayed.String()
 	}
@@ -331,7 +299,7 @@ func promoteNode(ctx context.Context, conn *pgx.Conn, epoch uint64, n *Node) err
 	if err != nil || refused == nil && tag.RowsAffected() == 0 {
 		return err
 	}
-	return WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+	return pgops.WaitUntil(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 }
 
 // prepareLeader sets synchronous_standby_names to names and resets default_transaction_read_only.

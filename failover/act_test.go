@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -24,7 +25,7 @@ func TestDocumentedPrivileges(t *testing.T) {
 		c.User = user
 		conn, err := pgx.ConnectConfig(soon(t), c)
 		must(t, err)
-		t.Cleanup(func() { CloseConn(conn) })
+		t.Cleanup(func() { pgops.CloseConn(conn) })
 		return conn
 	}
 	first, superuser, last := as(0, "app"), as(0, "postgres"), as(0, "app")
@@ -47,27 +48,28 @@ func TestEnsureSlot(t *testing.T) {
 	}}).Leader()
 	conn, err := pgx.Connect(soon(t), leader.URL("postgres"))
 	must(t, err)
-	defer CloseConn(conn)
+	defer pgops.CloseConn(conn)
+	w := &testCluster{t: t, nodes: []*pgcluster.Node{leader}}
 	const state = "SELECT coalesce(wal_status, 'unused') FROM pg_replication_slots WHERE slot_name = 'own'"
 	makes := func(before, after string) {
 		t.Helper()
-		if got := query(t, leader, state); got != before {
+		if got := w.mustQuery(0, state); got != before {
 			t.Fatalf("the slot is %s, not %s", got, before)
 		}
 		must(t, ensureSlot(soon(t), conn, "own"))
-		if got := query(t, leader, state); got != after {
+		if got := w.mustQuery(0, state); got != after {
 			t.Errorf("it was %s and is %s, not %s", before, got, after)
 		}
 	}
 	must(t, ensureSlot(soon(t), conn, "own"))
 	makes("unused", "unused")
-	query(t, leader, "SELECT pg_drop_replication_slot('own')")
-	query(t, leader, "SELECT slot_name FROM pg_create_physical_replication_slot('own', true)")
+	w.exec(0, "SELECT pg_drop_replication_slot('own')")
+	w.exec(0, "SELECT slot_name FROM pg_create_physical_replication_slot('own', true)")
 	makes("reserved", "reserved")
 	for range 4 {
-		query(t, leader, "SELECT pg_logical_emit_message(false, '', repeat('x', 100)), pg_switch_wal()")
+		w.exec(0, "SELECT pg_logical_emit_message(false, '', repeat('x', 100)), pg_switch_wal()")
 	}
-	query(t, leader, "CHECKPOINT")
+	w.exec(0, "CHECKPOINT")
 	makes("lost", "unused")
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -103,7 +104,7 @@ func TestLatePromotion(t *testing.T) {
 	w.awaitValue(1, "SELECT count(*) FROM kept", "2")
 	late(before)
 	must(t, w.withConn(soon(t), address, func(conn *pgx.Conn) error {
-		return editPrimaryConninfo(soon(t), conn, func(c Conninfo) (Conninfo, error) { return c.WithHost(DetachedHost(12), ""), nil })
+		return editPrimaryConninfo(soon(t), conn, func(c pgops.Conninfo) (pgops.Conninfo, error) { return c.WithHost(pgops.DetachedHost(12), ""), nil })
 	}))
 	late(Node{})
 }
@@ -229,7 +230,7 @@ func TestMissingPrivileges(t *testing.T) {
 	w.clearRefusals()
 	must(t, w.nodes[0].Kill())
 	w.awaitLeader(1, 2)
-	if got := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, DetachedDir) {
+	if got := w.mustQuery(2, "SELECT current_setting('primary_conninfo')"); strings.Contains(got, pgops.DetachedDir) {
 		t.Errorf("without the right to, it was repointed: %s", got)
 	}
 	w.exec(1, `GRANT EXECUTE ON FUNCTION pg_reload_conf, pg_wal_replay_resume TO failover`,

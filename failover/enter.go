@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
@@ -31,7 +32,7 @@ func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, err
 	left := false
 	failed = conn.QueryRow(ctx, "SELECT current_setting('max_wal_senders')::int > count(*) FROM pg_stat_replication").Scan(&left)
 	if failed != nil || !left {
-		CloseConn(conn)
+		pgops.CloseConn(conn)
 		return nil, err
 	}
 	return conn, nil

@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
@@ -31,7 +32,7 @@ func (r *Runner) connectToRun(ctx context.Context, address, replication string, 
 		err = errOtherServer
 	}
 	if err != nil {
-		CloseConn(conn)
+		pgops.CloseConn(conn)
 		return nil, err
 	}
 	return conn, nil

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
@@ -157,7 +158,7 @@ func (k *historyWriter) prepareSchema(ctx context.Context, observe bool) (ready 
 
 func (k *historyWriter) close() {
 	if k.conn != nil {
-		CloseConn(k.conn)
+		pgops.CloseConn(k.conn)
 		k.conn = nil
 	}
 }

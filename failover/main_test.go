@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -21,10 +20,6 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if dir := os.Getenv(callerVariable); dir != "" {
-		_, err := (&Rejoin{Bin: dir}).runProgram(context.Background(), "program")
-		panic(err) // not reached: the test kills this process first
-	}
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m))
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 	"github.com/lsnproxy/lsnproxy/lsn"
 	"github.com/lsnproxy/lsnproxy/topology"
@@ -219,7 +220,7 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer CloseConn(conn)
+	defer pgops.CloseConn(conn)
 	p.timelineQueriedAt, p.replayTimeline = 0, 0 // the address may lead to a different server now
 	for opened := time.Now(); !heldWALSenderTooLong(conn, opened) && (checks < 2 || !p.watcherMovedOn()); checks++ {
 		if err := p.check(ctx, conn); err != nil {
@@ -278,7 +279,7 @@ func (p *probe) queryReplayTimeline(ctx context.Context, run int64) uint32 {
 	if err != nil {
 		return 0
 	}
-	defer CloseConn(conn)
+	defer pgops.CloseConn(conn)
 	results, err := conn.PgConn().Exec(ctx, "IDENTIFY_SYSTEM").ReadAll()
 	if err != nil || len(results) == 0 || len(results[0].Rows) == 0 {
 		return 0
@@ -316,7 +317,7 @@ func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline 
 	if err != nil {
 		return 0, err
 	}
-	defer CloseConn(conn)
+	defer pgops.CloseConn(conn)
 	results, err := conn.PgConn().Exec(ctx, fmt.Sprintf("TIMELINE_HISTORY %d", timeline)).ReadAll()
 	if err != nil {
 		return 0, err
@@ -394,7 +395,7 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	if n.Sender != "" {
 		n.Sender = net.JoinHostPort(n.Sender, strconv.Itoa(senderPort))
 	}
-	c, err := ParseConninfo(info)
+	c, err := pgops.ParseConninfo(info)
 	if err != nil {
 		return fmt.Errorf("%s: %w", p.address, err)
 	}
@@ -487,10 +488,3 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 // that it has parsed. It overrides the PG* environment variables.
 const baseConninfo = `host=/ port=5432 user=x dbname=x passfile=/dev/null sslmode=disable sslcert='' sslkey='' sslrootcert=''
  connect_timeout=0 target_session_attrs=any channel_binding=prefer require_auth='' min_protocol_version=3.0 max_protocol_version=3.0`
-
-// CloseConn closes conn, waiting at most 100 ms for an unresponsive server.
-func CloseConn(conn *pgx.Conn) {
-	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
-	defer cancel()
-	_ = conn.Close(ctx)
-}

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"crypto/x509"
-	"os"
 	"testing"
 
 	"github.com/lsnproxy/lsnproxy/internal/servers"
@@ -25,24 +24,4 @@ func TestTLS(t *testing.T) {
 	w.awaitLeader(1, 2)
 	w.awaitValue(2, "SELECT received_tli FROM pg_stat_wal_receiver", "2")
 	w.awaitValue(1, "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)", "true")
-}
-
-// A server that rejoins a leader that requires TLS still verifies the leader's certificate.
-func TestRejoinOverTLS(t *testing.T) {
-	s := newTestServer(t, pgcluster.Options{TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"}})
-	s.start()
-	for _, lost := range []func(){func() {}, func() { must(t, s.stop("fast")); must(t, os.RemoveAll(s.path("pg_wal"))) }} {
-		s.diverge()
-		lost()
-		must(t, s.newRejoin().Follow(soon(t), ""))
-		s.checkFollows()
-		info, err := ParseConninfo(query(t, s.node, "SHOW primary_conninfo"))
-		must(t, err)
-		if info.Get("sslmode") != "verify-full" || info.Get("sslrootcert") == "" {
-			t.Errorf("it follows by sslmode %q and sslrootcert %q", info.Get("sslmode"), info.Get("sslrootcert"))
-		}
-		if got := query(t, s.leader, "SELECT bool_and(ssl)::text FROM pg_stat_ssl JOIN pg_stat_replication USING (pid)"); got != "true" {
-			t.Errorf("it receives with TLS: %s", got)
-		}
-	}
 }

@@ -1,9 +1,10 @@
-package failover
+package pgops
 
 import (
 	"errors"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -172,4 +173,9 @@ func (c Conninfo) String() string {
 		words = append(words, k.Name+"='"+quote.Replace(k.Value)+"'")
 	}
 	return strings.Join(words, " ")
+}
+
+// Without returns a copy of c without the named keywords.
+func (c Conninfo) Without(names ...string) Conninfo {
+	return slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return slices.Contains(names, k.Name) })
 }

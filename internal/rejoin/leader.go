@@ -1,4 +1,4 @@
-package failover
+package rejoin
 
 import (
 	"bytes"
@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 )
 
 // shortTimeout limits quick operations on the leader, such as connecting.
@@ -22,12 +24,12 @@ const shortTimeout = 10 * time.Second
 // leaderConn is the connection to the leader that the server will follow.
 type leaderConn struct {
 	*Rejoin
-	info           Conninfo  // the connection string, completed from the environment
-	conn           *pgx.Conn // open during the whole rejoin, because a temporary slot ends with it
-	tablespaceDirs []string  // the leader's tablespace directories
-	sameHost       bool      // the leader runs on this host
-	slot           string    // the replication slot that retains the needed WAL
-	slotCreated    bool      // this rejoin created the slot, and no server uses it yet
+	info           pgops.Conninfo // the connection string, completed from the environment
+	conn           *pgx.Conn      // open during the whole rejoin, because a temporary slot ends with it
+	tablespaceDirs []string       // the leader's tablespace directories
+	sameHost       bool           // the leader runs on this host
+	slot           string         // the replication slot that retains the needed WAL
+	slotCreated    bool           // this rejoin created the slot, and no server uses it yet
 }
 
 // connectLeader connects to the leader, checks that the server can follow it, and makes it retain
@@ -66,7 +68,7 @@ func (s *leaderConn) close() {
 			s.Log.Warn("a replication slot is left on the leader", "slot", s.slot, "error", err)
 		}
 	}
-	CloseConn(s.conn)
+	pgops.CloseConn(s.conn)
 }
 
 // checkCompatible fails unless the leader is a primary with the server's major version and system
@@ -124,7 +126,7 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 	if err != nil {
 		return fmt.Errorf("nothing can be received by this login: %w", err)
 	}
-	CloseConn(conn)
+	pgops.CloseConn(conn)
 	return nil
 }
 
@@ -177,7 +179,7 @@ func (s *leaderConn) awaitTimelineCheckpoint(ctx context.Context, _ *localServer
 	if _, err := s.conn.Exec(ctx, "CHECKPOINT"); err == nil {
 		return nil
 	}
-	return WaitUntil(ctx, s.conn, timelineIsCurrent)
+	return pgops.WaitUntil(ctx, s.conn, timelineIsCurrent)
 }
 
 // settingsToRaise returns configuration lines for the settings that are lower on the server than on
@@ -239,21 +241,21 @@ func (s *leaderConn) runClient(ctx context.Context, program, option string, args
 // primaryConninfo returns the primary_conninfo to write. It prefers the server's existing value,
 // own, with the leader's address, if the leader accepts that. Otherwise it uses Source. The
 // server's application_name is kept unless Source sets one.
-func (s *leaderConn) primaryConninfo(ctx context.Context, own string) Conninfo {
+func (s *leaderConn) primaryConninfo(ctx context.Context, own string) pgops.Conninfo {
 	next := s.info.Without("dbname")
-	was, err := ParseConninfo(own)
+	was, err := pgops.ParseConninfo(own)
 	if err != nil || len(was) == 0 {
 		return next
 	}
 	if name := was.Get("application_name"); name != "" && next.Get("application_name") == "" {
-		next = append(next, Keyword{"application_name", name})
+		next = append(next, pgops.Keyword{Name: "application_name", Value: name})
 	}
 	if host := s.info.Get("host"); host != "" && !strings.Contains(host, ",") && s.info.Get("hostaddr") == "" && was.Get("user") != "" {
 		was = was.WithHost(host, s.info.Get("port"))
 		if conn, err := connect(ctx, was, "true"); err == nil {
-			CloseConn(conn)
+			pgops.CloseConn(conn)
 			if name := next.Get("application_name"); name != "" {
-				was = append(was.Without("application_name"), Keyword{"application_name", name})
+				was = append(was.Without("application_name"), pgops.Keyword{Name: "application_name", Value: name})
 			}
 			return was
 		}
@@ -264,8 +266,8 @@ func (s *leaderConn) primaryConninfo(ctx context.Context, own string) Conninfo {
 // parseSource parses a connection string and adds the values that libpq would take from the
 // environment, because the server will not inherit this environment. The database defaults to
 // postgres, since libpq's default, the user's name, rarely exists.
-func parseSource(text string) (Conninfo, error) {
-	c, err := ParseConninfo(text)
+func parseSource(text string) (pgops.Conninfo, error) {
+	c, err := pgops.ParseConninfo(text)
 	if err != nil {
 		return nil, errors.New(strings.Replace(err.Error(), "primary_conninfo", "the connection string", 1))
 	}
@@ -275,7 +277,7 @@ func parseSource(text string) (Conninfo, error) {
 			host, port, _ := strings.Cut(one, ":")
 			hosts, ports = append(hosts, host), append(ports, port)
 		}
-		c = append(c, Keyword{"host", strings.Join(hosts, ",")}, Keyword{"port", strings.Join(ports, ",")})
+		c = append(c, pgops.Keyword{Name: "host", Value: strings.Join(hosts, ",")}, pgops.Keyword{Name: "port", Value: strings.Join(ports, ",")})
 	}
 	for _, d := range []struct{ name, variable, value string }{
 		{"host", "PGHOST", ""},
@@ -297,34 +299,29 @@ func parseSource(text string) (Conninfo, error) {
 			value = d.value
 		}
 		if value != "" && c.Get(d.name) == "" && (d.name != "host" || c.Get("hostaddr") == "") {
-			c = append(c, Keyword{d.name, value})
+			c = append(c, pgops.Keyword{Name: d.name, Value: value})
 		}
 	}
 	home, err := os.UserHomeDir()
 	if file := filepath.Join(home, ".pgpass"); err == nil && c.Get("password") == "" && c.Get("passfile") == "" {
 		if _, err := os.Stat(file); err == nil {
-			c = append(c, Keyword{"passfile", file})
+			c = append(c, pgops.Keyword{Name: "passfile", Value: file})
 		}
 	}
 	return c, nil
 }
 
-// Without returns a copy of c without the named keywords.
-func (c Conninfo) Without(names ...string) Conninfo {
-	return slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool { return slices.Contains(names, k.Name) })
-}
-
 // connect opens a connection with the keywords of c that pgx understands; pgx would send any others
 // to the server as settings. replication is the startup parameter of that name.
-func connect(ctx context.Context, c Conninfo, replication string) (*pgx.Conn, error) {
-	known := slices.DeleteFunc(slices.Clone(c), func(k Keyword) bool {
+func connect(ctx context.Context, c pgops.Conninfo, replication string) (*pgx.Conn, error) {
+	known := slices.DeleteFunc(slices.Clone(c), func(k pgops.Keyword) bool {
 		return !slices.Contains([]string{
 			"host", "port", "user", "password", "passfile", "dbname", "connect_timeout", "options", "service", "servicefile",
 			"sslmode", "sslcert", "sslkey", "sslrootcert", "sslpassword", "sslsni", "sslnegotiation", "channel_binding", "target_session_attrs", "krbsrvname",
 		}, k.Name)
 	})
 	if address := c.Get("hostaddr"); address != "" && c.Get("host") == "" {
-		known = append(known, Keyword{"host", address})
+		known = append(known, pgops.Keyword{Name: "host", Value: address})
 	}
 	config, err := pgx.ParseConfig(known.String())
 	if err != nil {

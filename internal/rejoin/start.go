@@ -1,4 +1,4 @@
-package failover
+package rejoin
 
 import (
 	"context"
@@ -10,13 +10,14 @@ import (
 	"strings"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
 // startAndAwaitStreaming starts the server and waits until it has received the leader's current
 // WAL.
 func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error {
-	end, err := ForceFlush(ctx, j.leader.conn) // gives the server some WAL to receive
+	end, err := pgops.ForceFlush(ctx, j.leader.conn) // gives the server some WAL to receive
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,215 @@
+package rejoin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os/exec"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgops"
+)
+
+// Rejoin holds the options for turning a former leader, or a follower that has diverged or fallen
+// too far behind, into a follower of the current leader. It works on files, so it must run on the
+// server's host as the server's operating system user.
+//
+// The server keeps its own configuration, whichever file holds it: name, port, listen addresses,
+// certificates, replication slot and tablespace locations. Only the data comes from the leader.
+type Rejoin struct {
+	Data   string // the server's data directory
+	Source string // connection string of the leader, for pg_rewind and for replication
+	Bin    string // directory of PostgreSQL's programs
+	Slot   string // replication slot to stream from; "" means the server's primary_slot_name, if any
+	Log    *slog.Logger
+
+	// Config is the server's configuration file. If it is empty, Rejoin tries the file that the
+	// server last ran with, then the data directory, then Debian's location.
+	Config string
+
+	// TablespaceMapping holds OLD=NEW pairs for tablespaces that the leader has and this server
+	// lacks. The tablespace at OLD on the leader is created at NEW on this host.
+	TablespaceMapping []string
+
+	// Keep is how many old data directories to keep after base backups have replaced them. Zero
+	// means one, and a negative value means none.
+	Keep int
+
+	// Timeout is how long the starting server may go without progress. Zero means one minute.
+	Timeout time.Duration
+
+	// NoSync passes --no-sync to pg_rewind and pg_basebackup. It is meant for tests.
+	NoSync bool
+
+	// Command builds the command that runs a PostgreSQL program. If it is nil, exec.Command is
+	// used.
+	Command func(program string, args ...string) *exec.Cmd
+}
+
+// Run stops the server if it is running and configures it as a follower, without starting it. If
+// pg_rewind cannot be used, a base backup of the leader replaces the data directory. The old
+// directory is kept next to the new one if it may hold data that no other server has.
+func (r *Rejoin) Run(ctx context.Context) error {
+	j, err := r.newJob(ctx)
+	if err != nil {
+		return err
+	}
+	defer j.close()
+	return j.run(ctx)
+}
+
+// Follow calls Run, starts the server with the given command-line options, and waits until it
+// streams current WAL from the leader. Empty options mean those that the server last ran with.
+func (r *Rejoin) Follow(ctx context.Context, options string) error {
+	j, err := r.newJob(ctx)
+	if err != nil {
+		return err
+	}
+	defer j.close()
+	if err := j.run(ctx); err != nil {
+		return err
+	}
+	err = j.startAndAwaitStreaming(ctx, options)
+	if !errors.Is(err, errWALRemoved) || j.copied {
+		return err
+	}
+	// The leader removed the needed WAL after the rewind checked for it. Fall back to a base
+	// backup.
+	if err := j.stop(ctx); err != nil {
+		return err
+	}
+	if err := j.replaceWithBackup(ctx, err); err != nil {
+		return j.withServerState(err)
+	}
+	return j.startAndAwaitStreaming(ctx, options)
+}
+
+// Start starts a server that Run has made a follower, with the given command-line options, and
+// waits until it accepts connections.
+func (r *Rejoin) Start(ctx context.Context, options string) error {
+	r.setDefaults()
+	h, err := r.findServer(ctx)
+	if err != nil {
+		return err
+	}
+	return h.startServer(ctx, options)
+}
+
+func (r *Rejoin) setDefaults() {
+	if r.Log == nil {
+		r.Log = slog.New(slog.DiscardHandler)
+	}
+	if r.Timeout <= 0 {
+		r.Timeout = time.Minute
+	}
+	if r.Keep == 0 {
+		r.Keep = 1
+	}
+}
+
+// job is the state of one rejoin of one server.
+type job struct {
+	*localServer
+	leader *leaderConn
+
+	segmentSize    uint64         // WAL segment size in bytes
+	hasArchive     bool           // the server has a restore_command
+	standbyName    string         // the server's application_name, as the leader will see it
+	upstream       pgops.Conninfo // the primary_conninfo to write
+	raisedSettings []string       // configuration lines that raise settings to the leader's values
+
+	copyReason error // if not nil, why a base backup is needed instead of a rewind
+
+	mayHaveUniqueData bool // the data directory may hold data that no other server has
+	copied            bool // a base backup has replaced the data directory
+	inconsistent      bool // the data directory is partly rewritten, so the server must not start
+}
+
+// newJob connects to the leader and runs every check that does not need the server to be stopped.
+func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
+	r.setDefaults()
+	h, err := r.findServer(ctx)
+	if err != nil {
+		return nil, err
+	}
+	j := &job{localServer: h, mayHaveUniqueData: true}
+	control, err := h.readControlFile(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if j.segmentSize, err = parseSegmentSize(control); err != nil {
+		return nil, err
+	}
+	command, err := h.readSetting(ctx, "restore_command")
+	if err != nil {
+		return nil, err
+	}
+	j.hasArchive = command != ""
+	conninfo, err := h.readSetting(ctx, "primary_conninfo")
+	if err != nil {
+		return nil, err
+	}
+	if err := h.mkdir(h.workDir()); err != nil {
+		return nil, fmt.Errorf("log has to be kept beside the data folder: %w", err)
+	}
+	if j.leader, err = r.connectLeader(ctx, h); err != nil {
+		j.removeWorkDir()
+		return nil, fmt.Errorf("the leader: %w", err)
+	}
+	if j.raisedSettings, err = j.leader.settingsToRaise(ctx, h); err != nil {
+		j.close()
+		return nil, err
+	}
+	if j.copyReason, err = j.prepareNewTablespaces(ctx); err != nil {
+		j.close()
+		return nil, fmt.Errorf("the leader: %w", err)
+	}
+	if h.interruptedRewind {
+		j.copyReason, j.inconsistent = errors.New("an earlier rewind was cut short"), true
+	}
+	j.upstream = j.leader.primaryConninfo(ctx, conninfo)
+	if j.standbyName = j.upstream.Get("application_name"); j.standbyName == "" {
+		if j.standbyName, err = h.readSetting(ctx, "cluster_name"); err != nil {
+			j.close()
+			return nil, err
+		}
+	}
+	return j, nil
+}
+
+func (j *job) close() {
+	j.removeWorkDir()
+	j.leader.close()
+}
+
+// run stops the server and makes it a follower.
+func (j *job) run(ctx context.Context) error {
+	if err := j.saveWAL(); err != nil {
+		return err
+	}
+	if err := j.stop(ctx); err != nil {
+		return err
+	}
+	err := j.copyReason
+	if err == nil {
+		err = j.rewind(ctx)
+	}
+	if err != nil && ctx.Err() == nil {
+		err = j.replaceWithBackup(ctx, err)
+	}
+	if err != nil {
+		return j.withServerState(err)
+	}
+	j.leader.slotCreated = false // the server uses the slot now, so do not drop it
+	j.leader.warnDuplicateName(ctx, j.standbyName)
+	return nil
+}
+
+// withServerState adds to err the state in which the server was left.
+func (j *job) withServerState(err error) error {
+	if j.inconsistent {
+		return fmt.Errorf("%w; the server is stopped, and must not be started before it has rejoined: try again", err)
+	}
+	return fmt.Errorf("%w; the server is stopped, and %s is as it was", err, j.data)
+}
