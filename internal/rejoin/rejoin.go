@@ -59,7 +59,7 @@ func (r *Rejoin) Run(ctx context.Context) error {
 	return j.run(ctx)
 }
 
-// Follow calls Run, starts the server with the given command-line options, and waits until it
+// Follow works like Run, then starts the server with the given command-line options, and waits until it
 // streams current WAL from the leader. Empty options mean those that the server last ran with.
 func (r *Rejoin) Follow(ctx context.Context, options string) error {
 	j, err := r.newJob(ctx)

@@ -1,0 +1,56 @@
+// Package failover replaces the leader of a PostgreSQL cluster, after a failure or on request.
+//
+// The package has two halves. The plan is the pure function [Next]: given the decree (the leader
+// record that the proxies agree on), the state of the nodes and the proxies' reports, it returns
+// one [Step]. The [Runner] checks the nodes and reports on the leader. While this proxy is the
+// coordinator, the Runner also executes the plan's steps.
+//
+// # Life cycle
+//
+// [New] creates a Runner, [Runner.Start] starts its goroutines, and [Runner.Close] stops them.
+// A failover goes through these phases:
+//
+//  1. Fence: a decree without a leader stops all proxies from writing.
+//  2. Measure: the followers are detached (their WAL receivers are stopped), which makes their
+//     receive LSNs final.
+//  3. Choose: the follower with the highest receive LSN is decreed as the target.
+//  4. Promote: the target is promoted.
+//  5. Publish: a decree names the target as the leader, and writes resume.
+//  6. Repoint: the other followers are made to stream from the new leader.
+//  7. Record: the change is added to the failover history.
+//
+// # Invariants
+//
+//   - No node is promoted until every proxy has stopped writing.
+//   - The target is decreed before it is promoted, so two coordinators never promote two nodes.
+//   - All state that must outlive a coordinator is in the decree's [Change]. The next coordinator
+//     reads everything else from the nodes.
+//   - Every step is safe to repeat.
+//
+// # Files
+//
+// The plan:
+//
+//	plan.go         types, Next, promotions by other tools
+//	node.go         a node's state; synchronous_standby_names
+//	leader_loss.go  deciding that the leader is lost, or back
+//	choose.go       choosing the target of a failover
+//	switchover.go   choosing the target of a switchover
+//	sync.go         proving that the target has every synchronous commit
+//	promote.go      promoting, publishing, repointing and routine upkeep
+//	aliases.go      one server under several addresses
+//	forecast.go     the predicted outcome of a failover, warnings and advice
+//
+// The Runner:
+//
+//	runner.go              options, status and the main loop
+//	execute.go, hook.go    the SQL and the hooks for each step
+//	switchover_request.go  Runner.Switchover
+//	probe.go, nodes.go     health checks, and the set of nodes
+//	patroni.go             Patroni's REST API
+//	stall.go               detecting stalls of this process
+//	advisor.go             updating the forecast and logging warnings
+//	privileges.go          finding missing privileges ahead of a failover
+//	history*.go            the failover history and its tables
+//	connect*.go, identity.go, login.go  connections to the nodes
+package failover

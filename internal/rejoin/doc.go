@@ -1,0 +1,29 @@
+// Package rejoin turns a former leader, or a follower that has diverged or fallen too far behind,
+// into a follower of the current leader. It runs PostgreSQL's programs on the server's own host.
+//
+// A rejoin has four stages:
+//
+//  1. Find the server's configuration, check the leader, and reserve WAL there with a slot.
+//  2. Stop the server and run pg_rewind, or take a base backup if a rewind is not possible.
+//  3. Write primary_conninfo, primary_slot_name and standby.signal.
+//  4. In [Rejoin.Follow], start the server and wait until it streams.
+//
+// # Invariants
+//
+//   - Checks that do not need a stopped server run before it is stopped.
+//   - The server keeps its local files, such as its configuration and certificates.
+//   - A replaced data directory that may hold unique data is kept, subject to [Rejoin.Keep].
+//   - The next run detects an interrupted rewind and takes a base backup.
+//
+// # Files
+//
+//	rejoin.go       options and the sequence of stages
+//	server.go       finding and controlling the local server; running programs
+//	leader.go       checks and slots on the leader
+//	rewind.go       pg_rewind
+//	backup.go       pg_basebackup
+//	directories.go  tablespaces, disk space and old data directories
+//	files.go        local files and postgresql.auto.conf
+//	wal.go          WAL segment files
+//	start.go        starting the server and waiting for it to stream
+package rejoin
