@@ -14,18 +14,18 @@ import (
 
 // body is the result of analyzing the source of a function, a DO block or an expression.
 type body struct {
-	code    commands // outside string literals
-	strings commands // inside them; they count only if the body can run dynamic SQL
+	code    sourceFacts // outside string literals
+	strings sourceFacts // inside them; they count only if the body can run dynamic SQL
 }
 
 // allWords returns the names in the code and in the string literals.
 func (b *body) allWords() []string { return slices.Concat(b.code.words, b.strings.words) }
 
-// commands is what the tokens of a text show.
-type commands struct {
-	own   effect   // of the commands themselves: settings, temporary objects, DDL
-	calls []string // names that a parenthesis follows, each once
-	words []string // all names, each once
+// sourceFacts is what the tokens of a text show.
+type sourceFacts struct {
+	effect effect   // of the commands themselves: settings, temporary objects, DDL
+	calls  []string // names that a parenthesis follows, each once
+	words  []string // all names, each once
 
 	operators []string // each once, up to maxOperators
 
@@ -51,12 +51,12 @@ func readBody(text string) body { return readSource(text, false) }
 // readSource is readBody for any language. Code in another language is treated as dynamic SQL,
 // and its double-quoted tokens as string literals.
 func readSource(text string, otherLanguage bool) body {
-	b := body{code: commands{own: plain}, strings: commands{own: plain}}
-	r := reader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
+	b := body{code: sourceFacts{effect: noEffect}, strings: sourceFacts{effect: noEffect}}
+	r := sourceReader{found: &b.code, strings: &b.strings, otherLanguage: otherLanguage, first: true}
 	if valid := r.read([]byte(text)); !valid || otherLanguage {
-		b.code.own = b.code.own.and(dynamicSQL)
+		b.code.effect = b.code.effect.merge(dynamicSQL)
 	}
-	b.code.own.timed = Timely([]byte(text))
+	b.code.effect.timed = Timely([]byte(text))
 	b.code.called, b.strings.called = nil, nil
 	return b
 }
@@ -64,10 +64,10 @@ func readSource(text string, otherLanguage bool) body {
 // dynamicSQL is the effect of running SQL that is computed at run time.
 var dynamicSQL = effect{reason: ReasonDynamic, dynamic: true, userCode: true, nextval: true}
 
-// reader analyzes one text: a body, or a string literal in one.
-type reader struct {
-	found         *commands
-	strings       *commands // for the literals in the text
+// sourceReader analyzes one text: a body, or a string literal in one.
+type sourceReader struct {
+	found         *sourceFacts
+	strings       *sourceFacts // for the literals in the text
 	otherLanguage bool
 	depth         int  // of literals around the text
 	first         bool // the text may begin with a command
@@ -78,7 +78,7 @@ type reader struct {
 }
 
 // read analyzes src, and reports whether all of it is made of SQL tokens.
-func (r *reader) read(src []byte) (valid bool) {
+func (r *sourceReader) read(src []byte) (valid bool) {
 	r.src = src
 	r.tokens, valid = tokenize(src)
 	for i, t := range r.tokens {
@@ -96,7 +96,7 @@ func (r *reader) read(src []byte) (valid bool) {
 		case lex.TOperator:
 			r.readOperator(string(r.text(i)))
 		case lex.TUnicode: // its escapes are not decoded, so it may name anything
-			r.note(dynamicSQL)
+			r.addEffect(dynamicSQL)
 		}
 	}
 	r.endCommand()
@@ -124,7 +124,7 @@ func tokenize(src []byte) (tokens []lex.Token, valid bool) {
 }
 
 // kind returns the kind of token i; TEnd outside the text.
-func (r *reader) kind(i int) lex.Kind {
+func (r *sourceReader) kind(i int) lex.Kind {
 	if i < 0 || i >= len(r.tokens) {
 		return lex.TEnd
 	}
@@ -132,7 +132,7 @@ func (r *reader) kind(i int) lex.Kind {
 }
 
 // text returns token i as it is written.
-func (r *reader) text(i int) []byte {
+func (r *sourceReader) text(i int) []byte {
 	if r.kind(i) == lex.TEnd {
 		return nil
 	}
@@ -140,33 +140,33 @@ func (r *reader) text(i int) []byte {
 }
 
 // name returns the identifier or keyword that token i stands for; "" for any other token.
-func (r *reader) name(i int) string {
+func (r *sourceReader) name(i int) string {
 	if k := r.kind(i); k != lex.TWord && k != lex.TQuoted {
 		return ""
 	}
 	return string(lex.Fold(nil, r.text(i)))
 }
 
-func (r *reader) note(e effect) { r.found.own = r.found.own.and(e) }
+func (r *sourceReader) addEffect(e effect) { r.found.effect = r.found.effect.merge(e) }
 
 // readOperator notes an operator. A source with very many different ones counts as dynamic SQL.
-func (r *reader) readOperator(operator string) {
+func (r *sourceReader) readOperator(operator string) {
 	switch {
 	case slices.Contains(r.found.operators, operator):
 	case len(r.found.operators) == maxOperators:
-		r.note(dynamicSQL)
+		r.addEffect(dynamicSQL)
 	default:
 		r.found.operators = append(r.found.operators, operator)
 	}
 }
 
 // readLiteral analyzes the content of string literal i as SQL.
-func (r *reader) readLiteral(i int) {
+func (r *sourceReader) readLiteral(i int) {
 	if r.depth == maxNesting {
 		return
 	}
 	appended := string(r.text(i-1)) == "||"
-	inner := reader{found: r.strings, strings: r.strings, depth: r.depth + 1, first: !appended}
+	inner := sourceReader{found: r.strings, strings: r.strings, depth: r.depth + 1, first: !appended}
 	content, _ := unquote(r.text(i))
 	inner.read(content)
 }
@@ -183,33 +183,33 @@ func unquote(literal []byte) (content []byte, exact bool) {
 	content = literal[prefix+1 : len(literal)-1]
 	exact = prefix == 0 || bytes.IndexByte(content, '\\') < 0
 	if !exact {
-		content = []byte(escapes.Replace(string(content)))
+		content = []byte(escapeReplacer.Replace(string(content)))
 	}
 	return bytes.ReplaceAll(content, bytes.Repeat(quote, 2), quote), exact
 }
 
-var escapes = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`, "\t", `\'`, "''")
+var escapeReplacer = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`, "\t", `\'`, "''")
 
 // readName notes what identifier or keyword i shows.
-func (r *reader) readName(i int) {
+func (r *sourceReader) readName(i int) {
 	name, call := r.name(i), r.kind(i+1) == lex.TOpen
 	switch {
 	case name == "set_config" && call:
 		r.readSetConfig(i + 1)
 		return
 	case name == "current_setting" && call:
-		if setting := r.constantArgument(i + 1); custom(setting) {
-			r.note(effect{reason: ReasonRead, reads: setting})
+		if setting := r.constantArgument(i + 1); isCustomSetting(setting) {
+			r.addEffect(effect{reason: ReasonRead, reads: setting})
 		}
 	case strings.HasPrefix(name, "pg_temp"):
-		r.note(effect{reason: ReasonSessionState, pin: PinTemporary, temporary: true})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary, temporary: true})
 	case r.kind(i) == lex.TWord:
 		r.readKeyword(i, name)
 	}
 	r.found.addWord(name, call)
 }
 
-func (c *commands) addWord(word string, call bool) {
+func (c *sourceFacts) addWord(word string, call bool) {
 	if c.called == nil {
 		c.called = make(map[string]bool)
 	}
@@ -224,34 +224,34 @@ func (c *commands) addWord(word string, call bool) {
 }
 
 // readKeyword notes what word i shows if it is a keyword.
-func (r *reader) readKeyword(i int, word string) {
+func (r *sourceReader) readKeyword(i int, word string) {
 	switch previous := r.name(i - 1); {
 	case word == "execute" && r.isQueryTemplate(i+1):
-		r.note(queryTemplate)
+		r.addEffect(queryTemplate)
 		r.found.templates = true
 	case word == "execute" && r.kind(i-1) != lex.TDot: // also RETURN QUERY, FOR ... IN and OPEN ... FOR
-		if r.note(dynamicSQL); i == 0 && r.first { // SQL's own EXECUTE: PL/pgSQL begins with a block
-			r.note(effect{reason: ReasonSessionState, prepared: true})
+		if r.addEffect(dynamicSQL); i == 0 && r.first { // SQL's own EXECUTE: PL/pgSQL begins with a block
+			r.addEffect(effect{reason: ReasonSessionState, prepared: true})
 		}
 	case word == "temp" || word == "temporary":
 		switch previous {
 		case "create", "replace", "local", "global", "into":
 			r.temporary = true
-			r.note(effect{reason: ReasonRead, temporary: true})
+			r.addEffect(effect{reason: ReasonRead, temporary: true})
 		}
 	case word == "drop" && previous == "commit": // ON COMMIT DROP
 		r.temporary = false
 	case word == "when" && previous == "exception":
 		r.found.catches = true
 	case word == "hold" && previous == "with":
-		r.note(effect{reason: ReasonSessionState, pin: PinCursor})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinCursor})
 	case r.beginsCommand(i):
 		r.readCommand(i, word)
 	}
 }
 
 // beginsCommand reports whether word i may be the first of a command.
-func (r *reader) beginsCommand(i int) bool {
+func (r *sourceReader) beginsCommand(i int) bool {
 	switch r.kind(i + 1) {
 	case lex.TMark, lex.TDot, lex.TComma, lex.TClose, lex.TSemicolon, lex.TOpen, lex.TOpenBracket, lex.TCast:
 		return false // it is a variable, a column or a function
@@ -267,25 +267,25 @@ func (r *reader) beginsCommand(i int) bool {
 }
 
 // readCommand notes what the command that begins with word i leaves in the session.
-func (r *reader) readCommand(i int, word string) {
+func (r *sourceReader) readCommand(i int, word string) {
 	switch word {
 	case "set", "reset":
 		r.readSet(i + 1)
 	case "prepare":
-		r.note(effect{reason: ReasonSessionState, pin: PinPrepared, prepared: true})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinPrepared, prepared: true})
 	case "deallocate":
-		r.note(effect{reason: ReasonSessionState, frees: PinPrepared, prepared: true})
+		r.addEffect(effect{reason: ReasonSessionState, frees: PinPrepared, prepared: true})
 	case "discard":
-		r.note(effect{reason: ReasonSessionState, frees: ^PinNone, prepared: true})
+		r.addEffect(effect{reason: ReasonSessionState, frees: ^PinNone, prepared: true})
 	case "close":
-		r.note(effect{reason: ReasonRead, frees: PinCursor})
+		r.addEffect(effect{reason: ReasonRead, frees: PinCursor})
 	case "unlisten":
-		r.note(effect{reason: ReasonSessionState, frees: PinListen})
+		r.addEffect(effect{reason: ReasonSessionState, frees: PinListen})
 	case "listen":
-		r.note(effect{reason: ReasonSessionState, pin: PinListen})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinListen})
 	case "load":
 		if r.kind(i+1) != lex.TWord { // else it is a column, as in THEN load END
-			r.note(effect{reason: ReasonSessionState, pin: PinLibrary})
+			r.addEffect(effect{reason: ReasonSessionState, pin: PinLibrary})
 		}
 	case "create", "alter", "drop":
 		temporary := false
@@ -294,17 +294,17 @@ func (r *reader) readCommand(i int, word string) {
 		}
 		object := r.name(i + 1)
 		defaults := word == "alter" && (object == "role" || object == "user" || object == "database")
-		r.note(effect{reason: ReasonUtility, schema: !temporary, defaults: defaults})
+		r.addEffect(effect{reason: ReasonUtility, schema: !temporary, defaults: defaults})
 		if word == "drop" {
-			r.note(effect{reason: ReasonUtility, frees: PinTemporary})
+			r.addEffect(effect{reason: ReasonUtility, frees: PinTemporary})
 		}
 	}
 }
 
 // endCommand notes a temporary object that the command has not dropped with ON COMMIT DROP.
-func (r *reader) endCommand() {
+func (r *sourceReader) endCommand() {
 	if r.temporary {
-		r.note(effect{reason: ReasonSessionState, pin: PinTemporary})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary})
 	}
 	r.temporary = false
 }

@@ -7,14 +7,14 @@ import (
 )
 
 // readSet notes the setting that SET or RESET changes. Token i follows the command's first word.
-func (r *reader) readSet(i int) {
+func (r *sourceReader) readSet(i int) {
 	if r.name(i) == "session" && r.kind(i+1) != lex.TDot {
 		switch i++; r.name(i) {
 		case "authorization":
-			r.noteSets(changed("session_authorization"))
+			r.recordSettings(settingsChangedBy("session_authorization"))
 			return
 		case "characteristics":
-			r.noteSets(characteristics, true)
+			r.recordSettings(characteristicSettings, true)
 			return
 		}
 	}
@@ -31,12 +31,12 @@ func (r *reader) readSet(i int) {
 	case "xml":
 		name = "xmloption"
 	}
-	r.noteSets(changed(name))
+	r.recordSettings(settingsChangedBy(name))
 }
 
 // dottedName returns the name of a setting that begins with token i, in lower case. It returns ""
 // if the rest of the name may be computed, as in 'SET app.' || key and 'SET app.user_%s'.
-func (r *reader) dottedName(i int) string {
+func (r *sourceReader) dottedName(i int) string {
 	name := r.name(i)
 	for ; r.kind(i+1) == lex.TDot; i += 2 {
 		if r.name(i+2) == "" {
@@ -53,26 +53,26 @@ func (r *reader) dottedName(i int) string {
 }
 
 // readSetConfig notes the setting that set_config changes. Token open begins its arguments.
-func (r *reader) readSetConfig(open int) {
-	r.note(effect{reason: ReasonSessionState})
+func (r *sourceReader) readSetConfig(open int) {
+	r.addEffect(effect{reason: ReasonSessionState})
 	if !r.lastArgumentIsTrue(open) {
-		r.noteSets(changed(r.constantArgument(open)))
+		r.recordSettings(settingsChangedBy(r.constantArgument(open)))
 	}
 }
 
-// noteSets notes that settings are changed. If ok is false they cannot be carried to another
+// recordSettings notes that settings are changed. If ok is false they cannot be carried to another
 // connection, and the session is pinned.
-func (r *reader) noteSets(names string, ok bool) {
+func (r *sourceReader) recordSettings(names string, ok bool) {
 	if !ok {
-		r.note(effect{reason: ReasonSessionState, pin: PinSetting})
+		r.addEffect(effect{reason: ReasonSessionState, pin: PinSetting})
 		return
 	}
-	r.note(effect{reason: ReasonSessionState, sets: names})
+	r.addEffect(effect{reason: ReasonSessionState, sets: names})
 }
 
 // constantArgument returns the first argument of a call in lower case, if it is one string literal
 // with at most a cast; otherwise "". Token open begins the arguments.
-func (r *reader) constantArgument(open int) string {
+func (r *sourceReader) constantArgument(open int) string {
 	end := open + 2
 	if r.kind(end) == lex.TCast {
 		end += 2
@@ -92,7 +92,7 @@ func (r *reader) constantArgument(open int) string {
 const maxArgumentTokens = 1000
 
 // closingParenthesis returns the token that closes token open, or the end of the text if it is not found.
-func (r *reader) closingParenthesis(open int) int {
+func (r *sourceReader) closingParenthesis(open int) int {
 	depth := 0
 	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {
 		switch r.kind(i) {
@@ -109,7 +109,7 @@ func (r *reader) closingParenthesis(open int) int {
 
 // lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. Token open
 // begins the arguments.
-func (r *reader) lastArgumentIsTrue(open int) bool {
+func (r *sourceReader) lastArgumentIsTrue(open int) bool {
 	end := r.closingParenthesis(open)
 	return r.kind(end) == lex.TClose && r.tokens[end-1].Word == lex.WTrue && r.kind(end-2) == lex.TComma
 }

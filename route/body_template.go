@@ -24,7 +24,7 @@ var (
 )
 
 // isQueryTemplate reports whether the expression that begins with token i, after EXECUTE, is one.
-func (r *reader) isQueryTemplate(i int) bool {
+func (r *sourceReader) isQueryTemplate(i int) bool {
 	var text strings.Builder // with byte 0 for each quoted value, and byte 1 after each constant part
 	for {
 		switch {

@@ -26,19 +26,19 @@ import (
 // Temporary objects are left out: only the session that made them sees them,
 // and that session is pinned.
 type Catalog struct {
-	functions map[string]effect
-	relations map[string]effect
-	operators map[string]effect
-	types     map[string]effect // those for whose values code may run, and tables that contain them (catalog_types.go)
-	columns   map[string]field  // functions not harmless that value.name may call
-	names     map[string]bool   // of types: called like functions they convert; true: in pg_catalog
-	fires     map[string]effect // what writing a relation leaves behind, if anything; "": changing a definition
-	native    bool              // there are functions in C that may keep anything
-	held      bool              // some of it could not be read for locks
-	builtin   *Catalog
-	asked     map[string]struct{} // the names whose relations are known; nil: all are
-	tables    Tables              // of the others, those that may be read
-	known     *known              // what it has told of texts
+	functions    map[string]effect
+	relations    map[string]effect
+	operators    map[string]effect
+	types        map[string]effect         // those for whose values code may run, and tables that contain them (catalog_types.go)
+	columns      map[string]columnFunction // functions not harmless that value.name may call
+	typeNames    map[string]bool           // of types: called like functions they convert; true: in pg_catalog
+	writeEffects map[string]effect         // what writing a relation leaves behind, if anything; "": changing a definition
+	native       bool                      // there are functions in C that may keep anything
+	incomplete   bool                      // some of it could not be read for locks
+	builtin      *Catalog
+	loadedNames  map[string]struct{} // the names whose relations are known; nil: all are
+	tables       Tables              // of the others, those that may be read
+	cache        *classCache         // what it has told of texts
 
 	id               uint64
 	everywhere       effect   // of the code for built-in types that any expression may run
@@ -48,30 +48,30 @@ type Catalog struct {
 	settings         []string // see CustomSettings
 }
 
-// field is a function that can be called like a column.
-type field struct {
+// columnFunction is a function that can be called like a column.
+type columnFunction struct {
 	effect
 	ofRow bool // its argument may be the row of a table
 }
 
-// bare is the Catalog that stands in while there is none.
-var bare = func() *Catalog {
+// fallbackCatalog is the Catalog that stands in while there is none.
+var fallbackCatalog = func() *Catalog {
 	c := newCatalog()
-	for _, list := range []map[string]effect{pure, grammar, harmless, specials} {
+	for _, list := range []map[string]effect{commonFunctions, grammarFunctions, harmlessVolatile, specialFunctions} {
 		for name, e := range list {
 			c.functions[name] = e
 		}
 	}
 	for name := range strings.FieldsSeq(builtinOperators) {
-		c.operators[name] = plain
+		c.operators[name] = noEffect
 	}
-	c.operators["!="] = plain
+	c.operators["!="] = noEffect
 	for name, e := range c.functions {
 		e.hiddenReads = readsStoredData(name)
 		c.functions[name] = e
 	}
 	c.relations["pg_prepared_statements"] = effect{reason: ReasonRelation, prepared: true}
-	c.asked = make(map[string]struct{})
+	c.loadedNames = make(map[string]struct{})
 	return c
 }()
 
@@ -79,24 +79,24 @@ var lastCatalogID atomic.Uint64
 
 func newCatalog() *Catalog {
 	return &Catalog{
-		id:         lastCatalogID.Add(1),
-		functions:  make(map[string]effect),
-		relations:  make(map[string]effect),
-		operators:  make(map[string]effect),
-		types:      make(map[string]effect),
-		columns:    make(map[string]field),
-		names:      make(map[string]bool),
-		fires:      make(map[string]effect),
-		everywhere: plain,
-		anyType:    plain,
-		known:      new(known),
+		id:           lastCatalogID.Add(1),
+		functions:    make(map[string]effect),
+		relations:    make(map[string]effect),
+		operators:    make(map[string]effect),
+		types:        make(map[string]effect),
+		columns:      make(map[string]columnFunction),
+		typeNames:    make(map[string]bool),
+		writeEffects: make(map[string]effect),
+		everywhere:   noEffect,
+		anyType:      noEffect,
+		cache:        new(classCache),
 	}
 }
 
 // Clone returns another Catalog that says the same, and shares nearly all its memory with c.
 func (c *Catalog) Clone() *Catalog {
 	clone := *c
-	clone.known = new(known)
+	clone.cache = new(classCache)
 	if c.builtin != nil {
 		clone.builtin = c.builtin.Clone()
 	}
@@ -128,19 +128,19 @@ func (c *Catalog) Native() bool { return c.native }
 
 // Held reports whether something could not be read because somebody had locked it:
 // it is taken to do anything. The Catalog is to be read again before long.
-func (c *Catalog) Held() bool { return c.held }
+func (c *Catalog) Held() bool { return c.incomplete }
 
-// unclear is the effect of what could not be read.
-var unclear = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true, hiddenReads: true}
+// unknownEffect is the effect of what could not be read.
+var unknownEffect = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true, hiddenReads: true}
 
 // Columns of CatalogQuery. What the others hold depends on what.
 const (
-	what = iota
-	name
-	mark
-	detail
-	text
-	width
+	colKind = iota
+	colName
+	colMark
+	colDetail
+	colText
+	columnCount
 )
 
 // builder holds what is read again until a Catalog no longer changes: an effect
@@ -148,27 +148,27 @@ const (
 // from a view to the functions that read it.
 type builder struct {
 	*Catalog
-	bodies  []source
-	fired   []source
-	queries []query         // of views, policies and domains
-	links   [][]string      // rows that pass an effect from one name to another
-	byDot   map[string]bool // functions that value.name may call, and whether the value may be a row
-	own     []string        // functions of pg_catalog
-	joined  []string        // names, as more became known of each
-	changed bool
+	bodies           []source
+	writeSources     []source
+	queries          []definitionQuery // of views, policies and domains
+	links            [][]string        // rows that pass an effect from one name to another
+	columnCallable   map[string]bool   // functions that value.name may call, and whether the value may be a row
+	builtinFunctions []string          // functions of pg_catalog
+	changedNames     []string          // names, as more became known of each
+	changed          bool
 
 	conversions   map[string]effect // the part of types that converting a value to the type has
 	sources       map[string][]body // of the functions of each name
 	withoutSource map[string]bool   // names of which some function has none
 }
 
-// query is the row of a view, a policy or a domain.
-type query struct {
-	row    []string
-	lower  string // its text
-	timely bool
-	calls  []string
-	seen   int // of joined, when it was read last; 0: it was not
+// definitionQuery is the row of a view, a policy or a domain.
+type definitionQuery struct {
+	row           []string
+	lower         string // its text
+	usesStartTime bool
+	calls         []string
+	seen          int // of joined, when it was read last; 0: it was not
 }
 
 // source is the source of a function and of the defaults of its arguments, or of
@@ -190,14 +190,14 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 
 // newBuilder takes in the rows.
 func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
-	b := &builder{Catalog: newCatalog(), byDot: make(map[string]bool)}
+	b := &builder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
-	b.asked = asked
+	b.loadedNames = asked
 	for i, row := range rows {
-		if len(row) != width {
-			return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(row), width)
+		if len(row) != columnCount {
+			return nil, fmt.Errorf("catalog: row %d has %d columns, want %d", i, len(row), columnCount)
 		}
-		if err := b.read(row); err != nil {
+		if err := b.addRow(row); err != nil {
 			return nil, err
 		}
 	}
@@ -208,81 +208,81 @@ func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 func (b *builder) build() *Catalog {
 	for b.changed = true; b.changed; {
 		b.changed = false
-		b.pass()
+		b.propagateOnce()
 	}
 	b.finish()
 	b.Catalog.builtin = newCatalog()
-	maps.Copy(b.builtin.functions, bare.functions)
-	for _, name := range b.own {
+	maps.Copy(b.builtin.functions, fallbackCatalog.functions)
+	for _, name := range b.builtinFunctions {
 		b.builtin.functions[name] = b.functions[name]
 	}
-	for name, native := range b.names {
+	for name, native := range b.typeNames {
 		if native {
-			b.builtin.names[name] = true
+			b.builtin.typeNames[name] = true
 		}
 	}
-	b.builtin.relations, b.builtin.operators, b.builtin.asked = bare.relations, bare.operators, bare.asked
+	b.builtin.relations, b.builtin.operators, b.builtin.loadedNames = fallbackCatalog.relations, fallbackCatalog.operators, fallbackCatalog.loadedNames
 	return b.Catalog
 }
 
-// read takes in one row.
-func (b *builder) read(row []string) error {
-	if row[mark] == "held" { // of a view, a policy, or what fires
-		b.leaves(row[name], unclear)
-		if row[what] != "fires" {
-			b.bad(b.relations, row[name], unclear, ReasonRelation)
+// addRow takes in one row.
+func (b *builder) addRow(row []string) error {
+	if row[colMark] == "held" { // of a view, a policy, or what fires
+		b.addWriteEffect(row[colName], unknownEffect)
+		if row[colKind] != "fires" {
+			b.mergeWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)
 		}
 		return nil
 	}
-	switch row[what] {
+	switch row[colKind] {
 	case "function":
-		b.function(row)
+		b.addFunction(row)
 	case "keyword": // of the server; a word that is not known here may do anything
-		if e, ok := grammar[row[name]]; ok {
-			b.join(b.functions, row[name], e)
-		} else if e, ok := grammarSince16[row[name]]; ok {
-			b.join(b.functions, row[name], e)
+		if e, ok := grammarFunctions[row[colName]]; ok {
+			b.mergeEffect(b.functions, row[colName], e)
+		} else if e, ok := grammarFunctionsSince16[row[colName]]; ok {
+			b.mergeEffect(b.functions, row[colName], e)
 		}
 	case "relation": // mark: why it belongs to the leader, or nothing; detail: n(extval)
-		e := plain
-		e.nextval = row[detail] != ""
-		if row[mark] != "" {
-			e.reason, e.unreplicated = ReasonRelation, row[mark] != "foreign"
+		e := noEffect
+		e.nextval = row[colDetail] != ""
+		if row[colMark] != "" {
+			e.reason, e.unreplicated = ReasonRelation, row[colMark] != "foreign"
 		}
-		b.join(b.relations, row[name], e)
+		b.mergeEffect(b.relations, row[colName], e)
 	case "view", "policy", "domain": // text: a query
-		body := readBody(row[text])
-		b.queries = append(b.queries, query{row: row, lower: strings.ToLower(row[text]), timely: body.code.own.timed, calls: body.code.calls})
-		if row[what] == "view" { // it may be written through
-			b.fired = append(b.fired, source{name: row[name], body: body})
+		body := readBody(row[colText])
+		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
+		if row[colKind] == "view" { // it may be written through
+			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
 		}
 	case "operator":
-		b.join(b.operators, row[name], plain)
+		b.mergeEffect(b.operators, row[colName], noEffect)
 		b.links = append(b.links, row)
 	case "type": // detail: b(uiltin), l(ibrary)
-		b.libraryTypes = b.libraryTypes || row[detail] == "l"
-		b.names[row[name]] = b.names[row[name]] || row[detail] == "b"
+		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
+		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
 	case "fires": // text: what runs
-		b.fired = append(b.fired, source{name: row[name], body: readBody(strings.TrimPrefix(row[text], "CREATE RULE "))})
+		b.writeSources = append(b.writeSources, source{name: row[colName], body: readBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
 	case "held":
-		b.Catalog.held = true
+		b.Catalog.incomplete = true
 	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support":
 		b.links = append(b.links, row)
 	default:
-		return fmt.Errorf("catalog: row about %q", row[what])
+		return fmt.Errorf("catalog: row about %q", row[colKind])
 	}
 	return nil
 }
 
-// marked is the effect of a volatility mark.
-func marked(volatility string, bad Reason) effect {
+// volatilityEffect is the effect of a volatility mark.
+func volatilityEffect(volatility string, reason Reason) effect {
 	if volatility == "v" {
-		return effect{reason: bad}
+		return effect{reason: reason}
 	}
-	return plain
+	return noEffect
 }
 
-// function takes in the row of a function. Its mark is provolatile, its text the source and the
+// addFunction takes in the row of a function. Its mark is provolatile, its text the source and the
 // defaults of the arguments, and its detail has these letters:
 //
 //	b  built in
@@ -294,42 +294,42 @@ func marked(volatility string, bad Reason) effect {
 //	d  can be called like a column of a row
 //	u  can be called like a column of another value
 //	h  its source could not be read because of a lock
-func (b *builder) function(row []string) {
-	function, is := row[name], func(letter string) bool { return strings.Contains(row[detail], letter) }
+func (b *builder) addFunction(row []string) {
+	function, is := row[colName], func(letter string) bool { return strings.Contains(row[colDetail], letter) }
 	if is("d") || is("u") {
-		b.byDot[function] = b.byDot[function] || is("d")
+		b.columnCallable[function] = b.columnCallable[function] || is("d")
 	}
 	if is("b") {
-		b.own = append(b.own, function)
+		b.builtinFunctions = append(b.builtinFunctions, function)
 		b.withoutSource[function] = true
-		b.join(b.functions, function, builtinEffect(function, row[mark]))
+		b.mergeEffect(b.functions, function, builtinEffect(function, row[colMark]))
 		return
 	}
-	body := readSource(row[text], is("o"))
+	body := readSource(row[colText], is("o"))
 	_, listed := harmlessInExtensions[function]
-	if is("x") && (row[mark] == "i" || listed) && !is("h") && !body.code.own.dynamic && !body.code.templates {
-		b.join(b.functions, function, effect{reason: ReasonRead, timed: body.code.own.timed})
+	if is("x") && (row[colMark] == "i" || listed) && !is("h") && !body.code.effect.dynamic && !body.code.templates {
+		b.mergeEffect(b.functions, function, effect{reason: ReasonRead, timed: body.code.effect.timed})
 		return
 	}
-	e, ok := special(function)
+	e, ok := specialEffect(function)
 	if !ok {
-		e = marked(row[mark], ReasonVolatile)
+		e = volatilityEffect(row[colMark], ReasonVolatile)
 		if is("c") {
 			e.pin = PinLibrary
 			b.Catalog.native = true
 		}
 	}
 	if is("h") {
-		e = e.and(unclear)
+		e = e.merge(unknownEffect)
 	}
-	hasText := strings.TrimSpace(row[text]) != ""
-	e.nextval = e.nextval || !hasText && row[mark] == "v" // in C
+	hasText := strings.TrimSpace(row[colText]) != ""
+	e.nextval = e.nextval || !hasText && row[colMark] == "v" // in C
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
-	e.userCode = e.userCode || !is("s") && (row[mark] == "v" || hasText)
-	e.hiddenReads = !is("q") && row[mark] != "i"
-	b.join(b.functions, function, e)
+	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)
+	e.hiddenReads = !is("q") && row[colMark] != "i"
+	b.mergeEffect(b.functions, function, e)
 	if hasText {
-		b.bodies = append(b.bodies, source{name: function, body: body, readOnly: row[mark] != "v"})
+		b.bodies = append(b.bodies, source{name: function, body: body, readOnly: row[colMark] != "v"})
 	}
 	if is("q") {
 		b.sources[function] = append(b.sources[function], body)
@@ -340,106 +340,106 @@ func (b *builder) function(row []string) {
 
 // builtinEffect returns the effect of a function of pg_catalog.
 func builtinEffect(function, volatility string) effect {
-	e, ok := special(function)
+	e, ok := specialEffect(function)
 	if !ok {
-		e = marked(volatility, ReasonVolatile)
-		if _, ok := reviewed[function]; !ok {
+		e = volatilityEffect(volatility, ReasonVolatile)
+		if _, ok := reviewedFunctions[function]; !ok {
 			e.reason = ReasonVolatile
 		}
-		if _, ok := harmless[function]; ok {
-			e = plain
+		if _, ok := harmlessVolatile[function]; ok {
+			e = noEffect
 		}
 	}
 	e.hiddenReads = readsStoredData(function)
 	return e
 }
 
-// join adds to what is known of a name.
-func (b *builder) join(table map[string]effect, name string, e effect) {
+// mergeEffect adds to what is known of a name.
+func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
 	if ok {
-		joined = old.and(e)
+		joined = old.merge(e)
 	}
 	if !ok || joined != old {
 		table[name] = joined
-		b.joined = append(b.joined, name)
+		b.changedNames = append(b.changedNames, name)
 		b.changed = true
 	}
 }
 
-// settled reports whether q would be read as it was the last time: its text has none of the names
+// isUpToDate reports whether q would be read as it was the last time: its text has none of the names
 // of which more has become known since. One that may be written in several ways could be anywhere.
 // A domain depends on the sources of its functions too.
-func (b *builder) settled(q *query) bool {
-	if q.seen == 0 || q.row[what] == "domain" || strings.Contains(q.lower, `\`) {
+func (b *builder) isUpToDate(q *definitionQuery) bool {
+	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
 	}
-	return !slices.ContainsFunc(b.joined[q.seen:], func(name string) bool {
-		return name == "" || !simple(name) || strings.Contains(q.lower, strings.ToLower(name))
+	return !slices.ContainsFunc(b.changedNames[q.seen:], func(name string) bool {
+		return name == "" || !isWordOnly(name) || strings.Contains(q.lower, strings.ToLower(name))
 	})
 }
 
-// simple reports whether name consists of word characters.
-func simple(name string) bool {
+// isWordOnly reports whether name consists of word characters.
+func isWordOnly(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }
 
-// pass hands every effect on by one step.
-func (b *builder) pass() {
+// propagateOnce hands every effect on by one step.
+func (b *builder) propagateOnce() {
 	for _, source := range b.bodies {
 		e := b.effectOfSource(source)
 		e.hiddenReads = b.mayReadTables(&source.code)
-		b.join(b.functions, source.name, e)
+		b.mergeEffect(b.functions, source.name, e)
 	}
-	for _, source := range b.fired {
-		b.leaves(source.name, b.effectOf(source.body))
+	for _, source := range b.writeSources {
+		b.addWriteEffect(source.name, b.effectOf(source.body))
 	}
 	b.linkUnnamedTypes()
 	for i := range b.queries {
 		q := &b.queries[i]
-		if b.settled(q) {
+		if b.isUpToDate(q) {
 			continue
 		}
-		q.seen = len(b.joined)
+		q.seen = len(b.changedNames)
 		row := q.row
 		catalog := b.Catalog
-		if row[what] == "domain" {
-			catalog = b.judgingBySource(q.calls)
+		if row[colKind] == "domain" {
+			catalog = b.refinedCatalog(q.calls)
 		}
-		class := readDefinition(row[text], catalog)
+		class := readDefinition(row[colText], catalog)
 		e := effect{
 			reason: class.Reason, pin: class.Pin, frees: class.Frees, schema: class.Schema, sets: class.Sets, reads: class.Reads,
-			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.timely,
+			prepared: class.Prepared != PreparedNone, currval: class.Currval, timed: class.Timed || q.usesStartTime,
 			userCode: class.RunsUserCode(), dynamic: class.Dynamic, temporary: class.Temporary, unreplicated: class.Unreplicated,
 			hiddenReads: !class.Footprint.Known,
 		}
-		if row[what] == "domain" {
-			b.addConversion(row[name], e)
+		if row[colKind] == "domain" {
+			b.addConversion(row[colName], e)
 		} else {
-			b.bad(b.relations, row[name], e, ReasonRelation)
+			b.mergeWithReason(b.relations, row[colName], e, ReasonRelation)
 		}
 	}
 	for _, row := range b.links {
-		b.link(row)
+		b.propagateLink(row)
 	}
 }
 
-// bad joins e, under another reason if it is not harmless.
-func (b *builder) bad(table map[string]effect, name string, e effect, r Reason) {
+// mergeWithReason joins e, under another reason if it is not harmless.
+func (b *builder) mergeWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
-	if e != plain {
-		b.join(table, name, e)
+	if e != noEffect {
+		b.mergeEffect(table, name, e)
 	}
 }
 
-// leaves notes what writing a relation leaves behind.
-func (b *builder) leaves(relation string, e effect) {
+// addWriteEffect notes what writing a relation leaves behind.
+func (b *builder) addWriteEffect(relation string, e effect) {
 	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // what is written is on the leader
-	if e != plain {
-		b.join(b.fires, relation, e)
+	if e != noEffect {
+		b.mergeEffect(b.writeEffects, relation, e)
 	}
 }
 
@@ -449,15 +449,15 @@ func (c *Catalog) effectOf(body body) effect { return c.effectOfSource(source{bo
 func (c *Catalog) effectOfSource(s source) effect {
 	e := c.effectOfCommands(&s.code, s.readOnly)
 	if e.dynamic || s.code.templates {
-		e = e.and(c.effectOfCommands(&s.strings, s.readOnly))
+		e = e.merge(c.effectOfCommands(&s.strings, s.readOnly))
 	}
 	return e
 }
 
 // mayReadTables reports whether the source of a function may read a table. Any word may be the name
 // of a function or a type.
-func (c *Catalog) mayReadTables(code *commands) bool {
-	if code.own.dynamic || code.templates || c.everywhere.hiddenReads {
+func (c *Catalog) mayReadTables(code *sourceFacts) bool {
+	if code.effect.dynamic || code.templates || c.everywhere.hiddenReads {
 		return true
 	}
 	for _, word := range code.words {
@@ -472,46 +472,46 @@ func (c *Catalog) mayReadTables(code *commands) bool {
 	return slices.ContainsFunc(code.operators, func(operator string) bool { return c.operators[operator].hiddenReads })
 }
 
-func (c *Catalog) effectOfCommands(found *commands, readOnly bool) effect {
-	e := found.own
+func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
+	e := found.effect
 	for _, call := range found.calls {
 		if called, ok := c.functions[call]; ok {
 			called.arg = argNone
-			e = e.and(called)
+			e = e.merge(called)
 		}
 	}
 	for _, word := range found.words {
 		if r, ok := c.relations[word]; ok {
 			r.nextval = r.nextval && !readOnly
-			e = e.and(r)
+			e = e.merge(r)
 		}
 		if !readOnly {
-			e = e.and(c.fires[word].orPlain())
+			e = e.merge(c.writeEffects[word].orHarmless())
 		}
 	}
 	return e
 }
 
-// link hands the effect of one thing on to another.
-func (b *builder) link(row []string) {
-	switch row[what] {
+// propagateLink hands the effect of one thing on to another.
+func (b *builder) propagateLink(row []string) {
+	switch row[colKind] {
 	case "inherits": // a parent reads its children, and writes them
-		if b.relations[row[name]].nextval {
-			b.join(b.relations, row[detail], effect{reason: ReasonRead, nextval: true})
+		if b.relations[row[colName]].nextval {
+			b.mergeEffect(b.relations, row[colDetail], effect{reason: ReasonRead, nextval: true})
 		}
-		b.bad(b.relations, row[detail], b.relations[row[name]].orPlain(), ReasonRelation)
-		b.leaves(row[detail], b.fires[row[name]].orPlain())
+		b.mergeWithReason(b.relations, row[colDetail], b.relations[row[colName]].orHarmless(), ReasonRelation)
+		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
 	case "cascades": // through a foreign key, from the referenced to the referencing
-		b.leaves(row[detail], b.fires[row[name]].orPlain())
+		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
 	default:
 		b.linkType(row)
 	}
 }
 
-// orPlain is the effect of a name that may not be known: harmless if it is not.
-func (e effect) orPlain() effect {
+// orHarmless is the effect of a name that may not be known: harmless if it is not.
+func (e effect) orHarmless() effect {
 	if e == (effect{}) {
-		return plain
+		return noEffect
 	}
 	return e
 }
@@ -519,15 +519,15 @@ func (e effect) orPlain() effect {
 // finish fills in what follows from the rest.
 func (b *builder) finish() {
 	b.operators["!="] = b.operators["<>"] // the scanner makes one of them
-	for name, ofRow := range b.byDot {
+	for name, ofRow := range b.columnCallable {
 		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {
-			b.columns[name] = field{e, ofRow}
+			b.columns[name] = columnFunction{e, ofRow}
 		}
 	}
-	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.fires} {
+	for _, table := range []map[string]effect{b.functions, b.relations, b.types, b.writeEffects} {
 		for _, e := range table {
 			for name := range strings.FieldsSeq(e.reads + " " + e.sets) {
-				if custom(name) {
+				if isCustomSetting(name) {
 					b.settings = append(b.settings, name)
 				}
 			}

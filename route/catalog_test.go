@@ -19,9 +19,9 @@ func TestNewCatalogRefuses(t *testing.T) {
 	}
 }
 
-// TestWorstMeaning: a name stands for the worst that any schema has under it,
+// TestNameHasWorstEffect: a name stands for the worst that any schema has under it,
 // in whatever order the rows come.
-func TestWorstMeaning(t *testing.T) {
+func TestNameHasWorstEffect(t *testing.T) {
 	rows := [][]string{
 		{"function", "f", "i", "b", ""},
 		{"function", "f", "v", "", "BEGIN CREATE TEMP TABLE x (i int); END"},
@@ -79,10 +79,10 @@ func TestLaterRelease(t *testing.T) {
 	}
 }
 
-// testHeld reads the catalog while somebody has locked a table: what is defined by
+// testLockedRelations reads the catalog while somebody has locked a table: what is defined by
 // it is taken to do anything, and nothing is waited for.
-func testHeld(t *testing.T, conn, other *pgconn.PgConn) {
-	run(t, conn, `CREATE SCHEMA held; SET search_path = held;
+func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
+	mustQuery(t, conn, `CREATE SCHEMA held; SET search_path = held;
 		CREATE TABLE mine (i int DEFAULT 3, CHECK (i > 0)); CREATE TABLE free (i int DEFAULT 4);
 		CREATE VIEW over_mine AS SELECT i FROM mine; CREATE VIEW over_view AS SELECT i FROM over_mine; CREATE VIEW over_free AS SELECT i FROM free;
 		CREATE POLICY p ON mine USING (i > 1);
@@ -90,14 +90,14 @@ func testHeld(t *testing.T, conn, other *pgconn.PgConn) {
 		CREATE TABLE ruled (i int); CREATE RULE r AS ON INSERT TO ruled DO ALSO SELECT i FROM mine;
 		CREATE FUNCTION of_mine() RETURNS int LANGUAGE sql STABLE BEGIN ATOMIC SELECT i FROM mine; END;
 		RESET search_path`)
-	defer run(t, conn, "DROP SCHEMA held CASCADE")
+	defer mustQuery(t, conn, "DROP SCHEMA held CASCADE")
 	for _, locks := range []bool{false, true} {
 		if locks {
-			run(t, other, "BEGIN; LOCK TABLE held.mine")
-			defer run(t, other, "ROLLBACK")
+			mustQuery(t, other, "BEGIN; LOCK TABLE held.mine")
+			defer mustQuery(t, other, "ROLLBACK")
 		}
-		run(t, conn, "SET lock_timeout = '1s'")
-		catalog, err := NewCatalog(run(t, conn, CatalogQuery))
+		mustQuery(t, conn, "SET lock_timeout = '1s'")
+		catalog, err := NewCatalog(mustQuery(t, conn, CatalogQuery))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -114,7 +114,7 @@ func testHeld(t *testing.T, conn, other *pgconn.PgConn) {
 			}
 		}
 	}
-	run(t, conn, "RESET lock_timeout")
+	mustQuery(t, conn, "RESET lock_timeout")
 }
 
 // TestSettledQueries: whatever the order of the rows, a query that was not read again would have
@@ -133,13 +133,13 @@ func TestSettledQueries(t *testing.T) {
 		}
 		for b.changed = true; b.changed; {
 			b.changed = false
-			b.pass()
+			b.propagateOnce()
 		}
 		for i := range b.queries {
 			b.queries[i].seen = 0
 		}
-		if b.pass(); b.changed {
-			t.Errorf("all read again, more became known of %q", b.joined[b.queries[0].seen:])
+		if b.propagateOnce(); b.changed {
+			t.Errorf("all read again, more became known of %q", b.changedNames[b.queries[0].seen:])
 		}
 	}
 }

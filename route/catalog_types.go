@@ -26,48 +26,48 @@ var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "ar
 
 // linkType passes an effect along one row of catalog_types.sql.
 func (b *builder) linkType(row []string) {
-	switch row[what] {
+	switch row[colKind] {
 	case "carries": // name: a type; mark and detail: the volatility and name of a function
-		b.addToType(row[name], b.effectOfCall(row))
+		b.addToType(row[colName], b.effectOfCall(row))
 	case "cast": // name: the target type; text: castcontext, and b if the type is built in
 		b.linkCast(row)
 	case "operator": // text: why it is used without being written
 		e := b.effectOfCall(row)
-		if _, builtin := bare.operators[row[name]]; builtin || row[text] != "" {
-			e = b.judgeBySource(row[detail], e)
+		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
+			e = b.refineBySource(row[colDetail], e)
 		}
-		b.bad(b.operators, row[name], e, ReasonOperator)
-		if row[text] != "" {
-			b.addEverywhere(b.operators[row[name]], ReasonOperator)
+		b.mergeWithReason(b.operators, row[colName], e, ReasonOperator)
+		if row[colText] != "" {
+			b.addEverywhere(b.operators[row[colName]], ReasonOperator)
 		}
 	case "support": // of an operator class: called to sort, group and compare
-		b.addEverywhere(b.judgeBySource(row[detail], b.effectOfCall(row)), ReasonOperator)
+		b.addEverywhere(b.refineBySource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
 	case "uses": // name contains the type detail
-		b.addToType(row[name], b.types[row[detail]].orPlain())
-		b.bad(b.conversions, row[name], b.conversions[row[detail]].orPlain(), ReasonType)
-		if b.Has(row[name]) { // a view, a rule or a foreign key may write it
-			b.leaves(row[name], b.types[row[name]].orPlain())
+		b.addToType(row[colName], b.types[row[colDetail]].orHarmless())
+		b.mergeWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orHarmless(), ReasonType)
+		if b.Has(row[colName]) { // a view, a rule or a foreign key may write it
+			b.addWriteEffect(row[colName], b.types[row[colName]].orHarmless())
 		}
 	case "signature": // a function takes or returns the type detail
-		b.bad(b.functions, row[name], b.effectOfUse(row), ReasonType)
-		if b.functions[row[name]].userCode && b.types[row[detail]].hiddenReads { // its source works on the argument
-			b.join(b.functions, row[name], hiddenReads)
+		b.mergeWithReason(b.functions, row[colName], b.effectOfUse(row), ReasonType)
+		if b.functions[row[colName]].userCode && b.types[row[colDetail]].hiddenReads { // its source works on the argument
+			b.mergeEffect(b.functions, row[colName], hiddenReads)
 		}
 	case "operand": // an operator does
-		b.bad(b.operators, row[name], b.effectOfUse(row), ReasonOperator)
+		b.mergeWithReason(b.operators, row[colName], b.effectOfUse(row), ReasonOperator)
 	}
 }
 
 func (b *builder) linkCast(row []string) {
 	e := b.effectOfCall(row)
-	if strings.HasSuffix(row[text], "b") {
-		e = b.judgeBySource(row[detail], e)
+	if strings.HasSuffix(row[colText], "b") {
+		e = b.refineBySource(row[colDetail], e)
 	}
-	b.addConversion(row[name], e)
-	for alias := range strings.FieldsSeq(typeAliases[row[name]]) {
+	b.addConversion(row[colName], e)
+	for alias := range strings.FieldsSeq(typeAliases[row[colName]]) {
 		b.addConversion(alias, e)
 	}
-	switch row[text] {
+	switch row[colText] {
 	case "ib":
 		b.addEverywhere(e, ReasonType)
 	case "ab":
@@ -77,18 +77,18 @@ func (b *builder) linkCast(row []string) {
 
 // effectOfUse returns the effect of taking or returning a type. An argument may be converted to it.
 func (b *builder) effectOfUse(row []string) effect {
-	if row[text] == "result" {
-		return b.types[row[detail]].orPlain()
+	if row[colText] == "result" {
+		return b.types[row[colDetail]].orHarmless()
 	}
-	return b.conversions[row[detail]].orPlain()
+	return b.conversions[row[colDetail]].orHarmless()
 }
 
 // effectOfCall returns the effect of the function of a cast, an operator or an operator class. The
 // row names no function if it is trusted like a built-in one.
 func (b *builder) effectOfCall(row []string) effect {
-	e := marked(row[mark], ReasonVolatile).and(b.functions[row[detail]].orPlain())
-	e.userCode = e.userCode || row[mark] == "v"
-	e.hiddenReads = e.hiddenReads || row[mark] == "v" && b.sources[row[detail]] == nil
+	e := volatilityEffect(row[colMark], ReasonVolatile).merge(b.functions[row[colDetail]].orHarmless())
+	e.userCode = e.userCode || row[colMark] == "v"
+	e.hiddenReads = e.hiddenReads || row[colMark] == "v" && b.sources[row[colDetail]] == nil
 	return e
 }
 
@@ -97,10 +97,10 @@ func (b *builder) effectOfCall(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// judgeBySource returns e, the effect of a function that unrelated statements may appear to call.
+// refineBySource returns e, the effect of a function that unrelated statements may appear to call.
 // VOLATILE is the default, so the mark does not count if the source shows no write. The source must
 // have no exception handler, which could hide that a follower has refused a write.
-func (b *builder) judgeBySource(function string, e effect) effect {
+func (b *builder) refineBySource(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
 	}
@@ -114,13 +114,13 @@ func (b *builder) judgeBySource(function string, e effect) effect {
 	return e
 }
 
-// judgingBySource returns a Catalog that knows only these functions, as judgeBySource sees them.
-func (b *builder) judgingBySource(functions []string) *Catalog {
+// refinedCatalog returns a Catalog that knows only these functions, as refineBySource sees them.
+func (b *builder) refinedCatalog(functions []string) *Catalog {
 	c := *b.Catalog
 	c.functions = make(map[string]effect)
 	for _, function := range append([]string{"set_config"}, functions...) { // body.calls leaves that one out
 		if e, ok := b.functions[function]; ok {
-			c.functions[function] = b.judgeBySource(function, e)
+			c.functions[function] = b.refineBySource(function, e)
 		}
 	}
 	return &c
@@ -128,13 +128,13 @@ func (b *builder) judgingBySource(functions []string) *Catalog {
 
 // addToType records an effect that a value of the type may have.
 func (b *builder) addToType(typ string, e effect) {
-	b.bad(b.types, typ, e, ReasonType)
+	b.mergeWithReason(b.types, typ, e, ReasonType)
 }
 
 // addConversion records an effect of converting a value to the type.
 func (b *builder) addConversion(typ string, e effect) {
 	b.addToType(typ, e)
-	b.bad(b.conversions, typ, e, ReasonType)
+	b.mergeWithReason(b.conversions, typ, e, ReasonType)
 }
 
 // addEverywhere records an effect that any expression may have.
@@ -142,10 +142,10 @@ func (b *builder) addEverywhere(e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
 	}
-	e = b.everywhere.and(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
+	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
-		b.joined = append(b.joined, "") // it concerns every query
+		b.changedNames = append(b.changedNames, "") // it concerns every query
 		b.changed = true
 	}
 }
@@ -153,11 +153,11 @@ func (b *builder) addEverywhere(e effect, r Reason) {
 // linkUnnamedTypes records what a type may do that a statement does not name.
 func (b *builder) linkUnnamedTypes() {
 	for _, e := range b.types {
-		b.anyType = b.anyType.and(e)
+		b.anyType = b.anyType.merge(e)
 	}
 	for _, function := range convertByArgument {
 		if _, ok := b.functions[function]; ok {
-			b.bad(b.functions, function, b.anyType, ReasonType)
+			b.mergeWithReason(b.functions, function, b.anyType, ReasonType)
 		}
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// unrelated are statements on the table ordinary, whose columns have the names of types, tables and
+// unrelatedStatements are statements on the table ordinary, whose columns have the names of types, tables and
 // functions that the tests define.
-var unrelated = []string{
+var unrelatedStatements = []string{
 	"SELECT 1",
 	"SELECT id, kind, o.kind, o.geometry FROM ordinary o WHERE kind = 'a' AND id IN (1, 2) OR o.kind LIKE 'b%' ORDER BY kind",
 	"SELECT id % 2 + 1, id::int, kind ~ 'a', ARRAY[id] && ARRAY[1], replace(kind, 'a', 'b'), max(kind) OVER (), gen_random_uuid() FROM ordinary",
@@ -24,20 +24,20 @@ var unrelated = []string{
 
 const createOrdinary = "CREATE TABLE ordinary (id int, kind text, geometry text, layer int, holder int);"
 
-// catalogs returns the Catalog of everything, and one that was asked only for the named relations.
-func catalogs(t *testing.T, conn *pgconn.PgConn, names ...string) []*Catalog {
+// loadCatalogs returns the Catalog of everything, and one that was asked only for the named relations.
+func loadCatalogs(t *testing.T, conn *pgconn.PgConn, names ...string) []*Catalog {
 	t.Helper()
-	whole, err := NewCatalog(run(t, conn, CatalogQuery))
+	whole, err := NewCatalog(mustQuery(t, conn, CatalogQuery))
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows, tables, asked := run(t, conn, FunctionsQuery), NewTables(run(t, conn, TablesQuery)), make(map[string]struct{})
+	rows, tables, asked := mustQuery(t, conn, FunctionsQuery), NewTables(mustQuery(t, conn, TablesQuery)), make(map[string]struct{})
 	var part *Catalog
 	for part == nil {
 		for _, name := range names {
 			asked[name] = struct{}{}
 		}
-		rows = append(rows, run(t, conn, RelationsQuery(names))...)
+		rows = append(rows, mustQuery(t, conn, RelationsQuery(names))...)
 		if part, names, err = NewPart(rows, asked, tables); err != nil {
 			t.Fatal(err)
 		}
@@ -69,8 +69,8 @@ func testUnnamedCode(t *testing.T, leader *pgcluster.Node) {
 		t.Fatal(err)
 	}
 	defer conn.Close(context.Background())
-	run(t, conn, "SET jit = off; BEGIN; CREATE TABLE calls (i int);"+createOrdinary)
-	before := catalogs(t, conn, "ordinary")[0]
+	mustQuery(t, conn, "SET jit = off; BEGIN; CREATE TABLE calls (i int);"+createOrdinary)
+	before := loadCatalogs(t, conn, "ordinary")[0]
 	for name, c := range map[string]struct {
 		definitions string
 		calling     []string
@@ -135,20 +135,20 @@ func testUnnamedCode(t *testing.T, leader *pgcluster.Node) {
 			unbounded: true,
 		},
 	} {
-		run(t, conn, "SAVEPOINT definitions;"+c.definitions)
+		mustQuery(t, conn, "SAVEPOINT definitions;"+c.definitions)
 		for _, sql := range c.calling {
 			called = false
-			if run(t, conn, "INSERT INTO calls VALUES (1);"+sql); !called {
+			if mustQuery(t, conn, "INSERT INTO calls VALUES (1);"+sql); !called {
 				t.Errorf("%s: %s does not run the code", name, sql)
 			}
 		}
-		for _, catalog := range catalogs(t, conn, "ordinary", "layer") {
+		for _, catalog := range loadCatalogs(t, conn, "ordinary", "layer") {
 			for _, sql := range c.calling {
 				if got := Classify([]byte(sql), true, catalog); got.Kind == Read || !got.RunsUserCode() || got.Footprint.Known {
 					t.Errorf("%s: %s: %+v", name, sql, got)
 				}
 			}
-			for _, sql := range unrelated {
+			for _, sql := range unrelatedStatements {
 				got, want := Classify([]byte(sql), true, catalog), Classify([]byte(sql), true, before)
 				want.UserCode = c.unbounded
 				if got != want && !(c.unbounded && c.calling != nil) {
@@ -156,16 +156,16 @@ func testUnnamedCode(t *testing.T, leader *pgcluster.Node) {
 				}
 			}
 		}
-		run(t, conn, "ROLLBACK TO definitions")
+		mustQuery(t, conn, "ROLLBACK TO definitions")
 	}
 }
 
 // testExtensions checks that the common extensions, as far as they are installed, change the class of
 // no unrelated statement, and that their own reads stay reads of the tables that they name.
 func testExtensions(t *testing.T, conn *pgconn.PgConn) {
-	run(t, conn, "SET jit = off; BEGIN;"+createOrdinary)
-	defer run(t, conn, "ROLLBACK")
-	before := catalogs(t, conn, "ordinary")[0]
+	mustQuery(t, conn, "SET jit = off; BEGIN;"+createOrdinary)
+	defer mustQuery(t, conn, "ROLLBACK")
+	before := loadCatalogs(t, conn, "ordinary")[0]
 	reads := map[string]string{
 		"citext":    "SELECT replace(kind::citext, 'a', 'b') FROM ordinary",
 		"hstore":    "SELECT hstore(o) -> 'kind' FROM ordinary o",
@@ -179,29 +179,29 @@ func testExtensions(t *testing.T, conn *pgconn.PgConn) {
 		"ltree": "", "intarray": "", "earthdistance": "", "btree_gist": "",
 	}
 	var related []string
-	for _, row := range run(t, conn, "SELECT name FROM pg_available_extensions ORDER BY 1") {
+	for _, row := range mustQuery(t, conn, "SELECT name FROM pg_available_extensions ORDER BY 1") {
 		if sql, ok := reads[row[0]]; ok {
-			run(t, conn, `CREATE EXTENSION IF NOT EXISTS "`+row[0]+`" CASCADE`)
+			mustQuery(t, conn, `CREATE EXTENSION IF NOT EXISTS "`+row[0]+`" CASCADE`)
 			related = append(related, sql)
 		}
 	}
 	related = slices.DeleteFunc(related, func(sql string) bool { return sql == "" })
-	for _, catalog := range catalogs(t, conn, "ordinary") {
+	for _, catalog := range loadCatalogs(t, conn, "ordinary") {
 		if catalog.Native() {
 			t.Error("a function in C would pin its session")
 		}
-		for _, sql := range unrelated {
+		for _, sql := range unrelatedStatements {
 			if got, want := Classify([]byte(sql), true, catalog), Classify([]byte(sql), true, before); got != want {
 				t.Errorf("%s: %+v, want %+v", sql, got, want)
 			}
 		}
 		for _, sql := range related {
-			run(t, conn, sql)
+			mustQuery(t, conn, sql)
 			if got := Classify([]byte(sql), true, catalog); !Mere(nil, &got) || got.UserCode || got.Footprint != footprintOf("ordinary") {
 				t.Errorf("%s: %+v", sql, got)
 			}
 		}
-		if _, ok := catalog.names["topoelement"]; ok {
+		if _, ok := catalog.typeNames["topoelement"]; ok {
 			if got := Classify([]byte("SELECT ST_SRID(NULL::topology.topogeometry)"), true, catalog); got.Kind == Read {
 				t.Errorf("a read of a topogeometry: %+v", got)
 			}

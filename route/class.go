@@ -241,7 +241,7 @@ type Class struct {
 // Made are the custom settings that are set until the end of the transaction, in
 // Sets' form: they exist from then on. Whether the proxy's own do nobody can tell.
 func (c *Class) Made() string {
-	if !c.Local || c.Owns != "" || !strings.Contains(c.Name, ".") || strings.Trim(c.Name, plainName+" ") != "" {
+	if !c.Local || c.Owns != "" || !strings.Contains(c.Name, ".") || strings.Trim(c.Name, safeNameBytes+" ") != "" {
 		return ""
 	}
 	return c.Name
@@ -273,11 +273,11 @@ func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
 // nothing of the session and is not known to leave anything there, and no word of it can be meant for
 // the proxy. It may run user code.
 func Mere(sql []byte, c *Class) bool {
-	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !namesProxy(sql)
+	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !mentionsProxy(sql)
 }
 
-// namesProxy reports whether the proxy's name is in sql, in whatever case.
-func namesProxy(sql []byte) bool {
+// mentionsProxy reports whether the proxy's name is in sql, in whatever case.
+func mentionsProxy(sql []byte) bool {
 	const name = "lsnproxy"
 	for i := range len(sql) - len(name) + 1 {
 		if sql[i]|0x20 == name[0] && bytes.EqualFold(sql[i:i+len(name)], []byte(name)) {

@@ -28,18 +28,18 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 		return Class{CopyIn: true}
 	}
 	if c == nil {
-		c = bare
+		c = fallbackCatalog
 	}
-	if conforming && len(sql) <= maxShape && c.known != nil {
-		return c.known.classify(sql, c)
+	if conforming && len(sql) <= maxCachedText && c.cache != nil {
+		return c.cache.classify(sql, c)
 	}
-	class, _ := read(sql, conforming, c)
+	class, _ := classifyUncached(sql, conforming, c)
 	return class
 }
 
-// read is Classify of a text that is not known. literal says that another one, with other numbers
+// classifyUncached is Classify of a text that is not known. literal says that another one, with other numbers
 // or strings in it, may be of another class.
-func read(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
+func classifyUncached(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
 	return walk(sql, conforming, c, false)
 }
 
@@ -50,18 +50,18 @@ func readDefinition(sql string, c *Catalog) Class {
 }
 
 func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class Class, literal bool) {
-	w := walkers.Get().(*walker)
-	w.lex, w.cat, w.literal, w.definitionText = lex.Lexer{Src: sql, Conforming: conforming}, c, false, definitionText
+	w := walkerPool.Get().(*walker)
+	w.lex, w.cat, w.dependsOnLiteral, w.definitionText = lex.Lexer{Src: sql, Conforming: conforming}, c, false, definitionText
 	class = w.classify()
-	literal = w.literal
+	literal = w.dependsOnLiteral
 	w.lex.Src, w.cat = nil, nil
-	walkers.Put(w)
+	walkerPool.Put(w)
 	return class, literal
 }
 
-// walkers are kept: they are some kilobytes, which would have to be zeroed for each
+// walkerPool are kept: they are some kilobytes, which would have to be zeroed for each
 // statement.
-var walkers = sync.Pool{New: func() any { return new(walker) }}
+var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
 // classify reads all statements of the text.
 func (w *walker) classify() Class {
@@ -78,12 +78,12 @@ func (w *walker) classify() Class {
 			return all
 		}
 		at := int(w.cur.From)
-		one := w.statement()
+		one := w.readStatement()
 		if !one.hasFootprint() {
 			one.Footprint = Footprint{}
 		}
 		if w.cur.Kind == lex.TBad {
-			return w.unreadable()
+			return w.unreadableClass()
 		}
 		if n++; n == 1 {
 			all = one
@@ -94,10 +94,10 @@ func (w *walker) classify() Class {
 	}
 }
 
-// unreadable is the class of a text with a part that cannot be read. A server
+// unreadableClass is the class of a text with a part that cannot be read. A server
 // reads all of it before it runs any, so unless some server reads it, it leaves
 // nothing behind.
-func (w *walker) unreadable() Class {
+func (w *walker) unreadableClass() Class {
 	c := Class{CopyIn: true, At: int(w.cur.From)}
 	if w.lex.Junk {
 		c.Pin = PinUnread
@@ -105,23 +105,23 @@ func (w *walker) unreadable() Class {
 	return c
 }
 
-// statement reads one statement, as far as its semicolon or the end.
-func (w *walker) statement() Class {
+// readStatement reads one statement, as far as its semicolon or the end.
+func (w *walker) readStatement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
-	w.target, w.anywhere, w.dynamic = false, false, false
+	w.target, w.anyNameIsTarget, w.dynamic = false, false, false
 	w.depth, w.nctes, w.calling, w.arg, w.atomic = 0, 0, false, argNone, 0
-	w.fires, w.runs = effect{}, false
+	w.writeEffect, w.evaluates = effect{}, false
 	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
 	w.frames[0] = frame{fresh: true}
 	w.prev = lex.Token{} // nothing before counts
 	first := w.cur
-	w.command()
+	w.readCommand()
 	declares := w.cur.Word == lex.WFor && w.class.Reason == ReasonCursor
 	if declares {
 		w.class.Reason = ReasonRead // if its query is
 		w.advance()                 // the query begins as a statement would
 	}
-	w.rest()
+	w.readToEnd()
 	if w.class.Kind != Write {
 		return w.class
 	}
@@ -134,12 +134,12 @@ func (w *walker) statement() Class {
 	switch w.class.Reason {
 	case ReasonRead:
 		if declares {
-			w.failAt(first, ReasonCursor)
+			w.markNotReadAt(first, ReasonCursor)
 		}
 	case ReasonUtility:
-		w.apply(w.fires.orPlain().and(w.cat.fires[""].orPlain()))
+		w.applyEffect(w.writeEffect.orHarmless().merge(w.cat.writeEffects[""].orHarmless()))
 	default:
-		w.apply(w.fires.orPlain())
+		w.applyEffect(w.writeEffect.orHarmless())
 	}
 	w.class.SetsOnly = w.class.SetsOnly && !declares
 	if w.class.Reason == ReasonRead {
@@ -151,10 +151,10 @@ func (w *walker) statement() Class {
 // applyUnnamed adds the effects of code that the statement may run without calling it by name.
 func (w *walker) applyUnnamed(first lex.Token) {
 	if w.fields.reason != ReasonUnreadable && (w.functionInFrom || w.sourceList) {
-		w.applyAt(first, w.fields)
+		w.applyEffectAt(first, w.fields)
 	}
 	if e := &w.cat.everywhere; e.reason != ReasonRead || e.userCode || e.hiddenReads {
-		w.applyAt(first, *e)
+		w.applyEffectAt(first, *e)
 	}
 	w.class.UserCode = w.class.UserCode || w.class.Reason == ReasonUtility
 }
@@ -172,73 +172,73 @@ func (w *walker) mayEvaluate() bool {
 // dynamic SQL, since that function may run them. They are also data, so they never pin the session:
 // the server is asked instead.
 func (w *walker) readDynamicArguments(first lex.Token) {
-	w.literal = true
-	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.own
-	w.apply(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
+	w.dependsOnLiteral = true
+	e := readBody(string(w.lex.Src[first.From:w.cur.From])).strings.effect
+	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
 }
 
-// command reads the words that say which statement it is. What it leaves unread
+// readCommand reads the words that say which statement it is. What it leaves unread
 // is read as expressions, for the functions that are called there.
-func (w *walker) command() {
+func (w *walker) readCommand() {
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WWith, lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain,
 		lex.WCall, lex.WCopy, lex.WDeclare, lex.WExecute, lex.WPrepare:
-		w.runs = true
+		w.evaluates = true
 	default:
-		w.runs = w.cur.Kind == lex.TOpen
+		w.evaluates = w.cur.Kind == lex.TOpen
 	}
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith:
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
-		w.fail(ReasonDML)
+		w.markNotRead(ReasonDML)
 	case lex.WExplain:
-		w.explain()
+		w.readExplain()
 	case lex.WCopy:
-		w.copy()
+		w.readCopy()
 	case lex.WShow:
 		w.class.Bare = true
-		w.show()
+		w.readShow()
 	case lex.WBegin, lex.WStart:
-		w.begin()
+		w.readBegin()
 	case lex.WCommit, lex.WEnd:
-		w.finish(Commit)
+		w.readTransactionEnd(Commit)
 	case lex.WRollback, lex.WAbort:
-		w.finish(Rollback)
+		w.readTransactionEnd(Rollback)
 	case lex.WSavepoint:
-		w.fail(ReasonSavepoint)
-		w.savepoint(SavepointDefine)
+		w.markNotRead(ReasonSavepoint)
+		w.readSavepoint(SavepointDefine)
 	case lex.WRelease:
-		w.fail(ReasonSavepoint)
-		w.savepoint(SavepointRelease)
+		w.markNotRead(ReasonSavepoint)
+		w.readSavepoint(SavepointRelease)
 	case lex.WSet, lex.WReset, lex.WDeallocate, lex.WDiscard, lex.WPrepare, lex.WExecute, lex.WDeclare, lex.WFetch, lex.WMove, lex.WClose,
 		lex.WListen, lex.WUnlisten, lex.WLoad:
-		w.sessionCommand()
+		w.readSessionCommand()
 	case lex.WCreate, lex.WAlter, lex.WDrop, lex.WImport:
-		w.definition()
+		w.readDDL()
 	case lex.WDo:
-		w.do()
+		w.readDo()
 	case lex.WLock:
 		w.class.Bare = true
-		w.fail(ReasonLocking)
+		w.markNotRead(ReasonLocking)
 	case lex.WCall: // the procedure brings its own effects
-		w.fail(ReasonUtility)
-		w.anywhere = true
+		w.markNotRead(ReasonUtility)
+		w.anyNameIsTarget = true
 	default:
 		switch w.cur.Kind {
 		case lex.TOpen: // a query
 		case lex.TWord:
-			w.fail(ReasonUtility)
-			w.class.Bare = w.isAny("notify", "checkpoint")
-			w.class.Nextval, w.anywhere = !w.class.Bare, !w.class.Bare
+			w.markNotRead(ReasonUtility)
+			w.class.Bare = w.isAnyWord("notify", "checkpoint")
+			w.class.Nextval, w.anyNameIsTarget = !w.class.Bare, !w.class.Bare
 		default:
-			w.fail(ReasonUnreadable)
+			w.markNotRead(ReasonUnreadable)
 		}
 	}
 }
 
-// explain passes over EXPLAIN and its options. The plan shown is the one that
+// readExplain passes over EXPLAIN and its options. The plan shown is the one that
 // the server makes, so it is asked for where the statement would run.
-func (w *walker) explain() {
+func (w *walker) readExplain() {
 	w.advance()
 	if w.cur.Kind == lex.TOpen && !w.beginsQuery() {
 		for w.cur.Kind != lex.TClose && !w.atEnd() {
@@ -246,24 +246,24 @@ func (w *walker) explain() {
 		}
 		w.advance()
 	}
-	for w.cur.Kind == lex.TWord && w.isAny("analyze", "analyse", "verbose") {
+	for w.cur.Kind == lex.TWord && w.isAnyWord("analyze", "analyse", "verbose") {
 		w.advance()
 	}
 	w.prev = lex.Token{}
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WTable, lex.WWith:
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
-		w.fail(ReasonDML)
+		w.markNotRead(ReasonDML)
 	case lex.WExecute:
-		w.fail(ReasonSessionState)
+		w.markNotRead(ReasonSessionState)
 		w.class.Prepared, w.class.Nextval, w.class.UserCode = PreparedAny, true, true
 	case lex.WDeclare:
-		w.fail(ReasonSessionState)
+		w.markNotRead(ReasonSessionState)
 	case lex.WCreate:
-		w.definition()
+		w.readDDL()
 	default:
 		if w.cur.Kind != lex.TOpen {
-			w.fail(ReasonUtility)
+			w.markNotRead(ReasonUtility)
 		}
 	}
 }
@@ -282,13 +282,13 @@ func (w *walker) beginsQuery() bool {
 	}
 }
 
-// isAny reports whether the present token is one of the words, which are not
+// isAnyWord reports whether the present token is one of the words, which are not
 // keywords elsewhere.
-func (w *walker) isAny(words ...string) bool {
+func (w *walker) isAnyWord(words ...string) bool {
 	if w.cur.Kind != lex.TWord {
 		return false
 	}
-	name := w.fold(w.cur)
+	name := w.foldedName(w.cur)
 	for _, s := range words {
 		if string(name) == s {
 			return true
@@ -297,85 +297,85 @@ func (w *walker) isAny(words ...string) bool {
 	return false
 }
 
-// copy reads COPY as far as its direction. COPY ... TO STDOUT is a read if what
+// readCopy reads COPY as far as its direction. COPY ... TO STDOUT is a read if what
 // it copies is; a file or a program is on the server.
-func (w *walker) copy() {
+func (w *walker) readCopy() {
 	w.advance()
 	if w.cur.Word == lex.WBinary {
 		w.advance()
 	}
 	if w.cur.Kind == lex.TOpen {
-		w.parenthesis()
+		w.readParenthesized()
 	} else {
-		w.copied()
+		w.readCopyRelation()
 	}
 	client := w.next.Word == lex.WStdin || w.next.Word == lex.WStdout // the grammar does not mind which
 	switch {
 	case w.cur.Word == lex.WFrom:
-		w.fail(ReasonUtility)
+		w.markNotRead(ReasonUtility)
 		w.class.CopyIn, w.class.Nextval = client, true
 	case w.cur.Word != lex.WTo:
-		w.fail(ReasonUnreadable)
+		w.markNotRead(ReasonUnreadable)
 		w.class.CopyIn = true
 	case !client:
-		w.fail(ReasonNodeSpecific)
+		w.markNotRead(ReasonNodeSpecific)
 	}
 	w.frames[0].state = sColumns // options: nothing in them is called
 }
 
-// copied reads the relation of COPY and its columns.
-func (w *walker) copied() {
+// readCopyRelation reads the relation of COPY and its columns.
+func (w *walker) readCopyRelation() {
 	for ; w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted || w.cur.Kind == lex.TDot; w.advance() {
 		switch {
 		case w.cur.Kind == lex.TDot:
 		case w.prev.Kind != lex.TDot && (w.cur.Word == lex.WTo || w.cur.Word == lex.WFrom):
 			return
 		case w.next.Kind == lex.TDot:
-			w.qualifier()
+			w.readQualifier()
 		default:
-			w.relation()
+			w.readRelation()
 		}
 	}
 	w.frames[0].state = sColumns
 	if w.cur.Kind == lex.TOpen {
-		w.parenthesis()
+		w.readParenthesized()
 	}
 }
 
-// definition reads CREATE, ALTER, DROP and IMPORT.
-func (w *walker) definition() {
-	w.fail(ReasonUtility)
-	w.runs = false
+// readDDL reads CREATE, ALTER, DROP and IMPORT.
+func (w *walker) readDDL() {
+	w.markNotRead(ReasonUtility)
+	w.evaluates = false
 	create, drop := w.cur.Word == lex.WCreate, w.cur.Word == lex.WDrop
 	w.class.Nextval = w.cur.Word == lex.WAlter // a new column may have a default
-	w.anywhere = w.class.Nextval
+	w.anyNameIsTarget = w.class.Nextval
 	if drop {
 		w.class.Frees |= PinTemporary
 	}
 	w.advance()
-	w.class.Schema = !w.isAny("index", "unique", "role", "user", "group", "database", "tablespace",
+	w.class.Schema = !w.isAnyWord("index", "unique", "role", "user", "group", "database", "tablespace",
 		"publication", "subscription", "statistics", "system", "collation", "conversion", "server")
-	w.class.Native = create && w.isAny("extension")
+	w.class.Native = create && w.isAnyWord("extension")
 	for w.cur.Word == lex.WOr || w.cur.Word == lex.WReplace || w.cur.Word == lex.WLocal || w.cur.Word == lex.WGlobal {
 		w.advance()
 	}
-	if w.isAny("database") {
-		w.database(create, drop)
-	} else if w.isAny("role", "user") { // of the system's it is the reload that changes them
-		w.defaults()
+	if w.isAnyWord("database") {
+		w.readDatabaseDDL(create, drop)
+	} else if w.isAnyWord("role", "user") { // of the system's it is the reload that changes them
+		w.readSettingDefaults()
 	}
 	temporary := create && (w.cur.Word == lex.WTemp || w.cur.Word == lex.WTemporary)
 	w.class.Temporary = temporary
-	for ; !w.atEnd(); w.step() {
+	for ; !w.atEnd(); w.readToken() {
 		switch {
 		case w.cur.Word == lex.WAtomic && w.prev.Word == lex.WBegin:
 			w.atomic = 1
 		case w.cur.Word == lex.WSelect: // CREATE TABLE AS, where it is no label
-			w.runs, w.prev = true, lex.Token{}
-		case w.isAny("language"):
+			w.evaluates, w.prev = true, lex.Token{}
+		case w.isAnyWord("language"):
 			w.class.Native = w.class.Native || strings.EqualFold(strings.Trim(string(w.text(w.next)), `"'`), "c")
 		case w.cur.Word == lex.WCreate: // in CREATE SCHEMA
-			w.runs = false
+			w.evaluates = false
 		case w.cur.Word == lex.WDrop && w.prev.Word == lex.WCommit && w.prev2.Word == lex.WOn:
 			if temporary { // gone with the transaction; for a table that is not, an error
 				temporary, w.class.Schema = false, false
@@ -385,7 +385,7 @@ func (w *walker) definition() {
 		}
 	}
 	if temporary {
-		w.pin(PinTemporary)
+		w.addPin(PinTemporary)
 	}
 	w.class.Schema = w.class.Schema && w.class.Pin != PinTemporary
 	if drop {
@@ -393,34 +393,34 @@ func (w *walker) definition() {
 	}
 }
 
-// database reads CREATE, ALTER and DROP DATABASE.
-func (w *walker) database(create, drop bool) {
+// readDatabaseDDL reads CREATE, ALTER and DROP DATABASE.
+func (w *walker) readDatabaseDDL(create, drop bool) {
 	w.advance()
 	if create {
-		w.class.Empties, w.class.Copies = w.template(), true
+		w.class.Empties, w.class.Copies = w.readTemplateName(), true
 		return
 	}
-	for w.isAny("if", "exists") {
+	for w.isAnyWord("if", "exists") {
 		w.advance()
 	}
 	if w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted {
-		if name := w.identified(); drop || w.moves() {
+		if name := w.truncatedName(); drop || w.renamesOrMovesDatabase() {
 			w.class.Empties = name
 		}
 	}
-	w.defaults()
+	w.readSettingDefaults()
 }
 
-// template reads CREATE DATABASE from the name on and returns the database that is
+// readTemplateName reads CREATE DATABASE from the name on and returns the database that is
 // copied: template1 where nothing else is said (createdb in commands/dbcommands.c).
-func (w *walker) template() string {
+func (w *walker) readTemplateName() string {
 	copied := "template1"
 	if w.advance(); w.cur.Word == lex.WWith {
 		w.advance()
 	}
 	for !w.atEnd() { // option [=] value
-		named := w.isAny("template")
-		if w.advance(); w.isAny("limit") {
+		named := w.isAnyWord("template")
+		if w.advance(); w.isAnyWord("limit") {
 			w.advance()
 		}
 		for w.cur.Kind == lex.TOperator {
@@ -429,51 +429,51 @@ func (w *walker) template() string {
 		switch {
 		case !named || w.cur.Word == lex.WDefault:
 		case w.cur.Kind == lex.TWord, w.cur.Kind == lex.TQuoted:
-			copied = w.identified()
+			copied = w.truncatedName()
 		case w.cur.Kind == lex.TString:
-			copied, _ = w.value()
+			copied, _ = w.literalValue()
 		}
 		w.advance()
 	}
 	return copied
 }
 
-// moves reports whether ALTER DATABASE goes on with what nobody may be connected to the
+// renamesOrMovesDatabase reports whether ALTER DATABASE goes on with what nobody may be connected to the
 // database for.
-func (w *walker) moves() bool {
+func (w *walker) renamesOrMovesDatabase() bool {
 	w.advance()
-	return w.isAny("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
+	return w.isAnyWord("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
 }
 
-// defaults looks for ALTER ROLE and DATABASE ... SET and RESET: the statement has
+// readSettingDefaults looks for ALTER ROLE and DATABASE ... SET and RESET: the statement has
 // no other words like these.
-func (w *walker) defaults() {
-	for ; !w.atEnd(); w.step() {
+func (w *walker) readSettingDefaults() {
+	for ; !w.atEnd(); w.readToken() {
 		w.class.Defaults = w.class.Defaults || w.cur.Word == lex.WSet || w.cur.Word == lex.WReset
 	}
 }
 
-// do reads an anonymous block; its text is a string.
-func (w *walker) do() {
-	w.fail(ReasonUtility)
+// readDo reads an anonymous block; its text is a string.
+func (w *walker) readDo() {
+	w.markNotRead(ReasonUtility)
 	var source string
 	otherLanguage := false
-	for w.advance(); !w.atEnd(); w.step() {
+	for w.advance(); !w.atEnd(); w.readToken() {
 		switch text := w.text(w.cur); {
 		case w.prev.Kind == lex.TWord && bytes.EqualFold(w.text(w.prev), []byte("language")):
 			otherLanguage = !bytes.EqualFold(bytes.Trim(text, `"'`), []byte("plpgsql"))
 		case w.cur.Kind == lex.TString:
 			content, exact := unquote(text)
 			if source = string(content); !exact {
-				w.apply(dynamicSQL)
+				w.applyEffect(dynamicSQL)
 			}
 		}
 	}
 	body := readSource(source, otherLanguage)
 	for _, word := range body.allWords() {
-		w.unseen([]byte(word))
+		w.recordUnloaded([]byte(word))
 	}
 	e := w.cat.effectOf(body)
-	w.apply(e)
+	w.applyEffect(e)
 	w.class.Nextval = w.class.Nextval || e.nextval
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// statements are the texts that properties, fuzzing and benchmarks start from.
-func statements(t testing.TB) []string {
+// scriptStatements are the texts that properties, fuzzing and benchmarks start from.
+func scriptStatements(t testing.TB) []string {
 	var all []string
 	for _, file := range []string{"followers", "queries", "writes", "session"} {
 		for _, e := range readScript(t, "testdata/"+file+".txt") {
@@ -23,20 +23,20 @@ func statements(t testing.TB) []string {
 	return all
 }
 
-// same reports whether two classes say the same, apart from where.
-func same(a, b Class) bool {
+// equalIgnoringOffset reports whether two classes say the same, apart from where.
+func equalIgnoringOffset(a, b Class) bool {
 	a.At, b.At = 0, 0
 	return a == b
 }
 
 // TestSpelling: neither case nor what stands between tokens matters.
 func TestSpelling(t *testing.T) {
-	c, all := scriptCatalog(t), statements(t)
+	c, all := scriptCatalog(t), scriptStatements(t)
 	rapid.Check(t, func(t *rapid.T) {
 		sql := rapid.SampledFrom(all).Draw(t, "sql")
 		want := Classify([]byte(sql), true, c)
 		spelt := respell(t, sql)
-		if got := Classify([]byte(spelt), true, c); !same(got, want) {
+		if got := Classify([]byte(spelt), true, c); !equalIgnoringOffset(got, want) {
 			t.Fatalf("%q\n%+v\n%q\n%+v", sql, want, spelt, got)
 		}
 	})
@@ -90,7 +90,7 @@ func TestWrapping(t *testing.T) {
 		"SELECT * FROM t JOIN LATERAL (%) AS l ON true", "/* x */ % -- y\n",
 	})
 	var queries []string
-	for _, sql := range statements(t) {
+	for _, sql := range scriptStatements(t) {
 		switch Classify([]byte(sql), true, c).Reason {
 		case ReasonRead, ReasonLocking, ReasonRowLocking, ReasonVolatile, ReasonRelation, ReasonUnknownFunction,
 			ReasonUnknownRelation, ReasonNodeSpecific, ReasonModifyingCTE, ReasonOperator, ReasonType:
@@ -120,7 +120,7 @@ func TestWrapping(t *testing.T) {
 
 // TestSecondStatement: a read followed by anything is no read.
 func TestSecondStatement(t *testing.T) {
-	c, all := scriptCatalog(t), statements(t)
+	c, all := scriptCatalog(t), scriptStatements(t)
 	for _, sql := range all {
 		one := Classify([]byte(sql), true, c)
 		if one.Kind != Read {
@@ -131,14 +131,14 @@ func TestSecondStatement(t *testing.T) {
 				t.Errorf("%s%s: %v", sql, second, got)
 			}
 		}
-		if got := Classify([]byte(sql+"\n;"), true, c); !same(got, one) {
+		if got := Classify([]byte(sql+"\n;"), true, c); !equalIgnoringOffset(got, one) {
 			t.Errorf("%s;: %v", sql, got)
 		}
 	}
 }
 
 func FuzzClassify(f *testing.F) {
-	for _, sql := range statements(f) {
+	for _, sql := range scriptStatements(f) {
 		f.Add([]byte(sql), true)
 	}
 	c := scriptCatalog(f)
@@ -154,7 +154,7 @@ func FuzzClassify(f *testing.F) {
 			t.Errorf("at %d of %d", class.At, len(sql))
 		}
 		for _, more := range []string{"\n", "\n-- x", "\n/* /* */ */"} {
-			if got := Classify(append(sql[:len(sql):len(sql)], more...), conforming, c); !same(got, class) {
+			if got := Classify(append(sql[:len(sql):len(sql)], more...), conforming, c); !equalIgnoringOffset(got, class) {
 				t.Errorf("with %q: %+v, without: %+v", more, got, class)
 			}
 		}
@@ -173,7 +173,7 @@ func TestLinear(t *testing.T) {
 		twice := []byte("SELECT " + strings.Repeat(piece, 1<<20/len(piece)))
 		var ratio float64
 		for try := range 20 {
-			ratio = float64(processor(t, func() { Classify(twice, true, c) })) / float64(processor(t, func() { Classify(once, true, c) }))
+			ratio = float64(measureCPUTime(t, func() { Classify(twice, true, c) })) / float64(measureCPUTime(t, func() { Classify(once, true, c) }))
 			if ratio < 3 {
 				break
 			}
@@ -184,8 +184,8 @@ func TestLinear(t *testing.T) {
 	}
 }
 
-// processor returns how long the processor works on f.
-func processor(t *testing.T, f func()) time.Duration {
+// measureCPUTime returns how long the processor works on f.
+func measureCPUTime(t *testing.T, f func()) time.Duration {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	now := func() time.Duration {
@@ -208,7 +208,7 @@ func TestNul(t *testing.T) {
 }
 
 // pgbench and the rest are what benchmarks classify.
-var typical = []struct{ name, sql string }{
+var typicalStatements = []struct{ name, sql string }{
 	{"pgbench", "SELECT abalance FROM pgbench_accounts WHERE aid = 12345;"},
 	{"orm", `SELECT "t"."id" AS "t_id", "t"."v" AS "t_v", count(*) AS "n" FROM "t" LEFT OUTER JOIN "t2" ON ("t"."id" = "t2"."t_id") WHERE ("t"."id" IN ($1, $2, $3) AND lower("t"."v") LIKE $4) GROUP BY "t"."id", "t"."v" ORDER BY "t"."id" ASC LIMIT 21`},
 	{"cte", "WITH RECURSIVE tree(id, depth) AS (SELECT 1, 0 UNION ALL SELECT t.id, depth + 1 FROM t JOIN tree ON t.id = tree.id + 1 WHERE depth < 3) SELECT * FROM tree"},
@@ -220,7 +220,7 @@ var typical = []struct{ name, sql string }{
 
 func TestNoAllocation(t *testing.T) {
 	c := scriptCatalog(t)
-	for _, s := range typical {
+	for _, s := range typicalStatements {
 		sql := []byte(s.sql)
 		if s.name == "own" {
 			continue // its name is a string
@@ -239,7 +239,7 @@ func TestNoAllocation(t *testing.T) {
 
 func BenchmarkClassify(b *testing.B) {
 	c := scriptCatalog(b)
-	for _, s := range typical {
+	for _, s := range typicalStatements {
 		b.Run(s.name, func(b *testing.B) {
 			sql := []byte(s.sql)
 			b.SetBytes(int64(len(sql)))

@@ -2,38 +2,38 @@ package route
 
 import "github.com/lsnproxy/lsnproxy/route/internal/lex"
 
-// word reads a word: a keyword where the grammar takes it for one, else a name.
-func (w *walker) word(f *frame) {
+// readWord reads a word: a keyword where the grammar takes it for one, else a name.
+func (w *walker) readWord(f *frame) {
 	if w.cur.Word == lex.WNone {
-		w.identifier(f)
+		w.readIdentifier(f)
 		return
 	}
 	if w.prev.Kind == lex.TDot || w.prev.Word == lex.WAs && f.state != sCTEAs {
 		w.cur.Word = lex.WNone // a label (ColLabel), whatever it is elsewhere
-		w.identifier(f)
+		w.readIdentifier(f)
 		return
 	}
 	if f.state == sColumns {
 		if w.cur.Word == lex.WSelect {
-			w.fail(ReasonUnreadable)
+			w.markNotRead(ReasonUnreadable)
 		}
 		return
 	}
-	if !w.clause(f) && !w.cur.Word.Reserved() {
-		w.identifier(f)
+	if !w.readClauseKeyword(f) && !w.cur.Word.Reserved() {
+		w.readIdentifier(f)
 	}
 }
 
-// clause moves the frame on at a keyword; it reports false if the word is none
+// readClauseKeyword moves the frame on at a keyword; it reports false if the word is none
 // here.
-func (w *walker) clause(f *frame) bool {
+func (w *walker) readClauseKeyword(f *frame) bool {
 	switch w.cur.Word {
 	case lex.WSelect:
 		f.query, f.state = true, sExpr
 	case lex.WFrom:
-		w.from(f)
+		w.readFrom(f)
 	case lex.WTable:
-		w.table(f)
+		w.readTable(f)
 	case lex.WWith:
 		if f.fresh {
 			f.state = sCTE
@@ -48,28 +48,28 @@ func (w *walker) clause(f *frame) bool {
 	case lex.WFor: // of COLLATION FOR, too
 		switch w.next.Word {
 		case lex.WUpdate, lex.WShare, lex.WNo, lex.WKey:
-			w.fail(ReasonRowLocking)
+			w.markNotRead(ReasonRowLocking)
 		}
 	case lex.WInto:
 		f.state = sExpr
-		w.into(f)
+		w.readInto(f)
 	case lex.WOn, lex.WUsing:
-		if f.state == sAfter {
+		if f.state == sAfterItem {
 			f.state = sOn
 		} else if w.cur.Word == lex.WUsing && w.class.Reason != ReasonRead {
 			w.sourceList = true
 		}
 	case lex.WEnd, lex.WCase:
-		w.block()
+		w.trackAtomicBlock()
 	default:
-		return w.join(f) || w.common(f) || w.modifies()
+		return w.readJoinKeyword(f) || w.readWithOrValuesKeyword(f) || w.readDMLKeyword()
 	}
 	return true
 }
 
-// from begins a FROM list, unless it is part of IS DISTINCT FROM, or of a
+// readFrom begins a FROM list, unless it is part of IS DISTINCT FROM, or of a
 // function such as EXTRACT: those have no SELECT in their parentheses.
-func (w *walker) from(f *frame) {
+func (w *walker) readFrom(f *frame) {
 	comparison := w.prev.Word == lex.WDistinct && (w.prev2.Word == lex.WIs || w.prev2.Word == lex.WNot)
 	if f.query && !comparison {
 		f.state = sItem
@@ -77,9 +77,9 @@ func (w *walker) from(f *frame) {
 	w.sourceList = w.sourceList || !f.query && !comparison && !w.target && w.class.Reason != ReasonRead
 }
 
-// table begins TABLE t, which is SELECT * FROM t: where a query may begin. It may
+// readTable begins TABLE t, which is SELECT * FROM t: where a query may begin. It may
 // also stand behind an expression of a SELECT, as the label of its column.
-func (w *walker) table(f *frame) {
+func (w *walker) readTable(f *frame) {
 	switch w.prev.Word {
 	case lex.WUnion, lex.WIntersect, lex.WExcept, lex.WAll, lex.WDistinct:
 		f.state = sItem
@@ -90,28 +90,28 @@ func (w *walker) table(f *frame) {
 	}
 }
 
-// into is SELECT INTO wherever it is not part of INSERT INTO or MERGE INTO.
-func (w *walker) into(f *frame) {
+// readInto is SELECT INTO wherever it is not part of INSERT INTO or MERGE INTO.
+func (w *walker) readInto(f *frame) {
 	if !f.query && (w.prev.Word == lex.WInsert || w.prev.Word == lex.WMerge) {
 		w.target = true
 		return
 	}
-	w.fail(ReasonSelectInto)
+	w.markNotRead(ReasonSelectInto)
 	w.class.Schema = w.class.Schema || f.query
 	switch w.next.Word {
 	case lex.WTemp, lex.WTemporary, lex.WLocal, lex.WGlobal: // unless that is its name
-		w.pin(PinTemporary)
+		w.addPin(PinTemporary)
 	}
 }
 
-// join reads the words of joins, which cannot be aliases.
-func (w *walker) join(f *frame) bool {
-	if f.state != sAfter && f.state != sOn {
+// readJoinKeyword reads the words of joins, which cannot be aliases.
+func (w *walker) readJoinKeyword(f *frame) bool {
+	if f.state != sAfterItem && f.state != sOn {
 		return false
 	}
 	switch w.cur.Word {
 	case lex.WJoin:
-		if f.state == sOn && w.next.Kind == lex.TOpen && !w.joins() {
+		if f.state == sOn && w.next.Kind == lex.TOpen && !w.isJoinKeyword() {
 			return false
 		}
 		f.state = sItem
@@ -126,20 +126,20 @@ func (w *walker) join(f *frame) bool {
 	return true
 }
 
-// joins reports whether JOIN, for what stands before it in the condition of
+// isJoinKeyword reports whether JOIN, for what stands before it in the condition of
 // another join, is not the name of a function.
-func (w *walker) joins() bool {
+func (w *walker) isJoinKeyword() bool {
 	switch w.prev.Word {
 	case lex.WInner, lex.WCross, lex.WFull, lex.WNatural, lex.WOuter, lex.WLeft, lex.WRight,
 		lex.WEnd, lex.WNull, lex.WTrue, lex.WFalse:
 		return true
 	default:
-		return w.operand(w.prev)
+		return w.endsOperand(w.prev)
 	}
 }
 
-// common reads the words of WITH, of VALUES and of ROWS FROM.
-func (w *walker) common(f *frame) bool {
+// readWithOrValuesKeyword reads the words of WITH, of VALUES and of ROWS FROM.
+func (w *walker) readWithOrValuesKeyword(f *frame) bool {
 	switch w.cur.Word {
 	case lex.WRecursive:
 		if f.state != sCTE || w.next.Kind == lex.TOpen || w.next.Word == lex.WAs {
@@ -171,12 +171,12 @@ func (w *walker) common(f *frame) bool {
 	return true
 }
 
-// modifies reads the words that begin data modifications. They are names, too,
+// readDMLKeyword reads the words that begin data modifications. They are names, too,
 // but hardly anybody's, so they count wherever they stand.
-func (w *walker) modifies() bool {
+func (w *walker) readDMLKeyword() bool {
 	switch w.cur.Word {
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
-		w.fail(ReasonModifyingCTE)
+		w.markNotRead(ReasonModifyingCTE)
 		w.target = w.cur.Word == lex.WUpdate && w.next.Word != lex.WSet || w.cur.Word == lex.WDelete
 		return true
 	default:
@@ -184,8 +184,8 @@ func (w *walker) modifies() bool {
 	}
 }
 
-// block counts what has to END inside the body of a function in standard SQL.
-func (w *walker) block() {
+// trackAtomicBlock counts what has to END inside the body of a function in standard SQL.
+func (w *walker) trackAtomicBlock() {
 	switch {
 	case w.atomic == 0:
 	case w.cur.Word == lex.WCase:

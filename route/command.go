@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// begin reads BEGIN and START TRANSACTION. A follower refuses SERIALIZABLE and
+// readBegin reads BEGIN and START TRANSACTION. A follower refuses SERIALIZABLE and
 // READ WRITE as soon as it meets them, even if a later option takes it back.
-func (w *walker) begin() {
+func (w *walker) readBegin() {
 	w.class.Kind, w.class.Reason = Begin, ReasonTransaction
 	only, writes, serializable, repeats := false, false, false, false
 	for w.advance(); !w.atEnd(); w.advance() {
@@ -21,7 +21,7 @@ func (w *walker) begin() {
 			writes = true
 		case w.cur.Word == lex.WSerializable:
 			serializable = true
-		case w.isAny("repeatable"):
+		case w.isAnyWord("repeatable"):
 			repeats = true
 		}
 	}
@@ -31,8 +31,8 @@ func (w *walker) begin() {
 	w.class.Plain = !only && !serializable && !repeats
 }
 
-// savepoint reads the name that follows SAVEPOINT, RELEASE or ROLLBACK TO.
-func (w *walker) savepoint(command Savepoint) {
+// readSavepoint reads the name that follows SAVEPOINT, RELEASE or ROLLBACK TO.
+func (w *walker) readSavepoint(command Savepoint) {
 	w.advance()
 	if command != SavepointDefine && w.cur.Word == lex.WSavepoint && w.next.Kind != lex.TEnd && w.next.Kind != lex.TSemicolon {
 		w.advance()
@@ -40,22 +40,22 @@ func (w *walker) savepoint(command Savepoint) {
 	if w.cur.Kind != lex.TQuoted && (w.cur.Kind != lex.TWord || w.cur.Word.Reserved()) {
 		return
 	}
-	name := w.identified()
+	name := w.truncatedName()
 	if w.advance(); w.atEnd() && name != "" {
 		w.class.Savepoint, w.class.Name = command, name
 	}
 }
 
-// finish reads what ends a transaction, or only seems to: a savepoint, or a
+// readTransactionEnd reads what ends a transaction, or only seems to: a savepoint, or a
 // transaction that was prepared.
-func (w *walker) finish(k Kind) {
+func (w *walker) readTransactionEnd(k Kind) {
 	w.class.Kind, w.class.Reason = k, ReasonTransaction
 	for w.advance(); !w.atEnd(); w.advance() {
 		switch w.cur.Word {
 		case lex.WTo:
 			w.class.Kind, w.class.Reason = Write, ReasonSavepoint
 			if k == Rollback {
-				w.savepoint(SavepointRollback)
+				w.readSavepoint(SavepointRollback)
 				return
 			}
 		case lex.WPrepared:
@@ -66,43 +66,43 @@ func (w *walker) finish(k Kind) {
 	}
 }
 
-// sessionCommand reads the commands on what the server's session remembers.
-func (w *walker) sessionCommand() {
-	w.fail(ReasonSessionState)
+// readSessionCommand reads the commands on what the server's session remembers.
+func (w *walker) readSessionCommand() {
+	w.markNotRead(ReasonSessionState)
 	switch w.cur.Word {
 	case lex.WSet:
-		w.set()
+		w.readSet()
 	case lex.WReset:
 		w.class.Reason = ReasonSetting
 		w.advance()
-		if name, ok := w.variable(); ok {
-			w.reset(name)
+		if name, ok := w.readSettingName(); ok {
+			w.recordReset(name)
 		}
 	case lex.WDeallocate:
-		w.deallocate()
+		w.readDeallocate()
 	case lex.WDiscard:
-		w.discard()
+		w.readDiscard()
 	case lex.WPrepare:
 		w.advance()
 		if w.cur.Word == lex.WTransaction && w.next.Kind == lex.TString {
 			w.class.Reason = ReasonTransaction
 			return
 		}
-		w.pin(PinPrepared)
+		w.addPin(PinPrepared)
 		w.class.Prepared = PreparedAny
-		w.advance()                                          // a parenthesis holds the types of its parameters
-		if w.rest(); w.class.Sets != "" || w.class.Dynamic { // when it is executed
-			w.pin(PinSetting)
+		w.advance()                                               // a parenthesis holds the types of its parameters
+		if w.readToEnd(); w.class.Sets != "" || w.class.Dynamic { // when it is executed
+			w.addPin(PinSetting)
 		}
 	case lex.WExecute:
 		w.advance()
-		w.prepared(PreparedExecute)
+		w.readPreparedName(PreparedExecute)
 		w.class.Nextval, w.class.UserCode = true, true
 	case lex.WDeclare:
 		w.class.Reason, w.class.Opens = ReasonCursor, true
 		for ; w.cur.Word != lex.WFor && !w.atEnd(); w.advance() {
 			if w.cur.Word == lex.WHold && w.prev.Word == lex.WWith {
-				w.pin(PinCursor)
+				w.addPin(PinCursor)
 			}
 		}
 	case lex.WFetch, lex.WMove:
@@ -112,17 +112,17 @@ func (w *walker) sessionCommand() {
 		w.class.Frees |= PinCursor
 	case lex.WListen:
 		w.class.Bare, w.class.Listen = true, true
-		w.pin(PinListen)
+		w.addPin(PinListen)
 	case lex.WUnlisten:
 		w.class.Bare, w.class.Listen = true, true
 		w.class.Frees |= PinListen
 	case lex.WLoad:
-		w.pin(PinLibrary)
+		w.addPin(PinLibrary)
 	}
 }
 
-// set reads SET as far as the value (set_rest in gram.y).
-func (w *walker) set() {
+// readSet reads SET as far as the value (set_rest in gram.y).
+func (w *walker) readSet() {
 	w.class.Reason = ReasonSetting
 	w.advance()
 	switch {
@@ -137,27 +137,27 @@ func (w *walker) set() {
 		w.class.Reason = ReasonTransaction // until the end of the transaction
 		return
 	}
-	name, ok := w.variable()
+	name, ok := w.readSettingName()
 	if own, found := strings.CutPrefix(name, variablePrefix); found {
-		w.setVariable(own)
+		w.readProxyVariable(own)
 	}
 	w.class.Name = name
 	switch {
 	case name == "transaction_isolation", name == "transaction_read_only", name == "transaction_deferrable":
 		w.class.Reason = ReasonTransaction
 	case name == "" && ok: // SESSION CHARACTERISTICS
-		w.class.Sets = characteristics
+		w.class.Sets = characteristicSettings
 	case !w.class.Local || !ok:
-		w.sets(name)
-		if w.toDefault() {
+		w.recordSettingChange(name)
+		if w.readsDefaultValue() {
 			w.class.Reset = ResetSettings
 		}
 	}
 }
 
-// toDefault reports whether DEFAULT follows behind the name of a setting, or LOCAL behind
+// readsDefaultValue reports whether DEFAULT follows behind the name of a setting, or LOCAL behind
 // TIME ZONE, which is the same (zone_value in gram.y).
-func (w *walker) toDefault() bool {
+func (w *walker) readsDefaultValue() bool {
 	zone := w.prev.Word == lex.WZone
 	if w.cur.Word == lex.WTo || w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=" {
 		w.advance()
@@ -165,12 +165,12 @@ func (w *walker) toDefault() bool {
 	return w.cur.Word == lex.WDefault || zone && w.cur.Word == lex.WLocal
 }
 
-func (w *walker) reset(name string) {
+func (w *walker) recordReset(name string) {
 	if own, found := strings.CutPrefix(name, variablePrefix); found && w.atEnd() {
 		w.class.Owns = "\x00" + own + "="
 	}
 	w.class.Reset, w.class.Name = ResetSettings, name
-	w.sets(name)
+	w.recordSettingChange(name)
 	if name == AllSettings {
 		w.class.Name = ""
 	}
@@ -179,28 +179,28 @@ func (w *walker) reset(name string) {
 // variablePrefix begins the names of the proxy's variables.
 const variablePrefix = "lsnproxy."
 
-// setVariable reads the value that a variable of the proxy is set to, unless it is one that
+// readProxyVariable reads the value that a variable of the proxy is set to, unless it is one that
 // the proxy has no use for, such as a list. For a server it is a setting like others.
-func (w *walker) setVariable(name string) {
+func (w *walker) readProxyVariable(name string) {
 	if w.cur.Word != lex.WTo && !(w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=") {
 		return
 	}
 	w.advance()
-	value, ok := w.value()
+	value, ok := w.literalValue()
 	if w.advance(); ok && w.atEnd() {
 		w.class.Owns = "\x00" + name + "=" + value
 	}
 }
 
-// value returns what one token stands for behind SET name TO, and whether that
+// literalValue returns what one token stands for behind SET name TO, and whether that
 // could be told.
-func (w *walker) value() (string, bool) {
+func (w *walker) literalValue() (string, bool) {
 	text := w.text(w.cur)
 	switch {
 	case w.cur.Word == lex.WDefault:
 		return "", true
 	case w.cur.Kind == lex.TWord, w.cur.Kind == lex.TQuoted:
-		return string(w.fold(w.cur)), true
+		return string(w.foldedName(w.cur)), true
 	case w.cur.Kind == lex.TNumber:
 		return string(text), true
 	case w.cur.Kind == lex.TString && text[0] == '\'' && bytes.IndexByte(text, '\\') < 0:
@@ -212,10 +212,10 @@ func (w *walker) value() (string, bool) {
 	}
 }
 
-// variable reads the name of a setting, in lower case, as SET, RESET and SHOW
+// readSettingName reads the name of a setting, in lower case, as SET, RESET and SHOW
 // take it: dotted, or one of the forms of the SQL standard. PostgreSQL compares
 // the names of settings without regard to case, quoted or not.
-func (w *walker) variable() (string, bool) {
+func (w *walker) readSettingName() (string, bool) {
 	switch {
 	case w.cur.Word == lex.WTime && w.next.Word == lex.WZone:
 		w.advance()
@@ -243,10 +243,10 @@ func (w *walker) variable() (string, bool) {
 		w.advance()
 		return "xmloption", true
 	}
-	return w.dotted()
+	return w.readDottedName()
 }
 
-func (w *walker) dotted() (string, bool) {
+func (w *walker) readDottedName() (string, bool) {
 	var name []byte
 	for w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted {
 		name = lex.Fold(name, w.text(w.cur))
@@ -259,24 +259,24 @@ func (w *walker) dotted() (string, bool) {
 	return "", false
 }
 
-// show reads SHOW.
-func (w *walker) show() {
+// readShow reads SHOW.
+func (w *walker) readShow() {
 	show := w.cur
 	w.advance()
-	name, ok := w.variable()
+	name, ok := w.readSettingName()
 	own, found := strings.CutPrefix(name, variablePrefix)
 	switch {
 	case !ok || !w.atEnd():
-		w.failAt(show, ReasonUnreadable)
+		w.markNotReadAt(show, ReasonUnreadable)
 	case found:
 		w.class.Kind, w.class.Reason, w.class.Name = Own, ReasonOwn, own
-	case !w.reads(name):
-		w.failAt(show, ReasonNodeSpecific)
+	case !w.recordSettingRead(name):
+		w.markNotReadAt(show, ReasonNodeSpecific)
 	}
 }
 
-// deallocate reads DEALLOCATE [PREPARE] name or ALL.
-func (w *walker) deallocate() {
+// readDeallocate reads DEALLOCATE [PREPARE] name or ALL.
+func (w *walker) readDeallocate() {
 	w.advance()
 	if w.cur.Word == lex.WPrepare && (w.next.Kind == lex.TWord || w.next.Kind == lex.TQuoted) {
 		w.advance()
@@ -287,24 +287,24 @@ func (w *walker) deallocate() {
 		return
 	}
 	w.class.Reset = ResetDeallocate
-	if w.prepared(PreparedDeallocate); w.class.Name == "" {
+	if w.readPreparedName(PreparedDeallocate); w.class.Name == "" {
 		w.class.Reset = ResetDeallocateAll // which one is not known
 	}
 }
 
-// prepared reads the name of a prepared statement.
-func (w *walker) prepared(p Prepared) {
+// readPreparedName reads the name of a prepared statement.
+func (w *walker) readPreparedName(p Prepared) {
 	switch w.cur.Kind {
 	case lex.TWord, lex.TQuoted:
-		w.class.Prepared, w.class.Name = p, w.identified()
+		w.class.Prepared, w.class.Name = p, w.truncatedName()
 		w.advance() // a parenthesis holds its arguments
 	default:
 		w.class.Prepared = PreparedAny
 	}
 }
 
-// discard reads DISCARD.
-func (w *walker) discard() {
+// readDiscard reads DISCARD.
+func (w *walker) readDiscard() {
 	w.advance()
 	switch {
 	case w.cur.Word == lex.WAll:
@@ -312,14 +312,14 @@ func (w *walker) discard() {
 		w.class.Frees = ^PinNone
 	case w.cur.Word == lex.WTemp, w.cur.Word == lex.WTemporary:
 		w.class.Frees |= PinTemporary
-	case w.isAny("sequences"):
+	case w.isAnyWord("sequences"):
 		w.class.Frees |= PinSequence
 	}
 }
 
-// identified returns the name that the present token stands for, cut to the
+// truncatedName returns the name that the present token stands for, cut to the
 // longest a server keeps.
-func (w *walker) identified() string {
+func (w *walker) truncatedName() string {
 	text := w.text(w.cur)
 	var name []byte
 	if text[0] == '"' {

@@ -22,7 +22,7 @@ func ParseControl(sql []byte) (Control, bool) {
 	switch {
 	case p.accept("begin"):
 		c.Tag = "BEGIN"
-		p.acceptNoise()
+		p.acceptOptionalWord()
 		return c, p.acceptModes(&c) && p.atEnd()
 	case p.accept("start", "transaction"):
 		c.Tag = "START TRANSACTION"
@@ -34,7 +34,7 @@ func ParseControl(sql []byte) (Control, bool) {
 	default:
 		return c, false
 	}
-	p.acceptNoise()
+	p.acceptOptionalWord()
 	p.accept("and", "no", "chain")
 	return c, p.atEnd()
 }
@@ -57,8 +57,8 @@ func (p *controlParser) accept(words ...string) bool {
 	return true
 }
 
-// acceptNoise consumes the optional word after a command.
-func (p *controlParser) acceptNoise() { _ = p.accept("work") || p.accept("transaction") }
+// acceptOptionalWord consumes the optional word after a command.
+func (p *controlParser) acceptOptionalWord() { _ = p.accept("work") || p.accept("transaction") }
 
 // acceptModes consumes a list of transaction modes, and reports false if it ends in a comma.
 func (p *controlParser) acceptModes(c *Control) bool {

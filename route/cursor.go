@@ -31,10 +31,10 @@ type CursorCommand struct {
 // ParseCursorCommand recognizes a text that is one command in the forms that drivers send. It does
 // not check the query of DECLARE. standard_conforming_strings must be on.
 func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
-	w := walkers.Get().(*walker)
+	w := walkerPool.Get().(*walker)
 	defer func() {
 		w.lex.Src = nil
-		walkers.Put(w)
+		walkerPool.Put(w)
 	}()
 	w.lex = lex.Lexer{Src: sql, Conforming: true}
 	w.advance()
@@ -43,13 +43,13 @@ func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 	switch {
 	case w.accept("declare"):
 		command.Verb = CursorDeclare
-		ok = w.cursorName(&command) && w.holdableQuery(&command)
+		ok = w.readCursorName(&command) && w.readHoldableQuery(&command)
 	case w.accept("fetch"):
-		command.Verb, command.Rows = CursorFetch, w.fetchCount()
-		ok = command.Rows > 0 && (w.accept("from") || w.accept("in")) && w.cursorName(&command)
+		command.Verb, command.Rows = CursorFetch, w.readFetchCount()
+		ok = command.Rows > 0 && (w.accept("from") || w.accept("in")) && w.readCursorName(&command)
 	case w.accept("close"):
 		command.Verb = CursorClose
-		ok = w.cursorName(&command)
+		ok = w.readCursorName(&command)
 	}
 	for w.cur.Kind == lex.TSemicolon {
 		w.advance()
@@ -59,28 +59,28 @@ func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 
 // accept reads the word if it comes next.
 func (w *walker) accept(word string) bool {
-	if !w.isAny(word) {
+	if !w.isAnyWord(word) {
 		return false
 	}
 	w.advance()
 	return true
 }
 
-// cursorName reads a name that the server would not truncate. Keywords that cannot be a name without
+// readCursorName reads a name that the server would not truncate. Keywords that cannot be a name without
 // quotes are refused, and some that can.
-func (w *walker) cursorName(command *CursorCommand) bool {
+func (w *walker) readCursorName(command *CursorCommand) bool {
 	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
-		!w.isAny("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
+		!w.isAnyWord("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
 	if !bare && w.cur.Kind != lex.TQuoted {
 		return false
 	}
-	command.Name = string(w.fold(w.cur))
+	command.Name = string(w.foldedName(w.cur))
 	w.advance()
 	return command.Name != ""
 }
 
-// fetchCount reads the direction of FETCH. It returns 0 unless that is forward.
-func (w *walker) fetchCount() int {
+// readFetchCount reads the direction of FETCH. It returns 0 unless that is forward.
+func (w *walker) readFetchCount() int {
 	if w.accept("next") {
 		return 1
 	}
@@ -98,8 +98,8 @@ func (w *walker) fetchCount() int {
 	return 1
 }
 
-// holdableQuery reads DECLARE from after the name to the end of the statement.
-func (w *walker) holdableQuery(command *CursorCommand) bool {
+// readHoldableQuery reads DECLARE from after the name to the end of the statement.
+func (w *walker) readHoldableQuery(command *CursorCommand) bool {
 	if no := w.accept("no"); !w.accept("scroll") && no {
 		return false
 	}
@@ -107,7 +107,7 @@ func (w *walker) holdableQuery(command *CursorCommand) bool {
 		return false
 	}
 	command.Query = int(w.cur.From)
-	if w.cur.Kind != lex.TOpen && !w.isAny("select", "with", "values", "table") {
+	if w.cur.Kind != lex.TOpen && !w.isAnyWord("select", "with", "values", "table") {
 		return false
 	}
 	for ; w.cur.Kind != lex.TSemicolon && w.cur.Kind != lex.TEnd && w.cur.Kind != lex.TBad; w.advance() {

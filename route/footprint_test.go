@@ -110,12 +110,12 @@ SELECT locked::regclass, string_agg(relname, ',') FROM leads JOIN pg_class ON oi
 // that the server has locked for it.
 func testFootprints(t *testing.T, conn *pgconn.PgConn) {
 	uncovered := func(sql string, f Footprint) (locked int, missing []string) {
-		run(t, conn, "BEGIN")
-		defer run(t, conn, "ROLLBACK")
-		if _, code := answer(t, conn, sql); code != "" {
+		mustQuery(t, conn, "BEGIN")
+		defer mustQuery(t, conn, "ROLLBACK")
+		if _, code := tryQuery(t, conn, sql); code != "" {
 			return 0, nil
 		}
-		rows := run(t, conn, lockedRelations)
+		rows := mustQuery(t, conn, lockedRelations)
 		for _, row := range rows {
 			if !slices.ContainsFunc(strings.Split(row[1], ","), func(name string) bool { return slices.Contains(f.Keys[:f.Count], RelationKey(name)) }) {
 				missing = append(missing, row[0])
@@ -127,7 +127,7 @@ func testFootprints(t *testing.T, conn *pgconn.PgConn) {
 		t.Fatalf("a table read by a function is not detected: %v", missing)
 	}
 	checked := 0
-	for _, sql := range statements(t) {
+	for _, sql := range scriptStatements(t) {
 		if class := Classify([]byte(sql), true, scriptCatalog(t)); class.Kind == Read && class.Footprint.Known {
 			locked, missing := uncovered(sql, class.Footprint)
 			if checked += locked; missing != nil {

@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-// ofOne are the fields of Class that say something of one statement, or of all: what has them
+// unmergedFields are the fields of Class that say something of one statement, or of all: what has them
 // does not hand them on to what it is joined with. Every other field has to come through.
-var ofOne = map[string]string{
+var unmergedFields = map[string]string{
 	"Kind": "several statements are a write", "Reason": "that they are several", "At": "the second", "Name": "one statement's",
 	"Plain": "of a BEGIN and nothing else", "Bare": "both have to be", "Listen": "both have to be",
 	"SetsOnly": "of one query", "Savepoint": "one statement's", "Footprint": "the union: see TestFootprint",
@@ -37,15 +37,15 @@ func TestJoin(t *testing.T) {
 			if !both.Multi || both.Kind != Write || both.Reason != ReasonMultiple {
 				t.Errorf("%s: %+v is no class of several statements", name, both)
 			}
-			if _, exempt := ofOne[name]; !exempt && !got.Equal(set) {
+			if _, exempt := unmergedFields[name]; !exempt && !got.Equal(set) {
 				t.Errorf("%s: joined it is %v, not %v", name, got, set)
 			}
 		}
 	}
 }
 
-// TestJoinOfSome: the rules that are not the same for all fields.
-func TestJoinOfSome(t *testing.T) {
+// TestJoinSpecialFields: the rules that are not the same for all fields.
+func TestJoinSpecialFields(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		a, b, want Class

@@ -8,43 +8,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// known holds the classes of texts that a Catalog was asked about, by their shapes: clients send
+// classCache holds the classes of texts that a Catalog was asked about, by their shapes: clients send
 // the same few again and again, with other numbers and strings in them. Any goroutine may use it.
-type known [knownTexts]struct {
+type classCache [classCacheSlots]struct {
 	last atomic.Uint64 // the hash of the shape that was last not known: only what comes again is kept
-	text atomic.Pointer[knownText]
+	text atomic.Pointer[cachedClass]
 }
 
 const (
-	knownTexts = 512
-	maxShape   = 8 << 10 // a longer text is always read
+	classCacheSlots = 512
+	maxCachedText   = 8 << 10 // a longer text is always read
 )
 
-type knownText struct {
-	shape string
-	class Class
-	mere  bool
+type cachedClass struct {
+	shape      string
+	class      Class
+	simpleRead bool
 }
 
 var shapeSeed = maphash.MakeSeed()
 
 // shapeBuffers avoids zeroing a buffer on the stack for each statement.
-var shapeBuffers = sync.Pool{New: func() any { return new([maxShape]byte) }}
+var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }}
 
 // classify is Classify for standard_conforming_strings.
-func (k *known) classify(sql []byte, c *Catalog) Class {
-	buf := shapeBuffers.Get().(*[maxShape]byte)
+func (k *classCache) classify(sql []byte, c *Catalog) Class {
+	buf := shapeBuffers.Get().(*[maxCachedText]byte)
 	defer shapeBuffers.Put(buf)
 	shape, first := lex.Shape(buf[:0], sql)
 	hash := maphash.Bytes(shapeSeed, shape)
-	slot := &k[hash%knownTexts]
+	slot := &k[hash%classCacheSlots]
 	if t := slot.text.Load(); t != nil && t.shape == string(shape) {
 		return t.class
 	}
-	class, literal := read(sql, true, c)
+	class, literal := classifyUncached(sql, true, c)
 	// Behind the first literal, places differ from text to text.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
-		slot.text.Store(&knownText{shape: string(shape), class: class, mere: Mere(shape, &class)})
+		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class)})
 	}
 	return class
 }
@@ -58,12 +58,12 @@ func (c *Catalog) KnowsMere(sql, room []byte) bool {
 
 // LookUpRead is KnowsMere, but returns the cached class, or nil. The caller must not modify it.
 func (c *Catalog) LookUpRead(sql, room []byte) *Class {
-	if c.known == nil || len(sql) > maxShape {
+	if c.cache == nil || len(sql) > maxCachedText {
 		return nil
 	}
 	shape, _ := lex.Shape(room[:0], sql)
-	t := c.known[maphash.Bytes(shapeSeed, shape)%knownTexts].text.Load()
-	if t == nil || !t.mere || t.shape != string(shape) {
+	t := c.cache[maphash.Bytes(shapeSeed, shape)%classCacheSlots].text.Load()
+	if t == nil || !t.simpleRead || t.shape != string(shape) {
 		return nil
 	}
 	return &t.class

@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// refill writes a text of the same shape as sql, with other numbers and strings in it.
-func refill(sql []byte, number, text string) []byte {
+// replaceLiterals writes a text of the same shape as sql, with other numbers and strings in it.
+func replaceLiterals(sql []byte, number, text string) []byte {
 	shape, _ := lex.Shape(nil, sql)
 	var other []byte
 	for i, c := range shape {
@@ -30,7 +30,7 @@ func refill(sql []byte, number, text string) []byte {
 // FuzzKnown: what is told of a text that is known by its shape is what reading it tells.
 func FuzzKnown(f *testing.F) {
 	c := scriptCatalog(f)
-	for _, sql := range statements(f) {
+	for _, sql := range scriptStatements(f) {
 		f.Add(sql, uint64(4711), "it $$ /* -- \\")
 	}
 	for _, sql := range []string{
@@ -41,22 +41,22 @@ func FuzzKnown(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, sql string, n uint64, text string) {
 		one := []byte(sql)
-		if len(one) > maxShape || bytes.IndexByte(one, 0) >= 0 {
+		if len(one) > maxCachedText || bytes.IndexByte(one, 0) >= 0 {
 			return
 		}
-		other := refill(one, strconv.FormatUint(n, 10), strings.NewReplacer("\x00", "", "'", "").Replace(text))
+		other := replaceLiterals(one, strconv.FormatUint(n, 10), strings.NewReplacer("\x00", "", "'", "").Replace(text))
 		a, _ := lex.Shape(nil, one)
 		if b, _ := lex.Shape(nil, other); !bytes.Equal(a, b) {
 			t.Fatalf("%q has another shape than %q: %q, not %q", other, one, b, a)
 		}
 		Classify(one, true, c)
 		Classify(one, true, c) // what comes again is kept
-		want, _ := read(other, true, c)
+		want, _ := classifyUncached(other, true, c)
 		if got := Classify(other, true, c); got != want {
 			t.Errorf("%q behind %q:\n%+v, want\n%+v", other, one, got, want)
 		}
 		_, _, explained := Explained(other, true)
-		if c.KnowsMere(other, nil) && (want.Kind != Read || !Mere(nil, &want) || explained || slices.ContainsFunc(Comments(other, true), namesProxy)) {
+		if c.KnowsMere(other, nil) && (want.Kind != Read || !Mere(nil, &want) || explained || slices.ContainsFunc(Comments(other, true), mentionsProxy)) {
 			t.Errorf("%q is taken for a mere read: %+v", other, want)
 		}
 	})

@@ -26,9 +26,9 @@ const (
 // NewLongText returns a LongText that looks names up in c, which may be nil.
 func NewLongText(c *Catalog) *LongText {
 	if c == nil {
-		c = bare
+		c = fallbackCatalog
 	}
-	return &LongText{catalog: c, found: plain}
+	return &LongText{catalog: c, found: noEffect}
 }
 
 // Add examines the next piece of the text.
@@ -69,17 +69,17 @@ func (t *LongText) examineWord(word, context []byte) {
 	if !quoted {
 		name = lex.Fold(buf[:0], word)
 	}
-	if e, ok := t.catalog.fires[string(name)]; ok {
-		t.note(e)
+	if e, ok := t.catalog.writeEffects[string(name)]; ok {
+		t.addEffect(e)
 	}
 	switch {
 	case string(name) == "set" && mayNameCustomSetting(rest), string(name) == "set_config":
 		t.readSetting(context)
 	case len(rest) == 0:
 	case string(name) == "load" && beginsFileName(rest):
-		t.note(effect{pin: PinLibrary})
+		t.addEffect(effect{pin: PinLibrary})
 	case rest[0] == '(' || rest[0] == '/' || rest[0] == '-' || quoted: // a call, perhaps after a comment
-		t.note(t.catalog.functions[string(name)])
+		t.addEffect(t.catalog.functions[string(name)])
 	}
 }
 
@@ -112,7 +112,7 @@ func beginsFileName(text []byte) bool {
 
 // readSetting notes the custom setting that SET or set_config at the beginning of text may change.
 func (t *LongText) readSetting(text []byte) {
-	r := reader{found: &commands{own: plain}, src: text}
+	r := sourceReader{found: &sourceFacts{effect: noEffect}, src: text}
 	r.tokens, _ = tokenize(text)
 	switch {
 	case r.name(0) == "set_config" && r.kind(1) == lex.TOpen:
@@ -120,17 +120,17 @@ func (t *LongText) readSetting(text []byte) {
 	case r.kind(2) == lex.TDot || r.name(1) == "session" && r.kind(3) == lex.TDot:
 		r.readSet(1)
 	}
-	t.note(r.found.own)
+	t.addEffect(r.found.effect)
 }
 
-func (t *LongText) note(e effect) {
+func (t *LongText) addEffect(e effect) {
 	t.found.pin |= e.pin
 	if len(t.found.sets) > maxLongSettings {
 		t.found.pin |= PinSetting
 		return
 	}
 	for name := range strings.FieldsSeq(e.sets) {
-		if custom(name) {
+		if isCustomSetting(name) {
 			t.found.sets = Union(t.found.sets, name)
 		}
 	}

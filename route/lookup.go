@@ -6,21 +6,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// identifier reads a name, or one part of a qualified name.
-func (w *walker) identifier(f *frame) {
+// readIdentifier reads a name, or one part of a qualified name.
+func (w *walker) readIdentifier(f *frame) {
 	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
 		w.before = w.prev // a dot, if the name is a field of a value such as (x) or $1
 	}
-	w.suspicious(f)
+	w.checkImplicitEffects(f)
 	if w.next.Kind == lex.TDot {
-		w.qualifier()
+		w.readQualifier()
 		return
 	}
 	if w.target {
 		w.target = false
-		e, ok := w.cat.relations[string(w.fold(w.cur))]
+		e, ok := w.cat.relations[string(w.foldedName(w.cur))]
 		if !ok {
-			w.unseen(w.fold(w.cur))
+			w.recordUnloaded(w.foldedName(w.cur))
 		}
 		w.class.Nextval = w.class.Nextval || !ok || e.nextval
 		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.anyWriteRunsCode
@@ -28,55 +28,55 @@ func (w *walker) identifier(f *frame) {
 	}
 	switch f.state {
 	case sColumns, sCTEAs:
-	case sAfter: // an alias; an open parenthesis begins its columns
+	case sAfterItem: // an alias; an open parenthesis begins its columns
 	case sCTE:
 		w.cur.Word = lex.WNone // it may be MATERIALIZED
 		f.name, f.state = span{w.cur.From, w.cur.To}, sCTEAs
 		if f.recursive {
-			w.see(f.name)
+			w.addCTE(f.name)
 		}
 	case sItem, sSample:
 		if w.next.Kind == lex.TOpen {
 			w.functionInFrom = true
-			w.call(f)
+			w.readCall(f)
 		} else {
-			w.relation()
+			w.readRelation()
 		}
-		f.state = sAfter
+		f.state = sAfterItem
 	default:
 		// Behind :: and AS a type, whose modifiers are in the parenthesis.
 		if w.next.Kind == lex.TOpen && w.before.Kind != lex.TCast && w.before.Word != lex.WAs {
-			w.call(f)
+			w.readCall(f)
 		}
 	}
 }
 
-// suspicious checks a name against what catalogs rarely hold: relations that leave
+// checkImplicitEffects checks a name against what catalogs rarely hold: relations that leave
 // something behind when they are written, types that have code, and
 // functions that can be called like a column (value.f).
-func (w *walker) suspicious(f *frame) {
-	if w.anywhere {
-		w.unseen(w.fold(w.cur))
+func (w *walker) checkImplicitEffects(f *frame) {
+	if w.anyNameIsTarget {
+		w.recordUnloaded(w.foldedName(w.cur))
 	}
 	column := w.isColumnReference(f)
-	if len(w.cat.fires) > 0 && !column {
-		if e, ok := w.cat.fires[string(w.fold(w.cur))]; ok {
-			w.fires = w.fires.orPlain().and(e)
+	if len(w.cat.writeEffects) > 0 && !column {
+		if e, ok := w.cat.writeEffects[string(w.foldedName(w.cur))]; ok {
+			w.writeEffect = w.writeEffect.orHarmless().merge(e)
 		}
 	}
 	dotted := w.prev.Kind == lex.TDot && w.next.Kind != lex.TOpen
 	if len(w.cat.types) > 0 && (!column || dotted) {
-		switch e, ok := w.cat.types[string(w.fold(w.cur))]; {
+		switch e, ok := w.cat.types[string(w.foldedName(w.cur))]; {
 		case ok && column: // value.type is a cast
 			w.applyField(e)
 		case ok:
-			w.apply(e)
+			w.applyEffect(e)
 		}
 	}
 	if len(w.cat.columns) > 0 && dotted {
-		switch e, ok := w.cat.columns[string(w.fold(w.cur))]; {
+		switch e, ok := w.cat.columns[string(w.foldedName(w.cur))]; {
 		case ok && e.ofRow:
-			w.apply(e.effect)
+			w.applyEffect(e.effect)
 		case ok:
 			w.applyField(e.effect)
 		}
@@ -87,7 +87,7 @@ func (w *walker) suspicious(f *frame) {
 // modification, can name neither a type nor a relation.
 func (w *walker) isColumnReference(f *frame) bool {
 	switch {
-	case !w.runs, w.target, w.sourceList, f.state == sItem, w.next.Kind == lex.TString, w.next.Kind == lex.TOpen,
+	case !w.evaluates, w.target, w.sourceList, f.state == sItem, w.next.Kind == lex.TString, w.next.Kind == lex.TOpen,
 		w.class.Reason == ReasonUtility, w.class.Prepared != PreparedNone:
 		return false
 	}
@@ -102,42 +102,42 @@ func (w *walker) isColumnReference(f *frame) bool {
 // If x is a name, it is such a value only as the alias of a function in FROM.
 func (w *walker) applyField(e effect) {
 	if w.before.Kind == lex.TDot {
-		w.apply(e)
+		w.applyEffect(e)
 	} else {
-		w.fields = w.fields.orPlain().and(e)
+		w.fields = w.fields.orHarmless().merge(e)
 	}
 }
 
-// qualifier looks for the schema of temporary objects, which are the session's.
-func (w *walker) qualifier() {
-	switch name := w.fold(w.cur); {
+// readQualifier looks for the schema of temporary objects, which are the session's.
+func (w *walker) readQualifier() {
+	switch name := w.foldedName(w.cur); {
 	case bytes.HasPrefix(name, []byte("pg_temp")):
-		w.fail(ReasonSessionState)
-		w.pin(PinTemporary)
+		w.markNotRead(ReasonSessionState)
+		w.addPin(PinTemporary)
 	case string(name) == "information_schema":
 		w.class.Footprint = Footprint{}
 	}
 }
 
-// relation reads the last part of a relation's name.
-func (w *walker) relation() {
-	name := w.fold(w.cur)
-	if w.prev.Kind != lex.TDot && w.cte(name) {
+// readRelation reads the last part of a relation's name.
+func (w *walker) readRelation() {
+	name := w.foldedName(w.cur)
+	if w.prev.Kind != lex.TDot && w.isCTE(name) {
 		return
 	}
 	w.addToFootprint(name)
 	if e, ok := w.cat.relations[string(name)]; ok {
-		w.apply(e)
+		w.applyEffect(e)
 		return
 	}
-	w.unseen(name) // which counts if the statement writes
+	w.recordUnloaded(name) // which counts if the statement writes
 	if !w.cat.tables.has(name) {
-		w.fail(ReasonUnknownRelation)
+		w.markNotRead(ReasonUnknownRelation)
 	}
 }
 
-// cte reports whether the folded name is that of a WITH item.
-func (w *walker) cte(name []byte) bool {
+// isCTE reports whether the folded name is that of a WITH item.
+func (w *walker) isCTE(name []byte) bool {
 	if w.nctes == 0 || len(name) == 0 {
 		return false
 	}
@@ -150,60 +150,60 @@ func (w *walker) cte(name []byte) bool {
 	return false
 }
 
-// call reads the last part of the name of a function, or a word of the grammar
+// readCall reads the last part of the name of a function, or a word of the grammar
 // that looks like one.
-func (w *walker) call(f *frame) {
-	e, ok := w.cat.functions[string(w.fold(w.cur))]
+func (w *walker) readCall(f *frame) {
+	e, ok := w.cat.functions[string(w.foldedName(w.cur))]
 	switch {
 	case ok:
 		setsOnly := e.arg == argLocal && !e.userCode && (w.class.Reason == ReasonRead || w.class.SetsOnly)
-		w.apply(e)
+		w.applyEffect(e)
 		w.class.SetsOnly = w.class.SetsOnly || setsOnly
 		w.class.Nextval = w.class.Nextval || e.nextval
 		w.dynamic = w.dynamic || e.dynamic
-	case w.syntax(f):
+	case w.isSyntaxWord(f):
 		return
 	default:
-		w.fail(ReasonUnknownFunction)
+		w.markNotRead(ReasonUnknownFunction)
 		w.class.Nextval = true
-		if w.called() {
+		if w.isExecutedCall() {
 			w.class.Sets = Union(w.class.Sets, AnySetting)
 		}
 	}
 	w.calling, w.arg = true, e.arg
 }
 
-// called reports whether the present name, which no function has that is known,
+// isExecutedCall reports whether the present name, which no function has that is known,
 // and which a parenthesis follows, is called when the statement runs. Names are
 // also followed by columns, types and options, and those of types convert.
-func (w *walker) called() bool {
-	if !w.runs || w.operand(w.before) || w.cur.Word == lex.WInsert || w.cur.Word == lex.WSet {
+func (w *walker) isExecutedCall() bool {
+	if !w.evaluates || w.endsOperand(w.before) || w.cur.Word == lex.WInsert || w.cur.Word == lex.WSet {
 		return false
 	}
 	switch w.before.Word {
 	case lex.WInto, lex.WExecute, lex.WPrepare:
 		return false
 	case lex.WOn:
-		return !w.isAny("conflict")
+		return !w.isAnyWord("conflict")
 	case lex.WTo: // INTERVAL '1' DAY TO SECOND (2)
-		return !w.isAny("second")
+		return !w.isAnyWord("second")
 	}
-	_, conversion := w.cat.names[string(w.fold(w.cur))]
+	_, conversion := w.cat.typeNames[string(w.foldedName(w.cur))]
 	return !conversion
 }
 
-// syntax reports whether the present word, which no function has for a name,
+// isSyntaxWord reports whether the present word, which no function has for a name,
 // stands before a parenthesis by the grammar. Words such as COALESCE that can
 // never name a function are in the Catalog.
-func (w *walker) syntax(f *frame) bool {
-	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAny("conflict") { // of an INSERT
+func (w *walker) isSyntaxWord(f *frame) bool {
+	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // of an INSERT
 		return true
 	}
 	switch w.cur.Word {
 	case lex.WOver, lex.WFilter:
 		return w.prev.Kind == lex.TClose && w.tail == tailCall
 	case lex.WIlike, lex.WEscape:
-		return w.infix()
+		return w.isInfixOperator()
 	case lex.WOperator: // close looks whether it holds one
 		return true
 	case lex.WColumns: // of JSON_TABLE, behind its path or the name of that
@@ -227,18 +227,18 @@ func (w *walker) syntax(f *frame) bool {
 	}
 }
 
-// infix reports whether the present word, for its place, can only be an operator
+// isInfixOperator reports whether the present word, for its place, can only be an operator
 // between two operands, perhaps behind NOT.
-func (w *walker) infix() bool {
+func (w *walker) isInfixOperator() bool {
 	if w.prev.Word == lex.WNot {
-		return w.operand(w.prev2)
+		return w.endsOperand(w.prev2)
 	}
-	return w.operand(w.prev)
+	return w.endsOperand(w.prev)
 }
 
-// operand reports whether t, which nothing but NOT stands behind, ends an
+// endsOperand reports whether t, which nothing but NOT stands behind, ends an
 // operand: no call can begin there.
-func (w *walker) operand(t lex.Token) bool {
+func (w *walker) endsOperand(t lex.Token) bool {
 	switch t.Kind {
 	case lex.TString, lex.TNumber, lex.TParam, lex.TQuoted, lex.TCloseBracket:
 		return true
@@ -251,13 +251,13 @@ func (w *walker) operand(t lex.Token) bool {
 	}
 }
 
-func (w *walker) apply(e effect) { w.applyAt(w.cur, e) }
+func (w *walker) applyEffect(e effect) { w.applyEffectAt(w.cur, e) }
 
-func (w *walker) applyAt(t lex.Token, e effect) {
+func (w *walker) applyEffectAt(t lex.Token, e effect) {
 	if e.reason != ReasonRead {
-		w.failAt(t, e.reason)
+		w.markNotReadAt(t, e.reason)
 	}
-	w.pin(e.pin)
+	w.addPin(e.pin)
 	w.class.Frees |= e.frees
 	w.class.Schema = w.class.Schema || e.schema
 	w.class.Currval = w.class.Currval || e.currval
@@ -277,5 +277,5 @@ func (w *walker) applyAt(t lex.Token, e effect) {
 	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
 }
 
-// fold returns the name that t stands for, in w.name.
-func (w *walker) fold(t lex.Token) []byte { return lex.Fold(w.name[:0], w.text(t)) }
+// foldedName returns the name that t stands for, in w.name.
+func (w *walker) foldedName(t lex.Token) []byte { return lex.Fold(w.name[:0], w.text(t)) }

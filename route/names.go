@@ -36,16 +36,16 @@ type argRule uint8
 const (
 	argNone    argRule = iota
 	argLocal           // set_config: its first argument names the setting, none is left changed if its third is TRUE
-	argSetting         // current_setting: harmless for a setting that is in sameSettings
+	argSetting         // current_setting: harmless for a setting that is in nodeIndependentSettings
 )
 
 var (
-	plain       = effect{reason: ReasonRead}
+	noEffect    = effect{reason: ReasonRead}
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
 )
 
-// and joins two effects: the first that is not harmless gives the reason.
-func (e effect) and(o effect) effect {
+// merge joins two effects: the first that is not harmless gives the reason.
+func (e effect) merge(o effect) effect {
 	if e.reason == ReasonRead {
 		e.reason = o.reason
 	}
@@ -70,10 +70,10 @@ func (e effect) and(o effect) effect {
 	return e
 }
 
-// special returns the effect of functions whose mark in pg_proc does not tell
+// specialEffect returns the effect of functions whose mark in pg_proc does not tell
 // it. A function of any schema with such a name counts as the one meant here.
-func special(name string) (effect, bool) {
-	if e, ok := specials[name]; ok {
+func specialEffect(name string) (effect, bool) {
+	if e, ok := specialFunctions[name]; ok {
 		return e, true
 	}
 	// The cumulative statistics are each server's own.
@@ -83,7 +83,7 @@ func special(name string) (effect, bool) {
 	return effect{}, false
 }
 
-var specials = expand(map[effect]string{
+var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonVolatile, nextval: true}: `nextval setval`,
 
 	// Marked STABLE, and yet they assign a transaction id.
@@ -138,41 +138,41 @@ var specials = expand(map[effect]string{
 		ts_stat ts_rewrite crosstab crosstab2 crosstab3 crosstab4 connectby xpath_table`,
 })
 
-// harmless are functions of pg_catalog that are marked VOLATILE only because
+// harmlessVolatile are functions of pg_catalog that are marked VOLATILE only because
 // they do not repeat their answer, or by default: they write nothing, remember
 // nothing, and what they read is replicated. system and bernoulli are the
 // sampling methods of TABLESAMPLE.
-var harmless = expand(map[effect]string{
-	plain: `clock_timestamp timeofday random random_normal gen_random_uuid uuidv4 uuidv7
+var harmlessVolatile = newEffectTable(map[effect]string{
+	noEffect: `clock_timestamp timeofday random random_normal gen_random_uuid uuidv4 uuidv7
 		array_shuffle array_sample pg_sleep pg_sleep_for pg_sleep_until current_query lo_get
 		pg_partition_tree pg_partition_ancestors system bernoulli`,
 })
 
 // harmlessInExtensions are the same among the STABLE and VOLATILE functions of the extensions that
 // only compute (catalog.sql). They read no table either.
-var harmlessInExtensions = expand(map[effect]string{
-	plain: `gen_random_uuid gen_random_bytes gen_salt pgp_pub_encrypt pgp_pub_encrypt_bytea pgp_sym_encrypt
+var harmlessInExtensions = newEffectTable(map[effect]string{
+	noEffect: `gen_random_uuid gen_random_bytes gen_salt pgp_pub_encrypt pgp_pub_encrypt_bytea pgp_sym_encrypt
 		pgp_sym_encrypt_bytea uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4 unaccent show_limit
 		similarity_op word_similarity_op word_similarity_commutator_op strict_word_similarity_op
 		strict_word_similarity_commutator_op st_asgeojson st_clusterkmeans st_generatepoints system_rows system_time
 		st_intersection st_symmetricdifference st_summary st_rotation st_setbandnodatavalue st_setvalue`,
 })
 
-// reviewed are the functions of pg_catalog in PostgreSQL 14 to 19 whose mark is not
+// reviewedFunctions are the functions of pg_catalog in PostgreSQL 14 to 19 whose mark is not
 // VOLATILE. To the servers a mark promises less than it does here: pg_config and
 // pg_walfile_name have one, too. So a name that is not among these runs on the leader,
 // whatever its mark, until somebody has looked what it does and put it into specials
 // if need be. A minor release may bring one, and a follower that was not updated yet
 // does not have it.
-var reviewed = expand(map[effect]string{plain: reviewedNames})
+var reviewedFunctions = newEffectTable(map[effect]string{noEffect: reviewedNames})
 
 //go:embed reviewed.txt
 var reviewedNames string
 
-// pure are functions of pg_catalog that Classify trusts without a Catalog, beside
+// commonFunctions are functions of pg_catalog that Classify trusts without a Catalog, beside
 // harmless: those that connection checks and tools use most.
-var pure = expand(map[effect]string{
-	plain: `abs array_agg array_length array_to_string avg bool_and bool_or cardinality ceil concat concat_ws
+var commonFunctions = newEffectTable(map[effect]string{
+	noEffect: `abs array_agg array_length array_to_string avg bool_and bool_or cardinality ceil concat concat_ws
 		count current_database current_schema current_schemas date_part date_trunc floor format
 		generate_series json_agg json_build_object jsonb_agg jsonb_build_object left length lower max min
 		mod now pg_client_encoding pg_typeof quote_ident quote_literal rank repeat replace right round
@@ -180,25 +180,25 @@ var pure = expand(map[effect]string{
 		to_jsonb transaction_timestamp unnest upper`,
 })
 
-// grammar are the words that look like functions and cannot name one unless
+// grammarFunctions are the words that look like functions and cannot name one unless
 // quoted (pg_get_keywords, catcode C): in every server from 14 on, and since 16
 // or 17. What they do is in their arguments.
-var grammar, grammarSince16 = expand(map[effect]string{
-	plain: `between bigint bit boolean char character coalesce dec decimal exists extract float greatest grouping
+var grammarFunctions, grammarFunctionsSince16 = newEffectTable(map[effect]string{
+	noEffect: `between bigint bit boolean char character coalesce dec decimal exists extract float greatest grouping
 		inout int integer interval least national nchar none normalize nullif numeric out overlay position
 		precision real row setof smallint substring time timestamp treat trim values varchar xmlattributes
 		xmlconcat xmlelement xmlexists xmlforest xmlnamespaces xmlparse xmlpi xmlroot xmlserialize xmltable`,
-}), expand(map[effect]string{
-	plain: `json json_array json_arrayagg json_exists json_object json_objectagg json_query json_scalar
+}), newEffectTable(map[effect]string{
+	noEffect: `json json_array json_arrayagg json_exists json_object json_objectagg json_query json_scalar
 		json_serialize json_table json_value merge_action`,
 })
 
-// sameSettings are the settings whose value does not depend on the server the
+// nodeIndependentSettings are the settings whose value does not depend on the server the
 // session is on: fixed when the cluster was made, reported to the client and so
 // carried along, or belonging to the session. All others are the leader's to
 // tell, among them whatever postgresql.conf may set differently per server.
-var sameSettings = expand(map[effect]string{
-	plain: `application_name array_nulls block_size bytea_output client_encoding client_min_messages
+var nodeIndependentSettings = newEffectTable(map[effect]string{
+	noEffect: `application_name array_nulls block_size bytea_output client_encoding client_min_messages
 		constraint_exclusion datestyle default_text_search_config default_toast_compression
 		default_transaction_deferrable default_transaction_isolation default_transaction_read_only
 		extra_float_digits idle_in_transaction_session_timeout integer_datetimes intervalstyle
@@ -216,8 +216,8 @@ const builtinOperators = `!! !~ !~* !~~ !~~* # ## #- #> #>> % & && &< &<| &> * *
 	->> -|- / < <-> << <<= <<| <= <> <@ <^ = > >= >> >>= >^ ? ?# ?& ?- ?-| ?| ?|| @ @-@ @> @? @@ @@@ ^ ^@
 	| |&> |/ |>> || ||/ ~ ~* ~<=~ ~<~ ~= ~>=~ ~>~ ~~ ~~*`
 
-// expand turns lists of names into a table.
-func expand(lists map[effect]string) map[string]effect {
+// newEffectTable turns lists of names into a table.
+func newEffectTable(lists map[effect]string) map[string]effect {
 	table := make(map[string]effect)
 	for e, names := range lists {
 		for name := range strings.FieldsSeq(names) {

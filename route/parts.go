@@ -21,11 +21,11 @@ FROM pg_catalog.pg_class WHERE relkind OPERATOR(pg_catalog.=) 'v' AND oid OPERAT
 
 // FunctionsQuery asks for the part of it that does not grow with the number of tables:
 // functions, operators, conversions, and the tables whose column types have code of their own.
-var FunctionsQuery = common + functionsPart + "UNION ALL\n" + typesPart
+var FunctionsQuery = commonPart + functionsPart + "UNION ALL\n" + typesPart
 
 var (
 	//go:embed catalog.sql
-	common string
+	commonPart string
 	//go:embed catalog_functions.sql
 	functionsPart string
 	//go:embed catalog_relations.sql
@@ -44,7 +44,7 @@ func RelationsQuery(names []string) string {
 		}
 		list.WriteString("'" + strings.ReplaceAll(name, "'", "''") + "'")
 	}
-	return strings.Replace(common, everyRelation, "WHERE relname IN ("+list.String()+")", 1) + relationsPart
+	return strings.Replace(commonPart, everyRelation, "WHERE relname IN ("+list.String()+")", 1) + relationsPart
 }
 
 // everyRelation is the condition in catalog.sql that a list of names takes the place of.
@@ -58,7 +58,7 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 	if err != nil {
 		return nil, nil, err
 	}
-	if more = b.mentioned(); len(more) > 0 {
+	if more = b.missingRelations(); len(more) > 0 {
 		return nil, more, nil
 	}
 	c = b.build()
@@ -69,16 +69,16 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 // Odd reports whether there are types whose conversion is not harmless.
 func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
-// mentioned are the names that may be those of relations, and were not asked for.
-func (b *builder) mentioned() (names []string) {
+// missingRelations are the names that may be those of relations, and were not asked for.
+func (b *builder) missingRelations() (names []string) {
 	seen := make(map[string]struct{})
 	mention := func(name string) {
-		if _, ok := seen[name]; !ok && b.unseen(name) && utf8.ValidString(name) {
+		if _, ok := seen[name]; !ok && b.isUnloaded(name) && utf8.ValidString(name) {
 			seen[name] = struct{}{}
 			names = append(names, name)
 		}
 	}
-	for _, list := range [][]source{b.bodies, b.fired} {
+	for _, list := range [][]source{b.bodies, b.writeSources} {
 		for _, source := range list {
 			for _, word := range source.allWords() {
 				mention(word)
@@ -86,14 +86,14 @@ func (b *builder) mentioned() (names []string) {
 		}
 	}
 	for _, q := range b.queries {
-		class := readDefinition(q.row[text], b.Catalog)
+		class := readDefinition(q.row[colText], b.Catalog)
 		for name := range class.UnseenNames() {
 			mention(name)
 		}
 	}
 	for _, row := range b.links {
-		if row[what] == "inherits" || row[what] == "cascades" {
-			mention(row[name])
+		if row[colKind] == "inherits" || row[colKind] == "cascades" {
+			mention(row[colName])
 		}
 	}
 	return names
@@ -105,24 +105,24 @@ func (c *Catalog) Has(name string) bool {
 	return ok
 }
 
-// unseen reports whether nothing is known of relations of this name because c was not asked for them.
-func (c *Catalog) unseen(name string) bool {
-	if c.asked == nil {
+// isUnloaded reports whether nothing is known of relations of this name because c was not asked for them.
+func (c *Catalog) isUnloaded(name string) bool {
+	if c.loadedNames == nil {
 		return false
 	}
-	_, ok := c.asked[name]
+	_, ok := c.loadedNames[name]
 	return !ok
 }
 
 // maxUnseen is how much text of Class.Unseen there may be. Names beyond are told of once those are known.
 const maxUnseen = 4 << 10
 
-// unseen notes a relation that the catalog was not asked for.
-func (w *walker) unseen(name []byte) {
-	if w.cat.asked == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
+// recordUnloaded notes a relation that the catalog was not asked for.
+func (w *walker) recordUnloaded(name []byte) {
+	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
 		return
 	}
-	if _, ok := w.cat.asked[string(name)]; !ok {
+	if _, ok := w.cat.loadedNames[string(name)]; !ok {
 		w.class.Unseen += "\x00" + string(name)
 	}
 }

@@ -12,18 +12,18 @@ import (
 // testParts classifies every statement of the scripts by a catalog that has been asked for nothing but
 // what they need: it is told the same as by the catalog of everything.
 func testParts(t *testing.T, conn *pgconn.PgConn) {
-	whole, err := NewCatalog(run(t, conn, CatalogQuery))
+	whole, err := NewCatalog(mustQuery(t, conn, CatalogQuery))
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows, asked := run(t, conn, FunctionsQuery), make(map[string]struct{})
-	tables := NewTables(run(t, conn, TablesQuery))
+	rows, asked := mustQuery(t, conn, FunctionsQuery), make(map[string]struct{})
+	tables := NewTables(mustQuery(t, conn, TablesQuery))
 	ask := func(names []string) *Catalog {
 		for {
 			for _, name := range names {
 				asked[name] = struct{}{}
 			}
-			rows = append(rows, run(t, conn, RelationsQuery(names))...)
+			rows = append(rows, mustQuery(t, conn, RelationsQuery(names))...)
 			var c *Catalog
 			if c, names, err = NewPart(rows, asked, tables); err != nil {
 				t.Fatal(err)
@@ -38,9 +38,9 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 		t.Fatal("it is not the catalog that was asked for")
 	}
 	first, rounds := part, 0
-	for _, file := range scripts(t) {
+	for _, file := range scriptFiles(t) {
 		examples := readScript(t, file)
-		stored, conforming := setting(t, examples)
+		stored, conforming := scriptOptions(t, examples)
 		if stored == nil {
 			continue
 		}

@@ -50,7 +50,7 @@ func readScript(t testing.TB, file string) []example {
 	return examples
 }
 
-func scripts(t *testing.T) []string {
+func scriptFiles(t *testing.T) []string {
 	t.Helper()
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -60,10 +60,10 @@ func scripts(t *testing.T) []string {
 }
 
 func TestScripts(t *testing.T) {
-	for _, file := range scripts(t) {
+	for _, file := range scriptFiles(t) {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			examples := readScript(t, file)
-			c, conforming := setting(t, examples)
+			c, conforming := scriptOptions(t, examples)
 			var out strings.Builder
 			for i, e := range examples {
 				if i > 0 {
@@ -73,7 +73,7 @@ func TestScripts(t *testing.T) {
 				if e.sql == "" && e.want == "" {
 					continue
 				}
-				got := describe([]byte(e.sql), Classify([]byte(e.sql), conforming, c))
+				got := formatClass([]byte(e.sql), Classify([]byte(e.sql), conforming, c))
 				fmt.Fprintf(&out, "%s\n%s", e.sql, got)
 				if !*rewrite && got != e.want {
 					t.Errorf("%s\n%s", e.sql, cmp.Diff(e.want, got))
@@ -88,8 +88,8 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// setting returns what the examples of a script are classified with.
-func setting(t testing.TB, examples []example) (c *Catalog, conforming bool) {
+// scriptOptions returns what the examples of a script are classified with.
+func scriptOptions(t testing.TB, examples []example) (c *Catalog, conforming bool) {
 	c, conforming = scriptCatalog(t), true
 	switch head := examples[0].comment; {
 	case strings.Contains(head, "# no catalog"):
@@ -100,8 +100,8 @@ func setting(t testing.TB, examples []example) (c *Catalog, conforming bool) {
 	return c, conforming
 }
 
-// describe prints a class as scripts have it.
-func describe(sql []byte, c Class) string {
+// formatClass prints a class as scripts have it.
+func formatClass(sql []byte, c Class) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "=> %s: %s", c.Kind, c.Reason)
 	if c.Kind == Write {

@@ -31,13 +31,13 @@ func TestServers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	run(t, leader, "CREATE DATABASE bare")
+	mustQuery(t, leader, "CREATE DATABASE bare")
 	bare, err := pgconn.Connect(t.Context(), c.Leader().URL("bare"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer bare.Close(context.Background())
-	run(t, leader, string(schema)+"CREATE ROLE nobody;")
+	mustQuery(t, leader, string(schema)+"CREATE ROLE nobody;")
 	if err := c.WaitStreaming(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestServers(t *testing.T) {
 	t.Run("UnnamedCode", func(t *testing.T) { testUnnamedCode(t, c.Leader()) })
 	t.Run("Extensions", func(t *testing.T) { testExtensions(t, bare) })
 	t.Run("Footprints", func(t *testing.T) { testFootprints(t, leader) })
-	t.Run("Held", func(t *testing.T) { testHeld(t, leader, connect(t, c.Leader())) })
+	t.Run("Held", func(t *testing.T) { testLockedRelations(t, leader, connect(t, c.Leader())) })
 	t.Run("Timely", func(t *testing.T) { testTimelyLiterals(t, leader) })
 	t.Run("Words", func(t *testing.T) { testReservedWords(t, leader) })
 	t.Run("Reads", func(t *testing.T) { testReads(t, leader, follower) })
@@ -62,8 +62,8 @@ func connect(t *testing.T, n *pgcluster.Node) *pgconn.PgConn {
 	return conn
 }
 
-// run returns the rows of the last of the queries.
-func run(t *testing.T, conn *pgconn.PgConn, sql string) [][]string {
+// mustQuery returns the rows of the last of the queries.
+func mustQuery(t *testing.T, conn *pgconn.PgConn, sql string) [][]string {
 	t.Helper()
 	results, err := conn.Exec(t.Context(), sql).ReadAll()
 	if err != nil {
@@ -91,21 +91,21 @@ func rowsOf(results []*pgconn.Result) [][]string {
 // what is the server's own, so that part is compared by what the scripts say of it.
 func testCatalogRows(t *testing.T, conn, bare *pgconn.PgConn) {
 	start := time.Now()
-	rows := sorted(run(t, conn, CatalogQuery))
+	rows := sortRows(mustQuery(t, conn, CatalogQuery))
 	t.Logf("%d rows in %v", len(rows), time.Since(start))
-	run(t, conn, "SET SESSION AUTHORIZATION nobody")
-	if diff := cmp.Diff(rows, sorted(run(t, conn, CatalogQuery))); diff != "" {
+	mustQuery(t, conn, "SET SESSION AUTHORIZATION nobody")
+	if diff := cmp.Diff(rows, sortRows(mustQuery(t, conn, CatalogQuery))); diff != "" {
 		t.Errorf("without privileges (-all +nobody):\n%s", diff)
 	}
-	run(t, conn, "RESET SESSION AUTHORIZATION")
+	mustQuery(t, conn, "RESET SESSION AUTHORIZATION")
 
-	builtin := sorted(run(t, bare, CatalogQuery))
-	made := without(rows, builtin)
+	builtin := sortRows(mustQuery(t, bare, CatalogQuery))
+	made := subtractRows(rows, builtin)
 	if *rewrite {
 		writeReviewed(t, builtin)
 	}
-	if major(conn) != 15 {
-		t.Logf("PostgreSQL %d: the files are of 15", major(conn))
+	if majorVersion(conn) != 15 {
+		t.Logf("PostgreSQL %d: the files are of 15", majorVersion(conn))
 		return
 	}
 	if *rewrite {
@@ -123,22 +123,22 @@ func testCatalogRows(t *testing.T, conn, bare *pgconn.PgConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, file := range scripts(t) {
+	for _, file := range scriptFiles(t) {
 		examples := readScript(t, file)
-		stored, conforming := setting(t, examples)
+		stored, conforming := scriptOptions(t, examples)
 		if stored == nil {
 			continue
 		}
 		for _, e := range examples {
-			if got := describe([]byte(e.sql), Classify([]byte(e.sql), conforming, c)); e.sql != "" && got != e.want {
+			if got := formatClass([]byte(e.sql), Classify([]byte(e.sql), conforming, c)); e.sql != "" && got != e.want {
 				t.Errorf("%s: with the server's own catalog: %s\n%s", file, e.sql, cmp.Diff(e.want, got))
 			}
 		}
 	}
 }
 
-// without returns the rows of all that are not among others, both sorted.
-func without(all, others [][]string) (rest [][]string) {
+// subtractRows returns the rows of all that are not among others, both sorted.
+func subtractRows(all, others [][]string) (rest [][]string) {
 	for _, row := range all {
 		for len(others) > 0 && slices.Compare(others[0], row) < 0 {
 			others = others[1:]
@@ -155,7 +155,7 @@ func without(all, others [][]string) (rest [][]string) {
 // testReservedWords compares the reserved words with the server's. system_user
 // is one since 16 and could name a function before.
 func testReservedWords(t *testing.T, conn *pgconn.PgConn) {
-	for _, row := range run(t, conn, "SELECT word, catcode = 'R' FROM pg_get_keywords()") {
+	for _, row := range mustQuery(t, conn, "SELECT word, catcode = 'R' FROM pg_get_keywords()") {
 		l := lex.Lexer{Src: []byte(row[0])}
 		if got := l.Next().Word.Reserved(); got != (row[1] == "t" && row[0] != "system_user") {
 			t.Errorf("%s is reserved: %t", row[0], got)
@@ -163,7 +163,7 @@ func testReservedWords(t *testing.T, conn *pgconn.PgConn) {
 	}
 }
 
-func sorted(rows [][]string) [][]string {
+func sortRows(rows [][]string) [][]string {
 	slices.SortFunc(rows, slices.Compare[[]string])
 	return rows
 }
@@ -183,10 +183,10 @@ func writeRows(t *testing.T, file string, rows [][]string) {
 // new: does it tell the same on every server, and leave nothing behind?
 func writeReviewed(t *testing.T, builtin [][]string) {
 	t.Helper()
-	names := slices.Collect(maps.Keys(reviewed))
+	names := slices.Collect(maps.Keys(reviewedFunctions))
 	for _, row := range builtin {
-		if row[what] == "function" && row[mark] != "v" {
-			names = append(names, row[name])
+		if row[colKind] == "function" && row[colMark] != "v" {
+			names = append(names, row[colName])
 		}
 	}
 	slices.Sort(names)
@@ -196,36 +196,36 @@ func writeReviewed(t *testing.T, builtin [][]string) {
 	}
 }
 
-// varying are statements whose answer is another each time, wherever they run.
-var varying = regexp.MustCompile(`(?i)explain.*analyze|random|clock_timestamp|now|uuid|current_timestamp|localtime|tablesample`)
+// nondeterministic are statements whose answer is another each time, wherever they run.
+var nondeterministic = regexp.MustCompile(`(?i)explain.*analyze|random|clock_timestamp|now|uuid|current_timestamp|localtime|tablesample`)
 
 // testReads runs every statement of the scripts that is a Read on both servers:
 // the follower has to give the same answer, or the same error.
 func testReads(t *testing.T, leader, follower *pgconn.PgConn) {
 	reads := 0
-	for _, file := range scripts(t) {
+	for _, file := range scriptFiles(t) {
 		examples := readScript(t, file)
-		c, conforming := setting(t, examples)
-		if !conforming && major(leader) >= 19 {
+		c, conforming := scriptOptions(t, examples)
+		if !conforming && majorVersion(leader) >= 19 {
 			continue // it has no such strings
 		}
 		for _, conn := range []*pgconn.PgConn{leader, follower} {
-			if major(conn) < 19 {
-				run(t, conn, fmt.Sprintf("SET standard_conforming_strings = %t; SET escape_string_warning = off", conforming))
+			if majorVersion(conn) < 19 {
+				mustQuery(t, conn, fmt.Sprintf("SET standard_conforming_strings = %t; SET escape_string_warning = off", conforming))
 			}
-			run(t, conn, "SET app.tenant = 'acme'")
+			mustQuery(t, conn, "SET app.tenant = 'acme'")
 		}
 		for _, e := range examples {
 			if Classify([]byte(e.sql), conforming, c).Kind != Read {
 				continue
 			}
 			reads++
-			want, wantCode := answer(t, leader, e.sql)
-			got, code := answer(t, follower, e.sql)
-			if code != wantCode || (code != "") != strings.Contains(e.comment, "# refused") && major(leader) == 15 {
+			want, wantCode := tryQuery(t, leader, e.sql)
+			got, code := tryQuery(t, follower, e.sql)
+			if code != wantCode || (code != "") != strings.Contains(e.comment, "# refused") && majorVersion(leader) == 15 {
 				t.Errorf("%s: %s\nleader: %q, follower: %q", file, e.sql, wantCode, code)
 			}
-			if diff := cmp.Diff(want, got); diff != "" && !varying.MatchString(e.sql) {
+			if diff := cmp.Diff(want, got); diff != "" && !nondeterministic.MatchString(e.sql) {
 				t.Errorf("%s: %s (-leader +follower)\n%s", file, e.sql, diff)
 			}
 		}
@@ -235,14 +235,14 @@ func testReads(t *testing.T, leader, follower *pgconn.PgConn) {
 	}
 }
 
-// major is the server's major version. The comments of the scripts are of 15.
-func major(conn *pgconn.PgConn) (version int) {
+// majorVersion is the server's major version. The comments of the scripts are of 15.
+func majorVersion(conn *pgconn.PgConn) (version int) {
 	fmt.Sscan(conn.ParameterStatus("server_version"), &version)
 	return version
 }
 
-// answer runs one string of the scripts and returns its rows, or the SQLSTATE.
-func answer(t *testing.T, conn *pgconn.PgConn, sql string) ([][]string, string) {
+// tryQuery runs one string of the scripts and returns its rows, or the SQLSTATE.
+func tryQuery(t *testing.T, conn *pgconn.PgConn, sql string) ([][]string, string) {
 	t.Helper()
 	results, err := conn.Exec(t.Context(), sql).ReadAll()
 	var refused *pgconn.PgError

@@ -36,57 +36,57 @@ func Without(list, name string) string {
 	return strings.Join(slices.DeleteFunc(strings.Fields(list), func(s string) bool { return s == name }), " ")
 }
 
-// characteristics are what SET SESSION CHARACTERISTICS may set.
-const characteristics = "default_transaction_deferrable default_transaction_isolation default_transaction_read_only"
+// characteristicSettings are what SET SESSION CHARACTERISTICS may set.
+const characteristicSettings = "default_transaction_deferrable default_transaction_isolation default_transaction_read_only"
 
-// changed returns what a statement changes that sets or resets the named
+// settingsChangedBy returns what a statement changes that sets or resets the named
 // setting, in lower case, and whether the setting can be carried to another
 // connection: its value has to be told by SHOW, and its name to be plain.
-func changed(name string) (string, bool) {
+func settingsChangedBy(name string) (string, bool) {
 	switch name {
 	case "session_authorization": // ends SET ROLE, too
 		return "role session_authorization", true
 	case "seed": // SHOW tells nothing of it
 		return "", false
 	}
-	plain := name != "" && len(name) <= lex.MaxName && strings.Trim(name, plainName) == ""
+	plain := name != "" && len(name) <= lex.MaxName && strings.Trim(name, safeNameBytes) == ""
 	return name, plain
 }
 
-// plainName are the bytes of names that need no care in whatever encoding.
-const plainName = "abcdefghijklmnopqrstuvwxyz0123456789_.$"
+// safeNameBytes are the bytes of names that need no care in whatever encoding.
+const safeNameBytes = "abcdefghijklmnopqrstuvwxyz0123456789_.$"
 
-// sets notes that the statement changes a setting for longer than a transaction.
-func (w *walker) sets(name string) {
-	names, ok := changed(name)
+// recordSettingChange notes that the statement changes a setting for longer than a transaction.
+func (w *walker) recordSettingChange(name string) {
+	names, ok := settingsChangedBy(name)
 	if !ok {
-		w.pin(PinSetting)
+		w.addPin(PinSetting)
 		return
 	}
 	w.class.Sets = Union(w.class.Sets, names)
 }
 
-// custom reports whether a name, in lower case, is one of a setting that
+// isCustomSetting reports whether a name, in lower case, is one of a setting that
 // sessions make for themselves ("Customized Options" in the manual). An
 // extension's looks alike.
-func custom(name string) bool {
-	_, ok := changed(name)
+func isCustomSetting(name string) bool {
+	_, ok := settingsChangedBy(name)
 	return ok && strings.Contains(name, ".")
 }
 
-// reads notes the setting that current_setting or SHOW asks for. It reports
+// recordSettingRead notes the setting that current_setting or SHOW asks for. It reports
 // false if only the leader can tell.
-func (w *walker) reads(name string) bool {
-	if !custom(name) {
-		return sameSettings[name].reason == ReasonRead
+func (w *walker) recordSettingRead(name string) bool {
+	if !isCustomSetting(name) {
+		return nodeIndependentSettings[name].reason == ReasonRead
 	}
 	w.class.Reads = Union(w.class.Reads, name)
 	return true
 }
 
 // portableSettings are settings that a follower accepts and checks as the leader does.
-var portableSettings = expand(map[effect]string{
-	plain: `application_name bytea_output client_min_messages datestyle extra_float_digits
+var portableSettings = newEffectTable(map[effect]string{
+	noEffect: `application_name bytea_output client_min_messages datestyle extra_float_digits
 		idle_in_transaction_session_timeout intervalstyle lock_timeout search_path statement_timeout timezone work_mem`,
 })
 

@@ -54,7 +54,7 @@ func testTimelyLiterals(t *testing.T, conn *pgconn.PgConn) {
 		`('{2020-01-01,"n\ow"}'::timestamptz[])[2]`, `lower('[today,tomorrow)'::daterange)`,
 	} {
 		sql := "SELECT (" + literal + ")::timestamptz BETWEEN statement_timestamp() - interval '3 days' AND statement_timestamp() + interval '3 days'"
-		if rows, code := answer(t, conn, sql); code != "" || rows[0][0] != "t" {
+		if rows, code := tryQuery(t, conn, sql); code != "" || rows[0][0] != "t" {
 			t.Errorf("%s is not near the current time: %v %s", literal, rows, code)
 		}
 		if !Timely([]byte(sql)) {

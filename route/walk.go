@@ -18,23 +18,23 @@ type walker struct {
 	prev2, prev, cur, next lex.Token
 	before                 lex.Token // what stood before the present (qualified) name
 
-	class  Class
-	fires  effect // what the relations named leave behind when they are written
-	depth  int    // of parentheses and brackets; frames[depth] is the present one
-	frames [maxDepth]frame
-	ctes   [maxCTEs]span // names of WITH that can be seen from here
-	nctes  int
+	class       Class
+	writeEffect effect // what the relations named leave behind when they are written
+	depth       int    // of parentheses and brackets; frames[depth] is the present one
+	frames      [maxDepth]frame
+	ctes        [maxCTEs]span // names of WITH that can be seen from here
+	nctes       int
 
-	target   bool    // the next name is that of a relation to be written
-	anywhere bool    // any name may be
-	runs     bool    // expressions that follow are computed when the statement runs
-	calling  bool    // the next parenthesis holds the arguments of a call
-	arg      argRule // of that call
-	tail     tail    // what the parenthesis closed last was
-	atomic   int     // inside BEGIN ATOMIC ... END: open ENDs
-	dynamic  bool    // a function that runs dynamic SQL is called
-	literal  bool    // what a literal says has counted
-	name     [lex.MaxName]byte
+	target           bool    // the next name is that of a relation to be written
+	anyNameIsTarget  bool    // any name may be
+	evaluates        bool    // expressions that follow are computed when the statement runs
+	calling          bool    // the next parenthesis holds the arguments of a call
+	arg              argRule // of that call
+	tail             tail    // what the parenthesis closed last was
+	atomic           int     // inside BEGIN ATOMIC ... END: open ENDs
+	dynamic          bool    // a function that runs dynamic SQL is called
+	dependsOnLiteral bool    // what a literal says has counted
+	name             [lex.MaxName]byte
 
 	fields         effect // of the names x.name that are calls if x is the alias of a function
 	functionInFrom bool
@@ -83,7 +83,7 @@ const (
 	sGroup                  // the same in GROUP BY
 	sItem                   // a relation, function or subquery of a FROM list
 	sSample                 // the method of a TABLESAMPLE
-	sAfter                  // behind such an item: its alias, or a join, or a comma
+	sAfterItem              // behind such an item: its alias, or a join, or a comma
 	sOn                     // the same behind ON or USING: expressions, a join, or a comma
 	sColumns                // a list of column names, perhaps with types
 	sCTE                    // the name of a WITH item
@@ -99,10 +99,10 @@ func (w *walker) advance() {
 
 func (w *walker) frame() *frame { return &w.frames[min(w.depth, maxDepth-1)] }
 
-// fail notes why the statement is not a read; the first reason stays.
-func (w *walker) fail(r Reason) { w.failAt(w.cur, r) }
+// markNotRead notes why the statement is not a read; the first reason stays.
+func (w *walker) markNotRead(r Reason) { w.markNotReadAt(w.cur, r) }
 
-func (w *walker) failAt(t lex.Token, r Reason) {
+func (w *walker) markNotReadAt(t lex.Token, r Reason) {
 	switch r {
 	case ReasonUnreadable, ReasonUnknownFunction, ReasonUnknownRelation:
 		w.class.UserCode = true
@@ -113,7 +113,7 @@ func (w *walker) failAt(t lex.Token, r Reason) {
 	}
 }
 
-func (w *walker) pin(p Pin) {
+func (w *walker) addPin(p Pin) {
 	w.class.Pin |= p
 	w.class.Temporary = w.class.Temporary || p&PinTemporary != 0
 }
@@ -130,61 +130,61 @@ func (w *walker) atEnd() bool {
 	}
 }
 
-// rest reads to the end of the statement.
-func (w *walker) rest() {
+// readToEnd reads to the end of the statement.
+func (w *walker) readToEnd() {
 	for !w.atEnd() {
-		w.step()
+		w.readToken()
 	}
 	if w.depth != 0 {
-		w.fail(ReasonUnreadable)
+		w.markNotRead(ReasonUnreadable)
 	}
 }
 
-// parenthesis reads from an opening parenthesis to behind the closing one.
-func (w *walker) parenthesis() {
+// readParenthesized reads from an opening parenthesis to behind the closing one.
+func (w *walker) readParenthesized() {
 	for depth := w.depth; !w.atEnd(); {
-		w.step()
+		w.readToken()
 		if w.depth <= depth {
 			return
 		}
 	}
 }
 
-// step reads one token.
-func (w *walker) step() {
+// readToken reads one token.
+func (w *walker) readToken() {
 	f := w.frame()
 	switch w.cur.Kind {
 	case lex.TWord:
-		w.word(f)
+		w.readWord(f)
 	case lex.TQuoted:
-		w.identifier(f)
+		w.readIdentifier(f)
 	case lex.TUnicode:
-		w.fail(ReasonUnreadable)
-		w.pin(PinUnread)
+		w.markNotRead(ReasonUnreadable)
+		w.addPin(PinUnread)
 		if f.state == sItem {
-			f.state = sAfter
+			f.state = sAfterItem
 		}
 	case lex.TString:
 		if f.arg != argNone && f.commas == 0 && w.prev.Kind == lex.TOpen && w.text(w.cur)[0] == '\'' {
 			f.name = span{w.cur.From + 1, w.cur.To - 1}
 		}
 	case lex.TOperator:
-		w.operator()
+		w.readOperator()
 	case lex.TOpen, lex.TOpenBracket:
-		w.open(f)
+		w.openParenthesis(f)
 	case lex.TClose, lex.TCloseBracket:
-		w.close(f)
+		w.closeParenthesis(f)
 	case lex.TComma:
-		w.comma(f)
+		w.readComma(f)
 	}
 	f.fresh = false
 	w.advance()
 }
 
-func (w *walker) operator() {
+func (w *walker) readOperator() {
 	e, known := w.cat.operators[string(w.text(w.cur))]
 	if e.reason != ReasonRead {
-		w.fail(ReasonOperator)
+		w.markNotRead(ReasonOperator)
 	}
 	w.class.UserCode = w.class.UserCode || e.userCode || !known
 	w.class.Timed = w.class.Timed || e.timed
@@ -195,12 +195,12 @@ func (w *walker) operator() {
 
 // text is what a token says. If it is a literal that is asked, the class depends on it (see known).
 func (w *walker) text(t lex.Token) []byte {
-	w.literal = w.literal || t.Kind == lex.TString || t.Kind == lex.TNumber
+	w.dependsOnLiteral = w.dependsOnLiteral || t.Kind == lex.TString || t.Kind == lex.TNumber
 	return w.lex.Src[t.From:t.To]
 }
 
-// open enters a parenthesis or bracket.
-func (w *walker) open(f *frame) {
+// openParenthesis enters a parenthesis or bracket.
+func (w *walker) openParenthesis(f *frame) {
 	child := frame{fresh: true, arg: w.arg, ctes: int8(w.nctes)}
 	switch {
 	case w.calling || w.prev.Word == lex.WGroup || w.prev.Word == lex.WFilter:
@@ -213,8 +213,8 @@ func (w *walker) open(f *frame) {
 	switch {
 	case w.calling, w.cur.Kind == lex.TOpenBracket:
 	case f.state == sItem: // a subquery, or a join in parentheses
-		child.state, f.state = sItem, sAfter
-	case f.state == sAfter && w.aliased(), f.state == sColumns:
+		child.state, f.state = sItem, sAfterItem
+	case f.state == sAfterItem && w.followsAlias(), f.state == sColumns:
 		child.state = sColumns
 	case f.state == sCTEAs && (w.prev.Word == lex.WAs || w.prev.Word == lex.WMaterialized):
 		child.body, f.state = true, sCTENext
@@ -226,15 +226,15 @@ func (w *walker) open(f *frame) {
 	w.calling, w.arg = false, argNone
 	w.depth++
 	if w.depth >= maxDepth {
-		w.fail(ReasonUnreadable)
+		w.markNotRead(ReasonUnreadable)
 		child = frame{}
 	}
 	*w.frame() = child
 }
 
-// aliased reports whether the parenthesis behind an item of a FROM list holds its
+// followsAlias reports whether the parenthesis behind an item of a FROM list holds its
 // columns: behind an alias, or behind AS without one.
-func (w *walker) aliased() bool {
+func (w *walker) followsAlias() bool {
 	switch {
 	case w.prev.Kind == lex.TQuoted, w.prev.Word == lex.WAs:
 		return true
@@ -243,66 +243,66 @@ func (w *walker) aliased() bool {
 	}
 }
 
-// close leaves a parenthesis or bracket.
-func (w *walker) close(f *frame) {
+// closeParenthesis leaves a parenthesis or bracket.
+func (w *walker) closeParenthesis(f *frame) {
 	if w.depth == 0 {
-		w.fail(ReasonUnreadable)
+		w.markNotRead(ReasonUnreadable)
 		return
 	}
-	w.argument(f)
+	w.checkSettingArgument(f)
 	if f.arg == argLocal {
 		name := strings.ToLower(string(w.lex.Src[f.name.from:f.name.to]))
 		if f.commas != 2 || w.prev.Word != lex.WTrue || w.prev2.Kind != lex.TComma {
-			w.sets(name)
-		} else if custom(name) {
+			w.recordSettingChange(name)
+		} else if isCustomSetting(name) {
 			w.class.Local, w.class.Name = true, Union(w.class.Name, name)
 		}
 	}
 	if f.tail == tailOperator {
-		w.named(f)
+		w.checkOperatorSyntax(f)
 	}
 	w.nctes, w.tail = int(f.ctes), f.tail
 	w.depth--
 	if parent := w.frame(); f.body && !parent.recursive {
-		w.see(parent.name)
+		w.addCTE(parent.name)
 	}
 }
 
-// named makes sure that OPERATOR (...) holds an operator: the word could be the
+// checkOperatorSyntax makes sure that OPERATOR (...) holds an operator: the word could be the
 // name of a function, if of none that is known.
-func (w *walker) named(f *frame) {
+func (w *walker) checkOperatorSyntax(f *frame) {
 	star := w.prev2.Kind == lex.TOpen && string(w.text(w.prev)) == "*"
 	if w.prev.Kind != lex.TOperator || star {
-		w.fail(ReasonUnknownFunction)
+		w.markNotRead(ReasonUnknownFunction)
 	}
 	f.tail = tailPrefix
 }
 
-// see makes the name of a WITH item visible.
-func (w *walker) see(name span) {
+// addCTE makes the name of a WITH item visible.
+func (w *walker) addCTE(name span) {
 	if w.nctes < maxCTEs { // beyond, they are relations not known
 		w.ctes[w.nctes] = name
 		w.nctes++
 	}
 }
 
-func (w *walker) comma(f *frame) {
+func (w *walker) readComma(f *frame) {
 	f.commas = min(f.commas+1, 3)
 	switch f.state {
-	case sAfter, sOn:
+	case sAfterItem, sOn:
 		f.state = sItem
 	case sCTENext, sSearchSet:
 		f.state = sCTE
 	}
-	w.argument(f)
+	w.checkSettingArgument(f)
 }
 
-// argument looks at the first argument of current_setting and set_config, which
+// checkSettingArgument looks at the first argument of current_setting and set_config, which
 // ends here: whether it is a string and nothing else, but for the type that
 // PostgreSQL itself puts behind it when it prints an expression.
-func (w *walker) argument(f *frame) {
+func (w *walker) checkSettingArgument(f *frame) {
 	last := w.prev
-	if w.prev2.Kind == lex.TCast && string(w.fold(w.prev)) == "text" {
+	if w.prev2.Kind == lex.TCast && string(w.foldedName(w.prev)) == "text" {
 		last = lex.Token{To: w.prev2.From}
 	}
 	plain := f.name.to > 0 && last.To == f.name.to+1
@@ -311,22 +311,22 @@ func (w *walker) argument(f *frame) {
 		f.name = span{}
 	case f.arg == argSetting:
 		f.arg = argNone
-		if !plain || !w.sameSetting(w.lex.Src[f.name.from:f.name.to]) {
-			w.failAt(w.prev, ReasonNodeSpecific)
+		if !plain || !w.isNodeIndependentSetting(w.lex.Src[f.name.from:f.name.to]) {
+			w.markNotReadAt(w.prev, ReasonNodeSpecific)
 		}
 	}
 }
 
-// sameSetting reports whether the setting, in any case, is one of sameSettings.
-func (w *walker) sameSetting(name []byte) bool {
+// isNodeIndependentSetting reports whether the setting, in any case, is one of nodeIndependentSettings.
+func (w *walker) isNodeIndependentSetting(name []byte) bool {
 	if len(name) > lex.MaxName {
 		return false
 	}
 	for i, c := range name {
 		w.name[i] = lex.Lower[c]
 	}
-	if _, ok := sameSettings[string(w.name[:len(name)])]; ok {
+	if _, ok := nodeIndependentSettings[string(w.name[:len(name)])]; ok {
 		return true
 	}
-	return w.reads(string(w.name[:len(name)]))
+	return w.recordSettingRead(string(w.name[:len(name)]))
 }

@@ -13,47 +13,47 @@ import (
 // Most loads tell what an earlier one has told: nothing has changed in half a minute, or each
 // tenant has a database like the others'. Such catalogs are worked out once and share their memory.
 
-// recent are the catalogs that were last asked for, the newest first. They depend on their rows
+// catalogCache are the catalogs that were last asked for, the newest first. They depend on their rows
 // alone, so all Keepers may have them.
-var recent struct {
+var catalogCache struct {
 	sync.Mutex
-	all []built
+	all []cachedCatalog
 }
 
-const maxRecent = 8
+const maxCachedCatalogs = 8
 
-type built struct {
-	from    digest
+type cachedCatalog struct {
+	digest  digest
 	catalog *route.Catalog
 }
 
-// catalogOf is route.NewCatalog for rows whose digest is from.
-func catalogOf(rows [][]string, from digest) (c *route.Catalog, err error) {
-	if c = recall(from); c == nil {
+// buildCatalog is route.NewCatalog for rows whose digest is from.
+func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
+	if c = findCachedCatalog(from); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {
 			return nil, err
 		}
 	}
-	remember(built{from, c})
+	cacheCatalog(cachedCatalog{from, c})
 	return c.Clone(), nil // sessions tell one load from another by the pointer
 }
 
-func recall(from digest) *route.Catalog {
-	recent.Lock()
-	defer recent.Unlock()
-	for _, b := range recent.all {
-		if b.from == from {
+func findCachedCatalog(from digest) *route.Catalog {
+	catalogCache.Lock()
+	defer catalogCache.Unlock()
+	for _, b := range catalogCache.all {
+		if b.digest == from {
 			return b.catalog
 		}
 	}
 	return nil
 }
 
-func remember(newest built) {
-	recent.Lock()
-	defer recent.Unlock()
-	others := slices.DeleteFunc(recent.all, func(b built) bool { return b.from == newest.from })
-	recent.all = slices.Insert(others[:min(len(others), maxRecent-1)], 0, newest)
+func cacheCatalog(newest cachedCatalog) {
+	catalogCache.Lock()
+	defer catalogCache.Unlock()
+	others := slices.DeleteFunc(catalogCache.all, func(b cachedCatalog) bool { return b.digest == newest.digest })
+	catalogCache.all = slices.Insert(others[:min(len(others), maxCachedCatalogs-1)], 0, newest)
 }
 
 // digest stands for rows, in whatever order a server has given them.

@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-func TestCatalogsThatAreAlike(t *testing.T) {
+func TestEqualCatalogsAreShared(t *testing.T) {
 	load := func(rows [][]string, want route.Kind) *route.Catalog {
 		t.Helper()
-		c, err := catalogOf(rows, digestOf(rows))
+		c, err := buildCatalog(rows, digestOf(rows))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -22,19 +22,19 @@ func TestCatalogsThatAreAlike(t *testing.T) {
 	}
 	rows := [][]string{{"relation", "t", "", "n", ""}, {"relation", "u", "", "", ""}}
 	first := load(rows, route.Read)
-	shared := recall(digestOf(rows))
+	shared := findCachedCatalog(digestOf(rows))
 	load([][]string{{"relation", "t", "n", "", ""}, rows[1]}, route.Write) // the same letters in other columns
 	slices.Reverse(rows)
 	if again := load(rows, route.Read); again == first || again.Builtin() == first.Builtin() {
 		t.Error("two loads cannot be told apart")
 	}
-	if shared == nil || recall(digestOf(rows)) != shared {
+	if shared == nil || findCachedCatalog(digestOf(rows)) != shared {
 		t.Error("it was worked out twice")
 	}
-	for i := range maxRecent {
+	for i := range maxCachedCatalogs {
 		load([][]string{{"relation", strconv.Itoa(i), "", "", ""}}, route.Write)
 	}
-	if recall(digestOf(rows)) != nil {
-		t.Errorf("it is kept behind %d others", maxRecent)
+	if findCachedCatalog(digestOf(rows)) != nil {
+		t.Errorf("it is kept behind %d others", maxCachedCatalogs)
 	}
 }

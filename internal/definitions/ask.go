@@ -15,10 +15,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// params are the session's that asks, whatever the role's own are. It must not
+// loadParams are the session's that asks, whatever the role's own are. It must not
 // wait for a lock: on a follower, where replay holds those of the leader's transactions,
 // replay would in turn wait for its snapshot.
-var params = []wire.Param{
+var loadParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy"},
 	{Name: "client_encoding", Value: "UTF8"},
 	{Name: "standard_conforming_strings", Value: "on"},
@@ -29,27 +29,27 @@ var params = []wire.Param{
 	{Name: "default_transaction_isolation", Value: "read committed"},
 }
 
-// ask asks a follower that has come as far as the leader is now, so that
+// fetchCatalog asks a follower that has come as far as the leader is now, so that
 // the leader has neither the work nor an open snapshot, for which VACUUM would
 // keep old rows and not count their pages as all-visible. The leader is asked if
 // no follower is usable, if sessions have no catalog and the followers are behind,
 // and now and then when the followers do not answer.
-func (k *Keeper) ask(login backend.Login, try int, w *wanted) (*part, error) {
+func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*catalogData, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
-	login.Params = params
+	login.Params = loadParams
 	v := k.o.Board.View()
-	candidate := anywhere
+	candidate := anyFollower
 	if w.urgent && v.Leader != topology.NoLeader {
-		candidate = prompt
+		candidate = replaysPromptly
 	}
-	if usableFollower(v, candidate) != placement.NoNode && (try%leaderTries != 0 || v.Leader == topology.NoLeader) {
-		present := k.leaderNow(ctx)
+	if usableFollower(v, candidate) != placement.NoNode && (try%triesPerLeaderTry != 0 || v.Leader == topology.NoLeader) {
+		present := k.sampleLeaderPosition(ctx)
 		if v.History.Contains(w.after) { // otherwise a failover has lost the change
 			present = lsn.Later(present, w.after)
 		}
-		if follower := k.awaitCover(ctx, present); follower != placement.NoNode {
-			return k.askNode(ctx, follower, login, present, w)
+		if follower := k.awaitReplay(ctx, present); follower != placement.NoNode {
+			return k.fetchFromNode(ctx, follower, login, present, w)
 		}
 		if v = k.o.Board.View(); !w.urgent || v.Leader == topology.NoLeader {
 			return nil, errBehind
@@ -58,21 +58,21 @@ func (k *Keeper) ask(login backend.Login, try int, w *wanted) (*part, error) {
 	if v.Leader == topology.NoLeader {
 		return nil, errNoNode
 	}
-	p, err := k.askNode(ctx, v.Leader, login, lsn.Position{}, w)
+	p, err := k.fetchFromNode(ctx, v.Leader, login, lsn.Position{}, w)
 	if err == nil {
 		p.fromLeader = true
 	}
 	return p, err
 }
 
-// preface asks how far a follower has come, before the catalog's snapshot is taken,
+// nodeStateQuery asks how far a follower has come, before the catalog's snapshot is taken,
 // whether the database is a template, and whether it has many relations.
-const preface = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplate, pg_catalog.pg_relation_size('pg_catalog.pg_class')" +
+const nodeStateQuery = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplate, pg_catalog.pg_relation_size('pg_catalog.pg_class')" +
 	" FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()"
 
-// wanted is what is to be asked for.
-type wanted struct {
-	known *part           // to be added to; nil: it is out of date
+// loadRequest is what is to be asked for.
+type loadRequest struct {
+	base  *catalogData    // to be added to; nil: it is out of date
 	names func() []string // of relations, where not all are asked for
 
 	urgent bool         // there is no catalog meanwhile
@@ -80,8 +80,8 @@ type wanted struct {
 	xids   []uint32     // the transactions of the changes in the stream since the last load
 }
 
-// askNode asks one node, which must have come as far as present.
-func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, present lsn.Position, w *wanted) (*part, error) {
+// fetchFromNode asks one node, which must have come as far as present.
+func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, present lsn.Position, w *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
@@ -91,7 +91,7 @@ func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, pre
 	defer line.Close()
 	line.Long()
 	ask := func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }
-	rows, err := ask(preface)
+	rows, err := ask(nodeStateQuery)
 	if err != nil {
 		return nil, err
 	}
@@ -114,20 +114,20 @@ func (k *Keeper) askNode(ctx context.Context, node int, login backend.Login, pre
 	switch {
 	case err != nil:
 		return nil, err
-	case w.known != nil:
-		return w.known.with(ask, w.names())
-	case size < large:
-		return whole(ask)
+	case w.base != nil:
+		return w.base.addRelations(ask, w.names())
+	case size < largePgClassBytes:
+		return loadWhole(ask)
 	default:
-		return named(ask, w.names)
+		return loadByName(ask, w.names)
 	}
 }
 
-// leaderNow returns a position that covers all that the leader has acknowledged
+// sampleLeaderPosition returns a position that covers all that the leader has acknowledged
 // by now; zero if it does not tell.
-func (k *Keeper) leaderNow(ctx context.Context) lsn.Position {
+func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	begun := topology.Now()
-	k.awaitView(ctx, patience, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
+	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
 	present, ok := memory.LeaderAt(k.o.Board.View(), begun)
 	if !ok {
 		return lsn.Position{}
@@ -135,13 +135,13 @@ func (k *Keeper) leaderNow(ctx context.Context) lsn.Position {
 	return present
 }
 
-// awaitCover waits, not for long, until a usable follower has come as far as at,
+// awaitReplay waits, not for long, until a usable follower has come as far as at,
 // and returns it, or placement.NoNode.
-func (k *Keeper) awaitCover(ctx context.Context, at lsn.Position) int {
-	return k.awaitFollower(ctx, patience, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
+func (k *Keeper) awaitReplay(ctx context.Context, at lsn.Position) int {
+	return k.awaitFollower(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
 }
 
-// awaitFollower is awaitCover with a choice of the timeout and of what is sampled meanwhile.
+// awaitFollower is awaitReplay with a choice of the timeout and of what is sampled meanwhile.
 func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
 	covers := func(n *topology.Node, v *topology.View) bool { return v.History.Covers(n.Position, at) }
 	k.awaitView(ctx, timeout, need, func(v *topology.View) bool { return usableFollower(v, covers) != placement.NoNode })
@@ -158,17 +158,17 @@ func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagw
 	return wanted(k.o.Board.View())
 }
 
-func anywhere(*topology.Node, *topology.View) bool { return true }
+func anyFollower(*topology.Node, *topology.View) bool { return true }
 
-// prompt reports whether a follower can be expected to replay a new commit well within patience.
-func prompt(n *topology.Node, _ *topology.View) bool {
-	return n.ReplayDelay < patience/2 && n.Lag < time.Second // Lag includes the time between two samples
+// replaysPromptly reports whether a follower can be expected to replay a new commit well within patience.
+func replaysPromptly(n *topology.Node, _ *topology.View) bool {
+	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second // Lag includes the time between two samples
 }
 
 // usableFollower returns the first usable follower that will do, or placement.NoNode.
-func usableFollower(v *topology.View, will func(*topology.Node, *topology.View) bool) int {
+func usableFollower(v *topology.View, accept func(*topology.Node, *topology.View) bool) int {
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; n.State == topology.Usable && i != v.Leader && will(n, v) {
+		if n := &v.Nodes[i]; n.State == topology.Usable && i != v.Leader && accept(n, v) {
 			return i
 		}
 	}

@@ -61,7 +61,7 @@ func New(ctx context.Context, o Options) *Keeper {
 	k := &Keeper{o: o, ctx: ctx, mapLoads: make(chan struct{}, maxMapLoads)}
 	k.mu.databases = make(map[string]*Database)
 	k.running.Add(1)
-	go k.refresher() // ends with ctx; Wait waits for it
+	go k.refreshLoop() // ends with ctx; Wait waits for it
 	return k
 }
 
@@ -78,18 +78,18 @@ func (k *Keeper) Database(name string) *Database {
 	defer k.mu.Unlock()
 	d := k.mu.databases[name]
 	if d == nil {
-		d = &Database{keeper: k, name: name, entered: make(chan struct{}, 1)}
-		d.mu.waiters, d.mu.named = make(map[Waiter]struct{}), make(map[string]struct{})
+		d = &Database{keeper: k, name: name, firstLogin: make(chan struct{}, 1)}
+		d.mu.waiters, d.mu.requested = make(map[Waiter]struct{}), make(map[string]struct{})
 		d.mu.due = 1
-		d.known.Store(&Knowledge{})
+		d.lastLoad.Store(&Knowledge{})
 		d.freshness = k.o.Stream.Tracker().NewDatabase(streamObserver{d})
 		k.mu.databases[name] = d
 	}
 	return d
 }
 
-// all returns every database.
-func (k *Keeper) all() []*Database {
+// allDatabases returns every database.
+func (k *Keeper) allDatabases() []*Database {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.Collect(maps.Values(k.mu.databases))
@@ -121,28 +121,28 @@ type Database struct {
 
 	freshness *freshness.Database
 
-	catalog atomic.Pointer[route.Catalog]
-	known   atomic.Pointer[Knowledge]
-	builtin atomic.Pointer[route.Catalog] // what the last catalog told of PostgreSQL's own functions, which no definition changes
-	native  atomic.Bool
-	changes atomic.Uint64
-	found   atomic.Uint64 // loads whose result differed from the previous one
-	entered chan struct{} // somebody has logged in when there was no login to load the catalog with
+	catalog        atomic.Pointer[route.Catalog]
+	lastLoad       atomic.Pointer[Knowledge]
+	builtin        atomic.Pointer[route.Catalog] // what the last catalog told of PostgreSQL's own functions, which no definition changes
+	native         atomic.Bool
+	changes        atomic.Uint64
+	differingLoads atomic.Uint64 // loads whose result differed from the previous one
+	firstLogin     chan struct{} // somebody has logged in when there was no login to load the catalog with
 
 	mu struct {
 		sync.Mutex
-		logins  logins // to load the catalog with
-		exists  bool   // somebody has logged in, and it is not known to have been dropped since
-		loading bool
-		again   bool      // another load is wanted behind the present one
-		begun   uint64    // loads
-		due     uint64    // the load that tells of all changes so far
-		loaded  time.Time // when it was last known that there is nothing newer
-		next    time.Time // not sooner
-		waiters map[Waiter]struct{}
-		anew    uint64              // the load that has to ask for everything anew
-		part    *part               // what the last load has told
-		named   map[string]struct{} // relations that statements name and the catalog did not know
+		logins       logins // to load the catalog with
+		exists       bool   // somebody has logged in, and it is not known to have been dropped since
+		loading      bool
+		again        bool      // another load is wanted behind the present one
+		started      uint64    // loads
+		due          uint64    // the load that tells of all changes so far
+		loadedAt     time.Time // when it was last known that there is nothing newer
+		next         time.Time // not sooner
+		waiters      map[Waiter]struct{}
+		nextFullLoad uint64              // the load that has to ask for everything anew
+		data         *catalogData        // what the last load has told
+		requested    map[string]struct{} // relations that statements name and the catalog did not know
 
 		streamed streamedChanges
 		mapper   mapperState
@@ -154,7 +154,7 @@ type Database struct {
 func (d *Database) Catalog() *route.Catalog { return d.catalog.Load() }
 
 // Known returns what the last load told, though definitions may have changed since.
-func (d *Database) Known() *Knowledge { return d.known.Load() }
+func (d *Database) Known() *Knowledge { return d.lastLoad.Load() }
 
 // Names is what is known of names at the moment.
 func (d *Database) Names() *route.Catalog {
@@ -176,7 +176,7 @@ func (d *Database) Changes() uint64 { return d.changes.Load() }
 
 // Generation increases whenever DDL is reported, by a session, another proxy or the WAL stream, and whenever a load
 // finds that the catalog differs from the previous one. It increases before such a catalog is published.
-func (d *Database) Generation() uint64 { return d.changes.Load() + d.found.Load() }
+func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLoads.Load() }
 
 // NoteChange counts one that leaves the catalog as it is, for now or for good.
 func (d *Database) NoteChange() {
@@ -187,15 +187,15 @@ func (d *Database) NoteChange() {
 // Enter notes that a client was let in with a login, and starts loading the catalog if there was none.
 func (d *Database) Enter(login backend.Login) {
 	d.mu.Lock()
-	first := d.mu.logins.note(login)
+	first := d.mu.logins.add(login)
 	d.mu.exists = true
 	d.mu.Unlock()
 	if first {
 		select {
-		case d.entered <- struct{}{}:
+		case d.firstLogin <- struct{}{}:
 		default:
 		}
-		d.load()
+		d.startFullLoad()
 		d.loadMap()
 	}
 }
@@ -204,11 +204,11 @@ func (d *Database) Enter(login backend.Login) {
 // is provably a read. It returns the number of the load that will tell. The other proxies are told, too.
 func (d *Database) Stale() uint64 {
 	d.keeper.peers.announce(d.name, staleCatalog)
-	return d.invalidate()
+	return d.invalidateLocal()
 }
 
-// invalidate is Stale for this proxy alone.
-func (d *Database) invalidate() uint64 {
+// invalidateLocal is Stale for this proxy alone.
+func (d *Database) invalidateLocal() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.invalidateLocked()
@@ -217,7 +217,7 @@ func (d *Database) invalidate() uint64 {
 func (d *Database) invalidateLocked() uint64 {
 	d.changes.Add(1)
 	d.catalog.Store(nil)
-	d.mu.due = d.loadLocked()
+	d.mu.due = d.startFullLoadLocked()
 	return d.mu.due
 }
 
@@ -238,33 +238,35 @@ func (d *Database) Forget(w Waiter) {
 }
 
 // AskFunction is for a function that the catalog does not know, and AskRelation for a relation.
-func (d *Database) AskFunction() (load uint64, wanted bool) { return d.reload(functionAge) }
+func (d *Database) AskFunction() (load uint64, wanted bool) {
+	return d.reloadIfOlder(functionReloadAge)
+}
 
 // AskRelation looks a relation up: it may have been made past this proxy.
-func (d *Database) AskRelation() { d.reload(relationAge) }
+func (d *Database) AskRelation() { d.reloadIfOlder(relationReloadAge) }
 
 // AskRelations looks up relations that a statement names and that the catalog was not asked for. The
 // next load tells of them, if there has been none meanwhile.
 func (d *Database) AskRelations(class *route.Class) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	before := len(d.mu.named)
+	before := len(d.mu.requested)
 	for name := range class.UnseenNames() {
-		d.mu.named[name] = struct{}{}
+		d.mu.requested[name] = struct{}{}
 	}
-	if len(d.mu.named) > before && !d.mu.loading && d.mu.part.lacks(d.mu.named) {
-		d.beginLocked()
+	if len(d.mu.requested) > before && !d.mu.loading && d.mu.data.lacksAny(d.mu.requested) {
+		d.startLoadLocked()
 	}
 }
 
-// reload loads the catalog because of a name that it does not know, unless it is
+// reloadIfOlder loads the catalog because of a name that it does not know, unless it is
 // younger than age. It reports the number of the load that tells of the name, and
 // whether it is under way.
-func (d *Database) reload(age time.Duration) (load uint64, wanted bool) {
+func (d *Database) reloadIfOlder(age time.Duration) (load uint64, wanted bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.mu.again || time.Since(d.mu.loaded) >= age {
-		return d.loadLocked(), true
+	if d.mu.again || time.Since(d.mu.loadedAt) >= age {
+		return d.startFullLoadLocked(), true
 	}
 	return 0, false
 }

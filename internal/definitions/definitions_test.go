@@ -9,12 +9,12 @@ import (
 )
 
 // A name that a client has made up is not looked for over and over.
-func TestCatalogOfDatabaseThatNobodyEntered(t *testing.T) {
+func TestNoLoadWithoutLogin(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})}) // whatever a load needs is missing
 	t.Cleanup(func() { cancel(); k.Wait() })
 	d := k.Database("there_is_none")
-	d.load()
+	d.startFullLoad()
 	if d.mu.loading {
 		t.Error("is being loaded")
 	}
@@ -26,14 +26,14 @@ func TestLogins(t *testing.T) {
 	var l logins
 	expect := func(want string) {
 		t.Helper()
-		x, ok := l.last()
+		x, ok := l.mostRecent()
 		if got := x.User + x.Password; got != want || ok != (want != "") {
 			t.Errorf("%q, %v; want %q", got, ok, want)
 		}
 	}
 	expect("")
 	for i, user := range []string{"a", "b", "c", "a"} {
-		if first := l.note(backend.Login{User: user}); first != (i == 0) {
+		if first := l.add(backend.Login{User: user}); first != (i == 0) {
 			t.Errorf("login %d is the first: %v", i, first)
 		}
 	}
@@ -41,7 +41,7 @@ func TestLogins(t *testing.T) {
 		expect(want)
 		l.drop(backend.Login{User: want})
 	}
-	if !l.note(backend.Login{User: "a", Password: "new"}) {
+	if !l.add(backend.Login{User: "a", Password: "new"}) {
 		t.Error("the first one after all were refused is not the first")
 	}
 	l.drop(backend.Login{User: "a"})

@@ -10,21 +10,21 @@ import (
 // The generation increases with reported DDL and with a load that finds a difference, and with
 // nothing else.
 func TestGeneration(t *testing.T) {
-	for name, read := range map[string]func(*fake) (*part, error){
-		"whole catalog":     func(f *fake) (*part, error) { return whole(f.ask) },
-		"relations by name": func(f *fake) (*part, error) { return named(f.ask, func() []string { return nil }) },
+	for name, read := range map[string]func(*fakeServer) (*catalogData, error){
+		"whole catalog":     func(f *fakeServer) (*catalogData, error) { return loadWhole(f.query) },
+		"relations by name": func(f *fakeServer) (*catalogData, error) { return loadByName(f.query, func() []string { return nil }) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			k := New(ctx, Options{Stream: walstream.New(walstream.Options{})})
 			t.Cleanup(func() { cancel(); k.Wait() })
-			d, f := k.Database("db"), &fake{}
+			d, f := k.Database("db"), &fakeServer{}
 			load := func() {
 				p, err := read(f)
 				if err != nil {
 					t.Fatal(err)
 				}
-				d.learn(p, nil, lookup{load: 1, anew: true})
+				d.finishLoad(p, nil, loadAttempt{load: 1, full: true})
 			}
 			expect := func(what string, increases bool, do func()) {
 				t.Helper()

@@ -52,12 +52,12 @@ func newHarness(t *testing.T) *harness {
 		watch.Close()
 		engine.Close()
 	})
-	h.db, h.leader = h.enter("postgres"), h.connect("postgres")
-	h.settle(h.db)
+	h.db, h.leader = h.logIn("postgres"), h.connect("postgres")
+	h.awaitLoaded(h.db)
 	return h
 }
 
-func (h *harness) enter(name string) *Database {
+func (h *harness) logIn(name string) *Database {
 	d := h.keeper.Database(name)
 	d.Enter(backend.Login{User: "postgres", Database: name})
 	return d
@@ -83,8 +83,8 @@ func (h *harness) execOn(conn *pgx.Conn, sql string) {
 	}
 }
 
-// sync flushes the leader's WAL as a nudge does, and returns its end after the stream has decoded it.
-func (h *harness) sync() lsn.Position {
+// flushAndDecode flushes the leader's WAL as a nudge does, and returns its end after the stream has decoded it.
+func (h *harness) flushAndDecode() lsn.Position {
 	h.Helper()
 	var text string
 	pgtest.Must(h, h.leader.QueryRow(pgtest.Soon(h), "SELECT pg_logical_emit_message(true, '', '')::text").Scan(&text))
@@ -94,10 +94,10 @@ func (h *harness) sync() lsn.Position {
 	return h.stream.Decoded()
 }
 
-// settle waits until a database has a catalog and a current map.
-func (h *harness) settle(d *Database) lsn.Position {
+// awaitLoaded waits until a database has a catalog and a current map.
+func (h *harness) awaitLoaded(d *Database) lsn.Position {
 	h.Helper()
-	at := h.sync()
+	at := h.flushAndDecode()
 	pgtest.Eventually(h, "the catalog and the map are loaded", func() bool {
 		_, needed := d.Freshness().NeededLoad()
 		return d.Freshness().Watched() && !needed && d.Catalog() != nil
@@ -105,15 +105,15 @@ func (h *harness) settle(d *Database) lsn.Position {
 	return at
 }
 
-// everything stands for a read without a known footprint.
-const everything = "*"
+// unknownFootprint stands for a read without a known footprint.
+const unknownFootprint = "*"
 
 // changedSince returns those of the relations for which a read needs more than a position.
 func (h *harness) changedSince(d *Database, since lsn.Position, relations string) string {
 	h.Helper()
-	now := h.sync()
+	now := h.flushAndDecode()
 	return strings.Join(slices.DeleteFunc(strings.Fields(relations), func(name string) bool {
-		f := route.Footprint{Keys: [23]uint16{route.RelationKey(name)}, Count: 1, Known: name != everything}
+		f := route.Footprint{Keys: [23]uint16{route.RelationKey(name)}, Count: 1, Known: name != unknownFootprint}
 		need, reduced := d.Freshness().Reduce(now, &f)
 		if !reduced {
 			h.Fatalf("%s is decoded, but was not reduced", now)

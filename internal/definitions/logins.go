@@ -10,31 +10,31 @@ import (
 
 // logins are those that names can be looked up with: of the users whom a server has let in.
 type logins struct {
-	of    map[string]login
-	count uint64
+	byUser map[string]login
+	count  uint64
 }
 
 type login struct {
 	backend.Login
-	at uint64 // the greater, the later it was used
+	sequence uint64 // the greater, the later it was used
 }
 
-// note takes in one that a client has come with. It reports whether there was none.
-func (l *logins) note(x backend.Login) (first bool) {
-	if first = len(l.of) == 0; first {
-		l.of = make(map[string]login)
+// add takes in one that a client has come with. It reports whether there was none.
+func (l *logins) add(x backend.Login) (first bool) {
+	if first = len(l.byUser) == 0; first {
+		l.byUser = make(map[string]login)
 	}
 	l.count++
-	l.of[x.User] = login{x, l.count}
+	l.byUser[x.User] = login{x, l.count}
 	return first
 }
 
-// last returns the one that was used last: the likeliest to be let in again.
-func (l *logins) last() (x backend.Login, ok bool) {
+// mostRecent returns the one that was used last: the likeliest to be let in again.
+func (l *logins) mostRecent() (x backend.Login, ok bool) {
 	at := uint64(0)
-	for _, y := range l.of {
-		if y.at > at {
-			x, at = y.Login, y.at
+	for _, y := range l.byUser {
+		if y.sequence > at {
+			x, at = y.Login, y.sequence
 		}
 	}
 	return x, at > 0
@@ -43,8 +43,8 @@ func (l *logins) last() (x backend.Login, ok bool) {
 // drop forgets one that is refused: its role is dropped, or may not connect any more, or has
 // another password. Who comes with a better one brings it back.
 func (l *logins) drop(x backend.Login) {
-	if l.of[x.User].Login.Password == x.Password {
-		delete(l.of, x.User)
+	if l.byUser[x.User].Login.Password == x.Password {
+		delete(l.byUser, x.User)
 	}
 }
 

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// part is what the servers have told of a database, and the catalog made of it. Where there are many
+// catalogData is what the servers have told of a database, and the catalog made of it. Where there are many
 // relations only those are asked for that statements name, and what these lead to.
-type part struct {
+type catalogData struct {
 	catalog *route.Catalog
 	load    uint64              // that has asked for everything in it anew, but for relations that were added
 	rows    [][]string          // what the catalog is made of
@@ -24,8 +24,8 @@ type part struct {
 	fromLeader   bool
 }
 
-// lacks reports whether relations are asked for by name, and not all of these were.
-func (p *part) lacks(names map[string]struct{}) bool {
+// lacksAny reports whether relations are asked for by name, and not all of these were.
+func (p *catalogData) lacksAny(names map[string]struct{}) bool {
 	if p == nil || p.asked == nil {
 		return false
 	}
@@ -37,17 +37,17 @@ func (p *part) lacks(names map[string]struct{}) bool {
 	return false
 }
 
-// large is the size in bytes of pg_class from which on relations are asked for by name. It has a row
+// largePgClassBytes is the size in bytes of pg_class from which on relations are asked for by name. It has a row
 // for each index and TOAST table, too: these are some 3,000 tables. To read so many takes a server
 // a quarter of a second.
-const large = 2 << 20
+const largePgClassBytes = 2 << 20
 
-// asker asks a server one thing after the other.
-type asker func(sql string) ([][]string, error)
+// queryFunc asks a server one thing after the other.
+type queryFunc func(sql string) ([][]string, error)
 
-// whole asks for everything.
-func whole(ask asker) (*part, error) {
-	views, err := systemViews(ask)
+// loadWhole asks for everything.
+func loadWhole(ask queryFunc) (*catalogData, error) {
+	views, err := loadSystemViews(ask)
 	if err != nil {
 		return nil, err
 	}
@@ -57,28 +57,28 @@ func whole(ask asker) (*part, error) {
 	}
 	rows = append(rows, views...)
 	from := digestOf(rows)
-	catalog, err := catalogOf(rows, from)
-	return &part{catalog: catalog, digest: from}, err
+	catalog, err := buildCatalog(rows, from)
+	return &catalogData{catalog: catalog, digest: from}, err
 }
 
-// named asks for functions and the like, for which tables are ordinary ones, and for the relations
+// loadByName asks for functions and the like, for which tables are ordinary ones, and for the relations
 // whose names are wanted by then.
-func named(ask asker, names func() []string) (*part, error) {
+func loadByName(ask queryFunc, names func() []string) (*catalogData, error) {
 	rows, err := ask(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
 	}
 	tables, err := ask(route.TablesQuery)
-	if err != nil && !untranslatable(err) { // without them each is asked for
+	if err != nil && !isEncodingError(err) { // without them each is asked for
 		return nil, err
 	}
-	return (&part{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).with(ask, names())
+	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(ask, names())
 }
 
-// with asks for the relations with these names, too, and for what they lead to. Where
+// addRelations asks for the relations with these names, too, and for what they lead to. Where
 // names do not tell enough it asks for everything.
-func (p *part) with(ask asker, names []string) (*part, error) {
-	more := &part{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
+func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData, error) {
+	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
 	}
@@ -91,8 +91,8 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 		if len(names) > 0 {
 			rows, err := ask(route.RelationsQuery(names))
 			switch {
-			case untranslatable(err):
-				return whole(ask)
+			case isEncodingError(err):
+				return loadWhole(ask)
 			case err != nil:
 				return nil, err
 			}
@@ -111,7 +111,7 @@ func (p *part) with(ask asker, names []string) (*part, error) {
 	}
 }
 
-// untranslatable reports whether a name cannot be had in the encodings of both sides.
-func untranslatable(err error) bool {
+// isEncodingError reports whether a name cannot be had in the encodings of both sides.
+func isEncodingError(err error) bool {
 	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "22")
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// fake is a server that knows some relations by name, and keeps what it was asked.
-type fake struct {
+// fakeServer is a server that knows some relations by name, and keeps what it was asked.
+type fakeServer struct {
 	relations map[string][][]string
 	functions [][]string
 
@@ -19,9 +19,9 @@ type fake struct {
 	asked   []string
 }
 
-func (f *fake) ask(sql string) (rows [][]string, err error) {
+func (f *fakeServer) query(sql string) (rows [][]string, err error) {
 	switch sql {
-	case editionQuery, route.SystemViewsQuery:
+	case systemViewsVersionQuery, route.SystemViewsQuery:
 		return nil, nil
 	case route.RestQuery:
 		f.asked = append(f.asked, "everything")
@@ -47,8 +47,8 @@ func (f *fake) ask(sql string) (rows [][]string, err error) {
 	return rows, nil
 }
 
-// expect compares what the server was asked since the last time.
-func (f *fake) expect(t *testing.T, want ...string) {
+// expectQueries compares what the server was asked since the last time.
+func (f *fakeServer) expectQueries(t *testing.T, want ...string) {
 	t.Helper()
 	if !slices.Equal(f.asked, want) {
 		t.Errorf("asked for %q, want %q", f.asked, want)
@@ -59,27 +59,27 @@ func (f *fake) expect(t *testing.T, want ...string) {
 // A table that was never seen costs one question, a view those for what it reads. What is known is
 // not asked for again.
 func TestRelationsByName(t *testing.T) {
-	f := &fake{relations: map[string][][]string{
+	f := &fakeServer{relations: map[string][][]string{
 		"plain":  {{"relation", "plain", "", "", ""}},
 		"late":   {{"relation", "late", "", "", ""}},
 		"seen":   {{"relation", "seen", "", "", ""}, {"view", "seen", "", "", "SELECT i FROM hidden"}},
 		"hidden": {{"relation", "hidden", "unlogged", "", ""}},
 	}}
-	p, err := named(f.ask, func() []string { return []string{"plain", "caf\xe9"} })
+	p, err := loadByName(f.query, func() []string { return []string{"plain", "caf\xe9"} })
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.expect(t, "functions", "plain")
-	more, err := p.with(f.ask, []string{"plain", "late"})
+	f.expectQueries(t, "functions", "plain")
+	more, err := p.addRelations(f.query, []string{"plain", "late"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.expect(t, "late")
-	most, err := more.with(f.ask, []string{"seen"})
+	f.expectQueries(t, "late")
+	most, err := more.addRelations(f.query, []string{"seen"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.expect(t, "seen", "hidden")
+	f.expectQueries(t, "seen", "hidden")
 	for sql, want := range map[string]route.Reason{
 		"SELECT 1 FROM plain": route.ReasonRead, "SELECT 1 FROM late": route.ReasonRead, "SELECT 1 FROM seen": route.ReasonRelation,
 		"SELECT 1 FROM ordinary": route.ReasonRead,
@@ -99,9 +99,9 @@ func TestRelationsByName(t *testing.T) {
 }
 
 // Everything is asked for if a name has no equivalent in the database's encoding.
-func TestEverythingIsAskedFor(t *testing.T) {
-	f := &fake{refuses: true}
-	p, err := named(f.ask, func() []string { return []string{"łąka"} })
+func TestEncodingErrorLoadsWholeCatalog(t *testing.T) {
+	f := &fakeServer{refuses: true}
+	p, err := loadByName(f.query, func() []string { return []string{"łąka"} })
 	if err != nil || p.asked != nil || f.asked[len(f.asked)-1] != "everything" {
 		t.Errorf("asked for %q, %v", f.asked, err)
 	}

@@ -15,10 +15,10 @@ import (
 // was meant, and invalidates all. Older proxies take a notice for a cancel request that matches no session.
 
 const (
-	noticePause  = 5 * time.Millisecond   // least time between two batches of notices
-	repeatEvery  = 500 * time.Millisecond // the latest number
-	maxSenders   = 1024                   // processes whose numbers are remembered
-	maxNoticeLen = 1024                   // what the cluster forwards
+	noticePause    = 5 * time.Millisecond   // least time between two batches of notices
+	repeatInterval = 500 * time.Millisecond // the latest number
+	maxSenders     = 1024                   // processes whose numbers are remembered
+	maxNoticeLen   = 1024                   // what the cluster forwards
 )
 
 // change says what has happened to a database. A greater one includes the lesser.
@@ -92,7 +92,7 @@ func (p *peers) announce(database string, c change) {
 func (k *Keeper) sendNotices(send func([]byte)) {
 	p := &k.peers
 	sender, number := rand.Uint64(), uint64(0)
-	repeat := time.NewTicker(repeatEvery)
+	repeat := time.NewTicker(repeatInterval)
 	defer repeat.Stop()
 	for {
 		select {
@@ -122,9 +122,9 @@ func (k *Keeper) Receive(packet []byte) bool {
 	if !ok {
 		return false
 	}
-	if k.peers.missed(n) {
-		for _, d := range k.all() {
-			d.invalidate()
+	if k.peers.detectGap(n) {
+		for _, d := range k.allDatabases() {
+			d.invalidateLocal()
 		}
 		return true
 	}
@@ -136,13 +136,13 @@ func (k *Keeper) Receive(packet []byte) bool {
 	case n.change == keepsCatalog:
 		d.changes.Add(1)
 	default:
-		d.invalidate()
+		d.invalidateLocal()
 	}
 	return true
 }
 
-// missed records a notice, and reports whether an earlier one of its sender has not arrived.
-func (p *peers) missed(n notice) bool {
+// detectGap records a notice, and reports whether an earlier one of its sender has not arrived.
+func (p *peers) detectGap(n notice) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	latest, known := p.latest[n.sender]

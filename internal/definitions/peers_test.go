@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-func idleKeeper(t testing.TB) *Keeper {
+func newIdleKeeper(t testing.TB) *Keeper {
 	ctx, cancel := context.WithCancel(t.Context())
 	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})})
 	t.Cleanup(func() { cancel(); k.Wait() })
@@ -19,7 +19,7 @@ func idleKeeper(t testing.TB) *Keeper {
 }
 
 func TestDDLReachesOtherProxies(t *testing.T) {
-	here, there := idleKeeper(t), idleKeeper(t)
+	here, there := newIdleKeeper(t), newIdleKeeper(t)
 	var lose atomic.Int32 // so many packets
 	here.Share(func(packet []byte) {
 		if pid, _, _ := wire.CancelRequest(packet); pid != 0 {
@@ -49,7 +49,7 @@ func TestDDLReachesOtherProxies(t *testing.T) {
 	expect("lost notice", func() { here.Database("a").Stale() }, false, false)
 
 	a.catalog.Store(new(route.Catalog))
-	if time.Sleep(2 * repeatEvery); a.Catalog() == nil {
+	if time.Sleep(2 * repeatInterval); a.Catalog() == nil {
 		t.Error("a repeated number invalidated the catalog")
 	}
 }
@@ -57,7 +57,7 @@ func TestDDLReachesOtherProxies(t *testing.T) {
 func FuzzReceive(f *testing.F) {
 	f.Add(notice{1, 2, staleCatalog, "db"}.encode())
 	f.Add(noticeMagic)
-	k := idleKeeper(f)
+	k := newIdleKeeper(f)
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		n, ok := decodeNotice(packet)
 		if k.Receive(packet) != ok || ok && len(packet) <= maxNoticeLen && string(n.encode()) != string(packet) {

@@ -16,9 +16,9 @@ import (
 // A map is loaded from a follower, because its replay position says exactly which commits its snapshots show.
 
 const (
-	maxMapLoads = 2               // at the same time, over all databases
-	mapPatience = 1 * time.Second // for a follower to replay the last catalog change, in one attempt
-	mapTimeout  = time.Minute     // for the queries
+	maxMapLoads      = 2               // at the same time, over all databases
+	mapReplayTimeout = 1 * time.Second // for a follower to replay the last catalog change, in one attempt
+	mapTimeout       = time.Minute     // for the queries
 )
 
 var errOutdatedMap = errors.New("the catalog changed during the load")
@@ -49,25 +49,25 @@ func (d *Database) runMapper() {
 			continue
 		}
 		d.mu.Lock()
-		login := d.loginLocked()
+		login := d.chooseLoginLocked()
 		d.mu.Unlock()
 		took, err := k.installMap(load, login)
 
-		pause := min(loadShare*took, max(respite, took))
+		pause := min(pauseFactor*took, max(maxPause, took))
 		switch {
 		case err == nil:
 			failures, warned = 0, false
 		case errors.Is(err, errBehind): // it has waited already
 		case errors.Is(err, errOutdatedMap):
 			failures++
-			pause = max(pause, min(time.Millisecond<<min(failures, 10), respite))
+			pause = max(pause, min(time.Millisecond<<min(failures, 10), maxPause))
 		default:
 			failures++
-			pause = min(retryAfter<<min(failures-1, 10), 5*respite)
-			if Refuses(err) || dropped(err) {
-				d.load() // the catalog's loader finds another login, or that the database is gone
+			pause = min(retryDelay<<min(failures-1, 10), 5*maxPause)
+			if Refuses(err) || isDatabaseMissing(err) {
+				d.startFullLoad() // the catalog's loader finds another login, or that the database is gone
 			}
-			if failures >= leaderTries && !warned && !dropped(err) && k.ctx.Err() == nil {
+			if failures >= triesPerLeaderTry && !warned && !isDatabaseMissing(err) && k.ctx.Err() == nil {
 				warned = true
 				k.o.Log.Warn("the list of tables could not be loaded from a follower: reads wait for all commits meanwhile",
 					"database", d.name, "user", login.User, "error", err)
@@ -97,7 +97,7 @@ func (d *Database) awaitMapRequest() bool {
 // installMap makes one attempt, and returns how long the queries took.
 func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
 	k.o.Watch.Want(load.From) // nobody waits for a map, so a modest rate of samples is enough
-	follower := k.awaitFollower(k.ctx, mapPatience, lagwatch.Need{Node: placement.NoNode}, load.From)
+	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind
 	}
@@ -126,7 +126,7 @@ func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time
 
 // queryMap returns a follower's map, and its replay position before the queries.
 func (k *Keeper) queryMap(ctx context.Context, follower int, login backend.Login) (*freshness.Map, lsn.LSN, error) {
-	login.Params, login.Verify = params, k.o.Watch.Verifier(follower)
+	login.Params, login.Verify = loadParams, k.o.Watch.Verifier(follower)
 	line, err := backend.Open(ctx, k.o.Board.View().Nodes[follower].Address, login)
 	if err != nil {
 		return nil, 0, err

@@ -36,9 +36,9 @@ func (o streamObserver) MapNeeded() { o.loadMap() }
 type streamedChanges struct {
 	last lsn.Position // of the last change
 	xids []uint32     // transactions that no load is known to have seen
-	// unnamed is set if xids lacks such a transaction. A follower's position still proves that it has the
+	// xidsIncomplete is set if xids lacks such a transaction. A follower's position still proves that it has the
 	// change, but the leader cannot be checked.
-	unnamed bool
+	xidsIncomplete bool
 	// refresh makes the next periodic refresh run. It is set by temporary tables, because a new type in the
 	// same transaction can look like a part of them, and by a load from the leader that could not be checked.
 	refresh bool
@@ -50,7 +50,7 @@ const maxXIDs = 1024
 func (s *streamedChanges) add(at lsn.Position, xid uint32) {
 	s.last = at
 	if xid == 0 || len(s.xids) == maxXIDs {
-		s.unnamed = true
+		s.xidsIncomplete = true
 	} else {
 		s.xids = append(s.xids, xid)
 	}
@@ -62,17 +62,17 @@ func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { retu
 // endLoad records a load that has seen the first count transactions.
 func (s *streamedChanges) endLoad(count int, fromLeader bool) {
 	s.xids = s.xids[count:]
-	s.refresh = s.refresh || s.unnamed && fromLeader
-	s.unnamed = s.unnamed && len(s.xids) > 0
+	s.refresh = s.refresh || s.xidsIncomplete && fromLeader
+	s.xidsIncomplete = s.xidsIncomplete && len(s.xids) > 0
 }
 
 // refresh loads the catalog again, unless the WAL stream would have reported a change.
 func (d *Database) refresh() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !d.freshness.Watched() || d.mu.streamed.refresh || time.Since(d.mu.loaded) >= refreshRare {
+	if !d.freshness.Watched() || d.mu.streamed.refresh || time.Since(d.mu.loadedAt) >= streamingRefreshInterval {
 		d.mu.streamed.refresh = false
-		d.loadLocked()
+		d.startFullLoadLocked()
 	}
 }
 
@@ -81,7 +81,7 @@ var errNotVisible = errors.New("the leader does not show the last catalog change
 // awaitVisible waits, not for long, until transactions have ended on the leader. The stream shows a commit as soon as
 // it is flushed, but snapshots on the leader show it only after the synchronous standbys have confirmed it. A
 // transaction holds the lock on its own ID until then.
-func awaitVisible(ctx context.Context, ask asker, xids []uint32) error {
+func awaitVisible(ctx context.Context, ask queryFunc, xids []uint32) error {
 	if len(xids) == 0 {
 		return nil
 	}
@@ -90,7 +90,7 @@ func awaitVisible(ctx context.Context, ask asker, xids []uint32) error {
 		list[i] = strconv.FormatUint(uint64(xid), 10)
 	}
 	sql := "SELECT 1 FROM pg_catalog.pg_locks WHERE granted AND transactionid OPERATOR(pg_catalog.=) ANY ('{" + strings.Join(list, ",") + "}'::pg_catalog.xid[])"
-	for pause := time.Millisecond; pause < patience; pause *= 2 {
+	for pause := time.Millisecond; pause < catchUpTimeout; pause *= 2 {
 		if running, err := ask(sql); err != nil || len(running) == 0 {
 			return err
 		}

@@ -91,7 +91,7 @@ func TestCommitsMarkTheirTables(t *testing.T) {
 		{"ALTER ROLE app CONNECTION LIMIT 98", cluster},
 		{"ALTER TABLE plain ENABLE ROW LEVEL SECURITY", ddl},
 	} {
-		before, generation := h.settle(h.db), h.db.Generation()
+		before, generation := h.awaitLoaded(h.db), h.db.Generation()
 		h.exec(c.sql)
 		want := c.want
 		if want == ddl || want == cluster {
@@ -103,7 +103,7 @@ func TestCommitsMarkTheirTables(t *testing.T) {
 		if invalidated := h.db.Generation() != generation; invalidated != (c.want == ddl) {
 			t.Errorf("%s\ninvalidates the catalog: %v", c.sql, invalidated)
 		}
-		if h.settle(h.db); h.changedSince(h.db, before, allTables) != want {
+		if h.awaitLoaded(h.db); h.changedSince(h.db, before, allTables) != want {
 			t.Errorf("%s\nchanges other tables after the map is loaded", c.sql)
 		}
 	}
@@ -120,7 +120,7 @@ CREATE VIEW by_function AS SELECT hidden(1, 1); CREATE VIEW above AS TABLE by_fu
 CREATE VIEW by_catalog AS SELECT relname FROM pg_class; CREATE VIEW by_native AS SELECT native(id, 1) FROM quiet
 CREATE POLICY p ON guarded USING (hidden(id, 1))
 CREATE ACCESS METHOD other TYPE TABLE HANDLER heap_tableam_handler; CREATE TABLE by_method() USING other`)
-	before := h.settle(h.db)
+	before := h.awaitLoaded(h.db)
 	h.exec("INSERT INTO hot VALUES (1)")
 	const want = "by_function above by_operator by_catalog guarded by_method"
 	if got := h.changedSince(h.db, before, want+" by_native quiet"); got != want {
@@ -152,9 +152,9 @@ func TestTemporaryTablesDoNotPreventLoads(t *testing.T) {
 		}
 	}()
 	h.exec("CREATE TABLE hot(id int)")
-	before := h.sync()
+	before := h.flushAndDecode()
 	h.exec("INSERT INTO hot VALUES (1)") // before the map knows the table
-	h.settle(h.db)
+	h.awaitLoaded(h.db)
 	stat, generation := h.stream.Stat(), h.db.Generation()
 	time.Sleep(time.Second)
 	if got := h.changedSince(h.db, before, "hot quiet"); got != "hot" {
@@ -178,10 +178,10 @@ func TestDatabasesAreTrackedByOID(t *testing.T) {
 	h.exec("CREATE DATABASE a\nCREATE DATABASE b")
 	write("a", "CREATE TABLE one(); CREATE TABLE two()")
 	write("b", "CREATE TABLE one(); CREATE TABLE two()")
-	a := h.enter("a")
+	a := h.logIn("a")
 	expect := func(database, want string) {
 		t.Helper()
-		before := h.settle(a)
+		before := h.awaitLoaded(a)
 		write(database, "INSERT INTO one DEFAULT VALUES")
 		if got := h.changedSince(a, before, "one two *"); got != want {
 			t.Errorf("a write in %s changes %q in a, want %q", database, got, want)
@@ -189,7 +189,7 @@ func TestDatabasesAreTrackedByOID(t *testing.T) {
 	}
 	expect("a", "one *")
 	expect("b", "")
-	if h.settle(h.db); h.stream.Stat().Mapped != 2 {
+	if h.awaitLoaded(h.db); h.stream.Stat().Mapped != 2 {
 		t.Errorf("%d maps, want none for the database without clients", h.stream.Stat().Mapped)
 	}
 
@@ -203,7 +203,7 @@ func TestDatabasesAreTrackedByOID(t *testing.T) {
 
 	h.exec("DROP DATABASE a WITH (FORCE)\nCREATE DATABASE a TEMPLATE c")
 	pgtest.Must(t, h.cluster.WaitStreaming(pgtest.Soon(t)))
-	pgtest.Eventually(t, "the new database has a map", func() bool { h.sync(); return h.enter("a").Freshness().Watched() })
+	pgtest.Eventually(t, "the new database has a map", func() bool { h.flushAndDecode(); return h.logIn("a").Freshness().Watched() })
 	expect("a", "one *")
 }
 
@@ -212,14 +212,14 @@ func TestGapCountsAsWrite(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t)
 	h.exec("CREATE TABLE one(); CREATE TABLE two()")
-	before, generation := h.settle(h.db), h.db.Generation()
+	before, generation := h.awaitLoaded(h.db), h.db.Generation()
 	h.stream.Enable(false)
 	pgtest.Eventually(t, "the stream has stopped", func() bool { return h.stream.Decoded().IsZero() })
 	open := h.connect("postgres")
 	h.execOn(open, "BEGIN; INSERT INTO one DEFAULT VALUES")
 	h.exec("INSERT INTO one SELECT FROM generate_series(1, 1000)")
 	h.stream.Enable(true)
-	after := h.settle(h.db)
+	after := h.awaitLoaded(h.db)
 	if got := h.changedSince(h.db, before, "one two"); got != "one two" || h.db.Generation() == generation {
 		t.Errorf("the gap changes %q, and the generation from %d to %d", got, generation, h.db.Generation())
 	}
@@ -234,10 +234,10 @@ func TestCatalogLoadsWithoutFollower(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t)
 	h.exec("CREATE TABLE quiet()")
-	h.settle(h.db)
+	h.awaitLoaded(h.db)
 	pgtest.Must(t, h.cluster.Followers()[0].PauseReplay(pgtest.Soon(t)))
 	h.exec("CREATE TABLE first()")
-	before := h.sync()
+	before := h.flushAndDecode()
 	pgtest.Eventually(t, "the catalog is loaded", func() bool { return h.db.Catalog() != nil })
 	if !h.db.Catalog().Has("first") {
 		t.Error("the catalog came from the follower")

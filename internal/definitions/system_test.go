@@ -32,7 +32,7 @@ func TestSystemViews(t *testing.T) {
 		t.Error("the two parts are not the whole")
 	}
 
-	lastEdition.Store(nil)
+	cachedSystemViews.Store(nil)
 	const ownOperator = "CREATE OPERATOR public.< (leftarg = oid, rightarg = oid, function = oideq); SET search_path = public, pg_catalog;"
 	const replace = "CREATE OR REPLACE VIEW pg_catalog.pg_group AS SELECT rolname AS groname, oid AS grosysid, '{}'::oid[] AS grolist FROM pg_authid"
 	for _, step := range []struct {
@@ -49,7 +49,7 @@ func TestSystemViews(t *testing.T) {
 	} {
 		run(step.before)
 		written = 0
-		p, err := whole(ask)
+		p, err := loadWhole(ask)
 		pgtest.Must(t, err)
 		if kind := route.Classify([]byte("TABLE pg_group"), true, p.catalog).Kind; kind != step.kind || written != step.written {
 			t.Errorf("after %q: %v, written out %d times; want %v, %d", step.before, kind, written, step.kind, step.written)

@@ -15,12 +15,12 @@ const maxBacklog = 1 << 18
 // and a steady flow of temporary tables would look like catalog changes during every load.
 type backlog struct {
 	since     lsn.LSN // it has all commits that end after this position
-	databases map[uint32]*activity
+	databases map[uint32]*databaseBacklog
 	size      int
 }
 
-// activity is the backlog of one database.
-type activity struct {
+// databaseBacklog is the backlog of one database.
+type databaseBacklog struct {
 	since   lsn.LSN
 	last    lsn.LSN
 	files   map[uint32]lsn.LSN // the last write to each file
@@ -37,12 +37,12 @@ const (
 func (b *backlog) reset(at lsn.LSN) { *b = backlog{since: at} }
 
 // restart begins a database's backlog at a position.
-func (b *backlog) restart(oid uint32, at lsn.LSN) *activity {
+func (b *backlog) restart(oid uint32, at lsn.LSN) *databaseBacklog {
 	b.remove(oid)
 	if b.databases == nil {
-		b.databases = make(map[uint32]*activity)
+		b.databases = make(map[uint32]*databaseBacklog)
 	}
-	a := &activity{since: at, last: at, files: make(map[uint32]lsn.LSN), size: activitySize}
+	a := &databaseBacklog{since: at, last: at, files: make(map[uint32]lsn.LSN), size: activitySize}
 	b.databases[oid] = a
 	b.size += a.size
 	return a
@@ -55,12 +55,12 @@ func (b *backlog) remove(oid uint32) {
 	}
 }
 
-// of returns a database's backlog, which may be empty.
-func (b *backlog) of(oid uint32) *activity {
+// forDatabase returns a database's backlog, which may be empty.
+func (b *backlog) forDatabase(oid uint32) *databaseBacklog {
 	if a := b.databases[oid]; a != nil {
 		return a
 	}
-	return &activity{since: b.since, last: b.since}
+	return &databaseBacklog{since: b.since, last: b.since}
 }
 
 func (b *backlog) add(oid uint32, c *wal.Commit) {

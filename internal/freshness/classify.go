@@ -77,7 +77,7 @@ func (r *rowCounts) add(c *wal.Change, sign int64) {
 
 // lastDefinitionChange returns the last commit of a backlog that changes a definition, or the zero Commit. It
 // adds the relations of all such commits to created.
-func (m *Map) lastDefinitionChange(a *activity, created *relationSet) (last wal.Commit) {
+func (m *Map) lastDefinitionChange(a *databaseBacklog, created *relationSet) (last wal.Commit) {
 	for i := range a.commits {
 		if c := &a.commits[i]; m.classify(c, created, true) == definitionChange {
 			created.add(c.Relations)

@@ -16,37 +16,37 @@ import (
 // keyCount is the number of different values of route.RelationKey.
 const keyCount = 1 << 16
 
-// mark is an LSN that one writer raises and any goroutine reads.
-type mark struct{ at atomic.Uint64 }
+// watermark is an LSN that one writer raises and any goroutine reads.
+type watermark struct{ at atomic.Uint64 }
 
-func (m *mark) get() lsn.LSN { return lsn.LSN(m.at.Load()) }
+func (m *watermark) get() lsn.LSN { return lsn.LSN(m.at.Load()) }
 
-func (m *mark) raise(to lsn.LSN) {
+func (m *watermark) raise(to lsn.LSN) {
 	if to > m.get() {
 		m.at.Store(uint64(to))
 	}
 }
 
-// run is the state of one uninterrupted stream. All marks of a commit are raised before decoded passes it.
-type run struct {
-	timeline uint32
-	decoded  mark
-	cluster  mark // the last commit that counts as a write to every table; at first the start of the stream
-	shared   mark // the last write to a shared catalog
-	last     mark // the last commit
+// streamState is the state of one uninterrupted stream. All marks of a commit are raised before decoded passes it.
+type streamState struct {
+	timeline    uint32
+	decoded     watermark
+	clusterWide watermark // the last commit that counts as a write to every table; at first the start of the stream
+	shared      watermark // the last write to a shared catalog
+	last        watermark // the last commit
 
 	// tables is indexed by relation key plus the database's offset. Tables that collide share a mark.
-	tables [keyCount]mark
+	tables [keyCount]watermark
 }
 
 // binding ties a database's name to its OID during one run.
 type binding struct {
-	run       *run
-	oid       uint32
-	offset    uint16
-	relations *Map
-	whole     mark // the last commit that counts as a write to every table of the database
-	last      mark // the last commit that wrote to the database
+	run          *streamState
+	oid          uint32
+	offset       uint16
+	relations    *Map
+	databaseWide watermark // the last commit that counts as a write to every table of the database
+	last         watermark // the last commit that wrote to the database
 
 	// The other fields are protected by Tracker.mu.
 
@@ -87,7 +87,7 @@ func (b *binding) lastChange(f *route.Footprint) lsn.LSN {
 	if !f.Known {
 		return b.lastWrite()
 	}
-	at := max(b.run.cluster.get(), b.whole.get())
+	at := max(b.run.clusterWide.get(), b.databaseWide.get())
 	for _, key := range f.Keys[:f.Count] {
 		if b.relations.isOpaque(key) {
 			return b.lastWrite()
@@ -102,7 +102,7 @@ func (b *binding) lastWrite() lsn.LSN {
 	if b.relations.otherStorage {
 		return b.run.last.get() // a commit without heap records does not name its database
 	}
-	return max(b.run.cluster.get(), b.run.shared.get(), b.last.get())
+	return max(b.run.clusterWide.get(), b.run.shared.get(), b.last.get())
 }
 
 // Watched reports whether the stream reports the database's catalog changes as they happen.

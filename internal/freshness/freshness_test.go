@@ -29,8 +29,8 @@ func (*countingObserver) MapNeeded()                            {}
 
 func tableName(i int) string { return "t" + strconv.Itoa(i) }
 
-// mapOf returns a map in which table i has OID firstFile+i and the file files[i]. The view v reads table 0.
-func mapOf(files []uint32) *Map {
+// newTestMap returns a map in which table i has OID firstFile+i and the file files[i]. The view v reads table 0.
+func newTestMap(files []uint32) *Map {
 	relations := []relation{{oid: classFile, file: classFile, name: "pg_class", class: systemCatalog}, {oid: 19999, name: "v", class: ordinaryRelation}}
 	for i, file := range files {
 		relations = append(relations, relation{oid: uint32(firstFile + i), file: file, name: tableName(i), class: ordinaryRelation})
@@ -43,23 +43,23 @@ func footprint(name string) *route.Footprint {
 	return &route.Footprint{Keys: [23]uint16{route.RelationKey(name)}, Count: 1, Known: true}
 }
 
-func at(l lsn.LSN) lsn.Position { return lsn.Position{Timeline: 1, LSN: l} }
+func positionAt(l lsn.LSN) lsn.Position { return lsn.Position{Timeline: 1, LSN: l} }
 
-func write(end lsn.LSN, file uint32) *wal.Commit {
+func newWriteCommit(end lsn.LSN, file uint32) *wal.Commit {
 	return &wal.Commit{End: end, XID: 1, Changes: []wal.Change{{File: wal.File{Database: testDatabase, Number: file}, Updates: 1}}}
 }
 
-func record(t *Tracker, c *wal.Commit) {
+func recordAndAdvance(t *Tracker, c *wal.Commit) {
 	t.Record(c)
 	t.Advance(c.End)
 }
 
-// mapped returns a tracker that has started at LSN 1, and a database with two tables.
-func mapped(tb testing.TB) (*Tracker, *Database) {
+// newMappedTracker returns a tracker that has started at LSN 1, and a database with two tables.
+func newMappedTracker(tb testing.TB) (*Tracker, *Database) {
 	tracker := &Tracker{}
 	d := tracker.NewDatabase(&countingObserver{})
-	tracker.Start(at(1))
-	if load, _ := d.NeededLoad(); !load.Install(mapOf([]uint32{firstFile, firstFile + 1}), 1) {
+	tracker.Start(positionAt(1))
+	if load, _ := d.NeededLoad(); !load.Install(newTestMap([]uint32{firstFile, firstFile + 1}), 1) {
 		tb.Fatal("the map was not installed")
 	}
 	return tracker, d
@@ -76,7 +76,7 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		tracker := &Tracker{}
 		d := tracker.NewDatabase(&countingObserver{})
-		tracker.Start(at(1))
+		tracker.Start(positionAt(1))
 		history := []state{{1, [4]uint32{firstFile, firstFile + 1, firstFile + 2, firstFile + 3}}}
 		var written [4]lsn.LSN
 		var pending func()
@@ -86,7 +86,7 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 			table := rng.IntN(len(written))
 			switch n := rng.IntN(100); {
 			case n < 4: // the table gets another file, or another table's name
-				c := write(now.at, classFile)
+				c := newWriteCommit(now.at, classFile)
 				c.Invalidates, c.Relations = true, []uint32{uint32(firstFile + table)}
 				if other := rng.IntN(len(written)); n < 2 {
 					now.files[table], c.CreatesStorage = uint32(30000+now.at), true
@@ -94,21 +94,21 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 					now.files[table], now.files[other], written[other] = now.files[other], now.files[table], now.at
 				}
 				written[table] = now.at
-				record(tracker, c)
+				recordAndAdvance(tracker, c)
 			case n < 5:
 				tracker.Stop()
 				written[table] = now.at
-				tracker.Start(at(now.at))
+				tracker.Start(positionAt(now.at))
 			case n < 6:
 				written[table] = now.at
-				record(tracker, &wal.Commit{End: now.at, Incomplete: true})
+				recordAndAdvance(tracker, &wal.Commit{End: now.at, Incomplete: true})
 			case n < 30: // a temporary table
-				c := write(now.at, classFile)
+				c := newWriteCommit(now.at, classFile)
 				c.Invalidates, c.Relations = true, []uint32{uint32(90000 + now.at)}
-				record(tracker, c)
+				recordAndAdvance(tracker, c)
 			default:
 				written[table] = now.at
-				record(tracker, write(now.at, now.files[table]))
+				recordAndAdvance(tracker, newWriteCommit(now.at, now.files[table]))
 			}
 			history = append(history, now)
 
@@ -118,10 +118,10 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 			} else if load, needed := d.NeededLoad(); needed && pending == nil {
 				before := max(0, len(history)-1-rng.IntN(8))
 				snapshot := history[before+rng.IntN(len(history)-before)]
-				pending = func() { load.Install(mapOf(snapshot.files[:]), history[before].at) }
+				pending = func() { load.Install(newTestMap(snapshot.files[:]), history[before].at) }
 			}
 			for i, name := range []string{"t0", "t1", "t2", "t3", "v"} {
-				need, ok := d.Reduce(at(now.at), footprint(name))
+				need, ok := d.Reduce(positionAt(now.at), footprint(name))
 				if want := written[i%4]; !ok || need.LSN < want || need.LSN > now.at {
 					t.Fatalf("seed %d at %d: %s needs %d, %v; it was written at %d", seed, now.at, name, need.LSN, ok, want)
 				} else if total++; need.LSN == want {
@@ -136,36 +136,36 @@ func TestReduceNeverMissesAWrite(t *testing.T) {
 }
 
 func TestReduceNeedsTheDecodedTimeline(t *testing.T) {
-	tracker, d := mapped(t)
-	record(tracker, write(10, firstFile))
+	tracker, d := newMappedTracker(t)
+	recordAndAdvance(tracker, newWriteCommit(10, firstFile))
 	for _, c := range []struct {
 		need, want lsn.Position
 		ok         bool
 	}{
-		{at(10), at(1), true},
-		{at(11), at(11), false},
+		{positionAt(10), positionAt(1), true},
+		{positionAt(11), positionAt(11), false},
 		{lsn.Position{Timeline: 2, LSN: 5}, lsn.Position{Timeline: 2, LSN: 5}, false},
 	} {
 		if got, ok := d.Reduce(c.need, footprint("t1")); got != c.want || ok != c.ok {
 			t.Errorf("%v: %v, %v", c.need, got, ok)
 		}
 	}
-	if got, _ := d.Reduce(at(7), footprint("t0")); got != at(7) {
+	if got, _ := d.Reduce(positionAt(7), footprint("t0")); got != positionAt(7) {
 		t.Errorf("a later commit raised the position to %v", got)
 	}
 	f := footprint("t0")
-	if allocations := testing.AllocsPerRun(10, func() { d.Reduce(at(10), f) }); allocations > 0 {
+	if allocations := testing.AllocsPerRun(10, func() { d.Reduce(positionAt(10), f) }); allocations > 0 {
 		t.Errorf("%v allocations", allocations)
 	}
 	tracker.Stop()
-	if _, ok := d.Reduce(at(10), f); ok {
+	if _, ok := d.Reduce(positionAt(10), f); ok {
 		t.Error("reduced without a stream")
 	}
 }
 
 // TestConcurrentReaders checks that a reader that sees a position also sees the marks up to it, while maps come and go.
 func TestConcurrentReaders(t *testing.T) {
-	tracker, d := mapped(t)
+	tracker, d := newMappedTracker(t)
 	const last = 20000
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -177,11 +177,11 @@ func TestConcurrentReaders(t *testing.T) {
 			}
 		}
 	})
-	m := mapOf([]uint32{firstFile})
+	m := newTestMap([]uint32{firstFile})
 	for end := lsn.LSN(2); end <= last; end++ {
-		c := write(end, firstFile)
+		c := newWriteCommit(end, firstFile)
 		c.DropsStorage = end%10 == 0
-		record(tracker, c)
+		recordAndAdvance(tracker, c)
 		if load, needed := d.NeededLoad(); needed && end%10 == 5 {
 			load.Install(m, end)
 		}
@@ -193,18 +193,18 @@ func TestBacklogIsBounded(t *testing.T) {
 	tracker := &Tracker{}
 	observer := &countingObserver{}
 	d := tracker.NewDatabase(observer)
-	tracker.Start(at(1))
+	tracker.Start(positionAt(1))
 	early, _ := d.NeededLoad()
 	end := lsn.LSN(1)
 	for range 2 * maxBacklog / activitySize {
 		end++
-		c := write(end, firstFile)
+		c := newWriteCommit(end, firstFile)
 		c.Changes[0].Database = uint32(end)
-		if record(tracker, c); len(tracker.backlog.databases) > maxBacklog/activitySize {
+		if recordAndAdvance(tracker, c); len(tracker.backlog.databases) > maxBacklog/activitySize {
 			t.Fatalf("the backlog has %d databases", len(tracker.backlog.databases))
 		}
 	}
-	m, changes := mapOf([]uint32{firstFile}), observer.changes
+	m, changes := newTestMap([]uint32{firstFile}), observer.changes
 	if early.Install(m, 1) {
 		t.Error("a map that is older than the backlog was installed")
 	}
@@ -247,17 +247,17 @@ func FuzzLoadMap(f *testing.F) {
 }
 
 func BenchmarkReduce(b *testing.B) {
-	tracker, d := mapped(b)
-	record(tracker, write(10, firstFile))
+	tracker, d := newMappedTracker(b)
+	recordAndAdvance(tracker, newWriteCommit(10, firstFile))
 	for f := footprint("t1"); b.Loop(); {
-		d.Reduce(at(10), f)
+		d.Reduce(positionAt(10), f)
 	}
 }
 
 func BenchmarkRecord(b *testing.B) {
-	tracker, _ := mapped(b)
-	for c := write(1, firstFile); b.Loop(); c.End++ {
-		record(tracker, c)
+	tracker, _ := newMappedTracker(b)
+	for c := newWriteCommit(1, firstFile); b.Loop(); c.End++ {
+		recordAndAdvance(tracker, c)
 	}
 }
 
@@ -268,7 +268,7 @@ func BenchmarkNewMap(b *testing.B) {
 	}
 	b.Run(fmt.Sprint(len(files), " tables"), func(b *testing.B) {
 		for b.Loop() {
-			mapOf(files)
+			newTestMap(files)
 		}
 	})
 }

@@ -12,7 +12,7 @@ type Load struct {
 	From lsn.Position
 
 	database *Database
-	run      *run
+	run      *streamState
 }
 
 // NeededLoad returns the next attempt, or false if the map is current or there is no stream.
@@ -26,7 +26,7 @@ func (d *Database) NeededLoad() (Load, bool) {
 	}
 	from := t.backlog.since
 	if b != nil {
-		a := t.backlog.of(b.oid)
+		a := t.backlog.forDatabase(b.oid)
 		from = max(a.since, b.relations.lastDefinitionChange(a, &b.created).End)
 	}
 	return Load{From: lsn.Position{Timeline: r.timeline, LSN: from}, database: d, run: r}, true
@@ -43,7 +43,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	}
 	t.stat.MapLoads++
 	t.shared = m.shared // a file number never changes its meaning, so even an outdated list is safe
-	a, old := t.backlog.of(m.oid), d.binding.Load()
+	a, old := t.backlog.forDatabase(m.oid), d.binding.Load()
 	if other := t.byOID[m.oid]; replayed < a.since || other != nil && other != d || old != nil && (old.oid != m.oid || !old.outdated) {
 		return false
 	}
@@ -56,10 +56,10 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	}
 	b.last.raise(a.last)
 	if b.outdated = changed > replayed; b.outdated {
-		b.whole.raise(a.last)
+		b.databaseWide.raise(a.last)
 	} else {
 		b.created = relationSet{}
-		b.whole.raise(changed)
+		b.databaseWide.raise(changed)
 		for number, at := range a.files {
 			b.markFile(number, at)
 		}

@@ -38,7 +38,7 @@ func (s Scope) String() string { return [...]string{"none", "tables", "database"
 // Tracker follows the commits of one cluster. Its zero value is ready to use. One goroutine calls Start, Record,
 // Advance and Stop; any goroutine may call the other methods.
 type Tracker struct {
-	run atomic.Pointer[run] // nil while there is no stream
+	run atomic.Pointer[streamState] // nil while there is no stream
 
 	mu        sync.Mutex
 	databases []*Database
@@ -94,8 +94,8 @@ func (t *Tracker) Decoded() lsn.Position {
 func (t *Tracker) Start(at lsn.Position) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	r := &run{timeline: at.Timeline}
-	r.cluster.raise(at.LSN)
+	r := &streamState{timeline: at.Timeline}
+	r.clusterWide.raise(at.LSN)
 	r.last.raise(at.LSN)
 	r.decoded.raise(at.LSN)
 	t.shared = nil
@@ -122,13 +122,13 @@ func (t *Tracker) Record(c *wal.Commit) {
 	r.last.raise(c.End)
 	scope := max(t.recordShared(r, c), t.recordLocal(r, c))
 	if scope == ScopeCluster {
-		r.cluster.raise(c.End)
+		r.clusterWide.raise(c.End)
 	}
 	t.stat.Commits[scope]++
 }
 
 // recordShared handles what a commit does to all databases.
-func (t *Tracker) recordShared(r *run, c *wal.Commit) Scope {
+func (t *Tracker) recordShared(r *streamState, c *wal.Commit) Scope {
 	at := lsn.Position{Timeline: r.timeline, LSN: c.End}
 	scope := ScopeNone
 	if c.Incomplete {
@@ -156,7 +156,7 @@ func (t *Tracker) recordShared(r *run, c *wal.Commit) Scope {
 }
 
 // recordLocal handles what a commit does to its own database.
-func (t *Tracker) recordLocal(r *run, c *wal.Commit) Scope {
+func (t *Tracker) recordLocal(r *streamState, c *wal.Commit) Scope {
 	oid := c.Database
 	if i := slices.IndexFunc(c.Changes, func(x wal.Change) bool { return x.Database != 0 }); i >= 0 {
 		oid = c.Changes[i].Database
@@ -184,7 +184,7 @@ func (t *Tracker) recordLocal(r *run, c *wal.Commit) Scope {
 	case dataChange:
 	}
 	if b.outdated {
-		b.whole.raise(c.End)
+		b.databaseWide.raise(c.End)
 		t.backlog.add(oid, c)
 		return ScopeDatabase
 	}
@@ -206,7 +206,7 @@ func (b *binding) markFile(number uint32, at lsn.LSN) Scope {
 		}
 		return ScopeTables
 	case wholeDatabaseFile, unmappedFile, definitionCatalog:
-		b.whole.raise(at)
+		b.databaseWide.raise(at)
 		return ScopeDatabase
 	default:
 		return ScopeNone

@@ -17,32 +17,32 @@ type Acknowledged struct {
 	ends []lsn.Position
 	// Something was acknowledged by this instant without its position being known.
 	// The leader's position, as of later, covers it. 0: nothing.
-	unknown topology.Instant
+	unresolvedAt topology.Instant
 	// The last of these on each of the latest timelines.
-	unplaced []commit
+	unresolved []unresolvedCommit
 }
 
-// commit is one whose position was not learnt when it was acknowledged.
-type commit struct {
+// unresolvedCommit is one whose position was not learnt when it was acknowledged.
+type unresolvedCommit struct {
 	timeline uint32
 	at       topology.Instant
 }
 
-// maxEnds is how many timelines are remembered.
-const maxEnds = 4
+// maxTimelines is how many timelines are remembered.
+const maxTimelines = 4
 
 // UpTo notes a commit whose position is known.
 func (a *Acknowledged) UpTo(p lsn.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.raise(p)
+	a.raiseLocked(p)
 }
 
-// raise has ends cover p, too; mu is held.
-func (a *Acknowledged) raise(p lsn.Position) {
+// raiseLocked has ends cover p, too; mu is held.
+func (a *Acknowledged) raiseLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
-		a.ends = append(a.ends[max(0, n+1-maxEnds):], p)
+		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
 		return
 	}
 	for i := n - 1; i >= 0; i-- { // nearly always the last
@@ -55,50 +55,50 @@ func (a *Acknowledged) raise(p lsn.Position) {
 
 // Unseen notes a commit whose position is not known.
 func (a *Acknowledged) Unseen(timeline uint32, at topology.Instant) {
-	c := commit{timeline, at}
+	c := unresolvedCommit{timeline, at}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.unknown = max(a.unknown, c.at)
-	for i := range a.unplaced {
-		if o := &a.unplaced[i]; o.timeline == c.timeline {
+	a.unresolvedAt = max(a.unresolvedAt, c.at)
+	for i := range a.unresolved {
+		if o := &a.unresolved[i]; o.timeline == c.timeline {
 			o.at = max(o.at, c.at)
 			return
 		}
 	}
-	a.unplaced = append(a.unplaced[max(0, len(a.unplaced)+1-maxEnds):], c)
+	a.unresolved = append(a.unresolved[max(0, len(a.unresolved)+1-maxTimelines):], c)
 }
 
 // Elsewhere notes that others than the proxy's clients may have been told of commits by then.
 func (a *Acknowledged) Elsewhere(at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.unknown = max(a.unknown, at)
+	a.unresolvedAt = max(a.unresolvedAt, at)
 }
 
 // Told notes that p covers all that was acknowledged by at.
 func (a *Acknowledged) Told(p lsn.Position, at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.raise(p)
-	if a.unknown <= at {
-		a.unknown = 0
+	a.raiseLocked(p)
+	if a.unresolvedAt <= at {
+		a.unresolvedAt = 0
 	}
 }
 
 // Reckon finds out where commits were whose position was not learnt with them: the first
 // sample of their leader that began later covers them.
-func (a *Acknowledged) Reckon(v *topology.View) (placed []lsn.Position, unplaced []uint32) {
+func (a *Acknowledged) Reckon(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	placed = slices.Clone(a.ends)
-	for _, c := range a.unplaced {
+	resolved = slices.Clone(a.ends)
+	for _, c := range a.unresolved {
 		if at, ok := v.Written(c.timeline, c.at); ok {
-			placed = append(placed, at)
+			resolved = append(resolved, at)
 		} else if c.timeline < v.History.Timeline {
-			unplaced = append(unplaced, c.timeline)
+			unresolved = append(unresolved, c.timeline)
 		}
 	}
-	return placed, unplaced
+	return resolved, unresolved
 }
 
 // Latest returns what covers all that was acknowledged, but for what unknown says.
@@ -108,5 +108,5 @@ func (a *Acknowledged) Latest() (at lsn.Position, unknown topology.Instant) {
 	if n := len(a.ends); n > 0 {
 		at = a.ends[n-1]
 	}
-	return at, a.unknown
+	return at, a.unresolvedAt
 }

@@ -11,10 +11,10 @@ type Carried struct {
 
 // Carry returns what another process has to know; Settled has to be true.
 func (m *Memory) Carry() Carried {
-	return Carried{Token: m.token, Told: m.told, Lost: m.lost, Owed: m.owed}
+	return Carried{Token: m.token, Told: m.reported, Lost: m.lost, Owed: m.reportDue}
 }
 
 // Memory is what was carried.
 func (c Carried) Memory() Memory {
-	return Memory{last: none, token: c.Token, told: c.Told, lost: c.Lost, owed: c.Owed}
+	return Memory{pending: noAccess, token: c.Token, reported: c.Told, lost: c.Lost, reportDue: c.Owed}
 }

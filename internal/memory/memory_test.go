@@ -10,23 +10,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// world is a leader with two followers, all of them only numbers, and one session. Its
+// simulation is a leader with two followers, all of them only numbers, and one session. Its
 // View knows of positions only what was sampled.
-type world struct {
-	random  *rand.Rand
-	now     topology.Instant
-	applied [3]lsn.LSN // that each server has now
-	gone    [3]bool    // has left the leader's history
-	view    topology.View
+type simulation struct {
+	random   *rand.Rand
+	now      topology.Instant
+	applied  [3]lsn.LSN // that each server has now
+	diverged [3]bool    // has left the leader's history
+	view     topology.View
 
-	session  Memory
-	knows    []lsn.Position // what it has written and seen, and was not told to be lost
-	wrote    []lsn.Position // of that, its writes
-	careless bool           // the control: it goes elsewhere before its token is complete
+	session     Memory
+	observed    []lsn.Position // what it has written and seen, and was not told to be lost
+	written     []lsn.Position // of that, its writes
+	skipResolve bool           // the control: it goes elsewhere before its token is complete
 }
 
-func newWorld(seed uint64) *world {
-	w := &world{random: rand.New(rand.NewPCG(seed, 0)), session: New()}
+func newSimulation(seed uint64) *simulation {
+	w := &simulation{random: rand.New(rand.NewPCG(seed, 0)), session: New()}
 	w.view = topology.View{Nodes: make([]topology.Node, 3), History: lsn.History{Timeline: 1}}
 	for i := range w.applied {
 		w.applied[i] = 100
@@ -35,10 +35,10 @@ func newWorld(seed uint64) *world {
 	return w
 }
 
-func (w *world) tick() topology.Instant { w.now++; return w.now }
+func (w *simulation) tick() topology.Instant { w.now++; return w.now }
 
-// at is the position of a server that has applied so much of the present history.
-func (w *world) at(i int) lsn.Position {
+// position is the position of a server that has applied so much of the present history.
+func (w *simulation) position(i int) lsn.Position {
 	p := lsn.Position{Timeline: w.view.History.Timeline, LSN: w.applied[i]}
 	if i != w.view.Leader {
 		for _, a := range w.view.History.Ancestors {
@@ -52,23 +52,23 @@ func (w *world) at(i int) lsn.Position {
 }
 
 // sample publishes what a server has.
-func (w *world) sample(i int) {
+func (w *simulation) sample(i int) {
 	n := &w.view.Nodes[i]
 	n.Sampled = w.tick()
-	n.Position = w.at(i)
+	n.Position = w.position(i)
 	n.Role, n.State = topology.RoleFollower, topology.Usable
 	if i == w.view.Leader {
 		n.Role = topology.RoleLeader
 	}
-	if w.gone[i] {
+	if w.diverged[i] {
 		n.State, n.Position.Timeline = topology.Diverged, w.view.History.Timeline-1
 	}
 }
 
 // promote makes a follower the leader of a new timeline, which has what it had applied.
-func (w *world) promote(i int) {
+func (w *simulation) promote(i int) {
 	old, timeline, end := w.view.Leader, w.view.History.Timeline, w.applied[i]
-	left := lsn.Switch{Timeline: w.at(i).Timeline, End: end} // where its own history ends
+	left := lsn.Switch{Timeline: w.position(i).Timeline, End: end} // where its own history ends
 	ancestors := slices.Clone(w.view.History.Ancestors)
 	ancestors = append(slices.DeleteFunc(ancestors, func(a lsn.Switch) bool { return a.Timeline >= left.Timeline }), left)
 	reign := topology.Reign{Node: old, Timeline: timeline}
@@ -79,38 +79,38 @@ func (w *world) promote(i int) {
 	w.view.History = lsn.History{Timeline: timeline + 1, Ancestors: ancestors}
 	w.view.Leader = i
 	for j := range w.applied {
-		w.gone[j] = j != i && w.applied[j] > end
+		w.diverged[j] = j != i && w.applied[j] > end
 		w.sample(j)
 	}
 	// A server that had more is built anew from the leader before it is back.
 	for j := range w.applied {
-		if w.gone[j] {
-			w.gone[j], w.applied[j] = false, end
+		if w.diverged[j] {
+			w.diverged[j], w.applied[j] = false, end
 			w.view.Nodes[j].Watched = w.tick()
 		}
 	}
 }
 
 // restart is a crash of a follower, which may show less afterwards than before.
-func (w *world) restart(i int) {
+func (w *simulation) restart(i int) {
 	w.applied[i] -= lsn.LSN(w.random.IntN(3))
 	w.view.Nodes[i].Watched = w.tick()
 }
 
-// check is what a session does before each statement.
-func (w *world) check() {
+// checkLoss is what a session does before each statement.
+func (w *simulation) checkLoss() {
 	before := w.session
 	fate, _ := w.session.Check(&w.view, true)
 	if before.Sound(&w.view) && (fate != Kept || w.session != before) {
 		panic(fmt.Sprintf("%+v is called sound, and Check makes %+v of it", before, w.session))
 	}
 	if fate != Kept {
-		w.forget()
+		w.dropLost()
 	}
 }
 
-func (w *world) write() {
-	w.check()
+func (w *simulation) write() {
+	w.checkLoss()
 	leader, timeline := w.view.Leader, w.view.History.Timeline
 	w.applied[leader] += 1 + lsn.LSN(w.random.IntN(3))
 	at := lsn.Position{Timeline: timeline, LSN: w.applied[leader]}
@@ -119,28 +119,28 @@ func (w *world) write() {
 	} else {
 		w.session.Wrote(leader, timeline, w.tick())
 	}
-	w.knows, w.wrote = append(w.knows, at), append(w.wrote, at)
+	w.observed, w.written = append(w.observed, at), append(w.written, at)
 }
 
 // read reads on a server if the session may, and says what is wrong with the answer.
-func (w *world) read(i int) error {
+func (w *simulation) read(i int) error {
 	m := &w.session
-	w.check()
-	if m.Node() != i && !m.Settled() && !w.careless && !m.Settle(&w.view, true) {
+	w.checkLoss()
+	if m.Node() != i && !m.Settled() && !w.skipResolve && !m.Settle(&w.view, true) {
 		return nil // it waits for a sample
 	}
-	w.check()
+	w.checkLoss()
 	n := &w.view.Nodes[i]
-	at := w.at(i)
+	at := w.position(i)
 	if n.State != topology.Usable || !w.view.History.Covers(at, m.Token()) || m.Node() == i && n.Watched > m.At() {
 		return nil
 	}
-	for _, p := range w.wrote {
+	for _, p := range w.written {
 		if !w.view.History.Contains(p) {
 			return fmt.Errorf("the write at %v is lost, and the session was not told", p)
 		}
 	}
-	for _, p := range w.knows {
+	for _, p := range w.observed {
 		if kept := w.view.Kept(p); kept.LSN > at.LSN {
 			return fmt.Errorf("server %d, at %v, does not have %v", i, at, p)
 		}
@@ -150,12 +150,12 @@ func (w *world) read(i int) error {
 		timeline = at.Timeline
 	}
 	m.Saw(i, timeline, w.tick())
-	w.knows = append(w.knows, at)
+	w.observed = append(w.observed, at)
 	return nil
 }
 
-// forget drops what the session has been told to be lost.
-func (w *world) forget() {
+// dropLost drops what the session has been told to be lost.
+func (w *simulation) dropLost() {
 	kept := func(all []lsn.Position) (some []lsn.Position) {
 		for _, p := range all {
 			if w.view.History.Contains(p) {
@@ -164,11 +164,11 @@ func (w *world) forget() {
 		}
 		return some
 	}
-	w.knows, w.wrote = kept(w.knows), kept(w.wrote)
+	w.observed, w.written = kept(w.observed), kept(w.written)
 }
 
-// play lets things happen at random until an answer is wrong.
-func (w *world) play(steps int) error {
+// runSteps lets things happen at random until an answer is wrong.
+func (w *simulation) runSteps(steps int) error {
 	for range steps {
 		i := w.random.IntN(3)
 		switch what := w.random.IntN(20); {
@@ -197,15 +197,15 @@ func (w *world) play(steps int) error {
 // finds what it has written and seen, or is told that it is lost.
 func TestNeverStale(t *testing.T) {
 	for seed := range uint64(1000) {
-		if err := newWorld(seed).play(200); err != nil {
+		if err := newSimulation(seed).runSteps(200); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 	}
 	found := 0
 	for seed := range uint64(100) {
-		w := newWorld(seed)
-		w.careless = true
-		if w.play(200) != nil {
+		w := newSimulation(seed)
+		w.skipResolve = true
+		if w.runSteps(200) != nil {
 			found++
 		}
 	}

@@ -12,16 +12,16 @@ type Sight struct {
 	// Where the follower's snapshot ended after it, in an epoch; 0 if that was not asked.
 	xmax, epoch uint64
 
-	run, lastRun int // such reads since the session was on the leader, and before that
+	reads, previousReads int // such reads since the session was on the leader, and before that
 }
 
 // NoSight is that of a session that has read on no follower.
-func NoSight() Sight { return Sight{node: Nowhere} }
+func NoSight() Sight { return Sight{node: NoNode} }
 
 // Saw notes a read on a follower. xmax is where its snapshot ended after it, if that was
 // asked for behind the read (Ripe, Ask); else 0.
 func (s *Sight) Saw(node int, at topology.Instant, xmax uint64) {
-	*s = Sight{node: node, at: at, xmax: xmax, epoch: s.epoch, run: s.run + 1, lastRun: s.lastRun}
+	*s = Sight{node: node, at: at, xmax: xmax, epoch: s.epoch, reads: s.reads + 1, previousReads: s.previousReads}
 }
 
 // Node returns the follower; Nowhere if there is none.
@@ -33,7 +33,7 @@ func (s *Sight) At() topology.Instant { return s.at }
 // Ripe reports whether the next read on a follower is likely to be the last before the
 // session goes to the leader: as many came before it the last time. Then it is worth
 // asking for the follower's snapshot behind it.
-func (s *Sight) Ripe() bool { return s.run+1 == s.lastRun }
+func (s *Sight) Ripe() bool { return s.reads+1 == s.previousReads }
 
 // Ask notes the epoch in which that is asked.
 func (s *Sight) Ask(epoch uint64) { s.epoch = epoch }
@@ -46,13 +46,13 @@ func (s *Sight) Epoch() uint64 { return s.epoch }
 
 // Passed reports whether a snapshot of the leader in the epoch of v shows all that the
 // follower did. over asks a newer one than that of v.
-func (s *Sight) Passed(v *topology.View, over func(xmax, epoch uint64) bool) bool {
-	return s.node != Nowhere && s.xmax != 0 && s.epoch == v.Epoch && (v.Over.Passed(s.xmax) || over(s.xmax, v.Epoch))
+func (s *Sight) Passed(v *topology.View, leaderShows func(xmax, epoch uint64) bool) bool {
+	return s.node != NoNode && s.xmax != 0 && s.epoch == v.Epoch && (v.Over.Passed(s.xmax) || leaderShows(s.xmax, v.Epoch))
 }
 
 // Overtaken notes that the session goes on on the leader, which shows all it has seen.
 func (s *Sight) Overtaken() {
-	if s.node != Nowhere {
-		*s = Sight{node: Nowhere, lastRun: s.run}
+	if s.node != NoNode {
+		*s = Sight{node: NoNode, previousReads: s.reads}
 	}
 }

@@ -85,11 +85,11 @@ func Pick(v *topology.View, a Ask) Decision {
 	usable, best := 0, NoNode
 	total := uint(0)
 	for i := range v.Nodes {
-		if !serves(v, i, &a) {
+		if !isEligible(v, i, &a) {
 			continue
 		}
 		usable++
-		if !covers(v, i, &a) {
+		if !isFreshEnough(v, i, &a) {
 			continue
 		}
 		if i == a.Stay && !a.Return {
@@ -103,7 +103,7 @@ func Pick(v *topology.View, a Ask) Decision {
 	switch {
 	case best != NoNode:
 		if !a.Nearest && total > 0 {
-			best = drawn(v, &a, total)
+			best = pickByWeight(v, &a, total)
 		}
 		why := WhyCovers
 		if best == a.Stay {
@@ -119,8 +119,8 @@ func Pick(v *topology.View, a Ask) Decision {
 	}
 }
 
-// serves reports whether node i may serve reads as a follower.
-func serves(v *topology.View, i int, a *Ask) bool {
+// isEligible reports whether node i may serve reads as a follower.
+func isEligible(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return (n.State == topology.Usable || a.Stale && n.State == topology.Lagging) &&
 		n.Role == topology.RoleFollower && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
@@ -130,27 +130,27 @@ func serves(v *topology.View, i int, a *Ask) bool {
 func HasPatient(v *topology.View, tried uint64) bool {
 	a := Ask{Tried: tried, Patient: true}
 	for i := range v.Nodes {
-		if serves(v, i, &a) {
+		if isEligible(v, i, &a) {
 			return true
 		}
 	}
 	return false
 }
 
-// covers reports whether node i misses nothing that it must not.
-func covers(v *topology.View, i int, a *Ask) bool {
+// isFreshEnough reports whether node i misses nothing that it must not.
+func isFreshEnough(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return v.History.Covers(n.Position, a.Need) &&
 		(a.MaxAge == 0 || n.Fresh > 0 && a.Now.Since(n.Fresh) <= a.MaxAge)
 }
 
-// drawn returns the follower that is the asker's by the shares of all that will do:
+// pickByWeight returns the follower that is the asker's by the shares of all that will do:
 // Turn is a point on a line on which each has its share. So a share that grows or
 // shrinks moves few askers, and those only from or to it and its neighbours.
-func drawn(v *topology.View, a *Ask, total uint) int {
+func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	point := uint(uint64(a.Turn) * uint64(total) >> 32)
 	for i := range v.Nodes {
-		if serves(v, i, a) && covers(v, i, a) {
+		if isEligible(v, i, a) && isFreshEnough(v, i, a) {
 			if point < v.Nodes[i].Share {
 				return i
 			}
@@ -164,7 +164,7 @@ func drawn(v *topology.View, a *Ask, total uint) int {
 // new within wait: each was further behind than that when it was last sampled.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
-		if serves(v, i, &a) && v.Nodes[i].Lag <= wait {
+		if isEligible(v, i, &a) && v.Nodes[i].Lag <= wait {
 			return false
 		}
 	}
@@ -174,7 +174,7 @@ func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 // ReplaysWithin reports whether a usable follower can be expected to replay a new commit within wait.
 func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
-		if serves(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {
+		if isEligible(v, i, &a) && v.Nodes[i].ReplayDelay <= wait {
 			return true
 		}
 	}
@@ -188,7 +188,7 @@ const recentSample = 2 * time.Millisecond
 // sample would hardly show it further. That time grows with the follower's delay.
 func SampledRecently(v *topology.View, a Ask, now topology.Instant) bool {
 	for i := range v.Nodes {
-		if n := &v.Nodes[i]; serves(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {
+		if n := &v.Nodes[i]; isEligible(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {
 			return false
 		}
 	}

@@ -11,9 +11,9 @@ import (
 
 const second = topology.Instant(time.Second)
 
-// picture is a leader at 1000 and three followers: 1 has 900, 2 has 800, 3 has
+// newTestView is a leader at 1000 and three followers: 1 has 900, 2 has 800, 3 has
 // 100 and lags.
-func picture() *topology.View {
+func newTestView() *topology.View {
 	v := &topology.View{History: lsn.History{Timeline: 1}}
 	for i, at := range []lsn.LSN{1000, 900, 800, 100} {
 		v.Nodes = append(v.Nodes, topology.Node{
@@ -57,7 +57,7 @@ func TestPick(t *testing.T) {
 		},
 		{"stale", placement.Ask{Stay: -1, Stale: true, Turn: 1<<32 - 1}, placement.Decision{Node: 3, Why: placement.WhyCovers}},
 	} {
-		if got := placement.Pick(picture(), c.ask); got != c.want {
+		if got := placement.Pick(newTestView(), c.ask); got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
 		}
 	}
@@ -66,7 +66,7 @@ func TestPick(t *testing.T) {
 // TestShares: sessions are spread by share, and one without any share serves
 // only when nobody else will do.
 func TestShares(t *testing.T) {
-	v := picture()
+	v := newTestView()
 	v.Nodes[1].Share, v.Nodes[2].Share = 3000, 1000
 	count := [4]int{}
 	for turn := range uint32(4000) {
@@ -88,7 +88,7 @@ func TestShares(t *testing.T) {
 // move to it, and none moves away.
 func TestSharesGrow(t *testing.T) {
 	for grows := 1; grows <= 2; grows++ {
-		v := picture()
+		v := newTestView()
 		moves := 0
 		for turn := range uint32(1000) {
 			before := 3 - grows
@@ -112,16 +112,16 @@ func TestSharesGrow(t *testing.T) {
 
 // TestUnknownAge: a follower of which no age can be told is too old for any bound.
 func TestUnknownAge(t *testing.T) {
-	v := picture()
+	v := newTestView()
 	v.Nodes[1].Fresh, v.Nodes[2].Fresh = 0, 0
 	if d := placement.Pick(v, placement.Ask{Stay: -1, MaxAge: time.Hour, Now: second}); !d.Wait {
 		t.Errorf("%+v", d)
 	}
 }
 
-func TestHopeless(t *testing.T) {
+func TestAllFollowersLagBeyond(t *testing.T) {
 	for wait, want := range map[time.Duration]bool{50 * time.Millisecond: true, 100 * time.Millisecond: false} {
-		if got := placement.Hopeless(picture(), placement.Ask{Stay: -1}, wait); got != want {
+		if got := placement.Hopeless(newTestView(), placement.Ask{Stay: -1}, wait); got != want {
 			t.Errorf("waiting %v is hopeless: %v", wait, got)
 		}
 	}

@@ -46,7 +46,7 @@ func Both(a, b Level) Level {
 
 // ParseLevel reads the name of a level, without regard to case.
 func ParseLevel(s string) (Level, error) {
-	n, err := oneOf(s, levelNames[:])
+	n, err := parseEnum(s, levelNames[:])
 	return Level(n), err
 }
 
@@ -76,7 +76,7 @@ func (f Fallback) String() string { return fallbackNames[f] }
 
 // ParseFallback reads the name of a fallback, without regard to case.
 func ParseFallback(s string) (Fallback, error) {
-	n, err := oneOf(s, fallbackNames[:])
+	n, err := parseEnum(s, fallbackNames[:])
 	return Fallback(n), err
 }
 
@@ -102,7 +102,7 @@ func (d Delivery) String() string { return deliveryNames[d] }
 
 // ParseDelivery reads the name of a delivery, without regard to case.
 func ParseDelivery(s string) (Delivery, error) {
-	n, err := oneOf(s, deliveryNames)
+	n, err := parseEnum(s, deliveryNames)
 	return Delivery(n), err
 }
 
@@ -128,7 +128,7 @@ func (l LostWrite) String() string { return lostNames[l] }
 
 // ParseLostWrite reads the name of a way, without regard to case.
 func ParseLostWrite(s string) (LostWrite, error) {
-	n, err := oneOf(s, lostNames)
+	n, err := parseEnum(s, lostNames)
 	return LostWrite(n), err
 }
 
@@ -138,7 +138,7 @@ func (l *LostWrite) UnmarshalText(text []byte) (err error) {
 	return err
 }
 
-func oneOf(s string, names []string) (int, error) {
+func parseEnum(s string, names []string) (int, error) {
 	for i, name := range names {
 		if strings.EqualFold(s, name) {
 			return i, nil
@@ -196,7 +196,7 @@ func (p Policy) Join(q *Policy) Policy {
 	switch {
 	case q.Level != LevelBounded:
 	case p.Level == LevelBounded:
-		p.MaxAge, p.MaxBytes = tighter(p.MaxAge, q.MaxAge), tighter(p.MaxBytes, q.MaxBytes)
+		p.MaxAge, p.MaxBytes = tighterBound(p.MaxAge, q.MaxAge), tighterBound(p.MaxBytes, q.MaxBytes)
 	default:
 		p.MaxAge, p.MaxBytes = q.MaxAge, q.MaxBytes
 	}
@@ -211,8 +211,8 @@ func (p *Policy) Exceeds(q *Policy) bool {
 	return both.Level != q.Level || both.Level == LevelBounded && (both.MaxAge != q.MaxAge || both.MaxBytes != q.MaxBytes)
 }
 
-// tighter returns the smaller of two bounds; 0 is none.
-func tighter[T time.Duration | uint64](a, b T) T {
+// tighterBound returns the smaller of two bounds; 0 is none.
+func tighterBound[T time.Duration | uint64](a, b T) T {
 	if a == 0 || b == 0 {
 		return max(a, b)
 	}

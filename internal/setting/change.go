@@ -72,7 +72,7 @@ func Between(have, want map[string]string) Change {
 		if had == wanted && before == value && !(name == "role" && changesUser) || !Settable(name) {
 			continue
 		}
-		light = light && isLight(name)
+		light = light && takesEffectAtOnce(name)
 		switch {
 		case isRole:
 			if had {
@@ -136,9 +136,9 @@ func Settable(name string) bool {
 	return true
 }
 
-// isLight reports whether a setting counts at once, as timeouts and characteristics of
+// takesEffectAtOnce reports whether a setting counts at once, as timeouts and characteristics of
 // transactions do not: only where each client has its own does it matter what a change costs.
-func isLight(name string) bool {
+func takesEffectAtOnce(name string) bool {
 	switch name {
 	case "application_name", "datestyle", "extra_float_digits", "intervalstyle", "search_path", "timezone":
 		return true

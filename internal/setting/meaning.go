@@ -9,18 +9,18 @@ var Understanding = []string{
 	"session_authorization", "standard_conforming_strings", "timezone", "transform_null_equals", "xmloption",
 }
 
-// usual is what they are nearly everywhere (utils/misc/guc.c).
-var usual = map[string]string{
+// commonValues is what they are nearly everywhere (utils/misc/guc.c).
+var commonValues = map[string]string{
 	"array_nulls": "on", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
 	"standard_conforming_strings": "on", "transform_null_equals": "off", "xmloption": "content",
 }
 
 // Meaning returns what the settings make of a statement, as far as that is not the usual: statements
 // of the same text and Meaning are prepared alike. of tells the value of a setting, if it is known.
-func Meaning(of func(name string) (value string, known bool)) string {
+func Meaning(lookup func(name string) (value string, known bool)) string {
 	b := make([]byte, 0, 256)
 	for _, name := range Understanding {
-		if value, known := of(name); known && value != usual[name] {
+		if value, known := lookup(name); known && value != commonValues[name] {
 			b = append(b, name+"="+value+"\x00"...)
 		}
 	}

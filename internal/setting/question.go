@@ -16,7 +16,7 @@ import (
 func Question(names []string, set bool) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"
-	if !set && slices.ContainsFunc(names, listed) {
+	if !set && slices.ContainsFunc(names, isInPgSettings) {
 		value = "CASE WHEN n OPERATOR(pg_catalog.=) ANY (SELECT pg_catalog.lower(name) FROM pg_catalog.pg_settings" +
 			" WHERE source OPERATOR(pg_catalog.<>) 'session') THEN '' ELSE " + value + " END"
 	}
@@ -28,20 +28,20 @@ func Question(names []string, set bool) string {
 		" FROM (SELECT n FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" + others + ") AS s(n)"
 }
 
-// listed reports whether pg_settings may tell where a setting has its value from:
+// isInPgSettings reports whether pg_settings may tell where a setting has its value from:
 // not for roles, nor for what sessions make for themselves.
-func listed(name string) bool {
+func isInPgSettings(name string) bool {
 	return name != "role" && name != "session_authorization" && !strings.Contains(name, ".")
 }
 
 // Answer reads one field of the answer to a Question. told is false if the setting has no value.
-func Answer(field string) (name, value string, told bool) {
-	name, coded, told := strings.Cut(field, "=")
+func Answer(field string) (name, value string, hasValue bool) {
+	name, coded, hasValue := strings.Cut(field, "=")
 	text, err := hex.DecodeString(coded)
 	if err != nil {
 		return strings.ToLower(name), "", false
 	}
-	return strings.ToLower(name), string(text), told // pg_settings has DateStyle and the like
+	return strings.ToLower(name), string(text), hasValue // pg_settings has DateStyle and the like
 }
 
 // Spelling returns the name as servers report it.

@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-func TestBetween(t *testing.T) {
+func TestDiff(t *testing.T) {
 	type values = map[string]string
 	for _, c := range []struct {
 		name       string
@@ -52,8 +52,8 @@ func TestBetween(t *testing.T) {
 	}
 }
 
-// TestBetweenLeads carries out on a model what Between says, whatever the two sets are.
-func TestBetweenLeads(t *testing.T) {
+// TestDiffReachesWantedSettings carries out on a model what Between says, whatever the two sets are.
+func TestDiffReachesWantedSettings(t *testing.T) {
 	names := rapid.SampledFrom([]string{"app.user", "client_encoding", "geqo", "role", "search_path", "session_authorization", "timezone"})
 	sets := rapid.MapOf(names, rapid.SampledFrom([]string{"a", "b", "it's", `\`}))
 	rapid.Check(t, func(t *rapid.T) {
@@ -61,7 +61,7 @@ func TestBetweenLeads(t *testing.T) {
 		change := Between(have, want)
 		now := maps.Clone(have)
 		for _, sql := range append([]string{change.Encoding}, change.Commands...) {
-			name, value, sets := assigned(sql)
+			name, value, sets := parseAssignment(sql)
 			if name == "session_authorization" { // PostgreSQL: the role is none then
 				delete(now, "role")
 			}
@@ -75,8 +75,8 @@ func TestBetweenLeads(t *testing.T) {
 	})
 }
 
-// assigned reads a command back.
-func assigned(sql string) (name, value string, sets bool) {
+// parseAssignment reads a command back.
+func parseAssignment(sql string) (name, value string, sets bool) {
 	if name, ok := strings.CutPrefix(sql, "RESET "); ok {
 		return strings.ReplaceAll(name, `"`, ""), "", false
 	}
@@ -94,7 +94,7 @@ func assigned(sql string) (name, value string, sets bool) {
 	return name, text, name != ""
 }
 
-func TestAnswer(t *testing.T) {
+func TestParseValueField(t *testing.T) {
 	for _, c := range []struct {
 		field, name, value string
 		told               bool
@@ -111,7 +111,7 @@ func TestAnswer(t *testing.T) {
 }
 
 // What others have set is not taken for the session's: pg_settings is asked where a value is from.
-func TestQuestion(t *testing.T) {
+func TestValuesQuery(t *testing.T) {
 	for _, c := range []struct {
 		names             []string
 		set, others, from bool
@@ -128,7 +128,7 @@ func TestQuestion(t *testing.T) {
 	}
 }
 
-func TestMeaning(t *testing.T) {
+func TestParserSettingsKey(t *testing.T) {
 	of := func(values map[string]string) func(string) (string, bool) {
 		return func(name string) (string, bool) { value, ok := values[name]; return value, ok }
 	}

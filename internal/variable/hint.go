@@ -35,10 +35,10 @@ func HintOf(text []byte) *Hint {
 	}
 	h := &Hint{}
 	for _, comment := range route.Comments(text, true) {
-		if !ours(comment) {
+		if !hasVariables(comment) {
 			continue
 		}
-		variables, err := hinted(string(comment))
+		variables, err := parseComment(string(comment))
 		h.Variables = append(h.Variables, variables...)
 		h.Err = cmp.Or(h.Err, err)
 	}
@@ -48,13 +48,13 @@ func HintOf(text []byte) *Hint {
 	return h
 }
 
-// ours reports whether a comment holds variables of the proxy.
-func ours(comment []byte) bool {
+// hasVariables reports whether a comment holds variables of the proxy.
+func hasVariables(comment []byte) bool {
 	return bytes.HasPrefix(bytes.TrimSpace(comment), []byte("lsnproxy:")) || bytes.Contains(comment, []byte("lsnproxy_"))
 }
 
-// hinted returns the variables that a comment holds.
-func hinted(comment string) ([]Assignment, error) {
+// parseComment returns the variables that a comment holds.
+func parseComment(comment string) ([]Assignment, error) {
 	list, plain := strings.CutPrefix(strings.TrimSpace(comment), "lsnproxy:")
 	var all []Assignment
 	for part := range strings.SplitSeq(list, ",") {
@@ -64,13 +64,13 @@ func hinted(comment string) ([]Assignment, error) {
 		case plain && !ok && len(all) > 0 && name != "": // the second part of a value
 			all[len(all)-1].Value += "," + name
 		case plain && !ok:
-			return nil, badHint(comment)
+			return nil, invalidHintError(comment)
 		case plain:
 			all = append(all, Assignment{strings.ToLower(name), strings.Trim(value, "'")})
 		case strings.HasPrefix(name, "lsnproxy_"):
 			decoded, err := url.PathUnescape(strings.Trim(value, "'"))
 			if err != nil || !ok {
-				return nil, badHint(comment)
+				return nil, invalidHintError(comment)
 			}
 			all = append(all, Assignment{strings.TrimPrefix(name, "lsnproxy_"), decoded})
 		}
@@ -78,7 +78,7 @@ func hinted(comment string) ([]Assignment, error) {
 	return all, nil
 }
 
-func badHint(comment string) error {
+func invalidHintError(comment string) error {
 	return &wire.Error{
 		Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid hint \"%s\"", strings.TrimSpace(comment)),
 		Hint: "Write it like /* lsnproxy: consistency=eventual, wait=50ms */.",

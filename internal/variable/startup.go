@@ -16,7 +16,7 @@ func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
 			continue
 		}
 		if p.Name == "options" {
-			kept, taken := fromOptions(p.Value)
+			kept, taken := extractFromOptions(p.Value)
 			if ours = append(ours, taken...); len(taken) > 0 {
 				if p.Value = kept; kept == "" {
 					continue
@@ -36,9 +36,9 @@ func Name(name string) (string, bool) {
 	return strings.ToLower(name[len(Prefix):]), true
 }
 
-// fromOptions takes the proxy's variables out of the startup parameter options,
+// extractFromOptions takes the proxy's variables out of the startup parameter options,
 // which is words as pg_split_opts in utils/init/postinit.c parts them.
-func fromOptions(text string) (rest string, ours []wire.Param) {
+func extractFromOptions(text string) (rest string, ours []wire.Param) {
 	words := SplitOptions(text)
 	var kept []string
 	for i := 0; i < len(words); i++ {

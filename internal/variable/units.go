@@ -18,8 +18,8 @@ func parseBool(text string) (bool, error) {
 	return false, fmt.Errorf("must be on or off")
 }
 
-// timeText writes a time in its largest whole unit.
-func timeText(d time.Duration) string {
+// formatTime writes a time in its largest whole unit.
+func formatTime(d time.Duration) string {
 	switch {
 	case d == 0:
 		return "0"
@@ -40,7 +40,7 @@ func parseStaleness(text string) (age time.Duration, bytes uint64, err error) {
 			age = max(d, 1) // 0 would be no bound
 			continue
 		}
-		n, ok := withUnit(part, sizeUnits)
+		n, ok := parseWithUnit(part, sizeUnits)
 		if !ok || bytes != 0 {
 			return 0, 0, fmt.Errorf("must be a time such as 500ms, a size such as 16MB, or one of each with a comma between")
 		}
@@ -52,7 +52,7 @@ func parseStaleness(text string) (age time.Duration, bytes uint64, err error) {
 // parseTime reads a time with one of PostgreSQL's units ("Parameter Names and
 // Values" in the manual).
 func parseTime(text string) (time.Duration, error) {
-	if n, ok := withUnit(text, timeUnits); ok {
+	if n, ok := parseWithUnit(text, timeUnits); ok {
 		return time.Duration(n), nil
 	}
 	return 0, fmt.Errorf("must be a time with a unit: us, ms, s, min, h or d, such as 50ms")
@@ -76,8 +76,8 @@ var (
 	sizeUnits = []unit{{"kB", 1 << 10}, {"MB", 1 << 20}, {"GB", 1 << 30}, {"TB", 1 << 40}, {"B", 1}}
 )
 
-// withUnit reads a number with one of the units; 0 needs none.
-func withUnit(text string, units []unit) (float64, bool) {
+// parseWithUnit reads a number with one of the units; 0 needs none.
+func parseWithUnit(text string, units []unit) (float64, bool) {
 	if text == "0" {
 		return 0, true
 	}

@@ -91,11 +91,11 @@ func Text(p *placement.Policy, name string) string {
 	case "lost_write":
 		return p.Lost.String()
 	case "wait":
-		return timeText(p.FollowerWait())
+		return formatTime(p.FollowerWait())
 	default:
 		var bounds []string
 		if p.MaxAge > 0 {
-			bounds = append(bounds, timeText(p.MaxAge))
+			bounds = append(bounds, formatTime(p.MaxAge))
 		}
 		if p.MaxBytes > 0 {
 			bounds = append(bounds, strconv.FormatUint(p.MaxBytes, 10)+"B")

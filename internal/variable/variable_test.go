@@ -75,7 +75,7 @@ func TestPolicyVariables(t *testing.T) {
 	}
 }
 
-func TestOwnParams(t *testing.T) {
+func TestStartupVariables(t *testing.T) {
 	for _, c := range []struct{ options, rest, own string }{
 		{"-c lsnproxy.consistency=eventual", "", "consistency=eventual"},
 		{"-clsnproxy.wait=1s -c geqo=off", "-c geqo=off", "wait=1s"},
@@ -85,7 +85,7 @@ func TestOwnParams(t *testing.T) {
 		{"-e -S 100 -c", "-e -S 100 -c", ""},
 		{"", "", ""},
 	} {
-		rest, own := fromOptions(c.options)
+		rest, own := extractFromOptions(c.options)
 		var got []string
 		for _, p := range own {
 			got = append(got, p.Name+"="+p.Value)

@@ -212,7 +212,7 @@ func (s *server) compareWithDump(c Config) {
 			var rec *record
 			rec, wal, err = r.read(wal)
 			pgtest.Must(t, err)
-			if rec != nil && rec.headless {
+			if rec != nil && rec.startedEarlier {
 				commits = commits[1:] // pg_waldump skips this record
 			} else if rec != nil {
 				return rec

@@ -31,12 +31,12 @@ type reader struct {
 	pageHeaderLen int
 
 	// The record in progress, if it did not arrive in one piece.
-	start    uint64
-	length   uint32 // xl_tot_len, or 0 until its four bytes have arrived
-	received uint32
-	crc      uint32 // of the bytes after the record header
-	buffer   []byte
-	headless bool // the record began before the stream; length counts only the rest
+	start          uint64
+	length         uint32 // xl_tot_len, or 0 until its four bytes have arrived
+	received       uint32
+	crc            uint32 // of the bytes after the record header
+	buffer         []byte
+	startedEarlier bool // the record began before the stream; length counts only the rest
 
 	record record
 }
@@ -60,7 +60,7 @@ func (r *reader) read(p []byte) (*record, []byte, error) {
 		return nil, p[n:], err
 	}
 	page := p[:min(uint64(len(p)), r.blockSize-r.next&(r.blockSize-1))]
-	if r.received == 0 && !r.headless {
+	if r.received == 0 && !r.startedEarlier {
 		r.start = r.next
 		// Most records are complete in the input and are decoded without a copy.
 		if len(page) >= recordHeaderSize {
@@ -103,10 +103,10 @@ func (r *reader) readFragment(p []byte) (*record, int, error) {
 			return nil, 0, corruptAt(r.start, "record length is %d", r.length)
 		}
 		return nil, len(p), nil
-	case r.headless:
+	case r.startedEarlier:
 		r.discardFragments()
 		r.skipTo = alignUp(r.next, recordAlignment)
-		r.record = record{end: lsn.LSN(r.skipTo), headless: true}
+		r.record = record{end: lsn.LSN(r.skipTo), startedEarlier: true}
 		return &r.record, len(p), nil
 	}
 	rec, err := r.finishRecord(r.buffer, r.crc)
@@ -115,7 +115,7 @@ func (r *reader) readFragment(p []byte) (*record, int, error) {
 }
 
 func (r *reader) discardFragments() {
-	r.length, r.received, r.crc, r.buffer, r.headless = 0, 0, 0, r.buffer[:0], false
+	r.length, r.received, r.crc, r.buffer, r.startedEarlier = 0, 0, 0, r.buffer[:0], false
 }
 
 // finishRecord verifies and parses the record that ends at r.next. data holds its
@@ -186,7 +186,7 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 		remaining = 0
 	}
 	if first && remaining > 0 {
-		r.length, r.headless = remaining, true
+		r.length, r.startedEarlier = remaining, true
 	}
 	if want := r.length - r.received; remaining != want {
 		return corruptAt(address, "page continues a record with %d bytes, expected %d", remaining, want)

@@ -4,13 +4,13 @@ import "github.com/lsnproxy/lsnproxy/lsn"
 
 // record holds the parts of a WAL record that the tracker needs.
 type record struct {
-	start, end    lsn.LSN
-	xid           uint32
-	manager, info uint8
-	headless      bool // the record began before the stream, so only end is set
-	hasFile       bool
-	file          File   // of the first block reference
-	data          []byte // main data, cut off if the record is longer than maxBuffered
+	start, end     lsn.LSN
+	xid            uint32
+	manager, info  uint8
+	startedEarlier bool // the record began before the stream, so only end is set
+	hasFile        bool
+	file           File   // of the first block reference
+	data           []byte // main data, cut off if the record is longer than maxBuffered
 }
 
 // parse fills rec from the first bytes of a record, and reports whether its block

@@ -64,7 +64,7 @@ func (t *tracker) widenXID(xid uint32) uint64 {
 
 // apply processes one record and returns the commit to report for it, if any.
 func (t *tracker) apply(rec *record, f *format) *Commit {
-	if rec.headless {
+	if rec.startedEarlier {
 		c := t.applyUnknown(rec)
 		c.Invalidates = true // it may have been any commit record
 		return c

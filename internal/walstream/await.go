@@ -19,8 +19,8 @@ type waiter struct {
 	done chan struct{}
 }
 
-// over reports whether the stream has reached the position or cannot reach it.
-func (w *waiter) over(decoded lsn.Position, received lsn.LSN) bool {
+// isDone reports whether the stream has reached the position or cannot reach it.
+func (w *waiter) isDone(decoded lsn.Position, received lsn.LSN) bool {
 	return decoded.Timeline != w.at.Timeline || decoded.LSN >= w.at.LSN || w.done != nil && received >= w.at.LSN
 }
 
@@ -48,7 +48,7 @@ func (ws *waiters) add(s *Stream, w *waiter) (cancel func()) {
 	}
 	ws.open[w] = struct{}{}
 	ws.count.Store(int64(len(ws.open)))
-	if w.over(s.tracker.Decoded(), lsn.LSN(s.received.Load())) {
+	if w.isDone(s.tracker.Decoded(), lsn.LSN(s.received.Load())) {
 		ws.removeLocked(w)
 		w.wake()
 	}
@@ -73,7 +73,7 @@ func (ws *waiters) wake(s *Stream) {
 	defer ws.mu.Unlock()
 	decoded, received := s.tracker.Decoded(), lsn.LSN(s.received.Load())
 	for w := range ws.open {
-		if w.over(decoded, received) {
+		if w.isDone(decoded, received) {
 			ws.removeLocked(w)
 			w.wake()
 		}

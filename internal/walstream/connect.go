@@ -50,7 +50,7 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 		return nil, err
 	}
 	defer line.Close()
-	if err := checkSenders(ctx, line, 0, s.followers()); err != nil {
+	if err := checkSenders(ctx, line, 0, s.followerCount()); err != nil {
 		return nil, err
 	}
 	verify := s.o.Watch.Verifier(target.node)
@@ -62,7 +62,7 @@ func (s *Stream) connect(ctx context.Context, target leader) (*connection, error
 	stop := context.AfterFunc(ctx, func() { _ = c.Socket.Close() })
 	defer stop()
 	if err = c.verify(verify); err == nil {
-		err = checkSenders(ctx, line, c.PID, s.followers()) // other proxies may have connected at the same time
+		err = checkSenders(ctx, line, c.PID, s.followerCount()) // other proxies may have connected at the same time
 	}
 	if err == nil {
 		c.config, err = queryStart(ctx, line)
@@ -188,7 +188,7 @@ func checkSenders(ctx context.Context, line *backend.Line, pid uint32, followers
 	return nil
 }
 
-func (s *Stream) followers() int { return s.o.Board.View().Servers() - 1 }
+func (s *Stream) followerCount() int { return s.o.Board.View().Servers() - 1 }
 
 // watchSenders repeats checkSenders until ctx ends, or until the stream must give up its WAL sender.
 func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) error {
@@ -201,7 +201,7 @@ func (s *Stream) watchSenders(ctx context.Context, target leader, pid uint32) er
 		limited, cancel := context.WithTimeout(ctx, connectTimeout)
 		line, err := s.openLeader(limited, target)
 		if err == nil {
-			err = checkSenders(limited, line, pid, s.followers())
+			err = checkSenders(limited, line, pid, s.followerCount())
 			line.Close()
 		}
 		cancel()

@@ -58,7 +58,7 @@ func (s *Stream) receive(ctx context.Context, c *connection) error {
 func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Position) *receiver {
 	r := &receiver{stream: s, decoder: decoder, out: out, start: start, next: start.LSN}
 	r.record = func(c *wal.Commit) {
-		r.begin()
+		r.startTracker()
 		if filter := s.filter.Load(); filter != nil {
 			(*filter)(c)
 		}
@@ -67,8 +67,8 @@ func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Posi
 	return r
 }
 
-// begin starts the tracker. That invalidates all catalogs, so it waits until the WAL has proved to be readable.
-func (r *receiver) begin() {
+// startTracker starts the tracker. That invalidates all catalogs, so it waits until the WAL has proved to be readable.
+func (r *receiver) startTracker() {
 	if s := r.stream; !r.started {
 		r.started = true
 		s.received.Store(uint64(r.start.LSN))
@@ -81,7 +81,7 @@ func (r *receiver) begin() {
 func (r *receiver) stop() {
 	s := r.stream
 	s.tracker.Stop()
-	s.behind.Store(0)
+	s.lagBytes.Store(0)
 	s.waiters.wake(s)
 }
 
@@ -112,7 +112,7 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	case kind == 'd' && len(body) >= xlogDataHeader && body[0] == 'w':
 		return r.decode(lsn.LSN(binary.BigEndian.Uint64(body[1:])), lsn.LSN(binary.BigEndian.Uint64(body[9:])), body[xlogDataHeader:])
 	case kind == 'd' && len(body) == keepaliveLength && body[0] == 'k':
-		r.begin() // there is no WAL to send if the leader has flushed exactly up to the start
+		r.startTracker() // there is no WAL to send if the leader has flushed exactly up to the start
 		if body[keepaliveLength-1] != 0 {
 			return r.sendStatus(false)
 		}
@@ -142,7 +142,7 @@ func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	if err := r.decoder.Write(data, r.record); err != nil {
 		return err
 	}
-	r.begin()
+	r.startTracker()
 	r.next += lsn.LSN(len(data))
 	s.tracker.Advance(r.decoder.Position())
 	s.received.Store(uint64(r.next))
@@ -150,7 +150,7 @@ func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 
 	behind := uint64(max(flushed, r.next) - r.next)
 	s.bytes.Add(uint64(len(data)))
-	if s.behind.Store(behind); behind > s.limits.maxBehind {
+	if s.lagBytes.Store(behind); behind > s.limits.maxBehind {
 		return errFarBehind
 	}
 	return nil

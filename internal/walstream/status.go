@@ -46,7 +46,7 @@ type Stat struct {
 
 // Stat returns the status and the counters.
 func (s *Stream) Stat() Stat {
-	stat := Stat{Stat: s.tracker.Stat(), Position: s.Decoded(), Bytes: s.bytes.Load(), LagBytes: s.behind.Load(), Restarts: max(s.starts.Load(), 1) - 1}
+	stat := Stat{Stat: s.tracker.Stat(), Position: s.Decoded(), Bytes: s.bytes.Load(), LagBytes: s.lagBytes.Load(), Restarts: max(s.starts.Load(), 1) - 1}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	stat.Status = s.mu.status

@@ -40,9 +40,9 @@ type Stream struct {
 	running sync.WaitGroup
 	filter  atomic.Pointer[func(*wal.Commit)]
 
-	received      atomic.Uint64 // the LSN up to which WAL has been passed to the decoder
-	bytes, behind atomic.Uint64
-	starts        atomic.Uint64
+	received        atomic.Uint64 // the LSN up to which WAL has been passed to the decoder
+	bytes, lagBytes atomic.Uint64
+	starts          atomic.Uint64
 
 	toggled chan struct{} // one slot: enabled has changed
 	mu      struct {
@@ -64,9 +64,9 @@ var defaultLimits = limits{senderTimeout: 4 * time.Second, maxBehind: 256 << 20,
 
 // The first and the longest pause between attempts. An attempt that lasted for stableAfter resets the pause.
 const (
-	firstRetry  = 50 * time.Millisecond
-	lastRetry   = 10 * time.Second
-	stableAfter = 5 * time.Second
+	minRetryDelay = 50 * time.Millisecond
+	maxRetryDelay = 10 * time.Second
+	stableAfter   = 5 * time.Second
 )
 
 // New returns a stream that is not enabled.
@@ -116,19 +116,19 @@ func (s *Stream) Start(ctx context.Context) { s.running.Go(func() { s.run(ctx) }
 func (s *Stream) Wait() { s.running.Wait() }
 
 func (s *Stream) run(ctx context.Context) {
-	for retry := firstRetry; ctx.Err() == nil; {
+	for retry := minRetryDelay; ctx.Err() == nil; {
 		target, began := leaderOf(s.o.Board.View()), time.Now()
-		err := s.attempt(ctx, target)
+		err := s.streamFromLeader(ctx, target)
 		if ctx.Err() != nil {
 			return
 		}
 		s.setStatus(statusOf(err, s.o.Login().User))
 		if time.Since(began) > stableAfter || errors.Is(err, errLeaderChanged) {
-			retry = firstRetry
+			retry = minRetryDelay
 		}
 		var timeout <-chan time.Time
 		if !errors.Is(err, errDisabled) && !errors.Is(err, errNoLeader) && !errors.Is(err, errNoFollower) {
-			timeout, retry = time.After(retry), min(2*retry, lastRetry)
+			timeout, retry = time.After(retry), min(2*retry, maxRetryDelay)
 		}
 		changed := make(chan struct{})
 		wait := s.onLeaderChange(target, func() { close(changed) })
@@ -136,9 +136,9 @@ func (s *Stream) run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-timeout:
 		case <-s.toggled:
-			retry = firstRetry
+			retry = minRetryDelay
 		case <-changed:
-			retry = firstRetry
+			retry = minRetryDelay
 		}
 		if wait.Cancel(); errors.Is(err, errNoFollower) {
 			s.awaitDistinctNodes(ctx)
@@ -177,8 +177,8 @@ func (s *Stream) onLeaderChange(current leader, changed func()) *lagwatch.Wait {
 	return s.o.Watch.Await(lagwatch.Need{Node: -1}, func(v *topology.View) bool { return leaderOf(v) != current }, changed)
 }
 
-// attempt streams from one leader for as long as it can, and returns why it stopped.
-func (s *Stream) attempt(ctx context.Context, target leader) error {
+// streamFromLeader streams from one leader for as long as it can, and returns why it stopped.
+func (s *Stream) streamFromLeader(ctx context.Context, target leader) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	s.mu.Lock()

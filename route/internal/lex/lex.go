@@ -53,8 +53,8 @@ const (
 	cContinue             // may continue one
 	cSpace
 	cNewline
-	cOperator // op_chars of scan.l
-	cForeign  // those of them that SQL's operators do not have
+	cOperator       // op_chars of scan.l
+	cNonSQLOperator // those of them that SQL's operators do not have
 	cDigit
 	cShape // may begin what Shape has to look at
 )
@@ -83,7 +83,7 @@ func init() {
 		case c == ' ', c == '\t', c == '\f', c == '\v': // \v since 16, an error before
 			classes[i] = cSpace
 		case strings.IndexByte("~!@#^&|`?%", c) >= 0:
-			classes[i] = cOperator | cForeign
+			classes[i] = cOperator | cNonSQLOperator
 		case strings.IndexByte("+-*/<>=", c) >= 0:
 			classes[i] = cOperator
 		}
@@ -93,88 +93,88 @@ func init() {
 	}
 }
 
-// at returns the byte at i, or 0 beyond the end; the text has no 0.
-func (l *Lexer) at(i int) byte {
+// byteAt returns the byte at i, or 0 beyond the end; the text has no 0.
+func (l *Lexer) byteAt(i int) byte {
 	if i < len(l.Src) {
 		return l.Src[i]
 	}
 	return 0
 }
 
-func (l *Lexer) make(k Kind, to int) Token {
+func (l *Lexer) emit(k Kind, to int) Token {
 	t := Token{Kind: k, From: int32(l.pos), To: int32(to)}
 	l.pos = to
 	return t
 }
 
-// bad gives up on the rest of the text.
-func (l *Lexer) bad() Token { return l.make(TBad, len(l.Src)) }
+// emitBad gives up on the rest of the text.
+func (l *Lexer) emitBad() Token { return l.emit(TBad, len(l.Src)) }
 
 // Next returns the next token; at the end, and behind a TBad, TEnd.
 func (l *Lexer) Next() Token {
-	if !l.skip() {
-		return l.bad()
+	if !l.skipSpace() {
+		return l.emitBad()
 	}
 	if l.pos == len(l.Src) {
-		return l.make(TEnd, l.pos)
+		return l.emit(TEnd, l.pos)
 	}
 	c := l.Src[l.pos]
 	switch class := classes[c]; {
 	case class&cStart != 0:
-		return l.word()
-	case class&cDigit != 0, c == '.' && classes[l.at(l.pos+1)]&cDigit != 0:
-		return l.number()
+		return l.scanWord()
+	case class&cDigit != 0, c == '.' && classes[l.byteAt(l.pos+1)]&cDigit != 0:
+		return l.scanNumber()
 	case class&cOperator != 0:
-		return l.operator()
+		return l.scanOperator()
 	}
 	switch c {
 	case '\'':
-		return l.quoted(TString, l.pos+1, '\'', !l.Conforming, true)
+		return l.scanQuoted(TString, l.pos+1, '\'', !l.Conforming, true)
 	case '"':
-		return l.quoted(TQuoted, l.pos+1, '"', false, true)
+		return l.scanQuoted(TQuoted, l.pos+1, '"', false, true)
 	case '$':
-		return l.dollar()
+		return l.scanDollar()
 	case '(':
-		return l.make(TOpen, l.pos+1)
+		return l.emit(TOpen, l.pos+1)
 	case ')':
-		return l.make(TClose, l.pos+1)
+		return l.emit(TClose, l.pos+1)
 	case '[':
-		return l.make(TOpenBracket, l.pos+1)
+		return l.emit(TOpenBracket, l.pos+1)
 	case ']':
-		return l.make(TCloseBracket, l.pos+1)
+		return l.emit(TCloseBracket, l.pos+1)
 	case ',':
-		return l.make(TComma, l.pos+1)
+		return l.emit(TComma, l.pos+1)
 	case ';':
-		return l.make(TSemicolon, l.pos+1)
+		return l.emit(TSemicolon, l.pos+1)
 	case '.':
-		if l.at(l.pos+1) == '.' {
-			return l.make(TMark, l.pos+2)
+		if l.byteAt(l.pos+1) == '.' {
+			return l.emit(TMark, l.pos+2)
 		}
-		return l.make(TDot, l.pos+1)
+		return l.emit(TDot, l.pos+1)
 	case ':':
-		switch l.at(l.pos + 1) {
+		switch l.byteAt(l.pos + 1) {
 		case ':':
-			return l.make(TCast, l.pos+2)
+			return l.emit(TCast, l.pos+2)
 		case '=':
-			return l.make(TMark, l.pos+2)
+			return l.emit(TMark, l.pos+2)
 		}
-		return l.make(TMark, l.pos+1)
+		return l.emit(TMark, l.pos+1)
 	}
-	return l.bad()
+	return l.emitBad()
 }
 
-// skip passes over white space and comments. It reports false for a comment
+// skipSpace passes over white space and comments. It reports false for a comment
 // that does not end.
-func (l *Lexer) skip() bool {
+func (l *Lexer) skipSpace() bool {
 	for l.pos < len(l.Src) {
 		c := l.Src[l.pos]
 		switch {
 		case classes[c]&cSpace != 0:
 			l.pos++
-		case c == '-' && l.at(l.pos+1) == '-':
+		case c == '-' && l.byteAt(l.pos+1) == '-':
 			l.pos = l.lineEnd(l.pos)
-		case c == '/' && l.at(l.pos+1) == '*':
-			if !l.comment() {
+		case c == '/' && l.byteAt(l.pos+1) == '*':
+			if !l.skipComment() {
 				return false
 			}
 		default:
@@ -191,7 +191,7 @@ func (l *Lexer) Comment() []byte {
 		switch from := l.pos; {
 		case l.Src[l.pos] == '-':
 			l.pos = l.lineEnd(l.pos)
-		case l.Src[l.pos] == '/' && l.comment():
+		case l.Src[l.pos] == '/' && l.skipComment():
 			return l.Src[from+2 : l.pos-2]
 		default:
 			l.pos++
@@ -208,15 +208,15 @@ func (l *Lexer) lineEnd(i int) int {
 	return i
 }
 
-// comment passes over a C-style comment, which may hold others.
-func (l *Lexer) comment() bool {
+// skipComment passes over a C-style comment, which may hold others.
+func (l *Lexer) skipComment() bool {
 	depth := 0
 	for i := l.pos; i < len(l.Src); {
 		switch {
-		case l.Src[i] == '/' && l.at(i+1) == '*':
+		case l.Src[i] == '/' && l.byteAt(i+1) == '*':
 			depth++
 			i += 2
-		case l.Src[i] == '*' && l.at(i+1) == '/':
+		case l.Src[i] == '*' && l.byteAt(i+1) == '/':
 			depth--
 			i += 2
 			if depth == 0 {
@@ -230,24 +230,24 @@ func (l *Lexer) comment() bool {
 	return false
 }
 
-// word reads an identifier, a keyword, or a literal with a letter before its
+// scanWord reads an identifier, a keyword, or a literal with a letter before its
 // quote.
-func (l *Lexer) word() Token {
-	c, quote := Lower[l.Src[l.pos]], l.at(l.pos+1)
+func (l *Lexer) scanWord() Token {
+	c, quote := Lower[l.Src[l.pos]], l.byteAt(l.pos+1)
 	switch {
 	case quote == '\'' && c == 'e':
-		return l.quoted(TString, l.pos+2, '\'', true, true)
+		return l.scanQuoted(TString, l.pos+2, '\'', true, true)
 	case quote == '\'' && (c == 'b' || c == 'x'):
-		return l.quoted(TString, l.pos+2, '\'', false, false)
+		return l.scanQuoted(TString, l.pos+2, '\'', false, false)
 	case quote == '\'' && c == 'n': // N'...' is the keyword NCHAR and a string
-		return l.make(TWord, l.pos+1)
-	case quote == '&' && c == 'u' && l.at(l.pos+2) == '\'':
+		return l.emit(TWord, l.pos+1)
+	case quote == '&' && c == 'u' && l.byteAt(l.pos+2) == '\'':
 		if !l.Conforming { // scan.l refuses it
-			return l.bad()
+			return l.emitBad()
 		}
-		return l.quoted(TString, l.pos+3, '\'', false, true)
-	case quote == '&' && c == 'u' && l.at(l.pos+2) == '"':
-		return l.quoted(TUnicode, l.pos+3, '"', false, true)
+		return l.scanQuoted(TString, l.pos+3, '\'', false, true)
+	case quote == '&' && c == 'u' && l.byteAt(l.pos+2) == '"':
+		return l.scanQuoted(TUnicode, l.pos+3, '"', false, true)
 	}
 	var buf [maxKeyword]byte
 	i := l.pos
@@ -257,28 +257,28 @@ func (l *Lexer) word() Token {
 		}
 	}
 	n := i - l.pos
-	t := l.make(TWord, i)
+	t := l.emit(TWord, i)
 	if n <= maxKeyword {
-		t.Word = keyword(buf[:n])
+		t.Word = lookUpKeyword(buf[:n])
 	}
 	return t
 }
 
-// quoted reads a literal or identifier whose text begins at i. A doubled quote
+// scanQuoted reads a literal or identifier whose text begins at i. A doubled quote
 // stands for one if doubled is set (not so in bit strings), and a backslash
 // takes the next byte with it if escapes is set.
-func (l *Lexer) quoted(k Kind, i int, quote byte, escapes, doubled bool) Token {
+func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Token {
 	for i < len(l.Src) {
 		switch c := l.Src[i]; {
-		case c == quote && doubled && l.at(i+1) == quote:
+		case c == quote && doubled && l.byteAt(i+1) == quote:
 			i += 2
 		case c == quote:
 			next := 0
 			if k == TString {
-				next = l.continued(i + 1)
+				next = l.continuationStart(i + 1)
 			}
 			if next == 0 {
-				return l.make(k, i+1)
+				return l.emit(k, i+1)
 			}
 			i = next
 		case c == '\\' && escapes:
@@ -287,13 +287,13 @@ func (l *Lexer) quoted(k Kind, i int, quote byte, escapes, doubled bool) Token {
 			i++
 		}
 	}
-	return l.bad()
+	return l.emitBad()
 }
 
-// continued returns where a string literal closed before i goes on: behind a
+// continuationStart returns where a string literal closed before i goes on: behind a
 // quote that only white space, -- comments and at least one newline separate
 // from it. It returns 0 if it does not go on.
-func (l *Lexer) continued(i int) int {
+func (l *Lexer) continuationStart(i int) int {
 	newline := false
 	for i < len(l.Src) {
 		switch c := l.Src[i]; {
@@ -302,7 +302,7 @@ func (l *Lexer) continued(i int) int {
 			i++
 		case classes[c]&cSpace != 0 && c != '\v':
 			i++
-		case c == '-' && l.at(i+1) == '-':
+		case c == '-' && l.byteAt(i+1) == '-':
 			i = l.lineEnd(i)
 		case c == '\'' && newline:
 			return i + 1
@@ -313,11 +313,11 @@ func (l *Lexer) continued(i int) int {
 	return 0
 }
 
-// dollar reads a parameter or a dollar-quoted string.
-func (l *Lexer) dollar() Token {
+// scanDollar reads a parameter or a dollar-quoted string.
+func (l *Lexer) scanDollar() Token {
 	i := l.pos + 1
-	if classes[l.at(i)]&cDigit != 0 {
-		for classes[l.at(i)]&cDigit != 0 {
+	if classes[l.byteAt(i)]&cDigit != 0 {
+		for classes[l.byteAt(i)]&cDigit != 0 {
 			i++
 		}
 		return l.endNumber(TParam, i)
@@ -325,47 +325,47 @@ func (l *Lexer) dollar() Token {
 	for i < len(l.Src) && classes[l.Src[i]]&cContinue != 0 && l.Src[i] != '$' {
 		i++
 	}
-	if l.at(i) != '$' {
-		return l.bad()
+	if l.byteAt(i) != '$' {
+		return l.emitBad()
 	}
 	tag := l.Src[l.pos : i+1]
 	n := bytes.Index(l.Src[i+1:], tag)
 	if n < 0 {
-		return l.bad()
+		return l.emitBad()
 	}
-	return l.make(TString, i+1+n+len(tag))
+	return l.emit(TString, i+1+n+len(tag))
 }
 
-// number reads an integer (with the prefixes and underscores of 16) or a
+// scanNumber reads an integer (with the prefixes and underscores of 16) or a
 // decimal, with or without an exponent.
-func (l *Lexer) number() Token {
+func (l *Lexer) scanNumber() Token {
 	i := l.pos
 	if l.Src[i] == '0' {
-		if digits := radix(Lower[l.at(i+1)]); digits != "" {
-			for i += 2; strings.IndexByte(digits, Lower[l.at(i)]) >= 0; i++ {
+		if digits := radixDigits(Lower[l.byteAt(i+1)]); digits != "" {
+			for i += 2; strings.IndexByte(digits, Lower[l.byteAt(i)]) >= 0; i++ {
 			}
 			return l.endNumber(TNumber, i)
 		}
 	}
-	i = l.digits(i)
-	if l.at(i) == '.' && l.at(i+1) != '.' {
-		i = l.digits(i + 1)
+	i = l.skipDigits(i)
+	if l.byteAt(i) == '.' && l.byteAt(i+1) != '.' {
+		i = l.skipDigits(i + 1)
 	}
-	if Lower[l.at(i)] == 'e' {
+	if Lower[l.byteAt(i)] == 'e' {
 		j := i + 1
-		if c := l.at(j); c == '+' || c == '-' {
+		if c := l.byteAt(j); c == '+' || c == '-' {
 			j++
 		}
-		if classes[l.at(j)]&cDigit != 0 {
-			i = l.digits(j)
+		if classes[l.byteAt(j)]&cDigit != 0 {
+			i = l.skipDigits(j)
 		}
 	}
 	return l.endNumber(TNumber, i)
 }
 
-// radix returns the digits of an integer whose second byte is c, or nothing if
+// radixDigits returns the digits of an integer whose second byte is c, or nothing if
 // c announces no base.
-func radix(c byte) string {
+func radixDigits(c byte) string {
 	switch c {
 	case 'x':
 		return "0123456789abcdef_"
@@ -377,8 +377,8 @@ func radix(c byte) string {
 	return ""
 }
 
-func (l *Lexer) digits(i int) int {
-	for classes[l.at(i)]&cDigit != 0 || l.at(i) == '_' && classes[l.at(i+1)]&cDigit != 0 {
+func (l *Lexer) skipDigits(i int) int {
+	for classes[l.byteAt(i)]&cDigit != 0 || l.byteAt(i) == '_' && classes[l.byteAt(i+1)]&cDigit != 0 {
 		i++
 	}
 	return i
@@ -387,20 +387,20 @@ func (l *Lexer) digits(i int) int {
 // endNumber ends a number or parameter at i, unless an identifier begins there:
 // "trailing junk" since 15, two tokens in 14.
 func (l *Lexer) endNumber(k Kind, i int) Token {
-	if classes[l.at(i)]&cStart != 0 {
+	if classes[l.byteAt(i)]&cStart != 0 {
 		l.Junk = true
-		return l.bad()
+		return l.emitBad()
 	}
-	return l.make(k, i)
+	return l.emit(k, i)
 }
 
-// operator reads the longest run of operator characters, less what the rules
+// scanOperator reads the longest run of operator characters, less what the rules
 // behind "{operator}" in scan.l take away: a comment that begins in it, and
 // trailing + and - of an operator made of SQL's own characters.
-func (l *Lexer) operator() Token {
+func (l *Lexer) scanOperator() Token {
 	i, foreign := l.pos, false
 	for i < len(l.Src) {
-		c, next := l.Src[i], l.at(i+1)
+		c, next := l.Src[i], l.byteAt(i+1)
 		class := classes[c]
 		if class&cOperator == 0 {
 			break
@@ -408,23 +408,23 @@ func (l *Lexer) operator() Token {
 		if c == '/' && next == '*' || c == '-' && next == '-' {
 			break
 		}
-		foreign = foreign || class&cForeign != 0
+		foreign = foreign || class&cNonSQLOperator != 0
 		i++
 	}
 	if i-l.pos > 2*MaxName { // in no good text, and slow to take apart
 		l.Junk = true
-		return l.bad()
+		return l.emitBad()
 	}
 	for i > l.pos+1 && !foreign && (l.Src[i-1] == '+' || l.Src[i-1] == '-') {
 		i--
 	}
 	if string(l.Src[l.pos:i]) == "=>" {
-		return l.make(TMark, i)
+		return l.emit(TMark, i)
 	}
 	if i-l.pos > MaxName {
-		return l.bad()
+		return l.emitBad()
 	}
-	return l.make(TOperator, i)
+	return l.emit(TOperator, i)
 }
 
 // MaxName is the longest name in bytes: NAMEDATALEN less its terminator.

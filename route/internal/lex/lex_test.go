@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// tokens returns the tokens of a text with | between, ! for what is bad.
-func tokens(sql string, conforming bool) string {
+// formatTokens returns the tokens of a text with | between, ! for what is bad.
+func formatTokens(sql string, conforming bool) string {
 	l := Lexer{Src: []byte(sql), Conforming: conforming}
 	var all []string
 	for {
@@ -61,7 +61,7 @@ func TestTokens(t *testing.T) {
 		{strings.Repeat("<", 64), "!"},
 		{`"a`, "!"},
 	} {
-		if got := tokens(c.sql, true); got != c.want {
+		if got := formatTokens(c.sql, true); got != c.want {
 			t.Errorf("%q: %s, want %s", c.sql, got, c.want)
 		}
 	}
@@ -76,7 +76,7 @@ func TestTokensWithBackslashes(t *testing.T) {
 		{`U&'a'`, "!"},
 		{`U&"a"`, `U&"a"`},
 	} {
-		if got := tokens(c.sql, false); got != c.want {
+		if got := formatTokens(c.sql, false); got != c.want {
 			t.Errorf("%q: %s, want %s", c.sql, got, c.want)
 		}
 	}
@@ -104,7 +104,7 @@ func TestKeyword(t *testing.T) {
 		"select": WSelect, "system_user": WNone, "any": WReserved, "tablesample": WTablesample,
 		"current_timestamp": WReserved, "selects": WNone, "xml": WXML, "": WNone,
 	} {
-		if got := keyword([]byte(text)); got != want {
+		if got := lookUpKeyword([]byte(text)); got != want {
 			t.Errorf("%s: %d, want %d", text, got, want)
 		}
 	}

@@ -158,9 +158,9 @@ const maxKeyword = len("current_timestamp")
 // Reserved reports whether w can only be a keyword.
 func (w Word) Reserved() bool { return w > WNone && w < lastReserved }
 
-// keyword returns the keyword that b, in lower case, is. The reserved words are
+// lookUpKeyword returns the keyword that b, in lower case, is. The reserved words are
 // those pg_get_keywords() calls so in 14 to 18 (system_user is not one in 14).
-func keyword(b []byte) Word {
+func lookUpKeyword(b []byte) Word {
 	switch string(b) {
 	case "analyse", "analyze", "any", "asc", "asymmetric", "both", "cast", "check", "collate",
 		"column", "constraint", "current_catalog", "current_date", "current_role", "current_time",
@@ -246,10 +246,10 @@ func keyword(b []byte) Word {
 	case "with":
 		return WWith
 	}
-	return otherKeyword(b)
+	return lookUpUnreservedKeyword(b)
 }
 
-func otherKeyword(b []byte) Word {
+func lookUpUnreservedKeyword(b []byte) Word {
 	switch string(b) {
 	case "between", "content", "document", "groups", "like", "overlaps", "passing", "path", "range", "ref",
 		"value", "version":
