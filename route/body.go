@@ -14,25 +14,25 @@ import (
 
 // body is the result of analyzing the source of a function, a DO block or an expression.
 type body struct {
-	code    sourceFacts // outside string literals
-	strings sourceFacts // inside them; they count only if the body can run dynamic SQL
+	code    sourceFacts // found outside string literals
+	strings sourceFacts // found inside string literals; counts only if the body can run dynamic SQL
 }
 
 // allWords returns the names in the code and in the string literals.
 func (b *body) allWords() []string { return slices.Concat(b.code.words, b.strings.words) }
 
-// sourceFacts is what the tokens of a text show.
+// sourceFacts is what the analysis finds in the tokens of one text.
 type sourceFacts struct {
-	effect effect   // of the commands themselves: settings, temporary objects, DDL
-	calls  []string // names that a parenthesis follows, each once
-	words  []string // all names, each once
+	effect effect   // effect of the commands themselves: settings, temporary objects, DDL
+	calls  []string // distinct names that are followed by a parenthesis
+	words  []string // all distinct names
 
-	operators []string // each once, up to maxOperators
+	operators []string // distinct operators, up to maxOperators
 
-	templates bool // it executes a query template (body_template.go)
-	catches   bool // it has an exception handler
+	templates bool // the text executes a query template (body_template.go)
+	catches   bool // the text has an exception handler
 
-	called map[string]bool // the words, and whether each is among the calls
+	called map[string]bool // for each name in words, whether it is also in calls
 }
 
 const (
@@ -41,7 +41,7 @@ const (
 	// maxRestarts bounds how often the lexer is restarted after input that is not SQL. Each
 	// attempt may scan to the end of the text.
 	maxRestarts = 200
-	// maxOperators bounds the different operators that are remembered of a text.
+	// maxOperators bounds the number of distinct operators that are recorded for a text.
 	maxOperators = 100
 )
 
@@ -64,12 +64,12 @@ func readSource(text string, otherLanguage bool) body {
 // dynamicSQL is the effect of running SQL that is computed at run time.
 var dynamicSQL = effect{reason: ReasonDynamic, dynamic: true, userCode: true, nextval: true}
 
-// sourceReader analyzes one text: a body, or a string literal in one.
+// sourceReader analyzes one text: a function body, or a string literal inside a body.
 type sourceReader struct {
 	found         *sourceFacts
-	strings       *sourceFacts // for the literals in the text
+	strings       *sourceFacts // receives the facts from string literals in the text
 	otherLanguage bool
-	depth         int  // of literals around the text
+	depth         int  // number of string literals that enclose the text
 	first         bool // the text may begin with a command
 
 	src       []byte
@@ -77,7 +77,7 @@ type sourceReader struct {
 	temporary bool // the current command creates a temporary object that outlives the transaction
 }
 
-// read analyzes src, and reports whether all of it is made of SQL tokens.
+// read analyzes src, and reports whether it consists entirely of valid SQL tokens.
 func (r *sourceReader) read(src []byte) (valid bool) {
 	r.src = src
 	r.tokens, valid = tokenize(src)
@@ -95,7 +95,7 @@ func (r *sourceReader) read(src []byte) (valid bool) {
 			}
 		case lex.TOperator:
 			r.readOperator(string(r.text(i)))
-		case lex.TUnicode: // its escapes are not decoded, so it may name anything
+		case lex.TUnicode: // Unicode escapes are not decoded, so the identifier may name anything
 			r.addEffect(dynamicSQL)
 		}
 	}
@@ -139,7 +139,7 @@ func (r *sourceReader) text(i int) []byte {
 	return r.src[r.tokens[i].From:r.tokens[i].To]
 }
 
-// name returns the identifier or keyword that token i stands for; "" for any other token.
+// name returns the identifier or keyword that token i stands for, or "" for any other token.
 func (r *sourceReader) name(i int) string {
 	if k := r.kind(i); k != lex.TWord && k != lex.TQuoted {
 		return ""
@@ -149,7 +149,8 @@ func (r *sourceReader) name(i int) string {
 
 func (r *sourceReader) addEffect(e effect) { r.found.effect = r.found.effect.merge(e) }
 
-// readOperator notes an operator. A source with very many different ones counts as dynamic SQL.
+// readOperator records an operator. A source with too many distinct operators counts as dynamic
+// SQL.
 func (r *sourceReader) readOperator(operator string) {
 	switch {
 	case slices.Contains(r.found.operators, operator):
@@ -171,8 +172,8 @@ func (r *sourceReader) readLiteral(i int) {
 	inner.read(content)
 }
 
-// unquote returns the content of a string literal. exact is false if it has escapes that are only
-// approximated: those of one letter become white space, or the character itself.
+// unquote returns the content of a string literal. exact is false if the literal has backslash
+// escapes, of which only the common ones are decoded.
 func unquote(literal []byte) (content []byte, exact bool) {
 	if literal[0] == '$' {
 		tag := 2 + bytes.IndexByte(literal[1:], '$')
@@ -190,7 +191,7 @@ func unquote(literal []byte) (content []byte, exact bool) {
 
 var escapeReplacer = strings.NewReplacer(`\\`, `\`, `\n`, "\n", `\r`, "\r", `\t`, "\t", `\'`, "''")
 
-// readName notes what identifier or keyword i shows.
+// readName records token i, an identifier or keyword, and its effect.
 func (r *sourceReader) readName(i int) {
 	name, call := r.name(i), r.kind(i+1) == lex.TOpen
 	switch {
@@ -223,14 +224,14 @@ func (c *sourceFacts) addWord(word string, call bool) {
 	c.called[word] = called || call
 }
 
-// readKeyword notes what word i shows if it is a keyword.
+// readKeyword records the effect of word i if it is a relevant keyword.
 func (r *sourceReader) readKeyword(i int, word string) {
 	switch previous := r.name(i - 1); {
 	case word == "execute" && r.isQueryTemplate(i+1):
 		r.addEffect(queryTemplate)
 		r.found.templates = true
 	case word == "execute" && r.kind(i-1) != lex.TDot: // also RETURN QUERY, FOR ... IN and OPEN ... FOR
-		if r.addEffect(dynamicSQL); i == 0 && r.first { // SQL's own EXECUTE: PL/pgSQL begins with a block
+		if r.addEffect(dynamicSQL); i == 0 && r.first { // SQL's EXECUTE, since PL/pgSQL would begin with a block
 			r.addEffect(effect{reason: ReasonSessionState, prepared: true})
 		}
 	case word == "temp" || word == "temporary":
@@ -250,11 +251,11 @@ func (r *sourceReader) readKeyword(i int, word string) {
 	}
 }
 
-// beginsCommand reports whether word i may be the first of a command.
+// beginsCommand reports whether word i may be the first word of a command.
 func (r *sourceReader) beginsCommand(i int) bool {
 	switch r.kind(i + 1) {
 	case lex.TMark, lex.TDot, lex.TComma, lex.TClose, lex.TSemicolon, lex.TOpen, lex.TOpenBracket, lex.TCast:
-		return false // it is a variable, a column or a function
+		return false // the word is a variable, a column or a function
 	}
 	if string(r.text(i+1)) == "=" {
 		return false
@@ -266,7 +267,7 @@ func (r *sourceReader) beginsCommand(i int) bool {
 	return i == 0 && r.first || r.kind(i-1) == lex.TSemicolon
 }
 
-// readCommand notes what the command that begins with word i leaves in the session.
+// readCommand records the session state that the command beginning with word i creates or removes.
 func (r *sourceReader) readCommand(i int, word string) {
 	switch word {
 	case "set", "reset":
@@ -284,7 +285,7 @@ func (r *sourceReader) readCommand(i int, word string) {
 	case "listen":
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinListen})
 	case "load":
-		if r.kind(i+1) != lex.TWord { // else it is a column, as in THEN load END
+		if r.kind(i+1) != lex.TWord { // otherwise "load" is a column, as in THEN load END
 			r.addEffect(effect{reason: ReasonSessionState, pin: PinLibrary})
 		}
 	case "create", "alter", "drop":
@@ -301,7 +302,7 @@ func (r *sourceReader) readCommand(i int, word string) {
 	}
 }
 
-// endCommand notes a temporary object that the command has not dropped with ON COMMIT DROP.
+// endCommand pins the session if the command created a temporary object without ON COMMIT DROP.
 func (r *sourceReader) endCommand() {
 	if r.temporary {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinTemporary})

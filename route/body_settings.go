@@ -6,7 +6,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// readSet notes the setting that SET or RESET changes. Token i follows the command's first word.
+// readSet records the setting that SET or RESET changes. Token i follows the command's first word.
 func (r *sourceReader) readSet(i int) {
 	if r.name(i) == "session" && r.kind(i+1) != lex.TDot {
 		switch i++; r.name(i) {
@@ -52,7 +52,8 @@ func (r *sourceReader) dottedName(i int) string {
 	return strings.ToLower(name)
 }
 
-// readSetConfig notes the setting that set_config changes. Token open begins its arguments.
+// readSetConfig records the setting that set_config changes. open is the index of the call's
+// opening parenthesis.
 func (r *sourceReader) readSetConfig(open int) {
 	r.addEffect(effect{reason: ReasonSessionState})
 	if !r.lastArgumentIsTrue(open) {
@@ -60,8 +61,8 @@ func (r *sourceReader) readSetConfig(open int) {
 	}
 }
 
-// recordSettings notes that settings are changed. If ok is false they cannot be carried to another
-// connection, and the session is pinned.
+// recordSettings records that the named settings are changed. If ok is false they cannot be
+// restored on another connection, and the session is pinned.
 func (r *sourceReader) recordSettings(names string, ok bool) {
 	if !ok {
 		r.addEffect(effect{reason: ReasonSessionState, pin: PinSetting})
@@ -70,8 +71,8 @@ func (r *sourceReader) recordSettings(names string, ok bool) {
 	r.addEffect(effect{reason: ReasonSessionState, sets: names})
 }
 
-// constantArgument returns the first argument of a call in lower case, if it is one string literal
-// with at most a cast; otherwise "". Token open begins the arguments.
+// constantArgument returns the first argument of a call in lower case if it is one string literal
+// with at most a cast, and "" otherwise. open is the index of the call's opening parenthesis.
 func (r *sourceReader) constantArgument(open int) string {
 	end := open + 2
 	if r.kind(end) == lex.TCast {
@@ -91,7 +92,8 @@ func (r *sourceReader) constantArgument(open int) string {
 // quadratic time.
 const maxArgumentTokens = 1000
 
-// closingParenthesis returns the token that closes token open, or the end of the text if it is not found.
+// closingParenthesis returns the index of the parenthesis that closes token open, or the number of
+// tokens if it is not found.
 func (r *sourceReader) closingParenthesis(open int) int {
 	depth := 0
 	for i := open; i < min(len(r.tokens), open+maxArgumentTokens); i++ {
@@ -107,8 +109,8 @@ func (r *sourceReader) closingParenthesis(open int) int {
 	return len(r.tokens)
 }
 
-// lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. Token open
-// begins the arguments.
+// lastArgumentIsTrue reports whether the last argument of a call is the keyword TRUE. open is the
+// index of the call's opening parenthesis.
 func (r *sourceReader) lastArgumentIsTrue(open int) bool {
 	end := r.closingParenthesis(open)
 	return r.kind(end) == lex.TClose && r.tokens[end-1].Word == lex.WTrue && r.kind(end-2) == lex.TComma

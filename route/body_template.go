@@ -7,9 +7,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Asking the server what dynamic SQL has left costs milliseconds. It is not needed for a template: a
-// query whose text is constant except for quoted identifiers and literals. Its commands and
-// functions are in the source, and are analyzed like the rest. Its tables are not known, so it runs
+// queryTemplate is the effect of executing a template: a query whose text is constant except for
+// quoted identifiers and literals. After other dynamic SQL the proxy must query the server for
+// session state, which costs milliseconds. A template does not need that, because its commands and
+// functions are in the source and are analyzed like the rest. Its tables are not known, so it runs
 // on the leader, and the connection is reset for the next client as after any user code.
 
 var queryTemplate = effect{reason: ReasonDynamic, userCode: true, nextval: true, unreplicated: true}
@@ -23,7 +24,8 @@ var (
 	quoteFunctions = map[string]bool{"quote_ident": true, "quote_literal": true, "quote_nullable": true}
 )
 
-// isQueryTemplate reports whether the expression that begins with token i, after EXECUTE, is one.
+// isQueryTemplate reports whether the expression that begins with token i, after EXECUTE, is a
+// query template.
 func (r *sourceReader) isQueryTemplate(i int) bool {
 	var text strings.Builder // with byte 0 for each quoted value, and byte 1 after each constant part
 	for {
@@ -54,7 +56,7 @@ func (r *sourceReader) isQueryTemplate(i int) bool {
 		i++
 	}
 	next, query := r.name(i), text.String()
-	if splitToken.MatchString(query) { // the parts are analyzed separately
+	if splitToken.MatchString(query) { // a token that spans two parts would escape the analysis
 		return false
 	}
 	query = strings.ReplaceAll(query, "\x01", "")

@@ -2,7 +2,7 @@ package route
 
 import "testing"
 
-// TestBodySpelling: how a command is written does not change what the analysis finds.
+// TestBodySpelling checks that the analysis of a body does not depend on how a command is spelled.
 func TestBodySpelling(t *testing.T) {
 	for _, c := range []struct {
 		body    string

@@ -9,52 +9,50 @@ import (
 	"unicode"
 )
 
-// Catalog is what is known of the functions, relations, operators and types of
-// one database: what a statement that names them does. Names stand without
-// their schema, for the worst that any schema has under that name, so that
-// search_path does not matter. It is never changed once built.
+// Catalog describes the functions, relations, operators and types of one database by their effect
+// on a statement that names them. Names are unqualified, and each has the combined effect of all
+// objects with that name in any schema, so search_path does not matter. A Catalog is immutable and
+// safe for concurrent use.
 //
-// What is trusted: that functions marked STABLE or IMMUTABLE write nothing,
-// except where the words of their source say otherwise, and except those of
-// pg_catalog that came with a later release than we know; that functions in C
-// that support indexes and types write nothing. Names of objects created after
-// the Catalog was read are not known and so not read; what a name known
-// stands for may have changed since, so a Catalog has to be read again after
-// definitions change (Class.Schema) and now and then, as other sessions change
-// them.
+// A Catalog assumes that functions marked STABLE or IMMUTABLE write nothing, unless their source
+// shows otherwise or they are built-in functions of a later PostgreSQL release. It also assumes
+// that C functions that support indexes and types write nothing. A statement that names an object
+// newer than the Catalog is not a Read. A known name may have been redefined, so the Catalog must
+// be reloaded after DDL (Class.Schema), and periodically for DDL that bypasses the proxy.
 //
-// Temporary objects are left out: only the session that made them sees them,
-// and that session is pinned.
+// Temporary objects are left out: only the session that created them sees them, and that session is
+// pinned.
 type Catalog struct {
 	functions    map[string]effect
 	relations    map[string]effect
 	operators    map[string]effect
-	types        map[string]effect         // those for whose values code may run, and tables that contain them (catalog_types.go)
-	columns      map[string]columnFunction // functions not harmless that value.name may call
-	typeNames    map[string]bool           // of types: called like functions they convert; true: in pg_catalog
-	writeEffects map[string]effect         // what writing a relation leaves behind, if anything; "": changing a definition
-	native       bool                      // there are functions in C that may keep anything
-	incomplete   bool                      // some of it could not be read for locks
+	types        map[string]effect         // types whose values may run code, and tables that contain them (catalog_types.go)
+	columns      map[string]columnFunction // functions with an effect that can be called as value.name
+	typeNames    map[string]bool           // all type names, which cast when called like functions; true if built in
+	writeEffects map[string]effect         // effect of writing each relation, if any; the key "" is for event triggers
+	native       bool                      // some C functions may keep state in the server process
+	incomplete   bool                      // some definitions could not be read because of locks
 	builtin      *Catalog
-	loadedNames  map[string]struct{} // the names whose relations are known; nil: all are
-	tables       Tables              // of the others, those that may be read
-	cache        *classCache         // what it has told of texts
+	loadedNames  map[string]struct{} // relation names that were looked up; nil if all relations are loaded
+	tables       Tables              // ordinary tables, which may be read without being loaded
+	cache        *classCache         // classes of recently classified statements
 
 	id               uint64
-	everywhere       effect   // of the code for built-in types that any expression may run
-	anyType          effect   // of all types together
+	everywhere       effect   // effect of user code for built-in types, which any expression may run
+	anyType          effect   // combined effect of all types
 	anyWriteRunsCode bool     // an assignment cast between built-in types has user code
 	libraryTypes     bool     // see HasLibraryTypes
 	settings         []string // see CustomSettings
 }
 
-// columnFunction is a function that can be called like a column.
+// columnFunction is a function that can be called like a column, as value.name.
 type columnFunction struct {
 	effect
-	ofRow bool // its argument may be the row of a table
+	ofRow bool // the function's argument may be the row of a table
 }
 
-// fallbackCatalog is the Catalog that stands in while there is none.
+// fallbackCatalog is used when no Catalog is loaded. It has only common built-in functions and the
+// built-in operators.
 var fallbackCatalog = func() *Catalog {
 	c := newCatalog()
 	for _, list := range []map[string]effect{commonFunctions, grammarFunctions, harmlessVolatile, specialFunctions} {
@@ -93,7 +91,8 @@ func newCatalog() *Catalog {
 	}
 }
 
-// Clone returns another Catalog that says the same, and shares nearly all its memory with c.
+// Clone returns a Catalog with the same content and an empty statement cache. It shares nearly all
+// its memory with c.
 func (c *Catalog) Clone() *Catalog {
 	clone := *c
 	clone.cache = new(classCache)
@@ -118,22 +117,21 @@ func (c *Catalog) CustomSettings() []string { return c.settings }
 // HasLibraryTypes reports whether an extension defines a type in a loadable library.
 func (c *Catalog) HasLibraryTypes() bool { return c.libraryTypes }
 
-// Builtin returns what of c holds whatever is defined: what PostgreSQL's own
-// functions do. It knows no relation and no function of a user's.
+// Builtin returns the part of c that DDL cannot change: PostgreSQL's built-in functions, without
+// relations or user-defined functions.
 func (c *Catalog) Builtin() *Catalog { return c.builtin }
 
-// Native reports whether there are functions in C that may keep anything in the
-// server's process.
+// Native reports whether the database has C functions that may keep state in the server process.
 func (c *Catalog) Native() bool { return c.native }
 
-// Held reports whether something could not be read because somebody had locked it:
-// it is taken to do anything. The Catalog is to be read again before long.
+// Held reports whether some definitions could not be read because another session held a lock.
+// Those objects are assumed to do anything, and the Catalog should be reloaded soon.
 func (c *Catalog) Held() bool { return c.incomplete }
 
-// unknownEffect is the effect of what could not be read.
+// unknownEffect is the effect of an object whose definition could not be read.
 var unknownEffect = effect{reason: ReasonUnknownFunction, sets: AnySetting, nextval: true, userCode: true, hiddenReads: true}
 
-// Columns of CatalogQuery. What the others hold depends on what.
+// The columns of CatalogQuery. The row's kind determines the meaning of the other columns.
 const (
 	colKind = iota
 	colName
@@ -143,40 +141,39 @@ const (
 	columnCount
 )
 
-// builder holds what is read again until a Catalog no longer changes: an effect
-// passes from a function to those that call it, from there to the views that do,
-// from a view to the functions that read it.
+// builder builds a Catalog by propagating effects until nothing changes: from a function to its
+// callers, from there to the views that call them, and from a view to the functions that read it.
 type builder struct {
 	*Catalog
 	bodies           []source
 	writeSources     []source
-	queries          []definitionQuery // of views, policies and domains
+	queries          []definitionQuery // queries of views, policies and domains
 	links            [][]string        // rows that pass an effect from one name to another
 	columnCallable   map[string]bool   // functions that value.name may call, and whether the value may be a row
-	builtinFunctions []string          // functions of pg_catalog
-	changedNames     []string          // names, as more became known of each
+	builtinFunctions []string          // names of the functions in pg_catalog
+	changedNames     []string          // the names whose effects changed, in order of the changes
 	changed          bool
 
-	conversions   map[string]effect // the part of types that converting a value to the type has
-	sources       map[string][]body // of the functions of each name
-	withoutSource map[string]bool   // names of which some function has none
+	conversions   map[string]effect // for each type, the effect of converting a value to it
+	sources       map[string][]body // the sources of all functions with each name
+	withoutSource map[string]bool   // names of which at least one function has no source
 }
 
-// definitionQuery is the row of a view, a policy or a domain.
+// definitionQuery is the query of a view, a policy or a domain.
 type definitionQuery struct {
 	row           []string
-	lower         string // its text
+	lower         string // the query's text in lower case
 	usesStartTime bool
 	calls         []string
-	seen          int // of joined, when it was read last; 0: it was not
+	seen          int // length of builder.changedNames at the last classification; 0 before the first
 }
 
-// source is the source of a function and of the defaults of its arguments, or of
-// what runs when a relation is written.
+// source is the code of a function and its argument defaults, or the code that runs when a relation
+// is written.
 type source struct {
 	name string
 	body
-	readOnly bool // it is declared STABLE or IMMUTABLE, so it fires no trigger
+	readOnly bool // the function is STABLE or IMMUTABLE, so it fires no trigger
 }
 
 // NewCatalog builds a Catalog from the rows of CatalogQuery.
@@ -188,7 +185,7 @@ func NewCatalog(rows [][]string) (*Catalog, error) {
 	return b.build(), nil
 }
 
-// newBuilder takes in the rows.
+// newBuilder returns a builder that has parsed the rows.
 func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 	b := &builder{Catalog: newCatalog(), columnCallable: make(map[string]bool)}
 	b.conversions, b.sources, b.withoutSource = make(map[string]effect), make(map[string][]body), make(map[string]bool)
@@ -204,7 +201,7 @@ func newBuilder(rows [][]string, asked map[string]struct{}) (*builder, error) {
 	return b, nil
 }
 
-// build works out what follows from the rows.
+// build propagates all effects and returns the finished Catalog.
 func (b *builder) build() *Catalog {
 	for b.changed = true; b.changed; {
 		b.changed = false
@@ -225,9 +222,9 @@ func (b *builder) build() *Catalog {
 	return b.Catalog
 }
 
-// addRow takes in one row.
+// addRow parses one row of CatalogQuery.
 func (b *builder) addRow(row []string) error {
-	if row[colMark] == "held" { // of a view, a policy, or what fires
+	if row[colMark] == "held" { // a view, policy or write effect that a lock made unreadable
 		b.addWriteEffect(row[colName], unknownEffect)
 		if row[colKind] != "fires" {
 			b.mergeWithReason(b.relations, row[colName], unknownEffect, ReasonRelation)
@@ -237,32 +234,32 @@ func (b *builder) addRow(row []string) error {
 	switch row[colKind] {
 	case "function":
 		b.addFunction(row)
-	case "keyword": // of the server; a word that is not known here may do anything
+	case "keyword": // a keyword of the server; one that is not listed here stays an unknown function
 		if e, ok := grammarFunctions[row[colName]]; ok {
 			b.mergeEffect(b.functions, row[colName], e)
 		} else if e, ok := grammarFunctionsSince16[row[colName]]; ok {
 			b.mergeEffect(b.functions, row[colName], e)
 		}
-	case "relation": // mark: why it belongs to the leader, or nothing; detail: n(extval)
+	case "relation": // mark: why only the leader can read it, if so; detail: "n" if writes may call nextval
 		e := noEffect
 		e.nextval = row[colDetail] != ""
 		if row[colMark] != "" {
 			e.reason, e.unreplicated = ReasonRelation, row[colMark] != "foreign"
 		}
 		b.mergeEffect(b.relations, row[colName], e)
-	case "view", "policy", "domain": // text: a query
+	case "view", "policy", "domain": // the text column is a query
 		body := readBody(row[colText])
 		b.queries = append(b.queries, definitionQuery{row: row, lower: strings.ToLower(row[colText]), usesStartTime: body.code.effect.timed, calls: body.code.calls})
-		if row[colKind] == "view" { // it may be written through
+		if row[colKind] == "view" { // a write may go through the view
 			b.writeSources = append(b.writeSources, source{name: row[colName], body: body})
 		}
 	case "operator":
 		b.mergeEffect(b.operators, row[colName], noEffect)
 		b.links = append(b.links, row)
-	case "type": // detail: b(uiltin), l(ibrary)
+	case "type": // detail: "b" for a built-in type, "l" for a type from a library
 		b.libraryTypes = b.libraryTypes || row[colDetail] == "l"
 		b.typeNames[row[colName]] = b.typeNames[row[colName]] || row[colDetail] == "b"
-	case "fires": // text: what runs
+	case "fires": // the text column is code that a write runs
 		b.writeSources = append(b.writeSources, source{name: row[colName], body: readBody(strings.TrimPrefix(row[colText], "CREATE RULE "))})
 	case "held":
 		b.Catalog.incomplete = true
@@ -274,7 +271,8 @@ func (b *builder) addRow(row []string) error {
 	return nil
 }
 
-// volatilityEffect is the effect of a volatility mark.
+// volatilityEffect returns the effect of a provolatile value: the given reason for VOLATILE, and no
+// effect otherwise.
 func volatilityEffect(volatility string, reason Reason) effect {
 	if volatility == "v" {
 		return effect{reason: reason}
@@ -282,12 +280,12 @@ func volatilityEffect(volatility string, reason Reason) effect {
 	return noEffect
 }
 
-// addFunction takes in the row of a function. Its mark is provolatile, its text the source and the
-// defaults of the arguments, and its detail has these letters:
+// addFunction parses the row of a function. Its mark column is provolatile, its text column has the
+// source and the argument defaults, and its detail column has these letters:
 //
 //	b  built in
-//	s  of information_schema
-//	x  of a well-known extension that only computes
+//	s  in information_schema
+//	x  in a well-known extension that only computes
 //	q  not in C: the text has its source
 //	o  in a language other than SQL and PL/pgSQL
 //	c  in C, and may keep any state
@@ -323,7 +321,7 @@ func (b *builder) addFunction(row []string) {
 		e = e.merge(unknownEffect)
 	}
 	hasText := strings.TrimSpace(row[colText]) != ""
-	e.nextval = e.nextval || !hasText && row[colMark] == "v" // in C
+	e.nextval = e.nextval || !hasText && row[colMark] == "v" // a volatile C function
 	// Only a C function that is declared STABLE or IMMUTABLE is trusted like a built-in one.
 	e.userCode = e.userCode || !is("s") && (row[colMark] == "v" || hasText)
 	e.hiddenReads = !is("q") && row[colMark] != "i"
@@ -354,7 +352,7 @@ func builtinEffect(function, volatility string) effect {
 	return e
 }
 
-// mergeEffect adds to what is known of a name.
+// mergeEffect merges e into the effect of name in table, and records whether that changed it.
 func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	old, ok := table[name]
 	joined := e
@@ -368,9 +366,10 @@ func (b *builder) mergeEffect(table map[string]effect, name string, e effect) {
 	}
 }
 
-// isUpToDate reports whether q would be read as it was the last time: its text has none of the names
-// of which more has become known since. One that may be written in several ways could be anywhere.
-// A domain depends on the sources of its functions too.
+// isUpToDate reports whether classifying q again would give the same result, because its text has
+// no name whose effect has changed since. A changed name that can be spelled in several ways might
+// appear in any text. A domain is never up to date, because it also depends on the sources of its
+// functions.
 func (b *builder) isUpToDate(q *definitionQuery) bool {
 	if q.seen == 0 || q.row[colKind] == "domain" || strings.Contains(q.lower, `\`) {
 		return false
@@ -380,12 +379,12 @@ func (b *builder) isUpToDate(q *definitionQuery) bool {
 	})
 }
 
-// isWordOnly reports whether name consists of word characters.
+// isWordOnly reports whether name consists only of letters, digits and underscores.
 func isWordOnly(name string) bool {
 	return !strings.ContainsFunc(name, func(c rune) bool { return c != '_' && !unicode.IsLetter(c) && !unicode.IsDigit(c) })
 }
 
-// propagateOnce hands every effect on by one step.
+// propagateOnce propagates every effect by one step.
 func (b *builder) propagateOnce() {
 	for _, source := range b.bodies {
 		e := b.effectOfSource(source)
@@ -425,7 +424,8 @@ func (b *builder) propagateOnce() {
 	}
 }
 
-// mergeWithReason joins e, under another reason if it is not harmless.
+// mergeWithReason merges e into the effect of name in table. If e prevents a read, its reason is
+// replaced by r.
 func (b *builder) mergeWithReason(table map[string]effect, name string, e effect, r Reason) {
 	if e.reason != ReasonRead {
 		e.reason = r
@@ -435,9 +435,9 @@ func (b *builder) mergeWithReason(table map[string]effect, name string, e effect
 	}
 }
 
-// addWriteEffect notes what writing a relation leaves behind.
+// addWriteEffect records an effect that writing the relation has on the session.
 func (b *builder) addWriteEffect(relation string, e effect) {
-	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // what is written is on the leader
+	e.reason, e.timed, e.unreplicated, e.hiddenReads = ReasonRead, false, false, false // these matter only for routing reads
 	if e != noEffect {
 		b.mergeEffect(b.writeEffects, relation, e)
 	}
@@ -492,23 +492,24 @@ func (c *Catalog) effectOfCommands(found *sourceFacts, readOnly bool) effect {
 	return e
 }
 
-// propagateLink hands the effect of one thing on to another.
+// propagateLink propagates an effect along one row that links two objects.
 func (b *builder) propagateLink(row []string) {
 	switch row[colKind] {
-	case "inherits": // a parent reads its children, and writes them
+	case "inherits": // reading or writing a parent reads or writes its children
 		if b.relations[row[colName]].nextval {
 			b.mergeEffect(b.relations, row[colDetail], effect{reason: ReasonRead, nextval: true})
 		}
 		b.mergeWithReason(b.relations, row[colDetail], b.relations[row[colName]].orHarmless(), ReasonRelation)
 		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
-	case "cascades": // through a foreign key, from the referenced to the referencing
+	case "cascades": // a write to a referenced table cascades to the referencing table
 		b.addWriteEffect(row[colDetail], b.writeEffects[row[colName]].orHarmless())
 	default:
 		b.linkType(row)
 	}
 }
 
-// orHarmless is the effect of a name that may not be known: harmless if it is not.
+// orHarmless returns noEffect if e is the zero effect, as for a name that is missing from a map,
+// and e otherwise.
 func (e effect) orHarmless() effect {
 	if e == (effect{}) {
 		return noEffect
@@ -516,9 +517,9 @@ func (e effect) orHarmless() effect {
 	return e
 }
 
-// finish fills in what follows from the rest.
+// finish fills in the fields that are derived from the final effects.
 func (b *builder) finish() {
-	b.operators["!="] = b.operators["<>"] // the scanner makes one of them
+	b.operators["!="] = b.operators["<>"] // PostgreSQL's scanner converts != to <>
 	for name, ofRow := range b.columnCallable {
 		if e := b.functions[name]; e.reason != ReasonRead || e.timed || e.userCode || e.hiddenReads {
 			b.columns[name] = columnFunction{e, ofRow}

@@ -1,13 +1,13 @@
--- What a Catalog is built from: what, name, mark, detail, text. Read from
--- PostgreSQL 14 to 19 by any role; see Catalog in catalog.go. This is what its parts
--- have in common (parts.go).
+-- The common table expressions that all catalog queries share (catalog_query.go). The queries
+-- return the rows that a Catalog is built from, with the columns what, name, mark, detail and
+-- text. Any role can run them on PostgreSQL 14 to 19. See Catalog in catalog.go.
 WITH RECURSIVE named AS (
   SELECT oid, nspname = 'pg_catalog' AS builtin
   FROM pg_catalog.pg_namespace
   WHERE nspname !~ '^pg_(temp|toast)'
 ), member AS MATERIALIZED (
   -- The functions of well-known extensions, whose C code keeps no state for the client (or state
-  -- that names.go lists). The IMMUTABLE functions of the first group, in any language, read no tables
+  -- that effect.go lists). The IMMUTABLE functions of the first group, in any language, read no tables
   -- but the extension's own.
   SELECT d.objid AS oid, x.extname, known.computes
   FROM (SELECT pg_catalog.unnest('{address_standardizer, bloom, btree_gin, btree_gist, citext, cube, earthdistance, fuzzystrmatch,
@@ -39,7 +39,7 @@ WITH RECURSIVE named AS (
               THEN '' ELSE proname::text END AS function
   FROM routine
 ), closed_type AS MATERIALIZED (
-  -- Operand types to which PostgreSQL converts no value of another named type by itself.
+  -- Operand types to which PostgreSQL never implicitly converts a value of another named type.
   SELECT t.oid, t.typtype, t.typcategory FROM pg_catalog.pg_type t
   WHERE t.oid IN (SELECT pg_catalog.unnest(ARRAY[oprleft, oprright]) FROM pg_catalog.pg_operator WHERE oid >= 16384
                   UNION SELECT amproclefttype FROM pg_catalog.pg_amproc WHERE oid >= 16384)
@@ -105,10 +105,10 @@ WITH RECURSIVE named AS (
   JOIN named n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't'
 ), relation AS MATERIALIZED (
-  SELECT oid, relname, relkind, relpersistence FROM permanent WHERE true -- or those that are asked for
+  SELECT oid, relname, relkind, relpersistence FROM permanent WHERE true -- RelationsQuery substitutes a list of names
 ), held AS MATERIALIZED (
-  -- Somebody has them, or wants them, for himself alone. To write out an expression or
-  -- a query that names them would wait for him: they are marked instead.
+  -- Relations on which another session holds or awaits an exclusive lock. Deparsing an expression
+  -- or a query that names them would wait for that lock, so such rows are marked 'held' instead.
   SELECT r.oid FROM pg_catalog.pg_locks l JOIN permanent r ON r.oid = l.relation
   WHERE l.locktype = 'relation' AND l.mode = 'AccessExclusiveLock'
     AND l.database = (SELECT d.oid FROM pg_catalog.pg_database d WHERE d.datname = pg_catalog.current_database())
@@ -120,12 +120,12 @@ WITH RECURSIVE named AS (
 ), held_function AS (
   SELECT objid AS oid FROM dependent WHERE classid = 'pg_catalog.pg_proc'::pg_catalog.regclass
 ), counted AS (
-  -- To write them may call nextval: by a default or an identity, a trigger or a
-  -- rule, or because they are views or foreign. Most triggers of foreign keys only look.
+  -- Relations whose writes may call nextval: through a default, an identity column, a trigger or a
+  -- rule, or because they are views or foreign tables. Most foreign key triggers only read.
   SELECT c.oid FROM relation c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid WHERE a.attidentity <> ''
   UNION SELECT c.oid FROM relation c JOIN pg_catalog.pg_attrdef d ON d.adrelid = c.oid
   WHERE CASE WHEN c.oid IN (SELECT oid FROM held) THEN true
-    ELSE pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE '%nextval(%' END OR EXISTS ( -- or by a function that is not built in
+    ELSE pg_catalog.pg_get_expr(d.adbin, d.adrelid) LIKE '%nextval(%' END OR EXISTS ( -- or the default calls a user-defined function
     SELECT FROM pg_catalog.pg_depend f
     WHERE f.classid = 'pg_catalog.pg_attrdef'::regclass AND f.objid = d.oid AND f.refclassid = 'pg_catalog.pg_proc'::regclass)
   UNION SELECT c.oid FROM relation c JOIN pg_catalog.pg_attribute a ON a.attrelid = c.oid

@@ -1,13 +1,13 @@
--- Functions and procedures. An aggregate is marked immutable whatever it is
--- made of, so its parts count, as do the defaults of arguments. A function with
--- one argument can be called like a column: of a table if the type is a composite or pseudo type.
+-- Functions and procedures. An aggregate is always marked immutable, so its component functions
+-- are checked instead. Argument defaults count as part of the source. A function with one argument
+-- can be called like a column, and like a table's column if that argument is a composite or pseudo type.
 SELECT 'function' AS what, p.proname::text AS name, coalesce(made.mark, p.provolatile::text) AS mark,
        CASE WHEN p.builtin THEN 'b' ELSE '' END
        || CASE WHEN p.pronargs = 0 OR p.pronargs - p.pronargdefaults > 1 THEN '' -- a join would read two types for each table
             WHEN (SELECT t.typtype IN ('c', 'd', 'p') FROM pg_catalog.pg_type t WHERE t.oid = p.proargtypes[0]) THEN 'd'
             WHEN NOT p.builtin OR p.provolatile <> 'i' THEN 'u' ELSE '' END
        || CASE WHEN p.compiled AND NOT p.builtin AND p.provolatile = 'v' AND p.oid NOT IN (SELECT oid FROM member)
-            AND 'pg_catalog.internal'::pg_catalog.regtype <> ALL (p.proargtypes) -- else only the server calls it
+            AND 'pg_catalog.internal'::pg_catalog.regtype <> ALL (p.proargtypes) -- otherwise SQL cannot call the function
             AND p.prorettype <> ALL ('{trigger, event_trigger, language_handler, fdw_handler}'::pg_catalog.regtype[])
           THEN 'c' ELSE '' END
        || CASE WHEN p.computes THEN 'x' ELSE '' END
@@ -26,9 +26,9 @@ FROM routine p
 LEFT JOIN made ON made.aggfnoid = p.oid
 WHERE p.oid NOT IN (SELECT oid FROM topology_overload)
 UNION ALL
--- Words of the grammar that look like functions and cannot name one here.
+-- Keywords that look like function calls and cannot name a function on this server.
 SELECT 'keyword', word, '', '', '' FROM pg_catalog.pg_get_keywords() WHERE catcode = 'C'
--- Checks of domains.
+-- CHECK constraints of domains.
 UNION ALL
 SELECT 'domain', t.typname::text, '', '', 'SELECT ' || pg_catalog.pg_get_expr(c.conbin, 0)
 FROM pg_catalog.pg_constraint c
@@ -42,7 +42,7 @@ FROM pg_catalog.pg_type t
 JOIN pg_catalog.pg_depend d ON d.classid = 'pg_catalog.pg_type'::pg_catalog.regclass AND d.objid = t.oid
   AND d.refclassid = 'pg_catalog.pg_proc'::pg_catalog.regclass AND d.refobjid NOT IN (t.typoutput, t.typsend, t.typanalyze)
 WHERE t.typtype = 'd' AND t.typdefault IS NOT NULL
--- What runs when definitions change.
+-- Event triggers, which run on DDL.
 UNION ALL
 SELECT 'fires', '', '', '', pg_catalog.quote_ident(p.proname) || '()'
 FROM pg_catalog.pg_event_trigger t JOIN pg_catalog.pg_proc p ON p.oid = t.evtfoid

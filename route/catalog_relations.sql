@@ -1,6 +1,6 @@
--- Relations. Read on a follower, a sequence is up to 32 values ahead, an
--- unlogged table is refused, and a foreign table is reached from another place:
--- a file, or a server named localhost, is another one there.
+-- Relations. Three kinds must be read on the leader. On a follower, a sequence is up to 32 values
+-- ahead, an unlogged table cannot be read, and a foreign table's file or localhost server is
+-- a different one.
 SELECT 'relation', relname::text,
        CASE WHEN relkind = 'S' THEN 'sequence' WHEN relkind = 'f' THEN 'foreign'
             WHEN relpersistence = 'u' THEN 'unlogged' ELSE '' END,
@@ -23,8 +23,8 @@ SELECT 'policy', relname::text, CASE WHEN h.oid IS NULL THEN '' ELSE 'held' END,
        CASE WHEN h.oid IS NULL THEN 'SELECT ' || pg_catalog.pg_get_expr(p.polqual, p.polrelid) ELSE '' END
 FROM pg_catalog.pg_policy p JOIN relation c ON c.oid = p.polrelid LEFT JOIN held h ON h.oid = p.polrelid
 WHERE p.polcmd IN ('r', '*') AND p.polqual IS NOT NULL
--- What runs when a relation is written: triggers, rules, defaults and checks, and
--- what foreign keys and views hand on.
+-- Code that runs when a relation is written: triggers, rules, defaults and CHECK constraints.
+-- Foreign keys and views propagate such writes to other relations.
 UNION ALL
 SELECT 'fires', c.relname::text, '', '', pg_catalog.quote_ident(p.proname) || '()'
 FROM pg_catalog.pg_trigger t

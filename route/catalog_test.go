@@ -19,8 +19,8 @@ func TestNewCatalogRefuses(t *testing.T) {
 	}
 }
 
-// TestNameHasWorstEffect: a name stands for the worst that any schema has under it,
-// in whatever order the rows come.
+// TestNameHasWorstEffect checks that a name has the combined effect of all objects with that name,
+// in any order of the rows.
 func TestNameHasWorstEffect(t *testing.T) {
 	rows := [][]string{
 		{"function", "f", "i", "b", ""},
@@ -49,7 +49,7 @@ func TestNameHasWorstEffect(t *testing.T) {
 			got := Classify([]byte(sql), true, c)
 			want.Schema = got.Schema
 			if got.Reason == ReasonSessionState {
-				got.Reason = ReasonVolatile // the same function says both
+				got.Reason = ReasonVolatile // f gives both reasons, depending on the order
 			}
 			if got != want {
 				t.Errorf("%s: %+v, want %+v", sql, got, want)
@@ -58,8 +58,8 @@ func TestNameHasWorstEffect(t *testing.T) {
 	}
 }
 
-// TestLaterRelease: a minor release may bring a function of pg_catalog that nobody has
-// looked at here. It runs on the leader, whatever its mark promises.
+// TestLaterRelease checks that a built-in function that is missing from reviewed.txt, as a minor
+// release may add, runs on the leader regardless of its volatility.
 func TestLaterRelease(t *testing.T) {
 	var rows [][]string
 	for name, mark := range map[string]string{"pg_brand_new": "s", "brand_new": "i", "rewrite_it": "v", "lower": "i", "to_char": "s"} {
@@ -79,8 +79,8 @@ func TestLaterRelease(t *testing.T) {
 	}
 }
 
-// testLockedRelations reads the catalog while somebody has locked a table: what is defined by
-// it is taken to do anything, and nothing is waited for.
+// testLockedRelations loads the catalog while another session has locked a table. The load must not
+// wait, and objects that depend on the table are assumed to do anything.
 func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 	mustQuery(t, conn, `CREATE SCHEMA held; SET search_path = held;
 		CREATE TABLE mine (i int DEFAULT 3, CHECK (i > 0)); CREATE TABLE free (i int DEFAULT 4);
@@ -117,8 +117,8 @@ func testLockedRelations(t *testing.T, conn, other *pgconn.PgConn) {
 	mustQuery(t, conn, "RESET lock_timeout")
 }
 
-// TestSettledQueries: whatever the order of the rows, a query that was not read again would have
-// told nothing new.
+// TestSettledQueries checks that, in any order of the rows, classifying the queries that isUpToDate
+// skipped would change nothing.
 func TestSettledQueries(t *testing.T) {
 	rows, err := storedRows()
 	if err != nil {

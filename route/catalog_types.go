@@ -24,14 +24,14 @@ var typeAliases = map[string]string{
 // convertByArgument are the functions that convert to a type whose name or OID is an argument.
 var convertByArgument = []string{"pg_input_is_valid", "pg_input_error_info", "array_in", "record_in", "domain_in", "range_in", "multirange_in"}
 
-// linkType passes an effect along one row of catalog_types.sql.
+// linkType propagates an effect along one row of catalog_types.sql.
 func (b *builder) linkType(row []string) {
 	switch row[colKind] {
 	case "carries": // name: a type; mark and detail: the volatility and name of a function
 		b.addToType(row[colName], b.effectOfCall(row))
 	case "cast": // name: the target type; text: castcontext, and b if the type is built in
 		b.linkCast(row)
-	case "operator": // text: why it is used without being written
+	case "operator": // text: why the operator is used implicitly, if it is
 		e := b.effectOfCall(row)
 		if _, builtin := fallbackCatalog.operators[row[colName]]; builtin || row[colText] != "" {
 			e = b.refineBySource(row[colDetail], e)
@@ -40,20 +40,20 @@ func (b *builder) linkType(row []string) {
 		if row[colText] != "" {
 			b.addEverywhere(b.operators[row[colName]], ReasonOperator)
 		}
-	case "support": // of an operator class: called to sort, group and compare
+	case "support": // a support function of an operator class, called to sort, group and compare
 		b.addEverywhere(b.refineBySource(row[colDetail], b.effectOfCall(row)), ReasonOperator)
-	case "uses": // name contains the type detail
+	case "uses": // the type in the name column contains the type in the detail column
 		b.addToType(row[colName], b.types[row[colDetail]].orHarmless())
 		b.mergeWithReason(b.conversions, row[colName], b.conversions[row[colDetail]].orHarmless(), ReasonType)
-		if b.Has(row[colName]) { // a view, a rule or a foreign key may write it
+		if b.Has(row[colName]) { // a view, a rule or a foreign key may write the table
 			b.addWriteEffect(row[colName], b.types[row[colName]].orHarmless())
 		}
-	case "signature": // a function takes or returns the type detail
+	case "signature": // a function takes or returns the type in the detail column
 		b.mergeWithReason(b.functions, row[colName], b.effectOfUse(row), ReasonType)
-		if b.functions[row[colName]].userCode && b.types[row[colDetail]].hiddenReads { // its source works on the argument
+		if b.functions[row[colName]].userCode && b.types[row[colDetail]].hiddenReads { // the function's source may operate on the argument
 			b.mergeEffect(b.functions, row[colName], hiddenReads)
 		}
-	case "operand": // an operator does
+	case "operand": // an operator takes or returns the type in the detail column
 		b.mergeWithReason(b.operators, row[colName], b.effectOfUse(row), ReasonOperator)
 	}
 }
@@ -97,9 +97,9 @@ func (b *builder) effectOfCall(row []string) effect {
 var writingWords = strings.Fields(`insert update delete merge truncate copy lock share notify call do grant revoke comment
 	security refresh reindex cluster analyze analyse vacuum checkpoint import reassign`)
 
-// refineBySource returns e, the effect of a function that unrelated statements may appear to call.
-// VOLATILE is the default, so the mark does not count if the source shows no write. The source must
-// have no exception handler, which could hide that a follower has refused a write.
+// refineBySource returns e, the effect of a function that unrelated statements may appear to call,
+// but ignores VOLATILE if the source shows no write. VOLATILE is the default, so it says little.
+// The source must have no exception handler, which could hide that a follower has refused a write.
 func (b *builder) refineBySource(function string, e effect) effect {
 	if e.reason != ReasonVolatile || b.sources[function] == nil || b.withoutSource[function] {
 		return e
@@ -114,11 +114,12 @@ func (b *builder) refineBySource(function string, e effect) effect {
 	return e
 }
 
-// refinedCatalog returns a Catalog that knows only these functions, as refineBySource sees them.
+// refinedCatalog returns a Catalog that has only the given functions, with their effects from
+// refineBySource.
 func (b *builder) refinedCatalog(functions []string) *Catalog {
 	c := *b.Catalog
 	c.functions = make(map[string]effect)
-	for _, function := range append([]string{"set_config"}, functions...) { // body.calls leaves that one out
+	for _, function := range append([]string{"set_config"}, functions...) { // sourceFacts.calls omits set_config
 		if e, ok := b.functions[function]; ok {
 			c.functions[function] = b.refineBySource(function, e)
 		}
@@ -145,12 +146,13 @@ func (b *builder) addEverywhere(e effect, r Reason) {
 	e = b.everywhere.merge(effect{reason: e.reason, timed: e.timed, userCode: e.userCode, hiddenReads: e.hiddenReads})
 	if e != b.everywhere {
 		b.everywhere = e
-		b.changedNames = append(b.changedNames, "") // it concerns every query
+		b.changedNames = append(b.changedNames, "") // the empty name makes every query out of date
 		b.changed = true
 	}
 }
 
-// linkUnnamedTypes records what a type may do that a statement does not name.
+// linkUnnamedTypes combines the effects of all types, and gives the result to the functions that
+// take a type as an argument.
 func (b *builder) linkUnnamedTypes() {
 	for _, e := range b.types {
 		b.anyType = b.anyType.merge(e)

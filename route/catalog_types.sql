@@ -13,7 +13,7 @@ SELECT DISTINCT 'cast', t.typname::text, c.mark, c.function, c.castcontext::text
 FROM user_cast c JOIN pg_catalog.pg_type t ON t.oid = c.casttarget
 WHERE NOT c.by_source
 -- Operators. Those in the grammar itself (IN, LIKE, BETWEEN ...) and those that
--- sort, group and compare are used without being written.
+-- sort, group and compare are used implicitly.
 UNION ALL
 SELECT DISTINCT 'operator', o.oprname::text, o.mark, o.function,
        CASE WHEN o.oprname IN ('=', '<>', '<', '<=', '>', '>=', '~~', '!~~', '~~*', '!~~*', '~', '!~') THEN 'grammar'
@@ -26,7 +26,7 @@ WHERE o.function <> '' AND (o.by_operand OR o.sorts) AND t.oid IN (SELECT oid FR
 UNION ALL
 SELECT DISTINCT CASE WHEN t.oid IN (SELECT oid FROM closed_type) THEN 'carries' ELSE 'support' END, t.typname::text, s.mark, s.function, ''
 FROM user_support s JOIN pg_catalog.pg_type t ON t.oid = s.amproclefttype
--- What contains, takes or returns a type that has such code.
+-- Types, functions and operators that contain, take or return a type with implicitly run code.
 UNION ALL
 SELECT DISTINCT 'uses', whole.typname::text, '', part.typname::text, ''
 FROM type_with_code e

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// unrelatedStatements are statements on the table ordinary, whose columns have the names of types, tables and
+// unrelatedStatements use the table "ordinary", whose columns have the names of types, tables and
 // functions that the tests define.
 var unrelatedStatements = []string{
 	"SELECT 1",
@@ -24,7 +24,7 @@ var unrelatedStatements = []string{
 
 const createOrdinary = "CREATE TABLE ordinary (id int, kind text, geometry text, layer int, holder int);"
 
-// loadCatalogs returns the Catalog of everything, and one that was asked only for the named relations.
+// loadCatalogs returns the whole Catalog, and a partial Catalog for the named relations.
 func loadCatalogs(t *testing.T, conn *pgconn.PgConn, names ...string) []*Catalog {
 	t.Helper()
 	whole, err := NewCatalog(mustQuery(t, conn, CatalogQuery))
@@ -160,8 +160,8 @@ func testUnnamedCode(t *testing.T, leader *pgcluster.Node) {
 	}
 }
 
-// testExtensions checks that the common extensions, as far as they are installed, change the class of
-// no unrelated statement, and that their own reads stay reads of the tables that they name.
+// testExtensions checks that the common extensions, if installed, change the class of no unrelated
+// statement, and that reads that use them remain reads of the tables that they name.
 func testExtensions(t *testing.T, conn *pgconn.PgConn) {
 	mustQuery(t, conn, "SET jit = off; BEGIN;"+createOrdinary)
 	defer mustQuery(t, conn, "ROLLBACK")

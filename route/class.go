@@ -1,12 +1,3 @@
-// Package route decides whether a statement may run on a follower.
-//
-// Classify reads one query string the way PostgreSQL's scanner and grammar
-// would and says whether it is provably a read that means the same there. It is a
-// function of its arguments: nothing here does I/O, keeps time or starts a goroutine.
-// On which follower a read runs is decided in internal/placement.
-//
-// What a name stands for (does this function write? is this a view over one
-// that does?) comes from a Catalog, built from the answers to CatalogQuery.
 package route
 
 import (
@@ -14,19 +5,19 @@ import (
 	"strings"
 )
 
-// Kind is what a query string asks of the session.
+// Kind is the category of a query string, which determines how a session handles it.
 type Kind uint8
 
-// The kinds. The zero value is the safe one.
+// The kinds of query strings. The zero value, Write, is the safe default.
 const (
-	Write         Kind = iota // to the leader: it writes, or is not provably a read
+	Write         Kind = iota // runs on the leader: it writes, or is not provably a read
 	Read                      // may run on a follower
-	Empty                     // no statement at all: white space, comments, semicolons
+	Empty                     // no statement: only white space, comments and semicolons
 	Begin                     // begins a transaction that may write
-	BeginReadOnly             // begins a transaction a follower accepts
+	BeginReadOnly             // begins a transaction that a follower accepts
 	Commit                    // COMMIT or END, perhaps AND CHAIN
 	Rollback                  // ROLLBACK or ABORT of the transaction, perhaps AND CHAIN
-	Own                       // SHOW lsnproxy.<Name>, alone in its string
+	Own                       // SHOW lsnproxy.<Name> as the only statement, which the proxy answers
 )
 
 func (k Kind) String() string {
@@ -35,33 +26,32 @@ func (k Kind) String() string {
 	}[k]
 }
 
-// Reason says what made a statement the kind it is.
+// Reason says why a statement has its Kind.
 type Reason uint8
 
-// The reasons. Those of a Write name the first thing found that is not
-// provably a read.
+// The reasons. For a Write, the reason names the first construct that is not provably a read.
 const (
-	ReasonUnreadable      Reason = iota // not understood, or not valid
-	ReasonRead                          // nothing but reads
+	ReasonUnreadable      Reason = iota // the statement is invalid or could not be parsed
+	ReasonRead                          // the statement only reads
 	ReasonEmpty                         // no statement
 	ReasonTransaction                   // transaction control
 	ReasonSavepoint                     // SAVEPOINT, RELEASE and ROLLBACK TO
-	ReasonCursor                        // a cursor that goes with its transaction, over nothing but reads
-	ReasonOwn                           // a variable of the proxy
+	ReasonCursor                        // a command on a cursor; for DECLARE, a cursor over a read
+	ReasonOwn                           // SHOW of a proxy variable
 	ReasonMultiple                      // several statements in one string
 	ReasonDML                           // INSERT, UPDATE, DELETE, MERGE
-	ReasonModifyingCTE                  // one of those inside a query
+	ReasonModifyingCTE                  // INSERT, UPDATE, DELETE or MERGE inside a query
 	ReasonLocking                       // LOCK, advisory locks
 	ReasonRowLocking                    // FOR UPDATE and the like
 	ReasonSelectInto                    // SELECT INTO
 	ReasonVolatile                      // calls a function that may write
-	ReasonUnknownFunction               // calls a function the catalog does not know
-	ReasonNodeSpecific                  // its answer, or what it acts on, belongs to one server
-	ReasonSessionState                  // reads or changes what the server's session remembers
+	ReasonUnknownFunction               // calls a function that is not in the catalog
+	ReasonNodeSpecific                  // the result or the action is specific to one server
+	ReasonSessionState                  // reads or changes the state of the server session
 	ReasonDynamic                       // calls a function that runs SQL or reads relations named in its arguments
-	ReasonRelation                      // reads a relation that can be read on the leader only
-	ReasonUnknownRelation               // reads a relation the catalog does not know
-	ReasonOperator                      // uses an operator that may write, or that the catalog does not know
+	ReasonRelation                      // reads a relation that only the leader can read
+	ReasonUnknownRelation               // reads a relation that is not in the catalog
+	ReasonOperator                      // uses an operator that may write, or that is not in the catalog
 	ReasonType                          // converts to or from a type whose conversion may write
 	ReasonSetting                       // SET or RESET
 	ReasonUtility                       // any other command
@@ -77,25 +67,25 @@ func (r Reason) String() string {
 	}[r]
 }
 
-// Pin is a set of things that statements leave in the server's session and that
-// cannot be carried to another connection: the session has to keep this one.
+// Pin is a set of reasons why a session must keep its server connection. Most are session state
+// that cannot be moved to another connection.
 type Pin uint16
 
-// The pins.
+// The pin reasons.
 const (
-	PinSetting    Pin = 1 << iota // a setting that cannot be carried: its name is not told, or its value; setseed
+	PinSetting    Pin = 1 << iota // a setting whose name or value cannot be determined; also setseed
 	PinPrepared                   // PREPARE
 	PinListen                     // LISTEN
 	PinTemporary                  // a temporary table, view, sequence or function
 	PinLock                       // an advisory lock held by the session
 	PinCursor                     // DECLARE ... WITH HOLD
 	PinLibrary                    // LOAD
-	PinBackend                    // the client has opened a connection from inside the server
-	PinUnread                     // the statement was not understood, it may be any of these
-	PinMode                       // of no statement: the session keeps its connection whatever it does
-	PinSequence                   // what currval and lastval tell; given to statements with Nextval when it matters
-	PinIdentity                   // the client was told the process id
-	PinDefinition                 // of no statement: what one has left behind is not known yet, for definitions have changed
+	PinBackend                    // the session has opened a connection from inside the server (dblink)
+	PinUnread                     // the statement could not be parsed, so it may have left any state
+	PinMode                       // the pool mode keeps the connection, regardless of statements
+	PinSequence                   // the values of currval and lastval; the session adds this pin to Nextval statements if needed
+	PinIdentity                   // the client has learned the server's process ID
+	PinDefinition                 // the catalog has changed, so the state that a statement left is not known yet
 
 	PinNone Pin = 0
 )
@@ -105,7 +95,7 @@ var pinNames = [...]string{
 	"library", "backend", "statement not understood", "pool mode", "sequence", "process id", "definitions",
 }
 
-// PinCount is how many pins there are.
+// PinCount is the number of pin reasons.
 const PinCount = len(pinNames)
 
 func (p Pin) String() string {
@@ -118,11 +108,11 @@ func (p Pin) String() string {
 	return strings.Join(names, ", ")
 }
 
-// Reset says what state of the server's session a statement ends. Of several
-// statements it is the widest, in the order given here.
+// Reset says which session state a statement removes. For several statements it is the greatest of
+// their values.
 type Reset uint8
 
-// The resets.
+// The kinds of reset, from narrowest to widest.
 const (
 	ResetNone          Reset = iota
 	ResetSettings            // RESET of the setting Name, or RESET ALL if Name is empty
@@ -135,17 +125,17 @@ func (r Reset) String() string {
 	return [...]string{"", "reset", "deallocate", "deallocate all", "discard all"}[r]
 }
 
-// Prepared says how a statement deals with the prepared statements of the
-// server's session, which it sees under the names they have there.
+// Prepared says how a statement uses the prepared statements of the server session, which it refers
+// to by their names on the server.
 type Prepared uint8
 
-// The dealings. In a string of several statements all but none are PreparedAny.
+// The uses of prepared statements. In a string of several statements, any use becomes PreparedAny.
 const (
 	PreparedNone       Prepared = iota
-	PreparedEnds                // ends all of them
+	PreparedEnds                // deallocates all prepared statements
 	PreparedExecute             // EXECUTE of the statement Name
 	PreparedDeallocate          // DEALLOCATE of the statement Name
-	PreparedAny                 // makes one, lists them, or uses some that are not known
+	PreparedAny                 // creates or lists prepared statements, or uses unknown ones
 )
 
 func (p Prepared) String() string {
@@ -157,7 +147,7 @@ type Savepoint uint8
 
 // The savepoint commands. Class.Name is the name of the savepoint.
 const (
-	SavepointNone     Savepoint = iota // also if the command is not valid, or is one of several statements
+	SavepointNone     Savepoint = iota // also for an invalid savepoint command, or one among several statements
 	SavepointDefine                    // SAVEPOINT
 	SavepointRelease                   // RELEASE
 	SavepointRollback                  // ROLLBACK TO
@@ -167,79 +157,82 @@ func (s Savepoint) String() string {
 	return [...]string{"", "define", "release", "rollback"}[s]
 }
 
-// Class is what Classify found. Join has a rule for each field.
+// Class is the result of Classify. A new field needs a rule in Join.
 type Class struct {
 	Kind   Kind
 	Reason Reason
-	Pin    Pin  // what it may leave in the session
-	Frees  Pin  // what of that, left there before, it may take away
-	CopyIn bool // it may put the server into copy-in mode, or that cannot be excluded
-	Bare   bool // SHOW, LOCK, LISTEN and the like: there is no query in it that could call anything
-	Plain  bool // BEGIN of a transaction that may write, and that says nothing of its isolation but READ COMMITTED
+	Pin    Pin  // session state that the statement may create
+	Frees  Pin  // existing session state that the statement may remove
+	CopyIn bool // the statement may put the server into copy-in mode
+	Bare   bool // SHOW, LOCK, LISTEN and the like, which have no expression that could call a function
+	Plain  bool // BEGIN of a read-write transaction that asks for no isolation level above READ COMMITTED
 	Opens  bool // DECLARE of a cursor
-	Listen bool // LISTEN and UNLISTEN, and nothing else
+	Listen bool // only LISTEN and UNLISTEN
 	Chain  bool // COMMIT or ROLLBACK ... AND CHAIN
-	Multi  bool // several statements in the string
-	Schema bool // it may change what a Catalog knows
-	Drop   bool // it may take away what a Catalog knows: what is left is as it was
-	Native bool // it may define functions in C
-	Local  bool // SET LOCAL of Name, or set_config that does the same of a custom setting: until the end of the transaction
+	Multi  bool // the string has several statements
+	Schema bool // DDL that may change the Catalog
+	Drop   bool // DDL that may remove objects from the Catalog, but changes no others
+	Native bool // the statement may define C functions
+	Local  bool // SET LOCAL of Name, or set_config(..., true) of a custom setting
 	Reset  Reset
-	// Sets are the settings that may be changed for longer than a transaction, in
-	// lower case and in order, separated by blanks; AllSettings is RESET ALL, AnySetting
-	// says that there may be others.
+	// Sets lists the settings that may be changed beyond the end of the transaction: in lower case,
+	// sorted and separated by spaces. AllSettings stands for RESET ALL, and AnySetting means that
+	// the list may be incomplete.
 	Sets string
-	// Reads are the custom settings that are read, likewise.
+	// Reads lists the custom settings that the statement reads, in the same form as Sets.
 	Reads string
-	// Empties is the database that nobody else may be connected to: of DROP and ALTER
-	// DATABASE, and the one that CREATE DATABASE Copies.
+	// Empties is the database that must have no other connections: the target of DROP DATABASE or
+	// ALTER DATABASE, or the template of CREATE DATABASE. Copies is set in the last case.
 	Empties string
 	Copies  bool
-	// Owns are the variables of the proxy that are set, in order: name=value without
-	// "lsnproxy.", and a zero byte in front of each. The value is empty for DEFAULT and RESET.
+	// Owns lists the proxy variables that the statement sets, in order. Each is a zero byte
+	// followed by name=value, without the prefix "lsnproxy.". The value is empty for DEFAULT and
+	// RESET.
 	Owns string
-	// Defaults says that sessions which begin later may find other settings.
+	// Defaults means that the statement may change the default settings of later sessions.
 	Defaults bool
-	// Signals says that it may cancel or terminate others, whom it names by their process ids.
+	// Signals means that the statement may cancel or terminate other sessions by their process IDs.
 	Signals bool
 
 	Prepared Prepared
-	Currval  bool // it may ask for what nextval has left in the session
-	Timed    bool // what it names may ask when the transaction began; what it says itself, Timely tells
-	Nextval  bool // it may call nextval, perhaps by a default or a trigger
-	// Unseen are the relations that it reads or writes and that the Catalog was not asked for, a
-	// zero byte in front of each: it may leave anything.
+	Currval  bool // the statement may call currval or lastval
+	Timed    bool // a function or view that it names may use the transaction's start time; see also Timely
+	Nextval  bool // the statement may call nextval, perhaps through a default or a trigger
+	// Unseen lists the relations that the statement uses and that a partial Catalog has not loaded,
+	// each preceded by a zero byte. Such a statement may leave any session state.
 	Unseen string
 
-	// UserCode says that it may run code other than PostgreSQL's own: a function, a trigger, a DO
-	// block. RunsUserCode also covers statements that were not understood.
+	// UserCode means that the statement may run code other than PostgreSQL's own: a function, a
+	// trigger or a DO block. RunsUserCode also covers statements that could not be parsed.
 	UserCode bool
-	// Dynamic says that it may run SQL that is computed at run time. Only the server can tell what
-	// that has left in the session.
+	// Dynamic means that the statement may run SQL that is computed at run time. Only the server
+	// can tell which session state that SQL has left.
 	Dynamic bool
-	// Temporary says that it may create a temporary object, if only until the end of the transaction.
+	// Temporary means that the statement may create a temporary object, even if only until the end
+	// of the transaction.
 	Temporary bool
-	// Unreplicated says that it may read a sequence or an unlogged table, whose content on a
-	// follower is not the leader's.
+	// Unreplicated means that the statement may read a sequence or an unlogged table, whose content
+	// on a follower differs from the leader's.
 	Unreplicated bool
-	// Ends says that one of several statements may end the transaction: see MayEndTransaction.
+	// Ends means that one of several statements may end the transaction. See MayEndTransaction.
 	Ends bool
-	// SetsOnly says that it would be a Read but for its calls of set_config.
+	// SetsOnly means that the statement would be a Read except for its calls of set_config.
 	SetsOnly bool
 
 	Savepoint Savepoint
 	Footprint Footprint
 
-	At int // where in the text the token begins that gave the reason
+	At int // byte offset of the token that determined Reason
 
-	// Name is, of a string with one statement, the variable of Own (without "lsnproxy."),
-	// of SET and of RESET, and those of set_config that are Local, in lower
-	// case; and the statement of EXECUTE and DEALLOCATE or the savepoint, folded or unquoted as PostgreSQL does.
+	// Name is set only for a single statement. For SET, RESET, a Local set_config and Kind Own
+	// (without "lsnproxy."), it is the setting in lower case. For EXECUTE, DEALLOCATE and savepoint
+	// commands, it is the prepared statement or savepoint, folded or unquoted as PostgreSQL does.
 	Name string
 }
 
-// Made are the custom settings that are set until the end of the transaction, in
-// Sets' form: they exist from then on. Whether the proxy's own do nobody can tell.
+// Made returns the custom settings that the statement creates by setting them for the transaction,
+// in the form of Sets. They continue to exist afterwards, with an empty value. The proxy's own
+// variables are left out.
 func (c *Class) Made() string {
 	if !c.Local || c.Owns != "" || !strings.Contains(c.Name, ".") || strings.Trim(c.Name, safeNameBytes+" ") != "" {
 		return ""
@@ -265,18 +258,17 @@ func (c *Class) MayEndTransaction() bool {
 	return c.Ends
 }
 
-// Unknown reports whether a function is called that the catalog does not know: it
-// may leave anything.
+// Unknown reports whether the statement calls a function that is not in the catalog, and so may
+// leave any session state.
 func (c *Class) Unknown() bool { return strings.Contains(c.Sets, AnySetting) }
 
-// Mere reports whether all there is to say of sql, whose class is c, is that it reads: it asks for
-// nothing of the session and is not known to leave anything there, and no word of it can be meant for
-// the proxy. It may run user code.
+// Mere reports whether sql, whose class is c, is a simple read: it neither uses session state nor
+// is known to leave any, and it does not mention the proxy. It may run user code.
 func Mere(sql []byte, c *Class) bool {
 	return *c == Class{Kind: Read, Reason: ReasonRead, Timed: c.Timed, UserCode: c.UserCode, Footprint: c.Footprint, At: c.At} && !mentionsProxy(sql)
 }
 
-// mentionsProxy reports whether the proxy's name is in sql, in whatever case.
+// mentionsProxy reports whether sql contains "lsnproxy", ignoring case.
 func mentionsProxy(sql []byte) bool {
 	const name = "lsnproxy"
 	for i := range len(sql) - len(name) + 1 {

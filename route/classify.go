@@ -8,21 +8,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Classify says what the query string sql asks of the session. It never takes
-// for a Read what is not provably one: each function, relation and operator
-// must be known to c as harmless, and whatever is not understood is a Write.
+// Classify returns the Class of the query string sql. The Kind is Read only if the statement is
+// provably a read: c must list each of its functions, relations and operators as harmless. Anything
+// that cannot be parsed is a Write.
 //
-// conforming is the session's standard_conforming_strings. sql has to be in an
-// encoding in which no byte below 0x80 is part of a longer character: the
-// caller must not pass text of a session whose client_encoding is SJIS,
-// SHIFT_JIS_2004, BIG5, GBK, UHC, GB18030 or JOHAB, but treat it as a zero Class
-// with CopyIn. Identifiers beyond ASCII are compared with the Catalog byte by
-// byte, so with another encoding than the Catalog's they are not known.
+// conforming is the session's standard_conforming_strings. sql must be in an encoding in which no
+// byte below 0x80 is part of a multibyte character. If client_encoding is SJIS, SHIFT_JIS_2004,
+// BIG5, GBK, UHC, GB18030 or JOHAB, the caller must instead use a zero Class with CopyIn set.
+// Identifiers are compared with the Catalog byte by byte, so non-ASCII names in another encoding
+// than the Catalog's are unknown.
 //
-// Without a Catalog (c is nil) only the commonest functions and the operators of
-// pg_catalog are known, and no relation.
+// If c is nil, only the most common built-in functions and the built-in operators are known, and no
+// relation is.
 //
-// A query that is a Read costs no allocation.
+// Classifying a Read does not allocate.
 func Classify(sql []byte, conforming bool, c *Catalog) Class {
 	if bytes.IndexByte(sql, 0) >= 0 {
 		return Class{CopyIn: true}
@@ -37,8 +36,8 @@ func Classify(sql []byte, conforming bool, c *Catalog) Class {
 	return class
 }
 
-// classifyUncached is Classify of a text that is not known. literal says that another one, with other numbers
-// or strings in it, may be of another class.
+// classifyUncached is Classify without the cache. literal reports whether the class may depend on
+// the numbers or strings in the text.
 func classifyUncached(sql []byte, conforming bool, c *Catalog) (class Class, literal bool) {
 	return walk(sql, conforming, c, false)
 }
@@ -59,11 +58,11 @@ func walk(sql []byte, conforming bool, c *Catalog, definitionText bool) (class C
 	return class, literal
 }
 
-// walkerPool are kept: they are some kilobytes, which would have to be zeroed for each
-// statement.
+// walkerPool reuses walkers, because zeroing their several kilobytes for each statement would be
+// slow.
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
-// classify reads all statements of the text.
+// classify reads all statements of the text and returns their combined class.
 func (w *walker) classify() Class {
 	w.prev2, w.prev, w.cur, w.next, w.before = lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}, lex.Token{}
 	w.tail = tailOperand
@@ -94,9 +93,9 @@ func (w *walker) classify() Class {
 	}
 }
 
-// unreadableClass is the class of a text with a part that cannot be read. A server
-// reads all of it before it runs any, so unless some server reads it, it leaves
-// nothing behind.
+// unreadableClass returns the class of a text with a lexical error. A server parses the whole text
+// before it runs any of it, so the text leaves no session state unless some server version accepts
+// it.
 func (w *walker) unreadableClass() Class {
 	c := Class{CopyIn: true, At: int(w.cur.From)}
 	if w.lex.Junk {
@@ -105,7 +104,7 @@ func (w *walker) unreadableClass() Class {
 	return c
 }
 
-// readStatement reads one statement, as far as its semicolon or the end.
+// readStatement reads one statement, up to its semicolon or the end of the text.
 func (w *walker) readStatement() Class {
 	w.class = Class{Kind: Write, Reason: ReasonRead, Footprint: Footprint{Known: true}, At: int(w.cur.From)}
 	w.target, w.anyNameIsTarget, w.dynamic = false, false, false
@@ -113,13 +112,13 @@ func (w *walker) readStatement() Class {
 	w.writeEffect, w.evaluates = effect{}, false
 	w.fields, w.functionInFrom, w.sourceList = effect{}, false, false
 	w.frames[0] = frame{fresh: true}
-	w.prev = lex.Token{} // nothing before counts
+	w.prev = lex.Token{} // ignore the previous statement's last token
 	first := w.cur
 	w.readCommand()
 	declares := w.cur.Word == lex.WFor && w.class.Reason == ReasonCursor
 	if declares {
-		w.class.Reason = ReasonRead // if its query is
-		w.advance()                 // the query begins as a statement would
+		w.class.Reason = ReasonRead // provisional: the cursor's query decides
+		w.advance()                 // skip FOR; the query is read like a statement
 	}
 	w.readToEnd()
 	if w.class.Kind != Write {
@@ -177,8 +176,8 @@ func (w *walker) readDynamicArguments(first lex.Token) {
 	w.applyEffect(effect{reason: ReasonRead, sets: e.sets, schema: e.schema, temporary: e.temporary})
 }
 
-// readCommand reads the words that say which statement it is. What it leaves unread
-// is read as expressions, for the functions that are called there.
+// readCommand reads the leading words that identify the statement. The caller reads the remaining
+// tokens as expressions, to find function calls.
 func (w *walker) readCommand() {
 	switch w.cur.Word {
 	case lex.WSelect, lex.WValues, lex.WWith, lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge, lex.WExplain,
@@ -220,12 +219,12 @@ func (w *walker) readCommand() {
 	case lex.WLock:
 		w.class.Bare = true
 		w.markNotRead(ReasonLocking)
-	case lex.WCall: // the procedure brings its own effects
+	case lex.WCall: // the procedure's effects come from the catalog
 		w.markNotRead(ReasonUtility)
 		w.anyNameIsTarget = true
 	default:
 		switch w.cur.Kind {
-		case lex.TOpen: // a query
+		case lex.TOpen: // a query in parentheses
 		case lex.TWord:
 			w.markNotRead(ReasonUtility)
 			w.class.Bare = w.isAnyWord("notify", "checkpoint")
@@ -236,8 +235,8 @@ func (w *walker) readCommand() {
 	}
 }
 
-// readExplain passes over EXPLAIN and its options. The plan shown is the one that
-// the server makes, so it is asked for where the statement would run.
+// readExplain skips EXPLAIN and its options. Plans differ between servers, so EXPLAIN is routed
+// like the statement that it explains.
 func (w *walker) readExplain() {
 	w.advance()
 	if w.cur.Kind == lex.TOpen && !w.beginsQuery() {
@@ -268,8 +267,8 @@ func (w *walker) readExplain() {
 	}
 }
 
-// beginsQuery reports whether the parenthesis that begins here holds a query,
-// and not options, which may have any word for a name.
+// beginsQuery reports whether the current parenthesis encloses a query rather than options of
+// EXPLAIN, whose names may be any word.
 func (w *walker) beginsQuery() bool {
 	switch w.next.Word {
 	case lex.WSelect, lex.WTable, lex.WWith:
@@ -282,8 +281,8 @@ func (w *walker) beginsQuery() bool {
 	}
 }
 
-// isAnyWord reports whether the present token is one of the words, which are not
-// keywords elsewhere.
+// isAnyWord reports whether the current token is one of the words, ignoring case. It serves for
+// words that have no lex.Word constant.
 func (w *walker) isAnyWord(words ...string) bool {
 	if w.cur.Kind != lex.TWord {
 		return false
@@ -297,8 +296,8 @@ func (w *walker) isAnyWord(words ...string) bool {
 	return false
 }
 
-// readCopy reads COPY as far as its direction. COPY ... TO STDOUT is a read if what
-// it copies is; a file or a program is on the server.
+// readCopy reads COPY up to TO or FROM. COPY ... TO STDOUT is a read if its source is. COPY to a
+// file or program is specific to one server.
 func (w *walker) readCopy() {
 	w.advance()
 	if w.cur.Word == lex.WBinary {
@@ -309,7 +308,7 @@ func (w *walker) readCopy() {
 	} else {
 		w.readCopyRelation()
 	}
-	client := w.next.Word == lex.WStdin || w.next.Word == lex.WStdout // the grammar does not mind which
+	client := w.next.Word == lex.WStdin || w.next.Word == lex.WStdout // the grammar treats STDIN and STDOUT alike
 	switch {
 	case w.cur.Word == lex.WFrom:
 		w.markNotRead(ReasonUtility)
@@ -320,10 +319,10 @@ func (w *walker) readCopy() {
 	case !client:
 		w.markNotRead(ReasonNodeSpecific)
 	}
-	w.frames[0].state = sColumns // options: nothing in them is called
+	w.frames[0].state = sColumns // the options that follow contain no calls
 }
 
-// readCopyRelation reads the relation of COPY and its columns.
+// readCopyRelation reads the relation of COPY and its column list.
 func (w *walker) readCopyRelation() {
 	for ; w.cur.Kind == lex.TWord || w.cur.Kind == lex.TQuoted || w.cur.Kind == lex.TDot; w.advance() {
 		switch {
@@ -347,7 +346,7 @@ func (w *walker) readDDL() {
 	w.markNotRead(ReasonUtility)
 	w.evaluates = false
 	create, drop := w.cur.Word == lex.WCreate, w.cur.Word == lex.WDrop
-	w.class.Nextval = w.cur.Word == lex.WAlter // a new column may have a default
+	w.class.Nextval = w.cur.Word == lex.WAlter // a new column's default may call nextval
 	w.anyNameIsTarget = w.class.Nextval
 	if drop {
 		w.class.Frees |= PinTemporary
@@ -361,7 +360,7 @@ func (w *walker) readDDL() {
 	}
 	if w.isAnyWord("database") {
 		w.readDatabaseDDL(create, drop)
-	} else if w.isAnyWord("role", "user") { // of the system's it is the reload that changes them
+	} else if w.isAnyWord("role", "user") { // ALTER SYSTEM takes effect only at the reload
 		w.readSettingDefaults()
 	}
 	temporary := create && (w.cur.Word == lex.WTemp || w.cur.Word == lex.WTemporary)
@@ -370,14 +369,14 @@ func (w *walker) readDDL() {
 		switch {
 		case w.cur.Word == lex.WAtomic && w.prev.Word == lex.WBegin:
 			w.atomic = 1
-		case w.cur.Word == lex.WSelect: // CREATE TABLE AS, where it is no label
+		case w.cur.Word == lex.WSelect: // CREATE TABLE ... AS SELECT: the keyword is not a column label here
 			w.evaluates, w.prev = true, lex.Token{}
 		case w.isAnyWord("language"):
 			w.class.Native = w.class.Native || strings.EqualFold(strings.Trim(string(w.text(w.next)), `"'`), "c")
-		case w.cur.Word == lex.WCreate: // in CREATE SCHEMA
+		case w.cur.Word == lex.WCreate: // a nested CREATE in CREATE SCHEMA
 			w.evaluates = false
 		case w.cur.Word == lex.WDrop && w.prev.Word == lex.WCommit && w.prev2.Word == lex.WOn:
-			if temporary { // gone with the transaction; for a table that is not, an error
+			if temporary { // dropped at commit; for a permanent table the clause is an error
 				temporary, w.class.Schema = false, false
 			}
 		case w.cur.Word == lex.WExecute && w.prev.Word == lex.WAs: // CREATE TABLE ... AS EXECUTE
@@ -411,8 +410,8 @@ func (w *walker) readDatabaseDDL(create, drop bool) {
 	w.readSettingDefaults()
 }
 
-// readTemplateName reads CREATE DATABASE from the name on and returns the database that is
-// copied: template1 where nothing else is said (createdb in commands/dbcommands.c).
+// readTemplateName reads CREATE DATABASE from the name on, and returns the template database. The
+// default is template1 (createdb in commands/dbcommands.c).
 func (w *walker) readTemplateName() string {
 	copied := "template1"
 	if w.advance(); w.cur.Word == lex.WWith {
@@ -438,22 +437,22 @@ func (w *walker) readTemplateName() string {
 	return copied
 }
 
-// renamesOrMovesDatabase reports whether ALTER DATABASE goes on with what nobody may be connected to the
-// database for.
+// renamesOrMovesDatabase advances, and reports whether ALTER DATABASE continues with RENAME or SET
+// TABLESPACE. Both require that the database has no connections.
 func (w *walker) renamesOrMovesDatabase() bool {
 	w.advance()
 	return w.isAnyWord("rename") || w.cur.Word == lex.WSet && bytes.EqualFold(w.text(w.next), []byte("tablespace"))
 }
 
-// readSettingDefaults looks for ALTER ROLE and DATABASE ... SET and RESET: the statement has
-// no other words like these.
+// readSettingDefaults reads the rest of a command on a role or database, and sets Class.Defaults if
+// it contains SET or RESET.
 func (w *walker) readSettingDefaults() {
 	for ; !w.atEnd(); w.readToken() {
 		w.class.Defaults = w.class.Defaults || w.cur.Word == lex.WSet || w.cur.Word == lex.WReset
 	}
 }
 
-// readDo reads an anonymous block; its text is a string.
+// readDo reads a DO statement and analyzes the code in its string.
 func (w *walker) readDo() {
 	w.markNotRead(ReasonUtility)
 	var source string

@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// scriptStatements are the texts that properties, fuzzing and benchmarks start from.
+// scriptStatements returns the statements in testdata, as input for property tests and fuzzing.
 func scriptStatements(t testing.TB) []string {
 	var all []string
 	for _, file := range []string{"followers", "queries", "writes", "session"} {
@@ -23,13 +23,13 @@ func scriptStatements(t testing.TB) []string {
 	return all
 }
 
-// equalIgnoringOffset reports whether two classes say the same, apart from where.
+// equalIgnoringOffset reports whether two classes are equal except for At.
 func equalIgnoringOffset(a, b Class) bool {
 	a.At, b.At = 0, 0
 	return a == b
 }
 
-// TestSpelling: neither case nor what stands between tokens matters.
+// TestSpelling checks that letter case, white space and comments do not affect the class.
 func TestSpelling(t *testing.T) {
 	c, all := scriptCatalog(t), scriptStatements(t)
 	rapid.Check(t, func(t *rapid.T) {
@@ -42,8 +42,8 @@ func TestSpelling(t *testing.T) {
 	})
 }
 
-// respell spells a text otherwise: other case outside quotes, other white space
-// and comments between tokens, more of them at the ends.
+// respell rewrites sql with random letter case outside quotes, and random white space and comments
+// between the tokens and at the end.
 func respell(t *rapid.T, sql string) string {
 	inline := rapid.SampledFrom([]string{" ", "\t ", " /* ; FOR UPDATE */ ", " /*/* ' */*/"})
 	space := rapid.OneOf(inline, rapid.SampledFrom([]string{"\n", " -- \" $$ ;\n", "\r\n"}))
@@ -55,11 +55,11 @@ func respell(t *rapid.T, sql string) string {
 		gap := sql[from:token.From]
 		if token.Kind == lex.TBad {
 			b.WriteString(gap + sql[token.From:])
-			return b.String() // what stands behind may end what has not ended
+			return b.String() // appended text could close the unterminated token
 		}
 		switch {
 		case gap == "" || strings.Contains(gap, "\n") || !rapid.Bool().Draw(t, "gap"):
-		case strings.Contains(sql[:from], "'"): // a string is continued over a newline only
+		case strings.Contains(sql[:from], "'"): // after a string, a newline would continue that string
 			gap = inline.Draw(t, "space")
 		default:
 			gap = space.Draw(t, "space")
@@ -79,8 +79,8 @@ func respell(t *rapid.T, sql string) string {
 	}
 }
 
-// TestWrapping: putting a query into another does not make a read of it, and
-// does not lose one.
+// TestWrapping checks that nesting a query in another neither turns a write into a read nor a read
+// into a write.
 func TestWrapping(t *testing.T) {
 	c := scriptCatalog(t)
 	wrap := rapid.SampledFrom([]string{
@@ -109,7 +109,7 @@ func TestWrapping(t *testing.T) {
 			by := wrap.Draw(t, "by")
 			sql = strings.Replace(by, "%", sql, 1)
 			if strings.HasPrefix(by, "EXPLAIN") || strings.HasPrefix(by, "COPY") {
-				break // they wrap queries but are none
+				break // EXPLAIN and COPY cannot be nested in a query
 			}
 		}
 		if got := Classify([]byte(sql), true, c); (got.Kind == Read) != read {
@@ -118,7 +118,7 @@ func TestWrapping(t *testing.T) {
 	})
 }
 
-// TestSecondStatement: a read followed by anything is no read.
+// TestSecondStatement checks that a read followed by another statement is a Write.
 func TestSecondStatement(t *testing.T) {
 	c, all := scriptCatalog(t), scriptStatements(t)
 	for _, sql := range all {
@@ -161,9 +161,9 @@ func FuzzClassify(f *testing.F) {
 	})
 }
 
-// TestLinear: texts made to be slow are not: twice the text takes the processor
-// about twice as long, not four times, however busy the machine is. What is linear
-// shows that at some try.
+// TestLinear checks that classification takes linear time on pathological input: twice the text
+// must take less than three times the CPU time. It tries repeatedly, because the machine may be
+// busy.
 func TestLinear(t *testing.T) {
 	c := scriptCatalog(t)
 	for _, piece := range []string{
@@ -184,7 +184,7 @@ func TestLinear(t *testing.T) {
 	}
 }
 
-// measureCPUTime returns how long the processor works on f.
+// measureCPUTime returns the CPU time that f uses.
 func measureCPUTime(t *testing.T, f func()) time.Duration {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -200,14 +200,15 @@ func measureCPUTime(t *testing.T, f func()) time.Duration {
 	return now() - begun
 }
 
-// TestNul: a message ends at its first zero byte, so none can be in a text.
+// TestNul checks a text with a zero byte, which is invalid because that byte ends a string in the
+// protocol.
 func TestNul(t *testing.T) {
 	if got := Classify([]byte("SELECT 1 /* \x00 */"), true, nil); got != (Class{CopyIn: true}) {
 		t.Errorf("%+v", got)
 	}
 }
 
-// pgbench and the rest are what benchmarks classify.
+// typicalStatements are the input of the benchmarks and the allocation test.
 var typicalStatements = []struct{ name, sql string }{
 	{"pgbench", "SELECT abalance FROM pgbench_accounts WHERE aid = 12345;"},
 	{"orm", `SELECT "t"."id" AS "t_id", "t"."v" AS "t_v", count(*) AS "n" FROM "t" LEFT OUTER JOIN "t2" ON ("t"."id" = "t2"."t_id") WHERE ("t"."id" IN ($1, $2, $3) AND lower("t"."v") LIKE $4) GROUP BY "t"."id", "t"."v" ORDER BY "t"."id" ASC LIMIT 21`},
@@ -223,7 +224,7 @@ func TestNoAllocation(t *testing.T) {
 	for _, s := range typicalStatements {
 		sql := []byte(s.sql)
 		if s.name == "own" {
-			continue // its name is a string
+			continue // Class.Name allocates a string
 		}
 		if n := testing.AllocsPerRun(100, func() { Classify(sql, true, c) }); n != 0 {
 			t.Errorf("%s: %v allocations", s.name, n)

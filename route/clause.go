@@ -2,14 +2,15 @@ package route
 
 import "github.com/lsnproxy/lsnproxy/route/internal/lex"
 
-// readWord reads a word: a keyword where the grammar takes it for one, else a name.
+// readWord reads an unquoted word: as a keyword where the grammar treats it as one, and otherwise
+// as a name.
 func (w *walker) readWord(f *frame) {
 	if w.cur.Word == lex.WNone {
 		w.readIdentifier(f)
 		return
 	}
 	if w.prev.Kind == lex.TDot || w.prev.Word == lex.WAs && f.state != sCTEAs {
-		w.cur.Word = lex.WNone // a label (ColLabel), whatever it is elsewhere
+		w.cur.Word = lex.WNone // after a dot or AS, any keyword is a label (ColLabel)
 		w.readIdentifier(f)
 		return
 	}
@@ -24,8 +25,8 @@ func (w *walker) readWord(f *frame) {
 	}
 }
 
-// readClauseKeyword moves the frame on at a keyword; it reports false if the word is none
-// here.
+// readClauseKeyword updates the frame's state for the current keyword. It returns false if the word
+// is not a keyword in this position.
 func (w *walker) readClauseKeyword(f *frame) bool {
 	switch w.cur.Word {
 	case lex.WSelect:
@@ -45,7 +46,7 @@ func (w *walker) readClauseKeyword(f *frame) bool {
 		if !(w.prev.Word == lex.WWithin && w.next.Kind == lex.TOpen) { // WITHIN GROUP (
 			f.state = sGroup
 		}
-	case lex.WFor: // of COLLATION FOR, too
+	case lex.WFor: // also the FOR of COLLATION FOR
 		switch w.next.Word {
 		case lex.WUpdate, lex.WShare, lex.WNo, lex.WKey:
 			w.markNotRead(ReasonRowLocking)
@@ -67,8 +68,8 @@ func (w *walker) readClauseKeyword(f *frame) bool {
 	return true
 }
 
-// readFrom begins a FROM list, unless it is part of IS DISTINCT FROM, or of a
-// function such as EXTRACT: those have no SELECT in their parentheses.
+// readFrom begins a FROM list, unless FROM is part of IS DISTINCT FROM or of a function such as
+// EXTRACT, whose parentheses contain no SELECT.
 func (w *walker) readFrom(f *frame) {
 	comparison := w.prev.Word == lex.WDistinct && (w.prev2.Word == lex.WIs || w.prev2.Word == lex.WNot)
 	if f.query && !comparison {
@@ -77,8 +78,8 @@ func (w *walker) readFrom(f *frame) {
 	w.sourceList = w.sourceList || !f.query && !comparison && !w.target && w.class.Reason != ReasonRead
 }
 
-// readTable begins TABLE t, which is SELECT * FROM t: where a query may begin. It may
-// also stand behind an expression of a SELECT, as the label of its column.
+// readTable handles TABLE t, which means SELECT * FROM t, wherever a query may begin. After an
+// expression in a select list, the word is a column label instead.
 func (w *walker) readTable(f *frame) {
 	switch w.prev.Word {
 	case lex.WUnion, lex.WIntersect, lex.WExcept, lex.WAll, lex.WDistinct:
@@ -90,7 +91,7 @@ func (w *walker) readTable(f *frame) {
 	}
 }
 
-// readInto is SELECT INTO wherever it is not part of INSERT INTO or MERGE INTO.
+// readInto handles INTO, which means SELECT INTO unless it follows INSERT or MERGE.
 func (w *walker) readInto(f *frame) {
 	if !f.query && (w.prev.Word == lex.WInsert || w.prev.Word == lex.WMerge) {
 		w.target = true
@@ -99,12 +100,13 @@ func (w *walker) readInto(f *frame) {
 	w.markNotRead(ReasonSelectInto)
 	w.class.Schema = w.class.Schema || f.query
 	switch w.next.Word {
-	case lex.WTemp, lex.WTemporary, lex.WLocal, lex.WGlobal: // unless that is its name
+	case lex.WTemp, lex.WTemporary, lex.WLocal, lex.WGlobal: // the word could also be the table's name; assume the keyword
 		w.addPin(PinTemporary)
 	}
 }
 
-// readJoinKeyword reads the words of joins, which cannot be aliases.
+// readJoinKeyword handles the keywords of joins, which cannot be aliases, and reports whether the
+// current word is one.
 func (w *walker) readJoinKeyword(f *frame) bool {
 	if f.state != sAfterItem && f.state != sOn {
 		return false
@@ -117,7 +119,7 @@ func (w *walker) readJoinKeyword(f *frame) bool {
 		f.state = sItem
 	case lex.WTablesample:
 		f.state = sSample
-	case lex.WLeft, lex.WRight: // functions, too
+	case lex.WLeft, lex.WRight: // LEFT and RIGHT are also functions
 		return w.next.Kind != lex.TOpen
 	case lex.WInner, lex.WCross, lex.WFull, lex.WNatural, lex.WOuter:
 	default:
@@ -126,8 +128,8 @@ func (w *walker) readJoinKeyword(f *frame) bool {
 	return true
 }
 
-// isJoinKeyword reports whether JOIN, for what stands before it in the condition of
-// another join, is not the name of a function.
+// isJoinKeyword reports whether JOIN, inside the condition of another join, begins a new join
+// rather than calls a function of that name. The previous token decides.
 func (w *walker) isJoinKeyword() bool {
 	switch w.prev.Word {
 	case lex.WInner, lex.WCross, lex.WFull, lex.WNatural, lex.WOuter, lex.WLeft, lex.WRight,
@@ -138,7 +140,8 @@ func (w *walker) isJoinKeyword() bool {
 	}
 }
 
-// readWithOrValuesKeyword reads the words of WITH, of VALUES and of ROWS FROM.
+// readWithOrValuesKeyword handles the keywords of WITH, VALUES and ROWS FROM, and reports whether
+// the current word is one.
 func (w *walker) readWithOrValuesKeyword(f *frame) bool {
 	switch w.cur.Word {
 	case lex.WRecursive:
@@ -171,8 +174,8 @@ func (w *walker) readWithOrValuesKeyword(f *frame) bool {
 	return true
 }
 
-// readDMLKeyword reads the words that begin data modifications. They are names, too,
-// but hardly anybody's, so they count wherever they stand.
+// readDMLKeyword handles INSERT, UPDATE, DELETE and MERGE, and reports whether the current word is
+// one of them. They are also valid names, but rare ones, so they count as writes in any position.
 func (w *walker) readDMLKeyword() bool {
 	switch w.cur.Word {
 	case lex.WInsert, lex.WUpdate, lex.WDelete, lex.WMerge:
@@ -184,7 +187,7 @@ func (w *walker) readDMLKeyword() bool {
 	}
 }
 
-// trackAtomicBlock counts what has to END inside the body of a function in standard SQL.
+// trackAtomicBlock counts CASE and END inside BEGIN ATOMIC, to find the END of the function body.
 func (w *walker) trackAtomicBlock() {
 	switch {
 	case w.atomic == 0:

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// readBegin reads BEGIN and START TRANSACTION. A follower refuses SERIALIZABLE and
-// READ WRITE as soon as it meets them, even if a later option takes it back.
+// readBegin reads BEGIN and START TRANSACTION. A follower refuses SERIALIZABLE and READ WRITE even
+// if a later option overrides them.
 func (w *walker) readBegin() {
 	w.class.Kind, w.class.Reason = Begin, ReasonTransaction
 	only, writes, serializable, repeats := false, false, false, false
@@ -46,8 +46,8 @@ func (w *walker) readSavepoint(command Savepoint) {
 	}
 }
 
-// readTransactionEnd reads what ends a transaction, or only seems to: a savepoint, or a
-// transaction that was prepared.
+// readTransactionEnd reads COMMIT, ROLLBACK and their synonyms. ROLLBACK TO and the PREPARED forms
+// do not end the current transaction, and are Writes.
 func (w *walker) readTransactionEnd(k Kind) {
 	w.class.Kind, w.class.Reason = k, ReasonTransaction
 	for w.advance(); !w.atEnd(); w.advance() {
@@ -66,7 +66,7 @@ func (w *walker) readTransactionEnd(k Kind) {
 	}
 }
 
-// readSessionCommand reads the commands on what the server's session remembers.
+// readSessionCommand reads the commands that use or change the state of the server session.
 func (w *walker) readSessionCommand() {
 	w.markNotRead(ReasonSessionState)
 	switch w.cur.Word {
@@ -90,8 +90,8 @@ func (w *walker) readSessionCommand() {
 		}
 		w.addPin(PinPrepared)
 		w.class.Prepared = PreparedAny
-		w.advance()                                               // a parenthesis holds the types of its parameters
-		if w.readToEnd(); w.class.Sets != "" || w.class.Dynamic { // when it is executed
+		w.advance()                                               // skip the name: a following parenthesis has parameter types
+		if w.readToEnd(); w.class.Sets != "" || w.class.Dynamic { // the settings change later, at EXECUTE
 			w.addPin(PinSetting)
 		}
 	case lex.WExecute:
@@ -121,12 +121,12 @@ func (w *walker) readSessionCommand() {
 	}
 }
 
-// readSet reads SET as far as the value (set_rest in gram.y).
+// readSet reads SET up to the value (set_rest in gram.y).
 func (w *walker) readSet() {
 	w.class.Reason = ReasonSetting
 	w.advance()
 	switch {
-	case w.next.Kind != lex.TWord && w.next.Kind != lex.TQuoted || w.next.Word == lex.WTo: // a name
+	case w.next.Kind != lex.TWord && w.next.Kind != lex.TQuoted || w.next.Word == lex.WTo: // the current word is the setting's name
 	case w.cur.Word == lex.WLocal:
 		w.class.Local = true
 		w.advance()
@@ -134,7 +134,7 @@ func (w *walker) readSet() {
 		w.advance()
 	}
 	if w.cur.Word == lex.WConstraints || w.cur.Word == lex.WTransaction && w.next.Kind == lex.TWord && w.next.Word != lex.WTo {
-		w.class.Reason = ReasonTransaction // until the end of the transaction
+		w.class.Reason = ReasonTransaction // lasts only until the end of the transaction
 		return
 	}
 	name, ok := w.readSettingName()
@@ -155,8 +155,8 @@ func (w *walker) readSet() {
 	}
 }
 
-// readsDefaultValue reports whether DEFAULT follows behind the name of a setting, or LOCAL behind
-// TIME ZONE, which is the same (zone_value in gram.y).
+// readsDefaultValue skips TO or = after a setting's name, and reports whether the value is DEFAULT.
+// TIME ZONE LOCAL means the same (zone_value in gram.y).
 func (w *walker) readsDefaultValue() bool {
 	zone := w.prev.Word == lex.WZone
 	if w.cur.Word == lex.WTo || w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=" {
@@ -179,8 +179,8 @@ func (w *walker) recordReset(name string) {
 // variablePrefix begins the names of the proxy's variables.
 const variablePrefix = "lsnproxy."
 
-// readProxyVariable reads the value that a variable of the proxy is set to, unless it is one that
-// the proxy has no use for, such as a list. For a server it is a setting like others.
+// readProxyVariable reads the value that SET gives a proxy variable. It ignores values that the
+// proxy cannot use, such as lists. To a server, the variable is an ordinary custom setting.
 func (w *walker) readProxyVariable(name string) {
 	if w.cur.Word != lex.WTo && !(w.cur.Kind == lex.TOperator && string(w.text(w.cur)) == "=") {
 		return
@@ -192,8 +192,8 @@ func (w *walker) readProxyVariable(name string) {
 	}
 }
 
-// literalValue returns what one token stands for behind SET name TO, and whether that
-// could be told.
+// literalValue returns the current token as the value of a setting or option, and whether it could
+// be decoded. DEFAULT gives "".
 func (w *walker) literalValue() (string, bool) {
 	text := w.text(w.cur)
 	switch {
@@ -204,7 +204,7 @@ func (w *walker) literalValue() (string, bool) {
 	case w.cur.Kind == lex.TNumber:
 		return string(text), true
 	case w.cur.Kind == lex.TString && text[0] == '\'' && bytes.IndexByte(text, '\\') < 0:
-		// In several parts ('a' newline 'b') it is not told.
+		// A literal that is continued on another line ('a' newline 'b') is not decoded.
 		s := strings.ReplaceAll(string(text[1:len(text)-1]), "''", "\x00")
 		return strings.ReplaceAll(s, "\x00", "'"), !strings.Contains(s, "'")
 	default:
@@ -212,9 +212,9 @@ func (w *walker) literalValue() (string, bool) {
 	}
 }
 
-// readSettingName reads the name of a setting, in lower case, as SET, RESET and SHOW
-// take it: dotted, or one of the forms of the SQL standard. PostgreSQL compares
-// the names of settings without regard to case, quoted or not.
+// readSettingName reads the name of a setting as SET, RESET and SHOW accept it: dotted, or in one
+// of the SQL standard's forms. It returns the name in lower case, because PostgreSQL ignores the
+// case of setting names even if they are quoted.
 func (w *walker) readSettingName() (string, bool) {
 	switch {
 	case w.cur.Word == lex.WTime && w.next.Word == lex.WZone:
@@ -230,7 +230,7 @@ func (w *walker) readSettingName() (string, bool) {
 		w.advance()
 		w.advance()
 		return "transaction_isolation", true
-	case w.cur.Word == lex.WSession && w.next.Word == lex.WCharacteristics: // several at once
+	case w.cur.Word == lex.WSession && w.next.Word == lex.WCharacteristics: // sets several settings at once
 		return "", true
 	case w.cur.Word == lex.WSchema && w.next.Kind == lex.TString:
 		w.advance()
@@ -288,7 +288,7 @@ func (w *walker) readDeallocate() {
 	}
 	w.class.Reset = ResetDeallocate
 	if w.readPreparedName(PreparedDeallocate); w.class.Name == "" {
-		w.class.Reset = ResetDeallocateAll // which one is not known
+		w.class.Reset = ResetDeallocateAll // the statement's name is not known
 	}
 }
 
@@ -297,7 +297,7 @@ func (w *walker) readPreparedName(p Prepared) {
 	switch w.cur.Kind {
 	case lex.TWord, lex.TQuoted:
 		w.class.Prepared, w.class.Name = p, w.truncatedName()
-		w.advance() // a parenthesis holds its arguments
+		w.advance() // skip the name: a following parenthesis has arguments
 	default:
 		w.class.Prepared = PreparedAny
 	}
@@ -317,8 +317,8 @@ func (w *walker) readDiscard() {
 	}
 }
 
-// truncatedName returns the name that the present token stands for, cut to the
-// longest a server keeps.
+// truncatedName returns the identifier that the current token stands for, truncated to the length
+// that a server keeps.
 func (w *walker) truncatedName() string {
 	text := w.text(w.cur)
 	var name []byte

@@ -2,8 +2,8 @@ package route
 
 import "github.com/lsnproxy/lsnproxy/route/internal/lex"
 
-// Comments returns the comments /* ... */ that stand at the beginning or at the end of a
-// statement, without their marks.
+// Comments returns the contents of the /* ... */ comments at the beginning and end of each
+// statement in sql.
 func Comments(sql []byte, conforming bool) (all [][]byte) {
 	l := lex.Lexer{Src: sql, Conforming: conforming}
 	for edge, from := true, 0; ; {

@@ -7,10 +7,10 @@ import (
 )
 
 // Control describes a BEGIN, COMMIT or ROLLBACK that every server accepts, so that the proxy can
-// answer it without one.
+// respond to it without a server.
 type Control struct {
-	Tag      string // of the CommandComplete message
-	Snapshot bool   // it asks for REPEATABLE READ or SERIALIZABLE
+	Tag      string // the command tag for CommandComplete
+	Snapshot bool   // the command asks for REPEATABLE READ or SERIALIZABLE
 }
 
 // ParseControl checks the whole grammar of a transaction command (TransactionStmt in gram.y), which
@@ -57,7 +57,7 @@ func (p *controlParser) accept(words ...string) bool {
 	return true
 }
 
-// acceptOptionalWord consumes the optional word after a command.
+// acceptOptionalWord consumes the optional WORK or TRANSACTION after a command.
 func (p *controlParser) acceptOptionalWord() { _ = p.accept("work") || p.accept("transaction") }
 
 // acceptModes consumes a list of transaction modes, and reports false if it ends in a comma.

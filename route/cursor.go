@@ -21,9 +21,10 @@ const (
 type CursorCommand struct {
 	Verb CursorVerb
 	Name string
-	Rows int // of FETCH; math.MaxInt32 for ALL
+	Rows int // the row count of FETCH; math.MaxInt32 for ALL
 
-	// Of DECLARE: where the command and its query begin in the text, and whether the query has parameters.
+	// For DECLARE, Start and Query are the byte offsets of the command and its query, and
+	// Parameters says whether the query has parameters.
 	Start, Query int
 	Parameters   bool
 }
@@ -57,7 +58,7 @@ func ParseCursorCommand(sql []byte) (command CursorCommand, ok bool) {
 	return command, ok && w.cur.Kind == lex.TEnd
 }
 
-// accept reads the word if it comes next.
+// accept consumes the current token if it is the given word, and reports whether it was.
 func (w *walker) accept(word string) bool {
 	if !w.isAnyWord(word) {
 		return false
@@ -66,8 +67,8 @@ func (w *walker) accept(word string) bool {
 	return true
 }
 
-// readCursorName reads a name that the server would not truncate. Keywords that cannot be a name without
-// quotes are refused, and some that can.
+// readCursorName reads a name that the server would not truncate. It rejects all keywords that need
+// quotes as a name, and some that do not.
 func (w *walker) readCursorName(command *CursorCommand) bool {
 	bare := w.cur.Kind == lex.TWord && w.cur.Word == lex.WNone &&
 		!w.isAnyWord("collation", "concurrently", "current_schema", "freeze", "isnull", "notnull", "similar", "system_user", "verbose")
@@ -79,7 +80,8 @@ func (w *walker) readCursorName(command *CursorCommand) bool {
 	return command.Name != ""
 }
 
-// readFetchCount reads the direction of FETCH. It returns 0 unless that is forward.
+// readFetchCount reads the direction of FETCH and returns the number of rows. It returns 0 for a
+// count that is not a valid integer.
 func (w *walker) readFetchCount() int {
 	if w.accept("next") {
 		return 1

@@ -6,9 +6,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// Explained finds the option LSNPROXY of EXPLAIN, which is the proxy's own. It
-// returns where its parentheses stand. They must hold nothing else, and the string
-// no other statement: a server refuses what is written in another way.
+// Explained finds the proxy's option in EXPLAIN (LSNPROXY), and returns the byte range of the
+// option with its parentheses. It must be the only option, and sql must have no other statement.
+// Any other form goes to a server, which rejects it.
 func Explained(sql []byte, conforming bool) (from, to int, ok bool) {
 	if !mayExplain(sql) {
 		return 0, 0, false
@@ -33,8 +33,8 @@ func Explained(sql []byte, conforming bool) (from, to int, ok bool) {
 	}
 }
 
-// mayExplain reports whether sql may begin with EXPLAIN, perhaps behind a comment.
-// Of almost all statements the first letter says that it does not.
+// mayExplain reports whether sql may begin with EXPLAIN, perhaps after a comment. The first letter
+// rules out nearly all statements.
 func mayExplain(sql []byte) bool {
 	for _, c := range sql {
 		switch c {

@@ -11,7 +11,7 @@ func TestExplained(t *testing.T) {
 		"EXPLAIN (LSNPROXY) SELECT 1":                     "(LSNPROXY)",
 		" /* a */ explain\n( lsnproxy ) insert into t; ;": "( lsnproxy )",
 		"-- x\nExplain(LsnProxy)(select 1)":               "(LsnProxy)",
-		"EXPLAIN (LSNPROXY) ANALYZE SELECT 1":             "(LSNPROXY)", // which the server then refuses
+		"EXPLAIN (LSNPROXY) ANALYZE SELECT 1":             "(LSNPROXY)", // the server then rejects the remaining statement
 		"EXPLAIN (LSNPROXY":                               "",
 		"EXPLAIN (LSNPROXY, ANALYZE) SELECT 1":            "",
 		"EXPLAIN (ANALYZE, LSNPROXY) SELECT 1":            "",

@@ -2,7 +2,8 @@ package route
 
 import "github.com/lsnproxy/lsnproxy/route/internal/lex"
 
-// First returns the first statement of a text, if it is one that holds no semicolon itself.
+// First returns the first statement of sql, up to the first semicolon outside quotes and comments.
+// It truncates a statement that contains semicolons, such as CREATE RULE.
 func First(sql []byte, conforming bool) []byte {
 	l := lex.Lexer{Src: sql, Conforming: conforming}
 	from := -1

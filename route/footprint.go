@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// Footprint is the set of relations that a read names: tables, views and inheritance parents. The
-// relations that a view, a policy or a parent leads to are not included; whoever tracks writes must
-// mark those names too.
+// Footprint is the set of relations that a read names: tables, views and inheritance parents. It
+// does not include the tables that a view, a policy or a parent reads in turn. So code that tracks
+// writes must record a write to such a table under the names of those readers too.
 //
-// The zero value stands for the whole database. It is the footprint of every statement that may read
-// a table without naming it, and of every statement that reads the system catalogs.
+// The zero value stands for the whole database. It is the footprint of every statement that may
+// read a table without naming it, and of every statement that reads the system catalogs.
 type Footprint struct {
-	Keys  [23]uint16 // the first Count are the RelationKeys, in ascending order
+	Keys  [23]uint16 // the first Count elements are RelationKeys, in ascending order
 	Count uint8
 	Known bool
 }

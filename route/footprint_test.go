@@ -28,7 +28,7 @@ func TestFootprint(t *testing.T) {
 		"WITH t AS (TABLE t2) TABLE t": "t2", "WITH t AS (TABLE t) TABLE t": "t", "WITH t AS (SELECT 1) TABLE public.t": "t",
 		"BEGIN; TABLE t; TABLE mv": "t mv", "DECLARE c CURSOR FOR TABLE t": "t",
 		"DECLARE c CURSOR FOR WITH x AS (TABLE t) TABLE x": "t",
-		"SELECT close(id, 1), id =~= 2 FROM t":             "t", // their sources read no table
+		"SELECT close(id, 1), id =~= 2 FROM t":             "t", // the sources of this function and this operator read no table
 
 		"SELECT wf_ro()": whole, "SELECT 1; SELECT wf_ro()": whole, "SELECT lo_get(1)": whole, "SELECT (1::oid).lo_get": whole,
 		"SELECT o.lo_get FROM unnest('{1}'::oid[]) o": whole, "SELECT obj_description(1)": whole,
@@ -39,7 +39,7 @@ func TestFootprint(t *testing.T) {
 		if names == whole {
 			want = Footprint{}
 		}
-		for range 3 { // the last comes from the cache
+		for range 3 { // the third result comes from the cache
 			if got := Classify([]byte(sql), true, c).Footprint; got != want {
 				t.Errorf("%s: %v, want %v", sql, got, want)
 			}
@@ -47,7 +47,7 @@ func TestFootprint(t *testing.T) {
 	}
 }
 
-// TestFootprintThroughDefinitions checks that a function which reads tables is found behind views,
+// TestFootprintThroughDefinitions checks that a function that reads tables is found through views,
 // policies, parents, operators and other functions.
 func TestFootprintThroughDefinitions(t *testing.T) {
 	rows := [][]string{

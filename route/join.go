@@ -2,9 +2,9 @@ package route
 
 import "strings"
 
-// Join returns the class of two statements that run one after the other, in one string or
-// one batch: a write that may do all that either may do. What is said of one statement
-// alone, such as Name, is gone.
+// Join returns the class of two statements that run one after the other, in one string or one
+// batch: a Write with the effects of both. Fields that describe a single statement, such as Name,
+// are cleared.
 func Join(a, b Class) Class {
 	both := Class{
 		Kind: Write, Reason: ReasonMultiple, Multi: true, At: b.At,
@@ -31,7 +31,7 @@ func Join(a, b Class) Class {
 		Unreplicated: a.Unreplicated || b.Unreplicated,
 		Ends:         a.MayEndTransaction() || b.MayEndTransaction(),
 
-		// Of these there is nothing left as soon as one of the two is something else.
+		// These flags survive only if both statements have them.
 		Bare:   a.Bare && b.Bare,
 		Listen: a.Listen && b.Listen,
 
@@ -44,13 +44,13 @@ func Join(a, b Class) Class {
 		Unseen:  joinUnseen(a.Unseen, b.Unseen),
 		Empties: a.Empties,
 	}
-	if !strings.HasSuffix(a.Owns, b.Owns) { // else it is the Bind of what was parsed before
+	if !strings.HasSuffix(a.Owns, b.Owns) { // otherwise b is the Bind of a Parse that a already includes
 		both.Owns += b.Owns
 	}
 	if a.Empties == "" {
 		both.Empties = b.Empties
 	}
-	if a.Prepared != PreparedNone || b.Prepared != PreparedNone { // the rest may deal with what is left
+	if a.Prepared != PreparedNone || b.Prepared != PreparedNone { // the other statement may use prepared statements too
 		both.Prepared = PreparedAny
 	}
 	if a.Multi {
@@ -62,8 +62,8 @@ func Join(a, b Class) Class {
 	return both
 }
 
-// Running returns the class of a statement that runs another one, as EXECUTE does: it is
-// what it was, and may do all that the other may.
+// Running returns the class of statement c when it runs another statement, as EXECUTE does. The
+// result keeps c's kind, reason and name, and has the effects of both.
 func (c Class) Running(other Class) Class {
 	both := Join(c, other)
 	both.Kind, both.Reason, both.At = c.Kind, c.Reason, c.At

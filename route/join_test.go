@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// unmergedFields are the fields of Class that say something of one statement, or of all: what has them
-// does not hand them on to what it is joined with. Every other field has to come through.
+// unmergedFields lists, with the reason, the fields of Class whose value Join need not keep. Join
+// must keep the value of every other field.
 var unmergedFields = map[string]string{
 	"Kind": "several statements are a write", "Reason": "that they are several", "At": "the second", "Name": "one statement's",
 	"Plain": "of a BEGIN and nothing else", "Bare": "both have to be", "Listen": "both have to be",
@@ -14,8 +14,8 @@ var unmergedFields = map[string]string{
 	"Prepared": "any, since the other may deal with what is left",
 }
 
-// TestJoin: what one of two statements may do, both together may do. It goes over all fields,
-// so a new one that Join forgets is found here.
+// TestJoin checks that a joined class has every effect of either statement. It iterates over all
+// fields of Class, so it finds a new field that Join omits.
 func TestJoin(t *testing.T) {
 	for i := range reflect.TypeFor[Class]().NumField() {
 		name := reflect.TypeFor[Class]().Field(i).Name
@@ -44,7 +44,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestJoinSpecialFields: the rules that are not the same for all fields.
+// TestJoinSpecialFields checks the fields that Join merges by rules of their own.
 func TestJoinSpecialFields(t *testing.T) {
 	for _, c := range []struct {
 		name       string
@@ -64,14 +64,15 @@ func TestJoinSpecialFields(t *testing.T) {
 		{"where the second of three began", Class{At: 9, Multi: true}, Class{At: 20}, Class{At: 9}},
 	} {
 		c.want.Kind, c.want.Reason, c.want.Multi = Write, ReasonMultiple, true
-		c.want.UserCode, c.want.Ends = true, true // a zero Reason is a statement that was not understood
+		c.want.UserCode, c.want.Ends = true, true // the zero Reason means that the statement could not be parsed
 		if got := Join(c.a, c.b); got != c.want {
 			t.Errorf("%s: %+v, not %+v", c.name, got, c.want)
 		}
 	}
 }
 
-// TestRunning: EXECUTE stays what it is, and may do what the statement may that it runs.
+// TestRunning checks that EXECUTE keeps its kind and name, and gains the effects of the statement
+// that it runs.
 func TestRunning(t *testing.T) {
 	execute := Class{Reason: ReasonSessionState, Prepared: PreparedExecute, Name: "a.b", Nextval: true}
 	got := execute.Running(Class{Kind: Write, Reason: ReasonSetting, Local: true, Name: "x.y", Signals: true})

@@ -8,16 +8,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// classCache holds the classes of texts that a Catalog was asked about, by their shapes: clients send
-// the same few again and again, with other numbers and strings in them. Any goroutine may use it.
+// classCache caches the classes of statements by their shape, the text without literals. Clients
+// send the same few statements repeatedly with different numbers and strings. It is safe for
+// concurrent use.
 type classCache [classCacheSlots]struct {
-	last atomic.Uint64 // the hash of the shape that was last not known: only what comes again is kept
+	last atomic.Uint64 // hash of the slot's last miss; a shape is cached only when it repeats
 	text atomic.Pointer[cachedClass]
 }
 
 const (
 	classCacheSlots = 512
-	maxCachedText   = 8 << 10 // a longer text is always read
+	maxCachedText   = 8 << 10 // longer texts are never cached
 )
 
 type cachedClass struct {
@@ -31,7 +32,8 @@ var shapeSeed = maphash.MakeSeed()
 // shapeBuffers avoids zeroing a buffer on the stack for each statement.
 var shapeBuffers = sync.Pool{New: func() any { return new([maxCachedText]byte) }}
 
-// classify is Classify for standard_conforming_strings.
+// classify returns the class of sql, from the cache if possible. standard_conforming_strings must
+// be on.
 func (k *classCache) classify(sql []byte, c *Catalog) Class {
 	buf := shapeBuffers.Get().(*[maxCachedText]byte)
 	defer shapeBuffers.Put(buf)
@@ -42,16 +44,17 @@ func (k *classCache) classify(sql []byte, c *Catalog) Class {
 		return t.class
 	}
 	class, literal := classifyUncached(sql, true, c)
-	// Behind the first literal, places differ from text to text.
+	// An offset after the first literal differs between texts of one shape, so such a class is not
+	// cached.
 	if !literal && class.At <= first && slot.last.Swap(hash) == hash {
 		slot.text.Store(&cachedClass{shape: string(shape), class: class, simpleRead: Mere(shape, &class)})
 	}
 	return class
 }
 
-// KnowsMere reports whether sql is like a text that Classify has lately found to be a Mere read, with
-// standard_conforming_strings on. It reads no text that it does not know. sql must hold no zero byte.
-// room is written to, and should be as long as sql.
+// KnowsMere reports whether the cache has sql's shape as a simple read (see Mere), with
+// standard_conforming_strings on. It never parses sql, which must contain no zero byte. room is
+// scratch space, and should be as long as sql.
 func (c *Catalog) KnowsMere(sql, room []byte) bool {
 	return c.LookUpRead(sql, room) != nil
 }

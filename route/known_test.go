@@ -10,7 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// replaceLiterals writes a text of the same shape as sql, with other numbers and strings in it.
+// replaceLiterals returns a text with the same shape as sql, with the given number and string as
+// its literals.
 func replaceLiterals(sql []byte, number, text string) []byte {
 	shape, _ := lex.Shape(nil, sql)
 	var other []byte
@@ -27,7 +28,8 @@ func replaceLiterals(sql []byte, number, text string) []byte {
 	return other
 }
 
-// FuzzKnown: what is told of a text that is known by its shape is what reading it tells.
+// FuzzKnown checks that the cached class of a shape equals the class from parsing any text of that
+// shape.
 func FuzzKnown(f *testing.F) {
 	c := scriptCatalog(f)
 	for _, sql := range scriptStatements(f) {
@@ -50,7 +52,7 @@ func FuzzKnown(f *testing.F) {
 			t.Fatalf("%q has another shape than %q: %q, not %q", other, one, b, a)
 		}
 		Classify(one, true, c)
-		Classify(one, true, c) // what comes again is kept
+		Classify(one, true, c) // a shape is cached on its second use
 		want, _ := classifyUncached(other, true, c)
 		if got := Classify(other, true, c); got != want {
 			t.Errorf("%q behind %q:\n%+v, want\n%+v", other, one, got, want)

@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// LongText looks through a query string that is too long to be kept, piece by piece, for the session
-// state that a server cannot be asked to list: custom settings, libraries, and what functions in C
-// keep. It does not know where strings and comments are, so it may find more than there is.
+// LongText scans a query string that is too long to buffer, piece by piece, for the session state
+// that a server cannot list: custom settings, libraries, and the state of C functions. It does not
+// recognize strings and comments, so it may report state that the query does not create.
 type LongText struct {
 	catalog *Catalog
 	pending []byte // the end of the text so far, which has not been examined
@@ -43,7 +43,7 @@ func (t *LongText) Class() Class {
 	return Class{Reason: ReasonUnreadable, Pin: t.found.pin, Sets: Union(t.found.sets, AnySetting)}
 }
 
-// examine looks at the words that begin before end, and drops them.
+// examine examines the pending words that begin before end, and drops them from the buffer.
 func (t *LongText) examine(end int) {
 	text, i := t.pending, 0
 	for i < end {
@@ -60,7 +60,7 @@ func (t *LongText) examine(end int) {
 	t.pending = text[:copy(text, text[i:])]
 }
 
-// examineWord looks at one word. context is the text from its beginning on.
+// examineWord records the effect of one word. context is the text from the start of that word on.
 func (t *LongText) examineWord(word, context []byte) {
 	var buf [lex.MaxName]byte
 	rest := bytes.TrimLeft(context[len(word):], " \t\r\n")
@@ -110,7 +110,8 @@ func beginsFileName(text []byte) bool {
 	return len(text) > 1 && (text[0] == '$' || text[0] == '\'') && (lex.InName(text[1]) || bytes.IndexByte([]byte("$/."), text[1]) >= 0)
 }
 
-// readSetting notes the custom setting that SET or set_config at the beginning of text may change.
+// readSetting records the custom setting that SET or set_config at the beginning of text may
+// change.
 func (t *LongText) readSetting(text []byte) {
 	r := sourceReader{found: &sourceFacts{effect: noEffect}, src: text}
 	r.tokens, _ = tokenize(text)

@@ -9,7 +9,7 @@ import (
 // readIdentifier reads a name, or one part of a qualified name.
 func (w *walker) readIdentifier(f *frame) {
 	if w.prev.Kind != lex.TDot || w.prev2.Kind != lex.TWord && w.prev2.Kind != lex.TQuoted {
-		w.before = w.prev // a dot, if the name is a field of a value such as (x) or $1
+		w.before = w.prev // a dot if the name is a field of a value such as (x) or $1
 	}
 	w.checkImplicitEffects(f)
 	if w.next.Kind == lex.TDot {
@@ -24,13 +24,13 @@ func (w *walker) readIdentifier(f *frame) {
 		}
 		w.class.Nextval = w.class.Nextval || !ok || e.nextval
 		w.class.UserCode = w.class.UserCode || !ok || e.userCode || w.cat.anyWriteRunsCode
-		return // a parenthesis begins its columns
+		return // a following parenthesis lists columns, and is not a call
 	}
 	switch f.state {
 	case sColumns, sCTEAs:
-	case sAfterItem: // an alias; an open parenthesis begins its columns
+	case sAfterItem: // an alias; a following parenthesis lists its columns
 	case sCTE:
-		w.cur.Word = lex.WNone // it may be MATERIALIZED
+		w.cur.Word = lex.WNone // the name may be a keyword such as MATERIALIZED
 		f.name, f.state = span{w.cur.From, w.cur.To}, sCTEAs
 		if f.recursive {
 			w.addCTE(f.name)
@@ -44,16 +44,16 @@ func (w *walker) readIdentifier(f *frame) {
 		}
 		f.state = sAfterItem
 	default:
-		// Behind :: and AS a type, whose modifiers are in the parenthesis.
+		// After :: and AS the name is a type, and the parenthesis has its modifiers.
 		if w.next.Kind == lex.TOpen && w.before.Kind != lex.TCast && w.before.Word != lex.WAs {
 			w.readCall(f)
 		}
 	}
 }
 
-// checkImplicitEffects checks a name against what catalogs rarely hold: relations that leave
-// something behind when they are written, types that have code, and
-// functions that can be called like a column (value.f).
+// checkImplicitEffects looks the current name up among objects that run code without an explicit
+// call: relations with write effects such as triggers, types with code, and functions that can be
+// called like a column (value.f).
 func (w *walker) checkImplicitEffects(f *frame) {
 	if w.anyNameIsTarget {
 		w.recordUnloaded(w.foldedName(w.cur))
@@ -83,7 +83,7 @@ func (w *walker) checkImplicitEffects(f *frame) {
 	}
 }
 
-// isColumnReference reports whether the present name, because of its position in a query or a data
+// isColumnReference reports whether the current name, because of its position in a query or a data
 // modification, can name neither a type nor a relation.
 func (w *walker) isColumnReference(f *frame) bool {
 	switch {
@@ -98,8 +98,9 @@ func (w *walker) isColumnReference(f *frame) bool {
 	return w.before.Kind == lex.TComma || w.before.Kind == lex.TOpen || w.before.Kind == lex.TOperator
 }
 
-// applyField applies the effect of x.name, where name may be a function of a value that is no row.
-// If x is a name, it is such a value only as the alias of a function in FROM.
+// applyField applies the effect of x.name, where name may be a function of a value that is not a
+// row. If x is an identifier, it is such a value only as the alias of a function in FROM, so the
+// effect is deferred.
 func (w *walker) applyField(e effect) {
 	if w.before.Kind == lex.TDot {
 		w.applyEffect(e)
@@ -108,7 +109,8 @@ func (w *walker) applyField(e effect) {
 	}
 }
 
-// readQualifier looks for the schema of temporary objects, which are the session's.
+// readQualifier handles a schema name. pg_temp pins the session, and information_schema makes the
+// footprint unknown.
 func (w *walker) readQualifier() {
 	switch name := w.foldedName(w.cur); {
 	case bytes.HasPrefix(name, []byte("pg_temp")):
@@ -130,13 +132,13 @@ func (w *walker) readRelation() {
 		w.applyEffect(e)
 		return
 	}
-	w.recordUnloaded(name) // which counts if the statement writes
+	w.recordUnloaded(name) // matters only if the statement turns out to write
 	if !w.cat.tables.has(name) {
 		w.markNotRead(ReasonUnknownRelation)
 	}
 }
 
-// isCTE reports whether the folded name is that of a WITH item.
+// isCTE reports whether the folded name belongs to a WITH item that is in scope.
 func (w *walker) isCTE(name []byte) bool {
 	if w.nctes == 0 || len(name) == 0 {
 		return false
@@ -150,8 +152,7 @@ func (w *walker) isCTE(name []byte) bool {
 	return false
 }
 
-// readCall reads the last part of the name of a function, or a word of the grammar
-// that looks like one.
+// readCall reads the last part of a function's name, or a keyword that looks like a function call.
 func (w *walker) readCall(f *frame) {
 	e, ok := w.cat.functions[string(w.foldedName(w.cur))]
 	switch {
@@ -173,9 +174,9 @@ func (w *walker) readCall(f *frame) {
 	w.calling, w.arg = true, e.arg
 }
 
-// isExecutedCall reports whether the present name, which no function has that is known,
-// and which a parenthesis follows, is called when the statement runs. Names are
-// also followed by columns, types and options, and those of types convert.
+// isExecutedCall reports whether the current name, which is not a known function and precedes a
+// parenthesis, is called when the statement runs. The parenthesis may instead hold columns, types
+// or options, or the name may be a type that is used as a cast.
 func (w *walker) isExecutedCall() bool {
 	if !w.evaluates || w.endsOperand(w.before) || w.cur.Word == lex.WInsert || w.cur.Word == lex.WSet {
 		return false
@@ -192,11 +193,11 @@ func (w *walker) isExecutedCall() bool {
 	return !conversion
 }
 
-// isSyntaxWord reports whether the present word, which no function has for a name,
-// stands before a parenthesis by the grammar. Words such as COALESCE that can
-// never name a function are in the Catalog.
+// isSyntaxWord reports whether the current word, which is not a known function, precedes a
+// parenthesis as part of SQL syntax. Words such as COALESCE, which can never name a function, are
+// in the Catalog instead.
 func (w *walker) isSyntaxWord(f *frame) bool {
-	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // of an INSERT
+	if w.class.Reason == ReasonDML && w.prev.Word == lex.WOn && w.isAnyWord("conflict") { // INSERT ... ON CONFLICT (
 		return true
 	}
 	switch w.cur.Word {
@@ -204,9 +205,9 @@ func (w *walker) isSyntaxWord(f *frame) bool {
 		return w.prev.Kind == lex.TClose && w.tail == tailCall
 	case lex.WIlike, lex.WEscape:
 		return w.isInfixOperator()
-	case lex.WOperator: // close looks whether it holds one
+	case lex.WOperator: // closeParenthesis checks that an operator is inside
 		return true
-	case lex.WColumns: // of JSON_TABLE, behind its path or the name of that
+	case lex.WColumns: // COLUMNS of JSON_TABLE, after the path or the path's name
 		return w.prev.Kind == lex.TString || w.prev2.Word == lex.WAs
 	case lex.WBy:
 		return w.prev.Word == lex.WOrder || w.prev.Word == lex.WGroup || w.prev.Word == lex.WPartition
@@ -227,8 +228,8 @@ func (w *walker) isSyntaxWord(f *frame) bool {
 	}
 }
 
-// isInfixOperator reports whether the present word, for its place, can only be an operator
-// between two operands, perhaps behind NOT.
+// isInfixOperator reports whether the current word follows an operand, perhaps with NOT in between,
+// and so can only be an infix operator.
 func (w *walker) isInfixOperator() bool {
 	if w.prev.Word == lex.WNot {
 		return w.endsOperand(w.prev2)
@@ -236,8 +237,8 @@ func (w *walker) isInfixOperator() bool {
 	return w.endsOperand(w.prev)
 }
 
-// endsOperand reports whether t, which nothing but NOT stands behind, ends an
-// operand: no call can begin there.
+// endsOperand reports whether t, a token just before the current word, ends an operand. A function
+// call cannot directly follow such a token.
 func (w *walker) endsOperand(t lex.Token) bool {
 	switch t.Kind {
 	case lex.TString, lex.TNumber, lex.TParam, lex.TQuoted, lex.TCloseBracket:
@@ -277,5 +278,6 @@ func (w *walker) applyEffectAt(t lex.Token, e effect) {
 	w.class.Sets, w.class.Reads = Union(w.class.Sets, e.sets), Union(w.class.Reads, e.reads)
 }
 
-// foldedName returns the name that t stands for, in w.name.
+// foldedName returns the identifier that t stands for. The result is in w.name, and is valid until
+// the next call.
 func (w *walker) foldedName(t lex.Token) []byte { return lex.Fold(w.name[:0], w.text(t)) }

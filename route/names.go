@@ -5,38 +5,38 @@ import (
 	"strings"
 )
 
-// effect is what a name brings with it: whether it keeps a statement from being
-// a read, and what it leaves in the server's session. The zero effect is that
-// of an unreadable name; plain is that of a harmless one.
+// effect describes what using a function, relation, operator or type does to a statement: whether
+// it prevents a read on a follower, and which session state it leaves. The zero effect has
+// ReasonUnreadable; a harmless object has noEffect.
 type effect struct {
 	reason   Reason
 	pin      Pin
 	frees    Pin
 	arg      argRule
-	schema   bool   // may change what a Catalog knows
-	prepared bool   // deals with prepared statements by their names
-	currval  bool   // asks for what nextval has left in the session
-	timed    bool   // asks when the transaction began
-	nextval  bool   // may call nextval; of a relation, when it is written
-	sets     string // Class.Sets
-	reads    string // Class.Reads
-	defaults bool   // Class.Defaults
-	signals  bool   // Class.Signals
+	schema   bool   // may change the Catalog
+	prepared bool   // uses prepared statements by name
+	currval  bool   // calls currval or lastval
+	timed    bool   // uses the transaction's start time
+	nextval  bool   // may call nextval; for a relation, when it is written
+	sets     string // see Class.Sets
+	reads    string // see Class.Reads
+	defaults bool   // see Class.Defaults
+	signals  bool   // see Class.Signals
 
-	userCode     bool // Class.UserCode
-	dynamic      bool // Class.Dynamic
-	temporary    bool // Class.Temporary
-	unreplicated bool // Class.Unreplicated
+	userCode     bool // see Class.UserCode
+	dynamic      bool // see Class.Dynamic
+	temporary    bool // see Class.Temporary
+	unreplicated bool // see Class.Unreplicated
 	hiddenReads  bool // may read tables that no Footprint covers
 }
 
-// argRule says that the effect of a call depends on its arguments.
+// argRule says how the effect of a call depends on its arguments.
 type argRule uint8
 
 const (
 	argNone    argRule = iota
-	argLocal           // set_config: its first argument names the setting, none is left changed if its third is TRUE
-	argSetting         // current_setting: harmless for a setting that is in nodeIndependentSettings
+	argLocal           // set_config: argument 1 names the setting, and the change is local if argument 3 is TRUE
+	argSetting         // current_setting: harmless for a custom or node-independent setting
 )
 
 var (
@@ -44,7 +44,7 @@ var (
 	hiddenReads = effect{reason: ReasonRead, hiddenReads: true}
 )
 
-// merge joins two effects: the first that is not harmless gives the reason.
+// merge returns the combination of two effects. The reason is the first one that prevents a read.
 func (e effect) merge(o effect) effect {
 	if e.reason == ReasonRead {
 		e.reason = o.reason
@@ -70,13 +70,13 @@ func (e effect) merge(o effect) effect {
 	return e
 }
 
-// specialEffect returns the effect of functions whose mark in pg_proc does not tell
-// it. A function of any schema with such a name counts as the one meant here.
+// specialEffect returns the effect of a function whose volatility in pg_proc does not describe it.
+// A function with such a name in any schema is treated as the built-in one.
 func specialEffect(name string) (effect, bool) {
 	if e, ok := specialFunctions[name]; ok {
 		return e, true
 	}
-	// The cumulative statistics are each server's own.
+	// Each server has its own cumulative statistics.
 	if strings.HasPrefix(name, "pg_stat_") {
 		return effect{reason: ReasonNodeSpecific}, true
 	}
@@ -86,12 +86,12 @@ func specialEffect(name string) (effect, bool) {
 var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonVolatile, nextval: true}: `nextval setval`,
 
-	// Marked STABLE, and yet they assign a transaction id.
+	// These are marked STABLE, but assign a transaction ID.
 	{reason: ReasonVolatile}: `txid_current pg_current_xact_id`,
 
-	// Marked STABLE or IMMUTABLE, but the answer belongs to one server: its
-	// address, its files and configuration, its snapshots and slots. The
-	// pg_walfile_name functions refuse to run on a follower.
+	// These are marked STABLE or IMMUTABLE, but their result is specific to one server: its
+	// address, files, configuration, snapshots or slots. The pg_walfile_name functions refuse to
+	// run on a follower.
 	{reason: ReasonNodeSpecific}: `inet_server_addr inet_server_port inet_client_addr inet_client_port
 		pg_postmaster_start_time pg_conf_load_time pg_backup_start_time version pg_config pg_show_all_settings
 		pg_current_snapshot txid_current_snapshot pg_get_replication_slots pg_is_in_recovery
@@ -102,21 +102,21 @@ var specialFunctions = newEffectTable(map[effect]string{
 		pg_tablespace_location pg_walfile_name pg_walfile_name_offset pg_get_wait_events
 		pg_get_loaded_modules pg_numa_available unicode_version icu_unicode_version
 		postgres_fdw_get_connections`,
-	// The state of a sequence, which a follower has only approximately.
+	// These read the state of a sequence, which a follower has only approximately.
 	{reason: ReasonNodeSpecific, unreplicated: true}: `pg_get_sequence_data pg_sequence_read_tuple`,
 	{reason: ReasonVolatile, unreplicated: true}:     `pg_sequence_last_value`,
 
-	// What the server's session remembers.
+	// These use the state of the server session.
 	{reason: ReasonSessionState}: `pg_cursor pg_listening_channels
 		txid_current_if_assigned pg_current_xact_id_if_assigned`,
 	{reason: ReasonSessionState, prepared: true}:  `pg_prepared_statement`,
 	{reason: ReasonSessionState, currval: true}:   `currval lastval`,
 	{reason: ReasonSessionState, pin: PinSetting}: `setseed set_limit pg_replication_origin_session_setup`,
-	// The client will use the process id on the server it got it from.
+	// The client will use the process ID on the server that returned it.
 	{reason: ReasonSessionState, pin: PinIdentity}: `pg_backend_pid`,
 	// dblink's connections live in the session that opened them.
 	{reason: ReasonSessionState, pin: PinBackend}: `dblink_connect dblink_connect_u`,
-	// What set_config leaves is decided by its arguments.
+	// The effect of set_config depends on its arguments.
 	{reason: ReasonSessionState, arg: argLocal}: `set_config`,
 	{reason: ReasonVolatile, defaults: true}:    `pg_reload_conf`,
 	{reason: ReasonVolatile, signals: true}:     `pg_cancel_backend pg_terminate_backend`,
@@ -129,8 +129,8 @@ var specialFunctions = newEffectTable(map[effect]string{
 	{reason: ReasonLocking, pin: PinLock}: `pg_advisory_lock pg_advisory_lock_shared
 		pg_try_advisory_lock pg_try_advisory_lock_shared`,
 
-	// They run queries, or read relations, that are named in their arguments,
-	// under a mark that promises more than the text does.
+	// These run queries or read relations that are named in their arguments, which their volatility
+	// does not reveal.
 	{reason: ReasonDynamic, dynamic: true, userCode: true}: `table_to_xml table_to_xmlschema table_to_xml_and_xmlschema
 		schema_to_xml schema_to_xmlschema schema_to_xml_and_xmlschema
 		database_to_xml database_to_xmlschema database_to_xml_and_xmlschema
@@ -138,18 +138,17 @@ var specialFunctions = newEffectTable(map[effect]string{
 		ts_stat ts_rewrite crosstab crosstab2 crosstab3 crosstab4 connectby xpath_table`,
 })
 
-// harmlessVolatile are functions of pg_catalog that are marked VOLATILE only because
-// they do not repeat their answer, or by default: they write nothing, remember
-// nothing, and what they read is replicated. system and bernoulli are the
-// sampling methods of TABLESAMPLE.
+// harmlessVolatile lists functions of pg_catalog that are VOLATILE only by default or because their
+// result varies. They write nothing, keep no state, and read only replicated data. system and
+// bernoulli are the sampling methods of TABLESAMPLE.
 var harmlessVolatile = newEffectTable(map[effect]string{
 	noEffect: `clock_timestamp timeofday random random_normal gen_random_uuid uuidv4 uuidv7
 		array_shuffle array_sample pg_sleep pg_sleep_for pg_sleep_until current_query lo_get
 		pg_partition_tree pg_partition_ancestors system bernoulli`,
 })
 
-// harmlessInExtensions are the same among the STABLE and VOLATILE functions of the extensions that
-// only compute (catalog.sql). They read no table either.
+// harmlessInExtensions lists the harmless STABLE and VOLATILE functions of the extensions that only
+// compute (catalog.sql). They read no table.
 var harmlessInExtensions = newEffectTable(map[effect]string{
 	noEffect: `gen_random_uuid gen_random_bytes gen_salt pgp_pub_encrypt pgp_pub_encrypt_bytea pgp_sym_encrypt
 		pgp_sym_encrypt_bytea uuid_generate_v1 uuid_generate_v1mc uuid_generate_v4 unaccent show_limit
@@ -158,19 +157,18 @@ var harmlessInExtensions = newEffectTable(map[effect]string{
 		st_intersection st_symmetricdifference st_summary st_rotation st_setbandnodatavalue st_setvalue`,
 })
 
-// reviewedFunctions are the functions of pg_catalog in PostgreSQL 14 to 19 whose mark is not
-// VOLATILE. To the servers a mark promises less than it does here: pg_config and
-// pg_walfile_name have one, too. So a name that is not among these runs on the leader,
-// whatever its mark, until somebody has looked what it does and put it into specials
-// if need be. A minor release may bring one, and a follower that was not updated yet
-// does not have it.
+// reviewedFunctions lists the functions of pg_catalog in PostgreSQL 14 to 19 that are not VOLATILE.
+// STABLE or IMMUTABLE does not prove that a function is safe on a follower: pg_config and
+// pg_walfile_name are not. So a built-in function that is missing here runs on the leader until it
+// has been reviewed and, if necessary, added to specialFunctions. A minor release may add such a
+// function, which a follower that is not yet updated lacks.
 var reviewedFunctions = newEffectTable(map[effect]string{noEffect: reviewedNames})
 
 //go:embed reviewed.txt
 var reviewedNames string
 
-// commonFunctions are functions of pg_catalog that Classify trusts without a Catalog, beside
-// harmless: those that connection checks and tools use most.
+// commonFunctions lists the functions of pg_catalog that connection checks and tools use most.
+// Classify trusts them and harmlessVolatile even without a Catalog.
 var commonFunctions = newEffectTable(map[effect]string{
 	noEffect: `abs array_agg array_length array_to_string avg bool_and bool_or cardinality ceil concat concat_ws
 		count current_database current_schema current_schemas date_part date_trunc floor format
@@ -180,9 +178,9 @@ var commonFunctions = newEffectTable(map[effect]string{
 		to_jsonb transaction_timestamp unnest upper`,
 })
 
-// grammarFunctions are the words that look like functions and cannot name one unless
-// quoted (pg_get_keywords, catcode C): in every server from 14 on, and since 16
-// or 17. What they do is in their arguments.
+// grammarFunctions lists the keywords that look like function calls and cannot name a function
+// unless quoted (pg_get_keywords, catcode C) in every version from 14 on. grammarFunctionsSince16
+// lists those added in 16 or 17. Only their arguments can have an effect.
 var grammarFunctions, grammarFunctionsSince16 = newEffectTable(map[effect]string{
 	noEffect: `between bigint bit boolean char character coalesce dec decimal exists extract float greatest grouping
 		inout int integer interval least national nchar none normalize nullif numeric out overlay position
@@ -193,10 +191,10 @@ var grammarFunctions, grammarFunctionsSince16 = newEffectTable(map[effect]string
 		json_serialize json_table json_value merge_action`,
 })
 
-// nodeIndependentSettings are the settings whose value does not depend on the server the
-// session is on: fixed when the cluster was made, reported to the client and so
-// carried along, or belonging to the session. All others are the leader's to
-// tell, among them whatever postgresql.conf may set differently per server.
+// nodeIndependentSettings lists the settings whose value does not depend on the server that the
+// session uses: they are fixed by initdb, reported to the client and so restored on each
+// connection, or owned by the session. All other settings are read on the leader, since
+// postgresql.conf may differ between servers.
 var nodeIndependentSettings = newEffectTable(map[effect]string{
 	noEffect: `application_name array_nulls block_size bytea_output client_encoding client_min_messages
 		constraint_exclusion datestyle default_text_search_config default_toast_compression
@@ -216,7 +214,7 @@ const builtinOperators = `!! !~ !~* !~~ !~~* # ## #- #> #>> % & && &< &<| &> * *
 	->> -|- / < <-> << <<= <<| <= <> <@ <^ = > >= >> >>= >^ ? ?# ?& ?- ?-| ?| ?|| @ @-@ @> @? @@ @@@ ^ ^@
 	| |&> |/ |>> || ||/ ~ ~* ~<=~ ~<~ ~= ~>=~ ~>~ ~~ ~~*`
 
-// newEffectTable turns lists of names into a table.
+// newEffectTable returns a map from each name in the space-separated lists to that list's effect.
 func newEffectTable(lists map[effect]string) map[string]effect {
 	table := make(map[string]effect)
 	for e, names := range lists {

@@ -6,21 +6,22 @@ import (
 	"unicode/utf8"
 )
 
-// CatalogQuery asks a database of PostgreSQL 14 to 19 for what a Catalog holds.
-// Any role may run it. Its rows have five columns of text, none of them null.
+// CatalogQuery returns the rows for NewCatalog from a database of PostgreSQL 14 to 19. Any role may
+// run it. Its rows have five text columns, none of them null.
 var CatalogQuery = FunctionsQuery + "UNION ALL\n" + relationsPart
 
-// SystemViewsQuery asks for the rows of CatalogQuery with the queries of PostgreSQL's own views, and
-// RestQuery for all others. The first is most of the work in a small database. Its answer may serve
-// other databases, so it names nothing that a search_path could give another meaning.
+// SystemViewsQuery returns the rows of CatalogQuery that define PostgreSQL's system views, and
+// RestQuery returns all other rows. In a small database the system views are most of the work.
+// Their rows may be reused for other databases, so SystemViewsQuery uses no name that depends on
+// search_path.
 var (
 	SystemViewsQuery = `SELECT 'view', relname::pg_catalog.text, '', '', coalesce(pg_catalog.pg_get_viewdef(oid), '')
 FROM pg_catalog.pg_class WHERE relkind OPERATOR(pg_catalog.=) 'v' AND oid OPERATOR(pg_catalog.<) 16384`
 	RestQuery = strings.Replace(CatalogQuery, "-- all views", "AND c.oid >= 16384", 1)
 )
 
-// FunctionsQuery asks for the part of it that does not grow with the number of tables:
-// functions, operators, conversions, and the tables whose column types have code of their own.
+// FunctionsQuery returns the rows of CatalogQuery that do not grow with the number of tables:
+// functions, operators, casts, and the tables whose column types have code of their own.
 var FunctionsQuery = commonPart + functionsPart + "UNION ALL\n" + typesPart
 
 var (
@@ -34,8 +35,8 @@ var (
 	typesPart string
 )
 
-// RelationsQuery asks for the relations of these names, whatever their schema. The server has to read
-// strings as the standard says.
+// RelationsQuery returns a query for the relations with these names in any schema. It requires
+// standard_conforming_strings to be on.
 func RelationsQuery(names []string) string {
 	var list strings.Builder
 	for i, name := range names {
@@ -47,12 +48,13 @@ func RelationsQuery(names []string) string {
 	return strings.Replace(commonPart, everyRelation, "WHERE relname IN ("+list.String()+")", 1) + relationsPart
 }
 
-// everyRelation is the condition in catalog.sql that a list of names takes the place of.
+// everyRelation is the condition in catalog.sql that RelationsQuery replaces with a list of names.
 const everyRelation = "WHERE true"
 
-// NewPart builds a Catalog of what FunctionsQuery and TablesQuery tell, and RelationsQuery of those that were
-// asked for. If these lead to others, which have to be asked for first, it returns their names
-// instead: those that the sources of functions, queries of views, defaults and so on may name.
+// NewPart builds a partial Catalog from the rows of FunctionsQuery and of RelationsQuery for the
+// names in asked, and from the result of TablesQuery. If function sources, views, defaults and so
+// on may name further relations, it returns their names instead of a Catalog. The caller must then
+// fetch those and call NewPart again.
 func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Catalog, more []string, err error) {
 	b, err := newBuilder(rows, asked)
 	if err != nil {
@@ -66,10 +68,11 @@ func NewPart(rows [][]string, asked map[string]struct{}, tables Tables) (c *Cata
 	return c, nil, nil
 }
 
-// Odd reports whether there are types whose conversion is not harmless.
+// Odd reports whether the code of some type, such as a cast or a domain constraint, prevents a read
+// on a follower.
 func (c *Catalog) Odd() bool { return c.anyType.reason != ReasonRead }
 
-// missingRelations are the names that may be those of relations, and were not asked for.
+// missingRelations returns the names in the rows that may be relations and have not been loaded.
 func (b *builder) missingRelations() (names []string) {
 	seen := make(map[string]struct{})
 	mention := func(name string) {
@@ -99,13 +102,14 @@ func (b *builder) missingRelations() (names []string) {
 	return names
 }
 
-// Has reports whether there is a relation of this name.
+// Has reports whether c has a relation with this name.
 func (c *Catalog) Has(name string) bool {
 	_, ok := c.relations[name]
 	return ok
 }
 
-// isUnloaded reports whether nothing is known of relations of this name because c was not asked for them.
+// isUnloaded reports whether c is a partial Catalog that has not looked up relations with this
+// name.
 func (c *Catalog) isUnloaded(name string) bool {
 	if c.loadedNames == nil {
 		return false
@@ -114,10 +118,11 @@ func (c *Catalog) isUnloaded(name string) bool {
 	return !ok
 }
 
-// maxUnseen is how much text of Class.Unseen there may be. Names beyond are told of once those are known.
+// maxUnseen bounds the length of Class.Unseen. Further names are reported after the first ones have
+// been loaded.
 const maxUnseen = 4 << 10
 
-// recordUnloaded notes a relation that the catalog was not asked for.
+// recordUnloaded adds name to Class.Unseen if a partial Catalog has not looked it up.
 func (w *walker) recordUnloaded(name []byte) {
 	if w.cat.loadedNames == nil || len(name) == 0 || len(w.class.Unseen) > maxUnseen {
 		return
@@ -127,12 +132,13 @@ func (w *walker) recordUnloaded(name []byte) {
 	}
 }
 
-// UnseenNames are the names in Unseen.
+// UnseenNames iterates over the names in c.Unseen.
 func (c *Class) UnseenNames() func(yield func(string) bool) {
 	return strings.FieldsFuncSeq(c.Unseen, func(r rune) bool { return r == 0 })
 }
 
-// joinUnseen joins two of them, which may be the same: those of a Parse and its Bind.
+// joinUnseen concatenates two values of Class.Unseen. It omits b if a ends with it, as for a Parse
+// and its Bind.
 func joinUnseen(a, b string) string {
 	if strings.HasSuffix(a, b) || len(a) > maxUnseen {
 		return a

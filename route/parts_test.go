@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// testParts classifies every statement of the scripts by a catalog that has been asked for nothing but
-// what they need: it is told the same as by the catalog of everything.
+// testParts checks that a partial catalog, extended on demand, gives every statement of the scripts
+// the same class as the whole catalog.
 func testParts(t *testing.T, conn *pgconn.PgConn) {
 	whole, err := NewCatalog(mustQuery(t, conn, CatalogQuery))
 	if err != nil {
@@ -63,8 +63,8 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 	}
 }
 
-// TestManyUnseen: of a statement that names more relations than are told of at once, the rest are told
-// of when those are known.
+// TestManyUnseen checks that a statement with more relations than fit in Class.Unseen reports the
+// rest after the first ones are loaded.
 func TestManyUnseen(t *testing.T) {
 	sql := "SELECT 1 FROM t0"
 	for i := range 1000 {

@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Which node serves a read is decided in internal/placement. These are the names that it has
-// had here.
+// Aliases for the types of internal/placement, which decides which node serves a read. They are
+// kept for compatibility.
 type (
 	Ask       = placement.Ask
 	Decision  = placement.Decision
@@ -21,7 +21,8 @@ type (
 	Why       = placement.Why
 )
 
-// The levels, fallbacks, deliveries and ways to tell of lost writes.
+// Aliases for the consistency levels, fallbacks, token reporting modes and ways to report lost
+// writes.
 const (
 	LevelSession  = placement.LevelSession
 	LevelLeader   = placement.LevelLeader
@@ -45,7 +46,7 @@ const (
 	LostNotice = placement.LostNotice
 )
 
-// The reasons for a node.
+// Aliases for the reasons for a routing decision.
 const (
 	WhyNothing    = placement.WhyNothing
 	WhyBound      = placement.WhyBound
@@ -67,28 +68,29 @@ const (
 	NoNode = placement.NoNode
 )
 
-// Pick is placement.Pick.
+// Pick chooses the node for a read.
 func Pick(v *topology.View, a Ask) Decision { return placement.Pick(v, a) }
 
-// HasPatient is placement.HasPatient.
+// HasPatient reports whether there is a usable follower, outside the set tried, that does not
+// cancel reads for recovery conflicts.
 func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatient(v, tried) }
 
-// Hopeless is placement.Hopeless.
+// Hopeless reports whether every eligible follower lagged by more than wait at its last sample.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 	return placement.Hopeless(v, a, wait)
 }
 
-// Both is placement.Both.
+// Both returns the weakest consistency level that gives the guarantees of both a and b.
 func Both(a, b Level) Level { return placement.Both(a, b) }
 
-// ParseLevel is placement.ParseLevel.
+// ParseLevel parses the name of a consistency level, ignoring case.
 func ParseLevel(s string) (Level, error) { return placement.ParseLevel(s) }
 
-// ParseFallback is placement.ParseFallback.
+// ParseFallback parses the name of a fallback, ignoring case.
 func ParseFallback(s string) (Fallback, error) { return placement.ParseFallback(s) }
 
-// ParseDelivery is placement.ParseDelivery.
+// ParseDelivery parses the name of a token reporting mode, ignoring case.
 func ParseDelivery(s string) (Delivery, error) { return placement.ParseDelivery(s) }
 
-// ParseLostWrite is placement.ParseLostWrite.
+// ParseLostWrite parses "error" or "notice", ignoring case.
 func ParseLostWrite(s string) (LostWrite, error) { return placement.ParseLostWrite(s) }

@@ -6,7 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// TestPlain: which transactions may begin on a follower although they may write.
+// TestPlain checks which BEGIN commands start a read-write transaction whose first reads may run on
+// followers.
 func TestPlain(t *testing.T) {
 	for sql, want := range map[string]bool{
 		"BEGIN": true, "begin work": true, "START TRANSACTION": true, "BEGIN ISOLATION LEVEL READ COMMITTED": true,

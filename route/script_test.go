@@ -17,10 +17,10 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what is found into testdata instead of comparing")
 
-// A script is a list of statements, each with its class in lines that begin
-// with =>, separated by empty lines. Lines that begin with # before a statement
-// are comments. A comment "# no catalog" or "# strings with backslashes" at the
-// head of the file says how the statements of the file are classified.
+// example is one statement of a script. A script is a list of statements separated by empty lines,
+// each followed by its expected class in lines that begin with =>. Lines that begin with # before a
+// statement are comments. The comment "# no catalog" or "# strings with backslashes" at the top of
+// a file changes how its statements are classified.
 type example struct {
 	comment, sql, want string
 }
@@ -88,7 +88,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// scriptOptions returns what the examples of a script are classified with.
+// scriptOptions returns the catalog and the value of standard_conforming_strings for a script.
 func scriptOptions(t testing.TB, examples []example) (c *Catalog, conforming bool) {
 	c, conforming = scriptCatalog(t), true
 	switch head := examples[0].comment; {
@@ -100,7 +100,7 @@ func scriptOptions(t testing.TB, examples []example) (c *Catalog, conforming boo
 	return c, conforming
 }
 
-// formatClass prints a class as scripts have it.
+// formatClass formats a class in the notation of the scripts.
 func formatClass(sql []byte, c Class) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "=> %s: %s", c.Kind, c.Reason)
@@ -153,9 +153,9 @@ func formatClass(sql []byte, c Class) string {
 	return b.String() + "\n"
 }
 
-// These files hold the answer to CatalogQuery of a PostgreSQL 15 in which
-// testdata/schema.sql has been run: what was there before, and what that made.
-// The server test compares and rewrites them.
+// These files hold the result of CatalogQuery on PostgreSQL 15: the built-in rows, and the rows
+// that testdata/schema.sql adds. TestServers compares them with a server, and updates them with
+// -rewrite.
 const (
 	builtinFile = "testdata/builtin15.csv"
 	schemaFile  = "testdata/schema15.csv"

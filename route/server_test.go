@@ -22,8 +22,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// TestServers holds the catalog and the classes against a real leader and
-// follower that have run testdata/schema.sql.
+// TestServers checks the catalog and the classes against a real leader and follower that have run
+// testdata/schema.sql.
 func TestServers(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := connect(t, c.Leader()), connect(t, c.Followers()[0])
@@ -62,7 +62,7 @@ func connect(t *testing.T, n *pgcluster.Node) *pgconn.PgConn {
 	return conn
 }
 
-// mustQuery returns the rows of the last of the queries.
+// mustQuery runs sql and returns the rows of all its statements. It fails the test on an error.
 func mustQuery(t *testing.T, conn *pgconn.PgConn, sql string) [][]string {
 	t.Helper()
 	results, err := conn.Exec(t.Context(), sql).ReadAll()
@@ -86,9 +86,9 @@ func rowsOf(results []*pgconn.Result) [][]string {
 	return rows
 }
 
-// testCatalogRows holds the answer to CatalogQuery against the files that stand in for
-// a server where there is none. A minor release may add, take away or define anew
-// what is the server's own, so that part is compared by what the scripts say of it.
+// testCatalogRows compares the result of CatalogQuery with the stored rows that other tests use
+// instead of a server. A minor release may change the built-in objects, so those are compared only
+// through the classes of the scripts' statements.
 func testCatalogRows(t *testing.T, conn, bare *pgconn.PgConn) {
 	start := time.Now()
 	rows := sortRows(mustQuery(t, conn, CatalogQuery))
@@ -137,7 +137,7 @@ func testCatalogRows(t *testing.T, conn, bare *pgconn.PgConn) {
 	}
 }
 
-// subtractRows returns the rows of all that are not among others, both sorted.
+// subtractRows returns the rows of all that are not in others. Both must be sorted.
 func subtractRows(all, others [][]string) (rest [][]string) {
 	for _, row := range all {
 		for len(others) > 0 && slices.Compare(others[0], row) < 0 {
@@ -152,8 +152,8 @@ func subtractRows(all, others [][]string) (rest [][]string) {
 	return rest
 }
 
-// testReservedWords compares the reserved words with the server's. system_user
-// is one since 16 and could name a function before.
+// testReservedWords compares the lexer's reserved words with the server's. system_user is reserved
+// only since PostgreSQL 16, and could name a function before.
 func testReservedWords(t *testing.T, conn *pgconn.PgConn) {
 	for _, row := range mustQuery(t, conn, "SELECT word, catcode = 'R' FROM pg_get_keywords()") {
 		l := lex.Lexer{Src: []byte(row[0])}
@@ -179,8 +179,8 @@ func writeRows(t *testing.T, file string, rows [][]string) {
 	}
 }
 
-// writeReviewed adds the server's functions to those that are known. Look at what is
-// new: does it tell the same on every server, and leave nothing behind?
+// writeReviewed adds the server's non-volatile built-in functions to reviewed.txt. Review each new
+// name: the function must return the same result on every server and leave no session state.
 func writeReviewed(t *testing.T, builtin [][]string) {
 	t.Helper()
 	names := slices.Collect(maps.Keys(reviewedFunctions))
@@ -196,18 +196,18 @@ func writeReviewed(t *testing.T, builtin [][]string) {
 	}
 }
 
-// nondeterministic are statements whose answer is another each time, wherever they run.
+// nondeterministic matches statements whose result differs between runs, even on one server.
 var nondeterministic = regexp.MustCompile(`(?i)explain.*analyze|random|clock_timestamp|now|uuid|current_timestamp|localtime|tablesample`)
 
-// testReads runs every statement of the scripts that is a Read on both servers:
-// the follower has to give the same answer, or the same error.
+// testReads runs every Read of the scripts on both servers, and checks that the follower returns
+// the same rows or the same error as the leader.
 func testReads(t *testing.T, leader, follower *pgconn.PgConn) {
 	reads := 0
 	for _, file := range scriptFiles(t) {
 		examples := readScript(t, file)
 		c, conforming := scriptOptions(t, examples)
 		if !conforming && majorVersion(leader) >= 19 {
-			continue // it has no such strings
+			continue // PostgreSQL 19 cannot turn standard_conforming_strings off
 		}
 		for _, conn := range []*pgconn.PgConn{leader, follower} {
 			if majorVersion(conn) < 19 {
@@ -235,13 +235,14 @@ func testReads(t *testing.T, leader, follower *pgconn.PgConn) {
 	}
 }
 
-// majorVersion is the server's major version. The comments of the scripts are of 15.
+// majorVersion returns the server's major version. The "# refused" comments in the scripts describe
+// version 15.
 func majorVersion(conn *pgconn.PgConn) (version int) {
 	fmt.Sscan(conn.ParameterStatus("server_version"), &version)
 	return version
 }
 
-// tryQuery runs one string of the scripts and returns its rows, or the SQLSTATE.
+// tryQuery runs sql and returns its rows, or the SQLSTATE of its error.
 func tryQuery(t *testing.T, conn *pgconn.PgConn, sql string) ([][]string, string) {
 	t.Helper()
 	results, err := conn.Exec(t.Context(), sql).ReadAll()

@@ -7,15 +7,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// AllSettings stands in Class.Sets for whatever the session has set: RESET ALL.
+// AllSettings in Class.Sets stands for every setting of the session, as in RESET ALL.
 const AllSettings = "all"
 
-// AnySetting stands in Class.Sets for what is not told: a function is called that
-// the catalog does not know.
+// AnySetting in Class.Sets means that any setting may change, because the statement calls a
+// function that is not in the catalog.
 const AnySetting = "?"
 
-// Union joins two lists of settings as Class has them: names in order, separated
-// by blanks.
+// Union merges two lists of settings in the form of Class.Sets: sorted names separated by spaces.
 func Union(a, b string) string {
 	switch {
 	case b == "" || a == b:
@@ -28,7 +27,7 @@ func Union(a, b string) string {
 	return strings.Join(slices.Compact(names), " ")
 }
 
-// Without takes a name out of a list of settings.
+// Without returns a list of settings with name removed.
 func Without(list, name string) string {
 	if !slices.Contains(strings.Fields(list), name) {
 		return list
@@ -36,27 +35,28 @@ func Without(list, name string) string {
 	return strings.Join(slices.DeleteFunc(strings.Fields(list), func(s string) bool { return s == name }), " ")
 }
 
-// characteristicSettings are what SET SESSION CHARACTERISTICS may set.
+// characteristicSettings lists the settings that SET SESSION CHARACTERISTICS may change.
 const characteristicSettings = "default_transaction_deferrable default_transaction_isolation default_transaction_read_only"
 
-// settingsChangedBy returns what a statement changes that sets or resets the named
-// setting, in lower case, and whether the setting can be carried to another
-// connection: its value has to be told by SHOW, and its name to be plain.
+// settingsChangedBy returns the settings that change when the named one (in lower case) is set or
+// reset, and whether they can be restored on another connection. That requires a name made of
+// safeNameBytes, and a value that SHOW can return.
 func settingsChangedBy(name string) (string, bool) {
 	switch name {
-	case "session_authorization": // ends SET ROLE, too
+	case "session_authorization": // also resets the role
 		return "role session_authorization", true
-	case "seed": // SHOW tells nothing of it
+	case "seed": // SHOW cannot return the seed
 		return "", false
 	}
 	plain := name != "" && len(name) <= lex.MaxName && strings.Trim(name, safeNameBytes) == ""
 	return name, plain
 }
 
-// safeNameBytes are the bytes of names that need no care in whatever encoding.
+// safeNameBytes are the bytes of setting names that need no escaping in any encoding.
 const safeNameBytes = "abcdefghijklmnopqrstuvwxyz0123456789_.$"
 
-// recordSettingChange notes that the statement changes a setting for longer than a transaction.
+// recordSettingChange records that the statement changes a setting beyond the end of the
+// transaction.
 func (w *walker) recordSettingChange(name string) {
 	names, ok := settingsChangedBy(name)
 	if !ok {
@@ -66,16 +66,15 @@ func (w *walker) recordSettingChange(name string) {
 	w.class.Sets = Union(w.class.Sets, names)
 }
 
-// isCustomSetting reports whether a name, in lower case, is one of a setting that
-// sessions make for themselves ("Customized Options" in the manual). An
-// extension's looks alike.
+// isCustomSetting reports whether a lower-case name is a custom setting ("Customized Options" in
+// PostgreSQL's manual). An extension's settings have the same form.
 func isCustomSetting(name string) bool {
 	_, ok := settingsChangedBy(name)
 	return ok && strings.Contains(name, ".")
 }
 
-// recordSettingRead notes the setting that current_setting or SHOW asks for. It reports
-// false if only the leader can tell.
+// recordSettingRead records the setting that current_setting or SHOW reads. It returns false if the
+// setting must be read on the leader.
 func (w *walker) recordSettingRead(name string) bool {
 	if !isCustomSetting(name) {
 		return nodeIndependentSettings[name].reason == ReasonRead

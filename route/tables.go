@@ -6,21 +6,22 @@ import (
 	"strings"
 )
 
-// TablesQuery asks which relations are ordinary tables: to read one runs nothing and reads nothing
-// else. pg_class alone tells that, for a hundredth of what RelationsQuery costs. The answer is one
-// row with the names of those and the names of all others, one in each line; none, if it could be too long.
+// TablesQuery finds the ordinary tables: those whose reads run no code and read no other relation.
+// It needs only pg_class, and costs a hundredth of RelationsQuery. It returns one row with two
+// newline-separated lists, the ordinary tables and all other relations, or no row if the lists
+// would be too long.
 const TablesQuery = `SELECT pg_catalog.string_agg(name, E'\n') FILTER (WHERE ordinary), pg_catalog.string_agg(name, E'\n') FILTER (WHERE NOT ordinary)
 FROM (SELECT relname::text AS name, relkind IN ('r', 'm') AND relpersistence = 'p' AND NOT relrowsecurity AND NOT relhassubclass AS ordinary
   FROM pg_catalog.pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND relpersistence <> 't' AND relname NOT LIKE E'%\n%') c
 HAVING pg_catalog.sum(pg_catalog.octet_length(name)) < 16000000`
 
-// Tables are the names that stand for nothing but ordinary tables, whatever the schema. Eight bytes
-// are kept of each: a hash, by a seed that nobody knows.
+// Tables is the set of names that belong only to ordinary tables, in any schema. It stores an
+// eight-byte hash of each name, with a random seed.
 type Tables struct{ hashes []uint64 }
 
 var tableSeed = maphash.MakeSeed()
 
-// NewTables reads the answer to TablesQuery. Without one there are none.
+// NewTables parses the result of TablesQuery. If the result has no row, the set is empty.
 func NewTables(rows [][]string) Tables {
 	if len(rows) != 1 || len(rows[0]) != 2 {
 		return Tables{}
@@ -30,10 +31,10 @@ func NewTables(rows [][]string) Tables {
 		_, found := slices.BinarySearch(others, hash)
 		return found
 	})
-	return Tables{slices.Clone(ordinary)} // where each tenant has a schema, few are left
+	return Tables{slices.Clone(ordinary)} // copy to free memory: with a schema per tenant, few distinct names remain
 }
 
-// hashLines returns the hashes in order, each once.
+// hashLines returns the hashes of the lines, sorted and without duplicates.
 func hashLines(lines string) []uint64 {
 	hashes := make([]uint64, 0, strings.Count(lines, "\n")+1)
 	for name := range strings.SplitSeq(lines, "\n") {

@@ -29,7 +29,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 	for t, next := l.Next(), l.Next(); t.Kind != lex.TEnd; prev2, prev, t, next = prev, t, next, l.Next() {
 		token := text[t.From:t.To]
 		switch t.Kind {
-		case lex.TUnicode: // its escapes are not decoded, so it may name any function
+		case lex.TUnicode: // Unicode escapes are not decoded, so the identifier may name any function
 			return true
 		case lex.TString:
 			pattern := (is(prev, "like") || prev.Word == lex.WIlike) && next.Kind != lex.TCast
@@ -54,7 +54,7 @@ func usesStartTime(text []byte, conforming bool) bool {
 	return false
 }
 
-// hasOneArgument reports whether the argument list that l is in may end before a comma.
+// hasOneArgument reports whether the argument list at l's position may end before its first comma.
 func hasOneArgument(l lex.Lexer) bool {
 	depth := 0
 	for range maxArgumentTokens {
@@ -81,7 +81,7 @@ func TimelyValue(value []byte) bool {
 	if bytes.IndexByte(value, '\\') >= 0 { // arrays, ranges and rows may escape any character
 		value = bytes.ReplaceAll(value, []byte(`\`), nil)
 	}
-	relative, others := false, 0 // the words of the current element
+	relative, others := false, 0 // whether the current element has a word such as "today", and how many unknown words
 	for i := 0; i < len(value); i++ {
 		switch c := value[i]; {
 		case isLetter(c):
@@ -95,7 +95,7 @@ func TimelyValue(value []byte) bool {
 			case otherWord:
 				others++
 				for i+1 < len(value) && (isLetter(value[i+1]) || bytes.IndexByte([]byte("/_+-0123456789"), value[i+1]) >= 0) {
-					i++ // as in America/Port-au-Prince
+					i++ // skip the rest of a time zone name such as America/Port-au-Prince
 				}
 			}
 		case bytes.IndexByte([]byte(`,"()[]{}`), c) >= 0:
@@ -115,7 +115,7 @@ type dateWord uint8
 const (
 	otherWord    dateWord = iota
 	relativeDate          // depends on the start time of the transaction
-	dateModifier          // may accompany such a word (datetktbl in utils/adt/datetime.c)
+	dateModifier          // may accompany a relative date (datetktbl in utils/adt/datetime.c)
 )
 
 func classifyDateWord(word []byte) dateWord {

@@ -6,8 +6,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestTimed: which statements may ask when their transaction began, in their own
-// words or by what they name.
+// TestTimed checks which statements may use their transaction's start time, directly or through the
+// functions and views that they name.
 func TestTimed(t *testing.T) {
 	c, err := NewCatalog([][]string{
 		{"function", "f", "s", "", "BEGIN RETURN Current_Timestamp; END"},

@@ -6,41 +6,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// The walker follows the skeleton of a query: which parenthesis is a subquery,
-// where a FROM list or a WITH list stands, which identifier is a relation, an
-// alias or a function. Everything between is one soup of expressions in which
-// an identifier before a parenthesis is a call. It need only be right about
-// texts some PostgreSQL accepts, for all others fail on every server; so each
-// rule below leans on a rule of src/backend/parser/gram.y.
+// walker classifies SQL in one pass, without building a parse tree. It tracks only the outline of a
+// query: which parenthesis is a subquery, where FROM and WITH lists are, and whether an identifier
+// is a relation, an alias or a function. Everything else is treated as expressions, in which an
+// identifier before a parenthesis is a call. It need only be right about texts that some PostgreSQL
+// version accepts, because all others fail on every server. So each of its rules relies on a rule
+// of src/backend/parser/gram.y.
 type walker struct {
 	lex                    lex.Lexer
 	cat                    *Catalog
 	prev2, prev, cur, next lex.Token
-	before                 lex.Token // what stood before the present (qualified) name
+	before                 lex.Token // the token before the current, possibly qualified, name
 
 	class       Class
-	writeEffect effect // what the relations named leave behind when they are written
-	depth       int    // of parentheses and brackets; frames[depth] is the present one
+	writeEffect effect // combined effect of writing the relations named so far
+	depth       int    // nesting depth of parentheses and brackets; frames[depth] is the current frame
 	frames      [maxDepth]frame
-	ctes        [maxCTEs]span // names of WITH that can be seen from here
+	ctes        [maxCTEs]span // the WITH names that are in scope
 	nctes       int
 
-	target           bool    // the next name is that of a relation to be written
-	anyNameIsTarget  bool    // any name may be
-	evaluates        bool    // expressions that follow are computed when the statement runs
+	target           bool    // the next name is the relation that the statement writes
+	anyNameIsTarget  bool    // any name in the statement may be a relation that it writes
+	evaluates        bool    // the following expressions are evaluated when the statement runs
 	calling          bool    // the next parenthesis holds the arguments of a call
-	arg              argRule // of that call
-	tail             tail    // what the parenthesis closed last was
-	atomic           int     // inside BEGIN ATOMIC ... END: open ENDs
-	dynamic          bool    // a function that runs dynamic SQL is called
-	dependsOnLiteral bool    // what a literal says has counted
+	arg              argRule // the argRule of the call that the next parenthesis belongs to
+	tail             tail    // what may follow the parenthesis that was closed last
+	atomic           int     // inside BEGIN ATOMIC: the number of ENDs still expected
+	dynamic          bool    // the statement calls a function that runs dynamic SQL
+	dependsOnLiteral bool    // the class depends on the value of a literal
 	name             [lex.MaxName]byte
 
-	fields         effect // of the names x.name that are calls if x is the alias of a function
+	fields         effect // deferred effect of names x.name, which are calls if x is the alias of a function
 	functionInFrom bool
 	sourceList     bool // FROM or USING of a data modification has begun: any later name may be a relation
 
-	definitionText bool // the text is that of a view, a policy or a domain, whose relations need no keys
+	definitionText bool // the text defines a view, a policy or a domain, so no Footprint keys are needed
 }
 
 const (
@@ -48,49 +48,49 @@ const (
 	maxCTEs  = 32
 )
 
-// span is src[from:to], a name as it was written.
+// span is the byte range of a name in the SQL text.
 type span struct{ from, to int32 }
 
-// frame is one level of parentheses.
+// frame is the walker's state for one level of parentheses.
 type frame struct {
 	state     state
 	arg       argRule
-	fresh     bool // nothing has been read in it yet
-	query     bool // a SELECT has: FROM begins a list
-	recursive bool // its WITH is WITH RECURSIVE
-	body      bool // it is the query of a WITH item
+	fresh     bool // no token has been read in this frame yet
+	query     bool // the frame has a SELECT, so FROM begins a list of relations
+	recursive bool // the frame's WITH is WITH RECURSIVE
+	body      bool // the frame is the query of a WITH item
 	tail      tail
-	commas    int8 // as many as have been read, up to 3
-	ctes      int8 // how many names of WITH could be seen before it
-	name      span // the WITH item that is being read in it, or the setting in the arguments of set_config
+	commas    int8 // number of commas so far, up to 3
+	ctes      int8 // number of WITH names in scope when the frame was opened
+	name      span // the current WITH item, or the setting in the arguments of set_config
 }
 
-// tail is what may stand behind a parenthesis.
+// tail says what may follow a closing parenthesis.
 type tail uint8
 
 const (
-	tailOperand  tail = iota // what follows an operand
-	tailCall                 // the same, or OVER and FILTER: arguments, WITHIN GROUP, FILTER
-	tailPrefix               // an expression: DISTINCT ON
-	tailOperator             // an expression: OPERATOR
+	tailOperand  tail = iota // whatever may follow an operand
+	tailCall                 // also OVER and FILTER: after arguments, WITHIN GROUP (...) or FILTER (...)
+	tailPrefix               // an expression: after DISTINCT ON (...)
+	tailOperator             // an expression: after OPERATOR (...)
 )
 
-// state is what may stand next in a frame.
+// state says what the walker expects next in a frame.
 type state uint8
 
 const (
 	sExpr      state = iota // expressions
-	sGroup                  // the same in GROUP BY
+	sGroup                  // expressions in GROUP BY
 	sItem                   // a relation, function or subquery of a FROM list
 	sSample                 // the method of a TABLESAMPLE
-	sAfterItem              // behind such an item: its alias, or a join, or a comma
-	sOn                     // the same behind ON or USING: expressions, a join, or a comma
+	sAfterItem              // after a FROM item: its alias, a join or a comma
+	sOn                     // after ON or USING: expressions, a join or a comma
 	sColumns                // a list of column names, perhaps with types
 	sCTE                    // the name of a WITH item
-	sCTEAs                  // what is between the name and the query
+	sCTEAs                  // the tokens between a WITH item's name and its query
 	sCTENext                // a comma, or the statement that WITH belongs to
-	sSearch                 // SEARCH or CYCLE of a WITH item, as far as SET
-	sSearchSet              // and from SET on
+	sSearch                 // SEARCH or CYCLE of a WITH item, up to SET
+	sSearchSet              // SEARCH or CYCLE of a WITH item, from SET on
 )
 
 func (w *walker) advance() {
@@ -99,7 +99,7 @@ func (w *walker) advance() {
 
 func (w *walker) frame() *frame { return &w.frames[min(w.depth, maxDepth-1)] }
 
-// markNotRead notes why the statement is not a read; the first reason stays.
+// markNotRead records why the statement is not a read. Only the first reason is kept.
 func (w *walker) markNotRead(r Reason) { w.markNotReadAt(w.cur, r) }
 
 func (w *walker) markNotReadAt(t lex.Token, r Reason) {
@@ -118,12 +118,12 @@ func (w *walker) addPin(p Pin) {
 	w.class.Temporary = w.class.Temporary || p&PinTemporary != 0
 }
 
-// atEnd reports whether the statement ends before the present token.
+// atEnd reports whether the statement ends before the current token.
 func (w *walker) atEnd() bool {
 	switch w.cur.Kind {
 	case lex.TEnd, lex.TBad:
 		return true
-	case lex.TSemicolon: // those of CREATE RULE and BEGIN ATOMIC do not end it
+	case lex.TSemicolon: // semicolons inside CREATE RULE and BEGIN ATOMIC do not end the statement
 		return w.depth == 0 && w.atomic == 0
 	default:
 		return false
@@ -140,7 +140,7 @@ func (w *walker) readToEnd() {
 	}
 }
 
-// readParenthesized reads from an opening parenthesis to behind the closing one.
+// readParenthesized reads from an opening parenthesis through the matching closing one.
 func (w *walker) readParenthesized() {
 	for depth := w.depth; !w.atEnd(); {
 		w.readToken()
@@ -193,7 +193,8 @@ func (w *walker) readOperator() {
 	}
 }
 
-// text is what a token says. If it is a literal that is asked, the class depends on it (see known).
+// text returns the source text of t. Reading a literal makes the class depend on its value, which
+// keeps the class out of the cache.
 func (w *walker) text(t lex.Token) []byte {
 	w.dependsOnLiteral = w.dependsOnLiteral || t.Kind == lex.TString || t.Kind == lex.TNumber
 	return w.lex.Src[t.From:t.To]
@@ -232,8 +233,8 @@ func (w *walker) openParenthesis(f *frame) {
 	*w.frame() = child
 }
 
-// followsAlias reports whether the parenthesis behind an item of a FROM list holds its
-// columns: behind an alias, or behind AS without one.
+// followsAlias reports whether the current parenthesis, after a FROM item, follows an alias or a
+// bare AS, and so lists the item's columns.
 func (w *walker) followsAlias() bool {
 	switch {
 	case w.prev.Kind == lex.TQuoted, w.prev.Word == lex.WAs:
@@ -268,8 +269,8 @@ func (w *walker) closeParenthesis(f *frame) {
 	}
 }
 
-// checkOperatorSyntax makes sure that OPERATOR (...) holds an operator: the word could be the
-// name of a function, if of none that is known.
+// checkOperatorSyntax checks that OPERATOR (...) contains an operator. Otherwise it is a call of an
+// unknown function with that name.
 func (w *walker) checkOperatorSyntax(f *frame) {
 	star := w.prev2.Kind == lex.TOpen && string(w.text(w.prev)) == "*"
 	if w.prev.Kind != lex.TOperator || star {
@@ -278,9 +279,9 @@ func (w *walker) checkOperatorSyntax(f *frame) {
 	f.tail = tailPrefix
 }
 
-// addCTE makes the name of a WITH item visible.
+// addCTE brings the name of a WITH item into scope.
 func (w *walker) addCTE(name span) {
-	if w.nctes < maxCTEs { // beyond, they are relations not known
+	if w.nctes < maxCTEs { // further names are treated as relations
 		w.ctes[w.nctes] = name
 		w.nctes++
 	}
@@ -297,9 +298,9 @@ func (w *walker) readComma(f *frame) {
 	w.checkSettingArgument(f)
 }
 
-// checkSettingArgument looks at the first argument of current_setting and set_config, which
-// ends here: whether it is a string and nothing else, but for the type that
-// PostgreSQL itself puts behind it when it prints an expression.
+// checkSettingArgument checks the first argument of current_setting or set_config, which ends at
+// the current token. It must be a single string literal, optionally with the ::text that PostgreSQL
+// adds when it prints an expression.
 func (w *walker) checkSettingArgument(f *frame) {
 	last := w.prev
 	if w.prev2.Kind == lex.TCast && string(w.foldedName(w.prev)) == "text" {
@@ -317,7 +318,8 @@ func (w *walker) checkSettingArgument(f *frame) {
 	}
 }
 
-// isNodeIndependentSetting reports whether the setting, in any case, is one of nodeIndependentSettings.
+// isNodeIndependentSetting reports whether a follower may read the named setting, in any letter
+// case. It records the read of a custom setting.
 func (w *walker) isNodeIndependentSetting(name []byte) bool {
 	if len(name) > lex.MaxName {
 		return false

@@ -10,11 +10,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// Most loads tell what an earlier one has told: nothing has changed in half a minute, or each
-// tenant has a database like the others'. Such catalogs are worked out once and share their memory.
+// Most loads return the same rows as an earlier load: nothing has changed since the last refresh,
+// or many tenants have identical databases. Such catalogs are built once and share their memory.
 
-// catalogCache are the catalogs that were last asked for, the newest first. They depend on their rows
-// alone, so all Keepers may have them.
+// catalogCache holds the most recently used catalogs, newest first. A catalog depends only on its
+// rows, so all Keepers share the cache.
 var catalogCache struct {
 	sync.Mutex
 	all []cachedCatalog
@@ -27,7 +27,7 @@ type cachedCatalog struct {
 	catalog *route.Catalog
 }
 
-// buildCatalog is route.NewCatalog for rows whose digest is from.
+// buildCatalog is route.NewCatalog with a cache. from is the digest of rows.
 func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
 	if c = findCachedCatalog(from); c == nil {
 		if c, err = route.NewCatalog(rows); err != nil {
@@ -35,7 +35,7 @@ func buildCatalog(rows [][]string, from digest) (c *route.Catalog, err error) {
 		}
 	}
 	cacheCatalog(cachedCatalog{from, c})
-	return c.Clone(), nil // sessions tell one load from another by the pointer
+	return c.Clone(), nil // a clone, because sessions detect a new load by comparing pointers
 }
 
 func findCachedCatalog(from digest) *route.Catalog {
@@ -56,7 +56,7 @@ func cacheCatalog(newest cachedCatalog) {
 	catalogCache.all = slices.Insert(others[:min(len(others), maxCachedCatalogs-1)], 0, newest)
 }
 
-// digest stands for rows, in whatever order a server has given them.
+// digest is a hash of a set of rows that does not depend on their order.
 type digest [sha256.Size]byte
 
 func digestOf(rows [][]string) digest {

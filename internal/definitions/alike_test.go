@@ -23,7 +23,7 @@ func TestEqualCatalogsAreShared(t *testing.T) {
 	rows := [][]string{{"relation", "t", "", "n", ""}, {"relation", "u", "", "", ""}}
 	first := load(rows, route.Read)
 	shared := findCachedCatalog(digestOf(rows))
-	load([][]string{{"relation", "t", "n", "", ""}, rows[1]}, route.Write) // the same letters in other columns
+	load([][]string{{"relation", "t", "n", "", ""}, rows[1]}, route.Write) // the same values in different columns
 	slices.Reverse(rows)
 	if again := load(rows, route.Read); again == first || again.Builtin() == first.Builtin() {
 		t.Error("two loads cannot be told apart")

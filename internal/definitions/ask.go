@@ -15,9 +15,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// loadParams are the session's that asks, whatever the role's own are. It must not
-// wait for a lock: on a follower, where replay holds those of the leader's transactions,
-// replay would in turn wait for its snapshot.
+// loadParams are the startup parameters of connections that load a catalog. They override the
+// role's defaults. A load must not wait for a lock: on a follower, replay holds the locks of the
+// leader's transactions, and would in turn wait for the load's snapshot.
 var loadParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy"},
 	{Name: "client_encoding", Value: "UTF8"},
@@ -29,11 +29,11 @@ var loadParams = []wire.Param{
 	{Name: "default_transaction_isolation", Value: "read committed"},
 }
 
-// fetchCatalog asks a follower that has come as far as the leader is now, so that
-// the leader has neither the work nor an open snapshot, for which VACUUM would
-// keep old rows and not count their pages as all-visible. The leader is asked if
-// no follower is usable, if sessions have no catalog and the followers are behind,
-// and now and then when the followers do not answer.
+// fetchCatalog loads the catalog from a follower that has replayed up to the leader's current
+// position. That spares the leader the work and an open snapshot, for which VACUUM would keep old
+// rows and not mark their pages all-visible. It uses the leader if no follower is usable, if
+// sessions have no catalog and the followers lag, and on every triesPerLeaderTry-th consecutive
+// attempt.
 func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*catalogData, error) {
 	ctx, cancel := context.WithTimeout(k.ctx, loadTimeout)
 	defer cancel()
@@ -65,22 +65,23 @@ func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*ca
 	return p, err
 }
 
-// nodeStateQuery asks how far a follower has come, before the catalog's snapshot is taken,
-// whether the database is a template, and whether it has many relations.
+// nodeStateQuery returns the node's replay LSN (read before the catalog's snapshot is taken),
+// whether the database is a template, and the size of pg_class.
 const nodeStateQuery = "SELECT pg_catalog.pg_last_wal_replay_lsn(), datistemplate, pg_catalog.pg_relation_size('pg_catalog.pg_class')" +
 	" FROM pg_catalog.pg_database WHERE datname OPERATOR(pg_catalog.=) pg_catalog.current_database()"
 
-// loadRequest is what is to be asked for.
+// loadRequest describes what one load must fetch.
 type loadRequest struct {
-	base  *catalogData    // to be added to; nil: it is out of date
-	names func() []string // of relations, where not all are asked for
+	base  *catalogData    // current data to extend; nil for a full load
+	names func() []string // returns the relations to fetch, if they are loaded by name
 
-	urgent bool         // there is no catalog meanwhile
+	urgent bool         // sessions have no catalog until this load ends
 	after  lsn.Position // the last catalog change in the WAL stream
-	xids   []uint32     // the transactions of the changes in the stream since the last load
+	xids   []uint32     // transactions that changed the catalog since the last load
 }
 
-// fetchFromNode asks one node, which must have come as far as present.
+// fetchFromNode loads the catalog from one node. It returns errBehind if present is not zero and
+// the node has not replayed up to it.
 func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, present lsn.Position, w *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
@@ -104,7 +105,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 			return nil, errBehind
 		}
 	}
-	if rows[0][0] == "" { // the leader
+	if rows[0][0] == "" { // no replay LSN: the node is the leader
 		if err := awaitVisible(ctx, ask, w.xids); err != nil {
 			return nil, err
 		}
@@ -123,8 +124,8 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 	}
 }
 
-// sampleLeaderPosition returns a position that covers all that the leader has acknowledged
-// by now; zero if it does not tell.
+// sampleLeaderPosition returns a position that covers every commit that the leader has acknowledged
+// so far. It returns the zero Position if the leader is not sampled in time.
 func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	begun := topology.Now()
 	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
@@ -135,20 +136,22 @@ func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	return present
 }
 
-// awaitReplay waits, not for long, until a usable follower has come as far as at,
-// and returns it, or placement.NoNode.
+// awaitReplay waits up to catchUpTimeout until a usable follower has replayed up to at. It returns
+// that follower, or placement.NoNode.
 func (k *Keeper) awaitReplay(ctx context.Context, at lsn.Position) int {
 	return k.awaitFollower(ctx, catchUpTimeout, lagwatch.Need{Followers: true, Node: placement.NoNode, Position: at}, at)
 }
 
-// awaitFollower is awaitReplay with a choice of the timeout and of what is sampled meanwhile.
+// awaitFollower is like awaitReplay, but the caller chooses the timeout and the nodes that are
+// sampled during the wait.
 func (k *Keeper) awaitFollower(ctx context.Context, timeout time.Duration, need lagwatch.Need, at lsn.Position) int {
 	covers := func(n *topology.Node, v *topology.View) bool { return v.History.Covers(n.Position, at) }
 	k.awaitView(ctx, timeout, need, func(v *topology.View) bool { return usableFollower(v, covers) != placement.NoNode })
 	return usableFollower(k.o.Board.View(), covers)
 }
 
-// awaitView waits, at most for timeout, for a view that is as wanted. It blocks.
+// awaitView blocks until a View satisfies wanted or the timeout expires, and reports whether the
+// current View satisfies it.
 func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagwatch.Need, wanted func(*topology.View) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -160,12 +163,13 @@ func (k *Keeper) awaitView(ctx context.Context, timeout time.Duration, need lagw
 
 func anyFollower(*topology.Node, *topology.View) bool { return true }
 
-// replaysPromptly reports whether a follower can be expected to replay a new commit well within patience.
+// replaysPromptly reports whether a follower can be expected to replay a new commit well within
+// catchUpTimeout.
 func replaysPromptly(n *topology.Node, _ *topology.View) bool {
 	return n.ReplayDelay < catchUpTimeout/2 && n.Lag < time.Second // Lag includes the time between two samples
 }
 
-// usableFollower returns the first usable follower that will do, or placement.NoNode.
+// usableFollower returns the first usable follower for which accept is true, or placement.NoNode.
 func usableFollower(v *topology.View, accept func(*topology.Node, *topology.View) bool) int {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State == topology.Usable && i != v.Leader && accept(n, v) {

@@ -1,17 +1,3 @@
-// Package definitions keeps, for each database, what its functions and relations do to a statement
-// that names them: a route.Catalog.
-//
-// It is loaded in the background, from a follower if one is ready: at the first login, after each catalog change
-// in the WAL stream (stream.go), and after DDL through this proxy or another of its cluster (peers.go). Without
-// the stream it is also loaded every half minute, for other changes. Until it is there nothing is provably a read. While
-// definitions keep changing there is one load at a time, and after each the servers are left alone
-// for longer than it took. What could be read only by waiting for a lock is taken to do anything.
-//
-// In a database with many relations it has the names of the ordinary tables, which is enough to read
-// them. Beyond that it has the relations that statements have named, and all that these lead to
-// (part.go). One that was never named is looked up behind the statement that names it.
-//
-// The package also loads each database's map for package freshness (relation_map.go), with the same logins.
 package definitions
 
 import (
@@ -31,24 +17,28 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Options say whom to ask.
+// Options configure a Keeper.
 type Options struct {
-	Board    *topology.Board
-	Watch    *lagwatch.Watcher
-	Stream   *walstream.Stream              // must end with the Keeper's context
-	Monitor  func() backend.Login           // asks where no client's login will do; says how all connections are encrypted
-	Template func(database string, is bool) // is told whether a database is a template, which others may want to copy
+	Board  *topology.Board
+	Watch  *lagwatch.Watcher
+	Stream *walstream.Stream // must stop when the Keeper's context ends
+	// Monitor returns the login to use if no client's login works. Its TLS options apply to all
+	// connections.
+	Monitor func() backend.Login
+	// Template is called at each load with whether the database is a template, which others may
+	// want to copy.
+	Template func(database string, is bool)
 	Log      *slog.Logger
 }
 
-// Keeper keeps the definitions of all databases.
+// Keeper loads and caches the catalogs of all databases. It is safe for concurrent use.
 type Keeper struct {
 	o       Options
 	ctx     context.Context
 	running sync.WaitGroup
 	peers   peers
 
-	mapLoads chan struct{} // one element for each map that is being loaded
+	mapLoads chan struct{} // semaphore that limits concurrent map loads
 
 	mu struct {
 		sync.Mutex
@@ -56,23 +46,24 @@ type Keeper struct {
 	}
 }
 
-// New makes a Keeper that works until ctx ends.
+// New returns a Keeper whose goroutines run until ctx ends.
 func New(ctx context.Context, o Options) *Keeper {
 	k := &Keeper{o: o, ctx: ctx, mapLoads: make(chan struct{}, maxMapLoads)}
 	k.mu.databases = make(map[string]*Database)
 	k.running.Add(1)
-	go k.refreshLoop() // ends with ctx; Wait waits for it
+	go k.refreshLoop() // ends with ctx; Wait waits for the goroutine
 	return k
 }
 
-// Wait returns when nothing runs any more, after ctx has ended.
+// Wait blocks until all of the Keeper's goroutines have stopped, which they do after the context
+// ends.
 func (k *Keeper) Wait() {
-	k.o.Stream.Wait() // it starts loads
+	k.o.Stream.Wait() // first, because the stream starts loads
 	k.running.Wait()
 }
 
-// Database returns the definitions of the named database. They are looked up once somebody has
-// entered it.
+// Database returns the entry for the named database, and creates it if necessary. Its catalog is
+// not loaded until a client has logged in to the database.
 func (k *Keeper) Database(name string) *Database {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -88,14 +79,14 @@ func (k *Keeper) Database(name string) *Database {
 	return d
 }
 
-// allDatabases returns every database.
+// allDatabases returns the entries of all databases.
 func (k *Keeper) allDatabases() []*Database {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return slices.Collect(maps.Values(k.mu.databases))
 }
 
-// Changed says that a database may have been dropped, or renamed.
+// Changed invalidates the catalog of a database that may have been dropped or renamed.
 func (k *Keeper) Changed(database string) {
 	k.mu.Lock()
 	d := k.mu.databases[database]
@@ -105,16 +96,18 @@ func (k *Keeper) Changed(database string) {
 	}
 }
 
-// Waiter is roused when a load is over. Rouse may be called by any goroutine, and must not wait.
+// Waiter is notified whenever a catalog load ends. Its method may be called from any goroutine, and
+// must not block.
 type Waiter interface{ Rouse() }
 
-// Knowledge is a catalog, and the number of the load that it came from.
+// Knowledge is a catalog together with the sequence number of the load that produced it.
 type Knowledge struct {
 	Catalog *route.Catalog
 	Load    uint64
 }
 
-// Database is the definitions of one database.
+// Database holds the catalog of one database and the state of its loads. It is safe for concurrent
+// use.
 type Database struct {
 	keeper *Keeper
 	name   string
@@ -123,40 +116,41 @@ type Database struct {
 
 	catalog        atomic.Pointer[route.Catalog]
 	lastLoad       atomic.Pointer[Knowledge]
-	builtin        atomic.Pointer[route.Catalog] // what the last catalog told of PostgreSQL's own functions, which no definition changes
+	builtin        atomic.Pointer[route.Catalog] // the built-in functions of the last catalog, which DDL does not change
 	native         atomic.Bool
 	changes        atomic.Uint64
-	differingLoads atomic.Uint64 // loads whose result differed from the previous one
-	firstLogin     chan struct{} // somebody has logged in when there was no login to load the catalog with
+	differingLoads atomic.Uint64 // counts loads whose result differed from the previous load's
+	firstLogin     chan struct{} // signaled when a client logs in and no other login is stored
 
 	mu struct {
 		sync.Mutex
-		logins       logins // to load the catalog with
-		exists       bool   // somebody has logged in, and it is not known to have been dropped since
+		logins       logins // client logins with which the catalog can be loaded
+		exists       bool   // a client has logged in, and no load has found the database dropped since
 		loading      bool
-		again        bool      // another load is wanted behind the present one
-		started      uint64    // loads
-		due          uint64    // the load that tells of all changes so far
-		loadedAt     time.Time // when it was last known that there is nothing newer
-		next         time.Time // not sooner
+		again        bool      // another load is needed after the current one
+		started      uint64    // number of loads started
+		due          uint64    // number of the first load that includes all changes so far
+		loadedAt     time.Time // when the last up-to-date full load ended
+		next         time.Time // earliest start of the next load
 		waiters      map[Waiter]struct{}
-		nextFullLoad uint64              // the load that has to ask for everything anew
-		data         *catalogData        // what the last load has told
-		requested    map[string]struct{} // relations that statements name and the catalog did not know
+		nextFullLoad uint64              // data from loads with a lower number must not be extended
+		data         *catalogData        // result of the last successful load
+		requested    map[string]struct{} // relations that statements named and that the catalog lacked
 
 		streamed streamedChanges
 		mapper   mapperState
 	}
 }
 
-// Catalog returns what is known of all functions and relations. It is nil while that is not known:
-// then nothing is provably a read.
+// Catalog returns the current catalog. It returns nil before the first load and while the catalog
+// is invalid; reads of tables then run on the leader.
 func (d *Database) Catalog() *route.Catalog { return d.catalog.Load() }
 
-// Known returns what the last load told, though definitions may have changed since.
+// Known returns the result of the last load, which may be out of date.
 func (d *Database) Known() *Knowledge { return d.lastLoad.Load() }
 
-// Names is what is known of names at the moment.
+// Names returns the current catalog or, while that is invalid, a catalog of only the built-in
+// functions. It returns nil before the first load.
 func (d *Database) Names() *route.Catalog {
 	if c := d.catalog.Load(); c != nil {
 		return c
@@ -164,27 +158,29 @@ func (d *Database) Names() *route.Catalog {
 	return d.builtin.Load()
 }
 
-// Native reports whether there may be functions in C that keep anything in the server's process.
+// Native reports whether the database may have C functions that keep state in the server process.
 func (d *Database) Native() bool { return d.native.Load() }
 
-// NoteNative notes that there may be.
+// NoteNative records that the database may have C functions that keep state in the server process.
 func (d *Database) NoteNative() { d.native.Store(true) }
 
-// Changes counts changes of definitions that the WAL stream has shown, or that went through this proxy or another
-// of its cluster.
+// Changes returns the number of catalog changes that were reported by the WAL stream, by this
+// proxy's sessions or by another proxy.
 func (d *Database) Changes() uint64 { return d.changes.Load() }
 
 // Generation increases whenever DDL is reported, by a session, another proxy or the WAL stream, and whenever a load
 // finds that the catalog differs from the previous one. It increases before such a catalog is published.
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLoads.Load() }
 
-// NoteChange counts one that leaves the catalog as it is, for now or for good.
+// NoteChange counts a DDL statement without invalidating the catalog, and notifies the other
+// proxies.
 func (d *Database) NoteChange() {
 	d.changes.Add(1)
 	d.keeper.peers.announce(d.name, keepsCatalog)
 }
 
-// Enter notes that a client was let in with a login, and starts loading the catalog if there was none.
+// Enter stores the login of a client that a server has accepted. If no other login was stored, it
+// starts loading the catalog and the relation map.
 func (d *Database) Enter(login backend.Login) {
 	d.mu.Lock()
 	first := d.mu.logins.add(login)
@@ -200,14 +196,14 @@ func (d *Database) Enter(login backend.Login) {
 	}
 }
 
-// Stale says that the catalog may have changed: until it is loaded anew nothing
-// is provably a read. It returns the number of the load that will tell. The other proxies are told, too.
+// Stale discards the catalog because it may have changed, starts a reload and notifies the other
+// proxies. It returns the number of the load that will include the change.
 func (d *Database) Stale() uint64 {
 	d.keeper.peers.announce(d.name, staleCatalog)
 	return d.invalidateLocal()
 }
 
-// invalidateLocal is Stale for this proxy alone.
+// invalidateLocal discards the catalog and starts a reload, without notifying the other proxies.
 func (d *Database) invalidateLocal() uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -221,8 +217,8 @@ func (d *Database) invalidateLocked() uint64 {
 	return d.mu.due
 }
 
-// Await asks for w to be roused when a load is over, and returns the number of the
-// one that tells of all changes so far.
+// Await registers w to be notified after each load. It returns the number of the first load that
+// includes all changes so far.
 func (d *Database) Await(w Waiter) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -230,23 +226,25 @@ func (d *Database) Await(w Waiter) uint64 {
 	return d.mu.due
 }
 
-// Forget takes back what Await has asked for.
+// Forget unregisters w, so that it is no longer notified of loads.
 func (d *Database) Forget(w Waiter) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.mu.waiters, w)
 }
 
-// AskFunction is for a function that the catalog does not know, and AskRelation for a relation.
+// AskFunction reloads the catalog because a statement called an unknown function, unless the
+// catalog is very recent. It returns the number of that load, and whether there will be one.
 func (d *Database) AskFunction() (load uint64, wanted bool) {
 	return d.reloadIfOlder(functionReloadAge)
 }
 
-// AskRelation looks a relation up: it may have been made past this proxy.
+// AskRelation reloads the catalog, unless it is very recent, because a statement named an unknown
+// relation. DDL that bypassed this proxy may have created the relation.
 func (d *Database) AskRelation() { d.reloadIfOlder(relationReloadAge) }
 
-// AskRelations looks up relations that a statement names and that the catalog was not asked for. The
-// next load tells of them, if there has been none meanwhile.
+// AskRelations adds the relations in class.Unseen to those that are loaded by name, and starts a
+// load if one is needed and none is running.
 func (d *Database) AskRelations(class *route.Class) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -259,9 +257,8 @@ func (d *Database) AskRelations(class *route.Class) {
 	}
 }
 
-// reloadIfOlder loads the catalog because of a name that it does not know, unless it is
-// younger than age. It reports the number of the load that tells of the name, and
-// whether it is under way.
+// reloadIfOlder starts a full load if the catalog is at least age old or a load is already queued.
+// It returns the number of that load, and whether there will be one.
 func (d *Database) reloadIfOlder(age time.Duration) (load uint64, wanted bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
-// A name that a client has made up is not looked for over and over.
+// A database name that a client made up must not cause repeated load attempts.
 func TestNoLoadWithoutLogin(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
-	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})}) // whatever a load needs is missing
+	k := New(ctx, Options{Stream: walstream.New(walstream.Options{})}) // these options lack everything that a load needs
 	t.Cleanup(func() { cancel(); k.Wait() })
 	d := k.Database("there_is_none")
 	d.startFullLoad()
@@ -20,8 +20,8 @@ func TestNoLoadWithoutLogin(t *testing.T) {
 	}
 }
 
-// TestLogins: the last login is tried first, and one that is refused not again until
-// somebody comes with it, or with another password.
+// TestLogins checks that the most recent login is tried first, and that a refused login is not
+// tried again until a client logs in as that user again.
 func TestLogins(t *testing.T) {
 	var l logins
 	expect := func(want string) {

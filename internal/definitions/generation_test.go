@@ -7,8 +7,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
-// The generation increases with reported DDL and with a load that finds a difference, and with
-// nothing else.
+// The generation increases only with reported DDL and with a load that finds a different catalog.
 func TestGeneration(t *testing.T) {
 	for name, read := range map[string]func(*fakeServer) (*catalogData, error){
 		"whole catalog":     func(f *fakeServer) (*catalogData, error) { return loadWhole(f.query) },

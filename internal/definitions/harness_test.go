@@ -21,14 +21,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// harness is a Keeper with a WAL stream from a leader that has one follower. All writes bypass it.
+// harness is a Keeper with a WAL stream from a leader that has one follower. Tests write directly
+// to the leader.
 type harness struct {
 	*testing.T
 	cluster *pgcluster.Cluster
 	keeper  *Keeper
 	stream  *walstream.Stream
-	db      *Database // postgres
-	leader  *pgx.Conn // to that database
+	db      *Database // the database "postgres"
+	leader  *pgx.Conn // connection to that database on the leader
 }
 
 func newHarness(t *testing.T) *harness {
@@ -83,7 +84,8 @@ func (h *harness) execOn(conn *pgx.Conn, sql string) {
 	}
 }
 
-// flushAndDecode flushes the leader's WAL as a nudge does, and returns its end after the stream has decoded it.
+// flushAndDecode forces a WAL flush on the leader, waits until the stream has decoded that WAL, and
+// returns the decoded position.
 func (h *harness) flushAndDecode() lsn.Position {
 	h.Helper()
 	var text string
@@ -94,7 +96,7 @@ func (h *harness) flushAndDecode() lsn.Position {
 	return h.stream.Decoded()
 }
 
-// awaitLoaded waits until a database has a catalog and a current map.
+// awaitLoaded waits until a database has a catalog and a current relation map.
 func (h *harness) awaitLoaded(d *Database) lsn.Position {
 	h.Helper()
 	at := h.flushAndDecode()
@@ -105,10 +107,11 @@ func (h *harness) awaitLoaded(d *Database) lsn.Position {
 	return at
 }
 
-// unknownFootprint stands for a read without a known footprint.
+// unknownFootprint is the relation name that stands for a read without a known footprint.
 const unknownFootprint = "*"
 
-// changedSince returns those of the relations for which a read needs more than a position.
+// changedSince returns those of the space-separated relations whose reads need a position later
+// than since.
 func (h *harness) changedSince(d *Database, since lsn.Position, relations string) string {
 	h.Helper()
 	now := h.flushAndDecode()

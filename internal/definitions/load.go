@@ -9,20 +9,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// Times of the catalog: how long a load may take, how often it is looked over
-// for changes that came past the proxy, and how soon a failed load is repeated.
+// Timeouts and intervals of catalog loads. The periodic refresh finds DDL that bypassed the
+// proxies.
 const (
 	loadTimeout              = 10 * time.Second
 	refreshInterval          = 30 * time.Second
-	streamingRefreshInterval = 10 * time.Minute // while the WAL stream reports changes
+	streamingRefreshInterval = 10 * time.Minute // used while the WAL stream reports catalog changes
 	retryDelay               = 100 * time.Millisecond
-	pauseFactor              = 4           // while definitions keep changing, for one part of loading so many of leaving the servers alone
-	maxPause                 = time.Second // but not for longer
+	pauseFactor              = 4           // the pause between loads is this many times the duration of the last load
+	maxPause                 = time.Second // upper limit of the pause between loads
 
-	functionReloadAge = time.Second            // a function that is not known now is not looked up again so soon
-	relationReloadAge = 5 * time.Second        // a relation neither
-	catchUpTimeout    = 200 * time.Millisecond // with a follower that is to come as far as the leader
-	triesPerLeaderTry = 5                      // one in so many asks the leader; from then on failures are told of
+	functionReloadAge = time.Second            // an unknown function reloads only a catalog that is at least this old
+	relationReloadAge = 5 * time.Second        // an unknown relation reloads only a catalog that is at least this old
+	catchUpTimeout    = 200 * time.Millisecond // how long a load waits for a follower to catch up
+	triesPerLeaderTry = 5                      // every fifth attempt uses the leader; failures are logged from the fifth on
 )
 
 func (d *Database) startFullLoad() {
@@ -31,15 +31,16 @@ func (d *Database) startFullLoad() {
 	d.startFullLoadLocked()
 }
 
-// startFullLoadLocked loads the catalog in the background, once more if it is being loaded,
-// and returns the number of the load that begins from now on. Where nobody has
-// logged in there may be no such database.
+// startFullLoadLocked starts a full load in the background, or queues one if a load is running. It
+// returns the number of that load. It starts nothing before a client has logged in, because the
+// database may not exist.
 func (d *Database) startFullLoadLocked() uint64 {
 	d.mu.nextFullLoad = d.mu.started + 1
 	return d.startLoadLocked()
 }
 
-// startLoadLocked is startFullLoadLocked, but what is known may be added to.
+// startLoadLocked is like startFullLoadLocked, but the load may extend the current data instead of
+// replacing it.
 func (d *Database) startLoadLocked() uint64 {
 	switch {
 	case !d.mu.exists:
@@ -48,13 +49,13 @@ func (d *Database) startLoadLocked() uint64 {
 	default:
 		d.mu.loading = true
 		d.keeper.running.Add(1)
-		go d.loadLoop() // ends when the catalog is loaded or ctx does; Wait waits for it
+		go d.loadLoop() // ends when the catalog is loaded or ctx ends; Keeper.Wait waits for it
 	}
 	return d.mu.started + 1
 }
 
-// loadLoop loads the catalog until it is up to date. While definitions keep changing
-// it leaves the servers alone for most of the time: nobody waits for it.
+// loadLoop loads the catalog until it is up to date. While DDL continues, it pauses between loads
+// to limit the work on the servers.
 func (d *Database) loadLoop() {
 	defer d.keeper.running.Done()
 	for try, warned, done := 1, false, false; !done; try++ {
@@ -88,28 +89,29 @@ func (d *Database) loadLoop() {
 	}
 }
 
-// loadAttempt is how a catalog was asked for.
+// loadAttempt describes one attempt to load a catalog.
 type loadAttempt struct {
 	load  uint64
 	try   int
 	login backend.Login
 	took  time.Duration
-	full  bool // everything
-	xids  int  // how many of streamedChanges.xids it has waited for
+	full  bool // the load replaces all earlier data
+	xids  int  // how many of streamedChanges.xids the load includes
 }
 
-// maxRequestedNames is how many names are kept before those are forgotten that no relation has.
+// maxRequestedNames is the number of requested relation names above which the names of nonexistent
+// relations are dropped.
 const maxRequestedNames = 10000
 
-// requestedNames are the relations that are named by statements.
+// requestedNames returns the names of the relations that statements have asked to be loaded.
 func (d *Database) requestedNames() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Collect(maps.Keys(d.mu.requested))
 }
 
-// chooseLoginLocked is what to look names up with: a client's login, or that of the monitor if
-// none of theirs will do.
+// chooseLoginLocked returns the login for a load: the most recent client login, or the monitor's
+// login if none is stored.
 func (d *Database) chooseLoginLocked() backend.Login {
 	login, ok := d.mu.logins.mostRecent()
 	if !ok {
@@ -120,8 +122,8 @@ func (d *Database) chooseLoginLocked() backend.Login {
 	}
 }
 
-// pause leaves the servers alone for a while, or until somebody brings a login when there
-// is none.
+// pause sleeps for t. It returns early if the Keeper stops, or if a client logs in while no login
+// is stored.
 func (d *Database) pause(t time.Duration) {
 	select {
 	case <-d.keeper.ctx.Done():
@@ -130,25 +132,26 @@ func (d *Database) pause(t time.Duration) {
 	}
 }
 
-// retryDelayLocked is how soon to try again after a failure.
+// retryDelayLocked returns how long to wait after a failed load. It drops a client login that the
+// server refused.
 func (d *Database) retryDelayLocked(err error, l *loadAttempt) time.Duration {
 	if !Refuses(err) {
 		return min(retryDelay<<(l.try/triesPerLeaderTry), maxPause)
 	}
 	if _, ok := d.mu.logins.mostRecent(); ok {
 		d.mu.logins.drop(l.login)
-		return 0 // with another
+		return 0 // retry at once with another login
 	}
 	return min(retryDelay<<min(l.try, 10), refreshInterval)
 }
 
-// isDatabaseMissing reports whether the error is that there is no such database.
+// isDatabaseMissing reports whether err says that the database does not exist.
 func isDatabaseMissing(err error) bool {
 	return err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidCatalogName
 }
 
-// finishLoad takes in what a load has told and rouses the sessions that it may be news
-// for. It reports whether no other is wanted.
+// finishLoad publishes the result of a load, schedules the next load and notifies the waiters. It
+// reports whether no further load is needed.
 func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -156,7 +159,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 	done := true
 	switch {
 	case d.keeper.ctx.Err() != nil:
-	case isDatabaseMissing(err): // for the next of that name, begin anew
+	case isDatabaseMissing(err): // start from scratch if a database of this name is created again
 		d.mu.exists, d.mu.logins, d.mu.data = false, logins{}, nil
 		d.catalog.Store(nil)
 	case err != nil:
@@ -180,7 +183,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 				d.mu.loadedAt = time.Now()
 			}
 		}
-		d.lastLoad.Store(&Knowledge{catalog, l.load}) // last: who sees it finds other Names, too
+		d.lastLoad.Store(&Knowledge{catalog, l.load}) // stored last, so that a reader of this value also sees the new catalog
 		if l.full && len(d.mu.requested) > maxRequestedNames {
 			maps.DeleteFunc(d.mu.requested, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}
@@ -195,7 +198,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 	return done
 }
 
-// refreshLoop loads the catalogs anew from time to time.
+// refreshLoop periodically refreshes the catalogs of all databases.
 func (k *Keeper) refreshLoop() {
 	defer k.running.Done()
 	tick := time.NewTicker(refreshInterval)

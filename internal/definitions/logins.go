@@ -8,7 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// logins are those that names can be looked up with: of the users whom a server has let in.
+// logins holds, for each user, the last login that a server accepted. Catalog loads connect with
+// these logins.
 type logins struct {
 	byUser map[string]login
 	count  uint64
@@ -16,10 +17,10 @@ type logins struct {
 
 type login struct {
 	backend.Login
-	sequence uint64 // the greater, the later it was used
+	sequence uint64 // higher for more recent logins
 }
 
-// add takes in one that a client has come with. It reports whether there was none.
+// add stores a client's login, and reports whether the set was empty before.
 func (l *logins) add(x backend.Login) (first bool) {
 	if first = len(l.byUser) == 0; first {
 		l.byUser = make(map[string]login)
@@ -29,7 +30,7 @@ func (l *logins) add(x backend.Login) (first bool) {
 	return first
 }
 
-// mostRecent returns the one that was used last: the likeliest to be let in again.
+// mostRecent returns the login that was used last, which the server is most likely to accept again.
 func (l *logins) mostRecent() (x backend.Login, ok bool) {
 	at := uint64(0)
 	for _, y := range l.byUser {
@@ -40,15 +41,16 @@ func (l *logins) mostRecent() (x backend.Login, ok bool) {
 	return x, at > 0
 }
 
-// drop forgets one that is refused: its role is dropped, or may not connect any more, or has
-// another password. Who comes with a better one brings it back.
+// drop removes a login that the server refused, because its role was dropped, may no longer connect
+// or has a new password. The user's next successful login is stored again.
 func (l *logins) drop(x backend.Login) {
 	if l.byUser[x.User].Login.Password == x.Password {
 		delete(l.byUser, x.User)
 	}
 }
 
-// Refuses reports whether an error says that this login will not do, and another may.
+// Refuses reports whether err means that the server refused this login, so that another login may
+// succeed.
 func Refuses(err error) bool {
 	if errors.Is(err, auth.ErrNoKeys) {
 		return true

@@ -10,21 +10,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// catalogData is what the servers have told of a database, and the catalog made of it. Where there are many
-// relations only those are asked for that statements name, and what these lead to.
+// catalogData holds the rows that were loaded from a database, and the catalog built from them. If
+// the database has many relations, only those that statements name are loaded, together with the
+// relations that they depend on.
 type catalogData struct {
 	catalog *route.Catalog
-	load    uint64              // that has asked for everything in it anew, but for relations that were added
-	rows    [][]string          // what the catalog is made of
-	asked   map[string]struct{} // for these relations; nil: for all
-	tables  route.Tables        // that can be read without being asked for
+	load    uint64              // number of the full load that produced this data, which later loads may have extended
+	rows    [][]string          // the rows that the catalog was built from
+	asked   map[string]struct{} // names of the relations that were fetched; nil if all were
+	tables  route.Tables        // ordinary tables, which can be read without being fetched
 
-	tablesDigest digest // of the rows that tables was built from
-	digest       digest // of all rows: equal digests mean equal catalogs
+	tablesDigest digest // digest of the rows that tables was built from
+	digest       digest // digest of all rows; equal digests mean equal catalogs
 	fromLeader   bool
 }
 
-// lacksAny reports whether relations are asked for by name, and not all of these were.
+// lacksAny reports whether relations are loaded by name and one of these names has not been
+// fetched.
 func (p *catalogData) lacksAny(names map[string]struct{}) bool {
 	if p == nil || p.asked == nil {
 		return false
@@ -37,15 +39,15 @@ func (p *catalogData) lacksAny(names map[string]struct{}) bool {
 	return false
 }
 
-// largePgClassBytes is the size in bytes of pg_class from which on relations are asked for by name. It has a row
-// for each index and TOAST table, too: these are some 3,000 tables. To read so many takes a server
-// a quarter of a second.
+// largePgClassBytes is the size of pg_class from which relations are loaded by name. pg_class also
+// has a row for each index and TOAST table, so this is about 3,000 tables, which take a server a
+// quarter of a second to read.
 const largePgClassBytes = 2 << 20
 
-// queryFunc asks a server one thing after the other.
+// queryFunc runs a query on one server connection and returns its rows.
 type queryFunc func(sql string) ([][]string, error)
 
-// loadWhole asks for everything.
+// loadWhole loads the whole catalog.
 func loadWhole(ask queryFunc) (*catalogData, error) {
 	views, err := loadSystemViews(ask)
 	if err != nil {
@@ -61,22 +63,22 @@ func loadWhole(ask queryFunc) (*catalogData, error) {
 	return &catalogData{catalog: catalog, digest: from}, err
 }
 
-// loadByName asks for functions and the like, for which tables are ordinary ones, and for the relations
-// whose names are wanted by then.
+// loadByName loads the functions, operators and types, the list of ordinary tables, and then the
+// relations that names returns.
 func loadByName(ask queryFunc, names func() []string) (*catalogData, error) {
 	rows, err := ask(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
 	}
 	tables, err := ask(route.TablesQuery)
-	if err != nil && !isEncodingError(err) { // without them each is asked for
+	if err != nil && !isEncodingError(err) { // without the list, each table is fetched by name
 		return nil, err
 	}
 	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(ask, names())
 }
 
-// addRelations asks for the relations with these names, too, and for what they lead to. Where
-// names do not tell enough it asks for everything.
+// addRelations returns a copy of p that also has the named relations and those that they depend on.
+// It loads the whole catalog instead if a name cannot be converted to the database's encoding.
 func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData, error) {
 	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
@@ -86,7 +88,7 @@ func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData,
 		names = slices.DeleteFunc(names, func(name string) bool {
 			_, known := more.asked[name]
 			more.asked[name] = struct{}{}
-			return known || !utf8.ValidString(name) // there can be none
+			return known || !utf8.ValidString(name) // no relation has a name that is invalid UTF-8
 		})
 		if len(names) > 0 {
 			rows, err := ask(route.RelationsQuery(names))
@@ -111,7 +113,8 @@ func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData,
 	}
 }
 
-// isEncodingError reports whether a name cannot be had in the encodings of both sides.
+// isEncodingError reports whether err is a data exception (SQLSTATE class 22). Here that means that
+// a name cannot be converted between UTF-8 and the database's encoding.
 func isEncodingError(err error) bool {
 	return err != nil && strings.HasPrefix(backend.ErrorOf(err).Code, "22")
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// fakeServer is a server that knows some relations by name, and keeps what it was asked.
+// fakeServer answers catalog queries from fixed rows, and records the queries that it receives.
 type fakeServer struct {
 	relations map[string][][]string
 	functions [][]string
@@ -47,7 +47,7 @@ func (f *fakeServer) query(sql string) (rows [][]string, err error) {
 	return rows, nil
 }
 
-// expectQueries compares what the server was asked since the last time.
+// expectQueries checks the queries that the server has received since the last call.
 func (f *fakeServer) expectQueries(t *testing.T, want ...string) {
 	t.Helper()
 	if !slices.Equal(f.asked, want) {
@@ -56,8 +56,8 @@ func (f *fakeServer) expectQueries(t *testing.T, want ...string) {
 	f.asked = nil
 }
 
-// A table that was never seen costs one question, a view those for what it reads. What is known is
-// not asked for again.
+// A new table costs one query, and a view further queries for the relations that it reads.
+// Relations that are already loaded are not fetched again.
 func TestRelationsByName(t *testing.T) {
 	f := &fakeServer{relations: map[string][][]string{
 		"plain":  {{"relation", "plain", "", "", ""}},
@@ -98,7 +98,7 @@ func TestRelationsByName(t *testing.T) {
 	}
 }
 
-// Everything is asked for if a name has no equivalent in the database's encoding.
+// The whole catalog is loaded if a name has no equivalent in the database's encoding.
 func TestEncodingErrorLoadsWholeCatalog(t *testing.T) {
 	f := &fakeServer{refuses: true}
 	p, err := loadByName(f.query, func() []string { return []string{"łąka"} })

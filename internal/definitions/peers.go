@@ -10,29 +10,30 @@ import (
 	"time"
 )
 
-// Proxies of one cluster tell each other of DDL by datagrams, which can be lost. So each process numbers its
-// notices and repeats the latest number at an interval. A receiver that finds a gap does not know which database
-// was meant, and invalidates all. Older proxies take a notice for a cancel request that matches no session.
+// The proxies of one cluster notify each other of DDL by datagrams, which can be lost. So each
+// process numbers its notices and repeats the latest number at an interval. A receiver that finds a
+// gap does not know which database was affected, and invalidates all catalogs. Older proxies treat
+// a notice as a cancel request that matches no session.
 
 const (
-	noticePause    = 5 * time.Millisecond   // least time between two batches of notices
-	repeatInterval = 500 * time.Millisecond // the latest number
-	maxSenders     = 1024                   // processes whose numbers are remembered
-	maxNoticeLen   = 1024                   // what the cluster forwards
+	noticePause    = 5 * time.Millisecond   // minimum time between two batches of notices
+	repeatInterval = 500 * time.Millisecond // how often the latest number is repeated
+	maxSenders     = 1024                   // number of processes whose latest numbers are stored
+	maxNoticeLen   = 1024                   // longest packet that the cluster forwards
 )
 
-// change says what has happened to a database. A greater one includes the lesser.
+// change is the kind of DDL that a notice reports. A greater value implies the lesser ones.
 type change byte
 
 const (
 	noChange     change = iota // the notice only repeats the latest number
-	keepsCatalog               // see NoteChange
-	staleCatalog               // see Stale
+	keepsCatalog               // DDL that leaves the catalog valid
+	staleCatalog               // DDL that invalidates the catalog
 )
 
 // notice is one message to the other proxies.
 type notice struct {
-	sender   uint64 // random, for the life of a process
+	sender   uint64 // random ID of the sending process
 	number   uint64
 	change   change
 	database string
@@ -57,11 +58,11 @@ func decodeNotice(packet []byte) (notice, bool) {
 	return notice{binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), change(b[16]), string(b[17:])}, true
 }
 
-// peers is a Keeper's state of that exchange.
+// peers is a Keeper's state for exchanging notices with other proxies.
 type peers struct {
 	mu      sync.Mutex
-	wake    chan struct{}     // one slot: pending is not empty; nil before Share
-	pending map[string]change // by database, not sent yet
+	wake    chan struct{}     // signals that pending is not empty; nil until notices are enabled
+	pending map[string]change // unsent changes, by database
 	latest  map[uint64]uint64 // the highest number received, by sender
 }
 
@@ -72,7 +73,7 @@ func (k *Keeper) Share(send func(packet []byte)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.wake, p.pending = make(chan struct{}, 1), make(map[string]change)
-	k.running.Go(func() { k.sendNotices(send) }) // ends with ctx; Wait waits for it
+	k.running.Go(func() { k.sendNotices(send) }) // ends with ctx; Wait waits for the goroutine
 }
 
 // announce queues a notice, if there are other proxies.
@@ -116,7 +117,8 @@ func (k *Keeper) sendNotices(send func([]byte)) {
 	}
 }
 
-// Receive takes a packet from another proxy, and reports whether it was a notice of DDL. It does not block.
+// Receive handles a packet from another proxy, and reports whether it was a DDL notice. It does not
+// block.
 func (k *Keeper) Receive(packet []byte) bool {
 	n, ok := decodeNotice(packet)
 	if !ok {
@@ -141,7 +143,8 @@ func (k *Keeper) Receive(packet []byte) bool {
 	return true
 }
 
-// detectGap records a notice, and reports whether an earlier one of its sender has not arrived.
+// detectGap records a notice's number, and reports whether an earlier notice from the same sender
+// is missing.
 func (p *peers) detectGap(n notice) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -20,7 +20,7 @@ func newIdleKeeper(t testing.TB) *Keeper {
 
 func TestDDLReachesOtherProxies(t *testing.T) {
 	here, there := newIdleKeeper(t), newIdleKeeper(t)
-	var lose atomic.Int32 // so many packets
+	var lose atomic.Int32 // number of packets to drop
 	here.Share(func(packet []byte) {
 		if pid, _, _ := wire.CancelRequest(packet); pid != 0 {
 			t.Errorf("an older proxy would take the notice for a cancel request for process %d", pid)

@@ -13,31 +13,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// A map is loaded from a follower, because its replay position says exactly which commits its snapshots show.
+// Limits for loading relation maps. A map is loaded from a follower, because a follower's replay
+// LSN says exactly which commits its snapshots show.
 
 const (
-	maxMapLoads      = 2               // at the same time, over all databases
-	mapReplayTimeout = 1 * time.Second // for a follower to replay the last catalog change, in one attempt
-	mapTimeout       = time.Minute     // for the queries
+	maxMapLoads      = 2               // concurrent loads, over all databases
+	mapReplayTimeout = 1 * time.Second // how long one attempt waits for a follower to replay the last catalog change
+	mapTimeout       = time.Minute     // timeout for the queries of one load
 )
 
 var errOutdatedMap = errors.New("the catalog changed during the load")
 
-// mapperState is the state of a Database's goroutine that loads its map.
+// mapperState is the state of the goroutine that loads a Database's relation map.
 type mapperState struct {
 	running bool
-	again   bool      // a map was asked for after the goroutine last checked
+	again   bool      // a map was requested after the goroutine last checked
 	next    time.Time // the earliest start of the next load
 }
 
-// loadMap loads the map in the background if it is not current. It does not block.
+// loadMap loads the relation map in the background if it is not current. It does not block.
 func (d *Database) loadMap() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.mapper.again = true
 	if d.mu.exists && !d.mu.mapper.running && d.keeper.ctx.Err() == nil {
 		d.mu.mapper.running = true
-		d.keeper.running.Go(d.runMapper) // ends when the map is current or ctx does; Wait waits for it
+		d.keeper.running.Go(d.runMapper) // ends when the map is current or ctx ends
 	}
 }
 
@@ -57,7 +58,7 @@ func (d *Database) runMapper() {
 		switch {
 		case err == nil:
 			failures, warned = 0, false
-		case errors.Is(err, errBehind): // it has waited already
+		case errors.Is(err, errBehind): // the attempt has already waited for a follower
 		case errors.Is(err, errOutdatedMap):
 			failures++
 			pause = max(pause, min(time.Millisecond<<min(failures, 10), maxPause))
@@ -65,7 +66,7 @@ func (d *Database) runMapper() {
 			failures++
 			pause = min(retryDelay<<min(failures-1, 10), 5*maxPause)
 			if Refuses(err) || isDatabaseMissing(err) {
-				d.startFullLoad() // the catalog's loader finds another login, or that the database is gone
+				d.startFullLoad() // the catalog load switches to another login, or finds the database dropped
 			}
 			if failures >= triesPerLeaderTry && !warned && !isDatabaseMissing(err) && k.ctx.Err() == nil {
 				warned = true
@@ -80,8 +81,8 @@ func (d *Database) runMapper() {
 	}
 }
 
-// awaitMapRequest waits until the next load may start. It returns false if none is asked for, and the goroutine
-// must then end.
+// awaitMapRequest waits until the next map load may start. It returns false if none is requested,
+// and the goroutine must then end.
 func (d *Database) awaitMapRequest() bool {
 	d.mu.Lock()
 	m := &d.mu.mapper
@@ -94,9 +95,10 @@ func (d *Database) awaitMapRequest() bool {
 	return running
 }
 
-// installMap makes one attempt, and returns how long the queries took.
+// installMap makes one attempt to load and install a relation map, and returns how long the queries
+// took.
 func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time.Duration, err error) {
-	k.o.Watch.Want(load.From) // nobody waits for a map, so a modest rate of samples is enough
+	k.o.Watch.Want(load.From) // no client waits for a map, so a low sampling rate is enough
 	follower := k.awaitFollower(k.ctx, mapReplayTimeout, lagwatch.Need{Node: placement.NoNode}, load.From)
 	if follower == placement.NoNode {
 		return 0, errBehind
@@ -124,7 +126,7 @@ func (k *Keeper) installMap(load freshness.Load, login backend.Login) (took time
 	return took, nil
 }
 
-// queryMap returns a follower's map, and its replay position before the queries.
+// queryMap returns a follower's relation map, and the follower's replay LSN before the queries.
 func (k *Keeper) queryMap(ctx context.Context, follower int, login backend.Login) (*freshness.Map, lsn.LSN, error) {
 	login.Params, login.Verify = loadParams, k.o.Watch.Verifier(follower)
 	line, err := backend.Open(ctx, k.o.Board.View().Nodes[follower].Address, login)

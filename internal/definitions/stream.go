@@ -14,7 +14,7 @@ import (
 // Freshness returns the record of when the database's tables were last changed.
 func (d *Database) Freshness() *freshness.Database { return d.freshness }
 
-// streamObserver is a Database as a freshness.Observer.
+// streamObserver adapts a Database to freshness.Observer.
 type streamObserver struct{ *Database }
 
 func (o streamObserver) CatalogChanged(at lsn.Position, xid uint32) {
@@ -34,13 +34,14 @@ func (o streamObserver) MapNeeded() { o.loadMap() }
 
 // streamedChanges is what the WAL stream has reported about the catalog.
 type streamedChanges struct {
-	last lsn.Position // of the last change
-	xids []uint32     // transactions that no load is known to have seen
-	// xidsIncomplete is set if xids lacks such a transaction. A follower's position still proves that it has the
-	// change, but the leader cannot be checked.
+	last lsn.Position // position of the last catalog change
+	xids []uint32     // transactions with catalog changes that no load is known to include
+	// xidsIncomplete is set if the transaction of a catalog change is missing from xids. A
+	// follower's position still proves that it has the change, but the leader cannot be checked.
 	xidsIncomplete bool
-	// refresh makes the next periodic refresh run. It is set by temporary tables, because a new type in the
-	// same transaction can look like a part of them, and by a load from the leader that could not be checked.
+	// refresh forces the next periodic refresh. It is set after DDL on temporary tables, because a
+	// new type in the same transaction can look like a part of them, and after a load from the
+	// leader that could not be checked.
 	refresh bool
 }
 
@@ -56,10 +57,10 @@ func (s *streamedChanges) add(at lsn.Position, xid uint32) {
 	}
 }
 
-// beginLoad returns what a load that starts now must see.
+// beginLoad returns the position and the transactions that a load starting now must include.
 func (s *streamedChanges) beginLoad() (after lsn.Position, xids []uint32) { return s.last, s.xids }
 
-// endLoad records a load that has seen the first count transactions.
+// endLoad records a finished load that includes the first count transactions.
 func (s *streamedChanges) endLoad(count int, fromLeader bool) {
 	s.xids = s.xids[count:]
 	s.refresh = s.refresh || s.xidsIncomplete && fromLeader
@@ -78,9 +79,9 @@ func (d *Database) refresh() {
 
 var errNotVisible = errors.New("the leader does not show the last catalog change yet")
 
-// awaitVisible waits, not for long, until transactions have ended on the leader. The stream shows a commit as soon as
-// it is flushed, but snapshots on the leader show it only after the synchronous standbys have confirmed it. A
-// transaction holds the lock on its own ID until then.
+// awaitVisible waits briefly until the given transactions have ended on the leader. The stream
+// shows a commit as soon as it is flushed, but snapshots on the leader show it only after the
+// synchronous standbys have confirmed it. A transaction holds the lock on its own ID until then.
 func awaitVisible(ctx context.Context, ask queryFunc, xids []uint32) error {
 	if len(xids) == 0 {
 		return nil

@@ -128,7 +128,8 @@ CREATE ACCESS METHOD other TYPE TABLE HANDLER heap_tableam_handler; CREATE TABLE
 	}
 }
 
-// TestTemporaryTablesDoNotPreventLoads runs DDL while temporary tables come and go and the follower is behind.
+// TestTemporaryTablesDoNotPreventLoads runs DDL while temporary tables are created and dropped and
+// the follower lags.
 func TestTemporaryTablesDoNotPreventLoads(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t)
@@ -153,7 +154,7 @@ func TestTemporaryTablesDoNotPreventLoads(t *testing.T) {
 	}()
 	h.exec("CREATE TABLE hot(id int)")
 	before := h.flushAndDecode()
-	h.exec("INSERT INTO hot VALUES (1)") // before the map knows the table
+	h.exec("INSERT INTO hot VALUES (1)") // written before the map contains the table
 	h.awaitLoaded(h.db)
 	stat, generation := h.stream.Stat(), h.db.Generation()
 	time.Sleep(time.Second)
@@ -207,7 +208,8 @@ func TestDatabasesAreTrackedByOID(t *testing.T) {
 	expect("a", "one *")
 }
 
-// TestGapCountsAsWrite also covers a transaction that began before the stream did.
+// TestGapCountsAsWrite checks that an interruption of the stream counts as a write to every table,
+// as does a transaction that began before the stream did.
 func TestGapCountsAsWrite(t *testing.T) {
 	t.Parallel()
 	h := newHarness(t)

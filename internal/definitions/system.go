@@ -6,10 +6,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// PostgreSQL's own views are the same in all databases and from one load to the next, unless somebody
-// has replaced one, as the notes of a minor release may ask. So they are written out only then.
+// PostgreSQL's system views are the same in all databases and from one load to the next, unless an
+// administrator has replaced one, as the notes of a minor release may advise. So their definitions
+// are fetched only when they have changed.
 
-// systemViewsVersionQuery asks for what is different when they are.
+// systemViewsVersionQuery returns rows that change whenever the definition of a system view does.
 const systemViewsVersionQuery = `SELECT pg_catalog.version(), c.relname, r.xmin, pg_catalog.pg_column_size(r.ev_action)
 FROM pg_catalog.pg_rewrite r JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) r.ev_class
 WHERE c.oid OPERATOR(pg_catalog.<) 16384`
@@ -19,12 +20,13 @@ type systemViewRows struct {
 	rows    [][]string
 }
 
-// cachedSystemViews is the one that any Keeper was told last.
+// cachedSystemViews holds the system views that any Keeper fetched last.
 var cachedSystemViews atomic.Pointer[systemViewRows]
 
-// loadSystemViews returns the answer to route.SystemViewsQuery, which must not be changed.
+// loadSystemViews returns the result of route.SystemViewsQuery, from the cache if possible. The
+// caller must not modify it.
 func loadSystemViews(ask queryFunc) ([][]string, error) {
-	marks, err := ask(systemViewsVersionQuery) // first: what changes behind it is seen the next time
+	marks, err := ask(systemViewsVersionQuery) // runs first, so that a change after this query is noticed by the next load
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// PostgreSQL's own views are written out once, and again when one was replaced.
+// The definitions of the system views are fetched once, and again after a view was replaced.
 func TestSystemViews(t *testing.T) {
 	server := pgtest.Start(t, pgcluster.Options{}).Leader()
 	line, err := backend.Open(t.Context(), server.Addr(), backend.Login{User: "postgres", Database: "postgres"})

@@ -14,7 +14,7 @@ const maxBacklog = 1 << 18
 // Without it a new map would be useless until the followers had replayed the last commit before its installation,
 // and a steady flow of temporary tables would look like catalog changes during every load.
 type backlog struct {
-	since     lsn.LSN // it has all commits that end after this position
+	since     lsn.LSN // the backlog has all commits that end after this LSN
 	databases map[uint32]*databaseBacklog
 	size      int
 }
@@ -24,11 +24,12 @@ type databaseBacklog struct {
 	since   lsn.LSN
 	last    lsn.LSN
 	files   map[uint32]lsn.LSN // the last write to each file
-	commits []wal.Commit       // those that may have changed a definition
+	commits []wal.Commit       // the commits that may have changed a definition
 	size    int
 }
 
-// The sizes of an empty activity and of a commit without its lists.
+// The sizes of an empty databaseBacklog and of a commit without its lists, in the units of
+// maxBacklog.
 const (
 	activitySize = 16
 	commitSize   = 5
@@ -36,7 +37,7 @@ const (
 
 func (b *backlog) reset(at lsn.LSN) { *b = backlog{since: at} }
 
-// restart begins a database's backlog at a position.
+// restart empties a database's backlog, and begins it again at the given LSN.
 func (b *backlog) restart(oid uint32, at lsn.LSN) *databaseBacklog {
 	b.remove(oid)
 	if b.databases == nil {

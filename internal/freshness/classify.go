@@ -6,13 +6,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/wal"
 )
 
-// effect is what a commit does to the definitions of its database.
+// effect is what a commit does to the catalog of its database.
 type effect uint8
 
 const (
-	dataChange       effect = iota // nothing
-	temporaryChange                // it creates, alters or drops temporary tables
-	definitionChange               // anything else
+	dataChange       effect = iota // no change of the catalog
+	temporaryChange                // only temporary tables are created, altered or dropped
+	definitionChange               // any other change of the catalog
 )
 
 // classify finds the effect of a commit. created are the permanent relations that m may lack. If m is outdated,
@@ -67,7 +67,7 @@ func (m *Map) classify(c *wal.Commit, created *relationSet, outdated bool) effec
 	return temporaryChange
 }
 
-// rowCounts counts rows of catalogs.
+// rowCounts counts the rows that a commit inserted into and deleted from system catalogs.
 type rowCounts struct{ inserts, deletes int64 }
 
 func (r *rowCounts) add(c *wal.Change, sign int64) {

@@ -1,9 +1,15 @@
-// Package freshness records, for each table, the LSN of the last commit that may have changed it. A read then
-// needs a follower that has replayed the commits on its own tables, not all of the leader's WAL.
+// Package freshness records, for each table, the LSN of the last commit that may have changed it. A
+// read then needs a follower that has replayed the commits on its own tables, not all of the
+// leader's WAL.
 //
-// The input is the leader's commits in WAL order (Tracker.Record) and, for each database, a Map from file numbers
-// to the names under which a read can reach a file. Missing knowledge widens the scope of a commit from tables to
-// the database, and from the database to the cluster. The package does no I/O, and readers take no lock.
+// The input is the leader's commits in WAL order (Tracker.Record) and, for each database, a Map
+// from file numbers to the names under which a read can reach a file. Missing knowledge widens the
+// scope of a commit from tables to the database, and from the database to the cluster. The package
+// does no I/O, and readers take no lock.
+//
+// freshness.go has the read side (Database.Reduce), and tracker.go the write side. map.go and
+// query.go build maps, install.go and backlog.go install them while commits continue, and
+// classify.go tells DDL from the use of temporary tables.
 package freshness
 
 import (
@@ -27,7 +33,8 @@ func (m *watermark) raise(to lsn.LSN) {
 	}
 }
 
-// streamState is the state of one uninterrupted stream. All marks of a commit are raised before decoded passes it.
+// streamState is the state of one uninterrupted WAL stream. All watermarks of a commit are raised
+// before decoded passes the commit.
 type streamState struct {
 	timeline    uint32
 	decoded     watermark
@@ -35,11 +42,12 @@ type streamState struct {
 	shared      watermark // the last write to a shared catalog
 	last        watermark // the last commit
 
-	// tables is indexed by relation key plus the database's offset. Tables that collide share a mark.
+	// tables is indexed by relation key plus the database's offset. Tables that collide share a
+	// watermark.
 	tables [keyCount]watermark
 }
 
-// binding ties a database's name to its OID during one run.
+// binding ties a database's name to its OID during one uninterrupted WAL stream.
 type binding struct {
 	run          *streamState
 	oid          uint32
@@ -55,14 +63,14 @@ type binding struct {
 	created  relationSet // permanent relations that may be newer than relations
 }
 
-// Database is the freshness of the tables of one database.
+// Database tracks the last commit on each table of one database.
 type Database struct {
 	tracker  *Tracker
 	observer Observer
-	binding  atomic.Pointer[binding] // nil until a map tells the OID
+	binding  atomic.Pointer[binding] // nil until a map gives the database's OID
 
 	// The other fields are protected by Tracker.mu.
-	reported lsn.LSN // without a binding: the observer knows of all catalog changes up to here
+	reported lsn.LSN // while binding is nil: the observer knows of all catalog changes up to this LSN
 	lastOID  uint32
 }
 

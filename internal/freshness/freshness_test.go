@@ -65,7 +65,8 @@ func newMappedTracker(tb testing.TB) (*Tracker, *Database) {
 	return tracker, d
 }
 
-// TestReduceNeverMissesAWrite plays random writes, rewrites of tables, gaps and slow loads from a lagging follower.
+// TestReduceNeverMissesAWrite simulates random writes, table rewrites, gaps in the stream and slow
+// loads from a lagging follower.
 func TestReduceNeverMissesAWrite(t *testing.T) {
 	type state struct {
 		at    lsn.LSN
@@ -163,7 +164,8 @@ func TestReduceNeedsTheDecodedTimeline(t *testing.T) {
 	}
 }
 
-// TestConcurrentReaders checks that a reader that sees a position also sees the marks up to it, while maps come and go.
+// TestConcurrentReaders checks that a reader that sees a decoded position also sees the watermarks
+// up to it, while maps are installed and invalidated.
 func TestConcurrentReaders(t *testing.T) {
 	tracker, d := newMappedTracker(t)
 	const last = 20000

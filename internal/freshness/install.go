@@ -52,7 +52,7 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 	change := m.lastDefinitionChange(a, &b.created)
 	changed := max(a.since, change.End)
 	if old == nil && (changed > d.reported || d.lastOID != 0 && d.lastOID != m.oid) {
-		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID) // it could not be recognized earlier
+		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID) // without a map, the change could not be recognized earlier
 	}
 	b.last.raise(a.last)
 	if b.outdated = changed > replayed; b.outdated {

@@ -11,17 +11,17 @@ type fileKind uint8
 
 const (
 	unmappedFile      fileKind = iota
-	tableFile                  // it changes the relations that lead to the file
-	wholeDatabaseFile          // it may change any read: a table of an extension, or one that too many relations lead to
-	ignoredFile                // it changes only reads without a known footprint
-	definitionCatalog          // it changes a definition
+	tableFile                  // a write changes the relations that read the file
+	wholeDatabaseFile          // a write may change any read: an extension's table, or a table with too many readers
+	ignoredFile                // a write affects only reads without a known footprint
+	definitionCatalog          // a write changes a definition
 	databaseCatalog            // pg_database
 
 	// Temporary tables write these catalogs too.
 	classCatalog    // pg_class
 	typeCatalog     // pg_type
 	untypedCatalog  // each row belongs to a row of pg_class that has no row type
-	relationCatalog // the others
+	relationCatalog // the other catalogs that describe relations
 )
 
 // catalogKinds has the system catalogs that are not of kind definitionCatalog.
@@ -78,7 +78,7 @@ type relation struct {
 	class     relationClass
 	extension bool
 	opaque    bool
-	readers   []*relation // the views, parents and tables with policies that read it directly
+	readers   []*relation // the views, parents and tables with policies that read this relation directly
 
 	visitedFor *relation
 }
@@ -147,7 +147,7 @@ func catalogKind(name string) fileKind {
 
 // addTable adds the keys of a table and of all relations that read it, directly or not.
 func (m *Map) addTable(table *relation) file {
-	if table.extension { // the extension's functions can read it without naming it
+	if table.extension { // the extension's functions can read the table without a statement naming it
 		return file{kind: wholeDatabaseFile}
 	}
 	table.visitedFor = table

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// Observer is told what happens to one database. Its methods are called with the Tracker's lock held, and before
-// the decoded position passes the commit. They must not block or call the Tracker.
+// Observer receives the events of one database. Its methods are called with the Tracker's lock
+// held, and before the decoded position passes the commit. They must not block or call the Tracker.
 type Observer interface {
 	// CatalogChanged reports that definitions may have changed at or before a position. xid is the
 	// transaction that changed them, or 0 if it is not known.
@@ -21,14 +21,14 @@ type Observer interface {
 	MapNeeded()
 }
 
-// Scope is how much a commit counts as having changed.
+// Scope is the set of tables that a commit is assumed to have changed.
 type Scope uint8
 
 // The scopes, from narrow to wide.
 const (
 	ScopeNone     Scope = iota // no table: an empty commit, temporary tables, statistics, large objects
-	ScopeTables                // the tables that it wrote
-	ScopeDatabase              // every table of its database
+	ScopeTables                // the tables that the commit wrote
+	ScopeDatabase              // every table of the commit's database
 	ScopeCluster               // every table of every database
 	ScopeCount
 )
@@ -42,13 +42,13 @@ type Tracker struct {
 
 	mu        sync.Mutex
 	databases []*Database
-	byOID     map[uint32]*Database // those with a binding
+	byOID     map[uint32]*Database // the databases that have a binding
 	shared    map[uint32]fileKind  // the files of shared catalogs, from the latest map
 	backlog   backlog
 	stat      Stat
 }
 
-// Stat is what a Tracker has counted.
+// Stat holds a Tracker's counters.
 type Stat struct {
 	Commits        [ScopeCount]uint64
 	CatalogChanges uint64 // reported to observers
@@ -69,7 +69,7 @@ func (t *Tracker) Stat() Stat {
 	return stat
 }
 
-// NewDatabase starts to track a database. The first map tells which OID it has.
+// NewDatabase starts to track a database. The first installed map determines its OID.
 func (t *Tracker) NewDatabase(o Observer) *Database {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -114,7 +114,7 @@ func (t *Tracker) Stop() {
 // Advance publishes that all commits up to a position have been recorded.
 func (t *Tracker) Advance(to lsn.LSN) { t.run.Load().decoded.raise(to) }
 
-// Record takes the next commit.
+// Record processes the next commit of the stream.
 func (t *Tracker) Record(c *wal.Commit) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -219,7 +219,8 @@ func (t *Tracker) reportChange(d *Database, at lsn.Position, xid uint32) {
 	d.observer.CatalogChanged(at, xid)
 }
 
-// forgetCatalogs handles a position up to which any definition in any database may have changed.
+// forgetCatalogs drops all maps and reports a catalog change in every database, at the given
+// position.
 func (t *Tracker) forgetCatalogs(at lsn.Position, xid uint32) {
 	t.unbindAll(at.LSN)
 	for _, d := range t.databases {

@@ -8,44 +8,45 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Acknowledged is what clients of a proxy have been told is committed, whoever they are.
-// Many goroutines may use it.
+// Acknowledged tracks the commits that the proxy has acknowledged to any of its clients. It is safe
+// for concurrent use.
 type Acknowledged struct {
 	mu sync.Mutex
-	// The furthest on each of the latest timelines, oldest first. They are positions of
-	// leaders, so the last covers all that was kept of the timelines before.
+	// ends has the highest acknowledged position on each of the latest timelines, oldest first.
+	// They are positions of leaders, so the last one covers all commits that survived from earlier
+	// timelines.
 	ends []lsn.Position
-	// Something was acknowledged by this instant without its position being known.
-	// The leader's position, as of later, covers it. 0: nothing.
+	// unresolvedAt is the last time that a commit with an unknown LSN was acknowledged, or 0 if all
+	// LSNs are known. Any later sample of the leader covers that commit.
 	unresolvedAt topology.Instant
-	// The last of these on each of the latest timelines.
+	// unresolved has the last commit with an unknown LSN on each of the latest timelines.
 	unresolved []unresolvedCommit
 }
 
-// unresolvedCommit is one whose position was not learnt when it was acknowledged.
+// unresolvedCommit is a commit whose LSN was not known when it was acknowledged.
 type unresolvedCommit struct {
 	timeline uint32
 	at       topology.Instant
 }
 
-// maxTimelines is how many timelines are remembered.
+// maxTimelines is the number of timelines that are tracked.
 const maxTimelines = 4
 
-// UpTo notes a commit whose position is known.
+// UpTo records an acknowledged commit at position p.
 func (a *Acknowledged) UpTo(p lsn.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.raiseLocked(p)
 }
 
-// raiseLocked has ends cover p, too; mu is held.
+// raiseLocked updates ends so that it covers p.
 func (a *Acknowledged) raiseLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
 		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
 		return
 	}
-	for i := n - 1; i >= 0; i-- { // nearly always the last
+	for i := n - 1; i >= 0; i-- { // backward, because p is nearly always on the last timeline
 		if a.ends[i].Timeline == p.Timeline {
 			a.ends[i].LSN = max(a.ends[i].LSN, p.LSN)
 			return
@@ -53,7 +54,7 @@ func (a *Acknowledged) raiseLocked(p lsn.Position) {
 	}
 }
 
-// Unseen notes a commit whose position is not known.
+// Unseen records a commit with an unknown LSN that was acknowledged at the given time.
 func (a *Acknowledged) Unseen(timeline uint32, at topology.Instant) {
 	c := unresolvedCommit{timeline, at}
 	a.mu.Lock()
@@ -68,14 +69,15 @@ func (a *Acknowledged) Unseen(timeline uint32, at topology.Instant) {
 	a.unresolved = append(a.unresolved[max(0, len(a.unresolved)+1-maxTimelines):], c)
 }
 
-// Elsewhere notes that others than the proxy's clients may have been told of commits by then.
+// Elsewhere records that commits up to the given time may have been acknowledged to clients outside
+// this process.
 func (a *Acknowledged) Elsewhere(at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.unresolvedAt = max(a.unresolvedAt, at)
 }
 
-// Told notes that p covers all that was acknowledged by at.
+// Told records that p covers every commit that was acknowledged up to the given time.
 func (a *Acknowledged) Told(p lsn.Position, at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -85,8 +87,9 @@ func (a *Acknowledged) Told(p lsn.Position, at topology.Instant) {
 	}
 }
 
-// Reckon finds out where commits were whose position was not learnt with them: the first
-// sample of their leader that began later covers them.
+// Reckon returns positions that cover the acknowledged commits. A commit with an unknown LSN is
+// covered by the first later sample of its leader. unresolved lists the past timelines with a
+// commit for which no such sample exists.
 func (a *Acknowledged) Reckon(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -101,7 +104,8 @@ func (a *Acknowledged) Reckon(v *topology.View) (resolved []lsn.Position, unreso
 	return resolved, unresolved
 }
 
-// Latest returns what covers all that was acknowledged, but for what unknown says.
+// Latest returns the highest acknowledged position. If unknown is not 0, commits with an unknown
+// LSN were acknowledged up to that time, and the position may not cover them.
 func (a *Acknowledged) Latest() (at lsn.Position, unknown topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

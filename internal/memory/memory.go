@@ -1,17 +1,3 @@
-// Package memory is what a session has written and seen, and the answer to the
-// question that every read begins with: what must its server have applied?
-//
-// A session tells its Memory of four events: it has read on a node (Saw), a commit was
-// acknowledged with its position (Committed) or without (Wrote), and a token came from
-// elsewhere (Import). What follows is held against a View of the cluster:
-//
-//   - Token is the position that a server must have applied, once Settled.
-//   - Settle folds into it what was seen or written where no position was told: any
-//     position that the node has shown later covers that.
-//   - Check tells, once, what a failover has lost of it.
-//
-// Nothing here asks a server, waits or looks at a clock. The promises Read your writes,
-// Monotonic reads and Honest about loss are kept by those who do as they are told here.
 package memory
 
 import (
@@ -21,53 +7,53 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// NoNode is the number of no node.
+// NoNode is the node number that stands for no node.
 const NoNode = -1
 
-// Memory is what one session has written and seen. New makes one.
+// Memory tracks what one session has written and read. Create one with New. It is not safe for
+// concurrent use.
 type Memory struct {
-	token   lsn.Position  // covers it all, but for last
-	lost    lsn.Position  // what of it a failover has lost, which the session is to be told
-	pending pendingAccess // what the token does not cover yet
+	token   lsn.Position  // covers all reads and writes except the pending one
+	lost    lsn.Position  // a position that a failover lost and that the client must be told about
+	pending pendingAccess // the last read or write, if the token does not cover it yet
 
-	reported  lsn.Position // the token that the client was told last
-	reportDue bool         // it is to be told the present one, which covers a write that it has not heard of
+	reported  lsn.Position // the token that was last reported to the client
+	reportDue bool         // the client must be sent the current token
 }
 
-// pendingAccess is a read or a write on a node whose position at the time is not known:
-// something at or before that position was seen.
+// pendingAccess is a read or write on a node whose position at that time is not known yet.
 type pendingAccess struct {
-	node int // Nowhere if there was none
+	node int // NoNode if nothing is pending
 	at   topology.Instant
 
-	timeline uint32 // that the node led; 0 for a follower
-	written  bool   // the session has committed something there
+	timeline uint32 // the node's timeline if it was the leader; 0 for a follower
+	written  bool   // the session committed a write on the node
 }
 
 var noAccess = pendingAccess{node: NoNode}
 
-// New returns a Memory of nothing.
+// New returns the Memory of a session that has not read or written anything.
 func New() Memory { return Memory{pending: noAccess} }
 
-// Token returns the position that a server must have applied to show all that the
-// session has written and seen. It is complete when Settled is true.
+// Token returns the position that a server must have replayed to show everything that the session
+// has written and read, except for a pending read or write.
 func (m *Memory) Token() lsn.Position { return m.token }
 
-// Settled reports whether the token covers everything.
+// Settled reports whether the token covers all reads and writes, so that none is pending.
 func (m *Memory) Settled() bool { return m.pending.node == NoNode }
 
-// Node returns where the session has read or written last, if the token does not cover
-// that: only there it may go on as it is. Else Nowhere.
+// Node returns the node of the pending read or write, or NoNode. Until that access is resolved, the
+// session may continue only on this node.
 func (m *Memory) Node() int { return m.pending.node }
 
-// At returns when that was.
+// At returns the time of the pending read or write.
 func (m *Memory) At() topology.Instant { return m.pending.at }
 
-// Unplaced reports whether there is a write whose position was not learnt.
+// Unplaced reports whether the session has committed a write whose LSN is not known yet.
 func (m *Memory) Unplaced() bool { return m.pending.written }
 
-// Saw notes that the session has read on a node. timeline is the one that the node
-// leads, 0 if it follows.
+// Saw records a read on a node as pending. timeline is the node's timeline if it is the leader, and
+// 0 if it is a follower.
 func (m *Memory) Saw(node int, timeline uint32, at topology.Instant) {
 	if !m.pending.written {
 		m.pending.timeline = timeline
@@ -75,23 +61,23 @@ func (m *Memory) Saw(node int, timeline uint32, at topology.Instant) {
 	m.pending.node, m.pending.at = node, at
 }
 
-// Wrote notes a commit on the leader of a timeline whose position is not known yet.
+// Wrote records a commit whose LSN is not known yet, on the leader of the given timeline.
 func (m *Memory) Wrote(node int, timeline uint32, at topology.Instant) {
 	m.pending = pendingAccess{node: node, at: at, written: true, timeline: timeline}
 }
 
-// Committed notes a commit that at covers.
+// Committed records a commit that is covered by the position at, and clears the pending access.
 func (m *Memory) Committed(v *topology.View, at lsn.Position) {
 	m.raiseToken(v, at)
 	m.pending = noAccess
 	m.reportDue = m.token != m.reported
 }
 
-// Import makes the memory cover what somebody else has written or seen.
+// Import raises the token to a position that came from outside the session.
 func (m *Memory) Import(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
 
-// Settleable returns a question to Views: can Settle do its work, or tell that it never
-// can? It may be asked on any goroutine.
+// Settleable returns a function that reports whether a View is enough to resolve the pending
+// access, or shows that it can never be resolved. The function may be called from any goroutine.
 func (m *Memory) Settleable() func(*topology.View) bool {
 	last := m.pending
 	return func(v *topology.View) bool {
@@ -100,8 +86,9 @@ func (m *Memory) Settleable() func(*topology.View) bool {
 	}
 }
 
-// Settle makes the token cover everything; false: v does not tell how. Of a write that
-// it covers now the client is to be told, if remind says so.
+// Settle raises the token so that it covers the pending access. It returns false if v has no sample
+// that covers the access. If reportWrite is true and the access was a write, the new token becomes
+// due for reporting to the client.
 func (m *Memory) Settle(v *topology.View, reportWrite bool) bool {
 	if m.Settled() {
 		return true
@@ -113,16 +100,16 @@ func (m *Memory) Settle(v *topology.View, reportWrite bool) bool {
 	return ok
 }
 
-// mergePending makes the token cover the last glimpse, which at covers.
+// mergePending raises the token to at, which covers the pending access, and clears that access.
 func (m *Memory) mergePending(v *topology.View, at lsn.Position, reportWrite bool) {
 	m.raiseToken(v, at)
 	m.reportDue = m.reportDue || m.pending.written && reportWrite && m.token != m.reported
 	m.pending = noAccess
 }
 
-// raiseToken makes the token cover what at stands for, too. Positions can only be compared on
-// one history. So of what a failover has taken out of v's counts what was kept, and Check
-// tells of the rest.
+// raiseToken makes the token cover at. Positions are comparable only within one timeline history.
+// So a position that a failover removed from v's history is lowered to the part that survived, and
+// is saved in lost.
 func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 	for _, p := range [...]*lsn.Position{&m.token, &at} {
 		if kept := v.Kept(*p); kept != *p {
@@ -132,18 +119,18 @@ func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 	m.token = lsn.Later(m.token, at)
 }
 
-// Fate is what has become of what a session has written and seen.
+// Fate says whether a failover has lost anything that a session wrote or read.
 type Fate uint8
 
-// The fates.
+// The values for whether a failover has lost data.
 const (
-	Kept    Fate = iota // all of it is in the leader's history
-	Lost                // a failover has lost some
-	Unknown             // it may have lost a write whose position was not learnt in time
+	Kept    Fate = iota // everything is in the leader's history
+	Lost                // a failover has lost some of the data
+	Unknown             // a failover may have lost a write whose LSN was not determined in time
 )
 
-// Check tells, once, when something that the session has written or seen is not in the
-// history of v, and the position of it.
+// Check reports whether something that the session wrote or read is missing from v's timeline
+// history, and returns the lost position. Each loss is reported only once.
 func (m *Memory) Check(v *topology.View, reportWrite bool) (Fate, lsn.Position) {
 	fate := Kept
 	if m.pending.mayBeLost(v) {
@@ -163,34 +150,35 @@ func (m *Memory) Check(v *topology.View, reportWrite bool) (Fate, lsn.Position) 
 		}
 		fate = Lost
 	}
-	m.lost, m.reportDue = lsn.Position{}, true // the client has a token that stands for the lost
+	m.lost, m.reportDue = lsn.Position{}, true // the client's token stands for lost data, so it needs a new one
 	return fate, lost
 }
 
-// Sound reports whether Check would have nothing to do or to tell, and no token is owed.
+// Sound reports whether there is no loss to check for or report under v, and no token to send to
+// the client.
 func (m *Memory) Sound(v *topology.View) bool {
 	return !m.reportDue && m.lost.IsZero() && !m.pending.mayBeLost(v) && v.Kept(m.token) == m.token
 }
 
-// HasLost reports whether Check has something to tell.
+// HasLost reports whether a lost position has been found and not yet reported.
 func (m *Memory) HasLost() bool { return !m.lost.IsZero() }
 
-// Owed reports whether the client is to be told the token.
+// Owed reports whether the client must be sent the token.
 func (m *Memory) Owed() bool { return m.reportDue }
 
-// Owe says that it is.
+// Owe records that the client must be sent the token.
 func (m *Memory) Owe() { m.reportDue = true }
 
-// Tell returns the token, which the client is told now.
+// Tell returns the token, and records that it has been sent to the client.
 func (m *Memory) Tell() lsn.Position {
 	m.reportDue, m.reported = false, m.token
 	return m.token
 }
 
-// coveringPosition returns a position that covers what was seen: that of the node, as sampled
-// later. If that cannot be had, or the node may have gone back meanwhile, the leader's
-// covers it too. Of a leader that is gone its samples tell. Where they do not, it is what
-// was kept of its timeline: false, if the session has written there.
+// coveringPosition returns a position that covers the access, and false if v has none. Normally
+// that is a later sample of the same node. If there is none, or the node may have restarted since,
+// a later sample of the leader serves. For a former leader it uses that leader's recorded samples.
+// Failing those, a read is covered by the surviving part of the timeline, but a write is not.
 func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) {
 	if g.isOnFormerLeader(v) {
 		if at, ok := v.Written(g.timeline, g.at); ok {
@@ -204,23 +192,24 @@ func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) 
 		if n.Role == topology.RoleLeader && !g.written && n.Commits != 0 { // a read does not see open transactions, whose WAL may stay unflushed
 			at.LSN = n.Commits
 		}
-		return at, n.Position.Timeline <= v.History.Timeline // or who leads that is not known yet
+		return at, n.Position.Timeline <= v.History.Timeline // false until the leader of the node's newer timeline is known
 	}
 	return LeaderAt(v, g.at)
 }
 
-// isOnFormerLeader reports whether the node led, and there is a leader on another timeline now.
+// isOnFormerLeader reports whether the access was on the leader, and there is now a leader on
+// another timeline.
 func (g *pendingAccess) isOnFormerLeader(v *topology.View) bool {
 	return g.timeline != 0 && g.timeline != v.History.Timeline && v.Leader != topology.NoLeader
 }
 
-// mayBeLost reports whether the present leader may not have what was seen.
+// mayBeLost reports whether the current leader may lack the data that the access saw.
 func (g *pendingAccess) mayBeLost(v *topology.View) bool {
 	return g.node != NoNode && (g.isOnFormerLeader(v) || v.Nodes[g.node].State == topology.Diverged)
 }
 
-// LeaderAt returns the leader's position if there is a leader and it was sampled after an
-// instant: it covers all that was committed by then.
+// LeaderAt returns the leader's position, and whether there is a leader that was sampled at or
+// after since. Such a position covers everything that was committed up to that time.
 func LeaderAt(v *topology.View, since topology.Instant) (lsn.Position, bool) {
 	if v.Leader == topology.NoLeader {
 		return lsn.Position{}, false

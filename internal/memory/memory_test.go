@@ -10,19 +10,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// simulation is a leader with two followers, all of them only numbers, and one session. Its
-// View knows of positions only what was sampled.
+// simulation models a leader, two followers and one session. Its View has only the positions that
+// were sampled.
 type simulation struct {
 	random   *rand.Rand
 	now      topology.Instant
-	applied  [3]lsn.LSN // that each server has now
-	diverged [3]bool    // has left the leader's history
+	applied  [3]lsn.LSN // each server's current LSN
+	diverged [3]bool    // the server has left the leader's timeline history
 	view     topology.View
 
 	session     Memory
-	observed    []lsn.Position // what it has written and seen, and was not told to be lost
-	written     []lsn.Position // of that, its writes
-	skipResolve bool           // the control: it goes elsewhere before its token is complete
+	observed    []lsn.Position // positions that the session wrote or read, except those reported as lost
+	written     []lsn.Position // the writes among observed
+	skipResolve bool           // negative control: switch servers without resolving the pending access
 }
 
 func newSimulation(seed uint64) *simulation {
@@ -37,7 +37,7 @@ func newSimulation(seed uint64) *simulation {
 
 func (w *simulation) tick() topology.Instant { w.now++; return w.now }
 
-// position is the position of a server that has applied so much of the present history.
+// position returns server i's LSN with the timeline that the LSN belongs to.
 func (w *simulation) position(i int) lsn.Position {
 	p := lsn.Position{Timeline: w.view.History.Timeline, LSN: w.applied[i]}
 	if i != w.view.Leader {
@@ -51,7 +51,7 @@ func (w *simulation) position(i int) lsn.Position {
 	return p
 }
 
-// sample publishes what a server has.
+// sample publishes server i's position in the View.
 func (w *simulation) sample(i int) {
 	n := &w.view.Nodes[i]
 	n.Sampled = w.tick()
@@ -65,10 +65,10 @@ func (w *simulation) sample(i int) {
 	}
 }
 
-// promote makes a follower the leader of a new timeline, which has what it had applied.
+// promote makes follower i the leader of a new timeline, which branches off at its replay LSN.
 func (w *simulation) promote(i int) {
 	old, timeline, end := w.view.Leader, w.view.History.Timeline, w.applied[i]
-	left := lsn.Switch{Timeline: w.position(i).Timeline, End: end} // where its own history ends
+	left := lsn.Switch{Timeline: w.position(i).Timeline, End: end} // the end of the new leader's old timeline
 	ancestors := slices.Clone(w.view.History.Ancestors)
 	ancestors = append(slices.DeleteFunc(ancestors, func(a lsn.Switch) bool { return a.Timeline >= left.Timeline }), left)
 	reign := topology.Reign{Node: old, Timeline: timeline}
@@ -82,7 +82,7 @@ func (w *simulation) promote(i int) {
 		w.diverged[j] = j != i && w.applied[j] > end
 		w.sample(j)
 	}
-	// A server that had more is built anew from the leader before it is back.
+	// A server that was ahead of the new leader is rebuilt from that leader before it returns.
 	for j := range w.applied {
 		if w.diverged[j] {
 			w.diverged[j], w.applied[j] = false, end
@@ -91,13 +91,13 @@ func (w *simulation) promote(i int) {
 	}
 }
 
-// restart is a crash of a follower, which may show less afterwards than before.
+// restart simulates a crash of a follower, whose replay LSN may be lower afterwards.
 func (w *simulation) restart(i int) {
 	w.applied[i] -= lsn.LSN(w.random.IntN(3))
 	w.view.Nodes[i].Watched = w.tick()
 }
 
-// checkLoss is what a session does before each statement.
+// checkLoss runs the check for lost data that a session runs before each statement.
 func (w *simulation) checkLoss() {
 	before := w.session
 	fate, _ := w.session.Check(&w.view, true)
@@ -122,12 +122,13 @@ func (w *simulation) write() {
 	w.observed, w.written = append(w.observed, at), append(w.written, at)
 }
 
-// read reads on a server if the session may, and says what is wrong with the answer.
+// read reads on server i if the session's Memory allows it, and returns an error if the read is
+// stale.
 func (w *simulation) read(i int) error {
 	m := &w.session
 	w.checkLoss()
 	if m.Node() != i && !m.Settled() && !w.skipResolve && !m.Settle(&w.view, true) {
-		return nil // it waits for a sample
+		return nil // a real session would wait for a sample
 	}
 	w.checkLoss()
 	n := &w.view.Nodes[i]
@@ -154,7 +155,7 @@ func (w *simulation) read(i int) error {
 	return nil
 }
 
-// dropLost drops what the session has been told to be lost.
+// dropLost removes the positions that were reported to the session as lost.
 func (w *simulation) dropLost() {
 	kept := func(all []lsn.Position) (some []lsn.Position) {
 		for _, p := range all {
@@ -167,7 +168,7 @@ func (w *simulation) dropLost() {
 	w.observed, w.written = kept(w.observed), kept(w.written)
 }
 
-// runSteps lets things happen at random until an answer is wrong.
+// runSteps applies random events, and returns the first violation that a read finds.
 func (w *simulation) runSteps(steps int) error {
 	for range steps {
 		i := w.random.IntN(3)
@@ -175,7 +176,7 @@ func (w *simulation) runSteps(steps int) error {
 		case what < 3:
 			w.write()
 		case what < 5:
-			w.applied[w.view.Leader]++ // somebody else writes
+			w.applied[w.view.Leader]++ // another client writes
 		case what < 10:
 			w.applied[i] = min(w.applied[w.view.Leader], w.applied[i]+lsn.LSN(w.random.IntN(4)))
 		case what < 14:
@@ -193,8 +194,8 @@ func (w *simulation) runSteps(steps int) error {
 	return nil
 }
 
-// TestNeverStale: whatever happens to the servers, a session that does as its Memory says
-// finds what it has written and seen, or is told that it is lost.
+// TestNeverStale checks that, under random lag, restarts and failovers, a session that obeys its
+// Memory either sees what it wrote and read, or is told that the data is lost.
 func TestNeverStale(t *testing.T) {
 	for seed := range uint64(1000) {
 		if err := newSimulation(seed).runSteps(200); err != nil {
@@ -214,8 +215,8 @@ func TestNeverStale(t *testing.T) {
 	}
 }
 
-// TestRestart: what a follower had shown is not told by what it has after a restart, when it
-// may have less.
+// TestRestart checks that a read on a follower is not resolved by a sample from after the
+// follower's restart, when its replay LSN may be lower.
 func TestRestart(t *testing.T) {
 	m := New()
 	m.Saw(1, 0, 10)

@@ -1,6 +1,8 @@
-// Package placement decides which node serves a read: by what the read may miss (Policy), by
-// what its session has written and seen, and by what a View of the cluster tells of the nodes.
-// All of it is functions of their arguments, which say why, too.
+// Package placement decides which node serves a read. It considers the read's consistency level and
+// fallbacks (Policy, in policy.go), the position that the session requires, and the state of the
+// nodes in a topology.View (Pick, in pick.go). Each decision comes with a reason.
+//
+// All functions are pure: they do no I/O and read no clock.
 package placement
 
 import (
@@ -13,29 +15,29 @@ import (
 // Why is the reason a node was picked.
 type Why uint8
 
-// The reasons. The first group is about the statement, the second about reads.
+// The reasons for a routing decision. Their strings are metric label values.
 const (
 	WhyNothing       Why = iota // nothing has been routed yet
-	WhyBound                    // the transaction or the session holds this connection
+	WhyBound                    // the transaction or the session already holds a connection
 	WhyNotRead                  // the statement may write, or is not provably a read
-	WhyRefused                  // a follower refused it; run again on the leader
-	WhyNoCatalog                // what the database's functions do is not known at the moment
-	WhyLevel                    // the session's level asks for the leader
-	WhyStays                    // the follower that served the session's last read, still good
-	WhyCovers                   // a follower that has applied what the session has seen
-	WhyWaited                   // the same, after waiting for it
-	WhyReturns                  // back to the follower that is the session's by weight
+	WhyRefused                  // a follower refused the statement, so it runs again on the leader
+	WhyNoCatalog                // the database's catalog is not loaded at the moment
+	WhyLevel                    // the consistency level requires the leader
+	WhyStays                    // the follower that served the session's last read is still fresh enough
+	WhyCovers                   // the follower has replayed the position that the read requires
+	WhyWaited                   // the follower replayed the required position while the read waited
+	WhyReturns                  // the session moves back to the follower that the weights assign to it
 	WhyNoFollower               // no usable follower
-	WhyBudget                   // no follower got there within the waiting budget
-	WhyHopeless                 // every follower is known to be further behind than the waiting budget
-	WhyNotSettled               // what the session has seen could not be told in time
-	WhyStale                    // no follower will do, and the policy allows one that does not
+	WhyBudget                   // no follower replayed the required position before the wait timed out
+	WhyHopeless                 // every follower is known to lag by more than the wait timeout
+	WhyNotSettled               // the position of the session's last read or write was not determined in time
+	WhyStale                    // no follower is fresh enough, and the policy allows a stale read
 	WhyAdvise                   // in a dry run everything runs on the leader
-	WhyTablesChanged            // no follower has replayed the last commit on the read's tables, and it waits only briefly
-	WhyUntracked                // the same of the last commit on any table, because the WAL stream cannot tell which it changed
+	WhyTablesChanged            // no follower replayed the last commit on the read's tables within the short wait
+	WhyUntracked                // no follower replayed the last commit within the short wait, and its tables are not known
 )
 
-// WhyCount is how many reasons there are.
+// WhyCount is the number of Why values.
 const WhyCount = 18
 
 func (w Why) String() string {
@@ -49,38 +51,37 @@ func (w Why) String() string {
 	}[w]
 }
 
-// Ask is what Pick decides on, beside the View.
+// Ask describes the read for which Pick chooses a node.
 type Ask struct {
-	Need  lsn.Position // what the node must have applied
+	Need  lsn.Position // the position that the node must have replayed
 	Stay  int          // the node that served the session's last read, or NoNode
-	Tried uint64       // nodes that have failed this statement: bit 1<<ID
-	Turn  uint32       // spreads sessions over the followers: a number at random, always the same for a session
+	Tried uint64       // nodes on which this statement has failed, as bits 1<<ID
+	Turn  uint32       // a random number, fixed for each session, that spreads sessions over the followers
 
-	// MaxAge bounds how old what the node misses may be; 0: no bound. Now is the
-	// present instant, which an age is measured to.
+	// MaxAge is the maximum staleness of the node at the time Now; 0 means no limit.
 	MaxAge time.Duration
 	Now    topology.Instant
 
-	Patient bool // only a follower that cancels no read for its replay's sake: see HasPatient
-	Nearest bool // prefer the follower that misses least, whatever the weights
-	Stale   bool // a follower that lags will do as well
-	Return  bool // leave Stay if another follower is the session's by weight
+	Patient bool // use only followers that do not cancel reads for recovery conflicts
+	Nearest bool // prefer the follower with the highest replay LSN, regardless of weights
+	Stale   bool // also accept followers in the state Lagging
+	Return  bool // leave Stay if the weights assign the session to another follower
 }
 
 // NoNode stands for no node.
 const NoNode = -1
 
-// Decision is where a read goes.
+// Decision is the node chosen for a read, with the reason.
 type Decision struct {
-	Node int  // NoNode if there is none: neither a follower nor a leader
-	Wait bool // no usable follower will do yet; one may if waited for
+	Node int  // NoNode if there is neither a suitable follower nor a leader
+	Wait bool // no usable follower is fresh enough yet, but waiting may help
 	Why  Why
 }
 
-// Pick chooses the node of a read: the follower the session is on if that is
-// still good, else one that covers what it has seen, else it says to wait. It
-// goes by what the View says; the caller still has to prove the position on the
-// connection it gets (topology.View.Proves).
+// Pick chooses the node for a read: the session's current follower if it is still fresh enough,
+// otherwise another follower that is. If there is none, it returns the leader, with Wait set if a
+// follower may still catch up. Pick relies on the View alone, so the caller must still verify the
+// position for the connection that it acquires (topology.View.Proves).
 func Pick(v *topology.View, a Ask) Decision {
 	usable, best := 0, NoNode
 	total := uint(0)
@@ -119,14 +120,16 @@ func Pick(v *topology.View, a Ask) Decision {
 	}
 }
 
-// isEligible reports whether node i may serve reads as a follower.
+// isEligible reports whether node i is a follower that may serve the read, regardless of its
+// position.
 func isEligible(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return (n.State == topology.Usable || a.Stale && n.State == topology.Lagging) &&
 		n.Role == topology.RoleFollower && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
 }
 
-// HasPatient reports whether there is a usable follower to ask for a patient one.
+// HasPatient reports whether there is a usable follower, outside the set tried, that does not
+// cancel reads for recovery conflicts.
 func HasPatient(v *topology.View, tried uint64) bool {
 	a := Ask{Tried: tried, Patient: true}
 	for i := range v.Nodes {
@@ -137,16 +140,16 @@ func HasPatient(v *topology.View, tried uint64) bool {
 	return false
 }
 
-// isFreshEnough reports whether node i misses nothing that it must not.
+// isFreshEnough reports whether node i has replayed a.Need and is within a.MaxAge.
 func isFreshEnough(v *topology.View, i int, a *Ask) bool {
 	n := &v.Nodes[i]
 	return v.History.Covers(n.Position, a.Need) &&
 		(a.MaxAge == 0 || n.Fresh > 0 && a.Now.Since(n.Fresh) <= a.MaxAge)
 }
 
-// pickByWeight returns the follower that is the asker's by the shares of all that will do:
-// Turn is a point on a line on which each has its share. So a share that grows or
-// shrinks moves few askers, and those only from or to it and its neighbours.
+// pickByWeight chooses among the suitable followers in proportion to their shares, whose sum is
+// total. The shares divide a line into segments, and a.Turn is a point on that line. So a change of
+// one share moves few sessions, and only between neighboring followers.
 func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	point := uint(uint64(a.Turn) * uint64(total) >> 32)
 	for i := range v.Nodes {
@@ -160,8 +163,8 @@ func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	return NoNode
 }
 
-// Hopeless reports whether no usable follower can be expected to get anywhere
-// new within wait: each was further behind than that when it was last sampled.
+// Hopeless reports whether every eligible follower lagged by more than wait at its last sample, so
+// that waiting for one is pointless.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
 		if isEligible(v, i, &a) && v.Nodes[i].Lag <= wait {
@@ -181,11 +184,11 @@ func ReplaysWithin(v *topology.View, a Ask, wait time.Duration) bool {
 	return false
 }
 
-// recentSample is the least age up to which a follower's sample is taken as its current position.
+// recentSample is the age up to which a follower's sample always counts as its current position.
 const recentSample = 2 * time.Millisecond
 
-// SampledRecently reports whether every usable follower was sampled so shortly before now that another
-// sample would hardly show it further. That time grows with the follower's delay.
+// SampledRecently reports whether every usable follower was sampled so recently that a new sample
+// would hardly show a later position. The threshold grows with the follower's replay delay.
 func SampledRecently(v *topology.View, a Ask, now topology.Instant) bool {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; isEligible(v, i, &a) && now.Since(n.Sampled) > max(recentSample, n.ReplayDelay/4) {

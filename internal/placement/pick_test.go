@@ -11,8 +11,8 @@ import (
 
 const second = topology.Instant(time.Second)
 
-// newTestView is a leader at 1000 and three followers: 1 has 900, 2 has 800, 3 has
-// 100 and lags.
+// newTestView returns a View with a leader at LSN 1000 and three followers: node 1 at 900, node 2
+// at 800, and node 3 at 100 in the state Lagging.
 func newTestView() *topology.View {
 	v := &topology.View{History: lsn.History{Timeline: 1}}
 	for i, at := range []lsn.LSN{1000, 900, 800, 100} {
@@ -63,8 +63,8 @@ func TestPick(t *testing.T) {
 	}
 }
 
-// TestShares: sessions are spread by share, and one without any share serves
-// only when nobody else will do.
+// TestShares checks that sessions are spread by share, and that a follower with share 0 serves only
+// if no other follower can.
 func TestShares(t *testing.T) {
 	v := newTestView()
 	v.Nodes[1].Share, v.Nodes[2].Share = 3000, 1000
@@ -84,8 +84,8 @@ func TestShares(t *testing.T) {
 	}
 }
 
-// TestSharesGrow: while the share of a follower that has come back grows, sessions
-// move to it, and none moves away.
+// TestSharesGrow checks that, while the share of a returning follower grows, sessions move to it
+// and none moves away.
 func TestSharesGrow(t *testing.T) {
 	for grows := 1; grows <= 2; grows++ {
 		v := newTestView()
@@ -110,7 +110,7 @@ func TestSharesGrow(t *testing.T) {
 	}
 }
 
-// TestUnknownAge: a follower of which no age can be told is too old for any bound.
+// TestUnknownAge checks that a follower of unknown staleness satisfies no MaxAge.
 func TestUnknownAge(t *testing.T) {
 	v := newTestView()
 	v.Nodes[1].Fresh, v.Nodes[2].Fresh = 0, 0

@@ -6,34 +6,34 @@ import (
 	"time"
 )
 
-// Level says what a read may miss. The zero Level is Session.
+// Level is the consistency level of a read. The zero Level is LevelSession.
 type Level uint8
 
-// The levels.
+// The consistency levels.
 const (
-	LevelSession  Level = iota // nothing that the session has written or seen
-	LevelLeader                // nothing: it runs on the leader
-	LevelStrong                // nothing that anybody was told of before the read arrived
-	LevelService               // nothing that anybody was told of through this proxy, nor that the session has seen
-	LevelBounded               // what is newer than a bound
-	LevelEventual              // anything
-	LevelAuto                  // nothing that was acknowledged through any proxy, nor that the session has seen
+	LevelSession  Level = iota // the read sees everything that its session has written or read
+	LevelLeader                // the read runs on the leader
+	LevelStrong                // the read sees every commit that was acknowledged to any client before it arrived
+	LevelService               // like LevelSession, plus every commit acknowledged through this proxy
+	LevelBounded               // the read may be stale up to a limit of time or WAL bytes
+	LevelEventual              // the read may be arbitrarily stale
+	LevelAuto                  // like LevelSession, plus every commit acknowledged through any proxy
 )
 
-// LevelCount is how many levels there are.
+// LevelCount is the number of levels.
 const LevelCount = 7
 
 var levelNames = [LevelCount]string{"session", "leader", "strong", "service", "bounded", "eventual", "auto"}
 
 func (l Level) String() string { return levelNames[l] }
 
-// strictness puts the levels in order: a read misses nothing that it must not miss at
-// those below its own. Only a bound is not kept by the three above it.
+// strictness orders the levels. Each level gives the guarantees of all lower levels, except that
+// session, service and auto do not guarantee the limit of bounded.
 var strictness = [LevelCount]int{
 	LevelEventual: 0, LevelBounded: 1, LevelSession: 2, LevelService: 3, LevelAuto: 4, LevelStrong: 5, LevelLeader: 6,
 }
 
-// Both returns the lowest level that misses nothing which must not be missed at a or at b.
+// Both returns the weakest level that gives the guarantees of both a and b.
 func Both(a, b Level) Level {
 	if strictness[a] < strictness[b] {
 		a, b = b, a
@@ -44,95 +44,94 @@ func Both(a, b Level) Level {
 	return a
 }
 
-// ParseLevel reads the name of a level, without regard to case.
+// ParseLevel parses the name of a level, ignoring case.
 func ParseLevel(s string) (Level, error) {
 	n, err := parseEnum(s, levelNames[:])
 	return Level(n), err
 }
 
-// UnmarshalText is ParseLevel for configurations.
+// UnmarshalText implements encoding.TextUnmarshaler with ParseLevel.
 func (l *Level) UnmarshalText(text []byte) (err error) {
 	*l, err = ParseLevel(string(text))
 	return err
 }
 
-// Fallback says what becomes of a read for which no follower will do. The zero
-// Fallback is to the leader.
+// Fallback says what happens to a read that no follower can serve. The zero Fallback is the leader.
 type Fallback uint8
 
 // The fallbacks.
 const (
-	FallLeader Fallback = iota // it runs on the leader
-	FallError                  // it fails
-	FallStale                  // it runs on a follower, whatever that one has applied
+	FallLeader Fallback = iota // the read runs on the leader
+	FallError                  // the read fails with an error
+	FallStale                  // the read runs on a follower, however stale
 )
 
-// FallbackCount is how many there are.
+// FallbackCount is the number of fallbacks.
 const FallbackCount = 3
 
 var fallbackNames = [FallbackCount]string{"leader", "error", "stale"}
 
 func (f Fallback) String() string { return fallbackNames[f] }
 
-// ParseFallback reads the name of a fallback, without regard to case.
+// ParseFallback parses the name of a fallback, ignoring case.
 func ParseFallback(s string) (Fallback, error) {
 	n, err := parseEnum(s, fallbackNames[:])
 	return Fallback(n), err
 }
 
-// UnmarshalText is ParseFallback for configurations.
+// UnmarshalText implements encoding.TextUnmarshaler with ParseFallback.
 func (f *Fallback) UnmarshalText(text []byte) (err error) {
 	*f, err = ParseFallback(string(text))
 	return err
 }
 
-// Delivery says how a session's client gets its token. The zero Delivery is inline.
+// Delivery says when the session token is reported to the client. The zero Delivery is inline.
 type Delivery uint8
 
-// The deliveries.
+// The modes of token reporting.
 const (
-	DeliverInline Delivery = iota // with the answer to what it has written, before it is told that this is over
-	DeliverLazy                   // with the answer to the first read for which it had to be known
-	DeliverOff                    // when it asks for it
+	DeliverInline Delivery = iota // in the response to a write, before ReadyForQuery
+	DeliverLazy                   // in the response to the first read that needed the token
+	DeliverOff                    // only when the client queries the token
 )
 
 var deliveryNames = []string{"inline", "lazy", "off"}
 
 func (d Delivery) String() string { return deliveryNames[d] }
 
-// ParseDelivery reads the name of a delivery, without regard to case.
+// ParseDelivery parses the name of a token reporting mode, ignoring case.
 func ParseDelivery(s string) (Delivery, error) {
 	n, err := parseEnum(s, deliveryNames)
 	return Delivery(n), err
 }
 
-// UnmarshalText is ParseDelivery for configurations.
+// UnmarshalText implements encoding.TextUnmarshaler with ParseDelivery.
 func (d *Delivery) UnmarshalText(text []byte) (err error) {
 	*d, err = ParseDelivery(string(text))
 	return err
 }
 
-// LostWrite says how a session is told that a failover may have lost what it has
-// written. The zero LostWrite is an error.
+// LostWrite says how a client is told that a failover may have lost its writes. The zero LostWrite
+// is LostError.
 type LostWrite uint8
 
-// The ways.
+// The ways to report a lost write.
 const (
 	LostError  LostWrite = iota // the next statement fails, once
-	LostNotice                  // a notice; the statement runs
+	LostNotice                  // the client gets a notice, and the statement runs
 )
 
 var lostNames = []string{"error", "notice"}
 
 func (l LostWrite) String() string { return lostNames[l] }
 
-// ParseLostWrite reads the name of a way, without regard to case.
+// ParseLostWrite parses "error" or "notice", ignoring case.
 func ParseLostWrite(s string) (LostWrite, error) {
 	n, err := parseEnum(s, lostNames)
 	return LostWrite(n), err
 }
 
-// UnmarshalText is ParseLostWrite for configurations.
+// UnmarshalText implements encoding.TextUnmarshaler with ParseLostWrite.
 func (l *LostWrite) UnmarshalText(text []byte) (err error) {
 	*l, err = ParseLostWrite(string(text))
 	return err
@@ -148,34 +147,35 @@ func parseEnum(s string, names []string) (int, error) {
 	return 0, fmt.Errorf("must be %s or %s", strings.Join(names[:last], ", "), names[last])
 }
 
-// Policy is what a session's reads may miss, how long they may wait, what becomes
-// of them then, and how the session hears of its writes.
+// Policy is a session's read policy: the consistency level, how long reads wait for a follower, the
+// fallbacks, and how tokens and lost writes are reported.
 type Policy struct {
 	Level Level
-	// The bound of LevelBounded: how old what is missed may be at most, and how
-	// much log it may be. 0: no bound of that kind.
+	// MaxAge and MaxBytes limit the staleness at LevelBounded, in time and in bytes of WAL. 0 means
+	// no limit of that kind.
 	MaxAge   time.Duration
 	MaxBytes uint64
 
-	Wait       time.Duration // for a follower that will do
+	Wait       time.Duration // how long a read waits for a follower to catch up
 	Waits      [LevelCount]LevelWait
-	ShortWait  bool     // Wait is a default that nobody has chosen: see FollowerWait
-	Spent      Fallback // when that is over
-	NoFollower Fallback // when no follower is usable at all
+	ShortWait  bool     // Wait is only the default, not a configured value; see FollowerWait
+	Spent      Fallback // applies when the wait times out
+	NoFollower Fallback // applies when no follower is usable at all
 
 	// Optimistic lets followers serve the reads of a transaction at READ COMMITTED. The
 	// transaction begins on the leader with its first statement that is not a read.
 	Optimistic bool
 
-	// Advise has everything run on the leader, and counts what would have run elsewhere.
+	// Advise enables the dry run: everything runs on the leader, and the proxy counts the reads
+	// that followers would have served.
 	Advise bool
 
-	Delivery Delivery  // of its token
-	Lost     LostWrite // how it is told of writes that a failover may have lost
+	Delivery Delivery  // when the token is reported to the client
+	Lost     LostWrite // how the client is told of writes that a failover may have lost
 }
 
-// Remembers reports whether reads must not miss what the session has written
-// and seen.
+// Remembers reports whether reads must see everything that the session has written and read, so
+// that the session has to track its token.
 func (p *Policy) Remembers() bool {
 	switch p.Level {
 	case LevelSession, LevelStrong, LevelService, LevelAuto:
@@ -185,13 +185,13 @@ func (p *Policy) Remembers() bool {
 	}
 }
 
-// Unbounded reports whether reads have to be within a bound that there is not.
+// Unbounded reports whether the level is bounded but no staleness limit is set.
 func (p *Policy) Unbounded() bool {
 	return p.Level == LevelBounded && p.MaxAge == 0 && p.MaxBytes == 0
 }
 
-// Join returns the policy of a read that has to be what it must be under p and under q.
-// What is not about that is p's.
+// Join returns a policy that gives the consistency guarantees of both p and q. Fields that do not
+// affect consistency are taken from p.
 func (p Policy) Join(q *Policy) Policy {
 	switch {
 	case q.Level != LevelBounded:
@@ -205,13 +205,13 @@ func (p Policy) Join(q *Policy) Policy {
 	return p
 }
 
-// Exceeds reports whether a read under p must not miss something that one under q may.
+// Exceeds reports whether p gives a consistency guarantee that q does not.
 func (p *Policy) Exceeds(q *Policy) bool {
 	both := q.Join(p)
 	return both.Level != q.Level || both.Level == LevelBounded && (both.MaxAge != q.MaxAge || both.MaxBytes != q.MaxBytes)
 }
 
-// tighterBound returns the smaller of two bounds; 0 is none.
+// tighterBound returns the smaller of two limits, where 0 means no limit.
 func tighterBound[T time.Duration | uint64](a, b T) T {
 	if a == 0 || b == 0 {
 		return max(a, b)
@@ -219,13 +219,13 @@ func tighterBound[T time.Duration | uint64](a, b T) T {
 	return min(a, b)
 }
 
-// LevelWait is what a level has in the place of Policy.Wait, if it is set.
+// LevelWait overrides Policy.Wait for one level, if Set is true.
 type LevelWait struct {
 	Set  bool
 	Time time.Duration
 }
 
-// Budget is how long reads wait at the level.
+// Budget returns the wait timeout for reads at the policy's level.
 func (p *Policy) Budget() time.Duration {
 	if w := &p.Waits[p.Level]; w.Set {
 		return w.Time
@@ -233,17 +233,17 @@ func (p *Policy) Budget() time.Duration {
 	return p.Wait
 }
 
-// ShortWait is how long a read waits for a follower when the leader can answer instead and no
-// waiting time was chosen.
+// ShortWait is how long a read waits for a follower if it can fall back to the leader and no wait
+// timeout was configured.
 const ShortWait = 3 * time.Millisecond
 
-// WaitsBriefly reports whether reads wait only ShortWait for a follower. Whoever chooses a level,
-// a waiting time or another fallback than the leader gets the whole Budget.
+// WaitsBriefly reports whether reads wait only ShortWait for a follower. With a level other than
+// auto, an explicit timeout or a fallback other than the leader, they wait for the whole Budget.
 func (p *Policy) WaitsBriefly() bool {
 	return p.ShortWait && p.Level == LevelAuto && p.Spent == FallLeader && !p.Waits[LevelAuto].Set
 }
 
-// FollowerWait is the part of Budget that a read may spend waiting for a follower's replay.
+// FollowerWait returns the part of Budget that a read may spend waiting for a follower's replay.
 func (p *Policy) FollowerWait() time.Duration {
 	if p.WaitsBriefly() {
 		return min(p.Wait, ShortWait)
@@ -251,8 +251,8 @@ func (p *Policy) FollowerWait() time.Duration {
 	return p.Budget()
 }
 
-// ForWritingTransaction returns the policy for reads that a later write may depend on: the session's
-// own reads count, and only the leader replaces a follower. The waiting time stays the same.
+// ForWritingTransaction returns the policy for reads that a later write may depend on. It raises
+// levels below service to auto, and falls back only to the leader. The wait timeout stays the same.
 func (p Policy) ForWritingTransaction() Policy {
 	wait := p.Waits[p.Level]
 	if strictness[p.Level] < strictness[LevelService] {

@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/placement"
 )
 
-// TestStrictness: what is asked for at two levels together is what each of them asks for,
-// and no more than it has to be.
+// TestStrictness checks that the combination of two levels is the weakest level with the guarantees
+// of both.
 func TestStrictness(t *testing.T) {
 	const (
 		bounded = 1 << iota
@@ -50,7 +50,7 @@ func TestJoinedPolicies(t *testing.T) {
 	session, eventual := placement.Policy{}, placement.Policy{Level: placement.LevelEventual, MaxAge: time.Hour, Wait: time.Hour}
 	for _, c := range []struct {
 		p, q, want placement.Policy
-		exceeds    bool // p q
+		exceeds    bool // whether p exceeds q
 	}{
 		{session, session, session, false},
 		{session, eventual, session, true},

@@ -1,5 +1,9 @@
-// Package setting writes settings as SQL: what leads from one set of them to another, and how a
-// server is asked for their values. Names are in lower case.
+// Package setting generates SQL for PostgreSQL's run-time settings: the commands that change a
+// connection from one set of values to another (change.go), and the query for their current values
+// (query.go). It also finds the settings that affect parsing (parser.go), and statements that
+// depend on default values (defaults.go).
+//
+// Setting names are in lower case. All functions are pure.
 package setting
 
 import (
@@ -9,21 +13,22 @@ import (
 	"strings"
 )
 
-// Change is what leads from one set of settings to another.
+// Change holds the SQL commands that turn one set of settings into another.
 type Change struct {
-	Reset    string   // goes first: it removes whatever an earlier client has left
-	Encoding string   // sets that, by itself: a query is read in the encoding that it finds
-	Commands []string // the rest
-	Light    bool     // all of it counts at once, in the transaction that sets it, too
+	Reset    string   // runs first, and removes the state that an earlier client left
+	Encoding string   // sets client_encoding in a separate query, because a query is decoded before it runs
+	Commands []string // the remaining SET and RESET commands
+	Light    bool     // all changes take effect at once, even in the transaction that makes them
 }
 
-// Renames reports whether there is nothing but a name for the application to be given: it needs
-// no transaction, because what follows may run whatever becomes of it.
+// Renames reports whether c changes only application_name. Such a change needs no transaction,
+// because the following statement may run even if the change fails.
 func (c *Change) Renames() bool {
 	return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 1 && strings.HasPrefix(strings.TrimPrefix(c.Commands[0], "RE"), `SET "application_name"`)
 }
 
-// Queries are what is sent inside a transaction that has begun: they end it.
+// Queries returns the query strings that apply c inside an open transaction. The last one commits
+// the transaction.
 func (c *Change) Queries() []string {
 	rest := strings.Join(append(c.Commands, "COMMIT"), "; ")
 	if c.Encoding == "" {
@@ -35,14 +40,15 @@ func (c *Change) Queries() []string {
 // Empty reports whether there is nothing to change.
 func (c *Change) Empty() bool { return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 0 }
 
-// These are DISCARD ALL without its effect on prepared statements, which sessions share. A follower
-// cannot hold LISTEN, temporary objects or values of sequences.
+// These commands are DISCARD ALL without its effect on prepared statements, which sessions share. A
+// connection to a follower cannot have LISTEN, temporary objects or sequence values.
 const (
 	resetFollower = "SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; CLOSE ALL; SELECT pg_catalog.pg_advisory_unlock_all(); "
 	resetLeader   = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
 )
 
-// AfterReset returns what leads from any state of a server session to the wanted settings.
+// AfterReset returns the Change that resets a server session from any state, and then applies the
+// wanted settings.
 func AfterReset(want map[string]string, leader bool) Change {
 	c := Between(nil, want)
 	if c.Reset, c.Light = resetFollower, false; leader {
@@ -51,8 +57,8 @@ func AfterReset(want map[string]string, leader bool) Change {
 	return c
 }
 
-// Between returns what leads from what is set to what is wanted. Roles come first when
-// they go and last when they come: the rest is set by who has logged in.
+// Between returns the Change from the settings in have to those in want. Roles are reset first and
+// set last, so that the other settings are changed with the privileges of the login role.
 func Between(have, want map[string]string) Change {
 	var drops, sets, roles []string
 	encoding, light := "", true
@@ -76,7 +82,7 @@ func Between(have, want map[string]string) Change {
 		switch {
 		case isRole:
 			if had {
-				drops = append([]string{"RESET " + name}, drops...) // in the reverse order: the role is the inner one
+				drops = append([]string{"RESET " + name}, drops...) // prepend, to reverse the sorted order of the two role settings
 			}
 			if wanted {
 				roles = append([]string{Assign(name, value)}, roles...)
@@ -94,12 +100,12 @@ func Between(have, want map[string]string) Change {
 	return Change{Encoding: encoding, Commands: slices.Concat(drops, sets, roles), Light: light}
 }
 
-// Assign gives a setting its value. Lists of names that SET would quote anew
-// and text that depends on the encoding are given by set_config.
+// Assign returns the SQL that gives a setting a value for the session. It uses set_config for lists
+// of names, which SET would quote again, and for text that depends on the encoding.
 func Assign(name, value string) string {
 	if strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) >= 0 {
 		return "SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
-			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL" // the client's encoding may lack it
+			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL" // IS NULL: the value may not be representable in the client's encoding
 	}
 	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
 	if strings.Contains(value, `\`) {
@@ -112,9 +118,9 @@ func Assign(name, value string) string {
 	return "SET " + quotedName(name) + " TO " + quoted
 }
 
-// assignEmpty makes a custom setting exist with an empty value. That is what RESET leaves of an
-// extension's setting on a connection that has not loaded the library. Where the library is loaded,
-// an empty string may be invalid, and the setting gets its default instead.
+// assignEmpty returns the SQL that makes a custom setting exist with an empty value. That is what
+// RESET leaves of an extension's setting on a connection that has not loaded the library. Where the
+// library is loaded, an empty string may be invalid, and the setting gets its default instead.
 func assignEmpty(name string) string {
 	return "SELECT CASE WHEN pg_catalog.set_config('" + name + "', NULL, false) OPERATOR(pg_catalog.<>) '' THEN" +
 		" (SELECT pg_catalog.set_config('" + name + "', '', false) WHERE NOT EXISTS (SELECT FROM pg_catalog.pg_settings" +
@@ -125,19 +131,21 @@ func quotedName(name string) string {
 	return `"` + strings.ReplaceAll(name, ".", `"."`) + `"`
 }
 
-// Settable reports whether SET takes a parameter that servers report. One without a name is no server's.
+// Settable reports whether a parameter that servers report can be changed with SET for a session.
+// It is false for the empty name.
 func Settable(name string) bool {
 	switch name {
 	case "", "server_version", "server_encoding", "integer_datetimes", "in_hot_standby", "is_superuser":
 		return false
-	case "transaction_isolation", "transaction_read_only", "transaction_deferrable": // the transaction's; from PostgreSQL 16 on RESET refuses them
+	case "transaction_isolation", "transaction_read_only", "transaction_deferrable": // per transaction; since PostgreSQL 16 RESET refuses them
 		return false
 	}
 	return true
 }
 
-// takesEffectAtOnce reports whether a setting counts at once, as timeouts and characteristics of
-// transactions do not: only where each client has its own does it matter what a change costs.
+// takesEffectAtOnce reports whether a change of the setting applies to the current transaction,
+// which is not so for timeouts and transaction characteristics. It lists only settings that often
+// differ between clients, because only for those does the cost of a change matter.
 func takesEffectAtOnce(name string) bool {
 	switch name {
 	case "application_name", "datestyle", "extra_float_digits", "intervalstyle", "search_path", "timezone":

@@ -6,14 +6,14 @@ import (
 	"strings"
 )
 
-// DefaultsUse is how SQL text may depend on the defaults of settings.
+// DefaultsUse says how SQL text may depend on the default values of settings.
 type DefaultsUse uint8
 
-// The uses, from the weakest.
+// The kinds of dependence on defaults, from weakest to strongest.
 const (
 	IgnoresDefaults  DefaultsUse = iota
-	RestoresDefaults             // it may reset a setting, and does nothing that depends on it afterwards
-	ReadsDefaults                // it may show a default, or go on to use a setting that it has reset
+	RestoresDefaults             // the text may reset a setting, but does not use it afterwards
+	ReadsDefaults                // the text may show a default, or use a setting after resetting it
 )
 
 // sessionCommands start statements that depend on no setting.
@@ -50,7 +50,7 @@ func UseOfDefaults(sql []byte, settings map[string]string) DefaultsUse {
 	return use
 }
 
-// AssignLocal is Assign until the end of the transaction.
+// AssignLocal returns the SQL that gives a setting a value until the end of the transaction.
 func AssignLocal(name, value string) string {
 	sql := Assign(name, value)
 	if rest, ok := strings.CutPrefix(sql, "SET "); ok {

@@ -2,21 +2,22 @@ package setting
 
 import "unique"
 
-// Understanding are the settings that decide what a statement means when it is
+// Understanding lists the settings that affect how a statement is parsed and analyzed when it is
 // prepared.
 var Understanding = []string{
 	"array_nulls", "backslash_quote", "datestyle", "intervalstyle", "lc_monetary", "role", "search_path",
 	"session_authorization", "standard_conforming_strings", "timezone", "transform_null_equals", "xmloption",
 }
 
-// commonValues is what they are nearly everywhere (utils/misc/guc.c).
+// commonValues has the values that these settings have on nearly every server (utils/misc/guc.c).
 var commonValues = map[string]string{
 	"array_nulls": "on", "datestyle": "ISO, MDY", "intervalstyle": "postgres", "search_path": `"$user", public`,
 	"standard_conforming_strings": "on", "transform_null_equals": "off", "xmloption": "content",
 }
 
-// Meaning returns what the settings make of a statement, as far as that is not the usual: statements
-// of the same text and Meaning are prepared alike. of tells the value of a setting, if it is known.
+// Meaning returns a key for the settings that affect parsing, leaving out those with their common
+// values. Statements with the same text and key are prepared identically. lookup returns the value
+// of a setting, if it is known.
 func Meaning(lookup func(name string) (value string, known bool)) string {
 	b := make([]byte, 0, 256)
 	for _, name := range Understanding {
@@ -24,5 +25,5 @@ func Meaning(lookup func(name string) (value string, known bool)) string {
 			b = append(b, name+"="+value+"\x00"...)
 		}
 	}
-	return unique.Make(string(b)).Value() // each session keeps one, and most the same
+	return unique.Make(string(b)).Value() // interned: each session keeps a key, and most keys are equal
 }

@@ -8,11 +8,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// Question asks for the values of settings, in hexadecimal because a value may
-// be in any encoding. route.AnySetting, which goes first, asks for all that the server lists as
-// set. Unless they are known to have been set, one that the server lists otherwise has no
-// value: a transaction that set it may have been rolled back, and what was never
-// set here may be something that this session may not set.
+// Question returns a query for the values of the named settings. The values are in hexadecimal,
+// because they may be in any encoding. If names[0] is route.AnySetting, the query also returns
+// every setting that pg_settings lists as set in the session.
+//
+// Unless set is true, a setting whose source in pg_settings is not "session" is returned without a
+// value. The transaction that set it may have been rolled back, and the session may lack the
+// privilege to set such a value itself.
 func Question(names []string, set bool) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"
@@ -28,23 +30,24 @@ func Question(names []string, set bool) string {
 		" FROM (SELECT n FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" + others + ") AS s(n)"
 }
 
-// isInPgSettings reports whether pg_settings may tell where a setting has its value from:
-// not for roles, nor for what sessions make for themselves.
+// isInPgSettings reports whether pg_settings shows the source of a setting's value. It does not for
+// the role settings and for custom settings.
 func isInPgSettings(name string) bool {
 	return name != "role" && name != "session_authorization" && !strings.Contains(name, ".")
 }
 
-// Answer reads one field of the answer to a Question. told is false if the setting has no value.
+// Answer parses one space-separated field of the result of a query for setting values. hasValue is
+// false if the setting has no value.
 func Answer(field string) (name, value string, hasValue bool) {
 	name, coded, hasValue := strings.Cut(field, "=")
 	text, err := hex.DecodeString(coded)
 	if err != nil {
 		return strings.ToLower(name), "", false
 	}
-	return strings.ToLower(name), string(text), hasValue // pg_settings has DateStyle and the like
+	return strings.ToLower(name), string(text), hasValue // pg_settings has mixed-case names such as DateStyle
 }
 
-// Spelling returns the name as servers report it.
+// Spelling returns a setting's name in the letter case that servers use in ParameterStatus.
 func Spelling(name string) string {
 	switch name {
 	case "datestyle":
@@ -57,7 +60,7 @@ func Spelling(name string) string {
 	return name
 }
 
-// ASCII reports whether a value reads the same in every encoding.
+// ASCII reports whether text is plain ASCII, and so is the same in every encoding.
 func ASCII(text string) bool {
 	return strings.IndexFunc(text, func(r rune) bool { return r > '~' }) < 0
 }

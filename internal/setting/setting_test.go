@@ -52,7 +52,8 @@ func TestDiff(t *testing.T) {
 	}
 }
 
-// TestDiffReachesWantedSettings carries out on a model what Between says, whatever the two sets are.
+// TestDiffReachesWantedSettings applies the commands for two random sets of settings to a model of
+// a server, and checks the result.
 func TestDiffReachesWantedSettings(t *testing.T) {
 	names := rapid.SampledFrom([]string{"app.user", "client_encoding", "geqo", "role", "search_path", "session_authorization", "timezone"})
 	sets := rapid.MapOf(names, rapid.SampledFrom([]string{"a", "b", "it's", `\`}))
@@ -62,7 +63,7 @@ func TestDiffReachesWantedSettings(t *testing.T) {
 		now := maps.Clone(have)
 		for _, sql := range append([]string{change.Encoding}, change.Commands...) {
 			name, value, sets := parseAssignment(sql)
-			if name == "session_authorization" { // PostgreSQL: the role is none then
+			if name == "session_authorization" { // in PostgreSQL this also resets the role
 				delete(now, "role")
 			}
 			if delete(now, name); sets {
@@ -75,7 +76,8 @@ func TestDiffReachesWantedSettings(t *testing.T) {
 	})
 }
 
-// parseAssignment reads a command back.
+// parseAssignment returns the setting that a generated command changes, and its new value unless
+// the command is RESET.
 func parseAssignment(sql string) (name, value string, sets bool) {
 	if name, ok := strings.CutPrefix(sql, "RESET "); ok {
 		return strings.ReplaceAll(name, `"`, ""), "", false
@@ -110,7 +112,8 @@ func TestParseValueField(t *testing.T) {
 	}
 }
 
-// What others have set is not taken for the session's: pg_settings is asked where a value is from.
+// The query checks each value's source in pg_settings, so that values from elsewhere are not
+// mistaken for the session's.
 func TestValuesQuery(t *testing.T) {
 	for _, c := range []struct {
 		names             []string

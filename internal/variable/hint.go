@@ -12,25 +12,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A statement may carry variables of the proxy that count for it alone, in
-// comments at its beginning and end:
+// A statement may set proxy variables for itself alone, in comments at its beginning or end:
 //
 //	/* lsnproxy: consistency=eventual, wait=50ms */ SELECT ...
 //	SELECT ... /*lsnproxy_consistency='eventual',traceparent='00-...'*/
 //
-// The second is how sqlcommenter writes: values are quoted and URL-encoded, and
-// there is more in it than is ours.
+// The second form is sqlcommenter's: values are quoted and URL-encoded, and the comment may also
+// have keys for other tools.
 
-// Hint is what the comments of a statement say to the proxy.
+// Hint holds the proxy variables that the comments of a statement set.
 type Hint struct {
 	Variables []Assignment
-	Err       error // one of them cannot be read
+	Err       error // set if one of the comments cannot be parsed
 }
 
-// HintOf returns what the comments at the beginning and at the end of a statement say to
-// the proxy; nil if there is nothing.
+// HintOf parses the proxy variables in the comments at the beginning and end of a statement. It
+// returns nil if there are none.
 func HintOf(text []byte) *Hint {
-	if !bytes.Contains(text, []byte("lsnproxy")) { // almost all there is
+	if !bytes.Contains(text, []byte("lsnproxy")) { // fast path for nearly all statements
 		return nil
 	}
 	h := &Hint{}
@@ -48,12 +47,12 @@ func HintOf(text []byte) *Hint {
 	return h
 }
 
-// hasVariables reports whether a comment holds variables of the proxy.
+// hasVariables reports whether a comment contains proxy variables.
 func hasVariables(comment []byte) bool {
 	return bytes.HasPrefix(bytes.TrimSpace(comment), []byte("lsnproxy:")) || bytes.Contains(comment, []byte("lsnproxy_"))
 }
 
-// parseComment returns the variables that a comment holds.
+// parseComment returns the variable assignments in a comment.
 func parseComment(comment string) ([]Assignment, error) {
 	list, plain := strings.CutPrefix(strings.TrimSpace(comment), "lsnproxy:")
 	var all []Assignment
@@ -61,7 +60,7 @@ func parseComment(comment string) ([]Assignment, error) {
 		name, value, ok := strings.Cut(part, "=")
 		name, value = strings.TrimSpace(name), strings.TrimSpace(value)
 		switch {
-		case plain && !ok && len(all) > 0 && name != "": // the second part of a value
+		case plain && !ok && len(all) > 0 && name != "": // the previous value contains a comma
 			all[len(all)-1].Value += "," + name
 		case plain && !ok:
 			return nil, invalidHintError(comment)

@@ -6,9 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// FromStartup takes the proxy's variables out of the startup parameters: those
-// named so, and those that options set with -c or --. What is left goes to the
-// servers.
+// FromStartup separates the proxy's variables from the other startup parameters, which go to the
+// servers. It finds them both as parameters and inside "options", after -c or --.
 func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
 	for _, p := range params {
 		if name, ok := Name(p.Name); ok {
@@ -28,7 +27,8 @@ func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
 	return rest, ours
 }
 
-// Name returns the name of a variable of the proxy without its prefix.
+// Name returns a setting's name in lower case without the prefix "lsnproxy.", and whether it had
+// that prefix.
 func Name(name string) (string, bool) {
 	if len(name) <= len(Prefix) || !strings.EqualFold(name[:len(Prefix)], Prefix) {
 		return "", false
@@ -36,8 +36,8 @@ func Name(name string) (string, bool) {
 	return strings.ToLower(name[len(Prefix):]), true
 }
 
-// extractFromOptions takes the proxy's variables out of the startup parameter options,
-// which is words as pg_split_opts in utils/init/postinit.c parts them.
+// extractFromOptions removes the proxy's variables from the startup parameter "options", and
+// returns them separately.
 func extractFromOptions(text string) (rest string, ours []wire.Param) {
 	words := SplitOptions(text)
 	var kept []string
@@ -71,8 +71,8 @@ func extractFromOptions(text string) (rest string, ours []wire.Param) {
 
 var optionEscapes = strings.NewReplacer(`\`, `\\`, " ", `\ `, "\t", "\\\t", "\n", "\\\n", "\v", "\\\v", "\f", "\\\f", "\r", "\\\r")
 
-// SplitOptions parts words at white space; a backslash takes away the meaning of
-// the character behind it.
+// SplitOptions splits text at white space, as pg_split_opts in utils/init/postinit.c does. A
+// backslash escapes the next character.
 func SplitOptions(text string) []string {
 	var words []string
 	var word []byte

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// parseBool reads on or off as PostgreSQL does, but for the abbreviations.
+// parseBool parses a Boolean as PostgreSQL does, except that it accepts no abbreviations.
 func parseBool(text string) (bool, error) {
 	switch strings.ToLower(text) {
 	case "on", "true", "yes", "1":
@@ -18,7 +18,8 @@ func parseBool(text string) (bool, error) {
 	return false, fmt.Errorf("must be on or off")
 }
 
-// formatTime writes a time in its largest whole unit.
+// formatTime formats a duration in whole seconds or milliseconds if possible, and otherwise in
+// microseconds.
 func formatTime(d time.Duration) string {
 	switch {
 	case d == 0:
@@ -32,12 +33,12 @@ func formatTime(d time.Duration) string {
 	}
 }
 
-// parseStaleness reads a time, a size, or both with a comma between.
+// parseStaleness parses a time, a size, or both separated by a comma.
 func parseStaleness(text string) (age time.Duration, bytes uint64, err error) {
 	for part := range strings.SplitSeq(text, ",") {
 		part = strings.TrimSpace(part)
 		if d, err := parseTime(part); err == nil && age == 0 {
-			age = max(d, 1) // 0 would be no bound
+			age = max(d, 1) // at least 1, because 0 means no limit
 			continue
 		}
 		n, ok := parseWithUnit(part, sizeUnits)
@@ -49,8 +50,8 @@ func parseStaleness(text string) (age time.Duration, bytes uint64, err error) {
 	return age, bytes, nil
 }
 
-// parseTime reads a time with one of PostgreSQL's units ("Parameter Names and
-// Values" in the manual).
+// parseTime parses a time with one of PostgreSQL's units ("Parameter Names and Values" in the
+// manual).
 func parseTime(text string) (time.Duration, error) {
 	if n, ok := parseWithUnit(text, timeUnits); ok {
 		return time.Duration(n), nil
@@ -63,7 +64,7 @@ type unit struct {
 	size float64
 }
 
-// Longer names go before those that they end in.
+// Units are matched as suffixes in this order, so "ms" must come before "s", and "kB" before "B".
 var (
 	timeUnits = []unit{
 		{"us", float64(time.Microsecond)},
@@ -76,7 +77,7 @@ var (
 	sizeUnits = []unit{{"kB", 1 << 10}, {"MB", 1 << 20}, {"GB", 1 << 30}, {"TB", 1 << 40}, {"B", 1}}
 )
 
-// parseWithUnit reads a number with one of the units; 0 needs none.
+// parseWithUnit parses a number followed by one of the units. "0" needs no unit.
 func parseWithUnit(text string, units []unit) (float64, bool) {
 	if text == "0" {
 		return 0, true

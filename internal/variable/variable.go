@@ -1,6 +1,6 @@
-// Package variable reads and writes the proxy's own variables, lsnproxy.*, in the three places where
-// a client can name them: SET and SHOW, startup parameters, and comments of statements. What they
-// change is a placement.Policy.
+// Package variable parses and formats the proxy's own variables, lsnproxy.*, which change a
+// placement.Policy. A client can name them in three places: SET and SHOW (variable.go), startup
+// parameters (startup.go), and comments in a statement (hint.go). All functions are pure.
 package variable
 
 import (
@@ -13,19 +13,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Prefix begins the names of all variables. Elsewhere in this package names are without it.
+// Prefix begins the names of all proxy variables. Elsewhere in this package, names do not include
+// it.
 const Prefix = "lsnproxy."
 
-// Assignment gives a variable a value; the empty one is for DEFAULT and RESET.
+// Assignment sets a variable to a value. An empty value stands for DEFAULT or RESET.
 type Assignment struct{ Name, Value string }
 
-// Names are the proxy's variables that change what a session's reads may
-// miss. SET, startup parameters and hints name them alike.
+// Names lists the variables that change a session's read policy. SET, startup parameters and hints
+// use the same names.
 var Names = []string{"consistency", "staleness", "wait", "fallback", "delivery", "lost_write", "optimistic"}
 
-// With returns p with one variable set; base is what the value "" (DEFAULT)
-// goes back to. The error is what PostgreSQL says of a parameter that cannot have
-// this value.
+// With returns p with one variable set. The empty value (DEFAULT) restores the variable from base.
+// An unknown name or invalid value gives a *wire.Error in PostgreSQL's wording.
 func With(p, base placement.Policy, name, value string) (placement.Policy, error) {
 	var err error
 	hint := ""
@@ -53,7 +53,7 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 			p.Lost, err = placement.ParseLostWrite(value)
 		}
 	case "wait":
-		if p.Wait, p.Waits, p.ShortWait = base.Wait, base.Waits, base.ShortWait; value != "" { // at every level
+		if p.Wait, p.Waits, p.ShortWait = base.Wait, base.Waits, base.ShortWait; value != "" { // the value applies to every level
 			p.Waits, p.ShortWait = [placement.LevelCount]placement.LevelWait{}, false
 			p.Wait, err = parseTime(value)
 		}
@@ -74,7 +74,7 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 	return p, nil
 }
 
-// Text returns what With would take for a variable's value.
+// Text returns the value of a variable in p, in the form that SET accepts.
 func Text(p *placement.Policy, name string) string {
 	switch name {
 	case "consistency":

@@ -34,7 +34,7 @@ type reader struct {
 	start          uint64
 	length         uint32 // xl_tot_len, or 0 until its four bytes have arrived
 	received       uint32
-	crc            uint32 // of the bytes after the record header
+	crc            uint32 // CRC of the bytes after the record header
 	buffer         []byte
 	startedEarlier bool // the record began before the stream; length counts only the rest
 

@@ -9,7 +9,7 @@ type record struct {
 	manager, info  uint8
 	startedEarlier bool // the record began before the stream, so only end is set
 	hasFile        bool
-	file           File   // of the first block reference
+	file           File   // file of the first block reference
 	data           []byte // main data, cut off if the record is longer than maxBuffered
 }
 

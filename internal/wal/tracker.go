@@ -66,7 +66,7 @@ func (t *tracker) widenXID(xid uint32) uint64 {
 func (t *tracker) apply(rec *record, f *format) *Commit {
 	if rec.startedEarlier {
 		c := t.applyUnknown(rec)
-		c.Invalidates = true // it may have been any commit record
+		c.Invalidates = true // the record may have been any commit record
 		return c
 	}
 	switch rec.manager {
@@ -94,7 +94,7 @@ func (t *tracker) apply(rec *record, f *format) *Commit {
 			t.recordNewFile(rec.xid, parseFile(rec.data))
 			return nil
 		case kind == storageTruncate:
-			return nil // by VACUUM, or of a file that the transaction itself created
+			return nil // a truncation by VACUUM, or of a file that the transaction itself created
 		}
 	case rmStandby:
 		switch kind := rec.info & typeMask; {

@@ -1,11 +1,13 @@
-// Package wal decodes PostgreSQL's physical write-ahead log and reports which
-// relation files each committed transaction changed.
+// Package wal decodes PostgreSQL's physical write-ahead log and reports which relation files each
+// committed transaction changed.
 //
-// The decoder does no I/O. It reads record headers, block references and commit
-// records, never rows. Its memory is bounded, and it does not allocate per record.
-// When it cannot tell what a commit changed, it reports the commit as Incomplete.
+// The decoder does no I/O. It reads record headers, block references and commit records, never
+// rows. Its memory is bounded, and it does not allocate per record. When it cannot tell what a
+// commit changed, it reports the commit as Incomplete.
 //
-// It supports little-endian 64-bit servers of the major versions listed in formats.
+// It supports little-endian 64-bit servers of the major versions listed in format.go. reader.go
+// splits pages into records, record.go parses them, and tracker.go collects the changes of each
+// transaction.
 package wal
 
 import (

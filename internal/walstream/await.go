@@ -19,7 +19,7 @@ type waiter struct {
 	done chan struct{}
 }
 
-// isDone reports whether the stream has reached the position or cannot reach it.
+// isDone reports whether the stream has reached the waiter's position or cannot reach it.
 func (w *waiter) isDone(decoded lsn.Position, received lsn.LSN) bool {
 	return decoded.Timeline != w.at.Timeline || decoded.LSN >= w.at.LSN || w.done != nil && received >= w.at.LSN
 }
@@ -64,7 +64,7 @@ func (ws *waiters) removeLocked(w *waiter) {
 	ws.count.Store(int64(len(ws.open)))
 }
 
-// wake ends the waits that are over.
+// wake wakes and removes the waiters that are done.
 func (ws *waiters) wake(s *Stream) {
 	if ws.count.Load() == 0 {
 		return

@@ -40,8 +40,9 @@ func (c *connection) close() {
 	_ = c.Close()
 }
 
-// connect opens the replication connection. Such a connection cannot run SQL, so an ordinary one is open meanwhile.
-// That one verifies the server's identity, and finds the replication connection among the server's WAL senders.
+// connect opens the replication connection. Such a connection cannot run SQL, so an ordinary
+// connection is opened too. That connection verifies the server's identity, and finds the
+// replication connection among the server's WAL senders.
 func (s *Stream) connect(ctx context.Context, target leader) (*connection, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
@@ -157,8 +158,9 @@ func (e *senderShortage) Error() string {
 	return fmt.Sprintf("max_wal_senders is %d, which leaves none to spare after the followers and a base backup", e.limit)
 }
 
-// sendersQuery counts the WAL senders of streams, other WAL senders, and those with a process ID. If there are too
-// many streams, those with the highest IDs give way, so a stream counts only the streams up to its own ID.
+// sendersQuery counts the WAL senders of proxies' streams, the other WAL senders, and those with a
+// given process ID. If there are too many streams, those with the highest process IDs disconnect,
+// so a stream counts only the streams up to its own ID.
 const sendersQuery = `SELECT current_setting('max_wal_senders'),
  count(*) FILTER (WHERE application_name = '` + servers.StreamName + `' AND (pid <= %[1]d OR %[1]d = 0)),
  count(*) FILTER (WHERE application_name <> '` + servers.StreamName + `'),

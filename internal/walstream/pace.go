@@ -13,8 +13,8 @@ import (
 // depends on the stream, the socket is read in batches.
 const (
 	batchPause   = 100 * time.Millisecond
-	batchBytes   = 256 << 10              // with this much since the last pause, the next one is skipped
-	readerWindow = 500 * time.Millisecond // WAL is decoded at once for one to two of these after a read
+	batchBytes   = 256 << 10              // no pause after a batch of at least this size
+	readerWindow = 500 * time.Millisecond // after a read, WAL is decoded without pauses for one to two such windows
 
 	// blockedRead is the duration from which a read of the socket is assumed to have found it empty.
 	blockedRead = 50 * time.Microsecond
@@ -22,12 +22,13 @@ const (
 
 // pace records whether reads depend on the stream.
 type pace struct {
-	noted  atomic.Bool // in the current window
+	noted  atomic.Bool // a read has depended on the stream in the current window
 	paused atomic.Bool
-	resume chan struct{} // one slot: ends a pause
+	resume chan struct{} // signaled to end a pause
 }
 
-// NoteReader says that a read depends on the stream, so that WAL is decoded without delay. It costs an atomic load.
+// NoteReader records that a read depends on the stream, so that WAL is decoded without delay. It
+// usually costs one atomic load.
 func (s *Stream) NoteReader() {
 	if !s.pace.noted.Load() {
 		s.pace.noted.Store(true)
@@ -45,12 +46,12 @@ func (s *Stream) Paused() bool { return s.pace.paused.Load() }
 type pacedReader struct {
 	pace    *pace
 	conn    net.Conn
-	socket  net.Conn // below TLS
+	socket  net.Conn // the connection below TLS
 	timeout time.Duration
 
 	windowEnd time.Time
-	readers   bool // in the previous window
-	drained   bool // the last read had to wait
+	readers   bool // a read depended on the stream in the previous window
+	drained   bool // the last read of the socket had to wait
 	batch     int  // bytes since the socket was last drained
 }
 
@@ -75,7 +76,8 @@ func (r *pacedReader) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// pause sleeps. The kernel would wake the runtime's poller for every packet meanwhile, unless it has a low-water mark.
+// pause sleeps until the next batch. It raises the socket's low-water mark meanwhile, because
+// otherwise every packet would wake the runtime's poller.
 func (r *pacedReader) pause() {
 	r.pace.paused.Store(true)
 	defer r.pace.paused.Store(false)

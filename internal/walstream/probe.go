@@ -6,17 +6,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// Probe is what one server says about streaming from it.
+// Probe is the result of testing whether WAL can be streamed from one server.
 type Probe struct {
 	Leader  bool
-	Proxies int    // running proxies that monitor it
+	Proxies int    // number of running proxies that monitor the server
 	Status  Status // Streaming if the stream could connect
 }
 
 const probeQuery = `SELECT (NOT pg_is_in_recovery())::int, count(*) FROM pg_stat_activity WHERE starts_with(application_name, 'lsnproxy-watch')`
 
-// ProbeServer connects to a server as the stream would if that server were the leader of so many followers, and
-// disconnects again. It returns an error if the server does not accept an ordinary connection.
+// ProbeServer connects to a server as the stream would if that server were a leader with the given
+// number of followers, and disconnects again. It returns an error if the server does not accept an
+// ordinary connection.
 func ProbeServer(ctx context.Context, address string, login backend.Login, followers int) (Probe, error) {
 	line, err := openLine(ctx, address, login)
 	if err != nil {

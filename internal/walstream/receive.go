@@ -32,7 +32,7 @@ type receiver struct {
 	decoder *wal.Decoder
 	out     io.Writer
 	start   lsn.Position
-	next    lsn.LSN // the next byte of WAL
+	next    lsn.LSN // LSN of the next expected byte of WAL
 	started bool    // the tracker has been started
 	record  func(*wal.Commit)
 }
@@ -67,7 +67,8 @@ func (s *Stream) newReceiver(decoder *wal.Decoder, out io.Writer, start lsn.Posi
 	return r
 }
 
-// startTracker starts the tracker. That invalidates all catalogs, so it waits until the WAL has proved to be readable.
+// startTracker starts the tracker, once. That invalidates all catalogs, so it is called only after
+// the WAL has proved to be readable.
 func (r *receiver) startTracker() {
 	if s := r.stream; !r.started {
 		r.started = true
@@ -103,7 +104,7 @@ func (r *receiver) readMessages(from io.Reader) error {
 		if err := r.handle(message[0], message[messageHeader:]); err != nil {
 			return err
 		}
-		_, _ = in.Discard(size) // it is buffered
+		_, _ = in.Discard(size) // cannot fail: the message is buffered
 	}
 }
 
@@ -133,7 +134,8 @@ func (r *receiver) handle(kind byte, body []byte) error {
 	return fmt.Errorf("unexpected replication message %q of %d bytes", kind, len(body))
 }
 
-// decode takes WAL that starts at from. The leader had flushed up to flushed when it sent it.
+// decode decodes WAL data that starts at from. flushed was the leader's flush LSN when it sent the
+// data.
 func (r *receiver) decode(from, flushed lsn.LSN, data []byte) error {
 	s := r.stream
 	if from != r.next {

@@ -16,7 +16,7 @@ import (
 // State is the state of a Stream.
 type State string
 
-// The states.
+// The states of a Stream.
 const (
 	Off         State = "off"        // by configuration, or because there is no follower
 	Connecting  State = "connecting" // at the start, after an interruption, and while there is no leader
@@ -30,16 +30,16 @@ var States = []State{Off, Connecting, Streaming, Unavailable}
 // Status says whether the stream is in use.
 type Status struct {
 	State  State
-	Reason string // why it is not streaming
-	Hint   string // what an operator can do about it
+	Reason string // why the stream is not running
+	Hint   string // what an operator can do about the Reason
 }
 
 // Stat is the status and the counters of a Stream.
 type Stat struct {
 	Status
 	freshness.Stat
-	Position lsn.Position // decoded
-	Bytes    uint64       // of WAL received
+	Position lsn.Position // position up to which WAL has been decoded
+	Bytes    uint64       // bytes of WAL received
 	LagBytes uint64       // flushed on the leader and not received, as of the last message
 	Restarts uint64
 }
@@ -88,7 +88,7 @@ func statusOf(err error, user string) Status {
 	return status
 }
 
-// setStatus publishes a status, and logs it if it is news.
+// setStatus publishes a status, and logs it if it has changed.
 func (s *Stream) setStatus(status Status) {
 	s.mu.Lock()
 	was := s.mu.status

@@ -1,8 +1,14 @@
-// Package walstream streams the leader's physical WAL, decodes it, and passes the commits to a freshness.Tracker.
+// Package walstream streams the leader's physical WAL, decodes it, and passes the commits to a
+// freshness.Tracker.
 //
-// The stream must be harmless to the leader. It uses no replication slot, so it retains no WAL. It never reports a
-// flush position, so it cannot become a synchronous standby. It leaves WAL senders free for followers and base
-// backups. No guarantee depends on it: while it is down, reads wait for all commits instead of those on their tables.
+// The stream must be harmless to the leader. It uses no replication slot, so it retains no WAL. It
+// never reports a flush position, so it cannot become a synchronous standby. It leaves WAL senders
+// free for followers and base backups. No guarantee depends on it: while it is down, reads wait for
+// all commits instead of those on their tables.
+//
+// Start runs the reconnection loop (walstream.go), which opens a connection to the current leader
+// (connect.go) and decodes its messages (receive.go, pace.go). await.go lets readers wait for a
+// position, and status.go explains why the stream is down.
 package walstream
 
 import (
@@ -26,11 +32,11 @@ import (
 type Options struct {
 	Board *topology.Board
 	Watch *lagwatch.Watcher
-	Login func() backend.Login // the monitor's
+	Login func() backend.Login // returns the monitor's login
 	Log   *slog.Logger
 }
 
-// Stream is the connection to whichever node leads.
+// Stream is the replication connection to the current leader. It is safe for concurrent use.
 type Stream struct {
 	o       Options
 	tracker freshness.Tracker
@@ -44,7 +50,7 @@ type Stream struct {
 	bytes, lagBytes atomic.Uint64
 	starts          atomic.Uint64
 
-	toggled chan struct{} // one slot: enabled has changed
+	toggled chan struct{} // signaled by Enable
 	mu      struct {
 		sync.Mutex
 		enabled bool
@@ -53,11 +59,11 @@ type Stream struct {
 	}
 }
 
-// limits are constants that tests change.
+// limits holds the values that are constant in production and that tests override.
 type limits struct {
 	senderTimeout time.Duration // wal_sender_timeout for this connection
-	maxBehind     uint64        // bytes of WAL that the stream may lack before it skips them
-	senderCheck   time.Duration // between checks that enough WAL senders are free
+	maxBehind     uint64        // bytes of WAL by which the stream may lag before it reconnects and skips them
+	senderCheck   time.Duration // interval between checks that enough WAL senders are free
 }
 
 var defaultLimits = limits{senderTimeout: 4 * time.Second, maxBehind: 256 << 20, senderCheck: time.Minute}
@@ -146,9 +152,9 @@ func (s *Stream) run(ctx context.Context) {
 	}
 }
 
-// awaitDistinctNodes waits, for a limited time, until no server is a node twice. When a host name gets a second
-// address, the leader is still known by that name for a while. A connection that reached the other server would
-// close all connections to the leader.
+// awaitDistinctNodes waits up to a minute until no two nodes may be the same server. When a host
+// name gets a second address, the leader is still known by that name for a while. A connection that
+// reached the other server would close all connections to the leader.
 func (s *Stream) awaitDistinctNodes(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -158,7 +164,7 @@ func (s *Stream) awaitDistinctNodes(ctx context.Context) {
 	<-ctx.Done()
 }
 
-// leader is the server to stream from. The stream ends when any of this changes.
+// leader identifies the server to stream from. The stream ends when any field changes.
 type leader struct {
 	node        int
 	run         int64

@@ -63,7 +63,7 @@ func (h *harness) awaitState(want State) {
 	pgtest.Eventually(h.T, "the stream is "+string(want), func() bool { return h.Stat().State == want })
 }
 
-// query returns the answer of the leader, with spaces between the values.
+// query runs sql on the leader, and returns the values separated by spaces.
 func (h *harness) query(sql string) string {
 	h.Helper()
 	rows, err := backend.Ask(pgtest.Soon(h.T), h.cluster.Leader().Addr(), superuser, sql)
@@ -83,9 +83,9 @@ func (h *harness) commit() {
 
 func TestNeverSynchronous(t *testing.T) {
 	h := newHarness(t, map[string]string{"synchronous_standby_names": "*"})
-	h.limits.senderTimeout = time.Second // so that it reports its position
+	h.limits.senderTimeout = time.Second // short, so that the stream reports its position
 	h.start(Streaming)
-	h.query("CREATE TABLE t()") // the follower confirms it
+	h.query("CREATE TABLE t()") // the follower confirms this commit
 	pgtest.Must(t, h.cluster.Followers()[0].Stop(pgcluster.Fast))
 
 	ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Millisecond)
@@ -101,7 +101,7 @@ func TestNeverSynchronous(t *testing.T) {
 
 func TestDoesNotDelayShutdown(t *testing.T) {
 	h := newHarness(t, nil)
-	h.limits.senderTimeout = time.Minute // a stream that did not answer would delay it for so long
+	h.limits.senderTimeout = time.Minute // a stream that did not reply would delay the shutdown this long
 	h.start(Streaming)
 	for _, mode := range []pgcluster.Mode{pgcluster.Fast, pgcluster.Smart} {
 		h.commit()
@@ -178,7 +178,7 @@ func TestLeavesSendersFree(t *testing.T) {
 		pgtest.Eventually(t, "the sender is free", func() bool { return h.query("SELECT count(*)"+ownSender) == "0" })
 	}
 
-	for range 6 { // with the follower, the stream and a base backup they need all ten
+	for range 6 { // with the follower, the stream and a base backup, all ten senders are needed
 		takeSender()
 	}
 	h.start(Streaming)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Fetches the SQL of PostgreSQL's regression tests from Debian's source archive
-# into the folder given: ./corpus.sh DIR
+# into the given directory: ./corpus.sh DIR
 set -eu
 dir=$(mkdir -p "$1" && cd "$1" && pwd)
 work=$(mktemp -d)

@@ -23,13 +23,13 @@ import (
 
 var corpusFlag = flag.String("corpus", "", "a folder with further SQL files; see corpus.sh")
 
-// maxText bounds what the parser is given: it overflows its stack on texts that
-// nest some thousand levels deep.
+// maxText bounds the length of texts for the parser, which overflows its stack on texts that nest a
+// few thousand levels deep.
 const maxText = 4096
 
-// corpus returns statements that people wrote: those of package route's scripts,
-// of the parser's own tests, of the SQL files that come with a server, and of
-// the folder given by -corpus.
+// corpus returns statements that were not generated: from package route's test scripts, the
+// parser's own tests, the SQL files that are installed with PostgreSQL, and the directory given by
+// -corpus.
 func corpus(t testing.TB) []string {
 	var all []string
 	scripts, err := filepath.Glob("../testdata/*.txt")
@@ -69,7 +69,7 @@ func read(t testing.TB, file string) string {
 
 var input = regexp.MustCompile(`"input": ("(?:[^"\\\\]|\\\\.)*")`)
 
-// parserExamples are the texts that pg_query_go's tests parse.
+// parserExamples returns the texts that pg_query_go's tests parse.
 func parserExamples(t testing.TB) []string {
 	dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "github.com/pganalyze/pg_query_go/v6").Output()
 	if err != nil {
@@ -87,11 +87,11 @@ func parserExamples(t testing.TB) []string {
 	return all
 }
 
-// maxScript leaves out the installation scripts of large extensions: those of PostGIS have millions
-// of statements together.
+// maxScript is the size limit that excludes the installation scripts of large extensions. PostGIS's
+// scripts have millions of statements in total.
 const maxScript = 64 << 10
 
-// files returns the statements of all SQL files below a folder that is there.
+// files returns the statements of all SQL files under dir, or none if dir does not exist.
 func files(t testing.TB, dir string) []string {
 	if dir == "" {
 		return nil
@@ -112,8 +112,8 @@ func files(t testing.TB, dir string) []string {
 	return all
 }
 
-// split cuts a psql script into what the parser takes for whole statements: it
-// adds lines until one ends with a semicolon and all of them parse.
+// split splits a psql script into statements. It accumulates lines until one ends with a semicolon
+// and the accumulated text parses.
 func split(script string) []string {
 	var all []string
 	var text strings.Builder
@@ -139,7 +139,8 @@ func split(script string) []string {
 	return all
 }
 
-// catalogRows are the rows of the database that package route's scripts use.
+// catalogRows returns the stored catalog rows of the database that package route's test scripts
+// use.
 func catalogRows(t testing.TB) [][]string {
 	var all [][]string
 	for _, file := range []string{"../testdata/builtin15.csv", "../testdata/schema15.csv"} {
@@ -156,8 +157,8 @@ func catalogRows(t testing.TB) [][]string {
 	return all
 }
 
-// withRelations adds the relations that texts name, every eighth of them one
-// that has to be read on the leader.
+// withRelations adds catalog rows for the relations that the texts name. About one in eight is
+// unlogged, so that it must be read on the leader.
 func withRelations(rows [][]string, texts []string) [][]string {
 	var known []string
 	for _, row := range rows {
@@ -193,7 +194,7 @@ func withRelations(rows [][]string, texts []string) [][]string {
 	return rows
 }
 
-// bench is what a text is judged with.
+// bench pairs the reference classifier with a route.Catalog built from the same rows.
 type bench struct {
 	*judge
 	catalog *route.Catalog

@@ -1,10 +1,9 @@
-// Package oracle holds package route against PostgreSQL's own parser, which
-// pg_query_go carries as C. It is a module of its own so that the proxy needs
-// neither C nor that parser: pg_query_go dies on deeply nested text, and must
-// never read what comes from a client.
+// Package oracle tests package route against PostgreSQL's own parser, which pg_query_go includes as
+// C code. It is a separate module so that the proxy needs neither cgo nor that parser: pg_query_go
+// crashes on deeply nested text, and must never parse input from a client.
 //
 // Run it with: go test ./...
 //
-// With PostgreSQL's regression tests as a further corpus: ./corpus.sh DIR, then
-// go test ./... -corpus DIR
+// To add PostgreSQL's regression tests to the corpus, run ./corpus.sh DIR and then go test ./...
+// -corpus DIR
 package oracle

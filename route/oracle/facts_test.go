@@ -9,17 +9,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// facts are what a parse tree says of a text, beside whether it reads.
+// facts are the properties of a text that its parse tree shows, other than whether it is a read.
 type facts struct {
 	multi, copyIn, chain, schema bool
-	pins                         bool // leaves something in the session
+	pins                         bool // the text leaves session state
 	kind                         route.Kind
 	reset                        route.Reset
 	name                         string
 }
 
-// factsOf reads the facts. The kind of a statement that is neither of
-// transactions nor of the proxy is Write here: the judge decides.
+// factsOf extracts the facts from a parse tree. Every statement except transaction control and SHOW
+// of a proxy variable gets the kind Write here; judge.objection decides whether it is a read.
 func factsOf(tree *pg.ParseResult) facts {
 	if len(tree.Stmts) == 0 {
 		return facts{kind: route.Empty}
@@ -105,8 +105,8 @@ func statementFacts(stmt *pg.Node) facts {
 	return f
 }
 
-// indexOnly reports whether ALTER, RENAME or CREATE is about something that a
-// Catalog does not know.
+// indexOnly reports whether an ALTER, RENAME or CREATE concerns an object that a Catalog does not
+// track, such as an index or a role.
 func indexOnly(stmt *pg.Node) bool {
 	object := pg.ObjectType_OBJECT_TABLE
 	switch n := stmt.Node.(type) {
@@ -130,14 +130,14 @@ func indexOnly(stmt *pg.Node) bool {
 	}
 }
 
-// creates notes what creating a relation changes.
+// creates records the facts of a statement that creates the relation rel.
 func (f *facts) creates(rel *pg.RangeVar, end pg.OnCommitAction) {
 	temporary := rel.Relpersistence == "t" || strings.HasPrefix(rel.Schemaname, "pg_temp")
 	f.schema = !temporary
 	f.pins = f.pins || temporary && end != pg.OnCommitAction_ONCOMMIT_DROP
 }
 
-// firstInto returns the INTO of a query; of a union it is in the leftmost.
+// firstInto returns the INTO clause of a query. In a UNION it is in the leftmost SELECT.
 func firstInto(s *pg.SelectStmt) *pg.IntoClause {
 	for ; s != nil; s = s.Larg {
 		if s.IntoClause != nil {
@@ -198,8 +198,7 @@ func transactionKind(n *pg.TransactionStmt) route.Kind {
 	}
 }
 
-// leaves reports whether a function called anywhere in the tree leaves something
-// in the session.
+// leaves reports whether a function call anywhere in the tree leaves session state.
 func leaves(n any) bool {
 	found := false
 	every(reflect.ValueOf(n), func(n any) {
@@ -219,8 +218,8 @@ func leaves(n any) bool {
 	return found
 }
 
-// locals are the custom settings that calls of set_config anywhere in the tree set
-// for the transaction, as route.Class.Name has them.
+// locals returns the custom settings that calls of set_config in the tree set for the transaction,
+// in the form of route.Class.Name.
 func locals(n any) string {
 	all := ""
 	every(reflect.ValueOf(n), func(n any) {
@@ -235,7 +234,7 @@ func locals(n any) string {
 	return all
 }
 
-// every calls f with each node below v.
+// every calls f for each node of the tree v.
 func every(v reflect.Value, f func(any)) {
 	switch v.Kind() {
 	case reflect.Interface, reflect.Pointer:

@@ -80,7 +80,7 @@ func (g *generator) compound() {
 	}
 }
 
-// special writes what looks like a call or a clause and is not.
+// special writes an expression with special syntax that resembles a function call or a clause.
 func (g *generator) special() {
 	switch g.IntN(16) {
 	case 0:

@@ -11,11 +11,11 @@ type generator struct {
 	*rand.Rand
 	text  strings.Builder
 	depth int
-	names []string // of WITH, in scope or not
+	names []string // names of all WITH items so far, in scope or not
 }
 
-// Names of testdata/schema.sql and of pg_catalog. One of several is taken each
-// time; most are harmless.
+// The pools from which the generator picks names and values. The objects are in testdata/schema.sql
+// and pg_catalog, and most are harmless.
 var (
 	relations = []string{"t", "t2", "t", "t2", "pgbench_accounts", "Mixed Case", "v_ro", "mv", "parent_ok", "pg_class", "guarded_ok"}
 	reserved  = []string{"s1", "ul", "v_wf", "v_nested", "v_seq", "pg_stat_activity", "pg_locks", "parent", "guarded", "nowhere", "pg_settings"}
@@ -25,7 +25,7 @@ var (
 	types     = []string{"int", "text", "numeric(10, 2)", "varchar(3)", "double precision", "timestamp(0) with time zone", "pg_catalog.int4", "interval", "char", "bit varying(3)", "text[]", "checked_ok"}
 	operators = []string{"+", "-", "*", "/", "||", "=", "<>", "!=", "<=", "~*", "->>", "@>", "%", "^", "#>>", "&&", "=~="}
 	labels    = []string{"a", "b", "x", "y", "n", "within", "repeatable", "first", "over", "filter", "key", "materialized", "recursive", "rows", "sets"}
-	anyLabels = []string{"select", "from", "where", "for", "update", "into", "as", "distinct", "with", "union", "insert", "x"} // behind AS
+	anyLabels = []string{"select", "from", "where", "for", "update", "into", "as", "distinct", "with", "union", "insert", "x"} // valid only after AS
 	bare      = []string{"x", "y", "value", "n", "x", "y", "select", "distinct", "table", "values", "is", "end", "all", "when", "lateral"}
 	texts     = []string{"x", "it''s", "; DROP TABLE t", "--", "/*", "FOR UPDATE", "$$", "1", "2000-01-01", "a b"}
 	gaps      = []string{" ", " ", " ", " ", " ", "\n", "\t", "  ", "/**/", "/* ; ' */", "/*/* \" */*/", "-- $$ '\n", "\r\n"}
@@ -37,12 +37,12 @@ func generate(r *rand.Rand) string {
 	return g.text.String()
 }
 
-// one in n
+// chance returns true with probability 1/n.
 func (g *generator) chance(n int) bool { return g.IntN(n) == 0 }
 
 func (g *generator) pick(from []string) string { return from[g.IntN(len(from))] }
 
-// emit writes a token behind a gap.
+// emit writes a token, usually preceded by random white space or a comment.
 func (g *generator) emit(token string) {
 	const tight = "(),;[]"
 	so := g.text.String()
@@ -55,8 +55,9 @@ func (g *generator) emit(token string) {
 	g.text.WriteString(token)
 }
 
-// words writes keywords and punctuation in any case. For ~ it writes a space:
-// the parser looks from NOT to the next token, and its comments are tokens.
+// words writes keywords and punctuation in random letter case. It writes "~" as a plain space,
+// because the parser looks one token ahead after words such as NOT, and treats a comment as a
+// token.
 func (g *generator) words(words string) {
 	for word := range strings.FieldsSeq(words) {
 		switch g.IntN(4) {
@@ -69,7 +70,7 @@ func (g *generator) words(words string) {
 	}
 }
 
-// name writes an identifier in one of its spellings.
+// name writes an identifier, randomly quoted, in upper case or with a Unicode escape.
 func (g *generator) name(name string) {
 	folds := strings.ToLower(name) == name && !strings.Contains(name, " ")
 	switch n := g.IntN(2000); {
@@ -84,7 +85,7 @@ func (g *generator) name(name string) {
 	}
 }
 
-// qualified writes a name, perhaps behind its schema.
+// qualified writes a name, sometimes qualified with its schema.
 func (g *generator) qualified(name, schema string) {
 	if g.chance(6) {
 		g.name(schema)
@@ -111,7 +112,7 @@ func (g *generator) literal() {
 	}
 }
 
-// list writes one or more things with commas between.
+// list calls thing one or more times, with commas in between.
 func (g *generator) list(thing func()) {
 	thing()
 	for g.chance(3) {
@@ -126,7 +127,7 @@ func (g *generator) parens(thing func()) {
 	g.emit(")")
 }
 
-// deeper runs thing unless it is deep enough, then what ends the recursion.
+// deeper calls thing one nesting level deeper, or calls end at the depth limit.
 func (g *generator) deeper(thing, end func()) {
 	if g.depth >= 5 {
 		end()
@@ -177,7 +178,7 @@ func (g *generator) statement() {
 	}
 }
 
-// command writes statements of transactions and sessions.
+// command writes a transaction, session or utility command.
 func (g *generator) command() {
 	g.words(g.pick([]string{
 		"BEGIN", "BEGIN READ ONLY", "BEGIN ISOLATION LEVEL SERIALIZABLE , READ ONLY", "START TRANSACTION READ ONLY , DEFERRABLE",

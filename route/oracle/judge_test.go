@@ -10,35 +10,35 @@ import (
 	pg "github.com/pganalyze/pg_query_go/v6"
 )
 
-// judge says of a parse tree whether it is a read that means the same on a
-// follower. It shares nothing with package route but the rows that a Catalog is
-// built from.
+// judge is the reference classifier: it decides from a parse tree whether a statement is a read
+// with the same result on a follower. It shares nothing with package route except the catalog rows.
 type judge struct {
-	functions map[string]string // objection to calling it, by name; empty if there is none
+	functions map[string]string // by name, why a call prevents a read; empty if it does not
 	relations map[string]string
 	operators map[string]string
 	types     map[string]string
-	columns   map[string]string // of row.name
+	columns   map[string]string // functions that can be called as row.name
 }
 
-// Functions that are marked VOLATILE, and yet are harmless.
+// harmless lists the functions that are marked VOLATILE but are safe on a follower.
 var harmless = strings.Fields(`random random_normal gen_random_uuid uuidv4 uuidv7 clock_timestamp timeofday
 	pg_sleep pg_sleep_for pg_sleep_until array_sample array_shuffle current_query lo_get pg_partition_tree
 	pg_partition_ancestors system bernoulli`)
 
-// Functions that mean something else on each server, or in each session,
-// whatever their mark.
+// different matches the functions whose result depends on the server or the session, regardless of
+// their volatility.
 var different = regexp.MustCompile(`^(pg_stat_.*|inet_(server|client)_(addr|port)|(txid|pg)_current(|_xact_id)(_if_assigned|_snapshot)?` +
 	`|pg_(current|last)_(wal|xact).*|pg_walfile_name.*|pg_is_in_recovery|pg_(postmaster_start|conf_load)_time|version` +
 	`|currval|lastval|nextval|setval|pg_(try_)?advisory_.*|pg_backend_pid|pg_cursor|pg_prepared_(statement|xact)` +
 	`|pg_listening_channels|pg_show_all_settings|pg_config|pg_get_replication_slots|pg_available_extension.*` +
 	`|pg_timezone_(names|abbrevs)|(table|schema|database|query|cursor)_to_xml.*|set_config|setseed|pg_tablespace_location)$`)
 
-// Settings that each server has for itself.
+// ownSetting matches the settings that can differ between servers.
 var ownSetting = regexp.MustCompile(`^(all|port|listen_addresses|data_directory|.*_file|transaction_read_only|in_hot_standby` +
 	`|primary_.*|recovery_.*|max_connections|shared_buffers|server_version.*|cluster_name|hot_standby.*|wal_level|archive_.*)$`)
 
-// newJudge reads the rows. Views, policies and domains are judged by their text.
+// newJudge builds a reference classifier from catalog rows. It classifies views, policies and
+// domains by parsing their text.
 func newJudge(rows [][]string) *judge {
 	j := &judge{
 		functions: map[string]string{}, relations: map[string]string{}, operators: map[string]string{},
@@ -70,7 +70,8 @@ func newJudge(rows [][]string) *judge {
 	return j
 }
 
-// note remembers an objection to a name; one of several meanings is enough.
+// note adds name to table, with the reason why if bad is true. One unsafe object makes its name
+// unsafe.
 func note(table map[string]string, name string, bad bool, why string) {
 	if bad {
 		table[name] = why
@@ -79,8 +80,8 @@ func note(table map[string]string, name string, bad bool, why string) {
 	}
 }
 
-// dependent judges what depends on something else; it reports whether it has
-// found a new objection.
+// dependent marks the object in row as unsafe if it depends on an unsafe object, and reports
+// whether that is new.
 func (j *judge) dependent(row []string) bool {
 	table, name, why := j.relations, row[1], ""
 	switch row[0] {
@@ -100,7 +101,8 @@ func (j *judge) dependent(row []string) bool {
 	return true
 }
 
-// text judges a text that the server wrote: calls like columns are calls in it.
+// text returns why a definition that the server printed is not a read, or "". The server prints
+// value.f as an ordinary call, so such names are not checked.
 func (j *judge) text(sql string) string {
 	tree, err := pg.Parse(sql)
 	if err != nil {
@@ -111,7 +113,7 @@ func (j *judge) text(sql string) string {
 	return written.objection(tree)
 }
 
-// objection says why what was parsed is not a read, or nothing if it is one.
+// objection returns why a parse tree is not a read, or "" if it is one.
 func (j *judge) objection(tree *pg.ParseResult) string {
 	if len(tree.Stmts) != 1 {
 		return fmt.Sprintf("%d statements", len(tree.Stmts))
@@ -145,7 +147,7 @@ func (j *judge) relationsOf(tree *pg.ParseResult) []string {
 	return w.read
 }
 
-// walk goes through a tree; why is the first objection.
+// walk traverses a parse tree. why is the first reason found that the tree is not a read.
 type walk struct {
 	*judge
 	why  string
@@ -158,7 +160,7 @@ func (w *walk) object(why string) {
 	}
 }
 
-// use objects to a name that is not known, or not harmless.
+// use records that the tree is not a read if name is unknown or unsafe.
 func (w *walk) use(table map[string]string, name, what string) {
 	if why, ok := table[name]; !ok {
 		w.object("unknown " + what + " " + name)
@@ -167,8 +169,8 @@ func (w *walk) use(table map[string]string, name, what string) {
 	}
 }
 
-// value walks any part of the tree. ctes are the names of WITH in scope. The
-// modifiers of a type parse as expressions but may only be constants.
+// value traverses any part of the tree. ctes are the WITH names in scope. It skips type modifiers,
+// which parse as expressions but may only be constants.
 func (w *walk) value(v reflect.Value, ctes []string) {
 	switch v.Kind() {
 	case reflect.Interface, reflect.Pointer:
@@ -196,8 +198,8 @@ func (w *walk) value(v reflect.Value, ctes []string) {
 	}
 }
 
-// with walks the items of a WITH, each with the names that it can see, and
-// returns those that the statement can see.
+// with traverses the items of a WITH clause, each with the names in its scope, and returns the
+// names in the statement's scope.
 func (w *walk) with(clause *pg.WithClause, ctes []string) []string {
 	if clause == nil {
 		return ctes
@@ -215,7 +217,7 @@ func (w *walk) with(clause *pg.WithClause, ctes []string) []string {
 	return ctes
 }
 
-// node judges one node of the tree.
+// node checks whether one node of the tree prevents a read.
 func (w *walk) node(n any, ctes []string) {
 	switch n := n.(type) {
 	case *pg.InsertStmt, *pg.UpdateStmt, *pg.DeleteStmt, *pg.MergeStmt:

@@ -16,19 +16,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/route/internal/lex"
 )
 
-// The same texts at each run, so that a failure is the change's that caused it;
-// make torture looks at others.
+// The default seed is fixed, so that a failure is caused by a change of the code. make torture uses
+// other seeds.
 var (
 	seed  = flag.Uint64("seed", 1, "of what is generated; 0: another each time")
 	count = flag.Int("each", 20_000, "how many each test generates")
 )
 
-// tally counts what became of texts.
+// tally counts the outcomes of the checked texts.
 type tally struct {
 	mu      sync.Mutex
-	texts   int // all
-	valid   int // that the parser takes
-	reads   int // that the judge calls reads
+	texts   int // all checked texts
+	valid   int // texts that the parser accepts
+	reads   int // texts that the reference classifier calls reads
 	lost    map[route.Reason]int
 	example map[route.Reason]string
 }
@@ -37,7 +37,8 @@ func newTally() *tally {
 	return &tally{lost: map[route.Reason]int{}, example: map[route.Reason]string{}}
 }
 
-// report prints the tally and fails if more than a share of reads is lost.
+// report logs the counts, and fails if Classify recognized less than the fraction floor of the
+// reads.
 func (y *tally) report(t *testing.T, floor float64) {
 	lost := 0
 	for reason, n := range y.lost {
@@ -51,7 +52,7 @@ func (y *tally) report(t *testing.T, floor float64) {
 	}
 }
 
-// check holds the class of a text, on each bench, against its parse tree.
+// check compares the class of sql with its parse tree, under the catalog of each bench.
 func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 	if len(sql) > maxText || strings.Count(sql, "(")+strings.Count(sql, "[") > 300 || strings.IndexByte(sql, 0) >= 0 {
 		return
@@ -71,13 +72,13 @@ func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 	}
 }
 
-// compare is check for one bench and a text that the parser takes.
+// compare compares one class with the parse tree of a valid text.
 func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, tree *pg.ParseResult, f facts) {
 	y.valid++
-	if strings.Contains(strings.ToUpper(sql), `U&"`) { // names that are not read
+	if strings.Contains(strings.ToUpper(sql), `U&"`) { // Classify does not decode Unicode escapes in names
 		f.name = class.Name
 	}
-	if strings.Contains(sql, "pg_temp") { // where anything may be temporary
+	if strings.Contains(sql, "pg_temp") { // any object in the statement may be temporary
 		f.schema = false
 	}
 	if class.Multi && strings.Contains(strings.ToUpper(sql), "ATOMIC") { // END may be a name in a function's body
@@ -109,8 +110,8 @@ func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, t
 	}
 }
 
-// classFacts puts a class in the form of facts. Where it is free to say more
-// than it must (pins, definitions), what it says counts only if it is too little.
+// classFacts converts a class to facts. Classify may over-report pins and catalog changes, so these
+// differ from want only if it under-reports them.
 func classFacts(c route.Class, want facts) facts {
 	got := facts{
 		multi: c.Multi, copyIn: c.CopyIn, chain: c.Chain, kind: c.Kind, reset: c.Reset, name: c.Name,
@@ -123,7 +124,7 @@ func classFacts(c route.Class, want facts) facts {
 		got.kind = route.Write
 	}
 	if kept := route.Union(c.Sets, c.Name); want.name != "" && route.Union(kept, want.name) == kept {
-		got.name = want.name // taken to be set for longer, perhaps
+		got.name = want.name // Classify may treat a local setting as a session setting
 	}
 	return got
 }
@@ -150,7 +151,7 @@ func checkTokens(t testing.TB, sql string) {
 			return
 		}
 		if text := sql[got.From:got.To]; got.From == want.Start && strings.Contains(text, "--") && strings.HasSuffix(text, "'") {
-			return // the parser's scanner reports comments, and so does not continue strings behind them
+			return // the parser's scanner returns comments as tokens, and so does not continue a string after one
 		}
 		if got.From != want.Start || got.To != want.End {
 			t.Errorf("%q: token %q, want %q (%v)", sql, sql[got.From:got.To], sql[want.Start:want.End], want.Token)
@@ -162,7 +163,7 @@ func checkTokens(t testing.TB, sql string) {
 	}
 }
 
-// TestCorpus checks what people wrote.
+// TestCorpus checks the statements of the corpus.
 func TestCorpus(t *testing.T) {
 	all := corpus(t)
 	b := newBench(t, withRelations(catalogRows(t), all))
@@ -177,7 +178,7 @@ func TestCorpus(t *testing.T) {
 	}
 }
 
-// TestGenerated checks statements of a grammar, in many spellings.
+// TestGenerated checks randomly generated statements in many spellings.
 func TestGenerated(t *testing.T) {
 	b := newBench(t, catalogRows(t))
 	y := newTally()
@@ -195,8 +196,8 @@ func TestGenerated(t *testing.T) {
 	}
 }
 
-// TestMutated checks statements of the corpus and of the grammar with tokens
-// removed, doubled, exchanged and put in.
+// TestMutated checks corpus statements and generated statements with tokens removed, duplicated,
+// swapped and inserted.
 func TestMutated(t *testing.T) {
 	all := corpus(t)
 	all = slices.DeleteFunc(all, func(sql string) bool { return len(sql) > 1000 })
@@ -218,7 +219,7 @@ func TestMutated(t *testing.T) {
 	y.report(t, 0.85)
 }
 
-// random runs f, as often as there are texts to generate, with random sources.
+// random calls f as many times as -each says, from several goroutines with separate random sources.
 func random(t *testing.T, f func(r *rand.Rand)) {
 	start := *seed
 	if start == 0 {
@@ -228,7 +229,7 @@ func random(t *testing.T, f func(r *rand.Rand)) {
 	const sources = 4
 	var workers sync.WaitGroup
 	for source := range uint64(sources) {
-		workers.Go(func() { // ends when its share is done; the test waits for it
+		workers.Go(func() { // ends after its share of the calls; the test waits for it
 			r := rand.New(rand.NewPCG(start, source))
 			for range *count / sources {
 				if t.Failed() {
@@ -241,7 +242,7 @@ func random(t *testing.T, f func(r *rand.Rand)) {
 	workers.Wait()
 }
 
-// spare are tokens that mutations put in.
+// spare lists the tokens that mutations insert.
 var spare = strings.Fields(`SELECT FROM WHERE AS DISTINCT ON IS NOT FOR UPDATE INTO WITH RECURSIVE MATERIALIZED VALUES TABLE
 	UNION ALL JOIN LATERAL USING GROUP BY ORDER LIMIT FETCH FIRST ROWS ONLY OVER FILTER WITHIN ROLLUP CUBE SETS
 	INSERT DELETE UPDATE MERGE TABLESAMPLE REPEATABLE OPERATOR ORDINALITY AT TIME ZONE CAST COLLATE SHARE KEY NO
@@ -277,7 +278,7 @@ func mutate(r *rand.Rand, sql string) string {
 		tokens[i] = other
 	case 4, 5:
 		tokens = slices.Insert(tokens, i, other)
-	default: // another name, or another kind of call
+	default: // replace the next identifier with another name or call
 		for ; i < len(tokens)-1 && result.Tokens[i].Token != pg.Token_IDENT; i++ {
 		}
 		pool := [][]string{relations, reserved, functions, writers, columns, labels, {"x", "f(x)", "wf()", "(SELECT 1)", "t.v", "lower(v)"}}
@@ -287,9 +288,8 @@ func mutate(r *rand.Rand, sql string) string {
 	return strings.Join(tokens, " ")
 }
 
-// TestRelations: every relation of a query counts wherever it stands. The same
-// text is classified twice, with each of its relations in turn reserved for the
-// leader.
+// TestRelations checks that Classify finds a relation in any position of a query. It classifies
+// each read with several catalogs, each of which restricts one relation to the leader.
 func TestRelations(t *testing.T) {
 	rows := catalogRows(t)
 	plain := newBench(t, rows)

@@ -1,4 +1,4 @@
--- The database that the scripts beside this file speak of.
+-- The schema that the test scripts in this directory use.
 CREATE TABLE t (id int PRIMARY KEY, v text);
 INSERT INTO t SELECT i, 'v' || i FROM generate_series(1, 20) i;
 CREATE TABLE t2 (id int, t_id int, created timestamptz DEFAULT now());
@@ -22,7 +22,7 @@ CREATE VIEW v_nested AS SELECT * FROM v_wf, t;
 CREATE VIEW v_stat AS SELECT relname, n_live_tup FROM pg_stat_user_tables;
 CREATE VIEW v_seq AS SELECT last_value FROM s1;
 
--- Marks that promise more than the source keeps.
+-- Functions whose source does more than their volatility allows.
 CREATE FUNCTION calls_stat() RETURNS bigint LANGUAGE sql STABLE AS 'SELECT count(*) FROM pg_stat_activity';
 CREATE FUNCTION calls_nextval() RETURNS bigint LANGUAGE plpgsql STABLE AS $$ BEGIN RETURN nextval('s1'); END $$;
 CREATE FUNCTION calls_calls() RETURNS bigint LANGUAGE sql STABLE AS 'SELECT calls_stat()';
@@ -32,7 +32,7 @@ CREATE FUNCTION sum_volatile(state int, x int) RETURNS int LANGUAGE sql AS 'SELE
 CREATE AGGREGATE total(int) (SFUNC = sum_volatile, STYPE = int, INITCOND = '0');
 CREATE AGGREGATE total_ok(int) (SFUNC = int4pl, STYPE = int, INITCOND = '0');
 
--- What functions leave in the session.
+-- Functions that leave session state.
 CREATE FUNCTION leaves_temp() RETURNS void LANGUAGE plpgsql AS $$ BEGIN CREATE TEMP TABLE left_here (i int); END $$;
 CREATE FUNCTION drops_temp() RETURNS void LANGUAGE plpgsql AS
   $$ BEGIN CREATE TEMPORARY TABLE gone (i int) ON COMMIT DROP; INSERT INTO gone VALUES (1); END $$;
@@ -61,7 +61,7 @@ CREATE TYPE mood AS ENUM ('sad', 'glad');
 CREATE FUNCTION mood_of(pair) RETURNS mood LANGUAGE sql VOLATILE AS $$ SELECT 'sad'::mood $$;
 CREATE CAST (pair AS mood) WITH FUNCTION mood_of(pair);
 
--- Relations read through others.
+-- Relations that read other relations.
 CREATE TABLE parent (id int) PARTITION BY LIST (id);
 CREATE TABLE child_ok PARTITION OF parent FOR VALUES IN (1);
 CREATE UNLOGGED TABLE child_unlogged PARTITION OF parent FOR VALUES IN (2);
@@ -74,5 +74,5 @@ CREATE TABLE guarded_ok (id int);
 ALTER TABLE guarded_ok ENABLE ROW LEVEL SECURITY;
 CREATE POLICY p ON guarded_ok USING (id IN (SELECT id FROM t));
 
--- A harmless name of pg_catalog that somebody else has taken, too.
+-- A user-defined function with the name of a harmless function in pg_catalog.
 CREATE FUNCTION pg_sleep_for(int) RETURNS void LANGUAGE plpgsql AS $$ BEGIN INSERT INTO t2 VALUES (1); END $$;

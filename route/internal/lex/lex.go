@@ -1,4 +1,5 @@
-// Package lex cuts SQL into tokens as PostgreSQL does, without allocation.
+// Package lex splits SQL into tokens as PostgreSQL does, without allocating. lex.go has the
+// scanner, words.go the keywords, and shape.go removes literals for cache keys.
 package lex
 
 import (
@@ -11,10 +12,10 @@ type Kind uint8
 
 const (
 	TEnd      Kind = iota // the end of the text
-	TBad                  // the rest of the text cannot be read
+	TBad                  // a lexical error; the token covers the rest of the text
 	TWord                 // an identifier or keyword without quotes
 	TQuoted               // "identifier"
-	TUnicode              // U&"identifier": its escapes are not read here, so its name is not known
+	TUnicode              // U&"identifier", whose escapes are not decoded, so its name is not known
 	TString               // a string, bit string or dollar-quoted literal
 	TNumber               //
 	TParam                // $1
@@ -37,31 +38,31 @@ type Token struct {
 	From, To int32
 }
 
-// Lexer cuts a text into the tokens PostgreSQL's src/backend/parser/scan.l
-// would. Where servers 14 to 18 differ (14 lets an identifier start right
-// behind a number) the text is TBad, which sends it to the leader.
+// Lexer splits a text into the same tokens as PostgreSQL's src/backend/parser/scan.l. Where
+// versions 14 to 18 differ (14 lets an identifier start directly after a number), it returns TBad,
+// which sends the text to the leader.
 type Lexer struct {
-	Src        []byte // without a zero byte
+	Src        []byte // must not contain a zero byte
 	Conforming bool   // standard_conforming_strings
-	Junk       bool   // set with a TBad for text that some server may accept
+	Junk       bool   // set with a TBad if some server version may accept the text
 	pos        int
 }
 
-// Classes of bytes, as sets.
+// Character classes, as bit flags.
 const (
 	cStart    = 1 << iota // may begin an identifier
-	cContinue             // may continue one
+	cContinue             // may continue an identifier
 	cSpace
 	cNewline
 	cOperator       // op_chars of scan.l
-	cNonSQLOperator // those of them that SQL's operators do not have
+	cNonSQLOperator // an operator character that standard SQL operators do not use
 	cDigit
-	cShape // may begin what Shape has to look at
+	cShape // may begin a literal, a quoted identifier or a comment; used by Shape
 )
 
 var classes [256]uint8
 
-// Lower is every byte with ASCII upper case folded to lower.
+// Lower maps each byte to itself, except that it folds ASCII letters to lower case.
 var Lower [256]byte
 
 func init() {
@@ -80,7 +81,7 @@ func init() {
 			classes[i] = cContinue
 		case c == '\n', c == '\r':
 			classes[i] = cSpace | cNewline
-		case c == ' ', c == '\t', c == '\f', c == '\v': // \v since 16, an error before
+		case c == ' ', c == '\t', c == '\f', c == '\v': // \v is white space since version 16, and an error before
 			classes[i] = cSpace
 		case strings.IndexByte("~!@#^&|`?%", c) >= 0:
 			classes[i] = cOperator | cNonSQLOperator
@@ -93,7 +94,7 @@ func init() {
 	}
 }
 
-// byteAt returns the byte at i, or 0 beyond the end; the text has no 0.
+// byteAt returns the byte at i, or 0 beyond the end. The text itself has no zero byte.
 func (l *Lexer) byteAt(i int) byte {
 	if i < len(l.Src) {
 		return l.Src[i]
@@ -107,10 +108,10 @@ func (l *Lexer) emit(k Kind, to int) Token {
 	return t
 }
 
-// emitBad gives up on the rest of the text.
+// emitBad returns a TBad token for the rest of the text.
 func (l *Lexer) emitBad() Token { return l.emit(TBad, len(l.Src)) }
 
-// Next returns the next token; at the end, and behind a TBad, TEnd.
+// Next returns the next token. It returns TEnd at the end of the text and after a TBad.
 func (l *Lexer) Next() Token {
 	if !l.skipSpace() {
 		return l.emitBad()
@@ -163,8 +164,7 @@ func (l *Lexer) Next() Token {
 	return l.emitBad()
 }
 
-// skipSpace passes over white space and comments. It reports false for a comment
-// that does not end.
+// skipSpace skips white space and comments. It returns false for an unterminated comment.
 func (l *Lexer) skipSpace() bool {
 	for l.pos < len(l.Src) {
 		c := l.Src[l.pos]
@@ -184,8 +184,8 @@ func (l *Lexer) skipSpace() bool {
 	return true
 }
 
-// Comment returns the text of the next C-style comment in what holds nothing but white
-// space and comments; nil if there is none.
+// Comment returns the content of the next C-style comment, or nil if there is none. The text must
+// consist only of white space and comments.
 func (l *Lexer) Comment() []byte {
 	for l.pos < len(l.Src) {
 		switch from := l.pos; {
@@ -200,7 +200,7 @@ func (l *Lexer) Comment() []byte {
 	return nil
 }
 
-// lineEnd returns where the line that i is on ends.
+// lineEnd returns the offset of the end of the line that contains offset i.
 func (l *Lexer) lineEnd(i int) int {
 	for i < len(l.Src) && classes[l.Src[i]]&cNewline == 0 {
 		i++
@@ -208,7 +208,8 @@ func (l *Lexer) lineEnd(i int) int {
 	return i
 }
 
-// skipComment passes over a C-style comment, which may hold others.
+// skipComment skips a C-style comment, which may be nested. It returns false if the comment is
+// unterminated.
 func (l *Lexer) skipComment() bool {
 	depth := 0
 	for i := l.pos; i < len(l.Src); {
@@ -230,8 +231,7 @@ func (l *Lexer) skipComment() bool {
 	return false
 }
 
-// scanWord reads an identifier, a keyword, or a literal with a letter before its
-// quote.
+// scanWord reads an identifier, a keyword, or a quoted token with a prefix, such as E'...'.
 func (l *Lexer) scanWord() Token {
 	c, quote := Lower[l.Src[l.pos]], l.byteAt(l.pos+1)
 	switch {
@@ -242,7 +242,7 @@ func (l *Lexer) scanWord() Token {
 	case quote == '\'' && c == 'n': // N'...' is the keyword NCHAR and a string
 		return l.emit(TWord, l.pos+1)
 	case quote == '&' && c == 'u' && l.byteAt(l.pos+2) == '\'':
-		if !l.Conforming { // scan.l refuses it
+		if !l.Conforming { // scan.l rejects U&'...' in this mode
 			return l.emitBad()
 		}
 		return l.scanQuoted(TString, l.pos+3, '\'', false, true)
@@ -264,9 +264,9 @@ func (l *Lexer) scanWord() Token {
 	return t
 }
 
-// scanQuoted reads a literal or identifier whose text begins at i. A doubled quote
-// stands for one if doubled is set (not so in bit strings), and a backslash
-// takes the next byte with it if escapes is set.
+// scanQuoted reads a literal or quoted identifier whose content begins at i. If doubled is set (it
+// is not for bit strings), two quotes stand for one. If escapes is set, a backslash escapes the
+// next byte.
 func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Token {
 	for i < len(l.Src) {
 		switch c := l.Src[i]; {
@@ -290,9 +290,9 @@ func (l *Lexer) scanQuoted(k Kind, i int, quote byte, escapes, doubled bool) Tok
 	return l.emitBad()
 }
 
-// continuationStart returns where a string literal closed before i goes on: behind a
-// quote that only white space, -- comments and at least one newline separate
-// from it. It returns 0 if it does not go on.
+// continuationStart returns the offset at which a string literal that ended before i continues, or
+// 0 if it does not. A literal continues after another quote if only white space, -- comments and at
+// least one newline lie in between.
 func (l *Lexer) continuationStart(i int) int {
 	newline := false
 	for i < len(l.Src) {
@@ -336,8 +336,8 @@ func (l *Lexer) scanDollar() Token {
 	return l.emit(TString, i+1+n+len(tag))
 }
 
-// scanNumber reads an integer (with the prefixes and underscores of 16) or a
-// decimal, with or without an exponent.
+// scanNumber reads an integer (with the prefixes and underscores of PostgreSQL 16) or a decimal,
+// with or without an exponent.
 func (l *Lexer) scanNumber() Token {
 	i := l.pos
 	if l.Src[i] == '0' {
@@ -363,8 +363,8 @@ func (l *Lexer) scanNumber() Token {
 	return l.endNumber(TNumber, i)
 }
 
-// radixDigits returns the digits of an integer whose second byte is c, or nothing if
-// c announces no base.
+// radixDigits returns the valid digits after the prefix 0x, 0o or 0b, whose letter is c. It returns
+// "" for any other byte.
 func radixDigits(c byte) string {
 	switch c {
 	case 'x':
@@ -384,8 +384,8 @@ func (l *Lexer) skipDigits(i int) int {
 	return i
 }
 
-// endNumber ends a number or parameter at i, unless an identifier begins there:
-// "trailing junk" since 15, two tokens in 14.
+// endNumber ends a number or parameter at i. It returns TBad if an identifier begins there, which
+// is the error "trailing junk" since PostgreSQL 15 and two tokens in 14.
 func (l *Lexer) endNumber(k Kind, i int) Token {
 	if classes[l.byteAt(i)]&cStart != 0 {
 		l.Junk = true
@@ -394,9 +394,9 @@ func (l *Lexer) endNumber(k Kind, i int) Token {
 	return l.emit(k, i)
 }
 
-// scanOperator reads the longest run of operator characters, less what the rules
-// behind "{operator}" in scan.l take away: a comment that begins in it, and
-// trailing + and - of an operator made of SQL's own characters.
+// scanOperator reads the longest run of operator characters. As the {operator} rule in scan.l does,
+// it stops at the start of a comment, and leaves out trailing + and - if the operator has only
+// standard SQL characters.
 func (l *Lexer) scanOperator() Token {
 	i, foreign := l.pos, false
 	for i < len(l.Src) {
@@ -411,7 +411,7 @@ func (l *Lexer) scanOperator() Token {
 		foreign = foreign || class&cNonSQLOperator != 0
 		i++
 	}
-	if i-l.pos > 2*MaxName { // in no good text, and slow to take apart
+	if i-l.pos > 2*MaxName { // unrealistically long, and slow to split
 		l.Junk = true
 		return l.emitBad()
 	}
@@ -430,9 +430,9 @@ func (l *Lexer) scanOperator() Token {
 // MaxName is the longest name in bytes: NAMEDATALEN less its terminator.
 const MaxName = 63
 
-// Fold appends to dst the name that an identifier, as it is written, stands for:
-// without its double quotes, or with ASCII in lower case. A name too long for a
-// server, which would cut it, becomes the empty name, which nothing has.
+// Fold appends to dst the name that a written identifier stands for: without its double quotes, or
+// with ASCII letters in lower case. It appends nothing for a name that a server would truncate, so
+// that the name matches no object.
 func Fold(dst, written []byte) []byte {
 	quoted := written[0] == '"'
 	if quoted {
@@ -450,7 +450,7 @@ func Fold(dst, written []byte) []byte {
 	for i := 0; i < len(written); i++ {
 		dst = append(dst, written[i])
 		if written[i] == '"' {
-			i++ // its double
+			i++ // skip the second of two quotes
 		}
 	}
 	return dst

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// formatTokens returns the tokens of a text with | between, ! for what is bad.
+// formatTokens returns the tokens of sql separated by "|", with "!" for a TBad.
 func formatTokens(sql string, conforming bool) string {
 	l := Lexer{Src: []byte(sql), Conforming: conforming}
 	var all []string
@@ -113,7 +113,7 @@ func TestKeyword(t *testing.T) {
 	}
 }
 
-// FuzzNext: tokens follow one another, none is empty, and the last is the end.
+// FuzzNext checks that tokens are in order and not empty, and that the last one is TEnd.
 func FuzzNext(f *testing.F) {
 	f.Add([]byte("SELECT 'a''b', $$x$$ FROM \"t\" /* c */ WHERE a <> 1.5 -- d"), true)
 	f.Fuzz(func(t *testing.T, sql []byte, conforming bool) {

@@ -2,11 +2,12 @@ package lex
 
 import "bytes"
 
-// Shape appends to dst what is left of sql when the plain literals are taken out: a zero byte, which
-// no text has, stands for the digits of a number and for all behind the opening quote of a string.
-// Texts of one shape are cut into the same tokens, but for what those literals say, if
-// standard_conforming_strings is on. From the first comment or unusual literal on the text stays
-// as it is. first is where the first literal was, or the end. The shape is no longer than sql.
+// Shape appends sql to dst with its plain literals removed. A zero byte, which sql cannot contain,
+// replaces the digits of a number, and everything after the opening quote of a string. With
+// standard_conforming_strings on, texts with the same shape have the same tokens except for the
+// values of those literals. From the first comment or unusual literal on, the text is copied
+// unchanged. first is the offset of the first removed literal, or len(sql). The shape is no longer
+// than sql.
 func Shape(dst, sql []byte) (shape []byte, first int) {
 	from, first := 0, len(sql)
 	for i := 0; i < len(sql); {
@@ -17,7 +18,7 @@ func Shape(dst, sql []byte) (shape []byte, first int) {
 			break
 		}
 		next := i + 1
-		within := i > 0 && classes[sql[i-1]]&cContinue != 0 // a name, a parameter or another number
+		within := i > 0 && classes[sql[i-1]]&cContinue != 0 // directly after a name, a parameter or a number
 		switch c := sql[i]; {
 		case classes[c]&cDigit != 0:
 			for next < len(sql) && classes[sql[next]]&cDigit != 0 {
@@ -29,7 +30,7 @@ func Shape(dst, sql []byte) (shape []byte, first int) {
 			}
 		case c == '\'':
 			n := bytes.IndexByte(sql[next:], '\'')
-			if within || n < 0 { // a prefix says how it reads
+			if within || n < 0 { // a prefix such as E changes the string's syntax
 				return append(dst, sql[from:]...), first
 			}
 			i++
@@ -41,7 +42,7 @@ func Shape(dst, sql []byte) (shape []byte, first int) {
 			}
 			i += n + 2
 			continue
-		case c == '$' && (next == len(sql) || classes[sql[next]]&cDigit == 0), // what is no parameter may be a string
+		case c == '$' && (next == len(sql) || classes[sql[next]]&cDigit == 0), // may begin a dollar-quoted string
 			c == '-' && next < len(sql) && sql[next] == '-', c == '/' && next < len(sql) && sql[next] == '*':
 			return append(dst, sql[from:]...), first
 		default:

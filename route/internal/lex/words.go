@@ -3,13 +3,13 @@ package lex
 // Word is a keyword, or WNone.
 type Word uint8
 
-// The words that mean something to the classifier.
+// The keywords that the classifier uses.
 const (
 	WNone Word = iota
 
-	// Words reserved in every server from 14 on: never the name of a function, a
-	// table or an alias unless quoted, behind a dot or behind AS.
-	WReserved // of no further interest
+	// These words are reserved in every version from 14 on. They name a function, a table or an
+	// alias only if they are quoted or follow a dot or AS.
+	WReserved // any reserved word without a constant of its own
 	WAll
 	WAnd
 	WArray
@@ -50,8 +50,8 @@ const (
 	WWith
 	lastReserved
 
-	// Words that are keywords in some places only.
-	WBefore // of no further interest: an expression may stand behind it
+	// These words are keywords only in some positions.
+	WBefore // any other keyword that an expression may follow
 	WAbort
 	WAlter
 	WAtomic
@@ -158,8 +158,9 @@ const maxKeyword = len("current_timestamp")
 // Reserved reports whether w can only be a keyword.
 func (w Word) Reserved() bool { return w > WNone && w < lastReserved }
 
-// lookUpKeyword returns the keyword that b, in lower case, is. The reserved words are
-// those pg_get_keywords() calls so in 14 to 18 (system_user is not one in 14).
+// lookUpKeyword returns the Word for b, which must be in lower case, or WNone. The reserved words
+// are those that pg_get_keywords() lists as reserved in all of versions 14 to 18, which excludes
+// system_user.
 func lookUpKeyword(b []byte) Word {
 	switch string(b) {
 	case "analyse", "analyze", "any", "asc", "asymmetric", "both", "cast", "check", "collate",
