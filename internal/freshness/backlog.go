@@ -84,7 +84,8 @@ func (b *backlog) add(oid uint32, c *wal.Commit) {
 		grown += commitSize + len(c.Changes) + len(c.Relations)
 	}
 	a.size += grown
-	if b.size += grown; b.size > maxBacklog {
+	b.size += grown
+	if b.size > maxBacklog {
 		b.reset(c.End)
 	}
 }

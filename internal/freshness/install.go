@@ -55,7 +55,8 @@ func (l Load) Install(m *Map, replayed lsn.LSN) bool {
 		t.reportChange(d, lsn.Position{Timeline: r.timeline, LSN: changed}, change.XID) // without a map, the change could not be recognized earlier
 	}
 	b.last.raise(a.last)
-	if b.outdated = changed > replayed; b.outdated {
+	b.outdated = changed > replayed
+	if b.outdated {
 		b.databaseWide.raise(a.last)
 	} else {
 		b.created = relationSet{}

@@ -87,10 +87,12 @@ func parseRelations(rows [][]string) (relations []relation, err error) {
 		}
 		r := &relations[i]
 		r.class, r.name = relationClass(row[2][0]), row[3]
-		if r.oid, err = parseOID(row[0]); err != nil {
+		r.oid, err = parseOID(row[0])
+		if err != nil {
 			return nil, err
 		}
-		if r.file, err = parseOID(row[1]); err != nil {
+		r.file, err = parseOID(row[1])
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -51,7 +51,8 @@ const (
 // wanted settings.
 func AfterReset(want map[string]string, leader bool) Change {
 	c := Between(nil, want)
-	if c.Reset, c.Light = resetFollower, false; leader {
+	c.Reset, c.Light = resetFollower, false
+	if leader {
 		c.Reset = resetLeader
 	}
 	return c

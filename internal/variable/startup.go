@@ -17,7 +17,8 @@ func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
 		if p.Name == "options" {
 			kept, taken := extractFromOptions(p.Value)
 			if ours = append(ours, taken...); len(taken) > 0 {
-				if p.Value = kept; kept == "" {
+				p.Value = kept
+				if kept == "" {
 					continue
 				}
 			}

@@ -32,33 +32,40 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 	value = strings.TrimSpace(value)
 	switch name {
 	case "consistency":
-		if p.Level = base.Level; value != "" {
+		p.Level = base.Level
+		if value != "" {
 			p.Level, err = placement.ParseLevel(value)
 		}
 	case "fallback":
-		if p.Spent, p.NoFollower = base.Spent, base.NoFollower; value != "" {
+		p.Spent, p.NoFollower = base.Spent, base.NoFollower
+		if value != "" {
 			p.Spent, err = placement.ParseFallback(value)
 			p.NoFollower = p.Spent
 		}
 	case "delivery":
-		if p.Delivery = base.Delivery; value != "" {
+		p.Delivery = base.Delivery
+		if value != "" {
 			p.Delivery, err = placement.ParseDelivery(value)
 		}
 	case "optimistic":
-		if p.Optimistic = base.Optimistic; value != "" {
+		p.Optimistic = base.Optimistic
+		if value != "" {
 			p.Optimistic, err = parseBool(value)
 		}
 	case "lost_write":
-		if p.Lost = base.Lost; value != "" {
+		p.Lost = base.Lost
+		if value != "" {
 			p.Lost, err = placement.ParseLostWrite(value)
 		}
 	case "wait":
-		if p.Wait, p.Waits, p.ShortWait = base.Wait, base.Waits, base.ShortWait; value != "" { // the value applies to every level
+		p.Wait, p.Waits, p.ShortWait = base.Wait, base.Waits, base.ShortWait
+		if value != "" { // the value applies to every level
 			p.Waits, p.ShortWait = [placement.LevelCount]placement.LevelWait{}, false
 			p.Wait, err = parseTime(value)
 		}
 	case "staleness":
-		if p.MaxAge, p.MaxBytes = base.MaxAge, base.MaxBytes; value != "" {
+		p.MaxAge, p.MaxBytes = base.MaxAge, base.MaxBytes
+		if value != "" {
 			p.MaxAge, p.MaxBytes, err = parseStaleness(value)
 		}
 	default:

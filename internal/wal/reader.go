@@ -76,7 +76,8 @@ func (r *reader) read(p []byte) (*record, []byte, error) {
 }
 
 func (r *reader) advance(n uint64) {
-	if r.next += n; r.next&(r.blockSize-1) == 0 {
+	r.next += n
+	if r.next&(r.blockSize-1) == 0 {
 		r.inPage = false
 	}
 }
@@ -99,7 +100,8 @@ func (r *reader) readFragment(p []byte) (*record, int, error) {
 	case r.received < want:
 		return nil, len(p), nil
 	case r.length == 0:
-		if r.length = le.Uint32(r.buffer); r.length < recordHeaderSize {
+		r.length = le.Uint32(r.buffer)
+		if r.length < recordHeaderSize {
 			return nil, 0, corruptAt(r.start, "record length is %d", r.length)
 		}
 		return nil, len(p), nil
@@ -150,7 +152,8 @@ func (r *reader) readPageHeader(p []byte) (int, error) {
 	}
 	n := copy(header[r.pageHeaderLen:], p)
 	r.next += uint64(n)
-	if r.pageHeaderLen += n; r.pageHeaderLen < len(header) {
+	r.pageHeaderLen += n
+	if r.pageHeaderLen < len(header) {
 		return n, nil
 	}
 	r.pageHeaderLen, r.inPage = 0, true
@@ -162,7 +165,8 @@ func (r *reader) beginPage(header []byte, address uint64) error {
 	magic, flags, remaining := le.Uint16(header), le.Uint16(header[2:]), le.Uint32(header[16:])
 	first := r.format == nil
 	if first && magic != 0 {
-		if r.format = findFormat(magic); r.format == nil {
+		r.format = findFormat(magic)
+		if r.format == nil {
 			return &VersionError{Magic: magic}
 		}
 	}

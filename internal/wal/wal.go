@@ -119,7 +119,8 @@ func NewDecoder(c Config) (*Decoder, error) {
 func (d *Decoder) Write(p []byte, commit func(*Commit)) error {
 	for len(p) > 0 && d.err == nil {
 		var rec *record
-		if rec, p, d.err = d.reader.read(p); rec == nil {
+		rec, p, d.err = d.reader.read(p)
+		if rec == nil {
 			continue
 		}
 		if c := d.tracker.apply(rec, d.reader.format); c != nil {

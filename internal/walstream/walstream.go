@@ -97,7 +97,8 @@ func (s *Stream) Enable(on bool) {
 	if on && !s.mu.enabled {
 		s.mu.status = Status{State: Connecting}
 	}
-	if s.mu.enabled = on; !on && s.mu.cancel != nil {
+	s.mu.enabled = on
+	if !on && s.mu.cancel != nil {
 		s.mu.cancel(errDisabled)
 	}
 	select {
