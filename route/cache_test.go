@@ -55,11 +55,11 @@ func FuzzKnown(f *testing.F) {
 		Classify(one, true, c) // a shape is cached on its second use
 		want, _ := classifyUncached(other, true, c)
 		if got := Classify(other, true, c); got != want {
-			t.Errorf("%q behind %q:\n%+v, want\n%+v", other, one, got, want)
+			t.Errorf("%q after %q:\n%+v, want\n%+v", other, one, got, want)
 		}
 		_, _, explained := Explained(other, true)
 		if c.KnowsMere(other, nil) && (want.Kind != Read || !Mere(nil, &want) || explained || slices.ContainsFunc(Comments(other, true), mentionsProxy)) {
-			t.Errorf("%q is taken for a mere read: %+v", other, want)
+			t.Errorf("%q is cached as a simple read: %+v", other, want)
 		}
 	})
 }
@@ -74,7 +74,7 @@ func TestKnowsMere(t *testing.T) {
 	} {
 		c := c.Clone()
 		if c.KnowsMere([]byte(sql), nil) {
-			t.Errorf("%q is known before it was read", sql)
+			t.Errorf("%q is cached before it was classified", sql)
 		}
 		Classify([]byte(sql), true, c)
 		Classify([]byte(sql), true, c)

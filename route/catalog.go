@@ -266,7 +266,7 @@ func (b *builder) addRow(row []string) error {
 	case "inherits", "cascades", "uses", "signature", "operand", "carries", "cast", "support":
 		b.links = append(b.links, row)
 	default:
-		return fmt.Errorf("catalog: row about %q", row[colKind])
+		return fmt.Errorf("catalog: unknown row kind %q", row[colKind])
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 	}
 	part := ask([]string{"pg_class"})
 	if !part.Has("pg_class") || part.Has("pg_type") {
-		t.Fatal("it is not the catalog that was asked for")
+		t.Fatal("the partial catalog does not have exactly the requested relations")
 	}
 	first, rounds := part, 0
 	for _, file := range scriptFiles(t) {
@@ -59,7 +59,7 @@ func testParts(t *testing.T, conn *pgconn.PgConn) {
 		}
 	}
 	if rounds < 10 {
-		t.Errorf("relations were asked for %d times only", rounds)
+		t.Errorf("relations were fetched only %d times", rounds)
 	}
 }
 

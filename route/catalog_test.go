@@ -139,7 +139,7 @@ func TestSettledQueries(t *testing.T) {
 			b.queries[i].seen = 0
 		}
 		if b.propagateOnce(); b.changed {
-			t.Errorf("all read again, more became known of %q", b.changedNames[b.queries[0].seen:])
+			t.Errorf("classifying all queries again changed the effects of %q", b.changedNames[b.queries[0].seen:])
 		}
 	}
 }

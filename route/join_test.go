@@ -35,7 +35,7 @@ func TestJoin(t *testing.T) {
 		for _, both := range []Class{Join(one, other), Join(other, one), Join(one, one)} {
 			got := reflect.ValueOf(both).Field(i)
 			if !both.Multi || both.Kind != Write || both.Reason != ReasonMultiple {
-				t.Errorf("%s: %+v is no class of several statements", name, both)
+				t.Errorf("%s: %+v is not a class of several statements", name, both)
 			}
 			if _, exempt := unmergedFields[name]; !exempt && !got.Equal(set) {
 				t.Errorf("%s: joined it is %v, not %v", name, got, set)

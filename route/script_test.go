@@ -15,7 +15,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-var rewrite = flag.Bool("rewrite", false, "write what is found into testdata instead of comparing")
+var rewrite = flag.Bool("rewrite", false, "write the results to testdata instead of comparing them")
 
 // example is one statement of a script. A script is a list of statements separated by empty lines,
 // each followed by its expected class in lines that begin with =>. Lines that begin with # before a

@@ -16,7 +16,7 @@ func TestEqualCatalogsAreShared(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := route.Classify([]byte("select from t"), true, c).Kind; got != want {
-			t.Errorf("by %q it is a %v, want %v", rows, got, want)
+			t.Errorf("with rows %q the kind is %v, want %v", rows, got, want)
 		}
 		return c
 	}
@@ -26,15 +26,15 @@ func TestEqualCatalogsAreShared(t *testing.T) {
 	load([][]string{{"relation", "t", "n", "", ""}, rows[1]}, route.Write) // the same values in different columns
 	slices.Reverse(rows)
 	if again := load(rows, route.Read); again == first || again.Builtin() == first.Builtin() {
-		t.Error("two loads cannot be told apart")
+		t.Error("two loads returned the same pointer")
 	}
 	if shared == nil || findCachedCatalog(digestOf(rows)) != shared {
-		t.Error("it was worked out twice")
+		t.Error("the catalog was built twice")
 	}
 	for i := range maxCachedCatalogs {
 		load([][]string{{"relation", strconv.Itoa(i), "", "", ""}}, route.Write)
 	}
 	if findCachedCatalog(digestOf(rows)) != nil {
-		t.Errorf("it is kept behind %d others", maxCachedCatalogs)
+		t.Errorf("the catalog is still cached after %d others", maxCachedCatalogs)
 	}
 }

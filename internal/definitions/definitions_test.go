@@ -16,7 +16,7 @@ func TestNoLoadWithoutLogin(t *testing.T) {
 	d := k.Database("there_is_none")
 	d.startFullLoad()
 	if d.mu.loading {
-		t.Error("is being loaded")
+		t.Error("a load started without a login")
 	}
 }
 
@@ -42,7 +42,7 @@ func TestLogins(t *testing.T) {
 		l.drop(backend.Login{User: want})
 	}
 	if !l.add(backend.Login{User: "a", Password: "new"}) {
-		t.Error("the first one after all were refused is not the first")
+		t.Error("add did not report an empty set after all logins were dropped")
 	}
 	l.drop(backend.Login{User: "a"})
 	expect("anew")

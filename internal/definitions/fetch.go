@@ -97,7 +97,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 		return nil, err
 	}
 	if len(rows) != 1 || len(rows[0]) != 3 {
-		return nil, errors.New("the server does not know its own database")
+		return nil, errors.New("the current database was not found in pg_database")
 	}
 	if !present.IsZero() {
 		at, err := lsn.Parse(rows[0][0])
@@ -181,5 +181,5 @@ func usableFollower(v *topology.View, accept func(*topology.Node, *topology.View
 
 var (
 	errNoNode = errors.New("no node is usable")
-	errBehind = errors.New("no follower has come as far as the leader")
+	errBehind = errors.New("no follower has replayed up to the leader's position")
 )

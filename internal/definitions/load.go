@@ -76,13 +76,13 @@ func (d *Database) loadLoop() {
 		p, err := d.keeper.fetchCatalog(login, try, &w)
 		switch {
 		case err == nil && warned:
-			d.keeper.o.Log.Info("functions and relations can be looked up again", "database", d.name)
+			d.keeper.o.Log.Info("catalog loaded after earlier failures", "database", d.name)
 			fallthrough
 		case err == nil:
 			try, warned = 0, false
 		case try >= triesPerLeaderTry && !warned && d.keeper.ctx.Err() == nil && !isDatabaseMissing(err):
 			warned = true
-			d.keeper.o.Log.Warn("functions and relations could not be looked up: everything goes to the leader meanwhile",
+			d.keeper.o.Log.Warn("could not load the catalog; reads of tables may run on the leader until a load succeeds",
 				"database", d.name, "user", login.User, "error", err)
 		}
 		done = d.finishLoad(p, err, loadAttempt{load, try, login, time.Since(start), w.base == nil, len(w.xids)})

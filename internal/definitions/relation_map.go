@@ -70,7 +70,7 @@ func (d *Database) runMapper() {
 			}
 			if failures >= triesPerLeaderTry && !warned && !isDatabaseMissing(err) && k.ctx.Err() == nil {
 				warned = true
-				k.o.Log.Warn("the list of tables could not be loaded from a follower: reads wait for all commits meanwhile",
+				k.o.Log.Warn("could not load the list of tables from a follower; reads wait for all commits until a load succeeds",
 					"database", d.name, "user", login.User, "error", err)
 			}
 		}
@@ -140,7 +140,7 @@ func (k *Keeper) queryMap(ctx context.Context, follower int, login backend.Login
 		return nil, 0, err
 	}
 	if len(rows) != 1 || len(rows[0]) != 1 {
-		return nil, 0, fmt.Errorf("unexpected answer to the query for the replay position: %.40q", rows)
+		return nil, 0, fmt.Errorf("unexpected result of the query for the replay LSN: %.40q", rows)
 	}
 	replayed, err := lsn.Parse(rows[0][0])
 	if err != nil {

@@ -77,7 +77,7 @@ func (d *Database) refresh() {
 	}
 }
 
-var errNotVisible = errors.New("the leader does not show the last catalog change yet")
+var errNotVisible = errors.New("the last catalog change is not yet visible on the leader")
 
 // awaitVisible waits briefly until the given transactions have ended on the leader. The stream
 // shows a commit as soon as it is flushed, but snapshots on the leader show it only after the

@@ -29,7 +29,7 @@ func TestSystemViews(t *testing.T) {
 	}
 	run("CREATE SEQUENCE s; CREATE VIEW own AS SELECT 1")
 	if digestOf(run(route.CatalogQuery)) != digestOf(append(run(route.RestQuery), run(route.SystemViewsQuery)...)) {
-		t.Error("the two parts are not the whole")
+		t.Error("RestQuery and SystemViewsQuery together differ from CatalogQuery")
 	}
 
 	cachedSystemViews.Store(nil)
@@ -52,7 +52,7 @@ func TestSystemViews(t *testing.T) {
 		p, err := loadWhole(ask)
 		pgtest.Must(t, err)
 		if kind := route.Classify([]byte("TABLE pg_group"), true, p.catalog).Kind; kind != step.kind || written != step.written {
-			t.Errorf("after %q: %v, written out %d times; want %v, %d", step.before, kind, written, step.kind, step.written)
+			t.Errorf("after %q: %v, fetched %d times; want %v, %d", step.before, kind, written, step.kind, step.written)
 		}
 	}
 }

@@ -52,7 +52,7 @@ func LoadMap(query func(sql string) ([][]string, error)) (*Map, error) {
 		return nil, err
 	}
 	if len(rows) != 1 || len(rows[0]) != 1 {
-		return nil, fmt.Errorf("unexpected answer to the query for the database's OID: %.40q", rows)
+		return nil, fmt.Errorf("unexpected result of the query for the database's OID: %.40q", rows)
 	}
 	oid, err := parseOID(rows[0][0])
 	if err != nil {

@@ -102,7 +102,7 @@ func (w *simulation) checkLoss() {
 	before := w.session
 	fate, _ := w.session.Check(&w.view, true)
 	if before.Sound(&w.view) && (fate != Kept || w.session != before) {
-		panic(fmt.Sprintf("%+v is called sound, and Check makes %+v of it", before, w.session))
+		panic(fmt.Sprintf("%+v had nothing to report, but the check for loss changed it to %+v", before, w.session))
 	}
 	if fate != Kept {
 		w.dropLost()
@@ -211,7 +211,7 @@ func TestNeverStale(t *testing.T) {
 		}
 	}
 	if found < 50 {
-		t.Errorf("the control: only %d of 100 careless sessions were answered wrongly", found)
+		t.Errorf("negative control: only %d of 100 sessions that skip resolving got a stale read", found)
 	}
 }
 
@@ -225,10 +225,10 @@ func TestRestart(t *testing.T) {
 		{Role: topology.RoleFollower, Watched: 20, Sampled: 21, Position: lsn.Position{Timeline: 1, LSN: 68}},
 	}}
 	if m.Settle(v, true) {
-		t.Errorf("settled at %v", m.Token())
+		t.Errorf("resolved to %v without a valid sample", m.Token())
 	}
 	v.Nodes[0].Sampled = 11
 	if !m.Settle(v, true) || m.Token().LSN != 80 {
-		t.Errorf("the leader tells %v", m.Token())
+		t.Errorf("the token from the leader's sample is %v, want LSN 80", m.Token())
 	}
 }

@@ -122,7 +122,7 @@ func TestUnknownAge(t *testing.T) {
 func TestAllFollowersLagBeyond(t *testing.T) {
 	for wait, want := range map[time.Duration]bool{50 * time.Millisecond: true, 100 * time.Millisecond: false} {
 		if got := placement.Hopeless(newTestView(), placement.Ask{Stay: -1}, wait); got != want {
-			t.Errorf("waiting %v is hopeless: %v", wait, got)
+			t.Errorf("all followers lag by more than %v: %v", wait, got)
 		}
 	}
 }

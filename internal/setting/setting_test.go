@@ -20,22 +20,22 @@ func TestDiff(t *testing.T) {
 		change     Change
 	}{
 		{"nothing to do", values{"geqo": "off"}, values{"geqo": "off"}, Change{Light: true}},
-		{"one goes, one comes", values{"geqo": "off"}, values{"timezone": "UTC"}, Change{Commands: []string{`RESET "geqo"`, `SET "timezone" TO 'UTC'`}}},
+		{"one reset, one set", values{"geqo": "off"}, values{"timezone": "UTC"}, Change{Commands: []string{`RESET "geqo"`, `SET "timezone" TO 'UTC'`}}},
 		{"the encoding by itself", nil, values{"client_encoding": "LATIN1"}, Change{Encoding: `SET "client_encoding" TO 'LATIN1'`}},
 		{"a custom setting", nil, values{"app.user": "7"}, Change{Commands: []string{`SET "app"."user" TO '7'`}, Light: true}},
 		{
-			"the inner role goes first, the outer one comes first",
+			"both role settings change",
 			values{"role": "a", "session_authorization": "b"},
 			values{"role": "c", "session_authorization": "d"},
 			Change{Commands: []string{"RESET session_authorization", "RESET role", `SET "session_authorization" TO 'd'`, `SET "role" TO 'c'`}},
 		},
 		{
-			"a new user takes the role away",
+			"a new session user resets the role",
 			values{"role": "a"},
 			values{"role": "a", "session_authorization": "d"},
 			Change{Commands: []string{"RESET role", `SET "session_authorization" TO 'd'`, `SET "role" TO 'a'`}},
 		},
-		{"what SET does not take", values{"server_version": "15"}, values{"transaction_isolation": "serializable"}, Change{Light: true}},
+		{"parameters that cannot be set", values{"server_version": "15"}, values{"transaction_isolation": "serializable"}, Change{Light: true}},
 		{"lists as they are", nil, values{"search_path": `"$user", public`}, Change{Commands: []string{`SELECT pg_catalog.set_config('search_path', '"$user", public', false)`}, Light: true}},
 		{"quotes", nil, values{"application_name": `it's a \`}, Change{Commands: []string{`SET "application_name" TO E'it''s a \\'`}, Light: true}},
 	} {
@@ -136,9 +136,9 @@ func TestParserSettingsKey(t *testing.T) {
 		return func(name string) (string, bool) { value, ok := values[name]; return value, ok }
 	}
 	if m := Meaning(of(map[string]string{"array_nulls": "on", "geqo": "off"})); m != "" {
-		t.Errorf("the usual means %q", m)
+		t.Errorf("common values give the key %q", m)
 	}
 	if a, b := Meaning(of(map[string]string{"role": "a"})), Meaning(of(map[string]string{"role": "b"})); a == b {
-		t.Errorf("both roles mean %q", a)
+		t.Errorf("both roles give the key %q", a)
 	}
 }

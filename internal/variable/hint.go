@@ -80,6 +80,6 @@ func parseComment(comment string) ([]Assignment, error) {
 func invalidHintError(comment string) error {
 	return &wire.Error{
 		Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid hint \"%s\"", strings.TrimSpace(comment)),
-		Hint: "Write it like /* lsnproxy: consistency=eventual, wait=50ms */.",
+		Hint: "Use the form /* lsnproxy: consistency=eventual, wait=50ms */.",
 	}
 }

@@ -43,7 +43,7 @@ func parseStaleness(text string) (age time.Duration, bytes uint64, err error) {
 		}
 		n, ok := parseWithUnit(part, sizeUnits)
 		if !ok || bytes != 0 {
-			return 0, 0, fmt.Errorf("must be a time such as 500ms, a size such as 16MB, or one of each with a comma between")
+			return 0, 0, fmt.Errorf("must be a time such as 500ms, a size such as 16MB, or both separated by a comma")
 		}
 		bytes = max(uint64(n), 1)
 	}

@@ -75,7 +75,7 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 	if err != nil {
 		return p, &wire.Error{
 			Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.%s\": \"%s\"", name, value),
-			Hint: "It " + err.Error() + ".",
+			Hint: "The value " + err.Error() + ".",
 		}
 	}
 	return p, nil

@@ -126,7 +126,7 @@ func queryNumbers(ctx context.Context, line *backend.Line, sql string, count int
 		return nil, err
 	}
 	if len(rows) != 1 || len(rows[0]) != count {
-		return nil, fmt.Errorf("unexpected answer from the leader: %.40q", rows)
+		return nil, fmt.Errorf("unexpected query result from the leader: %.40q", rows)
 	}
 	numbers := make([]uint64, count)
 	for i, text := range rows[0] {

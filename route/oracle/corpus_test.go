@@ -21,7 +21,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-var corpusFlag = flag.String("corpus", "", "a folder with further SQL files; see corpus.sh")
+var corpusFlag = flag.String("corpus", "", "directory with additional SQL files; see corpus.sh")
 
 // maxText bounds the length of texts for the parser, which overflows its stack on texts that nest a
 // few thousand levels deep.

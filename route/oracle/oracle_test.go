@@ -19,8 +19,8 @@ import (
 // The default seed is fixed, so that a failure is caused by a change of the code. make torture uses
 // other seeds.
 var (
-	seed  = flag.Uint64("seed", 1, "of what is generated; 0: another each time")
-	count = flag.Int("each", 20_000, "how many each test generates")
+	seed  = flag.Uint64("seed", 1, "random seed; 0 chooses a new seed for each run")
+	count = flag.Int("each", 20_000, "number of statements that each test generates")
 )
 
 // tally counts the outcomes of the checked texts.
@@ -43,7 +43,7 @@ func (y *tally) report(t *testing.T, floor float64) {
 	lost := 0
 	for reason, n := range y.lost {
 		lost += n
-		t.Logf("lost %6d: %v, such as %.250q", n, reason, y.example[reason])
+		t.Logf("missed %6d: %v, such as %.250q", n, reason, y.example[reason])
 	}
 	found := 1 - float64(lost)/float64(max(1, y.reads))
 	t.Logf("%d texts, %d valid, %d reads, of which %.2f%% found", y.texts, y.valid, y.reads, 100*found)

@@ -122,7 +122,7 @@ func (j *judge) objection(tree *pg.ParseResult) string {
 	case *pg.Node_SelectStmt:
 	case *pg.Node_ExplainStmt:
 		if _, ok := n.ExplainStmt.Query.Node.(*pg.Node_SelectStmt); !ok {
-			return "explains something else than a query"
+			return "explains a statement that is not a query"
 		}
 	case *pg.Node_CopyStmt:
 		if c := n.CopyStmt; c.IsFrom || c.IsProgram || c.Filename != "" {

@@ -124,14 +124,14 @@ func FuzzNext(f *testing.F) {
 		for end := int32(0); ; {
 			token := l.Next()
 			if token.From < end || token.To < token.From || int(token.To) > len(sql) {
-				t.Fatalf("token %v behind %d", token, end)
+				t.Fatalf("token %v after offset %d", token, end)
 			}
 			switch token.Kind {
 			case TEnd:
 				return
 			case TBad:
 				if next := l.Next(); next.Kind != TEnd {
-					t.Fatalf("%v behind what is bad", next)
+					t.Fatalf("%v after a TBad token", next)
 				}
 				return
 			}
