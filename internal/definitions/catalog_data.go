@@ -48,12 +48,12 @@ const largePgClassBytes = 2 << 20
 type queryFunc func(sql string) ([][]string, error)
 
 // loadWhole loads the whole catalog.
-func loadWhole(ask queryFunc) (*catalogData, error) {
-	views, err := loadSystemViews(ask)
+func loadWhole(query queryFunc) (*catalogData, error) {
+	views, err := loadSystemViews(query)
 	if err != nil {
 		return nil, err
 	}
-	rows, err := ask(route.RestQuery)
+	rows, err := query(route.RestQuery)
 	if err != nil {
 		return nil, err
 	}
@@ -65,21 +65,21 @@ func loadWhole(ask queryFunc) (*catalogData, error) {
 
 // loadByName loads the functions, operators and types, the list of ordinary tables, and then the
 // relations that names returns.
-func loadByName(ask queryFunc, names func() []string) (*catalogData, error) {
-	rows, err := ask(route.FunctionsQuery)
+func loadByName(query queryFunc, names func() []string) (*catalogData, error) {
+	rows, err := query(route.FunctionsQuery)
 	if err != nil {
 		return nil, err
 	}
-	tables, err := ask(route.TablesQuery)
+	tables, err := query(route.TablesQuery)
 	if err != nil && !isEncodingError(err) { // without the list, each table is fetched by name
 		return nil, err
 	}
-	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(ask, names())
+	return (&catalogData{rows: rows, tables: route.NewTables(tables), tablesDigest: digestOf(tables)}).addRelations(query, names())
 }
 
 // addRelations returns a copy of p that also has the named relations and those that they depend on.
 // It loads the whole catalog instead if a name cannot be converted to the database's encoding.
-func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData, error) {
+func (p *catalogData) addRelations(query queryFunc, names []string) (*catalogData, error) {
 	more := &catalogData{load: p.load, rows: slices.Clip(p.rows), asked: maps.Clone(p.asked), tables: p.tables, tablesDigest: p.tablesDigest}
 	if more.asked == nil {
 		more.asked = make(map[string]struct{})
@@ -91,10 +91,10 @@ func (p *catalogData) addRelations(ask queryFunc, names []string) (*catalogData,
 			return known || !utf8.ValidString(name) // no relation has a name that is invalid UTF-8
 		})
 		if len(names) > 0 {
-			rows, err := ask(route.RelationsQuery(names))
+			rows, err := query(route.RelationsQuery(names))
 			switch {
 			case isEncodingError(err):
-				return loadWhole(ask)
+				return loadWhole(query)
 			case err != nil:
 				return nil, err
 			}

@@ -44,12 +44,12 @@ func (k *Keeper) fetchCatalog(login backend.Login, try int, w *loadRequest) (*ca
 		candidate = replaysPromptly
 	}
 	if usableFollower(v, candidate) != placement.NoNode && (try%triesPerLeaderTry != 0 || v.Leader == topology.NoLeader) {
-		present := k.sampleLeaderPosition(ctx)
+		required := k.sampleLeaderPosition(ctx)
 		if v.History.Contains(w.after) { // otherwise a failover has lost the change
-			present = lsn.Later(present, w.after)
+			required = lsn.Later(required, w.after)
 		}
-		if follower := k.awaitReplay(ctx, present); follower != placement.NoNode {
-			return k.fetchFromNode(ctx, follower, login, present, w)
+		if follower := k.awaitReplay(ctx, required); follower != placement.NoNode {
+			return k.fetchFromNode(ctx, follower, login, required, w)
 		}
 		if v = k.o.Board.View(); !w.urgent || v.Leader == topology.NoLeader {
 			return nil, errBehind
@@ -80,9 +80,9 @@ type loadRequest struct {
 	xids   []uint32     // transactions that changed the catalog since the last load
 }
 
-// fetchFromNode loads the catalog from one node. It returns errBehind if present is not zero and
+// fetchFromNode loads the catalog from one node. It returns errBehind if required is not zero and
 // the node has not replayed up to it.
-func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, present lsn.Position, w *loadRequest) (*catalogData, error) {
+func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Login, required lsn.Position, w *loadRequest) (*catalogData, error) {
 	v := k.o.Board.View()
 	login.Verify = k.o.Watch.Verifier(node)
 	line, err := backend.Open(ctx, v.Nodes[node].Address, login)
@@ -91,22 +91,22 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 	}
 	defer line.Close()
 	line.Long()
-	ask := func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }
-	rows, err := ask(nodeStateQuery)
+	query := func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }
+	rows, err := query(nodeStateQuery)
 	if err != nil {
 		return nil, err
 	}
 	if len(rows) != 1 || len(rows[0]) != 3 {
 		return nil, errors.New("the current database was not found in pg_database")
 	}
-	if !present.IsZero() {
+	if !required.IsZero() {
 		at, err := lsn.Parse(rows[0][0])
-		if err != nil || !v.History.Covers(lsn.Position{Timeline: v.Nodes[node].Position.Timeline, LSN: at}, present) {
+		if err != nil || !v.History.Covers(lsn.Position{Timeline: v.Nodes[node].Position.Timeline, LSN: at}, required) {
 			return nil, errBehind
 		}
 	}
 	if rows[0][0] == "" { // no replay LSN: the node is the leader
-		if err := awaitVisible(ctx, ask, w.xids); err != nil {
+		if err := awaitVisible(ctx, query, w.xids); err != nil {
 			return nil, err
 		}
 	}
@@ -116,11 +116,11 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 	case err != nil:
 		return nil, err
 	case w.base != nil:
-		return w.base.addRelations(ask, w.names())
+		return w.base.addRelations(query, w.names())
 	case size < largePgClassBytes:
-		return loadWhole(ask)
+		return loadWhole(query)
 	default:
-		return loadByName(ask, w.names)
+		return loadByName(query, w.names)
 	}
 }
 
@@ -129,11 +129,11 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	begun := topology.Now()
 	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
-	present, ok := memory.LeaderAt(k.o.Board.View(), begun)
+	required, ok := memory.LeaderAt(k.o.Board.View(), begun)
 	if !ok {
 		return lsn.Position{}
 	}
-	return present
+	return required
 }
 
 // awaitReplay waits up to catchUpTimeout until a usable follower has replayed up to at. It returns

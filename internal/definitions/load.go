@@ -68,8 +68,8 @@ func (d *Database) loadLoop() {
 		d.mu.started++
 		login, load, w := d.chooseLoginLocked(), d.mu.started, loadRequest{names: d.requestedNames, urgent: d.catalog.Load() == nil}
 		w.after, w.xids = d.mu.streamed.beginLoad()
-		if known := d.mu.data; known != nil && known.asked != nil && known.load >= d.mu.nextFullLoad {
-			w.base = known
+		if base := d.mu.data; base != nil && base.asked != nil && base.load >= d.mu.nextFullLoad {
+			w.base = base
 		}
 		d.mu.Unlock()
 		start := time.Now()

@@ -82,7 +82,7 @@ var errNotVisible = errors.New("the last catalog change is not yet visible on th
 // awaitVisible waits briefly until the given transactions have ended on the leader. The stream
 // shows a commit as soon as it is flushed, but snapshots on the leader show it only after the
 // synchronous standbys have confirmed it. A transaction holds the lock on its own ID until then.
-func awaitVisible(ctx context.Context, ask queryFunc, xids []uint32) error {
+func awaitVisible(ctx context.Context, query queryFunc, xids []uint32) error {
 	if len(xids) == 0 {
 		return nil
 	}
@@ -92,7 +92,7 @@ func awaitVisible(ctx context.Context, ask queryFunc, xids []uint32) error {
 	}
 	sql := "SELECT 1 FROM pg_catalog.pg_locks WHERE granted AND transactionid OPERATOR(pg_catalog.=) ANY ('{" + strings.Join(list, ",") + "}'::pg_catalog.xid[])"
 	for pause := time.Millisecond; pause < catchUpTimeout; pause *= 2 {
-		if running, err := ask(sql); err != nil || len(running) == 0 {
+		if running, err := query(sql); err != nil || len(running) == 0 {
 			return err
 		}
 		sleep(ctx, pause)

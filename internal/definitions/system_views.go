@@ -25,8 +25,8 @@ var cachedSystemViews atomic.Pointer[systemViewRows]
 
 // loadSystemViews returns the result of route.SystemViewsQuery, from the cache if possible. The
 // caller must not modify it.
-func loadSystemViews(ask queryFunc) ([][]string, error) {
-	marks, err := ask(systemViewsVersionQuery) // runs first, so that a change after this query is noticed by the next load
+func loadSystemViews(query queryFunc) ([][]string, error) {
+	marks, err := query(systemViewsVersionQuery) // runs first, so that a change after this query is noticed by the next load
 	if err != nil {
 		return nil, err
 	}
@@ -34,7 +34,7 @@ func loadSystemViews(ask queryFunc) ([][]string, error) {
 	if last := cachedSystemViews.Load(); last != nil && last.version == of {
 		return last.rows, nil
 	}
-	rows, err := ask(route.SystemViewsQuery)
+	rows, err := query(route.SystemViewsQuery)
 	if err == nil {
 		cachedSystemViews.Store(&systemViewRows{of, rows})
 	}

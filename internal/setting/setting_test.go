@@ -99,15 +99,15 @@ func parseAssignment(sql string) (name, value string, sets bool) {
 func TestParseValueField(t *testing.T) {
 	for _, c := range []struct {
 		field, name, value string
-		told               bool
+		hasValue           bool
 	}{
 		{"DateStyle=49534f", "datestyle", "ISO", true},
 		{"app.user=", "app.user", "", true},
 		{"geqo", "geqo", "", false},
 		{"geqo=4", "geqo", "", false},
 	} {
-		if name, value, told := Answer(c.field); name != c.name || value != c.value || told != c.told {
-			t.Errorf("%q: %q, %q, %v", c.field, name, value, told)
+		if name, value, hasValue := Answer(c.field); name != c.name || value != c.value || hasValue != c.hasValue {
+			t.Errorf("%q: %q, %q, %v", c.field, name, value, hasValue)
 		}
 	}
 }
