@@ -26,9 +26,12 @@ type entry struct {
 	open    bool        // from this host nothing is asked for
 }
 
-// explainUser says how a user logs in from this host, and what is missing for it.
-func (c *config) explainUser(w io.Writer, user string) error {
-	e, err := c.entryOf(user)
+// loginChecker predicts the outcome of a login under a configuration.
+type loginChecker struct{ *config }
+
+// CheckLogin says how a user logs in from this host, and what is missing for it.
+func CheckLogin(w io.Writer, c *config, user string) error {
+	e, err := loginChecker{c}.entryOf(user)
 	if err != nil {
 		return err
 	}
@@ -47,14 +50,16 @@ func (c *config) explainUser(w io.Writer, user string) error {
 }
 
 // entryOf goes the way of a login (session/auth.go).
-func (c *config) entryOf(user string) (entry, error) {
+func (c loginChecker) entryOf(user string) (entry, error) {
 	method, says, err := c.findMethod(user)
 	if err != nil {
 		return entry{}, err
 	}
 	d, listed := c.findDatabase(c.Monitor.Database)
 	listedOnly := c.Auth.ListedUsersOnly
-	replace(&listedOnly, d.ListedUsersOnly)
+	if d.ListedUsersOnly != nil {
+		listedOnly = *d.ListedUsersOnly
+	}
 	switch {
 	case listedOnly && !c.isListedUser(user):
 		return entry{missing: "an entry in users or in auth.file (listed_users_only)"}, nil
@@ -99,7 +104,7 @@ func (c *config) entryOf(user string) (entry, error) {
 
 // findMethod returns the method for a client on 127.0.0.1 in the monitor's database, and the key
 // or the line that decides it.
-func (c *config) findMethod(user string) (method auth.Method, says string, err error) {
+func (c loginChecker) findMethod(user string) (method auth.Method, says string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
 	if required, ok := auth.Choose(c.Auth.rules(), conn); ok {
 		return required.Method, "auth.rules", nil
@@ -121,7 +126,7 @@ func (c *config) findMethod(user string) (method auth.Method, says string, err e
 
 // checkEnvironment implements auth.Environment for a client on 127.0.0.1.
 type checkEnvironment struct {
-	c    *config
+	c    loginChecker
 	user string
 }
 
@@ -142,14 +147,14 @@ func (e checkEnvironment) Roles() ([]string, error) {
 	return session.Memberships(ctx, node, backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: e.c.Servers.options()}, e.user)
 }
 
-func (c *config) isListedUser(user string) bool {
+func (c loginChecker) isListedUser(user string) bool {
 	secrets, _ := c.Auth.secrets() // the configuration has been checked
 	_, inFile := secrets[user]
 	return inFile || slices.ContainsFunc(c.Users, func(u userConfig) bool { return u.Name == user })
 }
 
 // trySecret has a server say whether what a proof tells opens it.
-func (c *config) trySecret(e *entry, node, user string, role session.Role, method auth.Method) {
+func (c loginChecker) trySecret(e *entry, node, user string, role session.Role, method auth.Method) {
 	name := identifier(user)
 	asked, refusal := c.enter(node, user)
 	// What the proxy itself may be known by does not count: its process, its certificate.
@@ -168,10 +173,10 @@ func (c *config) trySecret(e *entry, node, user string, role session.Role, metho
 }
 
 // inquire asks the first server that answers.
-func (c *config) inquire(user string) (node string, role session.Role, err error) {
+func (c loginChecker) inquire(user string) (node string, role session.Role, err error) {
 	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.options()}
 	found := meanings{log: slog.New(slog.DiscardHandler)}
-	servers, trouble := found.servers(context.Background(), c)
+	servers, trouble := found.servers(context.Background(), c.config)
 	for _, node := range servers {
 		ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 		role, err := session.Inquire(ctx, node, login, c.Auth.Lookup, user)
@@ -185,7 +190,7 @@ func (c *config) inquire(user string) (node string, role session.Role, err error
 }
 
 // bySecret is the way for passwords that the proxy can check.
-func (c *config) bySecret(node, user string, role session.Role, method auth.Method) (entry, error) {
+func (c loginChecker) bySecret(node, user string, role session.Role, method auth.Method) (entry, error) {
 	configured, where, err := c.secretOf(user)
 	if err != nil {
 		return entry{}, err
@@ -224,7 +229,7 @@ func rehash(name string) string {
 }
 
 // secretOf is what the configuration has of a user's password, and where.
-func (c *config) secretOf(user string) (v auth.Verifier, where string, err error) {
+func (c loginChecker) secretOf(user string) (v auth.Verifier, where string, err error) {
 	secrets, err := c.Auth.secrets()
 	if err != nil {
 		return v, "", err
@@ -243,7 +248,7 @@ func (c *config) secretOf(user string) (v auth.Verifier, where string, err error
 }
 
 // unreadable is the way where neither the configuration nor the servers tell of a password.
-func (c *config) unreadable(method auth.Method) entry {
+func (c loginChecker) unreadable(method auth.Method) entry {
 	grant := "in " + c.Monitor.Database + ": GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + identifier(c.Monitor.User)
 	if c.Auth.Lookup == "off" {
 		grant = "auth.lookup: auto"
@@ -259,7 +264,7 @@ func (c *config) unreadable(method auth.Method) entry {
 }
 
 // inClear is the way for passwords that only a server can judge.
-func (c *config) inClear() entry {
+func (c loginChecker) inClear() entry {
 	e := entry{way: "with a password in clear, over TLS or from this host", against: "what a server says that asks for it", tells: auth.Password}
 	if len(c.TLS.pairs()) == 0 && !loopback(c.Listen) {
 		e.missing = "tls.cert_file and tls.key_file, so that clients know to whom they tell it"
@@ -269,7 +274,7 @@ func (c *config) inClear() entry {
 
 // opener is what is missing for the proxy to log in to a server as somebody who gives it nothing
 // that opens one.
-func (c *config) opener(node, user string) string {
+func (c loginChecker) opener(node, user string) string {
 	if configured, _, _ := c.secretOf(user); configured.Method() == auth.Password {
 		return ""
 	}
@@ -281,7 +286,7 @@ func (c *config) opener(node, user string) string {
 		return "what opens the servers for the proxy: a password of " + user + " in users, or servers.cert_file and servers.key_file"
 	}
 	var own string
-	if pair, err := (pairConfig{c.Servers.CertFile, c.Servers.KeyFile}).fresh(); err == nil {
+	if pair, err := (pairConfig{CertFile: c.Servers.CertFile, KeyFile: c.Servers.KeyFile}).fresh(); err == nil {
 		own = pair.Leaf.Subject.CommonName
 	}
 	return "in pg_hba.conf, with the proxy's address: hostssl all all ADDRESS/32 cert map=lsnproxy\n" +
@@ -289,7 +294,7 @@ func (c *config) opener(node, user string) string {
 }
 
 // enter logs in to a server without a password, and returns what it has asked for.
-func (c *config) enter(node, user string) (asked auth.Method, err error) {
+func (c loginChecker) enter(node, user string) (asked auth.Method, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	conn, err := backend.Dial(ctx, 0, node, backend.Login{User: user, Database: c.Monitor.Database, TLS: c.Servers.options()})

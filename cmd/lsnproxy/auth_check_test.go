@@ -64,12 +64,12 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 			address := run(t, "serve", "--config", write(t, text)).find(`msg=serving .*clients=(\S+)`)[1]
 			var in []string
 			for _, user := range users {
-				said := config.explainUser(io.Discard, user)
+				said := CheckLogin(io.Discard, &config, user)
 				login, err := pgconn.ParseConfig("postgres://" + address + "/postgres?sslmode=verify-full&sslrootcert=" + c.CAFile())
 				pgtest.Must(t, err)
 				login.User, login.Password = user, "right"
 				cert, key := pgtest.Certificate(t, c.Authority(), user)
-				pair, err := pairConfig{cert, key}.fresh()
+				pair, err := pairConfig{CertFile: cert, KeyFile: key}.fresh()
 				pgtest.Must(t, err)
 				login.TLSConfig.Certificates = []tls.Certificate{*pair}
 				conn, became := pgconn.ConnectConfig(pgtest.Soon(t), login)

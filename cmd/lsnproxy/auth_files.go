@@ -148,7 +148,7 @@ func (p *proxy) watchAuthFiles() {
 					badUserlist = u.userlistSource
 					p.log.Error("auth.file has changed and cannot be used; the previous users stay in effect", "error", err)
 				} else {
-					p.replaceAuthFiles(was, authFiles{u, was.files.hbaRules}, "auth.file")
+					p.replaceAuthFiles(was, authFiles{userlist: u, hbaRules: was.files.hbaRules}, "auth.file")
 				}
 			}
 		}
@@ -160,7 +160,7 @@ func (p *proxy) watchAuthFiles() {
 					badHBA = rules.hbaSource
 					p.log.Error(wrong.key+" has changed and cannot be used; the previous rules stay in effect", "error", wrong.what)
 				} else {
-					p.replaceAuthFiles(was, authFiles{was.files.userlist, rules}, "auth.hba_file")
+					p.replaceAuthFiles(was, authFiles{userlist: was.files.userlist, hbaRules: rules}, "auth.hba_file")
 				}
 			}
 		}

@@ -133,7 +133,7 @@ func TestAuthFilesAreWatched(t *testing.T) {
 		})
 	}
 	await("one", "00000")
-	pgtest.Must(t, config.explainUser(io.Discard, "postgres"))
+	pgtest.Must(t, CheckLogin(io.Discard, &config, "postgres"))
 
 	put("hba", "host all all all trust\nnonsense\n")
 	put("users", `"postgres" "two"`)
@@ -147,7 +147,7 @@ func TestAuthFilesAreWatched(t *testing.T) {
 	put("hba", rules)
 	put("banned", "postgres\n")
 	await("two", "28000")
-	if config.explainUser(io.Discard, "postgres") == nil {
+	if CheckLogin(io.Discard, &config, "postgres") == nil {
 		t.Error("check --user ignores the entry that rejects")
 	}
 }

@@ -153,7 +153,7 @@ func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.
 	t.Cleanup(f.stop)
 	t.Cleanup(func() {
 		if t.Failed() {
-			t.Log(f.logs())
+			t.Log(fleetLogs(f))
 		}
 	})
 	pgtest.Eventually(t, "all proxies are ready", func() bool {
@@ -199,7 +199,7 @@ func (c *chaos) round(ctx context.Context) error {
 	}
 	c.t.Logf("%s: writable after %v", c.faults[len(c.faults)-1], gap)
 	if gap > 10*c.timeout {
-		c.t.Logf("who looks for the reason finds it here:\n%s", c.fleet.logs())
+		c.t.Logf("who looks for the reason finds it here:\n%s", fleetLogs(c.fleet))
 	}
 	time.Sleep(e.later / 2)
 	if leader.Running() {
@@ -268,8 +268,8 @@ func (c *chaos) patiently(ctx context.Context, limit time.Duration, f func(conte
 	}
 }
 
-// logs is what the proxies have logged.
-func (f *fleet) logs() string {
+// fleetLogs is what the proxies have logged.
+func fleetLogs(f *fleet) string {
 	var b strings.Builder
 	for _, m := range f.members {
 		out, _ := exec.Command("tail", "-n", "60", m.log).CombinedOutput()

@@ -114,7 +114,7 @@ func (p *proxy) startElection(c config, web net.Listener, left []byte) (err erro
 		return nil
 	}
 	o := c.Cluster.options()
-	o.Version, o.Log = versionText(), p.log
+	o.Version, o.Log = p.version, p.log
 	o.Client = p.reachable(c, p.clients.Addr())
 	o.Cancel = o.Client
 	if web != nil {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"log/slog"
 	"time"
 
@@ -154,14 +155,15 @@ type testConfig struct {
 	IgnorePositions bool `mapstructure:"ignore_positions"`
 }
 
-// defaultHost is where ports are opened if nothing is said. For containers, whose loopback nobody else
-// reaches, the linker makes it 0.0.0.0.
-var defaultHost = "127.0.0.1"
+// defaults returns the default configuration, which listens on loopback.
+func defaults() config { return defaultsFor("") }
 
-func defaults() config {
+// defaultsFor returns the default configuration with its ports on host. An empty host means loopback.
+func defaultsFor(host string) config {
+	host = cmp.Or(host, "127.0.0.1")
 	return config{
-		Listen: defaultHost + ":6432",
-		HTTP:   defaultHost + ":9432", UnixSocket: unixSocketConfig{Mode: 0o777},
+		Listen: host + ":6432",
+		HTTP:   host + ":9432", UnixSocket: unixSocketConfig{Mode: 0o777},
 		Auth: authDefaults(), TLS: tlsConfig{Mode: "auto"}, Servers: serversConfig{TLS: "prefer"},
 		DNS:     dnsConfig{Refresh: 15 * time.Second},
 		Monitor: monitorConfig{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},

@@ -50,7 +50,7 @@ func (p *proxy) console() *session.Console {
 	all := p.source()
 	all.Switchover, all.Maintain = p.switchoverAnywhere, p.maintainAnywhere
 	all.Activity = p.activity
-	version := "lsnproxy " + versionText()
+	version := "lsnproxy " + p.version
 	if k.Database == bouncerName {
 		all.PgBouncer, version = p.bouncer(), bouncerVersion+"/bouncer"
 	}
@@ -87,7 +87,7 @@ func (p *proxy) source() admin.Source {
 		Snapshot: p.snapshot, Counters: p.counters, Ready: p.ready, Writes: p.writes, Status: p.status,
 		Vote: p.vote, VoteAlone: p.voteAlone, Switchover: p.switchover, Maintain: p.maintain,
 		Changes: p.seenChanges,
-		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return settings(p.present().config) },
+		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.present().settings(p.defaultHost) },
 		Gate: gate{p},
 	}
 }
@@ -130,10 +130,10 @@ func (p *proxy) listServers() []admin.Server {
 }
 
 // settings is a configuration key by key. What is secret is not told.
-func settings(c config) []admin.Setting {
-	all := flat(nil, "", reflect.ValueOf(c))
+func (c *config) settings(defaultHost string) []admin.Setting {
+	all := flat(nil, "", reflect.ValueOf(*c))
 	normal := make(map[string]string)
-	for _, s := range flat(nil, "", reflect.ValueOf(defaults())) {
+	for _, s := range flat(nil, "", reflect.ValueOf(defaultsFor(defaultHost))) {
 		normal[s.Key] = s.Value
 	}
 	for i := range all {
@@ -194,6 +194,6 @@ func (p *proxy) passOn(err error, method, path string) error {
 	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {
 		return err
 	}
-	coordinator := remote{address: elsewhere.HTTP, credentials: credentials{token: p.present().HTTPToken}}
+	coordinator := remote{address: elsewhere.HTTP, defaultHost: p.defaultHost, credentials: credentials{token: p.present().HTTPToken}}
 	return coordinator.call(method, path, nil)
 }

@@ -36,7 +36,7 @@ func (p *proxy) bouncer() *admin.PgBouncer {
 		Names: func() (databases, users []string) { return p.present().names() },
 		Config: func() []admin.Setting {
 			c := p.present().config
-			return append(c.bouncerSettings(), settings(c)...)
+			return append(c.bouncerSettings(), c.settings(p.defaultHost)...)
 		},
 	}
 }

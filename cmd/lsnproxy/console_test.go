@@ -61,14 +61,14 @@ func TestConsole(t *testing.T) {
 		"SHOW CLIENTS":                 {"|postgres|postgres|in transaction|", "|postgres|lsnproxy|console|"},
 		"SHOW SERVERS":                 {leader + "|postgres|postgres|active|"},
 		"SHOW ACTIVITY":                {leader + "|", "|postgres|postgres||idle in transaction|Client: ClientRead|", "|" + working.PgConn().Conn().LocalAddr().String() + "|", "|CREATE TABLE t (a int)\n"},
-		"SHOW VERSION":                 {versionText()},
+		"SHOW VERSION":                 {testVersion},
 		"SHOW CONFIG":                  {"pool.size|20|20|at once", "failover.password|(secret)|", "console.users|postgres|", "failover.mode|promote|observe", "nodes|" + leader + ", "},
 		"SHOW LEASE":                   {"|" + leader + "|1|", "|yes|"},
 		"SHOW FAILOVER":                {"yes|steady|no|"},
 		"SHOW FAILOVERS":               {""},
-		"SHOW MEMBERS; SHOW VERSION":   {versionText()},
+		"SHOW MEMBERS; SHOW VERSION":   {testVersion},
 		" ; ":                          {""},
-		"SHOW VERSION; nonsense; SHOW": {versionText()},
+		"SHOW VERSION; nonsense; SHOW": {testVersion},
 	} {
 		out := psql("postgres", !strings.Contains(command, "nonsense"), command)
 		for _, w := range want {
@@ -137,7 +137,7 @@ func TestConsoleProtocol(t *testing.T) {
 			t.Errorf("a prepared statement: %v", err)
 		}
 		version := ""
-		if err := conn.QueryRow(t.Context(), "SHOW VERSION", pgx.QueryExecModeSimpleProtocol).Scan(&version); err != nil || version != versionText() {
+		if err := conn.QueryRow(t.Context(), "SHOW VERSION", pgx.QueryExecModeSimpleProtocol).Scan(&version); err != nil || version != testVersion {
 			t.Errorf("%q, %v", version, err)
 		}
 	}

@@ -283,7 +283,7 @@ func (f *bouncerFixture) compare(t *testing.T, seed uint64) (admitted int, conve
 	stop()
 
 	c := mustLoad(t, source{file: "converted.yaml", text: []byte(output.String()), set: []string{"http="}})
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := Start(c, proxyOptions{Log: newLog(c.Log, c.Log.Level, io.Discard)})
 	pgtest.Must(t, err)
 	defer p.close(time.Second)
 	for i, a := range attempts {

@@ -26,14 +26,31 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// demo is a local cluster with the proxy in front of it, in one process.
-type demo struct {
+// demoOptions are the inputs of a demo.
+type demoOptions struct {
 	source     source
 	followers  int
 	applyDelay time.Duration
 	dir, pgBin string
 	proxies    int
 	secure     bool
+
+	Version string // reported by the proxy
+
+	// StartCluster starts the servers. It is pgcluster.Start, except in tests, which avoid initdb.
+	StartCluster func(context.Context, pgcluster.Options) (*pgcluster.Cluster, error)
+}
+
+// runDemo starts a local cluster and the proxy, and runs command against them. Without a command
+// it waits for a signal.
+func runDemo(o demoOptions, command []string) error {
+	d := demo{demoOptions: o}
+	return d.run(command)
+}
+
+// demo is a local cluster with the proxy in front of it, in one process.
+type demo struct {
+	demoOptions
 
 	cluster   *pgcluster.Cluster
 	proxy     *proxy     // the only one, in this process
@@ -43,7 +60,7 @@ type demo struct {
 }
 
 func demoCommand() *cobra.Command {
-	d := demo{source: source{nodesLater: true}}
+	d := demoOptions{source: source{nodesLater: true, defaultHost: defaultHost}, Version: versionText(), StartCluster: startCluster}
 	cmd := &cobra.Command{
 		Use:   "demo [flags] [-- COMMAND [ARG ...]]",
 		Short: "Make a local cluster and run the proxy in front of it",
@@ -70,7 +87,7 @@ Whatever ends it, nothing is left behind, except the folder given with --dir.`,
 			}
 			return nil
 		},
-		RunE: func(_ *cobra.Command, command []string) error { return d.run(command) },
+		RunE: func(_ *cobra.Command, command []string) error { return runDemo(d, command) },
 	}
 	f := cmd.Flags()
 	f.IntVar(&d.followers, "followers", 2, "make `N` followers")
@@ -79,7 +96,7 @@ Whatever ends it, nothing is left behind, except the folder given with --dir.`,
 	f.StringVar(&d.dir, "dir", "", "keep the cluster in `FOLDER`, and find it there the next time (default: a temporary one)")
 	f.StringVar(&d.pgBin, "pg-bin", "", "take PostgreSQL's programs from `FOLDER` (default: the newest installed)")
 	f.BoolVar(&d.secure, "secure", false, "have TLS everywhere, and passwords")
-	d.source.flags(cmd)
+	addSettingFlags(cmd, &d.source)
 	return cmd
 }
 
@@ -148,7 +165,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	if d.secure {
 		o.TLS, o.HBA = true, []string{pgcluster.DemandSCRAM}
 	}
-	if d.cluster, err = startCluster(ctx, o); err != nil {
+	if d.cluster, err = d.StartCluster(ctx, o); err != nil {
 		return err
 	}
 	if d.secure {
@@ -170,7 +187,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		level.Set(slog.LevelError)
 	}
 	log := newLog(d.config.Log, level, os.Stderr)
-	if d.proxy, err = startProxy(d.config, log); err != nil {
+	if d.proxy, err = Start(d.config, proxyOptions{Version: d.Version, DefaultHost: d.source.defaultHost, Log: log}); err != nil {
 		return err
 	}
 	if err := d.awaitFollowers(ctx); err != nil {
@@ -224,9 +241,9 @@ func (d *demo) attend(status func(context.Context) (admin.Status, error), log *s
 
 func (d *demo) awaitFollowers(ctx context.Context) error {
 	for {
-		v := d.proxy.board.View()
+		v := d.proxy.View()
 		// A stream that starts later would invalidate the catalog that awaitReads waits for.
-		if v.Leader >= 0 && usableFollowers(v) == d.followers && d.proxy.server.StreamStat().State != walstream.Connecting {
+		if v.Leader >= 0 && usableFollowers(v) == d.followers && d.proxy.status().Reads.Stream.State != string(walstream.Connecting) {
 			return nil
 		}
 		select {
@@ -331,10 +348,10 @@ func (d *demo) doors() (clients []string, web string) {
 		}
 		return clients, d.fleet.members[0].http
 	}
-	if d.proxy.http != nil {
-		web = net.JoinHostPort(connectTo(d.proxy.http.Addr()))
+	if address := d.proxy.HTTPAddr(); address != nil {
+		web = net.JoinHostPort(connectTo(address))
 	}
-	return []string{net.JoinHostPort(connectTo(d.proxy.clients.Addr()))}, web
+	return []string{net.JoinHostPort(connectTo(d.proxy.ClientAddr()))}, web
 }
 
 // program is how to call one of PostgreSQL's programs.

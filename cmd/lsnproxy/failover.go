@@ -223,6 +223,6 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 		},
 	}
 	cmd.Flags().StringVar(&to, "to", "", "the server that is to lead, `HOST:PORT` as in nodes (default: the one that is least behind)")
-	r.flag(cmd)
+	addClientFlags(cmd, &r)
 	return cmd
 }

@@ -92,7 +92,7 @@ func killInTakeOver(ctx context.Context, e *event) error {
 	if e.rng.IntN(2) == 0 {
 		e.apart = e.fleet.members[e.rng.IntN(len(e.fleet.members))]
 	}
-	over, err := e.fleet.takeOver(e.apart)
+	over, err := startTakeOver(e.fleet, e.apart)
 	if err != nil {
 		return err
 	}
@@ -108,9 +108,9 @@ func killInTakeOver(ctx context.Context, e *event) error {
 	return e.leader.Kill()
 }
 
-// takeOver starts a member's program again, to take the place of the process that runs. The channel is
+// startTakeOver starts a member's program again, to take the place of the process that runs. The channel is
 // closed when that has ended.
-func (f *fleet) takeOver(m *member) (over <-chan struct{}, err error) {
+func startTakeOver(f *fleet, m *member) (over <-chan struct{}, err error) {
 	old := *m
 	m.args = append(slices.Clone(old.args), "--take-over")
 	err = f.launch(m)

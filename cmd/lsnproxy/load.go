@@ -26,6 +26,8 @@ type source struct {
 	nodes []string // none: not given
 
 	nodesLater bool // the caller will know the nodes; they must not be given
+
+	defaultHost string // host of the default listen addresses; empty means loopback
 }
 
 // read reads the file, unless that was done.
@@ -74,7 +76,7 @@ const delimiter = "::"
 // load reads and checks a configuration. The error is a *problems that holds
 // everything that is wrong, or tells that the file cannot be read at all.
 func load(s source) (config, error) {
-	c := defaults()
+	c := defaultsFor(s.defaultHost)
 	v := viper.NewWithOptions(viper.KeyDelimiter(delimiter))
 	v.SetConfigType("yaml")
 	found := problems{where: "configuration"}

@@ -10,6 +10,10 @@ import (
 	"github.com/spf13/cobra"
 )
 
+// defaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
+// with the linker flag -X main.defaultHost, so it must stay in this package.
+var defaultHost = "127.0.0.1"
+
 func main() {
 	err := root().Execute()
 	var status exitStatus

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"net"
 	"os"
 	"sync/atomic"
@@ -49,4 +50,12 @@ func TestScripts(t *testing.T) {
 		return nil
 	}
 	testscript.Run(t, testscript.Params{Dir: "testdata/script", Setup: keepCaches, RequireExplicitExec: true, RequireUniqueNames: true})
+}
+
+// testVersion is the version that the proxies of these tests report.
+const testVersion = "1.2.3-test"
+
+// startProxy starts a proxy in the test's process.
+func startProxy(c config, log *slog.Logger) (*proxy, error) {
+	return Start(c, proxyOptions{Version: testVersion, Log: log})
 }

@@ -75,12 +75,12 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 		},
 	}
 	on.Flags().StringVar(&length, "for", "", "it ends by itself after `TIME`, as in 90s, 10min or 2h (default 10min)")
-	r.flag(on)
+	addClientFlags(on, &r)
 	off := &cobra.Command{
 		Use: "off [--http HOST:PORT]", Short: "End it", Args: cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error { return r.call(http.MethodDelete, "/maintenance", nil) },
 	}
-	r.flag(off)
+	addClientFlags(off, &r)
 	cmd.AddCommand(on, off)
 	return cmd
 }

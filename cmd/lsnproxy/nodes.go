@@ -78,7 +78,7 @@ func (n *meanings) servers(ctx context.Context, c *config) (all []string, err er
 	found := make([]meaning, len(c.Nodes))
 	var asking sync.WaitGroup
 	for i, node := range c.Nodes {
-		asking.Go(func() { found[i] = c.meaningOf(within, node, n.known[node].servers) })
+		asking.Go(func() { found[i] = meaningOf(within, c, node, n.known[node].servers) })
 	}
 	asking.Wait()
 	known := make(map[string]meaning)
@@ -118,7 +118,7 @@ func (n *meanings) hasMoved(node string) bool {
 }
 
 // meaningOf looks a node up; was is what it stood for, nil if that is not known.
-func (c *config) meaningOf(ctx context.Context, node string, was []string) meaning {
+func meaningOf(ctx context.Context, c *config, node string, was []string) meaning {
 	switch {
 	case isRecord(node):
 		found, err := lookUp(ctx, node)

@@ -51,12 +51,12 @@ func TestPatroni(t *testing.T) {
 	for _, n := range h.nodes {
 		c.Failover.Patroni = append(c.Failover.Patroni, patroniConfig{Node: n.postgres, URL: "http://" + n.rest})
 	}
-	p, err := startProxy(c, newLog(c.Log, slog.LevelWarn, testWriter{t}))
+	p, err := Start(c, proxyOptions{Log: newLog(c.Log, slog.LevelWarn, testWriter{t})})
 	pgtest.Must(t, err)
 	defer p.close(5 * time.Second)
-	wantReady(t, p.http.Addr().String(), 200, "usable followers: 2 of 2")
+	wantReady(t, p.HTTPAddr().String(), 200, "usable followers: 2 of 2")
 	r, err := history.Run(t.Context(), history.Options{
-		Addresses: []string{p.clients.Addr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
+		Addresses: []string{p.ClientAddr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
 		NodeQuery: "SHOW lsnproxy.node", Timeout: 40 * time.Second, EndsSession: []string{"LS001", "LS003"},
 		Meanwhile: func(ctx context.Context) error { return h.disturb(ctx, p) },
 	})
@@ -106,7 +106,7 @@ func TestPatroniPause(t *testing.T) {
 func (h *patroni) disturb(ctx context.Context, p *proxy) error {
 	wait(ctx, 5*time.Second)
 	for range 3 {
-		v := p.board.View()
+		v := p.View()
 		if v.Leader < 0 {
 			return fmt.Errorf("no leader before a switchover")
 		}
@@ -117,7 +117,7 @@ func (h *patroni) disturb(ctx context.Context, p *proxy) error {
 		h.t.Logf("switched over from %s to %s", from.name, to.name)
 		wait(ctx, 10*time.Second)
 	}
-	v := p.board.View()
+	v := p.View()
 	if v.Leader < 0 {
 		return fmt.Errorf("no leader to kill")
 	}

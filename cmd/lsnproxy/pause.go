@@ -20,7 +20,7 @@ import (
 type pausing struct {
 	addresses []string // of their HTTP ports; none: the usual one
 	credentials
-	wait time.Duration // for transactions to end
+	defaultHost string // host of the default address; empty means loopback
 }
 
 // begin returns when nothing runs any more on any proxy. broken is closed if a pause ends before
@@ -35,7 +35,7 @@ func (p *pausing) begin(ctx context.Context) (broken <-chan struct{}, err error)
 	}
 	all := make(chan paused, len(p.addresses))
 	for _, address := range p.addresses {
-		r := remote{address: address, credentials: p.credentials}
+		r := remote{address: address, defaultHost: p.defaultHost, credentials: p.credentials}
 		go func() { // ends with ctx at the latest; waited for here
 			answer, err := r.ask(ctx, http.MethodPost, "/pause")
 			all <- paused{answer, err}
@@ -57,8 +57,8 @@ func (p *pausing) begin(ctx context.Context) (broken <-chan struct{}, err error)
 	return over, err
 }
 
-// during runs a command in the pause, which ends whatever comes of the command.
-func (p *pausing) during(command []string, signals <-chan os.Signal, say io.Writer) error {
+// runDuringPause runs a command in the pause, which ends whatever comes of the command.
+func runDuringPause(p *pausing, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
 	began := time.Now()
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
@@ -78,10 +78,10 @@ func (p *pausing) during(command []string, signals <-chan os.Signal, say io.Writ
 		end()
 		<-still
 		return exitStatus(128 + int(s.(syscall.Signal)))
-	case <-time.After(p.wait):
+	case <-time.After(wait):
 		end()
 		<-still
-		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", p.wait)
+		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", wait)
 	}
 	err := attend(exec.Command(command[0], command[1:]...), signals)
 	select {
@@ -94,7 +94,8 @@ func (p *pausing) during(command []string, signals <-chan os.Signal, say io.Writ
 }
 
 func pauseCommand() *cobra.Command {
-	var p pausing
+	p := pausing{defaultHost: defaultHost}
+	var wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "pause [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
 		Short: "Hold all clients while a command restarts servers or has another lead",
@@ -118,12 +119,12 @@ leader themselves (failover.mode: promote), say "lsnproxy maintenance on" first.
 		RunE: func(cmd *cobra.Command, command []string) error {
 			signals := make(chan os.Signal, 2)
 			signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-			return p.during(command, signals, cmd.ErrOrStderr())
+			return runDuringPause(&p, wait, command, signals, cmd.ErrOrStderr())
 		},
 	}
-	cmd.Flags().DurationVar(&p.wait, "wait", time.Minute, "give up, and let clients go on, if transactions are not over after `TIME`")
+	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up, and let clients go on, if transactions are not over after `TIME`")
 	cmd.Flags().StringArrayVar(&p.addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat it for each "+
-		"(default $LSNPROXY_HTTP, else "+defaults().HTTP+")")
-	p.credentials.flag(cmd)
+		"(default $LSNPROXY_HTTP, else "+defaultsFor(defaultHost).HTTP+")")
+	addCredentialFlags(cmd, &p.credentials)
 	return cmd
 }

@@ -298,7 +298,7 @@ func (r *round) shutOut(ctx context.Context, n *server) string {
 		return ""
 	}
 	for _, m := range r.proxies.members {
-		pools, err := m.pools(ctx)
+		pools, err := fetchPools(ctx, m)
 		if err == nil && !slices.ContainsFunc(pools, func(p poolOf) bool { return p.Node == n.node() && p.Open != "0" }) {
 			return m.id
 		}
@@ -309,7 +309,7 @@ func (r *round) shutOut(ctx context.Context, n *server) string {
 // poolOf is what a proxy holds of connections to a server.
 type poolOf struct{ Node, Open string }
 
-func (m *member) pools(ctx context.Context) (all []poolOf, err error) {
+func fetchPools(ctx context.Context, m *member) (all []poolOf, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.http+"/show/pools", nil)
 	if err != nil {
 		return nil, err

@@ -27,6 +27,9 @@ import (
 
 // proxy is the graph of everything that runs, from the bottom to the top.
 type proxy struct {
+	version     string
+	defaultHost string
+
 	log      *slog.Logger
 	meanings meanings
 	board    *topology.Board
@@ -64,12 +67,37 @@ const (
 	stopping
 )
 
-// startProxy opens both ports, the one for HTTP first, and serves until close.
-func startProxy(c config, log *slog.Logger) (*proxy, error) { return startAfter(nil, c, log) }
+// proxyOptions are the inputs of a proxy other than its configuration.
+type proxyOptions struct {
+	Version     string       // reported in the status, on the console and to other proxies
+	DefaultHost string       // host of the default listen addresses, for SHOW CONFIG; empty means loopback
+	Log         *slog.Logger // required
+}
+
+// Start opens the client and HTTP ports and serves clients in the background until Close.
+func Start(c config, o proxyOptions) (*proxy, error) { return startAfter(nil, c, o) }
+
+// ClientAddr returns the TCP address on which the proxy accepts clients.
+func (p *proxy) ClientAddr() net.Addr { return p.clients.Addr() }
+
+// HTTPAddr returns the address of the HTTP port, or nil if there is none.
+func (p *proxy) HTTPAddr() net.Addr {
+	if p.http == nil {
+		return nil
+	}
+	return p.http.Addr()
+}
+
+// View returns the current snapshot of the cluster.
+func (p *proxy) View() *topology.View { return p.board.View() }
 
 // startAfter is startProxy in the place of another process; nil: of none.
-func startAfter(before *predecessor, c config, log *slog.Logger) (*proxy, error) {
-	p := &proxy{before: before, log: log, meanings: meanings{log: log}, memory: memory{file: c.Monitor.Memory, newer: make(chan struct{}, 1)}}
+func startAfter(before *predecessor, c config, options proxyOptions) (*proxy, error) {
+	log := options.Log
+	p := &proxy{
+		version: options.Version, defaultHost: options.DefaultHost, before: before, log: log,
+		meanings: meanings{log: log}, memory: memory{file: c.Monitor.Memory, newer: make(chan struct{}, 1)},
+	}
 	servers, err := p.meanings.servers(context.Background(), &c)
 	if err != nil {
 		return nil, err
@@ -173,7 +201,7 @@ func (p *proxy) listenHTTP(c config) (net.Listener, error) {
 // serveHTTP serves HTTP until close; nil: not at all.
 func (p *proxy) serveHTTP(c config, ln net.Listener) {
 	if ln != nil {
-		handler := admin.Handler(p.source(), versionText(), p.log)
+		handler := admin.Handler(p.source(), p.version, p.log)
 		guarded := func(w http.ResponseWriter, r *http.Request) {
 			now, guard := p.present(), admin.Guard
 			if now.HTTPTokenRequired {
@@ -192,7 +220,7 @@ func (p *proxy) serveHTTP(c config, ln net.Listener) {
 // serveUnixSocket has clients come by a socket, too, until the server closes. As PostgreSQL, the proxy
 // runs without it if need be.
 func (p *proxy) serveUnixSocket(c config) {
-	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clients.Addr().String(), func() (net.Listener, error) { return c.UnixSocket.listen(p.clients.Addr()) })
+	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clients.Addr().String(), func() (net.Listener, error) { return listenUnixSocket(&c.UnixSocket, p.clients.Addr()) })
 	if err == nil && ln != nil {
 		err = p.server.Serve(ln)
 	}

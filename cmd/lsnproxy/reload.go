@@ -224,6 +224,6 @@ wrong with the file nothing changes.`,
 			return err
 		},
 	}
-	r.flag(cmd)
+	addClientFlags(cmd, &r)
 	return cmd
 }

@@ -65,7 +65,7 @@ func TestSecretsStaySo(t *testing.T) {
 	c.HTTPToken, c.Cluster.Key, c.Monitor.Password, c.Failover.Password = "hidden", "hidden", "hidden", "hidden"
 	c.Users = []userConfig{{Name: "app", Password: "hidden"}}
 	found := 0
-	for _, s := range settings(c) {
+	for _, s := range c.settings("") {
 		if strings.Contains(s.Value, "hidden") {
 			t.Errorf("%s is shown", s.Key)
 		}
@@ -122,7 +122,7 @@ func TestReload(t *testing.T) {
 	}
 	inForce := func(key, value string) {
 		t.Helper()
-		for _, s := range settings(p.present().config) {
+		for _, s := range p.present().settings("") {
 			if s.Key == key && s.Value != value {
 				t.Errorf("%s is %q, not %q", key, s.Value, value)
 			}

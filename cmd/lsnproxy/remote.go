@@ -22,16 +22,18 @@ import (
 
 // remote is a running proxy, which a command talks to over HTTP.
 type remote struct {
-	address  string        // with https:// in front if it speaks TLS
-	patience time.Duration // 0: a minute
+	address     string        // with https:// in front if it speaks TLS
+	patience    time.Duration // 0: a minute
+	defaultHost string        // host of the default address; empty means loopback
 	credentials
 }
 
-// flag adds the flags that say which. The environment's defaults are read when the
+// addClientFlags adds the flags that say which. The environment's defaults are read when the
 // command runs.
-func (r *remote) flag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&r.address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+defaults().HTTP+")")
-	r.credentials.flag(cmd)
+func addClientFlags(cmd *cobra.Command, r *remote) {
+	r.defaultHost = defaultHost
+	cmd.Flags().StringVar(&r.address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+defaultsFor(defaultHost).HTTP+")")
+	addCredentialFlags(cmd, &r.credentials)
 }
 
 // call asks the proxy for something, and decodes its answer into result unless
@@ -52,7 +54,8 @@ func (r *remote) call(method, path string, result any) error {
 
 // ask is call with the answer as it comes, until ctx ends. The caller closes it.
 func (r *remote) ask(ctx context.Context, method, path string) (io.ReadCloser, error) {
-	base := baseURL(cmp.Or(r.address, os.Getenv("LSNPROXY_HTTP"), defaults().HTTP))
+	defaultAddress := defaultsFor(r.defaultHost).HTTP
+	base := baseURL(cmp.Or(r.address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
 	request, err := http.NewRequestWithContext(ctx, method, base+path, nil)
 	if err != nil {
 		return nil, err
@@ -64,7 +67,7 @@ func (r *remote) ask(ctx context.Context, method, path string) (io.ReadCloser, e
 	request.Close = true
 	response, err := client.Do(request)
 	if err != nil {
-		return nil, noAnswer(request.URL.Host, err)
+		return nil, noAnswer(request.URL.Host, defaultAddress, err)
 	}
 	if response.StatusCode >= 300 {
 		defer response.Body.Close()
@@ -88,13 +91,13 @@ func baseURL(address string) string {
 
 // noAnswer says why there was none. PostgreSQL, and the proxy at its port for clients, hang
 // up on who speaks HTTP.
-func noAnswer(host string, err error) error {
+func noAnswer(host, defaultAddress string, err error) error {
 	var detail *url.Error
 	if errors.As(err, &detail) {
 		err = detail.Err
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
-		return fmt.Errorf("%s does not speak HTTP: if that is the port for clients, name the one of http (%s by default)", host, defaults().HTTP)
+		return fmt.Errorf("%s does not speak HTTP: if that is the port for clients, name the one of http (%s by default)", host, defaultAddress)
 	}
 	return fmt.Errorf("no answer from a proxy at %s: %w", host, err)
 }

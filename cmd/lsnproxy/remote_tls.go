@@ -19,7 +19,7 @@ type credentials struct {
 	caFile    string
 }
 
-func (c *credentials) flag(cmd *cobra.Command) {
+func addCredentialFlags(cmd *cobra.Command, c *credentials) {
 	cmd.Flags().StringVar(&c.tokenFile, "http-token-file", "", "take the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
 	cmd.Flags().StringVar(&c.caFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
 }

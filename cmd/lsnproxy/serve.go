@@ -13,43 +13,45 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// flags adds the flags that every configuration has. Those for one key are short
+// addSettingFlags adds the flags that every configuration has. Those for one key are short
 // for --set, and like it go by their order.
-func (s *source) flags(cmd *cobra.Command) {
+func addSettingFlags(cmd *cobra.Command, s *source) {
 	set := func(flag, prefix, usage string) {
 		cmd.Flags().Func(flag, usage, func(value string) error {
 			s.set = append(s.set, prefix+value)
 			return nil
 		})
 	}
-	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+defaults().Listen+")")
-	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+defaults().HTTP+")")
+	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+defaultsFor(defaultHost).Listen+")")
+	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+defaultsFor(defaultHost).HTTP+")")
 	set("set", "", "set one key of the configuration with `KEY=VALUE`, such as pool.size=40; repeat it for more")
 }
 
-// serverFlags adds those that say where servers are to be found.
-func (s *source) serverFlags(cmd *cobra.Command) {
+// addSourceFlags adds those that say where servers are to be found.
+func addSourceFlags(cmd *cobra.Command, s *source) {
 	f := cmd.Flags()
 	f.StringVarP(&s.file, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
 	f.StringArrayVar(&s.nodes, "node", nil, "use the server at `HOST:PORT`; repeat it for each, in any order")
-	s.flags(cmd)
+	addSettingFlags(cmd, s)
 }
 
 // fileArgument takes the configuration's file without its flag, as the argument.
-func (s *source) fileArgument(_ *cobra.Command, args []string) error {
-	switch {
-	case len(args) == 0:
+func fileArgument(s *source) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		switch {
+		case len(args) == 0:
+			return nil
+		case len(args) > 1 || s.file != "":
+			return fmt.Errorf("unexpected %q: name one file", args[len(args)-1])
+		}
+		s.file = args[0]
 		return nil
-	case len(args) > 1 || s.file != "":
-		return fmt.Errorf("unexpected %q: name one file", args[len(args)-1])
 	}
-	s.file = args[0]
-	return nil
 }
 
 func serveCommand() *cobra.Command {
-	var s source
-	var t takeOver
+	s := source{defaultHost: defaultHost}
+	o := RunOptions{Version: versionText()}
 	cmd := &cobra.Command{
 		Use:   "serve (FILE | --node HOST:PORT ...)",
 		Short: "Run the proxy",
@@ -62,15 +64,25 @@ SIGUSR2 has it start its program anew, which takes its place and its clients: se
 
 An interrupt or SIGTERM ends it: no new clients, transactions may finish within
 shutdown_grace. A second one ends it at once.`,
-		Args: s.fileArgument,
-		RunE: func(*cobra.Command, []string) error { return serve(s, t) },
+		Args: fileArgument(&s),
+		RunE: func(*cobra.Command, []string) error { return serve(s, o) },
 	}
-	s.serverFlags(cmd)
-	t.flag(cmd)
+	addSourceFlags(cmd, &s)
+	cmd.Flags().StringVar(&o.TakeOver, takeOverFlag, "", "take the place of the proxy that runs at the same address, and its clients; it waits at `SOCKET` if that is given")
+	cmd.Flags().Lookup(takeOverFlag).NoOptDefVal = byAddress
 	return cmd
 }
 
-func serve(s source, t takeOver) error {
+// RunOptions are the inputs of Run other than the configuration.
+type RunOptions struct {
+	Version string // as in Options
+
+	// TakeOver is the path of the socket on which the process to be replaced listens. TakeOverAuto
+	// derives the path from the listen address. If TakeOver is empty, the proxy starts normally.
+	TakeOver string
+}
+
+func serve(s source, o RunOptions) error {
 	if s.file == "" && len(s.nodes)+len(s.settings()) == 0 {
 		return errors.New("name the servers: with --node HOST:PORT for each, or in a file with --config FILE")
 	}
@@ -90,11 +102,12 @@ func serve(s source, t takeOver) error {
 	log := newLog(c.Log, level, os.Stderr)
 	c.warn(log)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	t := takeOver{socket: o.TakeOver}
 	before, err := t.inherit(c, log)
 	if err != nil {
 		return err
 	}
-	p, err := startAfter(before, c, log)
+	p, err := startAfter(before, c, proxyOptions{Version: o.Version, DefaultHost: s.defaultHost, Log: log})
 	if err != nil {
 		return err
 	}
@@ -137,12 +150,12 @@ func (p *proxy) announce(c config) {
 	if p.http != nil {
 		http = p.http.Addr().String()
 	}
-	p.log.Info("serving", "version", versionText(), "clients", p.clients.Addr().String(), "http", http,
+	p.log.Info("serving", "version", p.version, "clients", p.clients.Addr().String(), "http", http,
 		"nodes", c.Nodes, "loops", len(p.engine.Loops()), "files", files.Cur)
 }
 
 func checkCommand() *cobra.Command {
-	var s source
+	s := source{defaultHost: defaultHost}
 	user, offline := "", false
 	cmd := &cobra.Command{
 		Use:   "check FILE [--user NAME]",
@@ -152,7 +165,7 @@ func checkCommand() *cobra.Command {
 Without --user it also asks the servers whether the proxy may stream their WAL, and says what to grant if
 not. That takes at most monitor.timeout and does not change the exit status. If no server
 can be reached, it says nothing about the stream.`,
-		Args: s.fileArgument,
+		Args: fileArgument(&s),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := load(s)
 			if err != nil {
@@ -173,15 +186,15 @@ can be reached, it says nothing about the stream.`,
 			}
 			clearPG()
 			if user != "" {
-				return c.explainUser(cmd.OutOrStdout(), user)
+				return CheckLogin(cmd.OutOrStdout(), &c, user)
 			}
 			if !offline {
-				c.checkStream(cmd.OutOrStdout())
+				checkStream(cmd.OutOrStdout(), &c)
 			}
 			return nil
 		},
 	}
-	s.serverFlags(cmd)
+	addSourceFlags(cmd, &s)
 	cmd.Flags().StringVar(&user, "user", "", "ask the servers how the user `NAME` can log in through the proxy, and what is missing for it")
 	cmd.Flags().BoolVar(&offline, "offline", false, "check only the configuration, without connecting to the servers")
 	cmd.MarkFlagsMutuallyExclusive("offline", "user")

@@ -38,7 +38,7 @@ failovers and more. Without a name it lists them. The console need not be switch
 			return printRows(cmd.OutOrStdout(), rows)
 		},
 	}
-	r.flag(cmd)
+	addClientFlags(cmd, &r)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print it as JSON")
 	return cmd
 }

@@ -25,7 +25,7 @@ func (p *proxy) stopElection() {
 // status is what `lsnproxy status` shows. HTTP is open before the election has
 // begun, and p.started says when it has.
 func (p *proxy) status() admin.Status {
-	s := admin.Status{Version: versionText(), Reads: p.readsStatus()}
+	s := admin.Status{Version: p.version, Reads: p.readsStatus()}
 	if why := p.writes(); why != nil {
 		s.ReadOnly = why.Error()
 	}

@@ -37,7 +37,7 @@ moment, and 1 if there is no answer from it.`,
 			return nil
 		},
 	}
-	r.flag(cmd)
+	addClientFlags(cmd, &r)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print it as JSON")
 	return cmd
 }
@@ -63,7 +63,7 @@ func (r *remote) askCoordinator(s *admin.Status) {
 			continue
 		}
 		var there admin.Status
-		coordinator := remote{address: m.HTTP, patience: time.Second, credentials: r.credentials}
+		coordinator := remote{address: m.HTTP, patience: time.Second, defaultHost: r.defaultHost, credentials: r.credentials}
 		if coordinator.call(http.MethodGet, "/status", &there) == nil && there.Failover != nil && there.Failover.Coordinates {
 			f := there.Failover
 			s.Failover.Coordinates, s.Failover.Phase, s.Failover.Blocked, s.Failover.Why, s.Failover.Remedy = true, f.Phase, f.Blocked, f.Why, f.Remedy

@@ -77,7 +77,7 @@ func streamTrouble(why, remedy string) (text string) {
 // checkStream asks the servers whether the proxy could stream their WAL, and prints the result. Followers are
 // asked too, because a failover can make any of them the leader. It prints nothing if no server can be reached,
 // as when a configuration is checked before it is deployed.
-func (c *config) checkStream(w io.Writer) {
+func checkStream(w io.Writer, c *config) {
 	if !c.Monitor.WALStream {
 		fmt.Fprint(w, "WAL stream: off", streamTrouble("monitor.wal_stream is false", ""))
 		return

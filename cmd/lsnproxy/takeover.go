@@ -14,7 +14,6 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
 	"github.com/lsnproxy/lsnproxy/reactor"
@@ -88,11 +87,6 @@ const (
 	byAddress    = "auto"
 )
 
-func (t *takeOver) flag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&t.socket, takeOverFlag, "", "take the place of the proxy that runs at the same address, and its clients; it waits at `SOCKET` if that is given")
-	cmd.Flags().Lookup(takeOverFlag).NoOptDefVal = byAddress
-}
-
 // inherit returns the running proxy whose place this one is to take; nil if there is none.
 func (t *takeOver) inherit(c config, log *slog.Logger) (*predecessor, error) {
 	t.upgrades = make(chan os.Signal, 1)
@@ -104,7 +98,7 @@ func (t *takeOver) inherit(c config, log *slog.Logger) (*predecessor, error) {
 	if path == byAddress {
 		path = handoverSocket(c.Listen)
 	}
-	b, err := askPredecessor(path, c.seat())
+	b, err := askPredecessor(path, seatOf(&c))
 	if err != nil {
 		return nil, fmt.Errorf("take over: %w", err)
 	}

@@ -26,18 +26,18 @@ type seat struct {
 	Data      string `json:"data,omitempty"`
 }
 
-// seat returns the proxy's; without cluster there is nobody else for whom its name would matter.
-func (c *config) seat() seat {
+// seatOf returns the proxy's; without cluster there is nobody else for whom its name would matter.
+func seatOf(c *config) seat {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
 		return seat{Mode: mode}
 	}
-	return seat{mode, k.id(), k.Bind, k.Advertise, k.Label, k.Key, k.Data}
+	return seat{Mode: mode, ID: k.id(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// shared reports whether two processes can have it. A proxy that only follows Patroni, by itself,
+// isShareable reports whether two processes can have it. A proxy that only follows Patroni, by itself,
 // decides nothing for others: two of them are as good as one.
-func (s seat) shared() bool { return s.Bind == "" && s.Mode != failover.Promote.String() }
+func isShareable(s seat) bool { return s.Bind == "" && s.Mode != failover.Promote.String() }
 
 // differs names a key that is another one in the new process; "": none is.
 func (s seat) differs(next seat) string {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -79,15 +80,25 @@ func TestTakeOverSeatReturned(t *testing.T) {
 	pgtest.Must(t, err)
 	defer conn.Close(context.Background())
 	own := mustLoad(t, source{file: file})
-	before, err := askPredecessor(handoverSocket(m[1]), own.seat())
+	k := own.Cluster
+	link, err := handover.Dial(handoverSocket(m[1]))
 	pgtest.Must(t, err)
-	before.drop()
-	pgtest.Must(t, before.link.Send(handover.Message{Kind: seatWanted}))
-	if left, err := before.link.Receive(); err != nil || left.Kind != seatLeft {
+	body := marshalled(t, request{Version: handoverVersion, Seat: seat{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
+	pgtest.Must(t, link.Send(handover.Message{Kind: offerAsked, Body: []byte(body)}))
+	response, err := link.Receive()
+	pgtest.Must(t, err)
+	var o offer
+	pgtest.Must(t, json.Unmarshal(response.Body, &o))
+	if response.Kind != offerMade || o.Version != handoverVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
+		t.Fatalf("unexpected offer %q with %d sockets: %s", response.Kind, len(response.Files), response.Body)
+	}
+	response.Drop()
+	pgtest.Must(t, link.Send(handover.Message{Kind: seatWanted}))
+	if left, err := link.Receive(); err != nil || left.Kind != seatLeft {
 		t.Fatalf("%q, %v", left.Kind, err)
 	}
 	exec1(t, conn, "CREATE TABLE meanwhile (a int)")
-	pgtest.Must(t, before.link.Close())
+	pgtest.Must(t, link.Close())
 	p.find(`msg="this process takes part in elections again"`)
 	pgtest.Eventually(t, "it coordinates again", func() bool {
 		exec1(t, conn, "INSERT INTO meanwhile VALUES (1)")
@@ -100,11 +111,11 @@ func TestTakeOverSeatReturned(t *testing.T) {
 	p.find(`msg=stopped`)
 }
 
-// replace starts a member's program again, to take the place of the process that runs, and returns when
+// replaceMember starts a member's program again, to take the place of the process that runs, and returns when
 // that has ended.
-func (f *fleet) replace(t *testing.T, m *member) {
+func replaceMember(t *testing.T, f *fleet, m *member) {
 	t.Helper()
-	over, err := f.takeOver(m)
+	over, err := startTakeOver(f, m)
 	pgtest.Must(t, err)
 	awaitEnd(t, m.id+" serves all clients by another process", over)
 }
@@ -118,8 +129,8 @@ func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
 	}
 }
 
-// renew has a member start its program anew by a signal, and returns the new process when that has all clients.
-func (f *fleet) renew(t *testing.T, m *member) (pid int) {
+// upgradeMember has a member start its program anew by a signal, and returns the new process when that has all clients.
+func upgradeMember(t *testing.T, m *member) (pid int) {
 	t.Helper()
 	pgtest.Must(t, m.cmd.Process.Signal(syscall.SIGUSR2))
 	awaitEnd(t, m.id+" serves all clients by the process that it has started", m.ended)
@@ -148,10 +159,10 @@ func TestTakeOverFleet(t *testing.T) {
 		load = append(load, pgbench(t, c, port, "-c", "2", "-T", "3600", "-l", "--log-prefix=load"))
 	}
 	for _, m := range f.members {
-		f.replace(t, m)
+		replaceMember(t, f, m)
 	}
 	for _, m := range f.members {
-		f.renew(t, m)
+		upgradeMember(t, m)
 	}
 	for i, l := range load {
 		l.end()

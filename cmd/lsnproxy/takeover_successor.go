@@ -103,8 +103,8 @@ func (p *proxy) keepsPlace() string {
 
 // keepsPlaceFrom is keepsPlace for a process that would have another seat.
 func (p *proxy) keepsPlaceFrom(next seat) string {
-	own := p.present().seat()
-	if key := own.differs(next); key != "" && !own.shared() {
+	own := seatOf(&p.present().config)
+	if key := own.differs(next); key != "" && !isShareable(own) {
 		return "the new process has another " + key + " than the running proxy, and so cannot take its place among the others: end that one, then start the new one"
 	}
 	return p.keepsPlace()
@@ -126,7 +126,7 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 	}
 	o := offer{
 		Version: handoverVersion, Leader: p.board.View().Leader != topology.NoLeader, Writes: p.writes() == nil,
-		Seat: !p.present().seat().shared(), Disabled: p.server.AllDisabled(),
+		Seat: !isShareable(seatOf(&p.present().config)), Disabled: p.server.AllDisabled(),
 	}
 	var files []int
 	switch {

@@ -33,8 +33,8 @@ func (u *unixSocketConfig) check(found *problems) {
 	}
 }
 
-// listen opens the socket that belongs to the port for clients; nil: there is to be none.
-func (u *unixSocketConfig) listen(clients net.Addr) (net.Listener, error) {
+// listenUnixSocket opens the socket that belongs to the port for clients; nil: there is to be none.
+func listenUnixSocket(u *unixSocketConfig, clients net.Addr) (net.Listener, error) {
 	if u.Dir == "" {
 		return nil, nil
 	}
@@ -50,7 +50,7 @@ func (u *unixSocketConfig) listen(clients net.Addr) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := u.admit(file); err != nil {
+	if err := setSocketPermissions(u, file); err != nil {
 		return nil, errors.Join(err, ln.Close())
 	}
 	return ln, nil
@@ -77,8 +77,8 @@ func clearSocket(file string) error {
 	return os.Remove(file)
 }
 
-// admit says who may connect.
-func (u *unixSocketConfig) admit(file string) error {
+// setSocketPermissions says who may connect.
+func setSocketPermissions(u *unixSocketConfig, file string) error {
 	group, err := groupID(u.Group)
 	if err != nil {
 		return err

@@ -61,7 +61,7 @@ users: {name: postgres, system_users: `+who.Username+`}
 			t.Errorf("%s: %v, want %q", address, err, want)
 		}
 	}
-	if _, err := c.UnixSocket.listen(p.clients.Addr()); !errors.Is(err, syscall.EADDRINUSE) {
+	if _, err := listenUnixSocket(&c.UnixSocket, p.clients.Addr()); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("a second proxy on the same socket: %v", err)
 	}
 	closing()
@@ -78,12 +78,12 @@ func TestSocketFile(t *testing.T) {
 	pgtest.Must(t, err)
 	killed.(*net.UnixListener).SetUnlinkOnClose(false)
 	pgtest.Must(t, killed.Close())
-	ln, err := u.listen(&net.TCPAddr{Port: 7432})
+	ln, err := listenUnixSocket(&u, &net.TCPAddr{Port: 7432})
 	pgtest.Must(t, err)
 	pgtest.Must(t, ln.Close())
 
 	pgtest.Must(t, os.WriteFile(file, []byte("a file"), 0o600))
-	if _, err := u.listen(&net.TCPAddr{Port: 7432}); err == nil || !strings.Contains(err.Error(), "is no socket") {
+	if _, err := listenUnixSocket(&u, &net.TCPAddr{Port: 7432}); err == nil || !strings.Contains(err.Error(), "is no socket") {
 		t.Errorf("in the place of a file: %v", err)
 	}
 	if text, err := os.ReadFile(file); err != nil || string(text) != "a file" {

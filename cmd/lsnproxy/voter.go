@@ -20,7 +20,7 @@ func voterCommand() *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return r.printVoters(cmd.OutOrStdout()) },
 	}
-	r.flag(cmd)
+	addClientFlags(cmd, &r)
 	change := func(use, short, method string) *cobra.Command {
 		return &cobra.Command{
 			Use: use, Short: short, Args: cobra.ExactArgs(1),
@@ -47,7 +47,7 @@ Afterwards give them their votes again: lsnproxy voter add ID.`,
 			RunE: func(*cobra.Command, []string) error { return r.call(http.MethodPost, "/voters/alone", nil) },
 		},
 	} {
-		r.flag(c)
+		addClientFlags(c, &r)
 		cmd.AddCommand(c)
 	}
 	return cmd
