@@ -17,7 +17,7 @@ const activityQuery = `SELECT pid, COALESCE(datname, ''), COALESCE(usename, ''),
 
 // activity asks all servers at once what they are doing: a read may run on any of them, and
 // pg_stat_activity tells of one.
-func (p *proxy) activity() []admin.Activity {
+func (p *Proxy) activity() []admin.Activity {
 	c := p.present()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 	defer cancel()

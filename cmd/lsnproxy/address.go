@@ -10,14 +10,14 @@ import (
 
 // The ports that are meant where none is given.
 const (
-	serverPort = "5432"
-	clientPort = "6432"
+	DefaultServerPort = "5432"
+	DefaultClientPort = "6432"
 )
 
 // hostName matches what can be looked up. One that ends in a number would be taken for an address.
 var hostName = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[0-9]*[A-Za-z_-][A-Za-z0-9_-]*\.?$`)
 
-func isHost(text string) bool {
+func IsHost(text string) bool {
 	_, err := netip.ParseAddr(text)
 	return err == nil || hostName.MatchString(text)
 }
@@ -29,24 +29,24 @@ func fullAddress(text, port string) string {
 	if _, _, err := net.SplitHostPort(text); err == nil {
 		return text
 	}
-	if host := strings.TrimSuffix(strings.TrimPrefix(text, "["), "]"); isHost(host) {
+	if host := strings.TrimSuffix(strings.TrimPrefix(text, "["), "]"); IsHost(host) {
 		return net.JoinHostPort(host, port)
 	}
 	return text
 }
 
-// fullNode does so for a server's, which may be the folder of a Unix socket or the socket itself.
-func fullNode(text string) string {
+// NormalizeNode does so for a server's, which may be the folder of a Unix socket or the socket itself.
+func NormalizeNode(text string) string {
 	text = strings.TrimSpace(text)
-	if isRecord(text) {
+	if IsSRVName(text) {
 		return text
 	}
 	if !strings.HasPrefix(text, "/") {
-		return fullAddress(text, serverPort)
+		return fullAddress(text, DefaultServerPort)
 	}
-	folder, port := text, serverPort
-	if of, file := path.Split(text); strings.HasPrefix(file, socketName) {
-		folder, port = of, strings.TrimPrefix(file, socketName)
+	folder, port := text, DefaultServerPort
+	if of, file := path.Split(text); strings.HasPrefix(file, SocketFilePrefix) {
+		folder, port = of, strings.TrimPrefix(file, SocketFilePrefix)
 	} else if i := strings.LastIndexByte(text, ':'); i >= 0 {
 		folder, port = text[:i], text[i+1:]
 	}
@@ -62,20 +62,20 @@ func everywhere(address, host string) string {
 }
 
 // complete gives all addresses of clients and servers their full form.
-func (c *config) complete() {
+func (c *Config) complete() {
 	if c.Listen == "*" {
-		c.Listen = "*:" + clientPort
+		c.Listen = "*:" + DefaultClientPort
 	}
-	c.Listen = everywhere(fullAddress(c.Listen, clientPort), "")
+	c.Listen = everywhere(fullAddress(c.Listen, DefaultClientPort), "")
 	c.HTTP = everywhere(c.HTTP, "")
 	c.Cluster.Bind = everywhere(c.Cluster.Bind, "0.0.0.0")
 	for i := range c.Nodes {
-		c.Nodes[i] = fullNode(c.Nodes[i])
+		c.Nodes[i] = NormalizeNode(c.Nodes[i])
 	}
 	for i := range c.Reads.Weights {
-		c.Reads.Weights[i].Node = fullNode(c.Reads.Weights[i].Node)
+		c.Reads.Weights[i].Node = NormalizeNode(c.Reads.Weights[i].Node)
 	}
 	for i := range c.Failover.Patroni {
-		c.Failover.Patroni[i].Node = fullNode(c.Failover.Patroni[i].Node)
+		c.Failover.Patroni[i].Node = NormalizeNode(c.Failover.Patroni[i].Node)
 	}
 }

@@ -14,13 +14,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// attendant does in the demo what somebody on the servers' hosts has to do elsewhere:
+// AutoRejoiner does in the demo what somebody on the servers' hosts has to do elsewhere:
 // it makes a server that has been replaced as the leader, or has diverged, or was
 // killed, a follower of the present leader.
-type attendant struct {
-	cluster *pgcluster.Cluster
-	status  func(context.Context) (admin.Status, error)
-	log     *slog.Logger
+type AutoRejoiner struct {
+	Cluster *pgcluster.Cluster
+	Status  func(context.Context) (admin.Status, error)
+	Log     *slog.Logger
 	led     time.Time      // when there was a leader last
 	strayed map[string]int // looks in a row that have shown a node as one that has to rejoin
 
@@ -28,8 +28,8 @@ type attendant struct {
 	done   sync.WaitGroup
 }
 
-// start begins. The goroutine ends with stop, which waits for it.
-func (a *attendant) start() {
+// Start begins. The goroutine ends with stop, which waits for it.
+func (a *AutoRejoiner) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	a.cancel, a.led, a.strayed = cancel, time.Now(), make(map[string]int)
 	a.done.Go(func() {
@@ -43,18 +43,18 @@ func (a *attendant) start() {
 	})
 }
 
-func (a *attendant) stop() {
+func (a *AutoRejoiner) Stop() {
 	a.cancel()
 	a.done.Wait()
 }
 
 // look finds who has to rejoin whom.
-func (a *attendant) look(ctx context.Context) {
-	s, err := a.status(ctx)
+func (a *AutoRejoiner) look(ctx context.Context) {
+	s, err := a.Status(ctx)
 	if err != nil || s.Cluster == nil || len(s.Cluster.Decree.Plan) > 0 && s.Cluster.Decree.Leader != "" {
 		return
 	}
-	nodes := a.cluster.Nodes()
+	nodes := a.Cluster.Nodes()
 	i := slices.IndexFunc(nodes, func(n *pgcluster.Node) bool { return n.Addr() == s.Cluster.Decree.Leader })
 	if i < 0 || !nodes[i].Running() {
 		a.revive(ctx, nodes) // a killed leader is replaced first
@@ -67,14 +67,14 @@ func (a *attendant) look(ctx context.Context) {
 			continue
 		}
 		if err := a.rejoin(ctx, nodes[j], nodes[i]); err != nil && ctx.Err() == nil {
-			a.log.Warn("demo: a server cannot rejoin", "node", n.Address, "error", err)
+			a.Log.Warn("demo: a server cannot rejoin", "node", n.Address, "error", err)
 		}
 	}
 }
 
 // strays reports whether a node has to rejoin. A follower that is being repointed may
 // look like that for a moment.
-func (a *attendant) strays(n admin.NodeStatus) bool {
+func (a *AutoRejoiner) strays(n admin.NodeStatus) bool {
 	if n.State != "superseded" && n.State != "diverged" {
 		delete(a.strayed, n.Address)
 		return false
@@ -84,7 +84,7 @@ func (a *attendant) strays(n admin.NodeStatus) bool {
 }
 
 // revive starts what has been killed when nobody could take over in time.
-func (a *attendant) revive(ctx context.Context, nodes []*pgcluster.Node) {
+func (a *AutoRejoiner) revive(ctx context.Context, nodes []*pgcluster.Node) {
 	const patience = 15 * time.Second
 	if time.Since(a.led) < patience {
 		return
@@ -94,17 +94,17 @@ func (a *attendant) revive(ctx context.Context, nodes []*pgcluster.Node) {
 			continue
 		}
 		if err := n.Start(ctx); err != nil && ctx.Err() == nil {
-			a.log.Warn("demo: a server cannot be started", "node", n.Addr(), "error", err)
+			a.Log.Warn("demo: a server cannot be started", "node", n.Addr(), "error", err)
 		}
 	}
 }
 
-func (a *attendant) rejoin(ctx context.Context, n, leader *pgcluster.Node) error {
+func (a *AutoRejoiner) rejoin(ctx context.Context, n, leader *pgcluster.Node) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	r := failover.Rejoin{
-		Data: n.DataDir(), Source: leader.URL("postgres"), Bin: filepath.Dir(a.cluster.Program("postgres")),
-		Slot: n.Name(), Log: a.log, Command: n.Command, NoSync: true,
+		Data: n.DataDir(), Source: leader.URL("postgres"), Bin: filepath.Dir(a.Cluster.Program("postgres")),
+		Slot: n.Name(), Log: a.Log, Command: n.Command, NoSync: true,
 	}
 	if n.Running() {
 		if err := n.Stop(pgcluster.Fast); err != nil {
@@ -119,7 +119,7 @@ func (a *attendant) rejoin(ctx context.Context, n, leader *pgcluster.Node) error
 		return nil
 	}
 	if err == nil {
-		a.log.Info("demo: a server has rejoined", "node", n.Addr(), "leader", leader.Addr())
+		a.Log.Info("demo: a server has rejoined", "node", n.Addr(), "leader", leader.Addr())
 	}
 	return err
 }

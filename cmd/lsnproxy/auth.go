@@ -11,10 +11,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// authConfig says how clients prove who they are.
-type authConfig struct {
+// Auth says how clients prove who they are.
+type Auth struct {
 	Method      auth.Method   `mapstructure:"method"` // where no rule matches
-	Rules       []ruleConfig  `mapstructure:"rules"`
+	Rules       []AuthRule    `mapstructure:"rules"`
 	Lookup      string        `mapstructure:"lookup"` // auto, off, or a query with $1
 	File        string        `mapstructure:"file"`   // like PgBouncer's userlist.txt; "": none
 	Recheck     time.Duration `mapstructure:"recheck"`
@@ -28,8 +28,8 @@ type authConfig struct {
 	PasswordWithoutTLS  bool `mapstructure:"password_without_tls"`
 }
 
-// ruleConfig is like a line of pg_hba.conf. What is left out matches everything.
-type ruleConfig struct {
+// AuthRule is like a line of pg_hba.conf. What is left out matches everything.
+type AuthRule struct {
 	Databases  []string        `mapstructure:"databases"`
 	Users      []string        `mapstructure:"users"`
 	Addresses  []string        `mapstructure:"addresses"`
@@ -38,19 +38,19 @@ type ruleConfig struct {
 	ClientCert auth.ClientCert `mapstructure:"clientcert"`
 }
 
-func authDefaults() authConfig {
-	return authConfig{Method: auth.Auto, Lookup: "auto", Recheck: 30 * time.Second}
+func authDefaults() Auth {
+	return Auth{Method: auth.Auto, Lookup: "auto", Recheck: 30 * time.Second}
 }
 
 var methods = []auth.Method{auth.Auto, auth.SCRAM, auth.MD5, auth.Password, auth.Cert, auth.Trust, auth.Reject}
 
-func checkMethod(found *problems, key string, m auth.Method) {
+func checkMethod(found *Problems, key string, m auth.Method) {
 	if !slices.Contains(methods, m) {
 		found.add(key, "want auto, scram-sha-256, md5, password, cert, trust or reject, not %q", m)
 	}
 }
 
-func (c *config) checkAuth(found *problems) {
+func (c *Config) checkAuth(found *Problems) {
 	a := &c.Auth
 	checkMethod(found, "auth.method", a.Method)
 	for i, r := range a.Rules {
@@ -72,7 +72,7 @@ func (c *config) checkAuth(found *problems) {
 	if a.Lookup != "auto" && a.Lookup != "off" && !strings.Contains(a.Lookup, "$1") {
 		found.add("auth.lookup", "want auto, off, or a query in which $1 is the user")
 	}
-	if _, err := a.secrets(); err != nil {
+	if _, err := a.ReadSecrets(); err != nil {
 		found.add("auth.file", "%v", err)
 	}
 	c.checkHBA(found)
@@ -91,7 +91,7 @@ func (c *config) checkAuth(found *problems) {
 
 // checkPlainNames finds names that pg_hba.conf would give a special meaning, by their first
 // character or as keywords. In a rule they would match nobody.
-func checkPlainNames(found *problems, key string, names []string, prefixes string, keywords ...string) {
+func checkPlainNames(found *Problems, key string, names []string, prefixes string, keywords ...string) {
 	for i, name := range names {
 		if strings.IndexAny(name, prefixes) == 0 || slices.Contains(keywords, name) {
 			found.add(fmt.Sprintf("%s[%d]", key, i), "%q is pg_hba.conf syntax that auth.rules does not support: use auth.hba_file", name)
@@ -99,19 +99,19 @@ func checkPlainNames(found *problems, key string, names []string, prefixes strin
 	}
 }
 
-func (c *config) checkClientCert(found *problems, key string, value auth.ClientCert) {
+func (c *Config) checkClientCert(found *Problems, key string, value auth.ClientCert) {
 	switch {
 	case value == "":
 	case value != auth.VerifyCA && value != auth.VerifyFull:
 		found.add(key, "want verify-ca or verify-full, not %q", value)
 	case c.TLS.ClientCAFile == "":
 		found.add(key, "needs tls.client_ca_file")
-	case !c.offersTLS():
+	case !c.OffersTLS():
 		found.add(key, "needs TLS with clients: set tls.cert_file and tls.key_file, and a tls.mode other than off")
 	}
 }
 
-func (c *config) checkHBA(found *problems) {
+func (c *Config) checkHBA(found *Problems) {
 	switch a := &c.Auth; {
 	case a.HBAFile == "" && a.IdentFile != "":
 		found.add("auth.ident_file", "needs auth.hba_file")
@@ -120,13 +120,13 @@ func (c *config) checkHBA(found *problems) {
 	case a.HBAFile != "" && a.Method != auth.Auto:
 		found.add("auth.method", "cannot be combined with auth.hba_file, which refuses clients that match no entry")
 	}
-	if _, wrong := c.readHBA(); wrong != nil {
-		found.add(wrong.key, "%s", wrong.what)
+	if _, wrong := c.ReadHBA(); wrong != nil {
+		found.add(wrong.Key, "%s", wrong.Message)
 	}
 }
 
 // notSecret finds what a server keeps of a password where a password belongs.
-func notSecret(found *problems, key, password string) {
+func notSecret(found *Problems, key, password string) {
 	if v, err := auth.ParseVerifier(password); err == nil && (v.Method() == auth.SCRAM || v.Method() == auth.MD5) {
 		found.add(key, "this is what a server keeps of a password (pg_authid.rolpassword): it proves who a client is, but logs nobody in. "+
 			"Give the password itself; secrets of clients belong into auth.file")
@@ -148,28 +148,28 @@ func prefix(text string) (netip.Prefix, error) {
 	return netip.PrefixFrom(address, address.BitLen()), nil
 }
 
-// secrets reads the file, if there is one.
-func (a *authConfig) secrets() (map[string]string, error) {
-	u, err := a.readUserlist()
-	return u.secrets, err
+// ReadSecrets reads the file, if there is one.
+func (a *Auth) ReadSecrets() (map[string]string, error) {
+	u, err := a.ReadUserlist()
+	return u.Secrets, err
 }
 
-// authOptions are what sessions go by. The configuration has been checked.
-func (c *config) authOptions(files authFiles) session.Auth {
+// AuthOptions are what sessions go by. The configuration has been checked.
+func (c *Config) AuthOptions(files AuthFiles) session.Auth {
 	certificates, systemUsers := make(map[string][]string), make(map[string][]string)
 	for _, u := range c.Users {
 		certificates[u.Name], systemUsers[u.Name] = u.Certificates, u.SystemUsers
 	}
 	return session.Auth{
-		Method: c.Auth.Method, Rules: c.Auth.rules(), Lookup: c.Auth.Lookup, Secrets: files.secrets, Certificates: certificates, SystemUsers: systemUsers,
+		Method: c.Auth.Method, Rules: c.Auth.ParsedRules(), Lookup: c.Auth.Lookup, Secrets: files.Secrets, Certificates: certificates, SystemUsers: systemUsers,
 		Recheck: c.Auth.Recheck, Strangers: c.Auth.MaxUnproven,
-		HBA: files.hba, UserMaps: files.userMaps,
+		HBA: files.HBA, UserMaps: files.UserMaps,
 		ListedUsersOnly: c.Auth.ListedUsersOnly, ClientCert: c.TLS.ClientCert, PasswordWithoutTLS: c.Auth.PasswordWithoutTLS,
 	}
 }
 
-// rules are those of the configuration, which has been checked.
-func (a *authConfig) rules() []auth.Rule {
+// ParsedRules are those of the configuration, which has been checked.
+func (a *Auth) ParsedRules() []auth.Rule {
 	var all []auth.Rule
 	for _, r := range a.Rules {
 		rule := auth.Rule{Databases: r.Databases, Users: r.Users, TLS: r.TLS, Method: r.Method, ClientCert: r.ClientCert}

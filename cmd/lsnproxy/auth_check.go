@@ -27,10 +27,10 @@ type entry struct {
 }
 
 // loginChecker predicts the outcome of a login under a configuration.
-type loginChecker struct{ *config }
+type loginChecker struct{ *Config }
 
 // CheckLogin says how a user logs in from this host, and what is missing for it.
-func CheckLogin(w io.Writer, c *config, user string) error {
+func CheckLogin(w io.Writer, c *Config, user string) error {
 	e, err := loginChecker{c}.entryOf(user)
 	if err != nil {
 		return err
@@ -55,7 +55,7 @@ func (c loginChecker) entryOf(user string) (entry, error) {
 	if err != nil {
 		return entry{}, err
 	}
-	d, listed := c.findDatabase(c.Monitor.Database)
+	d, listed := c.FindDatabase(c.Monitor.Database)
 	listedOnly := c.Auth.ListedUsersOnly
 	if d.ListedUsersOnly != nil {
 		listedOnly = *d.ListedUsersOnly
@@ -106,15 +106,15 @@ func (c loginChecker) entryOf(user string) (entry, error) {
 // or the line that decides it.
 func (c loginChecker) findMethod(user string) (method auth.Method, says string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
-	if required, ok := auth.Choose(c.Auth.rules(), conn); ok {
+	if required, ok := auth.Choose(c.Auth.ParsedRules(), conn); ok {
 		return required.Method, "auth.rules", nil
 	}
-	files, err := c.readAuthFiles()
-	if err != nil || files.hba == nil {
+	files, err := c.ReadAuthFiles()
+	if err != nil || files.HBA == nil {
 		return c.Auth.Method, "auth.method", err
 	}
-	conn.TLS = c.offersTLS() // as libpq prefers
-	e, err := files.hba.Match(conn, checkEnvironment{c, user})
+	conn.TLS = c.OffersTLS() // as libpq prefers
+	e, err := files.HBA.Match(conn, checkEnvironment{c, user})
 	if err == nil && e == nil {
 		err = fmt.Errorf("%s cannot log in from this host. Missing: an entry in auth.hba_file for 127.0.0.1 and the database %s", user, conn.Database)
 	}
@@ -144,13 +144,13 @@ func (e checkEnvironment) Roles() ([]string, error) {
 	m := &e.c.Monitor
 	ctx, cancel := context.WithTimeout(context.Background(), m.Timeout)
 	defer cancel()
-	return session.Memberships(ctx, node, backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: e.c.Servers.options()}, e.user)
+	return session.Memberships(ctx, node, backend.Login{User: m.User, Password: m.Password, Database: m.Database, TLS: e.c.Servers.TLSOptions()}, e.user)
 }
 
 func (c loginChecker) isListedUser(user string) bool {
-	secrets, _ := c.Auth.secrets() // the configuration has been checked
+	secrets, _ := c.Auth.ReadSecrets() // the configuration has been checked
 	_, inFile := secrets[user]
-	return inFile || slices.ContainsFunc(c.Users, func(u userConfig) bool { return u.Name == user })
+	return inFile || slices.ContainsFunc(c.Users, func(u User) bool { return u.Name == user })
 }
 
 // trySecret has a server say whether what a proof tells opens it.
@@ -174,9 +174,9 @@ func (c loginChecker) trySecret(e *entry, node, user string, role session.Role, 
 
 // inquire asks the first server that answers.
 func (c loginChecker) inquire(user string) (node string, role session.Role, err error) {
-	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.options()}
+	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()}
 	found := meanings{log: slog.New(slog.DiscardHandler)}
-	servers, trouble := found.servers(context.Background(), c.config)
+	servers, trouble := found.servers(context.Background(), c.Config)
 	for _, node := range servers {
 		ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 		role, err := session.Inquire(ctx, node, login, c.Auth.Lookup, user)
@@ -230,7 +230,7 @@ func rehash(name string) string {
 
 // secretOf is what the configuration has of a user's password, and where.
 func (c loginChecker) secretOf(user string) (v auth.Verifier, where string, err error) {
-	secrets, err := c.Auth.secrets()
+	secrets, err := c.Auth.ReadSecrets()
 	if err != nil {
 		return v, "", err
 	}
@@ -266,7 +266,7 @@ func (c loginChecker) unreadable(method auth.Method) entry {
 // inClear is the way for passwords that only a server can judge.
 func (c loginChecker) inClear() entry {
 	e := entry{way: "with a password in clear, over TLS or from this host", against: "what a server says that asks for it", tells: auth.Password}
-	if len(c.TLS.pairs()) == 0 && !loopback(c.Listen) {
+	if len(c.TLS.KeyPairs()) == 0 && !IsLoopback(c.Listen) {
 		e.missing = "tls.cert_file and tls.key_file, so that clients know to whom they tell it"
 	}
 	return e
@@ -286,7 +286,7 @@ func (c loginChecker) opener(node, user string) string {
 		return "what opens the servers for the proxy: a password of " + user + " in users, or servers.cert_file and servers.key_file"
 	}
 	var own string
-	if pair, err := (pairConfig{CertFile: c.Servers.CertFile, KeyFile: c.Servers.KeyFile}).fresh(); err == nil {
+	if pair, err := (KeyPair{CertFile: c.Servers.CertFile, KeyFile: c.Servers.KeyFile}).Load(); err == nil {
 		own = pair.Leaf.Subject.CommonName
 	}
 	return "in pg_hba.conf, with the proxy's address: hostssl all all ADDRESS/32 cert map=lsnproxy\n" +
@@ -297,7 +297,7 @@ func (c loginChecker) opener(node, user string) string {
 func (c loginChecker) enter(node, user string) (asked auth.Method, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
-	conn, err := backend.Dial(ctx, 0, node, backend.Login{User: user, Database: c.Monitor.Database, TLS: c.Servers.options()})
+	conn, err := backend.Dial(ctx, 0, node, backend.Login{User: user, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()})
 	if err != nil {
 		asked, _ = backend.Verdict(err)
 		return asked, err

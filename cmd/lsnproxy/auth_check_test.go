@@ -45,8 +45,8 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 	const superuser, blind = "monitor: {password: postgres}\n", "monitor: {user: blind, password: right}\n"
 	servers := fmt.Sprintf("servers: {ca_file: %q}\n", c.CAFile())
 	opening := fmt.Sprintf("servers: {ca_file: %q, cert_file: %q, key_file: %q}\n", c.CAFile(), own, ownKey)
-	file := write(t, `"listed" "right"`+"\n"+`"expired" "right"`+"\n")
-	for _, x := range []struct{ config, in string }{
+	file := WriteFile(t, `"listed" "right"`+"\n"+`"expired" "right"`+"\n")
+	for _, x := range []struct{ cfg, in string }{
 		{superuser + servers, `app o"dd listed`},
 		{superuser + servers + "auth: {method: scram-sha-256}", `app o"dd listed`},
 		{superuser + servers + "auth: {method: password}", `app told o"dd listed`},
@@ -57,19 +57,19 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 		{superuser + opening + "auth: {method: cert}", "opened"},
 		{superuser + servers + "auth: {rules: [{users: [app], method: reject}]}", `o"dd listed`},
 	} {
-		t.Run(x.config, func(t *testing.T) {
+		t.Run(x.cfg, func(t *testing.T) {
 			t.Parallel() // most of the time is waiting
-			text := common + x.config
-			config := mustLoad(t, source{file: write(t, text)})
-			address := run(t, "serve", "--config", write(t, text)).find(`msg=serving .*clients=(\S+)`)[1]
+			text := common + x.cfg
+			cfg := mustLoad(t, Source{File: WriteFile(t, text)})
+			address := run(t, "serve", "--config", WriteFile(t, text)).find(`msg=serving .*clients=(\S+)`)[1]
 			var in []string
 			for _, user := range users {
-				said := CheckLogin(io.Discard, &config, user)
+				said := CheckLogin(io.Discard, &cfg, user)
 				login, err := pgconn.ParseConfig("postgres://" + address + "/postgres?sslmode=verify-full&sslrootcert=" + c.CAFile())
 				pgtest.Must(t, err)
 				login.User, login.Password = user, "right"
 				cert, key := pgtest.Certificate(t, c.Authority(), user)
-				pair, err := pairConfig{CertFile: cert, KeyFile: key}.fresh()
+				pair, err := KeyPair{CertFile: cert, KeyFile: key}.Load()
 				pgtest.Must(t, err)
 				login.TLSConfig.Certificates = []tls.Certificate{*pair}
 				conn, became := pgconn.ConnectConfig(pgtest.Soon(t), login)
@@ -77,15 +77,15 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 					_ = conn.Close(t.Context())
 					in = append(in, user)
 				}
-				if strings.HasPrefix(x.config, blind) && (user == "hashed" || user == "without") {
+				if strings.HasPrefix(x.cfg, blind) && (user == "hashed" || user == "without") {
 					continue // nobody tells what their passwords are kept for
 				}
 				if (said == nil) != (became == nil) {
-					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.config, user, said, became)
+					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, said, became)
 				}
 			}
 			if got := strings.Join(in, " "); got != x.in {
-				t.Errorf("%s\nlets in %s, want %s", x.config, got, x.in)
+				t.Errorf("%s\nlets in %s, want %s", x.cfg, got, x.in)
 			}
 		})
 	}

@@ -13,77 +13,77 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// authFiles is the parsed content of the files that the section auth names. The userlist and the
+// AuthFiles is the parsed content of the files that the section auth names. The userlist and the
 // rules are read separately, so that an error in one does not delay a change of the other.
-type authFiles struct {
-	userlist
-	hbaRules
+type AuthFiles struct {
+	Userlist
+	HBARules
 }
 
-// userlist is the content of auth.file.
-type userlist struct {
-	secrets        map[string]string
-	userlistSource fileSet
+// Userlist is the content of auth.file.
+type Userlist struct {
+	Secrets       map[string]string
+	UserlistFiles FileSet
 }
 
-// hbaRules is the content of auth.hba_file and auth.ident_file.
-type hbaRules struct {
-	hba       *auth.HBA
-	userMaps  *auth.UserMaps
-	hbaSource fileSet
+// HBARules is the content of auth.hba_file and auth.ident_file.
+type HBARules struct {
+	HBA      *auth.HBA
+	UserMaps *auth.UserMaps
+	HBAFiles FileSet
 }
 
-func (c *config) readAuthFiles() (files authFiles, err error) {
-	if files.userlist, err = c.Auth.readUserlist(); err != nil {
-		return files, problem{"auth.file", err.Error()}
+func (c *Config) ReadAuthFiles() (files AuthFiles, err error) {
+	if files.Userlist, err = c.Auth.ReadUserlist(); err != nil {
+		return files, Problem{"auth.file", err.Error()}
 	}
-	rules, wrong := c.readHBA()
-	if files.hbaRules = rules; wrong != nil {
+	rules, wrong := c.ReadHBA()
+	if files.HBARules = rules; wrong != nil {
 		return files, *wrong
 	}
 	return files, nil
 }
 
-func (a *authConfig) readUserlist() (userlist, error) {
-	u := userlist{userlistSource: fileSet{}}
+func (a *Auth) ReadUserlist() (Userlist, error) {
+	u := Userlist{UserlistFiles: FileSet{}}
 	if a.File == "" {
 		return u, nil
 	}
-	text, err := u.userlistSource.ReadFile(a.File)
+	text, err := u.UserlistFiles.ReadFile(a.File)
 	if err == nil {
-		u.secrets, err = auth.ParseUserlist(text)
+		u.Secrets, err = auth.ParseUserlist(text)
 	}
 	return u, err
 }
 
-func (c *config) readHBA() (hbaRules, *problem) {
-	r := hbaRules{hbaSource: fileSet{}}
+func (c *Config) ReadHBA() (HBARules, *Problem) {
+	r := HBARules{HBAFiles: FileSet{}}
 	if c.Auth.HBAFile == "" {
 		return r, nil
 	}
 	var err error
-	if r.hba, err = auth.ParseHBA(c.Auth.HBAFile, r.hbaSource); err != nil {
-		return r, &problem{"auth.hba_file", err.Error()}
+	if r.HBA, err = auth.ParseHBA(c.Auth.HBAFile, r.HBAFiles); err != nil {
+		return r, &Problem{"auth.hba_file", err.Error()}
 	}
-	for _, e := range r.hba.Entries {
+	for _, e := range r.HBA.Entries {
 		if (e.Method == auth.Cert || e.ClientCert != "") && c.TLS.ClientCAFile == "" {
-			return r, &problem{"auth.hba_file", e.Position + ": client certificates need tls.client_ca_file"}
+			return r, &Problem{"auth.hba_file", e.Position + ": client certificates need tls.client_ca_file"}
 		}
 		if e.Map != "" && c.Auth.IdentFile == "" {
-			return r, &problem{"auth.hba_file", e.Position + ": the option map needs auth.ident_file"}
+			return r, &Problem{"auth.hba_file", e.Position + ": the option map needs auth.ident_file"}
 		}
 	}
 	if c.Auth.IdentFile != "" {
-		if r.userMaps, err = auth.ParseUserMaps(c.Auth.IdentFile, r.hbaSource); err != nil {
-			return r, &problem{"auth.ident_file", err.Error()}
+		if r.UserMaps, err = auth.ParseUserMaps(c.Auth.IdentFile, r.HBAFiles); err != nil {
+			return r, &Problem{"auth.ident_file", err.Error()}
 		}
 	}
 	return r, nil
 }
 
-// fileSet implements auth.Files, and records a digest of every file and directory that is read,
+// FileSet implements auth.Files, and records a digest of every file and directory that is read,
 // or of the error. Contents are compared because a mounted Kubernetes secret changes by a link.
-type fileSet map[fileKey][sha256.Size]byte
+type FileSet map[fileKey][sha256.Size]byte
 
 type fileKey struct {
 	path  string
@@ -91,14 +91,14 @@ type fileKey struct {
 }
 
 // ReadFile implements auth.Files.
-func (s fileSet) ReadFile(path string) ([]byte, error) {
+func (s FileSet) ReadFile(path string) ([]byte, error) {
 	data, err := os.ReadFile(path)
 	s.record(fileKey{path: path}, data, err)
 	return data, err
 }
 
 // ReadDir implements auth.Files.
-func (s fileSet) ReadDir(path string) (names []string, err error) {
+func (s FileSet) ReadDir(path string) (names []string, err error) {
 	entries, err := os.ReadDir(path)
 	for _, e := range entries {
 		if info, err := os.Stat(filepath.Join(path, e.Name())); err != nil || !info.IsDir() {
@@ -109,16 +109,16 @@ func (s fileSet) ReadDir(path string) (names []string, err error) {
 	return names, err
 }
 
-func (s fileSet) record(key fileKey, data []byte, err error) {
+func (s FileSet) record(key fileKey, data []byte, err error) {
 	if err != nil {
 		data = fmt.Appendf(nil, "\x00%v", err)
 	}
 	s[key] = sha256.Sum256(data)
 }
 
-// changed reports whether reading the files now would give something else.
-func (s fileSet) changed() bool {
-	now := fileSet{}
+// Changed reports whether reading the files now would give something else.
+func (s FileSet) Changed() bool {
+	now := FileSet{}
 	for key := range s {
 		if key.isDir {
 			_, _ = now.ReadDir(key.path) // an error is recorded, too
@@ -137,40 +137,40 @@ const (
 )
 
 // watchAuthFiles applies changes of the files until the proxy closes.
-func (p *proxy) watchAuthFiles() {
-	var badUserlist, badHBA fileSet // the versions whose error has been logged
+func (p *Proxy) watchAuthFiles() {
+	var badUserlist, badHBA FileSet // the versions whose error has been logged
 	for p.sleep(topology.UntilTick(authFilesInterval)) {
 		was := p.present()
-		if was.files.userlistSource.changed() && (badUserlist == nil || badUserlist.changed()) {
+		if was.files.UserlistFiles.Changed() && (badUserlist == nil || badUserlist.Changed()) {
 			badUserlist = nil
-			if u, err := was.Auth.readUserlist(); p.isSettled(u.userlistSource) {
+			if u, err := was.Auth.ReadUserlist(); p.isSettled(u.UserlistFiles) {
 				if err != nil {
-					badUserlist = u.userlistSource
+					badUserlist = u.UserlistFiles
 					p.log.Error("auth.file has changed and cannot be used; the previous users stay in effect", "error", err)
 				} else {
-					p.replaceAuthFiles(was, authFiles{userlist: u, hbaRules: was.files.hbaRules}, "auth.file")
+					p.replaceAuthFiles(was, AuthFiles{Userlist: u, HBARules: was.files.HBARules}, "auth.file")
 				}
 			}
 		}
 		was = p.present()
-		if was.files.hbaSource.changed() && (badHBA == nil || badHBA.changed()) {
+		if was.files.HBAFiles.Changed() && (badHBA == nil || badHBA.Changed()) {
 			badHBA = nil
-			if rules, wrong := was.readHBA(); p.isSettled(rules.hbaSource) {
+			if rules, wrong := was.ReadHBA(); p.isSettled(rules.HBAFiles) {
 				if wrong != nil {
-					badHBA = rules.hbaSource
-					p.log.Error(wrong.key+" has changed and cannot be used; the previous rules stay in effect", "error", wrong.what)
+					badHBA = rules.HBAFiles
+					p.log.Error(wrong.Key+" has changed and cannot be used; the previous rules stay in effect", "error", wrong.Message)
 				} else {
-					p.replaceAuthFiles(was, authFiles{userlist: was.files.userlist, hbaRules: rules}, "auth.hba_file")
+					p.replaceAuthFiles(was, AuthFiles{Userlist: was.files.Userlist, HBARules: rules}, "auth.hba_file")
 				}
 			}
 		}
 	}
 }
 
-func (p *proxy) isSettled(files fileSet) bool { return p.sleep(authFilesSettle) && !files.changed() }
+func (p *Proxy) isSettled(files FileSet) bool { return p.sleep(authFilesSettle) && !files.Changed() }
 
 // sleep reports false if the proxy begins to close first.
-func (p *proxy) sleep(d time.Duration) bool {
+func (p *Proxy) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
 		return true
@@ -180,7 +180,7 @@ func (p *proxy) sleep(d time.Duration) bool {
 }
 
 // replaceAuthFiles puts files into effect, unless a reload has replaced the setup meanwhile.
-func (p *proxy) replaceAuthFiles(was *setup, files authFiles, key string) {
+func (p *Proxy) replaceAuthFiles(was *setup, files AuthFiles, key string) {
 	p.origin.mu.Lock()
 	defer p.origin.mu.Unlock()
 	if p.origin.closed || p.present() != was {
@@ -190,7 +190,7 @@ func (p *proxy) replaceAuthFiles(was *setup, files authFiles, key string) {
 	next.files = files
 	if from := p.origin.from; from != nil && was.Monitor.PasswordFile == "" {
 		// The monitor's password may come from the userlist. Errors in other files do not concern it.
-		if c, _ := load(*from); c.Monitor.User == was.Monitor.User && c.Monitor.Password != "" {
+		if c, _ := Load(*from); c.Monitor.User == was.Monitor.User && c.Monitor.Password != "" {
 			next.Monitor.Password = c.Monitor.Password
 		}
 	}

@@ -22,7 +22,7 @@ import (
 )
 
 func TestWrongAccessSettings(t *testing.T) {
-	hba := func(text string) string { return "auth: {hba_file: " + write(t, text) }
+	hba := func(text string) string { return "auth: {hba_file: " + WriteFile(t, text) }
 	for text, want := range map[string]string{
 		`auth: {rules: [{users: [a, +staff], method: reject}]}`:      `auth.rules[0].users[1]: "+staff" is pg_hba.conf syntax`,
 		`auth: {rules: [{users: ["@names"], method: reject}]}`:       `use auth.hba_file`,
@@ -41,7 +41,7 @@ func TestWrongAccessSettings(t *testing.T) {
 		hba("local all all peer map=m") + `}`:                        `:1: the option map needs auth.ident_file`,
 		hba("local all all peer map=m") + `, ident_file: "nowhere"}`: `auth.ident_file: open nowhere`,
 	} {
-		if _, err := load(source{nodes: []string{"a:1"}, file: write(t, text)}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Load(Source{Nodes: []string{"a:1"}, File: WriteFile(t, text)}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", text, err, want)
 		}
 	}
@@ -59,15 +59,15 @@ func TestDatabaseEntries(t *testing.T) {
 		{own + fallback, "other", session.Policy{DBName: "shop", ServerUser: "app", ServerPassword: "secret", OfDatabase: 3}},
 		{own + fallback, "own", session.Policy{ReadOnly: true, ListedUsersOnly: new(true)}},
 	} {
-		c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, x.text)})
-		if diff := cmp.Diff(x.want, c.policyOf(x.database, "ann")); diff != "" {
+		c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, x.text)})
+		if diff := cmp.Diff(x.want, c.SessionPolicy(x.database, "ann")); diff != "" {
 			t.Errorf("%s (-want +got):\n%s", x.database, diff)
 		}
 	}
 }
 
 func TestAccessAdvice(t *testing.T) {
-	hba := func(text string) string { return "listen: :6432\nauth: {hba_file: " + write(t, text) + "}" }
+	hba := func(text string) string { return "listen: :6432\nauth: {hba_file: " + WriteFile(t, text) + "}" }
 	for _, x := range []struct {
 		text, about string
 		want        bool
@@ -81,8 +81,8 @@ func TestAccessAdvice(t *testing.T) {
 		{"http_token: secret", "http_token_required", true},
 		{"http_token: secret\nhttp_token_required: true", "http_token_required", false},
 	} {
-		c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, x.text)})
-		if said := strings.Join(slices.Concat(c.warnings(), c.recommendations()), "\n"); strings.Contains(said, x.about) != x.want {
+		c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, x.text)})
+		if said := strings.Join(slices.Concat(c.Warnings(), c.Recommendations()), "\n"); strings.Contains(said, x.about) != x.want {
 			t.Errorf("%+v: %s", x, said)
 		}
 	}
@@ -97,8 +97,8 @@ func TestTokenRequiredByReload(t *testing.T) {
 		token    string
 		accepted bool
 	}{{"", true}, {"", false}, {"secret", true}} {
-		r := remote{address: p.http.Addr().String(), credentials: credentials{token: step.token}}
-		if err := r.call(http.MethodPost, "/reload", nil); (err == nil) != step.accepted {
+		r := Client{Address: p.http.Addr().String(), Credentials: Credentials{Token: step.token}}
+		if err := r.Call(http.MethodPost, "/reload", nil); (err == nil) != step.accepted {
 			t.Errorf("%d: %v", i, err)
 		}
 	}
@@ -114,12 +114,12 @@ func TestAuthFilesAreWatched(t *testing.T) {
 	put("banned", "")
 	const rules = "host all @banned all reject\nhost all +postgres all scram-sha-256\n"
 	put("hba", rules)
-	s, err := source{file: write(t, fmt.Sprintf("{nodes: [%q], listen: '127.0.0.1:0', http: '', auth: {file: %s/users, hba_file: %[2]s/hba}}", c.Leader().Addr(), dir))}.read()
+	s, err := Source{File: WriteFile(t, fmt.Sprintf("{nodes: [%q], listen: '127.0.0.1:0', http: '', auth: {file: %s/users, hba_file: %[2]s/hba}}", c.Leader().Addr(), dir))}.ReadFile()
 	pgtest.Must(t, err)
-	config := mustLoad(t, s)
-	p, err := startProxy(config, slog.New(slog.DiscardHandler))
+	cfg := mustLoad(t, s)
+	p, err := startProxy(cfg, slog.New(slog.DiscardHandler))
 	pgtest.Must(t, err)
-	defer p.close(0)
+	defer p.Close(0)
 	p.cameFrom(s, nil)
 	await := func(password, code string) {
 		t.Helper()
@@ -133,13 +133,13 @@ func TestAuthFilesAreWatched(t *testing.T) {
 		})
 	}
 	await("one", "00000")
-	pgtest.Must(t, CheckLogin(io.Discard, &config, "postgres"))
+	pgtest.Must(t, CheckLogin(io.Discard, &cfg, "postgres"))
 
 	put("hba", "host all all all trust\nnonsense\n")
 	put("users", `"postgres" "two"`)
 	await("one", "28P01")
 	await("two", "00000")
-	if _, err := p.reload(); err == nil || p.present().Monitor.Password != "two" {
+	if _, err := p.Reload(); err == nil || p.present().Monitor.Password != "two" {
 		t.Errorf("reload: %v; the monitor's password is %q", err, p.present().Monitor.Password)
 	}
 	await("one", "28P01")
@@ -147,7 +147,7 @@ func TestAuthFilesAreWatched(t *testing.T) {
 	put("hba", rules)
 	put("banned", "postgres\n")
 	await("two", "28000")
-	if CheckLogin(io.Discard, &config, "postgres") == nil {
+	if CheckLogin(io.Discard, &cfg, "postgres") == nil {
 		t.Error("check --user ignores the entry that rejects")
 	}
 }

@@ -49,7 +49,7 @@ func TestWrongAuth(t *testing.T) {
 		`servers: {tls: off, ca_file: system}`:                         `servers.ca_file: there is nothing to verify: servers.tls is off`,
 		`servers: {ca_file: nowhere}`:                                  `servers.ca_file: open nowhere: no such file`,
 	} {
-		_, err := load(source{nodes: []string{"a:1"}, file: write(t, text)})
+		_, err := Load(Source{Nodes: []string{"a:1"}, File: WriteFile(t, text)})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", text, err, want)
 		}
@@ -61,7 +61,7 @@ func TestWrongAuth(t *testing.T) {
 
 // TestRules: what the configuration says of clients becomes what sessions go by.
 func TestRules(t *testing.T) {
-	c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, `
+	c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, `
 auth:
   rules:
     - {databases: [d], users: [u, v], addresses: [10.0.0.0/8, "::1"], tls: true, method: cert}
@@ -72,7 +72,7 @@ auth:
 		Addresses: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("::1/128")},
 	}, {Method: auth.Reject}}
 	same := cmp.Comparer(func(a, b netip.Prefix) bool { return a == b })
-	if diff := cmp.Diff(want, c.Auth.rules(), same); diff != "" {
+	if diff := cmp.Diff(want, c.Auth.ParsedRules(), same); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
@@ -93,20 +93,20 @@ func TestToken(t *testing.T) {
 	t.Setenv("LSNPROXY_HTTP_TOKEN", "")
 	for _, c := range []struct {
 		to      string
-		with    credentials
+		with    Credentials
 		trouble string
 	}{
-		{coordinator, credentials{token: "secret", caFile: ca}, ""},
-		{coordinator, credentials{tokenFile: write(t, "secret\n"), caFile: ca}, ""},
-		{proxy, credentials{token: "secret", caFile: ca}, ""},
-		{plain, credentials{token: "secret"}, ""},
-		{proxy, credentials{token: "other", caFile: ca}, "--http-token-file"},
-		{proxy, credentials{caFile: ca}, "--http-token-file"},
-		{proxy, credentials{token: "secret"}, "certificate"},
-		{careless, credentials{token: "secret", caFile: ca}, "not encrypted"},
+		{coordinator, Credentials{Token: "secret", CAFile: ca}, ""},
+		{coordinator, Credentials{TokenFile: WriteFile(t, "secret\n"), CAFile: ca}, ""},
+		{proxy, Credentials{Token: "secret", CAFile: ca}, ""},
+		{plain, Credentials{Token: "secret"}, ""},
+		{proxy, Credentials{Token: "other", CAFile: ca}, "--http-token-file"},
+		{proxy, Credentials{CAFile: ca}, "--http-token-file"},
+		{proxy, Credentials{Token: "secret"}, "certificate"},
+		{careless, Credentials{Token: "secret", CAFile: ca}, "not encrypted"},
 	} {
-		r := remote{address: c.to, credentials: c.with}
-		err := r.call("POST", "/switchover", nil)
+		r := Client{Address: c.to, Credentials: c.with}
+		err := r.Call("POST", "/switchover", nil)
 		if c.trouble == "" && err != nil || c.trouble != "" && (err == nil || !strings.Contains(err.Error(), c.trouble)) {
 			t.Errorf("%s with %+v: %v, want %s", c.to, c.with, err, c.trouble)
 		}

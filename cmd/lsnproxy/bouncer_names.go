@@ -14,9 +14,9 @@ var moved = map[string]string{
 
 // bouncerKey is the key that a setting of PgBouncer's has become; "": none.
 func bouncerKey(name string) string {
-	for _, s := range plain {
-		if s.from == name {
-			return s.to
+	for _, s := range PgBouncerSettings {
+		if s.Name == name {
+			return s.Key
 		}
 	}
 	return moved[name]
@@ -30,15 +30,15 @@ func fromBouncer(key string) string {
 	}
 	to := bouncerKey(name)
 	if strings.HasSuffix(section, "[].") { // of a database or a user
-		if to = parameters[name].to; to != "" {
+		if to = PgBouncerParameters[name].Key; to != "" {
 			to = section + to
 		}
 	}
 	switch {
 	case to != "" && to != name:
 		return "; PgBouncer's " + name + " is " + to
-	case to == "" && reasons[name] != "" && strings.Contains(name, "_"):
-		return "; of PgBouncer's " + name + ": " + reasons[name]
+	case to == "" && PgBouncerNotes[name] != "" && strings.Contains(name, "_"):
+		return "; of PgBouncer's " + name + ": " + PgBouncerNotes[name]
 	}
 	return ""
 }

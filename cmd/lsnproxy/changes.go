@@ -10,10 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// counts says of every key when a new value of it counts, if the configuration is read again while
+// WhenApplied says of every key when a new value of it counts, if the configuration is read again while
 // the proxy runs: at once, which is from a client's next transaction on; for connections that are
 // opened from then on; or after a restart. A test holds that no key is missing.
-var counts = whenOf(map[string]string{
+var WhenApplied = whenOf(map[string]string{
 	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
 		monitor.interval monitor.timeout monitor.wal_stream
 		users[].name users[].max_connections users[].max_clients
@@ -67,11 +67,11 @@ func whenOf(lists map[string]string) map[string]string {
 var index = regexp.MustCompile(`\[\d+\]`)
 
 // changesOf compares two configurations. Of lists of sections it names the list.
-func changesOf(was, now *config) (all []admin.Change) {
+func changesOf(was, now *Config) (all []admin.Change) {
 	before, after := valuesOf(was), valuesOf(now)
 	note := func(key string) {
 		name, _, _ := strings.Cut(key, "[")
-		if c := (admin.Change{Key: name, When: counts[index.ReplaceAllString(key, "[]")]}); !slices.Contains(all, c) {
+		if c := (admin.Change{Key: name, When: WhenApplied[index.ReplaceAllString(key, "[]")]}); !slices.Contains(all, c) {
 			all = append(all, c)
 		}
 	}
@@ -89,20 +89,20 @@ func changesOf(was, now *config) (all []admin.Change) {
 	return all
 }
 
-// addFileChanges adds the keys whose files have another content.
-func addFileChanges(changes []admin.Change, was, now authFiles) []admin.Change {
+// AddFileChanges adds the keys whose files have another content.
+func AddFileChanges(changes []admin.Change, was, now AuthFiles) []admin.Change {
 	note := func(key string, same bool) {
-		if c := (admin.Change{Key: key, When: counts[key]}); !same && !slices.Contains(changes, c) {
+		if c := (admin.Change{Key: key, When: WhenApplied[key]}); !same && !slices.Contains(changes, c) {
 			changes = append(changes, c)
 		}
 	}
-	note("auth.file", maps.Equal(was.userlistSource, now.userlistSource))
-	note("auth.hba_file", maps.Equal(was.hbaSource, now.hbaSource))
+	note("auth.file", maps.Equal(was.UserlistFiles, now.UserlistFiles))
+	note("auth.hba_file", maps.Equal(was.HBAFiles, now.HBAFiles))
 	return changes
 }
 
 // valuesOf are the values by their keys, secrets among them.
-func valuesOf(c *config) map[string]string {
+func valuesOf(c *Config) map[string]string {
 	all := make(map[string]string)
 	for _, s := range flat(nil, "", reflect.ValueOf(*c)) {
 		all[s.Key] = s.Value
@@ -110,12 +110,12 @@ func valuesOf(c *config) map[string]string {
 	return all
 }
 
-// retain puts what can only change by a restart back to what it was, and returns all that has
+// KeepRestartKeys puts what can only change by a restart back to what it was, and returns all that has
 // changed.
-func (c *config) retain(was *config) []admin.Change {
+func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 	changes := changesOf(was, c)
 	retain("", reflect.ValueOf(c).Elem(), reflect.ValueOf(*was))
-	if c.needsElection() != was.needsElection() { // for failover.patroni: elections begin and end with the process
+	if c.NeedsElection() != was.NeedsElection() { // for failover.patroni: elections begin and end with the process
 		c.Failover.Patroni = was.Failover.Patroni
 		for i := range changes {
 			if changes[i].Key == "failover.patroni" {
@@ -130,7 +130,7 @@ func retain(key string, now, was reflect.Value) {
 	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct { // as its first field
 		key += "[]." + now.Type().Elem().Field(0).Tag.Get("mapstructure")
 	}
-	if counts[key] == admin.Restart {
+	if WhenApplied[key] == admin.Restart {
 		now.Set(was)
 		return
 	}

@@ -27,7 +27,7 @@ type chaos struct {
 	rng     *rand.Rand
 	network *pgcluster.Network // of six hosts; nil where the machine has none
 	cluster *pgcluster.Cluster
-	fleet   *fleet
+	fleet   *Fleet
 	deeds   []deed
 	timeout time.Duration // failover.timeout
 	async   bool          // failovers may lose something, and shall
@@ -66,8 +66,8 @@ func playChaos(t *testing.T, durability string, rounds int, seed uint64, among .
 		"cluster.heartbeat=50ms", "cluster.election=400ms", "cluster.lease=2s", "leader_wait=30s", "monitor.timeout=1s", "shutdown_grace=20s")
 
 	var addresses []string
-	for _, m := range c.fleet.members {
-		addresses = append(addresses, m.clients)
+	for _, m := range c.fleet.Members {
+		addresses = append(addresses, m.ClientAddr)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -134,35 +134,35 @@ func (c *chaos) times(after string, all []time.Duration) {
 
 // attendedFleet starts three proxies in front of a cluster, whose servers rejoin by
 // themselves, and waits until all is ready.
-func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *fleet {
+func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *Fleet {
 	t.Helper()
 	program, err := exec.LookPath("lsnproxy")
 	pgtest.Must(t, err)
-	config := defaults()
-	config.Listen, config.HTTP, config.Console.Users = "127.0.0.1:0", "127.0.0.1:0", []string{"postgres"}
+	cfg := Defaults()
+	cfg.Listen, cfg.HTTP, cfg.Console.Users = "127.0.0.1:0", "127.0.0.1:0", []string{"postgres"}
 	for _, n := range cluster.Nodes() {
-		config.Nodes = append(config.Nodes, n.Addr())
+		cfg.Nodes = append(cfg.Nodes, n.Addr())
 	}
 	set = append([]string{"failover.mode=promote", "shutdown_grace=0"}, set...)
 	if hosts != nil { // clients and commands come from another one
 		set = append(set, "auth.method=trust", "http_token=secret")
 		t.Setenv("LSNPROXY_HTTP_TOKEN", "secret")
 	}
-	f, err := startFleet(program, filepath.Join(cluster.Dir(), "proxies"), config, set, 3, hosts)
+	f, err := StartFleet(program, filepath.Join(cluster.Dir(), "proxies"), cfg, set, 3, hosts)
 	pgtest.Must(t, err)
-	t.Cleanup(f.stop)
+	t.Cleanup(f.Stop)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Log(fleetLogs(f))
 		}
 	})
 	pgtest.Eventually(t, "all proxies are ready", func() bool {
-		err = f.ready(t.Context(), len(config.Nodes)-1)
+		err = f.CheckReady(t.Context(), len(cfg.Nodes)-1)
 		return err == nil
 	})
-	a := &attendant{cluster: cluster, status: f.status, log: slog.New(slog.DiscardHandler)}
-	a.start()
-	t.Cleanup(a.stop)
+	a := &AutoRejoiner{Cluster: cluster, Status: f.Status, Log: slog.New(slog.DiscardHandler)}
+	a.Start()
+	t.Cleanup(a.Stop)
 	return f
 }
 
@@ -212,28 +212,28 @@ func (c *chaos) round(ctx context.Context) error {
 }
 
 // who leads and who coordinates, on what timeline.
-func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *member, uint32, error) {
-	s, err := c.fleet.status(ctx)
+func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *Member, uint32, error) {
+	s, err := c.fleet.Status(ctx)
 	if err != nil {
 		return nil, nil, 0, err
 	}
 	nodes := c.cluster.Nodes()
 	i := slices.IndexFunc(nodes, func(n *pgcluster.Node) bool { return n.Addr() == s.Cluster.Decree.Leader })
-	j := slices.IndexFunc(c.fleet.members, func(m *member) bool { return m.id == s.Cluster.Coordinator })
+	j := slices.IndexFunc(c.fleet.Members, func(m *Member) bool { return m.ID == s.Cluster.Coordinator })
 	if i < 0 || j < 0 {
 		return nil, nil, 0, fmt.Errorf("leader %q, coordinator %q", s.Cluster.Decree.Leader, s.Cluster.Coordinator)
 	}
-	return nodes[i], c.fleet.members[j], s.Cluster.Decree.Timeline, nil
+	return nodes[i], c.fleet.Members[j], s.Cluster.Decree.Timeline, nil
 }
 
 // writable waits until a new session can write through a proxy that was left alone.
-func (c *chaos) writable(ctx context.Context, other *member) error {
-	through := c.fleet.members[0]
+func (c *chaos) writable(ctx context.Context, other *Member) error {
+	through := c.fleet.Members[0]
 	if through == other {
-		through = c.fleet.members[1]
+		through = c.fleet.Members[1]
 	}
 	return c.patiently(ctx, 60*time.Second, func(ctx context.Context) error {
-		conn, err := pgx.Connect(ctx, "postgres://postgres@"+through.clients+"/postgres?sslmode=disable")
+		conn, err := pgx.Connect(ctx, "postgres://postgres@"+through.ClientAddr+"/postgres?sslmode=disable")
 		if err != nil {
 			return err
 		}
@@ -248,7 +248,7 @@ func (c *chaos) writable(ctx context.Context, other *member) error {
 
 // whole waits until every server and every proxy is there again.
 func (c *chaos) whole(ctx context.Context, what string) error {
-	err := c.patiently(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.ready(ctx, 2) })
+	err := c.patiently(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.CheckReady(ctx, 2) })
 	if err != nil {
 		return fmt.Errorf("not whole after: %s: %w", what, err)
 	}
@@ -269,11 +269,11 @@ func (c *chaos) patiently(ctx context.Context, limit time.Duration, f func(conte
 }
 
 // fleetLogs is what the proxies have logged.
-func fleetLogs(f *fleet) string {
+func fleetLogs(f *Fleet) string {
 	var b strings.Builder
-	for _, m := range f.members {
-		out, _ := exec.Command("tail", "-n", "60", m.log).CombinedOutput()
-		fmt.Fprintf(&b, "%s:\n%s\n", m.id, out)
+	for _, m := range f.Members {
+		out, _ := exec.Command("tail", "-n", "60", m.LogFile).CombinedOutput()
+		fmt.Fprintf(&b, "%s:\n%s\n", m.ID, out)
 	}
 	return b.String()
 }

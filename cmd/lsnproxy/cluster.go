@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 )
 
-// clusterConfig says who the other proxies are.
-type clusterConfig struct {
+// Cluster says who the other proxies are.
+type Cluster struct {
 	ID        string        `mapstructure:"id"`   // "": the host's name
 	Bind      string        `mapstructure:"bind"` // "": no cluster
 	Advertise string        `mapstructure:"advertise"`
@@ -32,14 +32,14 @@ type clusterConfig struct {
 	Lease     time.Duration `mapstructure:"lease"`
 }
 
-func clusterDefaults() clusterConfig {
-	return clusterConfig{
+func clusterDefaults() Cluster {
+	return Cluster{
 		Label: "lsnproxy", Heartbeat: election.DefaultHeartbeat, Election: election.DefaultElection, Lease: election.DefaultLease,
 	}
 }
 
-// id is the configured one, or the host's name.
-func (c *clusterConfig) id() string {
+// MemberID is the configured one, or the host's name.
+func (c *Cluster) MemberID() string {
 	if c.ID != "" {
 		return c.ID
 	}
@@ -47,20 +47,20 @@ func (c *clusterConfig) id() string {
 	return name
 }
 
-// options are for package election, but for what only the running proxy knows.
-func (c *clusterConfig) options() election.Options {
+// ElectionOptions are for package election, but for what only the running proxy knows.
+func (c *Cluster) ElectionOptions() election.Options {
 	key, _ := base64.StdEncoding.DecodeString(c.Key) // checked when it was loaded
 	return election.Options{
-		ID: c.id(), Bind: c.Bind, Advertise: c.Advertise, Join: c.Join, Key: key, Label: c.Label,
+		ID: c.MemberID(), Bind: c.Bind, Advertise: c.Advertise, Join: c.Join, Key: key, Label: c.Label,
 		Dir: c.Data, Voters: c.Voters, Expect: c.Expect,
 		Heartbeat: c.Heartbeat, Election: c.Election, Lease: c.Lease,
 	}
 }
 
-func (c *config) checkCluster(found *problems) {
+func (c *Config) checkCluster(found *Problems) {
 	k := &c.Cluster
 	address := func(key, value string, leastPort int) {
-		if err := checkAddress(value, leastPort); err != nil {
+		if err := CheckAddress(value, leastPort); err != nil {
 			found.add(key, "%v", err)
 		}
 	}
@@ -83,15 +83,15 @@ func (c *config) checkCluster(found *problems) {
 	if _, err := base64.StdEncoding.DecodeString(k.Key); err != nil {
 		found.add("cluster.key", "want 16, 24 or 32 bytes in base64, as from: openssl rand -base64 32")
 	}
-	if err := k.options().Check(); err != nil {
+	if err := k.ElectionOptions().Check(); err != nil {
 		found.add("cluster", "%v", err)
 	}
 }
 
 // clusterWarnings are what is allowed and yet worth a second look.
-func (c *config) clusterWarnings() (all []string) {
+func (c *Config) clusterWarnings() (all []string) {
 	k := &c.Cluster
-	if k.Bind != "" && k.Key == "" && !loopback(k.Bind) {
+	if k.Bind != "" && k.Key == "" && !IsLoopback(k.Bind) {
 		all = append(all, "cluster.key: there is none and cluster.bind is not on loopback: "+
 			"whoever can reach "+k.Bind+" can say who leads the database")
 	}
@@ -102,18 +102,18 @@ func (c *config) clusterWarnings() (all []string) {
 	return all
 }
 
-// needsElection reports whether the proxy is to take part in elections.
-func (c *config) needsElection() bool {
+// NeedsElection reports whether the proxy is to take part in elections.
+func (c *Config) NeedsElection() bool {
 	return c.Cluster.Bind != "" || c.Failover.Mode == failover.Promote || len(c.Failover.Patroni) > 0
 }
 
 // startElection takes part in elections, if the configuration wants it: in the place of another process
 // if that has left something. web takes the commands of other proxies; nil: nobody does.
-func (p *proxy) startElection(c config, web net.Listener, left []byte) (err error) {
-	if !c.needsElection() {
+func (p *Proxy) startElection(c Config, web net.Listener, left []byte) (err error) {
+	if !c.NeedsElection() {
 		return nil
 	}
-	o := c.Cluster.options()
+	o := c.Cluster.ElectionOptions()
 	o.Version, o.Log = p.version, p.log
 	o.Client = p.reachable(c, p.clients.Addr())
 	o.Cancel = o.Client
@@ -128,7 +128,7 @@ func (p *proxy) startElection(c config, web net.Listener, left []byte) (err erro
 			p.before.cancel(packet)
 		}
 	}
-	o.Seat, o.Guest = left, func(word []byte) { p.before.tell(electionWord, word) }
+	o.Seat, o.Guest = left, func(word []byte) { p.before.tell(KindElection, word) }
 	p.election, err = election.Start(o)
 	if err != nil {
 		return fmt.Errorf("cluster: %w", err)
@@ -141,7 +141,7 @@ func (p *proxy) startElection(c config, web net.Listener, left []byte) (err erro
 }
 
 // obey tells the watcher of each decree.
-func (p *proxy) obey() {
+func (p *Proxy) obey() {
 	for {
 		changed := p.election.Changed()
 		d := p.election.State().Decree
@@ -207,7 +207,7 @@ func (m *mandate) elsewhere(packet []byte) {
 
 // reachable is where other hosts reach an address that this one listens on: at
 // the host that gossip advertises if it listens everywhere.
-func (p *proxy) reachable(c config, listening net.Addr) string {
+func (p *Proxy) reachable(c Config, listening net.Addr) string {
 	a := listening.(*net.TCPAddr)
 	if !a.IP.IsUnspecified() {
 		return a.String()

@@ -24,7 +24,7 @@ func TestProxies(t *testing.T) {
 	}
 	processes, web := map[string]*process{}, map[string]string{}
 	for i, id := range ids {
-		file := write(t, fmt.Sprintf(`
+		file := WriteFile(t, fmt.Sprintf(`
 nodes: ["127.0.0.1:1"]
 listen: 127.0.0.1:0
 http: 127.0.0.1:0
@@ -84,7 +84,7 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 
 func statusOfProxy(t *testing.T, web string) (s admin.Status) {
 	t.Helper()
-	_, body := get(t, web, "/status")
+	_, body := Get(t, web, "/status")
 	if err := json.Unmarshal([]byte(body), &s); err != nil {
 		t.Fatalf("%s: %v", body, err)
 	}

@@ -20,13 +20,13 @@ func runCommand(command, environment []string, signals <-chan os.Signal) error {
 	// If we are killed the command must not go on without its servers. The signal
 	// comes when the thread that started it ends; the runtime keeps its threads.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return attend(cmd, signals)
+	return RunChild(cmd, signals)
 }
 
-// attend runs a command in the caller's place and answers with its exit
+// RunChild runs a command in the caller's place and answers with its exit
 // status. It ends when the command does. Signals are passed on to it, except an
 // interrupt from the terminal, which reaches it by itself.
-func attend(cmd *exec.Cmd, signals <-chan os.Signal) error {
+func RunChild(cmd *exec.Cmd, signals <-chan os.Signal) error {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := cmd.Start(); err != nil {
 		return err
@@ -41,7 +41,7 @@ func attend(cmd *exec.Cmd, signals <-chan os.Signal) error {
 				_ = cmd.Process.Signal(s) // it may have ended meanwhile
 			}
 		case err := <-ended:
-			return statusOf(err)
+			return ToExitStatus(err)
 		}
 	}
 }
@@ -58,24 +58,24 @@ func inForeground() bool {
 	return err == nil && group == unix.Getpgrp()
 }
 
-// statusOf is the exit status that a shell would give: 128 and the signal's
+// ToExitStatus is the exit status that a shell would give: 128 and the signal's
 // number for a command that a signal has ended.
-func statusOf(err error) error {
+func ToExitStatus(err error) error {
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
 		return err
 	}
 	if w, ok := exit.Sys().(syscall.WaitStatus); ok && w.Signaled() {
-		return exitStatus(128 + int(w.Signal()))
+		return ExitStatus(128 + int(w.Signal()))
 	}
-	return exitStatus(exit.ExitCode())
+	return ExitStatus(exit.ExitCode())
 }
 
-// clearPG takes libpq's variables ("Environment Variables" in its manual) out of
+// ClearLibpqEnv takes libpq's variables ("Environment Variables" in its manual) out of
 // our environment and returns those that say how a session behaves, as
 // name=value. pgx heeds such variables, and whom the proxy connects to, and as
 // whom, is not for them to say.
-func clearPG() (behaviour []string) {
+func ClearLibpqEnv() (behaviour []string) {
 	for _, e := range os.Environ() {
 		name, _, _ := strings.Cut(e, "=")
 		if !strings.HasPrefix(name, "PG") || strings.HasPrefix(name, "PG_") {

@@ -10,38 +10,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// config is the configuration as its users write it. The packages below never
+// Config is the configuration as its users write it. The packages below never
 // see it: startProxy turns it into their options. Keys, units, defaults and
 // reasons are explained in configs/lsnproxy.yaml.
-type config struct {
+type Config struct {
 	Listen string   `mapstructure:"listen"`
 	HTTP   string   `mapstructure:"http"` // "": none
 	Nodes  []string `mapstructure:"nodes"`
 
-	UnixSocket unixSocketConfig `mapstructure:"unix_socket"`
+	UnixSocket UnixSocket `mapstructure:"unix_socket"`
 
 	HTTPToken         string `mapstructure:"http_token"` // "": no commands from other hosts
 	HTTPTokenFile     string `mapstructure:"http_token_file"`
 	HTTPTokenRequired bool   `mapstructure:"http_token_required"` // from loopback too
 	HTTPTLS           bool   `mapstructure:"http_tls"`
 
-	Auth    authConfig    `mapstructure:"auth"`
-	TLS     tlsConfig     `mapstructure:"tls"`
-	Servers serversConfig `mapstructure:"servers"`
+	Auth    Auth    `mapstructure:"auth"`
+	TLS     TLS     `mapstructure:"tls"`
+	Servers Servers `mapstructure:"servers"`
 
-	DNS       dnsConfig        `mapstructure:"dns"`
-	Monitor   monitorConfig    `mapstructure:"monitor"`
-	Users     []userConfig     `mapstructure:"users"`
-	Databases []databaseConfig `mapstructure:"databases"`
-	Pool      poolConfig       `mapstructure:"pool"`
-	Reads     readsConfig      `mapstructure:"reads"`
+	DNS       DNS        `mapstructure:"dns"`
+	Monitor   Monitor    `mapstructure:"monitor"`
+	Users     []User     `mapstructure:"users"`
+	Databases []Database `mapstructure:"databases"`
+	Pool      Pool       `mapstructure:"pool"`
+	Reads     Reads      `mapstructure:"reads"`
 
-	Replication replicationConfig `mapstructure:"replication"`
-	Console     consoleConfig     `mapstructure:"console"`
-	Cluster     clusterConfig     `mapstructure:"cluster"`
-	Failover    failoverConfig    `mapstructure:"failover"`
+	Replication Replication `mapstructure:"replication"`
+	Console     Console     `mapstructure:"console"`
+	Cluster     Cluster     `mapstructure:"cluster"`
+	Failover    Failover    `mapstructure:"failover"`
 
-	TCP tcpConfig `mapstructure:"tcp"`
+	TCP TCP `mapstructure:"tcp"`
 
 	LeaderWait            time.Duration `mapstructure:"leader_wait"`
 	LoginTimeout          time.Duration `mapstructure:"login_timeout"`
@@ -52,13 +52,13 @@ type config struct {
 
 	ApplicationNameAddHost bool `mapstructure:"application_name_add_host"`
 
-	Engine        engineConfig  `mapstructure:"engine"`
-	Log           logConfig     `mapstructure:"log"`
+	Engine        Engine        `mapstructure:"engine"`
+	Log           Log           `mapstructure:"log"`
 	ShutdownGrace time.Duration `mapstructure:"shutdown_grace"`
-	Test          testConfig    `mapstructure:"test"`
+	Test          Testing       `mapstructure:"test"`
 }
 
-type monitorConfig struct {
+type Monitor struct {
 	User         string        `mapstructure:"user"`
 	Password     string        `mapstructure:"password"`
 	PasswordFile string        `mapstructure:"password_file"`
@@ -69,7 +69,7 @@ type monitorConfig struct {
 	WALStream    bool          `mapstructure:"wal_stream"`
 }
 
-type userConfig struct {
+type User struct {
 	Name         string `mapstructure:"name"`
 	Password     string `mapstructure:"password"`
 	PasswordFile string `mapstructure:"password_file"`
@@ -77,13 +77,13 @@ type userConfig struct {
 	Certificates []string `mapstructure:"certificates"` // names in them, beside the user's own
 	SystemUsers  []string `mapstructure:"system_users"` // beside the one of the same name, by a Unix socket
 
-	Pool           poolOverride  `mapstructure:"pool"`
-	Reads          readsOverride `mapstructure:"reads"`
+	Pool           PoolOverride  `mapstructure:"pool"`
+	Reads          ReadsOverride `mapstructure:"reads"`
 	MaxConnections *int          `mapstructure:"max_connections"`
 	MaxClients     *int          `mapstructure:"max_clients"`
 }
 
-type databaseConfig struct {
+type Database struct {
 	Name   string `mapstructure:"name"`   // or anyDatabase
 	DBName string `mapstructure:"dbname"` // on the servers; empty: the same
 
@@ -94,13 +94,13 @@ type databaseConfig struct {
 	ReadOnly        bool  `mapstructure:"read_only"`
 	ListedUsersOnly *bool `mapstructure:"listed_users_only"`
 
-	Pool           poolOverride  `mapstructure:"pool"`
-	Reads          readsOverride `mapstructure:"reads"`
+	Pool           PoolOverride  `mapstructure:"pool"`
+	Reads          ReadsOverride `mapstructure:"reads"`
 	MaxConnections *int          `mapstructure:"max_connections"`
 	MaxClients     *int          `mapstructure:"max_clients"`
 }
 
-type poolConfig struct {
+type Pool struct {
 	Mode        session.Mode  `mapstructure:"mode"`
 	Size        int           `mapstructure:"size"`
 	Min         int           `mapstructure:"min"`
@@ -115,12 +115,12 @@ type poolConfig struct {
 	MaxUserConnections     int `mapstructure:"max_user_connections"`     // of each; 0: no limit
 }
 
-type replicationConfig struct {
+type Replication struct {
 	MaxConnections int `mapstructure:"max_connections"`
 }
 
-// tcpConfig has PgBouncer's names.
-type tcpConfig struct {
+// TCP has PgBouncer's names.
+type TCP struct {
 	Keepalive   bool          `mapstructure:"keepalive"`
 	KeepIdle    time.Duration `mapstructure:"keepidle"`     // 0: the kernel's
 	KeepIntvl   time.Duration `mapstructure:"keepintvl"`    // 0: the kernel's
@@ -128,20 +128,20 @@ type tcpConfig struct {
 	UserTimeout time.Duration `mapstructure:"user_timeout"` // 0: the kernel's
 }
 
-type engineConfig struct {
+type Engine struct {
 	Loops  int    `mapstructure:"loops"`  // 0: one per two processors
 	Kernel string `mapstructure:"kernel"` // auto, epoll or io_uring
 }
 
-// kernel is the one by which loops hear of their connections.
-func (c engineConfig) kernel() reactor.Kernel {
+// ReactorKernel is the one by which loops hear of their connections.
+func (c Engine) ReactorKernel() reactor.Kernel {
 	if c.Kernel == "auto" {
 		return reactor.Epoll
 	}
 	return reactor.Kernel(c.Kernel)
 }
 
-type logConfig struct {
+type Log struct {
 	Level  slog.Level `mapstructure:"level"`
 	Format string     `mapstructure:"format"` // text or json
 
@@ -151,36 +151,36 @@ type logConfig struct {
 	Stats          bool `mapstructure:"stats"`
 }
 
-type testConfig struct {
+type Testing struct {
 	IgnorePositions bool `mapstructure:"ignore_positions"`
 }
 
-// defaults returns the default configuration, which listens on loopback.
-func defaults() config { return defaultsFor("") }
+// Defaults returns the default configuration, which listens on loopback.
+func Defaults() Config { return DefaultsFor("") }
 
-// defaultsFor returns the default configuration with its ports on host. An empty host means loopback.
-func defaultsFor(host string) config {
+// DefaultsFor returns the default configuration with its ports on host. An empty host means loopback.
+func DefaultsFor(host string) Config {
 	host = cmp.Or(host, "127.0.0.1")
-	return config{
+	return Config{
 		Listen: host + ":6432",
-		HTTP:   host + ":9432", UnixSocket: unixSocketConfig{Mode: 0o777},
-		Auth: authDefaults(), TLS: tlsConfig{Mode: "auto"}, Servers: serversConfig{TLS: "prefer"},
-		DNS:     dnsConfig{Refresh: 15 * time.Second},
-		Monitor: monitorConfig{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
-		Pool:    poolConfig{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
-		Reads: readsConfig{
+		HTTP:   host + ":9432", UnixSocket: UnixSocket{Mode: 0o777},
+		Auth: authDefaults(), TLS: TLS{Mode: "auto"}, Servers: Servers{TLS: "prefer"},
+		DNS:     DNS{Refresh: 15 * time.Second},
+		Monitor: Monitor{User: "postgres", Database: "postgres", Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, WALStream: true},
+		Pool:    Pool{Size: 20, ReserveWait: 5 * time.Second, Wait: 120 * time.Second, Idle: 10 * time.Minute, Lifetime: time.Hour, Connect: 5 * time.Second},
+		Reads: Reads{
 			Consistency: route.LevelAuto, Optimistic: true, Staleness: time.Second, Wait: autoWait,
 			MaxLag: 10 * time.Second, MaxLagBytes: 16 << 20, Prefer: "weight", SlowStart: 30 * time.Second, ReturnAfter: 10 * time.Second, Silence: 10 * time.Second,
 		},
-		Replication: replicationConfig{MaxConnections: 10},
-		Console:     consoleConfig{Database: "lsnproxy"},
+		Replication: Replication{MaxConnections: 10},
+		Console:     Console{Database: "lsnproxy"},
 		Cluster:     clusterDefaults(), Failover: failoverDefaults(),
-		TCP:                   tcpConfig{Keepalive: true, KeepIdle: time.Minute, KeepIntvl: 10 * time.Second, KeepCnt: 3},
-		Engine:                engineConfig{Kernel: "auto"},
+		TCP:                   TCP{Keepalive: true, KeepIdle: time.Minute, KeepIntvl: 10 * time.Second, KeepCnt: 3},
+		Engine:                Engine{Kernel: "auto"},
 		LeaderWait:            10 * time.Second,
 		LoginTimeout:          60 * time.Second,
 		MaxPreparedStatements: 200,
-		Log:                   logConfig{Level: slog.LevelInfo, Format: "text", PoolerErrors: true},
+		Log:                   Log{Level: slog.LevelInfo, Format: "text", PoolerErrors: true},
 		ShutdownGrace:         10 * time.Second,
 	}
 }

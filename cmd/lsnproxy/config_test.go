@@ -26,7 +26,7 @@ import (
 
 const sample = "../../configs/lsnproxy.yaml"
 
-func write(t *testing.T, text string) string {
+func WriteFile(t *testing.T, text string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "test.yaml")
 	if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
@@ -35,9 +35,9 @@ func write(t *testing.T, text string) string {
 	return name
 }
 
-func mustLoad(t *testing.T, s source) config {
+func mustLoad(t *testing.T, s Source) Config {
 	t.Helper()
-	c, err := load(s)
+	c, err := Load(s)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,15 +51,15 @@ func TestSampleShowsDefaults(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := defaults()
+	want := Defaults()
 	want.Nodes = []string{"10.0.0.1:5432", "10.0.0.2:5432", "10.0.0.3:5432"}
-	if diff := cmp.Diff(want, mustLoad(t, source{file: sample})); diff != "" {
+	if diff := cmp.Diff(want, mustLoad(t, Source{File: sample})); diff != "" {
 		t.Errorf("as it is (-want +got):\n%s", diff)
 	}
 	// A commented key follows its # at once, prose after a space.
 	commented := regexp.MustCompile(`(?m)^( *)#([a-z_]+: )`)
 	active := commented.ReplaceAllString(string(text), "$1$2")
-	c := mustLoad(t, source{file: write(t, active)})
+	c := mustLoad(t, Source{File: WriteFile(t, active)})
 	if diff := cmp.Diff(want, c, cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("with its comments taken off (-want +got):\n%s", diff)
 	}
@@ -82,19 +82,19 @@ func TestSampleUsers(t *testing.T) {
 	for _, m := range example {
 		lines = append(lines, m[1])
 	}
-	password := write(t, "from the file\n")
+	password := WriteFile(t, "from the file\n")
 	yaml := strings.ReplaceAll(strings.Join(lines, "\n"), "/etc/lsnproxy/report.password", password)
-	c := mustLoad(t, source{file: write(t, yaml), nodes: []string{"a:1"}})
-	users := []userConfig{{Name: "app", Password: "secret"}, {
+	c := mustLoad(t, Source{File: WriteFile(t, yaml), Nodes: []string{"a:1"}})
+	users := []User{{Name: "app", Password: "secret"}, {
 		Name: "report", Password: "from the file", PasswordFile: password, MaxConnections: new(10), MaxClients: new(100),
-		Pool: poolOverride{Mode: new(session.ModeSession), Size: new(5)},
+		Pool: PoolOverride{Mode: new(session.ModeSession), Size: new(5)},
 	}}
 	if diff := cmp.Diff(users, c.Users); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	databases := []databaseConfig{{
-		Name: "archive", MaxConnections: new(20), Pool: poolOverride{Min: new(2), Idle: new(time.Hour)},
-		Reads: readsOverride{Consistency: new(route.LevelBounded), Staleness: new(10 * time.Second)},
+	databases := []Database{{
+		Name: "archive", MaxConnections: new(20), Pool: PoolOverride{Min: new(2), Idle: new(time.Hour)},
+		Reads: ReadsOverride{Consistency: new(route.LevelBounded), Staleness: new(10 * time.Second)},
 	}, {Name: "reports", DBName: "archive", User: "report", Password: "from the file", PasswordFile: c.Users[1].PasswordFile, ReadOnly: true, ListedUsersOnly: new(true)}}
 	if diff := cmp.Diff(databases, c.Databases); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -104,7 +104,7 @@ func TestSampleUsers(t *testing.T) {
 // TestOverrides: what is said of the user goes before what is said of the
 // database, and that before what is said of all.
 func TestOverrides(t *testing.T) {
-	c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, `
+	c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, `
 pool: {size: 10, min: 1, mode: statement, max_user_connections: 9}
 reads: {wait: 0, staleness: 1m, level_wait: {service: 3s}}
 max_database_clients: 8
@@ -112,8 +112,8 @@ databases: [{name: d, max_clients: 0, max_connections: 4, pool: {size: 20, idle:
 users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: session, lifetime: 0}, reads: {consistency: strong, staleness_bytes: 1MB, delivery: off, optimistic: true, level_wait: {strong: 0}}}]
 `)})
 	reads := func(change func(*route.Policy)) *route.Policy {
-		r := defaults()
-		p := r.Reads.policy()
+		r := Defaults()
+		p := r.Reads.Policy()
 		p.Wait, p.ShortWait, p.MaxAge = 0, false, time.Minute // as below
 		change(&p)
 		return &p
@@ -141,10 +141,10 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 			p.Waits[route.LevelSession], p.Waits[route.LevelStrong] = route.LevelWait{Set: true, Time: 5 * time.Second}, route.LevelWait{Set: true}
 		})}},
 	} {
-		if diff := cmp.Diff(x.limits, c.limitsOf(x.database, x.user)); diff != "" {
+		if diff := cmp.Diff(x.limits, c.PoolLimits(x.database, x.user)); diff != "" {
 			t.Errorf("%s, %s (-want +got):\n%s", x.database, x.user, diff)
 		}
-		if diff := cmp.Diff(x.policy, c.policyOf(x.database, x.user)); diff != "" {
+		if diff := cmp.Diff(x.policy, c.SessionPolicy(x.database, x.user)); diff != "" {
 			t.Errorf("%s, %s (-want +got):\n%s", x.database, x.user, diff)
 		}
 	}
@@ -152,7 +152,7 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 
 // TestWrongOverrides: every error in them is told with its path.
 func TestWrongOverrides(t *testing.T) {
-	_, err := load(source{nodes: []string{"a:1"}, file: write(t, `
+	_, err := Load(Source{Nodes: []string{"a:1"}, File: WriteFile(t, `
 pool: {mode: lazy, min: 30, reserve_wait: -1s}
 databases:
 - {name: d, max_clients: -1, pool: {sise: 20, idle: 5}, reads: {consistency: sesion, wait: -1s}}
@@ -160,13 +160,13 @@ databases:
 - {pool: {size: 0}, reads: {consistency: bounded, staleness: 0}}
 users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {name: v, pool: 7, reads: {lost_write: hide, max_lag: 1s, level_wait: {strong: -1s, leader: 1s}}}]
 `)})
-	found, ok := err.(*problems)
+	found, ok := err.(*Problems)
 	if !ok {
 		t.Fatal(err)
 	}
 	got := make(map[string]string)
-	for _, p := range found.all {
-		got[p.key] = p.what
+	for _, p := range found.List {
+		got[p.Key] = p.Message
 	}
 	want := map[string]string{
 		"pool.mode":                        `want transaction, session or statement, not "lazy"`,
@@ -198,24 +198,24 @@ users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {n
 }
 
 func TestMinimalIsEnough(t *testing.T) {
-	c := mustLoad(t, source{file: "../../configs/minimal.yaml"})
-	if len(c.Nodes) != 3 || c.Pool.Size != defaults().Pool.Size {
+	c := mustLoad(t, Source{File: "../../configs/minimal.yaml"})
+	if len(c.Nodes) != 3 || c.Pool.Size != Defaults().Pool.Size {
 		t.Errorf("%+v", c)
 	}
 }
 
 func TestEveryKeyCanBeSet(t *testing.T) {
-	password, key, users := write(t, "geheim\r\n"), write(t, "MDEyMzQ1Njc4OWFiY2RlZg==\n"), write(t, `"a" "b"`)
-	c := mustLoad(t, source{
-		file: write(t, `
+	password, key, users := WriteFile(t, "geheim\r\n"), WriteFile(t, "MDEyMzQ1Njc4OWFiY2RlZg==\n"), WriteFile(t, `"a" "b"`)
+	c := mustLoad(t, Source{
+		File: WriteFile(t, `
 Listen: 127.0.0.1:1
 nodes: [a:1, "[::1]:2"]
 users: [{name: A, password: "007"}]
 pool:
 reads: {max_lag_bytes: 4096, max_lag: 0}
 `),
-		nodes: []string{"b:3"},
-		set: []string{
+		Nodes: []string{"b:3"},
+		Overrides: []string{
 			"listen=:5", "unix_socket.dir=/run/a", "unix_socket.mode=0770", "unix_socket.group=0", "http=", "monitor.user=u", "monitor.password_file=" + password, "monitor.database=d",
 			"dns.refresh=9s", "monitor.interval=1s", "monitor.timeout=2m", "POOL.size=1", "pool.wait=1ns", "pool.idle=0", "pool.lifetime=0s",
 			"pool.connect=1h30m", "pool.mode=statement", "pool.min=1", "pool.reserve=2", "pool.reserve_wait=3s",
@@ -236,37 +236,37 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 			"tls.mode=require", "servers.tls=require", "servers.ca_file=system",
 		},
 	})
-	want := config{
-		Listen: ":5", UnixSocket: unixSocketConfig{Dir: "/run/a", Mode: 0o770, Group: "0"}, Nodes: []string{"b:3"}, HTTPToken: "geheim", HTTPTokenFile: password,
-		Auth:    authConfig{Method: "trust", Lookup: "off", Recheck: 7 * time.Second, MaxUnproven: 8, File: users},
-		TLS:     tlsConfig{Mode: "require"},
-		Servers: serversConfig{TLS: "require", CAFile: "system"},
-		DNS:     dnsConfig{Refresh: 9 * time.Second},
-		Monitor: monitorConfig{User: "u", Password: "geheim", PasswordFile: password, Database: "d", Interval: time.Second, Timeout: 2 * time.Minute},
-		Users:   []userConfig{{Name: "A", Password: "007"}},
-		Pool: poolConfig{
+	want := Config{
+		Listen: ":5", UnixSocket: UnixSocket{Dir: "/run/a", Mode: 0o770, Group: "0"}, Nodes: []string{"b:3"}, HTTPToken: "geheim", HTTPTokenFile: password,
+		Auth:    Auth{Method: "trust", Lookup: "off", Recheck: 7 * time.Second, MaxUnproven: 8, File: users},
+		TLS:     TLS{Mode: "require"},
+		Servers: Servers{TLS: "require", CAFile: "system"},
+		DNS:     DNS{Refresh: 9 * time.Second},
+		Monitor: Monitor{User: "u", Password: "geheim", PasswordFile: password, Database: "d", Interval: time.Second, Timeout: 2 * time.Minute},
+		Users:   []User{{Name: "A", Password: "007"}},
+		Pool: Pool{
 			Mode: session.ModeStatement, Size: 1, Min: 1, Reserve: 2, ReserveWait: 3 * time.Second, Wait: 1, Connect: 90 * time.Minute,
 			MaxDatabaseConnections: 4, MaxUserConnections: 5,
 		},
 		MaxDatabaseClients: 6, MaxUserClients: 7,
-		Reads: readsConfig{
+		Reads: Reads{
 			Consistency: route.LevelEventual, Staleness: 2 * time.Second, StalenessBytes: 1 << 10,
 			Fallback: route.FallStale, NoFollower: route.FallError, LostWrite: route.LostNotice, Delivery: route.DeliverLazy,
-			Optimistic: true, Advise: true, LevelWait: levelWait{Strong: new(7 * time.Second)}, MaxLagBytes: 4096, Prefer: "nearest",
+			Optimistic: true, Advise: true, LevelWait: LevelWait{Strong: new(7 * time.Second)}, MaxLagBytes: 4096, Prefer: "nearest",
 		},
-		TCP:        tcpConfig{KeepIdle: time.Second, KeepIntvl: 2 * time.Second, KeepCnt: 3, UserTimeout: 4 * time.Second},
-		LeaderWait: 3 * time.Second, LoginTimeout: 4 * time.Second, MaxClients: 5, MaxPreparedStatements: 6, Replication: replicationConfig{MaxConnections: 9},
-		Engine: engineConfig{Loops: 7, Kernel: "io_uring"}, Log: logConfig{Level: -4, Format: "json", Connections: true, Disconnections: true, Stats: true},
+		TCP:        TCP{KeepIdle: time.Second, KeepIntvl: 2 * time.Second, KeepCnt: 3, UserTimeout: 4 * time.Second},
+		LeaderWait: 3 * time.Second, LoginTimeout: 4 * time.Second, MaxClients: 5, MaxPreparedStatements: 6, Replication: Replication{MaxConnections: 9},
+		Engine: Engine{Loops: 7, Kernel: "io_uring"}, Log: Log{Level: -4, Format: "json", Connections: true, Disconnections: true, Stats: true},
 		ApplicationNameAddHost: true,
-		ShutdownGrace:          8 * time.Second, Test: testConfig{IgnorePositions: true},
-		Console: consoleConfig{Database: "g"},
-		Cluster: clusterConfig{
+		ShutdownGrace:          8 * time.Second, Test: Testing{IgnorePositions: true},
+		Console: Console{Database: "g"},
+		Cluster: Cluster{
 			ID: "p1", Bind: "127.0.0.1:7", Advertise: "h:8", Key: "MDEyMzQ1Njc4OWFiY2RlZg==", KeyFile: key, Label: "x", Data: "d",
 			Expect: 3, Heartbeat: time.Millisecond, Election: 5 * time.Millisecond, Lease: 18 * time.Millisecond,
 		},
-		Failover: failoverConfig{
+		Failover: Failover{
 			Mode: failover.Promote, Timeout: 4 * time.Second, Durability: "sync", MaxLost: 2 << 20, RequireAll: true, Drain: 5 * time.Second,
-			User: "f", Password: "geheim", PasswordFile: password, Database: "e", Hooks: hooksConfig{Timeout: 6 * time.Second},
+			User: "f", Password: "geheim", PasswordFile: password, Database: "e", Hooks: Hooks{Timeout: 6 * time.Second},
 		},
 	}
 	if diff := cmp.Diff(want, c); diff != "" {
@@ -300,7 +300,7 @@ func TestSuggestion(t *testing.T) {
 		"pool.siz": "pool.size", "listn": "listen", "max_lag": "reads.max_lag", "monitoring.interval": "monitor.interval",
 		"pool_size": "pool.size", "user": "users", "loops": "engine.loops", "zzz": "", "x": "",
 	} {
-		got := suggestion(key)
+		got := SuggestKey(key)
 		if want != "" {
 			want = "; did you mean " + want + "?"
 		}
@@ -311,23 +311,23 @@ func TestSuggestion(t *testing.T) {
 }
 
 func TestSize(t *testing.T) {
-	for text, want := range map[string]size{
+	for text, want := range map[string]ByteSize{
 		"0": 0, "512": 512, "1B": 1, "8kB": 8192, "16MB": 16 << 20, "16 MB": 16 << 20, "1GB": 1 << 30, "2TB": 2 << 40,
 	} {
-		var s size
+		var s ByteSize
 		if err := s.UnmarshalText([]byte(text)); err != nil || s != want {
 			t.Errorf("%s: %d, %v, want %d", text, s, err, want)
 		}
 	}
 	for _, text := range []string{"", "MB", "-1", "1.5GB", "16mb", "16MiB", "16777216TB", "18446744073709551616", "1 2"} {
-		var s size
+		var s ByteSize
 		if err := s.UnmarshalText([]byte(text)); err == nil {
 			t.Errorf("%q: no error but %d", text, s)
 		}
 	}
 	rapid.Check(t, func(t *rapid.T) {
-		want := size(rapid.Uint64().Draw(t, "size"))
-		var s size
+		want := ByteSize(rapid.Uint64().Draw(t, "size"))
+		var s ByteSize
 		if err := s.UnmarshalText([]byte(want.String())); err != nil || s != want {
 			t.Fatalf("%d is printed as %s and read as %d, %v", uint64(want), want, uint64(s), err)
 		}
@@ -339,15 +339,15 @@ func TestWarnings(t *testing.T) {
 		"127.0.0.1:1": 0, "localhost:1": 0, "[::1]:1": 0, "127.9.9.9:1": 0,
 		":1": 1, "0.0.0.0:1": 1, "[::]:1": 1, "10.0.0.1:1": 1, "db.example:1": 1,
 	} {
-		c := defaults()
+		c := Defaults()
 		c.Listen = listen
-		if got := c.warnings(); len(got) != want {
+		if got := c.Warnings(); len(got) != want {
 			t.Errorf("%s: %q", listen, got)
 		}
 	}
-	c := defaults()
+	c := Defaults()
 	c.Test.IgnorePositions = true
-	if len(c.warnings()) != 1 {
+	if len(c.Warnings()) != 1 {
 		t.Error("no warning of test.ignore_positions")
 	}
 }
@@ -358,7 +358,7 @@ func TestLogFormats(t *testing.T) {
 		"json": `"level":"WARN","msg":"two words","a":1}`,
 	} {
 		var out strings.Builder
-		log := newLog(logConfig{Format: format}, slog.LevelWarn, &out)
+		log := NewLogger(Log{Format: format}, slog.LevelWarn, &out)
 		log.Info("not this")
 		log.Warn("two words", "a", 1)
 		if got := out.String(); !strings.HasSuffix(got, want+"\n") || strings.Contains(got, "not this") {
@@ -392,9 +392,9 @@ func TestReach(t *testing.T) {
 		if wrong := err != nil && strings.Contains(err.Error(), "give the address by which they reach it"); wrong != c.wrong {
 			t.Errorf("%v, %s: %v", c.nodes, c.mode, err)
 		}
-		config := mustLoad(t, source{nodes: c.nodes, set: args[3:4]}) // a proxy starts with it
+		cfg := mustLoad(t, Source{Nodes: c.nodes, Overrides: args[3:4]}) // a proxy starts with it
 		var log bytes.Buffer
-		config.warn(slog.New(slog.NewTextHandler(&log, nil)))
+		cfg.LogWarnings(slog.New(slog.NewTextHandler(&log, nil)))
 		if warned := strings.Contains(log.String(), "give the address by which they reach it"); warned != c.wrong {
 			t.Errorf("%v, %s: the log has %q", c.nodes, c.mode, log.String())
 		}
@@ -416,7 +416,7 @@ func TestWrongCluster(t *testing.T) {
 		`{heartbeat: 300ms}`:                             "cluster: the election time must be at least 5 heartbeats, that is 1.5s, not 1s",
 		`{bind: "h:1", data: d, voters: [a], expect: 1}`: "cluster: name the voters or expect a number of them, not both",
 	} {
-		_, err := load(source{nodes: []string{"a:1"}, file: write(t, "cluster: "+text)})
+		_, err := Load(Source{Nodes: []string{"a:1"}, File: WriteFile(t, "cluster: "+text)})
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", text, err, want)
 		}
@@ -425,8 +425,8 @@ func TestWrongCluster(t *testing.T) {
 		`{bind: "127.0.0.1:1", data: d, expect: 3}`: 0, `{bind: "10.0.0.1:1", data: d, expect: 3}`: 1,
 		`{bind: "10.0.0.1:1", data: d, expect: 2}`: 2, `{bind: "127.0.0.1:1", data: d, voters: [a, b]}`: 1,
 	} {
-		c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, "cluster: "+text)})
-		if got := c.warnings(); len(got) != want {
+		c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, "cluster: "+text)})
+		if got := c.Warnings(); len(got) != want {
 			t.Errorf("%s: %q", text, got)
 		}
 	}

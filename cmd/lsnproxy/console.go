@@ -16,19 +16,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// consoleConfig says who may use the console, and as what database it goes.
-type consoleConfig struct {
+// Console says who may use the console, and as what database it goes.
+type Console struct {
 	Database string   `mapstructure:"database"`
 	Users    []string `mapstructure:"users"`    // may do everything
 	Watchers []string `mapstructure:"watchers"` // may have things shown
 }
 
-// isWatcher reports whether watchers has the user, or "*" for every authenticated user.
-func (c *consoleConfig) isWatcher(user string) bool {
+// IsWatcher reports whether watchers has the user, or "*" for every authenticated user.
+func (c *Console) IsWatcher(user string) bool {
 	return slices.Contains(c.Watchers, user) || slices.Contains(c.Watchers, "*")
 }
 
-func (c *config) checkConsole(found *problems) {
+func (c *Config) checkConsole(found *Problems) {
 	if c.Console.Database == "" {
 		found.add("console.database", "must not be empty; without console.users there is no console")
 	}
@@ -42,7 +42,7 @@ func (c *config) checkConsole(found *problems) {
 }
 
 // console is the console as package session wants it; nil if nobody may use it.
-func (p *proxy) console() *session.Console {
+func (p *Proxy) console() *session.Console {
 	k := p.present().Console
 	if len(k.Users)+len(k.Watchers) == 0 {
 		return nil
@@ -51,20 +51,20 @@ func (p *proxy) console() *session.Console {
 	all.Switchover, all.Maintain = p.switchoverAnywhere, p.maintainAnywhere
 	all.Activity = p.activity
 	version := "lsnproxy " + p.version
-	if k.Database == bouncerName {
+	if k.Database == PgBouncerConsole {
 		all.PgBouncer, version = p.bouncer(), bouncerVersion+"/bouncer"
 	}
 	watching := all
 	watching.Switchover, watching.Maintain, watching.Gate = nil, nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
-		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.isWatcher(user) },
+		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
 		Run: func(ctx context.Context, user, statements string) ([]session.Table, error) {
 			source := &watching
 			switch now := &p.present().Console; { // the rights may be others than when the user came
 			case slices.Contains(now.Users, user):
 				source = &all
-			case !now.isWatcher(user):
+			case !now.IsWatcher(user):
 				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" may not use the console any more`}
 			}
 			answers, err := source.Console(ctx, statements)
@@ -82,17 +82,17 @@ func (p *proxy) console() *session.Console {
 }
 
 // source is what admin shows and does.
-func (p *proxy) source() admin.Source {
+func (p *Proxy) source() admin.Source {
 	return admin.Source{
-		Snapshot: p.snapshot, Counters: p.counters, Ready: p.ready, Writes: p.writes, Status: p.status,
+		Snapshot: p.snapshot, Counters: p.counters, Ready: p.ready, Writes: p.writes, Status: p.Status,
 		Vote: p.vote, VoteAlone: p.voteAlone, Switchover: p.switchover, Maintain: p.maintain,
 		Changes: p.seenChanges,
-		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.present().settings(p.defaultHost) },
+		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.present().Settings(p.defaultHost) },
 		Gate: gate{p},
 	}
 }
 
-func (p *proxy) listClients() []admin.Client {
+func (p *Proxy) listClients() []admin.Client {
 	v := p.board.View()
 	var all []admin.Client
 	for _, c := range p.server.List() {
@@ -111,7 +111,7 @@ func (p *proxy) listClients() []admin.Client {
 }
 
 // listServers tells of the connections that clients hold, and of those that rest.
-func (p *proxy) listServers() []admin.Server {
+func (p *Proxy) listServers() []admin.Server {
 	v := p.board.View()
 	var all []admin.Server
 	for _, c := range p.server.List() {
@@ -129,16 +129,16 @@ func (p *proxy) listServers() []admin.Server {
 	return all
 }
 
-// settings is a configuration key by key. What is secret is not told.
-func (c *config) settings(defaultHost string) []admin.Setting {
+// Settings is a configuration key by key. What is secret is not told.
+func (c *Config) Settings(defaultHost string) []admin.Setting {
 	all := flat(nil, "", reflect.ValueOf(*c))
 	normal := make(map[string]string)
-	for _, s := range flat(nil, "", reflect.ValueOf(defaultsFor(defaultHost))) {
+	for _, s := range flat(nil, "", reflect.ValueOf(DefaultsFor(defaultHost))) {
 		normal[s.Key] = s.Value
 	}
 	for i := range all {
 		s := &all[i]
-		s.Default, s.Changes = normal[s.Key], counts[index.ReplaceAllString(s.Key, "[]")]
+		s.Default, s.Changes = normal[s.Key], WhenApplied[index.ReplaceAllString(s.Key, "[]")]
 		if s.Value != "" && secret(s.Key) {
 			s.Value = "(secret)"
 		}
@@ -184,16 +184,16 @@ func flat(all []admin.Setting, key string, v reflect.Value) []admin.Setting {
 
 // switchoverAnywhere is switchover, passed on to the coordinator where that is another
 // proxy.
-func (p *proxy) switchoverAnywhere(ctx context.Context, to string) error {
+func (p *Proxy) switchoverAnywhere(ctx context.Context, to string) error {
 	return p.passOn(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
 }
 
 // passOn asks the coordinator over HTTP for what err says that only that one can do.
-func (p *proxy) passOn(err error, method, path string) error {
+func (p *Proxy) passOn(err error, method, path string) error {
 	var elsewhere *admin.Elsewhere
 	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {
 		return err
 	}
-	coordinator := remote{address: elsewhere.HTTP, defaultHost: p.defaultHost, credentials: credentials{token: p.present().HTTPToken}}
-	return coordinator.call(method, path, nil)
+	coordinator := Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: Credentials{Token: p.present().HTTPToken}}
+	return coordinator.Call(method, path, nil)
 }

@@ -12,31 +12,30 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// bouncerName is the database as which the console answers as PgBouncer's does, and
-// bouncerVersion the release whose tables it has then.
-const (
-	bouncerName    = "pgbouncer"
-	bouncerVersion = "1.25.2"
-)
+// PgBouncerConsole is the database name under which the console imitates PgBouncer's.
+const PgBouncerConsole = "pgbouncer"
+
+// bouncerVersion is the PgBouncer release whose tables the console imitates.
+const bouncerVersion = "1.25.2"
 
 // bouncer feeds the tables of PgBouncer's console.
-func (p *proxy) bouncer() *admin.PgBouncer {
+func (p *Proxy) bouncer() *admin.PgBouncer {
 	return &admin.PgBouncer{
-		Console: bouncerName, Version: bouncerVersion,
+		Console: PgBouncerConsole, Version: bouncerVersion,
 		Traffic: func() []admin.Traffic { return trafficOf(p.server.Traffic()) },
 		Lately:  func() []admin.Traffic { return trafficOf(p.server.Lately()) },
 		Databases: func(name string) admin.Limits {
-			l := p.present().bouncerLimits(name, "")
+			l := p.present().PgBouncerLimits(name, "")
 			if v := p.board.View(); v.Leader != topology.NoLeader {
 				_, l.Host, l.Port, _ = servers.Split(v.Nodes[v.Leader].Address)
 			}
 			return l
 		},
-		Users: func(name string) admin.Limits { return p.present().bouncerLimits("", name) },
-		Names: func() (databases, users []string) { return p.present().names() },
+		Users: func(name string) admin.Limits { return p.present().PgBouncerLimits("", name) },
+		Names: func() (databases, users []string) { return p.present().ConfiguredNames() },
 		Config: func() []admin.Setting {
-			c := p.present().config
-			return append(c.bouncerSettings(), c.settings(p.defaultHost)...)
+			c := p.present().Config
+			return append(c.SettingsAsPgBouncer(), c.Settings(p.defaultHost)...)
 		},
 	}
 }
@@ -52,8 +51,8 @@ func trafficOf(all []session.Traffic) []admin.Traffic {
 	return rows
 }
 
-// names are the databases and users that the configuration says something of.
-func (c *config) names() (databases, users []string) {
+// ConfiguredNames are the databases and users that the configuration says something of.
+func (c *Config) ConfiguredNames() (databases, users []string) {
 	for _, d := range c.Databases {
 		databases = append(databases, d.Name)
 	}
@@ -63,9 +62,9 @@ func (c *config) names() (databases, users []string) {
 	return databases, users
 }
 
-// bouncerLimits is poolOf in PgBouncer's terms: of a database, or of a user.
-func (c *config) bouncerLimits(database, user string) admin.Limits {
-	p, clientsOfDatabase, clientsOfUser := c.poolOf(database, user)
+// PgBouncerLimits is PoolFor in PgBouncer's terms: of a database, or of a user.
+func (c *Config) PgBouncerLimits(database, user string) admin.Limits {
+	p, clientsOfDatabase, clientsOfUser := c.PoolFor(database, user)
 	l := admin.Limits{Port: admin.Null, Host: admin.Null, DBName: c.dbnameOf(database), Size: p.Size, Min: p.Min, Reserve: p.Reserve, Lifetime: p.Lifetime, Mode: p.Mode.String()}
 	if database != "" {
 		l.MaxConnections, l.MaxClients = p.MaxDatabaseConnections, clientsOfDatabase
@@ -75,9 +74,9 @@ func (c *config) bouncerLimits(database, user string) admin.Limits {
 	return l
 }
 
-// bouncerSettings are the settings that have a counterpart in PgBouncer, by its name and in
+// SettingsAsPgBouncer are the settings that have a counterpart in PgBouncer, by its name and in
 // its units.
-func (c *config) bouncerSettings() (all []admin.Setting) {
+func (c *Config) SettingsAsPgBouncer() (all []admin.Setting) {
 	add := func(key string, value, normal int) {
 		all = append(all, admin.Setting{Key: key, Value: strconv.Itoa(value), Default: strconv.Itoa(normal)})
 	}
@@ -108,17 +107,17 @@ func (c *config) bouncerSettings() (all []admin.Setting) {
 	add("server_connect_timeout", seconds(c.Pool.Connect), 15)
 	add("client_login_timeout", seconds(c.LoginTimeout), 60)
 	for i := range all {
-		all[i].Changes = counts[oursFor(all[i].Key).to]
+		all[i].Changes = WhenApplied[PgBouncerMapping(all[i].Key).Key]
 	}
 	return all
 }
 
-// oursFor returns what becomes of a setting of PgBouncer's; nothing if that is no key by itself.
-func oursFor(name string) carried {
-	for _, s := range plain {
-		if s.from == name {
-			return s.carried
+// PgBouncerMapping returns what becomes of a setting of PgBouncer's; nothing if that is no key by itself.
+func PgBouncerMapping(name string) KeyMapping {
+	for _, s := range PgBouncerSettings {
+		if s.Name == name {
+			return s.KeyMapping
 		}
 	}
-	return carried{}
+	return KeyMapping{}
 }

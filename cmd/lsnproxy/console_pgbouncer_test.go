@@ -49,8 +49,8 @@ func show(t *testing.T, c *pgconn.PgConn, command string) shown {
 	return all
 }
 
-// dialConsole connects to a console, waiting for it to be there.
-func dialConsole(t *testing.T, address, user string) *pgconn.PgConn {
+// DialConsole connects to a console, waiting for it to be there.
+func DialConsole(t *testing.T, address, user string) *pgconn.PgConn {
 	t.Helper()
 	var c *pgconn.PgConn
 	var err error
@@ -64,8 +64,8 @@ func dialConsole(t *testing.T, address, user string) *pgconn.PgConn {
 	return nil
 }
 
-// findBouncer returns the path of the PgBouncer that is installed.
-func findBouncer(t *testing.T) string {
+// FindPgBouncer returns the path of the PgBouncer that is installed.
+func FindPgBouncer(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("pgbouncer")
 	if err != nil {
@@ -79,7 +79,7 @@ func findBouncer(t *testing.T) string {
 // startBouncer runs PgBouncer in front of one server.
 func startBouncer(t *testing.T, server string) (address string) {
 	t.Helper()
-	program := findBouncer(t)
+	program := FindPgBouncer(t)
 	address = ports.NextAddress()
 	_, port, _ := net.SplitHostPort(address)
 	host, serverPort, _ := net.SplitHostPort(server)
@@ -109,7 +109,7 @@ func TestPgBouncerTables(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
 	p := startBouncerConsole(t, cluster)
-	ours := dialConsole(t, p.clients.Addr().String(), "postgres")
+	ours := DialConsole(t, p.clients.Addr().String(), "postgres")
 	client, err := pgconn.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable&application_name=shop")
 	pgtest.Must(t, err)
 	defer client.Close(t.Context())
@@ -150,7 +150,7 @@ func TestPgBouncerTables(t *testing.T) {
 		t.Errorf("figures: %v", row)
 	}
 
-	theirs := dialConsole(t, startBouncer(t, cluster.Leader().Addr()), "postgres")
+	theirs := DialConsole(t, startBouncer(t, cluster.Leader().Addr()), "postgres")
 	for _, table := range strings.Fields("STATS STATS_TOTALS STATS_AVERAGES TOTALS POOLS DATABASES USERS LISTS CLIENTS SERVERS SOCKETS" +
 		" ACTIVE_SOCKETS FDS CONFIG MEM VERSION DNS_HOSTS DNS_ZONES") {
 		want, got := show(t, theirs, "SHOW "+table), show(t, ours, "SHOW "+table)
@@ -167,17 +167,17 @@ func TestPgBouncerTables(t *testing.T) {
 	}
 }
 
-func startBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *proxy {
+func startBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *Proxy {
 	t.Helper()
-	s := source{set: []string{"listen=127.0.0.1:0", "http=", "console.database=pgbouncer"}}
+	s := Source{Overrides: []string{"listen=127.0.0.1:0", "http=", "console.database=pgbouncer"}}
 	for _, n := range cluster.Nodes() {
-		s.nodes = append(s.nodes, n.Addr())
+		s.Nodes = append(s.Nodes, n.Addr())
 	}
 	c := mustLoad(t, s)
 	c.Console.Users, c.Console.Watchers = []string{"postgres"}, []string{"watcher"}
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	t.Cleanup(func() { p.close(time.Second) })
+	t.Cleanup(func() { p.Close(time.Second) })
 	return p
 }
 
@@ -187,7 +187,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
 	p := startBouncerConsole(t, cluster)
-	console := dialConsole(t, p.clients.Addr().String(), "postgres")
+	console := DialConsole(t, p.clients.Addr().String(), "postgres")
 	run := func(c *pgconn.PgConn, command, code string) {
 		t.Helper()
 		_, err := c.Exec(t.Context(), command).ReadAll()
@@ -224,7 +224,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	pgtest.Must(t, err)
 	run(create, "create role watcher login", "")
 	pgtest.Must(t, create.Close(t.Context()))
-	watcher := dialConsole(t, p.clients.Addr().String(), "watcher")
+	watcher := DialConsole(t, p.clients.Addr().String(), "watcher")
 	run(watcher, "SHOW STATS", "")
 	run(watcher, "PAUSE", "42501")
 	run(watcher, "KILL_CLIENT 1", "42501")
@@ -253,7 +253,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	run(console, "ENABLE postgres", "")
 
 	run(client, "begin; select 1", "")
-	impatient := dialConsole(t, p.clients.Addr().String(), "postgres")
+	impatient := DialConsole(t, p.clients.Addr().String(), "postgres")
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := impatient.Exec(short, "PAUSE").ReadAll(); err == nil {

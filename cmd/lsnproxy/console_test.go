@@ -24,15 +24,15 @@ import (
 func TestConsole(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	c := mustLoad(t, source{
-		nodes: []string{cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()},
-		set:   []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "failover.mode=promote", "failover.password=hidden", "failover.user=postgres"},
+	c := mustLoad(t, Source{
+		Nodes:     []string{cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()},
+		Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "failover.mode=promote", "failover.password=hidden", "failover.user=postgres"},
 	})
 	c.Console.Users, c.Console.Watchers = []string{"postgres"}, []string{"watcher"}
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	defer p.close(time.Second)
-	wantReady(t, p.http.Addr().String(), 200, "usable followers: 1 of 1")
+	defer p.Close(time.Second)
+	WaitReady(t, p.http.Addr().String(), 200, "usable followers: 1 of 1")
 	host, port, _ := net.SplitHostPort(p.clients.Addr().String())
 	psql := func(user string, ok bool, commands ...string) string {
 		t.Helper()
@@ -50,8 +50,8 @@ func TestConsole(t *testing.T) {
 	working, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer working.Close(t.Context())
-	exec1(t, working, "BEGIN")
-	exec1(t, working, "CREATE TABLE t (a int)")
+	Exec(t, working, "BEGIN")
+	Exec(t, working, "CREATE TABLE t (a int)")
 
 	leader := cluster.Nodes()[0].Addr()
 	for command, want := range map[string][]string{
@@ -96,7 +96,7 @@ func TestConsole(t *testing.T) {
 		t.Errorf("a watcher sees\n%s", out)
 	}
 
-	exec1(t, working, "COMMIT")
+	Exec(t, working, "COMMIT")
 	psql("postgres", true, "SWITCHOVER", "SHOW FAILOVERS")
 	if out := psql("postgres", true, "SHOW FAILOVERS"); !strings.Contains(out, "|"+leader+"|"+cluster.Nodes()[1].Addr()+"|switchover|2|") || !strings.HasSuffix(out, "|0|yes\n") {
 		t.Errorf("after the switchover:\n%s", out)
@@ -107,27 +107,27 @@ func TestConsole(t *testing.T) {
 	if out := psql("postgres", true, "SHOW ACTIVITY"); strings.Count(out, "|does not tell: ") != 2 {
 		t.Errorf("what servers that are down do:\n%s", out)
 	}
-	if _, body := get(t, p.http.Addr().String(), "/show/activity"); body != "[]\n" {
+	if _, body := Get(t, p.http.Addr().String(), "/show/activity"); body != "[]\n" {
 		t.Errorf("by HTTP, which asks nobody who he is, what clients have said is told:\n%s", body)
 	}
 	if out := psql("postgres", true, "SHOW FAILOVERS"); !strings.Contains(out, "|switchover|2|") {
 		t.Errorf("without a database:\n%s", out)
 	}
-	status, body := get(t, p.http.Addr().String(), "/show/failovers")
+	status, body := Get(t, p.http.Addr().String(), "/show/failovers")
 	var rows []map[string]string
 	if err := json.Unmarshal([]byte(body), &rows); status != 200 || err != nil || len(rows) != 1 || rows[0]["new_leader"] != cluster.Nodes()[1].Addr() {
 		t.Errorf("/show/failovers: %d %s", status, body)
 	}
-	if status, _ := get(t, p.http.Addr().String(), "/show/nothing"); status != 404 {
+	if status, _ := Get(t, p.http.Addr().String(), "/show/nothing"); status != 404 {
 		t.Errorf("/show/nothing: %d", status)
 	}
 }
 
 // TestConsoleProtocol: what prepares statements is told so, and can go on.
 func TestConsoleProtocol(t *testing.T) {
-	c := mustLoad(t, source{nodes: []string{"127.0.0.1:1"}, set: []string{"listen=127.0.0.1:0", "http=", "auth.method=trust"}})
+	c := mustLoad(t, Source{Nodes: []string{"127.0.0.1:1"}, Overrides: []string{"listen=127.0.0.1:0", "http=", "auth.method=trust"}})
 	c.Console.Users = []string{"postgres"}
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/lsnproxy?sslmode=disable")
 	pgtest.Must(t, err)
@@ -153,7 +153,7 @@ func TestConsoleProtocol(t *testing.T) {
 	waiting, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/lsnproxy?sslmode=disable")
 	pgtest.Must(t, err)
 	defer waiting.Close(t.Context())
-	p.close(time.Hour) // which an operator does not hold up
+	p.Close(time.Hour) // which an operator does not hold up
 	if _, err := waiting.Exec(t.Context(), "SHOW VERSION", pgx.QueryExecModeSimpleProtocol); err == nil {
 		t.Errorf("after the end: %v", err)
 	}

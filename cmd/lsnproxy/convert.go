@@ -20,17 +20,17 @@ import (
 // conversion.remaining. What is left at the end must be listed in reasons, as having no effect on
 // access, or the conversion is refused. Nothing here opens a network connection.
 
-// convertOptions are the arguments and flags of convert.
-type convertOptions struct {
-	file, userlist      string
-	leader              []string
-	monitorUser         string
-	monitorPasswordFile string
-	force               bool
+// ConvertOptions are the arguments and flags of convert.
+type ConvertOptions struct {
+	File, Userlist      string
+	Leader              []string
+	MonitorUser         string
+	MonitorPasswordFile string
+	Force               bool
 }
 
 func convertCommand() *cobra.Command {
-	var o convertOptions
+	var o ConvertOptions
 	cmd := &cobra.Command{
 		Use:   "convert PGBOUNCER.INI [USERLIST.TXT]",
 		Short: "Convert a PgBouncer configuration",
@@ -43,29 +43,29 @@ comments. The output contains the passwords that pgbouncer.ini contains.
   lsnproxy check --config lsnproxy.yaml`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.file = args[0]; len(args) == 2 {
-				o.userlist = args[1]
+			if o.File = args[0]; len(args) == 2 {
+				o.Userlist = args[1]
 			}
-			return convertFile(cmd.OutOrStdout(), cmd.ErrOrStderr(), o)
+			return ConvertFile(cmd.OutOrStdout(), cmd.ErrOrStderr(), o)
 		},
 	}
 	f := cmd.Flags()
-	f.StringSliceVar(&o.leader, "leader", nil, "`HOST:PORT` of the primary; all other servers are its replicas, and their entries become read-only (repeat it if the primary has several names)")
-	f.StringVar(&o.monitorUser, "monitor-user", "", "the `role` with which the proxy monitors the servers and runs auth_query")
-	f.StringVar(&o.monitorPasswordFile, "monitor-password-file", "", "the `file` with that role's password")
-	f.BoolVar(&o.force, "force", false, "print a draft to finish by hand even if it changes who can log in or write")
+	f.StringSliceVar(&o.Leader, "leader", nil, "`HOST:PORT` of the primary; all other servers are its replicas, and their entries become read-only (repeat it if the primary has several names)")
+	f.StringVar(&o.MonitorUser, "monitor-user", "", "the `role` with which the proxy monitors the servers and runs auth_query")
+	f.StringVar(&o.MonitorPasswordFile, "monitor-password-file", "", "the `file` with that role's password")
+	f.BoolVar(&o.Force, "force", false, "print a draft to finish by hand even if it changes who can log in or write")
 	return cmd
 }
 
-// convertFile writes the converted configuration to out and the findings to messages.
-func convertFile(out, messages io.Writer, o convertOptions) error {
-	text, err := os.ReadFile(o.file)
+// ConvertFile writes the converted configuration to out and the findings to messages.
+func ConvertFile(out, messages io.Writer, o ConvertOptions) error {
+	text, err := os.ReadFile(o.File)
 	if err != nil {
 		return err
 	}
 	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) { return os.ReadFile(o.locate(name)) })
 	if err != nil {
-		return fmt.Errorf("%s: %w", o.file, err)
+		return fmt.Errorf("%s: %w", o.File, err)
 	}
 	c := conversion{options: o, from: from, remaining: maps.Clone(from.Settings), root: yaml.Node{Kind: yaml.MappingNode}}
 	c.convertServers()
@@ -78,7 +78,7 @@ func convertFile(out, messages io.Writer, o convertOptions) error {
 	c.convertUsers()
 	c.checkRemainingSettings()
 
-	refused := len(c.refusals) > 0 && !o.force
+	refused := len(c.refusals) > 0 && !o.Force
 	if _, err := io.WriteString(messages, c.report("", !refused)); err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func convertFile(out, messages io.Writer, o convertOptions) error {
 			return err
 		}
 	}
-	return fmt.Errorf("%s was not converted; --force prints a draft to finish by hand", o.file)
+	return fmt.Errorf("%s was not converted; --force prints a draft to finish by hand", o.File)
 }
 
 func isTerminal(w io.Writer) bool {
@@ -104,9 +104,9 @@ func isTerminal(w io.Writer) bool {
 
 // locate returns the absolute path of a file that the configuration names. PgBouncer resolves a
 // relative path in its working directory, which is often the directory of pgbouncer.ini.
-func (o convertOptions) locate(name string) string {
+func (o ConvertOptions) locate(name string) string {
 	if _, err := os.Stat(name); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
-		name = filepath.Join(filepath.Dir(o.file), name)
+		name = filepath.Join(filepath.Dir(o.File), name)
 	}
 	return absolutePath(name)
 }
@@ -120,7 +120,7 @@ func absolutePath(name string) string {
 
 // conversion is the state of one run of convert.
 type conversion struct {
-	options   convertOptions
+	options   ConvertOptions
 	from      *pgbouncer.Config
 	remaining map[string]string // the settings that no step has taken yet
 	root      yaml.Node         // the output

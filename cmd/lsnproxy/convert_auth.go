@@ -101,24 +101,24 @@ func (c *conversion) convertConsole() {
 	if c.access.authType == "any" { // PgBouncer then lets every user name read the console
 		watchers = []string{"*"}
 	}
-	c.put("console.database", bouncerName)
+	c.put("console.database", PgBouncerConsole)
 	if len(admins) > 0 {
 		c.put("console.users", admins)
 	}
 	if len(watchers) > 0 {
 		c.put("console.watchers", watchers)
 	}
-	if _, hasWildcard := c.findDatabase(bouncerName); hasWildcard && len(admins)+len(watchers) == 0 {
+	if _, hasWildcard := c.findDatabase(PgBouncerConsole); hasWildcard && len(admins)+len(watchers) == 0 {
 		// Without a console the wildcard would match this name.
-		c.rules = append(c.rules, map[string]any{"databases": []string{bouncerName}, "method": "reject"})
+		c.rules = append(c.rules, map[string]any{"databases": []string{PgBouncerConsole}, "method": "reject"})
 	}
 }
 
 // convertUserlist sets auth.file, if lsnproxy reads the same users from it as PgBouncer.
 func (c *conversion) convertUserlist() {
 	file := c.takePath("auth_file")
-	if c.options.userlist != "" {
-		file = absolutePath(c.options.userlist)
+	if c.options.Userlist != "" {
+		file = absolutePath(c.options.Userlist)
 	}
 	switch {
 	case c.access.authType == "any": // PgBouncer does not load the file
@@ -153,7 +153,7 @@ func (c *conversion) convertUserlist() {
 	}
 }
 
-// findDatabase returns the database on the servers that a name stands for.
+// FindDatabase returns the database on the servers that a name stands for.
 func (c *conversion) findDatabase(name string) (dbname string, found bool) {
 	for _, wanted := range []string{name, "*"} {
 		for _, d := range c.from.Databases {
@@ -261,9 +261,9 @@ func (c *conversion) convertMonitor(candidates []monitorLogin) {
 		login = candidates[max(i, 0)]
 	}
 	switch o := c.options; {
-	case o.monitorUser != "":
-		login.user, login.password = o.monitorUser, ""
-	case o.monitorPasswordFile != "":
+	case o.MonitorUser != "":
+		login.user, login.password = o.MonitorUser, ""
+	case o.MonitorPasswordFile != "":
 		c.refuse("--monitor-password-file", "it needs --monitor-user")
 	case i >= 0:
 		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/recipes.md describes")
@@ -273,7 +273,7 @@ func (c *conversion) convertMonitor(candidates []monitorLogin) {
 	}
 	c.putText("monitor.user", login.user)
 	c.putText("monitor.password", login.password)
-	if file := c.options.monitorPasswordFile; file != "" {
+	if file := c.options.MonitorPasswordFile; file != "" {
 		c.put("monitor.password_file", absolutePath(file))
 	}
 	c.putText("monitor.database", login.database)

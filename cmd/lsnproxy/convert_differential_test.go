@@ -110,7 +110,7 @@ type loginAttempt struct {
 
 func (g bouncerGenerator) attempt() loginAttempt {
 	a := loginAttempt{
-		user: g.pick(fixtureUsers...), database: g.pick("shop", "shop", "alias", "shop_ro", "payroll", bouncerName),
+		user: g.pick(fixtureUsers...), database: g.pick("shop", "shop", "alias", "shop_ro", "payroll", PgBouncerConsole),
 		transport: g.pick("unix", "tcp", "tls", "tls"),
 	}
 	a.password = g.pick(a.user+"-pw", a.user+"-pw", a.user+"-pw", a.user+"-pw", "owner-pw", "wrong", "")
@@ -154,7 +154,7 @@ func (f *bouncerFixture) try(t *testing.T, a loginAttempt, dir, port string, tim
 		return loginRefused, err
 	}
 	defer conn.Close(ctx)
-	if a.database == bouncerName {
+	if a.database == PgBouncerConsole {
 		if _, err := conn.Exec(ctx, "SHOW VERSION").ReadAll(); err != nil {
 			return "console without SHOW", err
 		}
@@ -186,7 +186,7 @@ func isNotedDifference(a loginAttempt, got string, bouncerErr error, converted s
 
 // stallsBouncer reports whether PgBouncer 1.18 can leave a client waiting that it will never admit.
 func stallsBouncer(a loginAttempt, files map[string]string) bool {
-	if a.database == bouncerName { // it sends auth_query to its own console
+	if a.database == PgBouncerConsole { // it sends auth_query to its own console
 		return strings.Contains(files["auth.ini"], "auth_user") && !strings.Contains(files["userlist.txt"], `"`+a.user+`"`)
 	}
 	for line := range strings.Lines(files["pgbouncer.ini"]) { // it retries the login of a role that does not exist
@@ -199,7 +199,7 @@ func stallsBouncer(a loginAttempt, files map[string]string) bool {
 
 // runBouncer starts PgBouncer with dir/pgbouncer.ini and waits for its Unix socket.
 func runBouncer(t *testing.T, dir, port string) (stop func()) {
-	cmd := exec.Command(findBouncer(t), filepath.Join(dir, "pgbouncer.ini"))
+	cmd := exec.Command(FindPgBouncer(t), filepath.Join(dir, "pgbouncer.ini"))
 	if os.Getuid() == 0 { // it refuses to run as root
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	}
@@ -210,7 +210,7 @@ func runBouncer(t *testing.T, dir, port string) (stop func()) {
 	}
 	t.Cleanup(stop)
 	pgtest.Eventually(t, "PgBouncer listens", func() bool {
-		conn, err := net.Dial("unix", filepath.Join(dir, socketName+port))
+		conn, err := net.Dial("unix", filepath.Join(dir, SocketFilePrefix+port))
 		return err == nil && conn.Close() == nil
 	})
 	return stop
@@ -249,11 +249,11 @@ func (f *bouncerFixture) compare(t *testing.T, seed uint64) (admitted int, conve
 		cmd.Stdout = &output
 		err = cmd.Run()
 	} else {
-		o := convertOptions{file: ini, leader: []string{f.leader}}
-		if convertFile(io.Discard, io.Discard, o) != nil { // the files may contain no plain password
-			o.monitorUser, o.monitorPasswordFile = "asker", filepath.Join(f.dir, "asker.password")
+		o := ConvertOptions{File: ini, Leader: []string{f.leader}}
+		if ConvertFile(io.Discard, io.Discard, o) != nil { // the files may contain no plain password
+			o.MonitorUser, o.MonitorPasswordFile = "asker", filepath.Join(f.dir, "asker.password")
 		}
-		err = convertFile(&output, io.Discard, o)
+		err = ConvertFile(&output, io.Discard, o)
 	}
 	if err != nil {
 		t.Logf("%v\n%s", err, &output)
@@ -282,10 +282,10 @@ func (f *bouncerFixture) compare(t *testing.T, seed uint64) (admitted int, conve
 	}
 	stop()
 
-	c := mustLoad(t, source{file: "converted.yaml", text: []byte(output.String()), set: []string{"http="}})
-	p, err := Start(c, proxyOptions{Log: newLog(c.Log, c.Log.Level, io.Discard)})
+	c := mustLoad(t, Source{File: "converted.yaml", Text: []byte(output.String()), Overrides: []string{"http="}})
+	p, err := Start(c, ProxyOptions{Log: NewLogger(c.Log, c.Log.Level, io.Discard)})
 	pgtest.Must(t, err)
-	defer p.close(time.Second)
+	defer p.Close(time.Second)
 	for i, a := range attempts {
 		got, err := f.try(t, a, dir, port, 30*time.Second)
 		if got == loginTimedOut || got != want[i] && !isNotedDifference(a, got, reasons[i], output.String()) {

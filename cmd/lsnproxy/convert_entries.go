@@ -18,7 +18,7 @@ func (c *conversion) convertDatabases() {
 	for _, d := range c.from.Databases {
 		what, user := "database "+d.Name, d.Parameters["user"]
 		switch {
-		case d.Name == bouncerName:
+		case d.Name == PgBouncerConsole:
 			c.refuse(what, "this name is reserved for the console; remove the entry")
 			continue
 		case c.access.authType == "any" && user == "":
@@ -90,7 +90,7 @@ func (c *conversion) convertParameters(entry *yaml.Node, what string, from pgbou
 	written := make(map[string]bool)
 	for _, key := range sortedNames(from.Parameters) {
 		value := from.Parameters[key]
-		p, known := parameters[key]
+		p, known := PgBouncerParameters[key]
 		if slices.Contains(handled, key) {
 			continue
 		}
@@ -102,13 +102,13 @@ func (c *conversion) convertParameters(entry *yaml.Node, what string, from pgbou
 			value = strconv.Itoa(n)
 		}
 		converted, ok := c.convertValue(fmt.Sprintf("%s: %s=%s", what, key, value), value, p)
-		if written[p.to] {
+		if written[p.Key] {
 			c.refuse(what+": "+key, "another parameter of this entry sets the same limit; remove one")
-		} else if inner, inPool := strings.CutPrefix(p.to, "pool."); ok && inPool {
+		} else if inner, inPool := strings.CutPrefix(p.Key, "pool."); ok && inPool {
 			set(within(entry, "pool"), inner, converted)
 		} else if ok {
-			set(entry, p.to, converted)
+			set(entry, p.Key, converted)
 		}
-		written[p.to] = true
+		written[p.Key] = true
 	}
 }

@@ -19,11 +19,11 @@ const bouncerSocketDir = "/tmp"
 // or which is the primary, so with several servers the user has to state that.
 func (c *conversion) convertServers() {
 	var leader []string
-	for _, address := range c.options.leader {
-		if err := checkAddress(fullNode(address), 1); err != nil {
+	for _, address := range c.options.Leader {
+		if err := CheckAddress(NormalizeNode(address), 1); err != nil {
 			c.refuse("--leader", err.Error())
 		}
-		leader = append(leader, fullNode(address))
+		leader = append(leader, NormalizeNode(address))
 	}
 	isLeader := func(node string) bool { return slices.Contains(leader, node) }
 	var nodes []string
@@ -65,12 +65,12 @@ func (c *conversion) serversOf(d pgbouncer.Entry) (nodes []string) {
 		}
 	}
 	for host := range strings.SplitSeq(hosts, ",") {
-		node := net.JoinHostPort(strings.Trim(host, " []"), cmp.Or(d.Parameters["port"], serverPort))
-		if err := checkAddress(node, 1); err != nil {
+		node := net.JoinHostPort(strings.Trim(host, " []"), cmp.Or(d.Parameters["port"], DefaultServerPort))
+		if err := CheckAddress(node, 1); err != nil {
 			c.refuse("database "+d.Name, err.Error())
 			continue
 		}
-		nodes = append(nodes, fullNode(node))
+		nodes = append(nodes, NormalizeNode(node))
 	}
 	return nodes
 }
@@ -78,9 +78,9 @@ func (c *conversion) serversOf(d pgbouncer.Entry) (nodes []string) {
 // convertListeners sets listen and unix_socket. Where lsnproxy accepts connections that PgBouncer
 // did not, a rule rejects them.
 func (c *conversion) convertListeners() {
-	port := clientPort
+	port := DefaultClientPort
 	if value, isSet := c.take("listen_port"); isSet {
-		n, err := number(pgbouncer.Unquote(value))
+		n, err := ParsePgBouncerInt(pgbouncer.Unquote(value))
 		if err != nil || n < 1 || n > 65535 {
 			c.refuse("listen_port = "+value, "want a number from 1 to 65535")
 		}
@@ -108,7 +108,7 @@ func (c *conversion) convertListeners() {
 		host = hosts[0]
 		reject("0.0.0.0/0")
 	default:
-		if host = hosts[0]; !isHost(host) {
+		if host = hosts[0]; !IsHost(host) {
 			c.refuse("listen_addr = "+value, "want a host name, an IP address or *")
 		} else if net.ParseIP(host) == nil {
 			c.note("listen_addr = "+value, "lsnproxy listens on one address of this name only, IPv4 if there is one")

@@ -13,14 +13,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
-// carried says what key a setting of PgBouncer's becomes, and how its value is written there.
-type carried struct {
-	to      string
-	convert func(string) (any, error)
+// KeyMapping says what key a setting of PgBouncer's becomes, and how its value is written there.
+type KeyMapping struct {
+	Key     string
+	Convert func(string) (any, error)
 }
 
-// parameters are those of databases and users.
-var parameters = map[string]carried{
+// PgBouncerParameters are those of databases and users.
+var PgBouncerParameters = map[string]KeyMapping{
 	"pool_size":                   {"pool.size", atLeastOne},
 	"min_pool_size":               {"pool.min", amount},
 	"reserve_pool":                {"pool.reserve", amount},
@@ -34,45 +34,45 @@ var parameters = map[string]carried{
 	"max_user_client_connections": {"max_clients", amount},
 }
 
-// plain are the settings of the section pgbouncer that become one key each. Where PgBouncer's
+// PgBouncerSettings are the settings of the section pgbouncer that become one key each. Where PgBouncer's
 // default is another than ours, that is written down.
-var plain = []struct {
-	from, normal string // the default, if it has to be written
-	carried
+var PgBouncerSettings = []struct {
+	Name, Default string // the default, if it has to be written
+	KeyMapping
 }{
-	{"pool_mode", "session", carried{"pool.mode", poolMode}},
-	{"default_pool_size", "", carried{"pool.size", atLeastOne}},
-	{"min_pool_size", "", carried{"pool.min", amount}},
-	{"reserve_pool_size", "", carried{"pool.reserve", amount}},
-	{"reserve_pool_timeout", "", carried{"pool.reserve_wait", seconds}},
-	{"max_db_connections", "", carried{"pool.max_database_connections", amount}},
-	{"max_user_connections", "", carried{"pool.max_user_connections", amount}},
-	{"query_wait_timeout", "", carried{"pool.wait", waiting}},
-	{"server_idle_timeout", "", carried{"pool.idle", seconds}},
-	{"server_lifetime", "", carried{"pool.lifetime", lifetime}},
-	{"server_connect_timeout", "15", carried{"pool.connect", waiting}},
-	{"max_client_conn", "100", carried{"max_clients", atLeastOne}},
-	{"max_db_client_connections", "", carried{"max_database_clients", amount}},
-	{"max_user_client_connections", "", carried{"max_user_clients", amount}},
-	{"max_prepared_statements", "", carried{"max_prepared_statements", statementLimit}},
-	{"client_login_timeout", "", carried{"login_timeout", waiting}},
-	{"dns_max_ttl", "", carried{"dns.refresh", refreshInterval}},
-	{"unix_socket_mode", "", carried{"unix_socket.mode", permissions}},
-	{"application_name_add_host", "", carried{"application_name_add_host", onOff}},
-	{"log_connections", "1", carried{"log.connections", onOff}},
-	{"log_disconnections", "1", carried{"log.disconnections", onOff}},
-	{"log_pooler_errors", "", carried{"log.pooler_errors", onOff}},
-	{"log_stats", "1", carried{"log.stats", onOff}},
-	{"tcp_keepalive", "", carried{"tcp.keepalive", onOff}},
-	{"tcp_keepidle", "", carried{"tcp.keepidle", seconds}},
-	{"tcp_keepintvl", "", carried{"tcp.keepintvl", seconds}},
-	{"tcp_keepcnt", "", carried{"tcp.keepcnt", amount}},
-	{"tcp_user_timeout", "", carried{"tcp.user_timeout", milliseconds}},
+	{"pool_mode", "session", KeyMapping{"pool.mode", poolMode}},
+	{"default_pool_size", "", KeyMapping{"pool.size", atLeastOne}},
+	{"min_pool_size", "", KeyMapping{"pool.min", amount}},
+	{"reserve_pool_size", "", KeyMapping{"pool.reserve", amount}},
+	{"reserve_pool_timeout", "", KeyMapping{"pool.reserve_wait", seconds}},
+	{"max_db_connections", "", KeyMapping{"pool.max_database_connections", amount}},
+	{"max_user_connections", "", KeyMapping{"pool.max_user_connections", amount}},
+	{"query_wait_timeout", "", KeyMapping{"pool.wait", waiting}},
+	{"server_idle_timeout", "", KeyMapping{"pool.idle", seconds}},
+	{"server_lifetime", "", KeyMapping{"pool.lifetime", lifetime}},
+	{"server_connect_timeout", "15", KeyMapping{"pool.connect", waiting}},
+	{"max_client_conn", "100", KeyMapping{"max_clients", atLeastOne}},
+	{"max_db_client_connections", "", KeyMapping{"max_database_clients", amount}},
+	{"max_user_client_connections", "", KeyMapping{"max_user_clients", amount}},
+	{"max_prepared_statements", "", KeyMapping{"max_prepared_statements", statementLimit}},
+	{"client_login_timeout", "", KeyMapping{"login_timeout", waiting}},
+	{"dns_max_ttl", "", KeyMapping{"dns.refresh", refreshInterval}},
+	{"unix_socket_mode", "", KeyMapping{"unix_socket.mode", permissions}},
+	{"application_name_add_host", "", KeyMapping{"application_name_add_host", onOff}},
+	{"log_connections", "1", KeyMapping{"log.connections", onOff}},
+	{"log_disconnections", "1", KeyMapping{"log.disconnections", onOff}},
+	{"log_pooler_errors", "", KeyMapping{"log.pooler_errors", onOff}},
+	{"log_stats", "1", KeyMapping{"log.stats", onOff}},
+	{"tcp_keepalive", "", KeyMapping{"tcp.keepalive", onOff}},
+	{"tcp_keepidle", "", KeyMapping{"tcp.keepidle", seconds}},
+	{"tcp_keepintvl", "", KeyMapping{"tcp.keepintvl", seconds}},
+	{"tcp_keepcnt", "", KeyMapping{"tcp.keepcnt", amount}},
+	{"tcp_user_timeout", "", KeyMapping{"tcp.user_timeout", milliseconds}},
 }
 
-// reasons lists the settings and parameters that have no counterpart and no effect on who can
+// PgBouncerNotes lists the settings and parameters that have no counterpart and no effect on who can
 // log in or write. The value is the note for the user; an empty one means that none is needed.
-var reasons = map[string]string{
+var PgBouncerNotes = map[string]string{
 	"client_encoding":          "use ALTER DATABASE ... SET",
 	"datestyle":                "use ALTER DATABASE ... SET",
 	"timezone":                 "use ALTER DATABASE ... SET",
@@ -111,15 +111,15 @@ var reasons = map[string]string{
 
 const fixedCiphers = "lsnproxy uses the default cipher suites and curves of Go's TLS library"
 
-// harmlessError reports a valid value that has no counterpart and no effect on access.
-type harmlessError string
+// HarmlessError reports a valid value that has no counterpart and no effect on access.
+type HarmlessError string
 
-func (e harmlessError) Error() string { return string(e) }
+func (e HarmlessError) Error() string { return string(e) }
 
 // convertValue converts one value. An unreadable value is a reason to refuse.
-func (c *conversion) convertValue(what, value string, how carried) (converted any, ok bool) {
-	converted, err := how.convert(pgbouncer.Unquote(value))
-	if _, harmless := errors.AsType[harmlessError](err); harmless {
+func (c *conversion) convertValue(what, value string, how KeyMapping) (converted any, ok bool) {
+	converted, err := how.Convert(pgbouncer.Unquote(value))
+	if _, harmless := errors.AsType[HarmlessError](err); harmless {
 		c.note(what, err.Error())
 	} else if err != nil {
 		c.refuse(what, err.Error())
@@ -129,15 +129,15 @@ func (c *conversion) convertValue(what, value string, how carried) (converted an
 
 // convertPlainSettings converts the settings that become one key each.
 func (c *conversion) convertPlainSettings() {
-	for _, s := range plain {
-		value, isSet := c.take(s.from)
+	for _, s := range PgBouncerSettings {
+		value, isSet := c.take(s.Name)
 		if !isSet {
-			if value = s.normal; value == "" {
+			if value = s.Default; value == "" {
 				continue
 			}
 		}
-		if converted, ok := c.convertValue(s.from+" = "+value, value, s.carried); ok {
-			c.put(s.to, converted)
+		if converted, ok := c.convertValue(s.Name+" = "+value, value, s.KeyMapping); ok {
+			c.put(s.Key, converted)
 		}
 	}
 }
@@ -151,7 +151,7 @@ func (c *conversion) checkRemainingSettings() {
 		}
 	}
 	if value, isSet := c.take("disable_pqexec"); isSet {
-		if n, err := number(value); err != nil || n != 0 {
+		if n, err := ParsePgBouncerInt(value); err != nil || n != 0 {
 			c.refuse("disable_pqexec = "+value, "lsnproxy cannot disable the simple query protocol")
 		}
 	}
@@ -166,7 +166,7 @@ func (c *conversion) checkRemainingSettings() {
 // checkUnconverted looks a setting or parameter up in reasons. The value of an unknown one is not
 // printed, because it may be a password.
 func (c *conversion) checkUnconverted(what, key, value string) {
-	switch why, known := reasons[key]; {
+	switch why, known := PgBouncerNotes[key]; {
 	case !known:
 		c.refuse(what, "convert does not know this name, so it cannot tell how it affects access; correct or remove it")
 	case why != "" && value != "":
@@ -201,7 +201,7 @@ func (c *conversion) checkSQL(what, sql string) {
 func sortedNames(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }
 
 func amount(text string) (any, error) {
-	n, err := number(text)
+	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 0 {
 		err = fmt.Errorf("want a number from 0 on, not %d", n)
 	}
@@ -209,7 +209,7 @@ func amount(text string) (any, error) {
 }
 
 func atLeastOne(text string) (any, error) {
-	n, err := number(text)
+	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 1 {
 		err = fmt.Errorf("want a number from 1 on, not %d", n)
 	}
@@ -219,15 +219,15 @@ func atLeastOne(text string) (any, error) {
 func statementLimit(text string) (any, error) {
 	n, err := amount(text)
 	if err == nil && n == 0 {
-		err = harmlessError("lsnproxy always supports prepared statements")
+		err = HarmlessError("lsnproxy always supports prepared statements")
 	}
 	return n, err
 }
 
 // permissions reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
 func permissions(text string) (any, error) {
-	n, err := number(text)
-	return fileMode(n & 0o777).String(), err
+	n, err := ParsePgBouncerInt(text)
+	return FileMode(n & 0o777).String(), err
 }
 
 func refreshInterval(text string) (any, error) {
@@ -238,8 +238,8 @@ func refreshInterval(text string) (any, error) {
 	return d, err
 }
 
-// number reads an integer as PgBouncer does, by C's rules: 0x20 and 040 are 32.
-func number(text string) (int, error) {
+// ParsePgBouncerInt reads an integer as PgBouncer does, by C's rules: 0x20 and 040 are 32.
+func ParsePgBouncerInt(text string) (int, error) {
 	n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", "?"), 0, 32)
 	if err != nil {
 		return 0, fmt.Errorf("want a whole number, not %q", text)
@@ -256,7 +256,7 @@ func poolMode(text string) (any, error) {
 }
 
 func onOff(text string) (any, error) {
-	n, err := number(text)
+	n, err := ParsePgBouncerInt(text)
 	return n != 0, err
 }
 
@@ -270,7 +270,7 @@ func seconds(text string) (any, error) {
 }
 
 func milliseconds(text string) (any, error) {
-	n, err := number(text)
+	n, err := ParsePgBouncerInt(text)
 	return (time.Duration(n) * time.Millisecond).String(), err
 }
 
@@ -287,7 +287,7 @@ func waiting(text string) (any, error) {
 func lifetime(text string) (any, error) {
 	d, err := seconds(text)
 	if d == "0s" {
-		return nil, harmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
+		return nil, HarmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
 	}
 	return d, err
 }

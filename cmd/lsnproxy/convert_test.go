@@ -13,25 +13,25 @@ import (
 )
 
 // convertFiles converts pgbouncer.ini among the files, which it writes to a new directory.
-func convertFiles(t *testing.T, o convertOptions, files map[string]string) (output string, err error) {
+func convertFiles(t *testing.T, o ConvertOptions, files map[string]string) (output string, err error) {
 	t.Helper()
 	dir := t.TempDir()
 	for name, text := range files {
 		pgtest.Must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
-	o.file = filepath.Join(dir, "pgbouncer.ini")
+	o.File = filepath.Join(dir, "pgbouncer.ini")
 	var out strings.Builder
-	err = convertFile(&out, io.Discard, o)
+	err = ConvertFile(&out, io.Discard, o)
 	return out.String(), err
 }
 
-func loadConverted(t *testing.T, output string) config {
+func loadConverted(t *testing.T, output string) Config {
 	t.Helper()
-	return mustLoad(t, source{file: "converted.yaml", text: []byte(output)})
+	return mustLoad(t, Source{File: "converted.yaml", Text: []byte(output)})
 }
 
 func TestConvert(t *testing.T) {
-	output, err := convertFiles(t, convertOptions{leader: []string{"10.0.0.1:5433"}}, map[string]string{
+	output, err := convertFiles(t, ConvertOptions{Leader: []string{"10.0.0.1:5433"}}, map[string]string{
 		"more.ini":     "[users]\nreport = pool_mode=statement max_user_connections=010\n",
 		"userlist.txt": "\"app\" \"it's: #secret\"\n\"a_hash\" \"md5" + strings.Repeat("0", 32) + "\"\n# the end\n",
 		"pgbouncer.ini": `[databases]
@@ -68,16 +68,16 @@ log_connections = 0
 	c := loadConverted(t, output)
 	if c.Listen != ":7000" || strings.Join(c.Nodes, " ") != "10.0.0.1:5433 10.0.0.2:5433 /run/bouncer:5433" || c.Pool.Size != 16 || c.MaxClients != 100 ||
 		c.Pool.Mode != session.ModeSession || c.Pool.Idle.Seconds() != 30.5 || c.Pool.Connect.Seconds() != 15 || c.DNS.Refresh.Seconds() != 60 ||
-		c.UnixSocket.Dir != "/run/bouncer" || c.UnixSocket.Mode != 0o770 || c.Console.Database != bouncerName || strings.Join(c.Console.Users, " ") != "postgres dba" {
+		c.UnixSocket.Dir != "/run/bouncer" || c.UnixSocket.Mode != 0o770 || c.Console.Database != PgBouncerConsole || strings.Join(c.Console.Users, " ") != "postgres dba" {
 		t.Errorf("%+v", c)
 	}
 	if !c.ApplicationNameAddHost || c.Log.Connections || !c.Log.Disconnections || !c.Log.PoolerErrors {
 		t.Errorf("application_name_add_host and log: %+v", c)
 	}
-	if p, _, _ := c.poolOf("app", "report"); p.Size != 7 || p.MaxDatabaseConnections != 30 || p.MaxUserConnections != 10 || p.Mode != session.ModeStatement {
+	if p, _, _ := c.PoolFor("app", "report"); p.Size != 7 || p.MaxDatabaseConnections != 30 || p.MaxUserConnections != 10 || p.Mode != session.ModeStatement {
 		t.Errorf("app for report: %+v", p)
 	}
-	if rw, ro := c.policyOf("app", ""), c.policyOf("app_ro", ""); rw.DBName != "" || rw.ReadOnly || ro.DBName != "app" || !ro.ReadOnly {
+	if rw, ro := c.SessionPolicy("app", ""), c.SessionPolicy("app_ro", ""); rw.DBName != "" || rw.ReadOnly || ro.DBName != "app" || !ro.ReadOnly {
 		t.Errorf("app: %+v, app_ro: %+v", rw, ro)
 	}
 	if c.Monitor.User != "app" || c.Monitor.Password != "it's: #secret" || c.Monitor.Database != "app" {
@@ -132,7 +132,7 @@ func TestConvertRefuses(t *testing.T) {
 			"pgbouncer.ini": fmt.Sprintf("[databases]\napp = host=db\n%s\n[pgbouncer]\nauth_file = users.txt\n%s\n", test.entry, test.settings),
 			"users.txt":     "\"app\" \"hidden\"\n" + test.users, "hba.conf": test.hba,
 		}
-		output, err := convertFiles(t, convertOptions{}, files)
+		output, err := convertFiles(t, ConvertOptions{}, files)
 		if (err != nil) != (test.want != "") || !strings.Contains(output, test.want) || strings.Contains(output, "hidden") {
 			t.Errorf("%+v: %v\n%s", test, err, output)
 		}
@@ -143,7 +143,7 @@ func TestConvertRefuses(t *testing.T) {
 		if strings.Contains(output, "nodes:") {
 			t.Errorf("%+v: a refusal prints a configuration:\n%s", test, output)
 		}
-		if draft, err := convertFiles(t, convertOptions{force: true}, files); err != nil || !strings.Contains(draft, test.want) || !strings.Contains(draft, "\nnodes:") {
+		if draft, err := convertFiles(t, ConvertOptions{Force: true}, files); err != nil || !strings.Contains(draft, test.want) || !strings.Contains(draft, "\nnodes:") {
 			t.Errorf("%+v with --force: %v\n%s", test, err, draft)
 		}
 	}
@@ -153,7 +153,7 @@ func TestConvertRefuses(t *testing.T) {
 func TestConvertMonitorFlags(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	pgtest.Must(t, os.WriteFile(password, []byte("secret\n"), 0o600))
-	output, err := convertFiles(t, convertOptions{monitorUser: "mon", monitorPasswordFile: password}, map[string]string{
+	output, err := convertFiles(t, ConvertOptions{MonitorUser: "mon", MonitorPasswordFile: password}, map[string]string{
 		"pgbouncer.ini": "[databases]\napp = host=db\n[pgbouncer]\nauth_file = users.txt\n",
 		"users.txt":     `"app" "md5` + strings.Repeat("0", 32) + `"`,
 	})

@@ -9,9 +9,9 @@ import (
 // anyDatabase is the name of the entry for all databases that have none of their own.
 const anyDatabase = "*"
 
-// findDatabase returns the entry that applies to the name that a client asks for. Without one it
+// FindDatabase returns the entry that applies to the name that a client asks for. Without one it
 // returns an empty entry, which overrides nothing.
-func (c *config) findDatabase(name string) (entry databaseConfig, listed bool) {
+func (c *Config) FindDatabase(name string) (entry Database, listed bool) {
 	for i := range c.Databases {
 		switch d := &c.Databases[i]; {
 		case d.Name == name:
@@ -27,7 +27,7 @@ func (c *config) findDatabase(name string) (entry databaseConfig, listed bool) {
 const maxRoleName = 63
 
 // checkForcedUsers finds errors in user and password of the entries of databases.
-func (c *config) checkForcedUsers(found *problems) {
+func (c *Config) checkForcedUsers(found *Problems) {
 	for i, d := range c.Databases {
 		at := fmt.Sprintf("databases[%d].", i)
 		if d.User == "" && d.Password+d.PasswordFile != "" {

@@ -26,14 +26,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// demoOptions are the inputs of a demo.
-type demoOptions struct {
-	source     source
-	followers  int
-	applyDelay time.Duration
-	dir, pgBin string
-	proxies    int
-	secure     bool
+// DemoOptions are the inputs of a demo.
+type DemoOptions struct {
+	Source     Source
+	Followers  int
+	ApplyDelay time.Duration
+	Dir, PGBin string
+	Proxies    int
+	Secure     bool
 
 	Version string // reported by the proxy
 
@@ -41,26 +41,26 @@ type demoOptions struct {
 	StartCluster func(context.Context, pgcluster.Options) (*pgcluster.Cluster, error)
 }
 
-// runDemo starts a local cluster and the proxy, and runs command against them. Without a command
+// RunDemo starts a local cluster and the proxy, and runs command against them. Without a command
 // it waits for a signal.
-func runDemo(o demoOptions, command []string) error {
-	d := demo{demoOptions: o}
+func RunDemo(o DemoOptions, command []string) error {
+	d := demo{DemoOptions: o}
 	return d.run(command)
 }
 
 // demo is a local cluster with the proxy in front of it, in one process.
 type demo struct {
-	demoOptions
+	DemoOptions
 
 	cluster   *pgcluster.Cluster
-	proxy     *proxy     // the only one, in this process
-	fleet     *fleet     // or several
-	attendant *attendant // nil if nobody promotes
-	config    config
+	proxy     *Proxy        // the only one, in this process
+	fleet     *Fleet        // or several
+	attendant *AutoRejoiner // nil if nobody promotes
+	config    Config
 }
 
 func demoCommand() *cobra.Command {
-	d := demoOptions{source: source{nodesLater: true, defaultHost: defaultHost}, Version: versionText(), StartCluster: startCluster}
+	d := DemoOptions{Source: Source{NodesFromCaller: true, DefaultHost: defaultHost}, Version: versionText(), StartCluster: startCluster}
 	cmd := &cobra.Command{
 		Use:   "demo [flags] [-- COMMAND [ARG ...]]",
 		Short: "Make a local cluster and run the proxy in front of it",
@@ -87,16 +87,16 @@ Whatever ends it, nothing is left behind, except the folder given with --dir.`,
 			}
 			return nil
 		},
-		RunE: func(_ *cobra.Command, command []string) error { return runDemo(d, command) },
+		RunE: func(_ *cobra.Command, command []string) error { return RunDemo(d, command) },
 	}
 	f := cmd.Flags()
-	f.IntVar(&d.followers, "followers", 2, "make `N` followers")
-	f.DurationVar(&d.applyDelay, "apply-delay", 0, "make followers apply each commit later by `TIME`, such as 100ms")
-	f.IntVar(&d.proxies, "proxies", 1, "run `N` proxies that elect a coordinator, each a process of its own")
-	f.StringVar(&d.dir, "dir", "", "keep the cluster in `FOLDER`, and find it there the next time (default: a temporary one)")
-	f.StringVar(&d.pgBin, "pg-bin", "", "take PostgreSQL's programs from `FOLDER` (default: the newest installed)")
-	f.BoolVar(&d.secure, "secure", false, "have TLS everywhere, and passwords")
-	addSettingFlags(cmd, &d.source)
+	f.IntVar(&d.Followers, "followers", 2, "make `N` followers")
+	f.DurationVar(&d.ApplyDelay, "apply-delay", 0, "make followers apply each commit later by `TIME`, such as 100ms")
+	f.IntVar(&d.Proxies, "proxies", 1, "run `N` proxies that elect a coordinator, each a process of its own")
+	f.StringVar(&d.Dir, "dir", "", "keep the cluster in `FOLDER`, and find it there the next time (default: a temporary one)")
+	f.StringVar(&d.PGBin, "pg-bin", "", "take PostgreSQL's programs from `FOLDER` (default: the newest installed)")
+	f.BoolVar(&d.Secure, "secure", false, "have TLS everywhere, and passwords")
+	addSettingFlags(cmd, &d.Source)
 	return cmd
 }
 
@@ -106,26 +106,26 @@ const startTime = time.Minute
 func (d *demo) run(command []string) (err error) {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	behaviour := clearPG()
+	behaviour := ClearLibpqEnv()
 	quiet := len(command) > 0
-	if d.proxies < 1 {
-		return fmt.Errorf("--proxies %d: there must be one at least", d.proxies)
+	if d.Proxies < 1 {
+		return fmt.Errorf("--proxies %d: there must be one at least", d.Proxies)
 	}
-	if !quiet || d.proxies > 1 {
-		d.source.set = slices.Insert(d.source.set, 0, "failover.mode=promote")
+	if !quiet || d.Proxies > 1 {
+		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "failover.mode=promote")
 	}
 	if quiet {
 		// By default; --set goes over it.
-		d.source.set = slices.Insert(d.source.set, 0, "log.level=warn")
+		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "log.level=warn")
 	}
-	if d.config, err = load(d.source); err != nil {
+	if d.config, err = Load(d.Source); err != nil {
 		return err
 	}
 	defer func() {
 		signal.Stop(signals) // one more ends us at once, and the watchdog the servers
 		if failed := d.stop(); failed != nil {
 			fmt.Fprintln(os.Stderr, "lsnproxy:", failed)
-			err = exitStatus(1)
+			err = ExitStatus(1)
 		}
 	}()
 	if err := d.start(signals, quiet); err != nil {
@@ -153,7 +153,7 @@ func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
 	case s := <-signals:
 		cancel()
 		<-started
-		return exitStatus(128 + int(s.(syscall.Signal)))
+		return ExitStatus(128 + int(s.(syscall.Signal)))
 	}
 }
 
@@ -161,14 +161,14 @@ func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
 var startCluster = pgcluster.Start
 
 func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
-	o := pgcluster.Options{Followers: d.followers, Dir: d.dir, PGBin: d.pgBin, ApplyDelay: d.applyDelay}
-	if d.secure {
+	o := pgcluster.Options{Followers: d.Followers, Dir: d.Dir, PGBin: d.PGBin, ApplyDelay: d.ApplyDelay}
+	if d.Secure {
 		o.TLS, o.HBA = true, []string{pgcluster.DemandSCRAM}
 	}
 	if d.cluster, err = d.StartCluster(ctx, o); err != nil {
 		return err
 	}
-	if d.secure {
+	if d.Secure {
 		if err := d.fortify(ctx); err != nil {
 			return err
 		}
@@ -177,7 +177,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	for _, n := range d.cluster.Nodes() {
 		d.config.Nodes = append(d.config.Nodes, n.Addr())
 	}
-	if d.proxies > 1 {
+	if d.Proxies > 1 {
 		return d.launchFleet(ctx)
 	}
 	level := new(slog.LevelVar)
@@ -186,8 +186,8 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		// What nodes go through until they are known is worth no warning.
 		level.Set(slog.LevelError)
 	}
-	log := newLog(d.config.Log, level, os.Stderr)
-	if d.proxy, err = Start(d.config, proxyOptions{Version: d.Version, DefaultHost: d.source.defaultHost, Log: log}); err != nil {
+	log := NewLogger(d.config.Log, level, os.Stderr)
+	if d.proxy, err = Start(d.config, ProxyOptions{Version: d.Version, DefaultHost: d.Source.DefaultHost, Log: log}); err != nil {
 		return err
 	}
 	if err := d.awaitFollowers(ctx); err != nil {
@@ -197,8 +197,8 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		return err
 	}
 	level.Set(d.config.Log.Level)
-	d.config.warn(log)
-	d.attend(func(context.Context) (admin.Status, error) { return d.proxy.status(), nil }, log)
+	d.config.LogWarnings(log)
+	d.attend(func(context.Context) (admin.Status, error) { return d.proxy.Status(), nil }, log)
 	return nil
 }
 
@@ -207,17 +207,17 @@ func (d *demo) launchFleet(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	d.fleet, err = startFleet(self, filepath.Join(d.cluster.Dir(), "proxies"), d.config, d.source.set, d.proxies, nil)
+	d.fleet, err = StartFleet(self, filepath.Join(d.cluster.Dir(), "proxies"), d.config, d.Source.Overrides, d.Proxies, nil)
 	if err != nil {
 		return err
 	}
 	for {
-		err := d.fleet.ready(ctx, d.followers)
+		err := d.fleet.CheckReady(ctx, d.Followers)
 		if err == nil {
 			err = d.awaitReads(ctx)
 		}
 		if err == nil {
-			d.attend(d.fleet.status, newLog(d.config.Log, d.config.Log.Level, os.Stderr))
+			d.attend(d.fleet.Status, NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
 			return nil
 		}
 		if ended := (*fatal)(nil); errors.As(err, &ended) {
@@ -234,8 +234,8 @@ func (d *demo) launchFleet(ctx context.Context) (err error) {
 // attend has old leaders rejoin, where somebody promotes.
 func (d *demo) attend(status func(context.Context) (admin.Status, error), log *slog.Logger) {
 	if d.config.Failover.Mode == failover.Promote {
-		d.attendant = &attendant{cluster: d.cluster, status: status, log: log}
-		d.attendant.start()
+		d.attendant = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
+		d.attendant.Start()
 	}
 }
 
@@ -243,7 +243,7 @@ func (d *demo) awaitFollowers(ctx context.Context) error {
 	for {
 		v := d.proxy.View()
 		// A stream that starts later would invalidate the catalog that awaitReads waits for.
-		if v.Leader >= 0 && usableFollowers(v) == d.followers && d.proxy.status().Reads.Stream.State != string(walstream.Connecting) {
+		if v.Leader >= 0 && CountUsableFollowers(v) == d.Followers && d.proxy.Status().Reads.Stream.State != string(walstream.Connecting) {
 			return nil
 		}
 		select {
@@ -277,13 +277,13 @@ func (d *demo) awaitReads(ctx context.Context) error {
 // stop ends the proxy and the cluster, whatever of them was started.
 func (d *demo) stop() error {
 	if d.attendant != nil {
-		d.attendant.stop()
+		d.attendant.Stop()
 	}
 	if d.proxy != nil {
-		d.proxy.close(0)
+		d.proxy.Close(0)
 	}
 	if d.fleet != nil {
-		d.fleet.stop()
+		d.fleet.Stop()
 	}
 	if d.cluster == nil {
 		return nil
@@ -302,7 +302,7 @@ func (d *demo) explain(w io.Writer) {
 	for i, address := range clients {
 		fmt.Fprintf(w, "  proxy      %s\n", address)
 		if d.fleet != nil {
-			fmt.Fprintf(w, "             HTTP %s, log %s\n", web, d.fleet.members[i].log)
+			fmt.Fprintf(w, "             HTTP %s, log %s\n", web, d.fleet.Members[i].LogFile)
 		}
 	}
 	leader := d.cluster.Leader()
@@ -314,7 +314,7 @@ func (d *demo) explain(w io.Writer) {
 		fmt.Fprintf(w, "  %-9s  %s\n", role, n.Addr())
 	}
 	fmt.Fprintf(w, "  folder     %s\n\nTry in another terminal:\n\n", d.cluster.Dir())
-	if d.secure {
+	if d.Secure {
 		fmt.Fprintf(w, "# who you are, and whom you believe\nexport %s\n\n", strings.Join(d.identity(), " "))
 	}
 	fmt.Fprint(w, "# write, read it, ask who answered and why (a new table is read on followers after a moment)\n",
@@ -343,10 +343,10 @@ func (d *demo) explain(w io.Writer) {
 // "" for none.
 func (d *demo) doors() (clients []string, web string) {
 	if d.fleet != nil {
-		for _, m := range d.fleet.members {
-			clients = append(clients, m.clients)
+		for _, m := range d.fleet.Members {
+			clients = append(clients, m.ClientAddr)
 		}
-		return clients, d.fleet.members[0].http
+		return clients, d.fleet.Members[0].HTTPAddr
 	}
 	if address := d.proxy.HTTPAddr(); address != nil {
 		web = net.JoinHostPort(connectTo(address))

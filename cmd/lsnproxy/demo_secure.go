@@ -31,11 +31,11 @@ func (d *demo) fortify(ctx context.Context) error {
 	if err := errors.Join(os.WriteFile(certFile, cert, 0o600), os.WriteFile(keyFile, key, 0o600)); err != nil {
 		return err
 	}
-	d.source.set = slices.Concat([]string{
+	d.Source.Overrides = slices.Concat([]string{
 		"monitor.password=" + pgcluster.Password, "servers.tls=verify-full", "servers.ca_file=" + d.cluster.CAFile(),
 		"tls.cert_file=" + certFile, "tls.key_file=" + keyFile,
-	}, d.source.set)
-	if d.config, err = load(d.source); err != nil {
+	}, d.Source.Overrides)
+	if d.config, err = Load(d.Source); err != nil {
 		return err
 	}
 	_, err = backend.Ask(ctx, d.cluster.Leader().Addr(), d.login(), `DO $$ BEGIN
@@ -49,15 +49,15 @@ func (d *demo) fortify(ctx context.Context) error {
 // login is the superuser's, at servers and proxies: the same authority vouches for both.
 func (d *demo) login() backend.Login {
 	login := backend.Login{User: "postgres", Database: "postgres"}
-	if d.secure {
-		login.Password, login.TLS = pgcluster.Password, d.config.Servers.options()
+	if d.Secure {
+		login.Password, login.TLS = pgcluster.Password, d.config.Servers.TLSOptions()
 	}
 	return login
 }
 
 // user is who a client is.
 func (d *demo) user() string {
-	if d.secure {
+	if d.Secure {
 		return app
 	}
 	return "postgres"
@@ -65,7 +65,7 @@ func (d *demo) user() string {
 
 // identity is what libpq needs besides, as name=value.
 func (d *demo) identity() []string {
-	if !d.secure {
+	if !d.Secure {
 		return nil
 	}
 	return []string{"PGPASSWORD=" + app, "PGSSLMODE=verify-full", "PGSSLROOTCERT=" + d.cluster.CAFile()}
@@ -73,7 +73,7 @@ func (d *demo) identity() []string {
 
 // password stands in front of a command that the superuser gives.
 func (d *demo) password() string {
-	if !d.secure {
+	if !d.Secure {
 		return ""
 	}
 	return "PGPASSWORD=" + pgcluster.Password + " "

@@ -72,7 +72,7 @@ var placeholder = regexp.MustCompile(`\$\{[A-Za-z_][A-Za-z0-9_]*\}`)
 // password after all. Commands get variables of their own, and are left out.
 func placeholders(v reflect.Value, path string) (all []string) {
 	switch {
-	case v.Type() == reflect.TypeFor[words]():
+	case v.Type() == reflect.TypeFor[Command]():
 	case v.Kind() == reflect.String && placeholder.MatchString(v.String()):
 		say := path + ": variables within the file are not replaced"
 		if name := variable(path); name != "" {

@@ -19,12 +19,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 )
 
-// failoverConfig says who changes the leader of the database, and how.
-type failoverConfig struct {
+// Failover says who changes the leader of the database, and how.
+type Failover struct {
 	Mode       failover.Mode `mapstructure:"mode"`
 	Timeout    time.Duration `mapstructure:"timeout"`
 	Durability string        `mapstructure:"durability"` // async or sync
-	MaxLost    size          `mapstructure:"max_lost_bytes"`
+	MaxLost    ByteSize      `mapstructure:"max_lost_bytes"`
 	RequireAll bool          `mapstructure:"require_all_followers"`
 	Drain      time.Duration `mapstructure:"drain"`
 
@@ -34,35 +34,35 @@ type failoverConfig struct {
 	Database     string `mapstructure:"database"` // "": monitor.database
 	Record       bool   `mapstructure:"record"`
 
-	Hooks   hooksConfig     `mapstructure:"hooks"`
-	Patroni []patroniConfig `mapstructure:"patroni"`
+	Hooks   Hooks          `mapstructure:"hooks"`
+	Patroni []PatroniAgent `mapstructure:"patroni"`
 
 	PatroniCA string `mapstructure:"patroni_ca_file"` // "": the system's
 }
 
-// patroniConfig says where the agent of Patroni beside a node answers.
-type patroniConfig struct {
+// PatroniAgent says where the agent of Patroni beside a node answers.
+type PatroniAgent struct {
 	Node string `mapstructure:"node"`
 	URL  string `mapstructure:"url"`
 }
 
-type hooksConfig struct {
-	Suspect words         `mapstructure:"suspect"`
-	Fence   words         `mapstructure:"fence"`
-	Promote words         `mapstructure:"promote"`
-	Repoint words         `mapstructure:"repoint"`
-	Rejoin  words         `mapstructure:"rejoin"`
+type Hooks struct {
+	Suspect Command       `mapstructure:"suspect"`
+	Fence   Command       `mapstructure:"fence"`
+	Promote Command       `mapstructure:"promote"`
+	Repoint Command       `mapstructure:"repoint"`
+	Rejoin  Command       `mapstructure:"rejoin"`
 	Timeout time.Duration `mapstructure:"timeout"`
 }
 
-func failoverDefaults() failoverConfig {
-	return failoverConfig{
+func failoverDefaults() Failover {
+	return Failover{
 		Timeout: failover.DefaultTimeout, Durability: "async", MaxLost: 1 << 20, Drain: 10 * time.Second, Record: true,
-		Hooks: hooksConfig{Timeout: 30 * time.Second},
+		Hooks: Hooks{Timeout: 30 * time.Second},
 	}
 }
 
-func (c *config) checkFailover(found *problems) {
+func (c *Config) checkFailover(found *Problems) {
 	f := &c.Failover
 	if f.Durability != "async" && f.Durability != "sync" {
 		found.add("failover.durability", "want async or sync, not %q", f.Durability)
@@ -85,7 +85,7 @@ func (c *config) checkFailover(found *problems) {
 		}
 	}
 	if f.PatroniCA != "" {
-		if _, err := certificates(f.PatroniCA); err != nil {
+		if _, err := LoadCertPool(f.PatroniCA); err != nil {
 			found.add("failover.patroni_ca_file", "%v", err)
 		}
 	}
@@ -94,8 +94,8 @@ func (c *config) checkFailover(found *problems) {
 	}
 }
 
-// certificates reads those of authorities from a file.
-func certificates(file string) (*x509.CertPool, error) {
+// LoadCertPool reads those of authorities from a file.
+func LoadCertPool(file string) (*x509.CertPool, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
@@ -107,13 +107,13 @@ func certificates(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// needsFailover reports whether somebody has to say who leads: a decree is what the
+// NeedsFailover reports whether somebody has to say who leads: a decree is what the
 // proxies of a cluster write under, and what a promotion begins with.
-func (c *config) needsFailover() bool { return c.needsElection() }
+func (c *Config) NeedsFailover() bool { return c.NeedsElection() }
 
 // startFailover begins to look after the leader.
-func (p *proxy) startFailover(c config) {
-	if !c.needsFailover() {
+func (p *Proxy) startFailover(c Config) {
+	if !c.NeedsFailover() {
 		return
 	}
 	f := &c.Failover
@@ -132,23 +132,23 @@ func (p *proxy) startFailover(c config) {
 	for _, n := range p.board.View().Nodes {
 		o.Nodes = append(o.Nodes, n.Address)
 	}
-	login := c.failoverLogin(p.present().tls)
+	login := c.FailoverLogin(p.present().tls)
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
-	o.Patroni = f.agents()
+	o.Patroni = f.PatroniURLs()
 	if o.Database == "" {
 		o.Database = c.Monitor.Database
 	}
 	if f.PatroniCA != "" {
-		o.PatroniCA, _ = certificates(f.PatroniCA) // checked when it was loaded
+		o.PatroniCA, _ = LoadCertPool(f.PatroniCA) // checked when it was loaded
 	}
 	p.failover, p.mode = failover.New(p.election, o), f.Mode
 	p.failover.Start()
 }
 
-// agents are where those of Patroni answer, by the address of the node beside each.
-func (c *failoverConfig) agents() map[string]string {
+// PatroniURLs are where those of Patroni answer, by the address of the node beside each.
+func (c *Failover) PatroniURLs() map[string]string {
 	all := make(map[string]string)
 	for _, a := range c.Patroni {
 		all[a.Node] = strings.TrimSuffix(a.URL, "/")
@@ -156,22 +156,22 @@ func (c *failoverConfig) agents() map[string]string {
 	return all
 }
 
-// failoverLogin is the monitor's, unless there is one of its own.
-func (c *config) failoverLogin(tls *backend.TLS) failover.Login {
+// FailoverLogin is the monitor's, unless there is one of its own.
+func (c *Config) FailoverLogin(tls *backend.TLS) failover.Login {
 	if c.Failover.User == "" {
 		return failover.Login{User: c.Monitor.User, Password: c.Monitor.Password, TLS: tls}
 	}
 	return failover.Login{User: c.Failover.User, Password: c.Failover.Password, TLS: tls}
 }
 
-func (p *proxy) stopFailover() {
+func (p *Proxy) stopFailover() {
 	if p.failover != nil {
 		p.failover.Close()
 	}
 }
 
 // failoverState is what `lsnproxy status` shows of it.
-func (p *proxy) failoverState() *admin.FailoverState {
+func (p *Proxy) failoverState() *admin.FailoverState {
 	s := p.failover.Status()
 	f := &admin.FailoverState{Coordinates: s.Coordinates, Phase: string(s.Phase), Blocked: s.Blocked, Why: s.Why, Remedy: s.Remedy}
 	if s.Forecast.Known() {
@@ -187,7 +187,7 @@ func (p *proxy) failoverState() *admin.FailoverState {
 }
 
 // switchover has the leader changed.
-func (p *proxy) switchover(ctx context.Context, to string) error {
+func (p *Proxy) switchover(ctx context.Context, to string) error {
 	if p.stage.Load() == starting || p.failover == nil {
 		return errors.New("this proxy does not promote: failover.mode is observe")
 	}
@@ -199,7 +199,7 @@ func (p *proxy) switchover(ctx context.Context, to string) error {
 }
 
 func switchoverCommand() *cobra.Command {
-	var r remote
+	var r Client
 	to := ""
 	cmd := &cobra.Command{
 		Use:   "switchover [--to HOST:PORT] [--http HOST:PORT]",
@@ -212,10 +212,10 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
-			if err := r.call(http.MethodPost, "/switchover?to="+url.QueryEscape(to), nil); err != nil {
+			if err := r.Call(http.MethodPost, "/switchover?to="+url.QueryEscape(to), nil); err != nil {
 				return err
 			}
-			if err := r.call(http.MethodGet, "/status", &s); err != nil {
+			if err := r.Call(http.MethodGet, "/status", &s); err != nil {
 				return err
 			}
 			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s leads on timeline %d\n", s.Cluster.Decree.Leader, s.Cluster.Decree.Timeline)

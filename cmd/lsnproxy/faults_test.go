@@ -18,9 +18,9 @@ import (
 type event struct {
 	*chaos
 	leader      *pgcluster.Node
-	coordinator *member
+	coordinator *Member
 	timeline    uint32
-	apart       *member       // the proxy to which something is done; the coordinator unless do says otherwise
+	apart       *Member       // the proxy to which something is done; the coordinator unless do says otherwise
 	later       time.Duration // at random: when the coordinator is hit after the leader
 	mend        func() error
 }
@@ -49,7 +49,7 @@ var deeds = []deed{
 	{name: "freeze the leader and the coordinator", fault: true, loses: true, do: freezeBoth},
 	{name: "cut the coordinator off", fault: true, hosts: true, do: func(_ context.Context, e *event) error { return e.cutOff(nil, e.coordinator) }},
 	{name: "cut the leader off with a proxy", fault: true, loses: true, hosts: true, do: func(_ context.Context, e *event) error {
-		e.apart = e.fleet.members[e.rng.IntN(len(e.fleet.members))]
+		e.apart = e.fleet.Members[e.rng.IntN(len(e.fleet.Members))]
 		return e.cutOff(e.leader, e.apart)
 	}},
 }
@@ -66,7 +66,7 @@ func (c *chaos) choose() deed {
 
 func switchOver(ctx context.Context, e *event) error {
 	return e.patiently(ctx, time.Minute, func(ctx context.Context) error { // there may be an election
-		out, err := exec.CommandContext(ctx, e.fleet.program, "switchover", "--http", e.coordinator.http).CombinedOutput()
+		out, err := exec.CommandContext(ctx, e.fleet.Program, "switchover", "--http", e.coordinator.HTTPAddr).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -79,10 +79,10 @@ func killBoth(_ context.Context, e *event) error {
 		return err
 	}
 	time.Sleep(e.later)
-	_ = e.coordinator.cmd.Process.Kill()
-	e.died[reign{e.coordinator.clients, e.timeline}] = true
-	<-e.coordinator.ended
-	e.mend = func() error { return e.fleet.launch(e.coordinator) }
+	_ = e.coordinator.Cmd.Process.Kill()
+	e.died[reign{e.coordinator.ClientAddr, e.timeline}] = true
+	<-e.coordinator.Exited
+	e.mend = func() error { return e.fleet.StartMember(e.coordinator) }
 	return nil
 }
 
@@ -90,7 +90,7 @@ func killBoth(_ context.Context, e *event) error {
 // coordinator perhaps, takes it, or has just done so.
 func killInTakeOver(ctx context.Context, e *event) error {
 	if e.rng.IntN(2) == 0 {
-		e.apart = e.fleet.members[e.rng.IntN(len(e.fleet.members))]
+		e.apart = e.fleet.Members[e.rng.IntN(len(e.fleet.Members))]
 	}
 	over, err := startTakeOver(e.fleet, e.apart)
 	if err != nil {
@@ -101,7 +101,7 @@ func killInTakeOver(ctx context.Context, e *event) error {
 		case <-over:
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("the old process of %s goes on: %w", e.apart.id, ctx.Err())
+			return fmt.Errorf("the old process of %s goes on: %w", e.apart.ID, ctx.Err())
 		}
 	}
 	time.Sleep(e.later / 2)
@@ -110,12 +110,12 @@ func killInTakeOver(ctx context.Context, e *event) error {
 
 // startTakeOver starts a member's program again, to take the place of the process that runs. The channel is
 // closed when that has ended.
-func startTakeOver(f *fleet, m *member) (over <-chan struct{}, err error) {
+func startTakeOver(f *Fleet, m *Member) (over <-chan struct{}, err error) {
 	old := *m
-	m.args = append(slices.Clone(old.args), "--take-over")
-	err = f.launch(m)
-	m.args = old.args
-	return old.ended, err
+	m.Args = append(slices.Clone(old.Args), "--take-over")
+	err = f.StartMember(m)
+	m.Args = old.Args
+	return old.Exited, err
 }
 
 func freezeBoth(_ context.Context, e *event) error {
@@ -123,9 +123,9 @@ func freezeBoth(_ context.Context, e *event) error {
 		return err
 	}
 	time.Sleep(e.later)
-	_ = e.coordinator.cmd.Process.Signal(syscall.SIGSTOP)
+	_ = e.coordinator.Cmd.Process.Signal(syscall.SIGSTOP)
 	e.mend = func() error {
-		_ = e.coordinator.cmd.Process.Signal(syscall.SIGCONT)
+		_ = e.coordinator.Cmd.Process.Signal(syscall.SIGCONT)
 		return e.leader.Thaw()
 	}
 	return nil
@@ -133,7 +133,7 @@ func freezeBoth(_ context.Context, e *event) error {
 
 // cutOff has nothing pass between a server and everybody else, or, on hosts, a proxy and
 // perhaps a server with it and everybody else.
-func (e *event) cutOff(s *pgcluster.Node, m *member) (err error) {
+func (e *event) cutOff(s *pgcluster.Node, m *Member) (err error) {
 	if e.network == nil {
 		s.Network().Blackhole()
 		e.mend = s.Network().Heal
@@ -142,7 +142,7 @@ func (e *event) cutOff(s *pgcluster.Node, m *member) (err error) {
 	e.mend = e.network.Heal
 	var inside, outside []*pgcluster.Host
 	for _, h := range e.network.Hosts {
-		if s != nil && h == s.Host() || m != nil && h == m.host {
+		if s != nil && h == s.Host() || m != nil && h == m.Host {
 			inside = append(inside, h)
 		} else {
 			outside = append(outside, h)

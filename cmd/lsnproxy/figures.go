@@ -12,7 +12,7 @@ import (
 
 // snapshot gathers what the packages say of themselves for admin, which sees
 // none of them.
-func (p *proxy) snapshot() admin.Snapshot {
+func (p *Proxy) snapshot() admin.Snapshot {
 	sessions := p.server.Stat()
 	watch := p.watch.Stat() // behind it, so that every node that has served is there
 	s := admin.Snapshot{
@@ -111,7 +111,7 @@ func (p *proxy) snapshot() admin.Snapshot {
 }
 
 // counters tells of the counters that packages describe themselves.
-func (p *proxy) counters(tell func(name, help string, value uint64)) { p.server.Counters(tell) }
+func (p *Proxy) counters(tell func(name, help string, value uint64)) { p.server.Counters(tell) }
 
 func durations(d *session.Durations) admin.Histogram {
 	return admin.Histogram{Bounds: session.WaitBounds[:], Counts: d.By[:], Sum: d.Total}

@@ -21,33 +21,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// fleet is several proxies, each a process of its own, that elect a coordinator.
-type fleet struct {
-	program string // what they run
-	dir     string // of their files; their working folder, too
-	members []*member
+// Fleet is several proxies, each a process of its own, that elect a coordinator.
+type Fleet struct {
+	Program string // what they run
+	Dir     string // of their files; their working folder, too
+	Members []*Member
 }
 
-type member struct {
-	id, clients, http string
-	log               string          // file
-	host              *pgcluster.Host // where it runs; nil: here
-	args              []string
-	cmd               *exec.Cmd
-	ended             chan struct{}
+type Member struct {
+	ID, ClientAddr, HTTPAddr string
+	LogFile                  string          // file
+	Host                     *pgcluster.Host // where it runs; nil: here
+	Args                     []string
+	Cmd                      *exec.Cmd
+	Exited                   chan struct{}
 }
 
-// startFleet starts n proxies in front of c.Nodes. The first one listens where c says,
+// StartFleet starts n proxies in front of c.Nodes. The first one listens where c says,
 // the others on ports that are free now; or each on a host of its own, if hosts are given.
 // Their files are in a folder of their own, which is made anew.
-func startFleet(program, dir string, c config, set []string, n int, hosts []*pgcluster.Host) (f *fleet, err error) {
-	f = &fleet{program: program, dir: dir}
+func StartFleet(program, dir string, c Config, set []string, n int, hosts []*pgcluster.Host) (f *Fleet, err error) {
+	f = &Fleet{Program: program, Dir: dir}
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return nil, err
 	}
 	defer func() {
 		if err != nil {
-			f.stop()
+			f.Stop()
 		}
 	}()
 	gossip := make([]string, n)
@@ -61,34 +61,34 @@ func startFleet(program, dir string, c config, set []string, n int, hosts []*pgc
 		}
 	}
 	for i := range n {
-		m := &member{id: ids[i], clients: c.Listen, http: c.HTTP}
+		m := &Member{ID: ids[i], ClientAddr: c.Listen, HTTPAddr: c.HTTP}
 		if hosts != nil {
-			m.host = hosts[i]
-			m.clients, m.http = net.JoinHostPort(m.host.Address, "6432"), net.JoinHostPort(m.host.Address, "9432")
+			m.Host = hosts[i]
+			m.ClientAddr, m.HTTPAddr = net.JoinHostPort(m.Host.Address, "6432"), net.JoinHostPort(m.Host.Address, "9432")
 		}
-		for _, address := range []*string{&m.clients, &m.http} {
+		for _, address := range []*string{&m.ClientAddr, &m.HTTPAddr} {
 			if hosts == nil && i > 0 || strings.HasSuffix(*address, ":0") || *address == "" {
 				*address = ports.NextAddress()
 			}
 		}
-		m.args = arguments(m, dir, set)
+		m.Args = arguments(m, dir, set)
 		if err = f.configure(m, map[string]any{
-			"nodes": c.Nodes, "listen": m.clients, "http": m.http, "console": map[string]any{"users": append([]string{}, c.Console.Users...)},
-			"cluster": map[string]any{"id": m.id, "bind": gossip[i], "join": gossip, "voters": ids, "data": filepath.Join(f.dir, m.id)},
+			"nodes": c.Nodes, "listen": m.ClientAddr, "http": m.HTTPAddr, "console": map[string]any{"users": append([]string{}, c.Console.Users...)},
+			"cluster": map[string]any{"id": m.ID, "bind": gossip[i], "join": gossip, "voters": ids, "data": filepath.Join(f.Dir, m.ID)},
 		}); err != nil {
 			return f, err
 		}
-		if err = f.launch(m); err != nil {
+		if err = f.StartMember(m); err != nil {
 			return f, err
 		}
-		f.members = append(f.members, m)
+		f.Members = append(f.Members, m)
 	}
 	return f, nil
 }
 
 // arguments are those of one proxy's command.
-func arguments(m *member, dir string, set []string) []string {
-	args := []string{"serve", "--config", filepath.Join(dir, m.id+".yaml")}
+func arguments(m *Member, dir string, set []string) []string {
+	args := []string{"serve", "--config", filepath.Join(dir, m.ID+".yaml")}
 	for _, s := range set {
 		// They have been heeded already, where each proxy has its own.
 		if key, _, _ := strings.Cut(s, "="); key != "listen" && key != "http" {
@@ -99,33 +99,33 @@ func arguments(m *member, dir string, set []string) []string {
 }
 
 // configure writes one proxy's configuration. JSON is YAML, too.
-func (f *fleet) configure(m *member, configuration map[string]any) error {
-	m.log = filepath.Join(f.dir, m.id+".log")
+func (f *Fleet) configure(m *Member, configuration map[string]any) error {
+	m.LogFile = filepath.Join(f.Dir, m.ID+".log")
 	text, err := json.Marshal(configuration)
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(filepath.Join(f.dir, m.id+".yaml"), text, 0o600)
+	return os.WriteFile(filepath.Join(f.Dir, m.ID+".yaml"), text, 0o600)
 }
 
-// launch starts one proxy.
-func (f *fleet) launch(m *member) error {
-	log, err := os.OpenFile(m.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+// StartMember starts one proxy.
+func (f *Fleet) StartMember(m *Member) error {
+	log, err := os.OpenFile(m.LogFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
-	m.ended = make(chan struct{})
-	m.cmd = exec.Command(f.program, m.args...)
-	m.cmd.Dir = f.dir
-	m.cmd.Stdout, m.cmd.Stderr = log, log
+	m.Exited = make(chan struct{})
+	m.Cmd = exec.Command(f.Program, m.Args...)
+	m.Cmd.Dir = f.Dir
+	m.Cmd.Stdout, m.Cmd.Stderr = log, log
 	// In a session of its own, so that an interrupt from the terminal does not reach it
 	// before us, and killed if we are. The signal comes when the thread that started it
 	// ends; the runtime keeps its threads.
-	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
-	start := m.cmd.Start
-	if m.host != nil {
-		start = func() error { return m.host.Start(m.cmd) }
+	m.Cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
+	start := m.Cmd.Start
+	if m.Host != nil {
+		start = func() error { return m.Host.Start(m.Cmd) }
 	}
 	if err := start(); err != nil {
 		return err
@@ -134,30 +134,30 @@ func (f *fleet) launch(m *member) error {
 	go func(cmd *exec.Cmd, ended chan struct{}) {
 		_ = cmd.Wait() // how it ended is in its log
 		close(ended)
-	}(m.cmd, m.ended)
+	}(m.Cmd, m.Exited)
 	return nil
 }
 
-// stop ends the proxies and removes their files.
-func (f *fleet) stop() {
-	for _, m := range f.members {
-		_ = m.cmd.Process.Signal(syscall.SIGTERM) // it may have ended
+// Stop ends the proxies and removes their files.
+func (f *Fleet) Stop() {
+	for _, m := range f.Members {
+		_ = m.Cmd.Process.Signal(syscall.SIGTERM) // it may have ended
 	}
 	patience := time.After(3 * time.Second)
-	for _, m := range f.members {
+	for _, m := range f.Members {
 		select {
-		case <-m.ended:
+		case <-m.Exited:
 		case <-patience:
-			_ = m.cmd.Process.Kill()
-			<-m.ended
+			_ = m.Cmd.Process.Kill()
+			<-m.Exited
 		}
 	}
-	_ = os.RemoveAll(f.dir) // whose parent is removed next, or kept
+	_ = os.RemoveAll(f.Dir) // whose parent is removed next, or kept
 }
 
-// status asks one proxy.
-func (m *member) status(ctx context.Context) (s admin.Status, err error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.http+"/status", nil)
+// Status asks one proxy.
+func (m *Member) Status(ctx context.Context) (s admin.Status, err error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.HTTPAddr+"/status", nil)
 	if err != nil {
 		return s, err
 	}
@@ -170,10 +170,10 @@ func (m *member) status(ctx context.Context) (s admin.Status, err error) {
 	return s, json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(&s)
 }
 
-// status is what the first proxy that answers and has a coordinator knows.
-func (f *fleet) status(ctx context.Context) (admin.Status, error) {
-	for _, m := range f.members {
-		s, err := m.status(ctx)
+// Status is what the first proxy that answers and has a coordinator knows.
+func (f *Fleet) Status(ctx context.Context) (admin.Status, error) {
+	for _, m := range f.Members {
+		s, err := m.Status(ctx)
 		if err == nil && s.Cluster != nil && s.Cluster.Quorum {
 			return s, nil
 		}
@@ -181,18 +181,18 @@ func (f *fleet) status(ctx context.Context) (admin.Status, error) {
 	return admin.Status{}, errors.New("no proxy is in touch with a coordinator")
 }
 
-// ready reports whether every proxy may write and sees all the followers.
-func (f *fleet) ready(ctx context.Context, followers int) error {
-	for _, m := range f.members {
+// CheckReady reports whether every proxy may write and sees all the followers.
+func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
+	for _, m := range f.Members {
 		select {
-		case <-m.ended:
-			log, _ := os.ReadFile(m.log)
-			return &fatal{fmt.Errorf("%s has ended:\n%s", m.id, log)}
+		case <-m.Exited:
+			log, _ := os.ReadFile(m.LogFile)
+			return &fatal{fmt.Errorf("%s has ended:\n%s", m.ID, log)}
 		default:
 		}
-		s, err := m.status(ctx)
+		s, err := m.Status(ctx)
 		if err != nil {
-			return fmt.Errorf("%s: %w", m.id, err)
+			return fmt.Errorf("%s: %w", m.ID, err)
 		}
 		usable := 0
 		for _, n := range s.Nodes {
@@ -201,10 +201,10 @@ func (f *fleet) ready(ctx context.Context, followers int) error {
 			}
 		}
 		if s.Cluster == nil || s.Cluster.Lease.Seconds == 0 || usable < followers {
-			return fmt.Errorf("%s: %d of %d followers usable, %+v", m.id, usable, followers, s.Cluster)
+			return fmt.Errorf("%s: %d of %d followers usable, %+v", m.ID, usable, followers, s.Cluster)
 		}
 		if s.Reads != nil && s.Reads.Stream.State == string(walstream.Connecting) {
-			return fmt.Errorf("%s: the WAL stream is not connected: %s", m.id, s.Reads.Stream.Why)
+			return fmt.Errorf("%s: the WAL stream is not connected: %s", m.ID, s.Reads.Stream.Why)
 		}
 	}
 	return nil

@@ -44,7 +44,7 @@ func TestTortureFlood(t *testing.T) {
 	owner, err := pgx.Connect(t.Context(), c.Leader().URL("postgres"))
 	pgtest.Must(t, err)
 	defer owner.Close(t.Context())
-	exec1(t, owner, "CREATE ROLE deaf LOGIN")
+	Exec(t, owner, "CREATE ROLE deaf LOGIN")
 	program := filepath.Join(t.TempDir(), "lsnproxy") // as it is, whatever this test is built with
 	if out, err := exec.Command("go", "build", "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -56,7 +56,7 @@ func TestTortureFlood(t *testing.T) {
 		for p.lines.Scan() {
 		}
 	}()
-	wantReady(t, web, 200, "usable followers: 1 of 1")
+	WaitReady(t, web, 200, "usable followers: 1 of 1")
 	bench(t, c, clients, "--initialize", "--quiet", "--scale=5")
 	work := func() float64 {
 		out := bench(t, c, clients, "--no-vacuum", "--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--time="+strconv.Itoa(floodSeconds))

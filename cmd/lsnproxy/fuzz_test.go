@@ -35,12 +35,12 @@ func FuzzConfig(f *testing.F) {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		_, err := load(source{file: file, set: []string{setting}})
-		_, again := load(source{file: file, set: []string{setting}})
+		_, err := Load(Source{File: file, Overrides: []string{setting}})
+		_, again := Load(Source{File: file, Overrides: []string{setting}})
 		if (err == nil) != (again == nil) || err != nil && err.Error() != again.Error() {
 			t.Errorf("first %v, then %v", err, again)
 		}
-		if wrong := (*problems)(nil); errors.As(err, &wrong) && slices.ContainsFunc(wrong.all, func(p problem) bool { return p.key == "" || p.what == "" }) {
+		if wrong := (*Problems)(nil); errors.As(err, &wrong) && slices.ContainsFunc(wrong.List, func(p Problem) bool { return p.Key == "" || p.Message == "" }) {
 			t.Errorf("a problem without a name: %v", err)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 )
 
 // gate is what operators do with the proxy and with databases, on the console and over HTTP.
-type gate struct{ p *proxy }
+type gate struct{ p *Proxy }
 
 func (g gate) Pause(ctx context.Context, database string) error {
 	g.p.log.Info("pausing", "database", database)
@@ -74,7 +74,7 @@ func (g gate) Reconnected(ctx context.Context, database string) error {
 	return nil
 }
 
-func (g gate) Reload() ([]admin.Change, error) { return g.p.reload() }
+func (g gate) Reload() ([]admin.Change, error) { return g.p.Reload() }
 
 func (g gate) Set(key, value string) error { return g.p.set(key, value) }
 

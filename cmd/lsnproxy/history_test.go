@@ -26,7 +26,7 @@ func TestTokensBetweenProcesses(t *testing.T) {
 			args = append(args, "--node", n.Addr())
 		}
 		m := run(t, args...).find(`msg=serving .*clients=(\S+) http=(\S+)`)
-		wantReady(t, m[2], 200, "usable followers: 2 of 2")
+		WaitReady(t, m[2], 200, "usable followers: 2 of 2")
 		addresses = append(addresses, m[1])
 	}
 	for _, test := range []struct {

@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// poolOverride is what a database or a user has instead of what the section
+// PoolOverride is what a database or a user has instead of what the section
 // pool says.
-type poolOverride struct {
+type PoolOverride struct {
 	Mode        *session.Mode  `mapstructure:"mode"`
 	Size        *int           `mapstructure:"size"`
 	Min         *int           `mapstructure:"min"`
@@ -22,7 +22,7 @@ type poolOverride struct {
 }
 
 // over returns p with what o says in the place of what p says.
-func (o poolOverride) over(p poolConfig) poolConfig {
+func (o PoolOverride) over(p Pool) Pool {
 	replace(&p.Mode, o.Mode)
 	replace(&p.Size, o.Size)
 	replace(&p.Min, o.Min)
@@ -40,12 +40,12 @@ func replace[T any](value, by *T) {
 	}
 }
 
-// poolOf is what holds for a user in a database: what is said of the user over
+// PoolFor is what holds for a user in a database: what is said of the user over
 // what is said of the database over what is said of all. So are maxima counted
 // for the database and for the user.
-func (c *config) poolOf(database, user string) (p poolConfig, clientsOfDatabase, clientsOfUser int) {
+func (c *Config) PoolFor(database, user string) (p Pool, clientsOfDatabase, clientsOfUser int) {
 	p, clientsOfDatabase, clientsOfUser = c.Pool, c.MaxDatabaseClients, c.MaxUserClients
-	d, _ := c.findDatabase(database)
+	d, _ := c.FindDatabase(database)
 	p = d.Pool.over(p)
 	replace(&p.MaxDatabaseConnections, d.MaxConnections)
 	replace(&clientsOfDatabase, d.MaxClients)
@@ -59,9 +59,9 @@ func (c *config) poolOf(database, user string) (p poolConfig, clientsOfDatabase,
 	return p, clientsOfDatabase, clientsOfUser
 }
 
-// limitsOf is poolOf as the pool wants it.
-func (c *config) limitsOf(database, user string) pool.Limits {
-	p, _, _ := c.poolOf(database, user)
+// PoolLimits is PoolFor as the pool wants it.
+func (c *Config) PoolLimits(database, user string) pool.Limits {
+	p, _, _ := c.PoolFor(database, user)
 	return pool.Limits{
 		Size: p.Size, Min: p.Min, Reserve: p.Reserve, Pressed: p.ReserveWait,
 		Wait: p.Wait, Idle: p.Idle, Lifetime: p.Lifetime,
@@ -70,31 +70,31 @@ func (c *config) limitsOf(database, user string) pool.Limits {
 }
 
 // dbnameOf is what the servers call a database, if that is another name.
-func (c *config) dbnameOf(database string) string {
-	d, _ := c.findDatabase(database)
+func (c *Config) dbnameOf(database string) string {
+	d, _ := c.FindDatabase(database)
 	return d.DBName
 }
 
-// policyOf is poolOf and readsOf as the sessions want them.
-func (c *config) policyOf(database, user string) session.Policy {
-	p, ofDatabase, ofUser := c.poolOf(database, user)
-	d, listed := c.findDatabase(database)
+// SessionPolicy is PoolFor and readsOf as the sessions want them.
+func (c *Config) SessionPolicy(database, user string) session.Policy {
+	p, ofDatabase, ofUser := c.PoolFor(database, user)
+	d, listed := c.FindDatabase(database)
 	all := session.Policy{
 		Mode: p.Mode, DBName: d.DBName, OfDatabase: ofDatabase, OfUser: ofUser,
 		Unlisted: c.Auth.ListedDatabasesOnly && !listed, ListedUsersOnly: d.ListedUsersOnly, ReadOnly: d.ReadOnly,
 		ServerUser: d.User, ServerPassword: d.Password,
 	}
 	of := c.readsOf(database, user)
-	if reads := of.policy(); reads != c.Reads.policy() {
+	if reads := of.Policy(); reads != c.Reads.Policy() {
 		all.Reads = new(reads)
 	}
 	return all
 }
 
 // checkPools finds the limits that make no sense, each where it is written.
-func (c *config) checkPools(found *problems) {
+func (c *Config) checkPools(found *Problems) {
 	p := &c.Pool
-	all := poolOverride{
+	all := PoolOverride{
 		Size: &p.Size, Min: &p.Min, Reserve: &p.Reserve, ReserveWait: &p.ReserveWait, Wait: &p.Wait, Idle: &p.Idle, Lifetime: &p.Lifetime,
 	}
 	all.check("pool", *p, found)
@@ -117,7 +117,7 @@ func (c *config) checkPools(found *problems) {
 }
 
 // check finds what makes no sense of the values that stand in one section, over p.
-func (o poolOverride) check(at string, p poolConfig, found *problems) {
+func (o PoolOverride) check(at string, p Pool, found *Problems) {
 	atLeast(found, at+".size", 1, o.Size)
 	atLeast(found, at+".min", 0, o.Min)
 	atLeast(found, at+".reserve", 0, o.Reserve)
@@ -140,14 +140,14 @@ func (o poolOverride) check(at string, p poolConfig, found *problems) {
 }
 
 // atLeast finds a number that is too small; nil is none.
-func atLeast(found *problems, key string, least int, n *int) {
+func atLeast(found *Problems, key string, least int, n *int) {
 	if n != nil && *n < least {
 		found.add(key, "must be at least %d, not %d", least, *n)
 	}
 }
 
 // notNegative finds a time below 0; nil is none.
-func notNegative(found *problems, key string, d *time.Duration) {
+func notNegative(found *Problems, key string, d *time.Duration) {
 	if d != nil && *d < 0 {
 		found.add(key, "must not be negative: %v", *d)
 	}

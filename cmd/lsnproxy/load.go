@@ -17,53 +17,53 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// source is where a configuration comes from, the later over the earlier: the
+// Source is where a configuration comes from, the later over the earlier: the
 // defaults, a file, settings, the list of nodes.
-type source struct {
-	file  string   // "": none
-	text  []byte   // what is in it, once it was read
-	set   []string // KEY=VALUE
-	nodes []string // none: not given
+type Source struct {
+	File      string   // "": none
+	Text      []byte   // what is in it, once it was read
+	Overrides []string // KEY=VALUE
+	Nodes     []string // none: not given
 
-	nodesLater bool // the caller will know the nodes; they must not be given
+	NodesFromCaller bool // the caller will know the nodes; they must not be given
 
-	defaultHost string // host of the default listen addresses; empty means loopback
+	DefaultHost string // host of the default listen addresses; empty means loopback
 }
 
-// read reads the file, unless that was done.
-func (s source) read() (source, error) {
-	if s.file == "" || s.text != nil {
+// ReadFile reads the file, unless that was done.
+func (s Source) ReadFile() (Source, error) {
+	if s.File == "" || s.Text != nil {
 		return s, nil
 	}
-	text, err := os.ReadFile(s.file)
-	s.text = append([]byte{}, text...) // not nil, though there be nothing in it
+	text, err := os.ReadFile(s.File)
+	s.Text = append([]byte{}, text...) // not nil, though there be nothing in it
 	return s, err
 }
 
-// problem is one thing that is wrong with a configuration.
-type problem struct{ key, what string }
+// Problem is one thing that is wrong with a configuration.
+type Problem struct{ Key, Message string }
 
-func (p problem) Error() string { return p.key + ": " + p.what }
+func (p Problem) Error() string { return p.Key + ": " + p.Message }
 
-// problems is all that is wrong with a configuration.
-type problems struct {
-	where string
-	all   []problem
+// Problems is all that is wrong with a configuration.
+type Problems struct {
+	Origin string
+	List   []Problem
 }
 
 // add notes what is wrong with a key. The first thing found is the cause of what
 // is found later.
-func (p *problems) add(key, format string, args ...any) {
-	if slices.ContainsFunc(p.all, func(x problem) bool { return x.key == key }) {
+func (p *Problems) add(key, format string, args ...any) {
+	if slices.ContainsFunc(p.List, func(x Problem) bool { return x.Key == key }) {
 		return
 	}
-	p.all = append(p.all, problem{key, fmt.Sprintf(format, args...)})
+	p.List = append(p.List, Problem{key, fmt.Sprintf(format, args...)})
 }
 
-func (p *problems) Error() string {
+func (p *Problems) Error() string {
 	var b strings.Builder
-	b.WriteString(p.where + ": " + count(len(p.all), "error"))
-	for _, x := range p.all {
+	b.WriteString(p.Origin + ": " + count(len(p.List), "error"))
+	for _, x := range p.List {
 		b.WriteString("\n  " + x.Error())
 	}
 	return b.String()
@@ -73,25 +73,25 @@ func (p *problems) Error() string {
 // dot inside a key for one.
 const delimiter = "::"
 
-// load reads and checks a configuration. The error is a *problems that holds
+// Load reads and checks a configuration. The error is a *problems that holds
 // everything that is wrong, or tells that the file cannot be read at all.
-func load(s source) (config, error) {
-	c := defaultsFor(s.defaultHost)
+func Load(s Source) (Config, error) {
+	c := DefaultsFor(s.DefaultHost)
 	v := viper.NewWithOptions(viper.KeyDelimiter(delimiter))
 	v.SetConfigType("yaml")
-	found := problems{where: "configuration"}
-	if s.file != "" {
-		found.where = s.file
-		s, err := s.read()
+	found := Problems{Origin: "configuration"}
+	if s.File != "" {
+		found.Origin = s.File
+		s, err := s.ReadFile()
 		if err != nil {
 			return c, err
 		}
-		said, err := readYAML(s.text)
+		said, err := readYAML(s.Text)
 		if err == nil {
 			err = v.MergeConfigMap(withLists(said, ""))
 		}
 		if err != nil {
-			return c, fmt.Errorf("%s: %w", s.file, err)
+			return c, fmt.Errorf("%s: %w", s.File, err)
 		}
 	}
 	s.override(v, &found)
@@ -104,32 +104,32 @@ func load(s source) (config, error) {
 	if c.Test.IgnorePositions && c.Reads.Consistency == route.LevelAuto {
 		c.Reads.Consistency = route.LevelSession // auto would still learn positions from the leader and its WAL
 	}
-	c.check(&found)
-	if s.nodesLater == (len(c.Nodes) > 0) {
+	c.Validate(&found)
+	if s.NodesFromCaller == (len(c.Nodes) > 0) {
 		what := "name the servers, as host:port, in any order"
-		if s.nodesLater {
+		if s.NodesFromCaller {
 			what = "cannot be given here"
 		}
 		found.add("nodes", "%s", what)
 	}
-	for i := range found.all {
-		if x := &found.all[i]; s.byEnvironment(x.key) {
-			x.what += " (by " + variable(x.key) + " in the environment)"
+	for i := range found.List {
+		if x := &found.List[i]; s.byEnvironment(x.Key) {
+			x.Message += " (by " + variable(x.Key) + " in the environment)"
 		}
 	}
-	if len(found.all) > 0 {
-		slices.SortStableFunc(found.all, func(a, b problem) int { return strings.Compare(a.key, b.key) })
+	if len(found.List) > 0 {
+		slices.SortStableFunc(found.List, func(a, b Problem) int { return strings.Compare(a.Key, b.Key) })
 		return c, &found
 	}
 	return c, nil
 }
 
-// settings are those of the environment, and those that go before them.
-func (s source) settings() []string { return append(fromEnvironment(), s.set...) }
+// AllOverrides are those of the environment, and those that go before them.
+func (s Source) AllOverrides() []string { return append(fromEnvironment(), s.Overrides...) }
 
 // override puts flags and settings over what the file says.
-func (s source) override(v *viper.Viper, found *problems) {
-	for _, setting := range s.settings() {
+func (s Source) override(v *viper.Viper, found *Problems) {
+	for _, setting := range s.AllOverrides() {
 		key, value, ok := strings.Cut(setting, "=")
 		key = strings.ToLower(strings.TrimSpace(key))
 		t, known := keys[key]
@@ -137,27 +137,27 @@ func (s source) override(v *viper.Viper, found *problems) {
 		case !ok:
 			found.add("--set "+setting, "want KEY=VALUE")
 		case !known:
-			found.add(key, "unknown key%s", suggestion(key))
+			found.add(key, "unknown key%s", SuggestKey(key))
 		case !settable(t):
 			found.add(key, "--set can only set a single value")
 		default:
 			v.Set(strings.ReplaceAll(key, ".", delimiter), asList(t, value))
 		}
 	}
-	if len(s.nodes) > 0 {
-		v.Set("nodes", s.nodes)
+	if len(s.Nodes) > 0 {
+		v.Set("nodes", s.Nodes)
 	}
 }
 
 // byEnvironment reports whether a key has its value from the environment.
-func (s source) byEnvironment(key string) bool {
-	above := slices.ContainsFunc(s.set, func(set string) bool { return strings.HasPrefix(set, key+"=") }) || key == "nodes" && len(s.nodes) > 0
+func (s Source) byEnvironment(key string) bool {
+	above := slices.ContainsFunc(s.Overrides, func(set string) bool { return strings.HasPrefix(set, key+"=") }) || key == "nodes" && len(s.Nodes) > 0
 	return os.Getenv(variable(key)) != "" && !above
 }
 
 // keys is every key there is with its type: a value, a list, or a section.
 // Elements of a list of sections go by "[]".
-var keys = keysOf(map[string]reflect.Type{}, "", reflect.TypeFor[config]())
+var keys = keysOf(map[string]reflect.Type{}, "", reflect.TypeFor[Config]())
 
 func keysOf(all map[string]reflect.Type, prefix string, t reflect.Type) map[string]reflect.Type {
 	for i := range t.NumField() {
@@ -177,12 +177,12 @@ func keysOf(all map[string]reflect.Type, prefix string, t reflect.Type) map[stri
 func scalar(t reflect.Type) bool { return t.Kind() != reflect.Struct && t.Kind() != reflect.Slice }
 
 // unknown finds the keys that do not exist.
-func unknown(v *viper.Viper, found *problems) {
+func unknown(v *viper.Viper, found *Problems) {
 	for _, key := range v.AllKeys() {
 		path := strings.ReplaceAll(key, delimiter, ".")
 		switch _, known := keys[path]; {
 		case !known:
-			found.add(path, "unknown key%s", suggestion(path))
+			found.add(path, "unknown key%s", SuggestKey(path))
 		case strings.Count(key, delimiter) < strings.Count(path, "."):
 			found.add(path, "write it as a key within its section, without the dot")
 		}
@@ -196,21 +196,21 @@ func unknown(v *viper.Viper, found *problems) {
 
 // unknownIn finds them in a section that is an element of a list, the one with
 // the number at, or within such a one.
-func unknownIn(section map[string]any, prefix, at string, found *problems) {
+func unknownIn(section map[string]any, prefix, at string, found *Problems) {
 	for name, value := range section {
 		pattern := prefix + strings.ToLower(name)
 		within, _ := value.(map[string]any)
 		if _, known := keys[pattern]; !known {
-			found.add(strings.ReplaceAll(prefix, "[]", at)+name, "unknown key%s", strings.ReplaceAll(suggestion(pattern), "[]", at))
+			found.add(strings.ReplaceAll(prefix, "[]", at)+name, "unknown key%s", strings.ReplaceAll(SuggestKey(pattern), "[]", at))
 		} else if keys[pattern].Kind() == reflect.Struct {
 			unknownIn(within, pattern+".", at, found)
 		}
 	}
 }
 
-// suggestion names the known key that an unknown one of PgBouncer's has become, or that is nearest
+// SuggestKey names the known key that an unknown one of PgBouncer's has become, or that is nearest
 // to it, if any is near.
-func suggestion(key string) string {
+func SuggestKey(key string) string {
 	if known := fromBouncer(key); known != "" {
 		return known
 	}
@@ -317,7 +317,7 @@ func duration(in any) (any, error) {
 }
 
 // decodeErrors takes viper's errors apart: each is about one key.
-func decodeErrors(err error, found *problems) {
+func decodeErrors(err error, found *Problems) {
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range many.Unwrap() {
 			decodeErrors(e, found)

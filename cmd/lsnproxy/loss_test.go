@@ -166,7 +166,7 @@ func (a *account) beyond(p lsn.Position) string {
 func (c *chaos) accounted(r *history.Result) {
 	leader := c.cluster.Leader()
 	lost := lostWrites(r.Events, contentOf(c.t, leader.URL("postgres")))
-	s, err := c.fleet.status(c.t.Context())
+	s, err := c.fleet.Status(c.t.Context())
 	pgtest.Must(c.t, err)
 	a := account{past: c.past(s.Cluster.Decree.Timeline), changes: s.Cluster.Failovers, ends: r.Ends, died: c.died, tell: c.tells}
 	wrong, told := a.of(lost)
@@ -214,7 +214,7 @@ func pastOf(t *testing.T, data string, timeline uint32) lsn.History {
 // tells reports whether a session that begins with a token is told that it stands for
 // something that was lost.
 func (c *chaos) tells(token string) bool {
-	return tellsOf(c.t.Context(), "postgres://postgres@"+c.fleet.members[0].clients+"/postgres?sslmode=disable", token)
+	return tellsOf(c.t.Context(), "postgres://postgres@"+c.fleet.Members[0].ClientAddr+"/postgres?sslmode=disable", token)
 }
 
 func tellsOf(ctx context.Context, url, token string) bool {

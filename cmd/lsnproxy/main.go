@@ -10,13 +10,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// defaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
-// with the linker flag -X main.defaultHost, so it must stay in this package.
+// DefaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
+// with the linker flag -X main.DefaultHost, so it must stay in this package.
 var defaultHost = "127.0.0.1"
 
 func main() {
 	err := root().Execute()
-	var status exitStatus
+	var status ExitStatus
 	switch {
 	case err == nil:
 	case errors.As(err, &status):
@@ -27,11 +27,11 @@ func main() {
 	}
 }
 
-// exitStatus ends the process with a status and says nothing more: what there
+// ExitStatus ends the process with a status and says nothing more: what there
 // was to say was said.
-type exitStatus int
+type ExitStatus int
 
-func (s exitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
+func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
 func root() *cobra.Command {
 	r := &cobra.Command{

@@ -56,6 +56,6 @@ func TestScripts(t *testing.T) {
 const testVersion = "1.2.3-test"
 
 // startProxy starts a proxy in the test's process.
-func startProxy(c config, log *slog.Logger) (*proxy, error) {
-	return Start(c, proxyOptions{Version: testVersion, Log: log})
+func startProxy(c Config, log *slog.Logger) (*Proxy, error) {
+	return Start(c, ProxyOptions{Version: testVersion, Log: log})
 }

@@ -16,7 +16,7 @@ import (
 )
 
 // maintain announces work on the servers for a while, or with 0 ends it.
-func (p *proxy) maintain(ctx context.Context, d time.Duration) error {
+func (p *Proxy) maintain(ctx context.Context, d time.Duration) error {
 	if p.stage.Load() == starting || p.failover == nil || p.mode != failover.Promote {
 		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
 	}
@@ -32,7 +32,7 @@ func (p *proxy) maintain(ctx context.Context, d time.Duration) error {
 }
 
 // maintainAnywhere is maintain, passed on to the coordinator where that is another proxy.
-func (p *proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
+func (p *Proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
 	method, path := http.MethodDelete, "/maintenance"
 	if d > 0 {
 		method, path = http.MethodPut, path+"?for="+url.QueryEscape(d.String())
@@ -41,7 +41,7 @@ func (p *proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
 }
 
 // voteAlone makes this proxy the only voter.
-func (p *proxy) voteAlone(ctx context.Context) error {
+func (p *Proxy) voteAlone(ctx context.Context) error {
 	if p.stage.Load() == starting || p.election == nil {
 		return errors.New("this proxy is alone: it has no cluster section")
 	}
@@ -58,7 +58,7 @@ proxies know of it, and go by the clocks of their hosts.
 
 Any proxy may be asked; it passes the request on to the coordinator.`,
 	}
-	var r remote
+	var r Client
 	length := ""
 	on := &cobra.Command{
 		Use: "on [--for TIME] [--http HOST:PORT]", Short: "Announce it", Args: cobra.NoArgs,
@@ -67,7 +67,7 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 			if err != nil {
 				return err
 			}
-			if err := r.call(http.MethodPut, "/maintenance?for="+url.QueryEscape(d.String()), nil); err != nil {
+			if err := r.Call(http.MethodPut, "/maintenance?for="+url.QueryEscape(d.String()), nil); err != nil {
 				return err
 			}
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "until %s a leader that does not answer is not replaced\n", time.Now().Add(d).Format(time.DateTime))
@@ -78,7 +78,7 @@ Any proxy may be asked; it passes the request on to the coordinator.`,
 	addClientFlags(on, &r)
 	off := &cobra.Command{
 		Use: "off [--http HOST:PORT]", Short: "End it", Args: cobra.NoArgs,
-		RunE: func(*cobra.Command, []string) error { return r.call(http.MethodDelete, "/maintenance", nil) },
+		RunE: func(*cobra.Command, []string) error { return r.Call(http.MethodDelete, "/maintenance", nil) },
 	}
 	addClientFlags(off, &r)
 	cmd.AddCommand(on, off)

@@ -20,14 +20,14 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "timeline")
 	starts := func(memory string, status int, text string) {
 		t.Helper()
-		c := mustLoad(t, source{
-			nodes: []string{old.Addr(), next.Addr()},
-			set:   []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "monitor.interval=20ms", "monitor.memory=" + memory},
+		c := mustLoad(t, Source{
+			Nodes:     []string{old.Addr(), next.Addr()},
+			Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "monitor.interval=20ms", "monitor.memory=" + memory},
 		})
-		p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+		p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 		pgtest.Must(t, err)
-		defer p.close(0)
-		wantReady(t, p.http.Addr().String(), status, text)
+		defer p.Close(0)
+		WaitReady(t, p.http.Addr().String(), status, text)
 	}
 	starts(file, 200, "leader "+old.Addr())
 	pgtest.Must(t, next.Promote(pgtest.Soon(t)))
@@ -37,9 +37,9 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 	starts("", 200, "leader "+old.Addr()) // control: nobody can know
 
 	pgtest.Must(t, os.WriteFile(file, []byte("something else"), 0o600))
-	c := mustLoad(t, source{nodes: []string{old.Addr()}, set: []string{"listen=127.0.0.1:0", "monitor.memory=" + file}})
-	if p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard)); err == nil {
-		p.close(time.Second)
+	c := mustLoad(t, Source{Nodes: []string{old.Addr()}, Overrides: []string{"listen=127.0.0.1:0", "monitor.memory=" + file}})
+	if p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil {
+		p.Close(time.Second)
 		t.Error("a file that holds something else was taken for one of ours")
 	}
 }

@@ -28,25 +28,25 @@ import (
 // them reach the same one, and is asked to check at once when the address changes. Once it has had more, each of
 // its addresses is a node, also the last one that is left: no server is called differently because another is gone.
 
-type dnsConfig struct {
+type DNS struct {
 	Refresh time.Duration `mapstructure:"refresh"`
 }
 
 // record matches the name of one, which no host can have.
 var record = regexp.MustCompile(`^_[A-Za-z0-9-]+\._tcp(\.[A-Za-z0-9_-]+)+\.?$`)
 
-func isRecord(node string) bool { return record.MatchString(node) }
+func IsSRVName(node string) bool { return record.MatchString(node) }
 
-// isName reports whether a node may stand for other servers than itself.
-func isName(node string) bool {
+// IsDNSName reports whether a node may stand for other servers than itself.
+func IsDNSName(node string) bool {
 	host, _, _ := net.SplitHostPort(node)
 	_, err := netip.ParseAddr(host)
-	return isRecord(node) || err != nil && !strings.HasPrefix(host, "/")
+	return IsSRVName(node) || err != nil && !strings.HasPrefix(host, "/")
 }
 
 // mayName reports whether an address may be one of the servers.
-func (c *config) mayName(address string) bool {
-	return slices.Contains(c.Nodes, address) || slices.ContainsFunc(c.Nodes, isRecord)
+func (c *Config) mayName(address string) bool {
+	return slices.Contains(c.Nodes, address) || slices.ContainsFunc(c.Nodes, IsSRVName)
 }
 
 // meanings remembers what the names among the nodes stood for when they were looked up last.
@@ -70,7 +70,7 @@ const lookUpWithin = 5 * time.Second
 
 // servers are the addresses that the nodes of a configuration stand for. A name that is not found stands for
 // what it did before.
-func (n *meanings) servers(ctx context.Context, c *config) (all []string, err error) {
+func (n *meanings) servers(ctx context.Context, c *Config) (all []string, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	within, cancel := context.WithTimeout(ctx, lookUpWithin)
@@ -118,15 +118,15 @@ func (n *meanings) hasMoved(node string) bool {
 }
 
 // meaningOf looks a node up; was is what it stood for, nil if that is not known.
-func meaningOf(ctx context.Context, c *config, node string, was []string) meaning {
+func meaningOf(ctx context.Context, c *Config, node string, was []string) meaning {
 	switch {
-	case isRecord(node):
+	case IsSRVName(node):
 		found, err := lookUp(ctx, node)
 		if err != nil {
 			found = was
 		}
 		return meaning{servers: found, err: err}
-	case !isName(node):
+	case !IsDNSName(node):
 		return meaning{servers: []string{node}}
 	}
 	several, err := addressesOf(ctx, node)
@@ -191,14 +191,14 @@ func lookUp(ctx context.Context, record string) ([]string, error) {
 }
 
 // seekServers looks names up until close, or until there is another configuration.
-func (p *proxy) seekServers() {
+func (p *Proxy) seekServers() {
 	if p.unseek != nil {
 		p.unseek()
 	}
 	var ctx context.Context
 	ctx, p.unseek = context.WithCancel(p.ctx)
 	now := p.present()
-	if !slices.ContainsFunc(now.Nodes, isName) {
+	if !slices.ContainsFunc(now.Nodes, IsDNSName) {
 		return
 	}
 	p.working.Go(func() {
@@ -220,8 +220,8 @@ func (p *proxy) seekServers() {
 }
 
 // seek has the proxy go on with the servers that the nodes of a setup stand for now.
-func (p *proxy) seek(ctx context.Context, now *setup) error {
-	servers, err := p.meanings.servers(ctx, &now.config)
+func (p *Proxy) seek(ctx context.Context, now *setup) error {
+	servers, err := p.meanings.servers(ctx, &now.Config)
 	if err != nil {
 		return err
 	}
@@ -239,7 +239,7 @@ func (p *proxy) seek(ctx context.Context, now *setup) error {
 		return err
 	}
 	if p.failover != nil {
-		p.failover.SetNodes(servers, now.Failover.agents())
+		p.failover.SetNodes(servers, now.Failover.PatroniURLs())
 	}
 	return nil
 }

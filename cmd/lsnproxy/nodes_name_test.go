@@ -51,17 +51,17 @@ func (s *service) at(address, server string) {
 func (s *service) node() string { return serviceName + ":" + s.port }
 
 // start runs a proxy for the service.
-func (s *service) start(set ...string) *proxy {
+func (s *service) start(set ...string) *Proxy {
 	s.t.Helper()
-	c := mustLoad(s.t, source{nodes: []string{s.node()}, set: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
+	c := mustLoad(s.t, Source{Nodes: []string{s.node()}, Overrides: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
 	p, err := startProxy(c, slog.New(slog.DiscardHandler))
 	pgtest.Must(s.t, err)
-	s.t.Cleanup(func() { p.close(time.Second) })
+	s.t.Cleanup(func() { p.Close(time.Second) })
 	return p
 }
 
 // shows waits until the nodes of a proxy are these: "127.0.0.2 usable, 127.0.0.3 duplicate".
-func (s *service) shows(p *proxy, want string) {
+func (s *service) shows(p *Proxy, want string) {
 	s.t.Helper()
 	text := strings.NewReplacer(serviceName+"/", "", ":"+s.port, "")
 	got := ""
@@ -97,7 +97,7 @@ func TestNodesByName(t *testing.T) {
 	pgtest.Must(t, os.WriteFile(ca, cluster.Authority().PEM(), 0o600))
 	direct, err := pgx.Connect(t.Context(), cluster.Leader().URL("postgres"))
 	pgtest.Must(t, err)
-	exec1(t, direct, "CREATE TABLE t (a int)")
+	Exec(t, direct, "CREATE TABLE t (a int)")
 	pgtest.Must(t, direct.Close(t.Context()))
 
 	s := newService(t)
@@ -114,17 +114,17 @@ func TestNodesByName(t *testing.T) {
 	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
 	pgtest.Eventually(t, "the catalog is loaded", func() bool {
 		var node string
-		exec1(t, conn, "SELECT 1")
+		Exec(t, conn, "SELECT 1")
 		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.node", pgx.QueryExecModeSimpleProtocol).Scan(&node))
 		return strings.Contains(node, "no usable follower")
 	})
-	exec1(t, conn, "BEGIN")
-	exec1(t, conn, "INSERT INTO t VALUES (1)")
+	Exec(t, conn, "BEGIN")
+	Exec(t, conn, "INSERT INTO t VALUES (1)")
 
 	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2")
 	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable")
-	exec1(t, conn, "INSERT INTO t VALUES (2)")
-	exec1(t, conn, "COMMIT")
+	Exec(t, conn, "INSERT INTO t VALUES (2)")
+	Exec(t, conn, "COMMIT")
 	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2", "127.0.0.4")
 	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable, 127.0.0.4 usable")
 	s.dns.Host(serviceName, "127.0.0.2", "127.0.0.4")
@@ -142,7 +142,7 @@ func TestNodesByName(t *testing.T) {
 
 	s.dns.Host(serviceName, "127.0.0.2")
 	s.shows(p, "127.0.0.2 usable")
-	exec1(t, conn, "INSERT INTO t VALUES (3)")
+	Exec(t, conn, "INSERT INTO t VALUES (3)")
 }
 
 // TestNamesOfServers: what a name stands for, by its addresses at one look after the other.
@@ -168,10 +168,10 @@ func TestNamesOfServers(t *testing.T) {
 	} {
 		var log strings.Builder
 		found := meanings{log: slog.New(slog.NewTextHandler(&log, nil))}
-		config := mustLoad(t, source{nodes: []string{node}, set: []string{"failover.mode=" + c.mode}})
+		cfg := mustLoad(t, Source{Nodes: []string{node}, Overrides: []string{"failover.mode=" + c.mode}})
 		for i, addresses := range c.addresses {
 			s.dns.Host(serviceName, strings.Fields(addresses)...)
-			all, err := found.servers(t.Context(), &config)
+			all, err := found.servers(t.Context(), &cfg)
 			if got := strings.Join(all, " "); got != c.want[i] || err != nil {
 				t.Errorf("%s, look %d: %s, %v", c.why, i, got, err)
 			}
@@ -199,7 +199,7 @@ func TestPassingAddresses(t *testing.T) {
 		return conn
 	}
 	writer, reader := connect(), connect()
-	exec1(t, writer, "CREATE TABLE t (a int)")
+	Exec(t, writer, "CREATE TABLE t (a int)")
 	count := func(conn *pgx.Conn) (n int) {
 		t.Helper()
 		pgtest.Must(t, conn.QueryRow(t.Context(), "SELECT count(*) FROM t").Scan(&n))
@@ -212,7 +212,7 @@ func TestPassingAddresses(t *testing.T) {
 		s.at(address, follower)
 		s.dns.Host(serviceName, "127.0.0.2", address)
 		s.shows(p, "127.0.0.2 usable, "+address+" usable")
-		exec1(t, writer, "INSERT INTO t VALUES (1)")
+		Exec(t, writer, "INSERT INTO t VALUES (1)")
 		if got := count(writer); got != i {
 			t.Fatalf("%d rows of %d", got, i)
 		}

@@ -23,7 +23,7 @@ import (
 func TestNodesByRecord(t *testing.T) {
 	const record = "_postgresql._tcp.example.org"
 	dns := ownDNS(t)
-	c := mustLoad(t, source{nodes: []string{record}, set: []string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}})
+	c := mustLoad(t, Source{Nodes: []string{record}, Overrides: []string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}})
 	if _, err := startProxy(c, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), record) {
 		t.Fatalf("a record that is not there: %v", err)
 	}
@@ -33,7 +33,7 @@ func TestNodesByRecord(t *testing.T) {
 	dns.Serve(record, leader)
 	p, err := startProxy(c, slog.New(slog.DiscardHandler))
 	pgtest.Must(t, err)
-	defer p.close(0)
+	defer p.Close(0)
 	states := func(want ...string) {
 		t.Helper()
 		pgtest.Eventually(t, strings.Join(want, " "), func() bool {
@@ -66,12 +66,12 @@ func TestReloadNodes(t *testing.T) {
 		pgtest.Must(t, os.WriteFile(file, []byte(text), 0o600))
 	}
 	name(0, 1)
-	s, err := source{file: file, set: []string{"listen=127.0.0.1:0", "http="}}.read()
+	s, err := Source{File: file, Overrides: []string{"listen=127.0.0.1:0", "http="}}.ReadFile()
 	pgtest.Must(t, err)
 	c := mustLoad(t, s)
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	defer p.close(time.Second)
+	defer p.Close(time.Second)
 	p.cameFrom(s, new(slog.LevelVar))
 	serves := func(want string) {
 		t.Helper()
@@ -120,7 +120,7 @@ func TestReloadNodes(t *testing.T) {
 	})
 
 	name(0, 2)
-	changes, err := p.reload()
+	changes, err := p.Reload()
 	if err != nil || len(changes) != 1 || changes[0].Key != "nodes" || changes[0].When != "at once" {
 		t.Fatalf("%+v, %v", changes, err)
 	}
@@ -143,11 +143,11 @@ func TestReloadNodes(t *testing.T) {
 	run(writer, "COMMIT")
 
 	name(0, 0)
-	if _, err := p.reload(); err == nil || !strings.Contains(err.Error(), "twice") {
+	if _, err := p.Reload(); err == nil || !strings.Contains(err.Error(), "twice") {
 		t.Errorf("a server that is there twice: %v", err)
 	}
 	serves("usable removed usable")
-	for _, n := range p.status().Nodes {
+	for _, n := range p.Status().Nodes {
 		if n.State == topology.Removed.String() {
 			t.Errorf("the status shows %s", n.Address)
 		}

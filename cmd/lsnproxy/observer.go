@@ -43,7 +43,7 @@ func observed(v *topology.View) *admin.FailoverState {
 
 // seenChanges are the changes of the leader since the proxy began, as its watcher has seen
 // them: what others decide is on no record here.
-func (p *proxy) seenChanges() []admin.Failover {
+func (p *Proxy) seenChanges() []admin.Failover {
 	instant, now := topology.Now(), time.Now()
 	return changes(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
 }

@@ -37,7 +37,7 @@ func TestPackagedConfigurations(t *testing.T) {
 					continue
 				}
 				found = append(found, file)
-				c := mustLoad(t, source{file: write(t, text)})
+				c := mustLoad(t, Source{File: WriteFile(t, text)})
 				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 || !c.HTTPTokenRequired {
 					t.Errorf("%s: %+v", file, c)
 				}

@@ -43,18 +43,18 @@ type patroniNode struct {
 // `make patroni`, which installs Patroni and etcd.
 func TestPatroni(t *testing.T) {
 	h := startPatroni(t)
-	s := source{set: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "leader_wait=30s", "monitor.timeout=1s", "failover.timeout=1s"}}
+	s := Source{Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "leader_wait=30s", "monitor.timeout=1s", "failover.timeout=1s"}}
 	for _, n := range h.nodes {
-		s.nodes = append(s.nodes, n.postgres)
+		s.Nodes = append(s.Nodes, n.postgres)
 	}
 	c := mustLoad(t, s)
 	for _, n := range h.nodes {
-		c.Failover.Patroni = append(c.Failover.Patroni, patroniConfig{Node: n.postgres, URL: "http://" + n.rest})
+		c.Failover.Patroni = append(c.Failover.Patroni, PatroniAgent{Node: n.postgres, URL: "http://" + n.rest})
 	}
-	p, err := Start(c, proxyOptions{Log: newLog(c.Log, slog.LevelWarn, testWriter{t})})
+	p, err := Start(c, ProxyOptions{Log: NewLogger(c.Log, slog.LevelWarn, testWriter{t})})
 	pgtest.Must(t, err)
-	defer p.close(5 * time.Second)
-	wantReady(t, p.HTTPAddr().String(), 200, "usable followers: 2 of 2")
+	defer p.Close(5 * time.Second)
+	WaitReady(t, p.HTTPAddr().String(), 200, "usable followers: 2 of 2")
 	r, err := history.Run(t.Context(), history.Options{
 		Addresses: []string{p.ClientAddr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
 		NodeQuery: "SHOW lsnproxy.node", Timeout: 40 * time.Second, EndsSession: []string{"LS001", "LS003"},
@@ -87,7 +87,7 @@ func TestPatroniPause(t *testing.T) {
 	p := run(t, args...)
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	wantReady(t, web, 200, "usable followers: 2 of 2")
+	WaitReady(t, web, 200, "usable followers: 2 of 2")
 	bin, err := pgcluster.FindBinaries("")
 	pgtest.Must(t, err)
 	stop := steadily(t, filepath.Join(bin, "pgbench"), clients, 16)
@@ -103,7 +103,7 @@ func TestPatroniPause(t *testing.T) {
 }
 
 // disturb has Patroni move the leader, and then kills it.
-func (h *patroni) disturb(ctx context.Context, p *proxy) error {
+func (h *patroni) disturb(ctx context.Context, p *Proxy) error {
 	wait(ctx, 5*time.Second)
 	for range 3 {
 		v := p.View()

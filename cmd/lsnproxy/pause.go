@@ -15,34 +15,34 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// pausing is a pause of the proxies that stand before the servers. Each lasts as long as its
+// Pause is a pause of the proxies that stand before the servers. Each lasts as long as its
 // request, so that all go on whatever becomes of this process.
-type pausing struct {
-	addresses []string // of their HTTP ports; none: the usual one
-	credentials
-	defaultHost string // host of the default address; empty means loopback
+type Pause struct {
+	Addresses []string // of their HTTP ports; none: the usual one
+	Credentials
+	DefaultHost string // host of the default address; empty means loopback
 }
 
-// begin returns when nothing runs any more on any proxy. broken is closed if a pause ends before
+// Begin returns when nothing runs any more on any proxy. broken is closed if a pause ends before
 // ctx.
-func (p *pausing) begin(ctx context.Context) (broken <-chan struct{}, err error) {
-	if len(p.addresses) == 0 {
-		p.addresses = []string{""}
+func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
+	if len(p.Addresses) == 0 {
+		p.Addresses = []string{""}
 	}
 	type paused struct {
 		answer io.ReadCloser
 		err    error
 	}
-	all := make(chan paused, len(p.addresses))
-	for _, address := range p.addresses {
-		r := remote{address: address, defaultHost: p.defaultHost, credentials: p.credentials}
+	all := make(chan paused, len(p.Addresses))
+	for _, address := range p.Addresses {
+		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
 		go func() { // ends with ctx at the latest; waited for here
 			answer, err := r.ask(ctx, http.MethodPost, "/pause")
 			all <- paused{answer, err}
 		}()
 	}
-	over := make(chan struct{}, len(p.addresses))
-	for range p.addresses {
+	over := make(chan struct{}, len(p.Addresses))
+	for range p.Addresses {
 		one := <-all
 		if one.err != nil {
 			err = errors.Join(err, one.err)
@@ -58,7 +58,7 @@ func (p *pausing) begin(ctx context.Context) (broken <-chan struct{}, err error)
 }
 
 // runDuringPause runs a command in the pause, which ends whatever comes of the command.
-func runDuringPause(p *pausing, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
+func runDuringPause(p *Pause, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
 	began := time.Now()
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
@@ -66,7 +66,7 @@ func runDuringPause(p *pausing, wait time.Duration, command []string, signals <-
 	still := make(chan error, 1)
 	go func() { // waited for here
 		var err error
-		broken, err = p.begin(ctx)
+		broken, err = p.Begin(ctx)
 		still <- err
 	}()
 	select {
@@ -77,13 +77,13 @@ func runDuringPause(p *pausing, wait time.Duration, command []string, signals <-
 	case s := <-signals:
 		end()
 		<-still
-		return exitStatus(128 + int(s.(syscall.Signal)))
+		return ExitStatus(128 + int(s.(syscall.Signal)))
 	case <-time.After(wait):
 		end()
 		<-still
 		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", wait)
 	}
-	err := attend(exec.Command(command[0], command[1:]...), signals)
+	err := RunChild(exec.Command(command[0], command[1:]...), signals)
 	select {
 	case <-broken:
 		fmt.Fprintln(say, "lsnproxy: a proxy has ended the pause before the command was over")
@@ -94,7 +94,7 @@ func runDuringPause(p *pausing, wait time.Duration, command []string, signals <-
 }
 
 func pauseCommand() *cobra.Command {
-	p := pausing{defaultHost: defaultHost}
+	p := Pause{DefaultHost: defaultHost}
 	var wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "pause [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
@@ -123,8 +123,8 @@ leader themselves (failover.mode: promote), say "lsnproxy maintenance on" first.
 		},
 	}
 	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up, and let clients go on, if transactions are not over after `TIME`")
-	cmd.Flags().StringArrayVar(&p.addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat it for each "+
-		"(default $LSNPROXY_HTTP, else "+defaultsFor(defaultHost).HTTP+")")
-	addCredentialFlags(cmd, &p.credentials)
+	cmd.Flags().StringArrayVar(&p.Addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat it for each "+
+		"(default $LSNPROXY_HTTP, else "+DefaultsFor(defaultHost).HTTP+")")
+	addCredentialFlags(cmd, &p.Credentials)
 	return cmd
 }

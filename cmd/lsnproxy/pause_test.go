@@ -24,7 +24,7 @@ func TestPauseCommand(t *testing.T) {
 	p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Nodes()[0].Addr(), "--node", cluster.Nodes()[1].Addr())
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	wantReady(t, web, 200, "usable followers: 1 of 1")
+	WaitReady(t, web, 200, "usable followers: 1 of 1")
 	pause := func(args ...string) *exec.Cmd {
 		return exec.Command("lsnproxy", append([]string{"pause", "--http", web}, args...)...)
 	}
@@ -45,7 +45,7 @@ func TestPauseCommand(t *testing.T) {
 	go func() { // waited for below
 		defer close(ended)
 		out, err := pause("--", "sh", "-c", untilOver, held, over).CombinedOutput()
-		if status := statusOf(err); !errors.Is(status, exitStatus(3)) || !strings.Contains(string(out), "clients go on") {
+		if status := ToExitStatus(err); !errors.Is(status, ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
 			t.Errorf("%v, not the command's: %s", status, out)
 		}
 	}()
@@ -98,7 +98,7 @@ func TestPauseCommand(t *testing.T) {
 	pgtest.Must(t, impatient.Start())
 	p.find("pausing")
 	pgtest.Must(t, impatient.Process.Signal(syscall.SIGTERM))
-	if err := statusOf(impatient.Wait()); !errors.Is(err, exitStatus(128+int(syscall.SIGTERM))) {
+	if err := ToExitStatus(impatient.Wait()); !errors.Is(err, ExitStatus(128+int(syscall.SIGTERM))) {
 		t.Errorf("given up: %v", err)
 	}
 	pgtest.Must(t, ask("select 1"))

@@ -116,8 +116,8 @@ func (p *process) wantExit(status int) {
 	}
 }
 
-// get asks the HTTP port.
-func get(t *testing.T, address, path string) (status int, body string) {
+// Get asks the HTTP port.
+func Get(t *testing.T, address, path string) (status int, body string) {
 	t.Helper()
 	answer, err := http.Get("http://" + address + path)
 	if err != nil {
@@ -131,11 +131,11 @@ func get(t *testing.T, address, path string) (status int, body string) {
 	return answer.StatusCode, string(text)
 }
 
-// wantReady polls /readyz until it answers so, and with the text.
-func wantReady(t *testing.T, address string, status int, text string) {
+// WaitReady polls /readyz until it answers so, and with the text.
+func WaitReady(t *testing.T, address string, status int, text string) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		got, body := get(t, address, "/readyz")
+		got, body := Get(t, address, "/readyz")
 		if got == status && strings.Contains(body, text) {
 			return
 		}
@@ -145,7 +145,7 @@ func wantReady(t *testing.T, address string, status int, text string) {
 	}
 }
 
-func exec1(t *testing.T, conn *pgx.Conn, sql string) {
+func Exec(t *testing.T, conn *pgx.Conn, sql string) {
 	t.Helper()
 	if _, err := conn.Exec(t.Context(), sql); err != nil {
 		t.Fatalf("%s: %v", sql, err)
@@ -167,46 +167,46 @@ func TestServe(t *testing.T) {
 		"--node", follower.Addr(), "--node", leader.Addr())
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	if status, body := get(t, web, "/healthz"); status != 200 || body != "alive\n" {
+	if status, body := Get(t, web, "/healthz"); status != 200 || body != "alive\n" {
 		t.Errorf("/healthz: %d %s", status, body)
 	}
-	wantReady(t, web, 503, "neither a leader nor a usable follower")
-	wantReady(t, web, 503, leader.Addr()+": unknown, down")
+	WaitReady(t, web, 503, "neither a leader nor a usable follower")
+	WaitReady(t, web, 503, leader.Addr()+": unknown, down")
 
 	for _, n := range []*pgcluster.Node{leader, follower} {
 		if err := n.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	wantReady(t, web, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
+	WaitReady(t, web, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	exec1(t, conn, "CREATE TABLE t (a int)")
+	Exec(t, conn, "CREATE TABLE t (a int)")
 	wantMetric(t, web, `lsnproxy_clients`, 1)
 	wantMetric(t, web, `lsnproxy_writes_total{node="`+leader.Addr()+`",role="leader"}`, 1)
 
 	if err := leader.Stop(pgcluster.Immediate); err != nil {
 		t.Fatal(err)
 	}
-	wantReady(t, web, 200, "no leader, usable followers: 1")
+	WaitReady(t, web, 200, "no leader, usable followers: 1")
 	if err := leader.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	wantReady(t, web, 200, "leader "+leader.Addr())
+	WaitReady(t, web, 200, "leader "+leader.Addr())
 
-	exec1(t, conn, "BEGIN")
-	exec1(t, conn, "INSERT INTO t VALUES (1)")
+	Exec(t, conn, "BEGIN")
+	Exec(t, conn, "INSERT INTO t VALUES (1)")
 	p.signal(syscall.SIGTERM)
 	p.find("msg=stopping")
-	wantReady(t, web, 503, "shutting down")
+	WaitReady(t, web, 503, "shutting down")
 	if c, err := net.Dial("tcp", clients); err == nil {
 		c.Close()
 		t.Error("it still takes clients")
 	}
-	exec1(t, conn, "COMMIT")
+	Exec(t, conn, "COMMIT")
 	p.wantExit(0)
 	if p.seen[len(p.seen)-1] == "" || !strings.Contains(p.seen[len(p.seen)-1], "msg=stopped") {
 		t.Error("it did not say at last that it has stopped")
@@ -216,7 +216,7 @@ func TestServe(t *testing.T) {
 // wantMetric reads one value from /metrics.
 func wantMetric(t *testing.T, address, series string, want float64) {
 	t.Helper()
-	_, body := get(t, address, "/metrics")
+	_, body := Get(t, address, "/metrics")
 	for line := range strings.Lines(body) {
 		if value, ok := strings.CutPrefix(strings.TrimSpace(line), series+" "); ok {
 			if got, err := strconv.ParseFloat(value, 64); err != nil || got != want {
@@ -262,12 +262,12 @@ func TestGrace(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close(t.Context())
-			exec1(t, conn, "BEGIN")
-			exec1(t, conn, "CREATE TABLE t (a int)")
+			Exec(t, conn, "BEGIN")
+			Exec(t, conn, "CREATE TABLE t (a int)")
 			p.signal(syscall.SIGINT)
 			p.find("msg=stopping")
 			if test.second {
-				exec1(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
+				Exec(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
 				p.signal(syscall.SIGINT)
 			}
 			p.wantExit(test.status)
@@ -410,31 +410,31 @@ func TestDemoCommandEnds(t *testing.T) {
 // TestCloseLeavesNothing: a proxy that never found a server ends all it began.
 func TestCloseLeavesNothing(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	c := mustLoad(t, source{nodes: []string{"127.0.0.1:1", "127.0.0.1:2"}, set: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	c := mustLoad(t, Source{Nodes: []string{"127.0.0.1:1", "127.0.0.1:2"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	if err != nil {
 		t.Fatal(err)
 	}
-	wantReady(t, p.http.Addr().String(), 503, "127.0.0.1:2: unknown, down")
+	WaitReady(t, p.http.Addr().String(), 503, "127.0.0.1:2: unknown, down")
 	http.DefaultClient.CloseIdleConnections()
-	p.close(time.Second)
+	p.Close(time.Second)
 }
 
 // TestPortTaken: what was begun before the port was found taken ends too.
 func TestPortTaken(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	c := mustLoad(t, source{nodes: []string{"127.0.0.1:1"}, set: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
-	first, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	c := mustLoad(t, Source{Nodes: []string{"127.0.0.1:1"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
+	first, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer first.close(0)
+	defer first.Close(0)
 	c.HTTP = first.http.Addr().String()
-	if second, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "HTTP port") {
+	if second, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "HTTP port") {
 		t.Errorf("%v, %v", second, err)
 	}
 	c.Listen = first.clients.Addr().String()
-	if second, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "client port") {
+	if second, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "client port") {
 		t.Errorf("%v, %v", second, err)
 	}
 }

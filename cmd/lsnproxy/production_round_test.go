@@ -44,7 +44,7 @@ func (r *round) ready(ctx context.Context) error {
 
 // client is how an application reaches a proxy.
 func (r *round) client(i int) string {
-	return "postgres://app:secret@" + r.proxies.members[i].clients + "/app?sslmode=disable"
+	return "postgres://app:secret@" + r.proxies.Members[i].ClientAddr + "/app?sslmode=disable"
 }
 
 // drawRule draws one by which each commit is with a standby, and that does not need all
@@ -138,14 +138,14 @@ func (r *round) recover(ctx context.Context) error {
 func (r *round) writable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	for i, m := range r.proxies.members {
+	for i, m := range r.proxies.Members {
 		conn, err := pgx.Connect(ctx, r.client(i))
 		if err == nil {
 			_, err = conn.Exec(ctx, "INSERT INTO probe DEFAULT VALUES")
 			_ = conn.Close(context.WithoutCancel(ctx))
 		}
 		if err != nil {
-			return fmt.Errorf("%s: %w", m.id, err)
+			return fmt.Errorf("%s: %w", m.ID, err)
 		}
 	}
 	return nil
@@ -153,8 +153,8 @@ func (r *round) writable(ctx context.Context) error {
 
 // coordinator is what the proxy says that looks after the leader.
 func (r *round) coordinator(ctx context.Context) (s admin.Status, err error) {
-	for _, m := range r.proxies.members {
-		if s, err = m.status(ctx); err == nil && s.Failover != nil && s.Failover.Coordinates {
+	for _, m := range r.proxies.Members {
+		if s, err = m.Status(ctx); err == nil && s.Failover != nil && s.Failover.Coordinates {
 			return s, nil
 		}
 	}
@@ -209,7 +209,7 @@ func (r *round) putBack(ctx context.Context) error {
 
 func (r *round) findLeader(ctx context.Context) error {
 	return await(ctx, *patience, func(ctx context.Context) error {
-		s, err := r.proxies.status(ctx)
+		s, err := r.proxies.Status(ctx)
 		if err != nil {
 			return err
 		}
@@ -283,7 +283,7 @@ func (r *round) follows(ctx context.Context, n *server) error {
 	if err != nil {
 		return err
 	}
-	s, err := r.proxies.status(ctx) // one that has more than the leader streams for a moment, again and again
+	s, err := r.proxies.Status(ctx) // one that has more than the leader streams for a moment, again and again
 	if err == nil && !slices.ContainsFunc(s.Nodes, func(x admin.NodeStatus) bool { return x.Address == n.node() && x.State == "usable" }) {
 		err = fmt.Errorf("%s streams, and the proxies do not use it", n.name)
 	}
@@ -297,20 +297,20 @@ func (r *round) shutOut(ctx context.Context, n *server) string {
 	if n == r.leader || !has(r.filled, n) {
 		return ""
 	}
-	for _, m := range r.proxies.members {
+	for _, m := range r.proxies.Members {
 		pools, err := fetchPools(ctx, m)
 		if err == nil && !slices.ContainsFunc(pools, func(p poolOf) bool { return p.Node == n.node() && p.Open != "0" }) {
-			return m.id
+			return m.ID
 		}
 	}
 	return ""
 }
 
-// poolOf is what a proxy holds of connections to a server.
+// PoolFor is what a proxy holds of connections to a server.
 type poolOf struct{ Node, Open string }
 
-func fetchPools(ctx context.Context, m *member) (all []poolOf, err error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.http+"/show/pools", nil)
+func fetchPools(ctx context.Context, m *Member) (all []poolOf, err error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.HTTPAddr+"/show/pools", nil)
 	if err != nil {
 		return nil, err
 	}

@@ -33,7 +33,7 @@ type site struct {
 	apart   bool                // the servers' configuration lies in a folder of its own, as on Debian
 	account *syscall.Credential // that the servers run as; nil: ours
 	servers []*server
-	proxies *fleet
+	proxies *Fleet
 	closing func()
 }
 
@@ -77,7 +77,7 @@ func openSite(t *testing.T, o terms, apart bool) *site {
 
 // whole waits until every proxy may write and finds every follower usable.
 func (s *site) whole(ctx context.Context) error {
-	return await(ctx, 2**patience, func(ctx context.Context) error { return s.proxies.ready(ctx, len(s.servers)-1) })
+	return await(ctx, 2**patience, func(ctx context.Context) error { return s.proxies.CheckReady(ctx, len(s.servers)-1) })
 }
 
 // watch starts a process that ends everything in the site's folder and removes it, when
@@ -208,25 +208,25 @@ func (s *site) openProxies(ctx context.Context, o terms) error {
 	for _, n := range s.servers {
 		nodes = append(nodes, n.node())
 	}
-	s.proxies = &fleet{program: s.program, dir: filepath.Join(s.dir, "proxies")}
+	s.proxies = &Fleet{Program: s.program, Dir: filepath.Join(s.dir, "proxies")}
 	for i := range proxiesOfSite {
 		address := fmt.Sprintf("%s.%d", s.network, 11+i)
-		m := &member{id: fmt.Sprintf("p%d", i+1), clients: address + ":6432", http: address + ":9432"}
-		m.log = filepath.Join(s.proxies.dir, m.id+".log")
-		m.args = []string{"serve", "--config", filepath.Join(s.proxies.dir, m.id+".yaml")}
-		s.proxies.members = append(s.proxies.members, m)
-		ids, gossip = append(ids, m.id), append(gossip, address+":7946")
+		m := &Member{ID: fmt.Sprintf("p%d", i+1), ClientAddr: address + ":6432", HTTPAddr: address + ":9432"}
+		m.LogFile = filepath.Join(s.proxies.Dir, m.ID+".log")
+		m.Args = []string{"serve", "--config", filepath.Join(s.proxies.Dir, m.ID+".yaml")}
+		s.proxies.Members = append(s.proxies.Members, m)
+		ids, gossip = append(ids, m.ID), append(gossip, address+":7946")
 	}
-	err := os.Mkdir(s.proxies.dir, 0o755)
+	err := os.Mkdir(s.proxies.Dir, 0o755)
 	if err == nil {
-		err = exec.CommandContext(ctx, "sh", "-c", `head -c 32 /dev/urandom | base64 >"$0"`, filepath.Join(s.proxies.dir, "cluster.key")).Run()
+		err = exec.CommandContext(ctx, "sh", "-c", `head -c 32 /dev/urandom | base64 >"$0"`, filepath.Join(s.proxies.Dir, "cluster.key")).Run()
 	}
-	for _, m := range s.proxies.members {
-		host, _, _ := net.SplitHostPort(m.clients)
-		text := fmt.Sprintf(proxyFile, strings.Join(nodes, ", "), host, m.id, strings.Join(gossip, ", "), strings.Join(ids, ", "), s.proxies.dir, o.mode, o.durability)
-		err = errors.Join(err, os.Mkdir(filepath.Join(s.proxies.dir, m.id), 0o755), os.WriteFile(m.args[2], []byte(text), 0o600))
+	for _, m := range s.proxies.Members {
+		host, _, _ := net.SplitHostPort(m.ClientAddr)
+		text := fmt.Sprintf(proxyFile, strings.Join(nodes, ", "), host, m.ID, strings.Join(gossip, ", "), strings.Join(ids, ", "), s.proxies.Dir, o.mode, o.durability)
+		err = errors.Join(err, os.Mkdir(filepath.Join(s.proxies.Dir, m.ID), 0o755), os.WriteFile(m.Args[2], []byte(text), 0o600))
 		if err == nil {
-			err = s.proxies.launch(m)
+			err = s.proxies.StartMember(m)
 		}
 	}
 	return err

@@ -167,8 +167,8 @@ func (p *production) play(number int, kind trouble) {
 	ctx, cancel := context.WithCancel(p.t.Context())
 	defer cancel()
 	var addresses []string
-	for _, m := range r.proxies.members {
-		addresses = append(addresses, m.clients)
+	for _, m := range r.proxies.Members {
+		addresses = append(addresses, m.ClientAddr)
 	}
 	result, err := history.Run(ctx, history.Options{
 		Addresses: addresses, User: "app", Password: "secret", Database: "app",
@@ -238,13 +238,13 @@ func (r *round) judge(result *history.Result, whole bool) {
 
 // account holds the record, and what the sessions were told, against what was lost.
 func (r *round) account(result *history.Result, lost []history.Event) {
-	s, err := r.proxies.status(r.t.Context())
+	s, err := r.proxies.Status(r.t.Context())
 	if err != nil {
 		r.fault("no record: %v", err)
 		return
 	}
 	a := account{past: pastOf(r.t, r.leader.data, s.Cluster.Decree.Timeline), changes: s.Cluster.Failovers, ends: result.Ends, tell: func(token string) bool {
-		return tellsOf(r.t.Context(), "postgres://app:secret@"+r.proxies.members[0].clients+"/app?sslmode=disable", token)
+		return tellsOf(r.t.Context(), "postgres://app:secret@"+r.proxies.Members[0].ClientAddr+"/app?sslmode=disable", token)
 	}}
 	wrong, told := a.of(lost)
 	if len(wrong) > 0 {

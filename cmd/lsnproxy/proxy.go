@@ -25,8 +25,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// proxy is the graph of everything that runs, from the bottom to the top.
-type proxy struct {
+// Proxy is the graph of everything that runs, from the bottom to the top.
+type Proxy struct {
 	version     string
 	defaultHost string
 
@@ -67,21 +67,21 @@ const (
 	stopping
 )
 
-// proxyOptions are the inputs of a proxy other than its configuration.
-type proxyOptions struct {
+// ProxyOptions are the inputs of a proxy other than its configuration.
+type ProxyOptions struct {
 	Version     string       // reported in the status, on the console and to other proxies
 	DefaultHost string       // host of the default listen addresses, for SHOW CONFIG; empty means loopback
 	Log         *slog.Logger // required
 }
 
 // Start opens the client and HTTP ports and serves clients in the background until Close.
-func Start(c config, o proxyOptions) (*proxy, error) { return startAfter(nil, c, o) }
+func Start(c Config, o ProxyOptions) (*Proxy, error) { return startAfter(nil, c, o) }
 
 // ClientAddr returns the TCP address on which the proxy accepts clients.
-func (p *proxy) ClientAddr() net.Addr { return p.clients.Addr() }
+func (p *Proxy) ClientAddr() net.Addr { return p.clients.Addr() }
 
 // HTTPAddr returns the address of the HTTP port, or nil if there is none.
-func (p *proxy) HTTPAddr() net.Addr {
+func (p *Proxy) HTTPAddr() net.Addr {
 	if p.http == nil {
 		return nil
 	}
@@ -89,12 +89,12 @@ func (p *proxy) HTTPAddr() net.Addr {
 }
 
 // View returns the current snapshot of the cluster.
-func (p *proxy) View() *topology.View { return p.board.View() }
+func (p *Proxy) View() *topology.View { return p.board.View() }
 
 // startAfter is startProxy in the place of another process; nil: of none.
-func startAfter(before *predecessor, c config, options proxyOptions) (*proxy, error) {
+func startAfter(before *predecessor, c Config, options ProxyOptions) (*Proxy, error) {
 	log := options.Log
-	p := &proxy{
+	p := &Proxy{
 		version: options.Version, defaultHost: options.DefaultHost, before: before, log: log,
 		meanings: meanings{log: log}, memory: memory{file: c.Monitor.Memory, newer: make(chan struct{}, 1)},
 	}
@@ -107,15 +107,15 @@ func startAfter(before *predecessor, c config, options proxyOptions) (*proxy, er
 	if err != nil {
 		return nil, err
 	}
-	keeper, err := c.openCertificates(log)
+	keeper, err := c.OpenCertificates(log)
 	if err != nil {
 		return nil, fmt.Errorf("tls: %w", err)
 	}
-	files, err := c.readAuthFiles()
+	files, err := c.ReadAuthFiles()
 	if err != nil {
 		return nil, err
 	}
-	p.setup.Store(&setup{config: c, tls: c.Servers.options(), certs: keeper, files: files})
+	p.setup.Store(&setup{Config: c, tls: c.Servers.TLSOptions(), certs: keeper, files: files})
 	if p.clients, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) }); err != nil {
 		return nil, fmt.Errorf("open the client port: %w", err)
 	}
@@ -123,7 +123,7 @@ func startAfter(before *predecessor, c config, options proxyOptions) (*proxy, er
 	if loops == 0 {
 		loops = max(1, runtime.GOMAXPROCS(0)/2)
 	}
-	p.engine, err = reactor.New(reactor.Options{Loops: loops, BufferSize: session.BufferSize, Keepalive: c.TCP.keepalive(), Kernel: c.Engine.kernel(), Log: log})
+	p.engine, err = reactor.New(reactor.Options{Loops: loops, BufferSize: session.BufferSize, Keepalive: c.TCP.KeepaliveOptions(), Kernel: c.Engine.ReactorKernel(), Log: log})
 	if err != nil {
 		p.clients.Close()
 		return nil, err
@@ -145,14 +145,14 @@ func startAfter(before *predecessor, c config, options proxyOptions) (*proxy, er
 	}
 	p.server = session.NewServer(o, p.engine, p.pool, p.board, p.watch)
 	if err := p.open(c); err != nil {
-		p.close(0)
+		p.Close(0)
 		return nil, err
 	}
 	p.working.Go(p.watchAuthFiles)
 	return p, nil
 }
 
-func (p *proxy) open(c config) error {
+func (p *Proxy) open(c Config) error {
 	p.watchCertificates()
 	p.memory.keep(p.board, p.log)
 	if p.before != nil {
@@ -178,7 +178,7 @@ func (p *proxy) open(c config) error {
 }
 
 // serveClients accepts them until close.
-func (p *proxy) serveClients(c config) error {
+func (p *Proxy) serveClients(c Config) error {
 	if err := p.server.Serve(p.clients); err != nil {
 		return err
 	}
@@ -187,7 +187,7 @@ func (p *proxy) serveClients(c config) error {
 }
 
 // listenHTTP opens the port for HTTP; nil: none is wanted.
-func (p *proxy) listenHTTP(c config) (net.Listener, error) {
+func (p *Proxy) listenHTTP(c Config) (net.Listener, error) {
 	if c.HTTP == "" {
 		return nil, nil
 	}
@@ -199,7 +199,7 @@ func (p *proxy) listenHTTP(c config) (net.Listener, error) {
 }
 
 // serveHTTP serves HTTP until close; nil: not at all.
-func (p *proxy) serveHTTP(c config, ln net.Listener) {
+func (p *Proxy) serveHTTP(c Config, ln net.Listener) {
 	if ln != nil {
 		handler := admin.Handler(p.source(), p.version, p.log)
 		guarded := func(w http.ResponseWriter, r *http.Request) {
@@ -209,9 +209,9 @@ func (p *proxy) serveHTTP(c config, ln net.Listener) {
 			}
 			guard(handler, now.HTTPToken).ServeHTTP(w, r)
 		}
-		encrypted := c.httpTLS()
+		encrypted := c.HTTPTLSConfig()
 		if encrypted != nil { // by the certificate of the moment
-			encrypted.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return p.present().TLS.pairs()[0].fresh() }
+			encrypted.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return p.present().TLS.KeyPairs()[0].Load() }
 		}
 		p.http = admin.Serve(ln, encrypted, http.HandlerFunc(guarded), p.log)
 	}
@@ -219,7 +219,7 @@ func (p *proxy) serveHTTP(c config, ln net.Listener) {
 
 // serveUnixSocket has clients come by a socket, too, until the server closes. As PostgreSQL, the proxy
 // runs without it if need be.
-func (p *proxy) serveUnixSocket(c config) {
+func (p *Proxy) serveUnixSocket(c Config) {
 	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clients.Addr().String(), func() (net.Listener, error) { return listenUnixSocket(&c.UnixSocket, p.clients.Addr()) })
 	if err == nil && ln != nil {
 		err = p.server.Serve(ln)
@@ -230,7 +230,7 @@ func (p *proxy) serveUnixSocket(c config) {
 }
 
 // watchCertificates takes up renewed files until close, or until there are other ones.
-func (p *proxy) watchCertificates() {
+func (p *Proxy) watchCertificates() {
 	if p.unwatch != nil {
 		p.unwatch()
 	}
@@ -241,9 +241,9 @@ func (p *proxy) watchCertificates() {
 	}
 }
 
-// close ends what startProxy began, from the top to the bottom. Clients may
+// Close ends what startProxy began, from the top to the bottom. Clients may
 // finish their transactions for as long as grace.
-func (p *proxy) close(grace time.Duration) {
+func (p *Proxy) Close(grace time.Duration) {
 	p.server.Refuse() // first, so that new clients are refused at once and go elsewhere
 	p.stage.Store(stopping)
 	p.origin.mu.Lock()
@@ -265,7 +265,7 @@ func (p *proxy) close(grace time.Duration) {
 }
 
 // ready says in what way the proxy can serve, or why it cannot.
-func (p *proxy) ready() (string, error) {
+func (p *Proxy) ready() (string, error) {
 	switch p.stage.Load() {
 	case starting:
 		return "", errors.New("the client port is not open yet")
@@ -273,7 +273,7 @@ func (p *proxy) ready() (string, error) {
 		return "", errors.New("shutting down")
 	}
 	v := p.board.View()
-	followers := usableFollowers(v)
+	followers := CountUsableFollowers(v)
 	switch {
 	case v.Leader != topology.NoLeader:
 		return fmt.Sprintf("leader %s, usable followers: %d of %d", v.Nodes[v.Leader].Address, followers, v.Servers()-1), nil
@@ -285,7 +285,7 @@ func (p *proxy) ready() (string, error) {
 }
 
 // writes says why nothing new can be written through this proxy at the moment.
-func (p *proxy) writes() error {
+func (p *Proxy) writes() error {
 	if p.board.View().Leader == topology.NoLeader {
 		return errors.New("there is no leader")
 	}
@@ -302,7 +302,7 @@ func (p *proxy) writes() error {
 	return nil
 }
 
-func usableFollowers(v *topology.View) int {
+func CountUsableFollowers(v *topology.View) int {
 	count := 0
 	for i := range v.Nodes {
 		if v.Nodes[i].Role == topology.RoleFollower && v.Nodes[i].State == topology.Usable {
@@ -312,47 +312,47 @@ func usableFollowers(v *topology.View) int {
 	return count
 }
 
-func (c tcpConfig) keepalive() reactor.Keepalive {
+func (c TCP) KeepaliveOptions() reactor.Keepalive {
 	return reactor.Keepalive{On: c.Keepalive, Idle: c.KeepIdle, Interval: c.KeepIntvl, Count: c.KeepCnt, UserTimeout: c.UserTimeout}
 }
 
-func watchOptions(c config, log *slog.Logger) lagwatch.Options {
+func watchOptions(c Config, log *slog.Logger) lagwatch.Options {
 	return lagwatch.Options{
 		User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database,
 		Interval: c.Monitor.Interval, Timeout: c.Monitor.Timeout,
 		MaxLag: c.Reads.MaxLag, MaxLagBytes: uint64(c.Reads.MaxLagBytes),
-		WeightOf: c.weightOf, SlowStart: c.Reads.SlowStart,
+		WeightOf: c.NodeWeight, SlowStart: c.Reads.SlowStart,
 		Log: log,
 	}
 }
 
 // watchOptions are those of the moment.
-func (p *proxy) watchOptions() lagwatch.Options {
+func (p *Proxy) watchOptions() lagwatch.Options {
 	now := p.present()
-	o := watchOptions(now.config, p.log)
+	o := watchOptions(now.Config, p.log)
 	o.ServerTLS = now.tls
 	o.Forget = func(node int) bool { return p.server.Forget(node) }
 	return o
 }
 
-func poolOptions(c config, log *slog.Logger) pool.Options {
+func poolOptions(c Config, log *slog.Logger) pool.Options {
 	return pool.Options{
-		LimitsOf: c.limitsOf, Connect: c.Pool.Connect, Log: log,
+		LimitsOf: c.PoolLimits, Connect: c.Pool.Connect, Log: log,
 	}
 }
 
-func sessionOptions(c config, files authFiles, log *slog.Logger) session.Options {
+func sessionOptions(c Config, files AuthFiles, log *slog.Logger) session.Options {
 	passwords := make(map[string]string, len(c.Users))
 	for _, u := range c.Users {
 		passwords[u.Name] = u.Password
 	}
 	return session.Options{
 		Passwords:    passwords,
-		Auth:         c.authOptions(files),
+		Auth:         c.AuthOptions(files),
 		Monitor:      backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database},
-		LoginTimeout: c.LoginTimeout, Policy: c.Reads.policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
+		LoginTimeout: c.LoginTimeout, Policy: c.Reads.Policy(), Nearest: c.Reads.Prefer == "nearest", Return: c.Reads.ReturnAfter, Silence: c.Reads.Silence, LeaderWait: c.LeaderWait,
 		Clients: c.MaxClients, Replications: c.Replication.MaxConnections, Statements: c.MaxPreparedStatements,
-		PolicyOf:        c.policyOf,
+		PolicyOf:        c.SessionPolicy,
 		WALStream:       c.Monitor.WALStream,
 		IgnorePositions: c.Test.IgnorePositions,
 		NameHosts:       c.ApplicationNameAddHost,
@@ -362,11 +362,11 @@ func sessionOptions(c config, files authFiles, log *slog.Logger) session.Options
 }
 
 // sessionOptions are those of the moment.
-func (p *proxy) sessionOptions() session.Options {
+func (p *Proxy) sessionOptions() session.Options {
 	now := p.present()
-	o := sessionOptions(now.config, now.files, p.log)
+	o := sessionOptions(now.Config, now.files, p.log)
 	o.Console, o.Monitor.TLS = p.console(), now.tls
-	if now.needsElection() {
+	if now.NeedsElection() {
 		o.Mandate, o.Elsewhere = &p.mandate, p.mandate.elsewhere
 	}
 	if now.certs != nil {
@@ -375,8 +375,8 @@ func (p *proxy) sessionOptions() session.Options {
 	return o
 }
 
-// newLog makes the log that the configuration asks for.
-func newLog(c logConfig, level slog.Leveler, w io.Writer) *slog.Logger {
+// NewLogger makes the log that the configuration asks for.
+func NewLogger(c Log, level slog.Leveler, w io.Writer) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if a.Value.Kind() == slog.KindString && a.Value.String() == "" {
 			return slog.Attr{} // there is nothing to say of it

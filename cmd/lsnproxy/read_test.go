@@ -17,7 +17,7 @@ func TestAsPeopleWrite(t *testing.T) {
 	t.Setenv("LSNPROXY_CONSOLE_WATCHERS", "a, b")
 	t.Setenv("LSNPROXY_HTTP", "10.0.0.1:9432") // where status asks
 	t.Setenv("LSNPROXY_PORT", "tcp://10.0.0.1:6432")
-	c := mustLoad(t, source{set: []string{"pool.min=2", "console.users=postgres"}, file: write(t, `
+	c := mustLoad(t, Source{Overrides: []string{"pool.min=2", "console.users=postgres"}, File: WriteFile(t, `
 listen: "*"
 nodes: 10.0.0.1
 users: {name: app, password: 0123, certificates: web, pool: {lifetime: 1d}}
@@ -27,14 +27,14 @@ max_clients: "12"
 reads: {weights: {node: 10.0.0.1, weight: 2}}
 failover: {hooks: {fence: "/bin/fence,now"}}
 `)})
-	want := defaults()
+	want := Defaults()
 	want.Listen, want.Nodes = ":6432", []string{"10.0.0.1:5432"}
-	want.Users = []userConfig{{Name: "app", Password: "0123", Certificates: []string{"web"}, Pool: poolOverride{Lifetime: new(24 * time.Hour)}}}
-	want.Auth.Rules = []ruleConfig{{Users: []string{"1", "yes"}, Addresses: []string{"10.0.0.0/8"}, TLS: new(true), Method: "trust"}}
+	want.Users = []User{{Name: "app", Password: "0123", Certificates: []string{"web"}, Pool: PoolOverride{Lifetime: new(24 * time.Hour)}}}
+	want.Auth.Rules = []AuthRule{{Users: []string{"1", "yes"}, Addresses: []string{"10.0.0.0/8"}, TLS: new(true), Method: "trust"}}
 	want.Pool.Size, want.Pool.Min, want.Pool.Reserve, want.Pool.Wait, want.Pool.Idle = 7, 2, 1000, 30*time.Minute, 90*time.Minute
 	want.MaxClients, want.Console.Users, want.Console.Watchers = 12, []string{"postgres"}, []string{"a", "b"}
-	want.Reads.Weights = []weightConfig{{"10.0.0.1:5432", 2}}
-	want.Failover.Hooks.Fence = words{"/bin/fence,now"}
+	want.Reads.Weights = []NodeWeight{{"10.0.0.1:5432", 2}}
+	want.Failover.Hooks.Fence = Command{"/bin/fence,now"}
 	if diff := cmp.Diff(want, c); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
@@ -66,11 +66,11 @@ func TestCauses(t *testing.T) {
 		"listen: 6432":                                `listen: want host:port, not "6432"`,
 		"failover: {hooks: {fence: /bin/fence now}}":  "failover.hooks.fence: want a list, not /bin/fence now",
 	} {
-		s := source{file: write(t, text)}
+		s := Source{File: WriteFile(t, text)}
 		if !strings.HasPrefix(text, "nodes") {
-			s.nodes = []string{"a:1"}
+			s.Nodes = []string{"a:1"}
 		}
-		if _, err := load(s); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Load(s); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %s", text, err, want)
 		}
 	}
@@ -83,7 +83,7 @@ func TestFullAddress(t *testing.T) {
 		"/run/postgresql": "/run/postgresql:5432", "/run/postgresql/:1": "/run/postgresql:1", "/run/postgresql/.s.PGSQL.1": "/run/postgresql:1",
 		"db_1": "db_1:5432", "10.0.0": "10.0.0", "5432": "5432", "3com.com": "3com.com:5432", " db ": "db:5432", "a b": "a b", "": "", "x=1": "x=1",
 	} {
-		if got := fullNode(text); got != want {
+		if got := NormalizeNode(text); got != want {
 			t.Errorf("%q: %q, want %q", text, got, want)
 		}
 	}
@@ -93,7 +93,7 @@ func TestFullAddress(t *testing.T) {
 func TestVariables(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_WAIT", "5")
 	t.Setenv("LSNPROXY_MAX_CLIENTS", "many")
-	_, err := load(source{nodes: []string{"a:1"}, set: []string{"max_clients=few"}})
+	_, err := Load(Source{Nodes: []string{"a:1"}, Overrides: []string{"max_clients=few"}})
 	if err == nil || !strings.Contains(err.Error(), `not "5" (by LSNPROXY_POOL_WAIT in the environment)`) || !strings.Contains(err.Error(), `not "few"`) ||
 		strings.Contains(err.Error(), "LSNPROXY_MAX_CLIENTS") {
 		t.Errorf("%v", err)
@@ -101,13 +101,13 @@ func TestVariables(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_WAIT", "5s")
 	t.Setenv("LSNPROXY_POOL_SIZ", "5")
 	t.Setenv("LSNPROXY_SERVICE_HOST", "10.0.0.1") // Kubernetes' for a service called lsnproxy
-	c := mustLoad(t, source{nodes: []string{"a:1"}, set: []string{"max_clients=5", "monitor.password=${PGPASSWORD}"}, file: write(t, "users: {name: a, password: '${A}'}")})
+	c := mustLoad(t, Source{Nodes: []string{"a:1"}, Overrides: []string{"max_clients=5", "monitor.password=${PGPASSWORD}"}, File: WriteFile(t, "users: {name: a, password: '${A}'}")})
 	want := []string{
 		"monitor.password: variables within the file are not replaced; LSNPROXY_MONITOR_PASSWORD in the environment sets this key",
 		"users[0].password: variables within the file are not replaced",
 		"the environment variable LSNPROXY_POOL_SIZ sets nothing; did you mean LSNPROXY_POOL_SIZE?",
 	}
-	if diff := cmp.Diff(want, c.warnings()); diff != "" {
+	if diff := cmp.Diff(want, c.Warnings()); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
@@ -115,17 +115,17 @@ func TestVariables(t *testing.T) {
 // TestWhereSettingsHaveGone: what unknown keys of PgBouncer's are said to have become is there.
 func TestWhereSettingsHaveGone(t *testing.T) {
 	all := maps.Clone(moved)
-	for _, p := range plain {
-		all[p.from] = p.to
+	for _, p := range PgBouncerSettings {
+		all[p.Name] = p.Key
 	}
 	for from, to := range all {
 		if keys[to] == nil || bouncerKey(from) != to {
 			t.Errorf("%s has become %s", from, to)
 		}
 	}
-	for from, p := range parameters {
-		if keys["databases[]."+p.to] == nil || keys["users[]."+p.to] == nil {
-			t.Errorf("%s has become %s", from, p.to)
+	for from, p := range PgBouncerParameters {
+		if keys["databases[]."+p.Key] == nil || keys["users[]."+p.Key] == nil {
+			t.Errorf("%s has become %s", from, p.Key)
 		}
 	}
 }

@@ -12,12 +12,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-type readsConfig struct {
+type Reads struct {
 	Consistency    route.Level     `mapstructure:"consistency"`
 	Staleness      time.Duration   `mapstructure:"staleness"`       // 0: no bound
-	StalenessBytes size            `mapstructure:"staleness_bytes"` // 0: no bound
-	Wait           readWait        `mapstructure:"wait"`
-	LevelWait      levelWait       `mapstructure:"level_wait"`
+	StalenessBytes ByteSize        `mapstructure:"staleness_bytes"` // 0: no bound
+	Wait           ReadWait        `mapstructure:"wait"`
+	LevelWait      LevelWait       `mapstructure:"level_wait"`
 	Fallback       route.Fallback  `mapstructure:"fallback"`
 	NoFollower     route.Fallback  `mapstructure:"no_follower"`
 	Delivery       route.Delivery  `mapstructure:"delivery"`
@@ -25,56 +25,56 @@ type readsConfig struct {
 	Optimistic     bool            `mapstructure:"optimistic"`
 	Advise         bool            `mapstructure:"advise"`
 
-	MaxLag      time.Duration  `mapstructure:"max_lag"`       // 0: no limit
-	MaxLagBytes size           `mapstructure:"max_lag_bytes"` // 0: no limit
-	Prefer      string         `mapstructure:"prefer"`        // weight or nearest
-	Weights     []weightConfig `mapstructure:"weights"`
-	SlowStart   time.Duration  `mapstructure:"slow_start"`
-	ReturnAfter time.Duration  `mapstructure:"return_after"` // 0: never
-	Silence     time.Duration  `mapstructure:"silence"`      // 0: no limit
+	MaxLag      time.Duration `mapstructure:"max_lag"`       // 0: no limit
+	MaxLagBytes ByteSize      `mapstructure:"max_lag_bytes"` // 0: no limit
+	Prefer      string        `mapstructure:"prefer"`        // weight or nearest
+	Weights     []NodeWeight  `mapstructure:"weights"`
+	SlowStart   time.Duration `mapstructure:"slow_start"`
+	ReturnAfter time.Duration `mapstructure:"return_after"` // 0: never
+	Silence     time.Duration `mapstructure:"silence"`      // 0: no limit
 }
 
-// readWait is the value of reads.wait: a time, or autoWait.
-type readWait time.Duration
+// ReadWait is the value of reads.wait: a time, or autoWait.
+type ReadWait time.Duration
 
 // autoWait lets reads at level auto wait only a few milliseconds, and others for defaultWait.
 const (
-	autoWait    readWait = math.MinInt64
+	autoWait    ReadWait = math.MinInt64
 	defaultWait          = 50 * time.Millisecond
 )
 
 // UnmarshalText reads "auto" or a time.
-func (w *readWait) UnmarshalText(text []byte) error {
+func (w *ReadWait) UnmarshalText(text []byte) error {
 	if strings.EqualFold(string(text), "auto") {
 		*w = autoWait
 		return nil
 	}
 	d, err := interval(string(text))
-	*w = readWait(d)
+	*w = ReadWait(d)
 	return err
 }
 
-func (w readWait) String() string {
+func (w ReadWait) String() string {
 	if w == autoWait {
 		return "auto"
 	}
 	return time.Duration(w).String()
 }
 
-func (w readWait) budget() time.Duration {
+func (w ReadWait) budget() time.Duration {
 	if w == autoWait {
 		return defaultWait
 	}
 	return time.Duration(w)
 }
 
-type weightConfig struct {
+type NodeWeight struct {
 	Node   string `mapstructure:"node"`
 	Weight int    `mapstructure:"weight"`
 }
 
-// levelWait is what levels have in the place of wait.
-type levelWait struct {
+// LevelWait is what levels have in the place of wait.
+type LevelWait struct {
 	Strong   *time.Duration `mapstructure:"strong"`
 	Auto     *time.Duration `mapstructure:"auto"`
 	Service  *time.Duration `mapstructure:"service"`
@@ -84,22 +84,22 @@ type levelWait struct {
 }
 
 // over returns w with what o says in the place of what w says.
-func (o levelWait) over(w levelWait) levelWait {
-	return levelWait{
+func (o LevelWait) over(w LevelWait) LevelWait {
+	return LevelWait{
 		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
 		Auto: cmp.Or(o.Auto, w.Auto), Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
 	}
 }
 
-func (w *levelWait) all() [route.LevelCount]*time.Duration {
+func (w *LevelWait) all() [route.LevelCount]*time.Duration {
 	return [route.LevelCount]*time.Duration{
 		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
 		route.LevelAuto: w.Auto, route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
 	}
 }
 
-// policy is what the sessions begin with.
-func (r *readsConfig) policy() route.Policy {
+// Policy is what the sessions begin with.
+func (r *Reads) Policy() route.Policy {
 	var waits [route.LevelCount]route.LevelWait
 	for level, wait := range r.LevelWait.all() {
 		if wait != nil {
@@ -113,14 +113,14 @@ func (r *readsConfig) policy() route.Policy {
 	}
 }
 
-// readsOverride is what a database or a user has instead of what the section
+// ReadsOverride is what a database or a user has instead of what the section
 // reads says.
-type readsOverride struct {
+type ReadsOverride struct {
 	Consistency    *route.Level     `mapstructure:"consistency"`
 	Staleness      *time.Duration   `mapstructure:"staleness"`
-	StalenessBytes *size            `mapstructure:"staleness_bytes"`
-	Wait           *readWait        `mapstructure:"wait"`
-	LevelWait      levelWait        `mapstructure:"level_wait"`
+	StalenessBytes *ByteSize        `mapstructure:"staleness_bytes"`
+	Wait           *ReadWait        `mapstructure:"wait"`
+	LevelWait      LevelWait        `mapstructure:"level_wait"`
 	Fallback       *route.Fallback  `mapstructure:"fallback"`
 	NoFollower     *route.Fallback  `mapstructure:"no_follower"`
 	Delivery       *route.Delivery  `mapstructure:"delivery"`
@@ -130,12 +130,12 @@ type readsOverride struct {
 }
 
 // over returns r with what o says in the place of what r says.
-func (o readsOverride) over(r readsConfig) readsConfig {
+func (o ReadsOverride) over(r Reads) Reads {
 	replace(&r.Consistency, o.Consistency)
 	replace(&r.Staleness, o.Staleness)
 	replace(&r.StalenessBytes, o.StalenessBytes)
 	if o.Wait != nil { // at every level
-		r.Wait, r.LevelWait = *o.Wait, levelWait{}
+		r.Wait, r.LevelWait = *o.Wait, LevelWait{}
 	}
 	r.LevelWait = o.LevelWait.over(r.LevelWait)
 	replace(&r.Fallback, o.Fallback)
@@ -147,9 +147,9 @@ func (o readsOverride) over(r readsConfig) readsConfig {
 	return r
 }
 
-// readsOf is what holds for a user in a database, as with poolOf.
-func (c *config) readsOf(database, user string) readsConfig {
-	d, _ := c.findDatabase(database)
+// readsOf is what holds for a user in a database, as with PoolFor.
+func (c *Config) readsOf(database, user string) Reads {
+	d, _ := c.FindDatabase(database)
 	r := d.Reads.over(c.Reads)
 	for _, u := range c.Users {
 		if u.Name == user {
@@ -160,12 +160,12 @@ func (c *config) readsOf(database, user string) readsConfig {
 }
 
 // unbounded reports whether the level is bounded, and there is no bound.
-func (r readsConfig) unbounded() bool {
+func (r Reads) unbounded() bool {
 	return r.Consistency == route.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
 }
 
-// weightOf is the weight of the node at an address.
-func (c *config) weightOf(address string) uint {
+// NodeWeight is the weight of the node at an address.
+func (c *Config) NodeWeight(address string) uint {
 	node := servers.Node(address)
 	for _, w := range c.Reads.Weights {
 		if w.Node == node {
@@ -175,9 +175,9 @@ func (c *config) weightOf(address string) uint {
 	return 1
 }
 
-func (c *config) checkReads(found *problems) {
+func (c *Config) checkReads(found *Problems) {
 	r := &c.Reads
-	all := readsOverride{Consistency: &r.Consistency, Staleness: &r.Staleness, Wait: &r.Wait, LevelWait: r.LevelWait}
+	all := ReadsOverride{Consistency: &r.Consistency, Staleness: &r.Staleness, Wait: &r.Wait, LevelWait: r.LevelWait}
 	all.check("reads", *r, found)
 	for i, d := range c.Databases {
 		d.Reads.check(fmt.Sprintf("databases[%d].reads", i), *r, found)
@@ -204,7 +204,7 @@ func (c *config) checkReads(found *problems) {
 		if len(c.Nodes) > 0 && !c.mayName(w.Node) {
 			found.add(key+".node", "%q is not one of nodes", w.Node)
 		}
-		if slices.ContainsFunc(r.Weights[:i], func(o weightConfig) bool { return o.Node == w.Node }) {
+		if slices.ContainsFunc(r.Weights[:i], func(o NodeWeight) bool { return o.Node == w.Node }) {
 			found.add(key+".node", "%s is there twice", w.Node)
 		}
 		if w.Weight < 0 || w.Weight > 1000 {
@@ -214,7 +214,7 @@ func (c *config) checkReads(found *problems) {
 }
 
 // check finds what makes no sense of the values that stand in one section, over r.
-func (o readsOverride) check(at string, r readsConfig, found *problems) {
+func (o ReadsOverride) check(at string, r Reads, found *Problems) {
 	notNegative(found, at+".staleness", o.Staleness)
 	if o.Wait != nil {
 		notNegative(found, at+".wait", new(o.Wait.budget()))

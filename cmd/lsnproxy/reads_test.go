@@ -19,9 +19,9 @@ func TestShortWait(t *testing.T) {
 		{"users: [{name: other, reads: {wait: 1s}}]", true},
 		{"reads: {wait: 1s}\nusers: [{name: u, reads: {wait: auto}}]", true},
 	} {
-		c := mustLoad(t, source{nodes: []string{"a:1"}, file: write(t, x.yaml)})
+		c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: WriteFile(t, x.yaml)})
 		reads := c.readsOf("d", "u")
-		if p := reads.policy(); p.ShortWait != x.short || p.Wait != 50*time.Millisecond {
+		if p := reads.Policy(); p.ShortWait != x.short || p.Wait != 50*time.Millisecond {
 			t.Errorf("%q: short %v, wait %v", x.yaml, p.ShortWait, p.Wait)
 		}
 	}

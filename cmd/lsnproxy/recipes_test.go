@@ -23,7 +23,7 @@ func TestRecipes(t *testing.T) {
 	}
 	dir := provisions(t, string(text))
 	for _, r := range recipes {
-		file := write(t, strings.ReplaceAll(r[1], "/etc/lsnproxy", dir))
+		file := WriteFile(t, strings.ReplaceAll(r[1], "/etc/lsnproxy", dir))
 		out, err := exec.Command("lsnproxy", "check", "--offline", "--config", file).CombinedOutput()
 		if err != nil || !strings.HasPrefix(string(out), "ok: ") {
 			t.Errorf("%s%s", r[1], out)

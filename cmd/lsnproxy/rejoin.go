@@ -34,7 +34,7 @@ the login at the source needs, and what to do when something goes wrong.`,
 			if r.Keep == 0 {
 				r.Keep = -1 // none
 			}
-			r.Log = newLog(defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
+			r.Log = NewLogger(Defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
 			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
 			defer stop()
 			if noStart {

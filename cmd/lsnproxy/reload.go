@@ -22,39 +22,39 @@ import (
 // setup is a configuration that is in force, with what was made of it. It never changes: reload
 // puts another in its place.
 type setup struct {
-	config
+	Config
 	tls   *backend.TLS  // with the servers; nil: none
 	certs *certs.Keeper // shown to clients; nil: none
-	files authFiles
+	files AuthFiles
 }
 
 // present is the setup of the moment.
-func (p *proxy) present() *setup { return p.setup.Load() }
+func (p *Proxy) present() *setup { return p.setup.Load() }
 
 // origin is where the configuration came from.
 type origin struct {
 	mu     sync.Mutex // held to change the configuration, and to close
 	closed bool
-	from   *source // with the file as it was read last; nil: nobody has said
+	from   *Source // with the file as it was read last; nil: nobody has said
 	given  int     // how many of from.set were there at the start; the others are from SET
 	level  *slog.LevelVar
 }
 
 // cameFrom says where the configuration can be read again, and what level the log heeds.
-func (p *proxy) cameFrom(s source, level *slog.LevelVar) {
+func (p *Proxy) cameFrom(s Source, level *slog.LevelVar) {
 	p.origin.mu.Lock()
 	defer p.origin.mu.Unlock()
-	p.origin.from, p.origin.given, p.origin.level = &s, len(s.set), level
+	p.origin.from, p.origin.given, p.origin.level = &s, len(s.Overrides), level
 }
 
-// reload reads the configuration again and goes on with it. It returns what has changed. If the new
+// Reload reads the configuration again and goes on with it. It returns what has changed. If the new
 // one is not right nothing changes, and the error says why. The log tells both.
-func (p *proxy) reload() ([]admin.Change, error) {
+func (p *Proxy) Reload() ([]admin.Change, error) {
 	notify(p.log, daemon.SdNotifyReloading)
 	defer notify(p.log, daemon.SdNotifyReady)
-	changes, err := p.reconfigure(func(s source) (source, error) {
-		s.text, s.set = nil, s.set[:p.origin.given]
-		return s.read()
+	changes, err := p.reconfigure(func(s Source) (Source, error) {
+		s.Text, s.Overrides = nil, s.Overrides[:p.origin.given]
+		return s.ReadFile()
 	})
 	if err != nil {
 		p.log.Error("the configuration stays as it is", "error", err)
@@ -64,7 +64,7 @@ func (p *proxy) reload() ([]admin.Change, error) {
 		p.log.Info("configuration read again: nothing has changed")
 	}
 	for _, when := range []string{admin.AtOnce, admin.NewConnections, admin.Restart} {
-		if keys := changedKeys(changes, when); len(keys) > 0 {
+		if keys := ChangedKeys(changes, when); len(keys) > 0 {
 			level := slog.LevelInfo
 			if when == admin.Restart {
 				level = slog.LevelWarn
@@ -76,28 +76,28 @@ func (p *proxy) reload() ([]admin.Change, error) {
 }
 
 // set gives one key another value until the next reload.
-func (p *proxy) set(key, value string) error {
+func (p *Proxy) set(key, value string) error {
 	key = strings.ToLower(key)
-	if ours := oursFor(key); ours.to != "" { // PgBouncer's name for it, and its unit
-		converted, err := ours.convert(value)
+	if ours := PgBouncerMapping(key); ours.Key != "" { // PgBouncer's name for it, and its unit
+		converted, err := ours.Convert(value)
 		if err != nil {
 			return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: key + ": " + err.Error()}
 		}
-		key, value = ours.to, fmt.Sprint(converted)
+		key, value = ours.Key, fmt.Sprint(converted)
 	}
-	switch when, known := counts[key]; {
+	switch when, known := WhenApplied[key]; {
 	case known && when == admin.Restart:
 		return &admin.Refusal{SQLSTATE: sqlstate.CantChangeParameter, Message: fmt.Sprintf("%s can only be changed by a restart", key)}
 	case !known:
-		return &admin.Refusal{SQLSTATE: sqlstate.UndefinedObject, Message: fmt.Sprintf("there is no key %q%s", key, suggestion(key)), Hint: "SHOW CONFIG lists the keys."}
+		return &admin.Refusal{SQLSTATE: sqlstate.UndefinedObject, Message: fmt.Sprintf("there is no key %q%s", key, SuggestKey(key)), Hint: "SHOW CONFIG lists the keys."}
 	}
-	_, err := p.reconfigure(func(s source) (source, error) {
-		s.set = append(slices.Clone(s.set), key+"="+value)
+	_, err := p.reconfigure(func(s Source) (Source, error) {
+		s.Overrides = append(slices.Clone(s.Overrides), key+"="+value)
 		return s, nil
 	})
-	var wrong *problems
+	var wrong *Problems
 	if errors.As(err, &wrong) {
-		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: wrong.all[0].Error()}
+		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: wrong.List[0].Error()}
 	}
 	if err == nil {
 		p.log.Info("configuration changed until it is read again", "key", key)
@@ -106,7 +106,7 @@ func (p *proxy) set(key, value string) error {
 }
 
 // reconfigure has the proxy go on with what is loaded from a changed source.
-func (p *proxy) reconfigure(change func(source) (source, error)) ([]admin.Change, error) {
+func (p *Proxy) reconfigure(change func(Source) (Source, error)) ([]admin.Change, error) {
 	p.origin.mu.Lock()
 	defer p.origin.mu.Unlock()
 	switch {
@@ -119,34 +119,34 @@ func (p *proxy) reconfigure(change func(source) (source, error)) ([]admin.Change
 	if err != nil {
 		return nil, err
 	}
-	c, err := load(s)
+	c, err := Load(s)
 	if err != nil {
 		return nil, err
 	}
 	was := p.present()
-	changes := c.retain(&was.config)
-	var found problems
-	if c.check(&found); len(found.all) > 0 {
+	changes := c.KeepRestartKeys(&was.Config)
+	var found Problems
+	if c.Validate(&found); len(found.List) > 0 {
 		return nil, fmt.Errorf("together with what can only change by a restart, this is wrong: %w", &found)
 	}
 	if err := p.take(&c); err != nil {
 		return nil, err
 	}
-	c.warn(p.log)
+	c.LogWarnings(p.log)
 	p.origin.from = &s
-	return addFileChanges(changes, was.files, p.present().files), nil
+	return AddFileChanges(changes, was.files, p.present().files), nil
 }
 
 // take has everything go on as c says. What can fail comes first, so that an error changes nothing.
-func (p *proxy) take(c *config) error {
+func (p *Proxy) take(c *Config) error {
 	was := p.present()
-	files, err := c.readAuthFiles()
+	files, err := c.ReadAuthFiles()
 	if err != nil {
 		return err
 	}
-	next := &setup{config: *c, tls: c.Servers.options(), certs: was.certs, files: files}
+	next := &setup{Config: *c, tls: c.Servers.TLSOptions(), certs: was.certs, files: files}
 	if !reflect.DeepEqual(was.TLS, c.TLS) {
-		if next.certs, err = c.openCertificates(p.log); err != nil {
+		if next.certs, err = c.OpenCertificates(p.log); err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
 	} else if was.certs != nil {
@@ -164,7 +164,7 @@ func (p *proxy) take(c *config) error {
 	p.setup.Store(next)
 	p.applyMonitorLogin()
 	if p.failover != nil {
-		p.failover.SetNodes(servers, c.Failover.agents())
+		p.failover.SetNodes(servers, c.Failover.PatroniURLs())
 	}
 	p.pool.Configure(poolOptions(*c, p.log))
 	p.server.Configure(p.sessionOptions())
@@ -179,14 +179,14 @@ func (p *proxy) take(c *config) error {
 }
 
 // applyMonitorLogin passes the current setup to the parts that log in as the proxy itself.
-func (p *proxy) applyMonitorLogin() {
+func (p *Proxy) applyMonitorLogin() {
 	p.watch.SetOptions(p.watchOptions())
 	if now := p.present(); p.failover != nil {
-		p.failover.SetLogin(now.failoverLogin(now.tls))
+		p.failover.SetLogin(now.FailoverLogin(now.tls))
 	}
 }
 
-func changedKeys(changes []admin.Change, when string) (keys []string) {
+func ChangedKeys(changes []admin.Change, when string) (keys []string) {
 	for _, c := range changes {
 		if c.When == when {
 			keys = append(keys, c.Key)
@@ -196,7 +196,7 @@ func changedKeys(changes []admin.Change, when string) (keys []string) {
 }
 
 func reloadCommand() *cobra.Command {
-	var r remote
+	var r Client
 	cmd := &cobra.Command{
 		Use:   "reload [--http HOST:PORT]",
 		Short: "Have a running proxy read its configuration again",
@@ -206,14 +206,14 @@ wrong with the file nothing changes.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var changes []admin.Change
-			if err := r.call(http.MethodPost, "/reload", &changes); err != nil {
+			if err := r.Call(http.MethodPost, "/reload", &changes); err != nil {
 				return err
 			}
 			var b strings.Builder
 			for _, line := range []struct{ when, text string }{
 				{admin.AtOnce, "changed: "}, {admin.NewConnections, "changed for new connections: "}, {admin.Restart, "changed in the file, needs a restart: "},
 			} {
-				if keys := changedKeys(changes, line.when); len(keys) > 0 {
+				if keys := ChangedKeys(changes, line.when); len(keys) > 0 {
 					b.WriteString(line.text + strings.Join(keys, ", ") + "\n")
 				}
 			}

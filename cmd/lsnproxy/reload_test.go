@@ -30,11 +30,11 @@ import (
 func TestCounts(t *testing.T) {
 	for key, kind := range keys {
 		section := kind.Kind() == reflect.Struct || kind.Kind() == reflect.Slice && kind.Elem().Kind() == reflect.Struct
-		if _, known := counts[key]; known == section {
+		if _, known := WhenApplied[key]; known == section {
 			t.Errorf("%s: say in counts whether it can change while the proxy runs", key)
 		}
 	}
-	for key := range counts {
+	for key := range WhenApplied {
 		if _, known := keys[key]; !known {
 			t.Errorf("%s is no key", key)
 		}
@@ -54,18 +54,18 @@ func TestCountsInManual(t *testing.T) {
 		row, _, _ = strings.Cut(row, " |\n")
 		lists[when] = strings.NewReplacer("`", "", ",", "").Replace(row)
 	}
-	if differ := cmp.Diff(counts, whenOf(lists)); differ != "" {
+	if differ := cmp.Diff(WhenApplied, whenOf(lists)); differ != "" {
 		t.Errorf("- in changes.go, + in the manual\n%s", differ)
 	}
 }
 
 // TestSecretsStaySo: whatever is called a password, a key or a token is not shown.
 func TestSecretsStaySo(t *testing.T) {
-	c := defaults()
+	c := Defaults()
 	c.HTTPToken, c.Cluster.Key, c.Monitor.Password, c.Failover.Password = "hidden", "hidden", "hidden", "hidden"
-	c.Users = []userConfig{{Name: "app", Password: "hidden"}}
+	c.Users = []User{{Name: "app", Password: "hidden"}}
 	found := 0
-	for _, s := range c.settings("") {
+	for _, s := range c.Settings("") {
 		if strings.Contains(s.Value, "hidden") {
 			t.Errorf("%s is shown", s.Key)
 		}
@@ -79,7 +79,7 @@ func TestSecretsStaySo(t *testing.T) {
 }
 
 // reloadable starts a proxy from a file without any server, which returned function writes anew.
-func reloadable(t *testing.T, text string) (p *proxy, write func(string)) {
+func reloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
 	write = func(text string) {
@@ -87,13 +87,13 @@ func reloadable(t *testing.T, text string) (p *proxy, write func(string)) {
 		pgtest.Must(t, os.WriteFile(file, []byte("nodes: [127.0.0.1:1]\n"+text), 0o600))
 	}
 	write(text)
-	s, err := source{file: file, set: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "reads.silence=3s"}}.read()
+	s, err := Source{File: file, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "reads.silence=3s"}}.ReadFile()
 	pgtest.Must(t, err)
 	c := mustLoad(t, s)
 	level := new(slog.LevelVar)
-	p, err = startProxy(c, newLog(c.Log, level, io.Discard))
+	p, err = startProxy(c, NewLogger(c.Log, level, io.Discard))
 	pgtest.Must(t, err)
-	t.Cleanup(func() { p.close(0) })
+	t.Cleanup(func() { p.Close(0) })
 	p.cameFrom(s, level)
 	return p, write
 }
@@ -122,7 +122,7 @@ func TestReload(t *testing.T) {
 	}
 	inForce := func(key, value string) {
 		t.Helper()
-		for _, s := range p.present().settings("") {
+		for _, s := range p.present().Settings("") {
 			if s.Key == key && s.Value != value {
 				t.Errorf("%s is %q, not %q", key, s.Value, value)
 			}
@@ -175,7 +175,7 @@ func TestReload(t *testing.T) {
 func TestReloadCertificates(t *testing.T) {
 	a, err := pgcluster.NewAuthority("reload")
 	pgtest.Must(t, err)
-	shown := func(p *proxy) (name string) {
+	shown := func(p *Proxy) (name string) {
 		t.Helper()
 		c, err := pgconn.ParseConfig("postgres://postgres@" + p.clients.Addr().String() + "/postgres?sslmode=require")
 		pgtest.Must(t, err)
@@ -191,7 +191,7 @@ func TestReloadCertificates(t *testing.T) {
 	p, write := reloadable(t, "")
 	reload := func(ok bool, name string) {
 		t.Helper()
-		if _, err := p.reload(); (err == nil) != ok {
+		if _, err := p.Reload(); (err == nil) != ok {
 			t.Errorf("before %q is shown: %v", name, err)
 		}
 		if got := shown(p); got != name {
@@ -238,7 +238,7 @@ func reloads(t *testing.T, busy, idle, times int) {
 	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	wantReady(t, web, 200, "usable followers: 1 of 1")
+	WaitReady(t, web, 200, "usable followers: 1 of 1")
 	var waiting []*pgconn.PgConn
 	for range idle {
 		c, err := pgconn.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")

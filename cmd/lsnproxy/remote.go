@@ -20,26 +20,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// remote is a running proxy, which a command talks to over HTTP.
-type remote struct {
-	address     string        // with https:// in front if it speaks TLS
-	patience    time.Duration // 0: a minute
-	defaultHost string        // host of the default address; empty means loopback
-	credentials
+// Client is a running proxy, which a command talks to over HTTP.
+type Client struct {
+	Address     string        // with https:// in front if it speaks TLS
+	Timeout     time.Duration // 0: a minute
+	DefaultHost string        // host of the default address; empty means loopback
+	Credentials
 }
 
 // addClientFlags adds the flags that say which. The environment's defaults are read when the
 // command runs.
-func addClientFlags(cmd *cobra.Command, r *remote) {
-	r.defaultHost = defaultHost
-	cmd.Flags().StringVar(&r.address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+defaultsFor(defaultHost).HTTP+")")
-	addCredentialFlags(cmd, &r.credentials)
+func addClientFlags(cmd *cobra.Command, r *Client) {
+	r.DefaultHost = defaultHost
+	cmd.Flags().StringVar(&r.Address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+DefaultsFor(defaultHost).HTTP+")")
+	addCredentialFlags(cmd, &r.Credentials)
 }
 
-// call asks the proxy for something, and decodes its answer into result unless
+// Call asks the proxy for something, and decodes its answer into result unless
 // that is nil. A proxy that cannot do it but knows who can redirects.
-func (r *remote) call(method, path string, result any) error {
-	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.patience, time.Minute))
+func (r *Client) Call(method, path string, result any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
 	defer cancel()
 	answer, err := r.ask(ctx, method, path)
 	if err != nil {
@@ -53,9 +53,9 @@ func (r *remote) call(method, path string, result any) error {
 }
 
 // ask is call with the answer as it comes, until ctx ends. The caller closes it.
-func (r *remote) ask(ctx context.Context, method, path string) (io.ReadCloser, error) {
-	defaultAddress := defaultsFor(r.defaultHost).HTTP
-	base := baseURL(cmp.Or(r.address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
+func (r *Client) ask(ctx context.Context, method, path string) (io.ReadCloser, error) {
+	defaultAddress := DefaultsFor(r.DefaultHost).HTTP
+	base := baseURL(cmp.Or(r.Address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
 	request, err := http.NewRequestWithContext(ctx, method, base+path, nil)
 	if err != nil {
 		return nil, err
@@ -83,7 +83,7 @@ func baseURL(address string) string {
 		return strings.TrimRight(address, "/")
 	}
 	if _, _, err := net.SplitHostPort(address); err != nil {
-		_, port, _ := net.SplitHostPort(defaults().HTTP)
+		_, port, _ := net.SplitHostPort(Defaults().HTTP)
 		address = net.JoinHostPort(strings.Trim(address, "[]"), port)
 	}
 	return admin.BaseURL(address)

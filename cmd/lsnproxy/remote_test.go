@@ -14,7 +14,7 @@ import (
 // from another host. What it is asked for is elsewhere's to do, if that is given.
 func listenGuarded(t *testing.T, address, cert, key string, elsewhere *string) string {
 	t.Helper()
-	c := config{HTTPTLS: cert != "", TLS: tlsConfig{CertFile: cert, KeyFile: key}}
+	c := Config{HTTPTLS: cert != "", TLS: TLS{CertFile: cert, KeyFile: key}}
 	log := slog.New(slog.DiscardHandler)
 	source := admin.Source{Switchover: func(context.Context, string) error {
 		if elsewhere != nil {
@@ -23,7 +23,7 @@ func listenGuarded(t *testing.T, address, cert, key string, elsewhere *string) s
 		return nil
 	}}
 	guarded := admin.Guard(admin.Handler(source, "", log), "secret")
-	port, err := admin.ListenTLS(address, c.httpTLS(), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	port, err := admin.ListenTLS(address, c.HTTPTLSConfig(), http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.RemoteAddr = "192.0.2.7:4000"
 		guarded.ServeHTTP(w, r)
 	}), log)

@@ -12,21 +12,21 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// credentials are what a command needs to be heeded by a proxy on another host.
-type credentials struct {
-	token     string // "": that of the environment or of the file
-	tokenFile string
-	caFile    string
+// Credentials are what a command needs to be heeded by a proxy on another host.
+type Credentials struct {
+	Token     string // "": that of the environment or of the file
+	TokenFile string
+	CAFile    string
 }
 
-func addCredentialFlags(cmd *cobra.Command, c *credentials) {
-	cmd.Flags().StringVar(&c.tokenFile, "http-token-file", "", "take the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
-	cmd.Flags().StringVar(&c.caFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
+func addCredentialFlags(cmd *cobra.Command, c *Credentials) {
+	cmd.Flags().StringVar(&c.TokenFile, "http-token-file", "", "take the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
+	cmd.Flags().StringVar(&c.CAFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
 }
 
 // client is one that brings the token along, also to the coordinator to which a proxy may
 // redirect. http.Client by itself would leave it out there: that is another host.
-func (c *credentials) client(request *http.Request) (*http.Client, error) {
+func (c *Credentials) client(request *http.Request) (*http.Client, error) {
 	token, err := c.bearer()
 	if err != nil {
 		return nil, err
@@ -52,22 +52,22 @@ func (c *credentials) client(request *http.Request) (*http.Client, error) {
 	}}, nil
 }
 
-func (c *credentials) bearer() (string, error) {
-	if c.tokenFile == "" {
-		return cmp.Or(c.token, os.Getenv("LSNPROXY_HTTP_TOKEN")), nil
+func (c *Credentials) bearer() (string, error) {
+	if c.TokenFile == "" {
+		return cmp.Or(c.Token, os.Getenv("LSNPROXY_HTTP_TOKEN")), nil
 	}
-	text, err := os.ReadFile(c.tokenFile)
+	text, err := os.ReadFile(c.TokenFile)
 	return strings.TrimSpace(string(text)), err
 }
 
 // trusted says who may vouch for a proxy.
-func (c *credentials) trusted() (*tls.Config, error) {
-	config := &tls.Config{MinVersion: tls.VersionTLS12}
-	file := cmp.Or(c.caFile, os.Getenv("LSNPROXY_HTTP_CA_FILE"))
+func (c *Credentials) trusted() (*tls.Config, error) {
+	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
+	file := cmp.Or(c.CAFile, os.Getenv("LSNPROXY_HTTP_CA_FILE"))
 	if file == "" {
-		return config, nil
+		return tlsConfig, nil
 	}
 	var err error
-	config.RootCAs, err = certificates(file)
-	return config, err
+	tlsConfig.RootCAs, err = LoadCertPool(file)
+	return tlsConfig, err
 }

@@ -15,42 +15,42 @@ import (
 
 // addSettingFlags adds the flags that every configuration has. Those for one key are short
 // for --set, and like it go by their order.
-func addSettingFlags(cmd *cobra.Command, s *source) {
+func addSettingFlags(cmd *cobra.Command, s *Source) {
 	set := func(flag, prefix, usage string) {
 		cmd.Flags().Func(flag, usage, func(value string) error {
-			s.set = append(s.set, prefix+value)
+			s.Overrides = append(s.Overrides, prefix+value)
 			return nil
 		})
 	}
-	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+defaultsFor(defaultHost).Listen+")")
-	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+defaultsFor(defaultHost).HTTP+")")
+	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+DefaultsFor(defaultHost).Listen+")")
+	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+DefaultsFor(defaultHost).HTTP+")")
 	set("set", "", "set one key of the configuration with `KEY=VALUE`, such as pool.size=40; repeat it for more")
 }
 
 // addSourceFlags adds those that say where servers are to be found.
-func addSourceFlags(cmd *cobra.Command, s *source) {
+func addSourceFlags(cmd *cobra.Command, s *Source) {
 	f := cmd.Flags()
-	f.StringVarP(&s.file, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
-	f.StringArrayVar(&s.nodes, "node", nil, "use the server at `HOST:PORT`; repeat it for each, in any order")
+	f.StringVarP(&s.File, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
+	f.StringArrayVar(&s.Nodes, "node", nil, "use the server at `HOST:PORT`; repeat it for each, in any order")
 	addSettingFlags(cmd, s)
 }
 
 // fileArgument takes the configuration's file without its flag, as the argument.
-func fileArgument(s *source) cobra.PositionalArgs {
+func fileArgument(s *Source) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		switch {
 		case len(args) == 0:
 			return nil
-		case len(args) > 1 || s.file != "":
+		case len(args) > 1 || s.File != "":
 			return fmt.Errorf("unexpected %q: name one file", args[len(args)-1])
 		}
-		s.file = args[0]
+		s.File = args[0]
 		return nil
 	}
 }
 
 func serveCommand() *cobra.Command {
-	s := source{defaultHost: defaultHost}
+	s := Source{DefaultHost: defaultHost}
 	o := RunOptions{Version: versionText()}
 	cmd := &cobra.Command{
 		Use:   "serve (FILE | --node HOST:PORT ...)",
@@ -65,11 +65,11 @@ SIGUSR2 has it start its program anew, which takes its place and its clients: se
 An interrupt or SIGTERM ends it: no new clients, transactions may finish within
 shutdown_grace. A second one ends it at once.`,
 		Args: fileArgument(&s),
-		RunE: func(*cobra.Command, []string) error { return serve(s, o) },
+		RunE: func(*cobra.Command, []string) error { return Run(s, o) },
 	}
 	addSourceFlags(cmd, &s)
-	cmd.Flags().StringVar(&o.TakeOver, takeOverFlag, "", "take the place of the proxy that runs at the same address, and its clients; it waits at `SOCKET` if that is given")
-	cmd.Flags().Lookup(takeOverFlag).NoOptDefVal = byAddress
+	cmd.Flags().StringVar(&o.TakeOver, TakeOverFlag, "", "take the place of the proxy that runs at the same address, and its clients; it waits at `SOCKET` if that is given")
+	cmd.Flags().Lookup(TakeOverFlag).NoOptDefVal = TakeOverAuto
 	return cmd
 }
 
@@ -82,32 +82,32 @@ type RunOptions struct {
 	TakeOver string
 }
 
-func serve(s source, o RunOptions) error {
-	if s.file == "" && len(s.nodes)+len(s.settings()) == 0 {
+func Run(s Source, o RunOptions) error {
+	if s.File == "" && len(s.Nodes)+len(s.AllOverrides()) == 0 {
 		return errors.New("name the servers: with --node HOST:PORT for each, or in a file with --config FILE")
 	}
-	clearPG()
+	ClearLibpqEnv()
 	signals, hangups := make(chan os.Signal, 2), make(chan os.Signal, 1)
 	signal.Notify(hangups, syscall.SIGHUP)
-	s, err := s.read()
+	s, err := s.ReadFile()
 	if err != nil {
 		return err
 	}
-	c, err := load(s)
+	c, err := Load(s)
 	if err != nil {
 		return err
 	}
 	level := new(slog.LevelVar)
 	level.Set(c.Log.Level)
-	log := newLog(c.Log, level, os.Stderr)
-	c.warn(log)
+	log := NewLogger(c.Log, level, os.Stderr)
+	c.LogWarnings(log)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	t := takeOver{socket: o.TakeOver}
 	before, err := t.inherit(c, log)
 	if err != nil {
 		return err
 	}
-	p, err := startAfter(before, c, proxyOptions{Version: o.Version, DefaultHost: s.defaultHost, Log: log})
+	p, err := startAfter(before, c, ProxyOptions{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
 	if err != nil {
 		return err
 	}
@@ -122,14 +122,14 @@ func serve(s source, o RunOptions) error {
 	} else {
 		log.Info("stopping: another process serves all clients")
 	}
-	p.close(c.ShutdownGrace)
+	p.Close(c.ShutdownGrace)
 	log.Info("stopped")
 	return nil
 }
 
 // run returns the signal that is to end the proxy; nil: left was closed. Until then it reads its configuration again for
 // each hangup.
-func (p *proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.Signal {
+func (p *Proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.Signal {
 	for {
 		select {
 		case got := <-signals:
@@ -137,13 +137,13 @@ func (p *proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.
 		case <-left:
 			return nil
 		case <-hangups:
-			_, _ = p.reload() // which tells the log
+			_, _ = p.Reload() // which tells the log
 		}
 	}
 }
 
 // announce logs what has been started.
-func (p *proxy) announce(c config) {
+func (p *Proxy) announce(c Config) {
 	var files syscall.Rlimit // raised to the hard limit by package os
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	http := "none"
@@ -155,7 +155,7 @@ func (p *proxy) announce(c config) {
 }
 
 func checkCommand() *cobra.Command {
-	s := source{defaultHost: defaultHost}
+	s := Source{DefaultHost: defaultHost}
 	user, offline := "", false
 	cmd := &cobra.Command{
 		Use:   "check FILE [--user NAME]",
@@ -167,29 +167,29 @@ not. That takes at most monitor.timeout and does not change the exit status. If 
 can be reached, it says nothing about the stream.`,
 		Args: fileArgument(&s),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			c, err := load(s)
+			c, err := Load(s)
 			if err != nil {
 				return err
 			}
-			for _, w := range c.warnings() {
+			for _, w := range c.Warnings() {
 				fmt.Fprintln(cmd.ErrOrStderr(), "warning:", w)
 			}
-			found := problems{where: cmp.Or(s.file, "configuration")}
-			if c.checkReach(&found); len(found.all) > 0 {
+			found := Problems{Origin: cmp.Or(s.File, "configuration")}
+			if c.CheckReachability(&found); len(found.List) > 0 {
 				return &found
 			}
-			if _, err = fmt.Fprintln(cmd.OutOrStdout(), c.summary()); err != nil {
+			if _, err = fmt.Fprintln(cmd.OutOrStdout(), c.Summary()); err != nil {
 				return err
 			}
-			for _, r := range c.recommendations() {
+			for _, r := range c.Recommendations() {
 				fmt.Fprintln(cmd.ErrOrStderr(), "note:", r)
 			}
-			clearPG()
+			ClearLibpqEnv()
 			if user != "" {
 				return CheckLogin(cmd.OutOrStdout(), &c, user)
 			}
 			if !offline {
-				checkStream(cmd.OutOrStdout(), &c)
+				CheckStream(cmd.OutOrStdout(), &c)
 			}
 			return nil
 		},
@@ -201,8 +201,8 @@ can be reached, it says nothing about the stream.`,
 	return cmd
 }
 
-// summary says in one line what a configuration is.
-func (c *config) summary() string {
+// Summary says in one line what a configuration is.
+func (c *Config) Summary() string {
 	http := c.HTTP
 	if http == "" {
 		http = "none"

@@ -14,7 +14,7 @@ import (
 )
 
 func showCommand() *cobra.Command {
-	var r remote
+	var r Client
 	asJSON := false
 	cmd := &cobra.Command{
 		Use:   "show [NAME]",
@@ -28,14 +28,14 @@ failovers and more. Without a name it lists them. The console need not be switch
 				name = strings.ToLower(args[0])
 			}
 			var rows json.RawMessage
-			if err := r.call(http.MethodGet, "/show/"+url.PathEscape(name), &rows); err != nil {
+			if err := r.Call(http.MethodGet, "/show/"+url.PathEscape(name), &rows); err != nil {
 				return err
 			}
 			if asJSON {
 				_, err := cmd.OutOrStdout().Write(append(rows, '\n'))
 				return err
 			}
-			return printRows(cmd.OutOrStdout(), rows)
+			return PrintRows(cmd.OutOrStdout(), rows)
 		},
 	}
 	addClientFlags(cmd, &r)
@@ -43,9 +43,9 @@ failovers and more. Without a name it lists them. The console need not be switch
 	return cmd
 }
 
-// printRows prints a list of objects as a table, with the columns in the order in which they
+// PrintRows prints a list of objects as a table, with the columns in the order in which they
 // come.
-func printRows(to io.Writer, rows []byte) error {
+func PrintRows(to io.Writer, rows []byte) error {
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	d := json.NewDecoder(bytes.NewReader(rows))
 	if _, err := d.Token(); err != nil { // [

@@ -29,7 +29,7 @@ func TestShutdownWaits(t *testing.T) {
 			p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Leader().Addr(),
 				"--set", "console.users=postgres", "--set", "console.database=pgbouncer")
 			clients := p.find(`msg=serving .*clients=(\S+)`)[1]
-			console := dialConsole(t, clients, "postgres")
+			console := DialConsole(t, clients, "postgres")
 			url := "postgres://postgres@" + clients + "/postgres?sslmode=disable"
 			idle, err := pgconn.Connect(t.Context(), url)
 			pgtest.Must(t, err)

@@ -11,7 +11,7 @@ import (
 )
 
 // stopElection gives the lease back and takes leave of the other proxies.
-func (p *proxy) stopElection() {
+func (p *Proxy) stopElection() {
 	if p.election == nil {
 		return
 	}
@@ -22,9 +22,9 @@ func (p *proxy) stopElection() {
 	p.election.Stop(ctx)
 }
 
-// status is what `lsnproxy status` shows. HTTP is open before the election has
+// Status is what `lsnproxy status` shows. HTTP is open before the election has
 // begun, and p.started says when it has.
-func (p *proxy) status() admin.Status {
+func (p *Proxy) Status() admin.Status {
 	s := admin.Status{Version: p.version, Reads: p.readsStatus()}
 	if why := p.writes(); why != nil {
 		s.ReadOnly = why.Error()
@@ -83,7 +83,7 @@ func cluster(s *election.State, now time.Time) *admin.Cluster {
 }
 
 // vote gives a member a vote or takes it away.
-func (p *proxy) vote(ctx context.Context, id string, add bool) error {
+func (p *Proxy) vote(ctx context.Context, id string, add bool) error {
 	if p.stage.Load() == starting || p.election == nil {
 		return errors.New("this proxy is alone: it has no cluster section")
 	}
@@ -99,7 +99,7 @@ func (p *proxy) vote(ctx context.Context, id string, add bool) error {
 }
 
 // elsewhere says who coordinates, for commands that only that proxy can do.
-func (p *proxy) elsewhere() error {
+func (p *Proxy) elsewhere() error {
 	s := p.election.State()
 	e := &admin.Elsewhere{Coordinator: s.Coordinator}
 	for _, m := range s.Members {

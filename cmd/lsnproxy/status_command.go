@@ -12,7 +12,7 @@ import (
 )
 
 func statusCommand() *cobra.Command {
-	var r remote
+	var r Client
 	asJSON := false
 	cmd := &cobra.Command{
 		Use:   "status [--http HOST:PORT]",
@@ -25,14 +25,14 @@ moment, and 1 if there is no answer from it.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var s admin.Status
-			if err := r.call(http.MethodGet, "/status", &s); err != nil {
+			if err := r.Call(http.MethodGet, "/status", &s); err != nil {
 				return err
 			}
-			if err := r.printStatus(cmd.OutOrStdout(), &s, asJSON); err != nil {
+			if err := r.PrintStatus(cmd.OutOrStdout(), &s, asJSON); err != nil {
 				return err
 			}
 			if s.ReadOnly != "" {
-				return exitStatus(2)
+				return ExitStatus(2)
 			}
 			return nil
 		},
@@ -42,7 +42,7 @@ moment, and 1 if there is no answer from it.`,
 	return cmd
 }
 
-func (r *remote) printStatus(to io.Writer, s *admin.Status, asJSON bool) error {
+func (r *Client) PrintStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 	if asJSON {
 		e := json.NewEncoder(to)
 		e.SetIndent("", "  ")
@@ -54,7 +54,7 @@ func (r *remote) printStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 
 // askCoordinator takes from the coordinator how far a change of the leader has come,
 // unless it was that one that was asked.
-func (r *remote) askCoordinator(s *admin.Status) {
+func (r *Client) askCoordinator(s *admin.Status) {
 	if s.Failover == nil || s.Cluster == nil || s.Failover.Coordinates {
 		return
 	}
@@ -63,8 +63,8 @@ func (r *remote) askCoordinator(s *admin.Status) {
 			continue
 		}
 		var there admin.Status
-		coordinator := remote{address: m.HTTP, patience: time.Second, defaultHost: r.defaultHost, credentials: r.credentials}
-		if coordinator.call(http.MethodGet, "/status", &there) == nil && there.Failover != nil && there.Failover.Coordinates {
+		coordinator := Client{Address: m.HTTP, Timeout: time.Second, DefaultHost: r.DefaultHost, Credentials: r.Credentials}
+		if coordinator.Call(http.MethodGet, "/status", &there) == nil && there.Failover != nil && there.Failover.Coordinates {
 			f := there.Failover
 			s.Failover.Coordinates, s.Failover.Phase, s.Failover.Blocked, s.Failover.Why, s.Failover.Remedy = true, f.Phase, f.Blocked, f.Why, f.Remedy
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// printStatus prints a status for people.
+// PrintStatus prints a status for people.
 func printStatus(to io.Writer, s *admin.Status) error {
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	if c := s.Cluster; c != nil {

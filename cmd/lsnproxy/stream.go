@@ -16,7 +16,7 @@ import (
 )
 
 // streamFigures are the WAL stream's metrics.
-func (p *proxy) streamFigures() admin.Stream {
+func (p *Proxy) streamFigures() admin.Stream {
 	stat := p.server.StreamStat()
 	s := admin.Stream{
 		Bytes: stat.Bytes, LagBytes: stat.LagBytes, Restarts: stat.Restarts,
@@ -34,7 +34,7 @@ func (p *proxy) streamFigures() admin.Stream {
 }
 
 // readsStatus says how the proxy decides whether a follower is fresh enough.
-func (p *proxy) readsStatus() *admin.ReadsStatus {
+func (p *Proxy) readsStatus() *admin.ReadsStatus {
 	stat, v := p.server.StreamStat(), p.board.View()
 	s := &admin.ReadsStatus{
 		Consistency: p.present().Reads.Consistency.String(), Alone: topology.Now() < v.AloneUntil, OtherProxies: v.Proxies,
@@ -52,7 +52,7 @@ func readsText(s *admin.ReadsStatus) string {
 	if s.Stream.State == string(walstream.Streaming) {
 		text += "; a read waits only for commits on its own tables\n"
 	} else {
-		text += streamTrouble(s.Stream.Why, s.Stream.Remedy)
+		text += FormatStreamProblem(s.Stream.Why, s.Stream.Remedy)
 	}
 	switch {
 	case s.Alone:
@@ -63,8 +63,8 @@ func readsText(s *admin.ReadsStatus) string {
 	return text + "level auto: reads ask the leader for its position until this proxy is known to be alone\n"
 }
 
-// streamTrouble ends a line that says that the stream is not in use.
-func streamTrouble(why, remedy string) (text string) {
+// FormatStreamProblem ends a line that says that the stream is not in use.
+func FormatStreamProblem(why, remedy string) (text string) {
 	if why != "" {
 		text = ": " + why
 	}
@@ -74,17 +74,17 @@ func streamTrouble(why, remedy string) (text string) {
 	return text + "\n"
 }
 
-// checkStream asks the servers whether the proxy could stream their WAL, and prints the result. Followers are
+// CheckStream asks the servers whether the proxy could stream their WAL, and prints the result. Followers are
 // asked too, because a failover can make any of them the leader. It prints nothing if no server can be reached,
 // as when a configuration is checked before it is deployed.
-func checkStream(w io.Writer, c *config) {
+func CheckStream(w io.Writer, c *Config) {
 	if !c.Monitor.WALStream {
-		fmt.Fprint(w, "WAL stream: off", streamTrouble("monitor.wal_stream is false", ""))
+		fmt.Fprint(w, "WAL stream: off", FormatStreamProblem("monitor.wal_stream is false", ""))
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 	defer cancel()
-	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.options()}
+	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()}
 	resolver := meanings{log: slog.New(slog.DiscardHandler)}
 	addresses, _ := resolver.servers(ctx, c)
 	probes, errs := make([]walstream.Probe, len(addresses)), make([]error, len(addresses))
@@ -104,12 +104,12 @@ func checkStream(w io.Writer, c *config) {
 		return
 	}
 	if status := probes[leader].Status; status.State != walstream.Streaming {
-		fmt.Fprint(w, "WAL stream: unavailable", streamTrouble(status.Reason, status.Hint))
+		fmt.Fprint(w, "WAL stream: unavailable", FormatStreamProblem(status.Reason, status.Hint))
 	} else {
 		fmt.Fprintf(w, "WAL stream: available from %s; a read waits only for commits on its own tables\n", addresses[leader])
 		for i, probe := range probes {
 			if errs[i] == nil && probe.Status.State != walstream.Streaming {
-				fmt.Fprintf(w, "WAL stream: unavailable if %s becomes the leader%s", addresses[i], streamTrouble(probe.Status.Reason, probe.Status.Hint))
+				fmt.Fprintf(w, "WAL stream: unavailable if %s becomes the leader%s", addresses[i], FormatStreamProblem(probe.Status.Reason, probe.Status.Hint))
 			}
 		}
 	}

@@ -24,7 +24,7 @@ func TestSwitchover(t *testing.T) { playSwitchovers(t, 2) }
 func playSwitchovers(t *testing.T, times int) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	f := attendedFleet(t, cluster, nil, "leader_wait=30s")
-	host, port, err := net.SplitHostPort(f.members[0].clients)
+	host, port, err := net.SplitHostPort(f.Members[0].ClientAddr)
 	pgtest.Must(t, err)
 	pgbench := func(args ...string) *exec.Cmd {
 		cmd := exec.Command(cluster.Program("pgbench"), append([]string{"-h", host, "-p", port, "-U", "postgres"}, append(args, "postgres")...)...)
@@ -51,11 +51,11 @@ func playSwitchovers(t *testing.T, times int) {
 		default:
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		if f.ready(ctx, 2) == nil {
-			m := f.members[done%3] // whoever coordinates
-			command := exec.CommandContext(ctx, f.program, "switchover", "--http", m.http)
+		if f.CheckReady(ctx, 2) == nil {
+			m := f.Members[done%3] // whoever coordinates
+			command := exec.CommandContext(ctx, f.Program, "switchover", "--http", m.HTTPAddr)
 			if done%2 == 1 {
-				host, port, _ := net.SplitHostPort(m.clients)
+				host, port, _ := net.SplitHostPort(m.ClientAddr)
 				command = exec.CommandContext(ctx, cluster.Program("psql"), "-h", host, "-p", port, "-U", "postgres", "-c", "SWITCHOVER", "lsnproxy")
 			}
 			out, err := command.CombinedOutput()

@@ -25,34 +25,34 @@ import (
 
 // The kinds of messages. Those to the new process:
 const (
-	offerMade   = 'o' // an offer, with the listening sockets in its order
-	seatLeft    = 'l' // what package election has left
-	clientMoves = 'c' // a number and a session's state, with the client's socket
-	orderDone   = 'd' // the order
+	KindOffer         = 'o' // an offer, with the listening sockets in its order
+	KindElectionState = 'l' // what package election has left
+	KindClient        = 'c' // a number and a session's state, with the client's socket
+	KindCommandDone   = 'd' // the order
 )
 
 // And those to the old one:
 const (
-	offerAsked    = 'a' // a request
-	seatWanted    = 'w' // the servers are known
-	nowServing    = 's' // clients are accepted
-	clientTaken   = 't' // its number
-	clientRefused = 'r' // its number, and why
-	cancelRequest = 'k' // as a client has sent it
-	orderGiven    = 'g' // by an operator, for all clients wherever they are: see takeover_orders.go
+	KindRequest              = 'a' // a request
+	KindElectionStateRequest = 'w' // the servers are known
+	KindServing              = 's' // clients are accepted
+	KindClientAccepted       = 't' // its number
+	KindClientRefused        = 'r' // its number, and why
+	KindCancel               = 'k' // as a client has sent it
+	KindCommand              = 'g' // by an operator, for all clients wherever they are: see takeover_orders.go
 )
 
-// electionWord is a kind of both ways: what packages election say to each other.
-const electionWord = 'e'
+// KindElection is a kind of both ways: what packages election say to each other.
+const KindElection = 'e'
 
-// request is what the new process begins with.
-type request struct {
-	Version int  `json:"version"`
-	Seat    seat `json:"seat"`
+// Request is what the new process begins with.
+type Request struct {
+	Version int      `json:"version"`
+	Seat    Identity `json:"seat"`
 }
 
-// offer is what the old one answers.
-type offer struct {
+// Offer is what the old one answers.
+type Offer struct {
 	Version int      `json:"version"`
 	Refusal string   `json:"refusal,omitempty"` // why there is none
 	Leader  bool     `json:"leader,omitempty"`  // there is one
@@ -63,12 +63,12 @@ type offer struct {
 	Disabled []string `json:"disabled,omitempty"` // databases that take no new clients
 }
 
-// handoverVersion is that of the conversation. The state of sessions has one of its own.
-const handoverVersion = 1
+// ProtocolVersion is that of the conversation. The state of sessions has one of its own.
+const ProtocolVersion = 1
 
-// handoverSocket is where a proxy that listens at an address waits for its successor. The folder
+// SocketPath is where a proxy that listens at an address waits for its successor. The folder
 // is the service's own if systemd has made one, or else the user's.
-func handoverSocket(address string) string {
+func SocketPath(address string) string {
 	folder, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":")
 	if folder == "" {
 		folder = filepath.Join(os.TempDir(), fmt.Sprintf("lsnproxy-%d", os.Geteuid()))
@@ -78,25 +78,25 @@ func handoverSocket(address string) string {
 
 // takeOver is how the proxy gets the place of another, and gives up its own.
 type takeOver struct {
-	socket   string         // where the other one waits; byAddress: where it does by default; "": there is none
+	socket   string         // where the other one waits; TakeOverAuto: where it does by default; "": there is none
 	upgrades chan os.Signal // each asks for a successor
 }
 
 const (
-	takeOverFlag = "take-over"
-	byAddress    = "auto"
+	TakeOverFlag = "take-over"
+	TakeOverAuto = "auto"
 )
 
 // inherit returns the running proxy whose place this one is to take; nil if there is none.
-func (t *takeOver) inherit(c config, log *slog.Logger) (*predecessor, error) {
+func (t *takeOver) inherit(c Config, log *slog.Logger) (*predecessor, error) {
 	t.upgrades = make(chan os.Signal, 1)
 	signal.Notify(t.upgrades, syscall.SIGUSR2)
 	if t.socket == "" {
 		return nil, nil
 	}
 	path := t.socket
-	if path == byAddress {
-		path = handoverSocket(c.Listen)
+	if path == TakeOverAuto {
+		path = SocketPath(c.Listen)
 	}
 	b, err := askPredecessor(path, seatOf(&c))
 	if err != nil {
@@ -110,7 +110,7 @@ func (t *takeOver) inherit(c config, log *slog.Logger) (*predecessor, error) {
 
 // startAnew starts this process's program, as it is on disk now, with the same arguments, to take
 // over at path. If it cannot, all stays as it is.
-func (p *proxy) startAnew(path string) {
+func (p *Proxy) startAnew(path string) {
 	cmd, err := anew(path)
 	if err == nil {
 		err = cmd.Start()
@@ -133,8 +133,8 @@ func anew(path string) (*exec.Cmd, error) {
 	if err != nil {
 		return nil, err
 	}
-	arguments := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(s string) bool { return strings.HasPrefix(s, "--"+takeOverFlag) })
-	cmd := exec.Command(program, append(arguments, "--"+takeOverFlag+"="+path)...)
+	arguments := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(s string) bool { return strings.HasPrefix(s, "--"+TakeOverFlag) })
+	cmd := exec.Command(program, append(arguments, "--"+TakeOverFlag+"="+path)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.Env = slices.DeleteFunc(os.Environ(), forThisProcess)
 	return cmd, nil
@@ -155,7 +155,7 @@ type listener struct {
 
 // listen opens a listening socket, unless one of the same name was inherited. A successor
 // inherits it.
-func (p *proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
+func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	ln, err := p.before.take(name)
 	if ln == nil && err == nil {
 		ln, err = open()
@@ -167,7 +167,7 @@ func (p *proxy) listen(name string, open func() (net.Listener, error)) (net.List
 }
 
 // listenForClients is listen for a socket at which the event loops accept.
-func (p *proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
+func (p *Proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	own := false // not another process's
 	ln, err := p.listen(name, func() (net.Listener, error) {
 		own = true
@@ -186,7 +186,7 @@ func (p *proxy) listenForClients(name string, open func() (net.Listener, error))
 }
 
 // listenTCP is listen for a port that has a purpose.
-func (p *proxy) listenTCP(purpose, address string) (net.Listener, error) {
+func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
 	return p.listen(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
 }
 
@@ -201,7 +201,7 @@ func openTCP(address string) (net.Listener, error) {
 }
 
 // keepFiles says whether the files of Unix sockets stay when this process closes them.
-func (p *proxy) keepFiles(keep bool) {
+func (p *Proxy) keepFiles(keep bool) {
 	for _, l := range p.listeners {
 		if u, ok := l.Listener.(*reactor.QuietListener); ok {
 			u.SetUnlinkOnClose(!keep)
@@ -210,7 +210,7 @@ func (p *proxy) keepFiles(keep bool) {
 }
 
 // listening returns copies of the listening sockets, and their names.
-func (p *proxy) listening() (names []string, files []int, err error) {
+func (p *Proxy) listening() (names []string, files []int, err error) {
 	for _, l := range p.listeners {
 		raw, err := l.Listener.(syscall.Conn).SyscallConn()
 		if err != nil {

@@ -52,7 +52,7 @@ func (o *orders) end(order string, err error) {
 // order has the old process do something, if there is one.
 func (b *predecessor) order(order string) {
 	if b.serves() {
-		_ = b.link.Send(handover.Message{Kind: orderGiven, Body: []byte(order)}) // an error is that it has ended
+		_ = b.link.Send(handover.Message{Kind: KindCommand, Body: []byte(order)}) // an error is that it has ended
 	}
 }
 
@@ -113,7 +113,7 @@ func (s *successor) obey(order string) {
 		await := g.hold(order)
 		s.p.working.Go(func() { // ends with the proxy at the latest
 			if await(s.p.ctx) == nil {
-				_ = s.link.Send(handover.Message{Kind: orderDone, Body: []byte(order)})
+				_ = s.link.Send(handover.Message{Kind: KindCommandDone, Body: []byte(order)})
 			}
 		})
 	case orderResume:

@@ -37,7 +37,7 @@ type predecessor struct {
 const maxWords = 64
 
 // askPredecessor asks the process that waits at path for its sockets; nil if none does.
-func askPredecessor(path string, own seat) (*predecessor, error) {
+func askPredecessor(path string, own Identity) (*predecessor, error) {
 	link, err := handover.Dial(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -57,9 +57,9 @@ func askPredecessor(path string, own seat) (*predecessor, error) {
 	return b, nil
 }
 
-func (b *predecessor) ask(own seat) error {
-	text, _ := json.Marshal(request{Version: handoverVersion, Seat: own}) // never fails
-	if err := b.link.Send(handover.Message{Kind: offerAsked, Body: text}); err != nil {
+func (b *predecessor) ask(own Identity) error {
+	text, _ := json.Marshal(Request{Version: ProtocolVersion, Seat: own}) // never fails
+	if err := b.link.Send(handover.Message{Kind: KindRequest, Body: text}); err != nil {
 		return err
 	}
 	m, err := b.link.Receive()
@@ -69,10 +69,10 @@ func (b *predecessor) ask(own seat) error {
 	if err != nil {
 		return err
 	}
-	var o offer
-	if err := json.Unmarshal(m.Body, &o); err != nil || m.Kind != offerMade || o.Version != handoverVersion || len(m.Files) != len(o.Sockets) {
+	var o Offer
+	if err := json.Unmarshal(m.Body, &o); err != nil || m.Kind != KindOffer || o.Version != ProtocolVersion || len(m.Files) != len(o.Sockets) {
 		m.Drop()
-		return fmt.Errorf("the running proxy speaks version %d of the hand-over, and this one %d", o.Version, handoverVersion)
+		return fmt.Errorf("the running proxy speaks version %d of the hand-over, and this one %d", o.Version, ProtocolVersion)
 	}
 	for i, fd := range m.Files {
 		b.sockets[o.Sockets[i]] = os.NewFile(uintptr(fd), o.Sockets[i])
@@ -133,7 +133,7 @@ func awaitAnnouncement(board *topology.Board) {
 }
 
 // succeed has this process do all that the old one does, and take its clients until that has ended.
-func (p *proxy) succeed(c config) error {
+func (p *Proxy) succeed(c Config) error {
 	b := p.before
 	if err := b.awaitLeader(p.board); err != nil {
 		return err
@@ -161,7 +161,7 @@ func (p *proxy) succeed(c config) error {
 		return err
 	}
 	b.drop()
-	if err := b.link.Send(handover.Message{Kind: nowServing}); err != nil {
+	if err := b.link.Send(handover.Message{Kind: KindServing}); err != nil {
 		return fmt.Errorf("take over: %w", err)
 	}
 	p.keepFiles(false) // they are this process's now
@@ -170,7 +170,7 @@ func (p *proxy) succeed(c config) error {
 
 // decide begins to take part in elections and to look after the leader, in the old process's place if it
 // had one there.
-func (p *proxy) decide(c config, web net.Listener) error {
+func (p *Proxy) decide(c Config, web net.Listener) error {
 	left, err := p.before.takeSeat()
 	if err != nil {
 		return err
@@ -188,7 +188,7 @@ func (p *proxy) decide(c config, web net.Listener) error {
 
 // receiveClients has those be served here whom the old process gives away. It does not wait for
 // one before it takes the next: on a busy machine each has to be waited for.
-func (p *proxy) receiveClients(b *predecessor) {
+func (p *Proxy) receiveClients(b *predecessor) {
 	defer close(b.ended)
 	arrivals := p.server.Inherit()
 	defer arrivals.Done()
@@ -202,14 +202,14 @@ func (p *proxy) receiveClients(b *predecessor) {
 			return
 		}
 		switch {
-		case m.Kind == seatLeft:
+		case m.Kind == KindElectionState:
 			b.left <- m.Body // has room for the one that there is
-		case m.Kind == electionWord:
+		case m.Kind == KindElection:
 			p.mandate.hearGuest(m.Body)
-		case m.Kind == orderDone:
+		case m.Kind == KindCommandDone:
 			b.orders.end(string(m.Body), nil)
 		}
-		if m.Kind != clientMoves || len(m.Files) != 1 || len(m.Body) < 8 {
+		if m.Kind != KindClient || len(m.Files) != 1 || len(m.Body) < 8 {
 			m.Drop()
 			continue
 		}
@@ -226,11 +226,11 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 	number, state := m.Body[:8], m.Body[8:]
 	begin, err := arrivals.Take(m.Files[0], state)
 	if err != nil {
-		_ = b.link.Send(handover.Message{Kind: clientRefused, Body: append(number[:8:8], err.Error()...)})
+		_ = b.link.Send(handover.Message{Kind: KindClientRefused, Body: append(number[:8:8], err.Error()...)})
 		return false
 	}
 	// Once the kernel has this the old process will read it, whatever becomes of us.
-	begin(b.link.Send(handover.Message{Kind: clientTaken, Body: number}) == nil)
+	begin(b.link.Send(handover.Message{Kind: KindClientAccepted, Body: number}) == nil)
 	return true
 }
 
@@ -247,7 +247,7 @@ func (b *predecessor) speak() {
 }
 
 // cancel hands a cancel request for none of the clients here to the old process. It does not wait.
-func (b *predecessor) cancel(packet []byte) { b.tell(cancelRequest, packet) }
+func (b *predecessor) cancel(packet []byte) { b.tell(KindCancel, packet) }
 
 // tell has something said to the old process. It does not wait.
 func (b *predecessor) tell(kind byte, body []byte) {

@@ -15,8 +15,8 @@ import (
 // The old one goes on meanwhile: package election tells how (guest.go). If the new one ends before it
 // serves, the old one takes its seat again.
 
-// seat is what makes two processes the same proxy to others.
-type seat struct {
+// Identity is what makes two processes the same proxy to others.
+type Identity struct {
 	Mode      string `json:"mode"` // failover.mode
 	ID        string `json:"id,omitempty"`
 	Bind      string `json:"bind,omitempty"`
@@ -27,20 +27,20 @@ type seat struct {
 }
 
 // seatOf returns the proxy's; without cluster there is nobody else for whom its name would matter.
-func seatOf(c *config) seat {
+func seatOf(c *Config) Identity {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
-		return seat{Mode: mode}
+		return Identity{Mode: mode}
 	}
-	return seat{Mode: mode, ID: k.id(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
+	return Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
 // isShareable reports whether two processes can have it. A proxy that only follows Patroni, by itself,
 // decides nothing for others: two of them are as good as one.
-func isShareable(s seat) bool { return s.Bind == "" && s.Mode != failover.Promote.String() }
+func isShareable(s Identity) bool { return s.Bind == "" && s.Mode != failover.Promote.String() }
 
-// differs names a key that is another one in the new process; "": none is.
-func (s seat) differs(next seat) string {
+// FirstDifference names a key that is another one in the new process; "": none is.
+func (s Identity) FirstDifference(next Identity) string {
 	for _, k := range []struct {
 		name      string
 		old, next string
@@ -61,19 +61,19 @@ func (s seat) differs(next seat) string {
 }
 
 // leaveSeat gives the seat to the process at the other end.
-func (p *proxy) leaveSeat(link *handover.Link) (left []byte, err error) {
+func (p *Proxy) leaveSeat(link *handover.Link) (left []byte, err error) {
 	ctx, cancel := context.WithTimeout(p.ctx, 2*p.present().Cluster.Election)
 	defer cancel()
-	left, err = p.election.Leave(ctx, func(word []byte) { _ = link.Send(handover.Message{Kind: electionWord, Body: word}) })
+	left, err = p.election.Leave(ctx, func(word []byte) { _ = link.Send(handover.Message{Kind: KindElection, Body: word}) })
 	if err != nil {
 		return nil, err
 	}
 	p.log.Info("another process takes part in elections in this one's place", "process", link.Peer)
-	return left, link.Send(handover.Message{Kind: seatLeft, Body: left})
+	return left, link.Send(handover.Message{Kind: KindElectionState, Body: left})
 }
 
 // returnSeat takes the seat again from a process that has ended, or ends, before it serves.
-func (p *proxy) returnSeat(left []byte) {
+func (p *Proxy) returnSeat(left []byte) {
 	if left == nil {
 		return
 	}
@@ -89,7 +89,7 @@ func (b *predecessor) takeSeat() (left []byte, err error) {
 	if b == nil || !b.seat {
 		return nil, nil
 	}
-	if err := b.link.Send(handover.Message{Kind: seatWanted}); err != nil {
+	if err := b.link.Send(handover.Message{Kind: KindElectionStateRequest}); err != nil {
 		return nil, err
 	}
 	select {
@@ -102,7 +102,7 @@ func (b *predecessor) takeSeat() (left []byte, err error) {
 
 // awaitLease returns once this process may write, if the old one might: else nobody would get anywhere
 // here. There is none to wait for while the coordinator has the leader replaced.
-func (p *proxy) awaitLease(within time.Duration) error {
+func (p *Proxy) awaitLease(within time.Duration) error {
 	if !p.before.writes {
 		return nil
 	}

@@ -34,10 +34,10 @@ func TestTakeOverSeat(t *testing.T) {
 		{"patroni", "failover: {patroni: [{node: " + c.Leader().Addr() + ", url: " + agent.URL + "}]}", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			file := write(t, "nodes: ["+c.Leader().Addr()+"]\nshutdown_grace: 1m\n"+test.settings+"\n")
+			file := WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\nshutdown_grace: 1m\n"+test.settings+"\n")
 			p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 			m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-			wantReady(t, m[2], 200, "leader")
+			WaitReady(t, m[2], 200, "leader")
 			connect := func() *pgx.Conn {
 				conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 				pgtest.Must(t, err)
@@ -45,7 +45,7 @@ func TestTakeOverSeat(t *testing.T) {
 				return conn
 			}
 			conn, busy := connect(), connect()
-			exec1(t, conn, "CREATE TABLE "+test.name+" (a int)")
+			Exec(t, conn, "CREATE TABLE "+test.name+" (a int)")
 			if test.refusal != "" {
 				out, err := exec.Command("lsnproxy", "serve", "--config", file, "--listen", m[1], "--http", "", "--set", test.other, "--take-over").CombinedOutput()
 				if err == nil || !strings.Contains(string(out), test.refusal) {
@@ -53,16 +53,16 @@ func TestTakeOverSeat(t *testing.T) {
 				}
 				p.find(`msg="another process was to take over and does not: this one goes on"`)
 			}
-			exec1(t, busy, "BEGIN")
-			exec1(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			Exec(t, busy, "BEGIN")
+			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			next := p.upgrade(p.cmd.Process.Pid)
 			for range 3 {
-				exec1(t, conn, "INSERT INTO "+test.name+" VALUES (1)")
+				Exec(t, conn, "INSERT INTO "+test.name+" VALUES (1)")
 			}
-			exec1(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
-			exec1(t, busy, "COMMIT")
+			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			Exec(t, busy, "COMMIT")
 			p.find(`msg=stopped`)
-			exec1(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
 			p.find(`msg=stopped`)
 		})
@@ -72,52 +72,52 @@ func TestTakeOverSeat(t *testing.T) {
 // TestTakeOverSeatReturned: a process that gets the seat and is gone before it serves leaves it to the old one.
 func TestTakeOverSeatReturned(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	file := write(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
+	file := WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
 	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	wantReady(t, m[2], 200, "leader")
+	WaitReady(t, m[2], 200, "leader")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(context.Background())
-	own := mustLoad(t, source{file: file})
+	own := mustLoad(t, Source{File: file})
 	k := own.Cluster
-	link, err := handover.Dial(handoverSocket(m[1]))
+	link, err := handover.Dial(SocketPath(m[1]))
 	pgtest.Must(t, err)
-	body := marshalled(t, request{Version: handoverVersion, Seat: seat{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
-	pgtest.Must(t, link.Send(handover.Message{Kind: offerAsked, Body: []byte(body)}))
+	body := marshalled(t, Request{Version: ProtocolVersion, Seat: Identity{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
+	pgtest.Must(t, link.Send(handover.Message{Kind: KindRequest, Body: []byte(body)}))
 	response, err := link.Receive()
 	pgtest.Must(t, err)
-	var o offer
+	var o Offer
 	pgtest.Must(t, json.Unmarshal(response.Body, &o))
-	if response.Kind != offerMade || o.Version != handoverVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
+	if response.Kind != KindOffer || o.Version != ProtocolVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
 		t.Fatalf("unexpected offer %q with %d sockets: %s", response.Kind, len(response.Files), response.Body)
 	}
 	response.Drop()
-	pgtest.Must(t, link.Send(handover.Message{Kind: seatWanted}))
-	if left, err := link.Receive(); err != nil || left.Kind != seatLeft {
+	pgtest.Must(t, link.Send(handover.Message{Kind: KindElectionStateRequest}))
+	if left, err := link.Receive(); err != nil || left.Kind != KindElectionState {
 		t.Fatalf("%q, %v", left.Kind, err)
 	}
-	exec1(t, conn, "CREATE TABLE meanwhile (a int)")
+	Exec(t, conn, "CREATE TABLE meanwhile (a int)")
 	pgtest.Must(t, link.Close())
 	p.find(`msg="this process takes part in elections again"`)
 	pgtest.Eventually(t, "it coordinates again", func() bool {
-		exec1(t, conn, "INSERT INTO meanwhile VALUES (1)")
+		Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 		s := statusOfProxy(t, m[2]).Cluster
 		return s.Coordinator == "p1" && s.Trouble == ""
 	})
 	next := p.renew(p.cmd.Process.Pid)
-	exec1(t, conn, "INSERT INTO meanwhile VALUES (1)")
+	Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
 	p.find(`msg=stopped`)
 }
 
 // replaceMember starts a member's program again, to take the place of the process that runs, and returns when
 // that has ended.
-func replaceMember(t *testing.T, f *fleet, m *member) {
+func replaceMember(t *testing.T, f *Fleet, m *Member) {
 	t.Helper()
 	over, err := startTakeOver(f, m)
 	pgtest.Must(t, err)
-	awaitEnd(t, m.id+" serves all clients by another process", over)
+	awaitEnd(t, m.ID+" serves all clients by another process", over)
 }
 
 func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
@@ -130,11 +130,11 @@ func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
 }
 
 // upgradeMember has a member start its program anew by a signal, and returns the new process when that has all clients.
-func upgradeMember(t *testing.T, m *member) (pid int) {
+func upgradeMember(t *testing.T, m *Member) (pid int) {
 	t.Helper()
-	pgtest.Must(t, m.cmd.Process.Signal(syscall.SIGUSR2))
-	awaitEnd(t, m.id+" serves all clients by the process that it has started", m.ended)
-	log, err := os.ReadFile(m.log)
+	pgtest.Must(t, m.Cmd.Process.Signal(syscall.SIGUSR2))
+	awaitEnd(t, m.ID+" serves all clients by the process that it has started", m.Exited)
+	log, err := os.ReadFile(m.LogFile)
 	pgtest.Must(t, err)
 	all := regexp.MustCompile(`msg="a new process was started to take over" process=(\d+)`).FindAllSubmatch(log, -1)
 	pid, err = strconv.Atoi(string(all[len(all)-1][1]))
@@ -149,8 +149,8 @@ func TestTakeOverFleet(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	f := attendedFleet(t, c, nil, "shutdown_grace=2m")
 	var load []*benchmark
-	for i, m := range f.members {
-		_, port, _ := strings.Cut(m.clients, ":")
+	for i, m := range f.Members {
+		_, port, _ := strings.Cut(m.ClientAddr, ":")
 		if i == 0 {
 			if out, err := exec.Command(c.Program("pgbench"), "-h", "127.0.0.1", "-p", port, "-U", "postgres", "-i", "-q", "postgres").CombinedOutput(); err != nil {
 				t.Fatalf("%s", out)
@@ -158,20 +158,20 @@ func TestTakeOverFleet(t *testing.T) {
 		}
 		load = append(load, pgbench(t, c, port, "-c", "2", "-T", "3600", "-l", "--log-prefix=load"))
 	}
-	for _, m := range f.members {
+	for _, m := range f.Members {
 		replaceMember(t, f, m)
 	}
-	for _, m := range f.members {
+	for _, m := range f.Members {
 		upgradeMember(t, m)
 	}
 	for i, l := range load {
 		l.end()
 		count, longest := transactions(t, l.cmd.Dir)
-		t.Logf("%s: %d transactions, the longest took %v", f.members[i].id, count, longest)
+		t.Logf("%s: %d transactions, the longest took %v", f.Members[i].ID, count, longest)
 	}
-	for _, m := range f.members {
-		if s, err := m.status(t.Context()); err != nil || s.Cluster.Lease.Seconds == 0 || len(s.Cluster.Voters) != 3 {
-			t.Errorf("%s after all: %+v, %v", m.id, s.Cluster, err)
+	for _, m := range f.Members {
+		if s, err := m.Status(t.Context()); err != nil || s.Cluster.Lease.Seconds == 0 || len(s.Cluster.Voters) != 3 {
+			t.Errorf("%s after all: %+v, %v", m.ID, s.Cluster, err)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 
 // successor is the process that takes this one's place.
 type successor struct {
-	p    *proxy
+	p    *Proxy
 	link *handover.Link
 	gone chan struct{} // closed when nothing comes from it any more
 
@@ -29,13 +29,13 @@ type successor struct {
 
 // awaitSuccessor lets another process take this one's place, until close. The channel is closed
 // when nobody is served here any more. For each upgrade such a process is started.
-func (p *proxy) awaitSuccessor(c config, upgrades <-chan os.Signal) <-chan struct{} {
+func (p *Proxy) awaitSuccessor(c Config, upgrades <-chan os.Signal) <-chan struct{} {
 	left := make(chan struct{})
 	address := c.Listen
 	if _, port, _ := net.SplitHostPort(address); port == "0" { // any was to do
 		address = p.clients.Addr().String()
 	}
-	path := handoverSocket(address)
+	path := SocketPath(address)
 	socket, err := handover.Listen(path)
 	p.working.Go(func() {
 		for {
@@ -72,7 +72,7 @@ func (p *proxy) awaitSuccessor(c config, upgrades <-chan os.Signal) <-chan struc
 const acceptPause = 100 * time.Millisecond
 
 // acceptSuccessor waits for a process that serves in this one's place; nil: this one ends before.
-func (p *proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
+func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 	for {
 		link, err := socket.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -94,7 +94,7 @@ func (p *proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 }
 
 // keepsPlace says why no other process can take this one's place; "": one can.
-func (p *proxy) keepsPlace() string {
+func (p *Proxy) keepsPlace() string {
 	if p.server.Barred() {
 		return "clients wait in the running proxy for a pause to end, and would not hear of that there: RESUME first"
 	}
@@ -102,9 +102,9 @@ func (p *proxy) keepsPlace() string {
 }
 
 // keepsPlaceFrom is keepsPlace for a process that would have another seat.
-func (p *proxy) keepsPlaceFrom(next seat) string {
-	own := seatOf(&p.present().config)
-	if key := own.differs(next); key != "" && !isShareable(own) {
+func (p *Proxy) keepsPlaceFrom(next Identity) string {
+	own := seatOf(&p.present().Config)
+	if key := own.FirstDifference(next); key != "" && !isShareable(own) {
 		return "the new process has another " + key + " than the running proxy, and so cannot take its place among the others: end that one, then start the new one"
 	}
 	return p.keepsPlace()
@@ -112,10 +112,10 @@ func (p *proxy) keepsPlaceFrom(next seat) string {
 
 // offer gives a process the listening sockets, and returns when it serves; or else what was left to it
 // of a seat.
-func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
+func (p *Proxy) offer(link *handover.Link) (left []byte, err error) {
 	link.Expect(2 * successionWait)
 	defer link.Expect(0)
-	var r request
+	var r Request
 	m, err := link.Receive()
 	if err == nil {
 		m.Drop()
@@ -124,14 +124,14 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 	if err != nil {
 		return nil, err
 	}
-	o := offer{
-		Version: handoverVersion, Leader: p.board.View().Leader != topology.NoLeader, Writes: p.writes() == nil,
-		Seat: !isShareable(seatOf(&p.present().config)), Disabled: p.server.AllDisabled(),
+	o := Offer{
+		Version: ProtocolVersion, Leader: p.board.View().Leader != topology.NoLeader, Writes: p.writes() == nil,
+		Seat: !isShareable(seatOf(&p.present().Config)), Disabled: p.server.AllDisabled(),
 	}
 	var files []int
 	switch {
-	case m.Kind != offerAsked || r.Version != handoverVersion:
-		o.Refusal = fmt.Sprintf("the running proxy speaks version %d of the hand-over, and this one %d", handoverVersion, r.Version)
+	case m.Kind != KindRequest || r.Version != ProtocolVersion:
+		o.Refusal = fmt.Sprintf("the running proxy speaks version %d of the hand-over, and this one %d", ProtocolVersion, r.Version)
 	default:
 		if o.Refusal = p.keepsPlaceFrom(r.Seat); o.Refusal == "" {
 			o.Sockets, files, err = p.listening()
@@ -139,7 +139,7 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 	}
 	if err == nil {
 		text, _ := json.Marshal(o) // never fails
-		err = link.Send(handover.Message{Kind: offerMade, Body: text, Files: files})
+		err = link.Send(handover.Message{Kind: KindOffer, Body: text, Files: files})
 	}
 	for _, fd := range files {
 		_ = syscall.Close(fd)
@@ -152,13 +152,13 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 			break
 		}
 		switch {
-		case m.Kind == nowServing:
+		case m.Kind == KindServing:
 			return nil, nil
-		case m.Kind == seatWanted && o.Seat && left == nil:
+		case m.Kind == KindElectionStateRequest && o.Seat && left == nil:
 			left, err = p.leaveSeat(link)
-		case m.Kind == electionWord && left != nil:
+		case m.Kind == KindElection && left != nil:
 			p.election.Hear(m.Body)
-		case m.Kind == cancelRequest: // other proxies send them there already
+		case m.Kind == KindCancel: // other proxies send them there already
 			p.server.Cancel(m.Body)
 		default:
 			m.Drop()
@@ -170,7 +170,7 @@ func (p *proxy) offer(link *handover.Link) (left []byte, err error) {
 
 // leaveTo gives the clients to the process that serves now. Those who cannot go there are served
 // here for half of the grace, and are let go in the other half.
-func (p *proxy) leaveTo(link *handover.Link, grace time.Duration) {
+func (p *Proxy) leaveTo(link *handover.Link, grace time.Duration) {
 	s := &successor{p: p, link: link, gone: make(chan struct{}), answers: make(map[uint64]chan bool)}
 	notify(p.log, fmt.Sprintf("MAINPID=%d", link.Peer))
 	p.memory.left.Store(true)
@@ -211,7 +211,7 @@ func (s *successor) take(socket int, state []byte) bool {
 	n := s.last
 	s.answers[n] = answer
 	s.mu.Unlock()
-	m := handover.Message{Kind: clientMoves, Body: append(binary.BigEndian.AppendUint64(nil, n), state...), Files: []int{socket}}
+	m := handover.Message{Kind: KindClient, Body: append(binary.BigEndian.AppendUint64(nil, n), state...), Files: []int{socket}}
 	if s.link.Send(m) != nil {
 		return false
 	}
@@ -243,17 +243,17 @@ func (s *successor) hear() {
 		case err != nil:
 			s.p.log.Error("nothing comes from the process that serves new clients any more", "error", err, "clients", s.p.server.Clients())
 			return
-		case m.Kind == electionWord:
+		case m.Kind == KindElection:
 			s.p.mandate.hear(m.Body)
-		case m.Kind == orderGiven:
+		case m.Kind == KindCommand:
 			s.obey(string(m.Body))
-		case m.Kind == cancelRequest:
+		case m.Kind == KindCancel:
 			if !s.p.server.Cancel(m.Body) {
 				s.p.before.cancel(m.Body)
 			}
-		case (m.Kind == clientTaken || m.Kind == clientRefused) && len(m.Body) >= 8:
-			s.answered(binary.BigEndian.Uint64(m.Body), m.Kind == clientTaken)
-			if m.Kind == clientRefused {
+		case (m.Kind == KindClientAccepted || m.Kind == KindClientRefused) && len(m.Body) >= 8:
+			s.answered(binary.BigEndian.Uint64(m.Body), m.Kind == KindClientAccepted)
+			if m.Kind == KindClientRefused {
 				s.p.log.Info("a client stays with this process", "why", string(m.Body[8:]))
 			}
 		}

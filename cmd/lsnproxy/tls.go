@@ -13,40 +13,40 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/certs"
 )
 
-// tlsConfig says how clients' connections are encrypted.
-type tlsConfig struct {
+// TLS says how clients' connections are encrypted.
+type TLS struct {
 	Mode         string          `mapstructure:"mode"` // auto, off or require
 	CertFile     string          `mapstructure:"cert_file"`
 	KeyFile      string          `mapstructure:"key_file"`
 	ClientCAFile string          `mapstructure:"client_ca_file"`
 	CRLFile      string          `mapstructure:"crl_file"`
 	ClientCert   auth.ClientCert `mapstructure:"clientcert"`   // required of every TCP client
-	Certificates []pairConfig    `mapstructure:"certificates"` // more, for other names of this proxy
+	Certificates []KeyPair       `mapstructure:"certificates"` // more, for other names of this proxy
 }
 
-// pairConfig is a certificate and its key.
-type pairConfig struct {
+// KeyPair is a certificate and its key.
+type KeyPair struct {
 	CertFile string `mapstructure:"cert_file"`
 	KeyFile  string `mapstructure:"key_file"`
 }
 
-// serversConfig says how connections to the servers are encrypted.
-type serversConfig struct {
+// Servers says how connections to the servers are encrypted.
+type Servers struct {
 	TLS      string `mapstructure:"tls"`
 	CAFile   string `mapstructure:"ca_file"` // "system": the system's
 	CertFile string `mapstructure:"cert_file"`
 	KeyFile  string `mapstructure:"key_file"`
 }
 
-// pairs are all certificates for clients, that for those who name none first.
-func (t *tlsConfig) pairs() []pairConfig {
+// KeyPairs are all certificates for clients, that for those who name none first.
+func (t *TLS) KeyPairs() []KeyPair {
 	if t.CertFile == "" {
 		return t.Certificates
 	}
-	return append([]pairConfig{{t.CertFile, t.KeyFile}}, t.Certificates...)
+	return append([]KeyPair{{t.CertFile, t.KeyFile}}, t.Certificates...)
 }
 
-func (p pairConfig) check(found *problems, at string) {
+func (p KeyPair) check(found *Problems, at string) {
 	switch {
 	case p.CertFile == "" && p.KeyFile == "":
 	case p.CertFile == "":
@@ -60,57 +60,57 @@ func (p pairConfig) check(found *problems, at string) {
 	}
 }
 
-// fresh reads the pair for each connection, so that renewed files are taken up.
-func (p pairConfig) fresh() (*tls.Certificate, error) {
+// Load reads the pair for each connection, so that renewed files are taken up.
+func (p KeyPair) Load() (*tls.Certificate, error) {
 	pair, err := tls.LoadX509KeyPair(p.CertFile, p.KeyFile)
 	return &pair, err
 }
 
-// offersTLS reports whether clients can use TLS. On loopback nobody needs a certificate that is
+// OffersTLS reports whether clients can use TLS. On loopback nobody needs a certificate that is
 // made here.
-func (c *config) offersTLS() bool {
-	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.pairs()) > 0 || !loopback(c.Listen))
+func (c *Config) OffersTLS() bool {
+	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.KeyPairs()) > 0 || !IsLoopback(c.Listen))
 }
 
-// openCertificates reads those for clients; nil: there is no TLS with them.
-func (c *config) openCertificates(log *slog.Logger) (*certs.Keeper, error) {
-	if !c.offersTLS() {
+// OpenCertificates reads those for clients; nil: there is no TLS with them.
+func (c *Config) OpenCertificates(log *slog.Logger) (*certs.Keeper, error) {
+	if !c.OffersTLS() {
 		return nil, nil
 	}
 	o := certs.Options{ClientCA: c.TLS.ClientCAFile, CRL: c.TLS.CRLFile, Log: log}
-	for _, p := range c.TLS.pairs() {
+	for _, p := range c.TLS.KeyPairs() {
 		o.Pairs = append(o.Pairs, certs.Pair{Certificate: p.CertFile, Key: p.KeyFile})
 	}
 	return certs.Open(o)
 }
 
-// httpTLS is what HTTP is encrypted with; nil: it is not.
-func (c *config) httpTLS() *tls.Config {
+// HTTPTLSConfig is what HTTP is encrypted with; nil: it is not.
+func (c *Config) HTTPTLSConfig() *tls.Config {
 	if !c.HTTPTLS {
 		return nil
 	}
-	first := c.TLS.pairs()[0]
+	first := c.TLS.KeyPairs()[0]
 	return &tls.Config{
 		MinVersion:     tls.VersionTLS12,
-		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return first.fresh() },
+		GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return first.Load() },
 	}
 }
 
-func (c *config) checkTLS(found *problems) {
+func (c *Config) checkTLS(found *Problems) {
 	t, s := &c.TLS, &c.Servers
 	if !slices.Contains([]string{"auto", "off", "require"}, t.Mode) {
 		found.add("tls.mode", "want auto, off or require, not %q", t.Mode)
 	}
-	pairConfig{t.CertFile, t.KeyFile}.check(found, "tls.")
+	KeyPair{t.CertFile, t.KeyFile}.check(found, "tls.")
 	for i, p := range t.Certificates {
 		at := fmt.Sprintf("tls.certificates[%d].", i)
-		if p == (pairConfig{}) {
+		if p == (KeyPair{}) {
 			found.add(at+"cert_file", "must not be empty")
 		}
 		p.check(found, at)
 	}
 	if t.ClientCAFile != "" {
-		if _, err := certificates(t.ClientCAFile); err != nil {
+		if _, err := LoadCertPool(t.ClientCAFile); err != nil {
 			found.add("tls.client_ca_file", "%v", err)
 		}
 	}
@@ -122,7 +122,7 @@ func (c *config) checkTLS(found *problems) {
 		}
 	}
 	c.checkClientCert(found, "tls.clientcert", t.ClientCert)
-	if c.HTTPTLS && len(t.pairs()) == 0 {
+	if c.HTTPTLS && len(t.KeyPairs()) == 0 {
 		found.add("http_tls", "needs tls.cert_file and tls.key_file")
 	}
 
@@ -135,7 +135,7 @@ func (c *config) checkTLS(found *problems) {
 	if _, err := s.roots(); err != nil {
 		found.add("servers.ca_file", "%v", err)
 	}
-	pairConfig{s.CertFile, s.KeyFile}.check(found, "servers.")
+	KeyPair{s.CertFile, s.KeyFile}.check(found, "servers.")
 }
 
 func readCRLs(file string) (*certs.CRLs, error) {
@@ -146,27 +146,27 @@ func readCRLs(file string) (*certs.CRLs, error) {
 	return certs.ParseCRLs(text)
 }
 
-// options are those of all connections to servers; nil: they are not encrypted. The
+// TLSOptions are those of all connections to servers; nil: they are not encrypted. The
 // configuration has been checked.
-func (s *serversConfig) options() *backend.TLS {
+func (s *Servers) TLSOptions() *backend.TLS {
 	if s.TLS == "off" {
 		return nil
 	}
 	o := &backend.TLS{Mode: s.TLS}
 	o.Roots, _ = s.roots()
 	if s.CertFile != "" {
-		o.Certificate = pairConfig{s.CertFile, s.KeyFile}.fresh
+		o.Certificate = KeyPair{s.CertFile, s.KeyFile}.Load
 	}
 	return o
 }
 
 // roots are those who vouch for the servers; nil: nobody was named.
-func (s *serversConfig) roots() (*x509.CertPool, error) {
+func (s *Servers) roots() (*x509.CertPool, error) {
 	switch s.CAFile {
 	case "":
 		return nil, nil
 	case "system":
 		return x509.SystemCertPool()
 	}
-	return certificates(s.CAFile)
+	return LoadCertPool(s.CAFile)
 }

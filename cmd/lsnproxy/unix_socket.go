@@ -14,27 +14,27 @@ import (
 	"time"
 )
 
-// unixSocketConfig is where clients on this host may connect beside the port, and who may.
-type unixSocketConfig struct {
+// UnixSocket is where clients on this host may connect beside the port, and who may.
+type UnixSocket struct {
 	Dir   string   `mapstructure:"dir"` // "": none
-	Mode  fileMode `mapstructure:"mode"`
+	Mode  FileMode `mapstructure:"mode"`
 	Group string   `mapstructure:"group"` // "": that of the process
 }
 
-// socketName is what the name of a socket's file begins with, before the port.
-const socketName = ".s.PGSQL."
+// SocketFilePrefix is what the name of a socket's file begins with, before the port.
+const SocketFilePrefix = ".s.PGSQL."
 
-func (u *unixSocketConfig) check(found *problems) {
+func (u *UnixSocket) check(found *Problems) {
 	if u.Dir != "" && !filepath.IsAbs(u.Dir) {
 		found.add("unix_socket.dir", "want a folder by its full path, like /run/lsnproxy, not %q", u.Dir)
 	}
-	if _, err := groupID(u.Group); err != nil {
+	if _, err := LookupGroupID(u.Group); err != nil {
 		found.add("unix_socket.group", "%v", err)
 	}
 }
 
 // listenUnixSocket opens the socket that belongs to the port for clients; nil: there is to be none.
-func listenUnixSocket(u *unixSocketConfig, clients net.Addr) (net.Listener, error) {
+func listenUnixSocket(u *UnixSocket, clients net.Addr) (net.Listener, error) {
 	if u.Dir == "" {
 		return nil, nil
 	}
@@ -42,7 +42,7 @@ func listenUnixSocket(u *unixSocketConfig, clients net.Addr) (net.Listener, erro
 	if err != nil {
 		return nil, err
 	}
-	file := filepath.Join(u.Dir, socketName+port)
+	file := filepath.Join(u.Dir, SocketFilePrefix+port)
 	if err := clearSocket(file); err != nil {
 		return nil, err
 	}
@@ -78,8 +78,8 @@ func clearSocket(file string) error {
 }
 
 // setSocketPermissions says who may connect.
-func setSocketPermissions(u *unixSocketConfig, file string) error {
-	group, err := groupID(u.Group)
+func setSocketPermissions(u *UnixSocket, file string) error {
+	group, err := LookupGroupID(u.Group)
 	if err != nil {
 		return err
 	}
@@ -89,8 +89,8 @@ func setSocketPermissions(u *unixSocketConfig, file string) error {
 	return os.Chmod(file, fs.FileMode(u.Mode))
 }
 
-// groupID finds a group by its name or its number; -1 is for none.
-func groupID(name string) (int, error) {
+// LookupGroupID finds a group by its name or its number; -1 is for none.
+func LookupGroupID(name string) (int, error) {
 	if name == "" {
 		return -1, nil
 	}
@@ -104,17 +104,17 @@ func groupID(name string) (int, error) {
 	return strconv.Atoi(group.Gid)
 }
 
-// fileMode is one as chmod takes it, in octal.
-type fileMode uint32
+// FileMode is one as chmod takes it, in octal.
+type FileMode uint32
 
 // UnmarshalText reads a mode like 0770.
-func (m *fileMode) UnmarshalText(text []byte) error {
+func (m *FileMode) UnmarshalText(text []byte) error {
 	n, err := strconv.ParseUint(strings.TrimPrefix(string(text), "0o"), 8, 9)
 	if err != nil {
 		return fmt.Errorf("want a mode like 0770, not %q", text)
 	}
-	*m = fileMode(n)
+	*m = FileMode(n)
 	return nil
 }
 
-func (m fileMode) String() string { return fmt.Sprintf("0%03o", uint32(m)) }
+func (m FileMode) String() string { return fmt.Sprintf("0%03o", uint32(m)) }

@@ -31,16 +31,16 @@ func TestUnixSockets(t *testing.T) {
 
 	who, err := user.Current()
 	pgtest.Must(t, err)
-	c := mustLoad(t, source{nodes: []string{server}, file: write(t, `
+	c := mustLoad(t, Source{Nodes: []string{server}, File: WriteFile(t, `
 listen: 127.0.0.1:0
 http: ""
 unix_socket: {dir: `+folder+`, mode: 0700, group: `+who.Gid+`}
 auth: {rules: [{addresses: local, method: peer}, {addresses: 127.0.0.1, method: trust}]}
 users: {name: postgres, system_users: `+who.Username+`}
 `)})
-	p, err := startProxy(c, newLog(c.Log, c.Log.Level, io.Discard))
+	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	closing := sync.OnceFunc(func() { p.close(time.Second) })
+	closing := sync.OnceFunc(func() { p.Close(time.Second) })
 	defer closing()
 	_, port, _ := net.SplitHostPort(p.clients.Addr().String())
 	file := filepath.Join(folder, ".s.PGSQL."+port)
@@ -72,7 +72,7 @@ users: {name: postgres, system_users: `+who.Username+`}
 
 // TestSocketFile: the file of a proxy that was killed is in nobody's way, and one that is no socket is left alone.
 func TestSocketFile(t *testing.T) {
-	u := unixSocketConfig{Dir: t.TempDir(), Mode: 0o777}
+	u := UnixSocket{Dir: t.TempDir(), Mode: 0o777}
 	file := filepath.Join(u.Dir, ".s.PGSQL.7432")
 	killed, err := net.Listen("unix", file)
 	pgtest.Must(t, err)

@@ -16,10 +16,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// check finds the values that make no sense.
-func (c *config) check(found *problems) {
+// Validate finds the values that make no sense.
+func (c *Config) Validate(found *Problems) {
 	address := func(key, value string, least int) {
-		if err := checkAddress(value, least); err != nil {
+		if err := CheckAddress(value, least); err != nil {
 			found.add(key, "%v", err)
 		}
 	}
@@ -33,7 +33,7 @@ func (c *config) check(found *problems) {
 	}
 	for i, n := range c.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
-		if !isRecord(n) {
+		if !IsSRVName(n) {
 			address(key, n, 1)
 		}
 		if slices.Contains(c.Nodes[:i], n) {
@@ -86,7 +86,7 @@ func (c *config) check(found *problems) {
 
 // check finds what the kernel would not take (do_tcp_setsockopt in net/ipv4/tcp.c): times to
 // ask at in whole seconds up to MAX_TCP_KEEPIDLE, MAX_TCP_KEEPINTVL and MAX_TCP_KEEPCNT.
-func (c tcpConfig) check(found *problems) {
+func (c TCP) check(found *Problems) {
 	const most = 32767 * time.Second
 	for key, d := range map[string]time.Duration{"tcp.keepidle": c.KeepIdle, "tcp.keepintvl": c.KeepIntvl} {
 		if d < 0 || d > most || d%time.Second != 0 {
@@ -101,9 +101,9 @@ func (c tcpConfig) check(found *problems) {
 	}
 }
 
-// checkAddress checks host:port. The host may be empty where one listens: that
+// CheckAddress checks host:port. The host may be empty where one listens: that
 // is every address. Port 0, where it is allowed, is any free one.
-func checkAddress(address string, leastPort int) error {
+func CheckAddress(address string, leastPort int) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return fmt.Errorf("want host:port, not %q", address)
@@ -111,7 +111,7 @@ func checkAddress(address string, leastPort int) error {
 	if host == "" && leastPort > 0 {
 		return fmt.Errorf("want host:port, not %q: there is no host", address)
 	}
-	if unixSocket := leastPort > 0 && strings.HasPrefix(host, "/"); host != "" && !unixSocket && !isHost(host) {
+	if unixSocket := leastPort > 0 && strings.HasPrefix(host, "/"); host != "" && !unixSocket && !IsHost(host) {
 		return fmt.Errorf("want host:port, not %q: %q is neither a name nor an address", address, host)
 	}
 	if n, err := strconv.Atoi(port); err != nil || n < leastPort || n > 65535 {
@@ -120,22 +120,22 @@ func checkAddress(address string, leastPort int) error {
 	return nil
 }
 
-// checkReach finds addresses that mean another server on each host. Where this proxy
+// CheckReachability finds addresses that mean another server on each host. Where this proxy
 // promotes, followers are sent to a new leader by its address among nodes. Until then all
 // goes well with them, so a proxy that has such a configuration starts with a warning.
-func (c *config) checkReach(found *problems) {
-	if c.Failover.Mode != failover.Promote || !slices.ContainsFunc(c.Nodes, func(n string) bool { return !loopback(n) }) {
+func (c *Config) CheckReachability(found *Problems) {
+	if c.Failover.Mode != failover.Promote || !slices.ContainsFunc(c.Nodes, func(n string) bool { return !IsLoopback(n) }) {
 		return
 	}
 	for i, n := range c.Nodes {
-		if loopback(n) {
+		if IsLoopback(n) {
 			found.add(fmt.Sprintf("nodes[%d]", i), "with failover.mode promote, servers on other hosts are told to receive from %s, "+
 				"which is themselves there: give the address by which they reach it", n)
 		}
 	}
 }
 
-func (c *config) checkLogins(found *problems) {
+func (c *Config) checkLogins(found *Problems) {
 	if c.Monitor.User == "" {
 		found.add("monitor.user", "must not be empty")
 	}
@@ -146,7 +146,7 @@ func (c *config) checkLogins(found *problems) {
 		key := fmt.Sprintf("users[%d].name", i)
 		if u.Name == "" {
 			found.add(key, "must not be empty")
-		} else if slices.ContainsFunc(c.Users[:i], func(o userConfig) bool { return o.Name == u.Name }) {
+		} else if slices.ContainsFunc(c.Users[:i], func(o User) bool { return o.Name == u.Name }) {
 			found.add(key, "%s is there twice", u.Name)
 		}
 	}
@@ -154,14 +154,14 @@ func (c *config) checkLogins(found *problems) {
 		key := fmt.Sprintf("databases[%d].name", i)
 		if d.Name == "" {
 			found.add(key, "must not be empty")
-		} else if slices.ContainsFunc(c.Databases[:i], func(o databaseConfig) bool { return o.Name == d.Name }) {
+		} else if slices.ContainsFunc(c.Databases[:i], func(o Database) bool { return o.Name == d.Name }) {
 			found.add(key, "%s is there twice", d.Name)
 		}
 	}
 }
 
 // readPasswords reads the passwords, and the key, that stand in files.
-func (c *config) readPasswords(found *problems) {
+func (c *Config) readPasswords(found *Problems) {
 	read := func(key string, password *string, file string) {
 		what := key[strings.LastIndexByte(key, '.')+1:]
 		switch {
@@ -178,7 +178,7 @@ func (c *config) readPasswords(found *problems) {
 	}
 	read("monitor.password", &c.Monitor.Password, c.Monitor.PasswordFile)
 	if c.Monitor.Password == "" { // as PgBouncer, which logs in with what userlist.txt has
-		secrets, _ := c.Auth.secrets() // checkAuth tells of errors
+		secrets, _ := c.Auth.ReadSecrets() // checkAuth tells of errors
 		if v, err := auth.ParseVerifier(secrets[c.Monitor.User]); err == nil && v.Method() == auth.Password {
 			c.Monitor.Password = secrets[c.Monitor.User]
 		}
@@ -196,14 +196,14 @@ func (c *config) readPasswords(found *problems) {
 	}
 }
 
-// warnings are what is allowed and yet worth a second look.
-func (c *config) warnings() []string {
+// Warnings are what is allowed and yet worth a second look.
+func (c *Config) Warnings() []string {
 	all := c.authWarnings()
-	if !loopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.pairs()) == 0 {
+	if !IsLoopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.KeyPairs()) == 0 {
 		all = append(all, "tls.cert_file: without one clients cannot verify whom they speak with (sslmode=verify-full), "+
 			"and passwords in clear are not taken from other hosts")
 	}
-	if c.HTTP != "" && !loopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
+	if c.HTTP != "" && !IsLoopback(c.HTTP) && c.HTTPToken != "" && !c.HTTPTLS {
 		all = append(all, "http_token: it travels in clear: set http_tls")
 	}
 	all = append(all, c.clusterWarnings()...)
@@ -215,20 +215,20 @@ func (c *config) warnings() []string {
 	return all
 }
 
-// warn logs the warnings.
-func (c *config) warn(log *slog.Logger) {
-	var found problems
-	c.checkReach(&found)
-	for _, x := range found.all {
+// LogWarnings logs the warnings.
+func (c *Config) LogWarnings(log *slog.Logger) {
+	var found Problems
+	c.CheckReachability(&found)
+	for _, x := range found.List {
 		log.Warn(x.Error())
 	}
-	for _, w := range c.warnings() {
+	for _, w := range c.Warnings() {
 		log.Warn(w)
 	}
 }
 
-// loopback reports whether only this machine can reach address.
-func loopback(address string) bool {
+// IsLoopback reports whether only this machine can reach address.
+func IsLoopback(address string) bool {
 	if strings.HasPrefix(address, "/") {
 		return true // a Unix socket
 	}

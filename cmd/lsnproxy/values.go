@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// words is a command and its arguments: a list that no comma parts.
-type words []string
+// Command is a command and its arguments: a list that no comma parts.
+type Command []string
 
 // withLists makes lists of one of the single values that stand in their place, in a section whose
 // keys begin with prefix.
@@ -46,9 +46,9 @@ func asList(t reflect.Type, value any) any {
 	}
 	text, ok := value.(string)
 	switch {
-	case t == reflect.TypeFor[words]() && strings.Contains(text, " "):
+	case t == reflect.TypeFor[Command]() && strings.Contains(text, " "):
 		return value // where it is to be parted depends on quotes
-	case !ok || t == reflect.TypeFor[words]() || t.Elem().Kind() != reflect.String:
+	case !ok || t == reflect.TypeFor[Command]() || t.Elem().Kind() != reflect.String:
 		return []any{value}
 	}
 	list := []any{}

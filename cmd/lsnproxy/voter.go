@@ -13,19 +13,19 @@ import (
 )
 
 func voterCommand() *cobra.Command {
-	var r remote
+	var r Client
 	cmd := &cobra.Command{
 		Use:   "voter",
 		Short: "Say which proxies elect the coordinator; alone: show them",
 		Args:  cobra.NoArgs,
-		RunE:  func(cmd *cobra.Command, _ []string) error { return r.printVoters(cmd.OutOrStdout()) },
+		RunE:  func(cmd *cobra.Command, _ []string) error { return r.PrintVoters(cmd.OutOrStdout()) },
 	}
 	addClientFlags(cmd, &r)
 	change := func(use, short, method string) *cobra.Command {
 		return &cobra.Command{
 			Use: use, Short: short, Args: cobra.ExactArgs(1),
 			RunE: func(_ *cobra.Command, args []string) error {
-				return r.call(method, "/voters/"+url.PathEscape(args[0]), nil)
+				return r.Call(method, "/voters/"+url.PathEscape(args[0]), nil)
 			},
 		}
 	}
@@ -44,7 +44,7 @@ nothing else brings writing back. It goes on with all that it knows.
 Before, make sure that the others do not run, or have lost their cluster.data; those that
 return must do so with an empty one, else there may be two who say which server leads.
 Afterwards give them their votes again: lsnproxy voter add ID.`,
-			RunE: func(*cobra.Command, []string) error { return r.call(http.MethodPost, "/voters/alone", nil) },
+			RunE: func(*cobra.Command, []string) error { return r.Call(http.MethodPost, "/voters/alone", nil) },
 		},
 	} {
 		addClientFlags(c, &r)
@@ -53,9 +53,9 @@ Afterwards give them their votes again: lsnproxy voter add ID.`,
 	return cmd
 }
 
-func (r *remote) printVoters(to io.Writer) error {
+func (r *Client) PrintVoters(to io.Writer) error {
 	var s admin.Status
-	if err := r.call(http.MethodGet, "/status", &s); err != nil {
+	if err := r.Call(http.MethodGet, "/status", &s); err != nil {
 		return err
 	}
 	if s.Cluster == nil {

@@ -10,7 +10,7 @@ import (
 // feedWatchdog tells systemd that the proxy lives, as often as WatchdogSec asks for, and only while
 // its event loops turn: one that hangs has systemd start another proxy. The loops turn until all
 // clients have left, so this goes on until stop.
-func (p *proxy) feedWatchdog() (stop func()) {
+func (p *Proxy) feedWatchdog() (stop func()) {
 	within, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
 		p.log.Warn("systemd's watchdog hears nothing", "error", err)
@@ -40,7 +40,7 @@ func (p *proxy) feedWatchdog() (stop func()) {
 
 // turns waits until each event loop has done something that it is asked for now, or has ended.
 // false: ctx was over before.
-func (p *proxy) turns(ctx context.Context) bool {
+func (p *Proxy) turns(ctx context.Context) bool {
 	for _, loop := range p.engine.Loops() {
 		turned := make(chan struct{})
 		if !loop.Post(func() { close(turned) }) {
