@@ -24,7 +24,7 @@ type row struct{ ours, theirs string }
 // package or a module that is not named here is refused.
 var table = map[string]row{
 	".":                    {},
-	"cmd/lsnproxy":         {"admin session failover election route pool lagwatch backend topology reactor wire lsn pgcluster internal/auth internal/certs internal/handover internal/pgbouncer internal/ports internal/servers internal/freshness internal/walstream", "cobra viper yaml prometheus systemd"},
+	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra"},
 	"admin":                {"", "prometheus"},
 	"session":              {"internal/login internal/clienterr internal/definitions internal/freshness internal/wal internal/walstream internal/memory internal/placement internal/setting internal/variable route pool lagwatch backend topology reactor wire lsn internal/auth", ""},
 	"failover":             {"election topology lsn internal/pgops internal/rejoin internal/servers", "pgx"},
@@ -58,6 +58,15 @@ var table = map[string]row{
 	"internal/pgbouncer":   {},
 	"internal/wal":         {"lsn", ""},
 
+	// The parts of the program. Only internal/config reads YAML and uses Viper.
+	"internal/demo":              {"admin backend failover route pgcluster internal/child internal/config internal/ports internal/proxy internal/walstream", ""},
+	"internal/proxy":             {"admin session failover election pool lagwatch backend topology reactor wire lsn internal/adminclient internal/auth internal/certs internal/config internal/freshness internal/handover internal/servers internal/walstream", "systemd"},
+	"internal/adminclient":       {"admin internal/config internal/walstream", ""},
+	"internal/pgbouncer/convert": {"internal/auth internal/config internal/pgbouncer", "yaml"},
+	"internal/config":            {"admin session failover election route pool backend reactor internal/auth internal/certs internal/servers", "viper yaml"},
+	"internal/child":             {},
+	"internal/testkit/proxytest": {"", "pgx"},
+
 	// What demo, tests and benches run on. They see the proxy from outside.
 	"internal/ports":               {},
 	"pgcluster":                    {"internal/ports", "pgx"},
@@ -76,14 +85,14 @@ var table = map[string]row{
 // forTests is what the tests of every package may import besides all that the
 // package itself reaches.
 var forTests = row{
-	"pgcluster pgcluster/pgtest internal/testkit/history internal/testkit/equivalence internal/ports",
+	"pgcluster pgcluster/pgtest internal/testkit/history internal/testkit/equivalence internal/testkit/proxytest internal/ports",
 	"pgx rapid goleak go-cmp go-internal x/sync",
 }
 
 // above are packages that the tests of lower ones may import besides, in a package
 // of their own: the simulation of elections drives the plan that is built on them. The test of
 // the page of metrics asks packages for the counters that they describe themselves.
-var above = map[string]string{"election": "failover topology", "session": "internal/certs", "admin": "session"}
+var above = map[string]string{"election": "failover topology", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy"}
 
 // oracle is the one module that only one package's tests may see: it must never
 // be handed bytes from a socket (docs/ARCHITECTURE.md, dependencies).
@@ -273,7 +282,7 @@ func TestPermitted(t *testing.T) {
 		{"lsn", "strings", false, true},
 		{"reactor", "golang.org/x/sys/unix", false, true},
 		{"election", "github.com/hashicorp/memberlist", false, true},
-		{"cmd/lsnproxy", "github.com/spf13/viper", false, true},
+		{"internal/config", "github.com/spf13/viper", false, true},
 		{"pool", ours + "lsn", true, true}, // through backend
 
 		{"session", ours + "newcomer", false, false},

@@ -15,6 +15,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/demo"
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -27,7 +29,7 @@ type chaos struct {
 	rng     *rand.Rand
 	network *pgcluster.Network // of six hosts; nil where the machine has none
 	cluster *pgcluster.Cluster
-	fleet   *Fleet
+	fleet   *demo.Fleet
 	deeds   []deed
 	timeout time.Duration // failover.timeout
 	async   bool          // failovers may lose something, and shall
@@ -134,11 +136,11 @@ func (c *chaos) times(after string, all []time.Duration) {
 
 // attendedFleet starts three proxies in front of a cluster, whose servers rejoin by
 // themselves, and waits until all is ready.
-func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *Fleet {
+func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *demo.Fleet {
 	t.Helper()
 	program, err := exec.LookPath("lsnproxy")
 	pgtest.Must(t, err)
-	cfg := Defaults()
+	cfg := config.Defaults()
 	cfg.Listen, cfg.HTTP, cfg.Console.Users = "127.0.0.1:0", "127.0.0.1:0", []string{"postgres"}
 	for _, n := range cluster.Nodes() {
 		cfg.Nodes = append(cfg.Nodes, n.Addr())
@@ -148,7 +150,7 @@ func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.
 		set = append(set, "auth.method=trust", "http_token=secret")
 		t.Setenv("LSNPROXY_HTTP_TOKEN", "secret")
 	}
-	f, err := StartFleet(program, filepath.Join(cluster.Dir(), "proxies"), cfg, set, 3, hosts)
+	f, err := demo.StartFleet(program, filepath.Join(cluster.Dir(), "proxies"), cfg, set, 3, hosts)
 	pgtest.Must(t, err)
 	t.Cleanup(f.Stop)
 	t.Cleanup(func() {
@@ -160,7 +162,7 @@ func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.
 		err = f.CheckReady(t.Context(), len(cfg.Nodes)-1)
 		return err == nil
 	})
-	a := &AutoRejoiner{Cluster: cluster, Status: f.Status, Log: slog.New(slog.DiscardHandler)}
+	a := &demo.AutoRejoiner{Cluster: cluster, Status: f.Status, Log: slog.New(slog.DiscardHandler)}
 	a.Start()
 	t.Cleanup(a.Stop)
 	return f
@@ -212,14 +214,14 @@ func (c *chaos) round(ctx context.Context) error {
 }
 
 // who leads and who coordinates, on what timeline.
-func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *Member, uint32, error) {
+func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *demo.Member, uint32, error) {
 	s, err := c.fleet.Status(ctx)
 	if err != nil {
 		return nil, nil, 0, err
 	}
 	nodes := c.cluster.Nodes()
 	i := slices.IndexFunc(nodes, func(n *pgcluster.Node) bool { return n.Addr() == s.Cluster.Decree.Leader })
-	j := slices.IndexFunc(c.fleet.Members, func(m *Member) bool { return m.ID == s.Cluster.Coordinator })
+	j := slices.IndexFunc(c.fleet.Members, func(m *demo.Member) bool { return m.ID == s.Cluster.Coordinator })
 	if i < 0 || j < 0 {
 		return nil, nil, 0, fmt.Errorf("leader %q, coordinator %q", s.Cluster.Decree.Leader, s.Cluster.Coordinator)
 	}
@@ -227,7 +229,7 @@ func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *Member, uint32, erro
 }
 
 // writable waits until a new session can write through a proxy that was left alone.
-func (c *chaos) writable(ctx context.Context, other *Member) error {
+func (c *chaos) writable(ctx context.Context, other *demo.Member) error {
 	through := c.fleet.Members[0]
 	if through == other {
 		through = c.fleet.Members[1]
@@ -269,7 +271,7 @@ func (c *chaos) patiently(ctx context.Context, limit time.Duration, f func(conte
 }
 
 // fleetLogs is what the proxies have logged.
-func fleetLogs(f *Fleet) string {
+func fleetLogs(f *demo.Fleet) string {
 	var b strings.Builder
 	for _, m := range f.Members {
 		out, _ := exec.Command("tail", "-n", "60", m.LogFile).CombinedOutput()

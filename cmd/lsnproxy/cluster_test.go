@@ -12,6 +12,7 @@ import (
 
 	"github.com/lsnproxy/lsnproxy/admin"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
 // TestProxies: three proxies elect a coordinator, go on without it when it is
@@ -24,7 +25,7 @@ func TestProxies(t *testing.T) {
 	}
 	processes, web := map[string]*process{}, map[string]string{}
 	for i, id := range ids {
-		file := WriteFile(t, fmt.Sprintf(`
+		file := proxytest.WriteFile(t, fmt.Sprintf(`
 nodes: ["127.0.0.1:1"]
 listen: 127.0.0.1:0
 http: 127.0.0.1:0
@@ -84,7 +85,7 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 
 func statusOfProxy(t *testing.T, web string) (s admin.Status) {
 	t.Helper()
-	_, body := Get(t, web, "/status")
+	_, body := proxytest.Get(t, web, "/status")
 	if err := json.Unmarshal([]byte(body), &s); err != nil {
 		t.Fatalf("%s: %v", body, err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/demo"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
@@ -18,9 +19,9 @@ import (
 type event struct {
 	*chaos
 	leader      *pgcluster.Node
-	coordinator *Member
+	coordinator *demo.Member
 	timeline    uint32
-	apart       *Member       // the proxy to which something is done; the coordinator unless do says otherwise
+	apart       *demo.Member  // the proxy to which something is done; the coordinator unless do says otherwise
 	later       time.Duration // at random: when the coordinator is hit after the leader
 	mend        func() error
 }
@@ -110,7 +111,7 @@ func killInTakeOver(ctx context.Context, e *event) error {
 
 // startTakeOver starts a member's program again, to take the place of the process that runs. The channel is
 // closed when that has ended.
-func startTakeOver(f *Fleet, m *Member) (over <-chan struct{}, err error) {
+func startTakeOver(f *demo.Fleet, m *demo.Member) (over <-chan struct{}, err error) {
 	old := *m
 	m.Args = append(slices.Clone(old.Args), "--take-over")
 	err = f.StartMember(m)
@@ -133,7 +134,7 @@ func freezeBoth(_ context.Context, e *event) error {
 
 // cutOff has nothing pass between a server and everybody else, or, on hosts, a proxy and
 // perhaps a server with it and everybody else.
-func (e *event) cutOff(s *pgcluster.Node, m *Member) (err error) {
+func (e *event) cutOff(s *pgcluster.Node, m *demo.Member) (err error) {
 	if e.network == nil {
 		s.Network().Blackhole()
 		e.mend = s.Network().Heal

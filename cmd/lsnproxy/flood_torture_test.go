@@ -21,6 +21,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -44,7 +45,7 @@ func TestTortureFlood(t *testing.T) {
 	owner, err := pgx.Connect(t.Context(), c.Leader().URL("postgres"))
 	pgtest.Must(t, err)
 	defer owner.Close(t.Context())
-	Exec(t, owner, "CREATE ROLE deaf LOGIN")
+	proxytest.Exec(t, owner, "CREATE ROLE deaf LOGIN")
 	program := filepath.Join(t.TempDir(), "lsnproxy") // as it is, whatever this test is built with
 	if out, err := exec.Command("go", "build", "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -56,7 +57,7 @@ func TestTortureFlood(t *testing.T) {
 		for p.lines.Scan() {
 		}
 	}()
-	WaitReady(t, web, 200, "usable followers: 1 of 1")
+	proxytest.WaitReady(t, web, 200, "usable followers: 1 of 1")
 	bench(t, c, clients, "--initialize", "--quiet", "--scale=5")
 	work := func() float64 {
 		out := bench(t, c, clients, "--no-vacuum", "--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--time="+strconv.Itoa(floodSeconds))

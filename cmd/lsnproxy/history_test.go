@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -26,7 +27,7 @@ func TestTokensBetweenProcesses(t *testing.T) {
 			args = append(args, "--node", n.Addr())
 		}
 		m := run(t, args...).find(`msg=serving .*clients=(\S+) http=(\S+)`)
-		WaitReady(t, m[2], 200, "usable followers: 2 of 2")
+		proxytest.WaitReady(t, m[2], 200, "usable followers: 2 of 2")
 		addresses = append(addresses, m[1])
 	}
 	for _, test := range []struct {

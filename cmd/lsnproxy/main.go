@@ -8,6 +8,8 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
+
+	"github.com/lsnproxy/lsnproxy/internal/child"
 )
 
 // DefaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
@@ -16,7 +18,7 @@ var defaultHost = "127.0.0.1"
 
 func main() {
 	err := root().Execute()
-	var status ExitStatus
+	var status child.ExitStatus
 	switch {
 	case err == nil:
 	case errors.As(err, &status):
@@ -26,12 +28,6 @@ func main() {
 		os.Exit(1)
 	}
 }
-
-// ExitStatus ends the process with a status and says nothing more: what there
-// was to say was said.
-type ExitStatus int
-
-func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }
 
 func root() *cobra.Command {
 	r := &cobra.Command{

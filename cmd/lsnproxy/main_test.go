@@ -3,14 +3,12 @@ package main
 import (
 	"cmp"
 	"context"
-	"log/slog"
-	"net"
 	"os"
-	"sync/atomic"
 	"testing"
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
@@ -21,24 +19,7 @@ func TestMain(m *testing.M) {
 	startCluster = func(ctx context.Context, o pgcluster.Options) (*pgcluster.Cluster, error) {
 		return pgcluster.Start(ctx, pgtest.Quick(o))
 	}
-	// Once and for all: whoever dials reads the variable.
-	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
-		if dns := nameServer.Load(); dns != nil {
-			return dns.Resolver().Dial(ctx, network, address)
-		}
-		return new(net.Dialer).DialContext(ctx, network, address)
-	}}
 	testscript.Main(pgtest.FailOnPanics(m), map[string]func(){"lsnproxy": main})
-}
-
-var nameServer atomic.Pointer[pgtest.DNS]
-
-// ownDNS has all names of this process looked up with the test's own server.
-func ownDNS(t *testing.T) *pgtest.DNS {
-	dns := pgtest.NewDNS(t)
-	nameServer.Store(dns)
-	t.Cleanup(func() { nameServer.Store(nil) })
-	return dns
 }
 
 // TestScripts runs testdata/script: what the command line says and answers with.
@@ -52,10 +33,11 @@ func TestScripts(t *testing.T) {
 	testscript.Run(t, testscript.Params{Dir: "testdata/script", Setup: keepCaches, RequireExplicitExec: true, RequireUniqueNames: true})
 }
 
-// testVersion is the version that the proxies of these tests report.
-const testVersion = "1.2.3-test"
-
-// startProxy starts a proxy in the test's process.
-func startProxy(c Config, log *slog.Logger) (*Proxy, error) {
-	return Start(c, ProxyOptions{Version: testVersion, Log: log})
+func mustLoad(t *testing.T, s config.Source) config.Config {
+	t.Helper()
+	c, err := config.Load(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
 }

@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -11,42 +9,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lsnproxy/lsnproxy/admin"
-	"github.com/lsnproxy/lsnproxy/election"
-	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
-
-// maintain announces work on the servers for a while, or with 0 ends it.
-func (p *Proxy) maintain(ctx context.Context, d time.Duration) error {
-	if p.stage.Load() == starting || p.failover == nil || p.mode != failover.Promote {
-		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
-	}
-	var m election.Maintenance
-	if d > 0 {
-		m.Until = time.Now().Add(d).Round(0) // by the clock on the wall
-	}
-	err := p.election.Maintain(ctx, m)
-	if errors.Is(err, election.ErrNotCoordinator) {
-		return p.elsewhere()
-	}
-	return err
-}
-
-// maintainAnywhere is maintain, passed on to the coordinator where that is another proxy.
-func (p *Proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
-	method, path := http.MethodDelete, "/maintenance"
-	if d > 0 {
-		method, path = http.MethodPut, path+"?for="+url.QueryEscape(d.String())
-	}
-	return p.passOn(p.maintain(ctx, d), method, path)
-}
-
-// voteAlone makes this proxy the only voter.
-func (p *Proxy) voteAlone(ctx context.Context) error {
-	if p.stage.Load() == starting || p.election == nil {
-		return errors.New("this proxy is alone: it has no cluster section")
-	}
-	return p.election.VoteAlone(ctx)
-}
 
 func maintenanceCommand() *cobra.Command {
 	cmd := &cobra.Command{
@@ -58,7 +22,7 @@ proxies know of it, and go by the clocks of their hosts.
 
 Any proxy may be asked; it passes the request on to the coordinator.`,
 	}
-	var r Client
+	var r adminclient.Client
 	length := ""
 	on := &cobra.Command{
 		Use: "on [--for TIME] [--http HOST:PORT]", Short: "Announce it", Args: cobra.NoArgs,

@@ -18,8 +18,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/config"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/internal/proxy"
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -43,18 +46,18 @@ type patroniNode struct {
 // `make patroni`, which installs Patroni and etcd.
 func TestPatroni(t *testing.T) {
 	h := startPatroni(t)
-	s := Source{Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "leader_wait=30s", "monitor.timeout=1s", "failover.timeout=1s"}}
+	s := config.Source{Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "leader_wait=30s", "monitor.timeout=1s", "failover.timeout=1s"}}
 	for _, n := range h.nodes {
 		s.Nodes = append(s.Nodes, n.postgres)
 	}
 	c := mustLoad(t, s)
 	for _, n := range h.nodes {
-		c.Failover.Patroni = append(c.Failover.Patroni, PatroniAgent{Node: n.postgres, URL: "http://" + n.rest})
+		c.Failover.Patroni = append(c.Failover.Patroni, config.PatroniAgent{Node: n.postgres, URL: "http://" + n.rest})
 	}
-	p, err := Start(c, ProxyOptions{Log: NewLogger(c.Log, slog.LevelWarn, testWriter{t})})
+	p, err := proxy.Start(c, proxy.Options{Log: config.NewLogger(c.Log, slog.LevelWarn, testWriter{t})})
 	pgtest.Must(t, err)
 	defer p.Close(5 * time.Second)
-	WaitReady(t, p.HTTPAddr().String(), 200, "usable followers: 2 of 2")
+	proxytest.WaitReady(t, p.HTTPAddr().String(), 200, "usable followers: 2 of 2")
 	r, err := history.Run(t.Context(), history.Options{
 		Addresses: []string{p.ClientAddr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
 		NodeQuery: "SHOW lsnproxy.node", Timeout: 40 * time.Second, EndsSession: []string{"LS001", "LS003"},
@@ -87,7 +90,7 @@ func TestPatroniPause(t *testing.T) {
 	p := run(t, args...)
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	WaitReady(t, web, 200, "usable followers: 2 of 2")
+	proxytest.WaitReady(t, web, 200, "usable followers: 2 of 2")
 	bin, err := pgcluster.FindBinaries("")
 	pgtest.Must(t, err)
 	stop := steadily(t, filepath.Join(bin, "pgbench"), clients, 16)
@@ -103,7 +106,7 @@ func TestPatroniPause(t *testing.T) {
 }
 
 // disturb has Patroni move the leader, and then kills it.
-func (h *patroni) disturb(ctx context.Context, p *Proxy) error {
+func (h *patroni) disturb(ctx context.Context, p *proxy.Proxy) error {
 	wait(ctx, 5*time.Second)
 	for range 3 {
 		v := p.View()

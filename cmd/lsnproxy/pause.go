@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -13,52 +12,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
+	"github.com/lsnproxy/lsnproxy/internal/child"
+	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// Pause is a pause of the proxies that stand before the servers. Each lasts as long as its
-// request, so that all go on whatever becomes of this process.
-type Pause struct {
-	Addresses []string // of their HTTP ports; none: the usual one
-	Credentials
-	DefaultHost string // host of the default address; empty means loopback
-}
-
-// Begin returns when nothing runs any more on any proxy. broken is closed if a pause ends before
-// ctx.
-func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
-	if len(p.Addresses) == 0 {
-		p.Addresses = []string{""}
-	}
-	type paused struct {
-		answer io.ReadCloser
-		err    error
-	}
-	all := make(chan paused, len(p.Addresses))
-	for _, address := range p.Addresses {
-		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
-		go func() { // ends with ctx at the latest; waited for here
-			answer, err := r.ask(ctx, http.MethodPost, "/pause")
-			all <- paused{answer, err}
-		}()
-	}
-	over := make(chan struct{}, len(p.Addresses))
-	for range p.Addresses {
-		one := <-all
-		if one.err != nil {
-			err = errors.Join(err, one.err)
-			continue
-		}
-		go func() { // ends with ctx
-			_, _ = io.Copy(io.Discard, one.answer)
-			_ = one.answer.Close()
-			over <- struct{}{}
-		}()
-	}
-	return over, err
-}
-
 // runDuringPause runs a command in the pause, which ends whatever comes of the command.
-func runDuringPause(p *Pause, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
+func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
 	began := time.Now()
 	ctx, end := context.WithCancel(context.Background())
 	defer end()
@@ -77,13 +38,13 @@ func runDuringPause(p *Pause, wait time.Duration, command []string, signals <-ch
 	case s := <-signals:
 		end()
 		<-still
-		return ExitStatus(128 + int(s.(syscall.Signal)))
+		return child.ExitStatus(128 + int(s.(syscall.Signal)))
 	case <-time.After(wait):
 		end()
 		<-still
 		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", wait)
 	}
-	err := RunChild(exec.Command(command[0], command[1:]...), signals)
+	err := child.Run(exec.Command(command[0], command[1:]...), signals)
 	select {
 	case <-broken:
 		fmt.Fprintln(say, "lsnproxy: a proxy has ended the pause before the command was over")
@@ -94,7 +55,7 @@ func runDuringPause(p *Pause, wait time.Duration, command []string, signals <-ch
 }
 
 func pauseCommand() *cobra.Command {
-	p := Pause{DefaultHost: defaultHost}
+	p := adminclient.Pause{DefaultHost: defaultHost}
 	var wait time.Duration
 	cmd := &cobra.Command{
 		Use:   "pause [--wait TIME] [--http HOST:PORT ...] -- COMMAND [ARG ...]",
@@ -124,7 +85,7 @@ leader themselves (failover.mode: promote), say "lsnproxy maintenance on" first.
 	}
 	cmd.Flags().DurationVar(&wait, "wait", time.Minute, "give up, and let clients go on, if transactions are not over after `TIME`")
 	cmd.Flags().StringArrayVar(&p.Addresses, "http", nil, "pause the proxy whose HTTP port is `HOST:PORT`; repeat it for each "+
-		"(default $LSNPROXY_HTTP, else "+DefaultsFor(defaultHost).HTTP+")")
+		"(default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
 	addCredentialFlags(cmd, &p.Credentials)
 	return cmd
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/child"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -24,7 +26,7 @@ func TestPauseCommand(t *testing.T) {
 	p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Nodes()[0].Addr(), "--node", cluster.Nodes()[1].Addr())
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	WaitReady(t, web, 200, "usable followers: 1 of 1")
+	proxytest.WaitReady(t, web, 200, "usable followers: 1 of 1")
 	pause := func(args ...string) *exec.Cmd {
 		return exec.Command("lsnproxy", append([]string{"pause", "--http", web}, args...)...)
 	}
@@ -45,7 +47,7 @@ func TestPauseCommand(t *testing.T) {
 	go func() { // waited for below
 		defer close(ended)
 		out, err := pause("--", "sh", "-c", untilOver, held, over).CombinedOutput()
-		if status := ToExitStatus(err); !errors.Is(status, ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
+		if status := child.ToExitStatus(err); !errors.Is(status, child.ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
 			t.Errorf("%v, not the command's: %s", status, out)
 		}
 	}()
@@ -98,7 +100,7 @@ func TestPauseCommand(t *testing.T) {
 	pgtest.Must(t, impatient.Start())
 	p.find("pausing")
 	pgtest.Must(t, impatient.Process.Signal(syscall.SIGTERM))
-	if err := ToExitStatus(impatient.Wait()); !errors.Is(err, ExitStatus(128+int(syscall.SIGTERM))) {
+	if err := child.ToExitStatus(impatient.Wait()); !errors.Is(err, child.ExitStatus(128+int(syscall.SIGTERM))) {
 		t.Errorf("given up: %v", err)
 	}
 	pgtest.Must(t, ask("select 1"))

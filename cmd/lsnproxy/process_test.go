@@ -3,10 +3,8 @@ package main
 import (
 	"bufio"
 	"errors"
-	"io"
 	"io/fs"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,8 +16,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"go.uber.org/goleak"
 
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -116,42 +114,6 @@ func (p *process) wantExit(status int) {
 	}
 }
 
-// Get asks the HTTP port.
-func Get(t *testing.T, address, path string) (status int, body string) {
-	t.Helper()
-	answer, err := http.Get("http://" + address + path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return answer.StatusCode, string(text)
-}
-
-// WaitReady polls /readyz until it answers so, and with the text.
-func WaitReady(t *testing.T, address string, status int, text string) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		got, body := Get(t, address, "/readyz")
-		if got == status && strings.Contains(body, text) {
-			return
-		}
-		if time.Now().After(end) {
-			t.Fatalf("/readyz: %d %s, want %d %s", got, body, status, text)
-		}
-	}
-}
-
-func Exec(t *testing.T, conn *pgx.Conn, sql string) {
-	t.Helper()
-	if _, err := conn.Exec(t.Context(), sql); err != nil {
-		t.Fatalf("%s: %v", sql, err)
-	}
-}
-
 // TestServe: a proxy from its first moment, without a server, to its last, with
 // a transaction that is let finish.
 func TestServe(t *testing.T) {
@@ -167,46 +129,46 @@ func TestServe(t *testing.T) {
 		"--node", follower.Addr(), "--node", leader.Addr())
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, web := m[1], m[2]
-	if status, body := Get(t, web, "/healthz"); status != 200 || body != "alive\n" {
+	if status, body := proxytest.Get(t, web, "/healthz"); status != 200 || body != "alive\n" {
 		t.Errorf("/healthz: %d %s", status, body)
 	}
-	WaitReady(t, web, 503, "neither a leader nor a usable follower")
-	WaitReady(t, web, 503, leader.Addr()+": unknown, down")
+	proxytest.WaitReady(t, web, 503, "neither a leader nor a usable follower")
+	proxytest.WaitReady(t, web, 503, leader.Addr()+": unknown, down")
 
 	for _, n := range []*pgcluster.Node{leader, follower} {
 		if err := n.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	WaitReady(t, web, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
+	proxytest.WaitReady(t, web, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	Exec(t, conn, "CREATE TABLE t (a int)")
+	proxytest.Exec(t, conn, "CREATE TABLE t (a int)")
 	wantMetric(t, web, `lsnproxy_clients`, 1)
 	wantMetric(t, web, `lsnproxy_writes_total{node="`+leader.Addr()+`",role="leader"}`, 1)
 
 	if err := leader.Stop(pgcluster.Immediate); err != nil {
 		t.Fatal(err)
 	}
-	WaitReady(t, web, 200, "no leader, usable followers: 1")
+	proxytest.WaitReady(t, web, 200, "no leader, usable followers: 1")
 	if err := leader.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	WaitReady(t, web, 200, "leader "+leader.Addr())
+	proxytest.WaitReady(t, web, 200, "leader "+leader.Addr())
 
-	Exec(t, conn, "BEGIN")
-	Exec(t, conn, "INSERT INTO t VALUES (1)")
+	proxytest.Exec(t, conn, "BEGIN")
+	proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)")
 	p.signal(syscall.SIGTERM)
 	p.find("msg=stopping")
-	WaitReady(t, web, 503, "shutting down")
+	proxytest.WaitReady(t, web, 503, "shutting down")
 	if c, err := net.Dial("tcp", clients); err == nil {
 		c.Close()
 		t.Error("it still takes clients")
 	}
-	Exec(t, conn, "COMMIT")
+	proxytest.Exec(t, conn, "COMMIT")
 	p.wantExit(0)
 	if p.seen[len(p.seen)-1] == "" || !strings.Contains(p.seen[len(p.seen)-1], "msg=stopped") {
 		t.Error("it did not say at last that it has stopped")
@@ -216,7 +178,7 @@ func TestServe(t *testing.T) {
 // wantMetric reads one value from /metrics.
 func wantMetric(t *testing.T, address, series string, want float64) {
 	t.Helper()
-	_, body := Get(t, address, "/metrics")
+	_, body := proxytest.Get(t, address, "/metrics")
 	for line := range strings.Lines(body) {
 		if value, ok := strings.CutPrefix(strings.TrimSpace(line), series+" "); ok {
 			if got, err := strconv.ParseFloat(value, 64); err != nil || got != want {
@@ -262,12 +224,12 @@ func TestGrace(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer conn.Close(t.Context())
-			Exec(t, conn, "BEGIN")
-			Exec(t, conn, "CREATE TABLE t (a int)")
+			proxytest.Exec(t, conn, "BEGIN")
+			proxytest.Exec(t, conn, "CREATE TABLE t (a int)")
 			p.signal(syscall.SIGINT)
 			p.find("msg=stopping")
 			if test.second {
-				Exec(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
+				proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
 				p.signal(syscall.SIGINT)
 			}
 			p.wantExit(test.status)
@@ -404,37 +366,5 @@ func TestDemoCommandEnds(t *testing.T) {
 				}
 			}
 		})
-	}
-}
-
-// TestCloseLeavesNothing: a proxy that never found a server ends all it began.
-func TestCloseLeavesNothing(t *testing.T) {
-	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	c := mustLoad(t, Source{Nodes: []string{"127.0.0.1:1", "127.0.0.1:2"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
-	p, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
-	if err != nil {
-		t.Fatal(err)
-	}
-	WaitReady(t, p.http.Addr().String(), 503, "127.0.0.1:2: unknown, down")
-	http.DefaultClient.CloseIdleConnections()
-	p.Close(time.Second)
-}
-
-// TestPortTaken: what was begun before the port was found taken ends too.
-func TestPortTaken(t *testing.T) {
-	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
-	c := mustLoad(t, Source{Nodes: []string{"127.0.0.1:1"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
-	first, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer first.Close(0)
-	c.HTTP = first.http.Addr().String()
-	if second, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "HTTP port") {
-		t.Errorf("%v, %v", second, err)
-	}
-	c.Listen = first.clients.Addr().String()
-	if second, err := startProxy(c, NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "client port") {
-		t.Errorf("%v, %v", second, err)
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/demo"
 )
 
 // ready waits until all is well, and sets the rule for commits of this round.
@@ -309,7 +310,7 @@ func (r *round) shutOut(ctx context.Context, n *server) string {
 // PoolFor is what a proxy holds of connections to a server.
 type poolOf struct{ Node, Open string }
 
-func fetchPools(ctx context.Context, m *Member) (all []poolOf, err error) {
+func fetchPools(ctx context.Context, m *demo.Member) (all []poolOf, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.HTTPAddr+"/show/pools", nil)
 	if err != nil {
 		return nil, err

@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/lsnproxy/lsnproxy/internal/demo"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -33,7 +34,7 @@ type site struct {
 	apart   bool                // the servers' configuration lies in a folder of its own, as on Debian
 	account *syscall.Credential // that the servers run as; nil: ours
 	servers []*server
-	proxies *Fleet
+	proxies *demo.Fleet
 	closing func()
 }
 
@@ -208,10 +209,10 @@ func (s *site) openProxies(ctx context.Context, o terms) error {
 	for _, n := range s.servers {
 		nodes = append(nodes, n.node())
 	}
-	s.proxies = &Fleet{Program: s.program, Dir: filepath.Join(s.dir, "proxies")}
+	s.proxies = &demo.Fleet{Program: s.program, Dir: filepath.Join(s.dir, "proxies")}
 	for i := range proxiesOfSite {
 		address := fmt.Sprintf("%s.%d", s.network, 11+i)
-		m := &Member{ID: fmt.Sprintf("p%d", i+1), ClientAddr: address + ":6432", HTTPAddr: address + ":9432"}
+		m := &demo.Member{ID: fmt.Sprintf("p%d", i+1), ClientAddr: address + ":6432", HTTPAddr: address + ":9432"}
 		m.LogFile = filepath.Join(s.proxies.Dir, m.ID+".log")
 		m.Args = []string{"serve", "--config", filepath.Join(s.proxies.Dir, m.ID+".yaml")}
 		s.proxies.Members = append(s.proxies.Members, m)

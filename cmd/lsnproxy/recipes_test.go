@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -23,7 +24,7 @@ func TestRecipes(t *testing.T) {
 	}
 	dir := provisions(t, string(text))
 	for _, r := range recipes {
-		file := WriteFile(t, strings.ReplaceAll(r[1], "/etc/lsnproxy", dir))
+		file := proxytest.WriteFile(t, strings.ReplaceAll(r[1], "/etc/lsnproxy", dir))
 		out, err := exec.Command("lsnproxy", "check", "--offline", "--config", file).CombinedOutput()
 		if err != nil || !strings.HasPrefix(string(out), "ok: ") {
 			t.Errorf("%s%s", r[1], out)

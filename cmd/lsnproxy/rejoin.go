@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
 func rejoinCommand() *cobra.Command {
@@ -34,7 +35,7 @@ the login at the source needs, and what to do when something goes wrong.`,
 			if r.Keep == 0 {
 				r.Keep = -1 // none
 			}
-			r.Log = NewLogger(Defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
+			r.Log = config.NewLogger(config.Defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
 			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
 			defer stop()
 			if noStart {

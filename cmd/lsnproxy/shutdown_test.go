@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -29,7 +30,7 @@ func TestShutdownWaits(t *testing.T) {
 			p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Leader().Addr(),
 				"--set", "console.users=postgres", "--set", "console.database=pgbouncer")
 			clients := p.find(`msg=serving .*clients=(\S+)`)[1]
-			console := DialConsole(t, clients, "postgres")
+			console := proxytest.DialConsole(t, clients, "postgres")
 			url := "postgres://postgres@" + clients + "/postgres?sslmode=disable"
 			idle, err := pgconn.Connect(t.Context(), url)
 			pgtest.Must(t, err)

@@ -16,8 +16,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/demo"
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 	"github.com/lsnproxy/lsnproxy/internal/ports"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -34,10 +37,10 @@ func TestTakeOverSeat(t *testing.T) {
 		{"patroni", "failover: {patroni: [{node: " + c.Leader().Addr() + ", url: " + agent.URL + "}]}", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			file := WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\nshutdown_grace: 1m\n"+test.settings+"\n")
+			file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\nshutdown_grace: 1m\n"+test.settings+"\n")
 			p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 			m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-			WaitReady(t, m[2], 200, "leader")
+			proxytest.WaitReady(t, m[2], 200, "leader")
 			connect := func() *pgx.Conn {
 				conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 				pgtest.Must(t, err)
@@ -45,7 +48,7 @@ func TestTakeOverSeat(t *testing.T) {
 				return conn
 			}
 			conn, busy := connect(), connect()
-			Exec(t, conn, "CREATE TABLE "+test.name+" (a int)")
+			proxytest.Exec(t, conn, "CREATE TABLE "+test.name+" (a int)")
 			if test.refusal != "" {
 				out, err := exec.Command("lsnproxy", "serve", "--config", file, "--listen", m[1], "--http", "", "--set", test.other, "--take-over").CombinedOutput()
 				if err == nil || !strings.Contains(string(out), test.refusal) {
@@ -53,16 +56,16 @@ func TestTakeOverSeat(t *testing.T) {
 				}
 				p.find(`msg="another process was to take over and does not: this one goes on"`)
 			}
-			Exec(t, busy, "BEGIN")
-			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			proxytest.Exec(t, busy, "BEGIN")
+			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			next := p.upgrade(p.cmd.Process.Pid)
 			for range 3 {
-				Exec(t, conn, "INSERT INTO "+test.name+" VALUES (1)")
+				proxytest.Exec(t, conn, "INSERT INTO "+test.name+" VALUES (1)")
 			}
-			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
-			Exec(t, busy, "COMMIT")
+			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			proxytest.Exec(t, busy, "COMMIT")
 			p.find(`msg=stopped`)
-			Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
+			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
 			p.find(`msg=stopped`)
 		})
@@ -72,48 +75,48 @@ func TestTakeOverSeat(t *testing.T) {
 // TestTakeOverSeatReturned: a process that gets the seat and is gone before it serves leaves it to the old one.
 func TestTakeOverSeatReturned(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	file := WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
+	file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
 	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	WaitReady(t, m[2], 200, "leader")
+	proxytest.WaitReady(t, m[2], 200, "leader")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(context.Background())
-	own := mustLoad(t, Source{File: file})
+	own := mustLoad(t, config.Source{File: file})
 	k := own.Cluster
-	link, err := handover.Dial(SocketPath(m[1]))
+	link, err := handover.Dial(handover.SocketPath(m[1]))
 	pgtest.Must(t, err)
-	body := marshalled(t, Request{Version: ProtocolVersion, Seat: Identity{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
-	pgtest.Must(t, link.Send(handover.Message{Kind: KindRequest, Body: []byte(body)}))
+	body := marshalled(t, handover.Request{Version: handover.ProtocolVersion, Seat: handover.Identity{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
+	pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindRequest, Body: []byte(body)}))
 	response, err := link.Receive()
 	pgtest.Must(t, err)
-	var o Offer
+	var o handover.Offer
 	pgtest.Must(t, json.Unmarshal(response.Body, &o))
-	if response.Kind != KindOffer || o.Version != ProtocolVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
+	if response.Kind != handover.KindOffer || o.Version != handover.ProtocolVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
 		t.Fatalf("unexpected offer %q with %d sockets: %s", response.Kind, len(response.Files), response.Body)
 	}
 	response.Drop()
-	pgtest.Must(t, link.Send(handover.Message{Kind: KindElectionStateRequest}))
-	if left, err := link.Receive(); err != nil || left.Kind != KindElectionState {
+	pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindElectionStateRequest}))
+	if left, err := link.Receive(); err != nil || left.Kind != handover.KindElectionState {
 		t.Fatalf("%q, %v", left.Kind, err)
 	}
-	Exec(t, conn, "CREATE TABLE meanwhile (a int)")
+	proxytest.Exec(t, conn, "CREATE TABLE meanwhile (a int)")
 	pgtest.Must(t, link.Close())
 	p.find(`msg="this process takes part in elections again"`)
 	pgtest.Eventually(t, "it coordinates again", func() bool {
-		Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
+		proxytest.Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 		s := statusOfProxy(t, m[2]).Cluster
 		return s.Coordinator == "p1" && s.Trouble == ""
 	})
 	next := p.renew(p.cmd.Process.Pid)
-	Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
+	proxytest.Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
 	p.find(`msg=stopped`)
 }
 
 // replaceMember starts a member's program again, to take the place of the process that runs, and returns when
 // that has ended.
-func replaceMember(t *testing.T, f *Fleet, m *Member) {
+func replaceMember(t *testing.T, f *demo.Fleet, m *demo.Member) {
 	t.Helper()
 	over, err := startTakeOver(f, m)
 	pgtest.Must(t, err)
@@ -130,7 +133,7 @@ func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
 }
 
 // upgradeMember has a member start its program anew by a signal, and returns the new process when that has all clients.
-func upgradeMember(t *testing.T, m *Member) (pid int) {
+func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 	t.Helper()
 	pgtest.Must(t, m.Cmd.Process.Signal(syscall.SIGUSR2))
 	awaitEnd(t, m.ID+" serves all clients by the process that it has started", m.Exited)

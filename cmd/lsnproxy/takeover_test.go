@@ -21,6 +21,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/lsnproxy/lsnproxy/internal/handover"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
@@ -109,7 +110,7 @@ func startTakeOvers(t *testing.T, c *pgcluster.Cluster, set ...string) *takeOver
 	f.process = run(t, append(append(f.serve, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"), set...)...)
 	m := f.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	f.clients = m[1]
-	WaitReady(t, m[2], 200, "leader")
+	proxytest.WaitReady(t, m[2], 200, "leader")
 	f.leader = f.connect(c.Leader().Addr())
 	return f
 }
@@ -146,12 +147,12 @@ func TestTakeOver(t *testing.T) {
 	if out, err := exec.Command(c.Program("pgbench"), "-h", "127.0.0.1", "-p", port, "-U", "postgres", "-i", "-q", "postgres").CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
 	}
-	Exec(t, f.leader, "CREATE TABLE seen AS SELECT 0 AS i")
+	proxytest.Exec(t, f.leader, "CREATE TABLE seen AS SELECT 0 AS i")
 	pgtest.Must(t, c.Followers()[0].SetApplyDelay(t.Context(), 20*time.Millisecond))
 	var idle []*pgx.Conn
 	for i := range 20 {
 		idle = append(idle, f.connect(f.clients))
-		Exec(t, idle[i], fmt.Sprintf("SET application_name = 'idle%d'", i))
+		proxytest.Exec(t, idle[i], fmt.Sprintf("SET application_name = 'idle%d'", i))
 	}
 	simple, prepared := pgbench(t, c, port, "-c", "2", "-T", "3600"), pgbench(t, c, port, "-c", "2", "-T", "3600", "-M", "prepared")
 	var reading sync.WaitGroup
@@ -231,16 +232,16 @@ func TestTakeOverStays(t *testing.T) {
 	}
 
 	p, encrypted, listener := begin("1h")
-	Exec(t, listener, "LISTEN news")
+	proxytest.Exec(t, listener, "LISTEN news")
 	next := p.upgrade(p.cmd.Process.Pid)
-	Exec(t, encrypted, "NOTIFY news")
+	proxytest.Exec(t, encrypted, "NOTIFY news")
 	if _, err := listener.WaitForNotification(t.Context()); err != nil {
 		t.Error(err)
 	}
 	pgtest.Must(t, encrypted.Close(t.Context()))
-	Exec(t, listener, "UNLISTEN *") // now it can
+	proxytest.Exec(t, listener, "UNLISTEN *") // now it can
 	p.find(`msg=stopped`)
-	Exec(t, listener, "SELECT 1")
+	proxytest.Exec(t, listener, "SELECT 1")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
 	p.find(`msg=stopped`)
 
@@ -271,7 +272,7 @@ func TestTakeOverPause(t *testing.T) {
 		return conn
 	}
 	left, former := connect("postgres"), connect("lsnproxy") // on TLS, and so for good
-	Exec(t, left, "BEGIN; SELECT txid_current()")            // BEGIN alone takes no server connection
+	proxytest.Exec(t, left, "BEGIN; SELECT txid_current()")  // BEGIN alone takes no server connection
 	next := p.upgrade(p.cmd.Process.Pid)
 	console := connect("lsnproxy")
 	if _, err := former.Exec(t.Context(), "PAUSE"); err == nil || !strings.Contains(err.Error(), "shutting down") {
@@ -294,12 +295,12 @@ func TestTakeOverPause(t *testing.T) {
 		t.Fatalf("paused while a transaction runs in the old process: %v", err)
 	default:
 	}
-	Exec(t, left, "COMMIT")
+	proxytest.Exec(t, left, "COMMIT")
 	pgtest.Must(t, <-paused)
 	held := run(left, "SELECT 1")
 	pgtest.Must(t, c.Leader().Stop(pgcluster.Fast))
 	pgtest.Must(t, c.Leader().Start(t.Context()))
-	Exec(t, console, "RESUME")
+	proxytest.Exec(t, console, "RESUME")
 	pgtest.Must(t, <-held)
 	pgtest.Must(t, left.Close(t.Context()))
 	p.find(`msg=stopped`)
@@ -342,27 +343,27 @@ func TestTakeOverFails(t *testing.T) {
 	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
 	told("READY=1")
-	WaitReady(t, m[2], 200, "leader")
+	proxytest.WaitReady(t, m[2], 200, "leader")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
 	goesOn := func() {
 		t.Helper()
 		p.find(`msg="another process was to take over and does not: this one goes on"`)
-		Exec(t, conn, "SELECT 1")
-		WaitReady(t, m[2], 200, "leader")
+		proxytest.Exec(t, conn, "SELECT 1")
+		proxytest.WaitReady(t, m[2], 200, "leader")
 	}
 
-	for _, version := range []int{ProtocolVersion + 1, ProtocolVersion} {
-		link, err := handover.Dial(SocketPath(m[1]))
+	for _, version := range []int{handover.ProtocolVersion + 1, handover.ProtocolVersion} {
+		link, err := handover.Dial(handover.SocketPath(m[1]))
 		pgtest.Must(t, err)
-		text, _ := json.Marshal(Request{Version: version})
-		pgtest.Must(t, link.Send(handover.Message{Kind: KindRequest, Body: text}))
+		text, _ := json.Marshal(handover.Request{Version: version})
+		pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindRequest, Body: text}))
 		answer, err := link.Receive()
 		pgtest.Must(t, err)
-		var o Offer
+		var o handover.Offer
 		pgtest.Must(t, json.Unmarshal(answer.Body, &o))
-		if refused := o.Refusal != ""; refused != (version != ProtocolVersion) || refused != (len(answer.Files) == 0) {
+		if refused := o.Refusal != ""; refused != (version != handover.ProtocolVersion) || refused != (len(answer.Files) == 0) {
 			t.Errorf("version %d is offered %s and %d sockets", version, answer.Body, len(answer.Files))
 		}
 		answer.Drop()
@@ -373,21 +374,21 @@ func TestTakeOverFails(t *testing.T) {
 	write("nodes: nonsense: [")
 	p.signal(syscall.SIGUSR2)
 	p.find(`msg="the new process has ended"`)
-	Exec(t, conn, "SELECT 1")
+	proxytest.Exec(t, conn, "SELECT 1")
 
 	write(right)
 	console, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/lsnproxy?sslmode=disable&default_query_exec_mode=simple_protocol")
 	pgtest.Must(t, err)
 	defer console.Close(context.Background())
-	Exec(t, console, "PAUSE")
+	proxytest.Exec(t, console, "PAUSE")
 	p.signal(syscall.SIGUSR2)
 	p.find(`msg="no new process is started: this one goes on" why=".*pause`)
-	Exec(t, console, "RESUME")
-	Exec(t, console, "DISABLE template1")
+	proxytest.Exec(t, console, "RESUME")
+	proxytest.Exec(t, console, "DISABLE template1")
 	pgtest.Must(t, console.Close(t.Context()))
 	next := p.renew(p.cmd.Process.Pid)
 	told(fmt.Sprintf("MAINPID=%d", next))
-	Exec(t, conn, "SELECT 1")
+	proxytest.Exec(t, conn, "SELECT 1")
 	if _, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/template1?sslmode=disable"); err == nil || !strings.Contains(err.Error(), "not currently accepting") {
 		t.Errorf("a database that was disabled takes clients of the new process: %v", err)
 	}

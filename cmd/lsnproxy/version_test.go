@@ -21,15 +21,3 @@ func TestVersionOf(t *testing.T) {
 		t.Errorf("without build info: %s", got)
 	}
 }
-
-// TestBaseURL: a port for HTTP may be written as people write it.
-func TestBaseURL(t *testing.T) {
-	for address, want := range map[string]string{
-		"127.0.0.1:80": "http://127.0.0.1:80", "http://127.0.0.1:9432/": "http://127.0.0.1:9432", "https://p1": "https://p1",
-		"p1": "http://p1:9432", "::1": "http://[::1]:9432", "[::1]": "http://[::1]:9432", "[::1]:80": "http://[::1]:80",
-	} {
-		if got := baseURL(address); got != want {
-			t.Errorf("%s: %s, want %s", address, got, want)
-		}
-	}
-}

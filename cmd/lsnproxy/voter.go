@@ -1,19 +1,16 @@
 package main
 
 import (
-	"fmt"
-	"io"
 	"net/http"
 	"net/url"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
-	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
 )
 
 func voterCommand() *cobra.Command {
-	var r Client
+	var r adminclient.Client
 	cmd := &cobra.Command{
 		Use:   "voter",
 		Short: "Say which proxies elect the coordinator; alone: show them",
@@ -51,18 +48,4 @@ Afterwards give them their votes again: lsnproxy voter add ID.`,
 		cmd.AddCommand(c)
 	}
 	return cmd
-}
-
-func (r *Client) PrintVoters(to io.Writer) error {
-	var s admin.Status
-	if err := r.Call(http.MethodGet, "/status", &s); err != nil {
-		return err
-	}
-	if s.Cluster == nil {
-		_, err := fmt.Fprintln(to, "this proxy is alone: it has no cluster section, and nobody votes")
-		return err
-	}
-	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
-	printMembers(w, s.Cluster)
-	return w.Flush()
 }

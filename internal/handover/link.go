@@ -1,6 +1,4 @@
-// Package handover is the way from a running process of the proxy to the one that takes its
-// place: messages, with open sockets among them, over a Unix socket that only the same user
-// can reach. What the messages mean is not its business.
+// Package handover defines the take-over protocol and its transport.
 package handover
 
 import (

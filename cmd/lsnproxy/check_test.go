@@ -1,0 +1,131 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/proxy"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// TestCheckUser: what `check --user` says of a login is what becomes of it.
+func TestCheckUser(t *testing.T) {
+	t.Parallel()
+	c := pgtest.Start(t, pgcluster.Options{TLS: true, HBA: []string{
+		"hostssl all opened 127.0.0.1/32 cert", "hostssl all told 127.0.0.1/32 password", pgcluster.DemandSCRAM,
+	}})
+	owner, err := pgconn.Connect(pgtest.Soon(t), c.Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	defer func() { _ = owner.Close(context.Background()) }()
+	_, err = owner.Exec(pgtest.Soon(t), `
+CREATE ROLE blind LOGIN PASSWORD 'right' IN ROLE pg_monitor;
+CREATE ROLE app LOGIN PASSWORD 'right';
+CREATE ROLE opened LOGIN PASSWORD 'right';
+CREATE ROLE told LOGIN PASSWORD 'right';
+CREATE ROLE "o""dd" LOGIN PASSWORD 'right';
+CREATE ROLE without LOGIN;
+CREATE ROLE expired LOGIN PASSWORD 'right' VALID UNTIL '2001-01-01';
+CREATE ROLE idle NOLOGIN PASSWORD 'right';
+CREATE ROLE listed LOGIN PASSWORD 'right';
+SET password_encryption = 'md5';
+CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
+	pgtest.Must(t, err)
+	users := []string{"app", "opened", "told", `o"dd`, "without", "expired", "idle", "listed", "hashed", "unknown"}
+
+	cert, key := pgtest.Certificate(t, c.Authority(), "proxy", "127.0.0.1")
+	own, ownKey := pgtest.Certificate(t, c.Authority(), "opened")
+	common := fmt.Sprintf("listen: 127.0.0.1:0\nhttp: \"\"\nnodes: [%q]\ntls: {cert_file: %q, key_file: %q, client_ca_file: %q}\n",
+		c.Leader().Addr(), cert, key, c.CAFile())
+	const superuser, blind = "monitor: {password: postgres}\n", "monitor: {user: blind, password: right}\n"
+	servers := fmt.Sprintf("servers: {ca_file: %q}\n", c.CAFile())
+	opening := fmt.Sprintf("servers: {ca_file: %q, cert_file: %q, key_file: %q}\n", c.CAFile(), own, ownKey)
+	file := proxytest.WriteFile(t, `"listed" "right"`+"\n"+`"expired" "right"`+"\n")
+	for _, x := range []struct{ cfg, in string }{
+		{superuser + servers, `app o"dd listed`},
+		{superuser + servers + "auth: {method: scram-sha-256}", `app o"dd listed`},
+		{superuser + servers + "auth: {method: password}", `app told o"dd listed`},
+		{blind + servers, `app told o"dd listed`},
+		{blind + servers + "auth: {method: scram-sha-256}", ""},
+		{blind + servers + fmt.Sprintf("auth: {method: scram-sha-256, file: %q}", file), "listed"},
+		{superuser + servers + "auth: {method: trust}\nusers: [{name: app, password: right}]", "app"},
+		{superuser + opening + "auth: {method: cert}", "opened"},
+		{superuser + servers + "auth: {rules: [{users: [app], method: reject}]}", `o"dd listed`},
+	} {
+		t.Run(x.cfg, func(t *testing.T) {
+			t.Parallel() // most of the time is waiting
+			text := common + x.cfg
+			cfg := mustLoad(t, config.Source{File: proxytest.WriteFile(t, text)})
+			address := run(t, "serve", "--config", proxytest.WriteFile(t, text)).find(`msg=serving .*clients=(\S+)`)[1]
+			var in []string
+			for _, user := range users {
+				said := proxy.CheckLogin(io.Discard, &cfg, user)
+				login, err := pgconn.ParseConfig("postgres://" + address + "/postgres?sslmode=verify-full&sslrootcert=" + c.CAFile())
+				pgtest.Must(t, err)
+				login.User, login.Password = user, "right"
+				cert, key := pgtest.Certificate(t, c.Authority(), user)
+				pair, err := config.KeyPair{CertFile: cert, KeyFile: key}.Load()
+				pgtest.Must(t, err)
+				login.TLSConfig.Certificates = []tls.Certificate{*pair}
+				conn, became := pgconn.ConnectConfig(pgtest.Soon(t), login)
+				if became == nil {
+					_ = conn.Close(t.Context())
+					in = append(in, user)
+				}
+				if strings.HasPrefix(x.cfg, blind) && (user == "hashed" || user == "without") {
+					continue // nobody tells what their passwords are kept for
+				}
+				if (said == nil) != (became == nil) {
+					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, said, became)
+				}
+			}
+			if got := strings.Join(in, " "); got != x.in {
+				t.Errorf("%s\nlets in %s, want %s", x.cfg, got, x.in)
+			}
+		})
+	}
+}
+
+// TestReach: where this proxy promotes, an address must mean the same server on every host.
+func TestReach(t *testing.T) {
+	for _, c := range []struct {
+		nodes []string
+		mode  string
+		wrong bool
+	}{
+		{[]string{"127.0.0.1:5432", "10.0.0.2:5432"}, "promote", true},
+		{[]string{"10.0.0.2:5432", "localhost:5432"}, "promote", true},
+		{[]string{"127.0.0.1:5432", "10.0.0.2:5432"}, "observe", false},
+		{[]string{"127.0.0.1:5432", "127.0.0.1:5433"}, "promote", false},
+		{[]string{"10.0.0.1:5432", "10.0.0.2:5432"}, "promote", false},
+	} {
+		args := []string{"check", "--offline", "--set", "failover.mode=" + c.mode}
+		for _, n := range c.nodes {
+			args = append(args, "--node", n)
+		}
+		checked := root()
+		checked.SetArgs(args)
+		checked.SetOut(io.Discard)
+		checked.SetErr(io.Discard)
+		err := checked.Execute()
+		if wrong := err != nil && strings.Contains(err.Error(), "give the address by which they reach it"); wrong != c.wrong {
+			t.Errorf("%v, %s: %v", c.nodes, c.mode, err)
+		}
+		cfg := mustLoad(t, config.Source{Nodes: c.nodes, Overrides: args[3:4]}) // a proxy starts with it
+		var log bytes.Buffer
+		cfg.LogWarnings(slog.New(slog.NewTextHandler(&log, nil)))
+		if warned := strings.Contains(log.String(), "give the address by which they reach it"); warned != c.wrong {
+			t.Errorf("%v, %s: the log has %q", c.nodes, c.mode, log.String())
+		}
+	}
+}

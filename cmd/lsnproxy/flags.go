@@ -1,0 +1,59 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// addClientFlags adds the flags that say which. The environment's defaults are read when the
+// command runs.
+func addClientFlags(cmd *cobra.Command, r *adminclient.Client) {
+	r.DefaultHost = defaultHost
+	cmd.Flags().StringVar(&r.Address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
+	addCredentialFlags(cmd, &r.Credentials)
+}
+
+func addCredentialFlags(cmd *cobra.Command, c *adminclient.Credentials) {
+	cmd.Flags().StringVar(&c.TokenFile, "http-token-file", "", "take the proxy's http_token from `FILE` (default: the token in $LSNPROXY_HTTP_TOKEN)")
+	cmd.Flags().StringVar(&c.CAFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
+}
+
+// addSettingFlags adds the flags that every configuration has. Those for one key are short
+// for --set, and like it go by their order.
+func addSettingFlags(cmd *cobra.Command, s *config.Source) {
+	set := func(flag, prefix, usage string) {
+		cmd.Flags().Func(flag, usage, func(value string) error {
+			s.Overrides = append(s.Overrides, prefix+value)
+			return nil
+		})
+	}
+	set("listen", "listen=", "serve clients on `HOST:PORT`; port 0 takes a free one (default "+config.DefaultsFor(defaultHost).Listen+")")
+	set("http", "http=", "serve metrics and health on `HOST:PORT`, \"\" for nowhere (default "+config.DefaultsFor(defaultHost).HTTP+")")
+	set("set", "", "set one key of the configuration with `KEY=VALUE`, such as pool.size=40; repeat it for more")
+}
+
+// addSourceFlags adds those that say where servers are to be found.
+func addSourceFlags(cmd *cobra.Command, s *config.Source) {
+	f := cmd.Flags()
+	f.StringVarP(&s.File, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
+	f.StringArrayVar(&s.Nodes, "node", nil, "use the server at `HOST:PORT`; repeat it for each, in any order")
+	addSettingFlags(cmd, s)
+}
+
+// fileArgument takes the configuration's file without its flag, as the argument.
+func fileArgument(s *config.Source) cobra.PositionalArgs {
+	return func(_ *cobra.Command, args []string) error {
+		switch {
+		case len(args) == 0:
+			return nil
+		case len(args) > 1 || s.File != "":
+			return fmt.Errorf("unexpected %q: name one file", args[len(args)-1])
+		}
+		s.File = args[0]
+		return nil
+	}
+}

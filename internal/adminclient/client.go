@@ -1,0 +1,94 @@
+package adminclient
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// Client is a running proxy, which a command talks to over HTTP.
+type Client struct {
+	Address     string        // with https:// in front if it speaks TLS
+	Timeout     time.Duration // 0: a minute
+	DefaultHost string        // host of the default address; empty means loopback
+	Credentials
+}
+
+// Call asks the proxy for something, and decodes its answer into result unless
+// that is nil. A proxy that cannot do it but knows who can redirects.
+func (r *Client) Call(method, path string, result any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
+	defer cancel()
+	answer, err := r.ask(ctx, method, path)
+	if err != nil {
+		return err
+	}
+	defer answer.Close()
+	if result == nil {
+		return nil
+	}
+	return json.NewDecoder(answer).Decode(result)
+}
+
+// ask is call with the answer as it comes, until ctx ends. The caller closes it.
+func (r *Client) ask(ctx context.Context, method, path string) (io.ReadCloser, error) {
+	defaultAddress := config.DefaultsFor(r.DefaultHost).HTTP
+	base := baseURL(cmp.Or(r.Address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
+	request, err := http.NewRequestWithContext(ctx, method, base+path, nil)
+	if err != nil {
+		return nil, err
+	}
+	client, err := r.client(request)
+	if err != nil {
+		return nil, err
+	}
+	request.Close = true
+	response, err := client.Do(request)
+	if err != nil {
+		return nil, noAnswer(request.URL.Host, defaultAddress, err)
+	}
+	if response.StatusCode >= 300 {
+		defer response.Body.Close()
+		text, _ := io.ReadAll(io.LimitReader(response.Body, 4096))
+		return nil, errors.New(strings.TrimSpace(string(text)))
+	}
+	return response.Body, nil
+}
+
+// baseURL makes a URL of what people write for an HTTP port: HOST, HOST:PORT or a URL.
+func baseURL(address string) string {
+	if strings.Contains(address, "://") {
+		return strings.TrimRight(address, "/")
+	}
+	if _, _, err := net.SplitHostPort(address); err != nil {
+		_, port, _ := net.SplitHostPort(config.Defaults().HTTP)
+		address = net.JoinHostPort(strings.Trim(address, "[]"), port)
+	}
+	return admin.BaseURL(address)
+}
+
+// noAnswer says why there was none. PostgreSQL, and the proxy at its port for clients, hang
+// up on who speaks HTTP.
+func noAnswer(host, defaultAddress string, err error) error {
+	var detail *url.Error
+	if errors.As(err, &detail) {
+		err = detail.Err
+	}
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) {
+		return fmt.Errorf("%s does not speak HTTP: if that is the port for clients, name the one of http (%s by default)", host, defaultAddress)
+	}
+	return fmt.Errorf("no answer from a proxy at %s: %w", host, err)
+}

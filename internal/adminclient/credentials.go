@@ -1,0 +1,68 @@
+package adminclient
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// Credentials are what a command needs to be heeded by a proxy on another host.
+type Credentials struct {
+	Token     string // "": that of the environment or of the file
+	TokenFile string
+	CAFile    string
+}
+
+// client is one that brings the token along, also to the coordinator to which a proxy may
+// redirect. http.Client by itself would leave it out there: that is another host.
+func (c *Credentials) client(request *http.Request) (*http.Client, error) {
+	token, err := c.bearer()
+	if err != nil {
+		return nil, err
+	}
+	if token != "" {
+		request.Header.Set("Authorization", "Bearer "+token)
+	}
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	if transport.TLSClientConfig, err = c.trusted(); err != nil {
+		return nil, err
+	}
+	return &http.Client{Transport: transport, CheckRedirect: func(next *http.Request, before []*http.Request) error {
+		if len(before) > 3 {
+			return errors.New("proxies redirect each other in a circle")
+		}
+		if before[0].URL.Scheme == "https" && next.URL.Scheme != "https" {
+			return fmt.Errorf("redirected to %s, which is not encrypted", next.URL.Host)
+		}
+		if token != "" {
+			next.Header.Set("Authorization", "Bearer "+token)
+		}
+		return nil
+	}}, nil
+}
+
+func (c *Credentials) bearer() (string, error) {
+	if c.TokenFile == "" {
+		return cmp.Or(c.Token, os.Getenv("LSNPROXY_HTTP_TOKEN")), nil
+	}
+	text, err := os.ReadFile(c.TokenFile)
+	return strings.TrimSpace(string(text)), err
+}
+
+// trusted says who may vouch for a proxy.
+func (c *Credentials) trusted() (*tls.Config, error) {
+	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
+	file := cmp.Or(c.CAFile, os.Getenv("LSNPROXY_HTTP_CA_FILE"))
+	if file == "" {
+		return tlsConfig, nil
+	}
+	var err error
+	tlsConfig.RootCAs, err = config.LoadCertPool(file)
+	return tlsConfig, err
+}

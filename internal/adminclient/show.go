@@ -1,0 +1,55 @@
+package adminclient
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+)
+
+// PrintRows prints a list of objects as a table, with the columns in the order in which they
+// come.
+func PrintRows(to io.Writer, rows []byte) error {
+	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
+	d := json.NewDecoder(bytes.NewReader(rows))
+	if _, err := d.Token(); err != nil { // [
+		return err
+	}
+	n := 0
+	for ; d.More(); n++ {
+		names, values, err := object(d)
+		if err != nil {
+			return err
+		}
+		if n == 0 {
+			fmt.Fprintln(w, strings.ToUpper(strings.Join(names, "\t")))
+		}
+		fmt.Fprintln(w, strings.Join(values, "\t"))
+	}
+	if n == 0 {
+		fmt.Fprintln(w, "nothing to show")
+	}
+	return w.Flush()
+}
+
+// object reads one whose values are not composed.
+func object(d *json.Decoder) (names, values []string, err error) {
+	if _, err := d.Token(); err != nil { // {
+		return nil, nil, err
+	}
+	for d.More() {
+		name, err := d.Token()
+		if err != nil {
+			return nil, nil, err
+		}
+		value, err := d.Token()
+		if err != nil {
+			return nil, nil, err
+		}
+		names, values = append(names, fmt.Sprint(name)), append(values, fmt.Sprint(value))
+	}
+	_, err = d.Token() // }
+	return names, values, err
+}

@@ -1,0 +1,159 @@
+package adminclient
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
+)
+
+// PrintStatus prints a status for people.
+func printStatus(to io.Writer, s *admin.Status) error {
+	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
+	if c := s.Cluster; c != nil {
+		printCluster(w, c)
+	} else {
+		fmt.Fprintf(w, "one proxy alone, version %s\n\n", s.Version)
+	}
+	if s.ReadOnly != "" {
+		fmt.Fprintf(w, "NOTHING CAN BE WRITTEN: %s\n\n", s.ReadOnly)
+	}
+	fmt.Fprintln(w, "NODE\tROLE\tSTATE\tTIMELINE\tPOSITION\tLAG\tWHY")
+	for _, n := range s.Nodes {
+		role := n.Role
+		if n.Leader {
+			role += " *"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d\t%s\t%s\t%s\n", n.Address, role, n.State, n.Timeline, n.Position, n.Lag, n.Detail)
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	text := ""
+	if s.Reads != nil {
+		text = readsText(s.Reads)
+	}
+	if s.Failover != nil {
+		text += failoverText(s.Failover)
+	}
+	_, err := io.WriteString(to, text)
+	return err
+}
+
+// failoverText tells how a change of the leader goes, what would come of the next one, and
+// what is amiss, each with what to do about it.
+func failoverText(f *admin.FailoverState) string {
+	var b strings.Builder
+	entry := func(what, why, remedy string) {
+		fmt.Fprintf(&b, "%s", what)
+		if why != "" {
+			fmt.Fprintf(&b, "  %s", why)
+		}
+		if remedy != "" {
+			fmt.Fprintf(&b, "\n  to do: %s", remedy)
+		}
+		b.WriteString("\n")
+	}
+	b.WriteString("\n")
+	if f.Coordinates {
+		state := f.Phase
+		if f.Blocked {
+			state += ", BLOCKED"
+		} else if f.Phase == "steady" && len(f.Concerns) > 0 {
+			state += ", but not all is well"
+		}
+		entry("failover: "+state, f.Why, f.Remedy)
+	}
+	if f.Maintenance != nil {
+		entry("maintenance: until "+f.Maintenance.Local().Format(time.DateTime)+" a leader that does not answer is not replaced", "", "")
+	}
+	if next := f.Forecast; next != nil && next.Blocked {
+		entry("if the leader were lost now: BLOCKED", next.Why, next.Remedy)
+	} else if next != nil {
+		entry("if the leader were lost now: "+next.Leader+" is next", next.Why, next.Remedy)
+	}
+	for _, c := range f.Concerns {
+		entry("amiss: "+c.Node, c.Why, c.Remedy)
+	}
+	return b.String()
+}
+
+func printCluster(w io.Writer, c *admin.Cluster) {
+	coordinator := c.Coordinator
+	if coordinator == "" {
+		coordinator = "none"
+	}
+	leader := c.Decree.Leader
+	if leader == "" {
+		leader = "nobody"
+	}
+	lease := "none"
+	if c.Lease.Seconds > 0 {
+		lease = fmt.Sprintf("%.1fs of epoch %d", c.Lease.Seconds, c.Lease.Epoch)
+		if c.Lease.Retiring {
+			lease += ", to finish only"
+		}
+	}
+	fmt.Fprintf(w, "coordinator:\t%s, term %d\n", coordinator, c.Term)
+	fmt.Fprintf(w, "decree:\tepoch %d: %s leads on timeline %d\n", c.Decree.Epoch, leader, c.Decree.Timeline)
+	fmt.Fprintf(w, "lease of %s:\t%s\n", c.Self, lease)
+	if c.Trouble != "" {
+		fmt.Fprintf(w, "trouble:\t%s\n", c.Trouble)
+	}
+	fmt.Fprintln(w)
+	printMembers(w, c)
+	if len(c.Failovers) > 0 {
+		fmt.Fprintln(w, "\nEPOCH\tFROM\tTO\tTRIGGER\tTIMELINE\tPROMOTED\tLOST AT MOST\t")
+	}
+	for _, f := range c.Failovers {
+		more := ""
+		if f.Unplaced {
+			more = ", and what nobody knows the position of"
+		}
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%d%s\t\n", f.Epoch, f.Old, f.New, f.Trigger, f.Timeline, f.PromotedAt.Format(time.DateTime), f.LostAtMost, more)
+	}
+	fmt.Fprintln(w)
+}
+
+func printMembers(w io.Writer, c *admin.Cluster) {
+	fmt.Fprintln(w, "PROXY\tVOTES\tHEALTH\tSINCE\tCLIENTS\tHTTP\tVERSION\t")
+	for _, m := range c.Members {
+		votes := "no"
+		if m.Votes {
+			votes = "yes"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t\n", m.ID, votes, m.Health, m.Since.Format(time.DateTime), m.Client, m.HTTP, m.Version)
+	}
+}
+
+// readsText is a ReadsStatus for people.
+func readsText(s *admin.ReadsStatus) string {
+	text := "\nWAL stream: " + s.Stream.State
+	if s.Stream.State == string(walstream.Streaming) {
+		text += "; a read waits only for commits on its own tables\n"
+	} else {
+		text += FormatStreamProblem(s.Stream.Why, s.Stream.Remedy)
+	}
+	switch {
+	case s.Alone:
+		return text + "level auto: this proxy is alone, so reads do not ask the leader\n"
+	case s.OtherProxies > 0:
+		return text + fmt.Sprintf("level auto: reads ask the leader for its position (other proxies: %d)\n", s.OtherProxies)
+	}
+	return text + "level auto: reads ask the leader for its position until this proxy is known to be alone\n"
+}
+
+// FormatStreamProblem ends a line that says that the stream is not in use.
+func FormatStreamProblem(why, remedy string) (text string) {
+	if why != "" {
+		text = ": " + why
+	}
+	if remedy != "" {
+		text += ". Reads stay correct, but fewer run on followers\n  to do: " + remedy
+	}
+	return text + "\n"
+}

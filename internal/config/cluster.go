@@ -1,0 +1,104 @@
+package config
+
+import (
+	"encoding/base64"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+// Cluster says who the other proxies are.
+type Cluster struct {
+	ID        string        `mapstructure:"id"`   // "": the host's name
+	Bind      string        `mapstructure:"bind"` // "": no cluster
+	Advertise string        `mapstructure:"advertise"`
+	Join      []string      `mapstructure:"join"`
+	Key       string        `mapstructure:"key"` // base64
+	KeyFile   string        `mapstructure:"key_file"`
+	Label     string        `mapstructure:"label"`
+	Data      string        `mapstructure:"data"`
+	Voters    []string      `mapstructure:"voters"`
+	Expect    int           `mapstructure:"expect"`
+	Heartbeat time.Duration `mapstructure:"heartbeat"`
+	Election  time.Duration `mapstructure:"election"`
+	Lease     time.Duration `mapstructure:"lease"`
+}
+
+func clusterDefaults() Cluster {
+	return Cluster{
+		Label: "lsnproxy", Heartbeat: election.DefaultHeartbeat, Election: election.DefaultElection, Lease: election.DefaultLease,
+	}
+}
+
+// MemberID is the configured one, or the host's name.
+func (c *Cluster) MemberID() string {
+	if c.ID != "" {
+		return c.ID
+	}
+	name, _ := os.Hostname() // an empty one is refused
+	return name
+}
+
+// ElectionOptions are for package election, but for what only the running proxy knows.
+func (c *Cluster) ElectionOptions() election.Options {
+	key, _ := base64.StdEncoding.DecodeString(c.Key) // checked when it was loaded
+	return election.Options{
+		ID: c.MemberID(), Bind: c.Bind, Advertise: c.Advertise, Join: c.Join, Key: key, Label: c.Label,
+		Dir: c.Data, Voters: c.Voters, Expect: c.Expect,
+		Heartbeat: c.Heartbeat, Election: c.Election, Lease: c.Lease,
+	}
+}
+
+func (c *Config) checkCluster(found *Problems) {
+	k := &c.Cluster
+	address := func(key, value string, leastPort int) {
+		if err := CheckAddress(value, leastPort); err != nil {
+			found.add(key, "%v", err)
+		}
+	}
+	if k.Bind != "" {
+		address("cluster.bind", k.Bind, 1)
+	}
+	if k.Advertise != "" {
+		address("cluster.advertise", k.Advertise, 1)
+	}
+	for i, join := range k.Join {
+		address(fmt.Sprintf("cluster.join[%d]", i), join, 1)
+	}
+	for i, id := range k.Voters {
+		if id == "" || len(id) > election.MaxID {
+			found.add(fmt.Sprintf("cluster.voters[%d]", i), "must have from 1 to %d bytes", election.MaxID)
+		} else if slices.Contains(k.Voters[:i], id) {
+			found.add(fmt.Sprintf("cluster.voters[%d]", i), "%s is there twice", id)
+		}
+	}
+	if _, err := base64.StdEncoding.DecodeString(k.Key); err != nil {
+		found.add("cluster.key", "want 16, 24 or 32 bytes in base64, as from: openssl rand -base64 32")
+	}
+	if err := k.ElectionOptions().Check(); err != nil {
+		found.add("cluster", "%v", err)
+	}
+}
+
+// clusterWarnings are what is allowed and yet worth a second look.
+func (c *Config) clusterWarnings() (all []string) {
+	k := &c.Cluster
+	if k.Bind != "" && k.Key == "" && !IsLoopback(k.Bind) {
+		all = append(all, "cluster.key: there is none and cluster.bind is not on loopback: "+
+			"whoever can reach "+k.Bind+" can say who leads the database")
+	}
+	if k.Expect == 2 || len(k.Voters) == 2 {
+		all = append(all, "cluster: two voters cannot outvote a partition: "+
+			"while one of them is gone nobody may write; have three, or one")
+	}
+	return all
+}
+
+// NeedsElection reports whether the proxy is to take part in elections.
+func (c *Config) NeedsElection() bool {
+	return c.Cluster.Bind != "" || c.Failover.Mode == failover.Promote || len(c.Failover.Patroni) > 0
+}

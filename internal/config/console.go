@@ -1,0 +1,31 @@
+package config
+
+import (
+	"fmt"
+	"slices"
+)
+
+// Console says who may use the console, and as what database it goes.
+type Console struct {
+	Database string   `mapstructure:"database"`
+	Users    []string `mapstructure:"users"`    // may do everything
+	Watchers []string `mapstructure:"watchers"` // may have things shown
+}
+
+// IsWatcher reports whether watchers has the user, or "*" for every authenticated user.
+func (c *Console) IsWatcher(user string) bool {
+	return slices.Contains(c.Watchers, user) || slices.Contains(c.Watchers, "*")
+}
+
+func (c *Config) checkConsole(found *Problems) {
+	if c.Console.Database == "" {
+		found.add("console.database", "must not be empty; without console.users there is no console")
+	}
+	for key, users := range map[string][]string{"console.users": c.Console.Users, "console.watchers": c.Console.Watchers} {
+		for i, user := range users {
+			if user == "" {
+				found.add(fmt.Sprintf("%s[%d]", key, i), "must not be empty")
+			}
+		}
+	}
+}

@@ -1,0 +1,43 @@
+package config
+
+import (
+	"fmt"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+)
+
+// anyDatabase is the name of the entry for all databases that have none of their own.
+const anyDatabase = "*"
+
+// FindDatabase returns the entry that applies to the name that a client asks for. Without one it
+// returns an empty entry, which overrides nothing.
+func (c *Config) FindDatabase(name string) (entry Database, listed bool) {
+	for i := range c.Databases {
+		switch d := &c.Databases[i]; {
+		case d.Name == name:
+			return *d, true
+		case d.Name == anyDatabase && name != "":
+			entry, listed = *d, true
+		}
+	}
+	return entry, listed
+}
+
+// maxRoleName is the length at which PostgreSQL truncates a role's name.
+const maxRoleName = 63
+
+// checkForcedUsers finds errors in user and password of the entries of databases.
+func (c *Config) checkForcedUsers(found *Problems) {
+	for i, d := range c.Databases {
+		at := fmt.Sprintf("databases[%d].", i)
+		if d.User == "" && d.Password+d.PasswordFile != "" {
+			found.add(at+"user", "must be given with a password")
+		}
+		if len(d.User) > maxRoleName {
+			found.add(at+"user", "a role's name has at most %d bytes", maxRoleName)
+		}
+		if v, err := auth.ParseVerifier(d.Password); err != nil || v.Method() == auth.SCRAM {
+			found.add(at+"password", "want the password or its md5 hash; a SCRAM secret cannot be used to log in")
+		}
+	}
+}

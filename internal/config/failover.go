@@ -1,0 +1,122 @@
+package config
+
+import (
+	"crypto/x509"
+	"fmt"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+// Failover says who changes the leader of the database, and how.
+type Failover struct {
+	Mode       failover.Mode `mapstructure:"mode"`
+	Timeout    time.Duration `mapstructure:"timeout"`
+	Durability string        `mapstructure:"durability"` // async or sync
+	MaxLost    ByteSize      `mapstructure:"max_lost_bytes"`
+	RequireAll bool          `mapstructure:"require_all_followers"`
+	Drain      time.Duration `mapstructure:"drain"`
+
+	User         string `mapstructure:"user"` // "": monitor.user
+	Password     string `mapstructure:"password"`
+	PasswordFile string `mapstructure:"password_file"`
+	Database     string `mapstructure:"database"` // "": monitor.database
+	Record       bool   `mapstructure:"record"`
+
+	Hooks   Hooks          `mapstructure:"hooks"`
+	Patroni []PatroniAgent `mapstructure:"patroni"`
+
+	PatroniCA string `mapstructure:"patroni_ca_file"` // "": the system's
+}
+
+// PatroniAgent says where the agent of Patroni beside a node answers.
+type PatroniAgent struct {
+	Node string `mapstructure:"node"`
+	URL  string `mapstructure:"url"`
+}
+
+type Hooks struct {
+	Suspect Command       `mapstructure:"suspect"`
+	Fence   Command       `mapstructure:"fence"`
+	Promote Command       `mapstructure:"promote"`
+	Repoint Command       `mapstructure:"repoint"`
+	Rejoin  Command       `mapstructure:"rejoin"`
+	Timeout time.Duration `mapstructure:"timeout"`
+}
+
+func failoverDefaults() Failover {
+	return Failover{
+		Timeout: failover.DefaultTimeout, Durability: "async", MaxLost: 1 << 20, Drain: 10 * time.Second, Record: true,
+		Hooks: Hooks{Timeout: 30 * time.Second},
+	}
+}
+
+func (c *Config) checkFailover(found *Problems) {
+	f := &c.Failover
+	if f.Durability != "async" && f.Durability != "sync" {
+		found.add("failover.durability", "want async or sync, not %q", f.Durability)
+	}
+	for key, d := range map[string]time.Duration{
+		"failover.timeout": f.Timeout, "failover.drain": f.Drain, "failover.hooks.timeout": f.Hooks.Timeout,
+	} {
+		if d <= 0 {
+			found.add(key, "must be more than 0, not %v", d)
+		}
+	}
+	if len(f.Patroni) > 0 && f.Mode == failover.Promote {
+		found.add("failover.patroni", "is for failover.mode observe: what Patroni leads nobody else may promote")
+	}
+	for i, a := range f.Patroni {
+		if at := fmt.Sprintf("failover.patroni[%d]", i); !c.mayName(a.Node) {
+			found.add(at+".node", "%q is not one of the nodes", a.Node)
+		} else if u, err := url.Parse(a.URL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
+			found.add(at+".url", "want http://host:port")
+		}
+	}
+	if f.PatroniCA != "" {
+		if _, err := LoadCertPool(f.PatroniCA); err != nil {
+			found.add("failover.patroni_ca_file", "%v", err)
+		}
+	}
+	if f.User == "" && f.Password != "" {
+		found.add("failover.password", "there is no failover.user that it is for")
+	}
+}
+
+// LoadCertPool reads those of authorities from a file.
+func LoadCertPool(file string) (*x509.CertPool, error) {
+	text, err := os.ReadFile(file)
+	if err != nil {
+		return nil, err
+	}
+	pool := x509.NewCertPool()
+	if !pool.AppendCertsFromPEM(text) {
+		return nil, fmt.Errorf("%s holds no certificate in PEM", file)
+	}
+	return pool, nil
+}
+
+// NeedsFailover reports whether somebody has to say who leads: a decree is what the
+// proxies of a cluster write under, and what a promotion begins with.
+func (c *Config) NeedsFailover() bool { return c.NeedsElection() }
+
+// PatroniURLs are where those of Patroni answer, by the address of the node beside each.
+func (c *Failover) PatroniURLs() map[string]string {
+	all := make(map[string]string)
+	for _, a := range c.Patroni {
+		all[a.Node] = strings.TrimSuffix(a.URL, "/")
+	}
+	return all
+}
+
+// FailoverLogin is the monitor's, unless there is one of its own.
+func (c *Config) FailoverLogin(tls *backend.TLS) failover.Login {
+	if c.Failover.User == "" {
+		return failover.Login{User: c.Monitor.User, Password: c.Monitor.Password, TLS: tls}
+	}
+	return failover.Login{User: c.Failover.User, Password: c.Failover.Password, TLS: tls}
+}

@@ -1,0 +1,51 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"os"
+	"slices"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// TestPackagedConfigurations: what the manifests hold of the proxy's configuration is one, and
+// clients and probes from elsewhere reach the proxy.
+func TestPackagedConfigurations(t *testing.T) {
+	var manifest struct {
+		Data    map[string]string
+		Configs map[string]struct{ Content string }
+	}
+	var found []string
+	for _, file := range []string{"kubernetes.yaml", "compose.yaml"} {
+		text, err := os.ReadFile("../../packaging/" + file)
+		pgtest.Must(t, err)
+		documents := yaml.NewDecoder(bytes.NewReader(text))
+		for {
+			manifest.Data, manifest.Configs = nil, nil
+			err := documents.Decode(&manifest)
+			if errors.Is(err, io.EOF) {
+				break
+			}
+			pgtest.Must(t, err)
+			for _, text := range []string{manifest.Data["lsnproxy.yaml"], manifest.Configs["lsnproxy"].Content} {
+				if text == "" {
+					continue
+				}
+				found = append(found, file)
+				c := mustLoad(t, Source{File: proxytest.WriteFile(t, text)})
+				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 || !c.HTTPTokenRequired {
+					t.Errorf("%s: %+v", file, c)
+				}
+			}
+		}
+	}
+	if !slices.Equal(found, []string{"kubernetes.yaml", "compose.yaml"}) {
+		t.Errorf("configurations in %v", found)
+	}
+}

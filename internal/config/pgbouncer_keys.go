@@ -1,0 +1,254 @@
+package config
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// moved are settings of PgBouncer's that become keys here and are in none of convert's tables.
+var moved = map[string]string{
+	"listen_addr": "listen", "listen_port": "listen", "auth_file": "auth.file", "auth_hba_file": "auth.rules",
+	"admin_users": "console.users", "stats_users": "console.watchers",
+	"unix_socket_dir": "unix_socket.dir", "unix_socket_group": "unix_socket.group",
+	"auth_type": "auth.method", "auth_query": "auth.lookup", "auth_user": "monitor.user", "auth_dbname": "monitor.database",
+	"client_tls_sslmode": "tls.mode", "client_tls_cert_file": "tls.cert_file", "client_tls_key_file": "tls.key_file", "client_tls_ca_file": "tls.client_ca_file",
+	"server_tls_sslmode": "servers.tls", "server_tls_cert_file": "servers.cert_file", "server_tls_key_file": "servers.key_file", "server_tls_ca_file": "servers.ca_file",
+}
+
+// bouncerKey is the key that a setting of PgBouncer's has become; "": none.
+func bouncerKey(name string) string {
+	for _, s := range PgBouncerSettings {
+		if s.Name == name {
+			return s.Key
+		}
+	}
+	return moved[name]
+}
+
+// fromBouncer says where an unknown key has gone, if it is one of PgBouncer's.
+func fromBouncer(key string) string {
+	section, name := "", key
+	if i := strings.LastIndexByte(key, '.'); i >= 0 {
+		section, name = key[:i+1], key[i+1:]
+	}
+	to := bouncerKey(name)
+	if strings.HasSuffix(section, "[].") { // of a database or a user
+		if to = PgBouncerParameters[name].Key; to != "" {
+			to = section + to
+		}
+	}
+	switch {
+	case to != "" && to != name:
+		return "; PgBouncer's " + name + " is " + to
+	case to == "" && PgBouncerNotes[name] != "" && strings.Contains(name, "_"):
+		return "; of PgBouncer's " + name + ": " + PgBouncerNotes[name]
+	}
+	return ""
+}
+
+// PgBouncerMapping returns what becomes of a setting of PgBouncer's; nothing if that is no key by itself.
+func PgBouncerMapping(name string) KeyMapping {
+	for _, s := range PgBouncerSettings {
+		if s.Name == name {
+			return s.KeyMapping
+		}
+	}
+	return KeyMapping{}
+}
+
+// KeyMapping says what key a setting of PgBouncer's becomes, and how its value is written there.
+type KeyMapping struct {
+	Key     string
+	Convert func(string) (any, error)
+}
+
+// PgBouncerParameters are those of databases and users.
+var PgBouncerParameters = map[string]KeyMapping{
+	"pool_size":                   {"pool.size", atLeastOne},
+	"min_pool_size":               {"pool.min", amount},
+	"reserve_pool":                {"pool.reserve", amount},
+	"reserve_pool_size":           {"pool.reserve", amount},
+	"pool_mode":                   {"pool.mode", poolMode},
+	"query_wait_timeout":          {"pool.wait", waiting},
+	"server_lifetime":             {"pool.lifetime", lifetime},
+	"max_db_connections":          {"max_connections", amount},
+	"max_db_client_connections":   {"max_clients", amount},
+	"max_user_connections":        {"max_connections", amount},
+	"max_user_client_connections": {"max_clients", amount},
+}
+
+// PgBouncerSettings are the settings of the section pgbouncer that become one key each. Where PgBouncer's
+// default is another than ours, that is written down.
+var PgBouncerSettings = []struct {
+	Name, Default string // the default, if it has to be written
+	KeyMapping
+}{
+	{"pool_mode", "session", KeyMapping{"pool.mode", poolMode}},
+	{"default_pool_size", "", KeyMapping{"pool.size", atLeastOne}},
+	{"min_pool_size", "", KeyMapping{"pool.min", amount}},
+	{"reserve_pool_size", "", KeyMapping{"pool.reserve", amount}},
+	{"reserve_pool_timeout", "", KeyMapping{"pool.reserve_wait", seconds}},
+	{"max_db_connections", "", KeyMapping{"pool.max_database_connections", amount}},
+	{"max_user_connections", "", KeyMapping{"pool.max_user_connections", amount}},
+	{"query_wait_timeout", "", KeyMapping{"pool.wait", waiting}},
+	{"server_idle_timeout", "", KeyMapping{"pool.idle", seconds}},
+	{"server_lifetime", "", KeyMapping{"pool.lifetime", lifetime}},
+	{"server_connect_timeout", "15", KeyMapping{"pool.connect", waiting}},
+	{"max_client_conn", "100", KeyMapping{"max_clients", atLeastOne}},
+	{"max_db_client_connections", "", KeyMapping{"max_database_clients", amount}},
+	{"max_user_client_connections", "", KeyMapping{"max_user_clients", amount}},
+	{"max_prepared_statements", "", KeyMapping{"max_prepared_statements", statementLimit}},
+	{"client_login_timeout", "", KeyMapping{"login_timeout", waiting}},
+	{"dns_max_ttl", "", KeyMapping{"dns.refresh", refreshInterval}},
+	{"unix_socket_mode", "", KeyMapping{"unix_socket.mode", permissions}},
+	{"application_name_add_host", "", KeyMapping{"application_name_add_host", onOff}},
+	{"log_connections", "1", KeyMapping{"log.connections", onOff}},
+	{"log_disconnections", "1", KeyMapping{"log.disconnections", onOff}},
+	{"log_pooler_errors", "", KeyMapping{"log.pooler_errors", onOff}},
+	{"log_stats", "1", KeyMapping{"log.stats", onOff}},
+	{"tcp_keepalive", "", KeyMapping{"tcp.keepalive", onOff}},
+	{"tcp_keepidle", "", KeyMapping{"tcp.keepidle", seconds}},
+	{"tcp_keepintvl", "", KeyMapping{"tcp.keepintvl", seconds}},
+	{"tcp_keepcnt", "", KeyMapping{"tcp.keepcnt", amount}},
+	{"tcp_user_timeout", "", KeyMapping{"tcp.user_timeout", milliseconds}},
+}
+
+// PgBouncerNotes lists the settings and parameters that have no counterpart and no effect on who can
+// log in or write. The value is the note for the user; an empty one means that none is needed.
+var PgBouncerNotes = map[string]string{
+	"client_encoding":          "use ALTER DATABASE ... SET",
+	"datestyle":                "use ALTER DATABASE ... SET",
+	"timezone":                 "use ALTER DATABASE ... SET",
+	"application_name":         "the servers see each client's own application_name",
+	"load_balance_hosts":       "reads go to all followers by reads.weights, writes to the leader",
+	"query_timeout":            "use statement_timeout on the servers",
+	"idle_transaction_timeout": "use idle_in_transaction_session_timeout on the servers",
+	"transaction_timeout":      "use transaction_timeout on the servers, from 17 on",
+	"client_idle_timeout":      "use idle_session_timeout on the servers",
+	"logfile":                  "the log goes to standard error",
+	"syslog":                   "the log goes to standard error",
+	"pidfile":                  "the process stays in the foreground",
+	"user":                     "start lsnproxy as this operating system user",
+	"verbose":                  "use log.level",
+	"resolv_conf":              "lsnproxy uses the system's resolver configuration",
+	"login_notify_message":     "lsnproxy sends no message at login",
+	"max_packet_size":          "lsnproxy applies PostgreSQL's limit",
+	"client_tls_ciphers":       fixedCiphers,
+	"client_tls13_ciphers":     fixedCiphers,
+	"client_tls_dheparams":     fixedCiphers,
+	"client_tls_ecdhcurve":     fixedCiphers,
+	"server_tls_ciphers":       fixedCiphers,
+	"server_tls13_ciphers":     fixedCiphers,
+
+	// A client can set the same parameters with SET after it has logged in.
+	"ignore_startup_parameters": "", "track_extra_parameters": "",
+	// These apply to hba lines and methods that convert refuses.
+	"auth_ident_file": "", "auth_ldap_options": "",
+	// These tune PgBouncer's implementation.
+	"autodb_idle_timeout": "", "cancel_wait_timeout": "", "conffile": "", "dns_nxdomain_ttl": "", "dns_zone_check_period": "",
+	"job_name": "", "listen_backlog": "", "peer_id": "", "pkt_buf": "", "pool_idle_timeout": "", "query_wait_notify": "",
+	"sbuf_loopcnt": "", "scram_iterations": "", "server_check_delay": "", "server_fast_close": "", "server_login_retry": "",
+	"server_reset_query_always": "", "server_round_robin": "", "service_name": "", "so_reuseport": "", "stats_period": "",
+	"suspend_timeout": "", "syslog_facility": "", "syslog_ident": "", "tcp_defer_accept": "", "tcp_socket_buffer": "",
+}
+
+const fixedCiphers = "lsnproxy uses the default cipher suites and curves of Go's TLS library"
+
+// HarmlessError reports a valid value that has no counterpart and no effect on access.
+type HarmlessError string
+
+func (e HarmlessError) Error() string { return string(e) }
+
+func amount(text string) (any, error) {
+	n, err := ParsePgBouncerInt(text)
+	if err == nil && n < 0 {
+		err = fmt.Errorf("want a number from 0 on, not %d", n)
+	}
+	return n, err
+}
+
+func atLeastOne(text string) (any, error) {
+	n, err := ParsePgBouncerInt(text)
+	if err == nil && n < 1 {
+		err = fmt.Errorf("want a number from 1 on, not %d", n)
+	}
+	return n, err
+}
+
+func statementLimit(text string) (any, error) {
+	n, err := amount(text)
+	if err == nil && n == 0 {
+		err = HarmlessError("lsnproxy always supports prepared statements")
+	}
+	return n, err
+}
+
+// permissions reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
+func permissions(text string) (any, error) {
+	n, err := ParsePgBouncerInt(text)
+	return FileMode(n & 0o777).String(), err
+}
+
+func refreshInterval(text string) (any, error) {
+	d, err := seconds(text)
+	if d == "0s" {
+		return "1s", nil // PgBouncer resolves the name for every connection
+	}
+	return d, err
+}
+
+// ParsePgBouncerInt reads an integer as PgBouncer does, by C's rules: 0x20 and 040 are 32.
+func ParsePgBouncerInt(text string) (int, error) {
+	n, err := strconv.ParseInt(strings.ReplaceAll(text, "_", "?"), 0, 32)
+	if err != nil {
+		return 0, fmt.Errorf("want a whole number, not %q", text)
+	}
+	return int(n), nil
+}
+
+func poolMode(text string) (any, error) {
+	switch mode := strings.ToLower(text); mode {
+	case "session", "transaction", "statement":
+		return mode, nil
+	}
+	return nil, fmt.Errorf("want session, transaction or statement, not %q", text)
+}
+
+func onOff(text string) (any, error) {
+	n, err := ParsePgBouncerInt(text)
+	return n != 0, err
+}
+
+// seconds reads a time in seconds, which may have a fraction.
+func seconds(text string) (any, error) {
+	d, err := time.ParseDuration(text + "s")
+	if _, isNumber := strconv.ParseFloat(text, 64); err != nil || isNumber != nil || d < 0 {
+		return nil, fmt.Errorf("want a time in seconds, not %q", text)
+	}
+	return d.String(), nil
+}
+
+func milliseconds(text string) (any, error) {
+	n, err := ParsePgBouncerInt(text)
+	return (time.Duration(n) * time.Millisecond).String(), err
+}
+
+// waiting is a time for which 0 means for ever.
+func waiting(text string) (any, error) {
+	d, err := seconds(text)
+	if d == "0s" {
+		d = "8760h"
+	}
+	return d, err
+}
+
+// lifetime is that of a connection, for which 0 means once.
+func lifetime(text string) (any, error) {
+	d, err := seconds(text)
+	if d == "0s" {
+		return nil, HarmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
+	}
+	return d, err
+}

@@ -1,0 +1,236 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/route"
+)
+
+type Reads struct {
+	Consistency    route.Level     `mapstructure:"consistency"`
+	Staleness      time.Duration   `mapstructure:"staleness"`       // 0: no bound
+	StalenessBytes ByteSize        `mapstructure:"staleness_bytes"` // 0: no bound
+	Wait           ReadWait        `mapstructure:"wait"`
+	LevelWait      LevelWait       `mapstructure:"level_wait"`
+	Fallback       route.Fallback  `mapstructure:"fallback"`
+	NoFollower     route.Fallback  `mapstructure:"no_follower"`
+	Delivery       route.Delivery  `mapstructure:"delivery"`
+	LostWrite      route.LostWrite `mapstructure:"lost_write"`
+	Optimistic     bool            `mapstructure:"optimistic"`
+	Advise         bool            `mapstructure:"advise"`
+
+	MaxLag      time.Duration `mapstructure:"max_lag"`       // 0: no limit
+	MaxLagBytes ByteSize      `mapstructure:"max_lag_bytes"` // 0: no limit
+	Prefer      string        `mapstructure:"prefer"`        // weight or nearest
+	Weights     []NodeWeight  `mapstructure:"weights"`
+	SlowStart   time.Duration `mapstructure:"slow_start"`
+	ReturnAfter time.Duration `mapstructure:"return_after"` // 0: never
+	Silence     time.Duration `mapstructure:"silence"`      // 0: no limit
+}
+
+// ReadWait is the value of reads.wait: a time, or autoWait.
+type ReadWait time.Duration
+
+// autoWait lets reads at level auto wait only a few milliseconds, and others for defaultWait.
+const (
+	autoWait    ReadWait = math.MinInt64
+	defaultWait          = 50 * time.Millisecond
+)
+
+// UnmarshalText reads "auto" or a time.
+func (w *ReadWait) UnmarshalText(text []byte) error {
+	if strings.EqualFold(string(text), "auto") {
+		*w = autoWait
+		return nil
+	}
+	d, err := interval(string(text))
+	*w = ReadWait(d)
+	return err
+}
+
+func (w ReadWait) String() string {
+	if w == autoWait {
+		return "auto"
+	}
+	return time.Duration(w).String()
+}
+
+func (w ReadWait) budget() time.Duration {
+	if w == autoWait {
+		return defaultWait
+	}
+	return time.Duration(w)
+}
+
+type NodeWeight struct {
+	Node   string `mapstructure:"node"`
+	Weight int    `mapstructure:"weight"`
+}
+
+// LevelWait is what levels have in the place of wait.
+type LevelWait struct {
+	Strong   *time.Duration `mapstructure:"strong"`
+	Auto     *time.Duration `mapstructure:"auto"`
+	Service  *time.Duration `mapstructure:"service"`
+	Session  *time.Duration `mapstructure:"session"`
+	Bounded  *time.Duration `mapstructure:"bounded"`
+	Eventual *time.Duration `mapstructure:"eventual"`
+}
+
+// over returns w with what o says in the place of what w says.
+func (o LevelWait) over(w LevelWait) LevelWait {
+	return LevelWait{
+		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
+		Auto: cmp.Or(o.Auto, w.Auto), Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
+	}
+}
+
+func (w *LevelWait) all() [route.LevelCount]*time.Duration {
+	return [route.LevelCount]*time.Duration{
+		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
+		route.LevelAuto: w.Auto, route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
+	}
+}
+
+// Policy is what the sessions begin with.
+func (r *Reads) Policy() route.Policy {
+	var waits [route.LevelCount]route.LevelWait
+	for level, wait := range r.LevelWait.all() {
+		if wait != nil {
+			waits[level] = route.LevelWait{Set: true, Time: *wait}
+		}
+	}
+	return route.Policy{
+		Level: r.Consistency, MaxAge: r.Staleness, MaxBytes: uint64(r.StalenessBytes),
+		Wait: r.Wait.budget(), ShortWait: r.Wait == autoWait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
+		Delivery: r.Delivery, Lost: r.LostWrite, Optimistic: r.Optimistic, Advise: r.Advise,
+	}
+}
+
+// ReadsOverride is what a database or a user has instead of what the section
+// reads says.
+type ReadsOverride struct {
+	Consistency    *route.Level     `mapstructure:"consistency"`
+	Staleness      *time.Duration   `mapstructure:"staleness"`
+	StalenessBytes *ByteSize        `mapstructure:"staleness_bytes"`
+	Wait           *ReadWait        `mapstructure:"wait"`
+	LevelWait      LevelWait        `mapstructure:"level_wait"`
+	Fallback       *route.Fallback  `mapstructure:"fallback"`
+	NoFollower     *route.Fallback  `mapstructure:"no_follower"`
+	Delivery       *route.Delivery  `mapstructure:"delivery"`
+	LostWrite      *route.LostWrite `mapstructure:"lost_write"`
+	Optimistic     *bool            `mapstructure:"optimistic"`
+	Advise         *bool            `mapstructure:"advise"`
+}
+
+// over returns r with what o says in the place of what r says.
+func (o ReadsOverride) over(r Reads) Reads {
+	replace(&r.Consistency, o.Consistency)
+	replace(&r.Staleness, o.Staleness)
+	replace(&r.StalenessBytes, o.StalenessBytes)
+	if o.Wait != nil { // at every level
+		r.Wait, r.LevelWait = *o.Wait, LevelWait{}
+	}
+	r.LevelWait = o.LevelWait.over(r.LevelWait)
+	replace(&r.Fallback, o.Fallback)
+	replace(&r.NoFollower, o.NoFollower)
+	replace(&r.Delivery, o.Delivery)
+	replace(&r.LostWrite, o.LostWrite)
+	replace(&r.Optimistic, o.Optimistic)
+	replace(&r.Advise, o.Advise)
+	return r
+}
+
+// readsOf is what holds for a user in a database, as with PoolFor.
+func (c *Config) readsOf(database, user string) Reads {
+	d, _ := c.FindDatabase(database)
+	r := d.Reads.over(c.Reads)
+	for _, u := range c.Users {
+		if u.Name == user {
+			r = u.Reads.over(r)
+		}
+	}
+	return r
+}
+
+// unbounded reports whether the level is bounded, and there is no bound.
+func (r Reads) unbounded() bool {
+	return r.Consistency == route.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
+}
+
+// NodeWeight is the weight of the node at an address.
+func (c *Config) NodeWeight(address string) uint {
+	node := servers.Node(address)
+	for _, w := range c.Reads.Weights {
+		if w.Node == node {
+			return uint(w.Weight)
+		}
+	}
+	return 1
+}
+
+func (c *Config) checkReads(found *Problems) {
+	r := &c.Reads
+	all := ReadsOverride{Consistency: &r.Consistency, Staleness: &r.Staleness, Wait: &r.Wait, LevelWait: r.LevelWait}
+	all.check("reads", *r, found)
+	for i, d := range c.Databases {
+		d.Reads.check(fmt.Sprintf("databases[%d].reads", i), *r, found)
+	}
+	for i, u := range c.Users {
+		u.Reads.check(fmt.Sprintf("users[%d].reads", i), *r, found)
+	}
+	for _, d := range c.Databases {
+		for i, u := range c.Users {
+			if u.Reads.over(d.Reads.over(*r)).unbounded() {
+				found.add(fmt.Sprintf("users[%d].reads", i), "in database %s the level is bounded, and there is no bound", d.Name)
+			}
+		}
+	}
+	notNegative(found, "reads.max_lag", &r.MaxLag)
+	notNegative(found, "reads.slow_start", &r.SlowStart)
+	notNegative(found, "reads.return_after", &r.ReturnAfter)
+	notNegative(found, "reads.silence", &r.Silence)
+	if p := r.Prefer; p != "weight" && p != "nearest" {
+		found.add("reads.prefer", "want weight or nearest, not %q", p)
+	}
+	for i, w := range r.Weights {
+		key := fmt.Sprintf("reads.weights[%d]", i)
+		if len(c.Nodes) > 0 && !c.mayName(w.Node) {
+			found.add(key+".node", "%q is not one of nodes", w.Node)
+		}
+		if slices.ContainsFunc(r.Weights[:i], func(o NodeWeight) bool { return o.Node == w.Node }) {
+			found.add(key+".node", "%s is there twice", w.Node)
+		}
+		if w.Weight < 0 || w.Weight > 1000 {
+			found.add(key+".weight", "must be from 0 to 1000, not %d", w.Weight)
+		}
+	}
+}
+
+// check finds what makes no sense of the values that stand in one section, over r.
+func (o ReadsOverride) check(at string, r Reads, found *Problems) {
+	notNegative(found, at+".staleness", o.Staleness)
+	if o.Wait != nil {
+		notNegative(found, at+".wait", new(o.Wait.budget()))
+	}
+	for level, wait := range o.LevelWait.all() {
+		notNegative(found, at+".level_wait."+route.Level(level).String(), wait)
+	}
+	if !o.over(r).unbounded() {
+		return
+	}
+	switch {
+	case o.Consistency != nil:
+		found.add(at+".consistency", "bounded needs a bound: staleness or staleness_bytes")
+	case o.Staleness != nil:
+		found.add(at+".staleness", "there is no bound left, and the level is bounded")
+	case o.StalenessBytes != nil:
+		found.add(at+".staleness_bytes", "there is no bound left, and the level is bounded")
+	}
+}

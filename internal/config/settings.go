@@ -1,0 +1,80 @@
+package config
+
+import (
+	"fmt"
+	"reflect"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+)
+
+// Settings is a configuration key by key. What is secret is not told.
+func (c *Config) Settings(defaultHost string) []admin.Setting {
+	all := flat(nil, "", reflect.ValueOf(*c))
+	normal := make(map[string]string)
+	for _, s := range flat(nil, "", reflect.ValueOf(DefaultsFor(defaultHost))) {
+		normal[s.Key] = s.Value
+	}
+	for i := range all {
+		s := &all[i]
+		s.Default, s.Changes = normal[s.Key], WhenApplied[index.ReplaceAllString(s.Key, "[]")]
+		if s.Value != "" && secret(s.Key) {
+			s.Value = "(secret)"
+		}
+	}
+	return all
+}
+
+// secret reports whether the value of a key is not to be shown.
+func secret(key string) bool {
+	return strings.HasSuffix(key, "password") || strings.HasSuffix(key, "key") || strings.HasSuffix(key, "token")
+}
+
+func flat(all []admin.Setting, key string, v reflect.Value) []admin.Setting {
+	_, prints := v.Interface().(fmt.Stringer)
+	switch {
+	case v.Kind() == reflect.Pointer && v.IsNil(): // as the section says that it overrules
+		return all
+	case v.Kind() == reflect.Pointer:
+		return flat(all, key, v.Elem())
+	case v.Kind() == reflect.Struct:
+		for i := range v.NumField() {
+			name := v.Type().Field(i).Tag.Get("mapstructure")
+			if key != "" {
+				name = key + "." + name
+			}
+			all = flat(all, name, v.Field(i))
+		}
+		return all
+	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
+		for i := range v.Len() {
+			all = flat(all, fmt.Sprintf("%s[%d]", key, i), v.Index(i))
+		}
+		return all
+	case v.Kind() == reflect.Slice && !prints:
+		words := make([]string, v.Len())
+		for i := range words {
+			words[i] = fmt.Sprint(v.Index(i).Interface())
+		}
+		return append(all, admin.Setting{Key: key, Value: strings.Join(words, ", ")})
+	}
+	return append(all, admin.Setting{Key: key, Value: fmt.Sprint(v.Interface())})
+}
+
+// Summary says in one line what a configuration is.
+func (c *Config) Summary() string {
+	http := c.HTTP
+	if http == "" {
+		http = "none"
+	}
+	return fmt.Sprintf("ok: clients on %s, HTTP on %s, %s, %s with a password",
+		c.Listen, http, count(len(c.Nodes), "server"), count(len(c.Users), "user"))
+}
+
+// count is "1 server" or "2 servers".
+func count(n int, what string) string {
+	if n != 1 {
+		what += "s"
+	}
+	return fmt.Sprintf("%d %s", n, what)
+}

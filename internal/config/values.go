@@ -1,0 +1,117 @@
+package config
+
+import (
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Command is a command and its arguments: a list that no comma parts.
+type Command []string
+
+// withLists makes lists of one of the single values that stand in their place, in a section whose
+// keys begin with prefix.
+func withLists(section map[string]any, prefix string) map[string]any {
+	for name, value := range section {
+		path := prefix + strings.ToLower(name)
+		t := keys[path]
+		switch {
+		case t == nil || value == nil:
+		case t.Kind() == reflect.Slice:
+			list, ok := asList(t, value).([]any)
+			for _, element := range list {
+				if within, is := element.(map[string]any); is {
+					withLists(within, path+"[].")
+				}
+			}
+			if ok {
+				section[name] = list
+			}
+		case t.Kind() == reflect.Struct:
+			if within, is := value.(map[string]any); is {
+				withLists(within, path+".")
+			}
+		}
+	}
+	return section
+}
+
+// asList makes of one value for a key of type t, if that is a list, one that has it; of a text one of
+// its parts, which commas separate.
+func asList(t reflect.Type, value any) any {
+	if _, already := value.([]any); already || t.Kind() != reflect.Slice {
+		return value
+	}
+	text, ok := value.(string)
+	switch {
+	case t == reflect.TypeFor[Command]() && strings.Contains(text, " "):
+		return value // where it is to be parted depends on quotes
+	case !ok || t == reflect.TypeFor[Command]() || t.Elem().Kind() != reflect.String:
+		return []any{value}
+	}
+	list := []any{}
+	for part := range strings.SplitSeq(text, ",") {
+		if part = strings.TrimSpace(part); part != "" {
+			list = append(list, part)
+		}
+	}
+	return list
+}
+
+// whole reads a whole number, which may be written like 1e3. One that begins with 0 is octal to some.
+func whole(text string) (int, error) {
+	digits := strings.TrimLeft(text, "+-")
+	if len(digits) > 1 && digits[0] == '0' && digits[1] >= '0' && digits[1] <= '9' {
+		return 0, fmt.Errorf("want a whole number that does not begin with 0, not %q", text)
+	}
+	if n, err := strconv.ParseInt(text, 0, 0); err == nil { // 0x10 and 1_000, too
+		return int(n), nil
+	}
+	if n, err := strconv.ParseFloat(text, 64); err == nil && n == float64(int32(n)) {
+		return int(n), nil
+	}
+	return 0, fmt.Errorf("want a whole number, not %q", text)
+}
+
+// truth reads what PostgreSQL takes for true and false.
+func truth(text string) (bool, error) {
+	switch strings.ToLower(text) {
+	case "on", "yes", "y":
+		return true, nil
+	case "off", "no", "n":
+		return false, nil
+	}
+	b, err := strconv.ParseBool(text)
+	if err != nil {
+		return false, fmt.Errorf("want true or false, not %q", text)
+	}
+	return b, nil
+}
+
+// timeUnits are PostgreSQL's ("Parameter Names and Values" in the manual).
+var timeUnits = []struct {
+	name string
+	unit time.Duration
+}{{"us", time.Microsecond}, {"ms", time.Millisecond}, {"min", time.Minute}, {"s", time.Second}, {"h", time.Hour}, {"d", 24 * time.Hour}}
+
+// interval reads a time as PostgreSQL does, 30min or 1.5 h, or as Go does, 1h30m. Without a unit
+// it is only read if it is 0.
+func interval(text string) (time.Duration, error) {
+	text = strings.TrimSpace(text)
+	for _, u := range timeUnits {
+		number, ok := strings.CutSuffix(text, u.name)
+		if !ok {
+			continue
+		}
+		n, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
+		if d := n * float64(u.unit); err == nil && d > -1<<63 && d < 1<<63 {
+			return time.Duration(d), nil
+		}
+	}
+	if d, err := time.ParseDuration(text); err == nil {
+		return d, nil
+	}
+	return 0, fmt.Errorf("want a time with its unit, like 50ms, 10s, 30min or 1d, not %q", text)
+}

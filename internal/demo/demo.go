@@ -1,0 +1,320 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/backend"
+	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/child"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/proxy"
+	"github.com/lsnproxy/lsnproxy/internal/walstream"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/route"
+)
+
+// Options are the inputs of a demo.
+type Options struct {
+	Source     config.Source
+	Followers  int
+	ApplyDelay time.Duration
+	Dir, PGBin string
+	Proxies    int
+	Secure     bool
+
+	Version string // reported by the proxy
+
+	// StartCluster starts the servers. It is pgcluster.Start, except in tests, which avoid initdb.
+	StartCluster func(context.Context, pgcluster.Options) (*pgcluster.Cluster, error)
+}
+
+// Run starts a local cluster and the proxy, and runs command against them. Without a command
+// it waits for a signal.
+func Run(o Options, command []string) error {
+	d := demo{Options: o}
+	return d.run(command)
+}
+
+// demo is a local cluster with the proxy in front of it, in one process.
+type demo struct {
+	Options
+
+	cluster   *pgcluster.Cluster
+	proxy     *proxy.Proxy  // the only one, in this process
+	fleet     *Fleet        // or several
+	attendant *AutoRejoiner // nil if nobody promotes
+	config    config.Config
+}
+
+// startTime bounds the start of the cluster and of the proxy.
+const startTime = time.Minute
+
+func (d *demo) run(command []string) (err error) {
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
+	behaviour := config.ClearLibpqEnv()
+	quiet := len(command) > 0
+	if d.Proxies < 1 {
+		return fmt.Errorf("--proxies %d: there must be one at least", d.Proxies)
+	}
+	if !quiet || d.Proxies > 1 {
+		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "failover.mode=promote")
+	}
+	if quiet {
+		// By default; --set goes over it.
+		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "log.level=warn")
+	}
+	if d.config, err = config.Load(d.Source); err != nil {
+		return err
+	}
+	defer func() {
+		signal.Stop(signals) // one more ends us at once, and the watchdog the servers
+		if failed := d.stop(); failed != nil {
+			fmt.Fprintln(os.Stderr, "lsnproxy:", failed)
+			err = child.ExitStatus(1)
+		}
+	}()
+	if err := d.start(signals, quiet); err != nil {
+		return err
+	}
+	if !quiet {
+		d.explain(os.Stdout)
+		<-signals
+		return nil
+	}
+	return runCommand(command, d.environment(behaviour), signals)
+}
+
+// start starts the cluster and the proxy and waits until all followers serve what
+// may be read on them. A signal ends that with its status.
+func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
+	ctx, cancel := context.WithTimeoutCause(context.Background(), startTime, fmt.Errorf("not ready within %v", startTime))
+	defer cancel()
+	started := make(chan error, 1)
+	// Ends with launch, which a signal makes return; waited for here.
+	go func() { started <- d.launch(ctx, quiet) }()
+	select {
+	case err := <-started:
+		return err
+	case s := <-signals:
+		cancel()
+		<-started
+		return child.ExitStatus(128 + int(s.(syscall.Signal)))
+	}
+}
+
+func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
+	o := pgcluster.Options{Followers: d.Followers, Dir: d.Dir, PGBin: d.PGBin, ApplyDelay: d.ApplyDelay}
+	if d.Secure {
+		o.TLS, o.HBA = true, []string{pgcluster.DemandSCRAM}
+	}
+	if d.cluster, err = d.StartCluster(ctx, o); err != nil {
+		return err
+	}
+	if d.Secure {
+		if err := d.fortify(ctx); err != nil {
+			return err
+		}
+	}
+	d.config.Console.Users = []string{"postgres"}
+	for _, n := range d.cluster.Nodes() {
+		d.config.Nodes = append(d.config.Nodes, n.Addr())
+	}
+	if d.Proxies > 1 {
+		return d.launchFleet(ctx)
+	}
+	level := new(slog.LevelVar)
+	level.Set(d.config.Log.Level)
+	if quiet && d.config.Log.Level == slog.LevelWarn {
+		// What nodes go through until they are known is worth no warning.
+		level.Set(slog.LevelError)
+	}
+	log := config.NewLogger(d.config.Log, level, os.Stderr)
+	if d.proxy, err = proxy.Start(d.config, proxy.Options{Version: d.Version, DefaultHost: d.Source.DefaultHost, Log: log}); err != nil {
+		return err
+	}
+	if err := d.awaitFollowers(ctx); err != nil {
+		return err
+	}
+	if err := d.awaitReads(ctx); err != nil {
+		return err
+	}
+	level.Set(d.config.Log.Level)
+	d.config.LogWarnings(log)
+	d.attend(func(context.Context) (admin.Status, error) { return d.proxy.Status(), nil }, log)
+	return nil
+}
+
+func (d *demo) launchFleet(ctx context.Context) (err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	d.fleet, err = StartFleet(self, filepath.Join(d.cluster.Dir(), "proxies"), d.config, d.Source.Overrides, d.Proxies, nil)
+	if err != nil {
+		return err
+	}
+	for {
+		err := d.fleet.CheckReady(ctx, d.Followers)
+		if err == nil {
+			err = d.awaitReads(ctx)
+		}
+		if err == nil {
+			d.attend(d.fleet.Status, config.NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
+			return nil
+		}
+		if ended := (*fatal)(nil); errors.As(err, &ended) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+// attend has old leaders rejoin, where somebody promotes.
+func (d *demo) attend(status func(context.Context) (admin.Status, error), log *slog.Logger) {
+	if d.config.Failover.Mode == failover.Promote {
+		d.attendant = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
+		d.attendant.Start()
+	}
+}
+
+func (d *demo) awaitFollowers(ctx context.Context) error {
+	for {
+		v := d.proxy.View()
+		// A stream that starts later would invalidate the catalog that awaitReads waits for.
+		if v.Leader >= 0 && proxy.CountUsableFollowers(v) == d.Followers && d.proxy.Status().Reads.Stream.State != string(walstream.Connecting) {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("%w:\n%s", context.Cause(ctx), v.Text())
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+}
+
+// awaitReads waits until every proxy knows what reads: it looks that up when somebody
+// has logged in to a database, and until then the leader answers.
+func (d *demo) awaitReads(ctx context.Context) error {
+	clients, _ := d.doors()
+	for _, address := range clients {
+		for {
+			rows, err := backend.Ask(ctx, address, d.login(), "EXPLAIN (LSNPROXY) SELECT 1")
+			if err == nil && !strings.Contains(fmt.Sprint(rows), route.WhyNoCatalog.String()) {
+				break
+			}
+			select {
+			case <-ctx.Done():
+				return fmt.Errorf("%w: the proxy at %s answers %q, %w", context.Cause(ctx), address, rows, err)
+			case <-time.After(10 * time.Millisecond):
+			}
+		}
+	}
+	return nil
+}
+
+// stop ends the proxy and the cluster, whatever of them was started.
+func (d *demo) stop() error {
+	if d.attendant != nil {
+		d.attendant.Stop()
+	}
+	if d.proxy != nil {
+		d.proxy.Close(0)
+	}
+	if d.fleet != nil {
+		d.fleet.Stop()
+	}
+	if d.cluster == nil {
+		return nil
+	}
+	return d.cluster.Stop()
+}
+
+// explain says what runs where and what to try.
+func (d *demo) explain(w io.Writer) {
+	clients, web := d.doors()
+	host, port, _ := net.SplitHostPort(clients[0]) // written by ourselves
+	to := fmt.Sprintf(" -h %s -p %s -U %s postgres ", host, port, d.user())
+	psql, pgbench := d.program("psql")+to, d.program("pgbench")+to
+
+	fmt.Fprintln(w)
+	for i, address := range clients {
+		fmt.Fprintf(w, "  proxy      %s\n", address)
+		if d.fleet != nil {
+			fmt.Fprintf(w, "             HTTP %s, log %s\n", web, d.fleet.Members[i].LogFile)
+		}
+	}
+	leader := d.cluster.Leader()
+	for _, n := range d.cluster.Nodes() {
+		role := "follower"
+		if n == leader {
+			role = "leader"
+		}
+		fmt.Fprintf(w, "  %-9s  %s\n", role, n.Addr())
+	}
+	fmt.Fprintf(w, "  folder     %s\n\nTry in another terminal:\n\n", d.cluster.Dir())
+	if d.Secure {
+		fmt.Fprintf(w, "# who you are, and whom you believe\nexport %s\n\n", strings.Join(d.identity(), " "))
+	}
+	fmt.Fprint(w, "# write, read it, ask who answered and why (a new table is read on followers after a moment)\n",
+		psql, `-c "CREATE TABLE IF NOT EXISTS notes (note text)"`, "\n",
+		psql, `-c "INSERT INTO notes VALUES ('hello')" -c "SELECT count(*) FROM notes" -c "SHOW lsnproxy.node"`, "\n\n",
+		"# ten seconds of load, one transaction in ten a write\n",
+		pgbench, "-i -q && ", pgbench, "-c 8 -T 10 -b select-only@9 -b tpcb-like@1\n\n")
+	fmt.Fprint(w, "# what the proxy itself knows\n", d.password(), d.program("psql"), fmt.Sprintf(" -h %s -p %s -U postgres %s ", host, port, d.config.Console.Database),
+		`-c "SHOW NODES" -c "SHOW HELP"`, "\n\n")
+	if web != "" {
+		fmt.Fprintf(w, "# where statements have run\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", web)
+	}
+	if d.attendant != nil {
+		fmt.Fprint(w, "# kill the leader, and go on writing; the old one rejoins by itself\n",
+			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
+			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
+		if web != "" {
+			fmt.Fprintf(w, "lsnproxy status --http %s\nlsnproxy switchover --http %s\n", web, web)
+		}
+		fmt.Fprintln(w)
+	}
+	fmt.Fprintln(w, "Ctrl-C stops it all.")
+}
+
+// doors are the addresses for clients of all the proxies, and the first one's for HTTP,
+// "" for none.
+func (d *demo) doors() (clients []string, web string) {
+	if d.fleet != nil {
+		for _, m := range d.fleet.Members {
+			clients = append(clients, m.ClientAddr)
+		}
+		return clients, d.fleet.Members[0].HTTPAddr
+	}
+	if address := d.proxy.HTTPAddr(); address != nil {
+		web = net.JoinHostPort(connectTo(address))
+	}
+	return []string{net.JoinHostPort(connectTo(d.proxy.ClientAddr()))}, web
+}
+
+// program is how to call one of PostgreSQL's programs.
+func (d *demo) program(name string) string {
+	if _, err := exec.LookPath(name); err == nil {
+		return name
+	}
+	return d.cluster.Program(name)
+}

@@ -1,0 +1,159 @@
+package convert
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
+)
+
+// The conversion is an allow-list. Each step takes the settings that it converts out of
+// conversion.remaining. What is left at the end must be listed in reasons, as having no effect on
+// access, or the conversion is refused. Nothing here opens a network connection.
+
+// Options are the arguments and flags of convert.
+type Options struct {
+	File, Userlist      string
+	Leader              []string
+	MonitorUser         string
+	MonitorPasswordFile string
+	Force               bool
+}
+
+// Run writes the converted configuration to out and the findings to messages.
+func Run(out, messages io.Writer, o Options) error {
+	text, err := os.ReadFile(o.File)
+	if err != nil {
+		return err
+	}
+	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) { return os.ReadFile(o.locate(name)) })
+	if err != nil {
+		return fmt.Errorf("%s: %w", o.File, err)
+	}
+	c := conversion{options: o, from: from, remaining: maps.Clone(from.Settings), root: yaml.Node{Kind: yaml.MappingNode}}
+	c.convertServers()
+	c.convertListeners()
+	c.convertClientTLS()
+	c.convertServerTLS()
+	c.convertAuth()
+	c.convertPlainSettings()
+	c.convertDatabases()
+	c.convertUsers()
+	c.checkRemainingSettings()
+
+	refused := len(c.refusals) > 0 && !o.Force
+	if _, err := io.WriteString(messages, c.report("", !refused)); err != nil {
+		return err
+	}
+	if !refused {
+		return c.write(out)
+	}
+	if !isTerminal(out) { // the file explains why it contains no configuration
+		if _, err := io.WriteString(out, c.report("# ", false)); err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("%s was not converted; --force prints a draft to finish by hand", o.File)
+}
+
+func isTerminal(w io.Writer) bool {
+	file, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// locate returns the absolute path of a file that the configuration names. PgBouncer resolves a
+// relative path in its working directory, which is often the directory of pgbouncer.ini.
+func (o Options) locate(name string) string {
+	if _, err := os.Stat(name); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
+		name = filepath.Join(filepath.Dir(o.File), name)
+	}
+	return absolutePath(name)
+}
+
+func absolutePath(name string) string {
+	if absolute, err := filepath.Abs(name); err == nil {
+		return absolute
+	}
+	return name
+}
+
+// conversion is the state of one run of convert.
+type conversion struct {
+	options   Options
+	from      *pgbouncer.Config
+	remaining map[string]string // the settings that no step has taken yet
+	root      yaml.Node         // the output
+
+	readOnly map[string]bool  // by entry of [databases]
+	rules    []map[string]any // auth.rules
+	access   bouncerAccess
+
+	refusals []string // differences that change who can log in or write
+	notes    []string // other differences
+}
+
+func (c *conversion) refuse(what, why string) { c.refusals = append(c.refusals, what+": "+why) }
+
+func (c *conversion) note(what, why string) { c.notes = append(c.notes, what+": "+why) }
+
+// take returns a setting and marks it as handled.
+func (c *conversion) take(key string) (value string, isSet bool) {
+	delete(c.remaining, key)
+	value, isSet = c.from.Settings[key]
+	return value, isSet
+}
+
+// takeText returns a setting whose value is free text.
+func (c *conversion) takeText(key, fallback string) string {
+	value, isSet := c.take(key)
+	if !isSet {
+		return fallback
+	}
+	if pgbouncer.Unquote(value) != value {
+		c.refuse(key+" = "+value, "PgBouncer reads quotes and no-break spaces as part of the value; remove them")
+	}
+	return value
+}
+
+// takePath returns a setting that names a file, as an absolute path.
+func (c *conversion) takePath(key string) string {
+	if name := c.takeText(key, ""); name != "" {
+		return c.options.locate(name)
+	}
+	return ""
+}
+
+// takeKeyword returns a setting that must be one of the keywords, in any case. The first keyword
+// is PgBouncer's default.
+func (c *conversion) takeKeyword(key string, keywords ...string) string {
+	value, isSet := c.take(key)
+	if word := strings.ToLower(pgbouncer.Unquote(value)); slices.Contains(keywords, word) {
+		return word
+	}
+	if isSet {
+		c.refuse(key+" = "+value, "want one of "+strings.Join(keywords, ", "))
+	}
+	return keywords[0]
+}
+
+// splitList returns the distinct items of a list separated by commas or white space.
+func splitList(list string) (all []string) {
+	for _, item := range strings.FieldsFunc(list, func(r rune) bool { return strings.ContainsRune(", \t\v\f\r", r) }) {
+		if !slices.Contains(all, item) {
+			all = append(all, item)
+		}
+	}
+	return all
+}

@@ -1,0 +1,290 @@
+package convert
+
+import (
+	"cmp"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/lsnproxy/lsnproxy/internal/auth"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
+)
+
+// bouncerAccess describes how PgBouncer authenticates clients.
+type bouncerAccess struct {
+	authType                        string
+	authUser, authDBName, authQuery string            // the global settings
+	secrets                         map[string]string // of auth_file
+
+	passwordless    bool // some client is authenticated by trust, cert or peer
+	looksUp         bool // some database has an auth_user
+	listedUsersOnly bool // auth.listed_users_only
+}
+
+// lookupUser returns the role that runs auth_query for clients of d; "": none does.
+func (a *bouncerAccess) lookupUser(d pgbouncer.Entry) string {
+	if a.authType == "any" {
+		return ""
+	}
+	return cmp.Or(d.Parameters["auth_user"], a.authUser)
+}
+
+// defaultAuthQuery is PgBouncer's default, with the expiry check of its newer versions.
+const defaultAuthQuery = "SELECT usename, CASE WHEN valuntil < now() THEN NULL ELSE passwd END FROM pg_catalog.pg_shadow WHERE usename = $1"
+
+// catalogQuery matches an auth_query that reads only a shared catalog. Its result is the same in
+// every database, and contains only roles.
+var catalogQuery = regexp.MustCompile(`(?i)^select\s+(\w|\s|[,<>=]|now\(\))+\sfrom\s+(pg_catalog\.)?pg_(shadow|authid)\s+where\s+(\w|\s|[$<>=!']|now\(\))+;?$`)
+
+// convertAuth sets the sections auth, console and monitor.
+func (c *conversion) convertAuth() {
+	a := &c.access
+	a.authType = c.takeKeyword("auth_type", "md5", "scram-sha-256", "plain", "cert", "hba", "trust", "any")
+	a.authUser, a.authDBName = c.takeText("auth_user", ""), c.takeText("auth_dbname", "")
+	a.authQuery = c.takeText("auth_query", defaultAuthQuery)
+	a.looksUp = slices.ContainsFunc(c.from.Databases, func(d pgbouncer.Entry) bool { return a.lookupUser(d) != "" })
+	// This key also applies to the console, for which PgBouncer runs auth_query only in auth_dbname.
+	a.listedUsersOnly = a.authType != "any" && (a.authUser == "" || a.authDBName == "")
+
+	c.convertConsole()
+	if hbaFile := c.takePath("auth_hba_file"); a.authType == "hba" {
+		c.put("auth.method", "reject")
+		c.convertHBA(hbaFile)
+	} else {
+		c.put("auth.method", c.convertMethod("auth_type = "+a.authType, a.authType))
+	}
+	if len(c.rules) > 0 {
+		c.put("auth.rules", c.rules)
+	}
+	c.convertUserlist()
+	c.put("auth.listed_users_only", a.listedUsersOnly)
+	c.put("auth.listed_databases_only", true)
+	if a.looksUp {
+		c.convertLookup()
+	} else {
+		c.put("auth.lookup", "off")
+		c.convertMonitor(c.monitorCandidates())
+	}
+	c.put("replication.max_connections", 0)
+	c.note("replication connections", "they are refused, as by PgBouncer before 1.23; raise replication.max_connections to allow them")
+}
+
+// convertMethod returns the method that admits the same clients as one of PgBouncer's. It never
+// returns auto or password, which let a server decide about clients that PgBouncer refuses.
+func (c *conversion) convertMethod(what, method string) string {
+	switch method {
+	case "any":
+		return "trust"
+	case "plain", "password":
+		c.note(what, "clients authenticate with the same passwords by md5 or SCRAM, not in clear text. "+
+			"This also works for users with a SCRAM secret, whom PgBouncer accepts but may then fail to log in to the server")
+		return "md5"
+	case "trust", "cert", "peer":
+		c.access.passwordless = true
+		if c.access.looksUp {
+			c.refuse(what, "with auth_user, PgBouncer admits only the users that auth_query returns, and lsnproxy does not run the query for the method "+
+				method+"; list the users in auth_file and remove auth_user")
+		}
+		if method == "cert" {
+			c.note(what, "lsnproxy compares the user name with the common name of the certificate, not with its alternative names; see users[].certificates")
+		}
+	}
+	return method
+}
+
+func (c *conversion) convertConsole() {
+	admins, watchers := splitList(c.takeText("admin_users", "")), splitList(c.takeText("stats_users", ""))
+	if slices.Contains(admins, "*") || slices.Contains(watchers, "*") {
+		c.refuse("admin_users and stats_users", "* is a user name for PgBouncer and a wildcard for lsnproxy; remove it")
+	}
+	if c.access.authType == "any" { // PgBouncer then lets every user name read the console
+		watchers = []string{"*"}
+	}
+	c.put("console.database", config.PgBouncerConsole)
+	if len(admins) > 0 {
+		c.put("console.users", admins)
+	}
+	if len(watchers) > 0 {
+		c.put("console.watchers", watchers)
+	}
+	if _, hasWildcard := c.findDatabase(config.PgBouncerConsole); hasWildcard && len(admins)+len(watchers) == 0 {
+		// Without a console the wildcard would match this name.
+		c.rules = append(c.rules, map[string]any{"databases": []string{config.PgBouncerConsole}, "method": "reject"})
+	}
+}
+
+// convertUserlist sets auth.file, if lsnproxy reads the same users from it as PgBouncer.
+func (c *conversion) convertUserlist() {
+	file := c.takePath("auth_file")
+	if c.options.Userlist != "" {
+		file = absolutePath(c.options.Userlist)
+	}
+	switch {
+	case c.access.authType == "any": // PgBouncer does not load the file
+		return
+	case file == "":
+		if !c.access.looksUp {
+			c.refuse("auth_file", "neither it nor auth_user is set, so no client can log in; pass the user list as the second argument")
+		}
+		return
+	}
+	c.put("auth.file", file)
+	text, err := os.ReadFile(file)
+	if err != nil {
+		c.refuse("auth_file", err.Error()+"; pass the user list as the second argument")
+		return
+	}
+	if err = pgbouncer.CheckUserlist(text); err == nil {
+		c.access.secrets, err = auth.ParseUserlist(text)
+	}
+	if err != nil {
+		c.refuse("auth_file "+file, err.Error())
+	}
+	for _, user := range sortedNames(c.access.secrets) {
+		switch a := &c.access; {
+		case a.secrets[user] != "":
+		case a.looksUp:
+			c.refuse("auth_file", "PgBouncer refuses "+user+", whose password is empty, and lsnproxy would look the password up; "+
+				"set the password, or remove the line to accept that")
+		case a.authType == "scram-sha-256", a.authType == "hba":
+			c.note("auth_file", "the password of "+user+" is empty; PgBouncer can accept that with scram-sha-256, and lsnproxy, like PostgreSQL, does not")
+		}
+	}
+}
+
+// FindDatabase returns the database on the servers that a name stands for.
+func (c *conversion) findDatabase(name string) (dbname string, found bool) {
+	for _, wanted := range []string{name, "*"} {
+		for _, d := range c.from.Databases {
+			if d.Name == wanted {
+				return cmp.Or(d.Parameters["dbname"], name), true
+			}
+		}
+	}
+	return "", false
+}
+
+// serverDatabase returns the database on the servers; "" if it is the one that the client names.
+func serverDatabase(d pgbouncer.Entry) string {
+	if d.Name == "*" {
+		return d.Parameters["dbname"]
+	}
+	return cmp.Or(d.Parameters["dbname"], d.Name)
+}
+
+// convertLookup converts auth_user and auth_query. PgBouncer can run another query, as another
+// role and in another database, for each entry. lsnproxy runs one query on the monitor's connection.
+func (c *conversion) convertLookup() {
+	a := &c.access
+	var users, queries, databases []string
+	forced := false
+	for _, d := range c.from.Databases {
+		if a.lookupUser(d) == "" {
+			continue
+		}
+		database := serverDatabase(d)
+		if name := cmp.Or(d.Parameters["auth_dbname"], a.authDBName); name != "" {
+			var found bool
+			if database, found = c.findDatabase(name); !found {
+				c.refuse("database "+d.Name, "auth_dbname "+name+" has no entry in [databases]")
+			}
+		}
+		users, queries = append(users, a.lookupUser(d)), append(queries, cmp.Or(d.Parameters["auth_query"], a.authQuery))
+		databases, forced = append(databases, database), forced || d.Parameters["user"] != ""
+	}
+	if !a.listedUsersOnly { // the console looks users up with the global settings
+		database, _ := c.findDatabase(a.authDBName)
+		users, queries, databases = append(users, a.authUser), append(queries, a.authQuery), append(databases, database)
+	}
+	differ := func(all []string) bool { return slices.Min(all) != slices.Max(all) }
+	query := queries[0]
+	switch {
+	case differ(users), differ(queries):
+		c.refuse("auth_user and auth_query", "they differ between databases, and lsnproxy runs one query as one role; use the same for all entries")
+	case !strings.Contains(query, "$1"):
+		c.refuse("auth_query", "want a query in which $1 is the user name")
+	case catalogQuery.MatchString(query):
+	case differ(databases), databases[0] == "":
+		c.refuse("auth_query", "PgBouncer runs it in each client's database, and lsnproxy in one; if it returns the same in all of them, set auth_dbname")
+	case forced:
+		c.refuse("auth_query", "with user= it can admit names that are not roles, and lsnproxy looks up only roles; list those users in auth_file")
+	default:
+		c.note("auth_query", "lsnproxy admits a name that it returns only if a role has that name")
+	}
+	c.put("auth.lookup", query)
+	c.convertMonitor([]monitorLogin{{user: users[0], database: cmp.Or(databases...)}})
+}
+
+// monitorLogin is a login that PgBouncer could use on the servers.
+type monitorLogin struct {
+	user, database string
+	password       string // of a forced user; "": the one in auth_file
+}
+
+// monitorCandidates lists the known logins. Console users are last, because they are often not roles.
+func (c *conversion) monitorCandidates() (all []monitorLogin) {
+	var own []string // the databases in which clients use their own role
+	for _, d := range c.from.Databases {
+		if user := d.Parameters["user"]; user != "" {
+			all = append(all, monitorLogin{user, serverDatabase(d), d.Parameters["password"]})
+		} else {
+			own = append(own, serverDatabase(d))
+		}
+	}
+	if len(own) == 0 {
+		return all
+	}
+	console := splitList(c.from.Settings["admin_users"] + "," + c.from.Settings["stats_users"])
+	others := slices.DeleteFunc(sortedNames(c.access.secrets), func(user string) bool { return slices.Contains(console, user) })
+	for _, user := range slices.Concat(others, console) {
+		if _, listed := c.access.secrets[user]; listed {
+			all = append(all, monitorLogin{user: user, database: cmp.Or(own...)})
+		}
+	}
+	return all
+}
+
+// convertMonitor gives the proxy a login of its own. Without one it finds no leader and serves no client.
+func (c *conversion) convertMonitor(candidates []monitorLogin) {
+	withPassword := func(kind auth.Method) int {
+		return slices.IndexFunc(candidates, func(l monitorLogin) bool {
+			return passwordKind(cmp.Or(l.password, c.access.secrets[l.user])) == kind
+		})
+	}
+	i := withPassword(auth.Password)
+	if i < 0 && !slices.ContainsFunc(candidates, func(l monitorLogin) bool { return cmp.Or(l.password, c.access.secrets[l.user]) != "" }) {
+		i = withPassword("") // PgBouncer has no password at all, so the servers trust it
+	}
+	var login monitorLogin
+	if len(candidates) > 0 {
+		login = candidates[max(i, 0)]
+	}
+	switch o := c.options; {
+	case o.MonitorUser != "":
+		login.user, login.password = o.MonitorUser, ""
+	case o.MonitorPasswordFile != "":
+		c.refuse("--monitor-password-file", "it needs --monitor-user")
+	case i >= 0:
+		c.note("monitor.user", "the proxy monitors the servers as "+login.user+"; give it a role of its own as docs/recipes.md describes")
+	case len(candidates) > 0 || len(c.refusals) == 0: // otherwise this follows from an earlier refusal
+		c.refuse("monitor.user", "lsnproxy needs a role with a plain password to monitor the servers, and these files contain none; "+
+			"pass --monitor-user and --monitor-password-file")
+	}
+	c.putText("monitor.user", login.user)
+	c.putText("monitor.password", login.password)
+	if file := c.options.MonitorPasswordFile; file != "" {
+		c.put("monitor.password_file", absolutePath(file))
+	}
+	c.putText("monitor.database", login.database)
+}
+
+// passwordKind returns auth.Password, auth.MD5, auth.SCRAM, or "" for an empty password.
+func passwordKind(password string) auth.Method {
+	v, err := auth.ParseVerifier(password)
+	if err != nil { // only a malformed SCRAM secret is an error
+		return auth.SCRAM
+	}
+	return v.Method()
+}

@@ -1,0 +1,120 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"slices"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/adminclient"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
+	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/wire"
+)
+
+// console is the console as package session wants it; nil if nobody may use it.
+func (p *Proxy) console() *session.Console {
+	k := p.present().Console
+	if len(k.Users)+len(k.Watchers) == 0 {
+		return nil
+	}
+	all := p.source()
+	all.Switchover, all.Maintain = p.switchoverAnywhere, p.maintainAnywhere
+	all.Activity = p.activity
+	version := "lsnproxy " + p.version
+	if k.Database == config.PgBouncerConsole {
+		all.PgBouncer, version = p.bouncer(), bouncerVersion+"/bouncer"
+	}
+	watching := all
+	watching.Switchover, watching.Maintain, watching.Gate = nil, nil, nil
+	return &session.Console{
+		Database: k.Database, Version: version,
+		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
+		Run: func(ctx context.Context, user, statements string) ([]session.Table, error) {
+			source := &watching
+			switch now := &p.present().Console; { // the rights may be others than when the user came
+			case slices.Contains(now.Users, user):
+				source = &all
+			case !now.IsWatcher(user):
+				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" may not use the console any more`}
+			}
+			answers, err := source.Console(ctx, statements)
+			tables := make([]session.Table, len(answers))
+			for i, a := range answers {
+				tables[i] = session.Table(a)
+			}
+			var refused *admin.Refusal
+			if errors.As(err, &refused) {
+				err = &wire.Error{Code: refused.SQLSTATE, Message: refused.Message, Hint: refused.Hint}
+			}
+			return tables, err
+		},
+	}
+}
+
+// source is what admin shows and does.
+func (p *Proxy) source() admin.Source {
+	return admin.Source{
+		Snapshot: p.snapshot, Counters: p.counters, Ready: p.ready, Writes: p.writes, Status: p.Status,
+		Vote: p.vote, VoteAlone: p.voteAlone, Switchover: p.switchover, Maintain: p.maintain,
+		Changes: p.seenChanges,
+		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.present().Settings(p.defaultHost) },
+		Gate: gate{p},
+	}
+}
+
+func (p *Proxy) listClients() []admin.Client {
+	v := p.board.View()
+	var all []admin.Client
+	for _, c := range p.server.List() {
+		a := admin.Client{
+			Address: c.Address, User: c.User, Database: c.Database, State: c.State, PID: c.PID, Begun: c.Begun,
+			Pinned: c.Pinned, Token: c.Token.String(),
+			ID: c.ID, Local: c.Local, Application: c.Application, Statements: c.Statements,
+			Asked: c.Asked, Waiting: c.Waiting, Waits: c.Waits, File: c.File,
+		}
+		if c.Holds {
+			a.Node, a.ServerPID, a.ServerFile = v.Nodes[c.Node].Address, c.ServerPID, c.ServerFile
+		}
+		all = append(all, a)
+	}
+	return all
+}
+
+// listServers tells of the connections that clients hold, and of those that rest.
+func (p *Proxy) listServers() []admin.Server {
+	v := p.board.View()
+	var all []admin.Server
+	for _, c := range p.server.List() {
+		if c.Holds {
+			all = append(all, admin.Server{
+				Node: v.Nodes[c.Node].Address, Database: c.Database, User: c.User, State: "active",
+				PID: c.ServerPID, Begun: c.ServerBorn, Client: c.Address, ClientID: c.ID, Application: c.Application, Used: c.Asked,
+				File: c.ServerFile, ClientFile: c.File,
+			})
+		}
+	}
+	for _, r := range p.pool.Resting() {
+		all = append(all, admin.Server{Node: r.Address, Database: r.Database, User: r.User, State: "idle", PID: r.PID, Begun: r.Born, Used: r.Since, File: r.File})
+	}
+	return all
+}
+
+// switchoverAnywhere is switchover, passed on to the coordinator where that is another
+// proxy.
+func (p *Proxy) switchoverAnywhere(ctx context.Context, to string) error {
+	return p.passOn(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
+}
+
+// passOn asks the coordinator over HTTP for what err says that only that one can do.
+func (p *Proxy) passOn(err error, method, path string) error {
+	var elsewhere *admin.Elsewhere
+	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {
+		return err
+	}
+	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.present().HTTPToken}}
+	return coordinator.Call(method, path, nil)
+}

@@ -1,0 +1,45 @@
+package proxy
+
+import (
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/servers"
+	"github.com/lsnproxy/lsnproxy/session"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// bouncerVersion is the PgBouncer release whose tables the console imitates.
+const bouncerVersion = "1.25.2"
+
+// bouncer feeds the tables of PgBouncer's console.
+func (p *Proxy) bouncer() *admin.PgBouncer {
+	return &admin.PgBouncer{
+		Console: config.PgBouncerConsole, Version: bouncerVersion,
+		Traffic: func() []admin.Traffic { return trafficOf(p.server.Traffic()) },
+		Lately:  func() []admin.Traffic { return trafficOf(p.server.Lately()) },
+		Databases: func(name string) admin.Limits {
+			l := p.present().PgBouncerLimits(name, "")
+			if v := p.board.View(); v.Leader != topology.NoLeader {
+				_, l.Host, l.Port, _ = servers.Split(v.Nodes[v.Leader].Address)
+			}
+			return l
+		},
+		Users: func(name string) admin.Limits { return p.present().PgBouncerLimits("", name) },
+		Names: func() (databases, users []string) { return p.present().ConfiguredNames() },
+		Config: func() []admin.Setting {
+			c := p.present().Config
+			return append(c.SettingsAsPgBouncer(), c.Settings(p.defaultHost)...)
+		},
+	}
+}
+
+func trafficOf(all []session.Traffic) []admin.Traffic {
+	rows := make([]admin.Traffic, len(all))
+	for i, t := range all {
+		rows[i] = admin.Traffic{
+			Database: t.Database, Logins: t.Logins, Queries: t.Queries, Transactions: t.Transactions, Lent: t.Lent, Received: t.Received, Sent: t.Sent,
+			InTransactions: t.InTransactions, InQueries: t.InQueries, Waited: t.Waited, Parsed: t.Parsed, Prepared: t.Prepared, Bound: t.Bound,
+		}
+	}
+	return rows
+}

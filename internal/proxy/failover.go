@@ -1,0 +1,81 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// startFailover begins to look after the leader.
+func (p *Proxy) startFailover(c config.Config) {
+	if !c.NeedsFailover() {
+		return
+	}
+	f := &c.Failover
+	o := failover.Options{
+		Settings: failover.Settings{
+			Mode: f.Mode, Timeout: f.Timeout, Sync: f.Durability == "sync", MaxLost: uint64(f.MaxLost),
+			RequireAll: f.RequireAll, Drain: f.Drain,
+		},
+		Database: f.Database, NoRecord: !f.Record,
+		Hooks: failover.Hooks{
+			Suspect: f.Hooks.Suspect, Fence: f.Hooks.Fence, Promote: f.Hooks.Promote,
+			Repoint: f.Hooks.Repoint, Rejoin: f.Hooks.Rejoin,
+		},
+		HookTimeout: f.Hooks.Timeout, Acknowledged: p.server.Acknowledged, Unplaced: p.server.Unplaced, Log: p.log,
+	}
+	for _, n := range p.board.View().Nodes {
+		o.Nodes = append(o.Nodes, n.Address)
+	}
+	login := c.FailoverLogin(p.present().tls)
+	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
+	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
+	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
+	o.Patroni = f.PatroniURLs()
+	if o.Database == "" {
+		o.Database = c.Monitor.Database
+	}
+	if f.PatroniCA != "" {
+		o.PatroniCA, _ = config.LoadCertPool(f.PatroniCA) // checked when it was loaded
+	}
+	p.failover, p.mode = failover.New(p.election, o), f.Mode
+	p.failover.Start()
+}
+
+func (p *Proxy) stopFailover() {
+	if p.failover != nil {
+		p.failover.Close()
+	}
+}
+
+// failoverState is what `lsnproxy status` shows of it.
+func (p *Proxy) failoverState() *admin.FailoverState {
+	s := p.failover.Status()
+	f := &admin.FailoverState{Coordinates: s.Coordinates, Phase: string(s.Phase), Blocked: s.Blocked, Why: s.Why, Remedy: s.Remedy}
+	if s.Forecast.Known() {
+		f.Forecast = (*admin.Forecast)(&s.Forecast)
+	}
+	for _, c := range s.Concerns {
+		f.Concerns = append(f.Concerns, admin.Concern(c))
+	}
+	if !s.Maintenance.IsZero() {
+		f.Maintenance = &s.Maintenance
+	}
+	return f
+}
+
+// switchover has the leader changed.
+func (p *Proxy) switchover(ctx context.Context, to string) error {
+	if p.stage.Load() == starting || p.failover == nil {
+		return errors.New("this proxy does not promote: failover.mode is observe")
+	}
+	err := p.failover.Switchover(ctx, to)
+	if errors.Is(err, election.ErrNotCoordinator) {
+		return p.elsewhere()
+	}
+	return err
+}

@@ -1,0 +1,45 @@
+package proxy
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/election"
+	"github.com/lsnproxy/lsnproxy/failover"
+)
+
+// maintain announces work on the servers for a while, or with 0 ends it.
+func (p *Proxy) maintain(ctx context.Context, d time.Duration) error {
+	if p.stage.Load() == starting || p.failover == nil || p.mode != failover.Promote {
+		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
+	}
+	var m election.Maintenance
+	if d > 0 {
+		m.Until = time.Now().Add(d).Round(0) // by the clock on the wall
+	}
+	err := p.election.Maintain(ctx, m)
+	if errors.Is(err, election.ErrNotCoordinator) {
+		return p.elsewhere()
+	}
+	return err
+}
+
+// maintainAnywhere is maintain, passed on to the coordinator where that is another proxy.
+func (p *Proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
+	method, path := http.MethodDelete, "/maintenance"
+	if d > 0 {
+		method, path = http.MethodPut, path+"?for="+url.QueryEscape(d.String())
+	}
+	return p.passOn(p.maintain(ctx, d), method, path)
+}
+
+// voteAlone makes this proxy the only voter.
+func (p *Proxy) voteAlone(ctx context.Context) error {
+	if p.stage.Load() == starting || p.election == nil {
+		return errors.New("this proxy is alone: it has no cluster section")
+	}
+	return p.election.VoteAlone(ctx)
+}

@@ -1,0 +1,47 @@
+package proxy
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+)
+
+// TestOldLeaderAfterRestart: a proxy that starts anew while only an old leader is there
+// does not take it for the leader, if it may remember what there was.
+func TestOldLeaderAfterRestart(t *testing.T) {
+	t.Parallel()
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	old, next := cluster.Nodes()[0], cluster.Nodes()[1]
+	file := filepath.Join(t.TempDir(), "timeline")
+	starts := func(memory string, status int, text string) {
+		t.Helper()
+		c := mustLoad(t, config.Source{
+			Nodes:     []string{old.Addr(), next.Addr()},
+			Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "monitor.interval=20ms", "monitor.memory=" + memory},
+		})
+		p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
+		pgtest.Must(t, err)
+		defer p.Close(0)
+		proxytest.WaitReady(t, p.http.Addr().String(), status, text)
+	}
+	starts(file, 200, "leader "+old.Addr())
+	pgtest.Must(t, next.Promote(pgtest.Soon(t)))
+	starts(file, 200, "leader "+next.Addr())
+	pgtest.Must(t, next.Kill())
+	starts(file, 503, "timeline 2 exists")
+	starts("", 200, "leader "+old.Addr()) // control: nobody can know
+
+	pgtest.Must(t, os.WriteFile(file, []byte("something else"), 0o600))
+	c := mustLoad(t, config.Source{Nodes: []string{old.Addr()}, Overrides: []string{"listen=127.0.0.1:0", "monitor.memory=" + file}})
+	if p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil {
+		p.Close(time.Second)
+		t.Error("a file that holds something else was taken for one of ours")
+	}
+}

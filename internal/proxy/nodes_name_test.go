@@ -1,0 +1,234 @@
+package proxy
+
+import (
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+const serviceName = "pg.example.org"
+
+// service is a name for servers, which are behind addresses of this host, all at one port.
+type service struct {
+	t     *testing.T
+	dns   *pgtest.DNS
+	port  string
+	links map[string]*pgcluster.Link
+}
+
+func newService(t *testing.T) *service {
+	t.Helper()
+	return &service{t: t, dns: ownDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}
+}
+
+// at has a server be found at an address.
+func (s *service) at(address, server string) {
+	s.t.Helper()
+	if link := s.links[address]; link != nil {
+		link.Lead(server)
+		link.Reset()
+		return
+	}
+	link, err := pgcluster.NewLinkAt(net.JoinHostPort(address, s.port), server)
+	pgtest.Must(s.t, err)
+	s.t.Cleanup(link.Close)
+	s.links[address] = link
+	_, s.port, _ = net.SplitHostPort(link.Addr())
+}
+
+// node is what the configuration says.
+func (s *service) node() string { return serviceName + ":" + s.port }
+
+// start runs a proxy for the service.
+func (s *service) start(set ...string) *Proxy {
+	s.t.Helper()
+	c := mustLoad(s.t, config.Source{Nodes: []string{s.node()}, Overrides: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
+	p, err := startProxy(c, slog.New(slog.DiscardHandler))
+	pgtest.Must(s.t, err)
+	s.t.Cleanup(func() { p.Close(time.Second) })
+	return p
+}
+
+// shows waits until the nodes of a proxy are these: "127.0.0.2 usable, 127.0.0.3 duplicate".
+func (s *service) shows(p *Proxy, want string) {
+	s.t.Helper()
+	text := strings.NewReplacer(serviceName+"/", "", ":"+s.port, "")
+	got := ""
+	defer func() {
+		if s.t.Failed() {
+			s.t.Logf("the last was %q", got)
+		}
+	}()
+	pgtest.Eventually(s.t, want, func() bool {
+		var all []string
+		for _, n := range p.board.View().Nodes {
+			if n.State != topology.Removed {
+				all = append(all, text.Replace(n.Address)+" "+n.State.String())
+			}
+		}
+		got = strings.Join(all, ", ")
+		return got == want
+	})
+}
+
+// TestNodesByName: each address of a name is a node, that comes and goes with it. Certificates are for the
+// name. Nobody notices, and while the name cannot be looked up nothing changes.
+func TestNodesByName(t *testing.T) {
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2, TLS: true})
+	cert, key, err := cluster.Authority().Issue("server", serviceName, "127.0.0.1")
+	pgtest.Must(t, err)
+	for _, n := range cluster.Nodes() {
+		pgtest.Must(t, n.WriteFile("server.crt", cert))
+		pgtest.Must(t, n.WriteFile("server.key", key))
+		pgtest.Must(t, n.Reload(pgtest.Soon(t)))
+	}
+	ca := filepath.Join(t.TempDir(), "ca.crt")
+	pgtest.Must(t, os.WriteFile(ca, cluster.Authority().PEM(), 0o600))
+	direct, err := pgx.Connect(t.Context(), cluster.Leader().URL("postgres"))
+	pgtest.Must(t, err)
+	proxytest.Exec(t, direct, "CREATE TABLE t (a int)")
+	pgtest.Must(t, direct.Close(t.Context()))
+
+	s := newService(t)
+	leader, first, second := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr(), cluster.Nodes()[2].Addr()
+	s.at("127.0.0.2", leader)
+	s.at("127.0.0.3", first)
+	s.at("127.0.0.4", second)
+	s.dns.Host(serviceName, "127.0.0.2")
+	p := s.start("servers.tls=verify-full", "servers.ca_file="+ca)
+	s.shows(p, serviceName+" usable")
+	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+	pgtest.Must(t, err)
+	defer conn.Close(t.Context())
+	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
+	pgtest.Eventually(t, "the catalog is loaded", func() bool {
+		var node string
+		proxytest.Exec(t, conn, "SELECT 1")
+		pgtest.Must(t, conn.QueryRow(t.Context(), "SHOW lsnproxy.node", pgx.QueryExecModeSimpleProtocol).Scan(&node))
+		return strings.Contains(node, "no usable follower")
+	})
+	proxytest.Exec(t, conn, "BEGIN")
+	proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)")
+
+	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2")
+	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable")
+	proxytest.Exec(t, conn, "INSERT INTO t VALUES (2)")
+	proxytest.Exec(t, conn, "COMMIT")
+	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2", "127.0.0.4")
+	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable, 127.0.0.4 usable")
+	s.dns.Host(serviceName, "127.0.0.2", "127.0.0.4")
+	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+
+	s.dns.Silence(true)
+	asked := s.dns.Asked(serviceName)
+	pgtest.Eventually(t, "it was looked up in vain", func() bool { return s.dns.Asked(serviceName) > asked+2 })
+	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+	s.dns.Silence(false)
+	s.dns.Host(serviceName)
+	asked = s.dns.Asked(serviceName)
+	pgtest.Eventually(t, "it was not found", func() bool { return s.dns.Asked(serviceName) > asked+2 })
+	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+
+	s.dns.Host(serviceName, "127.0.0.2")
+	s.shows(p, "127.0.0.2 usable")
+	proxytest.Exec(t, conn, "INSERT INTO t VALUES (3)")
+}
+
+// TestNamesOfServers: what a name stands for, by its addresses at one look after the other.
+func TestNamesOfServers(t *testing.T) {
+	const node = serviceName + ":5432"
+	s := newService(t)
+	for _, c := range []struct {
+		mode, why string
+		addresses []string // separated by spaces; "": there is no such name
+		want      []string
+	}{
+		{"observe", "one at a time", []string{"", "10.0.0.1", "10.0.0.2"}, []string{node, node, node}},
+		{"observe", "one of each family", []string{"10.0.0.1 fd00::1"}, []string{node}},
+		{"observe", "several of a family", []string{"10.0.0.2 10.0.0.1 fd00::1", "fd00::2 fd00::1"}, []string{
+			serviceName + "/10.0.0.1:5432 " + serviceName + "/10.0.0.2:5432", "[" + serviceName + "/fd00::1]:5432 [" + serviceName + "/fd00::2]:5432",
+		}},
+		{"observe", "one, two, one", []string{"10.0.0.1", "10.0.0.2 10.0.0.1", "10.0.0.2 10.0.0.1", "", "10.0.0.1"}, []string{
+			node, serviceName + "/10.0.0.1:5432 " + serviceName + "/10.0.0.2:5432 " + node,
+			serviceName + "/10.0.0.1:5432 " + serviceName + "/10.0.0.2:5432", serviceName + "/10.0.0.1:5432 " + serviceName + "/10.0.0.2:5432",
+			serviceName + "/10.0.0.1:5432",
+		}},
+		{"promote", "each needs a name", []string{"10.0.0.1 10.0.0.2", "10.0.0.1 10.0.0.2"}, []string{node, node}},
+	} {
+		var log strings.Builder
+		found := meanings{log: slog.New(slog.NewTextHandler(&log, nil))}
+		cfg := mustLoad(t, config.Source{Nodes: []string{node}, Overrides: []string{"failover.mode=" + c.mode}})
+		for i, addresses := range c.addresses {
+			s.dns.Host(serviceName, strings.Fields(addresses)...)
+			all, err := found.servers(t.Context(), &cfg)
+			if got := strings.Join(all, " "); got != c.want[i] || err != nil {
+				t.Errorf("%s, look %d: %s, %v", c.why, i, got, err)
+			}
+		}
+		if told := strings.Count(log.String(), "needs a name of its own"); (told == 1) != (c.mode == "promote") {
+			t.Errorf("%s: the log says\n%s", c.why, &log)
+		}
+	}
+}
+
+// TestPassingAddresses: a follower that is restarted at one new address after another, as a pod is, goes on being
+// found, more often than a View has room for. No session misses what it has written or seen.
+func TestPassingAddresses(t *testing.T) {
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	leader, follower := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()
+	s := newService(t)
+	s.at("127.0.0.2", leader)
+	s.at("127.0.1.0", follower)
+	s.dns.Host(serviceName, "127.0.0.2", "127.0.1.0")
+	p := s.start()
+	connect := func() *pgx.Conn {
+		conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+		pgtest.Must(t, err)
+		t.Cleanup(func() { conn.Close(t.Context()) })
+		return conn
+	}
+	writer, reader := connect(), connect()
+	proxytest.Exec(t, writer, "CREATE TABLE t (a int)")
+	count := func(conn *pgx.Conn) (n int) {
+		t.Helper()
+		pgtest.Must(t, conn.QueryRow(t.Context(), "SELECT count(*) FROM t").Scan(&n))
+		return n
+	}
+	seen, last := 0, ""
+	for i := 1; i <= topology.MaxNodes+36; i++ {
+		address := fmt.Sprintf("127.0.1.%d", i)
+		last = serviceName + "/" + address + ":" + s.port
+		s.at(address, follower)
+		s.dns.Host(serviceName, "127.0.0.2", address)
+		s.shows(p, "127.0.0.2 usable, "+address+" usable")
+		proxytest.Exec(t, writer, "INSERT INTO t VALUES (1)")
+		if got := count(writer); got != i {
+			t.Fatalf("%d rows of %d", got, i)
+		}
+		if i%20 == 0 { // by when what it was on last is another's number
+			got := count(reader)
+			if got < seen {
+				t.Fatalf("%d rows, and there were %d", got, seen)
+			}
+			seen = got
+		}
+	}
+	for _, r := range p.snapshot().Sessions.Reads {
+		if r.Node == last && r.Count > 2 {
+			t.Errorf("%d reads are told of %s, those of former nodes among them", r.Count, r.Node)
+		}
+	}
+}

@@ -1,0 +1,156 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+	"github.com/lsnproxy/lsnproxy/pgcluster"
+	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// TestNodesByRecord: servers that a record names come and go with it. While it cannot be found all stays
+// as it is, and without it there is no start.
+func TestNodesByRecord(t *testing.T) {
+	const record = "_postgresql._tcp.example.org"
+	dns := ownDNS(t)
+	c := mustLoad(t, config.Source{Nodes: []string{record}, Overrides: []string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}})
+	if _, err := startProxy(c, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), record) {
+		t.Fatalf("a record that is not there: %v", err)
+	}
+
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
+	leader, follower := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()
+	dns.Serve(record, leader)
+	p, err := startProxy(c, slog.New(slog.DiscardHandler))
+	pgtest.Must(t, err)
+	defer p.Close(0)
+	states := func(want ...string) {
+		t.Helper()
+		pgtest.Eventually(t, strings.Join(want, " "), func() bool {
+			return slices.EqualFunc(p.board.View().Nodes, want, func(n topology.Node, s string) bool { return n.State.String() == s })
+		})
+	}
+	states("usable")
+	dns.Serve(record, follower, leader)
+	states("usable", "usable")
+	dns.Serve(record)
+	asked := dns.Asked(record)
+	pgtest.Eventually(t, "it was looked up in vain", func() bool { return dns.Asked(record) > asked+2 })
+	states("usable", "usable")
+	dns.Serve(record, leader)
+	states("usable", "removed")
+}
+
+// TestReloadNodes: a server that is added serves. One that is taken out gets nothing new, a transaction
+// there comes to its end, and its connections close. A file that is wrong changes nothing.
+func TestReloadNodes(t *testing.T) {
+	t.Parallel()
+	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
+	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
+	name := func(nodes ...int) {
+		t.Helper()
+		text := "nodes:\n"
+		for _, i := range nodes {
+			text += "- " + cluster.Nodes()[i].Addr() + "\n"
+		}
+		pgtest.Must(t, os.WriteFile(file, []byte(text), 0o600))
+	}
+	name(0, 1)
+	s, err := config.Source{File: file, Overrides: []string{"listen=127.0.0.1:0", "http="}}.ReadFile()
+	pgtest.Must(t, err)
+	c := mustLoad(t, s)
+	p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
+	pgtest.Must(t, err)
+	defer p.Close(time.Second)
+	p.cameFrom(s, new(slog.LevelVar))
+	serves := func(want string) {
+		t.Helper()
+		pgtest.Eventually(t, want, func() bool {
+			var states []string
+			for _, n := range p.board.View().Nodes {
+				states = append(states, n.State.String())
+			}
+			return strings.Join(states, " ") == want
+		})
+	}
+	serves("usable usable")
+	connect := func() *pgx.Conn {
+		conn, err := pgx.Connect(t.Context(), fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", p.clients.Addr()))
+		pgtest.Must(t, err)
+		t.Cleanup(func() { conn.Close(t.Context()) })
+		return conn
+	}
+	run := func(conn *pgx.Conn, sql string) (result string) {
+		t.Helper()
+		answer, err := conn.PgConn().Exec(t.Context(), sql).ReadAll()
+		pgtest.Must(t, err)
+		if last := answer[len(answer)-1]; len(last.Rows) > 0 {
+			result = string(last.Rows[0][0])
+		}
+		return result
+	}
+	// on reads, and returns the number of the server that has served.
+	on := func(conn *pgx.Conn) int {
+		t.Helper()
+		run(conn, "SELECT count(*) FROM pg_class")
+		by := run(conn, "SHOW lsnproxy.node")
+		return slices.IndexFunc(cluster.Nodes(), func(n *pgcluster.Node) bool { return strings.HasPrefix(by, n.Addr()) })
+	}
+	writer, reader := connect(), connect()
+	run(writer, "CREATE TABLE t (a int)")
+	run(writer, "BEGIN")
+	run(writer, "INSERT INTO t VALUES (1)")
+	pgtest.Eventually(t, "a transaction is open on the follower", func() bool {
+		run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // at READ COMMITTED each read is placed on its own
+		if on(reader) == 1 {
+			return true
+		}
+		run(reader, "COMMIT")
+		return false
+	})
+
+	name(0, 2)
+	changes, err := p.Reload()
+	if err != nil || len(changes) != 1 || changes[0].Key != "nodes" || changes[0].When != "at once" {
+		t.Fatalf("%+v, %v", changes, err)
+	}
+	serves("usable removed usable")
+	if by := on(reader); by != 1 {
+		t.Errorf("the transaction has moved to server %d", by)
+	}
+	run(reader, "COMMIT")
+	pgtest.Eventually(t, "the connections to the one that was taken out are closed", func() bool {
+		open := 0
+		for _, g := range p.pool.Stat() {
+			if g.Address == cluster.Nodes()[1].Addr() {
+				open += g.Open
+			}
+		}
+		return open == 0
+	})
+	pgtest.Eventually(t, "the one that was added serves", func() bool { return on(reader) == 2 })
+	run(writer, "INSERT INTO t VALUES (2)")
+	run(writer, "COMMIT")
+
+	name(0, 0)
+	if _, err := p.Reload(); err == nil || !strings.Contains(err.Error(), "twice") {
+		t.Errorf("a server that is there twice: %v", err)
+	}
+	serves("usable removed usable")
+	for _, n := range p.Status().Nodes {
+		if n.State == topology.Removed.String() {
+			t.Errorf("the status shows %s", n.Address)
+		}
+	}
+}

@@ -1,0 +1,80 @@
+package proxy
+
+import (
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/failover"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// observed is what `lsnproxy status` shows of failovers on a proxy that neither promotes
+// nor has others to agree with: what it sees of the servers, and whom somebody has to
+// promote if the leader is lost.
+func observed(v *topology.View) *admin.FailoverState {
+	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
+	next := furthest(v)
+	if v.Leader == topology.NoLeader {
+		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "no server leads, and failover.mode is observe: others have to promote"
+		f.Remedy = "start the leader"
+		if next != "" {
+			f.Remedy += ", or have whoever promotes (Patroni, a person: SELECT pg_promote()) promote " + next + ", which has received most"
+		}
+		return f
+	}
+	leader := v.Nodes[v.Leader].Address
+	f.Forecast = &admin.Forecast{Leader: next, Why: "others promote: failover.mode is observe"}
+	if next == "" {
+		f.Forecast = &admin.Forecast{Blocked: true, Why: "no follower has the leader's log", Remedy: "start one, or have it follow " + leader}
+	}
+	for i := range v.Nodes {
+		switch n := &v.Nodes[i]; n.State {
+		case topology.Down:
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "start it"})
+		case topology.Ambiguous:
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
+		case topology.Diverged, topology.Superseded:
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: failover.RejoinCommand(n.Address, leader)})
+		}
+	}
+	return f
+}
+
+// seenChanges are the changes of the leader since the proxy began, as its watcher has seen
+// them: what others decide is on no record here.
+func (p *Proxy) seenChanges() []admin.Failover {
+	instant, now := topology.Now(), time.Now()
+	return changes(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
+}
+
+// changes are those of the leader that a view remembers. wall tells the time of an instant.
+func changes(v *topology.View, wall func(topology.Instant) time.Time) (all []admin.Failover) {
+	for i := range v.Reigns {
+		over := &v.Reigns[i]
+		f := admin.Failover{Old: v.Nodes[over.Node].Address, Trigger: string(failover.Observed), Unplaced: true}
+		f.Began = wall(over.Marks[len(over.Marks)-1].At)
+		f.PromotedAt = f.Began
+		if i+1 < len(v.Reigns) {
+			next := &v.Reigns[i+1]
+			f.New, f.Timeline, f.PromotedAt = v.Nodes[next.Node].Address, next.Timeline, wall(next.Marks[0].At)
+		} else if v.Leader != topology.NoLeader {
+			f.New, f.Timeline = v.Nodes[v.Leader].Address, v.History.Timeline
+		}
+		all = append(all, f)
+	}
+	return all
+}
+
+// furthest is the follower that has received most; "" if there is none.
+func furthest(v *topology.View) (address string) {
+	most := lsn.LSN(0)
+	for i := range v.Nodes {
+		n := &v.Nodes[i]
+		follows := n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging)
+		if follows && (address == "" || n.Received > most) {
+			address, most = n.Address, n.Received
+		}
+	}
+	return address
+}

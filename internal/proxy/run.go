@@ -1,0 +1,94 @@
+package proxy
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// RunOptions are the inputs of Run other than the configuration.
+type RunOptions struct {
+	Version string // as in Options
+
+	// TakeOver is the path of the socket on which the process to be replaced listens. TakeOverAuto
+	// derives the path from the listen address. If TakeOver is empty, the proxy starts normally.
+	TakeOver string
+}
+
+func Run(s config.Source, o RunOptions) error {
+	if s.File == "" && len(s.Nodes)+len(s.AllOverrides()) == 0 {
+		return errors.New("name the servers: with --node HOST:PORT for each, or in a file with --config FILE")
+	}
+	config.ClearLibpqEnv()
+	signals, hangups := make(chan os.Signal, 2), make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	s, err := s.ReadFile()
+	if err != nil {
+		return err
+	}
+	c, err := config.Load(s)
+	if err != nil {
+		return err
+	}
+	level := new(slog.LevelVar)
+	level.Set(c.Log.Level)
+	log := config.NewLogger(c.Log, level, os.Stderr)
+	c.LogWarnings(log)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	t := takeOver{socket: o.TakeOver}
+	before, err := t.inherit(c, log)
+	if err != nil {
+		return err
+	}
+	p, err := startAfter(before, c, Options{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
+	if err != nil {
+		return err
+	}
+	p.cameFrom(s, level)
+	p.announce(c)
+	notify(log, daemon.SdNotifyReady)
+	defer p.feedWatchdog()()
+	if got := p.run(signals, hangups, p.awaitSuccessor(c, t.upgrades)); got != nil {
+		signal.Stop(signals) // one more ends the process at once
+		notify(log, daemon.SdNotifyStopping)
+		log.Info("stopping", "signal", got.String(), "grace", c.ShutdownGrace)
+	} else {
+		log.Info("stopping: another process serves all clients")
+	}
+	p.Close(c.ShutdownGrace)
+	log.Info("stopped")
+	return nil
+}
+
+// run returns the signal that is to end the proxy; nil: left was closed. Until then it reads its configuration again for
+// each hangup.
+func (p *Proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.Signal {
+	for {
+		select {
+		case got := <-signals:
+			return got
+		case <-left:
+			return nil
+		case <-hangups:
+			_, _ = p.Reload() // which tells the log
+		}
+	}
+}
+
+// announce logs what has been started.
+func (p *Proxy) announce(c config.Config) {
+	var files syscall.Rlimit // raised to the hard limit by package os
+	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
+	http := "none"
+	if p.http != nil {
+		http = p.http.Addr().String()
+	}
+	p.log.Info("serving", "version", p.version, "clients", p.clients.Addr().String(), "http", http,
+		"nodes", c.Nodes, "loops", len(p.engine.Loops()), "files", files.Cur)
+}

@@ -1,0 +1,60 @@
+package proxy
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/lsnproxy/lsnproxy/admin"
+	"github.com/lsnproxy/lsnproxy/lsn"
+	"github.com/lsnproxy/lsnproxy/topology"
+)
+
+// TestObserved: a proxy that only observes says who would have to be promoted.
+func TestObserved(t *testing.T) {
+	b := topology.NewBoard([]string{"n1:1", "n2:1", "n3:1"})
+	v := b.Update(func(v *topology.View) {
+		v.Leader, v.Nodes[0].Role, v.Nodes[0].State = 0, topology.RoleLeader, topology.Usable
+		for i, received := range []lsn.LSN{1: 10, 2: 20} {
+			if i > 0 {
+				v.Nodes[i].Role, v.Nodes[i].State, v.Nodes[i].Received = topology.RoleFollower, topology.Usable, received
+			}
+		}
+	})
+	if f := observed(v); f.Blocked || f.Forecast.Leader != "n3:1" || f.Concerns != nil {
+		t.Errorf("%+v, %+v", f, f.Forecast)
+	}
+	v = b.Update(func(v *topology.View) { v.Nodes[1].State, v.Nodes[2].State = topology.Diverged, topology.Down })
+	if f := observed(v); !f.Forecast.Blocked || len(f.Concerns) != 2 || !strings.Contains(f.Concerns[0].Remedy, "lsnproxy rejoin") {
+		t.Errorf("%+v, %+v", f, f.Forecast)
+	}
+	v = b.Update(func(v *topology.View) { v.Leader, v.Nodes[1].State = topology.NoLeader, topology.Usable })
+	if f := observed(v); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
+		t.Errorf("%+v, %+v", f, f.Forecast)
+	}
+}
+
+// TestChanges: whoever was promoted by others is on the page as well.
+func TestChanges(t *testing.T) {
+	v := &topology.View{
+		Nodes: []topology.Node{{Address: "n1:1"}, {Address: "n2:1"}}, Leader: 0, History: lsn.History{Timeline: 3},
+		Reigns: []topology.Reign{
+			{Node: 0, Timeline: 1, Marks: []topology.Mark{{At: 10}, {At: 20}}},
+			{Node: 1, Timeline: 2, Marks: []topology.Mark{{At: 25}, {At: 70}}},
+		},
+	}
+	got := changes(v, func(at topology.Instant) time.Time { return time.Unix(int64(at), 0) })
+	want := []admin.Failover{
+		{Old: "n1:1", New: "n2:1", Trigger: "observed", Timeline: 2, Began: time.Unix(20, 0), PromotedAt: time.Unix(25, 0), Unplaced: true},
+		{Old: "n2:1", New: "n1:1", Trigger: "observed", Timeline: 3, Began: time.Unix(70, 0), PromotedAt: time.Unix(70, 0), Unplaced: true},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+	v.Leader = topology.NoLeader
+	if got := changes(v, func(topology.Instant) time.Time { return time.Time{} }); got[1].New != "" {
+		t.Errorf("nobody leads: %+v", got[1])
+	}
+}

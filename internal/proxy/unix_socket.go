@@ -1,0 +1,70 @@
+package proxy
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"github.com/lsnproxy/lsnproxy/internal/config"
+)
+
+// listenUnixSocket opens the socket that belongs to the port for clients; nil: there is to be none.
+func listenUnixSocket(u *config.UnixSocket, clients net.Addr) (net.Listener, error) {
+	if u.Dir == "" {
+		return nil, nil
+	}
+	_, port, err := net.SplitHostPort(clients.String())
+	if err != nil {
+		return nil, err
+	}
+	file := filepath.Join(u.Dir, config.SocketFilePrefix+port)
+	if err := clearSocket(file); err != nil {
+		return nil, err
+	}
+	ln, err := net.Listen("unix", file)
+	if err != nil {
+		return nil, err
+	}
+	if err := setSocketPermissions(u, file); err != nil {
+		return nil, errors.Join(err, ln.Close())
+	}
+	return ln, nil
+}
+
+// clearSocket removes the file that a process which was killed has left: nobody listens there.
+func clearSocket(file string) error {
+	info, err := os.Lstat(file)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil
+	case err != nil:
+		return err
+	case info.Mode().Type() != fs.ModeSocket:
+		return fmt.Errorf("%s is there and is no socket", file)
+	}
+	conn, err := net.DialTimeout("unix", file, time.Second)
+	if err == nil {
+		_ = conn.Close()
+	}
+	if !errors.Is(err, syscall.ECONNREFUSED) {
+		return fmt.Errorf("%s: %w", file, syscall.EADDRINUSE)
+	}
+	return os.Remove(file)
+}
+
+// setSocketPermissions says who may connect.
+func setSocketPermissions(u *config.UnixSocket, file string) error {
+	group, err := config.LookupGroupID(u.Group)
+	if err != nil {
+		return err
+	}
+	if err := os.Chown(file, -1, group); err != nil {
+		return err
+	}
+	return os.Chmod(file, fs.FileMode(u.Mode))
+}
