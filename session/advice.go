@@ -96,7 +96,8 @@ func (s *session) advise(b *batch) {
 	there := s.elsewhere != onLeader
 	key := advised{database: s.access.login.Database, reason: b.class.Reason}
 	if !there && reads(b.class.Kind) {
-		if key.why = s.avoidsFollowers(); held {
+		key.why = s.avoidsFollowers()
+		if held {
 			key.why = placement.WhyBound
 		}
 	}

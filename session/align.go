@@ -31,7 +31,8 @@ func (s *session) align(b *batch) error {
 	}
 	want := s.wantsOf(c)
 	var p setting.Change
-	if s.cycle.resets = reset; reset {
+	s.cycle.resets = reset
+	if reset {
 		s.srv.counters.ServerResets.Add(1)
 		p, c.Writer = setting.AfterReset(want, s.onLeader), 0
 	} else {

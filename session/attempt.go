@@ -26,7 +26,8 @@ func (s *session) attempt(b *batch, repeatable bool) error {
 	}
 	s.noteUserCode()
 	c.repeatable, c.inReadOnlyBlock = repeatable && b.complete, s.optimistic && s.onLeader && c.binds
-	if c.commits = s.commits(&c.class); c.commits {
+	c.commits = s.commits(&c.class)
+	if c.commits {
 		c.begun = topology.Now()
 	}
 	s.clearWay(&c.class)

@@ -157,7 +157,8 @@ func (s *session) carryLong(typ byte, size int) error {
 		if !ok || !ok2 {
 			return protocolError("statement or portal name too long")
 		}
-		if st.stmt = s.lookup(name); st.stmt != nil && s.conn.Statements.Own == nil {
+		st.stmt = s.lookup(name)
+		if st.stmt != nil && s.conn.Statements.Own == nil {
 			st.name = string(name)
 			unread = s.classOf(st.stmt)
 			s.prepare(s.conn, st.stmt, st.name)
@@ -173,7 +174,8 @@ func (s *session) carryLong(typ byte, size int) error {
 	s.cycle.steps = append(s.cycle.steps, st)
 	s.cycle.sent = len(s.cycle.steps)
 	s.up = append(s.up, rest...)
-	if s.cycle.carry = size - len(data); typ == wire.Query {
+	s.cycle.carry = size - len(data)
+	if typ == wire.Query {
 		s.beginLongQuery(data[wire.HeaderLen:])
 	}
 	s.in.Consume(len(data))

@@ -56,7 +56,8 @@ func (s *session) noteCommandTag(msg []byte) {
 	c := &s.cycle
 	tag, _, _ := wire.CString(wire.Body(msg))
 	var committed bool
-	if committed, c.block = mayHaveCommitted(tag, c.block, s.status); committed {
+	committed, c.block = mayHaveCommitted(tag, c.block, s.status)
+	if committed {
 		c.commit = commitReported
 	}
 }
@@ -93,7 +94,8 @@ func (s *session) recordNotification() {
 // noteDDL notes that the current transaction may have changed or dropped definitions.
 func (s *session) noteDDL(class *route.Class) {
 	s.redefined = s.redefined || class.Schema
-	if s.dropped = s.dropped || class.Schema || class.Drop; s.dropped {
+	s.dropped = s.dropped || class.Schema || class.Drop
+	if s.dropped {
 		s.db.NoteChange()
 		if class.Native {
 			s.db.NoteNative()

@@ -45,7 +45,8 @@ func (s *session) finishOn(b *batch, err error) error {
 		}
 		return refuseBlock()
 	}
-	if s.status = c.ready; s.status == wire.Idle {
+	s.status = c.ready
+	if s.status == wire.Idle {
 		s.explained = nil // portals end with their transaction
 	}
 	if s.noteDDL(&c.class); s.status == wire.Idle { // before the client can tell anybody

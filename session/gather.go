@@ -268,7 +268,8 @@ func (s *session) addBind(b *batch, st step, msg []byte) error {
 		return s.addRaw(b, st)
 	}
 	st.name = s.peers.names.of(name)
-	if st.stmt = s.lookup(name); st.stmt != nil {
+	st.stmt = s.lookup(name)
+	if st.stmt != nil {
 		s.mergeStatement(b, st.stmt)
 		b.countRead()
 		if s.explained != nil || st.stmt.explains() {
@@ -436,7 +437,8 @@ func (b *batch) merge(c route.Class) {
 	b.texts++
 	b.only, b.lastKind = nil, c.Kind
 	if c.Kind == route.Own {
-		if c.Kind = route.Read; !slices.Contains(b.shows, c.Name) {
+		c.Kind = route.Read
+		if !slices.Contains(b.shows, c.Name) {
 			b.shows = append(b.shows, c.Name)
 		}
 	}

@@ -75,7 +75,8 @@ func (s *session) confirmGuess() bool {
 	}
 	v := s.srv.board.View()
 	right := told && v.Epoch == s.routed.view.Epoch && s.memory.Sound(v) && v.History.Covers(g.had, at)
-	if g.waited = time.Since(begun); right {
+	g.waited = time.Since(begun)
+	if right {
 		s.peers.luck.note(true)
 		s.routed.need = lsn.Later(s.routed.need, at)
 	}

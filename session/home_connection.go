@@ -106,7 +106,8 @@ func (s *session) accuse(pid uint32) {
 
 // judge ends the session if it was meant. It runs on its loop.
 func (s *session) judge(meant bool) {
-	if s.accused = false; meant {
+	s.accused = false
+	if meant {
 		s.terminate()
 	}
 	s.waker().Wake()

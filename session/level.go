@@ -72,7 +72,8 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 		return at, ok
 	case placement.LevelAuto:
 		at, alone := s.latestIfAlone()
-		if s.alone = alone; alone {
+		s.alone = alone
+		if alone {
 			return at, true
 		}
 		fallthrough

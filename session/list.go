@@ -65,7 +65,8 @@ func (h *loopSessions) list() []Client {
 		if x.spoke != 0 {
 			ago := h.loop.Since(x.spoke)
 			c.Asked = time.Now().Add(-ago)
-			if c.Waiting = x.conn == nil && (x.serving || x.barred); c.Waiting {
+			c.Waiting = x.conn == nil && (x.serving || x.barred)
+			if c.Waiting {
 				c.Waits = ago
 			}
 		}

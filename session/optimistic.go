@@ -135,7 +135,8 @@ func (s *session) readAlone(b *batch) error {
 	case err != nil: // the caller reports it, and fails the transaction
 		s.status = wire.InTx
 	case s.status == wire.Idle:
-		if s.status = s.clientStatus(wire.Idle); s.status == wire.InTx {
+		s.status = s.clientStatus(wire.Idle)
+		if s.status == wire.InTx {
 			s.transcript.note(s, note)
 		}
 	}

@@ -36,13 +36,15 @@ func (s *session) takeUp(o *configuration) {
 	if p.ServerUser == login.User { // its password may have changed; a session never changes its role
 		secret = s.srv.auth.ServerSecret(login.User, p.forLogin())
 	}
-	if s.taken = o; login.TLS != o.Monitor.TLS || login.Secret != secret {
+	s.taken = o
+	if login.TLS != o.Monitor.TLS || login.Secret != secret {
 		own := *s.access
 		own.login.TLS, own.login.Secret, own.groups = o.Monitor.TLS, secret, slices.Clone(own.groups)
 		s.access = s.peers.accesses.share(&own)
 	}
 	s.readOnly = p.ReadOnly
-	if s.mode = p.Mode; s.mode != ModeSession {
+	s.mode = p.Mode
+	if s.mode != ModeSession {
 		s.repin(s.pinned &^ route.PinMode) // the connection is given back behind the next statement
 	}
 	var set []variable.Assignment

@@ -51,7 +51,8 @@ func (s *session) seek(tried uint64) (routing, error) {
 		}
 		return deadline
 	})
-	if r.need, r.alone = s.need, s.alone; !deadline.IsZero() {
+	r.need, r.alone = s.need, s.alone
+	if !deadline.IsZero() {
 		r.waited = s.policy.Budget() - time.Until(deadline)
 	}
 	return r, err
@@ -120,7 +121,8 @@ func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) 
 			if d.Why == placement.WhyReturns {
 				left = s.memory.Node()
 			}
-			if s.returnChecked = s.memory.At(); !s.settle(s.sampleDeadline(begin())) && d.Why != placement.WhyReturns {
+			s.returnChecked = s.memory.At()
+			if !s.settle(s.sampleDeadline(begin())) && d.Why != placement.WhyReturns {
 				return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
 			}
 			continue

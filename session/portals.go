@@ -92,7 +92,8 @@ func (o *transcript) end(name string) {
 	}
 	o.portals = slices.DeleteFunc(o.portals, func(other *portal) bool { return other == p })
 	if i := slices.IndexFunc(o.entries, func(d entry) bool { return d.portal == p }); i >= 0 {
-		if o.entries[i].portal = nil; o.entries[i].text == "" || o.entries[i].text == haveRead && o.reads() > 1 {
+		o.entries[i].portal = nil
+		if o.entries[i].text == "" || o.entries[i].text == haveRead && o.reads() > 1 {
 			o.entries = slices.Delete(o.entries, i, i+1)
 		}
 	}

@@ -135,7 +135,8 @@ func (s *session) checkLoan(r *routing, t *tries, unlent error) (lent bool, err 
 // runRead runs a read on the connection that it was lent.
 func (s *session) runRead(b *batch, r *routing, t *tries) error {
 	err := s.align(b)
-	if r.reason = b.class.Reason; b.shows == nil {
+	r.reason = b.class.Reason
+	if b.shows == nil {
 		s.routed = *r
 	}
 	if err != nil {
@@ -205,7 +206,8 @@ func (s *session) takeBack(r *routing, t *tries) {
 			return
 		}
 	}
-	if t.refused = true; reads(c.class.Kind) {
+	t.refused = true
+	if reads(c.class.Kind) {
 		c.class.Kind = route.Write // as far as the follower can tell
 	}
 }

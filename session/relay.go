@@ -37,7 +37,8 @@ func (s *session) exchange() error {
 		if len(s.up) > 0 && server.Writable() {
 			n, err := server.TryWrite(s.up)
 			s.cycle.written = s.cycle.written || n > 0
-			if s.up = s.up[n:]; len(s.up) == 0 {
+			s.up = s.up[n:]
+			if len(s.up) == 0 {
 				s.dropUp()
 			}
 			if err != nil && !server.Readable() {

@@ -286,7 +286,8 @@ func (s *session) hearReady(msg []byte, lo int) error {
 	if st.typ == wire.Query && !(st.unfit && st.form == formMaybeUnreadable) {
 		s.unnamed, s.longName = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
-	if c.ready = wire.Body(msg)[0]; c.inReadOnlyBlock {
+	c.ready = wire.Body(msg)[0]
+	if c.inReadOnlyBlock {
 		c.ready = wire.Idle // after our COMMIT
 	}
 	if s.canForwardReady() {

@@ -378,7 +378,8 @@ func (s *session) write(b *batch) error {
 		s.out.discard(s.conn)
 		s.dropUp()
 		s.destroy()
-		if s.cycle.resets = false; s.cycle.keptBack { // it had been sent behind
+		s.cycle.resets = false
+		if s.cycle.keptBack { // it had been sent behind
 			s.cycle.rewind()
 		}
 	}

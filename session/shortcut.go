@@ -117,7 +117,8 @@ func (s *session) placeAtOnce(r *routing) bool {
 	if d.Wait || d.Why == placement.WhyNoFollower || ask.Return || s.moves(d.Node) {
 		return false
 	}
-	if s.need = ask.Need; p.Level == placement.LevelBounded {
+	s.need = ask.Need
+	if p.Level == placement.LevelBounded {
 		s.need = v.Nodes[d.Node].Position // what it was chosen for
 	}
 	*r = routing{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, alone: !guess, need: s.need, view: v}

@@ -13,7 +13,8 @@ func (s *session) carryOn() error {
 		return err
 	case s.conn == nil:
 		conn, group, err := s.borrow(s.short.routing.node, false)
-		if s.short.unlent = err; err != nil {
+		s.short.unlent = err
+		if err != nil {
 			break
 		}
 		if s.hold(conn, group, false); s.passRequest() {
@@ -21,7 +22,8 @@ func (s *session) carryOn() error {
 		}
 	}
 	if s.short.stage == guessed && s.confirmGuess() {
-		if s.short.stage = sent; s.expectAnswer() {
+		s.short.stage = sent
+		if s.expectAnswer() {
 			return nil
 		}
 	}

@@ -193,7 +193,8 @@ func (s *session) adoptVariable(name, value string) bool {
 		s.out.put(s.conn, notice.AppendNotice)
 		return false
 	}
-	if s.standing = &p; p == *s.base {
+	s.standing = &p
+	if p == *s.base {
 		s.standing = s.base
 	}
 	return true
