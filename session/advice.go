@@ -42,18 +42,18 @@ func (a *Advice) add(o *Advice) {
 	a.Stale += o.Stale
 }
 
-// advised is a kind of statement in a database.
-type advised struct {
+// adviceKey is a kind of statement in a database.
+type adviceKey struct {
 	database string
 	reason   route.Reason
 	why      placement.Why // of a read that belongs on the leader all the same
 }
 
-func (c *counts) adviceOn(key advised) *Advice {
+func (c *loopCounts) adviceFor(key adviceKey) *Advice {
 	a := c.advice[key]
 	if a == nil {
 		if c.advice == nil {
-			c.advice = make(map[advised]*Advice)
+			c.advice = make(map[adviceKey]*Advice)
 		}
 		a = &Advice{Database: key.database, Statement: key.reason.String()}
 		if key.why != placement.WhyNothing {
@@ -64,8 +64,8 @@ func (c *counts) adviceOn(key advised) *Advice {
 	return a
 }
 
-// advices are what dry runs have found, by database, what there is most of first.
-func (c *counts) advices() []Advice {
+// sortedAdvice are what dry runs have found, by database, what there is most of first.
+func (c *loopCounts) sortedAdvice() []Advice {
 	rows := make([]Advice, 0, len(c.advice))
 	for _, a := range slices.SortedFunc(maps.Values(c.advice), func(a, b *Advice) int {
 		return cmp.Or(cmp.Compare(a.Database, b.Database), cmp.Compare(b.Count, a.Count), cmp.Compare(a.Statement, b.Statement))
@@ -75,153 +75,153 @@ func (c *counts) advices() []Advice {
 	return rows
 }
 
-// elsewhere says where the present transaction would be.
-type elsewhere uint8
+// dryRunLocation says where the present transaction would be.
+type dryRunLocation uint8
 
 const (
-	onLeader elsewhere = iota
-	onFollower
-	hoping // on a follower, up to its first statement that is not a read
+	dryRunOnLeader dryRunLocation = iota
+	dryRunOnFollower
+	dryRunOptimistic // on a follower, up to its first statement that is not a read
 )
 
-// advise finds out what would have become of a batch that is about to run on the leader.
-func (s *session) advise(b *batch) {
-	held := s.status != wire.Idle || s.conn != nil
+// recordDryRun finds out what would have become of a batch that is about to run on the leader.
+func (s *session) recordDryRun(b *batch) {
+	inTxn := s.txnStatus != wire.Idle || s.serverConn != nil
 	switch {
-	case !held:
-		s.elsewhere = s.wouldBegin(b)
-	case s.status == wire.Idle || !s.wouldStay(&b.class):
-		s.elsewhere = onLeader
+	case !inTxn:
+		s.dryRunTxn = s.dryRunStartLocation(b)
+	case s.txnStatus == wire.Idle || !s.wouldStayOnFollower(&b.class):
+		s.dryRunTxn = dryRunOnLeader
 	}
-	there := s.elsewhere != onLeader
-	key := advised{database: s.access.login.Database, reason: b.class.Reason}
-	if !there && reads(b.class.Kind) {
-		key.why = s.avoidsFollowers()
-		if held {
+	onFollower := s.dryRunTxn != dryRunOnLeader
+	key := adviceKey{database: s.connSpec.login.Database, reason: b.class.Reason}
+	if !onFollower && isReadKind(b.class.Kind) {
+		key.why = s.noFollowerReason()
+		if inTxn {
 			key.why = placement.WhyBound
 		}
 	}
-	a := s.peers.counts.adviceOn(key)
+	a := s.loopState.counts.adviceFor(key)
 	a.Count++
 	switch {
-	case there && (s.elsewhere == onFollower && !held || s.elsewhere == hoping && reads(b.class.Kind)):
-		s.understudy(a, b)
-	case there:
+	case onFollower && (s.dryRunTxn == dryRunOnFollower && !inTxn || s.dryRunTxn == dryRunOptimistic && isReadKind(b.class.Kind)):
+		s.startShadowRead(a, b)
+	case onFollower:
 		a.Followers++
 	}
-	if there && reads(b.class.Kind) {
-		s.peers.balance(s.srv, s.memory.Token(), a)
+	if onFollower && isReadKind(b.class.Kind) {
+		s.loopState.startBalancerCheck(s.srv, s.tokenState.Token(), a)
 	}
 }
 
-// wouldBegin says where a batch would run that belongs to no transaction.
-func (s *session) wouldBegin(b *batch) elsewhere {
+// dryRunStartLocation says where a batch would run that belongs to no transaction.
+func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
-	case !b.complete || s.avoidsFollowers() != placement.WhyNothing:
-		return onLeader
+	case !b.complete || s.noFollowerReason() != placement.WhyNothing:
+		return dryRunOnLeader
 	case b.class.Kind == route.Begin && s.wouldBeOptimistic(b):
-		return hoping
-	case s.mayFollow(b):
-		return onFollower
+		return dryRunOptimistic
+	case s.mayRunOnFollower(b):
+		return dryRunOnFollower
 	default:
-		return onLeader
+		return dryRunOnLeader
 	}
 }
 
-// wouldStay reports whether a transaction that would be on a follower would stay there.
-func (s *session) wouldStay(class *route.Class) bool {
-	if s.elsewhere == onFollower {
-		return stays(class)
+// wouldStayOnFollower reports whether a transaction that would be on a follower would stay there.
+func (s *session) wouldStayOnFollower(class *route.Class) bool {
+	if s.dryRunTxn == dryRunOnFollower {
+		return canStayOnFollower(class)
 	}
-	return reads(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
+	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
-// asksAtOnce reports whether the position of a commit is asked for behind it. What a dry run
+// fetchesCommitLSNInline reports whether the position of a commit is asked for behind it. What a dry run
 // tells of the reads that follow rests on it.
-func (s *session) asksAtOnce() bool {
+func (s *session) fetchesCommitLSNInline() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
 
-// understudy is a session without a client, which places one read as its model would.
-type understudy struct {
-	session session
-	desk    desk
-	policy  placement.Policy
-	books   loopSessions // what is counted there is not of any client
-	advice  *Advice
-	home    *loopSessions // where it is kept for the next read
+// shadowRead is a session without a client, which places one read as its model would.
+type shadowRead struct {
+	session     session
+	request     requestState
+	policy      placement.Policy
+	scratchLoop loopState // what is counted there is not of any client
+	advice      *Advice
+	owner       *loopState // where it is kept for the next read
 }
 
-// understudy has it found out which follower would have served a read, and after how long.
+// startShadowRead has it found out which follower would have served a read, and after how long.
 // Of what the session remembers only its writes count: its reads were on the leader, where
 // they have seen more than they would have.
-func (s *session) understudy(a *Advice, b *batch) {
-	u := &understudy{}
-	if spare := &s.peers.understudies; len(*spare) > 0 {
-		u, *spare = (*spare)[len(*spare)-1], (*spare)[:len(*spare)-1]
+func (s *session) startShadowRead(a *Advice, b *batch) {
+	u := &shadowRead{}
+	if free := &s.loopState.freeShadowReads; len(*free) > 0 {
+		u, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
 	}
-	u.policy, u.advice, u.home = *s.policy, a, s.peers
+	u.policy, u.advice, u.owner = *s.policy, a, s.loopState
 	u.policy.Lost = placement.LostError // which tells nobody
 	x := &u.session
-	x.desk, x.db = &u.desk, s.db
+	x.requestState, x.db = &u.request, s.db
 	x.catalogID = s.catalogID
-	if x.placeByDatabase(); reads(b.class.Kind) {
-		x.footprint, x.placesStatement = b.class.Footprint, true
+	if x.clearReadFootprint(); isReadKind(b.class.Kind) {
+		x.footprint, x.placingStatement = b.class.Footprint, true
 	}
-	x.srv, x.peers, x.loop, x.policy, x.turn, x.memory = s.srv, &u.books, s.loop, &u.policy, s.turn, memory.New()
-	x.memory.Import(s.srv.board.View(), s.memory.Token())
+	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &u.scratchLoop, s.loop, &u.policy, s.followerSeed, memory.New()
+	x.tokenState.Import(s.srv.board.View(), s.tokenState.Token())
 	s.loop.Start(u)
 }
 
 // Run implements reactor.Runner.
-func (u *understudy) Run(t *reactor.Task) {
+func (u *shadowRead) Run(t *reactor.Task) {
 	u.session.task = t
-	r, err := u.session.seek(0)
-	if err != nil || r.leader {
+	r, err := u.session.placeWithinBudget(0)
+	if err != nil || r.onLeader {
 		u.advice.Late++
 	} else {
 		u.advice.Followers++
 		if r.waited > 0 {
-			u.advice.Waits.note(r.waited)
+			u.advice.Waits.observe(r.waited)
 		}
 	}
-	u.home.understudies = append(u.home.understudies, u)
+	u.owner.freeShadowReads = append(u.owner.freeShadowReads, u)
 }
 
-// balanced is a read that a plain balancer would have sent to a follower.
-type balanced struct {
-	srv    *Server
-	node   int
-	need   lsn.Position // what its session has written
-	begun  topology.Instant
-	advice *Advice
+// balancerCheck is a read that a plain balancer would have sent to a follower.
+type balancerCheck struct {
+	srv        *Server
+	node       int
+	writtenPos lsn.Position // what its session has written
+	startedAt  topology.Instant
+	advice     *Advice
 }
 
-// balance has it found out whether a read would have missed a write of its own session, had
+// startBalancerCheck has it found out whether a read would have missed a write of its own session, had
 // the followers been taken in turn.
-func (h *loopSessions) balance(srv *Server, need lsn.Position, a *Advice) {
+func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advice) {
 	v := srv.board.View()
 	for range v.Nodes {
-		h.inTurn = (h.inTurn + 1) % len(v.Nodes)
-		if n := &v.Nodes[h.inTurn]; n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging) {
+		ls.roundRobinNode = (ls.roundRobinNode + 1) % len(v.Nodes)
+		if n := &v.Nodes[ls.roundRobinNode]; n.Role == topology.RoleFollower && (n.State == topology.Usable || n.State == topology.Lagging) {
 			if need = v.Kept(need); !v.History.Covers(n.Position, need) {
-				h.loop.Start(&balanced{srv, n.ID, need, topology.Now(), a})
+				ls.loop.Start(&balancerCheck{srv, n.ID, need, topology.Now(), a})
 			}
 			return
 		}
 	}
 }
 
-// balancedWait is how long a follower is waited for to say where it is.
-const balancedWait = time.Second
+// balancerCheckTimeout is how long a follower is waited for to say where it is.
+const balancerCheckTimeout = time.Second
 
 // Run has the follower sampled at once. What it lacks then it has lacked when the read came.
-func (b *balanced) Run(t *reactor.Task) {
-	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.begun }
-	w := b.srv.watch.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())
-	t.Wait(time.Now().Add(balancedWait))
+func (b *balancerCheck) Run(t *reactor.Task) {
+	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
+	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())
+	t.Wait(time.Now().Add(balancerCheckTimeout))
 	w.Cancel()
-	if v := b.srv.board.View(); sampled(v) && !v.History.Covers(v.Nodes[b.node].Position, b.need) {
+	if v := b.srv.board.View(); sampled(v) && !v.History.Covers(v.Nodes[b.node].Position, b.writtenPos) {
 		b.advice.Stale++
 	}
 }

@@ -21,48 +21,48 @@ import (
 // A connection that cannot be brought in line is destroyed. On a follower the read goes
 // elsewhere; on the leader another connection is tried before the client is told.
 
-// align brings the held connection in line with the session before the batch runs
+// syncSettings brings the held connection in line with the session before the batch runs
 // on it, in the same flight where the batch cannot do anything if that fails.
-func (s *session) align(b *batch) error {
-	c := s.conn
-	reset := s.claimConnection()
+func (s *session) syncSettings(b *batch) error {
+	c := s.serverConn
+	reset := s.claimConn()
 	if c.Settings == s.settings && !reset {
 		return nil
 	}
-	want := s.wantsOf(c)
+	want := s.wantedSettings(c)
 	var p setting.Change
-	s.cycle.resets = reset
+	s.cycle.resetsConn = reset
 	if reset {
 		s.srv.counters.ServerResets.Add(1)
 		p, c.Writer = setting.AfterReset(want, s.onLeader), 0
 	} else {
 		p = setting.Between(c.Set, want)
 	}
-	s.cycle.formerly = c.Set
+	s.cycle.previousSettings = c.Set
 	c.Settings, c.Set = s.settings, want
-	noteCustoms(c)
+	recordCustomSettings(c)
 	if p.Empty() {
 		return nil
 	}
 	s.srv.counters.SettingsSyncs.Add(1)
-	s.prelude = &p
+	s.pendingSettings = &p
 	if b.complete && !b.class.MayEndTransaction() {
 		return nil
 	}
-	return s.askQuietly(func() error {
-		s.startUp()
-		s.sendPrelude(false)
-		return s.awaitAnswers()
+	return s.queryQuietly(func() error {
+		s.ensureServerOut()
+		s.queuePendingSettings(false)
+		return s.awaitInternalResponses()
 	})
 }
 
-// wantsOf returns what has to be set on a connection so that the client finds its
+// wantedSettings returns what has to be set on a connection so that the client finds its
 // own settings: what it has set or brought, and what the connection has begun with
 // otherwise than the session.
-func (s *session) wantsOf(c *backend.Conn) map[string]string {
+func (s *session) wantedSettings(c *backend.Conn) map[string]string {
 	want, cloned := s.settings.Values, false
-	add := func(name, value, told string) {
-		if told == value || !setting.Settable(name) {
+	add := func(name, value, sessionValue string) {
+		if sessionValue == value || !setting.Settable(name) {
 			return
 		}
 		if _, ok := want[name]; ok {
@@ -74,43 +74,43 @@ func (s *session) wantsOf(c *backend.Conn) map[string]string {
 				want = make(map[string]string)
 			}
 		}
-		want[name] = told
+		want[name] = sessionValue
 	}
 	for name, value := range c.Params {
 		name = strings.ToLower(name)
-		if told, ok := s.settings.Begun[name]; ok {
-			add(name, value, told)
+		if sessionValue, ok := s.settings.Begun[name]; ok {
+			add(name, value, sessionValue)
 		}
 	}
 	for name, value := range c.Others {
-		if told, ok := s.settings.Others[name]; ok && !s.srv.lacking(c.Node, name) {
-			add(name, value, told)
+		if sessionValue, ok := s.settings.Others[name]; ok && !s.srv.nodeRejectsSetting(c.Node, name) {
+			add(name, value, sessionValue)
 		}
 	}
 	return want
 }
 
-// lacks notes that a server does not take a value that others have by default: its host may
+// recordRejectedSetting notes that a server does not take a value that others have by default: its host may
 // not have the locale, say. There it stays at its own, as long as this process lives.
-func (s *Server) lacks(c *backend.Conn, refusal *wire.Error) {
-	_, rest, _ := strings.Cut(refusal.Message, `"`)
+func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
+	_, rest, _ := strings.Cut(serverErr.Message, `"`)
 	name, _, _ := strings.Cut(rest, `"`)
-	if _, asked := c.Others[name]; !asked || refusal.Code != sqlstate.InvalidParameterValue {
+	if _, isDefault := c.Others[name]; !isDefault || serverErr.Code != sqlstate.InvalidParameterValue {
 		return
 	}
-	if _, known := s.lacked.LoadOrStore(lack{c.Node, name}, true); !known {
+	if _, known := s.rejectedSettings.LoadOrStore(nodeSetting{c.Node, name}, true); !known {
 		s.log.Warn("a server does not take a setting that the leader has: reads there find its own",
-			"node", s.board.View().Nodes[c.Node].Address, "setting", name, "error", refusal.Message)
+			"node", s.board.View().Nodes[c.Node].Address, "setting", name, "error", serverErr.Message)
 	}
 }
 
-// lack is a node and the setting of which it does not take the others' value.
-type lack struct {
+// nodeSetting is a node and the setting of which it does not take the others' value.
+type nodeSetting struct {
 	node int
 	name string
 }
 
-func (s *Server) lacking(node int, name string) bool {
-	_, lacking := s.lacked.Load(lack{node, name})
-	return lacking
+func (s *Server) nodeRejectsSetting(node int, name string) bool {
+	_, rejected := s.rejectedSettings.Load(nodeSetting{node, name})
+	return rejected
 }

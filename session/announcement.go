@@ -13,19 +13,19 @@ import (
 // for a moment after its start, or after it has lost its monitor connection. One lease after the
 // commit, their own samples of the leader cover it in any case.
 
-// noteCommitToReport notes that the client is about to learn of a commit.
-func (s *session) noteCommitToReport() {
+// deferAckUntilAnnounced notes that the client is about to learn of a commit.
+func (s *session) deferAckUntilAnnounced() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }
 
-// awaitAnnouncement waits until the client may learn of the commit that was noted last. A cancel
+// awaitProxyAnnounced waits until the client may learn of the commit that was noted last. A cancel
 // request does not end the wait, because the commit has happened.
-func (s *session) awaitAnnouncement() {
+func (s *session) awaitProxyAnnounced() {
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
 	for now := topology.Now(); now < s.ackAfter && !announced(s.srv.board.View()); now = topology.Now() {
-		wait := s.srv.watch.AwaitTask(lagwatch.Need{Leader: true, Node: noNode}, announced, s.waker())
+		wait := s.srv.watcher.AwaitTask(lagwatch.Need{Leader: true, Node: noNode}, announced, s.waker())
 		cause := s.task.Wait(time.Now().Add(s.ackAfter.Since(now)))
 		if wait.Cancel(); cause&reactor.Closed != 0 {
 			break

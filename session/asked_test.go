@@ -41,7 +41,7 @@ func (h *held) hold(age time.Duration) {
 	}
 }
 
-// catchUp has the follower apply what there is, and nothing that comes then.
+// catchUpOrMoveTxn has the follower apply what there is, and nothing that comes then.
 func (h *held) catchUp() {
 	h.t.Helper()
 	h.hold(0)
@@ -75,7 +75,7 @@ func TestAsked(t *testing.T) {
 	}
 }
 
-// onFollower begins a transaction on a follower, whatever that has applied.
+// dryRunOnFollower begins a transaction on a follower, whatever that has applied.
 func (h *held) onFollower(begin string) (conn *pgx.Conn) {
 	h.t.Helper()
 	eventually(h.t, "on a follower: "+begin, func() bool {

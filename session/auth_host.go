@@ -12,29 +12,29 @@ import (
 
 // This file connects sessions to the Authenticator.
 
-// entrance holds the server's state for authenticating clients.
-type entrance struct {
-	auth *login.Authenticator
-	away atomic.Pointer[net.Addr] // replaces the address of every client in tests; otherwise nil
+// authState holds the server's state for authenticating clients.
+type authState struct {
+	auth         *login.Authenticator
+	addrOverride atomic.Pointer[net.Addr] // replaces the address of every client in tests; otherwise nil
 }
 
 // newAuthenticator returns the server's Authenticator, with its lookup task started.
 func (s *Server) newAuthenticator(o *Options) *login.Authenticator {
 	return login.New(s.ctx, login.Env{
-		Board: s.board, Watcher: s.watch, Pool: s.pool, Loop: s.loops[0].loop, SaltSeed: o.Monitor.Password,
-		Closing: &s.closing, Background: &s.loads, Log: s.log,
-		WarnRepeated: func(message string, args ...any) { s.repeated.note(s.log, time.Now(), message, args...) },
+		Board: s.board, Watcher: s.watcher, Pool: s.pool, Loop: s.loops[0].loop, SaltSeed: o.Monitor.Password,
+		Closing: &s.closing, Background: &s.background, Log: s.log,
+		WarnRepeated: func(message string, args ...any) { s.logLimiter.warn(s.log, time.Now(), message, args...) },
 		Refused:      &s.counters.LoginsRefused, Delayed: &s.counters.LoginsDelayed, Lookups: &s.counters.Lookups,
-	}, o.forLogin())
+	}, o.loginConfig())
 }
 
-// forLogin returns the options that the Authenticator uses.
-func (o *Options) forLogin() login.Config {
+// loginConfig returns the options that the Authenticator uses.
+func (o *Options) loginConfig() login.Config {
 	return login.Config{Auth: o.Auth, Passwords: o.Passwords, ServerTLS: o.Monitor.TLS}
 }
 
-// forLogin returns the part of the policy that the Authenticator uses.
-func (p Policy) forLogin() login.Policy {
+// loginPolicy returns the part of the policy that the Authenticator uses.
+func (p Policy) loginPolicy() login.Policy {
 	return login.Policy{
 		DBName: p.DBName, Unlisted: p.Unlisted, ListedUsersOnly: p.ListedUsersOnly, ReadOnly: p.ReadOnly,
 		ServerUser: p.ServerUser, ServerPassword: p.ServerPassword,
@@ -44,18 +44,19 @@ func (p Policy) forLogin() login.Policy {
 // sessionHost implements login.Host for a session.
 type sessionHost struct{ s *session }
 
-func (h sessionHost) ReadMore() error                              { return h.s.listen() }
-func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.withServing(connect) }
-func (h sessionHost) OnLeader(connect func(node int) error) error  { return h.s.withLeader(connect) }
+func (h sessionHost) ReadMore() error { return h.s.readPreAuth() }
+func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.withAnyNode(connect) }
 
-// claimOf returns the login attempt for a startup packet. It fails if the parameter replication is invalid.
-func (s *session) claimOf(startup wire.Startup) (*login.Attempt, error) {
+func (h sessionHost) OnLeader(connect func(node int) error) error { return h.s.withLeaderNode(connect) }
+
+// newLoginAttempt returns the login attempt for a startup packet. It fails if the parameter replication is invalid.
+func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) {
 	r := login.Request{User: startup.User, Database: startup.Database}
 	if o := s.srv.options(); o.Console != nil && startup.Database == o.Console.Database {
 		r.Console = true
 	} else {
-		r.Policy = o.policyOf(startup.Database, startup.User).forLogin()
-		switch replicates, err := replication(startup.Params); {
+		r.Policy = o.policyFor(startup.Database, startup.User).loginPolicy()
+		switch replicates, err := parseReplicationParam(startup.Params); {
 		case err != nil:
 			return nil, err
 		case replicates && slices.Contains(startup.Params, wire.Param{Name: "replication", Value: "database"}):
@@ -64,17 +65,17 @@ func (s *session) claimOf(startup wire.Startup) (*login.Attempt, error) {
 			r.Replication = login.PhysicalReplication
 		}
 	}
-	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.in, Task: s.task, Loop: s.loop, Addr: s.remote()}
-	if s.facade != nil {
-		client.Binding, client.VerifiableCert = s.facade.binding, s.facade.genuine
+	client := login.Client{Host: sessionHost{s}, Conn: s.client, In: &s.clientIn, Task: s.task, Loop: s.loop, Addr: s.remoteAddr()}
+	if s.tlsBinding != nil {
+		client.Binding, client.VerifiableCert = s.tlsBinding.binding, s.tlsBinding.verifiable
 	}
 	return s.srv.auth.NewAttempt(client, r), nil
 }
 
-// remote is where the client comes from.
-func (s *session) remote() net.Addr {
-	if away := s.srv.away.Load(); away != nil {
-		return *away
+// remoteAddr is where the client comes from.
+func (s *session) remoteAddr() net.Addr {
+	if override := s.srv.addrOverride.Load(); override != nil {
+		return *override
 	}
 	return s.client.RemoteAddr()
 }

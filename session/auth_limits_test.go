@@ -93,7 +93,7 @@ func TestStrangers(t *testing.T) {
 func TestGuessing(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
-	p.server.ComeFrom(elsewhere)
+	p.server.ComeFrom(dryRunLocation)
 	for range 10 {
 		p.enter(t, "postgres", "guessed", "")
 	}

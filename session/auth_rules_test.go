@@ -257,7 +257,7 @@ func TestPasswordWithoutTLS(t *testing.T) {
 		p := startProxy(t, lent(t), func(s *settings) {
 			s.session.Auth = session.Auth{Method: auth.Password, PasswordWithoutTLS: allowed, Secrets: map[string]string{"postgres": "right"}}
 		})
-		p.server.ComeFrom(elsewhere)
+		p.server.ComeFrom(dryRunLocation)
 		wantLogin(t, p, loginAttempt{user: "postgres", database: "postgres"}, want)
 	}
 }

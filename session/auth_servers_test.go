@@ -67,7 +67,7 @@ func TestJudgedByServers(t *testing.T) {
 	}
 
 	// Nobody else is to see passwords on their way.
-	p.server.ComeFrom(elsewhere)
+	p.server.ComeFrom(dryRunLocation)
 	if _, code := p.enter(t, "app", "second", ""); code != "28000" {
 		t.Errorf("a password in clear from elsewhere: %q", code)
 	}
@@ -79,7 +79,7 @@ func TestEveryDoor(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.session.Console = &session.Console{Database: "lsnproxy", Admits: func(string) bool { return true }}
 	})
-	p.server.ComeFrom(elsewhere)
+	p.server.ComeFrom(dryRunLocation)
 	for _, extra := range []string{"replication=true", "replication=database", "dbname=lsnproxy", "dbname=absent"} {
 		if _, code := p.enter(t, "postgres", "guessed", extra); code != "28P01" {
 			t.Errorf("%s: %q", extra, code)
@@ -93,7 +93,7 @@ func TestRulesForReplication(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.session.Auth.Rules = []auth.Rule{{Databases: []string{"template1"}, Method: auth.Trust}}
 	})
-	p.server.ComeFrom(elsewhere)
+	p.server.ComeFrom(dryRunLocation)
 	for extra, want := range map[string]string{
 		"dbname=template1":                      "",
 		"dbname=template1&replication=database": "",
@@ -200,19 +200,19 @@ func TestRightsLost(t *testing.T) {
 		}
 		must(t, conn, "select 1")
 		must(t, owner, x.lost)
-		before := refusals(t, c.Leader())
+		before := followerRefusalCodes(t, c.Leader())
 		if _, code := p.enter(t, "app", "first", ""); code != x.code {
 			t.Errorf("%s: %q, want %q", x.lost, code, x.code)
 		}
-		if n := refusals(t, c.Leader()) - before; n > 2 {
+		if n := followerRefusalCodes(t, c.Leader()) - before; n > 2 {
 			t.Errorf("%s: the server had to refuse %d times", x.lost, n)
 		}
 		must(t, owner, x.regained)
 	}
 }
 
-// refusals counts what a server's log tells of logins that it has refused.
-func refusals(t *testing.T, n *pgcluster.Node) int {
+// followerRefusalCodes counts what a server's log tells of logins that it has refused.
+func followerRefusalCodes(t *testing.T, n *pgcluster.Node) int {
 	t.Helper()
 	text, err := os.ReadFile(n.LogFile())
 	pgtest.Must(t, err)
@@ -227,7 +227,7 @@ func TestConnectionLimit(t *testing.T) {
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app CONNECTION LIMIT 1")
 	p := startProxy(t, c, knowing)
-	before := refusals(t, c.Leader())
+	before := followerRefusalCodes(t, c.Leader())
 	for _, password := range []string{"first", "first", "second", "second"} {
 		must(t, owner, "ALTER ROLE app PASSWORD '"+password+"'")
 		conn, code := p.enter(t, "app", password, "")
@@ -239,7 +239,7 @@ func TestConnectionLimit(t *testing.T) {
 			t.Errorf("with a wrong password: %q", code)
 		}
 	}
-	if n := refusals(t, c.Leader()) - before; n > 12 {
+	if n := followerRefusalCodes(t, c.Leader()) - before; n > 12 {
 		t.Errorf("the server had to refuse %d times", n)
 	}
 }
@@ -346,7 +346,7 @@ func TestOwnHost(t *testing.T) {
 		t.Errorf("with the password: %s", code)
 	}
 
-	p.server.ComeFrom(elsewhere)
+	p.server.ComeFrom(dryRunLocation)
 	pgtest.Must(t, c.Leader().WriteFile("pg_hba.conf", []byte(open+"\n"+pgcluster.DemandSCRAM+"\n")))
 	pgtest.Must(t, c.Leader().Reload(t.Context()))
 	if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {

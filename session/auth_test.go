@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// elsewhere is a host that is not the proxy's own. Nothing is ever sent there.
-var elsewhere = &net.TCPAddr{IP: net.IPv4(203, 0, 113, 9), Port: 1}
+// dryRunLocation is a host that is not the proxy's own. Nothing is ever sent there.
+var dryRunLocation = &net.TCPAddr{IP: net.IPv4(203, 0, 113, 9), Port: 1}
 
 // enter connects as a role with a password, and returns the SQLSTATE that refuses it, "" for none.
 func (p *proxy) enter(t testing.TB, user, password, extra string) (conn *pgx.Conn, code string) {
@@ -55,7 +55,7 @@ func TestProof(t *testing.T) {
 	for _, method := range []auth.Method{auth.Auto, auth.SCRAM, auth.MD5} {
 		t.Run(string(method), func(t *testing.T) {
 			p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Method = method })
-			p.server.ComeFrom(elsewhere)
+			p.server.ComeFrom(dryRunLocation)
 			for _, c := range []struct{ user, password, code string }{
 				{"proof_scram", "right", ""},
 				{"proof_scram", "wrong", "28P01"}, // with a warm pool

@@ -3,11 +3,11 @@ package session
 import "testing"
 
 func TestBoundNames(t *testing.T) {
-	n := new(names)
+	n := new(nameCache)
 	bound := [][]byte{[]byte("P0_1"), []byte("P0_2"), nil}
 	of := func() {
 		for _, name := range bound {
-			if got := n.of(name); got != string(name) {
+			if got := n.intern(name); got != string(name) {
 				t.Errorf("%q for %q", got, name)
 			}
 		}

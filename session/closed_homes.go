@@ -36,8 +36,8 @@ func (c *closedHomes) add(pid uint32, now time.Time) {
 	c.homes = slices.Insert(others[:min(len(others), maxClosedHomes-1)], 0, closedHome{pid, now})
 }
 
-// recent returns the process ids to avoid, the newest first.
-func (c *closedHomes) recent(now time.Time) (pids []uint32) {
+// recentPIDs returns the process ids to avoid, the newest first.
+func (c *closedHomes) recentPIDs(now time.Time) (pids []uint32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, h := range c.homes {

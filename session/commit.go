@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Most commits leave the session idle, and updateMemory asks for their LSN on the same connection.
+// Most commits leave the session idle, and updateToken asks for their LSN on the same connection.
 // The others show only in what the server reports: the command tag of COMMIT AND CHAIN, of
 // "COMMIT; BEGIN" or of a COMMIT before a Flush, and a notification. They are recorded before the
 // client receives that message. Their LSN comes from the monitor's next sample of the leader,
@@ -51,12 +51,12 @@ func mayHaveCommitted(tag []byte, block blockState, status byte) (bool, blockSta
 	return block == blockEnded || block == blockUnchanged && status == wire.Idle, block
 }
 
-// noteCommandTag examines a CommandComplete message that is about to be passed to the client.
-func (s *session) noteCommandTag(msg []byte) {
+// recordCommandTag examines a CommandComplete message that is about to be passed to the client.
+func (s *session) recordCommandTag(msg []byte) {
 	c := &s.cycle
 	tag, _, _ := wire.CString(wire.Body(msg))
 	var committed bool
-	committed, c.block = mayHaveCommitted(tag, c.block, s.status)
+	committed, c.block = mayHaveCommitted(tag, c.block, s.txnStatus)
 	if committed {
 		c.commit = commitReported
 	}
@@ -64,20 +64,20 @@ func (s *session) noteCommandTag(msg []byte) {
 
 // recordReportedCommit records a commit that the client is about to learn of, and its DDL.
 func (s *session) recordReportedCommit() {
-	if s.cycle.commit != commitReported || s.conn == nil {
+	if s.cycle.commit != commitReported || s.serverConn == nil {
 		return
 	}
 	s.cycle.commit = commitRecorded
-	s.wrote(s.conn.Node)
-	s.noteDDL(&s.cycle.class)
+	s.recordWrite(s.serverConn.Node)
+	s.recordDDL(&s.cycle.class)
 	s.publishDDL()
 }
 
 // finishChainedCommit records a commit after which the session is in another transaction, and
 // waits for its LSN if the client is to get the token now.
 func (s *session) finishChainedCommit() {
-	if s.recordReportedCommit(); s.asksAtOnce() {
-		s.settle(time.Now().Add(s.srv.options().LeaderWait))
+	if s.recordReportedCommit(); s.fetchesCommitLSNInline() {
+		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
 	}
 }
 
@@ -85,17 +85,17 @@ func (s *session) finishChainedCommit() {
 // receive. Any client may act on it, over any connection.
 func (s *session) recordNotification() {
 	if s.onLeader {
-		s.saw(s.conn.Node)
+		s.recordRead(s.serverConn.Node)
 		s.srv.acked.Elsewhere(topology.Now())
-		s.noteCommitToReport()
+		s.deferAckUntilAnnounced()
 	}
 }
 
-// noteDDL notes that the current transaction may have changed or dropped definitions.
-func (s *session) noteDDL(class *route.Class) {
-	s.redefined = s.redefined || class.Schema
-	s.dropped = s.dropped || class.Schema || class.Drop
-	if s.dropped {
+// recordDDL notes that the current transaction may have changed or dropped definitions.
+func (s *session) recordDDL(class *route.Class) {
+	s.ranDDL = s.ranDDL || class.Schema
+	s.ranDDLOrDrop = s.ranDDLOrDrop || class.Schema || class.Drop
+	if s.ranDDLOrDrop {
 		s.db.NoteChange()
 		if class.Native {
 			s.db.NoteNative()
@@ -105,8 +105,8 @@ func (s *session) noteDDL(class *route.Class) {
 
 // publishDDL invalidates the catalog if the transaction that has ended may have changed definitions.
 func (s *session) publishDDL() {
-	if s.redefined {
-		s.defined = s.db.Stale()
+	if s.ranDDL {
+		s.ddlCatalogLoad = s.db.Stale()
 	}
-	s.redefined, s.dropped = false, false
+	s.ranDDL, s.ranDDLOrDrop = false, false
 }

@@ -19,13 +19,13 @@ func TestTimely(t *testing.T) {
 		want     bool
 	}{
 		"just now":                 {2, now, 0, true},
-		"a while ago":              {2, now - topology.Instant(soonest), 0, false},
+		"a while ago":              {2, now - topology.Instant(minPromotionTime), 0, false},
 		"of the leader before":     {1, now, 0, false},
 		"the leader has just gone": {2, now, topology.NoLeader, false},
 	} {
 		v.Leader = c.leader
-		write := commitment{at: lsn.Position{Timeline: c.timeline, LSN: 1}, sent: c.sent}
-		if got := write.timely(v); got != c.want {
+		write := commitRecord{position: lsn.Position{Timeline: c.timeline, LSN: 1}, sentAt: c.sent}
+		if got := write.isRecent(v); got != c.want {
 			t.Errorf("%s: %v", name, got)
 		}
 	}

@@ -33,17 +33,17 @@ type Table struct {
 	Notices []string // to be told before that
 }
 
-// params are what drivers expect to be told of a server.
-func (c *Console) params() map[string]string {
+// startupParams are what drivers expect to be told of a server.
+func (c *Console) startupParams() map[string]string {
 	return map[string]string{
 		"server_version": c.Version, "server_encoding": "UTF8", "client_encoding": "UTF8", "DateStyle": "ISO, MDY",
 		"TimeZone": "UTC", "integer_datetimes": "on", "standard_conforming_strings": "on", "is_superuser": "off",
 	}
 }
 
-// console serves an operator until they leave. It returns an error always, which
+// serveConsole serves an operator until they leave. It returns an error always, which
 // ends the session. Its task runs as long as the session does: operators are few.
-func (s *session) console(startup wire.Startup) error {
+func (s *session) serveConsole(startup wire.Startup) error {
 	c := s.srv.options().Console
 	if !c.Admits(startup.User) {
 		return &wire.Error{
@@ -51,95 +51,95 @@ func (s *session) console(startup wire.Startup) error {
 			Hint: "The proxy's console.users lists who may.",
 		}
 	}
-	s.relaying = true // as for closing it
-	s.access = &access{login: backend.Login{Database: startup.Database, User: startup.User}}
-	if err := s.srv.register(s, Policy{}, startup.Version >= wire.Version32); err != nil {
+	s.dedicatedTask = true // as for closing it
+	s.connSpec = &connSpec{login: backend.Login{Database: startup.Database, User: startup.User}}
+	if err := s.srv.registerSession(s, Policy{}, startup.Version >= wire.Version32); err != nil {
 		return err
 	}
-	s.noteConnected()
-	if _, err := s.client.Write(s.appendHello(nil, greetingOf(c.params()).with(nil))); err != nil {
-		return errEnd
+	s.logConnect()
+	if _, err := s.client.Write(s.appendLoginResponse(nil, newServerGreeting(c.startupParams()).forClient(nil))); err != nil {
+		return errSessionEnded
 	}
 	for {
-		typ, size, err := s.consoleMessage()
+		typ, size, err := s.readConsoleMessage()
 		if err != nil {
 			return err
 		}
-		var answer []byte
-		if size <= s.in.Len() {
-			answer, err = s.consoleAnswer(c, typ, wire.Body(s.in.Bytes()[:size]))
-			s.in.Consume(size)
+		var response []byte
+		if size <= s.clientIn.Len() {
+			response, err = s.handleConsoleMessage(c, typ, wire.Body(s.clientIn.Bytes()[:size]))
+			s.clientIn.Consume(size)
 		} else {
-			answer, err = s.consoleRefusal(typ, errTooLong), s.consoleSkip(size)
+			response, err = s.rejectConsoleMessage(typ, errConsoleQueryTooLong), s.skipConsoleMessage(size)
 		}
 		if err != nil {
 			return err
 		}
-		if _, err := s.client.Write(answer); err != nil {
-			return errEnd
+		if _, err := s.client.Write(response); err != nil {
+			return errSessionEnded
 		}
 	}
 }
 
-// consoleMessage awaits the next message: its type and its size with all of it in the
+// readConsoleMessage awaits the next message: its type and its size with all of it in the
 // buffer, or, if it does not fit there, with less.
-func (s *session) consoleMessage() (typ byte, size int, err error) {
+func (s *session) readConsoleMessage() (typ byte, size int, err error) {
 	for {
-		typ, size, ok, err := wire.Header(s.in.Bytes())
-		if err != nil || ok && (size > BufferSize || s.in.Len() >= size) {
+		typ, size, ok, err := wire.Header(s.clientIn.Bytes())
+		if err != nil || ok && (size > BufferSize || s.clientIn.Len() >= size) {
 			return typ, size, err
 		}
-		if err := s.consoleRead(); err != nil {
+		if err := s.readConsoleInput(); err != nil {
 			return 0, 0, err
 		}
 	}
 }
 
-// consoleRead reads more of what the client sends.
-func (s *session) consoleRead() error {
+// readConsoleInput reads more of what the client sends.
+func (s *session) readConsoleInput() error {
 	for !s.client.Readable() {
 		switch {
 		case s.srv.closing.Load():
-			return errClosed
+			return errProxyShuttingDown
 		case s.terminated:
 			return errTerminated
 		}
 		s.task.Wait(noDeadline, reactor.Interest{Conn: s.client})
 	}
-	return s.fill()
+	return s.readClient()
 }
 
-// consoleSkip reads a message of that size past.
-func (s *session) consoleSkip(size int) error {
+// skipConsoleMessage reads a message of that size past.
+func (s *session) skipConsoleMessage(size int) error {
 	for {
-		n := min(size, s.in.Len())
-		s.in.Consume(n)
+		n := min(size, s.clientIn.Len())
+		s.clientIn.Consume(n)
 		if size -= n; size == 0 {
 			return nil
 		}
-		if err := s.consoleRead(); err != nil {
+		if err := s.readConsoleInput(); err != nil {
 			return err
 		}
 	}
 }
 
-// consoleAnswer answers one message. The extended protocol is refused as in PgBouncer's
+// handleConsoleMessage answers one message. The extended protocol is refused as in PgBouncer's
 // console: an error, and then nothing until Sync, where s.aborted stands for it.
-func (s *session) consoleAnswer(c *Console, typ byte, body []byte) (answer []byte, err error) {
+func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (response []byte, err error) {
 	switch typ {
 	case wire.Terminate:
-		return nil, errEnd
+		return nil, errSessionEnded
 	case wire.Query:
 		text, _, ok := wire.CString(body)
 		if !ok {
 			return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid string in message"}
 		}
-		return s.consoleQuery(c, string(text)), nil
+		return s.handleConsoleQuery(c, string(text)), nil
 	case wire.Sync:
-		s.aborted = false
+		s.txnLost = false
 		return wire.AppendReadyForQuery(nil, wire.Idle), nil
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close, wire.FunctionCall:
-		return s.consoleRefusal(typ, errSimpleOnly), nil
+		return s.rejectConsoleMessage(typ, errConsoleSimpleOnly), nil
 	case wire.Flush, wire.CopyData, wire.CopyDone, wire.CopyFail:
 		return nil, nil
 	default:
@@ -147,46 +147,46 @@ func (s *session) consoleAnswer(c *Console, typ byte, body []byte) (answer []byt
 	}
 }
 
-// consoleRefusal answers a message that is not taken: an error to those that are
+// rejectConsoleMessage answers a message that is not taken: an error to those that are
 // answered, once until Sync to those of the extended protocol.
-func (s *session) consoleRefusal(typ byte, why *wire.Error) []byte {
+func (s *session) rejectConsoleMessage(typ byte, reason *wire.Error) []byte {
 	switch typ {
 	case wire.Query, wire.FunctionCall:
-		return wire.AppendReadyForQuery(why.Append(nil), wire.Idle)
+		return wire.AppendReadyForQuery(reason.Append(nil), wire.Idle)
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close:
-		if s.aborted {
+		if s.txnLost {
 			return nil
 		}
-		s.aborted = true
-		return why.Append(nil)
+		s.txnLost = true
+		return reason.Append(nil)
 	default:
 		return nil
 	}
 }
 
-var errTooLong = &wire.Error{Code: sqlstate.ProgramLimitExceeded, Message: "the statement is too long for the console"}
+var errConsoleQueryTooLong = &wire.Error{Code: sqlstate.ProgramLimitExceeded, Message: "the statement is too long for the console"}
 
-var errSimpleOnly = &wire.Error{
+var errConsoleSimpleOnly = &wire.Error{
 	Code: sqlstate.FeatureNotSupported, Message: "the console takes simple queries only, no prepared ones",
 	Hint: "Use psql, or tell the driver to use the simple query protocol.",
 }
 
-// consoleRun has the console do what it is asked to, off the loop, and tells it to stop when
+// runConsoleCommand has the console do what it is asked to, off the loop, and tells it to stop when
 // the client cancels that, or leaves.
-func (s *session) consoleRun(c *Console, text string) (tables []Table, err error) {
+func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, err error) {
 	ctx, stop := context.WithCancel(s.srv.ctx)
 	defer stop()
-	var over atomic.Bool
-	user, waking := s.access.login.User, s.waker()
+	var done atomic.Bool
+	user, waker := s.connSpec.login.User, s.waker()
 	s.cancelled = false
-	s.srv.loads.Add(1)
+	s.srv.background.Add(1)
 	go func() { // ends when the console has answered, soon after ctx has ended; Server.Close waits for it
-		defer s.srv.loads.Done()
-		defer waking.Wake()
-		defer over.Store(true)
+		defer s.srv.background.Done()
+		defer waker.Wake()
+		defer done.Store(true)
 		tables, err = c.Run(ctx, user, text)
 	}()
-	for !over.Load() {
+	for !done.Load() {
 		s.task.Wait(noDeadline)
 		if s.cancelled || s.terminated || s.client.HungUp() || s.srv.closing.Load() {
 			stop()
@@ -195,30 +195,30 @@ func (s *session) consoleRun(c *Console, text string) (tables []Table, err error
 	return tables, err
 }
 
-// consoleQuery answers the statements of one Query: all up to the first that fails.
-func (s *session) consoleQuery(c *Console, text string) (answer []byte) {
-	tables, err := s.consoleRun(c, text)
+// handleConsoleQuery answers the statements of one Query: all up to the first that fails.
+func (s *session) handleConsoleQuery(c *Console, text string) (response []byte) {
+	tables, err := s.runConsoleCommand(c, text)
 	for _, t := range tables {
 		if t.Columns != nil {
-			answer = wire.AppendRowDescription(answer, t.Columns, t.Types...)
+			response = wire.AppendRowDescription(response, t.Columns, t.Types...)
 		}
 		for _, row := range t.Rows {
-			answer = wire.AppendDataRow(answer, row...)
+			response = wire.AppendDataRow(response, row...)
 		}
 		for _, text := range t.Notices {
-			answer = (&wire.Error{Severity: "NOTICE", Code: sqlstate.SuccessfulCompletion, Message: text}).AppendNotice(answer)
+			response = (&wire.Error{Severity: "NOTICE", Code: sqlstate.SuccessfulCompletion, Message: text}).AppendNotice(response)
 		}
-		answer = wire.AppendCommandComplete(answer, t.Tag)
+		response = wire.AppendCommandComplete(response, t.Tag)
 	}
-	var told *wire.Error
+	var clientErr *wire.Error
 	switch {
-	case errors.As(err, &told):
-		answer = told.Append(answer)
+	case errors.As(err, &clientErr):
+		response = clientErr.Append(response)
 	case err != nil:
-		told = &wire.Error{Code: sqlstate.InternalError, Message: err.Error()}
-		answer = told.Append(answer)
+		clientErr = &wire.Error{Code: sqlstate.InternalError, Message: err.Error()}
+		response = clientErr.Append(response)
 	case len(tables) == 0:
-		answer = wire.AppendEmpty(answer, wire.EmptyQueryResponse)
+		response = wire.AppendEmpty(response, wire.EmptyQueryResponse)
 	}
-	return wire.AppendReadyForQuery(answer, wire.Idle)
+	return wire.AppendReadyForQuery(response, wire.Idle)
 }

@@ -10,19 +10,19 @@ import (
 // The proxy answers the transaction commands of an optimistic transaction itself. It does so only for
 // messages that a server would certainly accept. Anything else goes to a server, which reports the error.
 
-// parseControl returns the gathered batch's BEGIN, COMMIT or ROLLBACK, if the proxy can answer it.
-func (s *session) parseControl(b *batch) (route.Control, bool) {
+// parseTxnControl returns the gathered batch's BEGIN, COMMIT or ROLLBACK, if the proxy can answer it.
+func (s *session) parseTxnControl(b *batch) (route.Control, bool) {
 	if !s.isPlainCommand(b) {
 		return route.Control{}, false
 	}
-	return route.ParseControl([]byte(s.textOf()))
+	return route.ParseControl([]byte(s.batchText()))
 }
 
 // isPlainCommand reports whether the gathered batch runs one statement once, in ASCII and without
 // parameters. Close messages may come before it.
 func (s *session) isPlainCommand(b *batch) bool {
 	steps := s.cycle.steps
-	if b.mixed || b.class.Multi || !b.complete && !b.leading {
+	if b.mixesProtocols || b.class.Multi || !b.complete && !b.leadingBegin {
 		return false
 	}
 	take := func(typ byte) (st *step) {
@@ -32,29 +32,29 @@ func (s *session) isPlainCommand(b *batch) bool {
 		return st
 	}
 	if query := take(wire.Query); query != nil {
-		text, rest, ok := wire.CString(s.bodyOf(query))
+		text, rest, ok := wire.CString(s.stepBody(query))
 		return ok && len(rest) == 0 && isASCII(text)
 	}
 	for st := take(wire.Close); st != nil; st = take(wire.Close) {
-		if st.wants != 'S' && st.wants != 'P' || !isASCII(s.bodyOf(st)) {
+		if st.targetType != 'S' && st.targetType != 'P' || !isASCII(s.stepBody(st)) {
 			return false
 		}
 	}
 	parse, bind, describe, execute, sync := take(wire.Parse), take(wire.Bind), take(wire.Describe), take(wire.Execute), take(wire.Sync)
 	if len(steps) > 0 || bind == nil || bind.stmt == nil || execute == nil || sync != nil && sync.size != wire.HeaderLen ||
-		parse != nil && (parse.form == formDuplicateName || parse.stmt != bind.stmt) || describe != nil && string(s.bodyOf(describe)) != "P\x00" {
+		parse != nil && (parse.form == formDuplicateName || parse.stmt != bind.stmt) || describe != nil && string(s.stepBody(describe)) != "P\x00" {
 		return false
 	}
-	portal, rest, _ := wire.CString(s.bodyOf(bind))
+	portal, rest, _ := wire.CString(s.stepBody(bind))
 	name, values, _ := wire.CString(rest)
-	run := s.bodyOf(execute)
-	return len(portal) == 0 && isASCII(name) && hasNoValues(values) && len(run) == 5 && run[0] == 0 &&
-		isASCII(bind.stmt.body) && string(bind.stmt.body[bind.stmt.end:]) == "\x00\x00\x00"
+	run := s.stepBody(execute)
+	return len(portal) == 0 && isASCII(name) && bindHasNoParams(values) && len(run) == 5 && run[0] == 0 &&
+		isASCII(bind.stmt.body) && string(bind.stmt.body[bind.stmt.textLen:]) == "\x00\x00\x00"
 }
 
-// hasNoValues reports whether the rest of a Bind message, after the names, has no parameters and at
+// bindHasNoParams reports whether the rest of a Bind message, after the names, has no parameters and at
 // most one format code for parameters and for results.
-func hasNoValues(rest []byte) bool {
+func bindHasNoParams(rest []byte) bool {
 	skipFormats := func() bool {
 		switch {
 		case len(rest) >= 2 && string(rest[:2]) == "\x00\x00":
@@ -85,34 +85,36 @@ func isASCII(text []byte) bool {
 // endsWithBegin reports whether the messages gathered so far are a BEGIN that can be answered before
 // the rest of the batch is read. Drivers send it with the first query, which is then placed by itself.
 func (s *session) endsWithBegin(b *batch) bool {
-	if b.class.Reason != route.ReasonTransaction || !s.cycle.runs || !s.mayDeferBegin(&b.class) || s.standing.Advise ||
-		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.standing.Optimistic {
+	if b.class.Reason != route.ReasonTransaction || !s.cycle.hasExecute || !s.mayDeferBegin(&b.class) || s.sessionPolicy.Advise ||
+		len(s.cursors) > 0 || b.class.Kind == route.Begin && !s.sessionPolicy.Optimistic {
 		return false
 	}
-	b.leading = true
-	_, b.leading = s.parseControl(b)
-	return b.leading
+	b.leadingBegin = true
+	_, b.leadingBegin = s.parseTxnControl(b)
+	return b.leadingBegin
 }
 
-// answerControl answers a batch that isPlainCommand has accepted, and leaves the transaction in status.
-func (s *session) answerControl(b *batch, tag string, status byte) error {
+// respondToTxnControl answers a batch that isPlainCommand has accepted, and leaves the transaction in status.
+func (s *session) respondToTxnControl(b *batch, tag string, status byte) error {
 	c := &s.cycle
 	if status == wire.Idle {
-		s.optimistic, s.transcript, s.explained = false, transcript{}, nil
+		s.optimistic, s.transcript, s.explainPortals = false, transcript{}, nil
 	} else {
-		note := s.entryFor(&b.class)
-		s.watchPortals(b)
-		s.transcript.note(s, note)
+		entryText := s.batchTranscriptText(&b.class)
+		s.attachPortalsToSteps(b)
+		s.transcript.recordBatch(s, entryText)
 	}
-	reply := func(typ byte) { s.out.put(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) }) }
+	reply := func(typ byte) {
+		s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendEmpty(p, typ) })
+	}
 	for i := range c.steps {
 		switch st := &c.steps[i]; st.typ {
 		case wire.Close:
-			if reply(wire.CloseComplete); st.wants == 'S' {
-				s.forget(st.name)
+			if reply(wire.CloseComplete); st.targetType == 'S' {
+				s.forgetStatement(st.name)
 			}
 		case wire.Parse:
-			s.parsed(st)
+			s.completeParse(st)
 			reply(wire.ParseComplete)
 		case wire.Bind:
 			reply(wire.BindComplete)
@@ -122,14 +124,14 @@ func (s *session) answerControl(b *batch, tag string, status byte) error {
 			s.unnamed = nil // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
 			fallthrough
 		case wire.Execute:
-			s.out.put(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
+			s.clientOut.appendMessage(nil, func(p []byte) []byte { return wire.AppendCommandComplete(p, tag) })
 		}
 	}
-	s.in.Consume(c.batch)
-	c.head, c.batch = len(c.steps), 0
-	if b.leading {
-		s.status = status
-		return s.flush()
+	s.clientIn.Consume(c.batchLen)
+	c.nextPending, c.batchLen = len(c.steps), 0
+	if b.leadingBegin {
+		s.txnStatus = status
+		return s.flushToClient()
 	}
-	return s.sayReady(status)
+	return s.sendReadyForQuery(status)
 }

@@ -59,13 +59,13 @@ var corners = map[string][]turn{
 		query("begin"), query("create table never(i int)"), query("selec"), query("commit"),
 	},
 	"malformed messages": {
-		octets([]byte{'B', 0, 0, 0, 5, 'x'}, encoded(sync)), query("select 1"),
-		octets([]byte{'D', 0, 0, 0, 6, 'Z', 0}, encoded(sync)), query("select 1"),
-		octets([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")), query("select 1"),
-		octets(encoded(parse("s4", "select 1")), []byte{'B', 0, 0, 0, 16, 0, 's', '4', 0, 0, 0, 0, 0, 0, 0, 9, 9}, encoded(execute("", 0), sync)),
+		byteString([]byte{'B', 0, 0, 0, 5, 'x'}, encoded(sync)), query("select 1"),
+		byteString([]byte{'D', 0, 0, 0, 6, 'Z', 0}, encoded(sync)), query("select 1"),
+		byteString([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")), query("select 1"),
+		byteString(encoded(parse("s4", "select 1")), []byte{'B', 0, 0, 0, 16, 0, 's', '4', 0, 0, 0, 0, 0, 0, 0, 9, 9}, encoded(execute("", 0), sync)),
 		query("select 1"), flight(parse("s5", "select 1"), sync),
-		octets([]byte{'C', 0, 0, 0, 10, 'S', 's', '5', 0, 9, 9}, encoded(sync)), flight(bind("", "s5"), execute("", 0), sync),
-		octets([]byte{'D', 0, 0, 0, 10, 'S', 's', '5', 0, 9, 9}, encoded(sync)),
+		byteString([]byte{'C', 0, 0, 0, 10, 'S', 's', '5', 0, 9, 9}, encoded(sync)), flight(bind("", "s5"), execute("", 0), sync),
+		byteString([]byte{'D', 0, 0, 0, 10, 'S', 's', '5', 0, 9, 9}, encoded(sync)),
 	},
 	"implicit transaction whose second statement fails": {
 		query("create table tt(i int primary key)"),
@@ -126,12 +126,12 @@ var longCorners = map[string][]turn{
 		half := encoded(&pgproto3.CopyData{Data: []byte(pad + string(encoded(&pgproto3.Query{String: "create table evil(i int)"})) + pad)})
 		return []turn{
 			query("create table ca(a int, b text)"), query("copy ca from stdin").till("CopyInResponse"),
-			octets(encoded(&pgproto3.CopyData{Data: []byte("bad\tx\nbad\tx\n")}), half[:90000]),
-			octets(half[90000:], encoded(&pgproto3.CopyDone{})).unheard(50 * time.Millisecond),
+			byteString(encoded(&pgproto3.CopyData{Data: []byte("bad\tx\nbad\tx\n")}), half[:90000]),
+			byteString(half[90000:], encoded(&pgproto3.CopyDone{})).unheard(50 * time.Millisecond),
 			query("select count(*) from ca"), query("select to_regclass('evil') is null"),
 			query("copy ca from stdin").till("CopyInResponse"),
-			octets(encoded(&pgproto3.CopyData{Data: []byte("bad\tx\nbad\tx\n")}), half[:90000]).unheard(100 * time.Millisecond),
-			octets(half[90000:], encoded(&pgproto3.CopyDone{})),
+			byteString(encoded(&pgproto3.CopyData{Data: []byte("bad\tx\nbad\tx\n")}), half[:90000]).unheard(100 * time.Millisecond),
+			byteString(half[90000:], encoded(&pgproto3.CopyDone{})),
 			query("select count(*) from ca"), query("select to_regclass('evil') is null"), query("drop table ca"),
 		}
 	}(),
@@ -174,8 +174,8 @@ var longCorners = map[string][]turn{
 	"long Bind whose header comes first": func() []turn {
 		b := encoded(bind("", "", strings.Repeat("y", 300<<10)), execute("", 0), sync)
 		return []turn{
-			octets(encoded(parse("", "select length($1::text)")), b[:5]).unheard(100 * time.Millisecond),
-			octets(b[5:]), query("select 1"),
+			byteString(encoded(parse("", "select length($1::text)")), b[:5]).unheard(100 * time.Millisecond),
+			byteString(b[5:]), query("select 1"),
 		}
 	}(),
 }

@@ -36,19 +36,19 @@ type counters struct {
 	Pinned                           atomic.Int64                  // sessions that are pinned now
 }
 
-// figures is what has happened so far, but for what each loop counts (counts).
-type figures struct {
-	counters counters
-	lately   atomic.Pointer[[]Traffic] // of the last minute
+// serverStats is what has happened so far, but for what each loop counts (counts).
+type serverStats struct {
+	counters   counters
+	lastMinute atomic.Pointer[[]Traffic] // of the last minute
 }
 
 // Counters tells of each counter what it is called, what it counts, and how far it is.
-func (s *Server) Counters(tell func(name, help string, value uint64)) {
+func (s *Server) Counters(report func(name, help string, value uint64)) {
 	all := reflect.ValueOf(&s.counters).Elem()
 	for i := range all.NumField() {
 		if tag := all.Type().Field(i).Tag; tag != "" {
-			tell(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
+			report(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
 		}
 	}
-	tell("recovered_panics_total", "Internal errors that the process has survived, in any of its parts. Each is a bug, and is logged with its stack.", panics.Count())
+	report("recovered_panics_total", "Internal errors that the process has survived, in any of its parts. Each is a bug, and is logged with its stack.", panics.Count())
 }

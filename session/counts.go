@@ -7,20 +7,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// counts is what the sessions of one loop have done. Only that loop touches it, so
+// loopCounts is what the sessions of one loop have done. Only that loop touches it, so
 // that counting costs no more than an addition.
-type counts struct {
-	nodes     []nodeCounts // by node
-	probes    uint64       // positions asked for behind commits
-	shortcuts uint64       // reads that took it to their end
-	reruns    [len(refusals)]uint64
-	fallbacks [placement.FallbackCount][placement.WhyCount]uint64
-	notReads  [route.ReasonUtility + 1]uint64 // statements that ran on the leader because they are not provably reads
-	waits     Durations                       // of reads, for a follower that will do
-	spent     uint64                          // of them, in vain
+type loopCounts struct {
+	nodes                []nodeCounts // by node
+	commitLSNQueries     uint64       // positions asked for behind commits
+	shortcutReads        uint64       // reads that took it to their end
+	retriesBySQLState    [len(followerRefusalCodes)]uint64
+	fallbacks            [placement.FallbackCount][placement.WhyCount]uint64
+	nonReads             [route.ReasonUtility + 1]uint64 // statements that ran on the leader because they are not provably reads
+	followerWaits        Durations                       // of reads, for a follower that will do
+	followerWaitTimeouts uint64                          // of them, in vain
 
-	databases map[string]*Traffic // what their clients have done; "" for those that have not logged in
-	advice    map[advised]*Advice // of dry runs
+	databases map[string]*Traffic   // what their clients have done; "" for those that have not logged in
+	advice    map[adviceKey]*Advice // of dry runs
 }
 
 type nodeCounts struct {
@@ -30,10 +30,10 @@ type nodeCounts struct {
 
 // countStatements counts the statements of a batch that is not placed as a read.
 func (s *session) countStatements(b *batch, why placement.Why) {
-	counts := &s.peers.counts
-	counts.nodes[s.conn.Node].reads[s.policy.Level][why] += b.reads
-	if s.onLeader && s.cycle.binds && b.class.Kind == route.Write {
-		counts.notReads[b.class.Reason]++
+	counts := &s.loopState.counts
+	counts.nodes[s.serverConn.Node].reads[s.policy.Level][why] += b.numReads
+	if s.onLeader && s.cycle.hasBind && b.class.Kind == route.Write {
+		counts.nonReads[b.class.Reason]++
 	}
 }
 
@@ -52,7 +52,7 @@ type Durations struct {
 	Total time.Duration
 }
 
-func (d *Durations) note(took time.Duration) {
+func (d *Durations) observe(took time.Duration) {
 	i := 0
 	for i < len(WaitBounds) && took > WaitBounds[i] {
 		i++
@@ -68,7 +68,7 @@ func (d *Durations) add(o *Durations) {
 	d.Total += o.Total
 }
 
-func (d *Durations) less(o *Durations) {
+func (d *Durations) subtract(o *Durations) {
 	for i, n := range o.By {
 		d.By[i] -= n
 	}
@@ -102,9 +102,9 @@ type NotReads struct {
 	Count  uint64
 }
 
-// notReadsByReason lists the reasons that have occurred.
-func (c *counts) notReadsByReason() (list []NotReads) {
-	for reason, count := range c.notReads {
+// nonReadsByReason lists the reasons that have occurred.
+func (c *loopCounts) nonReadsByReason() (list []NotReads) {
+	for reason, count := range c.nonReads {
 		if count > 0 {
 			list = append(list, NotReads{route.Reason(reason).String(), count})
 		}
@@ -112,19 +112,19 @@ func (c *counts) notReadsByReason() (list []NotReads) {
 	return list
 }
 
-// countUp adds the counts of all loops up. It waits for each of them.
-func (s *Server) countUp() counts {
-	all := counts{nodes: make([]nodeCounts, maxNodes)}
-	for _, h := range s.loops {
-		if !h.loop.Call(func() { all.add(&h.counts) }) { // it has ended
-			all.add(&h.counts)
+// sumLoopCounts adds the counts of all loops up. It waits for each of them.
+func (s *Server) sumLoopCounts() loopCounts {
+	all := loopCounts{nodes: make([]nodeCounts, maxNodes)}
+	for _, ls := range s.loops {
+		if !ls.loop.Call(func() { all.add(&ls.counts) }) { // it has ended
+			all.add(&ls.counts)
 		}
 	}
 	all.nodes = all.nodes[:len(s.board.View().Nodes)]
 	return all
 }
 
-func (c *counts) add(o *counts) {
+func (c *loopCounts) add(o *loopCounts) {
 	for i := range o.nodes {
 		c.nodes[i].writes += o.nodes[i].writes
 		for level := range o.nodes[i].reads {
@@ -138,26 +138,26 @@ func (c *counts) add(o *counts) {
 			c.fallbacks[i][why] += n
 		}
 	}
-	for reason, n := range o.notReads {
-		c.notReads[reason] += n
+	for reason, n := range o.nonReads {
+		c.nonReads[reason] += n
 	}
-	for i, n := range o.reruns {
-		c.reruns[i] += n
+	for i, n := range o.retriesBySQLState {
+		c.retriesBySQLState[i] += n
 	}
-	c.waits.add(&o.waits)
-	c.spent += o.spent
-	c.probes += o.probes
-	c.shortcuts += o.shortcuts
+	c.followerWaits.add(&o.followerWaits)
+	c.followerWaitTimeouts += o.followerWaitTimeouts
+	c.commitLSNQueries += o.commitLSNQueries
+	c.shortcutReads += o.shortcutReads
 	for name, t := range o.databases {
-		c.of(name).add(t)
+		c.trafficFor(name).add(t)
 	}
 	for key, a := range o.advice {
-		c.adviceOn(key).add(a)
+		c.adviceFor(key).add(a)
 	}
 }
 
-// tell fills in what of st is counted by loop.
-func (c *counts) tell(st *Stat) {
+// fillStat fills in what of st is counted by loop.
+func (c *loopCounts) fillStat(st *Stat) {
 	for i := range c.nodes {
 		n, sum := &c.nodes[i], uint64(0)
 		for level := range n.reads {
@@ -180,10 +180,10 @@ func (c *counts) tell(st *Stat) {
 		st.StaleAllowed += count
 	}
 	st.Replays = make(map[string]uint64)
-	for i, count := range c.reruns {
-		st.Replays[refusals[i]] = count
+	for i, count := range c.retriesBySQLState {
+		st.Replays[followerRefusalCodes[i]] = count
 	}
-	st.Shortcuts = c.shortcuts
-	st.Waits, st.WaitTimes = c.waits.Count(), c.waits.By[:]
-	st.Waited, st.WaitsSpent, st.Probes = c.waits.Total, c.spent, c.probes
+	st.Shortcuts = c.shortcutReads
+	st.Waits, st.WaitTimes = c.followerWaits.Count(), c.followerWaits.By[:]
+	st.Waited, st.WaitsSpent, st.Probes = c.followerWaits.Total, c.followerWaitTimeouts, c.commitLSNQueries
 }

@@ -12,25 +12,25 @@ import (
 // closes, so such a session ends with FATAL. The leader decides: a follower may only lag behind a
 // change, or have other rules.
 
-// leaderRecheck is how long the leader's acceptance counts while a follower refuses a login.
-const leaderRecheck = time.Second
+// leaderLoginCacheTTL is how long the leader's acceptance counts while a follower refuses a login.
+const leaderLoginCacheTTL = time.Second
 
 // checkCredential takes node's refusal of a new connection. It returns a CredentialLostError if
 // the leader refuses the login, and otherwise the refusal itself.
-func (s *session) checkCredential(node int, refused error) error {
+func (s *session) checkCredential(node int, loginErr error) error {
 	leader := s.srv.board.View().Leader
 	switch leader {
 	case topology.NoLeader:
-		return refused
+		return loginErr
 	case node:
-		return &clienterr.CredentialLostError{Cause: refused}
+		return &clienterr.CredentialLostError{Cause: loginErr}
 	}
-	a := s.access
-	if !a.leaderTrial.IsReusable(leaderRecheck) {
-		a.leaderTrial = s.srv.auth.StartTrial(leader, a.login)
+	a := s.connSpec
+	if !a.leaderLoginTrial.IsReusable(leaderLoginCacheTTL) {
+		a.leaderLoginTrial = s.srv.auth.StartTrial(leader, a.login)
 	}
-	if _, err := a.leaderTrial.Wait(s.task); clienterr.IsLoginRefused(err) {
+	if _, err := a.leaderLoginTrial.Wait(s.task); clienterr.IsLoginRefused(err) {
 		return &clienterr.CredentialLostError{Cause: err}
 	}
-	return refused
+	return loginErr
 }

@@ -29,12 +29,12 @@ const (
 // bufferedCursor is a holdable cursor whose rows the proxy has.
 type bufferedCursor struct {
 	name        string
-	declaration string   // DECLARE up to its query
-	description []byte   // the RowDescription message
-	rows        [][]byte // DataRow messages
-	size        int      // of those messages
-	position    int      // rows fetched, plus 1 once FETCH has gone past the last one
-	routed      routing  // of its query
+	declaration string        // DECLARE up to its query
+	description []byte        // the RowDescription message
+	rows        [][]byte      // DataRow messages
+	size        int           // of those messages
+	position    int           // rows fetched, plus 1 once FETCH has gone past the last one
+	route       routeDecision // of its query
 }
 
 // mayUseBufferedCursor reports whether the batch has to go through serveBufferedCursor.
@@ -45,23 +45,23 @@ func (s *session) mayUseBufferedCursor(b *batch) bool {
 // serveBufferedCursor answers a batch that declares, reads or closes a buffered cursor. Otherwise it
 // returns false, after it has moved the cursors to the leader if the batch could see them.
 func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
-	s.beginTraffic()
+	s.startRequestTimer()
 	if c := s.describedCursor(); c != nil {
-		return true, s.answerCursorBatch(func(p []byte) []byte { return append(p, c.description...) })
+		return true, s.sendCursorResponse(func(p []byte) []byte { return append(p, c.description...) })
 	}
-	if request, ok := s.cursorRequest(b); ok {
+	if request, ok := s.parseCursorRequest(b); ok {
 		i := slices.IndexFunc(s.cursors, func(c *bufferedCursor) bool { return c.name == request.Name })
 		switch {
 		case request.Verb == route.CursorDeclare && i < 0:
-			if served, err = s.declareBuffered(b, &request); served || err != nil {
+			if served, err = s.declareBufferedCursor(b, &request); served || err != nil {
 				return served, err
 			}
 		case request.Verb == route.CursorFetch && i >= 0:
-			return true, s.fetchBuffered(s.cursors[i], &request)
+			return true, s.fetchBufferedCursor(s.cursors[i], &request)
 		case request.Verb == route.CursorClose && i >= 0:
-			s.routed = s.cursors[i].routed
+			s.lastRoute = s.cursors[i].route
 			s.cursors = slices.Delete(s.cursors, i, i+1)
-			return true, s.answerCursorRequest(&request, nil, nil, "CLOSE CURSOR")
+			return true, s.respondToCursorRequest(&request, nil, nil, "CLOSE CURSOR")
 		}
 	}
 	for len(s.cursors) > 0 && s.maySeeCursors(b) {
@@ -75,15 +75,15 @@ func (s *session) serveBufferedCursor(b *batch) (served bool, err error) {
 
 // maySeeCursors reports whether the batch may use a cursor, or change how its rows are sent.
 func (s *session) maySeeCursors(b *batch) bool {
-	if !b.complete || b.texts > 0 && (!reads(b.class.Kind) || b.class.RunsUserCode()) {
+	if !b.complete || b.numStatements > 0 && (!isReadKind(b.class.Kind) || b.class.RunsUserCode()) {
 		return true
 	}
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
-		switch body := s.bodyOf(st); {
+		switch body := s.stepBody(st); {
 		case st.form == formMalformed,
 			(st.typ == wire.Bind || st.typ == wire.Execute) && !bytes.HasPrefix(body, []byte{0}),
-			st.wants == 'P' && len(body) > 2:
+			st.targetType == 'P' && len(body) > 2:
 			return true // a cursor is a named portal
 		}
 	}
@@ -93,10 +93,10 @@ func (s *session) maySeeCursors(b *batch) bool {
 // describedCursor returns the buffered cursor that the batch only describes, as psycopg does after DECLARE.
 func (s *session) describedCursor() *bufferedCursor {
 	steps := s.cycle.steps
-	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].wants != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
+	if len(steps) != 2 || steps[0].typ != wire.Describe || steps[0].targetType != 'P' || steps[0].form == formMalformed || steps[1].typ != wire.Sync || steps[1].size != wire.HeaderLen {
 		return nil
 	}
-	name, _, _ := wire.CString(s.bodyOf(&steps[0])[1:])
+	name, _, _ := wire.CString(s.stepBody(&steps[0])[1:])
 	for _, c := range s.cursors {
 		if c.name == string(name) {
 			return c
@@ -105,46 +105,46 @@ func (s *session) describedCursor() *bufferedCursor {
 	return nil
 }
 
-// cursorRequest is a batch that runs one cursor command, with its result in text format.
+// parseCursorRequest is a batch that runs one cursor command, with its result in text format.
 type cursorRequest struct {
 	route.CursorCommand
-	text      []byte
-	stmt      *statement // the unnamed one; nil for a Query
-	types     []byte     // the rest of Parse after the text
-	values    []byte     // the rest of Bind after the names
-	describes bool       // the client expects a RowDescription
+	text             []byte
+	stmt             *statement // the unnamed one; nil for a Query
+	paramTypes       []byte     // the rest of Parse after the text
+	bindTail         []byte     // the rest of Bind after the names
+	wantsDescription bool       // the client expects a RowDescription
 }
 
-// cursorRequest recognizes the gathered batch as one.
-func (s *session) cursorRequest(b *batch) (r cursorRequest, ok bool) {
-	if b.class.Reason != route.ReasonCursor || s.dialect != usualDialect {
+// parseCursorRequest recognizes the gathered batch as one.
+func (s *session) parseCursorRequest(b *batch) (r cursorRequest, ok bool) {
+	if b.class.Reason != route.ReasonCursor || s.syntax != defaultSyntax {
 		return r, false
 	}
-	typ, body, rest := cutMessage(s.in.Bytes()[:b.size])
+	typ, body, rest := cutMessage(s.clientIn.Bytes()[:b.size])
 	switch {
 	case typ == wire.Query:
 		r.text, rest, _ = wire.CString(body)
-		r.types, r.values, r.describes = make([]byte, 2), make([]byte, 6), true
+		r.paramTypes, r.bindTail, r.wantsDescription = make([]byte, 2), make([]byte, 6), true
 		ok = len(rest) == 0
 	case typ == wire.Parse && bytes.HasPrefix(body, []byte{0}):
-		r.text, r.types, _ = wire.CString(body[1:])
+		r.text, r.paramTypes, _ = wire.CString(body[1:])
 		typ, body, rest = cutMessage(rest)
-		r.values, ok = bytes.CutPrefix(body, []byte{0, 0})
-		r.stmt, r.describes = s.cycle.steps[0].stmt, string(rest) == describePortal+executeAndSync
-		ok = ok && typ == wire.Bind && (r.describes || string(rest) == executeAndSync) && wantsText(r.values)
+		r.bindTail, ok = bytes.CutPrefix(body, []byte{0, 0})
+		r.stmt, r.wantsDescription = s.cycle.steps[0].stmt, string(rest) == describePortalMessage+executeSyncMessages
+		ok = ok && typ == wire.Bind && (r.wantsDescription || string(rest) == executeSyncMessages) && requestsTextFormat(r.bindTail)
 	}
-	if !ok || r.stmt != nil && !s.legibleParse(r.stmt.body) || !s.legible(r.text) {
+	if !ok || r.stmt != nil && !s.isWellFormedParse(r.stmt.body) || !s.isValidlyEncoded(r.text) {
 		return r, false
 	}
 	r.CursorCommand, ok = route.ParseCursorCommand(r.text)
 	if r.Verb == route.CursorDeclare {
 		return r, ok && (r.stmt != nil || !r.Parameters)
 	}
-	return r, ok && string(r.types) == "\x00\x00" && bytes.HasPrefix(r.values, make([]byte, 4)) // no parameters
+	return r, ok && string(r.paramTypes) == "\x00\x00" && bytes.HasPrefix(r.bindTail, make([]byte, 4)) // no parameters
 }
 
-// wantsText reports whether the rest of a Bind message is valid and asks for all columns in text format.
-func wantsText(bind []byte) bool {
+// requestsTextFormat reports whether the rest of a Bind message is valid and asks for all columns in text format.
+func requestsTextFormat(bind []byte) bool {
 	if len(bind) < 2 || len(bind) < 2+2*int(binary.BigEndian.Uint16(bind)) {
 		return false
 	}
@@ -152,23 +152,23 @@ func wantsText(bind []byte) bool {
 	return ok && (string(formats) == "\x00\x00" || string(formats) == "\x00\x01\x00\x00")
 }
 
-// declareBuffered runs the query of DECLARE as a read. It returns false if the cursor has to be
+// declareBufferedCursor runs the query of DECLARE as a read. It returns false if the cursor has to be
 // declared on the leader after all.
-func (s *session) declareBuffered(b *batch, r *cursorRequest) (served bool, err error) {
-	room := maxCursorBytes
+func (s *session) declareBufferedCursor(b *batch, r *cursorRequest) (served bool, err error) {
+	bytesLeft := maxCursorBytes
 	for _, c := range s.cursors {
-		room -= c.size
+		bytesLeft -= c.size
 	}
 	query := slices.Concat(r.text[:r.Start], r.text[r.Query:]) // a leading comment may hold a hint
 	class := route.Classify(query, true, s.db.Catalog())
-	if s.db.Catalog().ApplyParameterTypes(&class, r.types); class.Kind != route.Read || !s.mayBufferCursor(b) {
+	if s.db.Catalog().ApplyParameterTypes(&class, r.paramTypes); class.Kind != route.Read || !s.mayBufferCursor(b) {
 		return false, nil
 	}
-	request := wire.AppendParse(nil, "", slices.Concat(query, []byte{0}, r.types))
-	request = append(wire.AppendBindHead(request, nil, "", len(r.values)), r.values...)
-	request = append(request, describePortal+"E\x00\x00\x00\x09\x00"...)
+	request := wire.AppendParse(nil, "", slices.Concat(query, []byte{0}, r.paramTypes))
+	request = append(wire.AppendBindHead(request, nil, "", len(r.bindTail)), r.bindTail...)
+	request = append(request, describePortalMessage+"E\x00\x00\x00\x09\x00"...)
 	request = wire.AppendEmpty(binary.BigEndian.AppendUint32(request, maxCursorRows), wire.Sync)
-	result, err := s.runCaptured(request, room)
+	result, err := s.runCaptured(request, bytesLeft)
 	switch {
 	case err != nil:
 		return false, err
@@ -177,27 +177,27 @@ func (s *session) declareBuffered(b *batch, r *cursorRequest) (served bool, err 
 	case result.err != nil: // the leader decides: statement_timeout, for one, does not limit a holdable cursor
 		return false, nil
 	case !result.complete || !isRestorable(result.description):
-		s.declaresOnLeader = true // so that it does not run each of its large queries twice
+		s.noCursorBuffering = true // so that it does not run each of its large queries twice
 		return false, nil
 	}
 	s.cursors = append(s.cursors, &bufferedCursor{
 		name: r.Name, declaration: string(r.text[r.Start:r.Query]),
-		description: result.description, rows: result.rows, size: result.size, routed: s.routed,
+		description: result.description, rows: result.rows, size: result.size, route: s.lastRoute,
 	})
-	s.out.put(s.conn, func(p []byte) []byte { return append(p, result.notices...) })
-	return true, s.answerCursorRequest(r, nil, nil, "DECLARE CURSOR")
+	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return append(p, result.notices...) })
+	return true, s.respondToCursorRequest(r, nil, nil, "DECLARE CURSOR")
 }
 
 // mayBufferCursor reports whether the session's reads may go to followers, and whether the text of
 // each value converts back to the same value.
 func (s *session) mayBufferCursor(b *batch) bool {
-	style, _ := s.parameter("datestyle")
-	return s.status == wire.Idle && s.conn == nil && !s.aborted && s.severed == nil && s.mode == ModeTransaction && !s.readOnly &&
-		s.standing.Level != placement.LevelLeader && !s.standing.Advise && !s.declaresOnLeader && b.shows == nil &&
+	style, _ := s.reportedParam("datestyle")
+	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.txnLostErr == nil && s.poolMode == ModeTransaction && !s.readOnly &&
+		s.sessionPolicy.Level != placement.LevelLeader && !s.sessionPolicy.Advise && !s.noCursorBuffering && b.shownVariables == nil &&
 		len(s.cursors) < maxCursors && strings.HasPrefix(style, "ISO")
 }
 
-func (s *session) fetchBuffered(c *bufferedCursor, r *cursorRequest) error {
+func (s *session) fetchBufferedCursor(c *bufferedCursor, r *cursorRequest) error {
 	rows := c.rows[min(c.position, len(c.rows)):]
 	if r.Rows <= len(rows) {
 		rows = rows[:r.Rows]
@@ -205,21 +205,21 @@ func (s *session) fetchBuffered(c *bufferedCursor, r *cursorRequest) error {
 	} else {
 		c.position = len(c.rows) + 1
 	}
-	s.routed = c.routed
-	return s.answerCursorRequest(r, c.description, rows, "FETCH "+itoa(len(rows)))
+	s.lastRoute = c.route
+	return s.respondToCursorRequest(r, c.description, rows, "FETCH "+itoa(len(rows)))
 }
 
-// answerCursorRequest answers as the server would. description is nil if the command returns no rows.
-func (s *session) answerCursorRequest(r *cursorRequest, description []byte, rows [][]byte, tag string) error {
-	s.learn("", r.stmt) // a Query ends the unnamed statement
-	return s.answerCursorBatch(func(p []byte) []byte {
+// respondToCursorRequest answers as the server would. description is nil if the command returns no rows.
+func (s *session) respondToCursorRequest(r *cursorRequest, description []byte, rows [][]byte, tag string) error {
+	s.rememberStatement("", r.stmt) // a Query ends the unnamed statement
+	return s.sendCursorResponse(func(p []byte) []byte {
 		if r.stmt != nil {
 			p = wire.AppendEmpty(wire.AppendEmpty(p, wire.ParseComplete), wire.BindComplete)
-			if r.describes && description == nil {
+			if r.wantsDescription && description == nil {
 				p = wire.AppendEmpty(p, wire.NoData)
 			}
 		}
-		if r.describes {
+		if r.wantsDescription {
 			p = append(p, description...)
 		}
 		for _, row := range rows {
@@ -229,16 +229,16 @@ func (s *session) answerCursorRequest(r *cursorRequest, description []byte, rows
 	})
 }
 
-func (s *session) answerCursorBatch(answer func([]byte) []byte) error {
-	s.in.Consume(s.cycle.batch)
-	s.cycle.batch = 0
-	s.out.put(s.conn, answer)
-	return s.sayReady(wire.Idle)
+func (s *session) sendCursorResponse(appendResponse func([]byte) []byte) error {
+	s.clientIn.Consume(s.cycle.batchLen)
+	s.cycle.batchLen = 0
+	s.clientOut.appendMessage(s.serverConn, appendResponse)
+	return s.sendReadyForQuery(wire.Idle)
 }
 
 // moveCursorToLeader declares the cursor on the leader.
 func (s *session) moveCursorToLeader(c *bufferedCursor) error {
-	result, err := s.runCaptured(c.appendRestore(nil), 0)
+	result, err := s.runCaptured(c.appendRestoreBatch(nil), 0)
 	if err == nil && result.err != nil {
 		return result.err
 	}

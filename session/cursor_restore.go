@@ -25,8 +25,8 @@ type resultColumn struct {
 	typ  uint32
 }
 
-// columnsOf returns the fields of a RowDescription message; nil if it is not valid.
-func columnsOf(description []byte) (columns []resultColumn) {
+// parseRowDescription returns the fields of a RowDescription message; nil if it is not valid.
+func parseRowDescription(description []byte) (columns []resultColumn) {
 	const attributes, typeOffset = 18, 6
 	if len(description) < wire.HeaderLen+2 {
 		return nil
@@ -41,9 +41,9 @@ func columnsOf(description []byte) (columns []resultColumn) {
 	return columns
 }
 
-// isRestorable reports whether appendRestore can rebuild a result with these columns.
+// isRestorable reports whether appendRestoreBatch can rebuild a result with these columns.
 func isRestorable(description []byte) bool {
-	columns := columnsOf(description)
+	columns := parseRowDescription(description)
 	return len(columns) > 0 && !slices.ContainsFunc(columns, func(c resultColumn) bool {
 		return c.typ < firstUserOID && !slices.Contains(restorableTypes, c.typ)
 	})
@@ -72,10 +72,10 @@ func cutValues(data []byte) (values [][]byte, rest []byte, ok bool) {
 	return values, rest, true
 }
 
-// appendRestore appends a batch that declares the cursor over its buffered rows and moves to its
+// appendRestoreBatch appends a batch that declares the cursor over its buffered rows and moves to its
 // position. The first row of VALUES is skipped: its parameters give the columns their types by OID.
-func (c *bufferedCursor) appendRestore(p []byte) []byte {
-	columns := columnsOf(c.description)
+func (c *bufferedCursor) appendRestoreBatch(p []byte) []byte {
+	columns := parseRowDescription(c.description)
 	count := binary.BigEndian.AppendUint16(nil, uint16(len(columns)))
 	var targets, parameters [][]byte
 	types := slices.Clone(count)
@@ -105,7 +105,7 @@ func (c *bufferedCursor) appendRestore(p []byte) []byte {
 	p = wire.AppendParse(p, "", append(sql, types...))
 	p = wire.AppendExecute(append(wire.AppendBindHead(p, nil, "", len(nulls)), nulls...), "")
 	if c.position > 0 {
-		p = appendRun(p, string(appendQuoted([]byte("MOVE FORWARD "+itoa(c.position)+" IN "), []byte(c.name), `"`)))
+		p = appendParseBindExecute(p, string(appendQuoted([]byte("MOVE FORWARD "+itoa(c.position)+" IN "), []byte(c.name), `"`)))
 	}
 	return wire.AppendEmpty(p, wire.Sync)
 }

@@ -26,83 +26,83 @@ import (
 // that other sessions may have made on a connection.
 const maxCustomNames = 1000
 
-// customReads are the custom settings that statements in a database have read. When it is full it
+// customSettingReads are the custom settings that statements in a database have read. When it is full it
 // starts over: each statement records its names again before it borrows a connection.
-type customReads struct {
-	mu     sync.RWMutex
-	missed map[string]bool // by name: whether a session has read it without having made it
+type customSettingReads struct {
+	mu             sync.RWMutex
+	readWhileUnset map[string]bool // by name: whether a session has read it without having made it
 }
 
 // record notes that a setting is read.
-func (r *customReads) record(name string, missed bool) {
+func (r *customSettingReads) record(name string, unset bool) {
 	r.mu.RLock()
-	before, known := r.missed[name]
+	before, known := r.readWhileUnset[name]
 	r.mu.RUnlock()
-	if known && (before || !missed) {
+	if known && (before || !unset) {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.missed == nil || len(r.missed) >= maxCustomNames {
-		r.missed = make(map[string]bool)
+	if r.readWhileUnset == nil || len(r.readWhileUnset) >= maxCustomNames {
+		r.readWhileUnset = make(map[string]bool)
 	}
-	r.missed[strings.Clone(name)] = r.missed[name] || missed
+	r.readWhileUnset[strings.Clone(name)] = r.readWhileUnset[name] || unset
 }
 
-// customNames returns the custom settings that are known to be used in the database. The server
+// customSettingNames returns the custom settings that are known to be used in the database. The server
 // cannot list custom settings, so these are asked for by name after dynamic SQL.
-func (d *database) customNames() []string {
-	d.custom.mu.RLock()
-	names := slices.Collect(maps.Keys(d.custom.missed))
-	d.custom.mu.RUnlock()
+func (d *database) customSettingNames() []string {
+	d.customReads.mu.RLock()
+	names := slices.Collect(maps.Keys(d.customReads.readWhileUnset))
+	d.customReads.mu.RUnlock()
 	if catalog := d.Known().Catalog; catalog != nil {
 		names = append(names, catalog.CustomSettings()...)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })
 }
 
-// noteCustomAsked takes note of the custom settings that a statement reads.
-func (s *session) noteCustomAsked(names string) {
+// recordCustomReads takes note of the custom settings that a statement reads.
+func (s *session) recordCustomReads(names string) {
 	for name := range strings.FieldsSeq(names) {
-		s.db.custom.record(name, !s.hasCustom(name))
+		s.db.customReads.record(name, !s.hasCustomSetting(name))
 	}
 }
 
-// hasCustom reports whether the session has made a custom setting, or is about to.
-func (s *clientSettings) hasCustom(name string) bool {
+// hasCustomSetting reports whether the session has made a custom setting, or is about to.
+func (s *clientSettings) hasCustomSetting(name string) bool {
 	if _, ok := s.settings.Values[name]; ok {
 		return true
 	}
-	return strings.Contains(" "+s.touched+" ", " "+name+" ")
+	return strings.Contains(" "+s.dirtySettings+" ", " "+name+" ")
 }
 
-// findsOthersCustom reports whether the session would find a custom setting on a connection that it
+// hasForeignCustomSetting reports whether the session would find a custom setting on a connection that it
 // has not made, where that counts.
-func (s *session) findsOthersCustom(c *backend.Conn) bool {
-	reads := &s.db.custom
+func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
+	reads := &s.db.customReads
 	reads.mu.RLock()
 	defer reads.mu.RUnlock()
 	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames // a trigger may have set it at the login, which nobody can tell
-	if reads.missed == nil && !closesAny {
+	if reads.readWhileUnset == nil && !closesAny {
 		return false
 	}
 	for name := range c.Made {
-		if (closesAny || reads.missed[name]) && !s.hasCustom(name) {
+		if (closesAny || reads.readWhileUnset[name]) && !s.hasCustomSetting(name) {
 			return true
 		}
 	}
 	return false
 }
 
-// noteCustoms takes note of the custom settings that a connection has.
-func noteCustoms(c *backend.Conn) {
+// recordCustomSettings takes note of the custom settings that a connection has.
+func recordCustomSettings(c *backend.Conn) {
 	for name := range c.Set {
-		noteCustom(c, name)
+		recordCustomSetting(c, name)
 	}
 }
 
-// noteCustom notes that a setting is set on a connection, which makes it if it is a custom one.
-func noteCustom(c *backend.Conn, name string) {
+// recordCustomSetting notes that a setting is set on a connection, which makes it if it is a custom one.
+func recordCustomSetting(c *backend.Conn, name string) {
 	if !strings.Contains(name, ".") || c.Made[name] {
 		return
 	}
@@ -112,12 +112,12 @@ func noteCustom(c *backend.Conn, name string) {
 	c.Made[name] = true
 }
 
-// noteLocalCustoms notes that the session has set custom settings for a transaction. What
+// recordLocalCustomSettings notes that the session has set custom settings for a transaction. What
 // they are afterwards, empty strings unless they belong to a library, is asked once.
-func (s *clientSettings) noteLocalCustoms(names string) {
+func (s *clientSettings) recordLocalCustomSettings(names string) {
 	for name := range strings.FieldsSeq(names) {
-		if !s.hasCustom(name) {
-			s.touched = route.Union(s.touched, name)
+		if !s.hasCustomSetting(name) {
+			s.dirtySettings = route.Union(s.dirtySettings, name)
 		}
 	}
 }

@@ -15,94 +15,94 @@ import (
 // are let go once they have been idle for longer. Those who never are go at the end of a
 // transaction, when half of the time that there is for all is over.
 
-// drainIdle is how long a client has to have been idle to be let go early.
-const drainIdle = 2 * time.Second
+// drainIdleTime is how long a client has to have been idle to be let go early.
+const drainIdleTime = 2 * time.Second
 
-// clientsLook is how often it is looked who has left, and who can.
-const clientsLook = 5 * time.Millisecond
+// clientPollInterval is how often it is looked who has left, and who can.
+const clientPollInterval = 5 * time.Millisecond
 
-// shutdown is how far the server's end has come, and what that waits for.
-type shutdown struct {
-	listeners []func()        // stop accepting; each waits for its goroutine
-	refusing  atomic.Bool     // nobody is let in any more
-	closing   atomic.Bool     // Close has begun
-	urgent    atomic.Bool     // and every client has to go at the end of its transaction
-	expired   atomic.Bool     // or is cut off
-	ctx       context.Context // ends with Close, and with it what runs in the background
-	stop      context.CancelFunc
-	loads     sync.WaitGroup // what runs in the background
+// shutdownState is how far the server's end has come, and what that waits for.
+type shutdownState struct {
+	listenerStops   []func()        // stop accepting; each waits for its goroutine
+	refusingClients atomic.Bool     // nobody is let in any more
+	closing         atomic.Bool     // Close has begun
+	drainUrgent     atomic.Bool     // and every client has to go at the end of its transaction
+	graceExpired    atomic.Bool     // or is cut off
+	ctx             context.Context // ends with Close, and with it what runs in the background
+	cancelCtx       context.CancelFunc
+	background      sync.WaitGroup // what runs in the background
 }
 
-func (s *shutdown) stopAccepting() {
-	for _, stop := range s.listeners {
+func (s *shutdownState) stopAccepting() {
+	for _, stop := range s.listenerStops {
 		stop()
 	}
 }
 
 // Refuse lets no new clients in any more, and those go who wait in a pause. The others stay.
 func (s *Server) Refuse() {
-	s.refusing.Store(true)
+	s.refusingClients.Store(true)
 	s.stopAccepting()
-	s.wakeBarred()
+	s.wakePausedSessions()
 }
 
-// leaving reports whether nobody can come back to what he waits for in a pause.
-func (s *Server) leaving() bool { return s.refusing.Load() || s.closing.Load() }
+// isStopping reports whether nobody can come back to what he waits for in a pause.
+func (s *Server) isStopping() bool { return s.refusingClients.Load() || s.closing.Load() }
 
 // Entered is how many clients there are, without those of the console and those that have not
 // proved who they are.
-func (s *Server) Entered() int64 { return s.entered.Load() }
+func (s *Server) Entered() int64 { return s.numAuthenticated.Load() }
 
 // Close stops accepting, lets each client go between two transactions, and returns when all
 // are gone or grace is over. The caller then closes the pool and the engine, which cuts off
 // what is left.
-func (s *Server) Close(grace time.Duration) { s.drain(grace/2, grace) }
+func (s *Server) Close(grace time.Duration) { s.drainClients(grace/2, grace) }
 
-// drain is Close; only who is idle has to go before urgent is over.
-func (s *Server) drain(urgent, grace time.Duration) {
-	begun := time.Now()
+// drainClients is Close; only who is idle has to go before urgent is over.
+func (s *Server) drainClients(urgentAfter, grace time.Duration) {
+	start := time.Now()
 	s.closing.Store(true)
 	s.stopAccepting()
-	s.onEachLoop(func(h *loopSessions) {
-		for x := range h.sessions {
-			if x.relaying || x.barred { // who waits for nobody's transaction
+	s.postToEachLoop(func(ls *loopState) {
+		for x := range ls.sessions {
+			if x.dedicatedTask || x.atBarrier { // who waits for nobody's transaction
 				x.waker().Wake()
 			}
 		}
 	})
-	s.awaitClients(begun.Add(urgent), func(h *loopSessions) { h.letGo(min(drainIdle, urgent/2)) })
-	s.urgent.Store(true)
-	s.onEachLoop(func(h *loopSessions) { h.letGo(0) })
-	s.awaitClients(begun.Add(grace), nil)
-	s.expired.Store(true)
-	s.stop()
+	s.awaitClientsGone(start.Add(urgentAfter), func(ls *loopState) { ls.closeIdleSessions(min(drainIdleTime, urgentAfter/2)) })
+	s.drainUrgent.Store(true)
+	s.postToEachLoop(func(ls *loopState) { ls.closeIdleSessions(0) })
+	s.awaitClientsGone(start.Add(grace), nil)
+	s.graceExpired.Store(true)
+	s.cancelCtx()
 	s.auth.Stop()
-	s.definitions.Wait()
-	s.loads.Wait()
+	s.catalogs.Wait()
+	s.background.Wait()
 }
 
-// awaitClients does something on each loop, again and again, until nobody is left or the time
+// awaitClientsGone does something on each loop, again and again, until nobody is left or the time
 // has come.
-func (s *Server) awaitClients(end time.Time, meanwhile func(h *loopSessions)) {
-	for s.count.Load() > 0 && time.Now().Before(end) {
-		if meanwhile != nil {
-			s.onEachLoop(meanwhile)
+func (s *Server) awaitClientsGone(deadline time.Time, onEachPoll func(ls *loopState)) {
+	for s.numClients.Load() > 0 && time.Now().Before(deadline) {
+		if onEachPoll != nil {
+			s.postToEachLoop(onEachPoll)
 		}
-		time.Sleep(clientsLook)
+		time.Sleep(clientPollInterval)
 	}
 }
 
-// letGo ends the sessions of one loop that have been idle for so long.
-func (h *loopSessions) letGo(idle time.Duration) {
-	for x := range h.sessions {
-		if !x.busy() && x.status == wire.Idle && h.loop.Since(x.rested) >= idle && !x.mayHandOver() {
-			x.end(errClosed)
+// closeIdleSessions ends the sessions of one loop that have been idle for so long.
+func (ls *loopState) closeIdleSessions(idle time.Duration) {
+	for x := range ls.sessions {
+		if !x.isBusy() && x.txnStatus == wire.Idle && ls.loop.Since(x.idleSince) >= idle && !x.mayHandOver() {
+			x.close(errProxyShuttingDown)
 		}
 	}
 }
 
-// quits reports whether the client is to wait no longer for what it has asked for, since the proxy
+// mustStopForShutdown reports whether the client is to wait no longer for what it has asked for, since the proxy
 // ends. In a transaction it may as long as there is time.
-func (s *session) quits() bool {
-	return s.srv.urgent.Load() && (s.status == wire.Idle && !s.optimistic || s.srv.expired.Load())
+func (s *session) mustStopForShutdown() bool {
+	return s.srv.drainUrgent.Load() && (s.txnStatus == wire.Idle && !s.optimistic || s.srv.graceExpired.Load())
 }

@@ -26,8 +26,8 @@ func query(sql string) turn {
 
 func flight(messages ...pgproto3.FrontendMessage) turn { return turn{send: messages} }
 
-// octets is a turn whose bytes need not be whole messages.
-func octets(parts ...[]byte) turn { return turn{raw: slices.Concat(parts...)} }
+// byteString is a turn whose bytes need not be whole messages.
+func byteString(parts ...[]byte) turn { return turn{raw: slices.Concat(parts...)} }
 
 func (t turn) till(kind string) turn {
 	t.until = kind
@@ -146,7 +146,7 @@ var conversations = map[string][]turn{
 		flight(sync), query("select 4"),
 	},
 	"malformed": {
-		octets([]byte("H\x00\x00\x00\x05x"), encoded(sync)), octets([]byte("S\x00\x00\x00\x05x")), query("select 1"),
+		byteString([]byte("H\x00\x00\x00\x05x"), encoded(sync)), byteString([]byte("S\x00\x00\x00\x05x")), query("select 1"),
 	},
 	"copy in": {
 		query("drop table if exists copied"), query("create table copied(a int, b text)"),

@@ -17,16 +17,16 @@ import (
 // explainMark ends the meaning of a prepared statement that is such an EXPLAIN.
 const explainMark = "\x00explain"
 
-func (st *statement) explains() bool { return strings.HasSuffix(st.meaning, explainMark) }
+func (st *statement) isProxyExplain() bool { return strings.HasSuffix(st.parseContext, explainMark) }
 
-// unexplain makes an option of PostgreSQL's that says nothing of LSNPROXY in a
+// rewriteExplainOption makes an option of PostgreSQL's that says nothing of LSNPROXY in a
 // text, in its place so that errors are told to be where they are for the client.
 // It reports whether it was there.
-func (s *session) unexplain(text []byte) bool {
-	if !s.dialect.readable {
+func (s *session) rewriteExplainOption(text []byte) bool {
+	if !s.syntax.asciiSafe {
 		return false
 	}
-	from, to, ok := route.Explained(text, s.dialect.conforming)
+	from, to, ok := route.Explained(text, s.syntax.standardStrings)
 	if ok {
 		option := text[from:to]
 		for i := copy(option, "(COSTS 0"); i < len(option)-1; i++ {
@@ -36,35 +36,35 @@ func (s *session) unexplain(text []byte) bool {
 	return ok
 }
 
-// bindExplained notes whether a portal is such an EXPLAIN.
-func (p *prepared) bindExplained(portal []byte, explains bool) {
+// markExplainPortal notes whether a portal is such an EXPLAIN.
+func (p *preparedStatements) markExplainPortal(portal []byte, isExplain bool) {
 	switch {
-	case !explains:
-		delete(p.explained, string(portal))
-	case p.explained == nil:
-		p.explained = map[string]bool{string(portal): true}
+	case !isExplain:
+		delete(p.explainPortals, string(portal))
+	case p.explainPortals == nil:
+		p.explainPortals = map[string]bool{string(portal): true}
 	default:
-		p.explained[string(portal)] = true
+		p.explainPortals[string(portal)] = true
 	}
 }
 
-// runsExplained reports whether an Execute is of such a portal.
-func (p *prepared) runsExplained(msg []byte) bool {
+// executesExplainPortal reports whether an Execute is of such a portal.
+func (p *preparedStatements) executesExplainPortal(msg []byte) bool {
 	portal, _, ok := wire.CString(wire.Body(msg))
-	return ok && p.explained[string(portal)]
+	return ok && p.explainPortals[string(portal)]
 }
 
-// explain puts the rows of an EXPLAIN (LSNPROXY) in front of its end.
-func (s *session) explain() {
-	for line := range strings.SplitSeq(s.routeText(), "\n") { // text is the same in both formats
-		s.out.put(s.conn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
+// writeExplainRows puts the rows of an EXPLAIN (LSNPROXY) in front of its end.
+func (s *session) writeExplainRows() {
+	for line := range strings.SplitSeq(s.routeDetails(), "\n") { // text is the same in both formats
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendDataRow(b, line) })
 	}
 }
 
-// misexplained reports whether an error is the server's about the option
+// isExplainOptionError reports whether an error is the server's about the option
 // (ExplainQuery in commands/explain.c; from PostgreSQL 18 on ParseExplainOptionList in
 // commands/explain_state.c).
-func misexplained(msg []byte) bool {
+func isExplainOptionError(msg []byte) bool {
 	routine := string(wire.Field(msg, 'R'))
 	return bytes.Contains(wire.Field(msg, 'M'), []byte(`"lsnproxy"`)) &&
 		(routine == "ExplainQuery" || routine == "ParseExplainOptionList") && string(wire.Field(msg, 'C')) == sqlstate.SyntaxError

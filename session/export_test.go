@@ -6,10 +6,10 @@ import (
 )
 
 // ComeFrom makes it look as if all who log in from now on came from that address.
-func (s *Server) ComeFrom(a net.Addr) { s.away.Store(&a) }
+func (s *Server) ComeFrom(a net.Addr) { s.addrOverride.Store(&a) }
 
 // Drain is Close; only who is idle has to go before urgent is over.
-func (s *Server) Drain(urgent, grace time.Duration) { s.drain(urgent, grace) }
+func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, grace) }
 
 // CloseShortcut has every read go the whole way.
 func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }

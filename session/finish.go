@@ -22,232 +22,232 @@ import (
 // acknowledged, and settle takes the first sample of the leader that began later. A leader that
 // is gone leaves its samples behind in the View (topology.Reign).
 
-// finishOn ends a batch that was answered, or not. What has to be asked of the server comes
+// finishBatch ends a batch that was answered, or not. What has to be asked of the server comes
 // first: only then the client is told that its batch is over. What becomes of the connection is
 // decided last.
-func (s *session) finishOn(b *batch, err error) error {
+func (s *session) finishBatch(b *batch, err error) error {
 	c := &s.cycle
-	if c.endsWithOurSync {
-		c.ready = c.askedReady
+	if c.endsWithProxySync {
+		c.readyStatus = c.internalStatus
 	}
-	c.poisoned = c.poisoned || c.inReadOnlyBlock && c.askedReady != wire.Idle
+	c.mustDiscardConn = c.mustDiscardConn || c.inReadOnlyBlock && c.internalStatus != wire.Idle
 	if err == nil {
-		err = s.takeStock()
+		err = s.recordBatchEffects()
 	}
 	if err != nil {
-		if over, err := s.settleLoss(err); over {
+		if done, err := s.handleConnFailure(err); done {
 			return err
 		}
 	}
-	if s.inBlock() {
-		if err := s.flush(); err != nil {
+	if s.inForbiddenBlock() {
+		if err := s.flushToClient(); err != nil {
 			return err
 		}
-		return refuseBlock()
+		return fatalBlockError()
 	}
-	s.status = c.ready
-	if s.status == wire.Idle {
-		s.explained = nil // portals end with their transaction
+	s.txnStatus = c.readyStatus
+	if s.txnStatus == wire.Idle {
+		s.explainPortals = nil // portals end with their transaction
 	}
-	if s.noteDDL(&c.class); s.status == wire.Idle { // before the client can tell anybody
+	if s.recordDDL(&c.class); s.txnStatus == wire.Idle { // before the client can tell anybody
 		s.publishDDL()
 	}
-	if c.class.Signals && c.binds {
-		s.hearHomes()
+	if c.class.Signals && c.hasBind {
+		s.pingHomeConns()
 	}
-	if !c.passed && !c.endsWithOurSync {
-		s.endAnswer()
+	if !c.readyForwarded && !c.endsWithProxySync {
+		s.writeTokenAndReady()
 	}
-	if err := s.flush(); err != nil {
+	if err := s.flushToClient(); err != nil {
 		return err
 	}
-	if s.conn != nil {
-		return s.keep(&c.class)
+	if s.serverConn != nil {
+		return s.keepOrReleaseConn(&c.class)
 	}
 	return nil
 }
 
-// takeStock finds out what the batch has done to what the session remembers: first what it has
+// recordBatchEffects finds out what the batch has done to what the session remembers: first what it has
 // written and seen, then its settings.
-func (s *session) takeStock() error {
+func (s *session) recordBatchEffects() error {
 	c := &s.cycle
-	s.in.Consume(c.batch)
-	c.batch = 0
-	if err := s.updateMemory(); err != nil {
+	s.clientIn.Consume(c.batchLen)
+	c.batchLen = 0
+	if err := s.updateToken(); err != nil {
 		return err
 	}
-	if c.class.Local && c.runs && !c.nothing() {
-		s.noteLocalCustoms(c.class.Made()) // or it is another's connection before that is asked
+	if c.class.Local && c.hasExecute && !c.failedWithoutEffect() {
+		s.recordLocalCustomSettings(c.class.Made()) // or it is another's connection before that is asked
 	}
-	if err := s.putBack(); err != nil {
+	if err := s.restoreStartupDefaults(); err != nil {
 		return err
 	}
-	if s.maySetSettings() {
-		return s.learnSettings()
+	if s.mayChangeSettings() {
+		return s.refreshSettings()
 	}
 	return nil
 }
 
-// settleLoss deals with a connection that was lost or is of no use. If over is false, the answer
+// handleConnFailure deals with a connection that was lost or is of no use. If over is false, the answer
 // was complete, and the client has lost nothing.
-func (s *session) settleLoss(err error) (over bool, _ error) {
-	lost, isLost := errors.AsType[*lostError](err)
-	misfit, isMisfit := errors.AsType[*misfitError](err)
+func (s *session) handleConnFailure(err error) (done bool, _ error) {
+	lost, isLost := errors.AsType[*connLostError](err)
+	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
 	switch {
-	case isLost && s.cycle.ready == wire.Idle && s.pinned == route.PinNone && !s.maySetSettings():
-		s.lostBehind() // only our own question was lost
+	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
+		s.handleLossInFollowUp() // only our own question was lost
 		return false, nil
-	case isLost && s.cycle.passed:
-		return true, s.lostAfter(lost)
+	case isLost && s.cycle.readyForwarded:
+		return true, s.handleLossAfterResponse(lost)
 	case isLost:
-		return true, s.lostDuring(lost)
-	case isMisfit:
-		return true, s.mismatched(misfit)
+		return true, s.handleLossDuringBatch(lost)
+	case isSyncErr:
+		return true, s.handleSettingsSyncError(syncErr)
 	default:
 		return true, err
 	}
 }
 
-// endAnswer puts at the end of the answer what the client is told then: its token, if it has
+// writeTokenAndReady puts at the end of the answer what the client is told then: its token, if it has
 // written, what has become of its settings, and that the batch is over.
-func (s *session) endAnswer() {
-	ready := s.clientStatus(s.cycle.ready)
+func (s *session) writeTokenAndReady() {
+	ready := s.clientTxnStatus(s.cycle.readyStatus)
 	// Who waits for notifications may know no other messages than those that PostgreSQL
 	// sends in that place.
-	if s.memory.Owed() && s.delivers() && !s.cycle.class.Listen {
+	if s.tokenState.Owed() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
-		token := string(s.srv.board.View().Token(s.memory.Tell()).Append(text[:0]))
-		s.out.put(s.conn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
+		token := string(s.srv.board.View().Token(s.tokenState.Tell()).Append(text[:0]))
+		s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
 	}
-	s.out.put(s.conn, func(p []byte) []byte { return s.appendReady(p, ready) })
+	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
 }
 
-// updateMemory brings the session's token up to what it has now written or seen.
-func (s *session) updateMemory() error {
+// updateToken brings the session's token up to what it has now written or seen.
+func (s *session) updateToken() error {
 	c := &s.cycle
 	if s.srv.options().IgnorePositions {
 		return nil
 	}
-	node := s.conn.Node
+	node := s.serverConn.Node
 	if s.onLeader && c.snapshot.Xmax != 0 {
-		s.srv.leaderSnapshot.note(c.snapshot, s.epoch)
+		s.srv.leaderSnapshot.store(c.snapshot, s.epoch)
 	}
-	if c.commit != noCommit && c.ready != wire.Idle {
+	if c.commit != noCommit && c.readyStatus != wire.Idle {
 		s.finishChainedCommit()
 		return nil
 	}
 	c.commit = noCommit // what follows covers it
-	if !s.onLeader || c.ready != wire.Idle || !c.commits {
-		if s.remembersReads && (!s.onLeader || c.ready == wire.Idle && c.class.Reason != route.ReasonSetting) {
-			s.saw(node)
+	if !s.onLeader || c.readyStatus != wire.Idle || !c.mayCommit {
+		if s.tracksReads && (!s.onLeader || c.readyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
+			s.recordRead(node)
 		}
 		return nil
 	}
-	if !s.asksAtOnce() && !c.probing {
-		s.wrote(node)
+	if !s.fetchesCommitLSNInline() && !c.lsnQueued {
+		s.recordWrite(node)
 		return nil
 	}
-	s.peers.counts.probes++
-	at := c.probed()
-	if at == 0 && !c.probing {
+	s.loopState.counts.commitLSNQueries++
+	at := c.resultLSN()
+	if at == 0 && !c.lsnQueued {
 		var err error
-		if at, err = s.probe(oidInsertLSN); err != nil {
+		if at, err = s.queryLSN(oidInsertLSN); err != nil {
 			return err
 		}
 	}
 	v := s.srv.board.View()
 	if at == 0 { // the server will not tell: ask the watcher
-		s.wrote(node)
-		s.settle(time.Now().Add(s.srv.options().LeaderWait))
+		s.recordWrite(node)
+		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
-	s.memory.Committed(v, written)
-	s.committed = commitment{at: written, sent: c.begun}
-	s.escort(written)
+	s.tokenState.Committed(v, written)
+	s.lastCommit = commitRecord{position: written, sentAt: c.writeSentAt}
+	s.delayCommitAck(written)
 	s.srv.acked.UpTo(written)
-	s.noteCommitToReport()
+	s.deferAckUntilAnnounced()
 	return nil
 }
 
-// saw notes that something was read on a node just now.
-func (s *session) saw(node int) {
+// recordRead notes that something was read on a node just now.
+func (s *session) recordRead(node int) {
 	now := topology.Now()
 	if s.onLeader {
-		s.memory.Saw(node, s.srv.board.View().TimelineOf(node), now)
+		s.tokenState.Saw(node, s.srv.board.View().TimelineOf(node), now)
 		return
 	}
-	s.sawOnFollower(node, now, s.cycle.snapshot.Xmax)
+	s.recordFollowerRead(node, now, s.cycle.snapshot.Xmax)
 }
 
-// sawOnFollower is saw for a node that is one. xmax is where its snapshot ended then, if it was asked.
-func (p *promises) sawOnFollower(node int, now topology.Instant, xmax uint64) {
-	p.memory.Saw(node, 0, now)
-	p.sight.Saw(node, now, xmax)
+// recordFollowerRead is saw for a node that is one. xmax is where its snapshot ended then, if it was asked.
+func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xmax uint64) {
+	p.tokenState.Saw(node, 0, now)
+	p.followerRead.Saw(node, now, xmax)
 }
 
-// wrote notes a commit on a node that was acknowledged just now, whose position is
+// recordWrite notes a commit on a node that was acknowledged just now, whose position is
 // left to be asked for when it is needed.
-func (s *session) wrote(node int) {
+func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
-	s.memory.Wrote(node, timeline, now)
+	s.tokenState.Wrote(node, timeline, now)
 	s.srv.acked.Unseen(timeline, now)
-	s.noteCommitToReport()
+	s.deferAckUntilAnnounced()
 }
 
-// keep decides what becomes of the connection after a batch.
-func (s *session) keep(class *route.Class) error {
-	s.discarded(class)
-	if s.mode == ModeSession && (s.onLeader || s.readOnly) && !reads(class.Kind) {
+// keepOrReleaseConn decides what becomes of the connection after a batch.
+func (s *session) keepOrReleaseConn(class *route.Class) error {
+	s.applyDiscard(class)
+	if s.poolMode == ModeSession && (s.onLeader || s.readOnly) && !isReadKind(class.Kind) {
 		class.Pin |= route.PinMode
 	}
-	s.pin(class)
-	if s.unresolved != nil || s.leavesUnresolved() {
-		s.keepUnresolved()
+	s.addBatchPins(class)
+	if s.unresolved != nil || s.batchHasUnresolved() {
+		s.saveUnresolved()
 	}
 	// In a transaction only behind the function itself: before the first query of one its level may be set.
-	if s.witnessed && (s.status == wire.Idle || s.status == wire.InTx && s.mayDeallocate() && !class.Multi) {
-		if err := s.hearWitness(); err != nil || s.conn == nil {
+	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
+		if err := s.checkSentinel(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}
 	if class.Empties != "" && !class.Copies {
-		s.srv.definitions.Changed(class.Empties)
+		s.srv.catalogs.Changed(class.Empties)
 	}
-	s.localSet = s.status != wire.Idle && (s.localSet || localSettings(class))
-	s.temporary = s.status != wire.Idle && (s.temporary || class.Temporary)
-	if class.Temporary && s.cycle.runs {
-		s.resolveNamesAgain()
+	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
+	s.createdTempObjects = s.txnStatus != wire.Idle && (s.createdTempObjects || class.Temporary)
+	if class.Temporary && s.cycle.hasExecute {
+		s.expirePreparedCopies()
 	}
-	s.rememberBound(class)
-	if s.status != wire.Idle {
+	s.recordUnexecutedPortals(class)
+	if s.txnStatus != wire.Idle {
 		return nil
 	}
 	if s.transcript.entries != nil && !s.optimistic {
 		s.transcript = transcript{}
 	}
-	return s.letGo()
+	return s.releaseIfUnpinned()
 }
 
-// letGo gives the connection back if it holds nothing of the session's, which is asked
+// releaseIfUnpinned gives the connection back if it holds nothing of the session's, which is asked
 // if it is not known.
-func (s *session) letGo() error {
+func (s *session) releaseIfUnpinned() error {
 	if s.recheckPins {
-		if err := s.verify(); err != nil || s.conn == nil {
+		if err := s.refreshPins(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}
-	if s.pinned == route.PinNone && s.conn.Statements.Own != nil {
-		if err := s.hideNames(); err != nil || s.conn == nil {
+	if s.pins == route.PinNone && s.serverConn.Statements.Own != nil {
+		if err := s.switchToSharedNames(); err != nil || s.serverConn == nil {
 			return err
 		}
 	}
 	switch {
-	case s.pinned != route.PinNone:
-	case s.cycle.poisoned:
-		s.destroy()
+	case s.pins != route.PinNone:
+	case s.cycle.mustDiscardConn:
+		s.discardConn()
 	default:
-		s.release()
+		s.releaseConn()
 	}
 	return nil
 }

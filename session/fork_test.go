@@ -47,7 +47,7 @@ func fork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.
 	return c, p
 }
 
-// catchUp waits until a follower has applied what the leader has written.
+// catchUpOrMoveTxn waits until a follower has applied what the leader has written.
 func catchUp(t *testing.T, leader, follower *pgx.Conn) {
 	t.Helper()
 	end := shown(t, leader, "select pg_current_wal_insert_lsn()::text")

@@ -20,24 +20,24 @@ import (
 // somebody is there is seen when something is sent to him: the host of one who is gone
 // answers with a reset.
 
-// leaving is what says that the client has gone, or that the session is to end.
-type leaving struct {
-	hungUp     topology.Instant // when the client has ended its side
-	probed     bool             // something was sent since, to see whether it is there
-	accused    bool             // its process was terminated: it is being found out whether that was meant for it
-	terminated bool             // by an administrator: to end soon
-	ended      bool
+// endState is what says that the client has gone, or that the session is to end.
+type endState struct {
+	hungUpAt            topology.Instant // when the client has ended its side
+	hangUpProbed        bool             // something was sent since, to see whether it is there
+	checkingTermination bool             // its process was terminated: it is being found out whether that was meant for it
+	terminated          bool             // by an administrator: to end soon
+	ended               bool
 }
 
-// listening is how long a client that has ended its side is taken to be there without being
+// halfCloseProbeDelay is how long a client that has ended its side is taken to be there without being
 // asked: most answers come sooner.
-const listening = 100 * time.Millisecond
+const halfCloseProbeDelay = 100 * time.Millisecond
 
-// clientHungUp hears that the client has ended its side, or that the connection is dead. It runs
+// handleClientHangUp hears that the client has ended its side, or that the connection is dead. It runs
 // on the session's loop, outside its task.
-func (s *session) clientHungUp() {
-	if s.hungUp == 0 {
-		s.hungUp = topology.Now()
+func (s *session) handleClientHangUp() {
+	if s.hungUpAt == 0 {
+		s.hungUpAt = topology.Now()
 	}
 	if s.task == nil && s.onShortcut() {
 		s.loop.Start(s)
@@ -47,47 +47,47 @@ func (s *session) clientHungUp() {
 
 // checkHangUp finds out whether a client that has hung up is gone, which ends the session, and
 // returns when to look again if that is not known yet.
-func (s *session) checkHangUp() (again time.Time, err error) {
-	switch left := listening - topology.Now().Since(s.hungUp); {
+func (s *session) checkHangUp() (recheckAt time.Time, err error) {
+	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
-		if !s.losesNothing() {
+		if !s.canEndWithoutLoss() {
 			return noDeadline, nil
 		}
-		return noDeadline, errEnd
-	case s.probed || s.cycle.skip > 0: // in the middle of a message, whose rest will tell
+		return noDeadline, errSessionEnded
+	case s.hangUpProbed || s.cycle.serverBytesLeft > 0: // in the middle of a message, whose rest will tell
 		return noDeadline, nil
-	case left > 0:
-		return time.Now().Add(left), nil
+	case remaining > 0:
+		return time.Now().Add(remaining), nil
 	}
-	s.probed = true
-	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", s.params["server_encoding"]))
-	if err != nil && s.losesNothing() {
-		return noDeadline, errEnd
+	s.hangUpProbed = true
+	_, err = s.client.Write(wire.AppendParameterStatus(nil, "server_encoding", s.reportedParams["server_encoding"]))
+	if err != nil && s.canEndWithoutLoss() {
+		return noDeadline, errSessionEnded
 	}
 	return noDeadline, nil
 }
 
-// losesNothing reports whether the session can end now without anything being lost that the
+// canEndWithoutLoss reports whether the session can end now without anything being lost that the
 // server would have done for the client without a proxy.
-func (s *session) losesNothing() bool {
-	return !s.mayLast() || len(s.up) == 0 && s.cycle.input != inputCopy
+func (s *session) canEndWithoutLoss() bool {
+	return !s.batchMayCommit() || len(s.serverOut) == 0 && s.cycle.input != inputCopy
 }
 
-// mayLast reports whether what is under way may last though nobody hears its answer.
-func (s *session) mayLast() bool { return s.onLeader && s.mayHaveCommitted(&s.cycle.class) }
+// batchMayCommit reports whether what is under way may last though nobody hears its answer.
+func (s *session) batchMayCommit() bool { return s.onLeader && s.mayHaveCommitted(&s.cycle.class) }
 
-// recall has the server stop what it is doing for a client that is gone, unless it may last.
-func (s *session) recall(err error) {
-	if errors.Is(err, errEnd) && s.conn != nil && s.cycle.written && s.cycle.head < len(s.cycle.steps) && !s.mayLast() {
-		s.stop(s.conn)
+// cancelAbandonedQuery has the server stop what it is doing for a client that is gone, unless it may last.
+func (s *session) cancelAbandonedQuery(err error) {
+	if errors.Is(err, errSessionEnded) && s.serverConn != nil && s.cycle.sentToServer && s.cycle.nextPending < len(s.cycle.steps) && !s.batchMayCommit() {
+		s.cancelInBackground(s.serverConn)
 	}
 }
 
-// stop cancels what runs on a connection that is given up.
-func (s *session) stop(c *backend.Conn) {
-	s.srv.loads.Add(1)
+// cancelInBackground cancels what runs on a connection that is given up.
+func (s *session) cancelInBackground(c *backend.Conn) {
+	s.srv.background.Add(1)
 	go func() { // ends by itself within the cancel's time limit; Server.Close waits for it
-		defer s.srv.loads.Done()
+		defer s.srv.background.Done()
 		_ = c.Cancel()
 	}()
 }

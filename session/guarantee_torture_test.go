@@ -77,7 +77,7 @@ func TestTortureLevels(t *testing.T) {
 				}
 			}
 			for _, p := range proxies {
-				if st := p.server.Stat(); st.Waits == 0 && level.name != "leader" && level.name != "eventual" || reads(st.Reads[1:]) == 0 && level.name != "leader" {
+				if st := p.server.Stat(); st.Waits == 0 && level.name != "leader" && level.name != "eventual" || isReadKind(st.Reads[1:]) == 0 && level.name != "leader" {
 					t.Errorf("nothing was put to the test: %+v", st)
 				}
 			}

@@ -15,112 +15,112 @@ import (
 // to a follower that has these, and the leader is asked meanwhile. The answer lies in its socket
 // until the guess is found right. If it was wrong the answer is dropped, and the read begins anew.
 
-// guess is what is known of a read that does not wait for the leader's word.
-type guess struct {
-	came   topology.Instant // when the read did; 0: it is no guess
-	had    lsn.Position     // what the follower is proved to have had when the read was sent
-	waited time.Duration    // for the leader's word
+// speculation is what is known of a read that does not wait for the leader's word.
+type speculation struct {
+	arrivedAt   topology.Instant // when the read did; 0: it is no guess
+	followerPos lsn.Position     // what the follower is proved to have had when the read was sent
+	waited      time.Duration    // for the leader's word
 }
 
-// luck is how a loop's guesses have gone lately. They go on while two in three are right; else one
+// speculationBudget is how a loop's guesses have gone lately. They go on while two in three are right; else one
 // is tried now and then.
-type luck struct{ debt int }
+type speculationBudget struct{ debt int }
 
 const (
-	wrongGuess = 32
-	mostDebt   = 32 * wrongGuess // one commit makes all guesses wrong that are under way
+	speculationPenalty = 32
+	maxSpeculationDebt = 32 * speculationPenalty // one commit makes all guesses wrong that are under way
 )
 
-func (l *luck) allows() bool {
-	if l.debt < mostDebt {
+func (l *speculationBudget) allow() bool {
+	if l.debt < maxSpeculationDebt {
 		return true
 	}
 	l.debt--
 	return false
 }
 
-func (l *luck) note(right bool) {
-	if right {
-		l.debt = max(0, l.debt-wrongGuess/2)
+func (l *speculationBudget) recordResult(confirmed bool) {
+	if confirmed {
+		l.debt = max(0, l.debt-speculationPenalty/2)
 	} else {
-		l.debt = min(l.debt, mostDebt) + wrongGuess
+		l.debt = min(l.debt, maxSpeculationDebt) + speculationPenalty
 	}
 }
 
-// guessObligation is knownObligation at level strong.
-func (s *session) guessObligation() (at lsn.Position, ok bool) {
+// speculativePosition is levelPositionNoWait at level strong.
+func (s *session) speculativePosition() (at lsn.Position, ok bool) {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader || !s.peers.luck.allows() {
+	if v.Leader == topology.NoLeader || !s.loopState.speculationBudget.allow() {
 		return at, false
 	}
 	acked, _ := s.srv.acked.Latest()
-	return s.latestCommit(v, acked), true
+	return s.latestKnownCommit(v, acked), true
 }
 
-// followerHas returns what the follower of the held connection is proved to have by now.
-func (s *session) followerHas() lsn.Position {
-	if n := &s.srv.board.View().Nodes[s.conn.Node]; n.Sampled >= s.conn.Opened {
+// knownFollowerPosition returns what the follower of the held connection is proved to have by now.
+func (s *session) knownFollowerPosition() lsn.Position {
+	if n := &s.srv.board.View().Nodes[s.serverConn.Node]; n.Sampled >= s.serverConn.Opened {
 		return n.Position
 	}
-	return s.need
+	return s.requiredPos
 }
 
-// confirmGuess waits for the leader's word, and reports whether the guess was right.
-func (s *session) confirmGuess() bool {
-	g, begun := &s.short.guess, time.Now()
-	deadline := s.sampleDeadline(begun.Add(s.policy.Budget()))
-	at, told := s.commitsSince(g.came, deadline)
-	if told && !s.srv.board.View().History.Covers(g.had, at) {
-		at, _ = s.awaitAndLower(at, &s.short.request.class.Footprint, deadline)
+// confirmSpeculation waits for the leader's word, and reports whether the guess was right.
+func (s *session) confirmSpeculation() bool {
+	g, start := &s.shortcut.speculation, time.Now()
+	deadline := s.sampleDeadline(start.Add(s.policy.Budget()))
+	at, sampled := s.awaitLeaderCommits(g.arrivedAt, deadline)
+	if sampled && !s.srv.board.View().History.Covers(g.followerPos, at) {
+		at, _ = s.awaitPositionForTables(at, &s.shortcut.request.class.Footprint, deadline)
 	}
 	v := s.srv.board.View()
-	right := told && v.Epoch == s.routed.view.Epoch && s.memory.Sound(v) && v.History.Covers(g.had, at)
-	g.waited = time.Since(begun)
-	if right {
-		s.peers.luck.note(true)
-		s.routed.need = lsn.Later(s.routed.need, at)
+	confirmed := sampled && v.Epoch == s.lastRoute.view.Epoch && s.tokenState.Sound(v) && v.History.Covers(g.followerPos, at)
+	g.waited = time.Since(start)
+	if confirmed {
+		s.loopState.speculationBudget.recordResult(true)
+		s.lastRoute.requiredPos = lsn.Later(s.lastRoute.requiredPos, at)
 	}
-	return right
+	return confirmed
 }
 
-// readWithoutGuess begins a read anew whose guess was wrong, or which could not be sent on the
+// retryWithoutSpeculation begins a read anew whose guess was wrong, or which could not be sent on the
 // connection that it holds.
-func (s *session) readWithoutGuess(b *batch, short *shortcut) error {
-	s.peers.luck.note(false)
-	if short.stage == guessed {
+func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
+	s.loopState.speculationBudget.recordResult(false)
+	if sc.stage == stageSpeculating {
 		s.srv.counters.WrongGuesses.Add(1)
-		s.dropGuess(short.request.stmt)
+		s.abandonSpeculation(sc.request.stmt)
 	} else {
-		s.release()
+		s.releaseConn()
 	}
 	if s.terminated {
 		return errTerminated
 	}
-	s.guessed = short.guess
-	defer func() { s.guessed = guess{} }()
-	return s.readFrom(b, tries{count: 1})
+	s.failedSpeculation = sc.speculation
+	defer func() { s.failedSpeculation = speculation{} }()
+	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// dropLimit is how long an answer is waited for that nobody wants.
-const dropLimit = 50 * time.Millisecond
+// discardResponseTimeout is how long an answer is waited for that nobody wants.
+const discardResponseTimeout = 50 * time.Millisecond
 
-// dropGuess gives the connection of a wrong guess back, once that has answered. What takes long is cancelled.
-func (s *session) dropGuess(st *statement) {
-	if len(s.up) > 0 || !s.dropAnswer(time.Now().Add(dropLimit)) {
-		s.stop(s.conn)
-		s.dropUp()
-		s.destroy()
+// abandonSpeculation gives the connection of a wrong guess back, once that has answered. What takes long is cancelled.
+func (s *session) abandonSpeculation(st *statement) {
+	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
+		s.cancelInBackground(s.serverConn)
+		s.releaseServerOut()
+		s.discardConn()
 		return
 	}
 	if st == nil || st.unnamed {
-		s.conn.Statements.Unnamed = backend.Unknown
+		s.serverConn.Statements.Unnamed = backend.Unknown
 	}
-	s.release()
+	s.releaseConn()
 }
 
-// dropAnswer reads up to ReadyForQuery, and reports whether the server is idle then and as it was before.
-func (s *session) dropAnswer(deadline time.Time) bool {
-	in, server := &s.conn.In, s.conn.Net
+// discardResponse reads up to ReadyForQuery, and reports whether the server is idle then and as it was before.
+func (s *session) discardResponse(deadline time.Time) bool {
+	in, server := &s.serverConn.In, s.serverConn.Net
 	for skip := 0; ; {
 		n := min(skip, in.Len())
 		in.Consume(n)

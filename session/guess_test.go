@@ -4,11 +4,11 @@ import "testing"
 
 // Guesses go on while most are right, though many are wrong at once; else few are made, until they are right again.
 func TestLuck(t *testing.T) {
-	var l luck
+	var l speculationBudget
 	made := func(reads int, right func(i int) bool) (n int) {
 		for i := range reads {
-			if l.allows() {
-				l.note(right(i))
+			if l.allow() {
+				l.recordResult(right(i))
 				n++
 			}
 		}

@@ -18,51 +18,51 @@ import (
 // copies only, and the session's state. false: the client stays. It may take its time.
 type Successor func(socket int, state []byte) bool
 
-// movingAtOnce is how many idle clients of a loop are on their way at once. Busy ones, for whom
+// maxConcurrentHandOvers is how many idle clients of a loop are on their way at once. Busy ones, for whom
 // each moment counts, come right behind these.
-const movingAtOnce = 32
+const maxConcurrentHandOvers = 32
 
-// succession is another process that serves clients, too.
-type succession struct {
-	successor atomic.Pointer[Successor] // takes the clients over; nil: none does
-	overlaps  atomic.Bool               // it, or the one before, serves clients until one of the two ends
+// takeOverState is another process that serves clients, too.
+type takeOverState struct {
+	successor          atomic.Pointer[Successor] // takes the clients over; nil: none does
+	otherProcessActive atomic.Bool               // it, or the one before, serves clients until one of the two ends
 
-	// refusesInput is set when the successor has refused a session with unprocessed input. From then
+	// successorRejectsInput is set when the successor has refused a session with unprocessed input. From then
 	// on sessions are offered only when they have none.
-	refusesInput atomic.Bool
+	successorRejectsInput atomic.Bool
 }
 
 // HandOver accepts no more clients, and has another process take those that are there. It returns
 // at once. Close has to follow, when nobody is left or when the others have had time enough.
 func (s *Server) HandOver(to Successor) {
 	s.stopAccepting()
-	s.overlaps.Store(true)
+	s.otherProcessActive.Store(true)
 	s.successor.Store(&to)
-	s.loads.Go(func() { // ends with the server's context; Close waits for it
+	s.background.Go(func() { // ends with the server's context; Close waits for it
 		for s.ctx.Err() == nil {
-			s.sumLoops((*loopSessions).handOverIdle)
-			s.pause(clientsLook)
+			s.sumOverLoops((*loopState).handOverIdle)
+			s.sleep(clientPollInterval)
 		}
 	})
 }
 
 // Clients returns how many are there.
-func (s *Server) Clients() int { return int(s.count.Load()) }
+func (s *Server) Clients() int { return int(s.numClients.Load()) }
 
 // Barred reports whether anybody waits, or would, for a pause to end: only this process can tell them.
 func (s *Server) Barred() bool {
-	b := s.barrier.bars.Load()
+	b := s.barrier.state.Load()
 	return b != nil && len(b.paused)+len(b.suspended) > 0
 }
 
 // handOverIdle wakes idle sessions that can be handed over, and returns how many.
-func (h *loopSessions) handOverIdle() (woken int) {
-	for x := range h.sessions {
-		if h.moving+woken >= movingAtOnce {
+func (ls *loopState) handOverIdle() (woken int) {
+	for x := range ls.sessions {
+		if ls.handOversInFlight+woken >= maxConcurrentHandOvers {
 			break
 		}
-		if !x.busy() && x.db != nil && x.mayHandOver() {
-			h.loop.Start(x)
+		if !x.isBusy() && x.db != nil && x.mayHandOver() {
+			ls.loop.Start(x)
 			woken++
 		}
 	}
@@ -72,60 +72,60 @@ func (h *loopSessions) handOverIdle() (woken int) {
 // mayHandOver reports whether there is another process to serve the client, and the session depends
 // on nothing that only this one has.
 func (s *session) mayHandOver() bool {
-	return s.srv.successor.Load() != nil && s.status == wire.Idle && s.conn == nil && s.pinned == route.PinNone && !s.stays &&
-		!s.relaying && !s.aborted && !s.accused && !s.terminated && s.severed == nil && s.unresolvedLost == nil && !s.longName &&
-		s.touched == "" && (s.desk == nil || s.skip == 0 && !s.late.any() && len(s.cursors) == 0 && (s.in.Len() == 0 || !s.srv.refusesInput.Load()))
+	return s.srv.successor.Load() != nil && s.txnStatus == wire.Idle && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
+		!s.dedicatedTask && !s.txnLost && !s.checkingTermination && !s.terminated && s.txnLostErr == nil && s.unresolvedOnLostConn == nil && !s.unnamedTooLong &&
+		s.dirtySettings == "" && (s.requestState == nil || s.clientBytesToSkip == 0 && !s.deferred.hasAny() && len(s.cursors) == 0 && (s.clientIn.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
-// handOver has another process serve the client, if it can. Then errEnd ends the session here,
+// handOver has another process serve the client, if it can. Then errSessionEnded ends the session here,
 // without a word to the client.
 func (s *session) handOver() error {
 	if s.client.TLS() != nil { // whose keys cannot be had
-		s.stays = true
+		s.noHandOver = true
 		return nil
 	}
-	s.peers.moving++
-	defer func() { s.peers.moving-- }()
-	state, ok := s.pack()
+	s.loopState.handOversInFlight++
+	defer func() { s.loopState.handOversInFlight-- }()
+	state, ok := s.exportState()
 	if !ok {
 		return nil
 	}
 	s.client.Detach()
 	if !s.client.Whole() { // he has just said something: it may do after that
-		return s.rejoin()
+		return s.reattachClient()
 	}
-	taken := false
-	s.task.Offload(func() { taken = (*s.srv.successor.Load())(s.client.Descriptor(), state) })
-	if taken {
-		s.greeted = false // the log need not say that the client has left
-		return errEnd
+	accepted := false
+	s.task.Offload(func() { accepted = (*s.srv.successor.Load())(s.client.Descriptor(), state) })
+	if accepted {
+		s.loggedIn = false // the log need not say that the client has left
+		return errSessionEnded
 	}
-	if s.in.Len() > 0 {
-		s.srv.refusesInput.Store(true)
+	if s.clientIn.Len() > 0 {
+		s.srv.successorRejectsInput.Store(true)
 	} else {
-		s.stays = true
+		s.noHandOver = true
 	}
-	return s.rejoin()
+	return s.reattachClient()
 }
 
-// rejoin has the client served here again.
-func (s *session) rejoin() error {
+// reattachClient has the client served here again.
+func (s *session) reattachClient() error {
 	if s.loop.Attach(s.client) != nil {
-		return errEnd
+		return errSessionEnded
 	}
 	return nil
 }
 
-// packWait is how long a client is kept waiting for what its session has seen to be told by
+// exportTokenTimeout is how long a client is kept waiting for what its session has seen to be told by
 // positions. If it takes longer, the next pause between transactions may do.
-const packWait = time.Second
+const exportTokenTimeout = time.Second
 
-// pack returns the session's state. What it has seen is known to another process only by
+// exportState returns the session's state. What it has seen is known to another process only by
 // positions. So the servers are asked for them first, as for a client who takes a token along.
 // false: it cannot be told now.
-func (s *session) pack() (state []byte, ok bool) {
-	s.cancelled, s.policy = false, s.standing
-	if s.sight.Node() != noNode && s.overtakeBeforeToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.settle(time.Now().Add(packWait)) {
+func (s *session) exportState() (state []byte, ok bool) {
+	s.cancelled, s.policy = false, s.sessionPolicy
+	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.completeToken(time.Now().Add(exportTokenTimeout)) {
 		return nil, false
 	}
 	v := s.srv.board.View()
@@ -135,7 +135,7 @@ func (s *session) pack() (state []byte, ok bool) {
 		}
 		return v.Token(p).String()
 	}
-	m, packed := s.memory.Carry(), stateOf(s)
-	packed.Token, packed.Told, packed.Lost, packed.Owed = token(m.Token), token(m.Told), token(m.Lost), m.Owed
-	return packed.encode()
+	m, exported := s.tokenState.Carry(), newSessionState(s)
+	exported.Token, exported.Told, exported.Lost, exported.Owed = token(m.Token), token(m.Told), token(m.Lost), m.Owed
+	return exported.encode()
 }

@@ -22,18 +22,18 @@ import (
 type sessionState struct {
 	Version int `json:"version"`
 
-	PID   uint32    `json:"pid"` // what the client was told, for cancelling
-	Key   octets    `json:"key"`
-	Begun time.Time `json:"begun"`
+	PID   uint32     `json:"pid"` // what the client was told, for cancelling
+	Key   byteString `json:"key"`
+	Begun time.Time  `json:"begun"`
 
-	User     octets         `json:"user"`
-	Database octets         `json:"database"`
-	DBName   octets         `json:"dbname,omitzero"`
+	User     byteString     `json:"user"`
+	Database byteString     `json:"database"`
+	DBName   byteString     `json:"dbname,omitzero"`
 	Params   []startupParam `json:"params,omitempty"`   // that its server connections are opened with
 	Triggers bool           `json:"triggers,omitempty"` // run when they are
 	Secret   auth.Carried   `json:"secret,omitzero"`    // opens the servers
 
-	ClientUser octets `json:"client_user,omitzero"` // the client's own name, if User is a forced user
+	ClientUser byteString `json:"client_user,omitzero"` // the client's own name, if User is a forced user
 
 	Variables []startupParam `json:"variables,omitempty"` // the proxy's, as the client has asked for them at its login
 
@@ -45,9 +45,9 @@ type sessionState struct {
 
 	Definitions uint64 `json:"definitions,omitempty"` // counts changes of them in its database that went through the process
 
-	Settings   []json.RawMessage `json:"settings"` // each a settingsState: the session's own, then those that statements were prepared under
-	Informed   map[octets]octets `json:"informed,omitempty"`
-	Statements []preparedState   `json:"statements,omitempty"`
+	Settings   []json.RawMessage         `json:"settings"` // each a settingsState: the session's own, then those that statements were prepared under
+	Informed   map[byteString]byteString `json:"informed,omitempty"`
+	Statements []preparedState           `json:"statements,omitempty"`
 
 	// Input is what was read from the client and has not been processed. It begins at a message
 	// boundary and may end anywhere.
@@ -55,50 +55,50 @@ type sessionState struct {
 
 	// Unread is Input as the first release sends it. This version never sets it: that release accepts
 	// such a session and then loses its input, whereas it refuses the field that it does not know.
-	Unread octets `json:"unread,omitzero"`
+	Unread byteString `json:"unread,omitzero"`
 }
 
 const stateVersion = 1
 
 // startupParam is a startup parameter.
 type startupParam struct {
-	Name  octets `json:"name"`
-	Value octets `json:"value"`
+	Name  byteString `json:"name"`
+	Value byteString `json:"value"`
 }
 
 // settingsState is backend.Settings.
 type settingsState struct {
-	Begun   map[octets]octets `json:"begun,omitempty"`
-	Others  map[octets]octets `json:"others,omitempty"`
-	Brought map[octets]octets `json:"brought,omitempty"`
-	Values  map[octets]octets `json:"values,omitempty"`
+	Begun   map[byteString]byteString `json:"begun,omitempty"`
+	Others  map[byteString]byteString `json:"others,omitempty"`
+	Brought map[byteString]byteString `json:"brought,omitempty"`
+	Values  map[byteString]byteString `json:"values,omitempty"`
 }
 
 // preparedState is a prepared statement.
 type preparedState struct {
-	Name     octets  `json:"name,omitzero"` // none: it is the unnamed one
-	Body     octets  `json:"body"`          // of the Parse message, after the name
-	Meaning  octets  `json:"meaning,omitzero"`
-	Settings int     `json:"settings,omitempty"` // their number; -1: none
-	Result   *octets `json:"result,omitempty"`   // its type when it was first prepared
-	Params   *octets `json:"params,omitempty"`   // the server's description of them
-	Outdated bool    `json:"outdated,omitempty"` // definitions have changed since
+	Name     byteString  `json:"name,omitzero"` // none: it is the unnamed one
+	Body     byteString  `json:"body"`          // of the Parse message, after the name
+	Meaning  byteString  `json:"meaning,omitzero"`
+	Settings int         `json:"settings,omitempty"` // their number; -1: none
+	Result   *byteString `json:"result,omitempty"`   // its type when it was first prepared
+	Params   *byteString `json:"params,omitempty"`   // the server's description of them
+	Outdated bool        `json:"outdated,omitempty"` // definitions have changed since
 }
 
-// octets is a string of any bytes, which JSON has no room for: each is a character there.
-type octets struct{ of string }
+// byteString is a string of any bytes, which JSON has no room for: each is a character there.
+type byteString struct{ raw string }
 
 // MarshalText implements encoding.TextMarshaler.
-func (t octets) MarshalText() ([]byte, error) {
-	b := make([]byte, 0, len(t.of))
-	for i := range len(t.of) {
-		b = append(b, string(rune(t.of[i]))...)
+func (t byteString) MarshalText() ([]byte, error) {
+	b := make([]byte, 0, len(t.raw))
+	for i := range len(t.raw) {
+		b = append(b, string(rune(t.raw[i]))...)
 	}
 	return b, nil
 }
 
 // UnmarshalText implements encoding.TextUnmarshaler.
-func (t *octets) UnmarshalText(coded []byte) error {
+func (t *byteString) UnmarshalText(coded []byte) error {
 	b := make([]byte, 0, len(coded))
 	for _, r := range string(coded) {
 		if r > 0xff {
@@ -106,85 +106,85 @@ func (t *octets) UnmarshalText(coded []byte) error {
 		}
 		b = append(b, byte(r))
 	}
-	t.of = string(b)
+	t.raw = string(b)
 	return nil
 }
 
-func octetsOf(m map[string]string) map[octets]octets {
+func toByteStringMap(m map[string]string) map[byteString]byteString {
 	if m == nil {
 		return nil
 	}
-	all := make(map[octets]octets, len(m))
+	all := make(map[byteString]byteString, len(m))
 	for name, value := range m {
-		all[octets{name}] = octets{value}
+		all[byteString{name}] = byteString{value}
 	}
 	return all
 }
 
-func stringsOf(m map[octets]octets) map[string]string {
+func fromByteStringMap(m map[byteString]byteString) map[string]string {
 	if m == nil {
 		return nil
 	}
 	all := make(map[string]string, len(m))
 	for name, value := range m {
-		all[name.of] = value.of
+		all[name.raw] = value.raw
 	}
 	return all
 }
 
-// stateOf packs what needs nobody to be asked.
-func stateOf(s *session) *sessionState {
-	login := &s.access.login
-	l := &sessionState{
-		Version: stateVersion, PID: s.pid, Key: octets{s.key}, Begun: s.begun.Round(0),
-		User: octets{login.User}, Database: octets{login.Database}, DBName: octets{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
-		ClientUser: octets{s.access.clientUser}, Informed: octetsOf(s.params), Input: s.in.Bytes(),
+// newSessionState packs what needs nobody to be asked.
+func newSessionState(s *session) *sessionState {
+	login := &s.connSpec.login
+	state := &sessionState{
+		Version: stateVersion, PID: s.pid, Key: byteString{s.cancelKey}, Begun: s.connectedAt.Round(0),
+		User: byteString{login.User}, Database: byteString{login.Database}, DBName: byteString{login.DBName}, Triggers: login.Triggers, Secret: login.Secret.Carry(),
+		ClientUser: byteString{s.connSpec.clientUser}, Informed: toByteStringMap(s.reportedParams), Input: s.clientIn.Bytes(),
 	}
 	for _, p := range login.Params {
-		l.Params = append(l.Params, startupParam{octets{p.Name}, octets{p.Value}})
+		state.Params = append(state.Params, startupParam{byteString{p.Name}, byteString{p.Value}})
 	}
-	for _, v := range s.brought {
-		l.Variables = append(l.Variables, startupParam{octets{v.Name}, octets{v.Value}})
+	for _, v := range s.startupVariables {
+		state.Variables = append(state.Variables, startupParam{byteString{v.Name}, byteString{v.Value}})
 	}
-	var packed []*backend.Settings
-	number := func(settings *backend.Settings) int {
+	var seen []*backend.Settings
+	settingsIndex := func(settings *backend.Settings) int {
 		if settings == nil {
 			return -1
 		}
-		if i := slices.Index(packed, settings); i >= 0 {
+		if i := slices.Index(seen, settings); i >= 0 {
 			return i
 		}
-		packed = append(packed, settings)
-		w, _ := json.Marshal(settingsState{octetsOf(settings.Begun), octetsOf(settings.Others), octetsOf(settings.Brought), octetsOf(settings.Values)}) // nothing in it can fail
-		l.Settings = append(l.Settings, w)
-		return len(packed) - 1
+		seen = append(seen, settings)
+		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // nothing in it can fail
+		state.Settings = append(state.Settings, w)
+		return len(seen) - 1
 	}
-	number(s.settings)
-	schema := s.db.Changes()
-	l.Definitions = schema
-	pack := func(name string, st *statement) {
-		p := preparedState{Name: octets{name}, Body: octets{string(st.body)}, Meaning: octets{st.meaning}, Settings: number(st.settings), Outdated: !st.unnamed && st.schema != schema}
-		if result := st.result.Load(); result != nil {
-			p.Result = &octets{*result}
+	settingsIndex(s.settings)
+	ddlCount := s.db.Changes()
+	state.Definitions = ddlCount
+	addStatement := func(name string, st *statement) {
+		p := preparedState{Name: byteString{name}, Body: byteString{string(st.body)}, Meaning: byteString{st.parseContext}, Settings: settingsIndex(st.settings), Outdated: !st.unnamed && st.ddlCount != ddlCount}
+		if result := st.resultType.Load(); result != nil {
+			p.Result = &byteString{*result}
 		}
-		if params := st.params.Load(); params != nil {
-			p.Params = &octets{*params}
+		if params := st.paramDescription.Load(); params != nil {
+			p.Params = &byteString{*params}
 		}
-		l.Statements = append(l.Statements, p)
+		state.Statements = append(state.Statements, p)
 	}
 	if s.unnamed != nil {
-		pack("", s.unnamed)
+		addStatement("", s.unnamed)
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.statements)) {
-		pack(name, s.statements[name])
+		addStatement(name, s.statements[name])
 	}
-	return l
+	return state
 }
 
-// input returns the client's unprocessed input, whichever version sent the state.
-func (p *sessionState) input() []byte {
-	if p.Unread.of != "" {
-		return []byte(p.Unread.of)
+// pendingInput returns the client's unprocessed input, whichever version sent the state.
+func (p *sessionState) pendingInput() []byte {
+	if p.Unread.raw != "" {
+		return []byte(p.Unread.raw)
 	}
 	return p.Input
 }
@@ -192,35 +192,35 @@ func (p *sessionState) input() []byte {
 // encode returns the state as JSON. false: it is more than can be carried.
 func (p *sessionState) encode() ([]byte, bool) {
 	b, err := json.Marshal(p)
-	return b, err == nil && len(b) <= maxState
+	return b, err == nil && len(b) <= maxStateBytes
 }
 
-// maxState is less than a message between processes may be long.
-const maxState = 15 << 20
+// maxStateBytes is less than a message between processes may be long.
+const maxStateBytes = 15 << 20
 
-// unpack reads a state, and refuses what this version does not understand.
-func unpack(b []byte) (*sessionState, error) {
-	var l sessionState
-	if err := decode(b, &l); err != nil {
+// decodeSessionState reads a state, and refuses what this version does not understand.
+func decodeSessionState(b []byte) (*sessionState, error) {
+	var state sessionState
+	if err := decodeStrictJSON(b, &state); err != nil {
 		return nil, err
 	}
-	if l.Version != stateVersion {
-		return nil, fmt.Errorf("it is of version %d, not %d", l.Version, stateVersion)
+	if state.Version != stateVersion {
+		return nil, fmt.Errorf("it is of version %d, not %d", state.Version, stateVersion)
 	}
-	if l.PID == 0 || l.Key.of == "" || l.User.of == "" || l.Database.of == "" || len(l.Settings) == 0 || len(l.Input) > 0 && l.Unread.of != "" {
+	if state.PID == 0 || state.Key.raw == "" || state.User.raw == "" || state.Database.raw == "" || len(state.Settings) == 0 || len(state.Input) > 0 && state.Unread.raw != "" {
 		return nil, errors.New("something is missing, or there is too much")
 	}
-	for _, p := range l.Statements {
-		_, types, ok := wire.CString([]byte(p.Body.of))
-		if !ok || len(types) < 2 || p.Settings < -1 || p.Settings >= len(l.Settings) {
-			return nil, fmt.Errorf("the statement %q cannot be prepared", p.Name.of)
+	for _, p := range state.Statements {
+		_, types, ok := wire.CString([]byte(p.Body.raw))
+		if !ok || len(types) < 2 || p.Settings < -1 || p.Settings >= len(state.Settings) {
+			return nil, fmt.Errorf("the statement %q cannot be prepared", p.Name.raw)
 		}
 	}
-	return &l, nil
+	return &state, nil
 }
 
-// decode reads JSON all of which is known.
-func decode(b []byte, v any) error {
+// decodeStrictJSON reads JSON all of which is known.
+func decodeStrictJSON(b []byte, v any) error {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(v); err != nil {

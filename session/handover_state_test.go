@@ -16,30 +16,30 @@ import (
 
 // full is a sessionState with something in every field.
 func full() *sessionState {
-	of := func(s string) *octets { return &octets{s} }
+	of := func(s string) *byteString { return &byteString{s} }
 	return &sessionState{
-		Version: 1, PID: 1<<30 + 7, Key: octets{"\x00\x7f\x80\xff"}, Begun: time.Date(2026, 3, 1, 12, 0, 0, 5e8, time.UTC),
-		User: octets{"jos\xe9"}, Database: octets{"shop"}, Params: []startupParam{{octets{"options"}, octets{"-c geqo=off"}}}, Triggers: true,
+		Version: 1, PID: 1<<30 + 7, Key: byteString{"\x00\x7f\x80\xff"}, Begun: time.Date(2026, 3, 1, 12, 0, 0, 5e8, time.UTC),
+		User: byteString{"jos\xe9"}, Database: byteString{"shop"}, Params: []startupParam{{byteString{"options"}, byteString{"-c geqo=off"}}}, Triggers: true,
 		Secret: auth.Carried{Password: "pencil", MD5: "md5" + strings.Repeat("0", 32), Keys: []auth.CarriedKeys{
 			{Salt: []byte("salt"), Iterations: 4096, Client: []byte("client key"), Server: []byte("server key")},
 		}},
-		Variables: []startupParam{{octets{"consistency"}, octets{"strong"}}},
+		Variables: []startupParam{{byteString{"consistency"}, byteString{"strong"}}},
 		Token:     "7312:2:0/3000060", Told: "7312:2:0/3000028", Lost: "7312:1:0/5000000", Owed: true, Definitions: 7,
 		Settings: []json.RawMessage{
 			json.RawMessage(`{"begun":{"timezone":"UTC"},"others":{"search_path":"public"},"brought":{"application_name":"till"},"values":{"application_name":"till","timezone":"Asia/Tokyo"}}`),
 			json.RawMessage(`{}`),
 		},
-		Informed: map[octets]octets{{"timezone"}: {"Asia/Tokyo"}},
+		Informed: map[byteString]byteString{{"timezone"}: {"Asia/Tokyo"}},
 		Statements: []preparedState{
-			{Body: octets{"select 1\x00\x00\x00"}, Settings: -1},
-			{Name: octets{"order"}, Body: octets{"select $1\x00\x00\x01\x00\x00\x00\x17"}, Meaning: octets{"timezone=UTC\x00"}, Settings: 1, Result: of("a\x00\x00\x00\x00\x17"), Params: of("t"), Outdated: true},
+			{Body: byteString{"select 1\x00\x00\x00"}, Settings: -1},
+			{Name: byteString{"order"}, Body: byteString{"select $1\x00\x00\x01\x00\x00\x00\x17"}, Meaning: byteString{"timezone=UTC\x00"}, Settings: 1, Result: of("a\x00\x00\x00\x00\x17"), Params: of("t"), Outdated: true},
 		},
-		Unread: octets{"Q\x00\x00"},
+		Unread: byteString{"Q\x00\x00"},
 	}
 }
 
 // compare looks into texts.
-var compare = cmp.AllowUnexported(octets{})
+var compare = cmp.AllowUnexported(byteString{})
 
 // TestSessionStateOfVersion1: what the first version has sent is understood for ever, and is sent in
 // the same form as long as that is the version.
@@ -49,7 +49,7 @@ func TestSessionStateOfVersion1(t *testing.T) {
 		t.Fatal(err)
 	}
 	golden = bytes.TrimSpace(golden)
-	l, err := unpack(golden)
+	l, err := decodeSessionState(golden)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +77,7 @@ func TestForeignSessionState(t *testing.T) {
 		if text == string(sent) {
 			t.Fatalf("there is no %s", old)
 		}
-		if _, err := unpack([]byte(text)); err == nil {
+		if _, err := decodeSessionState([]byte(text)); err == nil {
 			t.Errorf("%s was taken", changed)
 		}
 	}
@@ -89,17 +89,17 @@ func FuzzSessionState(f *testing.F) {
 	f.Add(sent)
 	f.Add([]byte(`{"version":1,"pid":1,"key":"k","begun":"2026-03-01T12:00:00Z","user":"u","database":"d","settings":[{}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		l, err := unpack(data)
+		l, err := decodeSessionState(data)
 		if err != nil {
 			return
 		}
 		a := Arrivals{settings: make(map[string]*backend.Settings)}
-		_, _ = a.settingsOf(l)
+		_, _ = a.decodeSettings(l)
 		again, ok := l.encode()
 		if !ok {
 			t.Fatal("it cannot be sent on")
 		}
-		once, err := unpack(again)
+		once, err := decodeSessionState(again)
 		if err != nil {
 			t.Fatalf("%v:\n%s", err, again)
 		}

@@ -41,7 +41,7 @@ func (p *proxy) handOver(t testing.TB, next *proxy, change func(state []byte) []
 	})
 }
 
-// awaitClients waits until so many are left here, and so many have arrived there.
+// awaitClientsGone waits until so many are left here, and so many have arrived there.
 func awaitClients(t testing.TB, here, there *proxy, left, arrived int) {
 	t.Helper()
 	eventually(t, "clients have gone over", func() bool { return here.server.Clients() == left && there.server.Clients() == arrived })

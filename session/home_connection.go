@@ -25,24 +25,24 @@ import (
 // connection, and the process that its session was told is gone. A session without a home can be
 // cancelled by the number that it was told all the same.
 
-// moveInWait is how long a login waits for a connection to be at home on.
-const moveInWait = time.Second
+// homeConnTimeout is how long a login waits for a connection to be at home on.
+const homeConnTimeout = time.Second
 
-// moveIn makes the session at home on a connection to the leader, if one can be
+// assignHomeConn makes the session at home on a connection to the leader, if one can be
 // had. An error is the server's, which refuses the login.
-func (s *session) moveIn() error {
+func (s *session) assignHomeConn() error {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader {
 		return nil
 	}
-	g := s.groupOf(v.Leader)
-	r := s.request()
-	for r.Exclude = s.access.closed.recent(time.Now()); !g.HasRoom(&r); r.Exclude = r.Exclude[:len(r.Exclude)-1] {
+	g := s.poolGroup(v.Leader)
+	r := s.poolRequest()
+	for r.Exclude = s.connSpec.closedHomes.recentPIDs(time.Now()); !g.HasRoom(&r); r.Exclude = r.Exclude[:len(r.Exclude)-1] {
 		if len(r.Exclude) == 0 {
 			return nil
 		}
 	}
-	r.Within = moveInWait
+	r.Within = homeConnTimeout
 	c, err := g.Acquire(s.task, &r)
 	switch {
 	case errors.Is(err, pool.ErrTimeout), err != nil && clienterr.IsUnreachable(err):
@@ -51,63 +51,63 @@ func (s *session) moveIn() error {
 		return clienterr.FromConnect(err)
 	}
 	if c.Home() == nil {
-		s.makeHome(c, g)
+		s.setHomeConn(c, g)
 		s.pid = c.PID()
 	}
 	g.Release(c)
 	return nil
 }
 
-// leaveHome frees the session's home for other sessions.
-func (s *session) leaveHome() {
+// releaseHomeConn frees the session's home for other sessions.
+func (s *session) releaseHomeConn() {
 	if s.home != nil && !s.home.Gone.Load() {
-		s.access.closed.add(s.pid, time.Now())
+		s.connSpec.closedHomes.add(s.pid, time.Now())
 		s.home.Gone.Store(true)
 	}
 }
 
-// makeHome makes c, which the session is lent, its home.
-func (s *session) makeHome(c *backend.Conn, g *pool.Group) {
+// setHomeConn makes c, which the session is lent, its home.
+func (s *session) setHomeConn(c *backend.Conn, g *pool.Group) {
 	if s.home == nil {
-		s.home = &backend.Home{Lost: s.homeLost}
+		s.home = &backend.Home{Lost: s.handleHomeConnLost}
 	}
-	s.homeIn = g
+	s.homeGroup = g
 	c.Settle(s.home)
 }
 
-// homeLost hears that the server has closed a connection of the session's while
+// handleHomeConnLost hears that the server has closed a connection of the session's while
 // nobody used it. If an administrator has terminated the process that the client
 // was told, that means the client; a server that shuts down or has crashed means
 // nobody. Until that is known no statement is begun. It may run on any loop.
-func (s *session) homeLost(pid uint32, terminated bool) {
+func (s *session) handleHomeConnLost(pid uint32, terminated bool) {
 	if terminated {
-		s.post(func() { s.accuse(pid) })
+		s.postToLoop(func() { s.startTerminationCheck(pid) })
 	}
 }
 
-// accuse finds out whether the session was meant. It runs on its loop.
-func (s *session) accuse(pid uint32) {
+// startTerminationCheck finds out whether the session was meant. It runs on its loop.
+func (s *session) startTerminationCheck(pid uint32) {
 	if pid != s.pid || s.srv.closing.Load() {
 		return
 	}
-	node, login := s.homeIn, s.access.login
-	s.accused = true
-	s.srv.loads.Go(func() { // ends within moveInWait; Server.Close waits for it
-		ctx, cancel := context.WithTimeout(s.srv.ctx, moveInWait)
+	node, login := s.homeGroup, s.connSpec.login
+	s.checkingTermination = true
+	s.srv.background.Go(func() { // ends within homeConnTimeout; Server.Close waits for it
+		ctx, cancel := context.WithTimeout(s.srv.ctx, homeConnTimeout)
 		defer cancel()
 		c, err := backend.Dial(ctx, 0, node.Address(), login)
 		if err == nil {
 			c.Close()
 		}
-		meant := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
-		s.post(func() { s.judge(meant) })
+		targeted := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
+		s.postToLoop(func() { s.finishTerminationCheck(targeted) })
 	})
 }
 
-// judge ends the session if it was meant. It runs on its loop.
-func (s *session) judge(meant bool) {
-	s.accused = false
-	if meant {
+// finishTerminationCheck ends the session if it was meant. It runs on its loop.
+func (s *session) finishTerminationCheck(targeted bool) {
+	s.checkingTermination = false
+	if targeted {
 		s.terminate()
 	}
 	s.waker().Wake()
@@ -118,16 +118,16 @@ var errTerminated = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown,
 
 // terminate ends the session, and what it does. It runs on its loop.
 func (s *session) terminate() {
-	switch c := s.conn; {
+	switch c := s.serverConn; {
 	case s.ended:
-	case !s.busy():
-		s.end(errTerminated)
+	case !s.isBusy():
+		s.close(errTerminated)
 	case c == nil:
 		s.terminated, s.cancelled = true, true
 		s.waker().Wake()
-	case s.cut == nil:
-		s.terminated, s.cut = true, errTerminated
-		s.stop(c)
+	case s.closeCause == nil:
+		s.terminated, s.closeCause = true, errTerminated
+		s.cancelInBackground(c)
 		_ = c.Net.Close() // which wakes the session
 	}
 }

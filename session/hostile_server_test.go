@@ -120,7 +120,7 @@ func ordinary() []turn {
 		query("begin"), query("insert into hostile_server values (1)"), query("savepoint a"), query("select 1/0"), query("rollback to a"), query("commit"),
 		flight(parse("", "insert into hostile_server values (2)"), bind("", ""), execute("", 0), sync),
 		query("copy hostile_server from stdin"),
-		octets(encoded(&pgproto3.CopyData{Data: []byte("3\n")}, &pgproto3.CopyDone{})),
+		byteString(encoded(&pgproto3.CopyData{Data: []byte("3\n")}, &pgproto3.CopyDone{})),
 		query("copy hostile_server to stdout"),
 		query("begin isolation level repeatable read read only; select * from hostile_server"), query("commit"),
 		query("listen hostile_server"), query("notify hostile_server, 'a'"), query("unlisten *"),
@@ -206,7 +206,7 @@ func (p patient) Read(b []byte) (int, error) {
 
 var errGarbage = errors.New("not understood")
 
-// hearReady reads to ReadyForQuery, or to what begins a copy.
+// handleReadyForQuery reads to ReadyForQuery, or to what begins a copy.
 func hearReady(conn *bufio.Reader) (copies bool, err error) {
 	for {
 		head, err := conn.Peek(wire.HeaderLen)

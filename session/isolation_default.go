@@ -18,34 +18,34 @@ const isolationTTL = 100 * time.Millisecond
 // maxIsolationDefaults bounds the cache. It is emptied when it is full.
 const maxIsolationDefaults = 10_000
 
-// isolationDefaults caches the answers. Any goroutine may use it.
-type isolationDefaults struct {
+// isolationCache caches the answers. Any goroutine may use it.
+type isolationCache struct {
 	mu      sync.Mutex
-	answers map[isolationKey]isolationAnswer
+	entries map[isolationKey]isolationEntry
 }
 
 type isolationKey struct{ database, fingerprint string }
 
-type isolationAnswer struct {
+type isolationEntry struct {
 	readCommitted bool
-	asked         topology.Instant
+	queriedAt     topology.Instant
 	generation    uint64 // of the database's definitions
 }
 
-func (d *isolationDefaults) load(key isolationKey) (isolationAnswer, bool) {
+func (d *isolationCache) load(key isolationKey) (isolationEntry, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	answer, ok := d.answers[key]
-	return answer, ok
+	cached, ok := d.entries[key]
+	return cached, ok
 }
 
-func (d *isolationDefaults) store(key isolationKey, answer isolationAnswer) {
+func (d *isolationCache) store(key isolationKey, cached isolationEntry) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.answers == nil || len(d.answers) >= maxIsolationDefaults {
-		d.answers = make(map[isolationKey]isolationAnswer)
+	if d.entries == nil || len(d.entries) >= maxIsolationDefaults {
+		d.entries = make(map[isolationKey]isolationEntry)
 	}
-	d.answers[key] = answer
+	d.entries[key] = cached
 }
 
 // takesSnapshotPerStatement reports it of an isolation level, as SHOW prints it.
@@ -55,11 +55,11 @@ func takesSnapshotPerStatement(level string) bool {
 
 // isReadCommitted reports whether the optimistic transaction is known to run at READ COMMITTED.
 func (s *session) isReadCommitted() bool {
-	o := &s.transcript
-	if o.isolation == isolationUnknown && s.defaultIsReadCommitted() {
-		o.isolation = isolationPerStatement
+	tr := &s.transcript
+	if tr.isolation == isolationUnknown && s.defaultIsReadCommitted() {
+		tr.isolation = isolationPerStatement
 	}
-	return o.isolation == isolationPerStatement
+	return tr.isolation == isolationPerStatement
 }
 
 // defaultIsReadCommitted reports false if the default is another level or cannot be found out.
@@ -67,48 +67,48 @@ func (s *session) defaultIsReadCommitted() bool {
 	if level, set := s.settings.Values["default_transaction_isolation"]; set {
 		return takesSnapshotPerStatement(level)
 	}
-	key := isolationKey{s.access.login.Database, s.access.fingerprint}
-	now := isolationAnswer{asked: topology.Now(), generation: s.db.Generation()}
-	last, known := s.srv.isolation.load(key)
+	key := isolationKey{s.connSpec.login.Database, s.connSpec.fingerprint}
+	now := isolationEntry{queriedAt: topology.Now(), generation: s.db.Generation()}
+	last, known := s.srv.defaultIsolation.load(key)
 	known = known && last.generation == now.generation
 	// Reads do not queue for the leader's pool to repeat the question.
-	if known && now.asked.Since(last.asked) < isolationTTL || s.mustWaitForConnection() {
+	if known && now.queriedAt.Since(last.queriedAt) < isolationTTL || s.mustWaitForLeaderConn() {
 		return known && last.readCommitted
 	}
-	level, err := s.askDefaultIsolation()
+	level, err := s.queryDefaultIsolation()
 	if err != nil {
 		return false
 	}
 	now.readCommitted = takesSnapshotPerStatement(level)
-	s.srv.isolation.store(key, now)
+	s.srv.defaultIsolation.store(key, now)
 	return now.readCommitted
 }
 
-// askDefaultIsolation asks a connection to the leader that has the session's settings.
-func (s *session) askDefaultIsolation() (level string, err error) {
+// queryDefaultIsolation asks a connection to the leader that has the session's settings.
+func (s *session) queryDefaultIsolation() (level string, err error) {
 	leader := s.srv.board.View().Leader
 	if leader == topology.NoLeader {
-		return "", errDeposed
+		return "", errLeaderChanged
 	}
-	conn, group, err := s.borrow(leader, true)
+	conn, group, err := s.acquireConn(leader, true)
 	if err != nil {
 		return "", err
 	}
-	s.hold(conn, group, false)
-	status := s.status
-	s.status, s.onLeader = idleStatus, s.authorize(leader)
-	defer func() { s.status = status }()
-	err = s.askQuietly(func() error {
-		if err := s.align(&batch{}); err != nil {
+	s.holdConn(conn, group, false)
+	status := s.txnStatus
+	s.txnStatus, s.onLeader = idleStatus, s.bindLeaderEpoch(leader)
+	defer func() { s.txnStatus = status }()
+	err = s.queryQuietly(func() error {
+		if err := s.syncSettings(&batch{}); err != nil {
 			return err
 		}
-		level, err = s.askValue("SHOW default_transaction_isolation")
+		level, err = s.queryValue("SHOW default_transaction_isolation")
 		return err
 	})
 	if err != nil || level == "" {
-		s.destroy()
-		return "", errDeposed
+		s.discardConn()
+		return "", errLeaderChanged
 	}
-	s.release()
+	s.releaseConn()
 	return level, nil
 }

@@ -13,24 +13,24 @@ import (
 // those that sessions hold as soon as they are in no transaction. Then the server stops, and
 // what follows is a restart or a change of the leader like any other.
 
-// errLeft is the cause of a connection's loss when it was closed because its server is
+// errServerShuttingDown is the cause of a connection's loss when it was closed because its server is
 // shutting down.
-var errLeft = errors.New("the server is shutting down")
+var errServerShuttingDown = errors.New("the server is shutting down")
 
-// left is what a client is told whose session had something on that connection: what the
+// serverShutdownError is what a client is told whose session had something on that connection: what the
 // server tells those whom it does not wait for.
-var left = wire.Error{Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
+var serverShutdownError = wire.Error{Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 
-// leaveNode closes the connections that one loop's sessions hold to a node outside transactions,
+// closeIdleConnsToNode closes the connections that one loop's sessions hold to a node outside transactions,
 // and has those who stand in line for one go on.
-func (h *loopSessions) leaveNode(node int) {
-	for x := range h.sessions {
+func (ls *loopState) closeIdleConnsToNode(node int) {
+	for x := range ls.sessions {
 		switch {
-		case x.conn == nil && x.forsaken():
+		case x.serverConn == nil && x.waitsForFormerLeader():
 			x.waker().Wake()
-		case x.conn != nil && x.conn.Node == node && x.cut == nil && !x.busy() && x.status == wire.Idle:
-			x.cut = errLeft
-			_ = x.conn.Net.Close() // which wakes the session
+		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && x.txnStatus == wire.Idle:
+			x.closeCause = errServerShuttingDown
+			_ = x.serverConn.Net.Close() // which wakes the session
 		}
 	}
 }

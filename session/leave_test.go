@@ -56,7 +56,7 @@ func TestSmartShutdown(t *testing.T) {
 		_, err := idle.Exec(t.Context(), "INSERT INTO kept VALUES ('idle')")
 		written <- err
 	}()
-	if _, err := bound.WaitForNotification(t.Context()); stateOf(err) != "57P01" {
+	if _, err := bound.WaitForNotification(t.Context()); newSessionState(err) != "57P01" {
 		t.Errorf("a session that is bound to the server is told %v", err)
 	}
 	select {

@@ -14,8 +14,8 @@ import (
 // even ended the unnamed statement. What it runs may fail with the same SQLSTATEs, so the
 // message itself has to be looked at.
 
-// unfit reports whether a server fails to read messages with this SQLSTATE.
-func unfit(code string) bool {
+// isMalformedMessageCode reports whether a server fails to read messages with this SQLSTATE.
+func isMalformedMessageCode(code string) bool {
 	switch code {
 	case sqlstate.ProtocolViolation, sqlstate.CharacterNotInRepertoire, sqlstate.UntranslatableCharacter:
 		return true
@@ -23,27 +23,27 @@ func unfit(code string) bool {
 	return false
 }
 
-// legibleQuery reports whether a server can read the body of a Query, as far as that can be
+// isWellFormedQuery reports whether a server can read the body of a Query, as far as that can be
 // told from here.
-func (s *clientSettings) legibleQuery(body []byte) bool {
+func (s *clientSettings) isWellFormedQuery(body []byte) bool {
 	text, rest, ok := wire.CString(body)
-	return ok && len(rest) == 0 && s.legible(text)
+	return ok && len(rest) == 0 && s.isValidlyEncoded(text)
 }
 
-// legibleParse is the same of the body of a Parse behind the name: the text, and a list of
+// isWellFormedParse is the same of the body of a Parse behind the name: the text, and a list of
 // types.
-func (s *clientSettings) legibleParse(body []byte) bool {
+func (s *clientSettings) isWellFormedParse(body []byte) bool {
 	text, rest, ok := wire.CString(body)
-	return ok && len(rest) >= 2 && len(rest) == 2+4*int(binary.BigEndian.Uint16(rest)) && s.legible(text)
+	return ok && len(rest) >= 2 && len(rest) == 2+4*int(binary.BigEndian.Uint16(rest)) && s.isValidlyEncoded(text)
 }
 
-// legible reports whether a text is one in the client's encoding: what is not ASCII can be told
+// isValidlyEncoded reports whether a text is one in the client's encoding: what is not ASCII can be told
 // in UTF8 only, and only if the server does not convert it.
-func (s *clientSettings) legible(text []byte) bool {
+func (s *clientSettings) isValidlyEncoded(text []byte) bool {
 	if !bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return true
 	}
-	client, _ := s.parameter("client_encoding")
-	server, _ := s.parameter("server_encoding")
+	client, _ := s.reportedParam("client_encoding")
+	server, _ := s.reportedParam("server_encoding")
 	return server == "UTF8" && (client == "UTF8" || client == "SQL_ASCII") && utf8.Valid(text)
 }

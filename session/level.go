@@ -16,7 +16,7 @@ import (
 
 // A session's policy is the configuration's, or its own by startup parameter or SET, or a
 // transaction's by SET or the comment of its BEGIN, or a batch's by comments, joined if there
-// are several (choosePolicy). Its level says what a read asks of a node beside what the session
+// are several (chooseBatchPolicy). Its level says what a read asks of a node beside what the session
 // has written and seen:
 //
 //   - strong: a position of the leader sampled after the read has come, which all who wait
@@ -32,15 +32,15 @@ import (
 // overtakes every follower, since any of them may have shown somebody what the leader does not
 // show yet.
 
-// sharedMemory is what the sessions tell each other of the leader's commits.
-type sharedMemory struct {
-	acked          memory.Acknowledged
-	leaderSnapshot leaderSnapshot
-	readership     readership
-	isolation      isolationDefaults
+// sharedConsistency is what the sessions tell each other of the leader's commits.
+type sharedConsistency struct {
+	acked            memory.Acknowledged
+	leaderSnapshot   leaderSnapshotCache
+	commitDelay      commitDelayState
+	defaultIsolation isolationCache
 
-	stalledAt         atomic.Uint64 // the LSN at which the WAL stream was when a wait for it timed out
-	missedAt          atomic.Int64  // the instant at which a short wait for a follower last timed out
+	streamStalledLSN  atomic.Uint64 // the LSN at which the WAL stream was when a wait for it timed out
+	shortWaitMissedAt atomic.Int64  // the instant at which a short wait for a follower last timed out
 	skipsAnnouncement atomic.Bool   // set by tests that would each wait a lease for their first commit
 }
 
@@ -58,35 +58,35 @@ func (s *Server) Unplaced() []uint32 {
 	return unplaced
 }
 
-// obligation returns what the session's level requires of a node beside what the
+// levelPosition returns what the session's level requires of a node beside what the
 // session itself has written and seen. false: it could not be told in time.
-func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
+func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 	level := s.policy.Level
-	if s.mayWriteLater() {
+	if s.txnMayWriteLater() {
 		level = placement.LevelStrong
 	}
 	switch level {
 	case placement.LevelBounded: // by size: what was written since the leader's last sample counts, too
-		at, ok := s.leaderSince(topology.Now(), deadline)
+		at, ok := s.awaitLeaderPosition(topology.Now(), deadline)
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
 	case placement.LevelAuto:
-		at, alone := s.latestIfAlone()
-		s.alone = alone
-		if alone {
+		at, sole := s.latestCommitIfSoleProxy()
+		s.soleProxy = sole
+		if sole {
 			return at, true
 		}
 		fallthrough
 	case placement.LevelStrong:
-		return s.commitsSince(cmp.Or(s.guessed.came, topology.Now()), deadline)
+		return s.awaitLeaderCommits(cmp.Or(s.failedSpeculation.arrivedAt, topology.Now()), deadline)
 	case placement.LevelService:
-		at, unknown := s.acknowledged()
-		if unknown != 0 {
-			present, ok := s.leaderSince(unknown, deadline)
+		at, unknownUntil := s.ackedPosition()
+		if unknownUntil != 0 {
+			leaderPos, ok := s.awaitLeaderPosition(unknownUntil, deadline)
 			if !ok {
 				return at, false
 			}
-			s.srv.acked.Told(present, unknown)
+			s.srv.acked.Told(leaderPos, unknownUntil)
 			at, _ = s.srv.acked.Latest()
 		}
 		return at, true // what of it was lost its own session is told
@@ -95,23 +95,23 @@ func (s *session) obligation(deadline time.Time) (lsn.Position, bool) {
 	}
 }
 
-// knownObligation is obligation if no server has to be asked first. A guess has to be confirmed
+// levelPositionNoWait is obligation if no server has to be asked first. A guess has to be confirmed
 // before the read's answer is passed on.
-func (s *session) knownObligation() (at lsn.Position, known, guess bool) {
+func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
 		return at, s.policy.MaxBytes == 0, false
 	case placement.LevelAuto:
-		if at, known = s.latestIfAlone(); known {
+		if at, known = s.latestCommitIfSoleProxy(); known {
 			return at, true, false
 		}
 		fallthrough
 	case placement.LevelStrong:
-		at, known = s.guessObligation()
+		at, known = s.speculativePosition()
 		return at, known, true
 	case placement.LevelService:
-		at, unknown := s.acknowledged()
-		return at, unknown == 0, false
+		at, unknownUntil := s.ackedPosition()
+		return at, unknownUntil == 0, false
 	default:
 		return at, true, false
 	}
@@ -129,25 +129,25 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	return budgetEnd.Add(minSampleWait)
 }
 
-// latestIfAlone returns the obligation of level auto, if it is known without asking the leader.
-func (s *session) latestIfAlone() (lsn.Position, bool) {
+// latestCommitIfSoleProxy returns the obligation of level auto, if it is known without asking the leader.
+func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
-	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.overlaps.Load() {
+	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.otherProcessActive.Load() {
 		return lsn.Position{}, false
 	}
-	if _, ok := s.srv.leads(v.Leader); !ok { // others may have another leader by now
+	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // others may have another leader by now
 		return lsn.Position{}, false
 	}
 	if s.srv.stream.Paused() { // commits of direct connections would be seen needlessly late
 		s.srv.stream.NoteReader()
 		return lsn.Position{}, false
 	}
-	acked, unknown := s.srv.acked.Latest()
-	return s.latestCommit(v, acked), unknown <= v.Nodes[v.Leader].Sampled
+	acked, unknownUntil := s.srv.acked.Latest()
+	return s.latestKnownCommit(v, acked), unknownUntil <= v.Nodes[v.Leader].Sampled
 }
 
-// latestCommit returns the furthest of acked, the commits in the leader's last sample and the WAL stream.
-func (s *session) latestCommit(v *topology.View, acked lsn.Position) lsn.Position {
+// latestKnownCommit returns the furthest of acked, the commits in the leader's last sample and the WAL stream.
+func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Position {
 	leader := &v.Nodes[v.Leader]
 	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
 	s.srv.stream.NoteReader()
@@ -157,84 +157,84 @@ func (s *session) latestCommit(v *topology.View, acked lsn.Position) lsn.Positio
 	return at
 }
 
-// acknowledged returns, for a read at level service, what covers all commits that clients were told
+// ackedPosition returns, for a read at level service, what covers all commits that clients were told
 // of, but for those until unknown; 0: there are none of those.
-func (s *session) acknowledged() (at lsn.Position, unknown topology.Instant) {
-	if !s.memory.Settled() && !s.memory.Unplaced() { // not behind a write of its own, for which it waits anyway
-		s.srv.readership.note()
+func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
+	if !s.tokenState.Settled() && !s.tokenState.Unplaced() { // not behind a write of its own, for which it waits anyway
+		s.srv.commitDelay.recordRead()
 	}
-	at, unknown = s.srv.acked.Latest()
-	if s.srv.overlaps.Load() {
-		unknown = topology.Now() // what clients of the other process were told
+	at, unknownUntil = s.srv.acked.Latest()
+	if s.srv.otherProcessActive.Load() {
+		unknownUntil = topology.Now() // what clients of the other process were told
 	}
-	return at, unknown
+	return at, unknownUntil
 }
 
-// leaderSince returns the leader's position as sampled after an instant.
-func (s *session) leaderSince(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
-	if n := s.sampleSince(since, deadline); n != nil {
+// awaitLeaderPosition returns the leader's position as sampled after an instant.
+func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
+	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return n.Position, true
 	}
 	return lsn.Position{}, false
 }
 
-// commitsSince is leaderSince for who does not care what open transactions have written.
-func (s *session) commitsSince(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
-	if n := s.sampleSince(since, deadline); n != nil {
+// awaitLeaderCommits is awaitLeaderPosition for who does not care what open transactions have written.
+func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
+	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return lsn.Position{Timeline: n.Position.Timeline, LSN: n.Commits}, true
 	}
 	return lsn.Position{}, false
 }
 
-// sampleSince returns the leader as sampled after an instant; nil: not in time. One sample serves all
+// awaitLeaderSample returns the leader as sampled after an instant; nil: not in time. One sample serves all
 // who have come before it began.
-func (s *session) sampleSince(since topology.Instant, deadline time.Time) *topology.Node {
+func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) *topology.Node {
 	sampled := func(v *topology.View) bool { _, ok := memory.LeaderAt(v, since); return ok }
 	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
 	v := s.srv.board.View()
 	if !sampled(v) {
 		return nil
 	}
-	if _, ok := s.srv.leads(v.Leader); !ok { // others may have another by now
+	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // others may have another by now
 		return nil
 	}
 	return &v.Nodes[v.Leader]
 }
 
-// fallBack places a read for which no follower will do.
-func (s *session) fallBack(f placement.Fallback, why placement.Why, tried uint64) (routing, error) {
-	fell := &s.peers.counts.fallbacks
+// placeFallback places a read for which no follower will do.
+func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
+	fallbacks := &s.loopState.counts.fallbacks
 	if s.readOnly && f != placement.FallError {
 		f = placement.FallStale
 		if err := s.awaitAnyFollower(tried); err != nil {
-			return routing{}, err
+			return routeDecision{}, err
 		}
 	}
 	switch f {
 	case placement.FallError:
-		fell[f][why]++
-		return routing{}, &wire.Error{
+		fallbacks[f][why]++
+		return routeDecision{}, &wire.Error{
 			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
 			Detail: "Reason: " + why.String() + ".",
 			Hint:   "Raise lsnproxy.wait, choose another lsnproxy.consistency, or allow the leader with lsnproxy.fallback.",
 		}
 	case placement.FallStale:
-		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.memory.Node(), Tried: tried, Turn: s.turn, Stale: true})
+		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.tokenState.Node(), Tried: tried, Turn: s.followerSeed, Stale: true})
 		if d.Why == placement.WhyCovers || d.Why == placement.WhyStays {
-			s.need = lsn.Position{}
-			fell[f][why]++
-			return routing{node: d.Node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
+			s.requiredPos = lsn.Position{}
+			fallbacks[f][why]++
+			return routeDecision{node: d.Node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
 		}
 	}
 	if s.readOnly {
-		return routing{}, errNoFollower
+		return routeDecision{}, errNoFollower
 	}
-	fell[placement.FallLeader][why]++
-	return s.onTheLeader(why)
+	fallbacks[placement.FallLeader][why]++
+	return s.placeOnLeader(why)
 }
 
-// remembers reports whether what a read placed so has shown counts for the reads
+// shouldTrackRead reports whether what a read placed so has shown counts for the reads
 // that follow it.
-func (p *promises) remembers(r routing) bool {
-	return r.leader || p.policy.Remembers() && r.why != placement.WhyStale
+func (p *consistencyState) shouldTrackRead(r routeDecision) bool {
+	return r.onLeader || p.policy.Remembers() && r.why != placement.WhyStale
 }

@@ -19,17 +19,17 @@ const loadLibrariesQuery = "SELECT pg_catalog.count(pg_catalog.array_in('{}', t.
 // loadLibraries loads the libraries of extension types if the batch may read their settings.
 func (s *session) loadLibraries() error {
 	names := s.cycle.class.Reads
-	if names == "" || s.status == wire.Failed {
+	if names == "" || s.txnStatus == wire.Failed {
 		return nil
 	}
 	catalog := s.db.Known().Catalog
-	if catalog == nil || !catalog.HasLibraryTypes() || s.conn.LibrariesOf == catalog.ID() {
+	if catalog == nil || !catalog.HasLibraryTypes() || s.serverConn.LibrariesOf == catalog.ID() {
 		return nil
 	}
 	for name := range strings.FieldsSeq(names) {
 		if s.settings.Values[name] == "" {
-			s.conn.LibrariesOf = catalog.ID()
-			return s.askBeforeBatch(func() error { return s.tentatively(func() { s.askInside(loadLibrariesQuery) }) })
+			s.serverConn.LibrariesOf = catalog.ID()
+			return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(func() { s.queueExtendedQuery(loadLibrariesQuery) }) })
 		}
 	}
 	return nil

@@ -38,19 +38,19 @@ type Client struct {
 // List tells of all clients. It waits for every loop, so it must not be called on one.
 func (s *Server) List() []Client {
 	var all []Client
-	for _, h := range s.loops {
-		h.loop.Call(func() { all = append(all, h.list()...) })
+	for _, ls := range s.loops {
+		ls.loop.Call(func() { all = append(all, ls.listClients()...) })
 	}
 	return all
 }
 
-// list tells of the clients of one loop. It runs there.
-func (h *loopSessions) list() []Client {
-	all := make([]Client, 0, len(h.sessions))
-	for x := range h.sessions {
+// listClients tells of the clients of one loop. It runs there.
+func (ls *loopState) listClients() []Client {
+	all := make([]Client, 0, len(ls.sessions))
+	for x := range ls.sessions {
 		c := Client{
-			User: x.access.clientName(), Database: x.access.login.Database,
-			PID: x.pid, Begun: x.begun, State: x.state(), Token: x.srv.board.View().Token(x.memory.Token()),
+			User: x.connSpec.clientName(), Database: x.connSpec.login.Database,
+			PID: x.pid, Begun: x.connectedAt, State: x.stateName(), Token: x.srv.board.View().Token(x.tokenState.Token()),
 		}
 		if a := x.client.RemoteAddr(); a != nil {
 			c.Address = a.String()
@@ -58,46 +58,46 @@ func (h *loopSessions) list() []Client {
 		if a := x.client.LocalAddr(); a != nil {
 			c.Local = a.String()
 		}
-		c.ID, c.Statements, c.Asked, c.File = x.serial, len(x.statements), x.begun, x.client.File()
+		c.ID, c.Statements, c.Asked, c.File = x.id, len(x.statements), x.connectedAt, x.client.File()
 		if x.settings != nil {
 			c.Application = x.settings.Of("application_name")
 		}
-		if x.spoke != 0 {
-			ago := h.loop.Since(x.spoke)
+		if x.requestStart != 0 {
+			ago := ls.loop.Since(x.requestStart)
 			c.Asked = time.Now().Add(-ago)
-			c.Waiting = x.conn == nil && (x.serving || x.barred)
+			c.Waiting = x.serverConn == nil && (x.servingRequest || x.atBarrier)
 			if c.Waiting {
 				c.Waits = ago
 			}
 		}
-		if x.memory.Token().IsZero() {
+		if x.tokenState.Token().IsZero() {
 			c.Token = lsn.Token{}
 		}
-		if x.pinned != route.PinNone {
-			c.Pinned = x.pinned.String()
+		if x.pins != route.PinNone {
+			c.Pinned = x.pins.String()
 		}
-		if x.conn != nil {
-			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.conn.Node, x.conn.PID(), x.conn.Born
-			c.ServerFile = x.conn.Net.File()
+		if x.serverConn != nil {
+			c.Holds, c.Node, c.ServerPID, c.ServerBorn = true, x.serverConn.Node, x.serverConn.PID(), x.serverConn.Born
+			c.ServerFile = x.serverConn.Net.File()
 		}
 		all = append(all, c)
 	}
 	return all
 }
 
-func (s *session) state() string {
+func (s *session) stateName() string {
 	switch {
 	case s.pid == 0:
 		return "login"
-	case s.relaying && s.conn == nil:
+	case s.dedicatedTask && s.serverConn == nil:
 		return "console"
-	case s.relaying:
+	case s.dedicatedTask:
 		return "replication"
-	case s.busy():
+	case s.isBusy():
 		return "active"
-	case s.aborted, s.status == wire.Failed:
+	case s.txnLost, s.txnStatus == wire.Failed:
 		return "failed transaction"
-	case s.status == wire.InTx:
+	case s.txnStatus == wire.InTx:
 		return "in transaction"
 	default:
 		return "idle"

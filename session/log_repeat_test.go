@@ -12,7 +12,7 @@ import (
 func TestRepeated(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
-	var r repeated
+	var r logLimiter
 	now := time.Now()
 	told := func(want ...string) {
 		t.Helper()
@@ -30,18 +30,18 @@ func TestRepeated(t *testing.T) {
 			}
 		}
 	}
-	r.note(log, now, `no database "a"`)
-	r.note(log, now, `no database "b"`)
-	r.note(log, now, "no room")
+	r.warn(log, now, `no database "a"`)
+	r.warn(log, now, `no database "b"`)
+	r.warn(log, now, "no room")
 	told(`no database \"a\"`, "no room")
-	r.tell(log, now.Add(repeatedFor-1))
+	r.logSummaries(log, now.Add(logSummaryInterval-1))
 	told()
-	r.note(log, now, "no room")
-	delete(r.by, "no database ")
-	r.tell(log, now.Add(repeatedFor))
+	r.warn(log, now, "no room")
+	delete(r.lines, "no database ")
+	r.logSummaries(log, now.Add(logSummaryInterval))
 	told("again: no room")
-	r.tell(log, now.Add(2*repeatedFor))
+	r.logSummaries(log, now.Add(2*logSummaryInterval))
 	told("no more of it for a minute: no room")
-	r.note(log, now, "no room")
+	r.warn(log, now, "no room")
 	told("no room")
 }

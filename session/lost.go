@@ -14,114 +14,114 @@ import (
 // connection is lost stays failed for the client until it ends it, on another connection that is
 // put into that state, so that the rest of it does not run outside.
 
-// mismatched gives up a connection that could not be brought in line: the batch
+// handleSettingsSyncError gives up a connection that could not be brought in line: the batch
 // has not been carried out.
-func (s *session) mismatched(misfit *misfitError) error {
-	s.out.discard(s.conn)
-	s.dropUp()
-	s.abandon(len(s.cycle.steps))
-	s.destroy()
-	return misfit.cause
+func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
+	s.clientOut.discard(s.serverConn)
+	s.releaseServerOut()
+	s.abandonSteps(len(s.cycle.steps))
+	s.discardConn()
+	return syncErr.cause
 }
 
-// lostBehind deals with a connection that was lost after it had answered the
+// handleLossInFollowUp deals with a connection that was lost after it had answered the
 // client. What was written is covered by the leader's position from now on.
-func (s *session) lostBehind() {
-	if s.cycle.commits {
-		s.wrote(s.conn.Node)
+func (s *session) handleLossInFollowUp() {
+	if s.cycle.mayCommit {
+		s.recordWrite(s.serverConn.Node)
 	} else {
-		s.saw(s.conn.Node)
+		s.recordRead(s.serverConn.Node)
 	}
-	s.out.spill(s.conn)
-	s.in.Consume(s.cycle.batch)
-	s.cycle.batch = 0
-	s.dropUp()
-	s.destroy()
+	s.clientOut.copyRange(s.serverConn)
+	s.clientIn.Consume(s.cycle.batchLen)
+	s.cycle.batchLen = 0
+	s.releaseServerOut()
+	s.discardConn()
 }
 
-// lostAfter deals with a connection that was lost when the whole answer had been
+// handleLossAfterResponse deals with a connection that was lost when the whole answer had been
 // passed on: what was open on it is over, and the client hears of it next.
-func (s *session) lostAfter(lost *lostError) error {
-	s.status = s.cycle.ready
-	s.out.spill(s.conn)
-	s.in.Consume(s.cycle.batch)
-	s.cycle.batch = 0
-	s.dropUp()
-	if err := s.flush(); err != nil {
+func (s *session) handleLossAfterResponse(lost *connLostError) error {
+	s.txnStatus = s.cycle.readyStatus
+	s.clientOut.copyRange(s.serverConn)
+	s.clientIn.Consume(s.cycle.batchLen)
+	s.cycle.batchLen = 0
+	s.releaseServerOut()
+	if err := s.flushToClient(); err != nil {
 		return err
 	}
-	return s.sever(lost)
+	return s.handleIdleConnLoss(lost)
 }
 
-// lostDuring deals with a connection that was lost while it owed the client an
+// handleLossDuringBatch deals with a connection that was lost while it owed the client an
 // answer. The client is told and lives on, unless it was the session that the
 // server was told to end; what it had begun is over.
-func (s *session) lostDuring(l *lostError) error {
+func (s *session) handleLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
-	told := lostText(l.cause, c.fatal)
-	ends := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
-	unknown := s.onLeader && c.written && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
-	if l.ends && c.class.Kind != route.Commit && !c.class.Multi {
-		unknown = false // one statement, whose server says that it was not completed
+	clientErr := connLossError(l.cause, c.fatalErr)
+	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
+	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
+	if l.endsSession && c.class.Kind != route.Commit && !c.class.Multi {
+		outcomeUnknown = false // one statement, whose server says that it was not completed
 	}
-	if unknown {
+	if outcomeUnknown {
 		s.srv.counters.UnknownOutcomes.Add(1)
-		told = &wire.Error{
+		clientErr = &wire.Error{
 			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
-			Detail: told.Message, Hint: "Look whether the change is there before you repeat it.",
+			Detail: clientErr.Message, Hint: "Look whether the change is there before you repeat it.",
 		}
 	}
-	if c.written && (s.remembersReads || s.onLeader) {
-		s.saw(s.conn.Node) // it may have been shown something, and may have done it
+	if c.sentToServer && (s.tracksReads || s.onLeader) {
+		s.recordRead(s.serverConn.Node) // it may have been shown something, and may have done it
 	}
-	if s.recordReportedCommit(); unknown {
-		s.noteDDL(&c.class)
+	if s.recordReportedCommit(); outcomeUnknown {
+		s.recordDDL(&c.class)
 		s.publishDDL()
 	}
-	torn := c.skip > 0
-	inTransaction := s.status != wire.Idle && !ends
-	s.srv.repeated.note(s.srv.log, time.Now(), "server connection lost under a statement", "node", s.srv.board.View().Nodes[s.conn.Node].Address,
-		"cause", l.cause, "told", told.Code)
-	if c.keptBack && !l.ends {
-		s.out.discard(s.conn)
-		s.unlearn()
+	midMessage := c.serverBytesLeft > 0
+	inTransaction := s.txnStatus != wire.Idle && !endsTxn
+	s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost under a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
+		"cause", l.cause, "told", clientErr.Code)
+	if c.responseHeld && !l.endsSession {
+		s.clientOut.discard(s.serverConn)
+		s.forgetUnreportedParses()
 	} else {
-		s.out.spill(s.conn) // what came before the end was said
+		s.clientOut.copyRange(s.serverConn) // what came before the end was said
 	}
-	s.dropUp()
-	s.abandon(len(c.steps))
-	held := s.dropLost()
-	if torn {
-		return errEnd // in the middle of a message there is no way to say anything
+	s.releaseServerOut()
+	s.abandonSteps(len(c.steps))
+	hadState := s.discardLostConn()
+	if midMessage {
+		return errSessionEnded // in the middle of a message there is no way to say anything
 	}
-	if l.ends || held {
-		if err := s.flush(); err != nil {
+	if l.endsSession || hadState {
+		if err := s.flushToClient(); err != nil {
 			return err
 		}
-		told.Severity = "FATAL"
-		return told
+		clientErr.Severity = "FATAL"
+		return clientErr
 	}
-	s.aborted = inTransaction
+	s.txnLost = inTransaction
 	status := byte(wire.Idle)
-	if s.aborted {
+	if s.txnLost {
 		status = wire.Failed
 	}
-	return s.refuse(told, status)
+	return s.sendErrorAndReady(clientErr, status)
 }
 
 // mayHaveCommitted reports whether a statement of this class may have committed
 // something by itself, or what the transaction did before.
-func (t *transaction) mayHaveCommitted(class *route.Class) bool {
-	if t.status == wire.Idle {
-		return !reads(class.Kind) && class.Kind != route.Begin
+func (t *txnState) mayHaveCommitted(class *route.Class) bool {
+	if t.txnStatus == wire.Idle {
+		return !isReadKind(class.Kind) && class.Kind != route.Begin
 	}
 	return class.Kind == route.Commit || class.Multi ||
 		class.Kind == route.Write && class.Reason == route.ReasonTransaction
 }
 
-// lostText makes what the client is told of a connection lost for cause, from the
+// connLossError makes what the client is told of a connection lost for cause, from the
 // server's last words if it had any.
-func lostText(cause error, fatal *wire.Error) *wire.Error {
+func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	switch {
 	case fatal != nil:
 		e := *fatal
@@ -129,28 +129,28 @@ func lostText(cause error, fatal *wire.Error) *wire.Error {
 	case errors.Is(cause, errTerminated):
 		e := *errTerminated
 		return &e
-	case errors.Is(cause, errDeposed):
-		e := deposed
+	case errors.Is(cause, errLeaderChanged):
+		e := leaderChangedError
 		return &e
-	case errors.Is(cause, errLeft):
-		e := left
+	case errors.Is(cause, errServerShuttingDown):
+		e := serverShutdownError
 		return &e
 	case errors.Is(cause, errServerChanged):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: errServerChanged.Error()}
-	case errors.Is(cause, errSilent):
+	case errors.Is(cause, errServerUnresponsive):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "no answer comes from the server"}
 	}
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }
 
-// isMisfit reports whether the connection could not be brought in line.
-func isMisfit(err error) bool {
-	_, ok := errors.AsType[*misfitError](err)
+// isSettingsSyncError reports whether the connection could not be brought in line.
+func isSettingsSyncError(err error) bool {
+	_, ok := errors.AsType[*settingsSyncError](err)
 	return ok
 }
 
-// isLoss reports whether the connection was lost, and the session not told to end.
-func isLoss(err error) bool {
-	lost, ok := errors.AsType[*lostError](err)
-	return ok && !lost.ends
+// isRecoverableConnLoss reports whether the connection was lost, and the session not told to end.
+func isRecoverableConnLoss(err error) bool {
+	lost, ok := errors.AsType[*connLostError](err)
+	return ok && !lost.endsSession
 }

@@ -13,7 +13,7 @@ import (
 // A View has an epoch: the decree's, or, where no proxies decide, a count of the leaders seen. A
 // session remembers under which one it took its connection to the leader, and asks before each
 // batch that goes there, and each answer that comes from there, whether that may still go on
-// (mayGoOn). So a proxy that stood still meanwhile passes no old leader's word on as success.
+// (mayContinueOnLeader). So a proxy that stood still meanwhile passes no old leader's word on as success.
 //
 // The warden cuts the connections that sessions hold to a former leader: idle ones at once, and
 // all when the lease is over or the server does not answer. Until then transactions may come to
@@ -32,19 +32,19 @@ type Mandate interface {
 	Acknowledge(epoch uint64)
 }
 
-// errDeposed is the cause of a connection's loss when it was cut because its
+// errLeaderChanged is the cause of a connection's loss when it was cut because its
 // server leads no more, or may not be written to from here any more.
-var errDeposed = clienterr.ErrLeaderChanged
+var errLeaderChanged = clienterr.ErrLeaderChanged
 
-// deposed is what the client is told of that.
-var deposed = wire.Error{
+// leaderChangedError is what the client is told of that.
+var leaderChangedError = wire.Error{
 	Code: sqlstate.ConnectionFailure, Message: "the leader was replaced, or may not be written to any more",
 	Hint: "The transaction has to be run again.",
 }
 
-// leads reports whether something new may be sent to node now, as the leader,
+// writableEpoch reports whether something new may be sent to node now, as the leader,
 // and under which epoch.
-func (s *Server) leads(node int) (epoch uint64, ok bool) {
+func (s *Server) writableEpoch(node int) (epoch uint64, ok bool) {
 	v := s.board.View()
 	if v.Leader != node {
 		return 0, false
@@ -57,62 +57,62 @@ func (s *Server) leads(node int) (epoch uint64, ok bool) {
 	return epoch, ok && epoch == v.Epoch
 }
 
-// mayGoOn reports whether what the session has begun on the leader may go on. It
+// mayContinueOnLeader reports whether what the session has begun on the leader may go on. It
 // is asked before each batch is sent there, and before each answer from there is
 // believed: a proxy that stood still meanwhile may have sent to, and heard from, a
 // server that others have replaced.
-func (s *session) mayGoOn() bool {
+func (s *session) mayContinueOnLeader() bool {
 	if m := s.srv.options().Mandate; m != nil {
 		return m.MayFinish(s.epoch, time.Now())
 	}
 	return s.epoch == s.srv.board.View().Epoch
 }
 
-// leaseLook is how often the warden looks whether the write lease has run out.
-const leaseLook = 20 * time.Millisecond
+// leasePollInterval is how often the warden looks whether the write lease has run out.
+const leasePollInterval = 20 * time.Millisecond
 
-// drainLook is how often it looks whether transactions are over.
-const drainLook = 2 * time.Millisecond
+// fencePollInterval is how often it looks whether transactions are over.
+const fencePollInterval = 2 * time.Millisecond
 
-// warden ends what runs on a leader that is none any more. It is a goroutine of the
+// fenceLoop ends what runs on a leader that is none any more. It is a goroutine of the
 // server, which ends with its context; Close waits for it.
-func (s *Server) warden() {
-	defer s.loads.Done()
-	news := make(chan struct{}, 1)
-	look := time.NewTicker(leaseLook)
-	defer look.Stop()
+func (s *Server) fenceLoop() {
+	defer s.background.Done()
+	epochChanged := make(chan struct{}, 1)
+	ticker := time.NewTicker(leasePollInterval)
+	defer ticker.Stop()
 	if s.options().Mandate == nil {
-		look.Stop()
+		ticker.Stop()
 	}
-	at, leased := s.board.View().Epoch, false
+	epoch, leased := s.board.View().Epoch, false
 	for s.ctx.Err() == nil {
-		wait := s.watch.Await(lagwatch.Need{Node: noNode}, func(v *topology.View) bool { return v.Epoch != at }, func() {
+		wait := s.watcher.Await(lagwatch.Need{Node: noNode}, func(v *topology.View) bool { return v.Epoch != epoch }, func() {
 			select {
-			case news <- struct{}{}:
+			case epochChanged <- struct{}{}:
 			default:
 			}
 		})
 		select {
-		case <-news:
-		case <-look.C:
+		case <-epochChanged:
+		case <-ticker.C:
 		case <-s.ctx.Done():
 		}
 		wait.Cancel()
-		if v := s.board.View(); v.Epoch != at {
-			at = v.Epoch
-			s.withdraw(v)
+		if v := s.board.View(); v.Epoch != epoch {
+			epoch = v.Epoch
+			s.fenceOldEpochs(v)
 		}
-		was := leased
-		if leased = s.leased(); was && !leased {
-			for s.cut(at) > 0 && s.ctx.Err() == nil { // the lease has run out
-				s.pause(drainLook)
+		wasLeased := leased
+		if leased = s.hasWriteLease(); wasLeased && !leased {
+			for s.closeFencedConns(epoch) > 0 && s.ctx.Err() == nil { // the lease has run out
+				s.sleep(fencePollInterval)
 			}
 		}
 	}
 }
 
-// leased reports whether anything may go on under the present lease.
-func (s *Server) leased() bool {
+// hasWriteLease reports whether anything may go on under the present lease.
+func (s *Server) hasWriteLease() bool {
 	m := s.options().Mandate
 	if m == nil {
 		return true
@@ -122,11 +122,11 @@ func (s *Server) leased() bool {
 	return m.MayFinish(epoch, now)
 }
 
-// withdraw ends what runs under decrees before that of v, and says so when nothing
+// fenceOldEpochs ends what runs under decrees before that of v, and says so when nothing
 // does any more. It gives up when a newer decree comes.
-func (s *Server) withdraw(v *topology.View) {
-	for s.cut(v.Epoch) > 0 {
-		if s.pause(drainLook); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {
+func (s *Server) fenceOldEpochs(v *topology.View) {
+	for s.closeFencedConns(v.Epoch) > 0 {
+		if s.sleep(fencePollInterval); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {
 			return
 		}
 	}
@@ -135,46 +135,46 @@ func (s *Server) withdraw(v *topology.View) {
 	}
 }
 
-// cut closes the connections that sessions hold to a leader under a decree before
+// closeFencedConns closes the connections that sessions hold to a leader under a decree before
 // that of epoch, or without a lease, and has those who stand in line for one go on.
 // As long as the lease lasts and the server answers, transactions may come to their
 // end. It returns how many are left.
-func (s *Server) cut(epoch uint64) int {
+func (s *Server) closeFencedConns(epoch uint64) int {
 	counts := make(chan int, len(s.loops))
 	posted := 0
-	for _, h := range s.loops {
-		if h.loop.Post(func() { counts <- h.cut(epoch) }) {
+	for _, ls := range s.loops {
+		if ls.loop.Post(func() { counts <- ls.closeFencedConns(epoch) }) {
 			posted++
 		}
 	}
-	left := 0
+	remaining := 0
 	for range posted {
 		select {
 		case n := <-counts:
-			left += n
+			remaining += n
 		case <-s.ctx.Done():
-			return left
+			return remaining
 		}
 	}
-	return left
+	return remaining
 }
 
-// cut does so for the sessions of one loop.
-func (h *loopSessions) cut(epoch uint64) int {
-	left := 0
-	for x := range h.sessions {
-		if x.conn == nil && x.forsaken() {
+// closeFencedConns does so for the sessions of one loop.
+func (ls *loopState) closeFencedConns(epoch uint64) int {
+	remaining := 0
+	for x := range ls.sessions {
+		if x.serverConn == nil && x.waitsForFormerLeader() {
 			x.waker().Wake()
 		}
-		if x.conn == nil || !x.onLeader || x.epoch >= epoch && x.mayGoOn() {
+		if x.serverConn == nil || !x.onLeader || x.epoch >= epoch && x.mayContinueOnLeader() {
 			continue
 		}
-		left++
-		idle := !x.busy() && x.status == wire.Idle
-		if idle || x.relaying || !x.mayGoOn() || x.srv.board.View().Nodes[x.conn.Node].State == topology.Down {
-			x.cut = errDeposed
-			_ = x.conn.Net.Close() // which wakes the session
+		remaining++
+		idle := !x.isBusy() && x.txnStatus == wire.Idle
+		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.serverConn.Node].State == topology.Down {
+			x.closeCause = errLeaderChanged
+			_ = x.serverConn.Net.Close() // which wakes the session
 		}
 	}
-	return left
+	return remaining
 }

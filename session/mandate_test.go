@@ -69,7 +69,7 @@ func ruled(t *testing.T, change func(*settings)) (*proxy, *mandate, func(epoch u
 	return p, m, rule
 }
 
-func stateOf(err error) string {
+func newSessionState(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
@@ -85,7 +85,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	p, m, _ := ruled(t, nil)
 	conn := p.connect(t, "")
 	ctx := t.Context()
-	exec := func(sql string) string { _, err := conn.Exec(ctx, sql); return stateOf(err) }
+	exec := func(sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
 	if got := exec("create table if not exists leased(a int)"); got != "" {
 		t.Fatal(got)
 	}
@@ -108,7 +108,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	}
 	m.set(1, time.Hour, true) // held while the lease is on its way out, and on its way back
 	done := make(chan string)
-	go func() { _, err := conn.Exec(ctx, "insert into leased values (2)"); done <- stateOf(err) }()
+	go func() { _, err := conn.Exec(ctx, "insert into leased values (2)"); done <- newSessionState(err) }()
 	time.Sleep(50 * time.Millisecond)
 	select {
 	case got := <-done:
@@ -136,7 +136,7 @@ func TestDecreeEndsTransactions(t *testing.T) {
 		}
 		return conn
 	}
-	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return stateOf(err) }
+	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
 
 	idle, listening, running, committing := begin(), p.connect(t, ""), begin(), p.connect(t, "")
 	if got := exec(listening, "listen deposed"); got != "" {
@@ -184,7 +184,7 @@ func TestDecreeDrains(t *testing.T) {
 	p, m, rule := ruled(t, func(s *settings) { s.session.LeaderWait = 20 * time.Second })
 	ctx := t.Context()
 	a, b := p.connect(t, ""), p.connect(t, "")
-	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return stateOf(err) }
+	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
 	for _, sql := range []string{"create table if not exists drained(a int)", "begin", "insert into drained values (1)"} {
 		if got := exec(a, sql); got != "" {
 			t.Fatal(got)
@@ -229,7 +229,7 @@ func TestLineForOldLeader(t *testing.T) {
 	lined := make(chan string, 1)
 	go func() { // ends when the statement does; waited for below
 		_, err := b.Exec(ctx, "create table if not exists lined_too(a int)")
-		lined <- stateOf(err)
+		lined <- newSessionState(err)
 	}()
 	eventually(t, "it stands in line", func() bool { return waiting(p) == 1 })
 	m.set(1, time.Hour, true)
@@ -264,7 +264,7 @@ func TestAnswerAfterLease(t *testing.T) {
 	done := make(chan string, 1)
 	go func() {
 		_, err := conn.Exec(t.Context(), "do $$ begin insert into late values (1); perform pg_advisory_xact_lock(53); end $$ /* late */")
-		done <- stateOf(err)
+		done <- newSessionState(err)
 	}()
 	awaitStatement(t, "late */")
 	m.set(1, 0, false)
@@ -297,7 +297,10 @@ func TestOldLeaderLeft(t *testing.T) {
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
 	conn, listening := p.connect(t, ""), p.connect(t, "")
-	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(t.Context(), sql); return stateOf(err) }
+	exec := func(conn *pgx.Conn, sql string) string {
+		_, err := conn.Exec(t.Context(), sql)
+		return newSessionState(err)
+	}
 	for _, sql := range []string{"create table left_behind(a int)", "begin", "insert into left_behind values (1)"} {
 		if got := exec(conn, sql); got != "" {
 			t.Fatal(got)
@@ -335,7 +338,7 @@ func TestCancelElsewhere(t *testing.T) {
 	done := make(chan string, 1)
 	go func() {
 		_, err := conn.Exec(t.Context(), "do $$ begin perform pg_sleep(30); end $$ /* elsewhere */")
-		done <- stateOf(err)
+		done <- newSessionState(err)
 	}()
 	awaitStatement(t, "elsewhere */")
 	pg := conn.PgConn()

@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// mereRead is a batch that runs one statement of which all there is to say is that it reads
+// simpleRead is a batch that runs one statement of which all there is to say is that it reads
 // (route.Mere), in one of the forms that drivers send:
 //
 //	Query
@@ -16,79 +16,79 @@ import (
 //	Bind, [Describe,] Execute, Sync            of one that has a name
 //
 // The portal is the unnamed one, and is run to its end.
-type mereRead struct {
-	stmt   *statement // nil for a Query
-	parsed uint64     // when the client has parsed stmt, if it has a name
-	text   []byte
-	values []byte // of a Bind: what follows the names
-	due    string // the types of the messages that answer it, but for rows
+type simpleRead struct {
+	stmt          *statement // nil for a Query
+	parsedAt      uint64     // when the client has parsed stmt, if it has a name
+	text          []byte
+	bindTail      []byte // of a Bind: what follows the names
+	expectedTypes string // the types of the messages that answer it, but for rows
 
 	class *route.Class // shared, never modified
 }
 
 // What ends the extended forms.
 const (
-	executeAndSync = "E\x00\x00\x00\x09\x00\x00\x00\x00\x00" + "S\x00\x00\x00\x04"
-	describePortal = "D\x00\x00\x00\x06P\x00"
+	executeSyncMessages   = "E\x00\x00\x00\x09\x00\x00\x00\x00\x00" + "S\x00\x00\x00\x04"
+	describePortalMessage = "D\x00\x00\x00\x06P\x00"
 )
 
-// recognize reports whether the client's buffer holds a mere read and nothing else, and fills r in.
-func (s *session) recognize(r *mereRead) bool {
+// matchSimpleRead reports whether the client's buffer holds a mere read and nothing else, and fills r in.
+func (s *session) matchSimpleRead(r *simpleRead) bool {
 	catalog := s.db.Catalog()
 	s.catalogID = catalog.ID()
-	typ, body, rest := cutMessage(s.in.Bytes())
+	typ, body, rest := cutMessage(s.clientIn.Bytes())
 	switch {
 	case catalog == nil || len(body) == 0:
 		return false
 	case typ == wire.Query:
-		text, behind, ok := wire.CString(body)
-		*r = mereRead{text: text, due: "TCZ"}
-		if ok && len(behind)+len(rest) == 0 {
-			r.class = catalog.LookUpRead(text, s.in.Space())
+		text, trailing, ok := wire.CString(body)
+		*r = simpleRead{text: text, expectedTypes: "TCZ"}
+		if ok && len(trailing)+len(rest) == 0 {
+			r.class = catalog.LookUpRead(text, s.clientIn.Space())
 		}
 		return r.class != nil
 	case body[0] != 0: // a statement or a portal with a name is made
 		return false
 	case typ == wire.Parse:
 		typ, bind, rest := cutMessage(rest)
-		return typ == wire.Bind && bytes.HasPrefix(bind, []byte{0, 0}) && r.endsWith(rest, "12CZ", "12TCZ") && s.parsesMere(r, body[1:], catalog)
+		return typ == wire.Bind && bytes.HasPrefix(bind, []byte{0, 0}) && r.matchTail(rest, "12CZ", "12TCZ") && s.matchSimpleParse(r, body[1:], catalog)
 	case typ == wire.Bind:
 		name, values, _ := wire.CString(body[1:])
 		st := s.statements[string(name)]
 		if st == nil {
 			return false
 		}
-		k := st.classifiedBy(catalog)
-		*r = mereRead{stmt: st, parsed: s.parsedAt[string(name)], text: st.text(), values: values, class: &k.class}
-		return r.endsWith(rest, "2CZ", "2TCZ") && k.mere && !st.conflicted.Load()
+		k := st.classFor(catalog)
+		*r = simpleRead{stmt: st, parsedAt: s.parsedAt[string(name)], text: st.text(), bindTail: values, class: &k.class}
+		return r.matchTail(rest, "2CZ", "2TCZ") && k.isSimpleRead && !st.hadConflict.Load()
 	}
 	return false
 }
 
-// parsesMere reports whether the body of a Parse, behind the name, is that of a mere read, and
+// matchSimpleParse reports whether the body of a Parse, behind the name, is that of a mere read, and
 // makes that r's statement.
-func (s *session) parsesMere(r *mereRead, body []byte, catalog *route.Catalog) (mere bool) {
+func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
-		k := st.classifiedBy(catalog)
-		r.text, mere, r.class = st.text(), k.mere, &k.class
+		k := st.classFor(catalog)
+		r.text, simple, r.class = st.text(), k.isSimpleRead, &k.class
 	} else if text, types, ok := wire.CString(body); ok && !catalog.HasCodeForParameters(types) {
 		r.text = text
-		r.class = catalog.LookUpRead(r.text, s.in.Space())
-		mere = r.class != nil
+		r.class = catalog.LookUpRead(r.text, s.clientIn.Space())
+		simple = r.class != nil
 	}
-	if mere {
-		r.stmt = s.unnamedOf("", body)
+	if simple {
+		r.stmt = s.unnamedStatementFor("", body)
 	}
-	return mere
+	return simple
 }
 
-// endsWith reports whether rest is what may follow a Bind, and notes what is due without and with a Describe.
-func (r *mereRead) endsWith(rest []byte, due, described string) bool {
+// matchTail reports whether rest is what may follow a Bind, and notes what is due without and with a Describe.
+func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe string) bool {
 	switch string(rest) {
-	case executeAndSync:
-		r.due = due
-	case describePortal + executeAndSync:
-		r.due = described
+	case executeSyncMessages:
+		r.expectedTypes = expected
+	case describePortalMessage + executeSyncMessages:
+		r.expectedTypes = expectedWithDescribe
 	default:
 		return false
 	}
@@ -104,39 +104,39 @@ func cutMessage(data []byte) (typ byte, body, rest []byte) {
 	return typ, wire.Body(data[:size]), data[size:]
 }
 
-// runsOn reports whether a connection has what the read needs prepared.
-func (r *mereRead) runsOn(c *backend.Conn) bool {
-	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsed))
+// isPreparedOn reports whether a connection has what the read needs prepared.
+func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
+	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsedAt))
 }
 
-// forServer returns what is sent for the read, which lies in the client's buffer: the same, but
+// serverRequest returns what is sent for the read, which lies in the client's buffer: the same, but
 // for the name of a statement. It may use the room behind that.
-func (r *mereRead) forServer(in *wire.Buffer) []byte {
+func (r *simpleRead) serverRequest(in *wire.Buffer) []byte {
 	request := in.Bytes()
 	if r.stmt == nil || r.stmt.unnamed {
 		return request
 	}
 	_, _, rest := cutMessage(request)
-	head := wire.AppendBindHead(in.Space()[:0], nil, r.stmt.name, len(r.values))
-	return append(head, request[len(request)-len(rest)-len(r.values):]...)
+	head := wire.AppendBindHead(in.Space()[:0], nil, r.stmt.name, len(r.bindTail))
+	return append(head, request[len(request)-len(rest)-len(r.bindTail):]...)
 }
 
-// answeredBy reports whether data is all that is due and nothing else: no error, no notice, no word
+// isCompleteResponse reports whether data is all that is due and nothing else: no error, no notice, no word
 // of a setting, and the server is idle behind it.
-func (r *mereRead) answeredBy(data []byte) bool {
-	for due := r.due; ; {
+func (r *simpleRead) isCompleteResponse(data []byte) bool {
+	for expected := r.expectedTypes; ; {
 		typ, body, rest := cutMessage(data)
 		switch data = rest; {
-		case typ == wire.DataRow && due[0] == wire.CommandComplete:
-		case typ != due[0]:
+		case typ == wire.DataRow && expected[0] == wire.CommandComplete:
+		case typ != expected[0]:
 			return false
 		case typ == wire.ReadyForQuery:
 			return len(rest) == 0 && len(body) == 1 && body[0] == wire.Idle
 		default:
-			due = due[1:]
+			expected = expected[1:]
 		}
 	}
 }
 
-// mereClass is the class of a mere read.
-var mereClass = route.Class{Kind: route.Read, Reason: route.ReasonRead}
+// simpleReadClass is the class of a mere read.
+var simpleReadClass = route.Class{Kind: route.Read, Reason: route.ReasonRead}

@@ -33,7 +33,7 @@ func FuzzAnsweredBy(f *testing.F) {
 		}
 		for due, pattern := range patterns {
 			want := pattern.Match(types) && len(rest) == 0 && string(wire.Body(last)) == "I"
-			if got := (&mereRead{due: due}).answeredBy(data); got != want {
+			if got := (&simpleRead{expectedTypes: due}).isCompleteResponse(data); got != want {
 				t.Errorf("%q where %s is due: %t", data, due, got)
 			}
 		}

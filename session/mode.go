@@ -48,46 +48,46 @@ func (m Mode) String() string { return [...]string{"transaction", "session", "st
 // PgBouncer's words.
 var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Message: "transaction blocks not allowed in statement pooling mode"}
 
-// beginsBlock reports whether the batch would begin a transaction block in
+// beginsForbiddenBlock reports whether the batch would begin a transaction block in
 // statement mode. One that is hidden in a batch of several statements shows
-// only at its end (inBlock).
-func (s *session) beginsBlock(b *batch) bool {
-	return s.mode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
+// only at its end (inForbiddenBlock).
+func (s *session) beginsForbiddenBlock(b *batch) bool {
+	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
 }
 
-// refuseBlock is what ends a session that has begun one all the same.
-func refuseBlock() error {
+// fatalBlockError is what ends a session that has begun one all the same.
+func fatalBlockError() error {
 	e := *errTransactionBlock
 	e.Severity = "FATAL"
 	return &e
 }
 
-// inBlock reports whether the batch has left a transaction block open in
+// inForbiddenBlock reports whether the batch has left a transaction block open in
 // statement mode. The client does not hear of that: its session ends.
-func (s *session) inBlock() bool {
-	return s.mode == ModeStatement && s.cycle.ready != wire.Idle && s.cycle.ready != 0
+func (s *session) inForbiddenBlock() bool {
+	return s.poolMode == ModeStatement && s.cycle.readyStatus != wire.Idle && s.cycle.readyStatus != 0
 }
 
-// cleanAndRelease gives back the connection that a session in session mode has kept, when
+// resetAndReleaseConn gives back the connection that a session in session mode has kept, when
 // its client leaves between requests, after cleaning it (PgBouncer's
 // server_reset_query). What DISCARD ALL does not end goes with the connection.
-func (s *session) cleanAndRelease() {
-	if s.conn == nil || s.mode != ModeSession || s.status != wire.Idle {
+func (s *session) resetAndReleaseConn() {
+	if s.serverConn == nil || s.poolMode != ModeSession || s.txnStatus != wire.Idle {
 		return
 	}
-	s.leaveHome() // else nobody in line could have it
+	s.releaseHomeConn() // else nobody in line could have it
 	var state byte
-	err := s.askQuietly(func() error {
-		_, err := s.askValue("DISCARD ALL")
-		state = s.cycle.askedReady
+	err := s.queryQuietly(func() error {
+		_, err := s.queryValue("DISCARD ALL")
+		state = s.cycle.internalStatus
 		return err
 	})
 	if err != nil || state != wire.Idle || s.cycle.failed {
 		return
 	}
-	s.conn.Settings, s.conn.Set = nil, nil
-	s.mode, s.cycle.runs = ModeTransaction, true
-	if s.keep(&route.Class{Reset: route.ResetDiscardAll}) != nil && s.conn != nil {
-		s.destroy()
+	s.serverConn.Settings, s.serverConn.Set = nil, nil
+	s.poolMode, s.cycle.hasExecute = ModeTransaction, true
+	if s.keepOrReleaseConn(&route.Class{Reset: route.ResetDiscardAll}) != nil && s.serverConn != nil {
+		s.discardConn()
 	}
 }

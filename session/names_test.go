@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// prepared shows the session's statements, but for the time.
-func prepared() turn {
+// preparedStatements shows the session's statements, but for the time.
+func preparedStatements() turn {
 	return query("select name, statement, parameter_types, from_sql from pg_prepared_statements order by name collate \"C\"")
 }
 
@@ -26,12 +26,12 @@ var nameConversations = map[string][]turn{
 	"deallocate a statement of the protocol": {
 		flight(parse("k", "select 1"), parse("l", "select 2"), parse("Q q", "select 3"), sync), query("deallocate k"), run("k"), run("l"),
 		query("deallocate k"), query("deallocate \"q q\""), query("deallocate prepare \"Q q\""), run("Q q"), run("l"),
-		flight(parse("k", "select 4"), sync), run("k"), query("deallocate L"), run("l"), prepared(), run("k"),
+		flight(parse("k", "select 4"), sync), run("k"), query("deallocate L"), run("l"), preparedStatements(), run("k"),
 	},
 	"deallocate all": {
-		flight(parse("k", "select 1"), parse("l", "select 2"), sync), query("deallocate all"), run("k"), run("l"), prepared(),
-		flight(parse("k", "select 3"), sync), run("k"), query("discard plans"), run("k"), query("discard all"), run("k"), prepared(),
-		flight(parse("k", "select 3"), sync), query("do 'begin deallocate all; end'"), run("k"), prepared(),
+		flight(parse("k", "select 1"), parse("l", "select 2"), sync), query("deallocate all"), run("k"), run("l"), preparedStatements(),
+		flight(parse("k", "select 3"), sync), run("k"), query("discard plans"), run("k"), query("discard all"), run("k"), preparedStatements(),
+		flight(parse("k", "select 3"), sync), query("do 'begin deallocate all; end'"), run("k"), preparedStatements(),
 		flight(parse("k", "select 3"), sync), query("begin"), query("discard all"), query("rollback"), run("k"),
 		query("begin"), query("deallocate k"), query("rollback"), run("k"),
 	},
@@ -44,22 +44,22 @@ var nameConversations = map[string][]turn{
 		flight(parse("k", "select 5"), sync), flight(parse("", "deallocate k"), bind("", ""), execute("", 0), execute("", 0), sync), flight(parse("k", "select 6"), sync), run("k"),
 	},
 	"list": {
-		prepared(), flight(parse("k", "select $1::int + $2::text::int"), parse("l", "select 2"), sync), prepared(),
-		flight(close_('S', "k"), sync), prepared(), query("select count(*) from pg_prepared_statements where name like 'lsnproxy%'"),
-		flight(parse("count", "select count(*) from pg_prepared_statements"), bind("", "count"), execute("", 0), sync), run("count"), prepared(), run("l"),
+		preparedStatements(), flight(parse("k", "select $1::int + $2::text::int"), parse("l", "select 2"), sync), preparedStatements(),
+		flight(close_('S', "k"), sync), preparedStatements(), query("select count(*) from pg_prepared_statements where name like 'lsnproxy%'"),
+		flight(parse("count", "select count(*) from pg_prepared_statements"), bind("", "count"), execute("", 0), sync), run("count"), preparedStatements(), run("l"),
 	},
 	"prepare by SQL": {
 		query("prepare p as select 1"), run("p"), query("execute p"), flight(describe_('S', "p"), sync), flight(parse("p", "select 2"), sync),
-		flight(parse("k", "select 3"), sync), query("prepare k as select 4"), run("k"), query("execute k"), prepared(),
-		flight(close_('S', "p"), sync), query("execute p"), prepared(), query("deallocate k"), run("k"), query("prepare k as select 5"), run("k"), query("deallocate all"), run("k"),
+		flight(parse("k", "select 3"), sync), query("prepare k as select 4"), run("k"), query("execute k"), preparedStatements(),
+		flight(close_('S', "p"), sync), query("execute p"), preparedStatements(), query("deallocate k"), run("k"), query("prepare k as select 5"), run("k"), query("deallocate all"), run("k"),
 	},
 	"prepare with parameters": {
 		query("prepare p(int, text) as select $1, $2"), query("execute p(1, 'x')"), flight(describe_('S', "p"), sync),
 		flight(bind("", "p", "1", "y"), describe_('P', ""), execute("", 0), sync), query("deallocate p"), query("execute p(1, 'x')"),
 	},
 	"in a transaction": {
-		flight(parse("k", "select 1"), sync), query("begin"), query("execute k"), run("k"), query("prepare p as select 2"), run("p"), prepared(), query("deallocate k"), run("k"),
-		query("rollback"), run("k"), run("p"), prepared(), query("deallocate p"), run("p"),
+		flight(parse("k", "select 1"), sync), query("begin"), query("execute k"), run("k"), query("prepare p as select 2"), run("p"), preparedStatements(), query("deallocate k"), run("k"),
+		query("rollback"), run("k"), run("p"), preparedStatements(), query("deallocate p"), run("p"),
 		query("begin"), query("execute nothing"), query("execute p"), query("rollback"),
 	},
 	"out of date": {
@@ -85,7 +85,7 @@ var nameConversations = map[string][]turn{
 	},
 	"several statements": {
 		query("prepare p as select 1; execute p; deallocate p"), query("execute p"), query("prepare p as select 1; select 1/0"), query("execute p"),
-		flight(parse("k", "select 1"), sync), query("select 1; execute k; deallocate all; select 2"), run("k"), prepared(),
+		flight(parse("k", "select 1"), sync), query("select 1; execute k; deallocate all; select 2"), run("k"), preparedStatements(),
 	},
 	"execute any command of the protocol's": {
 		query("create temp table filled(i int)"), flight(parse("k", "copy filled from stdin"), sync),
@@ -102,14 +102,14 @@ var nameConversations = map[string][]turn{
 		flight(parse("k", "select 1"), sync), flight(parse("", "select 2"), bind("", ""), execute("", 0), flushMsg).till("CommandComplete"),
 		flight(parse("", "execute k"), bind("", ""), execute("", 0), bind("", "k"), execute("", 0), sync), run("k"),
 		flight(parse("", "select 2"), bind("", ""), execute("", 0), flushMsg).till("CommandComplete"),
-		flight(parse("", "deallocate k"), bind("", ""), execute("", 0), bind("", "k"), execute("", 0), sync), run("k"), prepared(),
+		flight(parse("", "deallocate k"), bind("", ""), execute("", 0), bind("", "k"), execute("", 0), sync), run("k"), preparedStatements(),
 	},
 	"odd names": {
-		flight(parse("ä '\"", "select 1"), sync), prepared(), run("ä '\""), query(`execute "ä '"""`), query(`deallocate "ä '"""`), run("ä '\""),
+		flight(parse("ä '\"", "select 1"), sync), preparedStatements(), run("ä '\""), query(`execute "ä '"""`), query(`deallocate "ä '"""`), run("ä '\""),
 		query(`execute "lsnproxy:1"`), query(`deallocate "lsnproxy:1"`), flight(parse("lsnproxy:1", "select 5"), sync), run("lsnproxy:1"), query(`execute "lsnproxy:1"`), query(`deallocate "lsnproxy:1"`), run("lsnproxy:1"),
 	},
 	"savepoint": {
-		query("begin"), query("select 1/0"), query("execute k"), query("deallocate all"), prepared(), query("rollback"),
+		query("begin"), query("select 1/0"), query("execute k"), query("deallocate all"), preparedStatements(), query("rollback"),
 		flight(parse("k", "select 1"), sync), query("begin"), query("savepoint a"), query("deallocate k"), query("rollback to a"), run("k"), query("rollback"),
 	},
 }

@@ -6,9 +6,9 @@ import "github.com/lsnproxy/lsnproxy/pool"
 // new, as one that is down. What runs there goes on: a transaction to its end, and a session that holds
 // something there until it lets go. The pool closes what comes back.
 
-// groupOf returns the connections to a node for the session's database and user.
-func (s *session) groupOf(node int) *pool.Group {
-	a := s.access
+// poolGroup returns the connections to a node for the session's database and user.
+func (s *session) poolGroup(node int) *pool.Group {
+	a := s.connSpec
 	for len(a.groups) <= node {
 		a.groups = append(a.groups, nil)
 	}
@@ -22,43 +22,43 @@ func (s *session) groupOf(node int) *pool.Group {
 // Forget gives up what is known of a node that was removed, so that its number may be another's. false: there
 // are connections to it. It waits for every loop, so it must not be called on one.
 func (s *Server) Forget(node int) bool {
-	for _, h := range s.loops {
+	for _, ls := range s.loops {
 		forgotten := false
-		if h.loop.Call(func() { forgotten = h.forget(node) }) && !forgotten {
+		if ls.loop.Call(func() { forgotten = ls.forgetNode(node) }) && !forgotten {
 			return false
 		}
 	}
-	s.lacked.Range(func(key, _ any) bool {
-		if key.(lack).node == node {
-			s.lacked.Delete(key)
+	s.rejectedSettings.Range(func(key, _ any) bool {
+		if key.(nodeSetting).node == node {
+			s.rejectedSettings.Delete(key)
 		}
 		return true
 	})
 	return s.pool.Forget(node)
 }
 
-// forget does so for one loop. What a session has seen on the node it may remember: whoever has the number next
+// forgetNode does so for one loop. What a session has seen on the node it may remember: whoever has the number next
 // was first sampled later, so that the leader tells what covers it, as behind a restart (internal/memory).
-func (h *loopSessions) forget(node int) bool {
-	for x := range h.sessions {
-		if x.conn != nil && x.conn.Node == node {
+func (ls *loopState) forgetNode(node int) bool {
+	for x := range ls.sessions {
+		if x.serverConn != nil && x.serverConn.Node == node {
 			return false
 		}
 	}
-	for x := range h.sessions {
-		if x.routed.node == node {
-			x.routed = routing{}
+	for x := range ls.sessions {
+		if x.lastRoute.node == node {
+			x.lastRoute = routeDecision{}
 		}
 	}
-	h.counts.nodes[node] = nodeCounts{}
+	ls.counts.nodes[node] = nodeCounts{}
 	return true
 }
 
-// dismiss has those of one loop's sessions go on who stand in line for a connection to a leader that
+// wakeFormerLeaderWaiters has those of one loop's sessions go on who stand in line for a connection to a leader that
 // is none any more.
-func (h *loopSessions) dismiss() {
-	for x := range h.sessions {
-		if x.conn == nil && x.forsaken() {
+func (ls *loopState) wakeFormerLeaderWaiters() {
+	for x := range ls.sessions {
+		if x.serverConn == nil && x.waitsForFormerLeader() {
 			x.waker().Wake()
 		}
 	}

@@ -21,14 +21,14 @@ import (
 // reads must see every earlier commit, whatever the session's level: otherwise updates would be lost.
 //
 // While one of its reads runs, s.status is the server's state, idle. The client is told otherwise:
-// see clientStatus.
+// see clientTxnStatus.
 
 // errNeedsTransaction says that a read of an optimistic transaction was refused, perhaps because it writes.
 var errNeedsTransaction = errors.New("the statement must run inside the transaction")
 
 // mayDeferBegin reports whether the proxy may answer a BEGIN of this class without a server.
 func (s *session) mayDeferBegin(class *route.Class) bool {
-	return s.status == wire.Idle && s.conn == nil && !s.aborted && s.mode == ModeTransaction && !s.readOnly && !s.serializable &&
+	return s.txnStatus == wire.Idle && s.serverConn == nil && !s.txnLost && s.poolMode == ModeTransaction && !s.readOnly && !s.defaultSerializable &&
 		(class.Kind == route.BeginReadOnly || class.Kind == route.Begin && class.Plain)
 }
 
@@ -41,122 +41,122 @@ func (s *session) wouldBeOptimistic(b *batch) bool {
 // deferBegin answers a BEGIN that needs no server yet, and reports whether the batch was one.
 func (s *session) deferBegin(b *batch) (bool, error) {
 	optimistic := !s.policy.Advise && s.wouldBeOptimistic(b)
-	if !optimistic && !b.leading {
+	if !optimistic && !b.leadingBegin {
 		return false, nil
 	}
-	control, ok := s.parseControl(b)
-	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !b.leading {
+	control, ok := s.parseTxnControl(b)
+	if optimistic = optimistic && !control.Snapshot; !ok || !optimistic && !b.leadingBegin {
 		return false, nil
 	}
 	s.optimistic = true
 	s.transcript = transcript{policy: s.policy, readOnly: b.class.Kind == route.BeginReadOnly, needsServer: !optimistic}
-	return true, s.answerControl(b, control.Tag, wire.InTx)
+	return true, s.respondToTxnControl(b, control.Tag, wire.InTx)
 }
 
-// serveOptimistic serves a batch of an optimistic transaction. If the batch needs the transaction
+// serveOptimisticTxn serves a batch of an optimistic transaction. If the batch needs the transaction
 // on a server, it begins it there and reports false.
-func (s *session) serveOptimistic(b *batch) (served bool, err error) {
-	if tag, status, ok := s.controlOutcome(b); ok {
-		return true, s.answerControl(b, tag, status)
+func (s *session) serveOptimisticTxn(b *batch) (served bool, err error) {
+	if tag, status, ok := s.applyTxnControl(b); ok {
+		return true, s.respondToTxnControl(b, tag, status)
 	}
 	if s.needsNoServer(b) {
 		return true, s.serveLocally()
 	}
-	toLeader := !s.transcript.readOnly || s.status == wire.Failed
-	if s.mayReadAlone(b) {
-		if err := s.readAlone(b); err != errNeedsTransaction {
+	toLeader := !s.transcript.readOnly || s.txnStatus == wire.Failed
+	if s.mayReadOutsideTxn(b) {
+		if err := s.readOutsideTxn(b); err != errNeedsTransaction {
 			return true, err
 		}
 		s.cycle.class, toLeader = b.class, true
 	}
-	return false, s.beginOnServer(b, toLeader)
+	return false, s.beginTxnOnServer(b, toLeader)
 }
 
-// controlOutcome returns the command tag and the next state if the batch is a command that ends the
+// applyTxnControl returns the command tag and the next state if the batch is a command that ends the
 // transaction or concerns a savepoint, and the proxy can answer it. It updates the list of savepoints.
-func (s *session) controlOutcome(b *batch) (tag string, status byte, ok bool) {
-	o, class, failed := &s.transcript, &b.class, s.status == wire.Failed
+func (s *session) applyTxnControl(b *batch) (tag string, status byte, ok bool) {
+	tr, class, failed := &s.transcript, &b.class, s.txnStatus == wire.Failed
 	if class.Kind == route.Commit || class.Kind == route.Rollback {
-		control, ok := s.parseControl(b)
+		control, ok := s.parseTxnControl(b)
 		if failed {
 			control.Tag = "ROLLBACK"
 		}
 		return control.Tag, wire.Idle, ok
 	}
-	if class.Savepoint == route.SavepointNone || o.needsServer || !s.isPlainCommand(b) || !o.hasRoom(s.textOf()) {
+	if class.Savepoint == route.SavepointNone || tr.needsServer || !s.isPlainCommand(b) || !tr.hasRoom(s.batchText()) {
 		return "", 0, false
 	}
-	newest := len(o.savepoints) - 1
-	for newest >= 0 && o.savepoints[newest] != class.Name {
+	newest := len(tr.savepoints) - 1
+	for newest >= 0 && tr.savepoints[newest] != class.Name {
 		newest--
 	}
 	switch {
 	case class.Savepoint == route.SavepointDefine && !failed:
-		o.savepoints, tag = append(o.savepoints, class.Name), "SAVEPOINT"
+		tr.savepoints, tag = append(tr.savepoints, class.Name), "SAVEPOINT"
 	case class.Savepoint == route.SavepointRelease && !failed && newest >= 0:
-		o.savepoints, tag = slices.Delete(o.savepoints, newest, len(o.savepoints)), "RELEASE"
+		tr.savepoints, tag = slices.Delete(tr.savepoints, newest, len(tr.savepoints)), "RELEASE"
 	case class.Savepoint == route.SavepointRollback && newest >= 0:
-		o.savepoints, tag = o.savepoints[:newest+1], "ROLLBACK"
+		tr.savepoints, tag = tr.savepoints[:newest+1], "ROLLBACK"
 	}
 	return tag, wire.InTx, tag != ""
 }
 
-// mayReadAlone reports whether a batch has the same result outside the transaction.
-func (s *session) mayReadAlone(b *batch) bool {
+// mayReadOutsideTxn reports whether a batch has the same result outside the transaction.
+func (s *session) mayReadOutsideTxn(b *batch) bool {
 	class := &b.class
-	if strings.Contains(s.path, "pg_temp") { // current_schema() may create that schema
+	if strings.Contains(s.searchPath, "pg_temp") { // current_schema() may create that schema
 		return false
 	}
-	return s.status == wire.InTx && !s.transcript.needsServer && s.policy.Level != placement.LevelLeader &&
-		b.complete && b.texts > 0 && reads(class.Kind) && s.mayFollow(b) && !leavesState(class) &&
-		s.transcript.hasRoom("") && !s.sharesPortal() && !s.usesStartTime(class) && s.isReadCommitted()
+	return s.txnStatus == wire.InTx && !s.transcript.needsServer && s.policy.Level != placement.LevelLeader &&
+		b.complete && b.numStatements > 0 && isReadKind(class.Kind) && s.mayRunOnFollower(b) && !changesTxnState(class) &&
+		s.transcript.hasRoom("") && !s.usesPortalAcrossBatches() && !s.usesTxnStartTime(class) && s.isReadCommitted()
 }
 
-// leavesState reports whether a read may change something that its transaction keeps or rolls back.
-func leavesState(class *route.Class) bool {
+// changesTxnState reports whether a read may change something that its transaction keeps or rolls back.
+func changesTxnState(class *route.Class) bool {
 	return class.Sets != "" || class.Local || class.Pin != route.PinNone || class.Frees != route.PinNone ||
 		class.Prepared != route.PreparedNone || class.Dynamic || class.Opens || class.Temporary || class.Schema
 }
 
-// readAlone runs a read of an optimistic transaction outside a transaction block.
-func (s *session) readAlone(b *batch) error {
-	policy, note := s.policy, s.entryFor(&b.class)
-	s.watchPortals(b)
+// readOutsideTxn runs a read of an optimistic transaction outside a transaction block.
+func (s *session) readOutsideTxn(b *batch) error {
+	policy, entryText := s.policy, s.batchTranscriptText(&b.class)
+	s.attachPortalsToSteps(b)
 	if !s.transcript.readOnly {
 		s.policy = s.transcript.policyForReads(policy)
 	}
-	s.status = wire.Idle
-	err := s.read(b)
+	s.txnStatus = wire.Idle
+	err := s.serveRead(b)
 	s.policy = policy
-	if _, told := asError(err); told && s.conn != nil {
-		s.release()
+	if _, isClientErr := asNonFatalError(err); isClientErr && s.serverConn != nil {
+		s.releaseConn()
 	}
 	switch {
 	case err != nil: // the caller reports it, and fails the transaction
-		s.status = wire.InTx
-	case s.status == wire.Idle:
-		s.status = s.clientStatus(wire.Idle)
-		if s.status == wire.InTx {
-			s.transcript.note(s, note)
+		s.txnStatus = wire.InTx
+	case s.txnStatus == wire.Idle:
+		s.txnStatus = s.clientTxnStatus(wire.Idle)
+		if s.txnStatus == wire.InTx {
+			s.transcript.recordBatch(s, entryText)
 		}
 	}
 	return err
 }
 
 // policyForReads returns the policy for the reads of a transaction that may write.
-func (o *transcript) policyForReads(p *placement.Policy) *placement.Policy {
-	if o.readsFrom != p {
+func (tr *transcript) policyForReads(p *placement.Policy) *placement.Policy {
+	if tr.readsPolicyBase != p {
 		raised := p.ForWritingTransaction()
-		o.readsFrom, o.readsPolicy = p, &raised
+		tr.readsPolicyBase, tr.readsPolicy = p, &raised
 	}
-	return o.readsPolicy
+	return tr.readsPolicy
 }
 
-// mayWriteLater reports whether the current read belongs to a transaction that may write.
-func (s *session) mayWriteLater() bool { return s.optimistic && !s.transcript.readOnly }
+// txnMayWriteLater reports whether the current read belongs to a transaction that may write.
+func (s *session) txnMayWriteLater() bool { return s.optimistic && !s.transcript.readOnly }
 
-// clientStatus returns the transaction state that the client is told when a server reports status.
-func (s *session) clientStatus(status byte) byte {
+// clientTxnStatus returns the transaction state that the client is told when a server reports status.
+func (s *session) clientTxnStatus(status byte) byte {
 	switch {
 	case !s.optimistic:
 		return status
@@ -167,67 +167,67 @@ func (s *session) clientStatus(status byte) byte {
 	}
 }
 
-// beginOnServer begins the transaction on a server, in the state in which the client knows it. If that
+// beginTxnOnServer begins the transaction on a server, in the state in which the client knows it. If that
 // fails, the transaction stays optimistic, so that the client can roll back without a server.
-func (s *session) beginOnServer(b *batch, toLeader bool) (err error) {
-	status := s.status
-	s.optimistic, s.status = false, wire.Idle
+func (s *session) beginTxnOnServer(b *batch, toLeader bool) (err error) {
+	status := s.txnStatus
+	s.optimistic, s.txnStatus = false, wire.Idle
 	if toLeader {
-		err = s.beginOnLeader(b)
+		err = s.beginTxnOnLeader(b)
 	} else {
-		err = s.beginOnFollower(b)
+		err = s.beginTxnOnFollower(b)
 	}
 	if err != nil {
-		s.optimistic, s.status = true, status
+		s.optimistic, s.txnStatus = true, status
 		return err
 	}
 	if status == wire.Failed {
-		if s.breakTransaction(); s.conn == nil {
-			s.optimistic, s.aborted = true, false
-			return &errStillFailed
+		if s.forceTxnFailure(); s.serverConn == nil {
+			s.optimistic, s.txnLost = true, false
+			return &errTxnAborted
 		}
 	}
 	return nil
 }
 
-// beginOnFollower places a READ ONLY transaction like a read of the whole database, and runs its
+// beginTxnOnFollower places a READ ONLY transaction like a read of the whole database, and runs its
 // transcript there.
-func (s *session) beginOnFollower(b *batch) error {
-	s.transcript.policy, s.transcript.short, s.conflicted = s.policy, false, false
-	for t := (tries{count: 1}); ; t.count++ {
-		r, err := s.place(t.nodes, false)
+func (s *session) beginTxnOnFollower(b *batch) error {
+	s.transcript.policy, s.transcript.tokenAdvanced, s.readConflicted = s.policy, false, false
+	for t := (readAttempts{count: 1}); ; t.count++ {
+		r, err := s.placeRead(t.failedNodes, false)
 		if err != nil {
 			return err
 		}
-		if r.leader {
-			return s.beginOnLeader(b)
+		if r.onLeader {
+			return s.beginTxnOnLeader(b)
 		}
-		s.remembersReads = s.remembers(r)
-		if lent, err := s.lend(b, &r, &t); err != nil {
+		s.tracksReads = s.shouldTrackRead(r)
+		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {
 			return err
-		} else if !lent {
+		} else if !acquired {
 			continue
 		}
-		if err = s.align(b); err == nil {
+		if err = s.syncSettings(b); err == nil {
 			err = s.runTranscript(b)
 		}
 		if err == nil {
 			return nil
 		}
-		s.dropFailedBegin()
-		if t.failed(r.node); s.cancelled {
+		s.discardConnAfterFailedBegin()
+		if t.markFailed(r.node); s.cancelled {
 			return errCancelled
 		}
 	}
 }
 
-// sharesPortal reports whether the gathered batch uses a portal of an earlier batch, or leaves one
+// usesPortalAcrossBatches reports whether the gathered batch uses a portal of an earlier batch, or leaves one
 // that has rows for a later batch. Portals end with the server's transaction.
-func (s *session) sharesPortal() bool {
+func (s *session) usesPortalAcrossBatches() bool {
 	bound, unfinished := false, false
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
-		portal, rest, ok := wire.CString(s.bodyOf(st))
+		portal, rest, ok := wire.CString(s.stepBody(st))
 		switch {
 		case st.typ == wire.Bind:
 			if !ok || len(portal) > 0 {
@@ -239,32 +239,32 @@ func (s *session) sharesPortal() bool {
 				return true
 			}
 			unfinished = false
-		case st.typ == wire.Describe && st.wants == 'P' && !bound:
+		case st.typ == wire.Describe && st.targetType == 'P' && !bound:
 			return true
 		}
 	}
 	return unfinished
 }
 
-// usesStartTime reports whether the gathered batch may ask when its transaction began, which must
+// usesTxnStartTime reports whether the gathered batch may ask when its transaction began, which must
 // have one answer throughout.
-func (s *session) usesStartTime(class *route.Class) bool {
+func (s *session) usesTxnStartTime(class *route.Class) bool {
 	if class.Timed {
 		return true
 	}
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && route.Timely(s.bodyOf(st)):
+		case st.typ == wire.Query && route.Timely(s.stepBody(st)):
 			return true
-		case st.typ == wire.Bind && st.stmt != nil && (route.Timely(st.stmt.body) || bindsStartTime(s.bodyOf(st))):
+		case st.typ == wire.Bind && st.stmt != nil && (route.Timely(st.stmt.body) || bindsTxnStartTime(s.stepBody(st))):
 			return true
 		}
 	}
 	return false
 }
 
-// bindsStartTime reports whether a Bind message has a parameter such as 'now'.
-func bindsStartTime(bind []byte) bool {
+// bindsTxnStartTime reports whether a Bind message has a parameter such as 'now'.
+func bindsTxnStartTime(bind []byte) bool {
 	_, rest, _ := wire.CString(bind)
 	_, rest, _ = wire.CString(rest)
 	if len(rest) < 2 {

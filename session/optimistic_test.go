@@ -18,8 +18,8 @@ import (
 
 func optimistic(s *settings) { s.session.Policy.Optimistic = true }
 
-// onFollower begins transactions until one is on a follower, and has read there.
-func onFollower(t *testing.T, conn *pgx.Conn, begin string) {
+// dryRunOnFollower begins transactions until one is on a follower, and has read there.
+func dryRunOnFollower(t *testing.T, conn *pgx.Conn, begin string) {
 	t.Helper()
 	eventually(t, "a transaction on a follower", func() bool {
 		must(t, conn, begin, "select 1")
@@ -59,7 +59,7 @@ func TestOptimistic(t *testing.T) {
 			}
 			// Only reads: all of it, when the definitions have been looked up for the last time.
 			eventually(t, "a second read on a follower", func() bool {
-				onFollower(t, conn, "begin")
+				dryRunOnFollower(t, conn, "begin")
 				must(t, conn, "select count(*) from hoped", "select * from hoped_plain")
 				there := served(t, conn) != leader
 				must(t, conn, "commit")
@@ -68,7 +68,7 @@ func TestOptimistic(t *testing.T) {
 			})
 
 			// A write, and reads of what it wrote.
-			onFollower(t, conn, "start transaction isolation level read committed")
+			dryRunOnFollower(t, conn, "start transaction isolation level read committed")
 			must(t, conn, "insert into hoped values (1)")
 			is(false, "the write")
 			if n := count(t, conn, "select count(*) from hoped"); n != 1 {
@@ -86,7 +86,7 @@ func TestOptimistic(t *testing.T) {
 				"declare c cursor for select 1", "lock table hoped in share mode", "create temporary table hoping(i int) on commit drop",
 				"select * from hoped_since", "select hoped_when()", "select pg_advisory_xact_lock(1)", "select set_config('work_mem', '1MB', true)",
 			} {
-				onFollower(t, conn, "begin")
+				dryRunOnFollower(t, conn, "begin")
 				must(t, conn, sql)
 				is(false, sql)
 				must(t, conn, "rollback")
@@ -95,7 +95,7 @@ func TestOptimistic(t *testing.T) {
 			// A hint that asks for more than the transaction has.
 			must(t, writer, "insert into hoped values (9)")
 			for _, hint := range []string{"consistency=strong", "consistency=leader", "token=" + show(t, writer, "token")} {
-				onFollower(t, conn, "begin")
+				dryRunOnFollower(t, conn, "begin")
 				if n := count(t, conn, "/* lsnproxy: "+hint+" */ select count(*) from hoped"); n != 1 {
 					t.Errorf("%s: %d rows", hint, n)
 				}
@@ -125,7 +125,7 @@ func TestOptimistic(t *testing.T) {
 			must(t, conn, "commit", "reset default_transaction_isolation")
 
 			// Errors.
-			onFollower(t, conn, "begin")
+			dryRunOnFollower(t, conn, "begin")
 			if got := errorCode(t, conn, "select 1/0"); got != "22012" {
 				t.Errorf("%q", got)
 			}
@@ -226,7 +226,7 @@ func TestOptimisticPortals(t *testing.T) {
 	p := startProxy(t, lent(t), optimistic)
 	p.awaitFollowers(t, 2)
 	warm := p.at(t, "")
-	onFollower(t, warm, "begin")
+	dryRunOnFollower(t, warm, "begin")
 	r := p.dialRaw(t, nil)
 	r.expect(flight(parse("", "begin"), bind("", ""), execute("", 0), parse("", "select count(*) from pg_class where relname = 'hoped'"), bind("", ""), execute("", 0), sync),
 		"ParseComplete", "BindComplete", "CommandComplete BEGIN", "ParseComplete", "BindComplete", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery T")
@@ -250,7 +250,7 @@ func TestRandomOptimistic(t *testing.T) {
 	t.Parallel()
 	st := newStage(t)
 	st.change = optimistic
-	acts := []act{{20, false}, {2, true}}
+	acts := []stepAction{{20, false}, {2, true}}
 	for n := range 4 {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{Seed: 100 + uint64(n), Sessions: 1 + n%3, Steps: 400, Notify: !a.together})

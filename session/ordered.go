@@ -11,13 +11,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// ordered reports whether a server has ended its connection because it was told
+// serverEndedSession reports whether a server has ended its connection because it was told
 // to end this very session, as opposed to going down or losing it. Then the
 // session ends as it would without a proxy: one of PostgreSQL's timeouts for
 // sessions has passed (ProcessInterrupts in tcop/postgres.c), or somebody has
 // called pg_terminate_backend. A server that is being shut down says the same
 // words as the latter.
-func (s *session) ordered(fatal *wire.Error) bool {
+func (s *session) serverEndedSession(fatal *wire.Error) bool {
 	if fatal == nil {
 		return false
 	}
@@ -25,27 +25,27 @@ func (s *session) ordered(fatal *wire.Error) bool {
 	case sqlstate.IdleInTransactionTimeout, sqlstate.TransactionTimeout, sqlstate.IdleSessionTimeout: // idle in a transaction, transaction too long, idle session
 		return true
 	case sqlstate.AdminShutdown:
-		return s.stillUp()
+		return s.serverStillUp()
 	}
 	return false
 }
 
-// upTimeout bounds the question whether a server is still up.
-const upTimeout = 5 * time.Second
+// serverUpCheckTimeout bounds the question whether a server is still up.
+const serverUpCheckTimeout = 5 * time.Second
 
-// stillUp reports whether the server of the held connection takes connections,
+// serverStillUp reports whether the server of the held connection takes connections,
 // and is the one that took this one. While it shuts down it takes none, from
 // before it tells its sessions (pmdie in postmaster.c), and after a restart it is
 // younger than the connection.
-func (s *session) stillUp() bool {
-	c := s.conn
+func (s *session) serverStillUp() bool {
+	c := s.serverConn
 	address := s.srv.board.View().Nodes[c.Node].Address
-	login := s.access.login
-	login.Verify = s.srv.watch.Verifier(c.Node)
+	login := s.connSpec.login
+	login.Verify = s.srv.watcher.Verifier(c.Node)
 	login.Params = []wire.Param{{Name: "application_name", Value: "lsnproxy"}}
 	up := false
 	s.task.Offload(func() {
-		ctx, cancel := context.WithTimeout(s.srv.ctx, upTimeout)
+		ctx, cancel := context.WithTimeout(s.srv.ctx, serverUpCheckTimeout)
 		defer cancel()
 		age := topology.Now().Since(c.Opened)
 		rows, err := backend.Ask(ctx, address, login, fmt.Sprintf(

@@ -10,16 +10,16 @@ var errInternal = clienterr.ErrInternal
 // Panicked implements the reactor's hook for a panic in the session's task or on the shortcut.
 func (s *session) Panicked(any) {
 	s.task = nil
-	s.abort()
+	s.abortAfterPanic()
 }
 
-// post runs fn on the session's loop, like Loop.Post, and ends the session if fn panics.
-func (s *session) post(fn func()) bool {
+// postToLoop runs fn on the session's loop, like Loop.Post, and ends the session if fn panics.
+func (s *session) postToLoop(fn func()) bool {
 	return s.loop.Post(func() {
 		returned := false
 		defer func() {
 			if !returned {
-				s.abort()
+				s.abortAfterPanic()
 			}
 		}()
 		fn()
@@ -27,9 +27,9 @@ func (s *session) post(fn func()) bool {
 	})
 }
 
-// abort ends the session after a panic. It closes both sockets first, because the rest of the cleanup
+// abortAfterPanic ends the session after a panic. It closes both sockets first, because the rest of the cleanup
 // uses the state that may have caused the panic.
-func (s *session) abort() {
+func (s *session) abortAfterPanic() {
 	s.srv.counters.Panics.Add(1)
 	if s.task == nil && s.client.Loop() == nil { // detached for a take-over
 		_ = s.loop.Attach(s.client)
@@ -39,34 +39,34 @@ func (s *session) abort() {
 	}
 	s.client.OnReady(nil)
 	_ = s.client.Close()
-	if s.conn != nil {
-		s.conn.Net.OnReady(nil)
-		_ = s.conn.Net.Close()
+	if s.serverConn != nil {
+		s.serverConn.Net.OnReady(nil)
+		_ = s.serverConn.Net.Close()
 	}
 	if s.task != nil { // it is parked, and ends the session when it finds the sockets closed
 		s.terminated, s.cancelled = true, true
 		s.waker().Wake()
 		return
 	}
-	s.end(errInternal)
+	s.close(errInternal)
 }
 
 // atMessageBoundary reports whether the client is known to have received only whole messages. If not,
 // it would read an error as the rest of a message, for example as the value of a column.
 func (s *session) atMessageBoundary() bool {
 	switch {
-	case s.desk == nil:
+	case s.requestState == nil:
 		return true
-	case s.relaying: // replication and the console write without flush
-		return s.task == nil && s.conn == nil
+	case s.dedicatedTask: // replication and the console write without flush
+		return s.task == nil && s.serverConn == nil
 	case s.onShortcut():
-		return len(s.out.extra) == 0 // the part of the response that the socket had no room for
+		return len(s.clientOut.copied) == 0 // the part of the response that the socket had no room for
 	}
 	return !s.midMessage
 }
 
 // Panicked implements the reactor's hook: the connection is in an unknown state.
-func (v *visit) Panicked(any) {
+func (v *homeQuery) Panicked(any) {
 	if v.conn.Lent {
 		v.group.Destroy(v.conn)
 	}

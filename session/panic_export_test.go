@@ -2,16 +2,16 @@ package session
 
 // PanicInPostedFunction posts a function that panics with value for every session.
 func (s *Server) PanicInPostedFunction(value string) {
-	s.onEachLoop(func(h *loopSessions) {
+	s.postToEachLoop(func(h *loopState) {
 		for x := range h.sessions {
-			x.post(func() { panic(value) })
+			x.postToLoop(func() { panic(value) })
 		}
 	})
 }
 
-// BreakShortcut makes the next request of every idle session panic in takeRequest.
+// BreakShortcut makes the next request of every idle session panic in readShortcutRequest.
 func (s *Server) BreakShortcut() {
-	s.sumLoops(func(h *loopSessions) int {
+	s.sumOverLoops(func(h *loopState) int {
 		for x := range h.sessions {
 			x.traffic = nil
 		}

@@ -67,7 +67,7 @@ func TestPanicEndsClientWithError(t *testing.T) {
 		"on the shortcut": func(t *testing.T, p *proxy) {
 			client := p.dialRaw(t, nil)
 			client.say(query("select 1"))
-			p.expectPanic("(*session).takeRequest")
+			p.expectPanic("(*session).readShortcutRequest")
 			p.server.BreakShortcut()
 			client.say(query("select 1").unheard(1))
 			client.demandInternalError()

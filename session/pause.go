@@ -25,37 +25,37 @@ import (
 // A suspension stops clients in the middle of transactions, too, between two requests. Their
 // server connections stay as they are.
 
-// barrier says which databases are paused, and which take no new clients. The name "" is all.
-type barrier struct {
-	bars atomic.Pointer[bars] // nil: none
-	mu   sync.Mutex           // held by who changes them
+// pauseBarrier says which databases are paused, and which take no new clients. The name "" is all.
+type pauseBarrier struct {
+	state atomic.Pointer[barrierState] // nil: none
+	mu    sync.Mutex                   // held by who changes them
 }
 
-// bars are never changed, only replaced.
-type bars struct{ paused, disabled, suspended map[string]bool }
+// barrierState are never changed, only replaced.
+type barrierState struct{ paused, disabled, suspended map[string]bool }
 
-func (g *barrier) paused(database string) bool {
-	b := g.bars.Load()
+func (pb *pauseBarrier) isPaused(database string) bool {
+	b := pb.state.Load()
 	return b != nil && (b.paused[""] || b.paused[database])
 }
 
-// holds reports whether a request has to wait; begins: it is in no transaction.
-func (g *barrier) holds(database string, begins bool) bool {
-	b := g.bars.Load()
-	return b != nil && (b.suspended[""] || begins && (b.paused[""] || b.paused[database]))
+// blocks reports whether a request has to wait; begins: it is in no transaction.
+func (pb *pauseBarrier) blocks(database string, outsideTxn bool) bool {
+	b := pb.state.Load()
+	return b != nil && (b.suspended[""] || outsideTxn && (b.paused[""] || b.paused[database]))
 }
 
-func (g *barrier) disabled(database string) bool {
-	b := g.bars.Load()
+func (pb *pauseBarrier) isDisabled(database string) bool {
+	b := pb.state.Load()
 	return b != nil && b.disabled[database]
 }
 
-// set changes one of the names that pick picks, and reports whether it was otherwise.
-func (g *barrier) set(pick func(*bars) map[string]bool, database string, on bool) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	next := bars{paused: map[string]bool{}, disabled: map[string]bool{}, suspended: map[string]bool{}}
-	if old := g.bars.Load(); old != nil {
+// setFlag changes one of the names that pick picks, and reports whether it was otherwise.
+func (pb *pauseBarrier) setFlag(pick func(*barrierState) map[string]bool, database string, on bool) bool {
+	pb.mu.Lock()
+	defer pb.mu.Unlock()
+	next := barrierState{paused: map[string]bool{}, disabled: map[string]bool{}, suspended: map[string]bool{}}
+	if old := pb.state.Load(); old != nil {
 		maps.Copy(next.paused, old.paused)
 		maps.Copy(next.disabled, old.disabled)
 		maps.Copy(next.suspended, old.suspended)
@@ -67,47 +67,47 @@ func (g *barrier) set(pick func(*bars) map[string]bool, database string, on bool
 	if names[database] = on; !on {
 		delete(names, database)
 	}
-	if g.bars.Store(&next); len(next.paused)+len(next.disabled)+len(next.suspended) == 0 {
-		g.bars.Store(nil)
+	if pb.state.Store(&next); len(next.paused)+len(next.disabled)+len(next.suspended) == 0 {
+		pb.state.Store(nil)
 	}
 	return true
 }
 
-func pausedOnes(b *bars) map[string]bool    { return b.paused }
-func disabledOnes(b *bars) map[string]bool  { return b.disabled }
-func suspendedOnes(b *bars) map[string]bool { return b.suspended }
+func pausedSet(b *barrierState) map[string]bool    { return b.paused }
+func disabledSet(b *barrierState) map[string]bool  { return b.disabled }
+func suspendedSet(b *barrierState) map[string]bool { return b.suspended }
 
-// passBarrier goes through the barrier to a database, once that is open.
-func (s *session) passBarrier(database string, begins bool) error {
-	if err := s.awaitOpening(database, begins); err != nil {
+// enterBarrier goes through the barrier to a database, once that is open.
+func (s *session) enterBarrier(database string, outsideTxn bool) error {
+	if err := s.awaitResume(database, outsideTxn); err != nil {
 		return err
 	}
-	s.serving = true
+	s.servingRequest = true
 	return nil
 }
 
-// awaitOpening returns when nothing holds a request any more; begins: it is in no transaction.
-func (s *session) awaitOpening(database string, begins bool) (err error) {
-	for s.srv.barrier.holds(database, begins) { // nearly never
-		again := noDeadline
+// awaitResume returns when nothing holds a request any more; begins: it is in no transaction.
+func (s *session) awaitResume(database string, outsideTxn bool) (err error) {
+	for s.srv.barrier.blocks(database, outsideTxn) { // nearly never
+		recheckAt := noDeadline
 		switch {
-		case s.srv.leaving() && begins:
-			return errClosed
-		case s.srv.leaving(): // a transaction may come to its end
+		case s.srv.isStopping() && outsideTxn:
+			return errProxyShuttingDown
+		case s.srv.isStopping(): // a transaction may come to its end
 			return nil
 		case s.client.HungUp() && s.db == nil:
-			return errEnd
+			return errSessionEnded
 		case s.client.HungUp():
-			if again, err = s.checkHangUp(); err != nil {
+			if recheckAt, err = s.checkHangUp(); err != nil {
 				return err
 			}
 		}
-		s.barred = true
-		cause := s.task.Wait(again)
-		s.barred = false
+		s.atBarrier = true
+		cause := s.task.Wait(recheckAt)
+		s.atBarrier = false
 		switch {
 		case cause&reactor.Closed != 0:
-			return errClosed
+			return errProxyShuttingDown
 		case s.terminated:
 			return errTerminated
 		case s.cancelled:
@@ -117,30 +117,30 @@ func (s *session) awaitOpening(database string, begins bool) (err error) {
 	return nil
 }
 
-// awaitServers has a client that comes in a pause wait before it proves who it is: servers may
+// awaitResumeBeforeAuth has a client that comes in a pause wait before it proves who it is: servers may
 // have to be asked for that. The time that it has for its login begins afterwards.
-func (s *session) awaitServers(database string) error {
-	if !s.srv.barrier.holds(database, true) {
+func (s *session) awaitResumeBeforeAuth(database string) error {
+	if !s.srv.barrier.blocks(database, true) {
 		return nil
 	}
-	err := s.awaitOpening(database, true)
+	err := s.awaitResume(database, true)
 	_ = s.client.SetReadDeadline(time.Now().Add(s.srv.options().LoginTimeout))
 	return err
 }
 
-// enterDatabase is pass for a client that logs in.
-func (s *session) enterDatabase(database string) error {
-	if s.srv.barrier.disabled(database) {
+// enterBarrierAtLogin is pass for a client that logs in.
+func (s *session) enterBarrierAtLogin(database string) error {
+	if s.srv.barrier.isDisabled(database) {
 		return &wire.Error{Code: sqlstate.ObjectNotInPrerequisiteState, Message: `database "` + database + `" is not currently accepting connections`}
 	}
-	return s.passBarrier(database, true)
+	return s.enterBarrier(database, true)
 }
 
 // ErrResumed is what Pause returns if the pause was ended before all was still.
 var ErrResumed = errors.New("the pause was ended before all connections were given back")
 
-// pauseLook is how often it is looked whether all connections are given back.
-const pauseLook = 10 * time.Millisecond
+// pausePollInterval is how often it is looked whether all connections are given back.
+const pausePollInterval = 10 * time.Millisecond
 
 // Pause lets nothing new begin in a database, and returns when all connections to it, on all
 // servers, are given back and closed; "" is all databases. If ctx ends before, the pause does,
@@ -151,18 +151,18 @@ func (s *Server) Pause(ctx context.Context, database string) error {
 }
 
 // BeginPause is Pause without waiting, which AwaitPause does.
-func (s *Server) BeginPause(database string) { s.barrier.set(pausedOnes, database, true) }
+func (s *Server) BeginPause(database string) { s.barrier.setFlag(pausedSet, database, true) }
 
 // AwaitPause is the rest of Pause after BeginPause.
 func (s *Server) AwaitPause(ctx context.Context, database string) error {
-	for s.busy(database) > 0 || s.pool.Drain(database) > 0 {
+	for s.countBusySessions(database) > 0 || s.pool.Drain(database) > 0 {
 		select {
-		case <-time.After(pauseLook):
+		case <-time.After(pausePollInterval):
 		case <-ctx.Done():
 			s.Resume(database)
 			return ctx.Err()
 		}
-		if !s.barrier.paused(database) {
+		if !s.barrier.isPaused(database) {
 			return ErrResumed
 		}
 	}
@@ -177,13 +177,13 @@ func (s *Server) Suspend(ctx context.Context) error {
 }
 
 // BeginSuspend is Suspend without waiting, which AwaitSuspend does.
-func (s *Server) BeginSuspend() { s.barrier.set(suspendedOnes, "", true) }
+func (s *Server) BeginSuspend() { s.barrier.setFlag(suspendedSet, "", true) }
 
 // AwaitSuspend is the rest of Suspend after BeginSuspend.
 func (s *Server) AwaitSuspend(ctx context.Context) error {
-	for s.served() > 0 {
+	for s.countActiveRequests() > 0 {
 		select {
-		case <-time.After(pauseLook):
+		case <-time.After(pausePollInterval):
 		case <-ctx.Done():
 			s.Resume("")
 			return ctx.Err()
@@ -196,13 +196,13 @@ func (s *Server) AwaitSuspend(ctx context.Context) error {
 }
 
 // Suspended reports whether all clients have to wait.
-func (s *Server) Suspended() bool { return s.barrier.holds("", false) }
+func (s *Server) Suspended() bool { return s.barrier.blocks("", false) }
 
-// served counts the clients for whom something is done at the moment.
-func (s *Server) served() int {
-	return s.sumLoops(func(h *loopSessions) (n int) {
-		for x := range h.sessions {
-			if !x.ended && !x.relaying && x.serving && !x.barred {
+// countActiveRequests counts the clients for whom something is done at the moment.
+func (s *Server) countActiveRequests() int {
+	return s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if !x.ended && !x.dedicatedTask && x.servingRequest && !x.atBarrier {
 				n++
 			}
 		}
@@ -213,25 +213,25 @@ func (s *Server) served() int {
 // Resume ends Pause, or Kill, of the same name, and reports whether there was one. Without a name
 // it also ends Suspend.
 func (s *Server) Resume(database string) bool {
-	suspended := s.barrier.set(suspendedOnes, database, false)
-	if !s.barrier.set(pausedOnes, database, false) && !suspended {
+	suspended := s.barrier.setFlag(suspendedSet, database, false)
+	if !s.barrier.setFlag(pausedSet, database, false) && !suspended {
 		return false
 	}
 	s.pool.Refill(database)
-	if b := s.barrier.bars.Load(); b != nil {
+	if b := s.barrier.state.Load(); b != nil {
 		for name := range b.paused { // which may be among those
 			s.pool.Drain(name)
 		}
 	}
-	s.wakeBarred()
+	s.wakePausedSessions()
 	return true
 }
 
-// wakeBarred has those who wait at the barrier look again.
-func (s *Server) wakeBarred() {
-	s.onEachLoop(func(h *loopSessions) {
-		for x := range h.sessions {
-			if x.barred {
+// wakePausedSessions has those who wait at the barrier look again.
+func (s *Server) wakePausedSessions() {
+	s.postToEachLoop(func(ls *loopState) {
+		for x := range ls.sessions {
+			if x.atBarrier {
 				x.waker().Wake()
 			}
 		}
@@ -239,20 +239,20 @@ func (s *Server) wakeBarred() {
 }
 
 // Paused reports whether nothing new may begin in a database; of "", whether that is so in all.
-func (s *Server) Paused(database string) bool { return s.barrier.paused(database) }
+func (s *Server) Paused(database string) bool { return s.barrier.isPaused(database) }
 
 // Disable has new clients of a database refused, or taken again. It reports whether that
 // changes anything.
 func (s *Server) Disable(database string, on bool) bool {
-	return s.barrier.set(disabledOnes, database, on)
+	return s.barrier.setFlag(disabledSet, database, on)
 }
 
 // Disabled reports whether a database takes no new clients.
-func (s *Server) Disabled(database string) bool { return s.barrier.disabled(database) }
+func (s *Server) Disabled(database string) bool { return s.barrier.isDisabled(database) }
 
 // AllDisabled names the databases that take no new clients.
 func (s *Server) AllDisabled() []string {
-	if b := s.barrier.bars.Load(); b != nil {
+	if b := s.barrier.state.Load(); b != nil {
 		return slices.Sorted(maps.Keys(b.disabled))
 	}
 	return nil
@@ -260,10 +260,10 @@ func (s *Server) AllDisabled() []string {
 
 // Kill ends all clients of a database, whatever they do, and pauses it.
 func (s *Server) Kill(database string) {
-	s.barrier.set(pausedOnes, database, true)
-	s.sumLoops(func(h *loopSessions) (n int) {
-		for x := range h.sessions {
-			if x.belongs(database) && !x.barred && !(x.relaying && x.conn == nil) { // the last is the console
+	s.barrier.setFlag(pausedSet, database, true)
+	s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) { // the last is the console
 				x.terminate()
 			}
 		}
@@ -274,9 +274,9 @@ func (s *Server) Kill(database string) {
 
 // KillClient ends the client of that number (Client.ID), if there is one.
 func (s *Server) KillClient(id uint64) bool {
-	return s.sumLoops(func(h *loopSessions) (n int) {
-		for x := range h.sessions {
-			if x.serial == id {
+	return s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if x.id == id {
 				x.terminate()
 				return 1
 			}
@@ -288,9 +288,9 @@ func (s *Server) KillClient(id uint64) bool {
 // Outdated counts the connections to a database that sessions hold and that the pool has been
 // told to renew.
 func (s *Server) Outdated(database string) int {
-	return s.sumLoops(func(h *loopSessions) (n int) {
-		for x := range h.sessions {
-			if x.belongs(database) && x.group != nil && x.conn != nil && x.group.Outdated(x.conn) {
+	return s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if x.inDatabase(database) && x.group != nil && x.serverConn != nil && x.group.Outdated(x.serverConn) {
 				n++
 			}
 		}
@@ -298,11 +298,11 @@ func (s *Server) Outdated(database string) int {
 	})
 }
 
-// busy counts the sessions in a database that hold a connection, or are about to get one.
-func (s *Server) busy(database string) int {
-	return s.sumLoops(func(h *loopSessions) (n int) {
-		for x := range h.sessions {
-			if x.belongs(database) && !x.relaying && (x.conn != nil || x.serving && !x.barred) {
+// countBusySessions counts the sessions in a database that hold a connection, or are about to get one.
+func (s *Server) countBusySessions(database string) int {
+	return s.sumOverLoops(func(ls *loopState) (n int) {
+		for x := range ls.sessions {
+			if x.inDatabase(database) && !x.dedicatedTask && (x.serverConn != nil || x.servingRequest && !x.atBarrier) {
 				n++
 			}
 		}
@@ -310,15 +310,15 @@ func (s *Server) busy(database string) int {
 	})
 }
 
-// belongs reports whether the client is one of a database; "" is all of them.
-func (s *session) belongs(database string) bool {
-	return !s.ended && (database == "" || s.access.login.Database == database)
+// inDatabase reports whether the client is one of a database; "" is all of them.
+func (s *session) inDatabase(database string) bool {
+	return !s.ended && (database == "" || s.connSpec.login.Database == database)
 }
 
-// sumLoops adds up what f says of each loop, where it runs.
-func (s *Server) sumLoops(f func(h *loopSessions) int) (sum int) {
-	for _, h := range s.loops {
-		h.loop.Call(func() { sum += f(h) })
+// sumOverLoops adds up what f says of each loop, where it runs.
+func (s *Server) sumOverLoops(f func(ls *loopState) int) (sum int) {
+	for _, ls := range s.loops {
+		ls.loop.Call(func() { sum += f(ls) })
 	}
 	return sum
 }

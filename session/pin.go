@@ -12,10 +12,10 @@ import (
 // lets the connection go. What the server cannot tell (LOAD) stays until DISCARD ALL or the end
 // of the session.
 
-// evidence is, for what the server can tell its session to hold, where it tells.
+// pinChecks is, for what the server can tell its session to hold, where it tells.
 // Everything in a schema depends on it, by which DISCARD TEMP finds what to drop
 // (RemoveTempRelations in catalog/namespace.c).
-var evidence = [...]struct {
+var pinChecks = [...]struct {
 	pin    route.Pin
 	exists string
 }{
@@ -28,130 +28,130 @@ var evidence = [...]struct {
 	{route.PinCursor, "pg_catalog.pg_cursors WHERE is_holdable"},
 }
 
-// provable is the pins that there is evidence for; inventory asks for it, one
+// checkablePins is the pins that there is evidence for; inventory asks for it, one
 // letter each.
-var provable, inventory = func() (all route.Pin, sql string) {
+var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	sql = "SELECT ''"
-	for _, e := range evidence {
+	for _, e := range pinChecks {
 		all |= e.pin
 		sql += " OPERATOR(pg_catalog.||) CASE WHEN EXISTS (SELECT FROM " + e.exists + ") THEN 'y' ELSE 'n' END"
 	}
 	return all, sql
 }()
 
-// pin takes note of what the batch may have left in the server's session or
+// addBatchPins takes note of what the batch may have left in the server's session or
 // taken away. What really is there is asked when the session is idle.
-func (s *session) pin(class *route.Class) {
-	if !s.cycle.binds { // nothing was run, only prepared
+func (s *session) addBatchPins(class *route.Class) {
+	if !s.cycle.hasBind { // nothing was run, only prepared
 		return
 	}
 	pin := class.Pin
-	if s.cycle.nothing() && !class.Multi && s.status == wire.Idle {
-		pin &= provable // an advisory lock outlasts a failure
+	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
+		pin &= checkablePins // an advisory lock outlasts a failure
 	}
-	if class.Nextval && s.onLeader && s.user.currval.Load() && (class.Multi || !s.leavesUnresolved()) { // a failure takes back nothing of it
+	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) { // a failure takes back nothing of it
 		pin |= route.PinSequence
 	}
-	if (pin&^s.pinned|class.Frees&s.pinned)&provable != route.PinNone || class.Unknown() && !s.leavesUnresolved() {
+	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolved() {
 		s.recheckPins = true
 	}
-	s.repin(s.pinned | pin)
+	s.setPins(s.pins | pin)
 }
 
-// repin makes pins what the session holds its connection for.
-func (s *session) repin(pins route.Pin) {
-	if pins == s.pinned {
+// setPins makes pins what the session holds its connection for.
+func (s *session) setPins(pins route.Pin) {
+	if pins == s.pins {
 		return
 	}
 	c := &s.srv.counters
 	for i := range c.Pins {
-		if (pins&^s.pinned)&(1<<i) != 0 {
+		if (pins&^s.pins)&(1<<i) != 0 {
 			c.Pins[i].Add(1)
 		}
 	}
 	switch {
-	case s.pinned == route.PinNone && pins != route.PinNone:
+	case s.pins == route.PinNone && pins != route.PinNone:
 		c.Pinned.Add(1)
-	case s.pinned != route.PinNone && pins == route.PinNone:
+	case s.pins != route.PinNone && pins == route.PinNone:
 		c.Pinned.Add(-1)
 	}
-	s.pinned = pins
+	s.pins = pins
 }
 
-// verify asks the server what its session holds and keeps no other pins, except
+// refreshPins asks the server what its session holds and keeps no other pins, except
 // for those that it cannot tell. If it refuses, nothing is known and all stay.
-func (s *session) verify() error {
-	if s.longName { // the question would end it
+func (s *session) refreshPins() error {
+	if s.unnamedTooLong { // the question would end it
 		return nil
 	}
 	var found string
-	err := s.askAfterBatch(func() (err error) {
-		found, err = s.askValue(inventory)
+	err := s.queryAfterBatch(func() (err error) {
+		found, err = s.queryValue(pinCheckQuery)
 		return err
 	})
-	if s.conn == nil {
+	if s.serverConn == nil {
 		s.recheckPins = false
 		return err
 	}
-	if err != nil || len(found) != len(evidence) {
+	if err != nil || len(found) != len(pinChecks) {
 		return err
 	}
 	s.recheckPins = false
-	pins := s.pinned &^ provable
-	for i, e := range evidence {
+	pins := s.pins &^ checkablePins
+	for i, e := range pinChecks {
 		if found[i] == 'y' {
 			pins |= e.pin
 		}
 	}
-	if pins&^s.pinned&route.PinTemporary != 0 {
-		s.resolveNamesAgain()
+	if pins&^s.pins&route.PinTemporary != 0 {
+		s.expirePreparedCopies()
 	}
-	s.repin(pins)
+	s.setPins(pins)
 	return nil
 }
 
-// rememberBound takes note of portals that a later batch of the transaction may execute,
+// recordUnexecutedPortals takes note of portals that a later batch of the transaction may execute,
 // if they are of a statement whose execution counts here: that batch shall be taken for it.
-func (s *session) rememberBound(class *route.Class) {
+func (s *session) recordUnexecutedPortals(class *route.Class) {
 	switch {
-	case s.status == wire.Idle:
-		s.bound = nil // portals end with their transaction
-	case s.cycle.unrun > 0 && (class.Reset != route.ResetNone || class.Frees != route.PinNone || class.Defaults || class.Local):
-		if s.bound == nil {
-			s.bound = new(batch)
+	case s.txnStatus == wire.Idle:
+		s.unexecutedBinds = nil // portals end with their transaction
+	case s.cycle.unexecutedPortals > 0 && (class.Reset != route.ResetNone || class.Frees != route.PinNone || class.Defaults || class.Local):
+		if s.unexecutedBinds == nil {
+			s.unexecutedBinds = new(batch)
 		}
-		s.bound.merge(*class)
+		s.unexecutedBinds.mergeClass(*class)
 	}
 }
 
-// discarded takes note that the batch has ended prepared statements, or all that
+// applyDiscard takes note that the batch has ended prepared statements, or all that
 // the server's session held. No rollback brings any of that back.
-func (s *session) discarded(class *route.Class) {
-	failed := s.cycle.nothing()
+func (s *session) applyDiscard(class *route.Class) {
+	failed := s.cycle.failedWithoutEffect()
 	switch {
-	case !s.cycle.runs, class.Reset < route.ResetDeallocate:
+	case !s.cycle.hasExecute, class.Reset < route.ResetDeallocate:
 	case class.Multi: // under the client's own names: it is the server that knows
 	case failed: // it has done nothing
-		s.cycle.poisoned = s.cycle.poisoned || class.Prepared == route.PreparedDeallocate
+		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || class.Prepared == route.PreparedDeallocate
 	case class.Reset == route.ResetDeallocate:
-		s.forget(class.Name)
+		s.forgetStatement(class.Name)
 	default:
-		s.conn.Statements.Clear()
-		s.forgetStatements()
+		s.serverConn.Statements.Clear()
+		s.forgetNamedStatements()
 	}
-	if class.Reset == route.ResetDiscardAll && s.cycle.runs && !s.cycle.failed {
+	if class.Reset == route.ResetDiscardAll && s.cycle.hasExecute && !s.cycle.failed {
 		// What it does not end must not be left to others: libraries, and
 		// connections opened from inside.
-		s.cycle.poisoned = s.cycle.poisoned || s.pinned&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
+		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
 		if !class.Multi { // else there is what came behind it: in a batch it can only be the first
 			s.cycle.unresolved = nil
 		}
-		if s.repin(s.pinned & route.PinDefinition); s.unresolved != nil {
-			s.unresolved.discarded = true
+		if s.setPins(s.pins & route.PinDefinition); s.unresolved != nil {
+			s.unresolved.endedWithDiscardAll = true
 		}
 	}
-	if class.Frees&route.PinSequence != route.PinNone && s.cycle.runs && !failed && !class.Multi {
-		s.conn.Writer = 0
-		s.repin(s.pinned &^ route.PinSequence)
+	if class.Frees&route.PinSequence != route.PinNone && s.cycle.hasExecute && !failed && !class.Multi {
+		s.serverConn.Writer = 0
+		s.setPins(s.pins &^ route.PinSequence)
 	}
 }

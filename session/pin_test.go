@@ -64,7 +64,7 @@ func TestPinsAndReleases(t *testing.T) {
 				t.Errorf("%d sessions are pinned", n)
 			}
 			one.say(query(c.end))
-			two.expect(query("select "+left), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+			two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 			if got := one.shown("pinned"); got != "" {
 				t.Errorf("still pinned by %q", got)
 			}
@@ -77,8 +77,8 @@ func TestPinsAndReleases(t *testing.T) {
 	}
 }
 
-// left counts what other sessions may have left on a connection.
-const left = `(select count(*) from pg_listening_channels())
+// serverShutdownError counts what other sessions may have left on a connection.
+const serverShutdownError = `(select count(*) from pg_listening_channels())
 	+ (select count(*) from pg_class where relnamespace = pg_my_temp_schema())
 	+ (select count(*) from pg_locks where locktype = 'advisory')
 	+ (select count(*) from pg_cursors where is_holdable)`
@@ -107,7 +107,7 @@ func TestNothingLeftPinsNothing(t *testing.T) {
 		for _, turn := range turns {
 			one.say(turn)
 		}
-		two.expect(query("select "+left), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+		two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 		if got := one.shown("pinned"); got != "" {
 			t.Errorf("pinned by %q", got)
 		}
@@ -137,14 +137,14 @@ func TestFunctionCallThatLocks(t *testing.T) {
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	call := func(oid byte) turn { // pg_advisory_lock(int8) is 2880, pg_advisory_unlock(int8) is 2884
-		return octets([]byte{'F', 0, 0, 0, 28, 0, 0, 11, oid, 0, 1, 0, 1, 0, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1})
+		return byteString([]byte{'F', 0, 0, 0, 28, 0, 0, 11, oid, 0, 1, 0, 1, 0, 1, 0, 0, 0, 8, 0, 0, 0, 0, 0, 0, 0, 1, 0, 1})
 	}
 	one.expect(call(0x40), "FunctionCallResponse", "ReadyForQuery I")
 	if got := one.shown("pinned"); got != "advisory lock" {
 		t.Errorf("pinned by %q", got)
 	}
 	one.expect(call(0x44), "FunctionCallResponse", "ReadyForQuery I")
-	two.expect(query("select "+left), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
 // TestFunctionNotKnownYet: what a function leaves behind that was made past the
@@ -165,5 +165,5 @@ func TestFunctionNotKnownYet(t *testing.T) {
 		t.Errorf("pinned by %q", got)
 	}
 	one.say(query("discard all"))
-	two.expect(query("select "+left), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }

@@ -27,150 +27,150 @@ import (
 // that node had by then. It also goes when it could stay, but another follower is its own by
 // weight (Options.Return).
 
-var needLeader = lagwatch.Need{Leader: true, Node: noNode}
+var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
-// place decides where a read runs: where the session is, where the view says
+// placeRead decides where a read runs: where the session is, where the view says
 // that what it needs is covered, where that becomes so within the waiting
 // budget, or what its policy says then. The position still has to be proved on
 // the connection (assure).
-func (s *session) place(tried uint64, rerun bool) (routing, error) {
-	if why := s.toLeader(rerun); why != placement.WhyNothing {
-		s.need = lsn.Position{}
-		return s.onTheLeader(why)
+func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
+	if why := s.leaderOnlyReason(refused); why != placement.WhyNothing {
+		s.requiredPos = lsn.Position{}
+		return s.placeOnLeader(why)
 	}
-	return s.seek(tried)
+	return s.placeWithinBudget(tried)
 }
 
-// seek is place for a read that may run on a follower.
-func (s *session) seek(tried uint64) (routing, error) {
-	s.need, s.alone = lsn.Position{}, false
+// placeWithinBudget is place for a read that may run on a follower.
+func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
+	s.requiredPos, s.soleProxy = lsn.Position{}, false
 	var deadline time.Time // begun only when there is something to wait for
-	r, err := s.follow(tried, func() time.Time {
+	r, err := s.chooseFollower(tried, func() time.Time {
 		if deadline.IsZero() {
-			deadline = time.Now().Add(s.policy.Budget() - s.guessed.waited)
+			deadline = time.Now().Add(s.policy.Budget() - s.failedSpeculation.waited)
 		}
 		return deadline
 	})
-	r.need, r.alone = s.need, s.alone
+	r.requiredPos, r.soleProxy = s.requiredPos, s.soleProxy
 	if !deadline.IsZero() {
 		r.waited = s.policy.Budget() - time.Until(deadline)
 	}
 	return r, err
 }
 
-// follow is seek without the clock: waiting ends when begin says, which is called only when
+// chooseFollower is seek without the clock: waiting ends when begin says, which is called only when
 // there is something to wait for.
-func (s *session) follow(tried uint64, begin func() time.Time) (routing, error) {
+func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (routeDecision, error) {
 	p := s.policy
-	if need, lacks := s.lacksKnownChange(tried); lacks {
-		s.need = need
-		s.srv.watch.Want(need)
-		return s.fallBack(p.Spent, placement.WhyTablesChanged, tried)
+	if need, lacks := s.followersLackKnownCommit(tried); lacks {
+		s.requiredPos = need
+		s.srv.watcher.Want(need)
+		return s.placeFallback(p.Spent, placement.WhyTablesChanged, tried)
 	}
-	var beside lsn.Position
+	var levelPos lsn.Position
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
-		if beside, ok = s.obligation(s.sampleDeadline(begin())); !ok {
-			return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
+		if levelPos, ok = s.levelPosition(s.sampleDeadline(deadline())); !ok {
+			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
 		}
 	}
-	left := noNode                 // to return
-	var full, lowered lsn.Position // what was last lowered, and to what
-	byTables := false              // the WAL stream has told that
-	var awaited lsn.Position       // the token may grow after a wait; the deadline stays
+	previousNode := noNode             // to return
+	var fullPos, tablePos lsn.Position // what was last lowered, and to what
+	byTables := false                  // the WAL stream has told that
+	var awaitedPos lsn.Position        // the token may grow after a wait; the deadline stays
 	for waited := false; ; {
 		v := s.srv.board.View()
-		if err := s.checkAgainst(v); err != nil { // there may be a new leader since
-			return routing{}, err
+		if err := s.checkForLostWritesIn(v); err != nil { // there may be a new leader since
+			return routeDecision{}, err
 		}
-		ask := s.wish(v, tried, beside)
-		d := placement.Pick(v, ask)
-		if s.gainsByTables(d) {
-			if ask.Need != full {
-				full = ask.Need
-				lowered, byTables = s.awaitAndLower(full, &s.footprint, s.sampleDeadline(begin()))
+		req := s.placementRequest(v, tried, levelPos)
+		d := placement.Pick(v, req)
+		if s.shouldCheckTables(d) {
+			if req.Need != fullPos {
+				fullPos = req.Need
+				tablePos, byTables = s.awaitPositionForTables(fullPos, &s.footprint, s.sampleDeadline(deadline()))
 				continue // time may have passed
 			}
-			ask.Need = lowered
-			d = placement.Pick(v, ask)
+			req.Need = tablePos
+			d = placement.Pick(v, req)
 		}
-		s.need = ask.Need
+		s.requiredPos = req.Need
 		switch {
 		case d.Why == placement.WhyNoFollower:
-			return s.fallBack(p.NoFollower, d.Why, tried)
-		case d.Wait && waited && awaited == ask.Need:
-			s.srv.watch.Want(ask.Need)
-			return s.fallBackUnlessCancelled(p.Spent, s.whyNotReplayed(byTables), tried)
-		case d.Wait && s.waitsBriefly():
-			waited, awaited = true, ask.Need
-			s.awaitFollowerBriefly(v, ask)
+			return s.placeFallback(p.NoFollower, d.Why, tried)
+		case d.Wait && waited && awaitedPos == req.Need:
+			s.srv.watcher.Want(req.Need)
+			return s.placeFallbackUnlessCancelled(p.Spent, s.waitTimeoutReason(byTables), tried)
+		case d.Wait && s.usesShortWait():
+			waited, awaitedPos = true, req.Need
+			s.awaitFollowerBriefly(v, req)
 			continue
-		case d.Wait && placement.Hopeless(v, ask, p.Budget()):
-			s.srv.watch.Want(ask.Need)
-			return s.fallBack(p.Spent, placement.WhyHopeless, tried)
+		case d.Wait && placement.Hopeless(v, req, p.Budget()):
+			s.srv.watcher.Want(req.Need)
+			return s.placeFallback(p.Spent, placement.WhyHopeless, tried)
 		case d.Wait:
-			if node := s.waitsThere(v, ask); node != noNode {
-				return routing{node: node, why: placement.WhyWaited, level: p.Level, view: v, waits: true}, nil
+			if node := s.pickWaitForLSNNode(v, req); node != noNode {
+				return routeDecision{node: node, why: placement.WhyWaited, level: p.Level, view: v, waitOnFollower: true}, nil
 			}
-			waited, awaited = true, ask.Need
-			if !s.awaitFollower(v, ask, begin()) && s.cancelled {
-				return routing{}, errCancelled
+			waited, awaitedPos = true, req.Need
+			if !s.awaitFollower(v, req, deadline()) && s.cancelled {
+				return routeDecision{}, errCancelled
 			}
 			continue
-		case s.moves(d.Node):
+		case s.switchesFollower(d.Node):
 			if d.Why == placement.WhyReturns {
-				left = s.memory.Node()
+				previousNode = s.tokenState.Node()
 			}
-			s.returnChecked = s.memory.At()
-			if !s.settle(s.sampleDeadline(begin())) && d.Why != placement.WhyReturns {
-				return s.fallBackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
+			s.rebalanceCheckedAt = s.tokenState.At()
+			if !s.completeToken(s.sampleDeadline(deadline())) && d.Why != placement.WhyReturns {
+				return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
 			}
 			continue
 		}
-		if ask.Return {
-			s.returnChecked = s.memory.At()
+		if req.Return {
+			s.rebalanceCheckedAt = s.tokenState.At()
 		}
 		switch {
 		case waited:
 			d.Why = placement.WhyWaited
-		case left != noNode && d.Node != left:
+		case previousNode != noNode && d.Node != previousNode:
 			d.Why = placement.WhyReturns
 		}
 		if p.Level == placement.LevelBounded {
-			s.need = v.Nodes[d.Node].Position // what it was chosen for
+			s.requiredPos = v.Nodes[d.Node].Position // what it was chosen for
 		}
-		return routing{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
+		return routeDecision{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
 	}
 }
 
-// gainsByTables reports whether it is worth finding out what the read's own tables need: no follower
+// shouldCheckTables reports whether it is worth finding out what the read's own tables need: no follower
 // has all that its level asks for, or only another than the one that the session is on.
-func (p *promises) gainsByTables(d placement.Decision) bool {
-	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyCovers && p.moves(d.Node))
+func (p *consistencyState) shouldCheckTables(d placement.Decision) bool {
+	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyCovers && p.switchesFollower(d.Node))
 }
 
-// moves reports whether a read on node would leave the one where the session has seen more than its token covers.
-func (p *promises) moves(node int) bool {
-	return p.policy.Remembers() && p.memory.Node() != noNode && node != p.memory.Node()
+// switchesFollower reports whether a read on node would leave the one where the session has seen more than its token covers.
+func (p *consistencyState) switchesFollower(node int) bool {
+	return p.policy.Remembers() && p.tokenState.Node() != noNode && node != p.tokenState.Node()
 }
 
-// toLeader says why a read has to run on the leader whatever the followers have
+// leaderOnlyReason says why a read has to run on the leader whatever the followers have
 // applied; nothing if it has not.
-func (s *session) toLeader(rerun bool) placement.Why {
+func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	switch {
 	case s.readOnly:
 		return placement.WhyNothing
-	case rerun:
+	case refused:
 		return placement.WhyRefused
 	case s.policy.Advise:
 		return placement.WhyAdvise
 	default:
-		return s.avoidsFollowers()
+		return s.noFollowerReason()
 	}
 }
 
-// avoidsFollowers is toLeader for a read that has not run, were it not for a dry run.
-func (s *session) avoidsFollowers() placement.Why {
+// noFollowerReason is leaderOnlyReason for a read that has not run, were it not for a dry run.
+func (s *session) noFollowerReason() placement.Why {
 	switch {
 	case s.policy.Level == placement.LevelLeader:
 		return placement.WhyLevel
@@ -181,137 +181,137 @@ func (s *session) avoidsFollowers() placement.Why {
 	}
 }
 
-// fallBackUnlessCancelled is fallBack, but a statement that was cancelled meanwhile gets 57014.
-func (s *session) fallBackUnlessCancelled(f placement.Fallback, why placement.Why, tried uint64) (routing, error) {
+// placeFallbackUnlessCancelled is placeFallback, but a statement that was cancelled meanwhile gets 57014.
+func (s *session) placeFallbackUnlessCancelled(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	if s.cancelled {
-		return routing{}, errCancelled
+		return routeDecision{}, errCancelled
 	}
-	return s.fallBack(f, why, tried)
+	return s.placeFallback(f, why, tried)
 }
 
-// wish is what the session asks of a node; beside is what its level asks for
+// placementRequest is what the session asks of a node; beside is what its level asks for
 // beside its token.
-func (s *session) wish(v *topology.View, tried uint64, beside lsn.Position) placement.Ask {
-	a := placement.Ask{Stay: s.memory.Node(), Tried: tried, Turn: s.turn, Nearest: s.srv.options().Nearest}
-	a.Patient = s.hasPatient(tried)
+func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
+	a := placement.Ask{Stay: s.tokenState.Node(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
+	a.Patient = s.hasConflictFreeFollower(tried)
 	if every := s.srv.options().Return; every > 0 {
-		a.Return = s.memory.At().Since(s.returnChecked) > every
+		a.Return = s.tokenState.At().Since(s.rebalanceCheckedAt) > every
 	}
-	beside = v.Kept(beside)
+	levelPos = v.Kept(levelPos)
 	switch p := s.policy; p.Level {
 	case placement.LevelEventual:
 	case placement.LevelBounded:
-		a.Need, a.MaxAge, a.Now = beside, p.MaxAge, topology.Now()
+		a.Need, a.MaxAge, a.Now = levelPos, p.MaxAge, topology.Now()
 	default:
-		a.Need = lsn.Later(s.memory.Token(), beside)
+		a.Need = lsn.Later(s.tokenState.Token(), levelPos)
 	}
 	return a
 }
 
-func (s *session) onTheLeader(why placement.Why) (routing, error) {
+func (s *session) placeOnLeader(why placement.Why) (routeDecision, error) {
 	node, err := s.awaitLeader(time.Now().Add(s.srv.options().LeaderWait))
-	return routing{node: node, leader: true, why: why, level: s.policy.Level, view: s.srv.board.View()}, err
+	return routeDecision{node: node, onLeader: true, why: why, level: s.policy.Level, view: s.srv.board.View()}, err
 }
 
 // awaitFollower waits until a usable follower will do, or what is asked for by v has to be
 // held against another history.
-func (s *session) awaitFollower(v *topology.View, ask placement.Ask, deadline time.Time) bool {
+func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline time.Time) bool {
 	timeline := v.History.Timeline
 	start := time.Now()
-	ok := s.awaitView(lagwatch.Need{Followers: true, Leader: ask.MaxAge > 0, Node: noNode, Position: ask.Need}, func(v *topology.View) bool {
-		now := ask // this runs on other goroutines
-		if ask.MaxAge > 0 {
+	ok := s.awaitView(lagwatch.Need{Followers: true, Leader: req.MaxAge > 0, Node: noNode, Position: req.Need}, func(v *topology.View) bool {
+		now := req // this runs on other goroutines
+		if req.MaxAge > 0 {
 			now.Now = topology.Now()
 		}
 		return !placement.Pick(v, now).Wait || v.History.Timeline != timeline
 	}, deadline)
-	s.peers.counts.waits.note(time.Since(start))
+	s.loopState.counts.followerWaits.observe(time.Since(start))
 	if !ok {
-		s.peers.counts.spent++
+		s.loopState.counts.followerWaitTimeouts++
 	}
 	return ok
 }
 
 // awaitView parks until the view is as wanted, the deadline has passed or the
 // statement is cancelled, and reports whether the view is as wanted.
-func (s *session) awaitView(need lagwatch.Need, wanted func(*topology.View) bool, deadline time.Time) bool {
-	for !wanted(s.srv.board.View()) {
-		w := s.srv.watch.AwaitTask(need, wanted, s.waker()) // it wakes once
+func (s *session) awaitView(need lagwatch.Need, cond func(*topology.View) bool, deadline time.Time) bool {
+	for !cond(s.srv.board.View()) {
+		w := s.srv.watcher.AwaitTask(need, cond, s.waker()) // it wakes once
 		cause := s.task.Wait(deadline)
 		w.Cancel()
 		if s.cancelled || cause&(reactor.Deadline|reactor.Closed) != 0 {
-			return wanted(s.srv.board.View())
+			return cond(s.srv.board.View())
 		}
 	}
 	return true
 }
 
-// assure makes sure that the follower at the other end of the held connection
+// verifyReplayLSN makes sure that the follower at the other end of the held connection
 // has applied what the read needs. If not, it gives the
 // connection back.
-func (s *session) assure(r *routing) (bool, error) {
+func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	if s.srv.options().IgnorePositions {
 		return true, nil
 	}
-	conn := s.conn
+	conn := s.serverConn
 	v := s.srv.board.View()
 	n := &v.Nodes[conn.Node]
-	if s.mayHaveRestarted() {
-		if !s.settle(time.Now().Add(s.policy.Budget())) || s.memory.HasLost() {
-			s.release()
+	if s.followerMayHaveRestarted() {
+		if !s.completeToken(time.Now().Add(s.policy.Budget())) || s.tokenState.HasLost() {
+			s.releaseConn()
 			return false, nil
 		}
-		s.need = lsn.Later(s.need, s.memory.Token())
+		s.requiredPos = lsn.Later(s.requiredPos, s.tokenState.Token())
 	}
-	if s.proven() {
+	if s.isReplayConfirmed() {
 		return true, nil
 	}
-	if r.waits {
-		return s.waitHere(r), nil
+	if r.waitOnFollower {
+		return s.runWaitForLSN(r), nil
 	}
 	s.srv.counters.ReplayChecks.Add(1)
-	at, err := s.guard()
+	at, err := s.queryReplayLSN()
 	if err != nil {
 		return false, nil // the connection is gone, the read goes elsewhere
 	}
 	conn.Floor = lsn.Position{Timeline: n.Position.Timeline, LSN: at}
-	if at != 0 && v.History.Covers(conn.Floor, s.need) {
+	if at != 0 && v.History.Covers(conn.Floor, s.requiredPos) {
 		return true, nil
 	}
 	s.srv.counters.ReplayChecksFailed.Add(1)
-	s.release()
+	s.releaseConn()
 	return false, nil
 }
 
-// mayHaveRestarted reports whether the follower of the held connection may have done so since the
+// followerMayHaveRestarted reports whether the follower of the held connection may have done so since the
 // session's last read there: the connection is younger than that, and the watcher's own has not
 // lived through both.
-func (s *session) mayHaveRestarted() bool {
-	conn, last := s.conn, s.memory.At()
-	if !s.remembersReads || s.memory.Node() != conn.Node || conn.Opened <= last {
+func (s *session) followerMayHaveRestarted() bool {
+	conn, last := s.serverConn, s.tokenState.At()
+	if !s.tracksReads || s.tokenState.Node() != conn.Node || conn.Opened <= last {
 		return false
 	}
 	n := &s.srv.board.View().Nodes[conn.Node]
 	return n.Watched > last || n.Sampled < conn.Opened
 }
 
-// proven reports whether it is known that the follower at the other end of the held
+// isReplayConfirmed reports whether it is known that the follower at the other end of the held
 // connection has applied what the read needs.
-func (s *session) proven() bool {
+func (s *session) isReplayConfirmed() bool {
 	v := s.srv.board.View()
-	return v.Proves(&v.Nodes[s.conn.Node], s.conn.Opened, s.need) || v.History.Covers(s.conn.Floor, s.need)
+	return v.Proves(&v.Nodes[s.serverConn.Node], s.serverConn.Opened, s.requiredPos) || v.History.Covers(s.serverConn.Floor, s.requiredPos)
 }
 
-// guard asks the follower itself how far it has replayed. The gathered steps
+// queryReplayLSN asks the follower itself how far it has replayed. The gathered steps
 // wait meanwhile.
-func (s *session) guard() (lsn.LSN, error) {
+func (s *session) queryReplayLSN() (lsn.LSN, error) {
 	var at lsn.LSN
-	err := s.askQuietly(func() (err error) {
-		at, err = s.probe(oidReplayLSN)
+	err := s.queryQuietly(func() (err error) {
+		at, err = s.queryLSN(oidReplayLSN)
 		return err
 	})
 	if err != nil {
-		s.destroy()
+		s.discardConn()
 	}
 	return at, err
 }

@@ -27,61 +27,61 @@ type Policy struct {
 	OfDatabase, OfUser int
 }
 
-// policyOf returns the policy for a user in a database.
-func (o *Options) policyOf(database, user string) Policy {
+// policyFor returns the policy for a user in a database.
+func (o *Options) policyFor(database, user string) Policy {
 	if o.PolicyOf == nil {
 		return Policy{}
 	}
 	return o.PolicyOf(database, user)
 }
 
-// readsOf returns the policy of reads that a user in a database begins with. Equal
+// internReadPolicy returns the policy of reads that a user in a database begins with. Equal
 // ones are one, so that a session costs no memory for it.
-func (s *Server) readsOf(o *configuration, p Policy) *placement.Policy {
+func (s *Server) internReadPolicy(o *activeConfig, p Policy) *placement.Policy {
 	if p.Reads == nil {
 		return &o.Policy
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	shared := s.mu.reads[*p.Reads]
+	shared := s.mu.readPolicies[*p.Reads]
 	if shared == nil {
 		shared = p.Reads
-		s.mu.reads[*shared] = shared
+		s.mu.readPolicies[*shared] = shared
 	}
 	return shared
 }
 
-// crowd names clients that are counted together: of a database, or of a user.
-type crowd struct {
-	user bool
-	name string
+// clientLimitKey names clients that are counted together: of a database, or of a user.
+type clientLimitKey struct {
+	isUser bool
+	name   string
 }
 
-func crowdsOf(x *session) (database, user crowd) {
-	return crowd{name: x.access.login.Database}, crowd{user: true, name: x.access.login.User}
+func clientLimitKeys(x *session) (database, user clientLimitKey) {
+	return clientLimitKey{name: x.connSpec.login.Database}, clientLimitKey{isUser: true, name: x.connSpec.login.User}
 }
 
-// countLocked counts a client, or says of what there are too many, as
+// countClientLocked counts a client, or says of what there are too many, as
 // CheckMyDatabase and InitializeSessionUserId do (utils/init).
-func (s *Server) countLocked(x *session, p Policy) error {
-	database, user := crowdsOf(x)
-	if p.OfDatabase > 0 && s.mu.crowds[database] >= p.OfDatabase {
+func (s *Server) countClientLocked(x *session, p Policy) error {
+	database, user := clientLimitKeys(x)
+	if p.OfDatabase > 0 && s.mu.clientCounts[database] >= p.OfDatabase {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for database "` + database.name + `"`}
 	}
-	if p.OfUser > 0 && s.mu.crowds[user] >= p.OfUser {
+	if p.OfUser > 0 && s.mu.clientCounts[user] >= p.OfUser {
 		return &wire.Error{Code: sqlstate.TooManyConnections, Message: `too many connections for role "` + user.name + `"`}
 	}
-	s.mu.crowds[database]++
-	s.mu.crowds[user]++
+	s.mu.clientCounts[database]++
+	s.mu.clientCounts[user]++
 	return nil
 }
 
-// uncountLocked takes a client that has left off the counts.
-func (s *Server) uncountLocked(x *session) {
-	database, user := crowdsOf(x)
-	for _, c := range [...]crowd{database, user} {
-		if s.mu.crowds[c]--; s.mu.crowds[c] == 0 {
-			delete(s.mu.crowds, c)
+// uncountClientLocked takes a client that has left off the counts.
+func (s *Server) uncountClientLocked(x *session) {
+	database, user := clientLimitKeys(x)
+	for _, c := range [...]clientLimitKey{database, user} {
+		if s.mu.clientCounts[c]--; s.mu.clientCounts[c] == 0 {
+			delete(s.mu.clientCounts, c)
 		}
 	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// stage is where scenes are played: a server that nobody stands in front of, and
+// shortcutStage is where scenes are played: a server that nobody stands in front of, and
 // a cluster behind proxies.
-type stage struct {
+type shortcutStage struct {
 	oracle  *pgcluster.Node
 	cluster *pgcluster.Cluster
 	change  func(*settings) // of the proxy; may be nil
@@ -21,15 +21,15 @@ type stage struct {
 	only    []string        // of the usual topics; nil: all
 }
 
-func newStage(t *testing.T) stage {
-	return stage{
+func newStage(t *testing.T) shortcutStage {
+	return shortcutStage{
 		oracle:  pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
 		cluster: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings, Followers: 2}),
 	}
 }
 
-// act is how a scene is played.
-type act struct {
+// stepAction is how a scene is played.
+type stepAction struct {
 	pool     int
 	together bool
 }
@@ -37,7 +37,7 @@ type act struct {
 // play plays a scene before both and returns the first difference. The proxy is a
 // new one, so that the scene alone decides what its connections have been
 // through. A scene that the server itself leaves unanswered shows nothing.
-func (st stage) play(t *testing.T, scene equivalence.Scene, a act) (diff *equivalence.Difference, unplayable error) {
+func (st shortcutStage) play(t *testing.T, scene equivalence.Scene, a stepAction) (diff *equivalence.Difference, unplayable error) {
 	t.Helper()
 	for _, n := range []*pgcluster.Node{st.oracle, st.cluster.Nodes()[0]} {
 		if err := scene.Reset(t.Context(), n.URL("postgres")); err != nil {
@@ -62,7 +62,7 @@ func (st stage) play(t *testing.T, scene equivalence.Scene, a act) (diff *equiva
 }
 
 // startProxy starts a proxy for one scene.
-func (st stage) startProxy(t *testing.T, a act) *proxy {
+func (st shortcutStage) startProxy(t *testing.T, a stepAction) *proxy {
 	p := startProxy(t, st.cluster, func(s *settings) {
 		s.pool.Size = a.pool
 		s.session.Statements = 5 // so that statements are evicted all the time
@@ -79,7 +79,7 @@ func (st stage) startProxy(t *testing.T, a act) *proxy {
 }
 
 // demandSame plays a scene; if it differs, the shortest that does is printed.
-func (st stage) demandSame(t *testing.T, scene equivalence.Scene, a act) {
+func (st shortcutStage) demandSame(t *testing.T, scene equivalence.Scene, a stepAction) {
 	t.Helper()
 	diff, err := st.play(t, scene, a)
 	if err != nil {
@@ -109,8 +109,8 @@ func playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
 	return newStage(t).playScenes(t, seed, steps, statements)
 }
 
-func (st stage) playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
-	acts := []act{{20, false}, {1, true}, {2, true}, {20, true}}
+func (st shortcutStage) playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
+	acts := []stepAction{{20, false}, {1, true}, {2, true}, {20, true}}
 	for n := 0; played < statements && !t.Failed(); n++ {
 		a := acts[n%len(acts)]
 		scene := equivalence.Generate(equivalence.Options{

@@ -31,7 +31,7 @@ func TestTortureRandomSessions(t *testing.T) {
 // TestTortureRandomSessionsOverTLS has TLS and passwords on both sides of the proxy.
 func TestTortureRandomSessionsOverTLS(t *testing.T) { torture(t, newSecureStage(t)) }
 
-func torture(t *testing.T, st stage) {
+func torture(t *testing.T, st shortcutStage) {
 	seed := *randomSeed
 	if seed == 0 {
 		seed = rand.Uint64N(1 << 40)

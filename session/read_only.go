@@ -22,18 +22,18 @@ var (
 	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "the database has been configured as read-only"}
 )
 
-// takeFollower borrows a connection to a follower for any batch, and aligns it.
-func (s *session) takeFollower(b *batch) (node int, err error) {
-	for t := (tries{count: 1}); ; t.count++ {
-		r, err := s.place(t.nodes, false)
+// holdFollowerConn borrows a connection to a follower for any batch, and aligns it.
+func (s *session) holdFollowerConn(b *batch) (node int, err error) {
+	for t := (readAttempts{count: 1}); ; t.count++ {
+		r, err := s.placeRead(t.failedNodes, false)
 		if err != nil {
 			return noNode, err
 		}
-		s.remembersReads = s.remembers(r)
-		if lent, err := s.lend(b, &r, &t); err != nil {
+		s.tracksReads = s.shouldTrackRead(r)
+		if acquired, err := s.acquireForRead(b, &r, &t); err != nil {
 			return noNode, err
-		} else if lent {
-			return r.node, s.align(b)
+		} else if acquired {
+			return r.node, s.syncSettings(b)
 		}
 	}
 }
@@ -51,12 +51,12 @@ func (s *session) awaitAnyFollower(tried uint64) error {
 	return nil
 }
 
-// failOnFollower is failAnew for a read-only database.
-func (s *session) failOnFollower(b *batch) error {
-	s.late.messages = append(s.late.messages, s.retell()...)
-	_, err := s.takeFollower(b)
-	if s.conn == nil {
+// beginFailedTxnOnFollower is recreateFailedTxn for a read-only database.
+func (s *session) beginFailedTxnOnFollower(b *batch) error {
+	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
+	_, err := s.holdFollowerConn(b)
+	if s.serverConn == nil {
 		return err
 	}
-	return s.beginFailed(err)
+	return s.beginFailedTxn(err)
 }

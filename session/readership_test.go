@@ -10,19 +10,19 @@ import (
 // TestEscortsRest: where no follower is ever in time, a writer loses about a hundredth of its own. Once one is,
 // every commit is held back again.
 func TestEscortsRest(t *testing.T) {
-	const minute, limit, commit = topology.Instant(time.Minute), topology.Instant(escortLimit), topology.Instant(time.Millisecond)
-	var r readership
+	const minute, limit, commit = topology.Instant(time.Minute), topology.Instant(defaultCommitAckDelay), topology.Instant(time.Millisecond)
+	var r commitDelayState
 	var now, held topology.Instant
 	for ; now < minute; now += commit {
-		if r.last.Store(int64(now)); r.wants(now) {
-			r.escorted(false, now, now+limit)
+		if r.lastReadAt.Store(int64(now)); r.shouldDelay(now) {
+			r.recordResult(false, now, now+limit)
 			now, held = now+limit, held+limit
 		}
 	}
 	if held < minute/200 || held > minute/50 {
 		t.Errorf("commits were held back for %v of a minute", time.Duration(held))
 	}
-	if r.escorted(true, now, now); !r.wants(now) {
+	if r.recordResult(true, now, now); !r.shouldDelay(now) {
 		t.Error("a follower was in time, and the next commit is not held back")
 	}
 }

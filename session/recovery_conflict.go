@@ -16,28 +16,28 @@ func isRecoveryConflict(code string) bool {
 	return code == sqlstate.SerializationFailure || code == sqlstate.DeadlockDetected
 }
 
-// noteConflict notes that a follower has cancelled the batch for its replay's sake.
-func (s *session) noteConflict() {
-	s.conflicted = true
+// recordRecoveryConflict notes that a follower has cancelled the batch for its replay's sake.
+func (s *session) recordRecoveryConflict() {
+	s.readConflicted = true
 	for i := range s.cycle.steps {
 		if st := s.cycle.steps[i].stmt; st != nil {
-			st.conflicted.Store(true)
+			st.hadConflict.Store(true)
 		}
 	}
 }
 
-// conflictedBefore reports whether a follower has cancelled one of the batch's statements before.
-func (s *session) conflictedBefore() bool {
+// hadRecoveryConflict reports whether a follower has cancelled one of the batch's statements before.
+func (s *session) hadRecoveryConflict() bool {
 	for i := range s.cycle.steps {
-		if st := s.cycle.steps[i].stmt; st != nil && st.conflicted.Load() {
+		if st := s.cycle.steps[i].stmt; st != nil && st.hadConflict.Load() {
 			return true
 		}
 	}
 	return false
 }
 
-// hasPatient reports whether the present read, which has run on a follower in vain, can be run
+// hasConflictFreeFollower reports whether the present read, which has run on a follower in vain, can be run
 // on another one that will not cancel it.
-func (s *session) hasPatient(tried uint64) bool {
-	return s.conflicted && placement.HasPatient(s.srv.board.View(), tried)
+func (s *session) hasConflictFreeFollower(tried uint64) bool {
+	return s.readConflicted && placement.HasPatient(s.srv.board.View(), tried)
 }

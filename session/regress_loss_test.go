@@ -138,7 +138,7 @@ func TestConnectionLostUnderCopy(t *testing.T) {
 	}
 	// What the client had under way is the rest of a copy that has failed.
 	half := encoded(&pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{})
-	r.expect(octets(half, query("select count(*) from copied_idle").bytes()), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	r.expect(byteString(half, query("select count(*) from copied_idle").bytes()), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
 // TestClientGoneAfterError checks that a client which leaves within a batch that

@@ -214,7 +214,7 @@ func TestNotificationWithinMessage(t *testing.T) {
 	rest := p.beginMessage(r, query("select 1").bytes())
 	must(t, direct(t, lent(t).Nodes()[0]), "notify within, 'x'")
 	time.Sleep(50 * time.Millisecond) // nothing tells that it has come: the session reads its client
-	got := r.say(octets(rest))
+	got := r.say(byteString(rest))
 	if at(got, 0) != "NotificationResponse within x" { // after the answer, if it was slow
 		got = append([]string{"NotificationResponse within x"}, slices.DeleteFunc(got, func(l string) bool { return l == "NotificationResponse within x" })...)
 	}
@@ -238,7 +238,7 @@ func TestConnectionLostWithinMessage(t *testing.T) {
 	rest := p.beginMessage(r, query("rollback").bytes())
 	p.cut(0)
 	gone(t, "within")
-	r.expect(octets(rest), "ErrorResponse 08006 server closed the connection unexpectedly", "ReadyForQuery I")
+	r.expect(byteString(rest), "ErrorResponse 08006 server closed the connection unexpectedly", "ReadyForQuery I")
 	r.expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
 	if n := p.server.Stat().Panics; n != 0 {
 		t.Errorf("%d panics", n)

@@ -12,106 +12,106 @@ import (
 // after the change does not know of it. So the type is remembered, and compared
 // before such a connection runs the statement.
 
-// noStatement is a statement that no connection has: ids begin at 1.
-const noStatement = statementPrefix + "0"
+// missingStatementName is a statement that no connection has: ids begin at 1.
+const missingStatementName = statementPrefix + "0"
 
-// errChangedResult is PostgreSQL's ErrorResponse. pgjdbc and Rails recognize it by the routine's name, and prepare the statement again.
-var errChangedResult = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
+// resultTypeChangedResponse is PostgreSQL's ErrorResponse. pgjdbc and Rails recognize it by the routine's name, and prepare the statement again.
+var resultTypeChangedResponse = wire.AddField((&wire.Error{Code: sqlstate.FeatureNotSupported, Message: "cached plan must not change result type"}).Append(nil), 'R', "RevalidateCachedQuery")
 
-// replan looks for statements among the steps to be sent that conn would have to
+// checkResultTypes looks for statements among the steps to be sent that conn would have to
 // prepare anew in spite of a change of definitions, and finds out which of them
 // it may not run.
-func (s *session) replan() error {
+func (s *session) checkResultTypes() error {
 	c := &s.cycle
-	if s.status == wire.Failed || s.conn.Statements.Own != nil {
+	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	schema := s.db.Changes()
-	for i := c.sent; i < len(c.steps); i++ {
+	ddlCount := s.db.Changes()
+	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
-		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.schema == schema && !s.mayHaveTemporary() || st.typ != wire.Bind && st.typ != wire.Describe {
+		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.ddlCount == ddlCount && !s.mayHaveTempObjects() || st.typ != wire.Bind && st.typ != wire.Describe {
 			continue
 		}
-		before := st.stmt.result.Load()
-		if before == nil || s.isPrepared(st.stmt, st.name) || c.isParsedInBatch(i) {
+		oldType := st.stmt.resultType.Load()
+		if oldType == nil || s.isPreparedOnConn(st.stmt, st.name) || c.isParsedInBatch(i) {
 			continue
 		}
-		refused, err := s.prepareAnew(st.stmt, st.name, *before)
+		errResponse, err := s.prepareAndCompareResult(st.stmt, st.name, *oldType)
 		if err != nil {
 			return err
 		}
-		c.steps[i].refused = refused
+		c.steps[i].errorOverride = errResponse
 	}
 	return nil
 }
 
-// prepareAnew prepares a statement on the session's connection and compares its
+// prepareAndCompareResult prepares a statement on the session's connection and compares its
 // result type with the one it had before. What it returns is the error that the
 // client gets instead of an answer, if it must not be run.
-func (s *session) prepareAnew(stmt *statement, name, before string) (refused []byte, err error) {
-	var now string
-	err = s.askBeforeBatch(func() error {
-		s.startUp()
-		s.prepare(s.conn, stmt, name)
-		s.describe(stmt, "")
-		err := s.finishAsking()
-		now, refused = s.cycle.result, s.cycle.refused
+func (s *session) prepareAndCompareResult(stmt *statement, name, oldType string) (errResponse []byte, err error) {
+	var newType string
+	err = s.queryBeforeBatch(func() error {
+		s.ensureServerOut()
+		s.ensurePrepared(s.serverConn, stmt, name)
+		s.queueDescribe(stmt, "")
+		err := s.sendSyncAndWait()
+		newType, errResponse = s.cycle.resultType, s.cycle.errorResponse
 		return err
 	})
 	switch {
-	case err != nil || refused != nil && s.status == wire.Idle: // it will fail the same way once more
+	case err != nil || errResponse != nil && s.txnStatus == wire.Idle: // it will fail the same way once more
 		return nil, err
-	case refused != nil || now == before:
-		return refused, nil
+	case errResponse != nil || newType == oldType:
+		return errResponse, nil
 	}
-	err = s.askBeforeBatch(func() error {
-		s.startUp()
-		s.conn.Statements.Remove(stmt.id)
-		s.up = wire.AppendTarget(s.up, wire.Close, stmt.name)
-		s.cycle.insert(step{typ: wire.Close, wants: 'S', stmt: stmt})
-		return s.finishAsking()
+	err = s.queryBeforeBatch(func() error {
+		s.ensureServerOut()
+		s.serverConn.Statements.Remove(stmt.id)
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
+		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: stmt})
+		return s.sendSyncAndWait()
 	})
-	return errChangedResult, err
+	return resultTypeChangedResponse, err
 }
 
-// refer has the server fail a message about a statement that must not be run:
+// queueFailingMessage has the server fail a message about a statement that must not be run:
 // by its rules for the rest of the batch and the transaction.
-func (s *session) refer(st *step, msg []byte) {
+func (s *session) queueFailingMessage(st *step, msg []byte) {
 	if st.typ == wire.Describe {
-		s.up = wire.AppendTarget(s.up, wire.Describe, noStatement)
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
 		return
 	}
 	portal, rest, _ := wire.CString(wire.Body(msg))
 	_, rest, _ = wire.CString(rest)
-	s.up = append(wire.AppendBindHead(s.up, portal, noStatement, len(rest)), rest...)
+	s.serverOut = append(wire.AppendBindHead(s.serverOut, portal, missingStatementName, len(rest)), rest...)
 }
 
-// describe asks for the result type of a statement, after its Parse. name is the client's name for
+// queueDescribe asks for the result type of a statement, after its Parse. name is the client's name for
 // it if that Parse is the client's.
-func (s *session) describe(stmt *statement, name string) {
-	s.up = wire.AppendTarget(s.up, wire.Describe, stmt.name)
-	s.cycle.insert(step{typ: wire.Describe, wants: 'S', stmt: stmt, name: name})
+func (s *session) queueDescribe(stmt *statement, name string) {
+	s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, stmt.name)
+	s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S', stmt: stmt, name: name})
 }
 
-// described takes the result type of a statement from the server's answer to our
+// recordResultType takes the result type of a statement from the server's answer to our
 // Describe: RowDescription or NoData.
-func (s *session) described(st *step, msg []byte) {
-	result := resultType(msg)
-	s.cycle.result = result
-	if !st.stmt.result.CompareAndSwap(nil, &result) && *st.stmt.result.Load() != result && !s.cycle.ours {
-		s.separateStatement(st.stmt, st.name, result)
+func (s *session) recordResultType(st *step, msg []byte) {
+	result := parseResultType(msg)
+	s.cycle.resultType = result
+	if !st.stmt.resultType.CompareAndSwap(nil, &result) && *st.stmt.resultType.Load() != result && !s.cycle.internal {
+		s.splitSharedStatement(st.stmt, st.name, result)
 		return
 	}
 	if msg[0] == wire.NoData {
-		params := s.cycle.params
-		st.stmt.params.CompareAndSwap(nil, &params)
+		params := s.cycle.paramDescription
+		st.stmt.paramDescription.CompareAndSwap(nil, &params)
 	}
 }
 
-// resultType is what a RowDescription says of a result type, as far as a prepared
+// parseResultType is what a RowDescription says of a result type, as far as a prepared
 // statement must keep it (equalTupleDescs in access/common/tupdesc.c): names,
 // types and their modifiers, but not which table the columns are from.
-func resultType(msg []byte) string {
+func parseResultType(msg []byte) string {
 	var kept []byte
 	body := wire.Body(msg)
 	if len(body) < 2 {

@@ -10,34 +10,34 @@ import "github.com/lsnproxy/lsnproxy/backend"
 // Whether a statement runs user code is decided with the catalog, which may have been outdated. So
 // a connection is also reset if the catalog has changed since its last reset.
 
-// needsReset reports whether c may hold state of another session.
-func (s *session) needsReset(c *backend.Conn) bool {
-	return c.Session != s.serial && c.Session != 0 && (c.RanUserCode || c.Generation != s.db.Generation())
+// connNeedsReset reports whether c may hold state of another session.
+func (s *session) connNeedsReset(c *backend.Conn) bool {
+	return c.Session != s.id && c.Session != 0 && (c.RanUserCode || c.Generation != s.db.Generation())
 }
 
-// claimConnection makes the session the user of the held connection, and reports whether the
+// claimConn makes the session the user of the held connection, and reports whether the
 // caller must reset it.
-func (s *session) claimConnection() (reset bool) {
-	c := s.conn
-	if reset = s.needsReset(c); reset || c.Session == 0 {
+func (s *session) claimConn() (reset bool) {
+	c := s.serverConn
+	if reset = s.connNeedsReset(c); reset || c.Session == 0 {
 		c.RanUserCode, c.Generation = false, s.db.Generation()
 	}
-	c.Session = s.serial
+	c.Session = s.id
 	return reset
 }
 
-// noteUserCode marks the held connection if the current batch may run user code on it.
-func (s *session) noteUserCode() {
-	if s.cycle.class.RunsUserCode() || s.redefined || s.db.Catalog() == nil {
-		s.conn.RanUserCode = true
+// markUserCode marks the held connection if the current batch may run user code on it.
+func (s *session) markUserCode() {
+	if s.cycle.class.RunsUserCode() || s.ranDDL || s.db.Catalog() == nil {
+		s.serverConn.RanUserCode = true
 	}
 }
 
-// mustReplace reports whether c may hold state that no reset removes. A reset would
+// mustReplaceConn reports whether c may hold state that no reset removes. A reset would
 // also remove the custom settings that a login trigger has made, which cannot be listed.
-func (s *session) mustReplace(c *backend.Conn) bool {
+func (s *session) mustReplaceConn(c *backend.Conn) bool {
 	if s.db == nil { // logging in
 		return false
 	}
-	return c.Unfit || c.Made != nil && s.findsOthersCustom(c) || c.Triggered != nil && s.needsReset(c)
+	return c.Unfit || c.Made != nil && s.hasForeignCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)
 }

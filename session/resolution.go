@@ -13,10 +13,10 @@ import (
 // prepared after the session's own Parse. An older copy is closed and prepared again, in the same
 // write as the message that needs it.
 
-// isPrepared reports whether the held connection has a copy of stmt, which the client calls name,
+// isPreparedOnConn reports whether the held connection has a copy of stmt, which the client calls name,
 // that the session may use.
-func (s *session) isPrepared(stmt *statement, name string) bool {
-	return s.conn.Statements.HasSince(stmt.id, s.parsedAt[name])
+func (s *session) isPreparedOnConn(stmt *statement, name string) bool {
+	return s.serverConn.Statements.HasSince(stmt.id, s.parsedAt[name])
 }
 
 // recordParse notes the time of the client's Parse of a named statement.
@@ -27,66 +27,66 @@ func (s *session) recordParse(name string, at uint64) {
 	s.parsedAt[name] = at
 }
 
-// resolveNamesAgain makes the session prepare each of its statements again at its next use. A
+// expirePreparedCopies makes the session prepare each of its statements again at its next use. A
 // server does the same after a change of the search path, or when a session's first temporary
 // object adds the temporary schema to it. A shared connection may have that schema already.
-func (s *session) resolveNamesAgain() {
+func (s *session) expirePreparedCopies() {
 	now := backend.Tick()
 	for name := range s.statements {
 		s.recordParse(name, now)
 	}
 }
 
-// mayHaveTemporary reports whether the session may have temporary objects.
-func (s *session) mayHaveTemporary() bool {
-	return s.temporary || s.pinned&route.PinTemporary != 0
+// mayHaveTempObjects reports whether the session may have temporary objects.
+func (s *session) mayHaveTempObjects() bool {
+	return s.createdTempObjects || s.pins&route.PinTemporary != 0
 }
 
-// changesMeaning reports whether a statement that is parsed after one of this class, in the same
+// changesParseContext reports whether a statement that is parsed after one of this class, in the same
 // transaction, may mean something else than it does for other sessions.
-func changesMeaning(class *route.Class) bool {
+func changesParseContext(class *route.Class) bool {
 	return class.Local || class.Sets != "" || class.Schema || class.Temporary
 }
 
-// sendParse prepares stmt on conn, in place of an older copy. st is the step of the Parse. It also
+// queueParse prepares stmt on conn, in place of an older copy. st is the step of the Parse. It also
 // asks for the result type if the client has sent the Parse or a copy is replaced.
-func (s *session) sendParse(conn *backend.Conn, st step) {
+func (s *session) queueParse(conn *backend.Conn, st step) {
 	stmt := st.stmt
 	replaces := conn.Statements.Has(stmt.id)
 	if replaces {
-		s.up = wire.AppendTarget(s.up, wire.Close, stmt.name)
-		s.cycle.insert(step{typ: wire.Close, wants: 'S', stmt: stmt})
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Close, stmt.name)
+		s.cycle.addInternalStep(step{typ: wire.Close, targetType: 'S', stmt: stmt})
 	} else {
-		s.evict(conn)
+		s.evictOldestStatement(conn)
 	}
 	conn.Statements.Add(stmt.id)
-	s.up = wire.AppendParse(s.up, stmt.name, stmt.body)
+	s.serverOut = wire.AppendParse(s.serverOut, stmt.name, stmt.body)
 	s.cycle.steps = append(s.cycle.steps, st)
-	if st.act != swallow || replaces && !s.cycle.ours {
-		s.describe(stmt, st.name)
+	if st.action != actionConsume || replaces && !s.cycle.internal {
+		s.queueDescribe(stmt, st.name)
 	}
 }
 
-// separateStatement handles a copy of a shared statement whose result type is not the known one:
+// splitSharedStatement handles a copy of a shared statement whose result type is not the known one:
 // DDL has run that the proxy has not seen. Sessions that have the statement must not use that copy,
 // and compare the type at their next use (replan.go). If this session's Parse has made the copy,
 // under name, the session gets a statement of its own with the new type.
-func (s *session) separateStatement(stmt *statement, name, result string) {
-	s.conn.Statements.Expire(stmt.id)
+func (s *session) splitSharedStatement(stmt *statement, name, result string) {
+	s.serverConn.Statements.Expire(stmt.id)
 	s.db.statements.unshare(stmt)
 	s.db.NoteChange()
 	if name == "" || s.statements[name] != stmt {
 		return
 	}
-	own := s.db.statements.take(stmt.meaning, stmt.settings, stmt.body, s.db.Changes())
-	own.result.CompareAndSwap(nil, &result)
-	s.learn(name, own)
+	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.Changes())
+	own.resultType.CompareAndSwap(nil, &result)
+	s.rememberStatement(name, own)
 	s.recordParse(name, s.cycle.parsedAt)
 }
 
 // isParsedInBatch reports whether a Parse before step i prepares that step's statement.
 func (c *cycle) isParsedInBatch(i int) bool {
-	for j := i - 1; j >= c.sent; j-- {
+	for j := i - 1; j >= c.nextUnsent; j-- {
 		if c.steps[j].typ == wire.Parse && c.steps[j].stmt == c.steps[i].stmt && c.steps[j].form != formDuplicateName {
 			return true
 		}
@@ -94,12 +94,12 @@ func (c *cycle) isParsedInBatch(i int) bool {
 	return false
 }
 
-// mustWaitForConnection reports whether all connections to the leader belong to other sessions.
-func (s *session) mustWaitForConnection() bool {
+// mustWaitForLeaderConn reports whether all connections to the leader belong to other sessions.
+func (s *session) mustWaitForLeaderConn() bool {
 	leader := s.srv.board.View().Leader
 	if leader == topology.NoLeader {
 		return true
 	}
-	request := s.request()
-	return (s.home == nil || s.home.Homeless()) && !s.groupOf(leader).HasRoom(&request)
+	request := s.poolRequest()
+	return (s.home == nil || s.home.Homeless()) && !s.poolGroup(leader).HasRoom(&request)
 }

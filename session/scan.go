@@ -15,166 +15,166 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// scan deals with the messages in the server's buffer: headers are read across
+// scanServerMessages deals with the messages in the server's buffer: headers are read across
 // the whole of it, and what may pass is passed as one run. A message that is
 // still incomplete waits for the rest, unless it needs not be whole.
-func (s *session) scan() error {
-	in, c := &s.conn.In, &s.cycle
+func (s *session) scanServerMessages() error {
+	in, c := &s.serverConn.In, &s.cycle
 	for {
-		data := in.Bytes()[s.out.scanned:]
-		if c.skip > 0 {
-			n := min(c.skip, len(data))
-			s.out.pass(s.conn, s.out.scanned, s.out.scanned+n)
-			s.out.scanned += n
-			c.skip -= n
-			if c.skip > 0 {
+		data := in.Bytes()[s.clientOut.scanned:]
+		if c.serverBytesLeft > 0 {
+			n := min(c.serverBytesLeft, len(data))
+			s.clientOut.forward(s.serverConn, s.clientOut.scanned, s.clientOut.scanned+n)
+			s.clientOut.scanned += n
+			c.serverBytesLeft -= n
+			if c.serverBytesLeft > 0 {
 				return nil
 			}
 			continue
 		}
 		typ, size, ok, err := wire.Header(data)
 		if err != nil {
-			return &lostError{cause: err}
+			return &connLostError{cause: err}
 		}
 		if !ok {
 			return nil
 		}
-		if c.due() == nil && !unasked(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
-			return &lostError{cause: errors.New("a message of type " + strconv.Quote(string(typ)) + " that answers nothing")}
+		if c.pendingStep() == nil && !isAsyncMessage(typ) && !(typ == wire.ReadyForQuery && c.input == inputSkip) {
+			return &connLostError{cause: errors.New("a message of type " + strconv.Quote(string(typ)) + " that answers nothing")}
 		}
 		if size > len(data) {
-			if s.swallowing() || !passesInParts(typ) && (size <= maxText || len(data) < longHead) {
+			if s.interceptsNextMessage() || !isStreamable(typ) && (size <= maxQueryLen || len(data) < longMessagePrefix) {
 				return nil
 			}
-			c.keptBack = false
-			if !passesInParts(typ) { // an error or notice of megabytes: its beginning tells enough
-				lo := s.out.scanned
-				s.out.scanned += len(data)
-				c.skip = size - len(data)
-				if err := s.hear(typ, data, lo); err != nil {
+			c.responseHeld = false
+			if !isStreamable(typ) { // an error or notice of megabytes: its beginning tells enough
+				lo := s.clientOut.scanned
+				s.clientOut.scanned += len(data)
+				c.serverBytesLeft = size - len(data)
+				if err := s.handleServerMessage(typ, data, lo); err != nil {
 					return err
 				}
 				continue
 			}
-			c.skip = size
+			c.serverBytesLeft = size
 			continue
 		}
-		lo := s.out.scanned
-		s.out.scanned += size
-		if err := s.hear(typ, data[:size], lo); err != nil {
+		lo := s.clientOut.scanned
+		s.clientOut.scanned += size
+		if err := s.handleServerMessage(typ, data[:size], lo); err != nil {
 			return err
 		}
 	}
 }
 
-// passesInParts reports whether a message is never looked into.
-func passesInParts(typ byte) bool { return typ == wire.DataRow || typ == wire.CopyData }
+// isStreamable reports whether a message is never looked into.
+func isStreamable(typ byte) bool { return typ == wire.DataRow || typ == wire.CopyData }
 
-// swallowing reports whether the server's next message answers one of ours, or is
+// interceptsNextMessage reports whether the server's next message answers one of ours, or is
 // replaced by one of ours.
-func (s *session) swallowing() bool {
-	st := s.cycle.due()
-	return st != nil && (st.act == swallow || st.purpose == purposeExplain)
+func (s *session) interceptsNextMessage() bool {
+	st := s.cycle.pendingStep()
+	return st != nil && (st.action == actionConsume || st.purpose == purposeExplain)
 }
 
-// hear deals with one whole message from the server, which lies at lo.
-func (s *session) hear(typ byte, msg []byte, lo int) error {
+// handleServerMessage deals with one whole message from the server, which lies at lo.
+func (s *session) handleServerMessage(typ byte, msg []byte, offset int) error {
 	c := &s.cycle
-	st := c.due()
-	pass := st == nil || st.act != swallow
-	answered := false
+	st := c.pendingStep()
+	forward := st == nil || st.action != actionConsume
+	stepDone := false
 	switch typ {
 	case wire.DataRow, wire.CopyData:
 		if st != nil && st.purpose == purposeExplain {
 			return nil
 		}
-		c.keptBack = c.keptBack && !pass
+		c.responseHeld = c.responseHeld && !forward
 		switch {
-		case pass:
+		case forward:
 		case st.purpose == purposeReadSettings:
-			c.settings = firstColumn(msg)
+			c.settingsRow = firstColumn(msg)
 		default:
-			c.value = firstColumn(msg)
+			c.resultValue = firstColumn(msg)
 		}
 	case wire.ErrorResponse:
-		return s.hearError(msg, lo)
+		return s.handleErrorResponse(msg, offset)
 	case wire.ReadyForQuery:
-		return s.hearReady(msg, lo)
+		return s.handleReadyForQuery(msg, offset)
 	case wire.ParseComplete, wire.BindComplete, wire.CloseComplete:
-		answered = true
+		stepDone = true
 	case wire.PortalSuspended:
-		answered = true
+		stepDone = true
 		if st != nil {
 			st.suspended = true
 		}
 	case wire.ParameterDescription:
-		if !pass {
-			c.params = string(msg)
+		if !forward {
+			c.paramDescription = string(msg)
 		}
 	case wire.RowDescription, wire.NoData:
-		answered = st != nil && st.typ == wire.Describe
-		if answered && !pass {
-			s.described(st, msg)
+		stepDone = st != nil && st.typ == wire.Describe
+		if stepDone && !forward {
+			s.recordResultType(st, msg)
 		}
 	case wire.CommandComplete, wire.EmptyQueryResponse:
-		answered = st != nil && st.typ == wire.Execute
-		c.completed = c.completed || pass
-		if pass && c.commits && typ == wire.CommandComplete {
-			s.noteCommandTag(msg)
+		stepDone = st != nil && st.typ == wire.Execute
+		c.stmtCompleted = c.stmtCompleted || forward
+		if forward && c.mayCommit && typ == wire.CommandComplete {
+			s.recordCommandTag(msg)
 		}
 		if st != nil && st.purpose == purposeEndSyncSettings {
-			c.keptBack = c.keptBack && c.repeatable
+			c.responseHeld = c.responseHeld && c.retryable
 		}
 		if st != nil && st.purpose == purposeExplain {
-			s.explain()
+			s.writeExplainRows()
 		}
 	case wire.FunctionCallResponse:
-		if !pass {
-			return s.hearProbe(msg)
+		if !forward {
+			return s.handleFunctionResult(msg)
 		}
 	case wire.CopyInResponse:
-		if !pass {
-			return &lostError{cause: errors.New("copy-in mode that nobody asked for")}
+		if !forward {
+			return &connLostError{cause: errors.New("copy-in mode that nobody asked for")}
 		}
-		s.beginCopy(st)
+		s.beginCopyIn(st)
 	case wire.ParameterStatus:
-		name, value := parameter(msg)
-		if name == "in_hot_standby" || c.inside && value == s.settings.Of(strings.ToLower(name)) { // which node serves is our business, and we have set what the client knows
+		name, value := parseParameterStatus(msg)
+		if name == "in_hot_standby" || c.syncInClientTxn && value == s.settings.Of(strings.ToLower(name)) { // which node serves is our business, and we have set what the client knows
 			return nil
 		}
-		if !pass && !c.telling { // we have set what the client knows
+		if !forward && !c.forwardParams { // we have set what the client knows
 			break
 		}
-		if len(s.params) >= maxParameters {
-			return &lostError{cause: errors.New("the server reports more parameters than there are")}
+		if len(s.reportedParams) >= maxReportedParams {
+			return &connLostError{cause: errors.New("the server reports more parameters than there are")}
 		}
-		pass = !s.delaysParam(name, pass)
-		s.noteParameter(name, value)
+		forward = !s.deferParamIfNeeded(name, forward)
+		s.recordParameterStatus(name, value)
 	case wire.NoticeResponse:
 		switch prepares := st != nil && st.typ == wire.Parse && st.stmt != nil; {
-		case pass && prepares: // others have to be told, too
+		case forward && prepares: // others have to be told, too
 			s.db.statements.unshare(st.stmt)
-		case !pass: // what the client is not to hear is about what nobody has asked for, or was said when it was first prepared
-			pass = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
+		case !forward: // what the client is not to hear is about what nobody has asked for, or was said when it was first prepared
+			forward = !st.syncsSettings() && st.purpose != purposeReadSettings && !prepares
 		}
 	case wire.NotificationResponse:
-		pass = true
+		forward = true
 		s.recordNotification()
 	case wire.CopyBothResponse, wire.Authentication, wire.BackendKeyData, wire.NegotiateProtocolVersion:
-		return &lostError{cause: errors.New("unexpected message of type " + string(typ))}
+		return &connLostError{cause: errors.New("unexpected message of type " + string(typ))}
 	}
-	if pass {
-		s.out.pass(s.conn, lo, lo+len(msg))
+	if forward {
+		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
 	}
-	if answered {
-		s.advance()
+	if stepDone {
+		s.completeStep()
 	}
 	return nil
 }
 
-// unasked reports whether a server may say such a message at any time
+// isAsyncMessage reports whether a server may say such a message at any time
 // ("Asynchronous Operations" in the manual), or to end the session.
-func unasked(typ byte) bool {
+func isAsyncMessage(typ byte) bool {
 	switch typ {
 	case wire.NoticeResponse, wire.ParameterStatus, wire.NotificationResponse, wire.ErrorResponse:
 		return true
@@ -182,117 +182,117 @@ func unasked(typ byte) bool {
 	return false
 }
 
-// maxParameters is more than a server reports (GUC_REPORT in utils/misc/guc.c): a
+// maxReportedParams is more than a server reports (GUC_REPORT in utils/misc/guc.c): a
 // dozen, and those of extensions.
-const maxParameters = 200
+const maxReportedParams = 200
 
-func parameter(msg []byte) (name, value string) {
+func parseParameterStatus(msg []byte) (name, value string) {
 	n, rest, _ := wire.CString(wire.Body(msg))
 	v, _, _ := wire.CString(rest)
 	return string(n), string(v)
 }
 
-// advance takes the step that has been answered off the queue.
-func (s *session) advance() {
-	st := s.cycle.due()
+// completeStep takes the step that has been answered off the queue.
+func (s *session) completeStep() {
+	st := s.cycle.pendingStep()
 	if st == nil {
 		return
 	}
-	s.cycle.head++
-	if st.fills {
-		s.conn.Statements.Unnamed = st.slot
+	s.cycle.nextPending++
+	if st.setsUnnamed {
+		s.serverConn.Statements.Unnamed = st.unnamedID
 	}
 	switch {
-	case st.act == swallow || st.form == formMalformed || st.form == formDuplicateName:
+	case st.action == actionConsume || st.form == formMalformed || st.form == formDuplicateName:
 	case st.typ == wire.Parse:
-		s.parsed(st)
-		s.prove(st.stmt)
-	case st.typ == wire.Close && st.wants == 'S': // under its own name
-		s.forget(st.name)
+		s.completeParse(st)
+		s.markParseAccepted(st.stmt)
+	case st.typ == wire.Close && st.targetType == 'S': // under its own name
+		s.forgetStatement(st.name)
 	}
-	s.answerLocally()
+	s.respondToLocalSteps()
 }
 
-// parsed makes the session know a statement that has been prepared.
-func (s *session) parsed(st *step) {
-	if st.done { // at the first try
+// completeParse makes the session know a statement that has been prepared.
+func (s *session) completeParse(st *step) {
+	if st.applied { // at the first try
 		return
 	}
-	st.done = true
+	st.applied = true
 	if st.form == formLongParse {
-		s.forget(st.name)
-		s.longName = s.longName || st.name == ""
+		s.forgetStatement(st.name)
+		s.unnamedTooLong = s.unnamedTooLong || st.name == ""
 		return
 	}
-	if s.learn(st.name, st.stmt); st.name != "" {
+	if s.rememberStatement(st.name, st.stmt); st.name != "" {
 		s.recordParse(st.name, s.cycle.parsedAt)
 	}
 }
 
-// answerLocally answers the steps that no server was asked about, as far as their
+// respondToLocalSteps answers the steps that no server was asked about, as far as their
 // turn has come.
-func (s *session) answerLocally() {
-	for st := s.cycle.due(); st != nil && st.act == answer; st = s.cycle.due() {
-		s.cycle.head++
+func (s *session) respondToLocalSteps() {
+	for st := s.cycle.pendingStep(); st != nil && st.action == actionRespond; st = s.cycle.pendingStep() {
+		s.cycle.nextPending++
 		typ := byte(wire.ParseComplete)
 		switch {
 		case st.typ == wire.Describe:
-			params := *st.stmt.params.Load()
-			s.out.put(s.conn, func(b []byte) []byte { return append(b, params...) })
+			params := *st.stmt.paramDescription.Load()
+			s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, params...) })
 			typ = wire.NoData
 		case st.typ == wire.Close:
 			typ = wire.CloseComplete
-			if !st.done {
-				s.forget(st.name)
+			if !st.applied {
+				s.forgetStatement(st.name)
 			}
-			st.done = true
+			st.applied = true
 		default:
-			s.parsed(st)
+			s.completeParse(st)
 		}
-		s.out.put(s.conn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return wire.AppendEmpty(b, typ) })
 	}
 }
 
-// hearReady ends a Query, a Sync or a FunctionCall.
-func (s *session) hearReady(msg []byte, lo int) error {
+// handleReadyForQuery ends a Query, a Sync or a FunctionCall.
+func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 	c := &s.cycle
-	st := c.due()
+	st := c.pendingStep()
 	if st == nil && c.input == inputSkip { // a Sync that came among the data of a copy that had failed already
 		c.steps = append(c.steps, step{typ: wire.Sync})
-		c.open = false
-		st = c.due()
+		c.awaitingSync = false
+		st = c.pendingStep()
 	}
 	if st == nil || len(msg) != wire.HeaderLen+1 {
-		return &lostError{cause: errors.New("unexpected ReadyForQuery")}
+		return &connLostError{cause: errors.New("unexpected ReadyForQuery")}
 	}
 	switch st.typ {
 	case wire.Query, wire.Sync, wire.FunctionCall:
 	default:
-		return &lostError{cause: errors.New("ReadyForQuery before the end of a batch")}
+		return &connLostError{cause: errors.New("ReadyForQuery before the end of a batch")}
 	}
-	c.head++
-	c.input, c.inside = inputNormal, false
-	if st.fills && !st.unfit {
-		s.conn.Statements.Unnamed = st.slot
+	c.nextPending++
+	c.input, c.syncInClientTxn = inputNormal, false
+	if st.setsUnnamed && !st.rejectedAsMalformed {
+		s.serverConn.Statements.Unnamed = st.unnamedID
 	}
-	if st.act == swallow {
-		c.askedReady = wire.Body(msg)[0]
-		if st.syncsSettings() && c.askedReady == wire.Idle {
-			c.keptBack = c.repeatable
+	if st.action == actionConsume {
+		c.internalStatus = wire.Body(msg)[0]
+		if st.syncsSettings() && c.internalStatus == wire.Idle {
+			c.responseHeld = c.retryable
 		}
-		s.answerLocally()
+		s.respondToLocalSteps()
 		return nil
 	}
-	if st.typ == wire.Query && !(st.unfit && st.form == formMaybeUnreadable) {
-		s.unnamed, s.longName = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+	if st.typ == wire.Query && !(st.rejectedAsMalformed && st.form == formMaybeUnreadable) {
+		s.unnamed, s.unnamedTooLong = nil, false // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
 	}
-	c.ready = wire.Body(msg)[0]
+	c.readyStatus = wire.Body(msg)[0]
 	if c.inReadOnlyBlock {
-		c.ready = wire.Idle // after our COMMIT
+		c.readyStatus = wire.Idle // after our COMMIT
 	}
 	if s.canForwardReady() {
-		s.out.pass(s.conn, lo, lo+len(msg))
-		c.passed = true
+		s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+		c.readyForwarded = true
 	}
 	return nil
 }
@@ -302,74 +302,74 @@ func (s *session) hearReady(msg []byte, lo int) error {
 func (s *session) canForwardReady() bool {
 	c := &s.cycle
 	switch {
-	case !c.answered(), s.optimistic, s.late.any(), s.memory.Owed(), c.class.Signals:
+	case !c.clientStepsDone(), s.optimistic, s.deferred.hasAny(), s.tokenState.Owed(), c.class.Signals:
 		return false
-	case c.ready == wire.InTx && c.class.Reset != route.ResetNone:
+	case c.readyStatus == wire.InTx && c.class.Reset != route.ResetNone:
 		return false
-	case c.ready != wire.Idle && c.commit != noCommit:
+	case c.readyStatus != wire.Idle && c.commit != noCommit:
 		return false
-	case c.ready == wire.Idle && (c.commits && s.asksAtOnce() || s.maySetSettings()):
+	case c.readyStatus == wire.Idle && (c.mayCommit && s.fetchesCommitLSNInline() || s.mayChangeSettings()):
 		return false
 	}
-	return !s.inBlock()
+	return !s.inForbiddenBlock()
 }
 
-// hearError deals with an ErrorResponse: what follows in the batch will not be
+// handleErrorResponse deals with an ErrorResponse: what follows in the batch will not be
 // carried out.
-func (s *session) hearError(msg []byte, lo int) error {
+func (s *session) handleErrorResponse(msg []byte, offset int) error {
 	c := &s.cycle
 	if severity := wire.Field(msg, 'V'); bytes.Equal(severity, []byte("FATAL")) || bytes.Equal(severity, []byte("PANIC")) {
 		if string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation { // the client's own messages are to blame
-			s.out.pass(s.conn, lo, lo+len(msg))
-			c.keptBack = false
-			if err := s.flush(); err != nil {
+			s.clientOut.forward(s.serverConn, offset, offset+len(msg))
+			c.responseHeld = false
+			if err := s.flushToClient(); err != nil {
 				return err
 			}
-			return errEnd
+			return errSessionEnded
 		}
-		c.fatal = &wire.Error{
+		c.fatalErr = &wire.Error{
 			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
 			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
 		}
-		return &lostError{cause: c.fatal, ends: s.ordered(c.fatal)} // nothing but the end follows; how the client is told depends on what was under way
+		return &connLostError{cause: c.fatalErr, endsSession: s.serverEndedSession(c.fatalErr)} // nothing but the end follows; how the client is told depends on what was under way
 	}
-	st := c.due()
+	st := c.pendingStep()
 	if st == nil {
-		return &lostError{cause: errors.New("unexpected ErrorResponse")}
+		return &connLostError{cause: errors.New("unexpected ErrorResponse")}
 	}
 	if st.purpose == purposeSetApplicationName { // it was cancelled, say
-		c.poisoned = true
+		c.mustDiscardConn = true
 		return nil
 	}
 	if st.syncsSettings() {
-		refusal := &wire.Error{
+		serverErr := &wire.Error{
 			Code: string(wire.Field(msg, 'C')), Message: string(wire.Field(msg, 'M')),
 			Detail: string(wire.Field(msg, 'D')), Hint: string(wire.Field(msg, 'H')),
 		}
 		if !s.onLeader {
-			s.srv.lacks(s.conn, refusal)
+			s.srv.recordRejectedSetting(s.serverConn, serverErr)
 		}
-		return &misfitError{refusal}
+		return &settingsSyncError{serverErr}
 	}
-	s.unalign()
-	st.unfit = st.form == formMalformed || unfit(string(wire.Field(msg, 'C')))
+	s.revertSettingsSync()
+	st.rejectedAsMalformed = st.form == formMalformed || isMalformedMessageCode(string(wire.Field(msg, 'C')))
 	switch {
-	case !st.fills:
-	case st.unfit: // or what was run has failed like that
-		s.conn.Statements.Unnamed = backend.Unknown
+	case !st.setsUnnamed:
+	case st.rejectedAsMalformed: // or what was run has failed like that
+		s.serverConn.Statements.Unnamed = backend.Unknown
 	case st.typ == wire.Parse: // it ends the one before it before it can fail (exec_parse_message)
-		s.conn.Statements.Unnamed = 0
+		s.serverConn.Statements.Unnamed = 0
 	}
-	broken := c.input == inputCopy && c.broken != 0
+	copyAborted := c.input == inputCopy && c.copyAbortType != 0
 	if c.input == inputCopy {
 		c.input = inputNormal
 	}
 	simple := st.typ == wire.Query || st.typ == wire.FunctionCall
-	if simple && st.act == swallow {
+	if simple && st.action == actionConsume {
 		return nil // a prelude or probe that failed: its ReadyForQuery follows
 	}
-	if c.ours {
-		c.refused = append([]byte(nil), msg...)
+	if c.internal {
+		c.errorResponse = append([]byte(nil), msg...)
 		s.skipToSync()
 		return nil
 	}
@@ -377,99 +377,99 @@ func (s *session) hearError(msg []byte, lo int) error {
 		s.skipToSync()
 		return nil
 	}
-	known := st.stmt
-	if st.typ == wire.Parse && st.act != swallow && st.form != formMalformed && known.unnamed && !(st.unfit && !s.legibleParse(known.body)) {
-		s.unnamed, s.longName = nil, false
+	stmt := st.stmt
+	if st.typ == wire.Parse && st.action != actionConsume && st.form != formMalformed && stmt.unnamed && !(st.rejectedAsMalformed && !s.isWellFormedParse(stmt.body)) {
+		s.unnamed, s.unnamedTooLong = nil, false
 	}
 	if !simple {
 		s.skipToSync()
 	}
-	if c.keptBack && s.isRefusal(string(wire.Field(msg, 'C'))) {
-		c.refusal = string(wire.Field(msg, 'C'))
-		s.serializable = s.serializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
+	if c.responseHeld && s.isFollowerRefusal(string(wire.Field(msg, 'C'))) {
+		c.retrySQLState = string(wire.Field(msg, 'C'))
+		s.defaultSerializable = s.defaultSerializable || string(wire.Field(msg, 'R')) == "GetSerializableTransactionSnapshot"
 		return nil
 	}
 	c.failed = true
-	if broken && string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation {
-		s.out.put(s.conn, func(b []byte) []byte { return append(b, brokenBy(c.broken, msg)...) })
+	if copyAborted && string(wire.Field(msg, 'C')) == sqlstate.ProtocolViolation {
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, replaceMessageTypeInError(c.copyAbortType, msg)...) })
 		return nil
 	}
-	if st.refused != nil && (known != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
-		if known != nil {
-			s.db.statements.unshare(known)
+	if st.errorOverride != nil && (stmt != nil || string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName) {
+		if stmt != nil {
+			s.db.statements.unshare(stmt)
 		}
-		s.out.put(s.conn, func(b []byte) []byte { return append(b, st.refused...) })
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, st.errorOverride...) })
 		return nil
 	}
-	if misexplained(msg) {
-		s.out.put(s.conn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
+	if isExplainOptionError(msg) {
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, wire.AddField(msg, 'H', explainHint)...) })
 		return nil
 	}
-	if known != nil && known.shared && staleplan(msg) {
-		s.db.statements.unshare(known)
+	if stmt != nil && stmt.shared && isStalePlanError(msg) {
+		s.db.statements.unshare(stmt)
 	}
-	if known != nil && !known.unnamed && s.conn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
-		c.poisoned = true // somebody has deallocated what others rely on
+	if stmt != nil && !stmt.unnamed && s.serverConn.Statements.Own == nil && string(wire.Field(msg, 'C')) == sqlstate.InvalidStatementName {
+		c.mustDiscardConn = true // somebody has deallocated what others rely on
 	}
-	if known != nil && !known.unnamed && c.skip == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(known.name)) {
-		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, known.name, st.name) })
-		s.out.put(s.conn, func(b []byte) []byte { return append(b, msg...) })
+	if stmt != nil && !stmt.unnamed && c.serverBytesLeft == 0 && bytes.Contains(wire.Field(msg, 'M'), []byte(stmt.name)) {
+		msg = wire.ReplaceField(msg, 'M', func(m string) string { return strings.ReplaceAll(m, stmt.name, st.name) })
+		s.clientOut.appendMessage(s.serverConn, func(b []byte) []byte { return append(b, msg...) })
 		return nil
 	}
-	s.out.pass(s.conn, lo, lo+len(msg))
+	s.clientOut.forward(s.serverConn, offset, offset+len(msg))
 	return nil
 }
 
-// staleplan reports whether an error says that a statement has to be prepared
+// isStalePlanError reports whether an error says that a statement has to be prepared
 // anew (RevalidateCachedQuery in utils/cache/plancache.c).
-func staleplan(msg []byte) bool {
+func isStalePlanError(msg []byte) bool {
 	return string(wire.Field(msg, 'C')) == sqlstate.FeatureNotSupported && string(wire.Field(msg, 'R')) == "RevalidateCachedQuery"
 }
 
 // skipToSync drops the steps that the server skips after an error.
 func (s *session) skipToSync() {
 	c := &s.cycle
-	for i := c.head; i < len(c.steps); i++ {
+	for i := c.nextPending; i < len(c.steps); i++ {
 		if c.steps[i].typ == wire.Sync {
-			s.abandon(i)
+			s.abandonSteps(i)
 			return
 		}
 	}
-	s.abandon(len(c.steps))
-	s.in.Consume(c.batch) // what the client says next is behind it
-	c.batch = 0
-	c.input, c.open, c.keptBack = inputSkip, true, false
+	s.abandonSteps(len(c.steps))
+	s.clientIn.Consume(c.batchLen) // what the client says next is behind it
+	c.batchLen = 0
+	c.input, c.awaitingSync, c.responseHeld = inputSkip, true, false
 }
 
-// hearProbe takes the value of a function that was called for the proxy itself.
-func (s *session) hearProbe(msg []byte) error {
+// handleFunctionResult takes the value of a function that was called for the proxy itself.
+func (s *session) handleFunctionResult(msg []byte) error {
 	value, err := wire.FunctionResult(msg)
 	if err != nil {
-		return &lostError{cause: err}
+		return &connLostError{cause: err}
 	}
 	if snapshot, ok := topology.ParseSnapshot(value); ok {
 		s.cycle.snapshot = snapshot
 	} else {
-		s.cycle.value = append([]byte(nil), value...)
+		s.cycle.resultValue = append([]byte(nil), value...)
 	}
 	return nil
 }
 
-// refusals are the SQLSTATEs with which a follower may refuse what a leader would
+// followerRefusalCodes are the SQLSTATEs with which a follower may refuse what a leader would
 // take: read-only transaction, features a standby lacks, functions that need a leader,
 // XIDs or OIDs that cannot be assigned, a conflict with recovery, which can be a
 // deadlock with it (CheckRecoveryConflictDeadlock in storage/ipc/standby.c).
-var refusals = [...]string{
+var followerRefusalCodes = [...]string{
 	sqlstate.ReadOnlyTransaction, sqlstate.FeatureNotSupported, sqlstate.ObjectNotInPrerequisiteState,
 	sqlstate.InternalError, sqlstate.SerializationFailure, sqlstate.DeadlockDetected,
 }
 
-// isRefusal reports whether an error may come from where a read ran, and not from the read itself.
-func (s *session) isRefusal(code string) bool {
+// isFollowerRefusal reports whether an error may come from where a read ran, and not from the read itself.
+func (s *session) isFollowerRefusal(code string) bool {
 	if s.cycle.inReadOnlyBlock {
 		return code == sqlstate.ReadOnlyTransaction
 	}
-	return !s.onLeader && !s.readOnly && slices.Contains(refusals[:], code)
+	return !s.onLeader && !s.readOnly && slices.Contains(followerRefusalCodes[:], code)
 }
 
 // firstColumn copies the first column out of a whole DataRow.

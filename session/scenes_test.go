@@ -25,7 +25,7 @@ func TestScenes(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			var a act
+			var a stepAction
 			first, _, _ := strings.Cut(string(text), "\n")
 			if _, err := fmt.Sscanf(first, "# pool %d", &a.pool); err != nil {
 				t.Fatalf("%q: %v", first, err)

@@ -15,29 +15,29 @@ import (
 // outside a transaction, for what an earlier statement left: from then on
 // sessions of that user are pinned by what may call nextval.
 
-// sequencesFor is sequences for a batch in whatever state of the transaction.
-func (s *session) sequencesFor(b *batch) []string {
+// sequenceResetForBatch is sequences for a batch in whatever state of the transaction.
+func (s *session) sequenceResetForBatch(b *batch) []string {
 	class := &s.cycle.class
 	switch {
 	case !s.onLeader:
-	case s.status == wire.Failed:
-		if class.Nextval && class.Multi && !s.foreign() { // behind a ROLLBACK
-			s.conn.Writer = s.serial
+	case s.txnStatus == wire.Failed:
+		if class.Nextval && class.Multi && !s.hasForeignSequenceState() { // behind a ROLLBACK
+			s.serverConn.Writer = s.id
 		}
 	case class.Nextval || class.Currval || !b.complete:
-		return s.sequences(class)
+		return s.claimSequenceState(class)
 	}
 	return nil
 }
 
-// sequences readies the held connection for a batch that may call nextval or ask
+// claimSequenceState readies the held connection for a batch that may call nextval or ask
 // for its value. It returns the query to go in front, if there has to be one.
-func (s *session) sequences(class *route.Class) []string {
-	c := s.conn
-	foreign := s.foreign()
-	c.Writer = s.serial
-	if class.Currval && !class.Multi && s.status == idleStatus {
-		s.user.currval.Store(true)
+func (s *session) claimSequenceState(class *route.Class) []string {
+	c := s.serverConn
+	foreign := s.hasForeignSequenceState()
+	c.Writer = s.id
+	if class.Currval && !class.Multi && s.txnStatus == idleStatus {
+		s.user.usesCurrval.Store(true)
 	}
 	if foreign {
 		return []string{"DISCARD SEQUENCES"}
@@ -45,5 +45,7 @@ func (s *session) sequences(class *route.Class) []string {
 	return nil
 }
 
-// foreign reports whether another session has called nextval on the held connection.
-func (s *session) foreign() bool { return s.conn.Writer != s.serial && s.conn.Writer != 0 }
+// hasForeignSequenceState reports whether another session has called nextval on the held connection.
+func (s *session) hasForeignSequenceState() bool {
+	return s.serverConn.Writer != s.id && s.serverConn.Writer != 0
+}

@@ -17,170 +17,170 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// serveOne reads one batch and sees it answered.
-func (s *session) serveOne() error {
+// serveNextBatch reads one batch and sees it answered.
+func (s *session) serveNextBatch() error {
 	if s.cycle.steps == nil {
-		s.cycle.steps = s.peers.lendSteps()
+		s.cycle.steps = s.loopState.getStepSlice()
 	}
-	s.cycle.begin()
-	defer s.closeCycle()
+	s.cycle.reset()
+	defer s.endCycle()
 	if !s.onShortcut() {
 		s.catalogID = s.db.Catalog().ID()
 	}
-	b, err := s.gather()
+	b, err := s.readBatch()
 	if err != nil {
-		s.cleanAndRelease()
+		s.resetAndReleaseConn()
 		return err
 	}
 	if len(s.cycle.steps) == 0 && !b.complete && b.size > 0 { // only what belongs to no request
-		s.in.Consume(b.size)
+		s.clientIn.Consume(b.size)
 		return nil
 	}
-	s.cycle.class, s.cycle.batch, s.cycle.open = b.class, b.size, !b.complete
+	s.cycle.class, s.cycle.batchLen, s.cycle.awaitingSync = b.class, b.size, !b.complete
 	served := s.onShortcut()
 	if served {
-		err = s.resumeRead(&b)
+		err = s.resumeShortcutRead(&b)
 	} else if s.mayUseBufferedCursor(&b) {
 		served, err = s.serveBufferedCursor(&b)
 	}
 	if !served && err == nil {
 		if err = s.beginServing(); err == nil {
-			err = s.serve(&b)
+			err = s.dispatchBatch(&b)
 		}
 	}
-	if err == nil && (b.setsPolicy || s.scope.policy != nil) {
-		s.keepPolicy(&b)
+	if err == nil && (b.setsPolicy || s.txnScope.policy != nil) {
+		s.saveTxnPolicy(&b)
 	}
-	if e, ok := asError(err); ok {
-		err = s.fail(e)
+	if e, ok := asNonFatalError(err); ok {
+		err = s.failBatch(e)
 	} else {
-		s.recall(err)
+		s.cancelAbandonedQuery(err)
 	}
-	s.endTraffic()
-	s.serving = false
+	s.countFinishedRequest()
+	s.servingRequest = false
 	return err
 }
 
 // beginServing waits until the client may be served, and has it go by the present configuration.
 func (s *session) beginServing() error {
-	s.beginTraffic()
-	err := s.passBarrier(s.access.login.Database, s.conn == nil && (s.status == wire.Idle || s.optimistic))
-	if o := s.srv.options(); o != s.taken && s.status == wire.Idle {
-		s.takeUp(o)
+	s.startRequestTimer()
+	err := s.enterBarrier(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
+	if o := s.srv.options(); o != s.config && s.txnStatus == wire.Idle {
+		s.applyConfig(o)
 	}
 	return err
 }
 
-// fail answers the batch with an error of ours and puts the transaction, if one
+// failBatch answers the batch with an error of ours and puts the transaction, if one
 // is open, into the state that an error leaves it in.
-func (s *session) fail(e *wire.Error) error {
-	s.complain(e)
-	if s.status == wire.InTx && !s.aborted {
-		s.breakTransaction()
+func (s *session) failBatch(e *wire.Error) error {
+	s.logClientError(e)
+	if s.txnStatus == wire.InTx && !s.txnLost {
+		s.forceTxnFailure()
 	}
-	status := s.status
-	if s.aborted {
+	status := s.txnStatus
+	if s.txnLost {
 		status = wire.Failed
 	}
-	if err := s.refuse(e, status); err != nil {
+	if err := s.sendErrorAndReady(e, status); err != nil {
 		return err
 	}
-	if s.conn != nil && s.status == wire.Idle && s.pinned == route.PinNone {
-		s.release()
+	if s.serverConn != nil && s.txnStatus == wire.Idle && s.pins == route.PinNone {
+		s.releaseConn()
 	}
 	return nil
 }
 
-// breakTransaction makes the transaction on the held connection a failed one.
-func (s *session) breakTransaction() {
-	if s.conn == nil {
-		s.aborted, s.status = !s.optimistic, wire.Failed
+// forceTxnFailure makes the transaction on the held connection a failed one.
+func (s *session) forceTxnFailure() {
+	if s.serverConn == nil {
+		s.txnLost, s.txnStatus = !s.optimistic, wire.Failed
 		return
 	}
-	err := s.askQuietly(func() error {
-		s.startUp()
-		s.up = wire.AppendTarget(s.up, wire.Describe, noStatement) // which leaves nothing behind
-		s.cycle.insert(step{typ: wire.Describe, wants: 'S'})
-		err := s.finishAsking()
-		s.status = s.cycle.askedReady
+	err := s.queryQuietly(func() error {
+		s.ensureServerOut()
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName) // which leaves nothing behind
+		s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S'})
+		err := s.sendSyncAndWait()
+		s.txnStatus = s.cycle.internalStatus
 		return err
 	})
-	if err != nil || s.status != wire.Failed {
-		s.destroy()
-		s.aborted, s.status = true, wire.Failed
+	if err != nil || s.txnStatus != wire.Failed {
+		s.discardConn()
+		s.txnLost, s.txnStatus = true, wire.Failed
 	}
 }
 
-// serve sends a batch where it belongs.
-func (s *session) serve(b *batch) error {
-	if s.severed != nil && b.class.Kind != route.Rollback {
-		return s.tellSevered(b)
+// dispatchBatch sends a batch where it belongs.
+func (s *session) dispatchBatch(b *batch) error {
+	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
+		return s.reportLostTxn(b)
 	}
-	if err := s.choosePolicy(b); err != nil {
+	if err := s.chooseBatchPolicy(b); err != nil {
 		return err
 	}
-	if s.beginsBlock(b) {
+	if s.beginsForbiddenBlock(b) {
 		return errTransactionBlock
 	}
-	ends := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
-	if s.conn == nil && !s.aborted && !(s.optimistic && ends) {
-		if err := s.checkToken(); err != nil {
+	endsTxn := b.class.Kind == route.Commit || b.class.Kind == route.Rollback
+	if s.serverConn == nil && !s.txnLost && !(s.optimistic && endsTxn) {
+		if err := s.checkForLostWrites(); err != nil {
 			return err
 		}
 	}
-	if b.shows != nil {
-		if err := s.settleBeforeShow(b); err != nil {
+	if b.shownVariables != nil {
+		if err := s.completeTokenForShow(b); err != nil {
 			return err
 		}
 	}
-	s.briefly = s.brief(b)
-	s.noteDefaultsUse()
+	s.briefUse = s.needsConnBriefly(b)
+	s.detectDefaultsUse()
 	if b.class.Reads != "" {
-		s.noteCustomAsked(b.class.Reads)
+		s.recordCustomReads(b.class.Reads)
 	}
 	if s.optimistic {
-		if served, err := s.serveOptimistic(b); served || err != nil {
+		if served, err := s.serveOptimisticTxn(b); served || err != nil {
 			return err
 		}
 	} else if deferred, err := s.deferBegin(b); deferred {
 		return err
 	}
-	if (b.class.Chain || b.class.Multi) && s.cycle.binds && s.conn != nil && !s.onLeader && !s.readOnly && s.status == wire.Failed && s.pinned == route.PinNone {
-		if err := s.leaveFailed(b); err != nil {
-			return s.finishOn(b, err)
+	if (b.class.Chain || b.class.Multi) && s.cycle.hasBind && s.serverConn != nil && !s.onLeader && !s.readOnly && s.txnStatus == wire.Failed && s.pins == route.PinNone {
+		if err := s.moveFailedTxnToLeader(b); err != nil {
+			return s.finishBatch(b, err)
 		}
 	}
-	if s.policy.Advise && s.cycle.runs && b.shows == nil {
-		s.advise(b)
+	if s.policy.Advise && s.cycle.hasExecute && b.shownVariables == nil {
+		s.recordDryRun(b)
 	}
 	switch {
-	case s.conn != nil:
-		return s.onHeld(b)
+	case s.serverConn != nil:
+		return s.serveOnHeldConn(b)
 	case s.needsNoServer(b):
 		return s.serveLocally()
-	case s.aborted:
-		return s.resumeAborted(b)
-	case b.complete && s.mayFollow(b):
-		return s.read(b)
+	case s.txnLost:
+		return s.resumeLostTxn(b)
+	case b.complete && s.mayRunOnFollower(b):
+		return s.serveRead(b)
 	default:
-		return s.write(b)
+		return s.serveWrite(b)
 	}
 }
 
 // needsNoServer reports whether serveLocally can answer a batch.
 func (s *session) needsNoServer(b *batch) bool {
-	return !b.needed && b.size > 0 && (b.complete || b.texts == 0) // what follows a Parse is in one transaction with it
+	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0) // what follows a Parse is in one transaction with it
 }
 
-// brief reports whether the batch leaves nothing that the session would keep its
+// needsConnBriefly reports whether the batch leaves nothing that the session would keep its
 // connection for, whatever comes of it: it prepares or describes statements.
-func (s *session) brief(b *batch) bool {
-	return b.complete && !s.cycle.binds && b.class.Prepared == route.PreparedNone && s.mode != ModeSession
+func (s *session) needsConnBriefly(b *batch) bool {
+	return b.complete && !s.cycle.hasBind && b.class.Prepared == route.PreparedNone && s.poolMode != ModeSession
 }
 
-// mayFollow reports whether a follower may serve the batch.
-func (s *session) mayFollow(b *batch) bool {
-	return !b.mixed && !s.serializable && (reads(b.class.Kind) && (b.class.Reads == "" || s.carries(b.class.Reads)) ||
+// mayRunOnFollower reports whether a follower may serve the batch.
+func (s *session) mayRunOnFollower(b *batch) bool {
+	return !b.mixesProtocols && !s.defaultSerializable && (isReadKind(b.class.Kind) && (b.class.Reads == "" || s.hasSetAll(b.class.Reads)) ||
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
@@ -189,218 +189,218 @@ func (s *session) mayFollow(b *batch) bool {
 func (s *session) serveLocally() error {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
-		st.act = answer
+		st.action = actionRespond
 		if st.typ == wire.Sync {
-			s.cycle.ready = s.status
+			s.cycle.readyStatus = s.txnStatus
 		}
 	}
-	if s.cycle.ready != 0 {
+	if s.cycle.readyStatus != 0 {
 		s.cycle.steps = s.cycle.steps[:len(s.cycle.steps)-1]
 	}
-	s.in.Consume(s.cycle.batch)
-	s.answerLocally()
-	if s.cycle.ready != 0 {
-		return s.sayReady(s.cycle.ready)
+	s.clientIn.Consume(s.cycle.batchLen)
+	s.respondToLocalSteps()
+	if s.cycle.readyStatus != 0 {
+		return s.sendReadyForQuery(s.cycle.readyStatus)
 	}
-	return s.flush()
+	return s.flushToClient()
 }
 
-// tellSevered tells of the connection that was lost while a transaction was
+// reportLostTxn tells of the connection that was lost while a transaction was
 // idle on it. The transaction is over; a client that does not ask to end it is
 // held in the failed state until it does, so that the rest of it does not run
 // outside.
-func (s *session) tellSevered(b *batch) error {
-	e := s.severed
-	s.severed = nil
+func (s *session) reportLostTxn(b *batch) error {
+	e := s.txnLostErr
+	s.txnLostErr = nil
 	status := byte(wire.Failed)
 	if b.class.Kind == route.Commit {
-		s.aborted = false
+		s.txnLost = false
 		status = wire.Idle
 	}
-	return s.refuse(e, status)
+	return s.sendErrorAndReady(e, status)
 }
 
-// resumeAborted carries on a transaction whose connection was lost: a failed
+// resumeLostTxn carries on a transaction whose connection was lost: a failed
 // one on another connection, so that PostgreSQL itself answers what may be said
 // in it. That one may be lost, too: a server that goes takes all with it.
-func (s *session) resumeAborted(b *batch) error {
-	s.severed = nil
-	for end := time.Now().Add(s.srv.options().LeaderWait); s.aborted; {
-		if err := s.failAnew(b); err != nil {
+func (s *session) resumeLostTxn(b *batch) error {
+	s.txnLostErr = nil
+	for deadline := time.Now().Add(s.srv.options().LeaderWait); s.txnLost; {
+		if err := s.recreateFailedTxn(b); err != nil {
 			return err
 		}
-		if s.aborted && (s.cancelled || time.Now().After(end) || s.task.Sleep(leaderPause)&reactor.Closed != 0) {
-			return &errStillFailed
+		if s.txnLost && (s.cancelled || time.Now().After(deadline) || s.task.Sleep(leaderRetryDelay)&reactor.Closed != 0) {
+			return &errTxnAborted
 		}
 	}
-	return s.finishOn(b, s.attempt(b, false))
+	return s.finishBatch(b, s.runBatch(b, false))
 }
 
-// failAnew begins a transaction on the leader and makes it a failed one. If the connection
+// recreateFailedTxn begins a transaction on the leader and makes it a failed one. If the connection
 // is lost over that, the session stays aborted.
-func (s *session) failAnew(b *batch) error {
+func (s *session) recreateFailedTxn(b *batch) error {
 	if s.readOnly {
-		return s.failOnFollower(b)
+		return s.beginFailedTxnOnFollower(b)
 	}
-	conn, group, node, err := s.leader()
+	conn, group, node, err := s.acquireLeaderConn()
 	if err != nil {
 		return err
 	}
 	if b.class.Chain || b.class.Multi { // it goes on behind the end of the transaction
-		if err := s.checkToken(); err != nil {
+		if err := s.checkForLostWrites(); err != nil {
 			group.Release(conn)
 			return err
 		}
 	}
-	s.hold(conn, group, true)
-	s.late.messages = append(s.late.messages, s.retell()...)
-	s.routed = routing{node: node, leader: true, why: placement.WhyBound, reason: b.class.Reason}
-	return s.beginFailed(s.align(b))
+	s.holdConn(conn, group, true)
+	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
+	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyBound, reason: b.class.Reason}
+	return s.beginFailedTxn(s.syncSettings(b))
 }
 
-// beginFailed begins a transaction on the held connection and makes it fail. err is the result of
+// beginFailedTxn begins a transaction on the held connection and makes it fail. err is the result of
 // aligning the connection.
-func (s *session) beginFailed(err error) error {
+func (s *session) beginFailedTxn(err error) error {
 	if err == nil {
-		err = s.askQuietly(func() error {
-			if s.prelude != nil { // it cannot run in the failed transaction
-				s.startUp()
-				s.sendPrelude(false)
+		err = s.queryQuietly(func() error {
+			if s.pendingSettings != nil { // it cannot run in the failed transaction
+				s.ensureServerOut()
+				s.queuePendingSettings(false)
 			}
-			_, err := s.askValue("BEGIN")
+			_, err := s.queryValue("BEGIN")
 			return err
 		})
 	}
 	if err != nil {
-		s.destroy()
-		if !isLoss(err) {
-			return &errStillFailed
+		s.discardConn()
+		if !isRecoverableConnLoss(err) {
+			return &errTxnAborted
 		}
 		return nil
 	}
-	s.aborted = false
-	s.breakTransaction()
+	s.txnLost = false
+	s.forceTxnFailure()
 	return nil
 }
 
-// leaveFollower ends a failed transaction on a follower, to be followed by another one on
+// rollBackFailedFollowerTxn ends a failed transaction on a follower, to be followed by another one on
 // the leader.
-func (s *session) leaveFollower() {
-	err := s.askQuietly(func() error {
-		_, err := s.askValue("ROLLBACK")
+func (s *session) rollBackFailedFollowerTxn() {
+	err := s.queryQuietly(func() error {
+		_, err := s.queryValue("ROLLBACK")
 		return err
 	})
 	if err != nil {
-		s.destroy()
+		s.discardConn()
 	} else {
-		s.release()
+		s.releaseConn()
 	}
-	s.aborted = true
+	s.txnLost = true
 }
 
-// errStillFailed answers in a transaction that is lost for good.
-var errStillFailed = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
+// errTxnAborted answers in a transaction that is lost for good.
+var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
-// onHeld runs a batch on the connection that the transaction or the session
+// serveOnHeldConn runs a batch on the connection that the transaction or the session
 // holds.
-func (s *session) onHeld(b *batch) error {
-	s.conn.Net.OnReady(nil)
-	note, transient := "", !s.onLeader && !s.readOnly
-	part := b.flushed && (s.status == wire.Failed || s.status == wire.InTx && transient)
-	b.complete = b.complete || part
-	if transient {
+func (s *session) serveOnHeldConn(b *batch) error {
+	s.serverConn.Net.OnReady(nil)
+	entryText, onFollower := "", !s.onLeader && !s.readOnly
+	partial := b.endsWithFlush && (s.txnStatus == wire.Failed || s.txnStatus == wire.InTx && onFollower)
+	b.complete = b.complete || partial
+	if onFollower {
 		var err error
-		if note, err = s.stayOrMove(b); err != nil {
-			return s.finishOn(b, err)
+		if entryText, err = s.moveTxnIfNeeded(b); err != nil {
+			return s.finishBatch(b, err)
 		}
-		if part = part && !s.onLeader; s.onLeader {
-			b.complete = !b.flushed && b.complete
+		if partial = partial && !s.onLeader; s.onLeader {
+			b.complete = !b.endsWithFlush && b.complete
 		} else {
-			s.watchPortals(b)
+			s.attachPortalsToSteps(b)
 		}
 	}
-	s.cycle.endsWithOurSync, s.cycle.telling, s.cycle.open = part, part, !b.complete
-	s.runsHere(b, placement.WhyBound)
-	if s.status == wire.Idle && (s.onLeader || s.readOnly) {
-		if err := s.align(b); err != nil { // behind a RESET
-			return s.finishOn(b, err)
+	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
+	s.recordRoute(b, placement.WhyBound)
+	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
+		if err := s.syncSettings(b); err != nil { // behind a RESET
+			return s.finishBatch(b, err)
 		}
 	}
 	s.countStatements(b, placement.WhyBound)
 	if s.onLeader && b.class.Kind == route.Write {
-		s.peers.counts.nodes[s.conn.Node].writes++
+		s.loopState.counts.nodes[s.serverConn.Node].writes++
 	}
-	err := s.finishOn(b, s.attempt(b, false))
-	if transient && err == nil {
-		s.record(note)
+	err := s.finishBatch(b, s.runBatch(b, false))
+	if onFollower && err == nil {
+		s.recordInTranscript(entryText)
 	}
-	if s.cycle.endsWithOurSync && s.cycle.failed && err == nil {
-		var over bool
-		if over, err = s.skipRest(); over {
-			err = s.sayReady(s.status)
+	if s.cycle.endsWithProxySync && s.cycle.failed && err == nil {
+		var done bool
+		if done, err = s.discardRestOfBatch(); done {
+			err = s.sendReadyForQuery(s.txnStatus)
 		}
 	}
 	return err
 }
 
-// runsHere notes that a batch which nothing was asked of a follower for runs on the held
+// recordRoute notes that a batch which nothing was asked of a follower for runs on the held
 // connection.
-func (s *session) runsHere(b *batch, why placement.Why) {
-	if b.shows == nil {
-		s.routed = routing{node: s.conn.Node, leader: s.onLeader, why: why, reason: b.class.Reason, level: s.policy.Level, view: s.srv.board.View()}
+func (s *session) recordRoute(b *batch, why placement.Why) {
+	if b.shownVariables == nil {
+		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, level: s.policy.Level, view: s.srv.board.View()}
 	}
 }
 
-// write runs a batch on the leader, on another connection if one cannot be brought
+// serveWrite runs a batch on the leader, on another connection if one cannot be brought
 // in line: it may be what others had set there. So it does with a BEGIN whose connection
 // was closed while nobody used it, or is lost with it: that has done nothing.
-func (s *session) write(b *batch) error {
-	s.remembersReads = true
-	begins := b.class.Kind == route.Begin
-	for try := 1; ; try++ {
-		node, err := s.takeLeader(b)
+func (s *session) serveWrite(b *batch) error {
+	s.tracksReads = true
+	beginsTxn := b.class.Kind == route.Begin
+	for attempt := 1; ; attempt++ {
+		node, err := s.holdLeaderConn(b)
 		if err == nil {
-			if err = s.checkToken(); err != nil { // there may be a new leader since
+			if err = s.checkForLostWrites(); err != nil { // there may be a new leader since
 				return err
 			}
-			s.runsHere(b, placement.WhyNotRead)
+			s.recordRoute(b, placement.WhyNotRead)
 			s.countStatements(b, placement.WhyNotRead)
-			s.peers.counts.nodes[node].writes++
-			err = s.attempt(b, begins)
+			s.loopState.counts.nodes[node].writes++
+			err = s.runBatch(b, beginsTxn)
 		}
-		lost := begins && s.conn != nil && s.cycle.keptBack && isLoss(err)
-		if isMisfit(err) && s.cycle.resets { // another session is to blame, and a new connection needs no reset
-			try--
+		lost := beginsTxn && s.serverConn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
+		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session is to blame, and a new connection needs no reset
+			attempt--
 		}
-		if !isMisfit(err) && !lost || s.cancelled || try == maxMisfits {
-			return s.finishOn(b, err)
+		if !isSettingsSyncError(err) && !lost || s.cancelled || attempt == maxLeaderAttempts {
+			return s.finishBatch(b, err)
 		}
-		s.out.discard(s.conn)
-		s.dropUp()
-		s.destroy()
-		s.cycle.resets = false
-		if s.cycle.keptBack { // it had been sent behind
-			s.cycle.rewind()
+		s.clientOut.discard(s.serverConn)
+		s.releaseServerOut()
+		s.discardConn()
+		s.cycle.resetsConn = false
+		if s.cycle.responseHeld { // it had been sent behind
+			s.cycle.resetForRetry()
 		}
 	}
 }
 
-// maxMisfits is how many connections to the leader are tried when one cannot be
+// maxLeaderAttempts is how many connections to the leader are tried when one cannot be
 // brought in line, or is lost under a BEGIN.
-const maxMisfits = 3
+const maxLeaderAttempts = 3
 
-// takeLeader takes a connection to the leader once that shows what the session has
+// holdLeaderConn takes a connection to the leader once that shows what the session has
 // seen, and brings it in line.
-func (s *session) takeLeader(b *batch) (node int, err error) {
+func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 	if s.readOnly {
-		return s.takeFollower(b)
+		return s.holdFollowerConn(b)
 	}
 	for {
-		epoch, err := s.overtake(&b.class)
+		epoch, err := s.ensureLeaderVisibility(&b.class)
 		if err != nil {
 			return noNode, err
 		}
-		conn, group, node, err := s.leader()
+		conn, group, node, err := s.acquireLeaderConn()
 		if err != nil {
 			return node, err
 		}
@@ -408,8 +408,8 @@ func (s *session) takeLeader(b *batch) (node int, err error) {
 			group.Release(conn)
 			continue
 		}
-		s.sight.Overtaken()
-		s.hold(conn, group, true)
-		return node, s.align(b)
+		s.followerRead.Overtaken()
+		s.holdConn(conn, group, true)
+		return node, s.syncSettings(b)
 	}
 }

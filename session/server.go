@@ -77,178 +77,178 @@ type Options struct {
 
 // Server accepts clients and owns their sessions.
 type Server struct {
-	present     atomic.Pointer[configuration] // see options
-	engine      *reactor.Engine
-	loops       []*loopSessions // by loop, in the engine's order
-	pool        *pool.Pool
-	board       *topology.Board
-	watch       *lagwatch.Watcher
-	stream      *walstream.Stream
-	definitions *definitions.Keeper
-	log         *slog.Logger
+	config   atomic.Pointer[activeConfig] // see options
+	engine   *reactor.Engine
+	loops    []*loopState // by loop, in the engine's order
+	pool     *pool.Pool
+	board    *topology.Board
+	watcher  *lagwatch.Watcher
+	stream   *walstream.Stream
+	catalogs *definitions.Keeper
+	log      *slog.Logger
 
 	// Each of these is declared in the file that is about it.
-	shutdown     // drain.go: how far its end has come, and what that waits for
-	succession   // handover.go: another process that serves clients, too
-	entrance     // auth_host.go: who may come in
-	attendance   // how many clients are there
-	figures      // counters.go: what has happened
-	sharedMemory // level.go: what all sessions together know of the leader's commits
-	barrier      barrier
-	lacked       sync.Map // of lack
-	repeated     repeated
-	noShortcut   atomic.Bool // for the test that compares the two ways
+	shutdownState     // drain.go: how far its end has come, and what that waits for
+	takeOverState     // handover.go: another process that serves clients, too
+	authState         // auth_host.go: who may come in
+	clientGauges      // how many clients are there
+	serverStats       // counters.go: what has happened
+	sharedConsistency // level.go: what all sessions together know of the leader's commits
+	barrier           pauseBarrier
+	rejectedSettings  sync.Map // of lack
+	logLimiter        logLimiter
+	noShortcut        atomic.Bool // for the test that compares the two ways
 
 	mu struct {
 		sync.Mutex
-		databases map[string]*database
-		byPID     map[uint32]*session // clients that may be cancelled
-		crowds    map[crowd]int       // clients that have logged in
-		reads     map[placement.Policy]*placement.Policy
-		lastPID   uint32
+		databases    map[string]*database
+		byPID        map[uint32]*session    // clients that may be cancelled
+		clientCounts map[clientLimitKey]int // clients that have logged in
+		readPolicies map[placement.Policy]*placement.Policy
+		lastPID      uint32
 	}
 }
 
-// attendance is how many clients are connected.
-type attendance struct {
-	count       atomic.Int64 // all
-	entered     atomic.Int64 // of them, those who have proved who they are, but for the console's
-	strangers   atomic.Int64 // of them, those who have not and are listened to
-	replicating atomic.Int64 // of them, replication connections
+// clientGauges is how many clients are connected.
+type clientGauges struct {
+	numClients       atomic.Int64 // all
+	numAuthenticated atomic.Int64 // of them, those who have proved who they are, but for the console's
+	numPendingAuth   atomic.Int64 // of them, those who have not and are listened to
+	numReplication   atomic.Int64 // of them, replication connections
 }
 
-// loopSessions is the sessions of one loop. Only that loop touches it.
-type loopSessions struct {
+// loopState is the sessions of one loop. Only that loop touches it.
+type loopState struct {
 	loop     *reactor.Loop
 	sessions map[*session]struct{}
 
-	strangers list.List // of *session: listened to, the one that has said nothing for longest first
+	pendingAuth list.List // of *session: listened to, the one that has said nothing for longest first
 
-	count    atomic.Int64
-	counts   counts
-	moving   int      // sessions on their way to another process
-	desks    []*desk  // that nobody works at
-	steps    [][]step // room for those of cycles
-	names    names    // of statements
-	accesses accesses
-	luck     luck
-	waits    company // of reads, for a follower
+	numClients        atomic.Int64
+	counts            loopCounts
+	handOversInFlight int             // sessions on their way to another process
+	freeRequestStates []*requestState // that nobody works at
+	freeStepSlices    [][]step        // room for those of cycles
+	stmtNames         nameCache       // of statements
+	connSpecs         connSpecCache
+	speculationBudget speculationBudget
+	waitTracker       waitTracker // of reads, for a follower
 
-	understudies []*understudy // of dry runs (advice.go), idle
-	inTurn       int           // the follower that a plain balancer would have chosen last
+	freeShadowReads []*shadowRead // of dry runs (advice.go), idle
+	roundRobinNode  int           // the follower that a plain balancer would have chosen last
 }
 
 // NewServer makes a server that runs its sessions on the loops of engine.
 func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.Board, watch *lagwatch.Watcher) *Server {
-	s := &Server{engine: engine, pool: p, board: board, watch: watch, log: o.Log}
-	s.ctx, s.stop = context.WithCancel(context.Background())
+	s := &Server{engine: engine, pool: p, board: board, watcher: watch, log: o.Log}
+	s.ctx, s.cancelCtx = context.WithCancel(context.Background())
 	for _, l := range engine.Loops() {
-		s.loops = append(s.loops, &loopSessions{
-			loop: l, sessions: make(map[*session]struct{}), counts: counts{nodes: make([]nodeCounts, maxNodes)},
-			steps: make([][]step, 0, spareSteps), accesses: make(accesses),
+		s.loops = append(s.loops, &loopState{
+			loop: l, sessions: make(map[*session]struct{}), counts: loopCounts{nodes: make([]nodeCounts, maxNodes)},
+			freeStepSlices: make([][]step, 0, maxFreeStepSlices), connSpecs: make(connSpecCache),
 		})
 	}
 	s.mu.databases = make(map[string]*database)
 	s.mu.byPID = make(map[uint32]*session)
-	s.mu.crowds = make(map[crowd]int)
-	s.mu.reads = make(map[placement.Policy]*placement.Policy)
-	s.present.Store(&configuration{o})
+	s.mu.clientCounts = make(map[clientLimitKey]int)
+	s.mu.readPolicies = make(map[placement.Policy]*placement.Policy)
+	s.config.Store(&activeConfig{o})
 	s.mu.lastPID = randomSeed() // clients may come with a number from another process
-	s.followServerChanges()
-	s.startStream()
-	s.definitions = definitions.New(s.ctx, definitions.Options{
+	s.subscribeToServerChanges()
+	s.startWALStream()
+	s.catalogs = definitions.New(s.ctx, definitions.Options{
 		Board: board, Watch: watch, Stream: s.stream, Template: p.SetTemplate, Log: s.log,
 		Monitor: func() backend.Login { return s.options().Monitor },
 	})
 	s.auth = s.newAuthenticator(&o)
-	s.loads.Add(3)
-	go s.warden()    // owned by the server: ends with ctx, Close waits for it
-	go s.attendant() // likewise
-	go s.meter()     // likewise
+	s.background.Add(3)
+	go s.fenceLoop()     // owned by the server: ends with ctx, Close waits for it
+	go s.nodeCheckLoop() // likewise
+	go s.statsLoop()     // likewise
 	return s
 }
 
 // Serve accepts clients on ln until Close, which closes ln.
 func (s *Server) Serve(ln net.Listener) error {
-	stop, err := s.engine.Admit(ln, s.accept)
+	stop, err := s.engine.Admit(ln, s.acceptClient)
 	if err != nil {
 		return err
 	}
-	s.listeners = append(s.listeners, func() {
+	s.listenerStops = append(s.listenerStops, func() {
 		stop()
 		_ = ln.Close()
 	})
 	return nil
 }
 
-// accept gives a new client to the loop that has the fewest. It runs on one of them.
-func (s *Server) accept(l *reactor.Loop, client *reactor.Conn) {
-	h := s.emptiest(l)
+// acceptClient gives a new client to the loop that has the fewest. It runs on one of them.
+func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
+	ls := s.reserveLeastLoadedLoop(l)
 	begin := func() {
-		if err := h.loop.Attach(client); err != nil {
-			h.count.Add(-1)
+		if err := ls.loop.Attach(client); err != nil {
+			ls.numClients.Add(-1)
 			s.log.Warn("client connection lost before it began", "client", client.RemoteAddr(), "error", err)
 			return
 		}
-		h.loop.Start(s.newSession(h, client))
+		ls.loop.Start(s.newSession(ls, client))
 	}
-	if h.loop == l {
+	if ls.loop == l {
 		begin()
-	} else if !h.loop.Post(begin) { // it has ended
-		h.count.Add(-1)
+	} else if !ls.loop.Post(begin) { // it has ended
+		ls.numClients.Add(-1)
 		_ = client.Close()
 	}
 }
 
-// emptiest returns the loop that has the fewest clients, which is to get another; near, if it is
+// reserveLeastLoadedLoop returns the loop that has the fewest clients, which is to get another; near, if it is
 // one of several.
-func (s *Server) emptiest(near *reactor.Loop) *loopSessions {
-	h := s.loops[0]
+func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
+	ls := s.loops[0]
 	for _, x := range s.loops[1:] {
-		if n, least := x.count.Load(), h.count.Load(); n < least || n == least && x.loop == near {
-			h = x
+		if n, least := x.numClients.Load(), ls.numClients.Load(); n < least || n == least && x.loop == preferred {
+			ls = x
 		}
 	}
-	h.count.Add(1)
-	return h
+	ls.numClients.Add(1)
+	return ls
 }
 
 // newSession makes the session of a client that h has got. It runs on the loop.
-func (s *Server) newSession(h *loopSessions, client *reactor.Conn) *session {
-	x := &session{srv: s, peers: h, loop: h.loop, client: client}
-	x.status, x.access = idleStatus, noAccess
-	reads := &s.options().Policy
-	x.policy, x.base, x.standing, x.remembersReads = reads, reads, reads, true
-	x.memory, x.sight = memory.New(), memory.NoSight()
-	x.traffic = h.counts.of("")
-	x.begun = time.Now()
-	client.OnHangUp(x.clientHungUp)
-	h.sessions[x] = struct{}{}
-	s.count.Add(1)
-	x.serial = s.counters.Clients.Add(1)
+func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
+	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
+	x.txnStatus, x.connSpec = idleStatus, emptyConnSpec
+	policy := &s.options().Policy
+	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true
+	x.tokenState, x.followerRead = memory.New(), memory.NoSight()
+	x.traffic = ls.counts.trafficFor("")
+	x.connectedAt = time.Now()
+	client.OnHangUp(x.handleClientHangUp)
+	ls.sessions[x] = struct{}{}
+	s.numClients.Add(1)
+	x.id = s.counters.Clients.Add(1)
 	return x
 }
 
-// remove takes a session that has ended off the books. It runs on its loop.
-func (s *Server) remove(x *session) {
-	delete(x.peers.sessions, x)
-	x.peers.count.Add(-1)
-	s.count.Add(-1)
-	if x.entered {
-		s.entered.Add(-1)
+// removeSession takes a session that has ended off the books. It runs on its loop.
+func (s *Server) removeSession(x *session) {
+	delete(x.loopState.sessions, x)
+	x.loopState.numClients.Add(-1)
+	s.numClients.Add(-1)
+	if x.authenticated {
+		s.numAuthenticated.Add(-1)
 	}
 	s.mu.Lock()
 	if s.mu.byPID[x.pid] == x {
 		delete(s.mu.byPID, x.pid)
-		s.uncountLocked(x)
+		s.uncountClientLocked(x)
 	}
 	s.mu.Unlock()
 }
 
-// register counts the session, if its policy allows one more, and gives it a key
+// registerSession counts the session, if its policy allows one more, and gives it a key
 // that it can be cancelled with, and a process id if it is not at home on a
 // connection; longKey is for protocol 3.2, which allows more than 4 bytes.
-func (s *Server) register(x *session, p Policy, longKey bool) error {
+func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	key := make([]byte, 4)
 	if longKey {
 		key = make([]byte, 32)
@@ -258,24 +258,24 @@ func (s *Server) register(x *session, p Policy, longKey bool) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.countLocked(x, p); err != nil {
+	if err := s.countClientLocked(x, p); err != nil {
 		return err
 	}
 	for x.pid == 0 || s.mu.byPID[x.pid] != nil { // not at home anywhere, or in the place of one that is not there any more
 		s.mu.lastPID++
-		x.pid = firstNoPID + s.mu.lastPID%firstNoPID
+		x.pid = firstSyntheticPID + s.mu.lastPID%firstSyntheticPID
 	}
-	x.key = string(key)
+	x.cancelKey = string(key)
 	s.mu.byPID[x.pid] = x
 	return nil
 }
 
-// firstNoPID is the first number that no process has (PID_MAX_LIMIT of Linux is
+// firstSyntheticPID is the first number that no process has (PID_MAX_LIMIT of Linux is
 // far below).
-const firstNoPID = 1 << 30
+const firstSyntheticPID = 1 << 30
 
-// errClosed ends a session when the server closes.
-var errClosed = clienterr.ErrShutdown
+// errProxyShuttingDown ends a session when the server closes.
+var errProxyShuttingDown = clienterr.ErrShutdown
 
 const maxNodes = topology.MaxNodes
 
@@ -324,22 +324,22 @@ type Stat struct {
 func (s *Server) Stat() Stat {
 	c := &s.counters
 	st := Stat{
-		Connected: s.count.Load(), Clients: c.Clients.Load(),
-		Replicating: s.replicating.Load(), Replications: c.Replications.Load(),
+		Connected: s.numClients.Load(), Clients: c.Clients.Load(),
+		Replicating: s.numReplication.Load(), Replications: c.Replications.Load(),
 		Retries: c.Retries.Load(), Silent: c.SilentConnections.Load(),
 		Guards: c.ReplayChecks.Load(), GuardsShort: c.ReplayChecksFailed.Load(), Aligned: c.SettingsSyncs.Load(),
 		Overtakes: c.LeaderVisibilityWaits.Load(), OvertakesSpent: c.LeaderVisibilityTimeouts.Load(),
 		OutcomeUnknown: c.UnknownOutcomes.Load(), LostWrites: c.LostWrites.Load(), FatesUnknown: c.UnknownWriteStatuses.Load(),
 		TokensImported: c.TokensImported.Load(), TokensRefused: c.TokensRefused.Load(),
-		Strangers: s.strangers.Load(), StrangersDropped: c.StrangersDropped.Load(),
+		Strangers: s.numPendingAuth.Load(), StrangersDropped: c.StrangersDropped.Load(),
 		LoginsRefused: c.LoginsRefused.Load(), LoginsDelayed: c.LoginsDelayed.Load(), Lookups: c.Lookups.Load(),
 		WrongGuesses: c.WrongGuesses.Load(),
 		Cancels:      c.Cancels.Load(), Panics: c.Panics.Load(), Pinned: c.Pinned.Load(), Pins: make(map[string]uint64),
 	}
-	counted := s.countUp()
-	counted.tell(&st)
-	st.NotReads = counted.notReadsByReason()
-	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.traffic(), counted.advices()
+	counted := s.sumLoopCounts()
+	counted.fillStat(&st)
+	st.NotReads = counted.nonReadsByReason()
+	st.MostClients, st.Databases, st.Advice = s.options().Clients, counted.sortedTraffic(), counted.sortedAdvice()
 	for i := range c.Pins {
 		if n := c.Pins[i].Load(); n > 0 {
 			st.Pins[route.Pin(1<<i).String()] = n

@@ -12,30 +12,30 @@ import (
 // errServerChanged is the cause of a connection's loss when its node stands for another server now.
 var errServerChanged = errors.New("the address of the server leads to another server now")
 
-// followServerChanges ties the pool and the sessions to the servers that the watcher samples.
-func (s *Server) followServerChanges() {
-	s.pool.SetMonitor(s.watch)
-	s.watch.OnServerChange(s.closeHeldConnections)
+// subscribeToServerChanges ties the pool and the sessions to the servers that the watcher samples.
+func (s *Server) subscribeToServerChanges() {
+	s.pool.SetMonitor(s.watcher)
+	s.watcher.OnServerChange(s.closeHeldConnections)
 }
 
 // closeHeldConnections closes the connections that sessions hold to a node, and waits for all loops to do so.
 func (s *Server) closeHeldConnections(node int) {
 	var posted sync.WaitGroup
-	for _, h := range s.loops {
+	for _, ls := range s.loops {
 		posted.Add(1)
-		if !h.loop.Post(func() { defer posted.Done(); h.closeHeldConnections(node) }) {
+		if !ls.loop.Post(func() { defer posted.Done(); ls.closeHeldConnections(node) }) {
 			posted.Done()
 		}
 	}
 	posted.Wait()
 }
 
-func (h *loopSessions) closeHeldConnections(node int) {
-	h.dismiss()
-	for x := range h.sessions {
-		if x.conn != nil && x.conn.Node == node && x.cut == nil {
-			x.cut = errServerChanged
-			_ = x.conn.Net.Close() // which wakes the session
+func (ls *loopState) closeHeldConnections(node int) {
+	ls.wakeFormerLeaderWaiters()
+	for x := range ls.sessions {
+		if x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil {
+			x.closeCause = errServerChanged
+			_ = x.serverConn.Net.Close() // which wakes the session
 		}
 	}
 }

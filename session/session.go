@@ -26,96 +26,96 @@ const (
 // the last of its answer, unless that takes the shortcut; in between it is this struct and nothing else.
 // So its size counts (TestSize).
 type session struct {
-	srv    *Server
-	peers  *loopSessions
-	loop   *reactor.Loop
-	client *reactor.Conn
-	begun  time.Time
-	serial uint64 // tells it from all other sessions
+	srv         *Server
+	loopState   *loopState
+	loop        *reactor.Loop
+	client      *reactor.Conn
+	connectedAt time.Time
+	id          uint64 // tells it from all other sessions
 
 	// Each of these is declared in the file that is about it.
-	identity       // login.go: who the client is
-	promises       // token.go: what the session's reads may miss, and what it has written and seen
-	transaction    // transcript.go
-	holding        // borrow.go: the server connection that it holds
-	clientSettings // settings.go
-	prepared       // steps.go: its statements
-	leaving        // gone.go: signs that the client, or the session, is about to end
-	metering       // traffic.go: what is counted of it
+	clientIdentity     // login.go: who the client is
+	consistencyState   // token.go: what the session's reads may miss, and what it has written and seen
+	txnState           // transcript.go
+	heldConn           // borrow.go: the server connection that it holds
+	clientSettings     // settings.go
+	preparedStatements // steps.go: its statements
+	endState           // gone.go: signs that the client, or the session, is about to end
+	trafficState       // traffic.go: what is counted of it
 
-	activity
-	*desk          // desk.go: nil while the client is idle
-	routed routing // of the last statement, for SHOW lsnproxy.node
+	runState
+	*requestState               // desk.go: nil while the client is idle
+	lastRoute     routeDecision // of the last statement, for SHOW lsnproxy.node
 }
 
-// activity is what the session is doing.
-type activity struct {
-	task             *reactor.Task // while it runs
-	relaying         bool          // a replication connection, or the console's: its task runs as long as it lives
-	barred           bool          // waits at the barrier of a paused database (pause.go)
-	serving          bool          // past it: what is done for the client may need a server
-	cancelled        bool          // by a cancel request, while waiting for a connection or position
-	declaresOnLeader bool          // a cursor of its own could not be buffered (cursor.go)
-	stays            bool          // no other process takes it over
-	elsewhere        elsewhere     // where its transaction would be, were it not for a dry run (advice.go)
+// runState is what the session is doing.
+type runState struct {
+	task              *reactor.Task  // while it runs
+	dedicatedTask     bool           // a replication connection, or the console's: its task runs as long as it lives
+	atBarrier         bool           // waits at the barrier of a paused database (pause.go)
+	servingRequest    bool           // past it: what is done for the client may need a server
+	cancelled         bool           // by a cancel request, while waiting for a connection or position
+	noCursorBuffering bool           // a cursor of its own could not be buffered (cursor.go)
+	noHandOver        bool           // no other process takes it over
+	dryRunTxn         dryRunLocation // where its transaction would be, were it not for a dry run (advice.go)
 }
 
 // waker wakes the session's task; nobody while it has none.
-func (a *activity) waker() reactor.Waker {
+func (a *runState) waker() reactor.Waker {
 	if a.task == nil {
 		return reactor.Waker{}
 	}
 	return a.task.Waker()
 }
 
-// transit is what is on its way between client and server.
-type transit struct {
-	in     wire.Buffer // from the client
-	skip   int         // bytes of the client's that belong to a message nobody wants any more
-	up     []byte      // to the server, not written yet
-	upFrom []byte      // the memory of up, to be returned
-	out    outlet      // to the client
+// ioBuffers is what is on its way between client and server.
+type ioBuffers struct {
+	clientIn          wire.Buffer       // from the client
+	clientBytesToSkip int               // bytes of the client's that belong to a message nobody wants any more
+	serverOut         []byte            // to the server, not written yet
+	serverOutBuf      []byte            // the memory of up, to be returned
+	clientOut         clientWriteBuffer // to the client
 
 	midMessage bool // the client may have received only a part of the last message (panic.go)
 }
 
-// routing is how a statement was routed.
-type routing struct {
-	node   int
-	leader bool
-	why    placement.Why
-	reason route.Reason
-	level  placement.Level
-	alone  bool // level auto did not have to ask the leader
-	waits  bool // the follower of a read has to be asked to wait for what that needs
+// routeDecision is how a statement was routed.
+type routeDecision struct {
+	node           int
+	onLeader       bool
+	why            placement.Why
+	reason         route.Reason
+	level          placement.Level
+	soleProxy      bool // level auto did not have to ask the leader
+	waitOnFollower bool // the follower of a read has to be asked to wait for what that needs
 
 	// Of a read: what else SHOW lsnproxy.route tells.
-	need   lsn.Position
-	waited time.Duration
-	view   *topology.View // that it was placed by
+	requiredPos lsn.Position
+	waited      time.Duration
+	view        *topology.View // that it was placed by
 }
 
-// dialect is what of a session's settings decides how its statements read.
-type dialect struct {
-	conforming bool // standard_conforming_strings
-	readable   bool // client_encoding keeps ASCII bytes for ASCII characters
+// sqlSyntax is what of a session's settings decides how its statements read.
+type sqlSyntax struct {
+	standardStrings bool // standard_conforming_strings
+	asciiSafe       bool // client_encoding keeps ASCII bytes for ASCII characters
 }
 
-var usualDialect = dialect{conforming: true, readable: true}
+var defaultSyntax = sqlSyntax{standardStrings: true, asciiSafe: true}
 
-// note takes note of a parameter that the server has reported.
-func (d *dialect) note(name, value string) {
+// applyParameter takes note of a parameter that the server has reported.
+func (d *sqlSyntax) applyParameter(name, value string) {
 	switch name {
 	case "standard_conforming_strings":
-		d.conforming = value == "on"
+		d.standardStrings = value == "on"
 	case "client_encoding":
 		// The encodings that only clients may use (PG_ENCODING_BE_LAST in
 		// mb/pg_wchar.h): their second bytes may look like ASCII.
 		switch value {
 		case "SJIS", "BIG5", "GBK", "UHC", "GB18030", "JOHAB", "SHIFT_JIS_2004":
-			d.readable = false
+			d.asciiSafe = false
 		default:
-			d.readable = true
+			d.asciiSafe = true
 		}
 	}
 }
@@ -123,8 +123,8 @@ func (d *dialect) note(name, value string) {
 // noDeadline is for a Wait that may take any time.
 var noDeadline time.Time
 
-// errEnd ends a session without a word: the client has left or must go.
-var errEnd = clienterr.ErrDisconnect
+// errSessionEnded ends a session without a word: the client has left or must go.
+var errSessionEnded = clienterr.ErrDisconnect
 
 // Run implements reactor.Runner: the client is there, or has said something, or
 // the connection that the session holds has.
@@ -133,29 +133,29 @@ func (s *session) Run(t *reactor.Task) {
 		return
 	}
 	s.client.OnReady(nil)
-	if s.conn != nil {
-		s.conn.Net.OnReady(nil)
+	if s.serverConn != nil {
+		s.serverConn.Net.OnReady(nil)
 	}
 	s.task = t
-	s.lendDesk()
-	err := s.run()
+	s.acquireRequestState()
+	err := s.serveUntilIdle()
 	s.task = nil
 	if err != nil {
-		s.end(err)
+		s.close(err)
 	}
-	s.leaveDesk()
+	s.releaseRequestStateIfIdle()
 }
 
-func (s *session) run() error {
+func (s *session) serveUntilIdle() error {
 	if s.db == nil {
-		if err := s.login(); err != nil {
+		if err := s.handleLogin(); err != nil {
 			return err
 		}
-		s.enterTraffic()
-		s.serving = false
+		s.countLogin()
+		s.servingRequest = false
 	}
 	if s.onShortcut() {
-		if err := s.carryOn(); err != nil || s.onShortcut() {
+		if err := s.resumeShortcut(); err != nil || s.onShortcut() {
 			return err
 		}
 	}
@@ -165,196 +165,196 @@ func (s *session) run() error {
 				return err
 			}
 		}
-		if s.srv.urgent.Load() && s.status == wire.Idle {
-			return errClosed
+		if s.srv.drainUrgent.Load() && s.txnStatus == wire.Idle {
+			return errProxyShuttingDown
 		}
-		for s.accused && s.task.Wait(noDeadline)&reactor.Closed == 0 {
+		for s.checkingTermination && s.task.Wait(noDeadline)&reactor.Closed == 0 {
 		}
 		if s.terminated {
 			return errTerminated
 		}
-		if s.conn != nil && s.conn.Net.Readable() {
-			if err := s.hearServer(); err != nil {
+		if s.serverConn != nil && s.serverConn.Net.Readable() {
+			if err := s.handleIdleServerInput(); err != nil {
 				return err
 			}
 		}
-		if s.unresolved != nil && s.status == wire.Idle && s.conn != nil {
-			if err := s.resolve(); err != nil {
+		if s.unresolved != nil && s.txnStatus == wire.Idle && s.serverConn != nil {
+			if err := s.resolveStatements(); err != nil {
 				return err
 			}
 		}
-		if s.in.Len() == 0 && !s.client.Readable() {
-			s.rest()
+		if s.clientIn.Len() == 0 && !s.client.Readable() {
+			s.goIdle()
 			return nil
 		}
 		s.cancelled = false
-		if s.unresolvedLost != nil {
-			if err := s.resolveLost(); err != nil {
+		if s.unresolvedOnLostConn != nil {
+			if err := s.resolveAfterConnLoss(); err != nil {
 				return err
 			}
 		}
 		if s.db.Catalog() == nil {
 			s.awaitCatalog()
 		}
-		if err := s.serveOne(); err != nil {
+		if err := s.serveNextBatch(); err != nil {
 			return err
 		}
 	}
 }
 
-// rest lets go of everything that an idle client does not need, and asks to be
+// goIdle lets go of everything that an idle client does not need, and asks to be
 // run again when the client, or the server of a held connection, speaks.
-func (s *session) rest() {
-	s.rested = s.loop.Clock()
-	s.dropIn()
-	if s.conn != nil {
-		s.conn.Net.OnReady(s)
+func (s *session) goIdle() {
+	s.idleSince = s.loop.Clock()
+	s.releaseClientIn()
+	if s.serverConn != nil {
+		s.serverConn.Net.OnReady(s)
 	}
 	s.client.OnReady(s)
 }
 
-// dropIn returns the memory of the client's buffer.
-func (s *session) dropIn() {
-	if s.in.Attached() && s.in.Len() == 0 {
-		s.giveBack(s.in.Detach())
+// releaseClientIn returns the memory of the client's buffer.
+func (s *session) releaseClientIn() {
+	if s.clientIn.Attached() && s.clientIn.Len() == 0 {
+		s.releaseBuffer(s.clientIn.Detach())
 	}
 }
 
-// fill reads more from the client, waiting for it. Growing is the caller's
+// readClient reads more from the client, waiting for it. Growing is the caller's
 // business: a full buffer is an error here.
-func (s *session) fill() error {
-	if !s.in.Attached() {
-		s.in.Attach(s.loop.Borrow())
+func (s *session) readClient() error {
+	if !s.clientIn.Attached() {
+		s.clientIn.Attach(s.loop.Borrow())
 	}
-	space := s.in.Space()
+	space := s.clientIn.Space()
 	if len(space) == 0 {
 		return fmt.Errorf("%w: the buffer is full", wire.ErrFraming)
 	}
 	n, _ := s.client.Read(space)
-	s.in.Filled(n)
+	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	if n == 0 { // whatever the reason, nobody is there to be told
-		return errEnd
+		return errSessionEnded
 	}
 	return nil
 }
 
-// end closes everything the session has.
-func (s *session) end(err error) {
+// close closes everything the session has.
+func (s *session) close(err error) {
 	if s.ended {
 		return
 	}
 	s.ended = true
-	var told *wire.Error
+	var clientErr *wire.Error
 	switch {
-	case errors.Is(err, errClosed):
-		told = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
-	case errors.As(err, &told):
-		s.complain(told)
+	case errors.Is(err, errProxyShuttingDown):
+		clientErr = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
+	case errors.As(err, &clientErr):
+		s.logClientError(clientErr)
 	case errors.Is(err, wire.ErrFraming):
-		told = &wire.Error{Severity: "FATAL", Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
+		clientErr = &wire.Error{Severity: "FATAL", Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
 	}
-	s.noteEnd(told)
-	if told != nil {
-		last := *told
-		last.Severity = "FATAL"
-		_, _ = s.client.TryWrite(last.Append(nil))
+	s.logDisconnect(clientErr)
+	if clientErr != nil {
+		fatal := *clientErr
+		fatal.Severity = "FATAL"
+		_, _ = s.client.TryWrite(fatal.Append(nil))
 	}
-	if s.conn != nil {
-		s.conn.Net.OnReady(nil)
-		s.destroy()
+	if s.serverConn != nil {
+		s.serverConn.Net.OnReady(nil)
+		s.discardConn()
 	}
-	s.repin(route.PinNone)
-	s.leaveHome()
+	s.setPins(route.PinNone)
+	s.releaseHomeConn()
 	s.client.OnReady(nil)
 	_ = s.client.Close()
-	if s.desk != nil {
-		if s.in.Attached() {
-			s.in.Consume(s.in.Len())
-			s.dropIn()
+	if s.requestState != nil {
+		if s.clientIn.Attached() {
+			s.clientIn.Consume(s.clientIn.Len())
+			s.releaseClientIn()
 		}
-		s.dropUp()
+		s.releaseServerOut()
 	}
-	s.forgetStatements()
-	s.srv.remove(s)
+	s.forgetNamedStatements()
+	s.srv.removeSession(s)
 }
 
-// hold makes conn the session's until release or destroy.
-func (s *session) hold(c *backend.Conn, g *pool.Group, leader bool) {
-	s.conn, s.group, s.onLeader, s.cut = c, g, leader, nil
+// holdConn makes conn the session's until release or destroy.
+func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
+	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
 	if !c.In.Attached() {
 		c.In.Attach(s.loop.Borrow())
 	}
 }
 
-// release gives the connection back, unless something is left in it or about to
+// releaseConn gives the connection back, unless something is left in it or about to
 // hit it.
-func (s *session) release() {
-	c, g := s.conn, s.group
-	s.conn, s.group = nil, nil // no further cancel request goes there
+func (s *session) releaseConn() {
+	c, g := s.serverConn, s.group
+	s.serverConn, s.group = nil, nil // no further cancel request goes there
 	closed := false
 	for c.Cancels > 0 && !closed { // one on its way must not hit the next session's query
 		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
 	}
-	unfit := closed || c.In.Len() > 0 || c.Hunted || s.prelude != nil // not what it is said to be in line with
-	s.prelude = nil
-	s.giveBack(c.In.Detach())
-	if unfit {
+	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil // not what it is said to be in line with
+	s.pendingSettings = nil
+	s.releaseBuffer(c.In.Detach())
+	if mustDiscard {
 		g.Destroy(c)
 	} else {
 		g.Release(c)
 	}
 }
 
-// destroy drops the connection: its state is not known, or not fit for others.
-func (s *session) destroy() {
-	c, g := s.conn, s.group
-	s.conn, s.group, s.prelude = nil, nil, nil
-	s.dropUnresolved()
-	s.giveBack(c.In.Detach())
+// discardConn drops the connection: its state is not known, or not fit for others.
+func (s *session) discardConn() {
+	c, g := s.serverConn, s.group
+	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
+	s.clearUnresolved()
+	s.releaseBuffer(c.In.Detach())
 	g.Destroy(c)
 }
 
-// hearServer deals with what the server of a held connection said between
+// handleIdleServerInput deals with what the server of a held connection said between
 // requests: notifications and notices go to the client, a closed connection is
 // remembered for the next request.
-func (s *session) hearServer() error {
-	s.cycle.begin()
+func (s *session) handleIdleServerInput() error {
+	s.cycle.reset()
 	var err error
-	for err == nil && (s.conn.Net.Readable() || s.cycle.skip > 0) { // in the middle of a message nothing else can be said
-		if !s.conn.Net.Readable() {
-			if err = s.await(); err != nil {
+	for err == nil && (s.serverConn.Net.Readable() || s.cycle.serverBytesLeft > 0) { // in the middle of a message nothing else can be said
+		if !s.serverConn.Net.Readable() {
+			if err = s.awaitIO(); err != nil {
 				return err
 			}
 		}
 		if err = s.readServer(); err == nil {
-			err = s.flush()
+			err = s.flushToClient()
 		}
 	}
-	var lost *lostError
+	var lost *connLostError
 	if !errors.As(err, &lost) {
 		return err
 	}
-	if s.cycle.skip > 0 {
-		return errEnd
+	if s.cycle.serverBytesLeft > 0 {
+		return errSessionEnded
 	}
-	return s.sever(lost)
+	return s.handleIdleConnLoss(lost)
 }
 
-// sever gives up a held connection that was lost while nothing was under way on it.
-func (s *session) sever(lost *lostError) error {
-	told := lostText(lost.cause, s.cycle.fatal)
-	s.out.spill(s.conn)
-	held := s.dropLost()
-	if err := s.flush(); err != nil {
+// handleIdleConnLoss gives up a held connection that was lost while nothing was under way on it.
+func (s *session) handleIdleConnLoss(lost *connLostError) error {
+	clientErr := connLossError(lost.cause, s.cycle.fatalErr)
+	s.clientOut.copyRange(s.serverConn)
+	hadState := s.discardLostConn()
+	if err := s.flushToClient(); err != nil {
 		return err
 	}
-	if lost.ends || held {
-		told.Severity = "FATAL"
-		return told // as directly; or its state went with the connection
+	if lost.endsSession || hadState {
+		clientErr.Severity = "FATAL"
+		return clientErr // as directly; or its state went with the connection
 	}
-	if s.status != wire.Idle {
-		s.aborted, s.severed = true, told
+	if s.txnStatus != wire.Idle {
+		s.txnLost, s.txnLostErr = true, clientErr
 	}
 	return nil
 }

@@ -25,38 +25,38 @@ import (
 
 // clientSettings are the settings that a session takes along from connection to connection.
 type clientSettings struct {
-	settings     *backend.Settings // as of when the session was last idle
-	dialect      dialect
-	serializable bool              // transactions are by default: no follower takes them
-	params       map[string]string // the parameters that the client was last told otherwise than its settings have them by default; names in lower case
-	touched      string            // settings whose values are to be asked once the session is idle
-	meaning      string            // the settings that prepared statements depend on
-	path         string            // search_path among them
+	settings            *backend.Settings // as of when the session was last idle
+	syntax              sqlSyntax
+	defaultSerializable bool              // transactions are by default: no follower takes them
+	reportedParams      map[string]string // the parameters that the client was last told otherwise than its settings have them by default; names in lower case
+	dirtySettings       string            // settings whose values are to be asked once the session is idle
+	parseContext        string            // the settings that prepared statements depend on
+	searchPath          string            // search_path among them
 }
 
-// noteParameter notes a parameter that the server has reported to the client, in the place
+// recordParameterStatus notes a parameter that the server has reported to the client, in the place
 // where it would stand on a direct connection.
-func (s *session) noteParameter(name, value string) {
-	s.dialect.note(name, value)
-	s.inform(strings.ToLower(name), value)
-	s.cycle.reported = true
+func (s *session) recordParameterStatus(name, value string) {
+	s.syntax.applyParameter(name, value)
+	s.setReportedParam(strings.ToLower(name), value)
+	s.cycle.paramReported = true
 }
 
-// inform notes what the client has been told of a parameter, or is about to be.
-func (s *clientSettings) inform(name, value string) {
+// setReportedParam notes what the client has been told of a parameter, or is about to be.
+func (s *clientSettings) setReportedParam(name, value string) {
 	if base, known := s.settings.Base(name); known && base == value {
-		delete(s.params, name)
+		delete(s.reportedParams, name)
 		return
 	}
-	if s.params == nil {
-		s.params = make(map[string]string)
+	if s.reportedParams == nil {
+		s.reportedParams = make(map[string]string)
 	}
-	s.params[name] = value
+	s.reportedParams[name] = value
 }
 
-// parameter returns what the client was last told of a setting that servers report.
-func (s *clientSettings) parameter(name string) (value string, reported bool) {
-	if value, reported = s.params[name]; reported {
+// reportedParam returns what the client was last told of a setting that servers report.
+func (s *clientSettings) reportedParam(name string) (value string, reported bool) {
+	if value, reported = s.reportedParams[name]; reported {
 		return value, true
 	}
 	if _, reported = s.settings.Begun[name]; !reported {
@@ -65,10 +65,10 @@ func (s *clientSettings) parameter(name string) (value string, reported bool) {
 	return s.settings.Base(name)
 }
 
-// parameters are the names of all that it was told.
-func (s *clientSettings) parameters() []string {
+// reportedParamNames are the names of all that it was told.
+func (s *clientSettings) reportedParamNames() []string {
 	names := slices.Collect(maps.Keys(s.settings.Begun))
-	for name := range s.params {
+	for name := range s.reportedParams {
 		if _, ok := s.settings.Begun[name]; !ok {
 			names = append(names, name)
 		}
@@ -77,140 +77,140 @@ func (s *clientSettings) parameters() []string {
 	return names
 }
 
-// strays reports whether RESET on the held connection makes something else of a setting than
+// defaultDiffers reports whether RESET on the held connection makes something else of a setting than
 // it does for the session.
-func (s *session) strays(name string) bool {
+func (s *session) defaultDiffers(name string) bool {
 	base, known := s.settings.Base(name)
 	if !known {
 		return false
 	}
-	value, known := s.conn.Default(name)
+	value, known := s.serverConn.Default(name)
 	return !known || value != base
 }
 
-// maySetSettings reports whether the cycle may leave the session with other settings.
-func (s *session) maySetSettings() bool {
-	return s.touched != "" || s.cycle.class.Sets != "" || s.cycle.reported
+// mayChangeSettings reports whether the cycle may leave the session with other settings.
+func (s *session) mayChangeSettings() bool {
+	return s.dirtySettings != "" || s.cycle.class.Sets != "" || s.cycle.paramReported
 }
 
-// settingsAfter returns what is to be asked behind a batch that leaves the session
+// settingsToQueryAfter returns what is to be asked behind a batch that leaves the session
 // idle, if nothing has to be known of its outcome first.
-func (s *session) settingsAfter(b *batch) []string {
-	sets := s.asked(b.class.Sets)
-	if !b.complete || s.touched == "" && sets == "" || s.longName || !s.endsIdle(&b.class) {
+func (s *session) settingsToQueryAfter(b *batch) []string {
+	sets := s.settingsToQueryNow(b.class.Sets)
+	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.endsIdle(&b.class) {
 		return nil
 	}
-	return s.unknown(route.Union(s.touched, sets))
+	return s.unreportedSettings(route.Union(s.dirtySettings, sets))
 }
 
-// setsAlone reports whether a statement of this class, if it succeeds, has surely
+// isStandaloneSet reports whether a statement of this class, if it succeeds, has surely
 // set what is to be asked: what a SET that fails leads to is not looked at.
-func (s *session) setsAlone(class *route.Class) bool {
-	return s.status == wire.Idle && s.cycle.binds && s.cycle.runs && s.touched == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
+func (s *session) isStandaloneSet(class *route.Class) bool {
+	return s.txnStatus == wire.Idle && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
 }
 
 // endsIdle reports whether the session will surely be idle after a statement of
 // this class, and the server ready for a question of ours.
-func (t *transaction) endsIdle(class *route.Class) bool {
+func (t *txnState) endsIdle(class *route.Class) bool {
 	if class.CopyIn || class.Multi || class.Chain {
 		return false
 	}
-	if t.status == wire.Idle {
+	if t.txnStatus == wire.Idle {
 		return class.Kind == route.Write
 	}
 	return class.Kind == route.Commit || class.Kind == route.Rollback
 }
 
-// unknown returns the names, of those that were touched, whose values the server
+// unreportedSettings returns the names, of those that were touched, whose values the server
 // does not report unasked.
-func (s *session) unknown(touched string) []string {
+func (s *session) unreportedSettings(dirty string) []string {
 	var names []string
-	for name := range strings.FieldsSeq(touched) {
+	for name := range strings.FieldsSeq(dirty) {
 		if name == route.AllSettings || name == route.AnySetting { // what is not set any more is not listed
-			names = append(append(names, slices.Collect(maps.Keys(s.conn.Set))...), slices.Collect(maps.Keys(s.settings.Values))...)
-			if s.standing != s.base {
+			names = append(append(names, slices.Collect(maps.Keys(s.serverConn.Set))...), slices.Collect(maps.Keys(s.settings.Values))...)
+			if s.sessionPolicy != s.basePolicy {
 				for _, own := range variable.Names {
 					names = append(names, variable.Prefix+own)
 				}
 			}
 		}
 		if name == route.AnySetting { // the server lists neither the role nor custom settings
-			names = append(append(names, "role"), s.db.customNames()...)
+			names = append(append(names, "role"), s.db.customSettingNames()...)
 		}
 		if name != route.AllSettings {
 			names = append(names, name)
 		}
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
-		value, reported := s.parameter(name)
-		return reported && setting.ASCII(value) && !s.strays(name) // else SET and RESET may come to the same there
+		value, reported := s.reportedParam(name)
+		return reported && setting.ASCII(value) && !s.defaultDiffers(name) // else SET and RESET may come to the same there
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// askSettings asks for the values of settings, which set says are known to have been set.
-func (s *session) askSettings(names []string, set bool) {
+// queueSettingsQuery asks for the values of settings, which set says are known to have been set.
+func (s *session) queueSettingsQuery(names []string, set bool) {
 	sql := setting.Question(names, set)
 	if !s.onLeader { // which may not take the session's own default
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
-	s.up = wire.AppendQuery(s.up, sql)
-	s.cycle.insert(step{typ: wire.Query, purpose: purposeReadSettings})
-	s.cycle.sent = len(s.cycle.steps)
+	s.serverOut = wire.AppendQuery(s.serverOut, sql)
+	s.cycle.addInternalStep(step{typ: wire.Query, purpose: purposeReadSettings})
+	s.cycle.nextUnsent = len(s.cycle.steps)
 }
 
-// learnSettings finds out, once the session is idle, which settings it has now.
-func (s *session) learnSettings() error {
+// refreshSettings finds out, once the session is idle, which settings it has now.
+func (s *session) refreshSettings() error {
 	c := &s.cycle
-	s.touched = route.Union(s.touched, s.asked(c.class.Sets))
-	if c.ready != wire.Idle || s.touched == "" && !c.reported {
+	s.dirtySettings = route.Union(s.dirtySettings, s.settingsToQueryNow(c.class.Sets))
+	if c.readyStatus != wire.Idle || s.dirtySettings == "" && !c.paramReported {
 		return nil
 	}
-	if s.undone() {
-		c.settings, s.touched = nil, ""
-		s.adopt(func(string) bool { return false }) // what the server has reported on the way
+	if s.isFailedSet() {
+		c.settingsRow, s.dirtySettings = nil, ""
+		s.storeQueriedSettings(func(string) bool { return false }) // what the server has reported on the way
 		return nil
 	}
-	if c.failed && c.completed { // it was taken to be set
-		c.settings = nil
+	if c.failed && c.stmtCompleted { // it was taken to be set
+		c.settingsRow = nil
 	}
-	for try := 0; ; try++ {
-		reset, names := s.wasReset(), s.unknown(s.touched)
+	for attempt := 0; ; attempt++ {
+		reset, names := s.resetMatcher(), s.unreportedSettings(s.dirtySettings)
 		names = slices.DeleteFunc(names, reset)
-		if len(names) == 0 || c.settings != nil {
-			s.adopt(reset)
+		if len(names) == 0 || c.settingsRow != nil {
+			s.storeQueriedSettings(reset)
 			return nil
 		}
-		if try == 2 || s.longName {
-			s.repin(s.pinned | route.PinSetting) // they cannot be told: they stay where they are
-			s.touched = ""
+		if attempt == 2 || s.unnamedTooLong {
+			s.setPins(s.pins | route.PinSetting) // they cannot be told: they stay where they are
+			s.dirtySettings = ""
 			return nil
 		}
-		s.startUp()
-		s.askSettings(names, false)
-		if err := s.awaitAnswers(); err != nil {
+		s.ensureServerOut()
+		s.queueSettingsQuery(names, false)
+		if err := s.awaitInternalResponses(); err != nil {
 			return err
 		}
 	}
 }
 
-// undone reports whether the batch was one SET that failed: then nothing has
+// isFailedSet reports whether the batch was one SET that failed: then nothing has
 // changed, and its name may be one that cannot be set.
-func (s *session) undone() bool {
+func (s *session) isFailedSet() bool {
 	c := &s.cycle
-	return s.status == wire.Idle && c.runs && c.nothing() && !c.class.Multi && c.class.Reason == route.ReasonSetting
+	return s.txnStatus == wire.Idle && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
 }
 
-// wasReset returns whether a setting is known to be back at the connection's own
+// resetMatcher returns whether a setting is known to be back at the connection's own
 // default. What a custom setting is then, the server has to tell.
-func (s *session) wasReset() func(name string) bool {
+func (s *session) resetMatcher() func(name string) bool {
 	class := s.cycle.class
-	whole := s.status == wire.Idle && s.cycle.runs && !class.Multi && !s.cycle.failed
+	succeeded := s.txnStatus == wire.Idle && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
 	return func(name string) bool {
 		role := name == "role" || name == "session_authorization"
 		switch {
-		case !whole || strings.Contains(name, ".") && s.settings.Brought[name] == "":
+		case !succeeded || strings.Contains(name, ".") && s.settings.Brought[name] == "":
 			return false
 		case class.Reset == route.ResetDiscardAll:
 			return true
@@ -220,10 +220,10 @@ func (s *session) wasReset() func(name string) bool {
 	}
 }
 
-// adopt makes what has been found out the session's settings, and the
+// storeQueriedSettings makes what has been found out the session's settings, and the
 // connection's.
-func (s *session) adopt(reset func(name string) bool) {
-	values, set := maps.Clone(s.settings.Values), maps.Clone(s.conn.Set)
+func (s *session) storeQueriedSettings(reset func(name string) bool) {
+	values, set := maps.Clone(s.settings.Values), maps.Clone(s.serverConn.Set)
 	if values == nil {
 		values = make(map[string]string)
 	}
@@ -233,50 +233,50 @@ func (s *session) adopt(reset func(name string) bool) {
 	for _, all := range []map[string]string{values, set} {
 		maps.DeleteFunc(all, func(name, _ string) bool { return reset(name) })
 	}
-	left := false
-	asked := make(map[string]bool)
-	resets := slices.Contains(strings.Fields(s.touched), route.AllSettings)
-	for field := range strings.FieldsSeq(string(s.cycle.settings)) {
-		name, value, told := setting.Answer(field)
-		asked[name] = true
+	needsResync := false
+	queried := make(map[string]bool)
+	resets := slices.Contains(strings.Fields(s.dirtySettings), route.AllSettings)
+	for field := range strings.FieldsSeq(string(s.cycle.settingsRow)) {
+		name, value, isSet := setting.Answer(field)
+		queried[name] = true
 		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // an empty string is what RESET leaves of a custom setting
-			told = false
+			isSet = false
 		}
-		if value == "" && s.conn.Made[name] && !s.hasCustom(name) { // another session has made it
-			told = false
+		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) { // another session has made it
+			isSet = false
 		}
 		switch own, ok := variable.Name(name); {
-		case ok && (own == "token" || !s.adoptVariable(own, value)): // to be taken away before the connection's next use
+		case ok && (own == "token" || !s.applyQueriedVariable(own, value)): // to be taken away before the connection's next use
 			delete(values, name)
-			set[name], left = "", true
+			set[name], needsResync = "", true
 			continue
 		case ok:
-			told = len(value) > 0
+			isSet = len(value) > 0
 		}
-		if !told || name == "role" && value == "none" {
+		if !isSet || name == "role" && value == "none" {
 			delete(values, name)
 			delete(set, name)
 			continue
 		}
 		values[name], set[name] = value, value
 	}
-	for _, name := range s.parameters() {
-		value, _ := s.parameter(name)
+	for _, name := range s.reportedParamNames() {
+		value, _ := s.reportedParam(name)
 		base, known := s.settings.Base(name)
-		_, carried := values[name]
+		_, inSession := values[name]
 		switch {
-		case (reset(name) || asked[name] && !carried) && setting.Settable(name): // on the server it may be another now
+		case (reset(name) || queried[name] && !inSession) && setting.Settable(name): // on the server it may be another now
 			if known && value != base {
-				s.delayParam(name)
-				s.inform(name, base)
-				s.dialect.note(setting.Spelling(name), base)
+				s.deferParam(name)
+				s.setReportedParam(name, base)
+				s.syntax.applyParameter(setting.Spelling(name), base)
 			}
 		case known && value == base:
 			delete(values, name)
 			if _, ok := set[name]; ok {
 				set[name] = value
 			}
-		case !asked[name] && setting.ASCII(value):
+		case !queried[name] && setting.ASCII(value):
 			values[name], set[name] = value, value
 		}
 	}
@@ -289,28 +289,28 @@ func (s *session) adopt(reset func(name string) bool) {
 		changed := *s.settings
 		changed.Values = values
 		s.settings = &changed
-		s.settingsChanged()
+		s.handleSettingsChange()
 	}
-	s.conn.Settings, s.conn.Set = s.settings, set
-	noteCustoms(s.conn)
-	if left || !s.aligned() {
-		s.conn.Settings = nil
+	s.serverConn.Settings, s.serverConn.Set = s.settings, set
+	recordCustomSettings(s.serverConn)
+	if needsResync || !s.settingsInSync() {
+		s.serverConn.Settings = nil
 	}
-	s.touched, s.cycle.reported = "", false
+	s.dirtySettings, s.cycle.paramReported = "", false
 }
 
-// aligned reports whether all that the session wants to be set on the held connection is.
-func (s *session) aligned() bool {
-	for name, value := range s.wantsOf(s.conn) {
-		if now, ok := s.conn.Set[name]; (!ok || now != value) && setting.Settable(name) {
+// settingsInSync reports whether all that the session wants to be set on the held connection is.
+func (s *session) settingsInSync() bool {
+	for name, value := range s.wantedSettings(s.serverConn) {
+		if now, ok := s.serverConn.Set[name]; (!ok || now != value) && setting.Settable(name) {
 			return false
 		}
 	}
 	return true
 }
 
-// meaningOf is what settings make of a statement.
-func meaningOf(settings *backend.Settings) string {
+// parseContextOf is what settings make of a statement.
+func parseContextOf(settings *backend.Settings) string {
 	return setting.Meaning(func(name string) (string, bool) {
 		if value, ok := settings.Values[name]; ok || name == "session_authorization" {
 			return value, ok
@@ -319,44 +319,44 @@ func meaningOf(settings *backend.Settings) string {
 	})
 }
 
-// noteSettings keeps at hand what each statement needs to know of the settings.
-func (s *session) noteSettings(meaning string) {
-	s.serializable = s.settings.Values["default_transaction_isolation"] == "serializable"
-	s.path = s.settings.Of("search_path")
+// cacheDerivedSettings keeps at hand what each statement needs to know of the settings.
+func (s *session) cacheDerivedSettings(parseContext string) {
+	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
+	s.searchPath = s.settings.Of("search_path")
 	// The login role decides "$user", and the encoding how the names of result columns are sent.
-	s.meaning = unique.Make(s.access.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + meaning).Value()
+	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
 }
 
-// settingsChanged works out anew what follows from the settings. Statements that were
+// handleSettingsChange works out anew what follows from the settings. Statements that were
 // prepared under another search_path are prepared again where they are not known,
 // under the present settings, since a server looks up their names anew for it
 // (RevalidateCachedQuery in utils/cache/plancache.c). Nothing else changes them.
-func (s *session) settingsChanged() {
-	path := s.path
-	if s.noteSettings(meaningOf(s.settings)); s.path == path {
+func (s *session) handleSettingsChange() {
+	path := s.searchPath
+	if s.cacheDerivedSettings(parseContextOf(s.settings)); s.searchPath == path {
 		return
 	}
 	for name, st := range s.statements {
-		meaning := s.meaning
-		if st.explains() {
-			meaning += explainMark
+		parseContext := s.parseContext
+		if st.isProxyExplain() {
+			parseContext += explainMark
 		}
-		again := s.db.statements.take(meaning, s.settings, st.body, s.db.Changes())
-		if params := st.params.Load(); params != nil {
-			again.params.CompareAndSwap(nil, params) // which the server does not work out anew
+		replacement := s.db.statements.acquire(parseContext, s.settings, st.body, s.db.Changes())
+		if params := st.paramDescription.Load(); params != nil {
+			replacement.paramDescription.CompareAndSwap(nil, params) // which the server does not work out anew
 		}
-		s.statements[name] = again
-		s.db.statements.drop(st)
+		s.statements[name] = replacement
+		s.db.statements.release(st)
 	}
-	s.resolveNamesAgain()
+	s.expirePreparedCopies()
 	if s.unnamed != nil {
-		s.unnamed = newUnnamed(s.unnamed.meaning, s.unnamed.body)
+		s.unnamed = newUnnamedStatement(s.unnamed.parseContext, s.unnamed.body)
 	}
 }
 
-// localSettings reports whether a statement of this class may change settings until
+// maySetLocalSettings reports whether a statement of this class may change settings until
 // the end of the transaction.
-func localSettings(class *route.Class) bool {
+func maySetLocalSettings(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonSetting, route.ReasonSessionState, route.ReasonCursor, route.ReasonMultiple, route.ReasonUnreadable:
 		return true
@@ -364,22 +364,22 @@ func localSettings(class *route.Class) bool {
 	return class.Local || class.Sets != ""
 }
 
-// meaningNow is what a statement that is prepared now depends on. In a transaction
+// currentParseContext is what a statement that is prepared now depends on. In a transaction
 // that may have settings or DDL of its own, with temporary objects, or while it is not known what the
 // session has, no other session's statement is known to be the same.
-func (s *session) meaningNow() string {
-	if s.localSet || s.unresolved != nil || s.redefined || s.mayHaveTemporary() {
-		return s.privateMeaning()
+func (s *session) currentParseContext() string {
+	if s.hasLocalSettings || s.unresolved != nil || s.ranDDL || s.mayHaveTempObjects() {
+		return s.privateParseContext()
 	}
-	return s.meaning
+	return s.parseContext
 }
 
-// privateMeaning is a meaning that no other session has.
-func (s *session) privateMeaning() string { return s.meaning + "\x00" + itoa(int(s.pid)) }
+// privateParseContext is a meaning that no other session has.
+func (s *session) privateParseContext() string { return s.parseContext + "\x00" + itoa(int(s.pid)) }
 
-// carries reports whether all of the settings are the session's own, and so the
+// hasSetAll reports whether all of the settings are the session's own, and so the
 // same on every node.
-func (s *clientSettings) carries(names string) bool {
+func (s *clientSettings) hasSetAll(names string) bool {
 	for name := range strings.FieldsSeq(names) {
 		if _, ok := s.settings.Values[name]; !ok {
 			return false
@@ -388,57 +388,57 @@ func (s *clientSettings) carries(names string) bool {
 	return true
 }
 
-// retell returns what tells the client its settings again, where it has been told
+// revertReportedParams returns what tells the client its settings again, where it has been told
 // of some that went with a connection.
-func (s *session) retell() (messages []byte) {
-	s.touched = ""
-	for _, name := range s.parameters() {
-		now := s.settings.Of(name)
-		if told, _ := s.parameter(name); now == told || name == "in_hot_standby" {
+func (s *session) revertReportedParams() (messages []byte) {
+	s.dirtySettings = ""
+	for _, name := range s.reportedParamNames() {
+		current := s.settings.Of(name)
+		if reported, _ := s.reportedParam(name); current == reported || name == "in_hot_standby" {
 			continue
 		}
-		s.noteParameter(setting.Spelling(name), now)
-		messages = wire.AppendParameterStatus(messages, setting.Spelling(name), now)
+		s.recordParameterStatus(setting.Spelling(name), current)
+		messages = wire.AppendParameterStatus(messages, setting.Spelling(name), current)
 	}
-	s.cycle.reported = false
+	s.cycle.paramReported = false
 	return messages
 }
 
-// delaysParam reports whether the client is to be told of a parameter only when its batch is
+// deferParamIfNeeded reports whether the client is to be told of a parameter only when its batch is
 // over, because a Sync of ours has made the server report it, or a RESET that led elsewhere
 // than it does for the client, and notes what it was told last. passes says that no such
 // Sync is due now.
-func (s *session) delaysParam(name string, passes bool) bool {
+func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
-	late := !passes || s.settings.Brought != nil || s.strays(name) // of those who have brought something all, for the sake of the order
-	if _, ok := s.late.params[name]; ok || !late {
+	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name) // of those who have brought something all, for the sake of the order
+	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok
 	}
-	s.delayParam(name)
+	s.deferParam(name)
 	return true
 }
 
-func (s *session) delayParam(name string) {
-	if _, ok := s.late.params[name]; ok {
+func (s *session) deferParam(name string) {
+	if _, ok := s.deferred.params[name]; ok {
 		return
 	}
-	if s.late.params == nil {
-		s.late.params = make(map[string]string)
+	if s.deferred.params == nil {
+		s.deferred.params = make(map[string]string)
 	}
-	s.late.params[name], _ = s.parameter(name)
+	s.deferred.params[name], _ = s.reportedParam(name)
 }
 
-// appendReady appends what the client has not been told of its settings yet, and that its
+// appendReadyForQuery appends what the client has not been told of its settings yet, and that its
 // batch is over.
-func (s *session) appendReady(p []byte, status byte) []byte {
-	p = append(p, s.late.messages...)
-	if s.late.params != nil {
-		for _, name := range sortedKeys(s.late.params) {
-			if now, _ := s.parameter(name); now != s.late.params[name] {
+func (s *session) appendReadyForQuery(p []byte, status byte) []byte {
+	p = append(p, s.deferred.messages...)
+	if s.deferred.params != nil {
+		for _, name := range sortedKeys(s.deferred.params) {
+			if now, _ := s.reportedParam(name); now != s.deferred.params[name] {
 				p = wire.AppendParameterStatus(p, setting.Spelling(name), now)
 			}
 		}
 	}
-	s.late.messages, s.late.params = nil, nil
+	s.deferred.messages, s.deferred.params = nil, nil
 	return wire.AppendReadyForQuery(p, status)
 }

@@ -22,203 +22,203 @@ import (
 
 var _ reactor.Prompt = (*session)(nil)
 
-// shortcut is a read that is on it.
-type shortcut struct {
-	stage   stage
-	request mereRead
-	routing routing
-	guess   guess
-	unlent  error // why it has got no connection
+// shortcutRead is a read that is on it.
+type shortcutRead struct {
+	stage       shortcutStage
+	request     simpleRead
+	route       routeDecision
+	speculation speculation
+	acquireErr  error // why it has got no connection
 }
 
-// stage is how far a read has come on the shortcut.
-type stage uint8
+// shortcutStage is how far a read has come on the shortcut.
+type shortcutStage uint8
 
 const (
-	offShortcut stage = iota
-	placed            // its follower is chosen
-	guessed           // it runs there, but it is not known yet whether it may (guess.go)
-	sent              // it runs there
-	answered          // it is over, but the client has not had room for all of the answer
+	stageNone        shortcutStage = iota
+	stagePlaced                    // its follower is chosen
+	stageSpeculating               // it runs there, but it is not known yet whether it may (guess.go)
+	stageSent                      // it runs there
+	stageFlushing                  // it is over, but the client has not had room for all of the answer
 )
 
 // onShortcut reports whether a read is.
-func (s *session) onShortcut() bool { return s.desk != nil && s.short.stage != offShortcut }
+func (s *session) onShortcut() bool { return s.requestState != nil && s.shortcut.stage != stageNone }
 
-// busy reports whether something is being done for the client.
-func (s *session) busy() bool { return s.task != nil || s.onShortcut() }
+// isBusy reports whether something is being done for the client.
+func (s *session) isBusy() bool { return s.task != nil || s.onShortcut() }
 
 // Try implements reactor.Prompt: the client has spoken, or the server of a read on the shortcut has.
 func (s *session) Try() (done bool) {
 	switch {
 	case s.ended || s.task != nil:
 		return true
-	case s.desk != nil:
-		return s.short.stage == sent && s.passAnswer()
-	case !s.carefree() || !s.undisturbed():
+	case s.requestState != nil:
+		return s.shortcut.stage == stageSent && s.forwardShortcutResponse()
+	case !s.shortcutEligible() || !s.notInterrupted():
 		return false
 	}
-	s.lendDesk()
-	return s.takeRequest() && s.borrowIdle() && s.passRequest()
+	s.acquireRequestState()
+	return s.readShortcutRequest() && s.tryAcquireConn() && s.sendShortcutRequest()
 }
 
-// carefree reports whether there is nothing that the session has to see to with its next statement.
+// shortcutEligible reports whether there is nothing that the session has to see to with its next statement.
 // It has no desk, so it holds no connection and is in no transaction.
-func (s *session) carefree() bool {
-	return s.db != nil && s.taken == s.srv.options() && !s.taken.IgnorePositions && !s.srv.noShortcut.Load() &&
-		s.scope.policy == nil && s.dialect == usualDialect && s.touched == "" && !s.serializable && !s.longName &&
-		s.pinned == route.PinNone && !s.recheckPins && !s.witnessed && !s.dropped && s.unresolvedLost == nil
+func (s *session) shortcutEligible() bool {
+	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
+		s.txnScope.policy == nil && s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
+		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && !s.ranDDLOrDrop && s.unresolvedOnLostConn == nil
 }
 
-// undisturbed reports whether the session is to go on as it is.
-func (s *session) undisturbed() bool {
-	return !s.accused && !s.terminated && !s.client.HungUp() && !s.srv.urgent.Load() && s.srv.successor.Load() == nil &&
-		!s.srv.barrier.holds(s.access.login.Database, true)
+// notInterrupted reports whether the session is to go on as it is.
+func (s *session) notInterrupted() bool {
+	return !s.checkingTermination && !s.terminated && !s.client.HungUp() && !s.srv.drainUrgent.Load() && s.srv.successor.Load() == nil &&
+		!s.srv.barrier.blocks(s.connSpec.login.Database, true)
 }
 
-// troubled reports whether the client may not want its answer any more.
-func (s *session) troubled() bool { return s.cancelled || s.client.HungUp() }
+// cancelledOrHungUp reports whether the client may not want its answer any more.
+func (s *session) cancelledOrHungUp() bool { return s.cancelled || s.client.HungUp() }
 
-// takeRequest reads from the client, and places what has come if it is a mere read.
-func (s *session) takeRequest() bool {
-	s.in.Attach(s.loop.Borrow())
-	n, _ := s.client.TryRead(s.in.Space()) // a task finds an error again
-	s.in.Filled(n)
+// readShortcutRequest reads from the client, and places what has come if it is a mere read.
+func (s *session) readShortcutRequest() bool {
+	s.clientIn.Attach(s.loop.Borrow())
+	n, _ := s.client.TryRead(s.clientIn.Space()) // a task finds an error again
+	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
-	s.policy, s.cancelled, s.conflicted, s.briefly = s.standing, false, false, false
-	if !s.recognize(&s.short.request) || !s.placeAtOnce(&s.short.routing) {
-		s.short = shortcut{}
+	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
+	if !s.matchSimpleRead(&s.shortcut.request) || !s.placeReadNoWait(&s.shortcut.route) {
+		s.shortcut = shortcutRead{}
 		return false
 	}
-	s.short.stage, s.serving = placed, true
-	s.beginTraffic()
+	s.shortcut.stage, s.servingRequest = stagePlaced, true
+	s.startRequestTimer()
 	return true
 }
 
-// placeAtOnce is place where there is nothing to wait for, and nothing to tell the client.
-func (s *session) placeAtOnce(r *routing) bool {
+// placeReadNoWait is place where there is nothing to wait for, and nothing to tell the client.
+func (s *session) placeReadNoWait(r *routeDecision) bool {
 	v, p := s.srv.board.View(), s.policy
-	if s.toLeader(false) != placement.WhyNothing || !s.memory.Sound(v) {
+	if s.leaderOnlyReason(false) != placement.WhyNothing || !s.tokenState.Sound(v) {
 		return false
 	}
-	beside, known, guess := s.knownObligation()
+	levelPos, known, speculative := s.levelPositionNoWait()
 	if !known {
 		return false
 	}
-	if guess {
-		s.short.guess.came = topology.Now()
+	if speculative {
+		s.shortcut.speculation.arrivedAt = topology.Now()
 	}
-	ask := s.wish(v, 0, beside)
-	d := placement.Pick(v, ask)
-	if s.gainsByTables(d) {
-		ask.Need, _ = s.lowerToTables(ask.Need, &s.short.request.class.Footprint)
-		d = placement.Pick(v, ask)
+	req := s.placementRequest(v, 0, levelPos)
+	d := placement.Pick(v, req)
+	if s.shouldCheckTables(d) {
+		req.Need, _ = s.positionForTables(req.Need, &s.shortcut.request.class.Footprint)
+		d = placement.Pick(v, req)
 	}
-	if d.Wait || d.Why == placement.WhyNoFollower || ask.Return || s.moves(d.Node) {
+	if d.Wait || d.Why == placement.WhyNoFollower || req.Return || s.switchesFollower(d.Node) {
 		return false
 	}
-	s.need = ask.Need
+	s.requiredPos = req.Need
 	if p.Level == placement.LevelBounded {
-		s.need = v.Nodes[d.Node].Position // what it was chosen for
+		s.requiredPos = v.Nodes[d.Node].Position // what it was chosen for
 	}
-	*r = routing{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, alone: !guess, need: s.need, view: v}
-	s.remembersReads = p.Remembers()
-	return !s.remembersReads || !s.sight.Ripe() // else a question goes behind it (foresees)
+	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
+	s.tracksReads = p.Remembers()
+	return !s.tracksReads || !s.followerRead.Ripe() // else a question goes behind it (foresees)
 }
 
-// borrowIdle is borrow where nobody has to stand in line.
-func (s *session) borrowIdle() bool {
-	g, request := s.groupOf(s.short.routing.node), s.request()
+// tryAcquireConn is borrow where nobody has to stand in line.
+func (s *session) tryAcquireConn() bool {
+	g, request := s.poolGroup(s.shortcut.route.node), s.poolRequest()
 	c := g.TryAcquire(s.loop, &request)
 	if c == nil {
 		return false
 	}
-	if s.mustReplace(c) {
+	if s.mustReplaceConn(c) {
 		g.Destroy(c)
 		return false
 	}
-	s.traffic.lent(0)
-	s.hold(c, g, false)
+	s.traffic.recordAcquire(0)
+	s.holdConn(c, g, false)
 	return true
 }
 
-// passRequest sends the read, if the held connection will do as it is.
-func (s *session) passRequest() bool {
-	c, request := s.conn, &s.short.request
-	if s.troubled() || c.Settings != s.settings || s.needsReset(c) || !request.runsOn(c) || s.mayHaveRestarted() || !s.proven() {
+// sendShortcutRequest sends the read, if the held connection will do as it is.
+func (s *session) sendShortcutRequest() bool {
+	c, request := s.serverConn, &s.shortcut.request
+	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
 		return false
 	}
-	s.claimConnection()
+	s.claimConn()
 	c.RanUserCode = c.RanUserCode || request.class.UserCode
-	s.short.stage, s.routed = sent, s.short.routing
-	if s.short.guess.came != 0 {
-		s.short.stage, s.short.guess.had = guessed, s.followerHas()
+	s.shortcut.stage, s.lastRoute = stageSent, s.shortcut.route
+	if s.shortcut.speculation.arrivedAt != 0 {
+		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()
 	}
-	data := request.forServer(&s.in)
+	data := request.serverRequest(&s.clientIn)
 	if n, _ := c.Net.TryWrite(data); n < len(data) { // a task finds an error again
-		s.startUp()
-		s.up = append(s.up, data[n:]...)
+		s.ensureServerOut()
+		s.serverOut = append(s.serverOut, data[n:]...)
 	}
-	return s.expectAnswer()
+	return s.expectShortcutResponse()
 }
 
-// expectAnswer leaves it to the loop to wait for the answer, if that is all there is to do.
-func (s *session) expectAnswer() bool {
-	if s.short.stage != sent || len(s.up) > 0 || s.troubled() {
+// expectShortcutResponse leaves it to the loop to wait for the answer, if that is all there is to do.
+func (s *session) expectShortcutResponse() bool {
+	if s.shortcut.stage != stageSent || len(s.serverOut) > 0 || s.cancelledOrHungUp() {
 		return false
 	}
-	s.conn.Net.Expect(s)
+	s.serverConn.Net.Expect(s)
 	return true
 }
 
-// passAnswer reads from the server, and ends the read if the whole answer has come.
-func (s *session) passAnswer() bool {
-	c := s.conn
-	if s.troubled() {
+// forwardShortcutResponse reads from the server, and ends the read if the whole answer has come.
+func (s *session) forwardShortcutResponse() bool {
+	c := s.serverConn
+	if s.cancelledOrHungUp() {
 		return false
 	}
 	n, err := c.Net.TryRead(c.In.Space())
 	if err == reactor.ErrAgain {
-		return s.expectAnswer()
+		return s.expectShortcutResponse()
 	}
 	c.In.Filled(n)
-	answer := c.In.Bytes()
-	if !s.short.request.answeredBy(answer) {
+	response := c.In.Bytes()
+	if !s.shortcut.request.isCompleteResponse(response) {
 		return false
 	}
-	n, _ = s.client.TryWrite(answer) // a task finds an error again
+	n, _ = s.client.TryWrite(response) // a task finds an error again
 	s.traffic.Sent += uint64(n)
-	s.out.extra = append(s.out.extra, answer[n:]...)
-	c.In.Consume(len(answer))
-	s.endShortcut()
-	if n < len(answer) {
-		s.short.stage = answered
+	s.clientOut.copied = append(s.clientOut.copied, response[n:]...)
+	c.In.Consume(len(response))
+	s.finishShortcut()
+	if n < len(response) {
+		s.shortcut.stage = stageFlushing
 		return false
 	}
-	s.serving = false
-	s.rest()
-	s.returnDesk()
-	return s.undisturbed()
+	s.servingRequest = false
+	s.goIdle()
+	s.releaseRequestState()
+	return s.notInterrupted()
 }
 
-// endShortcut takes note of what the read has done, and gives its connection back.
-func (s *session) endShortcut() {
-	r := &s.short.routing
-	switch st := s.short.request.stmt; {
+// finishShortcut takes note of what the read has done, and gives its connection back.
+func (s *session) finishShortcut() {
+	r := &s.shortcut.route
+	switch st := s.shortcut.request.stmt; {
 	case st == nil: // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
-		s.unnamed, s.conn.Statements.Unnamed = nil, 0
+		s.unnamed, s.serverConn.Statements.Unnamed = nil, 0
 	case st.unnamed:
-		s.unnamed, s.conn.Statements.Unnamed = st, st.id
+		s.unnamed, s.serverConn.Statements.Unnamed = st, st.id
 	default:
 		s.traffic.Bound++
 	}
-	if s.remembersReads {
-		s.sawOnFollower(r.node, topology.Now(), 0)
+	if s.tracksReads {
+		s.recordFollowerRead(r.node, topology.Now(), 0)
 	}
-	s.peers.counts.nodes[r.node].reads[r.level][r.why]++
-	s.peers.counts.shortcuts++
+	s.loopState.counts.nodes[r.node].reads[r.level][r.why]++
+	s.loopState.counts.shortcutReads++
 	s.countQuery()
-	s.release()
-	s.in.Consume(s.in.Len())
-	s.short, s.need = shortcut{}, lsn.Position{}
+	s.releaseConn()
+	s.clientIn.Consume(s.clientIn.Len())
+	s.shortcut, s.requiredPos = shortcutRead{}, lsn.Position{}
 }

@@ -3,75 +3,75 @@ package session
 // A read that cannot go on on the shortcut (shortcut.go) is taken up by a task. It keeps what it
 // has: its class, its follower, its connection, and what that has answered so far.
 
-// carryOn takes such a read up. If it only had to stand in line, it is on the shortcut again.
-func (s *session) carryOn() error {
+// resumeShortcut takes such a read up. If it only had to stand in line, it is on the shortcut again.
+func (s *session) resumeShortcut() error {
 	switch {
-	case s.short.stage == answered:
-		s.short = shortcut{}
-		err := s.flush()
-		s.serving = false
+	case s.shortcut.stage == stageFlushing:
+		s.shortcut = shortcutRead{}
+		err := s.flushToClient()
+		s.servingRequest = false
 		return err
-	case s.conn == nil:
-		conn, group, err := s.borrow(s.short.routing.node, false)
-		s.short.unlent = err
+	case s.serverConn == nil:
+		conn, group, err := s.acquireConn(s.shortcut.route.node, false)
+		s.shortcut.acquireErr = err
 		if err != nil {
 			break
 		}
-		if s.hold(conn, group, false); s.passRequest() {
+		if s.holdConn(conn, group, false); s.sendShortcutRequest() {
 			return nil
 		}
 	}
-	if s.short.stage == guessed && s.confirmGuess() {
-		s.short.stage = sent
-		if s.expectAnswer() {
+	if s.shortcut.stage == stageSpeculating && s.confirmSpeculation() {
+		s.shortcut.stage = stageSent
+		if s.expectShortcutResponse() {
 			return nil
 		}
 	}
-	return s.serveOne()
+	return s.serveNextBatch()
 }
 
-// resumeRead is read for one that comes from the shortcut, and has been gathered as any other batch.
-func (s *session) resumeRead(b *batch) (err error) {
-	short := s.short
-	s.short = shortcut{}
-	class := mereClass // whatever a newer catalog says
-	class.UserCode, class.Footprint = short.request.class.UserCode, short.request.class.Footprint
+// resumeShortcutRead is read for one that comes from the shortcut, and has been gathered as any other batch.
+func (s *session) resumeShortcutRead(b *batch) (err error) {
+	sc := s.shortcut
+	s.shortcut = shortcutRead{}
+	class := simpleReadClass // whatever a newer catalog says
+	class.UserCode, class.Footprint = sc.request.class.UserCode, sc.request.class.Footprint
 	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
-	r, t := &short.routing, &tries{count: 1}
+	r, t := &sc.route, &readAttempts{count: 1}
 	switch {
-	case short.stage == sent:
-		err = s.resumeAttempt()
-	case short.guess.came != 0 && short.unlent == nil:
-		return s.readWithoutGuess(b, &short)
+	case sc.stage == stageSent:
+		err = s.resumeSentRead()
+	case sc.speculation.arrivedAt != 0 && sc.acquireErr == nil:
+		return s.retryWithoutSpeculation(b, &sc)
 	default:
-		if lent, err := s.checkLoan(r, t, short.unlent); err != nil {
+		if acquired, err := s.verifyReadConn(r, t, sc.acquireErr); err != nil {
 			return err
-		} else if !lent {
-			return s.readFrom(b, t.next())
+		} else if !acquired {
+			return s.runReadAttempts(b, t.next())
 		}
 		err = s.runRead(b, r, t)
 	}
-	if s.runsAgain(r, t, err) {
-		return s.readFrom(b, t.next())
+	if s.prepareReadRetry(r, t, err) {
+		return s.runReadAttempts(b, t.next())
 	}
 	return s.finishRead(b, r, err)
 }
 
-// resumeAttempt is attempt for a read that has been sent, but for what is left in s.up.
-func (s *session) resumeAttempt() error {
+// resumeSentRead is attempt for a read that has been sent, but for what is left in s.up.
+func (s *session) resumeSentRead() error {
 	c := &s.cycle
-	c.repeatable, c.keptBack, c.written = true, true, true
-	left, memory := s.up, s.upFrom
-	s.up, s.upFrom = nil, nil
-	s.startUp()
-	s.splice(s.conn, nil) // for what it makes of the steps
-	s.dropUp()
-	s.up, s.upFrom = left, memory
-	if err := s.scan(); err != nil {
+	c.retryable, c.responseHeld, c.sentToServer = true, true, true
+	unsent, buf := s.serverOut, s.serverOutBuf
+	s.serverOut, s.serverOutBuf = nil, nil
+	s.ensureServerOut()
+	s.queueSteps(s.serverConn, nil) // for what it makes of the steps
+	s.releaseServerOut()
+	s.serverOut, s.serverOutBuf = unsent, buf
+	if err := s.scanServerMessages(); err != nil {
 		return err
 	}
-	if err := s.deliver(); err != nil {
+	if err := s.flushUnlessHeld(); err != nil {
 		return err
 	}
-	return s.exchange()
+	return s.relayCycle()
 }

@@ -14,34 +14,34 @@ import (
 // shortcutGuards returns the fields that keep a session off the shortcut unless they have their usual value.
 func shortcutGuards(s *session) []any {
 	return []any{
-		&s.db, &s.taken, &s.scope.policy, &s.dialect.conforming, &s.dialect.readable, &s.touched,
-		&s.serializable, &s.longName, &s.pinned, &s.recheckPins, &s.witnessed, &s.dropped,
-		&s.unresolvedLost, &s.accused, &s.terminated,
+		&s.db, &s.config, &s.txnScope.policy, &s.syntax.standardStrings, &s.syntax.asciiSafe, &s.dirtySettings,
+		&s.defaultSerializable, &s.unnamedTooLong, &s.pins, &s.recheckPins, &s.sentinelPending, &s.ranDDLOrDrop,
+		&s.unresolvedOnLostConn, &s.checkingTermination, &s.terminated,
 	}
 }
 
 // shortcutNonGuards returns all other fields, grouped by the reason why they need no guard.
 func shortcutNonGuards(s *session) map[string][]any {
 	return map[string][]any{
-		"tested by Try before the guards": {&s.ended, &s.task, &s.desk},
+		"tested by Try before the guards": {&s.ended, &s.task, &s.requestState},
 		"fixed after login": {
-			&s.srv, &s.peers, &s.loop, &s.client, &s.begun, &s.serial, &s.entered, &s.greeted,
-			&s.pid, &s.key, &s.user, &s.brought, &s.interrupted,
+			&s.srv, &s.loopState, &s.loop, &s.client, &s.connectedAt, &s.id, &s.authenticated, &s.loggedIn,
+			&s.pid, &s.cancelKey, &s.user, &s.startupVariables, &s.shouldStopWaiting,
 		},
-		"changed by a reload, which the guard on the configuration detects": {&s.mode, &s.base},
+		"changed by a reload, which the guard on the configuration detects": {&s.poolMode, &s.basePolicy},
 		"used or updated by the shortcut as by a task": {
-			&s.access, &s.readOnly, &s.policy, &s.standing, &s.memory, &s.sight, &s.conflicted,
-			&s.remembersReads, &s.turn, &s.returnChecked, &s.conn, &s.group, &s.onLeader, &s.briefly,
-			&s.home, &s.homeIn, &s.settings, &s.statements, &s.parsedAt, &s.unnamed, &s.traffic,
-			&s.spoke, &s.since, &s.rested, &s.serving, &s.cancelled, &s.routed,
+			&s.connSpec, &s.readOnly, &s.policy, &s.sessionPolicy, &s.tokenState, &s.followerRead, &s.readConflicted,
+			&s.tracksReads, &s.followerSeed, &s.rebalanceCheckedAt, &s.serverConn, &s.group, &s.onLeader, &s.briefUse,
+			&s.home, &s.homeGroup, &s.settings, &s.statements, &s.parsedAt, &s.unnamed, &s.traffic,
+			&s.requestStart, &s.txnStart, &s.idleSince, &s.servingRequest, &s.cancelled, &s.lastRoute,
 		},
 		"used only in a transaction or with a held connection, when Try finds request state and declines": {
-			&s.status, &s.optimistic, &s.redefined, &s.localSet, &s.temporary, &s.aborted, &s.severed,
-			&s.bound, &s.scope.strictest, &s.epoch, &s.unresolved, &s.explained, &s.elsewhere,
+			&s.txnStatus, &s.optimistic, &s.ranDDL, &s.hasLocalSettings, &s.createdTempObjects, &s.txnLost, &s.txnLostErr,
+			&s.unexecutedBinds, &s.txnScope.strictest, &s.epoch, &s.unresolved, &s.explainPortals, &s.dryRunTxn,
 		},
-		"used only while a task runs": {&s.relaying, &s.barred, &s.queuedFor, &s.defaultsUse, &s.hungUp, &s.probed},
+		"used only while a task runs": {&s.dedicatedTask, &s.atBarrier, &s.queuedForLeader, &s.defaultsUse, &s.hungUpAt, &s.hangUpProbed},
 		"not affected by a simple read, and not needed to route one": {
-			&s.committed, &s.defined, &s.params, &s.meaning, &s.path, &s.declaresOnLeader, &s.stays,
+			&s.lastCommit, &s.ddlCatalogLoad, &s.reportedParams, &s.parseContext, &s.searchPath, &s.noCursorBuffering, &s.noHandOver,
 		},
 	}
 }
@@ -84,9 +84,9 @@ func TestShortcutConsidersEveryField(t *testing.T) {
 func TestShortcutGuards(t *testing.T) {
 	for i := range shortcutGuards(new(session)) {
 		s := &session{srv: new(Server), client: new(reactor.Conn)}
-		s.srv.present.Store(new(configuration))
-		s.db, s.taken, s.dialect, s.access = new(database), s.srv.options(), usualDialect, noAccess
-		if !s.carefree() || !s.undisturbed() {
+		s.srv.config.Store(new(activeConfig))
+		s.db, s.config, s.syntax, s.connSpec = new(database), s.srv.options(), defaultSyntax, emptyConnSpec
+		if !s.shortcutEligible() || !s.notInterrupted() {
 			t.Fatal("an ordinary session is not eligible for the shortcut")
 		}
 		switch v := reflect.ValueOf(shortcutGuards(s)[i]).Elem(); {
@@ -101,7 +101,7 @@ func TestShortcutGuards(t *testing.T) {
 		default:
 			v.SetUint(1)
 		}
-		if s.carefree() && s.undisturbed() {
+		if s.shortcutEligible() && s.notInterrupted() {
 			t.Errorf("the session stays eligible for the shortcut after a change of guard %d", i)
 		}
 	}

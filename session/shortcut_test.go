@@ -76,7 +76,7 @@ var shortcutTalks = map[string]struct {
 		query("select 1"), flight(parse("s", "select generate_series(1, 3)"), sync),
 		flight(bind("", "s"), execute("", 2), sync), flight(bind("p", "s"), execute("p", 0), sync), flight(bind("", "s"), sync),
 		flight(bind("", "s"), execute("", 0), bind("", "s"), execute("", 0), sync),
-		octets([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
+		byteString([]byte{'Q', 0, 0, 0, 15}, []byte("select 1\x00xx")),
 	}, 0},
 	"settings": {[]turn{
 		query("select 1.5::float8, now() > '2000-01-01'"), query("set datestyle = german"),

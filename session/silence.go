@@ -14,52 +14,52 @@ import (
 // fallen silent run elsewhere then. The leader's connections are left to whoever says that
 // another leads (warden), and to TCP: there it counts what has been carried out.
 //
-// A connection over which TCP has got something since is not given up (giveUp), and
+// A connection over which TCP has got something since is not given up (closeUnresponsiveConns), and
 // reads.silence says how long is silent.
 
-// errSilent is the cause of a connection's loss when it was cut because its server is silent.
-var errSilent = errors.New("the server neither answers nor refuses")
+// errServerUnresponsive is the cause of a connection's loss when it was cut because its server is silent.
+var errServerUnresponsive = errors.New("the server neither answers nor refuses")
 
-// attendanceEvery is how often the attendant looks at least while a node needs it.
-const attendanceEvery = 250 * time.Millisecond
+// nodeCheckInterval is how often the attendant looks at least while a node needs it.
+const nodeCheckInterval = 250 * time.Millisecond
 
-// attendant gives up connections to followers that have fallen silent, and to servers that
+// nodeCheckLoop gives up connections to followers that have fallen silent, and to servers that
 // are shutting down. It is a goroutine of the server, which ends with its context; Close
 // waits for it.
-func (s *Server) attendant() {
-	defer s.loads.Done()
-	for s.awaitAttendance() {
-		every := s.options().attendance()
-		s.repeated.tell(s.log, time.Now())
+func (s *Server) nodeCheckLoop() {
+	defer s.background.Done()
+	for s.awaitNextNodeCheck() {
+		interval := s.options().nodeCheckPeriod()
+		s.logLimiter.logSummaries(s.log, time.Now())
 		v := s.board.View()
 		for i := range v.Nodes {
 			switch n := &v.Nodes[i]; {
 			case n.State == topology.Rejecting:
-				s.pool.Leave(i, 4*every)
+				s.pool.Leave(i, 4*interval)
 				s.auth.LeaveRejectingNode()
-				s.onEachLoop(func(h *loopSessions) { h.leaveNode(i) })
+				s.postToEachLoop(func(ls *loopState) { ls.closeIdleConnsToNode(i) })
 			case n.State == topology.Removed:
-				s.pool.Leave(i, 4*every)
-				s.onEachLoop((*loopSessions).dismiss)
+				s.pool.Leave(i, 4*interval)
+				s.postToEachLoop((*loopState).wakeFormerLeaderWaiters)
 			case s.options().Silence > 0 && n.Silent != 0 && topology.Now().Since(n.Silent) >= s.options().Silence:
-				s.onEachLoop(func(h *loopSessions) { h.giveUp(i) })
+				s.postToEachLoop(func(ls *loopState) { ls.closeUnresponsiveConns(i) })
 			}
 		}
 	}
 }
 
-// quietAttendance is how often the attendant looks while no node needs it.
-const quietAttendance = 5 * time.Second
+// idleNodeCheckInterval is how often the attendant looks while no node needs it.
+const idleNodeCheckInterval = 5 * time.Second
 
-// awaitAttendance sleeps until the attendant's next round, and reports false if the server closes first.
-func (s *Server) awaitAttendance() bool {
-	pause, needed := s.options().attendance(), make(chan struct{})
-	if !needsAttendance(s.board.View()) {
-		pause = topology.UntilTick(quietAttendance)
-		defer s.watch.Await(lagwatch.Need{Node: noNode}, needsAttendance, func() { close(needed) }).Cancel()
+// awaitNextNodeCheck sleeps until the attendant's next round, and reports false if the server closes first.
+func (s *Server) awaitNextNodeCheck() bool {
+	delay, needed := s.options().nodeCheckPeriod(), make(chan struct{})
+	if !needsNodeCheck(s.board.View()) {
+		delay = topology.UntilTick(idleNodeCheckInterval)
+		defer s.watcher.Await(lagwatch.Need{Node: noNode}, needsNodeCheck, func() { close(needed) }).Cancel()
 	}
 	select {
-	case <-time.After(pause):
+	case <-time.After(delay):
 	case <-needed:
 	case <-s.ctx.Done():
 		return false
@@ -67,8 +67,8 @@ func (s *Server) awaitAttendance() bool {
 	return true
 }
 
-// needsAttendance reports whether connections to some node may have to be closed.
-func needsAttendance(v *topology.View) bool {
+// needsNodeCheck reports whether connections to some node may have to be closed.
+func needsNodeCheck(v *topology.View) bool {
 	for i := range v.Nodes {
 		if n := &v.Nodes[i]; n.State == topology.Rejecting || n.State == topology.Removed || n.Silent != 0 {
 			return true
@@ -77,30 +77,30 @@ func needsAttendance(v *topology.View) bool {
 	return false
 }
 
-// attendance is how often the attendant has to look.
-func (o *Options) attendance() time.Duration {
+// nodeCheckPeriod is how often the attendant has to look.
+func (o *Options) nodeCheckPeriod() time.Duration {
 	if o.Silence == 0 {
-		return attendanceEvery
+		return nodeCheckInterval
 	}
-	return min(attendanceEvery, max(o.Silence/10, 10*time.Millisecond))
+	return min(nodeCheckInterval, max(o.Silence/10, 10*time.Millisecond))
 }
 
-// onEachLoop runs f on every loop, for its sessions.
-func (s *Server) onEachLoop(f func(h *loopSessions)) {
-	for _, h := range s.loops {
-		h.loop.Post(func() { f(h) })
+// postToEachLoop runs f on every loop, for its sessions.
+func (s *Server) postToEachLoop(f func(ls *loopState)) {
+	for _, ls := range s.loops {
+		ls.loop.Post(func() { f(ls) })
 	}
 }
 
-// giveUp closes the connections of one loop's sessions to a follower, unless something has come
+// closeUnresponsiveConns closes the connections of one loop's sessions to a follower, unless something has come
 // over them lately.
-func (h *loopSessions) giveUp(node int) {
-	for x := range h.sessions {
-		if x.conn == nil || x.conn.Node != node || x.onLeader || x.cut != nil || x.conn.Net.Quiet() < x.srv.options().Silence {
+func (ls *loopState) closeUnresponsiveConns(node int) {
+	for x := range ls.sessions {
+		if x.serverConn == nil || x.serverConn.Node != node || x.onLeader || x.closeCause != nil || x.serverConn.Net.Quiet() < x.srv.options().Silence {
 			continue
 		}
 		x.srv.counters.SilentConnections.Add(1)
-		x.cut = errSilent
-		_ = x.conn.Net.Close() // which wakes the session
+		x.closeCause = errServerUnresponsive
+		_ = x.serverConn.Net.Close() // which wakes the session
 	}
 }

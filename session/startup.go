@@ -28,12 +28,12 @@ import (
 // What servers report while settings are put back waits for the end of the batch (late),
 // so that the client is told what is so for itself.
 
-// splitStartup parts the startup parameters: what SET can give, names in lower case, from
+// splitStartupParams parts the startup parameters: what SET can give, names in lower case, from
 // what only a connection has that is opened with it.
-func splitStartup(params []wire.Param) (settings map[string]string, rest []wire.Param) {
+func splitStartupParams(params []wire.Param) (settings map[string]string, rest []wire.Param) {
 	settings = make(map[string]string)
 	for _, p := range params { // in the order in which a server takes them (process_startup_options in utils/init/postinit.c)
-		if p.Name == "options" && !settingsIn(p.Value, settings) {
+		if p.Name == "options" && !parseOptionsParam(p.Value, settings) {
 			rest = append(rest, p)
 		}
 	}
@@ -41,7 +41,7 @@ func splitStartup(params []wire.Param) (settings map[string]string, rest []wire.
 		name := strings.ToLower(p.Name)
 		switch {
 		case name == "options":
-		case givenBySet(name):
+		case isSettableAfterStartup(name):
 			settings[name] = p.Value
 		default:
 			delete(settings, name)
@@ -51,9 +51,9 @@ func splitStartup(params []wire.Param) (settings map[string]string, rest []wire.
 	return settings, rest
 }
 
-// settingsIn reads the settings out of the startup parameter options. If there is anything
+// parseOptionsParam reads the settings out of the startup parameter options. If there is anything
 // else in it, or what SET cannot give, it reports false and has read nothing.
-func settingsIn(text string, settings map[string]string) bool {
+func parseOptionsParam(text string, settings map[string]string) bool {
 	found := make(map[string]string)
 	words := variable.SplitOptions(text)
 	for i := 0; i < len(words); i++ {
@@ -70,7 +70,7 @@ func settingsIn(text string, settings map[string]string) bool {
 		}
 		name, value, ok := strings.Cut(setting, "=")
 		name = strings.ToLower(strings.ReplaceAll(name, "-", "_"))
-		if !ok || !givenBySet(name) {
+		if !ok || !isSettableAfterStartup(name) {
 			return false
 		}
 		found[name] = value
@@ -79,10 +79,10 @@ func settingsIn(text string, settings map[string]string) bool {
 	return true
 }
 
-// givenBySet reports whether SET may give a setting the value that a startup parameter
+// isSettableAfterStartup reports whether SET may give a setting the value that a startup parameter
 // would. If it does not, that shows when it is tried. A role takes its rights along, and is
 // none of those that RESET ALL resets.
-func givenBySet(name string) bool {
+func isSettableAfterStartup(name string) bool {
 	switch name {
 	case "", "role", "session_authorization", "replication":
 		return false
@@ -92,31 +92,31 @@ func givenBySet(name string) bool {
 	return setting.Settable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
 
-// maxName is how much PostgreSQL keeps of a name (NAMEDATALEN in pg_config_manual.h).
-const maxName = 63
+// maxNameLen is how much PostgreSQL keeps of a name (NAMEDATALEN in pg_config_manual.h).
+const maxNameLen = 63
 
-// plainApplication reports whether a server takes an application_name as it is.
-func plainApplication(value string) bool {
-	return len(value) <= maxName && strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) < 0
+// isPlainApplicationName reports whether a server takes an application_name as it is.
+func isPlainApplicationName(value string) bool {
+	return len(value) <= maxNameLen && strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) < 0
 }
 
-// nameHost adds the client's address to the name of its application, for pg_stat_activity. The port
+// addHostToApplicationName adds the client's address to the name of its application, for pg_stat_activity. The port
 // is left out: clients of one host that share a name go on to share connections as they are.
-func nameHost(settings map[string]string, address string) {
+func addHostToApplicationName(settings map[string]string, address string) {
 	name := settings["application_name"]
 	if name == "" {
 		name = "app" // as PgBouncer calls it
 	}
 	suffix := " - " + address
-	settings["application_name"] = strings.ToValidUTF8(name[:min(len(name), maxName-len(suffix))], "") + suffix
+	settings["application_name"] = strings.ToValidUTF8(name[:min(len(name), maxNameLen-len(suffix))], "") + suffix
 }
 
-// bring returns the settings as SHOW tells them once a server has taken them. ok is false if
+// checkStartupSettings returns the settings as SHOW tells them once a server has taken them. ok is false if
 // it does not take them by SET. The account remembers what it was told, but for the name of
 // the application, which each client may have for itself.
-func (s *session) bring(a *account, settings map[string]string) (told map[string]string, ok bool, err error) {
-	name, named := settings["application_name"]
-	if named = named && plainApplication(name); named {
+func (s *session) checkStartupSettings(a *cachedAccount, settings map[string]string) (canonical map[string]string, ok bool, err error) {
+	name, hasAppName := settings["application_name"]
+	if hasAppName = hasAppName && isPlainApplicationName(name); hasAppName {
 		if len(settings) == 1 {
 			return settings, true, nil
 		}
@@ -124,29 +124,29 @@ func (s *session) bring(a *account, settings map[string]string) (told map[string
 		delete(settings, "application_name")
 	}
 	if len(settings) > 0 {
-		key := inOrder(settings)
-		if told, ok = a.recall(key, s.srv.auth.RecheckInterval()); !ok {
-			if told, err = s.tryOn(settings); err != nil {
+		key := settingsKey(settings)
+		if canonical, ok = a.loadCheckedSettings(key, s.srv.auth.RecheckInterval()); !ok {
+			if canonical, err = s.trySettingsOnServer(settings); err != nil {
 				return nil, false, err
 			}
-			a.remember(key, told)
+			a.storeCheckedSettings(key, canonical)
 		}
-		if told == nil {
+		if canonical == nil {
 			return nil, false, nil
 		}
 	}
-	if named {
-		if told = maps.Clone(told); told == nil {
-			told = make(map[string]string, 1)
+	if hasAppName {
+		if canonical = maps.Clone(canonical); canonical == nil {
+			canonical = make(map[string]string, 1)
 		}
-		told["application_name"] = name
+		canonical["application_name"] = name
 	}
-	return told, true, nil
+	return canonical, true, nil
 }
 
-// tryOn sets what the client brings on a connection that is there, asks for it, and rolls
+// trySettingsOnServer sets what the client brings on a connection that is there, asks for it, and rolls
 // that back. nil: the server does not take it.
-func (s *session) tryOn(settings map[string]string) (told map[string]string, err error) {
+func (s *session) trySettingsOnServer(settings map[string]string) (canonical map[string]string, err error) {
 	names := sortedKeys(settings)
 	var sql strings.Builder
 	// It begins with what the connection has begun with, as whoever has logged in.
@@ -161,36 +161,36 @@ func (s *session) tryOn(settings map[string]string) (told map[string]string, err
 			name + "'), pg_catalog.getdatabaseencoding()), 'hex')")
 	}
 	sql.WriteString(")")
-	var answer string
-	err = s.onAny(func(c *backend.Conn) (err error) {
+	var row string
+	err = s.withAnyConn(func(c *backend.Conn) (err error) {
 		for _, name := range names {
-			noteCustom(c, name)
+			recordCustomSetting(c, name)
 		}
-		answer, err = s.consult(c, sql.String())
+		row, err = s.queryAndRollBack(c, sql.String())
 		return err
 	})
-	values := strings.Fields(answer)
+	values := strings.Fields(row)
 	if err != nil || len(values) != len(names) {
 		return nil, err
 	}
-	told = make(map[string]string, len(names))
+	canonical = make(map[string]string, len(names))
 	for i, name := range names {
 		value, err := hex.DecodeString(values[i][1:])
 		if err != nil {
 			return nil, nil
 		}
-		told[name] = string(value)
+		canonical[name] = string(value)
 	}
-	return told, nil
+	return canonical, nil
 }
 
-// onAny has use speak with a connection for this login to any node that serves, which is
+// withAnyConn has use speak with a connection for this login to any node that serves, which is
 // idle afterwards.
-func (s *session) onAny(use func(*backend.Conn) error) error {
-	s.briefly = true
-	defer func() { s.briefly = false }()
-	return s.withServing(func(node int) error {
-		c, g, err := s.borrow(node, node == s.srv.board.View().Leader)
+func (s *session) withAnyConn(use func(*backend.Conn) error) error {
+	s.briefUse = true
+	defer func() { s.briefUse = false }()
+	return s.withAnyNode(func(node int) error {
+		c, g, err := s.acquireConn(node, node == s.srv.board.View().Leader)
 		if err != nil {
 			return err
 		}
@@ -203,19 +203,19 @@ func (s *session) onAny(use func(*backend.Conn) error) error {
 	})
 }
 
-// consult runs a transaction that is rolled back, and returns the last value it gave; an
+// queryAndRollBack runs a transaction that is rolled back, and returns the last value it gave; an
 // empty one if the server refused. Nothing of the client's is under way yet.
-func (s *session) consult(c *backend.Conn, sql string) (value string, err error) {
+func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, err error) {
 	var in wire.Buffer
 	in.Attach(make([]byte, 4<<10))
-	for _, one := range [...]string{sql, "ROLLBACK"} {
-		if _, err := c.Net.Write(wire.AppendQuery(nil, one)); err != nil {
+	for _, query := range [...]string{sql, "ROLLBACK"} {
+		if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 			return "", err
 		}
 		for ready := false; !ready; {
 			typ, size, ok, err := wire.Header(in.Bytes())
-			if err != nil || size > maxText {
-				return "", &lostError{cause: wire.ErrFraming}
+			if err != nil || size > maxQueryLen {
+				return "", &connLostError{cause: wire.ErrFraming}
 			}
 			if !ok || in.Len() < size {
 				if len(in.Space()) == 0 {
@@ -241,12 +241,12 @@ func (s *session) consult(c *backend.Conn, sql string) (value string, err error)
 	return value, nil
 }
 
-// straying are the settings of which RESET makes something else on the held connection than
+// differingDefaults are the settings of which RESET makes something else on the held connection than
 // it does for the session.
-func (s *session) straying() (names []string) {
+func (s *session) differingDefaults() (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
-			if setting.Settable(name) && s.strays(name) {
+			if setting.Settable(name) && s.defaultDiffers(name) {
 				names = append(names, name)
 			}
 		}
@@ -255,8 +255,8 @@ func (s *session) straying() (names []string) {
 	return slices.Compact(names)
 }
 
-// inOrder makes a key of settings.
-func inOrder(settings map[string]string) string {
+// settingsKey makes a key of settings.
+func settingsKey(settings map[string]string) string {
 	var b strings.Builder
 	for _, name := range sortedKeys(settings) {
 		b.WriteString(name + "=" + settings[name] + "\x00")
@@ -264,30 +264,30 @@ func inOrder(settings map[string]string) string {
 	return b.String()
 }
 
-// checkedSettings is the result of tryOn. It expires, because a value may name an object.
+// checkedSettings is the result of trySettingsOnServer. It expires, because a value may name an object.
 type checkedSettings struct {
-	told map[string]string
-	at   time.Time
+	values    map[string]string
+	checkedAt time.Time
 }
 
-func (a *account) recall(key string, maxAge time.Duration) (told map[string]string, ok bool) {
+func (a *cachedAccount) loadCheckedSettings(key string, maxAge time.Duration) (canonical map[string]string, ok bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	checked := a.brought[key]
-	return checked.told, time.Since(checked.at) < maxAge
+	checked := a.checkedSettings[key]
+	return checked.values, time.Since(checked.checkedAt) < maxAge
 }
 
-func (a *account) remember(key string, told map[string]string) {
+func (a *cachedAccount) storeCheckedSettings(key string, canonical map[string]string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.brought == nil || len(a.brought) >= maxGreetings {
-		a.brought = make(map[string]checkedSettings)
+	if a.checkedSettings == nil || len(a.checkedSettings) >= maxCachedGreetings {
+		a.checkedSettings = make(map[string]checkedSettings)
 	}
-	a.brought[key] = checkedSettings{told, time.Now()}
+	a.checkedSettings[key] = checkedSettings{canonical, time.Now()}
 }
 
-// fingerprint tells logins apart whose server connections cannot be shared.
-func fingerprint(user string, params []wire.Param) string {
+// loginFingerprint tells logins apart whose server connections cannot be shared.
+func loginFingerprint(user string, params []wire.Param) string {
 	params = slices.Clone(params)
 	slices.SortStableFunc(params, func(a, b wire.Param) int { return strings.Compare(a.Name, b.Name) })
 	var b strings.Builder

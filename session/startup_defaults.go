@@ -16,49 +16,49 @@ import (
 // resets a setting and goes on, borrows a connection that was opened with the client's settings.
 // If the session already holds a connection, the proxy restores the value after the batch.
 
-// noteDefaultsUse examines the gathered batch.
-func (s *session) noteDefaultsUse() {
+// detectDefaultsUse examines the gathered batch.
+func (s *session) detectDefaultsUse() {
 	s.defaultsUse = setting.IgnoresDefaults
-	brought, class := s.settings.Brought, &s.cycle.class
-	_, named := brought["application_name"]
-	if len(brought) == 0 || named && len(brought) == 1 && !localSettings(class) {
+	startupSettings, class := s.settings.Brought, &s.cycle.class
+	_, hasAppName := startupSettings["application_name"]
+	if len(startupSettings) == 0 || hasAppName && len(startupSettings) == 1 && !maySetLocalSettings(class) {
 		return
 	}
 	var texts [][]byte
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
-		case st.typ == wire.Query && st.size > 0 && st.off+st.size <= s.in.Len():
-			texts = append(texts, wire.Body(s.in.Bytes()[st.off:st.off+st.size]))
+		case st.typ == wire.Query && st.size > 0 && st.off+st.size <= s.clientIn.Len():
+			texts = append(texts, wire.Body(s.clientIn.Bytes()[st.off:st.off+st.size]))
 		case st.typ == wire.Bind && st.stmt != nil:
 			text, _, _ := wire.CString(st.stmt.body)
 			texts = append(texts, text)
 		}
 	}
-	s.defaultsUse = setting.UseOfDefaults(bytes.Join(texts, []byte(";")), brought)
+	s.defaultsUse = setting.UseOfDefaults(bytes.Join(texts, []byte(";")), startupSettings)
 }
 
-// requireOwnDefaults makes r a request for a connection that has the client's startup settings.
-func (s *session) requireOwnDefaults(r *pool.Request) {
+// requireStartupDefaults makes r a request for a connection that has the client's startup settings.
+func (s *session) requireStartupDefaults(r *pool.Request) {
 	params := slices.Clone(r.Login.Params)
 	for _, name := range sortedKeys(s.settings.Brought) {
 		params = append(params, wire.Param{Name: name, Value: s.settings.Brought[name]})
 	}
-	r.Login.Params, r.Fingerprint = params, fingerprint(r.Login.User, params)
+	r.Login.Params, r.Fingerprint = params, loginFingerprint(r.Login.User, params)
 }
 
-// putBack restores the client's defaults of settings that the batch has reset in a transaction.
+// restoreStartupDefaults restores the client's defaults of settings that the batch has reset in a transaction.
 // Outside a transaction, that waits for the next statement.
-func (s *session) putBack() error {
+func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
 	resets := c.class.Reset != route.ResetNone
-	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.runs && !c.nothing() {
+	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.hasExecute && !c.failedWithoutEffect() {
 		// The class may not name what was reset, so ask for all of them once the session is idle.
-		s.touched = route.Union(s.touched, strings.Join(sortedKeys(s.settings.Brought), " "))
+		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
-	if c.ready != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.runs || c.nothing() {
+	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
-	names := s.straying()
+	names := s.differingDefaults()
 	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "") // one SET or RESET
 	switch {
 	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function can have reset something
@@ -71,7 +71,7 @@ func (s *session) putBack() error {
 	}
 	if len(names) > 0 && !command {
 		var err error
-		if names, err = s.askWhichAreReset(names); err != nil {
+		if names, err = s.queryResetSettings(names); err != nil {
 			return err
 		}
 	}
@@ -79,28 +79,28 @@ func (s *session) putBack() error {
 		return nil
 	}
 	class := c.class // the cycle is replaced while the proxy asks
-	_, err := s.stateAfter(func() {
-		s.cycle.telling = true
+	_, err := s.queryTxnStatus(func() {
+		s.cycle.forwardParams = true
 		for _, name := range names {
 			base, _ := s.settings.Base(name)
 			// The assignment must last as long as the reset. Where the session's value is its
 			// default, a lasting one is right in either case.
-			lasts := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
-			if lasts {
-				s.askInside(setting.Assign(name, base))
+			sessionWide := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
+			if sessionWide {
+				s.queueExtendedQuery(setting.Assign(name, base))
 			} else {
-				s.askInside(setting.AssignLocal(name, base))
+				s.queueExtendedQuery(setting.AssignLocal(name, base))
 			}
 		}
 	})
 	return err
 }
 
-// askWhichAreReset returns those of names that have the connection's default. A custom setting is
+// queryResetSettings returns those of names that have the connection's default. A custom setting is
 // not in pg_settings; its default is the empty string.
-func (s *session) askWhichAreReset(names []string) (reset []string, err error) {
-	err = s.askBeforeBatch(func() error {
-		list, err := s.askValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
+func (s *session) queryResetSettings(names []string) (reset []string, err error) {
+	err = s.queryBeforeBatch(func() error {
+		list, err := s.queryValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +
 			" WHERE COALESCE((SELECT source OPERATOR(pg_catalog.<>) 'session' FROM pg_catalog.pg_settings WHERE pg_catalog.lower(name) OPERATOR(pg_catalog.=) n)," +
 			" pg_catalog.current_setting(n, true) OPERATOR(pg_catalog.=) '')")
 		reset = strings.Fields(list)

@@ -26,96 +26,96 @@ type TLS struct {
 	Require bool // refuse whoever comes by TCP without
 }
 
-// facade is what the proxy has shown a client on TLS.
-type facade struct {
-	binding auth.Binding // to the certificate, as the client sees it
-	genuine bool         // the certificate is a configured one: whoever stands between has no such
+// tlsBinding is what the proxy has shown a client on TLS.
+type tlsBinding struct {
+	binding    auth.Binding // to the certificate, as the client sees it
+	verifiable bool         // the certificate is a configured one: whoever stands between has no such
 }
 
-// handshakeTime bounds a handshake, besides LoginTimeout.
-const handshakeTime = 15 * time.Second
+// tlsHandshakeTimeout bounds a handshake, besides LoginTimeout.
+const tlsHandshakeTimeout = 15 * time.Second
 
-// protocol is PostgreSQL's name in ALPN.
-const protocol = "postgresql"
+// alpnProtocol is PostgreSQL's name in ALPN.
+const alpnProtocol = "postgresql"
 
-// encrypts reports whether the client may have TLS. Over a Unix socket there is none, as with
+// offersTLS reports whether the client may have TLS. Over a Unix socket there is none, as with
 // PostgreSQL.
-func (s *session) encrypts() bool {
+func (s *session) offersTLS() bool {
 	return s.srv.options().TLS.Config != nil && s.client.RemoteAddr().Network() != "unix"
 }
 
-// answerSSL answers an SSLRequest, behind which nothing has come yet.
-func (s *session) answerSSL() error {
-	answer := byte('N')
-	if s.encrypts() {
-		answer = 'S'
+// handleSSLRequest answers an SSLRequest, behind which nothing has come yet.
+func (s *session) handleSSLRequest() error {
+	response := byte('N')
+	if s.offersTLS() {
+		response = 'S'
 	}
-	if _, err := s.client.Write([]byte{answer}); err != nil {
-		return errEnd
+	if _, err := s.client.Write([]byte{response}); err != nil {
+		return errSessionEnded
 	}
-	if answer == 'N' {
+	if response == 'N' {
 		return nil
 	}
-	return s.shakeHands()
+	return s.handshakeTLS()
 }
 
-// answerDirect shakes hands with a client that begins with that (sslnegotiation=direct of
+// handleDirectTLS shakes hands with a client that begins with that (sslnegotiation=direct of
 // libpq): no packet of PostgreSQL's begins with the same byte. Such a client has to name the
 // protocol, so that none of another protocol can be led here (ProcessSSLStartup in
 // tcop/backend_startup.c).
-func (s *session) answerDirect() error {
-	if err := s.listen(); err != nil {
+func (s *session) handleDirectTLS() error {
+	if err := s.readPreAuth(); err != nil {
 		return err
 	}
-	begun := s.in.Bytes()
-	if begun[0] != handshakeRecord {
+	alreadyRead := s.clientIn.Bytes()
+	if alreadyRead[0] != tlsHandshakeRecord {
 		return nil
 	}
-	if !s.encrypts() {
-		return errEnd
+	if !s.offersTLS() {
+		return errSessionEnded
 	}
-	err := s.shakeHands(begun...)
-	s.in.Consume(len(begun))
-	if err == nil && s.client.TLS().NegotiatedProtocol != protocol {
+	err := s.handshakeTLS(alreadyRead...)
+	s.clientIn.Consume(len(alreadyRead))
+	if err == nil && s.client.TLS().NegotiatedProtocol != alpnProtocol {
 		s.srv.log.Warn("a client began with TLS and did not name the protocol (ALPN)", "client", s.client.RemoteAddr())
-		return errEnd
+		return errSessionEnded
 	}
 	return err
 }
 
-// handshakeRecord is the first byte of a TLS connection (RFC 8446, 5.1).
-const handshakeRecord = 0x16
+// tlsHandshakeRecord is the first byte of a TLS connection (RFC 8446, 5.1).
+const tlsHandshakeRecord = 0x16
 
-// shakeHands makes the connection a TLS one; begun has been read of it already. Whoever does not
+// handshakeTLS makes the connection a TLS one; begun has been read of it already. Whoever does not
 // go on with it counts as one who says nothing (listen).
-func (s *session) shakeHands(begun ...byte) error {
-	s.enterStrangers()
-	defer s.leaveStrangers()
+func (s *session) handshakeTLS(alreadyRead ...byte) error {
+	s.addPendingAuth()
+	defer s.removePendingAuth()
 	o := s.srv.options()
-	end := s.begun.Add(o.LoginTimeout)
-	by := time.Now().Add(handshakeTime)
-	if end.Before(by) {
-		by = end
+	loginDeadline := s.connectedAt.Add(o.LoginTimeout)
+	deadline := time.Now().Add(tlsHandshakeTimeout)
+	if loginDeadline.Before(deadline) {
+		deadline = loginDeadline
 	}
-	_ = s.client.SetDeadline(by)
-	err := s.client.StartTLS(o.TLS.Config(), begun...)
+	_ = s.client.SetDeadline(deadline)
+	err := s.client.StartTLS(o.TLS.Config(), alreadyRead...)
 	_ = s.client.SetDeadline(time.Time{})
-	_ = s.client.SetReadDeadline(end)
+	_ = s.client.SetReadDeadline(loginDeadline)
 	if err != nil {
 		level := slog.LevelWarn // what an operator has to know: it does not trust the certificate, say
 		if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			level = slog.LevelDebug
 		}
-		s.srv.log.Log(context.Background(), level, "no TLS with a client", "client", s.client.RemoteAddr(), "error", rejection(err))
-		return errEnd
+		s.srv.log.Log(context.Background(), level, "no TLS with a client", "client", s.client.RemoteAddr(), "error", explainHandshakeError(err))
+		return errSessionEnded
 	}
-	s.facade = &facade{binding: auth.EndPoint(s.client.Certificate()), genuine: o.TLS.Genuine}
+	s.tlsBinding = &tlsBinding{binding: auth.EndPoint(s.client.Certificate()), verifiable: o.TLS.Genuine}
 	return nil
 }
 
-// rejection explains an error that misleads: OpenSSL rejects a certificate by a word in clear, and
+// explainHandshakeError explains an error that misleads: OpenSSL rejects a certificate by a word in clear, and
 // crypto/tls takes that for one that was tampered with.
-func rejection(err error) error {
+func explainHandshakeError(err error) error {
 	if strings.Contains(err.Error(), "bad record MAC") {
 		return fmt.Errorf("the client rejects the certificate, or somebody has changed what it said: %w", err)
 	}

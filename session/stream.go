@@ -5,10 +5,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
-// startStream creates the WAL stream. It connects only while Options.WALStream is set.
-func (s *Server) startStream() {
+// startWALStream creates the WAL stream. It connects only while Options.WALStream is set.
+func (s *Server) startWALStream() {
 	s.stream = walstream.New(walstream.Options{
-		Board: s.board, Watch: s.watch, Log: s.log,
+		Board: s.board, Watch: s.watcher, Log: s.log,
 		Login: func() backend.Login { return s.options().Monitor },
 	})
 	s.stream.Enable(s.options().WALStream)

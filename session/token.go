@@ -13,70 +13,70 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// promises are what the session's reads may miss, and what they must not.
-type promises struct {
-	policy   *placement.Policy     // of the present batch; like the others shared, never changed
-	taken    *configuration        // that the session goes by
-	base     *placement.Policy     // what the session began with
-	brought  []variable.Assignment // what its client has asked for at the login
-	standing *placement.Policy     // what it has made of both
-	scope    scope                 // what its transaction has made of that
+// consistencyState are what the session's reads may miss, and what they must not.
+type consistencyState struct {
+	policy           *placement.Policy     // of the present batch; like the others shared, never changed
+	config           *activeConfig         // that the session goes by
+	basePolicy       *placement.Policy     // what the session began with
+	startupVariables []variable.Assignment // what its client has asked for at the login
+	sessionPolicy    *placement.Policy     // what it has made of both
+	txnScope         txnPolicyScope        // what its transaction has made of that
 
-	memory         memory.Memory    // what the session has written and seen
-	committed      commitment       // the last write
-	sight          memory.Sight     // the last read on a follower since the session was on the leader
-	conflicted     bool             // a follower has cancelled the present read for its replay's sake, now or before
-	remembersReads bool             // later reads must not see less than the present one
-	turn           uint32           // which follower is its own: see placement.Ask
-	returnChecked  topology.Instant // when it was last looked whether the follower it stays on is its own
+	tokenState         memory.Memory    // what the session has written and seen
+	lastCommit         commitRecord     // the last write
+	followerRead       memory.Sight     // the last read on a follower since the session was on the leader
+	readConflicted     bool             // a follower has cancelled the present read for its replay's sake, now or before
+	tracksReads        bool             // later reads must not see less than the present one
+	followerSeed       uint32           // which follower is its own: see placement.Ask
+	rebalanceCheckedAt topology.Instant // when it was last looked whether the follower it stays on is its own
 }
 
-// settle makes the session's token cover everything that it has seen, and has written
+// completeToken makes the session's token cover everything that it has seen, and has written
 // without asking for the position, so that another node can be held to it. false: it cannot
 // be told, or not in time.
-func (s *session) settle(deadline time.Time) bool {
-	m := &s.memory
+func (s *session) completeToken(deadline time.Time) bool {
+	m := &s.tokenState
 	return m.Settled() ||
-		s.awaitView(lagwatch.Need{Leader: true, Node: m.Node(), Next: true}, m.Settleable(), deadline) && m.Settle(s.srv.board.View(), s.delivers())
+		s.awaitView(lagwatch.Need{Leader: true, Node: m.Node(), Next: true}, m.Settleable(), deadline) && m.Settle(s.srv.board.View(), s.reportsTokens())
 }
 
-// delivers reports whether the client is told tokens.
-func (s *session) delivers() bool { return s.policy.Delivery != placement.DeliverOff }
+// reportsTokens reports whether the client is told tokens.
+func (s *session) reportsTokens() bool { return s.policy.Delivery != placement.DeliverOff }
 
-// checkToken tells the session, once, when something that it has written or seen is
+// checkForLostWrites tells the session, once, when something that it has written or seen is
 // not in the leader's history: a failover has lost it (LS001). Of a write whose position was
 // never learnt it says that nobody knows (LS003).
-func (s *session) checkToken() error { return s.checkAgainst(s.srv.board.View()) }
+func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.srv.board.View()) }
 
-// checkAgainst is checkToken for who goes on by a certain view.
-func (s *session) checkAgainst(v *topology.View) error {
+// checkForLostWritesIn is checkForLostWrites for who goes on by a certain view.
+func (s *session) checkForLostWritesIn(v *topology.View) error {
 	var e *wire.Error
-	switch fate, at := s.memory.Check(v, s.delivers()); fate {
+	switch fate, at := s.tokenState.Check(v, s.reportsTokens()); fate {
 	case memory.Unknown:
 		s.srv.counters.UnknownWriteStatuses.Add(1)
-		e = fateUnknown(s.policy.Delivery)
+		e = writeStatusUnknownError(s.policy.Delivery)
 	case memory.Lost:
 		s.srv.counters.LostWrites.Add(1)
-		e = lostWrite(at)
+		e = lostWriteError(at)
 	default:
 		return nil
 	}
-	return s.tellLost(e)
+	return s.reportLostWrite(e)
 }
 
-// tellLost tells of a write that may be lost, in the way that the policy asks for:
+// reportLostWrite tells of a write that may be lost, in the way that the policy asks for:
 // by an error, which the statement ends in, or by a notice.
-func (s *session) tellLost(e *wire.Error) error {
+func (s *session) reportLostWrite(e *wire.Error) error {
 	if s.policy.Lost == placement.LostError {
 		return e
 	}
 	e.Severity = "WARNING"
-	s.out.put(s.conn, e.AppendNotice)
-	return s.flush() // what is kept back may be dropped
+	s.clientOut.appendMessage(s.serverConn, e.AppendNotice)
+	return s.flushToClient() // what is kept back may be dropped
 }
 
-// lostWrite tells of a write that is not in the leader's history.
-func lostWrite(at lsn.Position) *wire.Error {
+// lostWriteError tells of a write that is not in the leader's history.
+func lostWriteError(at lsn.Position) *wire.Error {
 	return &wire.Error{
 		Code: sqlstate.WriteLost, Message: "a write of this session may have been lost in a failover",
 		Detail: "Position " + at.String() + " is not in the history of the present leader's timeline.",
@@ -84,10 +84,10 @@ func lostWrite(at lsn.Position) *wire.Error {
 	}
 }
 
-// fateUnknown tells of a write of which it is not known whether it is in the
+// writeStatusUnknownError tells of a write of which it is not known whether it is in the
 // leader's history. With inline delivery that is so if the leader went between the
 // commit and the question for its position.
-func fateUnknown(d placement.Delivery) *wire.Error {
+func writeStatusUnknownError(d placement.Delivery) *wire.Error {
 	hint := ""
 	if d != placement.DeliverInline {
 		hint = " With lsnproxy.delivery = inline the position is learnt with the commit."

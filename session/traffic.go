@@ -29,21 +29,21 @@ type Traffic struct {
 	OnLeader, OnFollowers Durations // queries, by where the last statement of each ran
 }
 
-// metering is where a session's doings are counted, and since when.
-type metering struct {
-	traffic *Traffic      // of its database, on this loop
-	spoke   time.Duration // by the loop's clock: when the client spoke last
-	since   time.Duration // likewise: when its transaction began
-	rested  time.Duration // likewise: when it was idle last
+// trafficState is where a session's doings are counted, and since when.
+type trafficState struct {
+	traffic      *Traffic      // of its database, on this loop
+	requestStart time.Duration // by the loop's clock: when the client spoke last
+	txnStart     time.Duration // likewise: when its transaction began
+	idleSince    time.Duration // likewise: when it was idle last
 }
 
-const meterEvery = time.Minute
+const statsInterval = time.Minute
 
-// meter notes each minute what was done in it. It is a goroutine of the server, which ends
+// statsLoop notes each minute what was done in it. It is a goroutine of the server, which ends
 // with its context; Close waits for it.
-func (s *Server) meter() {
-	defer s.loads.Done()
-	tick := time.NewTicker(meterEvery)
+func (s *Server) statsLoop() {
+	defer s.background.Done()
+	tick := time.NewTicker(statsInterval)
 	defer tick.Stop()
 	before := make(map[string]Traffic)
 	for {
@@ -53,28 +53,28 @@ func (s *Server) meter() {
 			return
 		}
 		all := s.Traffic()
-		lately := slices.Clone(all)
+		delta := slices.Clone(all)
 		for i, t := range all {
-			lately[i].less(before[t.Database])
+			delta[i].subtract(before[t.Database])
 			before[t.Database] = t
 		}
-		s.lately.Store(&lately)
+		s.lastMinute.Store(&delta)
 		if s.options().Logging.Stats {
-			s.noteStats(lately, meterEvery)
+			s.logStats(delta, statsInterval)
 		}
 	}
 }
 
 // Lately is Traffic of the last minute that is over; nothing before there is one.
 func (s *Server) Lately() []Traffic {
-	if l := s.lately.Load(); l != nil {
+	if l := s.lastMinute.Load(); l != nil {
 		return *l
 	}
 	return nil
 }
 
-// of returns what is counted for a database on this loop.
-func (c *counts) of(database string) *Traffic {
+// trafficFor returns what is counted for a database on this loop.
+func (c *loopCounts) trafficFor(database string) *Traffic {
 	t := c.databases[database]
 	if t == nil && len(c.databases) >= maxCountedDatabases {
 		database, t = "*", c.databases["*"]
@@ -110,7 +110,7 @@ func (t *Traffic) add(o *Traffic) {
 	t.OnFollowers.add(&o.OnFollowers)
 }
 
-func (t *Traffic) less(o Traffic) {
+func (t *Traffic) subtract(o Traffic) {
 	t.Logins -= o.Logins
 	t.Queries -= o.Queries
 	t.Transactions -= o.Transactions
@@ -123,49 +123,49 @@ func (t *Traffic) less(o Traffic) {
 	t.Parsed -= o.Parsed
 	t.Prepared -= o.Prepared
 	t.Bound -= o.Bound
-	t.OnLeader.less(&o.OnLeader)
-	t.OnFollowers.less(&o.OnFollowers)
+	t.OnLeader.subtract(&o.OnLeader)
+	t.OnFollowers.subtract(&o.OnFollowers)
 }
 
-// lent notes that a client was lent a connection after so long.
-func (t *Traffic) lent(after time.Duration) {
+// recordAcquire notes that a client was lent a connection after so long.
+func (t *Traffic) recordAcquire(waited time.Duration) {
 	t.Lent++
-	t.Waited += after
+	t.Waited += waited
 }
 
-// step notes one message of a batch that is over.
-func (t *Traffic) step(st *step) {
+// recordStep notes one message of a batch that is over.
+func (t *Traffic) recordStep(st *step) {
 	switch {
 	case st.stmt == nil || st.stmt.unnamed:
 	case st.typ == wire.Bind:
 		t.Bound++
 	case st.typ == wire.Parse:
-		if st.act != swallow {
+		if st.action != actionConsume {
 			t.Parsed++
 		}
-		if st.act != answer {
+		if st.action != actionRespond {
 			t.Prepared++
 		}
 	}
 }
 
-// enterTraffic begins to count a client that has logged in.
-func (s *session) enterTraffic() {
-	s.traffic = s.peers.counts.of(s.access.login.Database)
+// countLogin begins to count a client that has logged in.
+func (s *session) countLogin() {
+	s.traffic = s.loopState.counts.trafficFor(s.connSpec.login.Database)
 	s.traffic.Logins++
 }
 
-// beginTraffic notes that the client has asked for something.
-func (s *session) beginTraffic() {
-	s.spoke = s.loop.Clock()
-	if s.status == wire.Idle {
-		s.since = s.spoke
+// startRequestTimer notes that the client has asked for something.
+func (s *session) startRequestTimer() {
+	s.requestStart = s.loop.Clock()
+	if s.txnStatus == wire.Idle {
+		s.txnStart = s.requestStart
 	}
 }
 
-// endTraffic counts what it has asked for, which is over.
-func (s *session) endTraffic() {
-	if s.cycle.runs {
+// countFinishedRequest counts what it has asked for, which is over.
+func (s *session) countFinishedRequest() {
+	if s.cycle.hasExecute {
 		s.countQuery()
 	}
 }
@@ -173,28 +173,28 @@ func (s *session) endTraffic() {
 // countQuery counts a request that has run something.
 func (s *session) countQuery() {
 	t, now := s.traffic, s.loop.Clock()
-	took := now - s.spoke
+	took := now - s.requestStart
 	t.Queries++
 	t.InQueries += took
-	if s.routed.leader {
-		t.OnLeader.note(took)
+	if s.lastRoute.onLeader {
+		t.OnLeader.observe(took)
 	} else {
-		t.OnFollowers.note(took)
+		t.OnFollowers.observe(took)
 	}
-	if s.status == wire.Idle {
+	if s.txnStatus == wire.Idle {
 		t.Transactions++
-		t.InTransactions += now - s.since
+		t.InTransactions += now - s.txnStart
 	}
 }
 
 // Traffic returns what is counted of each database that has had clients, by their names. It
 // waits for every loop, so it must not be called on one.
 func (s *Server) Traffic() []Traffic {
-	all := s.countUp()
-	return all.traffic()
+	all := s.sumLoopCounts()
+	return all.sortedTraffic()
 }
 
-func (c *counts) traffic() []Traffic {
+func (c *loopCounts) sortedTraffic() []Traffic {
 	rows := make([]Traffic, 0, len(c.databases))
 	for _, name := range slices.Sorted(maps.Keys(c.databases)) {
 		if name != "" {

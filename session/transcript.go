@@ -23,122 +23,122 @@ import (
 // it has read. What begins anew tells another now().
 //
 // A transaction moves likewise when a statement asks for more than the follower was chosen for,
-// by a token or a level, and the follower does not get there in time (catchUp). What a client
+// by a token or a level, and the follower does not get there in time (catchUpOrMoveTxn). What a client
 // sends up to a Flush is a batch of its own there, ended by a Sync of ours, which changes
 // nothing in a transaction: so what comes behind can be taken to the leader.
 
-// transaction is what the session knows of its present transaction.
-type transaction struct {
-	status     byte        // as the client was last told: idle, in a transaction, failed
-	optimistic bool        // it has not begun on any server (optimistic.go)
-	redefined  bool        // it may have changed definitions
-	dropped    bool        // or taken some away
-	localSet   bool        // it may have settings of its own
-	temporary  bool        // it may have created temporary objects
-	aborted    bool        // its connection was lost
-	severed    *wire.Error // what to tell of a connection that was lost between requests
-	bound      *batch      // what portals that were left to be executed in a later batch may be of: what counts only when they are executed
+// txnState is what the session knows of its present transaction.
+type txnState struct {
+	txnStatus          byte        // as the client was last told: idle, in a transaction, failed
+	optimistic         bool        // it has not begun on any server (optimistic.go)
+	ranDDL             bool        // it may have changed definitions
+	ranDDLOrDrop       bool        // or taken some away
+	hasLocalSettings   bool        // it may have settings of its own
+	createdTempObjects bool        // it may have created temporary objects
+	txnLost            bool        // its connection was lost
+	txnLostErr         *wire.Error // what to tell of a connection that was lost between requests
+	unexecutedBinds    *batch      // what portals that were left to be executed in a later batch may be of: what counts only when they are executed
 }
 
 // transcript is what has brought a transaction on a follower to where it is.
 type transcript struct {
-	entries []entry // of statements; first the one that has begun it
-	stuck   bool    // they are not all there
-	portals []*portal
+	entries    []transcriptEntry // of statements; first the one that has begun it
+	incomplete bool              // they are not all there
+	portals    []*portal
 
-	policy *placement.Policy // that the follower was chosen by
-	short  bool              // it may lack what a token stands for that was brought since
+	policy        *placement.Policy // that the follower was chosen by
+	tokenAdvanced bool              // it may lack what a token stands for that was brought since
 
-	isolation isolation
+	isolation isolationKind
 
 	// Of an optimistic transaction:
-	readOnly    bool              // it was begun READ ONLY
-	needsServer bool              // its next statement begins it on a server
-	savepoints  []string          // oldest first
-	readsPolicy *placement.Policy // see policyForReads
-	readsFrom   *placement.Policy // what readsPolicy was derived from
+	readOnly        bool              // it was begun READ ONLY
+	needsServer     bool              // its next statement begins it on a server
+	savepoints      []string          // oldest first
+	readsPolicy     *placement.Policy // see policyForReads
+	readsPolicyBase *placement.Policy // what readsPolicy was derived from
 }
 
-// isolation is what is known of a transaction's isolation level.
-type isolation uint8
+// isolationKind is what is known of a transaction's isolation level.
+type isolationKind uint8
 
 const (
-	isolationUnknown        isolation = iota
-	isolationPerStatement             // each statement takes a snapshot
-	isolationPerTransaction           // the first query takes the only one
+	isolationUnknown        isolationKind = iota
+	isolationPerStatement                 // each statement takes a snapshot
+	isolationPerTransaction               // the first query takes the only one
 )
 
-// entry is one of them.
-type entry struct {
-	text   string  // haveRead, if it has only read; empty if not even that
+// transcriptEntry is one of them.
+type transcriptEntry struct {
+	text   string  // readPlaceholder, if it has only read; empty if not even that
 	portal *portal // that it was run by, if it is still there
 }
 
-// haveRead stands in the transcript for all that was read and shown.
-const haveRead = "SELECT 1"
+// readPlaceholder stands in the transcript for all that was read and shown.
+const readPlaceholder = "SELECT 1"
 
-// maxTranscript is how long it may become.
-const maxTranscript = 100
+// maxTranscriptEntries is how long it may become.
+const maxTranscriptEntries = 100
 
-// anyFollower is what a transaction was asked for that follows another at once.
-var anyFollower = &placement.Policy{Level: placement.LevelEventual}
+// eventualPolicy is what a transaction was asked for that follows another at once.
+var eventualPolicy = &placement.Policy{Level: placement.LevelEventual}
 
-// record adds what a batch has done in a transaction on a follower, if it was run
+// recordInTranscript adds what a batch has done in a transaction on a follower, if it was run
 // without an error.
-func (s *session) record(note string) {
-	o := &s.transcript
-	if s.conn == nil || s.onLeader || s.cycle.failed || s.status != wire.InTx {
+func (s *session) recordInTranscript(entryText string) {
+	tr := &s.transcript
+	if s.serverConn == nil || s.onLeader || s.cycle.failed || s.txnStatus != wire.InTx {
 		return
 	}
 	if s.cycle.class.Chain { // with the characteristics of the one before
-		*o = transcript{entries: []entry{{text: o.entries[0].text}}, policy: anyFollower}
+		*tr = transcript{entries: []transcriptEntry{{text: tr.entries[0].text}}, policy: eventualPolicy}
 		return
 	}
-	o.note(s, note)
+	tr.recordBatch(s, entryText)
 }
 
-// note records text, if any, and what the batch has done with portals.
-func (o *transcript) note(s *session, text string) {
+// recordBatch records text, if any, and what the batch has done with portals.
+func (tr *transcript) recordBatch(s *session, text string) {
 	if text != "" {
-		o.add(entry{text: text})
+		tr.addEntry(transcriptEntry{text: text})
 	}
-	o.recordPortals(s)
+	tr.recordPortals(s)
 }
 
 // hasRoom reports whether a batch with this text can be recorded.
-func (o *transcript) hasRoom(text string) bool {
+func (tr *transcript) hasRoom(text string) bool {
 	const entriesPerBatch = 3
-	return len(o.entries)+entriesPerBatch <= maxTranscript && !strings.Contains(text, "$")
+	return len(tr.entries)+entriesPerBatch <= maxTranscriptEntries && !strings.Contains(text, "$")
 }
 
-func (o *transcript) add(d entry) {
+func (tr *transcript) addEntry(e transcriptEntry) {
 	switch {
-	case d.text == haveRead && d.portal == nil && o.reads() > 0:
-	case len(o.entries) == maxTranscript || len(o.entries) > 0 && strings.Contains(d.text, "$"): // it may have parameters
-		o.stuck = true
+	case e.text == readPlaceholder && e.portal == nil && tr.countReads() > 0:
+	case len(tr.entries) == maxTranscriptEntries || len(tr.entries) > 0 && strings.Contains(e.text, "$"): // it may have parameters
+		tr.incomplete = true
 	default:
-		o.entries = append(o.entries, d)
+		tr.entries = append(tr.entries, e)
 	}
 }
 
-// reads counts what stands there for reads.
-func (o *transcript) reads() (n int) {
-	for i := range o.entries {
-		if o.entries[i].text == haveRead {
+// countReads counts what stands there for reads.
+func (tr *transcript) countReads() (n int) {
+	for i := range tr.entries {
+		if tr.entries[i].text == readPlaceholder {
 			n++
 		}
 	}
 	return n
 }
 
-// textOf returns the statement that a batch of one statement runs.
-func (s *session) textOf() string {
+// batchText returns the statement that a batch of one statement runs.
+func (s *session) batchText() string {
 	for i := range s.cycle.steps {
 		st := &s.cycle.steps[i]
 		var text []byte
 		switch {
 		case st.typ == wire.Query:
-			text, _, _ = wire.CString(s.bodyOf(st))
+			text, _, _ = wire.CString(s.stepBody(st))
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
 			text, _, _ = wire.CString(st.stmt.body)
 		default:
@@ -149,52 +149,52 @@ func (s *session) textOf() string {
 	return ""
 }
 
-// stayOrMove looks whether a batch may run on the follower that the transaction
+// moveTxnIfNeeded looks whether a batch may run on the follower that the transaction
 // is on, and if not takes the transaction to the leader. What it returns is to be
 // recorded if all goes well.
-func (s *session) stayOrMove(b *batch) (note string, err error) {
+func (s *session) moveTxnIfNeeded(b *batch) (entryText string, err error) {
 	class := &b.class
-	if s.asksMore(class) {
-		if err := s.catchUp(b); err != nil || s.onLeader {
+	if s.needsFresherData(class) {
+		if err := s.catchUpOrMoveTxn(b); err != nil || s.onLeader {
 			return "", err
 		}
-	} else if s.policy.Level == placement.LevelAuto && s.status == wire.InTx && s.cycle.binds && readsRows(class) {
-		if err := s.keepCurrent(b); err != nil || s.onLeader {
+	} else if s.policy.Level == placement.LevelAuto && s.txnStatus == wire.InTx && s.cycle.hasBind && readsRows(class) {
+		if err := s.enforceAutoLevelInTxn(b); err != nil || s.onLeader {
 			return "", err
 		}
 	}
 	switch {
-	case s.status == wire.Idle:
+	case s.txnStatus == wire.Idle:
 		return "", nil
-	case s.status == wire.InTx && b.complete && !s.cycle.binds: // portals that are there, or are not; and nothing is run that is only prepared
-		return s.entryFor(class), nil
-	case stays(class):
-		return s.entryFor(class), nil
-	case s.status == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
+	case s.txnStatus == wire.InTx && b.complete && !s.cycle.hasBind: // portals that are there, or are not; and nothing is run that is only prepared
+		return s.batchTranscriptText(class), nil
+	case canStayOnFollower(class):
+		return s.batchTranscriptText(class), nil
+	case s.txnStatus == wire.Failed || !b.complete && class.Pin == route.PinNone && !class.Unreplicated && !class.Dynamic:
 		return "", nil
 	case class.Reason == route.ReasonUnreadable && class.CopyIn && class.Pin == route.PinNone: // no server can read it
 		return "", nil
 	}
-	moves, err := s.mayMove()
+	movable, err := s.canMoveTxn()
 	switch {
 	case err != nil:
 		return "", err
-	case moves:
-		return "", s.moveToLeader(b)
+	case movable:
+		return "", s.moveTxnToLeader(b)
 	case class.Pin != route.PinNone || class.Reason == route.ReasonLocking:
-		return "", errOnFollower
+		return "", errStateOnFollower
 	}
-	return "", s.refuseUnreplicated(class)
+	return "", s.rejectUnreplicatedRead(class)
 }
 
-// asksMore reports whether a batch is to show, in a transaction on a follower, what that may
+// needsFresherData reports whether a batch is to show, in a transaction on a follower, what that may
 // miss: because of a token or a level that has come since it was chosen.
-func (s *session) asksMore(class *route.Class) bool {
-	o := &s.transcript
-	if s.policy == o.policy && !o.short || s.status != wire.InTx || o.policy == nil { // nearly always; the server may have begun one by itself
+func (s *session) needsFresherData(class *route.Class) bool {
+	tr := &s.transcript
+	if s.policy == tr.policy && !tr.tokenAdvanced || s.txnStatus != wire.InTx || tr.policy == nil { // nearly always; the server may have begun one by itself
 		return false
 	}
-	return readsRows(class) && (o.short && s.policy.Remembers() || s.policy.Exceeds(o.policy))
+	return readsRows(class) && (tr.tokenAdvanced && s.policy.Remembers() || s.policy.Exceeds(tr.policy))
 }
 
 // readsRows reports whether a statement is a query or opens a cursor.
@@ -202,104 +202,104 @@ func readsRows(class *route.Class) bool {
 	return !class.Bare && (class.Kind == route.Read || class.Opens)
 }
 
-// keepCurrent holds each snapshot of a transaction on a follower to level auto. If the follower lacks
+// enforceAutoLevelInTxn holds each snapshot of a transaction on a follower to level auto. If the follower lacks
 // a commit, the transaction moves to the leader, or waits if it cannot move.
-func (s *session) keepCurrent(b *batch) error {
-	o := &s.transcript
-	if o.reads() > 0 || len(o.portals) > 0 {
-		if renews, err := s.renews(); err != nil || !renews {
+func (s *session) enforceAutoLevelInTxn(b *batch) error {
+	tr := &s.transcript
+	if tr.countReads() > 0 || len(tr.portals) > 0 {
+		if perStatement, err := s.hasPerStatementSnapshots(); err != nil || !perStatement {
 			return err
 		}
-		s.placeByTables(b)
-		defer s.placeByDatabase()
+		s.setReadFootprint(b)
+		defer s.clearReadFootprint()
 	}
 	isCurrent := func() (bool, error) {
-		r, err := s.place(^(1 << uint(s.conn.Node)), false)
-		return err == nil && (r.why == placement.WhyStale || !r.leader && s.proven()), err
+		r, err := s.placeRead(^(1 << uint(s.serverConn.Node)), false)
+		return err == nil && (r.why == placement.WhyStale || !r.onLeader && s.isReplayConfirmed()), err
 	}
 	if current, err := isCurrent(); current || err != nil {
 		return err
 	}
-	if moves, err := s.mayMove(); err != nil {
+	if movable, err := s.canMoveTxn(); err != nil {
 		return err
-	} else if moves {
-		return s.moveToLeader(b)
+	} else if movable {
+		return s.moveTxnToLeader(b)
 	}
-	was, patient := s.policy, *s.policy
-	patient.Waits[patient.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
-	s.policy = &patient
-	defer func() { s.policy = was }()
+	savedPolicy, longWait := s.policy, *s.policy
+	longWait.Waits[longWait.Level] = placement.LevelWait{Set: true, Time: s.srv.options().LeaderWait}
+	s.policy = &longWait
+	defer func() { s.policy = savedPolicy }()
 	if current, err := isCurrent(); current || err != nil {
 		return err
 	}
-	return errKeepsSnapshot
+	return errSnapshotOnFollower
 }
 
-// catchUp sees to it that the transaction shows what is asked of it: on its follower, if
+// catchUpOrMoveTxn sees to it that the transaction shows what is asked of it: on its follower, if
 // that has got there or does so in time, and otherwise on the leader.
-func (s *session) catchUp(b *batch) error {
-	o, conn := &s.transcript, s.conn
-	known := s.memory.Node() != conn.Node || s.memory.At() >= conn.Opened || s.settle(time.Now().Add(s.policy.Budget())) // as for assure
-	r, err := s.place(^(1 << uint(conn.Node)), false)
+func (s *session) catchUpOrMoveTxn(b *batch) error {
+	tr, conn := &s.transcript, s.serverConn
+	known := s.tokenState.Node() != conn.Node || s.tokenState.At() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as for assure
+	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err
 	}
-	begins := o.reads() == 0 && len(o.portals) == 0 // it has no snapshot yet
-	stays := known && !r.leader && s.proven()
-	if stays && !begins {
-		if stays, err = s.renews(); err != nil {
+	noSnapshot := tr.countReads() == 0 && len(tr.portals) == 0 // it has no snapshot yet
+	canStay := known && !r.onLeader && s.isReplayConfirmed()
+	if canStay && !noSnapshot {
+		if canStay, err = s.hasPerStatementSnapshots(); err != nil {
 			return err
 		}
 	}
-	if stays {
-		if begins {
-			both := s.policy.Join(o.policy)
-			o.policy = &both
+	if canStay {
+		if noSnapshot {
+			both := s.policy.Join(tr.policy)
+			tr.policy = &both
 		}
-		o.short = o.short && !s.policy.Remembers()
-		s.remembersReads = s.remembersReads || s.remembers(r)
+		tr.tokenAdvanced = tr.tokenAdvanced && !s.policy.Remembers()
+		s.tracksReads = s.tracksReads || s.shouldTrackRead(r)
 		return nil
 	}
-	moves, err := s.mayMove()
+	movable, err := s.canMoveTxn()
 	switch {
 	case err != nil:
 		return err
-	case !moves:
-		return errKeepsSnapshot
+	case !movable:
+		return errSnapshotOnFollower
 	}
-	return s.moveToLeader(b)
+	return s.moveTxnToLeader(b)
 }
 
-// renews reports whether each statement of the transaction has a snapshot of its own. The
+// hasPerStatementSnapshots reports whether each statement of the transaction has a snapshot of its own. The
 // transaction must have run a query, after which its level cannot change.
-func (s *session) renews() (bool, error) {
-	o := &s.transcript
-	if o.isolation != isolationUnknown {
-		return o.isolation == isolationPerStatement, nil
+func (s *session) hasPerStatementSnapshots() (bool, error) {
+	tr := &s.transcript
+	if tr.isolation != isolationUnknown {
+		return tr.isolation == isolationPerStatement, nil
 	}
 	var level string
-	err := s.askBeforeBatch(func() (err error) {
-		level, err = s.askValue("SHOW transaction_isolation")
+	err := s.queryBeforeBatch(func() (err error) {
+		level, err = s.queryValue("SHOW transaction_isolation")
 		return err
 	})
 	if takesSnapshotPerStatement(level) {
-		o.isolation = isolationPerStatement
+		tr.isolation = isolationPerStatement
 	} else if level != "" {
-		o.isolation = isolationPerTransaction
+		tr.isolation = isolationPerTransaction
 	}
-	return o.isolation == isolationPerStatement, err
+	return tr.isolation == isolationPerStatement, err
 }
 
-// errKeepsSnapshot refuses what a transaction cannot show any more.
-var errKeepsSnapshot = &wire.Error{
+// errSnapshotOnFollower refuses what a transaction cannot show any more.
+var errSnapshotOnFollower = &wire.Error{
 	Code: sqlstate.ActiveTransaction, Message: "this transaction cannot show what its token or level asks for by now",
 	Detail: "It is on a follower, and keeps a snapshot of that or has done too much to begin anew on the leader.",
 	Hint:   "Bring the token or choose the level with BEGIN, or before the first query; or begin the transaction without READ ONLY.",
 }
 
-// stays reports whether a statement in a transaction is the same on a follower as on
+// canStayOnFollower reports whether a statement in a transaction is the same on a follower as on
 // the leader.
-func stays(class *route.Class) bool {
+func canStayOnFollower(class *route.Class) bool {
 	switch class.Kind {
 	case route.Begin, route.BeginReadOnly: // in a transaction they may give it other characteristics
 		return false
@@ -316,51 +316,51 @@ func stays(class *route.Class) bool {
 	case route.ReasonRowLocking: // refused since the transaction is READ ONLY (ExecCheckXactReadOnly in executor/execMain.c)
 		return true
 	case route.ReasonSetting:
-		return !slices.Contains(namingSettings, class.Name)
+		return !slices.Contains(objectNameSettings, class.Name)
 	}
 	return false
 }
 
-// namingSettings are those whose values name what the leader may have and the follower
+// objectNameSettings are those whose values name what the leader may have and the follower
 // not yet.
-var namingSettings = []string{
+var objectNameSettings = []string{
 	"role", "session_authorization", "default_text_search_config", "default_tablespace", "temp_tablespaces", "default_table_access_method",
 }
 
-// entryFor returns what is to be recorded for a batch that stays, but for what its
+// batchTranscriptText returns what is to be recorded for a batch that stays, but for what its
 // portals do.
-func (s *session) entryFor(class *route.Class) string {
+func (s *session) batchTranscriptText(class *route.Class) string {
 	for i := range s.cycle.steps {
 		switch st := &s.cycle.steps[i]; {
 		case st.typ == wire.Query && i == 0:
-			return entryOf(class, s.textOf())
+			return transcriptText(class, s.batchText())
 		case st.typ == wire.Query:
-			return haveRead
+			return readPlaceholder
 		case (st.typ == wire.Parse || st.typ == wire.Bind) && st.stmt != nil:
-			if c := s.classOf(st.stmt); analysed(&c) {
-				return haveRead
+			if c := s.classifyStatement(st.stmt); parseTakesSnapshot(&c) {
+				return readPlaceholder
 			}
 		}
 	}
 	return ""
 }
 
-// entryOf returns what is to be recorded for a statement that stays.
-func entryOf(class *route.Class, text string) string {
+// transcriptText returns what is to be recorded for a statement that stays.
+func transcriptText(class *route.Class, text string) string {
 	switch {
 	case class.Kind == route.Empty || class.Kind == route.Own || class.Kind == route.Commit || class.Kind == route.Rollback || len(text) == 0:
 		return ""
 	case class.Kind == route.Read && class.Bare: // SHOW takes no snapshot (PlannedStmtRequiresSnapshot in tcop/pquery.c)
 		return ""
 	case class.Kind == route.Read, class.Reason == route.ReasonCursor:
-		return haveRead
+		return readPlaceholder
 	}
 	return text
 }
 
-// analysed reports whether it takes a snapshot to prepare a statement (analyze_requires_snapshot
+// parseTakesSnapshot reports whether it takes a snapshot to prepare a statement (analyze_requires_snapshot
 // in parser/analyze.c).
-func analysed(class *route.Class) bool {
+func parseTakesSnapshot(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonTransaction, route.ReasonSavepoint, route.ReasonSessionState, route.ReasonSetting, route.ReasonUtility, route.ReasonEmpty:
 		return false
@@ -368,63 +368,63 @@ func analysed(class *route.Class) bool {
 	return !class.Bare
 }
 
-// mayMove reports whether the transaction can be begun anew on the leader.
-func (s *session) mayMove() (bool, error) {
-	o := &s.transcript
-	again, lost := o.remadePortals(s.replacesPortal())
+// canMoveTxn reports whether the transaction can be begun anew on the leader.
+func (s *session) canMoveTxn() (bool, error) {
+	tr := &s.transcript
+	restorable, lost := tr.restorablePortals(s.replacesUnnamedPortal())
 	switch {
-	case o.stuck || len(o.entries) == 0 || lost:
+	case tr.incomplete || len(tr.entries) == 0 || lost:
 		return false, nil
-	case o.reads() == 0 && len(o.portals) == 0:
+	case tr.countReads() == 0 && len(tr.portals) == 0:
 		return true, nil
 	}
 	var found string
-	err := s.askBeforeBatch(func() (err error) {
-		found, err = s.askValue("SELECT pg_catalog.concat(pg_catalog.current_setting('transaction_isolation'), (SELECT pg_catalog.count(*)" +
-			" FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + asking + "'" + again + "])))")
+	err := s.queryBeforeBatch(func() (err error) {
+		found, err = s.queryValue("SELECT pg_catalog.concat(pg_catalog.current_setting('transaction_isolation'), (SELECT pg_catalog.count(*)" +
+			" FROM pg_catalog.pg_cursors WHERE name OPERATOR(pg_catalog.<>) ALL (ARRAY['','" + internalQueryName + "'" + restorable + "])))")
 		return err
 	})
-	level, moves := strings.CutSuffix(found, "0")
-	return moves && (o.reads() == 0 || takesSnapshotPerStatement(level)), err
+	level, movable := strings.CutSuffix(found, "0")
+	return movable && (tr.countReads() == 0 || takesSnapshotPerStatement(level)), err
 }
 
-// errOnFollower refuses what must not be left on a follower.
-var errOnFollower = &wire.Error{
+// errStateOnFollower refuses what must not be left on a follower.
+var errStateOnFollower = &wire.Error{
 	Code: sqlstate.ReadOnlyTransaction, Message: "cannot leave a lock or anything of the session behind in a read-only transaction that has read from a snapshot of a follower",
 	Hint: "Make this the first statement of the transaction, close its cursors, or begin it without READ ONLY.",
 }
 
-// moveToLeader leaves the follower and begins the transaction on the leader.
-func (s *session) moveToLeader(b *batch) error {
-	s.endOnFollower()
-	err := s.beginOnLeader(b)
+// moveTxnToLeader leaves the follower and begins the transaction on the leader.
+func (s *session) moveTxnToLeader(b *batch) error {
+	s.endTxnOnFollower()
+	err := s.beginTxnOnLeader(b)
 	if err != nil {
-		s.aborted, s.status = true, wire.Failed
+		s.txnLost, s.txnStatus = true, wire.Failed
 	}
 	return err
 }
 
-// endOnFollower ends a transaction that has only read on a follower, unless the connection
+// endTxnOnFollower ends a transaction that has only read on a follower, unless the connection
 // is gone already.
-func (s *session) endOnFollower() {
-	if s.conn == nil {
+func (s *session) endTxnOnFollower() {
+	if s.serverConn == nil {
 		return
 	}
-	if state, err := s.stateAfter(func() { s.askQuery("ROLLBACK") }); err != nil || state != wire.Idle {
-		s.destroy()
+	if state, err := s.queryTxnStatus(func() { s.queueSimpleQuery("ROLLBACK") }); err != nil || state != wire.Idle {
+		s.discardConn()
 	} else {
-		s.release()
+		s.releaseConn()
 	}
 }
 
-// beginOnLeader runs the transcript on the leader. That writes nothing, so it is repeated on another
+// beginTxnOnLeader runs the transcript on the leader. That writes nothing, so it is repeated on another
 // connection if one is lost or does not take the session's settings.
-func (s *session) beginOnLeader(b *batch) error {
-	s.status, s.remembersReads = wire.Idle, true
-	for try := 1; ; try++ {
-		_, err := s.takeLeader(b)
+func (s *session) beginTxnOnLeader(b *batch) error {
+	s.txnStatus, s.tracksReads = wire.Idle, true
+	for attempt := 1; ; attempt++ {
+		_, err := s.holdLeaderConn(b)
 		if err == nil {
-			err = s.checkToken()
+			err = s.checkForLostWrites()
 		}
 		if err == nil {
 			err = s.runTranscript(b)
@@ -432,75 +432,75 @@ func (s *session) beginOnLeader(b *batch) error {
 		if err == nil {
 			return nil
 		}
-		if isMisfit(err) && s.cycle.resets { // another session is to blame, and a new connection needs no reset
-			try--
+		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session is to blame, and a new connection needs no reset
+			attempt--
 		}
-		s.dropFailedBegin()
-		if (isMisfit(err) || isLoss(err)) && !s.cancelled && try < maxMisfits {
+		s.discardConnAfterFailedBegin()
+		if (isSettingsSyncError(err) || isRecoverableConnLoss(err)) && !s.cancelled && attempt < maxLeaderAttempts {
 			continue
 		}
-		if misfit, ok := errors.AsType[*misfitError](err); ok {
-			return misfit.cause
+		if syncErr, ok := errors.AsType[*settingsSyncError](err); ok {
+			return syncErr.cause
 		}
-		if lost, ok := errors.AsType[*lostError](err); ok {
-			told := lostText(lost.cause, s.cycle.fatal)
-			if lost.ends {
-				told.Severity = "FATAL"
+		if lost, ok := errors.AsType[*connLostError](err); ok {
+			clientErr := connLossError(lost.cause, s.cycle.fatalErr)
+			if lost.endsSession {
+				clientErr.Severity = "FATAL"
 			}
-			return told
+			return clientErr
 		}
 		return err
 	}
 }
 
-// dropFailedBegin closes the connection, if any, on which the transcript could not be run.
-func (s *session) dropFailedBegin() {
-	if s.conn != nil {
-		s.out.discard(s.conn)
-		s.dropUp()
-		s.destroy()
+// discardConnAfterFailedBegin closes the connection, if any, on which the transcript could not be run.
+func (s *session) discardConnAfterFailedBegin() {
+	if s.serverConn != nil {
+		s.clientOut.discard(s.serverConn)
+		s.releaseServerOut()
+		s.discardConn()
 	}
-	s.status, s.cycle.resets = wire.Idle, false
+	s.txnStatus, s.cycle.resetsConn = wire.Idle, false
 }
 
 // runTranscript brings a new transaction on the held connection to where the client's is.
 func (s *session) runTranscript(b *batch) (err error) {
-	o := &s.transcript
-	replaced, snapshot := s.replacesPortal(), s.takesSnapshot(&b.class)
-	for _, d := range o.entries {
-		switch p := d.portal; {
-		case p != nil && p.stmt != nil && p.done && !(replaced && p.name == "" && d.text == haveRead): // a command costs no more by its portal
-			err = s.rerunEntry(d)
-		case d.text != "" && !(d.text == haveRead && snapshot):
-			s.status, err = s.stateAfter(func() { s.ask(d.text) })
+	tr := &s.transcript
+	replaced, snapshot := s.replacesUnnamedPortal(), s.batchTakesSnapshot(&b.class)
+	for _, e := range tr.entries {
+		switch p := e.portal; {
+		case p != nil && p.stmt != nil && p.completed && !(replaced && p.name == "" && e.text == readPlaceholder): // a command costs no more by its portal
+			err = s.rerunPortalEntry(e)
+		case e.text != "" && !(e.text == readPlaceholder && snapshot):
+			s.txnStatus, err = s.queryTxnStatus(func() { s.queueQuery(e.text) })
 		}
 		switch {
 		case err != nil:
 			return err
-		case s.cancelled && s.status != wire.InTx:
+		case s.cancelled && s.txnStatus != wire.InTx:
 			return errCancelled
-		case s.status != wire.InTx:
-			return &lostError{cause: errors.New("the transaction could not be begun again")}
+		case s.txnStatus != wire.InTx:
+			return &connLostError{cause: errors.New("the transaction could not be begun again")}
 		}
 	}
-	if o.reads() == 0 {
-		o.isolation = isolationUnknown // SET TRANSACTION may still change it
+	if tr.countReads() == 0 {
+		tr.isolation = isolationUnknown // SET TRANSACTION may still change it
 	}
 	return nil
 }
 
-// rerunEntry runs on the leader what a portal of the client's has run.
-func (s *session) rerunEntry(d entry) (err error) {
-	run := func() { s.askByPortal(d.portal.name, d.portal.stmt.body, d.portal.bind) }
-	if d.text == haveRead || d.text == "" { // it may fail now
-		return s.askBeforeBatch(func() error { return s.tentatively(run) })
+// rerunPortalEntry runs on the leader what a portal of the client's has run.
+func (s *session) rerunPortalEntry(e transcriptEntry) (err error) {
+	run := func() { s.queuePortalQuery(e.portal.name, e.portal.stmt.body, e.portal.bindTail) }
+	if e.text == readPlaceholder || e.text == "" { // it may fail now
+		return s.queryBeforeBatch(func() error { return s.queryIgnoringErrors(run) })
 	}
-	s.status, err = s.stateAfter(run)
+	s.txnStatus, err = s.queryTxnStatus(run)
 	return err
 }
 
-// takesSnapshot reports whether the gathered batch is a statement that takes a snapshot
+// batchTakesSnapshot reports whether the gathered batch is a statement that takes a snapshot
 // before anything is run.
-func (s *session) takesSnapshot(class *route.Class) bool {
-	return s.cycle.binds && class.Kind == route.Write && !class.Multi && class.Reason != route.ReasonUnreadable && analysed(class)
+func (s *session) batchTakesSnapshot(class *route.Class) bool {
+	return s.cycle.hasBind && class.Kind == route.Write && !class.Multi && class.Reason != route.ReasonUnreadable && parseTakesSnapshot(class)
 }

@@ -135,8 +135,8 @@ func readMessage(c net.Conn) ([]byte, error) {
 }
 
 // newSecureStage has TLS and passwords on both sides of the proxy.
-func newSecureStage(t *testing.T) stage {
-	st := stage{
+func newSecureStage(t *testing.T) shortcutStage {
+	st := shortcutStage{
 		oracle: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
 		cluster: pgtest.Start(t, pgcluster.Options{
 			Settings: equivalence.Settings, Followers: 2, TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"},

@@ -9,38 +9,38 @@ import (
 // A follower shows a sequence up to 32 values ahead, and cannot read an unlogged table. A
 // transaction that cannot move to the leader must not read them.
 
-var errUnreplicated = &wire.Error{
+var errUnreplicatedRead = &wire.Error{
 	Code: sqlstate.FeatureNotSupported, Message: "cannot read a sequence or an unlogged table, or run dynamic SQL, in a transaction that must stay on a follower",
 	Detail: "A follower does not have the leader's values. The transaction cannot move to the leader because it has a snapshot or a cursor on the follower.",
 	Hint:   "Begin the transaction without READ ONLY or with /* lsnproxy: consistency=leader */, or make this its first query.",
 }
 
-// refuseUnreplicated returns errUnreplicated if the batch may read what is not replicated.
-func (s *session) refuseUnreplicated(class *route.Class) error {
+// rejectUnreplicatedRead returns errUnreplicatedRead if the batch may read what is not replicated.
+func (s *session) rejectUnreplicatedRead(class *route.Class) error {
 	switch {
 	case class.Reason == route.ReasonDML || class.Reason == route.ReasonUtility: // the follower refuses it as a write
 		return nil
 	case class.Unreplicated || class.Dynamic:
-		return errUnreplicated
+		return errUnreplicatedRead
 	case class.Reason != route.ReasonUnknownRelation && class.Unseen == "":
 		return nil
 	}
 	// The catalog does not know a relation. Parsing locks all that a statement reads, also through
 	// views, so the follower can tell.
-	text := s.textOf()
+	text := s.batchText()
 	var locked string
-	err := s.askBeforeBatch(func() (err error) {
-		if err = s.tentatively(func() { s.tryParse(append([]byte(text), 0, 0, 0)) }); err == nil {
-			locked, err = s.askValue(lockedSequences)
+	err := s.queryBeforeBatch(func() (err error) {
+		if err = s.queryIgnoringErrors(func() { s.queueScratchParse(append([]byte(text), 0, 0, 0)) }); err == nil {
+			locked, err = s.queryValue(lockedSequencesQuery)
 		}
 		return err
 	})
 	if err == nil && locked != "0" {
-		return errUnreplicated
+		return errUnreplicatedRead
 	}
 	return err
 }
 
-const lockedSequences = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
+const lockedSequencesQuery = "SELECT pg_catalog.count(*) FROM pg_catalog.pg_locks l JOIN pg_catalog.pg_class c ON c.oid OPERATOR(pg_catalog.=) l.relation" +
 	" WHERE l.pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()" +
 	" AND (c.relkind OPERATOR(pg_catalog.=) 'S' OR c.relname OPERATOR(pg_catalog.=) 'pg_sequences')"

@@ -16,110 +16,110 @@ import (
 // is being loaded can tell, and asks the server nothing until then.
 //
 // If that connection is lost, what the catalog tells decides whether the session may go on
-// (resolveLost).
+// (resolveAfterConnLoss).
 
-// unresolved are the statements of which it is not known what they have left behind.
-type unresolved struct {
-	texts     map[string]reading
-	size      int
-	overflow  route.Class // of the texts that did not fit, as far as their words tell
-	discarded bool        // DISCARD ALL was the last of them
-	load      uint64      // the load of the catalog that tells
-	more      bool        // there are some of the present transaction: what it has defined is looked up after it
-	until     time.Time   // then what the server can be asked has to do
-	timer     *time.Timer // wakes the session then
+// unresolvedStatements are the statements of which it is not known what they have left behind.
+type unresolvedStatements struct {
+	texts               map[string]unresolvedInfo
+	size                int
+	overflow            route.Class // of the texts that did not fit, as far as their words tell
+	endedWithDiscardAll bool        // DISCARD ALL was the last of them
+	catalogLoad         uint64      // the load of the catalog that tells
+	addedInTxn          bool        // there are some of the present transaction: what it has defined is looked up after it
+	deadline            time.Time   // then what the server can be asked has to do
+	timer               *time.Timer // wakes the session then
 }
 
-// reading is what was known of a statement when it was run.
-type reading struct {
-	conforming bool // how its strings were read
-	schema     bool // that it changes definitions
-	defaults   bool // that it changes what sessions begin with
+// unresolvedInfo is what was known of a statement when it was run.
+type unresolvedInfo struct {
+	standardStrings bool // how its strings were read
+	changesSchema   bool // that it changes definitions
+	changesDefaults bool // that it changes what sessions begin with
 }
 
-// resolveLimit is how long a session keeps its connection at most because of
+// resolveTimeout is how long a session keeps its connection at most because of
 // definitions that cannot be looked up.
-const resolveLimit = 5 * time.Second
+const resolveTimeout = 5 * time.Second
 
-// tellable reports whether a catalog that is still to come may tell what a statement
+// nextCatalogMayResolve reports whether a catalog that is still to come may tell what a statement
 // leaves behind.
-func (s *session) tellable(c *route.Class) bool {
+func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	d := s.db
 	switch {
-	case s.redefined: // it comes after the transaction
+	case s.ranDDL: // it comes after the transaction
 		return true
 	case d.Catalog() == nil, !c.Unknown(): // or relations are being looked up
-		return c.Unknown() || d.Native() || s.defined > d.Known().Load
+		return c.Unknown() || d.Native() || s.ddlCatalogLoad > d.Known().Load
 	}
 	load, wanted := d.AskFunction()
-	s.cycle.resolvedBy = max(s.cycle.resolvedBy, load)
+	s.cycle.resolvingLoad = max(s.cycle.resolvingLoad, load)
 	return wanted
 }
 
-// leavesUnresolved reports whether something in the batch is left for a catalog to tell. On a
+// batchHasUnresolved reports whether something in the batch is left for a catalog to tell. On a
 // follower no session keeps its connection.
-func (s *session) leavesUnresolved() bool { return len(s.cycle.unresolved) > 0 && s.onLeader }
+func (s *session) batchHasUnresolved() bool { return len(s.cycle.unresolved) > 0 && s.onLeader }
 
-// asked are the settings of a list that the server is to be asked for now.
-func (s *session) asked(sets string) string {
-	if s.leavesUnresolved() {
+// settingsToQueryNow are the settings of a list that the server is to be asked for now.
+func (s *session) settingsToQueryNow(sets string) string {
+	if s.batchHasUnresolved() {
 		return route.Without(sets, route.AnySetting)
 	}
 	return sets
 }
 
-// keepUnresolved takes over what is unresolved of a batch that has been run.
-func (s *session) keepUnresolved() {
+// saveUnresolved takes over what is unresolved of a batch that has been run.
+func (s *session) saveUnresolved() {
 	c := &s.cycle
-	failed := c.nothing() && !c.class.Multi && s.status == wire.Idle
-	if c.binds && !(failed && !(c.class.Nextval && s.user.currval.Load())) { // what nextval leaves stays
+	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
+	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // what nextval leaves stays
 		if s.unresolved == nil {
-			s.unresolved = &unresolved{texts: make(map[string]reading)}
+			s.unresolved = &unresolvedStatements{texts: make(map[string]unresolvedInfo)}
 		}
 		for text, known := range c.unresolved {
 			if !s.unresolved.add(text, known) {
-				s.noteOverflow(text)
+				s.recordUnresolvedOverflow(text)
 			}
 		}
-		s.unresolved.load, s.unresolved.more = max(s.unresolved.load, c.resolvedBy), s.unresolved.more || len(c.unresolved) > 0
+		s.unresolved.catalogLoad, s.unresolved.addedInTxn = max(s.unresolved.catalogLoad, c.resolvingLoad), s.unresolved.addedInTxn || len(c.unresolved) > 0
 	}
-	d := s.unresolved
-	if d == nil || !d.more || s.status != wire.Idle {
+	u := s.unresolved
+	if u == nil || !u.addedInTxn || s.txnStatus != wire.Idle {
 		return
 	}
-	d.load, d.more = max(d.load, s.db.Await(s)), false
-	if d.timer == nil {
-		d.until, d.timer = time.Now().Add(resolveLimit), time.AfterFunc(resolveLimit, s.Rouse)
+	u.catalogLoad, u.addedInTxn = max(u.catalogLoad, s.db.Await(s)), false
+	if u.timer == nil {
+		u.deadline, u.timer = time.Now().Add(resolveTimeout), time.AfterFunc(resolveTimeout, s.Rouse)
 	}
-	s.repin(s.pinned | route.PinDefinition)
+	s.setPins(s.pins | route.PinDefinition)
 }
 
 // add keeps a text, and reports whether there was room for it.
-func (d *unresolved) add(text string, known reading) bool {
-	d.discarded = false
-	if _, ok := d.texts[text]; ok {
+func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
+	u.endedWithDiscardAll = false
+	if _, ok := u.texts[text]; ok {
 		return true
 	}
-	if d.size+len(text) > maxText {
+	if u.size+len(text) > maxQueryLen {
 		return false
 	}
-	d.texts[text] = known
-	d.size += len(text)
+	u.texts[text] = known
+	u.size += len(text)
 	return true
 }
 
-// noteOverflow treats a statement that cannot be kept like a long Query (long_query.go).
-func (s *session) noteOverflow(text string) {
+// recordUnresolvedOverflow treats a statement that cannot be kept like a long Query (long_query.go).
+func (s *session) recordUnresolvedOverflow(text string) {
 	words := route.NewLongText(s.db.Known().Catalog)
 	words.Add([]byte(text))
 	s.unresolved.overflow = route.Join(s.unresolved.overflow, words.Class())
-	s.conn.Unfit = true
+	s.serverConn.Unfit = true
 }
 
 // Rouse runs the session though nobody has said anything. Any goroutine may call it.
 func (s *session) Rouse() {
-	s.post(func() {
-		if s.unresolvedLost != nil && s.task != nil {
+	s.postToLoop(func() {
+		if s.unresolvedOnLostConn != nil && s.task != nil {
 			s.waker().Wake()
 		} else {
 			s.loop.Start(s)
@@ -127,133 +127,133 @@ func (s *session) Rouse() {
 	})
 }
 
-// dropUnresolved forgets them: the connection is gone, or what it held.
-func (s *session) dropUnresolved() {
+// clearUnresolved forgets them: the connection is gone, or what it held.
+func (s *session) clearUnresolved() {
 	if s.unresolved != nil {
 		s.db.Forget(s)
 		if s.unresolved.timer != nil {
 			s.unresolved.timer.Stop()
 		}
 		s.unresolved = nil
-		s.repin(s.pinned &^ route.PinDefinition)
+		s.setPins(s.pins &^ route.PinDefinition)
 	}
 }
 
-// resolve finds out, if that can be done by now, what the unresolved statements have
+// resolveStatements finds out, if that can be done by now, what the unresolved statements have
 // left behind: by the catalog, and by asking the server for the rest. The
 // connection goes home if nothing is left.
-func (s *session) resolve() error {
-	d, known := s.unresolved, s.db.Known()
-	if known.Load < d.load && time.Now().Before(d.until) {
+func (s *session) resolveStatements() error {
+	u, known := s.unresolved, s.db.Known()
+	if known.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
-	class := s.tell(d, known.Catalog)
-	if class.Unseen != "" && time.Now().Before(d.until) {
-		d.load = known.Load + 1
+	class := s.classifyUnresolved(u, known.Catalog)
+	if class.Unseen != "" && time.Now().Before(u.deadline) {
+		u.catalogLoad = known.Load + 1
 		s.db.AskRelations(class)
-		return s.resolve()
+		return s.resolveStatements()
 	}
-	s.dropUnresolved()
-	if d.discarded && class.Pin != route.PinNone {
-		s.destroy()
-		s.repin(route.PinNone)
+	s.clearUnresolved()
+	if u.endedWithDiscardAll && class.Pin != route.PinNone {
+		s.discardConn()
+		s.setPins(route.PinNone)
 		return nil
 	}
-	s.repin(s.pinned | class.Pin)
+	s.setPins(s.pins | class.Pin)
 	if class.Schema {
-		s.defined = s.db.Stale()
+		s.ddlCatalogLoad = s.db.Stale()
 	}
 	s.recheckPins = true
-	err := s.askAfterBatch(func() error {
-		s.cycle.ready = wire.Idle
-		s.touched = route.Union(class.Sets, route.AnySetting)
-		return s.learnSettings()
+	err := s.queryAfterBatch(func() error {
+		s.cycle.readyStatus = wire.Idle
+		s.dirtySettings = route.Union(class.Sets, route.AnySetting)
+		return s.refreshSettings()
 	})
 	switch {
 	case err != nil:
 		return err
-	case s.conn != nil:
-		return s.letGo()
-	case d.leaves(class):
-		return errStateLost
+	case s.serverConn != nil:
+		return s.releaseIfUnpinned()
+	case u.leftSessionState(class):
+		return errSessionStateLost
 	}
 	return nil
 }
 
-// tell is the class of all unresolved statements, by what is known now.
-func (s *session) tell(d *unresolved, known *route.Catalog) *route.Class {
+// classifyUnresolved is the class of all unresolved statements, by what is known now.
+func (s *session) classifyUnresolved(u *unresolvedStatements, known *route.Catalog) *route.Class {
 	var all batch
 	read := 0
-	for text, was := range d.texts {
+	for text, info := range u.texts {
 		if read += len(text); read > BufferSize { // let others on
 			s.task.Yield()
 			read = 0
 		}
-		c := route.Classify([]byte(text), was.conforming, known)
-		c.Schema, c.Defaults = c.Schema && !was.schema, c.Defaults && !was.defaults
-		all.merge(c)
+		c := route.Classify([]byte(text), info.standardStrings, known)
+		c.Schema, c.Defaults = c.Schema && !info.changesSchema, c.Defaults && !info.changesDefaults
+		all.mergeClass(c)
 	}
-	all.class.Pin |= d.overflow.Pin
-	all.class.Sets = route.Union(all.class.Sets, d.overflow.Sets)
-	all.class.Nextval = all.class.Nextval || d.overflow.Unknown()
-	if all.class.Nextval && s.user.currval.Load() {
+	all.class.Pin |= u.overflow.Pin
+	all.class.Sets = route.Union(all.class.Sets, u.overflow.Sets)
+	all.class.Nextval = all.class.Nextval || u.overflow.Unknown()
+	if all.class.Nextval && s.user.usesCurrval.Load() {
 		all.class.Pin |= route.PinSequence
 	}
-	if d.discarded {
+	if u.endedWithDiscardAll {
 		all.class.Pin &= route.PinLibrary | route.PinBackend | route.PinUnread
 	}
 	return &all.class
 }
 
-// dropLost gives up a connection that is gone and reports whether something of the session's
+// discardLostConn gives up a connection that is gone and reports whether something of the session's
 // has gone with it. If it is not known yet what it held, that is found out before the
 // client is served again.
-func (s *session) dropLost() (held bool) {
-	pinned, unresolved := s.pinned, s.unresolved
-	s.destroy()
+func (s *session) discardLostConn() (hadState bool) {
+	pinned, unresolved := s.pins, s.unresolved
+	s.discardConn()
 	if pinned == route.PinDefinition {
-		s.unresolvedLost = unresolved
+		s.unresolvedOnLostConn = unresolved
 		return false
 	}
 	return pinned != route.PinNone
 }
 
-// resolveLost ends the session if unresolved statements have left something on a connection that
+// resolveAfterConnLoss ends the session if unresolved statements have left something on a connection that
 // was lost.
-func (s *session) resolveLost() error {
-	d := s.unresolvedLost
+func (s *session) resolveAfterConnLoss() error {
+	u := s.unresolvedOnLostConn
 	s.db.Await(s)
 	defer s.db.Forget(s)
 	var class *route.Class
 	for class == nil || class.Unseen != "" {
-		known, over := s.db.Known(), !time.Now().Before(d.until)
-		if known.Load < d.load && !over {
-			if s.task.Wait(d.until)&reactor.Closed != 0 {
-				return errClosed
+		known, expired := s.db.Known(), !time.Now().Before(u.deadline)
+		if known.Load < u.catalogLoad && !expired {
+			if s.task.Wait(u.deadline)&reactor.Closed != 0 {
+				return errProxyShuttingDown
 			}
 			continue
 		}
-		if class = s.tell(d, known.Catalog); over {
+		if class = s.classifyUnresolved(u, known.Catalog); expired {
 			break
 		}
-		d.load = known.Load + 1
+		u.catalogLoad = known.Load + 1
 		s.db.AskRelations(class)
 	}
-	s.unresolvedLost = nil
-	if d.leaves(class) {
-		return errStateLost
+	s.unresolvedOnLostConn = nil
+	if u.leftSessionState(class) {
+		return errSessionStateLost
 	}
 	return nil
 }
 
-// leaves reports whether statements of this class have left anything behind.
-func (d *unresolved) leaves(class *route.Class) bool {
-	return class.Pin != route.PinNone || class.Sets != "" && !d.discarded
+// leftSessionState reports whether statements of this class have left anything behind.
+func (u *unresolvedStatements) leftSessionState(class *route.Class) bool {
+	return class.Pin != route.PinNone || class.Sets != "" && !u.endedWithDiscardAll
 }
 
-// errStateLost ends a session whose state went with its connection.
-var errStateLost = func() *wire.Error {
-	told := lostText(nil, nil)
+// errSessionStateLost ends a session whose state went with its connection.
+var errSessionStateLost = func() *wire.Error {
+	told := connLossError(nil, nil)
 	told.Severity = "FATAL"
 	return told
 }()

@@ -21,26 +21,26 @@ import (
 // the client uses, and a transaction that rolls back undoes what it has set. The
 // values that SHOW finds are put in place in front of it and taken away behind it.
 
-// shownVariables are the variables that can be shown.
-var shownVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
+// showableVariables are the variables that can be shown.
+var showableVariables = append([]string{"token", "node", "pinned", "route"}, variable.Names...)
 
 // variablesToShow returns the variables whose values a batch needs in place. What the session
 // has set the server knows.
 func (s *clientSettings) variablesToShow(b *batch) []string {
-	if b.shows == nil {
+	if b.shownVariables == nil {
 		return nil
 	}
-	touched := strings.Fields(s.touched)
-	return slices.DeleteFunc(slices.Clone(b.shows), func(name string) bool {
+	dirty := strings.Fields(s.dirtySettings)
+	return slices.DeleteFunc(slices.Clone(b.shownVariables), func(name string) bool {
 		_, carried := s.settings.Values[variable.Prefix+name]
-		return carried || slices.Contains(touched, variable.Prefix+name) || !slices.Contains(shownVariables, name)
+		return carried || slices.Contains(dirty, variable.Prefix+name) || !slices.Contains(showableVariables, name)
 	})
 }
 
-// variableQueries returns the queries that put values in place. In a failed
+// variableSetQueries returns the queries that put values in place. In a failed
 // transaction none can be, and SHOW fails as it should.
-func (s *session) variableQueries(names []string) []string {
-	if s.status == wire.Failed {
+func (s *session) variableSetQueries(names []string) []string {
+	if s.txnStatus == wire.Failed {
 		return nil
 	}
 	queries := make([]string, len(names))
@@ -53,48 +53,48 @@ func (s *session) variableQueries(names []string) []string {
 func (s *session) variableValue(name string) string {
 	switch name {
 	case "token":
-		if s.memory.Token().IsZero() {
+		if s.tokenState.Token().IsZero() {
 			return ""
 		}
-		return s.srv.board.View().Token(s.memory.Token()).String()
+		return s.srv.board.View().Token(s.tokenState.Token()).String()
 	case "node":
-		return s.routedText()
+		return s.routeSummary()
 	case "route":
-		return s.routeText()
+		return s.routeDetails()
 	case "pinned":
-		return s.pinned.String()
+		return s.pins.String()
 	default:
 		return variable.Text(s.policy, name)
 	}
 }
 
-// settleBeforeShow makes the token that a batch shows cover what the session has read,
+// completeTokenForShow makes the token that a batch shows cover what the session has read,
 // if that can be told soon, and what it has written in any case.
-func (s *session) settleBeforeShow(b *batch) error {
+func (s *session) completeTokenForShow(b *batch) error {
 	wait := s.policy.Budget()
-	if s.memory.Unplaced() {
+	if s.tokenState.Unplaced() {
 		wait = s.srv.options().LeaderWait
 	}
-	shows := slices.Contains(b.shows, "token")
-	if shows && s.sight.Node() != noNode {
-		if err := s.overtakeBeforeToken(&b.class); err != nil {
+	shows := slices.Contains(b.shownVariables, "token")
+	if shows && s.followerRead.Node() != noNode {
+		if err := s.ensureVisibilityForToken(&b.class); err != nil {
 			return err
 		}
 	}
-	if s.settle(time.Now().Add(wait)) || !s.memory.Unplaced() || !shows {
+	if s.completeToken(time.Now().Add(wait)) || !s.tokenState.Unplaced() || !shows {
 		return nil
 	}
 	if s.cancelled {
 		return errCancelled
 	}
-	if err := s.checkToken(); err != nil || !s.memory.Unplaced() {
+	if err := s.checkForLostWrites(); err != nil || !s.tokenState.Unplaced() {
 		return err
 	}
 	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
 }
 
-// variablesOf returns the variables that statements of a class set.
-func variablesOf(class *route.Class) (all []variable.Assignment) {
+// variablesSetBy returns the variables that statements of a class set.
+func variablesSetBy(class *route.Class) (all []variable.Assignment) {
 	for set := range strings.SplitSeq(class.Owns[1:], "\x00") {
 		name, value, _ := strings.Cut(set, "=")
 		all = append(all, variable.Assignment{Name: name, Value: value})
@@ -111,49 +111,49 @@ func (s *session) setVariables(all []variable.Assignment) error {
 			continue
 		}
 		var err error
-		if p, err = variable.With(p, *s.base, v.Name, v.Value); err != nil {
+		if p, err = variable.With(p, *s.basePolicy, v.Name, v.Value); err != nil {
 			return err
 		}
 	}
 	if p != *s.policy {
 		if p.Unbounded() {
-			return errUnbounded
+			return errNoStalenessBound
 		}
-		varied := p // only here it costs memory
-		s.policy = &varied
+		changed := p // only here it costs memory
+		s.policy = &changed
 	}
 	for _, v := range all {
 		if v.Name != "token" {
 			continue
 		}
-		before := s.memory.Token()
+		before := s.tokenState.Token()
 		if err := s.importToken(v.Value); err != nil {
 			return err
 		}
-		s.transcript.short = s.transcript.short || s.memory.Token() != before
+		s.transcript.tokenAdvanced = s.transcript.tokenAdvanced || s.tokenState.Token() != before
 	}
 	return nil
 }
 
-// errUnbounded refuses a policy that says nothing.
-var errUnbounded = &wire.Error{
+// errNoStalenessBound refuses a policy that says nothing.
+var errNoStalenessBound = &wire.Error{
 	Code: sqlstate.InvalidParameterValue, Message: "lsnproxy.consistency cannot be \"bounded\" without a bound",
 	Hint: "Set lsnproxy.staleness first, to a time such as 500ms or a size such as 16MB.",
 }
 
-// scope is what a transaction has set of the variables.
-type scope struct {
+// txnPolicyScope is what a transaction has set of the variables.
+type txnPolicyScope struct {
 	policy    *placement.Policy // nil: nothing
 	strictest *placement.Policy // that it has had
 }
 
-// choosePolicy gives a batch the policy of the session or of its transaction, with what it says
+// chooseBatchPolicy gives a batch the policy of the session or of its transaction, with what it says
 // itself. What ends a transaction does so whatever a hint in it says.
-func (s *session) choosePolicy(b *batch) error {
-	if s.scope.policy != nil && s.status == wire.Idle {
-		s.scope = scope{}
+func (s *session) chooseBatchPolicy(b *batch) error {
+	if s.txnScope.policy != nil && s.txnStatus == wire.Idle {
+		s.txnScope = txnPolicyScope{}
 	}
-	s.policy = cmp.Or(s.scope.policy, s.standing)
+	s.policy = cmp.Or(s.txnScope.policy, s.sessionPolicy)
 	class := &b.class
 	if b.hints != nil && class.Kind != route.Commit && class.Kind != route.Rollback && class.Reason != route.ReasonSavepoint {
 		b.setsPolicy = class.Kind == route.Begin || class.Kind == route.BeginReadOnly
@@ -161,48 +161,48 @@ func (s *session) choosePolicy(b *batch) error {
 			return err
 		}
 	}
-	if class.Owns != "" && s.cycle.binds { // before the server takes them
+	if class.Owns != "" && s.cycle.hasBind { // before the server takes them
 		b.setsPolicy = true
-		s.policy = cmp.Or(s.scope.policy, s.standing)
-		return s.setVariables(variablesOf(class))
+		s.policy = cmp.Or(s.txnScope.policy, s.sessionPolicy)
+		return s.setVariables(variablesSetBy(class))
 	}
 	return nil
 }
 
-// keepPolicy makes what a batch has set in a transaction count until the end of that. What is
+// saveTxnPolicy makes what a batch has set in a transaction count until the end of that. What is
 // rolled back to a savepoint is not known: then the strictest does that the transaction has had.
-func (s *session) keepPolicy(b *batch) {
+func (s *session) saveTxnPolicy(b *batch) {
 	switch class := &b.class; {
-	case s.status != wire.InTx:
+	case s.txnStatus != wire.InTx:
 	case b.setsPolicy:
-		strictest := s.policy.Join(cmp.Or(s.scope.strictest, s.standing))
-		s.scope = scope{s.policy, &strictest}
+		strictest := s.policy.Join(cmp.Or(s.txnScope.strictest, s.sessionPolicy))
+		s.txnScope = txnPolicyScope{s.policy, &strictest}
 	case class.Reason == route.ReasonSavepoint, class.Multi, class.Chain:
-		s.scope.policy = s.scope.strictest
+		s.txnScope.policy = s.txnScope.strictest
 	}
 }
 
-// adoptVariable gives a variable the value that the server was left with. One that
+// applyQueriedVariable gives a variable the value that the server was left with. One that
 // was not checked, because a function has set it, may not be allowed: the client
 // is warned, and nothing changes.
-func (s *session) adoptVariable(name, value string) bool {
-	p, err := variable.With(*s.standing, *s.base, name, value)
-	if e, ok := asError(err); ok {
+func (s *session) applyQueriedVariable(name, value string) bool {
+	p, err := variable.With(*s.sessionPolicy, *s.basePolicy, name, value)
+	if e, ok := asNonFatalError(err); ok {
 		notice := *e
 		notice.Severity = "WARNING"
-		s.out.put(s.conn, notice.AppendNotice)
+		s.clientOut.appendMessage(s.serverConn, notice.AppendNotice)
 		return false
 	}
-	s.standing = &p
-	if p == *s.base {
-		s.standing = s.base
+	s.sessionPolicy = &p
+	if p == *s.basePolicy {
+		s.sessionPolicy = s.basePolicy
 	}
 	return true
 }
 
 // importToken makes the session's reads cover what a token stands for.
 func (s *session) importToken(text string) error {
-	refused := func(hint, format string, args ...any) error {
+	reject := func(hint, format string, args ...any) error {
 		s.srv.counters.TokensRefused.Add(1)
 		return &wire.Error{
 			Code: sqlstate.InvalidParameterValue, Message: fmt.Sprintf("invalid value for parameter \"lsnproxy.token\": \"%s\"", text),
@@ -211,17 +211,17 @@ func (s *session) importToken(text string) error {
 	}
 	t, err := lsn.ParseToken(strings.TrimSpace(text))
 	if err != nil {
-		return refused("SHOW lsnproxy.token returns one.", "%v.", err)
+		return reject("SHOW lsnproxy.token returns one.", "%v.", err)
 	}
 	if t == (lsn.Token{}) {
 		return nil
 	}
 	v := s.srv.board.View()
-	if !reached(v, t) {
-		leader, ok := s.leaderSince(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
+	if !anyNodeHasToken(v, t) {
+		leader, ok := s.awaitLeaderPosition(topology.Now(), time.Now().Add(s.srv.options().LeaderWait))
 		switch v = s.srv.board.View(); {
 		case v.System != 0 && t.System != v.System:
-			return refused("A token counts only for the servers that it was taken on; go on without it.",
+			return reject("A token counts only for the servers that it was taken on; go on without it.",
 				"It is a token of another database system, %d; this one is %d.", t.System, v.System)
 		case !ok:
 			return &wire.Error{
@@ -230,43 +230,43 @@ func (s *session) importToken(text string) error {
 			}
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
 			s.srv.counters.LostWrites.Add(1)
-			s.memory.Import(v, v.Kept(t.Position))
-			s.memory.Owe() // the client has the lost one
-			return s.tellLost(lostWrite(t.Position))
+			s.tokenState.Import(v, v.Kept(t.Position))
+			s.tokenState.Owe() // the client has the lost one
+			return s.reportLostWrite(lostWriteError(t.Position))
 		case !v.History.Covers(leader, t.Position):
-			return refused("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
+			return reject("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
 		}
 	}
 	s.srv.counters.TokensImported.Add(1)
-	s.memory.Import(v, t.Position)
+	s.tokenState.Import(v, t.Position)
 	return nil
 }
 
-// reached reports whether a node that serves is known to have what a token stands for.
-func reached(v *topology.View, t lsn.Token) bool {
+// anyNodeHasToken reports whether a node that serves is known to have what a token stands for.
+func anyNodeHasToken(v *topology.View, t lsn.Token) bool {
 	return t.System == v.System && slices.ContainsFunc(v.Nodes, func(n topology.Node) bool {
 		return n.State == topology.Usable && v.History.Covers(n.Position, t.Position)
 	})
 }
 
-// routedText says which node served the previous statement, and why.
-func (s *session) routedText() string {
-	r := s.routed
+// routeSummary says which node served the previous statement, and why.
+func (s *session) routeSummary() string {
+	r := s.lastRoute
 	if r.why == placement.WhyNothing {
 		return r.why.String()
 	}
 	v := s.srv.board.View()
 	role := "follower"
-	if r.leader {
+	if r.onLeader {
 		role = "leader"
 	}
 	return v.Nodes[r.node].Address + " " + role + ": " + r.why.String() + "; statement: " + r.reason.String()
 }
 
-// routeText says everything about how the previous statement was routed, a fact
+// routeDetails says everything about how the previous statement was routed, a fact
 // on a line.
-func (s *session) routeText() string {
-	r := s.routed
+func (s *session) routeDetails() string {
+	r := s.lastRoute
 	if r.why == placement.WhyNothing {
 		return r.why.String()
 	}
@@ -280,13 +280,13 @@ func (s *session) routeText() string {
 	}
 	line("statement", "%v", r.reason)
 	line("level", "%s", r.levelText())
-	if need := r.need; !need.IsZero() {
+	if need := r.requiredPos; !need.IsZero() {
 		line("needed", "%v", v.Token(need))
 	}
 	if r.waited > 0 {
 		line("waited", "%v", r.waited.Round(time.Microsecond))
 	}
-	line("served by", "%s", s.routedText())
+	line("served by", "%s", s.routeSummary())
 	for i := range v.Nodes {
 		n := &v.Nodes[i]
 		line("node", "%s %v %v at %v, %s", n.Address, n.Role, n.State, n.Position, lagText(n))
@@ -295,11 +295,11 @@ func (s *session) routeText() string {
 }
 
 // levelText returns the level of a read, and for auto how it was met.
-func (r *routing) levelText() string {
+func (r *routeDecision) levelText() string {
 	switch {
-	case r.level != placement.LevelAuto || r.need.IsZero() || r.why == placement.WhyTablesChanged:
+	case r.level != placement.LevelAuto || r.requiredPos.IsZero() || r.why == placement.WhyTablesChanged:
 		return r.level.String()
-	case r.alone:
+	case r.soleProxy:
 		return "auto, from known commits because this proxy is alone"
 	default:
 		return "auto, from a new sample of the leader"
@@ -320,9 +320,9 @@ func lagText(n *topology.Node) string {
 	}
 }
 
-// startVariables gives the session the policy that its startup parameters ask for. The tokens
+// applyStartupVariables gives the session the policy that its startup parameters ask for. The tokens
 // among them are returned: what becomes of them can be told only once the client is let in.
-func (s *session) startVariables(params []wire.Param) (tokens []variable.Assignment, err error) {
+func (s *session) applyStartupVariables(params []wire.Param) (tokens []variable.Assignment, err error) {
 	var others []variable.Assignment
 	for _, p := range params {
 		switch v := (variable.Assignment{Name: p.Name, Value: p.Value}); {
@@ -337,17 +337,17 @@ func (s *session) startVariables(params []wire.Param) (tokens []variable.Assignm
 			}
 		}
 	}
-	s.brought = others
+	s.startupVariables = others
 	err = s.setVariables(others)
-	s.standing, s.base = s.policy, s.policy
+	s.sessionPolicy, s.basePolicy = s.policy, s.policy
 	return tokens, err
 }
 
-// noteHint takes in the hint of one of a batch's statements, which its messages share.
-func (b *batch) noteHint(h *variable.Hint) {
+// addHint takes in the hint of one of a batch's statements, which its messages share.
+func (b *batch) addHint(h *variable.Hint) {
 	switch {
 	case h == nil:
-		b.unhinted = true
+		b.hasUnhinted = true
 	case !slices.Contains(b.hints, h):
 		b.hints = append(b.hints, h)
 	}
@@ -356,16 +356,16 @@ func (b *batch) noteHint(h *variable.Hint) {
 // applyHints makes the policy of a batch one under which all of its statements may run: for
 // those without a hint that is the present one.
 func (s *session) applyHints(b *batch) error {
-	was := s.policy
+	original := s.policy
 	var all *placement.Policy
-	if b.unhinted {
-		all = was
+	if b.hasUnhinted {
+		all = original
 	}
 	for _, h := range b.hints {
 		if h.Err != nil {
 			return h.Err
 		}
-		s.policy = was
+		s.policy = original
 		if err := s.setVariables(h.Variables); err != nil {
 			return err
 		}
