@@ -1,9 +1,3 @@
-// Package session accepts clients and runs them: one task each while there is
-// something to do, nothing but a struct while there is not.
-//
-// A session's token says what it has written and seen; no read of it runs on a
-// node that is not known to have applied that. Between transactions a session
-// holds no server connection, unless it has left state in one.
 package session
 
 import (
