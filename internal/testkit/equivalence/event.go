@@ -35,5 +35,5 @@ type Target interface {
 // server is a Target that ignores events.
 type server string
 
-func (s server) Dial() (net.Conn, error) { return net.DialTimeout("tcp", string(s), patience) }
+func (s server) Dial() (net.Conn, error) { return net.DialTimeout("tcp", string(s), responseTimeout) }
 func (server) Start(Event)               {}

@@ -2,27 +2,29 @@ package equivalence
 
 import "github.com/lsnproxy/lsnproxy/wire"
 
-// due is what a client waits for: the messages it has sent whose answers are
+// pendingResponses is what a client waits for: the messages it has sent whose answers are
 // still to come. It knows of the protocol only what is needed to tell when all
 // has been answered ("Message Flow" in the manual); whether the answers are right
 // is for the comparison to say.
-type due struct {
+type pendingResponses struct {
 	messages []message
 	copying  bool // the server reads a copy's data
 	skipping bool // the server drops everything up to the next Sync
 }
 
-// send takes what is about to be sent.
-func (d *due) send(messages []message) {
+// add takes what is about to be sent.
+func (d *pendingResponses) add(messages []message) {
 	d.messages = append(d.messages, messages...)
-	d.drop()
+	d.dropUnanswered()
 }
 
-// settled reports whether nothing more is to come.
-func (d *due) settled() bool { return len(d.messages) == 0 || d.copying && len(d.messages) == 1 }
+// isComplete reports whether nothing more is to come.
+func (d *pendingResponses) isComplete() bool {
+	return len(d.messages) == 0 || d.copying && len(d.messages) == 1
+}
 
-// drop removes what the server does not answer.
-func (d *due) drop() {
+// dropUnanswered removes what the server does not answer.
+func (d *pendingResponses) dropUnanswered() {
 	for d.copying && len(d.messages) > 1 {
 		switch d.messages[1].typ {
 		case wire.CopyDone, wire.CopyFail:
@@ -45,8 +47,8 @@ func (d *due) drop() {
 	}
 }
 
-// hear takes a message of the server's.
-func (d *due) hear(typ byte) {
+// observe takes a message of the server's.
+func (d *pendingResponses) observe(typ byte) {
 	if len(d.messages) == 0 {
 		return
 	}
@@ -74,7 +76,7 @@ func (d *due) hear(typ byte) {
 			d.pop()
 		}
 	}
-	d.drop()
+	d.dropUnanswered()
 }
 
-func (d *due) pop() { d.messages = d.messages[1:] }
+func (d *pendingResponses) pop() { d.messages = d.messages[1:] }

@@ -17,33 +17,33 @@ const (
 )
 
 var optionalTopics = []topic{
-	{Pipelining, 20, (*speaker).pipelined},
-	{Events, 3, (*speaker).event},
-	{Shadowing, 40, (*speaker).shadowing},
-	{Hidden, 30, (*speaker).hidden},
-	{Logins, 4, (*speaker).logIn},
+	{Pipelining, 20, (*generator).genPipelinedBatches},
+	{Events, 3, (*generator).genEvent},
+	{Shadowing, 40, (*generator).genShadowing},
+	{Hidden, 30, (*generator).genHiddenState},
+	{Logins, 4, (*generator).genLogin},
 }
 
-// pipelined sends several batches without waiting for their responses.
-func (s *speaker) pipelined() [][]message {
-	kinds := []func(*speaker) [][]message{(*speaker).simple, (*speaker).extended, (*speaker).extended, bySQL(transactions), bySQL(settings)}
+// genPipelinedBatches sends several batches without waiting for their responses.
+func (s *generator) genPipelinedBatches() [][]message {
+	kinds := []func(*generator) [][]message{(*generator).genSimpleQuery, (*generator).genExtendedQuery, (*generator).genExtendedQuery, sqlTopic(transactions), sqlTopic(settings)}
 	var all []message
 	for range 2 + s.IntN(6) {
 		all = append(all, slices.Concat(pick(s, kinds)(s)...)...)
 	}
-	return one(all...)
+	return oneStep(all...)
 }
 
-// event makes a take-over or a reload. In the last case an open transaction keeps the session with the
+// genEvent makes a take-over or a reload. In the last case an open transaction keeps the session with the
 // old process, which then reads the COMMIT together with the batches that follow it.
-func (s *speaker) event() [][]message {
+func (s *generator) genEvent() [][]message {
 	switch s.IntN(4) {
 	case 0, 1:
-		return one(Reload.message())
+		return oneStep(Reload.message())
 	case 2:
-		return one(TakeOver.message())
+		return oneStep(TakeOver.message())
 	}
-	return [][]message{{query("begin")}, {TakeOver.message()}, append([]message{query("commit")}, s.pipelined()[0]...)}
+	return [][]message{{newQuery("begin")}, {TakeOver.message()}, append([]message{newQuery("commit")}, s.genPipelinedBatches()[0]...)}
 }
 
 // shadowChanges change what the names shade and shade_view resolve to.
@@ -64,17 +64,17 @@ var shadowUses = []string{
 	"select origin from shade for share",
 }
 
-// shadowing changes what a name resolves to, or prepares a statement that uses it and runs it once. It is
+// genShadowing changes what a name resolves to, or prepares a statement that uses it and runs it once. It is
 // not run again: a server resolves the names of an older statement anew only when its plan happens to be
 // invalidated. A named one stays prepared, so that a proxy could share it with a later Parse.
-func (s *speaker) shadowing() [][]message {
+func (s *generator) genShadowing() [][]message {
 	if s.IntN(5) < 2 {
-		return one(query(s.text(shadowChanges)))
+		return oneStep(newQuery(s.pickSQL(shadowChanges)))
 	}
 	name, sync := pick(s, []string{"", "shade1", "shade2", "shade3"}), message{wire.Sync, ""}
-	closing := []message{target(wire.Close, 'S', name), sync}
-	prepare := []message{parse(name, pick(s, shadowUses)), target(wire.Describe, 'S', name)}
-	run := []message{s.bind("", name, 0), execute("", 0), sync}
+	closing := []message{newDescribeOrClose(wire.Close, 'S', name), sync}
+	prepare := []message{newParse(name, pick(s, shadowUses)), newDescribeOrClose(wire.Describe, 'S', name)}
+	run := []message{s.newBind("", name, 0), newExecute("", 0), sync}
 	if name == "" { // which other topics would run again
 		run = append(run, closing...)
 	} else {
@@ -83,7 +83,7 @@ func (s *speaker) shadowing() [][]message {
 	if s.IntN(2) == 0 {
 		return [][]message{append(prepare, sync), run}
 	}
-	return one(append(prepare, run...)...)
+	return oneStep(append(prepare, run...)...)
 }
 
 // hiddenChanges are passed reversed to code that reverses and executes them, so no SQL text shows what
@@ -111,25 +111,25 @@ var hiddenProbes = []string{
 	"select eq.is_foreign('tnanet.qe', '%N') from eq.items where id = 1 for share", // on the leader
 }
 
-// hidden changes the session's state in a way that no analysis of SQL text can see, or looks at it.
-func (s *speaker) hidden() [][]message {
+// genHiddenState changes the session's state in a way that no analysis of SQL text can see, or looks at it.
+func (s *generator) genHiddenState() [][]message {
 	if s.IntN(2) == 0 {
-		return bySQL(hiddenProbes)(s)
+		return sqlTopic(hiddenProbes)(s)
 	}
-	code := []byte(s.text(hiddenChanges))
+	code := []byte(s.pickSQL(hiddenChanges))
 	slices.Reverse(code)
 	sql := strings.Replace(pick(s, hiddenRunners), "%R", strings.ReplaceAll(string(code), "'", "''"), 1)
-	return bySQL([]string{sql})(s)
+	return sqlTopic([]string{sql})(s)
 }
 
-// logIn replaces the session with one of any login role.
-func (s *speaker) logIn() [][]message {
-	return one(startupAs(pick(s, []string{"postgres", "eq_ann", "eq_bob"}), nil))
+// genLogin replaces the session with one of any login role.
+func (s *generator) genLogin() [][]message {
+	return oneStep(newStartupAs(pick(s, []string{"postgres", "eq_ann", "eq_bob"}), nil))
 }
 
-// isolation is what these topics need on the server. Each login role has a schema of its own name, which
+// isolationSetupSQL is what these topics need on the server. Each login role has a schema of its own name, which
 // "$user" in the default search path selects.
-const isolation = `
+const isolationSetupSQL = `
 do $$begin
 	if not exists (select from pg_roles where rolname = 'eq_ann') then
 		create role eq_ann login superuser; create role eq_bob login in role eq_one;

@@ -13,19 +13,19 @@ type Answers [][]string
 // Play holds a scene with the server at addr. Together, every session speaks as
 // fast as it can, so that they contend for what there is; else one step follows
 // the other. It fails only if something does not come that has to.
-func (s Scene) Play(addr string, together bool) (Answers, error) {
-	return s.PlayWith(server(addr), together)
+func (s Scene) Play(addr string, concurrent bool) (Answers, error) {
+	return s.PlayWith(server(addr), concurrent)
 }
 
 // PlayWith is Play with a target that acts on the scene's events.
-func (s Scene) PlayWith(target Target, together bool) (Answers, error) {
+func (s Scene) PlayWith(target Target, concurrent bool) (Answers, error) {
 	sessions := 0
 	for _, step := range s {
 		sessions = max(sessions, step.Session+1)
 	}
 	clients := make([]*client, sessions)
 	for i := range clients {
-		clients[i] = &client{target: target, me: i}
+		clients[i] = &client{target: target, session: i}
 	}
 	defer func() {
 		for _, c := range clients {
@@ -33,10 +33,10 @@ func (s Scene) PlayWith(target Target, together bool) (Answers, error) {
 		}
 	}()
 	answers := make(Answers, len(s))
-	if !together {
+	if !concurrent {
 		for i, step := range s {
 			var err error
-			if answers[i], err = clients[step.Session].say(step); err != nil {
+			if answers[i], err = clients[step.Session].runStep(step); err != nil {
 				return answers, fmt.Errorf("step %d: %w", i, err)
 			}
 		}
@@ -51,7 +51,7 @@ func (s Scene) PlayWith(target Target, together bool) (Answers, error) {
 				if step.Session != number {
 					continue
 				}
-				if answers[i], errs[number] = c.say(step); errs[number] != nil {
+				if answers[i], errs[number] = c.runStep(step); errs[number] != nil {
 					errs[number] = fmt.Errorf("step %d: %w", i, errs[number])
 					return
 				}
@@ -73,7 +73,7 @@ func (c *client) close() {
 	if c.conn == nil {
 		return
 	}
-	_, _ = c.converse([]message{{'X', ""}})
+	_, _ = c.roundTrip([]message{{'X', ""}})
 }
 
 // Difference is the first place at which two runs of a scene differ.
@@ -88,20 +88,20 @@ func (d *Difference) String() string {
 
 // Compare returns the first difference between two runs, nil if there is none.
 func (s Scene) Compare(want, got Answers) *Difference {
-	lost := make(map[int]bool) // sessions of which an excuse was taken: what comes up to ReadyForQuery may differ
+	skipping := make(map[int]bool) // sessions of which an excuse was taken: what comes up to ReadyForQuery may differ
 	for i := range want {
 		a, b, session := want[i], got[i], s[i].Session
 		for j := 0; j < max(len(a), len(b)); j++ {
-			if lost[session] {
+			if skipping[session] {
 				a, b = a[min(j, len(a)):], b[min(j, len(b)):]
 				x, y := slices.IndexFunc(a, isReady), slices.IndexFunc(b, isReady)
 				if x < 0 && y < 0 {
 					break
 				}
-				a, b, j, lost[session] = a[max(x, 0):], b[max(y, 0):], 0, false
+				a, b, j, skipping[session] = a[max(x, 0):], b[max(y, 0):], 0, false
 			}
-			if x, y := at(a, j), at(b, j); x != y {
-				if lost[session] = excused(x, y); !lost[session] {
+			if x, y := lineAt(a, j), lineAt(b, j); x != y {
+				if skipping[session] = isAllowedDifference(x, y); !skipping[session] {
 					return &Difference{i, j, x, y}
 				}
 			}
@@ -110,7 +110,7 @@ func (s Scene) Compare(want, got Answers) *Difference {
 	return nil
 }
 
-// excused reports whether what was got stands for what was wanted. On a
+// isAllowedDifference reports whether what was got stands for what was wanted. On a
 // connection that does not have a prepared statement yet, none can be prepared
 // once a transaction has failed; so all that concerns it is refused there. A
 // server that has it refuses its Bind as well, but says first if the number of
@@ -119,7 +119,7 @@ func (s Scene) Compare(want, got Answers) *Difference {
 // And what DROP says of a table that is not in pg_temp: whether the schema is there, or
 // only the table not, tells whether the server's process has ever had a temporary table,
 // no matter whose.
-func excused(want, got string) bool {
+func isAllowedDifference(want, got string) bool {
 	const drop, none = "RDropErrorMsgNonExistent", `Mschema \"pg_temp\" does not exist`
 	if strings.Contains(want, drop) && strings.Contains(got, drop) && strings.Contains(want+got, none) {
 		return true
@@ -130,7 +130,7 @@ func excused(want, got string) bool {
 
 func isReady(line string) bool { return strings.HasPrefix(line, "Z ") }
 
-func at(lines []string, i int) string {
+func lineAt(lines []string, i int) string {
 	if i < len(lines) {
 		return lines[i]
 	}

@@ -12,24 +12,24 @@ var (
 	portalNames    = []string{"p", "r"}
 )
 
-// portal chooses one for a statement. That of an unnamed statement has no name
+// pickPortal chooses one for a statement. That of an unnamed statement has no name
 // and is executed only with its Bind: PostgreSQL 15 crashes if a portal of BEGIN,
 // which only unnamed statements are here, is executed again in the transaction
 // when that has failed.
-func (s *speaker) portal(statement string) string {
+func (s *generator) pickPortal(statement string) string {
 	if statement == "" || s.IntN(2) == 0 {
 		return ""
 	}
 	return pick(s, portalNames)
 }
 
-// take is a statement with parameters: how many, and what may be given for them.
-type take struct {
+// paramStatement is a statement with parameters: how many, and what may be given for them.
+type paramStatement struct {
 	sql    string
 	params int
 }
 
-var takes = []take{
+var paramStatements = []paramStatement{
 	{"select $1::int + 1", 1},
 	{"select $1::text, $2::int", 2},
 	{"select * from eq.items where id = $1", 1},
@@ -45,55 +45,57 @@ var takes = []take{
 	{"select eq.noisy($1)", 1},
 }
 
-func number16(n int) string { return string(binary.BigEndian.AppendUint16(nil, uint16(n))) }
-func number32(n int) string { return string(binary.BigEndian.AppendUint32(nil, uint32(n))) }
+func encodeInt16(n int) string { return string(binary.BigEndian.AppendUint16(nil, uint16(n))) }
+func encodeInt32(n int) string { return string(binary.BigEndian.AppendUint32(nil, uint32(n))) }
 
-func parse(name, sql string, types ...int) message {
-	body := name + "\x00" + sql + "\x00" + number16(len(types))
+func newParse(name, sql string, types ...int) message {
+	body := name + "\x00" + sql + "\x00" + encodeInt16(len(types))
 	for _, t := range types {
-		body += number32(t)
+		body += encodeInt32(t)
 	}
 	return message{wire.Parse, body}
 }
 
-func target(typ, kind byte, name string) message { return message{typ, string(kind) + name + "\x00"} }
-
-func execute(portal string, rows int) message {
-	return message{wire.Execute, portal + "\x00" + number32(rows)}
+func newDescribeOrClose(typ, kind byte, name string) message {
+	return message{typ, string(kind) + name + "\x00"}
 }
 
-// bind gives as many parameters as asked for, in any format, and asks for results
+func newExecute(portal string, rows int) message {
+	return message{wire.Execute, portal + "\x00" + encodeInt32(rows)}
+}
+
+// newBind gives as many parameters as asked for, in any format, and asks for results
 // in any format.
-func (s *speaker) bind(portal, name string, params int) message {
+func (s *generator) newBind(portal, name string, params int) message {
 	var formats, values strings.Builder
 	for range params {
 		switch s.IntN(8) {
 		case 0:
-			formats.WriteString(number16(1))
-			values.WriteString(number32(4) + number32(s.IntN(9)))
+			formats.WriteString(encodeInt16(1))
+			values.WriteString(encodeInt32(4) + encodeInt32(s.IntN(9)))
 		case 1:
-			formats.WriteString(number16(0))
-			values.WriteString(number32(-1))
+			formats.WriteString(encodeInt16(0))
+			values.WriteString(encodeInt32(-1))
 		default:
-			formats.WriteString(number16(0))
+			formats.WriteString(encodeInt16(0))
 			v := pick(s, []string{"1", "2", "3", "7", "40", "0", "calm", "x", "5000"})
-			values.WriteString(number32(len(v)) + v)
+			values.WriteString(encodeInt32(len(v)) + v)
 		}
 	}
-	body := portal + "\x00" + name + "\x00" + number16(params) + formats.String() + number16(params) + values.String()
+	body := portal + "\x00" + name + "\x00" + encodeInt16(params) + formats.String() + encodeInt16(params) + values.String()
 	switch s.IntN(6) {
 	case 0:
-		body += number16(1) + number16(1) // all results in binary
+		body += encodeInt16(1) + encodeInt16(1) // all results in binary
 	case 1:
-		body += number16(2) + number16(0) + number16(1) // right if there are two columns
+		body += encodeInt16(2) + encodeInt16(0) + encodeInt16(1) // right if there are two columns
 	default:
-		body += number16(0)
+		body += encodeInt16(0)
 	}
 	return message{wire.Bind, body}
 }
 
-// run prepares and executes a text with parameters, named or not, described or not.
-func (s *speaker) run(name, sql string, params *take) []message {
+// parseBindExecute prepares and executes a text with parameters, named or not, described or not.
+func (s *generator) parseBindExecute(name, sql string, params *paramStatement) []message {
 	n := 0
 	if params != nil {
 		n = params.params
@@ -102,109 +104,109 @@ func (s *speaker) run(name, sql string, params *take) []message {
 	if n > 0 && s.IntN(6) == 0 {
 		types = []int{23}
 	}
-	portal := s.portal(name)
-	m := []message{parse(name, sql, types...)}
+	portal := s.pickPortal(name)
+	m := []message{newParse(name, sql, types...)}
 	if s.IntN(4) == 0 {
-		m = append(m, target(wire.Describe, 'S', name))
+		m = append(m, newDescribeOrClose(wire.Describe, 'S', name))
 	}
-	m = append(m, s.bind(portal, name, n))
+	m = append(m, s.newBind(portal, name, n))
 	if s.IntN(2) == 0 {
-		m = append(m, target(wire.Describe, 'P', portal))
+		m = append(m, newDescribeOrClose(wire.Describe, 'P', portal))
 	}
-	m = append(m, execute(portal, pick(s, []int{0, 0, 0, 1, 3})))
+	m = append(m, newExecute(portal, pick(s, []int{0, 0, 0, 1, 3})))
 	if s.IntN(6) == 0 {
-		m = append(m, execute(portal, s.IntN(3)))
+		m = append(m, newExecute(portal, s.IntN(3)))
 	}
 	if s.IntN(8) == 0 {
-		m = append(m, target(wire.Close, 'P', portal))
+		m = append(m, newDescribeOrClose(wire.Close, 'P', portal))
 	}
 	return m
 }
 
-// take chooses a text for a statement of that name.
-func (s *speaker) take(name string) (string, *take) {
+// pickStatement chooses a text for a statement of that name.
+func (s *generator) pickStatement(name string) (string, *paramStatement) {
 	switch {
 	case s.IntN(2) == 0:
 	case name == "":
-		return s.any(), nil
+		return s.pickAnySQL(), nil
 	default:
-		return s.text(statements), nil
+		return s.pickSQL(statements), nil
 	}
-	t := pick(s, takes)
-	return s.text([]string{t.sql}), &t
+	t := pick(s, paramStatements)
+	return s.pickSQL([]string{t.sql}), &t
 }
 
-// extended is what drivers say: prepare, or execute what was prepared, then Sync.
-func (s *speaker) extended() [][]message {
+// genExtendedQuery is what drivers say: prepare, or execute what was prepared, then Sync.
+func (s *generator) genExtendedQuery() [][]message {
 	name := pick(s, statementNames)
 	sync := message{wire.Sync, ""}
 	switch s.IntN(8) {
 	case 0:
-		sql, _ := s.take(name)
-		steps := one(parse(name, sql), target(wire.Describe, 'S', name), sync)
-		return append(steps, []message{s.bind("", name, s.IntN(3)), execute("", 0), sync})
+		sql, _ := s.pickStatement(name)
+		steps := oneStep(newParse(name, sql), newDescribeOrClose(wire.Describe, 'S', name), sync)
+		return append(steps, []message{s.newBind("", name, s.IntN(3)), newExecute("", 0), sync})
 	case 1, 2:
-		portal := s.portal(name)
-		return one(s.bind(portal, name, s.IntN(3)), execute(portal, s.IntN(3)), sync)
+		portal := s.pickPortal(name)
+		return oneStep(s.newBind(portal, name, s.IntN(3)), newExecute(portal, s.IntN(3)), sync)
 	case 3:
-		sql, t := s.take(name)
-		return one(append(append([]message{target(wire.Close, 'S', name)}, s.run(name, sql, t)...), sync)...)
+		sql, t := s.pickStatement(name)
+		return oneStep(append(append([]message{newDescribeOrClose(wire.Close, 'S', name)}, s.parseBindExecute(name, sql, t)...), sync)...)
 	case 4: // the portal goes on in the next step, if there is a transaction
 		portal := pick(s, portalNames)
-		return one(execute(portal, s.IntN(3)), sync)
+		return oneStep(newExecute(portal, s.IntN(3)), sync)
 	default:
-		sql, t := s.take(name)
-		return one(append(s.run(name, sql, t), sync)...)
+		sql, t := s.pickStatement(name)
+		return oneStep(append(s.parseBindExecute(name, sql, t), sync)...)
 	}
 }
 
-// pipeline is any mixture, in one step or several, each ended by Flush or Sync.
-func (s *speaker) pipeline() [][]message {
+// genMessageMix is any mixture, in one step or several, each ended by Flush or Sync.
+func (s *generator) genMessageMix() [][]message {
 	var steps [][]message
 	for {
 		var m []message
 		for range 1 + s.IntN(6) {
 			name := pick(s, statementNames)
-			portal := s.portal(name)
+			portal := s.pickPortal(name)
 			switch s.IntN(12) {
 			case 0:
-				sql, _ := s.take(name)
-				m = append(m, parse(name, sql))
+				sql, _ := s.pickStatement(name)
+				m = append(m, newParse(name, sql))
 			case 1:
-				m = append(m, s.bind(portal, name, s.IntN(3)))
+				m = append(m, s.newBind(portal, name, s.IntN(3)))
 			case 2:
-				m = append(m, target(wire.Describe, 'S', name))
+				m = append(m, newDescribeOrClose(wire.Describe, 'S', name))
 			case 3:
-				m = append(m, target(wire.Describe, 'P', portal))
+				m = append(m, newDescribeOrClose(wire.Describe, 'P', portal))
 			case 4:
-				m = append(m, execute(pick(s, portalNames), s.IntN(3)))
+				m = append(m, newExecute(pick(s, portalNames), s.IntN(3)))
 			case 5:
-				m = append(m, target(wire.Close, pick(s, []byte{'S', 'P'}), pick(s, []string{name, portal})))
+				m = append(m, newDescribeOrClose(wire.Close, pick(s, []byte{'S', 'P'}), pick(s, []string{name, portal})))
 			case 6:
 				m = append(m, message{wire.Sync, ""})
 			case 7:
 				m = append(m, message{wire.Flush, ""})
 			case 8:
-				m = append(m, s.bind(portal, name, 0), execute(portal, s.IntN(3)))
+				m = append(m, s.newBind(portal, name, 0), newExecute(portal, s.IntN(3)))
 			default:
-				sql, t := s.take(name)
-				m = append(m, s.run(name, sql, t)...)
+				sql, t := s.pickStatement(name)
+				m = append(m, s.parseBindExecute(name, sql, t)...)
 			}
 		}
 		if s.IntN(3) > 0 {
 			return append(steps, append(m, message{wire.Sync, ""}))
 		}
 		if s.IntN(8) == 0 { // a Query or a call ends no batch, but is a message as any other
-			m = append(m, query(s.text(statements)))
+			m = append(m, newQuery(s.pickSQL(statements)))
 			return append(steps, m)
 		}
 		steps = append(steps, append(m, message{wire.Flush, ""}))
 	}
 }
 
-// copies is a COPY with its data in one step or several, whole or broken.
-func (s *speaker) copies() [][]message {
-	sql := s.text([]string{
+// genCopy is a COPY with its data in one step or several, whole or broken.
+func (s *generator) genCopy() [][]message {
+	sql := s.pickSQL([]string{
 		"copy s%N.u from stdin", "copy s%N.u(a) from stdin", "copy s%N.t from stdin", "copy s%N.u from stdin (format csv)",
 		"copy s%N.u from stdin (format binary)", "copy s%N.nope from stdin",
 	})
@@ -223,43 +225,43 @@ func (s *speaker) copies() [][]message {
 	sync := message{wire.Sync, ""}
 	switch s.IntN(5) {
 	case 0:
-		more := s.text(statements)
-		return [][]message{{query(s.text(statements) + "; " + sql + "; " + more)}, data}
+		more := s.pickSQL(statements)
+		return [][]message{{newQuery(s.pickSQL(statements) + "; " + sql + "; " + more)}, data}
 	case 1:
-		return one(append([]message{query(sql)}, data...)...)
+		return oneStep(append([]message{newQuery(sql)}, data...)...)
 	case 2:
-		begin := append(s.run(pick(s, statementNames), sql, nil), sync)
+		begin := append(s.parseBindExecute(pick(s, statementNames), sql, nil), sync)
 		return [][]message{begin, append(data, sync)}
 	case 3:
-		m := []message{parse("", sql), s.bind("", "", 0), execute("", 0)}
-		return one(append(append(m, data...), sync)...)
+		m := []message{newParse("", sql), s.newBind("", "", 0), newExecute("", 0)}
+		return oneStep(append(append(m, data...), sync)...)
 	default:
-		return [][]message{{query(sql)}, data}
+		return [][]message{{newQuery(sql)}, data}
 	}
 }
 
-// functionCall calls by number, rightly or wrongly.
-func (s *speaker) functionCall() [][]message {
-	arg := func(text string) string { return number32(len(text)) + text }
+// genFunctionCall calls by number, rightly or wrongly.
+func (s *generator) genFunctionCall() [][]message {
+	arg := func(text string) string { return encodeInt32(len(text)) + text }
 	call := func(oid int, format int, args ...string) message {
-		body := number32(oid) + number16(1) + number16(format) + number16(len(args))
-		return message{wire.FunctionCall, body + strings.Join(args, "") + number16(format)}
+		body := encodeInt32(oid) + encodeInt16(1) + encodeInt16(format) + encodeInt16(len(args))
+		return message{wire.FunctionCall, body + strings.Join(args, "") + encodeInt16(format)}
 	}
-	return one(pick(s, []message{
-		call(177, 0, arg("2"), arg("3")),                 // int4pl
-		call(177, 1, arg(number32(2)), arg(number32(3))), // in binary
-		call(154, 0, arg("1"), arg("0")),                 // int4div
-		call(2311, 0, arg("abc")),                        // md5
-		call(2311, 0, arg("abc"), arg("x")),              // too many
-		call(177, 0, arg("2"), number32(-1)),             // strict, and null
+	return oneStep(pick(s, []message{
+		call(177, 0, arg("2"), arg("3")),                       // int4pl
+		call(177, 1, arg(encodeInt32(2)), arg(encodeInt32(3))), // in binary
+		call(154, 0, arg("1"), arg("0")),                       // int4div
+		call(2311, 0, arg("abc")),                              // md5
+		call(2311, 0, arg("abc"), arg("x")),                    // too many
+		call(177, 0, arg("2"), encodeInt32(-1)),                // strict, and null
 		call(177, 0, arg("two"), arg("3")),
 		call(0, 0),
-		{wire.FunctionCall, number32(177) + number16(0)},
+		{wire.FunctionCall, encodeInt32(177) + encodeInt16(0)},
 	}))
 }
 
-// malformed is what PostgreSQL answers with an error, or the end.
-func (s *speaker) malformed() [][]message {
+// genMalformed is what PostgreSQL answers with an error, or the end.
+func (s *generator) genMalformed() [][]message {
 	sync := message{wire.Sync, ""}
 	m := pick(s, []message{
 		{wire.Query, "select 1"},
@@ -289,7 +291,7 @@ func (s *speaker) malformed() [][]message {
 	})
 	switch m.typ {
 	case wire.Query, wire.Sync, '?', 'p':
-		return one(m)
+		return oneStep(m)
 	}
-	return one(m, sync)
+	return oneStep(m, sync)
 }

@@ -30,7 +30,7 @@ func Shrink(s Scene, differs func(Scene) bool) Scene {
 		for j := 0; j < len(s[i].messages) && len(s[i].messages) > 1; {
 			shorter := slices.Clone(s)
 			shorter[i].messages = slices.Delete(slices.Clone(s[i].messages), j, j+1)
-			if answered(shorter[i]) && differs(shorter) {
+			if forcesResponse(shorter[i]) && differs(shorter) {
 				s = shorter
 			} else {
 				j++
@@ -40,8 +40,8 @@ func Shrink(s Scene, differs func(Scene) bool) Scene {
 	return s
 }
 
-// answered reports whether the end of a step makes the server answer.
-func answered(step Step) bool {
+// forcesResponse reports whether the end of a step makes the server answer.
+func forcesResponse(step Step) bool {
 	switch step.messages[len(step.messages)-1].typ {
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close:
 		return false

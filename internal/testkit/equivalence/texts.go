@@ -28,7 +28,7 @@ var statements = []string{
 
 // transactions take care of two things: what is prepared holds only locks that
 // nothing else wants. And one that is READ ONLY ends with its text, because it may be
-// on a follower; others are for readOnly.
+// on a follower; others are for genReadOnly.
 var transactions = []string{
 	"begin", "begin", "begin", "begin read only; select * from eq.items where id < %d order by id; insert into s%N.u values (1); rollback", "begin read only; select 1; commit; select %d", "begin isolation level repeatable read", "begin isolation level serializable", "start transaction read write",
 	"begin isolation level serializable read only; table eq.cheap; end", "begin isolation level repeatable read read only; select eq.noisy(%d); end", "begin; select %d; insert into s%N.u values (%d)",
@@ -40,8 +40,8 @@ var transactions = []string{
 	"commit prepared 'eq%N_%d'", "rollback prepared 'eq%N_%d'", "select count(*) from s%N.w",
 }
 
-// readings are what followers take.
-var readings = []string{
+// followerStatements are what followers take.
+var followerStatements = []string{
 	"select * from eq.items where id < %d order by id", "table eq.cheap", "select a, b from s%N.t order by a", "select 1/%d", "show transaction_read_only", "show transaction_isolation",
 	"savepoint a", "rollback to a", "release a", "set local datestyle = 'German'", "set work_mem = '%d00kB'", "set extra_float_digits = '%d'", "show work_mem", "reset work_mem", "select current_setting('work_mem')",
 	"select set_config('search_path', 's%N', true)", "select * from t order by a", "select id, 10 / (id - %d) from eq.items where id < 9 order by id", "set session characteristics as transaction read write",
@@ -64,7 +64,7 @@ var cursors = []string{
 }
 
 // value is a setting and what it may be set to.
-var values = []struct {
+var settingValues = []struct {
 	name   string
 	values []string
 }{
@@ -129,8 +129,8 @@ var sequences = []string{
 	"select currval('s%N.w_a_seq')",
 }
 
-// objects are large ones, each session's own.
-var objects = []string{
+// largeObjects are large ones, each session's own.
+var largeObjects = []string{
 	"select lo_create(7%N000)", "select lo_unlink(7%N000)", "begin; select lo_open(7%N000, 393216)", "select lowrite(0, 'abc%d')", "select loread(0, %d)", "select lo_get(7%N000)",
 	"select lo_close(0)", "select lo_put(7%N000, %d, 'xyz')",
 }

@@ -9,11 +9,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// firstOwnOID is the first OID given to what users make (FirstNormalObjectId in
+// firstUserOID is the first OID given to what users make (FirstNormalObjectId in
 // access/transam.h).
-const firstOwnOID = 16384
+const firstUserOID = 16384
 
-// veil hides from the comparison what differs between two runs on one and the
+// normalizer hides from the comparison what differs between two runs on one and the
 // same server. There is nothing else that is left out:
 //
 //   - process ids and the secret key: in BackendKeyData and NotificationResponse;
@@ -34,13 +34,13 @@ const firstOwnOID = 16384
 //     the password is right before or after it finds that a parameter is wrong;
 //   - the order of parameters that are reported together, at login and from PostgreSQL 16 on;
 //   - ParameterStatus of lsnproxy.token, which no server sends.
-type veil struct {
+type normalizer struct {
 	login   bool
 	numbers map[uint32]int
 }
 
-// line tells a message in a line.
-func (v *veil) line(typ byte, body []byte) string {
+// formatMessage tells a message in a line.
+func (v *normalizer) formatMessage(typ byte, body []byte) string {
 	switch typ {
 	case wire.BackendKeyData:
 		body = nil
@@ -53,43 +53,43 @@ func (v *veil) line(typ byte, body []byte) string {
 			return ""
 		}
 	case wire.RowDescription:
-		v.columns(body)
+		v.maskColumnOIDs(body)
 	case wire.ParameterDescription:
 		for i := 2; i+4 <= len(body); i += 4 {
-			v.hide(body[i:])
+			v.maskOID(body[i:])
 		}
 	case wire.ErrorResponse, wire.NoticeResponse:
-		body = compiled.ReplaceAll(body, []byte("PL/pgSQL function "))
-		body = temporary.ReplaceAll(body, []byte("pg_${1}_N"))
+		body = functionSchemaPattern.ReplaceAll(body, []byte("PL/pgSQL function "))
+		body = tempNamePattern.ReplaceAll(body, []byte("pg_${1}_N"))
 		if code := string(wire.Field(append([]byte("E0000"), body...), 'C')); v.login || code == "25P02" || code == "08P01" && strings.HasPrefix(string(body), "SFATAL") {
-			body = source.ReplaceAll(body, nil)
+			body = sourceLocationPattern.ReplaceAll(body, nil)
 		}
 	}
 	return fmt.Sprintf("%c %+q", typ, body)
 }
 
 var (
-	temporary = regexp.MustCompile(`pg_(temp|toast)_[0-9]+`)
-	compiled  = regexp.MustCompile(`PL/pgSQL function (eq|s[0-9])\.`)
-	source    = regexp.MustCompile("F[a-zA-Z_]+\\.c\x00L[0-9]+\x00R[a-zA-Z_]+\x00")
+	tempNamePattern       = regexp.MustCompile(`pg_(temp|toast)_[0-9]+`)
+	functionSchemaPattern = regexp.MustCompile(`PL/pgSQL function (eq|s[0-9])\.`)
+	sourceLocationPattern = regexp.MustCompile("F[a-zA-Z_]+\\.c\x00L[0-9]+\x00R[a-zA-Z_]+\x00")
 )
 
-// columns hides the OIDs of tables and types in a RowDescription.
-func (v *veil) columns(body []byte) {
+// maskColumnOIDs hides the OIDs of tables and types in a RowDescription.
+func (v *normalizer) maskColumnOIDs(body []byte) {
 	for rest := body[min(2, len(body)):]; len(rest) > 0; {
 		_, after, ok := wire.CString(rest)
 		if !ok || len(after) < 18 {
 			return
 		}
-		v.hide(after)
-		v.hide(after[6:])
+		v.maskOID(after)
+		v.maskOID(after[6:])
 		rest = after[18:]
 	}
 }
 
-func (v *veil) hide(oid []byte) {
+func (v *normalizer) maskOID(oid []byte) {
 	n := binary.BigEndian.Uint32(oid)
-	if n < firstOwnOID {
+	if n < firstUserOID {
 		return
 	}
 	if v.numbers == nil {
@@ -100,5 +100,5 @@ func (v *veil) hide(oid []byte) {
 		number = len(v.numbers)
 		v.numbers[n] = number
 	}
-	binary.BigEndian.PutUint32(oid, uint32(firstOwnOID+number))
+	binary.BigEndian.PutUint32(oid, uint32(firstUserOID+number))
 }

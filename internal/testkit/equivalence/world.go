@@ -16,8 +16,8 @@ const MaxSessions = 8
 // depends on.
 var Settings = map[string]string{"max_prepared_transactions": "20", "autovacuum": "off", "jit": "off"}
 
-// shared is what all sessions read and none changes.
-const shared = `
+// sharedSetupSQL is what all sessions read and none changes.
+const sharedSetupSQL = `
 drop schema if exists eq cascade;
 create schema eq;
 create table eq.items(id int primary key, name text, price numeric(8,2), made timestamptz, tags text[], raw bytea);
@@ -42,8 +42,8 @@ grant usage on schema eq to eq_one, eq_two;
 grant select on all tables in schema eq to eq_one, eq_two;
 `
 
-// own is what a session has for itself, and changes.
-const own = `
+// sessionSetupSQL is what a session has for itself, and changes.
+const sessionSetupSQL = `
 create schema s%[1]d;
 create table s%[1]d.t(a int primary key, b text);
 insert into s%[1]d.t select i, 'row ' || i from generate_series(1, 5) i;
@@ -74,12 +74,12 @@ func (s Scene) Reset(ctx context.Context, url string) error {
 			return err
 		}
 	}
-	script, text := shared+isolation, s.String()
+	script, text := sharedSetupSQL+isolationSetupSQL, s.String()
 	for i := range MaxSessions {
 		schema := fmt.Sprint("s", i)
 		script += "drop schema if exists " + schema + " cascade;"
 		if strings.Contains(text, schema) {
-			script += fmt.Sprintf(own, i)
+			script += fmt.Sprintf(sessionSetupSQL, i)
 		}
 	}
 	_, err = conn.Exec(ctx, script+"select lo_unlink(oid) from pg_largeobject_metadata")

@@ -26,7 +26,7 @@ type statement struct {
 // request is what stands under one Query or one Sync, and so gets one
 // ReadyForQuery.
 type request struct {
-	way        Way
+	mode       SendMode
 	statements []statement // exactly one unless way is Query
 }
 
@@ -36,8 +36,8 @@ type result struct {
 	tag  string
 }
 
-// answer is what one request came to.
-type answer struct {
+// response is what one request came to.
+type response struct {
 	results []result
 	parsed  bool            // a Parse succeeded, whatever came after it
 	err     *pgconn.PgError // nil if every statement succeeded
@@ -48,15 +48,15 @@ type answer struct {
 // their answers read. It does not use pgconn's own calls because a flight may
 // hold any mixture of protocols, several Syncs and several Queries.
 type client struct {
-	address string
-	conn    net.Conn
-	front   *pgproto3.Frontend
-	timeout time.Duration
-	status  byte              // transaction status of the last ReadyForQuery
-	told    map[string]string // parameters as they were reported last
-	token   string            // the one that holds the session's past
-	stop    func() bool       // stops watching the context
-	named   map[string]bool   // statement names the server knows
+	address    string
+	conn       net.Conn
+	frontend   *pgproto3.Frontend
+	timeout    time.Duration
+	status     byte              // transaction status of the last ReadyForQuery
+	params     map[string]string // parameters as they were reported last
+	tokenParam string            // the one that holds the session's past
+	stop       func() bool       // stops watching the context
+	prepared   map[string]bool   // statement names the server knows
 }
 
 func connect(ctx context.Context, o Options, address string) (*client, error) {
@@ -75,110 +75,110 @@ func connect(ctx context.Context, o Options, address string) (*client, error) {
 	if err != nil {
 		return nil, err
 	}
-	bare, err := conn.Hijack()
+	hijacked, err := conn.Hijack()
 	if err != nil {
 		return nil, err
 	}
 	c := &client{
-		address: address, conn: bare.Conn, front: bare.Frontend, timeout: o.Timeout, token: o.Token,
-		status: bare.TxStatus, told: bare.ParameterStatuses, named: make(map[string]bool),
+		address: address, conn: hijacked.Conn, frontend: hijacked.Frontend, timeout: o.Timeout, tokenParam: o.Token,
+		status: hijacked.TxStatus, params: hijacked.ParameterStatuses, prepared: make(map[string]bool),
 	}
-	c.stop = context.AfterFunc(ctx, func() { bare.Conn.Close() })
+	c.stop = context.AfterFunc(ctx, func() { hijacked.Conn.Close() })
 	return c, nil
 }
 
 func (c *client) close() {
 	c.stop()
 	c.conn.SetDeadline(time.Now().Add(time.Second))
-	c.front.Send(&pgproto3.Terminate{})
-	c.front.Flush() // a courtesy: the server notices the end of the stream as well
+	c.frontend.Send(&pgproto3.Terminate{})
+	c.frontend.Flush() // a courtesy: the server notices the end of the stream as well
 	c.conn.Close()
 }
 
-// flight sends all requests at once and reads their answers. Named statements
+// roundTrip sends all requests at once and reads their answers. Named statements
 // that the server does not know yet are prepared before, in round trips of
 // their own; if it refuses one, nothing is sent and that is every answer.
 //
 // An error means that the connection is gone; the answers that arrived before
 // are returned with it and count.
-func (c *client) flight(requests ...request) ([]answer, error) {
+func (c *client) roundTrip(requests ...request) ([]response, error) {
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return nil, err
 	}
 	for _, r := range requests {
-		if r.way != Named {
+		if r.mode != Named {
 			continue
 		}
 		if a, err := c.prepare(r.statements[0]); err != nil {
 			return nil, err
 		} else if a.err != nil {
-			return slices.Repeat([]answer{a}, len(requests)), nil
+			return slices.Repeat([]response{a}, len(requests)), nil
 		}
 	}
 	for _, r := range requests {
 		c.send(r)
 	}
-	if err := c.front.Flush(); err != nil {
+	if err := c.frontend.Flush(); err != nil {
 		return nil, err
 	}
-	var answers []answer
+	var responses []response
 	for range requests {
 		a, err := c.receive()
 		if err != nil {
-			return answers, err
+			return responses, err
 		}
-		answers = append(answers, a)
+		responses = append(responses, a)
 	}
-	return answers, nil
+	return responses, nil
 }
 
 func (c *client) send(r request) {
-	if r.way == Query {
-		c.front.Send(&pgproto3.Query{String: r.text()})
+	if r.mode == Query {
+		c.frontend.Send(&pgproto3.Query{String: r.text()})
 		return
 	}
 	s, name := r.statements[0], ""
-	if r.way == Named {
+	if r.mode == Named {
 		name = s.name
 	} else {
-		c.front.Send(&pgproto3.Parse{Query: s.sql})
+		c.frontend.Send(&pgproto3.Parse{Query: s.sql})
 	}
 	parameters := make([][]byte, len(s.args))
 	for i, v := range s.args {
 		parameters[i] = strconv.AppendInt(nil, v, 10)
 	}
-	c.front.Send(&pgproto3.Bind{PreparedStatement: name, Parameters: parameters})
-	c.front.Send(&pgproto3.Describe{ObjectType: 'P'})
-	c.front.Send(&pgproto3.Execute{})
-	c.front.Send(&pgproto3.Sync{})
+	c.frontend.Send(&pgproto3.Bind{PreparedStatement: name, Parameters: parameters})
+	c.frontend.Send(&pgproto3.Describe{ObjectType: 'P'})
+	c.frontend.Send(&pgproto3.Execute{})
+	c.frontend.Send(&pgproto3.Sync{})
 }
 
 // prepare makes the server know s by its name, in a round trip of its own as
 // drivers do.
-func (c *client) prepare(s statement) (answer, error) {
-	if c.named[s.name] {
-		return answer{}, nil
+func (c *client) prepare(s statement) (response, error) {
+	if c.prepared[s.name] {
+		return response{}, nil
 	}
-	c.front.Send(&pgproto3.Parse{Name: s.name, Query: s.sql})
-	c.front.Send(&pgproto3.Describe{ObjectType: 'S', Name: s.name})
-	c.front.Send(&pgproto3.Sync{})
-	if err := c.front.Flush(); err != nil {
-		return answer{}, err
+	c.frontend.Send(&pgproto3.Parse{Name: s.name, Query: s.sql})
+	c.frontend.Send(&pgproto3.Describe{ObjectType: 'S', Name: s.name})
+	c.frontend.Send(&pgproto3.Sync{})
+	if err := c.frontend.Flush(); err != nil {
+		return response{}, err
 	}
 	a, err := c.receive()
 	if err == nil && a.parsed { // it stays, even if an error followed
-		c.named[s.name] = true
+		c.prepared[s.name] = true
 	}
 	return a, err
 }
 
 // receive reads up to ReadyForQuery. An ErrorResponse after which the
 // connection ends is the error returned.
-func (c *client) receive() (answer, error) {
-	var a answer
+func (c *client) receive() (response, error) {
+	var a response
 	var rows [][]string
 	for {
-		message, err := c.front.Receive()
+		message, err := c.frontend.Receive()
 		if err != nil {
 			if a.err != nil {
 				return a, a.err
@@ -202,9 +202,9 @@ func (c *client) receive() (answer, error) {
 				a.err = pgconn.ErrorResponseToPgError(m)
 			}
 		case *pgproto3.ParameterStatus:
-			c.told[m.Name] = m.Value
+			c.params[m.Name] = m.Value
 		case *pgproto3.ReadyForQuery:
-			c.status, a.token = m.TxStatus, c.told[c.token]
+			c.status, a.token = m.TxStatus, c.params[c.tokenParam]
 			return a, nil
 		}
 	}
@@ -223,9 +223,9 @@ func (r request) text() string {
 	return strings.Join(texts, "; ")
 }
 
-// lossCode names a lost connection in Result.Errors: the server's SQLSTATE if
+// connErrorCode names a lost connection in Result.Errors: the server's SQLSTATE if
 // it told one, else what happened to the socket.
-func lossCode(err error) string {
+func connErrorCode(err error) string {
 	var pgErr *pgconn.PgError
 	switch {
 	case errors.As(err, &pgErr):

@@ -62,24 +62,24 @@ const (
 	ReadOnly                    // a write, then reads in BEGIN READ ONLY
 	Pipelined                   // write and reads, each under its own Sync, in one flight
 	Multi                       // several statements in one Query
-	protocols
+	protocolCount
 )
 
 func (p Protocol) String() string {
 	return [...]string{"simple", "extended", "prepared", "transaction", "read-only", "pipelined", "multi"}[p]
 }
 
-// Way is how a single statement is sent within a protocol that leaves it open.
-type Way uint8
+// SendMode is how a single statement is sent within a protocol that leaves it open.
+type SendMode uint8
 
 // The ways to send a statement.
 const (
-	Query   Way = iota // a Query message
-	Unnamed            // Parse, Bind, Describe, Execute with the unnamed statement
-	Named              // Bind, Describe, Execute of a statement prepared before
+	Query   SendMode = iota // a Query message
+	Unnamed                 // Parse, Bind, Describe, Execute with the unnamed statement
+	Named                   // Bind, Describe, Execute of a statement prepared before
 )
 
-func (w Way) String() string {
+func (w SendMode) String() string {
 	return [...]string{"query", "unnamed", "named"}[w]
 }
 
@@ -109,9 +109,9 @@ func (k Key) String() string {
 	return fmt.Sprintf("own row %d", k.N)
 }
 
-// Mark names a write of a shared row: the session and that session's count of
+// WriteID names a write of a shared row: the session and that session's count of
 // writes. The zero Mark stands for the row as it was set up.
-type Mark struct {
+type WriteID struct {
 	Session int
 	N       int64
 }
@@ -121,7 +121,7 @@ type Event struct {
 	Session  int
 	Kind     Kind
 	Protocol Protocol
-	Way      Way
+	Mode     SendMode
 	Key      Key
 
 	// Version is the version written or seen. 0 is the row before any write:
@@ -130,8 +130,8 @@ type Event struct {
 	// Absent says that the write left, or the read found, no row. A read that
 	// found none does not tell a version.
 	Absent bool
-	// Mark is the write seen (or made) in a shared row.
-	Mark Mark
+	// WriteID is the write seen (or made) in a shared row.
+	WriteID WriteID
 
 	Outcome    Outcome       // Acked for reads: only answered reads are recorded
 	Start, End time.Duration // sent and answered, since the run began; a read's transaction begins with it
@@ -149,11 +149,11 @@ func (e Event) String() string {
 			value = fmt.Sprintf("version %d (no row)", e.Version)
 		}
 	}
-	if e.Mark != (Mark{}) {
-		value += fmt.Sprintf(" of session %d's write %d", e.Mark.Session, e.Mark.N)
+	if e.WriteID != (WriteID{}) {
+		value += fmt.Sprintf(" of session %d's write %d", e.WriteID.Session, e.WriteID.N)
 	}
 	line := fmt.Sprintf("session %d %s %s by %s/%s: %s, %s, sent %v, answered %v",
-		e.Session, e.Kind, e.Key, e.Protocol, e.Way, value, e.Outcome, e.Start, e.End)
+		e.Session, e.Kind, e.Key, e.Protocol, e.Mode, value, e.Outcome, e.Start, e.End)
 	if e.Through != "" {
 		line += ", through " + e.Through
 	}

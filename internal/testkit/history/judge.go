@@ -18,7 +18,7 @@ const (
 	Local                  // a read below a write acknowledged before through the same address
 	Late                   // a read below a write acknowledged before to anybody
 	Unordered              // a shared row without a linear order
-	faults
+	faultCount
 )
 
 func (f Fault) String() string {
@@ -43,7 +43,7 @@ func (g Guarantee) String() string {
 	return [...]string{"written", "bounded", "session", "service", "linearizable"}[g]
 }
 
-var broken = [Guarantees][]Fault{
+var faultsByGuarantee = [Guarantees][]Fault{
 	Written: {Unwritten, Forked}, Bounded: {Old}, Session: {Stale, Backward}, Service: {Local}, Linearizable: {Late, Unordered},
 }
 
@@ -51,29 +51,29 @@ var broken = [Guarantees][]Fault{
 type Violation struct {
 	Fault Fault
 	Event Event
-	// Due is the write or the read that Event should not have contradicted;
+	// Expected is the write or the read that Event should not have contradicted;
 	// the zero Event where nothing stands for it (an unwritten value).
-	Due Event
+	Expected Event
 }
 
 func (v Violation) String() string {
-	if v.Due == (Event{}) {
+	if v.Expected == (Event{}) {
 		return fmt.Sprintf("%s: %v", v.Fault, v.Event)
 	}
-	return fmt.Sprintf("%s: %v; due since %v", v.Fault, v.Event, v.Due)
+	return fmt.Sprintf("%s: %v; due since %v", v.Fault, v.Event, v.Expected)
 }
 
 // Verdict is what Judge found.
 type Verdict struct {
 	Reads, Writes int
-	Faults        [faults]int // by Fault; one read may show more than one
-	Violations    []Violation // the first of each fault, in the order of the events
+	Faults        [faultCount]int // by Fault; one read may show more than one
+	Violations    []Violation     // the first of each fault, in the order of the events
 }
 
 // Against counts what stands against a guarantee.
 func (v *Verdict) Against(g Guarantee) int {
 	n := 0
-	for _, f := range broken[g] {
+	for _, f := range faultsByGuarantee[g] {
 		n += v.Faults[f]
 	}
 	return n
@@ -89,90 +89,90 @@ func (v *Verdict) Keeps(guarantees ...Guarantee) bool {
 	return true
 }
 
-// violationsKept bounds Verdict.Violations: the first few of each fault tell the
+// maxViolationsKept bounds Verdict.Violations: the first few of each fault tell the
 // story.
-const violationsKept = 10
+const maxViolationsKept = 10
 
-func (v *Verdict) accuse(f Fault, e, due Event) {
-	if v.Faults[f]++; v.Faults[f] <= violationsKept {
-		v.Violations = append(v.Violations, Violation{Fault: f, Event: e, Due: due})
+func (v *Verdict) addViolation(f Fault, e, expected Event) {
+	if v.Faults[f]++; v.Faults[f] <= maxViolationsKept {
+		v.Violations = append(v.Violations, Violation{Fault: f, Event: e, Expected: expected})
 	}
 }
 
-// Judge examines a history. The events of one session must stand in the order
+// Check examines a history. The events of one session must stand in the order
 // in which the session sent them; how the sessions are mixed does not matter.
 // Reads are old if they miss something that was acknowledged longer than bound
 // before; 0: there is no bound.
-func Judge(events []Event, bound time.Duration) Verdict {
-	v := judgeSessions(events)
-	v.byClock(events, bound)
-	v.order(events)
+func Check(events []Event, bound time.Duration) Verdict {
+	v := checkSessions(events)
+	v.checkRealTime(events, bound)
+	v.checkLinearizability(events)
 	return v
 }
 
-// judgeSessions examines what each session can tell from its own record.
+// checkSessions examines what each session can tell from its own record.
 //
 // It accuses only where no assignment of outcomes to the unknown writes could
 // explain what was seen.
-func judgeSessions(events []Event) Verdict {
-	j := judge{
-		rows:  make(map[seat]*row),
-		tried: make(map[Mark]Event),
-		made:  make(map[made]Event),
+func checkSessions(events []Event) Verdict {
+	c := sessionChecker{
+		rows:        make(map[sessionRow]*rowState),
+		attempted:   make(map[WriteID]Event),
+		firstWriter: make(map[sharedVersion]Event),
 	}
 	for _, e := range events {
 		if e.Kind == Bump {
-			j.tried[e.Mark] = e
+			c.attempted[e.WriteID] = e
 		}
 	}
 	for _, e := range events {
 		if e.Kind == Read {
-			j.read(e)
+			c.checkRead(e)
 		} else {
-			j.write(e)
+			c.checkWrite(e)
 		}
 	}
-	return j.Verdict
+	return c.Verdict
 }
 
-type judge struct {
+type sessionChecker struct {
 	Verdict
-	rows  map[seat]*row
-	tried map[Mark]Event // every write of a shared row that was tried
-	made  map[made]Event // who made a version of a shared row: the first evidence
+	rows        map[sessionRow]*rowState
+	attempted   map[WriteID]Event       // every write of a shared row that was tried
+	firstWriter map[sharedVersion]Event // who made a version of a shared row: the first evidence
 }
 
-// seat is one session's seat before one row: obligations are per session.
-type seat struct {
+// sessionRow is one session's seat before one row: obligations are per session.
+type sessionRow struct {
 	session int
 	key     Key
 }
 
-type made struct {
+type sharedVersion struct {
 	key     Key
 	version int64
 }
 
-// row is what one session knows of one row.
-type row struct {
+// rowState is what one session knows of one row.
+type rowState struct {
 	writes []Event // own rows: what the session tried, versions ascending
 	acked  Event   // the highest write acknowledged
 	seen   Event   // the highest read; Version is the lowest it can have meant
 }
 
-func (j *judge) row(e Event) *row {
-	at := seat{e.Session, e.Key}
-	r := j.rows[at]
+func (c *sessionChecker) rowState(e Event) *rowState {
+	at := sessionRow{e.Session, e.Key}
+	r := c.rows[at]
 	if r == nil {
-		r = &row{}
-		j.rows[at] = r
+		r = &rowState{}
+		c.rows[at] = r
 	}
 	return r
 }
 
-func (j *judge) write(e Event) {
-	j.Writes++
-	r := j.row(e)
+func (c *sessionChecker) checkWrite(e Event) {
+	c.Writes++
+	r := c.rowState(e)
 	if e.Key.Owner != 0 {
 		r.writes = append(r.writes, e)
 	}
@@ -180,30 +180,30 @@ func (j *judge) write(e Event) {
 		return
 	}
 	if e.Kind == Bump {
-		j.maker(e)
+		c.checkSingleWriter(e)
 	}
 	if e.Version > r.acked.Version {
 		r.acked = e
 	}
 }
 
-func (j *judge) read(e Event) {
-	j.Reads++
-	r := j.row(e)
-	version, found := r.meaning(e, max(r.acked.Version, r.seen.Version))
+func (c *sessionChecker) checkRead(e Event) {
+	c.Reads++
+	r := c.rowState(e)
+	version, found := r.resolveVersion(e, max(r.acked.Version, r.seen.Version))
 	if e.Key.Owner == 0 {
-		version, found = e.Version, j.written(e)
-		j.maker(e)
+		version, found = e.Version, c.wasWritten(e)
+		c.checkSingleWriter(e)
 	}
 	if !found {
-		j.accuse(Unwritten, e, j.attempt(r, e))
+		c.addViolation(Unwritten, e, c.findAttempt(r, e))
 		return
 	}
 	if version < r.acked.Version {
-		j.accuse(Stale, e, r.acked)
+		c.addViolation(Stale, e, r.acked)
 	}
 	if version < r.seen.Version {
-		j.accuse(Backward, e, r.seen)
+		c.addViolation(Backward, e, r.seen)
 	}
 	if version > r.seen.Version {
 		r.seen = e
@@ -211,12 +211,12 @@ func (j *judge) read(e Event) {
 	}
 }
 
-// meaning says which of the session's own writes a read of its row stands for.
+// resolveVersion says which of the session's own writes a read of its row stands for.
 // A row found tells its version; no row found may stand for any delete, or for
 // the time before the first write. Of several it is the most innocent: the
 // lowest that is not below bound, else the highest. found is false if the read
 // can stand for none.
-func (r *row) meaning(e Event, bound int64) (version int64, found bool) {
+func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bool) {
 	for i := len(r.writes) - 1; i >= 0; i-- {
 		w := r.writes[i]
 		if found && w.Version < bound {
@@ -232,24 +232,24 @@ func (r *row) meaning(e Event, bound int64) (version int64, found bool) {
 	return version, found
 }
 
-// written reports whether the write whose mark a shared row carries was tried
+// wasWritten reports whether the write whose mark a shared row carries was tried
 // and may have taken effect.
-func (j *judge) written(e Event) bool {
-	if e.Absent || e.Mark == (Mark{}) {
+func (c *sessionChecker) wasWritten(e Event) bool {
+	if e.Absent || e.WriteID == (WriteID{}) {
 		return e.Version == 0
 	}
-	w, tried := j.tried[e.Mark]
+	w, tried := c.attempted[e.WriteID]
 	if !tried || w.Key != e.Key || w.Outcome == Failed {
 		return false
 	}
 	return w.Outcome == Unknown || w.Version == e.Version
 }
 
-// attempt finds the write that a read shows though it should not: the zero
+// findAttempt finds the write that a read shows though it should not: the zero
 // Event if nobody tried it.
-func (j *judge) attempt(r *row, e Event) Event {
+func (c *sessionChecker) findAttempt(r *rowState, e Event) Event {
 	if e.Key.Owner == 0 {
-		return j.tried[e.Mark]
+		return c.attempted[e.WriteID]
 	}
 	for _, w := range r.writes {
 		if w.Version == e.Version {
@@ -259,17 +259,17 @@ func (j *judge) attempt(r *row, e Event) Event {
 	return Event{}
 }
 
-// maker holds the maker of a version of a shared row against what was known.
+// checkSingleWriter holds the maker of a version of a shared row against what was known.
 // Two makers mean that two histories of the row exist.
-func (j *judge) maker(e Event) {
+func (c *sessionChecker) checkSingleWriter(e Event) {
 	if e.Version == 0 {
 		return
 	}
-	at := made{e.Key, e.Version}
-	first, known := j.made[at]
+	at := sharedVersion{e.Key, e.Version}
+	first, known := c.firstWriter[at]
 	if !known {
-		j.made[at] = e
-	} else if first.Mark != e.Mark {
-		j.accuse(Forked, e, first)
+		c.firstWriter[at] = e
+	} else if first.WriteID != e.WriteID {
+		c.addViolation(Forked, e, first)
 	}
 }

@@ -7,36 +7,36 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// value is what a shared row holds.
-type value struct {
+// sharedValue is what a shared row holds.
+type sharedValue struct {
 	version int64
-	mark    Mark
+	writeID WriteID
 }
 
-// counting is a shared row as porcupine sees it: a write makes the next version, a
+// counterModel is a shared row as porcupine sees it: a write makes the next version, a
 // read finds the present one. Inputs are kinds, outputs values. A write whose
 // version nobody has learnt has an output of version 0. It makes one of those that
 // nobody else is known to have made, or comes after the last that is known, which
 // stands for its not having happened as well.
-func counting(unmade map[int64]bool, last int64) porcupine.Model {
+func counterModel(gaps map[int64]bool, last int64) porcupine.Model {
 	return porcupine.Model{
-		Init: func() any { return value{} },
+		Init: func() any { return sharedValue{} },
 		Step: func(state, input, output any) (bool, any) {
-			now, given := state.(value), output.(value)
+			now, given := state.(sharedValue), output.(sharedValue)
 			if input.(Kind) == Read {
 				return given == now, now
 			}
-			next := value{now.version + 1, given.mark}
+			next := sharedValue{now.version + 1, given.writeID}
 			if given.version == 0 {
-				return unmade[next.version] || next.version > last, next
+				return gaps[next.version] || next.version > last, next
 			}
 			return given == next, next
 		},
 	}
 }
 
-// order finds the shared rows whose operations have no linear order.
-func (v *Verdict) order(events []Event) {
+// checkLinearizability finds the shared rows whose operations have no linear order.
+func (v *Verdict) checkLinearizability(events []Event) {
 	rows := make(map[Key][]Event)
 	for _, e := range events {
 		if e.Key.Owner == 0 && (e.Kind == Read || e.Kind == Bump && e.Outcome != Failed) {
@@ -46,62 +46,62 @@ func (v *Verdict) order(events []Event) {
 	for _, row := range rows {
 		// Most of what is wrong two operations show; the search for what takes more may
 		// take forever when there is none.
-		if e, due, ok := contradiction(row); ok {
-			v.accuse(Unordered, e, due)
-		} else if !linear(row) {
-			v.accuse(Unordered, row[0], Event{})
+		if e, expected, ok := findContradiction(row); ok {
+			v.addViolation(Unordered, e, expected)
+		} else if !isLinearizable(row) {
+			v.addViolation(Unordered, row[0], Event{})
 		}
 	}
 }
 
-// linear reports whether the operations of one row have a linear order.
+// isLinearizable reports whether the operations of one row have a linear order.
 //
 // A write of unknown outcome never ends. Where a read shows it, its version is
 // known; where none does, it matters only if a version is missing that others were
 // built on. What is left of them is then few, and the search short.
-func linear(row []Event) bool {
-	made, last := make(map[int64]Mark), int64(0)
-	shown := make(map[Mark]int64)
+func isLinearizable(row []Event) bool {
+	made, last := make(map[int64]WriteID), int64(0)
+	shown := make(map[WriteID]int64)
 	for _, e := range row {
 		if e.Kind == Read || e.Outcome == Acked {
-			made[e.Version] = e.Mark
-			shown[e.Mark] = e.Version
+			made[e.Version] = e.WriteID
+			shown[e.WriteID] = e.Version
 			last = max(last, e.Version)
 		}
 	}
-	unmade := make(map[int64]bool)
+	gaps := make(map[int64]bool)
 	for version := int64(1); version < last; version++ {
 		if _, known := made[version]; !known {
-			unmade[version] = true
+			gaps[version] = true
 		}
 	}
 	var operations []porcupine.Operation
 	for _, e := range row {
 		o := porcupine.Operation{
-			Input: e.Kind, Output: value{e.Version, e.Mark},
+			Input: e.Kind, Output: sharedValue{e.Version, e.WriteID},
 			Call: int64(e.Start), Return: int64(e.End),
 		}
 		if e.Kind == Bump && e.Outcome == Unknown {
-			version := shown[e.Mark]
-			if version == 0 && len(unmade) == 0 {
+			version := shown[e.WriteID]
+			if version == 0 && len(gaps) == 0 {
 				continue
 			}
-			o.Output, o.Return = value{version, e.Mark}, math.MaxInt64
+			o.Output, o.Return = sharedValue{version, e.WriteID}, math.MaxInt64
 		}
 		operations = append(operations, o)
 	}
-	return porcupine.CheckOperations(counting(unmade, last), operations)
+	return porcupine.CheckOperations(counterModel(gaps, last), operations)
 }
 
-// contradiction finds two operations of which the one that came after the other
+// findContradiction finds two operations of which the one that came after the other
 // belongs before it; false if it is not as simple as that.
-func contradiction(row []Event) (e, due Event, ok bool) {
+func findContradiction(row []Event) (e, expected Event, ok bool) {
 	known := slices.DeleteFunc(slices.Clone(row), func(e Event) bool { return e.Kind == Bump && e.Outcome == Unknown })
-	before := tell(slices.Clone(known))
+	before := newAckLog(slices.Clone(known))
 	for _, e := range known {
-		if due, ok := before.before(e.Start); ok && (e.Version < due.Version || e.Version == due.Version && e.Kind == Bump) {
-			return e, due, true
+		if expected, ok := before.highestBefore(e.Start); ok && (e.Version < expected.Version || e.Version == expected.Version && e.Kind == Bump) {
+			return e, expected, true
 		}
 	}
-	return e, due, false
+	return e, expected, false
 }

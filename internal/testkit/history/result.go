@@ -21,8 +21,8 @@ type Result struct {
 	Ends     map[int]string    // why sessions ended before the run did: a SQLSTATE, or a word as in Errors
 }
 
-// count tells how often each protocol did each kind of operation.
-func (r *Result) count() map[Protocol]map[Kind]int {
+// countByProtocol tells how often each protocol did each kind of operation.
+func (r *Result) countByProtocol() map[Protocol]map[Kind]int {
 	counts := make(map[Protocol]map[Kind]int)
 	for _, e := range r.Events {
 		if counts[e.Protocol] == nil {
@@ -39,20 +39,20 @@ func (r *Result) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %d sessions, %d writes and %d reads in %v\n",
 		r.Seed, r.Sessions, r.Writes, r.Reads, r.Elapsed.Round(time.Millisecond))
-	for p, kinds := range sorted(r.count()) {
+	for p, kinds := range sortedByKey(r.countByProtocol()) {
 		fmt.Fprintf(&b, "  %-12s", p)
-		for k, n := range sorted(kinds) {
+		for k, n := range sortedByKey(kinds) {
 			fmt.Fprintf(&b, " %s %d", k, n)
 		}
 		b.WriteByte('\n')
 	}
-	for f := range faults {
+	for f := range faultCount {
 		fmt.Fprintf(&b, "%s %d\n", f, r.Faults[f])
 	}
-	for code, n := range sorted(r.Errors) {
+	for code, n := range sortedByKey(r.Errors) {
 		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.Samples[code])
 	}
-	for node, n := range sorted(r.Nodes) {
+	for node, n := range sortedByKey(r.Nodes) {
 		fmt.Fprintf(&b, "node %s: %d reads asked about\n", node, n)
 	}
 	for _, v := range r.Violations {
@@ -61,8 +61,8 @@ func (r *Result) String() string {
 	return b.String()
 }
 
-// sorted ranges over m in the order of its keys.
-func sorted[K interface{ ~uint8 | ~string }, V any](m map[K]V) func(yield func(K, V) bool) {
+// sortedByKey ranges over m in the order of its keys.
+func sortedByKey[K interface{ ~uint8 | ~string }, V any](m map[K]V) func(yield func(K, V) bool) {
 	return func(yield func(K, V) bool) {
 		for _, k := range slices.Sorted(maps.Keys(m)) {
 			if !yield(k, m[k]) {

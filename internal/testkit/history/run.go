@@ -79,7 +79,7 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Mix == nil {
 		o.Mix = make(map[Protocol]int)
-		for p := range protocols {
+		for p := range protocolCount {
 			o.Mix[p] = 1
 		}
 	}
@@ -95,11 +95,11 @@ func setDefault[T comparable](field *T, value T) {
 
 // run is one run under way.
 type run struct {
-	options  Options
-	weight   int // sum of the mix
-	began    time.Time
-	sessions atomic.Int64 // the number of the last session
-	writing  atomic.Int64 // slots that write and are not done
+	options       Options
+	totalWeight   int // sum of the mix
+	began         time.Time
+	sessions      atomic.Int64 // the number of the last session
+	activeWriters atomic.Int64 // slots that write and are not done
 
 	mu struct {
 		sync.Mutex
@@ -120,19 +120,19 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	}
 	r := &run{options: o.withDefaults()}
 	for _, weight := range r.options.Mix {
-		r.weight += weight
+		r.totalWeight += weight
 	}
-	if r.weight <= 0 {
+	if r.totalWeight <= 0 {
 		return nil, errors.New("history: the mix names no protocol")
 	}
-	if err := r.prepare(ctx); err != nil {
+	if err := r.createTables(ctx); err != nil {
 		return nil, fmt.Errorf("history: set up: %w", err)
 	}
 	r.began = time.Now()
 	r.mu.Errors, r.mu.Samples, r.mu.Nodes = make(map[string]int), make(map[string]string), make(map[string]int)
 	r.mu.Ends = make(map[int]string)
 
-	beside, cancel := context.WithCancel(ctx)
+	faultCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	meanwhile := make(chan error, 1)
 	// Ends when beside does, after the sessions; awaited below.
@@ -141,13 +141,13 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 			meanwhile <- nil
 			return
 		}
-		meanwhile <- o.Meanwhile(beside)
+		meanwhile <- o.Meanwhile(faultCtx)
 	}()
-	r.writing.Store(int64(r.options.Sessions - r.options.Readers))
+	r.activeWriters.Store(int64(r.options.Sessions - r.options.Readers))
 	var slots sync.WaitGroup
 	for i := range r.options.Sessions {
 		// Ends when its pairs are done or ctx ends; awaited below.
-		slots.Go(func() { r.slot(ctx, i) })
+		slots.Go(func() { r.runSlot(ctx, i) })
 	}
 	slots.Wait()
 	cancel()
@@ -156,26 +156,26 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	result := &r.mu.Result
 	result.Seed, result.Elapsed = r.options.Seed, r.now()
 	result.Sessions = int(r.sessions.Load())
-	result.Verdict = Judge(result.Events, o.Bound)
+	result.Verdict = Check(result.Events, o.Bound)
 	if err != nil && !errors.Is(err, context.Canceled) {
 		return result, fmt.Errorf("history: meanwhile: %w", err)
 	}
 	return result, nil
 }
 
-func (r *run) prepare(ctx context.Context) error {
+func (r *run) createTables(ctx context.Context) error {
 	c, err := connect(ctx, r.options, r.options.Addresses[0])
 	if err != nil {
 		return err
 	}
 	defer c.close()
-	for _, sql := range setup {
-		answers, err := c.flight(request{statements: []statement{{sql: sql}}})
+	for _, sql := range setupStatements {
+		responses, err := c.roundTrip(request{statements: []statement{{sql: sql}}})
 		if err != nil {
 			return err
 		}
-		if answers[0].err != nil {
-			return answers[0].err
+		if responses[0].err != nil {
+			return responses[0].err
 		}
 	}
 	if r.options.Ready == nil {
@@ -184,29 +184,29 @@ func (r *run) prepare(ctx context.Context) error {
 	return r.options.Ready(ctx)
 }
 
-// slot plays one session after another until the budget is spent.
-func (r *run) slot(ctx context.Context, i int) {
+// runSlot plays one session after another until the budget is spent.
+func (r *run) runSlot(ctx context.Context, i int) {
 	rng := rand.New(rand.NewPCG(r.options.Seed, uint64(i)))
 	reader, addresses := i < r.options.Readers, r.options.Addresses
 	if reader {
 		addresses = r.options.ReadersAt
 	} else {
-		defer r.writing.Add(-1)
+		defer r.activeWriters.Add(-1)
 	}
 	pairs := 0
-	for try := i; r.more(ctx, pairs, reader); try++ {
+	for try := i; r.canStartPair(ctx, pairs, reader); try++ {
 		c, err := connect(ctx, r.options, addresses[try%len(addresses)])
 		if err != nil {
-			r.lost(fmt.Errorf("connect: %w", err))
+			r.countConnError(fmt.Errorf("connect: %w", err))
 			pairs++ // so that a number of pairs is an end even if nobody answers
 		} else {
 			s := &session{
 				run: r, id: int(r.sessions.Add(1)), rng: rng, client: c,
-				reader: reader, addresses: addresses, at: try, pairs: pairs,
+				reader: reader, addresses: addresses, addressIndex: try, pairs: pairs,
 			}
-			err = s.play(ctx)
+			err = s.runPairs(ctx)
 			s.client.close()
-			r.ended(s)
+			r.recordSessionEnd(s)
 			pairs = s.pairs
 		}
 		if err != nil {
@@ -218,20 +218,20 @@ func (r *run) slot(ctx context.Context, i int) {
 	}
 }
 
-// more reports whether a slot that has begun so many pairs may begin another.
-func (r *run) more(ctx context.Context, pairs int, reader bool) bool {
+// canStartPair reports whether a slot that has begun so many pairs may begin another.
+func (r *run) canStartPair(ctx context.Context, pairs int, reader bool) bool {
 	o := &r.options
 	within := o.Pairs == 0 || pairs < o.Pairs
 	if reader {
-		within = r.writing.Load() > 0
+		within = r.activeWriters.Load() > 0
 	}
 	return ctx.Err() == nil && within && (o.Duration == 0 || r.now() < o.Duration)
 }
 
-// protocol draws from the mix.
-func (r *run) protocol(rng *rand.Rand) Protocol {
-	n := rng.IntN(r.weight)
-	for p := range protocols {
+// pickProtocol draws from the mix.
+func (r *run) pickProtocol(rng *rand.Rand) Protocol {
+	n := rng.IntN(r.totalWeight)
+	for p := range protocolCount {
 		if n -= r.options.Mix[p]; n < 0 {
 			return p
 		}
@@ -241,28 +241,28 @@ func (r *run) protocol(rng *rand.Rand) Protocol {
 
 func (r *run) now() time.Duration { return time.Since(r.began) }
 
-func (r *run) record(events []Event) {
+func (r *run) recordEvents(events []Event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.Events = append(r.mu.Events, events...)
 }
 
-func (r *run) ended(s *session) {
+func (r *run) recordSessionEnd(s *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s.fate != "" {
-		r.mu.Ends[s.id] = s.fate
+	if s.endReason != "" {
+		r.mu.Ends[s.id] = s.endReason
 	}
 }
 
-func (r *run) served(node string) {
+func (r *run) countServedBy(node string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.Nodes[node]++
 }
 
-// failed counts an error and keeps the first text of its code.
-func (r *run) failed(code, text string) {
+// countError counts an error and keeps the first text of its code.
+func (r *run) countError(code, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.mu.Errors[code]++; r.mu.Samples[code] == "" {
@@ -270,12 +270,12 @@ func (r *run) failed(code, text string) {
 	}
 }
 
-func (r *run) refused(err *pgconn.PgError) { r.failed(err.Code, err.Error()) }
+func (r *run) countServerError(err *pgconn.PgError) { r.countError(err.Code, err.Error()) }
 
-// lost counts a connection that was lost, unless we closed it ourselves.
-func (r *run) lost(err error) {
+// countConnError counts a connection that was lost, unless we closed it ourselves.
+func (r *run) countConnError(err error) {
 	if errors.Is(err, net.ErrClosed) || errors.Is(err, context.Canceled) {
 		return
 	}
-	r.failed(lossCode(err), err.Error())
+	r.countError(connErrorCode(err), err.Error())
 }

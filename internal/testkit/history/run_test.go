@@ -18,15 +18,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// everything is what a single server guarantees.
-var everything = []Guarantee{Written, Bounded, Session, Service, Linearizable}
+// allGuarantees is what a single server guarantees.
+var allGuarantees = []Guarantee{Written, Bounded, Session, Service, Linearizable}
 
-// alone is a server without followers. Each run makes its own tables there.
-var alone *pgcluster.Node
+// singleServer is a server without followers. Each run makes its own tables there.
+var singleServer *pgcluster.Node
 
-func TestMain(m *testing.M) { os.Exit(pgtest.Lone(m, &alone, func() error { return goleak.Find() })) }
+func TestMain(m *testing.M) {
+	os.Exit(pgtest.Lone(m, &singleServer, func() error { return goleak.Find() }))
+}
 
-func check(t *testing.T, o Options) *Result {
+func mustRun(t *testing.T, o Options) *Result {
 	t.Helper()
 	result, err := Run(t.Context(), o)
 	if result != nil {
@@ -48,23 +50,23 @@ func wantNoErrors(t *testing.T, r *Result) {
 // TestLeaderAloneIsClean: one server is a history without fault, over every
 // protocol.
 func TestLeaderAloneIsClean(t *testing.T) {
-	r := check(t, Options{
-		Addresses: []string{alone.Addr()},
+	r := mustRun(t, Options{
+		Addresses: []string{singleServer.Addr()},
 		Pairs:     40,
 		NodeQuery: "SHOW cluster_name",
 	})
 	wantNoErrors(t, r)
-	if !r.Keeps(everything...) {
+	if !r.Keeps(allGuarantees...) {
 		t.Error("accused a single server")
 	}
 	if r.Sessions != 32 {
 		t.Errorf("%d sessions, want 32", r.Sessions)
 	}
-	if r.Nodes[alone.Name()] == 0 || len(r.Nodes) != 1 {
+	if r.Nodes[singleServer.Name()] == 0 || len(r.Nodes) != 1 {
 		t.Errorf("served by %v", r.Nodes)
 	}
-	counts := r.count()
-	for p := range protocols {
+	counts := r.countByProtocol()
+	for p := range protocolCount {
 		if counts[p][Read] == 0 {
 			t.Errorf("no reads by %s", p)
 		}
@@ -86,7 +88,7 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r := check(t, Options{
+	r := mustRun(t, Options{
 		Addresses: []string{startSplitter(t, leader.Addr(), followers[0].Addr(), followers[1].Addr())},
 		Pairs:     40,
 		Readers:   8,
@@ -113,10 +115,10 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 // TestSplitterOverTheLeaderIsClean: the splitter itself garbles nothing, so
 // what the test above finds is the followers' lag.
 func TestSplitterOverTheLeaderIsClean(t *testing.T) {
-	leader := alone.Addr()
-	r := check(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
+	leader := singleServer.Addr()
+	r := mustRun(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
 	wantNoErrors(t, r)
-	if !r.Keeps(everything...) {
+	if !r.Keeps(allGuarantees...) {
 		t.Error("accused a splitter that reads from the leader")
 	}
 }
@@ -124,18 +126,18 @@ func TestSplitterOverTheLeaderIsClean(t *testing.T) {
 // TestSessionsMove: a session that moves goes on with what it has done before, and
 // its token arrives. Readers write nothing.
 func TestSessionsMove(t *testing.T) {
-	_, port, err := net.SplitHostPort(alone.Addr())
+	_, port, err := net.SplitHostPort(singleServer.Addr())
 	if err != nil {
 		t.Fatal(err)
 	}
-	r := check(t, Options{
+	r := mustRun(t, Options{
 		Addresses: []string{"127.0.0.1:" + port, "localhost:" + port},
 		Sessions:  8, Pairs: 40, Readers: 3,
 		Token: "application_name", Params: map[string]string{"application_name": "carried"},
 		NodeQuery: "SHOW application_name",
 	})
 	wantNoErrors(t, r)
-	if !r.Keeps(everything...) || r.Sessions != 8 {
+	if !r.Keeps(allGuarantees...) || r.Sessions != 8 {
 		t.Errorf("%d sessions", r.Sessions)
 	}
 	if r.Nodes["carried"] == 0 || len(r.Nodes) != 1 {
@@ -161,12 +163,12 @@ func TestSessionsMove(t *testing.T) {
 	}
 }
 
-// TestEveryEndIsTold: whoever asks what a session was told has to know that it ended, however
+// TestEverySessionEndIsRecorded: whoever asks what a session was told has to know that it ended, however
 // it did.
-func TestEveryEndIsTold(t *testing.T) {
+func TestEverySessionEndIsRecorded(t *testing.T) {
 	refusal, err := (&pgproto3.ErrorResponse{Severity: "ERROR", Code: "57P03", Message: "not now"}).Encode(nil)
 	pgtest.Must(t, err)
-	at := pgtest.NewSpoiler(t, alone.Addr(), func([]byte) pgtest.Meddler {
+	at := pgtest.NewSpoiler(t, singleServer.Addr(), func([]byte) pgtest.Meddler {
 		return func(client io.Writer, msg []byte) (bool, error) {
 			refuses := bytes.Contains(msg, []byte("SHOW\x00"))
 			if refuses {
@@ -176,7 +178,7 @@ func TestEveryEndIsTold(t *testing.T) {
 			return refuses, err
 		}
 	})
-	r := check(t, Options{
+	r := mustRun(t, Options{
 		Addresses: []string{at.Addr()}, Sessions: 1, Pairs: 10, Mix: map[Protocol]int{Simple: 1},
 		Token: "application_name", MoveEvery: 2,
 	})
@@ -189,12 +191,12 @@ func TestEveryEndIsTold(t *testing.T) {
 // are counted, and nothing is held against what came of writes in doubt.
 func TestLostConnections(t *testing.T) {
 	ended := false
-	r := check(t, Options{
-		Addresses: []string{alone.Addr()},
+	r := mustRun(t, Options{
+		Addresses: []string{singleServer.Addr()},
 		Sessions:  8,
 		Duration:  3 * time.Second,
 		Meanwhile: func(ctx context.Context) error {
-			conn, err := pgx.Connect(ctx, alone.URL("postgres"))
+			conn, err := pgx.Connect(ctx, singleServer.URL("postgres"))
 			if err != nil {
 				return err
 			}
@@ -211,7 +213,7 @@ func TestLostConnections(t *testing.T) {
 			return ctx.Err()
 		},
 	})
-	if !r.Keeps(everything...) {
+	if !r.Keeps(allGuarantees...) {
 		t.Error("accused a single server")
 	}
 	if r.Errors["57P01"] == 0 || r.Sessions <= 8 {
@@ -226,7 +228,7 @@ func TestLostConnections(t *testing.T) {
 func TestCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	r, err := Run(ctx, Options{
-		Addresses: []string{alone.Addr()},
+		Addresses: []string{singleServer.Addr()},
 		Sessions:  4,
 		Duration:  time.Hour,
 		Meanwhile: func(context.Context) error {
@@ -239,12 +241,12 @@ func TestCancel(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantNoErrors(t, r)
-	if !r.Keeps(everything...) || r.Writes == 0 {
+	if !r.Keeps(allGuarantees...) || r.Writes == 0 {
 		t.Errorf("unexpected result: %v", r)
 	}
 }
 
-func TestNobodyAnswers(t *testing.T) {
+func TestUnreachableAddress(t *testing.T) {
 	if _, err := Run(t.Context(), Options{Addresses: []string{"127.0.0.1:1"}}); err == nil {
 		t.Error("set up without a server")
 	}
@@ -258,7 +260,7 @@ func TestNobodyAnswers(t *testing.T) {
 func TestTwoLeadersAreCaught(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Leader(), c.Followers()[0]
-	r := check(t, Options{
+	r := mustRun(t, Options{
 		Addresses: []string{leader.Addr(), follower.Addr()},
 		Sessions:  8,
 		Pairs:     20,
@@ -284,40 +286,40 @@ func TestTwoLeadersAreCaught(t *testing.T) {
 func TestRefusedStatements(t *testing.T) {
 	const lockNotAvailable = "55P03"
 	o := Options{
-		Addresses: []string{alone.Addr()},
+		Addresses: []string{singleServer.Addr()},
 		Sessions:  16,
 		Pairs:     40,
 		Mix:       map[Protocol]int{Transaction: 2, Multi: 2, Pipelined: 1},
 		Params:    map[string]string{"lock_timeout": "1"},
 	}
-	r := check(t, o)
-	if !r.Keeps(everything...) || r.Errors[lockNotAvailable] == 0 || len(r.Errors) != 1 || r.Sessions != 16 {
+	r := mustRun(t, o)
+	if !r.Keeps(allGuarantees...) || r.Errors[lockNotAvailable] == 0 || len(r.Errors) != 1 || r.Sessions != 16 {
 		t.Errorf("%d sessions, errors %v", r.Sessions, r.Errors)
 	}
 	o.EndsSession = []string{lockNotAvailable}
-	r = check(t, o)
-	if !r.Keeps(everything...) || r.Sessions <= 16 {
+	r = mustRun(t, o)
+	if !r.Keeps(allGuarantees...) || r.Sessions <= 16 {
 		t.Errorf("%d sessions, errors %v", r.Sessions, r.Errors)
 	}
 }
 
 func TestOutcomeOf(t *testing.T) {
-	answers := []answer{
+	responses := []response{
 		{results: []result{{tag: "INSERT 0 1"}}},
 		{err: &pgconn.PgError{Code: "23505"}},
 		{err: &pgconn.PgError{Code: "08007"}},
 		{err: &pgconn.PgError{Code: "40003"}},
 	}
 	for i, want := range []Outcome{Acked, Failed, Unknown, Unknown, Unknown} {
-		if got := outcomeOf(answers, i); got != want {
+		if got := outcomeOf(responses, i); got != want {
 			t.Errorf("answer %d: %v, want %v", i, got, want)
 		}
 	}
 }
 
-// TestGarbled: an answer that belongs to another request is noticed.
-func TestGarbled(t *testing.T) {
-	ask := request{statements: []statement{{sql: texts[updateOwn]}, {sql: texts[readOwn]}}}
+// TestDescribeMismatch: an answer that belongs to another request is noticed.
+func TestDescribeMismatch(t *testing.T) {
+	ask := request{statements: []statement{{sql: statementSQL[updateOwn]}, {sql: statementSQL[readOwn]}}}
 	for _, test := range []struct {
 		name    string
 		request request
@@ -330,11 +332,11 @@ func TestGarbled(t *testing.T) {
 		{"another's", ask, []string{"UPDATE 1", "DELETE 1"}, true},
 		{"failed commit", request{statements: []statement{{sql: "COMMIT"}}}, []string{"ROLLBACK"}, false},
 	} {
-		var a answer
+		var a response
 		for _, tag := range test.tags {
 			a.results = append(a.results, result{tag: tag})
 		}
-		if why := garbled(test.request, a); (why != "") != test.garbled {
+		if why := describeMismatch(test.request, a); (why != "") != test.garbled {
 			t.Errorf("%s: %q", test.name, why)
 		}
 	}

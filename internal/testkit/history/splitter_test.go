@@ -69,7 +69,7 @@ func (s *splitter) serve(conn net.Conn) {
 	client.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
 	status, names := byte('I'), make(map[string]string)
 	for client.Flush() == nil {
-		flight, text, named, err := receive(client, names)
+		requests, text, named, err := receiveRequest(client, names)
 		if err != nil {
 			return
 		}
@@ -85,7 +85,7 @@ func (s *splitter) serve(conn net.Conn) {
 			if i > 0 {
 				to = nil
 			}
-			at, err := exchange(server, flight, to)
+			at, err := forwardRequest(server, requests, to)
 			if err != nil {
 				return
 			}
@@ -104,36 +104,36 @@ func dial(address string) (*pgconn.HijackedConn, error) {
 	return conn.Hijack()
 }
 
-// receive collects what the client sends up to a Query or a Sync. It tells the
+// receiveRequest collects what the client sends up to a Query or a Sync. It tells the
 // text of the statement and whether a named one was prepared.
-func receive(client *pgproto3.Backend, names map[string]string) (flight []byte, text string, named bool, err error) {
+func receiveRequest(client *pgproto3.Backend, names map[string]string) (requests []byte, text string, named bool, err error) {
 	for {
 		message, err := client.Receive()
 		if err != nil {
 			return nil, "", false, err
 		}
-		if flight, err = message.Encode(flight); err != nil {
+		if requests, err = message.Encode(requests); err != nil {
 			return nil, "", false, err
 		}
 		switch m := message.(type) {
 		case *pgproto3.Query:
-			return flight, m.String, false, nil
+			return requests, m.String, false, nil
 		case *pgproto3.Parse:
 			text, names[m.Name] = m.Query, m.Query
 			named = named || m.Name != ""
 		case *pgproto3.Bind:
 			text = names[m.PreparedStatement]
 		case *pgproto3.Sync:
-			return flight, text, named, nil
+			return requests, text, named, nil
 		case *pgproto3.Terminate:
 			return nil, "", false, errors.New("client left")
 		}
 	}
 }
 
-// exchange sends a flight to a server and its answer to the client, if any.
-func exchange(server *pgconn.HijackedConn, flight []byte, client *pgproto3.Backend) (status byte, err error) {
-	if _, err := server.Conn.Write(flight); err != nil {
+// forwardRequest sends a flight to a server and its answer to the client, if any.
+func forwardRequest(server *pgconn.HijackedConn, requests []byte, client *pgproto3.Backend) (status byte, err error) {
+	if _, err := server.Conn.Write(requests); err != nil {
 		return 0, err
 	}
 	for {

@@ -111,7 +111,7 @@ type TableResult struct {
 func (r *TableResult) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %d writes, %d bypassed the proxies, %d lost\n", r.Seed, r.Writes, r.Bypassed, r.Lost)
-	for name, g := range sorted(r.Groups) {
+	for name, g := range sortedByKey(r.Groups) {
 		fmt.Fprintf(&b, "%-9s %d reads, %d of %d sampled on a follower; violations:", name, g.Reads, g.OnFollower, g.Sampled)
 		for requirement := range Requirements {
 			if n := g.Violations[requirement]; n > 0 {
@@ -120,7 +120,7 @@ func (r *TableResult) String() string {
 		}
 		b.WriteByte('\n')
 	}
-	for code, n := range sorted(r.Errors) {
+	for code, n := range sortedByKey(r.Errors) {
 		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.Samples[code])
 	}
 	return b.String()
@@ -268,7 +268,7 @@ func (c *tableChecker) checkRead(r *tableRead, g *GroupResult) {
 			return
 		}
 		violated[requirement] = true
-		if g.Violations[requirement]++; len(g.Examples[requirement]) < violationsKept {
+		if g.Violations[requirement]++; len(g.Examples[requirement]) < maxViolationsKept {
 			g.Examples[requirement] = append(g.Examples[requirement], fmt.Sprintf("%v %s %v", r, problem, arg))
 		}
 	}

@@ -113,7 +113,7 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 	workers := make([]*tableWorker, len(o.Clients))
 	for i := range workers {
 		workers[i] = &tableWorker{run: r, TableClient: o.Clients[i], id: i, rng: rand.New(rand.NewPCG(o.Seed, uint64(i)))}
-		clients.Go(func() { workers[i].work(ctx) })
+		clients.Go(func() { workers[i].loop(ctx) })
 	}
 	clients.Wait()
 	stopFaults()
@@ -177,7 +177,7 @@ func (r *tableRun) markDurable(ctx context.Context, writes [][]*tableWrite) erro
 func (r *tableRun) countError(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	code := lossCode(err)
+	code := connErrorCode(err)
 	if r.errors[code]++; r.sample[code] == "" {
 		r.sample[code] = fmt.Sprintf("after %v: %v", r.now(), err)
 	}
@@ -185,22 +185,22 @@ func (r *tableRun) countError(err error) {
 
 // claimTurn returns true for one caller per interval.
 func (r *tableRun) claimTurn(next *atomic.Int64, interval time.Duration) bool {
-	due, now := next.Load(), r.progress()
-	return interval > 0 && int64(now) >= due && next.CompareAndSwap(due, int64(now+interval))
+	expected, now := next.Load(), r.progress()
+	return interval > 0 && int64(now) >= expected && next.CompareAndSwap(expected, int64(now+interval))
 }
 
 // execute sends statements in one request and returns the last result.
-func (c *client) execute(way Way, statements ...statement) (result, error) {
-	answers, err := c.flight(request{way: way, statements: statements})
+func (c *client) execute(mode SendMode, statements ...statement) (result, error) {
+	responses, err := c.roundTrip(request{mode: mode, statements: statements})
 	switch {
 	case err != nil:
 		return result{}, err
-	case answers[0].err != nil:
-		return result{}, answers[0].err
-	case len(answers[0].results) == 0:
+	case responses[0].err != nil:
+		return result{}, responses[0].err
+	case len(responses[0].results) == 0:
 		return result{}, errors.New("no result")
 	}
-	return answers[0].results[len(answers[0].results)-1], nil
+	return responses[0].results[len(responses[0].results)-1], nil
 }
 
 func parseIntegers(rows [][]string) ([][]int64, error) {
@@ -231,7 +231,7 @@ type tableWorker struct {
 	reads  []*tableRead
 }
 
-func (w *tableWorker) work(ctx context.Context) {
+func (w *tableWorker) loop(ctx context.Context) {
 	defer w.disconnect(&w.proxy)
 	defer w.disconnect(&w.direct)
 	for ctx.Err() == nil && w.run.progress() < w.run.Duration {
@@ -310,7 +310,7 @@ func (w *tableWorker) moveSession(ctx context.Context) error {
 // send runs one statement in a random protocol.
 func (w *tableWorker) send(c *client, sql string, args ...int64) (result, error) {
 	name := fmt.Sprint("s", crc32.ChecksumIEEE([]byte(sql)))
-	return c.execute(Way(w.rng.IntN(3)), statement{name: name, sql: sql, args: args})
+	return c.execute(SendMode(w.rng.IntN(3)), statement{name: name, sql: sql, args: args})
 }
 
 // read runs a query and records it. If before is not empty, it is sent in the same

@@ -14,7 +14,7 @@ const (
 	tableAppended   = "appended"   // one row per write
 	tableAudit      = "audit"      // written by a trigger
 	tableCascaded   = "cascaded"   // written by a foreign key
-	tableHeir       = "heir"       // inherits from ancestor
+	tableChild      = "heir"       // inherits from ancestor
 	tablePartition1 = "partition1" // replaced by a copy now and then
 	tablePartition2 = "partition2" // a partition of a partition
 	tableTruncated  = "truncated"
@@ -28,7 +28,7 @@ func tablesSchema(clients int) string {
 	var b strings.Builder
 	rows := fmt.Sprintf("SELECT writer::int8, 0::int8 AS seq FROM generate_series(0, %d) writer", clients-1)
 	for _, name := range []string{
-		tableHot, tableQuiet, tableOther, tableAppended, tableAudit, tableCascaded, tableHeir, tableTruncated, tableRenamed,
+		tableHot, tableQuiet, tableOther, tableAppended, tableAudit, tableCascaded, tableChild, tableTruncated, tableRenamed,
 		"audited", "referenced", "spare", "side1", "side2", "refresh_source",
 	} {
 		fmt.Fprintf(&b, "CREATE TABLE %s AS %s;\n", name, rows)
@@ -72,7 +72,7 @@ var tableQueries = []tableQuery{
 	{"SELECT writer, max(seq) FROM appended GROUP BY writer", []string{tableAppended}},
 	{"SELECT * FROM audit", []string{tableAudit}},
 	{"TABLE cascaded", []string{tableCascaded}},
-	{"SELECT * FROM ancestor", []string{tableHeir}},
+	{"SELECT * FROM ancestor", []string{tableChild}},
 	{"SELECT writer, seq FROM partitioned WHERE part = 1", []string{tablePartition1}},
 	{"SELECT writer, seq FROM partitioned WHERE part = 2", []string{tablePartition2}},
 	{"SELECT writer, seq FROM partition2", []string{tablePartition2}},
@@ -86,7 +86,7 @@ var tableQueries = []tableQuery{
 	{"SELECT * FROM function_view", []string{tableOther}},
 	{"SELECT * FROM quiet JOIN hot USING (writer)", []string{tableQuiet, tableHot}},
 	{"SELECT q.writer, q.seq, o.seq FROM quiet q, other o WHERE q.writer = o.writer", []string{tableQuiet, tableOther}},
-	{"SELECT writer, seq, (SELECT seq FROM cascaded c WHERE c.writer = h.writer) FROM heir h", []string{tableHeir, tableCascaded}},
+	{"SELECT writer, seq, (SELECT seq FROM cascaded c WHERE c.writer = h.writer) FROM heir h", []string{tableChild, tableCascaded}},
 	{"WITH quiet AS (SELECT * FROM audit) SELECT * FROM quiet JOIN (TABLE other) o USING (writer)", []string{tableAudit, tableOther}},
 }
 
@@ -115,7 +115,7 @@ var quietUpdates = []tableUpdate{
 	{"INSERT INTO appended VALUES ($1, $2)", tableAppended},
 	{updateTable("audited"), tableAudit},
 	{updateTable("referenced"), tableCascaded},
-	{updateTable("heir"), tableHeir},
+	{updateTable("heir"), tableChild},
 	{updateTable("partition1"), tablePartition1},
 	{updateTable("partitioned") + " AND part = 2", tablePartition2},
 	{updateTable("truncated"), tableTruncated},

@@ -12,19 +12,19 @@ import (
 // turns, so many at a time: the search for a linear order takes room by the square
 // of what was done to one.
 const (
-	ownRows    = 4
-	sharedRows = 8
-	turn       = 10 * time.Second
-	turns      = 64 // and over again
+	ownRows        = 4
+	sharedRows     = 8
+	rowGroupPeriod = 10 * time.Second
+	rowGroups      = 64 // and over again
 )
 
-// setup makes the tables of the workload. Versions of shared rows begin at 0.
-var setup = []string{
+// setupStatements makes the tables of the workload. Versions of shared rows begin at 0.
+var setupStatements = []string{
 	"DROP TABLE IF EXISTS history_own, history_shared",
 	`CREATE TABLE history_own (session bigint, key bigint, version bigint NOT NULL, PRIMARY KEY (session, key))`,
 	`CREATE TABLE history_shared (key bigint PRIMARY KEY, version bigint NOT NULL, session bigint NOT NULL, n bigint NOT NULL)
 		WITH (fillfactor = 50)`,
-	fmt.Sprintf("INSERT INTO history_shared SELECT key, 0, 0, 0 FROM generate_series(1, %d) AS key", sharedRows*turns),
+	fmt.Sprintf("INSERT INTO history_shared SELECT key, 0, 0, 0 FROM generate_series(1, %d) AS key", sharedRows*rowGroups),
 }
 
 // The statements of the workload, as indices into texts.
@@ -43,7 +43,7 @@ const (
 	readAllShared
 )
 
-var texts = [...]string{
+var statementSQL = [...]string{
 	begin:           "BEGIN",
 	beginReadOnly:   "BEGIN READ ONLY",
 	beginRepeatable: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY",
@@ -58,39 +58,39 @@ var texts = [...]string{
 	readAllShared:   "SELECT key, version, session, n FROM history_shared WHERE key BETWEEN $1 AND $2 ORDER BY key",
 }
 
-// statement fills in a text. The names of prepared statements turn with the
+// newStatement fills in a text. The names of prepared statements turn with the
 // session, so that one name stands for different texts in different sessions,
 // as it does among applications that number their statements.
-func (s *session) statement(which int, args ...int64) statement {
+func (s *session) newStatement(which int, args ...int64) statement {
 	return statement{
-		name: "h" + strconv.Itoa((which+s.id)%len(texts)),
-		sql:  texts[which],
+		name: "h" + strconv.Itoa((which+s.id)%len(statementSQL)),
+		sql:  statementSQL[which],
 		args: args,
 	}
 }
 
-func (s *session) ownKey() Key { return Key{Owner: s.id, N: 1 + s.rng.IntN(ownRows)} }
+func (s *session) randomOwnKey() Key { return Key{Owner: s.id, N: 1 + s.rng.IntN(ownRows)} }
 
-func (s *session) sharedKey() Key {
-	return Key{N: 1 + int(s.run.now()/turn)%turns*sharedRows + s.rng.IntN(sharedRows)}
+func (s *session) randomSharedKey() Key {
+	return Key{N: 1 + int(s.run.now()/rowGroupPeriod)%rowGroups*sharedRows + s.rng.IntN(sharedRows)}
 }
 
-func (s *session) anyKey() Key {
+func (s *session) randomKey() Key {
 	if s.rng.IntN(3) == 0 {
-		return s.sharedKey()
+		return s.randomSharedKey()
 	}
-	return s.ownKey()
+	return s.randomOwnKey()
 }
 
-func (s *session) anyWay() Way { return Way(s.rng.IntN(3)) }
+func (s *session) randomMode() SendMode { return SendMode(s.rng.IntN(3)) }
 
-// plan chooses what to write to the row k, given what is there.
-func (s *session) plan(p Protocol, way Way, k Key) Event {
+// planWrite chooses what to write to the row k, given what is there.
+func (s *session) planWrite(p Protocol, mode SendMode, k Key) Event {
 	s.writes++
-	w := Event{Session: s.id, Protocol: p, Way: way, Key: k, Version: s.writes, Start: s.run.now()}
+	w := Event{Session: s.id, Protocol: p, Mode: mode, Key: k, Version: s.writes, Start: s.run.now()}
 	switch {
 	case k.Owner == 0:
-		w.Kind, w.Version, w.Mark = Bump, 0, Mark{Session: s.id, N: s.writes}
+		w.Kind, w.Version, w.WriteID = Bump, 0, WriteID{Session: s.id, N: s.writes}
 	case !s.present[k.N]:
 		w.Kind = Insert
 	case s.rng.IntN(4) == 0:
@@ -101,243 +101,243 @@ func (s *session) plan(p Protocol, way Way, k Key) Event {
 	return w
 }
 
-// writing is the statement that carries w out.
-func (s *session) writing(w Event) statement {
+// writeStatement is the statement that carries w out.
+func (s *session) writeStatement(w Event) statement {
 	session, key := int64(s.id), int64(w.Key.N)
 	switch w.Kind {
 	case Insert:
-		return s.statement(insertOwn, session, key, w.Version)
+		return s.newStatement(insertOwn, session, key, w.Version)
 	case Update:
-		return s.statement(updateOwn, session, key, w.Version)
+		return s.newStatement(updateOwn, session, key, w.Version)
 	case Delete:
-		return s.statement(deleteOwn, session, key)
+		return s.newStatement(deleteOwn, session, key)
 	default:
-		return s.statement(bumpShared, session, w.Mark.N, key)
+		return s.newStatement(bumpShared, session, w.WriteID.N, key)
 	}
 }
 
-// reading is a statement that reads k: of the shared rows sometimes all of its turn.
-func (s *session) reading(k Key) statement {
+// readStatement is a statement that reads k: of the shared rows sometimes all of its turn.
+func (s *session) readStatement(k Key) statement {
 	switch {
 	case k.Owner != 0:
-		return s.statement(readOwn, int64(k.Owner), int64(k.N))
+		return s.newStatement(readOwn, int64(k.Owner), int64(k.N))
 	case s.rng.IntN(4) == 0:
 		first := k.N - (k.N-1)%sharedRows
-		return s.statement(readAllShared, int64(first), int64(first+sharedRows-1))
+		return s.newStatement(readAllShared, int64(first), int64(first+sharedRows-1))
 	default:
-		return s.statement(readShared, int64(k.N))
+		return s.newStatement(readShared, int64(k.N))
 	}
 }
 
-// pair carries one write and the reads after it. An error means that the
+// runPair carries one write and the reads after it. An error means that the
 // session is over; a statement refused is counted and ends only the pair.
-func (s *session) pair(p Protocol) error {
+func (s *session) runPair(p Protocol) error {
 	if s.reader {
-		return s.watch(p)
+		return s.runReader(p)
 	}
 	switch p {
 	case Simple:
-		return s.autocommit(p, Query)
+		return s.runAutocommit(p, Query)
 	case Extended:
-		return s.autocommit(p, Unnamed)
+		return s.runAutocommit(p, Unnamed)
 	case Prepared:
-		return s.autocommit(p, Named)
+		return s.runAutocommit(p, Named)
 	case Transaction:
-		return s.transaction(s.anyWay())
+		return s.runTransaction(s.randomMode())
 	case ReadOnly:
-		return s.readOnly(s.anyWay())
+		return s.runReadOnly(s.randomMode())
 	case Pipelined:
-		return s.pipelined(s.anyWay())
+		return s.runPipelined(s.randomMode())
 	case Multi:
-		return s.multi()
+		return s.runMultiStatement()
 	default:
 		panic(fmt.Sprintf("bug: protocol %d", p))
 	}
 }
 
-// autocommit writes, reads the row back, and every other time reads another.
-func (s *session) autocommit(p Protocol, way Way) error {
-	k := s.anyKey()
-	if err := s.write(p, way, k); err != nil {
+// runAutocommit writes, reads the row back, and every other time reads another.
+func (s *session) runAutocommit(p Protocol, mode SendMode) error {
+	k := s.randomKey()
+	if err := s.writeRow(p, mode, k); err != nil {
 		return err
 	}
-	if err := s.read(p, way, k); err != nil || s.rng.IntN(2) == 0 {
+	if err := s.readRow(p, mode, k); err != nil || s.rng.IntN(2) == 0 {
 		return err
 	}
-	return s.read(p, way, s.anyKey())
+	return s.readRow(p, mode, s.randomKey())
 }
 
-// transaction writes one or two rows in an explicit transaction, which it
+// runTransaction writes one or two rows in an explicit transaction, which it
 // rolls back now and then, and reads one of them outside. Half of the
 // transactions read before they write; none reads after, because what it would
 // see is not yet history.
-func (s *session) transaction(way Way) error {
+func (s *session) runTransaction(mode SendMode) error {
 	began := s.run.now()
-	if _, err := s.call(way, s.statement(begin)); err != nil {
+	if _, err := s.exec(mode, s.newStatement(begin)); err != nil {
 		return err
 	}
 	if s.rng.IntN(2) == 0 {
-		if err := s.readSince(began, Transaction, way, s.anyKey()); err != nil {
+		if err := s.readRowSince(began, Transaction, mode, s.randomKey()); err != nil {
 			return err
 		}
 	}
-	writes := []Event{s.plan(Transaction, way, s.ownKey())}
+	writes := []Event{s.planWrite(Transaction, mode, s.randomOwnKey())}
 	if s.rng.IntN(2) == 0 {
-		writes = append(writes, s.plan(Transaction, way, s.sharedKey()))
+		writes = append(writes, s.planWrite(Transaction, mode, s.randomSharedKey()))
 	}
 	for i := range writes {
 		writes[i].Start = s.run.now()
-		r, err := s.call(way, s.writing(writes[i]))
+		r, err := s.exec(mode, s.writeStatement(writes[i]))
 		if err == nil && !s.tookEffect(&writes[i], r) {
 			err = errRefused
 		}
 		if err != nil {
 			// Nobody has asked for the commit, so the server rolls back.
-			s.settle(Failed, writes...)
+			s.recordWrites(Failed, writes...)
 			return err
 		}
 	}
-	if err := s.end(way, writes); err != nil {
+	if err := s.endTransaction(mode, writes); err != nil {
 		return err
 	}
-	return s.read(Transaction, s.anyWay(), writes[s.rng.IntN(len(writes))].Key)
+	return s.readRow(Transaction, s.randomMode(), writes[s.rng.IntN(len(writes))].Key)
 }
 
-// end commits the transaction that made writes, or rolls it back.
-func (s *session) end(way Way, writes []Event) error {
+// endTransaction commits the transaction that made writes, or rolls it back.
+func (s *session) endTransaction(mode SendMode, writes []Event) error {
 	if s.rng.IntN(8) == 0 {
-		_, err := s.call(way, s.statement(rollback))
-		s.settle(Failed, writes...)
+		_, err := s.exec(mode, s.newStatement(rollback))
+		s.recordWrites(Failed, writes...)
 		return err
 	}
-	answers, err := s.ask(request{way: way, statements: []statement{s.statement(commit)}})
-	outcome := outcomeOf(answers, 0)
-	if outcome == Acked && answers[0].results[0].tag != "COMMIT" {
+	responses, err := s.sendRequests(request{mode: mode, statements: []statement{s.newStatement(commit)}})
+	outcome := outcomeOf(responses, 0)
+	if outcome == Acked && responses[0].results[0].tag != "COMMIT" {
 		outcome = Failed // COMMIT of a failed transaction is answered ROLLBACK
 	}
-	s.settle(outcome, writes...)
+	s.recordWrites(outcome, writes...)
 	if err == nil && outcome == Failed {
 		err = errRefused
 	}
 	return err
 }
 
-// readOnly writes, then reads the row and others in a read-only transaction.
-func (s *session) readOnly(way Way) error {
-	k := s.anyKey()
-	if err := s.write(ReadOnly, way, k); err != nil {
+// runReadOnly writes, then reads the row and others in a read-only transaction.
+func (s *session) runReadOnly(mode SendMode) error {
+	k := s.randomKey()
+	if err := s.writeRow(ReadOnly, mode, k); err != nil {
 		return err
 	}
-	return s.inside(way, k, s.sharedKey(), s.anyKey())
+	return s.readInTransaction(mode, k, s.randomSharedKey(), s.randomKey())
 }
 
-// inside reads rows in a read-only transaction.
-func (s *session) inside(way Way, keys ...Key) error {
+// readInTransaction reads rows in a read-only transaction.
+func (s *session) readInTransaction(mode SendMode, keys ...Key) error {
 	start, began := beginReadOnly, s.run.now()
 	if s.rng.IntN(2) == 0 {
 		start = beginRepeatable
 	}
-	if _, err := s.call(way, s.statement(start)); err != nil {
+	if _, err := s.exec(mode, s.newStatement(start)); err != nil {
 		return err
 	}
 	for _, k := range keys {
-		if err := s.readSince(began, ReadOnly, way, k); err != nil {
+		if err := s.readRowSince(began, ReadOnly, mode, k); err != nil {
 			return err
 		}
 	}
-	_, err := s.call(way, s.statement(commit))
+	_, err := s.exec(mode, s.newStatement(commit))
 	return err
 }
 
-// pipelined sends a write and one or two reads, each under its own Sync (or
+// runPipelined sends a write and one or two reads, each under its own Sync (or
 // Query), before it reads any answer. On one connection to one server the
 // reads run after the write.
-func (s *session) pipelined(way Way) error {
-	w := s.plan(Pipelined, way, s.anyKey())
+func (s *session) runPipelined(mode SendMode) error {
+	w := s.planWrite(Pipelined, mode, s.randomKey())
 	keys := []Key{w.Key}
 	if s.rng.IntN(2) == 0 {
-		keys = append(keys, s.sharedKey())
+		keys = append(keys, s.randomSharedKey())
 	}
-	flight := []request{{way: way, statements: []statement{s.writing(w)}}}
+	requests := []request{{mode: mode, statements: []statement{s.writeStatement(w)}}}
 	for _, k := range keys {
-		flight = append(flight, request{way: way, statements: []statement{s.reading(k)}})
+		requests = append(requests, request{mode: mode, statements: []statement{s.readStatement(k)}})
 	}
-	answers, err := s.ask(flight...)
-	outcome := outcomeOf(answers, 0)
+	responses, err := s.sendRequests(requests...)
+	outcome := outcomeOf(responses, 0)
 	if outcome == Acked { // a read behind it may have been told another
-		w.Token = answers[0].token
+		w.Token = responses[0].token
 	}
-	if outcome == Acked && !s.tookEffect(&w, answers[0].results[0]) {
+	if outcome == Acked && !s.tookEffect(&w, responses[0].results[0]) {
 		outcome = Failed
 	}
-	s.settle(outcome, w)
+	s.recordWrites(outcome, w)
 	for i, k := range keys {
-		if i+1 >= len(answers) || answers[i+1].err != nil {
+		if i+1 >= len(responses) || responses[i+1].err != nil {
 			continue
 		}
-		e := Event{Protocol: Pipelined, Way: way, Key: k, Start: w.Start}
-		err = cmp.Or(err, s.saw(e, answers[i+1].results[0]))
+		e := Event{Protocol: Pipelined, Mode: mode, Key: k, Start: w.Start}
+		err = cmp.Or(err, s.recordRead(e, responses[i+1].results[0]))
 	}
 	return err
 }
 
-// multi sends two writes and a read of one of them in one Query, which is one
+// runMultiStatement sends two writes and a read of one of them in one Query, which is one
 // transaction, and then reads both rows in another.
-func (s *session) multi() error {
-	own, shared := s.plan(Multi, Query, s.ownKey()), s.plan(Multi, Query, s.sharedKey())
-	answers, err := s.ask(request{statements: []statement{s.writing(own), s.writing(shared), s.reading(own.Key)}})
-	outcome := outcomeOf(answers, 0)
+func (s *session) runMultiStatement() error {
+	own, shared := s.planWrite(Multi, Query, s.randomOwnKey()), s.planWrite(Multi, Query, s.randomSharedKey())
+	responses, err := s.sendRequests(request{statements: []statement{s.writeStatement(own), s.writeStatement(shared), s.readStatement(own.Key)}})
+	outcome := outcomeOf(responses, 0)
 	if outcome != Acked {
-		s.settle(outcome, own, shared)
+		s.recordWrites(outcome, own, shared)
 		return cmp.Or(err, errRefused)
 	}
-	results := answers[0].results
+	results := responses[0].results
 	for i, w := range []Event{own, shared} {
 		if s.tookEffect(&w, results[i]) {
-			s.settle(Acked, w)
+			s.recordWrites(Acked, w)
 		} else {
-			s.settle(Failed, w)
+			s.recordWrites(Failed, w)
 		}
 	}
-	if err := s.saw(Event{Protocol: Multi, Key: own.Key, Start: own.Start}, results[2]); err != nil {
+	if err := s.recordRead(Event{Protocol: Multi, Key: own.Key, Start: own.Start}, results[2]); err != nil {
 		return err
 	}
 
 	start := s.run.now()
-	answers, err = s.ask(request{statements: []statement{s.reading(own.Key), s.reading(shared.Key)}})
-	if outcomeOf(answers, 0) != Acked {
+	responses, err = s.sendRequests(request{statements: []statement{s.readStatement(own.Key), s.readStatement(shared.Key)}})
+	if outcomeOf(responses, 0) != Acked {
 		return cmp.Or(err, errRefused)
 	}
 	for i, k := range []Key{own.Key, shared.Key} {
-		err = cmp.Or(err, s.saw(Event{Protocol: Multi, Key: k, Start: start}, answers[0].results[i]))
+		err = cmp.Or(err, s.recordRead(Event{Protocol: Multi, Key: k, Start: start}, responses[0].results[i]))
 	}
 	return err
 }
 
-// watch reads shared rows in the way of p, and writes nothing.
-func (s *session) watch(p Protocol) error {
-	way, keys := s.anyWay(), []Key{s.sharedKey(), s.sharedKey()}
-	var flight []request
+// runReader reads shared rows in the way of p, and writes nothing.
+func (s *session) runReader(p Protocol) error {
+	mode, keys := s.randomMode(), []Key{s.randomSharedKey(), s.randomSharedKey()}
+	var requests []request
 	switch p {
 	case Simple:
-		return s.read(p, Query, keys[0])
+		return s.readRow(p, Query, keys[0])
 	case Extended:
-		return s.read(p, Unnamed, keys[0])
+		return s.readRow(p, Unnamed, keys[0])
 	case Prepared:
-		return s.read(p, Named, keys[0])
+		return s.readRow(p, Named, keys[0])
 	case Multi:
-		flight = []request{{statements: []statement{s.reading(keys[0]), s.reading(keys[1])}}}
+		requests = []request{{statements: []statement{s.readStatement(keys[0]), s.readStatement(keys[1])}}}
 	case Pipelined:
 		for _, k := range keys {
-			flight = append(flight, request{way: way, statements: []statement{s.reading(k)}})
+			requests = append(requests, request{mode: mode, statements: []statement{s.readStatement(k)}})
 		}
 	default:
-		return s.inside(way, keys...)
+		return s.readInTransaction(mode, keys...)
 	}
 	start := s.run.now()
-	answers, err := s.ask(flight...)
+	responses, err := s.sendRequests(requests...)
 	var results []result
-	for _, a := range answers {
+	for _, a := range responses {
 		if a.err == nil {
 			results = append(results, a.results...)
 		}
@@ -346,7 +346,7 @@ func (s *session) watch(p Protocol) error {
 		return cmp.Or(err, errRefused)
 	}
 	for i, k := range keys {
-		err = cmp.Or(err, s.saw(Event{Protocol: p, Way: way, Key: k, Start: start}, results[i]))
+		err = cmp.Or(err, s.recordRead(Event{Protocol: p, Mode: mode, Key: k, Start: start}, results[i]))
 	}
 	return err
 }
