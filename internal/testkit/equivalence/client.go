@@ -14,24 +14,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// responseTimeout is how long a client waits for an answer. It is no measure: whoever
-// waits that long waits for something that does not come.
+// responseTimeout is how long a client waits for a response. It detects a hang, and is not a
+// latency limit.
 const responseTimeout = 30 * time.Second
 
 // client is one session's connection.
 type client struct {
 	target     Target
 	session    int
-	conn       net.Conn // nil while there is none
+	conn       net.Conn // nil while disconnected
 	in         *bufio.Reader
 	pending    pendingResponses
 	normalizer normalizer
 
-	sortsParameters bool // of parameters that are reported together
+	sortsParameters bool // compare consecutive ParameterStatus messages in any order
 }
 
-// runStep takes a step and returns what is heard until all has been answered, a line
-// for each message.
+// runStep sends the messages of a step, connecting first if necessary. It returns the complete
+// response, with one line per message.
 func (c *client) runStep(step Step) (lines []string, err error) {
 	messages := step.messages
 	if messages[0].typ == eventType {
@@ -56,10 +56,10 @@ func (c *client) runStep(step Step) (lines []string, err error) {
 	return append(lines, hoistNotifications(received, c.session)...), err
 }
 
-// newStartup makes the packet that begins a session, of postgres in its own database.
+// newStartup returns a startup packet for the user postgres and the database postgres.
 func newStartup(params []string) message { return newStartupAs("postgres", params) }
 
-// newStartupAs is startup for any user.
+// newStartupAs is like newStartup for the given user.
 func newStartupAs(user string, params []string) message {
 	body := "\x00\x03\x00\x00user\x00" + user + "\x00database\x00postgres\x00"
 	for _, p := range params {
@@ -68,12 +68,12 @@ func newStartupAs(user string, params []string) message {
 	return message{0, body + "\x00"}
 }
 
-// initialWrite is what every session says first. It is a write, so that a session
-// which reads what the one before it in its place has written has a position to
-// wait for: without one, a new session may see an older state.
+// initialWrite is the first statement of every session. The proxy treats it as a write, so the
+// session gets a token that covers the writes of the session that it replaced. Without a token, a
+// new session could see older data.
 var initialWrite = message{wire.Query, "do $$begin end$$\x00"}
 
-// connect begins a session; one that there is ends.
+// connect starts a session, after ending the current session if there is one.
 func (c *client) connect(start message) ([]string, error) {
 	if c.conn != nil {
 		if _, err := c.roundTrip([]message{{wire.Terminate, ""}}); err != nil {
@@ -85,12 +85,12 @@ func (c *client) connect(start message) ([]string, error) {
 		return nil, err
 	}
 	c.conn, c.in, c.normalizer = conn, bufio.NewReaderSize(conn, 64<<10), normalizer{login: true}
-	c.pending = pendingResponses{messages: []message{{wire.Sync, ""}}} // its ReadyForQuery ends the login
+	c.pending = pendingResponses{messages: []message{{wire.Sync, ""}}} // wait for the ReadyForQuery that ends the login
 	lines, err := c.roundTrip([]message{start})
 	if err != nil {
 		return lines, err
 	}
-	if c.conn == nil { // refused
+	if c.conn == nil { // the login was refused
 		return slices.DeleteFunc(lines, func(l string) bool { return !strings.HasPrefix(l, "E ") }), nil
 	}
 	sortParameters(lines)
@@ -101,11 +101,13 @@ func (c *client) connect(start message) ([]string, error) {
 	return append(lines, more...), err
 }
 
-// sortedParamsVersion matches the versions that report changed parameters by the alphabet, as the proxy does
-// with those that it has held back. Later ones report the last changed first.
+// sortedParamsVersion matches the server versions that report changed parameters in alphabetical
+// order, as the proxy does for the parameters that it has held back. Later versions report the most
+// recently changed parameter first.
 var sortedParamsVersion = regexp.MustCompile(`^S "server_version\\x001[45]\.`)
 
-// sortParameters sorts those that are reported in a row: the protocol says nothing of their order.
+// sortParameters sorts each run of consecutive ParameterStatus lines, because the protocol does not
+// define their order.
 func sortParameters(lines []string) {
 	first := 0
 	for i, line := range lines {
@@ -116,7 +118,7 @@ func sortParameters(lines []string) {
 	}
 }
 
-// roundTrip sends messages and reads until nothing is due, or the connection ends.
+// roundTrip sends messages and reads until no response is pending or the connection ends.
 func (c *client) roundTrip(messages []message) (lines []string, err error) {
 	var out []byte
 	terminating := false
@@ -126,7 +128,9 @@ func (c *client) roundTrip(messages []message) (lines []string, err error) {
 	}
 	_ = c.conn.SetDeadline(time.Now().Add(responseTimeout))
 	written := make(chan struct{})
-	go func() { // the other end may have to be read meanwhile; the deadline ends it, and it is waited for
+	// Write concurrently, because the server may block until its output is read. The deadline ends
+	// the write, and roundTrip waits for it.
+	go func() {
 		defer close(written)
 		_, _ = c.conn.Write(out)
 	}()
@@ -149,7 +153,8 @@ func (c *client) roundTrip(messages []message) (lines []string, err error) {
 	return lines, nil
 }
 
-// readMessage reads one message and tells it in a line, an empty one if it does not count.
+// readMessage reads one message and returns it as a normalized line. The line is empty for a
+// message that the comparison ignores.
 func (c *client) readMessage() (string, error) {
 	var head [wire.HeaderLen]byte
 	if _, err := io.ReadFull(c.in, head[:]); err != nil {
@@ -167,10 +172,10 @@ func (c *client) readMessage() (string, error) {
 	return c.normalizer.formatMessage(head[0], body), nil
 }
 
-// hoistNotifications puts the notifications of other sessions first. A server tells of them
-// while it waits for a request or else at its end, whichever comes first, and
-// that is a race on every server; those of the session itself have their place.
-// A payload begins with the number of its sender.
+// hoistNotifications moves notifications from other sessions to the front of lines. A server sends
+// them either while it is idle or at the end of the next request, so their position is a race even
+// without a proxy. The session's own notifications keep their position. Each payload starts with
+// the sender's session number.
 func hoistNotifications(lines []string, session int) []string {
 	foreign := func(line string) bool {
 		return strings.HasPrefix(line, "A ") && !strings.Contains(line, fmt.Sprintf(`\x00from %d`, session))

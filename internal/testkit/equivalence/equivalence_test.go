@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestServerIsLikeItself plays scenes twice on one server: whatever differs then
-// would be blamed on others.
+// TestServerIsLikeItself runs each scene twice on the same server. Any difference is nondeterminism
+// that would be wrongly attributed to the proxy.
 func TestServerIsLikeItself(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings})
 	leader := c.Nodes()[0]
@@ -44,8 +44,8 @@ func TestServerIsLikeItself(t *testing.T) {
 	}
 }
 
-// TestFunctionNames shows on a server alone what veil says of the functions in contexts:
-// two sessions with the same search_path are told otherwise.
+// TestFunctionNames confirms, without a proxy, why the normalizer removes the schema of a function
+// from error contexts: two sessions with the same search_path can get different names.
 func TestFunctionNames(t *testing.T) {
 	leader := pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0]
 	if err := equivalence.Scene(nil).Reset(t.Context(), leader.URL("postgres")); err != nil {
@@ -68,7 +68,7 @@ func TestFunctionNames(t *testing.T) {
 	}
 }
 
-// TestShrink looks for two steps among many.
+// TestShrink checks that Shrink reduces a long scene to the two steps that matter.
 func TestShrink(t *testing.T) {
 	calls := 0
 	holds := func(s equivalence.Scene) bool {

@@ -8,7 +8,7 @@ type Event string
 // The events.
 const (
 	TakeOver Event = "take over" // a new process takes the clients
-	Reload   Event = "reload"    // the configuration is read again
+	Reload   Event = "reload"    // the configuration is reloaded
 )
 
 // eventType marks the step of an event. The protocol has no message of this type, and it is never sent.
@@ -26,7 +26,8 @@ func (s Scene) Count(e Event) (n int) {
 	return n
 }
 
-// Target is what a scene is played with. Sessions that play together call it concurrently.
+// Target is the server or proxy that a scene runs against. Sessions that run concurrently call it
+// concurrently.
 type Target interface {
 	Dial() (net.Conn, error)
 	Start(Event) // need not wait for the event to end

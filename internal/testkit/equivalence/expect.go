@@ -2,36 +2,35 @@ package equivalence
 
 import "github.com/lsnproxy/lsnproxy/wire"
 
-// pendingResponses is what a client waits for: the messages it has sent whose answers are
-// still to come. It knows of the protocol only what is needed to tell when all
-// has been answered ("Message Flow" in the manual); whether the answers are right
-// is for the comparison to say.
+// pendingResponses tracks the messages that a client has sent and whose responses have not arrived
+// yet. It knows only enough of the protocol to tell when a response is complete ("Message Flow" in
+// the manual). Compare checks the content.
 type pendingResponses struct {
 	messages []message
-	copying  bool // the server reads a copy's data
-	skipping bool // the server drops everything up to the next Sync
+	copying  bool // the server is reading COPY data
+	skipping bool // the server discards messages up to the next Sync
 }
 
-// add takes what is about to be sent.
+// add records messages that are about to be sent.
 func (d *pendingResponses) add(messages []message) {
 	d.messages = append(d.messages, messages...)
 	d.dropUnanswered()
 }
 
-// isComplete reports whether nothing more is to come.
+// isComplete reports whether the server will send nothing more until the client sends again.
 func (d *pendingResponses) isComplete() bool {
 	return len(d.messages) == 0 || d.copying && len(d.messages) == 1
 }
 
-// dropUnanswered removes what the server does not answer.
+// dropUnanswered removes the leading messages to which the server sends no response.
 func (d *pendingResponses) dropUnanswered() {
 	for d.copying && len(d.messages) > 1 {
 		switch d.messages[1].typ {
 		case wire.CopyDone, wire.CopyFail:
-			d.copying = false // the answer to the copy itself is next
+			d.copying = false // the response to the COPY statement comes next
 		case wire.CopyData, wire.Flush, wire.Sync:
 		default:
-			return // this ends the copy, and the session
+			return // any other message ends the COPY and the session
 		}
 		d.messages = append(d.messages[:1:1], d.messages[2:]...)
 	}
@@ -47,7 +46,7 @@ func (d *pendingResponses) dropUnanswered() {
 	}
 }
 
-// observe takes a message of the server's.
+// observe updates the pending messages for a server message of the given type.
 func (d *pendingResponses) observe(typ byte) {
 	if len(d.messages) == 0 {
 		return

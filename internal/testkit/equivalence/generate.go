@@ -9,18 +9,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Options say what scene to make.
+// Options configure Generate.
 type Options struct {
 	Seed     uint64
 	Sessions int // at most MaxSessions
 	Steps    int
-	Notify   bool     // sessions notify each other: for a scene that is not played together
-	Only     []string // topics by name; nil: all
-	Without  []string // topics by name
-	With     []string // optional topics by name
+	Notify   bool     // sessions notify each other; only for scenes that do not run concurrently
+	Only     []string // names of the default topics to use; nil means all
+	Without  []string // names of default topics to leave out
+	With     []string // names of optional topics to add
 }
 
-// Generate makes a scene. The same options give the same scene.
+// Generate returns a random scene. The same options give the same scene.
 func Generate(o Options) Scene {
 	rng := rand.New(rand.NewPCG(o.Seed, 1))
 	generators := make([]generator, o.Sessions)
@@ -43,7 +43,7 @@ func Generate(o Options) Scene {
 	}
 	queues := make([][][]message, o.Sessions)
 	for i := range queues {
-		if rng.IntN(2) == 0 && !slices.Contains(o.Without, "anew") { // the others bring nothing
+		if rng.IntN(2) == 0 && !slices.Contains(o.Without, "anew") { // the other sessions have no startup parameters
 			queues[i] = generators[i].genReconnect()
 		}
 	}
@@ -59,15 +59,15 @@ func Generate(o Options) Scene {
 	return scene
 }
 
-// generator makes up what one session says. It does not follow what has become of
-// it: a name that does not exist any more is as good a test as one that does.
+// generator generates the messages of one session. It does not track the session's state, because
+// using a name that no longer exists is also a useful test.
 type generator struct {
 	*rand.Rand
 	session int
-	others  int // how many more may be notified
+	others  int // number of other sessions that this session may notify
 }
 
-// topic is one kind of thing to say, in one or several steps.
+// topic is a kind of client activity that generates one or more steps.
 type topic struct {
 	name     string
 	weight   int
@@ -95,7 +95,7 @@ var allTopics = []topic{
 	{"anew", 1, (*generator).genReconnect},
 }
 
-// nextSteps makes up what to say next.
+// nextSteps picks a topic by weight and generates its steps.
 func (s *generator) nextSteps(topics []topic) [][]message {
 	total := 0
 	for _, t := range topics {
@@ -110,12 +110,13 @@ func (s *generator) nextSteps(topics []topic) [][]message {
 	panic("bug: weights")
 }
 
-// oneStep is a turn of a single step.
+// oneStep returns a list with a single step that sends messages.
 func oneStep(messages ...message) [][]message { return [][]message{messages} }
 
 func newQuery(sql string) message { return message{wire.Query, sql + "\x00"} }
 
-// sqlTopic says one of the texts, by a simple Query or by the extended protocol.
+// sqlTopic returns a generator function that sends one of texts, with the simple or the extended
+// protocol.
 func sqlTopic(texts []string) func(*generator) [][]message {
 	return func(s *generator) [][]message {
 		sql := s.pickSQL(texts)
@@ -126,9 +127,9 @@ func sqlTopic(texts []string) func(*generator) [][]message {
 	}
 }
 
-// genReadOnly is a transaction that may be on a follower, whole. At READ COMMITTED it
-// may hold anything; else what followers take, since the proxy refuses to take a
-// snapshot elsewhere.
+// genReadOnly generates a read-only transaction, which can run entirely on a follower. At READ
+// COMMITTED it can contain any statement. At REPEATABLE READ it contains only statements that
+// followers accept, because the proxy cannot move a snapshot to another server.
 func (s *generator) genReadOnly() [][]message {
 	begin, lists := "begin read only, isolation level read committed", [][]string{followerStatements, followerStatements, refusedByFollowers}
 	if s.IntN(3) == 0 {
@@ -141,9 +142,9 @@ func (s *generator) genReadOnly() [][]message {
 	return append(steps, sqlTopic([]string{"commit", "rollback", "commit and chain; rollback"})(s)...)
 }
 
-// pickSQL chooses a text and fills in what it leaves open: %s is a setting and %v a
-// value for it, %d a small number, %N the session's own number, %P that of one it
-// may notify and %C a channel of all such.
+// pickSQL picks one of texts and fills in its placeholders: %s is a setting and %v a value for it,
+// %d a small number, %N the session's number, %P the number of a session that it may notify, and %C
+// the channel that those sessions share.
 func (s *generator) pickSQL(texts []string) string {
 	sql := pick(s, texts)
 	if strings.Contains(sql, "%s") {
@@ -171,7 +172,7 @@ func (s *generator) pickSQL(texts []string) string {
 
 func pick[T any](s *generator, list []T) T { return list[s.IntN(len(list))] }
 
-// pickAnySQL chooses a text of any topic.
+// pickAnySQL picks an SQL text from one of several topics.
 func (s *generator) pickAnySQL() string {
 	if s.IntN(3) > 0 {
 		return s.pickSQL(statements)
@@ -179,7 +180,7 @@ func (s *generator) pickAnySQL() string {
 	return s.pickSQL(pick(s, [][]string{transactions, cursors, settings, temporaries, sequences}))
 }
 
-// genSimpleQuery is a Query of one statement or several, or none.
+// genSimpleQuery generates a Query message with zero or more statements.
 func (s *generator) genSimpleQuery() [][]message {
 	n := 1
 	if s.IntN(4) == 0 {
@@ -195,7 +196,7 @@ func (s *generator) genSimpleQuery() [][]message {
 	return oneStep(newQuery(strings.Join(texts, "; ")))
 }
 
-// genReconnect ends the session and begins another in its place.
+// genReconnect generates a startup packet, which replaces the session with a new session.
 func (s *generator) genReconnect() [][]message {
 	return oneStep(newStartup(pick(s, [][]string{
 		nil, nil,

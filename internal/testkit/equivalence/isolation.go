@@ -34,8 +34,9 @@ func (s *generator) genPipelinedBatches() [][]message {
 	return oneStep(all...)
 }
 
-// genEvent makes a take-over or a reload. In the last case an open transaction keeps the session with the
-// old process, which then reads the COMMIT together with the batches that follow it.
+// genEvent generates a take-over or a reload. In the last case an open transaction keeps the
+// session with the old process, which then reads the COMMIT together with the batches that follow
+// it.
 func (s *generator) genEvent() [][]message {
 	switch s.IntN(4) {
 	case 0, 1:
@@ -64,9 +65,10 @@ var shadowUses = []string{
 	"select origin from shade for share",
 }
 
-// genShadowing changes what a name resolves to, or prepares a statement that uses it and runs it once. It is
-// not run again: a server resolves the names of an older statement anew only when its plan happens to be
-// invalidated. A named one stays prepared, so that a proxy could share it with a later Parse.
+// genShadowing changes what a name resolves to, or prepares a statement that uses the name and runs
+// it once. The statement is not run again, because a server resolves the names of an older
+// statement again only when its plan happens to be invalidated. A named statement stays prepared,
+// so that a proxy could share it with a later Parse.
 func (s *generator) genShadowing() [][]message {
 	if s.IntN(5) < 2 {
 		return oneStep(newQuery(s.pickSQL(shadowChanges)))
@@ -75,7 +77,7 @@ func (s *generator) genShadowing() [][]message {
 	closing := []message{newDescribeOrClose(wire.Close, 'S', name), sync}
 	prepare := []message{newParse(name, pick(s, shadowUses)), newDescribeOrClose(wire.Describe, 'S', name)}
 	run := []message{s.newBind("", name, 0), newExecute("", 0), sync}
-	if name == "" { // which other topics would run again
+	if name == "" { // close the unnamed statement, or other topics would run it again
 		run = append(run, closing...)
 	} else {
 		prepare = append(closing, prepare...)
@@ -108,10 +110,11 @@ var hiddenProbes = []string{
 	"select current_user, session_user", "select v from eq.secret order by v", "select * from hidden", "select pg_advisory_unlock(%N, 0)",
 	"select current_setting('work_mem'), current_setting('search_path'), current_setting('bytea_output'), current_setting('extra_float_digits')",
 	"select nullif(current_setting('eq.mine', true), '')", "select eq.is_foreign('tnanet.qe', '%N')",
-	"select eq.is_foreign('tnanet.qe', '%N') from eq.items where id = 1 for share", // on the leader
+	"select eq.is_foreign('tnanet.qe', '%N') from eq.items where id = 1 for share", // FOR SHARE runs the probe on the leader
 }
 
-// genHiddenState changes the session's state in a way that no analysis of SQL text can see, or looks at it.
+// genHiddenState changes the session's state in a way that no analysis of SQL text can detect, or
+// queries that state.
 func (s *generator) genHiddenState() [][]message {
 	if s.IntN(2) == 0 {
 		return sqlTopic(hiddenProbes)(s)
@@ -122,13 +125,13 @@ func (s *generator) genHiddenState() [][]message {
 	return sqlTopic([]string{sql})(s)
 }
 
-// genLogin replaces the session with one of any login role.
+// genLogin replaces the session with a session of a random login role.
 func (s *generator) genLogin() [][]message {
 	return oneStep(newStartupAs(pick(s, []string{"postgres", "eq_ann", "eq_bob"}), nil))
 }
 
-// isolationSetupSQL is what these topics need on the server. Each login role has a schema of its own name, which
-// "$user" in the default search path selects.
+// isolationSetupSQL creates the objects that the optional topics need. Each login role has a schema
+// of its own name, which "$user" in the default search path selects.
 const isolationSetupSQL = `
 do $$begin
 	if not exists (select from pg_roles where rolname = 'eq_ann') then

@@ -1,10 +1,3 @@
-// Package equivalence holds random conversations with two addresses, a server
-// and whatever claims to be like it, and compares all that a client can see.
-//
-// A Scene is what several sessions say, in order. Generate makes one from a seed,
-// Play holds it with an address, Compare names the first difference, Shrink finds
-// the shortest scene that still differs. The server is the oracle: the generator
-// needs not know what is right, only what is the same at every run.
 package equivalence
 
 import (
@@ -16,14 +9,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// message is one message of the client's. Its type is 0 for a startup packet,
-// which has none.
+// message is one frontend message. typ is 0 for a startup packet, which has no type byte.
 type message struct {
 	typ  byte
 	body string
 }
 
-// append adds the message as it is sent.
+// append appends the wire encoding of m to b.
 func (m message) append(b []byte) []byte {
 	if m.typ != 0 {
 		b = append(b, m.typ)
@@ -32,17 +24,17 @@ func (m message) append(b []byte) []byte {
 	return append(b, m.body...)
 }
 
-// Step is what one session says in one write. The answer is awaited before the
-// session's next step.
+// Step is the messages that one session sends in one write. The session waits for the response
+// before its next step.
 type Step struct {
 	Session  int
 	messages []message
 }
 
-// Scene is a conversation, of all its sessions.
+// Scene is a test scenario: the steps of all sessions, in order.
 type Scene []Step
 
-// Statements counts what a server would execute: Query, Execute, FunctionCall.
+// Statements returns the number of Query, Execute and FunctionCall messages in the scene.
 func (s Scene) Statements() (n int) {
 	for _, step := range s {
 		for _, m := range step.messages {
@@ -55,8 +47,8 @@ func (s Scene) Statements() (n int) {
 	return n
 }
 
-// String prints the scene as ReadScene reads it: a line for each step, with the
-// session's number and its messages, each a type and a quoted body.
+// String formats the scene for ReadScene. Each step is one line with the session number and its
+// messages, each written as a type and a quoted body.
 func (s Scene) String() string {
 	var b strings.Builder
 	for _, step := range s {
@@ -73,8 +65,7 @@ func (s Scene) String() string {
 	return b.String()
 }
 
-// ReadScene reads what String has printed. Empty lines and lines that begin with
-// a number sign are left out.
+// ReadScene parses the format of Scene.String. It skips empty lines and lines that start with #.
 func ReadScene(text string) (Scene, error) {
 	var scene Scene
 	for n, line := range strings.Split(text, "\n") {

@@ -7,12 +7,12 @@ import (
 	"sync"
 )
 
-// Answers is what was heard, step by step.
+// Answers holds the normalized server messages for each step of a scene.
 type Answers [][]string
 
-// Play holds a scene with the server at addr. Together, every session speaks as
-// fast as it can, so that they contend for what there is; else one step follows
-// the other. It fails only if something does not come that has to.
+// Play runs the scene against the server at addr. If concurrent is true, each session runs its
+// steps as fast as it can, so that the sessions compete for connections; otherwise the steps run in
+// order. Play fails only if it cannot connect or a response times out.
 func (s Scene) Play(addr string, concurrent bool) (Answers, error) {
 	return s.PlayWith(server(addr), concurrent)
 }
@@ -45,8 +45,8 @@ func (s Scene) PlayWith(target Target, concurrent bool) (Answers, error) {
 	errs := make([]error, sessions)
 	var wg sync.WaitGroup
 	for number, c := range clients {
-		wg.Go(func() { // owned by Play, which waits
-			defer c.close() // what it holds may be what another waits for
+		wg.Go(func() { // PlayWith waits for this goroutine
+			defer c.close() // release locks and connections that another session may be waiting for
 			for i, step := range s {
 				if step.Session != number {
 					continue
@@ -67,8 +67,8 @@ func (s Scene) PlayWith(target Target, concurrent bool) (Answers, error) {
 	return answers, nil
 }
 
-// close ends a session and waits until the server has closed the connection:
-// what it held is free then.
+// close ends the session and waits until the server has closed the connection, by which time the
+// session's locks are released.
 func (c *client) close() {
 	if c.conn == nil {
 		return
@@ -86,9 +86,9 @@ func (d *Difference) String() string {
 	return fmt.Sprintf("step %d, message %d:\n got %.600s\nwant %.600s", d.Step, d.Line, d.Got, d.Want)
 }
 
-// Compare returns the first difference between two runs, nil if there is none.
+// Compare returns the first difference between two runs, or nil if there is none.
 func (s Scene) Compare(want, got Answers) *Difference {
-	skipping := make(map[int]bool) // sessions of which an excuse was taken: what comes up to ReadyForQuery may differ
+	skipping := make(map[int]bool) // sessions with an allowed difference, whose messages are skipped up to ReadyForQuery
 	for i := range want {
 		a, b, session := want[i], got[i], s[i].Session
 		for j := 0; j < max(len(a), len(b)); j++ {
@@ -110,15 +110,16 @@ func (s Scene) Compare(want, got Answers) *Difference {
 	return nil
 }
 
-// isAllowedDifference reports whether what was got stands for what was wanted. On a
-// connection that does not have a prepared statement yet, none can be prepared
-// once a transaction has failed; so all that concerns it is refused there. A
-// server that has it refuses its Bind as well, but says first if the number of
-// parameters is wrong, and it does describe one that returns no rows.
+// isAllowedDifference reports whether got is an acceptable substitute for the server's message
+// want. There are two cases.
 //
-// And what DROP says of a table that is not in pg_temp: whether the schema is there, or
-// only the table not, tells whether the server's process has ever had a temporary table,
-// no matter whose.
+// In a failed transaction, the proxy cannot prepare a statement on a connection that lacks it, so
+// every use of that statement fails with 25P02. A server that has the statement also rejects the
+// Bind, but it reports a wrong number of parameters first, and it can still describe a statement
+// that returns no rows.
+//
+// DROP of a missing table in pg_temp reports either a missing schema or a missing table. This
+// depends on whether the backend has ever had a temporary table, for any client.
 func isAllowedDifference(want, got string) bool {
 	const drop, none = "RDropErrorMsgNonExistent", `Mschema \"pg_temp\" does not exist`
 	if strings.Contains(want, drop) && strings.Contains(got, drop) && strings.Contains(want+got, none) {

@@ -12,10 +12,10 @@ var (
 	portalNames    = []string{"p", "r"}
 )
 
-// pickPortal chooses one for a statement. That of an unnamed statement has no name
-// and is executed only with its Bind: PostgreSQL 15 crashes if a portal of BEGIN,
-// which only unnamed statements are here, is executed again in the transaction
-// when that has failed.
+// pickPortal picks a portal name for a statement. An unnamed statement always gets the unnamed
+// portal, which is executed only directly after its Bind. Only unnamed statements can be BEGIN
+// here, and PostgreSQL 15 crashes if a portal for BEGIN is executed again after the transaction has
+// failed.
 func (s *generator) pickPortal(statement string) string {
 	if statement == "" || s.IntN(2) == 0 {
 		return ""
@@ -23,7 +23,7 @@ func (s *generator) pickPortal(statement string) string {
 	return pick(s, portalNames)
 }
 
-// paramStatement is a statement with parameters: how many, and what may be given for them.
+// paramStatement is an SQL text and its number of parameters.
 type paramStatement struct {
 	sql    string
 	params int
@@ -64,8 +64,8 @@ func newExecute(portal string, rows int) message {
 	return message{wire.Execute, portal + "\x00" + encodeInt32(rows)}
 }
 
-// newBind gives as many parameters as asked for, in any format, and asks for results
-// in any format.
+// newBind returns a Bind message with the given number of parameters, with random values and random
+// parameter and result formats.
 func (s *generator) newBind(portal, name string, params int) message {
 	var formats, values strings.Builder
 	for range params {
@@ -87,14 +87,15 @@ func (s *generator) newBind(portal, name string, params int) message {
 	case 0:
 		body += encodeInt16(1) + encodeInt16(1) // all results in binary
 	case 1:
-		body += encodeInt16(2) + encodeInt16(0) + encodeInt16(1) // right if there are two columns
+		body += encodeInt16(2) + encodeInt16(0) + encodeInt16(1) // valid only for a result with two columns
 	default:
 		body += encodeInt16(0)
 	}
 	return message{wire.Bind, body}
 }
 
-// parseBindExecute prepares and executes a text with parameters, named or not, described or not.
+// parseBindExecute returns the messages that prepare and execute sql under name, with optional
+// Describe and Close messages and without a Sync.
 func (s *generator) parseBindExecute(name, sql string, params *paramStatement) []message {
 	n := 0
 	if params != nil {
@@ -123,7 +124,8 @@ func (s *generator) parseBindExecute(name, sql string, params *paramStatement) [
 	return m
 }
 
-// pickStatement chooses a text for a statement of that name.
+// pickStatement picks the SQL for a statement of the given name. The second result is nil if the
+// SQL has no parameters.
 func (s *generator) pickStatement(name string) (string, *paramStatement) {
 	switch {
 	case s.IntN(2) == 0:
@@ -136,7 +138,8 @@ func (s *generator) pickStatement(name string) (string, *paramStatement) {
 	return s.pickSQL([]string{t.sql}), &t
 }
 
-// genExtendedQuery is what drivers say: prepare, or execute what was prepared, then Sync.
+// genExtendedQuery generates typical driver traffic: it prepares a statement or executes a prepared
+// statement, and then sends Sync.
 func (s *generator) genExtendedQuery() [][]message {
 	name := pick(s, statementNames)
 	sync := message{wire.Sync, ""}
@@ -151,7 +154,7 @@ func (s *generator) genExtendedQuery() [][]message {
 	case 3:
 		sql, t := s.pickStatement(name)
 		return oneStep(append(append([]message{newDescribeOrClose(wire.Close, 'S', name)}, s.parseBindExecute(name, sql, t)...), sync)...)
-	case 4: // the portal goes on in the next step, if there is a transaction
+	case 4: // resume a portal from an earlier step, which exists only inside a transaction
 		portal := pick(s, portalNames)
 		return oneStep(newExecute(portal, s.IntN(3)), sync)
 	default:
@@ -160,7 +163,8 @@ func (s *generator) genExtendedQuery() [][]message {
 	}
 }
 
-// genMessageMix is any mixture, in one step or several, each ended by Flush or Sync.
+// genMessageMix generates a random mix of extended-protocol messages in one or more steps. Each
+// step ends with Flush, Sync or a Query.
 func (s *generator) genMessageMix() [][]message {
 	var steps [][]message
 	for {
@@ -196,7 +200,7 @@ func (s *generator) genMessageMix() [][]message {
 		if s.IntN(3) > 0 {
 			return append(steps, append(m, message{wire.Sync, ""}))
 		}
-		if s.IntN(8) == 0 { // a Query or a call ends no batch, but is a message as any other
+		if s.IntN(8) == 0 { // send a Query in the middle of a batch, without a Sync
 			m = append(m, newQuery(s.pickSQL(statements)))
 			return append(steps, m)
 		}
@@ -204,7 +208,7 @@ func (s *generator) genMessageMix() [][]message {
 	}
 }
 
-// genCopy is a COPY with its data in one step or several, whole or broken.
+// genCopy generates a COPY FROM STDIN with valid or invalid data, in one or more steps.
 func (s *generator) genCopy() [][]message {
 	sql := s.pickSQL([]string{
 		"copy s%N.u from stdin", "copy s%N.u(a) from stdin", "copy s%N.t from stdin", "copy s%N.u from stdin (format csv)",
@@ -240,7 +244,7 @@ func (s *generator) genCopy() [][]message {
 	}
 }
 
-// genFunctionCall calls by number, rightly or wrongly.
+// genFunctionCall generates a valid or invalid FunctionCall message.
 func (s *generator) genFunctionCall() [][]message {
 	arg := func(text string) string { return encodeInt32(len(text)) + text }
 	call := func(oid int, format int, args ...string) message {
@@ -249,18 +253,19 @@ func (s *generator) genFunctionCall() [][]message {
 	}
 	return oneStep(pick(s, []message{
 		call(177, 0, arg("2"), arg("3")),                       // int4pl
-		call(177, 1, arg(encodeInt32(2)), arg(encodeInt32(3))), // in binary
+		call(177, 1, arg(encodeInt32(2)), arg(encodeInt32(3))), // int4pl in binary format
 		call(154, 0, arg("1"), arg("0")),                       // int4div
 		call(2311, 0, arg("abc")),                              // md5
-		call(2311, 0, arg("abc"), arg("x")),                    // too many
-		call(177, 0, arg("2"), encodeInt32(-1)),                // strict, and null
+		call(2311, 0, arg("abc"), arg("x")),                    // md5 with too many arguments
+		call(177, 0, arg("2"), encodeInt32(-1)),                // NULL argument to a strict function
 		call(177, 0, arg("two"), arg("3")),
 		call(0, 0),
 		{wire.FunctionCall, encodeInt32(177) + encodeInt16(0)},
 	}))
 }
 
-// genMalformed is what PostgreSQL answers with an error, or the end.
+// genMalformed generates a message that PostgreSQL rejects with an error or by closing the
+// connection.
 func (s *generator) genMalformed() [][]message {
 	sync := message{wire.Sync, ""}
 	m := pick(s, []message{

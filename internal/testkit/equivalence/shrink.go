@@ -6,9 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Shrink returns the shortest scene it finds for which differs still holds: it
-// leaves out ever smaller runs of steps, and then single messages, until nothing
-// more can go. differs is asked some hundreds of times.
+// Shrink returns the shortest scene that it can find for which differs is still true. It removes
+// ever smaller runs of steps, and then single messages. It calls differs several hundred times.
 func Shrink(s Scene, differs func(Scene) bool) Scene {
 	for {
 		before := len(s)
@@ -40,7 +39,7 @@ func Shrink(s Scene, differs func(Scene) bool) Scene {
 	return s
 }
 
-// forcesResponse reports whether the end of a step makes the server answer.
+// forcesResponse reports whether the last message of a step makes the server send its response.
 func forcesResponse(step Step) bool {
 	switch step.messages[len(step.messages)-1].typ {
 	case wire.Parse, wire.Bind, wire.Describe, wire.Execute, wire.Close:

@@ -1,7 +1,7 @@
 package equivalence
 
-// statements run anywhere. What they answer depends on the session's own doing
-// only, and rows come in a stated order.
+// statements can be sent in any session state. Their results depend only on the session's own
+// actions, and their rows have a defined order.
 var statements = []string{
 	"select 1", "select 1 as one, 'two' as two, null as three", "values (1, 'a'), (2, 'b')", "", "select",
 	"select * from eq.items where id < %d order by id", "table eq.cheap", "select count(*) from eq.items",
@@ -26,9 +26,9 @@ var statements = []string{
 	"select count(*) from pg_listening_channels()", "select * from (values (1),(2)) v(x) limit %d", "show transaction_isolation", "show transaction_read_only",
 }
 
-// transactions take care of two things: what is prepared holds only locks that
-// nothing else wants. And one that is READ ONLY ends with its text, because it may be
-// on a follower; others are for genReadOnly.
+// transactions are transaction control statements, with two restrictions. A prepared transaction
+// holds only locks that no other statement needs. A READ ONLY transaction ends in the same text,
+// because it may run on a follower; genReadOnly generates longer ones.
 var transactions = []string{
 	"begin", "begin", "begin", "begin read only; select * from eq.items where id < %d order by id; insert into s%N.u values (1); rollback", "begin read only; select 1; commit; select %d", "begin isolation level repeatable read", "begin isolation level serializable", "start transaction read write",
 	"begin isolation level serializable read only; table eq.cheap; end", "begin isolation level repeatable read read only; select eq.noisy(%d); end", "begin; select %d; insert into s%N.u values (%d)",
@@ -40,14 +40,15 @@ var transactions = []string{
 	"commit prepared 'eq%N_%d'", "rollback prepared 'eq%N_%d'", "select count(*) from s%N.w",
 }
 
-// followerStatements are what followers take.
+// followerStatements are statements that a follower accepts in a read-only transaction.
 var followerStatements = []string{
 	"select * from eq.items where id < %d order by id", "table eq.cheap", "select a, b from s%N.t order by a", "select 1/%d", "show transaction_read_only", "show transaction_isolation",
 	"savepoint a", "rollback to a", "release a", "set local datestyle = 'German'", "set work_mem = '%d00kB'", "set extra_float_digits = '%d'", "show work_mem", "reset work_mem", "select current_setting('work_mem')",
 	"select set_config('search_path', 's%N', true)", "select * from t order by a", "select id, 10 / (id - %d) from eq.items where id < 9 order by id", "set session characteristics as transaction read write",
 }
 
-// refusedByFollowers are what a leader takes in such a transaction, or refuses otherwise.
+// refusedByFollowers are statements that, in a read-only transaction, a leader accepts or rejects
+// with a different error than a follower.
 var refusedByFollowers = []string{
 	"listen chan%N", "unlisten *", "notify %C, 'from %N'", "set transaction read write", "set transaction read only", "set transaction isolation level repeatable read", "begin read write",
 	"insert into s%N.u values (%d)", "create table s%N.made%d(i int)", "select nextval('s%N.q')", "select pg_advisory_xact_lock(%N, %d)", "lock table s%N.t in share mode", "set local role eq_one",
@@ -63,7 +64,7 @@ var cursors = []string{
 	"update s%N.t set b = 'here' where current of u", "fetch 1 from u",
 }
 
-// value is a setting and what it may be set to.
+// settingValues lists settings with valid and invalid values for them.
 var settingValues = []struct {
 	name   string
 	values []string
@@ -119,7 +120,7 @@ var notifies = []string{
 	"listen chan%N; notify chan%N, 'from %N twice'; select 2", "select * from pg_listening_channels() order by 1",
 }
 
-// locks are each session's own, by number.
+// locks use advisory locks whose keys include the session number, so that sessions never conflict.
 var locks = []string{
 	"select pg_advisory_lock(%N, %d)", "select pg_advisory_unlock(%N, %d)", "select pg_advisory_unlock_all()", "select pg_advisory_xact_lock(%N, %d)", "select pg_advisory_lock_shared(%N, %d)",
 }
@@ -129,7 +130,7 @@ var sequences = []string{
 	"select currval('s%N.w_a_seq')",
 }
 
-// largeObjects are large ones, each session's own.
+// largeObjects use a separate large object for each session.
 var largeObjects = []string{
 	"select lo_create(7%N000)", "select lo_unlink(7%N000)", "begin; select lo_open(7%N000, 393216)", "select lowrite(0, 'abc%d')", "select loread(0, %d)", "select lo_get(7%N000)",
 	"select lo_close(0)", "select lo_put(7%N000, %d, 'xyz')",

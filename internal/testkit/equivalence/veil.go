@@ -9,37 +9,37 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// firstUserOID is the first OID given to what users make (FirstNormalObjectId in
+// firstUserOID is the first OID assigned to user-created objects (FirstNormalObjectId in
 // access/transam.h).
 const firstUserOID = 16384
 
-// normalizer hides from the comparison what differs between two runs on one and the
-// same server. There is nothing else that is left out:
+// normalizer masks the parts of server messages that can differ between two correct runs. Apart
+// from the cases in isAllowedDifference, the comparison ignores only the following:
 //
-//   - process ids and the secret key: in BackendKeyData and NotificationResponse;
-//   - OIDs of what users have made, in RowDescription and ParameterDescription:
-//     they are numbered in the order in which a session sees them;
-//   - the number in the name of a session's temporary schema, and the OID in that of a
-//     TOAST table, in messages;
-//   - the schema of a function in PL/pgSQL in the context of messages: it is left out if
-//     search_path had it when the server's process first called the function, whatever
-//     it is now (do_compile in pl_comp.c), so that it tells what the process has been
-//     through, no matter for whom;
-//   - in the error of a failed transaction, 25P02, which function of the server's
-//     source refused: a statement that was prepared on another connection is
-//     refused when it is prepared on this one, not when it is bound;
-//   - the same in what ends a session that breaks the protocol, 08P01: whoever
-//     reads the client's messages has to say it;
-//   - the same at login, and what comes before a refusal: whether a server says that
-//     the password is right before or after it finds that a parameter is wrong;
-//   - the order of parameters that are reported together, at login and from PostgreSQL 16 on;
-//   - ParameterStatus of lsnproxy.token, which no server sends.
+//   - Process IDs and the secret key, in BackendKeyData and NotificationResponse.
+//   - OIDs of user-created objects, in RowDescription and ParameterDescription. They are renumbered
+//     in the order in which the session sees them.
+//   - The number in the name of a temporary schema, and the OID in the name of a TOAST table, in
+//     errors and notices.
+//   - The schema of a PL/pgSQL function in the context of a message. The backend omits the schema
+//     if search_path included it when the backend first called the function (do_compile in
+//     pl_comp.c), so the text depends on the backend's earlier clients.
+//   - The source location in error 25P02 (failed transaction). A statement that was prepared on
+//     another connection fails when the proxy prepares it on this connection, and not when it is
+//     bound.
+//   - The source location in the fatal error 08P01 (protocol violation), which the proxy must send
+//     itself because it reads the client's messages.
+//   - The source location in errors at login, and the messages before a refused login. It does not
+//     matter whether authentication succeeds before or after an invalid parameter is detected.
+//   - The order of parameters that are reported together, at login and on PostgreSQL 16 and later.
+//   - ParameterStatus for lsnproxy.token, which no server sends.
 type normalizer struct {
 	login   bool
 	numbers map[uint32]int
 }
 
-// formatMessage tells a message in a line.
+// formatMessage returns a server message as one normalized line, or "" if the message is ignored.
+// It can modify body.
 func (v *normalizer) formatMessage(typ byte, body []byte) string {
 	switch typ {
 	case wire.BackendKeyData:
@@ -74,7 +74,7 @@ var (
 	sourceLocationPattern = regexp.MustCompile("F[a-zA-Z_]+\\.c\x00L[0-9]+\x00R[a-zA-Z_]+\x00")
 )
 
-// maskColumnOIDs hides the OIDs of tables and types in a RowDescription.
+// maskColumnOIDs masks the OIDs of tables and types in a RowDescription.
 func (v *normalizer) maskColumnOIDs(body []byte) {
 	for rest := body[min(2, len(body)):]; len(rest) > 0; {
 		_, after, ok := wire.CString(rest)

@@ -8,15 +8,15 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// MaxSessions is how many sessions a scene may have: so many have tables.
+// MaxSessions is the maximum number of sessions in a scene. Reset creates tables for at most this
+// many.
 const MaxSessions = 8
 
-// Settings are what the servers must be started with: transactions can be
-// prepared, and nothing but the sessions changes what a plan or an order of rows
-// depends on.
+// Settings are the server settings that scenes require. They enable prepared transactions, and turn
+// off the background work that could change a plan or the order of rows.
 var Settings = map[string]string{"max_prepared_transactions": "20", "autovacuum": "off", "jit": "off"}
 
-// sharedSetupSQL is what all sessions read and none changes.
+// sharedSetupSQL creates the objects that all sessions read and none changes.
 const sharedSetupSQL = `
 drop schema if exists eq cascade;
 create schema eq;
@@ -42,7 +42,7 @@ grant usage on schema eq to eq_one, eq_two;
 grant select on all tables in schema eq to eq_one, eq_two;
 `
 
-// sessionSetupSQL is what a session has for itself, and changes.
+// sessionSetupSQL is a format string that creates the schema that one session changes.
 const sessionSetupSQL = `
 create schema s%[1]d;
 create table s%[1]d.t(a int primary key, b text);
@@ -54,7 +54,8 @@ grant all on schema s%[1]d to eq_one;
 grant all on s%[1]d.u to eq_one;
 `
 
-// Reset makes on the server at url what the scene begins with: of the sessions' schemas those that it names.
+// Reset creates the scene's initial state on the server at url. It creates only the session schemas
+// that the scene mentions.
 func (s Scene) Reset(ctx context.Context, url string) error {
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {

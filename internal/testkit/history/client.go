@@ -16,47 +16,47 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// statement is SQL with parameters $1 to $4, all of them bigint.
+// statement is an SQL statement with up to four bigint parameters, $1 to $4.
 type statement struct {
-	name string // for Named
+	name string // prepared statement name, for the mode Named
 	sql  string
 	args []int64
 }
 
-// request is what stands under one Query or one Sync, and so gets one
-// ReadyForQuery.
+// request is the statements sent in one Query message or before one Sync. The server ends its
+// response with one ReadyForQuery.
 type request struct {
 	mode       SendMode
-	statements []statement // exactly one unless way is Query
+	statements []statement // exactly one unless mode is Query
 }
 
-// result is one statement's answer, in text.
+// result is the rows and command tag of one statement, in text format.
 type result struct {
-	rows [][]string // a NULL is the empty string: no column here is null
+	rows [][]string // NULL becomes "", but no column of the workload is null
 	tag  string
 }
 
-// response is what one request came to.
+// response is everything that the server sent for one request.
 type response struct {
 	results []result
-	parsed  bool            // a Parse succeeded, whatever came after it
+	parsed  bool            // a Parse succeeded, even if an error followed
 	err     *pgconn.PgError // nil if every statement succeeded
-	token   string          // Options.Token as it was told last by then
+	token   string          // value of the parameter Options.Token at the end of the response
 }
 
-// client is one connection on which whole flights of requests are sent and
-// their answers read. It does not use pgconn's own calls because a flight may
-// hold any mixture of protocols, several Syncs and several Queries.
+// client is a connection that sends several requests at once and then reads their responses. It
+// does not use pgconn's query methods, because the requests can mix the simple and extended
+// protocols, with several Sync and Query messages.
 type client struct {
 	address    string
 	conn       net.Conn
 	frontend   *pgproto3.Frontend
 	timeout    time.Duration
 	status     byte              // transaction status of the last ReadyForQuery
-	params     map[string]string // parameters as they were reported last
-	tokenParam string            // the one that holds the session's past
-	stop       func() bool       // stops watching the context
-	prepared   map[string]bool   // statement names the server knows
+	params     map[string]string // latest ParameterStatus values
+	tokenParam string            // name of the parameter that holds the session token
+	stop       func() bool       // unregisters the callback that closes conn when the context ends
+	prepared   map[string]bool   // names of the statements prepared on the server
 }
 
 func connect(ctx context.Context, o Options, address string) (*client, error) {
@@ -91,16 +91,16 @@ func (c *client) close() {
 	c.stop()
 	c.conn.SetDeadline(time.Now().Add(time.Second))
 	c.frontend.Send(&pgproto3.Terminate{})
-	c.frontend.Flush() // a courtesy: the server notices the end of the stream as well
+	c.frontend.Flush() // errors do not matter: the server also notices the closed socket
 	c.conn.Close()
 }
 
-// roundTrip sends all requests at once and reads their answers. Named statements
-// that the server does not know yet are prepared before, in round trips of
-// their own; if it refuses one, nothing is sent and that is every answer.
+// roundTrip sends all requests at once and reads their responses. It first prepares any named
+// statement that the server does not have, in a separate round trip. If that fails, it sends no
+// request and returns the error response for each of them.
 //
-// An error means that the connection is gone; the answers that arrived before
-// are returned with it and count.
+// An error means that the connection is lost. The responses that arrived before the error are
+// returned with it and are valid.
 func (c *client) roundTrip(requests ...request) ([]response, error) {
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return nil, err
@@ -153,8 +153,8 @@ func (c *client) send(r request) {
 	c.frontend.Send(&pgproto3.Sync{})
 }
 
-// prepare makes the server know s by its name, in a round trip of its own as
-// drivers do.
+// prepare prepares s under its name, in a separate round trip as drivers do. It does nothing if s
+// is already prepared.
 func (c *client) prepare(s statement) (response, error) {
 	if c.prepared[s.name] {
 		return response{}, nil
@@ -166,14 +166,14 @@ func (c *client) prepare(s statement) (response, error) {
 		return response{}, err
 	}
 	a, err := c.receive()
-	if err == nil && a.parsed { // it stays, even if an error followed
+	if err == nil && a.parsed { // the statement exists even if an error followed the Parse
 		c.prepared[s.name] = true
 	}
 	return a, err
 }
 
-// receive reads up to ReadyForQuery. An ErrorResponse after which the
-// connection ends is the error returned.
+// receive reads one response, up to ReadyForQuery. If the connection ends after an ErrorResponse,
+// receive returns that as its error.
 func (c *client) receive() (response, error) {
 	var a response
 	var rows [][]string
@@ -210,7 +210,7 @@ func (c *client) receive() (response, error) {
 	}
 }
 
-// text is the request as one string with its arguments written out.
+// text returns the request as one SQL string, with the arguments substituted.
 func (r request) text() string {
 	texts := make([]string, len(r.statements))
 	for i, s := range r.statements {
@@ -223,8 +223,8 @@ func (r request) text() string {
 	return strings.Join(texts, "; ")
 }
 
-// connErrorCode names a lost connection in Result.Errors: the server's SQLSTATE if
-// it told one, else what happened to the socket.
+// connErrorCode returns the key in Result.Errors for a lost connection: the server's SQLSTATE if it
+// sent one, and otherwise a word for the socket error.
 func connErrorCode(err error) string {
 	var pgErr *pgconn.PgError
 	switch {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// ackLog is what was acknowledged of one row, in the order of the acknowledgements:
-// of each the highest write so far. Nil: nothing.
+// ackLog lists the acknowledged writes of one row in the order of their acknowledgement. Each entry
+// holds the write with the highest version up to that time.
 type ackLog []acknowledgement
 
 type acknowledgement struct {
@@ -15,7 +15,7 @@ type acknowledgement struct {
 	highest Event
 }
 
-// highestBefore returns the highest write acknowledged before an instant.
+// highestBefore returns the write with the highest version that was acknowledged before at.
 func (t ackLog) highestBefore(at time.Duration) (Event, bool) {
 	n := sort.Search(len(t), func(i int) bool { return t[i].at >= at })
 	if n == 0 {
@@ -24,15 +24,15 @@ func (t ackLog) highestBefore(at time.Duration) (Event, bool) {
 	return t[n-1].highest, true
 }
 
-// rowAddress names a row and the address its writes went through; all of them if the
+// rowAddress identifies the writes to one row through one address, or through any address if
 // address is empty.
 type rowAddress struct {
 	key     Key
 	address string
 }
 
-// checkRealTime finds the reads of shared rows that miss what was acknowledged before
-// they began.
+// checkRealTime reports the reads of shared rows that miss a write that was acknowledged before the
+// read began.
 func (v *Verdict) checkRealTime(events []Event, bound time.Duration) {
 	writes := make(map[rowAddress][]Event)
 	for _, e := range events {
@@ -64,6 +64,7 @@ func (v *Verdict) checkRealTime(events []Event, bound time.Duration) {
 	}
 }
 
+// newAckLog builds an ackLog from writes, which it sorts in place.
 func newAckLog(writes []Event) ackLog {
 	slices.SortFunc(writes, func(a, b Event) int { return int(a.End - b.End) })
 	t := make(ackLog, 0, len(writes))

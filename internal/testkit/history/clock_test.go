@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// withTimes says when an event was sent and answered, in seconds.
+// withTimes returns e with its start and end set, in seconds.
 func withTimes(e Event, start, end int) Event {
 	e.Start, e.End = time.Duration(start)*time.Second, time.Duration(end)*time.Second
 	return e
@@ -26,7 +26,7 @@ func TestRealTimeChecks(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		events []Event
-		want   string // faults found, with a bound of 10 seconds
+		want   string // expected faults, with a staleness bound of 10 seconds
 	}{
 		{"read after the answer", []Event{withTimes(first, 0, 1), withTimes(sharedRead(2, 1, one), 2, 3)}, ""},
 		{"missed while it was under way", []Event{withTimes(first, 0, 2), withTimes(sharedRead(2, 0, WriteID{}), 1, 3)}, ""},
@@ -86,8 +86,7 @@ func TestRealTimeChecks(t *testing.T) {
 	}
 }
 
-// withSerialTimes gives a serial history times: each event begins after the one before and
-// ends before the next, but for the unknown writes.
+// withSerialTimes assigns times to the events so that each one ends before the next one starts.
 func withSerialTimes(events []Event) []Event {
 	for i := range events {
 		events[i] = withTimes(events[i], 2*i+1, 2*i+2)
@@ -95,7 +94,8 @@ func withSerialTimes(events []Event) []Event {
 	return events
 }
 
-// TestSerialHistoriesAreLinear: what happens one at a time has an order.
+// TestSerialHistoriesAreLinear checks that a history without concurrent operations satisfies every
+// guarantee.
 func TestSerialHistoriesAreLinear(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		if v := Check(withSerialTimes(drawSerialHistory(t)), time.Second); !v.Keeps(allGuarantees...) {
@@ -104,9 +104,9 @@ func TestSerialHistoriesAreLinear(t *testing.T) {
 	})
 }
 
-// TestOrderAgreesWithClock: where every write's outcome and version is known, a row
-// has a linear order exactly if no operation shows less than one that ended before
-// it began.
+// TestOrderAgreesWithClock checks isLinearizable against findContradiction. If the outcome and
+// version of every write are known, a row is linearizable exactly if no operation sees an older
+// version than an operation that ended before it began.
 func TestOrderAgreesWithClock(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var row []Event
@@ -133,8 +133,8 @@ func TestOrderAgreesWithClock(t *testing.T) {
 	})
 }
 
-// TestContradictionAvoidsSearch: a row on which much is unknown and two operations contradict each
-// other is judged without a search through all orders.
+// TestContradictionAvoidsSearch checks that Check finds two contradicting operations without
+// searching all orders, which would take too long with many writes of unknown outcome.
 func TestContradictionAvoidsSearch(t *testing.T) {
 	var row []Event
 	for n := int64(1); n <= 24; n++ {
@@ -142,7 +142,7 @@ func TestContradictionAvoidsSearch(t *testing.T) {
 	}
 	row = append(row, withTimes(sharedWrite(2, 30, 30, Acked), 2, 3), withTimes(sharedRead(3, 29, WriteID{1, 1}), 4, 5))
 	judged := make(chan *Verdict, 1)
-	go func() { // ends with the test, or never
+	go func() { // leaks if the search does not finish, and the test then fails
 		v := Check(row, time.Second)
 		judged <- &v
 	}()

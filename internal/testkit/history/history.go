@@ -1,31 +1,3 @@
-// Package history runs many sessions against one or more addresses, records
-// what each of them wrote and read, and judges the record.
-//
-// It knows only PostgreSQL's protocol: the address may be a proxy, a server or
-// a bare splitter under suspicion. What a session may expect of itself is judged
-// by its own record, without a clock and without a view of the cluster:
-//
-//   - a read below a write that the same session saw acknowledged is stale;
-//   - a read below an earlier read of the same session is backward;
-//   - a read of something nobody wrote, or that was rolled back, is unwritten;
-//   - two writes under one version of a shared row are a fork.
-//
-// What it may expect of others is judged by the clock of the one process that
-// runs all sessions, and on shared rows only:
-//
-//   - a read that misses what was acknowledged to anybody before it began is late,
-//     and local if that went through the same address;
-//   - a read that misses what was acknowledged longer ago than a bound is old;
-//   - a row is unordered if no order of its writes and reads, one at a time, each
-//     between its beginning and its end, explains what was seen (linearizability;
-//     github.com/anishathalye/porcupine searches for the order).
-//
-// Every row carries a version that only grows. A session's own rows carry
-// versions which that session alone hands out; shared rows count up and carry
-// the mark of the write that made them, so a value seen names its write.
-//
-// That is Run. RunTables has a second workload, with several tables, views, joins,
-// DDL and writes that bypass the proxy. It checks freshness across tables.
 package history
 
 import (
@@ -33,11 +5,11 @@ import (
 	"time"
 )
 
-// Kind is what an event did.
+// Kind is the type of operation that an Event records.
 type Kind uint8
 
-// The kinds of event. Insert, Update and Delete touch a session's own rows,
-// Bump counts a shared row up by one.
+// The kinds of event. Insert, Update and Delete change one of the session's own rows. The last kind
+// increments a shared row.
 const (
 	Read Kind = iota
 	Insert
@@ -50,17 +22,17 @@ func (k Kind) String() string {
 	return [...]string{"read", "insert", "update", "delete", "bump"}[k]
 }
 
-// Protocol is how a session carries a write and the reads after it.
+// Protocol is the way in which a session sends a write and the reads that follow it.
 type Protocol uint8
 
-// The protocols a session mixes.
+// The protocols that a session chooses from.
 const (
 	Simple      Protocol = iota // one Query per statement, autocommit
 	Extended                    // Parse, Bind, Execute on the unnamed statement, Sync, autocommit
 	Prepared                    // Bind, Execute on a named statement, Sync, autocommit
 	Transaction                 // BEGIN, writes, COMMIT or ROLLBACK, then a read outside
 	ReadOnly                    // a write, then reads in BEGIN READ ONLY
-	Pipelined                   // write and reads, each under its own Sync, in one flight
+	Pipelined                   // a write and reads, each with its own Sync, sent at once
 	Multi                       // several statements in one Query
 	protocolCount
 )
@@ -69,37 +41,36 @@ func (p Protocol) String() string {
 	return [...]string{"simple", "extended", "prepared", "transaction", "read-only", "pipelined", "multi"}[p]
 }
 
-// SendMode is how a single statement is sent within a protocol that leaves it open.
+// SendMode is the sequence of protocol messages that sends a single statement.
 type SendMode uint8
 
-// The ways to send a statement.
+// The send modes.
 const (
 	Query   SendMode = iota // a Query message
 	Unnamed                 // Parse, Bind, Describe, Execute with the unnamed statement
-	Named                   // Bind, Describe, Execute of a statement prepared before
+	Named                   // Bind, Describe, Execute of a previously prepared statement
 )
 
 func (w SendMode) String() string {
 	return [...]string{"query", "unnamed", "named"}[w]
 }
 
-// Outcome is what the session knows of a write when it is over.
+// Outcome is the result of a write, as far as the session knows it.
 type Outcome uint8
 
-// The outcomes. Only an acknowledged write obliges later reads; only a failed
-// one may never be seen.
+// The outcomes. Later reads must see only acknowledged writes, and no read may see a failed write.
 const (
-	Acked   Outcome = iota // the answer and ReadyForQuery arrived
-	Failed                 // refused or rolled back: nobody may ever see it
-	Unknown                // the connection was lost, or the server said it cannot tell
+	Acked   Outcome = iota // the response and ReadyForQuery arrived
+	Failed                 // rejected or rolled back
+	Unknown                // the connection was lost, or the server reported an unknown outcome
 )
 
 func (o Outcome) String() string {
 	return [...]string{"acknowledged", "failed", "unknown"}[o]
 }
 
-// Key names a row. Owner is the session that alone writes it, 0 for a row
-// shared by all.
+// Key identifies a row. Owner is the only session that writes the row, or 0 for a row that all
+// sessions share.
 type Key struct{ Owner, N int }
 
 func (k Key) String() string {
@@ -109,8 +80,8 @@ func (k Key) String() string {
 	return fmt.Sprintf("own row %d", k.N)
 }
 
-// WriteID names a write of a shared row: the session and that session's count of
-// writes. The zero Mark stands for the row as it was set up.
+// WriteID identifies a write to a shared row by the session and that session's write count. The
+// zero WriteID stands for the row's initial value.
 type WriteID struct {
 	Session int
 	N       int64
@@ -124,23 +95,25 @@ type Event struct {
 	Mode     SendMode
 	Key      Key
 
-	// Version is the version written or seen. 0 is the row before any write:
-	// own rows are then absent, shared rows present.
+	// Version is the version written or read. Version 0 is the state before any write, in which own
+	// rows are absent and shared rows exist.
 	Version int64
-	// Absent says that the write left, or the read found, no row. A read that
-	// found none does not tell a version.
+	// Absent means that the write deleted the row, or that the read found no row. Such a read has
+	// no version.
 	Absent bool
-	// WriteID is the write seen (or made) in a shared row.
+	// WriteID identifies the write to a shared row that the event made or read.
 	WriteID WriteID
 
-	Outcome    Outcome       // Acked for reads: only answered reads are recorded
-	Start, End time.Duration // sent and answered, since the run began; a read's transaction begins with it
-	Through    string        // the address it went to
-	Node       string        // who served it, if the session asked
-	Token      string        // Options.Token as it was told with the answer to a write; "" if it was not
+	Outcome Outcome // always Acked for a read; failed reads are not recorded
+	// Start and End are the times of the request and the response, since the start of the run. For
+	// a read in a transaction, Start is the start of the transaction.
+	Start, End time.Duration
+	Through    string // address that the request was sent to
+	Node       string // node that served the read, if the session sent NodeQuery
+	Token      string // session token reported with the response to a write, if any
 }
 
-// String tells e in one line.
+// String describes e in one line.
 func (e Event) String() string {
 	value := fmt.Sprintf("version %d", e.Version)
 	if e.Absent {

@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// Fault is a way in which a history can be wrong.
+// Fault is a type of consistency violation.
 type Fault uint8
 
-// The faults Judge looks for.
+// The faults that Check detects.
 const (
-	Stale     Fault = iota // a read below a write the same session saw acknowledged
-	Backward               // a read below an earlier read of the same session
-	Unwritten              // a read of a write that nobody made, or that failed
-	Forked                 // one version of a shared row made by two writes
-	Old                    // a read below a write acknowledged longer ago than the bound
-	Local                  // a read below a write acknowledged before through the same address
-	Late                   // a read below a write acknowledged before to anybody
-	Unordered              // a shared row without a linear order
+	Stale     Fault = iota // a read misses a write acknowledged to the same session
+	Backward               // a read is older than an earlier read of the same session
+	Unwritten              // a read sees a write that was never made or that failed
+	Forked                 // two writes produced the same version of a shared row
+	Old                    // a read misses a write that is older than the staleness bound
+	Local                  // a read misses a write acknowledged earlier through the same address
+	Late                   // a read misses a write acknowledged earlier to any session
+	Unordered              // the operations on a shared row are not linearizable
 	faultCount
 )
 
@@ -25,18 +25,18 @@ func (f Fault) String() string {
 	return [...]string{"stale", "backward", "unwritten", "forked", "old", "local", "late", "unordered"}[f]
 }
 
-// Guarantee is what a history may be held to. Those of different names are
-// independent of each other.
+// Guarantee is a consistency property that a history can satisfy. Each guarantee is checked
+// separately, and does not include the others.
 type Guarantee uint8
 
 // The guarantees.
 const (
-	Written      Guarantee = iota // what is read was written
-	Bounded                       // and nothing is missed that was acknowledged longer ago than the bound
-	Session                       // and a session misses nothing that it has written or seen
-	Service                       // and nothing that was acknowledged before through the same address
-	Linearizable                  // and there is one order of everything, in line with the clock
-	Guarantees                    // how many there are
+	Written      Guarantee = iota // every value read was written
+	Bounded                       // no read misses a write that is older than the staleness bound
+	Session                       // no session misses a value that it has written or read
+	Service                       // no read misses a write acknowledged earlier through the same address
+	Linearizable                  // all operations on a shared row have one order that agrees with real time
+	Guarantees                    // the number of guarantees
 )
 
 func (g Guarantee) String() string {
@@ -47,12 +47,13 @@ var faultsByGuarantee = [Guarantees][]Fault{
 	Written: {Unwritten, Forked}, Bounded: {Old}, Session: {Stale, Backward}, Service: {Local}, Linearizable: {Late, Unordered},
 }
 
-// Violation is one fault: the event that shows it and the one it contradicts.
+// Violation is one occurrence of a fault: the event that shows it, and the event that it
+// contradicts.
 type Violation struct {
 	Fault Fault
 	Event Event
-	// Expected is the write or the read that Event should not have contradicted;
-	// the zero Event where nothing stands for it (an unwritten value).
+	// Expected is the write or read that Event contradicts. It is the zero Event if there is none,
+	// as for a value that was never written.
 	Expected Event
 }
 
@@ -63,14 +64,14 @@ func (v Violation) String() string {
 	return fmt.Sprintf("%s: %v; due since %v", v.Fault, v.Event, v.Expected)
 }
 
-// Verdict is what Judge found.
+// Verdict is the result of Check.
 type Verdict struct {
 	Reads, Writes int
-	Faults        [faultCount]int // by Fault; one read may show more than one
-	Violations    []Violation     // the first of each fault, in the order of the events
+	Faults        [faultCount]int // counts by Fault; one read can have several faults
+	Violations    []Violation     // the first maxViolationsKept violations of each fault
 }
 
-// Against counts what stands against a guarantee.
+// Against returns the number of violations of a guarantee.
 func (v *Verdict) Against(g Guarantee) int {
 	n := 0
 	for _, f := range faultsByGuarantee[g] {
@@ -79,7 +80,7 @@ func (v *Verdict) Against(g Guarantee) int {
 	return n
 }
 
-// Keeps reports whether nothing stands against any of the guarantees.
+// Keeps reports whether the history violates none of the guarantees.
 func (v *Verdict) Keeps(guarantees ...Guarantee) bool {
 	for _, g := range guarantees {
 		if v.Against(g) > 0 {
@@ -89,8 +90,7 @@ func (v *Verdict) Keeps(guarantees ...Guarantee) bool {
 	return true
 }
 
-// maxViolationsKept bounds Verdict.Violations: the first few of each fault tell the
-// story.
+// maxViolationsKept is the number of examples of each fault that a result keeps.
 const maxViolationsKept = 10
 
 func (v *Verdict) addViolation(f Fault, e, expected Event) {
@@ -99,10 +99,9 @@ func (v *Verdict) addViolation(f Fault, e, expected Event) {
 	}
 }
 
-// Check examines a history. The events of one session must stand in the order
-// in which the session sent them; how the sessions are mixed does not matter.
-// Reads are old if they miss something that was acknowledged longer than bound
-// before; 0: there is no bound.
+// Check checks a history for all faults. The events of each session must be in the order in which
+// the session sent them; the interleaving of sessions does not matter. bound is the staleness bound
+// for the fault Old, or 0 to skip that check.
 func Check(events []Event, bound time.Duration) Verdict {
 	v := checkSessions(events)
 	v.checkRealTime(events, bound)
@@ -110,10 +109,9 @@ func Check(events []Event, bound time.Duration) Verdict {
 	return v
 }
 
-// checkSessions examines what each session can tell from its own record.
+// checkSessions finds the faults that need no clock: Stale, Backward, Unwritten and Forked.
 //
-// It accuses only where no assignment of outcomes to the unknown writes could
-// explain what was seen.
+// It reports a fault only if no choice of outcomes for the unknown writes explains the reads.
 func checkSessions(events []Event) Verdict {
 	c := sessionChecker{
 		rows:        make(map[sessionRow]*rowState),
@@ -138,11 +136,12 @@ func checkSessions(events []Event) Verdict {
 type sessionChecker struct {
 	Verdict
 	rows        map[sessionRow]*rowState
-	attempted   map[WriteID]Event       // every write of a shared row that was tried
-	firstWriter map[sharedVersion]Event // who made a version of a shared row: the first evidence
+	attempted   map[WriteID]Event       // every attempted write to a shared row
+	firstWriter map[sharedVersion]Event // first event that shows which write produced each version
 }
 
-// sessionRow is one session's seat before one row: obligations are per session.
+// sessionRow identifies one row as seen by one session. Session guarantees are tracked for each
+// such pair.
 type sessionRow struct {
 	session int
 	key     Key
@@ -153,11 +152,11 @@ type sharedVersion struct {
 	version int64
 }
 
-// rowState is what one session knows of one row.
+// rowState is what one session has written to and read from one row.
 type rowState struct {
-	writes []Event // own rows: what the session tried, versions ascending
-	acked  Event   // the highest write acknowledged
-	seen   Event   // the highest read; Version is the lowest it can have meant
+	writes []Event // attempted writes by ascending version; own rows only
+	acked  Event   // acknowledged write with the highest version
+	seen   Event   // read with the highest version, as resolved by resolveVersion
 }
 
 func (c *sessionChecker) rowState(e Event) *rowState {
@@ -211,11 +210,11 @@ func (c *sessionChecker) checkRead(e Event) {
 	}
 }
 
-// resolveVersion says which of the session's own writes a read of its row stands for.
-// A row found tells its version; no row found may stand for any delete, or for
-// the time before the first write. Of several it is the most innocent: the
-// lowest that is not below bound, else the highest. found is false if the read
-// can stand for none.
+// resolveVersion returns the version that a read of one of the session's own rows has seen. A read
+// that found the row has an explicit version. A read that found no row can match any delete, or the
+// state before the first write. Among several matches, resolveVersion picks the one least likely to
+// be a violation: the lowest that is at least bound, or else the highest. found is false if no
+// write matches.
 func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bool) {
 	for i := len(r.writes) - 1; i >= 0; i-- {
 		w := r.writes[i]
@@ -232,8 +231,8 @@ func (r *rowState) resolveVersion(e Event, bound int64) (version int64, found bo
 	return version, found
 }
 
-// wasWritten reports whether the write whose mark a shared row carries was tried
-// and may have taken effect.
+// wasWritten reports whether the value that e read from a shared row comes from a write that was
+// attempted and may have committed.
 func (c *sessionChecker) wasWritten(e Event) bool {
 	if e.Absent || e.WriteID == (WriteID{}) {
 		return e.Version == 0
@@ -245,8 +244,8 @@ func (c *sessionChecker) wasWritten(e Event) bool {
 	return w.Outcome == Unknown || w.Version == e.Version
 }
 
-// findAttempt finds the write that a read shows though it should not: the zero
-// Event if nobody tried it.
+// findAttempt returns the write whose value e read although it should not be visible, or the zero
+// Event if no such write was attempted.
 func (c *sessionChecker) findAttempt(r *rowState, e Event) Event {
 	if e.Key.Owner == 0 {
 		return c.attempted[e.WriteID]
@@ -259,8 +258,8 @@ func (c *sessionChecker) findAttempt(r *rowState, e Event) Event {
 	return Event{}
 }
 
-// checkSingleWriter holds the maker of a version of a shared row against what was known.
-// Two makers mean that two histories of the row exist.
+// checkSingleWriter records which write produced a version of a shared row. It reports a fork if a
+// different write produced the same version, because the row then has two histories.
 func (c *sessionChecker) checkSingleWriter(e Event) {
 	if e.Version == 0 {
 		return

@@ -7,8 +7,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Shorthand for hand-made histories. Times and protocols do not matter to the
-// judge, so they are left out.
+// ownRowKey and the following functions build events for test histories. They leave out times and
+// protocols, which checkSessions ignores.
 func ownRowKey(session int) Key { return Key{Owner: session, N: 1} }
 
 func ownWrite(session int, kind Kind, version int64, o Outcome) Event {
@@ -41,7 +41,7 @@ func TestCheckSessions(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		events []Event
-		want   string // faults found, in order
+		want   string // expected faults, in order
 	}{
 		{"nothing", nil, ""},
 		{"a row before its insert", []Event{absentRead(1)}, ""},
@@ -134,8 +134,8 @@ func TestCheckSessions(t *testing.T) {
 	}
 }
 
-// TestViolationString: a report must name what was seen, what was due
-// and who saw it.
+// TestViolationString checks that the text of a violation names the session, the value read and the
+// value expected.
 func TestViolationString(t *testing.T) {
 	read := ownRead(7, 1)
 	read.Protocol, read.Mode, read.Node = Pipelined, Named, "follower2"
@@ -162,18 +162,18 @@ func TestViolationsAreLimited(t *testing.T) {
 	}
 }
 
-// serialModel is one copy of the data on which operations happen one at a time:
-// whatever it answers is right.
+// serialModel simulates a single copy of the data that runs one operation at a time, so its
+// histories are correct by construction.
 type serialModel struct {
 	sessions []*modelSession
-	shared   Event // the row as a read of it would find it
+	shared   Event // result of reading the shared row now
 	events   []Event
 }
 
 type modelSession struct {
 	writes int64
-	state  Event // the own row as a read of it would find it
-	ended  bool  // an unknown outcome ends a session's life
+	state  Event // result of reading the session's own row now
+	ended  bool  // a write with an unknown outcome ends the session
 }
 
 func newSerialModel(sessions int) *serialModel {
@@ -184,7 +184,7 @@ func newSerialModel(sessions int) *serialModel {
 	return s
 }
 
-// step lets one session do one operation, drawn from t.
+// step runs one random operation in a random session.
 func (s *serialModel) step(t *rapid.T) {
 	i := rapid.IntRange(0, len(s.sessions)-1).Draw(t, "session")
 	p, id := s.sessions[i], i+1
@@ -251,7 +251,8 @@ func TestSerialHistoriesAreAccepted(t *testing.T) {
 	})
 }
 
-// TestMixingSessionsDoesNotMatter: only the order within a session counts.
+// TestMixingSessionsDoesNotMatter checks that the result depends only on the order of events within
+// each session.
 func TestMixingSessionsDoesNotMatter(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var apart []Event
@@ -269,8 +270,8 @@ func TestMixingSessionsDoesNotMatter(t *testing.T) {
 	})
 }
 
-// TestMutatedHistoriesAreCaught appends to a serial history a read of a state
-// that a later one had replaced in the same session's sight, or that never was.
+// TestMutatedHistoriesAreCaught appends one faulty event to a correct history, and checks that the
+// matching fault is reported.
 func TestMutatedHistoriesAreCaught(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		events := drawSerialHistory(t)
@@ -288,10 +289,10 @@ func TestMutatedHistoriesAreCaught(t *testing.T) {
 }
 
 func drawFaultyEvent(t *rapid.T, events []Event, id int) (Event, Fault) {
-	// What the session knows for sure of the shared row and of its own.
+	// Collect what the session is certain to know about the shared row and its own row.
 	var acked, seen, ownAcked Event
 	var failed []Event
-	deleted := false // perhaps: no row may then be what an unknown delete left
+	deleted := false // a delete of unknown outcome can explain a missing row
 	for _, e := range events {
 		if e.Kind != Read && e.Outcome == Failed {
 			failed = append(failed, e)
@@ -312,7 +313,7 @@ func drawFaultyEvent(t *rapid.T, events []Event, id int) (Event, Fault) {
 	olderRead := func(below int64) Event {
 		version := rapid.Int64Range(0, below-1).Draw(t, "version")
 		e := sharedRead(id, version, WriteID{})
-		for _, w := range events { // whoever made that version, if it is known
+		for _, w := range events { // find the write that produced this version, if it is known
 			if w.Key.Owner == 0 && w.Version == version && w.Outcome == Acked {
 				e.WriteID = w.WriteID
 			}

@@ -7,17 +7,17 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// sharedValue is what a shared row holds.
+// sharedValue is the content of a shared row.
 type sharedValue struct {
 	version int64
 	writeID WriteID
 }
 
-// counterModel is a shared row as porcupine sees it: a write makes the next version, a
-// read finds the present one. Inputs are kinds, outputs values. A write whose
-// version nobody has learnt has an output of version 0. It makes one of those that
-// nobody else is known to have made, or comes after the last that is known, which
-// stands for its not having happened as well.
+// counterModel returns the porcupine model of a shared row: a write produces the next version, and
+// a read returns the current version. Inputs are of type Kind and outputs of type sharedValue. A
+// write with an unknown version has version 0 in its output. It can produce one of the versions in
+// gaps, which have no known writer, or a version after last, which also covers the case that it
+// never committed.
 func counterModel(gaps map[int64]bool, last int64) porcupine.Model {
 	return porcupine.Model{
 		Init: func() any { return sharedValue{} },
@@ -35,7 +35,7 @@ func counterModel(gaps map[int64]bool, last int64) porcupine.Model {
 	}
 }
 
-// checkLinearizability finds the shared rows whose operations have no linear order.
+// checkLinearizability reports each shared row whose operations are not linearizable.
 func (v *Verdict) checkLinearizability(events []Event) {
 	rows := make(map[Key][]Event)
 	for _, e := range events {
@@ -44,8 +44,8 @@ func (v *Verdict) checkLinearizability(events []Event) {
 		}
 	}
 	for _, row := range rows {
-		// Most of what is wrong two operations show; the search for what takes more may
-		// take forever when there is none.
+		// Most violations show in a pair of operations. Look for such a pair first, because the
+		// full search can take very long if no valid order exists.
 		if e, expected, ok := findContradiction(row); ok {
 			v.addViolation(Unordered, e, expected)
 		} else if !isLinearizable(row) {
@@ -54,11 +54,11 @@ func (v *Verdict) checkLinearizability(events []Event) {
 	}
 }
 
-// isLinearizable reports whether the operations of one row have a linear order.
+// isLinearizable reports whether the operations on one row are linearizable.
 //
-// A write of unknown outcome never ends. Where a read shows it, its version is
-// known; where none does, it matters only if a version is missing that others were
-// built on. What is left of them is then few, and the search short.
+// A write of unknown outcome has no end time. If a read saw that write, its version is known.
+// Otherwise it matters only if the known versions have a gap that it could fill. Omitting the
+// remaining unknown writes keeps the search short.
 func isLinearizable(row []Event) bool {
 	made, last := make(map[int64]WriteID), int64(0)
 	shown := make(map[WriteID]int64)
@@ -93,8 +93,9 @@ func isLinearizable(row []Event) bool {
 	return porcupine.CheckOperations(counterModel(gaps, last), operations)
 }
 
-// findContradiction finds two operations of which the one that came after the other
-// belongs before it; false if it is not as simple as that.
+// findContradiction looks for an operation e that began after the operation expected had ended,
+// although its version orders it before expected. It returns false if there is no such pair, which
+// does not prove that the row is linearizable.
 func findContradiction(row []Event) (e, expected Event, ok bool) {
 	known := slices.DeleteFunc(slices.Clone(row), func(e Event) bool { return e.Kind == Bump && e.Outcome == Unknown })
 	before := newAckLog(slices.Clone(known))

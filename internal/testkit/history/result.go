@@ -8,20 +8,20 @@ import (
 	"time"
 )
 
-// Result is what a run came to.
+// Result is the result of Run.
 type Result struct {
 	Verdict
 	Seed     uint64
 	Elapsed  time.Duration
-	Sessions int               // connections made, more than asked for if some were lost
-	Errors   map[string]int    // refused statements and lost connections by SQLSTATE, or by a word where there is none
-	Samples  map[string]string // the first text under each of them
-	Nodes    map[string]int    // reads by the node that served them, of those that were asked about
-	Events   []Event           // everything, each session's in its own order
-	Ends     map[int]string    // why sessions ended before the run did: a SQLSTATE, or a word as in Errors
+	Sessions int               // sessions started; more than Options.Sessions if some ended early
+	Errors   map[string]int    // failed statements and lost connections, by SQLSTATE or by a word for the error
+	Samples  map[string]string // the first message for each key of Errors
+	Nodes    map[string]int    // number of sampled reads that each node served
+	Events   []Event           // all events; those of each session are in order
+	Ends     map[int]string    // why each session that ended early did so, usually a key of Errors
 }
 
-// countByProtocol tells how often each protocol did each kind of operation.
+// countByProtocol counts the events by protocol and kind.
 func (r *Result) countByProtocol() map[Protocol]map[Kind]int {
 	counts := make(map[Protocol]map[Kind]int)
 	for _, e := range r.Events {
@@ -33,8 +33,8 @@ func (r *Result) countByProtocol() map[Protocol]map[Kind]int {
 	return counts
 }
 
-// String tells the result in a few lines: counts by protocol, faults, errors
-// with the first text of each, nodes, and the first violations in full.
+// String returns a multi-line summary: operation counts by protocol, faults, errors with their
+// first message, nodes, and the first violations in full.
 func (r *Result) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d: %d sessions, %d writes and %d reads in %v\n",
@@ -61,7 +61,7 @@ func (r *Result) String() string {
 	return b.String()
 }
 
-// sortedByKey ranges over m in the order of its keys.
+// sortedByKey iterates over m in key order.
 func sortedByKey[K interface{ ~uint8 | ~string }, V any](m map[K]V) func(yield func(K, V) bool) {
 	return func(yield func(K, V) bool) {
 		for _, k := range slices.Sorted(maps.Keys(m)) {

@@ -13,54 +13,53 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// Options say what to run against what. Only Addresses is required.
+// Options configure Run. Only Addresses is required.
 type Options struct {
-	Addresses []string // host:port, shared out among the sessions in turn
+	Addresses []string // host:port; assigned to the sessions round-robin
 	User      string   // default postgres
 	Password  string
-	Database  string            // default postgres; Run drops and makes its tables there
+	Database  string            // default postgres; Run drops and creates its tables there
 	Params    map[string]string // startup parameters of every session
 
 	Sessions int           // concurrent sessions, default 32
-	Pairs    int           // pairs of a write and its reads per session; 0: no limit but Duration
-	Duration time.Duration // how long pairs are begun; 0: no limit but Pairs. Neither given: 100 pairs
-	Pause    time.Duration // of a session after each pair
+	Pairs    int           // pairs (a write and its reads) per session; 0 means that only Duration limits them
+	Duration time.Duration // time after which no pair starts; 0 means no limit. If both are 0, Pairs is 100
+	Pause    time.Duration // delay after each pair
 
-	// Readers is how many of the sessions write nothing and read shared rows only,
-	// every few milliseconds and for as long as others write. They connect to
-	// ReadersAt, or to Addresses if that is nil.
+	// Readers is the number of sessions that do not write. They read shared rows every few
+	// milliseconds until the writers finish, and connect to ReadersAt, or to Addresses if ReadersAt
+	// is nil.
 	Readers   int
 	ReadersAt []string
 
-	// Token names the setting that carries a session's past: shown on one
-	// connection and set on another, it stands for all that the session has written
-	// and read. Then a session moves to the next address after every so many pairs
-	// (MoveEvery, default 8) and goes on there. "": sessions stay where they are.
+	// Token is the name of the setting that holds the session token. If Token is set, each session
+	// moves to the next address after every MoveEvery pairs (default 8): it reads the token on the
+	// old connection and sets it on the new one. If Token is empty, sessions do not move.
 	Token     string
 	MoveEvery int
 
-	Bound time.Duration // what is older must be seen: see Judge
+	Bound time.Duration // staleness bound; see Check
 
-	Mix     map[Protocol]int // weights; nil: all protocols alike
-	Seed    uint64           // 0: chosen at random; Result tells it
-	Timeout time.Duration    // for the answers to one flight, default 10s; then the connection counts as lost
+	Mix     map[Protocol]int // weight of each protocol; nil means equal weights
+	Seed    uint64           // 0 picks a random seed, which Result.Seed reports
+	Timeout time.Duration    // for one round trip, default 10s; a timeout counts as a lost connection
 
-	// EndsSession lists SQLSTATEs by which the other side tells a session that
-	// its past is gone. The session then ends and another begins.
+	// EndsSession lists the SQLSTATEs with which the proxy tells a session that its earlier writes
+	// are lost. After such an error the session ends and a new session starts.
 	EndsSession []string
 
-	NodeQuery string // asked after some pairs: its first column names the node that served the last read
-	NodeEvery int    // after how many pairs of a session, default 16
+	NodeQuery string // sent after some pairs; its first column names the node that served the last read
+	NodeEvery int    // number of pairs between two NodeQuery calls, default 16
 
-	// Ready runs when the tables exist and before the sessions begin: the place
-	// to wait for the followers. Meanwhile runs beside the sessions, to inject
-	// faults; its context ends when the sessions have ended, and Run waits for
-	// it. An error of either is returned by Run.
-	Ready     func(context.Context) error
+	// Ready runs after the tables are created and before the sessions start, for example to wait
+	// for the followers. Run returns its error.
+	Ready func(context.Context) error
+	// Meanwhile runs concurrently with the sessions, to inject faults. Its context ends when the
+	// sessions have ended. Run waits for it and returns its error.
 	Meanwhile func(context.Context) error
 }
 
-// withDefaults fills in what was left out.
+// withDefaults returns o with defaults for the unset options.
 func (o Options) withDefaults() Options {
 	setDefault(&o.User, "postgres")
 	setDefault(&o.Database, "postgres")
@@ -93,13 +92,13 @@ func setDefault[T comparable](field *T, value T) {
 	}
 }
 
-// run is one run under way.
+// run is the state that the sessions of one Run share.
 type run struct {
 	options       Options
-	totalWeight   int // sum of the mix
+	totalWeight   int // sum of the weights in Options.Mix
 	began         time.Time
-	sessions      atomic.Int64 // the number of the last session
-	activeWriters atomic.Int64 // slots that write and are not done
+	sessions      atomic.Int64 // ID of the most recent session
+	activeWriters atomic.Int64 // number of writing slots that are still running
 
 	mu struct {
 		sync.Mutex
@@ -107,13 +106,13 @@ type run struct {
 	}
 }
 
-// Run sets up the tables through the first address, lets the sessions play and
-// judges what they saw. Refused statements and lost connections are counted in
-// the result, not returned: a session whose connection is lost begins anew,
-// without obligations. It ends early, without error, when ctx does.
+// Run creates the tables through the first address, runs the sessions and checks their history.
+// Failed statements and lost connections are counted in the result and are not errors. A session
+// that loses its connection is replaced by a new session, which need not see its writes. If ctx
+// ends, Run stops early without an error.
 //
-// One run at a time may use a database. Events stay in memory, about 1 KB per
-// pair, so this is for runs of minutes.
+// Only one run at a time may use a database. Events stay in memory, about 1 KB per pair, so a run
+// should last minutes at most.
 func Run(ctx context.Context, o Options) (*Result, error) {
 	if len(o.Addresses) == 0 {
 		return nil, errors.New("history: no address")
@@ -135,7 +134,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	faultCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	meanwhile := make(chan error, 1)
-	// Ends when beside does, after the sessions; awaited below.
+	// This goroutine ends when faultCtx is canceled, after the sessions. Run waits for it below.
 	go func() {
 		if o.Meanwhile == nil {
 			meanwhile <- nil
@@ -146,7 +145,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	r.activeWriters.Store(int64(r.options.Sessions - r.options.Readers))
 	var slots sync.WaitGroup
 	for i := range r.options.Sessions {
-		// Ends when its pairs are done or ctx ends; awaited below.
+		// This goroutine ends when its pairs are done or ctx ends. Run waits for it below.
 		slots.Go(func() { r.runSlot(ctx, i) })
 	}
 	slots.Wait()
@@ -184,7 +183,7 @@ func (r *run) createTables(ctx context.Context) error {
 	return r.options.Ready(ctx)
 }
 
-// runSlot plays one session after another until the budget is spent.
+// runSlot runs sessions one after another until the limit of pairs or time is reached.
 func (r *run) runSlot(ctx context.Context, i int) {
 	rng := rand.New(rand.NewPCG(r.options.Seed, uint64(i)))
 	reader, addresses := i < r.options.Readers, r.options.Addresses
@@ -198,7 +197,7 @@ func (r *run) runSlot(ctx context.Context, i int) {
 		c, err := connect(ctx, r.options, addresses[try%len(addresses)])
 		if err != nil {
 			r.countConnError(fmt.Errorf("connect: %w", err))
-			pairs++ // so that a number of pairs is an end even if nobody answers
+			pairs++ // so that Options.Pairs ends the run even if no connection succeeds
 		} else {
 			s := &session{
 				run: r, id: int(r.sessions.Add(1)), rng: rng, client: c,
@@ -218,7 +217,7 @@ func (r *run) runSlot(ctx context.Context, i int) {
 	}
 }
 
-// canStartPair reports whether a slot that has begun so many pairs may begin another.
+// canStartPair reports whether a slot that has started the given number of pairs may start another.
 func (r *run) canStartPair(ctx context.Context, pairs int, reader bool) bool {
 	o := &r.options
 	within := o.Pairs == 0 || pairs < o.Pairs
@@ -228,7 +227,7 @@ func (r *run) canStartPair(ctx context.Context, pairs int, reader bool) bool {
 	return ctx.Err() == nil && within && (o.Duration == 0 || r.now() < o.Duration)
 }
 
-// pickProtocol draws from the mix.
+// pickProtocol picks a random protocol by the weights in Options.Mix.
 func (r *run) pickProtocol(rng *rand.Rand) Protocol {
 	n := rng.IntN(r.totalWeight)
 	for p := range protocolCount {
@@ -261,7 +260,7 @@ func (r *run) countServedBy(node string) {
 	r.mu.Nodes[node]++
 }
 
-// countError counts an error and keeps the first text of its code.
+// countError counts an error and keeps the first message for its code.
 func (r *run) countError(code, text string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -272,7 +271,7 @@ func (r *run) countError(code, text string) {
 
 func (r *run) countServerError(err *pgconn.PgError) { r.countError(err.Code, err.Error()) }
 
-// countConnError counts a connection that was lost, unless we closed it ourselves.
+// countConnError counts a lost connection, unless the run itself closed it.
 func (r *run) countConnError(err error) {
 	if errors.Is(err, net.ErrClosed) || errors.Is(err, context.Canceled) {
 		return

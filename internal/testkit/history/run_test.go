@@ -18,10 +18,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// allGuarantees is what a single server guarantees.
+// allGuarantees lists the guarantees that a single server satisfies.
 var allGuarantees = []Guarantee{Written, Bounded, Session, Service, Linearizable}
 
-// singleServer is a server without followers. Each run makes its own tables there.
+// singleServer is a server without followers. Each run creates its tables there.
 var singleServer *pgcluster.Node
 
 func TestMain(m *testing.M) {
@@ -47,7 +47,7 @@ func wantNoErrors(t *testing.T, r *Result) {
 	}
 }
 
-// TestLeaderAloneIsClean: one server is a history without fault, over every
+// TestLeaderAloneIsClean checks that the history of a single server has no fault, with every
 // protocol.
 func TestLeaderAloneIsClean(t *testing.T) {
 	r := mustRun(t, Options{
@@ -78,8 +78,8 @@ func TestLeaderAloneIsClean(t *testing.T) {
 	}
 }
 
-// TestNaiveSplitterIsCaught: a splitter that ignores what followers have
-// applied must be found out, by every protocol in which a read can go astray.
+// TestNaiveSplitterIsCaught checks that Run detects a read/write splitter that ignores the
+// followers' replay LSN.
 func TestNaiveSplitterIsCaught(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	ctx, leader, followers := t.Context(), c.Leader(), c.Followers()
@@ -112,8 +112,8 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 	}
 }
 
-// TestSplitterOverTheLeaderIsClean: the splitter itself garbles nothing, so
-// what the test above finds is the followers' lag.
+// TestSplitterOverTheLeaderIsClean checks that the test splitter causes no faults by itself, so
+// that the faults in TestNaiveSplitterIsCaught come from replication lag.
 func TestSplitterOverTheLeaderIsClean(t *testing.T) {
 	leader := singleServer.Addr()
 	r := mustRun(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
@@ -123,8 +123,8 @@ func TestSplitterOverTheLeaderIsClean(t *testing.T) {
 	}
 }
 
-// TestSessionsMove: a session that moves goes on with what it has done before, and
-// its token arrives. Readers write nothing.
+// TestSessionsMove checks that a session keeps its identity and its token when it moves to another
+// address, and that readers do not write.
 func TestSessionsMove(t *testing.T) {
 	_, port, err := net.SplitHostPort(singleServer.Addr())
 	if err != nil {
@@ -163,8 +163,8 @@ func TestSessionsMove(t *testing.T) {
 	}
 }
 
-// TestEverySessionEndIsRecorded: whoever asks what a session was told has to know that it ended, however
-// it did.
+// TestEverySessionEndIsRecorded checks that the result records a session that ends because SHOW
+// fails. Callers rely on every early end being recorded.
 func TestEverySessionEndIsRecorded(t *testing.T) {
 	refusal, err := (&pgproto3.ErrorResponse{Severity: "ERROR", Code: "57P03", Message: "not now"}).Encode(nil)
 	pgtest.Must(t, err)
@@ -187,8 +187,8 @@ func TestEverySessionEndIsRecorded(t *testing.T) {
 	}
 }
 
-// TestLostConnections: sessions whose connections are cut begin anew, the cuts
-// are counted, and nothing is held against what came of writes in doubt.
+// TestLostConnections checks that terminated sessions are counted and replaced, and that writes of
+// unknown outcome cause no violations.
 func TestLostConnections(t *testing.T) {
 	ended := false
 	r := mustRun(t, Options{
@@ -224,7 +224,7 @@ func TestLostConnections(t *testing.T) {
 	}
 }
 
-// TestCancel: the end of the context ends a run at once and quietly.
+// TestCancel checks that canceling the context ends a run promptly and without errors.
 func TestCancel(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	r, err := Run(ctx, Options{
@@ -255,8 +255,8 @@ func TestUnreachableAddress(t *testing.T) {
 	}
 }
 
-// TestTwoLeadersAreCaught: after a promotion beside a living leader, both take
-// writes, and versions of shared rows have two makers.
+// TestTwoLeadersAreCaught promotes a follower while the leader still runs, and checks that Run
+// reports the forked versions of the shared rows.
 func TestTwoLeadersAreCaught(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Leader(), c.Followers()[0]
@@ -280,9 +280,9 @@ func TestTwoLeadersAreCaught(t *testing.T) {
 	}
 }
 
-// TestRefusedStatements: errors are counted by SQLSTATE, the sessions go on,
-// and what was refused is not taken for written. An error that by the caller's
-// word ends a session makes it begin anew.
+// TestRefusedStatements checks that errors are counted by SQLSTATE, that sessions continue after
+// them, and that a failed write does not count as written. An error listed in Options.EndsSession
+// must start a new session.
 func TestRefusedStatements(t *testing.T) {
 	const lockNotAvailable = "55P03"
 	o := Options{
@@ -317,7 +317,7 @@ func TestOutcomeOf(t *testing.T) {
 	}
 }
 
-// TestDescribeMismatch: an answer that belongs to another request is noticed.
+// TestDescribeMismatch checks that a response that belongs to another request is detected.
 func TestDescribeMismatch(t *testing.T) {
 	ask := request{statements: []statement{{sql: statementSQL[updateOwn]}, {sql: statementSQL[readOwn]}}}
 	for _, test := range []struct {

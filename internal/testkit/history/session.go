@@ -15,39 +15,40 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// session is one connection's life: obligations begin and end with it.
+// session is one client session. Its reads must reflect only its own earlier writes and reads, not
+// those of the session that it replaced.
 type session struct {
 	run    *run
 	id     int
 	rng    *rand.Rand
 	client *client
 
-	reader       bool     // it writes nothing
-	addresses    []string // to move among
-	addressIndex int      // among them, taken round and round
+	reader       bool     // the session does not write
+	addresses    []string // addresses that the session moves between
+	addressIndex int      // current index into addresses, modulo its length
 
 	present   [ownRows + 1]bool // by Key.N: which own rows exist
-	writes    int64             // writes tried, and the version of the last one
-	pairs     int               // begun, those of the sessions before it included
-	events    []Event           // of the pair in hand
-	endReason string            // why it is over, if it is
+	writes    int64             // number of attempted writes, which is also the last version used
+	pairs     int               // pairs started, including those of earlier sessions in the slot
+	events    []Event           // events of the current pair
+	endReason string            // why the session ended early; empty if it did not
 }
 
 var (
-	// errRefused ends a pair: a statement was answered by an error that left
-	// no doubt. It has been counted.
+	// errRefused ends a pair after a statement has definitely failed. The server's error has
+	// already been counted.
 	errRefused = errors.New("statement refused")
-	// errSessionEnded ends a session whose connection stands, because what it may
-	// expect from now on is not known.
+	// errSessionEnded ends a session whose connection is still open, because it is no longer known
+	// what its reads must see.
 	errSessionEnded = errors.New("session over")
 )
 
-// readersPause keeps those who need not wait for anything from taking the machine
-// from those who write.
+// readersPause is the delay between a reader's pairs. Readers never wait for a commit, and would
+// otherwise starve the writers of CPU.
 const readersPause = 2 * time.Millisecond
 
-// runPairs carries pairs until the budget is spent. It returns an error if the
-// session is over before.
+// runPairs runs pairs until the limit of pairs or time is reached. It returns an error if the
+// session ends earlier.
 func (s *session) runPairs(ctx context.Context) error {
 	for s.run.canStartPair(ctx, s.pairs, s.reader) {
 		s.pairs++
@@ -61,7 +62,7 @@ func (s *session) runPairs(ctx context.Context) error {
 		s.run.recordEvents(s.events)
 		s.events = s.events[:0]
 		if err != nil {
-			s.endReason = cmp.Or(s.endReason, err.Error()) // a ROLLBACK was refused, say
+			s.endReason = cmp.Or(s.endReason, err.Error()) // for example, a ROLLBACK failed
 			return err
 		}
 		time.Sleep(s.run.options.Pause)
@@ -72,8 +73,8 @@ func (s *session) runPairs(ctx context.Context) error {
 	return nil
 }
 
-// finishPair leaves the transaction that a refused pair may have left open, and now
-// and then asks who served the last read.
+// finishPair rolls back the transaction that a failed pair may have left open. After every
+// Options.NodeEvery pairs it also queries which node served the last read.
 func (s *session) finishPair() error {
 	if s.client.status != 'I' {
 		if _, err := s.exec(Query, s.newStatement(rollback)); err != nil {
@@ -101,8 +102,8 @@ func (s *session) finishPair() error {
 	return nil
 }
 
-// moveToNextAddress goes on at the next address, with all that the session has written and seen
-// in its token: given when it connects, or set then.
+// moveToNextAddress continues the session on a connection to the next address. It passes the
+// session token either as a startup parameter or with SET.
 func (s *session) moveToNextAddress(ctx context.Context) error {
 	o := s.run.options
 	shown, err := s.exec(Query, statement{sql: "SHOW " + o.Token})
@@ -129,13 +130,13 @@ func (s *session) moveToNextAddress(ctx context.Context) error {
 		return nil
 	}
 	if _, err = s.exec(Query, statement{sql: "SET " + o.Token + " = '" + token + "'"}); err == errRefused {
-		err, s.endReason = errSessionEnded, "token refused" // with nothing of its past
+		err, s.endReason = errSessionEnded, "token refused" // the new connection lacks the session's history
 	}
 	return err
 }
 
-// sendRequests sends requests in one flight. The answers that arrived count even when
-// the session is over, which err says.
+// sendRequests sends requests in one round trip and counts their errors. An error means that the
+// session has ended; the returned responses are valid even then.
 func (s *session) sendRequests(requests ...request) ([]response, error) {
 	responses, err := s.client.roundTrip(requests...)
 	if err != nil {
@@ -147,7 +148,7 @@ func (s *session) sendRequests(requests ...request) ([]response, error) {
 			s.run.countServerError(a.err)
 			if slices.Contains(s.run.options.EndsSession, a.err.Code) {
 				s.endReason = a.err.Code
-				return responses[:i+1], errSessionEnded // what comes behind it is of another past
+				return responses[:i+1], errSessionEnded // later responses need not reflect the lost writes
 			}
 			if isOutcomeUnknown(a.err) {
 				err, s.endReason = errSessionEnded, a.err.Code
@@ -160,8 +161,7 @@ func (s *session) sendRequests(requests ...request) ([]response, error) {
 	return responses, err
 }
 
-// exec sends one statement and returns its result, errRefused or an error that
-// ends the session.
+// exec runs one statement. It returns the result, errRefused, or an error that ends the session.
 func (s *session) exec(mode SendMode, st statement) (result, error) {
 	responses, err := s.sendRequests(request{mode: mode, statements: []statement{st}})
 	switch {
@@ -173,7 +173,7 @@ func (s *session) exec(mode SendMode, st statement) (result, error) {
 	return responses[0].results[0], nil
 }
 
-// writeRow carries one autocommit write of the row k.
+// writeRow writes the row k in autocommit mode and records the write.
 func (s *session) writeRow(p Protocol, mode SendMode, k Key) error {
 	w := s.planWrite(p, mode, k)
 	responses, err := s.sendRequests(request{mode: mode, statements: []statement{s.writeStatement(w)}})
@@ -188,13 +188,13 @@ func (s *session) writeRow(p Protocol, mode SendMode, k Key) error {
 	return err
 }
 
-// readRow reads the row k, or a set of rows with k among them.
+// readRow reads the row k, or a range of rows that includes k, and records the read.
 func (s *session) readRow(p Protocol, mode SendMode, k Key) error {
 	return s.readRowSince(s.run.now(), p, mode, k)
 }
 
-// readRowSince is read, in a transaction that was begun at an instant: what it shows
-// may be as old as that.
+// readRowSince is like readRow for a transaction that began at start. The read may show data as old
+// as start.
 func (s *session) readRowSince(start time.Duration, p Protocol, mode SendMode, k Key) error {
 	e := Event{Protocol: p, Mode: mode, Key: k, Start: start}
 	r, err := s.exec(mode, s.readStatement(k))
@@ -204,9 +204,8 @@ func (s *session) readRowSince(start time.Duration, p Protocol, mode SendMode, k
 	return s.recordRead(e, r)
 }
 
-// tookEffect says whether the answer to w tells of a row touched, and takes
-// from it what the write learnt. A write of a row that is not where the
-// session left it is as good as a read that misses it.
+// tookEffect reports whether the write w affected a row, and stores the new version of a shared row
+// in w. A write that finds no row is recorded as a read that found the row absent.
 func (s *session) tookEffect(w *Event, r result) bool {
 	if pgconn.NewCommandTag(r.tag).RowsAffected() == 0 {
 		missed := *w
@@ -221,7 +220,7 @@ func (s *session) tookEffect(w *Event, r result) bool {
 	return true
 }
 
-// recordWrites records writes that share an outcome.
+// recordWrites records writes that have the same outcome.
 func (s *session) recordWrites(outcome Outcome, writes ...Event) {
 	for _, w := range writes {
 		w.Outcome, w.End, w.Through = outcome, s.run.now(), s.client.address
@@ -235,8 +234,8 @@ func (s *session) recordWrites(outcome Outcome, writes ...Event) {
 	}
 }
 
-// recordRead records what a read found of the row e.Key and of every other row in the
-// answer.
+// recordRead records a read event for every row in r, and an absent read if the row e.Key is not
+// among them.
 func (s *session) recordRead(e Event, r result) error {
 	e.Session, e.Kind, e.End, e.Through = s.id, Read, s.run.now(), s.client.address
 	foundKey := false
@@ -276,7 +275,7 @@ func parseRow(row []string) ([]int64, error) {
 	return numbers, nil
 }
 
-// outcomeOf is the outcome of a write that was the i-th request of a flight.
+// outcomeOf returns the outcome of the write that was request i of a round trip.
 func outcomeOf(responses []response, i int) Outcome {
 	switch {
 	case i >= len(responses):
@@ -290,15 +289,15 @@ func outcomeOf(responses []response, i int) Outcome {
 	}
 }
 
-// isOutcomeUnknown reports whether an error leaves open what became of the statement:
-// class 08 holds 08007 transaction_resolution_unknown, and 40003 is
-// statement_completion_unknown ("PostgreSQL Error Codes" in the manual).
+// isOutcomeUnknown reports whether an error leaves the statement's outcome unknown. Class 08
+// includes 08007 transaction_resolution_unknown, and 40003 is statement_completion_unknown
+// ("PostgreSQL Error Codes" in the manual).
 func isOutcomeUnknown(err *pgconn.PgError) bool {
 	return strings.HasPrefix(err.Code, "08") || err.Code == "40003"
 }
 
-// describeMismatch says how an answer without error does not fit its request, as when a
-// proxy hands a session the answer of another; "" if it fits.
+// describeMismatch describes how a successful response differs from what its request should return,
+// as when a proxy delivers another session's response. It returns "" if the response matches.
 func describeMismatch(r request, a response) string {
 	if len(a.results) != len(r.statements) {
 		return fmt.Sprintf("%d results for %q", len(a.results), r.text())

@@ -13,9 +13,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// splitter is what the checker exists to catch: it sends SELECTs outside
-// transactions to a follower chosen at random, with no thought of what the
-// follower has applied, and everything else to the leader.
+// splitter is a deliberately incorrect proxy that the checker must catch. It sends each SELECT
+// outside a transaction to a random follower, regardless of replication lag, and everything else to
+// the leader.
 type splitter struct {
 	nodes    []string // the leader first
 	listener net.Listener
@@ -43,7 +43,7 @@ func (s *splitter) accept() {
 		if err != nil {
 			return
 		}
-		s.sessions.Go(func() { // ends when either side closes; awaited with accept
+		s.sessions.Go(func() { // ends when either side closes; the cleanup waits for it
 			defer conn.Close()
 			s.serve(conn)
 		})
@@ -75,7 +75,7 @@ func (s *splitter) serve(conn net.Conn) {
 		}
 		targets := servers[:1]
 		if named {
-			targets = servers // a statement may run anywhere later
+			targets = servers // prepare everywhere, because the statement may run on any server
 		} else if status == 'I' && strings.HasPrefix(text, "SELECT") {
 			i := 1 + rand.IntN(len(servers)-1)
 			targets = servers[i : i+1]
@@ -104,8 +104,8 @@ func dial(address string) (*pgconn.HijackedConn, error) {
 	return conn.Hijack()
 }
 
-// receiveRequest collects what the client sends up to a Query or a Sync. It tells the
-// text of the statement and whether a named one was prepared.
+// receiveRequest reads client messages up to a Query or a Sync. It returns their bytes, the
+// statement text, and whether they prepare a named statement.
 func receiveRequest(client *pgproto3.Backend, names map[string]string) (requests []byte, text string, named bool, err error) {
 	for {
 		message, err := client.Receive()
@@ -131,7 +131,8 @@ func receiveRequest(client *pgproto3.Backend, names map[string]string) (requests
 	}
 }
 
-// forwardRequest sends a flight to a server and its answer to the client, if any.
+// forwardRequest sends a request to a server, and relays the response to client unless client is
+// nil.
 func forwardRequest(server *pgconn.HijackedConn, requests []byte, client *pgproto3.Backend) (status byte, err error) {
 	if _, err := server.Conn.Write(requests); err != nil {
 		return 0, err

@@ -95,7 +95,7 @@ type GroupResult struct {
 	// all commits that the requirement names, because of TableOptions.ApplyDelay.
 	// Only knowledge of the tables makes such a read safe.
 	OnLaggingFollower [Requirements]int
-	Violations        [Requirements]int // reads
+	Violations        [Requirements]int // number of reads that violate each requirement
 	Examples          [Requirements][]string
 }
 
@@ -145,13 +145,13 @@ type tableChecker struct {
 
 	byRow     map[tableRow][]*tableWrite   // durable writes, by sequence number
 	bySession map[int][]*tableWrite        // durable acknowledged writes, in order
-	byEnd     []*tableWrite                // the same for all sessions
+	byEnd     []*tableWrite                // durable acknowledged writes of all sessions, by end time
 	firstSeen map[rowVersion]time.Duration // end of the first read outside a transaction
 
-	// The past of the session whose reads are being checked.
+	// The remaining fields hold the history of the session whose reads are being checked.
 	session int
-	known   map[*tableWrite]bool // durable writes that it made or saw
-	newest  time.Duration        // latest start among them
+	known   map[*tableWrite]bool // durable writes that the session made or saw
+	newest  time.Duration        // latest start time of the writes in known
 }
 
 func (h tableHistory) check(applyDelay, bound time.Duration) *TableResult {
@@ -220,7 +220,7 @@ func (c *tableChecker) visitValues(r *tableRead, visit func(row tableRow, seq in
 	}
 }
 
-// advanceSession adds to the session's past its writes before r, and what r saw.
+// advanceSession adds to c.known the session's writes before r, and the writes that r saw.
 func (c *tableChecker) advanceSession(r *tableRead) {
 	if c.session != r.session {
 		c.session, c.known, c.newest = r.session, map[*tableWrite]bool{}, 0
@@ -309,7 +309,7 @@ func (c *tableChecker) countPlacement(r *tableRead, g *GroupResult) {
 		return
 	}
 	g.OnFollower++
-	// No follower has replayed a commit that was sent after this.
+	// No follower can have replayed a commit that was sent after this time.
 	replayed := r.end - c.applyDelay
 	recent := c.byEnd[sort.Search(len(c.byEnd), func(i int) bool { return c.byEnd[i].end > replayed }):]
 	recent = recent[:sort.Search(len(recent), func(i int) bool { return recent[i].end > r.end })]

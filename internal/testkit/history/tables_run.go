@@ -27,7 +27,7 @@ type TableClient struct {
 // TableOptions configure RunTables. The clients connect as postgres to the database
 // postgres, which must not have the tables yet.
 type TableOptions struct {
-	Addresses []string      // of the proxies
+	Addresses []string      // addresses of the proxies
 	Leader    func() string // returns the current leader's address, for writes that bypass the proxies
 	Clients   []TableClient
 	Seed      uint64   // 0: random
@@ -35,8 +35,8 @@ type TableOptions struct {
 
 	// These durations are extended on a machine that is too slow for minReadRate.
 	Duration      time.Duration
-	QuietInterval time.Duration // least time between writes to tables other than the hot one
-	DDLInterval   time.Duration // between DDL or maintenance commands; 0: none
+	QuietInterval time.Duration // minimum time between writes to tables other than the hot one
+	DDLInterval   time.Duration // time between DDL or maintenance commands; 0 disables them
 
 	// Token names the setting with which a session moves to another proxy. If it is
 	// empty, sessions do not move.
@@ -48,10 +48,10 @@ type TableOptions struct {
 	ApplyDelay time.Duration
 	Bound      time.Duration // for SeesOldCommits
 
-	// Ready runs after the tables are created. Meanwhile runs concurrently with the
-	// clients, and its context ends when they have finished. Its function sleep is
-	// extended as Duration is.
-	Ready     func(context.Context) error
+	// Ready runs after the tables are created.
+	Ready func(context.Context) error
+	// Meanwhile runs concurrently with the clients, and its context ends when they have finished.
+	// Its argument sleep is extended on a slow machine, as Duration is.
 	Meanwhile func(ctx context.Context, sleep func(time.Duration)) error
 }
 
@@ -69,7 +69,7 @@ type tableRun struct {
 	queries             []tableQuery
 	updates             []tableUpdate
 	sessions, readCount atomic.Int64
-	nextQuiet, nextDDL  atomic.Int64 // when the next such write is due, as a time.Duration
+	nextQuiet, nextDDL  atomic.Int64 // when the next quiet write and the next DDL are due, as a time.Duration
 	ddlCount            atomic.Int64
 
 	mu     sync.Mutex
@@ -136,7 +136,8 @@ func RunTables(ctx context.Context, o TableOptions) (*TableResult, error) {
 
 func (r *tableRun) now() time.Duration { return time.Since(r.began) }
 
-// progress is the clock for Duration and the intervals.
+// progress returns the elapsed time that Duration and the intervals are measured in. It runs slower
+// than real time while reads are slower than minReadRate.
 func (r *tableRun) progress() time.Duration {
 	now := r.now()
 	return max(now/maxSlowdown, min(now, time.Duration(r.readCount.Load())*time.Second/minReadRate))
@@ -251,8 +252,8 @@ func (w *tableWorker) disconnect(c **client) {
 	}
 }
 
-// recoverFrom keeps the session, and with it what its reads must see, if its
-// connection is still usable.
+// recoverFrom closes connections after an error. It keeps the proxy connection, and so the session,
+// if a ROLLBACK succeeds on it.
 func (w *tableWorker) recoverFrom(err error) {
 	w.disconnect(&w.direct)
 	if w.proxy == nil {
@@ -332,7 +333,7 @@ func (w *tableWorker) read(q tableQuery, read tableRead, before ...statement) (e
 	}
 	w.reads = append(w.reads, &read)
 	w.run.readCount.Add(1)
-	// Not after every read, because the extra round trip could hide a race.
+	// Send NodeQuery after only half of the reads, because the extra round trip could hide a race.
 	if w.run.NodeQuery != "" && w.rng.IntN(2) == 0 {
 		if res, err = w.proxy.execute(Query, statement{sql: w.run.NodeQuery}); err == nil {
 			read.node = res.rows[0][0]
@@ -423,7 +424,7 @@ func (w *tableWorker) writeAndRead(ctx context.Context, u tableUpdate) error {
 		if strings.Contains(sql, "$1") {
 			args = []int64{int64(w.id), write.seq}
 		}
-		write.start = w.run.now() // of the statement that commits, in the end
+		write.start = w.run.now() // ends up as the start of the committing statement
 		if _, err := w.send(c, sql, args...); err != nil {
 			return err
 		}
@@ -454,7 +455,7 @@ func (w *tableWorker) runDDL(ctx context.Context) error {
 		return err
 	}
 	u := ddlUpdates[n]
-	// A temporary table would keep the session on the leader for good.
+	// Bypass the proxy for a temporary table, which would pin the session to the leader.
 	write, c, err := w.beginWrite(ctx, u.table, strings.Contains(u.sql, "TEMP") || w.rng.IntN(2) == 0)
 	if err != nil {
 		return err

@@ -15,7 +15,7 @@ const (
 	tableAudit      = "audit"      // written by a trigger
 	tableCascaded   = "cascaded"   // written by a foreign key
 	tableChild      = "heir"       // inherits from ancestor
-	tablePartition1 = "partition1" // replaced by a copy now and then
+	tablePartition1 = "partition1" // periodically replaced by a copy
 	tablePartition2 = "partition2" // a partition of a partition
 	tableTruncated  = "truncated"
 	tableRenamed    = "renamed"  // the name alternates between two tables
@@ -93,11 +93,11 @@ var tableQueries = []tableQuery{
 // tableUpdate is a write of the sequence number $2 by the client $1.
 type tableUpdate struct {
 	sql   string
-	table string // where reads see it
+	table string // the table in which reads see the write
 }
 
-// updateTable never lowers a number, because a write whose connection was lost can
-// commit after the client's next write.
+// updateTable returns an UPDATE that sets the client's sequence number. It never lowers the number,
+// because a write whose connection was lost can commit after the client's next write.
 func updateTable(relation string) string {
 	return "UPDATE " + relation + " SET seq = greatest(seq, $2) WHERE writer = $1"
 }

@@ -13,7 +13,7 @@ import (
 // in session 1, after changes to a history that violates nothing.
 func TestTableRequirements(t *testing.T) {
 	type example struct {
-		quiet, hot    *tableWrite // by the clients 0 and 1
+		quiet, hot    *tableWrite // writes by clients 0 and 1
 		earlier, read *tableRead
 	}
 	for name, test := range map[string]struct {

@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Numbers of rows: few enough that own rows are often deleted and inserted
-// anew, and that every shared row is written by many sessions. Shared rows take
-// turns, so many at a time: the search for a linear order takes room by the square
-// of what was done to one.
+// The numbers of rows are small, so that own rows are often deleted and inserted again and many
+// sessions write each shared row. The workload moves to a new group of sharedRows rows every
+// rowGroupPeriod, because the linearizability search needs memory quadratic in the number of
+// operations on one row.
 const (
 	ownRows        = 4
 	sharedRows     = 8
 	rowGroupPeriod = 10 * time.Second
-	rowGroups      = 64 // and over again
+	rowGroups      = 64 // the groups are reused after this many periods
 )
 
-// setupStatements makes the tables of the workload. Versions of shared rows begin at 0.
+// setupStatements create the tables of the workload. Shared rows start at version 0.
 var setupStatements = []string{
 	"DROP TABLE IF EXISTS history_own, history_shared",
 	`CREATE TABLE history_own (session bigint, key bigint, version bigint NOT NULL, PRIMARY KEY (session, key))`,
@@ -27,7 +27,7 @@ var setupStatements = []string{
 	fmt.Sprintf("INSERT INTO history_shared SELECT key, 0, 0, 0 FROM generate_series(1, %d) AS key", sharedRows*rowGroups),
 }
 
-// The statements of the workload, as indices into texts.
+// The statements of the workload, as indices into statementSQL.
 const (
 	begin = iota
 	beginReadOnly
@@ -58,9 +58,9 @@ var statementSQL = [...]string{
 	readAllShared:   "SELECT key, version, session, n FROM history_shared WHERE key BETWEEN $1 AND $2 ORDER BY key",
 }
 
-// newStatement fills in a text. The names of prepared statements turn with the
-// session, so that one name stands for different texts in different sessions,
-// as it does among applications that number their statements.
+// newStatement returns one of statementSQL with its arguments. The prepared statement names are
+// rotated by session ID, so that the same name means different SQL in different sessions, as in
+// applications that number their statements.
 func (s *session) newStatement(which int, args ...int64) statement {
 	return statement{
 		name: "h" + strconv.Itoa((which+s.id)%len(statementSQL)),
@@ -84,7 +84,8 @@ func (s *session) randomKey() Key {
 
 func (s *session) randomMode() SendMode { return SendMode(s.rng.IntN(3)) }
 
-// planWrite chooses what to write to the row k, given what is there.
+// planWrite returns the event for the next write to the row k. The kind of write depends on whether
+// the row exists.
 func (s *session) planWrite(p Protocol, mode SendMode, k Key) Event {
 	s.writes++
 	w := Event{Session: s.id, Protocol: p, Mode: mode, Key: k, Version: s.writes, Start: s.run.now()}
@@ -101,7 +102,7 @@ func (s *session) planWrite(p Protocol, mode SendMode, k Key) Event {
 	return w
 }
 
-// writeStatement is the statement that carries w out.
+// writeStatement returns the statement that performs the write w.
 func (s *session) writeStatement(w Event) statement {
 	session, key := int64(s.id), int64(w.Key.N)
 	switch w.Kind {
@@ -116,7 +117,8 @@ func (s *session) writeStatement(w Event) statement {
 	}
 }
 
-// readStatement is a statement that reads k: of the shared rows sometimes all of its turn.
+// readStatement returns a statement that reads the row k. For a shared row it sometimes reads the
+// whole row group.
 func (s *session) readStatement(k Key) statement {
 	switch {
 	case k.Owner != 0:
@@ -129,8 +131,8 @@ func (s *session) readStatement(k Key) statement {
 	}
 }
 
-// runPair carries one write and the reads after it. An error means that the
-// session is over; a statement refused is counted and ends only the pair.
+// runPair runs one write and the reads that follow it. errRefused ends only the pair; any other
+// error ends the session.
 func (s *session) runPair(p Protocol) error {
 	if s.reader {
 		return s.runReader(p)
@@ -155,7 +157,7 @@ func (s *session) runPair(p Protocol) error {
 	}
 }
 
-// runAutocommit writes, reads the row back, and every other time reads another.
+// runAutocommit writes a row and reads it back. Half of the time it also reads a random row.
 func (s *session) runAutocommit(p Protocol, mode SendMode) error {
 	k := s.randomKey()
 	if err := s.writeRow(p, mode, k); err != nil {
@@ -167,10 +169,9 @@ func (s *session) runAutocommit(p Protocol, mode SendMode) error {
 	return s.readRow(p, mode, s.randomKey())
 }
 
-// runTransaction writes one or two rows in an explicit transaction, which it
-// rolls back now and then, and reads one of them outside. Half of the
-// transactions read before they write; none reads after, because what it would
-// see is not yet history.
+// runTransaction writes one or two rows in an explicit transaction, which it sometimes rolls back,
+// and then reads one of them outside the transaction. Half of the transactions read before they
+// write. None reads after writing, because that read would see uncommitted data.
 func (s *session) runTransaction(mode SendMode) error {
 	began := s.run.now()
 	if _, err := s.exec(mode, s.newStatement(begin)); err != nil {
@@ -192,7 +193,7 @@ func (s *session) runTransaction(mode SendMode) error {
 			err = errRefused
 		}
 		if err != nil {
-			// Nobody has asked for the commit, so the server rolls back.
+			// No COMMIT was sent, so the writes are certain to be rolled back.
 			s.recordWrites(Failed, writes...)
 			return err
 		}
@@ -203,7 +204,8 @@ func (s *session) runTransaction(mode SendMode) error {
 	return s.readRow(Transaction, s.randomMode(), writes[s.rng.IntN(len(writes))].Key)
 }
 
-// endTransaction commits the transaction that made writes, or rolls it back.
+// endTransaction commits the open transaction, or rolls it back one time in eight, and records its
+// writes.
 func (s *session) endTransaction(mode SendMode, writes []Event) error {
 	if s.rng.IntN(8) == 0 {
 		_, err := s.exec(mode, s.newStatement(rollback))
@@ -213,7 +215,7 @@ func (s *session) endTransaction(mode SendMode, writes []Event) error {
 	responses, err := s.sendRequests(request{mode: mode, statements: []statement{s.newStatement(commit)}})
 	outcome := outcomeOf(responses, 0)
 	if outcome == Acked && responses[0].results[0].tag != "COMMIT" {
-		outcome = Failed // COMMIT of a failed transaction is answered ROLLBACK
+		outcome = Failed // COMMIT of a failed transaction returns the tag ROLLBACK
 	}
 	s.recordWrites(outcome, writes...)
 	if err == nil && outcome == Failed {
@@ -222,7 +224,7 @@ func (s *session) endTransaction(mode SendMode, writes []Event) error {
 	return err
 }
 
-// runReadOnly writes, then reads the row and others in a read-only transaction.
+// runReadOnly writes a row, and then reads that row and others in a read-only transaction.
 func (s *session) runReadOnly(mode SendMode) error {
 	k := s.randomKey()
 	if err := s.writeRow(ReadOnly, mode, k); err != nil {
@@ -249,9 +251,8 @@ func (s *session) readInTransaction(mode SendMode, keys ...Key) error {
 	return err
 }
 
-// runPipelined sends a write and one or two reads, each under its own Sync (or
-// Query), before it reads any answer. On one connection to one server the
-// reads run after the write.
+// runPipelined sends a write and one or two reads, each with its own Sync or Query, before it reads
+// any response. On a direct connection the reads would run after the write.
 func (s *session) runPipelined(mode SendMode) error {
 	w := s.planWrite(Pipelined, mode, s.randomKey())
 	keys := []Key{w.Key}
@@ -264,7 +265,7 @@ func (s *session) runPipelined(mode SendMode) error {
 	}
 	responses, err := s.sendRequests(requests...)
 	outcome := outcomeOf(responses, 0)
-	if outcome == Acked { // a read behind it may have been told another
+	if outcome == Acked { // a later read in the pipeline may report a different token
 		w.Token = responses[0].token
 	}
 	if outcome == Acked && !s.tookEffect(&w, responses[0].results[0]) {
@@ -281,8 +282,8 @@ func (s *session) runPipelined(mode SendMode) error {
 	return err
 }
 
-// runMultiStatement sends two writes and a read of one of them in one Query, which is one
-// transaction, and then reads both rows in another.
+// runMultiStatement sends two writes and a read of the own row in one Query, which is one implicit
+// transaction. It then reads both rows in a second Query.
 func (s *session) runMultiStatement() error {
 	own, shared := s.planWrite(Multi, Query, s.randomOwnKey()), s.planWrite(Multi, Query, s.randomSharedKey())
 	responses, err := s.sendRequests(request{statements: []statement{s.writeStatement(own), s.writeStatement(shared), s.readStatement(own.Key)}})
@@ -314,7 +315,7 @@ func (s *session) runMultiStatement() error {
 	return err
 }
 
-// runReader reads shared rows in the way of p, and writes nothing.
+// runReader reads shared rows with the protocol p, and does not write.
 func (s *session) runReader(p Protocol) error {
 	mode, keys := s.randomMode(), []Key{s.randomSharedKey(), s.randomSharedKey()}
 	var requests []request
