@@ -144,7 +144,7 @@ func (c *client) roundTrip(messages []message) (lines []string, err error) {
 			<-written
 			c.conn = nil
 			if nerr, ok := err.(net.Error); ok && nerr.Timeout() {
-				return lines, fmt.Errorf("nothing comes after %q", lines)
+				return lines, fmt.Errorf("timed out waiting for a response after %q", lines)
 			}
 			return append(lines, "the end"), nil
 		}

@@ -61,7 +61,7 @@ func (v Violation) String() string {
 	if v.Expected == (Event{}) {
 		return fmt.Sprintf("%s: %v", v.Fault, v.Event)
 	}
-	return fmt.Sprintf("%s: %v; due since %v", v.Fault, v.Event, v.Expected)
+	return fmt.Sprintf("%s: %v; contradicts %v", v.Fault, v.Event, v.Expected)
 }
 
 // Verdict is the result of Check.

@@ -67,7 +67,7 @@ func TestCheckSessions(t *testing.T) {
 			"backward",
 		},
 		{
-			"no row may be the time before, or an unknown delete: no accusation",
+			"no row may be the time before, or an unknown delete: no violation",
 			[]Event{ownWrite(1, Insert, 1, Unknown), ownWrite(1, Delete, 2, Unknown), absentRead(1), ownRead(1, 1), absentRead(1)},
 			"",
 		},
@@ -102,7 +102,7 @@ func TestCheckSessions(t *testing.T) {
 		{"shared: a mark under another version", []Event{sharedWrite(1, 1, 1, Acked), sharedRead(2, 2, WriteID{1, 1})}, "unwritten"},
 		{"shared: one version acknowledged twice", []Event{sharedWrite(1, 1, 1, Acked), sharedWrite(2, 1, 1, Acked)}, "forked"},
 		{
-			"shared: two readers see two makers",
+			"shared: two readers see two writers of one version",
 			[]Event{
 				sharedWrite(1, 1, 0, Unknown), sharedWrite(2, 1, 0, Unknown),
 				sharedRead(3, 1, WriteID{1, 1}), sharedRead(4, 1, WriteID{2, 1}),
@@ -110,7 +110,7 @@ func TestCheckSessions(t *testing.T) {
 			"forked",
 		},
 		{
-			"sessions do not oblige each other",
+			"sessions are checked separately",
 			[]Event{ownWrite(1, Insert, 1, Acked), ownWrite(2, Insert, 1, Acked), absentRead(2), ownRead(1, 1)},
 			"stale",
 		},
@@ -143,10 +143,10 @@ func TestViolationString(t *testing.T) {
 	text := v.Violations[0].String()
 	for _, part := range []string{
 		"stale", "session 7", "own row 1", "pipelined/named", "version 1", "follower2",
-		"due since", "update", "version 2", "acknowledged",
+		"contradicts", "update", "version 2", "acknowledged",
 	} {
 		if !strings.Contains(text, part) {
-			t.Errorf("%q does not tell %q", text, part)
+			t.Errorf("%q does not contain %q", text, part)
 		}
 	}
 }
@@ -158,7 +158,7 @@ func TestViolationsAreLimited(t *testing.T) {
 	}
 	v := checkSessions(events)
 	if v.Faults[Stale] != 100 || len(v.Violations) != maxViolationsKept {
-		t.Errorf("%d faults, %d told", v.Faults[Stale], len(v.Violations))
+		t.Errorf("%d faults, %d violations kept", v.Faults[Stale], len(v.Violations))
 	}
 }
 
@@ -246,7 +246,7 @@ func drawSerialHistory(t *rapid.T) []Event {
 func TestSerialHistoriesAreAccepted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		if v := checkSessions(drawSerialHistory(t)); !v.Keeps(Written, Session) {
-			t.Fatalf("accused a serial history: %v", v.Violations)
+			t.Fatalf("violations in a serial history: %v", v.Violations)
 		}
 	})
 }
@@ -265,7 +265,7 @@ func TestMixingSessionsDoesNotMatter(t *testing.T) {
 			}
 		}
 		if v := checkSessions(apart); !v.Keeps(Written, Session) {
-			t.Fatalf("accused a serial history told session by session: %v", v.Violations)
+			t.Fatalf("violations in a serial history grouped by session: %v", v.Violations)
 		}
 	})
 }
@@ -278,7 +278,7 @@ func TestMutatedHistoriesAreCaught(t *testing.T) {
 		id := rapid.IntRange(1, 3).Draw(t, "victim")
 		read, want := drawFaultyEvent(t, events, id)
 		if want == faultCount {
-			t.Skip("nothing to spoil")
+			t.Skip("no mutation applies")
 		}
 		before := checkSessions(events)
 		after := checkSessions(append(events, read))

@@ -99,7 +99,7 @@ func withSerialTimes(events []Event) []Event {
 func TestSerialHistoriesAreLinear(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		if v := Check(withSerialTimes(drawSerialHistory(t)), time.Second); !v.Keeps(allGuarantees...) {
-			t.Fatalf("accused a serial history: %v", v.Violations)
+			t.Fatalf("violations in a serial history: %v", v.Violations)
 		}
 	})
 }
@@ -149,9 +149,9 @@ func TestContradictionAvoidsSearch(t *testing.T) {
 	select {
 	case v := <-judged:
 		if v.Keeps(Linearizable) {
-			t.Error("nothing was found")
+			t.Error("no violation was found")
 		}
 	case <-time.After(20 * time.Second):
-		t.Fatal("it is being searched for")
+		t.Fatal("Check did not finish")
 	}
 }

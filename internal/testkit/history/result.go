@@ -53,7 +53,7 @@ func (r *Result) String() string {
 		fmt.Fprintf(&b, "error %s: %d, first %s\n", code, n, r.Samples[code])
 	}
 	for node, n := range sortedByKey(r.Nodes) {
-		fmt.Fprintf(&b, "node %s: %d reads asked about\n", node, n)
+		fmt.Fprintf(&b, "node %s: %d sampled reads\n", node, n)
 	}
 	for _, v := range r.Violations {
 		fmt.Fprintf(&b, "%v\n", v)

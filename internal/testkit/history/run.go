@@ -157,7 +157,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 	result.Sessions = int(r.sessions.Load())
 	result.Verdict = Check(result.Events, o.Bound)
 	if err != nil && !errors.Is(err, context.Canceled) {
-		return result, fmt.Errorf("history: meanwhile: %w", err)
+		return result, fmt.Errorf("history: inject faults: %w", err)
 	}
 	return result, nil
 }

@@ -57,7 +57,7 @@ func TestLeaderAloneIsClean(t *testing.T) {
 	})
 	wantNoErrors(t, r)
 	if !r.Keeps(allGuarantees...) {
-		t.Error("accused a single server")
+		t.Error("violations on a single server")
 	}
 	if r.Sessions != 32 {
 		t.Errorf("%d sessions, want 32", r.Sessions)
@@ -108,7 +108,7 @@ func TestNaiveSplitterIsCaught(t *testing.T) {
 		}
 	}
 	if !r.Keeps(Written) {
-		t.Error("accused of more than it did")
+		t.Error("reported a violation of Written")
 	}
 }
 
@@ -119,7 +119,7 @@ func TestSplitterOverTheLeaderIsClean(t *testing.T) {
 	r := mustRun(t, Options{Addresses: []string{startSplitter(t, leader, leader)}, Pairs: 20})
 	wantNoErrors(t, r)
 	if !r.Keeps(allGuarantees...) {
-		t.Error("accused a splitter that reads from the leader")
+		t.Error("violations with a splitter that reads from the leader")
 	}
 }
 
@@ -214,10 +214,10 @@ func TestLostConnections(t *testing.T) {
 		},
 	})
 	if !r.Keeps(allGuarantees...) {
-		t.Error("accused a single server")
+		t.Error("violations on a single server")
 	}
 	if r.Errors["57P01"] == 0 || r.Sessions <= 8 {
-		t.Errorf("%d connections, errors %v: nothing was cut", r.Sessions, r.Errors)
+		t.Errorf("%d connections, errors %v: no session was terminated", r.Sessions, r.Errors)
 	}
 	if !ended {
 		t.Error("did not wait for the faults to end")
@@ -273,7 +273,7 @@ func TestTwoLeadersAreCaught(t *testing.T) {
 	})
 	wantNoErrors(t, r)
 	if r.Faults[Forked] == 0 {
-		t.Error("two leaders passed")
+		t.Error("no fork was found with two leaders")
 	}
 	if r.Faults[Stale]+r.Faults[Backward]+r.Faults[Unwritten] > 0 {
 		t.Error("each session saw one leader only, so nothing else is wrong")

@@ -40,7 +40,7 @@ var (
 	errRefused = errors.New("statement refused")
 	// errSessionEnded ends a session whose connection is still open, because it is no longer known
 	// what its reads must see.
-	errSessionEnded = errors.New("session over")
+	errSessionEnded = errors.New("session ended")
 )
 
 // readersPause is the delay between a reader's pairs. Readers never wait for a commit, and would
