@@ -160,7 +160,7 @@ func (l *monitorConn) queryRows(sql string) ([][]string, error) {
 	var rows [][]string
 	err := l.readResponse(func(values [][]byte) error {
 		if len(rows) == maxRows {
-			return errors.New("too many rows")
+			return errors.New("monitoring query returned too many rows")
 		}
 		row := make([]string, len(values))
 		for i, v := range values {
@@ -221,7 +221,7 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 		return sample{}, err
 	}
 	if len(row) != 7 {
-		return sample{}, fmt.Errorf("control file: got %d columns", len(row))
+		return sample{}, fmt.Errorf("control file query returned %d columns, expected 7", len(row))
 	}
 	s := sample{connOpenedAt: l.opened}
 	system, err := strconv.ParseInt(row[0], 10, 64)
@@ -242,7 +242,7 @@ func (l *monitorConn) prepareSampling() (sample, error) {
 	// src/include/access/xlog_internal.h). Any other value is a corrupt response, and the caller
 	// reconnects.
 	if s.segmentSize < 1<<20 || s.segmentSize > 1<<30 || s.segmentSize&(s.segmentSize-1) != 0 || system == 0 {
-		return sample{}, fmt.Errorf("control file: segments of %d bytes, system identifier %d", s.segmentSize, system)
+		return sample{}, fmt.Errorf("invalid control file data: WAL segment size %d bytes, system identifier %d", s.segmentSize, system)
 	}
 	if known := strconv.Itoa(blockSize); row[2] != known {
 		s.unsupported = "wal_block_size is " + row[2] + ", only " + known + " is supported"
@@ -348,7 +348,7 @@ func (l *monitorConn) querySample(s *sample, peers *peerList) error {
 	})
 	s.ended = topology.Now()
 	if err == nil && !got {
-		return errors.New("a sample without a row")
+		return errors.New("health check returned no row")
 	}
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && got && peers != nil && pg.SeverityUnlocalized == "ERROR" {
 		peers.err, err = err, nil
@@ -363,7 +363,7 @@ func (s *sample) decodeLeaderRow(row [][]byte) error {
 		s.snapshot, ok = topology.ParseSnapshot(row[2])
 	}
 	if !ok {
-		return fmt.Errorf("a sample of %d columns, or with values of unexpected size: %x", len(row), row)
+		return fmt.Errorf("health check returned a malformed row of %d columns: %x", len(row), row)
 	}
 	s.position.LSN = lsn.Normalize(lsn.LSN(binary.BigEndian.Uint64(row[0])), s.segmentSize)
 	s.received = lsn.LSN(binary.BigEndian.Uint64(row[1]))
@@ -375,12 +375,12 @@ func (s *sample) decodeLeaderRow(row [][]byte) error {
 func (s *sample) decodeRow(row [][]byte) error {
 	if len(row) != 8 || len(row[0]) != 1 || len(row[1]) != 8 || len(row[2])%8 != 0 || len(row[3]) != 4 ||
 		len(row[5]) != 1 || len(row[6]) != 1 || len(row[7]) != 1 {
-		return fmt.Errorf("a sample of %d columns, or with values of unexpected size: %x", len(row), row)
+		return fmt.Errorf("health check returned a malformed row of %d columns: %x", len(row), row)
 	}
 	var ok bool
 	s.snapshot, ok = topology.ParseSnapshot(row[4])
 	if !ok {
-		return fmt.Errorf("a sample with a snapshot of unexpected size: %x", row[4])
+		return fmt.Errorf("health check returned a malformed snapshot: %x", row[4])
 	}
 	s.leader = row[0][0] == 0
 	s.position.LSN = lsn.LSN(binary.BigEndian.Uint64(row[1]))

@@ -34,7 +34,7 @@ type connectProbe struct {
 
 // errSlotAvailable ends a monitor connection that occupies a WAL sender slot, once the server has
 // ordinary connection slots again.
-var errSlotAvailable = errors.New("the server has connections again")
+var errSlotAvailable = errors.New("server has free connection slots again")
 
 // connectProbeInterval is the time between test connections to a node.
 const connectProbeInterval = 5 * time.Second
@@ -102,7 +102,7 @@ func (r *loginError) Error() string {
 	if r.rejectsAll() {
 		return r.PgError.Error()
 	}
-	return "does not let the monitoring login in: " + r.PgError.Error()
+	return "server refuses new connections for the monitoring role: " + r.PgError.Error()
 }
 
 // rejectsAll reports whether the server rejects all new connections, because it is starting,

@@ -38,5 +38,5 @@ func TestServerWithTwoAddresses(t *testing.T) {
 	w.awaitView("the leader is there again", Need{Node: -1}, func(v *topology.View) bool {
 		return v.Leader >= 0 && v.Leader < 2 && v.Servers() == 2 && v.Nodes[0].Sampled > before && v.Nodes[1].Sampled > before
 	})
-	w.expectLogLines(0, "not the only node")
+	w.expectLogLines(0, "more than one node")
 }

@@ -83,7 +83,7 @@ func TestPromotion(t *testing.T) {
 		if v.History.Known() || v.History.Contains(kept) {
 			t.Errorf("the history is %v", v.History)
 		}
-		w.expectLogLines(1, "timeline history cannot be read", nodes[1].Addr())
+		w.expectLogLines(1, "could not read timeline history", nodes[1].Addr())
 		w.expectLogLines(len(nodes), "lacks pg_monitor")
 	})
 
@@ -165,7 +165,7 @@ func TestFailoverAndDispute(t *testing.T) {
 	// With two leaders of timeline 2 the View has no leader, even after one of them stops.
 	must(t, nodes[2].Promote(soon(t)))
 	w.awaitStates("no leader: down superseded superseded usable")
-	w.expectLogLines(1, "no leader", "not the only node that claims to lead timeline 2")
+	w.expectLogLines(1, "no leader", "more than one node runs as a primary on timeline 2")
 	must(t, nodes[2].Stop(pgcluster.Fast))
 	w.awaitStates("no leader: down superseded down usable")
 	if v, changed := w.awaitViewFor(200*time.Millisecond, Need{Leader: true, Node: -1}, func(v *topology.View) bool {

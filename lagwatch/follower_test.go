@@ -129,7 +129,7 @@ func (f *followerSuite) testPausedReplay(t *testing.T) {
 	w := f.startWatcher(t, Options{Interval: 50 * time.Millisecond})
 	must(t, f.nodes[1].PauseReplay(soon(t)))
 	v := w.awaitStates("leader 0: usable lagging usable")
-	if n := v.Nodes[1]; n.Detail != "replay is paused" {
+	if n := v.Nodes[1]; n.Detail != "WAL replay is paused" {
 		t.Errorf("dropped because: %s", n.Detail)
 	}
 	paused := w.board.View().Nodes[1].Sampled

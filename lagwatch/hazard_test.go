@@ -357,7 +357,7 @@ func (h *hazardSuite) testCloseEndsConnections(t *testing.T) {
 	if with[0] != 3 || with[1] != 2 { // two watchers on each node, and one nudger on the leader
 		t.Errorf("there were %v connections before", with)
 	}
-	if s := strings.TrimSpace(w.log.String()); w.log.countLines("cannot be nudged") != 0 {
+	if s := strings.TrimSpace(w.log.String()); w.log.countLines("could not force a WAL flush") != 0 {
 		t.Errorf("the log says\n%s", s)
 	}
 }

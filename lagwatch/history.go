@@ -42,8 +42,8 @@ func (p *historyCache) historyOf(ctx context.Context, timeline uint32) lsn.Histo
 		return h
 	}
 	if p.failedAt == 0 {
-		p.n.w.currentOptions().Log.Warn("timeline history cannot be read: positions on older timelines count as lost; "+
-			"the monitoring login needs REPLICATION or EXECUTE on pg_read_file(text)",
+		p.n.w.currentOptions().Log.Warn("could not read timeline history; positions on older timelines are treated as lost; "+
+			"the monitoring role needs REPLICATION or EXECUTE on pg_read_file(text)",
 			"node", p.n.address, "timeline", timeline, "why", err.Error())
 	}
 	p.failedAt = topology.Now()
@@ -62,7 +62,7 @@ func (p *historyCache) fetch(ctx context.Context, timeline uint32) (lsn.History,
 			return lsn.History{}, errors.Join(err, err2)
 		}
 		if len(row) != 1 {
-			return lsn.History{}, errors.Join(err, errors.New("pg_read_file: no row"))
+			return lsn.History{}, errors.Join(err, errors.New("pg_read_file returned no row"))
 		}
 		text = row[0]
 	}
@@ -87,7 +87,7 @@ func (p *historyCache) fetchByReplication(ctx context.Context, timeline uint32) 
 		return "", err
 	}
 	if len(row) != 2 {
-		return "", fmt.Errorf("TIMELINE_HISTORY: %d columns", len(row))
+		return "", fmt.Errorf("TIMELINE_HISTORY returned %d columns, expected 2", len(row))
 	}
 	return row[1], nil // the columns are the file name and the content
 }

@@ -303,5 +303,5 @@ func (b *viewBuilder) isLeaderCopy(r *nodeRecord) bool {
 }
 
 func leaderCopyDetail(timeline uint32) string {
-	return fmt.Sprintf("claims to lead timeline %d, which another server was leading at the same time: it is a copy that was not promoted", timeline)
+	return fmt.Sprintf("runs as a primary on timeline %d, as another server did at the same time; it is a copy that was not promoted", timeline)
 }

@@ -122,17 +122,17 @@ func (l lagLimits) check(g lag, divisor uint64) (why string, measured bool) {
 	bytes, time := l.bytes/divisor, l.time/time.Duration(divisor)
 	switch {
 	case g.paused:
-		return "replay is paused", true
+		return "WAL replay is paused", true
 	case l.time > 0 && g.disconnectedFor > time:
-		return fmt.Sprintf("its receiver has had no connection for %v, limit %v", g.disconnectedFor, time), true
+		return fmt.Sprintf("WAL receiver has been disconnected for %v, limit %v", g.disconnectedFor, time), true
 	case l.bytes > 0 && g.bytes > bytes && g.bytes != topology.LagBytesUnknown:
 		return fmt.Sprintf("%d bytes behind, limit %d", g.bytes, bytes), true
 	case l.time > 0 && g.time > time && g.time != topology.LagUnknown:
 		return fmt.Sprintf("%v behind, limit %v", g.time, time), true
 	case l.bytes > 0 && g.bytes == topology.LagBytesUnknown:
-		return "lag in bytes not known yet", false
+		return "lag in bytes is not known yet", false
 	case l.time > 0 && g.time == topology.LagUnknown:
-		return "lag in time not known yet", false
+		return "lag in time is not known yet", false
 	}
 	return "", true
 }
@@ -160,13 +160,13 @@ func (l lagLimits) nextStatus(was lagStatus, g lag, now topology.Instant) (lagSt
 		return lagStatus{state: topology.Usable}, ""
 	}
 	if why, _ := l.check(g, 2); why != "" {
-		return lagStatus{state: topology.Lagging}, "not yet under half of the limit: " + why
+		return lagStatus{state: topology.Lagging}, "catching up, but lag is still above half of the limit: " + why
 	}
 	if was.caughtUpSince == 0 {
 		was.caughtUpSince = now
 	}
 	if now.Since(was.caughtUpSince) < l.stablePeriod {
-		return lagStatus{state: topology.Lagging, caughtUpSince: was.caughtUpSince}, "caught up, not for long enough yet"
+		return lagStatus{state: topology.Lagging, caughtUpSince: was.caughtUpSince}, "caught up; waiting for lag to stay low"
 	}
 	return lagStatus{state: topology.Usable}, ""
 }

@@ -152,30 +152,30 @@ func TestLagStatusTransitions(t *testing.T) {
 		{"at the limit", usable, lag{bytes: 1000, time: second}, 1, usable, ""},
 		{"bytes over", usable, lag{bytes: 1001, time: 0}, 1, lagging, "1001 bytes behind, limit 1000"},
 		{"time over", usable, lag{bytes: 1, time: second + 1}, 1, lagging, "1.000000001s behind, limit 1s"},
-		{"time not known", usable, lag{bytes: 1, time: topology.LagUnknown}, 1, lagging, "lag in time not known yet"},
-		{"nothing known", usable, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1, lagging, "lag in bytes not known yet"},
+		{"time not known", usable, lag{bytes: 1, time: topology.LagUnknown}, 1, lagging, "lag in time is not known yet"},
+		{"nothing known", usable, lag{bytes: topology.LagBytesUnknown, time: topology.LagUnknown}, 1, lagging, "lag in bytes is not known yet"},
 
 		{"first judgement, level", unjudged, lag{bytes: 0, time: 0}, 1, usable, ""},
 		{"first judgement, near the limit", unjudged, lag{bytes: 999, time: 0}, 1, usable, ""},
 		{"first judgement, over", unjudged, lag{bytes: 1001, time: 0}, 1, lagging, "1001 bytes behind, limit 1000"},
-		{"first judgement, time not known", unjudged, lag{bytes: 1, time: topology.LagUnknown}, 1, unjudged, "lag in time not known yet"},
+		{"first judgement, time not known", unjudged, lag{bytes: 1, time: topology.LagUnknown}, 1, unjudged, "lag in time is not known yet"},
 
 		{"first judgement, bytes over, time not known", unjudged, lag{bytes: 1001, time: topology.LagUnknown}, 1, lagging, "1001 bytes behind, limit 1000"},
 
-		{"paused", usable, lag{paused: true}, 1, lagging, "replay is paused"},
-		{"still paused", lagging, lag{paused: true}, 1, lagging, "replay is paused"},
+		{"paused", usable, lag{paused: true}, 1, lagging, "WAL replay is paused"},
+		{"still paused", lagging, lag{paused: true}, 1, lagging, "WAL replay is paused"},
 		{"no receiver for a moment", usable, lag{disconnectedFor: second}, 1, usable, ""},
-		{"no receiver", usable, lag{disconnectedFor: second + 1}, 1, lagging, "its receiver has had no connection for 1.000000001s, limit 1s"},
+		{"no receiver", usable, lag{disconnectedFor: second + 1}, 1, lagging, "WAL receiver has been disconnected for 1.000000001s, limit 1s"},
 
 		{"still over", lagging, lag{bytes: 5000, time: 0}, 1, lagging, "5000 bytes behind, limit 1000"},
-		{"between half and the limit", lagging, lag{bytes: 501, time: 0}, 1, lagging, "not yet under half of the limit: 501 bytes behind, limit 500"},
-		{"time between half and the limit", lagging, lag{bytes: 1, time: 501 * time.Millisecond}, 1, lagging, "not yet under half of the limit: 501ms behind, limit 500ms"},
+		{"between half and the limit", lagging, lag{bytes: 501, time: 0}, 1, lagging, "catching up, but lag is still above half of the limit: 501 bytes behind, limit 500"},
+		{"time between half and the limit", lagging, lag{bytes: 1, time: 501 * time.Millisecond}, 1, lagging, "catching up, but lag is still above half of the limit: 501ms behind, limit 500ms"},
 		{
 			"first under half", lagging,
 			lag{bytes: 500, time: 0},
 			7 * ms,
 			lagStatus{topology.Lagging, 7 * ms},
-			"caught up, not for long enough yet",
+			"caught up; waiting for lag to stay low",
 		},
 		{
 			"under half for a while",
@@ -183,7 +183,7 @@ func TestLagStatusTransitions(t *testing.T) {
 			lag{bytes: 0, time: 0},
 			506 * ms,
 			lagStatus{topology.Lagging, 7 * ms},
-			"caught up, not for long enough yet",
+			"caught up; waiting for lag to stay low",
 		},
 		{"under half for long enough", lagStatus{topology.Lagging, 7 * ms}, lag{bytes: 0, time: 0}, 507 * ms, usable, ""},
 		{
@@ -191,7 +191,7 @@ func TestLagStatusTransitions(t *testing.T) {
 			lagStatus{topology.Lagging, 7 * ms},
 			lag{bytes: 501, time: 0},
 			507 * ms,
-			lagging, "not yet under half of the limit: 501 bytes behind, limit 500",
+			lagging, "catching up, but lag is still above half of the limit: 501 bytes behind, limit 500",
 		},
 	} {
 		got, why := l.nextStatus(c.was, c.lag, c.now)

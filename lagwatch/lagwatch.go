@@ -216,7 +216,7 @@ func (w *Watcher) logChanges(before, after *topology.View) {
 		w.currentOptions().Log.Log(context.Background(), level, "node changed", what...)
 	}
 	if was, is := before.System, after.System; was != is {
-		w.currentOptions().Log.Info("system found", "system", is, "was", was)
+		w.currentOptions().Log.Info("cluster system identifier determined", "system", is, "was", was)
 	}
 	if after.History.Timeline > before.History.Timeline && w.currentOptions().Newer != nil {
 		w.currentOptions().Newer()

@@ -155,7 +155,7 @@ func TestNoLeaseWithoutCounts(t *testing.T) {
 	}); ok || !v.Announced(v.Nodes[0].Sampled) {
 		t.Errorf("want a usable leader, no lease, and an announced proxy: %+v", v)
 	}
-	w.expectLogLines(1, "other proxies cannot be counted", "42501")
+	w.expectLogLines(1, "could not count other proxies", "42501")
 }
 
 // TestLeaseWhenOnlyTheLoginMayCount checks that the count of proxies falls back to the monitoring
@@ -167,7 +167,7 @@ func TestLeaseWhenOnlyTheLoginMayCount(t *testing.T) {
 		REVOKE EXECUTE ON FUNCTION pg_stat_get_activity(int) FROM PUBLIC; GRANT EXECUTE ON FUNCTION pg_stat_get_activity(int) TO watch`)
 	w := startWatcher(t, Options{User: "watch"}, leader)
 	w.awaitAlone()
-	w.expectLogLines(0, "other proxies cannot be counted")
+	w.expectLogLines(0, "could not count other proxies")
 }
 
 func TestAnnouncedAfterFailover(t *testing.T) {

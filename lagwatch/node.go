@@ -79,7 +79,7 @@ func (n *node) Panicked(any) {
 	}
 	n.panicked = true
 	n.publish(func(b *viewBuilder, v *topology.View) {
-		b.applyFailure(v, n.id, failure{detail: "the proxy failed at it"})
+		b.applyFailure(v, n.id, failure{detail: "internal error in the proxy while monitoring this node"})
 	})
 	n.loop.Start(n)
 }
@@ -184,8 +184,8 @@ func (n *node) connectAndSample(ctx context.Context) (lived time.Duration, err e
 		return 0, err
 	}
 	if l.lacksMonitorRole {
-		n.w.currentOptions().Log.Warn("the monitoring login lacks pg_monitor: after a failover a follower's timeline is known "+
-			"only from its next restartpoint on, and until then it counts as diverged", "node", n.address)
+		n.w.currentOptions().Log.Warn("monitoring role lacks pg_monitor; after a failover, a follower is treated as diverged "+
+			"until its next restartpoint", "node", n.address)
 	}
 	histories := historyCache{n: n, conn: l}
 	n.conflictsQueriedAt, n.peerCounter = 0, peerCounter{}

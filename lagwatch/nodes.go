@@ -96,7 +96,7 @@ func (w *Watcher) assignIDs(nodes []*node, addresses []string) ([]int, error) {
 		}
 	}
 	if next > topology.MaxNodes {
-		return nil, fmt.Errorf("there is room for %d servers, those included that were taken out and are in use still", topology.MaxNodes)
+		return nil, fmt.Errorf("too many nodes: the limit is %d, including removed nodes that are still in use", topology.MaxNodes)
 	}
 	return ids, nil
 }

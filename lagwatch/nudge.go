@@ -101,7 +101,7 @@ func (d *nudger) flushForWaits(ctx context.Context, covered []*Wait, target lsn.
 		d.failures.Add(1)
 		if !d.failing {
 			d.failing = true
-			d.w.currentOptions().Log.Warn("a stalled leader cannot be nudged", "why", err.Error())
+			d.w.currentOptions().Log.Warn("could not force a WAL flush on the leader", "why", err.Error())
 		}
 		sleep(ctx, d.w.currentOptions().Interval)
 		return
@@ -164,7 +164,7 @@ func (d *nudger) commitNudge(ctx context.Context, sql string) (nudged bool, err 
 	}
 	xid, err := strconv.ParseUint(row[0], 10, 64)
 	if err != nil {
-		return false, fmt.Errorf("transaction id of a nudge: %w", err)
+		return false, fmt.Errorf("invalid transaction ID from forced WAL flush: %w", err)
 	}
 	d.w.mu.Lock()
 	defer d.w.mu.Unlock()

@@ -65,7 +65,7 @@ type peerList struct {
 
 func (p *peerList) addRow(row [][]byte) error {
 	if len(row) != 2 || len(p.backends) == maxRows {
-		return errors.New("unexpected answer to the query for other proxies")
+		return errors.New("unexpected response to the query for other proxies")
 	}
 	if string(row[0]) == "t" {
 		p.self = string(row[1])
@@ -112,7 +112,7 @@ func (n *node) countPeers(list *peerList, now topology.Instant) peerCount {
 	}
 	if list.err != nil {
 		if !n.peerCounter.failed {
-			o.Log.Warn("other proxies cannot be counted: level auto asks the leader before each read",
+			o.Log.Warn("could not count other proxies; consistency level auto will query the leader before each read",
 				"node", n.address, "why", list.err.Error())
 		}
 		n.peerCounter.failed, n.peerCounter.due = true, now+topology.Instant(peerCountRetryDelay)

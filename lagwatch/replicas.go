@@ -63,7 +63,7 @@ func (n *node) refreshReplicas(l *monitorConn) error {
 	replicas := make([]Replica, 0, len(rows))
 	for _, row := range rows {
 		if len(row) != replicasColumns {
-			return fmt.Errorf("replicas: got %d columns", len(row))
+			return fmt.Errorf("pg_stat_replication query returned %d columns", len(row))
 		}
 		r := Replica{Application: row[0], Address: row[1], Write: parseDistance(row[2:]), Flush: parseDistance(row[4:]), Replay: parseDistance(row[6:])}
 		if last := len(replicas) - 1; last >= 0 && replicas[last].Application == r.Application && replicas[last].Address == r.Address {

@@ -131,7 +131,7 @@ func (b *viewBuilder) applyRuling(v *topology.View, r Ruling) {
 
 // lagNotMeasured is the detail of a follower that serves no reads because its lag has not been
 // evaluated yet.
-const lagNotMeasured = "lag not measured yet"
+const lagNotMeasured = "lag has not been measured yet"
 
 func newViewBuilder(nodes int, l lagLimits, t flushHistory) *viewBuilder {
 	b := &viewBuilder{limits: l, flushHistory: t, leaderHistory: leaderHistory{markInterval: t.markInterval}, nodes: make([]nodeRecord, nodes)}
@@ -432,9 +432,9 @@ func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, strin
 	r := &b.nodes[id]
 	switch {
 	case r.removed:
-		return topology.Removed, "it is none of the nodes any more"
+		return topology.Removed, "removed from the configured nodes"
 	case !r.checked:
-		return topology.Unknown, "not sampled yet"
+		return topology.Unknown, "waiting for the first health check"
 	case r.ambiguous:
 		return topology.Ambiguous, r.detail
 	case r.moving:
@@ -446,29 +446,29 @@ func (b *viewBuilder) nodeState(v *topology.View, id int) (topology.State, strin
 	case r.unsupported != "":
 		return topology.Foreign, r.unsupported
 	case v.System == 0:
-		return topology.Unknown, "waiting for every node's first answer"
+		return topology.Unknown, "waiting for the first health check of every node"
 	case r.system != v.System:
-		return topology.Foreign, fmt.Sprintf("system identifier %d, the cluster's is %d", r.system, v.System)
+		return topology.Foreign, fmt.Sprintf("system identifier %d differs from the cluster's system identifier %d", r.system, v.System)
 	case r.canonicalID != id:
 		return topology.Duplicate, "the same server as " + v.Nodes[r.canonicalID].Address
 	case id == v.Leader:
 		return topology.Usable, r.warning
 	case r.leader && r.position.Timeline < b.highestTimeline:
-		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, but timeline %d exists", r.position.Timeline, b.highestTimeline)
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but the newer timeline %d exists", r.position.Timeline, b.highestTimeline)
 	case b.isLeaderCopy(r):
 		return topology.Superseded, leaderCopyDetail(r.position.Timeline)
 	case r.leader && b.ruling != nil && b.ruling.Leader == "":
-		return topology.Unknown, fmt.Sprintf("leads timeline %d, and no decree names a leader yet", r.position.Timeline)
+		return topology.Unknown, fmt.Sprintf("runs as a primary on timeline %d, but the proxies have not agreed on a leader yet", r.position.Timeline)
 	case r.leader && b.ruling != nil:
-		return topology.Superseded, fmt.Sprintf("claims to lead timeline %d, which no decree says", r.position.Timeline)
+		return topology.Superseded, fmt.Sprintf("runs as a primary on timeline %d, but is not the leader that the proxies agreed on", r.position.Timeline)
 	case r.leader && b.disputed:
-		return topology.Superseded, fmt.Sprintf("not the only node that claims to lead timeline %d", r.position.Timeline)
+		return topology.Superseded, fmt.Sprintf("more than one node runs as a primary on timeline %d", r.position.Timeline)
 	case v.History.Timeline == 0:
-		return topology.Unknown, "no leader seen yet"
+		return topology.Unknown, "no leader has been found yet"
 	case !r.isOnLeaderHistory(v) && !r.timelineFromReceiver && !r.leader && r.begun.Since(r.connOpenedAt) < receiverGracePeriod:
-		return topology.Unknown, "its timeline is not known before its receiver has a connection"
+		return topology.Unknown, "timeline is unknown until the WAL receiver connects"
 	case !r.isOnLeaderHistory(v):
-		return topology.Diverged, fmt.Sprintf("replayed %v and received %v, which is not on the history of timeline %d",
+		return topology.Diverged, fmt.Sprintf("WAL replayed to %v and received to %v is not part of the history of the leader's timeline %d",
 			r.position, r.received, v.History.Timeline)
 	default:
 		return r.state, cmp.Or(r.reason, r.warning)

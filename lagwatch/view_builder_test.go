@@ -134,7 +134,7 @@ func TestLeaderFailsAndAFollowerIsPromoted(t *testing.T) {
 	// The former leader returns, still claiming to lead, with more WAL than the new leader.
 	c.sampleLeader(0, 1, 9000)
 	c.expectView("leader 1: superseded usable usable")
-	if got := c.board.View().Nodes[0].Detail; got != "claims to lead timeline 1, but timeline 2 exists" {
+	if got := c.board.View().Nodes[0].Detail; got != "runs as a primary on timeline 1, but the newer timeline 2 exists" {
 		t.Errorf("the old leader is superseded because it %s", got)
 	}
 	// The former leader stays Superseded while the new leader is unreachable.
@@ -246,7 +246,7 @@ func TestTwoLeadersOnOneTimeline(t *testing.T) {
 	c.sampleFollower(2, 1, 500)
 	c.sampleLeader(1, 1, 510) // node 1 has lost its standby.signal file
 	c.expectView("no leader: superseded superseded usable")
-	if got := c.board.View().Nodes[1].Detail; got != "not the only node that claims to lead timeline 1" {
+	if got := c.board.View().Nodes[1].Detail; got != "more than one node runs as a primary on timeline 1" {
 		t.Errorf("it is superseded because it is %s", got)
 	}
 	// The dispute continues when one claimant becomes unreachable.
@@ -343,7 +343,7 @@ func TestNoLeaderEverSeen(t *testing.T) {
 	c.failNode(0)
 	c.sampleFollower(1, 1, 300)
 	c.expectView("no leader: down unknown")
-	if got := c.board.View().Nodes[1].Detail; got != "no leader seen yet" {
+	if got := c.board.View().Nodes[1].Detail; got != "no leader has been found yet" {
 		t.Errorf("the follower is not used because: %s", got)
 	}
 }

@@ -48,7 +48,7 @@ func appendHex(dst []byte, v uint32) []byte {
 func Parse(s string) (LSN, error) {
 	hi, lo, ok := strings.Cut(s, "/")
 	if !ok {
-		return 0, fmt.Errorf("lsn %q: want two hexadecimal numbers with a slash between", s)
+		return 0, fmt.Errorf("lsn %q: expected two hexadecimal numbers separated by a slash", s)
 	}
 	h, err := parseHex(hi)
 	if err != nil {
@@ -64,11 +64,11 @@ func Parse(s string) (LSN, error) {
 // parseHex parses 1 to 8 hexadecimal digits. It rejects signs, underscores and prefixes.
 func parseHex(s string) (uint32, error) {
 	if len(s) == 0 || len(s) > 8 {
-		return 0, errors.New("want 1 to 8 hexadecimal digits")
+		return 0, errors.New("expected 1 to 8 hexadecimal digits")
 	}
 	v, err := strconv.ParseUint(s, 16, 32)
 	if err != nil || s[0] == '+' {
-		return 0, errors.New("want 1 to 8 hexadecimal digits")
+		return 0, errors.New("expected 1 to 8 hexadecimal digits")
 	}
 	return uint32(v), nil
 }
@@ -166,7 +166,7 @@ func ParseToken(s string) (Token, error) {
 	}
 	parts := strings.Split(s, ":")
 	if len(parts) != 3 {
-		return Token{}, fmt.Errorf("token %q: want system:timeline:lsn", s)
+		return Token{}, fmt.Errorf("token %q: expected system:timeline:lsn", s)
 	}
 	system, err := parseDecimal(parts[0], 64)
 	if err != nil {
@@ -186,7 +186,7 @@ func ParseToken(s string) (Token, error) {
 func parseDecimal(s string, bits int) (uint64, error) {
 	v, err := strconv.ParseUint(s, 10, bits)
 	if err != nil || s[0] == '+' || v == 0 {
-		return 0, errors.New("want a decimal number above 0")
+		return 0, errors.New("expected a positive decimal number")
 	}
 	return v, nil
 }

@@ -127,7 +127,7 @@ func TestRefusedServer(t *testing.T) {
 	at.forward.Store(true)
 	r.runTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
 	eventually(t, "two lines in the log", func() bool { return log.count("\n") >= 2 })
-	if log.count("takes no connections") != 1 || log.count("takes connections again") != 1 || log.count(at.Addr().String()) < 2 {
+	if log.count("could not connect to server") != 1 || log.count("accepts connections again") != 1 || log.count(at.Addr().String()) < 2 {
 		t.Errorf("the log:\n%s", log.text.String())
 	}
 	r.awaitQuiescence(g)

@@ -29,7 +29,7 @@ func (g *Group) Destroy(c *backend.Conn) {
 // that shared a connection would read each other's rows.
 func markReleased(c *backend.Conn) {
 	if !c.Lent {
-		panic("pool: a connection came back that is not on loan")
+		panic("pool: release of a connection that is not acquired")
 	}
 	c.Lent = false
 	c.Net.OnReady(nil) // the session may have registered a readiness callback

@@ -222,7 +222,7 @@ func (g *Group) recordOpened() {
 	g.mu.failing, g.mu.full = false, fullState{}
 	g.mu.Unlock()
 	if recovered {
-		g.pool.options().Log.Info("server takes connections again", g.logAttr())
+		g.pool.options().Log.Info("server accepts connections again", g.logAttr())
 	}
 }
 
@@ -245,7 +245,7 @@ func (g *Group) handleDialError(r *Request, err error) {
 	g.supplyWaitersLocked()
 	g.mu.Unlock()
 	if firstFailure {
-		g.pool.options().Log.Warn("server takes no connections", g.logAttr(), "error", err)
+		g.pool.options().Log.Warn("could not connect to server", g.logAttr(), "error", err)
 	}
 	wakeAll(wakers)
 	g.offerFreeSlots()

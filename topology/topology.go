@@ -319,7 +319,7 @@ type Board struct {
 func NewBoard(addresses []string) *Board {
 	v := &View{Leader: NoLeader, Nodes: make([]Node, len(addresses))}
 	for i, a := range addresses {
-		v.Nodes[i] = Node{ID: i, Address: a, Detail: "not sampled yet", Share: 1}
+		v.Nodes[i] = Node{ID: i, Address: a, Detail: "waiting for the first health check", Share: 1}
 	}
 	b := &Board{}
 	b.view.Store(v)
