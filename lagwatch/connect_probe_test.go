@@ -19,21 +19,22 @@ import (
 // mean that the server rejects all clients.
 func TestLoginErrorClassification(t *testing.T) {
 	for code, want := range map[string]string{
-		"57P03": "nobody is let in", "53300": "not let in", "28P01": "not let in", "57014": "not let in", // 57014 is an authentication timeout
+		"57P03": "rejects all clients", "53300": "refuses this login", "28P01": "refuses this login",
+		"57014": "refuses this login", // 57014 is an authentication timeout
 		"57P01": "", "57P02": "",
 	} {
 		got := ""
 		if r := asLoginError(wrapLoginError(&pgconn.PgError{Code: code})); r != nil && r.rejectsAll() {
-			got = "nobody is let in"
+			got = "rejects all clients"
 		} else if r != nil {
-			got = "not let in"
+			got = "refuses this login"
 		}
 		if got != want {
 			t.Errorf("%s: %q, want %q", code, got, want)
 		}
 	}
 	if asLoginError(wrapLoginError(nil)) != nil || wrapLoginError(io.EOF) != io.EOF {
-		t.Error("what no server has said is a refusal")
+		t.Error("an error that did not come from a server was classified as a login error")
 	}
 }
 
@@ -63,7 +64,7 @@ func TestSmartShutdown(t *testing.T) {
 				}
 				return err != nil
 			}
-			pgtest.Eventually(t, "it takes nobody any more", refused)
+			pgtest.Eventually(t, "the server rejects new connections", refused)
 			w.Doubt(i) // for the follower, the periodic probe must detect the shutdown
 		}
 		w.awaitView("it is seen to reject", Need{Node: -1}, func(v *topology.View) bool {
@@ -76,7 +77,7 @@ func TestSmartShutdown(t *testing.T) {
 		pgtest.Eventually(t, "the client is alone", func() bool { return queryValue[int](t, client, alone) == 0 })
 		select {
 		case err := <-ended:
-			t.Errorf("control: it has ended under its client: %v", err)
+			t.Errorf("control: the server stopped while a client was connected: %v", err)
 		default:
 		}
 		must(t, client.Close(soon(t)))
@@ -152,7 +153,7 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 				w.Doubt(0) // repeated, because a reload of pg_hba.conf takes effect asynchronously
 			}
 			if !told(w.board.View()) {
-				t.Errorf("by day it is shown as %+v", w.board.View().Nodes[0])
+				t.Errorf("no warning while the monitor connection is open: %+v", w.board.View().Nodes[0])
 			}
 			exec(t, admin, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'lsnproxy-watch'")
 			failures := w.Stat().Nodes[0].Failures
@@ -170,7 +171,7 @@ func TestLeaderSurvivesRefusedLogin(t *testing.T) {
 			}
 
 			way.open()
-			w.awaitView("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool {
+			w.awaitView("the server accepts the watcher's login", Need{Node: -1}, func(v *topology.View) bool {
 				return v.Nodes[0].Detail == "" && v.Nodes[0].Sampled > v.Nodes[0].Watched
 			})
 			w.expectLogLines(2, "node changed", "usable", "was=usable")
@@ -219,7 +220,7 @@ func TestServerCannotFork(t *testing.T) {
 		t.Errorf("it is shown as %+v", n)
 	}
 	poor.Store(false)
-	w.awaitView("it lets the watcher in", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
+	w.awaitView("the server accepts the watcher's login", Need{Node: -1}, func(v *topology.View) bool { return v.Nodes[0].Detail == "" })
 }
 
 // exhaustConnections occupies all connection slots that are not reserved for superusers, and
@@ -279,10 +280,10 @@ func TestFullServers(t *testing.T) {
 		defer conn.Close(soon(t))
 	}
 	late := startWatcher(t, o, c.Nodes()...)
-	late.awaitView("another one finds no place", Need{Node: -1}, func(v *topology.View) bool {
+	late.awaitView("a second watcher finds no free slot", Need{Node: -1}, func(v *topology.View) bool {
 		return v.Nodes[0].State == topology.Down && strings.Contains(v.Nodes[0].Detail, "SQLSTATE 53300")
 	})
-	pgtest.Eventually(t, "the last place is free again", func() bool { return queryValue[int](t, admin, places) == 1 })
+	pgtest.Eventually(t, "the last WAL sender slot is free again", func() bool { return queryValue[int](t, admin, places) == 1 })
 
 	emptyLeader()
 	emptyFollower()
@@ -292,7 +293,7 @@ func TestFullServers(t *testing.T) {
 		})
 	}
 	for _, conn := range []*pgx.Conn{admin, follower} {
-		pgtest.Eventually(t, "no place of a standby is taken", func() bool {
+		pgtest.Eventually(t, "no WAL sender slot is used by a watcher", func() bool {
 			return queryValue[int](t, conn, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'lsnproxy-watch'") == 0
 		})
 	}

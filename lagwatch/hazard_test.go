@@ -160,7 +160,7 @@ func (h *hazardSuite) replayStalls(t *testing.T, need lsn.Position) bool {
 	wait, ready := replayCondition(1, need)
 	v, reached := h.noNudge.awaitViewFor(400*time.Millisecond, wait, ready)
 	if now := queryLSN(t, h.leader, "pg_current_wal_insert_lsn"); now != insert {
-		t.Logf("the leader wrote by itself: %v, then %v", insert, now)
+		t.Logf("the leader wrote background WAL: %v, then %v", insert, now)
 		return false
 	}
 	if reached {
@@ -181,7 +181,7 @@ func (h *hazardSuite) testPageEnd(t *testing.T) {
 		raw := h.insertAtPageEnd(t)
 		token := h.noNudge.currentToken()
 		if token.LSN != raw-24 {
-			t.Logf("the leader wrote by itself: %v, then %v", raw, token)
+			t.Logf("the leader wrote background WAL: %v, then %v", raw, token)
 			continue
 		}
 		wait, ready := replayCondition(1, token)
@@ -200,7 +200,7 @@ func (h *hazardSuite) testSegmentEnd(t *testing.T) {
 		raw := queryLSN(t, h.leader, "pg_current_wal_insert_lsn")
 		token := h.noNudge.currentToken()
 		if raw%(16<<20) != 40 || token.LSN != raw-40 {
-			t.Logf("the leader wrote by itself: %v, %v", raw, token)
+			t.Logf("the leader wrote background WAL: %v, %v", raw, token)
 			continue
 		}
 		wait, ready := replayCondition(1, token)

@@ -55,7 +55,7 @@ func (l *corrupter) checkRecovery(t *testing.T, texts [][]byte, places int32) {
 			l.skip.Store(place)
 			l.injected.Store(0)
 			l.replacement.Store(&text)
-			pgtest.Eventually(t, fmt.Sprintf("lie %d is told at place %d", i, place), func() bool { return l.injected.Load() > 2 })
+			pgtest.Eventually(t, fmt.Sprintf("corruption %d is injected at message %d", i, place), func() bool { return l.injected.Load() > 2 })
 			l.replacement.Store(nil)
 			w.awaitStates("leader 0: usable usable")
 		}

@@ -107,7 +107,7 @@ func TestLogin(t *testing.T) {
 			return summarizeView(v) == "no leader: down" && strings.Contains(v.Nodes[0].Detail, want)
 		})
 		if got := v.Nodes[0].Detail; strings.Contains(got, "secret") {
-			t.Errorf("the password is told: %q", got)
+			t.Errorf("the detail reveals the password: %q", got)
 		}
 	}
 }

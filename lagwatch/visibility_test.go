@@ -70,7 +70,7 @@ func TestVisibilityOnRealServers(t *testing.T) {
 	}
 	exec(t, leader, "INSERT INTO seen VALUES (1)")
 	if !shown(time.Minute) {
-		t.Error("the follower shows no more than the leader, and that is not found")
+		t.Error("Shown did not advance although the leader sees all commits")
 	}
 	must(t, nodes[0].Set(soon(t), "synchronous_standby_names", "nobody"))
 	hung := make(chan error, 1)
@@ -80,11 +80,11 @@ func TestVisibilityOnRealServers(t *testing.T) {
 	}()
 	pgtest.Eventually(t, "the row on the follower", func() bool { return queryValue[int](t, follower, "SELECT count(*) FROM seen") == 2 })
 	if shown(100 * time.Millisecond) {
-		t.Error("the commit hangs, and the leader is said to show it")
+		t.Error("a blocked commit is reported as visible on the leader")
 	}
 	must(t, nodes[0].Set(soon(t), "synchronous_standby_names", ""))
 	must(t, <-hung)
 	if !shown(time.Minute) {
-		t.Error("the commit is over, and that is not found")
+		t.Error("Shown did not advance after the commit ended")
 	}
 }

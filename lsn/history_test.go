@@ -63,7 +63,7 @@ func TestContains(t *testing.T) {
 		why  string
 	}{
 		{lsn.Position{Timeline: 3, LSN: 1 << 40}, true, "the timeline itself has no end"},
-		{lsn.Position{Timeline: 3, LSN: 150}, true, "inherited, under the heir's name"},
+		{lsn.Position{Timeline: 3, LSN: 150}, true, "inherited WAL, labelled with the new timeline"},
 		{lsn.Position{Timeline: 2, LSN: 199}, true, "before the switch"},
 		{lsn.Position{Timeline: 2, LSN: 200}, true, "at the switch"},
 		{lsn.Position{Timeline: 2, LSN: 201}, false, "lost at the switch to 3"},
@@ -100,7 +100,7 @@ func TestCovers(t *testing.T) {
 		{lsn.Position{Timeline: 2, LSN: 205}, lsn.Position{Timeline: 1, LSN: 90}, false, "a diverged node, though it has the write"},
 		{lsn.Position{Timeline: 1, LSN: 95}, lsn.Position{Timeline: 1, LSN: 90}, true, "a node that is behind on an ancestor"},
 		{lsn.Position{Timeline: 1, LSN: 100}, lsn.Position{Timeline: 2, LSN: 100}, true, "the same byte under two names"},
-		{lsn.Position{Timeline: 1, LSN: 100}, lsn.Position{Timeline: 2, LSN: 101}, false, "the heir's first byte"},
+		{lsn.Position{Timeline: 1, LSN: 100}, lsn.Position{Timeline: 2, LSN: 101}, false, "the first byte of the next timeline"},
 		{lsn.Position{Timeline: 4, LSN: 900}, lsn.Position{Timeline: 3, LSN: 1}, false, "a node ahead of this history"},
 	} {
 		if got := family.Covers(c.at, c.need); got != c.want {

@@ -40,20 +40,20 @@ func TestConfigure(t *testing.T) {
 			hold(bounds.narrow)
 			free <- struct{}{}
 			free <- struct{}{}
-			eventually(t, "two were given up when they came back", open(1))
+			eventually(t, "two connections were closed on release", open(1))
 			borrow(2)
 			r.awaitWaiters(g, 2)
 			if s := g.stat(); s.Open != 1 {
 				t.Errorf("beyond the bound: %+v", s)
 			}
 			hold(bounds.wide)
-			eventually(t, "who stood in line is served", open(3))
+			eventually(t, "the waiters are served", open(3))
 			close(free)
 			for _, d := range done {
 				awaitTask(t, d)
 			}
 			if s := r.awaitQuiescence(g); s.Idle != 3 {
-				t.Errorf("at home: %+v", s)
+				t.Errorf("want three idle connections: %+v", s)
 			}
 			hold(bounds.narrow)
 			eventually(t, "two idle ones are closed", open(1))

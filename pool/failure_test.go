@@ -110,7 +110,7 @@ func TestRefusedServer(t *testing.T) {
 	r.awaitWaiters(g, sessions)
 	must(t, g.checkInvariants())
 	if told.Load() != 0 {
-		t.Error("somebody was told before anything was known")
+		t.Error("a waiter failed before the dial had ended")
 	}
 	close(at.released)
 	for _, d := range done {
@@ -213,7 +213,7 @@ func TestDialSucceedsAfterWaiterLeft(t *testing.T) {
 		}
 	})
 	close(at.released)
-	eventually(t, "the connection rests", func() bool { return g.stat().Idle == 1 })
+	eventually(t, "the connection is idle", func() bool { return g.stat().Idle == 1 })
 	if s := r.awaitQuiescence(g); s.Opened != 1 || s.Lent != 0 {
 		t.Errorf("%+v", s)
 	}

@@ -52,7 +52,7 @@ func TestFullServer(t *testing.T) {
 	}
 	eventually(t, "both are lent", func() bool { return g.stat().Idle == 0 })
 	if g.HasRoom(req) {
-		t.Error("somebody may make his home where others have to share")
+		t.Error("HasRoom reports true although the server is full")
 	}
 	vain := *req
 	vain.Within = 50 * time.Millisecond

@@ -32,7 +32,7 @@ func TestIdleLimit(t *testing.T) {
 	eventually(t, "two are closed", func() bool { return g.stat().Open == 2 })
 	g.closeExpired(now.Add(time.Hour + time.Minute))
 	eventually(t, "all are closed", func() bool { return g.stat().Open == 0 })
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	if s := r.awaitQuiescence(g); s.Destroyed != 4 {
 		t.Errorf("%+v", s)
 	}
@@ -53,7 +53,7 @@ func TestVacate(t *testing.T) {
 		r.Pool.Vacate(g.key.Node, g.key.Database)
 		g.Release(lent) // a connection released just after Vacate is closed too
 	})
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	if s := r.awaitQuiescence(g); s.Idle != 0 || s.Destroyed != 2 {
 		t.Errorf("%+v", s)
 	}
@@ -70,7 +70,7 @@ func TestTemplate(t *testing.T) {
 		t.Errorf("no template yet: %+v", s)
 	}
 	r.SetTemplate(g.key.Database, true)
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	g.openMinConns()
 	if s := r.awaitQuiescence(g); s.Open != 0 {
 		t.Errorf("opened ahead: %+v", s)
@@ -205,7 +205,7 @@ func TestClose(t *testing.T) {
 			t.Errorf("%+v", s)
 		}
 	}
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	r.Close() // a second Close is harmless
 }
 
@@ -236,7 +236,7 @@ func TestEngineClosesFirst(t *testing.T) {
 	awaitTask(t, waiter)
 	p.Close()
 	must(t, g.checkInvariants())
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 }
 
 // TestDialAfterEngineClosed checks that a connection is closed if its dial completes after the
@@ -260,6 +260,6 @@ func TestDialAfterEngineClosed(t *testing.T) {
 	at.forward.Store(true)
 	close(at.released)
 	eventually(t, "the connection is dropped", func() bool { return g.stat().Open == 0 })
-	eventually(t, "the server knows", func() bool { return countBackends(t, app) == 0 })
+	eventually(t, "the backends have exited", func() bool { return countBackends(t, app) == 0 })
 	must(t, g.checkInvariants())
 }

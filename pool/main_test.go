@@ -233,7 +233,7 @@ func (g *Group) checkInvariants() error {
 	require(there <= g.mu.openConn && g.mu.openConn <= there+under, "%d connections, but %d opened and not destroyed, %d on their way",
 		g.mu.openConn, there, under)
 	for _, x := range g.mu.idle {
-		require(!x.Lent && x.Net != nil && x.Net.Loop() != nil, "an idle connection is on loan or nowhere")
+		require(!x.Lent && x.Net != nil && x.Net.Loop() != nil, "an idle connection is acquired or has no event loop")
 	}
 	if g.mu.closed {
 		require(len(g.mu.idle) == 0 && g.mu.queue.length == 0, "%d idle and %d in line after the end", len(g.mu.idle), g.mu.queue.length)
@@ -246,7 +246,7 @@ func (g *Group) checkInvariants() error {
 	}
 	before := time.Time{}
 	for w := g.mu.queue.first; w != nil; w = w.next {
-		require(w.conn == nil && w.err == nil, "somebody in line is served already")
+		require(w.conn == nil && w.err == nil, "a queued waiter already has a result")
 		require(!w.since.Before(before.Add(-time.Second)), "the line is out of order")
 		before = w.since
 		f := w.request.Fingerprint
@@ -254,7 +254,7 @@ func (g *Group) checkInvariants() error {
 			continue
 		}
 		require((g.mu.openConn >= g.limits().Size || g.hasSharedLimit() || g.isServerFullLocked()) && len(g.mu.idle) == 0,
-			"nothing comes for one who needs %s, with %d of %d connections, %d idle", f, g.mu.openConn, g.limits().Size, len(g.mu.idle))
+			"no pending connection for a waiter that needs %s, with %d of %d connections, %d idle", f, g.mu.openConn, g.limits().Size, len(g.mu.idle))
 	}
 	if wrong != nil {
 		return errors.New(strings.Join(wrong, "; "))
@@ -266,7 +266,7 @@ func (g *Group) checkInvariants() error {
 // invariants, and returns the group's statistics.
 func (r *testPool) awaitQuiescence(g *Group) Stat {
 	r.t.Helper()
-	eventually(r.t, "a quiet moment", func() bool {
+	eventually(r.t, "no waiters, and all connections idle", func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		return g.mu.queue.length == 0 && len(g.mu.pending) == 0 && g.mu.openConn == len(g.mu.idle)

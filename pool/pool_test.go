@@ -21,7 +21,7 @@ func TestReuse(t *testing.T) {
 	r.runTask(0, func(task *reactor.Task) {
 		a, b := mustAcquire(t, task, g, req), mustAcquire(t, task, g, req)
 		if a == b {
-			t.Error("one connection was lent twice")
+			t.Error("one connection was acquired twice")
 		}
 		g.Release(a)
 		g.Release(b)
@@ -49,7 +49,7 @@ func TestDoubleReleasePanics(t *testing.T) {
 		c := mustAcquire(t, task, g, req)
 		g.Release(c)
 		if !panics(g.Release, c) || !panics(g.Destroy, c) {
-			t.Error("a connection came back twice")
+			t.Error("a double release did not panic")
 		}
 	})
 	r.awaitQuiescence(g)
@@ -95,7 +95,7 @@ func TestSizeLimit(t *testing.T) {
 				t.Errorf("%d on the server, %d served, %+v", most, served.Load(), s)
 			}
 			if s.Lent < 100 || most == 0 {
-				t.Errorf("hardly anything happened: %+v", s)
+				t.Errorf("too few operations for a meaningful test: %+v", s)
 			}
 		})
 	}
@@ -201,9 +201,9 @@ func TestOldestWait(t *testing.T) {
 	}
 	began := time.Now()
 	waiter := r.startTask(0, func(task *reactor.Task) { g.Release(mustAcquire(t, task, g, req)) })
-	eventually(t, "somebody who has waited for 50 ms", func() bool { return g.stat().Oldest >= 50*time.Millisecond })
+	eventually(t, "a waiter that is 50 ms old", func() bool { return g.stat().Oldest >= 50*time.Millisecond })
 	if s := g.stat(); s.Oldest > time.Since(began) {
-		t.Errorf("after %v somebody has waited for %v", time.Since(began), s.Oldest)
+		t.Errorf("after %v the oldest wait is %v", time.Since(began), s.Oldest)
 	}
 	close(free)
 	awaitTask(t, holder)
@@ -359,7 +359,7 @@ func TestDestroyMakesRoom(t *testing.T) {
 	awaitTask(t, holder)
 	awaitTask(t, waiter)
 	if first == second {
-		t.Error("the connection was lent on")
+		t.Error("a closed connection was reused")
 	}
 	if s := r.awaitQuiescence(g); s.Opened != 2 || s.Destroyed != 1 {
 		t.Errorf("%+v", s)
@@ -416,7 +416,7 @@ func TestParametersTakeTurns(t *testing.T) {
 				}
 			}
 			if longest := time.Duration(longest.Load()); longest > 2*time.Second || s.Opened > s.Lent/2 {
-				t.Errorf("somebody waited %s, %+v", longest, s)
+				t.Errorf("longest wait %s, %+v", longest, s)
 			}
 			t.Logf("longest wait %s, %+v", time.Duration(longest.Load()), s)
 			eventually(t, "the server has as many processes as the pool has connections", func() bool { return countBackends(t, app) == g.stat().Open })

@@ -25,7 +25,7 @@ func TestSince(t *testing.T) {
 		r.runTask(0, func(task *reactor.Task) {
 			c := mustAcquire(t, task, g, &young)
 			if c.PID() == first || c.Dialed < young.Since {
-				t.Errorf("size %d: it was lent one of before", size)
+				t.Errorf("size %d: got an idle connection older than Since", size)
 			}
 			g.Release(c)
 		})
@@ -50,7 +50,7 @@ func TestSince(t *testing.T) {
 		waits := r.startTask(0, func(task *reactor.Task) {
 			c := mustAcquire(t, task, g, &younger)
 			if c.Dialed < younger.Since {
-				t.Errorf("size %d: it was given one that came back", size)
+				t.Errorf("size %d: got a released connection older than Since", size)
 			}
 			g.Release(c)
 		})

@@ -29,7 +29,7 @@ func (y *stressCounters) recordAcquire(t *testing.T, c *backend.Conn) {
 	y.lent.Add(1)
 	n, _ := y.users.LoadOrStore(c, new(atomic.Int32))
 	if n.(*atomic.Int32).Add(1) != 1 {
-		t.Error("one connection was lent to two")
+		t.Error("two sessions hold the same connection")
 	}
 }
 
@@ -102,7 +102,7 @@ func runStress(t *testing.T, loops int, d time.Duration) {
 	}
 	t.Logf("%d interrupted, at most %d on the server, %+v", seen.interrupted.Load(), most, s)
 	if seen.lent.Load() < 100 || seen.interrupted.Load() == 0 {
-		t.Error("hardly anything happened")
+		t.Error("too few operations for a meaningful test")
 	}
 }
 
