@@ -16,9 +16,9 @@ import (
 // What a server may answer to Ask: a catalog has a row for each function,
 // relation and type, and a function's source in one of them.
 const (
-	maxAnswerMessage = 64 << 20
-	maxAnswer        = 256 << 20
-	maxLineMessage   = 1 << 20 // to a Line
+	maxResponseMessage = 64 << 20
+	maxResponse        = 256 << 20
+	maxLineMessage     = 1 << 20 // to a Line
 )
 
 // Ask opens a connection of its own to address, runs one simple query and
@@ -29,21 +29,21 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 	if err != nil {
 		return nil, err
 	}
-	h.Bound(maxAnswerMessage, maxAnswer)
+	h.Bound(maxResponseMessage, maxResponse)
 	defer h.Conn.Close()
-	rows, err := query(ctx, h, sql)
+	rows, err := queryContext(ctx, h, sql)
 	if _, refused := errors.AsType[*pgconn.PgError](err); err == nil || refused {
 		h.Frontend.Send(&pgproto3.Terminate{})
 		_ = h.Frontend.Flush()
 	}
-	return verified(h, login.Verify, rows, err)
+	return verifyResult(h, login.Verify, rows, err)
 }
 
-// verified returns the answer to a query, unless it came from a server that check refuses.
-func verified(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
+// verifyResult returns the answer to a query, unless it came from a server that check refuses.
+func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
 	if err == nil || Refused(err) {
-		if wrong := checkIdentity(h, check); wrong != nil {
-			return nil, wrong
+		if identityErr := checkIdentity(h, check); identityErr != nil {
+			return nil, identityErr
 		}
 	}
 	return rows, err
@@ -53,7 +53,7 @@ func verified(h *servers.Conn, check func(Identity) error, rows [][]string, err 
 // and one goroutine at a time may use it, or after Attach one task. Login.Verify is called
 // after every query, so a line fails once its server is not the watched one any more.
 type Line struct {
-	h      *servers.Conn
+	conn   *servers.Conn
 	loop   *reactor.Loop // nil: none
 	verify func(Identity) error
 }
@@ -65,29 +65,29 @@ func Open(ctx context.Context, address string, login Login) (*Line, error) {
 		return nil, err
 	}
 	h.Bound(maxLineMessage, math.MaxInt64)
-	return &Line{h: h, verify: login.Verify}, nil
+	return &Line{conn: h, verify: login.Verify}, nil
 }
 
 // Attach moves the line to a loop, from a goroutine: from then on it is for the tasks of that
 // loop. What ends a question then is the deadline of its context, or Interrupt.
 func (l *Line) Attach(loop *reactor.Loop) error {
-	_, err := l.h.Attach(loop)
+	_, err := l.conn.Attach(loop)
 	l.loop = loop
 	return err
 }
 
 // Interrupt ends the question that is asked. It runs on the loop.
-func (l *Line) Interrupt() { _ = l.h.SetDeadline(time.Unix(1, 0)) }
+func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }
 
 // Long lets answers be as long as those that the function Ask takes.
-func (l *Line) Long() { l.h.Bound(maxAnswerMessage, maxAnswer) }
+func (l *Line) Long() { l.conn.Bound(maxResponseMessage, maxResponse) }
 
 // Ask is like the function. After an error that is not the server's answer the line is
 // of no more use.
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
-		rows, err := query(ctx, l.h, sql)
-		return verified(l.h, l.verify, rows, err)
+		rows, err := queryContext(ctx, l.conn, sql)
+		return verifyResult(l.conn, l.verify, rows, err)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -98,26 +98,26 @@ func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 
 // AskUntil is Ask for a line that is attached, without the cost of a context that has a timer.
 func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
-	if err := l.h.SetDeadline(deadline); err != nil {
+	if err := l.conn.SetDeadline(deadline); err != nil {
 		return nil, err
 	}
-	rows, err := converse(l.h, sql)
-	return verified(l.h, l.verify, rows, err)
+	rows, err := runQuery(l.conn, sql)
+	return verifyResult(l.conn, l.verify, rows, err)
 }
 
 // Close hangs up.
 func (l *Line) Close() {
-	_ = l.h.Conn.SetDeadline(time.Now().Add(time.Second))
-	l.h.Frontend.Send(&pgproto3.Terminate{})
-	_ = l.h.Frontend.Flush()
-	_ = l.h.Conn.Close()
+	_ = l.conn.Conn.SetDeadline(time.Now().Add(time.Second))
+	l.conn.Frontend.Send(&pgproto3.Terminate{})
+	_ = l.conn.Frontend.Flush()
+	_ = l.conn.Conn.Close()
 }
 
-// query runs sql, and gives up when ctx ends.
-func query(ctx context.Context, h *servers.Conn, sql string) ([][]string, error) {
+// queryContext runs sql, and gives up when ctx ends.
+func queryContext(ctx context.Context, h *servers.Conn, sql string) ([][]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	rows, err := converse(h, sql)
+	rows, err := runQuery(h, sql)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil, context.Cause(ctx)
@@ -127,8 +127,8 @@ func query(ctx context.Context, h *servers.Conn, sql string) ([][]string, error)
 	return rows, nil
 }
 
-// converse runs sql and returns the rows that came, also those in front of an error.
-func converse(h *servers.Conn, sql string) ([][]string, error) {
+// runQuery runs sql and returns the rows that came, also those in front of an error.
+func runQuery(h *servers.Conn, sql string) ([][]string, error) {
 	f := h.Frontend
 	f.Send(&pgproto3.Query{String: sql})
 	if err := f.Flush(); err != nil {

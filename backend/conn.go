@@ -62,11 +62,11 @@ type Conn struct {
 	// for nothing.
 	Demanded auth.Method
 
-	peer net.Addr // the server itself: where its process can be cancelled
-	pid  uint32
-	key  []byte
-	fd   int          // until Adopt, then -1
-	tls  *reactor.TLS // likewise; nil: it is not encrypted
+	peer      net.Addr // the server itself: where its process can be cancelled
+	pid       uint32
+	cancelKey []byte
+	fd        int          // until Adopt, then -1
+	tls       *reactor.TLS // likewise; nil: it is not encrypted
 
 	encrypt func(context.Context, net.Conn) (net.Conn, error) // a cancel request; nil: it is sent plain
 }
@@ -135,14 +135,14 @@ func (c *Conn) Close() {
 	if h := c.home.Load(); h != nil {
 		h.conn.CompareAndSwap(c, nil)
 	}
-	goodbye := wire.AppendTerminate(nil)
+	terminate := wire.AppendTerminate(nil)
 	if c.Net != nil {
-		_, _ = c.Net.TryWrite(goodbye)
+		_, _ = c.Net.TryWrite(terminate)
 		_ = c.Net.Close()
 		return
 	}
 	if c.tls == nil {
-		_ = unix.Send(c.fd, goodbye, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		_ = unix.Send(c.fd, terminate, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 	}
 	_ = unix.Close(c.fd)
 	c.fd = -1
@@ -159,21 +159,21 @@ const cancelTimeout = 5 * time.Second
 func (c *Conn) Cancel() error {
 	ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
 	defer cancel()
-	below, err := (&net.Dialer{}).DialContext(ctx, c.peer.Network(), c.peer.String())
+	raw, err := (&net.Dialer{}).DialContext(ctx, c.peer.Network(), c.peer.String())
 	if err != nil {
 		return err
 	}
-	defer below.Close()
-	if err := below.SetDeadline(time.Now().Add(cancelTimeout)); err != nil {
+	defer raw.Close()
+	if err := raw.SetDeadline(time.Now().Add(cancelTimeout)); err != nil {
 		return err
 	}
-	n := below
+	n := raw
 	if c.encrypt != nil {
-		if n, err = c.encrypt(ctx, below); err != nil {
+		if n, err = c.encrypt(ctx, raw); err != nil {
 			return err
 		}
 	}
-	if _, err := n.Write(wire.AppendCancelRequest(nil, c.pid, c.key)); err != nil {
+	if _, err := n.Write(wire.AppendCancelRequest(nil, c.pid, c.cancelKey)); err != nil {
 		return err
 	}
 	var b [1]byte

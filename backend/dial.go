@@ -47,12 +47,12 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, key: h.Key, Demanded: h.Demanded, encrypt: encryption(h, address, login)}
-	if err = c.learn(ctx, h, login); err == nil {
-		err = verify(ctx, h, login.Verify)
+	c := &Conn{Node: node, Dialed: dialed, peer: h.Peer, pid: h.PID, cancelKey: h.Key, Demanded: h.Demanded, encrypt: cancelEncrypter(h, address, login)}
+	if err = c.loadInitialSettings(ctx, h, login); err == nil {
+		err = verifyServer(ctx, h, login.Verify)
 	}
 	if err == nil {
-		err = drain(ctx, h)
+		err = drainReadBuffer(ctx, h)
 	}
 	if err != nil {
 		_ = h.Close()
@@ -66,21 +66,21 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	return c, nil
 }
 
-// learn asks what the connection has begun with.
-func (c *Conn) learn(ctx context.Context, h *servers.Conn, login Login) (err error) {
+// loadInitialSettings asks what the connection has begun with.
+func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login Login) (err error) {
 	if slices.ContainsFunc(login.Params, func(p wire.Param) bool { return p.Name == "replication" }) {
 		return nil
 	}
-	if c.Others, err = askDefaults(ctx, h); err != nil || !login.Triggers {
+	if c.Others, err = queryDefaults(ctx, h); err != nil || !login.Triggers {
 		return err
 	}
-	c.Triggered, err = askTriggered(ctx, h, c.Others)
+	c.Triggered, err = queryTriggerSettings(ctx, h, c.Others)
 	c.Set = c.Triggered
 	return err
 }
 
-// verify passes the identity of h's server to check, if there is one.
-func verify(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
+// verifyServer passes the identity of h's server to check, if there is one.
+func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
 	}
@@ -104,19 +104,19 @@ func checkIdentity(h *servers.Conn, check func(Identity) error) error {
 	return check(server)
 }
 
-// drain asks for nothing until nothing is read ahead: what a server says unasked, as of a
+// drainReadBuffer asks for nothing until nothing is read ahead: what a server says unasked, as of a
 // setting that has changed, may have come with the end of an answer.
-func drain(ctx context.Context, h *servers.Conn) error {
+func drainReadBuffer(ctx context.Context, h *servers.Conn) error {
 	for h.Frontend.ReadBufferLen() > 0 {
-		if _, err := query(ctx, h, ""); err != nil && !Refused(err) {
+		if _, err := queryContext(ctx, h, ""); err != nil && !Refused(err) {
 			return err
 		}
 	}
 	return nil
 }
 
-// encryption gives what encrypts a cancel request as the connection is; nil: it is not.
-func encryption(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
+// cancelEncrypter gives what encrypts a cancel request as the connection is; nil: it is not.
+func cancelEncrypter(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
 	if _, encrypted := h.Conn.(*reactor.TLS); !encrypted {
 		return nil
 	}

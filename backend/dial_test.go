@@ -34,7 +34,7 @@ func dial(t testing.TB, address string, login backend.Login) *backend.Conn {
 func TestDial(t *testing.T) {
 	l := newEngine(t, 1).Loops()[0]
 	before := topology.Now()
-	c := dial(t, server.Addr(), postgres("application_name", "first"))
+	c := dial(t, server.Addr(), superuserLogin("application_name", "first"))
 	if c.Node != 3 || c.Opened <= before || c.Opened > topology.Now() || time.Since(c.Born) > time.Minute {
 		t.Errorf("node %d, opened %d, born %s", c.Node, c.Opened, c.Born)
 	}
@@ -43,13 +43,13 @@ func TestDial(t *testing.T) {
 			t.Errorf("the server reported %s = %q, want %q", name, c.Params[name], want)
 		}
 	}
-	on(t, l, func(*reactor.Task) {
+	runOnLoop(t, l, func(*reactor.Task) {
 		if err := c.Adopt(l); err != nil {
 			t.Error(err)
 			return
 		}
 		defer c.Close()
-		if got := show(t, c, "SELECT 'hello'"); got != "hello" {
+		if got := queryValue(t, c, "SELECT 'hello'"); got != "hello" {
 			t.Errorf("the server says %q", got)
 		}
 	})
@@ -59,13 +59,13 @@ func TestDial(t *testing.T) {
 // they are not applied with SET.
 func TestStartupParameters(t *testing.T) {
 	l := newEngine(t, 1).Loops()[0]
-	c := dial(t, server.Addr(), postgres(
+	c := dial(t, server.Addr(), superuserLogin(
 		"options", `-c application_name=a\ b -c search_path=a,b -c statement_timeout=4321`,
 		"DateStyle", "German, DMY", "extra_float_digits", "2", "my.own", "value"))
 	if got := c.Params["DateStyle"]; got != "German, DMY" {
 		t.Errorf("the server reported DateStyle %q", got)
 	}
-	on(t, l, func(*reactor.Task) {
+	runOnLoop(t, l, func(*reactor.Task) {
 		if err := c.Adopt(l); err != nil {
 			t.Error(err)
 			return
@@ -74,19 +74,19 @@ func TestStartupParameters(t *testing.T) {
 		for name, want := range map[string]string{
 			"application_name": "a b", "search_path": "a,b", "statement_timeout": "4321ms", "DateStyle": "German, DMY", "extra_float_digits": "2", "my.own": "value",
 		} {
-			show(t, c, "SET "+name+" TO DEFAULT")
-			if got := show(t, c, "SHOW "+name); got != want {
+			queryValue(t, c, "SET "+name+" TO DEFAULT")
+			if got := queryValue(t, c, "SHOW "+name); got != want {
 				t.Errorf("%s resets to %q, want %q", name, got, want)
 			}
 		}
 	})
-	refused(t, server.Addr(), postgres("no_such_parameter", "1"), "42704")
-	refused(t, server.Addr(), postgres("work_mem", "much"), "22023")
+	expectRefused(t, server.Addr(), superuserLogin("no_such_parameter", "1"), "42704")
+	expectRefused(t, server.Addr(), superuserLogin("work_mem", "much"), "22023")
 }
 
-// authenticate makes the server ask everybody but the superuser for a password
+// requireAuth makes the server ask everybody but the superuser for a password
 // by the given method, until the test ends.
-func authenticate(t *testing.T, method string) {
+func requireAuth(t *testing.T, method string) {
 	t.Helper()
 	trust := []byte("host all all 127.0.0.1/32 trust\n")
 	must(t, server.WriteFile("pg_hba.conf", append([]byte("host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 "+method+"\n"), trust...)))
@@ -100,9 +100,9 @@ func authenticate(t *testing.T, method string) {
 func TestPasswords(t *testing.T) {
 	for method, encryption := range map[string]string{"password": "scram-sha-256", "scram-sha-256": "scram-sha-256", "md5": "md5"} {
 		t.Run(method, func(t *testing.T) {
-			authenticate(t, method)
-			sql(t, "SET password_encryption = '"+encryption+"'; CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
-			defer sql(t, "DROP ROLE guest")
+			requireAuth(t, method)
+			runSQL(t, "SET password_encryption = '"+encryption+"'; CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
+			defer runSQL(t, "DROP ROLE guest")
 			login := backend.Login{User: "guest", Password: "open sesame", Database: "postgres"}
 			rows, err := backend.Ask(soon(t), server.Addr(), login, "SELECT current_user")
 			if err != nil || len(rows) != 1 || rows[0][0] != "guest" {
@@ -111,7 +111,7 @@ func TestPasswords(t *testing.T) {
 			dial(t, server.Addr(), login).Close()
 
 			login.Password = "open barley"
-			pg := refused(t, server.Addr(), login, "28P01")
+			pg := expectRefused(t, server.Addr(), login, "28P01")
 			if backend.Unavailable(pg) {
 				t.Error("a wrong password counts as an unavailable server")
 			}
@@ -120,28 +120,28 @@ func TestPasswords(t *testing.T) {
 				t.Errorf("the client is told %+v", told)
 			}
 			login.Password = ""
-			refused(t, server.Addr(), login, "28P01")
+			expectRefused(t, server.Addr(), login, "28P01")
 		})
 	}
 }
 
 func TestRefused(t *testing.T) {
-	pg := refused(t, server.Addr(), backend.Login{User: "postgres", Database: "nowhere"}, "3D000")
+	pg := expectRefused(t, server.Addr(), backend.Login{User: "postgres", Database: "nowhere"}, "3D000")
 	if backend.Unavailable(pg) || backend.ErrorOf(pg).Message != `database "nowhere" does not exist` {
 		t.Errorf("the client is told %+v", backend.ErrorOf(pg))
 	}
-	refused(t, server.Addr(), backend.Login{User: "nobody", Database: "postgres"}, "28000")
+	expectRefused(t, server.Addr(), backend.Login{User: "nobody", Database: "postgres"}, "28000")
 
-	sql(t, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
-	defer sql(t, "DROP ROLE single")
+	runSQL(t, "CREATE ROLE single LOGIN CONNECTION LIMIT 1")
+	defer runSQL(t, "DROP ROLE single")
 	single := backend.Login{User: "single", Database: "postgres"}
 	c := dial(t, server.Addr(), single)
-	if pg := refused(t, server.Addr(), single, "53300"); !backend.Unavailable(pg) {
+	if pg := expectRefused(t, server.Addr(), single, "53300"); !backend.Unavailable(pg) {
 		t.Error("want of connections counts as a refusal of this login")
 	}
 	c.Close()
 	eventually(t, "the server has noticed the end of a connection", func() bool {
-		return sql(t, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'single'")[0][0] == "0"
+		return runSQL(t, "SELECT count(*) FROM pg_stat_activity WHERE usename = 'single'")[0][0] == "0"
 	})
 }
 
@@ -161,14 +161,14 @@ func TestAddresses(t *testing.T) {
 	}
 	l := newEngine(t, 1).Loops()[0]
 	for what, address := range addresses {
-		c := dial(t, address, postgres())
-		on(t, l, func(task *reactor.Task) {
+		c := dial(t, address, superuserLogin())
+		runOnLoop(t, l, func(task *reactor.Task) {
 			if err := c.Adopt(l); err != nil {
 				t.Errorf("%s: %v", what, err)
 				return
 			}
 			defer c.Close()
-			if got := cancelled(t, task, c); got != "57014" {
+			if got := runAndCancel(t, task, c); got != "57014" {
 				t.Errorf("%s: a cancelled query ended with %s", what, got)
 			}
 		})
@@ -201,12 +201,12 @@ func TestStartupPacketLimit(t *testing.T) {
 
 // TestNoDescriptorLeft: whatever goes wrong, nothing stays open.
 func TestNoDescriptorLeft(t *testing.T) {
-	authenticate(t, "scram-sha-256")
-	sql(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
-	defer sql(t, "DROP ROLE guest")
+	requireAuth(t, "scram-sha-256")
+	runSQL(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
+	defer runSQL(t, "DROP ROLE guest")
 	silent := make(chan struct{})
 	defer close(silent)
-	quiet := stranger(t, func(net.Conn) {
+	quiet := startFakeServer(t, func(net.Conn) {
 		select {
 		case <-silent:
 		case <-time.After(50 * time.Millisecond):
@@ -214,22 +214,22 @@ func TestNoDescriptorLeft(t *testing.T) {
 	})
 	refusing := ports.NextAddress()
 	attempts := map[string]func(){
-		"let in": func() { dial(t, server.Addr(), postgres()).Close() },
+		"let in": func() { dial(t, server.Addr(), superuserLogin()).Close() },
 		"wrong password": func() {
-			refused(t, server.Addr(), backend.Login{User: "guest", Password: "x", Database: "postgres"}, "28P01")
+			expectRefused(t, server.Addr(), backend.Login{User: "guest", Password: "x", Database: "postgres"}, "28P01")
 		},
-		"no database": func() { refused(t, server.Addr(), backend.Login{User: "postgres", Database: "x"}, "3D000") },
-		"refused":     func() { unreachable(t, refusing) },
+		"no database": func() { expectRefused(t, server.Addr(), backend.Login{User: "postgres", Database: "x"}, "3D000") },
+		"refused":     func() { expectUnavailable(t, refusing) },
 		"silent": func() {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 			defer cancel()
-			if _, err := backend.Dial(ctx, 0, quiet, postgres()); err == nil {
+			if _, err := backend.Dial(ctx, 0, quiet, superuserLogin()); err == nil {
 				t.Error("a silent server let us in")
 			}
 		},
-		"asked": func() { sql(t, "SELECT 1") },
+		"asked": func() { runSQL(t, "SELECT 1") },
 		"asked wrongly": func() {
-			if _, err := backend.Ask(soon(t), server.Addr(), postgres(), "SELECT 1/0"); err == nil {
+			if _, err := backend.Ask(soon(t), server.Addr(), superuserLogin(), "SELECT 1/0"); err == nil {
 				t.Error("1/0 is something")
 			}
 		},
@@ -237,13 +237,13 @@ func TestNoDescriptorLeft(t *testing.T) {
 	for _, attempt := range attempts { // what is opened once and kept
 		attempt()
 	}
-	before := descriptors(t)
+	before := countDescriptors(t)
 	for range 10 {
 		for _, attempt := range attempts {
 			attempt()
 		}
 	}
-	eventually(t, "as many descriptors as before: "+strconv.Itoa(before), func() bool { return descriptors(t) <= before })
+	eventually(t, "as many descriptors as before: "+strconv.Itoa(before), func() bool { return countDescriptors(t) <= before })
 }
 
 // TestAdoptTooLate: a loop that is closing takes nothing over. The connection is
@@ -251,18 +251,18 @@ func TestNoDescriptorLeft(t *testing.T) {
 func TestAdoptTooLate(t *testing.T) {
 	engine := newEngine(t, 1)
 	l := engine.Loops()[0]
-	c := dial(t, server.Addr(), postgres())
-	before := descriptors(t)
+	c := dial(t, server.Addr(), superuserLogin())
+	before := countDescriptors(t)
 	l.Post(func() {
-		l.Start(runner(func(task *reactor.Task) {
+		l.Start(runnerFunc(func(task *reactor.Task) {
 			task.Wait(time.Time{}) // until the engine closes
 			if err := c.Adopt(l); !errors.Is(err, net.ErrClosed) {
 				t.Errorf("Adopt on a closing loop: %v", err)
 			}
-			if n := descriptors(t); n >= before { // those of earlier tests may be closing, too
+			if n := countDescriptors(t); n >= before { // those of earlier tests may be closing, too
 				t.Errorf("%d descriptors, %d before", n, before)
 			}
-			var heirs []*os.File // one of them gets the number
+			var reusers []*os.File // one of them gets the number
 			for range 8 {
 				f, err := os.Open(os.DevNull)
 				if err != nil {
@@ -270,10 +270,10 @@ func TestAdoptTooLate(t *testing.T) {
 					return
 				}
 				defer f.Close()
-				heirs = append(heirs, f)
+				reusers = append(reusers, f)
 			}
 			c.Close()
-			for _, f := range heirs {
+			for _, f := range reusers {
 				if _, err := f.Stat(); err != nil {
 					t.Errorf("another's descriptor was closed: %v", err)
 				}

@@ -13,12 +13,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// strangerVariable tells this program, started again by TestEnvironment, to log
+// childAddressVariable tells this program, started again by TestEnvironment, to log
 // in to the address it holds.
-const strangerVariable = "BACKEND_TEST_ADDRESS"
+const childAddressVariable = "BACKEND_TEST_ADDRESS"
 
-// misleading is an environment that leads every PostgreSQL program astray.
-func misleading(t *testing.T) map[string]string {
+// misleadingEnv is an environment that leads every PostgreSQL program astray.
+func misleadingEnv(t *testing.T) map[string]string {
 	home := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(home, ".pgpass"), []byte("*:*:*:*:open sesame\n"), 0o600))
 	must(t, os.WriteFile(filepath.Join(home, "service.conf"), []byte("[astray]\nhost=192.0.2.1\nuser=astray\nsslmode=verify-full\n"), 0o600))
@@ -43,15 +43,15 @@ func misleading(t *testing.T) map[string]string {
 // TestEnvironment: nothing in the environment of the proxy, or in its home
 // folder, has a part in a login: neither set from the start nor set later.
 func TestEnvironment(t *testing.T) {
-	authenticate(t, "scram-sha-256")
-	sql(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
-	defer sql(t, "DROP ROLE guest")
-	env := misleading(t)
+	requireAuth(t, "scram-sha-256")
+	runSQL(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
+	defer runSQL(t, "DROP ROLE guest")
+	env := misleadingEnv(t)
 
 	exe, err := os.Executable()
 	must(t, err)
 	child := exec.CommandContext(soon(t), exe)
-	child.Env = append(os.Environ(), strangerVariable+"="+server.Addr())
+	child.Env = append(os.Environ(), childAddressVariable+"="+server.Addr())
 	for name, value := range env {
 		child.Env = append(child.Env, name+"="+value)
 	}
@@ -62,16 +62,16 @@ func TestEnvironment(t *testing.T) {
 	for name, value := range env {
 		t.Setenv(name, value)
 	}
-	if err := unmoved(soon(t), server.Addr()); err != nil {
+	if err := checkEnvIgnored(soon(t), server.Addr()); err != nil {
 		t.Errorf("set later: %v", err)
 	}
 }
 
-// strangerMain is the program that TestEnvironment starts.
-func strangerMain(address string) {
+// runChild is the program that TestEnvironment starts.
+func runChild(address string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	err := unmoved(ctx, address)
+	err := checkEnvIgnored(ctx, address)
 	if err == nil && os.Getenv("PGSERVICE") != "astray" {
 		err = fmt.Errorf("PGSERVICE has become %q", os.Getenv("PGSERVICE"))
 	}
@@ -82,8 +82,8 @@ func strangerMain(address string) {
 	fmt.Println("as expected")
 }
 
-// unmoved logs in and finds nothing but what the login says.
-func unmoved(ctx context.Context, address string) error {
+// checkEnvIgnored logs in and finds nothing but what the login says.
+func checkEnvIgnored(ctx context.Context, address string) error {
 	login := backend.Login{User: "guest", Password: "open sesame", Database: "postgres"}
 	rows, err := backend.Ask(ctx, address, login, `SELECT current_user, current_database(), current_setting('application_name'),
 		current_setting('work_mem') <> '777kB', current_setting('TimeZone') <> 'Asia/Tokyo',

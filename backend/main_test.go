@@ -26,8 +26,8 @@ import (
 var server *pgcluster.Node
 
 func TestMain(m *testing.M) {
-	if address := os.Getenv(strangerVariable); address != "" {
-		strangerMain(address)
+	if address := os.Getenv(childAddressVariable); address != "" {
+		runChild(address)
 		return
 	}
 	os.Exit(pgtest.Lone(m, &server, func() error { return goleak.Find() }))
@@ -36,8 +36,8 @@ func TestMain(m *testing.M) {
 // The helpers that tests of several packages share.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// postgres is the superuser's login, with further startup parameters in pairs.
-func postgres(params ...string) backend.Login {
+// superuserLogin is the superuser's login, with further startup parameters in pairs.
+func superuserLogin(params ...string) backend.Login {
 	login := backend.Login{User: "postgres", Database: "postgres"}
 	for i := 0; i < len(params); i += 2 {
 		login.Params = append(login.Params, wire.Param{Name: params[i], Value: params[i+1]})
@@ -45,16 +45,16 @@ func postgres(params ...string) backend.Login {
 	return login
 }
 
-// sql runs statements on the shared server as the superuser.
-func sql(t testing.TB, text string) [][]string {
+// runSQL runs statements on the shared server as the superuser.
+func runSQL(t testing.TB, text string) [][]string {
 	t.Helper()
-	rows, err := backend.Ask(soon(t), server.Addr(), postgres(), text)
+	rows, err := backend.Ask(soon(t), server.Addr(), superuserLogin(), text)
 	must(t, err)
 	return rows
 }
 
-// refused dials and expects to be refused with an SQLSTATE.
-func refused(t testing.TB, address string, login backend.Login, code string) *pgconn.PgError {
+// expectRefused dials and expects to be refused with an SQLSTATE.
+func expectRefused(t testing.TB, address string, login backend.Login, code string) *pgconn.PgError {
 	t.Helper()
 	c, err := backend.Dial(soon(t), 0, address, login)
 	if err == nil {
@@ -68,12 +68,12 @@ func refused(t testing.TB, address string, login backend.Login, code string) *pg
 	return pg
 }
 
-// unreachable dials and expects that there is nobody to say a word.
-func unreachable(t testing.TB, address string) error {
+// expectUnavailable dials and expects that there is nobody to say a word.
+func expectUnavailable(t testing.TB, address string) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	c, err := backend.Dial(ctx, 0, address, postgres())
+	c, err := backend.Dial(ctx, 0, address, superuserLogin())
 	if err == nil {
 		c.Close()
 		t.Fatalf("there is a server at %s", address)
@@ -84,10 +84,10 @@ func unreachable(t testing.TB, address string) error {
 	return err
 }
 
-// runner makes a Runner of a function.
-type runner func(*reactor.Task)
+// runnerFunc makes a Runner of a function.
+type runnerFunc func(*reactor.Task)
 
-func (f runner) Run(t *reactor.Task) { f(t) }
+func (f runnerFunc) Run(t *reactor.Task) { f(t) }
 
 // newEngine starts an engine that ends with the test.
 func newEngine(t testing.TB, loops int) *reactor.Engine {
@@ -98,12 +98,12 @@ func newEngine(t testing.TB, loops int) *reactor.Engine {
 	return e
 }
 
-// on runs f as a task of the loop and waits for its end.
-func on(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) {
+// runOnLoop runs f as a task of the loop and waits for its end.
+func runOnLoop(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) {
 	t.Helper()
 	done := make(chan struct{})
 	l.Post(func() {
-		l.Start(runner(func(task *reactor.Task) {
+		l.Start(runnerFunc(func(task *reactor.Task) {
 			defer close(done)
 			f(task)
 		}))
@@ -115,9 +115,9 @@ func on(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) {
 	}
 }
 
-// show runs one query in a task and returns the first value of the answer, or
+// queryValue runs one query in a task and returns the first value of the answer, or
 // the SQLSTATE of an error.
-func show(t testing.TB, c *backend.Conn, query string) string {
+func queryValue(t testing.TB, c *backend.Conn, query string) string {
 	if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 		t.Errorf("%s: %v", query, err)
 		return ""
@@ -175,16 +175,16 @@ type relay struct {
 	work sync.WaitGroup
 
 	mu   sync.Mutex
-	said []byte
+	sent []byte
 }
 
 // newRelay stands before the shared server.
 func newRelay(t testing.TB, network, address string) *relay {
 	t.Helper()
-	return relayTo(t, server.Addr(), network, address)
+	return newRelayTo(t, server.Addr(), network, address)
 }
 
-func relayTo(t testing.TB, to, network, address string) *relay {
+func newRelayTo(t testing.TB, to, network, address string) *relay {
 	t.Helper()
 	ln, err := net.Listen(network, address)
 	must(t, err)
@@ -203,11 +203,11 @@ func (r *relay) accept() {
 		if err != nil {
 			return
 		}
-		r.work.Go(func() { r.carry(client) }) // ends with the connection
+		r.work.Go(func() { r.forward(client) }) // ends with the connection
 	}
 }
 
-func (r *relay) carry(client net.Conn) {
+func (r *relay) forward(client net.Conn) {
 	defer client.Close()
 	to, err := net.Dial("tcp", r.to)
 	if err != nil {
@@ -222,7 +222,7 @@ func (r *relay) carry(client net.Conn) {
 	for {
 		n, err := client.Read(b)
 		r.mu.Lock()
-		r.said = append(r.said, b[:n]...)
+		r.sent = append(r.sent, b[:n]...)
 		r.mu.Unlock()
 		if n > 0 {
 			_, _ = to.Write(b[:n])
@@ -233,14 +233,14 @@ func (r *relay) carry(client net.Conn) {
 	}
 }
 
-func (r *relay) heard() []byte {
+func (r *relay) clientBytes() []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append([]byte(nil), r.said...)
+	return append([]byte(nil), r.sent...)
 }
 
-// descriptors counts the files this process has open.
-func descriptors(t testing.TB) int {
+// countDescriptors counts the files this process has open.
+func countDescriptors(t testing.TB) int {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")
 	must(t, err)

@@ -41,25 +41,25 @@ func (s *Settings) Base(name string) (value string, known bool) {
 	return "", false
 }
 
-// asked are settings that change what statements mean or return, that everybody may set
+// unreportedSettings are settings that change what statements mean or return, that everybody may set
 // and that servers do not report, or only the newest: each server may have its own in its
 // configuration, most of all what initdb takes from the host's locale.
-var asked = []string{
+var unreportedSettings = []string{
 	"array_nulls", "bytea_output", "default_text_search_config", "extra_float_digits",
 	"lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
 	"transform_null_equals", "xmlbinary", "xmloption",
 }
 
-var errAnswer = errors.New("the server answers what it was not asked")
+var errUnexpectedResult = errors.New("the server answers what it was not asked")
 
-// askDefaults asks a server what a connection has begun with. SHOW looks nothing up and
+// queryDefaults asks a server what a connection has begun with. SHOW looks nothing up and
 // takes no snapshot, so it costs next to nothing.
-func askDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error) {
+func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	names := slices.DeleteFunc(slices.Clone(asked), func(name string) bool { _, reported := h.Reported[name]; return reported })
+	names := slices.DeleteFunc(slices.Clone(unreportedSettings), func(name string) bool { _, reported := h.Reported[name]; return reported })
 	for {
-		rows, err := converse(h, "SHOW "+strings.Join(names, ";SHOW "))
+		rows, err := runQuery(h, "SHOW "+strings.Join(names, ";SHOW "))
 		if _, refused := errors.AsType[*pgconn.PgError](err); refused && len(rows) < len(names) && len(names) > 1 {
 			names = slices.Delete(names, len(rows), len(rows)+1) // this version does not have it
 			continue
@@ -69,7 +69,7 @@ func askDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error
 		values := make(map[string]string, len(names))
 		for i, row := range rows {
 			if i >= len(names) || len(row) != 1 {
-				return nil, errAnswer
+				return nil, errUnexpectedResult
 			}
 			if value := row[0]; strings.IndexFunc(value, func(r rune) bool { return r > '~' }) < 0 { // else it depends on the encoding
 				values[names[i]] = value
@@ -79,21 +79,21 @@ func askDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error
 	}
 }
 
-// askTriggered asks what triggers have set at the login, in hexadecimal because a value may be
+// queryTriggerSettings asks what triggers have set at the login, in hexadecimal because a value may be
 // in any encoding. What RESET makes of it goes to defaults. Custom settings are not listed.
-func askTriggered(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
+func queryTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
 	const sql = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.lower(name)," +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')," +
 		" pg_catalog.encode(pg_catalog.convert_to(reset_val, pg_catalog.getdatabaseencoding()), 'hex')" +
 		" FROM pg_catalog.pg_settings WHERE source OPERATOR(pg_catalog.=) 'session' AND name OPERATOR(pg_catalog.!~) '^transaction_'; COMMIT"
-	rows, err := query(ctx, h, sql)
+	rows, err := queryContext(ctx, h, sql)
 	if err != nil {
 		return nil, err
 	}
 	set := make(map[string]string, len(rows))
 	for _, row := range rows {
 		if len(row) != 3 {
-			return nil, errAnswer
+			return nil, errUnexpectedResult
 		}
 		value, err1 := hex.DecodeString(row[1])
 		reset, err2 := hex.DecodeString(row[2])

@@ -26,16 +26,16 @@ type Statements struct {
 	order list.List // of *prepared, most recently used in front
 }
 
-// prepared is one statement on a connection.
-type prepared struct {
-	id uint64
-	at uint64 // the Tick when it was prepared; 0 if it has expired
+// preparedStatement is one statement on a connection.
+type preparedStatement struct {
+	id         uint64
+	preparedAt uint64 // the Tick when it was prepared; 0 if it has expired
 }
 
-var clock atomic.Uint64
+var tickCounter atomic.Uint64
 
 // Tick returns a number that is greater than all earlier ones.
-func Tick() uint64 { return clock.Add(1) }
+func Tick() uint64 { return tickCounter.Add(1) }
 
 // HasSince is Has for a statement that was prepared after a Tick and has not expired.
 func (s *Statements) HasSince(id, tick uint64) bool {
@@ -44,13 +44,13 @@ func (s *Statements) HasSince(id, tick uint64) bool {
 		return false
 	}
 	s.order.MoveToFront(e)
-	return e.Value.(*prepared).at > tick
+	return e.Value.(*preparedStatement).preparedAt > tick
 }
 
 // Expire says that statement id, if it is prepared, must be prepared again before it is used.
 func (s *Statements) Expire(id uint64) {
 	if e, ok := s.byID[id]; ok {
-		e.Value.(*prepared).at = 0
+		e.Value.(*preparedStatement).preparedAt = 0
 	}
 }
 
@@ -69,10 +69,10 @@ func (s *Statements) Add(id uint64) {
 		s.byID = make(map[uint64]*list.Element)
 	}
 	if e, ok := s.byID[id]; ok {
-		e.Value.(*prepared).at = Tick()
+		e.Value.(*preparedStatement).preparedAt = Tick()
 		return
 	}
-	s.byID[id] = s.order.PushFront(&prepared{id: id, at: Tick()})
+	s.byID[id] = s.order.PushFront(&preparedStatement{id: id, preparedAt: Tick()})
 }
 
 // Remove says that statement id is not prepared after all.
@@ -85,11 +85,11 @@ func (s *Statements) Remove(id uint64) {
 
 // Oldest returns the least recently used statement, if more than most are
 // prepared.
-func (s *Statements) Oldest(most int) (id uint64, ok bool) {
-	if len(s.byID) <= most {
+func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
+	if len(s.byID) <= limit {
 		return 0, false
 	}
-	return s.order.Back().Value.(*prepared).id, true
+	return s.order.Back().Value.(*preparedStatement).id, true
 }
 
 // Clear forgets all that have names: the server has dropped them. Nothing but another

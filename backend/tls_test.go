@@ -19,10 +19,10 @@ func TestTLS(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"}})
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(cluster.Authority().PEM())
-	between := relayTo(t, cluster.Leader().Addr(), "tcp", "127.0.0.1:0")
+	between := newRelayTo(t, cluster.Leader().Addr(), "tcp", "127.0.0.1:0")
 	address := between.ln.Addr().String()
 	login := func(params ...string) backend.Login {
-		l := postgres(params...)
+		l := superuserLogin(params...)
 		l.Password, l.TLS = pgcluster.Password, &backend.TLS{Roots: roots}
 		return l
 	}
@@ -49,7 +49,7 @@ func TestTLS(t *testing.T) {
 	if conn.Demanded != auth.SCRAM {
 		t.Errorf("the server demanded %q", conn.Demanded)
 	}
-	on(t, l, func(task *reactor.Task) {
+	runOnLoop(t, l, func(task *reactor.Task) {
 		for _, c := range []*backend.Conn{conn, copying} {
 			if err := c.Adopt(l); err != nil {
 				t.Error(err)
@@ -57,10 +57,10 @@ func TestTLS(t *testing.T) {
 			}
 			defer c.Close()
 		}
-		if got := show(t, copying, "IDENTIFY_SYSTEM"); len(got) < 10 {
+		if got := queryValue(t, copying, "IDENTIFY_SYSTEM"); len(got) < 10 {
 			t.Errorf("a replication connection says %q", got)
 		}
-		if got := show(t, conn, "SELECT repeat('x', 1000000)"); len(got) != 1000000 {
+		if got := queryValue(t, conn, "SELECT repeat('x', 1000000)"); len(got) != 1000000 {
 			t.Errorf("%d bytes of a million came", len(got))
 		}
 		if _, err := conn.Net.Write(wire.AppendQuery(nil, "SELECT pg_sleep(60)")); err != nil {
@@ -90,7 +90,7 @@ func TestTLS(t *testing.T) {
 			}
 		}
 	})
-	said := between.heard()
+	said := between.clientBytes()
 	for _, clear := range [][]byte{[]byte("postgres"), []byte("SELECT"), {4, 210, 22, 46}} {
 		if bytes.Contains(said, clear) {
 			t.Errorf("%q went out in clear", clear)

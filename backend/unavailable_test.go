@@ -18,7 +18,7 @@ import (
 
 func TestUnreachable(t *testing.T) {
 	for _, address := range []string{"127.0.0.1", "127.0.0.1:x", "127.0.0.1:65536", ""} {
-		unreachable(t, address)
+		expectUnavailable(t, address)
 	}
 	detail := func(err error) string {
 		told := backend.ErrorOf(err)
@@ -28,19 +28,19 @@ func TestUnreachable(t *testing.T) {
 		return told.Detail
 	}
 	free := ports.NextAddress()
-	if got := detail(unreachable(t, free)); got != "connection refused" {
+	if got := detail(expectUnavailable(t, free)); got != "connection refused" {
 		t.Error(got)
 	}
-	if got := detail(unreachable(t, "no-such-host.invalid:5432")); got == "" || strings.Contains(got, "invalid") {
+	if got := detail(expectUnavailable(t, "no-such-host.invalid:5432")); got == "" || strings.Contains(got, "invalid") {
 		t.Error(got)
 	}
-	if got := detail(unreachable(t, filepath.Join(t.TempDir(), "none")+":5432")); got != "no such file or directory" {
+	if got := detail(expectUnavailable(t, filepath.Join(t.TempDir(), "none")+":5432")); got != "no such file or directory" {
 		t.Error(got)
 	}
 }
 
-// stranger listens and lets talk have each connection.
-func stranger(t *testing.T, talk func(net.Conn)) string {
+// startFakeServer listens and lets talk have each connection.
+func startFakeServer(t *testing.T, talk func(net.Conn)) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -67,7 +67,7 @@ func TestNotPostgreSQL(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	// Its first bytes announce a message of 1.4 GB.
-	err := unreachable(t, stranger(t, func(c net.Conn) {
+	err := expectUnavailable(t, startFakeServer(t, func(c net.Conn) {
 		_, _ = c.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 		time.Sleep(100 * time.Millisecond)
 	}))
@@ -78,20 +78,20 @@ func TestNotPostgreSQL(t *testing.T) {
 	if grown := after.TotalAlloc - before.TotalAlloc; grown > 50<<20 {
 		t.Errorf("%d bytes were allocated for an answer that is none", grown)
 	}
-	err = unreachable(t, stranger(t, func(net.Conn) {}))
+	err = expectUnavailable(t, startFakeServer(t, func(net.Conn) {}))
 	if got := backend.ErrorOf(err).Detail; got != "unexpected EOF" && got != "connection reset by peer" {
 		t.Error(got)
 	}
 }
 
-// TestSilent: whoever accepts and says nothing is left when the context ends.
-func TestSilent(t *testing.T) {
+// TestSilentServer: whoever accepts and says nothing is left when the context ends.
+func TestSilentServer(t *testing.T) {
 	over := make(chan struct{})
-	address := stranger(t, func(net.Conn) { <-over })
+	address := startFakeServer(t, func(net.Conn) { <-over })
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	start := time.Now()
-	_, err := backend.Dial(ctx, 0, address, postgres())
+	_, err := backend.Dial(ctx, 0, address, superuserLogin())
 	if err == nil || !backend.Unavailable(err) || time.Since(start) > 5*time.Second {
 		t.Errorf("after %s: %v", time.Since(start), err)
 	}
@@ -105,34 +105,34 @@ func TestStartingUp(t *testing.T) {
 	}})
 	node := cluster.Leader()
 	// A lot to do over again after a crash.
-	_, err := backend.Ask(soon(t), node.Addr(), postgres(), "CREATE TABLE t AS SELECT i, repeat('x', 100) FROM generate_series(1, 300000) i")
+	_, err := backend.Ask(soon(t), node.Addr(), superuserLogin(), "CREATE TABLE t AS SELECT i, repeat('x', 100) FROM generate_series(1, 300000) i")
 	must(t, err)
 	must(t, node.Kill())
 	started := make(chan error)
 	go func() { started <- node.Start(soon(t)) }()
-	saw := watchFor(t, node.Addr(), "the database system is starting up", "the database system is not yet accepting connections")
+	saw := dialUntilRefused(t, node.Addr(), "the database system is starting up", "the database system is not yet accepting connections")
 	must(t, <-started)
 	if !saw {
 		t.Error("it was never seen to start")
 	}
 
-	kept := dial(t, node.Addr(), postgres())
+	kept := dial(t, node.Addr(), superuserLogin())
 	stopped := make(chan error)
 	go func() { stopped <- node.Stop(pgcluster.Smart) }()
-	if !watchFor(t, node.Addr(), "the database system is shutting down") {
+	if !dialUntilRefused(t, node.Addr(), "the database system is shutting down") {
 		t.Error("it was never seen to shut down")
 	}
 	kept.Close()
 	must(t, <-stopped)
-	unreachable(t, node.Addr())
+	expectUnavailable(t, node.Addr())
 }
 
-// watchFor dials over and over until the server refuses with the words given, or
+// dialUntilRefused dials over and over until the server refuses with the words given, or
 // has let us in after it had refused otherwise.
-func watchFor(t *testing.T, address string, words ...string) bool {
+func dialUntilRefused(t *testing.T, address string, words ...string) bool {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {
-		c, err := backend.Dial(soon(t), 0, address, postgres())
+		c, err := backend.Dial(soon(t), 0, address, superuserLogin())
 		if err == nil {
 			c.Close()
 			continue

@@ -45,17 +45,17 @@ func serverAccount() (account, error) {
 	return account{}, fmt.Errorf("PostgreSQL does not run as root, and there is no user to run it as: %w", last)
 }
 
-// own gives path to the account.
-func (a account) own(path string) error {
+// chown gives path to the account.
+func (a account) chown(path string) error {
 	if a.credential == nil {
 		return nil
 	}
 	return os.Chown(path, int(a.credential.Uid), int(a.credential.Gid))
 }
 
-// reach reports which folder on the way to dir, dir included, the account may
+// checkTraversable reports which folder on the way to dir, dir included, the account may
 // not pass. dir is absolute.
-func (a account) reach(dir string) error {
+func (a account) checkTraversable(dir string) error {
 	if a.credential == nil {
 		return nil
 	}
@@ -65,14 +65,14 @@ func (a account) reach(dir string) error {
 			return err
 		}
 		owner := st.Sys().(*syscall.Stat_t)
-		pass := os.FileMode(0o001)
+		searchBit := os.FileMode(0o001)
 		switch {
 		case owner.Uid == a.credential.Uid:
-			pass = 0o100
+			searchBit = 0o100
 		case owner.Gid == a.credential.Gid:
-			pass = 0o010
+			searchBit = 0o010
 		}
-		if st.Mode().Perm()&pass == 0 {
+		if st.Mode().Perm()&searchBit == 0 {
 			return fmt.Errorf("folder %s is closed to the user %s, as which the servers run because root may not run them: open it (chmod o+x) or choose another folder", dir, a.name)
 		}
 		if dir == "/" {
@@ -93,9 +93,9 @@ func (a account) command(dir, program string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run runs a prepared program to its end, or to the end of ctx, and puts what it
+// runCommand runs a prepared program to its end, or to the end of ctx, and puts what it
 // printed into the error.
-func run(ctx context.Context, cmd *exec.Cmd) error {
+func runCommand(ctx context.Context, cmd *exec.Cmd) error {
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Start(); err != nil {

@@ -21,8 +21,8 @@ type Authority struct {
 	key  *ecdsa.PrivateKey
 }
 
-// validity is that of certificates. They are made anew at each start of a cluster.
-const validity = 365 * 24 * time.Hour
+// certValidity is that of certificates. They are made anew at each start of a cluster.
+const certValidity = 365 * 24 * time.Hour
 
 // NewAuthority makes an authority of this name.
 func NewAuthority(name string) (*Authority, error) {
@@ -32,7 +32,7 @@ func NewAuthority(name string) (*Authority, error) {
 	}
 	template := &x509.Certificate{
 		Subject:   pkix.Name{CommonName: name},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(validity),
+		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(certValidity),
 		KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 		IsCA:     true, BasicConstraintsValid: true,
 	}
@@ -61,7 +61,7 @@ func (a *Authority) PEM() []byte {
 // Issue makes a certificate for a server or a client, and its key, both in PEM. name is
 // its common name, as which a client logs in; hosts are names and addresses of a server.
 func (a *Authority) Issue(name string, hosts ...string) (cert, key []byte, err error) {
-	return a.IssueUntil(time.Now().Add(validity), name, hosts...)
+	return a.IssueUntil(time.Now().Add(certValidity), name, hosts...)
 }
 
 // IssueUntil is Issue for a certificate that ends then, or has ended since an hour ago.
@@ -95,13 +95,13 @@ func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cer
 	return cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), nil
 }
 
-// certify makes the authority of the cluster, and one certificate for all nodes: pg_rewind
+// createCertificates makes the authority of the cluster, and one certificate for all nodes: pg_rewind
 // copies it from one to another.
-func (c *Cluster) certify() (err error) {
+func (c *Cluster) createCertificates() (err error) {
 	if c.authority, err = NewAuthority("authority of " + filepath.Base(c.dir)); err != nil {
 		return err
 	}
-	hosts := []string{host, "localhost"}
+	hosts := []string{loopbackHost, "localhost"}
 	for _, n := range c.nodes {
 		if n.host != nil {
 			hosts = append(hosts, n.host.Address)

@@ -19,7 +19,7 @@ func TestSecureCluster(t *testing.T) {
 	options := pgcluster.Options{Followers: 1, Dir: dir, TLS: true, HBA: []string{pgcluster.DemandSCRAM}}
 	c := pgtest.Start(t, options)
 	const encrypted = "SELECT bool_and(ssl) FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) WHERE backend_type IN ('client backend', 'walsender')"
-	if !get[bool](t, c.Leader(), encrypted) {
+	if !queryValue[bool](t, c.Leader(), encrypted) {
 		t.Error("somebody is connected without TLS")
 	}
 	exec(t, c.Leader(), "CREATE ROLE alice LOGIN")
@@ -27,34 +27,34 @@ func TestSecureCluster(t *testing.T) {
 	direct := "@" + c.Leader().Addr() + "/postgres?sslmode="
 	for _, as := range []string{"postgres://postgres:wrong" + direct + "disable", "postgres://alice:any" + direct + "require"} {
 		var refused *pgconn.PgError
-		if _, err := pgconn.Connect(soon(t), as); !errors.As(err, &refused) || refused.Code != "28P01" {
+		if _, err := pgconn.Connect(testContext(t), as); !errors.As(err, &refused) || refused.Code != "28P01" {
 			t.Errorf("%s: %v", as, err)
 		}
 	}
 
 	// A client's certificate counts only if it is the authority's.
 	must(t, c.Leader().WriteFile("pg_hba.conf", []byte("hostssl all alice all cert\n"+pgcluster.DemandSCRAM+"\n")))
-	must(t, c.Leader().Reload(soon(t)))
+	must(t, c.Leader().Reload(testContext(t)))
 	stranger, err := pgcluster.NewAuthority("stranger")
 	must(t, err)
 	for authority, good := range map[*pgcluster.Authority]bool{c.Authority(): true, stranger: false} {
 		cert, key := pgtest.Certificate(t, authority, "alice")
-		conn, err := pgconn.Connect(soon(t), "postgres://alice"+direct+"verify-full&sslrootcert="+url.PathEscape(c.CAFile())+"&sslcert="+cert+"&sslkey="+key)
+		conn, err := pgconn.Connect(testContext(t), "postgres://alice"+direct+"verify-full&sslrootcert="+url.PathEscape(c.CAFile())+"&sslcert="+cert+"&sslkey="+key)
 		if (err == nil) != good {
 			t.Errorf("good: %v, and %v", good, err)
 		}
 		if err == nil {
-			must(t, conn.Close(soon(t)))
+			must(t, conn.Close(testContext(t)))
 		}
 	}
 
 	must(t, c.Leader().Kill())
-	must(t, c.Nodes()[1].Promote(soon(t)))
+	must(t, c.Nodes()[1].Promote(testContext(t)))
 	must(t, c.Stop())
-	if _, err := pgcluster.Start(soon(t), pgcluster.Options{Followers: 1, Dir: dir}); err == nil || !strings.Contains(err.Error(), "with TLS and with passwords") {
+	if _, err := pgcluster.Start(testContext(t), pgcluster.Options{Followers: 1, Dir: dir}); err == nil || !strings.Contains(err.Error(), "with TLS and with passwords") {
 		t.Errorf("started without what its followers need: %v", err)
 	}
-	again, err := pgcluster.Start(soon(t), options)
+	again, err := pgcluster.Start(testContext(t), options)
 	must(t, err)
 	defer again.Stop()
 	exec(t, again.Nodes()[1], "ALTER ROLE alice PASSWORD 'secret'")

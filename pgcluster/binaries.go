@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// usualFolders is where packages put the server's programs, which few
+// packageBinDirs is where packages put the server's programs, which few
 // distributions put on PATH.
-var usualFolders = []string{
+var packageBinDirs = []string{
 	"/usr/lib/postgresql/*/bin",   // Debian, Ubuntu
 	"/usr/pgsql-*/bin",            // PGDG packages for RHEL, Fedora, SUSE
 	"/usr/lib/postgresql*/bin",    // SUSE
@@ -23,15 +23,15 @@ var usualFolders = []string{
 	"/opt/homebrew/opt/postgresql*/bin",
 }
 
-// needed are the programs a cluster is made and run with.
-var needed = []string{"initdb", "postgres"}
+// requiredPrograms are the programs a cluster is made and run with.
+var requiredPrograms = []string{"initdb", "postgres"}
 
 // FindBinaries returns the folder of PostgreSQL's server programs: dir if it is
 // given, else the one that the first on PATH are in or linked to, else the newest
 // of the folders that packages use. The error says what to install.
 func FindBinaries(dir string) (string, error) {
 	if dir == "" {
-		return findBinaries(os.Getenv("PATH"), usualFolders)
+		return findBinaries(os.Getenv("PATH"), packageBinDirs)
 	}
 	if missing := missingPrograms(dir); len(missing) > 0 {
 		return "", fmt.Errorf("no %s in %s: it must be the folder of PostgreSQL's server programs", strings.Join(missing, ", "), dir)
@@ -55,19 +55,19 @@ func findBinaries(path string, folders []string) (string, error) {
 		found, _ := filepath.Glob(pattern) // fails on a malformed pattern only
 		found = slices.DeleteFunc(found, func(dir string) bool { return len(missingPrograms(dir)) > 0 })
 		if len(found) > 0 {
-			return slices.MaxFunc(found, byVersion), nil
+			return slices.MaxFunc(found, compareVersions), nil
 		}
 	}
 	return "", fmt.Errorf("PostgreSQL's server programs (%s) were not found on PATH nor in the usual folders; install them with\n"+
 		"    apt-get install postgresql            (Debian, Ubuntu)\n"+
 		"    dnf install postgresql-server         (Fedora, RHEL)\n"+
 		"    apk add postgresql                    (Alpine)\n"+
-		"or name the folder that holds them", strings.Join(needed, ", "))
+		"or name the folder that holds them", strings.Join(requiredPrograms, ", "))
 }
 
 func missingPrograms(dir string) []string {
 	var missing []string
-	for _, name := range needed {
+	for _, name := range requiredPrograms {
 		st, err := os.Stat(filepath.Join(dir, name))
 		if err != nil || !st.Mode().IsRegular() || st.Mode().Perm()&0o111 == 0 {
 			missing = append(missing, name)
@@ -76,13 +76,13 @@ func missingPrograms(dir string) []string {
 	return missing
 }
 
-var number = regexp.MustCompile(`[0-9]+(\.[0-9]+)?`)
+var versionPattern = regexp.MustCompile(`[0-9]+(\.[0-9]+)?`)
 
-// byVersion orders folders by the last number in their paths, the server's
+// compareVersions orders folders by the last number in their paths, the server's
 // version, so that 9.6 comes before 14.
-func byVersion(a, b string) int {
+func compareVersions(a, b string) int {
 	version := func(dir string) float64 {
-		numbers := number.FindAllString(dir, -1)
+		numbers := versionPattern.FindAllString(dir, -1)
 		if numbers == nil {
 			return 0
 		}

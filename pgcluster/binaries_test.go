@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// programs makes an executable file for each program a cluster needs.
-func programs(t *testing.T, dir string) string {
+// writeFakePrograms makes an executable file for each program a cluster needs.
+func writeFakePrograms(t *testing.T, dir string) string {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range needed {
+	for _, name := range requiredPrograms {
 		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -23,10 +23,10 @@ func programs(t *testing.T, dir string) string {
 
 func TestFindBinaries(t *testing.T) {
 	root := t.TempDir()
-	onPath := programs(t, filepath.Join(root, "bin"))
-	programs(t, filepath.Join(root, "lib/9.6/bin"))
-	programs(t, filepath.Join(root, "lib/14/bin"))
-	newest := programs(t, filepath.Join(root, "lib/15/bin"))
+	onPath := writeFakePrograms(t, filepath.Join(root, "bin"))
+	writeFakePrograms(t, filepath.Join(root, "lib/9.6/bin"))
+	writeFakePrograms(t, filepath.Join(root, "lib/14/bin"))
+	newest := writeFakePrograms(t, filepath.Join(root, "lib/15/bin"))
 	clients := filepath.Join(root, "lib/16/bin") // of which only the clients are installed
 	if err := os.MkdirAll(clients, 0o755); err != nil {
 		t.Fatal(err)
@@ -49,7 +49,7 @@ func TestFindBinaries(t *testing.T) {
 	if err := os.MkdirAll(links, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range needed {
+	for _, name := range requiredPrograms {
 		if err := os.Symlink(filepath.Join(newest, name), filepath.Join(links, name)); err != nil {
 			t.Fatal(err)
 		}

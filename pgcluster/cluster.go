@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	host      = "127.0.0.1"
-	superuser = "postgres"
+	loopbackHost = "127.0.0.1"
+	superuser    = "postgres"
 )
 
 // Password is that of the superuser, postgres. Only clusters with Options.HBA ask for it.
@@ -116,7 +116,7 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 		return nil, err
 	}
 	c := &Cluster{
-		bin: bin, account: account, log: shared(o.Log), faultReplication: o.FaultReplication,
+		bin: bin, account: account, log: synchronizedWriter(o.Log), faultReplication: o.FaultReplication,
 		passwords: o.HBA != nil, tls: o.TLS,
 	}
 	if err := c.start(ctx, o); err != nil {
@@ -126,19 +126,19 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 }
 
 func (c *Cluster) start(ctx context.Context, o Options) error {
-	if err := c.openFolder(ctx, o.Dir, o.Temporary); err != nil {
+	if err := c.openDir(ctx, o.Dir, o.Temporary); err != nil {
 		return err
 	}
 	kept, err := c.readManifest()
 	if err != nil {
 		return err
 	}
-	if err := c.suits(kept, o); err != nil {
+	if err := c.checkManifest(kept, o); err != nil {
 		return err
 	}
 	for i := range o.Followers + 1 {
 		name := fmt.Sprintf("node%d", i+1)
-		n := &Node{cluster: c, name: name, folder: filepath.Join(c.dir, name)}
+		n := &Node{cluster: c, name: name, dir: filepath.Join(c.dir, name)}
 		if o.Hosts != nil {
 			n.host = o.Hosts[i]
 		}
@@ -146,7 +146,7 @@ func (c *Cluster) start(ctx context.Context, o Options) error {
 	}
 	c.leader = c.nodes[0]
 	if o.TLS {
-		if err := c.certify(); err != nil {
+		if err := c.createCertificates(); err != nil {
 			return err
 		}
 	}
@@ -176,7 +176,7 @@ func (c *Cluster) stop() error {
 			n.link.Close()
 		}
 	}
-	quit(servers)
+	stopImmediately(servers)
 	var err error
 	switch {
 	case c.watchdog != nil:
@@ -217,7 +217,7 @@ func (c *Cluster) Followers() []*Node {
 // that with the newest timeline. While there is none (killed, and nothing
 // promoted yet), it is the one that was the leader last; never nil.
 func (c *Cluster) Leader() *Node {
-	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.standby() })
+	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.hasStandbySignal() })
 	c.mu.Lock()
 	last := c.leader
 	c.mu.Unlock()
@@ -227,8 +227,8 @@ func (c *Cluster) Leader() *Node {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	timelines := make([]uint32, len(candidates)) // 0: does not answer, or follows
-	_ = each(candidates, func(i int, n *Node) error {
-		timelines[i] = n.leads(ctx)
+	_ = forEachNode(candidates, func(i int, n *Node) error {
+		timelines[i] = n.leaderTimeline(ctx)
 		return nil
 	})
 	newest := slices.Max(timelines)
@@ -240,9 +240,9 @@ func (c *Cluster) Leader() *Node {
 	return c.leader
 }
 
-// each calls f for all nodes at once, with their index, waits for all the
+// forEachNode calls f for all nodes at once, with their index, waits for all the
 // calls and joins their errors.
-func each(nodes []*Node, f func(i int, n *Node) error) error {
+func forEachNode(nodes []*Node, f func(i int, n *Node) error) error {
 	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
@@ -252,8 +252,8 @@ func each(nodes []*Node, f func(i int, n *Node) error) error {
 	return errors.Join(errs...)
 }
 
-// shared makes w fit to be written to by several servers. A file already is.
-func shared(w io.Writer) io.Writer {
+// synchronizedWriter makes w fit to be written to by several servers. A file already is.
+func synchronizedWriter(w io.Writer) io.Writer {
 	switch w := w.(type) {
 	case nil, *os.File:
 		return w
@@ -273,9 +273,9 @@ func (l *lockedWriter) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// quit stops servers at once and gives them a moment to end. The watchdog would do so too, but looks
+// stopImmediately stops servers at once and gives them a moment to end. The watchdog would do so too, but looks
 // through all processes of the machine again and again meanwhile.
-func quit(servers []*server) {
+func stopImmediately(servers []*server) {
 	for _, s := range servers {
 		_ = s.cmd.Process.Signal(Immediate.signal()) // it may have ended
 	}

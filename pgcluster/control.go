@@ -17,7 +17,7 @@ import (
 
 // withConn calls f with a connection of its own, straight to the server, past
 // any Link. what names the action in the error.
-func (n *Node) withConn(ctx context.Context, what string, f func(*pgx.Conn) error) error {
+func (n *Node) withConn(ctx context.Context, action string, f func(*pgx.Conn) error) error {
 	// Said explicitly what a PG variable in the environment might say otherwise.
 	conn, err := pgx.Connect(ctx, n.cluster.url(n.ServerAddr(), superuser)+"&target_session_attrs=any")
 	if err == nil {
@@ -25,26 +25,26 @@ func (n *Node) withConn(ctx context.Context, what string, f func(*pgx.Conn) erro
 		_ = conn.Close(context.WithoutCancel(ctx))
 	}
 	if err != nil {
-		return fmt.Errorf("%s %s: %w", what, n.name, err)
+		return fmt.Errorf("%s %s: %w", action, n.name, err)
 	}
 	return nil
 }
 
-// until asks the yes-or-no question sql every few milliseconds until the answer is yes.
-func until(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
+// pollUntilTrue asks the yes-or-no question sql every few milliseconds until the answer is yes.
+func pollUntilTrue(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	for {
 		var yes bool
 		if err := conn.QueryRow(ctx, sql, args...).Scan(&yes); err != nil || yes {
 			return err
 		}
-		if err := pause(ctx); err != nil {
+		if err := sleepBriefly(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// pause waits a few milliseconds.
-func pause(ctx context.Context) error {
+// sleepBriefly waits a few milliseconds.
+func sleepBriefly(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -53,17 +53,17 @@ func pause(ctx context.Context) error {
 	}
 }
 
-// standby reports whether the node follows, as far as its files tell: a promotion removes this one
+// hasStandbySignal reports whether the node follows, as far as its files tell: a promotion removes this one
 // before anything is written.
-func (n *Node) standby() bool {
+func (n *Node) hasStandbySignal() bool {
 	_, err := os.Stat(filepath.Join(n.DataDir(), "standby.signal"))
 	return err == nil
 }
 
-// leads returns the timeline the node writes on, or 0 if it follows or does not
+// leaderTimeline returns the timeline the node writes on, or 0 if it follows or does not
 // answer. The name of the log file being written tells the timeline at once
 // after a promotion, which pg_control_checkpoint() does not.
-func (n *Node) leads(ctx context.Context) uint32 {
+func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 	var file string
 	err := n.withConn(ctx, "ask", func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT CASE WHEN pg_is_in_recovery() THEN ''
@@ -99,7 +99,7 @@ func (n *Node) PauseReplay(ctx context.Context) error {
 		if _, err := conn.Exec(ctx, "SELECT pg_wal_replay_pause()"); err != nil {
 			return err
 		}
-		return until(ctx, conn, "SELECT pg_get_wal_replay_pause_state() = 'paused'")
+		return pollUntilTrue(ctx, conn, "SELECT pg_get_wal_replay_pause_state() = 'paused'")
 	})
 }
 
@@ -115,11 +115,11 @@ func (n *Node) ResumeReplay(ctx context.Context) error {
 // writer logs every 15 seconds which transactions run (LogStandbySnapshot in
 // PostgreSQL's bgwriter.c), and no setting has it not do so. The server does not stop
 // before goOn is called, unless it is killed.
-func (n *Node) Hush(ctx context.Context) (goOn func(), err error) {
+func (n *Node) Hush(ctx context.Context) (resume func(), err error) {
 	var pid int
 	err = n.withConn(ctx, "hush", func(conn *pgx.Conn) error {
 		const writer = "FROM pg_stat_activity WHERE backend_type = 'background writer'"
-		if err := until(ctx, conn, "SELECT EXISTS (SELECT "+writer+")"); err != nil {
+		if err := pollUntilTrue(ctx, conn, "SELECT EXISTS (SELECT "+writer+")"); err != nil {
 			return err
 		}
 		if err := conn.QueryRow(ctx, "SELECT pid "+writer).Scan(&pid); err != nil {
@@ -133,7 +133,7 @@ func (n *Node) Hush(ctx context.Context) (goOn func(), err error) {
 // SetApplyDelay makes a follower apply each commit d after the leader made it,
 // in steps of a millisecond.
 func (n *Node) SetApplyDelay(ctx context.Context, d time.Duration) error {
-	return n.Set(ctx, "recovery_min_apply_delay", milliseconds(d))
+	return n.Set(ctx, "recovery_min_apply_delay", formatMillis(d))
 }
 
 // Set changes a setting for good (ALTER SYSTEM) and has the server read it.
@@ -150,14 +150,14 @@ func (n *Node) Set(ctx context.Context, name, value string) error {
 		if err := n.reload(ctx, conn); err != nil || name != "synchronous_standby_names" {
 			return err
 		}
-		return n.heeded(ctx)
+		return n.awaitSyncStandbyConfig(ctx)
 	})
 }
 
-// heeded waits until commits heed which standbys they have to wait for: the checkpointer tells
+// awaitSyncStandbyConfig waits until commits heed which standbys they have to wait for: the checkpointer tells
 // them (SyncRepUpdateSyncStandbysDefined in syncrep.c), as it does before each checkpoint. The
 // first checkpoint may have been under way.
-func (n *Node) heeded(ctx context.Context) error {
+func (n *Node) awaitSyncStandbyConfig(ctx context.Context) error {
 	return n.withConn(ctx, "checkpoint", func(conn *pgx.Conn) error {
 		for range 2 {
 			if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
@@ -184,14 +184,14 @@ func (n *Node) reload(ctx context.Context, conn *pgx.Conn) error {
 	}
 	// The postmaster reads first, and then tells its children, of which conn's
 	// backend is one.
-	if err := until(ctx, conn, "SELECT pg_conf_load_time() > $1", before); err != nil {
+	if err := pollUntilTrue(ctx, conn, "SELECT pg_conf_load_time() > $1", before); err != nil {
 		return err
 	}
-	return n.knock(ctx) // it has told all when it takes the next connection
+	return n.probeConnection(ctx) // it has told all when it takes the next connection
 }
 
-// knock returns when the server has taken a connection, whoever it lets in.
-func (n *Node) knock(ctx context.Context) error {
+// probeConnection returns when the server has taken a connection, whoever it lets in.
+func (n *Node) probeConnection(ctx context.Context) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", n.ServerAddr())
 	if err != nil {
 		return err
@@ -212,7 +212,7 @@ func (n *Node) Promote(ctx context.Context) error {
 		if _, err := conn.Exec(ctx, "SELECT pg_promote(false)"); err != nil {
 			return err
 		}
-		return until(ctx, conn, "SELECT NOT pg_is_in_recovery()")
+		return pollUntilTrue(ctx, conn, "SELECT NOT pg_is_in_recovery()")
 	})
 }
 
@@ -248,7 +248,7 @@ func (c *Cluster) awaitStreaming(ctx context.Context, leader *Node, position str
 			if n == leader {
 				continue
 			}
-			err := until(ctx, conn, `SELECT coalesce(bool_or(state = 'streaming' AND replay_lsn >= $2::text::pg_lsn), false)
+			err := pollUntilTrue(ctx, conn, `SELECT coalesce(bool_or(state = 'streaming' AND replay_lsn >= $2::text::pg_lsn), false)
 				FROM pg_stat_replication WHERE application_name = $1`, n.name, position)
 			if err != nil {
 				return fmt.Errorf("%s does not stream, or has not replayed %s: %w", n.name, position, err)

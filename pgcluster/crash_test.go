@@ -20,8 +20,8 @@ import (
 // for the cluster, or "temporary".
 const crashVariable = "PGCLUSTER_TEST_CRASH"
 
-// crashingCaller starts a cluster, says so, and waits to be killed.
-func crashingCaller(dir string) {
+// runCrashingCaller starts a cluster, says so, and waits to be killed.
+func runCrashingCaller(dir string) {
 	o := pgcluster.Options{Followers: 2}
 	if dir != "temporary" {
 		o.Dir = dir
@@ -67,14 +67,14 @@ func TestCallerCrashes(t *testing.T) {
 			}
 			must(t, caller.Process.Signal(signal))
 			begin := time.Now()
-			awaitNothing(t, tmp)
+			awaitCleanup(t, tmp)
 			t.Logf("gone after %v", time.Since(begin))
 		})
 	}
 }
 
-// awaitNothing waits until nothing is left in tmp and nobody works there.
-func awaitNothing(t *testing.T, tmp string) {
+// awaitCleanup waits until nothing is left in tmp and nobody works there.
+func awaitCleanup(t *testing.T, tmp string) {
 	t.Helper()
 	eventually(t, "nothing is left of the cluster", func() bool {
 		entries, err := os.ReadDir(tmp)
@@ -86,7 +86,7 @@ func awaitNothing(t *testing.T, tmp string) {
 // TestCallerCrashesWhileStarting kills the caller at many moments of the start,
 // initdb, copies and launches of servers among them.
 func TestCallerCrashesWhileStarting(t *testing.T) {
-	long(t)
+	skipIfShort(t)
 	for after := time.Duration(0); after < 1200*time.Millisecond; after += 100 * time.Millisecond {
 		tmp := tempDir(t)
 		caller := startCaller(t, "temporary", tmp, false)
@@ -97,22 +97,22 @@ func TestCallerCrashesWhileStarting(t *testing.T) {
 		})
 		time.Sleep(after)
 		must(t, caller.Process.Kill())
-		awaitNothing(t, tmp)
+		awaitCleanup(t, tmp)
 		time.Sleep(50 * time.Millisecond)
-		awaitNothing(t, tmp) // nor comes anything back
+		awaitCleanup(t, tmp) // nor comes anything back
 	}
 }
 
-// TestCallerCrashesInGivenFolder: the servers are gone, the folder is not.
-func TestCallerCrashesInGivenFolder(t *testing.T) {
-	long(t)
+// TestCallerCrashesInGivenDir: the servers are gone, the folder is not.
+func TestCallerCrashesInGivenDir(t *testing.T) {
+	skipIfShort(t)
 	dir := tempDir(t)
 	caller := startCaller(t, dir, tempDir(t), true)
 	must(t, caller.Process.Kill())
 	// At once: Start waits for the watchdog of the cluster that crashed.
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Dir: dir})
 	must(t, c.Stop())
-	if missing(filepath.Join(dir, "node1", "data", "PG_VERSION")) {
+	if isMissing(filepath.Join(dir, "node1", "data", "PG_VERSION")) {
 		t.Error("the cluster is gone")
 	}
 }
@@ -120,7 +120,7 @@ func TestCallerCrashesInGivenFolder(t *testing.T) {
 // TestInterruptDoesNotReachServers: what the terminal sends to the caller's
 // process group must leave the servers to the caller.
 func TestInterruptDoesNotReachServers(t *testing.T) {
-	long(t)
+	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	group, session, err := groupAndSession(os.Getpid())
 	must(t, err)

@@ -23,23 +23,23 @@ const settingsFile = "lsnproxy.conf"
 // the leader, its followers. A follower that starts from a copy of the leader's
 // first state streams all the rest, which is quicker than a base backup.
 func (c *Cluster) create(ctx context.Context, o Options) error {
-	if err := c.watch(); err != nil {
+	if err := c.launchWatchdog(); err != nil {
 		return err
 	}
 	for _, n := range c.nodes {
-		if err := os.Mkdir(n.folder, 0o700); err != nil {
+		if err := os.Mkdir(n.dir, 0o700); err != nil {
 			return err
 		}
-		if err := c.account.own(n.folder); err != nil {
+		if err := c.account.chown(n.dir); err != nil {
 			return err
 		}
 	}
 	leader, followers := c.nodes[0], c.nodes[1:]
-	if err := leader.initialize(ctx, o); err != nil {
+	if err := leader.initDataDir(ctx, o); err != nil {
 		return err
 	}
-	err := each(followers, func(_ int, n *Node) error {
-		return run(ctx, c.account.command(n.folder, "/bin/cp", "-a", leader.DataDir(), n.DataDir()))
+	err := forEachNode(followers, func(_ int, n *Node) error {
+		return runCommand(ctx, c.account.command(n.dir, "/bin/cp", "-a", leader.DataDir(), n.DataDir()))
 	})
 	if err != nil {
 		return err
@@ -47,7 +47,7 @@ func (c *Cluster) create(ctx context.Context, o Options) error {
 	if err := leader.startNew(ctx, o.Faults); err != nil {
 		return err
 	}
-	err = each(followers, func(_ int, n *Node) error {
+	err = forEachNode(followers, func(_ int, n *Node) error {
 		if err := n.makeStandby(leader); err != nil {
 			return err
 		}
@@ -65,21 +65,21 @@ func (c *Cluster) create(ctx context.Context, o Options) error {
 	if err := c.writeManifest(); err != nil {
 		return err
 	}
-	return c.watchdog.keep()
+	return c.watchdog.keepDirs()
 }
 
 // reopen starts the cluster that the folder holds, every node in its last role.
 func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
-	if err := c.watch(); err != nil {
+	if err := c.launchWatchdog(); err != nil {
 		return err
 	}
-	if err := c.watchdog.keep(); err != nil {
+	if err := c.watchdog.keepDirs(); err != nil {
 		return err
 	}
 	// At once, because a follower may need the leader to become consistent.
-	return each(c.nodes, func(i int, n *Node) error {
+	return forEachNode(c.nodes, func(i int, n *Node) error {
 		n.port = kept[i]
-		if err := n.configure(o); err != nil {
+		if err := n.writeConfig(o); err != nil {
 			return err
 		}
 		if err := n.Start(ctx); err != nil {
@@ -92,27 +92,27 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	})
 }
 
-// watch starts the watchdog, before anything that it would have to remove.
-func (c *Cluster) watch() error {
+// launchWatchdog starts the watchdog, before anything that it would have to remove.
+func (c *Cluster) launchWatchdog() error {
 	own := ""
 	if c.temporary {
 		own = c.dir
 	}
 	folders := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		folders[i] = n.folder
+		folders[i] = n.dir
 	}
 	var err error
 	c.watchdog, err = startWatchdog(c.lock, own, folders)
 	return err
 }
 
-// initialize makes the data folder of the first node.
-func (n *Node) initialize(ctx context.Context, o Options) error {
+// initDataDir makes the data folder of the first node.
+func (n *Node) initDataDir(ctx context.Context, o Options) error {
 	if err := n.initdb(ctx, o.Templates); err != nil {
 		return err
 	}
-	if err := n.configure(o); err != nil {
+	if err := n.writeConfig(o); err != nil {
 		return err
 	}
 	if o.HBA != nil {
@@ -128,18 +128,18 @@ func (n *Node) initialize(ctx context.Context, o Options) error {
 	return n.appendTo("postgresql.conf", "include = '"+settingsFile+"'\n")
 }
 
-// configure writes what may differ from start to start: the settings, and the certificate
+// writeConfig writes what may differ from start to start: the settings, and the certificate
 // where PostgreSQL looks for it by default.
-func (n *Node) configure(o Options) error {
-	err := n.WriteFile(settingsFile, settings(o))
+func (n *Node) writeConfig(o Options) error {
+	err := n.WriteFile(settingsFile, renderSettings(o))
 	if c := n.cluster; c.tls {
 		err = errors.Join(err, n.WriteFile("server.crt", c.cert), n.WriteFile("server.key", c.key), n.WriteFile("root.crt", c.authority.PEM()))
 	}
 	return err
 }
 
-// settings is the text of settingsFile.
-func settings(o Options) []byte {
+// renderSettings is the text of settingsFile.
+func renderSettings(o Options) []byte {
 	set := map[string]string{
 		"hot_standby":     "on",
 		"wal_level":       "replica",
@@ -154,7 +154,7 @@ func settings(o Options) []byte {
 		"wal_keep_size": "256MB",
 		// A follower looks for its leader again at once, not after 5 s.
 		"wal_retrieve_retry_interval": "100ms",
-		"recovery_min_apply_delay":    milliseconds(o.ApplyDelay),
+		"recovery_min_apply_delay":    formatMillis(o.ApplyDelay),
 		// In the data folder, because POSIX segments outlive a server that is killed.
 		"dynamic_shared_memory_type": "mmap",
 	}
@@ -164,20 +164,20 @@ func settings(o Options) []byte {
 	maps.Copy(set, o.Settings)
 	var text []byte
 	for _, name := range slices.Sorted(maps.Keys(set)) {
-		text = fmt.Appendf(text, "%s = '%s'\n", name, settingQuotes.Replace(set[name]))
+		text = fmt.Appendf(text, "%s = '%s'\n", name, settingEscaper.Replace(set[name]))
 	}
 	return text
 }
 
-// settingQuotes makes a value fit for the quotes of a configuration file, conninfoQuotes
+// settingEscaper makes a value fit for the quotes of a configuration file, conninfoEscaper
 // for those of a connection string.
 var (
-	settingQuotes  = strings.NewReplacer(`\`, `\\`, `'`, `''`)
-	conninfoQuotes = strings.NewReplacer(`\`, `\\`, `'`, `\'`)
+	settingEscaper  = strings.NewReplacer(`\`, `\\`, `'`, `''`)
+	conninfoEscaper = strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 )
 
-// milliseconds prints d as a setting's value.
-func milliseconds(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
+// formatMillis prints d as a setting's value.
+func formatMillis(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
 func (n *Node) appendTo(name, text string) error {
 	f, err := os.OpenFile(filepath.Join(n.DataDir(), name), os.O_APPEND|os.O_WRONLY, 0)
@@ -190,7 +190,7 @@ func (n *Node) appendTo(name, text string) error {
 
 // makeStandby turns a cold copy into a follower, as pg_basebackup -R does.
 func (n *Node) makeStandby(leader *Node) error {
-	if err := n.appendTo("postgresql.auto.conf", "primary_conninfo = '"+settingQuotes.Replace(n.conninfo(leader))+"'\n"); err != nil {
+	if err := n.appendTo("postgresql.auto.conf", "primary_conninfo = '"+settingEscaper.Replace(n.conninfo(leader))+"'\n"); err != nil {
 		return err
 	}
 	return n.WriteFile("standby.signal", nil)
@@ -208,7 +208,7 @@ func (n *Node) conninfo(leader *Node) string {
 		text += " password=" + Password
 	}
 	if n.cluster.tls {
-		return text + " sslmode=verify-full sslrootcert='" + conninfoQuotes.Replace(n.cluster.CAFile()) + "'"
+		return text + " sslmode=verify-full sslrootcert='" + conninfoEscaper.Replace(n.cluster.CAFile()) + "'"
 	}
 	return text + " sslmode=disable"
 }
@@ -220,7 +220,7 @@ func (n *Node) startNew(ctx context.Context, faults bool) error {
 	if n.host != nil {
 		port = func() int { return 5432 } // it has the host to itself
 	}
-	if err := n.startOn(ctx, port); err != nil {
+	if err := n.startOnFreePort(ctx, port); err != nil {
 		return err
 	}
 	if err := n.openLink(faults); err != nil {
@@ -229,9 +229,9 @@ func (n *Node) startNew(ctx context.Context, faults bool) error {
 	return n.makeSlots(ctx)
 }
 
-// startOn starts the server on the port that next returns, and on the one after
+// startOnFreePort starts the server on the port that next returns, and on the one after
 // that if another program was quicker to take it.
-func (n *Node) startOn(ctx context.Context, next func() int) error {
+func (n *Node) startOnFreePort(ctx context.Context, next func() int) error {
 	const tries = 10
 	for try := 1; ; try++ {
 		n.port = next()

@@ -20,10 +20,10 @@ const (
 	lockFile     = "cluster.lock" // locked while anyone uses it
 )
 
-// openFolder makes or checks the cluster's folder and locks it.
-func (c *Cluster) openFolder(ctx context.Context, given, temporary string) error {
+// openDir makes or checks the cluster's folder and locks it.
+func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 	if given == "" {
-		return c.makeTemporary(ctx, cmp.Or(temporary, os.TempDir()))
+		return c.makeTempDir(ctx, cmp.Or(temporary, os.TempDir()))
 	}
 	dir, err := filepath.Abs(given)
 	if err != nil {
@@ -37,7 +37,7 @@ func (c *Cluster) openFolder(ctx context.Context, given, temporary string) error
 	if c.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
 	}
-	if err := c.account.reach(c.dir); err != nil {
+	if err := c.account.checkTraversable(c.dir); err != nil {
 		return err
 	}
 	if _, err := os.Stat(filepath.Join(c.dir, lockFile)); errors.Is(err, fs.ErrNotExist) {
@@ -46,17 +46,17 @@ func (c *Cluster) openFolder(ctx context.Context, given, temporary string) error
 			return err
 		}
 	}
-	return c.lockFolder(ctx)
+	return c.lockDir(ctx)
 }
 
-// makeTemporary makes a folder of our own where the servers' account can get to
+// makeTempDir makes a folder of our own where the servers' account can get to
 // it, which the usual place may not be.
-func (c *Cluster) makeTemporary(ctx context.Context, usual string) error {
+func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 	var why []error
 	for _, parent := range []string{usual, "/tmp", "/var/tmp"} {
 		parent, err := filepath.EvalSymlinks(parent)
 		if err == nil {
-			err = c.account.reach(parent)
+			err = c.account.checkTraversable(parent)
 		}
 		if err != nil {
 			why = append(why, err)
@@ -67,24 +67,24 @@ func (c *Cluster) makeTemporary(ctx context.Context, usual string) error {
 			continue
 		}
 		c.temporary = true
-		if err := c.account.own(c.dir); err != nil {
+		if err := c.account.chown(c.dir); err != nil {
 			return err
 		}
-		return c.lockFolder(ctx)
+		return c.lockDir(ctx)
 	}
 	return fmt.Errorf("no place for a temporary folder: %w", errors.Join(why...))
 }
 
-// lockFolder waits a few seconds for another user of the folder: the watchdog
+// lockDir waits a few seconds for another user of the folder: the watchdog
 // of one that ended a moment ago holds the lock until its servers are gone.
-func (c *Cluster) lockFolder(ctx context.Context) error {
+func (c *Cluster) lockDir(ctx context.Context) error {
 	lock, err := os.OpenFile(filepath.Join(c.dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return err
 	}
 	c.lock = lock
-	const patience = 10 * time.Second
-	for end := time.Now().Add(patience); ; {
+	const timeout = 10 * time.Second
+	for end := time.Now().Add(timeout); ; {
 		err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if err == nil {
 			return nil
@@ -111,9 +111,9 @@ type manifest struct {
 	Passwords bool  `json:"passwords,omitempty"`
 }
 
-// suits says what is wrong with starting the cluster that was kept, if there is one,
+// checkManifest says what is wrong with starting the cluster that was kept, if there is one,
 // with options o.
-func (c *Cluster) suits(kept *manifest, o Options) error {
+func (c *Cluster) checkManifest(kept *manifest, o Options) error {
 	yes := map[bool]string{true: "with", false: "without"}
 	switch {
 	case kept == nil:

@@ -23,12 +23,12 @@ type Link struct {
 	listener *net.TCPListener
 	running  sync.WaitGroup // every goroutine of the link; Close waits for it
 
-	mu      sync.Mutex
-	targets []string // of new connections, in turn
-	turn    int
-	faults  faults
-	changed chan struct{} // closed, and replaced, when faults change
-	open    map[*net.TCPConn]struct{}
+	mu         sync.Mutex
+	targets    []string // of new connections, in turn
+	nextTarget int
+	faults     faults
+	changed    chan struct{} // closed, and replaced, when faults change
+	open       map[*net.TCPConn]struct{}
 }
 
 type faults struct {
@@ -80,12 +80,12 @@ func (l *Link) Addr() string { return l.listener.Addr().String() }
 // SetDelay makes each byte arrive d later than it was sent, in each direction;
 // those under way too. It does not limit the throughput. It is exact to about a
 // millisecond.
-func (l *Link) SetDelay(d time.Duration) { l.change(func(f *faults) { f.delay = d }) }
+func (l *Link) SetDelay(d time.Duration) { l.updateFaults(func(f *faults) { f.delay = d }) }
 
 // Blackhole stops all bytes both ways, the end of a connection included.
 // Connections stay open; new ones are accepted and hear nothing. What was sent
 // meanwhile arrives after Heal.
-func (l *Link) Blackhole() { l.change(func(f *faults) { f.blackhole = true }) }
+func (l *Link) Blackhole() { l.updateFaults(func(f *faults) { f.blackhole = true }) }
 
 // Lead has new connections go to another target, as an address that moves; open ones go on.
 func (l *Link) Lead(target string) { l.Balance(target) }
@@ -104,9 +104,9 @@ func (l *Link) Refuse() error {
 	if l.faults.refuse {
 		return nil
 	}
-	l.changeLocked(func(f *faults) { f.refuse = true })
+	l.updateFaultsLocked(func(f *faults) { f.refuse = true })
 	// A socket that is shut down no longer listens, but keeps its port.
-	return l.control(func(fd int) error { return syscall.Shutdown(fd, syscall.SHUT_RD) })
+	return l.withListenerFD(func(fd int) error { return syscall.Shutdown(fd, syscall.SHUT_RD) })
 }
 
 // Heal ends every fault, the delay included. A connection that was reset stays so.
@@ -114,11 +114,11 @@ func (l *Link) Heal() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.faults.refuse {
-		if err := l.control(func(fd int) error { return syscall.Listen(fd, syscall.SOMAXCONN) }); err != nil {
+		if err := l.withListenerFD(func(fd int) error { return syscall.Listen(fd, syscall.SOMAXCONN) }); err != nil {
 			return err
 		}
 	}
-	l.changeLocked(func(f *faults) { *f = faults{closed: f.closed} })
+	l.updateFaultsLocked(func(f *faults) { *f = faults{closed: f.closed} })
 	return nil
 }
 
@@ -127,32 +127,32 @@ func (l *Link) Reset() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for conn := range l.open {
-		reset(conn)
+		resetConn(conn)
 	}
 }
 
 // Close resets every connection, stops listening and waits until all is over.
 func (l *Link) Close() {
-	l.change(func(f *faults) { f.closed = true })
+	l.updateFaults(func(f *faults) { f.closed = true })
 	l.listener.Close()
 	l.Reset()
 	l.running.Wait()
 }
 
-func (l *Link) change(f func(*faults)) {
+func (l *Link) updateFaults(f func(*faults)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.changeLocked(f)
+	l.updateFaultsLocked(f)
 }
 
-func (l *Link) changeLocked(f func(*faults)) {
+func (l *Link) updateFaultsLocked(f func(*faults)) {
 	f(&l.faults)
 	close(l.changed)
 	l.changed = make(chan struct{})
 }
 
-// control calls f with the listening socket.
-func (l *Link) control(f func(fd int) error) error {
+// withListenerFD calls f with the listening socket.
+func (l *Link) withListenerFD(f func(fd int) error) error {
 	raw, err := l.listener.SyscallConn()
 	if err != nil {
 		return err
@@ -162,9 +162,9 @@ func (l *Link) control(f func(fd int) error) error {
 	return errors.Join(err, failed)
 }
 
-// await waits as long as hold asks for, given the present faults, which may
+// waitForFaults waits as long as hold asks for, given the present faults, which may
 // change meanwhile. It reports whether the link is still open.
-func (l *Link) await(hold func(faults) time.Duration) bool {
+func (l *Link) waitForFaults(hold func(faults) time.Duration) bool {
 	for {
 		l.mu.Lock()
 		now, changed := l.faults, l.changed
@@ -185,14 +185,14 @@ func (l *Link) await(hold func(faults) time.Duration) bool {
 
 const forever = time.Duration(math.MaxInt64)
 
-func untilNotRefusing(f faults) time.Duration {
+func waitWhileRefusing(f faults) time.Duration {
 	if f.refuse {
 		return forever
 	}
 	return 0
 }
 
-func untilNotBlackhole(f faults) time.Duration {
+func waitWhileBlackholed(f faults) time.Duration {
 	if f.blackhole {
 		return forever
 	}
@@ -200,7 +200,7 @@ func untilNotBlackhole(f faults) time.Duration {
 }
 
 func (l *Link) accept() {
-	for l.await(untilNotRefusing) {
+	for l.waitForFaults(waitWhileRefusing) {
 		conn, err := l.listener.AcceptTCP()
 		if err != nil {
 			// It was told to refuse, or closed, or has too many files open.
@@ -216,24 +216,24 @@ func (l *Link) serve(client *net.TCPConn) {
 	if !l.track(client) {
 		return
 	}
-	defer l.forget(client)
-	if !l.await(untilNotBlackhole) {
+	defer l.closeAndUntrack(client)
+	if !l.waitForFaults(waitWhileBlackholed) {
 		return
 	}
 	l.mu.Lock()
-	target := l.targets[l.turn%len(l.targets)]
-	l.turn++
+	target := l.targets[l.nextTarget%len(l.targets)]
+	l.nextTarget++
 	l.mu.Unlock()
 	conn, err := net.Dial("tcp", target)
 	if err != nil {
-		reset(client)
+		resetConn(client)
 		return
 	}
 	server := conn.(*net.TCPConn)
 	if !l.track(server) {
 		return
 	}
-	defer l.forget(server)
+	defer l.closeAndUntrack(server)
 	var both sync.WaitGroup
 	both.Go(func() { l.relay(server, client) })
 	both.Go(func() { l.relay(client, server) })
@@ -246,14 +246,14 @@ func (l *Link) track(conn *net.TCPConn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.faults.closed {
-		reset(conn)
+		resetConn(conn)
 		return false
 	}
 	l.open[conn] = struct{}{}
 	return true
 }
 
-func (l *Link) forget(conn *net.TCPConn) {
+func (l *Link) closeAndUntrack(conn *net.TCPConn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.open, conn)
@@ -263,9 +263,9 @@ func (l *Link) forget(conn *net.TCPConn) {
 // chunk is what was read at once, and when. The last chunk of a connection has
 // the error that ended it instead of bytes.
 type chunk struct {
-	bytes []byte
-	read  time.Time
-	err   error
+	bytes  []byte
+	readAt time.Time
+	err    error
 }
 
 // relay carries bytes from src to dst until src ends or either fails. An end of
@@ -274,10 +274,10 @@ func (l *Link) relay(dst, src *net.TCPConn) {
 	// So much may be under way: the window of a long and fast line.
 	queue := make(chan chunk, 1024)
 	var reading sync.WaitGroup
-	reading.Go(func() { l.read(src, queue) }) // until src ends, or write has reset it
-	if err := l.write(dst, queue); err != nil {
-		reset(src)
-		reset(dst)
+	reading.Go(func() { l.readChunks(src, queue) }) // until src ends, or write has reset it
+	if err := l.writeChunks(dst, queue); err != nil {
+		resetConn(src)
+		resetConn(dst)
 	}
 	for range queue {
 		// Let the reader get rid of what it still has.
@@ -285,29 +285,29 @@ func (l *Link) relay(dst, src *net.TCPConn) {
 	reading.Wait()
 }
 
-// read reads src to its end and closes queue.
-func (l *Link) read(src *net.TCPConn, queue chan<- chunk) {
+// readChunks reads src to its end and closes queue.
+func (l *Link) readChunks(src *net.TCPConn, queue chan<- chunk) {
 	defer close(queue)
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := src.Read(buf)
 		if n > 0 {
-			queue <- chunk{bytes: bytes.Clone(buf[:n]), read: time.Now()}
+			queue <- chunk{bytes: bytes.Clone(buf[:n]), readAt: time.Now()}
 		}
 		if err != nil {
-			queue <- chunk{read: time.Now(), err: err}
+			queue <- chunk{readAt: time.Now(), err: err}
 			return
 		}
-		l.await(untilNotBlackhole) // meanwhile the sender's window fills
+		l.waitForFaults(waitWhileBlackholed) // meanwhile the sender's window fills
 	}
 }
 
-// write writes what read has queued when it is due. It returns nil after an end
+// writeChunks writes what read has queued when it is due. It returns nil after an end
 // of file was passed on.
-func (l *Link) write(dst *net.TCPConn, queue <-chan chunk) error {
+func (l *Link) writeChunks(dst *net.TCPConn, queue <-chan chunk) error {
 	for c := range queue {
-		open := l.await(func(f faults) time.Duration {
-			return max(untilNotBlackhole(f), time.Until(c.read.Add(f.delay)))
+		open := l.waitForFaults(func(f faults) time.Duration {
+			return max(waitWhileBlackholed(f), time.Until(c.readAt.Add(f.delay)))
 		})
 		if !open {
 			return net.ErrClosed
@@ -325,8 +325,8 @@ func (l *Link) write(dst *net.TCPConn, queue <-chan chunk) error {
 	return nil
 }
 
-// reset closes conn with a TCP reset instead of an orderly end.
-func reset(conn *net.TCPConn) {
+// resetConn closes conn with a TCP reset instead of an orderly end.
+func resetConn(conn *net.TCPConn) {
 	_ = conn.SetLinger(0) // fails on a closed connection only
 	conn.Close()
 }

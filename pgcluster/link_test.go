@@ -17,9 +17,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// echoThrough starts a server that sends back what it is sent, until the end of
+// startEchoLink starts a server that sends back what it is sent, until the end of
 // file, and a link to it.
-func echoThrough(t *testing.T) *pgcluster.Link {
+func startEchoLink(t *testing.T) *pgcluster.Link {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -64,8 +64,8 @@ func echo(conn *net.TCPConn) error {
 	return err
 }
 
-// silent reports whether nothing arrives for a while.
-func silent(t *testing.T, conn *net.TCPConn) bool {
+// staysSilent reports whether nothing arrives for a while.
+func staysSilent(t *testing.T, conn *net.TCPConn) bool {
 	t.Helper()
 	must(t, conn.SetReadDeadline(time.Now().Add(100*time.Millisecond)))
 	_, err := conn.Read(make([]byte, 1))
@@ -75,7 +75,7 @@ func silent(t *testing.T, conn *net.TCPConn) bool {
 
 func TestLinkDelayDoesNotThrottle(t *testing.T) {
 	const delay = 100 * time.Millisecond
-	link := echoThrough(t)
+	link := startEchoLink(t)
 	conn := connect(t, link)
 	must(t, echo(conn))
 	link.SetDelay(delay)
@@ -108,7 +108,7 @@ func TestLinkDelayDoesNotThrottle(t *testing.T) {
 }
 
 func TestLinkBlackhole(t *testing.T) {
-	link := echoThrough(t)
+	link := startEchoLink(t)
 	conn := connect(t, link)
 	must(t, echo(conn))
 	link.Blackhole()
@@ -117,7 +117,7 @@ func TestLinkBlackhole(t *testing.T) {
 	fresh := connect(t, link)
 	_, err = fresh.Write([]byte("new"))
 	must(t, err)
-	if !silent(t, conn) || !silent(t, fresh) {
+	if !staysSilent(t, conn) || !staysSilent(t, fresh) {
 		t.Fatal("a byte came through")
 	}
 	gone := connect(t, link)
@@ -136,7 +136,7 @@ func TestLinkBlackhole(t *testing.T) {
 // TestLinkBlackholeFillsWindow: a sender into a blackhole must be stopped by
 // TCP's flow control, as on a real line, and not be buffered without end.
 func TestLinkBlackholeFillsWindow(t *testing.T) {
-	link := echoThrough(t)
+	link := startEchoLink(t)
 	conn := connect(t, link)
 	must(t, echo(conn))
 	link.Blackhole()
@@ -154,7 +154,7 @@ func TestLinkBlackholeFillsWindow(t *testing.T) {
 }
 
 func TestLinkReset(t *testing.T) {
-	link := echoThrough(t)
+	link := startEchoLink(t)
 	conn, other := connect(t, link), connect(t, link)
 	must(t, echo(conn))
 	must(t, echo(other))
@@ -168,7 +168,7 @@ func TestLinkReset(t *testing.T) {
 }
 
 func TestLinkRefuse(t *testing.T) {
-	link := echoThrough(t)
+	link := startEchoLink(t)
 	conn := connect(t, link)
 	must(t, echo(conn))
 	for range 3 {
@@ -194,7 +194,7 @@ func TestLinkClosesInAnyState(t *testing.T) {
 		"long delay": func(l *pgcluster.Link) error { l.SetDelay(time.Hour); return nil },
 	} {
 		t.Run(name, func(t *testing.T) {
-			link := echoThrough(t)
+			link := startEchoLink(t)
 			conn := connect(t, link)
 			must(t, echo(conn))
 			must(t, fault(link))
@@ -248,9 +248,9 @@ func TestFaultsInFrontOfServers(t *testing.T) {
 	}
 	// Replication and control go past the links.
 	exec(t, c.Leader(), "CREATE TABLE t AS SELECT 1 AS x")
-	must(t, c.WaitStreaming(soon(t)))
+	must(t, c.WaitStreaming(testContext(t)))
 	must(t, follower.Network().Heal())
-	if x := get[int](t, follower, "SELECT x FROM t"); x != 1 {
+	if x := queryValue[int](t, follower, "SELECT x FROM t"); x != 1 {
 		t.Errorf("x = %d", x)
 	}
 }
@@ -260,22 +260,22 @@ func TestReplicationThroughLinks(t *testing.T) {
 	leader, follower := c.Leader(), c.Followers()[0]
 	write := dial(t, leader.URL("postgres"))
 	leader.Network().Blackhole()
-	must(t, leader.Set(soon(t), "work_mem", "5MB")) // control goes past the link
+	must(t, leader.Set(testContext(t), "work_mem", "5MB")) // control goes past the link
 	short, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := c.WaitStreaming(short); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("replication through a blackhole: %v", err)
 	}
 	must(t, leader.Network().Heal())
-	must(t, c.WaitStreaming(soon(t)))
+	must(t, c.WaitStreaming(testContext(t)))
 
 	leader.Network().Reset()
-	if err := write.Ping(soon(t)); err == nil {
+	if err := write.Ping(testContext(t)); err == nil {
 		t.Error("a connection survived Reset")
 	}
 	exec(t, leader, "CREATE TABLE t AS SELECT 1 AS x")
-	must(t, c.WaitStreaming(soon(t))) // the follower connects again by itself
-	if x := get[int](t, follower, "SELECT x FROM t"); x != 1 {
+	must(t, c.WaitStreaming(testContext(t))) // the follower connects again by itself
+	if x := queryValue[int](t, follower, "SELECT x FROM t"); x != 1 {
 		t.Errorf("x = %d", x)
 	}
 }

@@ -20,22 +20,22 @@ import (
 // program, the caller that is to crash.
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(crashVariable); dir != "" {
-		crashingCaller(dir)
+		runCrashingCaller(dir)
 		return
 	}
 	goleak.VerifyTestMain(m)
 }
 
-// soon bounds what must not take long.
-func soon(t *testing.T) context.Context {
+// testContext bounds what must not take long.
+func testContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	t.Cleanup(cancel)
 	return ctx
 }
 
-// long marks a test that -short leaves out.
-func long(t *testing.T) {
+// skipIfShort marks a test that -short leaves out.
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("left out by -short")
@@ -52,7 +52,7 @@ func must(t *testing.T, err error) {
 // dial opens a connection to address that the test closes.
 func dial(t *testing.T, url string) *pgx.Conn {
 	t.Helper()
-	conn, err := pgx.Connect(soon(t), url)
+	conn, err := pgx.Connect(testContext(t), url)
 	must(t, err)
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -66,15 +66,15 @@ func dial(t *testing.T, url string) *pgx.Conn {
 func exec(t *testing.T, n *pgcluster.Node, sql string) {
 	t.Helper()
 	conn := dial(t, n.URL("postgres"))
-	_, err := conn.Exec(soon(t), sql)
+	_, err := conn.Exec(testContext(t), sql)
 	must(t, err)
 }
 
-// get returns the one value of a query on a node.
-func get[T any](t *testing.T, n *pgcluster.Node, sql string) T {
+// queryValue returns the one value of a query on a node.
+func queryValue[T any](t *testing.T, n *pgcluster.Node, sql string) T {
 	t.Helper()
 	var v T
-	must(t, dial(t, n.URL("postgres")).QueryRow(soon(t), sql).Scan(&v))
+	must(t, dial(t, n.URL("postgres")).QueryRow(testContext(t), sql).Scan(&v))
 	return v
 }
 
@@ -95,8 +95,8 @@ func processesUnder(t *testing.T, dir string) []string {
 	return found
 }
 
-// segment returns the number of the System V segment of a running server.
-func segment(t *testing.T, n *pgcluster.Node) string {
+// shmSegmentID returns the number of the System V segment of a running server.
+func shmSegmentID(t *testing.T, n *pgcluster.Node) string {
 	t.Helper()
 	file, err := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid"))
 	must(t, err)
@@ -128,7 +128,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-func missing(path string) bool {
+func isMissing(path string) bool {
 	_, err := os.Stat(path)
 	return os.IsNotExist(err)
 }

@@ -27,7 +27,7 @@ import (
 type Node struct {
 	cluster *Cluster
 	name    string
-	folder  string // of the node; the data folder is folder/data
+	dir     string // of the node; the data folder is folder/data
 	port    int
 	link    *Link // nil unless Options.Faults
 	host    *Host // nil: this one
@@ -38,12 +38,12 @@ type Node struct {
 
 // server is one run of a node's postmaster.
 type server struct {
-	cmd     *exec.Cmd
-	done    chan struct{} // closed when it has ended and was waited for
-	segment atomic.Int64  // number of its System V segment; -1 until it was ready
+	cmd        *exec.Cmd
+	done       chan struct{} // closed when it has ended and was waited for
+	shmSegment atomic.Int64  // number of its System V segment; -1 until it was ready
 }
 
-func (s *server) ended() bool {
+func (s *server) hasEnded() bool {
 	if s == nil {
 		return true
 	}
@@ -82,17 +82,17 @@ func (n *Node) Addr() string {
 }
 
 // ServerAddr is host:port of the server itself.
-func (n *Node) ServerAddr() string { return net.JoinHostPort(n.address(), strconv.Itoa(n.port)) }
+func (n *Node) ServerAddr() string { return net.JoinHostPort(n.hostAddress(), strconv.Itoa(n.port)) }
 
 // Host is where the node runs; nil unless Options.Hosts.
 func (n *Node) Host() *Host { return n.host }
 
-// address is that of its host.
-func (n *Node) address() string {
+// hostAddress is that of its host.
+func (n *Node) hostAddress() string {
 	if n.host != nil {
 		return n.host.Address
 	}
-	return host
+	return loopbackHost
 }
 
 // URL is a connection string for the superuser, through Addr.
@@ -114,11 +114,11 @@ func (n *Node) LogFile() string {
 	if n.cluster.log != nil {
 		return ""
 	}
-	return filepath.Join(n.folder, "log")
+	return filepath.Join(n.dir, "log")
 }
 
 // DataDir is the server's data folder.
-func (n *Node) DataDir() string { return filepath.Join(n.folder, "data") }
+func (n *Node) DataDir() string { return filepath.Join(n.dir, "data") }
 
 // Network is the fault proxy in front of the node; nil unless Options.Faults.
 func (n *Node) Network() *Link { return n.link }
@@ -127,7 +127,7 @@ func (n *Node) Network() *Link { return n.link }
 func (n *Node) Running() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return !n.server.ended()
+	return !n.server.hasEnded()
 }
 
 // WriteFile writes a file into the data folder, readable by the server alone:
@@ -140,7 +140,7 @@ func (n *Node) WriteFile(name string, content []byte) error {
 	if err := os.Chmod(path, 0o600); err != nil {
 		return err
 	}
-	return n.cluster.account.own(path)
+	return n.cluster.account.chown(path)
 }
 
 // Start starts the server and waits until it accepts connections. It is an error
@@ -161,7 +161,7 @@ func (n *Node) Start(ctx context.Context) error {
 func (n *Node) launch() (*server, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.server.ended() {
+	if !n.server.hasEnded() {
 		return nil, errors.New("it runs already")
 	}
 	if n.cluster.stopped.Load() {
@@ -170,7 +170,7 @@ func (n *Node) launch() (*server, error) {
 	// What depends on the node, and must survive pg_rewind, which copies the
 	// configuration files of another one, is given on the command line.
 	cmd := n.cluster.account.command(n.DataDir(), n.cluster.Program("postgres"), "-D", n.DataDir(),
-		"-c", "listen_addresses="+n.address(),
+		"-c", "listen_addresses="+n.hostAddress(),
 		"-c", "port="+strconv.Itoa(n.port),
 		"-c", "unix_socket_directories=",
 		"-c", "cluster_name="+n.name,
@@ -195,7 +195,7 @@ func (n *Node) launch() (*server, error) {
 		return nil, err
 	}
 	s := &server{cmd: cmd, done: make(chan struct{})}
-	s.segment.Store(-1)
+	s.shmSegment.Store(-1)
 	// Ends with the server, which Stop, Kill or the watchdog ends; whoever needs
 	// to know waits for done.
 	go func() {
@@ -227,7 +227,7 @@ func (n *Node) awaitReady(ctx context.Context, s *server) error {
 		}
 		var key, segment int64
 		if _, err := fmt.Sscan(lines[6], &key, &segment); err == nil {
-			s.segment.Store(segment)
+			s.shmSegment.Store(segment)
 		}
 		return nil
 	}
@@ -254,7 +254,7 @@ func (n *Node) Stop(mode Mode) error {
 	n.mu.Lock()
 	s := n.server
 	n.mu.Unlock()
-	if s.ended() {
+	if s.hasEnded() {
 		return fmt.Errorf("stop %s: it does not run", n.name)
 	}
 	if err := s.cmd.Process.Signal(mode.signal()); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -278,14 +278,14 @@ func (n *Node) Kill() error {
 	n.mu.Lock()
 	s := n.server
 	n.mu.Unlock()
-	if s.ended() {
+	if s.hasEnded() {
 		return fmt.Errorf("kill %s: it does not run", n.name)
 	}
 	if err := s.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("kill %s: %w", n.name, err)
 	}
 	for {
-		ended := s.ended() // before looking: nothing is forked after it
+		ended := s.hasEnded() // before looking: nothing is forked after it
 		children, err := processesIn(n.DataDir())
 		if err != nil {
 			return fmt.Errorf("kill %s: %w", n.name, err)
@@ -300,7 +300,7 @@ func (n *Node) Kill() error {
 	}
 	// Nor does a segment outlive its machine. If nobody starts the server again,
 	// this one would stay for ever.
-	if segment := s.segment.Load(); segment >= 0 {
+	if segment := s.shmSegment.Load(); segment >= 0 {
 		_, _ = unix.SysvShmCtl(int(segment), unix.IPC_RMID, nil) // it may be gone
 	}
 	return nil
@@ -308,7 +308,7 @@ func (n *Node) Kill() error {
 
 // Command prepares a program to run as the server's user, in the node's folder.
 func (n *Node) Command(program string, args ...string) *exec.Cmd {
-	return n.cluster.account.command(n.folder, program, args...)
+	return n.cluster.account.command(n.dir, program, args...)
 }
 
 // Freeze stops the server's processes where they are (SIGSTOP), as a machine that

@@ -30,7 +30,7 @@ func TestServerTakesAnotherPort(t *testing.T) {
 	defer taken.Close()
 	tried := []int{taken.Addr().(*net.TCPAddr).Port, taken.Addr().(*net.TCPAddr).Port, ports.Next()}
 	next := 0
-	err = n.startOn(t.Context(), func() int { next++; return tried[next-1] })
+	err = n.startOnFreePort(t.Context(), func() int { next++; return tried[next-1] })
 	if err != nil || next != 3 || !n.Running() {
 		t.Errorf("after %d ports: %v", next, err)
 	}

@@ -39,18 +39,18 @@ func (n *Node) initdb(ctx context.Context, templates string) error {
 			return err
 		}
 	}
-	password := filepath.Join(n.folder, "password")
-	if err := errors.Join(os.WriteFile(password, []byte(Password), 0o600), a.own(password)); err != nil {
+	password := filepath.Join(n.dir, "password")
+	if err := errors.Join(os.WriteFile(password, []byte(Password), 0o600), a.chown(password)); err != nil {
 		return err
 	}
 	args = append(args, "--pwfile="+password, "--pgdata="+n.DataDir())
-	if err := errors.Join(run(ctx, a.command(n.folder, n.cluster.Program("initdb"), args...)), os.Remove(password)); err != nil {
+	if err := errors.Join(runCommand(ctx, a.command(n.dir, n.cluster.Program("initdb"), args...)), os.Remove(password)); err != nil {
 		return err
 	}
 	if template == "" {
 		return nil
 	}
-	return n.keepTemplate(ctx, template)
+	return n.saveTemplate(ctx, template)
 }
 
 // copyTemplate makes the data folder a copy of template, under an identity of its own.
@@ -59,15 +59,15 @@ func (n *Node) copyTemplate(ctx context.Context, template string) error {
 		return err
 	}
 	// As the caller, to whom the template belongs; the files stay the server's.
-	if err := run(ctx, account{}.command(n.folder, "/bin/cp", "-a", template, n.DataDir())); err != nil {
+	if err := runCommand(ctx, account{}.command(n.dir, "/bin/cp", "-a", template, n.DataDir())); err != nil {
 		return err
 	}
-	return identify(n.DataDir(), uint64(time.Now().Unix())<<32|uint64(rand.Uint32()))
+	return setSystemID(n.DataDir(), uint64(time.Now().Unix())<<32|uint64(rand.Uint32()))
 }
 
-// keepTemplate copies the data folder to template, whole or not at all: others may
+// saveTemplate copies the data folder to template, whole or not at all: others may
 // do the same, and the machine may fail.
-func (n *Node) keepTemplate(ctx context.Context, template string) error {
+func (n *Node) saveTemplate(ctx context.Context, template string) error {
 	if err := os.MkdirAll(filepath.Dir(template), 0o700); err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (n *Node) keepTemplate(ctx context.Context, template string) error {
 	}
 	defer os.RemoveAll(dir)
 	data := filepath.Join(dir, "data")
-	if err := run(ctx, account{}.command(n.folder, "/bin/cp", "-a", n.DataDir(), data)); err != nil {
+	if err := runCommand(ctx, account{}.command(n.dir, "/bin/cp", "-a", n.DataDir(), data)); err != nil {
 		return err
 	}
 	f, err := os.Open(dir)
@@ -94,11 +94,11 @@ func (n *Node) keepTemplate(ctx context.Context, template string) error {
 	return nil
 }
 
-// identify gives a data folder that no server has run on another system identifier,
+// setSystemID gives a data folder that no server has run on another system identifier,
 // as initdb would. It is in the control file, which ends with a checksum of what is
 // before it (ControlFileData in catalog/pg_control.h), and in the head of the one log
 // file (XLogLongPageHeaderData in access/xlog_internal.h).
-func identify(data string, system uint64) error {
+func setSystemID(data string, system uint64) error {
 	path := filepath.Join(data, "global/pg_control")
 	control, err := os.ReadFile(path)
 	if err != nil {

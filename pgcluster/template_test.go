@@ -48,11 +48,11 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestIdentifyRefuses(t *testing.T) {
+func TestSetSystemIDRejectsBadControlFile(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "global"), 0o700))
 	must(t, os.WriteFile(filepath.Join(dir, "global/pg_control"), make([]byte, 8192), 0o600))
-	if err := identify(dir, 1); err == nil {
+	if err := setSystemID(dir, 1); err == nil {
 		t.Error("took zeros for a control file")
 	}
 }

@@ -27,14 +27,14 @@ type watchdog struct {
 // startWatchdog watches over the servers in the node folders. It removes these
 // unless keep is called, and own if it is not empty. lock stays open in the
 // child, and so locked until the servers are gone.
-func startWatchdog(lock *os.File, own string, nodes []string) (*watchdog, error) {
+func startWatchdog(lock *os.File, tempDir string, nodes []string) (*watchdog, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer r.Close()
 	d := &watchdog{pipe: w}
-	d.cmd = exec.Command("/bin/sh", append([]string{"-c", watchdogScript, "lsnproxy-watchdog", own}, nodes...)...)
+	d.cmd = exec.Command("/bin/sh", append([]string{"-c", watchdogScript, "lsnproxy-watchdog", tempDir}, nodes...)...)
 	d.cmd.Dir = "/"
 	d.cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C"}
 	d.cmd.Stdin = r
@@ -48,8 +48,8 @@ func startWatchdog(lock *os.File, own string, nodes []string) (*watchdog, error)
 	return d, nil
 }
 
-// keep tells the watchdog to leave the node folders in place.
-func (d *watchdog) keep() error {
+// keepDirs tells the watchdog to leave the node folders in place.
+func (d *watchdog) keepDirs() error {
 	_, err := d.pipe.WriteString("keep\n")
 	return err
 }

@@ -53,8 +53,8 @@ func AppendAuthenticationSASLFinal(dst, data []byte) []byte {
 
 func appendAuthentication(dst []byte, kind uint32, data []byte) []byte {
 	start := len(dst)
-	dst = binary.BigEndian.AppendUint32(begin(dst, Authentication), kind)
-	return end(append(dst, data...), start)
+	dst = binary.BigEndian.AppendUint32(beginMessage(dst, Authentication), kind)
+	return endMessage(append(dst, data...), start)
 }
 
 // errPasswordSize is what PostgreSQL says of it (recv_password_packet in libpq/auth.c).

@@ -28,7 +28,7 @@ func (e *Error) append(dst []byte, typ byte) []byte {
 		severity = "ERROR"
 	}
 	start := len(dst)
-	dst = begin(dst, typ)
+	dst = beginMessage(dst, typ)
 	for _, f := range []struct {
 		field byte
 		value string
@@ -37,7 +37,7 @@ func (e *Error) append(dst []byte, typ byte) []byte {
 			dst = append(append(append(dst, f.field), f.value...), 0)
 		}
 	}
-	return end(append(dst, 0), start)
+	return endMessage(append(dst, 0), start)
 }
 
 // Field returns the value of one field of a whole ErrorResponse or
@@ -60,7 +60,7 @@ func Field(msg []byte, field byte) []byte {
 // ReplaceField returns a copy of the ErrorResponse msg with one field's value
 // changed by the function f.
 func ReplaceField(msg []byte, field byte, f func(string) string) []byte {
-	out := begin(make([]byte, 0, len(msg)+32), msg[0])
+	out := beginMessage(make([]byte, 0, len(msg)+32), msg[0])
 	b := Body(msg)
 	for len(b) > 0 && b[0] != 0 {
 		value, rest, ok := CString(b[1:])
@@ -74,13 +74,13 @@ func ReplaceField(msg []byte, field byte, f func(string) string) []byte {
 		out = append(append(append(out, b[0]), v...), 0)
 		b = rest
 	}
-	return end(append(out, 0), 0)
+	return endMessage(append(out, 0), 0)
 }
 
 // AddField returns a copy of a whole ErrorResponse or NoticeResponse with one more
 // field.
 func AddField(msg []byte, field byte, value string) []byte {
-	out := append(begin(nil, msg[0]), bytes.TrimSuffix(Body(msg), []byte{0})...)
+	out := append(beginMessage(nil, msg[0]), bytes.TrimSuffix(Body(msg), []byte{0})...)
 	out = append(append(out, field), value...)
-	return end(append(out, 0, 0), 0)
+	return endMessage(append(out, 0, 0), 0)
 }

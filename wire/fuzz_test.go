@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// message makes a whole message of any body.
-func message(typ byte, body []byte) []byte {
+// buildMessage makes a whole message of any body.
+func buildMessage(typ byte, body []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{typ}, uint32(4+len(body))), body...)
 }
 
@@ -39,7 +39,7 @@ func FuzzHeader(f *testing.F) {
 			if size < wire.HeaderLen || typ != rest[0] {
 				t.Fatalf("Header(%x) = %q, %d", rest[:5], typ, size)
 			}
-			if !bytes.Equal(message(typ, wire.Body(rest[:size])), rest[:size]) {
+			if !bytes.Equal(buildMessage(typ, wire.Body(rest[:size])), rest[:size]) {
 				t.Fatalf("type and body of %x do not make it up", rest[:size])
 			}
 			rest = rest[size:]
@@ -78,12 +78,12 @@ func FuzzStartup(f *testing.F) {
 		if s.Version != wire.Version30 {
 			return // the oracle speaks no other
 		}
-		theirs, err := asListener(packet)
+		theirs, err := decodeStartup(packet)
 		if err != nil {
 			t.Fatalf("pgproto3 does not take what was taken: %v", err)
 		}
 		given := theirs.(*pgproto3.StartupMessage).Parameters
-		if diff := cmp.Diff(given, parameters(s), ignoreDefault(given)); diff != "" {
+		if diff := cmp.Diff(given, startupParams(s), ignoreDefault(given)); diff != "" {
 			t.Fatal(diff)
 		}
 	})
@@ -91,7 +91,7 @@ func FuzzStartup(f *testing.F) {
 
 func FuzzCancelRequest(f *testing.F) {
 	f.Fuzz(func(t *testing.T, rest []byte) {
-		packet := packet(wire.CancelRequestCode, string(rest))
+		packet := buildStartupPacket(wire.CancelRequestCode, string(rest))
 		pid, key, ok := wire.CancelRequest(packet)
 		if want := len(rest) >= 8 && len(rest) <= 4+256; ok != want {
 			t.Fatalf("%d bytes of process id and key: %v", len(rest), ok)
@@ -120,7 +120,7 @@ func FuzzCString(f *testing.F) {
 // once, both read the same.
 func FuzzField(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
-		msg := message(wire.ErrorResponse, body)
+		msg := buildMessage(wire.ErrorResponse, body)
 		var found [256][]byte
 		for field := range 256 {
 			found[field] = wire.Field(msg, byte(field))
@@ -128,8 +128,8 @@ func FuzzField(f *testing.F) {
 		if found[0] != nil {
 			t.Fatalf("the terminator as a field: %q", found[0])
 		}
-		theirs, err := asClient(msg)
-		if err != nil || repeats(body) {
+		theirs, err := decodeAsClient(msg)
+		if err != nil || hasRepeatedField(body) {
 			return
 		}
 		e := theirs.(*pgproto3.ErrorResponse)
@@ -150,8 +150,8 @@ func FuzzField(f *testing.F) {
 	})
 }
 
-// repeats reports whether a field type is there twice.
-func repeats(body []byte) bool {
+// hasRepeatedField reports whether a field type is there twice.
+func hasRepeatedField(body []byte) bool {
 	var seen [256]bool
 	for _, field := range bytes.Split(body, []byte{0}) {
 		if len(field) == 0 {
@@ -172,13 +172,13 @@ func FuzzReplaceField(f *testing.F) {
 		if bytes.Contains([]byte(value), []byte{0}) {
 			return // no field can hold it
 		}
-		msg := message(wire.ErrorResponse, body)
+		msg := buildMessage(wire.ErrorResponse, body)
 		out := wire.ReplaceField(msg, field, func(string) string { return value })
-		framed(t, out, wire.ErrorResponse)
-		if _, err := asClient(msg); err != nil {
+		checkFraming(t, out, wire.ErrorResponse)
+		if _, err := decodeAsClient(msg); err != nil {
 			return
 		}
-		if _, err := asClient(out); err != nil {
+		if _, err := decodeAsClient(out); err != nil {
 			t.Fatalf("%x became %x: %v", msg, out, err)
 		}
 		for other := range 256 {
@@ -198,7 +198,7 @@ func FuzzReplaceField(f *testing.F) {
 // 64 bits, both read the same.
 func FuzzFunctionResult(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
-		msg := message(wire.FunctionCallResponse, body)
+		msg := buildMessage(wire.FunctionCallResponse, body)
 		value, err := wire.FunctionResult(msg)
 		if bytes.HasPrefix(body, []byte{0xff, 0xff, 0xff, 0xff}) {
 			if value != nil || (err == nil) != (len(body) == 4) {
@@ -206,7 +206,7 @@ func FuzzFunctionResult(f *testing.F) {
 			}
 			return
 		}
-		theirs, theirErr := asClient(msg)
+		theirs, theirErr := decodeAsClient(msg)
 		if (err == nil) != (theirErr == nil) {
 			t.Fatalf("FunctionResult(%x): %v, pgproto3: %v", body, err, theirErr)
 		}

@@ -100,13 +100,13 @@ func CString(b []byte) (s, rest []byte, ok bool) {
 	return nil, b, false
 }
 
-// begin appends a header of type typ with the length still to be filled in by
+// beginMessage appends a header of type typ with the length still to be filled in by
 // end, which gets the offset that begin was called at.
-func begin(dst []byte, typ byte) []byte {
+func beginMessage(dst []byte, typ byte) []byte {
 	return append(dst, typ, 0, 0, 0, 0)
 }
 
-func end(dst []byte, start int) []byte {
+func endMessage(dst []byte, start int) []byte {
 	binary.BigEndian.PutUint32(dst[start+1:], uint32(len(dst)-start-1))
 	return dst
 }
@@ -114,8 +114,8 @@ func end(dst []byte, start int) []byte {
 // AppendQuery appends a Query message.
 func AppendQuery(dst []byte, sql string) []byte {
 	start := len(dst)
-	dst = append(begin(dst, Query), sql...)
-	return end(append(dst, 0), start)
+	dst = append(beginMessage(dst, Query), sql...)
+	return endMessage(append(dst, 0), start)
 }
 
 // AppendTerminate appends a Terminate message.
@@ -125,9 +125,9 @@ func AppendTerminate(dst []byte) []byte { return AppendEmpty(dst, Terminate) }
 // comes back in binary.
 func AppendFunctionCall(dst []byte, oid uint32) []byte {
 	start := len(dst)
-	dst = binary.BigEndian.AppendUint32(begin(dst, FunctionCall), oid)
+	dst = binary.BigEndian.AppendUint32(beginMessage(dst, FunctionCall), oid)
 	dst = append(dst, 0, 0, 0, 0, 0, 1) // no argument formats, no arguments, binary result
-	return end(dst, start)
+	return endMessage(dst, start)
 }
 
 // FunctionResult returns the value in a whole FunctionCallResponse; nil is NULL.
@@ -157,17 +157,17 @@ func AppendEmpty(dst []byte, typ byte) []byte { return append(dst, typ, 0, 0, 0,
 // AppendParameterStatus appends a ParameterStatus message.
 func AppendParameterStatus(dst []byte, name, value string) []byte {
 	start := len(dst)
-	dst = append(begin(dst, ParameterStatus), name...)
+	dst = append(beginMessage(dst, ParameterStatus), name...)
 	dst = append(append(dst, 0), value...)
-	return end(append(dst, 0), start)
+	return endMessage(append(dst, 0), start)
 }
 
 // AppendBackendKeyData appends the process id and secret key that a frontend
 // may cancel with.
 func AppendBackendKeyData(dst []byte, pid uint32, key []byte) []byte {
 	start := len(dst)
-	dst = binary.BigEndian.AppendUint32(begin(dst, BackendKeyData), pid)
-	return end(append(dst, key...), start)
+	dst = binary.BigEndian.AppendUint32(beginMessage(dst, BackendKeyData), pid)
+	return endMessage(append(dst, key...), start)
 }
 
 // AppendAuthenticationOk appends AuthenticationOk.
@@ -179,48 +179,48 @@ func AppendAuthenticationOk(dst []byte) []byte {
 // that is spoken and the options that are not known.
 func AppendNegotiate(dst []byte, version uint32, unknown []string) []byte {
 	start := len(dst)
-	dst = binary.BigEndian.AppendUint32(begin(dst, NegotiateProtocolVersion), version)
+	dst = binary.BigEndian.AppendUint32(beginMessage(dst, NegotiateProtocolVersion), version)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(unknown)))
 	for _, o := range unknown {
 		dst = append(append(dst, o...), 0)
 	}
-	return end(dst, start)
+	return endMessage(dst, start)
 }
 
 // AppendParse appends a Parse message under another statement name; rest is
 // the original's body after its name.
 func AppendParse(dst []byte, name string, rest []byte) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, Parse), name...), 0)
-	return end(append(dst, rest...), start)
+	dst = append(append(beginMessage(dst, Parse), name...), 0)
+	return endMessage(append(dst, rest...), start)
 }
 
 // AppendTarget appends a Describe or Close of the statement name.
 func AppendTarget(dst []byte, typ byte, name string) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, typ), 'S'), name...)
-	return end(append(dst, 0), start)
+	dst = append(append(beginMessage(dst, typ), 'S'), name...)
+	return endMessage(append(dst, 0), start)
 }
 
 // AppendClosePortal appends a Close of a portal.
 func AppendClosePortal(dst []byte, portal string) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, Close), 'P'), portal...)
-	return end(append(dst, 0), start)
+	dst = append(append(beginMessage(dst, Close), 'P'), portal...)
+	return endMessage(append(dst, 0), start)
 }
 
 // AppendExecute appends an Execute of a portal to its end.
 func AppendExecute(dst []byte, portal string) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, Execute), portal...), 0)
-	return end(append(dst, 0, 0, 0, 0), start)
+	dst = append(append(beginMessage(dst, Execute), portal...), 0)
+	return endMessage(append(dst, 0, 0, 0, 0), start)
 }
 
 // AppendBindHead appends the head of a Bind message: portal and statement
 // name. rest is the number of bytes of the body that will follow.
 func AppendBindHead(dst, portal []byte, name string, rest int) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, Bind), portal...), 0)
+	dst = append(append(beginMessage(dst, Bind), portal...), 0)
 	dst = append(append(dst, name...), 0)
 	binary.BigEndian.PutUint32(dst[start+1:], uint32(len(dst)-start-1+rest))
 	return dst

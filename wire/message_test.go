@@ -61,8 +61,8 @@ func TestStartupLimits(t *testing.T) {
 	}
 }
 
-// packet makes a startup packet of raw bytes behind the version.
-func packet(version uint32, rest string) []byte {
+// buildStartupPacket makes a startup packet of raw bytes behind the version.
+func buildStartupPacket(version uint32, rest string) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(8+len(rest)))
 	return append(binary.BigEndian.AppendUint32(b, version), rest...)
 }
@@ -82,7 +82,7 @@ func TestParseStartup(t *testing.T) {
 		{"_pq_.x\x001\x00user\x00u\x00_pq_.y\x00\x00\x00", wire.Startup{User: "u", Database: "u", Options: []string{"_pq_.x", "_pq_.y"}}},
 	} {
 		c.want.Version = wire.Version30
-		got, err := wire.ParseStartup(packet(wire.Version30, c.rest))
+		got, err := wire.ParseStartup(buildStartupPacket(wire.Version30, c.rest))
 		if diff := cmp.Diff(c.want, got); err != nil || diff != "" {
 			t.Errorf("%q: %v %s", c.rest, err, diff)
 		}
@@ -105,7 +105,7 @@ func TestParseStartupRefuses(t *testing.T) {
 		"database\x00d\x00\x00":         "no PostgreSQL user name",
 		"user\x00u\x00user\x00\x00\x00": "no PostgreSQL user name",
 	} {
-		if _, err := wire.ParseStartup(packet(wire.Version30, rest)); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := wire.ParseStartup(buildStartupPacket(wire.Version30, rest)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", rest, err, want)
 		}
 	}
@@ -115,7 +115,7 @@ func TestParseStartupRefuses(t *testing.T) {
 // is read, so that it can be refused by its name.
 func TestOtherMajorVersion(t *testing.T) {
 	for _, version := range []uint32{2 << 16, 4<<16 | 1, 0} {
-		got, err := wire.ParseStartup(packet(version, strings.Repeat("\x01", 288)))
+		got, err := wire.ParseStartup(buildStartupPacket(version, strings.Repeat("\x01", 288)))
 		if diff := cmp.Diff(wire.Startup{Version: version}, got); err != nil || diff != "" {
 			t.Errorf("version %x: %v %s", version, err, diff)
 		}

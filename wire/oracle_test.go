@@ -16,45 +16,45 @@ import (
 // pgproto3 is the oracle: an encoder and decoder by other hands. It panics on
 // some input, so it is given nothing but what these tests make, and watched.
 
-// asClient decodes one message as a frontend does; what is behind it is an error.
-func asClient(msg []byte) (_ pgproto3.BackendMessage, err error) {
-	defer caught(&err)
+// decodeAsClient decodes one message as a frontend does; what is behind it is an error.
+func decodeAsClient(msg []byte) (_ pgproto3.BackendMessage, err error) {
+	defer recoverAsError(&err)
 	r := bytes.NewReader(msg)
 	m, err := pgproto3.NewFrontend(pgproto3.NewChunkReader(r), nil).Receive()
-	return m, wholly(r, err)
+	return m, checkFullyRead(r, err)
 }
 
-// asServer decodes one message as a backend does.
-func asServer(msg []byte) (_ pgproto3.FrontendMessage, err error) {
-	defer caught(&err)
+// decodeAsServer decodes one message as a backend does.
+func decodeAsServer(msg []byte) (_ pgproto3.FrontendMessage, err error) {
+	defer recoverAsError(&err)
 	r := bytes.NewReader(msg)
 	m, err := pgproto3.NewBackend(pgproto3.NewChunkReader(r), nil).Receive()
-	return m, wholly(r, err)
+	return m, checkFullyRead(r, err)
 }
 
-// asListener decodes the packet that a connection begins with.
-func asListener(packet []byte) (_ pgproto3.FrontendMessage, err error) {
-	defer caught(&err)
+// decodeStartup decodes the packet that a connection begins with.
+func decodeStartup(packet []byte) (_ pgproto3.FrontendMessage, err error) {
+	defer recoverAsError(&err)
 	r := bytes.NewReader(packet)
 	m, err := pgproto3.NewBackend(pgproto3.NewChunkReader(r), nil).ReceiveStartupMessage()
-	return m, wholly(r, err)
+	return m, checkFullyRead(r, err)
 }
 
-func wholly(r *bytes.Reader, err error) error {
+func checkFullyRead(r *bytes.Reader, err error) error {
 	if err == nil && r.Len() > 0 {
 		err = fmt.Errorf("%d bytes left", r.Len())
 	}
 	return err
 }
 
-func caught(err *error) {
+func recoverAsError(err *error) {
 	if v := recover(); v != nil {
 		*err = fmt.Errorf("the oracle panicked: %v", v)
 	}
 }
 
-// encoded is what pgproto3 makes of a message.
-func encoded(t testing.TB, m interface {
+// encodeMessage is what pgproto3 makes of a message.
+func encodeMessage(t testing.TB, m interface {
 	Encode(dst []byte) ([]byte, error)
 },
 ) []byte {
@@ -66,8 +66,8 @@ func encoded(t testing.TB, m interface {
 	return msg
 }
 
-// framed checks that msg is one whole message of type typ.
-func framed(t rapid.TB, msg []byte, typ byte) {
+// checkFraming checks that msg is one whole message of type typ.
+func checkFraming(t rapid.TB, msg []byte, typ byte) {
 	t.Helper()
 	got, size, ok, err := wire.Header(msg)
 	if err != nil || !ok || got != typ || size != len(msg) {
@@ -76,12 +76,12 @@ func framed(t rapid.TB, msg []byte, typ byte) {
 }
 
 var (
-	// text is what may stand in a zero-terminated string.
-	text = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 0, 40), func(b []byte) string { return string(b) })
-	word = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 1, 40), func(b []byte) string { return string(b) })
-	blob = rapid.SliceOfN(rapid.Byte(), 0, 40)
-	// full is what is in a buffer already, which appending must not touch.
-	full = rapid.SliceOfN(rapid.Byte(), 0, 8)
+	// anyText is what may stand in a zero-terminated string.
+	anyText      = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 0, 40), func(b []byte) string { return string(b) })
+	nonEmptyText = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 1, 40), func(b []byte) string { return string(b) })
+	anyBytes     = rapid.SliceOfN(rapid.Byte(), 0, 40)
+	// existingBytes is what is in a buffer already, which appending must not touch.
+	existingBytes = rapid.SliceOfN(rapid.Byte(), 0, 8)
 )
 
 // TestFrontendMessages: what wire appends for a server, the oracle reads as
@@ -89,7 +89,7 @@ var (
 func TestFrontendMessages(t *testing.T) {
 	for name, draw := range map[string]func(*rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage){
 		"Query": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
-			sql := text.Draw(t, "sql")
+			sql := anyText.Draw(t, "sql")
 			return func(b []byte) []byte { return wire.AppendQuery(b, sql) }, &pgproto3.Query{String: sql}
 		},
 		"Sync": func(*rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
@@ -108,40 +108,40 @@ func TestFrontendMessages(t *testing.T) {
 		},
 		"Parse": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
 			m := &pgproto3.Parse{
-				Name: text.Draw(t, "name"), Query: text.Draw(t, "query"),
+				Name: anyText.Draw(t, "name"), Query: anyText.Draw(t, "query"),
 				ParameterOIDs: rapid.SliceOfN(rapid.Uint32(), 0, 5).Draw(t, "types"),
 			}
 			if len(m.ParameterOIDs) == 0 {
 				m.ParameterOIDs = nil
 			}
 			_, rest, _ := wire.CString(wire.Body(mustEncode(t, m)))
-			m.Name = text.Draw(t, "other name")
+			m.Name = anyText.Draw(t, "other name")
 			return func(b []byte) []byte { return wire.AppendParse(b, m.Name, rest) }, m
 		},
 		"Describe": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
-			name := text.Draw(t, "name")
+			name := anyText.Draw(t, "name")
 			return func(b []byte) []byte { return wire.AppendTarget(b, wire.Describe, name) },
 				&pgproto3.Describe{ObjectType: 'S', Name: name}
 		},
 		"Close": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
-			name := text.Draw(t, "name")
+			name := anyText.Draw(t, "name")
 			return func(b []byte) []byte { return wire.AppendTarget(b, wire.Close, name) },
 				&pgproto3.Close{ObjectType: 'S', Name: name}
 		},
 		"Close of a portal": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
-			name := text.Draw(t, "name")
+			name := anyText.Draw(t, "name")
 			return func(b []byte) []byte { return wire.AppendClosePortal(b, name) },
 				&pgproto3.Close{ObjectType: 'P', Name: name}
 		},
 		"Execute": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
-			name := text.Draw(t, "name")
+			name := anyText.Draw(t, "name")
 			return func(b []byte) []byte { return wire.AppendExecute(b, name) }, &pgproto3.Execute{Portal: name}
 		},
 		"Bind": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
 			m := anyBind(t)
 			portal, rest, _ := wire.CString(wire.Body(mustEncode(t, m)))
 			_, rest, _ = wire.CString(rest)
-			m.PreparedStatement = text.Draw(t, "other name")
+			m.PreparedStatement = anyText.Draw(t, "other name")
 			return func(b []byte) []byte {
 				return append(wire.AppendBindHead(b, portal, m.PreparedStatement, len(rest)), rest...)
 			}, m
@@ -150,13 +150,13 @@ func TestFrontendMessages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				add, want := draw(t)
-				msg := appended(t, add)
+				msg := appendedBytes(t, add)
 				theirs := mustEncode(t, want)
 				if !bytes.Equal(msg, theirs) {
 					t.Fatalf("%x, pgproto3 writes %x", msg, theirs)
 				}
-				framed(t, msg, msg[0])
-				got, err := asServer(msg)
+				checkFraming(t, msg, msg[0])
+				got, err := decodeAsServer(msg)
 				if diff := cmp.Diff(want, got); err != nil || diff != "" {
 					t.Fatalf("pgproto3 reads %x: %v %s", msg, err, diff)
 				}
@@ -166,10 +166,10 @@ func TestFrontendMessages(t *testing.T) {
 }
 
 func anyBind(t *rapid.T) *pgproto3.Bind {
-	m := &pgproto3.Bind{DestinationPortal: text.Draw(t, "portal"), PreparedStatement: text.Draw(t, "name")}
+	m := &pgproto3.Bind{DestinationPortal: anyText.Draw(t, "portal"), PreparedStatement: anyText.Draw(t, "name")}
 	if n := rapid.IntRange(0, 4).Draw(t, "parameters"); n > 0 {
 		m.ParameterFormatCodes = rapid.SliceOfN(rapid.Int16Range(0, 1), n, n).Draw(t, "formats")
-		m.Parameters = rapid.SliceOfN(blob, n, n).Draw(t, "values")
+		m.Parameters = rapid.SliceOfN(anyBytes, n, n).Draw(t, "values")
 	}
 	m.ResultFormatCodes = rapid.SliceOfN(rapid.Int16Range(0, 1), 1, 3).Draw(t, "results")
 	return m
@@ -189,7 +189,7 @@ func TestBackendMessages(t *testing.T) {
 			return func(b []byte) []byte { return wire.AppendEmpty(b, wire.CloseComplete) }, &pgproto3.CloseComplete{}
 		},
 		"ParameterStatus": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
-			name, value := text.Draw(t, "name"), text.Draw(t, "value")
+			name, value := anyText.Draw(t, "name"), anyText.Draw(t, "value")
 			return func(b []byte) []byte { return wire.AppendParameterStatus(b, name, value) },
 				&pgproto3.ParameterStatus{Name: name, Value: value}
 		},
@@ -199,21 +199,21 @@ func TestBackendMessages(t *testing.T) {
 				&pgproto3.BackendKeyData{ProcessID: pid, SecretKey: uint32(key[0])<<24 | uint32(key[1])<<16 | uint32(key[2])<<8 | uint32(key[3])}
 		},
 		"RowDescription": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
-			columns, m := rapid.SliceOfN(text, 1, 5).Draw(t, "columns"), &pgproto3.RowDescription{}
+			columns, m := rapid.SliceOfN(anyText, 1, 5).Draw(t, "columns"), &pgproto3.RowDescription{}
 			for _, name := range columns {
 				m.Fields = append(m.Fields, pgproto3.FieldDescription{Name: []byte(name), DataTypeOID: 25, DataTypeSize: -1, TypeModifier: -1})
 			}
 			return func(b []byte) []byte { return wire.AppendRowDescription(b, columns) }, m
 		},
 		"DataRow": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
-			values, m := rapid.SliceOfN(text, 1, 5).Draw(t, "values"), &pgproto3.DataRow{}
+			values, m := rapid.SliceOfN(anyText, 1, 5).Draw(t, "values"), &pgproto3.DataRow{}
 			for _, v := range values {
 				m.Values = append(m.Values, []byte(v))
 			}
 			return func(b []byte) []byte { return wire.AppendDataRow(b, values...) }, m
 		},
 		"CommandComplete": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
-			tag := text.Draw(t, "tag")
+			tag := anyText.Draw(t, "tag")
 			return func(b []byte) []byte { return wire.AppendCommandComplete(b, tag) }, &pgproto3.CommandComplete{CommandTag: []byte(tag)}
 		},
 		"AuthenticationOk": func(*rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
@@ -222,8 +222,8 @@ func TestBackendMessages(t *testing.T) {
 		"ErrorResponse": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
 			e := wire.Error{
 				Severity: rapid.SampledFrom([]string{"", "ERROR", "FATAL"}).Draw(t, "severity"),
-				Code:     word.Draw(t, "code"), Message: word.Draw(t, "message"),
-				Detail: text.Draw(t, "detail"), Hint: text.Draw(t, "hint"),
+				Code:     nonEmptyText.Draw(t, "code"), Message: nonEmptyText.Draw(t, "message"),
+				Detail: anyText.Draw(t, "detail"), Hint: anyText.Draw(t, "hint"),
 			}
 			severity := e.Severity
 			if severity == "" {
@@ -237,13 +237,13 @@ func TestBackendMessages(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				add, want := draw(t)
-				msg := appended(t, add)
+				msg := appendedBytes(t, add)
 				theirs := mustEncode(t, want)
 				if !bytes.Equal(msg, theirs) {
 					t.Fatalf("%x, pgproto3 writes %x", msg, theirs)
 				}
-				framed(t, msg, msg[0])
-				got, err := asClient(msg)
+				checkFraming(t, msg, msg[0])
+				got, err := decodeAsClient(msg)
 				if diff := cmp.Diff(want, got); err != nil || diff != "" {
 					t.Fatalf("pgproto3 reads %x: %v %s", msg, err, diff)
 				}
@@ -252,9 +252,9 @@ func TestBackendMessages(t *testing.T) {
 	}
 }
 
-// appended calls add on a buffer that holds something, and returns what it added.
-func appended(t *rapid.T, add func([]byte) []byte) []byte {
-	before := full.Draw(t, "before")
+// appendedBytes calls add on a buffer that holds something, and returns what it added.
+func appendedBytes(t *rapid.T, add func([]byte) []byte) []byte {
+	before := existingBytes.Draw(t, "before")
 	all := add(bytes.Clone(before))
 	if !bytes.HasPrefix(all, before) {
 		t.Fatalf("appending to %x made %x", before, all)
@@ -283,7 +283,7 @@ func TestEveryType(t *testing.T) {
 		wire.Parse: &pgproto3.Parse{}, wire.Password: &pgproto3.PasswordMessage{}, wire.Query: &pgproto3.Query{},
 		wire.Sync: &pgproto3.Sync{}, wire.Terminate: &pgproto3.Terminate{},
 	} {
-		if msg := encoded(t, m); msg[0] != typ {
+		if msg := encodeMessage(t, m); msg[0] != typ {
 			t.Errorf("%v begins with %q, not %q", reflect.TypeOf(m), msg[0], typ)
 		}
 	}
@@ -300,7 +300,7 @@ func TestEveryType(t *testing.T) {
 		wire.PortalSuspended: &pgproto3.PortalSuspended{}, wire.ReadyForQuery: &pgproto3.ReadyForQuery{},
 		wire.RowDescription: &pgproto3.RowDescription{},
 	} {
-		if msg := encoded(t, m); msg[0] != typ {
+		if msg := encodeMessage(t, m); msg[0] != typ {
 			t.Errorf("%v begins with %q, not %q", reflect.TypeOf(m), msg[0], typ)
 		}
 	}
@@ -309,8 +309,8 @@ func TestEveryType(t *testing.T) {
 // TestStartup: what the oracle writes as a client, wire reads.
 func TestStartup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		user := word.Draw(t, "user")
-		params := rapid.MapOfN(word, text, 0, 5).Draw(t, "params")
+		user := nonEmptyText.Draw(t, "user")
+		params := rapid.MapOfN(nonEmptyText, anyText, 0, 5).Draw(t, "params")
 		params["user"] = user
 		packet := mustEncode(t, &pgproto3.StartupMessage{ProtocolVersion: wire.Version30, Parameters: params})
 		if size, ok, err := wire.StartupLen(packet); err != nil || !ok || size != len(packet) {
@@ -320,7 +320,7 @@ func TestStartup(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if diff := cmp.Diff(params, parameters(s), ignoreDefault(params)); diff != "" {
+		if diff := cmp.Diff(params, startupParams(s), ignoreDefault(params)); diff != "" {
 			t.Fatal(diff)
 		}
 		if s.Version != wire.Version30 || s.User != user {
@@ -329,9 +329,9 @@ func TestStartup(t *testing.T) {
 	})
 }
 
-// parameters makes of a startup message the map that the oracle makes: the
+// startupParams makes of a startup message the map that the oracle makes: the
 // values of options, which wire drops, are empty.
-func parameters(s wire.Startup) map[string]string {
+func startupParams(s wire.Startup) map[string]string {
 	all := map[string]string{"user": s.User, "database": s.Database}
 	for _, p := range s.Params {
 		all[p.Name] = p.Value
@@ -360,7 +360,7 @@ func TestStartupRequests(t *testing.T) {
 		wire.GSSENCRequestCode: &pgproto3.GSSEncRequest{},
 		wire.CancelRequestCode: &pgproto3.CancelRequest{},
 	} {
-		packet := encoded(t, m)
+		packet := encodeMessage(t, m)
 		if size, ok, err := wire.StartupLen(packet); err != nil || !ok || size != len(packet) || wire.StartupCode(packet) != code {
 			t.Errorf("%T: %d, %v, %v, code %d", m, size, ok, err, wire.StartupCode(packet))
 		}
@@ -375,10 +375,10 @@ func TestCancelRequest(t *testing.T) {
 		if !ok || pid != want.ProcessID || len(key) != 4 {
 			t.Fatalf("CancelRequest(%x) = %d, %x, %v", packet, pid, key, ok)
 		}
-		if again := appended(t, func(b []byte) []byte { return wire.AppendCancelRequest(b, pid, key) }); !bytes.Equal(again, packet) {
+		if again := appendedBytes(t, func(b []byte) []byte { return wire.AppendCancelRequest(b, pid, key) }); !bytes.Equal(again, packet) {
 			t.Fatalf("%x, pgproto3 writes %x", again, packet)
 		}
-		got, err := asListener(packet)
+		got, err := decodeStartup(packet)
 		if diff := cmp.Diff(pgproto3.FrontendMessage(want), got); err != nil || diff != "" {
 			t.Fatalf("pgproto3 reads %x: %v %s", packet, err, diff)
 		}
@@ -389,9 +389,9 @@ func TestCancelRequest(t *testing.T) {
 func TestField(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &pgproto3.ErrorResponse{
-			Severity: text.Draw(t, "S"), SeverityUnlocalized: text.Draw(t, "V"), Code: text.Draw(t, "C"),
-			Message: text.Draw(t, "M"), Detail: text.Draw(t, "D"), Hint: text.Draw(t, "H"), Where: text.Draw(t, "W"),
-			ConstraintName: text.Draw(t, "n"), Routine: text.Draw(t, "R"),
+			Severity: anyText.Draw(t, "S"), SeverityUnlocalized: anyText.Draw(t, "V"), Code: anyText.Draw(t, "C"),
+			Message: anyText.Draw(t, "M"), Detail: anyText.Draw(t, "D"), Hint: anyText.Draw(t, "H"), Where: anyText.Draw(t, "W"),
+			ConstraintName: anyText.Draw(t, "n"), Routine: anyText.Draw(t, "R"),
 		}
 		msg := mustEncode(t, m)
 		for field, want := range map[byte]string{
@@ -402,7 +402,7 @@ func TestField(t *testing.T) {
 				t.Fatalf("field %q is %q, want %q", field, got, want)
 			}
 		}
-		other := text.Draw(t, "other message")
+		other := anyText.Draw(t, "other message")
 		if m.Message == "" {
 			other = "" // there is nothing to replace
 		}
@@ -412,10 +412,10 @@ func TestField(t *testing.T) {
 			}
 			return other
 		})
-		framed(t, changed, wire.ErrorResponse)
+		checkFraming(t, changed, wire.ErrorResponse)
 		want := *m
 		want.Message = other
-		got, err := asClient(changed)
+		got, err := decodeAsClient(changed)
 		if diff := cmp.Diff(pgproto3.BackendMessage(&want), got); err != nil || diff != "" {
 			t.Fatalf("pgproto3 reads %x: %v %s", changed, err, diff)
 		}
@@ -424,7 +424,7 @@ func TestField(t *testing.T) {
 
 func TestFunctionResult(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := &pgproto3.FunctionCallResponse{Result: blob.Draw(t, "result")}
+		m := &pgproto3.FunctionCallResponse{Result: anyBytes.Draw(t, "result")}
 		if rapid.Bool().Draw(t, "null") {
 			m.Result = nil
 		}

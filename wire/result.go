@@ -15,7 +15,7 @@ const (
 // are given, by their numbers in pg_type.
 func AppendRowDescription(dst []byte, columns []string, types ...uint32) []byte {
 	start := len(dst)
-	dst = begin(dst, RowDescription)
+	dst = beginMessage(dst, RowDescription)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(columns)))
 	for i, name := range columns {
 		oid, size := uint32(oidText), uint16(0xffff) // of variable length
@@ -36,7 +36,7 @@ func AppendRowDescription(dst []byte, columns []string, types ...uint32) []byte 
 		dst = binary.BigEndian.AppendUint32(dst, 0xffffffff) // without a modifier,
 		dst = binary.BigEndian.AppendUint16(dst, 0)          // as text
 	}
-	return end(dst, start)
+	return endMessage(dst, start)
 }
 
 // Null is a value of a row that stands for SQL's NULL: no text can hold a zero.
@@ -45,7 +45,7 @@ const Null = "\x00"
 // AppendDataRow appends a row.
 func AppendDataRow(dst []byte, values ...string) []byte {
 	start := len(dst)
-	dst = begin(dst, DataRow)
+	dst = beginMessage(dst, DataRow)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(values)))
 	for _, v := range values {
 		if v == Null {
@@ -55,12 +55,12 @@ func AppendDataRow(dst []byte, values ...string) []byte {
 		dst = binary.BigEndian.AppendUint32(dst, uint32(len(v)))
 		dst = append(dst, v...)
 	}
-	return end(dst, start)
+	return endMessage(dst, start)
 }
 
 // AppendCommandComplete ends the answer to one statement.
 func AppendCommandComplete(dst []byte, tag string) []byte {
 	start := len(dst)
-	dst = append(append(begin(dst, CommandComplete), tag...), 0)
-	return end(dst, start)
+	dst = append(append(beginMessage(dst, CommandComplete), tag...), 0)
+	return endMessage(dst, start)
 }

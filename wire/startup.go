@@ -54,9 +54,9 @@ type Startup struct {
 	Options  []string // names of the _pq_. protocol options
 }
 
-// errLayout is what PostgreSQL says of a startup packet that does not end where
+// errStartupLayout is what PostgreSQL says of a startup packet that does not end where
 // its terminator is (ProcessStartupPacket in postmaster.c).
-var errLayout = errors.New("invalid startup packet layout: expected terminator as last byte")
+var errStartupLayout = errors.New("invalid startup packet layout: expected terminator as last byte")
 
 // ParseStartup decodes a whole startup packet that carries a protocol version.
 // Of a major version other than 3 only the version is decoded: what follows it
@@ -70,17 +70,17 @@ func ParseStartup(packet []byte) (Startup, error) {
 	for {
 		name, rest, ok := CString(b)
 		if !ok {
-			return s, errLayout
+			return s, errStartupLayout
 		}
 		if len(name) == 0 {
 			if len(rest) != 0 {
-				return s, errLayout
+				return s, errStartupLayout
 			}
 			break
 		}
 		value, rest, ok := CString(rest)
 		if !ok {
-			return s, errLayout
+			return s, errStartupLayout
 		}
 		b = rest
 		switch n, v := string(name), string(value); {

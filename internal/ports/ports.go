@@ -17,8 +17,8 @@ import (
 
 // Ports are tried in turn, so that none is given out twice. Each process begins somewhere else.
 var (
-	first = rand.Uint32()
-	tried atomic.Uint32
+	startOffset = rand.Uint32()
+	tried       atomic.Uint32
 )
 
 // Next returns a port that is free. If it finds none, the server's error will say so.
@@ -32,7 +32,7 @@ func Next() (port int) {
 		highest = 65536 // an unusual range: no port is outside it that we could take
 	}
 	for range tries {
-		if port = lowest + int((first+tried.Add(1))%uint32(highest-lowest)); Free(port) {
+		if port = lowest + int((startOffset+tried.Add(1))%uint32(highest-lowest)); Free(port) {
 			break
 		}
 	}
@@ -40,20 +40,20 @@ func Next() (port int) {
 }
 
 // NextAddress is Next as host:port.
-func NextAddress() string { return address(Next()) }
+func NextAddress() string { return loopbackAddress(Next()) }
 
 // Free reports whether nobody listens on the port now, by TCP or UDP.
 func Free(port int) bool {
 	// A child that is forked meanwhile would keep the sockets open for a moment.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
-	stream, err := net.Listen("tcp4", address(port))
+	stream, err := net.Listen("tcp4", loopbackAddress(port))
 	if err != nil {
 		return false
 	}
 	defer stream.Close()
-	packets, err := net.ListenPacket("udp4", address(port))
+	packets, err := net.ListenPacket("udp4", loopbackAddress(port))
 	return err == nil && packets.Close() == nil
 }
 
-func address(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }
+func loopbackAddress(port int) string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(port)) }

@@ -18,12 +18,12 @@ func TestNext(t *testing.T) {
 
 func TestFree(t *testing.T) {
 	tcp, udp := Next(), Next()
-	stream, err := net.Listen("tcp4", address(tcp))
+	stream, err := net.Listen("tcp4", loopbackAddress(tcp))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stream.Close()
-	packets, err := net.ListenPacket("udp4", address(udp))
+	packets, err := net.ListenPacket("udp4", loopbackAddress(udp))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,9 +35,9 @@ func TestFree(t *testing.T) {
 	}
 }
 
-func TestNextPassesOverWhatIsTaken(t *testing.T) {
+func TestNextSkipsPortInUse(t *testing.T) {
 	taken := Next()
-	stream, err := net.Listen("tcp4", address(taken))
+	stream, err := net.Listen("tcp4", loopbackAddress(taken))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ type DNS struct {
 	services map[string][]netip.AddrPort
 	hosts    map[string][]netip.Addr
 	silent   bool
-	asked    map[string]int
+	lookups  map[string]int
 }
 
 // Types of records (RFC 1035, 3596 and 2782).
@@ -34,7 +34,7 @@ func NewDNS(t testing.TB) *DNS {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	Must(t, err)
-	d := &DNS{conn: conn, services: make(map[string][]netip.AddrPort), hosts: make(map[string][]netip.Addr), asked: make(map[string]int)}
+	d := &DNS{conn: conn, services: make(map[string][]netip.AddrPort), hosts: make(map[string][]netip.Addr), lookups: make(map[string]int)}
 	d.running.Go(func() { // until conn is closed
 		query := make([]byte, 512)
 		for {
@@ -42,7 +42,7 @@ func NewDNS(t testing.TB) *DNS {
 			if err != nil {
 				return
 			}
-			if answer := d.answer(query[:n]); answer != nil {
+			if answer := d.buildResponse(query[:n]); answer != nil {
 				_, _ = conn.WriteTo(answer, from)
 			}
 		}
@@ -93,11 +93,11 @@ func (d *DNS) Silence(on bool) {
 func (d *DNS) Asked(record string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.asked[record]
+	return d.lookups[record]
 }
 
-// answer makes the answer to a message with one question.
-func (d *DNS) answer(query []byte) []byte {
+// buildResponse makes the answer to a message with one question.
+func (d *DNS) buildResponse(query []byte) []byte {
 	var labels []string
 	end := 12 // of the header
 	for end < len(query) && query[end] != 0 {
@@ -114,7 +114,7 @@ func (d *DNS) answer(query []byte) []byte {
 	defer d.mu.Unlock()
 	kind, name := binary.BigEndian.Uint16(query[end+1:]), strings.Join(labels, ".")
 	if kind != typeAAAA { // which is asked for beside A
-		d.asked[name]++
+		d.lookups[name]++
 	}
 	if d.silent {
 		return nil
@@ -122,9 +122,9 @@ func (d *DNS) answer(query []byte) []byte {
 	var records [][]byte
 	var found bool
 	if kind == typeSRV {
-		records, found = d.service(name)
+		records, found = d.serviceRecords(name)
 	} else {
-		records, found = d.addresses(name, kind)
+		records, found = d.addressRecords(name, kind)
 	}
 	flags := uint16(0x8400) // an answer, with authority
 	if !found {
@@ -146,8 +146,8 @@ func (d *DNS) answer(query []byte) []byte {
 	return b
 }
 
-// addresses are those of a name of one kind; found tells whether it has any.
-func (d *DNS) addresses(name string, kind uint16) (all [][]byte, found bool) {
+// addressRecords are those of a name of one kind; found tells whether it has any.
+func (d *DNS) addressRecords(name string, kind uint16) (all [][]byte, found bool) {
 	hosts, known := d.hosts[name]
 	if a, err := netip.ParseAddr(strings.ReplaceAll(strings.TrimSuffix(name, ".example"), "-", ".")); !known && err == nil {
 		hosts = []netip.Addr{a} // of a server that a service's record names
@@ -160,8 +160,8 @@ func (d *DNS) addresses(name string, kind uint16) (all [][]byte, found bool) {
 	return all, len(hosts) > 0
 }
 
-// service is the data of a service's record; found tells whether there is one.
-func (d *DNS) service(record string) (all [][]byte, found bool) {
+// serviceRecords is the data of a service's record; found tells whether there is one.
+func (d *DNS) serviceRecords(record string) (all [][]byte, found bool) {
 	for _, s := range d.services[record] {
 		data := binary.BigEndian.AppendUint16(make([]byte, 4), s.Port()) // priority and weight are 0
 		for _, label := range []string{strings.ReplaceAll(s.Addr().String(), ".", "-"), "example"} {

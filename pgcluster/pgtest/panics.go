@@ -17,16 +17,16 @@ type Tests interface{ Run() int }
 // in one that inherited its environment. A test that plants a panic calls ExpectPanic.
 func FailOnPanics(tests Tests) Tests { return panicCheck{tests} }
 
-var expected struct {
+var expectedPanics struct {
 	sync.Mutex
 	texts []string
 }
 
 // ExpectPanic allows one recovered panic whose value or stack contains text.
 func ExpectPanic(text string) {
-	expected.Lock()
-	defer expected.Unlock()
-	expected.texts = append(expected.texts, text)
+	expectedPanics.Lock()
+	defer expectedPanics.Unlock()
+	expectedPanics.texts = append(expectedPanics.texts, text)
 }
 
 type panicCheck struct{ tests Tests }
@@ -40,11 +40,11 @@ func (c panicCheck) Run() int {
 		fmt.Fprintln(os.Stderr, "FAIL: cannot check for recovered panics:", err)
 		return 1
 	}
-	expected.Lock()
-	defer expected.Unlock()
+	expectedPanics.Lock()
+	defer expectedPanics.Unlock()
 	for _, record := range strings.Split(records, panics.Prefix)[1:] {
-		if i := slices.IndexFunc(expected.texts, func(text string) bool { return strings.Contains(record, text) }); i >= 0 {
-			expected.texts = slices.Delete(expected.texts, i, i+1)
+		if i := slices.IndexFunc(expectedPanics.texts, func(text string) bool { return strings.Contains(record, text) }); i >= 0 {
+			expectedPanics.texts = slices.Delete(expectedPanics.texts, i, i+1)
 			continue
 		}
 		fmt.Fprint(os.Stderr, "FAIL: ", panics.Prefix, record)

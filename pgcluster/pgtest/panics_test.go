@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// passing are tests that do something and pass.
-type passing func()
+// passingTests are tests that do something and pass.
+type passingTests func()
 
-func (p passing) Run() int { p(); return 0 }
+func (p passingTests) Run() int { p(); return 0 }
 
 func TestFailOnPanics(t *testing.T) {
 	const childVariable = "PGTEST_PANIC_CHILD"
@@ -22,7 +22,7 @@ func TestFailOnPanics(t *testing.T) {
 	t.Setenv(panics.FileVariable, "")
 	for _, c := range []struct {
 		name  string
-		tests passing
+		tests passingTests
 		want  int
 	}{
 		{"no panic", func() {}, 0},

@@ -45,16 +45,16 @@ func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 // waits for the disk, unless o says so. What servers have written outlives them nevertheless; only
 // the machine must not fail.
 func Quick(o pgcluster.Options) pgcluster.Options {
-	o.Templates, o.Temporary = templates(), inMemory()
+	o.Templates, o.Temporary = templateDir(), memoryDir()
 	settings := map[string]string{"fsync": "off", "wal_init_zero": "off", "jit": "off", "shared_buffers": "32MB"}
 	maps.Copy(settings, o.Settings)
 	o.Settings = settings
 	return o
 }
 
-// inMemory is a folder in memory, if there is one with room to spare and the user has named no
+// memoryDir is a folder in memory, if there is one with room to spare and the user has named no
 // other. A server is a thousand files, which cost several times as much to make on a disk.
-func inMemory() string {
+func memoryDir() string {
 	const folder, room = "/dev/shm", 6 << 30
 	var fs unix.Statfs_t
 	if os.Getenv("TMPDIR") != "" || unix.Statfs(folder, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < room {
@@ -63,9 +63,9 @@ func inMemory() string {
 	return folder
 }
 
-// templates is where tests keep what initdb has made: with the caches of the user, if
+// templateDir is where tests keep what initdb has made: with the caches of the user, if
 // there is a place for them.
-func templates() string {
+func templateDir() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
 		return ""

@@ -28,12 +28,12 @@ type Spoiler struct {
 // ends the connection.
 type Meddler func(proxy io.Writer, msg []byte) (spoilt bool, err error)
 
-// silence is how long a connection may rest that was spoilt: then it is closed.
+// idleTimeout is how long a connection may rest that was spoilt: then it is closed.
 // What was said to the proxy may be half a message, whose rest it awaits. And it is
 // closed after patience in any case: it may go on as if nothing had been said.
 const (
-	silence  = 30 * time.Millisecond
-	patience = time.Second
+	idleTimeout    = 30 * time.Millisecond
+	maxSpoiledTime = time.Second
 )
 
 // NewSpoiler stands in front of target until the test ends. meddle is told the
@@ -70,8 +70,8 @@ func (s *Spoiler) close() {
 	s.running.Wait()
 }
 
-// hold notes a connection to be closed at the end; false if that is over.
-func (s *Spoiler) hold(conn net.Conn) bool {
+// track notes a connection to be closed at the end; false if that is over.
+func (s *Spoiler) track(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.open == nil {
@@ -82,7 +82,7 @@ func (s *Spoiler) hold(conn net.Conn) bool {
 	return true
 }
 
-func (s *Spoiler) drop(conn net.Conn) {
+func (s *Spoiler) closeAndUntrack(conn net.Conn) {
 	s.mu.Lock()
 	delete(s.open, conn)
 	s.mu.Unlock()
@@ -90,16 +90,16 @@ func (s *Spoiler) drop(conn net.Conn) {
 }
 
 func (s *Spoiler) serve(proxy net.Conn) {
-	if !s.hold(proxy) {
+	if !s.track(proxy) {
 		return
 	}
-	defer s.drop(proxy)
+	defer s.closeAndUntrack(proxy)
 	server, err := net.Dial("tcp", s.target)
-	if err != nil || !s.hold(server) {
+	if err != nil || !s.track(server) {
 		return
 	}
-	defer s.drop(server)
-	opening, err := packet(proxy, nil)
+	defer s.closeAndUntrack(server)
+	opening, err := readPacket(proxy, nil)
 	if err != nil {
 		return
 	}
@@ -124,18 +124,18 @@ func (s *Spoiler) relay(proxy, server net.Conn, meddle Meddler) {
 		if spoilt {
 			now := time.Now()
 			if end.IsZero() {
-				end = now.Add(patience)
+				end = now.Add(maxSpoiledTime)
 			}
 			if now.After(end) {
 				return
 			}
-			_ = server.SetReadDeadline(now.Add(silence))
+			_ = server.SetReadDeadline(now.Add(idleTimeout))
 		}
 		typ, err := from.ReadByte()
 		if err != nil {
 			return
 		}
-		msg, err := packet(from, []byte{typ})
+		msg, err := readPacket(from, []byte{typ})
 		if err != nil {
 			return
 		}
@@ -150,8 +150,8 @@ func (s *Spoiler) relay(proxy, server net.Conn, meddle Meddler) {
 	}
 }
 
-// packet reads what begins with its length, behind head.
-func packet(r io.Reader, head []byte) ([]byte, error) {
+// readPacket reads what begins with its length, behind head.
+func readPacket(r io.Reader, head []byte) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return nil, err
