@@ -13,17 +13,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// What a server may answer to Ask: a catalog has a row for each function,
-// relation and type, and a function's source in one of them.
+// Size limits on a server's response to Ask, per message and in total. They are large because a
+// catalog query returns a row for each function, relation and type, and a row can hold a function's
+// source.
 const (
 	maxResponseMessage = 64 << 20
 	maxResponse        = 256 << 20
-	maxLineMessage     = 1 << 20 // to a Line
+	maxLineMessage     = 1 << 20 // limit per message on a Line, unless Long is called
 )
 
-// Ask opens a connection of its own to address, runs one simple query and
-// returns the rows of all its results as text, NULL as empty text. It blocks, so
-// it runs off the loops.
+// Ask opens a new connection to address, runs one simple query and closes the connection. It
+// returns the rows of all results as text, with NULL as the empty string. It blocks, so it must not
+// run on an event loop.
 func Ask(ctx context.Context, address string, login Login, sql string) ([][]string, error) {
 	h, err := logIn(ctx, address, login)
 	if err != nil {
@@ -39,7 +40,8 @@ func Ask(ctx context.Context, address string, login Login, sql string) ([][]stri
 	return verifyResult(h, login.Verify, rows, err)
 }
 
-// verifyResult returns the answer to a query, unless it came from a server that check refuses.
+// verifyResult returns rows and err unchanged, unless check rejects the identity of the server that
+// responded.
 func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, err error) ([][]string, error) {
 	if err == nil || Refused(err) {
 		if identityErr := checkIdentity(h, check); identityErr != nil {
@@ -49,16 +51,16 @@ func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, 
 	return rows, err
 }
 
-// Line is a connection for questions that stays open from one to the next. It blocks,
-// and one goroutine at a time may use it, or after Attach one task. Login.Verify is called
-// after every query, so a line fails once its server is not the watched one any more.
+// Line is a persistent server connection for the proxy's own queries. Its methods block. One
+// goroutine at a time may use it, or after Attach one task. Login.Verify is called after every
+// query, so queries fail once the server is no longer the expected one.
 type Line struct {
 	conn   *servers.Conn
-	loop   *reactor.Loop // nil: none
+	loop   *reactor.Loop // nil until Attach
 	verify func(Identity) error
 }
 
-// Open opens a line to address.
+// Open connects to address and returns a Line. It blocks.
 func Open(ctx context.Context, address string, login Login) (*Line, error) {
 	h, err := logIn(ctx, address, login)
 	if err != nil {
@@ -68,22 +70,23 @@ func Open(ctx context.Context, address string, login Login) (*Line, error) {
 	return &Line{conn: h, verify: login.Verify}, nil
 }
 
-// Attach moves the line to a loop, from a goroutine: from then on it is for the tasks of that
-// loop. What ends a question then is the deadline of its context, or Interrupt.
+// Attach moves the connection to an event loop. It must be called off the loop. Afterwards only
+// tasks of that loop may use the Line, and a running query is aborted only by its context's
+// deadline or by Interrupt.
 func (l *Line) Attach(loop *reactor.Loop) error {
 	_, err := l.conn.Attach(loop)
 	l.loop = loop
 	return err
 }
 
-// Interrupt ends the question that is asked. It runs on the loop.
+// Interrupt aborts the wait for the running query. It must be called on the Line's loop.
 func (l *Line) Interrupt() { _ = l.conn.SetDeadline(time.Unix(1, 0)) }
 
-// Long lets answers be as long as those that the function Ask takes.
+// Long sets the Line's response size limits to those of the Ask function.
 func (l *Line) Long() { l.conn.Bound(maxResponseMessage, maxResponse) }
 
-// Ask is like the function. After an error that is not the server's answer the line is
-// of no more use.
+// Ask runs a simple query and returns its rows as the Ask function does. After any error other than
+// an error response from the server, the Line is unusable.
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
 		rows, err := queryContext(ctx, l.conn, sql)
@@ -96,7 +99,8 @@ func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	return l.AskUntil(deadline, sql)
 }
 
-// AskUntil is Ask for a line that is attached, without the cost of a context that has a timer.
+// AskUntil is like Ask for an attached Line. It takes a deadline, which avoids the cost of a
+// context with a timer.
 func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 	if err := l.conn.SetDeadline(deadline); err != nil {
 		return nil, err
@@ -105,7 +109,7 @@ func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 	return verifyResult(l.conn, l.verify, rows, err)
 }
 
-// Close hangs up.
+// Close sends Terminate and closes the connection.
 func (l *Line) Close() {
 	_ = l.conn.Conn.SetDeadline(time.Now().Add(time.Second))
 	l.conn.Frontend.Send(&pgproto3.Terminate{})
@@ -113,7 +117,7 @@ func (l *Line) Close() {
 	_ = l.conn.Conn.Close()
 }
 
-// queryContext runs sql, and gives up when ctx ends.
+// queryContext runs sql and returns its rows. It gives up when ctx ends.
 func queryContext(ctx context.Context, h *servers.Conn, sql string) ([][]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -127,7 +131,8 @@ func queryContext(ctx context.Context, h *servers.Conn, sql string) ([][]string,
 	return rows, nil
 }
 
-// runQuery runs sql and returns the rows that came, also those in front of an error.
+// runQuery runs sql as a simple query. If the server reports an error, it returns the rows received
+// before the error as well.
 func runQuery(h *servers.Conn, sql string) ([][]string, error) {
 	f := h.Frontend
 	f.Send(&pgproto3.Query{String: sql})

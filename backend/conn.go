@@ -1,5 +1,3 @@
-// Package backend is one authenticated server connection: how it is opened,
-// what is known of the server's side of it, and how a query on it is cancelled.
 package backend
 
 import (
@@ -20,79 +18,82 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Conn is one server connection. It is on loan to at most one session, which
-// runs on the loop that Net is attached to; nobody else touches it.
+// Conn is one authenticated server connection. At most one session holds it at a time, and only
+// that session's event loop may use it. Cancel is the exception and may be called from any
+// goroutine.
 type Conn struct {
 	Net       *reactor.Conn     // nil until Adopt
 	Node      int               // the node's ID in the View
-	Params    map[string]string // as the server reported them when the connection was opened
-	Others    map[string]string // what it was asked for then: see Default; not of a replication connection
-	Triggered map[string]string // what triggers have set at the login, where there may be such: RESET does not bring it back
-	Notices   []byte            // the NoticeResponse messages of the login
-	Dialed    topology.Instant  // before the server was asked for the connection
-	Opened    topology.Instant  // not before the server accepted the login
-	Floor     lsn.Position      // a position this very connection has reported
+	Params    map[string]string // ParameterStatus values received when the connection was opened
+	Others    map[string]string // initial values of unreported settings (see Default); nil for replication
+	Triggered map[string]string // settings made by login triggers, which RESET does not restore
+	Notices   []byte            // NoticeResponse messages received during login
+	Dialed    topology.Instant  // taken before the connection attempt began
+	Opened    topology.Instant  // taken after the server accepted the login
+	Floor     lsn.Position      // a position that this connection's server is known to have reached
 
-	In         wire.Buffer       // what the server sent and nobody has dealt with yet
-	Statements Statements        // what is prepared on the server's side
-	Settings   *Settings         // of the session that it was last in line with; nil: of none
-	Set        map[string]string // what has been set on the server's side since it was opened; never changed, only replaced
-	Made       map[string]bool   // custom settings that some session has made; PostgreSQL cannot unmake them
-	Cancels    int               // cancel requests on their way to this connection's server process
-	Unfit      bool              // it has run a statement that was not classified: it is not lent again
-	Hunted     bool              // one got lost on its way and may arrive at any time
+	In         wire.Buffer       // input from the server that has not been processed yet
+	Statements Statements        // statements prepared on the server
+	Settings   *Settings         // the session settings last applied to the connection; nil if none
+	Set        map[string]string // settings changed since the connection opened; replaced, never modified
+	Made       map[string]bool   // custom settings created by any session; PostgreSQL cannot remove them
+	Cancels    int               // cancel requests in flight for this connection's server process
+	Unfit      bool              // an unclassified statement has run, so the connection is not reused
+	Hunted     bool              // a cancel request was not confirmed and may still arrive
 
-	Session     uint64 // the session whose statement ran last; 0 if none has
-	RanUserCode bool   // since the last reset
-	Generation  uint64 // of the database's catalog at the last reset or the first statement
+	Session     uint64 // the session whose statement ran last; 0 if none
+	RanUserCode bool   // user-defined code may have run since the last reset
+	Generation  uint64 // catalog generation at the last reset or the first statement
 	LibrariesOf uint64 // the ID of the catalog whose extension libraries are loaded; 0 if none
 
-	Writer uint64 // the session whose values currval and lastval tell here; 0 if none
+	Writer uint64 // the session whose values currval and lastval return here; 0 if none
 
-	// For the pool:
-	Fingerprint string         // of the startup parameters it was opened with
-	Born        time.Time      // when it was opened
-	Lent        bool           // on loan to a session
-	Idle        reactor.Runner // watches it while nobody uses it
+	// Fields maintained by the pool.
+	Fingerprint string         // identifies the startup parameters that the connection was opened with
+	Born        time.Time      // when the connection was opened
+	Lent        bool           // currently acquired by a session
+	Idle        reactor.Runner // watches the connection while it is idle in the pool
 
 	home atomic.Pointer[Home]
 
-	// Demanded is how the server had the role prove itself: auth.SCRAM, auth.MD5,
-	// auth.Password; auth.Cert if it asked for no more than the proxy's certificate; "" if
-	// for nothing.
+	// Demanded is the authentication method that the server required: auth.SCRAM, auth.MD5 or
+	// auth.Password; auth.Cert if it asked only for the proxy's certificate; "" if it asked for
+	// nothing.
 	Demanded auth.Method
 
-	peer      net.Addr // the server itself: where its process can be cancelled
+	peer      net.Addr // the server's resolved address, where cancel requests are sent
 	pid       uint32
 	cancelKey []byte
-	fd        int          // until Adopt, then -1
-	tls       *reactor.TLS // likewise; nil: it is not encrypted
+	fd        int          // the socket until Adopt, then -1
+	tls       *reactor.TLS // the TLS state until Adopt; nil if not encrypted
 
-	encrypt func(context.Context, net.Conn) (net.Conn, error) // a cancel request; nil: it is sent plain
+	encrypt func(context.Context, net.Conn) (net.Conn, error) // starts TLS for a cancel request; nil if not encrypted
 }
 
-// Home makes a connection the one that a session prefers, because the session was
-// told its process id.
+// Home links a session to its preferred server connection: the one whose process ID the client was
+// given.
 type Home struct {
-	Gone atomic.Bool                       // the session has ended
-	Lost func(pid uint32, terminated bool) // the server has closed it while nobody used it; by pg_terminate_backend or the like
+	Gone atomic.Bool // the session has ended
+	// Lost is called when the server closes the connection while it is idle. terminated reports
+	// that the cause was pg_terminate_backend or the like.
+	Lost func(pid uint32, terminated bool)
 
 	conn atomic.Pointer[Conn]
 }
 
-// Settle makes c h's.
+// Settle makes c the preferred connection of h's session.
 func (c *Conn) Settle(h *Home) {
 	c.home.Store(h)
 	h.conn.Store(c)
 }
 
-// Conn is the connection; nil if it is closed, or there never was one.
+// Conn returns the preferred connection, or nil if there is none or it was closed.
 func (h *Home) Conn() *Conn { return h.conn.Load() }
 
-// Homeless reports whether the connection is closed, or there never was one.
+// Homeless reports whether the session has no open preferred connection.
 func (h *Home) Homeless() bool { return h.conn.Load() == nil }
 
-// Home returns whose connection it is; nil if nobody's.
+// Home returns the Home of the live session that prefers this connection, or nil.
 func (c *Conn) Home() *Home {
 	if h := c.home.Load(); h != nil && !h.Gone.Load() {
 		return h
@@ -100,8 +101,8 @@ func (c *Conn) Home() *Home {
 	return nil
 }
 
-// Default returns what RESET makes of a setting on this connection, as far as that is
-// known. The name is in lower case.
+// Default returns the value that RESET would give a setting on this connection, if it is known.
+// name must be in lower case.
 func (c *Conn) Default(name string) (value string, known bool) {
 	if value, known = c.Others[name]; known {
 		return value, true
@@ -114,11 +115,11 @@ func (c *Conn) Default(name string) (value string, known bool) {
 	return "", false
 }
 
-// PID is the number of the server's process.
+// PID returns the process ID of the server's backend.
 func (c *Conn) PID() uint32 { return c.pid }
 
-// Adopt attaches a dialed or detached connection to loop l. It runs on l. If it
-// fails the connection is closed.
+// Adopt attaches a newly dialed or detached connection to loop l. It must be called on l. On
+// failure the connection is closed.
 func (c *Conn) Adopt(l *reactor.Loop) error {
 	if c.Net != nil {
 		return l.Attach(c.Net)
@@ -129,8 +130,8 @@ func (c *Conn) Adopt(l *reactor.Loop) error {
 	return err
 }
 
-// Close drops the connection, politely if the socket takes a Terminate at once.
-// If it is attached to a loop, Close runs on that loop.
+// Close closes the connection, first sending Terminate if that is possible without blocking. If the
+// connection is attached to a loop, Close must be called on that loop.
 func (c *Conn) Close() {
 	if h := c.home.Load(); h != nil {
 		h.conn.CompareAndSwap(c, nil)
@@ -148,14 +149,13 @@ func (c *Conn) Close() {
 	c.fd = -1
 }
 
-// cancelTimeout bounds how long a cancel request may take to be delivered.
+// cancelTimeout limits the time to deliver a cancel request.
 const cancelTimeout = 5 * time.Second
 
-// Cancel asks the server to cancel what runs on this connection. It blocks, so
-// it runs off the loops, and it may run while the connection is used or closed.
-// When it returns nil the server has sent the signal: the postmaster's child
-// closes the cancel connection after that (processCancelRequest in
-// postmaster.c).
+// Cancel asks the server to cancel the query that is running on this connection. It blocks, so it
+// must not run on an event loop. It may be called while the connection is in use or after it is
+// closed. When it returns nil the server has signalled the backend, because the postmaster's child
+// closes the cancel connection only after that (processCancelRequest in postmaster.c).
 func (c *Conn) Cancel() error {
 	ctx, cancel := context.WithTimeout(context.Background(), cancelTimeout)
 	defer cancel()
@@ -181,5 +181,5 @@ func (c *Conn) Cancel() error {
 	if slow := net.Error(nil); errors.As(err, &slow) && slow.Timeout() {
 		return err
 	}
-	return nil // end of file, or a reset: either way it is done
+	return nil // EOF or a reset: the server has processed the request
 }

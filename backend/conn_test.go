@@ -15,7 +15,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// runAndCancel runs a long query in the task, cancels it, and returns how it ended.
+// runAndCancel starts a long query, cancels it and returns the SQLSTATE with which it ended.
 func runAndCancel(t *testing.T, task *reactor.Task, c *backend.Conn) string {
 	pid := queryValue(t, c, "SELECT pg_backend_pid()")
 	if _, err := c.Net.Write(wire.AppendQuery(nil, "SELECT pg_sleep(60)")); err != nil {
@@ -46,8 +46,8 @@ func runAndCancel(t *testing.T, task *reactor.Task, c *backend.Conn) string {
 	}
 }
 
-// TestCancel: the query that runs is cancelled, the connection lives on, and
-// once Cancel has returned no later query is hit.
+// TestCancel checks that the running query is cancelled, that the connection stays usable, and that
+// no later query is affected once Cancel has returned.
 func TestCancel(t *testing.T) {
 	l := newEngine(t, 1).Loops()[0]
 	c := dial(t, server.Addr(), superuserLogin())
@@ -61,16 +61,16 @@ func TestCancel(t *testing.T) {
 			t.Errorf("the query ended with %q", got)
 		}
 		for range 20 {
-			task.Offload(func() { must(t, c.Cancel()) }) // nothing runs: the server ignores it
+			task.Offload(func() { must(t, c.Cancel()) }) // no query is running, so the server ignores it
 			if got := queryValue(t, c, "SELECT 'alive'"); got != "alive" {
 				t.Errorf("the connection says %q", got)
 			}
 		}
 	})
-	must(t, c.Cancel()) // of a connection that is closed: nobody is hit
+	must(t, c.Cancel()) // cancelling on a closed connection is harmless
 }
 
-// TestMove: a connection goes from loop to loop.
+// TestMove checks that a connection keeps working as it moves between loops.
 func TestMove(t *testing.T) {
 	loops := newEngine(t, 3).Loops()
 	c := dial(t, server.Addr(), superuserLogin())
@@ -103,7 +103,8 @@ func TestMove(t *testing.T) {
 	})
 }
 
-// TestCloseSendsTerminate: the server is told, whether a loop has the connection or not.
+// TestCloseSendsTerminate checks that Close sends Terminate, whether or not the connection is
+// attached to a loop.
 func TestCloseSendsTerminate(t *testing.T) {
 	l := newEngine(t, 1).Loops()[0]
 	for _, adopted := range []bool{false, true} {
@@ -138,7 +139,7 @@ func TestAsk(t *testing.T) {
 			t.Errorf("%s: %v, %v", query, rows, err)
 		}
 	}
-	// The server's last words are not lost over the end of the connection.
+	// A FATAL error is returned even though the server closes the connection right after it.
 	_, err := backend.Ask(soon(t), server.Addr(), superuserLogin(), "SELECT pg_terminate_backend(pg_backend_pid())")
 	if pg := (*pgconn.PgError)(nil); !errors.As(err, &pg) || pg.Code != "57P01" {
 		t.Errorf("a terminated connection: %v", err)

@@ -14,33 +14,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TLS says how connections to servers are encrypted; nil: not at all.
+// TLS configures the encryption of server connections. A nil *TLS means no encryption.
 type TLS = servers.TLS
 
-// Login is what a server connection is opened with.
+// Login holds the credentials and parameters for opening a server connection.
 type Login struct {
 	User, Password, Database string
-	Secret                   *auth.Secret // of the role, in place of Password; its sessions and pools share one
+	Secret                   *auth.Secret // used instead of Password; shared by the role's sessions and pools
 	TLS                      *TLS
 	Params                   []wire.Param // startup parameters, as the client gave them
-	Triggers                 bool         // the database has some that run at a login
-	DBName                   string       // of the database on the servers, where clients know it by another
+	Triggers                 bool         // the database has login event triggers
+	DBName                   string       // the database's name on the servers, if clients use an alias
 
 	// Verify, if not nil, is given the identity of the server. If it returns an error the connection is not used.
 	// The query for the identity shares a round trip with the connection's first query.
 	Verify func(Identity) error
 }
 
-// Identity tells one running server from every other.
+// Identity distinguishes one running server from every other.
 type Identity = servers.Identity
 
-// OnServers is the name by which servers know the database.
+// OnServers returns the name of the database on the servers.
 func (l *Login) OnServers() string { return cmp.Or(l.DBName, l.Database) }
 
-// Dial opens a connection to address, which is host:port, or folder:port for
-// the Unix socket in that folder, and logs in. It blocks, so it runs off the
-// loops; the caller then attaches the connection to a loop with Adopt or drops
-// it with Close. An error from the server is a *pgconn.PgError.
+// Dial connects to address and logs in. address is host:port, or directory:port for the Unix socket
+// in that directory. Dial blocks, so it must not run on an event loop. The caller must then call
+// Adopt or Close on the connection. An error from the server is a *pgconn.PgError.
 func Dial(ctx context.Context, node int, address string, login Login) (*Conn, error) {
 	dialed := topology.Now()
 	h, err := logIn(ctx, address, login)
@@ -66,7 +65,8 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	return c, nil
 }
 
-// loadInitialSettings asks what the connection has begun with.
+// loadInitialSettings queries the settings that a new connection starts with, including those made
+// by login triggers. It skips replication connections.
 func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login Login) (err error) {
 	if slices.ContainsFunc(login.Params, func(p wire.Param) bool { return p.Name == "replication" }) {
 		return nil
@@ -79,20 +79,22 @@ func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login L
 	return err
 }
 
-// verifyServer passes the identity of h's server to check, if there is one.
+// verifyServer reads the identity of h's server and passes it to check. It does nothing if check is
+// nil.
 func verifyServer(ctx context.Context, h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
 	}
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
-	if err := h.ReadIdentity(); err != nil { // it is still pending if no other query was sent
+	if err := h.ReadIdentity(); err != nil { // the identity is still unread if no other query was sent
 		return err
 	}
 	return checkIdentity(h, check)
 }
 
-// checkIdentity is verify after the first query.
+// checkIdentity passes the server's identity, which must already have been read, to check. It does
+// nothing if check is nil.
 func checkIdentity(h *servers.Conn, check func(Identity) error) error {
 	if check == nil {
 		return nil
@@ -104,8 +106,9 @@ func checkIdentity(h *servers.Conn, check func(Identity) error) error {
 	return check(server)
 }
 
-// drainReadBuffer asks for nothing until nothing is read ahead: what a server says unasked, as of a
-// setting that has changed, may have come with the end of an answer.
+// drainReadBuffer sends empty queries until the read buffer is empty, so that no input is lost when
+// the socket moves to a loop. An asynchronous message, such as ParameterStatus, may have arrived
+// with the end of the last response.
 func drainReadBuffer(ctx context.Context, h *servers.Conn) error {
 	for h.Frontend.ReadBufferLen() > 0 {
 		if _, err := queryContext(ctx, h, ""); err != nil && !Refused(err) {
@@ -115,7 +118,8 @@ func drainReadBuffer(ctx context.Context, h *servers.Conn) error {
 	return nil
 }
 
-// cancelEncrypter gives what encrypts a cancel request as the connection is; nil: it is not.
+// cancelEncrypter returns a function that starts TLS on the connection for a cancel request, or nil
+// if h is not encrypted.
 func cancelEncrypter(h *servers.Conn, address string, login Login) func(context.Context, net.Conn) (net.Conn, error) {
 	if _, encrypted := h.Conn.(*reactor.TLS); !encrypted {
 		return nil

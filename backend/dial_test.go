@@ -55,8 +55,8 @@ func TestDial(t *testing.T) {
 	})
 }
 
-// TestStartupParameters: they are the values that RESET returns to, which is why
-// they are not applied with SET.
+// TestStartupParameters checks that startup parameters become the values that RESET returns to.
+// That is why they are not applied with SET.
 func TestStartupParameters(t *testing.T) {
 	l := newEngine(t, 1).Loops()[0]
 	c := dial(t, server.Addr(), superuserLogin(
@@ -84,8 +84,8 @@ func TestStartupParameters(t *testing.T) {
 	expectRefused(t, server.Addr(), superuserLogin("work_mem", "much"), "22023")
 }
 
-// requireAuth makes the server ask everybody but the superuser for a password
-// by the given method, until the test ends.
+// requireAuth makes the server authenticate every role except the superuser by the given method,
+// until the test ends.
 func requireAuth(t *testing.T, method string) {
 	t.Helper()
 	trust := []byte("host all all 127.0.0.1/32 trust\n")
@@ -145,12 +145,12 @@ func TestRefused(t *testing.T) {
 	})
 }
 
-// TestAddresses: the forms an address may have.
+// TestAddresses dials and cancels through a host name, a Unix socket and an IPv6 address.
 func TestAddresses(t *testing.T) {
 	_, port, _ := net.SplitHostPort(server.Addr())
 	socket := filepath.Join(t.TempDir(), ".s.PGSQL.5432")
 	addresses := map[string]string{
-		"a name": "localhost:" + port, // most likely ::1 first, where no server listens
+		"a name": "localhost:" + port, // probably resolves to ::1 first, where no server listens
 		"unix":   filepath.Dir(newRelay(t, "unix", socket).ln.Addr().String()) + ":5432",
 	}
 	if ln, err := net.Listen("tcp", "[::1]:0"); err != nil {
@@ -175,8 +175,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// TestStartupPacketLimit: the longest startup packet wire takes is the longest
-// PostgreSQL takes.
+// TestStartupPacketLimit checks that wire.MaxStartup equals PostgreSQL's limit.
 func TestStartupPacketLimit(t *testing.T) {
 	for size, want := range map[int]bool{wire.MaxStartup: true, wire.MaxStartup + 1: false} {
 		packet := []byte("\x00\x00\x00\x00\x00\x03\x00\x00user\x00postgres\x00my.own\x00")
@@ -199,7 +198,7 @@ func TestStartupPacketLimit(t *testing.T) {
 	}
 }
 
-// TestNoDescriptorLeft: whatever goes wrong, nothing stays open.
+// TestNoDescriptorLeft checks that neither successful nor failed connections leak file descriptors.
 func TestNoDescriptorLeft(t *testing.T) {
 	requireAuth(t, "scram-sha-256")
 	runSQL(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
@@ -234,7 +233,7 @@ func TestNoDescriptorLeft(t *testing.T) {
 			}
 		},
 	}
-	for _, attempt := range attempts { // what is opened once and kept
+	for _, attempt := range attempts { // warm up: some descriptors are opened once and kept
 		attempt()
 	}
 	before := countDescriptors(t)
@@ -246,8 +245,8 @@ func TestNoDescriptorLeft(t *testing.T) {
 	eventually(t, "as many descriptors as before: "+strconv.Itoa(before), func() bool { return countDescriptors(t) <= before })
 }
 
-// TestAdoptTooLate: a loop that is closing takes nothing over. The connection is
-// closed, and just once: its number may be somebody else's by then.
+// TestAdoptTooLate checks that Adopt on a closing loop fails and closes the socket exactly once. A
+// second close could hit a reused descriptor number.
 func TestAdoptTooLate(t *testing.T) {
 	engine := newEngine(t, 1)
 	l := engine.Loops()[0]
@@ -259,10 +258,10 @@ func TestAdoptTooLate(t *testing.T) {
 			if err := c.Adopt(l); !errors.Is(err, net.ErrClosed) {
 				t.Errorf("Adopt on a closing loop: %v", err)
 			}
-			if n := countDescriptors(t); n >= before { // those of earlier tests may be closing, too
+			if n := countDescriptors(t); n >= before { // descriptors of earlier tests may be closing too
 				t.Errorf("%d descriptors, %d before", n, before)
 			}
-			var reusers []*os.File // one of them gets the number
+			var reusers []*os.File // one of these files reuses the descriptor number
 			for range 8 {
 				f, err := os.Open(os.DevNull)
 				if err != nil {

@@ -13,11 +13,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// childAddressVariable tells this program, started again by TestEnvironment, to log
-// in to the address it holds.
+// childAddressVariable makes this test binary run as the child process of TestEnvironment. Its
+// value is the server's address.
 const childAddressVariable = "BACKEND_TEST_ADDRESS"
 
-// misleadingEnv is an environment that leads every PostgreSQL program astray.
+// misleadingEnv returns environment variables, and a home directory, that would change or break any
+// libpq login.
 func misleadingEnv(t *testing.T) map[string]string {
 	home := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(home, ".pgpass"), []byte("*:*:*:*:open sesame\n"), 0o600))
@@ -40,8 +41,8 @@ func misleadingEnv(t *testing.T) map[string]string {
 	}
 }
 
-// TestEnvironment: nothing in the environment of the proxy, or in its home
-// folder, has a part in a login: neither set from the start nor set later.
+// TestEnvironment checks that the proxy's environment and home directory have no effect on a login,
+// whether the variables are set at start-up or later.
 func TestEnvironment(t *testing.T) {
 	requireAuth(t, "scram-sha-256")
 	runSQL(t, "CREATE ROLE guest LOGIN PASSWORD 'open sesame'")
@@ -67,7 +68,7 @@ func TestEnvironment(t *testing.T) {
 	}
 }
 
-// runChild is the program that TestEnvironment starts.
+// runChild is the main function of the child process that TestEnvironment starts.
 func runChild(address string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
@@ -82,7 +83,7 @@ func runChild(address string) {
 	fmt.Println("as expected")
 }
 
-// checkEnvIgnored logs in and finds nothing but what the login says.
+// checkEnvIgnored logs in and returns an error if the environment has affected the connection.
 func checkEnvIgnored(ctx context.Context, address string) error {
 	login := backend.Login{User: "guest", Password: "open sesame", Database: "postgres"}
 	rows, err := backend.Ask(ctx, address, login, `SELECT current_user, current_database(), current_setting('application_name'),

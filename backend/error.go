@@ -12,9 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Unavailable reports whether a failed Dial means that the server cannot be
-// reached or does not take connections just now, as opposed to a refusal of
-// this login.
+// Unavailable reports whether an error from Dial means that the server is unreachable or is not
+// accepting connections at the moment, rather than that it rejected this login.
 func Unavailable(err error) bool {
 	if Keyless(err) {
 		return false
@@ -24,40 +23,41 @@ func Unavailable(err error) bool {
 		return true
 	}
 	switch pg.Code {
-	case sqlstate.AdminShutdown, sqlstate.CrashShutdown, sqlstate.CannotConnectNow, // going down, crashed, starting up or going down
-		sqlstate.InsufficientResources, // it cannot make a process
-		sqlstate.TooManyConnections:    // no connection is left, for anybody or for this user or database
+	case sqlstate.AdminShutdown, sqlstate.CrashShutdown, sqlstate.CannotConnectNow, // shutting down, crashed or starting up
+		sqlstate.InsufficientResources, // the server cannot fork a process
+		sqlstate.TooManyConnections:    // connection limit of the server, role or database
 		return true
 	}
 	return false
 }
 
-// Full reports whether a failed Dial means that no connection is left, on the server or for
-// this user or database.
+// Full reports whether an error from Dial means that the connection limit of the server, role or
+// database is reached.
 func Full(err error) bool {
 	pg, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && pg.Code == sqlstate.TooManyConnections
 }
 
-// Keyless reports whether a failed Dial means that the role's secret has no key for what the
-// server keeps of its password. The server has seen no failed login.
+// Keyless reports whether an error from Dial means that the proxy has no credential that matches
+// the password hash stored on the server. The server has not seen a failed login.
 func Keyless(err error) bool { return errors.Is(err, auth.ErrNoKeys) }
 
 // WrongServer reports whether Login.Verify has refused the server. Such a failure is also Unavailable.
 func WrongServer(err error) bool { return errors.Is(err, servers.ErrWrongServer) }
 
-// Verdict tells what a server that refuses a login had demanded of the role, as in Conn, and
-// whether it was satisfied with that, and refuses for another reason.
+// Verdict returns, for a login that the server rejected, the authentication method that it required
+// (as in Conn.Demanded) and whether authentication succeeded. If it did, the login was rejected for
+// another reason.
 func Verdict(err error) (demanded auth.Method, proved bool) { return servers.Verdict(err) }
 
-// Refused reports whether an error is the server's own answer.
+// Refused reports whether err is an error response from the server.
 func Refused(err error) bool {
 	_, refused := errors.AsType[*pgconn.PgError](err)
 	return refused
 }
 
-// ErrorOf turns the error of a failed Dial into what the client is told: the
-// server's own words where it had any.
+// ErrorOf converts an error from Dial to the error that is sent to the client. An error from the
+// server keeps its SQLSTATE and text.
 func ErrorOf(err error) *wire.Error {
 	var pg *pgconn.PgError
 	if errors.As(err, &pg) {
@@ -72,9 +72,8 @@ func ErrorOf(err error) *wire.Error {
 	return &wire.Error{Severity: "FATAL", Code: sqlstate.UnableToConnect, Message: "could not connect to the server", Detail: rootCause(err)}
 }
 
-// rootCause is the innermost error's text. What is wrapped around it names the
-// server's address, which a client need not see. Of the errors of several
-// addresses it is that of the last.
+// rootCause returns the text of the innermost error. The wrapping errors contain the server's
+// address, which clients need not see. If several addresses failed, it uses the last error.
 func rootCause(err error) string {
 	for {
 		var dns *net.DNSError

@@ -22,7 +22,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// server is a lone leader that tests use which leave it as they found it.
+// server is a leader without followers, shared by the tests. Each test must undo its changes.
 var server *pgcluster.Node
 
 func TestMain(m *testing.M) {
@@ -33,10 +33,11 @@ func TestMain(m *testing.M) {
 	os.Exit(pgtest.Lone(m, &server, func() error { return goleak.Find() }))
 }
 
-// The helpers that tests of several packages share.
+// Short names for the helpers of package pgtest.
 var must, soon, eventually = pgtest.Must, pgtest.Soon, pgtest.Eventually
 
-// superuserLogin is the superuser's login, with further startup parameters in pairs.
+// superuserLogin returns the superuser's Login. params are extra startup parameters, as name and
+// value pairs.
 func superuserLogin(params ...string) backend.Login {
 	login := backend.Login{User: "postgres", Database: "postgres"}
 	for i := 0; i < len(params); i += 2 {
@@ -53,7 +54,8 @@ func runSQL(t testing.TB, text string) [][]string {
 	return rows
 }
 
-// expectRefused dials and expects to be refused with an SQLSTATE.
+// expectRefused dials and fails the test unless the server rejects the login with the given
+// SQLSTATE.
 func expectRefused(t testing.TB, address string, login backend.Login, code string) *pgconn.PgError {
 	t.Helper()
 	c, err := backend.Dial(soon(t), 0, address, login)
@@ -68,7 +70,7 @@ func expectRefused(t testing.TB, address string, login backend.Login, code strin
 	return pg
 }
 
-// expectUnavailable dials and expects that there is nobody to say a word.
+// expectUnavailable dials and fails the test unless the error is classified as Unavailable.
 func expectUnavailable(t testing.TB, address string) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
@@ -84,7 +86,7 @@ func expectUnavailable(t testing.TB, address string) error {
 	return err
 }
 
-// runnerFunc makes a Runner of a function.
+// runnerFunc adapts a function to the reactor.Runner interface.
 type runnerFunc func(*reactor.Task)
 
 func (f runnerFunc) Run(t *reactor.Task) { f(t) }
@@ -98,7 +100,7 @@ func newEngine(t testing.TB, loops int) *reactor.Engine {
 	return e
 }
 
-// runOnLoop runs f as a task of the loop and waits for its end.
+// runOnLoop runs f as a task of the loop and waits for it to end.
 func runOnLoop(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) {
 	t.Helper()
 	done := make(chan struct{})
@@ -115,8 +117,8 @@ func runOnLoop(t testing.TB, l *reactor.Loop, f func(*reactor.Task)) {
 	}
 }
 
-// queryValue runs one query in a task and returns the first value of the answer, or
-// the SQLSTATE of an error.
+// queryValue runs a query from a task and returns the first value of the result, or the SQLSTATE of
+// an error.
 func queryValue(t testing.TB, c *backend.Conn, query string) string {
 	if _, err := c.Net.Write(wire.AppendQuery(nil, query)); err != nil {
 		t.Errorf("%s: %v", query, err)
@@ -157,7 +159,7 @@ func readMessage(r io.Reader) ([]byte, error) {
 	return msg, err
 }
 
-// firstColumn cuts the first value out of a DataRow.
+// firstColumn returns the first value of a DataRow.
 func firstColumn(msg []byte) string {
 	b := wire.Body(msg)[2:]
 	n := int32(binary.BigEndian.Uint32(b))
@@ -167,8 +169,8 @@ func firstColumn(msg []byte) string {
 	return string(b[4 : 4+n])
 }
 
-// relay stands at an address of its own and carries bytes to a server and back. It keeps
-// what the clients said.
+// relay is a TCP or Unix socket forwarder in front of a server. It records the bytes that clients
+// send.
 type relay struct {
 	ln   net.Listener
 	to   string
@@ -178,7 +180,7 @@ type relay struct {
 	sent []byte
 }
 
-// newRelay stands before the shared server.
+// newRelay starts a relay in front of the shared server.
 func newRelay(t testing.TB, network, address string) *relay {
 	t.Helper()
 	return newRelayTo(t, server.Addr(), network, address)
@@ -239,7 +241,7 @@ func (r *relay) clientBytes() []byte {
 	return append([]byte(nil), r.sent...)
 }
 
-// countDescriptors counts the files this process has open.
+// countDescriptors returns the number of file descriptors that this process has open.
 func countDescriptors(t testing.TB) int {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")

@@ -13,16 +13,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/servers"
 )
 
-// Settings are the settings of a session. They are never changed once made, so
-// that comparing two pointers tells whether a connection is in line.
+// Settings holds the run-time settings of a session. A Settings value is immutable, so comparing
+// two pointers tells whether a connection already has the session's settings.
 type Settings struct {
-	Begun   map[string]string // what the server reported at the login; names in lower case
-	Others  map[string]string // what it was asked for then
-	Brought map[string]string // startup parameters of the client's own, which its server connections are opened without
-	Values  map[string]string // what the session has set since or brought, as SHOW tells it, in the database's encoding
+	Begun   map[string]string // values that the server reported at login, by lower-case name
+	Others  map[string]string // values of unreported settings, queried at login
+	Brought map[string]string // the client's startup parameters that server connections are opened without
+	// Values holds the settings from Brought and those that the session has changed since login, as
+	// SHOW prints them, in the database's encoding.
+	Values map[string]string
 }
 
-// Of returns the value of a setting that servers report.
+// Of returns the session's current value of a setting that servers report.
 func (s *Settings) Of(name string) string {
 	if value, ok := s.Values[name]; ok {
 		return value
@@ -31,7 +33,7 @@ func (s *Settings) Of(name string) string {
 	return value
 }
 
-// Base returns what RESET makes of a setting, as far as that is known.
+// Base returns the value that RESET would give a setting in this session, if it is known.
 func (s *Settings) Base(name string) (value string, known bool) {
 	for _, from := range [...]map[string]string{s.Brought, s.Begun, s.Others} {
 		if value, known = from[name]; known {
@@ -41,9 +43,10 @@ func (s *Settings) Base(name string) (value string, known bool) {
 	return "", false
 }
 
-// unreportedSettings are settings that change what statements mean or return, that everybody may set
-// and that servers do not report, or only the newest: each server may have its own in its
-// configuration, most of all what initdb takes from the host's locale.
+// unreportedSettings lists the settings whose defaults are queried on each new connection. They
+// change what statements mean or return, any role may set them, and servers do not report them (or
+// only the newest versions do). Their defaults can differ between servers, especially those that
+// initdb takes from the host's locale.
 var unreportedSettings = []string{
 	"array_nulls", "bytea_output", "default_text_search_config", "extra_float_digits",
 	"lc_monetary", "lc_numeric", "lc_time", "quote_all_identifiers", "row_security", "search_path",
@@ -52,8 +55,8 @@ var unreportedSettings = []string{
 
 var errUnexpectedResult = errors.New("the server answers what it was not asked")
 
-// queryDefaults asks a server what a connection has begun with. SHOW looks nothing up and
-// takes no snapshot, so it costs next to nothing.
+// queryDefaults returns the initial values of unreportedSettings on a new connection. It uses SHOW,
+// which reads no catalog and takes no snapshot, so it is very cheap.
 func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, error) {
 	stop := context.AfterFunc(ctx, func() { _ = h.Conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -61,7 +64,7 @@ func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, err
 	for {
 		rows, err := runQuery(h, "SHOW "+strings.Join(names, ";SHOW "))
 		if _, refused := errors.AsType[*pgconn.PgError](err); refused && len(rows) < len(names) && len(names) > 1 {
-			names = slices.Delete(names, len(rows), len(rows)+1) // this version does not have it
+			names = slices.Delete(names, len(rows), len(rows)+1) // this server version lacks the setting
 			continue
 		} else if err != nil && !refused {
 			return nil, err
@@ -71,7 +74,7 @@ func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, err
 			if i >= len(names) || len(row) != 1 {
 				return nil, errUnexpectedResult
 			}
-			if value := row[0]; strings.IndexFunc(value, func(r rune) bool { return r > '~' }) < 0 { // else it depends on the encoding
+			if value := row[0]; strings.IndexFunc(value, func(r rune) bool { return r > '~' }) < 0 { // a non-ASCII value depends on the encoding
 				values[names[i]] = value
 			}
 		}
@@ -79,8 +82,9 @@ func queryDefaults(ctx context.Context, h *servers.Conn) (map[string]string, err
 	}
 }
 
-// queryTriggerSettings asks what triggers have set at the login, in hexadecimal because a value may be
-// in any encoding. What RESET makes of it goes to defaults. Custom settings are not listed.
+// queryTriggerSettings returns the settings that login triggers have changed, and stores their
+// RESET values in defaults. The values are transferred in hexadecimal, because they may be in any
+// encoding. Custom settings are missing, since pg_settings does not list them.
 func queryTriggerSettings(ctx context.Context, h *servers.Conn, defaults map[string]string) (map[string]string, error) {
 	const sql = "BEGIN ISOLATION LEVEL READ COMMITTED; SELECT pg_catalog.lower(name)," +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(name), pg_catalog.getdatabaseencoding()), 'hex')," +

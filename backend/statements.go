@@ -7,37 +7,38 @@ import (
 	"sync/atomic"
 )
 
-// Unknown is the Unnamed of a connection whose unnamed slot holds something that
-// no session remembers.
+// Unknown is the value of Statements.Unnamed when the server holds an unnamed statement that
+// belongs to no known session.
 const Unknown = ^uint64(0)
 
-// Statements is the set of named statements prepared on one connection, least
-// recently used first out. The zero value is empty and ready.
+// Statements is the set of named statements prepared on one connection, in least recently used
+// order. The zero value is an empty set. It is not safe for concurrent use.
 type Statements struct {
-	// Unnamed identifies the statement that the server's unnamed slot holds, as of what
-	// it has answered; 0 if it is empty.
+	// Unnamed identifies the server's unnamed statement, according to the responses received so
+	// far. It is 0 if there is none.
 	Unnamed uint64
 
-	// Own is what the session that holds the connection has prepared under its own
-	// names, after Expose; until then it is nil. IDs are not used meanwhile.
+	// Own holds the statements that the connection's session has prepared under the client's own
+	// names. It is nil until Expose is called; while it is set, statement IDs are not used.
 	Own map[string]struct{}
 
 	byID  map[uint64]*list.Element
-	order list.List // of *prepared, most recently used in front
+	order list.List // of *preparedStatement, most recently used first
 }
 
-// preparedStatement is one statement on a connection.
+// preparedStatement is one statement prepared on a connection.
 type preparedStatement struct {
 	id         uint64
-	preparedAt uint64 // the Tick when it was prepared; 0 if it has expired
+	preparedAt uint64 // the Tick at which it was prepared; 0 after Expire
 }
 
 var tickCounter atomic.Uint64
 
-// Tick returns a number that is greater than all earlier ones.
+// Tick advances a process-wide logical clock and returns a number greater than all earlier results.
 func Tick() uint64 { return tickCounter.Add(1) }
 
-// HasSince is Has for a statement that was prepared after a Tick and has not expired.
+// HasSince is like Has, but also requires that the statement was prepared after the given Tick and
+// has not expired.
 func (s *Statements) HasSince(id, tick uint64) bool {
 	e, ok := s.byID[id]
 	if !ok {
@@ -47,14 +48,14 @@ func (s *Statements) HasSince(id, tick uint64) bool {
 	return e.Value.(*preparedStatement).preparedAt > tick
 }
 
-// Expire says that statement id, if it is prepared, must be prepared again before it is used.
+// Expire marks statement id, if present, as needing to be prepared again before its next use.
 func (s *Statements) Expire(id uint64) {
 	if e, ok := s.byID[id]; ok {
 		e.Value.(*preparedStatement).preparedAt = 0
 	}
 }
 
-// Has reports whether statement id is prepared, and counts as a use.
+// Has reports whether statement id is prepared, and marks it as recently used.
 func (s *Statements) Has(id uint64) bool {
 	e, ok := s.byID[id]
 	if ok {
@@ -63,7 +64,7 @@ func (s *Statements) Has(id uint64) bool {
 	return ok
 }
 
-// Add says that statement id is (about to be) prepared.
+// Add records that statement id is prepared, or is about to be.
 func (s *Statements) Add(id uint64) {
 	if s.byID == nil {
 		s.byID = make(map[uint64]*list.Element)
@@ -75,7 +76,7 @@ func (s *Statements) Add(id uint64) {
 	s.byID[id] = s.order.PushFront(&preparedStatement{id: id, preparedAt: Tick()})
 }
 
-// Remove says that statement id is not prepared after all.
+// Remove records that statement id is not prepared.
 func (s *Statements) Remove(id uint64) {
 	if e, ok := s.byID[id]; ok {
 		s.order.Remove(e)
@@ -83,8 +84,7 @@ func (s *Statements) Remove(id uint64) {
 	}
 }
 
-// Oldest returns the least recently used statement, if more than most are
-// prepared.
+// Oldest returns the least recently used statement if more than limit statements are prepared.
 func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 	if len(s.byID) <= limit {
 		return 0, false
@@ -92,17 +92,17 @@ func (s *Statements) Oldest(limit int) (id uint64, ok bool) {
 	return s.order.Back().Value.(*preparedStatement).id, true
 }
 
-// Clear forgets all that have names: the server has dropped them. Nothing but another
-// Parse or a Query ends the one that has none (DropAllPreparedStatements in
+// Clear forgets all named statements, after the server has dropped them. It keeps Unnamed, because
+// only another Parse or a Query replaces the unnamed statement (DropAllPreparedStatements in
 // commands/prepare.c).
 func (s *Statements) Clear() {
 	s.byID, s.Own = nil, nil
 	s.order.Init()
 }
 
-// Expose says that from now on statements have the names that their session gives
-// them. It returns those there were, which are to be dropped; what has such a name
-// already stays.
+// Expose switches the connection to the statement names that the client chooses. It returns the IDs
+// of the statements prepared so far, which the caller must close on the server. Statements already
+// in Own are kept.
 func (s *Statements) Expose() []uint64 {
 	ids := slices.Collect(maps.Keys(s.byID))
 	s.byID = nil

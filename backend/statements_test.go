@@ -9,7 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/backend"
 )
 
-// TestStatements holds the set against a plain list, most recently used last.
+// TestStatements compares the set with a plain list that is ordered from least to most recently
+// used.
 func TestStatements(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s backend.Statements

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestTLS: every kind of connection works with a server that takes none without TLS, and nothing
-// goes out in clear but the requests for it: no name, no statement and no cancel request.
+// TestTLS checks that every kind of connection works with a server that requires TLS. Only
+// SSLRequest may be sent in cleartext: no role name, statement or cancel request.
 func TestTLS(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"}})
 	roots := x509.NewCertPool()

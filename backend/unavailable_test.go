@@ -39,7 +39,8 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
-// startFakeServer listens and lets talk have each connection.
+// startFakeServer listens on a loopback port, calls talk for each connection and returns its
+// address.
 func startFakeServer(t *testing.T, talk func(net.Conn)) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -66,7 +67,7 @@ func startFakeServer(t *testing.T, talk func(net.Conn)) string {
 func TestNotPostgreSQL(t *testing.T) {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	// Its first bytes announce a message of 1.4 GB.
+	// Read as a PostgreSQL header, these bytes announce a message of 1.4 GB.
 	err := expectUnavailable(t, startFakeServer(t, func(c net.Conn) {
 		_, _ = c.Write([]byte("HTTP/1.1 400 Bad Request\r\n\r\n"))
 		time.Sleep(100 * time.Millisecond)
@@ -84,7 +85,8 @@ func TestNotPostgreSQL(t *testing.T) {
 	}
 }
 
-// TestSilentServer: whoever accepts and says nothing is left when the context ends.
+// TestSilentServer checks that Dial returns when its context ends if the server accepts the
+// connection but never responds.
 func TestSilentServer(t *testing.T) {
 	over := make(chan struct{})
 	address := startFakeServer(t, func(net.Conn) { <-over })
@@ -98,13 +100,14 @@ func TestSilentServer(t *testing.T) {
 	close(over)
 }
 
-// TestStartingUp: a server that is not ready yet, or not any more, says so.
+// TestStartingUp checks that a server that is starting up or shutting down counts as unavailable,
+// and that its message is passed on.
 func TestStartingUp(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{
 		"checkpoint_timeout": "1h", "max_wal_size": "4GB", "log_min_messages": "log",
 	}})
 	node := cluster.Leader()
-	// A lot to do over again after a crash.
+	// Write enough WAL to make crash recovery take a while.
 	_, err := backend.Ask(soon(t), node.Addr(), superuserLogin(), "CREATE TABLE t AS SELECT i, repeat('x', 100) FROM generate_series(1, 300000) i")
 	must(t, err)
 	must(t, node.Kill())
@@ -127,8 +130,8 @@ func TestStartingUp(t *testing.T) {
 	expectUnavailable(t, node.Addr())
 }
 
-// dialUntilRefused dials over and over until the server refuses with the words given, or
-// has let us in after it had refused otherwise.
+// dialUntilRefused dials repeatedly, for up to 20 seconds, and reports whether the server rejected
+// a connection with one of the given messages.
 func dialUntilRefused(t *testing.T, address string, words ...string) bool {
 	t.Helper()
 	for end := time.Now().Add(20 * time.Second); time.Now().Before(end); {

@@ -13,14 +13,14 @@ import (
 	"syscall"
 )
 
-// account is the user the servers run as.
+// account is the operating system user that the servers run as.
 type account struct {
 	name       string
-	credential *syscall.Credential // nil: the caller itself
+	credential *syscall.Credential // nil means the current user
 }
 
-// serverAccount is the caller, unless that is root, as which PostgreSQL refuses
-// to run: then it is the system user postgres, or nobody.
+// serverAccount returns the current user. If that is root, which PostgreSQL refuses to run as, it
+// returns the user "postgres" or else "nobody".
 func serverAccount() (account, error) {
 	if os.Geteuid() != 0 {
 		return account{}, nil
@@ -45,7 +45,7 @@ func serverAccount() (account, error) {
 	return account{}, fmt.Errorf("PostgreSQL does not run as root, and there is no user to run it as: %w", last)
 }
 
-// chown gives path to the account.
+// chown makes the account the owner of path.
 func (a account) chown(path string) error {
 	if a.credential == nil {
 		return nil
@@ -53,8 +53,8 @@ func (a account) chown(path string) error {
 	return os.Chown(path, int(a.credential.Uid), int(a.credential.Gid))
 }
 
-// checkTraversable reports which folder on the way to dir, dir included, the account may
-// not pass. dir is absolute.
+// checkTraversable returns an error if the account lacks search permission on dir or one of its
+// parents. dir must be absolute.
 func (a account) checkTraversable(dir string) error {
 	if a.credential == nil {
 		return nil
@@ -82,9 +82,9 @@ func (a account) checkTraversable(dir string) error {
 	}
 }
 
-// command prepares a program to run as the account in folder dir, in a session
-// of its own so that an interrupt from the terminal does not reach it, and
-// without the caller's environment, whose PG variables would change what it does.
+// command prepares a program to run as the account in directory dir. The program gets its own
+// session, so that an interrupt from the terminal does not reach it. It does not inherit the
+// environment, whose PG variables could change its behaviour.
 func (a account) command(dir, program string, args ...string) *exec.Cmd {
 	cmd := exec.Command(program, args...)
 	cmd.Dir = dir
@@ -93,8 +93,7 @@ func (a account) command(dir, program string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// runCommand runs a prepared program to its end, or to the end of ctx, and puts what it
-// printed into the error.
+// runCommand runs cmd and kills it if ctx ends first. An error includes the program's output.
 func runCommand(ctx context.Context, cmd *exec.Cmd) error {
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out

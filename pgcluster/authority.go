@@ -14,17 +14,17 @@ import (
 	"time"
 )
 
-// Authority vouches for certificates, such as those of the servers of a Cluster with
-// TLS. It lives as long as the process: nothing keeps its key.
+// Authority is a certificate authority (CA), such as the one that signs the server certificates of
+// a Cluster with TLS. Its key exists only in memory.
 type Authority struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 }
 
-// certValidity is that of certificates. They are made anew at each start of a cluster.
+// certValidity is the lifetime of certificates. A cluster issues new ones at each start.
 const certValidity = 365 * 24 * time.Hour
 
-// NewAuthority makes an authority of this name.
+// NewAuthority creates a self-signed CA with the given common name.
 func NewAuthority(name string) (*Authority, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -53,18 +53,19 @@ func (a *Authority) sign(template *x509.Certificate, key *ecdsa.PrivateKey) ([]b
 	return x509.CreateCertificate(rand.Reader, template, a.cert, &key.PublicKey, a.key)
 }
 
-// PEM is the authority's own certificate, for those who are to believe it.
+// PEM returns the CA's certificate in PEM format.
 func (a *Authority) PEM() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: a.cert.Raw})
 }
 
-// Issue makes a certificate for a server or a client, and its key, both in PEM. name is
-// its common name, as which a client logs in; hosts are names and addresses of a server.
+// Issue creates a server or client certificate and its key, both in PEM format. name is the common
+// name, which for a client is its role. hosts are a server's host names and IP addresses.
 func (a *Authority) Issue(name string, hosts ...string) (cert, key []byte, err error) {
 	return a.IssueUntil(time.Now().Add(certValidity), name, hosts...)
 }
 
-// IssueUntil is Issue for a certificate that ends then, or has ended since an hour ago.
+// IssueUntil is like Issue for a certificate that expires at end. The certificate is valid from one
+// hour ago, so end may be up to an hour in the past.
 func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cert, key []byte, err error) {
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -75,7 +76,8 @@ func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cer
 		NotBefore: time.Now().Add(-time.Hour), NotAfter: end,
 		KeyUsage:    x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		// An address stands among the names, too: libpq before 15 looks for it there only.
+		// IP addresses are listed as DNS names too, because libpq before version 15 looks only
+		// there.
 		DNSNames: hosts,
 	}
 	for _, h := range hosts {
@@ -95,8 +97,8 @@ func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cer
 	return cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), nil
 }
 
-// createCertificates makes the authority of the cluster, and one certificate for all nodes: pg_rewind
-// copies it from one to another.
+// createCertificates creates the cluster's CA and one server certificate. All nodes share the
+// certificate, because pg_rewind copies it between them.
 func (c *Cluster) createCertificates() (err error) {
 	if c.authority, err = NewAuthority("authority of " + filepath.Base(c.dir)); err != nil {
 		return err
@@ -113,11 +115,11 @@ func (c *Cluster) createCertificates() (err error) {
 	return os.WriteFile(c.CAFile(), c.authority.PEM(), 0o644)
 }
 
-// Authority vouches for the servers' certificates, and they believe what it says of
-// clients; nil unless Options.TLS.
+// Authority returns the CA that signed the servers' certificate and that they trust for client
+// certificates. It is nil unless Options.TLS is set.
 func (c *Cluster) Authority() *Authority { return c.authority }
 
-// CAFile holds the authority's certificate; "" unless Options.TLS.
+// CAFile returns the path of the CA's certificate, or "" unless Options.TLS is set.
 func (c *Cluster) CAFile() string {
 	if !c.tls {
 		return ""

@@ -32,7 +32,7 @@ func TestSecureCluster(t *testing.T) {
 		}
 	}
 
-	// A client's certificate counts only if it is the authority's.
+	// A client certificate is accepted only if the cluster's CA signed it.
 	must(t, c.Leader().WriteFile("pg_hba.conf", []byte("hostssl all alice all cert\n"+pgcluster.DemandSCRAM+"\n")))
 	must(t, c.Leader().Reload(testContext(t)))
 	stranger, err := pgcluster.NewAuthority("stranger")

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// packageBinDirs is where packages put the server's programs, which few
-// distributions put on PATH.
+// packageBinDirs lists where packages install PostgreSQL's server programs, which few distributions
+// put on PATH.
 var packageBinDirs = []string{
 	"/usr/lib/postgresql/*/bin",   // Debian, Ubuntu
 	"/usr/pgsql-*/bin",            // PGDG packages for RHEL, Fedora, SUSE
@@ -23,12 +23,12 @@ var packageBinDirs = []string{
 	"/opt/homebrew/opt/postgresql*/bin",
 }
 
-// requiredPrograms are the programs a cluster is made and run with.
+// requiredPrograms are the programs needed to create and run a cluster.
 var requiredPrograms = []string{"initdb", "postgres"}
 
-// FindBinaries returns the folder of PostgreSQL's server programs: dir if it is
-// given, else the one that the first on PATH are in or linked to, else the newest
-// of the folders that packages use. The error says what to install.
+// FindBinaries returns the directory of PostgreSQL's server programs. It uses dir if that is not
+// empty. Otherwise it searches PATH, following symbolic links, and then the directories that
+// packages use, preferring the newest version. If nothing is found, the error says what to install.
 func FindBinaries(dir string) (string, error) {
 	if dir == "" {
 		return findBinaries(os.Getenv("PATH"), packageBinDirs)
@@ -44,7 +44,8 @@ func findBinaries(path string, folders []string) (string, error) {
 		if !filepath.IsAbs(dir) || len(missingPrograms(dir)) > 0 {
 			continue
 		}
-		// Other programs, such as pgbench, may not be linked to from there.
+		// Prefer the link's target directory: other programs, such as pgbench, may have no link on
+		// PATH.
 		linked, err := filepath.EvalSymlinks(filepath.Join(dir, "postgres"))
 		if err == nil && len(missingPrograms(filepath.Dir(linked))) == 0 {
 			dir = filepath.Dir(linked)
@@ -78,15 +79,15 @@ func missingPrograms(dir string) []string {
 
 var versionPattern = regexp.MustCompile(`[0-9]+(\.[0-9]+)?`)
 
-// compareVersions orders folders by the last number in their paths, the server's
-// version, so that 9.6 comes before 14.
+// compareVersions orders directories by the last number in their paths, the PostgreSQL version, so
+// that 9.6 comes before 14.
 func compareVersions(a, b string) int {
 	version := func(dir string) float64 {
 		numbers := versionPattern.FindAllString(dir, -1)
 		if numbers == nil {
 			return 0
 		}
-		v, _ := strconv.ParseFloat(numbers[len(numbers)-1], 64) // digits and a point are a number
+		v, _ := strconv.ParseFloat(numbers[len(numbers)-1], 64) // versionPattern matches only valid numbers
 		return v
 	}
 	return cmp.Compare(version(a), version(b))

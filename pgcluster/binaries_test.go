@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// writeFakePrograms makes an executable file for each program a cluster needs.
+// writeFakePrograms creates an empty executable in dir for each required program, and returns dir.
 func writeFakePrograms(t *testing.T, dir string) string {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -27,7 +27,7 @@ func TestFindBinaries(t *testing.T) {
 	writeFakePrograms(t, filepath.Join(root, "lib/9.6/bin"))
 	writeFakePrograms(t, filepath.Join(root, "lib/14/bin"))
 	newest := writeFakePrograms(t, filepath.Join(root, "lib/15/bin"))
-	clients := filepath.Join(root, "lib/16/bin") // of which only the clients are installed
+	clients := filepath.Join(root, "lib/16/bin") // a version without server programs
 	if err := os.MkdirAll(clients, 0o755); err != nil {
 		t.Fatal(err)
 	}

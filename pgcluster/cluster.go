@@ -1,11 +1,3 @@
-// Package pgcluster runs real PostgreSQL clusters on this machine, a leader and
-// streaming followers, from the installed programs.
-//
-// The demonstration, the tests and the benches run on it. A cluster listens on
-// 127.0.0.1 only and trusts whoever connects there, unless Options.HBA says otherwise. It ends with the process
-// that started it, however that ends: a watchdog child sees to it. Nodes are
-// equal but for the role they have at the moment, so that a test may kill the
-// leader, promote a follower and let the others follow that.
 package pgcluster
 
 import (
@@ -26,62 +18,63 @@ const (
 	superuser    = "postgres"
 )
 
-// Password is that of the superuser, postgres. Only clusters with Options.HBA ask for it.
+// Password is the password of the superuser, postgres. Only clusters with Options.HBA ask for it.
 const Password = "postgres"
 
-// DemandSCRAM is the line of pg_hba.conf by which a server asks everybody for a password.
+// DemandSCRAM is a pg_hba.conf line that requires SCRAM authentication from every role.
 const DemandSCRAM = "host all,replication all all scram-sha-256"
 
-// Options say what cluster to start. The zero value is a lone leader.
+// Options describes the cluster to start. The zero value is a leader without followers.
 type Options struct {
-	Followers int // streaming followers beside the leader
+	Followers int // number of streaming followers
 
-	// Dir is where the cluster lives. Empty: a temporary folder, removed by Stop.
-	// Else it is kept, and must be missing, be empty, or hold a cluster of as
-	// many nodes, which is then started again with every node in its last role.
+	// Dir is the cluster's directory. If it is empty, Start uses a temporary directory, which Stop
+	// removes. Otherwise the directory is kept. It must be missing, be empty, or hold a cluster
+	// with the same number of nodes, which is then restarted with every node in its last role.
 	Dir string
 
-	// Temporary is where the temporary folder is made. Empty: in the usual place.
+	// Temporary is the parent of the temporary directory. The default is os.TempDir().
 	Temporary string
 
-	// Templates is a folder of the caller's in which the data of a new cluster is kept,
-	// so that the next one costs half. Empty: initdb runs for each.
+	// Templates is a directory that caches the output of initdb, which halves the cost of later
+	// clusters. If it is empty, initdb runs for every cluster.
 	Templates string
 
-	PGBin      string            // see FindBinaries
+	PGBin      string            // directory of PostgreSQL's programs; see FindBinaries
 	ApplyDelay time.Duration     // recovery_min_apply_delay of every follower
-	Settings   map[string]string // further settings of every node
+	Settings   map[string]string // extra postgresql.conf settings for every node
 
-	// TLS has the servers take encrypted connections, too, with a certificate of
-	// Cluster.Authority. Followers, and the URLs of nodes, check it.
+	// TLS makes the servers also accept TLS connections, with a certificate from Cluster.Authority.
+	// Followers, and clients that use Node.URL, verify it.
 	TLS bool
 
-	// HBA are the lines of pg_hba.conf on every node. They must let the superuser in, from
-	// here and for replication, at most by Password. nil: everybody is trusted.
+	// HBA holds the lines of pg_hba.conf for every node. They must admit the superuser from this
+	// machine, also for replication, requiring no more than Password. If HBA is nil, all
+	// connections are trusted.
 	HBA []string
 
-	Faults           bool // a Link in front of every node
-	FaultReplication bool // followers stream through the leader's Link too; needs Faults and no Dir
+	Faults           bool // put a fault-injecting Link in front of every node
+	FaultReplication bool // followers also stream through the leader's Link; needs Faults and no Dir
 
-	// Hosts, if given, are where the nodes run, one each and one server on each. Then
-	// there is no Dir, and Faults are those of the Network.
+	// Hosts, if set, holds one network namespace for each node to run in. Dir and Faults must then
+	// be unset; use Host.Cut to inject faults.
 	Hosts []*Host
 
-	Log io.Writer // what the servers print; nil: a log file in each node's folder
+	Log io.Writer // receives the servers' output; if nil, each node has a log file
 }
 
-// Cluster is a set of servers. Its methods may be called by several goroutines.
+// Cluster is a set of PostgreSQL servers. It is safe for concurrent use.
 type Cluster struct {
 	dir              string
-	temporary        bool // dir is ours to remove
+	temporary        bool // Stop removes dir
 	bin              string
 	account          account
-	log              io.Writer // may be shared by the servers; nil: log files
+	log              io.Writer // shared by the servers; if nil, they write log files
 	faultReplication bool
-	passwords        bool // servers may ask for them
+	passwords        bool // servers may require passwords
 	tls              bool
-	authority        *Authority // nil without tls, as what follows
-	cert, key        []byte     // of all servers
+	authority        *Authority // nil unless tls is set
+	cert, key        []byte     // shared by all servers; nil unless tls is set
 	nodes            []*Node
 	lock             *os.File
 	watchdog         *watchdog
@@ -91,12 +84,11 @@ type Cluster struct {
 	stopErr  error
 
 	mu     sync.Mutex
-	leader *Node // as last seen
+	leader *Node // the last known leader; guarded by mu
 }
 
-// Start starts a cluster and waits until every node accepts connections and, if
-// it is a new one, every follower streams. ctx bounds the start only: the
-// cluster runs until Stop.
+// Start starts a cluster and waits until every node accepts connections and, in a new cluster,
+// every follower is streaming. ctx limits only the start; the cluster runs until Stop.
 func Start(ctx context.Context, o Options) (*Cluster, error) {
 	if o.Followers < 0 {
 		return nil, fmt.Errorf("a cluster of %d followers", o.Followers)
@@ -156,8 +148,8 @@ func (c *Cluster) start(ctx context.Context, o Options) error {
 	return c.create(ctx, o)
 }
 
-// Stop ends every server at once, as in a crash, removes the temporary folder
-// and waits until all that is done. Later calls return what the first returned.
+// Stop shuts down every server in immediate mode, removes the temporary directory and waits for
+// both. Later calls return the first call's result.
 func (c *Cluster) Stop() error {
 	c.stopOnce.Do(func() { c.stopErr = c.stop() })
 	return c.stopErr
@@ -167,7 +159,7 @@ func (c *Cluster) stop() error {
 	c.stopped.Store(true)
 	var servers []*server
 	for _, n := range c.nodes {
-		n.mu.Lock() // a launch under way is over now, and no later one begins
+		n.mu.Lock() // waits for a launch in progress; later ones see c.stopped
 		if n.server != nil {
 			servers = append(servers, n.server)
 		}
@@ -196,37 +188,36 @@ func (c *Cluster) stop() error {
 	return nil
 }
 
-// Dir is the cluster's folder.
+// Dir returns the cluster's directory.
 func (c *Cluster) Dir() string { return c.dir }
 
-// Program is the path of one of PostgreSQL's programs, such as pgbench, in the
-// folder the servers were taken from. It need not exist.
+// Program returns the path of a PostgreSQL program, such as pgbench, in the directory of the server
+// programs. The file may not exist.
 func (c *Cluster) Program(name string) string { return filepath.Join(c.bin, name) }
 
-// Nodes are all nodes, in a fixed order; the first was the leader when the
-// cluster was made.
+// Nodes returns all nodes in a fixed order. The first was the leader when the cluster was created.
 func (c *Cluster) Nodes() []*Node { return slices.Clone(c.nodes) }
 
-// Followers are all nodes but the Leader, in the order of Nodes, running or not.
+// Followers returns all nodes except the Leader, running or not, in the order of Nodes.
 func (c *Cluster) Followers() []*Node {
 	leader := c.Leader()
 	return slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return n == leader })
 }
 
-// Leader asks the servers: it is the one that is not in recovery, of several
-// that with the newest timeline. While there is none (killed, and nothing
-// promoted yet), it is the one that was the leader last; never nil.
+// Leader returns the node that is not in recovery, or of several such nodes the one with the newest
+// timeline. If there is none, as after a kill and before a promotion, it returns the last known
+// leader. It never returns nil.
 func (c *Cluster) Leader() *Node {
 	candidates := slices.DeleteFunc(c.Nodes(), func(n *Node) bool { return !n.Running() || n.hasStandbySignal() })
 	c.mu.Lock()
 	last := c.leader
 	c.mu.Unlock()
 	if len(candidates) == 0 || len(candidates) == 1 && candidates[0] == last {
-		return last // whatever it would answer
+		return last // a query could not change the result
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	timelines := make([]uint32, len(candidates)) // 0: does not answer, or follows
+	timelines := make([]uint32, len(candidates)) // 0 for a node that is unreachable or in recovery
 	_ = forEachNode(candidates, func(i int, n *Node) error {
 		timelines[i] = n.leaderTimeline(ctx)
 		return nil
@@ -240,8 +231,7 @@ func (c *Cluster) Leader() *Node {
 	return c.leader
 }
 
-// forEachNode calls f for all nodes at once, with their index, waits for all the
-// calls and joins their errors.
+// forEachNode calls f concurrently for all nodes, waits for the calls and joins their errors.
 func forEachNode(nodes []*Node, f func(i int, n *Node) error) error {
 	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
@@ -252,7 +242,7 @@ func forEachNode(nodes []*Node, f func(i int, n *Node) error) error {
 	return errors.Join(errs...)
 }
 
-// synchronizedWriter makes w fit to be written to by several servers. A file already is.
+// synchronizedWriter makes w safe for concurrent writes by several servers. An *os.File already is.
 func synchronizedWriter(w io.Writer) io.Writer {
 	switch w := w.(type) {
 	case nil, *os.File:
@@ -273,11 +263,12 @@ func (l *lockedWriter) Write(p []byte) (int, error) {
 	return l.w.Write(p)
 }
 
-// stopImmediately stops servers at once and gives them a moment to end. The watchdog would do so too, but looks
-// through all processes of the machine again and again meanwhile.
+// stopImmediately signals an immediate shutdown to the servers and waits briefly for them to exit.
+// The watchdog would stop them too, but it repeatedly scans all processes of the machine while it
+// waits.
 func stopImmediately(servers []*server) {
 	for _, s := range servers {
-		_ = s.cmd.Process.Signal(Immediate.signal()) // it may have ended
+		_ = s.cmd.Process.Signal(Immediate.signal()) // the process may have exited
 	}
 	late := time.After(200 * time.Millisecond)
 	for _, s := range servers {

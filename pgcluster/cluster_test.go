@@ -78,7 +78,7 @@ func TestClustersSideBySide(t *testing.T) {
 		if x := queryValue[int](t, c.Followers()[0], "SELECT x FROM t"); x != i {
 			t.Errorf("cluster %d: x = %d", i, x)
 		}
-		must(t, c.Stop()) // and the next ones live on
+		must(t, c.Stop()) // must not affect the remaining clusters
 	}
 }
 
@@ -142,7 +142,7 @@ func TestKilledFollowerStreamsAgain(t *testing.T) {
 	addr := follower.Addr()
 	busy := dial(t, follower.URL("postgres"))
 	failed := make(chan error, 1)
-	go func() { // ends when the follower is killed; received from below
+	go func() { // ends when the follower is killed; awaited below
 		_, err := busy.Exec(t.Context(), "SELECT count(*) FROM generate_series(1, 1e12::bigint)")
 		failed <- err
 	}()
@@ -186,8 +186,8 @@ func TestNodeStopsInEveryMode(t *testing.T) {
 	must(t, c.WaitStreaming(testContext(t)))
 }
 
-// TestRolesChange loses a leader, promotes a follower, and brings the old
-// leader back, which then claims to be one too.
+// TestRolesChange kills the leader, promotes a follower and restarts the former leader. Leader must
+// then choose the node with the newer timeline.
 func TestRolesChange(t *testing.T) {
 	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -273,7 +273,7 @@ func TestStopLeavesNothing(t *testing.T) {
 	}
 }
 
-// killExternally kills a postmaster without the package's knowledge.
+// killExternally kills a postmaster directly, bypassing Node.Kill.
 func killExternally(t *testing.T, n *pgcluster.Node) {
 	t.Helper()
 	file, err := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid"))

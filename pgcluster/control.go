@@ -15,10 +15,10 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// withConn calls f with a connection of its own, straight to the server, past
-// any Link. what names the action in the error.
+// withConn calls f with a new connection directly to the server, bypassing any Link. action
+// describes the operation in an error.
 func (n *Node) withConn(ctx context.Context, action string, f func(*pgx.Conn) error) error {
-	// Said explicitly what a PG variable in the environment might say otherwise.
+	// Set target_session_attrs explicitly, so that the environment cannot override it.
 	conn, err := pgx.Connect(ctx, n.cluster.url(n.ServerAddr(), superuser)+"&target_session_attrs=any")
 	if err == nil {
 		err = f(conn)
@@ -30,7 +30,7 @@ func (n *Node) withConn(ctx context.Context, action string, f func(*pgx.Conn) er
 	return nil
 }
 
-// pollUntilTrue asks the yes-or-no question sql every few milliseconds until the answer is yes.
+// pollUntilTrue runs the boolean query sql every few milliseconds until it returns true.
 func pollUntilTrue(ctx context.Context, conn *pgx.Conn, sql string, args ...any) error {
 	for {
 		var yes bool
@@ -43,7 +43,7 @@ func pollUntilTrue(ctx context.Context, conn *pgx.Conn, sql string, args ...any)
 	}
 }
 
-// sleepBriefly waits a few milliseconds.
+// sleepBriefly waits a few milliseconds, and returns an error if ctx ends first.
 func sleepBriefly(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -53,16 +53,16 @@ func sleepBriefly(ctx context.Context) error {
 	}
 }
 
-// hasStandbySignal reports whether the node follows, as far as its files tell: a promotion removes this one
-// before anything is written.
+// hasStandbySignal reports whether the node has a standby.signal file, and so is a follower. A
+// promotion removes the file before the node accepts writes.
 func (n *Node) hasStandbySignal() bool {
 	_, err := os.Stat(filepath.Join(n.DataDir(), "standby.signal"))
 	return err == nil
 }
 
-// leaderTimeline returns the timeline the node writes on, or 0 if it follows or does not
-// answer. The name of the log file being written tells the timeline at once
-// after a promotion, which pg_control_checkpoint() does not.
+// leaderTimeline returns the timeline that the node writes on, or 0 if it is in recovery or does
+// not respond. It uses the name of the current WAL file, which unlike pg_control_checkpoint() is up
+// to date right after a promotion.
 func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 	var file string
 	err := n.withConn(ctx, "ask", func(conn *pgx.Conn) error {
@@ -72,12 +72,12 @@ func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 	if err != nil || len(file) < 8 {
 		return 0
 	}
-	timeline, _ := strconv.ParseUint(file[:8], 16, 32) // a server writes hexadecimal digits there
+	timeline, _ := strconv.ParseUint(file[:8], 16, 32) // a WAL file name starts with 8 hexadecimal digits
 	return uint32(timeline)
 }
 
-// makeSlots makes a replication slot for every other node, so that any of them
-// may follow this one. A slot keeps no log until it was used.
+// makeSlots creates a replication slot for every other node, so that any of them can follow this
+// one. A slot retains no WAL until it is first used.
 func (n *Node) makeSlots(ctx context.Context) error {
 	return n.withConn(ctx, "make slots on", func(conn *pgx.Conn) error {
 		for _, other := range n.cluster.nodes {
@@ -92,8 +92,7 @@ func (n *Node) makeSlots(ctx context.Context) error {
 	})
 }
 
-// PauseReplay stops a follower from applying what it receives, and waits until
-// it has stopped.
+// PauseReplay pauses WAL replay on a follower and waits until it has paused.
 func (n *Node) PauseReplay(ctx context.Context) error {
 	return n.withConn(ctx, "pause replay on", func(conn *pgx.Conn) error {
 		if _, err := conn.Exec(ctx, "SELECT pg_wal_replay_pause()"); err != nil {
@@ -103,7 +102,7 @@ func (n *Node) PauseReplay(ctx context.Context) error {
 	})
 }
 
-// ResumeReplay ends PauseReplay.
+// ResumeReplay resumes WAL replay after PauseReplay.
 func (n *Node) ResumeReplay(ctx context.Context) error {
 	return n.withConn(ctx, "resume replay on", func(conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
@@ -111,10 +110,10 @@ func (n *Node) ResumeReplay(ctx context.Context) error {
 	})
 }
 
-// Hush keeps a leader from writing log by itself until goOn is called: its background
-// writer logs every 15 seconds which transactions run (LogStandbySnapshot in
-// PostgreSQL's bgwriter.c), and no setting has it not do so. The server does not stop
-// before goOn is called, unless it is killed.
+// Hush suspends a leader's background writer until resume is called, so that an idle leader writes
+// no WAL. That process otherwise logs the running transactions every 15 seconds
+// (LogStandbySnapshot, called from PostgreSQL's bgwriter.c), and no setting disables that. Until
+// resume is called, the server can be killed but not shut down.
 func (n *Node) Hush(ctx context.Context) (resume func(), err error) {
 	var pid int
 	err = n.withConn(ctx, "hush", func(conn *pgx.Conn) error {
@@ -127,18 +126,17 @@ func (n *Node) Hush(ctx context.Context) (resume func(), err error) {
 		}
 		return syscall.Kill(pid, syscall.SIGSTOP)
 	})
-	return func() { _ = syscall.Kill(pid, syscall.SIGCONT) }, err // it may have ended
+	return func() { _ = syscall.Kill(pid, syscall.SIGCONT) }, err // the process may have exited
 }
 
-// SetApplyDelay makes a follower apply each commit d after the leader made it,
-// in steps of a millisecond.
+// SetApplyDelay sets a follower's recovery_min_apply_delay to d, in whole milliseconds.
 func (n *Node) SetApplyDelay(ctx context.Context, d time.Duration) error {
 	return n.Set(ctx, "recovery_min_apply_delay", formatMillis(d))
 }
 
-// Set changes a setting for good (ALTER SYSTEM) and has the server read it.
-// A setting that is fixed at server start takes effect at the next. The value is
-// one string: of a list of names, such as search_path, it can be only one.
+// Set changes a setting with ALTER SYSTEM and reloads the configuration. A setting that needs a
+// restart takes effect at the next start. value is passed as one string, so a list setting such as
+// search_path can get only one element.
 func (n *Node) Set(ctx context.Context, name, value string) error {
 	return n.withConn(ctx, "set "+name+" on", func(conn *pgx.Conn) error {
 		quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
@@ -154,9 +152,10 @@ func (n *Node) Set(ctx context.Context, name, value string) error {
 	})
 }
 
-// awaitSyncStandbyConfig waits until commits heed which standbys they have to wait for: the checkpointer tells
-// them (SyncRepUpdateSyncStandbysDefined in syncrep.c), as it does before each checkpoint. The
-// first checkpoint may have been under way.
+// awaitSyncStandbyConfig waits until commits obey a changed synchronous_standby_names. The
+// checkpointer publishes that setting (SyncRepUpdateSyncStandbysDefined in syncrep.c), at the
+// latest before each checkpoint. Two checkpoints are needed, because one may already have been
+// running.
 func (n *Node) awaitSyncStandbyConfig(ctx context.Context) error {
 	return n.withConn(ctx, "checkpoint", func(conn *pgx.Conn) error {
 		for range 2 {
@@ -168,8 +167,8 @@ func (n *Node) awaitSyncStandbyConfig(ctx context.Context) error {
 	})
 }
 
-// Reload has the server read its configuration files, and waits until it has:
-// connections opened from then on know them, and running processes have been told.
+// Reload makes the server reread its configuration files, and waits until it has. New connections
+// then use the new configuration, and existing processes have been signalled.
 func (n *Node) Reload(ctx context.Context) error {
 	return n.withConn(ctx, "reload", func(conn *pgx.Conn) error { return n.reload(ctx, conn) })
 }
@@ -182,15 +181,16 @@ func (n *Node) reload(ctx context.Context, conn *pgx.Conn) error {
 	if _, err := conn.Exec(ctx, "SELECT pg_reload_conf()"); err != nil {
 		return err
 	}
-	// The postmaster reads first, and then tells its children, of which conn's
-	// backend is one.
+	// The postmaster reloads first and then signals its children, including this connection's
+	// backend.
 	if err := pollUntilTrue(ctx, conn, "SELECT pg_conf_load_time() > $1", before); err != nil {
 		return err
 	}
-	return n.probeConnection(ctx) // it has told all when it takes the next connection
+	return n.probeConnection(ctx) // the postmaster accepts again only after signalling all children
 }
 
-// probeConnection returns when the server has taken a connection, whoever it lets in.
+// probeConnection opens a TCP connection and waits until the server has accepted and closed it. It
+// does not log in.
 func (n *Node) probeConnection(ctx context.Context) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", n.ServerAddr())
 	if err != nil {
@@ -205,8 +205,8 @@ func (n *Node) probeConnection(ctx context.Context) error {
 	return err
 }
 
-// Promote makes a follower a leader of a new timeline, and waits until it
-// accepts writes. The other followers stay with the old leader; see Follow.
+// Promote promotes a follower to leader on a new timeline, and waits until it accepts writes. The
+// other followers keep following the former leader; see Follow.
 func (n *Node) Promote(ctx context.Context) error {
 	return n.withConn(ctx, "promote", func(conn *pgx.Conn) error {
 		if _, err := conn.Exec(ctx, "SELECT pg_promote(false)"); err != nil {
@@ -216,9 +216,8 @@ func (n *Node) Promote(ctx context.Context) error {
 	})
 }
 
-// Follow makes a follower stream from another leader from now on. It does not
-// wait: a follower that was ahead of the point where the leader's timeline
-// began will never stream from it.
+// Follow repoints a follower to another leader. It does not wait for streaming to begin: a follower
+// that has replayed beyond the start of the leader's timeline will never stream from it.
 func (n *Node) Follow(ctx context.Context, leader *Node) error {
 	return n.Set(ctx, "primary_conninfo", n.conninfo(leader))
 }
@@ -230,8 +229,8 @@ func (c *Cluster) WaitStreaming(ctx context.Context) error {
 	leader := c.Leader()
 	var position string
 	err := leader.withConn(ctx, "ask", func(conn *pgx.Conn) error {
-		// Its commit flushes all that was written before; without it the last
-		// bytes of a quiet leader would be sent many seconds later.
+		// The commit flushes all earlier WAL. Otherwise an idle leader would send its last bytes
+		// many seconds later.
 		return conn.QueryRow(ctx, "SELECT pg_logical_emit_message(true, '', '')::text").Scan(&position)
 	})
 	if err != nil {
@@ -240,8 +239,9 @@ func (c *Cluster) WaitStreaming(ctx context.Context) error {
 	return c.awaitStreaming(ctx, leader, position)
 }
 
-// awaitStreaming waits until every node but the leader streams from it and has
-// replayed position. The leader's view is never ahead of what a follower did.
+// awaitStreaming waits until every other node streams from the leader and has replayed up to the
+// LSN in position. It reads pg_stat_replication, which is never ahead of the followers' real
+// progress.
 func (c *Cluster) awaitStreaming(ctx context.Context, leader *Node, position string) error {
 	return leader.withConn(ctx, "wait for the followers of", func(conn *pgx.Conn) error {
 		for _, n := range c.nodes {

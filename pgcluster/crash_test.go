@@ -16,11 +16,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// crashVariable makes this program the caller that crashes. It holds the folder
-// for the cluster, or "temporary".
+// crashVariable makes this test binary run runCrashingCaller. Its value is the cluster's directory,
+// or "temporary".
 const crashVariable = "PGCLUSTER_TEST_CRASH"
 
-// runCrashingCaller starts a cluster, says so, and waits to be killed.
+// runCrashingCaller starts a cluster, prints "started" and waits to be killed.
 func runCrashingCaller(dir string) {
 	o := pgcluster.Options{Followers: 2}
 	if dir != "temporary" {
@@ -34,8 +34,8 @@ func runCrashingCaller(dir string) {
 	time.Sleep(time.Hour)
 }
 
-// startCaller starts a process that starts a cluster, with its temporary files
-// in tmp. It waits until the cluster is complete if it is asked to.
+// startCaller starts a child process that starts a cluster, with its temporary files in tmp. If
+// wait is set, it waits until the cluster is running.
 func startCaller(t *testing.T, dir, tmp string, wait bool) *osexec.Cmd {
 	t.Helper()
 	cmd := osexec.Command("/proc/self/exe")
@@ -44,7 +44,7 @@ func startCaller(t *testing.T, dir, tmp string, wait bool) *osexec.Cmd {
 	must(t, err)
 	must(t, cmd.Start())
 	t.Cleanup(func() {
-		_ = cmd.Process.Kill() // if the test failed before it did
+		_ = cmd.Process.Kill() // in case the test failed before killing the child
 		_ = cmd.Wait()
 	})
 	if wait {
@@ -73,7 +73,7 @@ func TestCallerCrashes(t *testing.T) {
 	}
 }
 
-// awaitCleanup waits until nothing is left in tmp and nobody works there.
+// awaitCleanup waits until tmp is empty and no process runs in it.
 func awaitCleanup(t *testing.T, tmp string) {
 	t.Helper()
 	eventually(t, "nothing is left of the cluster", func() bool {
@@ -83,8 +83,8 @@ func awaitCleanup(t *testing.T, tmp string) {
 	})
 }
 
-// TestCallerCrashesWhileStarting kills the caller at many moments of the start,
-// initdb, copies and launches of servers among them.
+// TestCallerCrashesWhileStarting kills the caller at many points of the start, including during
+// initdb, the copies and the server launches.
 func TestCallerCrashesWhileStarting(t *testing.T) {
 	skipIfShort(t)
 	for after := time.Duration(0); after < 1200*time.Millisecond; after += 100 * time.Millisecond {
@@ -99,17 +99,18 @@ func TestCallerCrashesWhileStarting(t *testing.T) {
 		must(t, caller.Process.Kill())
 		awaitCleanup(t, tmp)
 		time.Sleep(50 * time.Millisecond)
-		awaitCleanup(t, tmp) // nor comes anything back
+		awaitCleanup(t, tmp) // no late process recreates anything
 	}
 }
 
-// TestCallerCrashesInGivenDir: the servers are gone, the folder is not.
+// TestCallerCrashesInGivenDir checks that a crash of the caller stops the servers but keeps a
+// directory given in Options.Dir.
 func TestCallerCrashesInGivenDir(t *testing.T) {
 	skipIfShort(t)
 	dir := tempDir(t)
 	caller := startCaller(t, dir, tempDir(t), true)
 	must(t, caller.Process.Kill())
-	// At once: Start waits for the watchdog of the cluster that crashed.
+	// No delay is needed: Start waits for the crashed cluster's watchdog.
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Dir: dir})
 	must(t, c.Stop())
 	if isMissing(filepath.Join(dir, "node1", "data", "PG_VERSION")) {
@@ -117,8 +118,8 @@ func TestCallerCrashesInGivenDir(t *testing.T) {
 	}
 }
 
-// TestInterruptDoesNotReachServers: what the terminal sends to the caller's
-// process group must leave the servers to the caller.
+// TestInterruptDoesNotReachServers checks that the servers are outside the caller's process group
+// and session, so that terminal signals do not reach them.
 func TestInterruptDoesNotReachServers(t *testing.T) {
 	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{})

@@ -19,9 +19,9 @@ import (
 // every node, so that pg_rewind may copy it.
 const settingsFile = "lsnproxy.conf"
 
-// create makes a new cluster: one initdb, cold copies of it for the followers,
-// the leader, its followers. A follower that starts from a copy of the leader's
-// first state streams all the rest, which is quicker than a base backup.
+// create creates a new cluster. It runs initdb once, copies the data directory for each follower,
+// and starts the leader and then the followers. The followers stream everything after that initial
+// state, which is faster than a base backup.
 func (c *Cluster) create(ctx context.Context, o Options) error {
 	if err := c.launchWatchdog(); err != nil {
 		return err
@@ -68,7 +68,7 @@ func (c *Cluster) create(ctx context.Context, o Options) error {
 	return c.watchdog.keepDirs()
 }
 
-// reopen starts the cluster that the folder holds, every node in its last role.
+// reopen restarts the cluster stored in the directory, with every node in its last role.
 func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	if err := c.launchWatchdog(); err != nil {
 		return err
@@ -76,7 +76,8 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	if err := c.watchdog.keepDirs(); err != nil {
 		return err
 	}
-	// At once, because a follower may need the leader to become consistent.
+	// Start the nodes concurrently, because a follower may need the leader to reach a consistent
+	// state.
 	return forEachNode(c.nodes, func(i int, n *Node) error {
 		n.port = kept[i]
 		if err := n.writeConfig(o); err != nil {
@@ -92,7 +93,7 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 	})
 }
 
-// launchWatchdog starts the watchdog, before anything that it would have to remove.
+// launchWatchdog starts the watchdog. It must run before any node directory or server is created.
 func (c *Cluster) launchWatchdog() error {
 	own := ""
 	if c.temporary {
@@ -107,7 +108,7 @@ func (c *Cluster) launchWatchdog() error {
 	return err
 }
 
-// initDataDir makes the data folder of the first node.
+// initDataDir creates and configures the data directory of the first node.
 func (n *Node) initDataDir(ctx context.Context, o Options) error {
 	if err := n.initdb(ctx, o.Templates); err != nil {
 		return err
@@ -120,7 +121,7 @@ func (n *Node) initDataDir(ctx context.Context, o Options) error {
 			return err
 		}
 	} else if n.host != nil {
-		// The trust that initdb gives to this host, for the hosts.
+		// initdb trusts only loopback connections; also trust the hosts' subnet.
 		if err := n.appendTo("pg_hba.conf", "host all all "+n.host.Address+"/24 trust\nhost replication all "+n.host.Address+"/24 trust\n"); err != nil {
 			return err
 		}
@@ -128,8 +129,8 @@ func (n *Node) initDataDir(ctx context.Context, o Options) error {
 	return n.appendTo("postgresql.conf", "include = '"+settingsFile+"'\n")
 }
 
-// writeConfig writes what may differ from start to start: the settings, and the certificate
-// where PostgreSQL looks for it by default.
+// writeConfig writes the files that may change between starts: the settings, and the certificates
+// under PostgreSQL's default names.
 func (n *Node) writeConfig(o Options) error {
 	err := n.WriteFile(settingsFile, renderSettings(o))
 	if c := n.cluster; c.tls {
@@ -138,7 +139,7 @@ func (n *Node) writeConfig(o Options) error {
 	return err
 }
 
-// renderSettings is the text of settingsFile.
+// renderSettings returns the contents of settingsFile.
 func renderSettings(o Options) []byte {
 	set := map[string]string{
 		"hot_standby":     "on",
@@ -148,14 +149,14 @@ func renderSettings(o Options) []byte {
 		// So that PREPARE TRANSACTION works.
 		"max_prepared_transactions": "20",
 		"max_replication_slots":     fmt.Sprint(10 + 2*o.Followers),
-		// A follower that is held up must not fill the disk.
+		// A stalled follower must not fill the disk.
 		"max_slot_wal_keep_size": "8GB",
-		// An old leader needs its log from before a promotion to be rewound.
+		// pg_rewind needs a former leader's WAL from before the promotion.
 		"wal_keep_size": "256MB",
-		// A follower looks for its leader again at once, not after 5 s.
+		// Followers reconnect to their leader quickly, instead of after 5 s.
 		"wal_retrieve_retry_interval": "100ms",
 		"recovery_min_apply_delay":    formatMillis(o.ApplyDelay),
-		// In the data folder, because POSIX segments outlive a server that is killed.
+		// Use files in the data directory, because POSIX segments outlive a killed server.
 		"dynamic_shared_memory_type": "mmap",
 	}
 	if o.TLS {
@@ -169,14 +170,14 @@ func renderSettings(o Options) []byte {
 	return text
 }
 
-// settingEscaper makes a value fit for the quotes of a configuration file, conninfoEscaper
-// for those of a connection string.
+// settingEscaper escapes a quoted value in a configuration file, and conninfoEscaper one in a
+// connection string.
 var (
 	settingEscaper  = strings.NewReplacer(`\`, `\\`, `'`, `''`)
 	conninfoEscaper = strings.NewReplacer(`\`, `\\`, `'`, `\'`)
 )
 
-// formatMillis prints d as a setting's value.
+// formatMillis formats d as a setting value in milliseconds.
 func formatMillis(d time.Duration) string { return fmt.Sprintf("%dms", d.Milliseconds()) }
 
 func (n *Node) appendTo(name, text string) error {
@@ -196,7 +197,7 @@ func (n *Node) makeStandby(leader *Node) error {
 	return n.WriteFile("standby.signal", nil)
 }
 
-// conninfo is how follower n reaches its leader.
+// conninfo returns the primary_conninfo with which n follows leader.
 func (n *Node) conninfo(leader *Node) string {
 	address := leader.ServerAddr()
 	if n.cluster.faultReplication {
@@ -213,12 +214,12 @@ func (n *Node) conninfo(leader *Node) string {
 	return text + " sslmode=disable"
 }
 
-// startNew starts a node for the first time and makes it ready to be anyone's
-// leader.
+// startNew starts a node for the first time, and creates the slots that let any other node follow
+// it.
 func (n *Node) startNew(ctx context.Context, faults bool) error {
 	port := ports.Next
 	if n.host != nil {
-		port = func() int { return 5432 } // it has the host to itself
+		port = func() int { return 5432 } // each host runs only one server
 	}
 	if err := n.startOnFreePort(ctx, port); err != nil {
 		return err
@@ -229,8 +230,8 @@ func (n *Node) startNew(ctx context.Context, faults bool) error {
 	return n.makeSlots(ctx)
 }
 
-// startOnFreePort starts the server on the port that next returns, and on the one after
-// that if another program was quicker to take it.
+// startOnFreePort starts the server on the port that next returns. If another program has taken
+// that port, it retries with further ports.
 func (n *Node) startOnFreePort(ctx context.Context, next func() int) error {
 	const tries = 10
 	for try := 1; ; try++ {

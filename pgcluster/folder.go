@@ -13,14 +13,14 @@ import (
 	"time"
 )
 
-// A cluster's folder holds one folder per node, with the server's data folder
-// and its log; and, if it was given rather than made, two files.
+// A cluster's directory holds these files and one directory per node, which contains the server's
+// data directory and log file. A temporary cluster has no manifest.
 const (
 	manifestFile = "cluster.json" // written when the cluster is complete
-	lockFile     = "cluster.lock" // locked while anyone uses it
+	lockFile     = "cluster.lock" // locked while a process uses the cluster
 )
 
-// openDir makes or checks the cluster's folder and locks it.
+// openDir creates or checks the cluster's directory and locks it.
 func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 	if given == "" {
 		return c.makeTempDir(ctx, cmp.Or(temporary, os.TempDir()))
@@ -32,8 +32,8 @@ func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	// The servers' processes are found by their working folder, which the kernel
-	// tells without symbolic links.
+	// Resolve symbolic links: server processes are found by their working directory, which the
+	// kernel reports in resolved form.
 	if c.dir, err = filepath.EvalSymlinks(dir); err != nil {
 		return err
 	}
@@ -41,7 +41,7 @@ func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 		return err
 	}
 	if _, err := os.Stat(filepath.Join(c.dir, lockFile)); errors.Is(err, fs.ErrNotExist) {
-		// Before a lock file is put into a folder that is somebody else's.
+		// Check first, so that no lock file is created in an unrelated directory.
 		if _, err := c.readManifest(); err != nil {
 			return err
 		}
@@ -49,8 +49,8 @@ func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 	return c.lockDir(ctx)
 }
 
-// makeTempDir makes a folder of our own where the servers' account can get to
-// it, which the usual place may not be.
+// makeTempDir creates and locks a temporary directory that the servers' account can reach. If the
+// preferred parent is unsuitable, it tries /tmp and /var/tmp.
 func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 	var why []error
 	for _, parent := range []string{usual, "/tmp", "/var/tmp"} {
@@ -75,8 +75,8 @@ func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 	return fmt.Errorf("no place for a temporary folder: %w", errors.Join(why...))
 }
 
-// lockDir waits a few seconds for another user of the folder: the watchdog
-// of one that ended a moment ago holds the lock until its servers are gone.
+// lockDir locks the cluster's directory, waiting a few seconds if necessary. The watchdog of a
+// process that has just exited holds the lock until its servers are gone.
 func (c *Cluster) lockDir(ctx context.Context) error {
 	lock, err := os.OpenFile(filepath.Join(c.dir, lockFile), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -103,16 +103,16 @@ func (c *Cluster) lockDir(ctx context.Context) error {
 	}
 }
 
-// manifest is what is remembered of a cluster in a folder that is kept: what the
-// followers' primary_conninfo holds of their leader.
+// manifest describes a cluster in a kept directory. It records the values that the followers'
+// primary_conninfo depends on.
 type manifest struct {
-	Ports     []int `json:"ports"` // of node1 and so on
+	Ports     []int `json:"ports"` // one per node, starting with node1
 	TLS       bool  `json:"tls,omitempty"`
 	Passwords bool  `json:"passwords,omitempty"`
 }
 
-// checkManifest says what is wrong with starting the cluster that was kept, if there is one,
-// with options o.
+// checkManifest returns an error if the existing cluster does not match the options. kept is nil
+// for a new cluster.
 func (c *Cluster) checkManifest(kept *manifest, o Options) error {
 	yes := map[bool]string{true: "with", false: "without"}
 	switch {
@@ -127,8 +127,8 @@ func (c *Cluster) checkManifest(kept *manifest, o Options) error {
 	return nil
 }
 
-// readManifest returns what is remembered of the cluster in the folder, or nil if the
-// folder is empty.
+// readManifest returns the manifest in the cluster's directory, or nil if the directory is empty.
+// It fails if the directory has other files but no manifest.
 func (c *Cluster) readManifest() (*manifest, error) {
 	path := filepath.Join(c.dir, manifestFile)
 	text, err := os.ReadFile(path)
@@ -161,7 +161,7 @@ func (c *Cluster) checkEmpty() error {
 	return nil
 }
 
-// writeManifest says that the cluster in the folder is complete.
+// writeManifest writes the manifest, which marks the cluster as complete.
 func (c *Cluster) writeManifest() error {
 	m := manifest{TLS: c.tls, Passwords: c.passwords}
 	for _, n := range c.nodes {

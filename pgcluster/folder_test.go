@@ -20,7 +20,7 @@ func TestGivenDirIsKept(t *testing.T) {
 	c := pgtest.Start(t, options)
 	exec(t, c.Leader(), "CREATE TABLE t AS SELECT 1 AS x")
 	must(t, c.WaitStreaming(testContext(t)))
-	// The follower becomes the leader, and the old one is lost.
+	// Kill the leader and promote the follower.
 	must(t, c.Nodes()[0].Kill())
 	must(t, c.Nodes()[1].Promote(testContext(t)))
 	exec(t, c.Nodes()[1], "INSERT INTO t VALUES (2)")
@@ -84,8 +84,8 @@ func TestGivenDirWhosePortIsTaken(t *testing.T) {
 	}
 }
 
-// TestGivenDirAfterFailedStart: what was made is removed, so that the folder
-// is empty for the next try.
+// TestGivenDirAfterFailedStart checks that a failed start removes its files, so that the directory
+// can be used again.
 func TestGivenDirAfterFailedStart(t *testing.T) {
 	skipIfShort(t)
 	options := pgcluster.Options{Dir: tempDir(t), Settings: map[string]string{"work_mem": "none"}}
@@ -99,8 +99,8 @@ func TestGivenDirAfterFailedStart(t *testing.T) {
 	pgtest.Start(t, options)
 }
 
-// TestTempDirIsReachable: a temporary folder that is closed to the
-// account the servers run as, if that is another one, is passed by.
+// TestTempDirIsReachable checks that TMPDIR is skipped if the servers run as another user who
+// cannot enter it.
 func TestTempDirIsReachable(t *testing.T) {
 	skipIfShort(t)
 	closed := tempDir(t)
@@ -111,7 +111,7 @@ func TestTempDirIsReachable(t *testing.T) {
 		t.Errorf("cluster in %s", c.Dir())
 	}
 	if os.Geteuid() != 0 {
-		return // every folder that the caller may use, the servers may
+		return // the servers run as the caller, so they can reach the directory
 	}
 	_, err := pgcluster.Start(testContext(t), pgcluster.Options{Dir: filepath.Join(closed, "deep", "down")})
 	if err == nil || !strings.Contains(err.Error(), closed+" is closed to the user") {
@@ -119,7 +119,8 @@ func TestTempDirIsReachable(t *testing.T) {
 	}
 }
 
-// TestDirRemovedWhileServersRun: they are found and ended all the same.
+// TestDirRemovedWhileServersRun checks that servers are still found and stopped after their
+// directory was deleted.
 func TestDirRemovedWhileServersRun(t *testing.T) {
 	skipIfShort(t)
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Dir: filepath.Join(tempDir(t), "cluster")})

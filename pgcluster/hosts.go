@@ -12,29 +12,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Network is hosts of their own on this machine, as far as the network goes: a network
-// namespace each, all of them on one bridge, which this process reaches too. It takes
-// root. The kernel takes it all away when this process and those started on the hosts
-// have ended.
+// Network is a set of simulated hosts on this machine. Each is a network namespace, and all are
+// connected to one bridge, which this process can also reach. Creating a Network requires root. The
+// kernel removes it when this process and the processes started on the hosts have exited.
 type Network struct {
 	Hosts  []*Host
 	bridge *os.File // the namespace that the bridge is in
-	link   string   // our interface to it; "": none yet
+	link   string   // this process's interface to the bridge; "" until it is created
 	files  []*os.File
 }
 
-// Host is one of them.
+// Host is one simulated host of a Network.
 type Host struct {
-	Address         string // its IP address
+	Address         string // the host's IP address
 	namespace       *os.File
 	partitionedFrom []*Host
 }
 
-// ErrNoHosts says that this process cannot have them: it is not root, or there is no
-// ip(8).
+// ErrNoHosts means that this process cannot create network namespaces: it is not root, or ip(8) is
+// missing.
 var ErrNoHosts = errors.New("no hosts of our own here")
 
-// NewNetwork makes n hosts, at most 200.
+// NewNetwork creates a network of n hosts. n must not exceed 200.
 func NewNetwork(n int) (*Network, error) {
 	w := &Network{}
 	err := w.build(n)
@@ -52,7 +51,7 @@ func NewNetwork(n int) (*Network, error) {
 
 func (w *Network) build(n int) (err error) {
 	pid := os.Getpid()
-	subnet := fmt.Sprintf("198.18.%d.", pid%250) // RFC 2544 keeps it for tests of networks
+	subnet := fmt.Sprintf("198.18.%d.", pid%250) // RFC 2544 reserves this range for network tests
 	if w.bridge, err = w.newNamespace(); err != nil {
 		return err
 	}
@@ -73,8 +72,8 @@ func (w *Network) build(n int) (err error) {
 	return err
 }
 
-// newNamespace makes a network namespace. It lives as long as the file is open, or a process
-// is in it.
+// newNamespace creates a network namespace, which exists as long as the returned file is open or a
+// process runs in it.
 func (w *Network) newNamespace() (namespace *os.File, err error) {
 	err = onLockedThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
@@ -89,7 +88,7 @@ func (w *Network) newNamespace() (namespace *os.File, err error) {
 	return namespace, err
 }
 
-// addHost adds a host to the bridge.
+// addHost creates a host with the given address and connects it to the bridge.
 func (w *Network) addHost(address string) error {
 	namespace, err := w.newNamespace()
 	if err != nil {
@@ -107,7 +106,8 @@ func (w *Network) addHost(address string) error {
 	return inNamespace(namespace, func() error {
 		return errors.Join(
 			runIP("link set lo up"), runIP("addr add", address+"/24 dev eth0"), runIP("link set eth0 up"),
-			// What a host is cut off from is dropped before it counts as arrived.
+			// Move the local routing rule after Cut's blackhole rules, so that those also drop
+			// incoming packets.
 			runIP("rule add pref 100 lookup local"), runIP("rule del pref 0"),
 		)
 	})
@@ -116,8 +116,8 @@ func (w *Network) addHost(address string) error {
 // Start starts a program on the host.
 func (h *Host) Start(cmd *exec.Cmd) error { return inNamespace(h.namespace, cmd.Start) }
 
-// Cut has nothing pass between the host and others any more, in either direction.
-// Nobody is told; what is under way comes through after Heal, if it is sent again.
+// Cut partitions the host from the others: packets are silently dropped in both directions.
+// Retransmitted data arrives after Heal.
 func (h *Host) Cut(others ...*Host) error {
 	for _, o := range others {
 		if o == h || slices.Contains(h.partitionedFrom, o) {
@@ -136,7 +136,7 @@ func (h *Host) dropPacketsFrom(from *Host) error {
 	return inNamespace(h.namespace, func() error { return runIP("rule add pref 10 from", from.Address, "blackhole") })
 }
 
-// Heal ends every Cut.
+// Heal removes all partitions made by Cut.
 func (w *Network) Heal() error {
 	var all error
 	for _, h := range w.Hosts {
@@ -148,21 +148,21 @@ func (w *Network) Heal() error {
 	return all
 }
 
-// Close lets go of the hosts. What runs on them keeps them until it ends, but we
-// do not reach them any more, and may have others of the same addresses.
+// Close releases the hosts. A host exists until its processes exit, but this process can no longer
+// reach it, and a new Network may reuse its address.
 func (w *Network) Close() {
 	if w.link != "" {
-		_ = runIP("link del", w.link) // fails if the kernel was faster
+		_ = runIP("link del", w.link) // fails if the kernel has already removed the link
 	}
 	for _, f := range w.files {
 		_ = f.Close()
 	}
 }
 
-// procFDPath is how another process finds one of our open files.
+// procFDPath returns the /proc path by which another process can open f.
 func procFDPath(f *os.File) string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd()) }
 
-// runIP runs ip(8) with words.
+// runIP runs ip(8). Each of the words may hold several space-separated arguments.
 func runIP(words ...string) error {
 	cmd := exec.Command("ip", strings.Fields(strings.Join(words, " "))...)
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -171,8 +171,8 @@ func runIP(words ...string) error {
 	return nil
 }
 
-// inNamespace calls f on a thread that is in a network namespace. What f starts is in it,
-// too, because a child is made by the thread that asks for it.
+// inNamespace calls f on a thread that is in the given network namespace. Processes that f starts
+// inherit the namespace from that thread.
 func inNamespace(namespace *os.File, f func() error) error {
 	return onLockedThread(func() error {
 		if err := unix.Setns(int(namespace.Fd()), unix.CLONE_NEWNET); err != nil {
@@ -182,11 +182,11 @@ func inNamespace(namespace *os.File, f func() error) error {
 	})
 }
 
-// onLockedThread calls f on a thread of its own, which may change its network namespace, and
-// brings the thread back. One that does not come back ends.
+// onLockedThread calls f on a dedicated thread, whose network namespace f may change, and then
+// restores the namespace. If that fails, the thread is discarded.
 func onLockedThread(f func() error) error {
 	done := make(chan error)
-	// Ends with f, which is waited for.
+	// The goroutine ends after f returns, and the caller waits for it.
 	go func() {
 		runtime.LockOSThread()
 		own, err := os.Open("/proc/thread-self/ns/net")
@@ -197,7 +197,7 @@ func onLockedThread(f func() error) error {
 		defer own.Close()
 		err = f()
 		if back := unix.Setns(int(own.Fd()), unix.CLONE_NEWNET); back != nil {
-			done <- errors.Join(err, back) // the thread ends with this goroutine, locked as it is
+			done <- errors.Join(err, back) // the thread is still locked, so it exits with this goroutine
 			return
 		}
 		runtime.UnlockOSThread()

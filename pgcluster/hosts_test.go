@@ -12,9 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestHosts: servers on hosts of their own replicate, miss what is written while they
-// are cut off from each other, and get it afterwards; from here both are reached all the
-// time.
+// TestHosts checks that servers on separate hosts replicate, stop during a partition and catch up
+// afterwards. The test can reach both servers throughout.
 func TestHosts(t *testing.T) {
 	w, err := pgcluster.NewNetwork(2)
 	if errors.Is(err, pgcluster.ErrNoHosts) {

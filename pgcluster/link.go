@@ -14,17 +14,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
-// Link is a TCP proxy that behaves like a bad network on demand. Its faults are
-// independent of each other and act on open connections and on new ones.
+// Link is a TCP proxy that injects network faults on demand. The faults are independent of each
+// other and apply to both open and new connections. It is safe for concurrent use.
 //
-// A server that is down looks a little different through a link: a connection
-// is accepted and then reset, rather than refused.
+// If the target server is down, a connection through a Link is accepted and then reset, rather than
+// refused.
 type Link struct {
 	listener *net.TCPListener
-	running  sync.WaitGroup // every goroutine of the link; Close waits for it
+	running  sync.WaitGroup // counts the link's goroutines; Close waits for them
 
 	mu         sync.Mutex
-	targets    []string // of new connections, in turn
+	targets    []string // new connections go to these in rotation
 	nextTarget int
 	faults     faults
 	changed    chan struct{} // closed, and replaced, when faults change
@@ -42,7 +42,7 @@ type faults struct {
 func NewLink(target string) (*Link, error) {
 	var listener net.Listener
 	var err error
-	for range 10 { // another process may be quicker to take a free port
+	for range 10 { // another process may take the port first
 		listener, err = net.Listen("tcp4", ports.NextAddress())
 		if err == nil {
 			break
@@ -54,7 +54,7 @@ func NewLink(target string) (*Link, error) {
 	return newLink(listener, target), nil
 }
 
-// NewLinkAt is NewLink where the link is to listen at a certain address, IP:port.
+// NewLinkAt is like NewLink, but listens on the given IP:port address.
 func NewLinkAt(address, target string) (*Link, error) {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
@@ -70,24 +70,23 @@ func newLink(listener net.Listener, target string) *Link {
 		changed:  make(chan struct{}),
 		open:     make(map[*net.TCPConn]struct{}),
 	}
-	l.running.Go(l.accept) // until Close
+	l.running.Go(l.accept) // runs until Close
 	return l
 }
 
-// Addr is host:port where the link listens.
+// Addr returns the host:port on which the link listens.
 func (l *Link) Addr() string { return l.listener.Addr().String() }
 
-// SetDelay makes each byte arrive d later than it was sent, in each direction;
-// those under way too. It does not limit the throughput. It is exact to about a
-// millisecond.
+// SetDelay delays every byte by d in each direction, including bytes already in transit. It does
+// not limit throughput, and is accurate to about a millisecond.
 func (l *Link) SetDelay(d time.Duration) { l.updateFaults(func(f *faults) { f.delay = d }) }
 
-// Blackhole stops all bytes both ways, the end of a connection included.
-// Connections stay open; new ones are accepted and hear nothing. What was sent
-// meanwhile arrives after Heal.
+// Blackhole holds back all data and EOFs in both directions. Connections stay open, and new ones
+// are accepted but receive nothing. The held data is delivered after Heal.
 func (l *Link) Blackhole() { l.updateFaults(func(f *faults) { f.blackhole = true }) }
 
-// Lead has new connections go to another target, as an address that moves; open ones go on.
+// Lead sends new connections to another target, like a virtual IP address that moves. Open
+// connections are unaffected.
 func (l *Link) Lead(target string) { l.Balance(target) }
 
 // Balance sends new connections to the targets in turn, as a round-robin balancer does.
@@ -97,7 +96,7 @@ func (l *Link) Balance(first string, others ...string) {
 	l.targets = append([]string{first}, others...)
 }
 
-// Refuse refuses new connections; open ones go on.
+// Refuse makes the link refuse new connections. Open connections are unaffected.
 func (l *Link) Refuse() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,7 +108,7 @@ func (l *Link) Refuse() error {
 	return l.withListenerFD(func(fd int) error { return syscall.Shutdown(fd, syscall.SHUT_RD) })
 }
 
-// Heal ends every fault, the delay included. A connection that was reset stays so.
+// Heal removes all faults, including the delay. It does not restore connections that were reset.
 func (l *Link) Heal() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -131,7 +130,7 @@ func (l *Link) Reset() {
 	}
 }
 
-// Close resets every connection, stops listening and waits until all is over.
+// Close resets every connection, stops listening and waits for the link's goroutines.
 func (l *Link) Close() {
 	l.updateFaults(func(f *faults) { f.closed = true })
 	l.listener.Close()
@@ -151,7 +150,7 @@ func (l *Link) updateFaultsLocked(f func(*faults)) {
 	l.changed = make(chan struct{})
 }
 
-// withListenerFD calls f with the listening socket.
+// withListenerFD calls f with the file descriptor of the listening socket.
 func (l *Link) withListenerFD(f func(fd int) error) error {
 	raw, err := l.listener.SyscallConn()
 	if err != nil {
@@ -162,8 +161,8 @@ func (l *Link) withListenerFD(f func(fd int) error) error {
 	return errors.Join(err, failed)
 }
 
-// waitForFaults waits as long as hold asks for, given the present faults, which may
-// change meanwhile. It reports whether the link is still open.
+// waitForFaults waits for the duration that hold computes from the current faults, and recomputes
+// it whenever they change. It reports whether the link is still open.
 func (l *Link) waitForFaults(hold func(faults) time.Duration) bool {
 	for {
 		l.mu.Lock()
@@ -203,11 +202,11 @@ func (l *Link) accept() {
 	for l.waitForFaults(waitWhileRefusing) {
 		conn, err := l.listener.AcceptTCP()
 		if err != nil {
-			// It was told to refuse, or closed, or has too many files open.
+			// The link is refusing connections or closed, or file descriptors have run out.
 			time.Sleep(time.Millisecond)
 			continue
 		}
-		l.running.Go(func() { l.serve(conn) }) // until its connection ends
+		l.running.Go(func() { l.serve(conn) }) // runs until the connection ends
 	}
 }
 
@@ -240,8 +239,8 @@ func (l *Link) serve(client *net.TCPConn) {
 	both.Wait()
 }
 
-// track notes an open connection for Reset. It refuses, and resets, one that
-// was opened while the link was closed.
+// track registers an open connection for Reset. If the link is already closed, it resets the
+// connection and returns false.
 func (l *Link) track(conn *net.TCPConn) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -260,32 +259,32 @@ func (l *Link) closeAndUntrack(conn *net.TCPConn) {
 	conn.Close()
 }
 
-// chunk is what was read at once, and when. The last chunk of a connection has
-// the error that ended it instead of bytes.
+// chunk is the result of one read, with its time. The last chunk of a connection holds the error
+// that ended it instead of bytes.
 type chunk struct {
 	bytes  []byte
 	readAt time.Time
 	err    error
 }
 
-// relay carries bytes from src to dst until src ends or either fails. An end of
-// file is passed on as one; a failure resets both.
+// relay copies bytes from src to dst. It forwards an EOF, and resets both connections after any
+// other error.
 func (l *Link) relay(dst, src *net.TCPConn) {
-	// So much may be under way: the window of a long and fast line.
+	// The queue limits the data in transit, like the TCP window of a fast link with high latency.
 	queue := make(chan chunk, 1024)
 	var reading sync.WaitGroup
-	reading.Go(func() { l.readChunks(src, queue) }) // until src ends, or write has reset it
+	reading.Go(func() { l.readChunks(src, queue) }) // runs until src ends or is reset below
 	if err := l.writeChunks(dst, queue); err != nil {
 		resetConn(src)
 		resetConn(dst)
 	}
 	for range queue {
-		// Let the reader get rid of what it still has.
+		// Drain the queue, so that the reader can finish.
 	}
 	reading.Wait()
 }
 
-// readChunks reads src to its end and closes queue.
+// readChunks reads from src into queue until EOF or an error, and then closes queue.
 func (l *Link) readChunks(src *net.TCPConn, queue chan<- chunk) {
 	defer close(queue)
 	buf := make([]byte, 32<<10)
@@ -298,12 +297,12 @@ func (l *Link) readChunks(src *net.TCPConn, queue chan<- chunk) {
 			queue <- chunk{readAt: time.Now(), err: err}
 			return
 		}
-		l.waitForFaults(waitWhileBlackholed) // meanwhile the sender's window fills
+		l.waitForFaults(waitWhileBlackholed) // while this waits, the sender's TCP window fills
 	}
 }
 
-// writeChunks writes what read has queued when it is due. It returns nil after an end
-// of file was passed on.
+// writeChunks writes each queued chunk to dst once its delay has passed. It returns nil after
+// forwarding an EOF.
 func (l *Link) writeChunks(dst *net.TCPConn, queue <-chan chunk) error {
 	for c := range queue {
 		open := l.waitForFaults(func(f faults) time.Duration {
@@ -325,7 +324,7 @@ func (l *Link) writeChunks(dst *net.TCPConn, queue <-chan chunk) error {
 	return nil
 }
 
-// resetConn closes conn with a TCP reset instead of an orderly end.
+// resetConn closes conn with a TCP reset instead of an orderly shutdown.
 func resetConn(conn *net.TCPConn) {
 	_ = conn.SetLinger(0) // fails on a closed connection only
 	conn.Close()

@@ -17,20 +17,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// startEchoLink starts a server that sends back what it is sent, until the end of
-// file, and a link to it.
+// startEchoLink starts an echo server and returns a Link to it.
 func startEchoLink(t *testing.T) *pgcluster.Link {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	var running sync.WaitGroup
-	running.Go(func() { // until the listener is closed below
+	running.Go(func() { // runs until the listener is closed below
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			running.Go(func() { // until its client is gone
+			running.Go(func() { // runs until the client disconnects
 				defer conn.Close()
 				_, _ = io.Copy(conn, conn)
 			})
@@ -55,7 +54,7 @@ func connect(t *testing.T, link *pgcluster.Link) *net.TCPConn {
 	return conn.(*net.TCPConn)
 }
 
-// echo sends a byte and waits for it.
+// echo sends a byte and waits for it to come back.
 func echo(conn *net.TCPConn) error {
 	if _, err := conn.Write([]byte{'x'}); err != nil {
 		return err
@@ -64,7 +63,7 @@ func echo(conn *net.TCPConn) error {
 	return err
 }
 
-// staysSilent reports whether nothing arrives for a while.
+// staysSilent reports whether nothing arrives on conn for 100 ms.
 func staysSilent(t *testing.T, conn *net.TCPConn) bool {
 	t.Helper()
 	must(t, conn.SetReadDeadline(time.Now().Add(100*time.Millisecond)))
@@ -97,12 +96,12 @@ func TestLinkDelayDoesNotThrottle(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	got, err := io.ReadAll(conn) // the end of file comes back too
+	got, err := io.ReadAll(conn) // the EOF is echoed too
 	sending.Wait()
 	if err != nil || !bytes.Equal(got, sent) {
 		t.Errorf("%d of %d bytes came back, or they differ: %v", len(got), len(sent), err)
 	}
-	if took := time.Since(begin); took < 2*delay || took > 20*time.Second { // each piece late by itself would make a minute
+	if took := time.Since(begin); took < 2*delay || took > 20*time.Second { // delaying each chunk in sequence would take a minute
 		t.Errorf("16 MB took %v", took)
 	}
 }
@@ -133,8 +132,8 @@ func TestLinkBlackhole(t *testing.T) {
 	}
 }
 
-// TestLinkBlackholeFillsWindow: a sender into a blackhole must be stopped by
-// TCP's flow control, as on a real line, and not be buffered without end.
+// TestLinkBlackholeFillsWindow checks that TCP flow control stops a sender during a blackhole, as
+// on a real network. The link must not buffer without limit.
 func TestLinkBlackholeFillsWindow(t *testing.T) {
 	link := startEchoLink(t)
 	conn := connect(t, link)
@@ -184,8 +183,8 @@ func TestLinkRefuse(t *testing.T) {
 	}
 }
 
-// TestLinkClosesInAnyState: Close waits for every goroutine, whatever they wait
-// for; the leak check of TestMain sees those it forgets.
+// TestLinkClosesInAnyState checks that Close ends all goroutines of the link under every fault. The
+// leak check in TestMain catches any that remain.
 func TestLinkClosesInAnyState(t *testing.T) {
 	for name, fault := range map[string]func(*pgcluster.Link) error{
 		"healthy":    func(*pgcluster.Link) error { return nil },
@@ -200,7 +199,7 @@ func TestLinkClosesInAnyState(t *testing.T) {
 			must(t, fault(link))
 			_, err := conn.Write([]byte("x"))
 			must(t, err)
-			time.Sleep(10 * time.Millisecond) // the byte is on its way
+			time.Sleep(10 * time.Millisecond) // let the byte enter the link
 			closed := make(chan struct{})
 			go func() { // ends with Close; awaited below
 				link.Close()
@@ -215,7 +214,7 @@ func TestLinkClosesInAnyState(t *testing.T) {
 	}
 }
 
-// TestLinkToDeadServer: what the documentation of Link says.
+// TestLinkToDeadServer checks that a connection through a link to a dead server is reset.
 func TestLinkToDeadServer(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
@@ -246,7 +245,7 @@ func TestFaultsInFrontOfServers(t *testing.T) {
 	if err := conn.Ping(short); err == nil {
 		t.Error("an answer came through a blackhole")
 	}
-	// Replication and control go past the links.
+	// Replication and the cluster's control connections bypass the links.
 	exec(t, c.Leader(), "CREATE TABLE t AS SELECT 1 AS x")
 	must(t, c.WaitStreaming(testContext(t)))
 	must(t, follower.Network().Heal())
@@ -260,7 +259,7 @@ func TestReplicationThroughLinks(t *testing.T) {
 	leader, follower := c.Leader(), c.Followers()[0]
 	write := dial(t, leader.URL("postgres"))
 	leader.Network().Blackhole()
-	must(t, leader.Set(testContext(t), "work_mem", "5MB")) // control goes past the link
+	must(t, leader.Set(testContext(t), "work_mem", "5MB")) // control connections bypass the link
 	short, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if err := c.WaitStreaming(short); !errors.Is(err, context.DeadlineExceeded) {

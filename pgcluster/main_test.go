@@ -16,8 +16,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// TestMain runs the tests, or, in the process that a test starts again from this
-// program, the caller that is to crash.
+// TestMain runs the tests or, in a child process started by a crash test, runCrashingCaller.
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(crashVariable); dir != "" {
 		runCrashingCaller(dir)
@@ -26,7 +25,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// testContext bounds what must not take long.
+// testContext returns a context that times out after a minute.
 func testContext(t *testing.T) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -34,7 +33,7 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
-// skipIfShort marks a test that -short leaves out.
+// skipIfShort skips the test under -short.
 func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
@@ -49,7 +48,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// dial opens a connection to address that the test closes.
+// dial connects to url and closes the connection when the test ends.
 func dial(t *testing.T, url string) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(testContext(t), url)
@@ -70,7 +69,7 @@ func exec(t *testing.T, n *pgcluster.Node, sql string) {
 	must(t, err)
 }
 
-// queryValue returns the one value of a query on a node.
+// queryValue runs a query on a node and returns its single value.
 func queryValue[T any](t *testing.T, n *pgcluster.Node, sql string) T {
 	t.Helper()
 	var v T
@@ -78,8 +77,8 @@ func queryValue[T any](t *testing.T, n *pgcluster.Node, sql string) T {
 	return v
 }
 
-// processesUnder lists the processes that have dir, or a folder below it, as
-// working folder or in their command line.
+// processesUnder lists the processes whose working directory is under dir, or whose command line
+// contains dir.
 func processesUnder(t *testing.T, dir string) []string {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*")
@@ -95,7 +94,7 @@ func processesUnder(t *testing.T, dir string) []string {
 	return found
 }
 
-// shmSegmentID returns the number of the System V segment of a running server.
+// shmSegmentID returns the ID of a running server's System V shared memory segment.
 func shmSegmentID(t *testing.T, n *pgcluster.Node) string {
 	t.Helper()
 	file, err := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid"))
@@ -133,8 +132,7 @@ func isMissing(path string) bool {
 	return os.IsNotExist(err)
 }
 
-// serverPids are the processes, the watchdog among them, that have dir in their
-// command line.
+// serverPids returns the PIDs of the processes that processesUnder finds, including the watchdog.
 func serverPids(t *testing.T, dir string) []int {
 	t.Helper()
 	var pids []int
@@ -160,8 +158,8 @@ func groupAndSession(pid int) (group, session string, err error) {
 	return fields[2], fields[3], nil
 }
 
-// tempDir makes a folder that the servers' account may pass, which that of
-// t.TempDir is not if the test runs as root.
+// tempDir creates a directory that the servers' account can enter. That is not true of t.TempDir
+// when the test runs as root.
 func tempDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "pgcluster-test-")

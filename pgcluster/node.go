@@ -21,26 +21,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Node is one server of a Cluster: its data folder, its address, and the
-// process while it runs. Its role may change. Methods may be called by several
-// goroutines.
+// Node is one server of a Cluster: its data directory, its address and, while it runs, its process.
+// Its role may change. It is safe for concurrent use.
 type Node struct {
 	cluster *Cluster
 	name    string
-	dir     string // of the node; the data folder is folder/data
+	dir     string // the node's directory; the data directory is dir/data
 	port    int
 	link    *Link // nil unless Options.Faults
-	host    *Host // nil: this one
+	host    *Host // nil unless Options.Hosts
 
 	mu     sync.Mutex
-	server *server // the latest run; nil before the first
+	server *server // the latest run, or nil before the first; guarded by mu
 }
 
 // server is one run of a node's postmaster.
 type server struct {
 	cmd        *exec.Cmd
-	done       chan struct{} // closed when it has ended and was waited for
-	shmSegment atomic.Int64  // number of its System V segment; -1 until it was ready
+	done       chan struct{} // closed when the process has exited and been reaped
+	shmSegment atomic.Int64  // ID of the System V shared memory segment; -1 until the server is ready
 }
 
 func (s *server) hasEnded() bool {
@@ -58,10 +57,10 @@ func (s *server) hasEnded() bool {
 // Mode says how a server is stopped ("Shutting Down the Server" in the manual).
 type Mode int
 
-// The modes, as pg_ctl names them.
+// The shutdown modes, named as in pg_ctl.
 const (
 	Fast      Mode = iota // ends every session, then writes a checkpoint
-	Immediate             // ends at once, as in a crash, but gives shared memory back
+	Immediate             // exits without a checkpoint, as in a crash, but frees shared memory
 	Smart                 // waits until every client has left
 )
 
@@ -69,11 +68,12 @@ func (m Mode) signal() os.Signal {
 	return [...]os.Signal{syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM}[m]
 }
 
-// Name is the node's name, node1 and so on. It is also its cluster_name, its
-// application_name as a follower and the name of the slot it streams from.
+// Name returns the node's name: node1, node2 and so on. This is also its cluster_name, its
+// application_name as a follower and the name of the slot that it streams from.
 func (n *Node) Name() string { return n.name }
 
-// Addr is host:port of what a client uses: the fault proxy if there is one.
+// Addr returns the host:port that clients use: the address of the node's Link if it has one,
+// otherwise ServerAddr.
 func (n *Node) Addr() string {
 	if n.link != nil {
 		return n.link.Addr()
@@ -81,13 +81,13 @@ func (n *Node) Addr() string {
 	return n.ServerAddr()
 }
 
-// ServerAddr is host:port of the server itself.
+// ServerAddr returns the host:port of the server itself.
 func (n *Node) ServerAddr() string { return net.JoinHostPort(n.hostAddress(), strconv.Itoa(n.port)) }
 
-// Host is where the node runs; nil unless Options.Hosts.
+// Host returns the host that the node runs on, or nil unless Options.Hosts is set.
 func (n *Node) Host() *Host { return n.host }
 
-// hostAddress is that of its host.
+// hostAddress returns the IP address on which the server listens.
 func (n *Node) hostAddress() string {
 	if n.host != nil {
 		return n.host.Address
@@ -95,7 +95,7 @@ func (n *Node) hostAddress() string {
 	return loopbackHost
 }
 
-// URL is a connection string for the superuser, through Addr.
+// URL returns a connection string for the superuser, through Addr.
 func (n *Node) URL(database string) string { return n.cluster.url(n.Addr(), database) }
 
 func (c *Cluster) url(address, database string) string {
@@ -109,7 +109,7 @@ func (c *Cluster) url(address, database string) string {
 	return "postgres://" + user + "@" + address + "/" + database + "?" + encryption
 }
 
-// LogFile is what the server prints; "" if Options.Log was given.
+// LogFile returns the path of the server's log file, or "" if Options.Log is set.
 func (n *Node) LogFile() string {
 	if n.cluster.log != nil {
 		return ""
@@ -117,10 +117,11 @@ func (n *Node) LogFile() string {
 	return filepath.Join(n.dir, "log")
 }
 
-// DataDir is the server's data folder.
+// DataDir returns the server's data directory.
 func (n *Node) DataDir() string { return filepath.Join(n.dir, "data") }
 
-// Network is the fault proxy in front of the node; nil unless Options.Faults.
+// Network returns the fault-injecting Link in front of the node, or nil unless Options.Faults is
+// set.
 func (n *Node) Network() *Link { return n.link }
 
 // Running reports whether the server's process exists.
@@ -130,8 +131,8 @@ func (n *Node) Running() bool {
 	return !n.server.hasEnded()
 }
 
-// WriteFile writes a file into the data folder, readable by the server alone:
-// pg_hba.conf, a certificate and its key. Reload makes the server read it.
+// WriteFile writes a file, such as pg_hba.conf or a TLS key, into the data directory, readable only
+// by the server. Call Reload to make the server read it.
 func (n *Node) WriteFile(name string, content []byte) error {
 	path := filepath.Join(n.DataDir(), name)
 	if err := os.WriteFile(path, content, 0o600); err != nil {
@@ -143,9 +144,9 @@ func (n *Node) WriteFile(name string, content []byte) error {
 	return n.cluster.account.chown(path)
 }
 
-// Start starts the server and waits until it accepts connections. It is an error
-// if it runs already, or ends instead; the error then holds the end of its log.
-// When ctx ends first, the server goes on starting.
+// Start starts the server and waits until it accepts connections. It fails if the server is already
+// running, or exits during start-up; the error then includes the end of its log file. If ctx ends
+// first, the server continues to start.
 func (n *Node) Start(ctx context.Context) error {
 	s, err := n.launch()
 	if err != nil {
@@ -167,15 +168,15 @@ func (n *Node) launch() (*server, error) {
 	if n.cluster.stopped.Load() {
 		return nil, errors.New("the cluster was stopped")
 	}
-	// What depends on the node, and must survive pg_rewind, which copies the
-	// configuration files of another one, is given on the command line.
+	// Node-specific settings go on the command line, so that they survive pg_rewind, which copies
+	// another node's configuration files.
 	cmd := n.cluster.account.command(n.DataDir(), n.cluster.Program("postgres"), "-D", n.DataDir(),
 		"-c", "listen_addresses="+n.hostAddress(),
 		"-c", "port="+strconv.Itoa(n.port),
 		"-c", "unix_socket_directories=",
 		"-c", "cluster_name="+n.name,
 		"-c", "primary_slot_name="+n.name)
-	cmd.Env = append(cmd.Env, "LD_BIND_NOW=1") // else each connection's process looks the same symbols up
+	cmd.Env = append(cmd.Env, "LD_BIND_NOW=1") // otherwise every backend resolves the same symbols again
 	var output io.Writer = n.cluster.log
 	if output == nil {
 		f, err := os.OpenFile(n.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
@@ -196,18 +197,17 @@ func (n *Node) launch() (*server, error) {
 	}
 	s := &server{cmd: cmd, done: make(chan struct{})}
 	s.shmSegment.Store(-1)
-	// Ends with the server, which Stop, Kill or the watchdog ends; whoever needs
-	// to know waits for done.
+	// The goroutine ends when the server exits, after Stop, Kill or the watchdog's signal.
 	go func() {
-		_ = cmd.Wait() // how it ended is in its log
+		_ = cmd.Wait() // the server's log shows why it exited
 		close(s.done)
 	}()
 	n.server = s
 	return s, nil
 }
 
-// awaitReady waits until the server accepts connections, which the postmaster
-// writes into its lock file (miscadmin.h tells the lines; pg_ctl waits for the same).
+// awaitReady waits until the server accepts connections. Like pg_ctl, it reads the status from
+// postmaster.pid, whose lines are described in miscadmin.h.
 func (n *Node) awaitReady(ctx context.Context, s *server) error {
 	pid := strconv.Itoa(s.cmd.Process.Pid)
 	tick := time.NewTicker(5 * time.Millisecond)
@@ -220,7 +220,7 @@ func (n *Node) awaitReady(ctx context.Context, s *server) error {
 			return &exitError{log: n.logTail()}
 		case <-tick.C:
 		}
-		file, _ := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid")) // not there yet, at first
+		file, _ := os.ReadFile(filepath.Join(n.DataDir(), "postmaster.pid")) // the file does not exist at first
 		lines := strings.Split(string(file), "\n")
 		if len(lines) <= 7 || lines[0] != pid || strings.TrimSpace(lines[7]) != "ready" {
 			continue
@@ -233,12 +233,13 @@ func (n *Node) awaitReady(ctx context.Context, s *server) error {
 	}
 }
 
-// exitError says that a server ended while it was to start.
+// exitError reports that a server exited during start-up.
 type exitError struct{ log string }
 
 func (e *exitError) Error() string { return "it ended at once" + e.log }
 
-// logTail is the end of the log file on lines of its own, or "".
+// logTail returns a newline followed by the end of the server's log file, or "" if the file cannot
+// be read.
 func (n *Node) logTail() string {
 	const most = 2000
 	log, err := os.ReadFile(n.LogFile())
@@ -248,8 +249,8 @@ func (n *Node) logTail() string {
 	return "\n" + strings.TrimSpace(string(log[max(0, len(log)-most):]))
 }
 
-// Stop stops the server and waits until it has ended. Fast and Smart wait for
-// the followers to have received everything, Smart for every client to leave.
+// Stop stops the server and waits until it has exited. Fast and Smart wait until the followers have
+// received all WAL; Smart also waits for all clients to disconnect.
 func (n *Node) Stop(mode Mode) error {
 	n.mu.Lock()
 	s := n.server
@@ -285,7 +286,7 @@ func (n *Node) Kill() error {
 		return fmt.Errorf("kill %s: %w", n.name, err)
 	}
 	for {
-		ended := s.hasEnded() // before looking: nothing is forked after it
+		ended := s.hasEnded() // check before listing: an exited postmaster forks no more children
 		children, err := processesIn(n.DataDir())
 		if err != nil {
 			return fmt.Errorf("kill %s: %w", n.name, err)
@@ -294,33 +295,33 @@ func (n *Node) Kill() error {
 			break
 		}
 		for _, pid := range children {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended meanwhile
+			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have exited meanwhile
 		}
 		time.Sleep(time.Millisecond)
 	}
-	// Nor does a segment outlive its machine. If nobody starts the server again,
-	// this one would stay for ever.
+	// Remove the shared memory segment, as a machine failure would. It would leak if the server is
+	// never started again.
 	if segment := s.shmSegment.Load(); segment >= 0 {
-		_, _ = unix.SysvShmCtl(int(segment), unix.IPC_RMID, nil) // it may be gone
+		_, _ = unix.SysvShmCtl(int(segment), unix.IPC_RMID, nil) // the segment may be gone already
 	}
 	return nil
 }
 
-// Command prepares a program to run as the server's user, in the node's folder.
+// Command prepares a program to run as the server's user, in the node's directory.
 func (n *Node) Command(program string, args ...string) *exec.Cmd {
 	return n.cluster.account.command(n.dir, program, args...)
 }
 
-// Freeze stops the server's processes where they are (SIGSTOP), as a machine that
-// hangs: connections stay open and nothing answers. Thaw ends that; Kill and the
-// watchdog end frozen ones too.
+// Freeze suspends the server's processes with SIGSTOP, to simulate a hung machine: connections stay
+// open but get no response. Thaw resumes the processes. Kill and the watchdog also work on a frozen
+// server.
 func (n *Node) Freeze() error { return n.signalAll("freeze", syscall.SIGSTOP) }
 
-// Thaw lets a frozen server go on.
+// Thaw resumes a server that Freeze has suspended.
 func (n *Node) Thaw() error { return n.signalAll("thaw", syscall.SIGCONT) }
 
 func (n *Node) signalAll(what string, s syscall.Signal) error {
-	// More than once, because a process may have been forked meanwhile.
+	// Repeat, because a process may have been forked meanwhile.
 	for range 3 {
 		pids, err := processesIn(n.DataDir())
 		if err == nil && len(pids) == 0 {
@@ -330,15 +331,15 @@ func (n *Node) signalAll(what string, s syscall.Signal) error {
 			return fmt.Errorf("%s %s: %w", what, n.name, err)
 		}
 		for _, pid := range pids {
-			_ = syscall.Kill(pid, s) // it may have ended meanwhile
+			_ = syscall.Kill(pid, s) // the process may have exited meanwhile
 		}
 	}
 	return nil
 }
 
-// processesIn lists the server processes whose working folder is dir. A server
-// and its children stay in their data folder for life, each child in a session
-// of its own, so that neither a process group nor a parent would find them all.
+// processesIn lists the PostgreSQL processes whose working directory is dir. A postmaster and its
+// children never leave their data directory. Each child has its own session and may outlive its
+// parent, so neither the process group nor the parent PID would find them all.
 func processesIn(dir string) ([]int, error) {
 	proc, err := os.Open("/proc")
 	if err != nil {
@@ -360,7 +361,7 @@ func processesIn(dir string) ([]int, error) {
 			continue
 		}
 		comm, err := os.ReadFile("/proc/" + name + "/comm")
-		if err == nil && bytes.Contains(comm, []byte("postgres")) { // not a person's shell
+		if err == nil && bytes.Contains(comm, []byte("postgres")) { // skip other processes, such as a user's shell
 			pids = append(pids, pid)
 		}
 	}

@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/ports"
 )
 
-// TestServerTakesAnotherPort: a port that was free a moment ago may be taken
-// when the server gets to it.
+// TestServerTakesAnotherPort checks that a server moves to the next port if its port was taken just
+// before it started.
 func TestServerTakesAnotherPort(t *testing.T) {
 	c, err := Start(t.Context(), Options{})
 	if err != nil {

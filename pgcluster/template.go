@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// initdb makes the data folder of a new cluster. That takes half of the processor
-// time that a cluster costs until it serves, so what it has made is kept in
-// Options.Templates, if there is one, and copied the next time.
+// initdb creates the data directory of a new cluster. The initdb program accounts for half of the
+// CPU time of starting a cluster, so if templates is set, its output is cached there and copied the
+// next time.
 func (n *Node) initdb(ctx context.Context, templates string) error {
 	a := n.cluster.account
 	args := []string{
@@ -30,7 +30,8 @@ func (n *Node) initdb(ctx context.Context, templates string) error {
 		if err != nil {
 			return err
 		}
-		// Another release, another user or other arguments make other data.
+		// The output depends on the PostgreSQL build, the user and the arguments, so they form the
+		// cache key.
 		key := fnv.New64a()
 		fmt.Fprint(key, n.cluster.bin, program.Size(), program.ModTime().UnixNano(), a.name, args, Password)
 		template = filepath.Join(templates, fmt.Sprintf("initdb-%x", key.Sum64()))
@@ -53,20 +54,21 @@ func (n *Node) initdb(ctx context.Context, templates string) error {
 	return n.saveTemplate(ctx, template)
 }
 
-// copyTemplate makes the data folder a copy of template, under an identity of its own.
+// copyTemplate copies template to the data directory and gives the copy a new system identifier.
 func (n *Node) copyTemplate(ctx context.Context, template string) error {
 	if _, err := os.Stat(template); err != nil {
 		return err
 	}
-	// As the caller, to whom the template belongs; the files stay the server's.
+	// Copy as the current user, who owns the template directory. cp -a keeps the server's user as
+	// the files' owner.
 	if err := runCommand(ctx, account{}.command(n.dir, "/bin/cp", "-a", template, n.DataDir())); err != nil {
 		return err
 	}
 	return setSystemID(n.DataDir(), uint64(time.Now().Unix())<<32|uint64(rand.Uint32()))
 }
 
-// saveTemplate copies the data folder to template, whole or not at all: others may
-// do the same, and the machine may fail.
+// saveTemplate copies the data directory to template atomically, because other processes may do the
+// same and the machine may crash.
 func (n *Node) saveTemplate(ctx context.Context, template string) error {
 	if err := os.MkdirAll(filepath.Dir(template), 0o700); err != nil {
 		return err
@@ -88,16 +90,16 @@ func (n *Node) saveTemplate(ctx context.Context, template string) error {
 	if err := unix.Syncfs(int(f.Fd())); err != nil {
 		return err
 	}
-	if err := os.Rename(data, template); err != nil && !errors.Is(err, fs.ErrExist) { // somebody was quicker
+	if err := os.Rename(data, template); err != nil && !errors.Is(err, fs.ErrExist) { // ErrExist: another process saved it first
 		return err
 	}
 	return nil
 }
 
-// setSystemID gives a data folder that no server has run on another system identifier,
-// as initdb would. It is in the control file, which ends with a checksum of what is
-// before it (ControlFileData in catalog/pg_control.h), and in the head of the one log
-// file (XLogLongPageHeaderData in access/xlog_internal.h).
+// setSystemID changes the system identifier of a data directory that no server has run on yet. The
+// identifier is stored in the control file, which ends with a checksum of its contents
+// (ControlFileData in catalog/pg_control.h), and in the header of the only WAL file
+// (XLogLongPageHeaderData in access/xlog_internal.h).
 func setSystemID(data string, system uint64) error {
 	path := filepath.Join(data, "global/pg_control")
 	control, err := os.ReadFile(path)
@@ -106,7 +108,7 @@ func setSystemID(data string, system uint64) error {
 	}
 	before := binary.NativeEndian.Uint64(control)
 	sum := crc32.MakeTable(crc32.Castagnoli)
-	end := 8 // of what the checksum is of, which differs from version to version
+	end := 8 // search for the checksum's offset, which differs between versions
 	for binary.NativeEndian.Uint32(control[end:]) != crc32.Checksum(control[:end], sum) {
 		if end += 4; end+4 > len(control) {
 			return fmt.Errorf("%s: no checksum found", path)

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// TestTemplate: a cluster made from what initdb left for an earlier one is another
-// system, whose followers stream and survive a crash of it. No setting risks its data.
+// TestTemplate checks that each cluster created from a cached initdb has its own system identifier,
+// has checksums and fsync enabled, and keeps streaming after a crash of its leader.
 func TestTemplate(t *testing.T) {
 	templates := filepath.Join(t.TempDir(), "templates")
 	systems := make(map[string]bool)

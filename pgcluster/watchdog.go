@@ -13,20 +13,19 @@ import (
 //go:embed watchdog.sh
 var watchdogScript string
 
-// watchdog is a child process that ends the servers and removes their folders
-// when the caller does: it reads from a pipe that only the caller can write to,
-// and the kernel closes that when the caller exits or is killed. A child that
-// the caller had forked but that was not yet a server keeps the pipe open until
-// it is one, so that none is missed.
+// watchdog is a child process that stops the servers and removes their directories when the calling
+// process ends. It waits for EOF on a pipe that only the caller can write to, which the kernel
+// closes when the caller exits or is killed. A forked child keeps the pipe open until it has
+// executed the server program, so no server is missed.
 type watchdog struct {
 	cmd  *exec.Cmd
 	pipe *os.File
 	errs bytes.Buffer
 }
 
-// startWatchdog watches over the servers in the node folders. It removes these
-// unless keep is called, and own if it is not empty. lock stays open in the
-// child, and so locked until the servers are gone.
+// startWatchdog starts a watchdog for the servers in the given node directories. Unless keepDirs is
+// called, it removes those directories, and tempDir if that is not empty. The watchdog inherits
+// lock, which therefore stays held until the servers are gone.
 func startWatchdog(lock *os.File, tempDir string, nodes []string) (*watchdog, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -48,13 +47,13 @@ func startWatchdog(lock *os.File, tempDir string, nodes []string) (*watchdog, er
 	return d, nil
 }
 
-// keepDirs tells the watchdog to leave the node folders in place.
+// keepDirs tells the watchdog to leave the node directories in place.
 func (d *watchdog) keepDirs() error {
 	_, err := d.pipe.WriteString("keep\n")
 	return err
 }
 
-// finish lets the watchdog do its work and waits for it.
+// finish triggers the watchdog's cleanup and waits for it to exit.
 func (d *watchdog) finish() error {
 	d.pipe.Close()
 	if err := d.cmd.Wait(); err != nil {

@@ -1,8 +1,8 @@
-# Ends a cluster when the process that started it is gone, whatever ended that:
-# only it holds the other end of this script's standard input.
+# Stops a cluster when the process that started it ends for any reason. Only that
+# process holds the write end of this script's standard input, so EOF means it is gone.
 #
-# Arguments: a folder to remove at the end, or nothing; then the nodes' folders,
-# which are removed too unless the word "keep" was read.
+# Arguments: a temporary directory to remove at the end, or an empty string; then the
+# node directories. If the word "keep" was read, no directory is removed.
 trap '' HUP INT TERM
 own=$1
 shift
@@ -11,12 +11,12 @@ while read -r word; do
 	keep=$word
 done
 
-# Every program of the cluster runs in its node's folder or in data below it,
-# even if somebody has removed that. A process that has ended but was not waited
-# for has no folder any more.
+# signal_all signals the cluster's processes and sets found if there were any. They are
+# recognized by their working directory: a node's directory or its data subdirectory,
+# even if deleted. A zombie process has no working directory and is skipped.
 signal_all() {
 	found=
-	while IFS= read -r link; do # ... /proc/PID/cwd -> FOLDER
+	while IFS= read -r link; do # ... /proc/PID/cwd -> DIRECTORY
 		folder=${link#*/cwd -> }
 		for node; do
 			case $folder in
@@ -28,7 +28,7 @@ signal_all() {
 			read -r name 2>/dev/null <"/proc/$pid/comm" || continue
 			case $name in
 			*postgres* | cp) with=$signal ;;
-			initdb) with=KILL ;; # it would remove the lock file that is read below
+			initdb) with=KILL ;; # on QUIT, initdb would remove postmaster.pid, which is read below
 			*) continue ;;
 			esac
 			kill -"$with" "$pid" 2>/dev/null
@@ -39,8 +39,8 @@ signal_all() {
 	END
 }
 
-# QUIT is PostgreSQL's immediate stop: it gives its shared memory back, which
-# KILL cannot.
+# Try QUIT first: it is PostgreSQL's immediate shutdown, which unlike KILL frees the
+# shared memory.
 signal=QUIT
 round=0
 while signal_all "$@"; [ "$found" ]; do
@@ -55,8 +55,8 @@ done
 
 [ "$keep" ] && exit 0
 
-# A server that was killed, or that initdb had started, left its System V segment
-# behind. Its number is in line 7 of the lock file, which such a server leaves too.
+# A server that was killed, or that initdb had started, leaves its System V shared memory
+# segment and its postmaster.pid behind. Line 7 of that file holds the segment's ID.
 for node; do
 	if [ -f "$node/data/postmaster.pid" ]; then
 		segment=$(sed -n '7s/^ *[0-9][0-9]* *\([0-9][0-9]*\) *$/\1/p' "$node/data/postmaster.pid")

@@ -5,8 +5,8 @@ import (
 	"errors"
 )
 
-// What a client may send before it has proved who it is, as PostgreSQL bounds it: the length
-// word of a SASL message (PG_MAX_SASL_MESSAGE_LENGTH in libpq/auth.c) and of a password or token
+// PostgreSQL's limits on the length word of messages from an unauthenticated client: for a SASL
+// message (PG_MAX_SASL_MESSAGE_LENGTH in libpq/auth.c), and for a password or token
 // (PG_MAX_AUTH_TOKEN_LENGTH in libpq/auth.h).
 const (
 	MaxSASL     = 1024
@@ -22,17 +22,18 @@ const (
 	authSASLFinal    = 12
 )
 
-// AppendAuthenticationCleartext asks for the password as it is.
+// AppendAuthenticationCleartext appends a request for the cleartext password.
 func AppendAuthenticationCleartext(dst []byte) []byte {
 	return appendAuthentication(dst, authCleartext, nil)
 }
 
-// AppendAuthenticationMD5 asks for a hash of the password and salt.
+// AppendAuthenticationMD5 appends a request for an MD5 password hash with the given salt.
 func AppendAuthenticationMD5(dst []byte, salt [4]byte) []byte {
 	return appendAuthentication(dst, authMD5, salt[:])
 }
 
-// AppendAuthenticationSASL offers mechanisms, the better ones first.
+// AppendAuthenticationSASL appends a request for SASL authentication that lists the mechanisms in
+// order of preference.
 func AppendAuthenticationSASL(dst []byte, mechanisms []string) []byte {
 	var list []byte
 	for _, m := range mechanisms {
@@ -41,12 +42,12 @@ func AppendAuthenticationSASL(dst []byte, mechanisms []string) []byte {
 	return appendAuthentication(dst, authSASL, append(list, 0))
 }
 
-// AppendAuthenticationSASLContinue carries a challenge.
+// AppendAuthenticationSASLContinue appends a SASL challenge.
 func AppendAuthenticationSASLContinue(dst, data []byte) []byte {
 	return appendAuthentication(dst, authSASLContinue, data)
 }
 
-// AppendAuthenticationSASLFinal carries the end of an exchange that went well.
+// AppendAuthenticationSASLFinal appends the final server message of a successful SASL exchange.
 func AppendAuthenticationSASLFinal(dst, data []byte) []byte {
 	return appendAuthentication(dst, authSASLFinal, data)
 }
@@ -57,7 +58,8 @@ func appendAuthentication(dst []byte, kind uint32, data []byte) []byte {
 	return endMessage(append(dst, data...), start)
 }
 
-// errPasswordSize is what PostgreSQL says of it (recv_password_packet in libpq/auth.c).
+// errPasswordSize has PostgreSQL's text for a malformed password message (recv_password_packet in
+// libpq/auth.c).
 var errPasswordSize = errors.New("invalid password packet size")
 
 // PasswordText decodes the body of a PasswordMessage.
@@ -69,8 +71,8 @@ func PasswordText(body []byte) (string, error) {
 	return string(text), nil
 }
 
-// SASLInitial decodes the body of a SASLInitialResponse. Without a response data is nil, which
-// is not the same as an empty one.
+// SASLInitial decodes the body of a SASLInitialResponse. data is nil if the client sent no initial
+// response, which differs from an empty response.
 func SASLInitial(body []byte) (mechanism string, data []byte, err error) {
 	name, rest, ok := CString(body)
 	if !ok {

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestAuthentication has an independent decoder read what is asked of clients.
+// TestAuthentication checks that pgproto3 decodes each authentication request correctly.
 func TestAuthentication(t *testing.T) {
 	var sent []byte
 	sent = wire.AppendAuthenticationCleartext(sent)
@@ -57,8 +57,8 @@ func TestPasswordText(t *testing.T) {
 	}
 }
 
-// FuzzPassword reads what a client answers when it is asked for a password or for the beginning
-// of an exchange. What is taken is the whole body, and encodes to the same again.
+// FuzzPassword decodes PasswordMessage and SASLInitialResponse bodies. Any accepted input must
+// encode back to the same bytes.
 func FuzzPassword(f *testing.F) {
 	for _, body := range []string{
 		"secret\x00", "sec\x00ret",

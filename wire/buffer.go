@@ -1,7 +1,8 @@
 package wire
 
-// Buffer is a window on borrowed memory: bytes read and not yet dealt with.
-// It owns nothing: whoever attached the memory takes it back with Detach.
+// Buffer holds bytes that have been read but not yet processed. It does not own its memory: the
+// caller supplies it with Attach and takes it back with Detach. The zero value is an empty buffer
+// without memory. It is not safe for concurrent use.
 type Buffer struct {
 	mem  []byte
 	r, w int
@@ -10,7 +11,7 @@ type Buffer struct {
 // Attached reports whether the buffer has memory.
 func (b *Buffer) Attached() bool { return b.mem != nil }
 
-// Attach gives the buffer memory. It must have none.
+// Attach gives the buffer its memory. It panics if the buffer already has memory.
 func (b *Buffer) Attach(mem []byte) {
 	if b.mem != nil {
 		panic("wire: Attach to a buffer that has memory")
@@ -18,25 +19,24 @@ func (b *Buffer) Attach(mem []byte) {
 	b.mem, b.r, b.w = mem, 0, 0
 }
 
-// Detach takes the memory away, and with it whatever was in it.
+// Detach returns the buffer's memory and discards any unprocessed bytes.
 func (b *Buffer) Detach() []byte {
 	mem := b.mem
 	b.mem, b.r, b.w = nil, 0, 0
 	return mem
 }
 
-// Bytes returns what is there. It is valid until the next call of Space or
-// Swap.
+// Bytes returns the unprocessed bytes. The slice is valid until the next call of Space or Swap.
 func (b *Buffer) Bytes() []byte { return b.mem[b.r:b.w] }
 
-// Len returns how much is there.
+// Len returns the number of unprocessed bytes.
 func (b *Buffer) Len() int { return b.w - b.r }
 
 // Cap returns the size of the memory.
 func (b *Buffer) Cap() int { return len(b.mem) }
 
-// Space returns room to read into, moving what is there to the front if that
-// makes some. It is empty if the buffer is full.
+// Space returns the free space to read into. If the end of the memory is reached, it first moves
+// the unprocessed bytes to the front. The result is empty if the buffer is full.
 func (b *Buffer) Space() []byte {
 	if b.r == b.w {
 		b.r, b.w = 0, 0
@@ -48,11 +48,11 @@ func (b *Buffer) Space() []byte {
 	return b.mem[b.w:]
 }
 
-// Filled says that n bytes were read into Space.
+// Filled records that n bytes were read into the slice from Space.
 func (b *Buffer) Filled(n int) { b.w += n }
 
-// Consume drops n bytes from the front. There being fewer is a broken invariant,
-// which would otherwise show somewhere else.
+// Consume drops the first n unprocessed bytes. It panics if there are fewer, so that the bug shows
+// here rather than later.
 func (b *Buffer) Consume(n int) {
 	if n > b.w-b.r {
 		panic("wire: more consumed than there is")
@@ -60,8 +60,8 @@ func (b *Buffer) Consume(n int) {
 	b.r += n
 }
 
-// Swap replaces the memory with other that is at least as long as what is
-// there, which it keeps, and returns the old.
+// Swap copies the unprocessed bytes into mem, makes mem the buffer's memory and returns the old
+// memory. It panics if mem is too short.
 func (b *Buffer) Swap(mem []byte) (old []byte) {
 	if len(mem) < b.Len() {
 		panic("wire: Swap of a buffer into too little memory")

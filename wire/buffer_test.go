@@ -9,12 +9,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestBufferKeepsBytes fills, consumes, swaps and detaches in any order: what
-// comes out is what went in, and room is never missing where there is some.
+// TestBufferKeepsBytes fills, consumes, swaps and detaches in random order. The buffer must return
+// the bytes that were put in, and Space may be empty only when the buffer is full.
 func TestBufferKeepsBytes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var b wire.Buffer
-		var want []byte // what must be in b
+		var want []byte // the expected contents of b
 		next := byte(0)
 		t.Repeat(map[string]func(*rapid.T){
 			"attach": func(t *rapid.T) {

@@ -2,9 +2,8 @@ package wire
 
 import "bytes"
 
-// Error is an ErrorResponse in the making: what the proxy itself tells a
-// client, with the SQLSTATE that PostgreSQL would use ("Error and Notice
-// Message Fields" in the manual).
+// Error is an error or notice that the proxy itself sends to a client, with the SQLSTATE that
+// PostgreSQL would use ("Error and Notice Message Fields" in the manual).
 type Error struct {
 	Severity string // ERROR or FATAL; ERROR if empty
 	Code     string // SQLSTATE
@@ -13,13 +12,14 @@ type Error struct {
 	Hint     string
 }
 
-// Error makes the text of e.
+// Error returns the message followed by the SQLSTATE.
 func (e *Error) Error() string { return e.Message + " (SQLSTATE " + e.Code + ")" }
 
 // Append appends e as an ErrorResponse.
 func (e *Error) Append(dst []byte) []byte { return e.append(dst, ErrorResponse) }
 
-// AppendNotice appends e as a NoticeResponse; its severity should be one of those.
+// AppendNotice appends e as a NoticeResponse. e.Severity should be a notice severity, such as
+// WARNING.
 func (e *Error) AppendNotice(dst []byte) []byte { return e.append(dst, NoticeResponse) }
 
 func (e *Error) append(dst []byte, typ byte) []byte {

@@ -12,13 +12,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// buildMessage makes a whole message of any body.
+// buildMessage returns a complete message with the given type and body.
 func buildMessage(typ byte, body []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{typ}, uint32(4+len(body))), body...)
 }
 
-// FuzzHeader walks a stream of messages as the relay does: it ends at the end,
-// at a message cut off, or at a length that cannot be.
+// FuzzHeader splits a byte stream into messages, as the relay does. It must stop at the end of the
+// input, at a truncated message or at an invalid length.
 func FuzzHeader(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for rest := b; ; {
@@ -47,8 +47,8 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-// FuzzStartup reads what a stranger may send first. What is taken for a startup
-// message, the oracle takes for the same.
+// FuzzStartup parses arbitrary first packets. pgproto3 must decode the same parameters from any
+// startup message that wire accepts.
 func FuzzStartup(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		size, ok, err := wire.StartupLen(b)
@@ -76,7 +76,7 @@ func FuzzStartup(f *testing.F) {
 			t.Fatalf("user %q, database %q", s.User, s.Database)
 		}
 		if s.Version != wire.Version30 {
-			return // the oracle speaks no other
+			return // pgproto3 supports only protocol 3.0
 		}
 		theirs, err := decodeStartup(packet)
 		if err != nil {
@@ -116,8 +116,8 @@ func FuzzCString(f *testing.F) {
 	})
 }
 
-// FuzzField: where the oracle can read an ErrorResponse, and each field is in it
-// once, both read the same.
+// FuzzField checks that Field agrees with pgproto3 on every ErrorResponse that pgproto3 can decode
+// and that has no repeated field.
 func FuzzField(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		msg := buildMessage(wire.ErrorResponse, body)
@@ -150,7 +150,7 @@ func FuzzField(f *testing.F) {
 	})
 }
 
-// hasRepeatedField reports whether a field type is there twice.
+// hasRepeatedField reports whether an ErrorResponse body contains the same field type twice.
 func hasRepeatedField(body []byte) bool {
 	var seen [256]bool
 	for _, field := range bytes.Split(body, []byte{0}) {
@@ -165,12 +165,12 @@ func hasRepeatedField(body []byte) bool {
 	return false
 }
 
-// FuzzReplaceField: whatever the message, the result is a whole one, and where
-// the message is sound only the one field differs.
+// FuzzReplaceField checks that the result is always a correctly framed message, and that in a
+// well-formed message only the given field changes.
 func FuzzReplaceField(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte, field byte, value string) {
 		if bytes.Contains([]byte(value), []byte{0}) {
-			return // no field can hold it
+			return // a field cannot contain a zero byte
 		}
 		msg := buildMessage(wire.ErrorResponse, body)
 		out := wire.ReplaceField(msg, field, func(string) string { return value })
@@ -194,8 +194,8 @@ func FuzzReplaceField(f *testing.F) {
 	})
 }
 
-// FuzzFunctionResult: NULL aside, which the oracle does not know on a machine of
-// 64 bits, both read the same.
+// FuzzFunctionResult checks that FunctionResult agrees with pgproto3. NULL is checked separately,
+// because pgproto3 mishandles it on 64-bit machines.
 func FuzzFunctionResult(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) {
 		msg := buildMessage(wire.FunctionCallResponse, body)

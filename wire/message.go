@@ -1,6 +1,13 @@
-// Package wire frames PostgreSQL protocol messages and decodes the few the
-// proxy decides on ("Message Formats" in the manual). It starts no goroutine,
-// reads no socket and holds no policy.
+// Package wire frames PostgreSQL protocol messages, and encodes and decodes the few that the proxy
+// needs ("Message Formats" in the manual). It does no I/O, starts no goroutines and makes no policy
+// decisions.
+//
+// Each Append function appends a message to dst and returns the extended slice, so that callers can
+// reuse their buffers. A "whole" message includes its header.
+//
+// message.go has framing and the query protocol, startup.go the startup and cancel packets, auth.go
+// authentication, error.go errors and notices, result.go result sets, and buffer.go the read
+// buffer.
 package wire
 
 import (
@@ -64,19 +71,18 @@ const (
 // HeaderLen is the length of a message's type byte and length word.
 const HeaderLen = 5
 
-// MaxMessage is the greatest length word PostgreSQL sends: a body is built in a
-// StringInfo, which holds less than MaxAllocSize bytes (enlargeStringInfo in
-// common/stringinfo.c), and the word counts itself. What it takes from a
-// frontend is 4 less (PQ_LARGE_MESSAGE_LIMIT in libpq/libpq.h); that it says
-// itself.
+// MaxMessage is the largest length word that PostgreSQL sends. A body is built in a StringInfo,
+// which holds less than MaxAllocSize bytes (enlargeStringInfo in common/stringinfo.c), and the
+// length word counts itself. The limit for messages from a frontend is 4 bytes lower
+// (PQ_LARGE_MESSAGE_LIMIT in libpq/libpq.h), and the server enforces that itself.
 const MaxMessage = 0x3ffffffe + 4
 
-// ErrFraming says that a peer sent a length that cannot be: from there on the
-// stream has no message boundaries and the connection must be dropped.
+// ErrFraming means that a peer sent an invalid message length. The message boundaries are lost
+// after that, so the connection must be closed.
 var ErrFraming = errors.New("invalid message length")
 
-// Header reads the header at the start of b: the message's type and its whole
-// size, header included. ok is false while b is too short to tell.
+// Header decodes the header at the start of b, and returns the message's type and its total size
+// including the header. ok is false if b is shorter than a header.
 func Header(b []byte) (typ byte, size int, ok bool, err error) {
 	if len(b) < HeaderLen {
 		return 0, 0, false, nil
@@ -91,8 +97,8 @@ func Header(b []byte) (typ byte, size int, ok bool, err error) {
 // Body returns the body of the whole message msg.
 func Body(msg []byte) []byte { return msg[HeaderLen:] }
 
-// CString cuts the zero-terminated string at the start of b; rest is what
-// follows the zero. ok is false if there is no zero.
+// CString splits b at its first zero byte, and returns the bytes before and after it. ok is false
+// if b has no zero byte.
 func CString(b []byte) (s, rest []byte, ok bool) {
 	if i := bytes.IndexByte(b, 0); i >= 0 {
 		return b[:i], b[i+1:], true
@@ -100,12 +106,13 @@ func CString(b []byte) (s, rest []byte, ok bool) {
 	return nil, b, false
 }
 
-// beginMessage appends a header of type typ with the length still to be filled in by
-// end, which gets the offset that begin was called at.
+// beginMessage appends a message header with a zero length, which endMessage fills in later.
 func beginMessage(dst []byte, typ byte) []byte {
 	return append(dst, typ, 0, 0, 0, 0)
 }
 
+// endMessage fills in the length of the message that starts at dst[start] and extends to the end of
+// dst.
 func endMessage(dst []byte, start int) []byte {
 	binary.BigEndian.PutUint32(dst[start+1:], uint32(len(dst)-start-1))
 	return dst
@@ -162,8 +169,8 @@ func AppendParameterStatus(dst []byte, name, value string) []byte {
 	return endMessage(append(dst, 0), start)
 }
 
-// AppendBackendKeyData appends the process id and secret key that a frontend
-// may cancel with.
+// AppendBackendKeyData appends a BackendKeyData message, with the process ID and secret key that a
+// client needs to cancel queries.
 func AppendBackendKeyData(dst []byte, pid uint32, key []byte) []byte {
 	start := len(dst)
 	dst = binary.BigEndian.AppendUint32(beginMessage(dst, BackendKeyData), pid)
@@ -175,8 +182,8 @@ func AppendAuthenticationOk(dst []byte) []byte {
 	return append(dst, Authentication, 0, 0, 0, 8, 0, 0, 0, 0)
 }
 
-// AppendNegotiate appends NegotiateProtocolVersion: the newest minor version
-// that is spoken and the options that are not known.
+// AppendNegotiate appends a NegotiateProtocolVersion message, with the newest supported protocol
+// version and the names of the unrecognized options.
 func AppendNegotiate(dst []byte, version uint32, unknown []string) []byte {
 	start := len(dst)
 	dst = binary.BigEndian.AppendUint32(beginMessage(dst, NegotiateProtocolVersion), version)
@@ -187,15 +194,16 @@ func AppendNegotiate(dst []byte, version uint32, unknown []string) []byte {
 	return endMessage(dst, start)
 }
 
-// AppendParse appends a Parse message under another statement name; rest is
-// the original's body after its name.
+// AppendParse appends a copy of a Parse message with a different statement name. rest is the part
+// of the original body after the name.
 func AppendParse(dst []byte, name string, rest []byte) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, Parse), name...), 0)
 	return endMessage(append(dst, rest...), start)
 }
 
-// AppendTarget appends a Describe or Close of the statement name.
+// AppendTarget appends a Describe or Close message, according to typ, for the named prepared
+// statement.
 func AppendTarget(dst []byte, typ byte, name string) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, typ), 'S'), name...)
@@ -209,15 +217,15 @@ func AppendClosePortal(dst []byte, portal string) []byte {
 	return endMessage(append(dst, 0), start)
 }
 
-// AppendExecute appends an Execute of a portal to its end.
+// AppendExecute appends an Execute message for a portal, with no row limit.
 func AppendExecute(dst []byte, portal string) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, Execute), portal...), 0)
 	return endMessage(append(dst, 0, 0, 0, 0), start)
 }
 
-// AppendBindHead appends the head of a Bind message: portal and statement
-// name. rest is the number of bytes of the body that will follow.
+// AppendBindHead appends the start of a Bind message, up to the portal and statement names. rest is
+// the number of body bytes that the caller will send after that.
 func AppendBindHead(dst, portal []byte, name string, rest int) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, Bind), portal...), 0)

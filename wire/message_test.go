@@ -61,7 +61,8 @@ func TestStartupLimits(t *testing.T) {
 	}
 }
 
-// buildStartupPacket makes a startup packet of raw bytes behind the version.
+// buildStartupPacket returns a startup packet with the given version, followed by the raw bytes of
+// rest.
 func buildStartupPacket(version uint32, rest string) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(8+len(rest)))
 	return append(binary.BigEndian.AppendUint32(b, version), rest...)
@@ -75,7 +76,7 @@ func TestParseStartup(t *testing.T) {
 		{"user\x00u\x00\x00", wire.Startup{User: "u", Database: "u"}},
 		{"user\x00u\x00database\x00\x00\x00", wire.Startup{User: "u", Database: "u"}},
 		{"database\x00d\x00user\x00u\x00\x00", wire.Startup{User: "u", Database: "d"}},
-		{"user\x00u\x00user\x00v\x00\x00", wire.Startup{User: "v", Database: "v"}}, // the last one counts, as in PostgreSQL
+		{"user\x00u\x00user\x00v\x00\x00", wire.Startup{User: "v", Database: "v"}}, // the last value wins, as in PostgreSQL
 		{"user\x00u\x00a\x00\x00a\x001\x00b\x002\x00\x00", wire.Startup{
 			User: "u", Database: "u", Params: []wire.Param{{"a", ""}, {"a", "1"}, {"b", "2"}},
 		}},
@@ -96,8 +97,8 @@ func TestParseStartupRefuses(t *testing.T) {
 		"user\x00":                      "layout", // a name without a value
 		"user\x00u":                     "layout",
 		"user\x00u\x00":                 "layout",
-		"user\x00u\x00a\x00\x00":        "layout", // the terminator is taken for a's value
-		"user\x00u\x00\x00\x00":         "layout", // something behind the terminator
+		"user\x00u\x00a\x00\x00":        "layout", // the terminator is read as the value of a
+		"user\x00u\x00\x00\x00":         "layout", // data after the terminator
 		"user\x00u\x00\x00a\x00b\x00":   "layout",
 		"\x00user\x00u\x00\x00":         "layout",
 		"\x00":                          "no PostgreSQL user name",
@@ -111,8 +112,8 @@ func TestParseStartupRefuses(t *testing.T) {
 	}
 }
 
-// TestOtherMajorVersion: of a packet that is laid out otherwise only the version
-// is read, so that it can be refused by its name.
+// TestOtherMajorVersion checks that only the version is decoded from a packet of another major
+// protocol version, so that the error can name it.
 func TestOtherMajorVersion(t *testing.T) {
 	for _, version := range []uint32{2 << 16, 4<<16 | 1, 0} {
 		got, err := wire.ParseStartup(buildStartupPacket(version, strings.Repeat("\x01", 288)))
@@ -134,8 +135,8 @@ func TestCancelRequestLengths(t *testing.T) {
 	}
 }
 
-// TestNegotiate follows the manual, "NegotiateProtocolVersion", since pgproto3
-// does not know the message. The version goes in whole, as PostgreSQL sends it
+// TestNegotiate compares with the format in the manual, since pgproto3 lacks
+// NegotiateProtocolVersion. The message carries the full version number, as PostgreSQL sends it
 // (SendNegotiateProtocolVersion in postmaster.c).
 func TestNegotiate(t *testing.T) {
 	got := wire.AppendNegotiate(nil, wire.Version32, []string{"_pq_.a", "_pq_.bc"})
@@ -145,8 +146,7 @@ func TestNegotiate(t *testing.T) {
 	}
 }
 
-// TestLongKey: from protocol 3.2 on a key may be longer than the 4 bytes that
-// pgproto3 knows.
+// TestLongKey covers the longer cancel keys of protocol 3.2. pgproto3 supports only 4-byte keys.
 func TestLongKey(t *testing.T) {
 	if got, want := string(wire.AppendBackendKeyData(nil, 7, []byte("0123456789abcdef"))),
 		"K\x00\x00\x00\x18\x00\x00\x00\x070123456789abcdef"; got != want {
@@ -161,8 +161,8 @@ func TestErrorText(t *testing.T) {
 	}
 }
 
-// TestNoAllocation: what runs for every message allocates nothing, given memory
-// that is large enough.
+// TestNoAllocation checks that the functions used for every message do not allocate if dst has
+// enough capacity.
 func TestNoAllocation(t *testing.T) {
 	mem := make([]byte, 0, 1024)
 	e := &wire.Error{Code: "57P03", Message: "message", Detail: "detail", Hint: "hint"}

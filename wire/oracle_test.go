@@ -13,10 +13,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// pgproto3 is the oracle: an encoder and decoder by other hands. It panics on
-// some input, so it is given nothing but what these tests make, and watched.
+// These tests use pgproto3, an independent encoder and decoder, as their oracle. It panics on some
+// input, so the decode helpers turn panics into errors.
 
-// decodeAsClient decodes one message as a frontend does; what is behind it is an error.
+// decodeAsClient decodes one backend message with pgproto3. Trailing bytes are an error.
 func decodeAsClient(msg []byte) (_ pgproto3.BackendMessage, err error) {
 	defer recoverAsError(&err)
 	r := bytes.NewReader(msg)
@@ -24,7 +24,7 @@ func decodeAsClient(msg []byte) (_ pgproto3.BackendMessage, err error) {
 	return m, checkFullyRead(r, err)
 }
 
-// decodeAsServer decodes one message as a backend does.
+// decodeAsServer decodes one frontend message with pgproto3.
 func decodeAsServer(msg []byte) (_ pgproto3.FrontendMessage, err error) {
 	defer recoverAsError(&err)
 	r := bytes.NewReader(msg)
@@ -32,7 +32,7 @@ func decodeAsServer(msg []byte) (_ pgproto3.FrontendMessage, err error) {
 	return m, checkFullyRead(r, err)
 }
 
-// decodeStartup decodes the packet that a connection begins with.
+// decodeStartup decodes a startup packet with pgproto3.
 func decodeStartup(packet []byte) (_ pgproto3.FrontendMessage, err error) {
 	defer recoverAsError(&err)
 	r := bytes.NewReader(packet)
@@ -53,7 +53,7 @@ func recoverAsError(err *error) {
 	}
 }
 
-// encodeMessage is what pgproto3 makes of a message.
+// encodeMessage encodes m with pgproto3.
 func encodeMessage(t testing.TB, m interface {
 	Encode(dst []byte) ([]byte, error)
 },
@@ -76,16 +76,16 @@ func checkFraming(t rapid.TB, msg []byte, typ byte) {
 }
 
 var (
-	// anyText is what may stand in a zero-terminated string.
+	// anyText generates strings without a zero byte.
 	anyText      = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 0, 40), func(b []byte) string { return string(b) })
 	nonEmptyText = rapid.Map(rapid.SliceOfN(rapid.ByteRange(1, 255), 1, 40), func(b []byte) string { return string(b) })
 	anyBytes     = rapid.SliceOfN(rapid.Byte(), 0, 40)
-	// existingBytes is what is in a buffer already, which appending must not touch.
+	// existingBytes generates the prior contents of a buffer, which appending must preserve.
 	existingBytes = rapid.SliceOfN(rapid.Byte(), 0, 8)
 )
 
-// TestFrontendMessages: what wire appends for a server, the oracle reads as
-// meant, and writes itself in the same bytes.
+// TestFrontendMessages checks that wire encodes each frontend message to the same bytes as
+// pgproto3, and that pgproto3 decodes it correctly.
 func TestFrontendMessages(t *testing.T) {
 	for name, draw := range map[string]func(*rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage){
 		"Query": func(t *rapid.T) (func([]byte) []byte, pgproto3.FrontendMessage) {
@@ -175,7 +175,7 @@ func anyBind(t *rapid.T) *pgproto3.Bind {
 	return m
 }
 
-// TestBackendMessages is the same for what wire appends for a client.
+// TestBackendMessages is like TestFrontendMessages for the messages sent to clients.
 func TestBackendMessages(t *testing.T) {
 	for name, draw := range map[string]func(*rapid.T) (func([]byte) []byte, pgproto3.BackendMessage){
 		"ReadyForQuery": func(t *rapid.T) (func([]byte) []byte, pgproto3.BackendMessage) {
@@ -252,7 +252,8 @@ func TestBackendMessages(t *testing.T) {
 	}
 }
 
-// appendedBytes calls add on a buffer that holds something, and returns what it added.
+// appendedBytes calls add on a buffer with random contents, checks that they are preserved and
+// returns the added bytes.
 func appendedBytes(t *rapid.T, add func([]byte) []byte) []byte {
 	before := existingBytes.Draw(t, "before")
 	all := add(bytes.Clone(before))
@@ -273,8 +274,7 @@ func mustEncode(t *rapid.T, m interface {
 	return msg
 }
 
-// TestEveryType: the constants are the letters that pgproto3 gives the messages
-// of those names.
+// TestEveryType checks each message type constant against the type byte that pgproto3 uses.
 func TestEveryType(t *testing.T) {
 	for typ, m := range map[byte]pgproto3.FrontendMessage{
 		wire.Bind: &pgproto3.Bind{}, wire.Close: &pgproto3.Close{}, wire.CopyData: &pgproto3.CopyData{},
@@ -306,7 +306,7 @@ func TestEveryType(t *testing.T) {
 	}
 }
 
-// TestStartup: what the oracle writes as a client, wire reads.
+// TestStartup checks that wire decodes the startup messages that pgproto3 encodes.
 func TestStartup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		user := nonEmptyText.Draw(t, "user")
@@ -329,8 +329,8 @@ func TestStartup(t *testing.T) {
 	})
 }
 
-// startupParams makes of a startup message the map that the oracle makes: the
-// values of options, which wire drops, are empty.
+// startupParams converts s to a parameter map like pgproto3's. Protocol options get empty values,
+// because wire keeps only their names.
 func startupParams(s wire.Startup) map[string]string {
 	all := map[string]string{"user": s.User, "database": s.Database}
 	for _, p := range s.Params {
@@ -342,8 +342,8 @@ func startupParams(s wire.Startup) map[string]string {
 	return all
 }
 
-// ignoreDefault leaves a database out of the comparison that was not given, and
-// values of options.
+// ignoreDefault makes a comparison ignore the values of protocol options, and the database if the
+// client gave none.
 func ignoreDefault(given map[string]string) cmp.Option {
 	return cmp.FilterPath(func(p cmp.Path) bool {
 		if len(p) < 2 {
@@ -385,7 +385,8 @@ func TestCancelRequest(t *testing.T) {
 	})
 }
 
-// TestField: every field of what the oracle writes as a server is found.
+// TestField checks that Field finds every field of an ErrorResponse that pgproto3 encodes, and that
+// ReplaceField changes only one.
 func TestField(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &pgproto3.ErrorResponse{

@@ -2,8 +2,8 @@ package wire
 
 import "encoding/binary"
 
-// What a server answers a Query with, for answers that are the proxy's own: text
-// columns in text format.
+// Type OIDs for the columns of result sets that the proxy generates itself. All values are sent in
+// text format.
 
 const (
 	oidInt8 = 20
@@ -11,14 +11,14 @@ const (
 	oidText = 25
 )
 
-// AppendRowDescription names the columns of the rows to come, which are text unless types
-// are given, by their numbers in pg_type.
+// AppendRowDescription appends a RowDescription for the named columns. types, if given, holds the
+// pg_type OID of each column; the default is text.
 func AppendRowDescription(dst []byte, columns []string, types ...uint32) []byte {
 	start := len(dst)
 	dst = beginMessage(dst, RowDescription)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(len(columns)))
 	for i, name := range columns {
-		oid, size := uint32(oidText), uint16(0xffff) // of variable length
+		oid, size := uint32(oidText), uint16(0xffff) // size -1: variable length
 		if len(types) > 0 {
 			oid = types[i]
 		}
@@ -29,20 +29,21 @@ func AppendRowDescription(dst []byte, columns []string, types ...uint32) []byte 
 			size = 8
 		}
 		dst = append(append(dst, name...), 0)
-		dst = binary.BigEndian.AppendUint32(dst, 0) // of no table,
-		dst = binary.BigEndian.AppendUint16(dst, 0) // no column of one
+		dst = binary.BigEndian.AppendUint32(dst, 0) // table OID: none
+		dst = binary.BigEndian.AppendUint16(dst, 0) // column number: none
 		dst = binary.BigEndian.AppendUint32(dst, oid)
 		dst = binary.BigEndian.AppendUint16(dst, size)
-		dst = binary.BigEndian.AppendUint32(dst, 0xffffffff) // without a modifier,
-		dst = binary.BigEndian.AppendUint16(dst, 0)          // as text
+		dst = binary.BigEndian.AppendUint32(dst, 0xffffffff) // type modifier: none
+		dst = binary.BigEndian.AppendUint16(dst, 0)          // format: text
 	}
 	return endMessage(dst, start)
 }
 
-// Null is a value of a row that stands for SQL's NULL: no text can hold a zero.
+// Null is the value that AppendDataRow sends as SQL NULL. It is unambiguous, because text cannot
+// contain a zero byte.
 const Null = "\x00"
 
-// AppendDataRow appends a row.
+// AppendDataRow appends a DataRow with the given values.
 func AppendDataRow(dst []byte, values ...string) []byte {
 	start := len(dst)
 	dst = beginMessage(dst, DataRow)
@@ -58,7 +59,7 @@ func AppendDataRow(dst []byte, values ...string) []byte {
 	return endMessage(dst, start)
 }
 
-// AppendCommandComplete ends the answer to one statement.
+// AppendCommandComplete appends a CommandComplete with the given command tag.
 func AppendCommandComplete(dst []byte, tag string) []byte {
 	start := len(dst)
 	dst = append(append(beginMessage(dst, CommandComplete), tag...), 0)

@@ -21,13 +21,13 @@ const (
 	Version32 = 3<<16 | 2
 )
 
-// MaxStartup is the greatest length word of a startup packet that PostgreSQL
-// takes: MAX_STARTUP_PACKET_LENGTH in libpq/pqcomm.h and the word itself, which
+// MaxStartup is the largest length word of a startup packet that PostgreSQL accepts:
+// MAX_STARTUP_PACKET_LENGTH in libpq/pqcomm.h plus the length word itself, which
 // ProcessStartupPacket in postmaster.c does not count.
 const MaxStartup = 10000 + 4
 
-// StartupLen reads the length word of a startup packet, which has no type
-// byte. ok is false while b is too short to tell.
+// StartupLen decodes the length word of a startup packet, which has no type byte. ok is false if b
+// is shorter than the length word.
 func StartupLen(b []byte) (size int, ok bool, err error) {
 	if len(b) < 4 {
 		return 0, false, nil
@@ -49,18 +49,17 @@ type Param struct{ Name, Value string }
 type Startup struct {
 	Version  uint32
 	User     string
-	Database string   // the user's name if none was given, as PostgreSQL does
-	Params   []Param  // everything else, in the order given, without _pq_ options
+	Database string   // defaults to the user name, as in PostgreSQL
+	Params   []Param  // all other parameters in their original order, except _pq_ options
 	Options  []string // names of the _pq_. protocol options
 }
 
-// errStartupLayout is what PostgreSQL says of a startup packet that does not end where
-// its terminator is (ProcessStartupPacket in postmaster.c).
+// errStartupLayout has PostgreSQL's text for a startup packet whose terminator is not its last byte
+// (ProcessStartupPacket in postmaster.c).
 var errStartupLayout = errors.New("invalid startup packet layout: expected terminator as last byte")
 
-// ParseStartup decodes a whole startup packet that carries a protocol version.
-// Of a major version other than 3 only the version is decoded: what follows it
-// there is laid out otherwise.
+// ParseStartup decodes a whole startup packet that carries a protocol version. For a major version
+// other than 3 it decodes only the version, because the rest has a different layout.
 func ParseStartup(packet []byte) (Startup, error) {
 	s := Startup{Version: StartupCode(packet)}
 	if s.Version>>16 != 3 {

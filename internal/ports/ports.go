@@ -1,8 +1,9 @@
-// Package ports finds ports of 127.0.0.1 for servers that must be told theirs before they start.
+// Package ports finds free ports on 127.0.0.1 for servers that must know their port before they
+// start.
 //
-// They lie below the range that outgoing connections take their ports from. So a port is still free
-// when its server gets to it, or comes back to it, and no client that dials a dead port connects to
-// itself. Another program may still be quicker to take it.
+// The ports lie below the kernel's ephemeral range. So no outgoing connection takes a port before
+// its server starts or restarts, and a client that dials an unused port cannot connect to itself.
+// Another program may still take a port first.
 package ports
 
 import (
@@ -15,13 +16,15 @@ import (
 	"syscall"
 )
 
-// Ports are tried in turn, so that none is given out twice. Each process begins somewhere else.
+// Ports are tried in sequence, so that none is returned twice. Each process starts at a random
+// offset.
 var (
 	startOffset = rand.Uint32()
 	tried       atomic.Uint32
 )
 
-// Next returns a port that is free. If it finds none, the server's error will say so.
+// Next returns a free port. If it finds none it returns a port in use, and the server then fails to
+// listen.
 func Next() (port int) {
 	const lowest, tries = 15000, 1000
 	highest := 32768
@@ -29,7 +32,7 @@ func Next() (port int) {
 		_, _ = fmt.Sscan(string(text), &highest)
 	}
 	if highest < lowest+tries {
-		highest = 65536 // an unusual range: no port is outside it that we could take
+		highest = 65536 // the ephemeral range starts too low to stay below it
 	}
 	for range tries {
 		if port = lowest + int((startOffset+tried.Add(1))%uint32(highest-lowest)); Free(port) {
@@ -39,12 +42,12 @@ func Next() (port int) {
 	return port
 }
 
-// NextAddress is Next as host:port.
+// NextAddress returns the result of Next as host:port.
 func NextAddress() string { return loopbackAddress(Next()) }
 
-// Free reports whether nobody listens on the port now, by TCP or UDP.
+// Free reports whether the port is currently unused for both TCP and UDP.
 func Free(port int) bool {
-	// A child that is forked meanwhile would keep the sockets open for a moment.
+	// Block forks, because a child process would briefly keep the test sockets open.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	stream, err := net.Listen("tcp4", loopbackAddress(port))

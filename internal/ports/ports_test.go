@@ -7,7 +7,7 @@ import (
 
 func TestNext(t *testing.T) {
 	given := make(map[int]bool)
-	for range 500 { // drawn by chance, two of so many would be the same
+	for range 500 { // enough that randomly chosen ports would collide
 		port := Next()
 		if port < 15000 || port >= 32768 || given[port] {
 			t.Errorf("port %d; given out before: %v", port, given[port])
@@ -42,7 +42,7 @@ func TestNextSkipsPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer stream.Close()
-	tried.Store(tried.Load() - 1) // it is its turn again
+	tried.Store(tried.Load() - 1) // make Next try the same port again
 	if port := Next(); port == taken || !Free(port) {
 		t.Errorf("port %d is not free; %d was taken", port, taken)
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Certificate has an authority issue a certificate, and returns the files that hold it and
-// its key until the test ends.
+// Certificate issues a certificate from the CA a, and returns the paths of the certificate and key
+// files. They are removed when the test ends.
 func Certificate(t testing.TB, a *pgcluster.Authority, name string, hosts ...string) (certFile, keyFile string) {
 	t.Helper()
 	cert, key, err := a.Issue(name, hosts...)

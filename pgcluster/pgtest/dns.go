@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// DNS is a name server on loopback that knows what it was told.
+// DNS is a name server on loopback that serves the records that a test configures. It is safe for
+// concurrent use.
 type DNS struct {
 	conn    net.PacketConn
 	running sync.WaitGroup
@@ -22,20 +23,20 @@ type DNS struct {
 	lookups  map[string]int
 }
 
-// Types of records (RFC 1035, 3596 and 2782).
+// DNS record types (RFC 1035, 3596 and 2782).
 const (
 	typeA    = 1
 	typeAAAA = 28
 	typeSRV  = 33
 )
 
-// NewDNS answers until the test ends.
+// NewDNS starts a name server that runs until the test ends.
 func NewDNS(t testing.TB) *DNS {
 	t.Helper()
 	conn, err := net.ListenPacket("udp", "127.0.0.1:0")
 	Must(t, err)
 	d := &DNS{conn: conn, services: make(map[string][]netip.AddrPort), hosts: make(map[string][]netip.Addr), lookups: make(map[string]int)}
-	d.running.Go(func() { // until conn is closed
+	d.running.Go(func() { // runs until conn is closed
 		query := make([]byte, 512)
 		for {
 			n, from, err := conn.ReadFrom(query)
@@ -54,15 +55,16 @@ func NewDNS(t testing.TB) *DNS {
 	return d
 }
 
-// Resolver asks this server and no other.
+// Resolver returns a resolver that queries only this server.
 func (d *DNS) Resolver() *net.Resolver {
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "udp", d.conn.LocalAddr().String())
 	}}
 }
 
-// Serve has the record of a service name these servers, by IPv4 address and port; none: there is no such
-// record. The server at 127.0.0.1 is called 127-0-0-1.example.
+// Serve sets the SRV records for a name to the given servers, each an IPv4 address and port. With
+// no servers, the name has no records. A target's host name is derived from its address: 127.0.0.1
+// becomes 127-0-0-1.example.
 func (d *DNS) Serve(record string, servers ...string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -72,7 +74,7 @@ func (d *DNS) Serve(record string, servers ...string) {
 	}
 }
 
-// Host gives a name these addresses; none: there is no such name.
+// Host sets the addresses of a host name. With no addresses, the name does not exist.
 func (d *DNS) Host(name string, addresses ...string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -82,24 +84,25 @@ func (d *DNS) Host(name string, addresses ...string) {
 	}
 }
 
-// Silence has the server answer nobody, or everybody again.
+// Silence sets whether the server ignores all queries.
 func (d *DNS) Silence(on bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.silent = on
 }
 
-// Asked is how often a record or a name was looked up.
+// Asked returns how many times a name was looked up.
 func (d *DNS) Asked(record string) int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.lookups[record]
 }
 
-// buildResponse makes the answer to a message with one question.
+// buildResponse returns the response to a DNS query with one question, or nil if none should be
+// sent.
 func (d *DNS) buildResponse(query []byte) []byte {
 	var labels []string
-	end := 12 // of the header
+	end := 12 // start after the 12-byte header
 	for end < len(query) && query[end] != 0 {
 		next := end + 1 + int(query[end])
 		if next >= len(query) {
@@ -113,7 +116,7 @@ func (d *DNS) buildResponse(query []byte) []byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	kind, name := binary.BigEndian.Uint16(query[end+1:]), strings.Join(labels, ".")
-	if kind != typeAAAA { // which is asked for beside A
+	if kind != typeAAAA { // resolvers send AAAA along with A; count the lookup once
 		d.lookups[name]++
 	}
 	if d.silent {
@@ -126,9 +129,9 @@ func (d *DNS) buildResponse(query []byte) []byte {
 	} else {
 		records, found = d.addressRecords(name, kind)
 	}
-	flags := uint16(0x8400) // an answer, with authority
+	flags := uint16(0x8400) // flags: authoritative response
 	if !found {
-		flags |= 3 // no such name
+		flags |= 3 // NXDOMAIN
 	}
 	b := append([]byte(nil), query[:2]...)
 	for _, v := range []uint16{flags, 1, uint16(len(records)), 0, 0} {
@@ -136,7 +139,7 @@ func (d *DNS) buildResponse(query []byte) []byte {
 	}
 	b = append(b, query[12:end+5]...)
 	for _, data := range records {
-		b = append(b, 0xc0, 12) // the name that was asked for
+		b = append(b, 0xc0, 12) // pointer to the name in the question
 		b = binary.BigEndian.AppendUint16(b, kind)
 		b = binary.BigEndian.AppendUint16(b, 1)
 		b = binary.BigEndian.AppendUint32(b, 1)
@@ -146,11 +149,12 @@ func (d *DNS) buildResponse(query []byte) []byte {
 	return b
 }
 
-// addressRecords are those of a name of one kind; found tells whether it has any.
+// addressRecords returns the data of a name's A or AAAA records. found reports whether the name has
+// an address of either kind.
 func (d *DNS) addressRecords(name string, kind uint16) (all [][]byte, found bool) {
 	hosts, known := d.hosts[name]
 	if a, err := netip.ParseAddr(strings.ReplaceAll(strings.TrimSuffix(name, ".example"), "-", ".")); !known && err == nil {
-		hosts = []netip.Addr{a} // of a server that a service's record names
+		hosts = []netip.Addr{a} // an SRV target, whose name encodes its address
 	}
 	for _, a := range hosts {
 		if a.Is4() && kind == typeA || a.Is6() && kind == typeAAAA {
@@ -160,7 +164,7 @@ func (d *DNS) addressRecords(name string, kind uint16) (all [][]byte, found bool
 	return all, len(hosts) > 0
 }
 
-// serviceRecords is the data of a service's record; found tells whether there is one.
+// serviceRecords returns the data of a name's SRV records. found reports whether there are any.
 func (d *DNS) serviceRecords(record string) (all [][]byte, found bool) {
 	for _, s := range d.services[record] {
 		data := binary.BigEndian.AppendUint16(make([]byte, 4), s.Port()) // priority and weight are 0

@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Lone runs a package's tests beside a lone leader, which *server is while they
-// run, and returns the status to exit with. leaks is asked at the end for what the
-// tests have left running.
+// Lone starts a leader without followers, stores it in *server, runs the package's tests and
+// returns the exit status. After the tests it calls leaks, and fails the run if that returns an
+// error.
 func Lone(m *testing.M, server **pgcluster.Node, leaks func() error) int {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -31,7 +31,7 @@ func Lone(m *testing.M, server **pgcluster.Node, leaks func() error) int {
 	return code
 }
 
-// Must ends the test at an error.
+// Must fails the test immediately if err is not nil.
 func Must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
@@ -39,7 +39,7 @@ func Must(t testing.TB, err error) {
 	}
 }
 
-// Soon bounds what must not take long.
+// Soon returns a context that times out after a minute, or ends with the test.
 func Soon(t testing.TB) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -47,7 +47,8 @@ func Soon(t testing.TB) context.Context {
 	return ctx
 }
 
-// Eventually waits for something that others bring about.
+// Eventually polls until ok returns true, and fails the test after a minute. what describes the
+// condition.
 func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for begun := time.Now(); !ok(); Pause(begun) {
@@ -57,8 +58,8 @@ func Eventually(t testing.TB, what string, ok func() bool) {
 	}
 }
 
-// Pause sleeps between two looks for something that is waited for since begun. Looking takes the
-// processor from those who are to bring it about, so the pauses grow.
+// Pause sleeps between two polls of a wait that started at begun. The sleeps get longer over time,
+// because polling takes CPU time from the processes being waited for.
 func Pause(begun time.Time) {
 	time.Sleep(min(time.Millisecond+time.Since(begun)/4, 50*time.Millisecond))
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// Tests are the tests of a package, as a *testing.M runs them.
+// Tests runs a package's tests and returns the exit status. *testing.M implements it.
 type Tests interface{ Run() int }
 
 // FailOnPanics returns tests that also fail if a panic was recovered while they ran, in this process or

@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/panics"
 )
 
-// passingTests are tests that do something and pass.
+// passingTests is a Tests that calls a function and always passes.
 type passingTests func()
 
 func (p passingTests) Run() int { p(); return 0 }

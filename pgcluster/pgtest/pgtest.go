@@ -1,4 +1,5 @@
-// Package pgtest starts clusters for tests.
+// Package pgtest provides PostgreSQL clusters and related helpers for tests: a DNS server,
+// certificates, a proxy that alters server messages, and a check for recovered panics.
 package pgtest
 
 import (
@@ -14,9 +15,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Start starts a cluster, waits until its followers have all of the leader's
-// log, and stops it when the test ends. Without PostgreSQL the test fails with
-// the command that installs it: a test that needs a database is never skipped.
+// Start starts a cluster and stops it when the test ends. Unless o.ApplyDelay is set, it waits
+// until the followers have replayed all of the leader's WAL. If PostgreSQL is not installed, the
+// test fails with the command that installs it: a test that needs a database is never skipped.
 func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -41,9 +42,9 @@ func Start(t testing.TB, o pgcluster.Options) *pgcluster.Cluster {
 	return c
 }
 
-// Quick returns o with what spares a test's cluster work: initdb runs once for all, and nothing
-// waits for the disk, unless o says so. What servers have written outlives them nevertheless; only
-// the machine must not fail.
+// Quick returns o with options that make a test cluster cheaper: cached initdb output, a directory
+// in memory, and fsync off unless o.Settings overrides that. Data still survives a server crash,
+// but not a crash of the machine.
 func Quick(o pgcluster.Options) pgcluster.Options {
 	o.Templates, o.Temporary = templateDir(), memoryDir()
 	settings := map[string]string{"fsync": "off", "wal_init_zero": "off", "jit": "off", "shared_buffers": "32MB"}
@@ -52,8 +53,9 @@ func Quick(o pgcluster.Options) pgcluster.Options {
 	return o
 }
 
-// memoryDir is a folder in memory, if there is one with room to spare and the user has named no
-// other. A server is a thousand files, which cost several times as much to make on a disk.
+// memoryDir returns /dev/shm if it has plenty of free space and TMPDIR is not set, and ""
+// otherwise. A data directory has about a thousand files, which take several times as long to
+// create on a disk.
 func memoryDir() string {
 	const folder, room = "/dev/shm", 6 << 30
 	var fs unix.Statfs_t
@@ -63,8 +65,8 @@ func memoryDir() string {
 	return folder
 }
 
-// templateDir is where tests keep what initdb has made: with the caches of the user, if
-// there is a place for them.
+// templateDir returns the directory for cached initdb output, inside the user's cache directory, or
+// "" if that is not writable.
 func templateDir() string {
 	dir, err := os.UserCacheDir()
 	if err != nil {
@@ -77,7 +79,7 @@ func templateDir() string {
 	return dir
 }
 
-// logTails shows what the servers said last.
+// logTails writes the end of each server's log file to the test log.
 func logTails(t testing.TB, c *pgcluster.Cluster) {
 	const most = 2000
 	for _, n := range c.Nodes() {

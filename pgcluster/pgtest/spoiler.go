@@ -11,52 +11,52 @@ import (
 	"time"
 )
 
-// Spoiler stands between a proxy and a server, and lets a test say something else
-// to the proxy than the server did.
+// Spoiler is a TCP forwarder between the proxy and a server that lets a test alter the server's
+// messages.
 type Spoiler struct {
 	target   string
 	listener net.Listener
 	meddle   func(opening []byte) Meddler
-	running  sync.WaitGroup // every goroutine of the spoiler; the test's end waits for it
+	running  sync.WaitGroup // counts the goroutines; test cleanup waits for them
 
 	mu   sync.Mutex
-	open map[net.Conn]struct{} // nil once it is over
+	open map[net.Conn]struct{} // nil after close; guarded by mu
 }
 
-// Meddler says to the proxy, on one connection, what it wants in the place of one
-// message of the server's, and reports whether that is something else. An error
-// ends the connection.
+// Meddler handles one server message on one connection: it writes the message, or a replacement, to
+// the proxy. It reports whether it altered the message, after which it is not called again. An
+// error closes the connection.
 type Meddler func(proxy io.Writer, msg []byte) (spoilt bool, err error)
 
-// idleTimeout is how long a connection may rest that was spoilt: then it is closed.
-// What was said to the proxy may be half a message, whose rest it awaits. And it is
-// closed after patience in any case: it may go on as if nothing had been said.
+// After a message was altered, the connection is closed once the server has been silent for
+// idleTimeout, because the proxy may be waiting for the rest of a truncated message. It is closed
+// after maxSpoiledTime in any case, because traffic may continue as if nothing had happened.
 const (
 	idleTimeout    = 30 * time.Millisecond
 	maxSpoiledTime = time.Second
 )
 
-// NewSpoiler stands in front of target until the test ends. meddle is told the
-// first packet of each connection, and returns nil to leave that one alone.
+// NewSpoiler starts a Spoiler in front of target that runs until the test ends. meddle receives the
+// startup packet of each connection, and returns nil to leave that connection unaltered.
 func NewSpoiler(t testing.TB, target string, meddle func(opening []byte) Meddler) *Spoiler {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	Must(t, err)
 	s := &Spoiler{target: target, listener: listener, meddle: meddle, open: make(map[net.Conn]struct{})}
-	s.running.Go(func() { // until close
+	s.running.Go(func() { // runs until close
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
-			s.running.Go(func() { s.serve(conn) }) // until close, or either side closes
+			s.running.Go(func() { s.serve(conn) }) // runs until close, or until either side disconnects
 		}
 	})
 	t.Cleanup(s.close)
 	return s
 }
 
-// Addr is where the spoiler listens.
+// Addr returns the host:port on which the Spoiler listens.
 func (s *Spoiler) Addr() string { return s.listener.Addr().String() }
 
 func (s *Spoiler) close() {
@@ -70,7 +70,8 @@ func (s *Spoiler) close() {
 	s.running.Wait()
 }
 
-// track notes a connection to be closed at the end; false if that is over.
+// track registers a connection to be closed at the end of the test. If the Spoiler is already
+// closed, it closes conn and returns false.
 func (s *Spoiler) track(conn net.Conn) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -107,7 +108,7 @@ func (s *Spoiler) serve(proxy net.Conn) {
 		return
 	}
 	var up sync.WaitGroup
-	up.Go(func() { // until either side closes
+	up.Go(func() { // runs until either side disconnects
 		_, _ = io.Copy(server, proxy)
 		server.Close()
 	})
@@ -116,7 +117,7 @@ func (s *Spoiler) serve(proxy net.Conn) {
 	s.relay(proxy, server, s.meddle(opening))
 }
 
-// relay carries the server's messages, one by one.
+// relay forwards the server's messages to the proxy one at a time, through meddle.
 func (s *Spoiler) relay(proxy, server net.Conn, meddle Meddler) {
 	from := bufio.NewReader(server)
 	var end time.Time
@@ -150,7 +151,7 @@ func (s *Spoiler) relay(proxy, server net.Conn, meddle Meddler) {
 	}
 }
 
-// readPacket reads what begins with its length, behind head.
+// readPacket reads a length-prefixed packet from r and returns it appended to head.
 func readPacket(r io.Reader, head []byte) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(r, length[:]); err != nil {
