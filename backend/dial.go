@@ -59,7 +59,8 @@ func Dial(ctx context.Context, node int, address string, login Login) (*Conn, er
 	}
 	c.Notices = h.Notices
 	c.Params, c.Opened, c.Born = h.Reported, topology.Now(), time.Now()
-	if c.fd, c.tls, err = h.Take(); err != nil {
+	c.fd, c.tls, err = h.Take()
+	if err != nil {
 		return nil, err
 	}
 	return c, nil
@@ -71,7 +72,8 @@ func (c *Conn) loadInitialSettings(ctx context.Context, h *servers.Conn, login L
 	if slices.ContainsFunc(login.Params, func(p wire.Param) bool { return p.Name == "replication" }) {
 		return nil
 	}
-	if c.Others, err = queryDefaults(ctx, h); err != nil || !login.Triggers {
+	c.Others, err = queryDefaults(ctx, h)
+	if err != nil || !login.Triggers {
 		return err
 	}
 	c.Triggered, err = queryTriggerSettings(ctx, h, c.Others)

@@ -47,7 +47,8 @@ func NewAuthority(name string) (*Authority, error) {
 
 func (a *Authority) sign(template *x509.Certificate, key *ecdsa.PrivateKey) ([]byte, error) {
 	var err error
-	if template.SerialNumber, err = rand.Int(rand.Reader, big.NewInt(1<<62)); err != nil {
+	template.SerialNumber, err = rand.Int(rand.Reader, big.NewInt(1<<62))
+	if err != nil {
 		return nil, err
 	}
 	return x509.CreateCertificate(rand.Reader, template, a.cert, &key.PublicKey, a.key)
@@ -100,7 +101,8 @@ func (a *Authority) IssueUntil(end time.Time, name string, hosts ...string) (cer
 // createCertificates creates the cluster's CA and one server certificate. All nodes share the
 // certificate, because pg_rewind copies it between them.
 func (c *Cluster) createCertificates() (err error) {
-	if c.authority, err = NewAuthority("authority of " + filepath.Base(c.dir)); err != nil {
+	c.authority, err = NewAuthority("authority of " + filepath.Base(c.dir))
+	if err != nil {
 		return err
 	}
 	hosts := []string{loopbackHost, "localhost"}
@@ -109,7 +111,8 @@ func (c *Cluster) createCertificates() (err error) {
 			hosts = append(hosts, n.host.Address)
 		}
 	}
-	if c.cert, c.key, err = c.authority.Issue("server", hosts...); err != nil {
+	c.cert, c.key, err = c.authority.Issue("server", hosts...)
+	if err != nil {
 		return err
 	}
 	return os.WriteFile(c.CAFile(), c.authority.PEM(), 0o644)

@@ -34,7 +34,8 @@ func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 	}
 	// Resolve symbolic links: server processes are found by their working directory, which the
 	// kernel reports in resolved form.
-	if c.dir, err = filepath.EvalSymlinks(dir); err != nil {
+	c.dir, err = filepath.EvalSymlinks(dir)
+	if err != nil {
 		return err
 	}
 	if err := c.account.checkTraversable(c.dir); err != nil {
@@ -62,7 +63,8 @@ func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 			why = append(why, err)
 			continue
 		}
-		if c.dir, err = os.MkdirTemp(parent, "lsnproxy-"); err != nil {
+		c.dir, err = os.MkdirTemp(parent, "lsnproxy-")
+		if err != nil {
 			why = append(why, err)
 			continue
 		}

@@ -52,7 +52,8 @@ func NewNetwork(n int) (*Network, error) {
 func (w *Network) build(n int) (err error) {
 	pid := os.Getpid()
 	subnet := fmt.Sprintf("198.18.%d.", pid%250) // RFC 2544 reserves this range for network tests
-	if w.bridge, err = w.newNamespace(); err != nil {
+	w.bridge, err = w.newNamespace()
+	if err != nil {
 		return err
 	}
 	link := fmt.Sprintf("lsn%d", pid)
