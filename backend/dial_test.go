@@ -137,7 +137,7 @@ func TestRefused(t *testing.T) {
 	single := backend.Login{User: "single", Database: "postgres"}
 	c := dial(t, server.Addr(), single)
 	if pg := expectRefused(t, server.Addr(), single, "53300"); !backend.Unavailable(pg) {
-		t.Error("want of connections counts as a refusal of this login")
+		t.Error("a connection limit does not count as unavailable")
 	}
 	c.Close()
 	eventually(t, "the server has noticed the end of a connection", func() bool {
@@ -229,7 +229,7 @@ func TestNoDescriptorLeft(t *testing.T) {
 		"asked": func() { runSQL(t, "SELECT 1") },
 		"asked wrongly": func() {
 			if _, err := backend.Ask(soon(t), server.Addr(), superuserLogin(), "SELECT 1/0"); err == nil {
-				t.Error("1/0 is something")
+				t.Error("1/0 did not fail")
 			}
 		},
 	}

@@ -159,7 +159,7 @@ func runQuery(h *servers.Conn, sql string) ([][]string, error) {
 		case *pgproto3.ErrorResponse:
 			refused = pgconn.ErrorResponseToPgError(msg)
 		case *pgproto3.CopyInResponse:
-			return nil, errors.New("the query wants data")
+			return nil, errors.New("unexpected COPY FROM STDIN in an internal query")
 		case *pgproto3.ReadyForQuery:
 			return rows, refused
 		}

@@ -53,7 +53,7 @@ var unreportedSettings = []string{
 	"transform_null_equals", "xmlbinary", "xmloption",
 }
 
-var errUnexpectedResult = errors.New("the server answers what it was not asked")
+var errUnexpectedResult = errors.New("unexpected result from the server for a settings query")
 
 // queryDefaults returns the initial values of unreportedSettings on a new connection. It uses SHOW,
 // which reads no catalog and takes no snapshot, so it is very cheap.

@@ -42,7 +42,7 @@ func serverAccount() (account, error) {
 		}
 		return account{name: name, credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}, nil
 	}
-	return account{}, fmt.Errorf("PostgreSQL does not run as root, and there is no user to run it as: %w", last)
+	return account{}, fmt.Errorf("PostgreSQL cannot run as root, and neither user postgres nor user nobody exists: %w", last)
 }
 
 // chown makes the account the owner of path.
@@ -73,7 +73,7 @@ func (a account) checkTraversable(dir string) error {
 			searchBit = 0o010
 		}
 		if st.Mode().Perm()&searchBit == 0 {
-			return fmt.Errorf("folder %s is closed to the user %s, as which the servers run because root may not run them: open it (chmod o+x) or choose another folder", dir, a.name)
+			return fmt.Errorf("directory %s is not accessible to user %s, which runs the servers because PostgreSQL cannot run as root: run chmod o+x on it or choose another directory", dir, a.name)
 		}
 		if dir == "/" {
 			return nil

@@ -34,7 +34,7 @@ func FindBinaries(dir string) (string, error) {
 		return findBinaries(os.Getenv("PATH"), packageBinDirs)
 	}
 	if missing := missingPrograms(dir); len(missing) > 0 {
-		return "", fmt.Errorf("no %s in %s: it must be the folder of PostgreSQL's server programs", strings.Join(missing, ", "), dir)
+		return "", fmt.Errorf("no %s in %s: specify the directory that contains PostgreSQL's server programs", strings.Join(missing, ", "), dir)
 	}
 	return filepath.Abs(dir)
 }
@@ -59,11 +59,11 @@ func findBinaries(path string, folders []string) (string, error) {
 			return slices.MaxFunc(found, compareVersions), nil
 		}
 	}
-	return "", fmt.Errorf("PostgreSQL's server programs (%s) were not found on PATH nor in the usual folders; install them with\n"+
+	return "", fmt.Errorf("PostgreSQL's server programs (%s) were not found on PATH or in the usual directories; install them with\n"+
 		"    apt-get install postgresql            (Debian, Ubuntu)\n"+
 		"    dnf install postgresql-server         (Fedora, RHEL)\n"+
 		"    apk add postgresql                    (Alpine)\n"+
-		"or name the folder that holds them", strings.Join(requiredPrograms, ", "))
+		"or specify the directory that contains them", strings.Join(requiredPrograms, ", "))
 }
 
 func missingPrograms(dir string) []string {

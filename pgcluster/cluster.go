@@ -91,13 +91,13 @@ type Cluster struct {
 // every follower is streaming. ctx limits only the start; the cluster runs until Stop.
 func Start(ctx context.Context, o Options) (*Cluster, error) {
 	if o.Followers < 0 {
-		return nil, fmt.Errorf("a cluster of %d followers", o.Followers)
+		return nil, fmt.Errorf("cannot start a cluster with %d followers", o.Followers)
 	}
 	if o.FaultReplication && (!o.Faults || o.Dir != "") {
-		return nil, errors.New("replication through links needs Faults and no Dir: followers started again would look for links that are gone")
+		return nil, errors.New("FaultReplication needs Faults and no Dir: restarted followers would connect to links that no longer exist")
 	}
 	if o.Hosts != nil && (len(o.Hosts) != o.Followers+1 || o.Dir != "" || o.Faults) {
-		return nil, errors.New("a cluster on hosts has one for each node, and neither Dir nor Faults")
+		return nil, errors.New("option Hosts needs one host per node, and cannot be combined with Dir or Faults")
 	}
 	bin, err := FindBinaries(o.PGBin)
 	if err != nil {

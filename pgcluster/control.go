@@ -65,7 +65,7 @@ func (n *Node) hasStandbySignal() bool {
 // to date right after a promotion.
 func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 	var file string
-	err := n.withConn(ctx, "ask", func(conn *pgx.Conn) error {
+	err := n.withConn(ctx, "query", func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, `SELECT CASE WHEN pg_is_in_recovery() THEN ''
 			ELSE pg_walfile_name(pg_current_wal_insert_lsn()) END`).Scan(&file)
 	})
@@ -79,7 +79,7 @@ func (n *Node) leaderTimeline(ctx context.Context) uint32 {
 // makeSlots creates a replication slot for every other node, so that any of them can follow this
 // one. A slot retains no WAL until it is first used.
 func (n *Node) makeSlots(ctx context.Context) error {
-	return n.withConn(ctx, "make slots on", func(conn *pgx.Conn) error {
+	return n.withConn(ctx, "create slots on", func(conn *pgx.Conn) error {
 		for _, other := range n.cluster.nodes {
 			if other == n {
 				continue
@@ -116,7 +116,7 @@ func (n *Node) ResumeReplay(ctx context.Context) error {
 // resume is called, the server can be killed but not shut down.
 func (n *Node) Hush(ctx context.Context) (resume func(), err error) {
 	var pid int
-	err = n.withConn(ctx, "hush", func(conn *pgx.Conn) error {
+	err = n.withConn(ctx, "suspend the background writer of", func(conn *pgx.Conn) error {
 		const writer = "FROM pg_stat_activity WHERE backend_type = 'background writer'"
 		if err := pollUntilTrue(ctx, conn, "SELECT EXISTS (SELECT "+writer+")"); err != nil {
 			return err
@@ -228,7 +228,7 @@ func (n *Node) Follow(ctx context.Context, leader *Node) error {
 func (c *Cluster) WaitStreaming(ctx context.Context) error {
 	leader := c.Leader()
 	var position string
-	err := leader.withConn(ctx, "ask", func(conn *pgx.Conn) error {
+	err := leader.withConn(ctx, "query", func(conn *pgx.Conn) error {
 		// The commit flushes all earlier WAL. Otherwise an idle leader would send its last bytes
 		// many seconds later.
 		return conn.QueryRow(ctx, "SELECT pg_logical_emit_message(true, '', '')::text").Scan(&position)
@@ -251,7 +251,7 @@ func (c *Cluster) awaitStreaming(ctx context.Context, leader *Node, position str
 			err := pollUntilTrue(ctx, conn, `SELECT coalesce(bool_or(state = 'streaming' AND replay_lsn >= $2::text::pg_lsn), false)
 				FROM pg_stat_replication WHERE application_name = $1`, n.name, position)
 			if err != nil {
-				return fmt.Errorf("%s does not stream, or has not replayed %s: %w", n.name, position, err)
+				return fmt.Errorf("%s is not streaming, or has not replayed %s: %w", n.name, position, err)
 			}
 		}
 		return nil

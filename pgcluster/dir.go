@@ -74,7 +74,7 @@ func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 		}
 		return c.lockDir(ctx)
 	}
-	return fmt.Errorf("no place for a temporary folder: %w", errors.Join(why...))
+	return fmt.Errorf("could not create a temporary directory: %w", errors.Join(why...))
 }
 
 // lockDir locks the cluster's directory, waiting a few seconds if necessary. The watchdog of a
@@ -95,11 +95,11 @@ func (c *Cluster) lockDir(ctx context.Context) error {
 			return fmt.Errorf("lock %s: %w", lock.Name(), err)
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("folder %s is in use by another process", c.dir)
+			return fmt.Errorf("directory %s is in use by another process", c.dir)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("folder %s is in use by another process: %w", c.dir, context.Cause(ctx))
+			return fmt.Errorf("directory %s is in use by another process: %w", c.dir, context.Cause(ctx))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
@@ -121,9 +121,9 @@ func (c *Cluster) checkManifest(kept *manifest, o Options) error {
 	case kept == nil:
 		return nil
 	case len(kept.Ports) != o.Followers+1:
-		return fmt.Errorf("folder %s holds a cluster of %d followers, not %d", c.dir, len(kept.Ports)-1, o.Followers)
+		return fmt.Errorf("directory %s holds a cluster of %d followers, not %d", c.dir, len(kept.Ports)-1, o.Followers)
 	case kept.TLS != c.tls || kept.Passwords != c.passwords:
-		return fmt.Errorf("folder %s holds a cluster %s TLS and %s passwords: start it like that, or choose another folder",
+		return fmt.Errorf("directory %s holds a cluster %s TLS and %s passwords: start it with the same options, or choose another directory",
 			c.dir, yes[kept.TLS], yes[kept.Passwords])
 	}
 	return nil
@@ -157,7 +157,7 @@ func (c *Cluster) checkEmpty() error {
 	}
 	for _, e := range entries {
 		if e.Name() != lockFile {
-			return fmt.Errorf("folder %s is not empty (%s) and holds no cluster of ours: choose another", c.dir, e.Name())
+			return fmt.Errorf("directory %s is not empty (%s) and does not hold an lsnproxy cluster: choose another directory", c.dir, e.Name())
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ func TestGivenDirIsKept(t *testing.T) {
 	short, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	if _, err := pgcluster.Start(short, options); err == nil || !strings.Contains(err.Error(), "in use") {
-		t.Errorf("a folder in use was opened: %v", err)
+		t.Errorf("a directory in use was opened: %v", err)
 	}
 	must(t, c.Stop())
 	if left := processesUnder(t, dir); len(left) > 0 {
@@ -93,7 +93,7 @@ func TestGivenDirAfterFailedStart(t *testing.T) {
 		t.Fatal("started with a bad setting")
 	}
 	if !isMissing(filepath.Join(options.Dir, "node1")) {
-		t.Error("a node's folder is left")
+		t.Error("a node's directory is left")
 	}
 	options.Settings = nil
 	pgtest.Start(t, options)
@@ -114,8 +114,8 @@ func TestTempDirIsReachable(t *testing.T) {
 		return // the servers run as the caller, so they can reach the directory
 	}
 	_, err := pgcluster.Start(testContext(t), pgcluster.Options{Dir: filepath.Join(closed, "deep", "down")})
-	if err == nil || !strings.Contains(err.Error(), closed+" is closed to the user") {
-		t.Errorf("a folder nobody else can reach: %v", err)
+	if err == nil || !strings.Contains(err.Error(), closed+" is not accessible to user") {
+		t.Errorf("an inaccessible directory: %v", err)
 	}
 }
 

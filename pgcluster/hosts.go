@@ -31,7 +31,7 @@ type Host struct {
 
 // ErrNoHosts means that this process cannot create network namespaces: it is not root, or ip(8) is
 // missing.
-var ErrNoHosts = errors.New("no hosts of our own here")
+var ErrNoHosts = errors.New("cannot create network namespaces")
 
 // NewNetwork creates a network of n hosts. n must not exceed 200.
 func NewNetwork(n int) (*Network, error) {

@@ -122,7 +122,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(30 * time.Second); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("after 30 s still not: %s", what)
+			t.Fatalf("timed out after 30 s waiting until: %s", what)
 		}
 	}
 }

@@ -163,7 +163,7 @@ func (n *Node) launch() (*server, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.server.hasEnded() {
-		return nil, errors.New("it runs already")
+		return nil, errors.New("server is already running")
 	}
 	if n.cluster.stopped.Load() {
 		return nil, errors.New("the cluster was stopped")
@@ -215,7 +215,7 @@ func (n *Node) awaitReady(ctx context.Context, s *server) error {
 	for {
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("it does not accept connections yet: %w%s", context.Cause(ctx), n.logTail())
+			return fmt.Errorf("server is not accepting connections yet: %w%s", context.Cause(ctx), n.logTail())
 		case <-s.done:
 			return &exitError{log: n.logTail()}
 		case <-tick.C:
@@ -236,7 +236,7 @@ func (n *Node) awaitReady(ctx context.Context, s *server) error {
 // exitError reports that a server exited during start-up.
 type exitError struct{ log string }
 
-func (e *exitError) Error() string { return "it ended at once" + e.log }
+func (e *exitError) Error() string { return "server exited during startup" + e.log }
 
 // logTail returns a newline followed by the end of the server's log file, or "" if the file cannot
 // be read.
@@ -256,7 +256,7 @@ func (n *Node) Stop(mode Mode) error {
 	s := n.server
 	n.mu.Unlock()
 	if s.hasEnded() {
-		return fmt.Errorf("stop %s: it does not run", n.name)
+		return fmt.Errorf("stop %s: server is not running", n.name)
 	}
 	if err := s.cmd.Process.Signal(mode.signal()); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("stop %s: %w", n.name, err)
@@ -280,7 +280,7 @@ func (n *Node) Kill() error {
 	s := n.server
 	n.mu.Unlock()
 	if s.hasEnded() {
-		return fmt.Errorf("kill %s: it does not run", n.name)
+		return fmt.Errorf("kill %s: server is not running", n.name)
 	}
 	if err := s.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("kill %s: %w", n.name, err)
@@ -325,7 +325,7 @@ func (n *Node) signalAll(what string, s syscall.Signal) error {
 	for range 3 {
 		pids, err := processesIn(n.DataDir())
 		if err == nil && len(pids) == 0 {
-			err = errors.New("it does not run")
+			err = errors.New("server is not running")
 		}
 		if err != nil {
 			return fmt.Errorf("%s %s: %w", what, n.name, err)

@@ -119,7 +119,7 @@ func setSystemID(data string, system uint64) error {
 
 	logs, err := filepath.Glob(filepath.Join(data, "pg_wal", "0*"))
 	if err != nil || len(logs) != 1 {
-		return fmt.Errorf("%s has %d log files, want the one of initdb", data, len(logs))
+		return fmt.Errorf("%s has %d WAL files, expected one", data, len(logs))
 	}
 	log, err := os.OpenFile(logs[0], os.O_RDWR, 0)
 	if err != nil {
@@ -132,7 +132,7 @@ func setSystemID(data string, system uint64) error {
 		return err
 	}
 	if binary.NativeEndian.Uint64(id[:]) != before {
-		return fmt.Errorf("%s is not the log of system %d", logs[0], before)
+		return fmt.Errorf("%s is not a WAL file of system %d", logs[0], before)
 	}
 	binary.NativeEndian.PutUint64(id[:], system)
 	if _, err := log.WriteAt(id[:], at); err != nil {

@@ -47,7 +47,7 @@ while signal_all "$@"; [ "$found" ]; do
 	round=$((round + 1))
 	[ $round -gt 100 ] && signal=KILL
 	if [ $round -gt 500 ]; then
-		echo "servers in $* do not end" >&2
+		echo "could not stop the servers in $*" >&2
 		exit 1
 	fi
 	sleep 0.02

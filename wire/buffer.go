@@ -55,7 +55,7 @@ func (b *Buffer) Filled(n int) { b.w += n }
 // here rather than later.
 func (b *Buffer) Consume(n int) {
 	if n > b.w-b.r {
-		panic("wire: more consumed than there is")
+		panic("wire: Consume beyond the end of the buffer")
 	}
 	b.r += n
 }

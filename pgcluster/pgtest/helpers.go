@@ -53,7 +53,7 @@ func Eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	for begun := time.Now(); !ok(); Pause(begun) {
 		if time.Since(begun) > time.Minute {
-			t.Fatalf("after a minute still not: %s", what)
+			t.Fatalf("timed out after a minute waiting until: %s", what)
 		}
 	}
 }
