@@ -35,9 +35,9 @@ func TestSecureCluster(t *testing.T) {
 	// A client certificate is accepted only if the cluster's CA signed it.
 	must(t, c.Leader().WriteFile("pg_hba.conf", []byte("hostssl all alice all cert\n"+pgcluster.DemandSCRAM+"\n")))
 	must(t, c.Leader().Reload(testContext(t)))
-	stranger, err := pgcluster.NewAuthority("stranger")
+	otherCA, err := pgcluster.NewAuthority("stranger")
 	must(t, err)
-	for authority, good := range map[*pgcluster.Authority]bool{c.Authority(): true, stranger: false} {
+	for authority, good := range map[*pgcluster.Authority]bool{c.Authority(): true, otherCA: false} {
 		cert, key := pgtest.Certificate(t, authority, "alice")
 		conn, err := pgconn.Connect(testContext(t), "postgres://alice"+direct+"verify-full&sslrootcert="+url.PathEscape(c.CAFile())+"&sslcert="+cert+"&sslkey="+key)
 		if (err == nil) != good {

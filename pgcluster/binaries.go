@@ -39,7 +39,7 @@ func FindBinaries(dir string) (string, error) {
 	return filepath.Abs(dir)
 }
 
-func findBinaries(path string, folders []string) (string, error) {
+func findBinaries(path string, patterns []string) (string, error) {
 	for _, dir := range filepath.SplitList(path) {
 		if !filepath.IsAbs(dir) || len(missingPrograms(dir)) > 0 {
 			continue
@@ -52,7 +52,7 @@ func findBinaries(path string, folders []string) (string, error) {
 		}
 		return dir, nil
 	}
-	for _, pattern := range folders {
+	for _, pattern := range patterns {
 		found, _ := filepath.Glob(pattern) // fails on a malformed pattern only
 		found = slices.DeleteFunc(found, func(dir string) bool { return len(missingPrograms(dir)) > 0 })
 		if len(found) > 0 {

@@ -95,16 +95,16 @@ func (c *Cluster) reopen(ctx context.Context, o Options, kept []int) error {
 
 // launchWatchdog starts the watchdog. It must run before any node directory or server is created.
 func (c *Cluster) launchWatchdog() error {
-	own := ""
+	tempDir := ""
 	if c.temporary {
-		own = c.dir
+		tempDir = c.dir
 	}
-	folders := make([]string, len(c.nodes))
+	nodeDirs := make([]string, len(c.nodes))
 	for i, n := range c.nodes {
-		folders[i] = n.dir
+		nodeDirs[i] = n.dir
 	}
 	var err error
-	c.watchdog, err = startWatchdog(c.lock, own, folders)
+	c.watchdog, err = startWatchdog(c.lock, tempDir, nodeDirs)
 	return err
 }
 

@@ -52,20 +52,20 @@ func (c *Cluster) openDir(ctx context.Context, given, temporary string) error {
 
 // makeTempDir creates and locks a temporary directory that the servers' account can reach. If the
 // preferred parent is unsuitable, it tries /tmp and /var/tmp.
-func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
-	var why []error
-	for _, parent := range []string{usual, "/tmp", "/var/tmp"} {
+func (c *Cluster) makeTempDir(ctx context.Context, preferred string) error {
+	var errs []error
+	for _, parent := range []string{preferred, "/tmp", "/var/tmp"} {
 		parent, err := filepath.EvalSymlinks(parent)
 		if err == nil {
 			err = c.account.checkTraversable(parent)
 		}
 		if err != nil {
-			why = append(why, err)
+			errs = append(errs, err)
 			continue
 		}
 		c.dir, err = os.MkdirTemp(parent, "lsnproxy-")
 		if err != nil {
-			why = append(why, err)
+			errs = append(errs, err)
 			continue
 		}
 		c.temporary = true
@@ -74,7 +74,7 @@ func (c *Cluster) makeTempDir(ctx context.Context, usual string) error {
 		}
 		return c.lockDir(ctx)
 	}
-	return fmt.Errorf("could not create a temporary directory: %w", errors.Join(why...))
+	return fmt.Errorf("could not create a temporary directory: %w", errors.Join(errs...))
 }
 
 // lockDir locks the cluster's directory, waiting a few seconds if necessary. The watchdog of a

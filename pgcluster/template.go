@@ -117,25 +117,25 @@ func setSystemID(data string, system uint64) error {
 	binary.NativeEndian.PutUint64(control, system)
 	binary.NativeEndian.PutUint32(control[end:], crc32.Checksum(control[:end], sum))
 
-	logs, err := filepath.Glob(filepath.Join(data, "pg_wal", "0*"))
-	if err != nil || len(logs) != 1 {
-		return fmt.Errorf("%s has %d WAL files, expected one", data, len(logs))
+	walFiles, err := filepath.Glob(filepath.Join(data, "pg_wal", "0*"))
+	if err != nil || len(walFiles) != 1 {
+		return fmt.Errorf("%s has %d WAL files, expected one", data, len(walFiles))
 	}
-	log, err := os.OpenFile(logs[0], os.O_RDWR, 0)
+	walFile, err := os.OpenFile(walFiles[0], os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	defer log.Close()
+	defer walFile.Close()
 	const at = 24
 	var id [8]byte
-	if _, err := log.ReadAt(id[:], at); err != nil {
+	if _, err := walFile.ReadAt(id[:], at); err != nil {
 		return err
 	}
 	if binary.NativeEndian.Uint64(id[:]) != before {
-		return fmt.Errorf("%s is not a WAL file of system %d", logs[0], before)
+		return fmt.Errorf("%s is not a WAL file of system %d", walFiles[0], before)
 	}
 	binary.NativeEndian.PutUint64(id[:], system)
-	if _, err := log.WriteAt(id[:], at); err != nil {
+	if _, err := walFile.WriteAt(id[:], at); err != nil {
 		return err
 	}
 	return os.WriteFile(path, control, 0o600)

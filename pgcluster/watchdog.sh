@@ -17,9 +17,9 @@ done
 signal_all() {
 	found=
 	while IFS= read -r link; do # ... /proc/PID/cwd -> DIRECTORY
-		folder=${link#*/cwd -> }
+		cwd=${link#*/cwd -> }
 		for node; do
-			case $folder in
+			case $cwd in
 			"$node" | "$node (deleted)" | "$node/data" | "$node/data (deleted)") ;;
 			*) continue ;;
 			esac

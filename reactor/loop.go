@@ -407,18 +407,18 @@ func (l *Loop) recycleTask(t *Task) {
 // usually means that a busy machine had no free CPU, so it is logged at debug level, at most once
 // per second. A stall of 100 times the limit is noticeable to clients and is always logged as a
 // warning.
-func (l *Loop) recordStall(r Runner, ran time.Duration, at int64) {
+func (l *Loop) recordStall(r Runner, elapsed time.Duration, at int64) {
 	n := l.count.stalls.Add(1)
 	level := slog.LevelDebug
 	switch {
-	case ran >= 100*l.engine.options.Stall:
+	case elapsed >= 100*l.engine.options.Stall:
 		level = slog.LevelWarn
 	case l.lastStallLogAt != 0 && at-l.lastStallLogAt < int64(time.Second):
 		return
 	default:
 		l.lastStallLogAt = at
 	}
-	l.engine.options.Log.Log(context.Background(), level, "task blocked its event loop", "task", fmt.Sprintf("%T", r), "ran", ran, "stalls", n)
+	l.engine.options.Log.Log(context.Background(), level, "task blocked its event loop", "task", fmt.Sprintf("%T", r), "ran", elapsed, "stalls", n)
 }
 
 // poll fetches events from the poller and delivers them to the connections. It blocks if the loop

@@ -465,7 +465,7 @@ func (k *uring) enter(minComplete uintptr) {
 }
 
 func (k *uring) handleCompletion(c completion) {
-	tag, rest := c.data&tagMask, c.data&^tagMask
+	tag, payload := c.data&tagMask, c.data&^tagMask
 	switch tag {
 	case tagNone:
 		return
@@ -482,10 +482,10 @@ func (k *uring) handleCompletion(c completion) {
 		}
 		return
 	case tagQueuedSend:
-		k.handleShortSend(&k.queuedSends[rest], c.result)
+		k.handleShortSend(&k.queuedSends[payload], c.result)
 		return
 	}
-	id := connKey{uint32(rest >> 32), uint32(rest)}
+	id := connKey{uint32(payload >> 32), uint32(payload)}
 	s := &k.sockets[id.slot]
 	if s.fd < 0 || s.generation != id.generation {
 		s = nil // the connection has been closed

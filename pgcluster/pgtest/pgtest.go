@@ -57,12 +57,12 @@ func Quick(o pgcluster.Options) pgcluster.Options {
 // otherwise. A data directory has about a thousand files, which take several times as long to
 // create on a disk.
 func memoryDir() string {
-	const folder, room = "/dev/shm", 6 << 30
+	const dir, minFree = "/dev/shm", 6 << 30
 	var fs unix.Statfs_t
-	if os.Getenv("TMPDIR") != "" || unix.Statfs(folder, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < room {
+	if os.Getenv("TMPDIR") != "" || unix.Statfs(dir, &fs) != nil || fs.Bavail*uint64(fs.Bsize) < minFree {
 		return ""
 	}
-	return folder
+	return dir
 }
 
 // templateDir returns the directory for cached initdb output, inside the user's cache directory, or
