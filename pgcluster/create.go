@@ -146,7 +146,7 @@ func renderSettings(o Options) []byte {
 		"wal_level":       "replica",
 		"max_connections": "200",
 		"max_wal_senders": fmt.Sprint(10 + 2*o.Followers),
-		// So that PREPARE TRANSACTION works.
+		// PREPARE TRANSACTION is disabled by default.
 		"max_prepared_transactions": "20",
 		"max_replication_slots":     fmt.Sprint(10 + 2*o.Followers),
 		// A stalled follower must not fill the disk.

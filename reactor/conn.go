@@ -28,8 +28,9 @@ var errDetached = errors.New("reactor: connection is not attached to a loop")
 
 // Conn is a stream socket attached to a loop. Its methods may be called on its
 // loop only; Read and Write only by a task. One task at a time may read and one
-// may write. All errors but io.EOF, ErrAgain, net.ErrClosed,
-// os.ErrDeadlineExceeded and those of crypto/tls are *os.SyscallError.
+// may write. A failed system call returns an *os.SyscallError. Other errors
+// include io.EOF, ErrAgain, net.ErrClosed, os.ErrDeadlineExceeded and those of
+// crypto/tls.
 type Conn struct {
 	loop            *Loop // nil while detached
 	fd              int   // -1 once closed

@@ -21,8 +21,8 @@ const (
 )
 
 // Loop is one event loop: a goroutine, the connections attached to it, and the
-// tasks it runs. Only Post may be called from anywhere; everything else must be
-// called on the loop.
+// tasks it runs. Post may be called from any goroutine, and Call from any
+// that is not a loop. All other methods must be called on the loop.
 type Loop struct {
 	engine *Engine
 	poller poller

@@ -405,7 +405,7 @@ func TestField(t *testing.T) {
 		}
 		other := anyText.Draw(t, "other message")
 		if m.Message == "" {
-			other = "" // there is nothing to replace
+			other = "" // an empty field is omitted, so it cannot be replaced
 		}
 		changed := wire.ReplaceField(msg, 'M', func(old string) string {
 			if old != m.Message {
