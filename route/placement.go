@@ -33,9 +33,9 @@ const (
 	LevelAuto     = placement.LevelAuto
 	LevelCount    = placement.LevelCount
 
-	FallLeader    = placement.FallLeader
-	FallError     = placement.FallError
-	FallStale     = placement.FallStale
+	FallLeader    = placement.FallbackLeader
+	FallError     = placement.FallbackError
+	FallStale     = placement.FallbackStale
 	FallbackCount = placement.FallbackCount
 
 	DeliverInline = placement.DeliverInline
@@ -48,20 +48,20 @@ const (
 
 // Aliases for the reasons for a routing decision.
 const (
-	WhyNothing    = placement.WhyNothing
-	WhyBound      = placement.WhyBound
+	WhyNothing    = placement.WhyNotRouted
+	WhyBound      = placement.WhyConnectionHeld
 	WhyNotRead    = placement.WhyNotRead
 	WhyReplay     = placement.WhyRefused
 	WhyNoCatalog  = placement.WhyNoCatalog
 	WhyLevel      = placement.WhyLevel
-	WhyStays      = placement.WhyStays
-	WhyCovers     = placement.WhyCovers
+	WhyStays      = placement.WhySameFollower
+	WhyCovers     = placement.WhyFollowerCaughtUp
 	WhyWaited     = placement.WhyWaited
-	WhyReturns    = placement.WhyReturns
+	WhyReturns    = placement.WhyRebalanced
 	WhyNoFollower = placement.WhyNoFollower
-	WhyBudget     = placement.WhyBudget
-	WhyHopeless   = placement.WhyHopeless
-	WhyNotSettled = placement.WhyNotSettled
+	WhyBudget     = placement.WhyWaitTimeout
+	WhyHopeless   = placement.WhyFollowersTooFarBehind
+	WhyNotSettled = placement.WhyTokenUnresolved
 	WhyStale      = placement.WhyStale
 	WhyCount      = placement.WhyCount
 
@@ -73,15 +73,15 @@ func Pick(v *topology.View, a Ask) Decision { return placement.Pick(v, a) }
 
 // HasPatient reports whether there is a usable follower, outside the set tried, that does not
 // cancel reads for recovery conflicts.
-func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatient(v, tried) }
+func HasPatient(v *topology.View, tried uint64) bool { return placement.HasPatientFollower(v, tried) }
 
 // Hopeless reports whether every eligible follower lagged by more than wait at its last sample.
 func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
-	return placement.Hopeless(v, a, wait)
+	return placement.AllFollowersLagBeyond(v, a, wait)
 }
 
 // Both returns the weakest consistency level that gives the guarantees of both a and b.
-func Both(a, b Level) Level { return placement.Both(a, b) }
+func Both(a, b Level) Level { return placement.CombineLevels(a, b) }
 
 // ParseLevel parses the name of a consistency level, ignoring case.
 func ParseLevel(s string) (Level, error) { return placement.ParseLevel(s) }

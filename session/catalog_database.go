@@ -42,7 +42,7 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 		d.users[login.User] = u
 	}
 	s.mu.Unlock()
-	d.Enter(login)
+	d.RecordLogin(login)
 	return d, u
 }
 
@@ -64,7 +64,7 @@ func (s *session) awaitCatalog() {
 		s.cancelled = false
 	}
 	d := s.db
-	if d.Known().Load == 0 && s.serverConn == nil && d.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
+	if d.LastLoad().Load == 0 && s.serverConn == nil && d.batchesBeforeCatalog.Add(1) > maxBatchesBeforeCatalog {
 		s.awaitFirstCatalog(d.firstLoginAt.Add(firstCatalogTimeout))
 	}
 	s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
@@ -74,16 +74,16 @@ func (s *session) awaitCatalog() {
 
 func (s *session) awaitFirstCatalog(deadline time.Time) {
 	w := catalogWaiter(s.waker())
-	s.db.Await(w)
-	defer s.db.Forget(w)
-	for s.db.Known().Load == 0 && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
+	s.db.AddWaiter(w)
+	defer s.db.RemoveWaiter(w)
+	for s.db.LastLoad().Load == 0 && !s.cancelled && s.task.Wait(deadline) == reactor.Woken {
 	}
 }
 
 // catalogWaiter is a task as a definitions.Waiter.
 type catalogWaiter reactor.Waker
 
-func (r catalogWaiter) Rouse() { reactor.Waker(r).Wake() }
+func (r catalogWaiter) NotifyLoadDone() { reactor.Waker(r).Wake() }
 
 // sleep waits, but not longer than the server is open.
 func (s *Server) sleep(d time.Duration) {

@@ -2,7 +2,7 @@ package session
 
 // ShareDefinitionChanges makes the server report DDL to the other proxies of a cluster through send, which
 // must not block and may lose packets. It must be called at most once.
-func (s *Server) ShareDefinitionChanges(send func(packet []byte)) { s.catalogs.Share(send) }
+func (s *Server) ShareDefinitionChanges(send func(packet []byte)) { s.catalogs.StartNotices(send) }
 
 // ReceiveDefinitionChange takes a packet from another proxy, and reports whether it was such a report.
-func (s *Server) ReceiveDefinitionChange(packet []byte) bool { return s.catalogs.Receive(packet) }
+func (s *Server) ReceiveDefinitionChange(packet []byte) bool { return s.catalogs.ReceiveNotice(packet) }

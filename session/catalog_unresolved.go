@@ -49,9 +49,9 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	case s.ranDDL: // it comes after the transaction
 		return true
 	case d.Catalog() == nil, !c.Unknown(): // or relations are being looked up
-		return c.Unknown() || d.Native() || s.ddlCatalogLoad > d.Known().Load
+		return c.Unknown() || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
 	}
-	load, wanted := d.AskFunction()
+	load, wanted := d.ReloadForFunction()
 	s.cycle.resolvingLoad = max(s.cycle.resolvingLoad, load)
 	return wanted
 }
@@ -87,9 +87,9 @@ func (s *session) saveUnresolved() {
 	if u == nil || !u.addedInTxn || s.txnStatus != wire.Idle {
 		return
 	}
-	u.catalogLoad, u.addedInTxn = max(u.catalogLoad, s.db.Await(s)), false
+	u.catalogLoad, u.addedInTxn = max(u.catalogLoad, s.db.AddWaiter(s)), false
 	if u.timer == nil {
-		u.deadline, u.timer = time.Now().Add(resolveTimeout), time.AfterFunc(resolveTimeout, s.Rouse)
+		u.deadline, u.timer = time.Now().Add(resolveTimeout), time.AfterFunc(resolveTimeout, s.NotifyLoadDone)
 	}
 	s.setPins(s.pins | route.PinDefinition)
 }
@@ -110,14 +110,14 @@ func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
 
 // recordUnresolvedOverflow treats a statement that cannot be kept like a long Query (long_query.go).
 func (s *session) recordUnresolvedOverflow(text string) {
-	words := route.NewLongText(s.db.Known().Catalog)
+	words := route.NewLongText(s.db.LastLoad().Catalog)
 	words.Add([]byte(text))
 	s.unresolved.overflow = route.Join(s.unresolved.overflow, words.Class())
 	s.serverConn.Unfit = true
 }
 
-// Rouse runs the session though nobody has said anything. Any goroutine may call it.
-func (s *session) Rouse() {
+// NotifyLoadDone runs the session though nobody has said anything. Any goroutine may call it.
+func (s *session) NotifyLoadDone() {
 	s.postToLoop(func() {
 		if s.unresolvedOnLostConn != nil && s.task != nil {
 			s.waker().Wake()
@@ -130,7 +130,7 @@ func (s *session) Rouse() {
 // clearUnresolved forgets them: the connection is gone, or what it held.
 func (s *session) clearUnresolved() {
 	if s.unresolved != nil {
-		s.db.Forget(s)
+		s.db.RemoveWaiter(s)
 		if s.unresolved.timer != nil {
 			s.unresolved.timer.Stop()
 		}
@@ -143,14 +143,14 @@ func (s *session) clearUnresolved() {
 // left behind: by the catalog, and by asking the server for the rest. The
 // connection goes home if nothing is left.
 func (s *session) resolveStatements() error {
-	u, known := s.unresolved, s.db.Known()
+	u, known := s.unresolved, s.db.LastLoad()
 	if known.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
 	class := s.classifyUnresolved(u, known.Catalog)
 	if class.Unseen != "" && time.Now().Before(u.deadline) {
 		u.catalogLoad = known.Load + 1
-		s.db.AskRelations(class)
+		s.db.LoadRelations(class)
 		return s.resolveStatements()
 	}
 	s.clearUnresolved()
@@ -161,7 +161,7 @@ func (s *session) resolveStatements() error {
 	}
 	s.setPins(s.pins | class.Pin)
 	if class.Schema {
-		s.ddlCatalogLoad = s.db.Stale()
+		s.ddlCatalogLoad = s.db.Invalidate()
 	}
 	s.recheckPins = true
 	err := s.queryAfterBatch(func() error {
@@ -222,11 +222,11 @@ func (s *session) discardLostConn() (hadState bool) {
 // was lost.
 func (s *session) resolveAfterConnLoss() error {
 	u := s.unresolvedOnLostConn
-	s.db.Await(s)
-	defer s.db.Forget(s)
+	s.db.AddWaiter(s)
+	defer s.db.RemoveWaiter(s)
 	var class *route.Class
 	for class == nil || class.Unseen != "" {
-		known, expired := s.db.Known(), !time.Now().Before(u.deadline)
+		known, expired := s.db.LastLoad(), !time.Now().Before(u.deadline)
 		if known.Load < u.catalogLoad && !expired {
 			if s.task.Wait(u.deadline)&reactor.Closed != 0 {
 				return errProxyShuttingDown
@@ -237,7 +237,7 @@ func (s *session) resolveAfterConnLoss() error {
 			break
 		}
 		u.catalogLoad = known.Load + 1
-		s.db.AskRelations(class)
+		s.db.LoadRelations(class)
 	}
 	s.unresolvedOnLostConn = nil
 	if u.leftSessionState(class) {

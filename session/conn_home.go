@@ -99,7 +99,7 @@ func (s *session) startTerminationCheck(pid uint32) {
 		if err == nil {
 			c.Close()
 		}
-		targeted := err == nil || definitions.Refuses(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
+		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
 		s.postToLoop(func() { s.finishTerminationCheck(targeted) })
 	})
 }

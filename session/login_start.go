@@ -26,7 +26,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	policy := s.config.policyFor(startup.Database, startup.User)
 	s.policy = s.srv.internReadPolicy(s.config, policy)
 	s.basePolicy = s.policy
-	params, variables := variable.FromStartup(startup.Params)
+	params, variables := variable.ExtractFromStartup(startup.Params)
 	tokens, err := s.applyStartupVariables(variables)
 	if err != nil {
 		return err

@@ -283,7 +283,7 @@ func newNamedStatement(parseContext string, settings *backend.Settings, body []b
 
 func newStatement(parseContext string, body []byte) *statement {
 	text, _, _ := wire.CString(body)
-	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), hint: variable.HintOf(text), parseContext: parseContext}
+	return &statement{id: lastStatementID.Add(1), body: append([]byte(nil), body...), textLen: len(text), hint: variable.ParseHint(text), parseContext: parseContext}
 }
 
 // unnamedStatementFor returns the entry for a Parse of the unnamed statement. Many clients send one text

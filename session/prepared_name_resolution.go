@@ -74,11 +74,11 @@ func (s *session) queueParse(conn *backend.Conn, st step) {
 func (s *session) splitSharedStatement(stmt *statement, name, result string) {
 	s.serverConn.Statements.Expire(stmt.id)
 	s.db.statements.unshare(stmt)
-	s.db.NoteChange()
+	s.db.RecordChange()
 	if name == "" || s.statements[name] != stmt {
 		return
 	}
-	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.Changes())
+	own := s.db.statements.acquire(stmt.parseContext, stmt.settings, stmt.body, s.db.ChangeCount())
 	own.resultType.CompareAndSwap(nil, &result)
 	s.rememberStatement(name, own)
 	s.recordParse(name, s.cycle.parsedAt)

@@ -26,7 +26,7 @@ func (s *session) checkResultTypes() error {
 	if s.txnStatus == wire.Failed || s.serverConn.Statements.Own != nil {
 		return nil
 	}
-	ddlCount := s.db.Changes()
+	ddlCount := s.db.ChangeCount()
 	for i := c.nextUnsent; i < len(c.steps); i++ {
 		st := &c.steps[i]
 		if st.form == formMalformed || st.stmt == nil || st.stmt.unnamed || st.stmt.ddlCount == ddlCount && !s.mayHaveTempObjects() || st.typ != wire.Bind && st.typ != wire.Describe {

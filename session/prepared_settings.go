@@ -18,7 +18,7 @@ func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 		return nil
 	}
 	current, original := make(map[string]string), make(map[string]string)
-	for _, name := range setting.Understanding {
+	for _, name := range setting.ParserSettings {
 		if name == "search_path" {
 			continue
 		}
@@ -29,7 +29,7 @@ func (s *clientSettings) originalSettingsCommands(stmt *statement) []string {
 			original[name] = value
 		}
 	}
-	return setting.Between(current, original).Commands
+	return setting.Diff(current, original).Commands
 }
 
 // prepareWithOriginalSettings prepares what the gathered batch runs that the connection does not know and

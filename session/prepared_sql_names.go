@@ -110,7 +110,7 @@ func (s *session) mergeExecutedClasses(c *route.Class) {
 func (s *session) mergeExecutedClass(c *route.Class, st *statement) {
 	executed := unreadableClass // one that executes others in turn
 	if s.syntax == defaultSyntax {
-		if k := st.classFor(s.db.Names()).class; k.Prepared != route.PreparedExecute {
+		if k := st.classFor(s.db.CatalogOrBuiltin()).class; k.Prepared != route.PreparedExecute {
 			executed = k
 		}
 	}
@@ -239,7 +239,7 @@ func (s *session) translateWithClientNames(conn *backend.Conn, st *step, msg []b
 	case st.typ == wire.Parse:
 		if st.form == formDuplicateName { // it may have been deallocated
 			_, body, _ := wire.CString(wire.Body(msg))
-			st.stmt, st.form = s.db.statements.acquire(s.currentParseContext(), s.settings, body, s.db.Changes()), formNormal
+			st.stmt, st.form = s.db.statements.acquire(s.currentParseContext(), s.settings, body, s.db.ChangeCount()), formNormal
 		}
 		if _, exists := connStmts.Own[st.name]; !exists {
 			st.nameChange = nameAdded

@@ -186,7 +186,7 @@ func (s *session) addMessage(b *batch, typ byte, msg []byte) error {
 			}
 			b.mergeClass(s.classifyText(text))
 			b.countRead()
-			b.addHint(variable.HintOf(text))
+			b.addHint(variable.ParseHint(text))
 		} else {
 			b.mergeClass(malformedClass)
 		}
@@ -251,7 +251,7 @@ func (s *session) addParse(b *batch, st step, msg []byte) error {
 			if changesParseContext(&b.class) || changesParseContext(&s.cycle.class) {
 				parseContext = s.privateParseContext()
 			}
-			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings, body, s.db.Changes())
+			st.stmt = s.db.statements.acquire(parseContext+mark, s.settings, body, s.db.ChangeCount())
 		}
 		s.cycle.parsedAt = backend.Tick()
 	}
@@ -372,7 +372,7 @@ func (s *session) classifyText(text []byte) route.Class {
 	if !s.syntax.asciiSafe && bytes.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf }) {
 		return unreadableClass
 	}
-	names := s.db.Names()
+	names := s.db.CatalogOrBuiltin()
 	c := route.Classify(text, s.syntax.standardStrings, names)
 	s.addSessionEffects(&c, text, names)
 	return c
@@ -381,10 +381,10 @@ func (s *session) classifyText(text []byte) route.Class {
 func (s *session) classifyStatement(st *statement) route.Class {
 	if s.syntax != defaultSyntax {
 		c := s.classifyText(st.text())
-		s.db.Names().ApplyParameterTypes(&c, st.parameterTypes())
+		s.db.CatalogOrBuiltin().ApplyParameterTypes(&c, st.parameterTypes())
 		return c
 	}
-	names := s.db.Names()
+	names := s.db.CatalogOrBuiltin()
 	c := st.classFor(names).class
 	s.addSessionEffects(&c, st.text(), names)
 	return c
@@ -405,14 +405,14 @@ func (s *session) addSessionEffects(c *route.Class, text []byte, names *route.Ca
 // names is what it was read by: a load may have ended since, and then that one tells.
 func (s *session) markUnknownEffects(c *route.Class, text []byte, names *route.Catalog) {
 	if c.Unseen != "" {
-		s.db.AskRelations(c)
+		s.db.LoadRelations(c)
 	} else if c.Reason == route.ReasonUnknownRelation && s.pins&route.PinTemporary == 0 && s.db.Catalog() != nil {
-		s.db.AskRelation() // it may have been made past this proxy
+		s.db.ReloadForRelation() // it may have been made past this proxy
 	}
 	if !c.Unknown() && !s.lacksRelationInfo(c) {
 		return
 	}
-	if s.nextCatalogMayResolve(c) || s.db.Names() != names {
+	if s.nextCatalogMayResolve(c) || s.db.CatalogOrBuiltin() != names {
 		if s.cycle.unresolved == nil {
 			s.cycle.unresolved = make(map[string]unresolvedInfo)
 		}

@@ -9,7 +9,7 @@ import "github.com/lsnproxy/lsnproxy/route"
 // beginLongQuery is called with the first bytes of the query's text.
 func (s *session) beginLongQuery(text []byte) {
 	s.serverConn.Unfit = true
-	s.cycle.longQuery = route.NewLongText(s.db.Known().Catalog)
+	s.cycle.longQuery = route.NewLongText(s.db.LastLoad().Catalog)
 	s.continueLongQuery(text)
 }
 

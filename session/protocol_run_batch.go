@@ -141,7 +141,7 @@ func (s *session) queueFollowUpQueries(b *batch) {
 		}
 	}
 	if b.complete && s.shouldPrefetchSnapshot(&c.class) { // last, for the client does not wait for it
-		s.followerRead.Ask(s.srv.board.View().Epoch) // a later one is no matter of its
+		s.followerRead.RecordSnapshotEpoch(s.srv.board.View().Epoch) // a later one is no matter of its
 		s.queueSnapshotCall()
 		c.snapshotPrefetched = true
 	}

@@ -302,7 +302,7 @@ func (s *session) handleReadyForQuery(msg []byte, offset int) error {
 func (s *session) canForwardReady() bool {
 	c := &s.cycle
 	switch {
-	case !c.clientStepsDone(), s.optimistic, s.deferred.hasAny(), s.tokenState.Owed(), c.class.Signals:
+	case !c.clientStepsDone(), s.optimistic, s.deferred.hasAny(), s.tokenState.IsTokenReportDue(), c.class.Signals:
 		return false
 	case c.readyStatus == wire.InTx && c.class.Reset != route.ResetNone:
 		return false

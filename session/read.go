@@ -124,7 +124,7 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		t.markFailed(r.node)
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)
 	case r.onLeader:
-		s.followerRead.Overtaken()
+		s.followerRead.RecordReturnToLeader()
 		return true, s.checkForLostWrites() // there may be a new leader since
 	}
 	acquired, err = s.verifyReplayLSN(r)

@@ -56,7 +56,7 @@ func (c *loopCounts) adviceFor(key adviceKey) *Advice {
 			c.advice = make(map[adviceKey]*Advice)
 		}
 		a = &Advice{Database: key.database, Statement: key.reason.String()}
-		if key.why != placement.WhyNothing {
+		if key.why != placement.WhyNotRouted {
 			a.Statement += ", " + key.why.String()
 		}
 		c.advice[key] = a
@@ -98,7 +98,7 @@ func (s *session) recordDryRun(b *batch) {
 	if !onFollower && isReadKind(b.class.Kind) {
 		key.why = s.noFollowerReason()
 		if inTxn {
-			key.why = placement.WhyBound
+			key.why = placement.WhyConnectionHeld
 		}
 	}
 	a := s.loopState.counts.adviceFor(key)
@@ -117,7 +117,7 @@ func (s *session) recordDryRun(b *batch) {
 // dryRunStartLocation says where a batch would run that belongs to no transaction.
 func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
-	case !b.complete || s.noFollowerReason() != placement.WhyNothing:
+	case !b.complete || s.noFollowerReason() != placement.WhyNotRouted:
 		return dryRunOnLeader
 	case b.class.Kind == route.Begin && s.wouldBeOptimistic(b):
 		return dryRunOptimistic
@@ -169,7 +169,7 @@ func (s *session) startShadowRead(a *Advice, b *batch) {
 		x.footprint, x.placingStatement = b.class.Footprint, true
 	}
 	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &u.scratchLoop, s.loop, &u.policy, s.followerSeed, memory.New()
-	x.tokenState.Import(s.srv.board.View(), s.tokenState.Token())
+	x.tokenState.ImportToken(s.srv.board.View(), s.tokenState.Token())
 	s.loop.Start(u)
 }
 

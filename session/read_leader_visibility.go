@@ -78,10 +78,10 @@ func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err 
 // awaitLeaderVisibility is overtake where it is to be waited for.
 func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
-	if need.Node != noNode && s.followerRead.Told() { // the leader's next snapshot will do, unless a transaction takes long
+	if need.Node != noNode && s.followerRead.HasSnapshot() { // the leader's next snapshot will do, unless a transaction takes long
 		now := topology.Now()
 		s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
-			_, ok := memory.LeaderAt(v, now)
+			_, ok := memory.LeaderPositionSince(v, now)
 			return ok || s.leaderSnapshotCoversRead(v, &need)
 		}, deadline)
 	}
@@ -109,14 +109,14 @@ func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err e
 // leaderSnapshotCoversRead reports whether the leader is known to show all that the follower did,
 // which was asked behind the session's last read on it.
 func (s *session) leaderSnapshotCoversRead(v *topology.View, need *lagwatch.Need) bool {
-	return need.Node != noNode && s.followerRead.Passed(v, s.srv.leaderSnapshot.covers)
+	return need.Node != noNode && s.followerRead.IsVisibleOnLeader(v, s.srv.leaderSnapshot.covers)
 }
 
 // shouldPrefetchSnapshot reports whether a read on a follower is to be followed by the question
 // which transactions it may have shown: when the session has gone to the leader
 // behind as many such reads before.
 func (s *session) shouldPrefetchSnapshot(class *route.Class) bool {
-	return !s.onLeader && s.txnStatus == wire.Idle && s.tracksReads && isReadKind(class.Kind) && s.followerRead.Ripe() &&
+	return !s.onLeader && s.txnStatus == wire.Idle && s.tracksReads && isReadKind(class.Kind) && s.followerRead.IsNextReadLikelyLast() &&
 		!s.srv.options().IgnorePositions
 }
 
@@ -190,7 +190,7 @@ func (s *session) ensureVisibilityForToken(class *route.Class) error {
 	}
 	_, err := s.ensureLeaderVisibility(class)
 	if err == nil {
-		s.followerRead.Overtaken()
+		s.followerRead.RecordReturnToLeader()
 	}
 	return err
 }

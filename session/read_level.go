@@ -34,7 +34,7 @@ import (
 
 // sharedConsistency is what the sessions tell each other of the leader's commits.
 type sharedConsistency struct {
-	acked            memory.Acknowledged
+	acked            memory.AckedCommits
 	leaderSnapshot   leaderSnapshotCache
 	commitDelay      commitDelayState
 	defaultIsolation isolationCache
@@ -47,14 +47,14 @@ type sharedConsistency struct {
 // Acknowledged tells up to where commits were acknowledged through this proxy, on the
 // latest timelines, as far as their positions are known.
 func (s *Server) Acknowledged() []lsn.Position {
-	placed, _ := s.acked.Reckon(s.board.View())
+	placed, _ := s.acked.ResolvePositions(s.board.View())
 	return placed
 }
 
 // Unplaced tells on which timelines that are over commits were acknowledged whose position
 // nobody has learnt: they may be lost, whatever Acknowledged says.
 func (s *Server) Unplaced() []uint32 {
-	_, unplaced := s.acked.Reckon(s.board.View())
+	_, unplaced := s.acked.ResolvePositions(s.board.View())
 	return unplaced
 }
 
@@ -86,7 +86,7 @@ func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 			if !ok {
 				return at, false
 			}
-			s.srv.acked.Told(leaderPos, unknownUntil)
+			s.srv.acked.MarkResolved(leaderPos, unknownUntil)
 			at, _ = s.srv.acked.Latest()
 		}
 		return at, true // what of it was lost its own session is told
@@ -160,7 +160,7 @@ func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Po
 // ackedPosition returns, for a read at level service, what covers all commits that clients were told
 // of, but for those until unknown; 0: there are none of those.
 func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
-	if !s.tokenState.Settled() && !s.tokenState.Unplaced() { // not behind a write of its own, for which it waits anyway
+	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() { // not behind a write of its own, for which it waits anyway
 		s.srv.commitDelay.recordRead()
 	}
 	at, unknownUntil = s.srv.acked.Latest()
@@ -189,7 +189,7 @@ func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time)
 // awaitLeaderSample returns the leader as sampled after an instant; nil: not in time. One sample serves all
 // who have come before it began.
 func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) *topology.Node {
-	sampled := func(v *topology.View) bool { _, ok := memory.LeaderAt(v, since); return ok }
+	sampled := func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, since); return ok }
 	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
 	v := s.srv.board.View()
 	if !sampled(v) {
@@ -204,23 +204,23 @@ func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) 
 // placeFallback places a read for which no follower will do.
 func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	fallbacks := &s.loopState.counts.fallbacks
-	if s.readOnly && f != placement.FallError {
-		f = placement.FallStale
+	if s.readOnly && f != placement.FallbackError {
+		f = placement.FallbackStale
 		if err := s.awaitAnyFollower(tried); err != nil {
 			return routeDecision{}, err
 		}
 	}
 	switch f {
-	case placement.FallError:
+	case placement.FallbackError:
 		fallbacks[f][why]++
 		return routeDecision{}, &wire.Error{
 			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
 			Detail: "Reason: " + why.String() + ".",
 			Hint:   "Raise lsnproxy.wait, choose another lsnproxy.consistency, or allow the leader with lsnproxy.fallback.",
 		}
-	case placement.FallStale:
-		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.tokenState.Node(), Tried: tried, Turn: s.followerSeed, Stale: true})
-		if d.Why == placement.WhyCovers || d.Why == placement.WhyStays {
+	case placement.FallbackStale:
+		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Stale: true})
+		if d.Why == placement.WhyFollowerCaughtUp || d.Why == placement.WhySameFollower {
 			s.requiredPos = lsn.Position{}
 			fallbacks[f][why]++
 			return routeDecision{node: d.Node, why: placement.WhyStale, level: s.policy.Level, view: s.srv.board.View()}, nil
@@ -229,7 +229,7 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 	if s.readOnly {
 		return routeDecision{}, errNoFollower
 	}
-	fallbacks[placement.FallLeader][why]++
+	fallbacks[placement.FallbackLeader][why]++
 	return s.placeOnLeader(why)
 }
 

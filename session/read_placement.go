@@ -34,7 +34,7 @@ var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 // budget, or what its policy says then. The position still has to be proved on
 // the connection (assure).
 func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
-	if why := s.leaderOnlyReason(refused); why != placement.WhyNothing {
+	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
 		s.requiredPos = lsn.Position{}
 		return s.placeOnLeader(why)
 	}
@@ -71,7 +71,7 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 	if p.Level == placement.LevelStrong || p.Level == placement.LevelService || p.Level == placement.LevelAuto || p.Level == placement.LevelBounded && p.MaxBytes > 0 {
 		var ok bool
 		if levelPos, ok = s.levelPosition(s.sampleDeadline(deadline())); !ok {
-			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
+			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
 	previousNode := noNode             // to return
@@ -105,9 +105,9 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			waited, awaitedPos = true, req.Need
 			s.awaitFollowerBriefly(v, req)
 			continue
-		case d.Wait && placement.Hopeless(v, req, p.Budget()):
+		case d.Wait && placement.AllFollowersLagBeyond(v, req, p.Budget()):
 			s.srv.watcher.Want(req.Need)
-			return s.placeFallback(p.Spent, placement.WhyHopeless, tried)
+			return s.placeFallback(p.Spent, placement.WhyFollowersTooFarBehind, tried)
 		case d.Wait:
 			if node := s.pickWaitForLSNNode(v, req); node != noNode {
 				return routeDecision{node: node, why: placement.WhyWaited, level: p.Level, view: v, waitOnFollower: true}, nil
@@ -118,23 +118,23 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			}
 			continue
 		case s.switchesFollower(d.Node):
-			if d.Why == placement.WhyReturns {
-				previousNode = s.tokenState.Node()
+			if d.Why == placement.WhyRebalanced {
+				previousNode = s.tokenState.PendingNode()
 			}
-			s.rebalanceCheckedAt = s.tokenState.At()
-			if !s.completeToken(s.sampleDeadline(deadline())) && d.Why != placement.WhyReturns {
-				return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyNotSettled, tried)
+			s.rebalanceCheckedAt = s.tokenState.PendingAt()
+			if !s.completeToken(s.sampleDeadline(deadline())) && d.Why != placement.WhyRebalanced {
+				return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 			}
 			continue
 		}
 		if req.Return {
-			s.rebalanceCheckedAt = s.tokenState.At()
+			s.rebalanceCheckedAt = s.tokenState.PendingAt()
 		}
 		switch {
 		case waited:
 			d.Why = placement.WhyWaited
 		case previousNode != noNode && d.Node != previousNode:
-			d.Why = placement.WhyReturns
+			d.Why = placement.WhyRebalanced
 		}
 		if p.Level == placement.LevelBounded {
 			s.requiredPos = v.Nodes[d.Node].Position // what it was chosen for
@@ -146,12 +146,12 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 // shouldCheckTables reports whether it is worth finding out what the read's own tables need: no follower
 // has all that its level asks for, or only another than the one that the session is on.
 func (p *consistencyState) shouldCheckTables(d placement.Decision) bool {
-	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyCovers && p.switchesFollower(d.Node))
+	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyFollowerCaughtUp && p.switchesFollower(d.Node))
 }
 
 // switchesFollower reports whether a read on node would leave the one where the session has seen more than its token covers.
 func (p *consistencyState) switchesFollower(node int) bool {
-	return p.policy.Remembers() && p.tokenState.Node() != noNode && node != p.tokenState.Node()
+	return p.policy.Remembers() && p.tokenState.PendingNode() != noNode && node != p.tokenState.PendingNode()
 }
 
 // leaderOnlyReason says why a read has to run on the leader whatever the followers have
@@ -159,11 +159,11 @@ func (p *consistencyState) switchesFollower(node int) bool {
 func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	switch {
 	case s.readOnly:
-		return placement.WhyNothing
+		return placement.WhyNotRouted
 	case refused:
 		return placement.WhyRefused
 	case s.policy.Advise:
-		return placement.WhyAdvise
+		return placement.WhyDryRun
 	default:
 		return s.noFollowerReason()
 	}
@@ -177,7 +177,7 @@ func (s *session) noFollowerReason() placement.Why {
 	case s.db.Catalog() == nil:
 		return placement.WhyNoCatalog
 	default:
-		return placement.WhyNothing
+		return placement.WhyNotRouted
 	}
 }
 
@@ -192,10 +192,10 @@ func (s *session) placeFallbackUnlessCancelled(f placement.Fallback, why placeme
 // placementRequest is what the session asks of a node; beside is what its level asks for
 // beside its token.
 func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
-	a := placement.Ask{Stay: s.tokenState.Node(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
+	a := placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
 	a.Patient = s.hasConflictFreeFollower(tried)
 	if every := s.srv.options().Return; every > 0 {
-		a.Return = s.tokenState.At().Since(s.rebalanceCheckedAt) > every
+		a.Return = s.tokenState.PendingAt().Since(s.rebalanceCheckedAt) > every
 	}
 	levelPos = v.Kept(levelPos)
 	switch p := s.policy; p.Level {
@@ -257,7 +257,7 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	v := s.srv.board.View()
 	n := &v.Nodes[conn.Node]
 	if s.followerMayHaveRestarted() {
-		if !s.completeToken(time.Now().Add(s.policy.Budget())) || s.tokenState.HasLost() {
+		if !s.completeToken(time.Now().Add(s.policy.Budget())) || s.tokenState.HasUnreportedLoss() {
 			s.releaseConn()
 			return false, nil
 		}
@@ -287,8 +287,8 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 // session's last read there: the connection is younger than that, and the watcher's own has not
 // lived through both.
 func (s *session) followerMayHaveRestarted() bool {
-	conn, last := s.serverConn, s.tokenState.At()
-	if !s.tracksReads || s.tokenState.Node() != conn.Node || conn.Opened <= last {
+	conn, last := s.serverConn, s.tokenState.PendingAt()
+	if !s.tracksReads || s.tokenState.PendingNode() != conn.Node || conn.Opened <= last {
 		return false
 	}
 	n := &s.srv.board.View().Nodes[conn.Node]

@@ -39,5 +39,5 @@ func (s *session) hadRecoveryConflict() bool {
 // hasConflictFreeFollower reports whether the present read, which has run on a follower in vain, can be run
 // on another one that will not cancel it.
 func (s *session) hasConflictFreeFollower(tried uint64) bool {
-	return s.readConflicted && placement.HasPatient(s.srv.board.View(), tried)
+	return s.readConflicted && placement.HasPatientFollower(s.srv.board.View(), tried)
 }

@@ -98,7 +98,7 @@ func (s *session) readShortcutRequest() bool {
 // placeReadNoWait is place where there is nothing to wait for, and nothing to tell the client.
 func (s *session) placeReadNoWait(r *routeDecision) bool {
 	v, p := s.srv.board.View(), s.policy
-	if s.leaderOnlyReason(false) != placement.WhyNothing || !s.tokenState.Sound(v) {
+	if s.leaderOnlyReason(false) != placement.WhyNotRouted || !s.tokenState.HasNothingToReport(v) {
 		return false
 	}
 	levelPos, known, speculative := s.levelPositionNoWait()
@@ -123,7 +123,7 @@ func (s *session) placeReadNoWait(r *routeDecision) bool {
 	}
 	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
 	s.tracksReads = p.Remembers()
-	return !s.tracksReads || !s.followerRead.Ripe() // else a question goes behind it (foresees)
+	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast() // else a question goes behind it (foresees)
 }
 
 // tryAcquireConn is borrow where nobody has to stand in line.

@@ -74,7 +74,7 @@ func (s *session) confirmSpeculation() bool {
 		at, _ = s.awaitPositionForTables(at, &s.shortcut.request.class.Footprint, deadline)
 	}
 	v := s.srv.board.View()
-	confirmed := sampled && v.Epoch == s.lastRoute.view.Epoch && s.tokenState.Sound(v) && v.History.Covers(g.followerPos, at)
+	confirmed := sampled && v.Epoch == s.lastRoute.view.Epoch && s.tokenState.HasNothingToReport(v) && v.History.Covers(g.followerPos, at)
 	g.waited = time.Since(start)
 	if confirmed {
 		s.loopState.speculationBudget.recordResult(true)

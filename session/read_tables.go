@@ -97,7 +97,7 @@ func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 	switch {
 	case !s.usesShortWait():
-		return placement.WhyBudget
+		return placement.WhyWaitTimeout
 	case byTables:
 		return placement.WhyTablesChanged
 	default:

@@ -62,7 +62,7 @@ func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 	if s.serverConn != nil { // a transaction asks for more of the follower that it is on: no connection is lent
 		return noNode
 	}
-	if req.Need != s.lastCommit.position || s.tokenState.Node() != noNode || !s.lastCommit.isRecent(v) ||
+	if req.Need != s.lastCommit.position || s.tokenState.PendingNode() != noNode || !s.lastCommit.isRecent(v) ||
 		s.policy.Budget() < minPromotionTime || !s.loopState.waitTracker.recordWaitIsAlone(s) {
 		return noNode
 	}

@@ -132,7 +132,7 @@ func TestNoFollowerIsNotLateFollower(t *testing.T) {
 		p.awaitDefinitions(t)
 		return p.at(t, "")
 	}
-	patient, strict := with(placement.FallLeader, placement.FallError), with(placement.FallError, placement.FallLeader)
+	patient, strict := with(placement.FallbackLeader, placement.FallbackError), with(placement.FallbackError, placement.FallbackLeader)
 	must(t, patient, "create table late(i int)")
 	awaitFollower(t, patient, "select i from late")
 	awaitFollower(t, strict, "select i from late")

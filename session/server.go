@@ -151,8 +151,8 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.subscribeToServerChanges()
 	s.startWALStream()
 	s.catalogs = definitions.New(s.ctx, definitions.Options{
-		Board: board, Watch: watch, Stream: s.stream, Template: p.SetTemplate, Log: s.log,
-		Monitor: func() backend.Login { return s.options().Monitor },
+		Board: board, Watch: watch, Stream: s.stream, OnTemplateStatus: p.SetTemplate, Log: s.log,
+		MonitorLogin: func() backend.Login { return s.options().Monitor },
 	})
 	s.auth = s.newAuthenticator(&o)
 	s.background.Add(3)
@@ -213,7 +213,7 @@ func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x.txnStatus, x.connSpec = idleStatus, emptyConnSpec
 	policy := &s.options().Policy
 	x.policy, x.basePolicy, x.sessionPolicy, x.tracksReads = policy, policy, policy, true
-	x.tokenState, x.followerRead = memory.New(), memory.NoSight()
+	x.tokenState, x.followerRead = memory.New(), memory.NewFollowerRead()
 	x.traffic = ls.counts.trafficFor("")
 	x.connectedAt = time.Now()
 	client.OnHangUp(x.handleClientHangUp)

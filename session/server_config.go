@@ -62,7 +62,7 @@ func (s *session) applyConfig(o *activeConfig) {
 func overridePolicy(base *placement.Policy, overrides []variable.Assignment, previous *placement.Policy) *placement.Policy {
 	p := *base
 	for _, override := range overrides {
-		p, _ = variable.With(p, *base, override.Name, override.Value) // it was checked when it was set
+		p, _ = variable.Apply(p, *base, override.Name, override.Value) // it was checked when it was set
 	}
 	if p.Unbounded() {
 		p.MaxAge, p.MaxBytes = previous.MaxAge, previous.MaxBytes

@@ -114,9 +114,9 @@ func (s *session) writeTokenAndReady() {
 	ready := s.clientTxnStatus(s.cycle.readyStatus)
 	// Who waits for notifications may know no other messages than those that PostgreSQL
 	// sends in that place.
-	if s.tokenState.Owed() && s.reportsTokens() && !s.cycle.class.Listen {
+	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
-		token := string(s.srv.board.View().Token(s.tokenState.Tell()).Append(text[:0]))
+		token := string(s.srv.board.View().Token(s.tokenState.TakeTokenReport()).Append(text[:0]))
 		s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return wire.AppendParameterStatus(p, "lsnproxy.token", token) })
 	}
 	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
@@ -162,10 +162,10 @@ func (s *session) updateToken() error {
 		return nil
 	}
 	written := lsn.Position{Timeline: v.TimelineOf(node), LSN: lsn.Normalize(at, v.Segment)}
-	s.tokenState.Committed(v, written)
+	s.tokenState.RecordCommit(v, written)
 	s.lastCommit = commitRecord{position: written, sentAt: c.writeSentAt}
 	s.delayCommitAck(written)
-	s.srv.acked.UpTo(written)
+	s.srv.acked.RecordCommit(written)
 	s.deferAckUntilAnnounced()
 	return nil
 }
@@ -174,7 +174,7 @@ func (s *session) updateToken() error {
 func (s *session) recordRead(node int) {
 	now := topology.Now()
 	if s.onLeader {
-		s.tokenState.Saw(node, s.srv.board.View().TimelineOf(node), now)
+		s.tokenState.RecordRead(node, s.srv.board.View().TimelineOf(node), now)
 		return
 	}
 	s.recordFollowerRead(node, now, s.cycle.snapshot.Xmax)
@@ -182,16 +182,16 @@ func (s *session) recordRead(node int) {
 
 // recordFollowerRead is saw for a node that is one. xmax is where its snapshot ended then, if it was asked.
 func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xmax uint64) {
-	p.tokenState.Saw(node, 0, now)
-	p.followerRead.Saw(node, now, xmax)
+	p.tokenState.RecordRead(node, 0, now)
+	p.followerRead.Record(node, now, xmax)
 }
 
 // recordWrite notes a commit on a node that was acknowledged just now, whose position is
 // left to be asked for when it is needed.
 func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
-	s.tokenState.Wrote(node, timeline, now)
-	s.srv.acked.Unseen(timeline, now)
+	s.tokenState.RecordPendingWrite(node, timeline, now)
+	s.srv.acked.RecordUnresolvedCommit(timeline, now)
 	s.deferAckUntilAnnounced()
 }
 
@@ -212,7 +212,7 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 		}
 	}
 	if class.Empties != "" && !class.Copies {
-		s.srv.catalogs.Changed(class.Empties)
+		s.srv.catalogs.InvalidateDatabase(class.Empties)
 	}
 	s.hasLocalSettings = s.txnStatus != wire.Idle && (s.hasLocalSettings || maySetLocalSettings(class))
 	s.createdTempObjects = s.txnStatus != wire.Idle && (s.createdTempObjects || class.Temporary)

@@ -254,7 +254,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	}
 	s.holdConn(conn, group, true)
 	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
-	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyBound, reason: b.class.Reason}
+	s.lastRoute = routeDecision{node: node, onLeader: true, why: placement.WhyConnectionHeld, reason: b.class.Reason}
 	return s.beginFailedTxn(s.syncSettings(b))
 }
 
@@ -320,13 +320,13 @@ func (s *session) serveOnHeldConn(b *batch) error {
 		}
 	}
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
-	s.recordRoute(b, placement.WhyBound)
+	s.recordRoute(b, placement.WhyConnectionHeld)
 	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
 		if err := s.syncSettings(b); err != nil { // behind a RESET
 			return s.finishBatch(b, err)
 		}
 	}
-	s.countStatements(b, placement.WhyBound)
+	s.countStatements(b, placement.WhyConnectionHeld)
 	if s.onLeader && b.class.Kind == route.Write {
 		s.loopState.counts.nodes[s.serverConn.Node].writes++
 	}
@@ -408,7 +408,7 @@ func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 			group.Release(conn)
 			continue
 		}
-		s.followerRead.Overtaken()
+		s.followerRead.RecordReturnToLeader()
 		s.holdConn(conn, group, true)
 		return node, s.syncSettings(b)
 	}

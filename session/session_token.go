@@ -22,13 +22,13 @@ type consistencyState struct {
 	sessionPolicy    *placement.Policy     // what it has made of both
 	txnScope         txnPolicyScope        // what its transaction has made of that
 
-	tokenState         memory.Memory    // what the session has written and seen
-	lastCommit         commitRecord     // the last write
-	followerRead       memory.Sight     // the last read on a follower since the session was on the leader
-	readConflicted     bool             // a follower has cancelled the present read for its replay's sake, now or before
-	tracksReads        bool             // later reads must not see less than the present one
-	followerSeed       uint32           // which follower is its own: see placement.Ask
-	rebalanceCheckedAt topology.Instant // when it was last looked whether the follower it stays on is its own
+	tokenState         memory.Memory       // what the session has written and seen
+	lastCommit         commitRecord        // the last write
+	followerRead       memory.FollowerRead // the last read on a follower since the session was on the leader
+	readConflicted     bool                // a follower has cancelled the present read for its replay's sake, now or before
+	tracksReads        bool                // later reads must not see less than the present one
+	followerSeed       uint32              // which follower is its own: see placement.Ask
+	rebalanceCheckedAt topology.Instant    // when it was last looked whether the follower it stays on is its own
 }
 
 // completeToken makes the session's token cover everything that it has seen, and has written
@@ -36,8 +36,8 @@ type consistencyState struct {
 // be told, or not in time.
 func (s *session) completeToken(deadline time.Time) bool {
 	m := &s.tokenState
-	return m.Settled() ||
-		s.awaitView(lagwatch.Need{Leader: true, Node: m.Node(), Next: true}, m.Settleable(), deadline) && m.Settle(s.srv.board.View(), s.reportsTokens())
+	return m.IsResolved() ||
+		s.awaitView(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.ResolvableFunc(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
 }
 
 // reportsTokens reports whether the client is told tokens.
@@ -51,8 +51,8 @@ func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.s
 // checkForLostWritesIn is checkForLostWrites for who goes on by a certain view.
 func (s *session) checkForLostWritesIn(v *topology.View) error {
 	var e *wire.Error
-	switch fate, at := s.tokenState.Check(v, s.reportsTokens()); fate {
-	case memory.Unknown:
+	switch fate, at := s.tokenState.CheckLoss(v, s.reportsTokens()); fate {
+	case memory.MaybeLost:
 		s.srv.counters.UnknownWriteStatuses.Add(1)
 		e = writeStatusUnknownError(s.policy.Delivery)
 	case memory.Lost:

@@ -143,7 +143,7 @@ func (s *session) unreportedSettings(dirty string) []string {
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
 		value, reported := s.reportedParam(name)
-		return reported && setting.ASCII(value) && !s.defaultDiffers(name) // else SET and RESET may come to the same there
+		return reported && setting.IsASCII(value) && !s.defaultDiffers(name) // else SET and RESET may come to the same there
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -151,7 +151,7 @@ func (s *session) unreportedSettings(dirty string) []string {
 
 // queueSettingsQuery asks for the values of settings, which set says are known to have been set.
 func (s *session) queueSettingsQuery(names []string, set bool) {
-	sql := setting.Question(names, set)
+	sql := setting.ValuesQuery(names, set)
 	if !s.onLeader { // which may not take the session's own default
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
@@ -237,7 +237,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	queried := make(map[string]bool)
 	resets := slices.Contains(strings.Fields(s.dirtySettings), route.AllSettings)
 	for field := range strings.FieldsSeq(string(s.cycle.settingsRow)) {
-		name, value, isSet := setting.Answer(field)
+		name, value, isSet := setting.ParseValueField(field)
 		queried[name] = true
 		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // an empty string is what RESET leaves of a custom setting
 			isSet = false
@@ -245,7 +245,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) { // another session has made it
 			isSet = false
 		}
-		switch own, ok := variable.Name(name); {
+		switch own, ok := variable.CutPrefix(name); {
 		case ok && (own == "token" || !s.applyQueriedVariable(own, value)): // to be taken away before the connection's next use
 			delete(values, name)
 			set[name], needsResync = "", true
@@ -265,18 +265,18 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		base, known := s.settings.Base(name)
 		_, inSession := values[name]
 		switch {
-		case (reset(name) || queried[name] && !inSession) && setting.Settable(name): // on the server it may be another now
+		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name): // on the server it may be another now
 			if known && value != base {
 				s.deferParam(name)
 				s.setReportedParam(name, base)
-				s.syntax.applyParameter(setting.Spelling(name), base)
+				s.syntax.applyParameter(setting.ReportedName(name), base)
 			}
 		case known && value == base:
 			delete(values, name)
 			if _, ok := set[name]; ok {
 				set[name] = value
 			}
-		case !queried[name] && setting.ASCII(value):
+		case !queried[name] && setting.IsASCII(value):
 			values[name], set[name] = value, value
 		}
 	}
@@ -302,7 +302,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 // settingsInSync reports whether all that the session wants to be set on the held connection is.
 func (s *session) settingsInSync() bool {
 	for name, value := range s.wantedSettings(s.serverConn) {
-		if now, ok := s.serverConn.Set[name]; (!ok || now != value) && setting.Settable(name) {
+		if now, ok := s.serverConn.Set[name]; (!ok || now != value) && setting.IsSettable(name) {
 			return false
 		}
 	}
@@ -311,7 +311,7 @@ func (s *session) settingsInSync() bool {
 
 // parseContextOf is what settings make of a statement.
 func parseContextOf(settings *backend.Settings) string {
-	return setting.Meaning(func(name string) (string, bool) {
+	return setting.ParserSettingsKey(func(name string) (string, bool) {
 		if value, ok := settings.Values[name]; ok || name == "session_authorization" {
 			return value, ok
 		}
@@ -341,7 +341,7 @@ func (s *session) handleSettingsChange() {
 		if st.isProxyExplain() {
 			parseContext += explainMark
 		}
-		replacement := s.db.statements.acquire(parseContext, s.settings, st.body, s.db.Changes())
+		replacement := s.db.statements.acquire(parseContext, s.settings, st.body, s.db.ChangeCount())
 		if params := st.paramDescription.Load(); params != nil {
 			replacement.paramDescription.CompareAndSwap(nil, params) // which the server does not work out anew
 		}
@@ -397,8 +397,8 @@ func (s *session) revertReportedParams() (messages []byte) {
 		if reported, _ := s.reportedParam(name); current == reported || name == "in_hot_standby" {
 			continue
 		}
-		s.recordParameterStatus(setting.Spelling(name), current)
-		messages = wire.AppendParameterStatus(messages, setting.Spelling(name), current)
+		s.recordParameterStatus(setting.ReportedName(name), current)
+		messages = wire.AppendParameterStatus(messages, setting.ReportedName(name), current)
 	}
 	s.cycle.paramReported = false
 	return messages
@@ -435,7 +435,7 @@ func (s *session) appendReadyForQuery(p []byte, status byte) []byte {
 	if s.deferred.params != nil {
 		for _, name := range sortedKeys(s.deferred.params) {
 			if now, _ := s.reportedParam(name); now != s.deferred.params[name] {
-				p = wire.AppendParameterStatus(p, setting.Spelling(name), now)
+				p = wire.AppendParameterStatus(p, setting.ReportedName(name), now)
 			}
 		}
 	}

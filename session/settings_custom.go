@@ -55,7 +55,7 @@ func (d *database) customSettingNames() []string {
 	d.customReads.mu.RLock()
 	names := slices.Collect(maps.Keys(d.customReads.readWhileUnset))
 	d.customReads.mu.RUnlock()
-	if catalog := d.Known().Catalog; catalog != nil {
+	if catalog := d.LastLoad().Catalog; catalog != nil {
 		names = append(names, catalog.CustomSettings()...)
 	}
 	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })

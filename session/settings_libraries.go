@@ -22,7 +22,7 @@ func (s *session) loadLibraries() error {
 	if names == "" || s.txnStatus == wire.Failed {
 		return nil
 	}
-	catalog := s.db.Known().Catalog
+	catalog := s.db.LastLoad().Catalog
 	if catalog == nil || !catalog.HasLibraryTypes() || s.serverConn.LibrariesOf == catalog.ID() {
 		return nil
 	}

@@ -89,7 +89,7 @@ func isSettableAfterStartup(name string) bool {
 	case "session_preload_libraries", "local_preload_libraries", "dynamic_library_path", "temp_buffers", "seed":
 		return false // SET accepts them, but they take effect only at the start or at first use
 	}
-	return setting.Settable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
+	return setting.IsSettable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
 
 // maxNameLen is how much PostgreSQL keeps of a name (NAMEDATALEN in pg_config_manual.h).
@@ -246,7 +246,7 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 func (s *session) differingDefaults() (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
-			if setting.Settable(name) && s.defaultDiffers(name) {
+			if setting.IsSettable(name) && s.defaultDiffers(name) {
 				names = append(names, name)
 			}
 		}

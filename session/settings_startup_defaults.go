@@ -87,9 +87,9 @@ func (s *session) restoreStartupDefaults() error {
 			// default, a lasting one is right in either case.
 			sessionWide := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
 			if sessionWide {
-				s.queueExtendedQuery(setting.Assign(name, base))
+				s.queueExtendedQuery(setting.SetSQL(name, base))
 			} else {
-				s.queueExtendedQuery(setting.AssignLocal(name, base))
+				s.queueExtendedQuery(setting.SetLocalSQL(name, base))
 			}
 		}
 	})

@@ -34,9 +34,9 @@ func (s *session) syncSettings(b *batch) error {
 	s.cycle.resetsConn = reset
 	if reset {
 		s.srv.counters.ServerResets.Add(1)
-		p, c.Writer = setting.AfterReset(want, s.onLeader), 0
+		p, c.Writer = setting.DiffAfterReset(want, s.onLeader), 0
 	} else {
-		p = setting.Between(c.Set, want)
+		p = setting.Diff(c.Set, want)
 	}
 	s.cycle.previousSettings = c.Set
 	c.Settings, c.Set = s.settings, want
@@ -62,7 +62,7 @@ func (s *session) syncSettings(b *batch) error {
 func (s *session) wantedSettings(c *backend.Conn) map[string]string {
 	want, cloned := s.settings.Values, false
 	add := func(name, value, sessionValue string) {
-		if sessionValue == value || !setting.Settable(name) {
+		if sessionValue == value || !setting.IsSettable(name) {
 			return
 		}
 		if _, ok := want[name]; ok {

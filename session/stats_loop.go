@@ -176,7 +176,7 @@ func (c *loopCounts) fillStat(st *Stat) {
 			}
 		}
 	}
-	for _, count := range c.fallbacks[placement.FallStale] {
+	for _, count := range c.fallbacks[placement.FallbackStale] {
 		st.StaleAllowed += count
 	}
 	st.Replays = make(map[string]uint64)

@@ -36,7 +36,7 @@ func (s *Server) Inherit() *Arrivals {
 
 // Done says that the other process serves nobody any more.
 func (a *Arrivals) Done() {
-	a.srv.acked.Elsewhere(topology.Now())
+	a.srv.acked.RecordExternalCommits(topology.Now())
 	a.srv.otherProcessActive.Store(false)
 }
 
@@ -137,7 +137,7 @@ func (a *Arrivals) invalidateCatalogIfChanged(p *sessionState) {
 	name := cmp.Or(p.DBName.raw, p.Database.raw)
 	if last, known := a.ddlCounts[name]; !known || last != p.Definitions {
 		a.ddlCounts[name] = p.Definitions
-		a.srv.catalogs.Database(name).Stale()
+		a.srv.catalogs.Database(name).Invalidate()
 	}
 }
 
@@ -181,7 +181,7 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 		if st.Settings >= 0 {
 			stmtSettings = settings[st.Settings]
 		}
-		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestored(st, stmtSettings, s.db.Changes()))
+		s.rememberStatement(st.Name.raw, s.db.statements.acquireRestored(st, stmtSettings, s.db.ChangeCount()))
 	}
 	s.restoreInput(p.pendingInput())
 	return nil
@@ -212,7 +212,7 @@ func (s *session) restoreToken(p *sessionState) (err error) {
 		err = errors.Join(err, parseErr)
 		return t.Position
 	}
-	s.tokenState = memory.Carried{Token: position(p.Token), Told: position(p.Told), Lost: position(p.Lost), Owed: p.Owed}.Memory()
+	s.tokenState = memory.ExportedState{Token: position(p.Token), Reported: position(p.Told), Lost: position(p.Lost), ReportDue: p.Owed}.Memory()
 	return err
 }
 

@@ -135,7 +135,7 @@ func (s *session) exportState() (state []byte, ok bool) {
 		}
 		return v.Token(p).String()
 	}
-	m, exported := s.tokenState.Carry(), newSessionState(s)
-	exported.Token, exported.Told, exported.Lost, exported.Owed = token(m.Token), token(m.Told), token(m.Lost), m.Owed
+	m, exported := s.tokenState.Export(), newSessionState(s)
+	exported.Token, exported.Told, exported.Lost, exported.Owed = token(m.Token), token(m.Reported), token(m.Lost), m.ReportDue
 	return exported.encode()
 }

@@ -160,7 +160,7 @@ func newSessionState(s *session) *sessionState {
 		return len(seen) - 1
 	}
 	settingsIndex(s.settings)
-	ddlCount := s.db.Changes()
+	ddlCount := s.db.ChangeCount()
 	state.Definitions = ddlCount
 	addStatement := func(name string, st *statement) {
 		p := preparedState{Name: byteString{name}, Body: byteString{string(st.body)}, Meaning: byteString{st.parseContext}, Settings: settingsIndex(st.settings), Outdated: !st.unnamed && st.ddlCount != ddlCount}

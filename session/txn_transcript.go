@@ -239,7 +239,7 @@ func (s *session) enforceAutoLevelInTxn(b *batch) error {
 // that has got there or does so in time, and otherwise on the leader.
 func (s *session) catchUpOrMoveTxn(b *batch) error {
 	tr, conn := &s.transcript, s.serverConn
-	known := s.tokenState.Node() != conn.Node || s.tokenState.At() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as for assure
+	known := s.tokenState.PendingNode() != conn.Node || s.tokenState.PendingAt() >= conn.Opened || s.completeToken(time.Now().Add(s.policy.Budget())) // as for assure
 	r, err := s.placeRead(^(1 << uint(conn.Node)), false)
 	if err != nil || r.why == placement.WhyStale {
 		return err

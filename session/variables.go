@@ -64,7 +64,7 @@ func (s *session) variableValue(name string) string {
 	case "pinned":
 		return s.pins.String()
 	default:
-		return variable.Text(s.policy, name)
+		return variable.FormatValue(s.policy, name)
 	}
 }
 
@@ -72,7 +72,7 @@ func (s *session) variableValue(name string) string {
 // if that can be told soon, and what it has written in any case.
 func (s *session) completeTokenForShow(b *batch) error {
 	wait := s.policy.Budget()
-	if s.tokenState.Unplaced() {
+	if s.tokenState.HasPendingWrite() {
 		wait = s.srv.options().LeaderWait
 	}
 	shows := slices.Contains(b.shownVariables, "token")
@@ -81,13 +81,13 @@ func (s *session) completeTokenForShow(b *batch) error {
 			return err
 		}
 	}
-	if s.completeToken(time.Now().Add(wait)) || !s.tokenState.Unplaced() || !shows {
+	if s.completeToken(time.Now().Add(wait)) || !s.tokenState.HasPendingWrite() || !shows {
 		return nil
 	}
 	if s.cancelled {
 		return errCancelled
 	}
-	if err := s.checkForLostWrites(); err != nil || !s.tokenState.Unplaced() {
+	if err := s.checkForLostWrites(); err != nil || !s.tokenState.HasPendingWrite() {
 		return err
 	}
 	return &wire.Error{Code: sqlstate.CannotConnectNow, Message: "the position of the last write is not known", Detail: "There is no leader to ask.", Hint: "Try again in a moment."}
@@ -111,7 +111,7 @@ func (s *session) setVariables(all []variable.Assignment) error {
 			continue
 		}
 		var err error
-		if p, err = variable.With(p, *s.basePolicy, v.Name, v.Value); err != nil {
+		if p, err = variable.Apply(p, *s.basePolicy, v.Name, v.Value); err != nil {
 			return err
 		}
 	}
@@ -186,7 +186,7 @@ func (s *session) saveTxnPolicy(b *batch) {
 // was not checked, because a function has set it, may not be allowed: the client
 // is warned, and nothing changes.
 func (s *session) applyQueriedVariable(name, value string) bool {
-	p, err := variable.With(*s.sessionPolicy, *s.basePolicy, name, value)
+	p, err := variable.Apply(*s.sessionPolicy, *s.basePolicy, name, value)
 	if e, ok := asNonFatalError(err); ok {
 		notice := *e
 		notice.Severity = "WARNING"
@@ -230,15 +230,15 @@ func (s *session) importToken(text string) error {
 			}
 		case t.Timeline < v.History.Timeline && !v.History.Contains(t.Position):
 			s.srv.counters.LostWrites.Add(1)
-			s.tokenState.Import(v, v.Kept(t.Position))
-			s.tokenState.Owe() // the client has the lost one
+			s.tokenState.ImportToken(v, v.Kept(t.Position))
+			s.tokenState.ScheduleTokenReport() // the client has the lost one
 			return s.reportLostWrite(lostWriteError(t.Position))
 		case !v.History.Covers(leader, t.Position):
 			return reject("It may be of servers that were restored from a backup since; go on without it.", "It is ahead of the leader, which is at %v.", leader)
 		}
 	}
 	s.srv.counters.TokensImported.Add(1)
-	s.tokenState.Import(v, t.Position)
+	s.tokenState.ImportToken(v, t.Position)
 	return nil
 }
 
@@ -252,7 +252,7 @@ func anyNodeHasToken(v *topology.View, t lsn.Token) bool {
 // routeSummary says which node served the previous statement, and why.
 func (s *session) routeSummary() string {
 	r := s.lastRoute
-	if r.why == placement.WhyNothing {
+	if r.why == placement.WhyNotRouted {
 		return r.why.String()
 	}
 	v := s.srv.board.View()
@@ -267,7 +267,7 @@ func (s *session) routeSummary() string {
 // on a line.
 func (s *session) routeDetails() string {
 	r := s.lastRoute
-	if r.why == placement.WhyNothing {
+	if r.why == placement.WhyNotRouted {
 		return r.why.String()
 	}
 	v := r.view

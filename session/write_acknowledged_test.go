@@ -17,7 +17,7 @@ func TestAcknowledged(t *testing.T) {
 		t.Errorf("before any: %v", all)
 	}
 	for _, p := range []lsn.Position{at(1, 10), at(1, 30), at(1, 20), at(2, 25), at(1, 40), at(1, 35), at(3, 50), at(4, 60), at(5, 70), at(3, 55)} {
-		s.acked.UpTo(p)
+		s.acked.RecordCommit(p)
 	}
 	if want := []lsn.Position{at(2, 25), at(3, 55), at(4, 60), at(5, 70)}; !slices.Equal(s.Acknowledged(), want) {
 		t.Errorf("%v, want %v", s.Acknowledged(), want)
@@ -28,8 +28,8 @@ func TestAcknowledged(t *testing.T) {
 // sample of its leader was; without one, nobody knows, and that is told.
 func TestUnplaced(t *testing.T) {
 	s := Server{board: topology.NewBoard(nil)}
-	s.acked.Unseen(1, 100)
-	s.acked.Unseen(1, 90)
+	s.acked.RecordUnresolvedCommit(1, 100)
+	s.acked.RecordUnresolvedCommit(1, 90)
 	if placed, unplaced := s.Acknowledged(), s.Unplaced(); len(placed)+len(unplaced) != 0 {
 		t.Errorf("while its leader leads: %v, %v", placed, unplaced)
 	}

@@ -86,7 +86,7 @@ func (s *session) finishChainedCommit() {
 func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)
-		s.srv.acked.Elsewhere(topology.Now())
+		s.srv.acked.RecordExternalCommits(topology.Now())
 		s.deferAckUntilAnnounced()
 	}
 }
@@ -96,9 +96,9 @@ func (s *session) recordDDL(class *route.Class) {
 	s.ranDDL = s.ranDDL || class.Schema
 	s.ranDDLOrDrop = s.ranDDLOrDrop || class.Schema || class.Drop
 	if s.ranDDLOrDrop {
-		s.db.NoteChange()
+		s.db.RecordChange()
 		if class.Native {
-			s.db.NoteNative()
+			s.db.MarkNativeFunctions()
 		}
 	}
 }
@@ -106,7 +106,7 @@ func (s *session) recordDDL(class *route.Class) {
 // publishDDL invalidates the catalog if the transaction that has ended may have changed definitions.
 func (s *session) publishDDL() {
 	if s.ranDDL {
-		s.ddlCatalogLoad = s.db.Stale()
+		s.ddlCatalogLoad = s.db.Invalidate()
 	}
 	s.ranDDL, s.ranDDLOrDrop = false, false
 }

@@ -22,13 +22,13 @@ type Options struct {
 	Board  *topology.Board
 	Watch  *lagwatch.Watcher
 	Stream *walstream.Stream // must stop when the Keeper's context ends
-	// Monitor returns the login to use if no client's login works. Its TLS options apply to all
+	// MonitorLogin returns the login to use if no client's login works. Its TLS options apply to all
 	// connections.
-	Monitor func() backend.Login
-	// Template is called at each load with whether the database is a template, which others may
+	MonitorLogin func() backend.Login
+	// OnTemplateStatus is called at each load with whether the database is a template, which others may
 	// want to copy.
-	Template func(database string, is bool)
-	Log      *slog.Logger
+	OnTemplateStatus func(database string, is bool)
+	Log              *slog.Logger
 }
 
 // Keeper loads and caches the catalogs of all databases. It is safe for concurrent use.
@@ -72,7 +72,7 @@ func (k *Keeper) Database(name string) *Database {
 		d = &Database{keeper: k, name: name, firstLogin: make(chan struct{}, 1)}
 		d.mu.waiters, d.mu.requested = make(map[Waiter]struct{}), make(map[string]struct{})
 		d.mu.due = 1
-		d.lastLoad.Store(&Knowledge{})
+		d.lastLoad.Store(&LoadResult{})
 		d.freshness = k.o.Stream.Tracker().NewDatabase(streamObserver{d})
 		k.mu.databases[name] = d
 	}
@@ -86,22 +86,22 @@ func (k *Keeper) allDatabases() []*Database {
 	return slices.Collect(maps.Values(k.mu.databases))
 }
 
-// Changed invalidates the catalog of a database that may have been dropped or renamed.
-func (k *Keeper) Changed(database string) {
+// InvalidateDatabase invalidates the catalog of a database that may have been dropped or renamed.
+func (k *Keeper) InvalidateDatabase(database string) {
 	k.mu.Lock()
 	d := k.mu.databases[database]
 	k.mu.Unlock()
 	if d != nil {
-		d.Stale()
+		d.Invalidate()
 	}
 }
 
 // Waiter is notified whenever a catalog load ends. Its method may be called from any goroutine, and
 // must not block.
-type Waiter interface{ Rouse() }
+type Waiter interface{ NotifyLoadDone() }
 
-// Knowledge is a catalog together with the sequence number of the load that produced it.
-type Knowledge struct {
+// LoadResult is a catalog together with the sequence number of the load that produced it.
+type LoadResult struct {
 	Catalog *route.Catalog
 	Load    uint64
 }
@@ -115,7 +115,7 @@ type Database struct {
 	freshness *freshness.Database
 
 	catalog        atomic.Pointer[route.Catalog]
-	lastLoad       atomic.Pointer[Knowledge]
+	lastLoad       atomic.Pointer[LoadResult]
 	builtin        atomic.Pointer[route.Catalog] // the built-in functions of the last catalog, which DDL does not change
 	native         atomic.Bool
 	changes        atomic.Uint64
@@ -146,42 +146,42 @@ type Database struct {
 // is invalid; reads of tables then run on the leader.
 func (d *Database) Catalog() *route.Catalog { return d.catalog.Load() }
 
-// Known returns the result of the last load, which may be out of date.
-func (d *Database) Known() *Knowledge { return d.lastLoad.Load() }
+// LastLoad returns the result of the last load, which may be out of date.
+func (d *Database) LastLoad() *LoadResult { return d.lastLoad.Load() }
 
-// Names returns the current catalog or, while that is invalid, a catalog of only the built-in
+// CatalogOrBuiltin returns the current catalog or, while that is invalid, a catalog of only the built-in
 // functions. It returns nil before the first load.
-func (d *Database) Names() *route.Catalog {
+func (d *Database) CatalogOrBuiltin() *route.Catalog {
 	if c := d.catalog.Load(); c != nil {
 		return c
 	}
 	return d.builtin.Load()
 }
 
-// Native reports whether the database may have C functions that keep state in the server process.
-func (d *Database) Native() bool { return d.native.Load() }
+// HasNativeFunctions reports whether the database may have C functions that keep state in the server process.
+func (d *Database) HasNativeFunctions() bool { return d.native.Load() }
 
-// NoteNative records that the database may have C functions that keep state in the server process.
-func (d *Database) NoteNative() { d.native.Store(true) }
+// MarkNativeFunctions records that the database may have C functions that keep state in the server process.
+func (d *Database) MarkNativeFunctions() { d.native.Store(true) }
 
-// Changes returns the number of catalog changes that were reported by the WAL stream, by this
+// ChangeCount returns the number of catalog changes that were reported by the WAL stream, by this
 // proxy's sessions or by another proxy.
-func (d *Database) Changes() uint64 { return d.changes.Load() }
+func (d *Database) ChangeCount() uint64 { return d.changes.Load() }
 
 // Generation increases whenever DDL is reported, by a session, another proxy or the WAL stream, and whenever a load
 // finds that the catalog differs from the previous one. It increases before such a catalog is published.
 func (d *Database) Generation() uint64 { return d.changes.Load() + d.differingLoads.Load() }
 
-// NoteChange counts a DDL statement without invalidating the catalog, and notifies the other
+// RecordChange counts a DDL statement without invalidating the catalog, and notifies the other
 // proxies.
-func (d *Database) NoteChange() {
+func (d *Database) RecordChange() {
 	d.changes.Add(1)
 	d.keeper.peers.announce(d.name, keepsCatalog)
 }
 
-// Enter stores the login of a client that a server has accepted. If no other login was stored, it
+// RecordLogin stores the login of a client that a server has accepted. If no other login was stored, it
 // starts loading the catalog and the relation map.
-func (d *Database) Enter(login backend.Login) {
+func (d *Database) RecordLogin(login backend.Login) {
 	d.mu.Lock()
 	first := d.mu.logins.add(login)
 	d.mu.exists = true
@@ -196,9 +196,9 @@ func (d *Database) Enter(login backend.Login) {
 	}
 }
 
-// Stale discards the catalog because it may have changed, starts a reload and notifies the other
+// Invalidate discards the catalog because it may have changed, starts a reload and notifies the other
 // proxies. It returns the number of the load that will include the change.
-func (d *Database) Stale() uint64 {
+func (d *Database) Invalidate() uint64 {
 	d.keeper.peers.announce(d.name, staleCatalog)
 	return d.invalidateLocal()
 }
@@ -217,35 +217,35 @@ func (d *Database) invalidateLocked() uint64 {
 	return d.mu.due
 }
 
-// Await registers w to be notified after each load. It returns the number of the first load that
+// AddWaiter registers w to be notified after each load. It returns the number of the first load that
 // includes all changes so far.
-func (d *Database) Await(w Waiter) uint64 {
+func (d *Database) AddWaiter(w Waiter) uint64 {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.waiters[w] = struct{}{}
 	return d.mu.due
 }
 
-// Forget unregisters w, so that it is no longer notified of loads.
-func (d *Database) Forget(w Waiter) {
+// RemoveWaiter unregisters w, so that it is no longer notified of loads.
+func (d *Database) RemoveWaiter(w Waiter) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	delete(d.mu.waiters, w)
 }
 
-// AskFunction reloads the catalog because a statement called an unknown function, unless the
+// ReloadForFunction reloads the catalog because a statement called an unknown function, unless the
 // catalog is very recent. It returns the number of that load, and whether there will be one.
-func (d *Database) AskFunction() (load uint64, wanted bool) {
+func (d *Database) ReloadForFunction() (load uint64, wanted bool) {
 	return d.reloadIfOlder(functionReloadAge)
 }
 
-// AskRelation reloads the catalog, unless it is very recent, because a statement named an unknown
+// ReloadForRelation reloads the catalog, unless it is very recent, because a statement named an unknown
 // relation. DDL that bypassed this proxy may have created the relation.
-func (d *Database) AskRelation() { d.reloadIfOlder(relationReloadAge) }
+func (d *Database) ReloadForRelation() { d.reloadIfOlder(relationReloadAge) }
 
-// AskRelations adds the relations in class.Unseen to those that are loaded by name, and starts a
+// LoadRelations adds the relations in class.Unseen to those that are loaded by name, and starts a
 // load if one is needed and none is running.
-func (d *Database) AskRelations(class *route.Class) {
+func (d *Database) LoadRelations(class *route.Class) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	before := len(d.mu.requested)

@@ -110,7 +110,7 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 			return nil, err
 		}
 	}
-	k.o.Template(login.Database, rows[0][1] == "t")
+	k.o.OnTemplateStatus(login.Database, rows[0][1] == "t")
 	size, err := strconv.ParseInt(rows[0][2], 10, 64)
 	switch {
 	case err != nil:
@@ -128,8 +128,8 @@ func (k *Keeper) fetchFromNode(ctx context.Context, node int, login backend.Logi
 // so far. It returns the zero Position if the leader is not sampled in time.
 func (k *Keeper) sampleLeaderPosition(ctx context.Context) lsn.Position {
 	begun := topology.Now()
-	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderAt(v, begun); return ok })
-	required, ok := memory.LeaderAt(k.o.Board.View(), begun)
+	k.awaitView(ctx, catchUpTimeout, lagwatch.Need{Leader: true, Node: placement.NoNode}, func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, begun); return ok })
+	required, ok := memory.LeaderPositionSince(k.o.Board.View(), begun)
 	if !ok {
 		return lsn.Position{}
 	}

@@ -37,8 +37,8 @@ func TestGeneration(t *testing.T) {
 			f.functions = [][]string{{"relation", "added", "", "", ""}}
 			expect("other catalog", true, load)
 			expect("same catalog again", false, load)
-			expect("NoteChange", true, d.NoteChange)
-			expect("Stale", true, func() { d.Stale() })
+			expect("NoteChange", true, d.RecordChange)
+			expect("Stale", true, func() { d.Invalidate() })
 		})
 	}
 }

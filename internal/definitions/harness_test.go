@@ -46,7 +46,7 @@ func newHarness(t *testing.T) *harness {
 	h := &harness{T: t, cluster: c, stream: walstream.New(walstream.Options{Board: board, Watch: watch, Login: monitor, Log: log})}
 	h.stream.Enable(true)
 	h.stream.Start(ctx)
-	h.keeper = New(ctx, Options{Board: board, Watch: watch, Stream: h.stream, Monitor: monitor, Template: func(string, bool) {}, Log: log})
+	h.keeper = New(ctx, Options{Board: board, Watch: watch, Stream: h.stream, MonitorLogin: monitor, OnTemplateStatus: func(string, bool) {}, Log: log})
 	t.Cleanup(func() {
 		cancel()
 		h.keeper.Wait()
@@ -60,7 +60,7 @@ func newHarness(t *testing.T) *harness {
 
 func (h *harness) logIn(name string) *Database {
 	d := h.keeper.Database(name)
-	d.Enter(backend.Login{User: "postgres", Database: name})
+	d.RecordLogin(backend.Login{User: "postgres", Database: name})
 	return d
 }
 

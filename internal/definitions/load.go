@@ -115,10 +115,10 @@ func (d *Database) requestedNames() []string {
 func (d *Database) chooseLoginLocked() backend.Login {
 	login, ok := d.mu.logins.mostRecent()
 	if !ok {
-		login = d.keeper.o.Monitor()
+		login = d.keeper.o.MonitorLogin()
 	}
 	return backend.Login{
-		User: login.User, Password: login.Password, Secret: login.Secret, Database: d.name, TLS: d.keeper.o.Monitor().TLS,
+		User: login.User, Password: login.Password, Secret: login.Secret, Database: d.name, TLS: d.keeper.o.MonitorLogin().TLS,
 	}
 }
 
@@ -135,7 +135,7 @@ func (d *Database) pause(t time.Duration) {
 // retryDelayLocked returns how long to wait after a failed load. It drops a client login that the
 // server refused.
 func (d *Database) retryDelayLocked(err error, l *loadAttempt) time.Duration {
-	if !Refuses(err) {
+	if !IsLoginRefused(err) {
 		return min(retryDelay<<(l.try/triesPerLeaderTry), maxPause)
 	}
 	if _, ok := d.mu.logins.mostRecent(); ok {
@@ -183,7 +183,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 				d.mu.loadedAt = time.Now()
 			}
 		}
-		d.lastLoad.Store(&Knowledge{catalog, l.load}) // stored last, so that a reader of this value also sees the new catalog
+		d.lastLoad.Store(&LoadResult{catalog, l.load}) // stored last, so that a reader of this value also sees the new catalog
 		if l.full && len(d.mu.requested) > maxRequestedNames {
 			maps.DeleteFunc(d.mu.requested, func(name string, _ struct{}) bool { return !catalog.Has(name) })
 		}
@@ -193,7 +193,7 @@ func (d *Database) finishLoad(p *catalogData, err error, l loadAttempt) bool {
 	}
 	d.mu.loading = !done
 	for w := range d.mu.waiters {
-		w.Rouse()
+		w.NotifyLoadDone()
 	}
 	return done
 }

@@ -49,9 +49,9 @@ func (l *logins) drop(x backend.Login) {
 	}
 }
 
-// Refuses reports whether err means that the server refused this login, so that another login may
+// IsLoginRefused reports whether err means that the server refused this login, so that another login may
 // succeed.
-func Refuses(err error) bool {
+func IsLoginRefused(err error) bool {
 	if errors.Is(err, auth.ErrNoKeys) {
 		return true
 	}

@@ -66,9 +66,9 @@ type peers struct {
 	latest  map[uint64]uint64 // the highest number received, by sender
 }
 
-// Share makes the Keeper report DDL to the other proxies through send, which must not block and may lose
+// StartNotices makes the Keeper report DDL to the other proxies through send, which must not block and may lose
 // packets. It must be called at most once.
-func (k *Keeper) Share(send func(packet []byte)) {
+func (k *Keeper) StartNotices(send func(packet []byte)) {
 	p := &k.peers
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,9 +117,9 @@ func (k *Keeper) sendNotices(send func([]byte)) {
 	}
 }
 
-// Receive handles a packet from another proxy, and reports whether it was a DDL notice. It does not
+// ReceiveNotice handles a packet from another proxy, and reports whether it was a DDL notice. It does not
 // block.
-func (k *Keeper) Receive(packet []byte) bool {
+func (k *Keeper) ReceiveNotice(packet []byte) bool {
 	n, ok := decodeNotice(packet)
 	if !ok {
 		return false

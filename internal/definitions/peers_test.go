@@ -21,15 +21,15 @@ func newIdleKeeper(t testing.TB) *Keeper {
 func TestDDLReachesOtherProxies(t *testing.T) {
 	here, there := newIdleKeeper(t), newIdleKeeper(t)
 	var lose atomic.Int32 // number of packets to drop
-	here.Share(func(packet []byte) {
+	here.StartNotices(func(packet []byte) {
 		if pid, _, _ := wire.CancelRequest(packet); pid != 0 {
 			t.Errorf("an older proxy would take the notice for a cancel request for process %d", pid)
 		}
-		if lose.Add(-1) < 0 && !there.Receive(packet) {
+		if lose.Add(-1) < 0 && !there.ReceiveNotice(packet) {
 			t.Error("a notice was not recognized")
 		}
 	})
-	there.Share(func([]byte) { t.Error("a notice was passed on") })
+	there.StartNotices(func([]byte) { t.Error("a notice was passed on") })
 	a, b := there.Database("a"), there.Database("b")
 	expect := func(what string, do func(), wantA, wantB bool) {
 		t.Helper()
@@ -43,10 +43,10 @@ func TestDDLReachesOtherProxies(t *testing.T) {
 			}
 		}
 	}
-	expect("Stale", func() { here.Database("a").Stale() }, false, true)
-	expect("NoteChange", here.Database("a").NoteChange, true, true)
+	expect("Stale", func() { here.Database("a").Invalidate() }, false, true)
+	expect("NoteChange", here.Database("a").RecordChange, true, true)
 	lose.Store(2)
-	expect("lost notice", func() { here.Database("a").Stale() }, false, false)
+	expect("lost notice", func() { here.Database("a").Invalidate() }, false, false)
 
 	a.catalog.Store(new(route.Catalog))
 	if time.Sleep(2 * repeatInterval); a.Catalog() == nil {
@@ -60,7 +60,7 @@ func FuzzReceive(f *testing.F) {
 	k := newIdleKeeper(f)
 	f.Fuzz(func(t *testing.T, packet []byte) {
 		n, ok := decodeNotice(packet)
-		if k.Receive(packet) != ok || ok && len(packet) <= maxNoticeLen && string(n.encode()) != string(packet) {
+		if k.ReceiveNotice(packet) != ok || ok && len(packet) <= maxNoticeLen && string(n.encode()) != string(packet) {
 			t.Errorf("%q was decoded as %+v, %v", packet, n, ok)
 		}
 	})

@@ -65,7 +65,7 @@ func (d *Database) runMapper() {
 		default:
 			failures++
 			pause = min(retryDelay<<min(failures-1, 10), 5*maxPause)
-			if Refuses(err) || isDatabaseMissing(err) {
+			if IsLoginRefused(err) || isDatabaseMissing(err) {
 				d.startFullLoad() // the catalog load switches to another login, or finds the database dropped
 			}
 			if failures >= triesPerLeaderTry && !warned && !isDatabaseMissing(err) && k.ctx.Err() == nil {

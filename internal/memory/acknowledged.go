@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Acknowledged tracks the commits that the proxy has acknowledged to any of its clients. It is safe
+// AckedCommits tracks the commits that the proxy has acknowledged to any of its clients. It is safe
 // for concurrent use.
-type Acknowledged struct {
+type AckedCommits struct {
 	mu sync.Mutex
 	// ends has the highest acknowledged position on each of the latest timelines, oldest first.
 	// They are positions of leaders, so the last one covers all commits that survived from earlier
@@ -32,15 +32,15 @@ type unresolvedCommit struct {
 // maxTimelines is the number of timelines that are tracked.
 const maxTimelines = 4
 
-// UpTo records an acknowledged commit at position p.
-func (a *Acknowledged) UpTo(p lsn.Position) {
+// RecordCommit records an acknowledged commit at position p.
+func (a *AckedCommits) RecordCommit(p lsn.Position) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.raiseLocked(p)
 }
 
 // raiseLocked updates ends so that it covers p.
-func (a *Acknowledged) raiseLocked(p lsn.Position) {
+func (a *AckedCommits) raiseLocked(p lsn.Position) {
 	n := len(a.ends)
 	if n == 0 || a.ends[n-1].Timeline < p.Timeline {
 		a.ends = append(a.ends[max(0, n+1-maxTimelines):], p)
@@ -54,8 +54,8 @@ func (a *Acknowledged) raiseLocked(p lsn.Position) {
 	}
 }
 
-// Unseen records a commit with an unknown LSN that was acknowledged at the given time.
-func (a *Acknowledged) Unseen(timeline uint32, at topology.Instant) {
+// RecordUnresolvedCommit records a commit with an unknown LSN that was acknowledged at the given time.
+func (a *AckedCommits) RecordUnresolvedCommit(timeline uint32, at topology.Instant) {
 	c := unresolvedCommit{timeline, at}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -69,16 +69,16 @@ func (a *Acknowledged) Unseen(timeline uint32, at topology.Instant) {
 	a.unresolved = append(a.unresolved[max(0, len(a.unresolved)+1-maxTimelines):], c)
 }
 
-// Elsewhere records that commits up to the given time may have been acknowledged to clients outside
+// RecordExternalCommits records that commits up to the given time may have been acknowledged to clients outside
 // this process.
-func (a *Acknowledged) Elsewhere(at topology.Instant) {
+func (a *AckedCommits) RecordExternalCommits(at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.unresolvedAt = max(a.unresolvedAt, at)
 }
 
-// Told records that p covers every commit that was acknowledged up to the given time.
-func (a *Acknowledged) Told(p lsn.Position, at topology.Instant) {
+// MarkResolved records that p covers every commit that was acknowledged up to the given time.
+func (a *AckedCommits) MarkResolved(p lsn.Position, at topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.raiseLocked(p)
@@ -87,10 +87,10 @@ func (a *Acknowledged) Told(p lsn.Position, at topology.Instant) {
 	}
 }
 
-// Reckon returns positions that cover the acknowledged commits. A commit with an unknown LSN is
+// ResolvePositions returns positions that cover the acknowledged commits. A commit with an unknown LSN is
 // covered by the first later sample of its leader. unresolved lists the past timelines with a
 // commit for which no such sample exists.
-func (a *Acknowledged) Reckon(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
+func (a *AckedCommits) ResolvePositions(v *topology.View) (resolved []lsn.Position, unresolved []uint32) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	resolved = slices.Clone(a.ends)
@@ -106,7 +106,7 @@ func (a *Acknowledged) Reckon(v *topology.View) (resolved []lsn.Position, unreso
 
 // Latest returns the highest acknowledged position. If unknown is not 0, commits with an unknown
 // LSN were acknowledged up to that time, and the position may not cover them.
-func (a *Acknowledged) Latest() (at lsn.Position, unknown topology.Instant) {
+func (a *AckedCommits) Latest() (at lsn.Position, unknown topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if n := len(a.ends); n > 0 {

@@ -39,46 +39,46 @@ func New() Memory { return Memory{pending: noAccess} }
 // has written and read, except for a pending read or write.
 func (m *Memory) Token() lsn.Position { return m.token }
 
-// Settled reports whether the token covers all reads and writes, so that none is pending.
-func (m *Memory) Settled() bool { return m.pending.node == NoNode }
+// IsResolved reports whether the token covers all reads and writes, so that none is pending.
+func (m *Memory) IsResolved() bool { return m.pending.node == NoNode }
 
-// Node returns the node of the pending read or write, or NoNode. Until that access is resolved, the
+// PendingNode returns the node of the pending read or write, or NoNode. Until that access is resolved, the
 // session may continue only on this node.
-func (m *Memory) Node() int { return m.pending.node }
+func (m *Memory) PendingNode() int { return m.pending.node }
 
-// At returns the time of the pending read or write.
-func (m *Memory) At() topology.Instant { return m.pending.at }
+// PendingAt returns the time of the pending read or write.
+func (m *Memory) PendingAt() topology.Instant { return m.pending.at }
 
-// Unplaced reports whether the session has committed a write whose LSN is not known yet.
-func (m *Memory) Unplaced() bool { return m.pending.written }
+// HasPendingWrite reports whether the session has committed a write whose LSN is not known yet.
+func (m *Memory) HasPendingWrite() bool { return m.pending.written }
 
-// Saw records a read on a node as pending. timeline is the node's timeline if it is the leader, and
+// RecordRead records a read on a node as pending. timeline is the node's timeline if it is the leader, and
 // 0 if it is a follower.
-func (m *Memory) Saw(node int, timeline uint32, at topology.Instant) {
+func (m *Memory) RecordRead(node int, timeline uint32, at topology.Instant) {
 	if !m.pending.written {
 		m.pending.timeline = timeline
 	}
 	m.pending.node, m.pending.at = node, at
 }
 
-// Wrote records a commit whose LSN is not known yet, on the leader of the given timeline.
-func (m *Memory) Wrote(node int, timeline uint32, at topology.Instant) {
+// RecordPendingWrite records a commit whose LSN is not known yet, on the leader of the given timeline.
+func (m *Memory) RecordPendingWrite(node int, timeline uint32, at topology.Instant) {
 	m.pending = pendingAccess{node: node, at: at, written: true, timeline: timeline}
 }
 
-// Committed records a commit that is covered by the position at, and clears the pending access.
-func (m *Memory) Committed(v *topology.View, at lsn.Position) {
+// RecordCommit records a commit that is covered by the position at, and clears the pending access.
+func (m *Memory) RecordCommit(v *topology.View, at lsn.Position) {
 	m.raiseToken(v, at)
 	m.pending = noAccess
 	m.reportDue = m.token != m.reported
 }
 
-// Import raises the token to a position that came from outside the session.
-func (m *Memory) Import(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
+// ImportToken raises the token to a position that came from outside the session.
+func (m *Memory) ImportToken(v *topology.View, at lsn.Position) { m.raiseToken(v, at) }
 
-// Settleable returns a function that reports whether a View is enough to resolve the pending
+// ResolvableFunc returns a function that reports whether a View is enough to resolve the pending
 // access, or shows that it can never be resolved. The function may be called from any goroutine.
-func (m *Memory) Settleable() func(*topology.View) bool {
+func (m *Memory) ResolvableFunc() func(*topology.View) bool {
 	last := m.pending
 	return func(v *topology.View) bool {
 		_, ok := last.coveringPosition(v)
@@ -86,11 +86,11 @@ func (m *Memory) Settleable() func(*topology.View) bool {
 	}
 }
 
-// Settle raises the token so that it covers the pending access. It returns false if v has no sample
+// ResolvePending raises the token so that it covers the pending access. It returns false if v has no sample
 // that covers the access. If reportWrite is true and the access was a write, the new token becomes
 // due for reporting to the client.
-func (m *Memory) Settle(v *topology.View, reportWrite bool) bool {
-	if m.Settled() {
+func (m *Memory) ResolvePending(v *topology.View, reportWrite bool) bool {
+	if m.IsResolved() {
 		return true
 	}
 	at, ok := m.pending.coveringPosition(v)
@@ -119,34 +119,34 @@ func (m *Memory) raiseToken(v *topology.View, at lsn.Position) {
 	m.token = lsn.Later(m.token, at)
 }
 
-// Fate says whether a failover has lost anything that a session wrote or read.
-type Fate uint8
+// LossStatus says whether a failover has lost anything that a session wrote or read.
+type LossStatus uint8
 
 // The values for whether a failover has lost data.
 const (
-	Kept    Fate = iota // everything is in the leader's history
-	Lost                // a failover has lost some of the data
-	Unknown             // a failover may have lost a write whose LSN was not determined in time
+	NotLost   LossStatus = iota // everything is in the leader's history
+	Lost                        // a failover has lost some of the data
+	MaybeLost                   // a failover may have lost a write whose LSN was not determined in time
 )
 
-// Check reports whether something that the session wrote or read is missing from v's timeline
+// CheckLoss reports whether something that the session wrote or read is missing from v's timeline
 // history, and returns the lost position. Each loss is reported only once.
-func (m *Memory) Check(v *topology.View, reportWrite bool) (Fate, lsn.Position) {
-	fate := Kept
+func (m *Memory) CheckLoss(v *topology.View, reportWrite bool) (LossStatus, lsn.Position) {
+	fate := NotLost
 	if m.pending.mayBeLost(v) {
 		at, known := m.pending.coveringPosition(v)
 		if !known && m.pending.written {
-			fate = Unknown
+			fate = MaybeLost
 		}
-		if known || fate == Unknown {
+		if known || fate == MaybeLost {
 			m.mergePending(v, at, reportWrite)
 		}
 	}
 	m.raiseToken(v, lsn.Position{})
 	lost := m.lost
-	if fate == Kept {
+	if fate == NotLost {
 		if lost.IsZero() {
-			return Kept, lost
+			return NotLost, lost
 		}
 		fate = Lost
 	}
@@ -154,23 +154,23 @@ func (m *Memory) Check(v *topology.View, reportWrite bool) (Fate, lsn.Position) 
 	return fate, lost
 }
 
-// Sound reports whether there is no loss to check for or report under v, and no token to send to
+// HasNothingToReport reports whether there is no loss to check for or report under v, and no token to send to
 // the client.
-func (m *Memory) Sound(v *topology.View) bool {
+func (m *Memory) HasNothingToReport(v *topology.View) bool {
 	return !m.reportDue && m.lost.IsZero() && !m.pending.mayBeLost(v) && v.Kept(m.token) == m.token
 }
 
-// HasLost reports whether a lost position has been found and not yet reported.
-func (m *Memory) HasLost() bool { return !m.lost.IsZero() }
+// HasUnreportedLoss reports whether a lost position has been found and not yet reported.
+func (m *Memory) HasUnreportedLoss() bool { return !m.lost.IsZero() }
 
-// Owed reports whether the client must be sent the token.
-func (m *Memory) Owed() bool { return m.reportDue }
+// IsTokenReportDue reports whether the client must be sent the token.
+func (m *Memory) IsTokenReportDue() bool { return m.reportDue }
 
-// Owe records that the client must be sent the token.
-func (m *Memory) Owe() { m.reportDue = true }
+// ScheduleTokenReport records that the client must be sent the token.
+func (m *Memory) ScheduleTokenReport() { m.reportDue = true }
 
-// Tell returns the token, and records that it has been sent to the client.
-func (m *Memory) Tell() lsn.Position {
+// TakeTokenReport returns the token, and records that it has been sent to the client.
+func (m *Memory) TakeTokenReport() lsn.Position {
 	m.reportDue, m.reported = false, m.token
 	return m.token
 }
@@ -194,7 +194,7 @@ func (g *pendingAccess) coveringPosition(v *topology.View) (lsn.Position, bool) 
 		}
 		return at, n.Position.Timeline <= v.History.Timeline // false until the leader of the node's newer timeline is known
 	}
-	return LeaderAt(v, g.at)
+	return LeaderPositionSince(v, g.at)
 }
 
 // isOnFormerLeader reports whether the access was on the leader, and there is now a leader on
@@ -208,9 +208,9 @@ func (g *pendingAccess) mayBeLost(v *topology.View) bool {
 	return g.node != NoNode && (g.isOnFormerLeader(v) || v.Nodes[g.node].State == topology.Diverged)
 }
 
-// LeaderAt returns the leader's position, and whether there is a leader that was sampled at or
+// LeaderPositionSince returns the leader's position, and whether there is a leader that was sampled at or
 // after since. Such a position covers everything that was committed up to that time.
-func LeaderAt(v *topology.View, since topology.Instant) (lsn.Position, bool) {
+func LeaderPositionSince(v *topology.View, since topology.Instant) (lsn.Position, bool) {
 	if v.Leader == topology.NoLeader {
 		return lsn.Position{}, false
 	}

@@ -100,11 +100,11 @@ func (w *simulation) restart(i int) {
 // checkLoss runs the check for lost data that a session runs before each statement.
 func (w *simulation) checkLoss() {
 	before := w.session
-	fate, _ := w.session.Check(&w.view, true)
-	if before.Sound(&w.view) && (fate != Kept || w.session != before) {
+	fate, _ := w.session.CheckLoss(&w.view, true)
+	if before.HasNothingToReport(&w.view) && (fate != NotLost || w.session != before) {
 		panic(fmt.Sprintf("%+v had nothing to report, but the check for loss changed it to %+v", before, w.session))
 	}
-	if fate != Kept {
+	if fate != NotLost {
 		w.dropLost()
 	}
 }
@@ -115,9 +115,9 @@ func (w *simulation) write() {
 	w.applied[leader] += 1 + lsn.LSN(w.random.IntN(3))
 	at := lsn.Position{Timeline: timeline, LSN: w.applied[leader]}
 	if w.random.IntN(2) == 0 {
-		w.session.Committed(&w.view, at)
+		w.session.RecordCommit(&w.view, at)
 	} else {
-		w.session.Wrote(leader, timeline, w.tick())
+		w.session.RecordPendingWrite(leader, timeline, w.tick())
 	}
 	w.observed, w.written = append(w.observed, at), append(w.written, at)
 }
@@ -127,13 +127,13 @@ func (w *simulation) write() {
 func (w *simulation) read(i int) error {
 	m := &w.session
 	w.checkLoss()
-	if m.Node() != i && !m.Settled() && !w.skipResolve && !m.Settle(&w.view, true) {
+	if m.PendingNode() != i && !m.IsResolved() && !w.skipResolve && !m.ResolvePending(&w.view, true) {
 		return nil // a real session would wait for a sample
 	}
 	w.checkLoss()
 	n := &w.view.Nodes[i]
 	at := w.position(i)
-	if n.State != topology.Usable || !w.view.History.Covers(at, m.Token()) || m.Node() == i && n.Watched > m.At() {
+	if n.State != topology.Usable || !w.view.History.Covers(at, m.Token()) || m.PendingNode() == i && n.Watched > m.PendingAt() {
 		return nil
 	}
 	for _, p := range w.written {
@@ -150,7 +150,7 @@ func (w *simulation) read(i int) error {
 	if i == w.view.Leader {
 		timeline = at.Timeline
 	}
-	m.Saw(i, timeline, w.tick())
+	m.RecordRead(i, timeline, w.tick())
 	w.observed = append(w.observed, at)
 	return nil
 }
@@ -219,16 +219,16 @@ func TestNeverStale(t *testing.T) {
 // follower's restart, when its replay LSN may be lower.
 func TestRestart(t *testing.T) {
 	m := New()
-	m.Saw(1, 0, 10)
+	m.RecordRead(1, 0, 10)
 	v := &topology.View{History: lsn.History{Timeline: 1}, Nodes: []topology.Node{
 		{Role: topology.RoleLeader, Sampled: 5, Position: lsn.Position{Timeline: 1, LSN: 80}},
 		{Role: topology.RoleFollower, Watched: 20, Sampled: 21, Position: lsn.Position{Timeline: 1, LSN: 68}},
 	}}
-	if m.Settle(v, true) {
+	if m.ResolvePending(v, true) {
 		t.Errorf("resolved to %v without a valid sample", m.Token())
 	}
 	v.Nodes[0].Sampled = 11
-	if !m.Settle(v, true) || m.Token().LSN != 80 {
+	if !m.ResolvePending(v, true) || m.Token().LSN != 80 {
 		t.Errorf("the token from the leader's sample is %v, want LSN 80", m.Token())
 	}
 }

@@ -17,24 +17,24 @@ type Why uint8
 
 // The reasons for a routing decision. Their strings are metric label values.
 const (
-	WhyNothing       Why = iota // nothing has been routed yet
-	WhyBound                    // the transaction or the session already holds a connection
-	WhyNotRead                  // the statement may write, or is not provably a read
-	WhyRefused                  // a follower refused the statement, so it runs again on the leader
-	WhyNoCatalog                // the database's catalog is not loaded at the moment
-	WhyLevel                    // the consistency level requires the leader
-	WhyStays                    // the follower that served the session's last read is still fresh enough
-	WhyCovers                   // the follower has replayed the position that the read requires
-	WhyWaited                   // the follower replayed the required position while the read waited
-	WhyReturns                  // the session moves back to the follower that the weights assign to it
-	WhyNoFollower               // no usable follower
-	WhyBudget                   // no follower replayed the required position before the wait timed out
-	WhyHopeless                 // every follower is known to lag by more than the wait timeout
-	WhyNotSettled               // the position of the session's last read or write was not determined in time
-	WhyStale                    // no follower is fresh enough, and the policy allows a stale read
-	WhyAdvise                   // in a dry run everything runs on the leader
-	WhyTablesChanged            // no follower replayed the last commit on the read's tables within the short wait
-	WhyUntracked                // no follower replayed the last commit within the short wait, and its tables are not known
+	WhyNotRouted             Why = iota // nothing has been routed yet
+	WhyConnectionHeld                   // the transaction or the session already holds a connection
+	WhyNotRead                          // the statement may write, or is not provably a read
+	WhyRefused                          // a follower refused the statement, so it runs again on the leader
+	WhyNoCatalog                        // the database's catalog is not loaded at the moment
+	WhyLevel                            // the consistency level requires the leader
+	WhySameFollower                     // the follower that served the session's last read is still fresh enough
+	WhyFollowerCaughtUp                 // the follower has replayed the position that the read requires
+	WhyWaited                           // the follower replayed the required position while the read waited
+	WhyRebalanced                       // the session moves back to the follower that the weights assign to it
+	WhyNoFollower                       // no usable follower
+	WhyWaitTimeout                      // no follower replayed the required position before the wait timed out
+	WhyFollowersTooFarBehind            // every follower is known to lag by more than the wait timeout
+	WhyTokenUnresolved                  // the position of the session's last read or write was not determined in time
+	WhyStale                            // no follower is fresh enough, and the policy allows a stale read
+	WhyDryRun                           // in a dry run everything runs on the leader
+	WhyTablesChanged                    // no follower replayed the last commit on the read's tables within the short wait
+	WhyUntracked                        // no follower replayed the last commit within the short wait, and its tables are not known
 )
 
 // WhyCount is the number of Why values.
@@ -94,7 +94,7 @@ func Pick(v *topology.View, a Ask) Decision {
 			continue
 		}
 		if i == a.Stay && !a.Return {
-			return Decision{Node: i, Why: WhyStays}
+			return Decision{Node: i, Why: WhySameFollower}
 		}
 		total += v.Nodes[i].Share
 		if best == NoNode || a.Nearest && v.Nodes[i].Position.LSN > v.Nodes[best].Position.LSN {
@@ -106,15 +106,15 @@ func Pick(v *topology.View, a Ask) Decision {
 		if !a.Nearest && total > 0 {
 			best = pickByWeight(v, &a, total)
 		}
-		why := WhyCovers
+		why := WhyFollowerCaughtUp
 		if best == a.Stay {
-			why = WhyStays
+			why = WhySameFollower
 		} else if a.Return {
-			why = WhyReturns
+			why = WhyRebalanced
 		}
 		return Decision{Node: best, Why: why}
 	case usable > 0:
-		return Decision{Node: v.Leader, Wait: true, Why: WhyBudget}
+		return Decision{Node: v.Leader, Wait: true, Why: WhyWaitTimeout}
 	default:
 		return Decision{Node: v.Leader, Why: WhyNoFollower}
 	}
@@ -128,9 +128,9 @@ func isEligible(v *topology.View, i int, a *Ask) bool {
 		n.Role == topology.RoleFollower && (n.Patient || !a.Patient) && a.Tried&(1<<uint(i)) == 0
 }
 
-// HasPatient reports whether there is a usable follower, outside the set tried, that does not
+// HasPatientFollower reports whether there is a usable follower, outside the set tried, that does not
 // cancel reads for recovery conflicts.
-func HasPatient(v *topology.View, tried uint64) bool {
+func HasPatientFollower(v *topology.View, tried uint64) bool {
 	a := Ask{Tried: tried, Patient: true}
 	for i := range v.Nodes {
 		if isEligible(v, i, &a) {
@@ -163,9 +163,9 @@ func pickByWeight(v *topology.View, a *Ask, total uint) int {
 	return NoNode
 }
 
-// Hopeless reports whether every eligible follower lagged by more than wait at its last sample, so
+// AllFollowersLagBeyond reports whether every eligible follower lagged by more than wait at its last sample, so
 // that waiting for one is pointless.
-func Hopeless(v *topology.View, a Ask, wait time.Duration) bool {
+func AllFollowersLagBeyond(v *topology.View, a Ask, wait time.Duration) bool {
 	for i := range v.Nodes {
 		if isEligible(v, i, &a) && v.Nodes[i].Lag <= wait {
 			return false

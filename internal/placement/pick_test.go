@@ -34,28 +34,28 @@ func TestPick(t *testing.T) {
 		ask  placement.Ask
 		want placement.Decision
 	}{
-		{"by its turn", placement.Ask{Stay: -1}, placement.Decision{Node: 1, Why: placement.WhyCovers}},
-		{"by another turn", placement.Ask{Stay: -1, Turn: 1 << 31}, placement.Decision{Node: 2, Why: placement.WhyCovers}},
-		{"by the last turn", placement.Ask{Stay: -1, Turn: 1<<32 - 1}, placement.Decision{Node: 2, Why: placement.WhyCovers}},
-		{"stays", placement.Ask{Stay: 2}, placement.Decision{Node: 2, Why: placement.WhyStays}},
-		{"goes back to its own", placement.Ask{Stay: 2, Return: true}, placement.Decision{Node: 1, Why: placement.WhyReturns}},
-		{"is on its own", placement.Ask{Stay: 1, Return: true}, placement.Decision{Node: 1, Why: placement.WhyStays}},
-		{"must move", placement.Ask{Stay: 2, Need: at(850)}, placement.Decision{Node: 1, Why: placement.WhyCovers}},
-		{"must wait", placement.Ask{Stay: 2, Need: at(950)}, placement.Decision{Node: 0, Wait: true, Why: placement.WhyBudget}},
-		{"tried", placement.Ask{Stay: -1, Tried: 1 << 1}, placement.Decision{Node: 2, Why: placement.WhyCovers}},
+		{"by its turn", placement.Ask{Stay: -1}, placement.Decision{Node: 1, Why: placement.WhyFollowerCaughtUp}},
+		{"by another turn", placement.Ask{Stay: -1, Turn: 1 << 31}, placement.Decision{Node: 2, Why: placement.WhyFollowerCaughtUp}},
+		{"by the last turn", placement.Ask{Stay: -1, Turn: 1<<32 - 1}, placement.Decision{Node: 2, Why: placement.WhyFollowerCaughtUp}},
+		{"stays", placement.Ask{Stay: 2}, placement.Decision{Node: 2, Why: placement.WhySameFollower}},
+		{"goes back to its own", placement.Ask{Stay: 2, Return: true}, placement.Decision{Node: 1, Why: placement.WhyRebalanced}},
+		{"is on its own", placement.Ask{Stay: 1, Return: true}, placement.Decision{Node: 1, Why: placement.WhySameFollower}},
+		{"must move", placement.Ask{Stay: 2, Need: at(850)}, placement.Decision{Node: 1, Why: placement.WhyFollowerCaughtUp}},
+		{"must wait", placement.Ask{Stay: 2, Need: at(950)}, placement.Decision{Node: 0, Wait: true, Why: placement.WhyWaitTimeout}},
+		{"tried", placement.Ask{Stay: -1, Tried: 1 << 1}, placement.Decision{Node: 2, Why: placement.WhyFollowerCaughtUp}},
 		{"all tried", placement.Ask{Stay: -1, Tried: 6}, placement.Decision{Node: 0, Why: placement.WhyNoFollower}},
-		{"nearest", placement.Ask{Stay: -1, Turn: 1 << 31, Nearest: true}, placement.Decision{Node: 1, Why: placement.WhyCovers}},
+		{"nearest", placement.Ask{Stay: -1, Turn: 1 << 31, Nearest: true}, placement.Decision{Node: 1, Why: placement.WhyFollowerCaughtUp}},
 		{
 			"in time, at the limit",
 			placement.Ask{Stay: 2, MaxAge: 200 * time.Millisecond, Now: second},
-			placement.Decision{Node: 2, Why: placement.WhyStays},
+			placement.Decision{Node: 2, Why: placement.WhySameFollower},
 		},
 		{
 			"in time, past the limit as time goes by",
 			placement.Ask{Stay: 2, MaxAge: 200 * time.Millisecond, Now: second + 1},
-			placement.Decision{Node: 1, Why: placement.WhyCovers},
+			placement.Decision{Node: 1, Why: placement.WhyFollowerCaughtUp},
 		},
-		{"stale", placement.Ask{Stay: -1, Stale: true, Turn: 1<<32 - 1}, placement.Decision{Node: 3, Why: placement.WhyCovers}},
+		{"stale", placement.Ask{Stay: -1, Stale: true, Turn: 1<<32 - 1}, placement.Decision{Node: 3, Why: placement.WhyFollowerCaughtUp}},
 	} {
 		if got := placement.Pick(newTestView(), c.ask); got != c.want {
 			t.Errorf("%s: %+v, want %+v", c.name, got, c.want)
@@ -121,7 +121,7 @@ func TestUnknownAge(t *testing.T) {
 
 func TestAllFollowersLagBeyond(t *testing.T) {
 	for wait, want := range map[time.Duration]bool{50 * time.Millisecond: true, 100 * time.Millisecond: false} {
-		if got := placement.Hopeless(newTestView(), placement.Ask{Stay: -1}, wait); got != want {
+		if got := placement.AllFollowersLagBeyond(newTestView(), placement.Ask{Stay: -1}, wait); got != want {
 			t.Errorf("all followers lag by more than %v: %v", wait, got)
 		}
 	}
@@ -133,7 +133,7 @@ func TestNames(t *testing.T) {
 			t.Errorf("%v: %v, %v", l, got, err)
 		}
 	}
-	for f := placement.FallLeader; f <= placement.FallStale; f++ {
+	for f := placement.FallbackLeader; f <= placement.FallbackStale; f++ {
 		if got, err := placement.ParseFallback(f.String()); got != f || err != nil {
 			t.Errorf("%v: %v, %v", f, got, err)
 		}

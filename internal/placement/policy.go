@@ -33,8 +33,8 @@ var strictness = [LevelCount]int{
 	LevelEventual: 0, LevelBounded: 1, LevelSession: 2, LevelService: 3, LevelAuto: 4, LevelStrong: 5, LevelLeader: 6,
 }
 
-// Both returns the weakest level that gives the guarantees of both a and b.
-func Both(a, b Level) Level {
+// CombineLevels returns the weakest level that gives the guarantees of both a and b.
+func CombineLevels(a, b Level) Level {
 	if strictness[a] < strictness[b] {
 		a, b = b, a
 	}
@@ -61,9 +61,9 @@ type Fallback uint8
 
 // The fallbacks.
 const (
-	FallLeader Fallback = iota // the read runs on the leader
-	FallError                  // the read fails with an error
-	FallStale                  // the read runs on a follower, however stale
+	FallbackLeader Fallback = iota // the read runs on the leader
+	FallbackError                  // the read fails with an error
+	FallbackStale                  // the read runs on a follower, however stale
 )
 
 // FallbackCount is the number of fallbacks.
@@ -200,7 +200,7 @@ func (p Policy) Join(q *Policy) Policy {
 	default:
 		p.MaxAge, p.MaxBytes = q.MaxAge, q.MaxBytes
 	}
-	p.Level = Both(p.Level, q.Level)
+	p.Level = CombineLevels(p.Level, q.Level)
 	p.Spent, p.NoFollower = min(p.Spent, q.Spent), min(p.NoFollower, q.NoFollower)
 	return p
 }
@@ -240,7 +240,7 @@ const ShortWait = 3 * time.Millisecond
 // WaitsBriefly reports whether reads wait only ShortWait for a follower. With a level other than
 // auto, an explicit timeout or a fallback other than the leader, they wait for the whole Budget.
 func (p *Policy) WaitsBriefly() bool {
-	return p.ShortWait && p.Level == LevelAuto && p.Spent == FallLeader && !p.Waits[LevelAuto].Set
+	return p.ShortWait && p.Level == LevelAuto && p.Spent == FallbackLeader && !p.Waits[LevelAuto].Set
 }
 
 // FollowerWait returns the part of Budget that a read may spend waiting for a follower's replay.
@@ -258,6 +258,6 @@ func (p Policy) ForWritingTransaction() Policy {
 	if strictness[p.Level] < strictness[LevelService] {
 		p.Level = LevelAuto
 	}
-	p.Waits[p.Level], p.Spent, p.NoFollower = wait, FallLeader, FallLeader
+	p.Waits[p.Level], p.Spent, p.NoFollower = wait, FallbackLeader, FallbackLeader
 	return p
 }

@@ -29,7 +29,7 @@ func TestStrictness(t *testing.T) {
 	}
 	for a := range placement.Level(placement.LevelCount) {
 		for b := range placement.Level(placement.LevelCount) {
-			both := placement.Both(a, b)
+			both := placement.CombineLevels(a, b)
 			if need := keeps[a] | keeps[b]; keeps[both]&need != need {
 				t.Errorf("%v and %v are %v, which does not keep both", a, b, both)
 			}
@@ -43,10 +43,10 @@ func TestStrictness(t *testing.T) {
 }
 
 func TestJoinedPolicies(t *testing.T) {
-	second := placement.Policy{Level: placement.LevelBounded, MaxAge: time.Second, Spent: placement.FallStale, NoFollower: placement.FallStale}
+	second := placement.Policy{Level: placement.LevelBounded, MaxAge: time.Second, Spent: placement.FallbackStale, NoFollower: placement.FallbackStale}
 	both := second
 	both.MaxBytes = 1 << 20
-	minute := placement.Policy{Level: placement.LevelBounded, MaxAge: time.Minute, MaxBytes: 1 << 20, Spent: placement.FallStale, NoFollower: placement.FallError}
+	minute := placement.Policy{Level: placement.LevelBounded, MaxAge: time.Minute, MaxBytes: 1 << 20, Spent: placement.FallbackStale, NoFollower: placement.FallbackError}
 	session, eventual := placement.Policy{}, placement.Policy{Level: placement.LevelEventual, MaxAge: time.Hour, Wait: time.Hour}
 	for _, c := range []struct {
 		p, q, want placement.Policy
@@ -55,7 +55,7 @@ func TestJoinedPolicies(t *testing.T) {
 		{session, session, session, false},
 		{session, eventual, session, true},
 		{eventual, session, placement.Policy{MaxAge: time.Hour, Wait: time.Hour}, false},
-		{second, minute, placement.Policy{Level: placement.LevelBounded, MaxAge: time.Second, MaxBytes: 1 << 20, Spent: placement.FallStale, NoFollower: placement.FallError}, true},
+		{second, minute, placement.Policy{Level: placement.LevelBounded, MaxAge: time.Second, MaxBytes: 1 << 20, Spent: placement.FallbackStale, NoFollower: placement.FallbackError}, true},
 		{second, second, second, false},
 		{both, second, both, true},
 		{second, both, both, false},

@@ -15,15 +15,15 @@ import (
 
 // Change holds the SQL commands that turn one set of settings into another.
 type Change struct {
-	Reset    string   // runs first, and removes the state that an earlier client left
-	Encoding string   // sets client_encoding in a separate query, because a query is decoded before it runs
-	Commands []string // the remaining SET and RESET commands
-	Light    bool     // all changes take effect at once, even in the transaction that makes them
+	Reset     string   // runs first, and removes the state that an earlier client left
+	Encoding  string   // sets client_encoding in a separate query, because a query is decoded before it runs
+	Commands  []string // the remaining SET and RESET commands
+	Immediate bool     // all changes take effect at once, even in the transaction that makes them
 }
 
-// Renames reports whether c changes only application_name. Such a change needs no transaction,
+// ChangesOnlyApplicationName reports whether c changes only application_name. Such a change needs no transaction,
 // because the following statement may run even if the change fails.
-func (c *Change) Renames() bool {
+func (c *Change) ChangesOnlyApplicationName() bool {
 	return c.Reset == "" && c.Encoding == "" && len(c.Commands) == 1 && strings.HasPrefix(strings.TrimPrefix(c.Commands[0], "RE"), `SET "application_name"`)
 }
 
@@ -47,20 +47,20 @@ const (
 	resetLeader   = resetFollower + "UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; "
 )
 
-// AfterReset returns the Change that resets a server session from any state, and then applies the
+// DiffAfterReset returns the Change that resets a server session from any state, and then applies the
 // wanted settings.
-func AfterReset(want map[string]string, leader bool) Change {
-	c := Between(nil, want)
-	c.Reset, c.Light = resetFollower, false
+func DiffAfterReset(want map[string]string, leader bool) Change {
+	c := Diff(nil, want)
+	c.Reset, c.Immediate = resetFollower, false
 	if leader {
 		c.Reset = resetLeader
 	}
 	return c
 }
 
-// Between returns the Change from the settings in have to those in want. Roles are reset first and
+// Diff returns the Change from the settings in have to those in want. Roles are reset first and
 // set last, so that the other settings are changed with the privileges of the login role.
-func Between(have, want map[string]string) Change {
+func Diff(have, want map[string]string) Change {
 	var drops, sets, roles []string
 	encoding, light := "", true
 	names := make(map[string]struct{}, len(have)+len(want))
@@ -76,7 +76,7 @@ func Between(have, want map[string]string) Change {
 		before, had := have[name]
 		value, wanted := want[name]
 		isRole := name == "role" || name == "session_authorization"
-		if had == wanted && before == value && !(name == "role" && changesUser) || !Settable(name) {
+		if had == wanted && before == value && !(name == "role" && changesUser) || !IsSettable(name) {
 			continue
 		}
 		light = light && takesEffectAtOnce(name)
@@ -86,24 +86,24 @@ func Between(have, want map[string]string) Change {
 				drops = append([]string{"RESET " + name}, drops...) // prepend, to reverse the sorted order of the two role settings
 			}
 			if wanted {
-				roles = append([]string{Assign(name, value)}, roles...)
+				roles = append([]string{SetSQL(name, value)}, roles...)
 			}
 		case !wanted:
 			drops = append(drops, "RESET "+quotedName(name))
 		case name == "client_encoding":
-			encoding = Assign(name, value)
+			encoding = SetSQL(name, value)
 		case value == "" && strings.Contains(name, "."):
 			sets = append(sets, assignEmpty(name))
 		default:
-			sets = append(sets, Assign(name, value))
+			sets = append(sets, SetSQL(name, value))
 		}
 	}
-	return Change{Encoding: encoding, Commands: slices.Concat(drops, sets, roles), Light: light}
+	return Change{Encoding: encoding, Commands: slices.Concat(drops, sets, roles), Immediate: light}
 }
 
-// Assign returns the SQL that gives a setting a value for the session. It uses set_config for lists
+// SetSQL returns the SQL that gives a setting a value for the session. It uses set_config for lists
 // of names, which SET would quote again, and for text that depends on the encoding.
-func Assign(name, value string) string {
+func SetSQL(name, value string) string {
 	if strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) >= 0 {
 		return "SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
 			hex.EncodeToString([]byte(value)) + "', 'hex'), pg_catalog.getdatabaseencoding()), false) IS NULL" // IS NULL: the value may not be representable in the client's encoding
@@ -132,9 +132,9 @@ func quotedName(name string) string {
 	return `"` + strings.ReplaceAll(name, ".", `"."`) + `"`
 }
 
-// Settable reports whether a parameter that servers report can be changed with SET for a session.
+// IsSettable reports whether a parameter that servers report can be changed with SET for a session.
 // It is false for the empty name.
-func Settable(name string) bool {
+func IsSettable(name string) bool {
 	switch name {
 	case "", "server_version", "server_encoding", "integer_datetimes", "in_hot_standby", "is_superuser":
 		return false

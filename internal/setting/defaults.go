@@ -50,9 +50,9 @@ func UseOfDefaults(sql []byte, settings map[string]string) DefaultsUse {
 	return use
 }
 
-// AssignLocal returns the SQL that gives a setting a value until the end of the transaction.
-func AssignLocal(name, value string) string {
-	sql := Assign(name, value)
+// SetLocalSQL returns the SQL that gives a setting a value until the end of the transaction.
+func SetLocalSQL(name, value string) string {
+	sql := SetSQL(name, value)
 	if rest, ok := strings.CutPrefix(sql, "SET "); ok {
 		return "SET LOCAL " + rest
 	}

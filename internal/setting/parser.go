@@ -2,9 +2,9 @@ package setting
 
 import "unique"
 
-// Understanding lists the settings that affect how a statement is parsed and analyzed when it is
+// ParserSettings lists the settings that affect how a statement is parsed and analyzed when it is
 // prepared.
-var Understanding = []string{
+var ParserSettings = []string{
 	"array_nulls", "backslash_quote", "datestyle", "intervalstyle", "lc_monetary", "role", "search_path",
 	"session_authorization", "standard_conforming_strings", "timezone", "transform_null_equals", "xmloption",
 }
@@ -15,12 +15,12 @@ var commonValues = map[string]string{
 	"standard_conforming_strings": "on", "transform_null_equals": "off", "xmloption": "content",
 }
 
-// Meaning returns a key for the settings that affect parsing, leaving out those with their common
+// ParserSettingsKey returns a key for the settings that affect parsing, leaving out those with their common
 // values. Statements with the same text and key are prepared identically. lookup returns the value
 // of a setting, if it is known.
-func Meaning(lookup func(name string) (value string, known bool)) string {
+func ParserSettingsKey(lookup func(name string) (value string, known bool)) string {
 	b := make([]byte, 0, 256)
-	for _, name := range Understanding {
+	for _, name := range ParserSettings {
 		if value, known := lookup(name); known && value != commonValues[name] {
 			b = append(b, name+"="+value+"\x00"...)
 		}

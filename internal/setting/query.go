@@ -8,14 +8,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// Question returns a query for the values of the named settings. The values are in hexadecimal,
+// ValuesQuery returns a query for the values of the named settings. The values are in hexadecimal,
 // because they may be in any encoding. If names[0] is route.AnySetting, the query also returns
 // every setting that pg_settings lists as set in the session.
 //
 // Unless set is true, a setting whose source in pg_settings is not "session" is returned without a
 // value. The transaction that set it may have been rolled back, and the session may lack the
 // privilege to set such a value itself.
-func Question(names []string, set bool) string {
+func ValuesQuery(names []string, set bool) string {
 	value := "COALESCE('=' OPERATOR(pg_catalog.||)" +
 		" pg_catalog.encode(pg_catalog.convert_to(pg_catalog.current_setting(n, true), pg_catalog.getdatabaseencoding()), 'hex'), '')"
 	if !set && slices.ContainsFunc(names, isInPgSettings) {
@@ -36,9 +36,9 @@ func isInPgSettings(name string) bool {
 	return name != "role" && name != "session_authorization" && !strings.Contains(name, ".")
 }
 
-// Answer parses one space-separated field of the result of a query for setting values. hasValue is
+// ParseValueField parses one space-separated field of the result of a query for setting values. hasValue is
 // false if the setting has no value.
-func Answer(field string) (name, value string, hasValue bool) {
+func ParseValueField(field string) (name, value string, hasValue bool) {
 	name, coded, hasValue := strings.Cut(field, "=")
 	text, err := hex.DecodeString(coded)
 	if err != nil {
@@ -47,8 +47,8 @@ func Answer(field string) (name, value string, hasValue bool) {
 	return strings.ToLower(name), string(text), hasValue // pg_settings has mixed-case names such as DateStyle
 }
 
-// Spelling returns a setting's name in the letter case that servers use in ParameterStatus.
-func Spelling(name string) string {
+// ReportedName returns a setting's name in the letter case that servers use in ParameterStatus.
+func ReportedName(name string) string {
 	switch name {
 	case "datestyle":
 		return "DateStyle"
@@ -60,7 +60,7 @@ func Spelling(name string) string {
 	return name
 }
 
-// ASCII reports whether text is plain ASCII, and so is the same in every encoding.
-func ASCII(text string) bool {
+// IsASCII reports whether text is plain IsASCII, and so is the same in every encoding.
+func IsASCII(text string) bool {
 	return strings.IndexFunc(text, func(r rune) bool { return r > '~' }) < 0
 }

@@ -19,10 +19,10 @@ func TestDiff(t *testing.T) {
 		have, want values
 		change     Change
 	}{
-		{"nothing to do", values{"geqo": "off"}, values{"geqo": "off"}, Change{Light: true}},
+		{"nothing to do", values{"geqo": "off"}, values{"geqo": "off"}, Change{Immediate: true}},
 		{"one reset, one set", values{"geqo": "off"}, values{"timezone": "UTC"}, Change{Commands: []string{`RESET "geqo"`, `SET "timezone" TO 'UTC'`}}},
 		{"the encoding by itself", nil, values{"client_encoding": "LATIN1"}, Change{Encoding: `SET "client_encoding" TO 'LATIN1'`}},
-		{"a custom setting", nil, values{"app.user": "7"}, Change{Commands: []string{`SET "app"."user" TO '7'`}, Light: true}},
+		{"a custom setting", nil, values{"app.user": "7"}, Change{Commands: []string{`SET "app"."user" TO '7'`}, Immediate: true}},
 		{
 			"both role settings change",
 			values{"role": "a", "session_authorization": "b"},
@@ -35,11 +35,11 @@ func TestDiff(t *testing.T) {
 			values{"role": "a", "session_authorization": "d"},
 			Change{Commands: []string{"RESET role", `SET "session_authorization" TO 'd'`, `SET "role" TO 'a'`}},
 		},
-		{"parameters that cannot be set", values{"server_version": "15"}, values{"transaction_isolation": "serializable"}, Change{Light: true}},
-		{"lists as they are", nil, values{"search_path": `"$user", public`}, Change{Commands: []string{`SELECT pg_catalog.set_config('search_path', '"$user", public', false)`}, Light: true}},
-		{"quotes", nil, values{"application_name": `it's a \`}, Change{Commands: []string{`SET "application_name" TO E'it''s a \\'`}, Light: true}},
+		{"parameters that cannot be set", values{"server_version": "15"}, values{"transaction_isolation": "serializable"}, Change{Immediate: true}},
+		{"lists as they are", nil, values{"search_path": `"$user", public`}, Change{Commands: []string{`SELECT pg_catalog.set_config('search_path', '"$user", public', false)`}, Immediate: true}},
+		{"quotes", nil, values{"application_name": `it's a \`}, Change{Commands: []string{`SET "application_name" TO E'it''s a \\'`}, Immediate: true}},
 	} {
-		got := Between(c.have, c.want)
+		got := Diff(c.have, c.want)
 		if len(got.Commands) == 0 {
 			got.Commands = nil
 		}
@@ -59,7 +59,7 @@ func TestDiffReachesWantedSettings(t *testing.T) {
 	sets := rapid.MapOf(names, rapid.SampledFrom([]string{"a", "b", "it's", `\`}))
 	rapid.Check(t, func(t *rapid.T) {
 		have, want := sets.Draw(t, "have"), sets.Draw(t, "want")
-		change := Between(have, want)
+		change := Diff(have, want)
 		now := maps.Clone(have)
 		for _, sql := range append([]string{change.Encoding}, change.Commands...) {
 			name, value, sets := parseAssignment(sql)
@@ -106,7 +106,7 @@ func TestParseValueField(t *testing.T) {
 		{"geqo", "geqo", "", false},
 		{"geqo=4", "geqo", "", false},
 	} {
-		if name, value, hasValue := Answer(c.field); name != c.name || value != c.value || hasValue != c.hasValue {
+		if name, value, hasValue := ParseValueField(c.field); name != c.name || value != c.value || hasValue != c.hasValue {
 			t.Errorf("%q: %q, %q, %v", c.field, name, value, hasValue)
 		}
 	}
@@ -124,7 +124,7 @@ func TestValuesQuery(t *testing.T) {
 		{[]string{"role", "app.user"}, false, false, false},
 		{[]string{route.AnySetting, "role"}, true, true, false},
 	} {
-		sql := Question(slices.Clone(c.names), c.set)
+		sql := ValuesQuery(slices.Clone(c.names), c.set)
 		if strings.Contains(sql, "UNION") != c.others || strings.Contains(sql, "<>) 'session'") != c.from || strings.Contains(sql, "'{"+route.AnySetting) {
 			t.Errorf("%v, set %v: %s", c.names, c.set, sql)
 		}
@@ -135,10 +135,10 @@ func TestParserSettingsKey(t *testing.T) {
 	of := func(values map[string]string) func(string) (string, bool) {
 		return func(name string) (string, bool) { value, ok := values[name]; return value, ok }
 	}
-	if m := Meaning(of(map[string]string{"array_nulls": "on", "geqo": "off"})); m != "" {
+	if m := ParserSettingsKey(of(map[string]string{"array_nulls": "on", "geqo": "off"})); m != "" {
 		t.Errorf("common values give the key %q", m)
 	}
-	if a, b := Meaning(of(map[string]string{"role": "a"})), Meaning(of(map[string]string{"role": "b"})); a == b {
+	if a, b := ParserSettingsKey(of(map[string]string{"role": "a"})), ParserSettingsKey(of(map[string]string{"role": "b"})); a == b {
 		t.Errorf("both roles give the key %q", a)
 	}
 }

@@ -26,9 +26,9 @@ type Hint struct {
 	Err       error // set if one of the comments cannot be parsed
 }
 
-// HintOf parses the proxy variables in the comments at the beginning and end of a statement. It
+// ParseHint parses the proxy variables in the comments at the beginning and end of a statement. It
 // returns nil if there are none.
-func HintOf(text []byte) *Hint {
+func ParseHint(text []byte) *Hint {
 	if !bytes.Contains(text, []byte("lsnproxy")) { // fast path for nearly all statements
 		return nil
 	}

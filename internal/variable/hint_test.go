@@ -24,7 +24,7 @@ func TestHints(t *testing.T) {
 		{"-- from the application\n/* app:web */ /* lsnproxy: token=x */ select 1", []Assignment{{"token", "x"}}},
 		{"/* lsnproxy: wait=0 */ select 1 /*lsnproxy_token='x'*/ /* app:web */ -- end", []Assignment{{"wait", "0"}, {"token", "x"}}},
 	} {
-		h := HintOf([]byte(c.text))
+		h := ParseHint([]byte(c.text))
 		if h == nil {
 			h = &Hint{}
 		}
@@ -33,12 +33,12 @@ func TestHints(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"/* lsnproxy: consistency */ select 1", "select 1 /*lsnproxy_wait='%zz'*/", "/* lsnproxy: */ select 1", "/* lsnproxy: wait */ select 1 /*lsnproxy_wait='0'*/"} {
-		if h := HintOf([]byte(text)); h == nil || h.Err == nil {
+		if h := ParseHint([]byte(text)); h == nil || h.Err == nil {
 			t.Errorf("%q: %+v", text, h)
 		}
 	}
 	plain := []byte("select abalance from pgbench_accounts where aid = 12345;")
-	if n := testing.AllocsPerRun(100, func() { HintOf(plain) }); n != 0 {
+	if n := testing.AllocsPerRun(100, func() { ParseHint(plain) }); n != 0 {
 		t.Errorf("%v allocations for a statement without a hint", n)
 	}
 }
@@ -47,6 +47,6 @@ func FuzzHint(f *testing.F) {
 	f.Add("/* lsnproxy: consistency=eventual, wait=50ms */ select 1")
 	f.Add("select 1 /*lsnproxy_consistency='strong'*/")
 	f.Fuzz(func(t *testing.T, text string) {
-		HintOf([]byte(text))
+		ParseHint([]byte(text))
 	})
 }

@@ -6,11 +6,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// FromStartup separates the proxy's variables from the other startup parameters, which go to the
+// ExtractFromStartup separates the proxy's variables from the other startup parameters, which go to the
 // servers. It finds them both as parameters and inside "options", after -c or --.
-func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
+func ExtractFromStartup(params []wire.Param) (rest, ours []wire.Param) {
 	for _, p := range params {
-		if name, ok := Name(p.Name); ok {
+		if name, ok := CutPrefix(p.Name); ok {
 			ours = append(ours, wire.Param{Name: name, Value: p.Value})
 			continue
 		}
@@ -28,9 +28,9 @@ func FromStartup(params []wire.Param) (rest, ours []wire.Param) {
 	return rest, ours
 }
 
-// Name returns a setting's name in lower case without the prefix "lsnproxy.", and whether it had
+// CutPrefix returns a setting's name in lower case without the prefix "lsnproxy.", and whether it had
 // that prefix.
-func Name(name string) (string, bool) {
+func CutPrefix(name string) (string, bool) {
 	if len(name) <= len(Prefix) || !strings.EqualFold(name[:len(Prefix)], Prefix) {
 		return "", false
 	}
@@ -58,7 +58,7 @@ func extractFromOptions(text string) (rest string, ours []wire.Param) {
 			setting = words[i]
 		}
 		name, value, _ := strings.Cut(setting, "=")
-		if name, ok := Name(strings.ReplaceAll(name, "-", "_")); ok {
+		if name, ok := CutPrefix(strings.ReplaceAll(name, "-", "_")); ok {
 			ours = append(ours, wire.Param{Name: name, Value: value})
 			continue
 		}

@@ -24,9 +24,9 @@ type Assignment struct{ Name, Value string }
 // use the same names.
 var Names = []string{"consistency", "staleness", "wait", "fallback", "delivery", "lost_write", "optimistic"}
 
-// With returns p with one variable set. The empty value (DEFAULT) restores the variable from base.
+// Apply returns p with one variable set. The empty value (DEFAULT) restores the variable from base.
 // An unknown name or invalid value gives a *wire.Error in PostgreSQL's wording.
-func With(p, base placement.Policy, name, value string) (placement.Policy, error) {
+func Apply(p, base placement.Policy, name, value string) (placement.Policy, error) {
 	var err error
 	hint := ""
 	value = strings.TrimSpace(value)
@@ -81,8 +81,8 @@ func With(p, base placement.Policy, name, value string) (placement.Policy, error
 	return p, nil
 }
 
-// Text returns the value of a variable in p, in the form that SET accepts.
-func Text(p *placement.Policy, name string) string {
+// FormatValue returns the value of a variable in p, in the form that SET accepts.
+func FormatValue(p *placement.Policy, name string) string {
 	switch name {
 	case "consistency":
 		return p.Level.String()

@@ -12,7 +12,7 @@ import (
 )
 
 func TestPolicyVariables(t *testing.T) {
-	base := placement.Policy{Level: placement.LevelService, MaxAge: time.Minute, Wait: time.Second, NoFollower: placement.FallError}
+	base := placement.Policy{Level: placement.LevelService, MaxAge: time.Minute, Wait: time.Second, NoFollower: placement.FallbackError}
 	base.Waits[placement.LevelStrong] = placement.LevelWait{Set: true, Time: time.Minute}
 	everywhere := func(p *placement.Policy, d time.Duration) {
 		p.Wait, p.Waits = d, [placement.LevelCount]placement.LevelWait{}
@@ -27,7 +27,7 @@ func TestPolicyVariables(t *testing.T) {
 		{"wait", "1.5 s", func(p *placement.Policy) { everywhere(p, 1500*time.Millisecond) }},
 		{"wait", "2min", func(p *placement.Policy) { everywhere(p, 2*time.Minute) }},
 		{"wait", "0", func(p *placement.Policy) { everywhere(p, 0) }},
-		{"fallback", "stale", func(p *placement.Policy) { p.Spent, p.NoFollower = placement.FallStale, placement.FallStale }},
+		{"fallback", "stale", func(p *placement.Policy) { p.Spent, p.NoFollower = placement.FallbackStale, placement.FallbackStale }},
 		{"delivery", "Lazy", func(p *placement.Policy) { p.Delivery = placement.DeliverLazy }},
 		{"optimistic", "ON", func(p *placement.Policy) { p.Optimistic = true }},
 		{"optimistic", "off", func(p *placement.Policy) { p.Optimistic = false }},
@@ -39,16 +39,16 @@ func TestPolicyVariables(t *testing.T) {
 	} {
 		want := base
 		c.want(&want)
-		if got, err := With(base, base, c.name, c.value); err != nil || got != want {
+		if got, err := Apply(base, base, c.name, c.value); err != nil || got != want {
 			t.Errorf("%s = %q: %+v, %v; want %+v", c.name, c.value, got, err, want)
 		}
 	}
-	if got := Text(&base, "wait"); got != "1s" {
+	if got := FormatValue(&base, "wait"); got != "1s" {
 		t.Errorf("service waits %s", got)
 	}
 	strong := base
 	strong.Level = placement.LevelStrong
-	if got := Text(&strong, "wait"); got != "60s" {
+	if got := FormatValue(&strong, "wait"); got != "60s" {
 		t.Errorf("strong waits %s", got)
 	}
 	for _, c := range [][3]string{
@@ -67,7 +67,7 @@ func TestPolicyVariables(t *testing.T) {
 		{"staleness", ",", "22023"},
 		{"node", "x", "55P02"},
 	} {
-		_, err := With(base, base, c[0], c[1])
+		_, err := Apply(base, base, c[0], c[1])
 		var e *wire.Error
 		if !errors.As(err, &e) || e.Code != c[2] || !strings.Contains(e.Message, "lsnproxy."+c[0]) || e.Hint == "" {
 			t.Errorf("%s = %q: %v", c[0], c[1], err)
@@ -94,7 +94,7 @@ func TestStartupVariables(t *testing.T) {
 			t.Errorf("%q: rest %q, own %q", c.options, rest, got)
 		}
 	}
-	rest, own := FromStartup([]wire.Param{
+	rest, own := ExtractFromStartup([]wire.Param{
 		{Name: "lsnproxy.Consistency", Value: "strong"},
 		{Name: "options", Value: "-c lsnproxy.wait=1s"},
 		{Name: "application_name", Value: "a  b"},
@@ -104,7 +104,7 @@ func TestStartupVariables(t *testing.T) {
 		t.Errorf("rest %v, own %v", rest, own)
 	}
 	untouched := []wire.Param{{Name: "options", Value: ` -c   geqo=off `}}
-	if rest, _ := FromStartup(untouched); !reflect.DeepEqual(rest, untouched) {
+	if rest, _ := ExtractFromStartup(untouched); !reflect.DeepEqual(rest, untouched) {
 		t.Errorf("without our variables options became %q", rest)
 	}
 }
