@@ -82,21 +82,25 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	c.DeadNodeReclaimTime = 10 * time.Second // a proxy may restart with a different address
 	c.Logger = log.New(memberlistLogWriter{o.Log}, "", 0)
 	var err error
-	if c.BindAddr, c.BindPort, err = splitAddress(o.Bind); err != nil {
+	c.BindAddr, c.BindPort, err = splitAddress(o.Bind)
+	if err != nil {
 		return nil, err
 	}
 	c.AdvertisePort = c.BindPort
 	if o.Advertise != "" {
-		if c.AdvertiseAddr, c.AdvertisePort, err = splitAddress(o.Advertise); err != nil {
+		c.AdvertiseAddr, c.AdvertisePort, err = splitAddress(o.Advertise)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if o.transport != nil {
-		if c.Transport, err = o.transport(c.BindAddr, c.BindPort); err != nil {
+		c.Transport, err = o.transport(c.BindAddr, c.BindPort)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if g.list, err = memberlist.Create(c); err != nil {
+	g.list, err = memberlist.Create(c)
+	if err != nil {
 		return nil, fmt.Errorf("open the port for gossip: %w", err)
 	}
 	// close stops this goroutine and waits for it.

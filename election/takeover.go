@@ -24,7 +24,8 @@ func (n *Node) openResources(incarnation uint64, handover *handoverState) (s mem
 		s.stored = storedState{bootstrap: bootstrapState{Number: randomNumber()}, handover: handover}
 		return s, nil
 	}
-	if s.disk, s.stored, err = openDisk(o.Dir); err != nil {
+	s.disk, s.stored, err = openDisk(o.Dir)
+	if err != nil {
 		return s, err
 	}
 	if handover != nil { // try the members known to be alive first

@@ -404,7 +404,8 @@ func (in *Input) systemID() uint64 {
 		if n.System == 0 {
 			continue
 		}
-		if count[n.System]++; count[n.System] > count[best] {
+		count[n.System]++
+		if count[n.System] > count[best] {
 			best = n.System
 		}
 	}

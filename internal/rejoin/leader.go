@@ -37,10 +37,12 @@ type leaderConn struct {
 func (r *Rejoin) connectLeader(ctx context.Context, h *localServer) (*leaderConn, error) {
 	s := &leaderConn{Rejoin: r, slot: r.Slot}
 	var err error
-	if s.info, err = parseSource(r.Source); err != nil {
+	s.info, err = parseSource(r.Source)
+	if err != nil {
 		return nil, err
 	}
-	if s.conn, err = connect(ctx, s.info, ""); err != nil {
+	s.conn, err = connect(ctx, s.info, "")
+	if err != nil {
 		return nil, err
 	}
 	if s.slot == "" {

@@ -138,7 +138,8 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	if err != nil {
 		return nil, err
 	}
-	if j.segmentSize, err = parseSegmentSize(control); err != nil {
+	j.segmentSize, err = parseSegmentSize(control)
+	if err != nil {
 		return nil, err
 	}
 	command, err := h.readSetting(ctx, "restore_command")
@@ -153,15 +154,18 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	if err := h.mkdir(h.workDir()); err != nil {
 		return nil, fmt.Errorf("log has to be kept beside the data folder: %w", err)
 	}
-	if j.leader, err = r.connectLeader(ctx, h); err != nil {
+	j.leader, err = r.connectLeader(ctx, h)
+	if err != nil {
 		j.removeWorkDir()
 		return nil, fmt.Errorf("the leader: %w", err)
 	}
-	if j.raisedSettings, err = j.leader.settingsToRaise(ctx, h); err != nil {
+	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
+	if err != nil {
 		j.close()
 		return nil, err
 	}
-	if j.copyReason, err = j.prepareNewTablespaces(ctx); err != nil {
+	j.copyReason, err = j.prepareNewTablespaces(ctx)
+	if err != nil {
 		j.close()
 		return nil, fmt.Errorf("the leader: %w", err)
 	}
@@ -169,8 +173,10 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 		j.copyReason, j.inconsistent = errors.New("an earlier rewind was cut short"), true
 	}
 	j.upstream = j.leader.primaryConninfo(ctx, conninfo)
-	if j.standbyName = j.upstream.Get("application_name"); j.standbyName == "" {
-		if j.standbyName, err = h.readSetting(ctx, "cluster_name"); err != nil {
+	j.standbyName = j.upstream.Get("application_name")
+	if j.standbyName == "" {
+		j.standbyName, err = h.readSetting(ctx, "cluster_name")
+		if err != nil {
 			j.close()
 			return nil, err
 		}

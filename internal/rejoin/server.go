@@ -40,13 +40,16 @@ func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 		return nil, fmt.Errorf("%s is no data folder of a server: %w", r.Data, err)
 	}
 	h := &localServer{Rejoin: r}
-	if h.major, err = strconv.Atoi(strings.TrimSpace(string(version))); err != nil {
+	h.major, err = strconv.Atoi(strings.TrimSpace(string(version)))
+	if err != nil {
 		return nil, fmt.Errorf("%s is of a version that is not known: %w", r.Data, err)
 	}
-	if h.data, err = filepath.Abs(r.Data); err != nil {
+	h.data, err = filepath.Abs(r.Data)
+	if err != nil {
 		return nil, err
 	}
-	if h.data, err = filepath.EvalSymlinks(h.data); err != nil {
+	h.data, err = filepath.EvalSymlinks(h.data)
+	if err != nil {
 		return nil, err
 	}
 	if err := h.restoreLocalFiles(ctx); err != nil {
