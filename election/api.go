@@ -18,10 +18,10 @@ import (
 // the decree may still take effect, now or later; check State.
 func (n *Node) Decide(ctx context.Context, from, to Decree) error {
 	if !to.canFollow(from) {
-		return fmt.Errorf("this decree of epoch %d cannot follow one of epoch %d: a new rule needs the next epoch", to.Epoch, from.Epoch)
+		return fmt.Errorf("a decree of epoch %d cannot follow one of epoch %d: any change other than the plan needs the next epoch", to.Epoch, from.Epoch)
 	}
 	if len(to.Plan) > maxPlan {
-		return fmt.Errorf("the plan has %d bytes; the most is %d", len(to.Plan), maxPlan)
+		return fmt.Errorf("the plan has %d bytes; the limit is %d", len(to.Plan), maxPlan)
 	}
 	for _, plan := range []*json.RawMessage{&from.Plan, &to.Plan} {
 		if len(*plan) == 0 {
@@ -113,7 +113,7 @@ func (n *Node) Fenced(ctx context.Context, epoch uint64) error {
 // Report does not block.
 func (n *Node) Report(body json.RawMessage) error {
 	if len(body) > MaxReport {
-		return fmt.Errorf("the report has %d bytes; the most is %d", len(body), MaxReport)
+		return fmt.Errorf("the report has %d bytes; the limit is %d", len(body), MaxReport)
 	}
 	same, err := json.Marshal(body)
 	if err != nil {
@@ -164,11 +164,11 @@ func (n *Node) AddVoter(ctx context.Context, id string) error {
 		case !c.isCoordinator(): // the local state may be stale, so skip the checks; this fails with ErrNotCoordinator
 			return c.proposeVoterChange(pb.ConfChangeAddNode, p.number, id)
 		case votes && (!known || p.number == number):
-			refused = fmt.Errorf("%s votes already", id)
+			refused = fmt.Errorf("%s is already a voter", id)
 		case votes:
-			refused = fmt.Errorf("%s votes with a storage that it has lost: remove it first", id)
+			refused = fmt.Errorf("%s is a voter but has lost its data directory: remove it first", id)
 		case !known || p.gone:
-			refused = fmt.Errorf("%s is not here", id)
+			refused = fmt.Errorf("%s is not a live member", id)
 		case p.cluster != 0 && p.cluster != c.self.cluster:
 			refused = fmt.Errorf("%s is in another cluster: start it with an empty cluster.data first", id)
 		default:
@@ -188,9 +188,9 @@ func (n *Node) RemoveVoter(ctx context.Context, id string) error {
 		case !c.isCoordinator():
 			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
 		case !votes:
-			refused = fmt.Errorf("%s does not vote", id)
+			refused = fmt.Errorf("%s is not a voter", id)
 		case len(c.state.Voters) == 1:
-			refused = fmt.Errorf("%s cannot go: it is the last voter", id)
+			refused = fmt.Errorf("cannot remove %s: it is the last voter", id)
 		default:
 			return c.proposeVoterChange(pb.ConfChangeRemoveNode, number, id)
 		}
@@ -206,7 +206,7 @@ const MaxForward = 1024
 // is empty. It does not block, and delivery is not confirmed.
 func (n *Node) Forward(to string, body []byte) error {
 	if len(body) > MaxForward {
-		return fmt.Errorf("cannot forward %d bytes; the most is %d", len(body), MaxForward)
+		return fmt.Errorf("cannot forward %d bytes; the limit is %d", len(body), MaxForward)
 	}
 	if to != "" && !slices.ContainsFunc(n.State().Members, func(m Member) bool { return m.ID == to && to != n.options.ID }) {
 		return fmt.Errorf("%s is not another member", to)
@@ -215,7 +215,7 @@ func (n *Node) Forward(to string, body []byte) error {
 	case n.forwards <- outgoing{to: to, body: slices.Clone(body)}:
 		return nil
 	default:
-		return errors.New("too much is to be forwarded at once")
+		return errors.New("the forwarding queue is full")
 	}
 }
 

@@ -76,7 +76,7 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	present := map[string]uint64{c.self.id: c.self.number}
 	for _, p := range sortedPeers(c.members) {
 		if p.cluster != 0 {
-			return nil, fmt.Sprintf("others have a cluster already: lsnproxy voter remove %s, then lsnproxy voter add %s; if nobody coordinates there, lsnproxy status on %s tells what to do",
+			return nil, fmt.Sprintf("the other proxies already form a cluster: run lsnproxy voter remove %s, then lsnproxy voter add %s; if they have no coordinator, run lsnproxy status on %s for advice",
 				c.self.id, c.self.id, p.id)
 		}
 		if !p.gone {
@@ -86,7 +86,7 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 	names := c.voters
 	if c.expect > 0 {
 		if len(present) < c.expect || len(present) >= 2*c.expect {
-			return nil, fmt.Sprintf("%d proxies are here; the first start needs %d, and fewer than twice as many", len(present), c.expect)
+			return nil, fmt.Sprintf("%d proxies are present; the bootstrap needs at least %d, and fewer than twice that number", len(present), c.expect)
 		}
 		names = slices.Sorted(maps.Keys(present))[:c.expect]
 	}
@@ -100,10 +100,10 @@ func (c *core) initialVoters() (voters map[uint64]string, missing string) {
 		}
 	}
 	if len(absent) > 0 {
-		return nil, "the first start waits for " + strings.Join(absent, ", ")
+		return nil, "the bootstrap is waiting for " + strings.Join(absent, ", ")
 	}
 	if len(voters) == 0 {
-		return nil, "this proxy founds no cluster: it names no voters and expects none"
+		return nil, "this proxy cannot bootstrap a cluster: neither the voters nor their expected number is configured"
 	}
 	return voters, ""
 }

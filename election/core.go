@@ -223,7 +223,7 @@ func (c *core) tick() {
 func (c *core) recoverRaftPanic(f func()) {
 	defer func() {
 		if p := recover(); p != nil {
-			c.warn("election started anew", "reason", p, "stack", panics.Record(p))
+			c.warn("restarting Raft after a panic", "reason", p, "stack", panics.Record(p))
 			c.failRequests(ErrUnknown)
 			c.startRaft()
 		}

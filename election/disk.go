@@ -35,7 +35,7 @@ func openDisk(dir string) (*disk, storedState, error) {
 	path := filepath.Join(dir, "election.db")
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: time.Second})
 	if err != nil {
-		return nil, storedState{}, fmt.Errorf("open %s (does another process use it?): %w", path, err)
+		return nil, storedState{}, fmt.Errorf("open %s (is another process using it?): %w", path, err)
 	}
 	d := &disk{db}
 	k, err := d.load()
@@ -102,7 +102,7 @@ func loadFrom(meta, entries *bbolt.Bucket) (k storedState, err error) {
 			return err
 		}
 		if e.GetIndex() != next {
-			return fmt.Errorf("entry %d where %d should be", e.GetIndex(), next)
+			return fmt.Errorf("found log entry %d, expected %d", e.GetIndex(), next)
 		}
 		if _, err := decodeEntry(e); err != nil {
 			return err

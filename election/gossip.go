@@ -70,7 +70,7 @@ const (
 // startGossip opens the gossip port and starts joining the other members.
 func startGossip(o Options, m meta, receive func([]byte), changed func()) (*gossip, error) {
 	if largest := marshalJSON(meta{m.Version, m.Client, m.Cancel, m.HTTP, math.MaxUint64, math.MaxUint64, math.MaxUint64, true}); len(largest) > memberlist.MetaMaxSize {
-		return nil, errors.New("version and addresses are too long to tell the others") // memberlist would panic
+		return nil, errors.New("the version and addresses are too long for the gossip metadata") // memberlist would panic
 	}
 	g := &gossip{id: o.ID, join: o.Join, log: o.Log, receive: receive, changed: changed, stop: make(chan struct{})}
 	g.mu.meta, g.mu.members, g.mu.again = m, map[string]*member{}, make(chan struct{}, 1)
@@ -101,7 +101,7 @@ func startGossip(o Options, m meta, receive func([]byte), changed func()) (*goss
 	}
 	g.list, err = memberlist.Create(c)
 	if err != nil {
-		return nil, fmt.Errorf("open the port for gossip: %w", err)
+		return nil, fmt.Errorf("could not open the gossip port: %w", err)
 	}
 	// close stops this goroutine and waits for it.
 	g.wait.Go(g.joinLoop)
@@ -138,7 +138,7 @@ func (g *gossip) joinLoop() {
 	for warned := false; ; {
 		if len(g.join) > 0 && g.hasMissingMembers() {
 			if _, err := g.list.Join(g.join); err != nil && !warned {
-				g.log.Warn("no other proxy found; going on trying", "join", g.join, "error", err)
+				g.log.Warn("no other proxy found; retrying", "join", g.join, "error", err)
 				warned = true
 			} else if err == nil {
 				warned = false
@@ -147,7 +147,7 @@ func (g *gossip) joinLoop() {
 		select {
 		case <-g.mu.again:
 			if err := g.list.UpdateNode(time.Second); err != nil {
-				g.log.Debug("gossip about this proxy was not confirmed", "error", err)
+				g.log.Debug("gossip metadata update was not confirmed", "error", err)
 			}
 		case <-every.C:
 		case <-g.stop:
@@ -238,7 +238,7 @@ func (g *gossip) close(timeout time.Duration) {
 	g.mu.Unlock()
 	timeout = max(timeout, time.Millisecond)
 	if err := errors.Join(g.list.UpdateNode(timeout/2), g.list.Leave(timeout/2)); err != nil {
-		g.log.Debug("goodbye was not heard by all", "error", err)
+		g.log.Debug("leave announcement was not confirmed", "error", err)
 	}
 	_ = g.list.Shutdown() // it can only fail for ports that are already closed
 	g.wait.Wait()

@@ -168,7 +168,7 @@ func TestVoteAlone(t *testing.T) {
 	g := newGroup(t, three...)
 	g.start(three...)
 	first := g.decide("pg1:5432", three...)
-	if err := g.nodes["a"].VoteAlone(timeoutContext(t, time.Second)); err == nil || !strings.Contains(err.Error(), "coordinates") {
+	if err := g.nodes["a"].VoteAlone(timeoutContext(t, time.Second)); err == nil || !strings.Contains(err.Error(), "is the coordinator") {
 		t.Fatalf("with a coordinator: %v", err)
 	}
 	until := time.Now().Add(time.Hour).Round(0)

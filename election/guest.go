@@ -118,7 +118,7 @@ func (m outgoing) encode() []byte {
 
 func decodeOutgoing(b []byte) (m outgoing, err error) {
 	if len(b) == 0 || len(b) < 1+int(b[0]) {
-		return m, errors.New("a message to nobody")
+		return m, errors.New("message has a truncated recipient")
 	}
 	return outgoing{to: string(b[1 : 1+b[0]]), body: b[1+b[0]:]}, nil
 }

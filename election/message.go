@@ -84,17 +84,17 @@ func encode(h header, body []byte) []byte {
 // decode splits an untrusted message into its header and body.
 func decode(b []byte) (h header, body []byte, err error) {
 	if len(b) < minHeaderSize || len(b) > maxMessage {
-		return h, nil, fmt.Errorf("a message of %d bytes", len(b))
+		return h, nil, fmt.Errorf("invalid message length %d", len(b))
 	}
 	if b[0] != formatVersion {
-		return h, nil, fmt.Errorf("a message of format %d", b[0])
+		return h, nil, fmt.Errorf("unsupported message format %d", b[0])
 	}
 	h.kind = kind(b[1])
 	h.cluster = binary.BigEndian.Uint64(b[2:])
 	h.sender = binary.BigEndian.Uint64(b[10:])
 	name := int(b[18])
 	if name == 0 || name > MaxID || len(b) < minHeaderSize+name {
-		return h, nil, fmt.Errorf("a name of %d bytes", name)
+		return h, nil, fmt.Errorf("invalid sender name length %d", name)
 	}
 	h.name = string(b[minHeaderSize : minHeaderSize+name])
 	return h, b[minHeaderSize+name:], nil
@@ -115,15 +115,15 @@ func decodeRaft(body []byte, self, sender, last uint64) (*pb.Message, error) {
 	}
 	switch {
 	case !acceptedRaftTypes[m.GetType()]:
-		return nil, fmt.Errorf("a message of type %v", m.GetType())
+		return nil, fmt.Errorf("unexpected Raft message type %v", m.GetType())
 	case m.GetTo() != self || m.GetFrom() != sender || sender == self || raft.IsLocalMsgTarget(sender):
-		return nil, errors.New("a message to or from somebody else")
+		return nil, errors.New("message has the wrong sender or recipient")
 	case m.GetTerm() == 0:
-		return nil, errors.New("a message without a term")
+		return nil, errors.New("message has no term")
 	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > last:
-		return nil, errors.New("a heartbeat that knows more of our log than we")
+		return nil, errors.New("heartbeat commit index is beyond the local log")
 	case (m.GetType() == pb.MsgHeartbeat || m.GetType() == pb.MsgHeartbeatResp) && len(m.GetContext()) != 0 && len(m.GetContext()) != 8:
-		return nil, errors.New("a heartbeat with a strange context")
+		return nil, errors.New("heartbeat has an invalid context")
 	case m.GetType() == pb.MsgApp:
 		return m, checkEntries(m)
 	case m.GetType() == pb.MsgSnap:
@@ -151,11 +151,11 @@ func checkEntries(m *pb.Message) error {
 func checkSnapshot(s *pb.Snapshot) error {
 	meta := s.GetMetadata()
 	if meta.GetIndex() == 0 || meta.GetTerm() == 0 || len(meta.GetConfState().GetVoters()) == 0 {
-		return errors.New("a snapshot of nothing")
+		return errors.New("snapshot has no index, term or voters")
 	}
 	c := meta.GetConfState()
 	if len(c.GetLearners())+len(c.GetLearnersNext())+len(c.GetVotersOutgoing()) > 0 || c.GetAutoLeave() {
-		return errors.New("a snapshot of a kind that is never made")
+		return errors.New("snapshot has an unsupported voter configuration")
 	}
 	_, err := decodeState(s.GetData())
 	return err

@@ -144,7 +144,7 @@ func (n *Node) loop(c *core) {
 			return
 		}
 		if err := n.applyEffects(c, c.step(time.Since(n.began), happened)); err != nil {
-			n.options.Log.Error("this proxy takes no part in elections any more", "error", err)
+			n.options.Log.Error("could not write the election state; this proxy is leaving the election", "error", err)
 			n.publishStopped(err)
 			return
 		}
@@ -240,7 +240,7 @@ func (n *Node) publishStopped(err error) {
 	s.Lease, s.Coordinates, s.Coordinator, s.Quorum = Lease{}, false, "", false
 	s.Trouble = "stopped"
 	if err != nil {
-		s.Trouble = "the disk has failed: " + err.Error()
+		s.Trouble = "could not write the election state: " + err.Error()
 	}
 	n.state.Store(&s)
 	n.notifyChanged()
@@ -366,7 +366,7 @@ func (n *Node) closeResources(timeout time.Duration) {
 	}
 	if n.disk != nil {
 		if err := n.disk.close(); err != nil {
-			n.options.Log.Warn("closing the record of elections", "error", err)
+			n.options.Log.Warn("could not close the election database", "error", err)
 		}
 	}
 	n.oldGossip.Wait()

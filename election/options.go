@@ -98,7 +98,7 @@ func (o Options) Check() error {
 	}
 	if o.Bind == "" {
 		if len(o.Join) > 0 || len(o.Voters) > 1 || o.Expect > 1 {
-			return errors.New("others are named, but there is no address to bind for them")
+			return errors.New("other proxies are configured, but there is no bind address for gossip")
 		}
 		return nil
 	}
@@ -106,9 +106,9 @@ func (o Options) Check() error {
 	case len(o.Version) > maxText || len(o.Client) > maxText || len(o.Cancel) > maxText || len(o.HTTP) > maxText:
 		return fmt.Errorf("version and addresses must have at most %d bytes each", maxText)
 	case o.Dir == "":
-		return errors.New("votes must survive a restart: name a directory for them")
+		return errors.New("a data directory is required, because votes must survive a restart")
 	case len(o.Voters) > 0 && o.Expect > 0:
-		return errors.New("name the voters or expect a number of them, not both")
+		return errors.New("set either the voters or their expected number, not both")
 	case o.Expect < 0:
 		return fmt.Errorf("cannot expect %d voters", o.Expect)
 	}
@@ -135,9 +135,9 @@ func CheckTimes(heartbeat, election, lease time.Duration, drift float64) error {
 	case heartbeat < time.Millisecond:
 		return fmt.Errorf("the heartbeat must be at least 1ms, not %v", heartbeat)
 	case election < 5*heartbeat:
-		return fmt.Errorf("the election time must be at least 5 heartbeats, that is %v, not %v", 5*heartbeat, election)
+		return fmt.Errorf("the election timeout must be at least 5 heartbeats, that is %v, not %v", 5*heartbeat, election)
 	case lease < 3*election+3*heartbeat:
-		return fmt.Errorf("the lease must be at least 3 election times and 3 heartbeats, that is %v, not %v", 3*election+3*heartbeat, lease)
+		return fmt.Errorf("the lease must be at least 3 election timeouts and 3 heartbeats, that is %v, not %v", 3*election+3*heartbeat, lease)
 	case drift <= 0 || drift > 0.1:
 		return fmt.Errorf("the drift must be more than 0 and at most 0.1, not %v", drift)
 	}

@@ -38,7 +38,7 @@ func decodeState(b []byte) (replicatedState, error) {
 		return r, err
 	}
 	if len(r.Failovers) > maxFailovers || len(r.Decree.Plan) > maxPlan || r.Hold < 0 {
-		return r, errors.New("a record beyond its bounds")
+		return r, errors.New("replicated state exceeds its limits")
 	}
 	return r, nil
 }
@@ -81,11 +81,11 @@ func decodeEntry(e *pb.Entry) (entry, error) {
 		}
 		t := d.change.GetType()
 		if d.change.GetNodeId() == 0 || t != pb.ConfChangeAddNode && t != pb.ConfChangeRemoveNode {
-			return d, errors.New("a change of voters of a kind that is never made")
+			return d, errors.New("unsupported voter change")
 		}
 		data = d.change.GetContext()
 	default:
-		return d, fmt.Errorf("an entry of type %v", e.GetType())
+		return d, fmt.Errorf("unsupported log entry type %v", e.GetType())
 	}
 	if len(data) == 0 {
 		return d, nil

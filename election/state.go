@@ -85,12 +85,12 @@ var (
 	ErrNotCoordinator = errors.New("this proxy is not the coordinator")
 	// ErrChanged means that the decree to be replaced is no longer the current one. Nothing was
 	// changed.
-	ErrChanged = errors.New("another decree stands by now")
+	ErrChanged = errors.New("the decree has changed in the meantime")
 	// ErrUnknown means that this proxy stopped being the coordinator while the request was pending.
 	// The request may have taken effect; a later State shows whether it did.
-	ErrUnknown = errors.New("this proxy ceased to be the coordinator: outcome unknown")
+	ErrUnknown = errors.New("this proxy is no longer the coordinator: outcome unknown")
 	// ErrVoting means that another voter change is pending. Nothing was changed.
-	ErrVoting = errors.New("another change of the voters is under way: try again in a moment")
+	ErrVoting = errors.New("another voter change is in progress: try again in a moment")
 	// ErrStopped means that the Node has stopped.
 	ErrStopped = errors.New("stopped")
 )

@@ -70,13 +70,13 @@ func (c *core) hasCurrentNotice() bool {
 func (c *core) describeTrouble() string {
 	if c.sharing.isGuest {
 		if c.coordinatorID() == "" {
-			return "the process that has taken this one's place tells of no coordinator"
+			return "the new process that took over from this one reports no coordinator"
 		}
 		return ""
 	}
 	if c.self.cluster == 0 {
 		if f := c.bootstrap.Founder; f != 0 && f != c.self.number {
-			return "the first start waits for " + cmp.Or(c.nameOf(f), "another proxy") + ", to which this one has promised its vote"
+			return "the bootstrap is waiting for " + cmp.Or(c.nameOf(f), "another proxy") + ", to which this one has promised its vote"
 		}
 		_, missing := c.initialVoters()
 		return missing
@@ -84,21 +84,21 @@ func (c *core) describeTrouble() string {
 	voters := c.knownVoters()
 	if c.coordinatorID() != "" {
 		if _, votes := voters[c.self.number]; !votes && slices.Contains(slices.Collect(maps.Values(voters)), c.self.id) {
-			return fmt.Sprintf("this proxy's vote was lost with its directory: lsnproxy voter remove %s, then lsnproxy voter add %s", c.self.id, c.self.id)
+			return fmt.Sprintf("this proxy lost its vote with its data directory: run lsnproxy voter remove %s, then lsnproxy voter add %s", c.self.id, c.self.id)
 		}
 		return ""
 	}
 	if other := c.foreignMember(); other != "" {
-		return fmt.Sprintf("no coordinator, and %s is in another cluster: if that one goes on, start this proxy with an empty cluster.data, then lsnproxy voter add %s",
+		return fmt.Sprintf("no coordinator, and %s is in another cluster: to join that cluster, start this proxy with an empty cluster.data, then run lsnproxy voter add %s",
 			other, c.self.id)
 	}
 	present, absent := c.votersByPresence()
 	if len(absent) == 0 {
 		return "no coordinator yet"
 	}
-	why := fmt.Sprintf("no coordinator: of %d voters these are not here: %s", len(voters), strings.Join(absent, ", "))
+	why := fmt.Sprintf("no coordinator: of %d voters, these are unreachable: %s", len(voters), strings.Join(absent, ", "))
 	if len(present) <= len(absent) {
-		why += "; start them, or if they are gone for good: lsnproxy voter alone on " + c.recoveryCandidate(present)
+		why += "; start them or, if they are permanently lost, run lsnproxy voter alone on " + c.recoveryCandidate(present)
 	}
 	return why
 }

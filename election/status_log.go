@@ -34,14 +34,14 @@ func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 	switch {
 	case holds && w.leaseExpired:
 		w.leaseExpired = false
-		lines = append(lines, logLine{slog.LevelInfo, "the write lease is back: this proxy may write", ""})
+		lines = append(lines, logLine{slog.LevelInfo, "write lease reacquired; this proxy can write again", ""})
 	case !holds && !w.leaseExpired && w.lastLeaseEpoch != 0 && w.lastLeaseEpoch == s.Decree.Epoch && s.Decree.Leader != "":
 		w.leaseExpired = true
 		why := s.Trouble
 		if why == "" {
-			why = fmt.Sprintf("the coordinator %s does not answer", s.Coordinator)
+			why = fmt.Sprintf("the coordinator %s is not responding", s.Coordinator)
 		}
-		lines = append(lines, logLine{slog.LevelWarn, "the write lease has run out: this proxy may not write", why})
+		lines = append(lines, logLine{slog.LevelWarn, "write lease expired; this proxy cannot write", why})
 		w.loggedTrouble = s.Trouble
 	}
 	if holds {
@@ -51,10 +51,10 @@ func (w *statusLogger) linesFor(s *State, now time.Time) (lines []logLine) {
 	case s.Trouble == w.loggedTrouble:
 	case s.Trouble == "":
 		w.loggedTrouble = ""
-		lines = append(lines, logLine{slog.LevelInfo, "the trouble among the proxies is over", ""})
+		lines = append(lines, logLine{slog.LevelInfo, "proxy cluster problem resolved", ""})
 	case now.Sub(w.since) >= w.minDuration:
 		w.loggedTrouble = s.Trouble
-		lines = append(lines, logLine{slog.LevelWarn, "trouble among the proxies", s.Trouble})
+		lines = append(lines, logLine{slog.LevelWarn, "proxy cluster problem", s.Trouble})
 	}
 	return lines
 }

@@ -46,7 +46,7 @@ func TestStatusLogger(t *testing.T) {
 		states []State // one state per second
 		want   []slog.Level
 	}{
-		"a healthy start": {[]State{{Trouble: "the first start waits for p2"}, {Trouble: "no coordinator yet"}, leased(9), leased(9)}, nil},
+		"a healthy start": {[]State{{Trouble: "the bootstrap is waiting for p2"}, {Trouble: "no coordinator yet"}, leased(9), leased(9)}, nil},
 		"another coordinator in time": {[]State{
 			leased(9), {Decree: led, Lease: leased(9).Lease, Trouble: "no coordinator yet"}, {Decree: led, Lease: leased(9).Lease, Trouble: "no coordinator yet"}, leased(9),
 		}, nil},

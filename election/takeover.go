@@ -69,7 +69,7 @@ func (n *Node) Leave(ctx context.Context, host func([]byte)) ([]byte, error) {
 			n.gossip.closeSilently()
 			n.oldGossip.Go(n.gossip.wait.Wait)
 			if err := n.disk.close(); err != nil {
-				n.options.Log.Warn("closing the record of elections", "error", err)
+				n.options.Log.Warn("could not close the election database", "error", err)
 			}
 			n.gossip, n.disk = nil, nil
 		}
@@ -137,10 +137,10 @@ func decodeHandover(b []byte) (*handoverState, error) {
 	}
 	s := new(handoverState)
 	if err := json.Unmarshal(b, s); err != nil {
-		return nil, fmt.Errorf("what the process before this one has left is not understood: %w", err)
+		return nil, fmt.Errorf("could not decode the election state from the old process: %w", err)
 	}
 	if s.Cluster == 0 && s.Record != nil {
-		return nil, errors.New("the process before this one has left a record of no cluster")
+		return nil, errors.New("the election state from the old process has no cluster number")
 	}
 	return s, nil
 }

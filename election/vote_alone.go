@@ -15,7 +15,7 @@ import (
 // that they do not return with their old data.
 func (n *Node) VoteAlone(ctx context.Context) error {
 	if n.options.Bind == "" {
-		return errors.New("this proxy is alone")
+		return errors.New("this proxy is standalone")
 	}
 	var refused error
 	err := n.submitAndWait(ctx, func(c *core) requestID {
@@ -29,15 +29,15 @@ func (c *core) voteAlone() error {
 	present, absent := c.votersByPresence()
 	switch id := c.coordinatorID(); {
 	case c.self.cluster == 0:
-		return errors.New("this proxy is in no cluster: it knows nothing to go on with")
+		return errors.New("this proxy is not in a cluster, so it has no state to continue from")
 	case id != "":
-		return fmt.Errorf("%s coordinates: lsnproxy voter remove takes the votes of those who are gone", id)
+		return fmt.Errorf("%s is the coordinator: use lsnproxy voter remove to remove the lost voters", id)
 	case len(present) > len(absent):
-		return fmt.Errorf("%s are here, a majority: they will elect a coordinator", strings.Join(present, ", "))
+		return fmt.Errorf("a majority of the voters is present (%s) and will elect a coordinator", strings.Join(present, ", "))
 	case c.foreignMember() != "":
-		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then lsnproxy voter add %s", c.foreignMember(), c.self.id)
+		return fmt.Errorf("%s is in another cluster: start this proxy with an empty cluster.data, then run lsnproxy voter add %s", c.foreignMember(), c.self.id)
 	case c.recoveryCandidate(present) != c.self.id:
-		return fmt.Errorf("%s has a vote and knows more: ask that proxy", c.recoveryCandidate(present))
+		return fmt.Errorf("%s is a voter and has more complete state: run the command on that proxy", c.recoveryCandidate(present))
 	}
 	r := c.state
 	r.Voters = map[uint64]string{c.self.number: c.self.id}

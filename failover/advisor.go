@@ -16,7 +16,7 @@ func (in *Input) checkObservedLeader() Step {
 	if !in.isLeaderUnreachable() || in.Maintenance {
 		return Step{Phase: Steady}
 	}
-	why := fmt.Sprintf("%s does not answer %d of %d proxies, and failover.mode is observe: others have to promote", own.Leader, in.countSilent(own.Leader), in.Voters)
+	why := fmt.Sprintf("%s is unreachable from %d of %d proxies, and failover.mode is observe: another tool must promote a follower", own.Leader, in.countSilent(own.Leader), in.Voters)
 	return Step{Phase: Unled, Blocked: true, Node: own.Leader, Why: why}
 }
 
@@ -93,10 +93,10 @@ func (o *advisor) logLastingProblems(in *Input, log func(text string, args ...an
 		}
 	}
 	if o.Blocked {
-		check("forecast "+o.Remedy, "if the leader were lost now, nobody could be promoted", "leader", in.Decree.Leader, "why", o.Why, "remedy", o.Remedy)
+		check("forecast "+o.Remedy, "if the leader were lost now, no follower could be promoted", "leader", in.Decree.Leader, "why", o.Why, "remedy", o.Remedy)
 	}
 	for _, c := range o.Concerns {
-		check(c.Node+c.Remedy, "not all is well with the servers", "node", c.Node, "why", c.Why, "remedy", c.Remedy)
+		check(c.Node+c.Remedy, "a node needs attention", "node", c.Node, "why", c.Why, "remedy", c.Remedy)
 	}
 	for key, c := range o.problems {
 		if c.resolved {
@@ -112,9 +112,9 @@ func inMaintenance(s *election.State) bool { return s.Maintenance.On(time.Now())
 func (r *Runner) logMaintenanceChange(on bool, until time.Time) {
 	switch {
 	case on && !r.wasInMaintenance:
-		r.o.Log.Info("maintenance: a leader that does not answer is not replaced", "until", until.Format(time.DateTime))
+		r.o.Log.Info("maintenance window started; an unreachable leader will not be replaced", "until", until.Format(time.DateTime))
 	case !on && r.wasInMaintenance:
-		r.o.Log.Info("the maintenance is over")
+		r.o.Log.Info("maintenance window ended")
 	}
 	r.wasInMaintenance = on
 }

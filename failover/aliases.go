@@ -95,7 +95,7 @@ func (in *Input) checkLeaderRenamed() (Step, bool) {
 			changed := *c
 			changed.Target, c = n.Address, &changed
 		}
-		return in.decreeStep(Steady, n.Address, n.Timeline, c, "%s answers as %s", leader.Address, n.Address), true
+		return in.decreeStep(Steady, n.Address, n.Timeline, c, "the leader %s is now reachable as %s", leader.Address, n.Address), true
 	}
 	return Step{}, false
 }

@@ -147,5 +147,5 @@ func TestLeaderOfTwoNames(t *testing.T) {
 	must(t, w.nodes[1].Stop(pgcluster.Fast))
 	must(t, os.Remove(filepath.Join(w.nodes[1].DataDir(), "standby.signal")))
 	must(t, w.nodes[1].Start(soon(t)))
-	w.awaitBlocked("both claim to lead timeline 1")
+	w.awaitBlocked("both claim to be the leader on timeline 1")
 }

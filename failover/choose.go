@@ -15,7 +15,7 @@ func (in *Input) planFailover() Step {
 	}
 	c := in.Decree.Change
 	if in.isOldLeaderBack() {
-		return in.restoreOldLeader(fmt.Sprintf("%s answers again before anybody was promoted", c.Old))
+		return in.restoreOldLeader(fmt.Sprintf("%s became reachable again before any follower was promoted", c.Old))
 	}
 	var missing []string
 	for i := range in.Nodes {
@@ -27,7 +27,7 @@ func (in *Input) planFailover() Step {
 		case !n.isReachable():
 			missing = append(missing, n.Address)
 		case n.Follower && !n.Quieted && n.Refused[StopReceiver] == "":
-			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that its position stays"}
+			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver to get a final LSN"}
 		case n.Unread && (n.Held || n.Delayed) && in.isOverdue():
 			missing = append(missing, n.Address) // reaching the end of its local WAL may take hours
 		case n.Follower && !in.hasFinalLSN(n):
@@ -73,7 +73,7 @@ func (in *Input) decreeTarget(n *Node, lost uint64) Step {
 	c := *in.Decree.Change
 	c.Phase, c.Target, c.Position, c.Lost = Promotion, n.Address, n.Received, lost
 	c.End = in.oldLeaderEndLSN()
-	return in.decreeStep(Choose, "", in.Decree.Timeline, &c, "%s has received up to %v, nobody more", n.Address, n.Received)
+	return in.decreeStep(Choose, "", in.Decree.Timeline, &c, "%s has the highest receive LSN, %v", n.Address, n.Received)
 }
 
 // oldLeaderEndLSN returns the highest LSN that the former leader is known to have written. It uses

@@ -38,7 +38,7 @@ func TestKill(t *testing.T) {
 	// The former leader may have flushed part of a WAL record, so LostAtMost need not be 0.
 	f := w.decider.Node.State().Failovers
 	if len(f) != 1 || f[0].New != w.nodes[1].Addr() || f[0].Old != old || f[0].Trigger != "failover" || f[0].LostAtMost >= 8192 {
-		t.Fatalf("the decrees' log: %+v", f)
+		t.Fatalf("failover history: %+v", f)
 	}
 	want := fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), f[0].LostAtMost)
 	const record = `SELECT string_agg(ROW(o.address, n.address, trigger, lag_at_promotion)::text, ' ' ORDER BY epoch)
@@ -57,7 +57,7 @@ func TestKill(t *testing.T) {
 	w.decider.addReport("late", Sight{Acked: []lsn.Position{{Timeline: 1, LSN: branch + more}, {Timeline: 2, LSN: branch + 2*more}}})
 	w.awaitValue(2, record, fmt.Sprintf("(%s,%s,failover,%d)", old, w.nodes[1].Addr(), more))
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].LostAtMost != more || f[0].Unplaced {
-		t.Errorf("the decrees' log: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 	w.awaitValue(2, "SELECT lag_complete FROM lsnproxy.failover_log", "true")
 
@@ -216,7 +216,7 @@ func TestMissingPrivileges(t *testing.T) {
 	w.cluster, w.nodes = admin.cluster, admin.nodes
 	w.startProxy()
 	w.awaitLeader(0, 1)
-	eventually(t, "it is foreseen that nobody may be promoted", func() bool {
+	eventually(t, "the forecast is blocked", func() bool {
 		s := w.Status()
 		return s.Forecast.Blocked && strings.Contains(s.Forecast.Remedy, "GRANT EXECUTE ON FUNCTION pg_promote") && len(s.Concerns) == 1
 	})
@@ -382,7 +382,7 @@ func TestRejoinFollower(t *testing.T) {
 		Data: w.nodes[2].DataDir(), Source: w.nodes[1].URL("postgres"), Bin: filepath.Dir(w.cluster.Program("postgres")),
 		Command: w.nodes[2].Command,
 	}
-	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "it is a follower itself") || !w.nodes[2].Running() {
+	if err := r.Run(soon(t)); err == nil || !strings.Contains(err.Error(), "the source server is a follower") || !w.nodes[2].Running() {
 		t.Errorf("rejoining a follower: %v", err)
 	}
 }
@@ -498,15 +498,15 @@ func TestMaintenance(t *testing.T) {
 	w := startCluster(t, fastOptions(), twoFollowers)
 	must(t, w.decider.Maintain(soon(t), election.Maintenance{Until: time.Now().Add(time.Hour)}))
 	must(t, w.nodes[0].Kill())
-	eventually(t, "its silence is told of", func() bool { return w.Status().Phase == Maintained })
+	eventually(t, "the phase is maintenance", func() bool { return w.Status().Phase == Maintained })
 	w.Close()
 	w.startRunner()
-	eventually(t, "the next one goes by it", func() bool { return w.Status().Phase == Maintained })
+	eventually(t, "the new runner honors the maintenance window", func() bool { return w.Status().Phase == Maintained })
 	must(t, w.nodes[0].Start(soon(t)))
 	eventually(t, "it leads as before", func() bool { return w.Status().Phase == Steady && w.Status().Nodes[0].isReachable() })
 	w.awaitLeader(0, 1)
 	must(t, w.nodes[0].Kill())
-	eventually(t, "its silence is told of", func() bool { return w.Status().Phase == Maintained })
+	eventually(t, "the phase is maintenance", func() bool { return w.Status().Phase == Maintained })
 	must(t, w.decider.Maintain(soon(t), election.Maintenance{}))
 	eventually(t, "the follower that has received most leads", func() bool {
 		d := w.decider.Node.State().Decree

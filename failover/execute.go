@@ -150,7 +150,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case SetStandbySlots:
 			return alterSystem(ctx, conn, "synchronized_standby_slots", s.To)
 		default:
-			return fmt.Errorf("nobody knows how to %v", s.Do)
+			return fmt.Errorf("unknown action %v", s.Do)
 		}
 	})
 }

@@ -54,7 +54,7 @@ func (in Input) forecastFailover(end lsn.LSN) Forecast {
 	case s.Do != Decide || s.Decree.Change == nil:
 		return Forecast{}
 	case in.Mode == Observe:
-		return Forecast{Leader: s.Decree.Change.Target, Why: "others promote: failover.mode is observe"}
+		return Forecast{Leader: s.Decree.Change.Target, Why: "failover.mode is observe, so another tool must promote it"}
 	}
 	return Forecast{Leader: s.Decree.Change.Target}
 }
@@ -68,10 +68,10 @@ func (in *Input) preventionAdvice() string {
 		advice = append(advice, fmt.Sprintf("on %s: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (%s)'; SELECT pg_reload_conf()",
 			c.Old, strings.Join(in.followerNames(), ", ")))
 	} else if absent := r.missingNames(c.Sync.Now); in.Sync && len(absent) > 0 {
-		advice = append(advice, "have standbys stream by the names (cluster_name or application_name) that synchronous_standby_names lists")
+		advice = append(advice, "give the standbys the names (cluster_name or application_name) that synchronous_standby_names lists")
 	}
 	if advice = append(in.appendStartAdvice(advice), in.missingGrants()...); len(advice) == 0 {
-		return "see in their logs why the followers do not receive from " + c.Old
+		return "check the followers' logs to see why they do not stream from " + c.Old
 	}
 	return strings.Join(advice, "; ")
 }
@@ -84,7 +84,7 @@ func (in *Input) remedyFor(s Step) string {
 		return ""
 	case s.Phase == Unled:
 		if f := in.forecastFailover(math.MaxUint64); f.Leader != "" {
-			return fmt.Sprintf("start %s, or have whoever promotes (Patroni, a person: SELECT pg_promote()) promote %s, which has received most", s.Node, f.Leader)
+			return fmt.Sprintf("start %s, or promote %s, which has received the most WAL (with Patroni or SELECT pg_promote())", s.Node, f.Leader)
 		}
 		return "start " + s.Node
 	case c == nil || c.Trigger == Observed:
@@ -93,12 +93,12 @@ func (in *Input) remedyFor(s Step) string {
 		if grants := in.missingGrants(); len(grants) > 0 {
 			return strings.Join(grants, "; ")
 		}
-		return fmt.Sprintf("start %s: nobody else may be promoted, since it may have been", c.Target)
+		return fmt.Sprintf("start %s: it may already be promoted, so no other node can be", c.Target)
 	}
-	advice := in.appendStartAdvice([]string{fmt.Sprintf("start %s, which goes on to lead then", c.Old)})
+	advice := in.appendStartAdvice([]string{fmt.Sprintf("start %s, which then remains the leader", c.Old)})
 	advice = append(advice, in.missingGrants()...)
 	if n := in.furthestCandidate(); n != nil {
-		advice = append(advice, fmt.Sprintf("or give up what %s lacks: SELECT pg_promote() on it", n.Address))
+		advice = append(advice, fmt.Sprintf("or accept the loss of the WAL that %s lacks: run SELECT pg_promote() on it", n.Address))
 	}
 	return strings.Join(advice, "; ")
 }
@@ -114,11 +114,11 @@ func (in *Input) singleLeaderAdvice() string {
 	}
 	switch {
 	case leaders > 1:
-		return "stop all of them but the one that is to lead, and run lsnproxy rejoin on their hosts"
+		return "stop all but the intended leader, and run lsnproxy rejoin on the hosts of the stopped servers"
 	case denied:
-		return "patronictl list tells what Patroni waits for"
+		return "run patronictl list to see what Patroni is waiting for"
 	}
-	return "start the leader, or SELECT pg_promote() on the follower that has received most"
+	return "start the leader, or run SELECT pg_promote() on the follower that has received the most WAL"
 }
 
 // appendStartAdvice appends the advice to start each unreachable follower.
@@ -138,7 +138,7 @@ func (in *Input) missingGrants() (advice []string) {
 		grant string
 	}{{PromoteNode, "GRANT EXECUTE ON FUNCTION pg_promote"}, {PrepareLeader, "GRANT ALTER SYSTEM ON PARAMETER synchronous_standby_names, default_transaction_read_only"}} {
 		if slices.ContainsFunc(in.Nodes, func(n Node) bool { return strings.Contains(n.Refused[missing.do], "permission denied") }) {
-			advice = append(advice, missing.grant+" to the login of failover.user")
+			advice = append(advice, missing.grant+" to the role in failover.user")
 		}
 	}
 	return advice
@@ -203,20 +203,20 @@ func (in *Input) findConcerns() (all []Concern) {
 		switch {
 		case n == leader:
 		case led:
-			all = append(all, Concern{n.Address, fmt.Sprintf("it led timeline %d, which is over", n.Timeline), RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, fmt.Sprintf("former leader on old timeline %d", n.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case in.needsRejoin(n):
-			all = append(all, Concern{n.Address, fmt.Sprintf("it has replayed what timeline %d does not have", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, fmt.Sprintf("has replayed WAL that diverges from timeline %d", in.Decree.Timeline), RejoinCommand(n.Address, leader.Address)})
 		case n.Failed != "":
-			all = append(all, Concern{n.Address, "it does not answer: " + n.Failed, "start it; if it does not follow then, " + RejoinCommand(n.Address, leader.Address)})
+			all = append(all, Concern{n.Address, "unreachable: " + n.Failed, "start the server; if it does not stream afterwards, " + RejoinCommand(n.Address, leader.Address)})
 		case n.isReachable() && in.inCluster(n) && n.Follower && !n.Streaming && n.Timeline < in.Decree.Timeline:
 			all = append(all, Concern{
-				n.Address, fmt.Sprintf("it does not receive timeline %d", in.Decree.Timeline),
-				"have its primary_conninfo lead to " + leader.Address + ", and look in its log",
+				n.Address, fmt.Sprintf("not streaming timeline %d", in.Decree.Timeline),
+				"point its primary_conninfo to " + leader.Address + " and check its log",
 			})
 		}
 	}
 	if grants := in.missingGrants(); len(grants) > 0 {
-		all = append(all, Concern{leader.Address, "failover.user lacks rights that a failover needs", strings.Join(grants, "; ")})
+		all = append(all, Concern{leader.Address, "failover.user lacks privileges that a failover needs", strings.Join(grants, "; ")})
 	}
 	if c, ok := in.missingStandbyConcern(leader); ok {
 		all = append(all, c)
@@ -233,11 +233,11 @@ func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 		return Concern{}, false
 	}
 	absent := slices.DeleteFunc(r.missingNames(sync.Now), func(name string) bool { return strings.EqualFold(name, leader.Name) })
-	why := fmt.Sprintf("synchronous_standby_names is %s, and nobody streams as %s", sync.Names, strings.Join(absent, ", "))
-	remedy := "start that standby, or have it stream by that name (cluster_name or application_name)"
+	why := fmt.Sprintf("synchronous_standby_names is %s, but no standby streams as %s", sync.Names, strings.Join(absent, ", "))
+	remedy := "start that standby, or set its cluster_name or application_name to that name"
 	if len(sync.Now) < r.count {
 		if len(absent) == 0 {
-			why = fmt.Sprintf("synchronous_standby_names is %s, and only %d stream", sync.Names, len(sync.Now))
+			why = fmt.Sprintf("synchronous_standby_names is %s, but the number of synchronous standbys is only %d", sync.Names, len(sync.Now))
 		}
 		why += ": every commit waits"
 	} else if len(absent) == 0 {
@@ -250,5 +250,5 @@ func (in *Input) missingStandbyConcern(leader *Node) (Concern, bool) {
 // leader.
 func RejoinCommand(node, leader string) string {
 	_, host, port, _ := servers.Split(leader) // the address was validated with the configuration
-	return fmt.Sprintf(`on the host of %s: lsnproxy rejoin --data FOLDER --source "host=%s port=%s user=..."`, node, host, port)
+	return fmt.Sprintf(`on the host of %s: lsnproxy rejoin --data DIR --source "host=%s port=%s user=..."`, node, host, port)
 }

@@ -30,7 +30,7 @@ func TestForecast(t *testing.T) {
 			w.servers[1].upstream, w.servers[2].upstream = "nowhere:1", "nowhere:1"
 			w.write(5000)
 			w.replicate()
-		}, "", "failover.max_lost_bytes", "see in their logs"},
+		}, "", "failover.max_lost_bytes", "check the followers' logs"},
 		"all are required": {func(w *world) {
 			w.settings.RequireAll, w.servers[2].up = true, false
 		}, "", "failover.require_all_followers", "start n3:5432"},
@@ -46,15 +46,15 @@ func TestForecast(t *testing.T) {
 			w.checkServers()
 			f := w.input().forecastFailover(w.servers[0].received)
 			if f.Leader != c.leader || f.Blocked != (c.leader == "") || !strings.Contains(f.Why, c.why) || !strings.Contains(f.Remedy, c.remedy) {
-				t.Errorf("foreseen: %+v", f)
+				t.Errorf("forecast: %+v", f)
 			}
 			w.servers[0].up = false
 			last := w.runUntilStable()
 			if w.decree.Leader != f.Leader || last.Blocked != f.Blocked {
-				t.Errorf("foreseen: %+v; it came out as %q, %+v", f, w.decree.Leader, last)
+				t.Errorf("forecast: %+v; it came out as %q, %+v", f, w.decree.Leader, last)
 			}
 			if last.Blocked && (last.Why != f.Why || w.remedy(last) == "") {
-				t.Errorf("blocked: %q, foreseen %q; to do: %q", last.Why, f.Why, w.remedy(last))
+				t.Errorf("blocked: %q, forecast %q; remedy: %q", last.Why, f.Why, w.remedy(last))
 			}
 		})
 	}
@@ -92,19 +92,19 @@ func TestConcerns(t *testing.T) {
 		"all is well": {func(*Input) {}, nil},
 		"the old leader is back": {func(in *Input) {
 			in.Decree.Timeline, in.Nodes[0].Timeline, in.Nodes[1].Follower = 2, 2, false
-		}, []string{`on the host of n2:5432: lsnproxy rejoin --data FOLDER --source "host=n1 port=5432 user=..."`}},
+		}, []string{`on the host of n2:5432: lsnproxy rejoin --data DIR --source "host=n1 port=5432 user=..."`}},
 		"one follows nobody, or another": {func(in *Input) {
 			in.Decree.Timeline, in.Nodes[0].Timeline, in.Nodes[1].Timeline, in.Nodes[2].Streaming = 2, 2, 2, false
-		}, []string{"have its primary_conninfo lead to n1:5432"}},
+		}, []string{"point its primary_conninfo to n1:5432"}},
 		"a right is missing": {func(in *Input) {
 			in.Nodes[1].Refused = map[Do]string{PromoteNode: "permission denied for function pg_promote"}
 		}, []string{"GRANT EXECUTE ON FUNCTION pg_promote"}},
-		"one is down":               {func(in *Input) { in.Nodes[2].Failed = "connection refused" }, []string{"start it"}},
+		"one is down":               {func(in *Input) { in.Nodes[2].Failed = "connection refused" }, []string{"start the server"}},
 		"all stream":                {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2", "n3") }, nil},
-		"one does not":              {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2") }, []string{"nobody streams as n3"}},
+		"one does not":              {func(in *Input) { setSyncStandbys(in, "ANY 1 (n1, n2, n3)", "n2") }, []string{"no standby streams as n3"}},
 		"none does":                 {func(in *Input) { setSyncStandbys(in, "ANY 1 (n2, n3)") }, []string{"every commit waits"}},
 		"the second stands by":      {func(in *Input) { setSyncStandbys(in, "FIRST 1 (n2, n3)", "n2") }, nil},
-		"the second has taken over": {func(in *Input) { setSyncStandbys(in, "n2, n3", "n3") }, []string{"nobody streams as n2"}},
+		"the second has taken over": {func(in *Input) { setSyncStandbys(in, "n2, n3", "n3") }, []string{"no standby streams as n2"}},
 		"everyone":                  {func(in *Input) { setSyncStandbys(in, "*", "n3") }, nil},
 		"a change is under way": {func(in *Input) {
 			in.Nodes[2].Failed, in.Decree.Change = "connection refused", &Change{}
@@ -156,7 +156,7 @@ func TestLogLastingProblems(t *testing.T) {
 	}
 	w.servers[1].up, w.servers[2].up = false, false
 	look(30)
-	if slices.Sort(log); len(log) != 3 || !strings.Contains(log[0], "if the leader were lost") {
+	if slices.Sort(log); len(log) != 3 || !strings.Contains(log[2], "if the leader were lost") {
 		t.Errorf("for good: %q", log)
 	}
 	if !o.Blocked || len(o.Concerns) != 2 {

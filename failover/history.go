@@ -78,14 +78,14 @@ func (r *Runner) amendLostBytes(ctx context.Context, state *election.State, in *
 		if f.Timeline == f.From || lost <= f.LostAtMost && (f.Unplaced || !unplaced) {
 			continue
 		}
-		r.o.Log.Warn("failover: more was lost than the record says", "epoch", f.Epoch, "bytes", max(lost, f.LostAtMost),
+		r.o.Log.Warn("failover: more WAL was lost than was recorded", "epoch", f.Epoch, "bytes", max(lost, f.LostAtMost),
 			"recorded", f.LostAtMost, "acknowledged without a position", unplaced)
 		f.LostAtMost, f.Unplaced = max(lost, f.LostAtMost), f.Unplaced || unplaced
 		ctx, cancel := context.WithTimeout(ctx, r.o.Timeout)
 		err := r.decider.Record(ctx, f)
 		cancel()
 		if err != nil {
-			r.o.Log.Warn("failover: the record cannot be amended", "epoch", f.Epoch, "error", err)
+			r.o.Log.Warn("failover: could not update the failover history", "epoch", f.Epoch, "error", err)
 			return
 		}
 		r.history.makeDue()

@@ -91,11 +91,11 @@ func (k *historyWriter) write(ctx context.Context, p *historyUpdate) {
 	switch {
 	case err == nil && k.failed:
 		k.failed = false
-		k.r.o.Log.Info("the record is written into the database again", "node", p.decree.Leader)
+		k.r.o.Log.Info("writing the failover history to the database works again", "node", p.decree.Leader)
 	case err != nil && ctx.Err() == nil:
 		k.close()
 		if !k.failed {
-			k.r.o.Log.Warn("the record cannot be written into the database", "node", p.decree.Leader, "error", err)
+			k.r.o.Log.Warn("could not write the failover history to the database", "node", p.decree.Leader, "error", err)
 		}
 		k.failed = true
 	}

@@ -76,7 +76,7 @@ func (h *hookRunner) hasFallback(do Do) bool {
 func (h *hookRunner) runFallback(ctx context.Context, e Event, why error) error {
 	e.Why = firstLine(why)
 	if err := h.run(context.WithoutCancel(ctx), e); err != nil {
-		return fmt.Errorf("%w; and hook %s: %w", why, e.Hook, err)
+		return fmt.Errorf("%w; hook %s also failed: %w", why, e.Hook, err)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (h *hookRunner) run(ctx context.Context, e Event) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s", err, strings.TrimSpace(string(output[max(0, len(output)-500):])))
 	}
-	h.log.Info("hook done", "hook", e.Hook, "node", e.Node)
+	h.log.Info("hook finished", "hook", e.Hook, "node", e.Node)
 	return nil
 }
 

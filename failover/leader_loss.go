@@ -14,7 +14,7 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 		return Step{}, false
 	}
 	if in.Maintenance {
-		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " does not answer, and is not replaced during the maintenance that was announced"}, true
+		return Step{Phase: Maintained, Node: own.Leader, Why: own.Leader + " is unreachable, but is not replaced during the maintenance window"}, true
 	}
 	silent := in.countSilent(own.Leader)
 	if 2*silent <= in.Voters {

@@ -30,19 +30,19 @@ func TestObserve(t *testing.T) {
 		t.Errorf("the record: %+v", f)
 	}
 	must(t, w.nodes[1].Kill())
-	w.awaitBlocked("others have to promote")
+	w.awaitBlocked("another tool must promote")
 	if s := w.Status(); s.Phase != Unled || !strings.Contains(s.Remedy, "start "+w.nodes[1].Addr()) {
 		t.Errorf("nobody promotes: %+v", s)
 	}
 	must(t, w.nodes[1].Start(soon(t)))
 	must(t, w.nodes[0].Kill())
 	must(t, w.nodes[2].Promote(soon(t)))
-	w.awaitBlocked("both claim to lead timeline 2")
+	w.awaitBlocked("both claim to be the leader on timeline 2")
 	if d := w.decider.Node.State().Decree; d.Leader != "" {
 		t.Errorf("two claimants, and the decree is %+v", d)
 	}
 	must(t, w.nodes[2].Stop(pgcluster.Fast))
-	w.awaitBlocked("both claim to lead timeline 2")
+	w.awaitBlocked("both claim to be the leader on timeline 2")
 	if err := w.Switchover(soon(t), ""); err == nil || !strings.Contains(err.Error(), "observe") {
 		t.Errorf("switchover while observing: %v", err)
 	}
@@ -140,12 +140,12 @@ func TestObservePatroni(t *testing.T) {
 		answers[i].Store(http.StatusServiceUnavailable)
 	}
 	w.startProxy()
-	w.awaitBlocked("claims to lead, and Patroni denies it")
+	w.awaitBlocked("claims to be the leader, but Patroni denies it")
 	answers[0].Store(http.StatusOK)
 	w.awaitLeader(0, 1)
 	answers[0].Store(0) // an unreachable agent denies nothing
 	must(t, w.nodes[1].Promote(soon(t)))
-	w.awaitBlocked(w.nodes[1].Addr() + " claims to lead, and Patroni denies it")
+	w.awaitBlocked(w.nodes[1].Addr() + " claims to be the leader, but Patroni denies it")
 	answers[1].Store(http.StatusOK)
 	w.awaitLeader(1, 2)
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].Trigger != string(Observed) {

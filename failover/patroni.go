@@ -30,12 +30,12 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 		switch {
 		case err == nil:
 			if warned {
-				p.r.o.Log.Info("Patroni's agent answers again", "node", p.address)
+				p.r.o.Log.Info("Patroni agent is reachable again", "node", p.address)
 			}
 			lastResponse, warned = topology.Now(), false
 		case !warned && ctx.Err() == nil && topology.Now().Since(lastResponse) >= p.r.o.Timeout:
 			warned = true
-			p.r.o.Log.Warn("Patroni's agent cannot be asked: the server's word counts alone", "node", p.address, "error", err)
+			p.r.o.Log.Warn("could not query the Patroni agent; relying on the server's own state", "node", p.address, "error", err)
 		}
 		p.mu.Lock()
 		switch {

@@ -233,12 +233,12 @@ func (in *Input) adoptLeader() Step {
 		return Step{Phase: Choose, Blocked: why != reasonNotChecked, Why: why}
 	}
 	if !in.Fenced && in.Decree.Epoch > 0 {
-		return Step{Phase: Fence, Why: "waiting until every proxy has stopped to write"}
+		return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 	}
-	return in.decreeStep(Publish, leader.Address, leader.Timeline, nil, "leads timeline %d", leader.Timeline)
+	return in.decreeStep(Publish, leader.Address, leader.Timeline, nil, "leader found on timeline %d", leader.Timeline)
 }
 
-const reasonNotChecked = "not every node was looked at yet"
+const reasonNotChecked = "waiting for the first health check of every node"
 
 // soleLeader returns the only node that is a leader on the newest timeline, or else nil and the
 // reason.
@@ -266,7 +266,7 @@ func (in *Input) soleLeader() (*Node, string) {
 			continue
 		}
 		if leader != nil {
-			return nil, fmt.Sprintf("%s and %s both claim to lead timeline %d", leader.Address, n.Address, newest)
+			return nil, fmt.Sprintf("%s and %s both claim to be the leader on timeline %d", leader.Address, n.Address, newest)
 		}
 		leader = n
 	}
@@ -274,9 +274,9 @@ func (in *Input) soleLeader() (*Node, string) {
 	case leader == nil:
 		return nil, fmt.Sprintf("no node accepts writes on timeline %d or later", newest)
 	case !leader.isReachable():
-		return nil, leader.Address + " does not answer: " + leader.Failed
+		return nil, leader.Address + " is unreachable: " + leader.Failed
 	case in.Mode == Observe && leader.Denial != "":
-		return nil, leader.Address + " claims to lead, and Patroni denies it: " + leader.Denial
+		return nil, leader.Address + " claims to be the leader, but Patroni denies it: " + leader.Denial
 	}
 	return leader, ""
 }
@@ -287,7 +287,7 @@ func (in *Input) soleLeader() (*Node, string) {
 func (in *Input) superviseLeader() Step {
 	leader := in.node(in.Decree.Leader)
 	if leader == nil {
-		return in.decreeStep(Fence, "", in.Decree.Timeline, nil, "%s is not one of the nodes any more", in.Decree.Leader)
+		return in.decreeStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
 	}
 	if in.Mode == Observe {
 		if in.isDeniedByPatroni(leader) {
@@ -359,11 +359,11 @@ func (in *Input) publishObservedLeader() Step {
 	} else if leader.Switched != 0 {
 		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), leader.Switched)
 	}
-	return in.decreeStep(Publish, leader.Address, leader.Timeline, &c, "leads timeline %d", leader.Timeline)
+	return in.decreeStep(Publish, leader.Address, leader.Timeline, &c, "leader found on timeline %d", leader.Timeline)
 }
 
 func (in *Input) waitForFence() Step {
-	return Step{Phase: Fence, Why: "waiting until every proxy has stopped to write"}
+	return Step{Phase: Fence, Why: "waiting for all proxies to stop writing"}
 }
 
 // newChange returns a Change that starts to replace the decreed leader.

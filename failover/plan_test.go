@@ -204,8 +204,8 @@ func TestSwitchoverPlan(t *testing.T) {
 	}{
 		{"the best", "", func(w *world) {}, "n2:5432", ""},
 		{"wanted", "n3:5432", func(w *world) {}, "n3:5432", ""},
-		{"the leader itself", "n1:5432", func(w *world) {}, "n1:5432", "leads already"},
-		{"unknown", "n9:5432", func(w *world) {}, "n1:5432", "is not one of the nodes"},
+		{"the leader itself", "n1:5432", func(w *world) {}, "n1:5432", "is already the leader"},
+		{"unknown", "n9:5432", func(w *world) {}, "n1:5432", "is not a configured node"},
 		{"not there", "n3:5432", func(w *world) { w.servers[2].up = false }, "n1:5432", "no follower streams"},
 		{"too far behind", "n3:5432", func(w *world) {
 			w.servers[2].slow = true

@@ -305,7 +305,7 @@ func (p *probe) updateSwitchPoint(ctx context.Context) {
 		return // retried after the next check
 	}
 	if err != nil {
-		p.r.o.Log.Warn("the timeline history cannot be read", "node", p.address, "error", err)
+		p.r.o.Log.Warn("could not read the timeline history", "node", p.address, "error", err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -323,7 +323,7 @@ func (r *Runner) querySwitchPoint(ctx context.Context, address string, timeline 
 		return 0, err
 	}
 	if len(results) == 0 || len(results[0].Rows) == 0 {
-		return 0, errors.New("no history was sent")
+		return 0, errors.New("TIMELINE_HISTORY returned no rows")
 	}
 	h, err := lsn.ParseHistory(timeline, results[0].Rows[0][1])
 	if err != nil || len(h.Ancestors) == 0 {

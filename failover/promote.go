@@ -29,17 +29,17 @@ func (in *Input) planPromotion() Step {
 	case !n.Follower:
 		return Step{Phase: Promotion, Node: n.Address, Why: "waiting until it writes on a new timeline"}
 	case n.Refused[PromoteNode] != "" && in.isOldLeaderBack():
-		return in.restoreOldLeader(c.Old + " answers again, and nobody may be promoted: " + n.Refused[PromoteNode])
+		return in.restoreOldLeader(c.Old + " is reachable again, and the target refused promotion: " + n.Refused[PromoteNode])
 	case n.Refused[PromoteNode] != "":
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: n.Refused[PromoteNode]}
 	case n.QuietedIn != in.Decree.Epoch && n.Refused[StopReceiver] == "":
-		return Step{Do: StopReceiver, Phase: Promotion, Node: n.Address, Why: "so that it is promoted now or not at all"}
+		return Step{Do: StopReceiver, Phase: Promotion, Node: n.Address, Why: "detaching the target so that a delayed promotion has no effect"}
 	case n.Held && n.Refused[ResumeReplay] == "":
-		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "its replay is delayed or paused"}
+		return Step{Do: ResumeReplay, Phase: Replay, Node: n.Address, Why: "resuming paused replay"}
 	case n.Replayed < n.Received && !n.Delayed && !in.hasReplayStopped(n): // a promotion ignores the apply delay
 		return Step{Phase: Replay, Node: n.Address, Why: fmt.Sprintf("replayed %v of %v", n.Replayed, n.Received)}
 	}
-	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("at %v", n.Received)}
+	return Step{Do: PromoteNode, Phase: Promotion, Node: n.Address, Why: fmt.Sprintf("promoting at LSN %v", n.Received)}
 }
 
 // hasReplayStopped reports whether a follower's replay LSN has been unchanged for a quarter of
@@ -54,7 +54,7 @@ func (in *Input) publishLeader(n *Node) Step {
 	c := *in.Decree.Change
 	names := in.standbyNamesFor(n)
 	if n.Refused[PrepareLeader] == "" && (n.Fenced || names != n.Names) {
-		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "making it fit to lead"}
+		return Step{Do: PrepareLeader, Phase: Promotion, Node: n.Address, To: names, Why: "preparing the new leader for writes"}
 	}
 	if in.Sync && names != n.Names {
 		return Step{Phase: Promotion, Node: n.Address, Blocked: true, Why: "durability is sync, and synchronous_standby_names cannot be set: " + n.Refused[PrepareLeader]}
@@ -63,7 +63,7 @@ func (in *Input) publishLeader(n *Node) Step {
 	if n.Switched != 0 {
 		c.Lost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)
 	}
-	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s leads timeline %d", n.Address, n.Timeline)
+	return in.decreeStep(Publish, n.Address, n.Timeline, &c, "%s is the leader on timeline %d", n.Address, n.Timeline)
 }
 
 // standbyNamesFor returns the synchronous_standby_names that the new leader n needs. With
@@ -92,12 +92,12 @@ func (in *Input) finishChange() Step {
 		return s
 	}
 	if n := in.node(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
-		return Step{Phase: Record, Node: n.Address, Why: "waiting to know where its timeline began, and so what was lost"}
+		return Step{Phase: Record, Node: n.Address, Why: "reading the timeline history to compute the lost WAL"}
 	}
 	if !in.Recorded {
-		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "writing the record"}
+		return Step{Do: RecordChange, Phase: Record, Node: in.Decree.Leader, Why: "recording the change in the failover history"}
 	}
-	return in.decreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s leads timeline %d", in.Decree.Leader, in.Decree.Timeline)
+	return in.decreeStep(Steady, in.Decree.Leader, in.Decree.Timeline, nil, "%s is the leader on timeline %d", in.Decree.Leader, in.Decree.Timeline)
 }
 
 // planUpkeep returns the next routine step while no change is in progress: repointing a follower,
@@ -109,7 +109,7 @@ func (in *Input) planUpkeep() Step {
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.isReachable() && in.inCluster(n) && !n.Follower && n.Timeline < in.Decree.Timeline && !n.Fenced && n.Refused[ReadOnly] == "" {
-			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("it led timeline %d, which is over", n.Timeline)}
+			return Step{Do: ReadOnly, Phase: Steady, Node: n.Address, Why: fmt.Sprintf("former leader on old timeline %d", n.Timeline)}
 		}
 	}
 	if s, ok := in.planSlotDrop(); ok {
@@ -120,7 +120,7 @@ func (in *Input) planUpkeep() Step {
 		if in.Sync && n.isReachable() && in.inCluster(n) && n.Refused[CreateMarkerSlot] == "" && (n.Identity.Mark == "" || in.sharesMarker(i)) {
 			return Step{
 				Do: CreateMarkerSlot, Phase: Steady, Node: n.Address, To: n.Identity.Mark,
-				Why: "so that it is known again, whatever it is called then",
+				Why: "creating a marker slot that identifies the server",
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func (in *Input) planStandbySlots() Step {
 		return Step{Phase: Steady}
 	}
 	to := strings.Join(slices.Delete(slots, i, i+1), ", ")
-	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "it received by slot " + n.Slot + " itself"}
+	return Step{Do: SetStandbySlots, Phase: Steady, Node: n.Address, To: to, Why: "removing the leader's own slot " + n.Slot + " from synchronized_standby_slots"}
 }
 
 // planSlotDrop finds an inactive slot on a follower, typically a former leader, that belongs to a
@@ -163,7 +163,7 @@ func (in *Input) planSlotDrop() (Step, bool) {
 			o := &in.Nodes[j]
 			elsewhere := o.Address == in.Decree.Leader || o.Upstream == in.Decree.Leader
 			if i != j && o.isReachable() && elsewhere && o.Slot != "" && slices.Contains(n.Unused, o.Slot) {
-				return Step{Do: DropSlot, Phase: Steady, Node: n.Address, To: o.Slot, Why: o.Address + " does not receive from it any more"}, true
+				return Step{Do: DropSlot, Phase: Steady, Node: n.Address, To: o.Slot, Why: "dropping the unused slot of " + o.Address}, true
 			}
 		}
 	}
@@ -189,7 +189,7 @@ func (in *Input) planRepoint(grace time.Duration) (Step, bool) {
 		if !n.Quieted && n.Alone != 0 && in.Now.Since(n.Alone) < grace {
 			continue
 		}
-		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "it does not receive timeline " + fmt.Sprint(in.Decree.Timeline)}, true
+		return Step{Do: RepointNode, Phase: Repoint, Node: n.Address, To: leader, Why: "repointing a follower that is not streaming timeline " + fmt.Sprint(in.Decree.Timeline)}, true
 	}
 	return Step{}, false
 }

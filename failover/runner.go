@@ -249,7 +249,7 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	if !state.Coordinates {
 		r.epochState = epochState{}
 		r.setPollingRate(Step{Phase: Steady})
-		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy coordinates"})
+		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy is the coordinator"})
 		return r.interval()
 	}
 	step := Next(*in)
@@ -292,7 +292,7 @@ func (r *Runner) buildInput(state *election.State) (*Input, error) {
 	if len(state.Decree.Plan) > 0 {
 		d.Change = new(Change)
 		if err := json.Unmarshal(state.Decree.Plan, d.Change); err != nil {
-			return nil, fmt.Errorf("the plan in the decree cannot be read: %w", err)
+			return nil, fmt.Errorf("could not decode the plan in the decree: %w", err)
 		}
 	}
 	now := topology.Now()
@@ -380,7 +380,7 @@ func (r *Runner) sendReport(s Sight) {
 		err = r.decider.Report(text)
 	}
 	if err != nil {
-		r.o.Log.Warn("failover: what this proxy sees cannot be reported", "error", err)
+		r.o.Log.Warn("failover: could not send this proxy's report to the coordinator", "error", err)
 	}
 }
 

@@ -10,10 +10,10 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	// A new coordinator must wait out its predecessor's write leases. Wait now, while clients can
 	// still write.
 	if !in.Fenced {
-		return Step{Phase: Steady, Node: leader.Address, Why: "waiting until it is known who may write"}
+		return Step{Phase: Steady, Node: leader.Address, Why: "waiting for earlier write leases to expire"}
 	}
 	if !leader.isReachable() || leader.Follower {
-		return refuse("the leader %s does not answer: %s", leader.Address, leader.Failed)
+		return refuse("the leader %s is unreachable: %s", leader.Address, leader.Failed)
 	}
 	c := in.newChange(Switchover, "asked for")
 	c.Want = in.Wish.To
@@ -22,9 +22,9 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	to := probe.switchoverTarget()
 	switch {
 	case in.Wish.To == leader.Address:
-		return refuse("%s leads already", leader.Address)
+		return refuse("%s is already the leader", leader.Address)
 	case in.Wish.To != "" && in.node(in.Wish.To) == nil:
-		return refuse("%s is not one of the nodes", in.Wish.To)
+		return refuse("%s is not a configured node", in.Wish.To)
 	case to == nil:
 		return refuse("no follower streams timeline %d: %s", c.Timeline, probe.describeCandidates())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
@@ -76,24 +76,24 @@ func (in *Input) planSwitchover() Step {
 		return in.decreeStep(Fence, "", in.Decree.Timeline, &d, "%s", d.Why)
 	}
 	if old == nil || !old.isReachable() || old.Seen < in.Since {
-		return Step{Phase: Fence, Node: c.Old, Why: "waiting for the old leader's answer"}
+		return Step{Phase: Fence, Node: c.Old, Why: "waiting for a health check of the former leader"}
 	}
 	target := in.switchoverTarget()
 	if target == nil || in.Now.Since(in.Since) > in.Drain {
-		return in.restoreOldLeader("the switchover was given up: " + in.describeCatchUp(target))
+		return in.restoreOldLeader("the switchover was aborted: " + in.describeCatchUp(target))
 	}
 	if !old.Fenced && old.Refused[ReadOnly] == "" {
-		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "nobody shall write past the proxies"}
+		return Step{Do: ReadOnly, Phase: Fence, Node: old.Address, Why: "blocking writes that bypass the proxies"}
 	}
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n != target && n != old && n.isReachable() && in.inCluster(n) && n.Follower && !n.Quieted && n.Refused[StopReceiver] == "" {
-			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "so that it does not get ahead of " + target.Address}
+			return Step{Do: StopReceiver, Phase: Measure, Node: n.Address, Why: "stopping the WAL receiver so that the node does not get ahead of " + target.Address}
 		}
 	}
 	switch {
 	case in.Mark == 0:
-		return Step{Do: FlushWAL, Phase: Measure, Node: old.Address, Why: "where its log ends"}
+		return Step{Do: FlushWAL, Phase: Measure, Node: old.Address, Why: "flushing the former leader's WAL to find its end"}
 	case target.Seen < in.Since || target.Replayed < in.Mark:
 		return Step{Phase: Replay, Node: target.Address, Why: in.describeCatchUp(target)}
 	}
@@ -115,7 +115,7 @@ func (in *Input) candidateAheadOf(n *Node) *Node {
 
 func (in *Input) describeCatchUp(target *Node) string {
 	if target == nil {
-		return "no follower streams any more"
+		return "no suitable follower is streaming"
 	}
 	return fmt.Sprintf("%s has replayed %v of %v", target.Address, target.Replayed, in.Mark)
 }

@@ -44,11 +44,11 @@ func (r *Runner) startSwitchover(a *switchoverRequest) {
 	case !state.Coordinates:
 		a.reply <- election.ErrNotCoordinator
 	case r.o.Mode != Promote:
-		a.reply <- errors.New("failover.mode is observe: ask whoever promotes")
+		a.reply <- errors.New("failover.mode is observe: use the tool that manages promotions")
 	case r.switchover != nil:
-		a.reply <- errors.New("a switchover is under way already")
+		a.reply <- errors.New("a switchover is already in progress")
 	case d.Leader == "" || len(d.Plan) > 0:
-		a.reply <- errors.New("a change of the leader is under way already")
+		a.reply <- errors.New("a leader change is already in progress")
 	default:
 		a.epoch, a.leader, a.startedAt = d.Epoch, d.Leader, time.Now()
 		r.switchover = a
@@ -69,13 +69,13 @@ func (r *Runner) checkSwitchoverOutcome(state *election.State, d Decree) {
 	switch {
 	case a == nil:
 	case !state.Coordinates:
-		r.finishSwitchover(errors.New("this proxy coordinates no longer; the next one goes on with what was begun"))
+		r.finishSwitchover(errors.New("this proxy is no longer the coordinator; the next coordinator continues any change in progress"))
 	case d.Epoch == a.epoch && time.Since(a.startedAt) > r.o.Drain:
-		r.finishSwitchover(fmt.Errorf("not begun within %v: %s", r.o.Drain, r.why))
+		r.finishSwitchover(fmt.Errorf("the switchover did not start within %v: %s", r.o.Drain, r.why))
 	case d.Epoch == a.epoch || d.Leader == "" || d.Change != nil:
 		// The switchover has not begun or is still in progress.
 	case d.Leader == a.leader:
-		r.finishSwitchover(fmt.Errorf("the switchover was given up, %s leads as before: %s", d.Leader, r.outcome))
+		r.finishSwitchover(fmt.Errorf("%s is still the leader: %s", d.Leader, r.outcome))
 	default:
 		r.finishSwitchover(nil)
 	}

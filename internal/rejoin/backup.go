@@ -13,7 +13,7 @@ import (
 // replaceWithBackup replaces the data directory with a base backup of the leader. why is the reason
 // that a rewind was not possible.
 func (j *job) replaceWithBackup(ctx context.Context, why error) error {
-	j.Log.Warn("it cannot be rewound: a fresh copy takes its place", "data", j.Data, "error", why)
+	j.Log.Warn("cannot rewind the server; taking a base backup instead", "data", j.Data, "error", why)
 	// Wait for the next second: an earlier backup may have used this one in its directory names.
 	time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(time.Second)))
 	stamp := time.Now().UTC().Format(timestampLayout)
@@ -22,7 +22,7 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 		err = j.ensureDiskSpace(ctx, spaces)
 	}
 	if err != nil {
-		return fmt.Errorf("%w; and a copy cannot be made: %w", why, err)
+		return fmt.Errorf("%w; cannot take a base backup either: %w", why, err)
 	}
 	newDir := j.data + ".new"
 	if j.isMountPoint() {
@@ -44,7 +44,7 @@ func (j *job) replaceWithBackup(ctx context.Context, why error) error {
 		return err
 	}
 	j.copied, j.inconsistent = true, false
-	j.Log.Info("copied", "data", j.Data)
+	j.Log.Info("copied a base backup from the leader", "data", j.Data)
 	return os.RemoveAll(filepath.Join(j.workDir(), "own"))
 }
 
@@ -101,7 +101,7 @@ func (j *job) swapDataDir(newDir, old string) error {
 		return err
 	}
 	if j.Keep > 0 {
-		j.Log.Warn("the former folder is kept: it may hold what was lost", "folder", old)
+		j.Log.Warn("keeping the old data directory, which may contain lost transactions", "folder", old)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (j *job) isMountPoint() bool {
 // fails unless Keep allows the old data to be lost.
 func (j *job) emptyDataDir() error {
 	if j.Keep > 0 {
-		return fmt.Errorf("%s is a disk of its own, where a copy finds no place beside what is there: save what you want to keep, and try again with --keep 0, which deletes it first", j.data)
+		return fmt.Errorf("%s is a mount point, so the old data cannot be kept next to a base backup: save any data that you need, then retry with --keep 0, which deletes the old data first", j.data)
 	}
 	if _, err := os.Stat(filepath.Join(j.workDir(), "own")); err != nil {
 		if err := j.saveLocalFiles(); err != nil {

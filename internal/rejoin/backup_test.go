@@ -56,7 +56,7 @@ func TestRejoinCopies(t *testing.T) {
 			t.Errorf("the tablespace is in %s", got)
 		}
 		if got := mustValue(os.Readlink(s.path("pg_wal"))); filepath.Dir(got) != log {
-			t.Errorf("the log is in %s", got)
+			t.Errorf("the WAL is in %s", got)
 		}
 		if got := query(t, s.node, "SHOW recovery_min_apply_delay"); got != "1ms" {
 			t.Errorf("recovery_min_apply_delay is %s", got)
@@ -68,7 +68,7 @@ func TestRejoinCopies(t *testing.T) {
 			}
 		}
 	}
-	if !strings.Contains(s.log.String(), "the slot has lost its log") {
+	if !strings.Contains(s.log.String(), "recreating the replication slot") {
 		t.Errorf("the slot was not seen to be lost:\n%s", &s.log)
 	}
 }
@@ -100,7 +100,7 @@ func TestRejoinKeepsOneOldDataDir(t *testing.T) {
 		must(t, s.newRejoin().Follow(soon(t), ""))
 		s.checkFollows()
 		if _, err := os.Stat(earlier); err != nil {
-			t.Errorf("what an earlier release has kept: %v", err)
+			t.Errorf("the directory kept by an earlier release is gone: %v", err)
 		}
 		kept, _ := filepath.Glob(s.path("../data.2*Z"))
 		if len(kept) != 1 {
@@ -111,7 +111,7 @@ func TestRejoinKeepsOneOldDataDir(t *testing.T) {
 		must(t, s.stop("fast"))
 		must(t, s.run("pg_ctl", "start", "-w", "-D", kept[0], "-l", s.path("../kept.log")))
 		if got := query(t, s.node, "SELECT count(*) FROM alone"); got != "1000" {
-			t.Errorf("of what was lost there is %s", got)
+			t.Errorf("the old data directory has %s of the lost rows", got)
 		}
 		must(t, s.run("pg_ctl", "stop", "-w", "-D", kept[0]))
 		s.start()

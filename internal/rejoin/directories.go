@@ -86,12 +86,12 @@ func (j *job) prepareNewTablespaces(ctx context.Context) (copyReason, err error)
 		switch {
 		case !t.missing:
 		case j.leader.usesDir(t.localDir):
-			return nil, fmt.Errorf("its tablespace %s cannot have the same folder here: name another one (--tablespace-mapping)", t.location)
+			return nil, fmt.Errorf("tablespace directory %s is in use by the leader on this host: choose another with --tablespace-mapping", t.location)
 		case t.localDir != t.location:
-			copyReason = fmt.Errorf("the tablespace %s has to be put into %s", t.location, t.localDir)
+			copyReason = fmt.Errorf("tablespace %s must be relocated to %s", t.location, t.localDir)
 		default:
 			if err := os.MkdirAll(t.localDir, 0o700); err != nil {
-				return nil, fmt.Errorf("its tablespace has no folder here: make it, or name another one (--tablespace-mapping): %w", err)
+				return nil, fmt.Errorf("could not create a tablespace directory (create it, or choose another with --tablespace-mapping): %w", err)
 			}
 			if err := j.chown(t.localDir); err != nil {
 				return nil, err
@@ -140,7 +140,7 @@ func (j *job) ensureDiskSpace(ctx context.Context, spaces []tablespace) error {
 				return err
 			}
 			if free := st.Bavail * uint64(st.Bsize); free < need[d] {
-				return fmt.Errorf("it takes %d MB in %s, where %d MB are free", need[d]>>20, path, free>>20)
+				return fmt.Errorf("not enough disk space: %d MB are needed in %s, but only %d MB are free", need[d]>>20, path, free>>20)
 			}
 		}
 		return nil
@@ -183,7 +183,7 @@ func (j *job) pruneOldDataDirs(keep int) error {
 	}
 	slices.Sort(all)
 	for _, old := range all[:max(len(all)-keep, 0)] {
-		j.Log.Warn("an older folder is removed", "folder", old)
+		j.Log.Warn("removing an old data directory", "folder", old)
 		err = errors.Join(err, j.removeOldDataDir(old))
 	}
 	return err

@@ -35,13 +35,13 @@ func TestRejoinRefuses(t *testing.T) {
 			must(t, s.run("pg_ctl", "promote", "-w", "-D", r.Data))
 			r.Source = s.node.URL("postgres")
 		}, "itself"},
-		{"another cluster", func(r *Rejoin) { r.Source = other.URL("postgres") }, "it is of another cluster"},
+		{"another cluster", func(r *Rejoin) { r.Source = other.URL("postgres") }, "belongs to another cluster"},
 		{"nobody there", func(r *Rejoin) { r.Source = "host=127.0.0.1 port=1 user=postgres" }, "connect"},
 		{"no rights to read", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "narrow@", 1) }, "GRANT EXECUTE ON FUNCTION pg_ls_dir"},
-		{"no right to receive", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "reader@", 1) }, "nothing can be received by this login"},
+		{"no right to receive", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "reader@", 1) }, "could not open a replication connection"},
 		{"no such configuration", func(r *Rejoin) { r.Config = "/nowhere/postgresql.conf" }, "/nowhere/postgresql.conf"},
 		{"another's configuration", func(r *Rejoin) { r.Config = other.DataDir() + "/postgresql.conf" }, "not of " + s.node.DataDir()},
-		{"no folder", func(r *Rejoin) { r.Data = t.TempDir() }, "is no data folder of a server"},
+		{"no folder", func(r *Rejoin) { r.Data = t.TempDir() }, "is not a PostgreSQL data directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := s.newRejoin()
@@ -55,7 +55,7 @@ func TestRejoinRefuses(t *testing.T) {
 				t.Error("a slot is left on the leader")
 			}
 			if _, err := os.Stat(s.node.DataDir() + ".rejoin"); !errors.Is(err, os.ErrNotExist) {
-				t.Error("a folder is left:", err)
+				t.Error("the work directory was not removed:", err)
 			}
 		})
 	}
@@ -92,8 +92,8 @@ func TestRejoinAfterInterruptedRewind(t *testing.T) {
 	}
 	must(t, s.newRejoin().Follow(soon(t), ""))
 	s.checkFollows()
-	if !strings.Contains(s.log.String(), "cut short") {
-		t.Errorf("it was not known:\n%s", &s.log)
+	if !strings.Contains(s.log.String(), "rewind was interrupted") {
+		t.Errorf("the interrupted rewind was not detected:\n%s", &s.log)
 	}
 }
 
@@ -116,6 +116,6 @@ func TestRejoinRemovesDivergedWAL(t *testing.T) {
 	must(t, s.newRejoin().Follow(soon(t), ""))
 	s.checkFollows()
 	if !strings.Contains(s.log.String(), "no rewind required") {
-		t.Errorf("it was another way:\n%s", &s.log)
+		t.Errorf("pg_rewind did not report that no rewind is required:\n%s", &s.log)
 	}
 }

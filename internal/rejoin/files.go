@@ -169,7 +169,7 @@ func (h *localServer) removeWorkDir() {
 		return
 	}
 	if err := os.RemoveAll(h.workDir()); err != nil {
-		h.Log.Warn("a folder is left that nobody needs", "folder", h.workDir(), "error", err)
+		h.Log.Warn("could not remove the work directory", "folder", h.workDir(), "error", err)
 	}
 }
 

@@ -67,7 +67,7 @@ func (s *leaderConn) close() {
 		ctx, cancel := context.WithTimeout(context.Background(), shortTimeout)
 		defer cancel()
 		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
-			s.Log.Warn("a replication slot is left on the leader", "slot", s.slot, "error", err)
+			s.Log.Warn("could not drop the unused replication slot on the leader", "slot", s.slot, "error", err)
 		}
 	}
 	pgops.CloseConn(s.conn)
@@ -89,11 +89,11 @@ func (s *leaderConn) checkCompatible(ctx context.Context, h *localServer) error 
 	case err != nil:
 		return err
 	case follower:
-		return errors.New("it is a follower itself")
+		return errors.New("the source server is a follower")
 	case version != h.major:
-		return fmt.Errorf("it is of version %d, and %s of %d", version, h.data, h.major)
+		return fmt.Errorf("the source server runs PostgreSQL %d, but %s is from PostgreSQL %d", version, h.data, h.major)
 	case system != control["Database system identifier"]:
-		return fmt.Errorf("it is of another cluster: its system identifier is %s, and that of %s %s",
+		return fmt.Errorf("the source server belongs to another cluster: its system identifier is %s, but %s has %s",
 			system, h.data, control["Database system identifier"])
 	}
 	return nil
@@ -110,7 +110,7 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 		return err
 	}
 	if len(missing) > 0 {
-		return fmt.Errorf("the login lacks rights: GRANT EXECUTE ON FUNCTION %s TO %s", strings.Join(missing, ", "), s.conn.Config().User)
+		return fmt.Errorf("the role lacks privileges: run GRANT EXECUTE ON FUNCTION %s TO %s", strings.Join(missing, ", "), s.conn.Config().User)
 	}
 	var theirs []byte
 	if err := s.conn.QueryRow(ctx, "SELECT pg_read_binary_file('postmaster.pid')").Scan(&theirs); err != nil {
@@ -118,7 +118,7 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 	}
 	ours, _ := os.ReadFile(h.path("postmaster.pid")) // missing if the server is stopped
 	if bytes.Equal(ours, theirs) {
-		return fmt.Errorf("it is the server of %s itself", h.data)
+		return fmt.Errorf("the source server is the server in %s itself", h.data)
 	}
 	if lines := strings.Split(string(theirs), "\n"); len(lines) > 1 {
 		ours, _ := os.ReadFile(filepath.Join(lines[1], "postmaster.pid"))
@@ -126,7 +126,7 @@ func (s *leaderConn) checkPrivileges(ctx context.Context, h *localServer) error 
 	}
 	conn, err := connect(ctx, s.info, "true")
 	if err != nil {
-		return fmt.Errorf("nothing can be received by this login: %w", err)
+		return fmt.Errorf("could not open a replication connection: %w", err)
 	}
 	pgops.CloseConn(conn)
 	return nil
@@ -138,7 +138,7 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	if s.slot == "" {
 		_, err := s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot('lsnproxy_rejoin_' || pg_backend_pid(), true, true)")
 		if err != nil {
-			s.Log.Warn("the leader may remove log that is needed still", "error", err)
+			s.Log.Warn("could not create a temporary replication slot; the leader may remove WAL that is still needed", "error", err)
 		}
 		return nil
 	}
@@ -151,18 +151,18 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 	case err != nil:
 		return err
 	case !physical:
-		return fmt.Errorf("slot %s is not one for followers", s.slot)
+		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
 	case active || !useless:
 		return nil
 	default:
-		s.Log.Warn("the slot has lost its log and is made anew", "slot", s.slot)
+		s.Log.Warn("recreating the replication slot because it retains no WAL", "slot", s.slot)
 		if _, err := s.conn.Exec(ctx, "SELECT pg_drop_replication_slot($1)", s.slot); err != nil {
 			return err
 		}
 	}
 	if _, err = s.conn.Exec(ctx, "SELECT pg_create_physical_replication_slot($1, true)", s.slot); err != nil {
 		s.slotCreated = false
-		return fmt.Errorf("make slot %s: %w", s.slot, err)
+		return fmt.Errorf("could not create replication slot %s: %w", s.slot, err)
 	}
 	return nil
 }
@@ -200,7 +200,7 @@ func (s *leaderConn) settingsToRaise(ctx context.Context, h *localServer) (more 
 			return nil, err
 		}
 		if ours, err := strconv.Atoi(text); err == nil && ours < theirs {
-			s.Log.Warn("a setting is raised to the leader's", "name", name, "from", ours, "to", theirs)
+			s.Log.Warn("raising a setting to the leader's value", "name", name, "from", ours, "to", theirs)
 			more = append(more, fmt.Sprintf("%s = '%d'", name, theirs))
 		}
 	}
@@ -215,7 +215,7 @@ func (s *leaderConn) warnDuplicateName(ctx context.Context, name string) {
  SELECT FROM pg_stat_replication WHERE application_name = $1 AND pid IS DISTINCT FROM
  (SELECT active_pid FROM pg_replication_slots WHERE slot_name = $2))`, name, s.slot).Scan(&taken)
 	if err == nil && taken && name != "" {
-		s.Log.Warn("another server has the same name: set cluster_name to one of its own", "name", name)
+		s.Log.Warn("another server has the same name; set a unique cluster_name", "name", name)
 	}
 }
 

@@ -152,12 +152,12 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 		return nil, err
 	}
 	if err := h.mkdir(h.workDir()); err != nil {
-		return nil, fmt.Errorf("log has to be kept beside the data folder: %w", err)
+		return nil, fmt.Errorf("could not create a work directory next to the data directory: %w", err)
 	}
 	j.leader, err = r.connectLeader(ctx, h)
 	if err != nil {
 		j.removeWorkDir()
-		return nil, fmt.Errorf("the leader: %w", err)
+		return nil, fmt.Errorf("cannot follow the leader: %w", err)
 	}
 	j.raisedSettings, err = j.leader.settingsToRaise(ctx, h)
 	if err != nil {
@@ -167,10 +167,10 @@ func (r *Rejoin) newJob(ctx context.Context) (*job, error) {
 	j.copyReason, err = j.prepareNewTablespaces(ctx)
 	if err != nil {
 		j.close()
-		return nil, fmt.Errorf("the leader: %w", err)
+		return nil, fmt.Errorf("cannot follow the leader: %w", err)
 	}
 	if h.interruptedRewind {
-		j.copyReason, j.inconsistent = errors.New("an earlier rewind was cut short"), true
+		j.copyReason, j.inconsistent = errors.New("an earlier rewind was interrupted"), true
 	}
 	j.upstream = j.leader.primaryConninfo(ctx, conninfo)
 	j.standbyName = j.upstream.Get("application_name")
@@ -215,7 +215,7 @@ func (j *job) run(ctx context.Context) error {
 // withServerState adds to err the state in which the server was left.
 func (j *job) withServerState(err error) error {
 	if j.inconsistent {
-		return fmt.Errorf("%w; the server is stopped, and must not be started before it has rejoined: try again", err)
+		return fmt.Errorf("%w; the server is stopped and must not be started until it has rejoined: run the command again", err)
 	}
-	return fmt.Errorf("%w; the server is stopped, and %s is as it was", err, j.data)
+	return fmt.Errorf("%w; the server is stopped, and the data in %s is unchanged", err, j.data)
 }

@@ -157,20 +157,20 @@ func TestRejoinKeepsLocalConfiguration(t *testing.T) {
 		do   func(*Rejoin)
 		want string
 	}{
-		{"rewound", func(*Rejoin) {}, "msg=rewound"},
-		{"killed", func(*Rejoin) { must(t, s.stop("immediate")) }, "msg=rewound"},
-		{"copied", func(*Rejoin) { must(t, s.stop("fast")); must(t, os.RemoveAll(s.path("pg_wal"))) }, "msg=copied"},
+		{"rewound", func(*Rejoin) {}, `msg="rewound the server"`},
+		{"killed", func(*Rejoin) { must(t, s.stop("immediate")) }, `msg="rewound the server"`},
+		{"copied", func(*Rejoin) { must(t, s.stop("fast")); must(t, os.RemoveAll(s.path("pg_wal"))) }, `msg="copied a base backup`},
 		{"configured elsewhere, running", func(*Rejoin) {
 			must(t, s.stop("fast"))
 			s.moveConfiguration()
 			must(t, s.run("pg_ctl", "start", "-w", "-D", s.path("../etc"), "-l", s.node.DataDir()+".log"))
-		}, "msg=rewound"},
+		}, `msg="rewound the server"`},
 		{"configured elsewhere, copied", func(r *Rejoin) {
 			must(t, s.stop("fast"))
 			must(t, os.RemoveAll(s.path("pg_wal")))
 			must(t, os.Remove(s.path("postmaster.opts")))
 			r.Config = s.path("../etc/postgresql.conf")
-		}, "msg=copied"},
+		}, `msg="copied a base backup`},
 	} {
 		ok := t.Run(c.name, func(t *testing.T) {
 			s.t = t
@@ -212,7 +212,7 @@ func TestRejoinIdleLeader(t *testing.T) {
 	s.diverge()
 	must(t, s.newRejoin().Follow(soon(t), ""))
 	s.checkFollows()
-	if !strings.Contains(s.log.String(), "msg=rewound") {
+	if !strings.Contains(s.log.String(), `msg="rewound the server"`) {
 		t.Errorf("it was copied:\n%s", &s.log)
 	}
 }

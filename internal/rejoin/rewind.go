@@ -21,7 +21,7 @@ var divergencePoint = regexp.MustCompile(`diverged at WAL location ([0-9A-F]+/[0
 // first and rewrites data files only if that succeeds.
 func (j *job) rewind(ctx context.Context) error {
 	if err := j.recoverFromCrash(ctx); err != nil {
-		return fmt.Errorf("it does not recover from its crash: %w", err)
+		return fmt.Errorf("crash recovery failed: %w", err)
 	}
 	if err := j.restoreWAL(math.MaxUint64); err != nil {
 		return err
@@ -66,7 +66,7 @@ func (j *job) rewind(ctx context.Context) error {
 		return err
 	}
 	j.inconsistent = false
-	j.Log.Info("rewound", "data", j.Data, "how", lastLine(out))
+	j.Log.Info("rewound the server", "data", j.Data, "how", lastLine(out))
 	return nil
 }
 

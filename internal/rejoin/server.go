@@ -37,12 +37,12 @@ type localServer struct {
 func (r *Rejoin) findServer(ctx context.Context) (*localServer, error) {
 	version, err := os.ReadFile(filepath.Join(r.Data, "PG_VERSION"))
 	if err != nil {
-		return nil, fmt.Errorf("%s is no data folder of a server: %w", r.Data, err)
+		return nil, fmt.Errorf("%s is not a PostgreSQL data directory: %w", r.Data, err)
 	}
 	h := &localServer{Rejoin: r}
 	h.major, err = strconv.Atoi(strings.TrimSpace(string(version)))
 	if err != nil {
-		return nil, fmt.Errorf("%s is of a version that is not known: %w", r.Data, err)
+		return nil, fmt.Errorf("%s has an unrecognized PG_VERSION: %w", r.Data, err)
 	}
 	h.data, err = filepath.Abs(r.Data)
 	if err != nil {
@@ -83,7 +83,7 @@ func (h *localServer) findConfig(ctx context.Context) error {
 			tries = []try{{filepath.Dir(file), file}, {h.data, file}}
 		}
 	}
-	lastErr := errors.New("no configuration is found: name its file (--config)")
+	lastErr := errors.New("could not find the server's configuration file: specify it with --config")
 	for _, t := range tries {
 		if _, err := os.Stat(t.config); err != nil || !filepath.IsAbs(t.dir) {
 			continue

@@ -32,13 +32,13 @@ func (j *job) startAndAwaitStreaming(ctx context.Context, options string) error 
 		})
 	}
 	if err == nil {
-		j.Log.Info("it follows", "data", j.Data, "leader", j.leader.info.Get("host"), "slot", j.leader.slot)
+		j.Log.Info("the server is streaming from the leader", "data", j.Data, "leader", j.leader.info.Get("host"), "slot", j.leader.slot)
 		return nil
 	}
 	if next, segmentErr := j.firstNeededSegment(ctx); segmentErr == nil && errors.Is(j.leader.checkHasSegment(ctx, next, j.segmentSize), errWALRemoved) {
 		return errWALRemoved
 	}
-	return fmt.Errorf("it does not follow: %w", err)
+	return fmt.Errorf("the server is not streaming from the leader: %w", err)
 }
 
 // startServer starts the server with the given command-line options, or else its previous ones, and
@@ -83,10 +83,10 @@ func (h *localServer) waitWhileProgressing(ctx context.Context, done func() (yes
 			last, changed = progress, time.Now()
 		}
 		if err == nil && time.Since(changed) > h.Timeout {
-			err = fmt.Errorf("there was no progress for %v", h.Timeout)
+			err = fmt.Errorf("no progress for %v", h.Timeout)
 		}
 		if err != nil {
-			return fmt.Errorf("%w; its log, %s, says: %s", err, h.logFile(), h.lastLoggedError())
+			return fmt.Errorf("%w; last message in %s: %s", err, h.logFile(), h.lastLoggedError())
 		}
 		select {
 		case <-ctx.Done():

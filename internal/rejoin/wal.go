@@ -19,13 +19,13 @@ import (
 // segment number ("Write-Ahead Log" in the manual).
 
 // errWALRemoved means that the leader no longer has WAL that the server needs.
-var errWALRemoved = errors.New("the leader has removed log that this server needs")
+var errWALRemoved = errors.New("the leader has removed WAL that this server needs")
 
 // parseSegmentSize returns the WAL segment size in bytes from the output of pg_controldata.
 func parseSegmentSize(control map[string]string) (uint64, error) {
 	size, err := strconv.ParseUint(control["Bytes per WAL segment"], 10, 32)
 	if err != nil || size == 0 {
-		return 0, errors.New("the control file does not tell the size of a log file")
+		return 0, errors.New("could not read the WAL segment size from the control file")
 	}
 	return size, nil
 }
@@ -135,7 +135,7 @@ func (j *job) firstNeededSegment(ctx context.Context) (uint64, error) {
 	}
 	at, err := lsn.Parse(from)
 	if err != nil {
-		return 0, fmt.Errorf("where replay begins: %w", err)
+		return 0, fmt.Errorf("could not parse the redo location: %w", err)
 	}
 	all, err := listSegments(j.path("pg_wal"), j.segmentSize)
 	if err != nil {
