@@ -25,46 +25,46 @@ import (
 // chaos is three proxies in front of three servers, whose leader is lost again and
 // again in one of several ways, while sessions write and read and record what they see.
 type chaos struct {
-	t       *testing.T
-	rng     *rand.Rand
-	network *pgcluster.Network // of six hosts; nil where the machine has none
-	cluster *pgcluster.Cluster
-	fleet   *demo.Fleet
-	deeds   []deed
-	timeout time.Duration // failover.timeout
-	async   bool          // failovers may lose something, and shall
-	faults  []string
-	died    map[reign]bool  // proxies that were killed with the leader
-	gaps    []time.Duration // from a fault until a new session could write
-	turns   []time.Duration // the same of switchovers
+	t                   *testing.T
+	rng                 *rand.Rand
+	network             *pgcluster.Network // of six hosts; nil where the machine has none
+	cluster             *pgcluster.Cluster
+	fleet               *demo.Fleet
+	actions             []chaosAction
+	timeout             time.Duration // failover.timeout
+	async               bool          // failovers may lose something, and shall
+	applied             []string
+	killedProxies       map[proxyTimeline]bool // proxies that were killed with the leader
+	faultDowntimes      []time.Duration        // from a fault until a new session could write
+	switchoverDowntimes []time.Duration        // the same of switchovers
 }
 
 // TestChaos: with durability sync nothing that was acknowledged is lost, no session
 // sees anything it should not, and writing goes on after each fault.
-func TestChaos(t *testing.T) { playChaos(t, "sync", 3, rand.Uint64(), deeds...) }
+func TestChaos(t *testing.T) { runChaos(t, "sync", 3, rand.Uint64(), chaosActions...) }
 
 // TestChaosTakeOver: that is so if the leader is lost while a proxy is replaced, too.
-func TestChaosTakeOver(t *testing.T) { playChaos(t, "sync", 2, rand.Uint64(), lostInTakeOver) }
+func TestChaosTakeOver(t *testing.T) { runChaos(t, "sync", 2, rand.Uint64(), leaderLossInTakeOver) }
 
 // TestChaosAsync: with async a failover may lose what was acknowledged, but no more than
 // its record says; then whoever wrote it is told, and never sees less than it wrote
 // without having been.
-func TestChaosAsync(t *testing.T) { playChaos(t, "async", 1, rand.Uint64(), deeds...) }
+func TestChaosAsync(t *testing.T) { runChaos(t, "async", 1, rand.Uint64(), chaosActions...) }
 
-func playChaos(t *testing.T, durability string, rounds int, seed uint64, among ...deed) {
+func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions ...chaosAction) {
 	t.Logf("seed %d", seed)
 	const timeout = time.Second
-	c := &chaos{t: t, deeds: among, rng: rand.New(rand.NewPCG(seed, 0)), timeout: timeout, async: durability == "async", died: make(map[reign]bool)}
+	c := &chaos{t: t, actions: actions, rng: rand.New(rand.NewPCG(seed, 0)), timeout: timeout, async: durability == "async", killedProxies: make(map[proxyTimeline]bool)}
 	o := pgcluster.Options{Followers: 2, Settings: map[string]string{"wal_receiver_timeout": "2s", "wal_sender_timeout": "2s"}}
 	hosts := c.makeHosts(&o)
 	c.cluster = pgtest.Start(t, o)
 	// A shared row that lost a write counts on from where it was, and so forks.
-	wrong := []history.Fault{history.Stale, history.Backward}
+	forbidden := []history.Fault{history.Stale, history.Backward}
 	if durability == "sync" {
-		wrong = append(wrong, history.Unwritten, history.Forked)
+		forbidden = append(forbidden, history.Unwritten, history.Forked)
 		pgtest.Must(t, c.cluster.Leader().Set(t.Context(), "synchronous_standby_names", "ANY 1 (node2, node3)"))
 	}
-	c.fleet = attendedFleet(t, c.cluster, hosts, "failover.durability="+durability, "failover.timeout="+timeout.String(), "failover.max_lost_bytes=64MB",
+	c.fleet = startTestFleet(t, c.cluster, hosts, "failover.durability="+durability, "failover.timeout="+timeout.String(), "failover.max_lost_bytes=64MB",
 		"cluster.heartbeat=50ms", "cluster.election=400ms", "cluster.lease=2s", "leader_wait=30s", "monitor.timeout=1s", "shutdown_grace=20s")
 
 	var addresses []string
@@ -81,7 +81,7 @@ func playChaos(t *testing.T, durability string, rounds int, seed uint64, among .
 			defer cancel()
 			time.Sleep(time.Second)
 			for range rounds {
-				if err := c.round(ctx); err != nil {
+				if err := c.runRound(ctx); err != nil {
 					return err
 				}
 			}
@@ -92,19 +92,19 @@ func playChaos(t *testing.T, durability string, rounds int, seed uint64, among .
 	if err != nil {
 		t.Error(err)
 	}
-	for _, f := range wrong {
+	for _, f := range forbidden {
 		if n := result.Faults[f]; n > 0 {
 			t.Errorf("%d %s", n, f)
 		}
 	}
 	if durability == "sync" {
-		c.kept(result)
+		c.checkNothingLost(result)
 	} else {
-		c.accounted(result)
+		c.checkLossesReported(result)
 	}
-	c.times("faults", c.gaps)
-	c.times("switchovers", c.turns)
-	t.Logf("faults: %s\n%v", strings.Join(c.faults, ", "), result)
+	c.logDowntimes("faults", c.faultDowntimes)
+	c.logDowntimes("switchovers", c.switchoverDowntimes)
+	t.Logf("faults: %s\n%v", strings.Join(c.applied, ", "), result)
 }
 
 // makeHosts has each server and each proxy run on a host of its own, where the machine
@@ -123,8 +123,8 @@ func (c *chaos) makeHosts(o *pgcluster.Options) []*pgcluster.Host {
 	return network.Hosts[3:]
 }
 
-// times logs how long nobody could write.
-func (c *chaos) times(after string, all []time.Duration) {
+// logDowntimes logs how long nobody could write.
+func (c *chaos) logDowntimes(after string, all []time.Duration) {
 	if len(all) == 0 {
 		return
 	}
@@ -134,9 +134,9 @@ func (c *chaos) times(after string, all []time.Duration) {
 		len(all), after, median, worst, float64(median)/float64(c.timeout), float64(worst)/float64(c.timeout), all)
 }
 
-// attendedFleet starts three proxies in front of a cluster, whose servers rejoin by
+// startTestFleet starts three proxies in front of a cluster, whose servers rejoin by
 // themselves, and waits until all is ready.
-func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *demo.Fleet {
+func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *demo.Fleet {
 	t.Helper()
 	program, err := exec.LookPath("lsnproxy")
 	pgtest.Must(t, err)
@@ -168,53 +168,53 @@ func attendedFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.
 	return f
 }
 
-// round does one thing to the cluster, waits until it is writable, puts it right again
+// runRound does one thing to the cluster, waits until it is writable, puts it right again
 // and waits until all servers are there.
-func (c *chaos) round(ctx context.Context) error {
-	leader, coordinator, timeline, err := c.who(ctx)
+func (c *chaos) runRound(ctx context.Context) error {
+	leader, coordinator, timeline, err := c.currentRoles(ctx)
 	if err != nil {
 		return err
 	}
-	f := c.choose()
-	c.faults = append(c.faults, f.name)
-	if f.loses && (c.async || c.rng.IntN(2) == 0) {
-		if err := c.stall(ctx, leader); err != nil {
+	f := c.chooseAction()
+	c.applied = append(c.applied, f.name)
+	if f.losesLeader && (c.async || c.rng.IntN(2) == 0) {
+		if err := c.stallReplication(ctx, leader); err != nil {
 			return fmt.Errorf("stall the followers: %w", err)
 		}
 	}
-	e := &event{
-		chaos: c, leader: leader, coordinator: coordinator, timeline: timeline, apart: coordinator,
-		later: time.Duration(c.rng.Int64N(int64(2 * c.timeout))), mend: func() error { return nil },
+	e := &faultContext{
+		chaos: c, leader: leader, coordinator: coordinator, timeline: timeline, target: coordinator,
+		delay: time.Duration(c.rng.Int64N(int64(2 * c.timeout))), undo: func() error { return nil },
 	}
 	began := time.Now()
-	if err := f.do(ctx, e); err != nil {
+	if err := f.apply(ctx, e); err != nil {
 		return fmt.Errorf("%s: %w", f.name, err)
 	}
-	if err := c.writable(ctx, e.apart); err != nil {
+	if err := c.awaitWritable(ctx, e.target); err != nil {
 		return fmt.Errorf("after: %s: %w", f.name, err)
 	}
 	gap := time.Since(began)
-	if f.fault {
-		c.gaps = append(c.gaps, gap)
+	if f.isFault {
+		c.faultDowntimes = append(c.faultDowntimes, gap)
 	} else {
-		c.turns = append(c.turns, gap)
+		c.switchoverDowntimes = append(c.switchoverDowntimes, gap)
 	}
-	c.t.Logf("%s: writable after %v", c.faults[len(c.faults)-1], gap)
+	c.t.Logf("%s: writable after %v", c.applied[len(c.applied)-1], gap)
 	if gap > 10*c.timeout {
 		c.t.Logf("who looks for the reason finds it here:\n%s", fleetLogs(c.fleet))
 	}
-	time.Sleep(e.later / 2)
+	time.Sleep(e.delay / 2)
 	if leader.Running() {
 		_ = leader.Thaw() // what sends to its followers, at least
 	}
-	if err := e.mend(); err != nil {
+	if err := e.undo(); err != nil {
 		return fmt.Errorf("mend after: %s: %w", f.name, err)
 	}
-	return c.whole(ctx, f.name)
+	return c.awaitHealthy(ctx, f.name)
 }
 
-// who leads and who coordinates, on what timeline.
-func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *demo.Member, uint32, error) {
+// currentRoles leads and who coordinates, on what timeline.
+func (c *chaos) currentRoles(ctx context.Context) (*pgcluster.Node, *demo.Member, uint32, error) {
 	s, err := c.fleet.Status(ctx)
 	if err != nil {
 		return nil, nil, 0, err
@@ -228,13 +228,13 @@ func (c *chaos) who(ctx context.Context) (*pgcluster.Node, *demo.Member, uint32,
 	return nodes[i], c.fleet.Members[j], s.Cluster.Decree.Timeline, nil
 }
 
-// writable waits until a new session can write through a proxy that was left alone.
-func (c *chaos) writable(ctx context.Context, other *demo.Member) error {
+// awaitWritable waits until a new session can write through a proxy that was left alone.
+func (c *chaos) awaitWritable(ctx context.Context, other *demo.Member) error {
 	through := c.fleet.Members[0]
 	if through == other {
 		through = c.fleet.Members[1]
 	}
-	return c.patiently(ctx, 60*time.Second, func(ctx context.Context) error {
+	return c.retry(ctx, 60*time.Second, func(ctx context.Context) error {
 		conn, err := pgx.Connect(ctx, "postgres://postgres@"+through.ClientAddr+"/postgres?sslmode=disable")
 		if err != nil {
 			return err
@@ -248,16 +248,16 @@ func (c *chaos) writable(ctx context.Context, other *demo.Member) error {
 	})
 }
 
-// whole waits until every server and every proxy is there again.
-func (c *chaos) whole(ctx context.Context, what string) error {
-	err := c.patiently(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.CheckReady(ctx, 2) })
+// awaitHealthy waits until every server and every proxy is there again.
+func (c *chaos) awaitHealthy(ctx context.Context, what string) error {
+	err := c.retry(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.CheckReady(ctx, 2) })
 	if err != nil {
 		return fmt.Errorf("not whole after: %s: %w", what, err)
 	}
 	return nil
 }
 
-func (c *chaos) patiently(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
+func (c *chaos) retry(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
 	end := time.Now().Add(limit)
 	for {
 		try, cancel := context.WithTimeout(ctx, 20*time.Second)

@@ -49,9 +49,9 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 		c.Leader().Addr(), cert, key, c.CAFile())
 	const superuser, blind = "monitor: {password: postgres}\n", "monitor: {user: blind, password: right}\n"
 	servers := fmt.Sprintf("servers: {ca_file: %q}\n", c.CAFile())
-	opening := fmt.Sprintf("servers: {ca_file: %q, cert_file: %q, key_file: %q}\n", c.CAFile(), own, ownKey)
+	serversWithCert := fmt.Sprintf("servers: {ca_file: %q, cert_file: %q, key_file: %q}\n", c.CAFile(), own, ownKey)
 	file := proxytest.WriteFile(t, `"listed" "right"`+"\n"+`"expired" "right"`+"\n")
-	for _, x := range []struct{ cfg, in string }{
+	for _, x := range []struct{ cfg, admitted string }{
 		{superuser + servers, `app o"dd listed`},
 		{superuser + servers + "auth: {method: scram-sha-256}", `app o"dd listed`},
 		{superuser + servers + "auth: {method: password}", `app told o"dd listed`},
@@ -59,17 +59,17 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 		{blind + servers + "auth: {method: scram-sha-256}", ""},
 		{blind + servers + fmt.Sprintf("auth: {method: scram-sha-256, file: %q}", file), "listed"},
 		{superuser + servers + "auth: {method: trust}\nusers: [{name: app, password: right}]", "app"},
-		{superuser + opening + "auth: {method: cert}", "opened"},
+		{superuser + serversWithCert + "auth: {method: cert}", "opened"},
 		{superuser + servers + "auth: {rules: [{users: [app], method: reject}]}", `o"dd listed`},
 	} {
 		t.Run(x.cfg, func(t *testing.T) {
 			t.Parallel() // most of the time is waiting
 			text := common + x.cfg
 			cfg := mustLoad(t, config.Source{File: proxytest.WriteFile(t, text)})
-			address := run(t, "serve", "--config", proxytest.WriteFile(t, text)).find(`msg=serving .*clients=(\S+)`)[1]
-			var in []string
+			address := startLsnproxy(t, "serve", "--config", proxytest.WriteFile(t, text)).awaitLine(`msg=serving .*clients=(\S+)`)[1]
+			var admitted []string
 			for _, user := range users {
-				said := proxy.CheckLogin(io.Discard, &cfg, user)
+				predicted := proxy.CheckLogin(io.Discard, &cfg, user)
 				login, err := pgconn.ParseConfig("postgres://" + address + "/postgres?sslmode=verify-full&sslrootcert=" + c.CAFile())
 				pgtest.Must(t, err)
 				login.User, login.Password = user, "right"
@@ -77,27 +77,27 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 				pair, err := config.KeyPair{CertFile: cert, KeyFile: key}.Load()
 				pgtest.Must(t, err)
 				login.TLSConfig.Certificates = []tls.Certificate{*pair}
-				conn, became := pgconn.ConnectConfig(pgtest.Soon(t), login)
-				if became == nil {
+				conn, actual := pgconn.ConnectConfig(pgtest.Soon(t), login)
+				if actual == nil {
 					_ = conn.Close(t.Context())
-					in = append(in, user)
+					admitted = append(admitted, user)
 				}
 				if strings.HasPrefix(x.cfg, blind) && (user == "hashed" || user == "without") {
 					continue // nobody tells what their passwords are kept for
 				}
-				if (said == nil) != (became == nil) {
-					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, said, became)
+				if (predicted == nil) != (actual == nil) {
+					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, predicted, actual)
 				}
 			}
-			if got := strings.Join(in, " "); got != x.in {
-				t.Errorf("%s\nlets in %s, want %s", x.cfg, got, x.in)
+			if got := strings.Join(admitted, " "); got != x.admitted {
+				t.Errorf("%s\nlets in %s, want %s", x.cfg, got, x.admitted)
 			}
 		})
 	}
 }
 
-// TestReach: where this proxy promotes, an address must mean the same server on every host.
-func TestReach(t *testing.T) {
+// TestUnreachableAddress: where this proxy promotes, an address must mean the same server on every host.
+func TestUnreachableAddress(t *testing.T) {
 	for _, c := range []struct {
 		nodes []string
 		mode  string

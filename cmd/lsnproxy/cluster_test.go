@@ -23,7 +23,7 @@ func TestProxies(t *testing.T) {
 	for range ids {
 		gossip = append(gossip, ports.NextAddress())
 	}
-	processes, web := map[string]*process{}, map[string]string{}
+	processes, httpAddr := map[string]*process{}, map[string]string{}
 	for i, id := range ids {
 		file := proxytest.WriteFile(t, fmt.Sprintf(`
 nodes: ["127.0.0.1:1"]
@@ -31,18 +31,18 @@ listen: 127.0.0.1:0
 http: 127.0.0.1:0
 shutdown_grace: 0
 cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat: 50ms, election: 500ms, lease: 2s}
-`, id, gossip[i], marshalled(t, gossip), t.TempDir()))
-		processes[id] = run(t, "serve", "--config", file)
-		web[id] = processes[id].find(`msg=serving .* http=(\S+)`)[1]
+`, id, gossip[i], mustMarshal(t, gossip), t.TempDir()))
+		processes[id] = startLsnproxy(t, "serve", "--config", file)
+		httpAddr[id] = processes[id].awaitLine(`msg=serving .* http=(\S+)`)[1]
 	}
 	// wait waits until all those named see it so, and gives what the last one sees.
-	wait := func(what string, among []string, so func(*admin.Cluster) bool) (c *admin.Cluster) {
+	wait := func(what string, among []string, cond func(*admin.Cluster) bool) (c *admin.Cluster) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
 			all := true
 			for _, id := range among {
-				c = statusOfProxy(t, web[id]).Cluster
-				all = all && so(c)
+				c = fetchStatus(t, httpAddr[id]).Cluster
+				all = all && cond(c)
 			}
 			if all {
 				return c
@@ -61,15 +61,15 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 			others = append(others, id)
 		}
 	}
-	text := tell(t, false, "status", "--http", web[others[0]]) // there is no server, so nothing can be written
-	if !regexp.MustCompile(`coordinator: +`+first+`, term`).MatchString(text) || !strings.Contains(text, web[first]) {
+	text := runToExit(t, false, "status", "--http", httpAddr[others[0]]) // there is no server, so nothing can be written
+	if !regexp.MustCompile(`coordinator: +`+first+`, term`).MatchString(text) || !strings.Contains(text, httpAddr[first]) {
 		t.Errorf("status prints\n%s", text)
 	}
-	tell(t, true, "voter", "remove", others[1], "--http", web[others[1]]) // who passes it on to the coordinator
+	runToExit(t, true, "voter", "remove", others[1], "--http", httpAddr[others[1]]) // who passes it on to the coordinator
 	wait("one has no vote", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 2 })
-	tell(t, true, "voter", "add", others[1], "--http", web[first])
+	runToExit(t, true, "voter", "add", others[1], "--http", httpAddr[first])
 	wait("it has one again", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 3 })
-	if text := tell(t, false, "voter", "add", "nobody", "--http", web[first]); !strings.Contains(text, "nobody is not here") {
+	if text := runToExit(t, false, "voter", "add", "nobody", "--http", httpAddr[first]); !strings.Contains(text, "nobody is not here") {
 		t.Errorf("voter add nobody: %s", text)
 	}
 
@@ -83,17 +83,17 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 	}
 }
 
-func statusOfProxy(t *testing.T, web string) (s admin.Status) {
+func fetchStatus(t *testing.T, httpAddr string) (s admin.Status) {
 	t.Helper()
-	_, body := proxytest.Get(t, web, "/status")
+	_, body := proxytest.Get(t, httpAddr, "/status")
 	if err := json.Unmarshal([]byte(body), &s); err != nil {
 		t.Fatalf("%s: %v", body, err)
 	}
 	return s
 }
 
-// tell runs lsnproxy to its end and gives what it says.
-func tell(t *testing.T, ok bool, args ...string) string {
+// runToExit runs lsnproxy to its end and gives what it says.
+func runToExit(t *testing.T, ok bool, args ...string) string {
 	t.Helper()
 	out, err := exec.Command("lsnproxy", args...).CombinedOutput()
 	if (err == nil) != ok {
@@ -102,7 +102,7 @@ func tell(t *testing.T, ok bool, args ...string) string {
 	return string(out)
 }
 
-func marshalled(t *testing.T, v any) string {
+func mustMarshal(t *testing.T, v any) string {
 	t.Helper()
 	b, err := json.Marshal(v)
 	if err != nil {

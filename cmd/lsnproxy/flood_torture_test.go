@@ -26,14 +26,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-var idlers = flag.Int("idlers", 5000, "how many clients of the flood never log in; the others are in proportion")
+var idleClients = flag.Int("idlers", 5000, "how many clients of the flood never log in; the others are in proportion")
 
 const (
-	leastRounds  = 4
-	mostRounds   = 12 // if other work on this machine has hit the flood's more than the others
-	floodSeconds = 5
-	absence      = 10 * time.Second // of those who were sent away
-	floodMemory  = 256 << 20        // that the proxy has at most: docs/security.md says so
+	minRounds      = 4
+	maxRounds      = 12 // if other work on this machine has hit the flood's more than the others
+	floodSeconds   = 5
+	reconnectDelay = 10 * time.Second // of those who were sent away
+	maxFloodMemory = 256 << 20        // that the proxy has at most: docs/security.md says so
 )
 
 // TestTortureFlood has many who want nothing stand in the way of 16 clients that work: 5,000 never
@@ -50,17 +50,17 @@ func TestTortureFlood(t *testing.T) {
 	if out, err := exec.Command("go", "build", "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	p := start(t, program, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr())
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	clients, web := m[1], m[2]
+	p := startProcess(t, program, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr())
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	clients, httpAddr := m[1], m[2]
 	go func() { // ends with the process
 		for p.lines.Scan() {
 		}
 	}()
-	proxytest.WaitReady(t, web, 200, "usable followers: 1 of 1")
-	bench(t, c, clients, "--initialize", "--quiet", "--scale=5")
+	proxytest.WaitReady(t, httpAddr, 200, "usable followers: 1 of 1")
+	runPgbench(t, c, clients, "--initialize", "--quiet", "--scale=5")
 	work := func() float64 {
-		out := bench(t, c, clients, "--no-vacuum", "--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--time="+strconv.Itoa(floodSeconds))
+		out := runPgbench(t, c, clients, "--no-vacuum", "--select-only", "--protocol=prepared", "--client=16", "--jobs=2", "--time="+strconv.Itoa(floodSeconds))
 		n, err := strconv.ParseFloat(regexp.MustCompile(`actually processed: (\d+)`).FindStringSubmatch(out)[1], 64)
 		pgtest.Must(t, err)
 		return n / floodSeconds
@@ -69,25 +69,25 @@ func TestTortureFlood(t *testing.T) {
 
 	var quiet, flooded float64
 	rounds := 0
-	for ; rounds < leastRounds || rounds < mostRounds && flooded < 0.9*quiet; rounds++ {
+	for ; rounds < minRounds || rounds < maxRounds && flooded < 0.9*quiet; rounds++ {
 		quiet += work()
-		stop := flood(t, clients, *idlers)
-		pause(t.Context(), absence+2*time.Second) // by then those come back who were sent away
+		stop := startFlood(t, clients, *idleClients)
+		sleepUnlessDone(t.Context(), reconnectDelay+2*time.Second) // by then those come back who were sent away
 		flooded += work()
 		stop()
 	}
-	memory := mostResident(t, p.cmd.Process.Pid)
+	memory := peakRSS(t, p.cmd.Process.Pid)
 	t.Logf("%.0f transactions a second, %.0f in the flood; %d MB", quiet/float64(rounds), flooded/float64(rounds), memory>>20)
 	if flooded < 0.9*quiet {
 		t.Errorf("the flood takes %.0f percent of the throughput", 100*(1-flooded/quiet))
 	}
-	if memory > floodMemory {
+	if memory > maxFloodMemory {
 		t.Errorf("the proxy had %d MB", memory>>20)
 	}
 }
 
-// bench runs pgbench, which fails if one client is refused.
-func bench(t *testing.T, c *pgcluster.Cluster, address string, args ...string) string {
+// runPgbench runs pgbench, which fails if one client is refused.
+func runPgbench(t *testing.T, c *pgcluster.Cluster, address string, args ...string) string {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(address) // written by the proxy
 	cmd := exec.CommandContext(t.Context(), c.Program("pgbench"), append(args, "--host="+host, "--port="+port, "--username=postgres", "postgres")...)
@@ -99,59 +99,59 @@ func bench(t *testing.T, c *pgcluster.Cluster, address string, args ...string) s
 	return string(out)
 }
 
-// flood begins when all are there, and goes on until stop.
-func flood(t *testing.T, address string, idle int) (stop func()) {
+// startFlood begins when all are there, and goes on until stop.
+func startFlood(t *testing.T, address string, idle int) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	var all sync.WaitGroup
-	var there atomic.Int64
-	for n, pester := range map[int]func(context.Context, net.Conn){idle: sayNothing, idle / 5: saySlowly, idle / 50: hearNothing} {
+	var connected atomic.Int64
+	for n, behave := range map[int]func(context.Context, net.Conn){idle: sendNothing, idle / 5: sendSlowly, idle / 50: neverRead} {
 		for range n {
 			all.Go(func() {
 				for first := true; ctx.Err() == nil; first = false {
 					c, err := net.Dial("tcp", address)
 					if err == nil {
 						if first {
-							there.Add(1)
+							connected.Add(1)
 						}
 						hangUp := context.AfterFunc(ctx, func() { _ = c.Close() })
-						pester(ctx, c)
+						behave(ctx, c)
 						hangUp()
 						_ = c.Close()
 					}
-					pause(ctx, absence)
+					sleepUnlessDone(ctx, reconnectDelay)
 				}
 			})
 		}
 	}
-	pgtest.Eventually(t, "the flood", func() bool { return there.Load() >= int64(idle+idle/5+idle/50) })
+	pgtest.Eventually(t, "the flood", func() bool { return connected.Load() >= int64(idle+idle/5+idle/50) })
 	return func() {
 		cancel()
 		all.Wait()
 	}
 }
 
-func pause(ctx context.Context, d time.Duration) {
+func sleepUnlessDone(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
 	}
 }
 
-func sayNothing(_ context.Context, c net.Conn) { _, _ = io.Copy(io.Discard, c) }
+func sendNothing(_ context.Context, c net.Conn) { _, _ = io.Copy(io.Discard, c) }
 
-// saySlowly begins the longest startup packet that there may be.
-func saySlowly(ctx context.Context, c net.Conn) {
+// sendSlowly begins the longest startup packet that there may be.
+func sendSlowly(ctx context.Context, c net.Conn) {
 	for _, b := range append([]byte{0, 0, 0x27, 0x10, 0, 3, 0, 0}, make([]byte, 10_000)...) {
 		if _, err := c.Write([]byte{b}); err != nil {
 			return
 		}
-		pause(ctx, time.Second)
+		sleepUnlessDone(ctx, time.Second)
 	}
 }
 
-// hearNothing logs in and asks for more than anybody keeps for it.
-func hearNothing(ctx context.Context, c net.Conn) {
+// neverRead logs in and asks for more than anybody keeps for it.
+func neverRead(ctx context.Context, c net.Conn) {
 	f := pgproto3.NewFrontend(c, c)
 	f.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "deaf", "database": "postgres"}})
 	if f.Flush() != nil {
@@ -166,12 +166,12 @@ func hearNothing(ctx context.Context, c net.Conn) {
 	}
 	f.Send(&pgproto3.Query{String: "SELECT repeat('x', 100000), generate_series(1, 1000000)"})
 	if f.Flush() == nil {
-		pause(ctx, math.MaxInt64)
+		sleepUnlessDone(ctx, math.MaxInt64)
 	}
 }
 
-// mostResident is the most memory that a process has had.
-func mostResident(t *testing.T, pid int) int64 {
+// peakRSS is the most memory that a process has had.
+func peakRSS(t *testing.T, pid int) int64 {
 	t.Helper()
 	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
 	pgtest.Must(t, err)

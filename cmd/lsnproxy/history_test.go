@@ -26,7 +26,7 @@ func TestTokensBetweenProcesses(t *testing.T) {
 		for _, n := range c.Nodes() {
 			args = append(args, "--node", n.Addr())
 		}
-		m := run(t, args...).find(`msg=serving .*clients=(\S+) http=(\S+)`)
+		m := startLsnproxy(t, args...).awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 		proxytest.WaitReady(t, m[2], 200, "usable followers: 2 of 2")
 		addresses = append(addresses, m[1])
 	}
@@ -44,7 +44,7 @@ func TestTokensBetweenProcesses(t *testing.T) {
 			Token:  "lsnproxy.token", MoveEvery: 2,
 			Ready: func(ctx context.Context) error {
 				for _, a := range addresses {
-					awaitReads(t, a, "history_shared")
+					awaitFollowerReads(t, a, "history_shared")
 				}
 				return c.WaitStreaming(ctx)
 			},
@@ -65,9 +65,9 @@ func TestTokensBetweenProcesses(t *testing.T) {
 	}
 }
 
-// awaitReads waits until followers serve reads of a table through a proxy: its
+// awaitFollowerReads waits until followers serve reads of a table through a proxy: its
 // definition has to be known first, and a run that is over by then shows nothing.
-func awaitReads(t *testing.T, address, table string) {
+func awaitFollowerReads(t *testing.T, address, table string) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+address+"/postgres?sslmode=disable&default_query_exec_mode=simple_protocol")
 	pgtest.Must(t, err)

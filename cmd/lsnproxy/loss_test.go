@@ -20,27 +20,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// row is one row of the workload. Session 0 has the shared ones.
-type row struct{ session, key int }
+// rowKey is one row of the workload. Session 0 has the shared ones.
+type rowKey struct{ session, key int }
 
-// content is what a server holds: versions of rows, those without one are absent.
-type content map[row]int64
+// rowVersions is what a server holds: versions of rows, those without one are absent.
+type rowVersions map[rowKey]int64
 
-// contentOf reads it.
-func contentOf(t *testing.T, url string) content {
-	all, err := readContent(t.Context(), url)
+// mustReadRowVersions reads it.
+func mustReadRowVersions(t *testing.T, url string) rowVersions {
+	all, err := readRowVersions(t.Context(), url)
 	pgtest.Must(t, err)
 	return all
 }
 
-func readContent(ctx context.Context, url string) (content, error) {
+func readRowVersions(ctx context.Context, url string) (rowVersions, error) {
 	conn, err := pgx.Connect(ctx, url)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
-	all := make(content)
-	var k row
+	all := make(rowVersions)
+	var k rowKey
 	var version int64
 	rows, err := conn.Query(ctx, "SELECT session, key, version FROM history_own UNION ALL SELECT 0, key, version FROM history_shared")
 	if err == nil {
@@ -49,16 +49,16 @@ func readContent(ctx context.Context, url string) (content, error) {
 	return all, err
 }
 
-// lostWrites are the acknowledged writes that cannot be in a server's present state:
+// findLostWrites are the acknowledged writes that cannot be in a server's present state:
 // of each session's own rows the last one, of the shared ones all whose version is above
 // the present one or was given again, on a later timeline.
-func lostWrites(events []history.Event, now content) (lost []history.Event) {
+func findLostWrites(events []history.Event, now rowVersions) (lost []history.Event) {
 	type version struct{ key, number int64 }
-	last := make(map[row]history.Event)
-	unsure := make(map[row]bool) // a write of unknown outcome came later
+	last := make(map[rowKey]history.Event)
+	unsure := make(map[rowKey]bool) // a write of unknown outcome came later
 	again := make(map[version]history.Event)
 	for _, e := range events {
-		k := row{e.Key.Owner, e.Key.N}
+		k := rowKey{e.Key.Owner, e.Key.N}
 		switch {
 		case e.Kind == history.Read:
 		case e.Outcome == history.Unknown:
@@ -66,7 +66,7 @@ func lostWrites(events []history.Event, now content) (lost []history.Event) {
 		case e.Outcome == history.Acked && k.session == 0:
 			v := version{int64(k.key), e.Version}
 			other, twice := again[v]
-			if twice && before(e, other) {
+			if twice && writtenBefore(e, other) {
 				e, other = other, e
 			}
 			if again[v] = e; twice {
@@ -87,120 +87,120 @@ func lostWrites(events []history.Event, now content) (lost []history.Event) {
 	return lost
 }
 
-// before reports whether a write was made before another: by their timelines, because an
+// writtenBefore reports whether a write was made before another: by their timelines, because an
 // answer may come late.
-func before(a, b history.Event) bool {
+func writtenBefore(a, b history.Event) bool {
 	at, _ := lsn.ParseToken(a.Token)
 	bt, _ := lsn.ParseToken(b.Token)
 	return cmp.Or(cmp.Compare(at.Timeline, bt.Timeline), cmp.Compare(a.End, b.End)) < 0
 }
 
-// reign is one proxy's time under one leader.
-type reign struct {
+// proxyTimeline is one proxy's time under one leader.
+type proxyTimeline struct {
 	proxy    string
 	timeline uint32
 }
 
-// account is what has to explain the writes that were lost.
-type account struct {
-	past    lsn.History             // of the present leader's timeline
-	changes []admin.Failover        // the record
-	ends    map[int]string          // history.Result.Ends
-	died    map[reign]bool          // proxies that died with the leader, and all that only they knew
-	tell    func(token string) bool // whether a session that comes with token is told that it stands for something lost
+// lossEvidence is what has to explain the writes that were lost.
+type lossEvidence struct {
+	history       lsn.History             // of the present leader's timeline
+	failovers     []admin.Failover        // the record
+	ends          map[int]string          // history.Result.Ends
+	killedProxies map[proxyTimeline]bool  // proxies that died with the leader, and all that only they knew
+	reportsLoss   func(token string) bool // whether a session that comes with token is told that it stands for something lost
 }
 
-// of finds what the account does not explain: what a failover has lost lies within what
+// checkLosses finds what the account does not explain: what a failover has lost lies within what
 // its record says was lost at most, and every session that it hit was told.
-func (a *account) of(lost []history.Event) (wrong []string, told map[string]int) {
-	told = make(map[string]int)
+func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, notified map[string]int) {
+	notified = make(map[string]int)
 	for _, e := range lost {
 		token, err := lsn.ParseToken(e.Token)
 		if err != nil || e.Token == "" {
-			wrong = append(wrong, fmt.Sprintf("lost without a token to tell by: %v", e))
+			problems = append(problems, fmt.Sprintf("lost without a token to tell by: %v", e))
 			continue
 		}
 		how := a.ends[e.Session]
-		why := a.beyond(token.Position)
+		why := a.checkRecorded(token.Position)
 		if how == "LS003" && why == inHistory { // nobody has learnt where this write is: the token is of the one before
 			why = ""
 		}
-		if why != "" && !a.died[reign{e.Through, token.Timeline}] {
-			wrong = append(wrong, fmt.Sprintf("%s: %v, token %s", why, e, e.Token))
+		if why != "" && !a.killedProxies[proxyTimeline{e.Through, token.Timeline}] {
+			problems = append(problems, fmt.Sprintf("%s: %v, token %s", why, e, e.Token))
 		}
 		switch {
 		case how == "LS001", how == "LS003":
-			told[how]++
-		case how != "" && a.tell(e.Token):
-			told["LS001 by its token, after: "+how]++
+			notified[how]++
+		case how != "" && a.reportsLoss(e.Token):
+			notified["LS001 by its token, after: "+how]++
 		default:
-			wrong = append(wrong, fmt.Sprintf("session was not told (%q): %v", how, e))
+			problems = append(problems, fmt.Sprintf("session was not told (%q): %v", how, e))
 		}
 	}
-	return wrong, told
+	return problems, notified
 }
 
 const inHistory = "lost, and yet in the history"
 
-// beyond says in what way the record does not cover the loss of a position.
-func (a *account) beyond(p lsn.Position) string {
-	i := slices.IndexFunc(a.past.Ancestors, func(s lsn.Switch) bool { return s.Timeline == p.Timeline })
-	if i < 0 || p.LSN <= a.past.Ancestors[i].End {
+// checkRecorded says in what way the record does not cover the loss of a position.
+func (a *lossEvidence) checkRecorded(p lsn.Position) string {
+	i := slices.IndexFunc(a.history.Ancestors, func(s lsn.Switch) bool { return s.Timeline == p.Timeline })
+	if i < 0 || p.LSN <= a.history.Ancestors[i].End {
 		return inHistory
 	}
-	successor := a.past.Timeline
-	if i+1 < len(a.past.Ancestors) {
-		successor = a.past.Ancestors[i+1].Timeline
+	successor := a.history.Timeline
+	if i+1 < len(a.history.Ancestors) {
+		successor = a.history.Ancestors[i+1].Timeline
 	}
-	j := slices.IndexFunc(a.changes, func(f admin.Failover) bool { return f.Timeline == successor })
+	j := slices.IndexFunc(a.failovers, func(f admin.Failover) bool { return f.Timeline == successor })
 	if j < 0 {
 		return "lost in a change that is not recorded"
 	}
-	if bytes := uint64(p.LSN - a.past.Ancestors[i].End); bytes > a.changes[j].LostAtMost {
-		return fmt.Sprintf("lost %d bytes behind the end of timeline %d, the record says %d at most", bytes, p.Timeline, a.changes[j].LostAtMost)
+	if bytes := uint64(p.LSN - a.history.Ancestors[i].End); bytes > a.failovers[j].LostAtMost {
+		return fmt.Sprintf("lost %d bytes behind the end of timeline %d, the record says %d at most", bytes, p.Timeline, a.failovers[j].LostAtMost)
 	}
 	return ""
 }
 
-// accounted holds the record, and what the sessions were told, against what was lost.
-func (c *chaos) accounted(r *history.Result) {
+// checkLossesReported holds the record, and what the sessions were told, against what was lost.
+func (c *chaos) checkLossesReported(r *history.Result) {
 	leader := c.cluster.Leader()
-	lost := lostWrites(r.Events, contentOf(c.t, leader.URL("postgres")))
+	lost := findLostWrites(r.Events, mustReadRowVersions(c.t, leader.URL("postgres")))
 	s, err := c.fleet.Status(c.t.Context())
 	pgtest.Must(c.t, err)
-	a := account{past: c.past(s.Cluster.Decree.Timeline), changes: s.Cluster.Failovers, ends: r.Ends, died: c.died, tell: c.tells}
-	wrong, told := a.of(lost)
-	for _, w := range wrong {
+	a := lossEvidence{history: c.leaderHistory(s.Cluster.Decree.Timeline), failovers: s.Cluster.Failovers, ends: r.Ends, killedProxies: c.killedProxies, reportsLoss: c.tokenReportsLoss}
+	problems, notified := a.checkLosses(lost)
+	for _, w := range problems {
 		c.t.Error(w)
 	}
 	hit := make(map[int]bool)
 	for _, e := range lost {
 		hit[e.Session] = true
 	}
-	c.t.Logf("%d acknowledged writes of %d sessions lost; told: %v", len(lost), len(hit), told)
+	c.t.Logf("%d acknowledged writes of %d sessions lost; told: %v", len(lost), len(hit), notified)
 	if len(lost) == 0 {
 		return
 	}
 	// The same must be found wrong with an account that is.
-	for i := range a.changes {
-		a.changes[i].LostAtMost = 0
+	for i := range a.failovers {
+		a.failovers[i].LostAtMost = 0
 	}
-	a.died = nil
-	if wrong, _ := a.of(lost); len(wrong) < len(lost)-told["LS003"] {
-		c.t.Errorf("with a record that says nothing was lost, %d of %d are found", len(wrong), len(lost))
+	a.killedProxies = nil
+	if problems, _ := a.checkLosses(lost); len(problems) < len(lost)-notified["LS003"] {
+		c.t.Errorf("with a record that says nothing was lost, %d of %d are found", len(problems), len(lost))
 	}
 	a.ends = nil
-	if _, told := a.of(lost); len(told) > 0 {
-		c.t.Errorf("sessions that nobody told anything: %v", told)
+	if _, notified := a.checkLosses(lost); len(notified) > 0 {
+		c.t.Errorf("sessions that nobody told anything: %v", notified)
 	}
 }
 
-// past is the history of a timeline, from the leader's own file.
-func (c *chaos) past(timeline uint32) lsn.History {
-	return pastOf(c.t, c.cluster.Leader().DataDir(), timeline)
+// leaderHistory is the history of a timeline, from the leader's own file.
+func (c *chaos) leaderHistory(timeline uint32) lsn.History {
+	return readTimelineHistory(c.t, c.cluster.Leader().DataDir(), timeline)
 }
 
-func pastOf(t *testing.T, data string, timeline uint32) lsn.History {
+func readTimelineHistory(t *testing.T, data string, timeline uint32) lsn.History {
 	if timeline == 1 {
 		return lsn.History{Timeline: 1}
 	}
@@ -211,13 +211,13 @@ func pastOf(t *testing.T, data string, timeline uint32) lsn.History {
 	return h
 }
 
-// tells reports whether a session that begins with a token is told that it stands for
+// tokenReportsLoss reports whether a session that begins with a token is told that it stands for
 // something that was lost.
-func (c *chaos) tells(token string) bool {
-	return tellsOf(c.t.Context(), "postgres://postgres@"+c.fleet.Members[0].ClientAddr+"/postgres?sslmode=disable", token)
+func (c *chaos) tokenReportsLoss(token string) bool {
+	return tokenReportsLossAt(c.t.Context(), "postgres://postgres@"+c.fleet.Members[0].ClientAddr+"/postgres?sslmode=disable", token)
 }
 
-func tellsOf(ctx context.Context, url, token string) bool {
+func tokenReportsLossAt(ctx context.Context, url, token string) bool {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
 	conn, err := pgx.Connect(ctx, url+"&lsnproxy.token="+token)
@@ -228,12 +228,12 @@ func tellsOf(ctx context.Context, url, token string) bool {
 	return err != nil && strings.Contains(err.Error(), "LS001")
 }
 
-// kept looks on the leader for everything that was acknowledged.
-func (c *chaos) kept(r *history.Result) {
-	now := contentOf(c.t, c.cluster.Leader().URL("postgres"))
-	lost := lostWrites(r.Events, now)
+// checkNothingLost looks on the leader for everything that was acknowledged.
+func (c *chaos) checkNothingLost(r *history.Result) {
+	now := mustReadRowVersions(c.t, c.cluster.Leader().URL("postgres"))
+	lost := findLostWrites(r.Events, now)
 	for _, e := range lost {
-		c.t.Errorf("lost: %v; there is version %d", e, now[row{e.Key.Owner, e.Key.N}])
+		c.t.Errorf("lost: %v; there is version %d", e, now[rowKey{e.Key.Owner, e.Key.N}])
 	}
 	acked := 0
 	for _, e := range r.Events {
@@ -241,10 +241,10 @@ func (c *chaos) kept(r *history.Result) {
 			acked++
 		}
 	}
-	c.t.Logf("%d acknowledged writes, %d found lost; sessions ended by %v", acked, len(lost), counted(r.Ends))
+	c.t.Logf("%d acknowledged writes, %d found lost; sessions ended by %v", acked, len(lost), countValues(r.Ends))
 }
 
-func counted(ends map[int]string) map[string]int {
+func countValues(ends map[int]string) map[string]int {
 	counts := make(map[string]int)
 	for how := range maps.Values(ends) {
 		counts[how]++
@@ -268,38 +268,38 @@ func TestLostWrites(t *testing.T) {
 		wrote(2, 0, 1, 4, "7:1:0/120"), wrote(3, 0, 2, 7, "7:1:0/210"), wrote(2, 0, 2, 6, "7:2:0/300"), // version 2 was made again
 		wrote(4, 0, 3, 7, "7:2:0/310"),
 	}
-	lost := lostWrites(events, content{{1, 1}: 1, {2, 1}: 1, {0, 1}: 3})
+	lost := findLostWrites(events, rowVersions{{1, 1}: 1, {2, 1}: 1, {0, 1}: 3})
 	if len(lost) != 2 || lost[0].Session+lost[1].Session != 1+3 {
 		t.Fatalf("lost: %v", lost)
 	}
-	if lost := lostWrites(events, content{{1, 1}: 2, {2, 1}: 1, {0, 1}: 2}); len(lost) != 2 {
+	if lost := findLostWrites(events, rowVersions{{1, 1}: 2, {2, 1}: 1, {0, 1}: 2}); len(lost) != 2 {
 		t.Errorf("lost: %v", lost)
 	}
-	good := func() account {
-		return account{
-			past:    lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 0x180}}},
-			changes: []admin.Failover{{Timeline: 2, LostAtMost: 0x90}},
-			ends:    map[int]string{1: "LS001", 3: "end of stream"},
-			tell:    func(string) bool { return true },
+	good := func() lossEvidence {
+		return lossEvidence{
+			history:     lsn.History{Timeline: 2, Ancestors: []lsn.Switch{{Timeline: 1, End: 0x180}}},
+			failovers:   []admin.Failover{{Timeline: 2, LostAtMost: 0x90}},
+			ends:        map[int]string{1: "LS001", 3: "end of stream"},
+			reportsLoss: func(string) bool { return true },
 		}
 	}
 	for _, c := range []struct {
-		name  string
-		spoil func(*account)
-		wrong int
+		name     string
+		corrupt  func(*lossEvidence)
+		problems int
 	}{
-		{"nothing", func(*account) {}, 0},
-		{"a proxy that died knew", func(a *account) { a.changes, a.died = nil, map[reign]bool{{"p1", 1}: true} }, 1},
-		{"too little recorded", func(a *account) { a.changes[0].LostAtMost = 0x8f }, 1},
-		{"not recorded", func(a *account) { a.changes = nil }, 2},
-		{"in the history", func(a *account) { a.past.Ancestors[0].End = 0x200 }, 1},
-		{"never told", func(a *account) { a.ends = nil }, 2},
-		{"not told elsewhere", func(a *account) { a.tell = func(string) bool { return false } }, 1},
+		{"nothing", func(*lossEvidence) {}, 0},
+		{"a proxy that died knew", func(a *lossEvidence) { a.failovers, a.killedProxies = nil, map[proxyTimeline]bool{{"p1", 1}: true} }, 1},
+		{"too little recorded", func(a *lossEvidence) { a.failovers[0].LostAtMost = 0x8f }, 1},
+		{"not recorded", func(a *lossEvidence) { a.failovers = nil }, 2},
+		{"in the history", func(a *lossEvidence) { a.history.Ancestors[0].End = 0x200 }, 1},
+		{"never told", func(a *lossEvidence) { a.ends = nil }, 2},
+		{"not told elsewhere", func(a *lossEvidence) { a.reportsLoss = func(string) bool { return false } }, 1},
 	} {
 		a := good()
-		c.spoil(&a)
-		if wrong, _ := a.of(lost); len(wrong) != c.wrong {
-			t.Errorf("%s: %q", c.name, wrong)
+		c.corrupt(&a)
+		if problems, _ := a.checkLosses(lost); len(problems) != c.problems {
+			t.Errorf("%s: %q", c.name, problems)
 		}
 	}
 }

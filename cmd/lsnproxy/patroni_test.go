@@ -27,8 +27,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// patroni is three servers that Patroni leads, with etcd beside it.
-type patroni struct {
+// patroniCluster is three servers that Patroni leads, with etcd beside it.
+type patroniCluster struct {
 	t     *testing.T
 	dir   string
 	etcd  string
@@ -61,7 +61,7 @@ func TestPatroni(t *testing.T) {
 	r, err := history.Run(t.Context(), history.Options{
 		Addresses: []string{p.ClientAddr().String()}, Sessions: 24, Duration: 90 * time.Second, Pause: 5 * time.Millisecond,
 		NodeQuery: "SHOW lsnproxy.node", Timeout: 40 * time.Second, EndsSession: []string{"LS001", "LS003"},
-		Meanwhile: func(ctx context.Context) error { return h.disturb(ctx, p) },
+		Meanwhile: func(ctx context.Context) error { return h.switchOverAndKill(ctx, p) },
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -87,38 +87,38 @@ func TestPatroniPause(t *testing.T) {
 	for _, n := range h.nodes {
 		args = append(args, "--node", n.postgres)
 	}
-	p := run(t, args...)
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	clients, web := m[1], m[2]
-	proxytest.WaitReady(t, web, 200, "usable followers: 2 of 2")
+	p := startLsnproxy(t, args...)
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	clients, httpAddr := m[1], m[2]
+	proxytest.WaitReady(t, httpAddr, 200, "usable followers: 2 of 2")
 	bin, err := pgcluster.FindBinaries("")
 	pgtest.Must(t, err)
-	stop := steadily(t, filepath.Join(bin, "pgbench"), clients, 16)
+	stop := startPgbenchLoop(t, filepath.Join(bin, "pgbench"), clients, 16)
 	for range 3 {
-		out, err := exec.Command("lsnproxy", "pause", "--http", web, "--", "patronictl", "-c", h.nodes[0].config, "switchover", "--force", "lsnproxy").CombinedOutput()
+		out, err := exec.Command("lsnproxy", "pause", "--http", httpAddr, "--", "patronictl", "-c", h.nodes[0].config, "switchover", "--force", "lsnproxy").CombinedOutput()
 		if err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
 		t.Logf("%s", out)
-		pgtest.Eventually(t, "two replicas follow", h.whole)
+		pgtest.Eventually(t, "two replicas follow", h.isHealthy)
 	}
 	t.Logf("%d transactions", stop())
 }
 
-// disturb has Patroni move the leader, and then kills it.
-func (h *patroni) disturb(ctx context.Context, p *proxy.Proxy) error {
-	wait(ctx, 5*time.Second)
+// switchOverAndKill has Patroni move the leader, and then kills it.
+func (h *patroniCluster) switchOverAndKill(ctx context.Context, p *proxy.Proxy) error {
+	sleepContext(ctx, 5*time.Second)
 	for range 3 {
 		v := p.View()
 		if v.Leader < 0 {
 			return fmt.Errorf("no leader before a switchover")
 		}
 		from, to := h.nodes[v.Leader], h.nodes[(v.Leader+1)%3]
-		if out, err := h.ctl("switchover", "--leader", from.name, "--candidate", to.name, "--force", "lsnproxy"); err != nil {
+		if out, err := h.runPatronictl("switchover", "--leader", from.name, "--candidate", to.name, "--force", "lsnproxy"); err != nil {
 			return fmt.Errorf("switchover: %w: %s", err, out)
 		}
 		h.t.Logf("switched over from %s to %s", from.name, to.name)
-		wait(ctx, 10*time.Second)
+		sleepContext(ctx, 10*time.Second)
 	}
 	v := p.View()
 	if v.Leader < 0 {
@@ -130,9 +130,9 @@ func (h *patroni) disturb(ctx context.Context, p *proxy.Proxy) error {
 	if err := n.killServer(); err != nil {
 		return err
 	}
-	wait(ctx, 20*time.Second)
-	h.run(n.name, n.agent.SysProcAttr, "patroni", n.config) // and it comes back as a follower
-	wait(ctx, 15*time.Second)
+	sleepContext(ctx, 20*time.Second)
+	h.startProgram(n.name, n.agent.SysProcAttr, "patroni", n.config) // and it comes back as a follower
+	sleepContext(ctx, 15*time.Second)
 	return nil
 }
 
@@ -148,21 +148,21 @@ func (n *patroniNode) killServer() error {
 	return syscall.Kill(pid, syscall.SIGKILL)
 }
 
-func (h *patroni) ctl(args ...string) (string, error) {
+func (h *patroniCluster) runPatronictl(args ...string) (string, error) {
 	out, err := exec.Command("patronictl", append([]string{"-c", h.nodes[0].config}, args...)...).CombinedOutput()
 	return string(out), err
 }
 
 // startPatroni starts etcd and three nodes, as an unprivileged user, and waits until
 // one leads two others.
-func startPatroni(t *testing.T) *patroni {
+func startPatroni(t *testing.T) *patroniCluster {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "lsnproxy-patroni-")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	h := &patroni{t: t, dir: dir, etcd: ports.NextAddress()}
+	h := &patroniCluster{t: t, dir: dir, etcd: ports.NextAddress()}
 	who, err := user.Lookup("postgres")
 	if err != nil {
 		t.Fatal(err)
@@ -174,7 +174,7 @@ func startPatroni(t *testing.T) *patroni {
 	}
 	as := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, Setpgid: true}
 	peer := ports.NextAddress()
-	h.run("etcd", as, "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--enable-v2",
+	h.startProgram("etcd", as, "etcd", "--data-dir", filepath.Join(dir, "etcd"), "--enable-v2",
 		"--listen-client-urls", "http://"+h.etcd, "--advertise-client-urls", "http://"+h.etcd,
 		"--listen-peer-urls", "http://"+peer, "--initial-advertise-peer-urls", "http://"+peer,
 		"--initial-cluster", "default=http://"+peer)
@@ -183,17 +183,17 @@ func startPatroni(t *testing.T) *patroni {
 	for i := range 3 {
 		n := &patroniNode{name: fmt.Sprintf("n%d", i), postgres: ports.NextAddress(), rest: ports.NextAddress()}
 		n.config, n.data = filepath.Join(dir, n.name+".json"), filepath.Join(dir, n.name)
-		text, err := json.Marshal(h.configOf(n, bin))
+		text, err := json.Marshal(h.nodeConfig(n, bin))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if err := os.WriteFile(n.config, text, 0o644); err != nil { // YAML is a superset of JSON
 			t.Fatal(err)
 		}
-		n.agent = h.run(n.name, as, "patroni", n.config)
+		n.agent = h.startProgram(n.name, as, "patroni", n.config)
 		h.nodes = append(h.nodes, n)
 	}
-	for end := time.Now().Add(90 * time.Second); !h.whole(); wait(t.Context(), 100*time.Millisecond) {
+	for end := time.Now().Add(90 * time.Second); !h.isHealthy(); sleepContext(t.Context(), 100*time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("there is no leader with two streaming replicas")
 		}
@@ -201,9 +201,9 @@ func startPatroni(t *testing.T) *patroni {
 	return h
 }
 
-// whole reports whether one node leads and two follow.
-func (h *patroni) whole() bool {
-	out, _ := h.ctl("list", "-f", "json", "lsnproxy")
+// isHealthy reports whether one node leads and two follow.
+func (h *patroniCluster) isHealthy() bool {
+	out, _ := h.runPatronictl("list", "-f", "json", "lsnproxy")
 	var members []struct{ Role, State string }
 	_ = json.Unmarshal([]byte(out), &members)
 	leads, follows := 0, 0
@@ -218,8 +218,8 @@ func (h *patroni) whole() bool {
 	return leads == 1 && follows == 2
 }
 
-// wait pauses; less if ctx ends.
-func wait(ctx context.Context, d time.Duration) {
+// sleepContext pauses; less if ctx ends.
+func sleepContext(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
@@ -234,7 +234,7 @@ func (w testWriter) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-func (h *patroni) configOf(n *patroniNode, bin string) any {
+func (h *patroniCluster) nodeConfig(n *patroniNode, bin string) any {
 	type object = map[string]any
 	login := object{"username": "postgres"}
 	return object{
@@ -257,8 +257,8 @@ func (h *patroni) configOf(n *patroniNode, bin string) any {
 	}
 }
 
-// run starts a program that lives until the test ends; its log is shown if that fails.
-func (h *patroni) run(name string, as *syscall.SysProcAttr, program string, args ...string) *exec.Cmd {
+// startProgram starts a program that lives until the test ends; its log is shown if that fails.
+func (h *patroniCluster) startProgram(name string, as *syscall.SysProcAttr, program string, args ...string) *exec.Cmd {
 	h.t.Helper()
 	cmd := exec.Command(program, args...)
 	var log bytes.Buffer

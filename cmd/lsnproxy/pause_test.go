@@ -23,14 +23,14 @@ import (
 func TestPauseCommand(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Nodes()[0].Addr(), "--node", cluster.Nodes()[1].Addr())
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	clients, web := m[1], m[2]
-	proxytest.WaitReady(t, web, 200, "usable followers: 1 of 1")
+	p := startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Nodes()[0].Addr(), "--node", cluster.Nodes()[1].Addr())
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	clients, httpAddr := m[1], m[2]
+	proxytest.WaitReady(t, httpAddr, 200, "usable followers: 1 of 1")
 	pause := func(args ...string) *exec.Cmd {
-		return exec.Command("lsnproxy", append([]string{"pause", "--http", web}, args...)...)
+		return exec.Command("lsnproxy", append([]string{"pause", "--http", httpAddr}, args...)...)
 	}
-	ask := func(sql string) error {
+	execSQL := func(sql string) error {
 		c, err := pgconn.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 		if err != nil {
 			return err
@@ -40,13 +40,13 @@ func TestPauseCommand(t *testing.T) {
 		return err
 	}
 
-	stop := steadily(t, cluster.Program("pgbench"), clients, 8)
-	held, over := filepath.Join(t.TempDir(), "held"), filepath.Join(t.TempDir(), "over")
+	stop := startPgbenchLoop(t, cluster.Program("pgbench"), clients, 8)
+	held, release := filepath.Join(t.TempDir(), "held"), filepath.Join(t.TempDir(), "over")
 	const untilOver = "touch $0; while [ ! -e $1 ]; do sleep 0.02; done; exit 3"
 	ended := make(chan struct{})
 	go func() { // waited for below
 		defer close(ended)
-		out, err := pause("--", "sh", "-c", untilOver, held, over).CombinedOutput()
+		out, err := pause("--", "sh", "-c", untilOver, held, release).CombinedOutput()
 		if status := child.ToExitStatus(err); !errors.Is(status, child.ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
 			t.Errorf("%v, not the command's: %s", status, out)
 		}
@@ -57,7 +57,7 @@ func TestPauseCommand(t *testing.T) {
 		pgtest.Must(t, n.Stop(pgcluster.Fast))
 	}
 	late := make(chan error, 1)
-	go func() { late <- ask("create table late (i int)") }() // waited for below
+	go func() { late <- execSQL("create table late (i int)") }() // waited for below
 	for _, n := range cluster.Nodes() {
 		pgtest.Must(t, n.Start(t.Context()))
 	}
@@ -66,7 +66,7 @@ func TestPauseCommand(t *testing.T) {
 		t.Errorf("a client was served in the pause: %v", err)
 	default:
 	}
-	pgtest.Must(t, os.WriteFile(over, nil, 0o600))
+	pgtest.Must(t, os.WriteFile(release, nil, 0o600))
 	<-ended
 	if err := <-late; err != nil {
 		t.Errorf("a client that came in the pause: %v", err)
@@ -75,8 +75,8 @@ func TestPauseCommand(t *testing.T) {
 
 	// Whoever is killed has paused nothing for ever. Meanwhile another pause is refused.
 	pgtest.Must(t, os.Remove(held))
-	pgtest.Must(t, os.Remove(over))
-	killed := pause("--", "sh", "-c", untilOver, held, over)
+	pgtest.Must(t, os.Remove(release))
+	killed := pause("--", "sh", "-c", untilOver, held, release)
 	pgtest.Must(t, killed.Start())
 	pgtest.Eventually(t, "the command runs again", running)
 	if out, err := pause("--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "paused already") {
@@ -84,8 +84,8 @@ func TestPauseCommand(t *testing.T) {
 	}
 	pgtest.Must(t, killed.Process.Kill())
 	_ = killed.Wait()
-	pgtest.Must(t, ask("select 1"))
-	pgtest.Must(t, os.WriteFile(over, nil, 0o600)) // its command lives on
+	pgtest.Must(t, execSQL("select 1"))
+	pgtest.Must(t, os.WriteFile(release, nil, 0o600)) // its command lives on
 
 	// An open transaction is waited for as long as is said, or until somebody gives up.
 	busy, err := pgconn.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
@@ -98,12 +98,12 @@ func TestPauseCommand(t *testing.T) {
 	}
 	impatient := pause("--", "true")
 	pgtest.Must(t, impatient.Start())
-	p.find("pausing")
+	p.awaitLine("pausing")
 	pgtest.Must(t, impatient.Process.Signal(syscall.SIGTERM))
 	if err := child.ToExitStatus(impatient.Wait()); !errors.Is(err, child.ExitStatus(128+int(syscall.SIGTERM))) {
 		t.Errorf("given up: %v", err)
 	}
-	pgtest.Must(t, ask("select 1"))
+	pgtest.Must(t, execSQL("select 1"))
 	_, err = busy.Exec(t.Context(), "commit; select 1").ReadAll()
 	pgtest.Must(t, err)
 }

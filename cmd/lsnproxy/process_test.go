@@ -24,19 +24,19 @@ import (
 
 // process is lsnproxy run as a program of its own.
 type process struct {
-	t     *testing.T
-	cmd   *exec.Cmd
-	lines *bufio.Scanner // of what it prints, standard error included
-	seen  []string
-	heirs []int // processes that were started to take its place, and print there, too
+	t          *testing.T
+	cmd        *exec.Cmd
+	lines      *bufio.Scanner // of what it prints, standard error included
+	output     []string
+	successors []int // processes that were started to take its place, and print there, too
 }
 
-func run(t *testing.T, args ...string) *process {
+func startLsnproxy(t *testing.T, args ...string) *process {
 	t.Helper()
-	return start(t, "lsnproxy", args...)
+	return startProcess(t, "lsnproxy", args...)
 }
 
-func start(t *testing.T, program string, args ...string) *process {
+func startProcess(t *testing.T, program string, args ...string) *process {
 	t.Helper()
 	return startCommand(t, exec.Command(program, args...))
 }
@@ -58,19 +58,19 @@ func startCommand(t *testing.T, cmd *exec.Cmd) *process {
 		_ = p.cmd.Wait()
 		r.Close()
 		if t.Failed() {
-			t.Logf("lsnproxy said:\n%s", strings.Join(p.seen, "\n"))
+			t.Logf("lsnproxy said:\n%s", strings.Join(p.output, "\n"))
 		}
 	})
 	return p
 }
 
-// find reads on until a line matches, and returns the submatches.
-func (p *process) find(pattern string) []string {
+// awaitLine reads on until a line matches, and returns the submatches.
+func (p *process) awaitLine(pattern string) []string {
 	p.t.Helper()
 	expression := regexp.MustCompile(pattern)
-	defer p.endAfter(time.Minute)()
+	defer p.killAfter(time.Minute)()
 	for p.lines.Scan() {
-		p.seen = append(p.seen, p.lines.Text())
+		p.output = append(p.output, p.lines.Text())
 		if m := expression.FindStringSubmatch(p.lines.Text()); m != nil {
 			return m
 		}
@@ -79,12 +79,12 @@ func (p *process) find(pattern string) []string {
 	return nil
 }
 
-// endAfter kills the process if it is not stopped within d: a test that waits for
+// killAfter kills the process if it is not stopped within d: a test that waits for
 // words that do not come must fail and not hang.
-func (p *process) endAfter(d time.Duration) (stop func()) {
+func (p *process) killAfter(d time.Duration) (stop func()) {
 	timer := time.AfterFunc(d, func() {
 		_ = p.cmd.Process.Signal(syscall.SIGQUIT)
-		for _, pid := range p.heirs {
+		for _, pid := range p.successors {
 			_ = syscall.Kill(pid, syscall.SIGQUIT)
 		}
 	})
@@ -101,9 +101,9 @@ func (p *process) signal(s syscall.Signal) {
 // wantExit waits for the end and compares the exit status; -1 stands for killed.
 func (p *process) wantExit(status int) {
 	p.t.Helper()
-	defer p.endAfter(time.Minute)()
+	defer p.killAfter(time.Minute)()
 	for p.lines.Scan() {
-		p.seen = append(p.seen, p.lines.Text())
+		p.output = append(p.output, p.lines.Text())
 	}
 	var failed *exec.ExitError
 	if err := p.cmd.Wait(); err != nil && !errors.As(err, &failed) {
@@ -125,52 +125,52 @@ func TestServe(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "monitor.interval=50ms",
+	p := startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--set", "monitor.interval=50ms",
 		"--node", follower.Addr(), "--node", leader.Addr())
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	clients, web := m[1], m[2]
-	if status, body := proxytest.Get(t, web, "/healthz"); status != 200 || body != "alive\n" {
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	clients, httpAddr := m[1], m[2]
+	if status, body := proxytest.Get(t, httpAddr, "/healthz"); status != 200 || body != "alive\n" {
 		t.Errorf("/healthz: %d %s", status, body)
 	}
-	proxytest.WaitReady(t, web, 503, "neither a leader nor a usable follower")
-	proxytest.WaitReady(t, web, 503, leader.Addr()+": unknown, down")
+	proxytest.WaitReady(t, httpAddr, 503, "neither a leader nor a usable follower")
+	proxytest.WaitReady(t, httpAddr, 503, leader.Addr()+": unknown, down")
 
 	for _, n := range []*pgcluster.Node{leader, follower} {
 		if err := n.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	proxytest.WaitReady(t, web, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
+	proxytest.WaitReady(t, httpAddr, 200, "leader "+leader.Addr()+", usable followers: 1 of 1")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
 	proxytest.Exec(t, conn, "CREATE TABLE t (a int)")
-	wantMetric(t, web, `lsnproxy_clients`, 1)
-	wantMetric(t, web, `lsnproxy_writes_total{node="`+leader.Addr()+`",role="leader"}`, 1)
+	wantMetric(t, httpAddr, `lsnproxy_clients`, 1)
+	wantMetric(t, httpAddr, `lsnproxy_writes_total{node="`+leader.Addr()+`",role="leader"}`, 1)
 
 	if err := leader.Stop(pgcluster.Immediate); err != nil {
 		t.Fatal(err)
 	}
-	proxytest.WaitReady(t, web, 200, "no leader, usable followers: 1")
+	proxytest.WaitReady(t, httpAddr, 200, "no leader, usable followers: 1")
 	if err := leader.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	proxytest.WaitReady(t, web, 200, "leader "+leader.Addr())
+	proxytest.WaitReady(t, httpAddr, 200, "leader "+leader.Addr())
 
 	proxytest.Exec(t, conn, "BEGIN")
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)")
 	p.signal(syscall.SIGTERM)
-	p.find("msg=stopping")
-	proxytest.WaitReady(t, web, 503, "shutting down")
+	p.awaitLine("msg=stopping")
+	proxytest.WaitReady(t, httpAddr, 503, "shutting down")
 	if c, err := net.Dial("tcp", clients); err == nil {
 		c.Close()
 		t.Error("it still takes clients")
 	}
 	proxytest.Exec(t, conn, "COMMIT")
 	p.wantExit(0)
-	if p.seen[len(p.seen)-1] == "" || !strings.Contains(p.seen[len(p.seen)-1], "msg=stopped") {
+	if p.output[len(p.output)-1] == "" || !strings.Contains(p.output[len(p.output)-1], "msg=stopped") {
 		t.Error("it did not say at last that it has stopped")
 	}
 }
@@ -196,8 +196,8 @@ func TestOpenFiles(t *testing.T) {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		t.Fatal(err)
 	}
-	p := start(t, "sh", "-c", "ulimit -Sn 64; exec lsnproxy serve --node 127.0.0.1:1 --listen 127.0.0.1:0 --http ''")
-	got, _ := strconv.ParseUint(p.find(`msg=serving .* files=(\d+)`)[1], 10, 64)
+	p := startProcess(t, "sh", "-c", "ulimit -Sn 64; exec lsnproxy serve --node 127.0.0.1:1 --listen 127.0.0.1:0 --http ''")
+	got, _ := strconv.ParseUint(p.awaitLine(`msg=serving .* files=(\d+)`)[1], 10, 64)
 	if got+1 < limit.Max { // package os stays one below
 		t.Errorf("%d files, want %d", got, limit.Max)
 	}
@@ -205,9 +205,9 @@ func TestOpenFiles(t *testing.T) {
 	p.wantExit(0)
 }
 
-// TestGrace: a transaction that does not end keeps the proxy as long as it has
+// TestShutdownGrace: a transaction that does not end keeps the proxy as long as it has
 // grace, or until a second signal.
-func TestGrace(t *testing.T) {
+func TestShutdownGrace(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
 	for _, test := range []struct {
@@ -216,9 +216,9 @@ func TestGrace(t *testing.T) {
 		status      int
 	}{{"is over", "200ms", false, 0}, {"is cut short", "1h", true, -1}} {
 		t.Run(test.name, func(t *testing.T) {
-			p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "", "--set", "shutdown_grace="+test.grace,
+			p := startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "", "--set", "shutdown_grace="+test.grace,
 				"--node", c.Leader().Addr())
-			clients := p.find(`msg=serving .*clients=(\S+) http=none`)[1]
+			clients := p.awaitLine(`msg=serving .*clients=(\S+) http=none`)[1]
 			conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 			if err != nil {
 				t.Fatal(err)
@@ -227,7 +227,7 @@ func TestGrace(t *testing.T) {
 			proxytest.Exec(t, conn, "BEGIN")
 			proxytest.Exec(t, conn, "CREATE TABLE t (a int)")
 			p.signal(syscall.SIGINT)
-			p.find("msg=stopping")
+			p.awaitLine("msg=stopping")
 			if test.second {
 				proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
 				p.signal(syscall.SIGINT)
@@ -237,15 +237,15 @@ func TestGrace(t *testing.T) {
 	}
 }
 
-// demoFolder is where the cluster of a demo lives.
-func (p *process) demoFolder() string { return p.find(`folder +(/\S+)`)[1] }
+// awaitDemoDir is where the cluster of a demo lives.
+func (p *process) awaitDemoDir() string { return p.awaitLine(`folder +(/\S+)`)[1] }
 
-// wantNothingLeft: soon no process works in folder, and it is gone.
-func wantNothingLeft(t *testing.T, folder string) {
+// awaitCleanup: soon no process works in folder, and it is gone.
+func awaitCleanup(t *testing.T, dir string) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
-		left := processesUnder(t, folder)
-		_, err := os.Stat(folder)
+		left := processesUnder(t, dir)
+		_, err := os.Stat(dir)
 		if len(left) == 0 && errors.Is(err, fs.ErrNotExist) {
 			return
 		}
@@ -256,7 +256,7 @@ func wantNothingLeft(t *testing.T, folder string) {
 }
 
 // processesUnder lists the processes whose working folder is below folder.
-func processesUnder(t *testing.T, folder string) []string {
+func processesUnder(t *testing.T, dir string) []string {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cwd")
 	if err != nil {
@@ -264,7 +264,7 @@ func processesUnder(t *testing.T, folder string) []string {
 	}
 	var found []string
 	for _, link := range all {
-		if cwd, err := os.Readlink(link); err == nil && strings.HasPrefix(cwd, folder) {
+		if cwd, err := os.Readlink(link); err == nil && strings.HasPrefix(cwd, dir) {
 			found = append(found, link)
 		}
 	}
@@ -279,26 +279,26 @@ func TestDemoEnds(t *testing.T) {
 	}{{syscall.SIGINT, 0}, {syscall.SIGTERM, 0}, {syscall.SIGHUP, 0}, {syscall.SIGKILL, -1}} {
 		t.Run(end.signal.String(), func(t *testing.T) {
 			t.Parallel()
-			p := run(t, "demo", "--followers", "1", "--proxies", "2", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-			folder := p.demoFolder()
-			p.find("Ctrl-C")
-			if n := len(processesUnder(t, folder)); n < 12 {
+			p := startLsnproxy(t, "demo", "--followers", "1", "--proxies", "2", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+			dir := p.awaitDemoDir()
+			p.awaitLine("Ctrl-C")
+			if n := len(processesUnder(t, dir)); n < 12 {
 				t.Errorf("%d processes of the servers and proxies: the check is blind", n)
 			}
 			p.signal(end.signal)
 			p.wantExit(end.status)
-			wantNothingLeft(t, folder)
+			awaitCleanup(t, dir)
 		})
 	}
 }
 
-// TestDemoShowsWhatWorks runs what the demo says to try.
-func TestDemoShowsWhatWorks(t *testing.T) {
-	p := run(t, "demo", "--followers", "1", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	p.find("Try")
-	p.find("Ctrl-C")
+// TestDemoSuggestedCommands runs what the demo says to try.
+func TestDemoSuggestedCommands(t *testing.T) {
+	p := startLsnproxy(t, "demo", "--followers", "1", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	p.awaitLine("Try")
+	p.awaitLine("Ctrl-C")
 	var tries []string
-	for _, line := range p.seen {
+	for _, line := range p.output {
 		if regexp.MustCompile(`^(\S*psql|\S*pgbench|curl|kill|lsnproxy) `).MatchString(line) {
 			tries = append(tries, strings.ReplaceAll(line, "-T 10 ", "-T 1 "))
 		}
@@ -353,13 +353,13 @@ func TestDemoCommandEnds(t *testing.T) {
 	}{{syscall.SIGINT, 3}, {syscall.SIGTERM, 4}, {syscall.SIGHUP, 5}, {syscall.SIGKILL, -1}} {
 		t.Run(end.signal.String(), func(t *testing.T) {
 			t.Parallel()
-			p := run(t, "demo", "--followers", "0", "--listen", "127.0.0.1:0", "--http", "", "--",
+			p := startLsnproxy(t, "demo", "--followers", "0", "--listen", "127.0.0.1:0", "--http", "", "--",
 				"sh", "-c", `trap 'exit 3' INT; trap 'exit 4' TERM; trap 'exit 5' HUP; psql -XAtc 'show data_directory'; echo pid $$; while :; do sleep 0.05; done`)
-			folder := filepath.Dir(filepath.Dir(p.find(`^/.*`)[0])) // FOLDER/node1/data
-			pid, _ := strconv.Atoi(p.find(`^pid (\d+)`)[1])
+			dir := filepath.Dir(filepath.Dir(p.awaitLine(`^/.*`)[0])) // FOLDER/node1/data
+			pid, _ := strconv.Atoi(p.awaitLine(`^pid (\d+)`)[1])
 			p.signal(end.signal)
 			p.wantExit(end.status)
-			wantNothingLeft(t, folder)
+			awaitCleanup(t, dir)
 			for end := time.Now().Add(time.Minute); syscall.Kill(pid, 0) == nil; time.Sleep(20 * time.Millisecond) {
 				if time.Now().After(end) {
 					t.Fatal("the command goes on")

@@ -28,9 +28,9 @@ type server struct {
 	config  string // folder of postgresql.conf
 }
 
-func has(all []*server, n *server) bool { return slices.Contains(all, n) }
+func containsServer(all []*server, n *server) bool { return slices.Contains(all, n) }
 
-func names(all []*server) string {
+func serverNames(all []*server) string {
 	var text []string
 	for _, n := range all {
 		text = append(text, n.name)
@@ -38,15 +38,15 @@ func names(all []*server) string {
 	return strings.Join(text, ", ")
 }
 
-// node is how the proxies' files name it.
-func (n *server) node() string { return n.address + ":5432" }
+// nodeAddress is how the proxies' files name it.
+func (n *server) nodeAddress() string { return n.address + ":5432" }
 
 func (n *server) url(user, database string) string {
-	return fmt.Sprintf("postgres://%s:secret@%s/%s?sslmode=disable&connect_timeout=5", user, n.node(), database)
+	return fmt.Sprintf("postgres://%s:secret@%s/%s?sslmode=disable&connect_timeout=5", user, n.nodeAddress(), database)
 }
 
-// configuration is what the first server gets beside what initdb writes.
-const configuration = `listen_addresses = '%[1]s'
+// serverSettings is what the first server gets beside what initdb writes.
+const serverSettings = `listen_addresses = '%[1]s'
 cluster_name = '%[2]s'
 primary_slot_name = '%[2]s'
 unix_socket_directories = ''
@@ -56,9 +56,9 @@ max_slot_wal_keep_size = 10GB
 wal_receiver_timeout = 6s
 `
 
-// rights are those that docs/failover.md lists for the proxies, docs/rejoin.md for that, and
+// setupSQL are those that docs/failover.md lists for the proxies, docs/rejoin.md for that, and
 // an application with a database of its own.
-var rights = []string{
+var setupSQL = []string{
 	"CREATE ROLE lsnproxy LOGIN REPLICATION PASSWORD 'secret' IN ROLE pg_monitor",
 	"GRANT EXECUTE ON FUNCTION pg_promote, pg_reload_conf, pg_wal_replay_resume TO lsnproxy",
 	`GRANT ALTER SYSTEM ON PARAMETER primary_conninfo, recovery_min_apply_delay,
@@ -72,38 +72,38 @@ var rights = []string{
 	"CREATE DATABASE app OWNER app",
 }
 
-// found makes the first server of a site and starts it.
-func (n *server) found(ctx context.Context) error {
+// initLeader makes the first server of a site and starts it.
+func (n *server) initLeader(ctx context.Context) error {
 	password := filepath.Join(n.site.dir, "password")
 	if err := os.WriteFile(password, []byte("secret\n"), 0o644); err != nil {
 		return err
 	}
-	if _, err := n.run(ctx, "initdb", "-D", n.data, "-U", "postgres", "-E", "UTF8", "-A", "scram-sha-256", "--pwfile="+password, "--no-sync"); err != nil {
+	if _, err := n.runProgram(ctx, "initdb", "-D", n.data, "-U", "postgres", "-E", "UTF8", "-A", "scram-sha-256", "--pwfile="+password, "--no-sync"); err != nil {
 		return err
 	}
-	err := n.setApart(ctx, n.data)
+	err := n.ensureConfigDir(ctx, n.data)
 	if err == nil {
-		err = note(n.config, "postgresql.conf", fmt.Sprintf(configuration, n.address, n.name))
+		err = appendSettings(n.config, "postgresql.conf", fmt.Sprintf(serverSettings, n.address, n.name))
 	}
 	if err == nil {
 		err = n.start(ctx)
 	}
 	if err == nil {
-		err = n.do(ctx, rights...)
+		err = n.execSQL(ctx, setupSQL...)
 	}
 	return err
 }
 
-// join makes the server anew as a follower of another one, by a base backup, with its own
+// initFollower makes the server anew as a follower of another one, by a base backup, with its own
 // name and slot, and starts it.
-func (n *server) join(ctx context.Context, leader *server) error {
-	err := n.copy(ctx, leader)
+func (n *server) initFollower(ctx context.Context, leader *server) error {
+	err := n.copyFrom(ctx, leader)
 	if err == nil {
-		err = leader.do(ctx, fmt.Sprintf(`SELECT pg_create_physical_replication_slot('%[1]s')
+		err = leader.execSQL(ctx, fmt.Sprintf(`SELECT pg_create_physical_replication_slot('%[1]s')
  WHERE NOT EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '%[1]s')`, n.name))
 	}
 	if err == nil {
-		err = errors.Join(n.call(n.name), n.receiveBy(n.name))
+		err = errors.Join(n.setClusterName(n.name), n.setSlotName(n.name))
 	}
 	if err == nil {
 		err = n.start(ctx)
@@ -111,39 +111,39 @@ func (n *server) join(ctx context.Context, leader *server) error {
 	return err
 }
 
-// copy has a base backup of another server take the place of this one's files. All that
+// copyFrom has a base backup of another server take the place of this one's files. All that
 // is said of it in there is said of the other one, but for the address.
-func (n *server) copy(ctx context.Context, from *server) error {
+func (n *server) copyFrom(ctx context.Context, from *server) error {
 	n.kill()
 	if err := os.RemoveAll(n.data); err != nil {
 		return err
 	}
-	if _, err := n.run(ctx, "pg_basebackup", "-h", from.address, "-U", "lsnproxy", "-D", n.data, "-R", "-c", "fast", "-X", "stream", "--no-sync"); err != nil {
+	if _, err := n.runProgram(ctx, "pg_basebackup", "-h", from.address, "-U", "lsnproxy", "-D", n.data, "-R", "-c", "fast", "-X", "stream", "--no-sync"); err != nil {
 		return err
 	}
-	if err := n.setApart(ctx, from.config); err != nil {
+	if err := n.ensureConfigDir(ctx, from.config); err != nil {
 		return err
 	}
-	return note(n.config, "postgresql.conf", "listen_addresses = '"+n.address+"'\n")
+	return appendSettings(n.config, "postgresql.conf", "listen_addresses = '"+n.address+"'\n")
 }
 
-// setApart gives the server a folder for its configuration, if it is to have one and has
+// ensureConfigDir gives the server a folder for its configuration, if it is to have one and has
 // not, with what lies in another folder.
-func (n *server) setApart(ctx context.Context, from string) error {
+func (n *server) ensureConfigDir(ctx context.Context, from string) error {
 	if _, err := os.Stat(n.config); err == nil {
 		return nil
 	}
-	_, err := n.site.run(ctx, "sh", "-ec", `mkdir -p "$1"; cp "$0"/*.conf "$1"; rm -f "$1"/postgresql.auto.conf
+	_, err := n.site.runProgram(ctx, "sh", "-ec", `mkdir -p "$1"; cp "$0"/*.conf "$1"; rm -f "$1"/postgresql.auto.conf
 [ "$0" != "$2" ] || rm "$2"/postgresql.conf "$2"/pg_hba.conf "$2"/pg_ident.conf`, from, n.config, n.data)
 	if err != nil {
 		return err
 	}
-	return note(n.config, "postgresql.conf", fmt.Sprintf("data_directory = '%s'\nhba_file = '%[2]s/pg_hba.conf'\nident_file = '%[2]s/pg_ident.conf'\n", n.data, n.config))
+	return appendSettings(n.config, "postgresql.conf", fmt.Sprintf("data_directory = '%s'\nhba_file = '%[2]s/pg_hba.conf'\nident_file = '%[2]s/pg_ident.conf'\n", n.data, n.config))
 }
 
-// note adds lines to a file of settings, of which the last one counts.
-func note(folder, file, lines string) error {
-	f, err := os.OpenFile(filepath.Join(folder, file), os.O_APPEND|os.O_WRONLY, 0)
+// appendSettings adds lines to a file of settings, of which the last one counts.
+func appendSettings(dir, file, lines string) error {
+	f, err := os.OpenFile(filepath.Join(dir, file), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -151,18 +151,18 @@ func note(folder, file, lines string) error {
 	return errors.Join(err, f.Close())
 }
 
-// call gives the server a name, from its next start on.
-func (n *server) call(name string) error {
-	return note(n.data, "postgresql.auto.conf", "cluster_name = '"+name+"'\n")
+// setClusterName gives the server a name, from its next start on.
+func (n *server) setClusterName(name string) error {
+	return appendSettings(n.data, "postgresql.auto.conf", "cluster_name = '"+name+"'\n")
 }
 
-// receiveBy gives it a replication slot on its leader, from its next start on.
-func (n *server) receiveBy(slot string) error {
-	return note(n.data, "postgresql.auto.conf", "primary_slot_name = '"+slot+"'\n")
+// setSlotName gives it a replication slot on its leader, from its next start on.
+func (n *server) setSlotName(slot string) error {
+	return appendSettings(n.data, "postgresql.auto.conf", "primary_slot_name = '"+slot+"'\n")
 }
 
-func (n *server) run(ctx context.Context, program string, args ...string) (string, error) {
-	out, err := n.site.run(ctx, filepath.Join(n.site.bin, program), args...)
+func (n *server) runProgram(ctx context.Context, program string, args ...string) (string, error) {
+	out, err := n.site.runProgram(ctx, filepath.Join(n.site.bin, program), args...)
 	if err != nil {
 		err = fmt.Errorf("%s: %w", n.name, err)
 	}
@@ -173,16 +173,16 @@ func (n *server) start(ctx context.Context) error {
 	if len(n.processes()) > 0 {
 		return nil
 	}
-	_, err := n.run(ctx, "pg_ctl", "start", "-D", n.config, "-l", n.log(), "-w", "-t", "120")
+	_, err := n.runProgram(ctx, "pg_ctl", "start", "-D", n.config, "-l", n.logFile(), "-w", "-t", "120")
 	return err
 }
 
-func (n *server) log() string { return filepath.Join(n.site.dir, n.name+".log") }
+func (n *server) logFile() string { return filepath.Join(n.site.dir, n.name+".log") }
 
-// lastWords are the end of the server's log: by what started it last, it is in one file or
+// logTail are the end of the server's log: by what started it last, it is in one file or
 // the other.
-func (n *server) lastWords() string {
-	out, _ := exec.Command("sh", "-c", `tail -n 12 "$(ls -t "$@" 2>/dev/null | head -n 1)"`, "sh", n.log(), filepath.Join(n.data, "rejoin.log")).CombinedOutput()
+func (n *server) logTail() string {
+	out, _ := exec.Command("sh", "-c", `tail -n 12 "$(ls -t "$@" 2>/dev/null | head -n 1)"`, "sh", n.logFile(), filepath.Join(n.data, "rejoin.log")).CombinedOutput()
 	return string(out)
 }
 
@@ -193,7 +193,7 @@ func (n *server) stop(ctx context.Context, mode string) error {
 	if mode == "smart" {
 		wait = "-W"
 	}
-	_, err := n.run(ctx, "pg_ctl", "stop", "-D", n.data, "-m", mode, wait, "-t", "120")
+	_, err := n.runProgram(ctx, "pg_ctl", "stop", "-D", n.data, "-m", mode, wait, "-t", "120")
 	return err
 }
 
@@ -205,7 +205,7 @@ func (n *server) restart(ctx context.Context) error {
 func (n *server) processes() (all []int) {
 	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is well formed
 	for _, link := range links {
-		if folder, err := os.Readlink(link); err == nil && strings.TrimSuffix(folder, " (deleted)") == n.data {
+		if dir, err := os.Readlink(link); err == nil && strings.TrimSuffix(dir, " (deleted)") == n.data {
 			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(link)))
 			all = append(all, pid)
 		}
@@ -241,8 +241,8 @@ func (n *server) kill() {
 func (n *server) freeze() { n.signal(syscall.SIGSTOP) }
 func (n *server) thaw()   { n.signal(syscall.SIGCONT) }
 
-// with calls f with a connection of a superuser, for whom a full server keeps some.
-func (n *server) with(ctx context.Context, f func(*pgx.Conn) error) error {
+// withConn calls f with a connection of a superuser, for whom a full server keeps some.
+func (n *server) withConn(ctx context.Context, f func(*pgx.Conn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	conn, err := pgx.Connect(ctx, n.url("postgres", "postgres"))
@@ -256,9 +256,9 @@ func (n *server) with(ctx context.Context, f func(*pgx.Conn) error) error {
 	return nil
 }
 
-// do runs statements, each by itself.
-func (n *server) do(ctx context.Context, all ...string) error {
-	return n.with(ctx, func(conn *pgx.Conn) error {
+// execSQL runs statements, each by itself.
+func (n *server) execSQL(ctx context.Context, all ...string) error {
+	return n.withConn(ctx, func(conn *pgx.Conn) error {
 		for _, sql := range all {
 			if _, err := conn.Exec(ctx, sql); err != nil {
 				return fmt.Errorf("%s: %w", sql, err)
@@ -268,18 +268,18 @@ func (n *server) do(ctx context.Context, all ...string) error {
 	})
 }
 
-// ask gives the one value that a query returns, as text.
-func (n *server) ask(ctx context.Context, sql string) (text string, err error) {
-	err = n.with(ctx, func(conn *pgx.Conn) error {
+// queryText gives the one value that a query returns, as text.
+func (n *server) queryText(ctx context.Context, sql string) (text string, err error) {
+	err = n.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, sql, pgx.QueryExecModeSimpleProtocol).Scan(&text)
 	})
 	return text, err
 }
 
-// hold keeps a follower from receiving anything more until letGo is called, which ends
+// stallReceiver keeps a follower from receiving anything more until letGo is called, which ends
 // its receiver: what lies on the way is lost to it if the leader is gone by then.
-func (n *server) hold(ctx context.Context) (letGo func(), err error) {
-	text, err := n.ask(ctx, "SELECT pid::text FROM pg_stat_wal_receiver")
+func (n *server) stallReceiver(ctx context.Context) (release func(), err error) {
+	text, err := n.queryText(ctx, "SELECT pid::text FROM pg_stat_wal_receiver")
 	if err != nil {
 		return nil, err
 	}
@@ -293,9 +293,9 @@ func (n *server) hold(ctx context.Context) (letGo func(), err error) {
 	}, syscall.Kill(pid, syscall.SIGSTOP)
 }
 
-// fill takes all connections that the server has for an application, also those that
+// exhaustConnections takes all connections that the server has for an application, also those that
 // others give back, until stop is called.
-func (n *server) fill(ctx context.Context) (stop func()) {
+func (n *server) exhaustConnections(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	full, ended := make(chan struct{}, 1), make(chan struct{})
 	// Ends with stop, which waits for it.

@@ -27,63 +27,63 @@ import (
 // PostgreSQL's own programs: every server and every proxy has an address of its own, the
 // usual ports, and a file of its own.
 type site struct {
-	dir     string
-	bin     string              // of PostgreSQL's programs
-	program string              // lsnproxy, where the servers' user can run it
-	network string              // 127.x.y
-	apart   bool                // the servers' configuration lies in a folder of its own, as on Debian
-	account *syscall.Credential // that the servers run as; nil: ours
-	servers []*server
-	proxies *demo.Fleet
-	closing func()
+	dir            string
+	bin            string              // of PostgreSQL's programs
+	program        string              // lsnproxy, where the servers' user can run it
+	network        string              // 127.x.y
+	separateConfig bool                // the servers' configuration lies in a folder of its own, as on Debian
+	account        *syscall.Credential // that the servers run as; nil: ours
+	servers        []*server
+	proxies        *demo.Fleet
+	cleanup        func()
 }
 
 const (
-	serversOfSite = 4
-	proxiesOfSite = 3
+	siteServers = 4
+	siteProxies = 3
 )
 
-// terms are what the proxies are told of a failover.
-type terms struct{ mode, durability string }
+// failoverSettings are what the proxies are told of a failover.
+type failoverSettings struct{ mode, durability string }
 
-// openSite makes and starts all of it.
-func openSite(t *testing.T, o terms, apart bool) *site {
+// startSite makes and starts all of it.
+func startSite(t *testing.T, o failoverSettings, separateConfig bool) *site {
 	t.Helper()
-	s := &site{apart: apart}
+	s := &site{separateConfig: separateConfig}
 	var err error
 	s.bin, err = pgcluster.FindBinaries("")
 	pgtest.Must(t, err)
 	s.dir, err = os.MkdirTemp("", "lsnproxy-production-")
 	pgtest.Must(t, err)
-	s.watch(t)
-	pgtest.Must(t, errors.Join(s.findAccount(), s.own(s.dir), os.Chmod(s.dir, 0o755), s.findNetwork(), s.install()))
-	for i := range serversOfSite {
+	s.startCleanupProcess(t)
+	pgtest.Must(t, errors.Join(s.findAccount(), s.chown(s.dir), os.Chmod(s.dir, 0o755), s.findNetwork(), s.installBinary()))
+	for i := range siteServers {
 		name := fmt.Sprintf("n%d", i+1)
 		n := &server{site: s, name: name, address: fmt.Sprintf("%s.%d", s.network, i+1), data: filepath.Join(s.dir, name)}
-		if n.config = n.data; s.apart {
+		if n.config = n.data; s.separateConfig {
 			n.config = filepath.Join(s.dir, "etc", name)
 		}
 		s.servers = append(s.servers, n)
 	}
 	ctx := t.Context()
 	first := s.servers[0]
-	pgtest.Must(t, first.found(ctx))
+	pgtest.Must(t, first.initLeader(ctx))
 	for _, n := range s.servers[1:] {
-		pgtest.Must(t, n.join(ctx, first))
+		pgtest.Must(t, n.initFollower(ctx, first))
 	}
-	pgtest.Must(t, s.openProxies(ctx, o))
-	pgtest.Must(t, s.whole(ctx))
+	pgtest.Must(t, s.startProxies(ctx, o))
+	pgtest.Must(t, s.awaitHealthy(ctx))
 	return s
 }
 
-// whole waits until every proxy may write and finds every follower usable.
-func (s *site) whole(ctx context.Context) error {
-	return await(ctx, 2**patience, func(ctx context.Context) error { return s.proxies.CheckReady(ctx, len(s.servers)-1) })
+// awaitHealthy waits until every proxy may write and finds every follower usable.
+func (s *site) awaitHealthy(ctx context.Context) error {
+	return retryUntil(ctx, 2**stepTimeout, func(ctx context.Context) error { return s.proxies.CheckReady(ctx, len(s.servers)-1) })
 }
 
-// watch starts a process that ends everything in the site's folder and removes it, when
+// startCleanupProcess starts a process that ends everything in the site's folder and removes it, when
 // close is called or this process is gone, however that ends.
-func (s *site) watch(t *testing.T) {
+func (s *site) startCleanupProcess(t *testing.T) {
 	r, w, err := os.Pipe()
 	pgtest.Must(t, err)
 	defer r.Close()
@@ -102,8 +102,8 @@ done
 rm -rf -- "$1"`, "guard", s.dir)
 	guard.Stdin, guard.Dir, guard.SysProcAttr = r, "/", &syscall.SysProcAttr{Setsid: true}
 	pgtest.Must(t, guard.Start())
-	s.closing = func() {
-		s.closing = func() {}
+	s.cleanup = func() {
+		s.cleanup = func() {}
 		_ = w.Close()
 		_ = guard.Wait()
 	}
@@ -111,7 +111,7 @@ rm -rf -- "$1"`, "guard", s.dir)
 }
 
 // close ends all of it and removes its files.
-func (s *site) close() { s.closing() }
+func (s *site) close() { s.cleanup() }
 
 // findAccount finds whom the servers run as: PostgreSQL refuses to run as root.
 func (s *site) findAccount() error {
@@ -128,7 +128,7 @@ func (s *site) findAccount() error {
 	return errors.Join(err1, err2)
 }
 
-func (s *site) own(path string) error {
+func (s *site) chown(path string) error {
 	if s.account == nil {
 		return nil
 	}
@@ -147,8 +147,8 @@ func (s *site) findNetwork() error {
 	return errors.New("no address is free")
 }
 
-// install puts lsnproxy and the passwords where the servers' user finds them.
-func (s *site) install() error {
+// installBinary puts lsnproxy and the passwords where the servers' user finds them.
+func (s *site) installBinary() error {
 	found, err := exec.LookPath("lsnproxy")
 	if err != nil {
 		return err
@@ -160,11 +160,11 @@ func (s *site) install() error {
 	s.program = filepath.Join(s.dir, "bin", "lsnproxy")
 	passwords := filepath.Join(s.dir, ".pgpass") // the folder is that user's home
 	return errors.Join(os.Mkdir(filepath.Dir(s.program), 0o755), os.WriteFile(s.program, binary, 0o755),
-		os.WriteFile(passwords, []byte("*:*:*:*:secret\n"), 0o600), s.own(passwords))
+		os.WriteFile(passwords, []byte("*:*:*:*:secret\n"), 0o600), s.chown(passwords))
 }
 
-// run runs a program to its end, as the servers' user.
-func (s *site) run(ctx context.Context, program string, args ...string) (string, error) {
+// runProgram runs a program to its end, as the servers' user.
+func (s *site) runProgram(ctx context.Context, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = "/"
 	cmd.Env = []string{"PATH=" + s.bin + ":/usr/bin:/bin", "LC_ALL=C", "HOME=" + s.dir}
@@ -178,15 +178,15 @@ func (s *site) run(ctx context.Context, program string, args ...string) (string,
 	defer file.Close()
 	cmd.Stdout, cmd.Stderr = file, file
 	err = cmd.Run()
-	said, _ := os.ReadFile(file.Name())
+	output, _ := os.ReadFile(file.Name())
 	if err != nil {
-		err = fmt.Errorf("%s: %w: %s", filepath.Base(program), err, strings.TrimSpace(string(said)))
+		err = fmt.Errorf("%s: %w: %s", filepath.Base(program), err, strings.TrimSpace(string(output)))
 	}
-	return string(said), err
+	return string(output), err
 }
 
-// proxyFile is what each proxy's file holds, and no more than the docs ask for.
-const proxyFile = `nodes: [%[1]s]
+// proxyConfigTemplate is what each proxy's file holds, and no more than the docs ask for.
+const proxyConfigTemplate = `nodes: [%[1]s]
 listen: %[2]s:6432
 http: %[2]s:9432
 monitor: {user: lsnproxy, password: secret}
@@ -204,13 +204,13 @@ failover:
   durability: %[8]s
 `
 
-func (s *site) openProxies(ctx context.Context, o terms) error {
+func (s *site) startProxies(ctx context.Context, o failoverSettings) error {
 	var nodes, ids, gossip []string
 	for _, n := range s.servers {
-		nodes = append(nodes, n.node())
+		nodes = append(nodes, n.nodeAddress())
 	}
 	s.proxies = &demo.Fleet{Program: s.program, Dir: filepath.Join(s.dir, "proxies")}
-	for i := range proxiesOfSite {
+	for i := range siteProxies {
 		address := fmt.Sprintf("%s.%d", s.network, 11+i)
 		m := &demo.Member{ID: fmt.Sprintf("p%d", i+1), ClientAddr: address + ":6432", HTTPAddr: address + ":9432"}
 		m.LogFile = filepath.Join(s.proxies.Dir, m.ID+".log")
@@ -224,7 +224,7 @@ func (s *site) openProxies(ctx context.Context, o terms) error {
 	}
 	for _, m := range s.proxies.Members {
 		host, _, _ := net.SplitHostPort(m.ClientAddr)
-		text := fmt.Sprintf(proxyFile, strings.Join(nodes, ", "), host, m.ID, strings.Join(gossip, ", "), strings.Join(ids, ", "), s.proxies.Dir, o.mode, o.durability)
+		text := fmt.Sprintf(proxyConfigTemplate, strings.Join(nodes, ", "), host, m.ID, strings.Join(gossip, ", "), strings.Join(ids, ", "), s.proxies.Dir, o.mode, o.durability)
 		err = errors.Join(err, os.Mkdir(filepath.Join(s.proxies.Dir, m.ID), 0o755), os.WriteFile(m.Args[2], []byte(text), 0o600))
 		if err == nil {
 			err = s.proxies.StartMember(m)
@@ -233,28 +233,28 @@ func (s *site) openProxies(ctx context.Context, o terms) error {
 	return err
 }
 
-// at finds a server by its address as the proxies know it; nil if there is none.
-func (s *site) at(node string) *server {
+// serverAt finds a server by its address as the proxies know it; nil if there is none.
+func (s *site) serverAt(node string) *server {
 	for _, n := range s.servers {
-		if n.node() == node {
+		if n.nodeAddress() == node {
 			return n
 		}
 	}
 	return nil
 }
 
-// others are all servers but those.
-func (s *site) others(but ...*server) (all []*server) {
+// serversExcept are all servers but those.
+func (s *site) serversExcept(except ...*server) (all []*server) {
 	for _, n := range s.servers {
-		if !has(but, n) {
+		if !containsServer(except, n) {
 			all = append(all, n)
 		}
 	}
 	return all
 }
 
-// await tries f until it is well, and gives its last error when the time is over.
-func await(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
+// retryUntil tries f until it is well, and gives its last error when the time is over.
+func retryUntil(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
 	for end := time.Now().Add(limit); ; time.Sleep(100 * time.Millisecond) {
 		try, cancel := context.WithTimeout(ctx, 20*time.Second)
 		err := f(try)

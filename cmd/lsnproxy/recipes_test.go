@@ -22,7 +22,7 @@ func TestRecipes(t *testing.T) {
 	if len(recipes) < 5 {
 		t.Fatalf("%d recipes found", len(recipes))
 	}
-	dir := provisions(t, string(text))
+	dir := createRecipeFiles(t, string(text))
 	for _, r := range recipes {
 		file := proxytest.WriteFile(t, strings.ReplaceAll(r[1], "/etc/lsnproxy", dir))
 		out, err := exec.Command("lsnproxy", "check", "--offline", "--config", file).CombinedOutput()
@@ -32,8 +32,8 @@ func TestRecipes(t *testing.T) {
 	}
 }
 
-// provisions makes a folder with all the files that a text has in /etc/lsnproxy.
-func provisions(t *testing.T, text string) string {
+// createRecipeFiles makes a folder with all the files that a text has in /etc/lsnproxy.
+func createRecipeFiles(t *testing.T, text string) string {
 	t.Helper()
 	dir := t.TempDir()
 	authority, err := pgcluster.NewAuthority("recipes")

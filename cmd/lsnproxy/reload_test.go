@@ -20,12 +20,12 @@ import (
 )
 
 // TestReloadUnderLoad: clients notice nothing of ten reloads.
-func TestReloadUnderLoad(t *testing.T) { reloads(t, 4, 50, 10) }
+func TestReloadUnderLoad(t *testing.T) { runReloads(t, 4, 50, 10) }
 
-// reloads has a proxy read its configuration again and again under pgbench with some clients, and
+// runReloads has a proxy read its configuration again and again under pgbench with some clients, and
 // some idle ones: by SIGHUP, by the command, and on the console in either form. Each fifth file is
 // wrong. Nobody sees an error, and nobody is cut off.
-func reloads(t *testing.T, busy, idle, times int) {
+func runReloads(t *testing.T, busy, idle, times int) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
 	configure := func(text string) {
@@ -37,10 +37,10 @@ func reloads(t *testing.T, busy, idle, times int) {
 	}
 	console := "lsnproxy" // its name, by which it chooses its form
 	configure("console: {users: [postgres]}\n")
-	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	clients, web := m[1], m[2]
-	proxytest.WaitReady(t, web, 200, "usable followers: 1 of 1")
+	p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	clients, httpAddr := m[1], m[2]
+	proxytest.WaitReady(t, httpAddr, 200, "usable followers: 1 of 1")
 	var waiting []*pgconn.PgConn
 	for range idle {
 		c, err := pgconn.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
@@ -51,7 +51,7 @@ func reloads(t *testing.T, busy, idle, times int) {
 	ways := []func() string{
 		func() string { p.signal(syscall.SIGHUP); return "" },
 		func() string {
-			out, _ := exec.Command("lsnproxy", "reload", "--http", web).CombinedOutput()
+			out, _ := exec.Command("lsnproxy", "reload", "--http", httpAddr).CombinedOutput()
 			return string(out)
 		},
 		func() string {
@@ -59,7 +59,7 @@ func reloads(t *testing.T, busy, idle, times int) {
 			return string(out)
 		},
 	}
-	stop := steadily(t, cluster.Program("pgbench"), clients, busy)
+	stop := startPgbenchLoop(t, cluster.Program("pgbench"), clients, busy)
 	for i := range times {
 		awaitProgress(t, cluster.Leader())
 		if i%5 == 4 {
@@ -68,7 +68,7 @@ func reloads(t *testing.T, busy, idle, times int) {
 				if told := reload(); way > 0 && !strings.Contains(told, "pool") {
 					t.Errorf("why the file is wrong is not told: %q", told)
 				}
-				p.find("the configuration stays as it is.*pool")
+				p.awaitLine("the configuration stays as it is.*pool")
 			}
 			continue
 		}
@@ -78,8 +78,8 @@ func reloads(t *testing.T, busy, idle, times int) {
 		if told := ways[i%3](); i%3 > 0 && !strings.Contains(told, "engine.loops") {
 			t.Errorf("what needs a restart is not told: %q", told)
 		}
-		p.find(`msg="configuration read again" changed=.*reads.wait`)
-		p.find(`msg="configuration read again" changed=engine.loops counts=restart`)
+		p.awaitLine(`msg="configuration read again" changed=.*reads.wait`)
+		p.awaitLine(`msg="configuration read again" changed=engine.loops counts=restart`)
 		console = next
 	}
 	awaitProgress(t, cluster.Leader())
@@ -108,9 +108,9 @@ func awaitProgress(t *testing.T, leader *pgcluster.Node) {
 	pgtest.Eventually(t, "pgbench goes on", func() bool { return count() != before })
 }
 
-// steadily runs pgbench with some clients, again and again until stop, which returns how many
+// startPgbenchLoop runs pgbench with some clients, again and again until stop, which returns how many
 // transactions there were. None may fail.
-func steadily(t *testing.T, pgbench, proxy string, clients int) (stop func() int) {
+func startPgbenchLoop(t *testing.T, pgbench, proxy string, clients int) (stop func() int) {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(proxy)
 	bench := func(args ...string) (string, error) {
@@ -125,7 +125,7 @@ func steadily(t *testing.T, pgbench, proxy string, clients int) (stop func() int
 	stopping, done, all := make(chan struct{}), make(chan struct{}), 0
 	go func() { // ends soon after stop, which waits for it
 		defer close(done)
-		for over := false; !over; {
+		for done := false; !done; {
 			out, err := bench("-n", "-c", strconv.Itoa(clients), "-t", strconv.Itoa(each))
 			if whole := fmt.Sprintf("%d/%d\n", each*clients, each*clients); err != nil || !strings.Contains(out, whole) {
 				t.Errorf("pgbench: %v\n%s", err, out)
@@ -134,7 +134,7 @@ func steadily(t *testing.T, pgbench, proxy string, clients int) (stop func() int
 			all += each * clients
 			select {
 			case <-stopping:
-				over = true
+				done = true
 			default:
 			}
 		}
@@ -154,7 +154,7 @@ func TestNotify(t *testing.T) {
 	pgtest.Must(t, err)
 	defer manager.Close()
 	t.Setenv("NOTIFY_SOCKET", name)
-	p := run(t, "serve", "--node", "127.0.0.1:1", "--listen", "127.0.0.1:0", "--http", "")
+	p := startLsnproxy(t, "serve", "--node", "127.0.0.1:1", "--listen", "127.0.0.1:0", "--http", "")
 	hear := func(want string) string {
 		t.Helper()
 		pgtest.Must(t, manager.SetReadDeadline(time.Now().Add(time.Minute)))

@@ -19,9 +19,9 @@ func shareCommand() *cobra.Command {
 	}
 }
 
-func writeShare(r *cobra.Command, folder string) error {
+func writeShare(r *cobra.Command, dir string) error {
 	r.DisableAutoGenTag = true
-	pages := filepath.Join(folder, "man", "man1")
+	pages := filepath.Join(dir, "man", "man1")
 	if err := os.MkdirAll(pages, 0o755); err != nil {
 		return err
 	}
@@ -33,7 +33,7 @@ func writeShare(r *cobra.Command, folder string) error {
 		"zsh/site-functions/_lsnproxy":            r.GenZshCompletionFile,
 		"fish/vendor_completions.d/lsnproxy.fish": func(file string) error { return r.GenFishCompletionFile(file, true) },
 	} {
-		file := filepath.Join(folder, filepath.FromSlash(path))
+		file := filepath.Join(dir, filepath.FromSlash(path))
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			return err
 		}

@@ -27,9 +27,9 @@ func TestShutdownWaits(t *testing.T) {
 	for wait, next := range map[string]string{"WAIT_FOR_CLIENTS": "", "WAIT_FOR_SERVERS": "57P01"} {
 		t.Run(wait, func(t *testing.T) {
 			t.Parallel()
-			p := run(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Leader().Addr(),
+			p := startLsnproxy(t, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", cluster.Leader().Addr(),
 				"--set", "console.users=postgres", "--set", "console.database=pgbouncer")
-			clients := p.find(`msg=serving .*clients=(\S+)`)[1]
+			clients := p.awaitLine(`msg=serving .*clients=(\S+)`)[1]
 			console := proxytest.DialConsole(t, clients, "postgres")
 			url := "postgres://postgres@" + clients + "/postgres?sslmode=disable"
 			idle, err := pgconn.Connect(t.Context(), url)
@@ -61,8 +61,8 @@ func TestShutdownWaits(t *testing.T) {
 				t.Errorf("the end of a transaction: %s", code)
 			}
 			pgtest.Must(t, busy.Close(t.Context()))
-			p.find("msg=stopping signal=terminated")
-			p.find("msg=stopped")
+			p.awaitLine("msg=stopping signal=terminated")
+			p.awaitLine("msg=stopped")
 		})
 	}
 }

@@ -19,11 +19,11 @@ import (
 
 // TestSwitchover: the leader changes again and again under pgbench, and no client gets
 // an error.
-func TestSwitchover(t *testing.T) { playSwitchovers(t, 2) }
+func TestSwitchover(t *testing.T) { runSwitchovers(t, 2) }
 
-func playSwitchovers(t *testing.T, times int) {
+func runSwitchovers(t *testing.T, times int) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	f := attendedFleet(t, cluster, nil, "leader_wait=30s")
+	f := startTestFleet(t, cluster, nil, "leader_wait=30s")
 	host, port, err := net.SplitHostPort(f.Members[0].ClientAddr)
 	pgtest.Must(t, err)
 	pgbench := func(args ...string) *exec.Cmd {
@@ -35,8 +35,8 @@ func playSwitchovers(t *testing.T, times int) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	load := pgbench("-c", "16", "-j", "2", "-T", "3600", "-l", "--log-prefix=load")
-	var said strings.Builder
-	load.Stdout, load.Stderr = &said, &said
+	var output strings.Builder
+	load.Stdout, load.Stderr = &output, &output
 	pgtest.Must(t, load.Start())
 	ended := make(chan error, 1)
 	// Ends with pgbench, which is interrupted below or by a failure.
@@ -47,7 +47,7 @@ func playSwitchovers(t *testing.T, times int) {
 		time.Sleep(time.Second)
 		select {
 		case err := <-ended:
-			t.Fatalf("pgbench ended after %d switchovers: %v\n%s", done, err, said.String())
+			t.Fatalf("pgbench ended after %d switchovers: %v\n%s", done, err, output.String())
 		default:
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -69,19 +69,19 @@ func playSwitchovers(t *testing.T, times int) {
 	time.Sleep(time.Second)
 	_ = load.Process.Signal(syscall.SIGINT)
 	<-ended
-	if strings.Contains(said.String(), "ERROR") || strings.Contains(said.String(), "aborted") || strings.Contains(said.String(), "FATAL") {
-		t.Errorf("clients got errors:\n%s", said.String())
+	if strings.Contains(output.String(), "ERROR") || strings.Contains(output.String(), "aborted") || strings.Contains(output.String(), "FATAL") {
+		t.Errorf("clients got errors:\n%s", output.String())
 	}
-	count, longest := transactions(t, load.Dir)
+	count, longest := readPgbenchLogs(t, load.Dir)
 	if count < 100 {
 		t.Errorf("only %d transactions", count)
 	}
 	t.Logf("%d switchovers, %d transactions, the longest took %v", times, count, longest)
 }
 
-// transactions reads pgbench's logs ("Per-Transaction Logging" in its manual): how many
+// readPgbenchLogs reads pgbench's logs ("Per-Transaction Logging" in its manual): how many
 // there were, and how long the longest took.
-func transactions(t *testing.T, dir string) (count int, longest time.Duration) {
+func readPgbenchLogs(t *testing.T, dir string) (count int, longest time.Duration) {
 	files, err := filepath.Glob(filepath.Join(dir, "load.*"))
 	pgtest.Must(t, err)
 	for _, name := range files {

@@ -25,9 +25,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestTakeOverSeat: who votes, or may promote, gives that to the next process, while a transaction goes on
+// TestTakeOverElection: who votes, or may promote, gives that to the next process, while a transaction goes on
 // in the old one. A process that would be another proxy to the others is refused.
-func TestTakeOverSeat(t *testing.T) {
+func TestTakeOverElection(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // it leads, says Patroni
 	t.Cleanup(agent.Close)
@@ -38,8 +38,8 @@ func TestTakeOverSeat(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\nshutdown_grace: 1m\n"+test.settings+"\n")
-			p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-			m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
+			p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+			m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 			proxytest.WaitReady(t, m[2], 200, "leader")
 			connect := func() *pgx.Conn {
 				conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
@@ -54,7 +54,7 @@ func TestTakeOverSeat(t *testing.T) {
 				if err == nil || !strings.Contains(string(out), test.refusal) {
 					t.Errorf("the new process: %v, %s", err, out)
 				}
-				p.find(`msg="another process was to take over and does not: this one goes on"`)
+				p.awaitLine(`msg="another process was to take over and does not: this one goes on"`)
 			}
 			proxytest.Exec(t, busy, "BEGIN")
 			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
@@ -64,20 +64,20 @@ func TestTakeOverSeat(t *testing.T) {
 			}
 			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			proxytest.Exec(t, busy, "COMMIT")
-			p.find(`msg=stopped`)
+			p.awaitLine(`msg=stopped`)
 			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
 			pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-			p.find(`msg=stopped`)
+			p.awaitLine(`msg=stopped`)
 		})
 	}
 }
 
-// TestTakeOverSeatReturned: a process that gets the seat and is gone before it serves leaves it to the old one.
-func TestTakeOverSeatReturned(t *testing.T) {
+// TestTakeOverElectionResumed: a process that gets the seat and is gone before it serves leaves it to the old one.
+func TestTakeOverElectionResumed(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
-	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
+	p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 	proxytest.WaitReady(t, m[2], 200, "leader")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
@@ -86,7 +86,7 @@ func TestTakeOverSeatReturned(t *testing.T) {
 	k := own.Cluster
 	link, err := handover.Dial(handover.SocketPath(m[1]))
 	pgtest.Must(t, err)
-	body := marshalled(t, handover.Request{Version: handover.ProtocolVersion, Seat: handover.Identity{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
+	body := mustMarshal(t, handover.Request{Version: handover.ProtocolVersion, Identity: handover.Identity{Mode: own.Failover.Mode.String(), ID: k.ID, Bind: k.Bind, Label: k.Label, Data: k.Data}})
 	pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindRequest, Body: []byte(body)}))
 	response, err := link.Receive()
 	pgtest.Must(t, err)
@@ -95,38 +95,38 @@ func TestTakeOverSeatReturned(t *testing.T) {
 	if response.Kind != handover.KindOffer || o.Version != handover.ProtocolVersion || len(response.Files) != len(o.Sockets) || o.Refusal != "" {
 		t.Fatalf("unexpected offer %q with %d sockets: %s", response.Kind, len(response.Files), response.Body)
 	}
-	response.Drop()
+	response.CloseFiles()
 	pgtest.Must(t, link.Send(handover.Message{Kind: handover.KindElectionStateRequest}))
 	if left, err := link.Receive(); err != nil || left.Kind != handover.KindElectionState {
 		t.Fatalf("%q, %v", left.Kind, err)
 	}
 	proxytest.Exec(t, conn, "CREATE TABLE meanwhile (a int)")
 	pgtest.Must(t, link.Close())
-	p.find(`msg="this process takes part in elections again"`)
+	p.awaitLine(`msg="this process takes part in elections again"`)
 	pgtest.Eventually(t, "it coordinates again", func() bool {
 		proxytest.Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
-		s := statusOfProxy(t, m[2]).Cluster
+		s := fetchStatus(t, m[2]).Cluster
 		return s.Coordinator == "p1" && s.Trouble == ""
 	})
-	next := p.renew(p.cmd.Process.Pid)
+	next := p.upgradeAndWait(p.cmd.Process.Pid)
 	proxytest.Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 }
 
 // replaceMember starts a member's program again, to take the place of the process that runs, and returns when
 // that has ended.
 func replaceMember(t *testing.T, f *demo.Fleet, m *demo.Member) {
 	t.Helper()
-	over, err := startTakeOver(f, m)
+	done, err := startTakeOver(f, m)
 	pgtest.Must(t, err)
-	awaitEnd(t, m.ID+" serves all clients by another process", over)
+	awaitClosed(t, m.ID+" serves all clients by another process", done)
 }
 
-func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
+func awaitClosed(t *testing.T, what string, done <-chan struct{}) {
 	t.Helper()
 	select {
-	case <-over:
+	case <-done:
 	case <-time.After(2 * time.Minute):
 		t.Fatal("not so: " + what)
 	}
@@ -136,7 +136,7 @@ func awaitEnd(t *testing.T, what string, over <-chan struct{}) {
 func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 	t.Helper()
 	pgtest.Must(t, m.Cmd.Process.Signal(syscall.SIGUSR2))
-	awaitEnd(t, m.ID+" serves all clients by the process that it has started", m.Exited)
+	awaitClosed(t, m.ID+" serves all clients by the process that it has started", m.Exited)
 	log, err := os.ReadFile(m.LogFile)
 	pgtest.Must(t, err)
 	all := regexp.MustCompile(`msg="a new process was started to take over" process=(\d+)`).FindAllSubmatch(log, -1)
@@ -150,8 +150,8 @@ func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 // ways, and no transaction fails.
 func TestTakeOverFleet(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	f := attendedFleet(t, c, nil, "shutdown_grace=2m")
-	var load []*benchmark
+	f := startTestFleet(t, c, nil, "shutdown_grace=2m")
+	var load []*pgbenchRun
 	for i, m := range f.Members {
 		_, port, _ := strings.Cut(m.ClientAddr, ":")
 		if i == 0 {
@@ -159,7 +159,7 @@ func TestTakeOverFleet(t *testing.T) {
 				t.Fatalf("%s", out)
 			}
 		}
-		load = append(load, pgbench(t, c, port, "-c", "2", "-T", "3600", "-l", "--log-prefix=load"))
+		load = append(load, startPgbench(t, c, port, "-c", "2", "-T", "3600", "-l", "--log-prefix=load"))
 	}
 	for _, m := range f.Members {
 		replaceMember(t, f, m)
@@ -168,8 +168,8 @@ func TestTakeOverFleet(t *testing.T) {
 		upgradeMember(t, m)
 	}
 	for i, l := range load {
-		l.end()
-		count, longest := transactions(t, l.cmd.Dir)
+		l.stop()
+		count, longest := readPgbenchLogs(t, l.cmd.Dir)
 		t.Logf("%s: %d transactions, the longest took %v", f.Members[i].ID, count, longest)
 	}
 	for _, m := range f.Members {

@@ -31,53 +31,53 @@ import (
 func (p *process) upgrade(pid int) int {
 	p.t.Helper()
 	pgtest.Must(p.t, syscall.Kill(pid, syscall.SIGUSR2))
-	next, _ := strconv.Atoi(p.find(`msg="a new process was started to take over" process=(\d+)`)[1])
+	next, _ := strconv.Atoi(p.awaitLine(`msg="a new process was started to take over" process=(\d+)`)[1])
 	p.t.Cleanup(func() { _ = syscall.Kill(next, syscall.SIGKILL) })
-	p.heirs = append(p.heirs, next)
-	p.find(`msg="another process serves: clients go over to it"`)
+	p.successors = append(p.successors, next)
+	p.awaitLine(`msg="another process serves: clients go over to it"`)
 	return next
 }
 
-// renew is upgrade, and waits until the old process has ended.
-func (p *process) renew(pid int) int {
+// upgradeAndWait is upgrade, and waits until the old process has ended.
+func (p *process) upgradeAndWait(pid int) int {
 	p.t.Helper()
 	next := p.upgrade(pid)
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 	return next
 }
 
-// benchmark is pgbench at work through a proxy.
-type benchmark struct {
-	t    *testing.T
-	cmd  *exec.Cmd
-	said strings.Builder
+// pgbenchRun is pgbench at work through a proxy.
+type pgbenchRun struct {
+	t      *testing.T
+	cmd    *exec.Cmd
+	output strings.Builder
 }
 
-func pgbench(t *testing.T, cluster *pgcluster.Cluster, port string, args ...string) *benchmark {
+func startPgbench(t *testing.T, cluster *pgcluster.Cluster, port string, args ...string) *pgbenchRun {
 	t.Helper()
 	args = append([]string{"-h", "127.0.0.1", "-p", port, "-U", "postgres", "-n"}, append(args, "postgres")...)
-	l := &benchmark{t: t, cmd: exec.Command(cluster.Program("pgbench"), args...)}
-	l.cmd.Stdout, l.cmd.Stderr, l.cmd.Dir = &l.said, &l.said, t.TempDir()
+	l := &pgbenchRun{t: t, cmd: exec.Command(cluster.Program("pgbench"), args...)}
+	l.cmd.Stdout, l.cmd.Stderr, l.cmd.Dir = &l.output, &l.output, t.TempDir()
 	pgtest.Must(t, l.cmd.Start())
 	t.Cleanup(func() { _ = l.cmd.Process.Kill() })
 	return l
 }
 
-// end ends it as when its time is over, and wants all of its transactions to have succeeded.
-func (l *benchmark) end() {
+// stop ends it as when its time is over, and wants all of its transactions to have succeeded.
+func (l *pgbenchRun) stop() {
 	l.t.Helper()
 	_ = l.cmd.Process.Signal(syscall.SIGALRM)
 	err := l.cmd.Wait()
-	said := l.said.String()
-	done := regexp.MustCompile(`transactions actually processed: ([1-9]\d*)`).FindString(said)
-	if err != nil || done == "" || !strings.Contains(said, "failed transactions: 0 ") || strings.Contains(said, "ERROR") || strings.Contains(said, "FATAL") {
-		l.t.Errorf("%v: %v\n%s", l.cmd.Args, err, said)
+	output := l.output.String()
+	done := regexp.MustCompile(`transactions actually processed: ([1-9]\d*)`).FindString(output)
+	if err != nil || done == "" || !strings.Contains(output, "failed transactions: 0 ") || strings.Contains(output, "ERROR") || strings.Contains(output, "FATAL") {
+		l.t.Errorf("%v: %v\n%s", l.cmd.Args, err, output)
 	}
 }
 
-// reread has a client write something and read it back, again and again until stop is closed, and
+// countStaleReads has a client write something and read it back, again and again until stop is closed, and
 // returns how often it was not there.
-func reread(ctx context.Context, conn *pgx.Conn, stop <-chan struct{}) (missed int, err error) {
+func countStaleReads(ctx context.Context, conn *pgx.Conn, stop <-chan struct{}) (missed int, err error) {
 	for err == nil {
 		select {
 		case <-stop:
@@ -95,8 +95,8 @@ func reread(ctx context.Context, conn *pgx.Conn, stop <-chan struct{}) (missed i
 	return missed, err
 }
 
-// takeOvers is a proxy under load, with clients that must not notice when it is replaced.
-type takeOvers struct {
+// takeOverFixture is a proxy under load, with clients that must not notice when it is replaced.
+type takeOverFixture struct {
 	*process
 	t       *testing.T
 	serve   []string
@@ -104,18 +104,18 @@ type takeOvers struct {
 	leader  *pgx.Conn
 }
 
-func startTakeOvers(t *testing.T, c *pgcluster.Cluster, set ...string) *takeOvers {
+func startTakeOverFixture(t *testing.T, c *pgcluster.Cluster, set ...string) *takeOverFixture {
 	t.Helper()
-	f := &takeOvers{t: t, serve: []string{"serve", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr(), "--set", "shutdown_grace=1m"}}
-	f.process = run(t, append(append(f.serve, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"), set...)...)
-	m := f.find(`msg=serving .*clients=(\S+) http=(\S+)`)
+	f := &takeOverFixture{t: t, serve: []string{"serve", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr(), "--set", "shutdown_grace=1m"}}
+	f.process = startLsnproxy(t, append(append(f.serve, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"), set...)...)
+	m := f.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 	f.clients = m[1]
 	proxytest.WaitReady(t, m[2], 200, "leader")
 	f.leader = f.connect(c.Leader().Addr())
 	return f
 }
 
-func (f *takeOvers) connect(address string) *pgx.Conn {
+func (f *takeOverFixture) connect(address string) *pgx.Conn {
 	f.t.Helper()
 	conn, err := pgx.Connect(f.t.Context(), "postgres://postgres@"+address+"/postgres?sslmode=disable")
 	pgtest.Must(f.t, err)
@@ -124,7 +124,7 @@ func (f *takeOvers) connect(address string) *pgx.Conn {
 }
 
 // awaitLoad waits until so many more transactions of pgbench are committed.
-func (f *takeOvers) awaitLoad(more int) {
+func (f *takeOverFixture) awaitLoad(more int) {
 	f.t.Helper()
 	count := func() (n int) {
 		pgtest.Must(f.t, f.leader.QueryRow(f.t.Context(), "SELECT count(*) FROM pgbench_history").Scan(&n))
@@ -142,7 +142,7 @@ func (f *takeOvers) awaitLoad(more int) {
 // is idle, and without positions writes are missed.
 func TestTakeOver(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	f := startTakeOvers(t, c)
+	f := startTakeOverFixture(t, c)
 	_, port, _ := strings.Cut(f.clients, ":")
 	if out, err := exec.Command(c.Program("pgbench"), "-h", "127.0.0.1", "-p", port, "-U", "postgres", "-i", "-q", "postgres").CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
@@ -154,11 +154,11 @@ func TestTakeOver(t *testing.T) {
 		idle = append(idle, f.connect(f.clients))
 		proxytest.Exec(t, idle[i], fmt.Sprintf("SET application_name = 'idle%d'", i))
 	}
-	simple, prepared := pgbench(t, c, port, "-c", "2", "-T", "3600"), pgbench(t, c, port, "-c", "2", "-T", "3600", "-M", "prepared")
+	simple, prepared := startPgbench(t, c, port, "-c", "2", "-T", "3600"), startPgbench(t, c, port, "-c", "2", "-T", "3600", "-M", "prepared")
 	var reading sync.WaitGroup
 	stop, reader := make(chan struct{}), f.connect(f.clients)
 	reading.Go(func() {
-		if missed, err := reread(t.Context(), reader, stop); missed > 0 || err != nil {
+		if missed, err := countStaleReads(t.Context(), reader, stop); missed > 0 || err != nil {
 			t.Errorf("who reads what he has written has missed it %d times, and %v", missed, err)
 		}
 	})
@@ -166,13 +166,13 @@ func TestTakeOver(t *testing.T) {
 	pid := f.cmd.Process.Pid
 	for range 10 {
 		f.awaitLoad(20)
-		pid = f.renew(pid)
+		pid = f.upgradeAndWait(pid)
 	}
 	f.awaitLoad(20)
 	close(stop)
 	reading.Wait()
-	simple.end()
-	prepared.end()
+	simple.stop()
+	prepared.stop()
 	for i, conn := range idle {
 		var name string
 		if err := conn.QueryRow(t.Context(), "SELECT current_setting('application_name')").Scan(&name); err != nil || name != fmt.Sprintf("idle%d", i) {
@@ -181,25 +181,25 @@ func TestTakeOver(t *testing.T) {
 	}
 
 	pgtest.Must(t, syscall.Kill(pid, syscall.SIGTERM))
-	f.find(`msg=stopped`)
-	run(t, append(f.serve, "--listen", f.clients, "--http", "")...).find(`msg=serving`)
+	f.awaitLine(`msg=stopped`)
+	startLsnproxy(t, append(f.serve, "--listen", f.clients, "--http", "")...).awaitLine(`msg=serving`)
 	for i, conn := range idle {
 		if _, err := conn.Exec(t.Context(), "SELECT 1"); err == nil {
 			t.Errorf("the control: an ordinary restart does not cut client %d", i)
 		}
 	}
-	f.controlPositions(c)
+	f.checkStaleReadsDetected(c)
 }
 
-// controlPositions shows that reread finds what is missed.
-func (f *takeOvers) controlPositions(c *pgcluster.Cluster) {
+// checkStaleReadsDetected shows that reread finds what is missed.
+func (f *takeOverFixture) checkStaleReadsDetected(c *pgcluster.Cluster) {
 	f.t.Helper()
-	careless := startTakeOvers(f.t, c, "--set", "test.ignore_positions=true")
+	careless := startTakeOverFixture(f.t, c, "--set", "test.ignore_positions=true")
 	conn := careless.connect(careless.clients)
 	for end := time.Now().Add(time.Minute); ; {
 		stop := make(chan struct{})
 		timer := time.AfterFunc(100*time.Millisecond, func() { close(stop) })
-		missed, err := reread(f.t.Context(), conn, stop)
+		missed, err := countStaleReads(f.t.Context(), conn, stop)
 		timer.Stop()
 		pgtest.Must(f.t, err)
 		if missed > 0 {
@@ -211,17 +211,17 @@ func (f *takeOvers) controlPositions(c *pgcluster.Cluster) {
 	}
 }
 
-// TestTakeOverStays: who cannot go over is served by the old process as long as shutdown_grace
+// TestTakeOverRemainingClients: who cannot go over is served by the old process as long as shutdown_grace
 // allows, and is let go then.
-func TestTakeOverStays(t *testing.T) {
+func TestTakeOverRemainingClients(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	authority, err := pgcluster.NewAuthority("test")
 	pgtest.Must(t, err)
 	cert, key := pgtest.Certificate(t, authority, "proxy", "127.0.0.1")
 	begin := func(grace string) (p *process, encrypted, listener *pgx.Conn) {
-		p = run(t, "serve", "--node", c.Leader().Addr(), "--listen", "127.0.0.1:0", "--http", "",
+		p = startLsnproxy(t, "serve", "--node", c.Leader().Addr(), "--listen", "127.0.0.1:0", "--http", "",
 			"--set", "tls.cert_file="+cert, "--set", "tls.key_file="+key, "--set", "shutdown_grace="+grace)
-		clients := p.find(`msg=serving .*clients=(\S+)`)[1]
+		clients := p.awaitLine(`msg=serving .*clients=(\S+)`)[1]
 		connect := func(mode string) *pgx.Conn {
 			conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode="+mode)
 			pgtest.Must(t, err)
@@ -240,10 +240,10 @@ func TestTakeOverStays(t *testing.T) {
 	}
 	pgtest.Must(t, encrypted.Close(t.Context()))
 	proxytest.Exec(t, listener, "UNLISTEN *") // now it can
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 	proxytest.Exec(t, listener, "SELECT 1")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 
 	p, encrypted, _ = begin("1s")
 	next = p.upgrade(p.cmd.Process.Pid)
@@ -251,9 +251,9 @@ func TestTakeOverStays(t *testing.T) {
 	if _, err := encrypted.WaitForNotification(t.Context()); !errors.As(err, &told) || told.Code != "57P01" {
 		t.Errorf("when the time is over it is told %v", err)
 	}
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 }
 
 // TestTakeOverPause: a pause waits for who is left in the old process, and holds him, too.
@@ -262,9 +262,9 @@ func TestTakeOverPause(t *testing.T) {
 	authority, err := pgcluster.NewAuthority("test")
 	pgtest.Must(t, err)
 	cert, key := pgtest.Certificate(t, authority, "proxy", "127.0.0.1")
-	p := run(t, "serve", "--node", c.Leader().Addr(), "--listen", "127.0.0.1:0", "--http", "", "--set", "shutdown_grace=1h", "--set", "console.users=postgres",
+	p := startLsnproxy(t, "serve", "--node", c.Leader().Addr(), "--listen", "127.0.0.1:0", "--http", "", "--set", "shutdown_grace=1h", "--set", "console.users=postgres",
 		"--set", "tls.cert_file="+cert, "--set", "tls.key_file="+key)
-	clients := p.find(`msg=serving .*clients=(\S+)`)[1]
+	clients := p.awaitLine(`msg=serving .*clients=(\S+)`)[1]
 	connect := func(database string) *pgx.Conn {
 		conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+clients+"/"+database+"?sslmode=require&default_query_exec_mode=simple_protocol")
 		pgtest.Must(t, err)
@@ -289,7 +289,7 @@ func TestTakeOverPause(t *testing.T) {
 	}
 
 	paused := run(console, "PAUSE")
-	p.find(`msg="the pause waits for a client to give its server connection back"`)
+	p.awaitLine(`msg="the pause waits for a client to give its server connection back"`)
 	select {
 	case err := <-paused:
 		t.Fatalf("paused while a transaction runs in the old process: %v", err)
@@ -303,14 +303,14 @@ func TestTakeOverPause(t *testing.T) {
 	proxytest.Exec(t, console, "RESUME")
 	pgtest.Must(t, <-held)
 	pgtest.Must(t, left.Close(t.Context()))
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-	p.find(`msg=stopped`)
+	p.awaitLine(`msg=stopped`)
 }
 
-// hearAsManager is systemd for the processes that the test starts. It returns a function that waits
+// fakeSystemd is systemd for the processes that the test starts. It returns a function that waits
 // until one of them has told it something.
-func hearAsManager(t *testing.T) (told func(what string)) {
+func fakeSystemd(t *testing.T) (awaitNotification func(what string)) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "notify")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})
@@ -333,23 +333,23 @@ func hearAsManager(t *testing.T) (told func(what string)) {
 // TestTakeOverFails: a new process that cannot serve changes nothing, nor does one that speaks
 // another version or vanishes in the middle. Once one can, systemd is told of it.
 func TestTakeOverFails(t *testing.T) {
-	told := hearAsManager(t)
+	awaitNotification := fakeSystemd(t)
 	c := pgtest.Start(t, pgcluster.Options{})
 	file := t.TempDir() + "/lsnproxy.yaml"
 	write := func(text string) { pgtest.Must(t, os.WriteFile(file, []byte(text), 0o600)) }
-	folder := t.TempDir()
-	right := "nodes: [" + c.Leader().Addr() + "]\nunix_socket: {dir: " + folder + "}\nconsole: {users: [postgres]}\n"
+	dir := t.TempDir()
+	right := "nodes: [" + c.Leader().Addr() + "]\nunix_socket: {dir: " + dir + "}\nconsole: {users: [postgres]}\n"
 	write(right)
-	p := run(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	m := p.find(`msg=serving .*clients=(\S+) http=(\S+)`)
-	told("READY=1")
+	p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
+	awaitNotification("READY=1")
 	proxytest.WaitReady(t, m[2], 200, "leader")
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
-	goesOn := func() {
+	checkStillServing := func() {
 		t.Helper()
-		p.find(`msg="another process was to take over and does not: this one goes on"`)
+		p.awaitLine(`msg="another process was to take over and does not: this one goes on"`)
 		proxytest.Exec(t, conn, "SELECT 1")
 		proxytest.WaitReady(t, m[2], 200, "leader")
 	}
@@ -366,14 +366,14 @@ func TestTakeOverFails(t *testing.T) {
 		if refused := o.Refusal != ""; refused != (version != handover.ProtocolVersion) || refused != (len(answer.Files) == 0) {
 			t.Errorf("version %d is offered %s and %d sockets", version, answer.Body, len(answer.Files))
 		}
-		answer.Drop()
+		answer.CloseFiles()
 		pgtest.Must(t, link.Close())
-		goesOn()
+		checkStillServing()
 	}
 
 	write("nodes: nonsense: [")
 	p.signal(syscall.SIGUSR2)
-	p.find(`msg="the new process has ended"`)
+	p.awaitLine(`msg="the new process has ended"`)
 	proxytest.Exec(t, conn, "SELECT 1")
 
 	write(right)
@@ -382,23 +382,23 @@ func TestTakeOverFails(t *testing.T) {
 	defer console.Close(context.Background())
 	proxytest.Exec(t, console, "PAUSE")
 	p.signal(syscall.SIGUSR2)
-	p.find(`msg="no new process is started: this one goes on" why=".*pause`)
+	p.awaitLine(`msg="no new process is started: this one goes on" why=".*pause`)
 	proxytest.Exec(t, console, "RESUME")
 	proxytest.Exec(t, console, "DISABLE template1")
 	pgtest.Must(t, console.Close(t.Context()))
-	next := p.renew(p.cmd.Process.Pid)
-	told(fmt.Sprintf("MAINPID=%d", next))
+	next := p.upgradeAndWait(p.cmd.Process.Pid)
+	awaitNotification(fmt.Sprintf("MAINPID=%d", next))
 	proxytest.Exec(t, conn, "SELECT 1")
 	if _, err := pgx.Connect(t.Context(), "postgres://postgres@"+m[1]+"/template1?sslmode=disable"); err == nil || !strings.Contains(err.Error(), "not currently accepting") {
 		t.Errorf("a database that was disabled takes clients of the new process: %v", err)
 	}
 	_, port, _ := strings.Cut(m[1], ":")
-	local, err := pgx.Connect(t.Context(), "host="+folder+" port="+port+" user=postgres database=postgres")
+	local, err := pgx.Connect(t.Context(), "host="+dir+" port="+port+" user=postgres database=postgres")
 	pgtest.Must(t, err)
 	pgtest.Must(t, local.Close(t.Context()))
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
-	p.find(`msg=stopped`)
-	if left, err := os.ReadDir(folder); len(left) > 0 || err != nil {
+	p.awaitLine(`msg=stopped`)
+	if left, err := os.ReadDir(dir); len(left) > 0 || err != nil {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
 }

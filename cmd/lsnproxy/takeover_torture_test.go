@@ -24,7 +24,7 @@ import (
 func TestTortureTakeOver(t *testing.T) {
 	const busy, idle, times = 16, 2000, 10
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	f := startTakeOvers(t, c, "--set", "max_clients=3000")
+	f := startTakeOverFixture(t, c, "--set", "max_clients=3000")
 	_, port, _ := strings.Cut(f.clients, ":")
 	if out, err := exec.Command(c.Program("pgbench"), "-h", "127.0.0.1", "-p", port, "-U", "postgres", "-i", "-q", "postgres").CombinedOutput(); err != nil {
 		t.Fatalf("%s", out)
@@ -36,26 +36,26 @@ func TestTortureTakeOver(t *testing.T) {
 		defer conn.Close(t.Context())
 		waiting[i] = conn
 	}
-	load := pgbench(t, c, port, "-c", strconv.Itoa(busy), "-T", "3600")
+	load := startPgbench(t, c, port, "-c", strconv.Itoa(busy), "-T", "3600")
 	pid := f.cmd.Process.Pid
 	for range times {
 		f.awaitLoad(20)
 		pgtest.Must(t, syscall.Kill(pid, syscall.SIGHUP))
-		f.find(`configuration read again`)
+		f.awaitLine(`configuration read again`)
 		begun := time.Now()
 		next := f.upgrade(pid)
 		served := time.Since(begun)
 		for range 2 { // each process says one of them
-			m := f.find(`msg=stopped|msg="the process before this one serves nobody any more" taken=(\d+)`)
+			m := f.awaitLine(`msg=stopped|msg="the process before this one serves nobody any more" taken=(\d+)`)
 			if n, err := strconv.Atoi(m[1]); err == nil && n < busy+idle {
 				t.Errorf("%d clients went over, not %d", n, busy+idle)
 			}
 		}
-		t.Logf("served by the new process after %v, all clients there after %v; it has %s", served, time.Since(begun), needs(t, next))
+		t.Logf("served by the new process after %v, all clients there after %v; it has %s", served, time.Since(begun), resourceUsage(t, next))
 		pid = next
 	}
 	f.awaitLoad(20)
-	load.end()
+	load.stop()
 	for i, conn := range waiting {
 		all, err := conn.Exec(t.Context(), "SELECT current_setting('application_name')").ReadAll()
 		if err != nil || string(all[0].Rows[0][0]) != fmt.Sprintf("idle%d", i) {
@@ -63,11 +63,11 @@ func TestTortureTakeOver(t *testing.T) {
 		}
 	}
 	pgtest.Must(t, syscall.Kill(pid, syscall.SIGTERM))
-	f.find(`msg=stopped`)
+	f.awaitLine(`msg=stopped`)
 }
 
-// needs says what a process has taken.
-func needs(t *testing.T, pid int) string {
+// resourceUsage says what a process has taken.
+func resourceUsage(t *testing.T, pid int) string {
 	t.Helper()
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 	pgtest.Must(t, err)

@@ -17,14 +17,14 @@ var (
 )
 
 func TestTortureChaos(t *testing.T) {
-	playChaos(t, "sync", cmp.Or(*rounds, 30), cmp.Or(*seed, rand.Uint64()), deeds...)
+	runChaos(t, "sync", cmp.Or(*rounds, 30), cmp.Or(*seed, rand.Uint64()), chaosActions...)
 }
 
 func TestTortureChaosAsync(t *testing.T) {
-	playChaos(t, "async", cmp.Or(*rounds, 30), cmp.Or(*seed, rand.Uint64()), deeds...)
+	runChaos(t, "async", cmp.Or(*rounds, 30), cmp.Or(*seed, rand.Uint64()), chaosActions...)
 }
 
-func TestTortureSwitchover(t *testing.T) { playSwitchovers(t, cmp.Or(*rounds, 20)) }
+func TestTortureSwitchover(t *testing.T) { runSwitchovers(t, cmp.Or(*rounds, 20)) }
 
 // TestTortureReload is TestReloadUnderLoad with 2,000 idle clients.
-func TestTortureReload(t *testing.T) { reloads(t, 16, 2000, 10) }
+func TestTortureReload(t *testing.T) { runReloads(t, 16, 2000, 10) }

@@ -12,12 +12,12 @@ import (
 
 // TestWatchdog: systemd is told again and again that the proxy lives.
 func TestWatchdog(t *testing.T) {
-	told := hearAsManager(t)
+	awaitNotification := fakeSystemd(t)
 	t.Setenv("WATCHDOG_USEC", "100000")
-	run(t, "serve", "--node", "127.0.0.1:1", "--listen", "127.0.0.1:0", "--http", "")
-	told("READY=1")
+	startLsnproxy(t, "serve", "--node", "127.0.0.1:1", "--listen", "127.0.0.1:0", "--http", "")
+	awaitNotification("READY=1")
 	for range 3 {
-		told("WATCHDOG=1")
+		awaitNotification("WATCHDOG=1")
 	}
 }
 
@@ -38,7 +38,7 @@ func TestActivation(t *testing.T) {
 		"serve", "--node", "127.0.0.1:1", "--http", "127.0.0.1:0", "--listen", socket.Addr().String())
 	cmd.ExtraFiles = []*os.File{file}
 	p := startCommand(t, cmd)
-	p.find(`msg=serving .*clients=` + socket.Addr().String())
+	p.awaitLine(`msg=serving .*clients=` + socket.Addr().String())
 	_, err = early.Write([]byte{0, 0, 0, 8, 4, 210, 22, 47}) // SSLRequest
 	pgtest.Must(t, err)
 	pgtest.Must(t, early.SetReadDeadline(time.Now().Add(time.Minute)))

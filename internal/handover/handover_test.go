@@ -23,27 +23,27 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// pair returns both ends of a conversation.
-func pair(t testing.TB) (waits, asks *Link) {
+// newLinkPair returns both ends of a conversation.
+func newLinkPair(t testing.TB) (server, client *Link) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "folder", "socket")
 	l, err := Listen(path)
 	must(t, err)
 	defer l.Close()
-	asks, err = Dial(path)
+	client, err = Dial(path)
 	must(t, err)
-	waits, err = l.Accept()
+	server, err = l.Accept()
 	must(t, err)
-	t.Cleanup(func() { _, _ = waits.Close(), asks.Close() })
-	return waits, asks
+	t.Cleanup(func() { _, _ = server.Close(), client.Close() })
+	return server, client
 }
 
 // TestLink: messages arrive whole and in order, with their files; the last words of who has ended
 // do, too.
 func TestLink(t *testing.T) {
-	waits, asks := pair(t)
-	if waits.Peer != os.Getpid() || asks.Peer != os.Getpid() {
-		t.Errorf("peers %d and %d", waits.Peer, asks.Peer)
+	server, client := newLinkPair(t)
+	if server.PeerPID != os.Getpid() || client.PeerPID != os.Getpid() {
+		t.Errorf("peers %d and %d", server.PeerPID, client.PeerPID)
 	}
 	r, w, err := os.Pipe()
 	must(t, err)
@@ -51,55 +51,55 @@ func TestLink(t *testing.T) {
 	fd := int(w.Fd())
 	long := strings.Repeat("long", 1<<20)
 	go func() { // ends when all is received
-		_ = asks.Send(Message{Kind: 'a', Body: []byte(long)})
-		_ = asks.Send(Message{Kind: 'b', Files: []int{fd, fd}})
-		_ = asks.Send(Message{Kind: 'c'})
-		_ = asks.Close()
+		_ = client.Send(Message{Kind: 'a', Body: []byte(long)})
+		_ = client.Send(Message{Kind: 'b', Files: []int{fd, fd}})
+		_ = client.Send(Message{Kind: 'c'})
+		_ = client.Close()
 	}()
-	m, err := waits.Receive()
+	m, err := server.Receive()
 	if err != nil || m.Kind != 'a' || string(m.Body) != long || len(m.Files) != 0 {
 		t.Fatalf("%c, %d bytes, files %v, %v", m.Kind, len(m.Body), m.Files, err)
 	}
-	m, err = waits.Receive()
+	m, err = server.Receive()
 	if err != nil || m.Kind != 'b' || len(m.Files) != 2 {
 		t.Fatalf("%c, files %v, %v", m.Kind, m.Files, err)
 	}
 	_, err = syscall.Write(m.Files[1], []byte("through"))
 	must(t, err)
-	m.Drop()
+	m.CloseFiles()
 	_ = w.Close()
 	if got, err := io.ReadAll(r); string(got) != "through" || err != nil {
 		t.Errorf("the other end of the file reads %q, %v", got, err)
 	}
-	if m, err = waits.Receive(); err != nil || m.Kind != 'c' {
+	if m, err = server.Receive(); err != nil || m.Kind != 'c' {
 		t.Errorf("%c, %v", m.Kind, err)
 	}
-	if _, err := waits.Receive(); !errors.Is(err, io.EOF) {
+	if _, err := server.Receive(); !errors.Is(err, io.EOF) {
 		t.Errorf("behind the end: %v", err)
 	}
 }
 
-// TestHush: whatever the other side could send is received, and nothing that it could not.
-func TestHush(t *testing.T) {
-	waits, asks := pair(t)
-	must(t, asks.Send(Message{Kind: 'a'}))
-	waits.Hush()
-	if err := asks.Send(Message{Kind: 'b'}); err == nil {
+// TestCloseRead: whatever the other side could send is received, and nothing that it could not.
+func TestCloseRead(t *testing.T) {
+	server, client := newLinkPair(t)
+	must(t, client.Send(Message{Kind: 'a'}))
+	server.CloseRead()
+	if err := client.Send(Message{Kind: 'b'}); err == nil {
 		t.Error("it can go on")
 	}
-	if m, err := waits.Receive(); err != nil || m.Kind != 'a' {
+	if m, err := server.Receive(); err != nil || m.Kind != 'a' {
 		t.Errorf("%c, %v", m.Kind, err)
 	}
-	if m, err := waits.Receive(); err == nil {
+	if m, err := server.Receive(); err == nil {
 		t.Errorf("%c", m.Kind)
 	}
 }
 
-// TestExpect: who says nothing is not waited for.
-func TestExpect(t *testing.T) {
-	waits, _ := pair(t)
-	waits.Expect(time.Millisecond)
-	if _, err := waits.Receive(); !errors.Is(err, os.ErrDeadlineExceeded) {
+// TestReadTimeout: who says nothing is not waited for.
+func TestReadTimeout(t *testing.T) {
+	server, _ := newLinkPair(t)
+	server.SetReadTimeout(time.Millisecond)
+	if _, err := server.Receive(); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Error(err)
 	}
 }
@@ -132,15 +132,15 @@ func TestSocket(t *testing.T) {
 	}
 }
 
-// TestLeave: who leaves touches nothing at the path, where the next process may put its socket at
+// TestCloseKeepingFile: who leaves touches nothing at the path, where the next process may put its socket at
 // any moment. Control: Close removes its own.
-func TestLeave(t *testing.T) {
+func TestCloseKeepingFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "socket")
 	for _, leaves := range []bool{true, false} {
 		l, err := Listen(path)
 		must(t, err)
 		if leaves {
-			l.Leave()
+			l.CloseKeepingFile()
 		} else {
 			must(t, l.Close())
 		}
@@ -153,31 +153,31 @@ func TestLeave(t *testing.T) {
 	}
 }
 
-// TestRights: a folder in which others could put a socket is refused on both sides.
-func TestRights(t *testing.T) {
-	refused := func(what, folder string) {
+// TestDirPermissions: a folder in which others could put a socket is refused on both sides.
+func TestDirPermissions(t *testing.T) {
+	refused := func(what, dir string) {
 		t.Helper()
-		if l, err := Listen(filepath.Join(folder, "socket")); err == nil {
+		if l, err := Listen(filepath.Join(dir, "socket")); err == nil {
 			_ = l.Close()
 			t.Errorf("%s: somebody listens", what)
 		}
-		if _, err := Dial(filepath.Join(folder, "socket")); err == nil || errors.Is(err, fs.ErrNotExist) {
+		if _, err := Dial(filepath.Join(dir, "socket")); err == nil || errors.Is(err, fs.ErrNotExist) {
 			t.Errorf("%s: somebody asks: %v", what, err)
 		}
 	}
-	folder := filepath.Join(t.TempDir(), "folder")
-	must(t, os.Mkdir(folder, 0o700))
-	l, err := Listen(filepath.Join(folder, "socket"))
+	dir := filepath.Join(t.TempDir(), "folder")
+	must(t, os.Mkdir(dir, 0o700))
+	l, err := Listen(filepath.Join(dir, "socket"))
 	must(t, err)
 	defer l.Close()
-	if info, err := os.Stat(filepath.Join(folder, "socket")); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(filepath.Join(dir, "socket")); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("the socket has %v, %v", info.Mode(), err)
 	}
-	must(t, os.Chmod(folder, 0o770))
-	refused("others may write", folder)
-	must(t, os.Chmod(folder, 0o700))
-	must(t, os.Symlink(folder, folder+".link"))
-	refused("a link", folder+".link")
+	must(t, os.Chmod(dir, 0o770))
+	refused("others may write", dir)
+	must(t, os.Chmod(dir, 0o700))
+	must(t, os.Symlink(dir, dir+".link"))
+	refused("a link", dir+".link")
 	if os.Geteuid() == 0 { // who else can give things away
 		foreign := filepath.Join(t.TempDir(), "foreign")
 		must(t, os.Mkdir(foreign, 0o700))
@@ -201,25 +201,25 @@ func TestOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		return
 	}
-	folder, err := os.MkdirTemp("", "handover") // t.TempDir is not open to others
+	dir, err := os.MkdirTemp("", "handover") // t.TempDir is not open to others
 	must(t, err)
-	defer os.RemoveAll(folder)
-	path := filepath.Join(folder, "socket")
+	defer os.RemoveAll(dir)
+	path := filepath.Join(dir, "socket")
 	l, err := Listen(path)
 	must(t, err)
 	defer l.Close()
-	must(t, os.Chmod(folder, 0o755))
+	must(t, os.Chmod(dir, 0o755))
 	must(t, os.Chmod(path, 0o666))
-	program := filepath.Join(folder, "asks")
+	program := filepath.Join(dir, "asks")
 	self, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
 	must(t, os.WriteFile(program, self, 0o755))
-	asks := exec.Command(program, "-test.run=^TestOtherUser$")
-	asks.Dir, asks.Env = folder, []string{"HANDOVER_ASKS=" + path}
-	asks.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 12345, Gid: 12345}}
+	cmd := exec.Command(program, "-test.run=^TestOtherUser$")
+	cmd.Dir, cmd.Env = dir, []string{"HANDOVER_ASKS=" + path}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 12345, Gid: 12345}}
 	done := make(chan error, 1)
 	go func() { // ends once it was sent away
-		out, err := asks.CombinedOutput()
+		out, err := cmd.CombinedOutput()
 		if err != nil {
 			err = errors.New(string(out) + err.Error())
 		}
@@ -241,18 +241,18 @@ func FuzzReceive(f *testing.F) {
 	f.Add([]byte("c\x00\xff\xff\xff\xff"))
 	f.Add([]byte("c"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		waits, asks := pair(t)
+		server, client := newLinkPair(t)
 		go func() { // ends when all is received, or the other side is closed
-			_, _ = asks.conn.Write(data)
-			_ = asks.Close()
+			_, _ = client.conn.Write(data)
+			_ = client.Close()
 		}()
 		left := len(data)
 		for {
-			m, err := waits.Receive()
+			m, err := server.Receive()
 			if err != nil {
 				return
 			}
-			if left -= headLen + len(m.Body); left < 0 || len(m.Files) > 0 {
+			if left -= headerLen + len(m.Body); left < 0 || len(m.Files) > 0 {
 				t.Fatalf("%q is %d bytes and %d files more than were sent", data, -left, len(m.Files))
 			}
 		}

@@ -19,8 +19,8 @@ type Message struct {
 	Files []int // descriptors: the receiver's to close, and the sender's
 }
 
-// Drop closes the files of a message received that nobody wants.
-func (m *Message) Drop() {
+// CloseFiles closes the files of a message received that nobody wants.
+func (m *Message) CloseFiles() {
 	for _, fd := range m.Files {
 		unix.Close(fd)
 	}
@@ -28,16 +28,16 @@ func (m *Message) Drop() {
 }
 
 const (
-	headLen  = 6        // kind, number of files, length of the body
-	maxFiles = 64       // the kernel takes more (SCM_MAX_FD), but nobody has so many listeners
-	maxBody  = 16 << 20 // of a session with everything that it has prepared
+	headerLen = 6        // kind, number of files, length of the body
+	maxFiles  = 64       // the kernel takes more (SCM_MAX_FD), but nobody has so many listeners
+	maxBody   = 16 << 20 // of a session with everything that it has prepared
 )
 
 // Link is one end of a conversation between two processes.
 type Link struct {
-	Peer int // the other process
-	conn *net.UnixConn
-	mu   sync.Mutex // held by who sends
+	PeerPID int // the other process
+	conn    *net.UnixConn
+	mu      sync.Mutex // held by who sends
 }
 
 // Send sends a message, after those that others are sending. It returns once the message is
@@ -46,7 +46,7 @@ func (l *Link) Send(m Message) error {
 	if len(m.Body) > maxBody || len(m.Files) > maxFiles {
 		return fmt.Errorf("a message of %d bytes and %d files is too long", len(m.Body), len(m.Files))
 	}
-	head := [headLen]byte{m.Kind, byte(len(m.Files))}
+	head := [headerLen]byte{m.Kind, byte(len(m.Files))}
 	binary.BigEndian.PutUint32(head[2:], uint32(len(m.Body)))
 	var rights []byte
 	if len(m.Files) > 0 {
@@ -55,7 +55,7 @@ func (l *Link) Send(m Message) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n, _, err := l.conn.WriteMsgUnix(head[:], rights, nil)
-	if err == nil && n < headLen { // the files have gone with the first byte
+	if err == nil && n < headerLen { // the files have gone with the first byte
 		_, err = l.conn.Write(head[n:])
 	}
 	if err == nil && len(m.Body) > 0 {
@@ -69,16 +69,16 @@ func (l *Link) Send(m Message) error {
 func (l *Link) Receive() (m Message, err error) {
 	defer func() {
 		if err != nil {
-			m.Drop()
+			m.CloseFiles()
 		}
 	}()
 	// Files come with the bytes that they were sent with, and are lost unless these are read
 	// in this way. So nothing is read ahead.
-	var head [headLen]byte
+	var head [headerLen]byte
 	rights := make([]byte, unix.CmsgSpace(4*maxFiles))
 	n, rn, flags, _, err := l.conn.ReadMsgUnix(head[:], rights)
 	if rn > 0 {
-		m.Files = filesOf(rights[:rn])
+		m.Files = parseUnixRights(rights[:rn])
 	}
 	switch {
 	case err != nil:
@@ -100,25 +100,25 @@ func (l *Link) Receive() (m Message, err error) {
 	return m, err
 }
 
-// Expect has Receive fail when nothing comes for so long from now on; 0: it waits for ever.
-func (l *Link) Expect(within time.Duration) {
-	end := time.Time{}
-	if within > 0 {
-		end = time.Now().Add(within)
+// SetReadTimeout has Receive fail when nothing comes for so long from now on; 0: it waits for ever.
+func (l *Link) SetReadTimeout(timeout time.Duration) {
+	deadline := time.Time{}
+	if timeout > 0 {
+		deadline = time.Now().Add(timeout)
 	}
-	_ = l.conn.SetReadDeadline(end) // fails only once it is closed, as Receive does
+	_ = l.conn.SetReadDeadline(deadline) // fails only once it is closed, as Receive does
 }
 
-// Hush lets the other side say nothing more. What it has sent by now is received yet, and it is
+// CloseRead lets the other side say nothing more. What it has sent by now is received yet, and it is
 // told of an error for everything else.
-func (l *Link) Hush() { _ = l.conn.CloseRead() }
+func (l *Link) CloseRead() { _ = l.conn.CloseRead() }
 
 // Close ends the conversation. A Receive that waits returns.
 func (l *Link) Close() error { return l.conn.Close() }
 
-// filesOf returns the descriptors among what came beside a message.
-func filesOf(beside []byte) (all []int) {
-	messages, err := unix.ParseSocketControlMessage(beside)
+// parseUnixRights returns the descriptors among what came beside a message.
+func parseUnixRights(control []byte) (all []int) {
+	messages, err := unix.ParseSocketControlMessage(control)
 	if err != nil {
 		return nil
 	}

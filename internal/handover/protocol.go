@@ -35,18 +35,18 @@ const KindElection = 'e'
 
 // Request is what the new process begins with.
 type Request struct {
-	Version int      `json:"version"`
-	Seat    Identity `json:"seat"`
+	Version  int      `json:"version"`
+	Identity Identity `json:"seat"`
 }
 
 // Offer is what the old one answers.
 type Offer struct {
-	Version int      `json:"version"`
-	Refusal string   `json:"refusal,omitempty"` // why there is none
-	Leader  bool     `json:"leader,omitempty"`  // there is one
-	Writes  bool     `json:"writes,omitempty"`  // and it may be written to
-	Seat    bool     `json:"seat,omitempty"`    // there is one to be taken
-	Sockets []string `json:"sockets,omitempty"` // what they are for
+	Version          int      `json:"version"`
+	Refusal          string   `json:"refusal,omitempty"` // why there is none
+	HasLeader        bool     `json:"leader,omitempty"`  // there is one
+	CanWrite         bool     `json:"writes,omitempty"`  // and it may be written to
+	HasElectionState bool     `json:"seat,omitempty"`    // there is one to be taken
+	Sockets          []string `json:"sockets,omitempty"` // what they are for
 
 	Disabled []string `json:"disabled,omitempty"` // databases that take no new clients
 }
@@ -57,11 +57,11 @@ const ProtocolVersion = 1
 // SocketPath is where a proxy that listens at an address waits for its successor. The folder
 // is the service's own if systemd has made one, or else the user's.
 func SocketPath(address string) string {
-	folder, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":")
-	if folder == "" {
-		folder = filepath.Join(os.TempDir(), fmt.Sprintf("lsnproxy-%d", os.Geteuid()))
+	dir, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":")
+	if dir == "" {
+		dir = filepath.Join(os.TempDir(), fmt.Sprintf("lsnproxy-%d", os.Geteuid()))
 	}
-	return filepath.Join(folder, strings.ReplaceAll(address, "/", "_")+".take-over")
+	return filepath.Join(dir, strings.ReplaceAll(address, "/", "_")+".take-over")
 }
 
 // A proxy that votes, or may promote a server, has a seat that no two processes can have. The new

@@ -15,37 +15,37 @@ const activityQuery = `SELECT pid, COALESCE(datname, ''), COALESCE(usename, ''),
  concat_ws(': ', wait_event_type, wait_event), COALESCE(to_char(query_start AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS"Z"'), ''), query
  FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()`
 
-// activity asks all servers at once what they are doing: a read may run on any of them, and
+// queryActivity asks all servers at once what they are doing: a read may run on any of them, and
 // pg_stat_activity tells of one.
-func (p *Proxy) activity() []admin.Activity {
-	c := p.present()
+func (p *Proxy) queryActivity() []admin.Activity {
+	c := p.currentConfig()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 	defer cancel()
-	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.tls}
+	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.serverTLS}
 	nodes := slices.DeleteFunc(slices.Clone(p.board.View().Nodes), func(n topology.Node) bool {
 		return n.State == topology.Duplicate || n.State == topology.Removed
 	})
-	answers := make([][]admin.Activity, len(nodes))
-	var asked sync.WaitGroup
+	results := make([][]admin.Activity, len(nodes))
+	var wg sync.WaitGroup
 	for i := range nodes {
-		asked.Go(func() { // ends with ctx at the latest
+		wg.Go(func() { // ends with ctx at the latest
 			address, login := nodes[i].Address, login
-			login.Verify = p.watch.Verifier(nodes[i].ID)
+			login.Verify = p.watcher.Verifier(nodes[i].ID)
 			rows, err := backend.Ask(ctx, address, login, activityQuery)
 			if err != nil {
-				answers[i] = []admin.Activity{{Node: address, State: "does not tell: " + err.Error()}}
+				results[i] = []admin.Activity{{Node: address, State: "does not tell: " + err.Error()}}
 				return
 			}
 			for _, r := range rows {
-				answers[i] = append(answers[i], admin.Activity{
+				results[i] = append(results[i], admin.Activity{
 					Node: address, PID: r[0], Database: r[1], User: r[2], App: r[3], State: r[4], Wait: r[5], Since: r[6], Query: r[7],
 				})
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	var all []admin.Activity
-	for _, a := range answers {
+	for _, a := range results {
 		all = append(all, a...)
 	}
 	return all

@@ -18,13 +18,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// entry is how a user can log in.
-type entry struct {
-	way     string      // what he proves himself by
-	against string      // what that is held against
-	missing string      // the one thing to do first; "": nothing
-	tells   auth.Method // what the proxy then has for servers: the password itself, its md5 hash, or keys for SCRAM
-	open    bool        // from this host nothing is asked for
+// loginReport is how a user can log in.
+type loginReport struct {
+	method     string      // what he proves himself by
+	verifiedBy string      // what that is held against
+	missing    string      // the one thing to do first; "": nothing
+	credential auth.Method // what the proxy then has for servers: the password itself, its md5 hash, or keys for SCRAM
+	localTrust bool        // from this host nothing is asked for
 }
 
 // loginChecker predicts the outcome of a login under a configuration.
@@ -32,29 +32,29 @@ type loginChecker struct{ *config.Config }
 
 // CheckLogin says how a user logs in from this host, and what is missing for it.
 func CheckLogin(w io.Writer, c *config.Config, user string) error {
-	e, err := loginChecker{c}.entryOf(user)
+	e, err := loginChecker{c}.predictLogin(user)
 	if err != nil {
 		return err
 	}
-	if e.open {
+	if e.localTrust {
 		fmt.Fprintf(w, "%s needs no proof from this host, as the servers ask the proxy for none\n", user)
 		user += ", from elsewhere,"
 	}
 	if e.missing != "" {
 		return fmt.Errorf("%s cannot log in yet. Missing: %s", user, e.missing)
 	}
-	fmt.Fprintf(w, "%s logs in %s\n", user, e.way)
-	if e.against != "" {
-		fmt.Fprintf(w, "held against %s\n", e.against)
+	fmt.Fprintf(w, "%s logs in %s\n", user, e.method)
+	if e.verifiedBy != "" {
+		fmt.Fprintf(w, "held against %s\n", e.verifiedBy)
 	}
 	return nil
 }
 
-// entryOf goes the way of a login (session/auth.go).
-func (c loginChecker) entryOf(user string) (entry, error) {
-	method, says, err := c.findMethod(user)
+// predictLogin goes the way of a login (session/auth.go).
+func (c loginChecker) predictLogin(user string) (loginReport, error) {
+	method, decidedBy, err := c.findMethod(user)
 	if err != nil {
-		return entry{}, err
+		return loginReport{}, err
 	}
 	d, listed := c.FindDatabase(c.Monitor.Database)
 	listedOnly := c.Auth.ListedUsersOnly
@@ -63,49 +63,49 @@ func (c loginChecker) entryOf(user string) (entry, error) {
 	}
 	switch {
 	case listedOnly && !c.isListedUser(user):
-		return entry{missing: "an entry in users or in auth.file (listed_users_only)"}, nil
+		return loginReport{missing: "an entry in users or in auth.file (listed_users_only)"}, nil
 	case listed && d.User != "" && d.User != user:
-		return entry{}, fmt.Errorf("--user checks a login to %s, which has the forced user %s: check that user, or set monitor.database", c.Monitor.Database, d.User)
+		return loginReport{}, fmt.Errorf("--user checks a login to %s, which has the forced user %s: check that user, or set monitor.database", c.Monitor.Database, d.User)
 	}
 	if method == auth.Reject {
-		return entry{missing: "another method than reject in " + says}, nil
+		return loginReport{missing: "another method than reject in " + decidedBy}, nil
 	}
-	node, role, err := c.inquire(user)
+	node, role, err := c.lookUpRole(user)
 	if err != nil {
-		return entry{}, err
+		return loginReport{}, err
 	}
-	name := identifier(user)
+	name := quoteIdentifier(user)
 	switch {
 	case !role.Exists:
-		return entry{missing: "CREATE ROLE " + name + " LOGIN PASSWORD '...'"}, nil
+		return loginReport{missing: "CREATE ROLE " + name + " LOGIN PASSWORD '...'"}, nil
 	case !role.MayLogin:
-		return entry{missing: "ALTER ROLE " + name + " LOGIN VALID UNTIL 'infinity'"}, nil
+		return loginReport{missing: "ALTER ROLE " + name + " LOGIN VALID UNTIL 'infinity'"}, nil
 	}
 	switch method {
 	case auth.Trust:
-		return entry{way: "without a proof (" + says + ")", missing: c.opener(node, user)}, nil
+		return loginReport{method: "without a proof (" + decidedBy + ")", missing: c.missingServerCredential(node, user)}, nil
 	case auth.Cert:
-		e := entry{way: "with a certificate (" + says + ")", against: "tls.client_ca_file"}
+		e := loginReport{method: "with a certificate (" + decidedBy + ")", verifiedBy: "tls.client_ca_file"}
 		if c.TLS.ClientCAFile == "" {
 			e.missing = "tls.client_ca_file: FILE"
 		} else {
-			e.missing = c.opener(node, user)
+			e.missing = c.missingServerCredential(node, user)
 		}
 		return e, nil
 	}
-	e := c.inClear()
+	e := c.predictCleartextLogin()
 	if method != auth.Password {
-		if e, err = c.bySecret(node, user, role, method); err != nil {
-			return entry{}, err
+		if e, err = c.predictPasswordLogin(node, user, role, method); err != nil {
+			return loginReport{}, err
 		}
 	}
-	c.trySecret(&e, node, user, role, method)
+	c.checkServerLogin(&e, node, user, role, method)
 	return e, nil
 }
 
 // findMethod returns the method for a client on 127.0.0.1 in the monitor's database, and the key
 // or the line that decides it.
-func (c loginChecker) findMethod(user string) (method auth.Method, says string, err error) {
+func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
 	if required, ok := auth.Choose(c.Auth.ParsedRules(), conn); ok {
 		return required.Method, "auth.rules", nil
@@ -138,7 +138,7 @@ func (checkEnvironment) Interfaces() ([]netip.Prefix, error) {
 
 // Roles implements auth.Environment.
 func (e checkEnvironment) Roles() ([]string, error) {
-	node, _, err := e.c.inquire(e.user)
+	node, _, err := e.c.lookUpRole(e.user)
 	if err != nil {
 		return nil, err
 	}
@@ -154,30 +154,30 @@ func (c loginChecker) isListedUser(user string) bool {
 	return inFile || slices.ContainsFunc(c.Users, func(u config.User) bool { return u.Name == user })
 }
 
-// trySecret has a server say whether what a proof tells opens it.
-func (c loginChecker) trySecret(e *entry, node, user string, role session.Role, method auth.Method) {
-	name := identifier(user)
-	asked, refusal := c.enter(node, user)
+// checkServerLogin has a server say whether what a proof tells opens it.
+func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role session.Role, method auth.Method) {
+	name := quoteIdentifier(user)
+	requested, refusal := c.probeLogin(node, user)
 	// What the proxy itself may be known by does not count: its process, its certificate.
-	e.open = method == auth.Auto && refusal == nil && asked == "" && !strings.HasPrefix(node, "/") && c.Servers.CertFile == ""
+	e.localTrust = method == auth.Auto && refusal == nil && requested == "" && !strings.HasPrefix(node, "/") && c.Servers.CertFile == ""
 	switch {
 	case e.missing != "":
-	case asked == "" && backend.Refused(refusal):
+	case requested == "" && backend.Refused(refusal):
 		e.missing = "a way into " + node + ", which says: " + backend.ErrorOf(refusal).Message
-	case asked == auth.Password && e.tells != auth.Password:
+	case requested == auth.Password && e.credential != auth.Password:
 		e.missing = "auth.method: password, as " + node + " wants the password itself"
-	case asked == auth.SCRAM && role.Method == auth.MD5:
-		e.missing = rehash(name)
-	case (asked == auth.SCRAM || asked == auth.MD5) && role.Readable && role.Method == "":
+	case requested == auth.SCRAM && role.Method == auth.MD5:
+		e.missing = scramRehashSQL(name)
+	case (requested == auth.SCRAM || requested == auth.MD5) && role.Readable && role.Method == "":
 		e.missing = "ALTER ROLE " + name + " PASSWORD '...'"
 	}
 }
 
-// inquire asks the first server that answers.
-func (c loginChecker) inquire(user string) (node string, role session.Role, err error) {
+// lookUpRole asks the first server that answers.
+func (c loginChecker) lookUpRole(user string) (node string, role session.Role, err error) {
 	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()}
-	found := meanings{log: slog.New(slog.DiscardHandler)}
-	servers, trouble := found.servers(context.Background(), c.Config)
+	resolver := nodeResolver{log: slog.New(slog.DiscardHandler)}
+	servers, errs := resolver.resolveServers(context.Background(), c.Config)
 	for _, node := range servers {
 		ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 		role, err := session.Inquire(ctx, node, login, c.Auth.Lookup, user)
@@ -185,52 +185,52 @@ func (c loginChecker) inquire(user string) (node string, role session.Role, err 
 		if err == nil {
 			return node, role, nil
 		}
-		trouble = errors.Join(trouble, fmt.Errorf("%s: %w", node, err))
+		errs = errors.Join(errs, fmt.Errorf("%s: %w", node, err))
 	}
-	return "", role, fmt.Errorf("no server tells how %s can log in:\n%w", user, trouble)
+	return "", role, fmt.Errorf("no server tells how %s can log in:\n%w", user, errs)
 }
 
-// bySecret is the way for passwords that the proxy can check.
-func (c loginChecker) bySecret(node, user string, role session.Role, method auth.Method) (entry, error) {
-	configured, where, err := c.secretOf(user)
+// predictPasswordLogin is the way for passwords that the proxy can check.
+func (c loginChecker) predictPasswordLogin(node, user string, role session.Role, method auth.Method) (loginReport, error) {
+	configured, where, err := c.configuredVerifier(user)
 	if err != nil {
-		return entry{}, err
+		return loginReport{}, err
 	}
-	e := entry{against: "what " + node + " keeps of it"}
-	kept := role.Method
+	e := loginReport{verifiedBy: "what " + node + " keeps of it"}
+	stored := role.Method
 	if configured.Method() != "" {
-		kept, e.against = configured.Method(), "what "+where+" has of it"
+		stored, e.verifiedBy = configured.Method(), "what "+where+" has of it"
 	} else if !role.Readable {
-		return c.unreadable(method), nil
+		return c.predictWithoutVerifier(method), nil
 	}
-	e.tells = kept
-	name := identifier(user)
+	e.credential = stored
+	name := quoteIdentifier(user)
 	switch {
-	case kept == "":
+	case stored == "":
 		e.missing = "ALTER ROLE " + name + " PASSWORD '...'"
-	case kept == auth.MD5 && method == auth.SCRAM:
-		e.missing = rehash(name)
+	case stored == auth.MD5 && method == auth.SCRAM:
+		e.missing = scramRehashSQL(name)
 		if where != "" {
 			e.missing += "\nand what the server then keeps of it, in " + where
 		}
-	case kept == auth.MD5 || kept == auth.Password && method == auth.MD5:
-		e.way = "with its password, by md5"
+	case stored == auth.MD5 || stored == auth.Password && method == auth.MD5:
+		e.method = "with its password, by md5"
 	default:
-		e.way = "with its password, by scram-sha-256"
+		e.method = "with its password, by scram-sha-256"
 	}
 	return e, nil
 }
 
-// identifier quotes a role's name for SQL.
-func identifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
+// quoteIdentifier quotes a role's name for SQL.
+func quoteIdentifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
-// rehash has a server keep a role's password for SCRAM.
-func rehash(name string) string {
+// scramRehashSQL has a server keep a role's password for SCRAM.
+func scramRehashSQL(name string) string {
 	return "SET password_encryption = 'scram-sha-256'; ALTER ROLE " + name + " PASSWORD '...'"
 }
 
-// secretOf is what the configuration has of a user's password, and where.
-func (c loginChecker) secretOf(user string) (v auth.Verifier, where string, err error) {
+// configuredVerifier is what the configuration has of a user's password, and where.
+func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where string, err error) {
 	secrets, err := c.Auth.ReadSecrets()
 	if err != nil {
 		return v, "", err
@@ -248,38 +248,38 @@ func (c loginChecker) secretOf(user string) (v auth.Verifier, where string, err 
 	return v, where, err
 }
 
-// unreadable is the way where neither the configuration nor the servers tell of a password.
-func (c loginChecker) unreadable(method auth.Method) entry {
-	grant := "in " + c.Monitor.Database + ": GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + identifier(c.Monitor.User)
+// predictWithoutVerifier is the way where neither the configuration nor the servers tell of a password.
+func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
+	grant := "in " + c.Monitor.Database + ": GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(c.Monitor.User)
 	if c.Auth.Lookup == "off" {
 		grant = "auth.lookup: auto"
 	}
 	if method != auth.Auto {
-		return entry{missing: grant}
+		return loginReport{missing: grant}
 	}
-	e := c.inClear()
+	e := c.predictCleartextLogin()
 	if e.missing != "" {
 		e.missing = grant + "\nor, where that cannot be: " + e.missing
 	}
 	return e
 }
 
-// inClear is the way for passwords that only a server can judge.
-func (c loginChecker) inClear() entry {
-	e := entry{way: "with a password in clear, over TLS or from this host", against: "what a server says that asks for it", tells: auth.Password}
+// predictCleartextLogin is the way for passwords that only a server can judge.
+func (c loginChecker) predictCleartextLogin() loginReport {
+	e := loginReport{method: "with a password in clear, over TLS or from this host", verifiedBy: "what a server says that asks for it", credential: auth.Password}
 	if len(c.TLS.KeyPairs()) == 0 && !config.IsLoopback(c.Listen) {
 		e.missing = "tls.cert_file and tls.key_file, so that clients know to whom they tell it"
 	}
 	return e
 }
 
-// opener is what is missing for the proxy to log in to a server as somebody who gives it nothing
+// missingServerCredential is what is missing for the proxy to log in to a server as somebody who gives it nothing
 // that opens one.
-func (c loginChecker) opener(node, user string) string {
-	if configured, _, _ := c.secretOf(user); configured.Method() == auth.Password {
+func (c loginChecker) missingServerCredential(node, user string) string {
+	if configured, _, _ := c.configuredVerifier(user); configured.Method() == auth.Password {
 		return ""
 	}
-	_, err := c.enter(node, user)
+	_, err := c.probeLogin(node, user)
 	switch {
 	case err == nil:
 		return ""
@@ -294,14 +294,14 @@ func (c loginChecker) opener(node, user string) string {
 		"and in pg_ident.conf: lsnproxy " + cmp.Or(own, "COMMON-NAME") + " all\n" + err.Error()
 }
 
-// enter logs in to a server without a password, and returns what it has asked for.
-func (c loginChecker) enter(node, user string) (asked auth.Method, err error) {
+// probeLogin logs in to a server without a password, and returns what it has asked for.
+func (c loginChecker) probeLogin(node, user string) (requested auth.Method, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	conn, err := backend.Dial(ctx, 0, node, backend.Login{User: user, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()})
 	if err != nil {
-		asked, _ = backend.Verdict(err)
-		return asked, err
+		requested, _ = backend.Verdict(err)
+		return requested, err
 	}
 	defer conn.Close()
 	return conn.Demanded, nil

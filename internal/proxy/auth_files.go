@@ -11,34 +11,34 @@ const (
 	authFilesInterval = time.Second
 	// A changed file is used only if it stays the same for so long. One that is being written in
 	// place may lack the entry or option that refuses somebody.
-	authFilesSettle = 200 * time.Millisecond
+	authFilesSettleTime = 200 * time.Millisecond
 )
 
 // watchAuthFiles applies changes of the files until the proxy closes.
 func (p *Proxy) watchAuthFiles() {
 	var badUserlist, badHBA config.FileSet // the versions whose error has been logged
 	for p.sleep(topology.UntilTick(authFilesInterval)) {
-		was := p.present()
-		if was.files.UserlistFiles.Changed() && (badUserlist == nil || badUserlist.Changed()) {
+		previous := p.currentConfig()
+		if previous.authFiles.UserlistFiles.Changed() && (badUserlist == nil || badUserlist.Changed()) {
 			badUserlist = nil
-			if u, err := was.Auth.ReadUserlist(); p.isSettled(u.UserlistFiles) {
+			if u, err := previous.Auth.ReadUserlist(); p.isSettled(u.UserlistFiles) {
 				if err != nil {
 					badUserlist = u.UserlistFiles
 					p.log.Error("auth.file has changed and cannot be used; the previous users stay in effect", "error", err)
 				} else {
-					p.replaceAuthFiles(was, config.AuthFiles{Userlist: u, HBARules: was.files.HBARules}, "auth.file")
+					p.replaceAuthFiles(previous, config.AuthFiles{Userlist: u, HBARules: previous.authFiles.HBARules}, "auth.file")
 				}
 			}
 		}
-		was = p.present()
-		if was.files.HBAFiles.Changed() && (badHBA == nil || badHBA.Changed()) {
+		previous = p.currentConfig()
+		if previous.authFiles.HBAFiles.Changed() && (badHBA == nil || badHBA.Changed()) {
 			badHBA = nil
-			if rules, wrong := was.ReadHBA(); p.isSettled(rules.HBAFiles) {
-				if wrong != nil {
+			if rules, problem := previous.ReadHBA(); p.isSettled(rules.HBAFiles) {
+				if problem != nil {
 					badHBA = rules.HBAFiles
-					p.log.Error(wrong.Key+" has changed and cannot be used; the previous rules stay in effect", "error", wrong.Message)
+					p.log.Error(problem.Key+" has changed and cannot be used; the previous rules stay in effect", "error", problem.Message)
 				} else {
-					p.replaceAuthFiles(was, config.AuthFiles{Userlist: was.files.Userlist, HBARules: rules}, "auth.hba_file")
+					p.replaceAuthFiles(previous, config.AuthFiles{Userlist: previous.authFiles.Userlist, HBARules: rules}, "auth.hba_file")
 				}
 			}
 		}
@@ -46,7 +46,7 @@ func (p *Proxy) watchAuthFiles() {
 }
 
 func (p *Proxy) isSettled(files config.FileSet) bool {
-	return p.sleep(authFilesSettle) && !files.Changed()
+	return p.sleep(authFilesSettleTime) && !files.Changed()
 }
 
 // sleep reports false if the proxy begins to close first.
@@ -60,22 +60,22 @@ func (p *Proxy) sleep(d time.Duration) bool {
 }
 
 // replaceAuthFiles puts files into effect, unless a reload has replaced the setup meanwhile.
-func (p *Proxy) replaceAuthFiles(was *setup, files config.AuthFiles, key string) {
-	p.origin.mu.Lock()
-	defer p.origin.mu.Unlock()
-	if p.origin.closed || p.present() != was {
+func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles, key string) {
+	p.reload.mu.Lock()
+	defer p.reload.mu.Unlock()
+	if p.reload.closed || p.currentConfig() != previous {
 		return
 	}
-	next := *was
-	next.files = files
-	if from := p.origin.from; from != nil && was.Monitor.PasswordFile == "" {
+	next := *previous
+	next.authFiles = files
+	if from := p.reload.source; from != nil && previous.Monitor.PasswordFile == "" {
 		// The monitor's password may come from the userlist. Errors in other files do not concern it.
-		if c, _ := config.Load(*from); c.Monitor.User == was.Monitor.User && c.Monitor.Password != "" {
+		if c, _ := config.Load(*from); c.Monitor.User == previous.Monitor.User && c.Monitor.Password != "" {
 			next.Monitor.Password = c.Monitor.Password
 		}
 	}
-	p.setup.Store(&next)
-	if next.Monitor != was.Monitor {
+	p.active.Store(&next)
+	if next.Monitor != previous.Monitor {
 		p.applyMonitorLogin()
 	}
 	p.server.Configure(p.sessionOptions())

@@ -22,7 +22,7 @@ import (
 
 // TestTokenRequiredByReload: the setting reaches the HTTP port at once.
 func TestTokenRequiredByReload(t *testing.T) {
-	p, rewrite := reloadable(t, "http_token: secret\n")
+	p, rewrite := startReloadable(t, "http_token: secret\n")
 	rewrite("http_token: secret\nhttp_token_required: true\n")
 	t.Setenv("LSNPROXY_HTTP_TOKEN", "")
 	for i, step := range []struct {
@@ -52,11 +52,11 @@ func TestAuthFilesAreWatched(t *testing.T) {
 	p, err := startProxy(cfg, slog.New(slog.DiscardHandler))
 	pgtest.Must(t, err)
 	defer p.Close(0)
-	p.cameFrom(s, nil)
+	p.enableReload(s, nil)
 	await := func(password, code string) {
 		t.Helper()
 		pgtest.Eventually(t, password+" gives "+code, func() bool {
-			conn, err := pgconn.Connect(pgtest.Soon(t), "postgres://postgres:"+password+"@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+			conn, err := pgconn.Connect(pgtest.Soon(t), "postgres://postgres:"+password+"@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 			if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
 				return refused.Code == code
 			}
@@ -71,8 +71,8 @@ func TestAuthFilesAreWatched(t *testing.T) {
 	put("users", `"postgres" "two"`)
 	await("one", "28P01")
 	await("two", "00000")
-	if _, err := p.Reload(); err == nil || p.present().Monitor.Password != "two" {
-		t.Errorf("reload: %v; the monitor's password is %q", err, p.present().Monitor.Password)
+	if _, err := p.Reload(); err == nil || p.currentConfig().Monitor.Password != "two" {
+		t.Errorf("reload: %v; the monitor's password is %q", err, p.currentConfig().Monitor.Password)
 	}
 	await("one", "28P01")
 

@@ -15,61 +15,61 @@ import (
 
 // startElection takes part in elections, if the configuration wants it: in the place of another process
 // if that has left something. web takes the commands of other proxies; nil: nobody does.
-func (p *Proxy) startElection(c config.Config, web net.Listener, left []byte) (err error) {
+func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electionState []byte) (err error) {
 	if !c.NeedsElection() {
 		return nil
 	}
 	o := c.Cluster.ElectionOptions()
 	o.Version, o.Log = p.version, p.log
-	o.Client = p.reachable(c, p.clients.Addr())
+	o.Client = p.advertisedAddress(c, p.clientListener.Addr())
 	o.Cancel = o.Client
-	if web != nil {
-		o.HTTP = p.reachable(c, web.Addr())
+	if httpListener != nil {
+		o.HTTP = p.advertisedAddress(c, httpListener.Addr())
 		if c.HTTPTLS {
 			o.HTTP = "https://" + o.HTTP
 		}
 	}
 	o.Received = func(_ string, packet []byte) {
 		if !p.server.ReceiveDefinitionChange(packet) && !p.server.Cancel(packet) {
-			p.before.cancel(packet)
+			p.predecessor.forwardCancel(packet)
 		}
 	}
-	o.Seat, o.Guest = left, func(word []byte) { p.before.tell(handover.KindElection, word) }
+	o.Seat, o.Guest = electionState, func(message []byte) { p.predecessor.enqueue(handover.KindElection, message) }
 	p.election, err = election.Start(o)
 	if err != nil {
 		return fmt.Errorf("cluster: %w", err)
 	}
-	p.mandate.node.Store(p.election)
-	p.server.ShareDefinitionChanges(p.mandate.elsewhere)
-	p.mandate.stop = make(chan struct{})
-	p.mandate.following.Go(func() { p.obey() }) // ends with mandate.stop; stopElection waits for it
+	p.lease.node.Store(p.election)
+	p.server.ShareDefinitionChanges(p.lease.broadcast)
+	p.lease.stop = make(chan struct{})
+	p.lease.forwarder.Go(func() { p.forwardDecrees() }) // ends with mandate.stop; stopElection waits for it
 	return nil
 }
 
-// obey tells the watcher of each decree.
-func (p *Proxy) obey() {
+// forwardDecrees tells the watcher of each decree.
+func (p *Proxy) forwardDecrees() {
 	for {
 		changed := p.election.Changed()
 		d := p.election.State().Decree
-		p.watch.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline})
+		p.watcher.Rule(lagwatch.Ruling{Epoch: d.Epoch, Leader: d.Leader, Timeline: d.Timeline})
 		select {
 		case <-changed:
-		case <-p.mandate.stop:
+		case <-p.lease.stop:
 			return
 		}
 	}
 }
 
-// mandate is the right to write that the election gives this proxy: none before it
+// leaseSource is the right to write that the election gives this proxy: none before it
 // has begun.
-type mandate struct {
+type leaseSource struct {
 	node      atomic.Pointer[election.Node]
 	stop      chan struct{}
-	following sync.WaitGroup
+	forwarder sync.WaitGroup
 }
 
 // MayWrite implements session.Mandate.
-func (m *mandate) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
+func (m *leaseSource) MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool) {
 	if n := m.node.Load(); n != nil {
 		return n.MayWrite(now)
 	}
@@ -77,43 +77,43 @@ func (m *mandate) MayWrite(now time.Time) (epoch uint64, until time.Time, ok boo
 }
 
 // MayFinish implements session.Mandate.
-func (m *mandate) MayFinish(epoch uint64, now time.Time) bool {
+func (m *leaseSource) MayFinish(epoch uint64, now time.Time) bool {
 	n := m.node.Load()
 	return n != nil && n.MayFinish(epoch, now)
 }
 
 // Acknowledge implements session.Mandate.
-func (m *mandate) Acknowledge(epoch uint64) {
+func (m *leaseSource) Acknowledge(epoch uint64) {
 	if n := m.node.Load(); n != nil {
 		n.Acknowledge(epoch)
 	}
 }
 
-// hear takes what the process that has this one's seat has for it.
-func (m *mandate) hear(word []byte) {
+// receiveFromSuccessor takes what the process that has this one's seat has for it.
+func (m *leaseSource) receiveFromSuccessor(message []byte) {
 	if n := m.node.Load(); n != nil {
-		n.Hear(word)
+		n.Hear(message)
 	}
 }
 
-// hearGuest takes what the process says whose seat this one has.
-func (m *mandate) hearGuest(word []byte) {
+// receiveFromPredecessor takes what the process says whose seat this one has.
+func (m *leaseSource) receiveFromPredecessor(message []byte) {
 	if n := m.node.Load(); n != nil {
-		n.HearGuest(word)
+		n.HearGuest(message)
 	}
 }
 
-// elsewhere sends a packet to all other proxies: a notice of DDL, or a cancel request, whose
+// broadcast sends a packet to all other proxies: a notice of DDL, or a cancel request, whose
 // key only the proxy that has the session can check.
-func (m *mandate) elsewhere(packet []byte) {
+func (m *leaseSource) broadcast(packet []byte) {
 	if n := m.node.Load(); n != nil {
 		_ = n.Forward("", packet) // as with any cancel request, nobody is told
 	}
 }
 
-// reachable is where other hosts reach an address that this one listens on: at
+// advertisedAddress is where other hosts reach an address that this one listens on: at
 // the host that gossip advertises if it listens everywhere.
-func (p *Proxy) reachable(c config.Config, listening net.Addr) string {
+func (p *Proxy) advertisedAddress(c config.Config, listening net.Addr) string {
 	a := listening.(*net.TCPAddr)
 	if !a.IP.IsUnspecified() {
 		return a.String()

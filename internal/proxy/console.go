@@ -15,35 +15,35 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// console is the console as package session wants it; nil if nobody may use it.
-func (p *Proxy) console() *session.Console {
-	k := p.present().Console
+// newConsole is the console as package session wants it; nil if nobody may use it.
+func (p *Proxy) newConsole() *session.Console {
+	k := p.currentConfig().Console
 	if len(k.Users)+len(k.Watchers) == 0 {
 		return nil
 	}
-	all := p.source()
-	all.Switchover, all.Maintain = p.switchoverAnywhere, p.maintainAnywhere
-	all.Activity = p.activity
+	full := p.adminSource()
+	full.Switchover, full.Maintain = p.switchoverOrForward, p.setMaintenanceOrForward
+	full.Activity = p.queryActivity
 	version := "lsnproxy " + p.version
 	if k.Database == config.PgBouncerConsole {
-		all.PgBouncer, version = p.bouncer(), bouncerVersion+"/bouncer"
+		full.PgBouncer, version = p.pgBouncerSource(), pgBouncerVersion+"/bouncer"
 	}
-	watching := all
-	watching.Switchover, watching.Maintain, watching.Gate = nil, nil, nil
+	readOnly := full
+	readOnly.Switchover, readOnly.Maintain, readOnly.Gate = nil, nil, nil
 	return &session.Console{
 		Database: k.Database, Version: version,
 		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
 		Run: func(ctx context.Context, user, statements string) ([]session.Table, error) {
-			source := &watching
-			switch now := &p.present().Console; { // the rights may be others than when the user came
-			case slices.Contains(now.Users, user):
-				source = &all
-			case !now.IsWatcher(user):
+			source := &readOnly
+			switch current := &p.currentConfig().Console; { // the rights may be others than when the user came
+			case slices.Contains(current.Users, user):
+				source = &full
+			case !current.IsWatcher(user):
 				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" may not use the console any more`}
 			}
-			answers, err := source.Console(ctx, statements)
-			tables := make([]session.Table, len(answers))
-			for i, a := range answers {
+			results, err := source.Console(ctx, statements)
+			tables := make([]session.Table, len(results))
+			for i, a := range results {
 				tables[i] = session.Table(a)
 			}
 			var refused *admin.Refusal
@@ -55,14 +55,14 @@ func (p *Proxy) console() *session.Console {
 	}
 }
 
-// source is what admin shows and does.
-func (p *Proxy) source() admin.Source {
+// adminSource is what admin shows and does.
+func (p *Proxy) adminSource() admin.Source {
 	return admin.Source{
-		Snapshot: p.snapshot, Counters: p.counters, Ready: p.ready, Writes: p.writes, Status: p.Status,
-		Vote: p.vote, VoteAlone: p.voteAlone, Switchover: p.switchover, Maintain: p.maintain,
-		Changes: p.seenChanges,
-		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.present().Settings(p.defaultHost) },
-		Gate: gate{p},
+		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
+		Vote: p.changeVoter, VoteAlone: p.becomeOnlyVoter, Switchover: p.switchover, Maintain: p.setMaintenance,
+		Changes: p.observedLeaderChanges,
+		Clients: p.listClients, Servers: p.listServers, Config: func() []admin.Setting { return p.currentConfig().Settings(p.defaultHost) },
+		Gate: controller{p},
 	}
 }
 
@@ -103,18 +103,18 @@ func (p *Proxy) listServers() []admin.Server {
 	return all
 }
 
-// switchoverAnywhere is switchover, passed on to the coordinator where that is another
+// switchoverOrForward is switchover, passed on to the coordinator where that is another
 // proxy.
-func (p *Proxy) switchoverAnywhere(ctx context.Context, to string) error {
-	return p.passOn(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
+func (p *Proxy) switchoverOrForward(ctx context.Context, to string) error {
+	return p.forwardToCoordinator(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
 }
 
-// passOn asks the coordinator over HTTP for what err says that only that one can do.
-func (p *Proxy) passOn(err error, method, path string) error {
+// forwardToCoordinator asks the coordinator over HTTP for what err says that only that one can do.
+func (p *Proxy) forwardToCoordinator(err error, method, path string) error {
 	var elsewhere *admin.Elsewhere
 	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {
 		return err
 	}
-	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.present().HTTPToken}}
+	coordinator := adminclient.Client{Address: elsewhere.HTTP, DefaultHost: p.defaultHost, Credentials: adminclient.Credentials{Token: p.currentConfig().HTTPToken}}
 	return coordinator.Call(method, path, nil)
 }

@@ -8,32 +8,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// bouncerVersion is the PgBouncer release whose tables the console imitates.
-const bouncerVersion = "1.25.2"
+// pgBouncerVersion is the PgBouncer release whose tables the console imitates.
+const pgBouncerVersion = "1.25.2"
 
-// bouncer feeds the tables of PgBouncer's console.
-func (p *Proxy) bouncer() *admin.PgBouncer {
+// pgBouncerSource feeds the tables of PgBouncer's console.
+func (p *Proxy) pgBouncerSource() *admin.PgBouncer {
 	return &admin.PgBouncer{
-		Console: config.PgBouncerConsole, Version: bouncerVersion,
-		Traffic: func() []admin.Traffic { return trafficOf(p.server.Traffic()) },
-		Lately:  func() []admin.Traffic { return trafficOf(p.server.Lately()) },
+		Console: config.PgBouncerConsole, Version: pgBouncerVersion,
+		Traffic: func() []admin.Traffic { return toAdminTraffic(p.server.Traffic()) },
+		Lately:  func() []admin.Traffic { return toAdminTraffic(p.server.Lately()) },
 		Databases: func(name string) admin.Limits {
-			l := p.present().PgBouncerLimits(name, "")
+			l := p.currentConfig().PgBouncerLimits(name, "")
 			if v := p.board.View(); v.Leader != topology.NoLeader {
 				_, l.Host, l.Port, _ = servers.Split(v.Nodes[v.Leader].Address)
 			}
 			return l
 		},
-		Users: func(name string) admin.Limits { return p.present().PgBouncerLimits("", name) },
-		Names: func() (databases, users []string) { return p.present().ConfiguredNames() },
+		Users: func(name string) admin.Limits { return p.currentConfig().PgBouncerLimits("", name) },
+		Names: func() (databases, users []string) { return p.currentConfig().ConfiguredNames() },
 		Config: func() []admin.Setting {
-			c := p.present().Config
+			c := p.currentConfig().Config
 			return append(c.SettingsAsPgBouncer(), c.Settings(p.defaultHost)...)
 		},
 	}
 }
 
-func trafficOf(all []session.Traffic) []admin.Traffic {
+func toAdminTraffic(all []session.Traffic) []admin.Traffic {
 	rows := make([]admin.Traffic, len(all))
 	for i, t := range all {
 		rows[i] = admin.Traffic{

@@ -22,15 +22,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// shown is what a console answers.
-type shown struct {
+// consoleResult is what a console answers.
+type consoleResult struct {
 	types map[string]uint32 // of the columns
 	rows  []map[string]string
 }
 
-func show(t *testing.T, c *pgconn.PgConn, command string) shown {
+func queryConsole(t *testing.T, c *pgconn.PgConn, command string) consoleResult {
 	t.Helper()
-	all := shown{types: make(map[string]uint32)}
+	all := consoleResult{types: make(map[string]uint32)}
 	answers := c.Exec(t.Context(), command)
 	for answers.NextResult() {
 		reader := answers.ResultReader()
@@ -51,8 +51,8 @@ func show(t *testing.T, c *pgconn.PgConn, command string) shown {
 	return all
 }
 
-// startBouncer runs PgBouncer in front of one server.
-func startBouncer(t *testing.T, server string) (address string) {
+// startPgBouncer runs PgBouncer in front of one server.
+func startPgBouncer(t *testing.T, server string) (address string) {
 	t.Helper()
 	program := proxytest.FindPgBouncer(t)
 	address = ports.NextAddress()
@@ -83,9 +83,9 @@ func startBouncer(t *testing.T, server string) (address string) {
 func TestPgBouncerTables(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
-	p := startBouncerConsole(t, cluster)
-	ours := proxytest.DialConsole(t, p.clients.Addr().String(), "postgres")
-	client, err := pgconn.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable&application_name=shop")
+	p := startWithPgBouncerConsole(t, cluster)
+	ours := proxytest.DialConsole(t, p.clientListener.Addr().String(), "postgres")
+	client, err := pgconn.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable&application_name=shop")
 	pgtest.Must(t, err)
 	defer client.Close(t.Context())
 	_, err = client.Exec(t.Context(), "select pg_sleep(0.01); begin").ReadAll()
@@ -93,7 +93,7 @@ func TestPgBouncerTables(t *testing.T) {
 
 	only := func(table, column, value string) map[string]string {
 		t.Helper()
-		for _, row := range show(t, ours, "SHOW "+table).rows {
+		for _, row := range queryConsole(t, ours, "SHOW "+table).rows {
 			if row[column] == value {
 				return row
 			}
@@ -125,10 +125,10 @@ func TestPgBouncerTables(t *testing.T) {
 		t.Errorf("figures: %v", row)
 	}
 
-	theirs := proxytest.DialConsole(t, startBouncer(t, cluster.Leader().Addr()), "postgres")
+	theirs := proxytest.DialConsole(t, startPgBouncer(t, cluster.Leader().Addr()), "postgres")
 	for _, table := range strings.Fields("STATS STATS_TOTALS STATS_AVERAGES TOTALS POOLS DATABASES USERS LISTS CLIENTS SERVERS SOCKETS" +
 		" ACTIVE_SOCKETS FDS CONFIG MEM VERSION DNS_HOSTS DNS_ZONES") {
-		want, got := show(t, theirs, "SHOW "+table), show(t, ours, "SHOW "+table)
+		want, got := queryConsole(t, theirs, "SHOW "+table), queryConsole(t, ours, "SHOW "+table)
 		for column, oid := range want.types {
 			if got.types[column] != oid && column != "reserve_pool_size" { // which is reserve_pool here, as long before
 				t.Errorf("SHOW %s: column %s has type %d, with PgBouncer %d", table, column, got.types[column], oid)
@@ -142,7 +142,7 @@ func TestPgBouncerTables(t *testing.T) {
 	}
 }
 
-func startBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *Proxy {
+func startWithPgBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *Proxy {
 	t.Helper()
 	s := config.Source{Overrides: []string{"listen=127.0.0.1:0", "http=", "console.database=pgbouncer"}}
 	for _, n := range cluster.Nodes() {
@@ -161,8 +161,8 @@ func startBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *Proxy {
 func TestPgBouncerCommands(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
-	p := startBouncerConsole(t, cluster)
-	console := proxytest.DialConsole(t, p.clients.Addr().String(), "postgres")
+	p := startWithPgBouncerConsole(t, cluster)
+	console := proxytest.DialConsole(t, p.clientListener.Addr().String(), "postgres")
 	run := func(c *pgconn.PgConn, command, code string) {
 		t.Helper()
 		_, err := c.Exec(t.Context(), command).ReadAll()
@@ -174,7 +174,7 @@ func TestPgBouncerCommands(t *testing.T) {
 			t.Errorf("%s: %v, not %q", command, err, code)
 		}
 	}
-	host, port, _ := net.SplitHostPort(p.clients.Addr().String())
+	host, port, _ := net.SplitHostPort(p.clientListener.Addr().String())
 	bench := func(args ...string) *exec.Cmd {
 		return exec.Command(cluster.Program("pgbench"), append(args, "-h", host, "-p", port, "-U", "postgres", "postgres")...)
 	}
@@ -199,22 +199,22 @@ func TestPgBouncerCommands(t *testing.T) {
 	pgtest.Must(t, err)
 	run(create, "create role watcher login", "")
 	pgtest.Must(t, create.Close(t.Context()))
-	watcher := proxytest.DialConsole(t, p.clients.Addr().String(), "watcher")
+	watcher := proxytest.DialConsole(t, p.clientListener.Addr().String(), "watcher")
 	run(watcher, "SHOW STATS", "")
 	run(watcher, "PAUSE", "42501")
 	run(watcher, "KILL_CLIENT 1", "42501")
 	run(console, "DISABLE", "42601")
 	run(console, "PAUSE pgbouncer", "0A000")
 
-	url := "postgres://postgres@" + p.clients.Addr().String() + "/postgres?sslmode=disable"
+	url := "postgres://postgres@" + p.clientListener.Addr().String() + "/postgres?sslmode=disable"
 	client, err := pgconn.Connect(t.Context(), url)
 	pgtest.Must(t, err)
 	run(client, "select 1", "")
-	before := show(t, console, "SHOW SERVERS").rows
+	old := queryConsole(t, console, "SHOW SERVERS").rows
 	run(console, "RECONNECT; WAIT_CLOSE postgres", "")
 	run(client, "select 1", "")
-	for _, now := range show(t, console, "SHOW SERVERS").rows {
-		for _, old := range before {
+	for _, now := range queryConsole(t, console, "SHOW SERVERS").rows {
+		for _, old := range old {
 			if now["remote_pid"] == old["remote_pid"] {
 				t.Errorf("after RECONNECT there is an old connection: %v", now)
 			}
@@ -228,13 +228,13 @@ func TestPgBouncerCommands(t *testing.T) {
 	run(console, "ENABLE postgres", "")
 
 	run(client, "begin; select 1", "")
-	impatient := proxytest.DialConsole(t, p.clients.Addr().String(), "postgres")
+	impatient := proxytest.DialConsole(t, p.clientListener.Addr().String(), "postgres")
 	short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err := impatient.Exec(short, "PAUSE").ReadAll(); err == nil {
 		t.Error("PAUSE did not wait for a transaction")
 	}
-	for end := time.Now().Add(time.Minute); show(t, console, "SHOW STATE").rows[0]["value"] != "yes"; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); queryConsole(t, console, "SHOW STATE").rows[0]["value"] != "yes"; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the pause of somebody who has left goes on")
 		}
@@ -242,7 +242,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	run(client, "commit", "")
 
 	id := ""
-	for _, row := range show(t, console, "SHOW CLIENTS").rows {
+	for _, row := range queryConsole(t, console, "SHOW CLIENTS").rows {
 		if row["database"] == "postgres" {
 			id = row["id"]
 		}

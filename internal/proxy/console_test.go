@@ -35,7 +35,7 @@ func TestConsole(t *testing.T) {
 	pgtest.Must(t, err)
 	defer p.Close(time.Second)
 	proxytest.WaitReady(t, p.http.Addr().String(), 200, "usable followers: 1 of 1")
-	host, port, _ := net.SplitHostPort(p.clients.Addr().String())
+	host, port, _ := net.SplitHostPort(p.clientListener.Addr().String())
 	psql := func(user string, ok bool, commands ...string) string {
 		t.Helper()
 		cmd := exec.Command(cluster.Program("psql"), "-XAt", "-h", host, "-p", port, "-U", user, "lsnproxy")
@@ -49,7 +49,7 @@ func TestConsole(t *testing.T) {
 		return string(out)
 	}
 
-	working, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+	working, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer working.Close(t.Context())
 	proxytest.Exec(t, working, "BEGIN")
@@ -131,7 +131,7 @@ func TestConsoleProtocol(t *testing.T) {
 	c.Console.Users = []string{"postgres"}
 	p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
-	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/lsnproxy?sslmode=disable")
+	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/lsnproxy?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
 	for range 2 {
@@ -147,12 +147,12 @@ func TestConsoleProtocol(t *testing.T) {
 		t.Errorf("a long one: %v", err)
 	}
 	for seed := range uint64(200) {
-		babble(t, p.clients.Addr().String(), rand.New(rand.NewPCG(seed, 0)))
+		sendRandomMessages(t, p.clientListener.Addr().String(), rand.New(rand.NewPCG(seed, 0)))
 	}
 	if n := p.server.Stat().Panics; n > 0 {
 		t.Errorf("%d panics", n)
 	}
-	waiting, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/lsnproxy?sslmode=disable")
+	waiting, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/lsnproxy?sslmode=disable")
 	pgtest.Must(t, err)
 	defer waiting.Close(t.Context())
 	p.Close(time.Hour) // which an operator does not hold up
@@ -161,9 +161,9 @@ func TestConsoleProtocol(t *testing.T) {
 	}
 }
 
-// babble logs in to the console and sends whole messages of any type with anything in
+// sendRandomMessages logs in to the console and sends whole messages of any type with anything in
 // them.
-func babble(t *testing.T, address string, rng *rand.Rand) {
+func sendRandomMessages(t *testing.T, address string, rng *rand.Rand) {
 	conn, err := net.Dial("tcp", address)
 	pgtest.Must(t, err)
 	defer conn.Close()

@@ -31,7 +31,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	for _, n := range p.board.View().Nodes {
 		o.Nodes = append(o.Nodes, n.Address)
 	}
-	login := c.FailoverLogin(p.present().tls)
+	login := c.FailoverLogin(p.currentConfig().serverTLS)
 	o.User, o.Password, o.TLS = login.User, login.Password, login.TLS
 	o.Rejects = func(address string) bool { return p.board.View().Rejects(address) }
 	o.Watched = func(address string) (int64, bool) { return p.board.View().ServerAt(address) }
@@ -42,7 +42,7 @@ func (p *Proxy) startFailover(c config.Config) {
 	if f.PatroniCA != "" {
 		o.PatroniCA, _ = config.LoadCertPool(f.PatroniCA) // checked when it was loaded
 	}
-	p.failover, p.mode = failover.New(p.election, o), f.Mode
+	p.failover, p.failoverMode = failover.New(p.election, o), f.Mode
 	p.failover.Start()
 }
 
@@ -70,12 +70,12 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 
 // switchover has the leader changed.
 func (p *Proxy) switchover(ctx context.Context, to string) error {
-	if p.stage.Load() == starting || p.failover == nil {
+	if p.stage.Load() == stageStarting || p.failover == nil {
 		return errors.New("this proxy does not promote: failover.mode is observe")
 	}
 	err := p.failover.Switchover(ctx, to)
 	if errors.Is(err, election.ErrNotCoordinator) {
-		return p.elsewhere()
+		return p.notCoordinatorError()
 	}
 	return err
 }

@@ -10,11 +10,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// snapshot gathers what the packages say of themselves for admin, which sees
+// metricsSnapshot gathers what the packages say of themselves for admin, which sees
 // none of them.
-func (p *Proxy) snapshot() admin.Snapshot {
+func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	sessions := p.server.Stat()
-	watch := p.watch.Stat() // behind it, so that every node that has served is there
+	watch := p.watcher.Stat() // behind it, so that every node that has served is there
 	s := admin.Snapshot{
 		Sessions: admin.Sessions{
 			Connected: sessions.Connected, Clients: sessions.Clients,
@@ -33,24 +33,24 @@ func (p *Proxy) snapshot() admin.Snapshot {
 			Nudges: watch.Nudges, NudgeFailures: watch.NudgeFailures,
 		},
 	}
-	s.MaxClients, s.Stream = sessions.MostClients, p.streamFigures()
+	s.MaxClients, s.Stream = sessions.MostClients, p.streamMetrics()
 	for i := range sessions.Databases {
 		t := &sessions.Databases[i]
 		s.Databases = append(s.Databases, admin.Database{
 			Name: t.Database, Logins: t.Logins, Transactions: t.Transactions, Received: t.Received, Sent: t.Sent, InTransactions: t.InTransactions,
-			OnLeader: durations(&t.OnLeader), OnFollowers: durations(&t.OnFollowers),
+			OnLeader: toHistogram(&t.OnLeader), OnFollowers: toHistogram(&t.OnFollowers),
 		})
 	}
 	for i := range sessions.Advice {
 		a := &sessions.Advice[i]
 		s.Advice = append(s.Advice, admin.Advice{
-			Database: a.Database, Statement: a.Statement, Count: a.Count, Followers: a.Followers, Waits: durations(&a.Waits), Late: a.Late, Stale: a.Stale,
+			Database: a.Database, Statement: a.Statement, Count: a.Count, Followers: a.Followers, Waits: toHistogram(&a.Waits), Late: a.Late, Stale: a.Stale,
 		})
 	}
-	if keeper := p.present().certs; keeper != nil {
+	if keeper := p.currentConfig().certs; keeper != nil {
 		s.Certificate = new(time.Until(keeper.Expires()))
 	}
-	if p.stage.Load() != starting && p.failover != nil {
+	if p.stage.Load() != stageStarting && p.failover != nil {
 		f := p.failover.Stat()
 		s.Changes = admin.Changes{
 			Blocked: f.Coordinates && f.Blocked, Steps: f.Steps, Failures: f.Failures, Leaders: f.Changes,
@@ -59,16 +59,16 @@ func (p *Proxy) snapshot() admin.Snapshot {
 		if !f.Maintenance.IsZero() {
 			s.Changes.Maintenance = max(0, time.Until(f.Maintenance))
 		}
-		s.Lease = writeLease(p.election.State(), time.Now())
+		s.Lease = toAdminLease(p.election.State(), time.Now())
 	}
 	v := p.board.View()
-	if p.stage.Load() != starting && p.failover == nil && v.Servers() > 1 {
-		f := observed(v)
+	if p.stage.Load() != stageStarting && p.failover == nil && v.Servers() > 1 {
+		f := observedFailoverState(v)
 		s.Changes.Foreseen, s.Changes.Stuck, s.Changes.Concerns = f.Forecast != nil, f.Forecast != nil && f.Forecast.Blocked, len(f.Concerns)
 	}
 	leader, now := v.Leader, topology.Now()
 	for i, n := range watch.Nodes {
-		s.Nodes = append(s.Nodes, node(&n.Node, leader, now))
+		s.Nodes = append(s.Nodes, toAdminNode(&n.Node, leader, now))
 		a := &s.Nodes[i]
 		if i < len(sessions.Writes) { // else it was added a moment ago
 			a.Writes = sessions.Writes[i]
@@ -110,15 +110,15 @@ func (p *Proxy) snapshot() admin.Snapshot {
 	return s
 }
 
-// counters tells of the counters that packages describe themselves.
-func (p *Proxy) counters(tell func(name, help string, value uint64)) { p.server.Counters(tell) }
+// visitCounters tells of the counters that packages describe themselves.
+func (p *Proxy) visitCounters(visit func(name, help string, value uint64)) { p.server.Counters(visit) }
 
-func durations(d *session.Durations) admin.Histogram {
+func toHistogram(d *session.Durations) admin.Histogram {
 	return admin.Histogram{Bounds: session.WaitBounds[:], Counts: d.By[:], Sum: d.Total}
 }
 
-// writeLease is this proxy's right to write as of now.
-func writeLease(s *election.State, now time.Time) *admin.WriteLease {
+// toAdminLease is this proxy's right to write as of now.
+func toAdminLease(s *election.State, now time.Time) *admin.WriteLease {
 	l := &admin.WriteLease{Coordinator: s.Coordinator != "", Voters: len(s.Voters)}
 	if !s.Lease.Retiring {
 		l.Left = max(0, s.Lease.Until.Sub(now))
@@ -131,7 +131,7 @@ func writeLease(s *election.State, now time.Time) *admin.WriteLease {
 	return l
 }
 
-func node(n *topology.Node, leader int, now topology.Instant) admin.Node {
+func toAdminNode(n *topology.Node, leader int, now topology.Instant) admin.Node {
 	return admin.Node{
 		Address: n.Address, Role: n.Role.String(), State: n.State.String(), Leader: n.ID == leader,
 		Timeline: n.Position.Timeline, Position: uint64(n.Position.LSN), Received: uint64(n.Received),

@@ -25,8 +25,8 @@ func TestMain(m *testing.M) {
 
 var nameServer atomic.Pointer[pgtest.DNS]
 
-// ownDNS has all names of this process looked up with the test's own server.
-func ownDNS(t *testing.T) *pgtest.DNS {
+// useTestDNS has all names of this process looked up with the test's own server.
+func useTestDNS(t *testing.T) *pgtest.DNS {
 	dns := pgtest.NewDNS(t)
 	nameServer.Store(dns)
 	t.Cleanup(func() { nameServer.Store(nil) })

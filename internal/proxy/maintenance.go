@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 )
 
-// maintain announces work on the servers for a while, or with 0 ends it.
-func (p *Proxy) maintain(ctx context.Context, d time.Duration) error {
-	if p.stage.Load() == starting || p.failover == nil || p.mode != failover.Promote {
+// setMaintenance announces work on the servers for a while, or with 0 ends it.
+func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
+	if p.stage.Load() == stageStarting || p.failover == nil || p.failoverMode != failover.Promote {
 		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
 	}
 	var m election.Maintenance
@@ -22,23 +22,23 @@ func (p *Proxy) maintain(ctx context.Context, d time.Duration) error {
 	}
 	err := p.election.Maintain(ctx, m)
 	if errors.Is(err, election.ErrNotCoordinator) {
-		return p.elsewhere()
+		return p.notCoordinatorError()
 	}
 	return err
 }
 
-// maintainAnywhere is maintain, passed on to the coordinator where that is another proxy.
-func (p *Proxy) maintainAnywhere(ctx context.Context, d time.Duration) error {
+// setMaintenanceOrForward is maintain, passed on to the coordinator where that is another proxy.
+func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) error {
 	method, path := http.MethodDelete, "/maintenance"
 	if d > 0 {
 		method, path = http.MethodPut, path+"?for="+url.QueryEscape(d.String())
 	}
-	return p.passOn(p.maintain(ctx, d), method, path)
+	return p.forwardToCoordinator(p.setMaintenance(ctx, d), method, path)
 }
 
-// voteAlone makes this proxy the only voter.
-func (p *Proxy) voteAlone(ctx context.Context) error {
-	if p.stage.Load() == starting || p.election == nil {
+// becomeOnlyVoter makes this proxy the only voter.
+func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
+	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is alone: it has no cluster section")
 	}
 	return p.election.VoteAlone(ctx)

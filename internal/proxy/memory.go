@@ -14,17 +14,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// memory keeps the newest timeline that was seen in a file: an old leader that has come
+// timelineFile keeps the newest timeline that was seen in a file: an old leader that has come
 // back looks like any other to a proxy that has started anew and reaches nothing else.
-type memory struct {
-	file    string        // "": none
-	newer   chan struct{} // one slot: the board may show a newer timeline than the file
-	left    atomic.Bool   // to another process, which writes the file now
-	writing sync.WaitGroup
+type timelineFile struct {
+	path       string        // "": none
+	changed    chan struct{} // one slot: the board may show a newer timeline than the file
+	handedOver atomic.Bool   // to another process, which writes the file now
+	writer     sync.WaitGroup
 }
 
-// recall returns the timeline that a file holds; none if there is no file.
-func recall(file string) (t lagwatch.Timeline, err error) {
+// readTimelineFile returns the timeline that a file holds; none if there is no file.
+func readTimelineFile(file string) (t lagwatch.Timeline, err error) {
 	text, err := os.ReadFile(file)
 	if file == "" || errors.Is(err, fs.ErrNotExist) {
 		return t, nil
@@ -38,14 +38,14 @@ func recall(file string) (t lagwatch.Timeline, err error) {
 	return t, nil
 }
 
-// keep writes the newest timeline that board shows, whenever it is told of one.
-func (m *memory) keep(board *topology.Board, log *slog.Logger) {
-	if m.file == "" {
+// startWriter writes the newest timeline that board shows, whenever it is told of one.
+func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
+	if m.path == "" {
 		return
 	}
-	m.writing.Go(func() { // until close
-		for range m.newer {
-			if m.left.Load() {
+	m.writer.Go(func() { // until close
+		for range m.changed {
+			if m.handedOver.Load() {
 				continue
 			}
 			v := board.View()
@@ -56,29 +56,29 @@ func (m *memory) keep(board *topology.Board, log *slog.Logger) {
 	})
 }
 
-// note says that there is a newer timeline. It does not wait.
-func (m *memory) note() {
+// notifyChanged says that there is a newer timeline. It does not wait.
+func (m *timelineFile) notifyChanged() {
 	select {
-	case m.newer <- struct{}{}:
+	case m.changed <- struct{}{}:
 	default:
 	}
 }
 
 // close returns when all is written. Nobody may call note any more.
-func (m *memory) close() {
-	close(m.newer)
-	m.writing.Wait()
+func (m *timelineFile) close() {
+	close(m.changed)
+	m.writer.Wait()
 }
 
 // write puts a timeline in the place of the one in the file, whole or not at all.
-func (m *memory) write(t lagwatch.Timeline) error {
-	f, err := os.CreateTemp(filepath.Dir(m.file), filepath.Base(m.file)+".*")
+func (m *timelineFile) write(t lagwatch.Timeline) error {
+	f, err := os.CreateTemp(filepath.Dir(m.path), filepath.Base(m.path)+".*")
 	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(f, "system %d timeline %d\n", t.System, t.Number)
 	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), m.file)
+		err = os.Rename(f.Name(), m.path)
 	}
 	if err != nil {
 		_ = os.Remove(f.Name())

@@ -19,39 +19,39 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// meanings remembers what the names among the nodes stood for when they were looked up last.
-type meanings struct {
+// nodeResolver remembers what the names among the nodes stood for when they were looked up last.
+type nodeResolver struct {
 	log *slog.Logger
 
-	mu    sync.Mutex // held while they are looked up
-	known map[string]meaning
-	moved []string // nodes whose addresses changed at the latest lookup
+	mu      sync.Mutex // held while they are looked up
+	cache   map[string]resolution
+	changed []string // nodes whose addresses changed at the latest lookup
 }
 
-// meaning is what a name stands for.
-type meaning struct {
-	servers  []string
-	resolved []string // the name's addresses, where it is one node
-	err      error    // it was not found, or there is something to say of it
+// resolution is what a name stands for.
+type resolution struct {
+	servers   []string
+	addresses []string // the name's addresses, where it is one node
+	err       error    // it was not found, or there is something to say of it
 }
 
-// lookUpWithin is how long the names may take to be found.
-const lookUpWithin = 5 * time.Second
+// resolveTimeout is how long the names may take to be found.
+const resolveTimeout = 5 * time.Second
 
-// servers are the addresses that the nodes of a configuration stand for. A name that is not found stands for
+// resolveServers are the addresses that the nodes of a configuration stand for. A name that is not found stands for
 // what it did before.
-func (n *meanings) servers(ctx context.Context, c *config.Config) (all []string, err error) {
+func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (all []string, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	within, cancel := context.WithTimeout(ctx, lookUpWithin)
+	lookupCtx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
-	found := make([]meaning, len(c.Nodes))
-	var asking sync.WaitGroup
+	found := make([]resolution, len(c.Nodes))
+	var wg sync.WaitGroup
 	for i, node := range c.Nodes {
-		asking.Go(func() { found[i] = meaningOf(within, c, node, n.known[node].servers) })
+		wg.Go(func() { found[i] = resolveNode(lookupCtx, c, node, n.cache[node].servers) })
 	}
-	asking.Wait()
-	known := make(map[string]meaning)
+	wg.Wait()
+	known := make(map[string]resolution)
 	for i, node := range c.Nodes {
 		if found[i].servers == nil {
 			return nil, fmt.Errorf("nodes: %s: %w", node, found[i].err)
@@ -66,58 +66,58 @@ func (n *meanings) servers(ctx context.Context, c *config.Config) (all []string,
 	if len(all) > topology.MaxNodes {
 		return nil, fmt.Errorf("nodes: they stand for %d servers; the most is %d", len(all), topology.MaxNodes)
 	}
-	n.moved = nil
+	n.changed = nil
 	for node, m := range known {
 		// A name that now stands for several nodes has not moved: a check could reach any of them.
-		if len(m.servers) == 1 && !slices.Equal(m.resolved, n.known[node].resolved) {
-			n.moved = append(n.moved, node)
+		if len(m.servers) == 1 && !slices.Equal(m.addresses, n.cache[node].addresses) {
+			n.changed = append(n.changed, node)
 		}
-		if m.err != nil && n.known[node].err == nil && ctx.Err() == nil {
+		if m.err != nil && n.cache[node].err == nil && ctx.Err() == nil {
 			n.log.Warn("node stays as it is", "node", node, "why", m.err)
 		}
 	}
-	n.known = known
+	n.cache = known
 	return all, nil
 }
 
-// hasMoved reports whether the addresses of a node's name changed at the latest lookup.
-func (n *meanings) hasMoved(node string) bool {
+// addressChanged reports whether the addresses of a node's name changed at the latest lookup.
+func (n *nodeResolver) addressChanged(node string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.Contains(n.moved, node)
+	return slices.Contains(n.changed, node)
 }
 
-// meaningOf looks a node up; was is what it stood for, nil if that is not known.
-func meaningOf(ctx context.Context, c *config.Config, node string, was []string) meaning {
+// resolveNode looks a node up; was is what it stood for, nil if that is not known.
+func resolveNode(ctx context.Context, c *config.Config, node string, previous []string) resolution {
 	switch {
 	case config.IsSRVName(node):
-		found, err := lookUp(ctx, node)
+		found, err := lookUpSRV(ctx, node)
 		if err != nil {
-			found = was
+			found = previous
 		}
-		return meaning{servers: found, err: err}
+		return resolution{servers: found, err: err}
 	case !config.IsDNSName(node):
-		return meaning{servers: []string{node}}
+		return resolution{servers: []string{node}}
 	}
-	several, err := addressesOf(ctx, node)
-	alone := len(was) == 0 || len(was) == 1 && was[0] == node
+	addresses, err := lookUpAddresses(ctx, node)
+	wasSingle := len(previous) == 0 || len(previous) == 1 && previous[0] == node
 	switch {
-	case alone && len(several) <= 1: // whoever connects finds it, or tells why not
-		return meaning{servers: []string{node}, resolved: several}
+	case wasSingle && len(addresses) <= 1: // whoever connects finds it, or tells why not
+		return resolution{servers: []string{node}, addresses: addresses}
 	case err != nil:
-		return meaning{servers: was, err: err}
+		return resolution{servers: previous, err: err}
 	case c.Failover.Mode == failover.Promote:
-		return meaning{servers: []string{node}, resolved: several, err: fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
-			"name them one by one, or a service's record (SRV) that does", len(several))}
-	case alone && was != nil: // until the next look, so that sessions find the others watched
-		several = append(several, node)
+		return resolution{servers: []string{node}, addresses: addresses, err: fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
+			"name them one by one, or a service's record (SRV) that does", len(addresses))}
+	case wasSingle && previous != nil: // until the next look, so that sessions find the others watched
+		addresses = append(addresses, node)
 	}
-	return meaning{servers: several}
+	return resolution{servers: addresses}
 }
 
-// addressesOf finds the servers behind a name, as addresses of nodes. One with addresses of both families has,
+// lookUpAddresses finds the servers behind a name, as addresses of nodes. One with addresses of both families has,
 // as a rule, one of each: those count that this host prefers, unless only the others are several.
-func addressesOf(ctx context.Context, node string) (all []string, err error) {
+func lookUpAddresses(ctx context.Context, node string) (all []string, err error) {
 	host, _, _ := net.SplitHostPort(node)
 	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
@@ -141,8 +141,8 @@ func addressesOf(ctx context.Context, node string) (all []string, err error) {
 	return all, nil
 }
 
-// lookUp returns the servers that a record names.
-func lookUp(ctx context.Context, record string) ([]string, error) {
+// lookUpSRV returns the servers that a record names.
+func lookUpSRV(ctx context.Context, record string) ([]string, error) {
 	_, found, err := net.DefaultResolver.LookupSRV(ctx, "", "", record)
 	if err != nil {
 		return nil, err
@@ -160,56 +160,56 @@ func lookUp(ctx context.Context, record string) ([]string, error) {
 	return all, nil
 }
 
-// seekServers looks names up until close, or until there is another configuration.
-func (p *Proxy) seekServers() {
-	if p.unseek != nil {
-		p.unseek()
+// restartDNSRefresh looks names up until close, or until there is another configuration.
+func (p *Proxy) restartDNSRefresh() {
+	if p.stopDNSRefresh != nil {
+		p.stopDNSRefresh()
 	}
 	var ctx context.Context
-	ctx, p.unseek = context.WithCancel(p.ctx)
-	now := p.present()
-	if !slices.ContainsFunc(now.Nodes, config.IsDNSName) {
+	ctx, p.stopDNSRefresh = context.WithCancel(p.ctx)
+	active := p.currentConfig()
+	if !slices.ContainsFunc(active.Nodes, config.IsDNSName) {
 		return
 	}
-	p.working.Go(func() {
-		every := time.NewTicker(now.DNS.Refresh)
-		defer every.Stop()
-		for told := false; ; {
+	p.background.Go(func() {
+		ticker := time.NewTicker(active.DNS.Refresh)
+		defer ticker.Stop()
+		for logged := false; ; {
 			select {
 			case <-ctx.Done():
 				return
-			case <-every.C:
+			case <-ticker.C:
 			}
-			err := p.seek(ctx, now)
-			if err != nil && ctx.Err() == nil && !told {
+			err := p.refreshNodes(ctx, active)
+			if err != nil && ctx.Err() == nil && !logged {
 				p.log.Warn("the servers stay as they are", "error", err)
 			}
-			told = err != nil
+			logged = err != nil
 		}
 	})
 }
 
-// seek has the proxy go on with the servers that the nodes of a setup stand for now.
-func (p *Proxy) seek(ctx context.Context, now *setup) error {
-	servers, err := p.meanings.servers(ctx, &now.Config)
+// refreshNodes has the proxy go on with the servers that the nodes of a setup stand for now.
+func (p *Proxy) refreshNodes(ctx context.Context, active *activeConfig) error {
+	servers, err := p.resolver.resolveServers(ctx, &active.Config)
 	if err != nil {
 		return err
 	}
 	for _, n := range p.board.View().Nodes {
-		if p.meanings.hasMoved(n.Address) {
-			p.watch.Doubt(n.ID)
+		if p.resolver.addressChanged(n.Address) {
+			p.watcher.Doubt(n.ID)
 		}
 	}
-	p.origin.mu.Lock()
-	defer p.origin.mu.Unlock()
-	if p.present() != now || p.origin.closed {
+	p.reload.mu.Lock()
+	defer p.reload.mu.Unlock()
+	if p.currentConfig() != active || p.reload.closed {
 		return nil
 	}
-	if err := p.watch.SetNodes(servers); err != nil {
+	if err := p.watcher.SetNodes(servers); err != nil {
 		return err
 	}
 	if p.failover != nil {
-		p.failover.SetNodes(servers, now.Failover.PatroniURLs())
+		p.failover.SetNodes(servers, active.Failover.PatroniURLs())
 	}
 	return nil
 }

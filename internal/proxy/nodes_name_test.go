@@ -21,21 +21,21 @@ import (
 
 const serviceName = "pg.example.org"
 
-// service is a name for servers, which are behind addresses of this host, all at one port.
-type service struct {
+// dnsService is a name for servers, which are behind addresses of this host, all at one port.
+type dnsService struct {
 	t     *testing.T
 	dns   *pgtest.DNS
 	port  string
 	links map[string]*pgcluster.Link
 }
 
-func newService(t *testing.T) *service {
+func newService(t *testing.T) *dnsService {
 	t.Helper()
-	return &service{t: t, dns: ownDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}
+	return &dnsService{t: t, dns: useTestDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}
 }
 
-// at has a server be found at an address.
-func (s *service) at(address, server string) {
+// forward has a server be found at an address.
+func (s *dnsService) forward(address, server string) {
 	s.t.Helper()
 	if link := s.links[address]; link != nil {
 		link.Lead(server)
@@ -49,21 +49,21 @@ func (s *service) at(address, server string) {
 	_, s.port, _ = net.SplitHostPort(link.Addr())
 }
 
-// node is what the configuration says.
-func (s *service) node() string { return serviceName + ":" + s.port }
+// nodeName is what the configuration says.
+func (s *dnsService) nodeName() string { return serviceName + ":" + s.port }
 
-// start runs a proxy for the service.
-func (s *service) start(set ...string) *Proxy {
+// startProxy runs a proxy for the service.
+func (s *dnsService) startProxy(set ...string) *Proxy {
 	s.t.Helper()
-	c := mustLoad(s.t, config.Source{Nodes: []string{s.node()}, Overrides: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
+	c := mustLoad(s.t, config.Source{Nodes: []string{s.nodeName()}, Overrides: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
 	p, err := startProxy(c, slog.New(slog.DiscardHandler))
 	pgtest.Must(s.t, err)
 	s.t.Cleanup(func() { p.Close(time.Second) })
 	return p
 }
 
-// shows waits until the nodes of a proxy are these: "127.0.0.2 usable, 127.0.0.3 duplicate".
-func (s *service) shows(p *Proxy, want string) {
+// awaitNodes waits until the nodes of a proxy are these: "127.0.0.2 usable, 127.0.0.3 duplicate".
+func (s *dnsService) awaitNodes(p *Proxy, want string) {
 	s.t.Helper()
 	text := strings.NewReplacer(serviceName+"/", "", ":"+s.port, "")
 	got := ""
@@ -104,13 +104,13 @@ func TestNodesByName(t *testing.T) {
 
 	s := newService(t)
 	leader, first, second := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr(), cluster.Nodes()[2].Addr()
-	s.at("127.0.0.2", leader)
-	s.at("127.0.0.3", first)
-	s.at("127.0.0.4", second)
+	s.forward("127.0.0.2", leader)
+	s.forward("127.0.0.3", first)
+	s.forward("127.0.0.4", second)
 	s.dns.Host(serviceName, "127.0.0.2")
-	p := s.start("servers.tls=verify-full", "servers.ca_file="+ca)
-	s.shows(p, serviceName+" usable")
-	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+	p := s.startProxy("servers.tls=verify-full", "servers.ca_file="+ca)
+	s.awaitNodes(p, serviceName+" usable")
+	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
 	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
@@ -124,31 +124,31 @@ func TestNodesByName(t *testing.T) {
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)")
 
 	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2")
-	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable")
+	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.3 usable")
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (2)")
 	proxytest.Exec(t, conn, "COMMIT")
 	s.dns.Host(serviceName, "127.0.0.3", "127.0.0.2", "127.0.0.4")
-	s.shows(p, "127.0.0.2 usable, 127.0.0.3 usable, 127.0.0.4 usable")
+	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.3 usable, 127.0.0.4 usable")
 	s.dns.Host(serviceName, "127.0.0.2", "127.0.0.4")
-	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.4 usable")
 
 	s.dns.Silence(true)
 	asked := s.dns.Asked(serviceName)
 	pgtest.Eventually(t, "it was looked up in vain", func() bool { return s.dns.Asked(serviceName) > asked+2 })
-	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.4 usable")
 	s.dns.Silence(false)
 	s.dns.Host(serviceName)
 	asked = s.dns.Asked(serviceName)
 	pgtest.Eventually(t, "it was not found", func() bool { return s.dns.Asked(serviceName) > asked+2 })
-	s.shows(p, "127.0.0.2 usable, 127.0.0.4 usable")
+	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.4 usable")
 
 	s.dns.Host(serviceName, "127.0.0.2")
-	s.shows(p, "127.0.0.2 usable")
+	s.awaitNodes(p, "127.0.0.2 usable")
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (3)")
 }
 
-// TestNamesOfServers: what a name stands for, by its addresses at one look after the other.
-func TestNamesOfServers(t *testing.T) {
+// TestResolveNames: what a name stands for, by its addresses at one look after the other.
+func TestResolveNames(t *testing.T) {
 	const node = serviceName + ":5432"
 	s := newService(t)
 	for _, c := range []struct {
@@ -169,11 +169,11 @@ func TestNamesOfServers(t *testing.T) {
 		{"promote", "each needs a name", []string{"10.0.0.1 10.0.0.2", "10.0.0.1 10.0.0.2"}, []string{node, node}},
 	} {
 		var log strings.Builder
-		found := meanings{log: slog.New(slog.NewTextHandler(&log, nil))}
+		found := nodeResolver{log: slog.New(slog.NewTextHandler(&log, nil))}
 		cfg := mustLoad(t, config.Source{Nodes: []string{node}, Overrides: []string{"failover.mode=" + c.mode}})
 		for i, addresses := range c.addresses {
 			s.dns.Host(serviceName, strings.Fields(addresses)...)
-			all, err := found.servers(t.Context(), &cfg)
+			all, err := found.resolveServers(t.Context(), &cfg)
 			if got := strings.Join(all, " "); got != c.want[i] || err != nil {
 				t.Errorf("%s, look %d: %s, %v", c.why, i, got, err)
 			}
@@ -184,18 +184,18 @@ func TestNamesOfServers(t *testing.T) {
 	}
 }
 
-// TestPassingAddresses: a follower that is restarted at one new address after another, as a pod is, goes on being
+// TestChangingAddresses: a follower that is restarted at one new address after another, as a pod is, goes on being
 // found, more often than a View has room for. No session misses what it has written or seen.
-func TestPassingAddresses(t *testing.T) {
+func TestChangingAddresses(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()
 	s := newService(t)
-	s.at("127.0.0.2", leader)
-	s.at("127.0.1.0", follower)
+	s.forward("127.0.0.2", leader)
+	s.forward("127.0.1.0", follower)
 	s.dns.Host(serviceName, "127.0.0.2", "127.0.1.0")
-	p := s.start()
+	p := s.startProxy()
 	connect := func() *pgx.Conn {
-		conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clients.Addr().String()+"/postgres?sslmode=disable")
+		conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 		pgtest.Must(t, err)
 		t.Cleanup(func() { conn.Close(t.Context()) })
 		return conn
@@ -211,9 +211,9 @@ func TestPassingAddresses(t *testing.T) {
 	for i := 1; i <= topology.MaxNodes+36; i++ {
 		address := fmt.Sprintf("127.0.1.%d", i)
 		last = serviceName + "/" + address + ":" + s.port
-		s.at(address, follower)
+		s.forward(address, follower)
 		s.dns.Host(serviceName, "127.0.0.2", address)
-		s.shows(p, "127.0.0.2 usable, "+address+" usable")
+		s.awaitNodes(p, "127.0.0.2 usable, "+address+" usable")
 		proxytest.Exec(t, writer, "INSERT INTO t VALUES (1)")
 		if got := count(writer); got != i {
 			t.Fatalf("%d rows of %d", got, i)
@@ -226,7 +226,7 @@ func TestPassingAddresses(t *testing.T) {
 			seen = got
 		}
 	}
-	for _, r := range p.snapshot().Sessions.Reads {
+	for _, r := range p.metricsSnapshot().Sessions.Reads {
 		if r.Node == last && r.Count > 2 {
 			t.Errorf("%d reads are told of %s, those of former nodes among them", r.Count, r.Node)
 		}

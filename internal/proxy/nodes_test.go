@@ -19,11 +19,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestNodesByRecord: servers that a record names come and go with it. While it cannot be found all stays
+// TestNodesBySRV: servers that a record names come and go with it. While it cannot be found all stays
 // as it is, and without it there is no start.
-func TestNodesByRecord(t *testing.T) {
+func TestNodesBySRV(t *testing.T) {
 	const record = "_postgresql._tcp.example.org"
-	dns := ownDNS(t)
+	dns := useTestDNS(t)
 	c := mustLoad(t, config.Source{Nodes: []string{record}, Overrides: []string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}})
 	if _, err := startProxy(c, slog.New(slog.DiscardHandler)); err == nil || !strings.Contains(err.Error(), record) {
 		t.Fatalf("a record that is not there: %v", err)
@@ -58,7 +58,7 @@ func TestReloadNodes(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
-	name := func(nodes ...int) {
+	writeNodes := func(nodes ...int) {
 		t.Helper()
 		text := "nodes:\n"
 		for _, i := range nodes {
@@ -66,15 +66,15 @@ func TestReloadNodes(t *testing.T) {
 		}
 		pgtest.Must(t, os.WriteFile(file, []byte(text), 0o600))
 	}
-	name(0, 1)
+	writeNodes(0, 1)
 	s, err := config.Source{File: file, Overrides: []string{"listen=127.0.0.1:0", "http="}}.ReadFile()
 	pgtest.Must(t, err)
 	c := mustLoad(t, s)
 	p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
 	defer p.Close(time.Second)
-	p.cameFrom(s, new(slog.LevelVar))
-	serves := func(want string) {
+	p.enableReload(s, new(slog.LevelVar))
+	awaitStates := func(want string) {
 		t.Helper()
 		pgtest.Eventually(t, want, func() bool {
 			var states []string
@@ -84,9 +84,9 @@ func TestReloadNodes(t *testing.T) {
 			return strings.Join(states, " ") == want
 		})
 	}
-	serves("usable usable")
+	awaitStates("usable usable")
 	connect := func() *pgx.Conn {
-		conn, err := pgx.Connect(t.Context(), fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", p.clients.Addr()))
+		conn, err := pgx.Connect(t.Context(), fmt.Sprintf("postgres://postgres@%s/postgres?sslmode=disable", p.clientListener.Addr()))
 		pgtest.Must(t, err)
 		t.Cleanup(func() { conn.Close(t.Context()) })
 		return conn
@@ -101,7 +101,7 @@ func TestReloadNodes(t *testing.T) {
 		return result
 	}
 	// on reads, and returns the number of the server that has served.
-	on := func(conn *pgx.Conn) int {
+	servingNode := func(conn *pgx.Conn) int {
 		t.Helper()
 		run(conn, "SELECT count(*) FROM pg_class")
 		by := run(conn, "SHOW lsnproxy.node")
@@ -113,20 +113,20 @@ func TestReloadNodes(t *testing.T) {
 	run(writer, "INSERT INTO t VALUES (1)")
 	pgtest.Eventually(t, "a transaction is open on the follower", func() bool {
 		run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // at READ COMMITTED each read is placed on its own
-		if on(reader) == 1 {
+		if servingNode(reader) == 1 {
 			return true
 		}
 		run(reader, "COMMIT")
 		return false
 	})
 
-	name(0, 2)
+	writeNodes(0, 2)
 	changes, err := p.Reload()
 	if err != nil || len(changes) != 1 || changes[0].Key != "nodes" || changes[0].When != "at once" {
 		t.Fatalf("%+v, %v", changes, err)
 	}
-	serves("usable removed usable")
-	if by := on(reader); by != 1 {
+	awaitStates("usable removed usable")
+	if by := servingNode(reader); by != 1 {
 		t.Errorf("the transaction has moved to server %d", by)
 	}
 	run(reader, "COMMIT")
@@ -139,15 +139,15 @@ func TestReloadNodes(t *testing.T) {
 		}
 		return open == 0
 	})
-	pgtest.Eventually(t, "the one that was added serves", func() bool { return on(reader) == 2 })
+	pgtest.Eventually(t, "the one that was added serves", func() bool { return servingNode(reader) == 2 })
 	run(writer, "INSERT INTO t VALUES (2)")
 	run(writer, "COMMIT")
 
-	name(0, 0)
+	writeNodes(0, 0)
 	if _, err := p.Reload(); err == nil || !strings.Contains(err.Error(), "twice") {
 		t.Errorf("a server that is there twice: %v", err)
 	}
-	serves("usable removed usable")
+	awaitStates("usable removed usable")
 	for _, n := range p.Status().Nodes {
 		if n.State == topology.Removed.String() {
 			t.Errorf("the status shows %s", n.Address)

@@ -8,9 +8,9 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// notify tells the service manager how the proxy is doing: daemon.SdNotifyReady and the like, or
+// notifySystemd tells the service manager how the proxy is doing: daemon.SdNotifyReady and the like, or
 // any other assignment that sd_notify(3) knows. Nothing happens if nobody wants to hear it.
-func notify(log *slog.Logger, states ...string) {
+func notifySystemd(log *slog.Logger, states ...string) {
 	text := strings.Join(states, "\n")
 	if slices.Contains(states, daemon.SdNotifyReloading) { // systemd tells by the time whether it is the reload that it has asked for
 		text += "\n" + daemon.SdNotifyMonotonicUsec()

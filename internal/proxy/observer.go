@@ -9,12 +9,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// observed is what `lsnproxy status` shows of failovers on a proxy that neither promotes
+// observedFailoverState is what `lsnproxy status` shows of failovers on a proxy that neither promotes
 // nor has others to agree with: what it sees of the servers, and whom somebody has to
 // promote if the leader is lost.
-func observed(v *topology.View) *admin.FailoverState {
+func observedFailoverState(v *topology.View) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
-	next := furthest(v)
+	next := mostAdvancedFollower(v)
 	if v.Leader == topology.NoLeader {
 		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "no server leads, and failover.mode is observe: others have to promote"
 		f.Remedy = "start the leader"
@@ -41,23 +41,23 @@ func observed(v *topology.View) *admin.FailoverState {
 	return f
 }
 
-// seenChanges are the changes of the leader since the proxy began, as its watcher has seen
+// observedLeaderChanges are the changes of the leader since the proxy began, as its watcher has seen
 // them: what others decide is on no record here.
-func (p *Proxy) seenChanges() []admin.Failover {
+func (p *Proxy) observedLeaderChanges() []admin.Failover {
 	instant, now := topology.Now(), time.Now()
-	return changes(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
+	return leaderChanges(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
 }
 
-// changes are those of the leader that a view remembers. wall tells the time of an instant.
-func changes(v *topology.View, wall func(topology.Instant) time.Time) (all []admin.Failover) {
+// leaderChanges are those of the leader that a view remembers. wall tells the time of an instant.
+func leaderChanges(v *topology.View, wallTime func(topology.Instant) time.Time) (all []admin.Failover) {
 	for i := range v.Reigns {
-		over := &v.Reigns[i]
-		f := admin.Failover{Old: v.Nodes[over.Node].Address, Trigger: string(failover.Observed), Unplaced: true}
-		f.Began = wall(over.Marks[len(over.Marks)-1].At)
+		former := &v.Reigns[i]
+		f := admin.Failover{Old: v.Nodes[former.Node].Address, Trigger: string(failover.Observed), Unplaced: true}
+		f.Began = wallTime(former.Marks[len(former.Marks)-1].At)
 		f.PromotedAt = f.Began
 		if i+1 < len(v.Reigns) {
 			next := &v.Reigns[i+1]
-			f.New, f.Timeline, f.PromotedAt = v.Nodes[next.Node].Address, next.Timeline, wall(next.Marks[0].At)
+			f.New, f.Timeline, f.PromotedAt = v.Nodes[next.Node].Address, next.Timeline, wallTime(next.Marks[0].At)
 		} else if v.Leader != topology.NoLeader {
 			f.New, f.Timeline = v.Nodes[v.Leader].Address, v.History.Timeline
 		}
@@ -66,8 +66,8 @@ func changes(v *topology.View, wall func(topology.Instant) time.Time) (all []adm
 	return all
 }
 
-// furthest is the follower that has received most; "" if there is none.
-func furthest(v *topology.View) (address string) {
+// mostAdvancedFollower is the follower that has received most; "" if there is none.
+func mostAdvancedFollower(v *topology.View) (address string) {
 	most := lsn.LSN(0)
 	for i := range v.Nodes {
 		n := &v.Nodes[i]

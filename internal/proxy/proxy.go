@@ -31,40 +31,40 @@ type Proxy struct {
 	defaultHost string
 
 	log      *slog.Logger
-	meanings meanings
+	resolver nodeResolver
 	board    *topology.Board
 	engine   *reactor.Engine
-	watch    *lagwatch.Watcher
+	watcher  *lagwatch.Watcher
 	pool     *pool.Pool
 	server   *session.Server
 
-	before    *predecessor // whose place this process takes; nil: none
-	listeners []listener   // all of them, for a successor
+	predecessor *predecessor    // whose place this process takes; nil: none
+	listeners   []namedListener // all of them, for a successor
 
-	clients  net.Listener
-	http     *admin.Port      // nil without one
-	election *election.Node   // nil for one proxy alone
-	mandate  mandate          // that election gives this proxy
-	failover *failover.Runner // nil if nobody need say who leads
-	mode     failover.Mode
-	memory   memory
+	clientListener net.Listener
+	http           *admin.Port      // nil without one
+	election       *election.Node   // nil for one proxy alone
+	lease          leaseSource      // that election gives this proxy
+	failover       *failover.Runner // nil if nobody need say who leads
+	failoverMode   failover.Mode
+	timelineFile   timelineFile
 
-	setup   atomic.Pointer[setup] // see present
-	origin  origin
-	unwatch context.CancelFunc // the certificates' files
-	unseek  context.CancelFunc // the servers that records name
+	active         atomic.Pointer[activeConfig] // see present
+	reload         reloadState
+	stopCertWatch  context.CancelFunc // the certificates' files
+	stopDNSRefresh context.CancelFunc // the servers that records name
 
-	ctx     context.Context // ends when close begins
-	stop    context.CancelFunc
-	working sync.WaitGroup // goroutines that end with ctx
-	stage   atomic.Int32
+	ctx        context.Context // ends when close begins
+	cancel     context.CancelFunc
+	background sync.WaitGroup // goroutines that end with ctx
+	stage      atomic.Int32
 }
 
 // The stages of a proxy's life, for /readyz.
 const (
-	starting int32 = iota
-	serving
-	stopping
+	stageStarting int32 = iota
+	stageServing
+	stageStopping
 )
 
 // Options are the inputs of a proxy other than its configuration.
@@ -75,10 +75,10 @@ type Options struct {
 }
 
 // Start opens the client and HTTP ports and serves clients in the background until Close.
-func Start(c config.Config, o Options) (*Proxy, error) { return startAfter(nil, c, o) }
+func Start(c config.Config, o Options) (*Proxy, error) { return startWithPredecessor(nil, c, o) }
 
 // ClientAddr returns the TCP address on which the proxy accepts clients.
-func (p *Proxy) ClientAddr() net.Addr { return p.clients.Addr() }
+func (p *Proxy) ClientAddr() net.Addr { return p.clientListener.Addr() }
 
 // HTTPAddr returns the address of the HTTP port, or nil if there is none.
 func (p *Proxy) HTTPAddr() net.Addr {
@@ -91,19 +91,19 @@ func (p *Proxy) HTTPAddr() net.Addr {
 // View returns the current snapshot of the cluster.
 func (p *Proxy) View() *topology.View { return p.board.View() }
 
-// startAfter is startProxy in the place of another process; nil: of none.
-func startAfter(before *predecessor, c config.Config, options Options) (*Proxy, error) {
+// startWithPredecessor is startProxy in the place of another process; nil: of none.
+func startWithPredecessor(old *predecessor, c config.Config, options Options) (*Proxy, error) {
 	log := options.Log
 	p := &Proxy{
-		version: options.Version, defaultHost: options.DefaultHost, before: before, log: log,
-		meanings: meanings{log: log}, memory: memory{file: c.Monitor.Memory, newer: make(chan struct{}, 1)},
+		version: options.Version, defaultHost: options.DefaultHost, predecessor: old, log: log,
+		resolver: nodeResolver{log: log}, timelineFile: timelineFile{path: c.Monitor.Memory, changed: make(chan struct{}, 1)},
 	}
-	servers, err := p.meanings.servers(context.Background(), &c)
+	servers, err := p.resolver.resolveServers(context.Background(), &c)
 	if err != nil {
 		return nil, err
 	}
 	p.board = topology.NewBoard(servers)
-	newest, err := recall(c.Monitor.Memory)
+	newest, err := readTimelineFile(c.Monitor.Memory)
 	if err != nil {
 		return nil, err
 	}
@@ -115,8 +115,8 @@ func startAfter(before *predecessor, c config.Config, options Options) (*Proxy, 
 	if err != nil {
 		return nil, err
 	}
-	p.setup.Store(&setup{Config: c, tls: c.Servers.TLSOptions(), certs: keeper, files: files})
-	if p.clients, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) }); err != nil {
+	p.active.Store(&activeConfig{Config: c, serverTLS: c.Servers.TLSOptions(), certs: keeper, authFiles: files})
+	if p.clientListener, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) }); err != nil {
 		return nil, fmt.Errorf("open the client port: %w", err)
 	}
 	loops := c.Engine.Loops
@@ -125,61 +125,61 @@ func startAfter(before *predecessor, c config.Config, options Options) (*Proxy, 
 	}
 	p.engine, err = reactor.New(reactor.Options{Loops: loops, BufferSize: session.BufferSize, Keepalive: c.TCP.KeepaliveOptions(), Kernel: c.Engine.ReactorKernel(), Log: log})
 	if err != nil {
-		p.clients.Close()
+		p.clientListener.Close()
 		return nil, err
 	}
-	p.ctx, p.stop = context.WithCancel(context.Background())
-	watching := p.watchOptions()
-	watching.Newest, watching.Newer = newest, p.memory.note
-	p.watch = lagwatch.New(p.board, p.engine, watching)
+	p.ctx, p.cancel = context.WithCancel(context.Background())
+	watchOptions := p.watchOptions()
+	watchOptions.Newest, watchOptions.Newer = newest, p.timelineFile.notifyChanged
+	p.watcher = lagwatch.New(p.board, p.engine, watchOptions)
 	p.pool = pool.New(poolOptions(c, log))
 	o := p.sessionOptions()
-	if before != nil {
-		others := o.Elsewhere
+	if old != nil {
+		broadcast := o.Elsewhere
 		o.Elsewhere = func(packet []byte) {
-			before.cancel(packet)
-			if others != nil {
-				others(packet)
+			old.forwardCancel(packet)
+			if broadcast != nil {
+				broadcast(packet)
 			}
 		}
 	}
-	p.server = session.NewServer(o, p.engine, p.pool, p.board, p.watch)
-	if err := p.open(c); err != nil {
+	p.server = session.NewServer(o, p.engine, p.pool, p.board, p.watcher)
+	if err := p.startServices(c); err != nil {
 		p.Close(0)
 		return nil, err
 	}
-	p.working.Go(p.watchAuthFiles)
+	p.background.Go(p.watchAuthFiles)
 	return p, nil
 }
 
-func (p *Proxy) open(c config.Config) error {
+func (p *Proxy) startServices(c config.Config) error {
 	p.watchCertificates()
-	p.memory.keep(p.board, p.log)
-	if p.before != nil {
-		p.watch.Start()
-		return p.succeed(c)
+	p.timelineFile.startWriter(p.board, p.log)
+	if p.predecessor != nil {
+		p.watcher.Start()
+		return p.takeOverService(c)
 	}
-	web, err := p.listenHTTP(c)
+	httpListener, err := p.listenHTTP(c)
 	if err != nil {
 		return err
 	}
-	p.serveHTTP(c, web)
-	if err := p.startElection(c, web, nil); err != nil {
+	p.serveHTTP(c, httpListener)
+	if err := p.startElection(c, httpListener, nil); err != nil {
 		return err
 	}
-	p.watch.Start()
+	p.watcher.Start()
 	p.startFailover(c)
-	p.seekServers()
+	p.restartDNSRefresh()
 	if err := p.serveClients(c); err != nil {
 		return err
 	}
-	p.stage.Store(serving)
+	p.stage.Store(stageServing)
 	return nil
 }
 
 // serveClients accepts them until close.
 func (p *Proxy) serveClients(c config.Config) error {
-	if err := p.server.Serve(p.clients); err != nil {
+	if err := p.server.Serve(p.clientListener); err != nil {
 		return err
 	}
 	p.serveUnixSocket(c)
@@ -201,26 +201,28 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 // serveHTTP serves HTTP until close; nil: not at all.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
-		handler := admin.Handler(p.source(), p.version, p.log)
+		handler := admin.Handler(p.adminSource(), p.version, p.log)
 		guarded := func(w http.ResponseWriter, r *http.Request) {
-			now, guard := p.present(), admin.Guard
-			if now.HTTPTokenRequired {
+			active, guard := p.currentConfig(), admin.Guard
+			if active.HTTPTokenRequired {
 				guard = admin.RequireToken
 			}
-			guard(handler, now.HTTPToken).ServeHTTP(w, r)
+			guard(handler, active.HTTPToken).ServeHTTP(w, r)
 		}
-		encrypted := c.HTTPTLSConfig()
-		if encrypted != nil { // by the certificate of the moment
-			encrypted.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return p.present().TLS.KeyPairs()[0].Load() }
+		tlsConfig := c.HTTPTLSConfig()
+		if tlsConfig != nil { // by the certificate of the moment
+			tlsConfig.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+				return p.currentConfig().TLS.KeyPairs()[0].Load()
+			}
 		}
-		p.http = admin.Serve(ln, encrypted, http.HandlerFunc(guarded), p.log)
+		p.http = admin.Serve(ln, tlsConfig, http.HandlerFunc(guarded), p.log)
 	}
 }
 
 // serveUnixSocket has clients come by a socket, too, until the server closes. As PostgreSQL, the proxy
 // runs without it if need be.
 func (p *Proxy) serveUnixSocket(c config.Config) {
-	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clients.Addr().String(), func() (net.Listener, error) { return listenUnixSocket(&c.UnixSocket, p.clients.Addr()) })
+	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clientListener.Addr().String(), func() (net.Listener, error) { return listenUnixSocket(&c.UnixSocket, p.clientListener.Addr()) })
 	if err == nil && ln != nil {
 		err = p.server.Serve(ln)
 	}
@@ -231,13 +233,13 @@ func (p *Proxy) serveUnixSocket(c config.Config) {
 
 // watchCertificates takes up renewed files until close, or until there are other ones.
 func (p *Proxy) watchCertificates() {
-	if p.unwatch != nil {
-		p.unwatch()
+	if p.stopCertWatch != nil {
+		p.stopCertWatch()
 	}
 	var ctx context.Context
-	ctx, p.unwatch = context.WithCancel(p.ctx)
-	if keeper := p.present().certs; keeper != nil {
-		p.working.Go(func() { keeper.Watch(ctx) })
+	ctx, p.stopCertWatch = context.WithCancel(p.ctx)
+	if keeper := p.currentConfig().certs; keeper != nil {
+		p.background.Go(func() { keeper.Watch(ctx) })
 	}
 }
 
@@ -245,31 +247,31 @@ func (p *Proxy) watchCertificates() {
 // finish their transactions for as long as grace.
 func (p *Proxy) Close(grace time.Duration) {
 	p.server.Refuse() // first, so that new clients are refused at once and go elsewhere
-	p.stage.Store(stopping)
-	p.origin.mu.Lock()
-	p.origin.closed = true
-	p.origin.mu.Unlock()
-	p.clients.Close() // if the server was not given it yet
-	p.stop()
-	p.working.Wait()
+	p.stage.Store(stageStopping)
+	p.reload.mu.Lock()
+	p.reload.closed = true
+	p.reload.mu.Unlock()
+	p.clientListener.Close() // if the server was not given it yet
+	p.cancel()
+	p.background.Wait()
 	p.server.Close(grace)
 	p.pool.Close()
 	p.stopFailover()
 	p.stopElection()
-	p.watch.Close()
-	p.memory.close()
+	p.watcher.Close()
+	p.timelineFile.close()
 	p.engine.Close()
 	if p.http != nil {
 		p.http.Close()
 	}
 }
 
-// ready says in what way the proxy can serve, or why it cannot.
-func (p *Proxy) ready() (string, error) {
+// checkReady says in what way the proxy can serve, or why it cannot.
+func (p *Proxy) checkReady() (string, error) {
 	switch p.stage.Load() {
-	case starting:
+	case stageStarting:
 		return "", errors.New("the client port is not open yet")
-	case stopping:
+	case stageStopping:
 		return "", errors.New("shutting down")
 	}
 	v := p.board.View()
@@ -284,12 +286,12 @@ func (p *Proxy) ready() (string, error) {
 	}
 }
 
-// writes says why nothing new can be written through this proxy at the moment.
-func (p *Proxy) writes() error {
+// checkWritable says why nothing new can be written through this proxy at the moment.
+func (p *Proxy) checkWritable() error {
 	if p.board.View().Leader == topology.NoLeader {
 		return errors.New("there is no leader")
 	}
-	if p.stage.Load() != serving || p.election == nil {
+	if p.stage.Load() != stageServing || p.election == nil {
 		return nil
 	}
 	if _, _, ok := p.election.MayWrite(time.Now()); !ok {
@@ -324,9 +326,9 @@ func watchOptions(c config.Config, log *slog.Logger) lagwatch.Options {
 
 // watchOptions are those of the moment.
 func (p *Proxy) watchOptions() lagwatch.Options {
-	now := p.present()
-	o := watchOptions(now.Config, p.log)
-	o.ServerTLS = now.tls
+	active := p.currentConfig()
+	o := watchOptions(active.Config, p.log)
+	o.ServerTLS = active.serverTLS
 	o.Forget = func(node int) bool { return p.server.Forget(node) }
 	return o
 }
@@ -359,14 +361,14 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 
 // sessionOptions are those of the moment.
 func (p *Proxy) sessionOptions() session.Options {
-	now := p.present()
-	o := sessionOptions(now.Config, now.files, p.log)
-	o.Console, o.Monitor.TLS = p.console(), now.tls
-	if now.NeedsElection() {
-		o.Mandate, o.Elsewhere = &p.mandate, p.mandate.elsewhere
+	active := p.currentConfig()
+	o := sessionOptions(active.Config, active.authFiles, p.log)
+	o.Console, o.Monitor.TLS = p.newConsole(), active.serverTLS
+	if active.NeedsElection() {
+		o.Mandate, o.Elsewhere = &p.lease, p.lease.broadcast
 	}
-	if now.certs != nil {
-		o.TLS = session.TLS{Config: now.certs.Config, Genuine: now.certs.Genuine(), Require: now.TLS.Mode == "require"}
+	if active.certs != nil {
+		o.TLS = session.TLS{Config: active.certs.Config, Genuine: active.certs.Genuine(), Require: active.TLS.Mode == "require"}
 	}
 	return o
 }

@@ -39,7 +39,7 @@ func TestPortTaken(t *testing.T) {
 	if second, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "HTTP port") {
 		t.Errorf("%v, %v", second, err)
 	}
-	c.Listen = first.clients.Addr().String()
+	c.Listen = first.clientListener.Addr().String()
 	if second, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil || !strings.Contains(err.Error(), "client port") {
 		t.Errorf("%v, %v", second, err)
 	}

@@ -18,41 +18,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// setup is a configuration that is in force, with what was made of it. It never changes: reload
+// activeConfig is a configuration that is in force, with what was made of it. It never changes: reload
 // puts another in its place.
-type setup struct {
+type activeConfig struct {
 	config.Config
-	tls   *backend.TLS  // with the servers; nil: none
-	certs *certs.Keeper // shown to clients; nil: none
-	files config.AuthFiles
+	serverTLS *backend.TLS  // with the servers; nil: none
+	certs     *certs.Keeper // shown to clients; nil: none
+	authFiles config.AuthFiles
 }
 
-// present is the setup of the moment.
-func (p *Proxy) present() *setup { return p.setup.Load() }
+// currentConfig is the setup of the moment.
+func (p *Proxy) currentConfig() *activeConfig { return p.active.Load() }
 
-// origin is where the configuration came from.
-type origin struct {
-	mu     sync.Mutex // held to change the configuration, and to close
-	closed bool
-	from   *config.Source // with the file as it was read last; nil: nobody has said
-	given  int            // how many of from.set were there at the start; the others are from SET
-	level  *slog.LevelVar
+// reloadState is where the configuration came from.
+type reloadState struct {
+	mu               sync.Mutex // held to change the configuration, and to close
+	closed           bool
+	source           *config.Source // with the file as it was read last; nil: nobody has said
+	startupOverrides int            // how many of from.set were there at the start; the others are from SET
+	logLevel         *slog.LevelVar
 }
 
-// cameFrom says where the configuration can be read again, and what level the log heeds.
-func (p *Proxy) cameFrom(s config.Source, level *slog.LevelVar) {
-	p.origin.mu.Lock()
-	defer p.origin.mu.Unlock()
-	p.origin.from, p.origin.given, p.origin.level = &s, len(s.Overrides), level
+// enableReload says where the configuration can be read again, and what level the log heeds.
+func (p *Proxy) enableReload(s config.Source, level *slog.LevelVar) {
+	p.reload.mu.Lock()
+	defer p.reload.mu.Unlock()
+	p.reload.source, p.reload.startupOverrides, p.reload.logLevel = &s, len(s.Overrides), level
 }
 
 // Reload reads the configuration again and goes on with it. It returns what has changed. If the new
 // one is not right nothing changes, and the error says why. The log tells both.
 func (p *Proxy) Reload() ([]admin.Change, error) {
-	notify(p.log, daemon.SdNotifyReloading)
-	defer notify(p.log, daemon.SdNotifyReady)
+	notifySystemd(p.log, daemon.SdNotifyReloading)
+	defer notifySystemd(p.log, daemon.SdNotifyReady)
 	changes, err := p.reconfigure(func(s config.Source) (config.Source, error) {
-		s.Text, s.Overrides = nil, s.Overrides[:p.origin.given]
+		s.Text, s.Overrides = nil, s.Overrides[:p.reload.startupOverrides]
 		return s.ReadFile()
 	})
 	if err != nil {
@@ -74,15 +74,15 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 	return changes, nil
 }
 
-// set gives one key another value until the next reload.
-func (p *Proxy) set(key, value string) error {
+// setKey gives one key another value until the next reload.
+func (p *Proxy) setKey(key, value string) error {
 	key = strings.ToLower(key)
-	if ours := config.PgBouncerMapping(key); ours.Key != "" { // PgBouncer's name for it, and its unit
-		converted, err := ours.Convert(value)
+	if mapping := config.PgBouncerMapping(key); mapping.Key != "" { // PgBouncer's name for it, and its unit
+		converted, err := mapping.Convert(value)
 		if err != nil {
 			return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: key + ": " + err.Error()}
 		}
-		key, value = ours.Key, fmt.Sprint(converted)
+		key, value = mapping.Key, fmt.Sprint(converted)
 	}
 	switch when, known := config.WhenApplied[key]; {
 	case known && when == admin.Restart:
@@ -94,9 +94,9 @@ func (p *Proxy) set(key, value string) error {
 		s.Overrides = append(slices.Clone(s.Overrides), key+"="+value)
 		return s, nil
 	})
-	var wrong *config.Problems
-	if errors.As(err, &wrong) {
-		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: wrong.List[0].Error()}
+	var problems *config.Problems
+	if errors.As(err, &problems) {
+		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: problems.List[0].Error()}
 	}
 	if err == nil {
 		p.log.Info("configuration changed until it is read again", "key", key)
@@ -106,15 +106,15 @@ func (p *Proxy) set(key, value string) error {
 
 // reconfigure has the proxy go on with what is loaded from a changed source.
 func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) ([]admin.Change, error) {
-	p.origin.mu.Lock()
-	defer p.origin.mu.Unlock()
+	p.reload.mu.Lock()
+	defer p.reload.mu.Unlock()
 	switch {
-	case p.origin.closed:
+	case p.reload.closed:
 		return nil, errors.New("the proxy is shutting down")
-	case p.origin.from == nil:
+	case p.reload.source == nil:
 		return nil, errors.New("this proxy was not started from a configuration that can be read again")
 	}
-	s, err := change(*p.origin.from)
+	s, err := change(*p.reload.source)
 	if err != nil {
 		return nil, err
 	}
@@ -122,65 +122,65 @@ func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) (
 	if err != nil {
 		return nil, err
 	}
-	was := p.present()
-	changes := c.KeepRestartKeys(&was.Config)
+	previous := p.currentConfig()
+	changes := c.KeepRestartKeys(&previous.Config)
 	var found config.Problems
 	if c.Validate(&found); len(found.List) > 0 {
 		return nil, fmt.Errorf("together with what can only change by a restart, this is wrong: %w", &found)
 	}
-	if err := p.take(&c); err != nil {
+	if err := p.applyConfig(&c); err != nil {
 		return nil, err
 	}
 	c.LogWarnings(p.log)
-	p.origin.from = &s
-	return config.AddFileChanges(changes, was.files, p.present().files), nil
+	p.reload.source = &s
+	return config.AddFileChanges(changes, previous.authFiles, p.currentConfig().authFiles), nil
 }
 
-// take has everything go on as c says. What can fail comes first, so that an error changes nothing.
-func (p *Proxy) take(c *config.Config) error {
-	was := p.present()
+// applyConfig has everything go on as c says. What can fail comes first, so that an error changes nothing.
+func (p *Proxy) applyConfig(c *config.Config) error {
+	previous := p.currentConfig()
 	files, err := c.ReadAuthFiles()
 	if err != nil {
 		return err
 	}
-	next := &setup{Config: *c, tls: c.Servers.TLSOptions(), certs: was.certs, files: files}
-	if !reflect.DeepEqual(was.TLS, c.TLS) {
+	next := &activeConfig{Config: *c, serverTLS: c.Servers.TLSOptions(), certs: previous.certs, authFiles: files}
+	if !reflect.DeepEqual(previous.TLS, c.TLS) {
 		if next.certs, err = c.OpenCertificates(p.log); err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
-	} else if was.certs != nil {
-		if err := was.certs.Reload(); err != nil {
+	} else if previous.certs != nil {
+		if err := previous.certs.Reload(); err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
 	}
-	servers, err := p.meanings.servers(p.ctx, c)
+	servers, err := p.resolver.resolveServers(p.ctx, c)
 	if err != nil {
 		return err
 	}
-	if err := p.watch.SetNodes(servers); err != nil {
+	if err := p.watcher.SetNodes(servers); err != nil {
 		return fmt.Errorf("nodes: %w", err)
 	}
-	p.setup.Store(next)
+	p.active.Store(next)
 	p.applyMonitorLogin()
 	if p.failover != nil {
 		p.failover.SetNodes(servers, c.Failover.PatroniURLs())
 	}
 	p.pool.Configure(poolOptions(*c, p.log))
 	p.server.Configure(p.sessionOptions())
-	if next.certs != was.certs {
+	if next.certs != previous.certs {
 		p.watchCertificates()
 	}
-	p.seekServers()
-	if p.origin.level != nil {
-		p.origin.level.Set(c.Log.Level)
+	p.restartDNSRefresh()
+	if p.reload.logLevel != nil {
+		p.reload.logLevel.Set(c.Log.Level)
 	}
 	return nil
 }
 
 // applyMonitorLogin passes the current setup to the parts that log in as the proxy itself.
 func (p *Proxy) applyMonitorLogin() {
-	p.watch.SetOptions(p.watchOptions())
-	if now := p.present(); p.failover != nil {
-		p.failover.SetLogin(now.FailoverLogin(now.tls))
+	p.watcher.SetOptions(p.watchOptions())
+	if active := p.currentConfig(); p.failover != nil {
+		p.failover.SetLogin(active.FailoverLogin(active.serverTLS))
 	}
 }

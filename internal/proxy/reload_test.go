@@ -20,8 +20,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// reloadable starts a proxy from a file without any server, which returned function writes anew.
-func reloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
+// startReloadable starts a proxy from a file without any server, which returned function writes anew.
+func startReloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
 	write = func(text string) {
@@ -36,14 +36,14 @@ func reloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
 	p, err = startProxy(c, config.NewLogger(c.Log, level, io.Discard))
 	pgtest.Must(t, err)
 	t.Cleanup(func() { p.Close(0) })
-	p.cameFrom(s, level)
+	p.enableReload(s, level)
 	return p, write
 }
 
 // TestReload: what the file says now holds, what needs a restart is named and stays, and a file
 // that is wrong changes nothing.
 func TestReload(t *testing.T) {
-	p, write := reloadable(t, "pool: {size: 3}\n")
+	p, write := startReloadable(t, "pool: {size: 3}\n")
 	reload := func() (int, string) {
 		t.Helper()
 		answer, err := http.Post("http://"+p.http.Addr().String()+"/reload", "", nil)
@@ -64,7 +64,7 @@ func TestReload(t *testing.T) {
 	}
 	inForce := func(key, value string) {
 		t.Helper()
-		for _, s := range p.present().Settings("") {
+		for _, s := range p.currentConfig().Settings("") {
 			if s.Key == key && s.Value != value {
 				t.Errorf("%s is %q, not %q", key, s.Value, value)
 			}
@@ -77,7 +77,7 @@ func TestReload(t *testing.T) {
 	inForce("pool.size", "5")
 	inForce("engine.loops", "0")
 	inForce("reads.silence", "3s") // as said at the start
-	if p.origin.level.Level() != slog.LevelDebug {
+	if p.reload.logLevel.Level() != slog.LevelDebug {
 		t.Error("the log does not heed its new level")
 	}
 	write("pool: {size: 0}\nreads: {wait: 1s}\n")
@@ -88,20 +88,20 @@ func TestReload(t *testing.T) {
 	want("no YAML", 409, "yaml")
 	inForce("pool.size", "5")
 
-	if err := p.set("Pool.Size", "9"); err != nil {
+	if err := p.setKey("Pool.Size", "9"); err != nil {
 		t.Error(err)
 	}
 	inForce("pool.size", "9")
-	if err := p.set("default_pool_size", "8"); err != nil {
+	if err := p.setKey("default_pool_size", "8"); err != nil {
 		t.Error(err)
 	}
-	if err := p.set("query_wait_timeout", "7"); err != nil {
+	if err := p.setKey("query_wait_timeout", "7"); err != nil {
 		t.Error(err)
 	}
 	inForce("pool.size", "8")
 	inForce("pool.wait", "7s")
 	for key, code := range map[string]string{"pool.sise": "42704", "listen": "55P02", "pool.size": "22023", "max_client_conn": "22023"} {
-		err := p.set(key, "nonsense")
+		err := p.setKey(key, "nonsense")
 		if refused, ok := err.(*admin.Refusal); !ok || refused.SQLSTATE != code {
 			t.Errorf("SET %s: %v, not %s", key, err, code)
 		}
@@ -119,7 +119,7 @@ func TestReloadCertificates(t *testing.T) {
 	pgtest.Must(t, err)
 	shown := func(p *Proxy) (name string) {
 		t.Helper()
-		c, err := pgconn.ParseConfig("postgres://postgres@" + p.clients.Addr().String() + "/postgres?sslmode=require")
+		c, err := pgconn.ParseConfig("postgres://postgres@" + p.clientListener.Addr().String() + "/postgres?sslmode=require")
 		pgtest.Must(t, err)
 		c.TLSConfig.VerifyConnection = func(s tls.ConnectionState) error {
 			name = s.PeerCertificates[0].Subject.CommonName
@@ -130,7 +130,7 @@ func TestReloadCertificates(t *testing.T) {
 		}
 		return name
 	}
-	p, write := reloadable(t, "")
+	p, write := startReloadable(t, "")
 	reload := func(ok bool, name string) {
 		t.Helper()
 		if _, err := p.Reload(); (err == nil) != ok {

@@ -42,21 +42,21 @@ func Run(s config.Source, o RunOptions) error {
 	c.LogWarnings(log)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	t := takeOver{socket: o.TakeOver}
-	before, err := t.inherit(c, log)
+	old, err := t.connect(c, log)
 	if err != nil {
 		return err
 	}
-	p, err := startAfter(before, c, Options{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
+	p, err := startWithPredecessor(old, c, Options{Version: o.Version, DefaultHost: s.DefaultHost, Log: log})
 	if err != nil {
 		return err
 	}
-	p.cameFrom(s, level)
-	p.announce(c)
-	notify(log, daemon.SdNotifyReady)
-	defer p.feedWatchdog()()
-	if got := p.run(signals, hangups, p.awaitSuccessor(c, t.upgrades)); got != nil {
+	p.enableReload(s, level)
+	p.logStartup(c)
+	notifySystemd(log, daemon.SdNotifyReady)
+	defer p.startWatchdog()()
+	if got := p.handleSignals(signals, hangups, p.listenForSuccessor(c, t.upgrades)); got != nil {
 		signal.Stop(signals) // one more ends the process at once
-		notify(log, daemon.SdNotifyStopping)
+		notifySystemd(log, daemon.SdNotifyStopping)
 		log.Info("stopping", "signal", got.String(), "grace", c.ShutdownGrace)
 	} else {
 		log.Info("stopping: another process serves all clients")
@@ -66,14 +66,14 @@ func Run(s config.Source, o RunOptions) error {
 	return nil
 }
 
-// run returns the signal that is to end the proxy; nil: left was closed. Until then it reads its configuration again for
+// handleSignals returns the signal that is to end the proxy; nil: left was closed. Until then it reads its configuration again for
 // each hangup.
-func (p *Proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.Signal {
+func (p *Proxy) handleSignals(signals, hangups <-chan os.Signal, replaced <-chan struct{}) os.Signal {
 	for {
 		select {
 		case got := <-signals:
 			return got
-		case <-left:
+		case <-replaced:
 			return nil
 		case <-hangups:
 			_, _ = p.Reload() // which tells the log
@@ -81,14 +81,14 @@ func (p *Proxy) run(signals, hangups <-chan os.Signal, left <-chan struct{}) os.
 	}
 }
 
-// announce logs what has been started.
-func (p *Proxy) announce(c config.Config) {
+// logStartup logs what has been started.
+func (p *Proxy) logStartup(c config.Config) {
 	var files syscall.Rlimit // raised to the hard limit by package os
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	http := "none"
 	if p.http != nil {
 		http = p.http.Addr().String()
 	}
-	p.log.Info("serving", "version", p.version, "clients", p.clients.Addr().String(), "http", http,
+	p.log.Info("serving", "version", p.version, "clients", p.clientListener.Addr().String(), "http", http,
 		"nodes", c.Nodes, "loops", len(p.engine.Loops()), "files", files.Cur)
 }

@@ -17,8 +17,8 @@ func (p *Proxy) stopElection() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	close(p.mandate.stop)
-	p.mandate.following.Wait()
+	close(p.lease.stop)
+	p.lease.forwarder.Wait()
 	p.election.Stop(ctx)
 }
 
@@ -26,7 +26,7 @@ func (p *Proxy) stopElection() {
 // begun, and p.started says when it has.
 func (p *Proxy) Status() admin.Status {
 	s := admin.Status{Version: p.version, Reads: p.readsStatus()}
-	if why := p.writes(); why != nil {
+	if why := p.checkWritable(); why != nil {
 		s.ReadOnly = why.Error()
 	}
 	v := p.board.View()
@@ -34,7 +34,7 @@ func (p *Proxy) Status() admin.Status {
 	for _, n := range v.Nodes {
 		details[n.Address] = n.Detail
 	}
-	for _, n := range p.snapshot().Nodes {
+	for _, n := range p.metricsSnapshot().Nodes {
 		server := admin.NodeStatus{
 			Address: n.Address, Role: n.Role, State: n.State, Leader: n.Leader,
 			Timeline: n.Timeline, Position: lsn.LSN(n.Position).String(), Detail: details[n.Address],
@@ -45,18 +45,18 @@ func (p *Proxy) Status() admin.Status {
 		s.Nodes = append(s.Nodes, server)
 	}
 	switch {
-	case p.stage.Load() == starting:
+	case p.stage.Load() == stageStarting:
 	case p.election != nil:
-		s.Cluster = cluster(p.election.State(), time.Now())
+		s.Cluster = toAdminCluster(p.election.State(), time.Now())
 		s.Failover = p.failoverState()
 	case v.Servers() > 1:
-		s.Failover = observed(v)
+		s.Failover = observedFailoverState(v)
 	}
 	return s
 }
 
-// cluster is what election says of the proxies, in admin's terms.
-func cluster(s *election.State, now time.Time) *admin.Cluster {
+// toAdminCluster is what election says of the proxies, in admin's terms.
+func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 	c := &admin.Cluster{
 		Self: s.Self.ID, Coordinator: s.Coordinator, Term: s.Term, Quorum: s.Quorum, Trouble: s.Trouble,
 		Decree: admin.Decree(s.Decree), Lease: admin.Lease{Epoch: s.Lease.Epoch, Retiring: s.Lease.Retiring},
@@ -82,9 +82,9 @@ func cluster(s *election.State, now time.Time) *admin.Cluster {
 	return c
 }
 
-// vote gives a member a vote or takes it away.
-func (p *Proxy) vote(ctx context.Context, id string, add bool) error {
-	if p.stage.Load() == starting || p.election == nil {
+// changeVoter gives a member a vote or takes it away.
+func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
+	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is alone: it has no cluster section")
 	}
 	change := p.election.RemoveVoter
@@ -93,13 +93,13 @@ func (p *Proxy) vote(ctx context.Context, id string, add bool) error {
 	}
 	err := change(ctx, id)
 	if errors.Is(err, election.ErrNotCoordinator) {
-		return p.elsewhere()
+		return p.notCoordinatorError()
 	}
 	return err
 }
 
-// elsewhere says who coordinates, for commands that only that proxy can do.
-func (p *Proxy) elsewhere() error {
+// notCoordinatorError says who coordinates, for commands that only that proxy can do.
+func (p *Proxy) notCoordinatorError() error {
 	s := p.election.State()
 	e := &admin.Elsewhere{Coordinator: s.Coordinator}
 	for _, m := range s.Members {

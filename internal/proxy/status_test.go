@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestObserved: a proxy that only observes says who would have to be promoted.
-func TestObserved(t *testing.T) {
+// TestObservedFailoverState: a proxy that only observes says who would have to be promoted.
+func TestObservedFailoverState(t *testing.T) {
 	b := topology.NewBoard([]string{"n1:1", "n2:1", "n3:1"})
 	v := b.Update(func(v *topology.View) {
 		v.Leader, v.Nodes[0].Role, v.Nodes[0].State = 0, topology.RoleLeader, topology.Usable
@@ -23,21 +23,21 @@ func TestObserved(t *testing.T) {
 			}
 		}
 	})
-	if f := observed(v); f.Blocked || f.Forecast.Leader != "n3:1" || f.Concerns != nil {
+	if f := observedFailoverState(v); f.Blocked || f.Forecast.Leader != "n3:1" || f.Concerns != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
 	v = b.Update(func(v *topology.View) { v.Nodes[1].State, v.Nodes[2].State = topology.Diverged, topology.Down })
-	if f := observed(v); !f.Forecast.Blocked || len(f.Concerns) != 2 || !strings.Contains(f.Concerns[0].Remedy, "lsnproxy rejoin") {
+	if f := observedFailoverState(v); !f.Forecast.Blocked || len(f.Concerns) != 2 || !strings.Contains(f.Concerns[0].Remedy, "lsnproxy rejoin") {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
 	v = b.Update(func(v *topology.View) { v.Leader, v.Nodes[1].State = topology.NoLeader, topology.Usable })
-	if f := observed(v); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
+	if f := observedFailoverState(v); !f.Blocked || !strings.Contains(f.Remedy, "promote n2:1") || f.Forecast != nil {
 		t.Errorf("%+v, %+v", f, f.Forecast)
 	}
 }
 
-// TestChanges: whoever was promoted by others is on the page as well.
-func TestChanges(t *testing.T) {
+// TestLeaderChanges: whoever was promoted by others is on the page as well.
+func TestLeaderChanges(t *testing.T) {
 	v := &topology.View{
 		Nodes: []topology.Node{{Address: "n1:1"}, {Address: "n2:1"}}, Leader: 0, History: lsn.History{Timeline: 3},
 		Reigns: []topology.Reign{
@@ -45,7 +45,7 @@ func TestChanges(t *testing.T) {
 			{Node: 1, Timeline: 2, Marks: []topology.Mark{{At: 25}, {At: 70}}},
 		},
 	}
-	got := changes(v, func(at topology.Instant) time.Time { return time.Unix(int64(at), 0) })
+	got := leaderChanges(v, func(at topology.Instant) time.Time { return time.Unix(int64(at), 0) })
 	want := []admin.Failover{
 		{Old: "n1:1", New: "n2:1", Trigger: "observed", Timeline: 2, Began: time.Unix(20, 0), PromotedAt: time.Unix(25, 0), Unplaced: true},
 		{Old: "n2:1", New: "n1:1", Trigger: "observed", Timeline: 3, Began: time.Unix(70, 0), PromotedAt: time.Unix(70, 0), Unplaced: true},
@@ -54,7 +54,7 @@ func TestChanges(t *testing.T) {
 		t.Error(diff)
 	}
 	v.Leader = topology.NoLeader
-	if got := changes(v, func(topology.Instant) time.Time { return time.Time{} }); got[1].New != "" {
+	if got := leaderChanges(v, func(topology.Instant) time.Time { return time.Time{} }); got[1].New != "" {
 		t.Errorf("nobody leads: %+v", got[1])
 	}
 }

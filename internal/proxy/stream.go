@@ -17,8 +17,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// streamFigures are the WAL stream's metrics.
-func (p *Proxy) streamFigures() admin.Stream {
+// streamMetrics are the WAL stream's metrics.
+func (p *Proxy) streamMetrics() admin.Stream {
 	stat := p.server.StreamStat()
 	s := admin.Stream{
 		Bytes: stat.Bytes, LagBytes: stat.LagBytes, Restarts: stat.Restarts,
@@ -39,7 +39,7 @@ func (p *Proxy) streamFigures() admin.Stream {
 func (p *Proxy) readsStatus() *admin.ReadsStatus {
 	stat, v := p.server.StreamStat(), p.board.View()
 	s := &admin.ReadsStatus{
-		Consistency: p.present().Reads.Consistency.String(), Alone: topology.Now() < v.AloneUntil, OtherProxies: v.Proxies,
+		Consistency: p.currentConfig().Reads.Consistency.String(), Alone: topology.Now() < v.AloneUntil, OtherProxies: v.Proxies,
 		Stream: admin.StreamStatus{State: string(stat.State), Why: stat.Reason, Remedy: stat.Hint, LagBytes: stat.LagBytes, Databases: stat.Mapped},
 	}
 	if !stat.Position.IsZero() {
@@ -59,8 +59,8 @@ func CheckStream(w io.Writer, c *config.Config) {
 	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
 	defer cancel()
 	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()}
-	resolver := meanings{log: slog.New(slog.DiscardHandler)}
-	addresses, _ := resolver.servers(ctx, c)
+	resolver := nodeResolver{log: slog.New(slog.DiscardHandler)}
+	addresses, _ := resolver.resolveServers(ctx, c)
 	probes, errs := make([]walstream.Probe, len(addresses)), make([]error, len(addresses))
 	var running sync.WaitGroup
 	for i, address := range addresses {

@@ -31,8 +31,8 @@ const (
 	TakeOverAuto = "auto"
 )
 
-// inherit returns the running proxy whose place this one is to take; nil if there is none.
-func (t *takeOver) inherit(c config.Config, log *slog.Logger) (*predecessor, error) {
+// connect returns the running proxy whose place this one is to take; nil if there is none.
+func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, error) {
 	t.upgrades = make(chan os.Signal, 1)
 	signal.Notify(t.upgrades, syscall.SIGUSR2)
 	if t.socket == "" {
@@ -42,7 +42,7 @@ func (t *takeOver) inherit(c config.Config, log *slog.Logger) (*predecessor, err
 	if path == TakeOverAuto {
 		path = handover.SocketPath(c.Listen)
 	}
-	b, err := askPredecessor(path, seatOf(&c))
+	b, err := dialPredecessor(path, identityOf(&c))
 	if err != nil {
 		return nil, fmt.Errorf("take over: %w", err)
 	}
@@ -52,10 +52,10 @@ func (t *takeOver) inherit(c config.Config, log *slog.Logger) (*predecessor, err
 	return b, nil
 }
 
-// startAnew starts this process's program, as it is on disk now, with the same arguments, to take
+// startNewProcess starts this process's program, as it is on disk now, with the same arguments, to take
 // over at path. If it cannot, all stays as it is.
-func (p *Proxy) startAnew(path string) {
-	cmd, err := anew(path)
+func (p *Proxy) startNewProcess(path string) {
+	cmd, err := newProcessCommand(path)
 	if err == nil {
 		err = cmd.Start()
 	}
@@ -71,8 +71,8 @@ func (p *Proxy) startAnew(path string) {
 	}()
 }
 
-// anew is the command that startAnew starts.
-func anew(path string) (*exec.Cmd, error) {
+// newProcessCommand is the command that startNewProcess starts.
+func newProcessCommand(path string) (*exec.Cmd, error) {
 	program, err := exec.LookPath(os.Args[0])
 	if err != nil {
 		return nil, err
@@ -80,19 +80,19 @@ func anew(path string) (*exec.Cmd, error) {
 	arguments := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(s string) bool { return strings.HasPrefix(s, "--"+TakeOverFlag) })
 	cmd := exec.Command(program, append(arguments, "--"+TakeOverFlag+"="+path)...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.Env = slices.DeleteFunc(os.Environ(), forThisProcess)
+	cmd.Env = slices.DeleteFunc(os.Environ(), isPerProcessVariable)
 	return cmd, nil
 }
 
-// forThisProcess reports whether a variable of the environment is meant for this process alone:
+// isPerProcessVariable reports whether a variable of the environment is meant for this process alone:
 // sockets that systemd has opened for it, and whom its watchdog hears.
-func forThisProcess(variable string) bool {
+func isPerProcessVariable(variable string) bool {
 	name, _, _ := strings.Cut(variable, "=")
 	return slices.Contains([]string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PIDFDID", "WATCHDOG_PID"}, name)
 }
 
-// listener is a listening socket, with what a successor knows it by.
-type listener struct {
+// namedListener is a listening socket, with what a successor knows it by.
+type namedListener struct {
 	name string
 	net.Listener
 }
@@ -100,21 +100,21 @@ type listener struct {
 // listen opens a listening socket, unless one of the same name was inherited. A successor
 // inherits it.
 func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
-	ln, err := p.before.take(name)
+	ln, err := p.predecessor.takeListener(name)
 	if ln == nil && err == nil {
 		ln, err = open()
 	}
 	if err == nil && ln != nil {
-		p.listeners = append(p.listeners, listener{name, ln})
+		p.listeners = append(p.listeners, namedListener{name, ln})
 	}
 	return ln, err
 }
 
 // listenForClients is listen for a socket at which the event loops accept.
 func (p *Proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
-	own := false // not another process's
+	opened := false // not another process's
 	ln, err := p.listen(name, func() (net.Listener, error) {
-		own = true
+		opened = true
 		return open()
 	})
 	if ln == nil || err != nil {
@@ -124,7 +124,7 @@ func (p *Proxy) listenForClients(name string, open func() (net.Listener, error))
 	if err != nil {
 		return nil, errors.Join(err, ln.Close())
 	}
-	quiet.SetUnlinkOnClose(own)
+	quiet.SetUnlinkOnClose(opened)
 	p.listeners[len(p.listeners)-1].Listener = quiet
 	return quiet, nil
 }
@@ -136,7 +136,7 @@ func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
 
 // openTCP opens a port, unless systemd has.
 func openTCP(address string) (net.Listener, error) {
-	if ln, err := activatedAt(address); ln != nil || err != nil {
+	if ln, err := takeActivatedListener(address); ln != nil || err != nil {
 		return ln, err
 	}
 	var plain net.ListenConfig
@@ -144,8 +144,8 @@ func openTCP(address string) (net.Listener, error) {
 	return plain.Listen(context.Background(), "tcp", address)
 }
 
-// keepFiles says whether the files of Unix sockets stay when this process closes them.
-func (p *Proxy) keepFiles(keep bool) {
+// keepSocketFiles says whether the files of Unix sockets stay when this process closes them.
+func (p *Proxy) keepSocketFiles(keep bool) {
 	for _, l := range p.listeners {
 		if u, ok := l.Listener.(*reactor.QuietListener); ok {
 			u.SetUnlinkOnClose(!keep)
@@ -153,8 +153,8 @@ func (p *Proxy) keepFiles(keep bool) {
 	}
 }
 
-// listening returns copies of the listening sockets, and their names.
-func (p *Proxy) listening() (names []string, files []int, err error) {
+// dupListeners returns copies of the listening sockets, and their names.
+func (p *Proxy) dupListeners() (names []string, files []int, err error) {
 	for _, l := range p.listeners {
 		raw, err := l.Listener.(syscall.Conn).SyscallConn()
 		if err != nil {

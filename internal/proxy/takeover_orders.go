@@ -15,83 +15,83 @@ import (
 
 // What can be ordered; a database's name follows.
 const (
-	orderPause     = "PAUSE "
-	orderSuspend   = "SUSPEND "
-	orderResume    = "RESUME "
-	orderKill      = "KILL "
-	orderReconnect = "RECONNECT "
+	commandPause     = "PAUSE "
+	commandSuspend   = "SUSPEND "
+	commandResume    = "RESUME "
+	commandKill      = "KILL "
+	commandReconnect = "RECONNECT "
 )
 
-// orders are those that the old process has not carried out yet.
-type orders struct {
+// pendingCommands are those that the old process has not carried out yet.
+type pendingCommands struct {
 	mu      sync.Mutex
 	waiting map[string]chan error
 }
 
-// begin returns where the outcome of an order comes.
-func (o *orders) begin(order string) <-chan error {
+// add returns where the outcome of an order comes.
+func (o *pendingCommands) add(command string) <-chan error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.waiting == nil {
 		o.waiting = make(map[string]chan error)
 	}
 	outcome := make(chan error, 1)
-	o.waiting[order] = outcome
+	o.waiting[command] = outcome
 	return outcome
 }
 
-func (o *orders) end(order string, err error) {
+func (o *pendingCommands) complete(command string, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if outcome := o.waiting[order]; outcome != nil {
+	if outcome := o.waiting[command]; outcome != nil {
 		outcome <- err // has room
-		delete(o.waiting, order)
+		delete(o.waiting, command)
 	}
 }
 
-// order has the old process do something, if there is one.
-func (b *predecessor) order(order string) {
-	if b.serves() {
-		_ = b.link.Send(handover.Message{Kind: handover.KindCommand, Body: []byte(order)}) // an error is that it has ended
+// sendCommand has the old process do something, if there is one.
+func (b *predecessor) sendCommand(command string) {
+	if b.isServing() {
+		_ = b.link.Send(handover.Message{Kind: handover.KindCommand, Body: []byte(command)}) // an error is that it has ended
 	}
 }
 
 // resume ends what hold has begun.
 func (b *predecessor) resume(database string) {
 	if b != nil {
-		b.order(orderResume + database)
-		b.orders.end(orderPause+database, session.ErrResumed)
+		b.sendCommand(commandResume + database)
+		b.commands.complete(commandPause+database, session.ErrResumed)
 		if database == "" {
-			b.orders.end(orderSuspend, session.ErrResumed)
+			b.commands.complete(commandSuspend, session.ErrResumed)
 		}
 	}
 }
 
-// hold has clients wait, here and in the old process, as PAUSE and SUSPEND do. What it returns waits until
+// beginPause has clients wait, here and in the old process, as PAUSE and SUSPEND do. What it returns waits until
 // nothing runs in either; if ctx ends before, or another order ends the pause, nobody is held any more.
-func (g gate) hold(order string) (await func(ctx context.Context) error) {
-	b, database := g.p.before, strings.TrimPrefix(order, orderPause)
-	here := func(ctx context.Context) error {
-		defer time.AfterFunc(pauseLate, func() { g.tellHolders(database) }).Stop()
+func (g controller) beginPause(command string) (await func(ctx context.Context) error) {
+	b, database := g.p.predecessor, strings.TrimPrefix(command, commandPause)
+	waitLocal := func(ctx context.Context) error {
+		defer time.AfterFunc(pauseWarningDelay, func() { g.logPauseBlockers(database) }).Stop()
 		return g.p.server.AwaitPause(ctx, database)
 	}
-	if order == orderSuspend {
-		database, here = "", g.p.server.AwaitSuspend
+	if command == commandSuspend {
+		database, waitLocal = "", g.p.server.AwaitSuspend
 		g.p.server.BeginSuspend()
 	} else {
 		g.p.server.BeginPause(database)
 	}
-	if !b.serves() {
-		return here
+	if !b.isServing() {
+		return waitLocal
 	}
-	there := b.orders.begin(order)
-	b.order(order)
+	predecessorDone := b.commands.add(command)
+	b.sendCommand(command)
 	return func(ctx context.Context) error {
-		err := here(ctx)
+		err := waitLocal(ctx)
 		if err == nil {
 			select {
-			case err = <-there:
-			case <-b.ended:
+			case err = <-predecessorDone:
+			case <-b.done:
 			case <-ctx.Done():
 				err = ctx.Err()
 				g.p.server.Resume(database)
@@ -104,23 +104,23 @@ func (g gate) hold(order string) (await func(ctx context.Context) error) {
 	}
 }
 
-// obey carries out an order of the process that serves now. The next one may end it.
-func (s *successor) obey(order string) {
-	g := gate{s.p}
-	command, database, _ := strings.Cut(order, " ")
-	switch command + " " {
-	case orderPause, orderSuspend:
-		await := g.hold(order)
-		s.p.working.Go(func() { // ends with the proxy at the latest
+// runCommand carries out an order of the process that serves now. The next one may end it.
+func (s *successor) runCommand(command string) {
+	g := controller{s.p}
+	verb, database, _ := strings.Cut(command, " ")
+	switch verb + " " {
+	case commandPause, commandSuspend:
+		await := g.beginPause(command)
+		s.p.background.Go(func() { // ends with the proxy at the latest
 			if await(s.p.ctx) == nil {
-				_ = s.link.Send(handover.Message{Kind: handover.KindCommandDone, Body: []byte(order)})
+				_ = s.link.Send(handover.Message{Kind: handover.KindCommandDone, Body: []byte(command)})
 			}
 		})
-	case orderResume:
+	case commandResume:
 		g.Resume(database)
-	case orderKill:
+	case commandKill:
 		g.Kill(database)
-	case orderReconnect:
+	case commandReconnect:
 		g.Reconnect(database)
 	}
 }

@@ -21,24 +21,24 @@ import (
 
 // predecessor is the process whose place this one takes. nil: there is none.
 type predecessor struct {
-	link     *handover.Link
-	sockets  map[string]*os.File   // its listening ones, by what they are for
-	leader   bool                  // it has one
-	writes   bool                  // which it may write to
-	seat     bool                  // it has one, that this process is to take
-	disabled []string              // databases that take no new clients
-	left     chan []byte           // what comes with that
-	words    chan handover.Message // on their way to it
-	ended    chan struct{}         // closed when it has
-	orders   orders
+	link             *handover.Link
+	sockets          map[string]*os.File   // its listening ones, by what they are for
+	hasLeader        bool                  // it has one
+	canWrite         bool                  // which it may write to
+	hasElectionState bool                  // it has one, that this process is to take
+	disabled         []string              // databases that take no new clients
+	electionState    chan []byte           // what comes with that
+	outbox           chan handover.Message // on their way to it
+	done             chan struct{}         // closed when it has
+	commands         pendingCommands
 }
 
-// maxWords is how many cancel requests, and words of elections, wait for the old process; more are
+// outboxSize is how many cancel requests, and words of elections, wait for the old process; more are
 // dropped, as between proxies.
-const maxWords = 64
+const outboxSize = 64
 
-// askPredecessor asks the process that waits at path for its sockets; nil if none does.
-func askPredecessor(path string, own handover.Identity) (*predecessor, error) {
+// dialPredecessor asks the process that waits at path for its sockets; nil if none does.
+func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 	link, err := handover.Dial(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -47,19 +47,19 @@ func askPredecessor(path string, own handover.Identity) (*predecessor, error) {
 		return nil, err
 	}
 	b := &predecessor{
-		link: link, sockets: make(map[string]*os.File), left: make(chan []byte, 1), words: make(chan handover.Message, maxWords),
-		ended: make(chan struct{}),
+		link: link, sockets: make(map[string]*os.File), electionState: make(chan []byte, 1), outbox: make(chan handover.Message, outboxSize),
+		done: make(chan struct{}),
 	}
-	if err := b.ask(own); err != nil {
-		b.drop()
+	if err := b.requestOffer(own); err != nil {
+		b.closeUnusedSockets()
 		_ = link.Close()
 		return nil, err
 	}
 	return b, nil
 }
 
-func (b *predecessor) ask(own handover.Identity) error {
-	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Seat: own}) // never fails
+func (b *predecessor) requestOffer(own handover.Identity) error {
+	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own}) // never fails
 	if err := b.link.Send(handover.Message{Kind: handover.KindRequest, Body: text}); err != nil {
 		return err
 	}
@@ -72,21 +72,21 @@ func (b *predecessor) ask(own handover.Identity) error {
 	}
 	var o handover.Offer
 	if err := json.Unmarshal(m.Body, &o); err != nil || m.Kind != handover.KindOffer || o.Version != handover.ProtocolVersion || len(m.Files) != len(o.Sockets) {
-		m.Drop()
+		m.CloseFiles()
 		return fmt.Errorf("the running proxy speaks version %d of the hand-over, and this one %d", o.Version, handover.ProtocolVersion)
 	}
 	for i, fd := range m.Files {
 		b.sockets[o.Sockets[i]] = os.NewFile(uintptr(fd), o.Sockets[i])
 	}
-	b.leader, b.writes, b.seat, b.disabled = o.Leader, o.Writes, o.Seat, o.Disabled
+	b.hasLeader, b.canWrite, b.hasElectionState, b.disabled = o.HasLeader, o.CanWrite, o.HasElectionState, o.Disabled
 	if o.Refusal != "" {
 		return errors.New(o.Refusal)
 	}
 	return nil
 }
 
-// take returns the listening socket of that name; nil: there is none.
-func (b *predecessor) take(name string) (net.Listener, error) {
+// takeListener returns the listening socket of that name; nil: there is none.
+func (b *predecessor) takeListener(name string) (net.Listener, error) {
 	if b == nil || b.sockets[name] == nil {
 		return nil, nil
 	}
@@ -96,8 +96,8 @@ func (b *predecessor) take(name string) (net.Listener, error) {
 	return net.FileListener(f)
 }
 
-// drop closes the sockets that nothing was made of.
-func (b *predecessor) drop() {
+// closeUnusedSockets closes the sockets that nothing was made of.
+func (b *predecessor) closeUnusedSockets() {
 	if b != nil {
 		for _, f := range b.sockets {
 			_ = f.Close()
@@ -106,16 +106,16 @@ func (b *predecessor) drop() {
 	}
 }
 
-// successionWait is how long a new process may take to find the leader that the old one has.
-const successionWait = 30 * time.Second
+// takeOverLeaderTimeout is how long a new process may take to find the leader that the old one has.
+const takeOverLeaderTimeout = 30 * time.Second
 
 // awaitLeader returns once there is a leader, if the old process has one: else clients who are
 // well served there would wait here.
 func (b *predecessor) awaitLeader(board *topology.Board) error {
-	if !b.leader {
+	if !b.hasLeader {
 		return nil
 	}
-	for end := time.Now().Add(successionWait); board.View().Leader == topology.NoLeader; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(takeOverLeaderTimeout); board.View().Leader == topology.NoLeader; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			return errors.New("take over: the running proxy has a leader, and this one finds none\n" + board.View().Text())
 		}
@@ -133,88 +133,88 @@ func awaitAnnouncement(board *topology.Board) {
 	}
 }
 
-// succeed has this process do all that the old one does, and take its clients until that has ended.
-func (p *Proxy) succeed(c config.Config) error {
-	b := p.before
+// takeOverService has this process do all that the old one does, and take its clients until that has ended.
+func (p *Proxy) takeOverService(c config.Config) error {
+	b := p.predecessor
 	if err := b.awaitLeader(p.board); err != nil {
 		return err
 	}
 	awaitAnnouncement(p.board)
 	context.AfterFunc(p.ctx, func() { _ = b.link.Close() })
-	p.working.Go(func() { p.receiveClients(b) })
-	p.working.Go(b.speak) // until that ends
-	web, err := p.listenHTTP(c)
+	p.background.Go(func() { p.receiveFromPredecessor(b) })
+	p.background.Go(b.sendLoop) // until that ends
+	httpListener, err := p.listenHTTP(c)
 	if err != nil {
 		return err
 	}
-	if err := p.decide(c, web); err != nil {
-		if web != nil {
-			_ = web.Close()
+	if err := p.takeOverElection(c, httpListener); err != nil {
+		if httpListener != nil {
+			_ = httpListener.Close()
 		}
 		return fmt.Errorf("take over: %w", err)
 	}
 	for _, database := range b.disabled {
 		p.server.Disable(database, true)
 	}
-	p.stage.Store(serving) // the old one accepts clients until this one does
-	p.serveHTTP(c, web)
+	p.stage.Store(stageServing) // the old one accepts clients until this one does
+	p.serveHTTP(c, httpListener)
 	if err := p.serveClients(c); err != nil {
 		return err
 	}
-	b.drop()
+	b.closeUnusedSockets()
 	if err := b.link.Send(handover.Message{Kind: handover.KindServing}); err != nil {
 		return fmt.Errorf("take over: %w", err)
 	}
-	p.keepFiles(false) // they are this process's now
+	p.keepSocketFiles(false) // they are this process's now
 	return nil
 }
 
-// decide begins to take part in elections and to look after the leader, in the old process's place if it
+// takeOverElection begins to take part in elections and to look after the leader, in the old process's place if it
 // had one there.
-func (p *Proxy) decide(c config.Config, web net.Listener) error {
-	left, err := p.before.takeSeat()
+func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) error {
+	electionState, err := p.predecessor.requestElectionState()
 	if err != nil {
 		return err
 	}
-	if err := p.startElection(c, web, left); err != nil {
+	if err := p.startElection(c, httpListener, electionState); err != nil {
 		return err
 	}
 	p.startFailover(c)
-	p.seekServers()
-	if left == nil {
+	p.restartDNSRefresh()
+	if electionState == nil {
 		return nil
 	}
 	return p.awaitLease(c.Cluster.Lease)
 }
 
-// receiveClients has those be served here whom the old process gives away. It does not wait for
+// receiveFromPredecessor has those be served here whom the old process gives away. It does not wait for
 // one before it takes the next: on a busy machine each has to be waited for.
-func (p *Proxy) receiveClients(b *predecessor) {
-	defer close(b.ended)
+func (p *Proxy) receiveFromPredecessor(b *predecessor) {
+	defer close(b.done)
 	arrivals := p.server.Inherit()
 	defer arrivals.Done()
 	var taken atomic.Int64
-	var taking sync.WaitGroup // as many as the old process has on their way
+	var wg sync.WaitGroup // as many as the old process has on their way
 	for {
 		m, err := b.link.Receive()
 		if err != nil {
-			taking.Wait()
+			wg.Wait()
 			p.log.Info("the process before this one serves nobody any more", "taken", taken.Load())
 			return
 		}
 		switch {
 		case m.Kind == handover.KindElectionState:
-			b.left <- m.Body // has room for the one that there is
+			b.electionState <- m.Body // has room for the one that there is
 		case m.Kind == handover.KindElection:
-			p.mandate.hearGuest(m.Body)
+			p.lease.receiveFromPredecessor(m.Body)
 		case m.Kind == handover.KindCommandDone:
-			b.orders.end(string(m.Body), nil)
+			b.commands.complete(string(m.Body), nil)
 		}
 		if m.Kind != handover.KindClient || len(m.Files) != 1 || len(m.Body) < 8 {
-			m.Drop()
+			m.CloseFiles()
 			continue
 		}
-		taking.Go(func() {
+		wg.Go(func() {
 			if b.receiveClient(arrivals, m) {
 				taken.Add(1)
 			}
@@ -235,39 +235,39 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 	return true
 }
 
-// speak sends what tell was given.
-func (b *predecessor) speak() {
+// sendLoop sends what tell was given.
+func (b *predecessor) sendLoop() {
 	for {
 		select {
-		case m := <-b.words:
+		case m := <-b.outbox:
 			_ = b.link.Send(m) // nobody is told
-		case <-b.ended:
+		case <-b.done:
 			return
 		}
 	}
 }
 
-// cancel hands a cancel request for none of the clients here to the old process. It does not wait.
-func (b *predecessor) cancel(packet []byte) { b.tell(handover.KindCancel, packet) }
+// forwardCancel hands a cancel request for none of the clients here to the old process. It does not wait.
+func (b *predecessor) forwardCancel(packet []byte) { b.enqueue(handover.KindCancel, packet) }
 
-// tell has something said to the old process. It does not wait.
-func (b *predecessor) tell(kind byte, body []byte) {
-	if !b.serves() {
+// enqueue has something said to the old process. It does not wait.
+func (b *predecessor) enqueue(kind byte, body []byte) {
+	if !b.isServing() {
 		return
 	}
 	select {
-	case b.words <- handover.Message{Kind: kind, Body: body}:
+	case b.outbox <- handover.Message{Kind: kind, Body: body}:
 	default:
 	}
 }
 
-// serves reports whether the old process has clients yet.
-func (b *predecessor) serves() bool {
+// isServing reports whether the old process has clients yet.
+func (b *predecessor) isServing() bool {
 	if b == nil {
 		return false
 	}
 	select {
-	case <-b.ended:
+	case <-b.done:
 		return false
 	default:
 		return true

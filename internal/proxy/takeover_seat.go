@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 )
 
-// seatOf returns the proxy's; without cluster there is nobody else for whom its name would matter.
-func seatOf(c *config.Config) handover.Identity {
+// identityOf returns the proxy's; without cluster there is nobody else for whom its name would matter.
+func identityOf(c *config.Config) handover.Identity {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
 		return handover.Identity{Mode: mode}
@@ -26,59 +26,59 @@ func isShareable(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }
 
-// leaveSeat gives the seat to the process at the other end.
-func (p *Proxy) leaveSeat(link *handover.Link) (left []byte, err error) {
-	ctx, cancel := context.WithTimeout(p.ctx, 2*p.present().Cluster.Election)
+// handOverElection gives the seat to the process at the other end.
+func (p *Proxy) handOverElection(link *handover.Link) (electionState []byte, err error) {
+	ctx, cancel := context.WithTimeout(p.ctx, 2*p.currentConfig().Cluster.Election)
 	defer cancel()
-	left, err = p.election.Leave(ctx, func(word []byte) { _ = link.Send(handover.Message{Kind: handover.KindElection, Body: word}) })
+	electionState, err = p.election.Leave(ctx, func(message []byte) { _ = link.Send(handover.Message{Kind: handover.KindElection, Body: message}) })
 	if err != nil {
 		return nil, err
 	}
-	p.log.Info("another process takes part in elections in this one's place", "process", link.Peer)
-	return left, link.Send(handover.Message{Kind: handover.KindElectionState, Body: left})
+	p.log.Info("another process takes part in elections in this one's place", "process", link.PeerPID)
+	return electionState, link.Send(handover.Message{Kind: handover.KindElectionState, Body: electionState})
 }
 
-// returnSeat takes the seat again from a process that has ended, or ends, before it serves.
-func (p *Proxy) returnSeat(left []byte) {
-	if left == nil {
+// resumeElection takes the seat again from a process that has ended, or ends, before it serves.
+func (p *Proxy) resumeElection(electionState []byte) {
+	if electionState == nil {
 		return
 	}
-	if err := p.election.Return(p.ctx, left); err != nil {
+	if err := p.election.Return(p.ctx, electionState); err != nil {
 		p.log.Error("this proxy takes no part in elections any more", "error", err)
 		return
 	}
 	p.log.Info("this process takes part in elections again")
 }
 
-// takeSeat gets the seat of the old process, if it has one.
-func (b *predecessor) takeSeat() (left []byte, err error) {
-	if b == nil || !b.seat {
+// requestElectionState gets the seat of the old process, if it has one.
+func (b *predecessor) requestElectionState() (electionState []byte, err error) {
+	if b == nil || !b.hasElectionState {
 		return nil, nil
 	}
 	if err := b.link.Send(handover.Message{Kind: handover.KindElectionStateRequest}); err != nil {
 		return nil, err
 	}
 	select {
-	case left = <-b.left:
-		return left, nil
-	case <-b.ended:
+	case electionState = <-b.electionState:
+		return electionState, nil
+	case <-b.done:
 		return nil, errors.New("the running proxy has kept its place among the others")
 	}
 }
 
 // awaitLease returns once this process may write, if the old one might: else nobody would get anywhere
 // here. There is none to wait for while the coordinator has the leader replaced.
-func (p *Proxy) awaitLease(within time.Duration) error {
-	if !p.before.writes {
+func (p *Proxy) awaitLease(timeout time.Duration) error {
+	if !p.predecessor.canWrite {
 		return nil
 	}
-	for end := time.Now().Add(within); ; time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(timeout); ; time.Sleep(5 * time.Millisecond) {
 		s := p.election.State()
 		epoch, _, may := p.election.MayWrite(time.Now())
 		switch {
 		case may && p.board.View().Epoch == epoch, s.Coordinator != "" && s.Decree.Epoch > 0 && s.Decree.Leader == "":
 			return nil
-		case !p.before.serves():
+		case !p.predecessor.isServing():
 			return errors.New("the running proxy has ended, or wants its place back")
 		case time.Now().After(end):
 			return fmt.Errorf("the running proxy may write, and this one gets no lease: %s", s.Trouble)

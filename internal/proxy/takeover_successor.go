@@ -21,32 +21,32 @@ import (
 type successor struct {
 	p    *Proxy
 	link *handover.Link
-	gone chan struct{} // closed when nothing comes from it any more
+	done chan struct{} // closed when nothing comes from it any more
 
 	mu      sync.Mutex
-	last    uint64               // number of a client that was offered to it
-	answers map[uint64]chan bool // of those that are on their way
+	lastID  uint64               // number of a client that was offered to it
+	pending map[uint64]chan bool // of those that are on their way
 }
 
-// awaitSuccessor lets another process take this one's place, until close. The channel is closed
+// listenForSuccessor lets another process take this one's place, until close. The channel is closed
 // when nobody is served here any more. For each upgrade such a process is started.
-func (p *Proxy) awaitSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
-	left := make(chan struct{})
+func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
+	replaced := make(chan struct{})
 	address := c.Listen
 	if _, port, _ := net.SplitHostPort(address); port == "0" { // any was to do
-		address = p.clients.Addr().String()
+		address = p.clientListener.Addr().String()
 	}
 	path := handover.SocketPath(address)
 	socket, err := handover.Listen(path)
-	p.working.Go(func() {
+	p.background.Go(func() {
 		for {
 			select {
 			case <-upgrades:
-				if why := p.keepsPlace(); why != "" {
+				if why := p.takeOverBlocker(); why != "" {
 					p.log.Error("no new process is started: this one goes on", "why", why)
 					continue
 				}
-				p.startAnew(path)
+				p.startNewProcess(path)
 			case <-p.ctx.Done():
 				return
 			}
@@ -54,23 +54,23 @@ func (p *Proxy) awaitSuccessor(c config.Config, upgrades <-chan os.Signal) <-cha
 	})
 	if err != nil {
 		p.log.Warn("no other process can take over from this one", "error", err)
-		return left
+		return replaced
 	}
 	stop := context.AfterFunc(p.ctx, func() { _ = socket.Close() })
-	p.working.Go(func() {
+	p.background.Go(func() {
 		if link := p.acceptSuccessor(socket); link != nil {
 			if stop() {
-				socket.Leave()
+				socket.CloseKeepingFile()
 			}
-			p.leaveTo(link, c.ShutdownGrace)
-			close(left)
+			p.handOverClients(link, c.ShutdownGrace)
+			close(replaced)
 		}
 	})
-	return left
+	return replaced
 }
 
-// acceptPause is how long a proxy does not listen to successors after an error.
-const acceptPause = 100 * time.Millisecond
+// acceptRetryDelay is how long a proxy does not listen to successors after an error.
+const acceptRetryDelay = 100 * time.Millisecond
 
 // acceptSuccessor waits for a process that serves in this one's place; nil: this one ends before.
 func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
@@ -81,61 +81,61 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 		}
 		if err == nil {
 			stop := context.AfterFunc(p.ctx, func() { _ = link.Close() })
-			var left []byte
-			if left, err = p.offer(link); err == nil {
+			var electionState []byte
+			if electionState, err = p.negotiateTakeOver(link); err == nil {
 				return link
 			}
 			stop()
 			_ = link.Close()
-			p.returnSeat(left)
+			p.resumeElection(electionState)
 		}
 		p.log.Warn("another process was to take over and does not: this one goes on", "error", err)
-		time.Sleep(acceptPause) // there may be no descriptors left
+		time.Sleep(acceptRetryDelay) // there may be no descriptors left
 	}
 }
 
-// keepsPlace says why no other process can take this one's place; "": one can.
-func (p *Proxy) keepsPlace() string {
+// takeOverBlocker says why no other process can take this one's place; "": one can.
+func (p *Proxy) takeOverBlocker() string {
 	if p.server.Barred() {
 		return "clients wait in the running proxy for a pause to end, and would not hear of that there: RESUME first"
 	}
 	return ""
 }
 
-// keepsPlaceFrom is keepsPlace for a process that would have another seat.
-func (p *Proxy) keepsPlaceFrom(next handover.Identity) string {
-	own := seatOf(&p.present().Config)
+// takeOverRefusal is takeOverBlocker for a process that would have another seat.
+func (p *Proxy) takeOverRefusal(next handover.Identity) string {
+	own := identityOf(&p.currentConfig().Config)
 	if key := own.FirstDifference(next); key != "" && !isShareable(own) {
 		return "the new process has another " + key + " than the running proxy, and so cannot take its place among the others: end that one, then start the new one"
 	}
-	return p.keepsPlace()
+	return p.takeOverBlocker()
 }
 
-// offer gives a process the listening sockets, and returns when it serves; or else what was left to it
+// negotiateTakeOver gives a process the listening sockets, and returns when it serves; or else what was left to it
 // of a seat.
-func (p *Proxy) offer(link *handover.Link) (left []byte, err error) {
-	link.Expect(2 * successionWait)
-	defer link.Expect(0)
+func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, err error) {
+	link.SetReadTimeout(2 * takeOverLeaderTimeout)
+	defer link.SetReadTimeout(0)
 	var r handover.Request
 	m, err := link.Receive()
 	if err == nil {
-		m.Drop()
+		m.CloseFiles()
 		err = json.Unmarshal(m.Body, &r)
 	}
 	if err != nil {
 		return nil, err
 	}
 	o := handover.Offer{
-		Version: handover.ProtocolVersion, Leader: p.board.View().Leader != topology.NoLeader, Writes: p.writes() == nil,
-		Seat: !isShareable(seatOf(&p.present().Config)), Disabled: p.server.AllDisabled(),
+		Version: handover.ProtocolVersion, HasLeader: p.board.View().Leader != topology.NoLeader, CanWrite: p.checkWritable() == nil,
+		HasElectionState: !isShareable(identityOf(&p.currentConfig().Config)), Disabled: p.server.AllDisabled(),
 	}
 	var files []int
 	switch {
 	case m.Kind != handover.KindRequest || r.Version != handover.ProtocolVersion:
 		o.Refusal = fmt.Sprintf("the running proxy speaks version %d of the hand-over, and this one %d", handover.ProtocolVersion, r.Version)
 	default:
-		if o.Refusal = p.keepsPlaceFrom(r.Seat); o.Refusal == "" {
-			o.Sockets, files, err = p.listening()
+		if o.Refusal = p.takeOverRefusal(r.Identity); o.Refusal == "" {
+			o.Sockets, files, err = p.dupListeners()
 		}
 	}
 	if err == nil {
@@ -155,37 +155,37 @@ func (p *Proxy) offer(link *handover.Link) (left []byte, err error) {
 		switch {
 		case m.Kind == handover.KindServing:
 			return nil, nil
-		case m.Kind == handover.KindElectionStateRequest && o.Seat && left == nil:
-			left, err = p.leaveSeat(link)
-		case m.Kind == handover.KindElection && left != nil:
+		case m.Kind == handover.KindElectionStateRequest && o.HasElectionState && electionState == nil:
+			electionState, err = p.handOverElection(link)
+		case m.Kind == handover.KindElection && electionState != nil:
 			p.election.Hear(m.Body)
 		case m.Kind == handover.KindCancel: // other proxies send them there already
 			p.server.Cancel(m.Body)
 		default:
-			m.Drop()
+			m.CloseFiles()
 			err = fmt.Errorf("it says %q before it serves", m.Kind)
 		}
 	}
-	return left, err
+	return electionState, err
 }
 
-// leaveTo gives the clients to the process that serves now. Those who cannot go there are served
+// handOverClients gives the clients to the process that serves now. Those who cannot go there are served
 // here for half of the grace, and are let go in the other half.
-func (p *Proxy) leaveTo(link *handover.Link, grace time.Duration) {
-	s := &successor{p: p, link: link, gone: make(chan struct{}), answers: make(map[uint64]chan bool)}
-	notify(p.log, fmt.Sprintf("MAINPID=%d", link.Peer))
-	p.memory.left.Store(true)
-	p.stage.Store(stopping) // so that nobody pauses the few who are left here, and takes them for all
-	p.working.Go(s.hear)    // until the link is closed
-	p.keepFiles(true)
+func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
+	s := &successor{p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool)}
+	notifySystemd(p.log, fmt.Sprintf("MAINPID=%d", link.PeerPID))
+	p.timelineFile.handedOver.Store(true)
+	p.stage.Store(stageStopping)   // so that nobody pauses the few who are left here, and takes them for all
+	p.background.Go(s.receiveLoop) // until the link is closed
+	p.keepSocketFiles(true)
 	clients := p.server.Clients()
-	p.server.HandOver(s.take)
+	p.server.HandOver(s.transferClient)
 	// Only now: who connects behind this line reaches the other one.
-	p.log.Info("another process serves: clients go over to it", "clients", clients, "process", link.Peer)
+	p.log.Info("another process serves: clients go over to it", "clients", clients, "process", link.PeerPID)
 	if p.http != nil {
 		p.http.Close()
 	}
-	for end := time.Now().Add(grace / 2); p.server.Clients() > 0 || p.before.serves(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(grace / 2); p.server.Clients() > 0 || p.predecessor.isServing(); time.Sleep(5 * time.Millisecond) {
 		if p.server.Barred() { // who waits in a pause can do nothing about it
 			end = time.Now().Add(grace / 2)
 		}
@@ -201,43 +201,43 @@ func (p *Proxy) leaveTo(link *handover.Link, grace time.Duration) {
 	_ = link.Close()
 }
 
-// answerWait is how long the new process may take with a client.
-const answerWait = 30 * time.Second
+// clientTransferTimeout is how long the new process may take with a client.
+const clientTransferTimeout = 30 * time.Second
 
-// take is a session.Successor.
-func (s *successor) take(socket int, state []byte) bool {
-	answer := make(chan bool, 1)
+// transferClient is a session.Successor.
+func (s *successor) transferClient(socket int, state []byte) bool {
+	result := make(chan bool, 1)
 	s.mu.Lock()
-	s.last++
-	n := s.last
-	s.answers[n] = answer
+	s.lastID++
+	n := s.lastID
+	s.pending[n] = result
 	s.mu.Unlock()
 	m := handover.Message{Kind: handover.KindClient, Body: append(binary.BigEndian.AppendUint64(nil, n), state...), Files: []int{socket}}
 	if s.link.Send(m) != nil {
 		return false
 	}
 	select {
-	case taken := <-answer:
+	case taken := <-result:
 		return taken
-	case <-time.After(answerWait):
-		s.link.Hush() // what it has said by now counts, and nothing else
-		<-s.gone
-	case <-s.gone:
+	case <-time.After(clientTransferTimeout):
+		s.link.CloseRead() // what it has said by now counts, and nothing else
+		<-s.done
+	case <-s.done:
 	}
 	select {
-	case taken := <-answer: // its last word
+	case taken := <-result: // its last word
 		return taken
 	default:
 		return false
 	}
 }
 
-// hear takes the new process's answers until it ends.
-func (s *successor) hear() {
-	defer close(s.gone)
+// receiveLoop takes the new process's answers until it ends.
+func (s *successor) receiveLoop() {
+	defer close(s.done)
 	for {
 		m, err := s.link.Receive()
-		m.Drop()
+		m.CloseFiles()
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
@@ -245,15 +245,15 @@ func (s *successor) hear() {
 			s.p.log.Error("nothing comes from the process that serves new clients any more", "error", err, "clients", s.p.server.Clients())
 			return
 		case m.Kind == handover.KindElection:
-			s.p.mandate.hear(m.Body)
+			s.p.lease.receiveFromSuccessor(m.Body)
 		case m.Kind == handover.KindCommand:
-			s.obey(string(m.Body))
+			s.runCommand(string(m.Body))
 		case m.Kind == handover.KindCancel:
 			if !s.p.server.Cancel(m.Body) {
-				s.p.before.cancel(m.Body)
+				s.p.predecessor.forwardCancel(m.Body)
 			}
 		case (m.Kind == handover.KindClientAccepted || m.Kind == handover.KindClientRefused) && len(m.Body) >= 8:
-			s.answered(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
+			s.completeTransfer(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
 			if m.Kind == handover.KindClientRefused {
 				s.p.log.Info("a client stays with this process", "why", string(m.Body[8:]))
 			}
@@ -261,11 +261,11 @@ func (s *successor) hear() {
 	}
 }
 
-func (s *successor) answered(n uint64, taken bool) {
+func (s *successor) completeTransfer(n uint64, taken bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if answer := s.answers[n]; answer != nil {
-		answer <- taken // has room
-		delete(s.answers, n)
+	if result := s.pending[n]; result != nil {
+		result <- taken // has room
+		delete(s.pending, n)
 	}
 }

@@ -23,7 +23,7 @@ func listenUnixSocket(u *config.UnixSocket, clients net.Addr) (net.Listener, err
 		return nil, err
 	}
 	file := filepath.Join(u.Dir, config.SocketFilePrefix+port)
-	if err := clearSocket(file); err != nil {
+	if err := removeStaleSocket(file); err != nil {
 		return nil, err
 	}
 	ln, err := net.Listen("unix", file)
@@ -36,8 +36,8 @@ func listenUnixSocket(u *config.UnixSocket, clients net.Addr) (net.Listener, err
 	return ln, nil
 }
 
-// clearSocket removes the file that a process which was killed has left: nobody listens there.
-func clearSocket(file string) error {
+// removeStaleSocket removes the file that a process which was killed has left: nobody listens there.
+func removeStaleSocket(file string) error {
 	info, err := os.Lstat(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -26,32 +26,32 @@ import (
 // the system user at the other end proves who a client is.
 func TestUnixSockets(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{})
-	folder, err := os.MkdirTemp("", "lsnproxy-") // a path of a socket is short
+	dir, err := os.MkdirTemp("", "lsnproxy-") // a path of a socket is short
 	pgtest.Must(t, err)
-	t.Cleanup(func() { _ = os.RemoveAll(folder) })
-	server := serverSocket(t, folder, cluster.Leader())
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	server := forwardUnixSocket(t, dir, cluster.Leader())
 
-	who, err := user.Current()
+	osUser, err := user.Current()
 	pgtest.Must(t, err)
 	c := mustLoad(t, config.Source{Nodes: []string{server}, File: proxytest.WriteFile(t, `
 listen: 127.0.0.1:0
 http: ""
-unix_socket: {dir: `+folder+`, mode: 0700, group: `+who.Gid+`}
+unix_socket: {dir: `+dir+`, mode: 0700, group: `+osUser.Gid+`}
 auth: {rules: [{addresses: local, method: peer}, {addresses: 127.0.0.1, method: trust}]}
-users: {name: postgres, system_users: `+who.Username+`}
+users: {name: postgres, system_users: `+osUser.Username+`}
 `)})
 	p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard))
 	pgtest.Must(t, err)
 	closing := sync.OnceFunc(func() { p.Close(time.Second) })
 	defer closing()
-	_, port, _ := net.SplitHostPort(p.clients.Addr().String())
-	file := filepath.Join(folder, ".s.PGSQL."+port)
+	_, port, _ := net.SplitHostPort(p.clientListener.Addr().String())
+	file := filepath.Join(dir, ".s.PGSQL."+port)
 	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("the socket: %v, %v", info, err)
 	}
 	for address, want := range map[string]string{
-		"host=" + folder + " user=postgres":            "",
-		"host=" + folder + " user=other":               `Peer authentication failed for user "other" (SQLSTATE 28000)`,
+		"host=" + dir + " user=postgres":               "",
+		"host=" + dir + " user=other":                  `Peer authentication failed for user "other" (SQLSTATE 28000)`,
 		"host=127.0.0.1 sslmode=disable user=postgres": "",
 	} {
 		conn, err := pgx.Connect(pgtest.Soon(t), address+" dbname=postgres port="+port)
@@ -63,7 +63,7 @@ users: {name: postgres, system_users: `+who.Username+`}
 			t.Errorf("%s: %v, want %q", address, err, want)
 		}
 	}
-	if _, err := listenUnixSocket(&c.UnixSocket, p.clients.Addr()); !errors.Is(err, syscall.EADDRINUSE) {
+	if _, err := listenUnixSocket(&c.UnixSocket, p.clientListener.Addr()); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("a second proxy on the same socket: %v", err)
 	}
 	closing()
@@ -93,10 +93,10 @@ func TestSocketFile(t *testing.T) {
 	}
 }
 
-// serverSocket leads to a server from a Unix socket, whose address it returns: pgcluster's have none.
-func serverSocket(t *testing.T, folder string, n *pgcluster.Node) string {
+// forwardUnixSocket leads to a server from a Unix socket, whose address it returns: pgcluster's have none.
+func forwardUnixSocket(t *testing.T, dir string, n *pgcluster.Node) string {
 	t.Helper()
-	ln, err := net.Listen("unix", filepath.Join(folder, ".s.PGSQL.5432"))
+	ln, err := net.Listen("unix", filepath.Join(dir, ".s.PGSQL.5432"))
 	pgtest.Must(t, err)
 	var running sync.WaitGroup
 	running.Go(func() { // until ln is closed
@@ -122,5 +122,5 @@ func serverSocket(t *testing.T, folder string, n *pgcluster.Node) string {
 		_ = ln.Close()
 		running.Wait()
 	})
-	return folder
+	return dir
 }

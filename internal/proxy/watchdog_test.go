@@ -8,16 +8,16 @@ import (
 
 // TestWatchdogHangs: while an event loop hangs it is not told. Control: once that goes on, it is.
 func TestWatchdogHangs(t *testing.T) {
-	p, _ := reloadable(t, "")
+	p, _ := startReloadable(t, "")
 	release := make(chan struct{})
 	p.engine.Loops()[0].Post(func() { <-release })
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if p.turns(ctx) {
+	if p.pingEventLoops(ctx) {
 		t.Error("a loop that hangs turns")
 	}
 	close(release)
-	if !p.turns(t.Context()) {
+	if !p.pingEventLoops(t.Context()) {
 		t.Error("a loop that goes on does not turn")
 	}
 }
