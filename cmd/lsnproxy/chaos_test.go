@@ -22,33 +22,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// chaos is three proxies in front of three servers, whose leader is lost again and
-// again in one of several ways, while sessions write and read and record what they see.
+// chaos is a test with three proxies in front of three servers. It fails the leader repeatedly in
+// random ways while sessions write, read and record their results.
 type chaos struct {
 	t                   *testing.T
 	rng                 *rand.Rand
-	network             *pgcluster.Network // of six hosts; nil where the machine has none
+	network             *pgcluster.Network // six simulated hosts; nil if this machine cannot create them
 	cluster             *pgcluster.Cluster
 	fleet               *demo.Fleet
 	actions             []chaosAction
-	timeout             time.Duration // failover.timeout
-	async               bool          // failovers may lose something, and shall
+	timeout             time.Duration // the value of failover.timeout
+	async               bool          // failovers may lose writes, and the test provokes that
 	applied             []string
-	killedProxies       map[proxyTimeline]bool // proxies that were killed with the leader
-	faultDowntimes      []time.Duration        // from a fault until a new session could write
-	switchoverDowntimes []time.Duration        // the same of switchovers
+	killedProxies       map[proxyTimeline]bool // proxies that were killed together with the leader
+	faultDowntimes      []time.Duration        // time from each fault until a new session could write
+	switchoverDowntimes []time.Duration        // time from each switchover until a new session could write
 }
 
-// TestChaos: with durability sync nothing that was acknowledged is lost, no session
-// sees anything it should not, and writing goes on after each fault.
+// TestChaos checks that with durability sync no acknowledged write is lost, no session gets an
+// inconsistent read, and writes resume after each fault.
 func TestChaos(t *testing.T) { runChaos(t, "sync", 3, rand.Uint64(), chaosActions...) }
 
-// TestChaosTakeOver: that is so if the leader is lost while a proxy is replaced, too.
+// TestChaosTakeOver checks the guarantees of TestChaos when the leader fails during a take-over.
 func TestChaosTakeOver(t *testing.T) { runChaos(t, "sync", 2, rand.Uint64(), leaderLossInTakeOver) }
 
-// TestChaosAsync: with async a failover may lose what was acknowledged, but no more than
-// its record says; then whoever wrote it is told, and never sees less than it wrote
-// without having been.
+// TestChaosAsync checks that with durability async a failover loses no more than its record states.
+// A session whose write was lost must get an error before it can read the older state.
 func TestChaosAsync(t *testing.T) { runChaos(t, "async", 1, rand.Uint64(), chaosActions...) }
 
 func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions ...chaosAction) {
@@ -58,7 +57,8 @@ func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions 
 	o := pgcluster.Options{Followers: 2, Settings: map[string]string{"wal_receiver_timeout": "2s", "wal_sender_timeout": "2s"}}
 	hosts := c.makeHosts(&o)
 	c.cluster = pgtest.Start(t, o)
-	// A shared row that lost a write counts on from where it was, and so forks.
+	// With async, a shared row that lost a write continues from an older version, so forks are
+	// expected.
 	forbidden := []history.Fault{history.Stale, history.Backward}
 	if durability == "sync" {
 		forbidden = append(forbidden, history.Unwritten, history.Forked)
@@ -85,7 +85,7 @@ func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions 
 					return err
 				}
 			}
-			time.Sleep(2 * time.Second) // so that everybody has learnt what became of it
+			time.Sleep(2 * time.Second) // let all sessions learn the outcome of their writes
 			return nil
 		},
 	})
@@ -107,9 +107,9 @@ func runChaos(t *testing.T, durability string, rounds int, seed uint64, actions 
 	t.Logf("faults: %s\n%v", strings.Join(c.applied, ", "), result)
 }
 
-// makeHosts has each server and each proxy run on a host of its own, where the machine
-// allows, and gives those for the proxies; else there are links that swallow everything in
-// front of the servers.
+// makeHosts puts each server and proxy on its own simulated host and returns the hosts for the
+// proxies. If this machine cannot create hosts, it puts forwarders that can drop traffic in front
+// of the servers and returns nil.
 func (c *chaos) makeHosts(o *pgcluster.Options) []*pgcluster.Host {
 	network, err := pgcluster.NewNetwork(6)
 	if errors.Is(err, pgcluster.ErrNoHosts) {
@@ -123,7 +123,7 @@ func (c *chaos) makeHosts(o *pgcluster.Options) []*pgcluster.Host {
 	return network.Hosts[3:]
 }
 
-// logDowntimes logs how long nobody could write.
+// logDowntimes logs how long writes were impossible.
 func (c *chaos) logDowntimes(after string, all []time.Duration) {
 	if len(all) == 0 {
 		return
@@ -134,8 +134,8 @@ func (c *chaos) logDowntimes(after string, all []time.Duration) {
 		len(all), after, median, worst, float64(median)/float64(c.timeout), float64(worst)/float64(c.timeout), all)
 }
 
-// startTestFleet starts three proxies in front of a cluster, whose servers rejoin by
-// themselves, and waits until all is ready.
+// startTestFleet starts three proxies in front of a cluster, makes former leaders rejoin
+// automatically, and waits until all proxies are ready.
 func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster.Host, set ...string) *demo.Fleet {
 	t.Helper()
 	program, err := exec.LookPath("lsnproxy")
@@ -146,7 +146,7 @@ func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster
 		cfg.Nodes = append(cfg.Nodes, n.Addr())
 	}
 	set = append([]string{"failover.mode=promote", "shutdown_grace=0"}, set...)
-	if hosts != nil { // clients and commands come from another one
+	if hosts != nil { // clients and commands do not come from the proxy's own host
 		set = append(set, "auth.method=trust", "http_token=secret")
 		t.Setenv("LSNPROXY_HTTP_TOKEN", "secret")
 	}
@@ -168,8 +168,8 @@ func startTestFleet(t *testing.T, cluster *pgcluster.Cluster, hosts []*pgcluster
 	return f
 }
 
-// runRound does one thing to the cluster, waits until it is writable, puts it right again
-// and waits until all servers are there.
+// runRound applies one action to the cluster, waits until writes work, undoes the action, and waits
+// until all servers are healthy.
 func (c *chaos) runRound(ctx context.Context) error {
 	leader, coordinator, timeline, err := c.currentRoles(ctx)
 	if err != nil {
@@ -205,7 +205,7 @@ func (c *chaos) runRound(ctx context.Context) error {
 	}
 	time.Sleep(e.delay / 2)
 	if leader.Running() {
-		_ = leader.Thaw() // what sends to its followers, at least
+		_ = leader.Thaw() // continues the WAL senders that stallReplication stopped
 	}
 	if err := e.undo(); err != nil {
 		return fmt.Errorf("mend after: %s: %w", f.name, err)
@@ -213,7 +213,7 @@ func (c *chaos) runRound(ctx context.Context) error {
 	return c.awaitHealthy(ctx, f.name)
 }
 
-// currentRoles leads and who coordinates, on what timeline.
+// currentRoles returns the leader, the coordinator and the current timeline.
 func (c *chaos) currentRoles(ctx context.Context) (*pgcluster.Node, *demo.Member, uint32, error) {
 	s, err := c.fleet.Status(ctx)
 	if err != nil {
@@ -228,7 +228,7 @@ func (c *chaos) currentRoles(ctx context.Context) (*pgcluster.Node, *demo.Member
 	return nodes[i], c.fleet.Members[j], s.Cluster.Decree.Timeline, nil
 }
 
-// awaitWritable waits until a new session can write through a proxy that was left alone.
+// awaitWritable waits until a new session can write through a proxy other than other.
 func (c *chaos) awaitWritable(ctx context.Context, other *demo.Member) error {
 	through := c.fleet.Members[0]
 	if through == other {
@@ -248,7 +248,7 @@ func (c *chaos) awaitWritable(ctx context.Context, other *demo.Member) error {
 	})
 }
 
-// awaitHealthy waits until every server and every proxy is there again.
+// awaitHealthy waits until all servers and proxies are ready again.
 func (c *chaos) awaitHealthy(ctx context.Context, what string) error {
 	err := c.retry(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.CheckReady(ctx, 2) })
 	if err != nil {
@@ -270,7 +270,7 @@ func (c *chaos) retry(ctx context.Context, limit time.Duration, f func(context.C
 	}
 }
 
-// fleetLogs is what the proxies have logged.
+// fleetLogs returns the last lines of each proxy's log.
 func fleetLogs(f *demo.Fleet) string {
 	var b strings.Builder
 	for _, m := range f.Members {

@@ -19,7 +19,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestCheckUser: what `check --user` says of a login is what becomes of it.
+// TestCheckUser checks that the prediction of `check --user` matches the outcome of a real login.
 func TestCheckUser(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true, HBA: []string{
@@ -63,7 +63,7 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 		{superuser + servers + "auth: {rules: [{users: [app], method: reject}]}", `o"dd listed`},
 	} {
 		t.Run(x.cfg, func(t *testing.T) {
-			t.Parallel() // most of the time is waiting
+			t.Parallel() // the subtests mostly wait
 			text := common + x.cfg
 			cfg := mustLoad(t, config.Source{File: proxytest.WriteFile(t, text)})
 			address := startLsnproxy(t, "serve", "--config", proxytest.WriteFile(t, text)).awaitLine(`msg=serving .*clients=(\S+)`)[1]
@@ -83,7 +83,7 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 					admitted = append(admitted, user)
 				}
 				if strings.HasPrefix(x.cfg, blind) && (user == "hashed" || user == "without") {
-					continue // nobody tells what their passwords are kept for
+					continue // the monitor role cannot read how these passwords are stored
 				}
 				if (predicted == nil) != (actual == nil) {
 					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, predicted, actual)
@@ -96,7 +96,8 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 	}
 }
 
-// TestUnreachableAddress: where this proxy promotes, an address must mean the same server on every host.
+// TestUnreachableAddress checks that with failover.mode promote a loopback address among remote
+// nodes fails `check` and causes a warning at startup.
 func TestUnreachableAddress(t *testing.T) {
 	for _, c := range []struct {
 		nodes []string
@@ -121,7 +122,7 @@ func TestUnreachableAddress(t *testing.T) {
 		if wrong := err != nil && strings.Contains(err.Error(), "give the address by which they reach it"); wrong != c.wrong {
 			t.Errorf("%v, %s: %v", c.nodes, c.mode, err)
 		}
-		cfg := mustLoad(t, config.Source{Nodes: c.nodes, Overrides: args[3:4]}) // a proxy starts with it
+		cfg := mustLoad(t, config.Source{Nodes: c.nodes, Overrides: args[3:4]}) // the configuration still loads
 		var log bytes.Buffer
 		cfg.LogWarnings(slog.New(slog.NewTextHandler(&log, nil)))
 		if warned := strings.Contains(log.String(), "give the address by which they reach it"); warned != c.wrong {

@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
-// TestProxies: three proxies elect a coordinator, go on without it when it is
-// killed, and do as `lsnproxy voter` says, whichever of them is asked.
+// TestProxies checks that three proxies elect a coordinator, elect another when it is killed, and
+// accept `lsnproxy voter` commands at any proxy.
 func TestProxies(t *testing.T) {
 	ids := []string{"p1", "p2", "p3"}
 	var gossip []string
@@ -35,7 +35,8 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 		processes[id] = startLsnproxy(t, "serve", "--config", file)
 		httpAddr[id] = processes[id].awaitLine(`msg=serving .* http=(\S+)`)[1]
 	}
-	// wait waits until all those named see it so, and gives what the last one sees.
+	// wait waits until cond holds on all proxies in among, and returns the last proxy's cluster
+	// status.
 	wait := func(what string, among []string, cond func(*admin.Cluster) bool) (c *admin.Cluster) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
@@ -61,11 +62,11 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 			others = append(others, id)
 		}
 	}
-	text := runToExit(t, false, "status", "--http", httpAddr[others[0]]) // there is no server, so nothing can be written
+	text := runToExit(t, false, "status", "--http", httpAddr[others[0]]) // fails because no server accepts writes
 	if !regexp.MustCompile(`coordinator: +`+first+`, term`).MatchString(text) || !strings.Contains(text, httpAddr[first]) {
 		t.Errorf("status prints\n%s", text)
 	}
-	runToExit(t, true, "voter", "remove", others[1], "--http", httpAddr[others[1]]) // who passes it on to the coordinator
+	runToExit(t, true, "voter", "remove", others[1], "--http", httpAddr[others[1]]) // this proxy redirects to the coordinator
 	wait("one has no vote", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 2 })
 	runToExit(t, true, "voter", "add", others[1], "--http", httpAddr[first])
 	wait("it has one again", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 3 })
@@ -92,7 +93,7 @@ func fetchStatus(t *testing.T, httpAddr string) (s admin.Status) {
 	return s
 }
 
-// runToExit runs lsnproxy to its end and gives what it says.
+// runToExit runs lsnproxy, checks that it succeeds or fails as ok says, and returns its output.
 func runToExit(t *testing.T, ok bool, args ...string) string {
 	t.Helper()
 	out, err := exec.Command("lsnproxy", args...).CombinedOutput()

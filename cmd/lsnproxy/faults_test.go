@@ -15,23 +15,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// faultContext is one thing that is done to a cluster, and to whom.
+// faultContext holds the targets and the state of one chaos action.
 type faultContext struct {
 	*chaos
 	leader      *pgcluster.Node
 	coordinator *demo.Member
 	timeline    uint32
-	target      *demo.Member  // the proxy to which something is done; the coordinator unless do says otherwise
-	delay       time.Duration // at random: when the coordinator is hit after the leader
+	target      *demo.Member  // the affected proxy; the coordinator unless the action changes it
+	delay       time.Duration // random time between failing the leader and the coordinator
 	undo        func() error
 }
 
-// chaosAction is what can be done to a cluster.
+// chaosAction is a fault or a switchover that a chaos test can apply.
 type chaosAction struct {
 	name        string
-	isFault     bool // or else a switchover
-	losesLeader bool // the leader
-	needsHosts  bool // only where there are hosts
+	isFault     bool // false for a switchover
+	losesLeader bool // the action makes the leader unavailable
+	needsHosts  bool // the action needs simulated hosts
 	apply       func(context.Context, *faultContext) error
 }
 
@@ -55,7 +55,8 @@ var chaosActions = []chaosAction{
 	}},
 }
 
-// chooseAction draws a deed. Where something may be lost, the first loses it.
+// chooseAction picks a random action. With durability async the first action always fails the
+// leader.
 func (c *chaos) chooseAction() chaosAction {
 	for {
 		d := c.actions[c.rng.IntN(len(c.actions))]
@@ -66,7 +67,7 @@ func (c *chaos) chooseAction() chaosAction {
 }
 
 func switchOver(ctx context.Context, e *faultContext) error {
-	return e.retry(ctx, time.Minute, func(ctx context.Context) error { // there may be an election
+	return e.retry(ctx, time.Minute, func(ctx context.Context) error { // retry while an election is in progress
 		out, err := exec.CommandContext(ctx, e.fleet.Program, "switchover", "--http", e.coordinator.HTTPAddr).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("%w: %s", err, out)
@@ -87,8 +88,8 @@ func killLeaderAndCoordinator(_ context.Context, e *faultContext) error {
 	return nil
 }
 
-// killInTakeOver kills the leader when another process is about to take the place of a proxy, the
-// coordinator perhaps, takes it, or has just done so.
+// killInTakeOver kills the leader shortly before, during or shortly after a take-over of one proxy,
+// which may be the coordinator.
 func killInTakeOver(ctx context.Context, e *faultContext) error {
 	if e.rng.IntN(2) == 0 {
 		e.target = e.fleet.Members[e.rng.IntN(len(e.fleet.Members))]
@@ -109,8 +110,8 @@ func killInTakeOver(ctx context.Context, e *faultContext) error {
 	return e.leader.Kill()
 }
 
-// startTakeOver starts a member's program again, to take the place of the process that runs. The channel is
-// closed when that has ended.
+// startTakeOver starts a new process for a member with --take-over. The returned channel is closed
+// when the old process has exited.
 func startTakeOver(f *demo.Fleet, m *demo.Member) (done <-chan struct{}, err error) {
 	old := *m
 	m.Args = append(slices.Clone(old.Args), "--take-over")
@@ -132,8 +133,8 @@ func freezeLeaderAndCoordinator(_ context.Context, e *faultContext) error {
 	return nil
 }
 
-// partition has nothing pass between a server and everybody else, or, on hosts, a proxy and
-// perhaps a server with it and everybody else.
+// partition cuts the server s, the proxy m or both off from all other hosts. Without simulated
+// hosts it can only cut off a server.
 func (e *faultContext) partition(s *pgcluster.Node, m *demo.Member) (err error) {
 	if e.network == nil {
 		s.Network().Blackhole()
@@ -155,8 +156,8 @@ func (e *faultContext) partition(s *pgcluster.Node, m *demo.Member) (err error) 
 	return err
 }
 
-// stallReplication has the leader send its followers nothing for a moment, so that they lack what
-// it writes meanwhile when it is lost.
+// stallReplication stops the leader's WAL senders and waits a moment, so that the followers lack
+// the latest writes when the leader fails.
 func (c *chaos) stallReplication(ctx context.Context, leader *pgcluster.Node) error {
 	conn, err := pgx.Connect(ctx, leader.URL("postgres"))
 	if err != nil {
@@ -172,7 +173,7 @@ func (c *chaos) stallReplication(ctx context.Context, leader *pgcluster.Node) er
 		return err
 	}
 	for _, pid := range senders {
-		_ = syscall.Kill(pid, syscall.SIGSTOP) // it may have ended
+		_ = syscall.Kill(pid, syscall.SIGSTOP) // the sender may already have exited
 	}
 	c.applied[len(c.applied)-1] += " that has sent nothing"
 	time.Sleep(time.Duration(c.rng.Int64N(int64(c.timeout))))

@@ -6,9 +6,8 @@ import (
 	"testing"
 )
 
-// TestFleet: three proxies in front of a cluster. Each has followers read from the first
-// statement on; whichever serves, what was written through another before is there, also
-// after the leader was killed.
+// TestFleet runs the demo with three proxies. Each proxy must send the first read to a follower,
+// and writes through any proxy must be visible through the others, also after the leader is killed.
 func TestFleet(t *testing.T) {
 	const script = `
 set -e
@@ -20,7 +19,7 @@ for p in $LSNPROXY_PORTS; do psql -p $p -qc "INSERT INTO t VALUES ($p)"; done
 kill -9 $(head -1 $leader/postmaster.pid)
 for p in $LSNPROXY_PORTS; do psql -p $p -qc "INSERT INTO t VALUES ($p)"; done
 psql -Atc "BEGIN" -c "SELECT 'rows', count(*), count(DISTINCT k) FROM t" -c "COMMIT"
-lsnproxy status || [ $? = 2 ] # between two leases
+lsnproxy status || [ $? = 2 ] # status 2 is possible between two write leases
 `
 	out, err := exec.CommandContext(t.Context(), "lsnproxy", "demo", "--proxies", "3", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0",
 		"--set", "failover.timeout=1s", "--", "bash", "-c", script).CombinedOutput()

@@ -30,30 +30,30 @@ var idleClients = flag.Int("idlers", 5000, "how many clients of the flood never 
 
 const (
 	minRounds      = 4
-	maxRounds      = 12 // if other work on this machine has hit the flood's more than the others
+	maxRounds      = 12 // extra rounds even out other load on this machine
 	floodSeconds   = 5
-	reconnectDelay = 10 * time.Second // of those who were sent away
-	maxFloodMemory = 256 << 20        // that the proxy has at most: docs/security.md says so
+	reconnectDelay = 10 * time.Second // how long a disconnected flood client waits
+	maxFloodMemory = 256 << 20        // the limit that docs/security.md promises
 )
 
-// TestTortureFlood has many who want nothing stand in the way of 16 clients that work: 5,000 never
-// log in, 1,000 send a byte a second, and 100 read nothing of a long answer. Whoever is sent away
-// comes back. Rounds with the flood and without it take turns, so that other work on this machine
-// hits both, and there are more of them while it has not done so evenly.
+// TestTortureFlood measures the throughput of 16 pgbench clients during a flood of useless
+// connections: 5,000 never log in, 1,000 send one byte a second, and 100 never read a large result.
+// Disconnected flood clients reconnect. Rounds with and without the flood alternate, so that other
+// load on the machine affects both, and rounds are added while the result is below the target.
 func TestTortureFlood(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	owner, err := pgx.Connect(t.Context(), c.Leader().URL("postgres"))
 	pgtest.Must(t, err)
 	defer owner.Close(t.Context())
 	proxytest.Exec(t, owner, "CREATE ROLE deaf LOGIN")
-	program := filepath.Join(t.TempDir(), "lsnproxy") // as it is, whatever this test is built with
+	program := filepath.Join(t.TempDir(), "lsnproxy") // a normal build, without the test's race detector
 	if out, err := exec.Command("go", "build", "-o", program, ".").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	p := startProcess(t, program, "serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0", "--node", c.Nodes()[0].Addr(), "--node", c.Nodes()[1].Addr())
 	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
 	clients, httpAddr := m[1], m[2]
-	go func() { // ends with the process
+	go func() { // drains the output until the process exits
 		for p.lines.Scan() {
 		}
 	}()
@@ -65,14 +65,14 @@ func TestTortureFlood(t *testing.T) {
 		pgtest.Must(t, err)
 		return n / floodSeconds
 	}
-	work() // the first time tables are not known yet
+	work() // warm up, so that the proxy has loaded the catalog
 
 	var quiet, flooded float64
 	rounds := 0
 	for ; rounds < minRounds || rounds < maxRounds && flooded < 0.9*quiet; rounds++ {
 		quiet += work()
 		stop := startFlood(t, clients, *idleClients)
-		sleepUnlessDone(t.Context(), reconnectDelay+2*time.Second) // by then those come back who were sent away
+		sleepUnlessDone(t.Context(), reconnectDelay+2*time.Second) // let the disconnected flood clients reconnect
 		flooded += work()
 		stop()
 	}
@@ -86,10 +86,10 @@ func TestTortureFlood(t *testing.T) {
 	}
 }
 
-// runPgbench runs pgbench, which fails if one client is refused.
+// runPgbench runs pgbench and returns its output. The test fails if any client is refused.
 func runPgbench(t *testing.T, c *pgcluster.Cluster, address string, args ...string) string {
 	t.Helper()
-	host, port, _ := net.SplitHostPort(address) // written by the proxy
+	host, port, _ := net.SplitHostPort(address) // the proxy logged a valid address
 	cmd := exec.CommandContext(t.Context(), c.Program("pgbench"), append(args, "--host="+host, "--port="+port, "--username=postgres", "postgres")...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
 	out, err := cmd.CombinedOutput()
@@ -99,7 +99,8 @@ func runPgbench(t *testing.T, c *pgcluster.Cluster, address string, args ...stri
 	return string(out)
 }
 
-// startFlood begins when all are there, and goes on until stop.
+// startFlood starts the flood clients and returns when all have connected. They run until stop is
+// called.
 func startFlood(t *testing.T, address string, idle int) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -140,7 +141,7 @@ func sleepUnlessDone(ctx context.Context, d time.Duration) {
 
 func sendNothing(_ context.Context, c net.Conn) { _, _ = io.Copy(io.Discard, c) }
 
-// sendSlowly begins the longest startup packet that there may be.
+// sendSlowly sends a startup packet of the maximum length at one byte a second.
 func sendSlowly(ctx context.Context, c net.Conn) {
 	for _, b := range append([]byte{0, 0, 0x27, 0x10, 0, 3, 0, 0}, make([]byte, 10_000)...) {
 		if _, err := c.Write([]byte{b}); err != nil {
@@ -150,7 +151,7 @@ func sendSlowly(ctx context.Context, c net.Conn) {
 	}
 }
 
-// neverRead logs in and asks for more than anybody keeps for it.
+// neverRead logs in, requests a result larger than any buffer, and never reads it.
 func neverRead(ctx context.Context, c net.Conn) {
 	f := pgproto3.NewFrontend(c, c)
 	f.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": "deaf", "database": "postgres"}})
@@ -170,7 +171,7 @@ func neverRead(ctx context.Context, c net.Conn) {
 	}
 }
 
-// peakRSS is the most memory that a process has had.
+// peakRSS returns the peak resident memory of a process in bytes.
 func peakRSS(t *testing.T, pid int) int64 {
 	t.Helper()
 	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")

@@ -14,9 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestTokensBetweenProcesses: sessions go from one process to the other and back,
-// with nothing but their token, before followers that apply late. They miss nothing
-// that they have written or read; at level strong, nothing that anybody has.
+// TestTokensBetweenProcesses moves sessions between two proxy processes with only their session
+// token, while followers replay with a delay. A session must see all that it wrote or read before,
+// and at level strong all that any session did.
 func TestTokensBetweenProcesses(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 50 * time.Millisecond})
@@ -65,8 +65,8 @@ func TestTokensBetweenProcesses(t *testing.T) {
 	}
 }
 
-// awaitFollowerReads waits until followers serve reads of a table through a proxy: its
-// definition has to be known first, and a run that is over by then shows nothing.
+// awaitFollowerReads waits until a proxy sends reads of a table to followers. The proxy must load
+// the table's catalog entry first, and a run that ends before then would test nothing.
 func awaitFollowerReads(t *testing.T, address, table string) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+address+"/postgres?sslmode=disable&default_query_exec_mode=simple_protocol")

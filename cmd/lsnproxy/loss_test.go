@@ -20,13 +20,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// rowKey is one row of the workload. Session 0 has the shared ones.
+// rowKey identifies a row of the workload. Rows that all sessions share have session 0.
 type rowKey struct{ session, key int }
 
-// rowVersions is what a server holds: versions of rows, those without one are absent.
+// rowVersions is the version of each row that exists on a server.
 type rowVersions map[rowKey]int64
 
-// mustReadRowVersions reads it.
+// mustReadRowVersions reads the workload's rows from the server at url, or fails the test.
 func mustReadRowVersions(t *testing.T, url string) rowVersions {
 	all, err := readRowVersions(t.Context(), url)
 	pgtest.Must(t, err)
@@ -49,13 +49,13 @@ func readRowVersions(ctx context.Context, url string) (rowVersions, error) {
 	return all, err
 }
 
-// findLostWrites are the acknowledged writes that cannot be in a server's present state:
-// of each session's own rows the last one, of the shared ones all whose version is above
-// the present one or was given again, on a later timeline.
+// findLostWrites returns the acknowledged writes that are missing from the server state now. For a
+// session's own rows it checks the last write. For shared rows it returns each write whose version
+// is above the current one, or was assigned again on a later timeline.
 func findLostWrites(events []history.Event, now rowVersions) (lost []history.Event) {
 	type version struct{ key, number int64 }
 	last := make(map[rowKey]history.Event)
-	unsure := make(map[rowKey]bool) // a write of unknown outcome came later
+	unsure := make(map[rowKey]bool) // a later write to the row has an unknown outcome
 	again := make(map[version]history.Event)
 	for _, e := range events {
 		k := rowKey{e.Key.Owner, e.Key.N}
@@ -87,31 +87,32 @@ func findLostWrites(events []history.Event, now rowVersions) (lost []history.Eve
 	return lost
 }
 
-// writtenBefore reports whether a write was made before another: by their timelines, because an
-// answer may come late.
+// writtenBefore reports whether write a happened before write b. It compares timelines first,
+// because a response can arrive late.
 func writtenBefore(a, b history.Event) bool {
 	at, _ := lsn.ParseToken(a.Token)
 	bt, _ := lsn.ParseToken(b.Token)
 	return cmp.Or(cmp.Compare(at.Timeline, bt.Timeline), cmp.Compare(a.End, b.End)) < 0
 }
 
-// proxyTimeline is one proxy's time under one leader.
+// proxyTimeline identifies one proxy during one timeline.
 type proxyTimeline struct {
 	proxy    string
 	timeline uint32
 }
 
-// lossEvidence is what has to explain the writes that were lost.
+// lossEvidence is the data that must explain every lost write.
 type lossEvidence struct {
-	history       lsn.History             // of the present leader's timeline
-	failovers     []admin.Failover        // the record
-	ends          map[int]string          // history.Result.Ends
-	killedProxies map[proxyTimeline]bool  // proxies that died with the leader, and all that only they knew
-	reportsLoss   func(token string) bool // whether a session that comes with token is told that it stands for something lost
+	history       lsn.History             // history of the current leader's timeline
+	failovers     []admin.Failover        // the recorded failovers
+	ends          map[int]string          // why each session ended, from history.Result.Ends
+	killedProxies map[proxyTimeline]bool  // proxies that died with the leader, so that their acknowledgements went unrecorded
+	reportsLoss   func(token string) bool // whether a new session with this token gets the lost-write error
 }
 
-// checkLosses finds what the account does not explain: what a failover has lost lies within what
-// its record says was lost at most, and every session that it hit was told.
+// checkLosses returns the lost writes that the evidence does not explain, and counts how sessions
+// were notified. Each lost write must lie within the loss that its failover recorded, and its
+// session must have been notified.
 func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, notified map[string]int) {
 	notified = make(map[string]int)
 	for _, e := range lost {
@@ -122,7 +123,7 @@ func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, not
 		}
 		how := a.ends[e.Session]
 		why := a.checkRecorded(token.Position)
-		if how == "LS003" && why == inHistory { // nobody has learnt where this write is: the token is of the one before
+		if how == "LS003" && why == inHistory { // the write's LSN was never learned, so the token is that of the previous write
 			why = ""
 		}
 		if why != "" && !a.killedProxies[proxyTimeline{e.Through, token.Timeline}] {
@@ -142,7 +143,8 @@ func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, not
 
 const inHistory = "lost, and yet in the history"
 
-// checkRecorded says in what way the record does not cover the loss of a position.
+// checkRecorded returns why the recorded failovers do not cover the loss of position p, or "" if
+// they do.
 func (a *lossEvidence) checkRecorded(p lsn.Position) string {
 	i := slices.IndexFunc(a.history.Ancestors, func(s lsn.Switch) bool { return s.Timeline == p.Timeline })
 	if i < 0 || p.LSN <= a.history.Ancestors[i].End {
@@ -162,7 +164,8 @@ func (a *lossEvidence) checkRecorded(p lsn.Position) string {
 	return ""
 }
 
-// checkLossesReported holds the record, and what the sessions were told, against what was lost.
+// checkLossesReported checks every lost write against the recorded failovers and the errors that
+// sessions received.
 func (c *chaos) checkLossesReported(r *history.Result) {
 	leader := c.cluster.Leader()
 	lost := findLostWrites(r.Events, mustReadRowVersions(c.t, leader.URL("postgres")))
@@ -181,7 +184,7 @@ func (c *chaos) checkLossesReported(r *history.Result) {
 	if len(lost) == 0 {
 		return
 	}
-	// The same must be found wrong with an account that is.
+	// Control: falsified evidence must fail the check.
 	for i := range a.failovers {
 		a.failovers[i].LostAtMost = 0
 	}
@@ -195,7 +198,7 @@ func (c *chaos) checkLossesReported(r *history.Result) {
 	}
 }
 
-// leaderHistory is the history of a timeline, from the leader's own file.
+// leaderHistory reads the history of a timeline from the leader's history file.
 func (c *chaos) leaderHistory(timeline uint32) lsn.History {
 	return readTimelineHistory(c.t, c.cluster.Leader().DataDir(), timeline)
 }
@@ -211,8 +214,7 @@ func readTimelineHistory(t *testing.T, data string, timeline uint32) lsn.History
 	return h
 }
 
-// tokenReportsLoss reports whether a session that begins with a token is told that it stands for
-// something that was lost.
+// tokenReportsLoss reports whether a new session with this token gets the lost-write error LS001.
 func (c *chaos) tokenReportsLoss(token string) bool {
 	return tokenReportsLossAt(c.t.Context(), "postgres://postgres@"+c.fleet.Members[0].ClientAddr+"/postgres?sslmode=disable", token)
 }
@@ -228,7 +230,7 @@ func tokenReportsLossAt(ctx context.Context, url, token string) bool {
 	return err != nil && strings.Contains(err.Error(), "LS001")
 }
 
-// checkNothingLost looks on the leader for everything that was acknowledged.
+// checkNothingLost checks that the leader has every acknowledged write.
 func (c *chaos) checkNothingLost(r *history.Result) {
 	now := mustReadRowVersions(c.t, c.cluster.Leader().URL("postgres"))
 	lost := findLostWrites(r.Events, now)
@@ -252,8 +254,8 @@ func countValues(ends map[int]string) map[string]int {
 	return counts
 }
 
-// TestLostWrites: what is lost is found, and an account that does not explain it is
-// refused.
+// TestLostWrites tests the checker itself: it must find lost writes and reject evidence that does
+// not explain them.
 func TestLostWrites(t *testing.T) {
 	wrote := func(session, owner int, version int64, end time.Duration, token string) history.Event {
 		kind := history.Update
@@ -263,9 +265,9 @@ func TestLostWrites(t *testing.T) {
 		return history.Event{Session: session, Kind: kind, Key: history.Key{Owner: owner, N: 1}, Version: version, End: end, Token: token, Through: fmt.Sprintf("p%d", session)}
 	}
 	events := []history.Event{
-		wrote(1, 1, 1, 1, "7:1:0/100"), wrote(1, 1, 2, 2, "7:1:0/200"), // the last one was lost
+		wrote(1, 1, 1, 1, "7:1:0/100"), wrote(1, 1, 2, 2, "7:1:0/200"), // the second write is lost
 		wrote(2, 2, 1, 3, "7:1:0/110"),
-		wrote(2, 0, 1, 4, "7:1:0/120"), wrote(3, 0, 2, 7, "7:1:0/210"), wrote(2, 0, 2, 6, "7:2:0/300"), // version 2 was made again
+		wrote(2, 0, 1, 4, "7:1:0/120"), wrote(3, 0, 2, 7, "7:1:0/210"), wrote(2, 0, 2, 6, "7:2:0/300"), // version 2 is assigned again on timeline 2
 		wrote(4, 0, 3, 7, "7:2:0/310"),
 	}
 	lost := findLostWrites(events, rowVersions{{1, 1}: 1, {2, 1}: 1, {0, 1}: 3})

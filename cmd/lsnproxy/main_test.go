@@ -14,7 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestMain puts this program on PATH, as lsnproxy, for all tests.
+// TestMain puts the test binary on PATH as lsnproxy, so that tests can run the program without
+// building it.
 func TestMain(m *testing.M) {
 	startCluster = func(ctx context.Context, o pgcluster.Options) (*pgcluster.Cluster, error) {
 		return pgcluster.Start(ctx, pgtest.Quick(o))
@@ -22,10 +23,11 @@ func TestMain(m *testing.M) {
 	testscript.Main(pgtest.FailOnPanics(m), map[string]func(){"lsnproxy": main})
 }
 
-// TestScripts runs testdata/script: what the command line says and answers with.
+// TestScripts runs the scripts in testdata/script, which check the output and exit status of the
+// commands.
 func TestScripts(t *testing.T) {
-	keepCaches := func(env *testscript.Env) error { // scripts have no home
-		dir, _ := os.UserCacheDir() // nor may the user
+	keepCaches := func(env *testscript.Env) error { // scripts run without a home directory
+		dir, _ := os.UserCacheDir() // empty if the user has no cache directory
 		env.Setenv("XDG_CACHE_HOME", cmp.Or(dir, env.WorkDir))
 		env.Setenv(panics.FileVariable, os.Getenv(panics.FileVariable))
 		return nil

@@ -27,7 +27,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// patroniCluster is three servers that Patroni leads, with etcd beside it.
+// patroniCluster is three servers managed by Patroni, with an etcd.
 type patroniCluster struct {
 	t     *testing.T
 	dir   string
@@ -36,14 +36,14 @@ type patroniCluster struct {
 }
 
 type patroniNode struct {
-	name, postgres, rest string // addresses
+	name, postgres, rest string // the node's name, PostgreSQL address and REST API address
 	config, data         string
 	agent                *exec.Cmd
 }
 
-// TestPatroni is the proxy that only watches: Patroni switches the leader over, and
-// then replaces one that was killed, while sessions write and read. Like the test below it runs by
-// `make patroni`, which installs Patroni and etcd.
+// TestPatroni runs a proxy in observe mode while sessions write and read. Patroni performs
+// switchovers and then replaces a killed leader. Run the tests in this file with `make patroni`,
+// which installs Patroni and etcd.
 func TestPatroni(t *testing.T) {
 	h := startPatroni(t)
 	s := config.Source{Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0", "leader_wait=30s", "monitor.timeout=1s", "failover.timeout=1s"}}
@@ -72,15 +72,15 @@ func TestPatroni(t *testing.T) {
 	}
 	for code, n := range r.Errors {
 		switch code {
-		case "08006", "08007", "57P01", "LS001", "LS003": // in a transaction, perhaps committed, lost
+		case "08006", "08007", "57P01", "LS001", "LS003": // connection lost, outcome unknown, or write lost
 		default:
 			t.Errorf("%d times %s: %s", n, code, r.Samples[code])
 		}
 	}
 }
 
-// TestPatroniPause is three switchovers in a pause (`lsnproxy pause -- patronictl switchover`): no
-// transaction of the clients that are at work fails.
+// TestPatroniPause checks that no client transaction fails during three runs of `lsnproxy pause --
+// patronictl switchover`.
 func TestPatroniPause(t *testing.T) {
 	h := startPatroni(t)
 	args := []string{"serve", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"}
@@ -105,7 +105,7 @@ func TestPatroniPause(t *testing.T) {
 	t.Logf("%d transactions", stop())
 }
 
-// switchOverAndKill has Patroni move the leader, and then kills it.
+// switchOverAndKill makes Patroni switch over three times, then kills the leader and restarts it.
 func (h *patroniCluster) switchOverAndKill(ctx context.Context, p *proxy.Proxy) error {
 	sleepContext(ctx, 5*time.Second)
 	for range 3 {
@@ -126,12 +126,12 @@ func (h *patroniCluster) switchOverAndKill(ctx context.Context, p *proxy.Proxy) 
 	}
 	n := h.nodes[v.Leader]
 	h.t.Logf("killing %s", n.name)
-	_ = n.agent.Process.Kill() // or it would start the server again
+	_ = n.agent.Process.Kill() // otherwise Patroni would restart the server
 	if err := n.killServer(); err != nil {
 		return err
 	}
 	sleepContext(ctx, 20*time.Second)
-	h.startProgram(n.name, n.agent.SysProcAttr, "patroni", n.config) // and it comes back as a follower
+	h.startProgram(n.name, n.agent.SysProcAttr, "patroni", n.config) // the server comes back as a follower
 	sleepContext(ctx, 15*time.Second)
 	return nil
 }
@@ -153,8 +153,8 @@ func (h *patroniCluster) runPatronictl(args ...string) (string, error) {
 	return string(out), err
 }
 
-// startPatroni starts etcd and three nodes, as an unprivileged user, and waits until
-// one leads two others.
+// startPatroni starts etcd and three nodes as an unprivileged user, and waits until there is a
+// leader with two followers.
 func startPatroni(t *testing.T) *patroniCluster {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "lsnproxy-patroni-")
@@ -201,7 +201,7 @@ func startPatroni(t *testing.T) *patroniCluster {
 	return h
 }
 
-// isHealthy reports whether one node leads and two follow.
+// isHealthy reports whether Patroni lists one leader and two followers.
 func (h *patroniCluster) isHealthy() bool {
 	out, _ := h.runPatronictl("list", "-f", "json", "lsnproxy")
 	var members []struct{ Role, State string }
@@ -218,7 +218,7 @@ func (h *patroniCluster) isHealthy() bool {
 	return leads == 1 && follows == 2
 }
 
-// sleepContext pauses; less if ctx ends.
+// sleepContext waits for d or until ctx ends.
 func sleepContext(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -226,7 +226,7 @@ func sleepContext(ctx context.Context, d time.Duration) {
 	}
 }
 
-// testWriter writes a log to a test's.
+// testWriter sends log output to the test's log.
 type testWriter struct{ t *testing.T }
 
 func (w testWriter) Write(text []byte) (int, error) {
@@ -257,7 +257,8 @@ func (h *patroniCluster) nodeConfig(n *patroniNode, bin string) any {
 	}
 }
 
-// startProgram starts a program that lives until the test ends; its log is shown if that fails.
+// startProgram starts a program that runs until the test ends. Its output is logged if the test
+// fails.
 func (h *patroniCluster) startProgram(name string, as *syscall.SysProcAttr, program string, args ...string) *exec.Cmd {
 	h.t.Helper()
 	cmd := exec.Command(program, args...)

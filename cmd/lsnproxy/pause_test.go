@@ -17,9 +17,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestPauseCommand: all servers are restarted while a command runs in a pause. Clients that are at
-// work see no error, nor does one that comes meanwhile. The pause ends with the command, whatever
-// comes of it, and with the process that has asked for it.
+// TestPauseCommand restarts all servers during `lsnproxy pause`. Neither busy clients nor a client
+// that connects meanwhile may see an error. The pause must end when the command exits with any
+// status, and when the pausing process is killed.
 func TestPauseCommand(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -44,7 +44,7 @@ func TestPauseCommand(t *testing.T) {
 	held, release := filepath.Join(t.TempDir(), "held"), filepath.Join(t.TempDir(), "over")
 	const untilOver = "touch $0; while [ ! -e $1 ]; do sleep 0.02; done; exit 3"
 	ended := make(chan struct{})
-	go func() { // waited for below
+	go func() { // the test waits for ended below
 		defer close(ended)
 		out, err := pause("--", "sh", "-c", untilOver, held, release).CombinedOutput()
 		if status := child.ToExitStatus(err); !errors.Is(status, child.ExitStatus(3)) || !strings.Contains(string(out), "clients go on") {
@@ -57,7 +57,7 @@ func TestPauseCommand(t *testing.T) {
 		pgtest.Must(t, n.Stop(pgcluster.Fast))
 	}
 	late := make(chan error, 1)
-	go func() { late <- execSQL("create table late (i int)") }() // waited for below
+	go func() { late <- execSQL("create table late (i int)") }() // the test receives from late below
 	for _, n := range cluster.Nodes() {
 		pgtest.Must(t, n.Start(t.Context()))
 	}
@@ -73,7 +73,8 @@ func TestPauseCommand(t *testing.T) {
 	}
 	t.Logf("%d transactions", stop())
 
-	// Whoever is killed has paused nothing for ever. Meanwhile another pause is refused.
+	// A second pause is refused while one is active, and killing the pausing process ends the
+	// pause.
 	pgtest.Must(t, os.Remove(held))
 	pgtest.Must(t, os.Remove(release))
 	killed := pause("--", "sh", "-c", untilOver, held, release)
@@ -85,9 +86,9 @@ func TestPauseCommand(t *testing.T) {
 	pgtest.Must(t, killed.Process.Kill())
 	_ = killed.Wait()
 	pgtest.Must(t, execSQL("select 1"))
-	pgtest.Must(t, os.WriteFile(release, nil, 0o600)) // its command lives on
+	pgtest.Must(t, os.WriteFile(release, nil, 0o600)) // end the command, which outlived the killed process
 
-	// An open transaction is waited for as long as is said, or until somebody gives up.
+	// A pause waits for an open transaction until --wait expires or a signal arrives.
 	busy, err := pgconn.Connect(t.Context(), "postgres://postgres@"+clients+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer busy.Close(t.Context())

@@ -22,13 +22,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// process is lsnproxy run as a program of its own.
+// process is lsnproxy running as a child process.
 type process struct {
 	t          *testing.T
 	cmd        *exec.Cmd
-	lines      *bufio.Scanner // of what it prints, standard error included
+	lines      *bufio.Scanner // reads standard output and standard error
 	output     []string
-	successors []int // processes that were started to take its place, and print there, too
+	successors []int // PIDs of the processes that took over; they share the output pipe
 }
 
 func startLsnproxy(t *testing.T, args ...string) *process {
@@ -64,7 +64,7 @@ func startCommand(t *testing.T, cmd *exec.Cmd) *process {
 	return p
 }
 
-// awaitLine reads on until a line matches, and returns the submatches.
+// awaitLine reads output until a line matches pattern, and returns the submatches.
 func (p *process) awaitLine(pattern string) []string {
 	p.t.Helper()
 	expression := regexp.MustCompile(pattern)
@@ -79,8 +79,8 @@ func (p *process) awaitLine(pattern string) []string {
 	return nil
 }
 
-// killAfter kills the process if it is not stopped within d: a test that waits for
-// words that do not come must fail and not hang.
+// killAfter sends SIGQUIT to the process and its successors unless stop is called within d, so that
+// a test which waits for missing output fails instead of hanging.
 func (p *process) killAfter(d time.Duration) (stop func()) {
 	timer := time.AfterFunc(d, func() {
 		_ = p.cmd.Process.Signal(syscall.SIGQUIT)
@@ -98,7 +98,8 @@ func (p *process) signal(s syscall.Signal) {
 	}
 }
 
-// wantExit waits for the end and compares the exit status; -1 stands for killed.
+// wantExit waits for the process and checks its exit status. A status of -1 means killed by a
+// signal.
 func (p *process) wantExit(status int) {
 	p.t.Helper()
 	defer p.killAfter(time.Minute)()
@@ -114,8 +115,8 @@ func (p *process) wantExit(status int) {
 	}
 }
 
-// TestServe: a proxy from its first moment, without a server, to its last, with
-// a transaction that is let finish.
+// TestServe follows a proxy from a start without any running server to a shutdown that lets an open
+// transaction finish.
 func TestServe(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -175,7 +176,7 @@ func TestServe(t *testing.T) {
 	}
 }
 
-// wantMetric reads one value from /metrics.
+// wantMetric checks the value of one series in /metrics.
 func wantMetric(t *testing.T, address, series string, want float64) {
 	t.Helper()
 	_, body := proxytest.Get(t, address, "/metrics")
@@ -190,7 +191,7 @@ func wantMetric(t *testing.T, address, series string, want float64) {
 	t.Errorf("no %s among the metrics", series)
 }
 
-// TestOpenFiles: the proxy takes all the descriptors its hard limit allows.
+// TestOpenFiles checks that the proxy raises its file descriptor limit to the hard limit.
 func TestOpenFiles(t *testing.T) {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
@@ -198,15 +199,15 @@ func TestOpenFiles(t *testing.T) {
 	}
 	p := startProcess(t, "sh", "-c", "ulimit -Sn 64; exec lsnproxy serve --node 127.0.0.1:1 --listen 127.0.0.1:0 --http ''")
 	got, _ := strconv.ParseUint(p.awaitLine(`msg=serving .* files=(\d+)`)[1], 10, 64)
-	if got+1 < limit.Max { // package os stays one below
+	if got+1 < limit.Max { // package os sets the limit one below the maximum
 		t.Errorf("%d files, want %d", got, limit.Max)
 	}
 	p.signal(syscall.SIGTERM)
 	p.wantExit(0)
 }
 
-// TestShutdownGrace: a transaction that does not end keeps the proxy as long as it has
-// grace, or until a second signal.
+// TestShutdownGrace checks that an open transaction delays the exit until shutdown_grace expires or
+// a second signal arrives.
 func TestShutdownGrace(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
@@ -229,7 +230,7 @@ func TestShutdownGrace(t *testing.T) {
 			p.signal(syscall.SIGINT)
 			p.awaitLine("msg=stopping")
 			if test.second {
-				proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)") // it may still work on
+				proxytest.Exec(t, conn, "INSERT INTO t VALUES (1)") // the transaction still works
 				p.signal(syscall.SIGINT)
 			}
 			p.wantExit(test.status)
@@ -237,10 +238,10 @@ func TestShutdownGrace(t *testing.T) {
 	}
 }
 
-// awaitDemoDir is where the cluster of a demo lives.
+// awaitDemoDir returns the cluster directory that the demo prints.
 func (p *process) awaitDemoDir() string { return p.awaitLine(`folder +(/\S+)`)[1] }
 
-// awaitCleanup: soon no process works in folder, and it is gone.
+// awaitCleanup waits until dir is removed and no process runs in it.
 func awaitCleanup(t *testing.T, dir string) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
@@ -255,7 +256,7 @@ func awaitCleanup(t *testing.T, dir string) {
 	}
 }
 
-// processesUnder lists the processes whose working folder is below folder.
+// processesUnder lists the processes whose working directory is in dir.
 func processesUnder(t *testing.T, dir string) []string {
 	t.Helper()
 	all, err := filepath.Glob("/proc/[0-9]*/cwd")
@@ -271,7 +272,7 @@ func processesUnder(t *testing.T, dir string) []string {
 	return found
 }
 
-// TestDemoEnds: however the demo ends, nothing stays behind.
+// TestDemoEnds checks that the demo leaves no processes or files behind, whichever signal ends it.
 func TestDemoEnds(t *testing.T) {
 	for _, end := range []struct {
 		signal syscall.Signal
@@ -292,7 +293,7 @@ func TestDemoEnds(t *testing.T) {
 	}
 }
 
-// TestDemoSuggestedCommands runs what the demo says to try.
+// TestDemoSuggestedCommands runs the commands that the demo suggests.
 func TestDemoSuggestedCommands(t *testing.T) {
 	p := startLsnproxy(t, "demo", "--followers", "1", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	p.awaitLine("Try")
@@ -316,7 +317,8 @@ func TestDemoSuggestedCommands(t *testing.T) {
 	for _, try := range tries[:5] {
 		shell(try)
 	}
-	// The second line of psql and what curl shows, once the new table is known.
+	// Once the proxy knows the new table, the second psql command and the metrics must show a read
+	// on a follower.
 	for end := time.Now().Add(time.Minute); ; time.Sleep(100 * time.Millisecond) {
 		node, metrics := shell(tries[1]), shell(tries[4])
 		if strings.Contains(node, "follower: follower") && regexp.MustCompile(`reads_total\{.*role="follower"\} [1-9]`).MatchString(metrics) {
@@ -344,8 +346,8 @@ func TestDemoSuggestedCommands(t *testing.T) {
 	p.wantExit(0)
 }
 
-// TestDemoCommandEnds: a signal to the demo reaches its command, whose status
-// then counts; if the demo is killed the command is too.
+// TestDemoCommandEnds checks that the demo forwards signals to its command and exits with the
+// command's status, and that killing the demo also kills the command.
 func TestDemoCommandEnds(t *testing.T) {
 	for _, end := range []struct {
 		signal syscall.Signal
@@ -355,7 +357,7 @@ func TestDemoCommandEnds(t *testing.T) {
 			t.Parallel()
 			p := startLsnproxy(t, "demo", "--followers", "0", "--listen", "127.0.0.1:0", "--http", "", "--",
 				"sh", "-c", `trap 'exit 3' INT; trap 'exit 4' TERM; trap 'exit 5' HUP; psql -XAtc 'show data_directory'; echo pid $$; while :; do sleep 0.05; done`)
-			dir := filepath.Dir(filepath.Dir(p.awaitLine(`^/.*`)[0])) // FOLDER/node1/data
+			dir := filepath.Dir(filepath.Dir(p.awaitLine(`^/.*`)[0])) // the output is DIR/node1/data
 			pid, _ := strconv.Atoi(p.awaitLine(`^pid (\d+)`)[1])
 			p.signal(end.signal)
 			p.wantExit(end.status)

@@ -14,9 +14,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 )
 
-// syncRule is what synchronous_standby_names says: so many of those have each commit.
+// syncRule is a value of synchronous_standby_names: count of the named standbys must confirm each
+// commit.
 type syncRule struct {
-	first bool // the first of those that are there, or any
+	first bool // true for FIRST, false for ANY
 	count int
 	names []string
 }
@@ -34,7 +35,8 @@ func (r syncRule) String() string {
 
 var syncRulePattern = regexp.MustCompile(`(?i)^(ANY|FIRST) (\d+) \((.*)\)$`)
 
-// parseSyncRule reads what String wrote, or the proxies. "" and what is in another form give no rule.
+// parseSyncRule parses a rule as written by String or by the proxies. It returns the zero rule for
+// any other text.
 func parseSyncRule(text string) syncRule {
 	m := syncRulePattern.FindStringSubmatch(text)
 	if m == nil {
@@ -48,7 +50,8 @@ func parseSyncRule(text string) syncRule {
 	return r
 }
 
-// commitsWithout reports whether commits do while these do not confirm any, but are connected.
+// commitsWithout reports whether commits still complete while the stalled standbys are connected
+// but confirm nothing.
 func (r syncRule) commitsWithout(stalled []string) bool {
 	names := r.names
 	if r.first && len(names) > r.count {
@@ -61,22 +64,22 @@ func without(all []string, except ...string) []string {
 	return slices.DeleteFunc(slices.Clone(all), func(s string) bool { return slices.Contains(except, s) })
 }
 
-// outage is a time in which no new session could write, as the servers were in it.
+// outage is the state of the servers during a period in which no new session could write.
 type outage struct {
-	at           time.Duration // when they were looked at, since the workload began
-	duration     time.Duration // until then
-	proxyStatus  string        // by the proxies
-	ambiguity    string        // why nobody can know who has what, if so
-	leader       string        // who leads by the decree and answers; "": nobody
-	lockedOut    string        // a proxy that the leader has no connection for
-	formerLeader string        // who led before
-	rule         syncRule      // of leader, or else of lost
+	at           time.Duration // when the servers were inspected, since the start of the workload
+	duration     time.Duration // length of the outage up to the inspection
+	proxyStatus  string        // the coordinator's failover status
+	ambiguity    string        // why it cannot be known which standby has the commits, if so
+	leader       string        // the decreed leader, if it responds
+	lockedOut    string        // a proxy that gets no connection to the leader
+	formerLeader string        // the leader before the outage
+	rule         syncRule      // the rule of leader, or else of formerLeader
 	alive        map[string]rowVersions
 }
 
-// whyAvoidable says who could have taken writes; "" if nobody could: no follower that lives has
-// all that was acknowledged, or nobody can know that. For that so many of the listed
-// standbys have to be there that one of them has each commit.
+// whyAvoidable names a server that could have accepted writes during the outage. It returns "" if
+// no live follower has all acknowledged writes, or if the proxies cannot know that one has. They
+// can know only if enough listed standbys are alive that every commit is on at least one of them.
 func (o *outage) whyAvoidable(events []history.Event, sync bool) string {
 	if o.ambiguity != "" {
 		return ""
@@ -90,10 +93,10 @@ func (o *outage) whyAvoidable(events []history.Event, sync bool) string {
 	}
 	if o.leader != "" {
 		if len(here) < o.rule.count {
-			return "" // it waits for standbys, as it was told to
+			return "" // the leader correctly waits for synchronous standbys
 		}
 		if o.lockedOut != "" {
-			return "" // it is full, and its connections are others'
+			return "" // applications hold all of the leader's connections
 		}
 		return o.leader + " leads"
 	}
@@ -108,8 +111,8 @@ func (o *outage) whyAvoidable(events []history.Event, sync bool) string {
 	return ""
 }
 
-// eventsBefore are the events whose outcome was known when the servers were looked at, and those
-// that may have had one.
+// eventsBefore returns the events that had completed when the servers were inspected, and those
+// with an unknown outcome that had started by then.
 func (o *outage) eventsBefore(events []history.Event) (all []history.Event) {
 	for _, e := range events {
 		if e.End < o.at || e.Start < o.at && e.Outcome == history.Unknown {
@@ -119,7 +122,8 @@ func (o *outage) eventsBefore(events []history.Event) (all []history.Event) {
 	return all
 }
 
-// TestTortureOutage: an outage is wrong when somebody could have taken writes, and only then.
+// TestTortureOutage tests whyAvoidable: an outage is an error exactly if some server could have
+// accepted writes.
 func TestTortureOutage(t *testing.T) {
 	acked := []history.Event{
 		{Session: 1, Kind: history.Update, Key: history.Key{Owner: 1, N: 1}, Version: 3, End: time.Second},

@@ -20,7 +20,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/demo"
 )
 
-// prepare waits until all is well, and sets the rule for commits of this round.
+// prepare waits until the site is healthy and sets this round's synchronous_standby_names.
 func (r *round) prepare(ctx context.Context) error {
 	if err := r.awaitHealthy(ctx); err != nil {
 		return fmt.Errorf("not whole at first: %w", err)
@@ -43,13 +43,13 @@ func (r *round) prepare(ctx context.Context) error {
 	return err
 }
 
-// clientURL is how an application reaches a proxy.
+// clientURL returns the application's connection URL for proxy i.
 func (r *round) clientURL(i int) string {
 	return "postgres://app:secret@" + r.proxies.Members[i].ClientAddr + "/app?sslmode=disable"
 }
 
-// randomSyncRule draws one by which each commit is with a standby, and that does not need all
-// that it lists. Who is not listed may well come first among the proxies' nodes.
+// randomSyncRule returns a random rule that puts each commit on a standby but does not need all
+// listed standbys. An unlisted standby may come first in the proxies' nodes.
 func (r *round) randomSyncRule() syncRule {
 	var others []string
 	for _, n := range r.serversExcept(r.leader) {
@@ -75,29 +75,30 @@ func (r *round) setSyncRule(ctx context.Context, to syncRule) error {
 	return r.leader.execSQL(ctx, "ALTER SYSTEM SET synchronous_standby_names = '"+to.String()+"'", "SELECT pg_reload_conf()")
 }
 
-// runScenario is the round itself, beside the workload.
+// runScenario applies the scenario, waits for recovery and repairs the site, while the workload
+// runs.
 func (r *round) runScenario(ctx context.Context) error {
 	r.began = time.Now()
-	time.Sleep(time.Second) // a few writes of each session
+	time.Sleep(time.Second) // let each session write a few times
 	if err := r.scenario.apply(ctx, r); err != nil {
 		return fmt.Errorf("%s: %w", r.scenario.name, err)
 	}
 	if err := r.awaitRecovery(ctx); err != nil {
 		return err
 	}
-	time.Sleep(time.Duration(r.rng.IntN(3000)) * time.Millisecond) // what comes back may come late
+	time.Sleep(time.Duration(r.rng.IntN(3000)) * time.Millisecond) // failed servers may return late
 	if err := r.undoFaults(ctx); err != nil {
 		return err
 	}
 	if err := r.repairFollowers(ctx); err != nil {
 		return err
 	}
-	time.Sleep(time.Second) // so that everybody has learnt what became of it
+	time.Sleep(time.Second) // let all sessions learn the outcome of their writes
 	return nil
 }
 
-// awaitRecovery waits until somebody takes writes. If nobody does, the servers are looked at,
-// and then what was done to them is undone.
+// awaitRecovery waits until writes work again. If they do not, it records the outage, undoes the
+// faults and waits again.
 func (r *round) awaitRecovery(ctx context.Context) error {
 	began := time.Now()
 	for blocked := 0; ; {
@@ -122,7 +123,7 @@ func (r *round) awaitRecovery(ctx context.Context) error {
 		return err
 	}
 	err := retryUntil(ctx, *stepTimeout/2, r.checkWritable)
-	if err != nil { // a new leader may need standbys that have to rejoin first
+	if err != nil { // a new leader may need standbys that must rejoin first
 		err = r.repairFollowers(ctx)
 	}
 	if err == nil {
@@ -135,7 +136,7 @@ func (r *round) awaitRecovery(ctx context.Context) error {
 	return nil
 }
 
-// checkWritable has a new session write through each proxy.
+// checkWritable writes through each proxy in a new session.
 func (r *round) checkWritable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
@@ -152,7 +153,7 @@ func (r *round) checkWritable(ctx context.Context) error {
 	return nil
 }
 
-// coordinatorStatus is what the proxy says that looks after the leader.
+// coordinatorStatus returns the status of the coordinator.
 func (r *round) coordinatorStatus(ctx context.Context) (s admin.Status, err error) {
 	for _, m := range r.proxies.Members {
 		if s, err = m.Status(ctx); err == nil && s.Failover != nil && s.Failover.Coordinates {
@@ -162,7 +163,7 @@ func (r *round) coordinatorStatus(ctx context.Context) (s admin.Status, err erro
 	return admin.Status{}, errors.New("no proxy coordinates")
 }
 
-// inspectOutage tells who is there in an outage, and what they have.
+// inspectOutage records which servers are alive during an outage and which rows they have.
 func (r *round) inspectOutage(ctx context.Context, lasted time.Duration) outage {
 	o := outage{at: time.Since(r.began), duration: lasted, ambiguity: r.ambiguity, formerLeader: r.leader.name, rule: r.rule, alive: make(map[string]rowVersions)}
 	s, err := r.coordinatorStatus(ctx)
@@ -181,7 +182,7 @@ func (r *round) inspectOutage(ctx context.Context, lasted time.Duration) outage 
 			}
 			continue
 		}
-		_ = retryUntil(ctx, 5*time.Second, func(ctx context.Context) error { // what it has received
+		_ = retryUntil(ctx, 5*time.Second, func(ctx context.Context) error { // let the follower replay all WAL that it has received
 			done, err := n.queryText(ctx, "SELECT (pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn())::text")
 			if err == nil && done != "true" {
 				err = errors.New("still replaying")
@@ -197,7 +198,7 @@ func (r *round) inspectOutage(ctx context.Context, lasted time.Duration) outage 
 	return o
 }
 
-// undoFaults undoes what was done to servers, the last first.
+// undoFaults runs the undo functions in reverse order.
 func (r *round) undoFaults(ctx context.Context) error {
 	for _, undo := range slices.Backward(r.undo) {
 		if err := undo(ctx); err != nil {
@@ -221,8 +222,8 @@ func (r *round) findLeader(ctx context.Context) error {
 	})
 }
 
-// repairFollowers has every server follow the leader, by the command in the docs where it does not do
-// so by itself. Where that does not help it is noted, and done by hand.
+// repairFollowers makes every server follow the leader, with `lsnproxy rejoin` where necessary. If
+// that command fails, it records a failure and rebuilds the server from a base backup.
 func (r *round) repairFollowers(ctx context.Context) error {
 	before := r.leader
 	if err := r.findLeader(ctx); err != nil {
@@ -252,14 +253,14 @@ func (r *round) repairFollowers(ctx context.Context) error {
 		return fmt.Errorf("not whole at the end: %w", err)
 	}
 	for _, n := range r.servers {
-		if kept, _ := filepath.Glob(n.data + ".2*"); len(kept) > 1 { // the time is in their names
+		if kept, _ := filepath.Glob(n.data + ".2*"); len(kept) > 1 { // the names of saved directories end in a timestamp
 			r.failf("%d former folders of %s are kept", len(kept), n.name)
 		}
 	}
 	return nil
 }
 
-// runRejoin is the command in the docs, on the server's host.
+// runRejoin runs `lsnproxy rejoin` for a server as the manual describes.
 func (r *round) runRejoin(ctx context.Context, n *server) error {
 	ctx, cancel := context.WithTimeout(ctx, 3**stepTimeout)
 	defer cancel()
@@ -268,7 +269,8 @@ func (r *round) runRejoin(ctx context.Context, n *server) error {
 	return err
 }
 
-// checkFollows reports whether a server streams from the leader under its own name.
+// checkFollows returns an error unless the server streams from the leader under its own name and
+// the proxies use it.
 func (r *round) checkFollows(ctx context.Context, n *server) error {
 	called, err := n.queryText(ctx, "SHOW cluster_name")
 	if err != nil {
@@ -284,16 +286,17 @@ func (r *round) checkFollows(ctx context.Context, n *server) error {
 	if err != nil {
 		return err
 	}
-	s, err := r.proxies.Status(ctx) // one that has more than the leader streams for a moment, again and again
+	s, err := r.proxies.Status(ctx) // a diverged follower also streams briefly, so check the proxies too
 	if err == nil && !slices.ContainsFunc(s.Nodes, func(x admin.NodeStatus) bool { return x.Address == n.nodeAddress() && x.State == "usable" }) {
 		err = fmt.Errorf("%s streams, and the proxies do not use it", n.name)
 	}
 	return err
 }
 
-// findLockedOutProxy names a proxy that has no connection to a new leader of which applications hold all; ""
-// if there is none. Nobody can write through that. To one that led before it had some, and is to
-// have kept them.
+// findLockedOutProxy returns the ID of a proxy that has no connection to a new leader whose
+// connection slots are exhausted, or "" if there is none. Writes through such a proxy cannot work.
+// This does not excuse an outage with an unchanged leader, to which the proxies must have kept
+// their connections.
 func (r *round) findLockedOutProxy(ctx context.Context, n *server) string {
 	if n == r.leader || !containsServer(r.exhausted, n) {
 		return ""
@@ -307,7 +310,7 @@ func (r *round) findLockedOutProxy(ctx context.Context, n *server) string {
 	return ""
 }
 
-// PoolFor is what a proxy holds of connections to a server.
+// poolRow is a row of /show/pools.
 type poolRow struct{ Node, Open string }
 
 func fetchPools(ctx context.Context, m *demo.Member) (all []poolRow, err error) {
@@ -323,14 +326,14 @@ func fetchPools(ctx context.Context, m *demo.Member) (all []poolRow, err error) 
 	return all, json.NewDecoder(response.Body).Decode(&all)
 }
 
-// saveLogs copies what servers and proxies have said to where go test keeps artifacts.
+// saveLogs copies the logs of servers and proxies to the test's artifact directory.
 func (r *round) saveLogs() {
 	dir := filepath.Join(r.t.ArtifactDir(), fmt.Sprintf("round-%d", r.number))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		r.t.Log(err)
 	}
 	for _, pattern := range []string{"*.log", "proxies/*.log", "n?/rejoin.log"} {
-		logs, _ := filepath.Glob(filepath.Join(r.dir, pattern)) // the patterns are well formed
+		logs, _ := filepath.Glob(filepath.Join(r.dir, pattern)) // the patterns are valid
 		for _, log := range logs {
 			text, err := os.ReadFile(log)
 			name, _ := filepath.Rel(r.dir, log)

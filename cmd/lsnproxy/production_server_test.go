@@ -22,10 +22,10 @@ import (
 // server is one PostgreSQL server of a site.
 type server struct {
 	site    *site
-	name    string // as cluster_name should have it
-	address string // that it alone listens on
-	data    string // folder
-	config  string // folder of postgresql.conf
+	name    string // the intended value of cluster_name
+	address string // IP address that only this server listens on
+	data    string // data directory
+	config  string // directory of postgresql.conf
 }
 
 func containsServer(all []*server, n *server) bool { return slices.Contains(all, n) }
@@ -38,14 +38,14 @@ func serverNames(all []*server) string {
 	return strings.Join(text, ", ")
 }
 
-// nodeAddress is how the proxies' files name it.
+// nodeAddress returns the server's entry in the proxies' nodes.
 func (n *server) nodeAddress() string { return n.address + ":5432" }
 
 func (n *server) url(user, database string) string {
 	return fmt.Sprintf("postgres://%s:secret@%s/%s?sslmode=disable&connect_timeout=5", user, n.nodeAddress(), database)
 }
 
-// serverSettings is what the first server gets beside what initdb writes.
+// serverSettings are appended to the first server's postgresql.conf.
 const serverSettings = `listen_addresses = '%[1]s'
 cluster_name = '%[2]s'
 primary_slot_name = '%[2]s'
@@ -56,8 +56,8 @@ max_slot_wal_keep_size = 10GB
 wal_receiver_timeout = 6s
 `
 
-// setupSQL are those that docs/failover.md lists for the proxies, docs/rejoin.md for that, and
-// an application with a database of its own.
+// setupSQL creates the roles and privileges that the manual lists for the proxies and for `lsnproxy
+// rejoin`, and an application role with its own database.
 var setupSQL = []string{
 	"CREATE ROLE lsnproxy LOGIN REPLICATION PASSWORD 'secret' IN ROLE pg_monitor",
 	"GRANT EXECUTE ON FUNCTION pg_promote, pg_reload_conf, pg_wal_replay_resume TO lsnproxy",
@@ -72,7 +72,7 @@ var setupSQL = []string{
 	"CREATE DATABASE app OWNER app",
 }
 
-// initLeader makes the first server of a site and starts it.
+// initLeader creates and starts the first server of a site.
 func (n *server) initLeader(ctx context.Context) error {
 	password := filepath.Join(n.site.dir, "password")
 	if err := os.WriteFile(password, []byte("secret\n"), 0o644); err != nil {
@@ -94,8 +94,8 @@ func (n *server) initLeader(ctx context.Context) error {
 	return err
 }
 
-// initFollower makes the server anew as a follower of another one, by a base backup, with its own
-// name and slot, and starts it.
+// initFollower rebuilds the server from a base backup of leader, gives it its own name and
+// replication slot, and starts it.
 func (n *server) initFollower(ctx context.Context, leader *server) error {
 	err := n.copyFrom(ctx, leader)
 	if err == nil {
@@ -111,8 +111,8 @@ func (n *server) initFollower(ctx context.Context, leader *server) error {
 	return err
 }
 
-// copyFrom has a base backup of another server take the place of this one's files. All that
-// is said of it in there is said of the other one, but for the address.
+// copyFrom replaces the server's data directory with a base backup of another server. The copy
+// keeps the other server's settings, except for the listen address.
 func (n *server) copyFrom(ctx context.Context, from *server) error {
 	n.kill()
 	if err := os.RemoveAll(n.data); err != nil {
@@ -127,8 +127,8 @@ func (n *server) copyFrom(ctx context.Context, from *server) error {
 	return appendSettings(n.config, "postgresql.conf", "listen_addresses = '"+n.address+"'\n")
 }
 
-// ensureConfigDir gives the server a folder for its configuration, if it is to have one and has
-// not, with what lies in another folder.
+// ensureConfigDir creates the server's separate configuration directory from the files in from,
+// unless the directory exists.
 func (n *server) ensureConfigDir(ctx context.Context, from string) error {
 	if _, err := os.Stat(n.config); err == nil {
 		return nil
@@ -141,7 +141,7 @@ func (n *server) ensureConfigDir(ctx context.Context, from string) error {
 	return appendSettings(n.config, "postgresql.conf", fmt.Sprintf("data_directory = '%s'\nhba_file = '%[2]s/pg_hba.conf'\nident_file = '%[2]s/pg_ident.conf'\n", n.data, n.config))
 }
 
-// appendSettings adds lines to a file of settings, of which the last one counts.
+// appendSettings appends lines to a configuration file, where they override earlier settings.
 func appendSettings(dir, file, lines string) error {
 	f, err := os.OpenFile(filepath.Join(dir, file), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
@@ -151,12 +151,12 @@ func appendSettings(dir, file, lines string) error {
 	return errors.Join(err, f.Close())
 }
 
-// setClusterName gives the server a name, from its next start on.
+// setClusterName sets cluster_name, which takes effect at the next start.
 func (n *server) setClusterName(name string) error {
 	return appendSettings(n.data, "postgresql.auto.conf", "cluster_name = '"+name+"'\n")
 }
 
-// setSlotName gives it a replication slot on its leader, from its next start on.
+// setSlotName sets primary_slot_name, which takes effect at the next start.
 func (n *server) setSlotName(slot string) error {
 	return appendSettings(n.data, "postgresql.auto.conf", "primary_slot_name = '"+slot+"'\n")
 }
@@ -179,15 +179,15 @@ func (n *server) start(ctx context.Context) error {
 
 func (n *server) logFile() string { return filepath.Join(n.site.dir, n.name+".log") }
 
-// logTail are the end of the server's log: by what started it last, it is in one file or
-// the other.
+// logTail returns the last lines of the server's log. The log is in one of two files, depending on
+// whether pg_ctl or `lsnproxy rejoin` started the server last.
 func (n *server) logTail() string {
 	out, _ := exec.Command("sh", "-c", `tail -n 12 "$(ls -t "$@" 2>/dev/null | head -n 1)"`, "sh", n.logFile(), filepath.Join(n.data, "rejoin.log")).CombinedOutput()
 	return string(out)
 }
 
-// stop has the server stop in one of pg_ctl's ways, and waits for it unless that is smart:
-// then others decide how long it takes.
+// stop stops the server with a pg_ctl shutdown mode. It waits for the shutdown except in smart
+// mode, which lasts until all clients have disconnected.
 func (n *server) stop(ctx context.Context, mode string) error {
 	wait := "-w"
 	if mode == "smart" {
@@ -201,9 +201,9 @@ func (n *server) restart(ctx context.Context) error {
 	return errors.Join(n.stop(ctx, "fast"), n.start(ctx))
 }
 
-// processes are all that work in the server's folder, the first of them first.
+// processes returns the PIDs of all processes that run in the data directory, the postmaster first.
 func (n *server) processes() (all []int) {
-	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is well formed
+	links, _ := filepath.Glob("/proc/[0-9]*/cwd") // the pattern is valid
 	for _, link := range links {
 		if dir, err := os.Readlink(link); err == nil && strings.TrimSuffix(dir, " (deleted)") == n.data {
 			pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(link)))
@@ -226,11 +226,11 @@ func (n *server) processes() (all []int) {
 
 func (n *server) signal(s syscall.Signal) {
 	for _, pid := range n.processes() {
-		_ = syscall.Kill(pid, s) // it may have ended
+		_ = syscall.Kill(pid, s) // the process may already have exited
 	}
 }
 
-// kill ends the server as a loss of its host does.
+// kill kills all of the server's processes, to simulate the loss of its host.
 func (n *server) kill() {
 	for len(n.processes()) > 0 {
 		n.signal(syscall.SIGKILL)
@@ -241,7 +241,8 @@ func (n *server) kill() {
 func (n *server) freeze() { n.signal(syscall.SIGSTOP) }
 func (n *server) thaw()   { n.signal(syscall.SIGCONT) }
 
-// withConn calls f with a connection of a superuser, for whom a full server keeps some.
+// withConn calls f with a superuser connection, which also works when the ordinary connection slots
+// are exhausted.
 func (n *server) withConn(ctx context.Context, f func(*pgx.Conn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -256,7 +257,7 @@ func (n *server) withConn(ctx context.Context, f func(*pgx.Conn) error) error {
 	return nil
 }
 
-// execSQL runs statements, each by itself.
+// execSQL runs each statement separately.
 func (n *server) execSQL(ctx context.Context, all ...string) error {
 	return n.withConn(ctx, func(conn *pgx.Conn) error {
 		for _, sql := range all {
@@ -268,7 +269,7 @@ func (n *server) execSQL(ctx context.Context, all ...string) error {
 	})
 }
 
-// queryText gives the one value that a query returns, as text.
+// queryText returns the single value of a query as text.
 func (n *server) queryText(ctx context.Context, sql string) (text string, err error) {
 	err = n.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, sql, pgx.QueryExecModeSimpleProtocol).Scan(&text)
@@ -276,8 +277,8 @@ func (n *server) queryText(ctx context.Context, sql string) (text string, err er
 	return text, err
 }
 
-// stallReceiver keeps a follower from receiving anything more until letGo is called, which ends
-// its receiver: what lies on the way is lost to it if the leader is gone by then.
+// stallReceiver stops a follower's WAL receiver. release terminates the receiver, so that WAL still
+// in transit is lost if the leader is gone by then.
 func (n *server) stallReceiver(ctx context.Context) (release func(), err error) {
 	text, err := n.queryText(ctx, "SELECT pid::text FROM pg_stat_wal_receiver")
 	if err != nil {
@@ -288,17 +289,17 @@ func (n *server) stallReceiver(ctx context.Context) (release func(), err error) 
 		return nil, err
 	}
 	return func() {
-		_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended
+		_ = syscall.Kill(pid, syscall.SIGTERM) // the receiver may already have exited
 		_ = syscall.Kill(pid, syscall.SIGCONT)
 	}, syscall.Kill(pid, syscall.SIGSTOP)
 }
 
-// exhaustConnections takes all connections that the server has for an application, also those that
-// others give back, until stop is called.
+// exhaustConnections takes all of the server's ordinary connection slots, including those that
+// become free later, until stop is called.
 func (n *server) exhaustConnections(ctx context.Context) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	full, ended := make(chan struct{}, 1), make(chan struct{})
-	// Ends with stop, which waits for it.
+	// stop ends this goroutine and waits for it.
 	go func() {
 		defer close(ended)
 		var taken []*pgx.Conn
@@ -321,7 +322,7 @@ func (n *server) exhaustConnections(ctx context.Context) (stop func()) {
 	}()
 	select {
 	case <-full:
-	case <-time.After(time.Minute): // as full as it gets
+	case <-time.After(time.Minute): // continue even if the server never refused a connection
 	}
 	return func() { cancel(); <-ended }
 }

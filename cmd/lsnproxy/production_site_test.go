@@ -23,16 +23,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// site is a database as docs/failover.md has one set up for production, by hand, with
-// PostgreSQL's own programs: every server and every proxy has an address of its own, the
-// usual ports, and a file of its own.
+// site is a production-like installation, set up with PostgreSQL's own programs as the manual
+// describes. Every server and proxy has its own IP address, the default ports and its own
+// configuration file.
 type site struct {
 	dir            string
-	bin            string              // of PostgreSQL's programs
-	program        string              // lsnproxy, where the servers' user can run it
-	network        string              // 127.x.y
-	separateConfig bool                // the servers' configuration lies in a folder of its own, as on Debian
-	account        *syscall.Credential // that the servers run as; nil: ours
+	bin            string              // directory of PostgreSQL's programs
+	program        string              // path of a copy of lsnproxy that the servers' user can run
+	network        string              // address prefix of the form 127.x.y
+	separateConfig bool                // configuration files are outside the data directory, as on Debian
+	account        *syscall.Credential // the user that runs the servers; nil means the current user
 	servers        []*server
 	proxies        *demo.Fleet
 	cleanup        func()
@@ -43,10 +43,10 @@ const (
 	siteProxies = 3
 )
 
-// failoverSettings are what the proxies are told of a failover.
+// failoverSettings are the values of failover.mode and failover.durability.
 type failoverSettings struct{ mode, durability string }
 
-// startSite makes and starts all of it.
+// startSite creates and starts the servers and proxies of a site.
 func startSite(t *testing.T, o failoverSettings, separateConfig bool) *site {
 	t.Helper()
 	s := &site{separateConfig: separateConfig}
@@ -76,13 +76,13 @@ func startSite(t *testing.T, o failoverSettings, separateConfig bool) *site {
 	return s
 }
 
-// awaitHealthy waits until every proxy may write and finds every follower usable.
+// awaitHealthy waits until every proxy has a write lease and finds every follower usable.
 func (s *site) awaitHealthy(ctx context.Context) error {
 	return retryUntil(ctx, 2**stepTimeout, func(ctx context.Context) error { return s.proxies.CheckReady(ctx, len(s.servers)-1) })
 }
 
-// startCleanupProcess starts a process that ends everything in the site's folder and removes it, when
-// close is called or this process is gone, however that ends.
+// startCleanupProcess starts a shell that kills all processes in the site's directory and removes
+// the directory, when close is called or the test process dies.
 func (s *site) startCleanupProcess(t *testing.T) {
 	r, w, err := os.Pipe()
 	pgtest.Must(t, err)
@@ -97,7 +97,7 @@ while pids=$(left "$1"); [ "$pids" ]; do
 done 2>/dev/null
 for lock in "$1"/*/postmaster.pid; do
 	segment=$(sed -n '7s/^ *[0-9]* *\([0-9]*\) *$/\1/p' "$lock" 2>/dev/null)
-	[ "$segment" ] && ipcrm -m "$segment" 2>/dev/null # of a server that was killed
+	[ "$segment" ] && ipcrm -m "$segment" 2>/dev/null # shared memory of a killed server
 done
 rm -rf -- "$1"`, "guard", s.dir)
 	guard.Stdin, guard.Dir, guard.SysProcAttr = r, "/", &syscall.SysProcAttr{Setsid: true}
@@ -110,10 +110,10 @@ rm -rf -- "$1"`, "guard", s.dir)
 	t.Cleanup(s.close)
 }
 
-// close ends all of it and removes its files.
+// close stops all processes of the site and removes its files.
 func (s *site) close() { s.cleanup() }
 
-// findAccount finds whom the servers run as: PostgreSQL refuses to run as root.
+// findAccount selects the user that runs the servers, because PostgreSQL refuses to run as root.
 func (s *site) findAccount() error {
 	if os.Geteuid() != 0 {
 		return nil
@@ -135,7 +135,7 @@ func (s *site) chown(path string) error {
 	return os.Chown(path, int(s.account.Uid), int(s.account.Gid))
 }
 
-// findNetwork takes addresses of the loopback that nobody listens on.
+// findNetwork picks a range of loopback addresses that is not in use.
 func (s *site) findNetwork() error {
 	for range 100 {
 		s.network = fmt.Sprintf("127.%d.%d", 1+rand.IntN(250), rand.IntN(256))
@@ -147,7 +147,7 @@ func (s *site) findNetwork() error {
 	return errors.New("no address is free")
 }
 
-// installBinary puts lsnproxy and the passwords where the servers' user finds them.
+// installBinary puts lsnproxy and a password file where the servers' user can read them.
 func (s *site) installBinary() error {
 	found, err := exec.LookPath("lsnproxy")
 	if err != nil {
@@ -158,18 +158,18 @@ func (s *site) installBinary() error {
 		return err
 	}
 	s.program = filepath.Join(s.dir, "bin", "lsnproxy")
-	passwords := filepath.Join(s.dir, ".pgpass") // the folder is that user's home
+	passwords := filepath.Join(s.dir, ".pgpass") // s.dir is that user's HOME
 	return errors.Join(os.Mkdir(filepath.Dir(s.program), 0o755), os.WriteFile(s.program, binary, 0o755),
 		os.WriteFile(passwords, []byte("*:*:*:*:secret\n"), 0o600), s.chown(passwords))
 }
 
-// runProgram runs a program to its end, as the servers' user.
+// runProgram runs a program as the servers' user and returns its output.
 func (s *site) runProgram(ctx context.Context, program string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Dir = "/"
 	cmd.Env = []string{"PATH=" + s.bin + ":/usr/bin:/bin", "LC_ALL=C", "HOME=" + s.dir}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: s.account}
-	// A server that was started keeps no pipe of ours open: what it says goes into a file.
+	// Write the output to a file. A server that the program starts would keep a pipe open forever.
 	file, err := os.CreateTemp(s.dir, "said-")
 	if err != nil {
 		return "", err
@@ -185,7 +185,8 @@ func (s *site) runProgram(ctx context.Context, program string, args ...string) (
 	return string(output), err
 }
 
-// proxyConfigTemplate is what each proxy's file holds, and no more than the docs ask for.
+// proxyConfigTemplate is each proxy's configuration file, with only the settings that the manual
+// requires.
 const proxyConfigTemplate = `nodes: [%[1]s]
 listen: %[2]s:6432
 http: %[2]s:9432
@@ -233,7 +234,7 @@ func (s *site) startProxies(ctx context.Context, o failoverSettings) error {
 	return err
 }
 
-// serverAt finds a server by its address as the proxies know it; nil if there is none.
+// serverAt returns the server with this node address, or nil.
 func (s *site) serverAt(node string) *server {
 	for _, n := range s.servers {
 		if n.nodeAddress() == node {
@@ -243,7 +244,7 @@ func (s *site) serverAt(node string) *server {
 	return nil
 }
 
-// serversExcept are all servers but those.
+// serversExcept returns all servers that are not in except.
 func (s *site) serversExcept(except ...*server) (all []*server) {
 	for _, n := range s.servers {
 		if !containsServer(except, n) {
@@ -253,7 +254,7 @@ func (s *site) serversExcept(except ...*server) (all []*server) {
 	return all
 }
 
-// retryUntil tries f until it is well, and gives its last error when the time is over.
+// retryUntil calls f until it succeeds or limit has passed, and returns the last error.
 func retryUntil(ctx context.Context, limit time.Duration, f func(context.Context) error) error {
 	for end := time.Now().Add(limit); ; time.Sleep(100 * time.Millisecond) {
 		try, cancel := context.WithTimeout(ctx, 20*time.Second)

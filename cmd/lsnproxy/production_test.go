@@ -17,45 +17,45 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/history"
 )
 
-// What has failed can be played again from the round that failed: -seed 42 -from 7. With
-// -artifacts the logs of such rounds are kept.
+// To repeat a failure from the round that failed, pass for example -seed 42 -from 7. With
+// -artifacts the logs of failed rounds are kept.
 var (
 	firstRound     = flag.Int("from", 1, "the production rounds begin with this one")
 	scenarioFilter = flag.String("trouble", "", "they are all about troubles with this in their name")
 	stepTimeout    = flag.Duration("patience", 60*time.Second, "how long a production site may take for what should take seconds")
 )
 
-// production is many rounds of misfortune at a site, and what was found wrong.
+// production runs many failure scenarios against a site and collects the results.
 type production struct {
 	t        *testing.T
 	seed     uint64
 	settings failoverSettings
-	sync     bool  // nothing that was acknowledged may be lost
-	site     *site // nil: the next round begins with a new one
+	sync     bool  // no acknowledged write may be lost
+	site     *site // nil if the next round must create a new site
 
 	failures           []string
 	scenariosRun       []string
 	writes             int
 	lost               int
-	downtimes          []time.Duration // from the misfortune until every proxy took a new session's write
-	unavoidableOutages int             // outages that were right
-	avoidableOutages   int             // outages that were not
+	downtimes          []time.Duration // time from each fault until every proxy accepted a write
+	unavoidableOutages int             // outages in which no server could safely accept writes
+	avoidableOutages   int             // outages in which a server could have accepted writes
 }
 
-// TestTortureProduction: with durability sync no acknowledged write is ever lost, and
-// somebody takes writes as long as a standby that has them all lives and can be known to.
+// TestTortureProduction checks that with durability sync no acknowledged write is lost, and that
+// writes resume whenever a live standby is known to have all of them.
 func TestTortureProduction(t *testing.T) {
 	runProduction(t, failoverSettings{"promote", "sync"}, cmp.Or(*rounds, 30))
 }
 
-// TestTortureProductionAsync: with async somebody always takes writes. What is lost the
-// record covers, and whoever wrote it is told.
+// TestTortureProductionAsync checks that with durability async writes always resume, that the
+// failover record covers every lost write, and that the writer is notified.
 func TestTortureProductionAsync(t *testing.T) {
 	runProduction(t, failoverSettings{"promote", "async"}, cmp.Or(*rounds, 30))
 }
 
-// TestTortureProductionControl: the same rounds find what is wrong when the proxies are
-// told to do it.
+// TestTortureProductionControl misconfigures the proxies, to show that the checks detect lost
+// writes and avoidable outages.
 func TestTortureProductionControl(t *testing.T) {
 	for _, name := range []string{scenarioCopiedName, scenarioSharedName} {
 		p := newProduction(t, failoverSettings{"promote", "async"})
@@ -87,8 +87,8 @@ func runProduction(t *testing.T, o failoverSettings, rounds int) {
 	p.report()
 }
 
-// scenarioFor is that of a round: each kind comes once before any comes again, then at another
-// site.
+// scenarioFor returns the scenario of a round. All scenarios run once in random order before any
+// repeats, and each such pass uses a new site.
 func (p *production) scenarioFor(number int) scenario {
 	kinds := slices.DeleteFunc(slices.Clone(scenarios), func(t scenario) bool { return !strings.Contains(t.name, *scenarioFilter) })
 	deck, i := (number-1)/len(kinds), (number-1)%len(kinds)
@@ -98,7 +98,7 @@ func (p *production) scenarioFor(number int) scenario {
 	return kinds[rand.New(rand.NewPCG(p.seed, uint64(deck))).Perm(len(kinds))[i]]
 }
 
-// discardSite gives the site up: the next round begins with a new one.
+// discardSite closes the site, so that the next round creates a new one.
 func (p *production) discardSite() {
 	if p.site != nil {
 		p.site.close()
@@ -125,22 +125,22 @@ func (p *production) report() {
 	}
 }
 
-// round is one misfortune under a workload, and how all came right again.
+// round is one failure scenario under a workload, including the recovery.
 type round struct {
 	*production
 	*site
 	number   int
 	scenario scenario
 	rng      *rand.Rand
-	began    time.Time // the workload
+	began    time.Time // when the workload started
 
 	leader     *server
 	rule       syncRule
 	events     []string
-	ambiguity  string                        // why nobody can know who has what
-	undo       []func(context.Context) error // of what was done to servers, the last first
-	mustRejoin []*server                     // have to rejoin for certain
-	exhausted  []*server                     // applications hold all their connections
+	ambiguity  string                        // why it cannot be known which standby has the commits, if so
+	undo       []func(context.Context) error // undo the faults; run in reverse order
+	mustRejoin []*server                     // servers that certainly need `lsnproxy rejoin`
+	exhausted  []*server                     // servers whose connection slots are all taken
 	outages    []outage
 }
 
@@ -148,14 +148,14 @@ func (r *round) logf(format string, args ...any) {
 	r.events = append(r.events, fmt.Sprintf("%.1fs ", time.Since(r.began).Seconds())+fmt.Sprintf(format, args...))
 }
 
-// failf notes something wrong. The round goes on.
+// failf records a failure and lets the round continue.
 func (r *round) failf(format string, args ...any) {
 	text := fmt.Sprintf("round %d (%s): ", r.number, r.scenario.name) + fmt.Sprintf(format, args...)
 	r.failures = append(r.failures, text)
 	r.t.Logf("WRONG: %s", text)
 }
 
-// runRound plays one round and judges it. A site that cannot be put right is given up.
+// runRound runs one round and checks its result. It discards a site that could not be repaired.
 func (p *production) runRound(number int, kind scenario) {
 	rng := rand.New(rand.NewPCG(p.seed, uint64(number)<<32))
 	if p.site == nil {
@@ -195,8 +195,8 @@ func (p *production) runRound(number int, kind scenario) {
 	}
 }
 
-// checkResult holds what the sessions saw, what was acknowledged and who could have taken writes
-// against each other; whole says that there is a leader to ask.
+// checkResult checks the sessions' reads, the outages and the acknowledged writes. It looks for
+// lost writes only if the round completed, because that needs a leader.
 func (r *round) checkResult(result *history.Result, completed bool) {
 	forbidden := []history.Fault{history.Stale, history.Backward}
 	if r.sync {
@@ -236,7 +236,8 @@ func (r *round) checkResult(result *history.Result, completed bool) {
 	}
 }
 
-// checkLossesReported holds the record, and what the sessions were told, against what was lost.
+// checkLossesReported checks every lost write against the recorded failovers and the errors that
+// sessions received.
 func (r *round) checkLossesReported(result *history.Result, lost []history.Event) {
 	s, err := r.proxies.Status(r.t.Context())
 	if err != nil {

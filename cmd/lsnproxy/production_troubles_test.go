@@ -10,14 +10,14 @@ import (
 	"time"
 )
 
-// scenario is what a round is about. do has happened when somebody else has to take the
-// writes, or nobody needs to; it notes in round.undo how servers come back.
+// scenario is the fault of one round. apply returns once the fault is in place, and adds the
+// functions that bring servers back to round.undo.
 type scenario struct {
 	name  string
 	apply func(context.Context, *round) error
 }
 
-// Those that TestTortureProductionControl plays, too.
+// Names of the scenarios that TestTortureProductionControl also runs.
 const (
 	scenarioLeaderKilled = "the leader is killed"
 	scenarioCopiedName   = "a follower is copied to the lost leader's host, name and all"
@@ -43,14 +43,15 @@ func scenarioNamed(name string) scenario {
 	return scenarios[slices.IndexFunc(scenarios, func(t scenario) bool { return t.name == name })]
 }
 
-// loseLeaderBy has the leader go in one way. Some followers may not have its last writes.
+// loseLeaderBy returns a scenario that stops the leader in the given mode. Some followers may lack
+// the last writes.
 func loseLeaderBy(mode string) func(context.Context, *round) error {
 	return func(ctx context.Context, r *round) error { return r.loseLeader(ctx, mode) }
 }
 
 func (r *round) loseLeader(ctx context.Context, mode string, with ...*server) error {
 	release := func() {}
-	if mode != "fast" { // which waits for all to have received everything
+	if mode != "fast" { // a fast shutdown waits until all followers have received all WAL
 		var err error
 		if release, err = r.stallFollowers(ctx, r.chooseLaggingFollowers(with)); err != nil {
 			return err
@@ -64,7 +65,7 @@ func (r *round) loseLeader(ctx context.Context, mode string, with ...*server) er
 	return r.stopServer(ctx, r.leader, mode)
 }
 
-// chooseLaggingFollowers draws followers without which commits go on.
+// chooseLaggingFollowers picks random followers that can be stalled without blocking commits.
 func (r *round) chooseLaggingFollowers(except []*server) (all []*server) {
 	stalled := []string{}
 	for _, n := range except {
@@ -78,7 +79,8 @@ func (r *round) chooseLaggingFollowers(except []*server) (all []*server) {
 	return all
 }
 
-// stallFollowers keeps what is written from now on from followers, for a moment at least.
+// stallFollowers stops the followers from receiving WAL, and waits a moment so that they fall
+// behind.
 func (r *round) stallFollowers(ctx context.Context, all []*server) (release func(), err error) {
 	var ends []func()
 	release = func() {
@@ -102,13 +104,14 @@ func (r *round) stallFollowers(ctx context.Context, all []*server) (release func
 	return release, nil
 }
 
-// killServer loses a follower's host for a while.
+// killServer kills a follower and schedules its restart.
 func (r *round) killServer(n *server) {
 	n.kill()
 	r.undo = append(r.undo, n.start)
 }
 
-// stopServer ends a server in one way. It comes back by itself, or when nobody else takes writes.
+// stopServer kills, freezes or shuts down a server and schedules its return. A frozen server always
+// returns. Otherwise the server returns after an outage, or else in half of the rounds.
 func (r *round) stopServer(ctx context.Context, n *server, mode string) error {
 	back := r.rng.IntN(2) == 0
 	start := func(ctx context.Context) error {
@@ -133,8 +136,9 @@ func (r *round) stopServer(ctx context.Context, n *server, mode string) error {
 	return nil
 }
 
-// stopSmart: the leader takes no new sessions, and ends when those that it has do. The proxies'
-// own would go on for ever, and whoever needs another connection could not write.
+// stopSmart starts a smart shutdown of the leader, which then refuses new sessions and waits for
+// existing ones. The proxies' connections would never end, and a client that needs a new connection
+// could not write, so the leader must be replaced.
 func stopSmart(ctx context.Context, r *round) error {
 	was := r.leader
 	r.logf("smart %s", was.name)
@@ -155,13 +159,13 @@ func stopSmart(ctx context.Context, r *round) error {
 	return r.stopServer(ctx, was, "fast")
 }
 
-// exhaustServers has applications take all connections of servers, and the proxies lose theirs
-// there, until the round puts things back.
+// exhaustServers takes all connection slots of the servers and terminates the proxies' own
+// connections there, until undoFaults runs.
 func (r *round) exhaustServers(ctx context.Context, all ...*server) error {
 	for _, n := range all {
 		stop := n.exhaustConnections(ctx)
 		r.undo = append(r.undo, func(context.Context) error { stop(); return nil })
-		// The proxies may be quicker than the applications at first.
+		// The proxies may reconnect before the freed slots are taken, so repeat.
 		if err := retryUntil(ctx, *stepTimeout, func(ctx context.Context) error {
 			there, err := n.queryText(ctx, "SELECT count(pg_terminate_backend(pid))::text FROM pg_stat_activity WHERE usename = 'lsnproxy' AND backend_type = 'client backend'")
 			if err == nil && there != "0" {
@@ -177,7 +181,7 @@ func (r *round) exhaustServers(ctx context.Context, all ...*server) error {
 	return nil
 }
 
-// exhaustLeader: a full leader leads; there is nothing to take over.
+// exhaustLeader checks that a leader without free connection slots is not replaced.
 func exhaustLeader(ctx context.Context, r *round) error {
 	if err := r.exhaustServers(ctx, r.leader); err != nil {
 		return err
@@ -191,8 +195,8 @@ func exhaustLeader(ctx context.Context, r *round) error {
 	return nil
 }
 
-// exhaustFollowers leaves one that new sessions can go to. The others have to be looked at and
-// pointed elsewhere all the same.
+// exhaustFollowers kills the leader while all but one follower have no free connection slots. The
+// coordinator must still inspect and repoint those followers.
 func exhaustFollowers(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	free := followers[r.rng.IntN(len(followers))]
@@ -202,7 +206,7 @@ func exhaustFollowers(ctx context.Context, r *round) error {
 	return r.loseLeader(ctx, "kill")
 }
 
-// loseLeaderAndFollower: a standby that was there when the leader was last seen, or that was gone for long.
+// loseLeaderAndFollower kills a follower either together with the leader or some seconds earlier.
 func loseLeaderAndFollower(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	n := followers[r.rng.IntN(len(followers))]
@@ -215,8 +219,8 @@ func loseLeaderAndFollower(ctx context.Context, r *round) error {
 	return r.loseLeader(ctx, "kill", n)
 }
 
-// copyToLeadersHost: the last commits are with two that are lost. While nobody can be
-// promoted for that reason, somebody builds a follower on the leader's host from another one.
+// copyToLeadersHost kills the only two servers that have the last commits. While that blocks the
+// failover, it builds a follower on the leader's host from a lagging follower.
 func copyToLeadersHost(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	r.rng.Shuffle(len(followers), func(i, j int) { followers[i], followers[j] = followers[j], followers[i] })
@@ -225,7 +229,7 @@ func copyToLeadersHost(ctx context.Context, r *round) error {
 		if err := r.setSyncRule(ctx, syncRule{count: 1, names: []string{one.name, behind.name}}); err != nil {
 			return err
 		}
-		time.Sleep(time.Second) // until the proxies have seen it
+		time.Sleep(time.Second) // let the proxies see the new rule
 	}
 	var held []func()
 	for _, n := range []*server{last, behind} {
@@ -244,10 +248,10 @@ func copyToLeadersHost(ctx context.Context, r *round) error {
 	return r.copyWhileBlocked(ctx, r.leader, behind)
 }
 
-// copyWhileBlocked builds a follower from another one on the host of a leader whose loss the
-// proxies have seen.
+// copyWhileBlocked waits until the proxies have noticed the loss of the leader, then builds a copy
+// of the follower from on the lost leader's host.
 func (r *round) copyWhileBlocked(ctx context.Context, lost, from *server) error {
-	_ = retryUntil(ctx, *stepTimeout, func(ctx context.Context) error { // or nobody is blocked
+	_ = retryUntil(ctx, *stepTimeout, func(ctx context.Context) error { // the copy is made even if the failover is not blocked
 		s, err := r.coordinatorStatus(ctx)
 		if err == nil && !s.Failover.Blocked && s.Cluster.Decree.Leader == lost.nodeAddress() {
 			err = errors.New("not noticed yet")
@@ -255,7 +259,7 @@ func (r *round) copyWhileBlocked(ctx context.Context, lost, from *server) error 
 		return err
 	})
 	err := lost.copyFrom(ctx, from)
-	if err != nil { // it may have been promoted meanwhile, which spoils a backup
+	if err != nil { // a promotion during the backup makes it fail, so retry
 		err = lost.copyFrom(ctx, from)
 	}
 	if err != nil {
@@ -269,7 +273,8 @@ func (r *round) copyWhileBlocked(ctx context.Context, lost, from *server) error 
 	return errors.Join(lost.setClusterName(from.name), lost.start(ctx))
 }
 
-// duplicateStandbyName: a second server bears the name of the one that alone has the last commits.
+// duplicateStandbyName gives a second follower the name of the only follower that has the last
+// commits, then kills that follower and the leader.
 func duplicateStandbyName(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	i := r.rng.IntN(len(followers))
@@ -290,7 +295,7 @@ func duplicateStandbyName(ctx context.Context, r *round) error {
 	if err := r.awaitStreaming(ctx, 3); err != nil {
 		return err
 	}
-	time.Sleep(2 * time.Second) // until the proxies have seen it
+	time.Sleep(2 * time.Second) // let the proxies see the duplicate name
 	release, err := r.stallFollowers(ctx, r.serversExcept(r.leader, one))
 	if err != nil {
 		return err
@@ -302,7 +307,7 @@ func duplicateStandbyName(ctx context.Context, r *round) error {
 	return err
 }
 
-// awaitStreaming waits until so many followers receive from the leader.
+// awaitStreaming waits until count followers stream from the leader.
 func (r *round) awaitStreaming(ctx context.Context, count int) error {
 	return retryUntil(ctx, *stepTimeout, func(ctx context.Context) error {
 		text, err := r.leader.queryText(ctx, "SELECT count(*)::text FROM pg_stat_replication WHERE state = 'streaming' AND application_name <> 'lsnproxy-stream'")
@@ -313,7 +318,8 @@ func (r *round) awaitStreaming(ctx context.Context, count int) error {
 	})
 }
 
-// returnAfterWALRemoved has a follower, or the former leader, come back when the log that it lacks is gone.
+// returnAfterWALRemoved keeps a follower or the former leader down until the leader has removed the
+// WAL that it needs.
 func returnAfterWALRemoved(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	n := followers[r.rng.IntN(len(followers))]
@@ -322,7 +328,7 @@ func returnAfterWALRemoved(ctx context.Context, r *round) error {
 		if err := r.loseLeader(ctx, "kill"); err != nil {
 			return err
 		}
-		r.undo = nil // it stays away
+		r.undo = nil // do not restart the former leader
 		if err := r.awaitRecovery(ctx); err != nil {
 			return err
 		}
@@ -351,7 +357,8 @@ func returnAfterWALRemoved(ctx context.Context, r *round) error {
 	return errors.Join(err, r.leader.execSQL(ctx, "SELECT pg_reload_conf()"))
 }
 
-// renameStandby gives a standby a name that was never used, in the leader's list, too.
+// renameStandby gives a standby a new name, also in synchronous_standby_names, then kills the
+// leader.
 func renameStandby(ctx context.Context, r *round) error {
 	followers := r.serversExcept(r.leader)
 	n := followers[r.rng.IntN(len(followers))]
@@ -371,6 +378,6 @@ func renameStandby(ctx context.Context, r *round) error {
 	if err := r.awaitStreaming(ctx, 3); err != nil {
 		return err
 	}
-	time.Sleep(2 * time.Second) // until the proxies have seen it
+	time.Sleep(2 * time.Second) // let the proxies see the new name
 	return r.loseLeader(ctx, "kill")
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestRecipes: each configuration in the manual's recipes is one that lsnproxy takes, once the files are
-// there that it names.
+// TestRecipes checks that every configuration in docs/recipes.md is valid once the files that it
+// names exist.
 func TestRecipes(t *testing.T) {
 	text, err := os.ReadFile("../../docs/recipes.md")
 	pgtest.Must(t, err)
@@ -32,7 +32,7 @@ func TestRecipes(t *testing.T) {
 	}
 }
 
-// createRecipeFiles makes a folder with all the files that a text has in /etc/lsnproxy.
+// createRecipeFiles returns a directory with every file that text mentions under /etc/lsnproxy.
 func createRecipeFiles(t *testing.T, text string) string {
 	t.Helper()
 	dir := t.TempDir()

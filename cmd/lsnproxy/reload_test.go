@@ -19,12 +19,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReloadUnderLoad: clients notice nothing of ten reloads.
+// TestReloadUnderLoad checks that clients see no error during ten reloads.
 func TestReloadUnderLoad(t *testing.T) { runReloads(t, 4, 50, 10) }
 
-// runReloads has a proxy read its configuration again and again under pgbench with some clients, and
-// some idle ones: by SIGHUP, by the command, and on the console in either form. Each fifth file is
-// wrong. Nobody sees an error, and nobody is cut off.
+// runReloads reloads the configuration repeatedly while pgbench clients and idle clients are
+// connected. It reloads by SIGHUP, by `lsnproxy reload` and through both forms of the console, and
+// every fifth file is invalid. No client may see an error or be disconnected.
 func runReloads(t *testing.T, busy, idle, times int) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
@@ -35,7 +35,7 @@ func runReloads(t *testing.T, busy, idle, times int) {
 		pgtest.Must(t, os.WriteFile(file+".new", []byte(text), 0o600))
 		pgtest.Must(t, os.Rename(file+".new", file))
 	}
-	console := "lsnproxy" // its name, by which it chooses its form
+	console := "lsnproxy" // the database name selects the form of the console
 	configure("console: {users: [postgres]}\n")
 	p := startLsnproxy(t, "serve", "--config", file, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
 	m := p.awaitLine(`msg=serving .*clients=(\S+) http=(\S+)`)
@@ -93,7 +93,7 @@ func runReloads(t *testing.T, busy, idle, times int) {
 	p.wantExit(0)
 }
 
-// awaitProgress returns when pgbench has committed something since.
+// awaitProgress waits until pgbench commits another transaction.
 func awaitProgress(t *testing.T, leader *pgcluster.Node) {
 	t.Helper()
 	c, err := pgconn.Connect(t.Context(), leader.URL("postgres"))
@@ -108,8 +108,8 @@ func awaitProgress(t *testing.T, leader *pgcluster.Node) {
 	pgtest.Eventually(t, "pgbench goes on", func() bool { return count() != before })
 }
 
-// startPgbenchLoop runs pgbench with some clients, again and again until stop, which returns how many
-// transactions there were. None may fail.
+// startPgbenchLoop runs pgbench repeatedly until stop is called, which returns the number of
+// transactions. A failed transaction fails the test.
 func startPgbenchLoop(t *testing.T, pgbench, proxy string, clients int) (stop func() int) {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(proxy)
@@ -123,7 +123,7 @@ func startPgbenchLoop(t *testing.T, pgbench, proxy string, clients int) (stop fu
 	}
 	const each = 50
 	stopping, done, all := make(chan struct{}), make(chan struct{}), 0
-	go func() { // ends soon after stop, which waits for it
+	go func() { // stop ends the loop and waits for it
 		defer close(done)
 		for done := false; !done; {
 			out, err := bench("-n", "-c", strconv.Itoa(clients), "-t", strconv.Itoa(each))
@@ -146,8 +146,8 @@ func startPgbenchLoop(t *testing.T, pgbench, proxy string, clients int) (stop fu
 	}
 }
 
-// TestNotify: systemd hears when the proxy is ready, that it reads its configuration again, and
-// when that is over.
+// TestNotify checks that the proxy notifies systemd of readiness, of the start and end of a reload,
+// and of the shutdown.
 func TestNotify(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "notify")
 	manager, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: name, Net: "unixgram"})

@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestShutdownWaits: what SHUTDOWN waits for may come to its end, nobody new is let in, and the
-// process ends afterwards.
+// TestShutdownWaits checks that SHUTDOWN WAIT_FOR_CLIENTS and WAIT_FOR_SERVERS refuse new clients,
+// let running work finish, and then end the process.
 func TestShutdownWaits(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})

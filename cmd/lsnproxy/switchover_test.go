@@ -17,8 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestSwitchover: the leader changes again and again under pgbench, and no client gets
-// an error.
+// TestSwitchover checks that pgbench sees no error during repeated switchovers.
 func TestSwitchover(t *testing.T) { runSwitchovers(t, 2) }
 
 func runSwitchovers(t *testing.T, times int) {
@@ -39,7 +38,7 @@ func runSwitchovers(t *testing.T, times int) {
 	load.Stdout, load.Stderr = &output, &output
 	pgtest.Must(t, load.Start())
 	ended := make(chan error, 1)
-	// Ends with pgbench, which is interrupted below or by a failure.
+	// The goroutine ends with pgbench, which is interrupted below or killed on failure.
 	go func() { ended <- load.Wait() }()
 	defer func() { _ = load.Process.Kill() }()
 
@@ -52,7 +51,7 @@ func runSwitchovers(t *testing.T, times int) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		if f.CheckReady(ctx, 2) == nil {
-			m := f.Members[done%3] // whoever coordinates
+			m := f.Members[done%3] // any proxy will do, not only the coordinator
 			command := exec.CommandContext(ctx, f.Program, "switchover", "--http", m.HTTPAddr)
 			if done%2 == 1 {
 				host, port, _ := net.SplitHostPort(m.ClientAddr)
@@ -79,8 +78,8 @@ func runSwitchovers(t *testing.T, times int) {
 	t.Logf("%d switchovers, %d transactions, the longest took %v", times, count, longest)
 }
 
-// readPgbenchLogs reads pgbench's logs ("Per-Transaction Logging" in its manual): how many
-// there were, and how long the longest took.
+// readPgbenchLogs returns the number of transactions in pgbench's logs and the longest latency. See
+// "Per-Transaction Logging" in pgbench's manual.
 func readPgbenchLogs(t *testing.T, dir string) (count int, longest time.Duration) {
 	files, err := filepath.Glob(filepath.Join(dir, "load.*"))
 	pgtest.Must(t, err)
@@ -90,7 +89,7 @@ func readPgbenchLogs(t *testing.T, dir string) (count int, longest time.Duration
 		for lines := bufio.NewScanner(file); lines.Scan(); count++ {
 			fields := strings.Fields(lines.Text())
 			if len(fields) > 2 {
-				us, _ := strconv.Atoi(fields[2]) // an integer, or it is the last line, cut off
+				us, _ := strconv.Atoi(fields[2]) // fails only on a truncated last line
 				longest = max(longest, time.Duration(us)*time.Microsecond)
 			}
 		}

@@ -25,11 +25,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestTakeOverElection: who votes, or may promote, gives that to the next process, while a transaction goes on
-// in the old one. A process that would be another proxy to the others is refused.
+// TestTakeOverElection checks that a proxy that votes or may promote hands that role to the new
+// process while a transaction continues in the old process. A new process with a different identity
+// is refused.
 func TestTakeOverElection(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // it leads, says Patroni
+	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // a fake Patroni that reports the node as leader
 	t.Cleanup(agent.Close)
 	for _, test := range []struct{ name, settings, other, refusal string }{
 		{"voter", "cluster: {id: p1, bind: " + ports.NextAddress() + ", voters: [p1], data: " + t.TempDir() + "}", "cluster.id=p2", "another cluster.id"},
@@ -72,7 +73,8 @@ func TestTakeOverElection(t *testing.T) {
 	}
 }
 
-// TestTakeOverElectionResumed: a process that gets the seat and is gone before it serves leaves it to the old one.
+// TestTakeOverElectionResumed checks that the old process rejoins the election if the new process
+// takes the election state and disconnects before it serves.
 func TestTakeOverElectionResumed(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	file := proxytest.WriteFile(t, "nodes: ["+c.Leader().Addr()+"]\ncluster: {id: p1, bind: "+ports.NextAddress()+", voters: [p1], data: "+t.TempDir()+"}\n")
@@ -114,8 +116,8 @@ func TestTakeOverElectionResumed(t *testing.T) {
 	p.awaitLine(`msg=stopped`)
 }
 
-// replaceMember starts a member's program again, to take the place of the process that runs, and returns when
-// that has ended.
+// replaceMember starts a new process for a member with --take-over, and waits until the old process
+// has exited.
 func replaceMember(t *testing.T, f *demo.Fleet, m *demo.Member) {
 	t.Helper()
 	done, err := startTakeOver(f, m)
@@ -132,7 +134,8 @@ func awaitClosed(t *testing.T, what string, done <-chan struct{}) {
 	}
 }
 
-// upgradeMember has a member start its program anew by a signal, and returns the new process when that has all clients.
+// upgradeMember sends SIGUSR2 to a member, waits until the old process has exited, and returns the
+// new PID.
 func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 	t.Helper()
 	pgtest.Must(t, m.Cmd.Process.Signal(syscall.SIGUSR2))
@@ -146,8 +149,8 @@ func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 	return pid
 }
 
-// TestTakeOverFleet: three proxies that may promote are replaced one after the other under load, in both
-// ways, and no transaction fails.
+// TestTakeOverFleet replaces three proxies in promote mode one after another under load, with
+// --take-over and with SIGUSR2. No transaction may fail.
 func TestTakeOverFleet(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	f := startTestFleet(t, c, nil, "shutdown_grace=2m")

@@ -26,8 +26,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// upgrade has a proxy, which p or a successor of it is, start its program anew, and returns the new
-// process once that serves.
+// upgrade sends SIGUSR2 to pid, which is p or one of its successors, and returns the new PID once
+// the new process serves.
 func (p *process) upgrade(pid int) int {
 	p.t.Helper()
 	pgtest.Must(p.t, syscall.Kill(pid, syscall.SIGUSR2))
@@ -38,7 +38,7 @@ func (p *process) upgrade(pid int) int {
 	return next
 }
 
-// upgradeAndWait is upgrade, and waits until the old process has ended.
+// upgradeAndWait is like upgrade, and also waits until the old process has stopped.
 func (p *process) upgradeAndWait(pid int) int {
 	p.t.Helper()
 	next := p.upgrade(pid)
@@ -46,7 +46,7 @@ func (p *process) upgradeAndWait(pid int) int {
 	return next
 }
 
-// pgbenchRun is pgbench at work through a proxy.
+// pgbenchRun is a pgbench process that runs through a proxy.
 type pgbenchRun struct {
 	t      *testing.T
 	cmd    *exec.Cmd
@@ -63,7 +63,7 @@ func startPgbench(t *testing.T, cluster *pgcluster.Cluster, port string, args ..
 	return l
 }
 
-// stop ends it as when its time is over, and wants all of its transactions to have succeeded.
+// stop ends pgbench as if its time had expired, and checks that all transactions succeeded.
 func (l *pgbenchRun) stop() {
 	l.t.Helper()
 	_ = l.cmd.Process.Signal(syscall.SIGALRM)
@@ -75,8 +75,8 @@ func (l *pgbenchRun) stop() {
 	}
 }
 
-// countStaleReads has a client write something and read it back, again and again until stop is closed, and
-// returns how often it was not there.
+// countStaleReads repeatedly writes a value and reads it back until stop is closed. It returns how
+// many reads missed the write.
 func countStaleReads(ctx context.Context, conn *pgx.Conn, stop <-chan struct{}) (missed int, err error) {
 	for err == nil {
 		select {
@@ -95,12 +95,12 @@ func countStaleReads(ctx context.Context, conn *pgx.Conn, stop <-chan struct{}) 
 	return missed, err
 }
 
-// takeOverFixture is a proxy under load, with clients that must not notice when it is replaced.
+// takeOverFixture is a proxy whose clients must not notice a take-over.
 type takeOverFixture struct {
 	*process
 	t       *testing.T
 	serve   []string
-	clients string // where it listens
+	clients string // the address on which the proxy accepts clients
 	leader  *pgx.Conn
 }
 
@@ -123,7 +123,7 @@ func (f *takeOverFixture) connect(address string) *pgx.Conn {
 	return conn
 }
 
-// awaitLoad waits until so many more transactions of pgbench are committed.
+// awaitLoad waits until pgbench has committed at least more further transactions.
 func (f *takeOverFixture) awaitLoad(more int) {
 	f.t.Helper()
 	count := func() (n int) {
@@ -137,9 +137,9 @@ func (f *takeOverFixture) awaitLoad(more int) {
 	}
 }
 
-// TestTakeOver: a proxy is started anew under load, ten times, and no client notices: not pgbench,
-// not who is idle, not who reads what he has just written. Controls: an ordinary restart cuts who
-// is idle, and without positions writes are missed.
+// TestTakeOver replaces a proxy ten times under load. pgbench, idle clients and a client that reads
+// its own writes must not notice. As controls, an ordinary restart disconnects idle clients, and
+// test.ignore_positions causes stale reads.
 func TestTakeOver(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	f := startTakeOverFixture(t, c)
@@ -191,7 +191,8 @@ func TestTakeOver(t *testing.T) {
 	f.checkStaleReadsDetected(c)
 }
 
-// checkStaleReadsDetected shows that reread finds what is missed.
+// checkStaleReadsDetected checks that countStaleReads finds stale reads when the proxy ignores
+// positions.
 func (f *takeOverFixture) checkStaleReadsDetected(c *pgcluster.Cluster) {
 	f.t.Helper()
 	careless := startTakeOverFixture(f.t, c, "--set", "test.ignore_positions=true")
@@ -211,8 +212,8 @@ func (f *takeOverFixture) checkStaleReadsDetected(c *pgcluster.Cluster) {
 	}
 }
 
-// TestTakeOverRemainingClients: who cannot go over is served by the old process as long as shutdown_grace
-// allows, and is let go then.
+// TestTakeOverRemainingClients checks that the old process serves clients that cannot be
+// transferred for as long as shutdown_grace allows, and then disconnects them.
 func TestTakeOverRemainingClients(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	authority, err := pgcluster.NewAuthority("test")
@@ -239,7 +240,7 @@ func TestTakeOverRemainingClients(t *testing.T) {
 		t.Error(err)
 	}
 	pgtest.Must(t, encrypted.Close(t.Context()))
-	proxytest.Exec(t, listener, "UNLISTEN *") // now it can
+	proxytest.Exec(t, listener, "UNLISTEN *") // now the session can be transferred
 	p.awaitLine(`msg=stopped`)
 	proxytest.Exec(t, listener, "SELECT 1")
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
@@ -256,7 +257,8 @@ func TestTakeOverRemainingClients(t *testing.T) {
 	p.awaitLine(`msg=stopped`)
 }
 
-// TestTakeOverPause: a pause waits for who is left in the old process, and holds him, too.
+// TestTakeOverPause checks that a pause in the new process also waits for and holds the clients
+// that remain in the old process.
 func TestTakeOverPause(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
 	authority, err := pgcluster.NewAuthority("test")
@@ -271,15 +273,15 @@ func TestTakeOverPause(t *testing.T) {
 		t.Cleanup(func() { _ = conn.Close(context.Background()) })
 		return conn
 	}
-	left, former := connect("postgres"), connect("lsnproxy") // on TLS, and so for good
-	proxytest.Exec(t, left, "BEGIN; SELECT txid_current()")  // BEGIN alone takes no server connection
+	left, former := connect("postgres"), connect("lsnproxy") // TLS clients stay in the old process
+	proxytest.Exec(t, left, "BEGIN; SELECT txid_current()")  // BEGIN alone acquires no server connection
 	next := p.upgrade(p.cmd.Process.Pid)
 	console := connect("lsnproxy")
 	if _, err := former.Exec(t.Context(), "PAUSE"); err == nil || !strings.Contains(err.Error(), "shutting down") {
 		t.Errorf("the old process's console pauses whom it has left, and says %v", err)
 	}
 	pgtest.Must(t, former.Close(t.Context()))
-	run := func(conn *pgx.Conn, sql string) <-chan error { // ended by the test's context at the latest
+	run := func(conn *pgx.Conn, sql string) <-chan error { // the goroutine ends with the test's context at the latest
 		done := make(chan error, 1)
 		go func() {
 			_, err := conn.Exec(t.Context(), sql)
@@ -308,8 +310,8 @@ func TestTakeOverPause(t *testing.T) {
 	p.awaitLine(`msg=stopped`)
 }
 
-// fakeSystemd is systemd for the processes that the test starts. It returns a function that waits
-// until one of them has told it something.
+// fakeSystemd sets NOTIFY_SOCKET for the processes that the test starts. The returned function
+// waits for the given notification.
 func fakeSystemd(t *testing.T) (awaitNotification func(what string)) {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "notify")
@@ -330,8 +332,9 @@ func fakeSystemd(t *testing.T) (awaitNotification func(what string)) {
 	}
 }
 
-// TestTakeOverFails: a new process that cannot serve changes nothing, nor does one that speaks
-// another version or vanishes in the middle. Once one can, systemd is told of it.
+// TestTakeOverFails checks that the old process is unaffected by a new process that cannot start,
+// uses another protocol version or disconnects midway. After a successful take-over, systemd must
+// get the new PID.
 func TestTakeOverFails(t *testing.T) {
 	awaitNotification := fakeSystemd(t)
 	c := pgtest.Start(t, pgcluster.Options{})

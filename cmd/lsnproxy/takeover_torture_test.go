@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestTortureTakeOver: ten times a proxy reads its configuration again and is then replaced, under
-// pgbench with 16 clients, and with 2,000 who are idle. Nobody sees an error, and nobody is cut off.
+// TestTortureTakeOver reloads and replaces a proxy ten times, with 16 pgbench clients and 2,000
+// idle clients. No client may see an error or be disconnected.
 func TestTortureTakeOver(t *testing.T) {
 	const busy, idle, times = 16, 2000, 10
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -45,7 +45,7 @@ func TestTortureTakeOver(t *testing.T) {
 		begun := time.Now()
 		next := f.upgrade(pid)
 		served := time.Since(begun)
-		for range 2 { // each process says one of them
+		for range 2 { // the old and the new process each log one of these lines
 			m := f.awaitLine(`msg=stopped|msg="the process before this one serves nobody any more" taken=(\d+)`)
 			if n, err := strconv.Atoi(m[1]); err == nil && n < busy+idle {
 				t.Errorf("%d clients went over, not %d", n, busy+idle)
@@ -66,7 +66,7 @@ func TestTortureTakeOver(t *testing.T) {
 	f.awaitLine(`msg=stopped`)
 }
 
-// resourceUsage says what a process has taken.
+// resourceUsage describes the open files and peak memory of a process.
 func resourceUsage(t *testing.T, pid int) string {
 	t.Helper()
 	files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))

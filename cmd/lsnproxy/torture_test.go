@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// The whole of it takes some minutes. A part of it can be played, and what has failed
-// be played again: -rounds 10 -seed 42.
+// A full run takes several minutes. To run fewer rounds or repeat a failure, pass for example
+// -rounds 10 -seed 42.
 var (
 	rounds = flag.Int("rounds", 0, "how many faults or switchovers; 0: 30 and 20")
 	seed   = flag.Uint64("seed", 0, "of the faults; 0: at random")

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestVersionOf: a build names its release, and its commit where Go knows it.
+// TestVersionOf checks that the version names the release, and the commit if the build information
+// has it.
 func TestVersionOf(t *testing.T) {
 	for module, want := range map[string]string{
 		"": "0.3.0-dev", "(devel)": "0.3.0-dev", "v0.2.0": "0.2.0",

@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestWatchdog: systemd is told again and again that the proxy lives.
+// TestWatchdog checks that the proxy sends watchdog notifications to systemd repeatedly.
 func TestWatchdog(t *testing.T) {
 	awaitNotification := fakeSystemd(t)
 	t.Setenv("WATCHDOG_USEC", "100000")
@@ -21,8 +21,8 @@ func TestWatchdog(t *testing.T) {
 	}
 }
 
-// TestActivation: a socket that was opened for the proxy is taken, so that a client who came before
-// the proxy is served; the other port it opens itself.
+// TestActivation checks that the proxy uses a socket from systemd's socket activation, and so
+// serves a client that connected before the proxy started. The proxy opens the HTTP port itself.
 func TestActivation(t *testing.T) {
 	socket, err := net.Listen("tcp", "127.0.0.1:0")
 	pgtest.Must(t, err)
@@ -33,7 +33,7 @@ func TestActivation(t *testing.T) {
 	early, err := net.Dial("tcp", socket.Addr().String())
 	pgtest.Must(t, err)
 	defer early.Close()
-	// As by systemd, LISTEN_PID is the process that becomes the proxy, and the first socket is number 3.
+	// As with systemd, LISTEN_PID is the proxy's PID and the first socket is file descriptor 3.
 	cmd := exec.Command("sh", "-c", `export LISTEN_PID=$$ LISTEN_FDS=1; exec lsnproxy "$@"`, "sh",
 		"serve", "--node", "127.0.0.1:1", "--http", "127.0.0.1:0", "--listen", socket.Addr().String())
 	cmd.ExtraFiles = []*os.File{file}

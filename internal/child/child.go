@@ -12,22 +12,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Run runs a command in the caller's place and answers with its exit
-// status. It ends when the command does. Signals are passed on to it, except an
-// interrupt from the terminal, which reaches it by itself.
+// Run runs cmd with this process's standard streams and waits for it. A nonzero exit is returned as
+// an ExitStatus. Run forwards signals to the command, except an interrupt from the terminal, which
+// reaches the command directly.
 func Run(cmd *exec.Cmd, signals <-chan os.Signal) error {
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	if err := cmd.Start(); err != nil {
 		return err
 	}
 	ended := make(chan error, 1)
-	// Ends with the command, which is waited for here.
+	// The goroutine ends when the command exits.
 	go func() { ended <- cmd.Wait() }()
 	for {
 		select {
 		case s := <-signals:
 			if s != os.Interrupt || !inForeground() {
-				_ = cmd.Process.Signal(s) // it may have ended meanwhile
+				_ = cmd.Process.Signal(s) // the command may already have exited
 			}
 		case err := <-ended:
 			return ToExitStatus(err)
@@ -35,8 +35,8 @@ func Run(cmd *exec.Cmd, signals <-chan os.Signal) error {
 	}
 }
 
-// inForeground reports whether we belong to the terminal's foreground process
-// group, all of which gets the interrupt key's signal.
+// inForeground reports whether this process is in the terminal's foreground process group, all
+// members of which receive the SIGINT from Ctrl-C.
 func inForeground() bool {
 	tty, err := os.Open("/dev/tty")
 	if err != nil {
@@ -47,8 +47,8 @@ func inForeground() bool {
 	return err == nil && group == unix.Getpgrp()
 }
 
-// ToExitStatus is the exit status that a shell would give: 128 and the signal's
-// number for a command that a signal has ended.
+// ToExitStatus converts an *exec.ExitError to the ExitStatus that a shell would report, which is
+// 128 plus the signal number for a killed command. It returns other errors unchanged.
 func ToExitStatus(err error) error {
 	var exit *exec.ExitError
 	if !errors.As(err, &exit) {
@@ -60,8 +60,7 @@ func ToExitStatus(err error) error {
 	return ExitStatus(exit.ExitCode())
 }
 
-// ExitStatus ends the process with a status and says nothing more: what there
-// was to say was said.
+// ExitStatus is an error that makes the program exit with this status without printing a message.
 type ExitStatus int
 
 func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }

@@ -23,7 +23,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// newLinkPair returns both ends of a conversation.
+// newLinkPair returns both ends of a connection.
 func newLinkPair(t testing.TB) (server, client *Link) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "folder", "socket")
@@ -38,8 +38,8 @@ func newLinkPair(t testing.TB) (server, client *Link) {
 	return server, client
 }
 
-// TestLink: messages arrive whole and in order, with their files; the last words of who has ended
-// do, too.
+// TestLink checks that messages arrive complete, in order and with their files, even if the sender
+// has closed the link.
 func TestLink(t *testing.T) {
 	server, client := newLinkPair(t)
 	if server.PeerPID != os.Getpid() || client.PeerPID != os.Getpid() {
@@ -50,7 +50,7 @@ func TestLink(t *testing.T) {
 	defer r.Close()
 	fd := int(w.Fd())
 	long := strings.Repeat("long", 1<<20)
-	go func() { // ends when all is received
+	go func() { // ends when all messages are sent
 		_ = client.Send(Message{Kind: 'a', Body: []byte(long)})
 		_ = client.Send(Message{Kind: 'b', Files: []int{fd, fd}})
 		_ = client.Send(Message{Kind: 'c'})
@@ -79,7 +79,7 @@ func TestLink(t *testing.T) {
 	}
 }
 
-// TestCloseRead: whatever the other side could send is received, and nothing that it could not.
+// TestCloseRead checks that messages sent before CloseRead are received and that later sends fail.
 func TestCloseRead(t *testing.T) {
 	server, client := newLinkPair(t)
 	must(t, client.Send(Message{Kind: 'a'}))
@@ -95,7 +95,7 @@ func TestCloseRead(t *testing.T) {
 	}
 }
 
-// TestReadTimeout: who says nothing is not waited for.
+// TestReadTimeout checks that Receive fails if the peer stays silent.
 func TestReadTimeout(t *testing.T) {
 	server, _ := newLinkPair(t)
 	server.SetReadTimeout(time.Millisecond)
@@ -104,7 +104,8 @@ func TestReadTimeout(t *testing.T) {
 	}
 }
 
-// TestSocket: a process takes the place of another's socket, and one that nobody listens at is none.
+// TestSocket checks that Listen replaces an existing socket, and that Dial treats a socket without
+// a listener as missing.
 func TestSocket(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "folder", "socket")
 	if _, err := Dial(path); !errors.Is(err, fs.ErrNotExist) {
@@ -120,7 +121,7 @@ func TestSocket(t *testing.T) {
 	} else {
 		_ = link.Close()
 	}
-	_ = second.socket.Close() // as by SIGKILL
+	_ = second.socket.Close() // leaves the file behind, as SIGKILL would
 	if _, err := Dial(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("of one that was killed: %v", err)
 	}
@@ -132,8 +133,8 @@ func TestSocket(t *testing.T) {
 	}
 }
 
-// TestCloseKeepingFile: who leaves touches nothing at the path, where the next process may put its socket at
-// any moment. Control: Close removes its own.
+// TestCloseKeepingFile checks that CloseKeepingFile does not touch the path, where the new process
+// may create its socket at any time. As a control, Close removes the file.
 func TestCloseKeepingFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "socket")
 	for _, leaves := range []bool{true, false} {
@@ -153,7 +154,8 @@ func TestCloseKeepingFile(t *testing.T) {
 	}
 }
 
-// TestDirPermissions: a folder in which others could put a socket is refused on both sides.
+// TestDirPermissions checks that Listen and Dial refuse a directory in which other users could
+// create a socket.
 func TestDirPermissions(t *testing.T) {
 	refused := func(what, dir string) {
 		t.Helper()
@@ -178,7 +180,7 @@ func TestDirPermissions(t *testing.T) {
 	must(t, os.Chmod(dir, 0o700))
 	must(t, os.Symlink(dir, dir+".link"))
 	refused("a link", dir+".link")
-	if os.Geteuid() == 0 { // who else can give things away
+	if os.Geteuid() == 0 { // only root can chown to another user
 		foreign := filepath.Join(t.TempDir(), "foreign")
 		must(t, os.Mkdir(foreign, 0o700))
 		must(t, os.Chown(foreign, 12345, 12345))
@@ -186,10 +188,10 @@ func TestDirPermissions(t *testing.T) {
 	}
 }
 
-// TestOtherUser: a process of another user is sent away, though it has found the way to the socket.
-// It takes root to be another user.
+// TestOtherUser checks that Accept rejects a process of another user that can reach the socket. It
+// needs root to switch users.
 func TestOtherUser(t *testing.T) {
-	if path := os.Getenv("HANDOVER_ASKS"); path != "" { // as that user
+	if path := os.Getenv("HANDOVER_ASKS"); path != "" { // this is the child, running as the other user
 		conn, err := net.Dial("unix", path)
 		must(t, err)
 		_, err = conn.Read(make([]byte, 1))
@@ -201,7 +203,7 @@ func TestOtherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		return
 	}
-	dir, err := os.MkdirTemp("", "handover") // t.TempDir is not open to others
+	dir, err := os.MkdirTemp("", "handover") // other users cannot access t.TempDir
 	must(t, err)
 	defer os.RemoveAll(dir)
 	path := filepath.Join(dir, "socket")
@@ -218,7 +220,7 @@ func TestOtherUser(t *testing.T) {
 	cmd.Dir, cmd.Env = dir, []string{"HANDOVER_ASKS=" + path}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 12345, Gid: 12345}}
 	done := make(chan error, 1)
-	go func() { // ends once it was sent away
+	go func() { // ends when the child has been rejected
 		out, err := cmd.CombinedOutput()
 		if err != nil {
 			err = errors.New(string(out) + err.Error())
@@ -234,7 +236,7 @@ func TestOtherUser(t *testing.T) {
 	must(t, <-done)
 }
 
-// FuzzReceive: whatever comes is a message or an error.
+// FuzzReceive checks that any input yields a message or an error.
 func FuzzReceive(f *testing.F) {
 	f.Add([]byte("c\x00\x00\x00\x00\x02hi"))
 	f.Add([]byte("c\x01\x00\x00\x00\x00"))
@@ -242,7 +244,7 @@ func FuzzReceive(f *testing.F) {
 	f.Add([]byte("c"))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		server, client := newLinkPair(t)
-		go func() { // ends when all is received, or the other side is closed
+		go func() { // ends when the data is written or the receiver is closed
 			_, _ = client.conn.Write(data)
 			_ = client.Close()
 		}()

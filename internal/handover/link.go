@@ -1,4 +1,3 @@
-// Package handover defines the take-over protocol and its transport.
 package handover
 
 import (
@@ -12,14 +11,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Message is one of a Link's.
+// Message is one message on a Link.
 type Message struct {
 	Kind  byte
 	Body  []byte
-	Files []int // descriptors: the receiver's to close, and the sender's
+	Files []int // file descriptors; sender and receiver each close their own copies
 }
 
-// CloseFiles closes the files of a message received that nobody wants.
+// CloseFiles closes the file descriptors of a received message that the caller does not use.
 func (m *Message) CloseFiles() {
 	for _, fd := range m.Files {
 		unix.Close(fd)
@@ -28,20 +27,21 @@ func (m *Message) CloseFiles() {
 }
 
 const (
-	headerLen = 6        // kind, number of files, length of the body
-	maxFiles  = 64       // the kernel takes more (SCM_MAX_FD), but nobody has so many listeners
-	maxBody   = 16 << 20 // of a session with everything that it has prepared
+	headerLen = 6        // kind (1 byte), file count (1 byte), body length (4 bytes)
+	maxFiles  = 64       // below the kernel's SCM_MAX_FD, and enough for all listeners
+	maxBody   = 16 << 20 // enough for a session with all of its prepared statements
 )
 
-// Link is one end of a conversation between two processes.
+// Link is one end of a connection between two processes. Send is safe for concurrent use; only one
+// goroutine may call Receive at a time.
 type Link struct {
-	PeerPID int // the other process
+	PeerPID int // process ID of the other end
 	conn    *net.UnixConn
-	mu      sync.Mutex // held by who sends
+	mu      sync.Mutex // serializes Send
 }
 
-// Send sends a message, after those that others are sending. It returns once the message is
-// with the kernel, which keeps it for the other side even if this process ends.
+// Send sends a message. Once Send has returned, the kernel delivers the message even if this
+// process exits.
 func (l *Link) Send(m Message) error {
 	if len(m.Body) > maxBody || len(m.Files) > maxFiles {
 		return fmt.Errorf("a message of %d bytes and %d files is too long", len(m.Body), len(m.Files))
@@ -55,7 +55,7 @@ func (l *Link) Send(m Message) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n, _, err := l.conn.WriteMsgUnix(head[:], rights, nil)
-	if err == nil && n < headerLen { // the files have gone with the first byte
+	if err == nil && n < headerLen { // the descriptors were sent with the first byte
 		_, err = l.conn.Write(head[n:])
 	}
 	if err == nil && len(m.Body) > 0 {
@@ -64,16 +64,16 @@ func (l *Link) Send(m Message) error {
 	return err
 }
 
-// Receive waits for the next message. One goroutine at a time may call it. io.EOF says that the
-// other side has ended, and that all it has sent was received.
+// Receive waits for the next message. It returns io.EOF after the other side has closed the link
+// and all of its messages were received.
 func (l *Link) Receive() (m Message, err error) {
 	defer func() {
 		if err != nil {
 			m.CloseFiles()
 		}
 	}()
-	// Files come with the bytes that they were sent with, and are lost unless these are read
-	// in this way. So nothing is read ahead.
+	// Descriptors are attached to the header's bytes and are lost unless those bytes are read with
+	// recvmsg. The link therefore never reads ahead.
 	var head [headerLen]byte
 	rights := make([]byte, unix.CmsgSpace(4*maxFiles))
 	n, rn, flags, _, err := l.conn.ReadMsgUnix(head[:], rights)
@@ -100,23 +100,23 @@ func (l *Link) Receive() (m Message, err error) {
 	return m, err
 }
 
-// SetReadTimeout has Receive fail when nothing comes for so long from now on; 0: it waits for ever.
+// SetReadTimeout makes Receive fail once timeout has passed from now. Zero removes the deadline.
 func (l *Link) SetReadTimeout(timeout time.Duration) {
 	deadline := time.Time{}
 	if timeout > 0 {
 		deadline = time.Now().Add(timeout)
 	}
-	_ = l.conn.SetReadDeadline(deadline) // fails only once it is closed, as Receive does
+	_ = l.conn.SetReadDeadline(deadline) // fails only on a closed link, which Receive reports
 }
 
-// CloseRead lets the other side say nothing more. What it has sent by now is received yet, and it is
-// told of an error for everything else.
+// CloseRead makes further sends by the other side fail. Messages that it has already sent can still
+// be received.
 func (l *Link) CloseRead() { _ = l.conn.CloseRead() }
 
-// Close ends the conversation. A Receive that waits returns.
+// Close closes the link and unblocks a pending Receive.
 func (l *Link) Close() error { return l.conn.Close() }
 
-// parseUnixRights returns the descriptors among what came beside a message.
+// parseUnixRights returns the file descriptors in a buffer of socket control messages.
 func parseUnixRights(control []byte) (all []int) {
 	messages, err := unix.ParseSocketControlMessage(control)
 	if err != nil {

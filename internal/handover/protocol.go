@@ -7,55 +7,54 @@ import (
 	"strings"
 )
 
-// A new process takes a running one's place in steps, so that what goes wrong with it changes
-// nothing. It gets the listening sockets, finds the servers, accepts clients, and says so. Then
-// the old one stops to accept, gives its clients away, and ends when nobody is left.
-
-// The kinds of messages. Those to the new process:
+// Kinds of messages from the old process to the new process.
 const (
-	KindOffer         = 'o' // an offer, with the listening sockets in its order
-	KindElectionState = 'l' // what package election has left
-	KindClient        = 'c' // a number and a session's state, with the client's socket
-	KindCommandDone   = 'd' // the order
+	KindOffer         = 'o' // an Offer as JSON, with the listening sockets in the order of Offer.Sockets
+	KindElectionState = 'l' // the election state, opaque to this package
+	KindClient        = 'c' // an 8-byte client ID and the session state, with the client's socket
+	KindCommandDone   = 'd' // the text of the completed KindCommand
 )
 
-// And those to the old one:
+// Kinds of messages from the new process to the old process.
 const (
-	KindRequest              = 'a' // a request
-	KindElectionStateRequest = 'w' // the servers are known
-	KindServing              = 's' // clients are accepted
-	KindClientAccepted       = 't' // its number
-	KindClientRefused        = 'r' // its number, and why
-	KindCancel               = 'k' // as a client has sent it
-	KindCommand              = 'g' // by an operator, for all clients wherever they are: see takeover_orders.go
+	KindRequest              = 'a' // a Request as JSON
+	KindElectionStateRequest = 'w' // no body; sent once the new process knows the servers
+	KindServing              = 's' // no body; the new process now accepts clients
+	KindClientAccepted       = 't' // the client ID
+	KindClientRefused        = 'r' // the client ID, followed by the reason
+	KindCancel               = 'k' // a cancel request packet as the client sent it
+	KindCommand              = 'g' // an operator command for all clients, such as PAUSE
 )
 
-// KindElection is a kind of both ways: what packages election say to each other.
+// KindElection is sent in both directions and carries messages between the election nodes of the
+// two processes.
 const KindElection = 'e'
 
-// Request is what the new process begins with.
+// Request is the first message of the new process.
 type Request struct {
 	Version  int      `json:"version"`
 	Identity Identity `json:"seat"`
 }
 
-// Offer is what the old one answers.
+// Offer is the old process's response to a Request.
 type Offer struct {
 	Version          int      `json:"version"`
-	Refusal          string   `json:"refusal,omitempty"` // why there is none
-	HasLeader        bool     `json:"leader,omitempty"`  // there is one
-	CanWrite         bool     `json:"writes,omitempty"`  // and it may be written to
-	HasElectionState bool     `json:"seat,omitempty"`    // there is one to be taken
-	Sockets          []string `json:"sockets,omitempty"` // what they are for
+	Refusal          string   `json:"refusal,omitempty"` // why the take-over is refused; empty if it is accepted
+	HasLeader        bool     `json:"leader,omitempty"`  // the old process knows a leader
+	CanWrite         bool     `json:"writes,omitempty"`  // the old process accepts writes
+	HasElectionState bool     `json:"seat,omitempty"`    // the new process must request the election state
+	Sockets          []string `json:"sockets,omitempty"` // names of the attached listening sockets
 
-	Disabled []string `json:"disabled,omitempty"` // databases that take no new clients
+	Disabled []string `json:"disabled,omitempty"` // databases that accept no new clients
 }
 
-// ProtocolVersion is that of the conversation. The state of sessions has one of its own.
+// ProtocolVersion is the version of the take-over protocol. The session state in KindClient has its
+// own version.
 const ProtocolVersion = 1
 
-// SocketPath is where a proxy that listens at an address waits for its successor. The folder
-// is the service's own if systemd has made one, or else the user's.
+// SocketPath returns the path of the take-over socket of a proxy that listens at address. The
+// directory is the service's runtime directory under systemd, and otherwise a per-user temporary
+// directory.
 func SocketPath(address string) string {
 	dir, _, _ := strings.Cut(os.Getenv("RUNTIME_DIRECTORY"), ":")
 	if dir == "" {
@@ -64,14 +63,11 @@ func SocketPath(address string) string {
 	return filepath.Join(dir, strings.ReplaceAll(address, "/", "_")+".take-over")
 }
 
-// A proxy that votes, or may promote a server, has a seat that no two processes can have. The new
-// process asks for it when it knows the servers, and then has a write lease of its own before it serves.
-// The old one goes on meanwhile: package election tells how (guest.go). If the new one ends before it
-// serves, the old one takes its seat again.
-
-// Identity is what makes two processes the same proxy to others.
+// Identity is the part of the configuration by which other proxies recognize a proxy. If the proxy
+// votes or may promote a server, only one process at a time can have its identity, and a take-over
+// requires the same identity.
 type Identity struct {
-	Mode      string `json:"mode"` // failover.mode
+	Mode      string `json:"mode"` // the value of failover.mode
 	ID        string `json:"id,omitempty"`
 	Bind      string `json:"bind,omitempty"`
 	Advertise string `json:"advertise,omitempty"`
@@ -80,7 +76,8 @@ type Identity struct {
 	Data      string `json:"data,omitempty"`
 }
 
-// FirstDifference names a key that is another one in the new process; "": none is.
+// FirstDifference returns the first configuration key whose value differs in next, or "" if the
+// identities are equal.
 func (s Identity) FirstDifference(next Identity) string {
 	for _, k := range []struct {
 		name      string

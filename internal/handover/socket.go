@@ -12,18 +12,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Secrets go over the socket. So it lies in a folder where nobody else can put anything, and
-// both sides look whose process the other is.
+// Passwords and keys travel over the socket. It must therefore be in a directory that no other user
+// can write to, and both sides check the user ID of the peer.
 
-// Listener waits for the process that is to take this one's place.
+// Listener accepts connections from a new process that wants to take over.
 type Listener struct {
 	socket   *net.UnixListener
 	path     string
 	fileInfo fs.FileInfo
 }
 
-// Listen opens the socket at path, in the place of any that is there: a process that takes
-// another's place takes its socket, too.
+// Listen creates a socket at path. It atomically replaces an existing socket, so that a new process
+// also takes over the socket of the old process.
 func Listen(path string) (*Listener, error) {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -33,7 +33,7 @@ func Listen(path string) (*Listener, error) {
 		return nil, err
 	}
 	tempPath := fmt.Sprintf("%s.%d", path, os.Getpid())
-	_ = os.Remove(tempPath) // of a process that had our number and was killed
+	_ = os.Remove(tempPath) // may remain from a killed process with the same PID
 	ln, err := net.ListenUnix("unix", &net.UnixAddr{Name: tempPath, Net: "unix"})
 	if err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func Listen(path string) (*Listener, error) {
 	return l, nil
 }
 
-// checkDir refuses a folder in which another user could put a socket of theirs.
+// checkDir fails if another user could create a socket in dir.
 func checkDir(dir string) error {
 	info, err := os.Lstat(dir)
 	if err != nil {
@@ -73,11 +73,11 @@ func checkDir(dir string) error {
 	return nil
 }
 
-// isOwnUser reports whether a user may have what this process has.
+// isOwnUser reports whether uid is the effective user of this process.
 func isOwnUser(uid uint32) bool { return uid == uint32(os.Geteuid()) }
 
-// Accept waits for the next process that asks. One of another user is sent away, which is an
-// error; after Close it is net.ErrClosed.
+// Accept waits for the next connection. It rejects a process of another user with an error. After
+// Close it returns net.ErrClosed.
 func (l *Listener) Accept() (*Link, error) {
 	conn, err := l.socket.AcceptUnix()
 	if err != nil {
@@ -86,11 +86,12 @@ func (l *Listener) Accept() (*Link, error) {
 	return newLink(conn)
 }
 
-// CloseKeepingFile ends Accept and leaves the socket's file to the process that takes this one's place, which
-// puts its own there at any moment. Until then whoever asks is told that nobody is there.
+// CloseKeepingFile closes the listener without touching the socket file, which the new process may
+// replace at any moment. Until then Dial reports that no process listens.
 func (l *Listener) CloseKeepingFile() { _ = l.socket.Close() }
 
-// Close ends Accept and removes the socket, unless another process has put its own there.
+// Close closes the listener and removes the socket file, unless another process has replaced the
+// file.
 func (l *Listener) Close() error {
 	err := l.socket.Close()
 	if now, found := os.Lstat(l.path); found == nil && os.SameFile(l.fileInfo, now) {
@@ -99,13 +100,14 @@ func (l *Listener) Close() error {
 	return err
 }
 
-// Dial asks the process that listens at path. If none does, the error is fs.ErrNotExist.
+// Dial connects to the process that listens at path. If there is none, the error wraps
+// fs.ErrNotExist.
 func Dial(path string) (*Link, error) {
 	if err := checkDir(filepath.Dir(path)); err != nil {
 		return nil, err
 	}
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: path, Net: "unix"})
-	if errors.Is(err, unix.ECONNREFUSED) { // left behind by one that was killed
+	if errors.Is(err, unix.ECONNREFUSED) { // a killed process left the file behind
 		return nil, fmt.Errorf("%s: %w", path, fs.ErrNotExist)
 	}
 	if err != nil {
@@ -114,7 +116,7 @@ func Dial(path string) (*Link, error) {
 	return newLink(conn)
 }
 
-// newLink makes a Link of a connection to a process that may have what this one has.
+// newLink wraps conn in a Link. It closes conn and fails if the peer belongs to another user.
 func newLink(conn *net.UnixConn) (*Link, error) {
 	peer, err := peerCredentials(conn)
 	if err == nil && !isOwnUser(peer.Uid) {
@@ -127,7 +129,7 @@ func newLink(conn *net.UnixConn) (*Link, error) {
 	return &Link{PeerPID: int(peer.Pid), conn: conn}, nil
 }
 
-// peerCredentials returns who is at the other end, as the kernel knows it.
+// peerCredentials returns the peer's process and user ID from SO_PEERCRED.
 func peerCredentials(conn *net.UnixConn) (peer *unix.Ucred, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -8,14 +8,15 @@ import (
 	"github.com/coreos/go-systemd/v22/activation"
 )
 
-// activatedListeners are the listening TCP sockets that systemd has opened for this process, by their
-// addresses. Who listens at one of these takes it out.
+// activatedListeners returns the TCP listeners that systemd passed to this process by socket
+// activation, keyed by listenerKey. takeActivatedListener removes a listener from the map when it
+// is used.
 var activatedListeners = sync.OnceValues(func() (*sync.Map, error) {
 	var all sync.Map
 	listeners, err := activation.Listeners()
 	for _, ln := range listeners {
 		if ln == nil {
-			continue // not a stream
+			continue // not a stream socket
 		}
 		if at, ok := ln.Addr().(*net.TCPAddr); ok {
 			all.Store(listenerKey(at), ln)
@@ -24,7 +25,8 @@ var activatedListeners = sync.OnceValues(func() (*sync.Map, error) {
 	return &all, err
 })
 
-// listenerKey is an address as one key, in whatever way "everywhere" is written.
+// listenerKey returns a map key for a listen address. All spellings of the wildcard address give
+// the same key.
 func listenerKey(at *net.TCPAddr) string {
 	if at.IP == nil || at.IP.IsUnspecified() {
 		return ":" + strconv.Itoa(at.Port)
@@ -32,7 +34,8 @@ func listenerKey(at *net.TCPAddr) string {
 	return at.String()
 }
 
-// takeActivatedListener returns the socket that systemd has opened at the address; nil: there is none.
+// takeActivatedListener returns the listener that systemd opened at address, or nil if there is
+// none. Each listener is returned only once.
 func takeActivatedListener(address string) (net.Listener, error) {
 	all, err := activatedListeners()
 	if err != nil {

@@ -10,13 +10,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// activityQuery asks one server what its clients are doing, but for who asks.
+// activityQuery lists the client backends of one server, except the backend that runs the query.
 const activityQuery = `SELECT pid, COALESCE(datname, ''), COALESCE(usename, ''), application_name, COALESCE(state, ''),
  concat_ws(': ', wait_event_type, wait_event), COALESCE(to_char(query_start AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS"Z"'), ''), query
  FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_catalog.pg_backend_pid()`
 
-// queryActivity asks all servers at once what they are doing: a read may run on any of them, and
-// pg_stat_activity tells of one.
+// queryActivity reads pg_stat_activity on all servers concurrently, because a read can run on any
+// of them. A server that cannot be queried yields one row with the error.
 func (p *Proxy) queryActivity() []admin.Activity {
 	c := p.currentConfig()
 	ctx, cancel := context.WithTimeout(context.Background(), c.Monitor.Timeout)
@@ -28,7 +28,7 @@ func (p *Proxy) queryActivity() []admin.Activity {
 	results := make([][]admin.Activity, len(nodes))
 	var wg sync.WaitGroup
 	for i := range nodes {
-		wg.Go(func() { // ends with ctx at the latest
+		wg.Go(func() { // bounded by the timeout of ctx
 			address, login := nodes[i].Address, login
 			login.Verify = p.watcher.Verifier(nodes[i].ID)
 			rows, err := backend.Ask(ctx, address, login, activityQuery)

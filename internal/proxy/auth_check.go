@@ -18,19 +18,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// loginReport is how a user can log in.
+// loginReport describes how a user can log in, or what prevents it.
 type loginReport struct {
-	method     string      // what he proves himself by
-	verifiedBy string      // what that is held against
-	missing    string      // the one thing to do first; "": nothing
-	credential auth.Method // what the proxy then has for servers: the password itself, its md5 hash, or keys for SCRAM
-	localTrust bool        // from this host nothing is asked for
+	method     string      // how the client authenticates, as text for the report
+	verifiedBy string      // what the client's password or certificate is verified against
+	missing    string      // the first thing to fix; empty if the login works
+	credential auth.Method // what the proxy can present to servers: the password, its md5 hash or SCRAM keys
+	localTrust bool        // clients on this host need no authentication
 }
 
 // loginChecker predicts the outcome of a login under a configuration.
 type loginChecker struct{ *config.Config }
 
-// CheckLogin says how a user logs in from this host, and what is missing for it.
+// CheckLogin writes to w how user authenticates from this host. If the user cannot log in, it
+// returns an error that says what is missing. It connects to the servers.
 func CheckLogin(w io.Writer, c *config.Config, user string) error {
 	e, err := loginChecker{c}.predictLogin(user)
 	if err != nil {
@@ -50,7 +51,8 @@ func CheckLogin(w io.Writer, c *config.Config, user string) error {
 	return nil
 }
 
-// predictLogin goes the way of a login (session/auth.go).
+// predictLogin makes the same decisions as a real login, in the same order, and reports the
+// outcome.
 func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	method, decidedBy, err := c.findMethod(user)
 	if err != nil {
@@ -103,8 +105,8 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	return e, nil
 }
 
-// findMethod returns the method for a client on 127.0.0.1 in the monitor's database, and the key
-// or the line that decides it.
+// findMethod returns the authentication method for a client on 127.0.0.1 in the monitor's database,
+// and the configuration key or hba line that selects the method.
 func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy string, err error) {
 	conn := auth.Connection{Database: c.Monitor.Database, User: user, Address: netip.MustParseAddr("127.0.0.1"), TLS: c.TLS.Mode == "require"}
 	if required, ok := auth.Choose(c.Auth.ParsedRules(), conn); ok {
@@ -114,7 +116,7 @@ func (c loginChecker) findMethod(user string) (method auth.Method, decidedBy str
 	if err != nil || files.HBA == nil {
 		return c.Auth.Method, "auth.method", err
 	}
-	conn.TLS = c.OffersTLS() // as libpq prefers
+	conn.TLS = c.OffersTLS() // libpq uses TLS when it is offered
 	e, err := files.HBA.Match(conn, checkEnvironment{c, user})
 	if err == nil && e == nil {
 		err = fmt.Errorf("%s cannot log in from this host. Missing: an entry in auth.hba_file for 127.0.0.1 and the database %s", user, conn.Database)
@@ -149,16 +151,18 @@ func (e checkEnvironment) Roles() ([]string, error) {
 }
 
 func (c loginChecker) isListedUser(user string) bool {
-	secrets, _ := c.Auth.ReadSecrets() // the configuration has been checked
+	secrets, _ := c.Auth.ReadSecrets() // the configuration is already validated
 	_, inFile := secrets[user]
 	return inFile || slices.ContainsFunc(c.Users, func(u config.User) bool { return u.Name == user })
 }
 
-// checkServerLogin has a server say whether what a proof tells opens it.
+// checkServerLogin probes a server, and sets e.missing if the credential that the proxy obtains
+// from the client's authentication cannot log in there.
 func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role session.Role, method auth.Method) {
 	name := quoteIdentifier(user)
 	requested, refusal := c.probeLogin(node, user)
-	// What the proxy itself may be known by does not count: its process, its certificate.
+	// A server that accepts the proxy by its Unix socket or its client certificate does not count
+	// as trusting the user.
 	e.localTrust = method == auth.Auto && refusal == nil && requested == "" && !strings.HasPrefix(node, "/") && c.Servers.CertFile == ""
 	switch {
 	case e.missing != "":
@@ -173,7 +177,8 @@ func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role s
 	}
 }
 
-// lookUpRole asks the first server that answers.
+// lookUpRole returns the user's role as seen by the first server that responds, and that server's
+// address.
 func (c loginChecker) lookUpRole(user string) (node string, role session.Role, err error) {
 	login := backend.Login{User: c.Monitor.User, Password: c.Monitor.Password, Database: c.Monitor.Database, TLS: c.Servers.TLSOptions()}
 	resolver := nodeResolver{log: slog.New(slog.DiscardHandler)}
@@ -190,7 +195,8 @@ func (c loginChecker) lookUpRole(user string) (node string, role session.Role, e
 	return "", role, fmt.Errorf("no server tells how %s can log in:\n%w", user, errs)
 }
 
-// predictPasswordLogin is the way for passwords that the proxy can check.
+// predictPasswordLogin handles md5 and SCRAM logins, in which the proxy verifies the password
+// itself against a hash from the configuration or the server.
 func (c loginChecker) predictPasswordLogin(node, user string, role session.Role, method auth.Method) (loginReport, error) {
 	configured, where, err := c.configuredVerifier(user)
 	if err != nil {
@@ -221,15 +227,16 @@ func (c loginChecker) predictPasswordLogin(node, user string, role session.Role,
 	return e, nil
 }
 
-// quoteIdentifier quotes a role's name for SQL.
+// quoteIdentifier quotes a role name for SQL.
 func quoteIdentifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
 
-// scramRehashSQL has a server keep a role's password for SCRAM.
+// scramRehashSQL returns the SQL that stores a role's password as a SCRAM verifier.
 func scramRehashSQL(name string) string {
 	return "SET password_encryption = 'scram-sha-256'; ALTER ROLE " + name + " PASSWORD '...'"
 }
 
-// configuredVerifier is what the configuration has of a user's password, and where.
+// configuredVerifier returns the user's password or password hash from the configuration, and where
+// it was found. It returns the zero Verifier if there is none.
 func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where string, err error) {
 	secrets, err := c.Auth.ReadSecrets()
 	if err != nil {
@@ -248,7 +255,8 @@ func (c loginChecker) configuredVerifier(user string) (v auth.Verifier, where st
 	return v, where, err
 }
 
-// predictWithoutVerifier is the way where neither the configuration nor the servers tell of a password.
+// predictWithoutVerifier handles a user whose password hash is neither configured nor readable on
+// the servers.
 func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
 	grant := "in " + c.Monitor.Database + ": GRANT SELECT (rolname, rolpassword, rolcanlogin, rolvaliduntil) ON pg_authid TO " + quoteIdentifier(c.Monitor.User)
 	if c.Auth.Lookup == "off" {
@@ -264,7 +272,7 @@ func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
 	return e
 }
 
-// predictCleartextLogin is the way for passwords that only a server can judge.
+// predictCleartextLogin handles a login with a cleartext password, which only a server can verify.
 func (c loginChecker) predictCleartextLogin() loginReport {
 	e := loginReport{method: "with a password in clear, over TLS or from this host", verifiedBy: "what a server says that asks for it", credential: auth.Password}
 	if len(c.TLS.KeyPairs()) == 0 && !config.IsLoopback(c.Listen) {
@@ -273,8 +281,8 @@ func (c loginChecker) predictCleartextLogin() loginReport {
 	return e
 }
 
-// missingServerCredential is what is missing for the proxy to log in to a server as somebody who gives it nothing
-// that opens one.
+// missingServerCredential returns what the proxy lacks to log in to a server for a client that
+// sends no password, or "" if it lacks nothing.
 func (c loginChecker) missingServerCredential(node, user string) string {
 	if configured, _, _ := c.configuredVerifier(user); configured.Method() == auth.Password {
 		return ""
@@ -294,7 +302,8 @@ func (c loginChecker) missingServerCredential(node, user string) string {
 		"and in pg_ident.conf: lsnproxy " + cmp.Or(own, "COMMON-NAME") + " all\n" + err.Error()
 }
 
-// probeLogin logs in to a server without a password, and returns what it has asked for.
+// probeLogin tries to log in to a server without a password, and returns the authentication method
+// that the server requested.
 func (c loginChecker) probeLogin(node, user string) (requested auth.Method, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()

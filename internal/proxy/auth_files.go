@@ -9,14 +9,15 @@ import (
 
 const (
 	authFilesInterval = time.Second
-	// A changed file is used only if it stays the same for so long. One that is being written in
-	// place may lack the entry or option that refuses somebody.
+	// A changed file is used only after it has stayed the same for this long. A partly written file
+	// may lack an entry or option that rejects a client.
 	authFilesSettleTime = 200 * time.Millisecond
 )
 
-// watchAuthFiles applies changes of the files until the proxy closes.
+// watchAuthFiles polls auth.file, auth.hba_file and auth.ident_file, and applies their changes
+// until the proxy closes.
 func (p *Proxy) watchAuthFiles() {
-	var badUserlist, badHBA config.FileSet // the versions whose error has been logged
+	var badUserlist, badHBA config.FileSet // invalid file versions whose error is already logged
 	for p.sleep(topology.UntilTick(authFilesInterval)) {
 		previous := p.currentConfig()
 		if previous.authFiles.UserlistFiles.Changed() && (badUserlist == nil || badUserlist.Changed()) {
@@ -49,7 +50,7 @@ func (p *Proxy) isSettled(files config.FileSet) bool {
 	return p.sleep(authFilesSettleTime) && !files.Changed()
 }
 
-// sleep reports false if the proxy begins to close first.
+// sleep waits for d. It returns false early if the proxy begins to close.
 func (p *Proxy) sleep(d time.Duration) bool {
 	select {
 	case <-time.After(d):
@@ -59,7 +60,8 @@ func (p *Proxy) sleep(d time.Duration) bool {
 	}
 }
 
-// replaceAuthFiles puts files into effect, unless a reload has replaced the setup meanwhile.
+// replaceAuthFiles puts files into effect, unless a reload has replaced the previous configuration
+// in the meantime.
 func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles, key string) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()
@@ -69,7 +71,8 @@ func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles,
 	next := *previous
 	next.authFiles = files
 	if from := p.reload.source; from != nil && previous.Monitor.PasswordFile == "" {
-		// The monitor's password may come from the userlist. Errors in other files do not concern it.
+		// The monitor's password may come from auth.file, so load it again. Errors in other files
+		// do not affect the password and are ignored.
 		if c, _ := config.Load(*from); c.Monitor.User == previous.Monitor.User && c.Monitor.Password != "" {
 			next.Monitor.Password = c.Monitor.Password
 		}

@@ -20,7 +20,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestTokenRequiredByReload: the setting reaches the HTTP port at once.
+// TestTokenRequiredByReload checks that a reload applies http_token_required to the HTTP port at
+// once.
 func TestTokenRequiredByReload(t *testing.T) {
 	p, rewrite := startReloadable(t, "http_token: secret\n")
 	rewrite("http_token: secret\nhttp_token_required: true\n")
@@ -36,8 +37,8 @@ func TestTokenRequiredByReload(t *testing.T) {
 	}
 }
 
-// TestAuthFilesAreWatched: changes count without a reload, and a broken file neither replaces
-// the rules nor delays a change of the other file.
+// TestAuthFilesAreWatched checks that changes to the authentication files take effect without a
+// reload, and that an invalid file neither replaces the rules nor delays a change of another file.
 func TestAuthFilesAreWatched(t *testing.T) {
 	t.Parallel()
 	c, dir := pgtest.Start(t, pgcluster.Options{}), t.TempDir()

@@ -13,8 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/lagwatch"
 )
 
-// startElection takes part in elections, if the configuration wants it: in the place of another process
-// if that has left something. web takes the commands of other proxies; nil: nobody does.
+// startElection joins the election of a coordinator, if the configuration needs one. httpListener
+// is advertised to the other proxies for forwarded commands, and may be nil. electionState is what
+// the old process handed over in a take-over, or nil.
 func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electionState []byte) (err error) {
 	if !c.NeedsElection() {
 		return nil
@@ -42,11 +43,12 @@ func (p *Proxy) startElection(c config.Config, httpListener net.Listener, electi
 	p.lease.node.Store(p.election)
 	p.server.ShareDefinitionChanges(p.lease.broadcast)
 	p.lease.stop = make(chan struct{})
-	p.lease.forwarder.Go(func() { p.forwardDecrees() }) // ends with mandate.stop; stopElection waits for it
+	p.lease.forwarder.Go(func() { p.forwardDecrees() }) // stopElection ends the goroutine and waits for it
 	return nil
 }
 
-// forwardDecrees tells the watcher of each decree.
+// forwardDecrees passes each new decree (the agreed leader record) to the watcher until
+// p.lease.stop is closed.
 func (p *Proxy) forwardDecrees() {
 	for {
 		changed := p.election.Changed()
@@ -60,8 +62,8 @@ func (p *Proxy) forwardDecrees() {
 	}
 }
 
-// leaseSource is the right to write that the election gives this proxy: none before it
-// has begun.
+// leaseSource gives sessions the write lease that this proxy gets from the election. Before the
+// election has started there is no lease. Its methods are safe for concurrent use.
 type leaseSource struct {
 	node      atomic.Pointer[election.Node]
 	stop      chan struct{}
@@ -89,30 +91,32 @@ func (m *leaseSource) Acknowledge(epoch uint64) {
 	}
 }
 
-// receiveFromSuccessor takes what the process that has this one's seat has for it.
+// receiveFromSuccessor passes an election message from the new process of a take-over to the
+// election node.
 func (m *leaseSource) receiveFromSuccessor(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.Hear(message)
 	}
 }
 
-// receiveFromPredecessor takes what the process says whose seat this one has.
+// receiveFromPredecessor passes an election message from the old process of a take-over to the
+// election node.
 func (m *leaseSource) receiveFromPredecessor(message []byte) {
 	if n := m.node.Load(); n != nil {
 		n.HearGuest(message)
 	}
 }
 
-// broadcast sends a packet to all other proxies: a notice of DDL, or a cancel request, whose
-// key only the proxy that has the session can check.
+// broadcast sends a packet to all other proxies. The packet is a DDL notice or a cancel request,
+// whose key only the proxy with the session can check.
 func (m *leaseSource) broadcast(packet []byte) {
 	if n := m.node.Load(); n != nil {
-		_ = n.Forward("", packet) // as with any cancel request, nobody is told
+		_ = n.Forward("", packet) // best effort, like any cancel request
 	}
 }
 
-// advertisedAddress is where other hosts reach an address that this one listens on: at
-// the host that gossip advertises if it listens everywhere.
+// advertisedAddress returns the address at which other hosts reach a listener. For a wildcard
+// address it uses the host of cluster.advertise or cluster.bind.
 func (p *Proxy) advertisedAddress(c config.Config, listening net.Addr) string {
 	a := listening.(*net.TCPAddr)
 	if !a.IP.IsUnspecified() {

@@ -15,7 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// newConsole is the console as package session wants it; nil if nobody may use it.
+// newConsole returns the admin console for package session, or nil if no console user is
+// configured.
 func (p *Proxy) newConsole() *session.Console {
 	k := p.currentConfig().Console
 	if len(k.Users)+len(k.Watchers) == 0 {
@@ -35,7 +36,7 @@ func (p *Proxy) newConsole() *session.Console {
 		Admits: func(user string) bool { return slices.Contains(k.Users, user) || k.IsWatcher(user) },
 		Run: func(ctx context.Context, user, statements string) ([]session.Table, error) {
 			source := &readOnly
-			switch current := &p.currentConfig().Console; { // the rights may be others than when the user came
+			switch current := &p.currentConfig().Console; { // a reload may have changed the user's privileges since login
 			case slices.Contains(current.Users, user):
 				source = &full
 			case !current.IsWatcher(user):
@@ -55,7 +56,8 @@ func (p *Proxy) newConsole() *session.Console {
 	}
 }
 
-// adminSource is what admin shows and does.
+// adminSource returns the callbacks through which package admin reads the proxy's state and runs
+// commands.
 func (p *Proxy) adminSource() admin.Source {
 	return admin.Source{
 		Snapshot: p.metricsSnapshot, Counters: p.visitCounters, Ready: p.checkReady, Writes: p.checkWritable, Status: p.Status,
@@ -84,7 +86,7 @@ func (p *Proxy) listClients() []admin.Client {
 	return all
 }
 
-// listServers tells of the connections that clients hold, and of those that rest.
+// listServers returns the server connections that clients hold, followed by the idle ones.
 func (p *Proxy) listServers() []admin.Server {
 	v := p.board.View()
 	var all []admin.Server
@@ -103,13 +105,14 @@ func (p *Proxy) listServers() []admin.Server {
 	return all
 }
 
-// switchoverOrForward is switchover, passed on to the coordinator where that is another
-// proxy.
+// switchoverOrForward runs a switchover, or forwards the request if another proxy is the
+// coordinator.
 func (p *Proxy) switchoverOrForward(ctx context.Context, to string) error {
 	return p.forwardToCoordinator(p.switchover(ctx, to), http.MethodPost, "/switchover?to="+url.QueryEscape(to))
 }
 
-// forwardToCoordinator asks the coordinator over HTTP for what err says that only that one can do.
+// forwardToCoordinator sends the HTTP request to the coordinator if err is an *admin.Elsewhere with
+// the coordinator's address. Otherwise it returns err.
 func (p *Proxy) forwardToCoordinator(err error, method, path string) error {
 	var elsewhere *admin.Elsewhere
 	if !errors.As(err, &elsewhere) || elsewhere.HTTP == "" {

@@ -11,7 +11,7 @@ import (
 // pgBouncerVersion is the PgBouncer release whose tables the console imitates.
 const pgBouncerVersion = "1.25.2"
 
-// pgBouncerSource feeds the tables of PgBouncer's console.
+// pgBouncerSource returns the callbacks that fill the PgBouncer-compatible console tables.
 func (p *Proxy) pgBouncerSource() *admin.PgBouncer {
 	return &admin.PgBouncer{
 		Console: config.PgBouncerConsole, Version: pgBouncerVersion,

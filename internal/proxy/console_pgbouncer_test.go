@@ -22,9 +22,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// consoleResult is what a console answers.
+// consoleResult is the result of a console command.
 type consoleResult struct {
-	types map[string]uint32 // of the columns
+	types map[string]uint32 // type OID by column name
 	rows  []map[string]string
 }
 
@@ -67,7 +67,7 @@ func startPgBouncer(t *testing.T, server string) (address string) {
 		"unix_socket_dir =\nauth_type = any\nadmin_users = postgres\n", host, serverPort, port)
 	pgtest.Must(t, os.WriteFile(file, []byte(text), 0o644))
 	cmd := exec.Command(program, "-q", file)
-	if os.Getuid() == 0 { // as which it refuses to run
+	if os.Getuid() == 0 { // PgBouncer refuses to run as root
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	}
 	pgtest.Must(t, cmd.Start())
@@ -78,8 +78,8 @@ func startPgBouncer(t *testing.T, server string) (address string) {
 	return address
 }
 
-// TestPgBouncerTables: each column that PgBouncer has is there, with the same type, and what
-// exporters read has real figures.
+// TestPgBouncerTables checks that every column of PgBouncer's console exists with the same type,
+// and that the columns which exporters read have real values.
 func TestPgBouncerTables(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
@@ -130,7 +130,7 @@ func TestPgBouncerTables(t *testing.T) {
 		" ACTIVE_SOCKETS FDS CONFIG MEM VERSION DNS_HOSTS DNS_ZONES") {
 		want, got := queryConsole(t, theirs, "SHOW "+table), queryConsole(t, ours, "SHOW "+table)
 		for column, oid := range want.types {
-			if got.types[column] != oid && column != "reserve_pool_size" { // which is reserve_pool here, as long before
+			if got.types[column] != oid && column != "reserve_pool_size" { // lsnproxy keeps the older column name reserve_pool
 				t.Errorf("SHOW %s: column %s has type %d, with PgBouncer %d", table, column, got.types[column], oid)
 			}
 		}
@@ -156,8 +156,8 @@ func startWithPgBouncerConsole(t *testing.T, cluster *pgcluster.Cluster) *Proxy 
 	return p
 }
 
-// TestPgBouncerCommands: PAUSE, restart of the server, RESUME, and pgbench does not see it;
-// and what the other commands do.
+// TestPgBouncerCommands checks that pgbench sees no error across PAUSE, a server restart and
+// RESUME. It then checks the other PgBouncer commands.
 func TestPgBouncerCommands(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{})
@@ -185,7 +185,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	var out strings.Builder
 	load.Stdout, load.Stderr = &out, &out
 	pgtest.Must(t, load.Start())
-	time.Sleep(100 * time.Millisecond) // so that it is likely to be in the middle
+	time.Sleep(100 * time.Millisecond) // let pgbench get into its transactions
 	run(console, "PAUSE", "")
 	run(console, "PAUSE", "55000")
 	pgtest.Must(t, cluster.Leader().Restart(t.Context()))

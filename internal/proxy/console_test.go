@@ -21,8 +21,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestConsole: psql at the proxy's own database, as an operator, as a watcher and as
-// somebody else.
+// TestConsole runs psql against the console as an administrator, as a read-only user and as a user
+// without access.
 func TestConsole(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -125,7 +125,8 @@ func TestConsole(t *testing.T) {
 	}
 }
 
-// TestConsoleProtocol: what prepares statements is told so, and can go on.
+// TestConsoleProtocol checks that the console rejects prepared statements, oversized queries and
+// random messages without breaking.
 func TestConsoleProtocol(t *testing.T) {
 	c := mustLoad(t, config.Source{Nodes: []string{"127.0.0.1:1"}, Overrides: []string{"listen=127.0.0.1:0", "http=", "auth.method=trust"}})
 	c.Console.Users = []string{"postgres"}
@@ -155,14 +156,14 @@ func TestConsoleProtocol(t *testing.T) {
 	waiting, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/lsnproxy?sslmode=disable")
 	pgtest.Must(t, err)
 	defer waiting.Close(t.Context())
-	p.Close(time.Hour) // which an operator does not hold up
+	p.Close(time.Hour) // a console session must not delay the shutdown
 	if _, err := waiting.Exec(t.Context(), "SHOW VERSION", pgx.QueryExecModeSimpleProtocol); err == nil {
 		t.Errorf("after the end: %v", err)
 	}
 }
 
-// sendRandomMessages logs in to the console and sends whole messages of any type with anything in
-// them.
+// sendRandomMessages logs in to the console and sends correctly framed messages with random types
+// and contents.
 func sendRandomMessages(t *testing.T, address string, rng *rand.Rand) {
 	conn, err := net.Dial("tcp", address)
 	pgtest.Must(t, err)

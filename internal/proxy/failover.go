@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// startFailover begins to look after the leader.
+// startFailover starts the failover runner, if the configuration needs one.
 func (p *Proxy) startFailover(c config.Config) {
 	if !c.NeedsFailover() {
 		return
@@ -40,7 +40,7 @@ func (p *Proxy) startFailover(c config.Config) {
 		o.Database = c.Monitor.Database
 	}
 	if f.PatroniCA != "" {
-		o.PatroniCA, _ = config.LoadCertPool(f.PatroniCA) // checked when it was loaded
+		o.PatroniCA, _ = config.LoadCertPool(f.PatroniCA) // validated when the configuration was loaded
 	}
 	p.failover, p.failoverMode = failover.New(p.election, o), f.Mode
 	p.failover.Start()
@@ -52,7 +52,7 @@ func (p *Proxy) stopFailover() {
 	}
 }
 
-// failoverState is what `lsnproxy status` shows of it.
+// failoverState returns the failover runner's state for `lsnproxy status`.
 func (p *Proxy) failoverState() *admin.FailoverState {
 	s := p.failover.Status()
 	f := &admin.FailoverState{Coordinates: s.Coordinates, Phase: string(s.Phase), Blocked: s.Blocked, Why: s.Why, Remedy: s.Remedy}
@@ -68,7 +68,8 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 	return f
 }
 
-// switchover has the leader changed.
+// switchover makes the node with address to the leader, or the best follower if to is empty. It
+// returns an *admin.Elsewhere if this proxy is not the coordinator.
 func (p *Proxy) switchover(ctx context.Context, to string) error {
 	if p.stage.Load() == stageStarting || p.failover == nil {
 		return errors.New("this proxy does not promote: failover.mode is observe")

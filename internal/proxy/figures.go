@@ -10,11 +10,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// metricsSnapshot gathers what the packages say of themselves for admin, which sees
-// none of them.
+// metricsSnapshot collects the statistics of all components and converts them for package admin,
+// which imports none of those components.
 func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	sessions := p.server.Stat()
-	watch := p.watcher.Stat() // behind it, so that every node that has served is there
+	watch := p.watcher.Stat() // read second, so that it includes every node that sessions have used
 	s := admin.Snapshot{
 		Sessions: admin.Sessions{
 			Connected: sessions.Connected, Clients: sessions.Clients,
@@ -70,7 +70,7 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	for i, n := range watch.Nodes {
 		s.Nodes = append(s.Nodes, toAdminNode(&n.Node, leader, now))
 		a := &s.Nodes[i]
-		if i < len(sessions.Writes) { // else it was added a moment ago
+		if i < len(sessions.Writes) { // a node that was just added has no count yet
 			a.Writes = sessions.Writes[i]
 		}
 		a.Samples, a.Failures = n.Samples, n.Failures
@@ -110,14 +110,14 @@ func (p *Proxy) metricsSnapshot() admin.Snapshot {
 	return s
 }
 
-// visitCounters tells of the counters that packages describe themselves.
+// visitCounters calls visit for each counter that carries its own metric name and help text.
 func (p *Proxy) visitCounters(visit func(name, help string, value uint64)) { p.server.Counters(visit) }
 
 func toHistogram(d *session.Durations) admin.Histogram {
 	return admin.Histogram{Bounds: session.WaitBounds[:], Counts: d.By[:], Sum: d.Total}
 }
 
-// toAdminLease is this proxy's right to write as of now.
+// toAdminLease converts the state of this proxy's write lease at the time now.
 func toAdminLease(s *election.State, now time.Time) *admin.WriteLease {
 	l := &admin.WriteLease{Coordinator: s.Coordinator != "", Voters: len(s.Voters)}
 	if !s.Lease.Retiring {
@@ -137,7 +137,7 @@ func toAdminNode(n *topology.Node, leader int, now topology.Instant) admin.Node 
 		Timeline: n.Position.Timeline, Position: uint64(n.Position.LSN), Received: uint64(n.Received),
 		Follows:  n.Role == topology.RoleFollower,
 		LagBytes: n.LagBytes, Lag: n.Lag,
-		// The lag of a follower is told only while its log is the leader's.
+		// A follower's lag is reported only while its WAL is part of the leader's history.
 		LagKnown: (n.State == topology.Usable || n.State == topology.Lagging) && n.Lag != topology.LagUnknown,
 		AgeKnown: n.Sampled != 0, Age: now.Since(n.Sampled),
 	}

@@ -9,7 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// controller is what operators do with the proxy and with databases, on the console and over HTTP.
+// controller runs the operator commands, such as PAUSE, RESUME and RELOAD, that arrive on the
+// console or over HTTP.
 type controller struct{ p *Proxy }
 
 func (g controller) Pause(ctx context.Context, database string) error {
@@ -21,10 +22,11 @@ func (g controller) Pause(ctx context.Context, database string) error {
 	return err
 }
 
-// pauseWarningDelay is when the log tells whom a pause is waiting for.
+// pauseWarningDelay is how long a pause waits before it logs the clients that block it.
 const pauseWarningDelay = 5 * time.Second
 
-// logPauseBlockers names those who have not given their connection back.
+// logPauseBlockers logs each client that still holds a server connection. An empty database means
+// all databases.
 func (g controller) logPauseBlockers(database string) {
 	for _, c := range g.p.server.List() {
 		if c.Holds && c.State != "replication" && (database == "" || c.Database == database) {
@@ -62,7 +64,7 @@ func (g controller) Kill(database string) {
 	g.p.server.Kill(database)
 }
 
-// Reconnected looks until no session holds an old connection.
+// Reconnected waits until no session holds a server connection that was opened before RECONNECT.
 func (g controller) Reconnected(ctx context.Context, database string) error {
 	for g.p.server.Outdated(database) > 0 {
 		select {
@@ -78,19 +80,20 @@ func (g controller) Reload() ([]admin.Change, error) { return g.p.Reload() }
 
 func (g controller) Set(key, value string) error { return g.p.setKey(key, value) }
 
-// Shutdown tells the process what an operator would by kill.
+// Shutdown sends SIGTERM to this process. If wait asks for it, Shutdown first refuses new clients,
+// and sends the signal in the background once the clients or server connections are gone.
 func (g controller) Shutdown(wait admin.Awaited) error {
 	if wait == admin.AwaitNothing {
 		return syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 	}
 	if g.p.stage.Load() == stageServing {
-		g.p.server.Refuse() // before /readyz says so
+		g.p.server.Refuse() // refuse clients before /readyz reports the shutdown
 	}
 	if !g.p.stage.CompareAndSwap(stageServing, stageStopping) {
 		return errors.New("the proxy is shutting down already")
 	}
 	g.p.log.Info("no new clients are let in", "command", "SHUTDOWN "+wait)
-	g.p.background.Go(func() { // ends with the proxy, which waits for it
+	g.p.background.Go(func() { // ends when Close begins, at the latest
 		if g.waitForDrain(wait) == nil {
 			_ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM)
 		}
@@ -100,7 +103,8 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 
 func (g controller) Stopping() bool { return g.p.stage.Load() == stageStopping }
 
-// waitForDrain returns when what a shutdown waits for is over. The error is that the proxy ends before.
+// waitForDrain waits until all server connections are closed or all clients have disconnected, as
+// wait selects. It fails if the proxy closes first.
 func (g controller) waitForDrain(wait admin.Awaited) error {
 	if wait == admin.AwaitServers {
 		return g.p.server.Pause(g.p.ctx, "")

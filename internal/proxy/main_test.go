@@ -13,7 +13,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	// Once and for all: whoever dials reads the variable.
+	// Replace the resolver only once, because every dialing goroutine reads net.DefaultResolver.
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 		if dns := nameServer.Load(); dns != nil {
 			return dns.Resolver().Dial(ctx, network, address)
@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 
 var nameServer atomic.Pointer[pgtest.DNS]
 
-// useTestDNS has all names of this process looked up with the test's own server.
+// useTestDNS sends all DNS lookups of this process to a test server until the test ends.
 func useTestDNS(t *testing.T) *pgtest.DNS {
 	dns := pgtest.NewDNS(t)
 	nameServer.Store(dns)

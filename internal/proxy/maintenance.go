@@ -11,14 +11,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 )
 
-// setMaintenance announces work on the servers for a while, or with 0 ends it.
+// setMaintenance starts a maintenance window of length d, in which an unresponsive leader is not
+// replaced. A d of 0 ends the window.
 func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	if p.stage.Load() == stageStarting || p.failover == nil || p.failoverMode != failover.Promote {
 		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
 	}
 	var m election.Maintenance
 	if d > 0 {
-		m.Until = time.Now().Add(d).Round(0) // by the clock on the wall
+		m.Until = time.Now().Add(d).Round(0) // drop the monotonic clock reading
 	}
 	err := p.election.Maintain(ctx, m)
 	if errors.Is(err, election.ErrNotCoordinator) {
@@ -27,7 +28,8 @@ func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	return err
 }
 
-// setMaintenanceOrForward is maintain, passed on to the coordinator where that is another proxy.
+// setMaintenanceOrForward calls setMaintenance, or forwards the request if another proxy is the
+// coordinator.
 func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) error {
 	method, path := http.MethodDelete, "/maintenance"
 	if d > 0 {

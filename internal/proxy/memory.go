@@ -14,16 +14,18 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// timelineFile keeps the newest timeline that was seen in a file: an old leader that has come
-// back looks like any other to a proxy that has started anew and reaches nothing else.
+// timelineFile stores the newest known timeline in the file that monitor.memory names. Without the
+// file, a restarted proxy that reaches only a former leader cannot tell that this server was
+// replaced. One goroutine does all the writing.
 type timelineFile struct {
-	path       string        // "": none
-	changed    chan struct{} // one slot: the board may show a newer timeline than the file
-	handedOver atomic.Bool   // to another process, which writes the file now
+	path       string        // empty if no file is configured
+	changed    chan struct{} // capacity 1; signals that the View may have a newer timeline than the file
+	handedOver atomic.Bool   // set once the new process of a take-over writes the file
 	writer     sync.WaitGroup
 }
 
-// readTimelineFile returns the timeline that a file holds; none if there is no file.
+// readTimelineFile returns the timeline stored in file, or the zero Timeline if there is no such
+// file.
 func readTimelineFile(file string) (t lagwatch.Timeline, err error) {
 	text, err := os.ReadFile(file)
 	if file == "" || errors.Is(err, fs.ErrNotExist) {
@@ -38,12 +40,12 @@ func readTimelineFile(file string) (t lagwatch.Timeline, err error) {
 	return t, nil
 }
 
-// startWriter writes the newest timeline that board shows, whenever it is told of one.
+// startWriter starts a goroutine that stores the board's newest timeline after each notifyChanged.
 func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 	if m.path == "" {
 		return
 	}
-	m.writer.Go(func() { // until close
+	m.writer.Go(func() { // runs until close is called
 		for range m.changed {
 			if m.handedOver.Load() {
 				continue
@@ -56,7 +58,7 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 	})
 }
 
-// notifyChanged says that there is a newer timeline. It does not wait.
+// notifyChanged tells the writer that there is a newer timeline. It does not block.
 func (m *timelineFile) notifyChanged() {
 	select {
 	case m.changed <- struct{}{}:
@@ -64,13 +66,13 @@ func (m *timelineFile) notifyChanged() {
 	}
 }
 
-// close returns when all is written. Nobody may call note any more.
+// close waits for pending writes. notifyChanged must not be called afterwards.
 func (m *timelineFile) close() {
 	close(m.changed)
 	m.writer.Wait()
 }
 
-// write puts a timeline in the place of the one in the file, whole or not at all.
+// write atomically replaces the timeline in the file.
 func (m *timelineFile) write(t lagwatch.Timeline) error {
 	f, err := os.CreateTemp(filepath.Dir(m.path), filepath.Base(m.path)+".*")
 	if err != nil {

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestOldLeaderAfterRestart: a proxy that starts anew while only an old leader is there
-// does not take it for the leader, if it may remember what there was.
+// TestOldLeaderAfterRestart checks that with monitor.memory a restarted proxy does not accept a
+// former leader as the leader, even if no other server is reachable.
 func TestOldLeaderAfterRestart(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -36,7 +36,7 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 	starts(file, 200, "leader "+next.Addr())
 	pgtest.Must(t, next.Kill())
 	starts(file, 503, "timeline 2 exists")
-	starts("", 200, "leader "+old.Addr()) // control: nobody can know
+	starts("", 200, "leader "+old.Addr()) // control: without the file the proxy cannot know
 
 	pgtest.Must(t, os.WriteFile(file, []byte("something else"), 0o600))
 	c := mustLoad(t, config.Source{Nodes: []string{old.Addr()}, Overrides: []string{"listen=127.0.0.1:0", "monitor.memory=" + file}})

@@ -19,27 +19,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// nodeResolver remembers what the names among the nodes stood for when they were looked up last.
+// nodeResolver resolves the DNS names and SRV records in nodes to server addresses, and caches the
+// latest results. It is safe for concurrent use.
 type nodeResolver struct {
 	log *slog.Logger
 
-	mu      sync.Mutex // held while they are looked up
+	mu      sync.Mutex // guards the fields below; held during a lookup
 	cache   map[string]resolution
 	changed []string // nodes whose addresses changed at the latest lookup
 }
 
-// resolution is what a name stands for.
+// resolution is the result of resolving one entry of nodes.
 type resolution struct {
 	servers   []string
-	addresses []string // the name's addresses, where it is one node
-	err       error    // it was not found, or there is something to say of it
+	addresses []string // the addresses of a name that is treated as a single node
+	err       error    // the lookup error, or a warning about the result
 }
 
-// resolveTimeout is how long the names may take to be found.
+// resolveTimeout limits the time to resolve all names.
 const resolveTimeout = 5 * time.Second
 
-// resolveServers are the addresses that the nodes of a configuration stand for. A name that is not found stands for
-// what it did before.
+// resolveServers returns the server addresses for the configured nodes. A name that cannot be
+// resolved keeps its previous result. resolveServers fails if an SRV record has no result yet, or
+// if there are too many servers.
 func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (all []string, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -68,7 +70,8 @@ func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (al
 	}
 	n.changed = nil
 	for node, m := range known {
-		// A name that now stands for several nodes has not moved: a check could reach any of them.
+		// A name that now resolves to several nodes is not marked as changed, because a health
+		// check by that name could reach any of them.
 		if len(m.servers) == 1 && !slices.Equal(m.addresses, n.cache[node].addresses) {
 			n.changed = append(n.changed, node)
 		}
@@ -87,7 +90,8 @@ func (n *nodeResolver) addressChanged(node string) bool {
 	return slices.Contains(n.changed, node)
 }
 
-// resolveNode looks a node up; was is what it stood for, nil if that is not known.
+// resolveNode resolves one entry of nodes. previous is the result of the last lookup, or nil if
+// there was none.
 func resolveNode(ctx context.Context, c *config.Config, node string, previous []string) resolution {
 	switch {
 	case config.IsSRVName(node):
@@ -102,28 +106,31 @@ func resolveNode(ctx context.Context, c *config.Config, node string, previous []
 	addresses, err := lookUpAddresses(ctx, node)
 	wasSingle := len(previous) == 0 || len(previous) == 1 && previous[0] == node
 	switch {
-	case wasSingle && len(addresses) <= 1: // whoever connects finds it, or tells why not
+	case wasSingle && len(addresses) <= 1: // each connection attempt resolves the name and reports its errors
 		return resolution{servers: []string{node}, addresses: addresses}
 	case err != nil:
 		return resolution{servers: previous, err: err}
 	case c.Failover.Mode == failover.Promote:
 		return resolution{servers: []string{node}, addresses: addresses, err: fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
 			"name them one by one, or a service's record (SRV) that does", len(addresses))}
-	case wasSingle && previous != nil: // until the next look, so that sessions find the others watched
+	// Keep the name as a node until the next refresh, so that the watcher samples the new nodes
+	// before sessions need them.
+	case wasSingle && previous != nil:
 		addresses = append(addresses, node)
 	}
 	return resolution{servers: addresses}
 }
 
-// lookUpAddresses finds the servers behind a name, as addresses of nodes. One with addresses of both families has,
-// as a rule, one of each: those count that this host prefers, unless only the others are several.
+// lookUpAddresses resolves a host name and returns one node address per IP address. A dual-stack
+// server usually has one IPv4 and one IPv6 address, so only one family is used: the family that
+// this host prefers, unless only the other family has several addresses.
 func lookUpAddresses(ctx context.Context, node string) (all []string, err error) {
 	host, _, _ := net.SplitHostPort(node)
 	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 	if err != nil {
 		return nil, err
 	}
-	var preferred, others []netip.Addr // found has the preferred ones first
+	var preferred, others []netip.Addr // the resolver sorts the preferred family first
 	for _, a := range found {
 		if a = a.Unmap(); a.Is4() == found[0].Unmap().Is4() {
 			preferred = append(preferred, a)
@@ -134,14 +141,14 @@ func lookUpAddresses(ctx context.Context, node string) (all []string, err error)
 	if len(preferred) == 1 && len(others) > 1 {
 		preferred = others
 	}
-	slices.SortFunc(preferred, netip.Addr.Compare) // they come in any order
+	slices.SortFunc(preferred, netip.Addr.Compare) // DNS returns addresses in any order
 	for _, a := range slices.Compact(preferred) {
 		all = append(all, servers.Among(node, a.String()))
 	}
 	return all, nil
 }
 
-// lookUpSRV returns the servers that a record names.
+// lookUpSRV returns the sorted addresses of the servers in an SRV record.
 func lookUpSRV(ctx context.Context, record string) ([]string, error) {
 	_, found, err := net.DefaultResolver.LookupSRV(ctx, "", "", record)
 	if err != nil {
@@ -149,18 +156,19 @@ func lookUpSRV(ctx context.Context, record string) ([]string, error) {
 	}
 	var all []string
 	for _, s := range found {
-		if host := strings.TrimSuffix(s.Target, "."); host != "" { // a lone dot says that there is no such service
+		if host := strings.TrimSuffix(s.Target, "."); host != "" { // the target "." means that the service is not offered
 			all = append(all, net.JoinHostPort(host, strconv.Itoa(int(s.Port))))
 		}
 	}
 	if len(all) == 0 {
 		return nil, errors.New("the record names no server")
 	}
-	slices.Sort(all) // they come in any order
+	slices.Sort(all) // DNS returns targets in any order
 	return all, nil
 }
 
-// restartDNSRefresh looks names up until close, or until there is another configuration.
+// restartDNSRefresh stops the previous refresh goroutine. If the current nodes contain DNS names,
+// it starts a goroutine that resolves them every dns.refresh until Close.
 func (p *Proxy) restartDNSRefresh() {
 	if p.stopDNSRefresh != nil {
 		p.stopDNSRefresh()
@@ -189,7 +197,8 @@ func (p *Proxy) restartDNSRefresh() {
 	})
 }
 
-// refreshNodes has the proxy go on with the servers that the nodes of a setup stand for now.
+// refreshNodes resolves the nodes of active and passes the servers to the watcher and the failover
+// runner, unless a reload has replaced active in the meantime.
 func (p *Proxy) refreshNodes(ctx context.Context, active *activeConfig) error {
 	servers, err := p.resolver.resolveServers(ctx, &active.Config)
 	if err != nil {

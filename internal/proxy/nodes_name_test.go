@@ -21,7 +21,8 @@ import (
 
 const serviceName = "pg.example.org"
 
-// dnsService is a name for servers, which are behind addresses of this host, all at one port.
+// dnsService is a DNS name whose addresses are loopback addresses with a common port, each
+// forwarding to a server.
 type dnsService struct {
 	t     *testing.T
 	dns   *pgtest.DNS
@@ -34,7 +35,7 @@ func newService(t *testing.T) *dnsService {
 	return &dnsService{t: t, dns: useTestDNS(t), port: "0", links: make(map[string]*pgcluster.Link)}
 }
 
-// forward has a server be found at an address.
+// forward makes connections to address reach server.
 func (s *dnsService) forward(address, server string) {
 	s.t.Helper()
 	if link := s.links[address]; link != nil {
@@ -49,10 +50,10 @@ func (s *dnsService) forward(address, server string) {
 	_, s.port, _ = net.SplitHostPort(link.Addr())
 }
 
-// nodeName is what the configuration says.
+// nodeName returns the service's entry for the configuration key nodes.
 func (s *dnsService) nodeName() string { return serviceName + ":" + s.port }
 
-// startProxy runs a proxy for the service.
+// startProxy starts a proxy whose only node is the service.
 func (s *dnsService) startProxy(set ...string) *Proxy {
 	s.t.Helper()
 	c := mustLoad(s.t, config.Source{Nodes: []string{s.nodeName()}, Overrides: append([]string{"listen=127.0.0.1:0", "http=", "dns.refresh=50ms"}, set...)})
@@ -62,7 +63,8 @@ func (s *dnsService) startProxy(set ...string) *Proxy {
 	return p
 }
 
-// awaitNodes waits until the nodes of a proxy are these: "127.0.0.2 usable, 127.0.0.3 duplicate".
+// awaitNodes waits until the proxy's nodes and states match want, such as "127.0.0.2 usable,
+// 127.0.0.3 duplicate".
 func (s *dnsService) awaitNodes(p *Proxy, want string) {
 	s.t.Helper()
 	text := strings.NewReplacer(serviceName+"/", "", ":"+s.port, "")
@@ -84,8 +86,9 @@ func (s *dnsService) awaitNodes(p *Proxy, want string) {
 	})
 }
 
-// TestNodesByName: each address of a name is a node, that comes and goes with it. Certificates are for the
-// name. Nobody notices, and while the name cannot be looked up nothing changes.
+// TestNodesByName checks that each address of a DNS name becomes a node, and that nodes are added
+// and removed with the addresses without client errors. Certificates are verified against the name.
+// A failed lookup changes nothing.
 func TestNodesByName(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2, TLS: true})
 	cert, key, err := cluster.Authority().Issue("server", serviceName, "127.0.0.1")
@@ -113,7 +116,8 @@ func TestNodesByName(t *testing.T) {
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+p.clientListener.Addr().String()+"/postgres?sslmode=disable")
 	pgtest.Must(t, err)
 	defer conn.Close(t.Context())
-	// The catalog is loaded over a new connection, which could reach the second address before that is a node.
+	// The catalog is loaded over a new connection, which could reach the second address before that
+	// address is a node.
 	pgtest.Eventually(t, "the catalog is loaded", func() bool {
 		var node string
 		proxytest.Exec(t, conn, "SELECT 1")
@@ -147,13 +151,13 @@ func TestNodesByName(t *testing.T) {
 	proxytest.Exec(t, conn, "INSERT INTO t VALUES (3)")
 }
 
-// TestResolveNames: what a name stands for, by its addresses at one look after the other.
+// TestResolveNames checks which nodes a name resolves to over a sequence of lookups.
 func TestResolveNames(t *testing.T) {
 	const node = serviceName + ":5432"
 	s := newService(t)
 	for _, c := range []struct {
 		mode, why string
-		addresses []string // separated by spaces; "": there is no such name
+		addresses []string // per lookup, separated by spaces; empty if the name does not exist
 		want      []string
 	}{
 		{"observe", "one at a time", []string{"", "10.0.0.1", "10.0.0.2"}, []string{node, node, node}},
@@ -184,8 +188,9 @@ func TestResolveNames(t *testing.T) {
 	}
 }
 
-// TestChangingAddresses: a follower that is restarted at one new address after another, as a pod is, goes on being
-// found, more often than a View has room for. No session misses what it has written or seen.
+// TestChangingAddresses moves a follower to a new address repeatedly, like a restarted pod, more
+// often than a View has node slots. The proxy must keep finding the follower, and no session may
+// get a stale read.
 func TestChangingAddresses(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := cluster.Nodes()[0].Addr(), cluster.Nodes()[1].Addr()
@@ -218,7 +223,7 @@ func TestChangingAddresses(t *testing.T) {
 		if got := count(writer); got != i {
 			t.Fatalf("%d rows of %d", got, i)
 		}
-		if i%20 == 0 { // by when what it was on last is another's number
+		if i%20 == 0 { // by now the ID of the reader's last node has been reused
 			got := count(reader)
 			if got < seen {
 				t.Fatalf("%d rows, and there were %d", got, seen)

@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestNodesBySRV: servers that a record names come and go with it. While it cannot be found all stays
-// as it is, and without it there is no start.
+// TestNodesBySRV checks that nodes are added and removed with the targets of an SRV record. A
+// failed lookup changes nothing in a running proxy, but prevents a start.
 func TestNodesBySRV(t *testing.T) {
 	const record = "_postgresql._tcp.example.org"
 	dns := useTestDNS(t)
@@ -52,8 +52,8 @@ func TestNodesBySRV(t *testing.T) {
 	states("usable", "removed")
 }
 
-// TestReloadNodes: a server that is added serves. One that is taken out gets nothing new, a transaction
-// there comes to its end, and its connections close. A file that is wrong changes nothing.
+// TestReloadNodes checks that a server added by a reload serves reads. A removed server gets no new
+// work, its open transaction completes, and its connections close. An invalid file changes nothing.
 func TestReloadNodes(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -100,7 +100,7 @@ func TestReloadNodes(t *testing.T) {
 		}
 		return result
 	}
-	// on reads, and returns the number of the server that has served.
+	// servingNode runs a read and returns the index of the server that ran it.
 	servingNode := func(conn *pgx.Conn) int {
 		t.Helper()
 		run(conn, "SELECT count(*) FROM pg_class")
@@ -112,7 +112,7 @@ func TestReloadNodes(t *testing.T) {
 	run(writer, "BEGIN")
 	run(writer, "INSERT INTO t VALUES (1)")
 	pgtest.Eventually(t, "a transaction is open on the follower", func() bool {
-		run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // at READ COMMITTED each read is placed on its own
+		run(reader, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // at READ COMMITTED each read is routed separately
 		if servingNode(reader) == 1 {
 			return true
 		}

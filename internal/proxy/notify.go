@@ -8,11 +8,11 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// notifySystemd tells the service manager how the proxy is doing: daemon.SdNotifyReady and the like, or
-// any other assignment that sd_notify(3) knows. Nothing happens if nobody wants to hear it.
+// notifySystemd sends states, such as daemon.SdNotifyReady, to the service manager as sd_notify(3)
+// describes. It does nothing if NOTIFY_SOCKET is not set.
 func notifySystemd(log *slog.Logger, states ...string) {
 	text := strings.Join(states, "\n")
-	if slices.Contains(states, daemon.SdNotifyReloading) { // systemd tells by the time whether it is the reload that it has asked for
+	if slices.Contains(states, daemon.SdNotifyReloading) { // systemd matches the notification to its reload request by the timestamp
 		text += "\n" + daemon.SdNotifyMonotonicUsec()
 	}
 	if _, err := daemon.SdNotify(false, text); err != nil {

@@ -9,9 +9,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// observedFailoverState is what `lsnproxy status` shows of failovers on a proxy that neither promotes
-// nor has others to agree with: what it sees of the servers, and whom somebody has to
-// promote if the leader is lost.
+// observedFailoverState returns the failover section of `lsnproxy status` for a single proxy in
+// observe mode, which has no failover runner. It lists problems with the servers and names the
+// follower to promote if the leader fails.
 func observedFailoverState(v *topology.View) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
@@ -41,14 +41,15 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 	return f
 }
 
-// observedLeaderChanges are the changes of the leader since the proxy began, as its watcher has seen
-// them: what others decide is on no record here.
+// observedLeaderChanges returns the leader changes that the watcher has seen since the proxy
+// started. These include promotions by external tools, of which the proxy has no other record.
 func (p *Proxy) observedLeaderChanges() []admin.Failover {
 	instant, now := topology.Now(), time.Now()
 	return leaderChanges(p.board.View(), func(at topology.Instant) time.Time { return now.Add(-instant.Since(at)) })
 }
 
-// leaderChanges are those of the leader that a view remembers. wall tells the time of an instant.
+// leaderChanges returns the leader changes recorded in v. wallTime converts an instant to
+// wall-clock time.
 func leaderChanges(v *topology.View, wallTime func(topology.Instant) time.Time) (all []admin.Failover) {
 	for i := range v.Reigns {
 		former := &v.Reigns[i]
@@ -66,7 +67,8 @@ func leaderChanges(v *topology.View, wallTime func(topology.Instant) time.Time) 
 	return all
 }
 
-// mostAdvancedFollower is the follower that has received most; "" if there is none.
+// mostAdvancedFollower returns the address of the follower that has received the most WAL, or "" if
+// there is none.
 func mostAdvancedFollower(v *topology.View) (address string) {
 	most := lsn.LSN(0)
 	for i := range v.Nodes {

@@ -25,7 +25,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Proxy is the graph of everything that runs, from the bottom to the top.
+// Proxy is a running proxy and owns all of its components. Its exported methods are safe for
+// concurrent use. Close must be called exactly once.
 type Proxy struct {
 	version     string
 	defaultHost string
@@ -38,29 +39,29 @@ type Proxy struct {
 	pool     *pool.Pool
 	server   *session.Server
 
-	predecessor *predecessor    // whose place this process takes; nil: none
-	listeners   []namedListener // all of them, for a successor
+	predecessor *predecessor    // the old process of a take-over; nil after a normal start
+	listeners   []namedListener // all listening sockets, to pass on in a take-over
 
 	clientListener net.Listener
-	http           *admin.Port      // nil without one
-	election       *election.Node   // nil for one proxy alone
-	lease          leaseSource      // that election gives this proxy
-	failover       *failover.Runner // nil if nobody need say who leads
+	http           *admin.Port      // nil if the HTTP port is disabled
+	election       *election.Node   // nil if the configuration needs no election
+	lease          leaseSource      // the write lease from the election
+	failover       *failover.Runner // nil if the configuration needs no election
 	failoverMode   failover.Mode
 	timelineFile   timelineFile
 
-	active         atomic.Pointer[activeConfig] // see present
+	active         atomic.Pointer[activeConfig] // read with currentConfig; replaced under reload.mu
 	reload         reloadState
-	stopCertWatch  context.CancelFunc // the certificates' files
-	stopDNSRefresh context.CancelFunc // the servers that records name
+	stopCertWatch  context.CancelFunc // stops watching the certificate files
+	stopDNSRefresh context.CancelFunc // stops the periodic DNS lookups
 
-	ctx        context.Context // ends when close begins
+	ctx        context.Context // canceled when Close begins
 	cancel     context.CancelFunc
 	background sync.WaitGroup // goroutines that end with ctx
 	stage      atomic.Int32
 }
 
-// The stages of a proxy's life, for /readyz.
+// The values of Proxy.stage, which /readyz reports.
 const (
 	stageStarting int32 = iota
 	stageServing
@@ -91,7 +92,8 @@ func (p *Proxy) HTTPAddr() net.Addr {
 // View returns the current snapshot of the cluster.
 func (p *Proxy) View() *topology.View { return p.board.View() }
 
-// startWithPredecessor is startProxy in the place of another process; nil: of none.
+// startWithPredecessor builds and starts a proxy. If old is not nil, the proxy takes over the
+// sockets and clients of that process.
 func startWithPredecessor(old *predecessor, c config.Config, options Options) (*Proxy, error) {
 	log := options.Log
 	p := &Proxy{
@@ -152,6 +154,8 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 	return p, nil
 }
 
+// startServices starts the watcher, the election, the failover runner and the listeners, or takes
+// them over from the old process.
 func (p *Proxy) startServices(c config.Config) error {
 	p.watchCertificates()
 	p.timelineFile.startWriter(p.board, p.log)
@@ -177,7 +181,7 @@ func (p *Proxy) startServices(c config.Config) error {
 	return nil
 }
 
-// serveClients accepts them until close.
+// serveClients starts accepting clients on the TCP port and the Unix socket.
 func (p *Proxy) serveClients(c config.Config) error {
 	if err := p.server.Serve(p.clientListener); err != nil {
 		return err
@@ -186,7 +190,7 @@ func (p *Proxy) serveClients(c config.Config) error {
 	return nil
 }
 
-// listenHTTP opens the port for HTTP; nil: none is wanted.
+// listenHTTP opens the HTTP port. It returns nil if the port is disabled.
 func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 	if c.HTTP == "" {
 		return nil, nil
@@ -198,7 +202,7 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 	return ln, nil
 }
 
-// serveHTTP serves HTTP until close; nil: not at all.
+// serveHTTP serves the admin API on ln until Close. It does nothing if ln is nil.
 func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	if ln != nil {
 		handler := admin.Handler(p.adminSource(), p.version, p.log)
@@ -210,7 +214,7 @@ func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 			guard(handler, active.HTTPToken).ServeHTTP(w, r)
 		}
 		tlsConfig := c.HTTPTLSConfig()
-		if tlsConfig != nil { // by the certificate of the moment
+		if tlsConfig != nil { // use the current certificate, which a reload can change
 			tlsConfig.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 				return p.currentConfig().TLS.KeyPairs()[0].Load()
 			}
@@ -219,8 +223,8 @@ func (p *Proxy) serveHTTP(c config.Config, ln net.Listener) {
 	}
 }
 
-// serveUnixSocket has clients come by a socket, too, until the server closes. As PostgreSQL, the proxy
-// runs without it if need be.
+// serveUnixSocket starts accepting clients on the Unix socket, if one is configured. Like
+// PostgreSQL, the proxy logs a failure and continues without the socket.
 func (p *Proxy) serveUnixSocket(c config.Config) {
 	ln, err := p.listenForClients("clients "+c.UnixSocket.Dir+" "+p.clientListener.Addr().String(), func() (net.Listener, error) { return listenUnixSocket(&c.UnixSocket, p.clientListener.Addr()) })
 	if err == nil && ln != nil {
@@ -231,7 +235,8 @@ func (p *Proxy) serveUnixSocket(c config.Config) {
 	}
 }
 
-// watchCertificates takes up renewed files until close, or until there are other ones.
+// watchCertificates stops the previous certificate watcher and starts one that loads renewed
+// versions of the current certificate files.
 func (p *Proxy) watchCertificates() {
 	if p.stopCertWatch != nil {
 		p.stopCertWatch()
@@ -243,15 +248,15 @@ func (p *Proxy) watchCertificates() {
 	}
 }
 
-// Close ends what startProxy began, from the top to the bottom. Clients may
-// finish their transactions for as long as grace.
+// Close stops all components, beginning with those that depend on others. Clients get the time
+// grace to finish their transactions.
 func (p *Proxy) Close(grace time.Duration) {
-	p.server.Refuse() // first, so that new clients are refused at once and go elsewhere
+	p.server.Refuse() // first, so that new clients fail at once and can try another proxy
 	p.stage.Store(stageStopping)
 	p.reload.mu.Lock()
 	p.reload.closed = true
 	p.reload.mu.Unlock()
-	p.clientListener.Close() // if the server was not given it yet
+	p.clientListener.Close() // needed if startup failed before the server got the listener
 	p.cancel()
 	p.background.Wait()
 	p.server.Close(grace)
@@ -266,7 +271,8 @@ func (p *Proxy) Close(grace time.Duration) {
 	}
 }
 
-// checkReady says in what way the proxy can serve, or why it cannot.
+// checkReady returns the text for /readyz, or an error that says why the proxy cannot serve
+// clients.
 func (p *Proxy) checkReady() (string, error) {
 	switch p.stage.Load() {
 	case stageStarting:
@@ -286,7 +292,8 @@ func (p *Proxy) checkReady() (string, error) {
 	}
 }
 
-// checkWritable says why nothing new can be written through this proxy at the moment.
+// checkWritable returns an error that says why the proxy cannot accept writes now, or nil if it
+// can.
 func (p *Proxy) checkWritable() error {
 	if p.board.View().Leader == topology.NoLeader {
 		return errors.New("there is no leader")
@@ -304,6 +311,7 @@ func (p *Proxy) checkWritable() error {
 	return nil
 }
 
+// CountUsableFollowers returns the number of followers in v that can serve reads.
 func CountUsableFollowers(v *topology.View) int {
 	count := 0
 	for i := range v.Nodes {
@@ -324,7 +332,7 @@ func watchOptions(c config.Config, log *slog.Logger) lagwatch.Options {
 	}
 }
 
-// watchOptions are those of the moment.
+// watchOptions returns the watcher's options for the current configuration.
 func (p *Proxy) watchOptions() lagwatch.Options {
 	active := p.currentConfig()
 	o := watchOptions(active.Config, p.log)
@@ -359,7 +367,7 @@ func sessionOptions(c config.Config, files config.AuthFiles, log *slog.Logger) s
 	}
 }
 
-// sessionOptions are those of the moment.
+// sessionOptions returns the session server's options for the current configuration.
 func (p *Proxy) sessionOptions() session.Options {
 	active := p.currentConfig()
 	o := sessionOptions(active.Config, active.authFiles, p.log)

@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
-// TestCloseLeavesNothing: a proxy that never found a server ends all it began.
+// TestCloseLeavesNothing checks that Close ends all goroutines of a proxy that never reached a
+// server.
 func TestCloseLeavesNothing(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	c := mustLoad(t, config.Source{Nodes: []string{"127.0.0.1:1", "127.0.0.1:2"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})
@@ -26,7 +27,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	p.Close(time.Second)
 }
 
-// TestPortTaken: what was begun before the port was found taken ends too.
+// TestPortTaken checks that Start leaks no goroutines when a port is already in use.
 func TestPortTaken(t *testing.T) {
 	defer goleak.VerifyNone(t, goleak.IgnoreCurrent())
 	c := mustLoad(t, config.Source{Nodes: []string{"127.0.0.1:1"}, Overrides: []string{"listen=127.0.0.1:0", "http=127.0.0.1:0"}})

@@ -18,36 +18,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// activeConfig is a configuration that is in force, with what was made of it. It never changes: reload
-// puts another in its place.
+// activeConfig is the configuration in effect, with the TLS settings and files loaded for it. It is
+// immutable: a reload replaces the whole value.
 type activeConfig struct {
 	config.Config
-	serverTLS *backend.TLS  // with the servers; nil: none
-	certs     *certs.Keeper // shown to clients; nil: none
+	serverTLS *backend.TLS  // for server connections; nil if TLS is off
+	certs     *certs.Keeper // certificates presented to clients; nil if TLS is off
 	authFiles config.AuthFiles
 }
 
-// currentConfig is the setup of the moment.
+// currentConfig returns the configuration that is in effect now.
 func (p *Proxy) currentConfig() *activeConfig { return p.active.Load() }
 
-// reloadState is where the configuration came from.
+// reloadState holds what is needed to load the configuration again.
 type reloadState struct {
-	mu               sync.Mutex // held to change the configuration, and to close
+	mu               sync.Mutex // guards this struct and serializes configuration changes with Close
 	closed           bool
-	source           *config.Source // with the file as it was read last; nil: nobody has said
-	startupOverrides int            // how many of from.set were there at the start; the others are from SET
+	source           *config.Source // includes the file's text as last read; nil until enableReload
+	startupOverrides int            // how many of source.Overrides were given at startup; the rest come from SET
 	logLevel         *slog.LevelVar
 }
 
-// enableReload says where the configuration can be read again, and what level the log heeds.
+// enableReload records the source that Reload reads, and the variable through which a reload
+// changes the log level. level may be nil.
 func (p *Proxy) enableReload(s config.Source, level *slog.LevelVar) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()
 	p.reload.source, p.reload.startupOverrides, p.reload.logLevel = &s, len(s.Overrides), level
 }
 
-// Reload reads the configuration again and goes on with it. It returns what has changed. If the new
-// one is not right nothing changes, and the error says why. The log tells both.
+// Reload reads the configuration again, applies it and returns the changed keys. It discards values
+// from SET. If the new configuration is invalid, nothing changes and Reload returns the reason.
+// Both outcomes are logged.
 func (p *Proxy) Reload() ([]admin.Change, error) {
 	notifySystemd(p.log, daemon.SdNotifyReloading)
 	defer notifySystemd(p.log, daemon.SdNotifyReady)
@@ -74,10 +76,10 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 	return changes, nil
 }
 
-// setKey gives one key another value until the next reload.
+// setKey implements the console's SET: it overrides one key until the next reload.
 func (p *Proxy) setKey(key, value string) error {
 	key = strings.ToLower(key)
-	if mapping := config.PgBouncerMapping(key); mapping.Key != "" { // PgBouncer's name for it, and its unit
+	if mapping := config.PgBouncerMapping(key); mapping.Key != "" { // translate a PgBouncer setting and its unit
 		converted, err := mapping.Convert(value)
 		if err != nil {
 			return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: key + ": " + err.Error()}
@@ -104,7 +106,8 @@ func (p *Proxy) setKey(key, value string) error {
 	return err
 }
 
-// reconfigure has the proxy go on with what is loaded from a changed source.
+// reconfigure applies change to the configuration source, then loads and applies the result. Keys
+// that need a restart keep their values.
 func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) ([]admin.Change, error) {
 	p.reload.mu.Lock()
 	defer p.reload.mu.Unlock()
@@ -136,7 +139,8 @@ func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) (
 	return config.AddFileChanges(changes, previous.authFiles, p.currentConfig().authFiles), nil
 }
 
-// applyConfig has everything go on as c says. What can fail comes first, so that an error changes nothing.
+// applyConfig passes c to all components. The steps that can fail come first, so that an error
+// changes nothing. The caller holds p.reload.mu.
 func (p *Proxy) applyConfig(c *config.Config) error {
 	previous := p.currentConfig()
 	files, err := c.ReadAuthFiles()
@@ -177,7 +181,8 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	return nil
 }
 
-// applyMonitorLogin passes the current setup to the parts that log in as the proxy itself.
+// applyMonitorLogin passes the current credentials to the components that log in as the proxy
+// itself.
 func (p *Proxy) applyMonitorLogin() {
 	p.watcher.SetOptions(p.watchOptions())
 	if active := p.currentConfig(); p.failover != nil {

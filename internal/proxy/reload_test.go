@@ -20,7 +20,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// startReloadable starts a proxy from a file without any server, which returned function writes anew.
+// startReloadable starts a proxy without a reachable server from a configuration file. The returned
+// function rewrites the file.
 func startReloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "lsnproxy.yaml")
@@ -40,8 +41,8 @@ func startReloadable(t *testing.T, text string) (p *Proxy, write func(string)) {
 	return p, write
 }
 
-// TestReload: what the file says now holds, what needs a restart is named and stays, and a file
-// that is wrong changes nothing.
+// TestReload checks that a reload applies new values, reports and ignores keys that need a restart,
+// and changes nothing if the file is invalid.
 func TestReload(t *testing.T) {
 	p, write := startReloadable(t, "pool: {size: 3}\n")
 	reload := func() (int, string) {
@@ -76,7 +77,7 @@ func TestReload(t *testing.T) {
 		`{"key":"users","when":"new connections"}`, `{"key":"users","when":"at once"}`)
 	inForce("pool.size", "5")
 	inForce("engine.loops", "0")
-	inForce("reads.silence", "3s") // as said at the start
+	inForce("reads.silence", "3s") // the startup override still applies
 	if p.reload.logLevel.Level() != slog.LevelDebug {
 		t.Error("the log does not heed its new level")
 	}
@@ -112,8 +113,8 @@ func TestReload(t *testing.T) {
 	inForce("pool.wait", "2m0s")
 }
 
-// TestReloadCertificates: other files are shown to who connects from then on, and so is what is new
-// in the same ones.
+// TestReloadCertificates checks that after a reload new clients get the new certificate, whether
+// the file names or only the file contents changed.
 func TestReloadCertificates(t *testing.T) {
 	a, err := pgcluster.NewAuthority("reload")
 	pgtest.Must(t, err)
@@ -151,7 +152,7 @@ func TestReloadCertificates(t *testing.T) {
 		newer, newerKey, err := a.Issue("third", "127.0.0.1")
 		pgtest.Must(t, err)
 		pgtest.Must(t, os.WriteFile(cert, newer, 0o600))
-		reload(false, name) // the key is another's
+		reload(false, name) // the key does not match the new certificate yet
 		pgtest.Must(t, os.WriteFile(key, newerKey, 0o600))
 		reload(true, "third")
 	}

@@ -14,13 +14,17 @@ import (
 
 // RunOptions are the inputs of Run other than the configuration.
 type RunOptions struct {
-	Version string // as in Options
+	Version string // see Options.Version
 
 	// TakeOver is the path of the socket on which the process to be replaced listens. TakeOverAuto
 	// derives the path from the listen address. If TakeOver is empty, the proxy starts normally.
 	TakeOver string
 }
 
+// Run implements `lsnproxy serve`. It loads the configuration and runs a proxy until SIGINT or
+// SIGTERM arrives or a new process has taken over. SIGHUP reloads the configuration, and SIGUSR2
+// starts a new process that takes over. Run installs signal handlers and notifies systemd, so a
+// process calls it only once.
 func Run(s config.Source, o RunOptions) error {
 	if s.File == "" && len(s.Nodes)+len(s.AllOverrides()) == 0 {
 		return errors.New("name the servers: with --node HOST:PORT for each, or in a file with --config FILE")
@@ -55,7 +59,7 @@ func Run(s config.Source, o RunOptions) error {
 	notifySystemd(log, daemon.SdNotifyReady)
 	defer p.startWatchdog()()
 	if got := p.handleSignals(signals, hangups, p.listenForSuccessor(c, t.upgrades)); got != nil {
-		signal.Stop(signals) // one more ends the process at once
+		signal.Stop(signals) // a second signal kills the process at once
 		notifySystemd(log, daemon.SdNotifyStopping)
 		log.Info("stopping", "signal", got.String(), "grace", c.ShutdownGrace)
 	} else {
@@ -66,8 +70,8 @@ func Run(s config.Source, o RunOptions) error {
 	return nil
 }
 
-// handleSignals returns the signal that is to end the proxy; nil: left was closed. Until then it reads its configuration again for
-// each hangup.
+// handleSignals reloads the configuration on each SIGHUP. It returns the first termination signal,
+// or nil when replaced is closed.
 func (p *Proxy) handleSignals(signals, hangups <-chan os.Signal, replaced <-chan struct{}) os.Signal {
 	for {
 		select {
@@ -76,14 +80,14 @@ func (p *Proxy) handleSignals(signals, hangups <-chan os.Signal, replaced <-chan
 		case <-replaced:
 			return nil
 		case <-hangups:
-			_, _ = p.Reload() // which tells the log
+			_, _ = p.Reload() // Reload logs its own errors
 		}
 	}
 }
 
-// logStartup logs what has been started.
+// logStartup logs the version, the addresses and the limits of the started proxy.
 func (p *Proxy) logStartup(c config.Config) {
-	var files syscall.Rlimit // raised to the hard limit by package os
+	var files syscall.Rlimit // package os has raised the soft limit to the hard limit
 	_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 	http := "none"
 	if p.http != nil {

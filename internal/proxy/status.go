@@ -10,7 +10,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/lsn"
 )
 
-// stopElection gives the lease back and takes leave of the other proxies.
+// stopElection returns the write lease and leaves the cluster of proxies.
 func (p *Proxy) stopElection() {
 	if p.election == nil {
 		return
@@ -22,8 +22,8 @@ func (p *Proxy) stopElection() {
 	p.election.Stop(ctx)
 }
 
-// Status is what `lsnproxy status` shows. HTTP is open before the election has
-// begun, and p.started says when it has.
+// Status returns the state that `lsnproxy status` shows. The HTTP port opens before the election
+// starts, so the cluster and failover sections are empty during startup.
 func (p *Proxy) Status() admin.Status {
 	s := admin.Status{Version: p.version, Reads: p.readsStatus()}
 	if why := p.checkWritable(); why != nil {
@@ -55,7 +55,7 @@ func (p *Proxy) Status() admin.Status {
 	return s
 }
 
-// toAdminCluster is what election says of the proxies, in admin's terms.
+// toAdminCluster converts the election state for package admin.
 func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 	c := &admin.Cluster{
 		Self: s.Self.ID, Coordinator: s.Coordinator, Term: s.Term, Quorum: s.Quorum, Trouble: s.Trouble,
@@ -82,7 +82,7 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 	return c
 }
 
-// changeVoter gives a member a vote or takes it away.
+// changeVoter adds a member to the voters or removes it.
 func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
 		return errors.New("this proxy is alone: it has no cluster section")
@@ -98,7 +98,8 @@ func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
 	return err
 }
 
-// notCoordinatorError says who coordinates, for commands that only that proxy can do.
+// notCoordinatorError returns an *admin.Elsewhere that names the coordinator, for commands that
+// only the coordinator can run.
 func (p *Proxy) notCoordinatorError() error {
 	s := p.election.State()
 	e := &admin.Elsewhere{Coordinator: s.Coordinator}

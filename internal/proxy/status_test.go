@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestObservedFailoverState: a proxy that only observes says who would have to be promoted.
+// TestObservedFailoverState checks that a proxy in observe mode names the follower to promote.
 func TestObservedFailoverState(t *testing.T) {
 	b := topology.NewBoard([]string{"n1:1", "n2:1", "n3:1"})
 	v := b.Update(func(v *topology.View) {
@@ -36,7 +36,7 @@ func TestObservedFailoverState(t *testing.T) {
 	}
 }
 
-// TestLeaderChanges: whoever was promoted by others is on the page as well.
+// TestLeaderChanges checks that promotions by external tools appear in the failover history.
 func TestLeaderChanges(t *testing.T) {
 	v := &topology.View{
 		Nodes: []topology.Node{{Address: "n1:1"}, {Address: "n2:1"}}, Leader: 0, History: lsn.History{Timeline: 3},

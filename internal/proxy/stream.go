@@ -17,7 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// streamMetrics are the WAL stream's metrics.
+// streamMetrics returns the metrics of the WAL stream.
 func (p *Proxy) streamMetrics() admin.Stream {
 	stat := p.server.StreamStat()
 	s := admin.Stream{
@@ -35,7 +35,8 @@ func (p *Proxy) streamMetrics() admin.Stream {
 	return s
 }
 
-// readsStatus says how the proxy decides whether a follower is fresh enough.
+// readsStatus returns the state that decides whether a follower is fresh enough for a read: the
+// consistency level, other proxies and the WAL stream.
 func (p *Proxy) readsStatus() *admin.ReadsStatus {
 	stat, v := p.server.StreamStat(), p.board.View()
 	s := &admin.ReadsStatus{

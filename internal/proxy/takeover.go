@@ -20,18 +20,23 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// takeOver is how the proxy gets the place of another, and gives up its own.
+// takeOver holds the take-over inputs of this process.
 type takeOver struct {
-	socket   string         // where the other one waits; TakeOverAuto: where it does by default; "": there is none
-	upgrades chan os.Signal // each asks for a successor
+	socket   string         // see RunOptions.TakeOver
+	upgrades chan os.Signal // receives SIGUSR2, which requests a new process
 }
 
 const (
+	// TakeOverFlag is the name of the flag that sets RunOptions.TakeOver. The proxy passes the flag
+	// to the new process that it starts on SIGUSR2.
 	TakeOverFlag = "take-over"
+
+	// TakeOverAuto is the value of RunOptions.TakeOver that selects the default socket path.
 	TakeOverAuto = "auto"
 )
 
-// connect returns the running proxy whose place this one is to take; nil if there is none.
+// connect subscribes to SIGUSR2 and, if a take-over was requested, connects to the old process. It
+// returns nil if none was requested or no old process is running.
 func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, error) {
 	t.upgrades = make(chan os.Signal, 1)
 	signal.Notify(t.upgrades, syscall.SIGUSR2)
@@ -52,8 +57,8 @@ func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, err
 	return b, nil
 }
 
-// startNewProcess starts this process's program, as it is on disk now, with the same arguments, to take
-// over at path. If it cannot, all stays as it is.
+// startNewProcess runs the binary that is now on disk, with the same arguments, to take over
+// through the socket at path. A failure is logged and changes nothing.
 func (p *Proxy) startNewProcess(path string) {
 	cmd, err := newProcessCommand(path)
 	if err == nil {
@@ -64,14 +69,14 @@ func (p *Proxy) startNewProcess(path string) {
 		return
 	}
 	p.log.Info("a new process was started to take over", "process", cmd.Process.Pid)
-	go func() { // ends with the new process, or with this one, which that outlives
+	go func() { // reaps the new process if it exits before this one
 		if err := cmd.Wait(); err != nil {
 			p.log.Error("the new process has ended", "error", err)
 		}
 	}()
 }
 
-// newProcessCommand is the command that startNewProcess starts.
+// newProcessCommand returns the command that startNewProcess runs.
 func newProcessCommand(path string) (*exec.Cmd, error) {
 	program, err := exec.LookPath(os.Args[0])
 	if err != nil {
@@ -84,21 +89,21 @@ func newProcessCommand(path string) (*exec.Cmd, error) {
 	return cmd, nil
 }
 
-// isPerProcessVariable reports whether a variable of the environment is meant for this process alone:
-// sockets that systemd has opened for it, and whom its watchdog hears.
+// isPerProcessVariable reports whether a NAME=value entry is a systemd variable for socket
+// activation or the watchdog, which a new process must not inherit.
 func isPerProcessVariable(variable string) bool {
 	name, _, _ := strings.Cut(variable, "=")
 	return slices.Contains([]string{"LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PIDFDID", "WATCHDOG_PID"}, name)
 }
 
-// namedListener is a listening socket, with what a successor knows it by.
+// namedListener is a listening socket with the name that identifies it in the take-over protocol.
 type namedListener struct {
 	name string
 	net.Listener
 }
 
-// listen opens a listening socket, unless one of the same name was inherited. A successor
-// inherits it.
+// listen returns the inherited socket with this name, or calls open if there is none. It records
+// the socket for a later take-over.
 func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.Listener, error) {
 	ln, err := p.predecessor.takeListener(name)
 	if ln == nil && err == nil {
@@ -110,9 +115,9 @@ func (p *Proxy) listen(name string, open func() (net.Listener, error)) (net.List
 	return ln, err
 }
 
-// listenForClients is listen for a socket at which the event loops accept.
+// listenForClients is like listen, for a socket on which the event loops accept connections.
 func (p *Proxy) listenForClients(name string, open func() (net.Listener, error)) (net.Listener, error) {
-	opened := false // not another process's
+	opened := false // false if the socket is inherited from the old process
 	ln, err := p.listen(name, func() (net.Listener, error) {
 		opened = true
 		return open()
@@ -129,22 +134,25 @@ func (p *Proxy) listenForClients(name string, open func() (net.Listener, error))
 	return quiet, nil
 }
 
-// listenTCP is listen for a port that has a purpose.
+// listenTCP is like listen, for a TCP port. The socket is named after purpose and address.
 func (p *Proxy) listenTCP(purpose, address string) (net.Listener, error) {
 	return p.listen(purpose+" "+address, func() (net.Listener, error) { return openTCP(address) })
 }
 
-// openTCP opens a port, unless systemd has.
+// openTCP returns the listener that systemd opened at address, or opens a new one.
 func openTCP(address string) (net.Listener, error) {
 	if ln, err := takeActivatedListener(address); ln != nil || err != nil {
 		return ln, err
 	}
 	var plain net.ListenConfig
-	plain.SetMultipathTCP(false) // PostgreSQL's clients do not speak it, and connections would not have the socket's options
+	// PostgreSQL clients do not use Multipath TCP, and with it accepted connections would not
+	// inherit the listener's socket options.
+	plain.SetMultipathTCP(false)
 	return plain.Listen(context.Background(), "tcp", address)
 }
 
-// keepSocketFiles says whether the files of Unix sockets stay when this process closes them.
+// keepSocketFiles sets whether the files of Unix sockets remain when this process closes the
+// sockets.
 func (p *Proxy) keepSocketFiles(keep bool) {
 	for _, l := range p.listeners {
 		if u, ok := l.Listener.(*reactor.QuietListener); ok {
@@ -153,7 +161,8 @@ func (p *Proxy) keepSocketFiles(keep bool) {
 	}
 }
 
-// dupListeners returns copies of the listening sockets, and their names.
+// dupListeners returns the names and duplicated descriptors of the listening sockets. The caller
+// closes the descriptors, also after an error.
 func (p *Proxy) dupListeners() (names []string, files []int, err error) {
 	for _, l := range p.listeners {
 		raw, err := l.Listener.(syscall.Conn).SyscallConn()

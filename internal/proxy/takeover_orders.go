@@ -10,10 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// While the old process has clients, what an operator tells the new one about all of them counts there,
-// too: servers are restarted in a pause, which who is left behind must not notice either.
+// While the old process still has clients, the new process forwards the operator commands that
+// affect all clients to it. Otherwise those clients would notice a server restart during a pause.
 
-// What can be ordered; a database's name follows.
+// The commands that the new process forwards. On the wire, a database name follows the command.
 const (
 	commandPause     = "PAUSE "
 	commandSuspend   = "SUSPEND "
@@ -22,13 +22,14 @@ const (
 	commandReconnect = "RECONNECT "
 )
 
-// pendingCommands are those that the old process has not carried out yet.
+// pendingCommands tracks the forwarded commands that the old process has not completed yet. It is
+// safe for concurrent use.
 type pendingCommands struct {
 	mu      sync.Mutex
 	waiting map[string]chan error
 }
 
-// add returns where the outcome of an order comes.
+// add registers a command and returns the channel that receives its result.
 func (o *pendingCommands) add(command string) <-chan error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -44,19 +45,20 @@ func (o *pendingCommands) complete(command string, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if outcome := o.waiting[command]; outcome != nil {
-		outcome <- err // has room
+		outcome <- err // buffered, so this does not block
 		delete(o.waiting, command)
 	}
 }
 
-// sendCommand has the old process do something, if there is one.
+// sendCommand forwards a command to the old process, if that process is still serving.
 func (b *predecessor) sendCommand(command string) {
 	if b.isServing() {
-		_ = b.link.Send(handover.Message{Kind: handover.KindCommand, Body: []byte(command)}) // an error is that it has ended
+		_ = b.link.Send(handover.Message{Kind: handover.KindCommand, Body: []byte(command)}) // fails only if the old process has exited
 	}
 }
 
-// resume ends what hold has begun.
+// resume forwards RESUME to the old process, and fails the pending PAUSE or SUSPEND with
+// session.ErrResumed.
 func (b *predecessor) resume(database string) {
 	if b != nil {
 		b.sendCommand(commandResume + database)
@@ -67,8 +69,9 @@ func (b *predecessor) resume(database string) {
 	}
 }
 
-// beginPause has clients wait, here and in the old process, as PAUSE and SUSPEND do. What it returns waits until
-// nothing runs in either; if ctx ends before, or another order ends the pause, nobody is held any more.
+// beginPause starts a PAUSE or SUSPEND in this process and in the old process. The returned
+// function waits until nothing runs in either process. If its ctx ends first or another command
+// ends the pause, clients resume in both.
 func (g controller) beginPause(command string) (await func(ctx context.Context) error) {
 	b, database := g.p.predecessor, strings.TrimPrefix(command, commandPause)
 	waitLocal := func(ctx context.Context) error {
@@ -104,14 +107,15 @@ func (g controller) beginPause(command string) (await func(ctx context.Context) 
 	}
 }
 
-// runCommand carries out an order of the process that serves now. The next one may end it.
+// runCommand runs a command that the new process forwarded. It waits for a pause in the background,
+// because the next command may end that pause.
 func (s *successor) runCommand(command string) {
 	g := controller{s.p}
 	verb, database, _ := strings.Cut(command, " ")
 	switch verb + " " {
 	case commandPause, commandSuspend:
 		await := g.beginPause(command)
-		s.p.background.Go(func() { // ends with the proxy at the latest
+		s.p.background.Go(func() { // ends when Close begins, at the latest
 			if await(s.p.ctx) == nil {
 				_ = s.link.Send(handover.Message{Kind: handover.KindCommandDone, Body: []byte(command)})
 			}

@@ -19,25 +19,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// predecessor is the process whose place this one takes. nil: there is none.
+// predecessor is the new process's handle on the old process of a take-over. The methods that a
+// normally started proxy calls accept a nil receiver.
 type predecessor struct {
 	link             *handover.Link
-	sockets          map[string]*os.File   // its listening ones, by what they are for
-	hasLeader        bool                  // it has one
-	canWrite         bool                  // which it may write to
-	hasElectionState bool                  // it has one, that this process is to take
-	disabled         []string              // databases that take no new clients
-	electionState    chan []byte           // what comes with that
-	outbox           chan handover.Message // on their way to it
-	done             chan struct{}         // closed when it has
+	sockets          map[string]*os.File   // inherited listening sockets that are not in use yet, by name
+	hasLeader        bool                  // the old process knows a leader
+	canWrite         bool                  // the old process accepts writes
+	hasElectionState bool                  // the old process has election state to hand over
+	disabled         []string              // databases that accept no new clients
+	electionState    chan []byte           // receives the handed-over election state
+	outbox           chan handover.Message // messages queued for sendLoop
+	done             chan struct{}         // closed when the link to the old process has ended
 	commands         pendingCommands
 }
 
-// outboxSize is how many cancel requests, and words of elections, wait for the old process; more are
-// dropped, as between proxies.
+// outboxSize limits the cancel requests and election messages that are queued for the old process.
+// Further messages are dropped, as they can be between proxies.
 const outboxSize = 64
 
-// dialPredecessor asks the process that waits at path for its sockets; nil if none does.
+// dialPredecessor connects to the process that listens at path and requests its listening sockets.
+// It returns nil if no process listens there.
 func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 	link, err := handover.Dial(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -59,7 +61,7 @@ func dialPredecessor(path string, own handover.Identity) (*predecessor, error) {
 }
 
 func (b *predecessor) requestOffer(own handover.Identity) error {
-	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own}) // never fails
+	text, _ := json.Marshal(handover.Request{Version: handover.ProtocolVersion, Identity: own}) // cannot fail for this type
 	if err := b.link.Send(handover.Message{Kind: handover.KindRequest, Body: text}); err != nil {
 		return err
 	}
@@ -85,7 +87,8 @@ func (b *predecessor) requestOffer(own handover.Identity) error {
 	return nil
 }
 
-// takeListener returns the listening socket of that name; nil: there is none.
+// takeListener returns the inherited listening socket with this name, or nil if there is none. The
+// caller owns the listener.
 func (b *predecessor) takeListener(name string) (net.Listener, error) {
 	if b == nil || b.sockets[name] == nil {
 		return nil, nil
@@ -96,7 +99,7 @@ func (b *predecessor) takeListener(name string) (net.Listener, error) {
 	return net.FileListener(f)
 }
 
-// closeUnusedSockets closes the sockets that nothing was made of.
+// closeUnusedSockets closes the inherited sockets that takeListener has not returned.
 func (b *predecessor) closeUnusedSockets() {
 	if b != nil {
 		for _, f := range b.sockets {
@@ -106,11 +109,12 @@ func (b *predecessor) closeUnusedSockets() {
 	}
 }
 
-// takeOverLeaderTimeout is how long a new process may take to find the leader that the old one has.
+// takeOverLeaderTimeout is how long the new process may take to find the leader that the old
+// process knows.
 const takeOverLeaderTimeout = 30 * time.Second
 
-// awaitLeader returns once there is a leader, if the old process has one: else clients who are
-// well served there would wait here.
+// awaitLeader waits until this process knows a leader, if the old process knows one. Otherwise
+// clients that the old process can serve would have to wait in this process.
 func (b *predecessor) awaitLeader(board *topology.Board) error {
 	if !b.hasLeader {
 		return nil
@@ -123,8 +127,9 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	return nil
 }
 
-// awaitAnnouncement waits until other proxies must have seen this one on the leader. Until then it would have to
-// delay the acknowledgement of each commit, while the old process can serve the clients without delay.
+// awaitAnnouncement waits until other proxies must have seen this proxy's announcement on the
+// leader. Until then this process would have to delay every commit acknowledgement, while the old
+// process serves clients without delay.
 func awaitAnnouncement(board *topology.Board) {
 	for end := time.Now().Add(2 * topology.Lease); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if v := board.View(); v.Leader == topology.NoLeader || v.Announced(topology.Now()) {
@@ -133,7 +138,8 @@ func awaitAnnouncement(board *topology.Board) {
 	}
 }
 
-// takeOverService has this process do all that the old one does, and take its clients until that has ended.
+// takeOverService starts this process's services in place of the old process, and tells the old
+// process to hand over its clients. The clients arrive in the background.
 func (p *Proxy) takeOverService(c config.Config) error {
 	b := p.predecessor
 	if err := b.awaitLeader(p.board); err != nil {
@@ -142,7 +148,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	awaitAnnouncement(p.board)
 	context.AfterFunc(p.ctx, func() { _ = b.link.Close() })
 	p.background.Go(func() { p.receiveFromPredecessor(b) })
-	p.background.Go(b.sendLoop) // until that ends
+	p.background.Go(b.sendLoop) // runs until the link ends
 	httpListener, err := p.listenHTTP(c)
 	if err != nil {
 		return err
@@ -156,7 +162,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	for _, database := range b.disabled {
 		p.server.Disable(database, true)
 	}
-	p.stage.Store(stageServing) // the old one accepts clients until this one does
+	p.stage.Store(stageServing) // the old process accepts clients until this process does
 	p.serveHTTP(c, httpListener)
 	if err := p.serveClients(c); err != nil {
 		return err
@@ -165,12 +171,12 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	if err := b.link.Send(handover.Message{Kind: handover.KindServing}); err != nil {
 		return fmt.Errorf("take over: %w", err)
 	}
-	p.keepSocketFiles(false) // they are this process's now
+	p.keepSocketFiles(false) // the socket files now belong to this process
 	return nil
 }
 
-// takeOverElection begins to take part in elections and to look after the leader, in the old process's place if it
-// had one there.
+// takeOverElection starts the election, the failover runner and the DNS refresh. If the old process
+// has election state, this process continues with that state and waits for its write lease.
 func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) error {
 	electionState, err := p.predecessor.requestElectionState()
 	if err != nil {
@@ -187,14 +193,14 @@ func (p *Proxy) takeOverElection(c config.Config, httpListener net.Listener) err
 	return p.awaitLease(c.Cluster.Lease)
 }
 
-// receiveFromPredecessor has those be served here whom the old process gives away. It does not wait for
-// one before it takes the next: on a busy machine each has to be waited for.
+// receiveFromPredecessor handles messages from the old process until the link ends. It restores
+// clients concurrently, because on a busy machine each one waits for an event loop.
 func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 	defer close(b.done)
 	arrivals := p.server.Inherit()
 	defer arrivals.Done()
 	var taken atomic.Int64
-	var wg sync.WaitGroup // as many as the old process has on their way
+	var wg sync.WaitGroup // one goroutine per client in transfer
 	for {
 		m, err := b.link.Receive()
 		if err != nil {
@@ -204,7 +210,7 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 		}
 		switch {
 		case m.Kind == handover.KindElectionState:
-			b.electionState <- m.Body // has room for the one that there is
+			b.electionState <- m.Body // buffered for the only such message
 		case m.Kind == handover.KindElection:
 			p.lease.receiveFromPredecessor(m.Body)
 		case m.Kind == handover.KindCommandDone:
@@ -222,7 +228,8 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 	}
 }
 
-// receiveClient has one be served here, and tells the old process whether it is.
+// receiveClient restores one client's session in this process, and tells the old process whether
+// that succeeded.
 func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Message) (taken bool) {
 	number, state := m.Body[:8], m.Body[8:]
 	begin, err := arrivals.Take(m.Files[0], state)
@@ -230,27 +237,30 @@ func (b *predecessor) receiveClient(arrivals *session.Arrivals, m handover.Messa
 		_ = b.link.Send(handover.Message{Kind: handover.KindClientRefused, Body: append(number[:8:8], err.Error()...)})
 		return false
 	}
-	// Once the kernel has this the old process will read it, whatever becomes of us.
+	// After a successful Send the old process reads the message even if this process dies, so only
+	// then may the session start here.
 	begin(b.link.Send(handover.Message{Kind: handover.KindClientAccepted, Body: number}) == nil)
 	return true
 }
 
-// sendLoop sends what tell was given.
+// sendLoop sends the messages from enqueue until the link ends.
 func (b *predecessor) sendLoop() {
 	for {
 		select {
 		case m := <-b.outbox:
-			_ = b.link.Send(m) // nobody is told
+			_ = b.link.Send(m) // delivery is best effort
 		case <-b.done:
 			return
 		}
 	}
 }
 
-// forwardCancel hands a cancel request for none of the clients here to the old process. It does not wait.
+// forwardCancel queues a cancel request that matches no session here for the old process. It does
+// not block.
 func (b *predecessor) forwardCancel(packet []byte) { b.enqueue(handover.KindCancel, packet) }
 
-// enqueue has something said to the old process. It does not wait.
+// enqueue queues a message for the old process. It drops the message if the queue is full or the
+// old process is gone.
 func (b *predecessor) enqueue(kind byte, body []byte) {
 	if !b.isServing() {
 		return
@@ -261,7 +271,7 @@ func (b *predecessor) enqueue(kind byte, body []byte) {
 	}
 }
 
-// isServing reports whether the old process has clients yet.
+// isServing reports whether the old process is still connected and so may still have clients.
 func (b *predecessor) isServing() bool {
 	if b == nil {
 		return false

@@ -11,7 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/handover"
 )
 
-// identityOf returns the proxy's; without cluster there is nobody else for whom its name would matter.
+// identityOf returns the proxy's identity. Without cluster.bind there are no other proxies, so only
+// the failover mode matters.
 func identityOf(c *config.Config) handover.Identity {
 	k, mode := &c.Cluster, c.Failover.Mode.String()
 	if k.Bind == "" {
@@ -20,13 +21,15 @@ func identityOf(c *config.Config) handover.Identity {
 	return handover.Identity{Mode: mode, ID: k.MemberID(), Bind: k.Bind, Advertise: k.Advertise, Label: k.Label, Key: k.Key, Data: k.Data}
 }
 
-// isShareable reports whether two processes can have it. A proxy that only follows Patroni, by itself,
-// decides nothing for others: two of them are as good as one.
+// isShareable reports whether two processes can run with this identity at the same time. That holds
+// for a single proxy that does not promote: even if it follows Patroni, it decides nothing for
+// others.
 func isShareable(s handover.Identity) bool {
 	return s.Bind == "" && s.Mode != failover.Promote.String()
 }
 
-// handOverElection gives the seat to the process at the other end.
+// handOverElection stops this process's part in the election and sends the election state to the
+// new process. It returns the state for resumeElection.
 func (p *Proxy) handOverElection(link *handover.Link) (electionState []byte, err error) {
 	ctx, cancel := context.WithTimeout(p.ctx, 2*p.currentConfig().Cluster.Election)
 	defer cancel()
@@ -38,7 +41,8 @@ func (p *Proxy) handOverElection(link *handover.Link) (electionState []byte, err
 	return electionState, link.Send(handover.Message{Kind: handover.KindElectionState, Body: electionState})
 }
 
-// resumeElection takes the seat again from a process that has ended, or ends, before it serves.
+// resumeElection rejoins the election after the new process failed before it began to serve. It
+// does nothing if no state was handed over.
 func (p *Proxy) resumeElection(electionState []byte) {
 	if electionState == nil {
 		return
@@ -50,7 +54,8 @@ func (p *Proxy) resumeElection(electionState []byte) {
 	p.log.Info("this process takes part in elections again")
 }
 
-// requestElectionState gets the seat of the old process, if it has one.
+// requestElectionState asks the old process for its election state and waits for it. It returns nil
+// if the old process has none.
 func (b *predecessor) requestElectionState() (electionState []byte, err error) {
 	if b == nil || !b.hasElectionState {
 		return nil, nil
@@ -66,8 +71,9 @@ func (b *predecessor) requestElectionState() (electionState []byte, err error) {
 	}
 }
 
-// awaitLease returns once this process may write, if the old one might: else nobody would get anywhere
-// here. There is none to wait for while the coordinator has the leader replaced.
+// awaitLease waits until this process has a write lease, if the old process accepts writes.
+// Otherwise writes that work in the old process would block here. It returns at once during a
+// failover, when no proxy has a lease.
 func (p *Proxy) awaitLease(timeout time.Duration) error {
 	if !p.predecessor.canWrite {
 		return nil

@@ -17,23 +17,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// successor is the process that takes this one's place.
+// successor is the old process's handle on the new process of a take-over. It is safe for
+// concurrent use.
 type successor struct {
 	p    *Proxy
 	link *handover.Link
-	done chan struct{} // closed when nothing comes from it any more
+	done chan struct{} // closed when receiveLoop returns
 
 	mu      sync.Mutex
-	lastID  uint64               // number of a client that was offered to it
-	pending map[uint64]chan bool // of those that are on their way
+	lastID  uint64               // ID of the client that was sent last; guarded by mu
+	pending map[uint64]chan bool // result channels of the clients in transfer, by ID; guarded by mu
 }
 
-// listenForSuccessor lets another process take this one's place, until close. The channel is closed
-// when nobody is served here any more. For each upgrade such a process is started.
+// listenForSuccessor accepts take-overs in the background until Close, and starts a new process for
+// each signal on upgrades. The returned channel is closed when a take-over is complete and this
+// process has no clients left.
 func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <-chan struct{} {
 	replaced := make(chan struct{})
 	address := c.Listen
-	if _, port, _ := net.SplitHostPort(address); port == "0" { // any was to do
+	if _, port, _ := net.SplitHostPort(address); port == "0" { // use the port that the kernel chose
 		address = p.clientListener.Addr().String()
 	}
 	path := handover.SocketPath(address)
@@ -69,10 +71,11 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 	return replaced
 }
 
-// acceptRetryDelay is how long a proxy does not listen to successors after an error.
+// acceptRetryDelay is the pause after a failed take-over before the next connection is accepted.
 const acceptRetryDelay = 100 * time.Millisecond
 
-// acceptSuccessor waits for a process that serves in this one's place; nil: this one ends before.
+// acceptSuccessor waits until a new process has connected and begun to serve. It returns nil if
+// this process closes first.
 func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 	for {
 		link, err := socket.Accept()
@@ -90,11 +93,11 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 			p.resumeElection(electionState)
 		}
 		p.log.Warn("another process was to take over and does not: this one goes on", "error", err)
-		time.Sleep(acceptRetryDelay) // there may be no descriptors left
+		time.Sleep(acceptRetryDelay) // avoid a busy loop when file descriptors run out
 	}
 }
 
-// takeOverBlocker says why no other process can take this one's place; "": one can.
+// takeOverBlocker returns why no take-over is possible now, or "" if one is possible.
 func (p *Proxy) takeOverBlocker() string {
 	if p.server.Barred() {
 		return "clients wait in the running proxy for a pause to end, and would not hear of that there: RESUME first"
@@ -102,7 +105,8 @@ func (p *Proxy) takeOverBlocker() string {
 	return ""
 }
 
-// takeOverRefusal is takeOverBlocker for a process that would have another seat.
+// takeOverRefusal returns why a new process with the identity next cannot take over, or "" if it
+// can.
 func (p *Proxy) takeOverRefusal(next handover.Identity) string {
 	own := identityOf(&p.currentConfig().Config)
 	if key := own.FirstDifference(next); key != "" && !isShareable(own) {
@@ -111,8 +115,9 @@ func (p *Proxy) takeOverRefusal(next handover.Identity) string {
 	return p.takeOverBlocker()
 }
 
-// negotiateTakeOver gives a process the listening sockets, and returns when it serves; or else what was left to it
-// of a seat.
+// negotiateTakeOver sends the listening sockets to the new process and returns when that process
+// serves. On an error it also returns the election state that was already handed over, so that the
+// caller can resume with it.
 func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, err error) {
 	link.SetReadTimeout(2 * takeOverLeaderTimeout)
 	defer link.SetReadTimeout(0)
@@ -139,7 +144,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 		}
 	}
 	if err == nil {
-		text, _ := json.Marshal(o) // never fails
+		text, _ := json.Marshal(o) // cannot fail for this type
 		err = link.Send(handover.Message{Kind: handover.KindOffer, Body: text, Files: files})
 	}
 	for _, fd := range files {
@@ -159,7 +164,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 			electionState, err = p.handOverElection(link)
 		case m.Kind == handover.KindElection && electionState != nil:
 			p.election.Hear(m.Body)
-		case m.Kind == handover.KindCancel: // other proxies send them there already
+		case m.Kind == handover.KindCancel: // other proxies already send cancel requests to the new process
 			p.server.Cancel(m.Body)
 		default:
 			m.CloseFiles()
@@ -169,24 +174,27 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	return electionState, err
 }
 
-// handOverClients gives the clients to the process that serves now. Those who cannot go there are served
-// here for half of the grace, and are let go in the other half.
+// handOverClients transfers the clients to the new process. Clients that cannot be transferred are
+// served here for the first half of grace, and are closed during the second half.
 func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
 	s := &successor{p: p, link: link, done: make(chan struct{}), pending: make(map[uint64]chan bool)}
 	notifySystemd(p.log, fmt.Sprintf("MAINPID=%d", link.PeerPID))
 	p.timelineFile.handedOver.Store(true)
-	p.stage.Store(stageStopping)   // so that nobody pauses the few who are left here, and takes them for all
-	p.background.Go(s.receiveLoop) // until the link is closed
+	// Refuse PAUSE from now on. It would pause only the few remaining clients, and the operator
+	// would believe that all are paused.
+	p.stage.Store(stageStopping)
+	p.background.Go(s.receiveLoop) // runs until the link is closed
 	p.keepSocketFiles(true)
 	clients := p.server.Clients()
 	p.server.HandOver(s.transferClient)
-	// Only now: who connects behind this line reaches the other one.
+	// Log this only after HandOver: a client that connects after this log line reaches the new
+	// process.
 	p.log.Info("another process serves: clients go over to it", "clients", clients, "process", link.PeerPID)
 	if p.http != nil {
 		p.http.Close()
 	}
 	for end := time.Now().Add(grace / 2); p.server.Clients() > 0 || p.predecessor.isServing(); time.Sleep(5 * time.Millisecond) {
-		if p.server.Barred() { // who waits in a pause can do nothing about it
+		if p.server.Barred() { // time spent in a pause does not count against the grace period
 			end = time.Now().Add(grace / 2)
 		}
 		if time.Now().After(end) || p.ctx.Err() != nil {
@@ -196,15 +204,16 @@ func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
 	}
 	p.server.Close(grace / 2)
 	if p.election != nil {
-		p.election.Release() // which goes by way of the link
+		p.election.Release() // sends over the link, so it must precede Close
 	}
 	_ = link.Close()
 }
 
-// clientTransferTimeout is how long the new process may take with a client.
+// clientTransferTimeout is how long the new process may take to accept or refuse a client.
 const clientTransferTimeout = 30 * time.Second
 
-// transferClient is a session.Successor.
+// transferClient sends a client's socket and session state to the new process, and reports whether
+// that process accepted the client. It implements session.Successor.
 func (s *successor) transferClient(socket int, state []byte) bool {
 	result := make(chan bool, 1)
 	s.mu.Lock()
@@ -220,19 +229,19 @@ func (s *successor) transferClient(socket int, state []byte) bool {
 	case taken := <-result:
 		return taken
 	case <-time.After(clientTransferTimeout):
-		s.link.CloseRead() // what it has said by now counts, and nothing else
+		s.link.CloseRead() // responses that were already sent still count; later ones fail
 		<-s.done
 	case <-s.done:
 	}
 	select {
-	case taken := <-result: // its last word
+	case taken := <-result: // the response arrived just before the link ended
 		return taken
 	default:
 		return false
 	}
 }
 
-// receiveLoop takes the new process's answers until it ends.
+// receiveLoop handles messages from the new process until the link ends.
 func (s *successor) receiveLoop() {
 	defer close(s.done)
 	for {
@@ -265,7 +274,7 @@ func (s *successor) completeTransfer(n uint64, taken bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if result := s.pending[n]; result != nil {
-		result <- taken // has room
+		result <- taken // buffered, so this does not block
 		delete(s.pending, n)
 	}
 }

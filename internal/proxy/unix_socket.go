@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// listenUnixSocket opens the socket that belongs to the port for clients; nil: there is to be none.
+// listenUnixSocket opens the Unix socket that is named after the client port. It returns nil if
+// unix_socket.dir is not set.
 func listenUnixSocket(u *config.UnixSocket, clients net.Addr) (net.Listener, error) {
 	if u.Dir == "" {
 		return nil, nil
@@ -36,7 +37,8 @@ func listenUnixSocket(u *config.UnixSocket, clients net.Addr) (net.Listener, err
 	return ln, nil
 }
 
-// removeStaleSocket removes the file that a process which was killed has left: nobody listens there.
+// removeStaleSocket removes a socket file that a killed process left behind. It fails if the file
+// is not a socket or a process still listens on it.
 func removeStaleSocket(file string) error {
 	info, err := os.Lstat(file)
 	switch {
@@ -57,7 +59,7 @@ func removeStaleSocket(file string) error {
 	return os.Remove(file)
 }
 
-// setSocketPermissions says who may connect.
+// setSocketPermissions applies the configured group and mode to the socket file.
 func setSocketPermissions(u *config.UnixSocket, file string) error {
 	group, err := config.LookupGroupID(u.Group)
 	if err != nil {

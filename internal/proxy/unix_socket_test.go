@@ -22,11 +22,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestUnixSockets: clients come by a Unix socket and by TCP at once, the server is reached by one, and
-// the system user at the other end proves who a client is.
+// TestUnixSockets checks that clients can connect by Unix socket and by TCP, that the proxy reaches
+// a server by Unix socket, and that peer authentication works.
 func TestUnixSockets(t *testing.T) {
 	cluster := pgtest.Start(t, pgcluster.Options{})
-	dir, err := os.MkdirTemp("", "lsnproxy-") // a path of a socket is short
+	dir, err := os.MkdirTemp("", "lsnproxy-") // the path of t.TempDir may be too long for a socket
 	pgtest.Must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	server := forwardUnixSocket(t, dir, cluster.Leader())
@@ -72,7 +72,7 @@ users: {name: postgres, system_users: `+osUser.Username+`}
 	}
 }
 
-// TestSocketFile: the file of a proxy that was killed is in nobody's way, and one that is no socket is left alone.
+// TestSocketFile checks that a stale socket file is replaced and that a regular file is left alone.
 func TestSocketFile(t *testing.T) {
 	u := config.UnixSocket{Dir: t.TempDir(), Mode: 0o777}
 	file := filepath.Join(u.Dir, ".s.PGSQL.7432")
@@ -93,13 +93,14 @@ func TestSocketFile(t *testing.T) {
 	}
 }
 
-// forwardUnixSocket leads to a server from a Unix socket, whose address it returns: pgcluster's have none.
+// forwardUnixSocket forwards a Unix socket in dir to a server and returns the node address for it.
+// The servers of pgcluster have no Unix socket of their own.
 func forwardUnixSocket(t *testing.T, dir string, n *pgcluster.Node) string {
 	t.Helper()
 	ln, err := net.Listen("unix", filepath.Join(dir, ".s.PGSQL.5432"))
 	pgtest.Must(t, err)
 	var running sync.WaitGroup
-	running.Go(func() { // until ln is closed
+	running.Go(func() { // runs until ln is closed
 		for {
 			client, err := ln.Accept()
 			if err != nil {
@@ -111,7 +112,7 @@ func forwardUnixSocket(t *testing.T, dir string, n *pgcluster.Node) string {
 				continue
 			}
 			for _, c := range [][2]net.Conn{{client, server}, {server, client}} {
-				running.Go(func() { // until either side closes
+				running.Go(func() { // runs until either side closes
 					_, _ = io.Copy(c[0], c[1])
 					_, _ = c[0].Close(), c[1].Close()
 				})

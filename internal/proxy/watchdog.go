@@ -7,9 +7,9 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 )
 
-// startWatchdog tells systemd that the proxy lives, as often as WatchdogSec asks for, and only while
-// its event loops turn: one that hangs has systemd start another proxy. The loops turn until all
-// clients have left, so this goes on until stop.
+// startWatchdog sends systemd's watchdog notifications, three per WatchdogSec, as long as all event
+// loops respond. A hung loop therefore makes systemd restart the proxy. The loops run until the
+// last client has left, so the notifications continue during Close and end only with stop.
 func (p *Proxy) startWatchdog() (stop func()) {
 	timeout, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
@@ -20,7 +20,7 @@ func (p *Proxy) startWatchdog() (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	go func() { // ends with ctx; stop waits for it
+	go func() { // stop cancels ctx and waits for this goroutine
 		defer close(ended)
 		ticker := time.NewTicker(timeout / 3)
 		defer ticker.Stop()
@@ -38,8 +38,8 @@ func (p *Proxy) startWatchdog() (stop func()) {
 	}
 }
 
-// pingEventLoops waits until each event loop has done something that it is asked for now, or has ended.
-// false: ctx was over before.
+// pingEventLoops waits until each event loop that is still running has run a posted function. It
+// returns false if ctx ends first.
 func (p *Proxy) pingEventLoops(ctx context.Context) bool {
 	for _, loop := range p.engine.Loops() {
 		ran := make(chan struct{})

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// TestWatchdogHangs: while an event loop hangs it is not told. Control: once that goes on, it is.
+// TestWatchdogHangs checks that the watchdog's ping fails while an event loop is blocked, and
+// succeeds afterwards.
 func TestWatchdogHangs(t *testing.T) {
 	p, _ := startReloadable(t, "")
 	release := make(chan struct{})

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
+// WriteFile writes text to a new temporary file and returns its path.
 func WriteFile(t *testing.T, text string) string {
 	t.Helper()
 	name := filepath.Join(t.TempDir(), "test.yaml")
@@ -24,7 +25,7 @@ func WriteFile(t *testing.T, text string) string {
 	return name
 }
 
-// DialConsole connects to a console, waiting for it to be there.
+// DialConsole connects to the database pgbouncer at address, retrying for up to a minute.
 func DialConsole(t *testing.T, address, user string) *pgconn.PgConn {
 	t.Helper()
 	var c *pgconn.PgConn
@@ -39,19 +40,19 @@ func DialConsole(t *testing.T, address, user string) *pgconn.PgConn {
 	return nil
 }
 
-// FindPgBouncer returns the path of the PgBouncer that is installed.
+// FindPgBouncer returns the path of the installed PgBouncer, or fails the test.
 func FindPgBouncer(t *testing.T) string {
 	t.Helper()
 	program, err := exec.LookPath("pgbouncer")
 	if err != nil {
-		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil { // Debian's, not on everybody's PATH
+		if program, err = exec.LookPath("/usr/sbin/pgbouncer"); err != nil { // Debian's location, which is not always in PATH
 			t.Fatal("no pgbouncer to compare with: scripts/install.sh pgbouncer")
 		}
 	}
 	return program
 }
 
-// Get asks the HTTP port.
+// Get sends a GET request to the HTTP port at address and returns the response.
 func Get(t *testing.T, address, path string) (status int, body string) {
 	t.Helper()
 	answer, err := http.Get("http://" + address + path)
@@ -66,7 +67,7 @@ func Get(t *testing.T, address, path string) (status int, body string) {
 	return answer.StatusCode, string(text)
 }
 
-// WaitReady polls /readyz until it answers so, and with the text.
+// WaitReady polls /readyz until the response has the given status and contains text.
 func WaitReady(t *testing.T, address string, status int, text string) {
 	t.Helper()
 	for end := time.Now().Add(time.Minute); ; time.Sleep(20 * time.Millisecond) {
@@ -80,6 +81,7 @@ func WaitReady(t *testing.T, address string, status int, text string) {
 	}
 }
 
+// Exec runs sql and fails the test on an error.
 func Exec(t *testing.T, conn *pgx.Conn, sql string) {
 	t.Helper()
 	if _, err := conn.Exec(t.Context(), sql); err != nil {
