@@ -69,7 +69,8 @@ func findLostWrites(events []history.Event, now rowVersions) (lost []history.Eve
 			if twice && writtenBefore(e, other) {
 				e, other = other, e
 			}
-			if again[v] = e; twice {
+			again[v] = e
+			if twice {
 				lost = append(lost, other)
 			}
 			if e.Version > now[k] {

@@ -167,7 +167,8 @@ func (r *round) coordinatorStatus(ctx context.Context) (s admin.Status, err erro
 func (r *round) inspectOutage(ctx context.Context, lasted time.Duration) outage {
 	o := outage{at: time.Since(r.began), duration: lasted, ambiguity: r.ambiguity, formerLeader: r.leader.name, rule: r.rule, alive: make(map[string]rowVersions)}
 	s, err := r.coordinatorStatus(ctx)
-	if o.proxyStatus = fmt.Sprint(err); err == nil {
+	o.proxyStatus = fmt.Sprint(err)
+	if err == nil {
 		o.proxyStatus = fmt.Sprintf("%s, blocked %v: %s", s.Failover.Phase, s.Failover.Blocked, s.Failover.Why)
 	}
 	for _, n := range r.servers {
@@ -215,7 +216,8 @@ func (r *round) findLeader(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if r.leader = r.serverAt(s.Cluster.Decree.Leader); r.leader == nil {
+		r.leader = r.serverAt(s.Cluster.Decree.Leader)
+		if r.leader == nil {
 			return errors.New("nobody leads")
 		}
 		return nil

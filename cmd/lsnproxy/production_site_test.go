@@ -60,7 +60,8 @@ func startSite(t *testing.T, o failoverSettings, separateConfig bool) *site {
 	for i := range siteServers {
 		name := fmt.Sprintf("n%d", i+1)
 		n := &server{site: s, name: name, address: fmt.Sprintf("%s.%d", s.network, i+1), data: filepath.Join(s.dir, name)}
-		if n.config = n.data; s.separateConfig {
+		n.config = n.data
+		if s.separateConfig {
 			n.config = filepath.Join(s.dir, "etc", name)
 		}
 		s.servers = append(s.servers, n)

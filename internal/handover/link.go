@@ -92,7 +92,8 @@ func (l *Link) Receive() (m Message, err error) {
 		return m, err
 	}
 	size := binary.BigEndian.Uint32(head[2:])
-	if m.Kind = head[0]; int(head[1]) != len(m.Files) || size > maxBody {
+	m.Kind = head[0]
+	if int(head[1]) != len(m.Files) || size > maxBody {
 		return m, fmt.Errorf("a message with %d files of %d, and %d bytes", len(m.Files), head[1], size)
 	}
 	m.Body = make([]byte, size)

@@ -118,7 +118,8 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 		return nil, err
 	}
 	p.active.Store(&activeConfig{Config: c, serverTLS: c.Servers.TLSOptions(), certs: keeper, authFiles: files})
-	if p.clientListener, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) }); err != nil {
+	p.clientListener, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) })
+	if err != nil {
 		return nil, fmt.Errorf("open the client port: %w", err)
 	}
 	loops := c.Engine.Loops

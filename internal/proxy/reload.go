@@ -149,7 +149,8 @@ func (p *Proxy) applyConfig(c *config.Config) error {
 	}
 	next := &activeConfig{Config: *c, serverTLS: c.Servers.TLSOptions(), certs: previous.certs, authFiles: files}
 	if !reflect.DeepEqual(previous.TLS, c.TLS) {
-		if next.certs, err = c.OpenCertificates(p.log); err != nil {
+		next.certs, err = c.OpenCertificates(p.log)
+		if err != nil {
 			return fmt.Errorf("tls: %w", err)
 		}
 	} else if previous.certs != nil {

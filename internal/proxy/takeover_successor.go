@@ -139,7 +139,8 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	case m.Kind != handover.KindRequest || r.Version != handover.ProtocolVersion:
 		o.Refusal = fmt.Sprintf("the running proxy speaks version %d of the hand-over, and this one %d", handover.ProtocolVersion, r.Version)
 	default:
-		if o.Refusal = p.takeOverRefusal(r.Identity); o.Refusal == "" {
+		o.Refusal = p.takeOverRefusal(r.Identity)
+		if o.Refusal == "" {
 			o.Sockets, files, err = p.dupListeners()
 		}
 	}
