@@ -107,7 +107,7 @@ function renderTiles(o, before, rate) {
   const tiles = [
     ['reads', 'Reads', `${formatNumber(o.derived.reads)}/s`, reads > 0 ? `${formatPercent(o.followerReads - before.followerReads, reads)} on followers` : 'none at the moment'],
     ['writes', 'Writes', `${formatNumber(o.derived.writes)}/s`, 'on the leader'],
-    ['slow', 'Latency (p50)', formatOptionalDuration(p50(durations)), durations.counts.some((n) => n) ? `p99: ${formatOptionalDuration(p99(durations))}` : 'none at the moment'],
+    ['slow', 'Latency (p50)', formatOptionalDuration(p50(durations)), durations.counts.some((n) => n) ? `p99 (charted): ${formatOptionalDuration(p99(durations))}` : 'none at the moment'],
     ['waits', 'Reads that waited', formatPercent(waited, Math.max(reads, waited)),
       [waited ? `for a follower, ${formatDuration(waits.sum / waited)} on average` : 'for a follower', fallbacks > 0 ? `${formatNumber(fallbacks)} fell back` : ''].filter(Boolean).join('; ')],
     ['clients', 'Clients', formatNumber(o.clients), [o.max_clients ? `of at most ${formatNumber(o.max_clients)}` : '', waiting ? `${formatNumber(waiting)} waiting for a connection` : ''].filter(Boolean).join(', ')],
@@ -155,7 +155,7 @@ function renderLeaderChanges(all) {
     const lost = c.unplaced ? 'amount of lost WAL unknown' : c.lost_at_most ? `at most ${formatBytes(c.lost_at_most)} of WAL lost` : 'no WAL lost';
     setClass(item, c.trigger);
     setText(what, c.old && c.old !== c.new ? `${c.old} → ${c.new || 'no leader yet'}` : c.new);
-    setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `took ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));
+    setText(why, [causes[c.trigger]?.(c) ?? c.trigger, seconds > 0 ? `change took ${formatDuration(seconds)}` : '', lost].filter(Boolean).join(', '));
     setText(when, `${today ? at.toLocaleTimeString() : at.toLocaleString()}, ${formatDuration(Math.max(1, Math.floor((Date.now() - at) / 1000)))} ago`);
   });
 }
