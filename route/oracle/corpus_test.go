@@ -27,17 +27,17 @@ var corpusFlag = flag.String("corpus", "", "directory with additional SQL files;
 // few thousand levels deep.
 const maxText = 4096
 
-// corpus returns statements that were not generated: from package route's test scripts, the
+// loadCorpus returns statements that were not generated: from package route's test scripts, the
 // parser's own tests, the SQL files that are installed with PostgreSQL, and the directory given by
 // -corpus.
-func corpus(t testing.TB) []string {
+func loadCorpus(t testing.TB) []string {
 	var all []string
 	scripts, err := filepath.Glob("../testdata/*.txt")
 	if err != nil || len(scripts) == 0 {
 		t.Fatal("no scripts of package route", err)
 	}
 	for _, file := range scripts {
-		for block := range strings.SplitSeq(read(t, file), "\n\n") {
+		for block := range strings.SplitSeq(readFile(t, file), "\n\n") {
 			var sql []string
 			for line := range strings.SplitSeq(block, "\n") {
 				if !strings.HasPrefix(line, "=>") {
@@ -54,12 +54,12 @@ func corpus(t testing.TB) []string {
 	}
 	all = append(all, parserExamples(t)...)
 	for _, dir := range []string{"/usr/share/postgresql", *corpusFlag} {
-		all = append(all, files(t, dir)...)
+		all = append(all, readSQLFiles(t, dir)...)
 	}
 	return all
 }
 
-func read(t testing.TB, file string) string {
+func readFile(t testing.TB, file string) string {
 	content, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -67,7 +67,7 @@ func read(t testing.TB, file string) string {
 	return string(content)
 }
 
-var input = regexp.MustCompile(`"input": ("(?:[^"\\\\]|\\\\.)*")`)
+var inputPattern = regexp.MustCompile(`"input": ("(?:[^"\\\\]|\\\\.)*")`)
 
 // parserExamples returns the texts that pg_query_go's tests parse.
 func parserExamples(t testing.TB) []string {
@@ -77,7 +77,7 @@ func parserExamples(t testing.TB) []string {
 	}
 	file := filepath.Join(strings.TrimSpace(string(dir)), "testdata", "fingerprint.json")
 	var all []string
-	for _, match := range input.FindAllStringSubmatch(read(t, file), -1) {
+	for _, match := range inputPattern.FindAllStringSubmatch(readFile(t, file), -1) {
 		var sql string
 		if err := json.Unmarshal([]byte(match[1]), &sql); err != nil {
 			t.Fatal(err)
@@ -91,8 +91,8 @@ func parserExamples(t testing.TB) []string {
 // scripts have millions of statements in total.
 const maxScript = 64 << 10
 
-// files returns the statements of all SQL files under dir, or none if dir does not exist.
-func files(t testing.TB, dir string) []string {
+// readSQLFiles returns the statements of all SQL files under dir, or none if dir does not exist.
+func readSQLFiles(t testing.TB, dir string) []string {
 	if dir == "" {
 		return nil
 	}
@@ -101,8 +101,8 @@ func files(t testing.TB, dir string) []string {
 		if err != nil || !d.Type().IsRegular() || !strings.HasSuffix(path, ".sql") {
 			return nil
 		}
-		if script := read(t, path); len(script) <= maxScript || dir == *corpusFlag {
-			all = append(all, split(script)...)
+		if script := readFile(t, path); len(script) <= maxScript || dir == *corpusFlag {
+			all = append(all, splitScript(script)...)
 		}
 		return nil
 	})
@@ -112,9 +112,9 @@ func files(t testing.TB, dir string) []string {
 	return all
 }
 
-// split splits a psql script into statements. It accumulates lines until one ends with a semicolon
+// splitScript splits a psql script into statements. It accumulates lines until one ends with a semicolon
 // and the accumulated text parses.
-func split(script string) []string {
+func splitScript(script string) []string {
 	var all []string
 	var text strings.Builder
 	lines := 0
@@ -173,7 +173,7 @@ func withRelations(rows [][]string, texts []string) [][]string {
 		if err != nil {
 			continue
 		}
-		every(reflect.ValueOf(tree.Stmts), func(n any) {
+		visitNodes(reflect.ValueOf(tree.Stmts), func(n any) {
 			if rel, ok := n.(*pg.RangeVar); ok {
 				names = append(names, rel.Relname)
 			}
@@ -194,16 +194,16 @@ func withRelations(rows [][]string, texts []string) [][]string {
 	return rows
 }
 
-// bench pairs the reference classifier with a route.Catalog built from the same rows.
-type bench struct {
-	*judge
+// fixture pairs the reference classifier with a route.Catalog built from the same rows.
+type fixture struct {
+	*referenceClassifier
 	catalog *route.Catalog
 }
 
-func newBench(t testing.TB, rows [][]string) *bench {
+func newFixture(t testing.TB, rows [][]string) *fixture {
 	c, err := route.NewCatalog(rows)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return &bench{judge: newJudge(rows), catalog: c}
+	return &fixture{referenceClassifier: newReferenceClassifier(rows), catalog: c}
 }

@@ -19,7 +19,7 @@ type facts struct {
 }
 
 // factsOf extracts the facts from a parse tree. Every statement except transaction control and SHOW
-// of a proxy variable gets the kind Write here; judge.objection decides whether it is a read.
+// of a proxy variable gets the kind Write here; referenceClassifier.objection decides whether it is a read.
 func factsOf(tree *pg.ParseResult) facts {
 	if len(tree.Stmts) == 0 {
 		return facts{kind: route.Empty}
@@ -52,7 +52,7 @@ func statementFacts(stmt *pg.Node) facts {
 	case *pg.Node_TransactionStmt:
 		f.kind, f.chain = transactionKind(n.TransactionStmt), n.TransactionStmt.Chain
 	case *pg.Node_VariableShowStmt:
-		if name, ok := own(n.VariableShowStmt.Name); ok {
+		if name, ok := cutProxyPrefix(n.VariableShowStmt.Name); ok {
 			f.kind, f.name = route.Own, name
 		}
 	case *pg.Node_VariableSetStmt:
@@ -70,7 +70,7 @@ func statementFacts(stmt *pg.Node) facts {
 		}
 	case *pg.Node_CopyStmt:
 		f.copyIn = n.CopyStmt.IsFrom && !n.CopyStmt.IsProgram && n.CopyStmt.Filename == ""
-		f.pins = leaves(stmt)
+		f.pins = leavesSessionState(stmt)
 	case *pg.Node_PrepareStmt, *pg.Node_ListenStmt, *pg.Node_LoadStmt:
 		f.pins = true
 	case *pg.Node_DeclareCursorStmt:
@@ -80,34 +80,34 @@ func statementFacts(stmt *pg.Node) facts {
 		*pg.Node_CreateDomainStmt, *pg.Node_CreateExtensionStmt, *pg.Node_CreatePolicyStmt, *pg.Node_RuleStmt,
 		*pg.Node_AlterTableStmt, *pg.Node_CreateForeignTableStmt, *pg.Node_ImportForeignSchemaStmt,
 		*pg.Node_DefineStmt, *pg.Node_RenameStmt, *pg.Node_AlterObjectSchemaStmt:
-		f.schema = !indexOnly(stmt)
+		f.schema = !isOutsideCatalog(stmt)
 		if c := stmt.GetCreateFunctionStmt(); c != nil && c.Funcname[0].GetString_().GetSval() == "pg_temp" {
 			f.schema, f.pins = false, true
 		}
 	case *pg.Node_CreateStmt:
-		f.creates(n.CreateStmt.Relation, n.CreateStmt.Oncommit)
+		f.recordCreate(n.CreateStmt.Relation, n.CreateStmt.Oncommit)
 	case *pg.Node_CreateSeqStmt:
-		f.creates(n.CreateSeqStmt.Sequence, 0)
+		f.recordCreate(n.CreateSeqStmt.Sequence, 0)
 	case *pg.Node_ViewStmt:
-		f.creates(n.ViewStmt.View, 0)
+		f.recordCreate(n.ViewStmt.View, 0)
 	case *pg.Node_CreateTableAsStmt:
-		f.creates(n.CreateTableAsStmt.Into.Rel, n.CreateTableAsStmt.Into.OnCommit)
+		f.recordCreate(n.CreateTableAsStmt.Into.Rel, n.CreateTableAsStmt.Into.OnCommit)
 	case *pg.Node_SelectStmt:
 		if into := firstInto(n.SelectStmt); into != nil {
-			f.creates(into.Rel, into.OnCommit)
+			f.recordCreate(into.Rel, into.OnCommit)
 		}
-		f.pins = f.pins || leaves(stmt)
-		f.name = locals(stmt)
+		f.pins = f.pins || leavesSessionState(stmt)
+		f.name = localSettings(stmt)
 	case *pg.Node_InsertStmt, *pg.Node_UpdateStmt, *pg.Node_DeleteStmt, *pg.Node_MergeStmt, *pg.Node_ExplainStmt:
-		f.pins = leaves(stmt)
-		f.name = locals(stmt)
+		f.pins = leavesSessionState(stmt)
+		f.name = localSettings(stmt)
 	}
 	return f
 }
 
-// indexOnly reports whether an ALTER, RENAME or CREATE concerns an object that a Catalog does not
+// isOutsideCatalog reports whether an ALTER, RENAME or CREATE concerns an object that a Catalog does not
 // track, such as an index or a role.
-func indexOnly(stmt *pg.Node) bool {
+func isOutsideCatalog(stmt *pg.Node) bool {
 	object := pg.ObjectType_OBJECT_TABLE
 	switch n := stmt.Node.(type) {
 	case *pg.Node_AlterTableStmt:
@@ -130,8 +130,8 @@ func indexOnly(stmt *pg.Node) bool {
 	}
 }
 
-// creates records the facts of a statement that creates the relation rel.
-func (f *facts) creates(rel *pg.RangeVar, end pg.OnCommitAction) {
+// recordCreate records the facts of a statement that creates the relation rel.
+func (f *facts) recordCreate(rel *pg.RangeVar, end pg.OnCommitAction) {
 	temporary := rel.Relpersistence == "t" || strings.HasPrefix(rel.Schemaname, "pg_temp")
 	f.schema = !temporary
 	f.pins = f.pins || temporary && end != pg.OnCommitAction_ONCOMMIT_DROP
@@ -147,7 +147,7 @@ func firstInto(s *pg.SelectStmt) *pg.IntoClause {
 	return nil
 }
 
-func own(setting string) (string, bool) {
+func cutProxyPrefix(setting string) (string, bool) {
 	return strings.CutPrefix(strings.ToLower(setting), "lsnproxy.")
 }
 
@@ -164,7 +164,7 @@ func settingFacts(n *pg.VariableSetStmt) facts {
 		case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 		default:
 			f.pins = !n.IsLocal
-			if _, ours := own(n.Name); f.pins && !ours && n.Kind == pg.VariableSetKind_VAR_SET_DEFAULT {
+			if _, ours := cutProxyPrefix(n.Name); f.pins && !ours && n.Kind == pg.VariableSetKind_VAR_SET_DEFAULT {
 				f.reset = route.ResetSettings
 			}
 		}
@@ -198,15 +198,15 @@ func transactionKind(n *pg.TransactionStmt) route.Kind {
 	}
 }
 
-// leaves reports whether a function call anywhere in the tree leaves session state.
-func leaves(n any) bool {
+// leavesSessionState reports whether a function call anywhere in the tree leaves session state.
+func leavesSessionState(n any) bool {
 	found := false
-	every(reflect.ValueOf(n), func(n any) {
+	visitNodes(reflect.ValueOf(n), func(n any) {
 		call, ok := n.(*pg.FuncCall)
 		if !ok {
 			return
 		}
-		switch last(call.Funcname) {
+		switch lastNamePart(call.Funcname) {
 		case "pg_advisory_lock", "pg_advisory_lock_shared", "pg_try_advisory_lock", "pg_try_advisory_lock_shared",
 			"setseed", "pg_backend_pid":
 			found = true
@@ -218,13 +218,13 @@ func leaves(n any) bool {
 	return found
 }
 
-// locals returns the custom settings that calls of set_config in the tree set for the transaction,
+// localSettings returns the custom settings that calls of set_config in the tree set for the transaction,
 // in the form of route.Class.Name.
-func locals(n any) string {
+func localSettings(n any) string {
 	all := ""
-	every(reflect.ValueOf(n), func(n any) {
+	visitNodes(reflect.ValueOf(n), func(n any) {
 		call, ok := n.(*pg.FuncCall)
-		if !ok || last(call.Funcname) != "set_config" || len(call.Args) != 3 || !call.Args[2].GetAConst().GetBoolval().GetBoolval() {
+		if !ok || lastNamePart(call.Funcname) != "set_config" || len(call.Args) != 3 || !call.Args[2].GetAConst().GetBoolval().GetBoolval() {
 			return
 		}
 		if name := strings.ToLower(call.Args[0].GetAConst().GetSval().GetSval()); strings.Contains(name, ".") {
@@ -234,22 +234,22 @@ func locals(n any) string {
 	return all
 }
 
-// every calls f for each node of the tree v.
-func every(v reflect.Value, f func(any)) {
+// visitNodes calls f for each node of the tree v.
+func visitNodes(v reflect.Value, f func(any)) {
 	switch v.Kind() {
 	case reflect.Interface, reflect.Pointer:
 		if !v.IsNil() {
 			f(v.Interface())
-			every(v.Elem(), f)
+			visitNodes(v.Elem(), f)
 		}
 	case reflect.Slice:
 		for i := range v.Len() {
-			every(v.Index(i), f)
+			visitNodes(v.Index(i), f)
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
 			if field := v.Field(i); field.CanInterface() {
-				every(field, f)
+				visitNodes(field, f)
 			}
 		}
 	}

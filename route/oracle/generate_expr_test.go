@@ -5,7 +5,7 @@ func (g *generator) column() { g.name(g.pick(columns)) }
 func (g *generator) call() {
 	name, schema := g.pick(functions), "pg_catalog"
 	if g.chance(60) {
-		name = g.pick(writers)
+		name = g.pick(unsafeFunctions)
 	}
 	switch name {
 	case "greatest", "coalesce":
@@ -19,7 +19,7 @@ func (g *generator) call() {
 }
 
 func (g *generator) expr() {
-	g.deeper(g.compound, func() {
+	g.recurse(g.compound, func() {
 		if g.chance(2) {
 			g.column()
 		} else {
@@ -76,12 +76,12 @@ func (g *generator) compound() {
 		g.emit("::")
 		g.emit(g.pick(types))
 	default:
-		g.special()
+		g.specialSyntax()
 	}
 }
 
-// special writes an expression with special syntax that resembles a function call or a clause.
-func (g *generator) special() {
+// specialSyntax writes an expression with special syntax that resembles a function call or a clause.
+func (g *generator) specialSyntax() {
 	switch g.IntN(16) {
 	case 0:
 		g.words("EXTRACT ( year FROM")

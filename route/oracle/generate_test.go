@@ -17,18 +17,18 @@ type generator struct {
 // The pools from which the generator picks names and values. The objects are in testdata/schema.sql
 // and pg_catalog, and most are harmless.
 var (
-	relations = []string{"t", "t2", "t", "t2", "pgbench_accounts", "Mixed Case", "v_ro", "mv", "parent_ok", "pg_class", "guarded_ok"}
-	reserved  = []string{"s1", "ul", "v_wf", "v_nested", "v_seq", "pg_stat_activity", "pg_locks", "parent", "guarded", "nowhere", "pg_settings"}
-	functions = []string{"lower", "upper", "abs", "length", "now", "random", "concat", "wf_ro", "to_char", "greatest", "coalesce", "generate_series", "date_trunc", "left", "right", "overlaps"}
-	writers   = []string{"wf", "nextval", "setval", "pg_advisory_lock", "set_config", "txid_current", "wf_swallow", "no_such", "pg_notify", "Lower", "calls_stat", "pg_stat_get_numscans", "version", "over", "filter", "values_", "pg_sleep_for"}
-	columns   = []string{"id", "v", "created", "aid", "value", "name", "key", "Id", "label_ok", "type", "share", "first", "filter"}
-	types     = []string{"int", "text", "numeric(10, 2)", "varchar(3)", "double precision", "timestamp(0) with time zone", "pg_catalog.int4", "interval", "char", "bit varying(3)", "text[]", "checked_ok"}
-	operators = []string{"+", "-", "*", "/", "||", "=", "<>", "!=", "<=", "~*", "->>", "@>", "%", "^", "#>>", "&&", "=~="}
-	labels    = []string{"a", "b", "x", "y", "n", "within", "repeatable", "first", "over", "filter", "key", "materialized", "recursive", "rows", "sets"}
-	anyLabels = []string{"select", "from", "where", "for", "update", "into", "as", "distinct", "with", "union", "insert", "x"} // valid only after AS
-	bare      = []string{"x", "y", "value", "n", "x", "y", "select", "distinct", "table", "values", "is", "end", "all", "when", "lateral"}
-	texts     = []string{"x", "it''s", "; DROP TABLE t", "--", "/*", "FOR UPDATE", "$$", "1", "2000-01-01", "a b"}
-	gaps      = []string{" ", " ", " ", " ", " ", "\n", "\t", "  ", "/**/", "/* ; ' */", "/*/* \" */*/", "-- $$ '\n", "\r\n"}
+	relations           = []string{"t", "t2", "t", "t2", "pgbench_accounts", "Mixed Case", "v_ro", "mv", "parent_ok", "pg_class", "guarded_ok"}
+	leaderOnlyRelations = []string{"s1", "ul", "v_wf", "v_nested", "v_seq", "pg_stat_activity", "pg_locks", "parent", "guarded", "nowhere", "pg_settings"}
+	functions           = []string{"lower", "upper", "abs", "length", "now", "random", "concat", "wf_ro", "to_char", "greatest", "coalesce", "generate_series", "date_trunc", "left", "right", "overlaps"}
+	unsafeFunctions     = []string{"wf", "nextval", "setval", "pg_advisory_lock", "set_config", "txid_current", "wf_swallow", "no_such", "pg_notify", "Lower", "calls_stat", "pg_stat_get_numscans", "version", "over", "filter", "values_", "pg_sleep_for"}
+	columns             = []string{"id", "v", "created", "aid", "value", "name", "key", "Id", "label_ok", "type", "share", "first", "filter"}
+	types               = []string{"int", "text", "numeric(10, 2)", "varchar(3)", "double precision", "timestamp(0) with time zone", "pg_catalog.int4", "interval", "char", "bit varying(3)", "text[]", "checked_ok"}
+	operators           = []string{"+", "-", "*", "/", "||", "=", "<>", "!=", "<=", "~*", "->>", "@>", "%", "^", "#>>", "&&", "=~="}
+	labels              = []string{"a", "b", "x", "y", "n", "within", "repeatable", "first", "over", "filter", "key", "materialized", "recursive", "rows", "sets"}
+	anyLabels           = []string{"select", "from", "where", "for", "update", "into", "as", "distinct", "with", "union", "insert", "x"} // valid only after AS
+	bareLabels          = []string{"x", "y", "value", "n", "x", "y", "select", "distinct", "table", "values", "is", "end", "all", "when", "lateral"}
+	texts               = []string{"x", "it''s", "; DROP TABLE t", "--", "/*", "FOR UPDATE", "$$", "1", "2000-01-01", "a b"}
+	gaps                = []string{" ", " ", " ", " ", " ", "\n", "\t", "  ", "/**/", "/* ; ' */", "/*/* \" */*/", "-- $$ '\n", "\r\n"}
 )
 
 func generate(r *rand.Rand) string {
@@ -127,8 +127,8 @@ func (g *generator) parens(thing func()) {
 	g.emit(")")
 }
 
-// deeper calls thing one nesting level deeper, or calls end at the depth limit.
-func (g *generator) deeper(thing, end func()) {
+// recurse calls thing one nesting level deeper, or calls end at the depth limit.
+func (g *generator) recurse(thing, end func()) {
 	if g.depth >= 5 {
 		end()
 		return
@@ -160,7 +160,7 @@ func (g *generator) statement() {
 		}
 		g.words(g.pick([]string{"TO STDOUT", "FROM STDIN", "FROM STDOUT", "TO 'x'", "FROM 'x'"}))
 	case 3:
-		g.modify()
+		g.dml()
 	case 4:
 		g.query()
 		g.emit(";")
@@ -200,7 +200,7 @@ func (g *generator) command() {
 	}))
 }
 
-func (g *generator) modify() {
+func (g *generator) dml() {
 	switch g.IntN(4) {
 	case 0:
 		g.words("INSERT INTO t")
@@ -214,7 +214,7 @@ func (g *generator) modify() {
 		g.expr()
 	case 2:
 		g.words("DELETE FROM t USING")
-		g.item()
+		g.fromItem()
 		g.words("WHERE")
 		g.expr()
 	default:
@@ -225,7 +225,7 @@ func (g *generator) modify() {
 }
 
 func (g *generator) query() {
-	g.deeper(func() {
+	g.recurse(func() {
 		if g.chance(5) {
 			g.with()
 		}
@@ -267,7 +267,7 @@ func (g *generator) with() {
 		g.words(g.pick([]string{"", "", "MATERIALIZED", "NOT MATERIALIZED"}))
 		g.parens(func() {
 			if g.chance(30) {
-				g.modify()
+				g.dml()
 			} else {
 				g.query()
 			}
@@ -297,11 +297,11 @@ func (g *generator) body() {
 		g.words(g.pick([]string{"UNION", "UNION ALL", "INTERSECT", "EXCEPT DISTINCT"}))
 		g.body()
 	default:
-		g.selection()
+		g.selectClause()
 	}
 }
 
-func (g *generator) selection() {
+func (g *generator) selectClause() {
 	g.words("SELECT")
 	switch g.IntN(10) {
 	case 0:
@@ -316,7 +316,7 @@ func (g *generator) selection() {
 	}
 	if g.IntN(5) > 0 {
 		g.words("FROM")
-		g.list(g.item)
+		g.list(g.fromItem)
 	}
 	if g.chance(2) {
 		g.words("WHERE")
@@ -349,7 +349,7 @@ func (g *generator) target() {
 		g.words(g.pick(anyLabels))
 	case 3:
 		g.expr()
-		g.words(g.pick(bare))
+		g.words(g.pick(bareLabels))
 	default:
 		g.expr()
 	}
@@ -386,7 +386,7 @@ func (g *generator) relation() {
 	case len(g.names) > 0 && g.chance(3):
 		g.name(g.pick(g.names))
 	case g.chance(40):
-		g.qualified(g.pick(reserved), "public")
+		g.qualified(g.pick(leaderOnlyRelations), "public")
 	default:
 		g.qualified(g.pick(relations), "public")
 	}
@@ -409,9 +409,9 @@ func (g *generator) alias() {
 	}
 }
 
-// item writes one item of a FROM list.
-func (g *generator) item() {
-	g.deeper(func() {
+// fromItem writes one item of a FROM list.
+func (g *generator) fromItem() {
+	g.recurse(func() {
 		switch g.IntN(14) {
 		case 0, 1:
 			g.words(g.pick([]string{"", "LATERAL"}))
@@ -423,9 +423,9 @@ func (g *generator) item() {
 			g.words(g.pick([]string{"", "WITH~ORDINALITY"}))
 			g.alias()
 		case 4, 5:
-			g.item()
+			g.fromItem()
 			g.words(g.pick([]string{"JOIN", "LEFT JOIN", "FULL OUTER JOIN", "INNER JOIN", "RIGHT JOIN"}))
-			g.item()
+			g.fromItem()
 			if g.chance(3) {
 				g.words("USING")
 				g.parens(func() { g.list(func() { g.name(g.pick(labels)) }) })
@@ -434,14 +434,14 @@ func (g *generator) item() {
 				g.expr()
 			}
 		case 6:
-			g.item()
+			g.fromItem()
 			g.words(g.pick([]string{"CROSS JOIN", "NATURAL JOIN", "NATURAL LEFT JOIN"}))
-			g.item()
+			g.fromItem()
 		case 7:
 			g.parens(func() {
-				g.item()
+				g.fromItem()
 				g.words("CROSS JOIN")
-				g.item()
+				g.fromItem()
 			})
 			g.words(g.pick([]string{"", "AS j", "AS j ( a , b )"}))
 		case 8:

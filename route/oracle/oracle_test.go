@@ -29,19 +29,19 @@ type tally struct {
 	texts   int // all checked texts
 	valid   int // texts that the parser accepts
 	reads   int // texts that the reference classifier calls reads
-	lost    map[route.Reason]int
+	missed  map[route.Reason]int
 	example map[route.Reason]string
 }
 
 func newTally() *tally {
-	return &tally{lost: map[route.Reason]int{}, example: map[route.Reason]string{}}
+	return &tally{missed: map[route.Reason]int{}, example: map[route.Reason]string{}}
 }
 
 // report logs the counts, and fails if Classify recognized less than the fraction floor of the
 // reads.
 func (y *tally) report(t *testing.T, floor float64) {
 	lost := 0
-	for reason, n := range y.lost {
+	for reason, n := range y.missed {
 		lost += n
 		t.Logf("missed %6d: %v, such as %.250q", n, reason, y.example[reason])
 	}
@@ -52,8 +52,8 @@ func (y *tally) report(t *testing.T, floor float64) {
 	}
 }
 
-// check compares the class of sql with its parse tree, under the catalog of each bench.
-func check(t testing.TB, y *tally, sql string, benches ...*bench) {
+// checkStatement compares the class of sql with its parse tree, under the catalog of each fixture.
+func checkStatement(t testing.TB, y *tally, sql string, fixtures ...*fixture) {
 	if len(sql) > maxText || strings.Count(sql, "(")+strings.Count(sql, "[") > 300 || strings.IndexByte(sql, 0) >= 0 {
 		return
 	}
@@ -62,7 +62,7 @@ func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 	if err == nil {
 		f = factsOf(tree)
 	}
-	for _, b := range benches {
+	for _, b := range fixtures {
 		class := route.Classify([]byte(sql), true, b.catalog)
 		y.mu.Lock()
 		if y.texts++; err == nil {
@@ -73,7 +73,7 @@ func check(t testing.TB, y *tally, sql string, benches ...*bench) {
 }
 
 // compare compares one class with the parse tree of a valid text.
-func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, tree *pg.ParseResult, f facts) {
+func (b *fixture) compare(t testing.TB, y *tally, sql string, class route.Class, tree *pg.ParseResult, f facts) {
 	y.valid++
 	if strings.Contains(strings.ToUpper(sql), `U&"`) { // Classify does not decode Unicode escapes in names
 		f.name = class.Name
@@ -104,7 +104,7 @@ func (b *bench) compare(t testing.TB, y *tally, sql string, class route.Class, t
 	case why == "":
 		y.reads++
 		if class.Kind != route.Read {
-			y.lost[class.Reason]++
+			y.missed[class.Reason]++
 			y.example[class.Reason] = sql[max(0, class.At-100):]
 		}
 	}
@@ -165,11 +165,11 @@ func checkTokens(t testing.TB, sql string) {
 
 // TestCorpus checks the statements of the corpus.
 func TestCorpus(t *testing.T) {
-	all := corpus(t)
-	b := newBench(t, withRelations(catalogRows(t), all))
+	all := loadCorpus(t)
+	b := newFixture(t, withRelations(catalogRows(t), all))
 	y := newTally()
 	for _, sql := range all {
-		check(t, y, sql, b)
+		checkStatement(t, y, sql, b)
 		checkTokens(t, sql)
 	}
 	y.report(t, 0.90)
@@ -180,13 +180,13 @@ func TestCorpus(t *testing.T) {
 
 // TestGenerated checks randomly generated statements in many spellings.
 func TestGenerated(t *testing.T) {
-	b := newBench(t, catalogRows(t))
+	b := newFixture(t, catalogRows(t))
 	y := newTally()
-	random(t, func(r *rand.Rand) {
+	runRandomized(t, func(r *rand.Rand) {
 		sql := generate(r)
-		check(t, y, sql, b)
+		checkStatement(t, y, sql, b)
 		if r.IntN(4) == 0 {
-			check(t, newTally(), "DECLARE c CURSOR FOR "+sql, b)
+			checkStatement(t, newTally(), "DECLARE c CURSOR FOR "+sql, b)
 			checkTokens(t, sql)
 		}
 	})
@@ -199,11 +199,11 @@ func TestGenerated(t *testing.T) {
 // TestMutated checks corpus statements and generated statements with tokens removed, duplicated,
 // swapped and inserted.
 func TestMutated(t *testing.T) {
-	all := corpus(t)
+	all := loadCorpus(t)
 	all = slices.DeleteFunc(all, func(sql string) bool { return len(sql) > 1000 })
-	b := newBench(t, withRelations(catalogRows(t), all))
+	b := newFixture(t, withRelations(catalogRows(t), all))
 	y := newTally()
-	random(t, func(r *rand.Rand) {
+	runRandomized(t, func(r *rand.Rand) {
 		sql := all[r.IntN(len(all))]
 		if r.IntN(3) == 0 {
 			sql = generate(r)
@@ -211,7 +211,7 @@ func TestMutated(t *testing.T) {
 		for range 1 + r.IntN(3) {
 			sql = mutate(r, sql)
 		}
-		check(t, y, sql, b)
+		checkStatement(t, y, sql, b)
 		if r.IntN(4) == 0 {
 			checkTokens(t, sql)
 		}
@@ -219,8 +219,8 @@ func TestMutated(t *testing.T) {
 	y.report(t, 0.85)
 }
 
-// random calls f as many times as -each says, from several goroutines with separate random sources.
-func random(t *testing.T, f func(r *rand.Rand)) {
+// runRandomized calls f as many times as -each says, from several goroutines with separate random sources.
+func runRandomized(t *testing.T, f func(r *rand.Rand)) {
 	start := *seed
 	if start == 0 {
 		start = uint64(time.Now().UnixNano())
@@ -242,8 +242,8 @@ func random(t *testing.T, f func(r *rand.Rand)) {
 	workers.Wait()
 }
 
-// spare lists the tokens that mutations insert.
-var spare = strings.Fields(`SELECT FROM WHERE AS DISTINCT ON IS NOT FOR UPDATE INTO WITH RECURSIVE MATERIALIZED VALUES TABLE
+// mutationTokens lists the tokens that mutations insert.
+var mutationTokens = strings.Fields(`SELECT FROM WHERE AS DISTINCT ON IS NOT FOR UPDATE INTO WITH RECURSIVE MATERIALIZED VALUES TABLE
 	UNION ALL JOIN LATERAL USING GROUP BY ORDER LIMIT FETCH FIRST ROWS ONLY OVER FILTER WITHIN ROLLUP CUBE SETS
 	INSERT DELETE UPDATE MERGE TABLESAMPLE REPEATABLE OPERATOR ORDINALITY AT TIME ZONE CAST COLLATE SHARE KEY NO
 	( ) ( ) , , ; . :: * + - = <> || [ ] t s1 ul v_wf wf nextval('s1') wf() lower f x "x" U&"x" 'a' $$a$$ E'\'' 1 $1 NULL
@@ -263,7 +263,7 @@ func mutate(r *rand.Rand, sql string) string {
 		}
 	}
 	i, j := r.IntN(len(tokens)), r.IntN(len(tokens))
-	other := spare[r.IntN(len(spare))]
+	other := mutationTokens[r.IntN(len(mutationTokens))]
 	if strings.HasPrefix(other, "--") {
 		other += "\n"
 	}
@@ -281,7 +281,7 @@ func mutate(r *rand.Rand, sql string) string {
 	default: // replace the next identifier with another name or call
 		for ; i < len(tokens)-1 && result.Tokens[i].Token != pg.Token_IDENT; i++ {
 		}
-		pool := [][]string{relations, reserved, functions, writers, columns, labels, {"x", "f(x)", "wf()", "(SELECT 1)", "t.v", "lower(v)"}}
+		pool := [][]string{relations, leaderOnlyRelations, functions, unsafeFunctions, columns, labels, {"x", "f(x)", "wf()", "(SELECT 1)", "t.v", "lower(v)"}}
 		names := pool[r.IntN(len(pool))]
 		tokens[i] = names[r.IntN(len(names))]
 	}
@@ -292,20 +292,20 @@ func mutate(r *rand.Rand, sql string) string {
 // each read with several catalogs, each of which restricts one relation to the leader.
 func TestRelations(t *testing.T) {
 	rows := catalogRows(t)
-	plain := newBench(t, rows)
-	var reserving []*bench
+	plain := newFixture(t, rows)
+	var reserving []*fixture
 	for _, name := range []string{"t", "t2", "v_ro", "mv", "pg_class", "Mixed Case"} {
 		changed := slices.Clone(rows)
 		changed = append(changed, []string{"relation", name, "unlogged", "", ""})
-		reserving = append(reserving, newBench(t, changed))
+		reserving = append(reserving, newFixture(t, changed))
 	}
 	y := newTally()
-	random(t, func(r *rand.Rand) {
+	runRandomized(t, func(r *rand.Rand) {
 		sql := generate(r)
 		if route.Classify([]byte(sql), true, plain.catalog).Kind != route.Read {
 			return
 		}
-		check(t, y, sql, reserving...)
+		checkStatement(t, y, sql, reserving...)
 	})
 	fmt.Fprintln(t.Output(), y.texts, "texts")
 }
