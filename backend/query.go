@@ -55,9 +55,9 @@ func verifyResult(h *servers.Conn, check func(Identity) error, rows [][]string, 
 // goroutine at a time may use it, or after Attach one task. Login.Verify is called after every
 // query, so queries fail once the server is no longer the expected one.
 type Line struct {
-	conn   *servers.Conn
-	loop   *reactor.Loop // nil until Attach
-	verify func(Identity) error
+	conn  *servers.Conn
+	loop  *reactor.Loop // nil until Attach
+	login *Login        // a pointer, so that Line stays comparable
 }
 
 // Open connects to address and returns a Line. It blocks.
@@ -67,7 +67,7 @@ func Open(ctx context.Context, address string, login Login) (*Line, error) {
 		return nil, err
 	}
 	h.Bound(maxLineMessage, math.MaxInt64)
-	return &Line{conn: h, verify: login.Verify}, nil
+	return &Line{conn: h, login: &login}, nil
 }
 
 // Attach moves the connection to an event loop. It must be called off the loop. Afterwards only
@@ -90,7 +90,7 @@ func (l *Line) Long() { l.conn.Bound(maxResponseMessage, maxResponse) }
 func (l *Line) Ask(ctx context.Context, sql string) ([][]string, error) {
 	if l.loop == nil {
 		rows, err := queryContext(ctx, l.conn, sql)
-		return verifyResult(l.conn, l.verify, rows, err)
+		return verifyResult(l.conn, l.login.Verify, rows, err)
 	}
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -106,7 +106,7 @@ func (l *Line) AskUntil(deadline time.Time, sql string) ([][]string, error) {
 		return nil, err
 	}
 	rows, err := runQuery(l.conn, sql)
-	return verifyResult(l.conn, l.verify, rows, err)
+	return verifyResult(l.conn, l.login.Verify, rows, err)
 }
 
 // Close sends Terminate and closes the connection.
