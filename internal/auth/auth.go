@@ -26,9 +26,9 @@ const (
 )
 
 var (
-	// ErrProof says that the client does not know the password. What the client is
+	// ErrInvalidProof says that the client does not know the password. What the client is
 	// told names the role: "password authentication failed for user", 28P01.
-	ErrProof = errors.New("password authentication failed")
+	ErrInvalidProof = errors.New("password authentication failed")
 
 	// ErrNoKeys says that nothing known opens this server: there is no key for the
 	// salt that it names, and no password.
@@ -51,12 +51,12 @@ type sealed[T any] func() *T
 
 func seal[T any](value *T) sealed[T] { return func() *T { return value } }
 
-// hidden is embedded by all that holds a secret: it is "***" in every form.
-type hidden struct{}
+// redacted is embedded by all that holds a secret: it is "***" in every form.
+type redacted struct{}
 
-func (hidden) String() string               { return "***" }
-func (hidden) GoString() string             { return "***" }
-func (hidden) Format(f fmt.State, _ rune)   { _, _ = io.WriteString(f, "***") }
-func (hidden) LogValue() slog.Value         { return slog.StringValue("***") }
-func (hidden) MarshalJSON() ([]byte, error) { return []byte(`"***"`), nil }
-func (hidden) MarshalText() ([]byte, error) { return []byte("***"), nil }
+func (redacted) String() string               { return "***" }
+func (redacted) GoString() string             { return "***" }
+func (redacted) Format(f fmt.State, _ rune)   { _, _ = io.WriteString(f, "***") }
+func (redacted) LogValue() slog.Value         { return slog.StringValue("***") }
+func (redacted) MarshalJSON() ([]byte, error) { return []byte(`"***"`), nil }
+func (redacted) MarshalText() ([]byte, error) { return []byte("***"), nil }

@@ -35,16 +35,16 @@ func (s *Secret) LearnCarried(c Carried) {
 	defer k.mu.Unlock()
 	before := len(k.keys)
 	for i, keys := range c.Keys {
-		known := slices.ContainsFunc(k.keys, func(now Keys) bool { return now.same(keys.Salt, keys.Iterations) })
-		if !known && len(k.keys) < generations {
+		known := slices.ContainsFunc(k.keys, func(now Keys) bool { return now.hasParams(keys.Salt, keys.Iterations) })
+		if !known && len(k.keys) < maxKeySets {
 			k.keys = slices.Insert(k.keys, min(i, len(k.keys)-before), Keys{Salt: keys.Salt, Iterations: keys.Iterations, Client: keys.Client, Server: keys.Server})
 		}
 	}
-	news := len(k.keys) > before
+	changed := len(k.keys) > before
 	if k.password == "" && k.md5 == "" && c.Password+c.MD5 != "" {
-		k.password, k.md5, news = c.Password, c.MD5, true
+		k.password, k.md5, changed = c.Password, c.MD5, true
 	}
-	if news {
-		k.learned++
+	if changed {
+		k.version++
 	}
 }

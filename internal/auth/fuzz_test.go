@@ -12,15 +12,15 @@ import (
 func FuzzServer(f *testing.F) {
 	f.Add("SCRAM-SHA-256", []byte("n,,n=,r=x"), []byte("c=biws,r=NONCE,p=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="))
 	f.Add("SCRAM-SHA-256-PLUS", []byte("p=tls-server-end-point,,n=,r=x"), []byte("c=,r=NONCE,p="))
-	v := verifier(f, pencil)
+	v := mustParseVerifier(f, pencilVerifier)
 	f.Fuzz(func(t *testing.T, mechanism string, first, final []byte) {
-		server := NewServer(v, true, certificate)
+		server := NewServer(v, true, testBinding)
 		_, err := server.First(mechanism, first)
 		if err == nil {
 			// Nobody can guess the nonce, so it is put in.
 			_, _, err = server.Final([]byte(strings.ReplaceAll(string(final), "NONCE", server.nonce)))
 		}
-		if refusal := new(Error); !errors.As(err, &refusal) && !errors.Is(err, ErrProof) {
+		if refusal := new(Error); !errors.As(err, &refusal) && !errors.Is(err, ErrInvalidProof) {
 			t.Errorf("%v", err)
 		}
 	})
@@ -31,7 +31,7 @@ func FuzzClient(f *testing.F) {
 	f.Add([]byte("r=NONCE,s=c2FsdA==,i=1"), []byte("v=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="))
 	f.Add([]byte("r=NONCE,s=c2FsdA==,i=1,x=y"), []byte("e=other-error"))
 	secret := NewSecret("app")
-	keys, err := derive("pencil", []byte("salt"), 1)
+	keys, err := deriveKeys("pencil", []byte("salt"), 1)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func FuzzClient(f *testing.F) {
 			t.Fatal(err)
 		}
 		_, err = client.Next([]byte(strings.ReplaceAll(string(challenge), "NONCE", client.nonce+"theirs")))
-		if err != nil && client.signed != "" {
+		if err != nil && client.authMessage != "" {
 			t.Errorf("%v, and yet there is a proof", err)
 		}
 		if client.Verify(final) == nil {
@@ -52,16 +52,16 @@ func FuzzClient(f *testing.F) {
 }
 
 func FuzzVerifier(f *testing.F) {
-	f.Add(pencil)
+	f.Add(pencilVerifier)
 	f.Add("md5d2c1e9a1b1c0a2e2ed1a8a7e3cbb0aab")
 	f.Fuzz(func(t *testing.T, text string) {
 		v, err := ParseVerifier(text)
 		if err != nil || v.Method() != SCRAM {
 			return
 		}
-		s := v.kept().scram
-		again, err := ParseVerifier(fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", s.iterations, encode(s.salt), encode(s.client), encode(s.server)))
-		if err != nil || fmt.Sprint(again.kept().scram) != fmt.Sprint(s) {
+		s := v.state().scram
+		again, err := ParseVerifier(fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", s.iterations, encodeBase64(s.salt), encodeBase64(s.storedKey), encodeBase64(s.serverKey)))
+		if err != nil || fmt.Sprint(again.state().scram) != fmt.Sprint(s) {
 			t.Errorf("%q is read as something else when it is written again: %v", text, err)
 		}
 	})

@@ -219,7 +219,7 @@ func cutToken(line string) (t token, rest string, err error) {
 			t.text = text.String()
 			return t, line, nil
 		}
-		part, after, closed := quoted(line)
+		part, after, closed := cutQuoted(line)
 		if !closed {
 			return t, "", errors.New("a double quote is not closed")
 		}

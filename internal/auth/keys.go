@@ -17,15 +17,15 @@ const keyLength = sha256.Size
 // Keys are what a client's proof tells. They open the servers that hold the same
 // verifier, until the password is set anew.
 type Keys struct {
-	hidden
+	redacted
 	Salt           []byte
 	Iterations     int
 	Client, Server []byte
 }
 
-// derive computes the keys of a password, which takes a millisecond for 4096
+// deriveKeys computes the keys of a password, which takes a millisecond for 4096
 // iterations.
-func derive(password string, salt []byte, iterations int) (Keys, error) {
+func deriveKeys(password string, salt []byte, iterations int) (Keys, error) {
 	if iterations < 1 || iterations > maxIterations {
 		return Keys{}, fmt.Errorf("%d iterations for a password, of at most %d", iterations, maxIterations)
 	}
@@ -35,30 +35,30 @@ func derive(password string, salt []byte, iterations int) (Keys, error) {
 	}
 	return Keys{
 		Salt: salt, Iterations: iterations,
-		Client: sign(salted, "Client Key"), Server: sign(salted, "Server Key"),
+		Client: hmacSHA256(salted, "Client Key"), Server: hmacSHA256(salted, "Server Key"),
 	}, nil
 }
 
-// same reports whether k is for what a server names.
-func (k Keys) same(salt []byte, iterations int) bool {
+// hasParams reports whether k is for what a server names.
+func (k Keys) hasParams(salt []byte, iterations int) bool {
 	return k.Iterations == iterations && bytes.Equal(k.Salt, salt)
 }
 
-// proof is what a client answers, and what the owner of the stored key can take the
+// xorSignature is what a client answers, and what the owner of the stored key can take the
 // client's key out of: they are each other's inverse.
-func proof(key, stored []byte, message string) []byte {
+func xorSignature(key, stored []byte, message string) []byte {
 	out := make([]byte, sha256.Size)
-	subtle.XORBytes(out, key, sign(stored, message))
+	subtle.XORBytes(out, key, hmacSHA256(stored, message))
 	return out
 }
 
-func sign(key []byte, message string) []byte {
+func hmacSHA256(key []byte, message string) []byte {
 	mac := hmac.New(sha256.New, key)
 	mac.Write([]byte(message))
 	return mac.Sum(nil)
 }
 
-func hash(data []byte) []byte {
+func sha256Sum(data []byte) []byte {
 	sum := sha256.Sum256(data)
 	return sum[:]
 }

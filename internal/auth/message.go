@@ -7,71 +7,71 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-func malformed(format string, args ...any) *Error {
+func malformedError(format string, args ...any) *Error {
 	return &Error{sqlstate.ProtocolViolation, "malformed SCRAM message", fmt.Sprintf(format, args...)}
 }
 
-// message is what is still to be read of a SCRAM message: attributes like "r=nonce",
+// messageReader is what is still to be read of a SCRAM message: attributes like "r=nonce",
 // separated by commas. The first error stays, and everything read after it is empty.
-type message struct {
+type messageReader struct {
 	rest string
 	err  error
 }
 
-// begin checks what a client sent as a whole.
-func begin(text []byte) message {
-	m := message{rest: string(text)}
+// newMessageReader checks what a client sent as a whole.
+func newMessageReader(text []byte) messageReader {
+	m := messageReader{rest: string(text)}
 	if len(text) == 0 {
-		m.fail(malformed("The message is empty."))
+		m.fail(malformedError("The message is empty."))
 	} else if strings.ContainsRune(m.rest, 0) {
-		m.fail(malformed("Message length does not match input length."))
+		m.fail(malformedError("Message length does not match input length."))
 	}
 	return m
 }
 
-func (m *message) fail(err error) {
+func (m *messageReader) fail(err error) {
 	if m.err == nil {
 		m.rest, m.err = "", err
 	}
 }
 
-// next is the first byte that is still to be read, 0 at the end.
-func (m *message) next() byte {
+// peek is the first byte that is still to be read, 0 at the end.
+func (m *messageReader) peek() byte {
 	if m.rest == "" {
 		return 0
 	}
 	return m.rest[0]
 }
 
-// comma reads one, or says what stands there instead.
-func (m *message) comma(detail string) {
-	if m.next() != ',' {
-		m.fail(malformed(detail, printable(m.next())))
+// readComma reads one, or says what stands there instead.
+func (m *messageReader) readComma(detail string) {
+	if m.peek() != ',' {
+		m.fail(malformedError(detail, quoteByte(m.peek())))
 		return
 	}
 	m.rest = m.rest[1:]
 }
 
-// attribute reads the one that has to come here.
-func (m *message) attribute(name byte) string {
-	if m.next() != name {
-		m.fail(malformed("Expected attribute \"%c\" but found \"%s\".", name, printable(m.next())))
+// readAttribute reads the one that has to come here.
+func (m *messageReader) readAttribute(name byte) string {
+	if m.peek() != name {
+		m.fail(malformedError("Expected attribute \"%c\" but found \"%s\".", name, quoteByte(m.peek())))
 		return ""
 	}
-	_, value := m.any()
+	_, value := m.readAnyAttribute()
 	return value
 }
 
-// any reads an attribute of whatever name.
-func (m *message) any() (name byte, value string) {
-	name = m.next()
+// readAnyAttribute reads an attribute of whatever name.
+func (m *messageReader) readAnyAttribute() (name byte, value string) {
+	name = m.peek()
 	switch {
 	case name == 0:
-		m.fail(malformed("Attribute expected, but found end of string."))
+		m.fail(malformedError("Attribute expected, but found end of string."))
 	case (name < 'A' || name > 'Z') && (name < 'a' || name > 'z'):
-		m.fail(malformed("Attribute expected, but found invalid character \"%s\".", printable(name)))
+		m.fail(malformedError("Attribute expected, but found invalid character \"%s\".", quoteByte(name)))
 	case !strings.HasPrefix(m.rest[1:], "="):
-		m.fail(malformed("Expected character \"=\" for attribute \"%c\".", name))
+		m.fail(malformedError("Expected character \"=\" for attribute \"%c\".", name))
 	}
 	if m.err != nil {
 		return 0, ""
@@ -80,28 +80,28 @@ func (m *message) any() (name byte, value string) {
 	return name, value
 }
 
-// printable shows a byte from a client who has proved nothing: what is not ASCII may
+// quoteByte shows a byte from a client who has proved nothing: what is not ASCII may
 // be of any encoding, and stays out of messages and logs.
-func printable(c byte) string {
+func quoteByte(c byte) string {
 	if c >= 0x21 && c <= 0x7e {
 		return fmt.Sprintf("'%c'", c)
 	}
 	return fmt.Sprintf("0x%02x", c)
 }
 
-// printableText does the same for a text, and cuts it.
-func printableText(text string) string {
-	const most = 30
+// sanitizeText does the same for a text, and cuts it.
+func sanitizeText(text string) string {
+	const maxLen = 30
 	return strings.Map(func(c rune) rune {
 		if c >= 0x21 && c <= 0x7e {
 			return c
 		}
 		return '?'
-	}, text[:min(most, len(text))])
+	}, text[:min(maxLen, len(text))])
 }
 
-// isNonce reports whether text may be part of one.
-func isNonce(text string) bool {
+// isValidNonce reports whether text may be part of one.
+func isValidNonce(text string) bool {
 	for i := range len(text) {
 		if c := text[i]; c < 0x21 || c > 0x7e || c == ',' {
 			return false

@@ -51,7 +51,7 @@ func (g gate) admit(conn net.Conn) (auth.Keys, error) {
 	}
 	keys, err := g.scram(client, auth.NewServer(g.verifier, g.certificate != nil, binding))
 	switch {
-	case errors.Is(err, auth.ErrProof):
+	case errors.Is(err, auth.ErrInvalidProof):
 		client.Send(&pgproto3.ErrorResponse{Severity: "FATAL", Code: "28P01", Message: err.Error()})
 	case err != nil:
 		client.Send(&pgproto3.ErrorResponse{Severity: "FATAL", Code: "08P01", Message: err.Error()})
@@ -129,8 +129,8 @@ func (g gate) enter(t *testing.T, password, options string) (keys auth.Keys, atG
 	return keys, atGate, atClient
 }
 
-// certificate makes one that signs itself.
-func certificate(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgorithm) *tls.Certificate {
+// testBinding makes one that signs itself.
+func testBinding(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgorithm) *tls.Certificate {
 	t.Helper()
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), SignatureAlgorithm: algorithm}
 	raw, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
@@ -147,7 +147,7 @@ func TestPgconnLogsIn(t *testing.T) {
 	pgtest.Must(t, err)
 	_, hashless, err := ed25519.GenerateKey(rand.Reader)
 	pgtest.Must(t, err)
-	sha256 := certificate(t, key, x509.ECDSAWithSHA256)
+	sha256 := testBinding(t, key, x509.ECDSAWithSHA256)
 	verifier, err := auth.ParseVerifier(password)
 	pgtest.Must(t, err)
 
@@ -158,10 +158,10 @@ func TestPgconnLogsIn(t *testing.T) {
 	}{
 		{"plain", "sslmode=disable", nil, false},
 		{"TLS", "sslmode=require channel_binding=require", sha256, false},
-		{"TLS, SHA-384", "sslmode=require channel_binding=require", certificate(t, key, x509.ECDSAWithSHA384), false},
-		{"TLS, SHA-512", "sslmode=require channel_binding=require", certificate(t, key, x509.ECDSAWithSHA512), false},
-		{"TLS, Ed25519", "sslmode=require", certificate(t, hashless, x509.PureEd25519), false},
-		{"TLS, Ed25519, binding required", "sslmode=require channel_binding=require", certificate(t, hashless, x509.PureEd25519), true},
+		{"TLS, SHA-384", "sslmode=require channel_binding=require", testBinding(t, key, x509.ECDSAWithSHA384), false},
+		{"TLS, SHA-512", "sslmode=require channel_binding=require", testBinding(t, key, x509.ECDSAWithSHA512), false},
+		{"TLS, Ed25519", "sslmode=require", testBinding(t, hashless, x509.PureEd25519), false},
+		{"TLS, Ed25519, binding required", "sslmode=require channel_binding=require", testBinding(t, hashless, x509.PureEd25519), true},
 		{"TLS without binding", "sslmode=require channel_binding=disable", sha256, false},
 	} {
 		g := gate{verifier, c.certificate}
@@ -174,7 +174,7 @@ func TestPgconnLogsIn(t *testing.T) {
 		}
 		var refusal *pgconn.PgError
 		_, atGate, atClient = g.enter(t, "crayon", c.options)
-		if !c.refused && (!errors.Is(atGate, auth.ErrProof) || !errors.As(atClient, &refusal) || refusal.Code != "28P01") {
+		if !c.refused && (!errors.Is(atGate, auth.ErrInvalidProof) || !errors.As(atClient, &refusal) || refusal.Code != "28P01") {
 			t.Errorf("%s, with a wrong password: %v, %v", c.name, atGate, atClient)
 		}
 	}

@@ -326,7 +326,7 @@ func (p postgres) refusals(t *testing.T) {
 		var ours *refused
 		if told := new(auth.Error); errors.As(err, &told) {
 			ours = &refused{told.Code, told.Message, told.Detail}
-		} else if errors.Is(err, auth.ErrProof) {
+		} else if errors.Is(err, auth.ErrInvalidProof) {
 			ours = &refused{"28P01", `password authentication failed for user "ordinary"`, ""}
 		}
 		if diff := cmp.Diff(theirs, error(ours)); diff != "" {

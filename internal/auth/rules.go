@@ -27,7 +27,7 @@ func Choose(rules []Rule, c Connection) (Requirement, bool) {
 }
 
 func (r Rule) matches(database, user string, from netip.Addr, local, tls bool) bool {
-	return r.covers(database, user) &&
+	return r.matchesDatabase(database, user) &&
 		(len(r.Users) == 0 || slices.Contains(r.Users, user) || slices.Contains(r.Users, "all")) &&
 		(len(r.Addresses) == 0 || slices.ContainsFunc(r.Addresses, func(p netip.Prefix) bool {
 			return local && p == netip.Prefix{} || !local && p.Contains(from)
@@ -35,8 +35,8 @@ func (r Rule) matches(database, user string, from netip.Addr, local, tls bool) b
 		(r.TLS == nil || *r.TLS == tls)
 }
 
-// covers reads the words that stand for databases. They are no names: a client chooses its own.
-func (r Rule) covers(database, user string) bool {
+// matchesDatabase reads the words that stand for databases. They are no names: a client chooses its own.
+func (r Rule) matchesDatabase(database, user string) bool {
 	return len(r.Databases) == 0 || slices.ContainsFunc(r.Databases, func(d string) bool {
 		switch d {
 		case "all":

@@ -65,7 +65,7 @@ func FuzzChoose(f *testing.F) {
 	f.Add("replication", "local", netip.MustParseAddr("::ffff:10.1.2.3").AsSlice(), true)
 	f.Fuzz(func(t *testing.T, database, user string, address []byte, tls bool) {
 		from, remote := netip.AddrFromSlice(address)
-		near := remote && from.Unmap().Is4() && strings.HasPrefix(from.Unmap().String(), "10.1.")
+		inNetwork := remote && from.Unmap().Is4() && strings.HasPrefix(from.Unmap().String(), "10.1.")
 		for _, c := range []struct {
 			rule  Rule
 			about bool
@@ -74,7 +74,7 @@ func FuzzChoose(f *testing.F) {
 			{Rule{Databases: []string{"sales"}, Users: []string{"app"}}, database == "sales" && user == "app"},
 			{Rule{Databases: []string{"sameuser"}}, database == user},
 			{Rule{Databases: []string{"replication"}, Users: []string{"all"}}, database == ""},
-			{Rule{Addresses: []netip.Prefix{network}}, near},
+			{Rule{Addresses: []netip.Prefix{network}}, inNetwork},
 			{Rule{Addresses: []netip.Prefix{{}}}, !remote},
 			{Rule{TLS: &yes}, tls},
 		} {

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// prohibited in a password: what SASLprep names, and code points that Unicode 3.2 does not assign.
-var prohibited = []stringprep.Set{
+// prohibitedTables in a password: what SASLprep names, and code points that Unicode 3.2 does not assign.
+var prohibitedTables = []stringprep.Set{
 	stringprep.TableA1, stringprep.TableC1_2, stringprep.TableC2_1, stringprep.TableC2_2, stringprep.TableC3,
 	stringprep.TableC4, stringprep.TableC5, stringprep.TableC6, stringprep.TableC7, stringprep.TableC8, stringprep.TableC9,
 }
@@ -22,26 +22,26 @@ func saslprep(password string) string {
 	}
 	var mapped []rune
 	for _, c := range password {
-		_, nothing := stringprep.TableB1.Map(c)
+		_, dropped := stringprep.TableB1.Map(c)
 		switch {
 		case stringprep.TableC1_2.Contains(c):
 			mapped = append(mapped, ' ')
-		case !nothing:
+		case !dropped:
 			mapped = append(mapped, c)
 		}
 	}
-	if !permitted(mapped) {
+	if !isPermitted(mapped) {
 		return password
 	}
 	return norm.NFKC.String(string(mapped))
 }
 
-// permitted judges the characters before they are normalised, where the RFC and the
+// isPermitted judges the characters before they are normalised, where the RFC and the
 // library's own SASLprep do so after: PostgreSQL does it that way, and made the hashes
 // in its catalogs so.
-func permitted(text []rune) bool {
+func isPermitted(text []rune) bool {
 	isProhibited := func(c rune) bool {
-		return slices.ContainsFunc(prohibited, func(table stringprep.Set) bool { return table.Contains(c) })
+		return slices.ContainsFunc(prohibitedTables, func(table stringprep.Set) bool { return table.Contains(c) })
 	}
 	if len(text) == 0 || slices.ContainsFunc(text, isProhibited) {
 		return false

@@ -9,10 +9,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// certificate stands for the hash of one.
-var certificate = Binding("certificate")
+// testBinding stands for the hash of one.
+var testBinding = Binding("certificate")
 
-func verifier(t testing.TB, text string) Verifier {
+func mustParseVerifier(t testing.TB, text string) Verifier {
 	t.Helper()
 	v, err := ParseVerifier(text)
 	if err != nil {
@@ -21,80 +21,80 @@ func verifier(t testing.TB, text string) Verifier {
 	return v
 }
 
-func password(text string) *Secret {
+func newPasswordSecret(text string) *Secret {
 	s := NewSecret("app")
 	s.LearnPassword(text)
 	return s
 }
 
-// conversation is a login with its messages, any of which meddle may change.
-func conversation(secret *Secret, server *Server, b Binding, meddle func(message int, text []byte) []byte) (Keys, error) {
+// runExchange is a login with its messages, any of which meddle may change.
+func runExchange(secret *Secret, server *Server, b Binding, tamper func(message int, text []byte) []byte) (Keys, error) {
 	client, err := secret.SCRAM(server.Mechanisms(), b != nil, b)
 	if err != nil {
 		return Keys{}, err
 	}
 	mechanism, first := client.First()
-	challenge, err := server.First(mechanism, meddle(0, first))
+	challenge, err := server.First(mechanism, tamper(0, first))
 	if err != nil {
 		return Keys{}, err
 	}
-	response, err := client.Next(meddle(1, challenge))
+	response, err := client.Next(tamper(1, challenge))
 	if err != nil {
 		return Keys{}, err
 	}
-	final, keys, err := server.Final(meddle(2, response))
+	final, keys, err := server.Final(tamper(2, response))
 	if err != nil {
 		return Keys{}, err
 	}
-	return keys, client.Verify(meddle(3, final))
+	return keys, client.Verify(tamper(3, final))
 }
 
-func untouched(_ int, text []byte) []byte { return text }
+func noTampering(_ int, text []byte) []byte { return text }
 
 func TestLogin(t *testing.T) {
-	v := verifier(t, "pencil")
-	for _, b := range []Binding{nil, certificate} {
-		keys, err := conversation(password("pencil"), NewServer(v, b != nil, b), b, untouched)
+	v := mustParseVerifier(t, "pencil")
+	for _, b := range []Binding{nil, testBinding} {
+		keys, err := runExchange(newPasswordSecret("pencil"), NewServer(v, b != nil, b), b, noTampering)
 		if err != nil {
 			t.Fatal(err)
 		}
 		byKeys := NewSecret("app")
 		byKeys.LearnKeys(keys)
-		if _, err := conversation(byKeys, NewServer(v, b != nil, b), b, untouched); err != nil {
+		if _, err := runExchange(byKeys, NewServer(v, b != nil, b), b, noTampering); err != nil {
 			t.Errorf("by the keys: %v", err)
 		}
-		if _, err := conversation(password("crayon"), NewServer(v, b != nil, b), b, untouched); !errors.Is(err, ErrProof) {
+		if _, err := runExchange(newPasswordSecret("crayon"), NewServer(v, b != nil, b), b, noTampering); !errors.Is(err, ErrInvalidProof) {
 			t.Errorf("with a wrong password: %v", err)
 		}
 		// The same password set anew has another salt, which the old keys do not open.
-		if _, err := conversation(byKeys, NewServer(verifier(t, "pencil"), b != nil, b), b, untouched); !errors.Is(err, ErrNoKeys) {
+		if _, err := runExchange(byKeys, NewServer(mustParseVerifier(t, "pencil"), b != nil, b), b, noTampering); !errors.Is(err, ErrNoKeys) {
 			t.Errorf("with keys of another salt: %v", err)
 		}
 	}
 }
 
-// TestRemembers shows that a password is turned into keys once, and only by a server
+// TestKeysCachedAfterSuccess shows that a password is turned into keys once, and only by a server
 // that has accepted it.
-func TestRemembers(t *testing.T) {
-	v, secret := verifier(t, "pencil"), password("crayon")
-	if _, err := conversation(secret, NewServer(v, false, nil), nil, untouched); !errors.Is(err, ErrProof) {
+func TestKeysCachedAfterSuccess(t *testing.T) {
+	v, secret := mustParseVerifier(t, "pencil"), newPasswordSecret("crayon")
+	if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); !errors.Is(err, ErrInvalidProof) {
 		t.Fatal(err)
 	}
-	if len(secret.known().keys) != 0 {
+	if len(secret.state().keys) != 0 {
 		t.Error("keys of a wrong password are kept")
 	}
 	secret.LearnPassword("pencil")
 	for range 2 {
-		if _, err := conversation(secret, NewServer(v, false, nil), nil, untouched); err != nil {
+		if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if len(secret.known().keys) != 1 {
-		t.Errorf("%d keys are kept, not those of the one salt", len(secret.known().keys))
+	if len(secret.state().keys) != 1 {
+		t.Errorf("%d keys are kept, not those of the one salt", len(secret.state().keys))
 	}
 	// While a follower lags it takes the old password only.
 	secret.LearnPassword("changed")
-	if _, err := conversation(secret, NewServer(v, false, nil), nil, untouched); err != nil {
+	if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); err != nil {
 		t.Errorf("at a server that still has the old password: %v", err)
 	}
 }
@@ -102,8 +102,8 @@ func TestRemembers(t *testing.T) {
 // TestTampered changes an exchange in one place: every byte once, and every end. None
 // may pass, and none may panic.
 func TestTampered(t *testing.T) {
-	v, secret := verifier(t, "pencil"), password("pencil")
-	if _, err := conversation(secret, NewServer(v, true, certificate), certificate, untouched); err != nil {
+	v, secret := mustParseVerifier(t, "pencil"), newPasswordSecret("pencil")
+	if _, err := runExchange(secret, NewServer(v, true, testBinding), testBinding, noTampering); err != nil {
 		t.Fatal(err) // the control, from which on secret has keys
 	}
 	for message := range 4 {
@@ -114,7 +114,7 @@ func TestTampered(t *testing.T) {
 				func(text []byte) []byte { text[at] ^= 1; return text },
 				func(text []byte) []byte { text[at] = 0; return text },
 			} {
-				_, err := conversation(secret, NewServer(v, true, certificate), certificate, func(i int, text []byte) []byte {
+				_, err := runExchange(secret, NewServer(v, true, testBinding), testBinding, func(i int, text []byte) []byte {
 					if i != message {
 						return text
 					}
@@ -130,7 +130,7 @@ func TestTampered(t *testing.T) {
 }
 
 func TestChannelBinding(t *testing.T) {
-	v := verifier(t, "pencil")
+	v := mustParseVerifier(t, "pencil")
 	first := func(mechanism, message string, b Binding) error {
 		_, err := NewServer(v, b != nil, b).First(mechanism, []byte(message))
 		return err
@@ -142,13 +142,13 @@ func TestChannelBinding(t *testing.T) {
 	}{
 		{mechanismPlain, "n,,n=,r=x", nil, ""},
 		{mechanismPlain, "y,,n=,r=x", nil, ""},
-		{mechanismPlain, "n,,n=,r=x", certificate, ""},
-		{mechanismPlain, "y,,n=,r=x", certificate, sqlstate.InvalidAuthorization}, // -PLUS was taken from the list
-		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", certificate, ""},
+		{mechanismPlain, "n,,n=,r=x", testBinding, ""},
+		{mechanismPlain, "y,,n=,r=x", testBinding, sqlstate.InvalidAuthorization}, // -PLUS was taken from the list
+		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", testBinding, ""},
 		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", nil, sqlstate.ProtocolViolation},
-		{mechanismPlain, "p=tls-server-end-point,,n=,r=x", certificate, sqlstate.ProtocolViolation},
-		{mechanismPlus, "p=tls-unique,,n=,r=x", certificate, sqlstate.ProtocolViolation},
-		{mechanismPlus, "n,,n=,r=x", certificate, sqlstate.ProtocolViolation},
+		{mechanismPlain, "p=tls-server-end-point,,n=,r=x", testBinding, sqlstate.ProtocolViolation},
+		{mechanismPlus, "p=tls-unique,,n=,r=x", testBinding, sqlstate.ProtocolViolation},
+		{mechanismPlus, "n,,n=,r=x", testBinding, sqlstate.ProtocolViolation},
 		{"SCRAM-SHA-1", "n,,n=,r=x", nil, sqlstate.ProtocolViolation},
 	} {
 		err := first(c.mechanism, c.message, c.b)
@@ -159,12 +159,12 @@ func TestChannelBinding(t *testing.T) {
 	}
 
 	// Somebody between, with a certificate of his own.
-	secret := password("pencil")
+	secret := newPasswordSecret("pencil")
 	client, err := secret.SCRAM([]string{mechanismPlus}, true, Binding("another"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := NewServer(v, true, certificate)
+	server := NewServer(v, true, testBinding)
 	challenge, err := server.First(client.First())
 	if err != nil {
 		t.Fatal(err)
@@ -180,7 +180,7 @@ func TestChannelBinding(t *testing.T) {
 }
 
 func TestMechanisms(t *testing.T) {
-	secret := password("pencil")
+	secret := newPasswordSecret("pencil")
 	both := []string{mechanismPlus, mechanismPlain}
 	for _, c := range []struct {
 		offered           []string
@@ -188,14 +188,14 @@ func TestMechanisms(t *testing.T) {
 		b                 Binding
 		mechanism, header string
 	}{
-		{both, true, certificate, mechanismPlus, "p=tls-server-end-point,,"},
-		{[]string{mechanismPlus}, true, certificate, mechanismPlus, "p=tls-server-end-point,,"},
+		{both, true, testBinding, mechanismPlus, "p=tls-server-end-point,,"},
+		{[]string{mechanismPlus}, true, testBinding, mechanismPlus, "p=tls-server-end-point,,"},
 		{both, true, nil, mechanismPlain, "n,,"}, // a certificate without a hash
-		{both[1:], true, certificate, mechanismPlain, "y,,"},
+		{both[1:], true, testBinding, mechanismPlain, "y,,"},
 		{both[1:], false, nil, mechanismPlain, "n,,"},
 		{both, false, nil, "", ""},
 		{[]string{"OAUTHBEARER"}, false, nil, "", ""},
-		{nil, true, certificate, "", ""},
+		{nil, true, testBinding, "", ""},
 	} {
 		client, err := secret.SCRAM(c.offered, c.tls, c.b)
 		if (err != nil) != (c.mechanism == "") {
@@ -208,19 +208,19 @@ func TestMechanisms(t *testing.T) {
 			t.Errorf("%v, TLS %v: %s %s", c.offered, c.tls, mechanism, first)
 		}
 	}
-	if _, err := NewSecret("app").SCRAM(both, true, certificate); !errors.Is(err, ErrNoKeys) {
+	if _, err := NewSecret("app").SCRAM(both, true, testBinding); !errors.Is(err, ErrNoKeys) {
 		t.Errorf("with nothing known: %v", err)
 	}
 }
 
-// TestFirstMessageLater is a client that sends nothing with its choice of the mechanism.
-func TestFirstMessageLater(t *testing.T) {
-	server := NewServer(verifier(t, "pencil"), false, nil)
+// TestNoInitialResponse is a client that sends nothing with its choice of the mechanism.
+func TestNoInitialResponse(t *testing.T) {
+	server := NewServer(mustParseVerifier(t, "pencil"), false, nil)
 	answer, err := server.First(mechanismPlain, nil)
 	if err != nil || answer == nil || len(answer) != 0 {
 		t.Fatalf("%q, %v", answer, err)
 	}
-	if _, err := conversation(password("pencil"), server, nil, untouched); err != nil {
+	if _, err := runExchange(newPasswordSecret("pencil"), server, nil, noTampering); err != nil {
 		t.Error(err)
 	}
 }
@@ -234,27 +234,27 @@ func TestVectors(t *testing.T) {
 		response  = "c=biws,r=" + nonce + ",p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="
 		final     = "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4="
 	)
-	_, salt, iterations, err := readChallenge(challenge)
+	_, salt, iterations, err := parseChallenge(challenge)
 	if err != nil {
 		t.Fatal(err)
 	}
-	keys, err := derive("pencil", salt, iterations)
+	keys, err := deriveKeys("pencil", salt, iterations)
 	if err != nil {
 		t.Fatal(err)
 	}
 	server := &Server{
-		verifier:    stored{salt, iterations, hash(keys.Client), keys.Server},
-		satisfiable: true, header: "n,,", nonce: nonce, first: bare + "," + challenge,
+		verifier:    scramVerifier{salt, iterations, sha256Sum(keys.Client), keys.Server},
+		satisfiable: true, header: "n,,", nonce: nonce, firstMessages: bare + "," + challenge,
 	}
 	answer, learnt, err := server.Final([]byte(response))
 	if err != nil || string(answer) != final {
 		t.Fatalf("%s, %v", answer, err)
 	}
-	if !equal(learnt.Client, keys.Client) || !equal(learnt.Server, keys.Server) {
+	if !constantTimeEqual(learnt.Client, keys.Client) || !constantTimeEqual(learnt.Server, keys.Server) {
 		t.Error("other keys than those of the password")
 	}
-	client := &Client{secret: password("pencil"), keys: keys, signed: server.first + ",c=biws,r=" + nonce}
-	if got := "p=" + encode(proof(keys.Client, hash(keys.Client), client.signed)); !strings.HasSuffix(response, got) {
+	client := &Client{secret: newPasswordSecret("pencil"), keys: keys, authMessage: server.firstMessages + ",c=biws,r=" + nonce}
+	if got := "p=" + encodeBase64(xorSignature(keys.Client, sha256Sum(keys.Client), client.authMessage)); !strings.HasSuffix(response, got) {
 		t.Errorf("the client's proof is %s", got)
 	}
 	if err := client.Verify([]byte(final)); err != nil {
@@ -264,7 +264,7 @@ func TestVectors(t *testing.T) {
 
 // TestTooManyIterations is a server that wants to keep us busy.
 func TestTooManyIterations(t *testing.T) {
-	client, err := password("pencil").SCRAM([]string{mechanismPlain}, false, nil)
+	client, err := newPasswordSecret("pencil").SCRAM([]string{mechanismPlain}, false, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,32 +5,32 @@ import (
 	"sync"
 )
 
-// generations is how many salts a Secret has keys for. A follower that lags, or a
+// maxKeySets is how many salts a Secret has keys for. A follower that lags, or a
 // server that is no physical copy, has a password's hash with a salt of its own.
-const generations = 8
+const maxKeySets = 8
 
 // Secret is all that a role can log in to servers with. Its sessions and pools share
 // one; it is safe for concurrent use.
 type Secret struct {
-	hidden
-	known sealed[known]
+	redacted
+	state sealed[secretState]
 }
 
-type known struct {
+type secretState struct {
 	role string
 
 	mu       sync.Mutex
 	keys     []Keys // the newest last
 	password string
 	md5      string // as stored; learnt after the password
-	learned  int    // how often something was
+	version  int    // how often something was
 }
 
 // NewSecret knows nothing yet.
-func NewSecret(role string) *Secret { return &Secret{known: seal(&known{role: role})} }
+func NewSecret(role string) *Secret { return &Secret{state: seal(&secretState{role: role})} }
 
-func (s *Secret) lock() *known {
-	k := s.known()
+func (s *Secret) lock() *secretState {
+	k := s.state()
 	k.mu.Lock()
 	return k
 }
@@ -39,10 +39,10 @@ func (s *Secret) lock() *known {
 func (s *Secret) LearnKeys(keys Keys) {
 	k := s.lock()
 	defer k.mu.Unlock()
-	k.learned++
-	k.keys = slices.DeleteFunc(k.keys, func(old Keys) bool { return old.same(keys.Salt, keys.Iterations) })
+	k.version++
+	k.keys = slices.DeleteFunc(k.keys, func(old Keys) bool { return old.hasParams(keys.Salt, keys.Iterations) })
 	k.keys = append(k.keys, keys)
-	if len(k.keys) > generations {
+	if len(k.keys) > maxKeySets {
 		k.keys = slices.Delete(k.keys, 0, 1)
 	}
 }
@@ -52,7 +52,7 @@ func (s *Secret) LearnKeys(keys Keys) {
 func (s *Secret) LearnPassword(password string) {
 	k := s.lock()
 	defer k.mu.Unlock()
-	k.learned++
+	k.version++
 	k.password, k.md5 = password, ""
 }
 
@@ -63,7 +63,7 @@ func (s *Secret) Learned() int {
 	}
 	k := s.lock()
 	defer k.mu.Unlock()
-	return k.learned
+	return k.version
 }
 
 // LearnMD5 takes a hash as a server stores it, "md5" and 32 digits. It opens servers
@@ -74,7 +74,7 @@ func (s *Secret) LearnMD5(verifier string) {
 	}
 	k := s.lock()
 	defer k.mu.Unlock()
-	k.learned++
+	k.version++
 	k.md5 = verifier
 }
 
@@ -109,10 +109,10 @@ func (s *Secret) MD5(salt [4]byte) (string, error) {
 	return hashMD5(stored[len("md5"):], string(salt[:]))
 }
 
-// open gives the keys for what a server names: known ones, or derived from the password.
-func (s *Secret) open(salt []byte, iterations int) (keys Keys, derived bool, err error) {
+// keysFor gives the keys for what a server names: known ones, or derived from the password.
+func (s *Secret) keysFor(salt []byte, iterations int) (keys Keys, derived bool, err error) {
 	k := s.lock()
-	i := slices.IndexFunc(k.keys, func(keys Keys) bool { return keys.same(salt, iterations) })
+	i := slices.IndexFunc(k.keys, func(keys Keys) bool { return keys.hasParams(salt, iterations) })
 	if i >= 0 {
 		defer k.mu.Unlock()
 		return k.keys[i], false, nil
@@ -122,6 +122,6 @@ func (s *Secret) open(salt []byte, iterations int) (keys Keys, derived bool, err
 	if password == "" {
 		return Keys{}, false, ErrNoKeys
 	}
-	keys, err = derive(password, salt, iterations)
+	keys, err = deriveKeys(password, salt, iterations)
 	return keys, true, err
 }

@@ -11,19 +11,19 @@ import (
 	"testing"
 )
 
-// TestNothingPrinted looks for secrets in every form that things are printed in.
-func TestNothingPrinted(t *testing.T) {
-	keys, err := derive("pencil", []byte("salt of pencil"), 1)
+// TestSecretsAreRedacted looks for secrets in every form that things are printed in.
+func TestSecretsAreRedacted(t *testing.T) {
+	keys, err := deriveKeys("pencil", []byte("salt of pencil"), 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	secret := password("pencil")
+	secret := newPasswordSecret("pencil")
 	secret.LearnKeys(keys)
 	client, err := secret.SCRAM([]string{mechanismPlain}, false, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	plain := verifier(t, "pencil")
+	plain := mustParseVerifier(t, "pencil")
 	within := struct {
 		Exported Verifier
 		hidden   Verifier
@@ -42,12 +42,12 @@ func TestNothingPrinted(t *testing.T) {
 			t.Errorf("%T: %v", value, err)
 		}
 		out.Write(text)
-		for _, told := range []string{
+		for _, leak := range []string{
 			"pencil", fmt.Sprintf("%x", "pencil"), fmt.Sprintf("%X", "pencil"), fmt.Sprint([]byte("pencil")),
-			fmt.Sprintf("%x", keys.Client), fmt.Sprint(keys.Client), encode(keys.Client), fmt.Sprintf("%d", keys.Client),
+			fmt.Sprintf("%x", keys.Client), fmt.Sprint(keys.Client), encodeBase64(keys.Client), fmt.Sprintf("%d", keys.Client),
 		} {
-			if strings.Contains(out.String(), told) {
-				t.Errorf("%T tells %s:\n%s", value, told, out.String())
+			if strings.Contains(out.String(), leak) {
+				t.Errorf("%T tells %s:\n%s", value, leak, out.String())
 			}
 		}
 		if !strings.Contains(out.String(), "***") {
@@ -86,29 +86,29 @@ func TestSecret(t *testing.T) {
 	}
 }
 
-// TestGenerations keeps the keys of the newest salts, each once.
-func TestGenerations(t *testing.T) {
+// TestKeySetLimit keeps the keys of the newest salts, each once.
+func TestKeySetLimit(t *testing.T) {
 	s := NewSecret("app")
-	for i := range generations + 2 {
+	for i := range maxKeySets + 2 {
 		for range 2 {
 			s.LearnKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})
 		}
 	}
-	for i := range generations + 2 {
-		if _, _, err := s.open([]byte{byte(i)}, 1); (err == nil) != (i >= 2) {
+	for i := range maxKeySets + 2 {
+		if _, _, err := s.keysFor([]byte{byte(i)}, 1); (err == nil) != (i >= 2) {
 			t.Errorf("salt %d: %v", i, err)
 		}
 	}
 }
 
-// TestShared is for the race detector.
-func TestShared(t *testing.T) {
-	s, v := NewSecret("app"), verifier(t, "pencil")
+// TestConcurrentUse is for the race detector.
+func TestConcurrentUse(t *testing.T) {
+	s, v := NewSecret("app"), mustParseVerifier(t, "pencil")
 	var all sync.WaitGroup
 	for i := range 8 {
 		all.Go(func() {
 			s.LearnPassword("pencil")
-			if _, err := conversation(s, NewServer(v, false, nil), nil, untouched); err != nil {
+			if _, err := runExchange(s, NewServer(v, false, nil), nil, noTampering); err != nil {
 				t.Error(err)
 			}
 			s.LearnKeys(Keys{Salt: []byte{byte(i)}, Iterations: 1})

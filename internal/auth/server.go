@@ -11,30 +11,30 @@ const (
 	mechanismPlain = "SCRAM-SHA-256"
 	mechanismPlus  = "SCRAM-SHA-256-PLUS" // with channel binding
 
-	endPoint = "tls-server-end-point"
+	bindingType = "tls-server-end-point"
 
 	nonceLength = 18
 )
 
 // Server is a client's login by SCRAM, seen from the server's side. Its refusals are
-// PostgreSQL's (an *Error), but for ErrProof.
+// PostgreSQL's (an *Error), but for ErrInvalidProof.
 type Server struct {
-	hidden
-	verifier    stored
+	redacted
+	verifier    scramVerifier
 	satisfiable bool
 	binding     Binding // nil: -PLUS is not offered
 
-	header string // what the client says of channel binding (gs2-header)
-	bound  bool   // the client chose -PLUS
-	nonce  string // the client's and ours
-	first  string // the messages so far, as both sides sign them
+	header        string // what the client says of channel binding (gs2-header)
+	usesBinding   bool   // the client chose -PLUS
+	nonce         string // the client's and ours
+	firstMessages string // the messages so far, as both sides sign them
 }
 
 // NewServer begins the login of a role with the verifier v. For one that has none, or
 // may not log in, v is made up.
 func NewServer(v Verifier, tls bool, b Binding) *Server {
 	s := &Server{}
-	s.verifier, s.satisfiable = v.scram()
+	s.verifier, s.satisfiable = v.scramVerifier()
 	if tls {
 		s.binding = b
 	}
@@ -55,14 +55,14 @@ func (s *Server) Mechanisms() []string {
 func (s *Server) First(mechanism string, message []byte) (answer []byte, err error) {
 	switch {
 	case mechanism == mechanismPlus && s.binding != nil:
-		s.bound = true
+		s.usesBinding = true
 	case mechanism != mechanismPlain:
 		return nil, &Error{Code: sqlstate.ProtocolViolation, Message: "client selected an invalid SASL authentication mechanism"}
 	}
 	if message == nil {
 		return []byte{}, nil
 	}
-	m := begin(message)
+	m := newMessageReader(message)
 	s.readHeader(&m)
 	bare := m.rest
 	nonce := readNonce(&m)
@@ -70,23 +70,23 @@ func (s *Server) First(mechanism string, message []byte) (answer []byte, err err
 		return nil, m.err
 	}
 	s.header = string(message[:len(message)-len(bare)])
-	s.nonce = nonce + encode(random(nonceLength))
-	challenge := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, encode(s.verifier.salt), s.verifier.iterations)
-	s.first = bare + "," + challenge
+	s.nonce = nonce + encodeBase64(randomBytes(nonceLength))
+	challenge := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, encodeBase64(s.verifier.salt), s.verifier.iterations)
+	s.firstMessages = bare + "," + challenge
 	return []byte(challenge), nil
 }
 
 // readHeader reads what the client says of channel binding, and of whom it wants to be.
-func (s *Server) readHeader(m *message) {
-	switch flag := m.next(); {
+func (s *Server) readHeader(m *messageReader) {
+	switch flag := m.peek(); {
 	case m.err != nil:
 		return
 	case flag == 'p':
 		s.readBinding(m)
 	case flag != 'n' && flag != 'y':
-		m.fail(malformed("Unexpected channel-binding flag \"%s\".", printable(flag)))
-	case s.bound:
-		m.fail(malformed("The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data."))
+		m.fail(malformedError("Unexpected channel-binding flag \"%s\".", quoteByte(flag)))
+	case s.usesBinding:
+		m.fail(malformedError("The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data."))
 	case flag == 'y' && s.binding != nil:
 		// Somebody between us has taken -PLUS from the list.
 		m.fail(&Error{
@@ -95,37 +95,37 @@ func (s *Server) readHeader(m *message) {
 		})
 	default:
 		m.rest = m.rest[1:]
-		m.comma("Comma expected, but found character \"%s\".")
+		m.readComma("Comma expected, but found character \"%s\".")
 	}
-	if m.next() == 'a' {
+	if m.peek() == 'a' {
 		m.fail(&Error{Code: sqlstate.FeatureNotSupported, Message: "client uses authorization identity, but it is not supported"})
 	}
-	m.comma("Unexpected attribute \"%s\" in client-first-message.")
+	m.readComma("Unexpected attribute \"%s\" in client-first-message.")
 }
 
-func (s *Server) readBinding(m *message) {
-	if !s.bound {
-		m.fail(malformed("The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding data."))
+func (s *Server) readBinding(m *messageReader) {
+	if !s.usesBinding {
+		m.fail(malformedError("The client selected SCRAM-SHA-256 without channel binding, but the SCRAM message includes channel binding data."))
 		return
 	}
-	if name := m.attribute('p'); m.err == nil && name != endPoint {
-		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("unsupported SCRAM channel-binding type %q", printableText(name))})
+	if name := m.readAttribute('p'); m.err == nil && name != bindingType {
+		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("unsupported SCRAM channel-binding type %q", sanitizeText(name))})
 	}
 }
 
 // readNonce reads the rest of the first message. The name in it is ignored: the role is
 // that of the startup packet. So are extensions, unless the client insists on one.
-func readNonce(m *message) string {
-	if m.next() == 'm' {
+func readNonce(m *messageReader) string {
+	if m.peek() == 'm' {
 		m.fail(&Error{Code: sqlstate.FeatureNotSupported, Message: "client requires an unsupported SCRAM extension"})
 	}
-	m.attribute('n')
-	nonce := m.attribute('r')
-	if !isNonce(nonce) {
+	m.readAttribute('n')
+	nonce := m.readAttribute('r')
+	if !isValidNonce(nonce) {
 		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: "non-printable characters in SCRAM nonce"})
 	}
 	for m.rest != "" {
-		m.any()
+		m.readAnyAttribute()
 	}
 	return nonce
 }
@@ -133,12 +133,12 @@ func readNonce(m *message) string {
 // Final takes the client's proof. If it is right, answer proves that we know the
 // verifier, and keys open the servers that have the same one.
 func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
-	m := begin(message)
-	binding := m.attribute('c')
+	m := newMessageReader(message)
+	binding := m.readAttribute('c')
 	if m.err == nil {
 		s.checkBinding(&m, binding)
 	}
-	nonce := m.attribute('r')
+	nonce := m.readAttribute('r')
 	unsigned, clientProof := readProof(&m, string(message))
 	if m.err == nil && (nonce != s.nonce || s.nonce == "") {
 		m.fail(&Error{sqlstate.ProtocolViolation, "invalid SCRAM response", "Nonce does not match."})
@@ -147,43 +147,43 @@ func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
 		return nil, Keys{}, m.err
 	}
 
-	signed := s.first + "," + unsigned
-	client := proof(clientProof, s.verifier.client, signed)
-	if right := equal(hash(client), s.verifier.client); !right || !s.satisfiable {
-		return nil, Keys{}, ErrProof
+	signed := s.firstMessages + "," + unsigned
+	client := xorSignature(clientProof, s.verifier.storedKey, signed)
+	if correct := constantTimeEqual(sha256Sum(client), s.verifier.storedKey); !correct || !s.satisfiable {
+		return nil, Keys{}, ErrInvalidProof
 	}
-	keys = Keys{Salt: s.verifier.salt, Iterations: s.verifier.iterations, Client: client, Server: s.verifier.server}
-	return []byte("v=" + encode(sign(keys.Server, signed))), keys, nil
+	keys = Keys{Salt: s.verifier.salt, Iterations: s.verifier.iterations, Client: client, Server: s.verifier.serverKey}
+	return []byte("v=" + encodeBase64(hmacSHA256(keys.Server, signed))), keys, nil
 }
 
 // checkBinding compares what the client has signed with what it said at first, and with
 // the certificate that we have shown it.
-func (s *Server) checkBinding(m *message, got string) {
+func (s *Server) checkBinding(m *messageReader, got string) {
 	switch {
-	case s.bound && got != encode(append([]byte(s.header), s.binding...)):
+	case s.usesBinding && got != encodeBase64(append([]byte(s.header), s.binding...)):
 		m.fail(&Error{Code: sqlstate.InvalidAuthorization, Message: "SCRAM channel binding check failed"})
-	case !s.bound && got != encode([]byte(s.header)):
+	case !s.usesBinding && got != encodeBase64([]byte(s.header)):
 		m.fail(&Error{Code: sqlstate.ProtocolViolation, Message: "unexpected SCRAM channel-binding attribute in client-final-message"})
 	}
 }
 
 // readProof reads up to the proof, which is the last attribute and signs what stands
 // before it.
-func readProof(m *message, whole string) (unsigned string, proof []byte) {
+func readProof(m *messageReader, whole string) (unsigned string, proof []byte) {
 	var name byte
 	var value string
 	for name != 'p' && m.err == nil {
 		unsigned = strings.TrimSuffix(whole[:len(whole)-len(m.rest)], ",")
-		name, value = m.any()
+		name, value = m.readAnyAttribute()
 	}
 	if m.err != nil {
 		return "", nil
 	}
-	proof, err := decode(value)
+	proof, err := decodeBase64(value)
 	if err != nil || len(proof) != keyLength {
-		m.fail(malformed("Malformed proof in client-final-message."))
+		m.fail(malformedError("Malformed proof in client-final-message."))
 	} else if m.rest != "" {
-		m.fail(malformed("Garbage found at the end of client-final-message."))
+		m.fail(malformedError("Garbage found at the end of client-final-message."))
 	}
 	return unsigned, proof
 }

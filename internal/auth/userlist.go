@@ -24,9 +24,9 @@ func ParseUserlist(data []byte) (map[string]string, error) {
 		if line == "" || line[0] == ';' || line[0] == '#' {
 			continue
 		}
-		user, rest, ok := quoted(line)
+		user, rest, ok := cutQuoted(line)
 		_, rest, _ = strings.Cut(rest, `"`)
-		password, _, closed := quoted(`"` + rest)
+		password, _, closed := cutQuoted(`"` + rest)
 		if !ok || !closed {
 			return nil, fmt.Errorf(`line %d: a role and its password are expected, each in double quotes: "role" "password"`, i+1)
 		}
@@ -42,8 +42,8 @@ func decodeText(data []byte) (string, error) {
 	return string(text), err
 }
 
-// quoted reads what text begins with in double quotes.
-func quoted(text string) (value, rest string, ok bool) {
+// cutQuoted reads what text begins with in double quotes.
+func cutQuoted(text string) (value, rest string, ok bool) {
 	if !strings.HasPrefix(text, `"`) {
 		return "", "", false
 	}

@@ -23,7 +23,7 @@ const userlist = `; made by hand
 func TestUserlist(t *testing.T) {
 	want := map[string]string{
 		"postgres": "md5d2c1e9a1b1c0a2e2ed1a8a7e3cbb0aab",
-		"app":      pencil,
+		"app":      pencilVerifier,
 		`o"clock`:  `say "hi"`,
 		"zoë":      `ünïcode ; # \`,
 		"nobody":   "",

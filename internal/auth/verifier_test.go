@@ -10,7 +10,7 @@ import (
 
 const (
 	// What PostgreSQL keeps of "pencil" with the salt of RFC 7677.
-	pencil = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
+	pencilVerifier = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
 )
 
 func TestVerifiers(t *testing.T) {
@@ -19,11 +19,11 @@ func TestVerifiers(t *testing.T) {
 		text   string
 		method Method
 	}{
-		{pencil, SCRAM},
+		{pencilVerifier, SCRAM},
 		{"md5" + digits("pencilapp"), MD5},
 		{"pencil", Password},
 	} {
-		v := verifier(t, c.text)
+		v := mustParseVerifier(t, c.text)
 		if v.Method() != c.method {
 			t.Errorf("%s is %q", c.text, v.Method())
 		}
@@ -42,31 +42,31 @@ func TestVerifiers(t *testing.T) {
 }
 
 func TestNoVerifier(t *testing.T) {
-	none := verifier(t, "")
+	none := mustParseVerifier(t, "")
 	if none.Method() != "" || none.CheckPassword("app", "") || none.CheckMD5("app", "", [4]byte{}) {
 		t.Error("a role without a password can log in")
 	}
-	if _, err := conversation(password(" "), NewServer(none, false, nil), nil, untouched); !errors.Is(err, ErrProof) {
+	if _, err := runExchange(newPasswordSecret(" "), NewServer(none, false, nil), nil, noTampering); !errors.Is(err, ErrInvalidProof) {
 		t.Errorf("by SCRAM: %v", err)
 	}
 	for _, text := range []string{
-		"SCRAM-SHA-256$", "SCRAM-SHA-256$4096", strings.Replace(pencil, "4096", "0", 1), strings.Replace(pencil, "4096", "x", 1),
-		pencil[:len(pencil)-4], pencil + "=", strings.Replace(pencil, "W22Z", "W2\nZ", 1),
+		"SCRAM-SHA-256$", "SCRAM-SHA-256$4096", strings.Replace(pencilVerifier, "4096", "0", 1), strings.Replace(pencilVerifier, "4096", "x", 1),
+		pencilVerifier[:len(pencilVerifier)-4], pencilVerifier + "=", strings.Replace(pencilVerifier, "W22Z", "W2\nZ", 1),
 	} {
 		if _, err := ParseVerifier(text); err == nil || strings.Contains(err.Error(), "4096") {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
 	for _, text := range []string{"md5", "md5ABC", "md5" + strings.Repeat("A", 32), "scram-sha-256"} {
-		if v := verifier(t, text); v.Method() != Password {
+		if v := mustParseVerifier(t, text); v.Method() != Password {
 			t.Errorf("%q is %q", text, v.Method())
 		}
 	}
 }
 
-// TestMadeUp shows that who does not know the secret cannot tell a role that there is
+// TestMockVerifier shows that who does not know the secret cannot tell a role that there is
 // from one that there is not, but by logging in.
-func TestMadeUp(t *testing.T) {
+func TestMockVerifier(t *testing.T) {
 	challenge := func(v Verifier) string {
 		text, err := NewServer(v, false, nil).First(mechanismPlain, []byte("n,,n=,r=x"))
 		if err != nil {
@@ -76,20 +76,20 @@ func TestMadeUp(t *testing.T) {
 		return rest
 	}
 	secret := []byte("of all proxies")
-	v := MadeUp(secret, "app", 0)
-	if v.Method() != SCRAM || challenge(v) != challenge(MadeUp(secret, "app", 4096)) {
+	v := MockVerifier(secret, "app", 0)
+	if v.Method() != SCRAM || challenge(v) != challenge(MockVerifier(secret, "app", 4096)) {
 		t.Error("the salt changes")
 	}
-	if len(challenge(v)) != len(challenge(verifier(t, pencil))) {
+	if len(challenge(v)) != len(challenge(mustParseVerifier(t, pencilVerifier))) {
 		t.Errorf("%s has another form than a real one", challenge(v))
 	}
-	if challenge(v) == challenge(MadeUp(secret, "app2", 0)) || challenge(v) == challenge(MadeUp([]byte("another"), "app", 0)) {
+	if challenge(v) == challenge(MockVerifier(secret, "app2", 0)) || challenge(v) == challenge(MockVerifier([]byte("another"), "app", 0)) {
 		t.Error("another role, or secret, has the same salt")
 	}
 
 	// Not even who has the keys gets in.
-	v.kept().scram = verifier(t, pencil).kept().scram
-	if _, err := conversation(password("pencil"), NewServer(v, false, nil), nil, untouched); !errors.Is(err, ErrProof) {
+	v.state().scram = mustParseVerifier(t, pencilVerifier).state().scram
+	if _, err := runExchange(newPasswordSecret("pencil"), NewServer(v, false, nil), nil, noTampering); !errors.Is(err, ErrInvalidProof) {
 		t.Errorf("by SCRAM: %v", err)
 	}
 	if v.CheckPassword("app", "pencil") {

@@ -39,7 +39,7 @@ type Options struct {
 // Keeper has the certificates of a few files. All methods are for any goroutine.
 type Keeper struct {
 	options Options
-	present atomic.Pointer[state]
+	current atomic.Pointer[state]
 
 	mu struct {
 		sync.Mutex
@@ -69,14 +69,14 @@ func Open(o Options) (*Keeper, error) {
 
 // Config is for one connection of a client. It shows the certificates of this moment, and
 // notes in the handshake which (reactor.Show).
-func (k *Keeper) Config() *tls.Config { return k.present.Load().config }
+func (k *Keeper) Config() *tls.Config { return k.current.Load().config }
 
 // Genuine reports whether the certificates come from files, so that clients can know them. One
 // that was made here proves nothing to them.
 func (k *Keeper) Genuine() bool { return len(k.options.Pairs) > 0 }
 
 // Expires is when the first of the certificates ends.
-func (k *Keeper) Expires() time.Time { return k.present.Load().expires }
+func (k *Keeper) Expires() time.Time { return k.current.Load().expires }
 
 // Reload takes up what is new in the files. Connections that are there go on, and so do the old
 // certificates where the new ones cannot be read or do not belong to their keys, which is the
@@ -84,48 +84,48 @@ func (k *Keeper) Expires() time.Time { return k.present.Load().expires }
 func (k *Keeper) Reload() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	read, err := k.options.read()
+	contents, err := k.options.readFiles()
 	if err != nil {
 		return err
 	}
-	if k.present.Load() != nil && same(read, k.mu.read) {
+	if k.current.Load() != nil && equalContents(contents, k.mu.read) {
 		return k.mu.broken
 	}
-	s, err := k.options.parse(read)
-	k.mu.read, k.mu.broken = read, err
+	s, err := k.options.parse(contents)
+	k.mu.read, k.mu.broken = contents, err
 	if err != nil {
 		return err
 	}
-	k.present.Store(s)
+	k.current.Store(s)
 	k.mu.warned = false
 	return nil
 }
 
-// pause is how often Watch looks at the files. They are compared by what is in them: a mounted
+// pollInterval is how often Watch looks at the files. They are compared by what is in them: a mounted
 // secret of Kubernetes changes by its link.
-const pause = 10 * time.Second
+const pollInterval = 10 * time.Second
 
-// notice is how long before the end of a certificate its operator is warned.
-const notice = 7 * 24 * time.Hour
+// expiryWarning is how long before the end of a certificate its operator is warned.
+const expiryWarning = 7 * 24 * time.Hour
 
 // Watch looks at the files until ctx ends.
 func (k *Keeper) Watch(ctx context.Context) {
-	tick := time.NewTicker(pause)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
-	log, said := k.options.Log, ""
+	log, lastError := k.options.Log, ""
 	for {
-		before, now := k.present.Load(), ""
+		before, now := k.current.Load(), ""
 		if err := k.Reload(); err != nil {
 			now = err.Error()
 		}
 		switch {
-		case now != "" && now != said:
+		case now != "" && now != lastError:
 			log.Error("the certificates stay as they are: the files cannot be used", "error", now)
-		case k.present.Load() != before:
+		case k.current.Load() != before:
 			log.Info("new certificates are taken up", "expires", k.Expires())
 		}
-		said = now
-		k.warn(time.Now())
+		lastError = now
+		k.warnIfExpiring(time.Now())
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -134,18 +134,18 @@ func (k *Keeper) Watch(ctx context.Context) {
 	}
 }
 
-// warn tells once that a certificate is about to end.
-func (k *Keeper) warn(now time.Time) {
+// warnIfExpiring tells once that a certificate is about to end.
+func (k *Keeper) warnIfExpiring(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if expires := k.Expires(); !k.mu.warned && expires.Sub(now) < notice {
+	if expires := k.Expires(); !k.mu.warned && expires.Sub(now) < expiryWarning {
 		k.mu.warned = true
 		k.options.Log.Warn("a certificate for clients expires soon", "expires", expires)
 	}
 }
 
-// read reads all files in their order: certificate, key, and so on, the CA and the CRLs.
-func (o *Options) read() (all [][]byte, err error) {
+// readFiles reads all files in their order: certificate, key, and so on, the CA and the CRLs.
+func (o *Options) readFiles() (all [][]byte, err error) {
 	names := make([]string, 0, 2*len(o.Pairs)+2)
 	for _, p := range o.Pairs {
 		names = append(names, p.Certificate, p.Key)
@@ -166,7 +166,7 @@ func (o *Options) read() (all [][]byte, err error) {
 	return all, nil
 }
 
-func same(a, b [][]byte) bool {
+func equalContents(a, b [][]byte) bool {
 	for i := range a {
 		if len(a) != len(b) || !bytes.Equal(a[i], b[i]) {
 			return false
@@ -177,15 +177,15 @@ func same(a, b [][]byte) bool {
 
 // parse makes a state of the files' contents.
 func (o *Options) parse(files [][]byte) (*state, error) {
-	var shown []tls.Certificate
+	var certificates []tls.Certificate
 	for i, p := range o.Pairs {
 		c, err := tls.X509KeyPair(files[2*i], files[2*i+1])
 		if err != nil {
 			return nil, fmt.Errorf("certificate %s with key %s: %w", p.Certificate, p.Key, err)
 		}
-		shown = append(shown, c)
+		certificates = append(certificates, c)
 	}
-	if len(shown) == 0 {
+	if len(certificates) == 0 {
 		name, err := os.Hostname()
 		if err != nil {
 			name = "localhost"
@@ -194,10 +194,10 @@ func (o *Options) parse(files [][]byte) (*state, error) {
 		if err != nil {
 			return nil, err
 		}
-		shown = append(shown, c)
+		certificates = append(certificates, c)
 	}
-	s := &state{config: config(shown), expires: shown[0].Leaf.NotAfter}
-	for _, c := range shown {
+	s := &state{config: newTLSConfig(certificates), expires: certificates[0].Leaf.NotAfter}
+	for _, c := range certificates {
 		if c.Leaf.NotAfter.Before(s.expires) {
 			s.expires = c.Leaf.NotAfter
 		}
@@ -233,28 +233,28 @@ func (o *Options) verifyClients(config *tls.Config, files [][]byte) (err error) 
 
 var errNoCertificate = errors.New("there is no certificate in it")
 
-// config is what clients get. libpq keeps no sessions, so there are no tickets, and
+// newTLSConfig is what clients get. libpq keeps no sessions, so there are no tickets, and
 // certificates are looked at each time.
-func config(shown []tls.Certificate) *tls.Config {
+func newTLSConfig(certificates []tls.Certificate) *tls.Config {
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS12,
 		NextProtos:                  []string{"postgresql"},
 		SessionTicketsDisabled:      true,
 		DynamicRecordSizingDisabled: true, // else a full buffer goes out in four parts
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-			return reactor.Show(hello, choose(hello, shown)), nil
+			return reactor.Show(hello, chooseCertificate(hello, certificates)), nil
 		},
 	}
 }
 
-// choose returns the first certificate that the client can use, or else the first.
-func choose(hello *tls.ClientHelloInfo, from []tls.Certificate) *tls.Certificate {
-	for i := range from {
-		if len(from) > 1 && hello.SupportsCertificate(&from[i]) == nil {
-			return &from[i]
+// chooseCertificate returns the first certificate that the client can use, or else the first.
+func chooseCertificate(hello *tls.ClientHelloInfo, certificates []tls.Certificate) *tls.Certificate {
+	for i := range certificates {
+		if len(certificates) > 1 && hello.SupportsCertificate(&certificates[i]) == nil {
+			return &certificates[i]
 		}
 	}
-	return &from[0]
+	return &certificates[0]
 }
 
 // Make makes a certificate for names and addresses that is signed by itself, so that nobody knows

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// issue writes a certificate for name, signed by itself, and its key, into folder.
-func issue(t *testing.T, folder, name string) Pair {
+// issueCertificate writes a certificate for name, signed by itself, and its key, into folder.
+func issueCertificate(t *testing.T, dir, name string) Pair {
 	t.Helper()
 	made, err := Make(name)
 	if err != nil {
@@ -26,21 +26,21 @@ func issue(t *testing.T, folder, name string) Pair {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := Pair{filepath.Join(folder, name+".crt"), filepath.Join(folder, name+".key")}
-	write(t, p.Certificate, "CERTIFICATE", made.Certificate[0])
-	write(t, p.Key, "PRIVATE KEY", key)
+	p := Pair{filepath.Join(dir, name+".crt"), filepath.Join(dir, name+".key")}
+	writePEM(t, p.Certificate, "CERTIFICATE", made.Certificate[0])
+	writePEM(t, p.Key, "PRIVATE KEY", key)
 	return p
 }
 
-func write(t *testing.T, name, kind string, der []byte) {
+func writePEM(t *testing.T, name, kind string, der []byte) {
 	t.Helper()
 	if err := os.WriteFile(name, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// shown is the certificate that a client gets that asks for name.
-func shown(t *testing.T, k *Keeper, name string) *x509.Certificate {
+// fetchCertificate is the certificate that a client gets that asks for name.
+func fetchCertificate(t *testing.T, k *Keeper, name string) *x509.Certificate {
 	t.Helper()
 	near, far := net.Pipe()
 	defer near.Close()
@@ -60,7 +60,7 @@ func shown(t *testing.T, k *Keeper, name string) *x509.Certificate {
 	return c.ConnectionState().PeerCertificates[0]
 }
 
-func open(t *testing.T, o Options) *Keeper {
+func mustOpen(t *testing.T, o Options) *Keeper {
 	t.Helper()
 	k, err := Open(o)
 	if err != nil {
@@ -71,11 +71,11 @@ func open(t *testing.T, o Options) *Keeper {
 
 func TestNameChoosesCertificate(t *testing.T) {
 	dir := t.TempDir()
-	k := open(t, Options{Pairs: []Pair{issue(t, dir, "first.example"), issue(t, dir, "second.example")}})
+	k := mustOpen(t, Options{Pairs: []Pair{issueCertificate(t, dir, "first.example"), issueCertificate(t, dir, "second.example")}})
 	for name, want := range map[string]string{
 		"first.example": "first.example", "second.example": "second.example", "third.example": "first.example", "": "first.example",
 	} {
-		if got := shown(t, k, name).Subject.CommonName; got != want {
+		if got := fetchCertificate(t, k, name).Subject.CommonName; got != want {
 			t.Errorf("for %q: %s, want %s", name, got, want)
 		}
 	}
@@ -84,31 +84,31 @@ func TestNameChoosesCertificate(t *testing.T) {
 	}
 }
 
-func TestMadeCertificate(t *testing.T) {
-	k := open(t, Options{})
-	c := shown(t, k, "any.example")
-	if k.Genuine() || c.PublicKeyAlgorithm != x509.ECDSA || time.Until(c.NotAfter) < notice {
+func TestSelfSignedCertificate(t *testing.T) {
+	k := mustOpen(t, Options{})
+	c := fetchCertificate(t, k, "any.example")
+	if k.Genuine() || c.PublicKeyAlgorithm != x509.ECDSA || time.Until(c.NotAfter) < expiryWarning {
 		t.Errorf("genuine: %v, key %v, until %v", k.Genuine(), c.PublicKeyAlgorithm, c.NotAfter)
 	}
 	if err := k.Reload(); err != nil {
 		t.Error(err)
 	}
-	if again := shown(t, k, "any.example"); !again.Equal(c) {
+	if again := fetchCertificate(t, k, "any.example"); !again.Equal(c) {
 		t.Error("another certificate after a look at no files")
 	}
 }
 
 // A new certificate counts once its key is there, too; until then the old pair does.
-func TestHalfAPairChangesNothing(t *testing.T) {
+func TestMismatchedKeyKeepsOldCertificate(t *testing.T) {
 	dir := t.TempDir()
-	p := issue(t, dir, "a.example")
-	k := open(t, Options{Pairs: []Pair{p}})
-	old := shown(t, k, "")
+	p := issueCertificate(t, dir, "a.example")
+	k := mustOpen(t, Options{Pairs: []Pair{p}})
+	old := fetchCertificate(t, k, "")
 	key, err := os.ReadFile(p.Key)
 	if err != nil {
 		t.Fatal(err)
 	}
-	issue(t, dir, "a.example")
+	issueCertificate(t, dir, "a.example")
 	newKey, err := os.ReadFile(p.Key)
 	if err != nil {
 		t.Fatal(err)
@@ -122,47 +122,47 @@ func TestHalfAPairChangesNothing(t *testing.T) {
 				t.Errorf("key %.10q: %v", wrong, err)
 			}
 		}
-		if !shown(t, k, "").Equal(old) {
+		if !fetchCertificate(t, k, "").Equal(old) {
 			t.Errorf("key %.10q: another certificate", wrong)
 		}
 	}
 	if err := os.WriteFile(p.Key, newKey, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.Reload(); err != nil || shown(t, k, "").Equal(old) {
+	if err := k.Reload(); err != nil || fetchCertificate(t, k, "").Equal(old) {
 		t.Errorf("the pair is whole, and the old one stays: %v", err)
 	}
 }
 
 // Kubernetes mounts a secret as links to a folder, and changes where that leads.
-func TestExchangedLink(t *testing.T) {
+func TestSymlinkSwap(t *testing.T) {
 	dir := t.TempDir()
 	for _, generation := range []string{"1", "2"} {
 		if err := os.Mkdir(filepath.Join(dir, generation), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		issue(t, filepath.Join(dir, generation), "a.example")
+		issueCertificate(t, filepath.Join(dir, generation), "a.example")
 	}
 	link := filepath.Join(dir, "data")
 	if err := os.Symlink("1", link); err != nil {
 		t.Fatal(err)
 	}
-	k := open(t, Options{Pairs: []Pair{{filepath.Join(link, "a.example.crt"), filepath.Join(link, "a.example.key")}}})
-	old := shown(t, k, "")
+	k := mustOpen(t, Options{Pairs: []Pair{{filepath.Join(link, "a.example.crt"), filepath.Join(link, "a.example.key")}}})
+	old := fetchCertificate(t, k, "")
 	if err := os.Symlink("2", link+".new"); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Rename(link+".new", link); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.Reload(); err != nil || shown(t, k, "").Equal(old) {
+	if err := k.Reload(); err != nil || fetchCertificate(t, k, "").Equal(old) {
 		t.Errorf("the old certificate stays: %v", err)
 	}
 }
 
-func TestWhatCannotBeOpened(t *testing.T) {
+func TestOpenRejectsInvalidFiles(t *testing.T) {
 	dir := t.TempDir()
-	good := issue(t, dir, "a.example")
+	good := issueCertificate(t, dir, "a.example")
 	for _, o := range []Options{
 		{Pairs: []Pair{{good.Certificate, filepath.Join(dir, "none")}}},
 		{Pairs: []Pair{{good.Key, good.Certificate}}},
@@ -178,8 +178,8 @@ func TestWhatCannotBeOpened(t *testing.T) {
 // who has none is not.
 func TestClientCertificates(t *testing.T) {
 	dir := t.TempDir()
-	own, ca, foreign := issue(t, dir, "a.example"), issue(t, dir, "app"), issue(t, dir, "stranger")
-	k := open(t, Options{Pairs: []Pair{own}, ClientCA: ca.Certificate})
+	own, ca, foreign := issueCertificate(t, dir, "a.example"), issueCertificate(t, dir, "app"), issueCertificate(t, dir, "stranger")
+	k := mustOpen(t, Options{Pairs: []Pair{own}, ClientCA: ca.Certificate})
 	for _, c := range []struct {
 		with *Pair
 		name string
@@ -213,28 +213,28 @@ func TestClientCertificates(t *testing.T) {
 }
 
 // The operator is told once of a certificate that ends soon, and again of the next one.
-func TestWarningBeforeTheEnd(t *testing.T) {
+func TestExpiryWarning(t *testing.T) {
 	var log bytes.Buffer
 	dir := t.TempDir()
-	k := open(t, Options{Pairs: []Pair{issue(t, dir, "a.example")}, Log: slog.New(slog.NewTextHandler(&log, nil))})
-	said := func() int { return strings.Count(log.String(), "expires soon") }
-	if k.warn(k.Expires().Add(-notice - time.Hour)); said() != 0 {
+	k := mustOpen(t, Options{Pairs: []Pair{issueCertificate(t, dir, "a.example")}, Log: slog.New(slog.NewTextHandler(&log, nil))})
+	warnings := func() int { return strings.Count(log.String(), "expires soon") }
+	if k.warnIfExpiring(k.Expires().Add(-expiryWarning - time.Hour)); warnings() != 0 {
 		t.Error("warned too early")
 	}
 	for range 3 {
-		k.warn(k.Expires().Add(time.Hour - notice))
+		k.warnIfExpiring(k.Expires().Add(time.Hour - expiryWarning))
 	}
-	if said() != 1 {
-		t.Errorf("warned %d times", said())
+	if warnings() != 1 {
+		t.Errorf("warned %d times", warnings())
 	}
-	issue(t, dir, "a.example")
-	over, cancel := context.WithCancel(t.Context())
+	issueCertificate(t, dir, "a.example")
+	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	k.Watch(over) // looks once
+	k.Watch(canceled) // looks once
 	if !strings.Contains(log.String(), "taken up") {
 		t.Errorf("after another one: %s", log.String())
 	}
-	if k.warn(k.Expires()); said() != 2 {
-		t.Errorf("of another one warned %d times", said()-1)
+	if k.warnIfExpiring(k.Expires()); warnings() != 2 {
+		t.Errorf("of another one warned %d times", warnings()-1)
 	}
 }

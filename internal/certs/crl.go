@@ -109,7 +109,7 @@ func (c *CRLs) verifyChain(chain []*x509.Certificate, now time.Time) error {
 		if !bytes.Equal(cert.RawIssuer, issuer.RawSubject) {
 			// The chain ends at an intermediate CA that is trusted directly, so the signature on its
 			// issuer's CRL cannot be verified. That CRL can still revoke it.
-			if c.mentions(cert) {
+			if c.isListed(cert) {
 				return revokedError(cert)
 			}
 			continue
@@ -121,8 +121,8 @@ func (c *CRLs) verifyChain(chain []*x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// mentions reports whether a CRL with the name of the certificate's issuer revokes it.
-func (c *CRLs) mentions(cert *x509.Certificate) bool {
+// isListed reports whether a CRL with the name of the certificate's issuer revokes it.
+func (c *CRLs) isListed(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(c.lists, func(l crl) bool {
 		return bytes.Equal(l.RawIssuer, cert.RawIssuer) && l.revoked[cert.SerialNumber.String()]
 	})

@@ -22,7 +22,7 @@ type testCA struct {
 	key ed25519.PrivateKey
 }
 
-func check[T any](t testing.TB) func(T, error) T {
+func mustSucceed[T any](t testing.TB) func(T, error) T {
 	return func(value T, err error) T {
 		t.Helper()
 		if err != nil {
@@ -42,8 +42,8 @@ func newTestCA(t testing.TB, name string, serial int64, parent *testCA) *testCA 
 	if parent == nil {
 		parent = ca
 	}
-	der := check[[]byte](t)(x509.CreateCertificate(rand.Reader, ca.Certificate, parent.Certificate, key.Public(), parent.key))
-	ca.Certificate = check[*x509.Certificate](t)(x509.ParseCertificate(der))
+	der := mustSucceed[[]byte](t)(x509.CreateCertificate(rand.Reader, ca.Certificate, parent.Certificate, key.Public(), parent.key))
+	ca.Certificate = mustSucceed[*x509.Certificate](t)(x509.ParseCertificate(der))
 	return ca
 }
 
@@ -52,17 +52,17 @@ func (ca *testCA) crl(t testing.TB, valid time.Duration, serials ...int64) []byt
 	for _, n := range serials {
 		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries, x509.RevocationListEntry{SerialNumber: big.NewInt(n), RevocationTime: list.ThisUpdate})
 	}
-	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: check[[]byte](t)(x509.CreateRevocationList(rand.Reader, list, ca.Certificate, ca.key))})
+	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: mustSucceed[[]byte](t)(x509.CreateRevocationList(rand.Reader, list, ca.Certificate, ca.key))})
 }
 
 // crlVersion1 makes a CRL without a version field or extensions.
 func (ca *testCA) crlVersion1(t testing.TB, serial int64) []byte {
 	algorithm, then := pkix.AlgorithmIdentifier{Algorithm: asn1.ObjectIdentifier{1, 3, 101, 112}}, time.Now().Add(-time.Hour).UTC()
-	signed := check[[]byte](t)(asn1.Marshal([]any{
+	signed := mustSucceed[[]byte](t)(asn1.Marshal([]any{
 		algorithm, asn1.RawValue{FullBytes: ca.RawSubject}, then, then.Add(2 * time.Hour), []any{[]any{big.NewInt(serial), then}},
 	}))
 	signature := asn1.BitString{Bytes: ed25519.Sign(ca.key, signed), BitLength: 8 * ed25519.SignatureSize}
-	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: check[[]byte](t)(asn1.Marshal([]any{asn1.RawValue{FullBytes: signed}, algorithm, signature}))})
+	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: mustSucceed[[]byte](t)(asn1.Marshal([]any{asn1.RawValue{FullBytes: signed}, algorithm, signature}))})
 }
 
 func TestCRLs(t *testing.T) {
@@ -119,7 +119,7 @@ func TestCRLIsReloaded(t *testing.T) {
 			t.Fatal("the files cannot be written")
 		}
 		if k == nil {
-			k = check[*Keeper](t)(Open(o))
+			k = mustSucceed[*Keeper](t)(Open(o))
 		}
 		if reload, verify := k.Reload(), k.Config().VerifyConnection(resumed); (reload == nil) != step.usable || (verify == nil) != step.admitted {
 			t.Errorf("%d: reload: %v, client: %v", i, reload, verify)

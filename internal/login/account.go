@@ -31,10 +31,10 @@ import (
 
 // Account is what the leader says about a user in a database. Only the fields after mu change.
 type Account struct {
-	text      string           // all that the answer depends on; compared, not read
-	files     files            // the leader's own
-	ChangedAt topology.Instant // what was dialed earlier may have found something else
-	MayLogIn  bool             // nothing in the catalog keeps the user out
+	catalogState  string           // all that the answer depends on; compared, not read
+	configVersion configVersion    // the leader's own
+	ChangedAt     topology.Instant // what was dialed earlier may have found something else
+	MayLogIn      bool             // nothing in the catalog keeps the user out
 
 	unknown          bool // no server has answered
 	HasLoginTriggers bool // login triggers may refuse any login, and set anything
@@ -43,9 +43,9 @@ type Account struct {
 	callerOnce sync.Once
 	callerData any // see CallerData
 
-	mu       sync.Mutex
-	password string // a digest of the role's password hash, if the monitor can read that
-	trials   map[trialKey]*Trial
+	mu             sync.Mutex
+	passwordDigest string // a digest of the role's password hash, if the monitor can read that
+	trials         map[trialKey]*Trial
 }
 
 // CallerData returns the value that the caller keeps with the account, and calls create for it the
@@ -60,20 +60,22 @@ func unknownAccount() *Account {
 	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
 }
 
-// notePassword discards the trial logins if the role's password has changed.
-func (a *Account) notePassword(digest string) {
+// setPasswordDigest discards the trial logins if the role's password has changed.
+func (a *Account) setPasswordDigest(digest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.password != digest {
-		a.password, a.trials = digest, nil
+	if a.passwordDigest != digest {
+		a.passwordDigest, a.trials = digest, nil
 	}
 }
 
-// files is when a leader started, and when it read its configuration. A process that was there
+// configVersion is when a leader started, and when it read its configuration. A process that was there
 // then tells when it has done so itself, so only a later time means that it was read again.
-type files struct{ started, loaded string }
+type configVersion struct{ startedAt, loadedAt string }
 
-func (f files) changed(now files) bool { return now.started != f.started || now.loaded > f.loaded }
+func (v configVersion) differsFrom(current configVersion) bool {
+	return current.startedAt != v.startedAt || current.loadedAt > v.loadedAt
+}
 
 // accountKey names one.
 type accountKey struct{ user, database string }
@@ -86,7 +88,7 @@ const (
 )
 
 // featuresQuery asks which optional parts accountQuery can have.
-const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + readsHashes // the table came with PostgreSQL 15
+const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + canReadHashesSQL // the table came with PostgreSQL 15
 
 // accountQuery prepares the query for an account. Its parameters are a number, which is returned,
 // and the names of user and database. It is planned once: that costs more than the answer.
@@ -117,8 +119,8 @@ func accountQuery(parameterPrivileges, hashes bool) string {
 
 const accountColumns = 7
 
-// accountParams are those of the connection that asks.
-var accountParams = []wire.Param{
+// lookupParams are those of the connection that asks.
+var lookupParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy-login"},
 	{Name: "client_encoding", Value: "UTF8"},
 	{Name: "default_transaction_isolation", Value: "read committed"},
@@ -133,67 +135,67 @@ var accountParams = []wire.Param{
 // The connection keeps the monitor role's own search path, which a configured lookup query may
 // rely on. Every query string starts with one of these commands, which last until its end.
 const (
-	catalogPath = "SET LOCAL search_path = pg_catalog;"
-	monitorPath = "SET LOCAL search_path TO DEFAULT;"
+	setCatalogPath = "SET LOCAL search_path = pg_catalog;"
+	setMonitorPath = "SET LOCAL search_path TO DEFAULT;"
 )
 
-// accountTimeout bounds a query.
-const accountTimeout = 2 * time.Second
+// lookupTimeout bounds a query.
+const lookupTimeout = 2 * time.Second
 
-// redialPause is how long the registry does not connect after a server has refused the monitor.
-const redialPause = time.Second
+// redialDelay is how long the registry does not connect after a server has refused the monitor.
+const redialDelay = time.Second
 
-// accountFresh is how old an answer may be that was asked for when a client had come.
-const accountFresh = time.Second
+// maxAccountAge is how old an answer may be that was asked for when a client had come.
+const maxAccountAge = time.Second
 
-// registry keeps the accounts and asks for them. It is a task like the sessions that wait for
+// roleCache keeps the accounts and asks for them. It is a task like the sessions that wait for
 // it, so that an answer costs them no change of thread.
-type registry struct {
+type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
 
-	identRuns func() bool // identServerRuns, except in tests
+	identServerRuns func() bool // identServerRuns, except in tests
 
 	mu struct {
 		sync.Mutex
-		task  reactor.Waker // the registry's own, once it runs
-		next  *inquiry      // that has not begun yet
-		known boundedMap[accountKey, *Account]
-		roles boundedMap[string, *credential] // as last read
+		task      reactor.Waker // the registry's own, once it runs
+		takeBatch *lookupBatch  // that has not begun yet
+		known     boundedMap[accountKey, *Account]
+		roles     boundedMap[string, *credential] // as last read
 
 		trusted boundedMap[string, time.Time] // see recordTrust
 	}
 
 	// The task's own.
-	task        *reactor.Task
-	line        *backend.Line
-	address     string        // where it leads
-	by          *activeConfig // by which it was opened
-	until       time.Time     // when its present use has to be over
-	secretQuery               // of line
+	task          *reactor.Task
+	line          *backend.Line
+	address       string        // where it leads
+	config        *activeConfig // by which it was opened
+	deadline      time.Time     // when its present use has to be over
+	hashStatement               // of line
 
-	refused   error // the last refusal of the monitor's login
-	refusedAt time.Time
+	lastRefusal error // the last refusal of the monitor's login
+	refusedAt   time.Time
 }
 
-// inquiry is one question, for all who came before it began.
-type inquiry struct {
-	accounts map[accountKey]*Account // nil until the answer is there, and if there is none
-	roles    map[string]*credential  // likewise, of those who have to prove themselves
-	waiting  []reactor.Waker
-	over     atomic.Bool
-	panicked bool // valid once it is over
+// lookupBatch is one question, for all who came before it began.
+type lookupBatch struct {
+	accounts    map[accountKey]*Account // nil until the answer is there, and if there is none
+	credentials map[string]*credential  // likewise, of those who have to prove themselves
+	waiting     []reactor.Waker
+	done        atomic.Bool
+	panicked    bool // valid once it is over
 }
 
-// look has the registry see whether the server that it asks takes no new connections.
-func (r *registry) look() {
+// wake has the registry see whether the server that it asks takes no new connections.
+func (r *roleCache) wake() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.task.Wake()
 }
 
-func newRegistry(g *Authenticator, loop *reactor.Loop) *registry {
-	r := &registry{auth: g, loop: loop, identRuns: identServerRuns}
+func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
+	r := &roleCache{auth: a, loop: loop, identServerRuns: identServerRuns}
 	r.mu.trusted = newBoundedMap[string, time.Time](maxAccounts)
 	r.mu.known = newBoundedMap[accountKey, *Account](maxAccounts)
 	r.mu.roles = newBoundedMap[string, *credential](maxAccounts)
@@ -201,7 +203,7 @@ func newRegistry(g *Authenticator, loop *reactor.Loop) *registry {
 }
 
 // start begins to ask, until stop.
-func (r *registry) start() {
+func (r *roleCache) start() {
 	r.auth.env.Background.Add(1)
 	if !r.loop.Post(func() { r.loop.Start(r) }) { // the engine has ended
 		r.auth.env.Background.Done()
@@ -209,21 +211,21 @@ func (r *registry) start() {
 }
 
 // stop ends the task once the server's context has ended.
-func (r *registry) stop() {
+func (r *roleCache) stop() {
 	r.loop.Post(func() {
 		if r.line != nil {
 			r.line.Interrupt()
 		}
-		r.look()
+		r.wake()
 	})
 }
 
-// inquire is account, and with proof also what servers keep of the role to prove it by. If no
+// lookUp is account, and with proof also what servers keep of the role to prove it by. If no
 // server answers, that is the outdated credential, or nil.
-func (r *registry) inquire(client *Client, key accountKey, proof bool) (*Account, *credential, error) {
-	q := r.join(key, proof, client)
-	deadline := time.Now().Add(2 * accountTimeout)
-	for !q.over.Load() {
+func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
+	batch := r.joinBatch(key, wantCredential, client)
+	deadline := time.Now().Add(2 * lookupTimeout)
+	for !batch.done.Load() {
 		switch cause := client.Task.Wait(deadline); {
 		case cause&reactor.Closed != 0 || r.auth.env.Closing.Load():
 			return nil, nil, clienterr.ErrShutdown
@@ -231,58 +233,58 @@ func (r *registry) inquire(client *Client, key accountKey, proof bool) (*Account
 			return unknownAccount(), r.outdatedCredential(key.user), nil
 		}
 	}
-	if q.panicked {
+	if batch.panicked {
 		return nil, nil, clienterr.ErrInternal
 	}
-	a, c := q.accounts[key], q.roles[key.user]
+	a, cred := batch.accounts[key], batch.credentials[key.user]
 	if a == nil {
 		a = unknownAccount()
 	}
-	if c == nil && proof {
-		c = r.outdatedCredential(key.user)
+	if cred == nil && wantCredential {
+		cred = r.outdatedCredential(key.user)
 	}
-	return a, c, nil
+	return a, cred, nil
 }
 
-// join has a session take part in the next question.
-func (r *registry) join(key accountKey, proof bool, client *Client) *inquiry {
+// joinBatch has a session take part in the next question.
+func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Client) *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.next == nil {
-		r.mu.next = &inquiry{accounts: make(map[accountKey]*Account), roles: make(map[string]*credential)}
+	if r.mu.takeBatch == nil {
+		r.mu.takeBatch = &lookupBatch{accounts: make(map[accountKey]*Account), credentials: make(map[string]*credential)}
 		r.mu.task.WakeOn(client.Loop)
 	}
-	q := r.mu.next
-	q.accounts[key] = nil
-	if proof {
-		q.roles[key.user] = nil
+	batch := r.mu.takeBatch
+	batch.accounts[key] = nil
+	if wantCredential {
+		batch.credentials[key.user] = nil
 	}
-	q.waiting = append(q.waiting, client.Task.Waker())
-	return q
+	batch.waiting = append(batch.waiting, client.Task.Waker())
+	return batch
 }
 
-// proves reports whether the role has ever had to prove itself.
-func (r *registry) proves(user string) bool {
+// hasCredential reports whether the role has ever had to prove itself.
+func (r *roleCache) hasCredential(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.mu.roles.get(user) != nil
 }
 
 // outdatedCredential returns the credential that was read last, marked as outdated, or nil.
-func (r *registry) outdatedCredential(user string) *credential {
+func (r *roleCache) outdatedCredential(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	last := r.mu.roles.get(user)
 	if last == nil {
 		return nil
 	}
-	c := *last
-	c.outdated = true
-	return &c
+	cred := *last
+	cred.outdated = true
+	return &cred
 }
 
 // Run implements reactor.Runner: it asks, one question after the other, until the server closes.
-func (r *registry) Run(t *reactor.Task) {
+func (r *roleCache) Run(t *reactor.Task) {
 	t.Resident()
 	r.task = t
 	r.mu.Lock()
@@ -290,138 +292,138 @@ func (r *registry) Run(t *reactor.Task) {
 	r.mu.Unlock()
 	for r.auth.ctx.Err() == nil {
 		if r.line != nil && r.auth.env.Board.View().Rejects(r.address) {
-			r.hangUp() // the server waits for it
+			r.closeConn() // the server waits for it
 		}
-		if q := r.next(); q != nil {
-			r.answer(q)
+		if batch := r.takeBatch(); batch != nil {
+			r.runBatch(batch)
 		} else if t.Wait(time.Time{})&reactor.Closed != 0 {
 			break
 		}
 	}
-	r.hangUp()
+	r.closeConn()
 	r.auth.env.Background.Done()
 }
 
 // Panicked implements the reactor's hook: the task starts again with a new connection.
-func (r *registry) Panicked(any) {
+func (r *roleCache) Panicked(any) {
 	line := r.line
-	r.line, r.reads = nil, false
+	r.line, r.prepared = nil, false
 	defer r.loop.Start(r)
 	if line != nil {
 		line.Close()
 	}
 }
 
-func (r *registry) next() *inquiry {
+func (r *roleCache) takeBatch() *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	q := r.mu.next
-	r.mu.next = nil
-	return q
+	batch := r.mu.takeBatch
+	r.mu.takeBatch = nil
+	return batch
 }
 
-// answer asks what is to be known, and tells who waits for it.
-func (r *registry) answer(q *inquiry) {
+// runBatch asks what is to be known, and tells who waits for it.
+func (r *roleCache) runBatch(batch *lookupBatch) {
 	r.auth.env.Lookups.Add(1)
-	q.panicked = true // stands if ask panics
+	batch.panicked = true // stands if ask panics
 	defer func() {
-		q.over.Store(true)
-		for _, w := range q.waiting {
+		batch.done.Store(true)
+		for _, w := range batch.waiting {
 			w.WakeOn(r.loop)
 		}
 	}()
-	if err := r.ask(q); err != nil && r.auth.ctx.Err() == nil {
+	if err := r.queryBatch(batch); err != nil && r.auth.ctx.Err() == nil {
 		r.auth.env.WarnRepeated("cannot look up roles: each login needs a new server connection", "error", err)
 	}
-	q.panicked = false
+	batch.panicked = false
 }
 
-// ask asks for all at once. If the server does not like that, each is asked for by itself:
+// queryBatch asks for all at once. If the server does not like that, each is asked for by itself:
 // what is wrong with one name, which may be any bytes, is not to be the others' loss.
-func (r *registry) ask(q *inquiry) error {
-	keys, users := r.askable(q)
-	if len(users) > 0 && r.reads {
-		rows, err := r.put(accountsText(keys) + r.verifiersText(users))
+func (r *roleCache) queryBatch(batch *lookupBatch) error {
+	keys, users := r.validNames(batch)
+	if len(users) > 0 && r.prepared {
+		rows, err := r.query(accountsSQL(keys) + r.credentialsSQL(users))
 		if err == nil {
-			r.learn(q.accounts, keys, rows)
-			return r.learnRoles(q.roles, users, slices.DeleteFunc(rows, func(row []string) bool { return len(row) == accountColumns }))
+			r.storeAccounts(batch.accounts, keys, rows)
+			return r.storeCredentials(batch.credentials, users, slices.DeleteFunc(rows, func(row []string) bool { return len(row) == accountColumns }))
 		}
 		if !backend.Refused(err) {
 			return err
 		}
 	}
-	if err := r.askAccounts(q.accounts, keys); err != nil {
+	if err := r.queryAccounts(batch.accounts, keys); err != nil {
 		return err
 	}
-	return r.askRoles(q.roles, users)
+	return r.queryCredentials(batch.credentials, users)
 }
 
-// askable are the names that a server takes. Of others it knows nothing.
-func (r *registry) askable(q *inquiry) (keys []accountKey, users []string) {
-	for key := range q.accounts {
+// validNames are the names that a server takes. Of others it knows nothing.
+func (r *roleCache) validNames(batch *lookupBatch) (keys []accountKey, users []string) {
+	for key := range batch.accounts {
 		if utf8.ValidString(key.user) && utf8.ValidString(key.database) {
 			keys = append(keys, key)
 		}
 	}
-	for user := range q.roles {
+	for user := range batch.credentials {
 		if utf8.ValidString(user) {
 			users = append(users, user)
 		} else {
-			q.roles[user] = &credential{rounds: r.rounds}
+			batch.credentials[user] = &credential{iterations: r.iterations}
 		}
 	}
 	return keys, users
 }
 
-// askAccounts fills in the accounts.
-func (r *registry) askAccounts(accounts map[accountKey]*Account, keys []accountKey) error {
+// queryAccounts fills in the accounts.
+func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accountKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	rows, err := r.put(accountsText(keys))
+	rows, err := r.query(accountsSQL(keys))
 	if r.line != nil && err != nil && backend.ErrorOf(err).Code == sqlstate.InsufficientPrivilege { // the monitor has lost access to password hashes
-		r.hangUp()
-		rows, err = r.put(accountsText(keys))
+		r.closeConn()
+		rows, err = r.query(accountsSQL(keys))
 	}
 	if r.line != nil && backend.Refused(err) && len(keys) > 1 {
 		for _, key := range keys {
-			if rows, err := r.put(accountsText([]accountKey{key})); err == nil {
-				r.learn(accounts, []accountKey{key}, rows)
+			if rows, err := r.query(accountsSQL([]accountKey{key})); err == nil {
+				r.storeAccounts(accounts, []accountKey{key}, rows)
 			}
 		}
 		return nil
 	}
 	if err == nil {
-		r.learn(accounts, keys, rows)
+		r.storeAccounts(accounts, keys, rows)
 	}
 	return err
 }
 
-// accountsText asks for accounts.
-func accountsText(keys []accountKey) string {
+// accountsSQL asks for accounts.
+func accountsSQL(keys []accountKey) string {
 	var sql strings.Builder
-	sql.WriteString(catalogPath)
+	sql.WriteString(setCatalogPath)
 	for i, key := range keys {
-		sql.WriteString("EXECUTE account(" + strconv.Itoa(i+1) + ", " + quoted(key.user) + ", " + quoted(key.database) + ");")
+		sql.WriteString("EXECUTE account(" + strconv.Itoa(i+1) + ", " + quoteLiteral(key.user) + ", " + quoteLiteral(key.database) + ");")
 	}
 	return sql.String()
 }
 
-// put puts a question to a server.
-func (r *registry) put(sql string) ([][]string, error) {
-	return r.use(func() ([][]string, error) { return r.query(sql) })
+// query puts a question to a server.
+func (r *roleCache) query(sql string) ([][]string, error) {
+	return r.withConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
 }
 
-// query puts one on the line that is in use.
-func (r *registry) query(sql string) ([][]string, error) {
+// queryOpenConn puts one on the line that is in use.
+func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	if err := r.auth.ctx.Err(); err != nil {
 		return nil, err
 	}
-	return r.line.AskUntil(r.until, sql)
+	return r.line.AskUntil(r.deadline, sql)
 }
 
-// use has ask use a line to a server that serves, once more a new one if the old one is lost.
-func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
+// withConn has ask use a line to a server that serves, once more a new one if the old one is lost.
+func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
 		node := ServingNode(v)
@@ -430,24 +432,24 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 		}
 		address := v.Nodes[node].Address
 		if r.address != address {
-			r.hangUp()
+			r.closeConn()
 		}
-		if r.by != r.auth.config.Load() {
+		if r.config != r.auth.config.Load() {
 			r.reconnect(node)
 		}
-		r.until = time.Now().Add(accountTimeout)
-		old := r.line != nil
+		r.deadline = time.Now().Add(lookupTimeout)
+		reused := r.line != nil
 		err := r.dial(node, address)
 		var rows [][]string
 		if err == nil {
-			rows, err = ask()
+			rows, err = run()
 		}
 		if err == nil {
 			return rows, nil
 		}
 		if !backend.Refused(err) || backend.Unavailable(err) {
-			r.hangUp()
-			if old && r.auth.ctx.Err() == nil {
+			r.closeConn()
+			if reused && r.auth.ctx.Err() == nil {
 				continue
 			}
 		}
@@ -457,45 +459,45 @@ func (r *registry) use(ask func() ([][]string, error)) ([][]string, error) {
 
 // reconnect applies a new configuration. It keeps the open connection if no other can be opened:
 // the monitor's password may have changed on the server before it has in the configuration.
-func (r *registry) reconnect(node int) {
-	old, reads, before := r.line, r.reads, r.by
-	r.by, r.refused = r.auth.config.Load(), nil
-	if old == nil || before.Auth.Lookup != r.by.Auth.Lookup {
-		r.hangUp()
+func (r *roleCache) reconnect(node int) {
+	old, prepared, before := r.line, r.prepared, r.config
+	r.config, r.lastRefusal = r.auth.config.Load(), nil
+	if old == nil || before.Auth.Lookup != r.config.Auth.Lookup {
+		r.closeConn()
 		return
 	}
-	r.line, r.reads, r.until = nil, false, time.Now().Add(accountTimeout)
+	r.line, r.prepared, r.deadline = nil, false, time.Now().Add(lookupTimeout)
 	if err := r.dial(node, r.address); err != nil {
 		r.auth.env.Log.Warn("cannot connect with the reloaded configuration: roles are looked up over the old connection", "error", err)
-		r.line, r.reads = old, reads
+		r.line, r.prepared = old, prepared
 		return
 	}
 	old.Close()
 }
 
 // monitorLogin is the login for the proxy's own queries about roles.
-func (g *Authenticator) monitorLogin(node int) backend.Login {
-	user, password, database := g.env.Watcher.Login()
+func (a *Authenticator) monitorLogin(node int) backend.Login {
+	user, password, database := a.env.Watcher.Login()
 	return backend.Login{
-		User: user, Password: password, Database: database, Params: accountParams,
-		TLS: g.config.Load().ServerTLS, Verify: g.env.Watcher.Verifier(node),
+		User: user, Password: password, Database: database, Params: lookupParams,
+		TLS: a.config.Load().ServerTLS, Verify: a.env.Watcher.Verifier(node),
 	}
 }
 
-func (r *registry) dial(node int, address string) (err error) {
+func (r *roleCache) dial(node int, address string) (err error) {
 	if r.line != nil {
 		return nil
 	}
-	if r.refused != nil && time.Since(r.refusedAt) < redialPause {
-		return r.refused
+	if r.lastRefusal != nil && time.Since(r.refusedAt) < redialDelay {
+		return r.lastRefusal
 	}
-	ctx, cancel := context.WithDeadline(r.auth.ctx, r.until)
+	ctx, cancel := context.WithDeadline(r.auth.ctx, r.deadline)
 	defer cancel()
 	login := r.auth.monitorLogin(node)
 	var line *backend.Line
 	r.task.Offload(func() { line, err = backend.Open(ctx, address, login) })
 	if clienterr.IsLoginRefused(err) {
-		r.refused, r.refusedAt = err, time.Now()
+		r.lastRefusal, r.refusedAt = err, time.Now()
 	}
 	if err != nil {
 		return err
@@ -505,32 +507,32 @@ func (r *registry) dial(node int, address string) (err error) {
 	}
 	r.line, r.address = line, address
 	if err = r.prepareAccountQuery(); err != nil {
-		r.hangUp()
+		r.closeConn()
 	}
 	return err
 }
 
-func (r *registry) prepareAccountQuery() error {
-	rows, err := r.query(catalogPath + featuresQuery)
+func (r *roleCache) prepareAccountQuery() error {
+	rows, err := r.queryOpenConn(setCatalogPath + featuresQuery)
 	if err != nil {
 		return err
 	}
 	if len(rows) != 1 || len(rows[0]) != 2 {
 		return clienterr.ErrUnexpectedResponse
 	}
-	_, err = r.query(catalogPath + accountQuery(rows[0][0] == "t", rows[0][1] == "t" && r.by.Auth.Lookup != "off"))
+	_, err = r.queryOpenConn(setCatalogPath + accountQuery(rows[0][0] == "t", rows[0][1] == "t" && r.config.Auth.Lookup != "off"))
 	return err
 }
 
-func (r *registry) hangUp() {
+func (r *roleCache) closeConn() {
 	if r.line != nil {
 		r.line.Close()
-		r.line, r.reads = nil, false
+		r.line, r.prepared = nil, false
 	}
 }
 
-// learn takes in what a server has said of keys.
-func (r *registry) learn(accounts map[accountKey]*Account, keys []accountKey, rows [][]string) {
+// storeAccounts takes in what a server has said of keys.
+func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accountKey, rows [][]string) {
 	now := topology.Now()
 	for _, key := range keys {
 		accounts[key] = &Account{ChangedAt: now} // there is none
@@ -545,22 +547,22 @@ func (r *registry) learn(accounts map[accountKey]*Account, keys []accountKey, ro
 		if err != nil || i < 1 || i > len(keys) {
 			continue
 		}
-		key, open, triggers, text, read := keys[i-1], row[1] == "t", row[2] == "t", row[3], files{row[4], row[5]}
+		key, mayLogIn, triggers, state, version := keys[i-1], row[1] == "t", row[2] == "t", row[3], configVersion{row[4], row[5]}
 		a := r.mu.known.get(key)
-		if a != nil && (read.started == "" || !a.files.changed(read)) { // a follower answers while the leader is not seen: its files are others
-			read = a.files
+		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) { // a follower answers while the leader is not seen: its files are others
+			version = a.configVersion
 		}
-		if a == nil || a.text != text || a.files != read || a.MayLogIn != open || a.HasLoginTriggers != triggers {
-			a = &Account{text: text, files: read, ChangedAt: now, MayLogIn: open, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(text), "datestyle=")}
+		if a == nil || a.catalogState != state || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
+			a = &Account{catalogState: state, configVersion: version, ChangedAt: now, MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle=")}
 			r.mu.known.set(key, a)
 		}
-		a.notePassword(row[6])
+		a.setPasswordDigest(row[6])
 		accounts[key] = a
 	}
 }
 
-// quoted makes a string constant.
-func quoted(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
+// quoteLiteral makes a string constant.
+func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 

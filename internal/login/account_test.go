@@ -4,19 +4,19 @@ import (
 	"testing"
 )
 
-// TestAccountStays: what a follower says while the leader is not seen for a moment, and what
+// TestAccountReplacedOnlyOnChange: what a follower says while the leader is not seen for a moment, and what
 // another process of the leader's says of the same files, leaves the connections fit that there
 // are. A server that is full gives no others.
-func TestAccountStays(t *testing.T) {
-	r := newRegistry(nil, nil)
+func TestAccountReplacedOnlyOnChange(t *testing.T) {
+	r := newRoleCache(nil, nil)
 	keys := []accountKey{{"app", "app"}}
-	says := func(text, started, loaded string) *Account {
+	store := func(text, started, loaded string) *Account {
 		all := make(map[accountKey]*Account)
-		r.learn(all, keys, [][]string{{"1", "t", "f", text, started, loaded, ""}})
+		r.storeAccounts(all, keys, [][]string{{"1", "t", "f", text, started, loaded, ""}})
 		return all[keys[0]]
 	}
-	first := says("16384 f 5", "1", "5")
-	for _, c := range []struct {
+	first := store("16384 f 5", "1", "5")
+	for _, tc := range []struct {
 		name, text, started, loaded string
 		same                        bool
 	}{
@@ -28,9 +28,9 @@ func TestAccountStays(t *testing.T) {
 		{"so has the leader", "16384 f 5 {work_mem=1MB}", "1", "6", true},
 		{"another leads", "16384 f 5 {work_mem=1MB}", "0", "2", false},
 	} {
-		next := says(c.text, c.started, c.loaded)
-		if (next == first) != c.same {
-			t.Errorf("%s: the same account %v, want %v", c.name, next == first, c.same)
+		next := store(tc.text, tc.started, tc.loaded)
+		if (next == first) != tc.same {
+			t.Errorf("%s: the same account %v, want %v", tc.name, next == first, tc.same)
 		}
 		first = next
 	}

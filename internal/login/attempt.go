@@ -78,38 +78,38 @@ type Attempt struct {
 	client Client
 	key    accountKey // under which servers know it
 
-	from     netip.Addr // not valid: it came by a Unix socket
-	sameHost bool       // from the proxy's own host, as whose user it could ask the servers itself
-	tls      *tls.ConnectionState
+	ip    netip.Addr // not valid: it came by a Unix socket
+	local bool       // from the proxy's own host, as whose user it could ask the servers itself
+	tls   *tls.ConnectionState
 
 	account    *Account    // what was learnt of it meanwhile
 	credential *credential // likewise, if that was asked for
-	asked      time.Time   // when that was begun to be asked for
+	lookedUpAt time.Time   // when that was begun to be asked for
 	memberOf   *[]string   // its role memberships; nil until a rule needs them
 }
 
 // NewAttempt begins the login of a client whose startup packet has been read.
-func (g *Authenticator) NewAttempt(client Client, r Request) *Attempt {
-	c := &Attempt{
-		Request: r, auth: g, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
-		sameHost: IsLocal(client.Addr), tls: client.Conn.TLS(),
+func (a *Authenticator) NewAttempt(client Client, r Request) *Attempt {
+	at := &Attempt{
+		Request: r, auth: a, client: client, key: accountKey{r.User, cmp.Or(r.Policy.DBName, r.Database)},
+		local: IsLocal(client.Addr), tls: client.Conn.TLS(),
 	}
 	if r.Console {
-		_, _, c.key.database = g.env.Watcher.Login()
+		_, _, at.key.database = a.env.Watcher.Login()
 	}
 	if tcp, ok := client.Addr.(*net.TCPAddr); ok {
-		c.from = tcp.AddrPort().Addr().Unmap()
+		at.ip = tcp.AddrPort().Addr().Unmap()
 	}
-	return c
+	return at
 }
 
 // Account returns what the catalog says about the client's role and database. It reuses the
 // result that Authenticate got if that is recent, and otherwise queries a server.
-func (c *Attempt) Account() (*Account, error) {
-	if a := c.account; a != nil && !a.unknown && time.Since(c.asked) <= accountFresh { // a client may be slow to authenticate
+func (at *Attempt) Account() (*Account, error) {
+	if a := at.account; a != nil && !a.unknown && time.Since(at.lookedUpAt) <= maxAccountAge { // a client may be slow to authenticate
 		return a, nil
 	}
-	a, _, err := c.auth.accounts.inquire(&c.client, c.key, false)
+	a, _, err := at.auth.cache.lookUp(&at.client, at.key, false)
 	return a, err
 }
 
@@ -120,9 +120,9 @@ func IsLocal(a net.Addr) bool {
 }
 
 // Address tells of c.from in messages.
-func (c *Attempt) Address() string {
-	if !c.from.IsValid() {
+func (at *Attempt) Address() string {
+	if !at.ip.IsValid() {
 		return "[local]"
 	}
-	return c.from.String()
+	return at.ip.String()
 }

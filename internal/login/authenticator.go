@@ -93,94 +93,94 @@ type Config struct {
 // activeConfig is a Config with its passwords parsed. It is immutable.
 type activeConfig struct {
 	Config
-	known map[string]*credential // by user; of those for whom it has a secret
+	credentials map[string]*credential // by user; of those for whom it has a secret
 }
 
 // Authenticator authenticates the clients of one proxy. It is safe for concurrent use.
 type Authenticator struct {
-	ctx      context.Context
-	env      Env
-	config   atomic.Pointer[activeConfig]
-	accounts *registry
+	ctx    context.Context
+	env    Env
+	config atomic.Pointer[activeConfig]
+	cache  *roleCache
 
-	made     []byte        // what made-up salts are made of: the same on all proxies, if it can be
-	key      []byte        // of the digests of passwords
-	judging  chan struct{} // has room for as many as may have a server judge a password at once
-	failures failures
+	saltSeed    []byte        // what made-up salts are made of: the same on all proxies, if it can be
+	digestKey   []byte        // of the digests of passwords
+	verifySlots chan struct{} // has room for as many as may have a server judge a password at once
+	throttle    throttle
 
-	memberships membershipLookup
-	forced      sync.Map // of forcedLogin to *auth.Secret; emptied when the configuration changes
+	memberships   membershipLookup
+	forcedSecrets sync.Map // of forcedLogin to *auth.Secret; emptied when the configuration changes
 
 	mu    sync.Mutex
-	roles boundedMap[string, *role]
+	roles boundedMap[string, *roleState]
 }
 
-// role is what clients of that name have proved.
-type role struct {
-	secret    *auth.Secret // that opens servers
-	confirmed string       // what a server keeps of the password, as of when one has let it in
+// roleState is what clients of that name have proved.
+type roleState struct {
+	secret        *auth.Secret // that opens servers
+	confirmedHash string       // what a server keeps of the password, as of when one has let it in
 
 	// The last password that a server has judged, and when.
-	judged [sha256.Size]byte
-	at     time.Time
+	acceptedDigest [sha256.Size]byte
+	acceptedAt     time.Time
 }
 
-// judges bounds how many passwords servers judge at once: each costs them a process.
-const judges = 8
+// maxConcurrentVerifications bounds how many passwords servers judge at once: each costs them a process.
+const maxConcurrentVerifications = 8
 
 // New returns an Authenticator and starts its lookup task. To shut it down, cancel ctx, call Stop
 // and wait for env.Background.
 func New(ctx context.Context, env Env, config Config) *Authenticator {
-	g := &Authenticator{
-		ctx: ctx, env: env, roles: newBoundedMap[string, *role](maxAccounts),
-		made: []byte(env.SaltSeed), key: make([]byte, sha256.Size), judging: make(chan struct{}, judges),
-		failures: failures{by: newBoundedMap[netip.Addr, *blame](maxBlamed)},
+	a := &Authenticator{
+		ctx: ctx, env: env, roles: newBoundedMap[string, *roleState](maxAccounts),
+		saltSeed: []byte(env.SaltSeed), digestKey: make([]byte, sha256.Size), verifySlots: make(chan struct{}, maxConcurrentVerifications),
+		throttle: throttle{counts: newBoundedMap[netip.Addr, *failureCount](maxThrottledAddresses)},
 	}
-	_, _ = rand.Read(g.key) // never fails
-	if len(g.made) == 0 {
-		g.made = g.key
+	_, _ = rand.Read(a.digestKey) // never fails
+	if len(a.saltSeed) == 0 {
+		a.saltSeed = a.digestKey
 	}
-	g.Configure(config)
-	g.accounts = newRegistry(g, env.Loop)
-	g.accounts.start()
-	return g
+	a.Configure(config)
+	a.cache = newRoleCache(a, env.Loop)
+	a.cache.start()
+	return a
 }
 
 // Stop interrupts the lookup task. The context given to New must have been canceled.
-func (g *Authenticator) Stop() { g.accounts.stop() }
+func (a *Authenticator) Stop() { a.cache.stop() }
 
 // LeaveRejectingNode makes the lookup task close its connection if that leads to a node that no
 // longer accepts connections. An open connection would delay that server's shutdown.
-func (g *Authenticator) LeaveRejectingNode() { g.accounts.look() }
+func (a *Authenticator) LeaveRejectingNode() { a.cache.wake() }
 
 // Configure replaces the configuration. It takes effect at once, also for logins in progress.
-func (g *Authenticator) Configure(config Config) {
-	g.forced.Clear()
-	g.config.Store(&activeConfig{config, g.credentials(&config)})
+func (a *Authenticator) Configure(config Config) {
+	a.forcedSecrets.Clear()
+	a.config.Store(&activeConfig{config, a.parseCredentials(&config)})
 }
 
-// credentials are what the options have of users. Passwords and md5 hashes open servers from now on.
-func (g *Authenticator) credentials(o *Config) map[string]*credential {
-	known := make(map[string]*credential)
-	for _, secrets := range []map[string]string{o.Auth.Secrets, o.Passwords} {
+// parseCredentials are what the options have of users. Passwords and md5 hashes open servers from now on.
+func (a *Authenticator) parseCredentials(config *Config) map[string]*credential {
+	credentials := make(map[string]*credential)
+	for _, secrets := range []map[string]string{config.Auth.Secrets, config.Passwords} {
 		for user, text := range secrets {
 			v, err := auth.ParseVerifier(text)
 			if err != nil {
-				g.env.Log.Warn("the configured password cannot be used", "user", user, "error", err)
+				a.env.Log.Warn("the configured password cannot be used", "user", user, "error", err)
 			}
 			if v.Method() == "" {
 				continue // it names the user without a password
 			}
-			known[user] = &credential{Verifier: v, text: text, may: true}
-			learnConfigured(g.RoleSecret(user), v, text)
+			credentials[user] = &credential{Verifier: v, text: text, canLogIn: true}
+			addConfiguredPassword(a.RoleSecret(user), v, text)
 		}
 	}
-	return known
+	return credentials
 }
 
-// learnConfigured adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
+// addConfiguredPassword adds a configured password or md5 hash to a secret. A SCRAM secret cannot be
 // used to log in.
-func learnConfigured(secret *auth.Secret, v auth.Verifier, text string) {
+func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	switch v.Method() {
 	case auth.Password:
 		secret.LearnPassword(text)
@@ -190,163 +190,163 @@ func learnConfigured(secret *auth.Secret, v auth.Verifier, text string) {
 }
 
 // RoleSecret returns what opens servers for a role.
-func (g *Authenticator) RoleSecret(user string) *auth.Secret {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.roleLocked(user).secret
+func (a *Authenticator) RoleSecret(user string) *auth.Secret {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.roleLocked(user).secret
 }
 
 // roleLocked returns what is known of a role. Who needs no proof may call himself anything.
-func (g *Authenticator) roleLocked(user string) *role {
-	r := g.roles.get(user)
+func (a *Authenticator) roleLocked(user string) *roleState {
+	r := a.roles.get(user)
 	if r == nil {
-		r = &role{secret: auth.NewSecret(user)}
-		g.roles.set(user, r)
+		r = &roleState{secret: auth.NewSecret(user)}
+		a.roles.set(user, r)
 	}
 	return r
 }
 
 // Authenticate has a client show that it is who it says. All that clients can get is behind it:
 // sessions, replication and the console. Only a cancel request needs nothing but its key.
-func (c *Attempt) Authenticate() error {
-	o := c.auth.config.Load()
-	required, err := c.findRequirement(&o.Auth)
+func (at *Attempt) Authenticate() error {
+	config := at.auth.config.Load()
+	required, err := at.findRequirement(&config.Auth)
 	if err != nil {
 		return err
 	}
-	if c.from.IsValid() && o.Auth.ClientCert != "" && required.ClientCert != auth.VerifyFull {
-		required.ClientCert = o.Auth.ClientCert
+	if at.ip.IsValid() && config.Auth.ClientCert != "" && required.ClientCert != auth.VerifyFull {
+		required.ClientCert = config.Auth.ClientCert
 	}
-	if (required.ClientCert != "" || required.Method == auth.Cert) && (c.tls == nil || len(c.tls.VerifiedChains) == 0) {
-		return refuse(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "it has shown no certificate")
+	if (required.ClientCert != "" || required.Method == auth.Cert) && (at.tls == nil || len(at.tls.VerifiedChains) == 0) {
+		return newRefusal(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "it has shown no certificate")
 	}
-	if !o.admitsUser(c) {
-		return c.refuseUnlisted(&o.Auth, required.Method)
+	if !config.admitsUser(at) {
+		return at.refuseUnlisted(&config.Auth, required.Method)
 	}
-	if err := c.proveByMethod(&o.Auth, required); err != nil {
+	if err := at.authenticateByMethod(&config.Auth, required); err != nil {
 		return err
 	}
 	if required.ClientCert == auth.VerifyFull || required.Method == auth.Cert {
-		if err := c.checkCertificateName(&o.Auth, required); err != nil {
+		if err := at.checkCertificateName(&config.Auth, required); err != nil {
 			return err
 		}
 	}
-	return c.checkDatabase()
+	return at.checkDatabase()
 }
 
 // admitsUser reports whether the user is listed, or need not be.
-func (o *Config) admitsUser(c *Attempt) bool {
-	listedOnly := o.Auth.ListedUsersOnly
-	if c.Policy.ListedUsersOnly != nil {
-		listedOnly = *c.Policy.ListedUsersOnly
+func (config *Config) admitsUser(at *Attempt) bool {
+	listedOnly := config.Auth.ListedUsersOnly
+	if at.Policy.ListedUsersOnly != nil {
+		listedOnly = *at.Policy.ListedUsersOnly
 	}
-	_, inUsers := o.Passwords[c.key.user]
-	_, inFile := o.Auth.Secrets[c.key.user]
+	_, inUsers := config.Passwords[at.key.user]
+	_, inFile := config.Auth.Secrets[at.key.user]
 	return !listedOnly || inUsers || inFile
 }
 
-func (c *Attempt) proveByMethod(o *Options, required auth.Requirement) error {
+func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) error {
 	switch required.Method {
 	case auth.Trust, auth.Cert: // Authenticate checks the certificate
 		return nil
 	case auth.Peer:
-		return c.proveByPeer(o, required)
+		return at.authenticatePeer(o, required)
 	case auth.Password:
-		return c.proveInClear(o.allowsCleartext(c))
+		return at.authenticateCleartext(o.allowsCleartext(at))
 	case auth.SCRAM, auth.MD5:
-		k, err := c.credentialOf()
+		cred, err := at.findCredential()
 		if err != nil {
 			return err
 		}
-		return c.proveBySecret(k, required.Method)
+		return at.authenticateByCredential(cred, required.Method)
 	default:
-		return c.proveSomehow()
+		return at.authenticateAuto()
 	}
 }
 
 // allowsCleartext reports whether the method password may ask this client, wherever it is. An hba
 // file says so itself, by the connection type of the entry.
-func (o *Options) allowsCleartext(c *Attempt) bool {
-	return c.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
+func (o *Options) allowsCleartext(at *Attempt) bool {
+	return at.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
 
-// proveSomehow is the method auto.
-func (c *Attempt) proveSomehow() error {
+// authenticateAuto is the method auto.
+func (at *Attempt) authenticateAuto() error {
 	// That a server asks nothing of the client's own role, which need not even exist, does not
 	// entitle the client to a forced user's privileges.
-	if c.sameHost && !c.hasForcedUser() {
-		if open, err := c.isOpen(); open || err != nil {
+	if at.local && !at.hasForcedUser() {
+		if open, err := at.isTrusted(); open || err != nil {
 			return err
 		}
 	}
-	k, err := c.credentialOf()
+	cred, err := at.findCredential()
 	switch {
 	case err != nil:
 		return err
-	case k.unreadable:
-		return c.proveInClear(c.tls != nil && c.client.VerifiableCert)
+	case cred.unreadable:
+		return at.authenticateCleartext(at.tls != nil && at.client.VerifiableCert)
 	}
-	return c.proveBySecret(k, auth.Auto)
+	return at.authenticateByCredential(cred, auth.Auto)
 }
 
-// credentialOf returns what the client's proof is held against.
-func (c *Attempt) credentialOf() (*credential, error) {
-	if k := c.auth.config.Load().known[c.key.user]; k != nil {
-		return k, nil
+// findCredential returns what the client's proof is held against.
+func (at *Attempt) findCredential() (*credential, error) {
+	if cred := at.auth.config.Load().credentials[at.key.user]; cred != nil {
+		return cred, nil
 	}
-	if c.credential != nil {
-		return c.credential, nil
+	if at.credential != nil {
+		return at.credential, nil
 	}
-	var k *credential
-	ask := func(int) (err error) {
-		c.asked = time.Now()
-		c.account, k, err = c.auth.accounts.inquire(&c.client, c.key, true)
-		if err == nil && k == nil {
+	var cred *credential
+	lookUp := func(int) (err error) {
+		at.lookedUpAt = time.Now()
+		at.account, cred, err = at.auth.cache.lookUp(&at.client, at.key, true)
+		if err == nil && cred == nil {
 			err = errNoNode
 		}
 		return err
 	}
-	err := ask(placement.NoNode)
-	if err != nil && !c.Console { // which is for the time when no server answers
-		err = c.client.Host.OnAnyNode(ask)
+	err := lookUp(placement.NoNode)
+	if err != nil && !at.Console { // which is for the time when no server answers
+		err = at.client.Host.OnAnyNode(lookUp)
 	}
-	return k, err
+	return cred, err
 }
 
 // checkCertificateName checks that the client's verified certificate belongs to the user.
-func (c *Attempt) checkCertificateName(o *Options, required auth.Requirement) error {
-	name, err := auth.CertificateName(c.tls.VerifiedChains[0][0], required.UseDN)
+func (at *Attempt) checkCertificateName(o *Options, required auth.Requirement) error {
+	name, err := auth.CertificateName(at.tls.VerifiedChains[0][0], required.UseDN)
 	if err != nil {
-		return authenticationFailed(c, required.Method, err.Error())
+		return authenticationError(at, required.Method, err.Error())
 	}
-	if ok, err := c.mapsToUser(o, required, name, o.Certificates); ok || err != nil {
+	if ok, err := at.mapsToUser(o, required, name, o.Certificates); ok || err != nil {
 		return err
 	}
-	return authenticationFailed(c, required.Method, "its certificate is for "+name)
+	return authenticationError(at, required.Method, "its certificate is for "+name)
 }
 
 // mapsToUser reports whether a system user's or certificate's name may log in as the client's
 // user: by the required map if there is one, else by equality or by the user's aliases.
-func (c *Attempt) mapsToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
+func (at *Attempt) mapsToUser(o *Options, required auth.Requirement, name string, aliases map[string][]string) (bool, error) {
 	switch {
 	case name == "":
 		return false, nil
 	case required.Map != "":
-		return o.UserMaps.Allows(required.Map, name, c.key.user, loginEnvironment{c})
+		return o.UserMaps.Allows(required.Map, name, at.key.user, loginEnvironment{at})
 	}
-	return name == c.key.user || slices.Contains(aliases[c.key.user], name), nil
+	return name == at.key.user || slices.Contains(aliases[at.key.user], name), nil
 }
 
 // refusal is what a client that has not proved itself is told, and why it really is refused,
 // which is for the log.
 type refusal struct {
-	told *wire.Error
-	why  string
+	clientErr *wire.Error
+	reason    string
 }
 
-func (r *refusal) Error() string { return r.why }
-func (r *refusal) Unwrap() error { return r.told }
+func (r *refusal) Error() string { return r.reason }
+func (r *refusal) Unwrap() error { return r.clientErr }
 
-func refuse(code, message, why string) *refusal {
-	return &refusal{&wire.Error{Severity: "FATAL", Code: code, Message: message}, why}
+func newRefusal(code, message, reason string) *refusal {
+	return &refusal{&wire.Error{Severity: "FATAL", Code: code, Message: message}, reason}
 }

@@ -26,13 +26,13 @@ func TestBoundedMap(t *testing.T) {
 func TestThrottleEvictsExpiredFirst(t *testing.T) {
 	const current = 20
 	address := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, byte(i)}) }
-	f := failures{by: newBoundedMap[netip.Addr, *blame](current + 1)}
-	f.by.set(address(255), &blame{since: time.Now().Add(-remorse)})
+	f := throttle{counts: newBoundedMap[netip.Addr, *failureCount](current + 1)}
+	f.counts.set(address(255), &failureCount{since: time.Now().Add(-failureWindow)})
 	for i := range current + 1 {
-		f.blame(address(i))
+		f.recordFailure(address(i))
 	}
 	for i := range current + 1 {
-		if f.by.get(address(i)) == nil {
+		if f.counts.get(address(i)) == nil {
 			t.Errorf("the count for %v was evicted", address(i))
 		}
 	}

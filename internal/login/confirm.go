@@ -14,25 +14,25 @@ import (
 
 // What only a server can say: whether it lets a role in with a certain secret.
 
-// try logs in to a server that serves as the client would, with fresh alone, and reports what
+// tryLogin logs in to a server that serves as the client would, with fresh alone, and reports what
 // the server has asked for, and whether it was satisfied, also if it refuses the login.
-func (c *Attempt) try(fresh *auth.Secret) (asked auth.Method, proved bool, err error) {
-	g := c.auth
-	c.client.Task.Offload(func() { g.judging <- struct{}{} })
-	defer func() { <-g.judging }()
-	err = c.dialServing(c.loginAs(fresh), func(conn *backend.Conn) { asked, proved = conn.Demanded, true })
+func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
+	a := at.auth
+	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
+	defer func() { <-a.verifySlots }()
+	err = at.dialServingNode(at.serverLogin(secret), func(conn *backend.Conn) { method, authenticated = conn.Demanded, true })
 	if err != nil {
-		asked, proved = backend.Verdict(err)
+		method, authenticated = backend.Verdict(err)
 	}
-	return asked, proved, err
+	return method, authenticated, err
 }
 
-// dialServing logs in to a server that serves, for use alone. What a server refuses is not
+// dialServingNode logs in to a server that serves, for use alone. What a server refuses is not
 // tried again, also if it has no connection left: those who come directly are told at once, too.
-func (c *Attempt) dialServing(login backend.Login, use func(*backend.Conn)) error {
+func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
-	err := c.client.Host.OnAnyNode(func(node int) error {
-		conn, err := c.auth.env.Pool.Dial(c.client.Task, node, c.auth.env.Board.View().Nodes[node].Address, login)
+	err := at.client.Host.OnAnyNode(func(node int) error {
+		conn, err := at.auth.env.Pool.Dial(at.client.Task, node, at.auth.env.Board.View().Nodes[node].Address, login)
 		if err == nil {
 			use(conn)
 			conn.Close()
@@ -50,117 +50,117 @@ func (c *Attempt) dialServing(login backend.Login, use func(*backend.Conn)) erro
 
 // ProbeLogin opens a new server connection with login and closes it, so that a server decides
 // whether the client may log in at all. It returns the error for the client if the server refuses.
-func (c *Attempt) ProbeLogin(login backend.Login) error {
-	if err := c.dialServing(login, func(*backend.Conn) {}); err != nil {
+func (at *Attempt) ProbeLogin(login backend.Login) error {
+	if err := at.dialServingNode(login, func(*backend.Conn) {}); err != nil {
 		return clienterr.FromConnect(err)
 	}
 	return nil
 }
 
-// loginAs is what a client's claim is tried with.
-func (c *Attempt) loginAs(secret *auth.Secret) backend.Login {
-	login := backend.Login{User: c.key.user, Database: c.key.database, Secret: secret, TLS: c.auth.config.Load().ServerTLS}
+// serverLogin is what a client's claim is tried with.
+func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
+	login := backend.Login{User: at.key.user, Database: at.key.database, Secret: secret, TLS: at.auth.config.Load().ServerTLS}
 	switch {
-	case c.Replication == LogicalReplication:
+	case at.Replication == LogicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "database"}}
-	case c.Replication == PhysicalReplication:
+	case at.Replication == PhysicalReplication:
 		login.Params = []wire.Param{{Name: "replication", Value: "true"}}
 	}
 	return login
 }
 
-// confirm has a server confirm what a proof was held against, when that is new: of what is not
+// confirmWithServer has a server confirm what a proof was held against, when that is new: of what is not
 // the server's own a warm pool would not tell. From then on the role's sessions log in with
 // what the proof has told.
-func (c *Attempt) confirm(k *credential, learn func(*auth.Secret)) error {
-	if k.outdated {
-		return c.confirmOutdated(k, learn)
+func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
+	if cred.outdated {
+		return at.confirmOutdated(cred, addKeys)
 	}
 	// The users of the console and of a database with a forced user do not log in to servers. A
 	// configured password opens servers itself.
-	if c.Console || c.hasForcedUser() || k.Method() == auth.Password {
+	if at.Console || at.hasForcedUser() || cred.Method() == auth.Password {
 		return nil
 	}
-	g := c.auth
-	g.mu.Lock()
-	known := g.roleLocked(c.key.user).confirmed == k.text
-	g.mu.Unlock()
+	a := at.auth
+	a.mu.Lock()
+	known := a.roleLocked(at.key.user).confirmedHash == cred.text
+	a.mu.Unlock()
 	if known {
 		return nil
 	}
-	fresh := auth.NewSecret(c.key.user)
-	learn(fresh)
-	switch _, proved, err := c.try(fresh); {
+	fresh := auth.NewSecret(at.key.user)
+	addKeys(fresh)
+	switch _, authenticated, err := at.tryLogin(fresh); {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
-		return wrongPassword(c, "no server takes what the client has proved")
+		return wrongPasswordError(at, "no server takes what the client has proved")
 	case err != nil && !backend.Full(err):
 		return clienterr.FromConnect(err)
-	case !proved: // it was full before it asked: the next login has it confirm
+	case !authenticated: // it was full before it asked: the next login has it confirm
 		return nil
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	r := g.roleLocked(c.key.user)
-	r.confirmed = k.text
-	learn(r.secret)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := a.roleLocked(at.key.user)
+	r.confirmedHash = cred.text
+	addKeys(r.secret)
 	return nil
 }
 
-// proveInClear asks for the password itself, and has a server judge it. Only one that has
+// authenticateCleartext asks for the password itself, and has a server judge it. Only one that has
 // asked for a password has judged it.
-func (c *Attempt) proveInClear(private bool) error {
-	if !private && !c.sameHost {
+func (at *Attempt) authenticateCleartext(private bool) error {
+	if !private && !at.local {
 		return &refusal{&wire.Error{
 			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
 			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read what servers keep of passwords (auth.lookup).",
 		}, "its password would be seen on the way, and the proxy may not read what servers keep of passwords"}
 	}
-	password, err := c.password(wire.AppendAuthenticationCleartext(nil))
+	password, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil))
 	if err != nil {
 		return err
 	}
-	g := c.auth
-	if k := c.auth.config.Load().known[c.key.user]; k != nil {
-		var right bool
-		c.client.Task.Offload(func() { right = k.CheckPassword(c.key.user, password) })
-		return c.verdict(right, "the password is not the configured one")
+	a := at.auth
+	if cred := at.auth.config.Load().credentials[at.key.user]; cred != nil {
+		var correct bool
+		at.client.Task.Offload(func() { correct = cred.CheckPassword(at.key.user, password) })
+		return at.concludePasswordCheck(correct, "the password is not the configured one")
 	}
-	digest := g.digest(c.key.user, password)
-	if g.judged(c.key.user, digest, c.auth.RecheckInterval()) {
-		return c.verdict(true, "")
+	digest := a.passwordDigest(at.key.user, password)
+	if a.wasAccepted(at.key.user, digest, at.auth.RecheckInterval()) {
+		return at.concludePasswordCheck(true, "")
 	}
-	fresh := auth.NewSecret(c.key.user)
+	fresh := auth.NewSecret(at.key.user)
 	fresh.LearnPassword(password)
-	asked, proved, err := c.try(fresh)
+	method, authenticated, err := at.tryLogin(fresh)
 	switch {
-	case asked != "" && !proved:
-		return c.verdict(false, "a server has refused the password")
-	case asked == "" && proved:
-		return c.verdict(false, "the server has not asked for the password, so nobody has judged it")
-	case !proved || err != nil && !backend.Full(err):
-		_ = c.verdict(true, "") // for the time it takes
+	case method != "" && !authenticated:
+		return at.concludePasswordCheck(false, "a server has refused the password")
+	case method == "" && authenticated:
+		return at.concludePasswordCheck(false, "the server has not asked for the password, so nobody has judged it")
+	case !authenticated || err != nil && !backend.Full(err):
+		_ = at.concludePasswordCheck(true, "") // for the time it takes
 		return clienterr.FromConnect(err)
 	}
-	g.mu.Lock()
-	r := g.roleLocked(c.key.user)
-	r.judged, r.at = digest, time.Now()
+	a.mu.Lock()
+	r := a.roleLocked(at.key.user)
+	r.acceptedDigest, r.acceptedAt = digest, time.Now()
 	r.secret.LearnPassword(password)
-	g.mu.Unlock()
-	return c.verdict(true, "")
+	a.mu.Unlock()
+	return at.concludePasswordCheck(true, "")
 }
 
-// digest is what is remembered of a password to know it again.
-func (g *Authenticator) digest(user, password string) (sum [sha256.Size]byte) {
-	mac := hmac.New(sha256.New, g.key)
+// passwordDigest is what is remembered of a password to know it again.
+func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]byte) {
+	mac := hmac.New(sha256.New, a.digestKey)
 	mac.Write([]byte(user + "\x00" + password))
 	mac.Sum(sum[:0])
 	return sum
 }
 
-// judged reports whether a server has accepted that password not long ago.
-func (g *Authenticator) judged(user string, digest [sha256.Size]byte, recheck time.Duration) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	r := g.roleLocked(user)
-	return time.Since(r.at) < recheck && hmac.Equal(r.judged[:], digest[:])
+// wasAccepted reports whether a server has accepted that password not long ago.
+func (a *Authenticator) wasAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	r := a.roleLocked(user)
+	return time.Since(r.acceptedAt) < maxAge && hmac.Equal(r.acceptedDigest[:], digest[:])
 }

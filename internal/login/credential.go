@@ -19,24 +19,24 @@ import (
 type credential struct {
 	auth.Verifier
 	text       string // what Verifier was made of
-	may        bool   // the role may log in
+	canLogIn   bool   // the role may log in
 	expired    bool   // its password is none any more
 	unreadable bool   // the proxy may not read what servers keep: nothing else is known
-	rounds     int    // of hashing that servers give new passwords
+	iterations int    // of hashing that servers give new passwords
 
-	read     time.Time // when a server returned it
+	readAt   time.Time // when a server returned it
 	outdated bool      // no server has answered for this login: see confirmOutdated
 }
 
-// readsHashes is true if the role may read password hashes from the catalog.
-const readsHashes = "has_column_privilege('pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_authid', 'rolpassword', 'SELECT')"
+// canReadHashesSQL is true if the role may read password hashes from the catalog.
+const canReadHashesSQL = "has_column_privilege('pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_authid', 'rolpassword', 'SELECT')"
 
-// waysQuery tells by which way the monitor's login can read secrets: from the catalog, or by
+// hashSourcesQuery tells by which way the monitor's login can read secrets: from the catalog, or by
 // one of the functions that are installed for PgBouncer. Such a function is only taken if it is
 // a superuser's and runs with his rights. Whoever may create functions could make another
 // one, which knows secrets of its own; so that is asked again with each question.
-const waysQuery = "SELECT current_setting('scram_iterations', true)," + // since 16
-	" " + readsHashes + "," +
+const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + // since 16
+	" " + canReadHashesSQL + "," +
 	" (SELECT format('SELECT * FROM %I.%I($1::%s) WHERE EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_roles o ON o.oid = p.proowner" +
 	" WHERE p.oid = pg_catalog.to_regprocedure(%L) AND p.prosecdef AND o.rolsuper)'," +
 	" n.nspname, p.proname, format_type(p.proargtypes[0], NULL), format('%I.%I(%s)', n.nspname, p.proname, format_type(p.proargtypes[0], NULL)))" +
@@ -47,70 +47,70 @@ const waysQuery = "SELECT current_setting('scram_iterations', true)," + // since
 	" AND p.prosecdef AND has_function_privilege(p.oid, 'EXECUTE')" +
 	" JOIN pg_roles o ON o.oid = p.proowner AND o.rolsuper ORDER BY known.i LIMIT 1)"
 
-// catalogWay reads secrets from the catalog.
-const catalogWay = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
+// catalogHashQuery reads secrets from the catalog.
+const catalogHashQuery = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
 // verifierQuery prepares the question for a role, given twice. way is a query that returns a
 // role's name and secret, as PgBouncer's auth_query does. The text around it names the schema of
 // every type, function and operator, because it may run with any search path.
-func verifierQuery(way string) string {
+func verifierQuery(source string) string {
 	return "PREPARE verifier(pg_catalog.unknown, pg_catalog.text) AS SELECT r.rolname, r.rolcanlogin," +
 		" (r.rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now()) IS FALSE, q.secret" +
-		" FROM (" + strings.TrimRight(way, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
+		" FROM (" + strings.TrimRight(source, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
 }
 
-// secretQuery is the state of the prepared statement that reads password hashes on one connection.
-type secretQuery struct {
-	reads  bool   // the line can ask for secrets
-	path   string // the command that sets the search path for reading secrets
-	rounds int    // of hashing that servers give new secrets; 0: not known
+// hashStatement is the state of the prepared statement that reads password hashes on one connection.
+type hashStatement struct {
+	prepared   bool   // the line can ask for secrets
+	setPath    string // the command that sets the search path for reading secrets
+	iterations int    // of hashing that servers give new secrets; 0: not known
 }
 
-// findWay prepares the line for asking for secrets, if there is a way.
-func (r *secretQuery) findWay(lookup string, query func(sql string) ([][]string, error)) error {
-	if r.reads || lookup == "off" {
+// prepareHashQuery prepares the line for asking for secrets, if there is a way.
+func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) ([][]string, error)) error {
+	if h.prepared || lookup == "off" {
 		return nil
 	}
-	rows, err := query(catalogPath + waysQuery)
+	rows, err := query(setCatalogPath + hashSourcesQuery)
 	if err != nil {
 		return err
 	}
 	if len(rows) != 1 || len(rows[0]) != 3 {
 		return clienterr.ErrUnexpectedResponse
 	}
-	r.rounds, _ = strconv.Atoi(rows[0][0])
-	way := rows[0][2]
-	r.path = catalogPath
+	h.iterations, _ = strconv.Atoi(rows[0][0])
+	source := rows[0][2]
+	h.setPath = setCatalogPath
 	switch {
 	case lookup != "" && lookup != "auto":
-		way, r.path = lookup, monitorPath
+		source, h.setPath = lookup, setMonitorPath
 	case rows[0][1] == "t":
-		way = catalogWay
-	case way == "":
+		source = catalogHashQuery
+	case source == "":
 		return nil
 	}
-	_, err = query(r.path + verifierQuery(way))
-	r.reads = err == nil
+	_, err = query(h.setPath + verifierQuery(source))
+	h.prepared = err == nil
 	return err
 }
 
-// askRoles fills in what servers keep of roles. What is wrong with one name is not to be the
+// queryCredentials fills in what servers keep of roles. What is wrong with one name is not to be the
 // others' loss.
-func (r *registry) askRoles(roles map[string]*credential, users []string) error {
+func (r *roleCache) queryCredentials(roles map[string]*credential, users []string) error {
 	if len(users) == 0 {
 		return nil
 	}
-	err := r.verifiers(roles, users)
+	err := r.tryQueryCredentials(roles, users)
 	if r.line == nil { // not connected: nothing is known about the way
 		return err
 	}
 	if backend.Refused(err) { // the way is gone, and there may be another
-		r.hangUp()
-		err = r.verifiers(roles, users)
+		r.closeConn()
+		err = r.tryQueryCredentials(roles, users)
 	}
 	if backend.Refused(err) && len(users) > 1 {
 		for _, user := range users {
-			if one := r.verifiers(roles, []string{user}); one == nil {
+			if one := r.tryQueryCredentials(roles, []string{user}); one == nil {
 				err = nil
 			}
 		}
@@ -125,36 +125,36 @@ func (r *registry) askRoles(roles map[string]*credential, users []string) error 
 	return err
 }
 
-// verifiers asks for the secrets of users.
-func (r *registry) verifiers(roles map[string]*credential, users []string) error {
-	rows, err := r.use(func() ([][]string, error) {
-		if err := r.findWay(r.auth.config.Load().Auth.Lookup, r.query); err != nil || !r.reads {
+// tryQueryCredentials asks for the secrets of users.
+func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []string) error {
+	rows, err := r.withConn(func() ([][]string, error) {
+		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
 			return nil, err
 		}
-		return r.query(r.verifiersText(users))
+		return r.queryOpenConn(r.credentialsSQL(users))
 	})
 	if err != nil {
 		return err
 	}
-	return r.learnRoles(roles, users, rows)
+	return r.storeCredentials(roles, users, rows)
 }
 
-// verifiersText asks for the secrets of users.
-func (r *registry) verifiersText(users []string) string {
+// credentialsSQL asks for the secrets of users.
+func (r *roleCache) credentialsSQL(users []string) string {
 	var sql strings.Builder
-	sql.WriteString(r.path)
+	sql.WriteString(r.setPath)
 	for _, user := range users {
-		sql.WriteString("EXECUTE verifier(" + quoted(user) + ", " + quoted(user) + ");")
+		sql.WriteString("EXECUTE verifier(" + quoteLiteral(user) + ", " + quoteLiteral(user) + ");")
 	}
 	return sql.String()
 }
 
-// learnRoles takes in what a server has said of users.
-func (r *registry) learnRoles(roles map[string]*credential, users []string, rows [][]string) error {
+// storeCredentials takes in what a server has said of users.
+func (r *roleCache) storeCredentials(roles map[string]*credential, users []string, rows [][]string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, user := range users {
-		roles[user] = &credential{unreadable: !r.reads, rounds: r.rounds}
+		roles[user] = &credential{unreadable: !r.prepared, iterations: r.iterations}
 		r.mu.roles.delete(user)
 	}
 	for _, row := range rows {
@@ -165,9 +165,9 @@ func (r *registry) learnRoles(roles map[string]*credential, users []string, rows
 		if err != nil {
 			r.auth.env.Log.Warn("what a server keeps of a password cannot be used", "user", row[0], "error", err)
 		}
-		c := &credential{Verifier: verifier, text: row[3], may: row[1] == "t", expired: row[2] == "t", rounds: r.rounds, read: time.Now()}
-		roles[row[0]] = c
-		r.mu.roles.set(row[0], c)
+		cred := &credential{Verifier: verifier, text: row[3], canLogIn: row[1] == "t", expired: row[2] == "t", iterations: r.iterations, readAt: time.Now()}
+		roles[row[0]] = cred
+		r.mu.roles.set(row[0], cred)
 	}
 	return nil
 }

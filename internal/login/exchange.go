@@ -11,59 +11,59 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// proveBySecret has the client prove that it knows the password that k was made of. Where
+// authenticateByCredential has the client prove that it knows the password that k was made of. Where
 // nobody can log in the conversation is the same, and so is what it ends with.
-func (c *Attempt) proveBySecret(k *credential, method auth.Method) error {
-	v, why := k.Verifier, "the password is wrong"
+func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method) error {
+	v, reason := cred.Verifier, "the password is wrong"
 	switch {
-	case k.unreadable:
-		v, why = auth.Verifier{}, "the proxy may not read what servers keep of passwords"
+	case cred.unreadable:
+		v, reason = auth.Verifier{}, "the proxy may not read what servers keep of passwords"
 	case v.Method() == "":
-		why = "there is no such role, or it has no password"
-	case k.expired:
-		v, why = auth.Verifier{}, "the password has expired"
+		reason = "there is no such role, or it has no password"
+	case cred.expired:
+		v, reason = auth.Verifier{}, "the password has expired"
 	case v.Method() == auth.MD5 && method == auth.SCRAM:
-		v, why = auth.Verifier{}, "its password is kept as an md5 hash, and auth asks for scram-sha-256"
+		v, reason = auth.Verifier{}, "its password is kept as an md5 hash, and auth asks for scram-sha-256"
 	}
 	if v.Method() == auth.MD5 || v.Method() == auth.Password && method == auth.MD5 {
-		if err := c.proveByMD5(v, why); err != nil {
+		if err := at.authenticateMD5(v, reason); err != nil {
 			return err
 		}
-		return c.accept(k, func(x *auth.Secret) { x.LearnMD5(k.text) })
+		return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnMD5(cred.text) })
 	}
 	if v.Method() == "" {
-		v = auth.MadeUp(c.auth.made, c.key.user, k.rounds)
+		v = auth.MockVerifier(at.auth.saltSeed, at.key.user, cred.iterations)
 	}
-	keys, err := c.proveBySCRAM(v, why)
+	keys, err := at.authenticateSCRAM(v, reason)
 	if err != nil {
 		return err
 	}
-	return c.accept(k, func(x *auth.Secret) { x.LearnKeys(keys) })
+	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnKeys(keys) })
 }
 
-// accept goes on with a client that has proved who it is: only such a one is told that its
+// finishAuthentication goes on with a client that has proved who it is: only such a one is told that its
 // role may not log in.
-func (c *Attempt) accept(k *credential, learn func(*auth.Secret)) error {
-	if !k.may {
-		return refuse(sqlstate.InvalidAuthorization, `role "`+c.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
+func (at *Attempt) finishAuthentication(cred *credential, addKeys func(*auth.Secret)) error {
+	if !cred.canLogIn {
+		return newRefusal(sqlstate.InvalidAuthorization, `role "`+at.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
 	}
-	return c.confirm(k, learn)
+	return at.confirmWithServer(cred, addKeys)
 }
 
-// proveBySCRAM speaks SCRAM-SHA-256 with the client. Its proof tells keys.
-func (c *Attempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, error) {
+// authenticateSCRAM speaks SCRAM-SHA-256 with the client. Its proof tells keys.
+func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys, error) {
 	var binding auth.Binding
-	if c.tls != nil {
-		binding = c.client.Binding
+	if at.tls != nil {
+		binding = at.client.Binding
 	}
-	var x *auth.Server
-	begin := func() { x = auth.NewServer(v, c.tls != nil, binding) }
+	var exchange *auth.Server
+	begin := func() { exchange = auth.NewServer(v, at.tls != nil, binding) }
 	if v.Method() == auth.Password {
-		c.client.Task.Offload(begin) // it is hashed when it is asked for first
+		at.client.Task.Offload(begin) // it is hashed when it is asked for first
 	} else {
 		begin()
 	}
-	body, err := c.demand(wire.AppendAuthenticationSASL(nil, x.Mechanisms()), wire.MaxSASL, "SASL")
+	body, err := at.requestResponse(wire.AppendAuthenticationSASL(nil, exchange.Mechanisms()), wire.MaxSASL, "SASL")
 	if err != nil {
 		return auth.Keys{}, err
 	}
@@ -71,46 +71,46 @@ func (c *Attempt) proveBySCRAM(v auth.Verifier, why string) (auth.Keys, error) {
 	if err != nil {
 		return auth.Keys{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: err.Error()}
 	}
-	challenge, err := x.First(mechanism, message)
+	challenge, err := exchange.First(mechanism, message)
 	if err == nil && message == nil {
-		if message, err = c.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+		if message, err = at.requestResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 			return auth.Keys{}, err
 		}
-		challenge, err = x.First(mechanism, message)
+		challenge, err = exchange.First(mechanism, message)
 	}
 	if err != nil {
-		return auth.Keys{}, tellExchange(err)
+		return auth.Keys{}, toWireError(err)
 	}
-	if message, err = c.demand(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
+	if message, err = at.requestResponse(wire.AppendAuthenticationSASLContinue(nil, challenge), wire.MaxSASL, "SASL"); err != nil {
 		return auth.Keys{}, err
 	}
-	final, keys, err := x.Final(message)
-	if err != nil && !errors.Is(err, auth.ErrProof) {
-		return auth.Keys{}, tellExchange(err)
+	final, keys, err := exchange.Final(message)
+	if err != nil && !errors.Is(err, auth.ErrInvalidProof) {
+		return auth.Keys{}, toWireError(err)
 	}
-	if err := c.verdict(err == nil, why); err != nil {
+	if err := at.concludePasswordCheck(err == nil, reason); err != nil {
 		return auth.Keys{}, err
 	}
-	if _, err := c.client.Conn.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
+	if _, err := at.client.Conn.Write(wire.AppendAuthenticationSASLFinal(nil, final)); err != nil {
 		return auth.Keys{}, clienterr.ErrDisconnect
 	}
 	return keys, nil
 }
 
-// proveByMD5 asks for the hash of the password.
-func (c *Attempt) proveByMD5(v auth.Verifier, why string) error {
+// authenticateMD5 asks for the hash of the password.
+func (at *Attempt) authenticateMD5(v auth.Verifier, reason string) error {
 	var salt [4]byte
 	_, _ = rand.Read(salt[:]) // never fails
-	answer, err := c.password(wire.AppendAuthenticationMD5(nil, salt))
+	answer, err := at.requestPassword(wire.AppendAuthenticationMD5(nil, salt))
 	if err != nil {
 		return err
 	}
-	return c.verdict(v.CheckMD5(c.key.user, answer, salt), why)
+	return at.concludePasswordCheck(v.CheckMD5(at.key.user, answer, salt), reason)
 }
 
-// password asks for a PasswordMessage.
-func (c *Attempt) password(question []byte) (string, error) {
-	body, err := c.demand(question, wire.MaxPassword, "password")
+// requestPassword asks for a PasswordMessage.
+func (at *Attempt) requestPassword(request []byte) (string, error) {
+	body, err := at.requestResponse(request, wire.MaxPassword, "password")
 	if err != nil {
 		return "", err
 	}
@@ -124,43 +124,43 @@ func (c *Attempt) password(question []byte) (string, error) {
 	return text, nil
 }
 
-// demand sends a question and returns the body of the answer, whose length word may be most.
-func (c *Attempt) demand(question []byte, most int, kind string) ([]byte, error) {
-	if _, err := c.client.Conn.Write(question); err != nil {
+// requestResponse sends a question and returns the body of the answer, whose length word may be most.
+func (at *Attempt) requestResponse(request []byte, maxLen int, kind string) ([]byte, error) {
+	if _, err := at.client.Conn.Write(request); err != nil {
 		return nil, clienterr.ErrDisconnect
 	}
-	for c.client.In.Len() < wire.HeaderLen {
-		if err := c.client.Host.ReadMore(); err != nil {
+	for at.client.In.Len() < wire.HeaderLen {
+		if err := at.client.Host.ReadMore(); err != nil {
 			return nil, err
 		}
 	}
-	if typ := c.client.In.Bytes()[0]; typ != wire.Password {
+	if typ := at.client.In.Bytes()[0]; typ != wire.Password {
 		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: fmt.Sprintf("expected %s response, got message type %d", kind, typ)}
 	}
-	_, size, _, err := wire.Header(c.client.In.Bytes())
-	if err != nil || size-1 > most {
+	_, size, _, err := wire.Header(at.client.In.Bytes())
+	if err != nil || size-1 > maxLen {
 		return nil, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "invalid message length"}
 	}
-	c.client.In.Consume(wire.HeaderLen)
+	at.client.In.Consume(wire.HeaderLen)
 	size -= wire.HeaderLen
 	body := make([]byte, 0, size)
 	for {
-		n := min(size-len(body), c.client.In.Len())
-		body = append(body, c.client.In.Bytes()[:n]...)
-		c.client.In.Consume(n)
+		n := min(size-len(body), at.client.In.Len())
+		body = append(body, at.client.In.Bytes()[:n]...)
+		at.client.In.Consume(n)
 		if len(body) == size {
 			return body, nil
 		}
-		if err := c.client.Host.ReadMore(); err != nil {
+		if err := at.client.Host.ReadMore(); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// tellExchange turns a refusal of package auth into what the client is told.
-func tellExchange(err error) error {
-	if told, ok := errors.AsType[*auth.Error](err); ok {
-		return &wire.Error{Code: told.Code, Message: told.Message, Detail: told.Detail}
+// toWireError turns a refusal of package auth into what the client is told.
+func toWireError(err error) error {
+	if clientErr, ok := errors.AsType[*auth.Error](err); ok {
+		return &wire.Error{Code: clientErr.Code, Message: clientErr.Message, Detail: clientErr.Detail}
 	}
 	return err
 }

@@ -38,8 +38,8 @@ var membershipParams = []wire.Param{
 }
 
 const (
-	membershipTimeout = 5 * time.Second // for connecting and one query
-	membershipIdle    = time.Second     // then the connection is closed, so that it delays no server's shutdown
+	membershipTimeout     = 5 * time.Second // for connecting and one query
+	membershipIdleTimeout = time.Second     // then the connection is closed, so that it delays no server's shutdown
 )
 
 // membershipLookup queues requests for a goroutine that runs only while there are any.
@@ -58,14 +58,14 @@ type membershipRequest struct {
 	err   error
 }
 
-// askMemberships returns the user's role and all roles that it is a member of. A follower may not
+// queryMemberships returns the user's role and all roles that it is a member of. A follower may not
 // have replayed the latest GRANT or REVOKE, so without a leader the login fails.
-func (c *Attempt) askMemberships(user string) (roles []string, err error) {
-	err = c.client.Host.OnLeader(func(int) error {
-		r := &membershipRequest{user: user, waker: c.client.Task.Waker()}
-		c.auth.queueMembershipRequest(r)
+func (at *Attempt) queryMemberships(user string) (roles []string, err error) {
+	err = at.client.Host.OnLeader(func(int) error {
+		r := &membershipRequest{user: user, waker: at.client.Task.Waker()}
+		at.auth.queueMembershipRequest(r)
 		for !r.done.Load() {
-			if c.client.Task.Wait(time.Time{})&reactor.Closed != 0 {
+			if at.client.Task.Wait(time.Time{})&reactor.Closed != 0 {
 				return clienterr.ErrShutdown
 			}
 		}
@@ -73,20 +73,20 @@ func (c *Attempt) askMemberships(user string) (roles []string, err error) {
 		return r.err
 	})
 	if err != nil && !errors.Is(err, clienterr.ErrShutdown) { // the cause concerns the monitor's login, so only the log has it
-		err = refuse(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
+		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
 	}
 	return roles, err
 }
 
-func (g *Authenticator) queueMembershipRequest(r *membershipRequest) {
-	l := &g.memberships
+func (a *Authenticator) queueMembershipRequest(r *membershipRequest) {
+	l := &a.memberships
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pending = append(l.pending, r)
 	if l.wake == nil {
 		wake := make(chan struct{}, 1)
 		l.wake = wake
-		g.env.Background.Go(func() { g.serveMembershipRequests(wake) }) // Server.Close waits for it
+		a.env.Background.Go(func() { a.serveMembershipRequests(wake) }) // Server.Close waits for it
 	}
 	select {
 	case l.wake <- struct{}{}:
@@ -94,18 +94,18 @@ func (g *Authenticator) queueMembershipRequest(r *membershipRequest) {
 	}
 }
 
-// serveMembershipRequests answers requests until none has come for membershipIdle.
-func (g *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
-	l := &g.memberships
-	conn := membershipConn{auth: g}
+// serveMembershipRequests answers requests until none has come for membershipIdleTimeout.
+func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
+	l := &a.memberships
+	conn := membershipConn{auth: a}
 	defer conn.close()
 	for {
 		idle := false
 		select {
 		case <-wake:
-		case <-time.After(membershipIdle):
+		case <-time.After(membershipIdleTimeout):
 			idle = true
-		case <-g.ctx.Done():
+		case <-a.ctx.Done():
 			idle = true
 		}
 		l.mu.Lock()
@@ -120,7 +120,7 @@ func (g *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 		if len(batch) == 0 {
 			continue
 		}
-		err := conn.answer(batch)
+		err := conn.resolveBatch(batch)
 		for _, r := range batch {
 			r.err = err
 			r.done.Store(true)
@@ -136,12 +136,12 @@ type membershipConn struct {
 	server *topology.Node // as it was when line was opened; its address may since lead to another server
 }
 
-// answer sets the roles of all requests.
-func (c *membershipConn) answer(batch []*membershipRequest) error {
-	sql, reused := membershipsText(batch), c.line != nil
-	rows, err := c.query(sql)
+// resolveBatch sets the roles of all requests.
+func (m *membershipConn) resolveBatch(batch []*membershipRequest) error {
+	sql, reused := membershipsSQL(batch), m.line != nil
+	rows, err := m.query(sql)
 	if err != nil && reused { // the server may have closed it
-		rows, err = c.query(sql)
+		rows, err = m.query(sql)
 	}
 	if err != nil {
 		return err
@@ -153,14 +153,14 @@ func (c *membershipConn) answer(batch []*membershipRequest) error {
 func LookUpMemberships(ctx context.Context, address string, login backend.Login, user string) ([]string, error) {
 	batch := []*membershipRequest{{user: user}}
 	login.Params = membershipParams
-	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+membershipsText(batch))
+	rows, err := backend.Ask(ctx, address, login, membershipQuery+";"+membershipsSQL(batch))
 	if err == nil {
 		err = readMemberships(rows, batch)
 	}
 	return batch[0].roles, err
 }
 
-func membershipsText(batch []*membershipRequest) string {
+func membershipsSQL(batch []*membershipRequest) string {
 	var sql strings.Builder
 	for i, r := range batch {
 		sql.WriteString("EXECUTE memberships(" + strconv.Itoa(i) + ", '" + hex.EncodeToString([]byte(r.user)) + "');")
@@ -184,32 +184,32 @@ func readMemberships(rows [][]string, batch []*membershipRequest) error {
 }
 
 // query runs sql on the current leader. It closes the connection after an error.
-func (c *membershipConn) query(sql string) (rows [][]string, err error) {
-	v := c.auth.env.Board.View()
+func (m *membershipConn) query(sql string) (rows [][]string, err error) {
+	v := m.auth.env.Board.View()
 	if v.Leader == topology.NoLeader {
 		return nil, clienterr.ErrLeaderChanged
 	}
-	ctx, cancel := context.WithTimeout(c.auth.ctx, membershipTimeout)
+	ctx, cancel := context.WithTimeout(m.auth.ctx, membershipTimeout)
 	defer cancel()
-	if leader := &v.Nodes[v.Leader]; c.line == nil || c.server.Address != leader.Address || c.server.Run != leader.Run {
-		c.close()
-		user, password, database := c.auth.env.Watcher.Login()
-		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: c.auth.config.Load().ServerTLS}
-		login.Verify = c.auth.env.Watcher.Verifier(v.Leader)
-		if c.line, err = backend.Open(ctx, leader.Address, login); err != nil {
+	if leader := &v.Nodes[v.Leader]; m.line == nil || m.server.Address != leader.Address || m.server.Run != leader.Run {
+		m.close()
+		user, password, database := m.auth.env.Watcher.Login()
+		login := backend.Login{User: user, Password: password, Database: database, Params: membershipParams, TLS: m.auth.config.Load().ServerTLS}
+		login.Verify = m.auth.env.Watcher.Verifier(v.Leader)
+		if m.line, err = backend.Open(ctx, leader.Address, login); err != nil {
 			return nil, err
 		}
-		c.server, sql = leader, membershipQuery+";"+sql
+		m.server, sql = leader, membershipQuery+";"+sql
 	}
-	if rows, err = c.line.Ask(ctx, sql); err != nil {
-		c.close()
+	if rows, err = m.line.Ask(ctx, sql); err != nil {
+		m.close()
 	}
 	return rows, err
 }
 
-func (c *membershipConn) close() {
-	if c.line != nil {
-		c.line.Close()
-		c.line = nil
+func (m *membershipConn) close() {
+	if m.line != nil {
+		m.line.Close()
+		m.line = nil
 	}
 }

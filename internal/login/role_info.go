@@ -19,25 +19,25 @@ type Role struct {
 // LookUpRole asks the server at address for a role, with the login and in the way in which
 // sessions are logged in: lookup is that of Auth.
 func LookUpRole(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
-	login.Params = accountParams
+	login.Params = lookupParams
 	line, err := backend.Open(ctx, address, login)
 	if err != nil {
 		return role, err
 	}
 	defer line.Close()
-	rows, err := line.Ask(ctx, "SELECT rolcanlogin AND (rolvaliduntil > pg_catalog.now()) IS NOT FALSE FROM pg_catalog.pg_roles WHERE rolname = "+quoted(user))
+	rows, err := line.Ask(ctx, "SELECT rolcanlogin AND (rolvaliduntil > pg_catalog.now()) IS NOT FALSE FROM pg_catalog.pg_roles WHERE rolname = "+quoteLiteral(user))
 	if err != nil || len(rows) == 0 {
 		return role, err
 	}
 	role.Exists, role.MayLogin = true, rows[0][0] == "t"
-	var r secretQuery
-	if err := r.findWay(lookup, func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
+	var statement hashStatement
+	if err := statement.prepareHashQuery(lookup, func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
-	if role.Readable = r.reads; !r.reads {
+	if role.Readable = statement.prepared; !statement.prepared {
 		return role, nil
 	}
-	rows, err = line.Ask(ctx, "EXECUTE verifier("+quoted(user)+", "+quoted(user)+")")
+	rows, err = line.Ask(ctx, "EXECUTE verifier("+quoteLiteral(user)+", "+quoteLiteral(user)+")")
 	if err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}

@@ -13,9 +13,9 @@ import (
 // excludes whatever they prove.
 
 // findRequirement returns what the hba file, the rules or the default method require of the client.
-func (c *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
-	conn := auth.Connection{User: c.key.user, Database: c.Database, Address: c.from, TLS: c.tls != nil}
-	if c.Replication == PhysicalReplication { // whatever database it names, it copies all of them
+func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
+	conn := auth.Connection{User: at.key.user, Database: at.Database, Address: at.ip, TLS: at.tls != nil}
+	if at.Replication == PhysicalReplication { // whatever database it names, it copies all of them
 		conn.Database = ""
 	}
 	if o.HBA == nil {
@@ -24,18 +24,18 @@ func (c *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 			required.Method = o.Method
 		}
 		if required.Method == auth.Reject {
-			return required, c.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects it")
+			return required, at.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects it")
 		}
 		return required, nil
 	}
-	entry, err := o.HBA.Match(conn, loginEnvironment{c})
+	entry, err := o.HBA.Match(conn, loginEnvironment{at})
 	switch {
 	case err != nil:
 		return auth.Requirement{}, err
 	case entry == nil:
-		return auth.Requirement{}, c.refuseByRule(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
+		return auth.Requirement{}, at.refuseByRule(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
 	case entry.Method == auth.Reject:
-		return auth.Requirement{}, c.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects it")
+		return auth.Requirement{}, at.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects it")
 	}
 	return entry.Requirement, nil
 }
@@ -50,16 +50,16 @@ var (
 )
 
 // refuseByRule returns PostgreSQL's error with a hint that names the configuration key.
-func (c *Attempt) refuseByRule(m ruleMessage, key, why string) error {
-	start, database, encryption := m.ordinary, `, database "`+c.Database+`"`, "no encryption"
-	if c.Replication == PhysicalReplication {
+func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
+	start, database, encryption := m.ordinary, `, database "`+at.Database+`"`, "no encryption"
+	if at.Replication == PhysicalReplication {
 		start, database = m.physical, ""
 	}
-	if c.tls != nil {
+	if at.tls != nil {
 		encryption = "SSL encryption"
 	}
-	r := refuse(sqlstate.InvalidAuthorization, start+` host "`+c.Address()+`", user "`+c.key.user+`"`+database+", "+encryption, why)
-	r.told.Hint = "The proxy's " + key + " stands for pg_hba.conf."
+	r := newRefusal(sqlstate.InvalidAuthorization, start+` host "`+at.Address()+`", user "`+at.key.user+`"`+database+", "+encryption, reason)
+	r.clientErr.Hint = "The proxy's " + key + " stands for pg_hba.conf."
 	return r
 }
 
@@ -71,7 +71,7 @@ type loginEnvironment struct {
 // Roles implements auth.Environment. The leader is asked at most once per login.
 func (e loginEnvironment) Roles() (roles []string, err error) {
 	if e.c.memberOf == nil {
-		if roles, err = e.c.askMemberships(e.c.key.user); err != nil {
+		if roles, err = e.c.queryMemberships(e.c.key.user); err != nil {
 			return nil, err
 		}
 		e.c.memberOf = &roles
@@ -84,7 +84,7 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 	var addresses []net.Addr
 	var err error
 	if e.c.client.Task.Offload(func() { addresses, err = net.InterfaceAddrs() }); err != nil {
-		return nil, refuse(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
+		return nil, newRefusal(sqlstate.InvalidAuthorization, "the proxy could not list its network interfaces", err.Error())
 	}
 	var all []netip.Prefix
 	for _, a := range addresses {
@@ -97,58 +97,58 @@ func (e loginEnvironment) Interfaces() ([]netip.Prefix, error) {
 
 // refuseUnlisted refuses a user that is not listed. The client goes through the exchange that a
 // listed user with a wrong password would, so it cannot tell which users are listed.
-func (c *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
-	const why = "the user is not listed in users or auth.file"
+func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
+	const reason = "the user is not listed in users or auth.file"
 	switch method {
 	case auth.Trust, auth.Cert, auth.Peer:
-		return authenticationFailed(c, method, why)
+		return authenticationError(at, method, reason)
 	case auth.MD5:
-		return c.proveByMD5(auth.Verifier{}, why)
+		return at.authenticateMD5(auth.Verifier{}, reason)
 	case auth.Password:
-		if !o.allowsCleartext(c) && !c.sameHost {
-			return c.proveInClear(false) // refuses every user before it asks for a password
+		if !o.allowsCleartext(at) && !at.local {
+			return at.authenticateCleartext(false) // refuses every user before it asks for a password
 		}
-		if _, err := c.password(wire.AppendAuthenticationCleartext(nil)); err != nil {
+		if _, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil)); err != nil {
 			return err
 		}
-		return c.verdict(false, why)
+		return at.concludePasswordCheck(false, reason)
 	}
-	_, err := c.proveBySCRAM(auth.MadeUp(c.auth.made, c.key.user, 0), why)
+	_, err := at.authenticateSCRAM(auth.MockVerifier(at.auth.saltSeed, at.key.user, 0), reason)
 	return err
 }
 
-// authenticationFailed is the error that PostgreSQL reports for a failure with that method.
-func authenticationFailed(c *Attempt, method auth.Method, why string) error {
+// authenticationError is the error that PostgreSQL reports for a failure with that method.
+func authenticationError(at *Attempt, method auth.Method, reason string) error {
 	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
 	if !ok {
-		return wrongPassword(c, why)
+		return wrongPasswordError(at, reason)
 	}
-	return refuse(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+c.key.user+`"`, why)
+	return newRefusal(sqlstate.InvalidAuthorization, name+` authentication failed for user "`+at.key.user+`"`, reason)
 }
 
 // checkDatabase refuses an authenticated client whose database is not listed, or does not allow
 // its kind of connection.
-func (c *Attempt) checkDatabase() error {
+func (at *Attempt) checkDatabase() error {
 	switch {
-	case c.Policy.Unlisted:
-		return refuse(sqlstate.InvalidCatalogName, `database "`+c.Database+`" does not exist`, "the database is not listed in databases")
-	case c.Replication != NoReplication && c.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
-		return refuse(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+c.Database+`" are not allowed`, "the database is read_only")
-	case c.Replication == PhysicalReplication && c.Policy.ServerUser != "": // it would reach beyond this database
-		return refuse(sqlstate.InvalidAuthorization, `physical replication connections to database "`+c.Database+`" are not allowed`, "the database has a forced user")
+	case at.Policy.Unlisted:
+		return newRefusal(sqlstate.InvalidCatalogName, `database "`+at.Database+`" does not exist`, "the database is not listed in databases")
+	case at.Replication != NoReplication && at.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
+		return newRefusal(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+at.Database+`" are not allowed`, "the database is read_only")
+	case at.Replication == PhysicalReplication && at.Policy.ServerUser != "": // it would reach beyond this database
+		return newRefusal(sqlstate.InvalidAuthorization, `physical replication connections to database "`+at.Database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil
 }
 
 // RequireTLS returns an error if the client uses TCP without TLS. It is the error that PostgreSQL
 // reports if pg_hba.conf has no host line.
-func (c *Attempt) RequireTLS() error {
-	if c.tls != nil || !c.from.IsValid() {
+func (at *Attempt) RequireTLS() error {
+	if at.tls != nil || !at.ip.IsValid() {
 		return nil
 	}
 	return &wire.Error{
 		Severity: "FATAL", Code: sqlstate.InvalidAuthorization,
-		Message: `no pg_hba.conf entry for host "` + c.Address() + `", user "` + c.key.user + `", database "` + c.Database + `", no encryption`,
+		Message: `no pg_hba.conf entry for host "` + at.Address() + `", user "` + at.key.user + `", database "` + at.Database + `", no encryption`,
 		Hint:    "The proxy takes encrypted connections only (tls.mode: require). Connect with sslmode=require or better.",
 	}
 }

@@ -4,14 +4,14 @@ package login
 
 // AssumeIdentServer makes the Authenticator assume that an ident server runs on its host. It must
 // be called before the first login.
-func (g *Authenticator) AssumeIdentServer() { g.accounts.identRuns = func() bool { return true } }
+func (a *Authenticator) AssumeIdentServer() { a.cache.identServerRuns = func() bool { return true } }
 
 // BreakLookups makes the lookup task panic when it stores an account, until repair is called.
-func (g *Authenticator) BreakLookups() (repair func()) {
+func (a *Authenticator) BreakLookups() (repair func()) {
 	set := func(known map[accountKey]*Account) {
-		g.accounts.mu.Lock()
-		defer g.accounts.mu.Unlock()
-		g.accounts.mu.known.entries = known
+		a.cache.mu.Lock()
+		defer a.cache.mu.Unlock()
+		a.cache.mu.known.entries = known
 	}
 	set(nil)
 	return func() { set(make(map[accountKey]*Account)) }

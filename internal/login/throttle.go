@@ -12,25 +12,25 @@ import (
 )
 
 const (
-	impolite  = 10          // failed proofs from an address in a minute: from then on answers wait
-	remorse   = time.Minute // for as long as the count goes back
-	hesitance = time.Second // is how long they wait
-	maxBlamed = 10_000      // addresses that are counted
+	maxFailures           = 10          // failed proofs from an address in a minute: from then on answers wait
+	failureWindow         = time.Minute // for as long as the count goes back
+	failureDelay          = time.Second // is how long they wait
+	maxThrottledAddresses = 10_000      // addresses that are counted
 )
 
-// failures counts failed proofs by where they come from.
-type failures struct {
-	mu sync.Mutex
-	by boundedMap[netip.Addr, *blame]
+// throttle counts failed proofs by where they come from.
+type throttle struct {
+	mu     sync.Mutex
+	counts boundedMap[netip.Addr, *failureCount]
 }
 
-type blame struct {
+type failureCount struct {
 	count int
 	since time.Time
 }
 
-// whence is what is blamed: of IPv6 a host has a whole network.
-func whence(a netip.Addr) netip.Addr {
+// throttleKey is what is blamed: of IPv6 a host has a whole network.
+func throttleKey(a netip.Addr) netip.Addr {
 	if a.Is6() {
 		p, _ := a.WithZone("").Prefix(64)
 		return p.Addr()
@@ -38,63 +38,63 @@ func whence(a netip.Addr) netip.Addr {
 	return a
 }
 
-// blame counts a failure.
-func (f *failures) blame(a netip.Addr) {
+// recordFailure counts a failure.
+func (t *throttle) recordFailure(a netip.Addr) {
 	now := time.Now()
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	b := f.by.get(whence(a))
-	if b == nil || now.Sub(b.since) >= remorse {
-		if f.by.isFull() { // evict expired counts before current ones
-			f.by.deleteFunc(func(_ netip.Addr, b *blame) bool { return now.Sub(b.since) >= remorse })
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entry := t.counts.get(throttleKey(a))
+	if entry == nil || now.Sub(entry.since) >= failureWindow {
+		if t.counts.isFull() { // evict expired counts before current ones
+			t.counts.deleteFunc(func(_ netip.Addr, entry *failureCount) bool { return now.Sub(entry.since) >= failureWindow })
 		}
-		b = &blame{since: now}
-		f.by.set(whence(a), b)
+		entry = &failureCount{since: now}
+		t.counts.set(throttleKey(a), entry)
 	}
-	b.count++
+	entry.count++
 }
 
-// many reports whether there were too many.
-func (f *failures) many(a netip.Addr) bool {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	b := f.by.get(whence(a))
-	return b != nil && b.count >= impolite && time.Since(b.since) < remorse
+// exceedsLimit reports whether there were too many.
+func (t *throttle) exceedsLimit(a netip.Addr) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entry := t.counts.get(throttleKey(a))
+	return entry != nil && entry.count >= maxFailures && time.Since(entry.since) < failureWindow
 }
 
-// verdict is what comes of a proof; why is for the log. Who guesses passwords is to wait for
+// concludePasswordCheck is what comes of a proof; why is for the log. Who guesses passwords is to wait for
 // the answer, whatever it is, or no answer would be one.
-func (c *Attempt) verdict(right bool, why string) error {
-	f := &c.auth.failures
-	if !c.sameHost && f.many(c.from) {
-		c.auth.env.Delayed.Add(1)
-		c.client.Task.Sleep(hesitance)
+func (at *Attempt) concludePasswordCheck(correct bool, reason string) error {
+	t := &at.auth.throttle
+	if !at.local && t.exceedsLimit(at.ip) {
+		at.auth.env.Delayed.Add(1)
+		at.client.Task.Sleep(failureDelay)
 	}
-	if right {
+	if correct {
 		return nil
 	}
-	if !c.sameHost {
-		f.blame(c.from)
+	if !at.local {
+		t.recordFailure(at.ip)
 	}
-	return wrongPassword(c, why)
+	return wrongPasswordError(at, reason)
 }
 
-// wrongPassword is what PostgreSQL says whatever the reason is.
-func wrongPassword(c *Attempt, why string) error {
-	return refuse(sqlstate.InvalidPassword, `password authentication failed for user "`+c.key.user+`"`, why)
+// wrongPasswordError is what PostgreSQL says whatever the reason is.
+func wrongPasswordError(at *Attempt, reason string) error {
+	return newRefusal(sqlstate.InvalidPassword, `password authentication failed for user "`+at.key.user+`"`, reason)
 }
 
 // LogRefusal tells the operator why a client was refused. Clients are told no more than
 // PostgreSQL tells them.
-func (c *Attempt) LogRefusal(err error) {
-	var why string
+func (at *Attempt) LogRefusal(err error) {
+	var reason string
 	if r, ok := errors.AsType[*refusal](err); ok {
-		why = r.why
-	} else if told, ok := errors.AsType[*wire.Error](err); ok && strings.HasPrefix(told.Code, "28") {
-		why = told.Message
+		reason = r.reason
+	} else if clientErr, ok := errors.AsType[*wire.Error](err); ok && strings.HasPrefix(clientErr.Code, "28") {
+		reason = clientErr.Message
 	} else {
 		return
 	}
-	c.auth.env.Refused.Add(1)
-	c.auth.env.Log.Warn("login refused", "user", c.key.user, "database", c.Database, "client", c.Address(), "why", why)
+	at.auth.env.Refused.Add(1)
+	at.auth.env.Log.Warn("login refused", "user", at.key.user, "database", at.Database, "client", at.Address(), "why", reason)
 }

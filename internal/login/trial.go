@@ -39,8 +39,8 @@ type trialKey struct {
 	replication Replication  // of a trial without a password, which has no other parameters
 }
 
-// passedTrial stands for a connection that was opened for another purpose.
-func passedTrial(dialed topology.Instant) *Trial {
+// newPassedTrial stands for a connection that was opened for another purpose.
+func newPassedTrial(dialed topology.Instant) *Trial {
 	t := &Trial{started: dialed, admitted: true}
 	t.done.Store(true)
 	return t
@@ -52,10 +52,10 @@ func (t *Trial) IsReusable(maxAge time.Duration) bool {
 }
 
 // startTrial runs login in the background.
-func (g *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
+func (a *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
 	t := &Trial{started: topology.Now()}
-	g.env.Background.Go(func() { // ends within trialTimeout; Server.Close waits for it
-		ctx, cancel := context.WithTimeout(g.ctx, trialTimeout)
+	a.env.Background.Go(func() { // ends within trialTimeout; Server.Close waits for it
+		ctx, cancel := context.WithTimeout(a.ctx, trialTimeout)
 		defer cancel()
 		t.admitted, t.err = login(ctx)
 		t.mu.Lock()
@@ -85,13 +85,13 @@ func (t *Trial) Wait(task *reactor.Task) (admitted bool, err error) {
 }
 
 // shareTrial returns the account's trial for key, and starts one if the last has expired.
-func (g *Authenticator) shareTrial(a *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	t := a.trials[key]
-	if !t.IsReusable(g.RecheckInterval()) {
-		t = g.startTrial(login)
-		a.storeTrialLocked(key, t)
+func (a *Authenticator) shareTrial(account *Account, key trialKey, login func(context.Context) (bool, error)) *Trial {
+	account.mu.Lock()
+	defer account.mu.Unlock()
+	t := account.trials[key]
+	if !t.IsReusable(a.RecheckInterval()) {
+		t = a.startTrial(login)
+		account.storeTrialLocked(key, t)
 	}
 	return t
 }
@@ -104,19 +104,19 @@ func (a *Account) storeTrialLocked(key trialKey, t *Trial) {
 }
 
 // RecheckInterval returns how long the result of a login to a server is reused.
-func (g *Authenticator) RecheckInterval() time.Duration {
-	o := &g.config.Load().Auth
+func (a *Authenticator) RecheckInterval() time.Duration {
+	o := &a.config.Load().Auth
 	if o.Recheck <= 0 {
 		return defaultRecheck
 	}
 	return o.Recheck
 }
 
-// loginTo returns a trial that opens a connection to node and closes it. A full server is no
+// trialFunc returns a trial that opens a connection to node and closes it. A full server is no
 // error: its limits apply to server connections, and clients share those that are open.
-func (g *Authenticator) loginTo(node int, login backend.Login) func(context.Context) (bool, error) {
-	address := g.env.Board.View().Nodes[node].Address
-	login.Verify = g.env.Watcher.Verifier(node)
+func (a *Authenticator) trialFunc(node int, login backend.Login) func(context.Context) (bool, error) {
+	address := a.env.Board.View().Nodes[node].Address
+	login.Verify = a.env.Watcher.Verifier(node)
 	return func(ctx context.Context) (bool, error) {
 		conn, err := backend.Dial(ctx, node, address, login)
 		switch {
@@ -131,17 +131,17 @@ func (g *Authenticator) loginTo(node int, login backend.Login) func(context.Cont
 }
 
 // StartTrial starts a trial login to node in the background.
-func (g *Authenticator) StartTrial(node int, login backend.Login) *Trial {
-	return g.startTrial(g.loginTo(node, login))
+func (a *Authenticator) StartTrial(node int, login backend.Login) *Trial {
+	return a.startTrial(a.trialFunc(node, login))
 }
 
 // Recheck returns the server's error if it refuses a new connection with login. The result is
 // shared for RecheckInterval among the account's clients with the same secret and the same
 // fingerprint of their startup parameters.
-func (c *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
-	return c.client.Host.OnAnyNode(func(node int) error {
+func (at *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) error {
+	return at.client.Host.OnAnyNode(func(node int) error {
 		key := trialKey{fingerprint: fingerprint, secret: login.Secret}
-		_, err := c.auth.shareTrial(a, key, c.auth.loginTo(node, login)).Wait(c.client.Task)
+		_, err := at.auth.shareTrial(a, key, at.auth.trialFunc(node, login)).Wait(at.client.Task)
 		return err
 	})
 }
@@ -151,5 +151,5 @@ func (c *Attempt) Recheck(a *Account, login backend.Login, fingerprint string) e
 func (a *Account) RecordLogin(login backend.Login, fingerprint string, dialed topology.Instant) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.storeTrialLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, passedTrial(dialed))
+	a.storeTrialLocked(trialKey{fingerprint: fingerprint, secret: login.Secret}, newPassedTrial(dialed))
 }

@@ -26,42 +26,42 @@ import (
 // server can be reached. Operators need the console most during an outage.
 const consoleGrace = time.Hour
 
-// isOpen reports whether the servers trust the proxy's host for the client's role.
-func (c *Attempt) isOpen() (open bool, err error) {
-	c.asked = time.Now()
-	proves := c.auth.accounts.proves(c.key.user) // it will most likely have to again
-	account, credential, err := c.auth.accounts.inquire(&c.client, c.key, proves)
+// isTrusted reports whether the servers trust the proxy's host for the client's role.
+func (at *Attempt) isTrusted() (trusted bool, err error) {
+	at.lookedUpAt = time.Now()
+	wantCredential := at.auth.cache.hasCredential(at.key.user) // it will most likely have to again
+	account, credential, err := at.auth.cache.lookUp(&at.client, at.key, wantCredential)
 	if err != nil {
 		return false, err
 	}
-	if c.account = account; proves {
-		c.credential = credential
+	if at.account = account; wantCredential {
+		at.credential = credential
 	}
-	if c.Console {
-		return c.isConsoleOpen(), nil
+	if at.Console {
+		return at.isTrustedForConsole(), nil
 	}
-	err = c.client.Host.OnAnyNode(func(node int) (err error) {
-		open, err = c.trustTrial(node).Wait(c.client.Task)
+	err = at.client.Host.OnAnyNode(func(node int) (err error) {
+		trusted, err = at.trustTrial(node).Wait(at.client.Task)
 		return err
 	})
-	return open, err
+	return trusted, err
 }
 
-// isConsoleOpen is isOpen for the console, which does not wait for a server. A user whom the
+// isTrustedForConsole is isTrusted for the console, which does not wait for a server. A user whom the
 // server refuses may still have a configured password.
-func (c *Attempt) isConsoleOpen() bool {
-	if node := ServingNode(c.auth.env.Board.View()); node != placement.NoNode {
-		open, err := c.trustTrial(node).Wait(c.client.Task)
+func (at *Attempt) isTrustedForConsole() bool {
+	if node := ServingNode(at.auth.env.Board.View()); node != placement.NoNode {
+		trusted, err := at.trustTrial(node).Wait(at.client.Task)
 		if err == nil || !clienterr.IsUnreachable(err) {
-			c.auth.accounts.recordTrust(c.key.user, open)
-			return open
+			at.auth.cache.recordTrust(at.key.user, trusted)
+			return trusted
 		}
 	}
-	return c.auth.accounts.wasTrusted(c.key.user)
+	return at.auth.cache.wasTrusted(at.key.user)
 }
 
 // recordTrust remembers for the console whether a server trusts this host for user.
-func (r *registry) recordTrust(user string, trusted bool) {
+func (r *roleCache) recordTrust(user string, trusted bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.mu.trusted.delete(user)
@@ -71,23 +71,23 @@ func (r *registry) recordTrust(user string, trusted bool) {
 }
 
 // wasTrusted reports whether a server did so within consoleGrace.
-func (r *registry) wasTrusted(user string) bool {
+func (r *roleCache) wasTrusted(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return time.Since(r.mu.trusted.get(user)) < consoleGrace
 }
 
 // trustTrial returns a trial login without a password.
-func (c *Attempt) trustTrial(node int) *Trial {
-	address, login := c.auth.env.Board.View().Nodes[node].Address, c.loginAs(auth.NewSecret(c.key.user))
-	return c.auth.shareTrial(c.account, trialKey{replication: c.Replication}, func(ctx context.Context) (bool, error) {
-		return c.auth.trustsHost(ctx, node, address, login)
+func (at *Attempt) trustTrial(node int) *Trial {
+	address, login := at.auth.env.Board.View().Nodes[node].Address, at.serverLogin(auth.NewSecret(at.key.user))
+	return at.auth.shareTrial(at.account, trialKey{replication: at.Replication}, func(ctx context.Context) (bool, error) {
+		return at.auth.trustsHost(ctx, node, address, login)
 	})
 }
 
 // trustsHost reports whether the server accepts login from any process on this host.
-func (g *Authenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
-	login.Verify = g.env.Watcher.Verifier(node)
+func (a *Authenticator) trustsHost(ctx context.Context, node int, address string, login backend.Login) (bool, error) {
+	login.Verify = a.env.Watcher.Verifier(node)
 	line, err := backend.Open(ctx, address, login)
 	_, authenticated := backend.Verdict(err)
 	switch {
@@ -106,7 +106,7 @@ func (g *Authenticator) trustsHost(ctx context.Context, node int, address string
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}
-	return !g.accounts.identRuns() || g.lacksIdentRules(ctx, node, address), nil
+	return !a.cache.identServerRuns() || a.lacksIdentRules(ctx, node, address), nil
 }
 
 // isAnonymous reports whether the server has no authenticated identity for the connection. That
@@ -124,9 +124,9 @@ func isAnonymous(ctx context.Context, line *backend.Line) (anonymous, known bool
 }
 
 // lacksIdentRules reports whether the monitor can read pg_hba.conf and finds no ident line there.
-func (g *Authenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
-	rows, err := backend.Ask(ctx, address, g.monitorLogin(node),
-		catalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
+func (a *Authenticator) lacksIdentRules(ctx context.Context, node int, address string) bool {
+	rows, err := backend.Ask(ctx, address, a.monitorLogin(node),
+		setCatalogPath+"SELECT NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'ident' OR error IS NOT NULL)")
 	return err == nil && singleValue(rows) == "t"
 }
 

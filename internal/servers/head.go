@@ -10,24 +10,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// head is how a server begins. One that cannot make a process for the connection, for want of
+// responsePrefix is how a server begins. One that cannot make a process for the connection, for want of
 // memory or of a process, says so in the form of the protocol's version 2
 // (report_fork_failure_to_client in postmaster.c): an E and a text.
-type head []byte
+type responsePrefix []byte
 
-// maxHead is how much of it is remembered.
-const maxHead = 256
+// maxResponsePrefix is how much of it is remembered.
+const maxResponsePrefix = 256
 
-func (h *head) add(b []byte) {
-	if len(*h) < maxHead {
-		*h = append(*h, b[:min(len(b), maxHead-len(*h))]...)
+func (h *responsePrefix) add(b []byte) {
+	if len(*h) < maxResponsePrefix {
+		*h = append(*h, b[:min(len(b), maxResponsePrefix-len(*h))]...)
 	}
 }
 
-// refusal gives what was said in that form, as an error that names the want of resources;
+// forkFailure gives what was said in that form, as an error that names the want of resources;
 // nil: nothing. As a length, no text is one that a message may have.
-func (h head) refusal() *pgconn.PgError {
-	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLogin {
+func (h responsePrefix) forkFailure() *pgconn.PgError {
+	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLoginBytes {
 		return nil
 	}
 	text, _, _ := bytes.Cut(h[1:], []byte("\n"))

@@ -125,7 +125,7 @@ func (c *Conn) ReadIdentity() error {
 				row = append(row, string(value))
 			}
 		case *pgproto3.ErrorResponse:
-			refused = identityRefused(msg)
+			refused = identityQueryError(msg)
 		case *pgproto3.ReadyForQuery:
 			switch {
 			case refused != nil:
@@ -140,8 +140,8 @@ func (c *Conn) ReadIdentity() error {
 	}
 }
 
-// identityRefused converts the server's error. The client did not send the query, so a missing privilege gets a hint.
-func identityRefused(msg *pgproto3.ErrorResponse) error {
+// identityQueryError converts the server's error. The client did not send the query, so a missing privilege gets a hint.
+func identityQueryError(msg *pgproto3.ErrorResponse) error {
 	err := pgconn.ErrorResponseToPgError(msg)
 	if err.Code == sqlstate.InsufficientPrivilege {
 		err.Hint = "lsnproxy calls this function on every new connection to verify which server it has reached. Grant EXECUTE on it to the role."

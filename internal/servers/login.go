@@ -43,21 +43,21 @@ type Conn struct {
 	// auth.Password; auth.Cert if it asked for no more than our certificate; "" if for nothing.
 	Demanded auth.Method
 
-	left  int64 // how many bytes are still taken from the server
-	head  head
-	shown bool // the server was shown our certificate
+	readBudget int64 // how many bytes are still taken from the server
+	prefix     responsePrefix
+	sentCert   bool // the server was shown our certificate
 
 	request identityRequest
 }
 
-// maxLogin bounds what a server may say before it is ready, and so each message. An error
+// maxLoginBytes bounds what a server may say before it is ready, and so each message. An error
 // text may be long; what speaks another protocol announces gigabytes.
-const maxLogin = 1 << 20
+const maxLoginBytes = 1 << 20
 
 // Bound says how much is taken from the server from now on, in one message and in all.
-func (c *Conn) Bound(message int, all int64) {
-	c.Frontend.SetMaxBodyLen(message)
-	c.left = all
+func (c *Conn) Bound(maxMessage int, maxTotal int64) {
+	c.Frontend.SetMaxBodyLen(maxMessage)
+	c.readBudget = maxTotal
 }
 
 // Open connects to a node's address and logs in. A refusal by the server is a *pgconn.PgError. If it demands what the
@@ -71,55 +71,55 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("port of %s: %w", address, err)
 	}
-	e := entry{Login: login, network: "tcp", address: net.JoinHostPort(host, portText), host: name}
+	e := connector{Login: login, network: "tcp", address: net.JoinHostPort(host, portText), host: name}
 	if strings.HasPrefix(host, "/") {
 		e.network, e.address = "unix", host+"/.s.PGSQL."+strconv.FormatUint(port, 10)
 	}
-	c, err := e.try(ctx, true)
-	if err == nil || !login.TLS.Optional(name, err) || refusedByRule(err) && !e.encrypted || ctx.Err() != nil {
+	c, err := e.connect(ctx, true)
+	if err == nil || !login.TLS.Optional(name, err) || isRefusedByHBA(err) && !e.encrypted || ctx.Err() != nil {
 		return c, err
 	}
-	c, plain := e.try(ctx, false)
+	c, plain := e.connect(ctx, false)
 	return c, Telling(err, plain)
 }
 
-// entry is one server to log in to.
-type entry struct {
+// connector is one server to log in to.
+type connector struct {
 	*Login
 	network, address, host string // host is the one that its certificate is for
 	encrypted              bool   // as of the last try
 }
 
-// try makes one connection; encrypted, if it may be and the server can.
-func (e *entry) try(ctx context.Context, encrypted bool) (*Conn, error) {
-	below, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, e.network, e.address) // on a loop it is the reactor's
+// connect makes one connection; encrypted, if it may be and the server can.
+func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) {
+	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, e.network, e.address) // on a loop it is the reactor's
 	if err != nil {
 		return nil, err
 	}
-	stop := context.AfterFunc(ctx, func() { _ = below.SetDeadline(time.Unix(1, 0)) })
-	c := &Conn{Conn: below, Socket: below, Peer: below.RemoteAddr(), Reported: make(map[string]string), left: maxLogin}
+	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
+	c := &Conn{Conn: raw, Socket: raw, Peer: raw.RemoteAddr(), Reported: make(map[string]string), readBudget: maxLoginBytes}
 	if encrypted {
 		config, must := e.TLS.Config(e.host)
-		c.Conn, err = encrypt(ctx, below, config, must, &c.shown)
+		c.Conn, err = negotiateTLS(ctx, raw, config, must, &c.sentCert)
 		_, e.encrypted = c.Conn.(*reactor.TLS)
 	}
 	if err == nil {
-		err = e.enter(c)
+		err = e.logIn(c)
 	}
 	if !stop() {
 		err = context.Cause(ctx)
 	}
 	if err != nil {
-		_ = below.Close()
+		_ = raw.Close()
 		return nil, err
 	}
 	return c, nil
 }
 
-// enter logs in.
-func (e *entry) enter(c *Conn) error {
-	c.Frontend = pgproto3.NewFrontend(reader{c}, c)
-	c.Frontend.SetMaxBodyLen(maxLogin)
+// logIn logs in.
+func (e *connector) logIn(c *Conn) error {
+	c.Frontend = pgproto3.NewFrontend(limitedReader{c}, c)
+	c.Frontend.SetMaxBodyLen(maxLoginBytes)
 	startup := &pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": e.User}}
 	if e.Database != "" {
 		startup.Parameters["database"] = e.Database
@@ -130,18 +130,18 @@ func (e *entry) enter(c *Conn) error {
 	c.Frontend.Send(startup)
 	err := c.Frontend.Flush()
 	if err == nil {
-		if err = judged(e.prove(c), c.Demanded, false); err == nil {
-			err = judged(c.begin(), c.Demanded, true)
+		if err = withAuthOutcome(e.authenticate(c), c.Demanded, false); err == nil {
+			err = withAuthOutcome(c.awaitReady(), c.Demanded, true)
 		}
 	}
-	if refused := c.head.refusal(); err != nil && refused != nil {
+	if refused := c.prefix.forkFailure(); err != nil && refused != nil {
 		return refused
 	}
 	return err
 }
 
-// begin takes what a server tells after the login, until it is ready.
-func (c *Conn) begin() error {
+// awaitReady takes what a server tells after the login, until it is ready.
+func (c *Conn) awaitReady() error {
 	for {
 		msg, err := c.receive()
 		if err != nil {
@@ -189,11 +189,11 @@ func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	on, err := Adopt(l, fd, t)
+	attached, err := Adopt(l, fd, t)
 	if err == nil {
-		c.Conn = on
+		c.Conn = attached
 	}
-	return on, err
+	return attached, err
 }
 
 // Take gives the connection away: its descriptor, and what it is encrypted by, for Adopt.
@@ -215,17 +215,17 @@ func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 	return l.Adopt(fd)
 }
 
-// reader is what the Frontend reads from: the connection as it is at the time, within bounds.
-type reader struct{ c *Conn }
+// limitedReader is what the Frontend reads from: the connection as it is at the time, within bounds.
+type limitedReader struct{ c *Conn }
 
-var errTooMuch = errors.New("the server says too much")
+var errReadLimit = errors.New("the server says too much")
 
-func (r reader) Read(b []byte) (int, error) {
-	if r.c.left <= 0 {
-		return 0, errTooMuch
+func (r limitedReader) Read(b []byte) (int, error) {
+	if r.c.readBudget <= 0 {
+		return 0, errReadLimit
 	}
-	n, err := r.c.Conn.Read(b[:min(int64(len(b)), r.c.left)])
-	r.c.left -= int64(n)
-	r.c.head.add(b[:n])
+	n, err := r.c.Conn.Read(b[:min(int64(len(b)), r.c.readBudget)])
+	r.c.readBudget -= int64(n)
+	r.c.prefix.add(b[:n])
 	return n, err
 }

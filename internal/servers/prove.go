@@ -13,9 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// prove does what the server demands of the role, until it is let in. It demands one thing at
+// authenticate does what the server demands of the role, until it is let in. It demands one thing at
 // most.
-func (e *entry) prove(c *Conn) error {
+func (e *connector) authenticate(c *Conn) error {
 	secret := e.Secret
 	if secret == nil {
 		secret = auth.NewSecret(e.User)
@@ -26,8 +26,8 @@ func (e *entry) prove(c *Conn) error {
 		if err != nil {
 			return err
 		}
-		if _, in := msg.(*pgproto3.AuthenticationOk); in {
-			if c.Demanded == "" && c.shown {
+		if _, ok := msg.(*pgproto3.AuthenticationOk); ok {
+			if c.Demanded == "" && c.sentCert {
 				c.Demanded = auth.Cert
 			}
 			return nil
@@ -37,11 +37,11 @@ func (e *entry) prove(c *Conn) error {
 		}
 		switch msg := msg.(type) {
 		case *pgproto3.AuthenticationCleartextPassword:
-			c.Demanded, err = auth.Password, c.sendClear(secret)
+			c.Demanded, err = auth.Password, c.sendCleartext(secret)
 		case *pgproto3.AuthenticationMD5Password:
 			c.Demanded, err = auth.MD5, c.sendMD5(secret, msg.Salt)
 		case *pgproto3.AuthenticationSASL:
-			c.Demanded, err = auth.SCRAM, c.scram(secret, msg.AuthMechanisms)
+			c.Demanded, err = auth.SCRAM, c.authenticateSCRAM(secret, msg.AuthMechanisms)
 		default:
 			return fmt.Errorf("the server demands a proof that the proxy does not know: %T", msg)
 		}
@@ -57,19 +57,19 @@ func (e *entry) prove(c *Conn) error {
 	}
 }
 
-// verdict is a refusal by a server that has seen a proof, or wants none.
-type verdict struct {
+// loginError is a refusal by a server that has seen a proof, or wants none.
+type loginError struct {
 	*pgconn.PgError
-	demanded auth.Method
-	proved   bool
+	method        auth.Method
+	authenticated bool
 }
 
-func (v *verdict) Unwrap() error { return v.PgError }
+func (v *loginError) Unwrap() error { return v.PgError }
 
-// judged adds to an error of the server's what had become of the proof.
-func judged(err error, demanded auth.Method, proved bool) error {
-	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && (proved || demanded != "") {
-		return &verdict{refused, demanded, proved}
+// withAuthOutcome adds to an error of the server's what had become of the proof.
+func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && (authenticated || method != "") {
+		return &loginError{refused, method, authenticated}
 	}
 	return err
 }
@@ -77,22 +77,22 @@ func judged(err error, demanded auth.Method, proved bool) error {
 // Verdict tells what a server that refuses a login had demanded, as in Conn, and whether it was
 // satisfied with that, and refuses for another reason: the role may not log in or connect, or
 // has all its connections. If neither, it has refused before it asked for anything.
-func Verdict(err error) (demanded auth.Method, proved bool) {
-	if v, ok := errors.AsType[*verdict](err); ok {
-		return v.demanded, v.proved
+func Verdict(err error) (method auth.Method, authenticated bool) {
+	if v, ok := errors.AsType[*loginError](err); ok {
+		return v.method, v.authenticated
 	}
 	return "", false
 }
 
-// errClear: a server wants to be told the password over a line that others may read.
-var errClear = &pgconn.PgError{
+// errCleartextRefused: a server wants to be told the password over a line that others may read.
+var errCleartextRefused = &pgconn.PgError{
 	Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the server asks for the password in clear over a connection that is not encrypted",
 	Hint: "Give the server a certificate, or have its pg_hba.conf ask for scram-sha-256.",
 }
 
-func (c *Conn) sendClear(secret *auth.Secret) error {
-	if c.certificate() == nil && !local(c.Peer) {
-		return errClear
+func (c *Conn) sendCleartext(secret *auth.Secret) error {
+	if c.tlsState() == nil && !isLocal(c.Peer) {
+		return errCleartextRefused
 	}
 	password, known := secret.Password()
 	if !known {
@@ -102,8 +102,8 @@ func (c *Conn) sendClear(secret *auth.Secret) error {
 	return c.Frontend.Flush()
 }
 
-// local reports whether what is sent to a server stays on this host.
-func local(peer net.Addr) bool {
+// isLocal reports whether what is sent to a server stays on this host.
+func isLocal(peer net.Addr) bool {
 	tcp, ok := peer.(*net.TCPAddr)
 	return !ok || tcp.IP.IsLoopback()
 }
@@ -117,8 +117,8 @@ func (c *Conn) sendMD5(secret *auth.Secret, salt [4]byte) error {
 	return c.Frontend.Flush()
 }
 
-// certificate is what the server has shown; nil without TLS.
-func (c *Conn) certificate() *tls.ConnectionState {
+// tlsState is what the server has shown; nil without TLS.
+func (c *Conn) tlsState() *tls.ConnectionState {
 	t, ok := c.Conn.(interface{ ConnectionState() tls.ConnectionState })
 	if !ok {
 		return nil
@@ -127,10 +127,10 @@ func (c *Conn) certificate() *tls.ConnectionState {
 	return &state
 }
 
-// scram is SASL as PostgreSQL has it ("SASL Authentication" in the manual).
-func (c *Conn) scram(secret *auth.Secret, mechanisms []string) error {
+// authenticateSCRAM is SASL as PostgreSQL has it ("SASL Authentication" in the manual).
+func (c *Conn) authenticateSCRAM(secret *auth.Secret, mechanisms []string) error {
 	var binding auth.Binding
-	state := c.certificate()
+	state := c.tlsState()
 	if state != nil && len(state.PeerCertificates) > 0 {
 		binding = auth.EndPoint(state.PeerCertificates[0])
 	}

@@ -44,8 +44,8 @@ type TLS struct {
 // certificate is checked against the server's host.
 func Fixed(c *tls.Config) *TLS { return &TLS{Mode: Require, fixed: c} }
 
-// mode is what Mode comes to.
-func (t *TLS) mode() string {
+// effectiveMode is what Mode comes to.
+func (t *TLS) effectiveMode() string {
 	switch {
 	case t == nil:
 		return Disable
@@ -62,8 +62,8 @@ func (t *TLS) mode() string {
 
 // Config is what a connection to host, a name, an address or the folder of a Unix socket, is
 // encrypted with; nil: it is not. If it must not do without, must is true.
-func (t *TLS) Config(host string) (config *tls.Config, must bool) {
-	mode := t.mode()
+func (t *TLS) Config(host string) (config *tls.Config, required bool) {
+	mode := t.effectiveMode()
 	if mode == Disable || strings.HasPrefix(host, "/") {
 		return nil, false
 	}
@@ -80,7 +80,7 @@ func (t *TLS) Config(host string) (config *tls.Config, must bool) {
 		DynamicRecordSizingDisabled: true,
 		// verify does what crypto/tls does not: it knows certificates without alternative names.
 		InsecureSkipVerify: true,
-		VerifyConnection:   func(s tls.ConnectionState) error { return t.verify(mode, host, s) },
+		VerifyConnection:   func(s tls.ConnectionState) error { return t.verifyCertificate(mode, host, s) },
 	}
 	if t.Certificate != nil {
 		config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return t.Certificate() }
@@ -88,8 +88,8 @@ func (t *TLS) Config(host string) (config *tls.Config, must bool) {
 	return config, mode != Prefer
 }
 
-// verify judges a server's certificate.
-func (t *TLS) verify(mode, host string, s tls.ConnectionState) error {
+// verifyCertificate judges a server's certificate.
+func (t *TLS) verifyCertificate(mode, host string, s tls.ConnectionState) error {
 	if mode != VerifyCA && mode != VerifyFull {
 		if slices.Contains(Modes, mode) {
 			return nil
@@ -99,12 +99,12 @@ func (t *TLS) verify(mode, host string, s tls.ConnectionState) error {
 	if len(s.PeerCertificates) == 0 {
 		return errors.New("the server has no certificate")
 	}
-	between := x509.NewCertPool()
+	intermediates := x509.NewCertPool()
 	for _, c := range s.PeerCertificates[1:] {
-		between.AddCert(c)
+		intermediates.AddCert(c)
 	}
 	leaf := s.PeerCertificates[0]
-	if _, err := leaf.Verify(x509.VerifyOptions{Roots: t.Roots, Intermediates: between}); err != nil {
+	if _, err := leaf.Verify(x509.VerifyOptions{Roots: t.Roots, Intermediates: intermediates}); err != nil {
 		return &tls.CertificateVerificationError{UnverifiedCertificates: s.PeerCertificates, Err: err}
 	}
 	if mode == VerifyFull {
