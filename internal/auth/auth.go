@@ -1,6 +1,3 @@
-// Package auth holds what a proof of identity is made of, as PostgreSQL makes it:
-// verifiers of passwords, both sides of SCRAM, md5, the rules that choose a
-// method, and what opens servers in a role's name. It does no I/O.
 package auth
 
 import (
@@ -10,15 +7,15 @@ import (
 	"log/slog"
 )
 
-// Method is a way to prove who one is, named as in pg_hba.conf.
+// Method is an authentication method, named as in pg_hba.conf.
 type Method string
 
-// The methods.
+// The authentication methods.
 const (
-	Auto     Method = "auto" // what the role's verifier asks for
+	Auto     Method = "auto" // chosen by the kind of the role's password hash
 	SCRAM    Method = "scram-sha-256"
 	MD5      Method = "md5"
-	Password Method = "password" // in clear
+	Password Method = "password" // a cleartext password
 	Cert     Method = "cert"
 	Peer     Method = "peer" // the system user at the other end of a Unix socket
 	Trust    Method = "trust"
@@ -26,16 +23,17 @@ const (
 )
 
 var (
-	// ErrInvalidProof says that the client does not know the password. What the client is
-	// told names the role: "password authentication failed for user", 28P01.
+	// ErrInvalidProof means that the client's SCRAM proof is wrong. The caller reports it to the
+	// client as "password authentication failed for user" with the role's name and SQLSTATE 28P01.
 	ErrInvalidProof = errors.New("password authentication failed")
 
-	// ErrNoKeys says that nothing known opens this server: there is no key for the
-	// salt that it names, and no password.
+	// ErrNoKeys means that a Secret cannot log in to a server: it has neither a password nor the
+	// hash or SCRAM keys that the server asks for.
 	ErrNoKeys = errors.New("no key for the password that the server has")
 )
 
-// Error is a refusal with the fields that PostgreSQL gives it.
+// Error is a failed SCRAM exchange, with the SQLSTATE, message and detail that PostgreSQL reports
+// for it.
 type Error struct{ Code, Message, Detail string }
 
 func (e *Error) Error() string {
@@ -45,13 +43,14 @@ func (e *Error) Error() string {
 	return e.Message + ": " + e.Detail
 }
 
-// sealed hides a value in a function. fmt looks into fields that are not exported, and
-// prints what a pointer there points to if the verb is a wrong one; never into these.
+// sealed hides a value inside a closure, where package fmt cannot print it. fmt does print
+// unexported fields, and follows pointers in them if the verb is wrong.
 type sealed[T any] func() *T
 
 func seal[T any](value *T) sealed[T] { return func() *T { return value } }
 
-// redacted is embedded by all that holds a secret: it is "***" in every form.
+// redacted is embedded in every type that holds a secret. It makes the value print, log and marshal
+// as "***".
 type redacted struct{}
 
 func (redacted) String() string               { return "***" }

@@ -7,19 +7,19 @@ import (
 	"encoding/asn1"
 )
 
-// Binding ties a login to the TLS connection that it is made on: a hash of the server's
-// certificate (tls-server-end-point, RFC 5929). nil: there is none.
+// Binding is the channel binding data that ties a SCRAM exchange to its TLS connection: a hash of
+// the server's certificate (tls-server-end-point, RFC 5929). nil means no channel binding.
 type Binding []byte
 
-// EndPoint is the binding to a certificate, or nil if its signature has no hash of its
-// own (Ed25519).
+// EndPoint returns the channel binding data for a certificate. It returns nil if cert is nil or its
+// signature algorithm names no hash function, as with Ed25519.
 func EndPoint(cert *x509.Certificate) Binding {
 	if cert == nil {
 		return nil
 	}
 	var h crypto.Hash
 	switch cert.SignatureAlgorithm {
-	case x509.MD5WithRSA, x509.SHA1WithRSA, x509.DSAWithSHA1, x509.ECDSAWithSHA1, // too weak: SHA-256 instead
+	case x509.MD5WithRSA, x509.SHA1WithRSA, x509.DSAWithSHA1, x509.ECDSAWithSHA1, // MD5 and SHA-1 are replaced by SHA-256
 		x509.SHA256WithRSA, x509.SHA256WithRSAPSS, x509.DSAWithSHA256, x509.ECDSAWithSHA256:
 		h = crypto.SHA256
 	case x509.SHA384WithRSA, x509.SHA384WithRSAPSS, x509.ECDSAWithSHA384:

@@ -2,15 +2,16 @@ package auth
 
 import "slices"
 
-// Carried is a Secret on its way to another process of the proxy. All else here prints as
-// "***"; this does not, so it is for a socket that only the other process reads.
+// Carried is the serializable form of a Secret, for a take-over by another proxy process. Unlike
+// the other types of this package it is not redacted when printed, so it must be written only to
+// the socket that the other process reads.
 type Carried struct {
 	Password string        `json:"password,omitempty"`
 	MD5      string        `json:"md5,omitempty"`
 	Keys     []CarriedKeys `json:"keys,omitempty"`
 }
 
-// CarriedKeys are Keys in a Carried.
+// CarriedKeys is the serializable form of Keys.
 type CarriedKeys struct {
 	Salt       []byte `json:"salt"`
 	Iterations int    `json:"iterations"`
@@ -18,7 +19,7 @@ type CarriedKeys struct {
 	Server     []byte `json:"server"`
 }
 
-// Carry returns all that is known.
+// Carry exports the password, the MD5 hash and all SCRAM keys of s.
 func (s *Secret) Carry() Carried {
 	k := s.lock()
 	defer k.mu.Unlock()
@@ -29,7 +30,8 @@ func (s *Secret) Carry() Carried {
 	return c
 }
 
-// LearnCarried takes what another process knew. It is older than what was learnt here.
+// LearnCarried imports what another process exported with Carry. Whatever s already has counts as
+// newer and is kept.
 func (s *Secret) LearnCarried(c Carried) {
 	k := s.lock()
 	defer k.mu.Unlock()

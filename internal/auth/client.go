@@ -8,23 +8,23 @@ import (
 	"strings"
 )
 
-// Client is a login at a server by SCRAM. Only a login that Verify has accepted is one:
-// until then whoever answers has not shown that he knows the role.
+// Client is the client side of a SCRAM exchange with a server. The login counts only once Verify
+// has succeeded: until then the server has not shown that it knows the role's verifier.
 type Client struct {
 	redacted
 	secret    *Secret
 	mechanism string
-	header    string // gs2-header
+	header    string // the gs2-header of RFC 5802
 	binding   Binding
 
 	nonce       string
 	keys        Keys
-	authMessage string // all messages, as both sides sign them
-	derived     bool   // the keys are new: remembered once a server has accepted them
+	authMessage string // the AuthMessage of RFC 5802, which both sides sign
+	derived     bool   // keys were derived from the password, and are cached once the server accepts them
 }
 
-// SCRAM begins a login at a server that offers these mechanisms. b is the binding to the
-// certificate that the server has shown.
+// SCRAM begins a SCRAM exchange with a server that offers the given mechanisms. b is the channel
+// binding data of the server's certificate. It returns ErrNoKeys if s is empty.
 func (s *Secret) SCRAM(mechanisms []string, tls bool, b Binding) (*Client, error) {
 	plain, plus := slices.Contains(mechanisms, mechanismPlain), slices.Contains(mechanisms, mechanismPlus)
 	c := &Client{secret: s, mechanism: mechanismPlain, header: "n,,", nonce: encodeBase64(randomBytes(nonceLength))}
@@ -36,7 +36,7 @@ func (s *Secret) SCRAM(mechanisms []string, tls bool, b Binding) (*Client, error
 	case !plain:
 		return nil, errors.New("none of the server's SASL authentication mechanisms are supported")
 	case tls && b != nil:
-		c.header = "y,," // we could, so the server can tell whether its offer was changed on the way
+		c.header = "y,," // announces support for channel binding, so that the server can detect a downgrade
 	}
 	if !s.Known() {
 		return nil, ErrNoKeys
@@ -44,17 +44,19 @@ func (s *Secret) SCRAM(mechanisms []string, tls bool, b Binding) (*Client, error
 	return c, nil
 }
 
-// First is what to answer the list of mechanisms with.
+// First returns the chosen mechanism and the client-first-message.
 func (c *Client) First() (mechanism string, message []byte) {
 	return c.mechanism, []byte(c.header + c.firstMessageBare())
 }
 
-// firstMessageBare leaves the name empty, as libpq does: the startup packet has it.
+// firstMessageBare returns the client-first-message without its header. The user name is empty, as
+// in libpq, because the startup packet has it.
 func (c *Client) firstMessageBare() string { return "n=,r=" + c.nonce }
 
-// Next answers the server's challenge. With ErrNoKeys no proof leaves, and the server
-// has no failed login to log if the connection is closed now. If only the password is
-// known this takes as long as the server's iterations do.
+// Next returns the client-final-message for the server's challenge. After ErrNoKeys no proof has
+// been sent, so the server logs no failed login if the caller closes the connection. If only the
+// password is known, Next derives the keys, which takes time in proportion to the server's
+// iteration count.
 func (c *Client) Next(challenge []byte) ([]byte, error) {
 	nonce, salt, iterations, err := parseChallenge(string(challenge))
 	if err != nil {
@@ -88,8 +90,8 @@ func parseChallenge(text string) (nonce string, salt []byte, iterations int, err
 	return nonce, salt, iterations, err
 }
 
-// Verify checks the server's answer to the proof (AuthenticationSASLFinal): it knows the
-// role's verifier, and with channel binding nobody stands between.
+// Verify checks the server's signature (AuthenticationSASLFinal). Success shows that the server
+// knows the role's verifier and, with channel binding, that there is no man in the middle.
 func (c *Client) Verify(final []byte) error {
 	m := messageReader{rest: string(final)}
 	if m.peek() == 'e' {

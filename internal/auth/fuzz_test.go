@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// FuzzServer is a client who does not know the password, and knows nothing of manners.
+// FuzzServer checks that arbitrary messages from a client without the password always end in an
+// *Error or ErrInvalidProof.
 func FuzzServer(f *testing.F) {
 	f.Add("SCRAM-SHA-256", []byte("n,,n=,r=x"), []byte("c=biws,r=NONCE,p=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="))
 	f.Add("SCRAM-SHA-256-PLUS", []byte("p=tls-server-end-point,,n=,r=x"), []byte("c=,r=NONCE,p="))
@@ -17,7 +18,7 @@ func FuzzServer(f *testing.F) {
 		server := NewServer(v, true, testBinding)
 		_, err := server.First(mechanism, first)
 		if err == nil {
-			// Nobody can guess the nonce, so it is put in.
+			// The fuzzer cannot guess the nonce, so it is substituted.
 			_, _, err = server.Final([]byte(strings.ReplaceAll(string(final), "NONCE", server.nonce)))
 		}
 		if refusal := new(Error); !errors.As(err, &refusal) && !errors.Is(err, ErrInvalidProof) {
@@ -26,7 +27,8 @@ func FuzzServer(f *testing.F) {
 	})
 }
 
-// FuzzClient is a server that does not know the verifier.
+// FuzzClient checks that a Client accepts no messages from a server that does not know the
+// verifier.
 func FuzzClient(f *testing.F) {
 	f.Add([]byte("r=NONCE,s=c2FsdA==,i=1"), []byte("v=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="))
 	f.Add([]byte("r=NONCE,s=c2FsdA==,i=1,x=y"), []byte("e=other-error"))

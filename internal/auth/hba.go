@@ -13,7 +13,7 @@ type ClientCert string
 // The values of ClientCert.
 const (
 	VerifyCA   ClientCert = "verify-ca"   // the certificate is signed by a trusted CA
-	VerifyFull ClientCert = "verify-full" // and its name matches the user
+	VerifyFull ClientCert = "verify-full" // as VerifyCA, and the certificate's name matches the user
 )
 
 // Requirement is what a client must do to be admitted.
@@ -42,10 +42,10 @@ type Environment interface {
 	Interfaces() ([]netip.Prefix, error)
 }
 
-// HBA is a parsed pg_hba.conf. It never changes.
+// HBA is a parsed pg_hba.conf. It is immutable.
 type HBA struct{ Entries []HBAEntry }
 
-// HBAEntry is one record of the file.
+// HBAEntry is one record of a pg_hba.conf.
 type HBAEntry struct {
 	Requirement
 	Position string // file:line
@@ -190,7 +190,7 @@ func equalUnderMask(a, b, mask netip.Addr) bool {
 	return true
 }
 
-// maskOf returns the netmask of size bits that begins with so many ones.
+// maskOf returns a netmask of size bits that has the given number of leading ones.
 func maskOf(ones, size int) netip.Addr {
 	b := make([]byte, size/8)
 	for i := range ones {

@@ -30,7 +30,7 @@ func (t *token) compilePattern() error {
 	if err != nil {
 		return fmt.Errorf("the regular expression %q is not supported: %w", expr, err)
 	}
-	t.pattern.re.Longest() // as PostgreSQL prefers
+	t.pattern.re.Longest() // PostgreSQL prefers the longest match
 	return nil
 }
 
@@ -84,7 +84,7 @@ var (
 	bracketStart   = regexp.MustCompile(`^\[\^?\]?`)
 	bracketElement = regexp.MustCompile(`^\[[:.=]`)
 	characterClass = regexp.MustCompile(`^\[:[a-z]+:\]`)
-	paddedBound    = regexp.MustCompile(`^\{(\d+,)?0\d`) // literal text to Go
+	paddedBound    = regexp.MustCompile(`^\{(\d+,)?0\d`) // Go treats a bound with a leading zero as literal text
 
 	spaceClasses = map[byte]string{'s': "[:space:]", 'S': "[:^space:]"} // Go's \s lacks the vertical tab
 )
@@ -120,7 +120,7 @@ func (p *pattern) firstGroup(name string) (text string, ok bool) {
 	}
 	var b []byte
 	for _, r := range subject[at[2]:at[3]] {
-		b = append(b, byte(r)) // drops privateUse
+		b = append(b, byte(r)) // the conversion drops the privateUse offset
 	}
 	return string(b), true
 }

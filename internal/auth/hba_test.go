@@ -99,7 +99,7 @@ func TestHBAErrors(t *testing.T) {
 	}
 }
 
-// TestHBAMatch covers what a test against a server on loopback cannot.
+// TestHBAMatch covers the matching rules that a test against a server on loopback cannot reach.
 func TestHBAMatch(t *testing.T) {
 	for _, c := range []struct {
 		text, user, from string
@@ -121,7 +121,7 @@ func TestHBAMatch(t *testing.T) {
 		{"local all /^a.b$ reject", "a\nb", "", Reject},
 		{"local all /^a$ trust", "a\nb", "", ""},
 		{`local all /^a[\s]\S$ reject`, "a\vb", "", Reject},
-		{"local all /^..$ reject", "ä", "", Reject}, // two bytes
+		{"local all /^..$ reject", "ä", "", Reject}, // "ä" is two bytes
 		{"local all /(?i)^k$ trust", "\u212a", "", ""},
 	} {
 		hba, err := ParseHBA("/etc/hba", withHBA(c.text))
@@ -186,8 +186,9 @@ func TestCertificateName(t *testing.T) {
 	}
 }
 
-// FuzzHBA: an error names the file, an accepted entry has a method that the proxy enforces, and a
-// failing environment never selects another entry than a working one.
+// FuzzHBA checks that a parse error names the file, that an accepted entry has a method that the
+// proxy enforces, and that a failing Environment never selects a different entry than a working
+// one.
 func FuzzHBA(f *testing.F) {
 	f.Add("host samerole,\"a b\" +staff,@d/names samenet reject\ninclude_dir d # c", "ann")
 	f.Add("hostssl all \"/(?i)^[[:alpha:]\\s]{1,3}$\" 10.0.0.0 \\\n255.0.0.0 cert map=m clientname=DN", "a")

@@ -22,7 +22,7 @@ type Files interface {
 // token is one element of a comma-separated list.
 type token struct {
 	text    string
-	quoted  bool     // it began with a double quote, so it is not a keyword, +group or @file
+	quoted  bool     // the token began with a double quote, so it is not a keyword, +group or @file
 	pattern *pattern // set for a database or user that begins with a slash
 }
 
@@ -34,8 +34,8 @@ type record struct {
 	fields   [][]token
 }
 
-// Limits on nested files. The depth is PostgreSQL's. The others stop files that each refer to
-// the next one many times.
+// Limits on nested files. The depth limit is PostgreSQL's. The other two stop the exponential
+// growth from files that each refer to the next one many times.
 const (
 	maxIncludeDepth = 10
 	maxFilesRead    = 10_000

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// UserMaps is a parsed pg_ident.conf. It never changes. nil has no maps.
+// UserMaps is a parsed pg_ident.conf. It is immutable. A nil *UserMaps has no maps.
 type UserMaps struct{ entries []mapEntry }
 
 type mapEntry struct {

@@ -9,13 +9,15 @@ import (
 	"fmt"
 )
 
-// maxIterations bounds what a server can make us compute: some seconds.
+// maxIterations bounds the SCRAM iteration count that a server can demand. It amounts to a few
+// seconds of CPU time.
 const maxIterations = 10_000_000
 
 const keyLength = sha256.Size
 
-// Keys are what a client's proof tells. They open the servers that hold the same
-// verifier, until the password is set anew.
+// Keys are a role's SCRAM ClientKey and ServerKey, recovered from a client's proof or derived from
+// the password. They log in to every server that stores the same verifier, until the password is
+// set again.
 type Keys struct {
 	redacted
 	Salt           []byte
@@ -23,7 +25,7 @@ type Keys struct {
 	Client, Server []byte
 }
 
-// deriveKeys computes the keys of a password, which takes a millisecond for 4096
+// deriveKeys computes the SCRAM keys of a password. That takes about a millisecond for 4096
 // iterations.
 func deriveKeys(password string, salt []byte, iterations int) (Keys, error) {
 	if iterations < 1 || iterations > maxIterations {
@@ -31,7 +33,7 @@ func deriveKeys(password string, salt []byte, iterations int) (Keys, error) {
 	}
 	salted, err := pbkdf2.Key(sha256.New, saslprep(password), salt, iterations, sha256.Size)
 	if err != nil {
-		return Keys{}, err // FIPS 140 wants longer salts
+		return Keys{}, err // FIPS 140 mode rejects short salts
 	}
 	return Keys{
 		Salt: salt, Iterations: iterations,
@@ -39,13 +41,13 @@ func deriveKeys(password string, salt []byte, iterations int) (Keys, error) {
 	}, nil
 }
 
-// hasParams reports whether k is for what a server names.
+// hasParams reports whether k was derived with this salt and iteration count.
 func (k Keys) hasParams(salt []byte, iterations int) bool {
 	return k.Iterations == iterations && bytes.Equal(k.Salt, salt)
 }
 
-// xorSignature is what a client answers, and what the owner of the stored key can take the
-// client's key out of: they are each other's inverse.
+// xorSignature returns key XOR the ClientSignature of message under the StoredKey stored. Given the
+// ClientKey it returns the ClientProof, and given the proof it recovers the ClientKey.
 func xorSignature(key, stored []byte, message string) []byte {
 	out := make([]byte, sha256.Size)
 	subtle.XORBytes(out, key, hmacSHA256(stored, message))

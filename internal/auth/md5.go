@@ -8,14 +8,15 @@ import (
 	"strings"
 )
 
-// isMD5 reports whether text is a password as PostgreSQL stores it for md5.
+// isMD5 reports whether text has the form in which PostgreSQL stores an MD5 password hash.
 func isMD5(text string) bool {
 	return len(text) == len("md5")+2*md5.Size && strings.HasPrefix(text, "md5") &&
 		strings.Trim(text[len("md5"):], "0123456789abcdef") == ""
 }
 
-// hashMD5 is "md5" and the hash of both: with the role's name for salt that is what a
-// server stores, and with the server's salt and the hash of that what it is answered.
+// hashMD5 returns "md5" followed by the hex MD5 hash of password and salt. With the role's name as
+// salt, the result is what a server stores. With the stored hex digits as password and the server's
+// salt, it is the response to AuthenticationMD5Password.
 func hashMD5(password, salt string) (string, error) {
 	if fips140.Enforced() {
 		return "", errors.New("md5 passwords cannot be used in FIPS 140 mode")

@@ -11,14 +11,15 @@ func malformedError(format string, args ...any) *Error {
 	return &Error{sqlstate.ProtocolViolation, "malformed SCRAM message", fmt.Sprintf(format, args...)}
 }
 
-// messageReader is what is still to be read of a SCRAM message: attributes like "r=nonce",
-// separated by commas. The first error stays, and everything read after it is empty.
+// messageReader parses a SCRAM message: attributes such as "r=nonce", separated by commas. It keeps
+// the first error, and every read after that returns an empty value.
 type messageReader struct {
 	rest string
 	err  error
 }
 
-// newMessageReader checks what a client sent as a whole.
+// newMessageReader returns a reader for a client's message. The reader starts with an error if the
+// message is empty or contains a NUL byte.
 func newMessageReader(text []byte) messageReader {
 	m := messageReader{rest: string(text)}
 	if len(text) == 0 {
@@ -35,7 +36,7 @@ func (m *messageReader) fail(err error) {
 	}
 }
 
-// peek is the first byte that is still to be read, 0 at the end.
+// peek returns the next byte without consuming it, or 0 at the end.
 func (m *messageReader) peek() byte {
 	if m.rest == "" {
 		return 0
@@ -43,7 +44,8 @@ func (m *messageReader) peek() byte {
 	return m.rest[0]
 }
 
-// readComma reads one, or says what stands there instead.
+// readComma consumes a comma. If another byte comes next, it fails with the format detail applied
+// to that byte.
 func (m *messageReader) readComma(detail string) {
 	if m.peek() != ',' {
 		m.fail(malformedError(detail, quoteByte(m.peek())))
@@ -52,7 +54,7 @@ func (m *messageReader) readComma(detail string) {
 	m.rest = m.rest[1:]
 }
 
-// readAttribute reads the one that has to come here.
+// readAttribute returns the value of the next attribute, which must have the given name.
 func (m *messageReader) readAttribute(name byte) string {
 	if m.peek() != name {
 		m.fail(malformedError("Expected attribute \"%c\" but found \"%s\".", name, quoteByte(m.peek())))
@@ -62,7 +64,7 @@ func (m *messageReader) readAttribute(name byte) string {
 	return value
 }
 
-// readAnyAttribute reads an attribute of whatever name.
+// readAnyAttribute returns the name and value of the next attribute.
 func (m *messageReader) readAnyAttribute() (name byte, value string) {
 	name = m.peek()
 	switch {
@@ -80,8 +82,8 @@ func (m *messageReader) readAnyAttribute() (name byte, value string) {
 	return name, value
 }
 
-// quoteByte shows a byte from a client who has proved nothing: what is not ASCII may
-// be of any encoding, and stays out of messages and logs.
+// quoteByte formats a byte from an unauthenticated client for messages and logs. Anything but
+// printable ASCII is shown in hex, because its encoding is unknown.
 func quoteByte(c byte) string {
 	if c >= 0x21 && c <= 0x7e {
 		return fmt.Sprintf("'%c'", c)
@@ -89,7 +91,8 @@ func quoteByte(c byte) string {
 	return fmt.Sprintf("0x%02x", c)
 }
 
-// sanitizeText does the same for a text, and cuts it.
+// sanitizeText truncates text for messages and logs, and replaces anything but printable ASCII by
+// "?".
 func sanitizeText(text string) string {
 	const maxLen = 30
 	return strings.Map(func(c rune) rune {
@@ -100,7 +103,7 @@ func sanitizeText(text string) string {
 	}, text[:min(maxLen, len(text))])
 }
 
-// isValidNonce reports whether text may be part of one.
+// isValidNonce reports whether text has only the characters that a SCRAM nonce may contain.
 func isValidNonce(text string) bool {
 	for i := range len(text) {
 		if c := text[i]; c < 0x21 || c > 0x7e || c == ',' {

@@ -140,7 +140,7 @@ func testBinding(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgori
 	return &tls.Certificate{Certificate: [][]byte{raw}, PrivateKey: key, Leaf: leaf}
 }
 
-// TestPgconnLogsIn has an independent client log in.
+// TestPgconnLogsIn tests the server side of SCRAM against an independent client, pgconn.
 func TestPgconnLogsIn(t *testing.T) {
 	const password = "pencil\u00a0u\u0308"
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

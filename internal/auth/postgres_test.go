@@ -21,11 +21,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// postgres is a real server that asks everybody but its superuser for a password.
+// postgres is a real server that requires a password of every role except its superuser.
 type postgres struct {
 	node    *pgcluster.Node
 	conn    *pgconn.PgConn
-	binding auth.Binding // to its certificate; nil: logins are without TLS
+	binding auth.Binding // channel binding data of the server's certificate; nil: logins do not use TLS
 }
 
 func (p postgres) run(t *testing.T, sql string) [][][]byte {
@@ -41,7 +41,7 @@ func (p postgres) verifier(t *testing.T, role string) string {
 	return string(p.run(t, "SELECT rolpassword FROM pg_authid WHERE rolname = '"+role+"'")[0][0])
 }
 
-// TestPostgreSQL holds both sides of a login against a real server.
+// TestPostgreSQL tests both sides of authentication against a real server.
 func TestPostgreSQL(t *testing.T) {
 	node := pgtest.Start(t, pgcluster.Options{TLS: true}).Leader()
 	conn, err := pgconn.Connect(pgtest.Soon(t), node.URL("postgres"))
@@ -99,7 +99,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 	for role, password := range map[string]string{"ordinary": "pencil", "foreigner": "Ⅸ ü 😀", "hasty": "pencil"} {
 		byPassword := auth.NewSecret(role)
 		byPassword.LearnPassword(password)
-		for range 2 { // the second time by the keys that the first has shown to be right
+		for range 2 { // the second login uses the keys that the first one cached
 			pgtest.Must(t, p.login(t, role, byPassword))
 		}
 
@@ -120,7 +120,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 			t.Errorf("%s, with a wrong password: %v", role, err)
 		}
 
-		// The same password, set anew, is no longer what the keys are for.
+		// Setting the same password again changes the salt, so the old keys no longer work.
 		p.run(t, fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", role, password))
 		if err := p.login(t, role, byKeys); !errors.Is(err, auth.ErrNoKeys) {
 			t.Errorf("%s, by the keys of before: %v", role, err)
@@ -141,7 +141,8 @@ func (p postgres) stranger(t *testing.T) {
 	}
 }
 
-// oneIteration is "pencil" as a service that saves its time stores it.
+// oneIteration is the SCRAM verifier of "pencil" with an iteration count of 1, as some hosted
+// services store it.
 const oneIteration = "SCRAM-SHA-256$1:c2FsdA==$" +
 	"Otk5kdnAo/6UDUcm0KaO+uESed84FVLF7Qg4N9v1MRA=:Uc4DDcQRN5WJ44eNiyKPEO+MJvVo84Ucr4WI9nixz60="
 
@@ -169,7 +170,7 @@ type refused struct{ Code, Message, Detail string }
 
 func (r *refused) Error() string { return r.Message + ": " + r.Detail }
 
-// login logs in with what a Secret answers.
+// login logs in to the server as role with secret.
 func (p postgres) login(t *testing.T, role string, secret *auth.Secret) error {
 	t.Helper()
 	return p.loginBound(t, role, secret, p.binding)
@@ -288,7 +289,7 @@ func (p postgres) refusals(t *testing.T) {
 		{"SCRAM-SHA-256", "n,,n=,r=x", "c=biws,r=NONCE,p=AAAA"},
 		{"SCRAM-SHA-256", "n,,n=,r=x", "c=biws,r=NONCE,p=!"},
 		{"SCRAM-SHA-256", "n,,n=,r=x", "c=biws,r=NONCE" + proof + ",x=y"},
-		{"SCRAM-SHA-256", "n,,n=,r=x", "c=biws,r=x,p=AAAA"}, // the first of two faults
+		{"SCRAM-SHA-256", "n,,n=,r=x", "c=biws,r=x,p=AAAA"}, // two faults; the first is reported
 		{"SCRAM-SHA-256", "n,,n=someone else,r=x,e=xt", "c=biws,r=NONCE,e=xt" + proof},
 		{"SCRAM-SHA-256", "y,,n=,r=x", "c=eSws,r=NONCE" + proof},
 
@@ -302,7 +303,7 @@ func (p postgres) refusals(t *testing.T) {
 		{"SCRAM-SHA-256-PLUS", bound + "n=,r=x", "c=,r=NONCE" + proof},
 		{"SCRAM-SHA-256-PLUS", bound + "n=,r=x", "c=biws,r=NONCE" + proof},
 		{"SCRAM-SHA-256-PLUS", bound + "n=,r=x", "c=AABINDING,r=NONCE" + proof},
-		{"SCRAM-SHA-256-PLUS", bound + "n=,r=x", "c=biws,r=x" + proof}, // the first of two faults
+		{"SCRAM-SHA-256-PLUS", bound + "n=,r=x", "c=biws,r=x" + proof}, // two faults; the first is reported
 	} {
 		final := func(challenge []byte) []byte {
 			nonce, _, _ := strings.Cut(strings.TrimPrefix(string(challenge), "r="), ",")

@@ -8,8 +8,8 @@ import (
 // Rule is an entry of auth.rules: which clients it applies to, and how they authenticate.
 // An empty field matches every client.
 type Rule struct {
-	Databases  []string       // or "all", "sameuser" (named like the role), "replication"
-	Users      []string       // or "all"
+	Databases  []string       // database names, or the keywords "all", "sameuser" and "replication"
+	Users      []string       // user names, or the keyword "all"
 	Addresses  []netip.Prefix // the zero Prefix stands for Unix sockets
 	TLS        *bool
 	Method     Method
@@ -35,7 +35,8 @@ func (r Rule) matches(database, user string, from netip.Addr, local, tls bool) b
 		(r.TLS == nil || *r.TLS == tls)
 }
 
-// matchesDatabase reads the words that stand for databases. They are no names: a client chooses its own.
+// matchesDatabase reports whether the rule applies to the database. A keyword never matches as a
+// name, because the client chooses the name that it sends.
 func (r Rule) matchesDatabase(database, user string) bool {
 	return len(r.Databases) == 0 || slices.ContainsFunc(r.Databases, func(d string) bool {
 		switch d {

@@ -25,21 +25,21 @@ func TestRules(t *testing.T) {
 	for _, c := range []struct {
 		database, user, from string // "" for a Unix socket
 		tls                  bool
-		want                 Method // "" if none matches
+		want                 Method // "" if no rule matches
 	}{
 		{"sales", "postgres", "", false, Trust},
 		{"sales", "postgres", "127.0.0.1", false, Reject},
 		{"sales", "app", "10.1.2.3", true, SCRAM},
-		{"sales", "web", "::ffff:10.1.2.3", true, SCRAM}, // as a socket for both families shows it
+		{"sales", "web", "::ffff:10.1.2.3", true, SCRAM}, // IPv4 as a dual-stack socket reports it
 		{"sales", "web", "fd00::1%eth0", true, SCRAM},
 		{"sales", "app", "10.1.2.3", false, Password},
 		{"sales", "app", "10.2.0.1", true, ""},
 		{"app", "app", "10.2.0.1", false, MD5},
 		{"app", "app", "", false, MD5},
 		{"app", "app", "", true, ""},
-		{"Sales", "app", "fd00::1", true, ""}, // names are what they are
+		{"Sales", "app", "fd00::1", true, ""}, // names are case-sensitive
 		{"", "copy", "192.0.2.1", true, Cert},
-		{"replication", "copy", "192.0.2.1", true, ""}, // words are no names
+		{"replication", "copy", "192.0.2.1", true, ""}, // a keyword does not match a database of that name
 		{"sameuser", "copy", "192.0.2.1", false, ""},
 	} {
 		var from netip.Addr
@@ -56,7 +56,7 @@ func TestRules(t *testing.T) {
 	}
 }
 
-// FuzzChoose: whatever a client calls itself, it comes by a rule only if that is about it.
+// FuzzChoose checks that a rule matches exactly the intended clients, whatever names they send.
 func FuzzChoose(f *testing.F) {
 	network := netip.MustParsePrefix("10.1.0.0/16")
 	yes := true

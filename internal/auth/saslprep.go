@@ -8,14 +8,15 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// prohibitedTables in a password: what SASLprep names, and code points that Unicode 3.2 does not assign.
+// prohibitedTables hold the characters that SASLprep prohibits, and the code points that Unicode
+// 3.2 does not assign.
 var prohibitedTables = []stringprep.Set{
 	stringprep.TableA1, stringprep.TableC1_2, stringprep.TableC2_1, stringprep.TableC2_2, stringprep.TableC3,
 	stringprep.TableC4, stringprep.TableC5, stringprep.TableC6, stringprep.TableC7, stringprep.TableC8, stringprep.TableC9,
 }
 
-// saslprep gives a password the form that SCRAM hashes. As in PostgreSQL one that
-// SASLprep refuses, or that is no UTF-8, is taken as it is: it may be in any encoding.
+// saslprep normalizes a password for SCRAM. As in PostgreSQL, a password that SASLprep rejects or
+// that is not valid UTF-8 is used unchanged, because it may be in any encoding.
 func saslprep(password string) string {
 	if isASCII(password) || !utf8.ValidString(password) {
 		return password
@@ -36,9 +37,9 @@ func saslprep(password string) string {
 	return norm.NFKC.String(string(mapped))
 }
 
-// isPermitted judges the characters before they are normalised, where the RFC and the
-// library's own SASLprep do so after: PostgreSQL does it that way, and made the hashes
-// in its catalogs so.
+// isPermitted reports whether text passes SASLprep's checks for prohibited characters and
+// bidirectional text. The RFC and package stringprep check after normalization. PostgreSQL checks
+// before it, and its stored verifiers depend on that order.
 func isPermitted(text []rune) bool {
 	isProhibited := func(c rune) bool {
 		return slices.ContainsFunc(prohibitedTables, func(table stringprep.Set) bool { return table.Contains(c) })

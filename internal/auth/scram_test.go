@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// testBinding stands for the hash of one.
+// testBinding stands in for the hash of a certificate.
 var testBinding = Binding("certificate")
 
 func mustParseVerifier(t testing.TB, text string) Verifier {
@@ -27,7 +27,8 @@ func newPasswordSecret(text string) *Secret {
 	return s
 }
 
-// runExchange is a login with its messages, any of which meddle may change.
+// runExchange runs a SCRAM exchange between secret and server. tamper may change each of the four
+// messages.
 func runExchange(secret *Secret, server *Server, b Binding, tamper func(message int, text []byte) []byte) (Keys, error) {
 	client, err := secret.SCRAM(server.Mechanisms(), b != nil, b)
 	if err != nil {
@@ -66,15 +67,15 @@ func TestLogin(t *testing.T) {
 		if _, err := runExchange(newPasswordSecret("crayon"), NewServer(v, b != nil, b), b, noTampering); !errors.Is(err, ErrInvalidProof) {
 			t.Errorf("with a wrong password: %v", err)
 		}
-		// The same password set anew has another salt, which the old keys do not open.
+		// Setting the same password again gives a new salt, for which the old keys do not work.
 		if _, err := runExchange(byKeys, NewServer(mustParseVerifier(t, "pencil"), b != nil, b), b, noTampering); !errors.Is(err, ErrNoKeys) {
 			t.Errorf("with keys of another salt: %v", err)
 		}
 	}
 }
 
-// TestKeysCachedAfterSuccess shows that a password is turned into keys once, and only by a server
-// that has accepted it.
+// TestKeysCachedAfterSuccess checks that the keys of a password are cached once per salt, and only
+// after a server has accepted them.
 func TestKeysCachedAfterSuccess(t *testing.T) {
 	v, secret := mustParseVerifier(t, "pencil"), newPasswordSecret("crayon")
 	if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); !errors.Is(err, ErrInvalidProof) {
@@ -92,19 +93,19 @@ func TestKeysCachedAfterSuccess(t *testing.T) {
 	if len(secret.state().keys) != 1 {
 		t.Errorf("%d keys are kept, not those of the one salt", len(secret.state().keys))
 	}
-	// While a follower lags it takes the old password only.
+	// A lagging follower accepts only the old password.
 	secret.LearnPassword("changed")
 	if _, err := runExchange(secret, NewServer(v, false, nil), nil, noTampering); err != nil {
 		t.Errorf("at a server that still has the old password: %v", err)
 	}
 }
 
-// TestTampered changes an exchange in one place: every byte once, and every end. None
-// may pass, and none may panic.
+// TestTampered changes or truncates each message of an exchange at every byte. Every such exchange
+// must fail without a panic.
 func TestTampered(t *testing.T) {
 	v, secret := mustParseVerifier(t, "pencil"), newPasswordSecret("pencil")
 	if _, err := runExchange(secret, NewServer(v, true, testBinding), testBinding, noTampering); err != nil {
-		t.Fatal(err) // the control, from which on secret has keys
+		t.Fatal(err) // the control run, which also caches the keys in secret
 	}
 	for message := range 4 {
 		length := 1
@@ -143,7 +144,7 @@ func TestChannelBinding(t *testing.T) {
 		{mechanismPlain, "n,,n=,r=x", nil, ""},
 		{mechanismPlain, "y,,n=,r=x", nil, ""},
 		{mechanismPlain, "n,,n=,r=x", testBinding, ""},
-		{mechanismPlain, "y,,n=,r=x", testBinding, sqlstate.InvalidAuthorization}, // -PLUS was taken from the list
+		{mechanismPlain, "y,,n=,r=x", testBinding, sqlstate.InvalidAuthorization}, // SCRAM-SHA-256-PLUS was removed from the server's offer
 		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", testBinding, ""},
 		{mechanismPlus, "p=tls-server-end-point,,n=,r=x", nil, sqlstate.ProtocolViolation},
 		{mechanismPlain, "p=tls-server-end-point,,n=,r=x", testBinding, sqlstate.ProtocolViolation},
@@ -158,7 +159,7 @@ func TestChannelBinding(t *testing.T) {
 		}
 	}
 
-	// Somebody between, with a certificate of his own.
+	// A man in the middle presents a different certificate.
 	secret := newPasswordSecret("pencil")
 	client, err := secret.SCRAM([]string{mechanismPlus}, true, Binding("another"))
 	if err != nil {
@@ -190,7 +191,7 @@ func TestMechanisms(t *testing.T) {
 	}{
 		{both, true, testBinding, mechanismPlus, "p=tls-server-end-point,,"},
 		{[]string{mechanismPlus}, true, testBinding, mechanismPlus, "p=tls-server-end-point,,"},
-		{both, true, nil, mechanismPlain, "n,,"}, // a certificate without a hash
+		{both, true, nil, mechanismPlain, "n,,"}, // a certificate that has no channel binding data
 		{both[1:], true, testBinding, mechanismPlain, "y,,"},
 		{both[1:], false, nil, mechanismPlain, "n,,"},
 		{both, false, nil, "", ""},
@@ -213,7 +214,7 @@ func TestMechanisms(t *testing.T) {
 	}
 }
 
-// TestNoInitialResponse is a client that sends nothing with its choice of the mechanism.
+// TestNoInitialResponse tests a client that sends no message with its choice of mechanism.
 func TestNoInitialResponse(t *testing.T) {
 	server := NewServer(mustParseVerifier(t, "pencil"), false, nil)
 	answer, err := server.First(mechanismPlain, nil)
@@ -225,7 +226,7 @@ func TestNoInitialResponse(t *testing.T) {
 	}
 }
 
-// TestVectors are the messages of RFC 7677.
+// TestVectors checks the example exchange of RFC 7677.
 func TestVectors(t *testing.T) {
 	const (
 		bare      = "n=user,r=rOprNGfwEbeRWgbNEkqO"
@@ -262,7 +263,7 @@ func TestVectors(t *testing.T) {
 	}
 }
 
-// TestTooManyIterations is a server that wants to keep us busy.
+// TestTooManyIterations checks that a Client rejects invalid and excessive iteration counts.
 func TestTooManyIterations(t *testing.T) {
 	client, err := newPasswordSecret("pencil").SCRAM([]string{mechanismPlain}, false, nil)
 	if err != nil {

@@ -5,12 +5,13 @@ import (
 	"sync"
 )
 
-// maxKeySets is how many salts a Secret has keys for. A follower that lags, or a
-// server that is no physical copy, has a password's hash with a salt of its own.
+// maxKeySets is the number of salts for which a Secret keeps keys. A lagging follower, or a server
+// that is not a physical copy, may store the password with a different salt.
 const maxKeySets = 8
 
-// Secret is all that a role can log in to servers with. Its sessions and pools share
-// one; it is safe for concurrent use.
+// Secret holds the credentials with which the proxy logs in to servers as one role: a password, an
+// MD5 hash and SCRAM keys. The role's sessions and pools share one Secret. It is safe for
+// concurrent use.
 type Secret struct {
 	redacted
 	state sealed[secretState]
@@ -20,13 +21,13 @@ type secretState struct {
 	role string
 
 	mu       sync.Mutex
-	keys     []Keys // the newest last
+	keys     []Keys // oldest first
 	password string
-	md5      string // as stored; learnt after the password
-	version  int    // how often something was
+	md5      string // the hash as a server stores it; if set, it is newer than password
+	version  int    // incremented whenever a credential is added
 }
 
-// NewSecret knows nothing yet.
+// NewSecret returns an empty Secret for role.
 func NewSecret(role string) *Secret { return &Secret{state: seal(&secretState{role: role})} }
 
 func (s *Secret) lock() *secretState {
@@ -35,7 +36,8 @@ func (s *Secret) lock() *secretState {
 	return k
 }
 
-// LearnKeys takes what a client's proof has told.
+// LearnKeys adds SCRAM keys, such as those recovered from a client's proof. It drops the oldest
+// keys beyond maxKeySets.
 func (s *Secret) LearnKeys(keys Keys) {
 	k := s.lock()
 	defer k.mu.Unlock()
@@ -47,8 +49,8 @@ func (s *Secret) LearnKeys(keys Keys) {
 	}
 }
 
-// LearnPassword takes a password that is configured, or that a server has accepted. The
-// latest counts.
+// LearnPassword sets a password that is configured or that a server has accepted. It replaces any
+// earlier password and MD5 hash.
 func (s *Secret) LearnPassword(password string) {
 	k := s.lock()
 	defer k.mu.Unlock()
@@ -56,7 +58,8 @@ func (s *Secret) LearnPassword(password string) {
 	k.password, k.md5 = password, ""
 }
 
-// Learned changes with everything that is learnt. It is 0 for nil.
+// Learned returns a version number that increases whenever a credential is added. It is 0 for a nil
+// Secret.
 func (s *Secret) Learned() int {
 	if s == nil {
 		return 0
@@ -66,8 +69,8 @@ func (s *Secret) Learned() int {
 	return k.version
 }
 
-// LearnMD5 takes a hash as a server stores it, "md5" and 32 digits. It opens servers
-// that ask for md5. Anything else is ignored.
+// LearnMD5 sets the hash for servers that use MD5 authentication. verifier must be "md5" and 32 hex
+// digits, as a server stores it; anything else is ignored.
 func (s *Secret) LearnMD5(verifier string) {
 	if !isMD5(verifier) {
 		return
@@ -78,21 +81,22 @@ func (s *Secret) LearnMD5(verifier string) {
 	k.md5 = verifier
 }
 
-// Password is the latest that was learnt.
+// Password returns the latest password, and whether there is one.
 func (s *Secret) Password() (string, bool) {
 	k := s.lock()
 	defer k.mu.Unlock()
 	return k.password, k.password != ""
 }
 
-// Known reports whether there is anything to log in with.
+// Known reports whether s has any credential to log in with.
 func (s *Secret) Known() bool {
 	k := s.lock()
 	defer k.mu.Unlock()
 	return k.password != "" || k.md5 != "" || len(k.keys) > 0
 }
 
-// MD5 answers AuthenticationMD5Password.
+// MD5 returns the response to AuthenticationMD5Password, or ErrNoKeys if s has neither a password
+// nor an MD5 hash.
 func (s *Secret) MD5(salt [4]byte) (string, error) {
 	k := s.lock()
 	stored, password := k.md5, k.password
@@ -109,7 +113,8 @@ func (s *Secret) MD5(salt [4]byte) (string, error) {
 	return hashMD5(stored[len("md5"):], string(salt[:]))
 }
 
-// keysFor gives the keys for what a server names: known ones, or derived from the password.
+// keysFor returns the SCRAM keys for a salt and iteration count: cached ones, or else keys derived
+// from the password. It returns ErrNoKeys if there is no password to derive them from.
 func (s *Secret) keysFor(salt []byte, iterations int) (keys Keys, derived bool, err error) {
 	k := s.lock()
 	i := slices.IndexFunc(k.keys, func(keys Keys) bool { return keys.hasParams(salt, iterations) })

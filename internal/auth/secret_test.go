@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-// TestSecretsAreRedacted looks for secrets in every form that things are printed in.
+// TestSecretsAreRedacted checks that no fmt verb, log handler or JSON encoding reveals a secret.
 func TestSecretsAreRedacted(t *testing.T) {
 	keys, err := deriveKeys("pencil", []byte("salt of pencil"), 1)
 	if err != nil {
@@ -86,7 +86,7 @@ func TestSecret(t *testing.T) {
 	}
 }
 
-// TestKeySetLimit keeps the keys of the newest salts, each once.
+// TestKeySetLimit checks that a Secret keeps the keys of the newest maxKeySets salts, each once.
 func TestKeySetLimit(t *testing.T) {
 	s := NewSecret("app")
 	for i := range maxKeySets + 2 {
@@ -101,7 +101,7 @@ func TestKeySetLimit(t *testing.T) {
 	}
 }
 
-// TestConcurrentUse is for the race detector.
+// TestConcurrentUse uses one Secret from several goroutines, for the race detector.
 func TestConcurrentUse(t *testing.T) {
 	s, v := NewSecret("app"), mustParseVerifier(t, "pencil")
 	var all sync.WaitGroup

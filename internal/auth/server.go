@@ -16,22 +16,22 @@ const (
 	nonceLength = 18
 )
 
-// Server is a client's login by SCRAM, seen from the server's side. Its refusals are
-// PostgreSQL's (an *Error), but for ErrInvalidProof.
+// Server is the server side of one SCRAM exchange. It fails with ErrInvalidProof for a wrong proof,
+// and otherwise with an *Error that is the same as PostgreSQL's.
 type Server struct {
 	redacted
 	verifier    scramVerifier
 	satisfiable bool
-	binding     Binding // nil: -PLUS is not offered
+	binding     Binding // nil: SCRAM-SHA-256-PLUS is not offered
 
-	header        string // what the client says of channel binding (gs2-header)
-	usesBinding   bool   // the client chose -PLUS
-	nonce         string // the client's and ours
-	firstMessages string // the messages so far, as both sides sign them
+	header        string // the client's gs2-header, which states its use of channel binding
+	usesBinding   bool   // the client chose SCRAM-SHA-256-PLUS
+	nonce         string // the client's nonce followed by the server's
+	firstMessages string // the first two messages, which begin the signed AuthMessage
 }
 
-// NewServer begins the login of a role with the verifier v. For one that has none, or
-// may not log in, v is made up.
+// NewServer begins a SCRAM exchange for a role with the verifier v. For a role that has no verifier
+// or may not log in, pass a MockVerifier.
 func NewServer(v Verifier, tls bool, b Binding) *Server {
 	s := &Server{}
 	s.verifier, s.satisfiable = v.scramVerifier()
@@ -41,7 +41,7 @@ func NewServer(v Verifier, tls bool, b Binding) *Server {
 	return s
 }
 
-// Mechanisms are what the client is offered, the better one first.
+// Mechanisms returns the SASL mechanisms to offer to the client, the preferred one first.
 func (s *Server) Mechanisms() []string {
 	if s.binding == nil {
 		return []string{mechanismPlain}
@@ -49,9 +49,9 @@ func (s *Server) Mechanisms() []string {
 	return []string{mechanismPlus, mechanismPlain}
 }
 
-// First takes the mechanism that the client chose, and its first message. Without one
-// (nil, where SASLInitialResponse says -1) the answer is empty, and First is called
-// again with what the client sends then.
+// First takes the client's mechanism and client-first-message, and returns the challenge. If
+// message is nil (length -1 in SASLInitialResponse), the challenge is empty, and the caller calls
+// First again with the client's next message.
 func (s *Server) First(mechanism string, message []byte) (answer []byte, err error) {
 	switch {
 	case mechanism == mechanismPlus && s.binding != nil:
@@ -76,7 +76,7 @@ func (s *Server) First(mechanism string, message []byte) (answer []byte, err err
 	return []byte(challenge), nil
 }
 
-// readHeader reads what the client says of channel binding, and of whom it wants to be.
+// readHeader reads the gs2-header: the channel binding flag and the authorization identity.
 func (s *Server) readHeader(m *messageReader) {
 	switch flag := m.peek(); {
 	case m.err != nil:
@@ -88,7 +88,7 @@ func (s *Server) readHeader(m *messageReader) {
 	case s.usesBinding:
 		m.fail(malformedError("The client selected SCRAM-SHA-256-PLUS, but the SCRAM message does not include channel binding data."))
 	case flag == 'y' && s.binding != nil:
-		// Somebody between us has taken -PLUS from the list.
+		// A man in the middle has removed SCRAM-SHA-256-PLUS from the offered mechanisms.
 		m.fail(&Error{
 			sqlstate.InvalidAuthorization, "SCRAM channel binding negotiation error",
 			"The client supports SCRAM channel binding but thinks the server does not.  However, this server does support channel binding.",
@@ -113,8 +113,9 @@ func (s *Server) readBinding(m *messageReader) {
 	}
 }
 
-// readNonce reads the rest of the first message. The name in it is ignored: the role is
-// that of the startup packet. So are extensions, unless the client insists on one.
+// readNonce reads the rest of the client-first-message and returns the nonce. It ignores the user
+// name, because the startup packet determines the role. It also ignores optional extensions, and
+// fails on a mandatory one.
 func readNonce(m *messageReader) string {
 	if m.peek() == 'm' {
 		m.fail(&Error{Code: sqlstate.FeatureNotSupported, Message: "client requires an unsupported SCRAM extension"})
@@ -130,8 +131,8 @@ func readNonce(m *messageReader) string {
 	return nonce
 }
 
-// Final takes the client's proof. If it is right, answer proves that we know the
-// verifier, and keys open the servers that have the same one.
+// Final verifies the client-final-message. If the proof is correct, it returns the server's
+// signature for the client, and the keys that log in to servers with the same verifier.
 func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
 	m := newMessageReader(message)
 	binding := m.readAttribute('c')
@@ -156,8 +157,8 @@ func (s *Server) Final(message []byte) (answer []byte, keys Keys, err error) {
 	return []byte("v=" + encodeBase64(hmacSHA256(keys.Server, signed))), keys, nil
 }
 
-// checkBinding compares what the client has signed with what it said at first, and with
-// the certificate that we have shown it.
+// checkBinding checks that the signed channel binding attribute matches the client's gs2-header and
+// the certificate that the server presented.
 func (s *Server) checkBinding(m *messageReader, got string) {
 	switch {
 	case s.usesBinding && got != encodeBase64(append([]byte(s.header), s.binding...)):
@@ -167,8 +168,8 @@ func (s *Server) checkBinding(m *messageReader, got string) {
 	}
 }
 
-// readProof reads up to the proof, which is the last attribute and signs what stands
-// before it.
+// readProof reads the remaining attributes, of which the proof must be the last. It returns the
+// message without the proof, and the decoded proof.
 func readProof(m *messageReader, whole string) (unsigned string, proof []byte) {
 	var name byte
 	var value string

@@ -16,7 +16,7 @@ func CertificateName(cert *x509.Certificate, useDN bool) (string, error) {
 	if useDN {
 		return distinguishedName(cert.RawSubject)
 	}
-	for _, a := range cert.Subject.Names { // Subject.CommonName is the last one
+	for _, a := range cert.Subject.Names { // Subject.CommonName would be the last common name
 		if name, ok := a.Value.(string); ok && attributeNames[a.Type.String()] == "CN" {
 			return name, nil
 		}
@@ -24,7 +24,7 @@ func CertificateName(cert *x509.Certificate, useDN bool) (string, error) {
 	return "", nil
 }
 
-// attributeNames are OpenSSL's short names.
+// attributeNames maps the OIDs of subject attributes to OpenSSL's short names.
 var attributeNames = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.4": "SN", "2.5.4.5": "serialNumber", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST",
 	"2.5.4.9": "street", "2.5.4.10": "O", "2.5.4.11": "OU", "2.5.4.12": "title", "2.5.4.13": "description",

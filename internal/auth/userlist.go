@@ -8,10 +8,10 @@ import (
 	"golang.org/x/text/transform"
 )
 
-// ParseUserlist reads PgBouncer's userlist.txt: a role and its password on each line, both
-// in double quotes, which are written twice within. What stands between and behind them is
-// ignored, and so are lines that begin with ; or #. Passwords are for ParseVerifier; an
-// empty one is that of a role without any.
+// ParseUserlist parses PgBouncer's userlist.txt into a map from role to password. Each line has a
+// role and a password in double quotes; a quote within them is doubled. Text between and after the
+// two is ignored, as are lines that begin with ; or #. The passwords are input for ParseVerifier,
+// and an empty one means that the role has no password.
 func ParseUserlist(data []byte) (map[string]string, error) {
 	text, err := decodeText(data)
 	if err != nil {
@@ -42,7 +42,8 @@ func decodeText(data []byte) (string, error) {
 	return string(text), err
 }
 
-// cutQuoted reads what text begins with in double quotes.
+// cutQuoted returns the double-quoted value at the start of text and the text after it. ok is false
+// if an opening or closing quote is missing.
 func cutQuoted(text string) (value, rest string, ok bool) {
 	if !strings.HasPrefix(text, `"`) {
 		return "", "", false

@@ -14,12 +14,13 @@ const (
 	scramPrefix = "SCRAM-SHA-256$"
 	saltLength  = 16
 
-	// defaultIterations is what PostgreSQL takes unless scram_iterations says else.
+	// defaultIterations is PostgreSQL's default for scram_iterations.
 	defaultIterations = 4096
 )
 
-// Verifier is what a server keeps of a role's password (pg_authid.rolpassword). The
-// zero value is that of a role without one: nothing satisfies it.
+// Verifier is what a role's password is checked against: a SCRAM verifier or MD5 hash as in
+// pg_authid.rolpassword, or the password itself. The zero value is for a role without a password,
+// and rejects every password. A Verifier is safe for concurrent use.
 type Verifier struct {
 	redacted
 	state sealed[verifierState]
@@ -30,19 +31,20 @@ type verifierState struct {
 	text   string // the password, or "md5" and the hash
 	mock   bool
 
-	once  sync.Once // makes the stored keys of a password when they are asked for
+	once  sync.Once // computes scram from a plain password on first use
 	scram scramVerifier
 }
 
-// scramVerifier is a SCRAM secret, which proves a client but does not make one.
+// scramVerifier is a parsed SCRAM verifier. It can check a client's proof, but cannot be used to
+// log in.
 type scramVerifier struct {
 	salt                 []byte
 	iterations           int
-	storedKey, serverKey []byte // StoredKey and ServerKey
+	storedKey, serverKey []byte // StoredKey and ServerKey of RFC 5802
 }
 
-// ParseVerifier reads SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey, md5 and a
-// hash, or else a password as it is. An empty one is none, as in PostgreSQL.
+// ParseVerifier parses a SCRAM verifier (SCRAM-SHA-256$iterations:salt$StoredKey:ServerKey) or an
+// MD5 hash. Any other text is a plain password. As in PostgreSQL, an empty text means no password.
 func ParseVerifier(text string) (Verifier, error) {
 	switch {
 	case text == "":
@@ -74,10 +76,10 @@ func parseSCRAMVerifier(text string) (scramVerifier, bool) {
 		len(s.salt) > 0 && len(s.storedKey) == keyLength && len(s.serverKey) == keyLength
 }
 
-// MockVerifier is for roles that cannot log in: it asks for a proof like a real one, always
-// with the same salt, and is never satisfied. All proxies must have the same secret,
-// and iterations must be what the servers give to new passwords (0: 4096), or the
-// answers tell which roles there are.
+// MockVerifier returns a verifier for a role that cannot log in. It behaves like a real one, always
+// has the same salt for the same role, and rejects every proof. All proxies must use the same
+// secret, and iterations must be the servers' scram_iterations (0 means 4096). Otherwise the
+// challenges reveal which roles exist.
 func MockVerifier(secret []byte, role string, iterations int) Verifier {
 	if iterations <= 0 {
 		iterations = defaultIterations
@@ -90,8 +92,8 @@ func MockVerifier(secret []byte, role string, iterations int) Verifier {
 	}})}
 }
 
-// Method is the way to prove oneself that this verifier asks for: SCRAM, MD5, Password
-// if the password itself is known, or "" for the zero value.
+// Method returns the kind of the verifier: SCRAM, MD5, Password for a plain password, or "" for the
+// zero value.
 func (v Verifier) Method() Method {
 	if v.state == nil {
 		return ""
@@ -99,8 +101,8 @@ func (v Verifier) Method() Method {
 	return v.state().method
 }
 
-// CheckPassword checks a password that came in clear. With a SCRAM secret it takes
-// as long as a login by SCRAM takes the client.
+// CheckPassword reports whether a cleartext password matches v. For a SCRAM verifier it derives the
+// keys, which is as slow as a client's side of a SCRAM login.
 func (v Verifier) CheckPassword(role, password string) bool {
 	switch v.Method() {
 	case SCRAM:
@@ -115,7 +117,7 @@ func (v Verifier) CheckPassword(role, password string) bool {
 	return false
 }
 
-// CheckMD5 checks the answer to AuthenticationMD5Password.
+// CheckMD5 reports whether response is the correct reply to AuthenticationMD5Password with salt.
 func (v Verifier) CheckMD5(role, response string, salt [4]byte) bool {
 	known := NewSecret(role)
 	switch v.Method() {
@@ -128,7 +130,8 @@ func (v Verifier) CheckMD5(role, response string, salt [4]byte) bool {
 	return err == nil && constantTimeEqual([]byte(response), []byte(expected))
 }
 
-// scramVerifier is what SCRAM checks against, and whether a right proof satisfies it.
+// scramVerifier returns the verifier for a SCRAM exchange. If satisfiable is false, even a matching
+// proof must be rejected.
 func (v Verifier) scramVerifier() (s scramVerifier, satisfiable bool) {
 	switch v.Method() {
 	case SCRAM:
@@ -137,15 +140,16 @@ func (v Verifier) scramVerifier() (s scramVerifier, satisfiable bool) {
 		v.state().once.Do(func() { v.state().scram = newSCRAMVerifier(v.state().text) })
 		return v.state().scram, true
 	}
-	// A role without a SCRAM secret. Callers that hide that use MockVerifier.
+	// The role has no SCRAM verifier. The salt here is random, so callers that must hide this use
+	// MockVerifier.
 	return MockVerifier(randomBytes(keyLength), "", 0).state().scram, false
 }
 
-// newSCRAMVerifier makes the secret that a server would keep of the password.
+// newSCRAMVerifier computes a verifier for password with a random salt, as a server would.
 func newSCRAMVerifier(password string) scramVerifier {
 	keys, err := deriveKeys(password, randomBytes(saltLength), defaultIterations)
 	if err != nil {
-		panic("auth: " + err.Error()) // salt and iterations are our own
+		panic("auth: " + err.Error()) // cannot happen: the salt and iteration count are valid
 	}
 	return scramVerifier{keys.Salt, keys.Iterations, sha256Sum(keys.Client), keys.Server}
 }
@@ -158,13 +162,14 @@ func randomBytes(n int) []byte {
 
 func constantTimeEqual(a, b []byte) bool { return subtle.ConstantTimeCompare(a, b) == 1 }
 
-// strictBase64 has one text for each value, so no other text passes for it.
+// strictBase64 accepts only one encoding of each value, so an altered text cannot decode to the
+// same bytes.
 var strictBase64 = base64.StdEncoding.Strict()
 
 func encodeBase64(data []byte) string { return strictBase64.EncodeToString(data) }
 
 func decodeBase64(text string) ([]byte, error) {
-	if strings.ContainsAny(text, "\r\n") { // the decoder would skip them
+	if strings.ContainsAny(text, "\r\n") { // the decoder would ignore line breaks
 		return nil, base64.CorruptInputError(0)
 	}
 	return strictBase64.DecodeString(text)

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// What PostgreSQL keeps of "pencil" with the salt of RFC 7677.
+	// The SCRAM verifier of the password "pencil" with the salt of RFC 7677.
 	pencilVerifier = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="
 )
 
@@ -64,8 +64,8 @@ func TestNoVerifier(t *testing.T) {
 	}
 }
 
-// TestMockVerifier shows that who does not know the secret cannot tell a role that there is
-// from one that there is not, but by logging in.
+// TestMockVerifier checks that a mock verifier's challenge is stable and looks like a real one, so
+// that it does not reveal whether a role exists.
 func TestMockVerifier(t *testing.T) {
 	challenge := func(v Verifier) string {
 		text, err := NewServer(v, false, nil).First(mechanismPlain, []byte("n,,n=,r=x"))
@@ -87,7 +87,7 @@ func TestMockVerifier(t *testing.T) {
 		t.Error("another role, or secret, has the same salt")
 	}
 
-	// Not even who has the keys gets in.
+	// A mock verifier rejects even a proof that matches its keys.
 	v.state().scram = mustParseVerifier(t, pencilVerifier).state().scram
 	if _, err := runExchange(newPasswordSecret("pencil"), NewServer(v, false, nil), nil, noTampering); !errors.Is(err, ErrInvalidProof) {
 		t.Errorf("by SCRAM: %v", err)

@@ -1,5 +1,11 @@
-// Package certs keeps the certificates that the proxy shows, and takes up new files while
-// connections go on.
+// Package certs loads the TLS certificates that the proxy presents to clients, and the CAs and CRLs
+// that verify client certificates.
+//
+// Open reads the files, and Reload or Watch picks up changes. A change affects only new
+// connections. If the new files are unusable, for example because only one half of a key pair has
+// been replaced yet, the previous certificates stay in use.
+//
+// certs.go has the loading and the TLS configuration, and crl.go the revocation checks.
 package certs
 
 import (
@@ -24,38 +30,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// Pair names the files of a certificate, with those that lead from it to the root behind it,
-// and of its key.
+// Pair holds the paths of a certificate file and its key file. The certificate may be followed by
+// its intermediate CA certificates.
 type Pair struct{ Certificate, Key string }
 
-// Options are the files, all in PEM.
+// Options names the files to load, which are all in PEM format.
 type Options struct {
-	Pairs    []Pair // several: the first that fits the name that the client asks for, or else the first. None: one is made
-	ClientCA string // whose certificates clients may come with; "": none are asked for
-	CRL      string // revocation lists for those certificates; "": only those in ClientCA, if any
+	// Pairs are the server certificates. A client gets the first one that matches the name it asks
+	// for, or else the first. If there are none, a self-signed certificate is generated.
+	Pairs    []Pair
+	ClientCA string // the CAs for client certificates; "": clients are not asked for one
+	CRL      string // revocation lists for client certificates; "": only the lists in ClientCA, if any
 	Log      *slog.Logger
 }
 
-// Keeper has the certificates of a few files. All methods are for any goroutine.
+// Keeper holds the current certificates and reloads them from their files. It is safe for
+// concurrent use.
 type Keeper struct {
 	options Options
 	current atomic.Pointer[state]
 
 	mu struct {
 		sync.Mutex
-		read   [][]byte // the files' contents when they were looked at last
-		broken error    // what was wrong with them
-		warned bool     // that a certificate expires soon
+		read   [][]byte // the contents of the files at the last reload
+		broken error    // the error from parsing those contents, or nil
+		warned bool     // the expiry warning has been logged for the current certificates
 	}
 }
 
-// state is what the files held when they last belonged together. It never changes.
+// state is the result of the last successful load. It is immutable.
 type state struct {
 	config  *tls.Config
 	expires time.Time
 }
 
-// Open reads the files.
+// Open loads the files that o names. It fails if one of them is unreadable or invalid.
 func Open(o Options) (*Keeper, error) {
 	if o.Log == nil {
 		o.Log = slog.Default()
@@ -67,20 +76,20 @@ func Open(o Options) (*Keeper, error) {
 	return k, nil
 }
 
-// Config is for one connection of a client. It shows the certificates of this moment, and
-// notes in the handshake which (reactor.Show).
+// Config returns the TLS configuration for a new client connection. The configuration presents the
+// current certificates, and records the chosen one in the handshake for channel binding.
 func (k *Keeper) Config() *tls.Config { return k.current.Load().config }
 
-// Genuine reports whether the certificates come from files, so that clients can know them. One
-// that was made here proves nothing to them.
+// Genuine reports whether the certificates come from files, so that clients can verify them. A
+// generated certificate proves nothing to a client.
 func (k *Keeper) Genuine() bool { return len(k.options.Pairs) > 0 }
 
-// Expires is when the first of the certificates ends.
+// Expires returns the earliest expiry time of the server certificates.
 func (k *Keeper) Expires() time.Time { return k.current.Load().expires }
 
-// Reload takes up what is new in the files. Connections that are there go on, and so do the old
-// certificates where the new ones cannot be read or do not belong to their keys, which is the
-// error.
+// Reload reads the files again and uses their contents for new connections. If a file is unreadable
+// or a certificate does not match its key, Reload returns an error and the previous certificates
+// stay in use.
 func (k *Keeper) Reload() error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -101,14 +110,15 @@ func (k *Keeper) Reload() error {
 	return nil
 }
 
-// pollInterval is how often Watch looks at the files. They are compared by what is in them: a mounted
-// secret of Kubernetes changes by its link.
+// pollInterval is how often Watch reads the files. They are compared by content, because Kubernetes
+// updates a mounted secret by replacing a symbolic link.
 const pollInterval = 10 * time.Second
 
-// expiryWarning is how long before the end of a certificate its operator is warned.
+// expiryWarning is how long before a certificate expires a warning is logged.
 const expiryWarning = 7 * 24 * time.Hour
 
-// Watch looks at the files until ctx ends.
+// Watch reloads the files every pollInterval until ctx is canceled. It logs changes, errors and
+// approaching expiry.
 func (k *Keeper) Watch(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -134,7 +144,8 @@ func (k *Keeper) Watch(ctx context.Context) {
 	}
 }
 
-// warnIfExpiring tells once that a certificate is about to end.
+// warnIfExpiring logs a warning if a certificate expires within expiryWarning, once for each set of
+// loaded files.
 func (k *Keeper) warnIfExpiring(now time.Time) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -144,7 +155,8 @@ func (k *Keeper) warnIfExpiring(now time.Time) {
 	}
 }
 
-// readFiles reads all files in their order: certificate, key, and so on, the CA and the CRLs.
+// readFiles returns the contents of all files in this order: the certificate and key of each pair,
+// the client CA, the CRL.
 func (o *Options) readFiles() (all [][]byte, err error) {
 	names := make([]string, 0, 2*len(o.Pairs)+2)
 	for _, p := range o.Pairs {
@@ -175,7 +187,7 @@ func equalContents(a, b [][]byte) bool {
 	return len(a) == len(b)
 }
 
-// parse makes a state of the files' contents.
+// parse builds a state from the file contents that readFiles returned.
 func (o *Options) parse(files [][]byte) (*state, error) {
 	var certificates []tls.Certificate
 	for i, p := range o.Pairs {
@@ -226,28 +238,28 @@ func (o *Options) verifyClients(config *tls.Config, files [][]byte) (err error) 
 	if err := lists.add(files[0]); err != nil {
 		return fmt.Errorf("client CA %s: %w", o.ClientCA, err)
 	}
-	// Unlike VerifyPeerCertificate, this is also called for a resumed session.
+	// Unlike VerifyPeerCertificate, VerifyConnection is also called for a resumed session.
 	config.VerifyConnection = func(c tls.ConnectionState) error { return lists.Verify(c.VerifiedChains, time.Now()) }
 	return nil
 }
 
 var errNoCertificate = errors.New("there is no certificate in it")
 
-// newTLSConfig is what clients get. libpq keeps no sessions, so there are no tickets, and
-// certificates are looked at each time.
+// newTLSConfig returns the TLS configuration for client connections. Session tickets are disabled
+// because libpq does not resume sessions, so certificates are verified on every connection.
 func newTLSConfig(certificates []tls.Certificate) *tls.Config {
 	return &tls.Config{
 		MinVersion:                  tls.VersionTLS12,
 		NextProtos:                  []string{"postgresql"},
 		SessionTicketsDisabled:      true,
-		DynamicRecordSizingDisabled: true, // else a full buffer goes out in four parts
+		DynamicRecordSizingDisabled: true, // otherwise a full buffer is sent as four records
 		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 			return reactor.Show(hello, chooseCertificate(hello, certificates)), nil
 		},
 	}
 }
 
-// chooseCertificate returns the first certificate that the client can use, or else the first.
+// chooseCertificate returns the first certificate that the client supports, or else the first.
 func chooseCertificate(hello *tls.ClientHelloInfo, certificates []tls.Certificate) *tls.Certificate {
 	for i := range certificates {
 		if len(certificates) > 1 && hello.SupportsCertificate(&certificates[i]) == nil {
@@ -257,8 +269,9 @@ func chooseCertificate(hello *tls.ClientHelloInfo, certificates []tls.Certificat
 	return &certificates[0]
 }
 
-// Make makes a certificate for names and addresses that is signed by itself, so that nobody knows
-// it who was not given it. It encrypts all the same, and SCRAM with channel binding proves it.
+// Make generates a self-signed certificate for the given host names and IP addresses. Clients
+// cannot verify it unless they are given a copy. It still allows encryption, and SCRAM with channel
+// binding authenticates it.
 func Make(names ...string) (tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -276,7 +289,7 @@ func Make(names ...string) (tls.Certificate, error) {
 		KeyUsage:     x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 
-		IsCA: true, BasicConstraintsValid: true, // so that it can be given to clients as their root
+		IsCA: true, BasicConstraintsValid: true, // so that clients can use the certificate as their root CA
 	}
 	for _, name := range names {
 		if ip := net.ParseIP(name); ip != nil {

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// issueCertificate writes a certificate for name, signed by itself, and its key, into folder.
+// issueCertificate writes a self-signed certificate for name and its key into dir.
 func issueCertificate(t *testing.T, dir, name string) Pair {
 	t.Helper()
 	made, err := Make(name)
@@ -39,7 +39,7 @@ func writePEM(t *testing.T, name, kind string, der []byte) {
 	}
 }
 
-// fetchCertificate is the certificate that a client gets that asks for name.
+// fetchCertificate returns the certificate that k presents to a client that asks for name.
 func fetchCertificate(t *testing.T, k *Keeper, name string) *x509.Certificate {
 	t.Helper()
 	near, far := net.Pipe()
@@ -98,7 +98,8 @@ func TestSelfSignedCertificate(t *testing.T) {
 	}
 }
 
-// A new certificate counts once its key is there, too; until then the old pair does.
+// TestMismatchedKeyKeepsOldCertificate checks that a new certificate is used only once its key has
+// been written too.
 func TestMismatchedKeyKeepsOldCertificate(t *testing.T) {
 	dir := t.TempDir()
 	p := issueCertificate(t, dir, "a.example")
@@ -134,7 +135,8 @@ func TestMismatchedKeyKeepsOldCertificate(t *testing.T) {
 	}
 }
 
-// Kubernetes mounts a secret as links to a folder, and changes where that leads.
+// TestSymlinkSwap checks a reload after a directory symlink has been replaced, which is how
+// Kubernetes updates a mounted secret.
 func TestSymlinkSwap(t *testing.T) {
 	dir := t.TempDir()
 	for _, generation := range []string{"1", "2"} {
@@ -174,8 +176,8 @@ func TestOpenRejectsInvalidFiles(t *testing.T) {
 	}
 }
 
-// Who has a certificate of the CA is known by it; who has one of somebody else is refused, and
-// who has none is not.
+// TestClientCertificates checks that a certificate from the configured CA identifies the client,
+// that one from another CA is refused, and that a client without a certificate can connect.
 func TestClientCertificates(t *testing.T) {
 	dir := t.TempDir()
 	own, ca, foreign := issueCertificate(t, dir, "a.example"), issueCertificate(t, dir, "app"), issueCertificate(t, dir, "stranger")
@@ -196,7 +198,7 @@ func TestClientCertificates(t *testing.T) {
 		near, far := net.Pipe()
 		go func() {
 			client := tls.Client(far, config)
-			_, _ = client.Read(make([]byte, 1)) // shakes hands, and takes the alert
+			_, _ = client.Read(make([]byte, 1)) // runs the handshake and receives any alert
 			far.Close()
 		}()
 		server := tls.Server(near, k.Config())
@@ -212,7 +214,7 @@ func TestClientCertificates(t *testing.T) {
 	}
 }
 
-// The operator is told once of a certificate that ends soon, and again of the next one.
+// TestExpiryWarning checks that the expiry warning is logged once per certificate.
 func TestExpiryWarning(t *testing.T) {
 	var log bytes.Buffer
 	dir := t.TempDir()
@@ -230,7 +232,7 @@ func TestExpiryWarning(t *testing.T) {
 	issueCertificate(t, dir, "a.example")
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
-	k.Watch(canceled) // looks once
+	k.Watch(canceled) // reloads once and returns
 	if !strings.Contains(log.String(), "taken up") {
 		t.Errorf("after another one: %s", log.String())
 	}

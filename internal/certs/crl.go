@@ -11,11 +11,11 @@ import (
 	"time"
 )
 
-// CRLs are certificate revocation lists. They never change.
+// CRLs is a set of certificate revocation lists. It is immutable once parsed.
 type CRLs struct {
 	lists []crl
-	// strict requires a current CRL of every CA in a chain, as OpenSSL does for PostgreSQL's
-	// ssl_crl_file. Without it, only a certificate that a CRL names is refused.
+	// strict requires a current CRL from every CA in a chain, as OpenSSL does for PostgreSQL's
+	// ssl_crl_file. If strict is false, a certificate is refused only if a CRL lists it.
 	strict bool
 }
 
@@ -24,7 +24,8 @@ type crl struct {
 	revoked map[string]bool // by serial number
 }
 
-// ParseCRLs reads a file of one or more CRLs in PEM. Verify then requires a CRL of every CA.
+// ParseCRLs parses one or more CRLs in PEM format. Verify on the result requires a current CRL from
+// every CA in a chain.
 func ParseCRLs(text []byte) (*CRLs, error) {
 	c := &CRLs{strict: true}
 	if err := c.add(text); err != nil {
@@ -35,7 +36,7 @@ func ParseCRLs(text []byte) (*CRLs, error) {
 	}
 	for _, list := range c.lists {
 		for _, e := range list.Extensions {
-			if e.Critical { // as of a delta or partitioned CRL, which does not name every revoked certificate
+			if e.Critical { // as in a delta or partitioned CRL, which does not list every revoked certificate
 				return nil, fmt.Errorf("the CRL of %s has the critical extension %s, which is not supported", list.Issuer, e.Id)
 			}
 		}
@@ -43,7 +44,7 @@ func ParseCRLs(text []byte) (*CRLs, error) {
 	return c, nil
 }
 
-// add takes the CRLs in a PEM file and ignores its other blocks.
+// add parses the CRLs in a PEM file and adds them to c. It ignores other PEM blocks.
 func (c *CRLs) add(text []byte) error {
 	missing := bytes.Count(text, []byte("-----BEGIN X509 CRL")) // pem.Decode skips a damaged block
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
@@ -67,8 +68,9 @@ func (c *CRLs) add(text []byte) error {
 	return nil
 }
 
-// parseCRL also reads version 1, which `openssl ca -gencrl` writes by default and package x509
-// refuses. It differs from version 2 only by lacking the version field and extensions.
+// parseCRL parses a CRL in DER format. It also accepts version 1, which `openssl ca -gencrl` writes
+// by default and package x509 refuses. Version 1 differs from version 2 only by lacking the version
+// field and extensions.
 func parseCRL(der []byte) (*x509.RevocationList, error) {
 	var outer struct{ Signed, Algorithm, Signature asn1.RawValue }
 	if _, err := asn1.Unmarshal(der, &outer); err != nil || bytes.HasPrefix(outer.Signed.Bytes, []byte{asn1.TagInteger}) {
@@ -82,7 +84,7 @@ func parseCRL(der []byte) (*x509.RevocationList, error) {
 	}
 	list, err := x509.ParseRevocationList(asVersion2)
 	if err == nil {
-		list.RawTBSRevocationList = signed // the signature is over the original
+		list.RawTBSRevocationList = signed // the signature covers the original bytes
 	}
 	return list, err
 }
@@ -121,7 +123,8 @@ func (c *CRLs) verifyChain(chain []*x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// isListed reports whether a CRL with the name of the certificate's issuer revokes it.
+// isListed reports whether a CRL with the name of cert's issuer lists cert. It does not verify the
+// CRL's signature.
 func (c *CRLs) isListed(cert *x509.Certificate) bool {
 	return slices.ContainsFunc(c.lists, func(l crl) bool {
 		return bytes.Equal(l.RawIssuer, cert.RawIssuer) && l.revoked[cert.SerialNumber.String()]

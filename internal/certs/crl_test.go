@@ -97,8 +97,8 @@ func TestCRLs(t *testing.T) {
 	}
 }
 
-// TestCRLIsReloaded: a new list counts, a damaged one does not replace it, and one in the CA's
-// file counts too.
+// TestCRLIsReloaded checks that a new CRL takes effect, that a damaged one does not replace it, and
+// that a CRL in the CA file applies too.
 func TestCRLIsReloaded(t *testing.T) {
 	root := newTestCA(t, "root", 1, nil)
 	resumed := tls.ConnectionState{DidResume: true, VerifiedChains: [][]*x509.Certificate{{newTestCA(t, "client", 2, root).Certificate, root.Certificate}}}
@@ -127,7 +127,7 @@ func TestCRLIsReloaded(t *testing.T) {
 	}
 }
 
-// FuzzParseCRL: whatever is accepted has signed content that stands in the input.
+// FuzzParseCRL checks that the signed part of an accepted CRL is a substring of the input.
 func FuzzParseCRL(f *testing.F) {
 	root := newTestCA(f, "root", 1, nil)
 	for _, text := range [][]byte{root.crl(f, time.Hour, 2), root.crlVersion1(f, 2)} {

@@ -19,26 +19,30 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A client must find what a direct login would find at that moment. So the leader is queried at
-// each login, over a connection that stays open, by a query that starts after the client has
-// arrived. One query runs at a time and serves all clients that arrived during the previous one.
-// That costs a login one round trip, and the server no process. If the answer differs from the
-// last one, new clients do not use older server connections, and their greeting is learned again.
+// A login through the proxy must have the same outcome as a direct login at that moment. So each
+// login queries the leader, over a connection that stays open, with a query that starts after the
+// client has arrived. One query runs at a time and serves all clients that arrived during the
+// previous one. That costs a login one round trip, and the server no new process. If the result
+// differs from the previous one, the Account is replaced: new clients then use no older server
+// connections, and everything that was cached with the Account is dropped.
 //
-// If the answer does not admit a client, or there is no answer, the server decides on a new
-// connection. What the catalog does not show is checked by trial logins (login_trial.go). Existing
-// sessions keep what they began with, as on a direct connection.
+// If the result does not admit a client, or the query fails, a server decides on a new connection.
+// Checks that the catalog does not show are covered by trial logins (trial.go). Existing sessions
+// keep the state that they began with, as on a direct connection.
 
-// Account is what the leader says about a user in a database. Only the fields after mu change.
+// Account is what the catalog says about one role in one database. The exported fields are
+// immutable, and the methods are safe for concurrent use.
 type Account struct {
-	catalogState  string           // all that the answer depends on; compared, not read
-	configVersion configVersion    // the leader's own
-	ChangedAt     topology.Instant // what was dialed earlier may have found something else
-	MayLogIn      bool             // nothing in the catalog keeps the user out
+	catalogState  string           // the catalog rows that affect a login, as text; compared to detect changes
+	configVersion configVersion    // the version of the leader's configuration files
+	ChangedAt     topology.Instant // when this state was first seen; older connections may reflect another state
+	MayLogIn      bool             // nothing in the catalog prevents the login
 
-	unknown          bool // no server has answered
-	HasLoginTriggers bool // login triggers may refuse any login, and set anything
-	HasDateStyle     bool // the role or database has a DateStyle, which one in parts that a client brings does not build on
+	unknown          bool // the lookup failed, so the other fields assume the worst
+	HasLoginTriggers bool // the database has login triggers, which may refuse any login and change any setting
+	// HasDateStyle is true if the role or database sets DateStyle. A partial DateStyle in a startup
+	// packet does not build on that setting, whereas one given by SET does.
+	HasDateStyle bool
 
 	callerOnce sync.Once
 	callerData any // see CallerData
@@ -55,12 +59,14 @@ func (a *Account) CallerData(create func() any) any {
 	return a.callerData
 }
 
-// unknownAccount assumes the worst, so that the client needs a new server connection.
+// unknownAccount returns the Account for a failed lookup. It claims login triggers, so that the
+// client needs a new server connection.
 func unknownAccount() *Account {
 	return &Account{MayLogIn: true, unknown: true, HasLoginTriggers: true}
 }
 
-// setPasswordDigest discards the trial logins if the role's password has changed.
+// setPasswordDigest records the digest of the role's password hash, and discards the trial logins
+// if it has changed.
 func (a *Account) setPasswordDigest(digest string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -69,33 +75,39 @@ func (a *Account) setPasswordDigest(digest string) {
 	}
 }
 
-// configVersion is when a leader started, and when it read its configuration. A process that was there
-// then tells when it has done so itself, so only a later time means that it was read again.
+// configVersion is when the leader started and when it last loaded its configuration files. Each
+// backend process reports the time of its own reload, so only a later loadedAt means that the files
+// were reloaded.
 type configVersion struct{ startedAt, loadedAt string }
 
+// differsFrom reports whether the leader has restarted, been replaced or reloaded its configuration
+// since v.
 func (v configVersion) differsFrom(current configVersion) bool {
 	return current.startedAt != v.startedAt || current.loadedAt > v.loadedAt
 }
 
-// accountKey names one.
+// accountKey identifies an Account by the names that the servers use.
 type accountKey struct{ user, database string }
 
-// maxTrials bounds what an account keeps: clients may make up any number of startup
-// parameters. maxAccounts is more than there are, as a rule.
+// maxTrials bounds the trial logins of one account, because clients may send any number of
+// different startup parameters. maxAccounts bounds the caches of accounts and roles, and exceeds
+// what a cluster normally has.
 const (
 	maxTrials   = 1000
 	maxAccounts = 50_000
 )
 
-// featuresQuery asks which optional parts accountQuery can have.
-const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + canReadHashesSQL // the table came with PostgreSQL 15
+// featuresQuery reports which optional parts accountQuery can have: parameter privileges and
+// password hashes.
+const featuresQuery = "SELECT to_regclass('pg_parameter_acl') IS NOT NULL, " + canReadHashesSQL // pg_parameter_acl exists from PostgreSQL 15
 
-// accountQuery prepares the query for an account. Its parameters are a number, which is returned,
-// and the names of user and database. It is planned once: that costs more than the answer.
+// accountQuery returns the PREPARE statement for looking up an account. The parameters are a
+// number, which is returned as the first column, and the names of the user and the database. The
+// query is prepared because planning it costs more than running it.
 //
-// LookUpMemberships decide the startup parameter role, ALTER ROLE ... SET role, privileges on parameters
-// and +group in pg_hba.conf. So the answer covers every role that the user is a direct or indirect
-// member of, and every grant on the way with its options.
+// Role memberships affect the startup parameter role, ALTER ROLE ... SET role, privileges on
+// parameters and +group in pg_hba.conf. So the result covers every role that the user is a direct
+// or indirect member of, and every grant on the way with its options.
 func accountQuery(parameterPrivileges, hashes bool) string {
 	privileges, password := "NULL", "NULL"
 	if parameterPrivileges {
@@ -112,14 +124,14 @@ func accountQuery(parameterPrivileges, hashes bool) string {
 		" concat_ws(' ', r.oid, r.rolconnlimit, d.oid, d.datdba, d.datconnlimit, sha256(textsend(concat(" + memberships + ", " + privileges + ")))," +
 		" ARRAY(SELECT s FROM pg_db_role_setting s WHERE s.setdatabase IN (0, d.oid) AND s.setrole IN (0, r.oid) ORDER BY s.setdatabase, s.setrole))," +
 		" CASE WHEN pg_is_in_recovery() THEN '' ELSE pg_postmaster_start_time()::text END, pg_conf_load_time()::text, " + password +
-		" FROM (SELECT false AS dathasloginevt) before_17," + // where pg_database has no such column, the name finds this one
+		" FROM (SELECT false AS dathasloginevt) before_17," + // supplies dathasloginevt if pg_database lacks that column
 		" LATERAL (SELECT oid, datdba, datallowconn, datconnlimit, dathasloginevt FROM pg_database WHERE datname = $3) d," +
 		" pg_roles r WHERE r.rolname = $2"
 }
 
 const accountColumns = 7
 
-// lookupParams are those of the connection that asks.
+// lookupParams are the startup parameters of the connection that looks up roles.
 var lookupParams = []wire.Param{
 	{Name: "application_name", Value: "lsnproxy-login"},
 	{Name: "client_encoding", Value: "UTF8"},
@@ -132,62 +144,65 @@ var lookupParams = []wire.Param{
 	{Name: "TimeZone", Value: "UTC"},
 }
 
-// The connection keeps the monitor role's own search path, which a configured lookup query may
-// rely on. Every query string starts with one of these commands, which last until its end.
+// The lookup connection keeps the monitor role's own search path, which a configured lookup query
+// may rely on. Every query string starts with one of these two commands, whose effect lasts until
+// the end of the string.
 const (
 	setCatalogPath = "SET LOCAL search_path = pg_catalog;"
 	setMonitorPath = "SET LOCAL search_path TO DEFAULT;"
 )
 
-// lookupTimeout bounds a query.
+// lookupTimeout bounds one lookup, including the time to connect.
 const lookupTimeout = 2 * time.Second
 
-// redialDelay is how long the registry does not connect after a server has refused the monitor.
+// redialDelay is how long the roleCache waits before it connects again after a server has refused
+// the monitor's login.
 const redialDelay = time.Second
 
-// maxAccountAge is how old an answer may be that was asked for when a client had come.
+// maxAccountAge is how long a login may keep using the Account that was looked up for it.
 const maxAccountAge = time.Second
 
-// roleCache keeps the accounts and asks for them. It is a task like the sessions that wait for
-// it, so that an answer costs them no change of thread.
+// roleCache looks up accounts and credentials, and keeps the latest results. It runs as a task on
+// an event loop, like the sessions that wait for it, so that a lookup needs no thread switch. Other
+// tasks may use only the fields in mu.
 type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
 
-	identServerRuns func() bool // identServerRuns, except in tests
+	identServerRuns func() bool // the function of that name, except in tests
 
 	mu struct {
 		sync.Mutex
-		task      reactor.Waker // the registry's own, once it runs
-		takeBatch *lookupBatch  // that has not begun yet
+		task      reactor.Waker // wakes the lookup task; zero until the task runs
+		takeBatch *lookupBatch  // the batch that has not started yet; nil if no client waits
 		known     boundedMap[accountKey, *Account]
-		roles     boundedMap[string, *credential] // as last read
+		roles     boundedMap[string, *credential] // the credential that was last read for each role
 
-		trusted boundedMap[string, time.Time] // see recordTrust
+		trusted boundedMap[string, time.Time] // when a server last trusted this host, by console user
 	}
 
-	// The task's own.
+	// Only the lookup task uses the remaining fields.
 	task          *reactor.Task
 	line          *backend.Line
-	address       string        // where it leads
-	config        *activeConfig // by which it was opened
-	deadline      time.Time     // when its present use has to be over
-	hashStatement               // of line
+	address       string        // the server that line is connected to
+	config        *activeConfig // the configuration that was last applied to line
+	deadline      time.Time     // for the lookup in progress
+	hashStatement               // the statement that is prepared on line
 
-	lastRefusal error // the last refusal of the monitor's login
+	lastRefusal error // the error with which a server last refused the monitor's login
 	refusedAt   time.Time
 }
 
-// lookupBatch is one question, for all who came before it began.
+// lookupBatch is one lookup, shared by all clients that arrived before it started.
 type lookupBatch struct {
-	accounts    map[accountKey]*Account // nil until the answer is there, and if there is none
-	credentials map[string]*credential  // likewise, of those who have to prove themselves
+	accounts    map[accountKey]*Account // a value is nil until the result arrives, and stays nil if the lookup fails
+	credentials map[string]*credential  // by user, for clients that need one; nil values as in accounts
 	waiting     []reactor.Waker
 	done        atomic.Bool
-	panicked    bool // valid once it is over
+	panicked    bool // the lookup panicked; valid once done is true
 }
 
-// wake has the registry see whether the server that it asks takes no new connections.
+// wake wakes the lookup task, which then checks whether its server still accepts connections.
 func (r *roleCache) wake() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -202,15 +217,16 @@ func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
 	return r
 }
 
-// start begins to ask, until stop.
+// start starts the lookup task on its loop.
 func (r *roleCache) start() {
 	r.auth.env.Background.Add(1)
-	if !r.loop.Post(func() { r.loop.Start(r) }) { // the engine has ended
+	if !r.loop.Post(func() { r.loop.Start(r) }) { // the loop has stopped
 		r.auth.env.Background.Done()
 	}
 }
 
-// stop ends the task once the server's context has ended.
+// stop interrupts the lookup task, which exits because the Authenticator's context has been
+// canceled.
 func (r *roleCache) stop() {
 	r.loop.Post(func() {
 		if r.line != nil {
@@ -220,8 +236,10 @@ func (r *roleCache) stop() {
 	})
 }
 
-// lookUp is account, and with proof also what servers keep of the role to prove it by. If no
-// server answers, that is the outdated credential, or nil.
+// lookUp adds the client to the next batch and waits for the result. It returns the account and, if
+// wantCredential is set, the role's credential. If no server responds, it returns unknownAccount
+// and the cached credential marked as outdated, or nil if none is cached. It fails only at shutdown
+// or after a panic.
 func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) (*Account, *credential, error) {
 	batch := r.joinBatch(key, wantCredential, client)
 	deadline := time.Now().Add(2 * lookupTimeout)
@@ -246,7 +264,7 @@ func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) 
 	return a, cred, nil
 }
 
-// joinBatch has a session take part in the next question.
+// joinBatch adds the client to the next batch and returns that batch.
 func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Client) *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -263,7 +281,8 @@ func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Clien
 	return batch
 }
 
-// hasCredential reports whether the role has ever had to prove itself.
+// hasCredential reports whether a credential is cached for the role, which means that one of its
+// clients has had to authenticate with a password.
 func (r *roleCache) hasCredential(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -283,7 +302,7 @@ func (r *roleCache) outdatedCredential(user string) *credential {
 	return &cred
 }
 
-// Run implements reactor.Runner: it asks, one question after the other, until the server closes.
+// Run implements reactor.Runner. It runs one batch after another until the proxy shuts down.
 func (r *roleCache) Run(t *reactor.Task) {
 	t.Resident()
 	r.task = t
@@ -292,7 +311,7 @@ func (r *roleCache) Run(t *reactor.Task) {
 	r.mu.Unlock()
 	for r.auth.ctx.Err() == nil {
 		if r.line != nil && r.auth.env.Board.View().Rejects(r.address) {
-			r.closeConn() // the server waits for it
+			r.closeConn() // an open connection would delay the server's shutdown
 		}
 		if batch := r.takeBatch(); batch != nil {
 			r.runBatch(batch)
@@ -314,6 +333,7 @@ func (r *roleCache) Panicked(any) {
 	}
 }
 
+// takeBatch returns the waiting batch, or nil. Clients that arrive later start a new batch.
 func (r *roleCache) takeBatch() *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -322,10 +342,10 @@ func (r *roleCache) takeBatch() *lookupBatch {
 	return batch
 }
 
-// runBatch asks what is to be known, and tells who waits for it.
+// runBatch runs the lookup and wakes the clients that wait for it.
 func (r *roleCache) runBatch(batch *lookupBatch) {
 	r.auth.env.Lookups.Add(1)
-	batch.panicked = true // stands if ask panics
+	batch.panicked = true // stays true if queryBatch panics
 	defer func() {
 		batch.done.Store(true)
 		for _, w := range batch.waiting {
@@ -338,8 +358,9 @@ func (r *roleCache) runBatch(batch *lookupBatch) {
 	batch.panicked = false
 }
 
-// queryBatch asks for all at once. If the server does not like that, each is asked for by itself:
-// what is wrong with one name, which may be any bytes, is not to be the others' loss.
+// queryBatch looks up all accounts and credentials of the batch in one round trip. If the server
+// returns an error, it falls back to separate queries: a name may contain any bytes, and one bad
+// name must not fail the other logins.
 func (r *roleCache) queryBatch(batch *lookupBatch) error {
 	keys, users := r.validNames(batch)
 	if len(users) > 0 && r.prepared {
@@ -358,7 +379,8 @@ func (r *roleCache) queryBatch(batch *lookupBatch) error {
 	return r.queryCredentials(batch.credentials, users)
 }
 
-// validNames are the names that a server takes. Of others it knows nothing.
+// validNames returns the batch's account keys and users that are valid UTF-8. Other names cannot be
+// sent to the server; such a user gets an empty credential.
 func (r *roleCache) validNames(batch *lookupBatch) (keys []accountKey, users []string) {
 	for key := range batch.accounts {
 		if utf8.ValidString(key.user) && utf8.ValidString(key.database) {
@@ -375,7 +397,8 @@ func (r *roleCache) validNames(batch *lookupBatch) (keys []accountKey, users []s
 	return keys, users
 }
 
-// queryAccounts fills in the accounts.
+// queryAccounts looks up keys and stores the results in accounts. If the combined query fails, it
+// queries each key separately.
 func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accountKey) error {
 	if len(keys) == 0 {
 		return nil
@@ -399,7 +422,7 @@ func (r *roleCache) queryAccounts(accounts map[accountKey]*Account, keys []accou
 	return err
 }
 
-// accountsSQL asks for accounts.
+// accountsSQL returns the query string that looks up the accounts for keys.
 func accountsSQL(keys []accountKey) string {
 	var sql strings.Builder
 	sql.WriteString(setCatalogPath)
@@ -409,12 +432,13 @@ func accountsSQL(keys []accountKey) string {
 	return sql.String()
 }
 
-// query puts a question to a server.
+// query runs sql on a serving node, connecting first if necessary.
 func (r *roleCache) query(sql string) ([][]string, error) {
 	return r.withConn(func() ([][]string, error) { return r.queryOpenConn(sql) })
 }
 
-// queryOpenConn puts one on the line that is in use.
+// queryOpenConn runs sql on the connection that is already open. It must be called within withConn
+// or dial.
 func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	if err := r.auth.ctx.Err(); err != nil {
 		return nil, err
@@ -422,7 +446,8 @@ func (r *roleCache) queryOpenConn(sql string) ([][]string, error) {
 	return r.line.AskUntil(r.deadline, sql)
 }
 
-// withConn has ask use a line to a server that serves, once more a new one if the old one is lost.
+// withConn makes sure that a connection to a serving node is open, and calls run. If a reused
+// connection turns out to be lost, it tries once more with a new one.
 func (r *roleCache) withConn(run func() ([][]string, error)) ([][]string, error) {
 	for {
 		v := r.auth.env.Board.View()
@@ -475,7 +500,7 @@ func (r *roleCache) reconnect(node int) {
 	old.Close()
 }
 
-// monitorLogin is the login for the proxy's own queries about roles.
+// monitorLogin returns the login for the proxy's own queries about roles on node.
 func (a *Authenticator) monitorLogin(node int) backend.Login {
 	user, password, database := a.env.Watcher.Login()
 	return backend.Login{
@@ -484,6 +509,9 @@ func (a *Authenticator) monitorLogin(node int) backend.Login {
 	}
 }
 
+// dial opens the lookup connection and prepares the account query, unless a connection is open. For
+// redialDelay after a server has refused the monitor's login, it returns that error without
+// connecting.
 func (r *roleCache) dial(node int, address string) (err error) {
 	if r.line != nil {
 		return nil
@@ -531,11 +559,12 @@ func (r *roleCache) closeConn() {
 	}
 }
 
-// storeAccounts takes in what a server has said of keys.
+// storeAccounts fills accounts from the rows that a server returned for keys. A cached Account is
+// kept if nothing about it has changed, and replaced otherwise.
 func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accountKey, rows [][]string) {
 	now := topology.Now()
 	for _, key := range keys {
-		accounts[key] = &Account{ChangedAt: now} // there is none
+		accounts[key] = &Account{ChangedAt: now} // stays if the role or database does not exist
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -549,7 +578,7 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 		}
 		key, mayLogIn, triggers, state, version := keys[i-1], row[1] == "t", row[2] == "t", row[3], configVersion{row[4], row[5]}
 		a := r.mu.known.get(key)
-		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) { // a follower answers while the leader is not seen: its files are others
+		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) { // the files are unchanged, or a follower responded, whose files do not count
 			version = a.configVersion
 		}
 		if a == nil || a.catalogState != state || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
@@ -561,12 +590,13 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 	}
 }
 
-// quoteLiteral makes a string constant.
+// quoteLiteral returns text as an SQL string literal. It requires standard_conforming_strings.
 func quoteLiteral(text string) string { return "'" + strings.ReplaceAll(text, "'", "''") + "'" }
 
 var errNoNode = &wire.Error{Code: sqlstate.CannotConnectNow, Message: "no node is usable"}
 
-// ServingNode returns the leader, or else a usable follower.
+// ServingNode returns the node that logins use: the leader, or else a usable follower, or else
+// placement.NoNode.
 func ServingNode(v *topology.View) int {
 	if v.Leader != topology.NoLeader {
 		return v.Leader

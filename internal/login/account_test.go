@@ -4,9 +4,10 @@ import (
 	"testing"
 )
 
-// TestAccountReplacedOnlyOnChange: what a follower says while the leader is not seen for a moment, and what
-// another process of the leader's says of the same files, leaves the connections fit that there
-// are. A server that is full gives no others.
+// TestAccountReplacedOnlyOnChange checks that an Account survives a response from a follower while
+// the leader is briefly unavailable, and one from another backend of the leader with an earlier
+// load time. Replacing it would make the existing server connections unusable, and a full server
+// accepts no new ones.
 func TestAccountReplacedOnlyOnChange(t *testing.T) {
 	r := newRoleCache(nil, nil)
 	keys := []accountKey{{"app", "app"}}

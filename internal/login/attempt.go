@@ -32,7 +32,7 @@ type Client struct {
 	Loop *reactor.Loop // runs Task
 	Addr net.Addr      // the client's address
 
-	// These two are used only if Conn uses TLS.
+	// Binding and VerifiableCert are used only if Conn uses TLS.
 	Binding        auth.Binding // channel binding data of the proxy's certificate
 	VerifiableCert bool         // the certificate is a configured one, which the client can verify
 }
@@ -76,16 +76,16 @@ type Attempt struct {
 
 	auth   *Authenticator
 	client Client
-	key    accountKey // under which servers know it
+	key    accountKey // the user and database by the names that the servers use
 
-	ip    netip.Addr // not valid: it came by a Unix socket
-	local bool       // from the proxy's own host, as whose user it could ask the servers itself
+	ip    netip.Addr // the client's IP address; invalid for a Unix socket
+	local bool       // the client is on the proxy's host, so it could also connect to the servers from there
 	tls   *tls.ConnectionState
 
-	account    *Account    // what was learnt of it meanwhile
-	credential *credential // likewise, if that was asked for
-	lookedUpAt time.Time   // when that was begun to be asked for
-	memberOf   *[]string   // its role memberships; nil until a rule needs them
+	account    *Account    // the result of the last lookup; nil before the first
+	credential *credential // from the lookup that isTrusted made, if that included a credential
+	lookedUpAt time.Time   // when the lookup of account started
+	memberOf   *[]string   // the user's role memberships; nil until a rule needs them
 }
 
 // NewAttempt begins the login of a client whose startup packet has been read.
@@ -113,13 +113,13 @@ func (at *Attempt) Account() (*Account, error) {
 	return a, err
 }
 
-// IsLocal reports whether that is the proxy's own host.
+// IsLocal reports whether a client's address is a Unix socket or a loopback address.
 func IsLocal(a net.Addr) bool {
 	tcp, ok := a.(*net.TCPAddr)
 	return !ok || tcp.IP.IsLoopback()
 }
 
-// Address tells of c.from in messages.
+// Address returns the client's IP address for messages, or "[local]" for a Unix socket.
 func (at *Attempt) Address() string {
 	if !at.ip.IsValid() {
 		return "[local]"

@@ -22,41 +22,47 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What clients prove themselves by is made of what the servers keep of the password
-// (auth_lookup.go). The proof tells a key that opens every server which keeps the same
-// (auth.Secret). Keys are known by their salt, so a follower that does not know of a new
-// password yet takes the old key. What was proved against something new is confirmed by a server
-// once, or a warm pool would let in whom no server would.
+// Clients are verified against the password hash that the servers store (credential.go). A SCRAM
+// proof reveals the client key, with which the proxy can log in to every server that stores the
+// same verifier (auth.Secret). Keys are kept by salt, so a follower that has not replayed a
+// password change yet still accepts the old key. The first time a hash is used, a server must
+// confirm it with a real login; otherwise pooled connections would admit a client that no server
+// would.
 
-// Options says how clients prove who they are. The zero value finds out how each can.
+// Options says how clients authenticate. The zero value chooses a method for each client
+// automatically.
 type Options struct {
-	// Method is for those whom none of Rules names; "" is auth.Auto.
+	// Method applies to clients that match none of Rules; "" means auth.Auto.
 	Method auth.Method
-	Rules  []auth.Rule // the first that matches counts
+	Rules  []auth.Rule // the first matching rule applies
 
-	HBA      *auth.HBA      // replaces Method and Rules; nil: none
-	UserMaps *auth.UserMaps // for its option map
+	HBA      *auth.HBA      // if not nil, replaces Method and Rules
+	UserMaps *auth.UserMaps // the user name maps that the option map in HBA refers to
 
-	ListedUsersOnly    bool            // refuse users that are in neither Secrets nor Options.Passwords
+	ListedUsersOnly    bool            // refuse users that are in neither Secrets nor the configured passwords
 	ClientCert         auth.ClientCert // required of every TCP client, in addition to its method
 	PasswordWithoutTLS bool            // the method password also asks clients on other hosts that do not use TLS
 
-	// Lookup is how secrets are read with the monitor's login: "auto" or "" by any way that is
-	// open to it, "off" not at all, or by a query that returns name and secret of the role $1,
-	// like PgBouncer's auth_query.
+	// Lookup says how password hashes are read with the monitor's login. "auto" or "" uses
+	// pg_authid or a known PgBouncer lookup function, whichever the monitor has access to. "off"
+	// disables the lookup. Any other value is a query that returns the name and password hash of
+	// the role $1, like PgBouncer's auth_query.
 	Lookup string
-	// Secrets are those of roles that are not to be looked up: a password, or what a server
-	// keeps of one. Passwords count like them.
+	// Secrets maps a role to its password, MD5 hash or SCRAM verifier. These roles are not looked
+	// up, nor are those with a configured password.
 	Secrets map[string]string
-	// Certificates are the common names that a role may come with beside its own.
+	// Certificates maps a role to the certificate common names that may log in as it, in addition
+	// to the role's own name.
 	Certificates map[string][]string
-	// SystemUsers are those that a role may come as by a Unix socket, beside the one of its name.
+	// SystemUsers maps a role to the operating system users that may log in as it by peer
+	// authentication, in addition to the user with the role's name.
 	SystemUsers map[string][]string
 
-	// Recheck is how long the word of a server on a password that came in clear counts; 0: 30s.
+	// Recheck is how long a server's acceptance of a cleartext password or a trial login is reused;
+	// 0 means 30 seconds.
 	Recheck time.Duration
-	// Strangers is how many clients may be there at once that have not proved anything; 0: a
-	// quarter of Clients, or 1000 if there is no limit to those.
+	// Strangers is the maximum number of connected clients that have not authenticated yet. 0 means
+	// a quarter of the limit on clients, or 1000 if there is no such limit.
 	Strangers int
 }
 
@@ -93,7 +99,7 @@ type Config struct {
 // activeConfig is a Config with its passwords parsed. It is immutable.
 type activeConfig struct {
 	Config
-	credentials map[string]*credential // by user; of those for whom it has a secret
+	credentials map[string]*credential // by user, for those with a configured password or hash
 }
 
 // Authenticator authenticates the clients of one proxy. It is safe for concurrent use.
@@ -103,29 +109,31 @@ type Authenticator struct {
 	config atomic.Pointer[activeConfig]
 	cache  *roleCache
 
-	saltSeed    []byte        // what made-up salts are made of: the same on all proxies, if it can be
-	digestKey   []byte        // of the digests of passwords
-	verifySlots chan struct{} // has room for as many as may have a server judge a password at once
+	saltSeed    []byte        // seeds the salts of mock verifiers; see Env.SaltSeed
+	digestKey   []byte        // random HMAC key for passwordDigest
+	verifySlots chan struct{} // semaphore that limits concurrent calls of tryLogin
 	throttle    throttle
 
 	memberships   membershipLookup
-	forcedSecrets sync.Map // of forcedLogin to *auth.Secret; emptied when the configuration changes
+	forcedSecrets sync.Map // forcedLogin to *auth.Secret; cleared when the configuration changes
 
 	mu    sync.Mutex
 	roles boundedMap[string, *roleState]
 }
 
-// roleState is what clients of that name have proved.
+// roleState is what the proxy has learned from the successful logins of one role. It is guarded by
+// Authenticator.mu.
 type roleState struct {
-	secret        *auth.Secret // that opens servers
-	confirmedHash string       // what a server keeps of the password, as of when one has let it in
+	secret        *auth.Secret // logs in to servers as the role
+	confirmedHash string       // the password hash that a server last confirmed
 
-	// The last password that a server has judged, and when.
+	// The digest of the last cleartext password that a server accepted, and the time when it did.
 	acceptedDigest [sha256.Size]byte
 	acceptedAt     time.Time
 }
 
-// maxConcurrentVerifications bounds how many passwords servers judge at once: each costs them a process.
+// maxConcurrentVerifications bounds the logins that verify a password on a server at the same time.
+// Each costs the server a process.
 const maxConcurrentVerifications = 8
 
 // New returns an Authenticator and starts its lookup task. To shut it down, cancel ctx, call Stop
@@ -159,7 +167,8 @@ func (a *Authenticator) Configure(config Config) {
 	a.config.Store(&activeConfig{config, a.parseCredentials(&config)})
 }
 
-// parseCredentials are what the options have of users. Passwords and md5 hashes open servers from now on.
+// parseCredentials returns the credentials of the users that have a configured password or hash. It
+// also adds passwords and MD5 hashes to the roles' secrets, for logging in to servers.
 func (a *Authenticator) parseCredentials(config *Config) map[string]*credential {
 	credentials := make(map[string]*credential)
 	for _, secrets := range []map[string]string{config.Auth.Secrets, config.Passwords} {
@@ -169,7 +178,7 @@ func (a *Authenticator) parseCredentials(config *Config) map[string]*credential 
 				a.env.Log.Warn("the configured password cannot be used", "user", user, "error", err)
 			}
 			if v.Method() == "" {
-				continue // it names the user without a password
+				continue // the user is listed without a usable password
 			}
 			credentials[user] = &credential{Verifier: v, text: text, canLogIn: true}
 			addConfiguredPassword(a.RoleSecret(user), v, text)
@@ -189,14 +198,16 @@ func addConfiguredPassword(secret *auth.Secret, v auth.Verifier, text string) {
 	}
 }
 
-// RoleSecret returns what opens servers for a role.
+// RoleSecret returns the secret that logs in to servers as user. All of the role's sessions share
+// it.
 func (a *Authenticator) RoleSecret(user string) *auth.Secret {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.roleLocked(user).secret
 }
 
-// roleLocked returns what is known of a role. Who needs no proof may call himself anything.
+// roleLocked returns the state of a role, creating it if necessary. The caller must hold a.mu. The
+// map is bounded because a client that needs no password can claim any name.
 func (a *Authenticator) roleLocked(user string) *roleState {
 	r := a.roles.get(user)
 	if r == nil {
@@ -206,8 +217,9 @@ func (a *Authenticator) roleLocked(user string) *roleState {
 	return r
 }
 
-// Authenticate has a client show that it is who it says. All that clients can get is behind it:
-// sessions, replication and the console. Only a cancel request needs nothing but its key.
+// Authenticate verifies the client's identity by the configured method, and checks that it may use
+// the database. It must succeed before the client gets a session, a replication connection or the
+// console. Only a cancel request needs nothing but its key. It does not send AuthenticationOk.
 func (at *Attempt) Authenticate() error {
 	config := at.auth.config.Load()
 	required, err := at.findRequirement(&config.Auth)
@@ -264,16 +276,19 @@ func (at *Attempt) authenticateByMethod(o *Options, required auth.Requirement) e
 	}
 }
 
-// allowsCleartext reports whether the method password may ask this client, wherever it is. An hba
-// file says so itself, by the connection type of the entry.
+// allowsCleartext reports whether the method password may be used with this client even if it is on
+// another host. With an hba file, the connection type of the matching entry has already decided
+// that.
 func (o *Options) allowsCleartext(at *Attempt) bool {
 	return at.tls != nil || o.PasswordWithoutTLS || o.HBA != nil
 }
 
-// authenticateAuto is the method auto.
+// authenticateAuto implements the method auto. A local client needs no password if the servers
+// trust this host. Other clients use SCRAM or MD5, or a cleartext password if the proxy cannot read
+// password hashes.
 func (at *Attempt) authenticateAuto() error {
-	// That a server asks nothing of the client's own role, which need not even exist, does not
-	// entitle the client to a forced user's privileges.
+	// A server may require no password for the client's own role, which need not even exist. That
+	// does not entitle the client to a forced user's privileges.
 	if at.local && !at.hasForcedUser() {
 		if open, err := at.isTrusted(); open || err != nil {
 			return err
@@ -289,7 +304,8 @@ func (at *Attempt) authenticateAuto() error {
 	return at.authenticateByCredential(cred, auth.Auto)
 }
 
-// findCredential returns what the client's proof is held against.
+// findCredential returns the credential to verify the client against: the configured one, or else
+// the one that the servers store.
 func (at *Attempt) findCredential() (*credential, error) {
 	if cred := at.auth.config.Load().credentials[at.key.user]; cred != nil {
 		return cred, nil
@@ -307,7 +323,7 @@ func (at *Attempt) findCredential() (*credential, error) {
 		return err
 	}
 	err := lookUp(placement.NoNode)
-	if err != nil && !at.Console { // which is for the time when no server answers
+	if err != nil && !at.Console { // the console does not wait for a server: it is needed during outages
 		err = at.client.Host.OnAnyNode(lookUp)
 	}
 	return cred, err
@@ -337,8 +353,8 @@ func (at *Attempt) mapsToUser(o *Options, required auth.Requirement, name string
 	return name == at.key.user || slices.Contains(aliases[at.key.user], name), nil
 }
 
-// refusal is what a client that has not proved itself is told, and why it really is refused,
-// which is for the log.
+// refusal is the error for a refused login. clientErr is sent to the client; reason is the real
+// cause, which only the log may reveal.
 type refusal struct {
 	clientErr *wire.Error
 	reason    string

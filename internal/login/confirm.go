@@ -12,10 +12,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What only a server can say: whether it lets a role in with a certain secret.
+// This file has the checks that only a server can make: whether it accepts a role with a given
+// secret.
 
-// tryLogin logs in to a server that serves as the client would, with fresh alone, and reports what
-// the server has asked for, and whether it was satisfied, also if it refuses the login.
+// tryLogin logs in to a serving node as the client, using only secret. It returns the method that
+// the server required and whether authentication succeeded. Both are valid even if the server then
+// refuses the login.
 func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authenticated bool, err error) {
 	a := at.auth
 	at.client.Task.Offload(func() { a.verifySlots <- struct{}{} })
@@ -27,8 +29,9 @@ func (at *Attempt) tryLogin(secret *auth.Secret) (method auth.Method, authentica
 	return method, authenticated, err
 }
 
-// dialServingNode logs in to a server that serves, for use alone. What a server refuses is not
-// tried again, also if it has no connection left: those who come directly are told at once, too.
+// dialServingNode logs in to a serving node, calls use with the connection and closes it. It does
+// not retry after a refusal, not even for too many connections, because a direct client would get
+// that error at once too.
 func (at *Attempt) dialServingNode(login backend.Login, use func(*backend.Conn)) error {
 	var refused error
 	err := at.client.Host.OnAnyNode(func(node int) error {
@@ -57,7 +60,8 @@ func (at *Attempt) ProbeLogin(login backend.Login) error {
 	return nil
 }
 
-// serverLogin is what a client's claim is tried with.
+// serverLogin returns the login for trying secret on a server with the client's user, database and
+// kind of replication.
 func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	login := backend.Login{User: at.key.user, Database: at.key.database, Secret: secret, TLS: at.auth.config.Load().ServerTLS}
 	switch {
@@ -69,15 +73,16 @@ func (at *Attempt) serverLogin(secret *auth.Secret) backend.Login {
 	return login
 }
 
-// confirmWithServer has a server confirm what a proof was held against, when that is new: of what is not
-// the server's own a warm pool would not tell. From then on the role's sessions log in with
-// what the proof has told.
+// confirmWithServer makes a server confirm the credential that the client was verified against,
+// unless a server has confirmed it before. The hash may differ from the server's own, and pooled
+// connections would hide that. On success it calls addKeys on the role's secret, so that the role's
+// sessions can log in to servers.
 func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret)) error {
 	if cred.outdated {
 		return at.confirmOutdated(cred, addKeys)
 	}
-	// The users of the console and of a database with a forced user do not log in to servers. A
-	// configured password opens servers itself.
+	// Console users and the clients of a database with a forced user do not log in to servers
+	// themselves. A configured password is already in the role's secret.
 	if at.Console || at.hasForcedUser() || cred.Method() == auth.Password {
 		return nil
 	}
@@ -95,7 +100,7 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 		return wrongPasswordError(at, "no server takes what the client has proved")
 	case err != nil && !backend.Full(err):
 		return clienterr.FromConnect(err)
-	case !authenticated: // it was full before it asked: the next login has it confirm
+	case !authenticated: // the server was full before it asked for a password; the next login tries again
 		return nil
 	}
 	a.mu.Lock()
@@ -106,8 +111,10 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 	return nil
 }
 
-// authenticateCleartext asks for the password itself, and has a server judge it. Only one that has
-// asked for a password has judged it.
+// authenticateCleartext asks the client for its password and verifies it against the configured
+// one, or else by logging in to a server. That login counts only if the server asks for the
+// password. private says whether the connection may carry a password; if not, only a local client
+// is asked.
 func (at *Attempt) authenticateCleartext(private bool) error {
 	if !private && !at.local {
 		return &refusal{&wire.Error{
@@ -138,7 +145,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	case method == "" && authenticated:
 		return at.concludePasswordCheck(false, "the server has not asked for the password, so nobody has judged it")
 	case !authenticated || err != nil && !backend.Full(err):
-		_ = at.concludePasswordCheck(true, "") // for the time it takes
+		_ = at.concludePasswordCheck(true, "") // only for the throttle's delay
 		return clienterr.FromConnect(err)
 	}
 	a.mu.Lock()
@@ -149,7 +156,7 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	return at.concludePasswordCheck(true, "")
 }
 
-// passwordDigest is what is remembered of a password to know it again.
+// passwordDigest returns a keyed hash by which a password can be recognized later.
 func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]byte) {
 	mac := hmac.New(sha256.New, a.digestKey)
 	mac.Write([]byte(user + "\x00" + password))
@@ -157,7 +164,7 @@ func (a *Authenticator) passwordDigest(user, password string) (sum [sha256.Size]
 	return sum
 }
 
-// wasAccepted reports whether a server has accepted that password not long ago.
+// wasAccepted reports whether a server accepted the password with this digest less than maxAge ago.
 func (a *Authenticator) wasAccepted(user string, digest [sha256.Size]byte, maxAge time.Duration) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

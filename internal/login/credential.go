@@ -10,32 +10,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/clienterr"
 )
 
-// What clients prove themselves by is what the servers themselves keep of their roles, read
-// with the monitor's login. It is asked for behind the account, in the same round of the
-// registry: so what counts is always from after the client had come, and a password that was
-// changed counts at once.
+// Clients are verified against the password hashes that the servers store, which are read with the
+// monitor's login. A hash is read after the account, in the same lookup batch. So it is always read
+// after the client has arrived, and a password change takes effect at once.
 
-// credential is what servers keep of a role. It never changes.
+// credential is a role's password hash with the attributes that affect authentication. It is
+// immutable.
 type credential struct {
 	auth.Verifier
-	text       string // what Verifier was made of
-	canLogIn   bool   // the role may log in
-	expired    bool   // its password is none any more
-	unreadable bool   // the proxy may not read what servers keep: nothing else is known
-	iterations int    // of hashing that servers give new passwords
+	text       string // the text that Verifier was parsed from
+	canLogIn   bool   // the role has the LOGIN attribute
+	expired    bool   // the password's VALID UNTIL has passed
+	unreadable bool   // the proxy may not read password hashes, so nothing is known about the role
+	iterations int    // the servers' scram_iterations; 0 if unknown
 
-	readAt   time.Time // when a server returned it
-	outdated bool      // no server has answered for this login: see confirmOutdated
+	readAt   time.Time // when a server returned the credential
+	outdated bool      // taken from the cache because the lookup failed; see confirmOutdated
 }
 
-// canReadHashesSQL is true if the role may read password hashes from the catalog.
+// canReadHashesSQL is an SQL expression that is true if the current role may read password hashes
+// from pg_authid.
 const canReadHashesSQL = "has_column_privilege('pg_authid', 'rolname', 'SELECT') AND has_column_privilege('pg_authid', 'rolpassword', 'SELECT')"
 
-// hashSourcesQuery tells by which way the monitor's login can read secrets: from the catalog, or by
-// one of the functions that are installed for PgBouncer. Such a function is only taken if it is
-// a superuser's and runs with his rights. Whoever may create functions could make another
-// one, which knows secrets of its own; so that is asked again with each question.
-const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + // since 16
+// hashSourcesQuery finds out how the monitor can read password hashes. It returns scram_iterations,
+// whether pg_authid is readable, and a query that calls one of the lookup functions commonly
+// installed for PgBouncer. Such a function must be SECURITY DEFINER and owned by a superuser. Any
+// role that may create functions could replace it by one that returns hashes of its own choice, so
+// the returned query repeats that check each time.
+const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + // NULL before PostgreSQL 16
 	" " + canReadHashesSQL + "," +
 	" (SELECT format('SELECT * FROM %I.%I($1::%s) WHERE EXISTS (SELECT FROM pg_catalog.pg_proc p JOIN pg_catalog.pg_roles o ON o.oid = p.proowner" +
 	" WHERE p.oid = pg_catalog.to_regprocedure(%L) AND p.prosecdef AND o.rolsuper)'," +
@@ -47,26 +49,30 @@ const hashSourcesQuery = "SELECT current_setting('scram_iterations', true)," + /
 	" AND p.prosecdef AND has_function_privilege(p.oid, 'EXECUTE')" +
 	" JOIN pg_roles o ON o.oid = p.proowner AND o.rolsuper ORDER BY known.i LIMIT 1)"
 
-// catalogHashQuery reads secrets from the catalog.
+// catalogHashQuery reads a role's password hash from pg_authid.
 const catalogHashQuery = "SELECT rolname, rolpassword FROM pg_catalog.pg_authid WHERE rolname = $1::pg_catalog.name"
 
-// verifierQuery prepares the question for a role, given twice. way is a query that returns a
-// role's name and secret, as PgBouncer's auth_query does. The text around it names the schema of
-// every type, function and operator, because it may run with any search path.
+// verifierQuery returns the PREPARE statement for looking up a credential. Both parameters are the
+// role's name. source is a query that returns a role's name and password hash, as PgBouncer's
+// auth_query does. The text around it qualifies every type, function and operator, because it may
+// run with any search path.
 func verifierQuery(source string) string {
 	return "PREPARE verifier(pg_catalog.unknown, pg_catalog.text) AS SELECT r.rolname, r.rolcanlogin," +
 		" (r.rolvaliduntil OPERATOR(pg_catalog.>) pg_catalog.now()) IS FALSE, q.secret" +
 		" FROM (" + strings.TrimRight(source, "; \t\r\n") + "\n) AS q(name, secret) JOIN pg_catalog.pg_roles r ON r.rolname OPERATOR(pg_catalog.=) $2::pg_catalog.name"
 }
 
-// hashStatement is the state of the prepared statement that reads password hashes on one connection.
+// hashStatement is the state of the prepared statement that reads password hashes on one
+// connection.
 type hashStatement struct {
-	prepared   bool   // the line can ask for secrets
-	setPath    string // the command that sets the search path for reading secrets
-	iterations int    // of hashing that servers give new secrets; 0: not known
+	prepared   bool   // the statement exists, so the connection can read password hashes
+	setPath    string // the command that sets the search path for the statement
+	iterations int    // the server's scram_iterations; 0 if unknown
 }
 
-// prepareHashQuery prepares the line for asking for secrets, if there is a way.
+// prepareHashQuery prepares the statement that reads password hashes, running its SQL through
+// query. lookup is Options.Lookup. If the hashes cannot be read, it returns nil and h.prepared
+// stays false.
 func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) ([][]string, error)) error {
 	if h.prepared || lookup == "off" {
 		return nil
@@ -94,17 +100,17 @@ func (h *hashStatement) prepareHashQuery(lookup string, query func(sql string) (
 	return err
 }
 
-// queryCredentials fills in what servers keep of roles. What is wrong with one name is not to be the
-// others' loss.
+// queryCredentials looks up users and stores their credentials in roles. If the combined query
+// fails, it queries each user separately, so that one bad name does not fail the other logins.
 func (r *roleCache) queryCredentials(roles map[string]*credential, users []string) error {
 	if len(users) == 0 {
 		return nil
 	}
 	err := r.tryQueryCredentials(roles, users)
-	if r.line == nil { // not connected: nothing is known about the way
+	if r.line == nil { // not connected, so it is unknown whether hashes are readable
 		return err
 	}
-	if backend.Refused(err) { // the way is gone, and there may be another
+	if backend.Refused(err) { // the source of hashes may be gone; a new connection looks for another
 		r.closeConn()
 		err = r.tryQueryCredentials(roles, users)
 	}
@@ -125,7 +131,8 @@ func (r *roleCache) queryCredentials(roles map[string]*credential, users []strin
 	return err
 }
 
-// tryQueryCredentials asks for the secrets of users.
+// tryQueryCredentials makes one attempt to look up the credentials of users and to store them in
+// roles.
 func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []string) error {
 	rows, err := r.withConn(func() ([][]string, error) {
 		if err := r.prepareHashQuery(r.auth.config.Load().Auth.Lookup, r.queryOpenConn); err != nil || !r.prepared {
@@ -139,7 +146,7 @@ func (r *roleCache) tryQueryCredentials(roles map[string]*credential, users []st
 	return r.storeCredentials(roles, users, rows)
 }
 
-// credentialsSQL asks for the secrets of users.
+// credentialsSQL returns the query string that looks up the credentials of users.
 func (r *roleCache) credentialsSQL(users []string) string {
 	var sql strings.Builder
 	sql.WriteString(r.setPath)
@@ -149,7 +156,8 @@ func (r *roleCache) credentialsSQL(users []string) string {
 	return sql.String()
 }
 
-// storeCredentials takes in what a server has said of users.
+// storeCredentials fills roles and the cache from the rows that a server returned for users. A user
+// without a row gets an empty credential and is removed from the cache.
 func (r *roleCache) storeCredentials(roles map[string]*credential, users []string, rows [][]string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()

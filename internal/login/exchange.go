@@ -11,8 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// authenticateByCredential has the client prove that it knows the password that k was made of. Where
-// nobody can log in the conversation is the same, and so is what it ends with.
+// authenticateByCredential verifies by SCRAM or MD5 that the client knows the password of cred. If
+// no password can be correct, for example because the role does not exist, the client sees the same
+// exchange and error as for a wrong password.
 func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method) error {
 	v, reason := cred.Verifier, "the password is wrong"
 	switch {
@@ -41,8 +42,8 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 	return at.finishAuthentication(cred, func(secret *auth.Secret) { secret.LearnKeys(keys) })
 }
 
-// finishAuthentication goes on with a client that has proved who it is: only such a one is told that its
-// role may not log in.
+// finishAuthentication completes the login of a client whose password is correct. Only such a
+// client is told that its role may not log in.
 func (at *Attempt) finishAuthentication(cred *credential, addKeys func(*auth.Secret)) error {
 	if !cred.canLogIn {
 		return newRefusal(sqlstate.InvalidAuthorization, `role "`+at.key.user+`" is not permitted to log in`, "the role is NOLOGIN")
@@ -50,7 +51,8 @@ func (at *Attempt) finishAuthentication(cred *credential, addKeys func(*auth.Sec
 	return at.confirmWithServer(cred, addKeys)
 }
 
-// authenticateSCRAM speaks SCRAM-SHA-256 with the client. Its proof tells keys.
+// authenticateSCRAM runs a SCRAM-SHA-256 exchange with the client and returns the keys recovered
+// from its proof. reason is logged if the proof is wrong.
 func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys, error) {
 	var binding auth.Binding
 	if at.tls != nil {
@@ -59,7 +61,7 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	var exchange *auth.Server
 	begin := func() { exchange = auth.NewServer(v, at.tls != nil, binding) }
 	if v.Method() == auth.Password {
-		at.client.Task.Offload(begin) // it is hashed when it is asked for first
+		at.client.Task.Offload(begin) // the first use of a plain password hashes it, which is slow
 	} else {
 		begin()
 	}
@@ -97,7 +99,8 @@ func (at *Attempt) authenticateSCRAM(v auth.Verifier, reason string) (auth.Keys,
 	return keys, nil
 }
 
-// authenticateMD5 asks for the hash of the password.
+// authenticateMD5 runs an MD5 password exchange with the client. reason is logged if the response
+// is wrong.
 func (at *Attempt) authenticateMD5(v auth.Verifier, reason string) error {
 	var salt [4]byte
 	_, _ = rand.Read(salt[:]) // never fails
@@ -108,7 +111,8 @@ func (at *Attempt) authenticateMD5(v auth.Verifier, reason string) error {
 	return at.concludePasswordCheck(v.CheckMD5(at.key.user, answer, salt), reason)
 }
 
-// requestPassword asks for a PasswordMessage.
+// requestPassword sends an authentication request and returns the text of the client's
+// PasswordMessage, which must not be empty.
 func (at *Attempt) requestPassword(request []byte) (string, error) {
 	body, err := at.requestResponse(request, wire.MaxPassword, "password")
 	if err != nil {
@@ -124,7 +128,8 @@ func (at *Attempt) requestPassword(request []byte) (string, error) {
 	return text, nil
 }
 
-// requestResponse sends a question and returns the body of the answer, whose length word may be most.
+// requestResponse sends an authentication request and returns the body of the client's response.
+// maxLen bounds the response's length field, and kind names the expected response in errors.
 func (at *Attempt) requestResponse(request []byte, maxLen int, kind string) ([]byte, error) {
 	if _, err := at.client.Conn.Write(request); err != nil {
 		return nil, clienterr.ErrDisconnect
@@ -157,7 +162,8 @@ func (at *Attempt) requestResponse(request []byte, maxLen int, kind string) ([]b
 	}
 }
 
-// toWireError turns a refusal of package auth into what the client is told.
+// toWireError converts an *auth.Error into the error for the client. It returns other errors
+// unchanged.
 func toWireError(err error) error {
 	if clientErr, ok := errors.AsType[*auth.Error](err); ok {
 		return &wire.Error{Code: clientErr.Code, Message: clientErr.Message, Detail: clientErr.Detail}

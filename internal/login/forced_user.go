@@ -3,7 +3,7 @@ package login
 import "github.com/lsnproxy/lsnproxy/internal/auth"
 
 // A database can force the role that server connections log in as (Policy.ServerUser). The client
-// first authenticates as itself. After that the session is one of the forced role in every
+// first authenticates as itself. After that the session belongs to the forced role in every
 // respect: account check, pools and limits.
 
 // hasForcedUser reports whether the session will use other credentials than the client's own.
@@ -29,9 +29,9 @@ func (at *Attempt) WithForcedUser() *Attempt {
 
 type forcedLogin struct{ user, password string }
 
-// ServerSecret returns what logs in to servers as user in a database with that policy. A
-// database's password is kept apart from the role's own secret. Otherwise it would also serve
-// clients that ask for that role in other databases.
+// ServerSecret returns the secret that logs in to servers as user in a database with the policy p.
+// A database's forced password is kept apart from the role's own secret. Otherwise it would also
+// serve clients that ask for that role in other databases.
 func (a *Authenticator) ServerSecret(user string, p Policy) *auth.Secret {
 	if p.ServerUser != user || p.ServerPassword == "" {
 		return a.RoleSecret(user)
@@ -40,7 +40,7 @@ func (a *Authenticator) ServerSecret(user string, p Policy) *auth.Secret {
 	secret, ok := a.forcedSecrets.Load(key)
 	if !ok {
 		fresh := auth.NewSecret(user)
-		v, _ := auth.ParseVerifier(key.password) // if it is unusable, the servers refuse the login
+		v, _ := auth.ParseVerifier(key.password) // if the password is unusable, the servers refuse the login
 		addConfiguredPassword(fresh, v, key.password)
 		secret, _ = a.forcedSecrets.LoadOrStore(key, fresh)
 	}

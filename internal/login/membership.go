@@ -39,7 +39,7 @@ var membershipParams = []wire.Param{
 
 const (
 	membershipTimeout     = 5 * time.Second // for connecting and one query
-	membershipIdleTimeout = time.Second     // then the connection is closed, so that it delays no server's shutdown
+	membershipIdleTimeout = time.Second     // an idle connection is closed after this, so that it delays no server's shutdown
 )
 
 // membershipLookup queues requests for a goroutine that runs only while there are any.
@@ -53,7 +53,7 @@ type membershipRequest struct {
 	user  string
 	waker reactor.Waker
 
-	done  atomic.Bool // the following are set
+	done  atomic.Bool // true once roles and err are set
 	roles []string
 	err   error
 }
@@ -86,7 +86,7 @@ func (a *Authenticator) queueMembershipRequest(r *membershipRequest) {
 	if l.wake == nil {
 		wake := make(chan struct{}, 1)
 		l.wake = wake
-		a.env.Background.Go(func() { a.serveMembershipRequests(wake) }) // Server.Close waits for it
+		a.env.Background.Go(func() { a.serveMembershipRequests(wake) })
 	}
 	select {
 	case l.wake <- struct{}{}:
@@ -94,7 +94,8 @@ func (a *Authenticator) queueMembershipRequest(r *membershipRequest) {
 	}
 }
 
-// serveMembershipRequests answers requests until none has come for membershipIdleTimeout.
+// serveMembershipRequests serves requests until none has arrived for membershipIdleTimeout, or the
+// proxy shuts down.
 func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 	l := &a.memberships
 	conn := membershipConn{auth: a}
@@ -129,18 +130,18 @@ func (a *Authenticator) serveMembershipRequests(wake <-chan struct{}) {
 	}
 }
 
-// membershipConn is the monitor's connection to the leader for these queries.
+// membershipConn is the monitor's connection to the leader for membership queries.
 type membershipConn struct {
 	auth   *Authenticator
 	line   *backend.Line
-	server *topology.Node // as it was when line was opened; its address may since lead to another server
+	server *topology.Node // the node when line was opened; its address may lead to another server by now
 }
 
-// resolveBatch sets the roles of all requests.
+// resolveBatch queries the leader and sets the roles of every request in batch.
 func (m *membershipConn) resolveBatch(batch []*membershipRequest) error {
 	sql, reused := membershipsSQL(batch), m.line != nil
 	rows, err := m.query(sql)
-	if err != nil && reused { // the server may have closed it
+	if err != nil && reused { // the server may have closed the idle connection
 		rows, err = m.query(sql)
 	}
 	if err != nil {

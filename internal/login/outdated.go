@@ -15,7 +15,8 @@ import (
 // that was read last. That proves nothing by itself, because the password may have changed since.
 // A server has to accept the same proof on a new connection.
 
-// confirmOutdated decides on a client whose proof matches the outdated credential k.
+// confirmOutdated decides whether to admit a client whose proof matches the outdated credential
+// cred.
 func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret)) error {
 	secret := auth.NewSecret(at.key.user)
 	addKeys(secret)
@@ -41,7 +42,8 @@ func (at *Attempt) confirmOutdated(cred *credential, addKeys func(*auth.Secret))
 	return nil
 }
 
-// confirmForConsole does not wait for a server. If none can be reached, k counts for consoleGrace.
+// confirmForConsole is confirmOutdated for the console, which does not wait for a server. If none
+// is reachable, cred is accepted for consoleGrace after it was read.
 func (at *Attempt) confirmForConsole(cred *credential, secret *auth.Secret) error {
 	v := at.auth.env.Board.View()
 	if node := ServingNode(v); node != placement.NoNode {

@@ -7,8 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// authenticatePeer takes the kernel's word on which system user is at the other end of a Unix socket
-// ("Peer Authentication" in the manual).
+// authenticatePeer asks the kernel which operating system user is at the other end of the Unix
+// socket, and checks that this user may log in as the role ("Peer Authentication" in the PostgreSQL
+// manual).
 func (at *Attempt) authenticatePeer(o *Options, required auth.Requirement) error {
 	refused := func(reason string) error { return authenticationError(at, auth.Peer, reason) }
 	if at.ip.IsValid() {

@@ -8,16 +8,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// Role is what a server tells of a role to who wants to know how its clients can log in.
+// Role is what a server reports about a role, for checking how its clients can log in.
 type Role struct {
 	Exists   bool
-	MayLogin bool        // with LOGIN, and before VALID UNTIL
-	Readable bool        // the proxy may read what the server keeps of passwords
-	Method   auth.Method // of what it keeps of the role's; "": nothing, or it is not readable
+	MayLogin bool        // the role has LOGIN, and its VALID UNTIL has not passed
+	Readable bool        // the proxy may read password hashes
+	Method   auth.Method // the kind of the role's password hash; "" if it has none or the hash is not readable
 }
 
-// LookUpRole asks the server at address for a role, with the login and in the way in which
-// sessions are logged in: lookup is that of Auth.
+// LookUpRole connects to the server at address with login and looks up the role user in the same
+// way as a client's login does. lookup is the value of Options.Lookup.
 func LookUpRole(ctx context.Context, address string, login backend.Login, lookup, user string) (role Role, err error) {
 	login.Params = lookupParams
 	line, err := backend.Open(ctx, address, login)
@@ -42,7 +42,7 @@ func LookUpRole(ctx context.Context, address string, login backend.Login, lookup
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
 	if len(rows) == 1 && len(rows[0]) == 4 {
-		v, _ := auth.ParseVerifier(rows[0][3]) // what cannot be used is none
+		v, _ := auth.ParseVerifier(rows[0][3]) // an invalid hash counts as none
 		role.Method = v.Method()
 	}
 	return role, nil

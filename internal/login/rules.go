@@ -9,13 +9,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// This file decides what a client must do to log in, and refuses those that the configuration
-// excludes whatever they prove.
+// This file decides how a client must authenticate, and refuses clients that the configuration
+// excludes regardless of their credentials.
 
 // findRequirement returns what the hba file, the rules or the default method require of the client.
 func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 	conn := auth.Connection{User: at.key.user, Database: at.Database, Address: at.ip, TLS: at.tls != nil}
-	if at.Replication == PhysicalReplication { // whatever database it names, it copies all of them
+	if at.Replication == PhysicalReplication { // physical replication copies all databases, whichever one the client names
 		conn.Database = ""
 	}
 	if o.HBA == nil {
@@ -40,8 +40,8 @@ func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 	return entry.Requirement, nil
 }
 
-// ruleMessage is how PostgreSQL begins an error, for an ordinary connection and for physical
-// replication.
+// ruleMessage is the beginning of one of PostgreSQL's pg_hba.conf errors, for an ordinary
+// connection and for physical replication.
 type ruleMessage struct{ ordinary, physical string }
 
 var (
@@ -63,7 +63,8 @@ func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
 	return r
 }
 
-// loginEnvironment answers what entries of the hba and ident files ask about a client.
+// loginEnvironment implements auth.Environment for one login: it supplies the facts that entries of
+// the hba and ident files depend on.
 type loginEnvironment struct {
 	c *Attempt
 }
@@ -117,7 +118,8 @@ func (at *Attempt) refuseUnlisted(o *Options, method auth.Method) error {
 	return err
 }
 
-// authenticationError is the error that PostgreSQL reports for a failure with that method.
+// authenticationError returns the error that PostgreSQL reports when authentication by method
+// fails.
 func authenticationError(at *Attempt, method auth.Method, reason string) error {
 	name, ok := map[auth.Method]string{auth.Trust: `"trust"`, auth.Cert: "certificate", auth.Peer: "Peer"}[method]
 	if !ok {
@@ -132,9 +134,9 @@ func (at *Attempt) checkDatabase() error {
 	switch {
 	case at.Policy.Unlisted:
 		return newRefusal(sqlstate.InvalidCatalogName, `database "`+at.Database+`" does not exist`, "the database is not listed in databases")
-	case at.Replication != NoReplication && at.Policy.ReadOnly: // they go to the leader, and can run SQL or create slots there
+	case at.Replication != NoReplication && at.Policy.ReadOnly: // replication connections go to the leader, and can run SQL or create slots there
 		return newRefusal(sqlstate.InvalidAuthorization, `replication connections to read-only database "`+at.Database+`" are not allowed`, "the database is read_only")
-	case at.Replication == PhysicalReplication && at.Policy.ServerUser != "": // it would reach beyond this database
+	case at.Replication == PhysicalReplication && at.Policy.ServerUser != "": // physical replication would expose the other databases too
 		return newRefusal(sqlstate.InvalidAuthorization, `physical replication connections to database "`+at.Database+`" are not allowed`, "the database has a forced user")
 	}
 	return nil

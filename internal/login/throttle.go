@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	maxFailures           = 10          // failed proofs from an address in a minute: from then on answers wait
-	failureWindow         = time.Minute // for as long as the count goes back
-	failureDelay          = time.Second // is how long they wait
-	maxThrottledAddresses = 10_000      // addresses that are counted
+	maxFailures           = 10          // failed password checks from one address after which responses are delayed
+	failureWindow         = time.Minute // how long failures are counted, starting at the first
+	failureDelay          = time.Second // the delay of each response to a throttled address
+	maxThrottledAddresses = 10_000      // the most addresses whose failures are counted
 )
 
-// throttle counts failed proofs by where they come from.
+// throttle counts failed password checks by client address. It is safe for concurrent use.
 type throttle struct {
 	mu     sync.Mutex
 	counts boundedMap[netip.Addr, *failureCount]
@@ -29,7 +29,8 @@ type failureCount struct {
 	since time.Time
 }
 
-// throttleKey is what is blamed: of IPv6 a host has a whole network.
+// throttleKey returns the address under which failures are counted. For IPv6 that is the /64
+// network, because one host can use all of it.
 func throttleKey(a netip.Addr) netip.Addr {
 	if a.Is6() {
 		p, _ := a.WithZone("").Prefix(64)
@@ -38,7 +39,7 @@ func throttleKey(a netip.Addr) netip.Addr {
 	return a
 }
 
-// recordFailure counts a failure.
+// recordFailure counts a failed password check from the address a.
 func (t *throttle) recordFailure(a netip.Addr) {
 	now := time.Now()
 	t.mu.Lock()
@@ -54,7 +55,8 @@ func (t *throttle) recordFailure(a netip.Addr) {
 	entry.count++
 }
 
-// exceedsLimit reports whether there were too many.
+// exceedsLimit reports whether the address a has had at least maxFailures within the current
+// failureWindow.
 func (t *throttle) exceedsLimit(a netip.Addr) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -62,8 +64,9 @@ func (t *throttle) exceedsLimit(a netip.Addr) bool {
 	return entry != nil && entry.count >= maxFailures && time.Since(entry.since) < failureWindow
 }
 
-// concludePasswordCheck is what comes of a proof; why is for the log. Who guesses passwords is to wait for
-// the answer, whatever it is, or no answer would be one.
+// concludePasswordCheck returns nil if the password was correct. Otherwise it counts the failure
+// and returns a refusal with reason for the log. A remote client at a throttled address is delayed
+// in both cases, or the absence of a delay would reveal a correct guess.
 func (at *Attempt) concludePasswordCheck(correct bool, reason string) error {
 	t := &at.auth.throttle
 	if !at.local && t.exceedsLimit(at.ip) {
@@ -79,13 +82,14 @@ func (at *Attempt) concludePasswordCheck(correct bool, reason string) error {
 	return wrongPasswordError(at, reason)
 }
 
-// wrongPasswordError is what PostgreSQL says whatever the reason is.
+// wrongPasswordError returns the error that PostgreSQL reports for any failed password check.
+// reason is only for the log.
 func wrongPasswordError(at *Attempt, reason string) error {
 	return newRefusal(sqlstate.InvalidPassword, `password authentication failed for user "`+at.key.user+`"`, reason)
 }
 
-// LogRefusal tells the operator why a client was refused. Clients are told no more than
-// PostgreSQL tells them.
+// LogRefusal logs and counts err if it is a refused login, and ignores other errors and nil. The
+// log gets the real reason; the client is told no more than PostgreSQL would tell it.
 func (at *Attempt) LogRefusal(err error) {
 	var reason string
 	if r, ok := errors.AsType[*refusal](err); ok {

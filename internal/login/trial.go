@@ -15,16 +15,17 @@ import (
 
 // The catalog does not show everything that a server checks at login: LDAP, the validity of a
 // token, an extension's hook. The proxy finds out with a trial login. All sessions that need the
-// same answer share one trial, and its result expires.
+// same check share one trial, and its result expires.
 
 // trialTimeout bounds one trial login.
 const trialTimeout = 5 * time.Second
 
-// Trial is one trial login, running or finished.
+// Trial is a login to a server that is made only to see whether the server accepts it. It may be
+// running or finished, and is safe for concurrent use.
 type Trial struct {
 	started topology.Instant
 
-	done     atomic.Bool // admitted and err are set
+	done     atomic.Bool // true once admitted and err are set
 	admitted bool
 	err      error
 
@@ -34,12 +35,13 @@ type Trial struct {
 
 // trialKey identifies the trials of an account that have the same result.
 type trialKey struct {
-	fingerprint string       // of the startup parameters
+	fingerprint string       // identifies the startup parameters
 	secret      *auth.Secret // nil: the trial has no password
-	replication Replication  // of a trial without a password, which has no other parameters
+	replication Replication  // set only for a trial without a password, which has no other parameters
 }
 
-// newPassedTrial stands for a connection that was opened for another purpose.
+// newPassedTrial returns a finished, successful Trial for a connection that was dialed for another
+// purpose.
 func newPassedTrial(dialed topology.Instant) *Trial {
 	t := &Trial{started: dialed, admitted: true}
 	t.done.Store(true)
@@ -54,7 +56,7 @@ func (t *Trial) IsReusable(maxAge time.Duration) bool {
 // startTrial runs login in the background.
 func (a *Authenticator) startTrial(login func(context.Context) (admitted bool, err error)) *Trial {
 	t := &Trial{started: topology.Now()}
-	a.env.Background.Go(func() { // ends within trialTimeout; Server.Close waits for it
+	a.env.Background.Go(func() { // ends within trialTimeout
 		ctx, cancel := context.WithTimeout(a.ctx, trialTimeout)
 		defer cancel()
 		t.admitted, t.err = login(ctx)
@@ -112,8 +114,9 @@ func (a *Authenticator) RecheckInterval() time.Duration {
 	return o.Recheck
 }
 
-// trialFunc returns a trial that opens a connection to node and closes it. A full server is no
-// error: its limits apply to server connections, and clients share those that are open.
+// trialFunc returns the function for a trial that opens a connection to node and closes it. A full
+// server is not an error: its limits apply to server connections, and clients share those that are
+// open.
 func (a *Authenticator) trialFunc(node int, login backend.Login) func(context.Context) (bool, error) {
 	address := a.env.Board.View().Nodes[node].Address
 	login.Verify = a.env.Watcher.Verifier(node)

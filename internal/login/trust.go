@@ -22,14 +22,15 @@ import (
 // because it has identified the proxy, by peer, ident or a certificate. That is not trust: the
 // client would gain the proxy's identity.
 
-// consoleGrace is how long the console relies on a server's last answer about a user while no
-// server can be reached. Operators need the console most during an outage.
+// consoleGrace is how long the console relies on the last lookup result for a user while no server
+// is reachable. Operators need the console most during an outage.
 const consoleGrace = time.Hour
 
-// isTrusted reports whether the servers trust the proxy's host for the client's role.
+// isTrusted reports whether the servers trust the proxy's host for the client's role, so that they
+// require no password.
 func (at *Attempt) isTrusted() (trusted bool, err error) {
 	at.lookedUpAt = time.Now()
-	wantCredential := at.auth.cache.hasCredential(at.key.user) // it will most likely have to again
+	wantCredential := at.auth.cache.hasCredential(at.key.user) // the role has needed a password before, so it probably will again
 	account, credential, err := at.auth.cache.lookUp(&at.client, at.key, wantCredential)
 	if err != nil {
 		return false, err
@@ -47,8 +48,8 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 	return trusted, err
 }
 
-// isTrustedForConsole is isTrusted for the console, which does not wait for a server. A user whom the
-// server refuses may still have a configured password.
+// isTrustedForConsole is isTrusted for the console, which does not wait for a server. It returns no
+// error, because a user that the server refuses may still have a configured password.
 func (at *Attempt) isTrustedForConsole() bool {
 	if node := ServingNode(at.auth.env.Board.View()); node != placement.NoNode {
 		trusted, err := at.trustTrial(node).Wait(at.client.Task)
@@ -70,7 +71,7 @@ func (r *roleCache) recordTrust(user string, trusted bool) {
 	}
 }
 
-// wasTrusted reports whether a server did so within consoleGrace.
+// wasTrusted reports whether a server has trusted this host for user within consoleGrace.
 func (r *roleCache) wasTrusted(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -101,8 +102,8 @@ func (a *Authenticator) trustsHost(ctx context.Context, node int, address string
 	case !authenticated:
 		return false, err
 	}
-	// If the server refused after authentication, the client is told so when it goes on. A
-	// console user does not have to be a role.
+	// If the server refused the login after authentication, the client gets that error later in its
+	// login. A console user does not have to be a role.
 	if strings.HasPrefix(address, "/") || login.TLS != nil && login.TLS.Certificate != nil {
 		return false, err
 	}

@@ -5,17 +5,19 @@ import (
 	"strings"
 )
 
-// A node's address is host:port, or folder:port for the Unix socket in that folder. Where a name has the addresses
-// of several servers each of them is a node, name/address:port. Connections go to the address, and the name is
-// what the certificate is for.
+// A node's address is host:port, or directory:port for the Unix socket in that directory. If a DNS
+// name resolves to several servers, each of them is a node with the address name/host:port.
+// Connections go to the host, and the certificate is verified against the name.
 
-// Among returns the address of the node that is at host, one of those that the name in name:port stands for.
+// Among returns the address name/host:port for host, which is one of the servers that the name in
+// node (name:port) resolves to.
 func Among(node, host string) string {
 	name, port, _ := net.SplitHostPort(node)
 	return net.JoinHostPort(name+"/"+host, port)
 }
 
-// Split parts a node's address into the name that its certificate is for, and where it is.
+// Split splits a node's address into the name to verify the certificate against, and the host and
+// port to connect to.
 func Split(address string) (name, host, port string, err error) {
 	name, port, err = net.SplitHostPort(address)
 	if i := strings.IndexByte(name, '/'); i > 0 {
@@ -24,7 +26,8 @@ func Split(address string) (name, host, port string, err error) {
 	return name, name, port, err
 }
 
-// Node returns a node's address as the configuration has it: without which of several servers it is.
+// Node returns a node's address as it is configured: name/host:port becomes name:port, and other
+// addresses are unchanged.
 func Node(address string) string {
 	if name, host, port, err := Split(address); err == nil && name != host {
 		return net.JoinHostPort(name, port)

@@ -14,19 +14,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// errHandshake: encryption was agreed upon, and failed.
+// errHandshake wraps a failed TLS handshake, or an invalid response to the SSLRequest.
 var errHandshake = errors.New("TLS handshake")
 
-// Encrypt has a connection to host, on which nothing was said yet, encrypted as t says. After
-// an error the caller closes c.
+// Encrypt negotiates TLS as t requires on c, a new connection to host on which nothing has been
+// sent. After an error the caller must close c.
 func (t *TLS) Encrypt(ctx context.Context, c net.Conn, host string) (net.Conn, error) {
 	config, required := t.Config(host)
 	return negotiateTLS(ctx, c, config, required, new(bool))
 }
 
-// negotiateTLS asks the server for TLS ("SSL Session Encryption" in the manual). Exactly one byte
-// of the answer is read: what comes behind it must be part of the handshake. shown tells whether
-// the server was shown our certificate.
+// negotiateTLS sends an SSLRequest and runs the handshake ("SSL Session Encryption" in the
+// PostgreSQL manual). It reads exactly one byte of the response, so any bytes after that must be
+// part of the handshake. It sets *sentCert if the proxy presents its certificate. If config is nil,
+// it returns c unchanged.
 func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required bool, sentCert *bool) (net.Conn, error) {
 	if config == nil {
 		return c, nil
@@ -43,7 +44,7 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 		return c, nil
 	case answer[0] == 'N':
 		return c, errors.New("server does not support SSL, but SSL was required")
-	case answer[0] != 'S': // an error, of the server or of whoever stands between: nobody vouches for its text
+	case answer[0] != 'S': // probably an error message; its text is unauthenticated, so it is not shown
 		return c, fmt.Errorf("%w: the server answers the request for it with %q", errHandshake, answer[0])
 	}
 	if getCertificate := config.GetClientCertificate; getCertificate != nil {
@@ -60,8 +61,9 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 	return t, nil
 }
 
-// Dialer has the connections to host that dial makes encrypted as t says, for pgconn. That
-// takes them for its own, channel binding and cancel requests included.
+// Dialer wraps dial so that connections to host use TLS as t requires. pgconn treats such a
+// connection like one that it has encrypted itself, including for channel binding and cancel
+// requests.
 func (t *TLS) Dialer(host string, dial pgconn.DialFunc) pgconn.DialFunc {
 	return func(ctx context.Context, network, address string) (net.Conn, error) {
 		raw, err := dial(ctx, network, address)
@@ -80,22 +82,25 @@ func (t *TLS) Dialer(host string, dial pgconn.DialFunc) pgconn.DialFunc {
 	}
 }
 
-// Optional reports whether to try without encryption after err. As libpq does with
-// sslmode=prefer: pg_hba.conf may want it so, or the two have no version in common.
+// Optional reports whether a login that failed with err should be retried without TLS, as libpq
+// does with sslmode=prefer. pg_hba.conf may admit only unencrypted connections, or the two sides
+// may have no TLS version in common.
 func (t *TLS) Optional(host string, err error) bool {
 	config, required := t.Config(host)
 	return config != nil && !required && (isRefusedByHBA(err) || errors.Is(err, errHandshake))
 }
 
-// isRefusedByHBA reports whether no line of pg_hba.conf allows a login, or one rejects it.
+// isRefusedByHBA reports whether err means that no entry of pg_hba.conf matches the login, or that
+// an entry rejects it.
 func isRefusedByHBA(err error) bool {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	method, authenticated := Verdict(err)
 	return ok && refused.Code == sqlstate.InvalidAuthorization && method == "" && !authenticated
 }
 
-// Telling is what became of two tries, encrypted and then plain: the second, unless it says no
-// more than that it had to be encrypted.
+// Telling returns the more informative result of two login attempts, the first with TLS and the
+// second without. That is the second result, unless it only says that pg_hba.conf refuses
+// unencrypted connections.
 func Telling(encrypted, plain error) error {
 	if isRefusedByHBA(plain) {
 		return encrypted
@@ -103,8 +108,8 @@ func Telling(encrypted, plain error) error {
 	return plain
 }
 
-// Guard is for pgconn, as AfterNetConnect: it tells no password in clear to a server over a
-// line that others may read.
+// Guard is an AfterNetConnect hook for pgconn. It forbids cleartext passwords on an unencrypted
+// connection to another host.
 func Guard(_ context.Context, config *pgconn.Config, c net.Conn) (net.Conn, error) {
 	if _, encrypted := c.(*tls.Conn); !encrypted && !isLocal(c.RemoteAddr()) {
 		config.RequireAuth = "!password"

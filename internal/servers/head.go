@@ -10,12 +10,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// responsePrefix is how a server begins. One that cannot make a process for the connection, for want of
-// memory or of a process, says so in the form of the protocol's version 2
-// (report_fork_failure_to_client in postmaster.c): an E and a text.
+// responsePrefix holds the first bytes that a server sent. A server that cannot fork a process for
+// the connection reports that in the format of protocol version 2, an "E" followed by text
+// (report_fork_failure_to_client in postmaster.c).
 type responsePrefix []byte
 
-// maxResponsePrefix is how much of it is remembered.
+// maxResponsePrefix is the number of bytes that a responsePrefix keeps.
 const maxResponsePrefix = 256
 
 func (h *responsePrefix) add(b []byte) {
@@ -24,8 +24,9 @@ func (h *responsePrefix) add(b []byte) {
 	}
 }
 
-// forkFailure gives what was said in that form, as an error that names the want of resources;
-// nil: nothing. As a length, no text is one that a message may have.
+// forkFailure returns the version 2 error that the server sent, with the SQLSTATE
+// insufficient_resources, or nil if there is none. The formats can be told apart because four bytes
+// of text, read as a length, exceed maxLoginBytes.
 func (h responsePrefix) forkFailure() *pgconn.PgError {
 	if len(h) < 5 || h[0] != 'E' || binary.BigEndian.Uint32(h[1:]) <= maxLoginBytes {
 		return nil

@@ -13,12 +13,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// Identity tells one running server from every other. A base backup has the same system identifier and
-// settings as its source, and hosts behind a balancer can report the same address, but the postmaster's
-// start time is not on disk. A restart changes the identity. The zero value means unknown.
+// Identity distinguishes one running server from every other. A base backup has the same system
+// identifier and settings as its source, and hosts behind a load balancer can report the same
+// address, but the postmaster's start time is not on disk. A restart changes the identity. The zero
+// value means unknown.
 type Identity struct {
 	Run  int64 // start time of the postmaster, in microseconds since the Unix epoch
-	Port int   // the server's own setting, which separates servers that one host started together
+	Port int   // the server's port setting; distinguishes servers that started together on one host
 
 	// Physical replaces the other fields on a physical replication connection, which cannot run SQL.
 	Physical *Physical
@@ -75,15 +76,15 @@ func parsePhysical(row []string, standby bool) (Identity, error) {
 
 // identityRequest is the state of a connection's query for the server's identity.
 type identityRequest struct {
-	pending  bool // the answer has not been read
+	pending  bool // the response has not been read
 	physical bool
 	identity Identity
 	err      error
 }
 
-// RequestIdentity queues the query for the server's identity without flushing it, so that it shares a round
-// trip with the caller's first query. The caller must call ReadIdentity before it reads any other answer.
-// replication is the connection's startup parameter of that name.
+// RequestIdentity queues the query for the server's identity without flushing it, so that it shares
+// a round trip with the caller's first query. The caller must call ReadIdentity before it reads any
+// other response. replication is the connection's startup parameter of that name.
 func (c *Conn) RequestIdentity(replication string) {
 	c.request = identityRequest{pending: true, physical: isPhysical(replication)}
 	sql := IdentityQuery
@@ -99,8 +100,8 @@ func isPhysical(replication string) bool {
 	return v == "on" || v != "" && strings.ContainsRune("ty1", rune(v[0]))
 }
 
-// ReadIdentity flushes the request and reads its answer, if one is pending. It returns an error only if the
-// connection failed; Identity returns the result.
+// ReadIdentity flushes the request and reads its response, if one is pending. It returns an error
+// only if the connection failed; Identity returns the result.
 func (c *Conn) ReadIdentity() error {
 	r := &c.request
 	if !r.pending {
@@ -140,7 +141,8 @@ func (c *Conn) ReadIdentity() error {
 	}
 }
 
-// identityQueryError converts the server's error. The client did not send the query, so a missing privilege gets a hint.
+// identityQueryError converts the server's error for the identity query. It adds a hint for a
+// missing privilege, because the client did not send that query itself.
 func identityQueryError(msg *pgproto3.ErrorResponse) error {
 	err := pgconn.ErrorResponseToPgError(msg)
 	if err.Code == sqlstate.InsufficientPrivilege {

@@ -16,52 +16,57 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// StreamName is the application_name of a proxy's stream of the leader's WAL. It is a WAL sender, but no standby.
+// StreamName is the application_name of the connection on which a proxy streams the leader's WAL.
+// That connection has a WAL sender but is not a standby.
 const StreamName = "lsnproxy-stream"
 
-// Login is whom to log in as, and how.
+// Login holds the role, credentials and options for logging in to a server.
 type Login struct {
 	User, Database string
-	Password       string            // where there is no Secret
-	Secret         *auth.Secret      // what the role proves itself by
-	Parameters     map[string]string // further ones of the startup packet
+	Password       string            // used if Secret is nil
+	Secret         *auth.Secret      // the role's credentials
+	Parameters     map[string]string // additional startup parameters
 	TLS            *TLS
 }
 
-// Conn is a connection that has logged in. It blocks, until Attach moves it to a loop.
+// Conn is a server connection that has logged in. Its I/O blocks until Attach moves it to an event
+// loop. It is not safe for concurrent use.
 type Conn struct {
-	net.Conn // *reactor.TLS if it is encrypted
+	net.Conn // a *reactor.TLS if the connection is encrypted
 	Frontend *pgproto3.Frontend
-	Socket   net.Conn          // below TLS, for socket options; not valid after Attach or Take
-	Peer     net.Addr          // the server itself
-	Reported map[string]string // its parameters
+	Socket   net.Conn          // the connection below TLS, for socket options; invalid once the socket has moved to a loop
+	Peer     net.Addr          // the server's address
+	Reported map[string]string // the ParameterStatus values that the server sent during the login
 	Notices  []byte            // the NoticeResponse messages of the login
 	PID      uint32
 	Key      []byte
 
-	// Demanded is how the server had the role prove itself: auth.SCRAM, auth.MD5,
-	// auth.Password; auth.Cert if it asked for no more than our certificate; "" if for nothing.
+	// Demanded is the authentication method that the server required: auth.SCRAM, auth.MD5 or
+	// auth.Password. It is auth.Cert if the server asked only for the proxy's certificate, and ""
+	// if it asked for nothing.
 	Demanded auth.Method
 
-	readBudget int64 // how many bytes are still taken from the server
+	readBudget int64 // how many more bytes may be read from the server
 	prefix     responsePrefix
-	sentCert   bool // the server was shown our certificate
+	sentCert   bool // the proxy presented its certificate to the server
 
 	request identityRequest
 }
 
-// maxLoginBytes bounds what a server may say before it is ready, and so each message. An error
-// text may be long; what speaks another protocol announces gigabytes.
+// maxLoginBytes bounds the bytes that a server may send before ReadyForQuery, and so the size of
+// each message. It allows a long error text, but not the gigabytes that a peer with another
+// protocol appears to announce.
 const maxLoginBytes = 1 << 20
 
-// Bound says how much is taken from the server from now on, in one message and in all.
+// Bound limits the bytes that are read from the server from now on, per message and in total.
 func (c *Conn) Bound(maxMessage int, maxTotal int64) {
 	c.Frontend.SetMaxBodyLen(maxMessage)
 	c.readBudget = maxTotal
 }
 
-// Open connects to a node's address and logs in. A refusal by the server is a *pgconn.PgError. If it demands what the
-// Secret has no key for, the error is auth.ErrNoKeys, and the server has seen no failed login.
+// Open connects to a node's address and logs in. If the server refuses the login, the error wraps a
+// *pgconn.PgError. If login.Secret lacks the credential that the server asks for, the error is
+// auth.ErrNoKeys, and the server logs no failed login.
 func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 	name, host, portText, err := Split(address)
 	if err != nil {
@@ -83,16 +88,17 @@ func Open(ctx context.Context, address string, login *Login) (*Conn, error) {
 	return c, Telling(err, plain)
 }
 
-// connector is one server to log in to.
+// connector logs in to one server, with up to two attempts.
 type connector struct {
 	*Login
-	network, address, host string // host is the one that its certificate is for
-	encrypted              bool   // as of the last try
+	network, address, host string // host is the name that the certificate must match
+	encrypted              bool   // the last attempt that asked for TLS got it
 }
 
-// connect makes one connection; encrypted, if it may be and the server can.
+// connect opens one connection and logs in. If encrypted is true, it negotiates TLS as the login's
+// TLS options say.
 func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) {
-	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, e.network, e.address) // on a loop it is the reactor's
+	raw, err := (&net.Dialer{KeepAlive: -1}).DialContext(ctx, e.network, e.address) // the event loop sets keepalive when it adopts the socket
 	if err != nil {
 		return nil, err
 	}
@@ -116,7 +122,7 @@ func (e *connector) connect(ctx context.Context, encrypted bool) (*Conn, error) 
 	return c, nil
 }
 
-// logIn logs in.
+// logIn sends the startup packet, authenticates and waits for ReadyForQuery.
 func (e *connector) logIn(c *Conn) error {
 	c.Frontend = pgproto3.NewFrontend(limitedReader{c}, c)
 	c.Frontend.SetMaxBodyLen(maxLoginBytes)
@@ -140,7 +146,7 @@ func (e *connector) logIn(c *Conn) error {
 	return err
 }
 
-// awaitReady takes what a server tells after the login, until it is ready.
+// awaitReady reads the messages after AuthenticationOk, up to ReadyForQuery.
 func (c *Conn) awaitReady() error {
 	for {
 		msg, err := c.receive()
@@ -158,8 +164,8 @@ func (c *Conn) awaitReady() error {
 	}
 }
 
-// receive gives the next message of a login that means something. An error of the server's is
-// one.
+// receive returns the next message that needs a reaction during the login. It records parameters
+// and notices, and returns an ErrorResponse as an error.
 func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 	for {
 		msg, err := c.Frontend.Receive()
@@ -182,8 +188,7 @@ func (c *Conn) receive() (pgproto3.BackendMessage, error) {
 	}
 }
 
-// Attach moves the connection to a loop, from a goroutine: from then on it is for the tasks of
-// that loop.
+// Attach moves the connection to the event loop l. From then on only that loop's tasks may use it.
 func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	fd, t, err := c.Take()
 	if err != nil {
@@ -196,8 +201,8 @@ func (c *Conn) Attach(l *reactor.Loop) (*reactor.Conn, error) {
 	return attached, err
 }
 
-// Take gives the connection away: its descriptor, and what it is encrypted by, for Adopt.
-// Nothing of it is read ahead when an answer has been read to its end.
+// Take detaches the connection's file descriptor and TLS state, for Adopt. No buffered input is
+// lost as long as the last response has been read to its end.
 func (c *Conn) Take() (fd int, t *reactor.TLS, err error) {
 	if t, ok := c.Conn.(*reactor.TLS); ok {
 		fd, err = reactor.TakeTLS(t)
@@ -207,7 +212,8 @@ func (c *Conn) Take() (fd int, t *reactor.TLS, err error) {
 	return fd, nil, err
 }
 
-// Adopt attaches what Take gave to a loop. It runs there.
+// Adopt attaches a detached connection's file descriptor and TLS state to the event loop l. It must
+// run on that loop.
 func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 	if t != nil {
 		return l.AdoptTLS(fd, t)
@@ -215,7 +221,8 @@ func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 	return l.Adopt(fd)
 }
 
-// limitedReader is what the Frontend reads from: the connection as it is at the time, within bounds.
+// limitedReader is the Frontend's input. It reads from the Conn's current connection, enforces
+// readBudget and records the responsePrefix.
 type limitedReader struct{ c *Conn }
 
 var errReadLimit = errors.New("the server says too much")

@@ -22,7 +22,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/reactor"
 )
 
-// outcome is what became of a login: "in", "in with TLS", an SQLSTATE, or "none".
+// outcome summarizes the result of a login: "in", "in with TLS", the SQLSTATE of a refusal, or
+// "none" for any other error.
 func outcome(err error, encrypted bool) string {
 	refused, ok := errors.AsType[*pgconn.PgError](err)
 	switch {
@@ -36,7 +37,8 @@ func outcome(err error, encrypted bool) string {
 	return "in"
 }
 
-// TestAsPgconn: whatever a server demands, this login fares as pgconn's does.
+// TestLoginMatchesPgconn checks that Open has the same outcome as pgconn for every TLS mode,
+// connection type and authentication method.
 func TestAsPgconn(t *testing.T) {
 	a, own := demanding(t)
 	folder := t.TempDir()
@@ -81,7 +83,7 @@ func TestAsPgconn(t *testing.T) {
 						demanded(t, method, ours)
 						must(t, ours.Close())
 					}
-					told := theirErr != nil && strings.Contains(theirErr.Error(), "SQLSTATE "+got) // of two tries it tells both
+					told := theirErr != nil && strings.Contains(theirErr.Error(), "SQLSTATE "+got) // pgconn reports the errors of both attempts
 					if got != want && !told {
 						t.Errorf("%s, %s with %q: %s (%v), pgconn: %s", mode, name, password, got, err, want)
 					}
@@ -105,7 +107,7 @@ func demanded(t *testing.T, method string, c *servers.Conn) {
 	if method == "trust" {
 		want = ""
 		if encrypted {
-			want = auth.Cert // the server has asked for it, and nobody knows what for
+			want = auth.Cert // the server asked for a certificate, and the client cannot tell whether it was needed
 		}
 	}
 	if c.Demanded != want {
@@ -116,7 +118,7 @@ func demanded(t *testing.T, method string, c *servers.Conn) {
 	}
 }
 
-// TestCertificates: a server's certificate counts as the mode says.
+// TestCertificates checks which server certificates each TLS mode accepts.
 func TestCertificates(t *testing.T) {
 	a, _ := demanding(t)
 	foreign := newAuthority(t)
@@ -126,7 +128,7 @@ func TestCertificates(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		shown pair
-		full  string // why verify-full refuses it; "": it does not
+		full  string // the expected error with verify-full; "": the certificate is accepted
 		ca    string
 	}{
 		{"the server's", a.sign(t, own), "", ""},
@@ -137,7 +139,7 @@ func TestCertificates(t *testing.T) {
 	} {
 		present(t, c.shown)
 		for mode, why := range map[string]string{
-			servers.VerifyFull: c.full, "": c.full, servers.Prefer: c.full, // as soon as there are roots
+			servers.VerifyFull: c.full, "": c.full, servers.Prefer: c.full, // with Roots, the default and prefer mean verify-full
 			servers.VerifyCA: c.ca, servers.Require: c.ca,
 		} {
 			conn, err := servers.Open(soon(t), server.Addr(), &servers.Login{
@@ -153,8 +155,8 @@ func TestCertificates(t *testing.T) {
 	}
 }
 
-// TestNoKeys: keys for another salt are no failed login, and those for the right one open the
-// server without the password.
+// TestNoKeys checks that missing keys, or keys for another salt, cause no failed login in the
+// server's log, whereas a wrong password does.
 func TestNoKeys(t *testing.T) {
 	demanding(t)
 	const name = "host_scram_sha_256"
@@ -186,7 +188,7 @@ func TestNoKeys(t *testing.T) {
 	pgtest.Eventually(t, "a wrong password is a failed login", func() bool { return failures() > before })
 }
 
-// TestNothingLeft: a login that fails leaves no goroutine and no descriptor.
+// TestFailedLoginLeaksNothing checks that a failed login leaks no goroutine and no file descriptor.
 func TestNothingLeft(t *testing.T) {
 	a, _ := demanding(t)
 	foreign := newAuthority(t)

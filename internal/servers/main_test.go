@@ -23,7 +23,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// server has TLS, and a role for each way to be let in.
+// server is the PostgreSQL server that the tests share. configureAuth sets up its TLS and roles.
 var server *pgcluster.Node
 
 var must, soon = pgtest.Must, pgtest.Soon
@@ -52,7 +52,8 @@ func newAuthority(t testing.TB) *authority {
 	return a
 }
 
-// sign makes a certificate; the first is its own.
+// sign issues a certificate from template. The first call creates the CA's own self-signed
+// certificate.
 func (a *authority) sign(t testing.TB, template *x509.Certificate) pair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -89,7 +90,7 @@ func here() *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: "server"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
 }
 
-// The roles are named after how pg_hba.conf lets them in.
+// Each test role is named after the connection type and method of its pg_hba.conf entry.
 var (
 	transports = []string{"host", "hostssl", "hostnossl"}
 	methods    = []string{"trust", "password", "md5", "scram-sha-256", "cert", "reject"}
@@ -111,7 +112,7 @@ func demanding(t testing.TB) (a *authority, client pair) {
 	for _, transport := range transports {
 		for _, method := range methods {
 			if method == "cert" && transport != "hostssl" {
-				continue // it is for hostssl alone
+				continue // the method cert requires hostssl
 			}
 			name, options := role(transport, method), ""
 			if method == "cert" {

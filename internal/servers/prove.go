@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// authenticate does what the server demands of the role, until it is let in. It demands one thing at
-// most.
+// authenticate responds to the server's authentication request and reads up to AuthenticationOk. A
+// second request is an error.
 func (e *connector) authenticate(c *Conn) error {
 	secret := e.Secret
 	if secret == nil {
@@ -57,7 +57,7 @@ func (e *connector) authenticate(c *Conn) error {
 	}
 }
 
-// loginError is a refusal by a server that has seen a proof, or wants none.
+// loginError is a server's refusal that came during or after authentication.
 type loginError struct {
 	*pgconn.PgError
 	method        auth.Method
@@ -66,7 +66,8 @@ type loginError struct {
 
 func (v *loginError) Unwrap() error { return v.PgError }
 
-// withAuthOutcome adds to an error of the server's what had become of the proof.
+// withAuthOutcome wraps a server's error in a loginError that records how far authentication got.
+// It returns err unchanged if that is no server error, or came before any authentication request.
 func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && (authenticated || method != "") {
 		return &loginError{refused, method, authenticated}
@@ -74,9 +75,11 @@ func withAuthOutcome(err error, method auth.Method, authenticated bool) error {
 	return err
 }
 
-// Verdict tells what a server that refuses a login had demanded, as in Conn, and whether it was
-// satisfied with that, and refuses for another reason: the role may not log in or connect, or
-// has all its connections. If neither, it has refused before it asked for anything.
+// Verdict reports how far authentication got in a login that failed with err. method is the method
+// that the server required, or "" if it required no password. authenticated is true if
+// authentication succeeded and the server refused for another reason, such as NOLOGIN, a missing
+// CONNECT privilege or a connection limit. If both are zero, the login failed before
+// authentication, or not by the server's refusal.
 func Verdict(err error) (method auth.Method, authenticated bool) {
 	if v, ok := errors.AsType[*loginError](err); ok {
 		return v.method, v.authenticated
@@ -84,7 +87,8 @@ func Verdict(err error) (method auth.Method, authenticated bool) {
 	return "", false
 }
 
-// errCleartextRefused: a server wants to be told the password over a line that others may read.
+// errCleartextRefused means that a server on another host asked for a cleartext password on an
+// unencrypted connection.
 var errCleartextRefused = &pgconn.PgError{
 	Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the server asks for the password in clear over a connection that is not encrypted",
 	Hint: "Give the server a certificate, or have its pg_hba.conf ask for scram-sha-256.",
@@ -102,7 +106,7 @@ func (c *Conn) sendCleartext(secret *auth.Secret) error {
 	return c.Frontend.Flush()
 }
 
-// isLocal reports whether what is sent to a server stays on this host.
+// isLocal reports whether peer is a Unix socket or a loopback address.
 func isLocal(peer net.Addr) bool {
 	tcp, ok := peer.(*net.TCPAddr)
 	return !ok || tcp.IP.IsLoopback()
@@ -117,7 +121,7 @@ func (c *Conn) sendMD5(secret *auth.Secret, salt [4]byte) error {
 	return c.Frontend.Flush()
 }
 
-// tlsState is what the server has shown; nil without TLS.
+// tlsState returns the connection's TLS state, or nil if it is not encrypted.
 func (c *Conn) tlsState() *tls.ConnectionState {
 	t, ok := c.Conn.(interface{ ConnectionState() tls.ConnectionState })
 	if !ok {
@@ -127,7 +131,8 @@ func (c *Conn) tlsState() *tls.ConnectionState {
 	return &state
 }
 
-// authenticateSCRAM is SASL as PostgreSQL has it ("SASL Authentication" in the manual).
+// authenticateSCRAM runs the client side of a SCRAM exchange ("SASL Authentication" in the
+// PostgreSQL manual).
 func (c *Conn) authenticateSCRAM(secret *auth.Secret, mechanisms []string) error {
 	var binding auth.Binding
 	state := c.tlsState()

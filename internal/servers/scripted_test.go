@@ -15,16 +15,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// scriptedServer is a server that says the same whatever it is told.
+// scriptedServer is a fake server connection that returns fixed bytes and discards what is written
+// to it.
 type scriptedServer struct {
-	net.Conn // nil
+	net.Conn // nil; embedded only to satisfy the interface
 	io.Reader
 }
 
 func (s *scriptedServer) Read(b []byte) (int, error)  { return s.Reader.Read(b) }
 func (s *scriptedServer) Write(b []byte) (int, error) { return len(b), nil }
 
-// login has somebody log in at a server that says text.
+// login runs a login against the scripted server.
 func (s *scriptedServer) login() (*Conn, error) {
 	c := &Conn{Conn: s, Peer: &net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)}, Reported: make(map[string]string), readBudget: maxLoginBytes}
 	e := connector{Login: &Login{User: "app", Password: "open sesame", Database: "postgres"}}
@@ -50,12 +51,13 @@ var (
 	sasl    = &pgproto3.AuthenticationSASL{AuthMechanisms: []string{"SCRAM-SHA-256"}}
 )
 
-// TestScripted: nobody is taken for a server that has let us in but one that does so in order.
+// TestScripted checks that a login succeeds only if the server sends the expected messages in the
+// right order.
 func TestScripted(t *testing.T) {
 	endless := bytes.Repeat(encodeMessages(t, &pgproto3.NoticeResponse{Message: strings.Repeat("x", 1000)}), 2000)
 	for name, c := range map[string]struct {
 		response []byte
-		want     string // "" for let in
+		want     string // a part of the expected error; "" if the login succeeds
 	}{
 		"all in order":             {encodeMessages(t, authOK, &pgproto3.ParameterStatus{Name: "a", Value: "b"}, keyData, ready), ""},
 		"md5":                      {encodeMessages(t, &pgproto3.AuthenticationMD5Password{Salt: [4]byte{1}}, authOK, keyData, ready), ""},
@@ -79,8 +81,8 @@ func TestScripted(t *testing.T) {
 	}
 }
 
-// TestDataInjectedAfterSSLResponse: what a server, or whoever stands between, sends behind its answer to the
-// request for TLS is not taken for something that came encrypted.
+// TestDataInjectedAfterSSLResponse checks that cleartext bytes sent after the response to an
+// SSLRequest are not mistaken for data received over TLS.
 func TestDataInjectedAfterSSLResponse(t *testing.T) {
 	injected := encodeMessages(t, authOK, keyData, ready)
 	for _, c := range []struct {
@@ -92,14 +94,14 @@ func TestDataInjectedAfterSSLResponse(t *testing.T) {
 		{"S", TLS{}, false},
 		{"E", TLS{}, false},
 		{"N", TLS{Mode: Require}, false},
-		{"N", TLS{}, true}, // so what is injected would do
+		{"N", TLS{}, true}, // the control: without TLS the injected bytes are a valid login
 	} {
 		ln, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
 		ended := make(chan struct{})
-		go func() { // ends with the listener
+		go func() { // exits when the listener is closed
 			defer close(ended)
 			for {
 				conn, err := ln.Accept()
@@ -128,7 +130,8 @@ func TestDataInjectedAfterSSLResponse(t *testing.T) {
 	}
 }
 
-// FuzzLogin: whatever a server says, a login ends, and is one only if the server has let us in.
+// FuzzLogin checks that a login terminates for any server input, and succeeds only after
+// AuthenticationOk.
 func FuzzLogin(f *testing.F) {
 	f.Add(encodeMessages(f, authOK, &pgproto3.ParameterStatus{Name: "server_version", Value: "18"}, keyData, ready))
 	f.Add(encodeMessages(f, &pgproto3.AuthenticationMD5Password{Salt: [4]byte{1, 2, 3, 4}}, authOK, keyData, ready))

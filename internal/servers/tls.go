@@ -1,5 +1,3 @@
-// Package servers is how the proxy connects to PostgreSQL servers: encrypted or not, and
-// logged in as a role.
 package servers
 
 import (
@@ -13,8 +11,8 @@ import (
 	"strings"
 )
 
-// Modes of TLS, named as libpq's sslmode ("Protection Provided in Different Modes" in the
-// manual).
+// The TLS modes, named as in libpq's sslmode ("Protection Provided in Different Modes" in the
+// PostgreSQL manual).
 const (
 	Disable    = "disable"
 	Prefer     = "prefer"
@@ -23,28 +21,30 @@ const (
 	VerifyFull = "verify-full"
 )
 
-// Modes are all of them, from the weakest on.
+// Modes lists all TLS modes, from the weakest to the strongest.
 var Modes = []string{Disable, Prefer, Require, VerifyCA, VerifyFull}
 
-// TLS says how connections to servers are encrypted; nil: not at all. Unix sockets never are.
+// TLS says how connections to servers are encrypted. A nil *TLS disables encryption. Unix sockets
+// are never encrypted.
 type TLS struct {
-	// Mode is one of Modes. Prefer, the default, encrypts if the server can; with Roots it is
-	// VerifyFull. As in libpq, Require with Roots is VerifyCA.
+	// Mode is one of Modes. Prefer, the default, encrypts if the server supports TLS; with Roots it
+	// means VerifyFull. As in libpq, Require with Roots means VerifyCA.
 	Mode string
-	// Roots vouch for the servers' certificates; nil: the system's, where they are verified.
+	// Roots are the CAs that server certificates are verified against. If it is nil, the modes that
+	// verify use the system's CAs.
 	Roots *x509.CertPool
-	// Certificate is the proxy's own, for a server that asks for one; nil: there is none. It
-	// is called for each connection.
+	// Certificate returns the proxy's client certificate. It is called for each connection on which
+	// the server asks for one. If it is nil, the proxy presents no certificate.
 	Certificate func() (*tls.Certificate, error)
 
 	fixed *tls.Config
 }
 
-// Fixed encrypts with a configuration of the caller's, always. Without a ServerName a
-// certificate is checked against the server's host.
+// Fixed returns a TLS that always encrypts, with the configuration c. If c has no ServerName, the
+// certificate is verified against the server's host.
 func Fixed(c *tls.Config) *TLS { return &TLS{Mode: Require, fixed: c} }
 
-// effectiveMode is what Mode comes to.
+// effectiveMode returns the mode that applies, after the defaults and the effect of Roots.
 func (t *TLS) effectiveMode() string {
 	switch {
 	case t == nil:
@@ -60,8 +60,9 @@ func (t *TLS) effectiveMode() string {
 	return t.Mode
 }
 
-// Config is what a connection to host, a name, an address or the folder of a Unix socket, is
-// encrypted with; nil: it is not. If it must not do without, must is true.
+// Config returns the TLS configuration for a connection to host, which is a name, an IP address or
+// the directory of a Unix socket. It returns nil if the connection is not to be encrypted. required
+// is true if an unencrypted connection is not acceptable.
 func (t *TLS) Config(host string) (config *tls.Config, required bool) {
 	mode := t.effectiveMode()
 	if mode == Disable || strings.HasPrefix(host, "/") {
@@ -76,9 +77,10 @@ func (t *TLS) Config(host string) (config *tls.Config, required bool) {
 		ServerName: host,
 		MinVersion: tls.VersionTLS12,
 		RootCAs:    t.Roots,
-		// A message that fits a record is one write.
+		// Send a message that fits in one TLS record with one write.
 		DynamicRecordSizingDisabled: true,
-		// verify does what crypto/tls does not: it knows certificates without alternative names.
+		// verifyCertificate replaces the built-in verification, which rejects certificates that
+		// have only a common name.
 		InsecureSkipVerify: true,
 		VerifyConnection:   func(s tls.ConnectionState) error { return t.verifyCertificate(mode, host, s) },
 	}
@@ -88,7 +90,7 @@ func (t *TLS) Config(host string) (config *tls.Config, required bool) {
 	return config, mode != Prefer
 }
 
-// verifyCertificate judges a server's certificate.
+// verifyCertificate verifies a server's certificate chain and host name as far as mode requires.
 func (t *TLS) verifyCertificate(mode, host string, s tls.ConnectionState) error {
 	if mode != VerifyCA && mode != VerifyFull {
 		if slices.Contains(Modes, mode) {
