@@ -24,14 +24,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// gate lets one client in by SCRAM, as a PostgreSQL server does, and does nothing else.
-type gate struct {
+// scramServer lets one client in by SCRAM, as a PostgreSQL server does, and does nothing else.
+type scramServer struct {
 	verifier    auth.Verifier
 	certificate *tls.Certificate // nil: no TLS
 }
 
-// admit serves the login of the client on conn.
-func (g gate) admit(conn net.Conn) (auth.Keys, error) {
+// serveLogin serves the login of the client on conn.
+func (g scramServer) serveLogin(conn net.Conn) (auth.Keys, error) {
 	client := pgproto3.NewBackend(conn, conn)
 	opening, err := client.ReceiveStartupMessage()
 	if err != nil {
@@ -49,7 +49,7 @@ func (g gate) admit(conn net.Conn) (auth.Keys, error) {
 		}
 		binding = auth.EndPoint(g.certificate.Leaf)
 	}
-	keys, err := g.scram(client, auth.NewServer(g.verifier, g.certificate != nil, binding))
+	keys, err := g.runSCRAM(client, auth.NewServer(g.verifier, g.certificate != nil, binding))
 	switch {
 	case errors.Is(err, auth.ErrInvalidProof):
 		client.Send(&pgproto3.ErrorResponse{Severity: "FATAL", Code: "28P01", Message: err.Error()})
@@ -62,7 +62,7 @@ func (g gate) admit(conn net.Conn) (auth.Keys, error) {
 	return keys, errors.Join(err, client.Flush())
 }
 
-func (g gate) scram(client *pgproto3.Backend, server *auth.Server) (auth.Keys, error) {
+func (g scramServer) runSCRAM(client *pgproto3.Backend, server *auth.Server) (auth.Keys, error) {
 	client.Send(&pgproto3.AuthenticationSASL{AuthMechanisms: server.Mechanisms()})
 	if err := errors.Join(client.Flush(), client.SetAuthType(pgproto3.AuthTypeSASL)); err != nil {
 		return auth.Keys{}, err
@@ -97,8 +97,8 @@ func (g gate) scram(client *pgproto3.Backend, server *auth.Server) (auth.Keys, e
 	return keys, err
 }
 
-// enter has pgconn log in at the gate. The keys are those that its proof tells.
-func (g gate) enter(t *testing.T, password, options string) (keys auth.Keys, atGate, atClient error) {
+// logInWithPgconn has pgconn log in at the gate. The keys are those that its proof tells.
+func (g scramServer) logInWithPgconn(t *testing.T, password, options string) (keys auth.Keys, serverErr, clientErr error) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	pgtest.Must(t, err)
@@ -115,22 +115,22 @@ func (g gate) enter(t *testing.T, password, options string) (keys auth.Keys, atG
 		defer close(done)
 		conn, err := listener.Accept()
 		if err != nil {
-			atGate = err
+			serverErr = err
 			return
 		}
-		keys, atGate = g.admit(conn)
+		keys, serverErr = g.serveLogin(conn)
 		_ = conn.Close()
 	}()
-	conn, atClient := pgconn.ConnectConfig(pgtest.Soon(t), config)
+	conn, clientErr := pgconn.ConnectConfig(pgtest.Soon(t), config)
 	<-done
-	if atClient == nil {
+	if clientErr == nil {
 		_ = conn.Close(t.Context())
 	}
-	return keys, atGate, atClient
+	return keys, serverErr, clientErr
 }
 
-// testBinding makes one that signs itself.
-func testBinding(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgorithm) *tls.Certificate {
+// newSelfSignedCert makes one that signs itself.
+func newSelfSignedCert(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgorithm) *tls.Certificate {
 	t.Helper()
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), SignatureAlgorithm: algorithm}
 	raw, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
@@ -147,7 +147,7 @@ func TestPgconnLogsIn(t *testing.T) {
 	pgtest.Must(t, err)
 	_, hashless, err := ed25519.GenerateKey(rand.Reader)
 	pgtest.Must(t, err)
-	sha256 := testBinding(t, key, x509.ECDSAWithSHA256)
+	sha256 := newSelfSignedCert(t, key, x509.ECDSAWithSHA256)
 	verifier, err := auth.ParseVerifier(password)
 	pgtest.Must(t, err)
 
@@ -158,24 +158,24 @@ func TestPgconnLogsIn(t *testing.T) {
 	}{
 		{"plain", "sslmode=disable", nil, false},
 		{"TLS", "sslmode=require channel_binding=require", sha256, false},
-		{"TLS, SHA-384", "sslmode=require channel_binding=require", testBinding(t, key, x509.ECDSAWithSHA384), false},
-		{"TLS, SHA-512", "sslmode=require channel_binding=require", testBinding(t, key, x509.ECDSAWithSHA512), false},
-		{"TLS, Ed25519", "sslmode=require", testBinding(t, hashless, x509.PureEd25519), false},
-		{"TLS, Ed25519, binding required", "sslmode=require channel_binding=require", testBinding(t, hashless, x509.PureEd25519), true},
+		{"TLS, SHA-384", "sslmode=require channel_binding=require", newSelfSignedCert(t, key, x509.ECDSAWithSHA384), false},
+		{"TLS, SHA-512", "sslmode=require channel_binding=require", newSelfSignedCert(t, key, x509.ECDSAWithSHA512), false},
+		{"TLS, Ed25519", "sslmode=require", newSelfSignedCert(t, hashless, x509.PureEd25519), false},
+		{"TLS, Ed25519, binding required", "sslmode=require channel_binding=require", newSelfSignedCert(t, hashless, x509.PureEd25519), true},
 		{"TLS without binding", "sslmode=require channel_binding=disable", sha256, false},
 	} {
-		g := gate{verifier, c.certificate}
-		keys, atGate, atClient := g.enter(t, password, c.options)
-		if (atGate != nil || atClient != nil) != c.refused {
-			t.Errorf("%s: %v, %v", c.name, atGate, atClient)
+		g := scramServer{verifier, c.certificate}
+		keys, serverErr, clientErr := g.logInWithPgconn(t, password, c.options)
+		if (serverErr != nil || clientErr != nil) != c.refused {
+			t.Errorf("%s: %v, %v", c.name, serverErr, clientErr)
 		}
 		if !c.refused && (len(keys.Client) == 0 || bytes.Equal(keys.Client, keys.Server)) {
 			t.Errorf("%s: no keys", c.name)
 		}
 		var refusal *pgconn.PgError
-		_, atGate, atClient = g.enter(t, "crayon", c.options)
-		if !c.refused && (!errors.Is(atGate, auth.ErrInvalidProof) || !errors.As(atClient, &refusal) || refusal.Code != "28P01") {
-			t.Errorf("%s, with a wrong password: %v, %v", c.name, atGate, atClient)
+		_, serverErr, clientErr = g.logInWithPgconn(t, "crayon", c.options)
+		if !c.refused && (!errors.Is(serverErr, auth.ErrInvalidProof) || !errors.As(clientErr, &refusal) || refusal.Code != "28P01") {
+			t.Errorf("%s, with a wrong password: %v, %v", c.name, serverErr, clientErr)
 		}
 	}
 }

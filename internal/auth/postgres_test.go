@@ -35,8 +35,8 @@ func (p postgres) run(t *testing.T, sql string) [][][]byte {
 	return results[len(results)-1].Rows
 }
 
-// verifier is what the server keeps of a role's password.
-func (p postgres) verifier(t *testing.T, role string) string {
+// storedVerifier is what the server keeps of a role's password.
+func (p postgres) storedVerifier(t *testing.T, role string) string {
 	t.Helper()
 	return string(p.run(t, "SELECT rolpassword FROM pg_authid WHERE rolname = '"+role+"'")[0][0])
 }
@@ -54,18 +54,18 @@ host all all 127.0.0.1/32 scram-sha-256
 `)))
 	pgtest.Must(t, node.Reload(pgtest.Soon(t)))
 	p := postgres{node: node, conn: conn}
-	t.Run("passwords", p.passwords)
-	t.Run("logins", p.logins)
-	t.Run("md5", p.md5)
-	t.Run("refusals", p.refusals)
+	t.Run("passwords", p.testPasswords)
+	t.Run("logins", p.testLogins)
+	t.Run("md5", p.testMD5)
+	t.Run("refusals", p.testRefusals)
 	p.binding = auth.EndPoint(conn.Conn().(*tls.Conn).ConnectionState().PeerCertificates[0])
-	t.Run("logins with TLS", p.logins)
-	t.Run("refusals with TLS", p.refusals)
-	t.Run("another's certificate", p.stranger)
+	t.Run("logins with TLS", p.testLogins)
+	t.Run("refusals with TLS", p.testRefusals)
+	t.Run("another's certificate", p.testWrongCertificate)
 }
 
-// passwords has the server hash passwords of all kinds of characters.
-func (p postgres) passwords(t *testing.T) {
+// testPasswords has the server hash passwords of all kinds of characters.
+func (p postgres) testPasswords(t *testing.T) {
 	const seed, count = 20261218, 60
 	random := rand.New(rand.NewPCG(seed, 0))
 	letters := []rune("aZ1' \u00a0\u00adüⅨ\ufb01\u0627\u0628\u0661\u0301\u200b\u3000\ufeff漢\U0001f600\U0001d400\ue000\u0007\u0221\u2126\u0340\ud7a3")
@@ -81,16 +81,16 @@ func (p postgres) passwords(t *testing.T) {
 	}
 	p.run(t, sql.String()+"SELECT 1")
 	for i, password := range passwords {
-		v, err := auth.ParseVerifier(p.verifier(t, fmt.Sprintf("r%d", i)))
+		v, err := auth.ParseVerifier(p.storedVerifier(t, fmt.Sprintf("r%d", i)))
 		if err != nil || !v.CheckPassword("", password) {
 			t.Errorf("%+q does not fit what the server made of it: %v", password, err)
 		}
 	}
 }
 
-// logins passes a client through: it proves itself to us, and the keys that this tells
+// testLogins passes a client through: it proves itself to us, and the keys that this tells
 // open the server.
-func (p postgres) logins(t *testing.T) {
+func (p postgres) testLogins(t *testing.T) {
 	p.run(t, `
 DROP ROLE IF EXISTS ordinary, foreigner, hasty;
 CREATE ROLE ordinary LOGIN PASSWORD 'pencil';
@@ -103,10 +103,10 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 			pgtest.Must(t, p.login(t, role, byPassword))
 		}
 
-		v, err := auth.ParseVerifier(p.verifier(t, role))
+		v, err := auth.ParseVerifier(p.storedVerifier(t, role))
 		pgtest.Must(t, err)
-		keys, atGate, atClient := gate{verifier: v}.enter(t, password, "sslmode=disable")
-		pgtest.Must(t, errors.Join(atGate, atClient))
+		keys, serverErr, clientErr := scramServer{verifier: v}.logInWithPgconn(t, password, "sslmode=disable")
+		pgtest.Must(t, errors.Join(serverErr, clientErr))
 		byKeys := auth.NewSecret(role)
 		byKeys.LearnKeys(keys)
 		if err := p.login(t, role, byKeys); err != nil {
@@ -115,7 +115,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 
 		wrong := auth.NewSecret(role)
 		wrong.LearnPassword(password + "!")
-		var refusal *refused
+		var refusal *serverError
 		if err := p.login(t, role, wrong); !errors.As(err, &refusal) || refusal.Code != "28P01" {
 			t.Errorf("%s, with a wrong password: %v", role, err)
 		}
@@ -129,14 +129,14 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 	}
 }
 
-// stranger has somebody stand between, with a certificate of his own.
-func (p postgres) stranger(t *testing.T) {
+// testWrongCertificate has somebody stand between, with a certificate of his own.
+func (p postgres) testWrongCertificate(t *testing.T) {
 	secret := auth.NewSecret("ordinary")
 	secret.LearnPassword("pencil")
 	pgtest.Must(t, p.login(t, "ordinary", secret))
 	between := auth.Binding(strings.Repeat("x", len(p.binding)))
-	var refusal *refused
-	if err := p.loginBound(t, "ordinary", secret, between); !errors.As(err, &refusal) || refusal.Message != "SCRAM channel binding check failed" {
+	var refusal *serverError
+	if err := p.loginWithBinding(t, "ordinary", secret, between); !errors.As(err, &refusal) || refusal.Message != "SCRAM channel binding check failed" {
 		t.Errorf("a login that is bound to another certificate: %v", err)
 	}
 }
@@ -146,9 +146,9 @@ func (p postgres) stranger(t *testing.T) {
 const oneIteration = "SCRAM-SHA-256$1:c2FsdA==$" +
 	"Otk5kdnAo/6UDUcm0KaO+uESed84FVLF7Qg4N9v1MRA=:Uc4DDcQRN5WJ44eNiyKPEO+MJvVo84Ucr4WI9nixz60="
 
-func (p postgres) md5(t *testing.T) {
+func (p postgres) testMD5(t *testing.T) {
 	p.run(t, `SET password_encryption = 'md5'; CREATE ROLE hashed LOGIN PASSWORD 'pencil'; RESET password_encryption`)
-	stored := p.verifier(t, "hashed")
+	stored := p.storedVerifier(t, "hashed")
 	v, err := auth.ParseVerifier(stored)
 	pgtest.Must(t, err)
 	if v.Method() != auth.MD5 || !v.CheckPassword("hashed", "pencil") || v.CheckPassword("other", "pencil") {
@@ -165,21 +165,21 @@ func (p postgres) md5(t *testing.T) {
 	}
 }
 
-// refused is an ErrorResponse: what a server tells of a refusal.
-type refused struct{ Code, Message, Detail string }
+// serverError is an ErrorResponse: what a server tells of a refusal.
+type serverError struct{ Code, Message, Detail string }
 
-func (r *refused) Error() string { return r.Message + ": " + r.Detail }
+func (r *serverError) Error() string { return r.Message + ": " + r.Detail }
 
 // login logs in to the server as role with secret.
 func (p postgres) login(t *testing.T, role string, secret *auth.Secret) error {
 	t.Helper()
-	return p.loginBound(t, role, secret, p.binding)
+	return p.loginWithBinding(t, role, secret, p.binding)
 }
 
-func (p postgres) loginBound(t *testing.T, role string, secret *auth.Secret, binding auth.Binding) error {
+func (p postgres) loginWithBinding(t *testing.T, role string, secret *auth.Secret, binding auth.Binding) error {
 	t.Helper()
 	var client *auth.Client
-	return p.converse(t, role, func(message pgproto3.BackendMessage) (answer pgproto3.FrontendMessage, err error) {
+	return p.runLogin(t, role, func(message pgproto3.BackendMessage) (answer pgproto3.FrontendMessage, err error) {
 		switch m := message.(type) {
 		case *pgproto3.AuthenticationMD5Password:
 			response, err := secret.MD5(m.Salt)
@@ -200,14 +200,14 @@ func (p postgres) loginBound(t *testing.T, role string, secret *auth.Secret, bin
 	})
 }
 
-// converse goes through a login up to AuthenticationOk or an error.
-func (p postgres) converse(t *testing.T, role string, answer func(pgproto3.BackendMessage) (pgproto3.FrontendMessage, error)) error {
+// runLogin goes through a login up to AuthenticationOk or an error.
+func (p postgres) runLogin(t *testing.T, role string, answer func(pgproto3.BackendMessage) (pgproto3.FrontendMessage, error)) error {
 	t.Helper()
 	conn, err := new(net.Dialer).DialContext(pgtest.Soon(t), "tcp", p.node.Addr())
 	pgtest.Must(t, err)
 	defer func() { _ = conn.Close() }()
 	if p.binding != nil {
-		conn = encrypt(t, conn)
+		conn = startTLS(t, conn)
 	}
 	server := pgproto3.NewFrontend(conn, conn)
 	server.Send(&pgproto3.StartupMessage{
@@ -222,7 +222,7 @@ func (p postgres) converse(t *testing.T, role string, answer func(pgproto3.Backe
 		case *pgproto3.AuthenticationOk:
 			return nil
 		case *pgproto3.ErrorResponse:
-			return &refused{m.Code, m.Message, m.Detail}
+			return &serverError{m.Code, m.Message, m.Detail}
 		}
 		next, err := answer(message)
 		if err != nil {
@@ -234,8 +234,8 @@ func (p postgres) converse(t *testing.T, role string, answer func(pgproto3.Backe
 	}
 }
 
-// encrypt asks a server for TLS.
-func encrypt(t *testing.T, conn net.Conn) net.Conn {
+// startTLS asks a server for TLS.
+func startTLS(t *testing.T, conn net.Conn) net.Conn {
 	t.Helper()
 	request, err := (&pgproto3.SSLRequest{}).Encode(nil)
 	pgtest.Must(t, err)
@@ -248,10 +248,10 @@ func encrypt(t *testing.T, conn net.Conn) net.Conn {
 	return tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 }
 
-// refusals sends the same malformed messages to the server and to ours: they refuse with
+// testRefusals sends the same malformed messages to the server and to ours: they refuse with
 // the same words. NONCE stands for the server's nonce, BINDING for what a client signs that
 // sees its certificate, and the proof is a wrong one.
-func (p postgres) refusals(t *testing.T) {
+func (p postgres) testRefusals(t *testing.T) {
 	const (
 		proof = ",p=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="
 		bound = "p=tls-server-end-point,,"
@@ -309,7 +309,7 @@ func (p postgres) refusals(t *testing.T) {
 			nonce, _, _ := strings.Cut(strings.TrimPrefix(string(challenge), "r="), ",")
 			return []byte(strings.NewReplacer("NONCE", nonce, "BINDING", binding).Replace(c.final))
 		}
-		theirs := p.converse(t, "ordinary", func(message pgproto3.BackendMessage) (pgproto3.FrontendMessage, error) {
+		theirs := p.runLogin(t, "ordinary", func(message pgproto3.BackendMessage) (pgproto3.FrontendMessage, error) {
 			switch m := message.(type) {
 			case *pgproto3.AuthenticationSASL:
 				return &pgproto3.SASLInitialResponse{AuthMechanism: c.mechanism, Data: []byte(c.first)}, nil
@@ -324,11 +324,11 @@ func (p postgres) refusals(t *testing.T) {
 		if err == nil {
 			_, _, err = server.Final(final(challenge))
 		}
-		var ours *refused
+		var ours *serverError
 		if told := new(auth.Error); errors.As(err, &told) {
-			ours = &refused{told.Code, told.Message, told.Detail}
+			ours = &serverError{told.Code, told.Message, told.Detail}
 		} else if errors.Is(err, auth.ErrInvalidProof) {
-			ours = &refused{"28P01", `password authentication failed for user "ordinary"`, ""}
+			ours = &serverError{"28P01", `password authentication failed for user "ordinary"`, ""}
 		}
 		if diff := cmp.Diff(theirs, error(ours)); diff != "" {
 			t.Errorf("%+q: the server and we:\n%s", c, diff)

@@ -173,10 +173,10 @@ type roleCache struct {
 
 	mu struct {
 		sync.Mutex
-		task      reactor.Waker // wakes the lookup task; zero until the task runs
-		takeBatch *lookupBatch  // the batch that has not started yet; nil if no client waits
-		known     boundedMap[accountKey, *Account]
-		roles     boundedMap[string, *credential] // the credential that was last read for each role
+		task        reactor.Waker // wakes the lookup task; zero until the task runs
+		nextBatch   *lookupBatch  // the batch that has not started yet; nil if no client waits
+		accounts    boundedMap[accountKey, *Account]
+		credentials boundedMap[string, *credential] // the credential that was last read for each role
 
 		trusted boundedMap[string, time.Time] // when a server last trusted this host, by console user
 	}
@@ -212,8 +212,8 @@ func (r *roleCache) wake() {
 func newRoleCache(a *Authenticator, loop *reactor.Loop) *roleCache {
 	r := &roleCache{auth: a, loop: loop, identServerRuns: identServerRuns}
 	r.mu.trusted = newBoundedMap[string, time.Time](maxAccounts)
-	r.mu.known = newBoundedMap[accountKey, *Account](maxAccounts)
-	r.mu.roles = newBoundedMap[string, *credential](maxAccounts)
+	r.mu.accounts = newBoundedMap[accountKey, *Account](maxAccounts)
+	r.mu.credentials = newBoundedMap[string, *credential](maxAccounts)
 	return r
 }
 
@@ -268,11 +268,11 @@ func (r *roleCache) lookUp(client *Client, key accountKey, wantCredential bool) 
 func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Client) *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.mu.takeBatch == nil {
-		r.mu.takeBatch = &lookupBatch{accounts: make(map[accountKey]*Account), credentials: make(map[string]*credential)}
+	if r.mu.nextBatch == nil {
+		r.mu.nextBatch = &lookupBatch{accounts: make(map[accountKey]*Account), credentials: make(map[string]*credential)}
 		r.mu.task.WakeOn(client.Loop)
 	}
-	batch := r.mu.takeBatch
+	batch := r.mu.nextBatch
 	batch.accounts[key] = nil
 	if wantCredential {
 		batch.credentials[key.user] = nil
@@ -286,14 +286,14 @@ func (r *roleCache) joinBatch(key accountKey, wantCredential bool, client *Clien
 func (r *roleCache) hasCredential(user string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.mu.roles.get(user) != nil
+	return r.mu.credentials.get(user) != nil
 }
 
 // outdatedCredential returns the credential that was read last, marked as outdated, or nil.
 func (r *roleCache) outdatedCredential(user string) *credential {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	last := r.mu.roles.get(user)
+	last := r.mu.credentials.get(user)
 	if last == nil {
 		return nil
 	}
@@ -337,8 +337,8 @@ func (r *roleCache) Panicked(any) {
 func (r *roleCache) takeBatch() *lookupBatch {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	batch := r.mu.takeBatch
-	r.mu.takeBatch = nil
+	batch := r.mu.nextBatch
+	r.mu.nextBatch = nil
 	return batch
 }
 
@@ -577,13 +577,13 @@ func (r *roleCache) storeAccounts(accounts map[accountKey]*Account, keys []accou
 			continue
 		}
 		key, mayLogIn, triggers, state, version := keys[i-1], row[1] == "t", row[2] == "t", row[3], configVersion{row[4], row[5]}
-		a := r.mu.known.get(key)
+		a := r.mu.accounts.get(key)
 		if a != nil && (version.startedAt == "" || !a.configVersion.differsFrom(version)) { // the files are unchanged, or a follower responded, whose files do not count
 			version = a.configVersion
 		}
 		if a == nil || a.catalogState != state || a.configVersion != version || a.MayLogIn != mayLogIn || a.HasLoginTriggers != triggers {
 			a = &Account{catalogState: state, configVersion: version, ChangedAt: now, MayLogIn: mayLogIn, HasLoginTriggers: triggers, HasDateStyle: strings.Contains(strings.ToLower(state), "datestyle=")}
-			r.mu.known.set(key, a)
+			r.mu.accounts.set(key, a)
 		}
 		a.setPasswordDigest(row[6])
 		accounts[key] = a

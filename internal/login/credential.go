@@ -163,7 +163,7 @@ func (r *roleCache) storeCredentials(roles map[string]*credential, users []strin
 	defer r.mu.Unlock()
 	for _, user := range users {
 		roles[user] = &credential{unreadable: !r.prepared, iterations: r.iterations}
-		r.mu.roles.delete(user)
+		r.mu.credentials.delete(user)
 	}
 	for _, row := range rows {
 		if len(row) != 4 || roles[row[0]] == nil {
@@ -175,7 +175,7 @@ func (r *roleCache) storeCredentials(roles map[string]*credential, users []strin
 		}
 		cred := &credential{Verifier: verifier, text: row[3], canLogIn: row[1] == "t", expired: row[2] == "t", iterations: r.iterations, readAt: time.Now()}
 		roles[row[0]] = cred
-		r.mu.roles.set(row[0], cred)
+		r.mu.credentials.set(row[0], cred)
 	}
 	return nil
 }

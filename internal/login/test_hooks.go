@@ -8,10 +8,10 @@ func (a *Authenticator) AssumeIdentServer() { a.cache.identServerRuns = func() b
 
 // BreakLookups makes the lookup task panic when it stores an account, until repair is called.
 func (a *Authenticator) BreakLookups() (repair func()) {
-	set := func(known map[accountKey]*Account) {
+	set := func(entries map[accountKey]*Account) {
 		a.cache.mu.Lock()
 		defer a.cache.mu.Unlock()
-		a.cache.mu.known.entries = known
+		a.cache.mu.accounts.entries = entries
 	}
 	set(nil)
 	return func() { set(make(map[accountKey]*Account)) }

@@ -39,11 +39,11 @@ func outcome(err error, encrypted bool) string {
 
 // TestLoginMatchesPgconn checks that Open has the same outcome as pgconn for every TLS mode,
 // connection type and authentication method.
-func TestAsPgconn(t *testing.T) {
-	a, own := demanding(t)
-	folder := t.TempDir()
+func TestLoginMatchesPgconn(t *testing.T) {
+	a, own := configureAuth(t)
+	dir := t.TempDir()
 	file := func(name string, content []byte) string {
-		path := filepath.Join(folder, name)
+		path := filepath.Join(dir, name)
 		must(t, os.WriteFile(path, content, 0o600))
 		return path
 	}
@@ -64,7 +64,7 @@ func TestAsPgconn(t *testing.T) {
 					if password != "open sesame" && (mode != servers.Prefer || method == "cert" || method == "reject" || method == "no rule") {
 						continue
 					}
-					name := role(transport, method)
+					name := roleName(transport, method)
 					config, err := pgconn.ParseConfig(settings)
 					must(t, err)
 					config.User, config.Password = name, password
@@ -80,11 +80,11 @@ func TestAsPgconn(t *testing.T) {
 					if err == nil {
 						_, encrypted := ours.Conn.(*reactor.TLS)
 						got = outcome(nil, encrypted)
-						demanded(t, method, ours)
+						checkAuthMethod(t, method, ours)
 						must(t, ours.Close())
 					}
-					told := theirErr != nil && strings.Contains(theirErr.Error(), "SQLSTATE "+got) // pgconn reports the errors of both attempts
-					if got != want && !told {
+					mentioned := theirErr != nil && strings.Contains(theirErr.Error(), "SQLSTATE "+got) // pgconn reports the errors of both attempts
+					if got != want && !mentioned {
 						t.Errorf("%s, %s with %q: %s (%v), pgconn: %s", mode, name, password, got, err, want)
 					}
 					seen[got]++
@@ -99,8 +99,8 @@ func TestAsPgconn(t *testing.T) {
 	}
 }
 
-// demanded looks whether a connection tells what its server demanded.
-func demanded(t *testing.T, method string, c *servers.Conn) {
+// checkAuthMethod looks whether a connection tells what its server demanded.
+func checkAuthMethod(t *testing.T, method string, c *servers.Conn) {
 	t.Helper()
 	_, encrypted := c.Conn.(*reactor.TLS)
 	want := auth.Method(method)
@@ -120,14 +120,14 @@ func demanded(t *testing.T, method string, c *servers.Conn) {
 
 // TestCertificates checks which server certificates each TLS mode accepts.
 func TestCertificates(t *testing.T) {
-	a, _ := demanding(t)
-	foreign := newAuthority(t)
-	own := here()
+	a, _ := configureAuth(t)
+	foreign := newTestCA(t)
+	own := loopbackTemplate()
 	elsewhere := &x509.Certificate{Subject: pkix.Name{CommonName: "elsewhere"}, DNSNames: []string{"elsewhere.example"}}
 	common := &x509.Certificate{Subject: pkix.Name{CommonName: "127.0.0.1"}}
 	for _, c := range []struct {
 		name  string
-		shown pair
+		shown pemPair
 		full  string // the expected error with verify-full; "": the certificate is accepted
 		ca    string
 	}{
@@ -135,9 +135,9 @@ func TestCertificates(t *testing.T) {
 		{"only a common name", a.sign(t, common), "", ""},
 		{"another name", a.sign(t, elsewhere), "127.0.0.1", ""},
 		{"another common name", a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: "elsewhere"}}), `for "elsewhere"`, ""},
-		{"a foreign authority", foreign.sign(t, here()), "unknown authority", "unknown authority"},
+		{"a foreign authority", foreign.sign(t, loopbackTemplate()), "unknown authority", "unknown authority"},
 	} {
-		present(t, c.shown)
+		installCertificate(t, c.shown)
 		for mode, why := range map[string]string{
 			servers.VerifyFull: c.full, "": c.full, servers.Prefer: c.full, // with Roots, the default and prefer mean verify-full
 			servers.VerifyCA: c.ca, servers.Require: c.ca,
@@ -158,7 +158,7 @@ func TestCertificates(t *testing.T) {
 // TestNoKeys checks that missing keys, or keys for another salt, cause no failed login in the
 // server's log, whereas a wrong password does.
 func TestNoKeys(t *testing.T) {
-	demanding(t)
+	configureAuth(t)
 	const name = "host_scram_sha_256"
 	login := servers.Login{User: name, Database: "postgres", Secret: auth.NewSecret(name)}
 	failures := func() int {
@@ -189,9 +189,9 @@ func TestNoKeys(t *testing.T) {
 }
 
 // TestFailedLoginLeaksNothing checks that a failed login leaks no goroutine and no file descriptor.
-func TestNothingLeft(t *testing.T) {
-	a, _ := demanding(t)
-	foreign := newAuthority(t)
+func TestFailedLoginLeaksNothing(t *testing.T) {
+	a, _ := configureAuth(t)
+	foreign := newTestCA(t)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
 	attempt := func() {
@@ -212,9 +212,9 @@ func TestNothingLeft(t *testing.T) {
 		}
 	}
 	attempt()
-	files, routines := descriptors(t), runtime.NumGoroutine()
+	files, routines := countOpenFiles(t), runtime.NumGoroutine()
 	for range 5 {
 		attempt()
 	}
-	pgtest.Eventually(t, "nothing is left", func() bool { return descriptors(t) <= files && runtime.NumGoroutine() <= routines })
+	pgtest.Eventually(t, "nothing is left", func() bool { return countOpenFiles(t) <= files && runtime.NumGoroutine() <= routines })
 }

@@ -32,19 +32,19 @@ func TestMain(m *testing.M) {
 	os.Exit(pgtest.Lone(m, &server, func() error { return goleak.Find() }))
 }
 
-// authority signs certificates.
-type authority struct {
+// testCA signs certificates.
+type testCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
 }
 
-// pair is a certificate and its key, in PEM.
-type pair struct{ cert, key []byte }
+// pemPair is a certificate and its key, in PEM.
+type pemPair struct{ cert, key []byte }
 
-func newAuthority(t testing.TB) *authority {
+func newTestCA(t testing.TB) *testCA {
 	t.Helper()
-	a := &authority{}
+	a := &testCA{}
 	p := a.sign(t, &x509.Certificate{
 		Subject: pkix.Name{CommonName: "authority"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
 	})
@@ -54,7 +54,7 @@ func newAuthority(t testing.TB) *authority {
 
 // sign issues a certificate from template. The first call creates the CA's own self-signed
 // certificate.
-func (a *authority) sign(t testing.TB, template *x509.Certificate) pair {
+func (a *testCA) sign(t testing.TB, template *x509.Certificate) pemPair {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	must(t, err)
@@ -73,20 +73,20 @@ func (a *authority) sign(t testing.TB, template *x509.Certificate) pair {
 	}
 	raw, err := x509.MarshalPKCS8PrivateKey(key)
 	must(t, err)
-	return pair{
+	return pemPair{
 		pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}),
 		pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}),
 	}
 }
 
-func (a *authority) pool() *x509.CertPool {
+func (a *testCA) pool() *x509.CertPool {
 	p := x509.NewCertPool()
 	p.AddCert(a.cert)
 	return p
 }
 
-// here is for a server at 127.0.0.1.
-func here() *x509.Certificate {
+// loopbackTemplate is for a server at 127.0.0.1.
+func loopbackTemplate() *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: "server"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
 }
 
@@ -96,16 +96,16 @@ var (
 	methods    = []string{"trust", "password", "md5", "scram-sha-256", "cert", "reject"}
 )
 
-func role(transport, method string) string {
+func roleName(transport, method string) string {
 	return transport + "_" + strings.ReplaceAll(method, "-", "_")
 }
 
-// demanding gives the server TLS and its rules, and returns who signed its
+// configureAuth gives the server TLS and its rules, and returns who signed its
 // certificate and the certificate that its clients have.
-func demanding(t testing.TB) (a *authority, client pair) {
+func configureAuth(t testing.TB) (a *testCA, client pemPair) {
 	t.Helper()
-	a = newAuthority(t)
-	present(t, a.sign(t, here()))
+	a = newTestCA(t)
+	installCertificate(t, a.sign(t, loopbackTemplate()))
 	must(t, server.WriteFile("ca.crt", a.pem))
 	must(t, server.Set(soon(t), "ssl_ca_file", "ca.crt"))
 	var rules, names, roles strings.Builder
@@ -114,7 +114,7 @@ func demanding(t testing.TB) (a *authority, client pair) {
 			if method == "cert" && transport != "hostssl" {
 				continue // the method cert requires hostssl
 			}
-			name, options := role(transport, method), ""
+			name, options := roleName(transport, method), ""
 			if method == "cert" {
 				options = " map=known"
 			}
@@ -132,20 +132,20 @@ func demanding(t testing.TB) (a *authority, client pair) {
 	must(t, server.WriteFile("pg_ident.conf", []byte(names.String())))
 	must(t, server.Set(soon(t), "ssl", "on"))
 	must(t, server.Reload(soon(t)))
-	admin(t, roles.String())
+	execAsSuperuser(t, roles.String())
 	return a, a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: "proxy"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 }
 
-// present gives the server a certificate.
-func present(t testing.TB, p pair) {
+// installCertificate gives the server a certificate.
+func installCertificate(t testing.TB, p pemPair) {
 	t.Helper()
 	must(t, server.WriteFile("server.crt", p.cert))
 	must(t, server.WriteFile("server.key", p.key))
 	must(t, server.Reload(soon(t)))
 }
 
-// admin runs statements as the superuser.
-func admin(t testing.TB, sql string) {
+// execAsSuperuser runs statements as the superuser.
+func execAsSuperuser(t testing.TB, sql string) {
 	t.Helper()
 	c, err := pgconn.Connect(soon(t), server.URL("postgres"))
 	must(t, err)
@@ -154,13 +154,13 @@ func admin(t testing.TB, sql string) {
 	must(t, err)
 }
 
-func (p pair) load() (*tls.Certificate, error) {
+func (p pemPair) load() (*tls.Certificate, error) {
 	c, err := tls.X509KeyPair(p.cert, p.key)
 	return &c, err
 }
 
-// descriptors counts what this process has open.
-func descriptors(t testing.TB) int {
+// countOpenFiles counts what this process has open.
+func countOpenFiles(t testing.TB) int {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")
 	must(t, err)
