@@ -24,13 +24,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// scramServer lets one client in by SCRAM, as a PostgreSQL server does, and does nothing else.
+// scramServer is a minimal PostgreSQL server that only authenticates one client by SCRAM.
 type scramServer struct {
 	verifier    auth.Verifier
 	certificate *tls.Certificate // nil: no TLS
 }
 
-// serveLogin serves the login of the client on conn.
+// serveLogin handles the startup and authentication of the client on conn.
 func (g scramServer) serveLogin(conn net.Conn) (auth.Keys, error) {
 	client := pgproto3.NewBackend(conn, conn)
 	opening, err := client.ReceiveStartupMessage()
@@ -97,7 +97,8 @@ func (g scramServer) runSCRAM(client *pgproto3.Backend, server *auth.Server) (au
 	return keys, err
 }
 
-// logInWithPgconn has pgconn log in at the gate. The keys are those that its proof tells.
+// logInWithPgconn makes pgconn log in to g. It returns the keys recovered from pgconn's proof and
+// the errors of both sides.
 func (g scramServer) logInWithPgconn(t *testing.T, password, options string) (keys auth.Keys, serverErr, clientErr error) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -129,7 +130,7 @@ func (g scramServer) logInWithPgconn(t *testing.T, password, options string) (ke
 	return keys, serverErr, clientErr
 }
 
-// newSelfSignedCert makes one that signs itself.
+// newSelfSignedCert returns a certificate for key that is self-signed with the given algorithm.
 func newSelfSignedCert(t *testing.T, key crypto.Signer, algorithm x509.SignatureAlgorithm) *tls.Certificate {
 	t.Helper()
 	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: time.Now().Add(time.Hour), SignatureAlgorithm: algorithm}

@@ -35,7 +35,7 @@ func (p postgres) run(t *testing.T, sql string) [][][]byte {
 	return results[len(results)-1].Rows
 }
 
-// storedVerifier is what the server keeps of a role's password.
+// storedVerifier returns the role's password hash from pg_authid.
 func (p postgres) storedVerifier(t *testing.T, role string) string {
 	t.Helper()
 	return string(p.run(t, "SELECT rolpassword FROM pg_authid WHERE rolname = '"+role+"'")[0][0])
@@ -64,7 +64,8 @@ host all all 127.0.0.1/32 scram-sha-256
 	t.Run("another's certificate", p.testWrongCertificate)
 }
 
-// testPasswords has the server hash passwords of all kinds of characters.
+// testPasswords checks that random Unicode passwords match the verifiers that the server computes
+// for them.
 func (p postgres) testPasswords(t *testing.T) {
 	const seed, count = 20261218, 60
 	random := rand.New(rand.NewPCG(seed, 0))
@@ -88,8 +89,8 @@ func (p postgres) testPasswords(t *testing.T) {
 	}
 }
 
-// testLogins passes a client through: it proves itself to us, and the keys that this tells
-// open the server.
+// testLogins tests SCRAM pass-through: a client authenticates to this package, and the keys
+// recovered from its proof log in to the server.
 func (p postgres) testLogins(t *testing.T) {
 	p.run(t, `
 DROP ROLE IF EXISTS ordinary, foreigner, hasty;
@@ -129,7 +130,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 	}
 }
 
-// testWrongCertificate has somebody stand between, with a certificate of his own.
+// testWrongCertificate simulates a man in the middle by binding a login to another certificate.
 func (p postgres) testWrongCertificate(t *testing.T) {
 	secret := auth.NewSecret("ordinary")
 	secret.LearnPassword("pencil")
@@ -165,7 +166,7 @@ func (p postgres) testMD5(t *testing.T) {
 	}
 }
 
-// serverError is an ErrorResponse: what a server tells of a refusal.
+// serverError holds the fields of an ErrorResponse that the tests compare.
 type serverError struct{ Code, Message, Detail string }
 
 func (r *serverError) Error() string { return r.Message + ": " + r.Detail }
@@ -200,7 +201,8 @@ func (p postgres) loginWithBinding(t *testing.T, role string, secret *auth.Secre
 	})
 }
 
-// runLogin goes through a login up to AuthenticationOk or an error.
+// runLogin runs a login up to AuthenticationOk or an error. It calls answer for each authentication
+// request.
 func (p postgres) runLogin(t *testing.T, role string, answer func(pgproto3.BackendMessage) (pgproto3.FrontendMessage, error)) error {
 	t.Helper()
 	conn, err := new(net.Dialer).DialContext(pgtest.Soon(t), "tcp", p.node.Addr())
@@ -234,7 +236,7 @@ func (p postgres) runLogin(t *testing.T, role string, answer func(pgproto3.Backe
 	}
 }
 
-// startTLS asks a server for TLS.
+// startTLS sends an SSLRequest and returns the TLS connection.
 func startTLS(t *testing.T, conn net.Conn) net.Conn {
 	t.Helper()
 	request, err := (&pgproto3.SSLRequest{}).Encode(nil)
@@ -248,9 +250,9 @@ func startTLS(t *testing.T, conn net.Conn) net.Conn {
 	return tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
 }
 
-// testRefusals sends the same malformed messages to the server and to ours: they refuse with
-// the same words. NONCE stands for the server's nonce, BINDING for what a client signs that
-// sees its certificate, and the proof is a wrong one.
+// testRefusals sends the same malformed messages to PostgreSQL and to auth.Server, and expects
+// identical errors. NONCE stands for the server's nonce and BINDING for the correct channel binding
+// attribute. The proof is always wrong.
 func (p postgres) testRefusals(t *testing.T) {
 	const (
 		proof = ",p=AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA="

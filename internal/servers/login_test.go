@@ -99,7 +99,8 @@ func TestLoginMatchesPgconn(t *testing.T) {
 	}
 }
 
-// checkAuthMethod looks whether a connection tells what its server demanded.
+// checkAuthMethod checks that c reports the method that the server required, its cancel key and the
+// server's parameters.
 func checkAuthMethod(t *testing.T, method string, c *servers.Conn) {
 	t.Helper()
 	_, encrypted := c.Conn.(*reactor.TLS)

@@ -32,14 +32,14 @@ func TestMain(m *testing.M) {
 	os.Exit(pgtest.Lone(m, &server, func() error { return goleak.Find() }))
 }
 
-// testCA signs certificates.
+// testCA is a CA for test certificates.
 type testCA struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 	pem  []byte
 }
 
-// pemPair is a certificate and its key, in PEM.
+// pemPair is a certificate and its key, in PEM format.
 type pemPair struct{ cert, key []byte }
 
 func newTestCA(t testing.TB) *testCA {
@@ -85,7 +85,7 @@ func (a *testCA) pool() *x509.CertPool {
 	return p
 }
 
-// loopbackTemplate is for a server at 127.0.0.1.
+// loopbackTemplate returns a certificate template for a server at 127.0.0.1.
 func loopbackTemplate() *x509.Certificate {
 	return &x509.Certificate{Subject: pkix.Name{CommonName: "server"}, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}}
 }
@@ -100,8 +100,9 @@ func roleName(transport, method string) string {
 	return transport + "_" + strings.ReplaceAll(method, "-", "_")
 }
 
-// configureAuth gives the server TLS and its rules, and returns who signed its
-// certificate and the certificate that its clients have.
+// configureAuth enables TLS on the server and creates a role and a pg_hba.conf entry for each
+// connection type and method. It returns the CA that signed the server's certificate, and a client
+// certificate.
 func configureAuth(t testing.TB) (a *testCA, client pemPair) {
 	t.Helper()
 	a = newTestCA(t)
@@ -136,7 +137,7 @@ func configureAuth(t testing.TB) (a *testCA, client pemPair) {
 	return a, a.sign(t, &x509.Certificate{Subject: pkix.Name{CommonName: "proxy"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 }
 
-// installCertificate gives the server a certificate.
+// installCertificate replaces the server's certificate and reloads the server.
 func installCertificate(t testing.TB, p pemPair) {
 	t.Helper()
 	must(t, server.WriteFile("server.crt", p.cert))
@@ -144,7 +145,7 @@ func installCertificate(t testing.TB, p pemPair) {
 	must(t, server.Reload(soon(t)))
 }
 
-// execAsSuperuser runs statements as the superuser.
+// execAsSuperuser runs sql on the server as the role postgres.
 func execAsSuperuser(t testing.TB, sql string) {
 	t.Helper()
 	c, err := pgconn.Connect(soon(t), server.URL("postgres"))
@@ -159,7 +160,7 @@ func (p pemPair) load() (*tls.Certificate, error) {
 	return &c, err
 }
 
-// countOpenFiles counts what this process has open.
+// countOpenFiles returns the number of file descriptors that this process has open.
 func countOpenFiles(t testing.TB) int {
 	t.Helper()
 	all, err := os.ReadDir("/proc/self/fd")
