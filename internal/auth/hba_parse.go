@@ -69,7 +69,8 @@ func (e *HBAEntry) parse(r fieldReader) error {
 	if err != nil {
 		return err
 	}
-	if e.connectionType = t.text; !slices.Contains(connectionTypes, t.text) {
+	e.connectionType = t.text
+	if !slices.Contains(connectionTypes, t.text) {
 		return fmt.Errorf("invalid connection type %q", t.text)
 	}
 	if e.databases, err = r.nextNames("database"); err != nil {
@@ -130,7 +131,8 @@ func (e *HBAEntry) setMethod(m Method) error {
 	if m == "ident" && e.connectionType == "local" {
 		m = Peer
 	}
-	switch e.Method = m; m {
+	e.Method = m
+	switch m {
 	case Trust, Reject, SCRAM, MD5, Password:
 	case Peer:
 		if e.connectionType != "local" {
@@ -156,18 +158,21 @@ func (e *HBAEntry) setOption(option string) error {
 	}
 	switch name {
 	case "clientcert":
-		if e.ClientCert = ClientCert(value); e.ClientCert != VerifyCA && e.ClientCert != VerifyFull {
+		e.ClientCert = ClientCert(value)
+		if e.ClientCert != VerifyCA && e.ClientCert != VerifyFull {
 			return fmt.Errorf("clientcert must be verify-ca or verify-full, not %q", value)
 		}
 		if e.Method == Cert && e.ClientCert != VerifyFull {
 			return errors.New("clientcert must be verify-full with the method cert")
 		}
 	case "clientname":
-		if e.UseDN = value == "DN"; !e.UseDN && value != "CN" {
+		e.UseDN = value == "DN"
+		if !e.UseDN && value != "CN" {
 			return fmt.Errorf("clientname must be CN or DN, not %q", value)
 		}
 	case "map":
-		if e.Map = value; e.Method != Cert && e.Method != Peer {
+		e.Map = value
+		if e.Method != Cert && e.Method != Peer {
 			return errors.New("the option map requires the method cert or peer")
 		}
 	default:

@@ -60,7 +60,8 @@ func (z *tokenizer) open(path string, depth int) ([]byte, error) {
 	if depth > maxIncludeDepth {
 		return nil, fmt.Errorf("%s: files are nested more than %d deep", path, maxIncludeDepth)
 	}
-	if z.filesRead++; z.filesRead > maxFilesRead {
+	z.filesRead++
+	if z.filesRead > maxFilesRead {
 		return nil, fmt.Errorf("%s: more than %d files are included", path, maxFilesRead)
 	}
 	return z.files.ReadFile(path)
@@ -167,7 +168,8 @@ func (z *tokenizer) expandReferences(field []token, dir string, depth int) ([]to
 			expanded = append(expanded, slices.Concat(r.fields...)...)
 		}
 	}
-	if z.tokens += len(expanded); z.tokens > maxTokens {
+	z.tokens += len(expanded)
+	if z.tokens > maxTokens {
 		return nil, fmt.Errorf("the files contain more than %d names", maxTokens)
 	}
 	return expanded, nil

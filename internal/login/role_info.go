@@ -34,7 +34,8 @@ func LookUpRole(ctx context.Context, address string, login backend.Login, lookup
 	if err := statement.prepareHashQuery(lookup, func(sql string) ([][]string, error) { return line.Ask(ctx, sql) }); err != nil {
 		return role, fmt.Errorf("auth.lookup: %w", err)
 	}
-	if role.Readable = statement.prepared; !statement.prepared {
+	role.Readable = statement.prepared
+	if !statement.prepared {
 		return role, nil
 	}
 	rows, err = line.Ask(ctx, "EXECUTE verifier("+quoteLiteral(user)+", "+quoteLiteral(user)+")")

@@ -35,7 +35,8 @@ func (at *Attempt) isTrusted() (trusted bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if at.account = account; wantCredential {
+	at.account = account
+	if wantCredential {
 		at.credential = credential
 	}
 	if at.Console {
