@@ -29,7 +29,7 @@ var (
 
 	// ErrNoKeys means that a Secret cannot log in to a server: it has neither a password nor the
 	// hash or SCRAM keys that the server asks for.
-	ErrNoKeys = errors.New("no key for the password that the server has")
+	ErrNoKeys = errors.New("no password or key that matches the server's password hash")
 )
 
 // Error is a failed SCRAM exchange, with the SQLSTATE, message and detail that PostgreSQL reports

@@ -45,10 +45,10 @@ func FuzzClient(f *testing.F) {
 		}
 		_, err = client.Next([]byte(strings.ReplaceAll(string(challenge), "NONCE", client.nonce+"theirs")))
 		if err != nil && client.authMessage != "" {
-			t.Errorf("%v, and yet there is a proof", err)
+			t.Errorf("a proof was computed despite the error: %v", err)
 		}
 		if client.Verify(final) == nil {
-			t.Errorf("%q is taken for the server's signature", final)
+			t.Errorf("%q was accepted as the server's signature", final)
 		}
 	})
 }
@@ -64,7 +64,7 @@ func FuzzVerifier(f *testing.F) {
 		s := v.state().scram
 		again, err := ParseVerifier(fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", s.iterations, encodeBase64(s.salt), encodeBase64(s.storedKey), encodeBase64(s.serverKey)))
 		if err != nil || fmt.Sprint(again.state().scram) != fmt.Sprint(s) {
-			t.Errorf("%q is read as something else when it is written again: %v", text, err)
+			t.Errorf("%q does not survive a round trip: %v", text, err)
 		}
 	})
 }
@@ -83,7 +83,7 @@ func FuzzUserlist(f *testing.F) {
 			again.WriteString(quote(user) + " " + quote(password) + "\n")
 		}
 		if got, err := ParseUserlist([]byte(again.String())); err != nil || !maps.Equal(got, users) {
-			t.Errorf("%q is read as something else when it is written again: %v", text, err)
+			t.Errorf("%q does not survive a round trip: %v", text, err)
 		}
 	})
 }

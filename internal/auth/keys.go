@@ -29,7 +29,7 @@ type Keys struct {
 // iterations.
 func deriveKeys(password string, salt []byte, iterations int) (Keys, error) {
 	if iterations < 1 || iterations > maxIterations {
-		return Keys{}, fmt.Errorf("%d iterations for a password, of at most %d", iterations, maxIterations)
+		return Keys{}, fmt.Errorf("SCRAM iteration count %d is not between 1 and %d", iterations, maxIterations)
 	}
 	salted, err := pbkdf2.Key(sha256.New, saslprep(password), salt, iterations, sha256.Size)
 	if err != nil {

@@ -84,7 +84,7 @@ func (p postgres) testPasswords(t *testing.T) {
 	for i, password := range passwords {
 		v, err := auth.ParseVerifier(p.storedVerifier(t, fmt.Sprintf("r%d", i)))
 		if err != nil || !v.CheckPassword("", password) {
-			t.Errorf("%+q does not fit what the server made of it: %v", password, err)
+			t.Errorf("%+q does not match the server's verifier: %v", password, err)
 		}
 	}
 }
@@ -124,7 +124,7 @@ CREATE ROLE hasty LOGIN PASSWORD '`+oneIteration+`'`)
 		// Setting the same password again changes the salt, so the old keys no longer work.
 		p.run(t, fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", role, password))
 		if err := p.login(t, role, byKeys); !errors.Is(err, auth.ErrNoKeys) {
-			t.Errorf("%s, by the keys of before: %v", role, err)
+			t.Errorf("%s, with the old keys: %v", role, err)
 		}
 		pgtest.Must(t, p.login(t, role, byPassword))
 	}
@@ -153,7 +153,7 @@ func (p postgres) testMD5(t *testing.T) {
 	v, err := auth.ParseVerifier(stored)
 	pgtest.Must(t, err)
 	if v.Method() != auth.MD5 || !v.CheckPassword("hashed", "pencil") || v.CheckPassword("other", "pencil") {
-		t.Errorf("%s is misjudged", stored)
+		t.Errorf("wrong method or password check for %s", stored)
 	}
 	byHash, byPassword := auth.NewSecret("hashed"), auth.NewSecret("hashed")
 	byHash.LearnMD5(stored)
@@ -333,7 +333,7 @@ func (p postgres) testRefusals(t *testing.T) {
 			ours = &serverError{"28P01", `password authentication failed for user "ordinary"`, ""}
 		}
 		if diff := cmp.Diff(theirs, error(ours)); diff != "" {
-			t.Errorf("%+q: the server and we:\n%s", c, diff)
+			t.Errorf("%+q: errors differ (-PostgreSQL +auth):\n%s", c, diff)
 		}
 	}
 }

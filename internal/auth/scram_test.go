@@ -252,7 +252,7 @@ func TestVectors(t *testing.T) {
 		t.Fatalf("%s, %v", answer, err)
 	}
 	if !constantTimeEqual(learnt.Client, keys.Client) || !constantTimeEqual(learnt.Server, keys.Server) {
-		t.Error("other keys than those of the password")
+		t.Error("the recovered keys differ from the password's")
 	}
 	client := &Client{secret: newPasswordSecret("pencil"), keys: keys, authMessage: server.firstMessages + ",c=biws,r=" + nonce}
 	if got := "p=" + encodeBase64(xorSignature(keys.Client, sha256Sum(keys.Client), client.authMessage)); !strings.HasSuffix(response, got) {

@@ -47,7 +47,7 @@ func TestSecretsAreRedacted(t *testing.T) {
 			fmt.Sprintf("%x", keys.Client), fmt.Sprint(keys.Client), encodeBase64(keys.Client), fmt.Sprintf("%d", keys.Client),
 		} {
 			if strings.Contains(out.String(), leak) {
-				t.Errorf("%T tells %s:\n%s", value, leak, out.String())
+				t.Errorf("%T leaks %s:\n%s", value, leak, out.String())
 			}
 		}
 		if !strings.Contains(out.String(), "***") {
@@ -59,14 +59,14 @@ func TestSecretsAreRedacted(t *testing.T) {
 func TestSecret(t *testing.T) {
 	s := NewSecret("app")
 	if _, ok := s.Password(); ok || s.Known() {
-		t.Error("something is known")
+		t.Error("a new Secret is not empty")
 	}
 	if _, err := s.MD5([4]byte{}); !errors.Is(err, ErrNoKeys) {
 		t.Errorf("md5 with nothing known: %v", err)
 	}
 	s.LearnMD5("md5")
 	if s.Known() {
-		t.Error("what is no hash is taken for one")
+		t.Error("an invalid MD5 hash was accepted")
 	}
 	stored, err := hashMD5("pencil", "app")
 	if err != nil {

@@ -28,7 +28,7 @@ func TestVerifiers(t *testing.T) {
 			t.Errorf("%s is %q", c.text, v.Method())
 		}
 		if !v.CheckPassword("app", "pencil") || v.CheckPassword("app", "pencil ") || v.CheckPassword("app", "") {
-			t.Errorf("%s: wrong judgement of passwords", c.method)
+			t.Errorf("%s: CheckPassword gives a wrong result", c.method)
 		}
 		salt := [4]byte{1, 2, 3, 4}
 		response := "md5" + digits(digits("pencilapp")+string(salt[:]))

@@ -130,9 +130,9 @@ func (k *Keeper) Watch(ctx context.Context) {
 		}
 		switch {
 		case now != "" && now != lastError:
-			log.Error("the certificates stay as they are: the files cannot be used", "error", now)
+			log.Error("could not reload TLS certificates; keeping the previous ones", "error", now)
 		case k.current.Load() != before:
-			log.Info("new certificates are taken up", "expires", k.Expires())
+			log.Info("TLS certificates reloaded", "expires", k.Expires())
 		}
 		lastError = now
 		k.warnIfExpiring(time.Now())
@@ -151,7 +151,7 @@ func (k *Keeper) warnIfExpiring(now time.Time) {
 	defer k.mu.Unlock()
 	if expires := k.Expires(); !k.mu.warned && expires.Sub(now) < expiryWarning {
 		k.mu.warned = true
-		k.options.Log.Warn("a certificate for clients expires soon", "expires", expires)
+		k.options.Log.Warn("a TLS certificate of the proxy expires soon", "expires", expires)
 	}
 }
 
@@ -243,7 +243,7 @@ func (o *Options) verifyClients(config *tls.Config, files [][]byte) (err error) 
 	return nil
 }
 
-var errNoCertificate = errors.New("there is no certificate in it")
+var errNoCertificate = errors.New("the file contains no certificate")
 
 // newTLSConfig returns the TLS configuration for client connections. Session tickets are disabled
 // because libpq does not resume sessions, so certificates are verified on every connection.

@@ -94,7 +94,7 @@ func TestSelfSignedCertificate(t *testing.T) {
 		t.Error(err)
 	}
 	if again := fetchCertificate(t, k, "any.example"); !again.Equal(c) {
-		t.Error("another certificate after a look at no files")
+		t.Error("Reload replaced the generated certificate")
 	}
 }
 
@@ -131,7 +131,7 @@ func TestMismatchedKeyKeepsOldCertificate(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := k.Reload(); err != nil || fetchCertificate(t, k, "").Equal(old) {
-		t.Errorf("the pair is whole, and the old one stays: %v", err)
+		t.Errorf("the old certificate is still used after the key was written: %v", err)
 	}
 }
 
@@ -233,10 +233,10 @@ func TestExpiryWarning(t *testing.T) {
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	k.Watch(canceled) // reloads once and returns
-	if !strings.Contains(log.String(), "taken up") {
-		t.Errorf("after another one: %s", log.String())
+	if !strings.Contains(log.String(), "certificates reloaded") {
+		t.Errorf("no reload was logged: %s", log.String())
 	}
 	if k.warnIfExpiring(k.Expires()); warnings() != 2 {
-		t.Errorf("of another one warned %d times", warnings()-1)
+		t.Errorf("warned %d times about the new certificate", warnings()-1)
 	}
 }

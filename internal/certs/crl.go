@@ -32,7 +32,7 @@ func ParseCRLs(text []byte) (*CRLs, error) {
 		return nil, err
 	}
 	if len(c.lists) == 0 {
-		return nil, errors.New("there is no CRL in PEM format in it")
+		return nil, errors.New("the file contains no CRL in PEM format")
 	}
 	for _, list := range c.lists {
 		for _, e := range list.Extensions {
@@ -63,7 +63,7 @@ func (c *CRLs) add(text []byte) error {
 		missing--
 	}
 	if missing > 0 {
-		return errors.New("a CRL in it is truncated or damaged")
+		return errors.New("a CRL in the file is truncated or damaged")
 	}
 	return nil
 }

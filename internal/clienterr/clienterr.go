@@ -25,7 +25,7 @@ var (
 	ErrLeaderChanged = errors.New("the leader was replaced")
 
 	// ErrUnexpectedResponse means that a server's response does not have the form that the proxy expects.
-	ErrUnexpectedResponse = errors.New("a server has answered something else than was asked")
+	ErrUnexpectedResponse = errors.New("unexpected response from the server")
 
 	// ErrCanceled is PostgreSQL's error for a statement that a cancel request interrupted.
 	ErrCanceled = &wire.Error{Code: sqlstate.QueryCanceled, Message: "canceling statement due to user request"}
@@ -76,13 +76,13 @@ func FromConnect(err error) error {
 	case errors.Is(err, pool.ErrTimeout) && !backend.Full(err):
 		return &wire.Error{
 			Code: sqlstate.TooManyConnections, Message: "no server connection became free in time",
-			Hint: "All connections of this database and user are in use: raise pool.size or pool.wait, or keep transactions shorter.",
+			Hint: "All connections for this database and user are in use. Raise pool.size or pool.wait, or keep transactions shorter.",
 		}
 	case errors.Is(err, auth.ErrNoKeys):
 		return &wire.Error{
-			Severity: severity, Code: sqlstate.InvalidPassword, Message: "the proxy has no password that the server takes for this user",
-			Detail: "It was changed after the session had logged in, or the client has not been asked for one.",
-			Hint:   "Connect again. If that does not help, give the proxy the password (users).",
+			Severity: severity, Code: sqlstate.InvalidPassword, Message: "the proxy has no password that the server accepts for this user",
+			Detail: "The password was changed after the session logged in, or the client was not asked for one.",
+			Hint:   "Reconnect. If that does not help, configure the password in the proxy (users).",
 		}
 	case errors.Is(err, pool.ErrInterrupted):
 		return ErrCanceled

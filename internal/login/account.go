@@ -353,7 +353,7 @@ func (r *roleCache) runBatch(batch *lookupBatch) {
 		}
 	}()
 	if err := r.queryBatch(batch); err != nil && r.auth.ctx.Err() == nil {
-		r.auth.env.WarnRepeated("cannot look up roles: each login needs a new server connection", "error", err)
+		r.auth.env.WarnRepeated("role lookup failed; each login needs a new server connection", "error", err)
 	}
 	batch.panicked = false
 }

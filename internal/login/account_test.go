@@ -23,11 +23,11 @@ func TestAccountReplacedOnlyOnChange(t *testing.T) {
 	}{
 		{"a follower", "16384 f 5", "", "9", true},
 		{"the leader again", "16384 f 5", "1", "5", true},
-		{"another process of its", "16384 f 5", "1", "4", true},
-		{"it has read its files", "16384 f 5", "1", "6", false},
-		{"a follower has what was set for the role", "16384 f 5 {work_mem=1MB}", "", "9", false},
-		{"so has the leader", "16384 f 5 {work_mem=1MB}", "1", "6", true},
-		{"another leads", "16384 f 5 {work_mem=1MB}", "0", "2", false},
+		{"another backend of the leader", "16384 f 5", "1", "4", true},
+		{"the leader has reloaded", "16384 f 5", "1", "6", false},
+		{"a follower shows a new role setting", "16384 f 5 {work_mem=1MB}", "", "9", false},
+		{"the leader shows the same setting", "16384 f 5 {work_mem=1MB}", "1", "6", true},
+		{"a new leader", "16384 f 5 {work_mem=1MB}", "0", "2", false},
 	} {
 		next := store(tc.text, tc.started, tc.loaded)
 		if (next == first) != tc.same {

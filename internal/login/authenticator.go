@@ -175,7 +175,7 @@ func (a *Authenticator) parseCredentials(config *Config) map[string]*credential 
 		for user, text := range secrets {
 			v, err := auth.ParseVerifier(text)
 			if err != nil {
-				a.env.Log.Warn("the configured password cannot be used", "user", user, "error", err)
+				a.env.Log.Warn("invalid configured password", "user", user, "error", err)
 			}
 			if v.Method() == "" {
 				continue // the user is listed without a usable password
@@ -230,7 +230,7 @@ func (at *Attempt) Authenticate() error {
 		required.ClientCert = config.Auth.ClientCert
 	}
 	if (required.ClientCert != "" || required.Method == auth.Cert) && (at.tls == nil || len(at.tls.VerifiedChains) == 0) {
-		return newRefusal(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "it has shown no certificate")
+		return newRefusal(sqlstate.InvalidAuthorization, "connection requires a valid client certificate", "the client presented no certificate")
 	}
 	if !config.admitsUser(at) {
 		return at.refuseUnlisted(&config.Auth, required.Method)
@@ -338,7 +338,7 @@ func (at *Attempt) checkCertificateName(o *Options, required auth.Requirement) e
 	if ok, err := at.mapsToUser(o, required, name, o.Certificates); ok || err != nil {
 		return err
 	}
-	return authenticationError(at, required.Method, "its certificate is for "+name)
+	return authenticationError(at, required.Method, "the client's certificate is for "+name)
 }
 
 // mapsToUser reports whether a system user's or certificate's name may log in as the client's

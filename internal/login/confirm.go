@@ -97,7 +97,7 @@ func (at *Attempt) confirmWithServer(cred *credential, addKeys func(*auth.Secret
 	addKeys(fresh)
 	switch _, authenticated, err := at.tryLogin(fresh); {
 	case err != nil && backend.ErrorOf(err).Code == sqlstate.InvalidPassword:
-		return wrongPasswordError(at, "no server takes what the client has proved")
+		return wrongPasswordError(at, "the server rejected the password that the client was verified with")
 	case err != nil && !backend.Full(err):
 		return clienterr.FromConnect(err)
 	case !authenticated: // the server was full before it asked for a password; the next login tries again
@@ -119,8 +119,8 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	if !private && !at.local {
 		return &refusal{&wire.Error{
 			Severity: "FATAL", Code: sqlstate.InvalidAuthorization, Message: "the proxy cannot check passwords on this connection",
-			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read what servers keep of passwords (auth.lookup).",
-		}, "its password would be seen on the way, and the proxy may not read what servers keep of passwords"}
+			Hint: "Connect with TLS to a proxy that has a certificate (tls.cert_file), or let the proxy read password hashes (auth.lookup).",
+		}, "a cleartext password is not allowed on this connection, and the proxy has no password hash to use instead"}
 	}
 	password, err := at.requestPassword(wire.AppendAuthenticationCleartext(nil))
 	if err != nil {
@@ -141,9 +141,9 @@ func (at *Attempt) authenticateCleartext(private bool) error {
 	method, authenticated, err := at.tryLogin(fresh)
 	switch {
 	case method != "" && !authenticated:
-		return at.concludePasswordCheck(false, "a server has refused the password")
+		return at.concludePasswordCheck(false, "the server rejected the password")
 	case method == "" && authenticated:
-		return at.concludePasswordCheck(false, "the server has not asked for the password, so nobody has judged it")
+		return at.concludePasswordCheck(false, "the server did not ask for the password, so it could not be verified")
 	case !authenticated || err != nil && !backend.Full(err):
 		_ = at.concludePasswordCheck(true, "") // only for the throttle's delay
 		return clienterr.FromConnect(err)

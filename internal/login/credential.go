@@ -171,7 +171,7 @@ func (r *roleCache) storeCredentials(roles map[string]*credential, users []strin
 		}
 		verifier, err := auth.ParseVerifier(row[3])
 		if err != nil {
-			r.auth.env.Log.Warn("what a server keeps of a password cannot be used", "user", row[0], "error", err)
+			r.auth.env.Log.Warn("invalid password hash on the server", "user", row[0], "error", err)
 		}
 		cred := &credential{Verifier: verifier, text: row[3], canLogIn: row[1] == "t", expired: row[2] == "t", iterations: r.iterations, readAt: time.Now()}
 		roles[row[0]] = cred

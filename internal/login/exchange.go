@@ -18,13 +18,13 @@ func (at *Attempt) authenticateByCredential(cred *credential, method auth.Method
 	v, reason := cred.Verifier, "the password is wrong"
 	switch {
 	case cred.unreadable:
-		v, reason = auth.Verifier{}, "the proxy may not read what servers keep of passwords"
+		v, reason = auth.Verifier{}, "the proxy may not read password hashes"
 	case v.Method() == "":
 		reason = "there is no such role, or it has no password"
 	case cred.expired:
 		v, reason = auth.Verifier{}, "the password has expired"
 	case v.Method() == auth.MD5 && method == auth.SCRAM:
-		v, reason = auth.Verifier{}, "its password is kept as an md5 hash, and auth asks for scram-sha-256"
+		v, reason = auth.Verifier{}, "the password is stored as an MD5 hash, but the method scram-sha-256 is required"
 	}
 	if v.Method() == auth.MD5 || v.Method() == auth.Password && method == auth.MD5 {
 		if err := at.authenticateMD5(v, reason); err != nil {

@@ -73,7 +73,7 @@ func (at *Attempt) queryMemberships(user string) (roles []string, err error) {
 		return r.err
 	})
 	if err != nil && !errors.Is(err, clienterr.ErrShutdown) { // the cause concerns the monitor's login, so only the log has it
-		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "the leader could not be asked for role memberships: "+err.Error())
+		err = newRefusal(sqlstate.CannotConnectNow, `the proxy could not check the role memberships of user "`+user+`"`, "could not query the leader for role memberships: "+err.Error())
 	}
 	return roles, err
 }

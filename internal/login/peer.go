@@ -13,7 +13,7 @@ import (
 func (at *Attempt) authenticatePeer(o *Options, required auth.Requirement) error {
 	refused := func(reason string) error { return authenticationError(at, auth.Peer, reason) }
 	if at.ip.IsValid() {
-		return refused("it has not come by a Unix socket")
+		return refused("the client did not connect through a Unix socket")
 	}
 	uid, err := at.client.Conn.PeerUser()
 	if err != nil {
@@ -27,5 +27,5 @@ func (at *Attempt) authenticatePeer(o *Options, required auth.Requirement) error
 	if ok, err := at.mapsToUser(o, required, systemUser.Username, o.SystemUsers); ok || err != nil {
 		return err
 	}
-	return refused("its system user is " + systemUser.Username)
+	return refused("the client's system user is " + systemUser.Username)
 }

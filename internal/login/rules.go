@@ -24,7 +24,7 @@ func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 			required.Method = o.Method
 		}
 		if required.Method == auth.Reject {
-			return required, at.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects it")
+			return required, at.refuseByRule(rejectMessage, "auth.rules", "auth.rules rejects the connection")
 		}
 		return required, nil
 	}
@@ -35,7 +35,7 @@ func (at *Attempt) findRequirement(o *Options) (auth.Requirement, error) {
 	case entry == nil:
 		return auth.Requirement{}, at.refuseByRule(noEntryMessage, "auth.hba_file", "no entry in auth.hba_file matches")
 	case entry.Method == auth.Reject:
-		return auth.Requirement{}, at.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects it")
+		return auth.Requirement{}, at.refuseByRule(rejectMessage, "auth.hba_file", entry.Position+" rejects the connection")
 	}
 	return entry.Requirement, nil
 }
@@ -59,7 +59,7 @@ func (at *Attempt) refuseByRule(m ruleMessage, key, reason string) error {
 		encryption = "SSL encryption"
 	}
 	r := newRefusal(sqlstate.InvalidAuthorization, start+` host "`+at.Address()+`", user "`+at.key.user+`"`+database+", "+encryption, reason)
-	r.clientErr.Hint = "The proxy's " + key + " stands for pg_hba.conf."
+	r.clientErr.Hint = "The proxy's " + key + " takes the place of pg_hba.conf."
 	return r
 }
 
@@ -151,6 +151,6 @@ func (at *Attempt) RequireTLS() error {
 	return &wire.Error{
 		Severity: "FATAL", Code: sqlstate.InvalidAuthorization,
 		Message: `no pg_hba.conf entry for host "` + at.Address() + `", user "` + at.key.user + `", database "` + at.Database + `", no encryption`,
-		Hint:    "The proxy takes encrypted connections only (tls.mode: require). Connect with sslmode=require or better.",
+		Hint:    "The proxy accepts only encrypted connections (tls.mode: require). Connect with sslmode=require or a stricter mode.",
 	}
 }

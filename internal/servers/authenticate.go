@@ -33,7 +33,7 @@ func (e *connector) authenticate(c *Conn) error {
 			return nil
 		}
 		if c.Demanded != "" {
-			return fmt.Errorf("unexpected message %T after a proof", msg)
+			return fmt.Errorf("unexpected message %T after authentication", msg)
 		}
 		switch msg := msg.(type) {
 		case *pgproto3.AuthenticationCleartextPassword:
@@ -43,7 +43,7 @@ func (e *connector) authenticate(c *Conn) error {
 		case *pgproto3.AuthenticationSASL:
 			c.Demanded, err = auth.SCRAM, c.authenticateSCRAM(secret, msg.AuthMechanisms)
 		default:
-			return fmt.Errorf("the server demands a proof that the proxy does not know: %T", msg)
+			return fmt.Errorf("unsupported authentication request from the server: %T", msg)
 		}
 		if errors.Is(err, auth.ErrNoKeys) && e.Secret == nil {
 			return &pgconn.PgError{
@@ -90,8 +90,8 @@ func Verdict(err error) (method auth.Method, authenticated bool) {
 // errCleartextRefused means that a server on another host asked for a cleartext password on an
 // unencrypted connection.
 var errCleartextRefused = &pgconn.PgError{
-	Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the server asks for the password in clear over a connection that is not encrypted",
-	Hint: "Give the server a certificate, or have its pg_hba.conf ask for scram-sha-256.",
+	Severity: "FATAL", Code: sqlstate.InvalidPassword, Message: "the server requested a cleartext password over an unencrypted connection",
+	Hint: "Enable TLS on the server, or use scram-sha-256 in its pg_hba.conf.",
 }
 
 func (c *Conn) sendCleartext(secret *auth.Secret) error {

@@ -45,7 +45,7 @@ func negotiateTLS(ctx context.Context, c net.Conn, config *tls.Config, required 
 	case answer[0] == 'N':
 		return c, errors.New("server does not support SSL, but SSL was required")
 	case answer[0] != 'S': // probably an error message; its text is unauthenticated, so it is not shown
-		return c, fmt.Errorf("%w: the server answers the request for it with %q", errHandshake, answer[0])
+		return c, fmt.Errorf("%w: invalid response %q to the SSL request", errHandshake, answer[0])
 	}
 	if getCertificate := config.GetClientCertificate; getCertificate != nil {
 		config.GetClientCertificate = func(r *tls.CertificateRequestInfo) (*tls.Certificate, error) {

@@ -59,7 +59,7 @@ func ParseIdentity(row []string) (Identity, error) {
 			return Identity{Run: run, Port: int(port)}, nil
 		}
 	}
-	return Identity{}, fmt.Errorf("unexpected answer to the query for the server's identity: %.40q", row)
+	return Identity{}, fmt.Errorf("unexpected response to the query for the server's identity: %.40q", row)
 }
 
 // parsePhysical reads the row that IDENTIFY_SYSTEM returns.
@@ -71,7 +71,7 @@ func parsePhysical(row []string, standby bool) (Identity, error) {
 			return Identity{Physical: &Physical{System: system, Timeline: uint32(timeline), Standby: standby}}, nil
 		}
 	}
-	return Identity{}, fmt.Errorf("unexpected answer to IDENTIFY_SYSTEM: %.40q", row)
+	return Identity{}, fmt.Errorf("unexpected response to IDENTIFY_SYSTEM: %.40q", row)
 }
 
 // identityRequest is the state of a connection's query for the server's identity.

@@ -225,7 +225,7 @@ func Adopt(l *reactor.Loop, fd int, t *reactor.TLS) (*reactor.Conn, error) {
 // readBudget and records the responsePrefix.
 type limitedReader struct{ c *Conn }
 
-var errReadLimit = errors.New("the server says too much")
+var errReadLimit = errors.New("the server sent more data than the limit allows")
 
 func (r limitedReader) Read(b []byte) (int, error) {
 	if r.c.readBudget <= 0 {

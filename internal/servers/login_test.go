@@ -94,7 +94,7 @@ func TestLoginMatchesPgconn(t *testing.T) {
 	}
 	for _, each := range []string{"in", "in with TLS", "28000", "28P01"} {
 		if seen[each] < 5 {
-			t.Errorf("%q was the outcome of %d logins: the comparison is blind", each, seen[each])
+			t.Errorf("%q was the outcome of %d logins: too few for a meaningful comparison", each, seen[each])
 		}
 	}
 }

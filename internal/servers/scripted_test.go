@@ -59,20 +59,20 @@ func TestScripted(t *testing.T) {
 		response []byte
 		want     string // a part of the expected error; "" if the login succeeds
 	}{
-		"all in order":             {encodeMessages(t, authOK, &pgproto3.ParameterStatus{Name: "a", Value: "b"}, keyData, ready), ""},
-		"md5":                      {encodeMessages(t, &pgproto3.AuthenticationMD5Password{Salt: [4]byte{1}}, authOK, keyData, ready), ""},
-		"ready before let in":      {encodeMessages(t, keyData, ready), "a proof that the proxy does not know"},
-		"two demands":              {encodeMessages(t, &pgproto3.AuthenticationMD5Password{}, &pgproto3.AuthenticationMD5Password{}, authOK, ready), "after a proof"},
-		"in without a signature":   {encodeMessages(t, sasl, authOK, keyData, ready), "in place of a SCRAM challenge"},
-		"a nonce of its own":       {encodeMessages(t, sasl, &pgproto3.AuthenticationSASLContinue{Data: []byte("r=other,s=c2FsdA==,i=4096")}), "nonce mismatch"},
-		"PLUS without TLS":         {encodeMessages(t, &pgproto3.AuthenticationSASL{AuthMechanisms: []string{"SCRAM-SHA-256-PLUS", "SCRAM-SHA-256"}}), "non-SSL"},
-		"a demand in clear":        {encodeMessages(t, &pgproto3.AuthenticationCleartextPassword{}, authOK, keyData, ready), errCleartextRefused.Error()},
-		"let in twice":             {encodeMessages(t, authOK, authOK, ready), "after the login"},
-		"rows":                     {encodeMessages(t, authOK, &pgproto3.DataRow{}), "after the login"},
-		"notices without end":      {append(encodeMessages(t, authOK), endless...), errReadLimit.Error()},
-		"gone in the middle":       {encodeMessages(t, authOK, keyData), "unexpected EOF"},
-		"no process, in version 2": {[]byte("Ecould not fork new process for connection: no memory\n\x00"), "could not fork new process"},
-		"a web server":             {[]byte("HTTP/1.1 400 Bad Request\r\n\r\n"), "invalid body length"},
+		"all in order":                  {encodeMessages(t, authOK, &pgproto3.ParameterStatus{Name: "a", Value: "b"}, keyData, ready), ""},
+		"md5":                           {encodeMessages(t, &pgproto3.AuthenticationMD5Password{Salt: [4]byte{1}}, authOK, keyData, ready), ""},
+		"ready before AuthenticationOk": {encodeMessages(t, keyData, ready), "unsupported authentication request"},
+		"two requests":                  {encodeMessages(t, &pgproto3.AuthenticationMD5Password{}, &pgproto3.AuthenticationMD5Password{}, authOK, ready), "after authentication"},
+		"accepted without a signature":  {encodeMessages(t, sasl, authOK, keyData, ready), "in place of a SCRAM challenge"},
+		"a nonce of its own":            {encodeMessages(t, sasl, &pgproto3.AuthenticationSASLContinue{Data: []byte("r=other,s=c2FsdA==,i=4096")}), "nonce mismatch"},
+		"PLUS without TLS":              {encodeMessages(t, &pgproto3.AuthenticationSASL{AuthMechanisms: []string{"SCRAM-SHA-256-PLUS", "SCRAM-SHA-256"}}), "non-SSL"},
+		"cleartext request":             {encodeMessages(t, &pgproto3.AuthenticationCleartextPassword{}, authOK, keyData, ready), errCleartextRefused.Error()},
+		"AuthenticationOk twice":        {encodeMessages(t, authOK, authOK, ready), "after the login"},
+		"rows":                          {encodeMessages(t, authOK, &pgproto3.DataRow{}), "after the login"},
+		"notices without end":           {append(encodeMessages(t, authOK), endless...), errReadLimit.Error()},
+		"closed midway":                 {encodeMessages(t, authOK, keyData), "unexpected EOF"},
+		"no process, in version 2":      {[]byte("Ecould not fork new process for connection: no memory\n\x00"), "could not fork new process"},
+		"a web server":                  {[]byte("HTTP/1.1 400 Bad Request\r\n\r\n"), "invalid body length"},
 	} {
 		_, err := (&scriptedServer{Reader: bytes.NewReader(c.response)}).login()
 		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
@@ -144,7 +144,7 @@ func FuzzLogin(f *testing.F) {
 			t.Errorf("let in by %q", response)
 		}
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused == nil {
-			t.Error("a refusal that is none")
+			t.Error("the error is a nil *PgError")
 		}
 		if err == nil && c.Demanded == auth.SCRAM {
 			t.Error("a server has guessed the nonce")

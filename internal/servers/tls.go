@@ -96,7 +96,7 @@ func (t *TLS) verifyCertificate(mode, host string, s tls.ConnectionState) error 
 		if slices.Contains(Modes, mode) {
 			return nil
 		}
-		return fmt.Errorf("no such mode of TLS: %s", mode)
+		return fmt.Errorf("invalid TLS mode: %s", mode)
 	}
 	if len(s.PeerCertificates) == 0 {
 		return errors.New("the server has no certificate")
