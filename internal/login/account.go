@@ -163,8 +163,8 @@ const redialDelay = time.Second
 const maxAccountAge = time.Second
 
 // roleCache looks up accounts and credentials, and keeps the latest results. It runs as a task on
-// an event loop, like the sessions that wait for it, so that a lookup needs no thread switch. Other
-// tasks may use only the fields in mu.
+// an event loop, like the sessions that wait for it, so that a lookup needs no thread switch.
+// Of its mutable fields, other tasks may use only those in mu.
 type roleCache struct {
 	auth *Authenticator
 	loop *reactor.Loop
