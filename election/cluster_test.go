@@ -28,14 +28,14 @@ func TestMain(m *testing.M) {
 // testNetwork is the loopback network between the proxies of a test. It can drop all traffic
 // between chosen pairs.
 type testNetwork struct {
-	mu  sync.Mutex
-	cut map[[2]string]bool // blocked address pairs; either order blocks both directions
+	mu           sync.Mutex
+	blockedPairs map[[2]string]bool // blocked address pairs; either order blocks both directions
 }
 
 func (w *testNetwork) isBlocked(a, b string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.cut[[2]string{a, b}] || w.cut[[2]string{b, a}]
+	return w.blockedPairs[[2]string{a, b}] || w.blockedPairs[[2]string{b, a}]
 }
 
 // testTransport is one proxy's memberlist transport on a testNetwork.
@@ -79,7 +79,7 @@ type group struct {
 
 func newGroup(t *testing.T, ids ...string) *group {
 	t.Helper()
-	g := &group{t: t, network: &testNetwork{cut: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
+	g := &group{t: t, network: &testNetwork{blockedPairs: map[[2]string]bool{}}, options: map[string]Options{}, nodes: map[string]*Node{}}
 	var addresses []string
 	for range ids {
 		addresses = append(addresses, ports.NextAddress())
@@ -150,15 +150,15 @@ func (g *group) setPartitioned(id string, cut bool) {
 	defer g.network.mu.Unlock()
 	for other, o := range g.options {
 		if other != id {
-			g.network.cut[[2]string{g.options[id].Bind, o.Bind}] = cut
+			g.network.blockedPairs[[2]string{g.options[id].Bind, o.Bind}] = cut
 		}
 	}
 }
 
-// waitFor waits up to a minute until so returns true, and fails the test otherwise.
-func (g *group) waitFor(what string, so func() bool) {
+// waitFor waits up to a minute until cond returns true, and fails the test otherwise.
+func (g *group) waitFor(what string, cond func() bool) {
 	g.t.Helper()
-	for end := time.Now().Add(time.Minute); !so(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !cond(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			for id, n := range g.nodes {
 				g.t.Logf("%s: %+v", id, *n.State())

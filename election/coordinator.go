@@ -127,15 +127,15 @@ func (c *core) grantConfirmedLeases() {
 		return
 	}
 	c.proposeLongerHold()
-	left := c.coordinator.pending[:0]
+	remaining := c.coordinator.pending[:0]
 	for _, p := range c.coordinator.pending {
 		if p.confirmed && p.index <= c.applied {
 			c.grantLease(p)
 		} else {
-			left = append(left, p)
+			remaining = append(remaining, p)
 		}
 	}
-	c.coordinator.pending = left
+	c.coordinator.pending = remaining
 	if c.coordinator.lastNotice == 0 {
 		c.sendNotices()
 	}

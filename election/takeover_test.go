@@ -14,7 +14,7 @@ func (g *group) takeOver(id string) (old *Node) {
 	o := g.options[id]
 	var next *Node
 	ready := make(chan struct{})
-	left, err := old.Leave(timeoutContext(g.t, time.Minute), func(b []byte) {
+	handover, err := old.Leave(timeoutContext(g.t, time.Minute), func(b []byte) {
 		select {
 		case <-ready:
 			next.HearGuest(b)
@@ -24,7 +24,7 @@ func (g *group) takeOver(id string) (old *Node) {
 	if err != nil {
 		g.t.Fatal(err)
 	}
-	o.Seat, o.Guest = left, old.Hear
+	o.Seat, o.Guest = handover, old.Hear
 	if next, err = Start(o); err != nil {
 		g.t.Fatal(err)
 	}
@@ -86,9 +86,9 @@ func TestTakeOverAborted(t *testing.T) {
 	g.start(three...)
 	d := g.decide("pg1:5432", three...)
 	n := g.awaitCoordinator(three...)
-	left, err := n.Leave(timeoutContext(t, time.Minute), func([]byte) {})
+	handover, err := n.Leave(timeoutContext(t, time.Minute), func([]byte) {})
 	if err == nil {
-		err = n.Return(timeoutContext(t, time.Minute), left)
+		err = n.Return(timeoutContext(t, time.Minute), handover)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -109,14 +109,14 @@ func TestTakeOverAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 500 { // the lease must have changed by the time Leave or Return returns
-		left, err := old.Leave(ctx, func([]byte) {})
+		handover, err := old.Leave(ctx, func([]byte) {})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) > old.options.Lease {
 			t.Fatalf("the guest may write: %v, until %v", ok, until)
 		}
-		if err := old.Return(ctx, left); err != nil {
+		if err := old.Return(ctx, handover); err != nil {
 			t.Fatal(err)
 		}
 		if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) < time.Hour {

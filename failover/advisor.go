@@ -52,7 +52,7 @@ func (o *advisor) update(in *Input, pause time.Duration) {
 		*o = advisor{epoch: in.Decree.Epoch}
 	}
 	o.Concerns = in.findConcerns()
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil || !leader.isReachable() {
 		o.leaderLSNAt = 0 // keep the last forecast
 		return

@@ -69,7 +69,7 @@ func (d *Decree) dedupNodes(all []Node) []Node {
 // restart is seen through one address before the other. Until both have been checked since the
 // restart, or Timeout has passed, they count as one server.
 func (in *Input) mayBeLeaderAlias(n *Node) bool {
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
 		return false
 	}
@@ -81,7 +81,7 @@ func (in *Input) mayBeLeaderAlias(n *Node) bool {
 // address. It then returns a step that decrees that address, without a failover. After a restart,
 // the decreed address first gets Timeout to respond again.
 func (in *Input) checkLeaderRenamed() (Step, bool) {
-	d, leader := &in.Decree, in.node(in.Decree.Leader)
+	d, leader := &in.Decree, in.nodeAt(in.Decree.Leader)
 	if leader == nil || leader.isReachable() || !in.isLeaderUnreachable() {
 		return Step{}, false
 	}

@@ -22,16 +22,16 @@ func connectWithFallback(ctx context.Context, c *pgx.ConnConfig) (*pgx.Conn, err
 	if !ok || refused.Code != sqlstate.TooManyConnections || c.RuntimeParams["replication"] != "" {
 		return conn, err
 	}
-	as := c.Copy()
-	as.RuntimeParams["replication"], as.RuntimeParams["client_encoding"] = "database", "UTF8"
-	as.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
-	conn, failed := pgx.ConnectConfig(ctx, as)
-	if failed != nil {
+	walSenderConfig := c.Copy()
+	walSenderConfig.RuntimeParams["replication"], walSenderConfig.RuntimeParams["client_encoding"] = "database", "UTF8"
+	walSenderConfig.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	conn, fallbackErr := pgx.ConnectConfig(ctx, walSenderConfig)
+	if fallbackErr != nil {
 		return nil, err
 	}
-	left := false
-	failed = conn.QueryRow(ctx, "SELECT current_setting('max_wal_senders')::int > count(*) FROM pg_stat_replication").Scan(&left)
-	if failed != nil || !left {
+	hasSpare := false
+	fallbackErr = conn.QueryRow(ctx, "SELECT current_setting('max_wal_senders')::int > count(*) FROM pg_stat_replication").Scan(&hasSpare)
+	if fallbackErr != nil || !hasSpare {
 		pgops.CloseConn(conn)
 		return nil, err
 	}

@@ -55,7 +55,7 @@ func (r *Runner) closeRejectingLoop(ctx context.Context) {
 	if r.o.Rejects == nil {
 		return
 	}
-	look := time.NewTicker(r.interval())
+	look := time.NewTicker(r.checkInterval())
 	defer look.Stop()
 	for {
 		select {

@@ -119,7 +119,7 @@ func (r *Runner) probeFor(address string) *probe {
 
 // executeOnNode runs the SQL for a step on the step's node.
 func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step) error {
-	return r.withConnToRun(ctx, s.Node, in.node(s.Node).currentRun(), func(conn *pgx.Conn) error {
+	return r.withConnToRun(ctx, s.Node, in.nodeAt(s.Node).currentRun(), func(conn *pgx.Conn) error {
 		switch s.Do {
 		case StopReceiver:
 			return editPrimaryConninfo(ctx, conn, func(c pgops.Conninfo) (pgops.Conninfo, error) {
@@ -142,7 +142,7 @@ func (r *Runner) executeOnNode(ctx context.Context, p *probe, in *Input, s Step)
 		case ResumeReplay:
 			return resumeReplay(ctx, conn)
 		case PromoteNode:
-			return promoteNode(ctx, conn, in.Decree.Epoch, in.node(s.Node))
+			return promoteNode(ctx, conn, in.Decree.Epoch, in.nodeAt(s.Node))
 		case PrepareLeader:
 			return prepareLeader(ctx, conn, s.To)
 		case CreateMarkerSlot:

@@ -76,7 +76,7 @@ func TestEnsureSlot(t *testing.T) {
 // A leader's own former slot is removed from its synchronized_standby_slots.
 func TestSetStandbySlots(t *testing.T) {
 	w := newWorld(t, 3, 3)
-	in := w.input()
+	in := w.buildInput()
 	n := &in.Nodes[0]
 	n.Slot, n.Awaited = "n1", "n1, n2,n3"
 	if s := Next(in); s.Do != SetStandbySlots || s.Node != n.Address || s.To != "n2, n3" {

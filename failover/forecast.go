@@ -193,7 +193,7 @@ type Concern struct {
 // findConcerns returns warnings about nodes that do not follow the leader, missing privileges and
 // missing synchronous standbys.
 func (in *Input) findConcerns() (all []Concern) {
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil || in.Decree.Change != nil {
 		return nil
 	}

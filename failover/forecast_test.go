@@ -44,7 +44,7 @@ func TestForecast(t *testing.T) {
 			w := newWorld(t, 3, 3)
 			c.prepare(w)
 			w.checkServers()
-			f := w.input().forecastFailover(w.servers[0].received)
+			f := w.buildInput().forecastFailover(w.servers[0].received)
 			if f.Leader != c.leader || f.Blocked != (c.leader == "") || !strings.Contains(f.Why, c.why) || !strings.Contains(f.Remedy, c.remedy) {
 				t.Errorf("forecast: %+v", f)
 			}
@@ -53,15 +53,15 @@ func TestForecast(t *testing.T) {
 			if w.decree.Leader != f.Leader || last.Blocked != f.Blocked {
 				t.Errorf("forecast: %+v; it came out as %q, %+v", f, w.decree.Leader, last)
 			}
-			if last.Blocked && (last.Why != f.Why || w.remedy(last) == "") {
-				t.Errorf("blocked: %q, forecast %q; remedy: %q", last.Why, f.Why, w.remedy(last))
+			if last.Blocked && (last.Why != f.Why || w.remedyFor(last) == "") {
+				t.Errorf("blocked: %q, forecast %q; remedy: %q", last.Why, f.Why, w.remedyFor(last))
 			}
 		})
 	}
 }
 
-func (w *world) remedy(s Step) string {
-	in := w.input()
+func (w *world) remedyFor(s Step) string {
+	in := w.buildInput()
 	return in.remedyFor(s)
 }
 
@@ -77,7 +77,7 @@ func TestForecastOfBusyLeader(t *testing.T) {
 	w.write(5000)
 	w.servers[2].received += 3000 // this server was checked later than the others
 	w.checkServers()
-	if f := w.input().forecastFailover(end); f.Leader != "n2:5432" {
+	if f := w.buildInput().forecastFailover(end); f.Leader != "n2:5432" {
 		t.Errorf("%+v", f)
 	}
 }
@@ -111,7 +111,7 @@ func TestConcerns(t *testing.T) {
 		}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			in := newWorld(t, 3, 3).input()
+			in := newWorld(t, 3, 3).buildInput()
 			c.change(&in)
 			got := in.findConcerns()
 			if len(got) != len(c.want) {
@@ -138,7 +138,7 @@ func TestLogLastingProblems(t *testing.T) {
 	look := func(seconds int) {
 		for range seconds {
 			w.advance(time.Second)
-			in := w.input()
+			in := w.buildInput()
 			o.update(&in, time.Second)
 			o.logLastingProblems(&in, func(text string, _ ...any) { log = append(log, text) })
 		}
@@ -164,7 +164,7 @@ func TestLogLastingProblems(t *testing.T) {
 	}
 	w.servers[0].up = false // the last forecast remains
 	w.checkServers()
-	in := w.input()
+	in := w.buildInput()
 	if o.update(&in, time.Second); !o.Blocked || o.leaderLSNAt != topology.Instant(0) {
 		t.Errorf("without the leader: %+v", o)
 	}

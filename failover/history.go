@@ -54,7 +54,7 @@ func (r *Runner) recordChange(ctx context.Context, in *Input) error {
 		Began: time.UnixMilli(c.Began), PromotedAt: time.UnixMilli(c.Promoted), LostAtMost: c.Lost,
 		From: c.Timeline, Branch: c.Position, Unplaced: slices.Contains(in.Unplaced, c.Timeline),
 	}
-	if n := in.node(in.Decree.Leader); n != nil && n.Switched != 0 {
+	if n := in.nodeAt(in.Decree.Leader); n != nil && n.Switched != 0 {
 		f.Branch = n.Switched
 		if f.Timeline != f.From { // Switched may have been unknown when the leader was published
 			f.LostAtMost = bytesBehind(max(c.End, in.ackedLSN(c.Timeline)), n.Switched)

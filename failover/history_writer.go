@@ -46,7 +46,7 @@ type historyUpdate struct {
 // submitIfDue passes the current state to the writer's goroutine if an update is due. Only the
 // coordinator calls it.
 func (k *historyWriter) submitIfDue(in *Input, changes []election.Failover) {
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	if k.r.o.NoRecord || leader == nil || !leader.isReachable() || time.Now().Before(k.nextDue) {
 		return
 	}
@@ -230,9 +230,9 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
 	b.Queue(`INSERT INTO lsnproxy.replication_node (role, address)
  SELECT DISTINCT 'unknown', a FROM unnest($1::text[] || $2::text[]) AS a
  WHERE a <> '' AND NOT EXISTS (SELECT FROM lsnproxy.replication_node WHERE address = a)`, olds, news)
-	column, value, worse := "", "", ""
+	column, value, becameIncomplete := "", "", ""
 	if hasLagComplete {
-		column, value, worse = ", lag_complete", ", f.complete", " OR l.lag_complete AND NOT excluded.lag_complete"
+		column, value, becameIncomplete = ", lag_complete", ", f.complete", " OR l.lag_complete AND NOT excluded.lag_complete"
 	}
 	set := "lag_at_promotion = excluded.lag_at_promotion"
 	if hasLagComplete {
@@ -243,6 +243,6 @@ func (p *historyUpdate) queueFailovers(b *pgx.Batch, hasLagComplete bool, writte
  FROM unnest($1::bigint[], $2::text[], $3::text[], $4::text[], $5::timestamptz[], $6::bigint[], $7::boolean[])
   AS f (epoch, old, new, trigger, promoted, lost, complete)
  JOIN lsnproxy.replication_node AS n ON n.address = f.new LEFT JOIN lsnproxy.replication_node AS o ON o.address = f.old
- ON CONFLICT (new_leader_id, promoted_at) DO UPDATE SET `+set+` WHERE l.lag_at_promotion < excluded.lag_at_promotion`+worse,
+ ON CONFLICT (new_leader_id, promoted_at) DO UPDATE SET `+set+` WHERE l.lag_at_promotion < excluded.lag_at_promotion`+becameIncomplete,
 		epochs, olds, news, triggers, promoted, lost, complete)
 }

@@ -167,6 +167,6 @@ func (in *Input) needsRejoin(n *Node) bool {
 	if !n.Follower {
 		return n.Timeline < in.Decree.Timeline
 	}
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	return n.Timeline < in.Decree.Timeline && leader != nil && leader.Switched != 0 && n.Replayed > leader.Switched
 }

@@ -21,7 +21,7 @@ func (in *Input) checkLeaderLost() (Step, bool) {
 		return Step{Phase: Suspect, Node: own.Leader, Why: fmt.Sprintf("%s has not answered for %v, say %d of %d proxies",
 			own.Leader, own.Silent, silent, in.Voters)}, true
 	}
-	if n := in.followerHearingLeader(); n != nil && !in.isNowFollower(in.node(own.Leader)) {
+	if n := in.followerHearingLeader(); n != nil && !in.isNowFollower(in.nodeAt(own.Leader)) {
 		return Step{Phase: Agree, Node: own.Leader, Why: fmt.Sprintf("%s does not answer, but %s heard from it %v ago",
 			own.Leader, n.Address, n.Heard)}, true
 	}
@@ -75,7 +75,7 @@ func (in *Input) followerHearingLeader() *Node {
 // as the leader of its timeline.
 func (in *Input) isOldLeaderBack() bool {
 	c := in.Decree.Change
-	old := in.node(c.Old)
+	old := in.nodeAt(c.Old)
 	if old == nil || !old.isReachable() || old.Follower || !in.inCluster(old) || old.Timeline != c.Timeline || old.Seen < in.Since {
 		return false
 	}
@@ -93,7 +93,7 @@ func (in *Input) isOldLeaderBack() bool {
 func (in *Input) restoreOldLeader(why string) Step {
 	c := *in.Decree.Change
 	c.Trigger, c.Phase, c.Target, c.Position, c.Lost, c.Promoted = Returned, Repoint, c.Old, c.End, 0, in.Wall
-	if old := in.node(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
+	if old := in.nodeAt(c.Old); old != nil && old.Fenced && old.Refused[PrepareLeader] == "" {
 		return Step{Do: PrepareLeader, Phase: Publish, Node: c.Old, To: old.Names, Why: why}
 	}
 	return in.decreeStep(Publish, c.Old, c.Timeline, &c, "%s", why)

@@ -25,26 +25,26 @@ func (r *Runner) startProbe(p *probe) {
 func (r *Runner) SetNodes(addresses []string, patroni map[string]string) {
 	r.lifecycleMu.Lock()
 	defer r.lifecycleMu.Unlock()
-	was := r.allProbes()
-	now := make([]*probe, len(addresses))
+	oldProbes := r.allProbes()
+	newProbes := make([]*probe, len(addresses))
 	for i, address := range addresses {
 		agent := patroni[address]
-		if at := slices.IndexFunc(was, func(p *probe) bool { return p.address == address && p.patroniURL == agent }); at >= 0 {
-			now[i] = was[at]
+		if at := slices.IndexFunc(oldProbes, func(p *probe) bool { return p.address == address && p.patroniURL == agent }); at >= 0 {
+			newProbes[i] = oldProbes[at]
 		} else {
-			now[i] = newProbe(r, address, agent)
+			newProbes[i] = newProbe(r, address, agent)
 		}
 	}
-	r.probes.Store(&now)
+	r.probes.Store(&newProbes)
 	if r.ctx == nil {
 		return
 	}
-	for _, p := range was {
-		if !slices.Contains(now, p) {
+	for _, p := range oldProbes {
+		if !slices.Contains(newProbes, p) {
 			p.cancel()
 		}
 	}
-	for _, p := range now {
+	for _, p := range newProbes {
 		if p.cancel == nil {
 			r.startProbe(p)
 		}

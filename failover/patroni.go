@@ -23,7 +23,7 @@ func (p *probe) pollPatroni(ctx context.Context, url string) {
 	}
 	defer client.CloseIdleConnections()
 	lastResponse, warned := topology.Now(), false
-	every := time.NewTicker(p.r.interval())
+	every := time.NewTicker(p.r.checkInterval())
 	defer every.Stop()
 	for {
 		denied, err := queryPatroniDenial(ctx, client, url+"/primary")

@@ -285,7 +285,7 @@ func (in *Input) soleLeader() (*Node, string) {
 // the leader is lost, finishes the last change, starts a requested switchover, and does routine
 // upkeep.
 func (in *Input) superviseLeader() Step {
-	leader := in.node(in.Decree.Leader)
+	leader := in.nodeAt(in.Decree.Leader)
 	if leader == nil {
 		return in.decreeStep(Fence, "", in.Decree.Timeline, nil, "%s is no longer a configured node", in.Decree.Leader)
 	}
@@ -415,7 +415,7 @@ func (in *Input) systemID() uint64 {
 // inCluster reports whether n has been seen and has the cluster's system identifier.
 func (in *Input) inCluster(n *Node) bool { return n.Seen != 0 && n.System == in.systemID() }
 
-func (in *Input) node(address string) *Node {
+func (in *Input) nodeAt(address string) *Node {
 	for i := range in.Nodes {
 		if in.Nodes[i].Address == address {
 			return &in.Nodes[i]

@@ -144,12 +144,12 @@ func TestNotLost(t *testing.T) {
 	w := newWorld(t, 3, 3)
 	w.servers[0].up = false
 	w.advance(4 * time.Second)
-	in := w.input()
+	in := w.buildInput()
 	in.Sights[1].Silent, in.Sights[2].Silent = 0, 0
 	if s := Next(in); s.Phase != Suspect || s.Do != Wait {
 		t.Errorf("one of three: %+v", s)
 	}
-	in = w.input()
+	in = w.buildInput()
 	n := &in.Nodes[2]
 	n.Streaming, n.Receiving, n.Sender, n.Heard = true, true, "n1:5432", time.Second
 	if s := Next(in); s.Phase != Agree || s.Do != Wait {

@@ -47,20 +47,20 @@ func (r *Runner) auditLoop(ctx context.Context) {
 func (r *Runner) missingPrivileges(ctx context.Context, address string) (map[Do]string, error) {
 	missing := make(map[Do]string)
 	err := r.withConn(ctx, address, func(conn *pgx.Conn) error {
-		var promotes, sets bool // before PostgreSQL 15, only a superuser may run ALTER SYSTEM
+		var canPromote, canAlterSystem bool // before PostgreSQL 15, only a superuser may run ALTER SYSTEM
 		var version int
 		err := conn.QueryRow(ctx, `SELECT has_function_privilege('pg_promote(boolean, integer)', 'EXECUTE'),
- current_setting('is_superuser') = 'on', current_setting('server_version_num')::int`).Scan(&promotes, &sets, &version)
+ current_setting('is_superuser') = 'on', current_setting('server_version_num')::int`).Scan(&canPromote, &canAlterSystem, &version)
 		if err == nil && version >= 150000 {
-			err = conn.QueryRow(ctx, "SELECT has_parameter_privilege('synchronous_standby_names', 'ALTER SYSTEM')").Scan(&sets)
+			err = conn.QueryRow(ctx, "SELECT has_parameter_privilege('synchronous_standby_names', 'ALTER SYSTEM')").Scan(&canAlterSystem)
 		}
 		if err != nil {
 			return err
 		}
-		if !promotes && !r.hooks.hasFallback(PromoteNode) {
+		if !canPromote && !r.hooks.hasFallback(PromoteNode) {
 			missing[PromoteNode] = "permission denied for function pg_promote"
 		}
-		if !sets && r.o.Sync {
+		if !canAlterSystem && r.o.Sync {
 			missing[PrepareLeader] = `permission denied to set parameter "synchronous_standby_names"`
 		}
 		return nil

@@ -238,7 +238,7 @@ func (p *probe) pollConnection(ctx context.Context) (checks int, err error) {
 // sleepUntilNextCheck waits until the next check is due or requested. It returns false if ctx has
 // ended.
 func (p *probe) sleepUntilNextCheck(ctx context.Context) bool {
-	pause := p.r.interval()
+	pause := p.r.checkInterval()
 	if p.fastPolling.Load() {
 		pause = min(pause, fastInterval)
 	}
@@ -369,10 +369,10 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	n := Node{Address: p.address, Seen: topology.Now()}
 	var senderPort int
 	var receiverTimeline, timeline, received, replayed, system int64
-	var heard float64
+	var messageAge float64
 	var info, cluster string
 	err := conn.QueryRow(ctx, receiverQuery).Scan(&n.Receiving, &n.Streaming, &n.Sender, &senderPort, &receiverTimeline,
-		&heard, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
+		&messageAge, &info, &cluster, &n.Names, &n.Held, &n.Delayed, &n.Fenced, &n.Slot, &n.Unused,
 		&n.Identity.Mark, &n.Identity.Run, &n.Port, &n.Host, &n.Awaited)
 	if err != nil {
 		return err
@@ -388,7 +388,7 @@ func (p *probe) check(ctx context.Context, conn *pgx.Conn) error {
 	n.System = uint64(system) // PostgreSQL returns the identifier as a signed bigint
 	n.Timeline = uint32(max(timeline, receiverTimeline))
 	n.Received, n.Replayed = lsn.LSN(received), lsn.LSN(replayed)
-	n.Heard = time.Duration(heard * float64(time.Second))
+	n.Heard = time.Duration(messageAge * float64(time.Second))
 	if senderPort == n.Port && isOwnAddress(n.Sender, n.Host) {
 		n.Streaming, n.Receiving = false, false // the node streams from itself, so it receives nothing
 	}
@@ -480,8 +480,8 @@ func (r *Runner) connect(ctx context.Context, address, replication string) (*pgx
 		return conn, err
 	}
 	c.DialFunc = dial
-	conn, plain := connectWithFallback(ctx, c)
-	return conn, servers.Telling(err, plain)
+	conn, plainErr := connectWithFallback(ctx, c)
+	return conn, servers.Telling(err, plainErr)
 }
 
 // baseConninfo is parsed to get an initial configuration, because pgx accepts only configurations

@@ -15,7 +15,7 @@ func (in *Input) planPromotion() Step {
 		return in.waitForFence()
 	}
 	c := in.Decree.Change
-	n := in.node(c.Target)
+	n := in.nodeAt(c.Target)
 	switch {
 	case n == nil:
 		return Step{Phase: Promotion, Blocked: true, Why: c.Target + ", which was to be promoted, is not one of the nodes any more"}
@@ -91,7 +91,7 @@ func (in *Input) finishChange() Step {
 	if s, ok := in.planRepoint(0); ok {
 		return s
 	}
-	if n := in.node(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
+	if n := in.nodeAt(in.Decree.Leader); !in.Recorded && n != nil && n.isReachable() && n.Asked {
 		return Step{Phase: Record, Node: n.Address, Why: "reading the timeline history to compute the lost WAL"}
 	}
 	if !in.Recorded {
@@ -140,7 +140,7 @@ func (in *Input) sharesMarker(i int) bool {
 // itself used as a follower. The slot is listed if all servers share one setting, and logical
 // replication would wait for it forever.
 func (in *Input) planStandbySlots() Step {
-	n := in.node(in.Decree.Leader)
+	n := in.nodeAt(in.Decree.Leader)
 	slots := splitNames(n.Awaited)
 	i := slices.Index(slots, n.Slot)
 	if i < 0 || !n.isReachable() || n.Refused[SetStandbySlots] != "" {

@@ -210,9 +210,9 @@ func (r *Runner) Stat() Stat {
 	}
 }
 
-// interval returns the time between health checks in the steady state. During a leader change
+// checkInterval returns the time between health checks in the steady state. During a leader change
 // fastInterval applies.
-func (r *Runner) interval() time.Duration { return r.o.Timeout / 6 }
+func (r *Runner) checkInterval() time.Duration { return r.o.Timeout / 6 }
 
 const fastInterval = 20 * time.Millisecond
 
@@ -240,9 +240,9 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 	in, err := r.buildInput(state)
 	if err != nil {
 		r.publishStatus(state, nil, Step{Phase: Steady, Blocked: true, Why: err.Error()})
-		return r.interval()
+		return r.checkInterval()
 	}
-	r.advisor.update(r.privileges.applyTo(*in), r.interval())
+	r.advisor.update(r.privileges.applyTo(*in), r.checkInterval())
 	r.logMaintenanceChange(in.Maintenance, state.Maintenance.Until)
 	r.sendReport(in.Sights[0])
 	r.checkSwitchoverOutcome(state, in.Decree)
@@ -250,7 +250,7 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 		r.epochState = epochState{}
 		r.setPollingRate(Step{Phase: Steady})
 		r.publishStatus(state, in, Step{Phase: Steady, Why: "another proxy is the coordinator"})
-		return r.interval()
+		return r.checkInterval()
 	}
 	step := Next(*in)
 	r.publishStatus(state, in, step)
@@ -263,7 +263,7 @@ func (r *Runner) runOnce(ctx context.Context) time.Duration {
 			r.history.submitIfDue(in, state.Failovers)
 		}
 		if step.isIdle() {
-			return r.interval()
+			return r.checkInterval()
 		}
 		return fastInterval
 	}
@@ -345,7 +345,7 @@ func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 	}
 	for _, p := range r.allProbes() {
 		if p.address == leader {
-			return p.leaderSight(d.Timeline, now, r.stalls.tick(now), r.interval())
+			return p.leaderSight(d.Timeline, now, r.stalls.tick(now), r.checkInterval())
 		}
 	}
 	return Sight{Leader: leader}
@@ -356,20 +356,20 @@ func (r *Runner) leaderSight(d *Decree, now topology.Instant) Sight {
 func (r *Runner) addPeerReports(in *Input, self string) {
 	for _, other := range r.decider.Reports() {
 		age := time.Since(other.At)
-		var said Sight
+		var sight Sight
 		// Skip the coordinator's own report. A report with its ID but no vote is from the old
 		// process of a take-over.
-		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &said) != nil {
+		if other.Member == self && other.Votes || json.Unmarshal(other.Body, &sight) != nil {
 			continue
 		}
-		in.Acked, in.Unplaced = append(in.Acked, said.Acked...), append(in.Unplaced, said.Unplaced...)
+		in.Acked, in.Unplaced = append(in.Acked, sight.Acked...), append(in.Unplaced, sight.Unplaced...)
 		if !other.Votes || age > r.o.Timeout {
 			continue
 		}
-		if said.Silent > 0 {
-			said.Silent += age
+		if sight.Silent > 0 {
+			sight.Silent += age
 		}
-		in.Sights = append(in.Sights, said)
+		in.Sights = append(in.Sights, sight)
 	}
 }
 
@@ -387,17 +387,17 @@ func (r *Runner) sendReport(s Sight) {
 // publishStatus stores the new Status. On the coordinator it logs a line when the phase or the
 // reason for blocking changes.
 func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
-	now := &Status{
+	status := &Status{
 		Coordinates: state.Coordinates, Phase: s.Phase, Blocked: s.Blocked, Why: s.Why,
 		Forecast: r.advisor.Forecast, Concerns: r.advisor.Concerns,
 	}
 	if in != nil {
-		now.Remedy, now.Change, now.Nodes = in.remedyFor(s), in.Decree.Change, in.Nodes
+		status.Remedy, status.Change, status.Nodes = in.remedyFor(s), in.Decree.Change, in.Nodes
 	}
 	if inMaintenance(state) {
-		now.Maintenance = state.Maintenance.Until
+		status.Maintenance = state.Maintenance.Until
 	}
-	r.status.Store(now)
+	r.status.Store(status)
 	if s.Phase == r.phase && s.Blocked == r.blocked && (s.Why == r.why || !s.Blocked) {
 		return
 	}
@@ -407,8 +407,8 @@ func (r *Runner) publishStatus(state *election.State, in *Input, s Step) {
 	}
 	if state.Coordinates && (s.Phase != Steady || r.phase != "") {
 		args := []any{"phase", string(s.Phase), "blocked", s.Blocked, "node", s.Node, "why", s.Why}
-		if now.Remedy != "" {
-			args = append(args, "remedy", now.Remedy)
+		if status.Remedy != "" {
+			args = append(args, "remedy", status.Remedy)
 		}
 		r.o.Log.Log(context.Background(), level, "failover", args...)
 	}

@@ -17,16 +17,16 @@ func (in *Input) beginSwitchover(leader *Node) Step {
 	}
 	c := in.newChange(Switchover, "asked for")
 	c.Want = in.Wish.To
-	probe := *in
-	probe.Decree.Change = c
-	to := probe.switchoverTarget()
+	trial := *in
+	trial.Decree.Change = c
+	to := trial.switchoverTarget()
 	switch {
 	case in.Wish.To == leader.Address:
 		return refuse("%s is already the leader", leader.Address)
-	case in.Wish.To != "" && in.node(in.Wish.To) == nil:
+	case in.Wish.To != "" && in.nodeAt(in.Wish.To) == nil:
 		return refuse("%s is not a configured node", in.Wish.To)
 	case to == nil:
-		return refuse("no follower streams timeline %d: %s", c.Timeline, probe.describeCandidates())
+		return refuse("no follower streams timeline %d: %s", c.Timeline, trial.describeCandidates())
 	case bytesBehind(leader.Received, to.Replayed) > maxSwitchoverLag:
 		return refuse("%s is %d bytes behind", to.Address, bytesBehind(leader.Received, to.Replayed))
 	}
@@ -67,7 +67,7 @@ func (in *Input) planSwitchover() Step {
 		return in.waitForFence()
 	}
 	c := in.Decree.Change
-	old := in.node(c.Old)
+	old := in.nodeAt(c.Old)
 	if in.Sights[0].Leader == c.Old && in.Sights[0].Silent >= in.Timeout && 2*in.countSilent(c.Old) > in.Voters || old != nil && in.isNowFollower(old) {
 		d := *c
 		d.Trigger, d.Why = Failover, c.Old+" was lost during a switchover"

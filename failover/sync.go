@@ -123,21 +123,21 @@ func (s Sync) After(leader *Node, since topology.Instant, nodes []Node) Sync {
 			all = append(all, Standby{Name: n.Name, Identity: n.Identity, Left: next.At})
 		}
 	}
-	for _, gone := range all {
-		if gone.Shared && gone.Left == 0 && !slices.ContainsFunc(connected, func(o Standby) bool { return sameRun && o.PID == gone.PID }) {
-			gone.Identity = Identity{} // it is unknown which of the standbys with this name has left
+	for _, former := range all {
+		if former.Shared && former.Left == 0 && !slices.ContainsFunc(connected, func(o Standby) bool { return sameRun && o.PID == former.PID }) {
+			former.Identity = Identity{} // it is unknown which of the standbys with this name has left
 		}
 		if slices.ContainsFunc(connected, func(o Standby) bool {
-			return sameRun && gone.Left == 0 && o.PID == gone.PID || o.Identity.isSameServer(gone.Identity)
+			return sameRun && former.Left == 0 && o.PID == former.PID || o.Identity.isSameServer(former.Identity)
 		}) {
 			continue // still connected, or reconnected
 		}
-		gone.Left = cmp.Or(gone.Left, next.At)
-		if len(connected) > 0 && least >= gone.Left || len(next.Standbys) >= maxStandbys {
-			next.Least = max(next.Least, gone.Left) // the target must cover this standby's commits
+		former.Left = cmp.Or(former.Left, next.At)
+		if len(connected) > 0 && least >= former.Left || len(next.Standbys) >= maxStandbys {
+			next.Least = max(next.Least, former.Left) // the target must cover this standby's commits
 			continue
 		}
-		next.Standbys = append(next.Standbys, gone)
+		next.Standbys = append(next.Standbys, former)
 	}
 	return next
 }
@@ -251,7 +251,7 @@ func (in *Input) checkSyncCommits(best *Node) string {
 // isMeasured reports whether the server with the given identity is promotable and has received WAL
 // up to least. If several nodes share its marker, all of them must be promotable.
 func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
-	alike, furthest := 0, lsn.LSN(0)
+	matches, furthest := 0, lsn.LSN(0)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]
 		if n.Seen == 0 || !n.Identity.isSameServer(id) {
@@ -263,9 +263,9 @@ func (in *Input) isMeasured(id Identity, least lsn.LSN) bool {
 		if !in.isPromotable(n) {
 			return false
 		}
-		alike, furthest = alike+1, max(furthest, n.Received)
+		matches, furthest = matches+1, max(furthest, n.Received)
 	}
-	return alike > 0 && furthest >= least
+	return matches > 0 && furthest >= least
 }
 
 // describeStandby returns the standby's name and address for use in a message.
@@ -300,7 +300,7 @@ func (n *Node) streamsFromOther(leader string, nodes []Node) bool {
 // check but may have reconnected afterwards. It must be called when the leader has just been lost,
 // because those nodes may later fail or be rebuilt.
 func (in *Input) possiblyReturnedStandbys(c *Change) (all []Standby) {
-	sync, old := in.latestSync(c), in.node(c.Old)
+	sync, old := in.latestSync(c), in.nodeAt(c.Old)
 	rule, _ := parseSyncRule(sync.Names)
 	for i := range in.Nodes {
 		n := &in.Nodes[i]

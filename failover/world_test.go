@@ -348,7 +348,7 @@ func (w *world) write(bytes lsn.LSN) {
 // isFenced reports whether no proxy holds a write lease.
 func (w *world) isFenced() bool { return !slices.Contains(w.mayWrite, true) }
 
-func (w *world) input() Input {
+func (w *world) buildInput() Input {
 	in := Input{
 		Settings: w.settings, Now: w.now, Wall: 1, Decree: w.decree, Voters: w.voters, Nodes: slices.Clone(w.seen),
 		Mark: w.mark, Acked: w.acked, Recorded: w.recorded, Wish: w.wish, Fenced: w.decree.Leader != "" || w.isFenced(),
@@ -368,7 +368,7 @@ func (w *world) input() Input {
 
 // step calls Next and applies the resulting step.
 func (w *world) step() Step {
-	s := Next(w.input())
+	s := Next(w.buildInput())
 	w.log = append(w.log, fmt.Sprintf("%v %v %s: %s", s.Phase, s.Do, s.Node, s.Why))
 	if w.before == nil || w.before(s) {
 		w.apply(s)

@@ -14,8 +14,8 @@ import (
 func TestRejoinCopies(t *testing.T) {
 	s := newTestServer(t, pgcluster.Options{Settings: map[string]string{"wal_keep_size": "0", "max_slot_wal_keep_size": "16MB", "wal_recycle": "off"}})
 	theirs, ours, log := filepath.Join(s.leader.DataDir(), "../space"), s.path("../space"), s.path("../wal")
-	for _, folder := range []string{theirs, ours, log} {
-		s.chown(os.Mkdir(folder, 0o700), mustValue(filepath.Rel(s.node.DataDir(), folder)))
+	for _, dir := range []string{theirs, ours, log} {
+		s.chown(os.Mkdir(dir, 0o700), mustValue(filepath.Rel(s.node.DataDir(), dir)))
 	}
 	// Both servers are on one host, so the follower needs a mapping to get the new tablespace.
 	query(t, s.leader, "SELECT pg_create_physical_replication_slot('own', true)")

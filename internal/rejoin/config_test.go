@@ -41,8 +41,8 @@ func TestParseOptions(t *testing.T) {
 		`/usr/pgsql-15/bin/postgres "-D" "/data" "--config-file=/data/postgresql.conf" "--listen_addresses=10.0.0.1" "--port=5432"`:                {"/data", "/data/postgresql.conf", "--listen_addresses=10.0.0.1 --port=5432"},
 		`/bin/postgres "-D/data" "-p" "5433" "-c" "cluster_name=a b"`:                                                                              {"/data", "", "-p 5433 -c cluster_name=a b"},
 	} {
-		folder, file, rest := parseOptions(text)
-		if diff := cmp.Diff(want, []string{folder, file, strings.Join(rest, " ")}); diff != "" {
+		dir, file, rest := parseOptions(text)
+		if diff := cmp.Diff(want, []string{dir, file, strings.Join(rest, " ")}); diff != "" {
 			t.Errorf("%s: %s", text, diff)
 		}
 	}

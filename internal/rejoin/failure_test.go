@@ -22,9 +22,9 @@ func TestRejoinRefuses(t *testing.T) {
 	s.start()
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
 	query(t, s.leader, "CREATE ROLE narrow LOGIN REPLICATION; CREATE ROLE reader LOGIN")
-	rights := `GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
+	grants := `GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
  pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO reader`
-	query(t, s.leader, rights)
+	query(t, s.leader, grants)
 	source := s.newRejoin().Source
 	for _, c := range []struct {
 		name string

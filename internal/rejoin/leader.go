@@ -142,9 +142,9 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 		}
 		return nil
 	}
-	var physical, active, useless bool
+	var physical, active, retainsNoWAL bool
 	err := s.conn.QueryRow(ctx, `SELECT slot_type = 'physical', active, restart_lsn IS NULL OR wal_status = 'lost'
- FROM pg_replication_slots WHERE slot_name = $1`, s.slot).Scan(&physical, &active, &useless)
+ FROM pg_replication_slots WHERE slot_name = $1`, s.slot).Scan(&physical, &active, &retainsNoWAL)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		s.slotCreated = true
@@ -152,7 +152,7 @@ func (s *leaderConn) reserveWAL(ctx context.Context, _ *localServer) error {
 		return err
 	case !physical:
 		return fmt.Errorf("replication slot %s is not a physical slot", s.slot)
-	case active || !useless:
+	case active || !retainsNoWAL:
 		return nil
 	default:
 		s.Log.Warn("recreating the replication slot because it retains no WAL", "slot", s.slot)

@@ -17,14 +17,14 @@ const callerVariable = "LSNPROXY_TEST_CALLER"
 // A program started by Rejoin ends when lsnproxy is killed.
 func TestProgramsDieWithTheirCaller(t *testing.T) {
 	dir := t.TempDir()
-	told := filepath.Join(dir, "pid")
-	must(t, os.WriteFile(filepath.Join(dir, "program"), []byte("#!/bin/sh\necho $$ > "+told+"\nexec sleep 1000\n"), 0o755))
+	pidFile := filepath.Join(dir, "pid")
+	must(t, os.WriteFile(filepath.Join(dir, "program"), []byte("#!/bin/sh\necho $$ > "+pidFile+"\nexec sleep 1000\n"), 0o755))
 	caller := exec.Command(os.Args[0])
 	caller.Env = append(os.Environ(), callerVariable+"="+dir)
 	must(t, caller.Start())
 	pid := 0
 	eventually(t, "the program runs", func() bool {
-		text, _ := os.ReadFile(told)
+		text, _ := os.ReadFile(pidFile)
 		pid, _ = strconv.Atoi(strings.TrimSpace(string(text)))
 		return pid != 0
 	})

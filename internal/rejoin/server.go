@@ -283,8 +283,8 @@ func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string
 	if len(env) > 0 {
 		cmd.Env = append(cmd.Environ(), env...)
 	}
-	var text, notes bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &text, &notes
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
 	}
@@ -300,7 +300,7 @@ func (r *Rejoin) runProgramEnv(ctx context.Context, env []string, program string
 	if ctx.Err() != nil {
 		err = ctx.Err()
 	}
-	out := programOutput{text.String(), text.String() + notes.String()}
+	out := programOutput{stdout.String(), stdout.String() + stderr.String()}
 	if err != nil {
 		err = fmt.Errorf("%s: %w: %s", program, err, failureReason(out.combined))
 	}
