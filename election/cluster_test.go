@@ -163,7 +163,7 @@ func (g *group) waitFor(what string, cond func() bool) {
 			for id, n := range g.nodes {
 				g.t.Logf("%s: %+v", id, *n.State())
 			}
-			g.t.Fatalf("not so: %s", what)
+			g.t.Fatalf("timed out waiting until: %s", what)
 		}
 	}
 }

@@ -482,7 +482,7 @@ func TestSimulationOfFailovers(t *testing.T) {
 	}
 	t.Logf("%d promotions", promotions)
 	if promotions < 2*worlds {
-		t.Error("hardly anybody was promoted: the simulation shows little")
+		t.Error("too few promotions for the simulation to be meaningful")
 	}
 }
 

@@ -49,10 +49,10 @@ func TestKeyAndLabel(t *testing.T) {
 			first := g.decide("pg1:5432", "a", "b")
 			g.waitFor("both may write", func() bool { return mayWrite(g.nodes["a"], first.Epoch) && mayWrite(g.nodes["b"], first.Epoch) })
 			if n := len(g.nodes["c"].State().Members); n != 1 {
-				t.Errorf("the stranger sees %d members", n)
+				t.Errorf("the isolated proxy sees %d members", n)
 			}
 			if h := g.health("a", "c"); h != "" {
-				t.Errorf("the stranger is %s to another", h)
+				t.Errorf("another proxy sees the isolated one as %s", h)
 			}
 		})
 	}
@@ -70,7 +70,7 @@ func TestLeave(t *testing.T) {
 	delete(g.nodes, id)
 	g.awaitCoordinator(rest...)
 	for _, o := range rest {
-		g.waitFor(o+" knows who has left", func() bool { return g.health(o, id) == Left })
+		g.waitFor(o+" sees that the proxy has left", func() bool { return g.health(o, id) == Left })
 	}
 	if err := n.Decide(timeoutContext(t, time.Second), Decree{}, Decree{Epoch: 1}); !errors.Is(err, ErrStopped) {
 		t.Errorf("decides after its stop: %v", err)
@@ -187,13 +187,13 @@ func TestVoteAlone(t *testing.T) {
 		}
 	}
 	left := g.nodes["c"]
-	g.waitFor("nobody coordinates, and it is told what to do", func() bool {
+	g.waitFor("Trouble advises lsnproxy voter alone", func() bool {
 		return !slices.ContainsFunc([]string{"a", "c"}, func(id string) bool {
 			return !strings.Contains(g.nodes[id].State().Trouble, "lsnproxy voter alone on c")
 		})
 	})
 	if err := g.nodes["a"].VoteAlone(timeoutContext(t, 5*time.Second)); err == nil {
-		t.Fatal("it goes on without knowing anything")
+		t.Fatal("VoteAlone succeeded on a proxy without state")
 	}
 	if err := left.VoteAlone(timeoutContext(t, 5*time.Second)); err != nil {
 		t.Fatal(err)
@@ -210,7 +210,7 @@ func TestVoteAlone(t *testing.T) {
 		})
 	}
 	if err := g.nodes["b"].VoteAlone(timeoutContext(t, 5*time.Second)); err == nil {
-		t.Error("there are two who go on")
+		t.Error("VoteAlone succeeded on a second proxy")
 	}
 	g.kill("a")
 	third := g.decide("pg3:5432", "b", "c")
@@ -234,7 +234,7 @@ func TestForward(t *testing.T) {
 	}
 	g.start(three...)
 	g.awaitCoordinator(three...)
-	g.waitFor("all know all", func() bool { return len(g.nodes["a"].State().Members) == 3 })
+	g.waitFor("all members are known", func() bool { return len(g.nodes["a"].State().Members) == 3 })
 	want := func(message string) {
 		t.Helper()
 		select {
@@ -285,7 +285,7 @@ func TestReports(t *testing.T) {
 		return len(all) == 3 && string(all[0].Body) == `{"leader":"up"}` && string(all[1].Body) == large && all[2].Votes
 	})
 	// A report must not signal Changed, or a caller that reports on every change would spin.
-	g.waitFor("a state lasts", func() bool {
+	g.waitFor("the state stays unchanged", func() bool {
 		changed := g.nodes["a"].Changed()
 		for i := range 10 {
 			if err := g.nodes["a"].Report(marshalJSON(i)); err != nil {
@@ -316,7 +316,7 @@ func TestExpect(t *testing.T) {
 	g.start("d", "b")
 	time.Sleep(300 * time.Millisecond)
 	if s := g.nodes["b"].State(); len(s.Voters) > 0 || s.Trouble == "" {
-		t.Fatalf("founded by two: %+v", s)
+		t.Fatalf("two proxies bootstrapped a cluster: %+v", s)
 	}
 	g.start("a")
 	g.awaitCoordinator("a", "b", "d")

@@ -219,12 +219,12 @@ func TestBootstrapOnce(t *testing.T) {
 			}
 		}
 		if len(founded) > 1 {
-			t.Fatalf("%d clusters are founded", len(founded))
+			t.Fatalf("%d clusters were bootstrapped", len(founded))
 		}
 		times += len(founded)
 	}
 	if times == 0 {
-		t.Error("no cluster was ever founded")
+		t.Error("no cluster was ever bootstrapped")
 	}
 }
 

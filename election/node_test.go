@@ -62,7 +62,7 @@ func TestAlone(t *testing.T) {
 		t.Error("may not finish")
 	}
 	if n.IsFenced(2) {
-		t.Error("fenced while somebody may finish")
+		t.Error("fenced while a write may still finish")
 	}
 	n.Acknowledge(2)
 	if n.MayFinish(1, now) {
@@ -86,7 +86,7 @@ func TestAloneLeaseExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n.MayFinish(1, time.Now()) {
-		t.Error("fenced while somebody may finish")
+		t.Error("fenced while a write may still finish")
 	}
 }
 

@@ -120,7 +120,7 @@ func TestTakeOverAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, until, ok := old.MayWrite(time.Now()); !ok || time.Until(until) < time.Hour {
-			t.Fatalf("who has his seat again may write: %v, until %v", ok, until)
+			t.Fatalf("after Return, MayWrite is %v, until %v", ok, until)
 		}
 	}
 

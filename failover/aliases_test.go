@@ -116,7 +116,7 @@ func TestNameLostInRestart(t *testing.T) {
 	must(t, w.nodes[0].Restart(soon(t)))
 	w.awaitLeader(0, 1)
 	if f := w.decider.Node.State().Failovers; len(f) > 0 {
-		t.Errorf("the record: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 }
 
@@ -141,7 +141,7 @@ func TestLeaderOfTwoNames(t *testing.T) {
 	alias.Reset()
 	w.awaitLeader(0, 1)
 	if f := w.decider.Node.State().Failovers; len(f) > 0 {
-		t.Errorf("the record: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 
 	must(t, w.nodes[1].Stop(pgcluster.Fast))

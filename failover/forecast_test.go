@@ -157,7 +157,7 @@ func TestLogLastingProblems(t *testing.T) {
 	w.servers[1].up, w.servers[2].up = false, false
 	look(30)
 	if slices.Sort(log); len(log) != 3 || !strings.Contains(log[2], "if the leader were lost") {
-		t.Errorf("for good: %q", log)
+		t.Errorf("lasting failure: %q", log)
 	}
 	if !o.Blocked || len(o.Concerns) != 2 {
 		t.Errorf("%+v", o)

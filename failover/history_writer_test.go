@@ -17,7 +17,7 @@ func TestHistoryWriter(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Faults: true})
 	for name, test := range map[string]func(*historyWriter, *testCluster){
-		"from afar": testHistoryRoundTrips, "founded anew": testHistoryAfterNewBootstrap, "others' tables": testHistoryForeignTables, "no answer": testHistoryServerHangs,
+		"round trips": testHistoryRoundTrips, "new bootstrap": testHistoryAfterNewBootstrap, "others' tables": testHistoryForeignTables, "no answer": testHistoryServerHangs,
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := &testCluster{t: t, cluster: cluster, nodes: cluster.Nodes()}
@@ -140,7 +140,7 @@ func testHistoryServerHangs(k *historyWriter, w *testCluster) {
 	k.makeDue()
 	k.submitIfDue(in, nil)
 	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("handing in took %v", took)
+		t.Errorf("submitting took %v", took)
 	}
 	if err := k.writeOnce(ctx, k.pending.Load()); err == nil {
 		t.Error("it was written")

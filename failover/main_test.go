@@ -175,7 +175,7 @@ func (w *testCluster) awaitLeader(i int, timeline uint32) {
 // index.
 func (w *testCluster) awaitAnyLeader(timeline uint32) (i int) {
 	w.t.Helper()
-	eventually(w.t, fmt.Sprintf("somebody leads timeline %d", timeline), func() bool {
+	eventually(w.t, fmt.Sprintf("a node leads timeline %d", timeline), func() bool {
 		d := w.decider.Node.State().Decree
 		i = slices.IndexFunc(w.nodes, func(n *pgcluster.Node) bool { return n.Addr() == d.Leader })
 		return i >= 0 && d.Timeline == timeline && len(d.Plan) == 0

@@ -27,7 +27,7 @@ func TestObserve(t *testing.T) {
 	w.awaitLeader(1, 2)
 	f := w.decider.Node.State().Failovers
 	if len(f) != 1 || f[0].Trigger != string(Observed) || f[0].Old != w.nodes[0].Addr() || f[0].New != w.nodes[1].Addr() || f[0].Unplaced {
-		t.Errorf("the record: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 	must(t, w.nodes[1].Kill())
 	w.awaitBlocked("another tool must promote")
@@ -85,9 +85,9 @@ func TestPatroniCertificate(t *testing.T) {
 			var done sync.WaitGroup
 			done.Go(func() { r.allProbes()[0].pollPatroni(ctx, agent.URL) })
 			if ca != nil {
-				eventually(t, "it is heard", func() bool { return r.allProbes()[0].snapshot().Denial != "" })
+				eventually(t, "the denial is seen", func() bool { return r.allProbes()[0].snapshot().Denial != "" })
 			} else {
-				eventually(t, "it is told of", func() bool { return strings.Contains(log.String(), "certificate") })
+				eventually(t, "the failure is logged", func() bool { return strings.Contains(log.String(), "certificate") })
 				time.Sleep(400 * time.Millisecond) // long enough for two more requests
 			}
 			cancel()
@@ -149,7 +149,7 @@ func TestObservePatroni(t *testing.T) {
 	answers[1].Store(http.StatusOK)
 	w.awaitLeader(1, 2)
 	if f := w.decider.Node.State().Failovers; len(f) != 1 || f[0].Trigger != string(Observed) {
-		t.Errorf("the record: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 	answers[1].Store(http.StatusServiceUnavailable)
 	w.awaitBlocked("denies")
@@ -159,6 +159,6 @@ func TestObservePatroni(t *testing.T) {
 	answers[1].Store(0)
 	w.awaitLeader(1, 2)
 	if f := w.decider.Node.State().Failovers; len(f) != 2 || f[1].Trigger != string(Returned) || f[1].LostAtMost != 0 {
-		t.Errorf("the record: %+v", f)
+		t.Errorf("failover history: %+v", f)
 	}
 }

@@ -117,7 +117,7 @@ func TestFailoverPlan(t *testing.T) {
 			w.advance(2 * time.Second)
 			w.servers[0].up = true
 		}, "n1:5432", ""},
-		{"promoted by somebody else", func(w *world) {
+		{"promoted externally", func(w *world) {
 			w.servers[0].up = false
 			w.servers[2].leader, w.servers[2].timeline = true, 2
 		}, "n3:5432", ""},

@@ -149,7 +149,7 @@ func runRandomSyncHistory(rt *rapid.T, j failureReporter, injectBug func(*Input)
 	rule := rapid.SampledFrom([]string{"ANY 1 (n1, n2, n3)", "ANY 1 (n2, n3)", "FIRST 1 (n3, n2)", "ANY 2 (n2, n3, n4)", "FIRST 2 (*)", "n2"}).Draw(rt, "rule")
 	w := newSyncWorld(j, rapid.IntRange(2, 4).Draw(rt, "servers"), rule)
 	w.injectBug = injectBug
-	w.servers[len(w.servers)-1].unconfigured = len(w.servers) > 2 && rapid.Bool().Draw(rt, "stranger")
+	w.servers[len(w.servers)-1].unconfigured = len(w.servers) > 2 && rapid.Bool().Draw(rt, "unconfigured")
 	w.replaceCoordinator()
 	w.checkServers()
 	losses := rapid.Bool().Draw(rt, "losses")
@@ -209,7 +209,7 @@ func (w *world) applyRandomLosses(rt *rapid.T) {
 			switch {
 			case s.up:
 			case likely.Draw(rt, "stays away") == 0:
-			case from.isResponsive() && rapid.Bool().Draw(rt, "built anew"):
+			case from.isResponsive() && rapid.Bool().Draw(rt, "rebuilt"):
 				w.rebuild(s, from)
 				if rapid.Bool().Draw(rt, "has its name") {
 					s.name = fmt.Sprintf("n%d", i+1)

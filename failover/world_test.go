@@ -436,7 +436,7 @@ func (w *world) applyDecree(d Decree) {
 			w.fail("%s was published and lacks commit %d at %v, which was acknowledged", d.Leader, w.lastAcked.number, w.lastAcked.end)
 		}
 		if d.Leader != w.decree.Leader && !w.isFenced() {
-			w.fail("%s was published while somebody writes elsewhere", d.Leader)
+			w.fail("%s was published while a proxy may write elsewhere", d.Leader)
 		}
 		w.mayWrite = slices.Repeat([]bool{true}, w.voters)
 	}
@@ -466,7 +466,7 @@ func (w *world) promote(n *server) {
 		return
 	}
 	if !w.isFenced() {
-		w.fail("%s was promoted while somebody may write", n.address)
+		w.fail("%s was promoted while a proxy may write", n.address)
 	}
 	if n.replayed < n.received && n.refuses[ResumeReplay] == "" {
 		w.fail("%s was promoted at %v with %v received", n.address, n.replayed, n.received)

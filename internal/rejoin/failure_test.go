@@ -37,11 +37,11 @@ func TestRejoinRefuses(t *testing.T) {
 		}, "itself"},
 		{"another cluster", func(r *Rejoin) { r.Source = other.URL("postgres") }, "belongs to another cluster"},
 		{"nobody there", func(r *Rejoin) { r.Source = "host=127.0.0.1 port=1 user=postgres" }, "connect"},
-		{"no rights to read", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "narrow@", 1) }, "GRANT EXECUTE ON FUNCTION pg_ls_dir"},
-		{"no right to receive", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "reader@", 1) }, "could not open a replication connection"},
+		{"no privilege to read files", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "narrow@", 1) }, "GRANT EXECUTE ON FUNCTION pg_ls_dir"},
+		{"no replication privilege", func(r *Rejoin) { r.Source = strings.Replace(source, "postgres@", "reader@", 1) }, "could not open a replication connection"},
 		{"no such configuration", func(r *Rejoin) { r.Config = "/nowhere/postgresql.conf" }, "/nowhere/postgresql.conf"},
 		{"another's configuration", func(r *Rejoin) { r.Config = other.DataDir() + "/postgresql.conf" }, "not of " + s.node.DataDir()},
-		{"no folder", func(r *Rejoin) { r.Data = t.TempDir() }, "is not a PostgreSQL data directory"},
+		{"no data directory", func(r *Rejoin) { r.Data = t.TempDir() }, "is not a PostgreSQL data directory"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := s.newRejoin()
