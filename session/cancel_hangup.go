@@ -9,32 +9,34 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A client that is gone would leave its statement behind: while that runs there is nothing to
-// read from it and nothing to write to it. PostgreSQL can look for that itself
-// (client_connection_check_interval), but what it sees is the proxy. So the loop wakes a session
-// whose client hangs up, and the session ends: its place in the pool is free, and what its server
-// was doing is cancelled, unless that may last, as a COMMIT or a write outside a transaction does.
-// Such a statement goes on as without a proxy: the server is left to find that nobody listens.
+// While a statement runs, the proxy neither reads from the client nor writes to it, so it would not
+// notice a disconnect. PostgreSQL's client_connection_check_interval does not help, because the
+// server's client is the proxy. The event loop therefore wakes a session whose client hangs up. The
+// session ends, frees its slot in the pool, and cancels its statement. A statement that may commit,
+// such as COMMIT or a write outside a transaction, is not cancelled: it continues as it would
+// without a proxy.
 //
-// A client that has only ended its side may be waiting for the answer nevertheless. Whether
-// somebody is there is seen when something is sent to him: the host of one who is gone
-// answers with a reset.
+// A client that has only half-closed its socket may still be waiting for the response. To find out,
+// the proxy sends it a message: if the client is gone, its host replies with a TCP reset.
 
-// endState is what says that the client has gone, or that the session is to end.
+// endState records whether the client has disconnected and whether the session must end.
 type endState struct {
-	hungUpAt            topology.Instant // when the client has ended its side
-	hangUpProbed        bool             // something was sent since, to see whether it is there
-	checkingTermination bool             // its process was terminated: it is being found out whether that was meant for it
-	terminated          bool             // by an administrator: to end soon
+	hungUpAt     topology.Instant // when the client closed its side of the socket
+	hangUpProbed bool             // a message was sent since then, to detect a dead client
+	// checkingTermination is set while the proxy checks whether a pg_terminate_backend call
+	// targeted this client.
+	checkingTermination bool
+	terminated          bool // an administrator terminated the session; it must end soon
 	ended               bool
 }
 
-// halfCloseProbeDelay is how long a client that has ended its side is taken to be there without being
-// asked: most answers come sooner.
+// halfCloseProbeDelay is how long the proxy waits before it probes a client that has half-closed
+// its socket. Most responses arrive sooner.
 const halfCloseProbeDelay = 100 * time.Millisecond
 
-// handleClientHangUp hears that the client has ended its side, or that the connection is dead. It runs
-// on the session's loop, outside its task.
+// handleClientHangUp records that the client has closed its side of the socket or that the
+// connection is dead, and wakes the session. It runs on the session's event loop, outside the
+// session's task.
 func (s *session) handleClientHangUp() {
 	if s.hungUpAt == 0 {
 		s.hungUpAt = topology.Now()
@@ -45,8 +47,8 @@ func (s *session) handleClientHangUp() {
 	s.waker().WakeOn(s.loop)
 }
 
-// checkHangUp finds out whether a client that has hung up is gone, which ends the session, and
-// returns when to look again if that is not known yet.
+// checkHangUp checks whether a client that has hung up is gone. It returns errSessionEnded if the
+// session must end, and otherwise the time of the next check, if one is needed.
 func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 	switch remaining := halfCloseProbeDelay - topology.Now().Since(s.hungUpAt); {
 	case s.client.Dead():
@@ -54,7 +56,8 @@ func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 			return noDeadline, nil
 		}
 		return noDeadline, errSessionEnded
-	case s.hangUpProbed || s.cycle.serverBytesLeft > 0: // in the middle of a message, whose rest will tell
+	// In the middle of a message no probe can be sent, and the rest of the message serves as one.
+	case s.hangUpProbed || s.cycle.serverBytesLeft > 0:
 		return noDeadline, nil
 	case remaining > 0:
 		return time.Now().Add(remaining), nil
@@ -67,26 +70,28 @@ func (s *session) checkHangUp() (recheckAt time.Time, err error) {
 	return noDeadline, nil
 }
 
-// canEndWithoutLoss reports whether the session can end now without anything being lost that the
-// server would have done for the client without a proxy.
+// canEndWithoutLoss reports whether the session can end now without losing a write that the server
+// would have committed on a direct connection.
 func (s *session) canEndWithoutLoss() bool {
 	return !s.batchMayCommit() || len(s.serverOut) == 0 && s.cycle.input != inputCopy
 }
 
-// batchMayCommit reports whether what is under way may last though nobody hears its answer.
+// batchMayCommit reports whether the running batch may commit even if no client reads its response.
 func (s *session) batchMayCommit() bool { return s.onLeader && s.mayHaveCommitted(&s.cycle.class) }
 
-// cancelAbandonedQuery has the server stop what it is doing for a client that is gone, unless it may last.
+// cancelAbandonedQuery cancels the running statement of a client that has disconnected, unless the
+// statement may commit.
 func (s *session) cancelAbandonedQuery(err error) {
 	if errors.Is(err, errSessionEnded) && s.serverConn != nil && s.cycle.sentToServer && s.cycle.nextPending < len(s.cycle.steps) && !s.batchMayCommit() {
 		s.cancelInBackground(s.serverConn)
 	}
 }
 
-// cancelInBackground cancels what runs on a connection that is given up.
+// cancelInBackground sends a cancel request for a connection that is being discarded, and does not
+// wait for the result.
 func (s *session) cancelInBackground(c *backend.Conn) {
 	s.srv.background.Add(1)
-	go func() { // ends by itself within the cancel's time limit; Server.Close waits for it
+	go func() { // ends within the cancel timeout; Server.Close waits for it
 		defer s.srv.background.Done()
 		_ = c.Cancel()
 	}()

@@ -10,11 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// handleCancelRequest carries out a cancel request that a client has brought, or passes it on to
-// the other proxies if it is for none of the sessions here. As with PostgreSQL, the
-// one who asks is told nothing, but for the end of the connection: done is called
-// when the request cannot hit anything any more that the client begins from then
-// on. Clients wait for that (PQcancel in libpq).
+// handleCancelRequest executes a client's cancel request, or forwards it to the other proxies if it
+// matches no local session. As with PostgreSQL, the client gets no response; its connection is just
+// closed. done is called once the request can no longer cancel a statement that the client starts
+// later. Clients wait for that moment (PQcancel in libpq).
 func (s *Server) handleCancelRequest(packet []byte, done func()) {
 	if s.cancelLocalSession(packet, done) {
 		return
@@ -25,7 +24,7 @@ func (s *Server) handleCancelRequest(packet []byte, done func()) {
 	done()
 }
 
-// serveCancelRequest carries out a cancel request, and returns when it is over.
+// serveCancelRequest executes a cancel request and waits until it has finished.
 func (s *session) serveCancelRequest(packet []byte) {
 	var done atomic.Bool
 	waker := s.waker()
@@ -37,11 +36,12 @@ func (s *session) serveCancelRequest(packet []byte) {
 	}
 }
 
-// Cancel finds the session that a cancel request (the packet, whole) is for and
-// cancels what it runs; false: it is for none here. Any goroutine may call it.
+// Cancel cancels the running statement of the session that a complete CancelRequest packet
+// identifies. It returns false if no session of this server matches. Any goroutine may call it.
 func (s *Server) Cancel(packet []byte) bool { return s.cancelLocalSession(packet, func() {}) }
 
-// cancelLocalSession is Cancel, and calls done, on any goroutine, when the request is over.
+// cancelLocalSession implements Cancel. If a session matches, it calls done, on any goroutine, when
+// the request has finished.
 func (s *Server) cancelLocalSession(packet []byte, done func()) bool {
 	pid, key, ok := wire.CancelRequest(packet)
 	if !ok {
@@ -60,14 +60,13 @@ func (s *Server) cancelLocalSession(packet []byte, done func()) bool {
 	return true
 }
 
-// cancelRetries is how often a session that does nothing is looked at again before a
-// cancel request is dropped: its statement may have reached our socket before
-// the request did, and its loop hears of it in the next turn and begins it in
-// the one after.
+// cancelRetries is how many more times an idle session is checked before a cancel request is
+// dropped. The statement may have reached the proxy's socket before the cancel request did: the
+// event loop then notices it in the next iteration and starts it in the one after.
 const cancelRetries = 2
 
-// cancelQuery cancels what the session runs: the query on the server, or the wait
-// for a connection or a position. It runs on the session's loop.
+// cancelQuery cancels the session's query on the server, or its wait for a connection or a WAL
+// position. It runs on the session's event loop.
 func (s *session) cancelQuery(retries int, done func()) {
 	switch {
 	case s.ended, !s.isBusy() && retries == 0:
@@ -89,7 +88,7 @@ func (s *session) cancelQuery(retries int, done func()) {
 	c.Cancels++
 	srv := s.srv
 	srv.background.Add(1)
-	go func() { // ends by itself within the cancel's time limit; Server.Close waits for it
+	go func() { // ends within the cancel timeout; Server.Close waits for it
 		defer srv.background.Done()
 		err := c.Cancel()
 		done()
@@ -100,9 +99,9 @@ func (s *session) cancelQuery(retries int, done func()) {
 	}()
 }
 
-// finishCancel says that a cancel request has reached its server, or that it may
-// still do so, whoever uses the connection then. The session may be waiting for
-// that before it gives the connection back.
+// finishCancel records the outcome of a cancel request for c. After an error the request may still
+// arrive and hit a later user of c, so c is marked. The session is woken, because it may be waiting
+// to release the connection.
 func (s *session) finishCancel(c *backend.Conn, err error) {
 	c.Cancels--
 	c.Hunted = c.Hunted || err != nil

@@ -13,26 +13,31 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// pg_cancel_backend and pg_terminate_backend name a client by the process id that it was told:
-// that of its home on the leader. Nobody else is lent that connection, so whoever is hit there
-// was meant. But a client whose statement runs elsewhere, on a follower most of all, is not at
-// home then. A process that is terminated while nobody uses it says so at once (handleHomeConnLost). One
-// that is cancelled does not even notice. So before a statement runs that may call these
-// functions, something runs in the absent clients' homes for them, under the text of what they
-// are running: if that is cancelled, they are. The server decides who is hit and who may do it,
-// however the statement puts it.
+// pg_cancel_backend and pg_terminate_backend identify a client by the process ID that it received
+// at login, which belongs to its home connection on the leader. No other session uses that
+// connection, so a signal to that process is always meant for this client.
 //
-// Behind such a statement each resting home is asked for a sign of life, before its answer goes
-// out: then whoever was terminated is known to be.
+// However, the client's statement may be running on another connection, usually on a follower. An
+// idle backend that is terminated reports it at once (handleHomeConnLost), but an idle backend
+// ignores a cancel. So before a statement that may call these functions, the proxy starts a
+// stand-in query on the home connection of each such client. The stand-in query contains the text
+// of the client's statement, and if it is cancelled, the proxy cancels that statement. The server
+// thus decides which process is signalled and checks the privileges, however the calling statement
+// is written.
+//
+// After the calling statement, and before its response is sent, the proxy pings every idle home
+// connection to detect the terminated ones.
 
-// standInSleepSeconds is how long something runs in the home of a client that is not there. It ends by
-// itself, because a server logs what is cancelled.
+// standInSleepSeconds is how long a stand-in query runs. The query is left to end by itself,
+// because the server would log a cancellation.
 const standInSleepSeconds = "1"
 
-// homeQueryTimeout is how long a statement waits for answers from others' homes.
+// homeQueryTimeout is how long a statement waits for responses from other sessions' home
+// connections.
 const homeQueryTimeout = time.Second
 
-// startStandInQueries has something run in the homes of clients whose statements run elsewhere.
+// startStandInQueries starts a stand-in query on the home connection of each client whose statement
+// runs on another connection.
 func (s *session) startStandInQueries() {
 	s.queryHomeConns(func(x *session) (sql string, ok bool) {
 		if !x.isBusy() || x == s {
@@ -42,13 +47,14 @@ func (s *session) startStandInQueries() {
 	})
 }
 
-// pingHomeConns waits until every home where nobody is has answered.
+// pingHomeConns sends an empty query on the idle home connections of all other sessions, and waits
+// for the responses.
 func (s *session) pingHomeConns() {
 	s.queryHomeConns(func(x *session) (sql string, ok bool) { return "", x != s })
 }
 
-// queryHomeConns runs what sql says in the homes of sessions that do not use theirs, and returns when
-// all have begun to answer.
+// queryHomeConns runs a query on the idle home connection of each session for which sql returns
+// one. It returns when all servers have begun to respond, or after homeQueryTimeout.
 func (s *session) queryHomeConns(sql func(*session) (string, bool)) {
 	waker, remaining := s.waker(), new(atomic.Int64)
 	done := func() {
@@ -82,7 +88,8 @@ func (s *session) queryHomeConns(sql func(*session) (string, bool)) {
 	}
 }
 
-// currentQueryText is the beginning of the text that the session runs, fit for a comment.
+// currentQueryText returns the start of the session's running statement, escaped for use in an SQL
+// comment.
 func (s *session) currentQueryText() string {
 	text := s.shortcut.request.text
 	for i := range s.cycle.steps {
@@ -106,16 +113,16 @@ func (s *session) currentQueryText() string {
 	return strings.NewReplacer("*/", "* /", "/*", "/ *").Replace(plain)
 }
 
-// homeQuery runs something on a connection while the session that is at home there is elsewhere.
+// homeQuery runs one query on a home connection that its owner is not using.
 type homeQuery struct {
 	owner     *session
 	conn      *backend.Conn
 	group     *pool.Group
 	sql       string
-	onStarted func() // called once, when the server has begun to answer
+	onStarted func() // called once, when the server begins to respond
 }
 
-// Run implements reactor.Runner, on the loop of both.
+// Run implements reactor.Runner. It runs on the event loop of the owner and the connection.
 func (v *homeQuery) Run(*reactor.Task) {
 	notified := false
 	code, err := v.exec(func() {
@@ -140,8 +147,8 @@ func (v *homeQuery) Run(*reactor.Task) {
 	}
 }
 
-// exec runs the query and returns the SQLSTATE of its error, if it had one. An error of its own
-// says that the connection is not fit for use any more.
+// exec runs the query and returns the SQLSTATE of the server's error, if any. A non-nil err means
+// that the connection is no longer usable.
 func (v *homeQuery) exec(onStarted func()) (code string, err error) {
 	if _, err := v.conn.Net.Write(wire.AppendQuery(nil, v.sql)); err != nil {
 		return "", err

@@ -10,24 +10,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// database is what the sessions of one database share.
+// database is the state that the sessions of one database share across event loops.
 type database struct {
 	*definitions.Database
 	statements  statementRegistry
 	customReads customSettingReads
-	users       map[string]*userState // under the lock of Server.mu
+	users       map[string]*userState // guarded by Server.mu
 
-	firstLoginAt         time.Time    // first
-	batchesBeforeCatalog atomic.Int64 // batches that have come before its first catalog
+	firstLoginAt         time.Time    // when the first client logged in to the database
+	batchesBeforeCatalog atomic.Int64 // batches received before the first catalog was loaded
 }
 
-// userState is what the sessions of one user of a database share.
+// userState is the state that the sessions of one role in a database share.
 type userState struct {
-	usesCurrval atomic.Bool // they ask for what nextval has left in the session
+	usesCurrval atomic.Bool // a session of this role has called currval or lastval
 }
 
-// openDatabase returns what is shared by the sessions of a database, and by those of the user whom a server
-// has let in there.
+// openDatabase returns the shared state of the login's database and role, creating it if necessary,
+// and records the login. A server must have accepted the login.
 func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 	name := login.OnServers()
 	s.mu.Lock()
@@ -46,20 +46,21 @@ func (s *Server) openDatabase(login backend.Login) (*database, *userState) {
 	return d, u
 }
 
-// Without a catalog each statement is followed by questions that cost the leader twenty times as
-// much as a short one does. Many of those would keep the catalog from coming. So where clients
-// rush in, as after a restart, they wait a moment for the first one.
+// Without a catalog, each statement is followed by internal queries that cost the leader twenty
+// times as much as a short statement. Many of them would delay the catalog load. So in a burst of
+// clients, as after a restart, batches wait briefly for the first catalog.
 const (
-	maxBatchesBeforeCatalog = 16                     // batches that go ahead
-	firstCatalogTimeout     = 500 * time.Millisecond // from the first login on; then all do
+	maxBatchesBeforeCatalog = 16                     // batches that run without waiting
+	firstCatalogTimeout     = 500 * time.Millisecond // after the first login; later batches do not wait
 )
 
-// awaitCatalog is for a client that has spoken while there is no catalog. It waits for one in a
-// rush, and if there is no leader either: without both nothing could be served, not even reads.
+// awaitCatalog delays a request that arrives while the database has no catalog. It waits during a
+// burst of batches, and also while there is no leader, because without a catalog or a leader not
+// even reads can be served.
 func (s *session) awaitCatalog() {
-	if s.clientIn.Len() == 0 { // from here on there is something to cancel
+	if s.clientIn.Len() == 0 { // read the request first, so that it can be cancelled
 		if s.readClient() != nil {
-			return // gather finds it again, and cleans up
+			return // readBatch gets the same error and cleans up
 		}
 		s.cancelled = false
 	}
@@ -80,12 +81,12 @@ func (s *session) awaitFirstCatalog(deadline time.Time) {
 	}
 }
 
-// catalogWaiter is a task as a definitions.Waiter.
+// catalogWaiter adapts a task's waker to definitions.Waiter.
 type catalogWaiter reactor.Waker
 
 func (r catalogWaiter) NotifyLoadDone() { reactor.Waker(r).Wake() }
 
-// sleep waits, but not longer than the server is open.
+// sleep waits for d, or until the server closes.
 func (s *Server) sleep(d time.Duration) {
 	select {
 	case <-s.ctx.Done():

@@ -4,5 +4,6 @@ package session
 // must not block and may lose packets. It must be called at most once.
 func (s *Server) ShareDefinitionChanges(send func(packet []byte)) { s.catalogs.StartNotices(send) }
 
-// ReceiveDefinitionChange takes a packet from another proxy, and reports whether it was such a report.
+// ReceiveDefinitionChange handles a packet from another proxy, and reports whether it was a DDL
+// notice.
 func (s *Server) ReceiveDefinitionChange(packet []byte) bool { return s.catalogs.ReceiveNotice(packet) }

@@ -8,47 +8,50 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A statement is run at once, whether or not it is known what its names stand for:
-// a definition may have changed a moment ago, or was made past the proxy. What it
-// leaves in the session decides whether the session keeps its connection, and the
-// server cannot tell all of that: not which custom settings a function has made, nor
-// what one in C keeps. So the session keeps the connection until the catalog that
-// is being loaded can tell, and asks the server nothing until then.
+// A statement runs at once, even if the catalog cannot resolve its names: DDL may have run a moment
+// ago, or bypassed the proxy. The session state that the statement creates decides whether the
+// session must keep its connection. The server cannot report all such state, for example the custom
+// settings that a function created, or the memory of a C function. So the session keeps the
+// connection until the next catalog is loaded, and sends no internal queries about that state until
+// then.
 //
-// If that connection is lost, what the catalog tells decides whether the session may go on
-// (resolveAfterConnLoss).
+// If the connection is lost in the meantime, the new catalog decides whether the session may
+// continue (resolveAfterConnLoss).
 
-// unresolvedStatements are the statements of which it is not known what they have left behind.
+// unresolvedStatements are the statements whose effect on the session state is not yet known.
 type unresolvedStatements struct {
 	texts               map[string]unresolvedInfo
 	size                int
-	overflow            route.Class // of the texts that did not fit, as far as their words tell
-	endedWithDiscardAll bool        // DISCARD ALL was the last of them
-	catalogLoad         uint64      // the load of the catalog that tells
-	addedInTxn          bool        // there are some of the present transaction: what it has defined is looked up after it
-	deadline            time.Time   // then what the server can be asked has to do
-	timer               *time.Timer // wakes the session then
+	overflow            route.Class // class of the texts that did not fit, judged by their words alone
+	endedWithDiscardAll bool        // the last statement was DISCARD ALL
+	catalogLoad         uint64      // number of the catalog load that can resolve the statements
+	// addedInTxn is set if the current transaction added statements. Its DDL can be looked up only
+	// after it ends.
+	addedInTxn bool
+	deadline   time.Time   // when to stop waiting for the catalog and query the server
+	timer      *time.Timer // wakes the session at the deadline
 }
 
-// unresolvedInfo is what was known of a statement when it was run.
+// unresolvedInfo is what was known about a statement when it ran.
 type unresolvedInfo struct {
-	standardStrings bool // how its strings were read
-	changesSchema   bool // that it changes definitions
-	changesDefaults bool // that it changes what sessions begin with
+	standardStrings bool // the value of standard_conforming_strings
+	changesSchema   bool // the statement was known to be DDL
+	changesDefaults bool // the statement was known to change the defaults of new sessions
 }
 
-// resolveTimeout is how long a session keeps its connection at most because of
-// definitions that cannot be looked up.
+// resolveTimeout is the longest time that a session keeps its connection while it waits for a
+// catalog load.
 const resolveTimeout = 5 * time.Second
 
-// nextCatalogMayResolve reports whether a catalog that is still to come may tell what a statement
-// leaves behind.
+// nextCatalogMayResolve reports whether a future catalog may show what session state a statement
+// creates.
 func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	d := s.db
 	switch {
-	case s.ranDDL: // it comes after the transaction
+	case s.ranDDL: // the catalog is reloaded after the transaction
 		return true
-	case d.Catalog() == nil, !c.Unknown(): // or relations are being looked up
+	// A load may be under way, or relations are being looked up.
+	case d.Catalog() == nil, !c.Unknown():
 		return c.Unknown() || d.HasNativeFunctions() || s.ddlCatalogLoad > d.LastLoad().Load
 	}
 	load, wanted := d.ReloadForFunction()
@@ -56,11 +59,12 @@ func (s *session) nextCatalogMayResolve(c *route.Class) bool {
 	return wanted
 }
 
-// batchHasUnresolved reports whether something in the batch is left for a catalog to tell. On a
-// follower no session keeps its connection.
+// batchHasUnresolved reports whether the batch has statements that a later catalog must resolve.
+// This applies only on the leader, because no session keeps a follower connection for that.
 func (s *session) batchHasUnresolved() bool { return len(s.cycle.unresolved) > 0 && s.onLeader }
 
-// settingsToQueryNow are the settings of a list that the server is to be asked for now.
+// settingsToQueryNow returns the settings in sets whose values must be queried from the server now.
+// The query for arbitrary settings is postponed if the batch has unresolved statements.
 func (s *session) settingsToQueryNow(sets string) string {
 	if s.batchHasUnresolved() {
 		return route.Without(sets, route.AnySetting)
@@ -68,11 +72,12 @@ func (s *session) settingsToQueryNow(sets string) string {
 	return sets
 }
 
-// saveUnresolved takes over what is unresolved of a batch that has been run.
+// saveUnresolved adds the unresolved statements of the finished batch to the session's. Outside a
+// transaction it also pins the connection and starts waiting for the catalog.
 func (s *session) saveUnresolved() {
 	c := &s.cycle
 	failed := c.failedWithoutEffect() && !c.class.Multi && s.txnStatus == wire.Idle
-	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // what nextval leaves stays
+	if c.hasBind && !(failed && !(c.class.Nextval && s.user.usesCurrval.Load())) { // the effect of nextval survives a failure
 		if s.unresolved == nil {
 			s.unresolved = &unresolvedStatements{texts: make(map[string]unresolvedInfo)}
 		}
@@ -94,7 +99,7 @@ func (s *session) saveUnresolved() {
 	s.setPins(s.pins | route.PinDefinition)
 }
 
-// add keeps a text, and reports whether there was room for it.
+// add stores a statement's text, and reports whether it fit within the size limit.
 func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
 	u.endedWithDiscardAll = false
 	if _, ok := u.texts[text]; ok {
@@ -108,7 +113,8 @@ func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
 	return true
 }
 
-// recordUnresolvedOverflow treats a statement that cannot be kept like a long Query (long_query.go).
+// recordUnresolvedOverflow classifies a statement that is too large to store by its words alone,
+// like a long Query, and marks the connection as not reusable.
 func (s *session) recordUnresolvedOverflow(text string) {
 	words := route.NewLongText(s.db.LastLoad().Catalog)
 	words.Add([]byte(text))
@@ -116,7 +122,8 @@ func (s *session) recordUnresolvedOverflow(text string) {
 	s.serverConn.Unfit = true
 }
 
-// NotifyLoadDone runs the session though nobody has said anything. Any goroutine may call it.
+// NotifyLoadDone implements definitions.Waiter: it runs the session even though the client has sent
+// nothing. Any goroutine may call it.
 func (s *session) NotifyLoadDone() {
 	s.postToLoop(func() {
 		if s.unresolvedOnLostConn != nil && s.task != nil {
@@ -127,7 +134,7 @@ func (s *session) NotifyLoadDone() {
 	})
 }
 
-// clearUnresolved forgets them: the connection is gone, or what it held.
+// clearUnresolved forgets the unresolved statements and removes their pin.
 func (s *session) clearUnresolved() {
 	if s.unresolved != nil {
 		s.db.RemoveWaiter(s)
@@ -139,9 +146,9 @@ func (s *session) clearUnresolved() {
 	}
 }
 
-// resolveStatements finds out, if that can be done by now, what the unresolved statements have
-// left behind: by the catalog, and by asking the server for the rest. The
-// connection goes home if nothing is left.
+// resolveStatements determines what session state the unresolved statements created, using the
+// catalog and then querying the server. It releases the connection if nothing pins it. It does
+// nothing while the catalog is still awaited.
 func (s *session) resolveStatements() error {
 	u, known := s.unresolved, s.db.LastLoad()
 	if known.Load < u.catalogLoad && time.Now().Before(u.deadline) {
@@ -180,12 +187,13 @@ func (s *session) resolveStatements() error {
 	return nil
 }
 
-// classifyUnresolved is the class of all unresolved statements, by what is known now.
+// classifyUnresolved returns the combined class of all unresolved statements under the given
+// catalog.
 func (s *session) classifyUnresolved(u *unresolvedStatements, known *route.Catalog) *route.Class {
 	var all batch
 	read := 0
 	for text, info := range u.texts {
-		if read += len(text); read > BufferSize { // let others on
+		if read += len(text); read > BufferSize { // let other sessions run
 			s.task.Yield()
 			read = 0
 		}
@@ -205,9 +213,9 @@ func (s *session) classifyUnresolved(u *unresolvedStatements, known *route.Catal
 	return &all.class
 }
 
-// discardLostConn gives up a connection that is gone and reports whether something of the session's
-// has gone with it. If it is not known yet what it held, that is found out before the
-// client is served again.
+// discardLostConn discards a lost connection and reports whether session state was lost with it. If
+// only unresolved statements pinned the connection, it returns false, and resolveAfterConnLoss
+// decides before the client's next request.
 func (s *session) discardLostConn() (hadState bool) {
 	pinned, unresolved := s.pins, s.unresolved
 	s.discardConn()
@@ -218,8 +226,8 @@ func (s *session) discardLostConn() (hadState bool) {
 	return pinned != route.PinNone
 }
 
-// resolveAfterConnLoss ends the session if unresolved statements have left something on a connection that
-// was lost.
+// resolveAfterConnLoss waits for the catalog, and returns errSessionStateLost if the unresolved
+// statements had created session state on the lost connection.
 func (s *session) resolveAfterConnLoss() error {
 	u := s.unresolvedOnLostConn
 	s.db.AddWaiter(s)
@@ -246,12 +254,13 @@ func (s *session) resolveAfterConnLoss() error {
 	return nil
 }
 
-// leftSessionState reports whether statements of this class have left anything behind.
+// leftSessionState reports whether the statements, whose combined class is given, created session
+// state.
 func (u *unresolvedStatements) leftSessionState(class *route.Class) bool {
 	return class.Pin != route.PinNone || class.Sets != "" && !u.endedWithDiscardAll
 }
 
-// errSessionStateLost ends a session whose state went with its connection.
+// errSessionStateLost ends a session whose state was lost with its server connection.
 var errSessionStateLost = func() *wire.Error {
 	told := connLossError(nil, nil)
 	told.Severity = "FATAL"

@@ -5,14 +5,17 @@ import (
 	"sync"
 )
 
-// The pool lends only connections to the server that the watcher samples at a node's address (lagwatch.Verifier).
-// When that becomes another server, the connections that sessions hold to the old one are closed, as if it had
-// stopped. A session remembers where it read or wrote by node, so it must not use them any longer.
+// The pool hands out only connections to the server that the watcher samples at a node's address
+// (lagwatch.Verifier). When the address starts to reach another server, the connections that
+// sessions hold to the old server are closed, as if it had stopped. Sessions record their reads and
+// writes by node, so they must stop using those connections.
 
-// errServerChanged is the cause of a connection's loss when its node stands for another server now.
+// errServerChanged is the cause of a connection loss when the node's address now reaches another
+// server.
 var errServerChanged = errors.New("the address of the server leads to another server now")
 
-// subscribeToServerChanges ties the pool and the sessions to the servers that the watcher samples.
+// subscribeToServerChanges makes the pool verify its connections with the watcher, and closes held
+// connections when a node's address reaches another server.
 func (s *Server) subscribeToServerChanges() {
 	s.pool.SetMonitor(s.watcher)
 	s.watcher.OnServerChange(s.closeHeldConnections)
@@ -35,7 +38,7 @@ func (ls *loopState) closeHeldConnections(node int) {
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil {
 			x.closeCause = errServerChanged
-			_ = x.serverConn.Net.Close() // which wakes the session
+			_ = x.serverConn.Net.Close() // closing wakes the session
 		}
 	}
 }

@@ -2,11 +2,12 @@ package session
 
 import "github.com/lsnproxy/lsnproxy/pool"
 
-// Nodes come and go while sessions last (lagwatch.SetNodes). One that was removed is chosen for nothing
-// new, as one that is down. What runs there goes on: a transaction to its end, and a session that holds
-// something there until it lets go. The pool closes what comes back.
+// Nodes can be added and removed while sessions are open. A removed node gets no new work, like a
+// node that is down. Work in progress continues: a transaction runs to its end, and a pinned
+// session keeps its connection until it is unpinned. The pool closes the connections as they are
+// released.
 
-// poolGroup returns the connections to a node for the session's database and user.
+// poolGroup returns the pool's group of connections to a node for the session's database and role.
 func (s *session) poolGroup(node int) *pool.Group {
 	a := s.connSpec
 	for len(a.groups) <= node {
@@ -19,8 +20,9 @@ func (s *session) poolGroup(node int) *pool.Group {
 	return a.groups[node]
 }
 
-// Forget gives up what is known of a node that was removed, so that its number may be another's. false: there
-// are connections to it. It waits for every loop, so it must not be called on one.
+// Forget drops all state about a removed node, so that its number can be reused. It returns false
+// if connections to the node remain. It waits for every event loop, so it must not be called on
+// one.
 func (s *Server) Forget(node int) bool {
 	for _, ls := range s.loops {
 		forgotten := false
@@ -37,8 +39,9 @@ func (s *Server) Forget(node int) bool {
 	return s.pool.Forget(node)
 }
 
-// forgetNode does so for one loop. What a session has seen on the node it may remember: whoever has the number next
-// was first sampled later, so that the leader tells what covers it, as behind a restart (internal/memory).
+// forgetNode implements Forget for one event loop. A session may keep the record of its last read
+// on the node. The next node with that number is first sampled later, so the session takes the
+// covering position from the leader, as after a follower's restart (see package memory).
 func (ls *loopState) forgetNode(node int) bool {
 	for x := range ls.sessions {
 		if x.serverConn != nil && x.serverConn.Node == node {
@@ -54,8 +57,8 @@ func (ls *loopState) forgetNode(node int) bool {
 	return true
 }
 
-// wakeFormerLeaderWaiters has those of one loop's sessions go on who stand in line for a connection to a leader that
-// is none any more.
+// wakeFormerLeaderWaiters wakes the loop's sessions that are waiting for a connection to a former
+// leader.
 func (ls *loopState) wakeFormerLeaderWaiters() {
 	for x := range ls.sessions {
 		if x.serverConn == nil && x.waitsForFormerLeader() {

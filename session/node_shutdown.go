@@ -7,22 +7,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A server that is shut down in the smart way takes no new connections and waits for those
-// that it has to end. Most of these are ours, and nobody could write as long as they stay. So
-// when the watcher sees it (topology.Rejecting), they are closed: idle ones by the pool, and
-// those that sessions hold as soon as they are in no transaction. Then the server stops, and
-// what follows is a restart or a change of the leader like any other.
+// In a smart shutdown, a server refuses new connections and waits for the existing ones to end.
+// Most of them belong to the proxy, and no client can write while they stay open. So when the
+// watcher sees the shutdown (topology.Rejecting), the pool closes its idle connections, and held
+// connections are closed as soon as they are outside a transaction. The server then stops, and an
+// ordinary restart or failover follows.
 
-// errServerShuttingDown is the cause of a connection's loss when it was closed because its server is
-// shutting down.
+// errServerShuttingDown is the cause of a connection loss when the proxy closed the connection
+// because its server is shutting down.
 var errServerShuttingDown = errors.New("the server is shutting down")
 
-// serverShutdownError is what a client is told whose session had something on that connection: what the
-// server tells those whom it does not wait for.
+// serverShutdownError is sent to a client whose session had state on a connection that was closed
+// for a smart shutdown. It copies PostgreSQL's error for a fast shutdown.
 var serverShutdownError = wire.Error{Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 
-// closeIdleConnsToNode closes the connections that one loop's sessions hold to a node outside transactions,
-// and has those who stand in line for one go on.
+// closeIdleConnsToNode closes the connections to a node that the loop's sessions hold outside
+// transactions, and wakes the sessions that are waiting for a connection to a former leader.
 func (ls *loopState) closeIdleConnsToNode(node int) {
 	for x := range ls.sessions {
 		switch {
@@ -30,7 +30,7 @@ func (ls *loopState) closeIdleConnsToNode(node int) {
 			x.waker().Wake()
 		case x.serverConn != nil && x.serverConn.Node == node && x.closeCause == nil && !x.isBusy() && x.txnStatus == wire.Idle:
 			x.closeCause = errServerShuttingDown
-			_ = x.serverConn.Net.Close() // which wakes the session
+			_ = x.serverConn.Net.Close() // closing wakes the session
 		}
 	}
 }

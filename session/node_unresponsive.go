@@ -8,24 +8,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A host that vanishes ends no connection: whoever waits for an answer from there waits until
-// TCP gives up, which is a quarter of an hour for what was not acknowledged. The watcher asks
-// every server all the time, so it knows sooner. Reads that wait for a follower which has
-// fallen silent run elsewhere then. The leader's connections are left to whoever says that
-// another leads (warden), and to TCP: there it counts what has been carried out.
+// A host that vanishes does not close its connections. A session that awaits a response from it
+// waits for the TCP timeout, which is about 15 minutes for unacknowledged data. The watcher samples
+// every server continuously and notices sooner. Reads that are waiting on an unresponsive follower
+// are then retried on another node. Connections to the leader are closed only by fenceLoop or by
+// TCP, because a write on them may have committed.
 //
-// A connection over which TCP has got something since is not given up (closeUnresponsiveConns), and
-// reads.silence says how long is silent.
+// Options.Silence (reads.silence) sets when a server counts as unresponsive. A connection that has
+// received data within that time stays open.
 
-// errServerUnresponsive is the cause of a connection's loss when it was cut because its server is silent.
+// errServerUnresponsive is the cause of a connection loss when the proxy closed the connection
+// because its server stopped responding.
 var errServerUnresponsive = errors.New("the server neither answers nor refuses")
 
-// nodeCheckInterval is how often the attendant looks at least while a node needs it.
+// nodeCheckInterval is the longest interval between node checks while a node needs them.
 const nodeCheckInterval = 250 * time.Millisecond
 
-// nodeCheckLoop gives up connections to followers that have fallen silent, and to servers that
-// are shutting down. It is a goroutine of the server, which ends with its context; Close
-// waits for it.
+// nodeCheckLoop closes connections to unresponsive followers, and to servers that are shutting down
+// or were removed. It runs in its own goroutine until the Server's context ends; Close waits for
+// it.
 func (s *Server) nodeCheckLoop() {
 	defer s.background.Done()
 	for s.awaitNextNodeCheck() {
@@ -48,10 +49,11 @@ func (s *Server) nodeCheckLoop() {
 	}
 }
 
-// idleNodeCheckInterval is how often the attendant looks while no node needs it.
+// idleNodeCheckInterval is the interval between node checks while no node needs them.
 const idleNodeCheckInterval = 5 * time.Second
 
-// awaitNextNodeCheck sleeps until the attendant's next round, and reports false if the server closes first.
+// awaitNextNodeCheck sleeps until the next node check is due. It returns false if the Server closes
+// first.
 func (s *Server) awaitNextNodeCheck() bool {
 	delay, needed := s.options().nodeCheckPeriod(), make(chan struct{})
 	if !needsNodeCheck(s.board.View()) {
@@ -77,7 +79,7 @@ func needsNodeCheck(v *topology.View) bool {
 	return false
 }
 
-// nodeCheckPeriod is how often the attendant has to look.
+// nodeCheckPeriod returns the interval between node checks while a node needs them.
 func (o *Options) nodeCheckPeriod() time.Duration {
 	if o.Silence == 0 {
 		return nodeCheckInterval
@@ -85,15 +87,15 @@ func (o *Options) nodeCheckPeriod() time.Duration {
 	return min(nodeCheckInterval, max(o.Silence/10, 10*time.Millisecond))
 }
 
-// postToEachLoop runs f on every loop, for its sessions.
+// postToEachLoop runs f on every event loop, and does not wait for it.
 func (s *Server) postToEachLoop(f func(ls *loopState)) {
 	for _, ls := range s.loops {
 		ls.loop.Post(func() { f(ls) })
 	}
 }
 
-// closeUnresponsiveConns closes the connections of one loop's sessions to a follower, unless something has come
-// over them lately.
+// closeUnresponsiveConns closes the connections that the loop's sessions hold to a follower, except
+// connections that have received data recently.
 func (ls *loopState) closeUnresponsiveConns(node int) {
 	for x := range ls.sessions {
 		if x.serverConn == nil || x.serverConn.Node != node || x.onLeader || x.closeCause != nil || x.serverConn.Net.Quiet() < x.srv.options().Silence {
@@ -101,6 +103,6 @@ func (ls *loopState) closeUnresponsiveConns(node int) {
 		}
 		x.srv.counters.SilentConnections.Add(1)
 		x.closeCause = errServerUnresponsive
-		_ = x.serverConn.Net.Close() // which wakes the session
+		_ = x.serverConn.Net.Close() // closing wakes the session
 	}
 }

@@ -10,38 +10,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What a follower answers is held back until the first row or the end: a function that writes,
-// for one, is refused only after RowDescription.
+// A follower's response is held back until the first row or the end of the response, so that the
+// read can still be retried. For example, a follower rejects a function that writes only after it
+// has sent RowDescription.
 
-// maxReadAttempts bounds how often a read is run again.
+// maxReadAttempts limits how many times a read is attempted.
 const maxReadAttempts = 8
 
-// readAttempts is what has become of a read so far.
+// readAttempts records the attempts made for one read.
 type readAttempts struct {
 	count           int
-	failedNodes     uint64 // those that have failed it: bit 1<<ID
-	followerRefused bool   // by a follower, as only the leader may run it
-	connLost        bool   // with a connection. Once: whatever ends connections may be the statement itself
+	failedNodes     uint64 // nodes on which the read failed, as bits 1<<ID
+	followerRefused bool   // a follower refused the read, so only the leader may run it
+	// connLost is set once an attempt has lost its connection. A second loss is not retried,
+	// because the statement itself may be the cause.
+	connLost bool
 }
 
 func (t *readAttempts) markFailed(node int) { t.failedNodes |= 1 << uint(node) }
 
-// next is t for another try.
+// next returns a copy of t for the following attempt.
 func (t *readAttempts) next() readAttempts {
 	next := *t
 	next.count++
 	return next
 }
 
-// serveRead runs a batch that may go to a follower. It is placed on a node, gets a connection there
-// that is proved to show what it must, and is run. As long as nothing of the answer has gone to
-// the client, a read that has failed for the node's sake is run again elsewhere.
+// serveRead runs a batch that may go to a follower. It chooses a node, acquires a connection that
+// is confirmed to have the required position, and runs the batch. If the read fails because of the
+// node and no part of the response has reached the client, it is retried on another node.
 func (s *session) serveRead(b *batch) error {
 	s.readConflicted = s.hadRecoveryConflict()
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// runReadAttempts is read from a certain try on.
+// runReadAttempts implements serveRead, starting from attempt t.
 func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	beginsTxn, entryText := b.class.Kind == route.BeginReadOnly, ""
 	if beginsTxn {
@@ -72,7 +75,8 @@ func (s *session) runReadAttempts(b *batch, t readAttempts) error {
 	}
 }
 
-// placeBatch places a batch by the tables that it reads. A transaction may read any.
+// placeBatch chooses a node for a batch, taking into account the tables that it reads. A batch that
+// begins a transaction is assumed to read any table.
 func (s *session) placeBatch(b *batch, t *readAttempts) (routeDecision, error) {
 	if isReadKind(b.class.Kind) {
 		s.setReadFootprint(b)
@@ -81,7 +85,7 @@ func (s *session) placeBatch(b *batch, t *readAttempts) (routeDecision, error) {
 	return s.placeRead(t.failedNodes, t.followerRefused)
 }
 
-// setReadFootprint makes the following placements those of one batch of reads.
+// setReadFootprint makes later placements consider only the tables that the batch reads.
 func (s *session) setReadFootprint(b *batch) {
 	s.footprint, s.placingStatement = b.class.Footprint, true
 	if !s.cycle.hasBind { // preparing a statement reads only catalogs
@@ -94,8 +98,8 @@ func (rs *requestState) clearReadFootprint() {
 	rs.footprint, rs.placingStatement = route.Footprint{}, false
 }
 
-// acquireForRead takes a connection to where a read was placed, and makes sure that the server shows what
-// it must. false: another place has to be found.
+// acquireForRead acquires a connection to the chosen node and verifies that the server has the
+// required position. It returns false if the read must be placed again.
 func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (acquired bool, err error) {
 	var epoch uint64
 	if r.onLeader {
@@ -117,7 +121,8 @@ func (s *session) acquireForRead(b *batch, r *routeDecision, t *readAttempts) (a
 	return s.verifyReadConn(r, t, err)
 }
 
-// verifyReadConn is the end of lend: the session holds the connection, or unlent says why it has got none.
+// verifyReadConn checks that the connection just acquired can serve the read, or handles acquireErr
+// if none was acquired. It returns false if the read must be placed again.
 func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr error) (acquired bool, err error) {
 	switch {
 	case acquireErr != nil:
@@ -125,16 +130,16 @@ func (s *session) verifyReadConn(r *routeDecision, t *readAttempts, acquireErr e
 		return false, s.handleAcquireError(r.node, t.count, acquireErr)
 	case r.onLeader:
 		s.followerRead.RecordReturnToLeader()
-		return true, s.checkForLostWrites() // there may be a new leader since
+		return true, s.checkForLostWrites() // the leader may have changed during the wait
 	}
 	acquired, err = s.verifyReplayLSN(r)
-	if !acquired && !r.waitOnFollower { // else it may do a little later
+	if !acquired && !r.waitOnFollower { // after a WAIT FOR LSN, the node may still catch up
 		t.markFailed(r.node)
 	}
 	return acquired, err
 }
 
-// runRead runs a read on the connection that it was lent.
+// runRead syncs the settings and runs a read on the held connection.
 func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 	err := s.syncSettings(b)
 	r.reason = b.class.Reason
@@ -147,13 +152,14 @@ func (s *session) runRead(b *batch, r *routeDecision, t *readAttempts) error {
 	return s.runBatch(b, !t.followerRefused && t.count < maxReadAttempts)
 }
 
-// finishRead counts a read that is not run again, and ends it.
+// finishRead counts a read that will not be retried, and finishes its batch.
 func (s *session) finishRead(b *batch, r *routeDecision, err error) error {
 	s.loopState.counts.nodes[r.node].reads[r.level][r.why] += b.numReads
 	return s.finishBatch(b, err)
 }
 
-// handleAcquireError decides what a read does when no connection to its node can be had.
+// handleAcquireError handles a failure to acquire a connection for a read. It returns the error for
+// the client, or nil if the read should be retried.
 func (s *session) handleAcquireError(node, attempt int, err error) error {
 	v := s.srv.board.View()
 	if errors.Is(err, errCancelled) || clienterr.IsCredentialLost(err) || attempt >= maxReadAttempts || node == v.Leader && !backend.Unavailable(err) {
@@ -165,9 +171,9 @@ func (s *session) handleAcquireError(node, attempt int, err error) error {
 	return nil
 }
 
-// prepareReadRetry reports whether an attempt at a read has failed in a way that leaves another one,
-// and readies the session for it: a follower has refused the read, its connection was lost, or
-// could not be brought in line.
+// prepareReadRetry reports whether a failed read can be retried, and if so resets the session for
+// the retry. A read is retried if a follower refused it, its connection was lost, or the settings
+// sync failed.
 func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error) bool {
 	c := &s.cycle
 	switch {
@@ -177,7 +183,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // a role, say, that it does not know yet
+	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // for example, a role that the follower has not replayed yet
 	default:
 		return false
 	}
@@ -189,8 +195,9 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	return true
 }
 
-// handleFollowerRefusal takes a read back that its follower has refused. What recovery has cancelled may go
-// to a follower that is patient with reads. All else is taken for a write from now on.
+// handleFollowerRefusal prepares the retry of a read that a follower refused. After a recovery
+// conflict the read may go to a conflict-free follower. Otherwise it goes to the leader and is
+// treated as a write.
 func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	c := &s.cycle
 	s.loopState.counts.retriesBySQLState[slices.Index(followerRefusalCodes[:], c.retrySQLState)]++
@@ -198,7 +205,7 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	s.clientOut.discard(s.serverConn)
 	if c.readyStatus == wire.Idle && (!c.inReadOnlyBlock || c.internalStatus == wire.Idle) {
 		s.releaseConn()
-	} else { // it has begun a transaction
+	} else { // the batch left a transaction open
 		s.discardConn()
 	}
 	c.resetForRetry()
@@ -210,6 +217,6 @@ func (s *session) handleFollowerRefusal(r *routeDecision, t *readAttempts) {
 	}
 	t.followerRefused = true
 	if isReadKind(c.class.Kind) {
-		c.class.Kind = route.Write // as far as the follower can tell
+		c.class.Kind = route.Write // the refusal suggests that the statement writes
 	}
 }

@@ -16,22 +16,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// In a dry run (placement.Policy.Advise) everything runs on the leader, as without the proxy.
-// What would have become of it is found out beside that, and no client waits for it. A read
-// that would have waited for a follower is placed by a session of its own that has no client
-// (understudy). Another task looks what a plain balancer, which takes the followers in turn,
-// would have shown (balanced).
+// In a dry run (placement.Policy.Advise) every statement runs on the leader. The proxy works out in
+// the background where the statement would have run, without delaying the client. A session without
+// a client (shadowRead) places each read, and waits for a follower if necessary. Another task
+// (balancerCheck) checks whether a round-robin load balancer would have returned stale data.
 
-// Advice is what a dry run has found of one kind of statement in a database.
+// Advice holds the dry-run results for one kind of statement in one database.
 type Advice struct {
 	Database  string
-	Statement string // what kind
+	Statement string // the kind of statement
 
 	Count     uint64
-	Followers uint64    // would have run on a follower
-	Waits     Durations // of them, those that would have waited for it
-	Late      uint64    // may run on a follower, and none would have done in time
-	Stale     uint64    // would have missed a write of their own session, were followers read in turn whatever they have replayed
+	Followers uint64    // statements that would have run on a follower
+	Waits     Durations // wait times of the reads that would have waited for a follower
+	Late      uint64    // reads for which no follower would have caught up in time
+	Stale     uint64    // reads that would have missed their session's write under round-robin balancing
 }
 
 func (a *Advice) add(o *Advice) {
@@ -42,11 +41,11 @@ func (a *Advice) add(o *Advice) {
 	a.Stale += o.Stale
 }
 
-// adviceKey is a kind of statement in a database.
+// adviceKey identifies a kind of statement in a database.
 type adviceKey struct {
 	database string
 	reason   route.Reason
-	why      placement.Why // of a read that belongs on the leader all the same
+	why      placement.Why // for a read, why it must run on the leader anyway
 }
 
 func (c *loopCounts) adviceFor(key adviceKey) *Advice {
@@ -64,7 +63,7 @@ func (c *loopCounts) adviceFor(key adviceKey) *Advice {
 	return a
 }
 
-// sortedAdvice are what dry runs have found, by database, what there is most of first.
+// sortedAdvice returns the dry-run results, sorted by database and then by descending count.
 func (c *loopCounts) sortedAdvice() []Advice {
 	rows := make([]Advice, 0, len(c.advice))
 	for _, a := range slices.SortedFunc(maps.Values(c.advice), func(a, b *Advice) int {
@@ -75,16 +74,17 @@ func (c *loopCounts) sortedAdvice() []Advice {
 	return rows
 }
 
-// dryRunLocation says where the present transaction would be.
+// dryRunLocation is where the current transaction would run without the dry run.
 type dryRunLocation uint8
 
 const (
 	dryRunOnLeader dryRunLocation = iota
 	dryRunOnFollower
-	dryRunOptimistic // on a follower, up to its first statement that is not a read
+	dryRunOptimistic // on a follower, until its first statement that is not a read
 )
 
-// recordDryRun finds out what would have become of a batch that is about to run on the leader.
+// recordDryRun records where a batch that is about to run on the leader would have run without the
+// dry run.
 func (s *session) recordDryRun(b *batch) {
 	inTxn := s.txnStatus != wire.Idle || s.serverConn != nil
 	switch {
@@ -114,7 +114,7 @@ func (s *session) recordDryRun(b *batch) {
 	}
 }
 
-// dryRunStartLocation says where a batch would run that belongs to no transaction.
+// dryRunStartLocation returns where a batch outside a transaction would run without the dry run.
 func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	switch {
 	case !b.complete || s.noFollowerReason() != placement.WhyNotRouted:
@@ -128,7 +128,8 @@ func (s *session) dryRunStartLocation(b *batch) dryRunLocation {
 	}
 }
 
-// wouldStayOnFollower reports whether a transaction that would be on a follower would stay there.
+// wouldStayOnFollower reports whether, without the dry run, the transaction would stay on its
+// follower for a statement of this class.
 func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	if s.dryRunTxn == dryRunOnFollower {
 		return canStayOnFollower(class)
@@ -136,32 +137,33 @@ func (s *session) wouldStayOnFollower(class *route.Class) bool {
 	return isReadKind(class.Kind) || class.Kind == route.Commit || class.Kind == route.Rollback || class.Savepoint != route.SavepointNone
 }
 
-// fetchesCommitLSNInline reports whether the position of a commit is asked for behind it. What a dry run
-// tells of the reads that follow rests on it.
+// fetchesCommitLSNInline reports whether a commit is followed by a query for its LSN. A dry run
+// needs that LSN to judge the reads that follow.
 func (s *session) fetchesCommitLSNInline() bool {
 	return s.policy.Delivery == placement.DeliverInline || s.policy.Advise
 }
 
-// shadowRead is a session without a client, which places one read as its model would.
+// shadowRead is a session without a client. In a dry run it places one read as the real session
+// would have.
 type shadowRead struct {
 	session     session
 	request     requestState
 	policy      placement.Policy
-	scratchLoop loopState // what is counted there is not of any client
+	scratchLoop loopState // takes the counts, to keep them out of the real statistics
 	advice      *Advice
-	owner       *loopState // where it is kept for the next read
+	owner       *loopState // the loop whose free list gets the shadowRead back
 }
 
-// startShadowRead has it found out which follower would have served a read, and after how long.
-// Of what the session remembers only its writes count: its reads were on the leader, where
-// they have seen more than they would have.
+// startShadowRead starts a task that finds out whether a follower would have served the read, and
+// after what wait. Only the session's writes count toward the required position: its reads ran on
+// the leader and saw more than they would have on a follower.
 func (s *session) startShadowRead(a *Advice, b *batch) {
 	u := &shadowRead{}
 	if free := &s.loopState.freeShadowReads; len(*free) > 0 {
 		u, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
 	}
 	u.policy, u.advice, u.owner = *s.policy, a, s.loopState
-	u.policy.Lost = placement.LostError // which tells nobody
+	u.policy.Lost = placement.LostError // so that no notice is sent; there is no client
 	x := &u.session
 	x.requestState, x.db = &u.request, s.db
 	x.catalogID = s.catalogID
@@ -188,17 +190,17 @@ func (u *shadowRead) Run(t *reactor.Task) {
 	u.owner.freeShadowReads = append(u.owner.freeShadowReads, u)
 }
 
-// balancerCheck is a read that a plain balancer would have sent to a follower.
+// balancerCheck checks a read that a round-robin load balancer would have sent to a follower.
 type balancerCheck struct {
 	srv        *Server
 	node       int
-	writtenPos lsn.Position // what its session has written
+	writtenPos lsn.Position // the position of the session's writes
 	startedAt  topology.Instant
 	advice     *Advice
 }
 
-// startBalancerCheck has it found out whether a read would have missed a write of its own session, had
-// the followers been taken in turn.
+// startBalancerCheck picks the next follower in round-robin order, and starts a check of whether a
+// read there would have missed a write of its own session.
 func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advice) {
 	v := srv.board.View()
 	for range v.Nodes {
@@ -212,10 +214,11 @@ func (ls *loopState) startBalancerCheck(srv *Server, need lsn.Position, a *Advic
 	}
 }
 
-// balancerCheckTimeout is how long a follower is waited for to say where it is.
+// balancerCheckTimeout is how long a balancerCheck waits for a sample of the follower.
 const balancerCheckTimeout = time.Second
 
-// Run has the follower sampled at once. What it lacks then it has lacked when the read came.
+// Run requests an immediate sample of the follower. If the sample lacks the write, the follower
+// also lacked it when the read arrived.
 func (b *balancerCheck) Run(t *reactor.Task) {
 	sampled := func(v *topology.View) bool { return v.Nodes[b.node].Sampled >= b.startedAt }
 	w := b.srv.watcher.AwaitTask(lagwatch.Need{Node: b.node}, sampled, t.Waker())

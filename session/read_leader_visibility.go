@@ -13,26 +13,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A follower may show a commit before the leader does (lagwatch/shown.go). So a
-// session that has read on a follower waits, before it goes to the leader, for the
-// watcher to know that the leader shows what the follower had shown by then.
+// A commit can become visible on a follower before it is visible on the leader. So before a session
+// that has read on a follower uses the leader, it waits until the watcher confirms that everything
+// the follower showed is visible on the leader.
 //
-// One sample of the follower serves all who have read there before it began. A session that goes
-// back and forth does not wait for one: the question rides behind its read (foresees), and the
-// leader's snapshots behind others' commits (leaderSnapshotCache).
+// One sample of the follower serves all sessions that read there before the sample began. A session
+// that alternates between the two nodes avoids the wait: it fetches the follower's snapshot
+// together with its read (shouldPrefetchSnapshot), and compares it with a leader snapshot fetched
+// with any session's commit (leaderSnapshotCache).
 
-// defaultVisibilityTimeout is how long the leader is waited for, unless Options.Overtake says
-// otherwise. It bounds the harm of a commit that hangs, as one does whose synchronous
-// standby is gone.
+// defaultVisibilityTimeout limits the wait for leader visibility, unless Options.Overtake is set.
+// It bounds the delay that a hanging commit causes, such as one whose synchronous standby is gone.
 const defaultVisibilityTimeout = time.Second
 
-// commitVisibilityDelay is how long a commit that hangs for no reason may take to be seen.
+// commitVisibilityDelay is the time allowed for an ordinary commit to become visible on the leader.
 const commitVisibilityDelay = 20 * time.Millisecond
 
-// visibilityNeed returns what the leader must show before the session may use it: all that its
-// last read on a follower could have seen. At level strong that is all that any follower
-// has shown to anybody by now; but not for a statement that writes, which gets what it
-// changes in its newest version. any is false if there is nothing.
+// visibilityNeed returns what must be visible on the leader before the session may use it:
+// everything that its last read on a follower could have seen. At level strong, it is everything
+// that any follower has shown so far, except for a statement that writes, which sees the newest
+// version of the rows that it changes anyway. needed is false if there is nothing to wait for.
 func (s *session) visibilityNeed(class *route.Class) (need lagwatch.Need, needed bool) {
 	need.Leader, need.Node = true, noNode
 	switch {
@@ -45,8 +45,8 @@ func (s *session) visibilityNeed(class *route.Class) (need lagwatch.Need, needed
 	return need, need.Shown != 0
 }
 
-// mayReadData reports whether a statement that goes to the leader may be after what is
-// there, or begin a transaction that is.
+// mayReadData reports whether a statement for the leader may be a query of the data, or may begin a
+// transaction that contains one.
 func mayReadData(class *route.Class) bool {
 	switch class.Reason {
 	case route.ReasonDML, route.ReasonSetting, route.ReasonOwn, route.ReasonUtility:
@@ -56,8 +56,8 @@ func mayReadData(class *route.Class) bool {
 	}
 }
 
-// ensureLeaderVisibility waits until the leader shows everything that was seen on followers, and
-// returns the epoch in which it does; 0 if there is no leader that could.
+// ensureLeaderVisibility waits until everything that the session saw on followers is visible on the
+// leader. It returns the epoch for which that holds, or 0 if there is no leader.
 func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err error) {
 	need, needed := s.visibilityNeed(class)
 	v := s.srv.board.View()
@@ -75,10 +75,12 @@ func (s *session) ensureLeaderVisibility(class *route.Class) (epoch uint64, err 
 	return s.awaitLeaderVisibility(need)
 }
 
-// awaitLeaderVisibility is overtake where it is to be waited for.
+// awaitLeaderVisibility is the slow path of ensureLeaderVisibility. After the timeout it counts the
+// event and lets the session continue.
 func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err error) {
 	deadline := time.Now().Add(cmp.Or(s.srv.options().Overtake, defaultVisibilityTimeout))
-	if need.Node != noNode && s.followerRead.HasSnapshot() { // the leader's next snapshot will do, unless a transaction takes long
+	// The leader's next snapshot is enough, unless a transaction runs for a long time.
+	if need.Node != noNode && s.followerRead.HasSnapshot() {
 		now := topology.Now()
 		s.awaitView(leaderSampleNeed, func(v *topology.View) bool {
 			_, ok := memory.LeaderPositionSince(v, now)
@@ -106,41 +108,42 @@ func (s *session) awaitLeaderVisibility(need lagwatch.Need) (epoch uint64, err e
 	return v.Epoch, nil
 }
 
-// leaderSnapshotCoversRead reports whether the leader is known to show all that the follower did,
-// which was asked behind the session's last read on it.
+// leaderSnapshotCoversRead reports whether a leader snapshot covers the follower snapshot that was
+// fetched after the session's last read.
 func (s *session) leaderSnapshotCoversRead(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && s.followerRead.IsVisibleOnLeader(v, s.srv.leaderSnapshot.covers)
 }
 
-// shouldPrefetchSnapshot reports whether a read on a follower is to be followed by the question
-// which transactions it may have shown: when the session has gone to the leader
-// behind as many such reads before.
+// shouldPrefetchSnapshot reports whether to fetch the follower's snapshot together with a read. It
+// is fetched if the session previously went to the leader after the same number of follower reads.
 func (s *session) shouldPrefetchSnapshot(class *route.Class) bool {
 	return !s.onLeader && s.txnStatus == wire.Idle && s.tracksReads && isReadKind(class.Kind) && s.followerRead.IsNextReadLikelyLast() &&
 		!s.srv.options().IgnorePositions
 }
 
-// leaderSnapshotCache is the latest snapshot of the leader that has come with a commit.
-// Sessions that go to the leader behind a read on a follower share it.
+// leaderSnapshotCache holds the latest leader snapshot that was fetched with a commit. Sessions
+// that go to the leader after a read on a follower share it. It is safe for concurrent use.
 type leaderSnapshotCache struct {
 	latest    atomic.Pointer[epochSnapshot]
-	wantedAt  atomic.Int64 // instant: somebody went to the leader behind such a read
-	queriedAt atomic.Int64 // instant
+	wantedAt  atomic.Int64 // topology.Instant when a session last needed a snapshot
+	queriedAt atomic.Int64 // topology.Instant when a commit last fetched a snapshot
 }
 
-// epochSnapshot is the snapshot of the leader in an epoch.
+// epochSnapshot is a snapshot of the leader and the epoch in which it was taken.
 type epochSnapshot struct {
 	topology.Snapshot
 	epoch uint64
 }
 
-// A commit asks for one if there was none lately, while they are of use.
+// A commit fetches a leader snapshot at most once per minSnapshotInterval, and only if a session
+// needed one within snapshotDemandWindow.
 const (
 	minSnapshotInterval  = topology.Instant(500 * time.Microsecond)
 	snapshotDemandWindow = topology.Instant(20 * time.Millisecond)
 )
 
-// claimRefresh reports whether a commit is to ask for another.
+// claimRefresh reports whether the calling commit should fetch a new snapshot. Only one of several
+// concurrent callers gets true.
 func (l *leaderSnapshotCache) claimRefresh() bool {
 	now := topology.Now()
 	queriedAt := l.queriedAt.Load()
@@ -157,8 +160,8 @@ func (l *leaderSnapshotCache) covers(xmax, epoch uint64) bool {
 	return latest != nil && latest.epoch == epoch && latest.Passed(xmax)
 }
 
-// isVisibleOnLeader reports whether the leader shows what need asks for, as far as there are
-// followers that can still tell.
+// isVisibleOnLeader reports whether everything that the followers in need had shown is visible on
+// the leader. Followers that are no longer live are ignored.
 func isVisibleOnLeader(v *topology.View, need *lagwatch.Need) bool {
 	if v.Leader == topology.NoLeader {
 		return false
@@ -172,8 +175,8 @@ func isVisibleOnLeader(v *topology.View, need *lagwatch.Need) bool {
 	return true
 }
 
-// isFollowerGone reports whether a follower that need is about is gone. So, in a moment, is
-// the one in which it showed more than the leader.
+// isFollowerGone reports whether need names a node that is no longer a live follower. Such a node
+// cannot be sampled, but the commits that it showed become visible on the leader within a moment.
 func isFollowerGone(v *topology.View, need *lagwatch.Need) bool {
 	return need.Node != noNode && !isLiveFollower(&v.Nodes[need.Node])
 }
@@ -182,11 +185,11 @@ func isLiveFollower(n *topology.Node) bool {
 	return n.Role == topology.RoleFollower && n.State != topology.Down && n.State != topology.Rejecting
 }
 
-// ensureVisibilityForToken is overtake before the session's token is told: who goes on with
-// it may do so on the leader, and cannot know which follower to ask.
+// ensureVisibilityForToken waits for leader visibility before the session's token is reported. A
+// session that imports the token may use the leader, and cannot know which follower to check.
 func (s *session) ensureVisibilityForToken(class *route.Class) error {
 	if s.srv.board.View().Leader == topology.NoLeader {
-		return nil // once there is one, the moment has passed
+		return nil // the commits will be visible by the time there is a leader
 	}
 	_, err := s.ensureLeaderVisibility(class)
 	if err == nil {

@@ -14,25 +14,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A session's policy is the configuration's, or its own by startup parameter or SET, or a
-// transaction's by SET or the comment of its BEGIN, or a batch's by comments, joined if there
-// are several (chooseBatchPolicy). Its level says what a read asks of a node beside what the session
-// has written and seen:
+// A read's policy comes from the configuration. A session can override it by a startup parameter or
+// SET, a transaction by SET or a hint on its BEGIN, and a batch by hints, which are combined if
+// there are several (chooseBatchPolicy). The policy's level says what a follower must have
+// replayed:
 //
-//   - strong: a position of the leader sampled after the read has come, which all who wait
-//     share.
-//   - auto: while the proxy is alone (topology.Lease), the latest commit that it knows of: its own,
-//     those of the leader's last sample, and those of the WAL stream. Otherwise as strong.
+//   - strong: the leader's position in a sample taken after the read arrived. All waiting reads
+//     share that sample.
+//   - auto: while this is the only proxy (topology.Lease), the latest commit known from its own
+//     clients, the leader's last sample and the WAL stream. Otherwise the same as strong.
 //   - service: the latest commit that this proxy has acknowledged.
-//   - bounded: that the node's state is no older than so long (Node.Fresh); if the bound is
-//     a size, the position of strong less that.
+//   - bounded: a state no older than the time bound (topology.Node.Fresh). For a bound in bytes,
+//     the leader's current position minus the bound.
 //   - eventual: nothing.
 //
-// What a read has shown at the last two is not remembered. A strong read that runs on the leader
-// overtakes every follower, since any of them may have shown somebody what the leader does not
-// show yet.
+// Except at bounded and eventual, the follower must also have what the session has written and
+// read, and the read is tracked. A strong read on the leader waits for leader visibility with
+// respect to every follower, because any of them may have shown a client a commit that is not yet
+// visible on the leader.
 
-// sharedConsistency is what the sessions tell each other of the leader's commits.
+// sharedConsistency is the knowledge about the leader's commits that all sessions share. It is safe
+// for concurrent use.
 type sharedConsistency struct {
 	acked            memory.AckedCommits
 	leaderSnapshot   leaderSnapshotCache
@@ -41,32 +43,32 @@ type sharedConsistency struct {
 
 	streamStalledLSN  atomic.Uint64 // the LSN at which the WAL stream was when a wait for it timed out
 	shortWaitMissedAt atomic.Int64  // the instant at which a short wait for a follower last timed out
-	skipsAnnouncement atomic.Bool   // set by tests that would each wait a lease for their first commit
+	skipsAnnouncement atomic.Bool   // set by tests, so that their first commit does not wait for a lease period
 }
 
-// Acknowledged tells up to where commits were acknowledged through this proxy, on the
-// latest timelines, as far as their positions are known.
+// Acknowledged returns, for each of the latest timelines, the highest known position of a commit
+// that this proxy has acknowledged.
 func (s *Server) Acknowledged() []lsn.Position {
 	placed, _ := s.acked.ResolvePositions(s.board.View())
 	return placed
 }
 
-// Unplaced tells on which timelines that are over commits were acknowledged whose position
-// nobody has learnt: they may be lost, whatever Acknowledged says.
+// Unplaced returns the past timelines that have acknowledged commits with an unknown LSN. Those
+// commits may be lost, whatever Acknowledged returns.
 func (s *Server) Unplaced() []uint32 {
 	_, unplaced := s.acked.ResolvePositions(s.board.View())
 	return unplaced
 }
 
-// levelPosition returns what the session's level requires of a node beside what the
-// session itself has written and seen. false: it could not be told in time.
+// levelPosition returns the position that the session's level requires in addition to the session's
+// token. It returns false if the position could not be determined by the deadline.
 func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 	level := s.policy.Level
 	if s.txnMayWriteLater() {
 		level = placement.LevelStrong
 	}
 	switch level {
-	case placement.LevelBounded: // by size: what was written since the leader's last sample counts, too
+	case placement.LevelBounded: // a bound in bytes includes WAL written since the leader's last sample
 		at, ok := s.awaitLeaderPosition(topology.Now(), deadline)
 		at.LSN -= min(at.LSN, lsn.LSN(s.policy.MaxBytes))
 		return at, ok
@@ -89,14 +91,14 @@ func (s *session) levelPosition(deadline time.Time) (lsn.Position, bool) {
 			s.srv.acked.MarkResolved(leaderPos, unknownUntil)
 			at, _ = s.srv.acked.Latest()
 		}
-		return at, true // what of it was lost its own session is told
+		return at, true // a lost commit is reported only to the session that wrote it
 	default:
 		return lsn.Position{}, true
 	}
 }
 
-// levelPositionNoWait is obligation if no server has to be asked first. A guess has to be confirmed
-// before the read's answer is passed on.
+// levelPositionNoWait is like levelPosition but never waits; known is false if a server must be
+// queried first. A speculative position must be confirmed before the read's response is forwarded.
 func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative bool) {
 	switch s.policy.Level {
 	case placement.LevelBounded:
@@ -117,11 +119,12 @@ func (s *session) levelPositionNoWait() (at lsn.Position, known, speculative boo
 	}
 }
 
-// minSampleWait is the least time that level auto gives the leader to tell its position.
+// minSampleWait is the minimum time that a read at level auto waits for a sample of the leader.
 const minSampleWait = 50 * time.Millisecond
 
-// sampleDeadline returns until when a read waits to learn what it needs. At level auto that does not
-// count as waiting for a follower: otherwise a waiting time of 0 would send all reads to the leader.
+// sampleDeadline returns how long a read may wait to learn its required position. At level auto
+// this wait is allowed on top of a short wait budget, because a budget of 0 would otherwise send
+// all reads to the leader.
 func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	if s.policy.Level != placement.LevelAuto || s.policy.Budget() >= minSampleWait {
 		return budgetEnd
@@ -129,16 +132,17 @@ func (s *session) sampleDeadline(budgetEnd time.Time) time.Time {
 	return budgetEnd.Add(minSampleWait)
 }
 
-// latestCommitIfSoleProxy returns the obligation of level auto, if it is known without asking the leader.
+// latestCommitIfSoleProxy returns the position that level auto requires, and whether it is known
+// without querying the leader. That needs this to be the only proxy.
 func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader || topology.Now() >= v.AloneUntil || s.srv.otherProcessActive.Load() {
 		return lsn.Position{}, false
 	}
-	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // others may have another leader by now
+	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // other proxies may have a new leader by now
 		return lsn.Position{}, false
 	}
-	if s.srv.stream.Paused() { // commits of direct connections would be seen needlessly late
+	if s.srv.stream.Paused() { // commits that bypass the proxy would be noticed late
 		s.srv.stream.NoteReader()
 		return lsn.Position{}, false
 	}
@@ -146,7 +150,8 @@ func (s *session) latestCommitIfSoleProxy() (lsn.Position, bool) {
 	return s.latestKnownCommit(v, acked), unknownUntil <= v.Nodes[v.Leader].Sampled
 }
 
-// latestKnownCommit returns the furthest of acked, the commits in the leader's last sample and the WAL stream.
+// latestKnownCommit returns the latest of three positions: acked, the last commit in the leader's
+// sample, and the end of the decoded WAL stream.
 func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Position {
 	leader := &v.Nodes[v.Leader]
 	at := lsn.Later(lsn.Position{Timeline: leader.Position.Timeline, LSN: leader.Commits}, v.Kept(acked))
@@ -157,20 +162,23 @@ func (s *session) latestKnownCommit(v *topology.View, acked lsn.Position) lsn.Po
 	return at
 }
 
-// ackedPosition returns, for a read at level service, what covers all commits that clients were told
-// of, but for those until unknown; 0: there are none of those.
+// ackedPosition returns the position that covers the commits acknowledged to clients, for a read at
+// level service. If unknownUntil is not 0, commits acknowledged up to that instant may have an
+// unknown LSN and are not covered.
 func (s *session) ackedPosition() (at lsn.Position, unknownUntil topology.Instant) {
-	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() { // not behind a write of its own, for which it waits anyway
+	// A read after the session's own write waits anyway, so it does not cause commit delays.
+	if !s.tokenState.IsResolved() && !s.tokenState.HasPendingWrite() {
 		s.srv.commitDelay.recordRead()
 	}
 	at, unknownUntil = s.srv.acked.Latest()
 	if s.srv.otherProcessActive.Load() {
-		unknownUntil = topology.Now() // what clients of the other process were told
+		unknownUntil = topology.Now() // the other process of a take-over also acknowledges commits
 	}
 	return at, unknownUntil
 }
 
-// awaitLeaderPosition returns the leader's position as sampled after an instant.
+// awaitLeaderPosition returns the leader's position from a sample taken after since. It returns
+// false if there is no such sample by the deadline.
 func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
 	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return n.Position, true
@@ -178,7 +186,8 @@ func (s *session) awaitLeaderPosition(since topology.Instant, deadline time.Time
 	return lsn.Position{}, false
 }
 
-// awaitLeaderCommits is awaitLeaderPosition for who does not care what open transactions have written.
+// awaitLeaderCommits is like awaitLeaderPosition, but the position need not cover the WAL of open
+// transactions.
 func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time) (lsn.Position, bool) {
 	if n := s.awaitLeaderSample(since, deadline); n != nil {
 		return lsn.Position{Timeline: n.Position.Timeline, LSN: n.Commits}, true
@@ -186,8 +195,9 @@ func (s *session) awaitLeaderCommits(since topology.Instant, deadline time.Time)
 	return lsn.Position{}, false
 }
 
-// awaitLeaderSample returns the leader as sampled after an instant; nil: not in time. One sample serves all
-// who have come before it began.
+// awaitLeaderSample returns the leader's node from a sample taken after since. It returns nil if
+// there is none by the deadline, or if the proxy has no write lease. One sample serves all reads
+// that arrived before it began.
 func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) *topology.Node {
 	sampled := func(v *topology.View) bool { _, ok := memory.LeaderPositionSince(v, since); return ok }
 	s.awaitView(lagwatch.Need{Leader: true, Node: noNode, Next: true}, sampled, deadline)
@@ -195,13 +205,13 @@ func (s *session) awaitLeaderSample(since topology.Instant, deadline time.Time) 
 	if !sampled(v) {
 		return nil
 	}
-	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // others may have another by now
+	if _, ok := s.srv.writableEpoch(v.Leader); !ok { // other proxies may have a new leader by now
 		return nil
 	}
 	return &v.Nodes[v.Leader]
 }
 
-// placeFallback places a read for which no follower will do.
+// placeFallback applies the fallback f to a read that no follower can serve at its level.
 func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried uint64) (routeDecision, error) {
 	fallbacks := &s.loopState.counts.fallbacks
 	if s.readOnly && f != placement.FallbackError {
@@ -233,8 +243,8 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 	return s.placeOnLeader(why)
 }
 
-// shouldTrackRead reports whether what a read placed so has shown counts for the reads
-// that follow it.
+// shouldTrackRead reports whether later reads of the session must see at least what the read placed
+// by r sees.
 func (p *consistencyState) shouldTrackRead(r routeDecision) bool {
 	return r.onLeader || p.policy.Remembers() && r.why != placement.WhyStale
 }

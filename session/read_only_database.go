@@ -11,18 +11,21 @@ import (
 )
 
 // A session of a read-only database runs every statement on a follower, as if it were connected to
-// one. A read-only default on the leader would not do: any client can override it.
+// one. Setting default_transaction_read_only on the leader would not be enough, because any client
+// can override it.
 
 var (
 	errNoFollower = &wire.Error{
 		Code: sqlstate.CannotConnectNow, Message: "no follower is available for this read-only database",
 		Hint: "Nothing was run. Try again in a moment; lsnproxy status says what is wrong with each server.",
 	}
-	// errNowReadOnly ends a session that holds a connection to the leader after a reload.
+	// errNowReadOnly ends a session that still holds a leader connection after a reload made its
+	// database read-only.
 	errNowReadOnly = &wire.Error{Severity: "FATAL", Code: sqlstate.ReadOnlyTransaction, Message: "the database has been configured as read-only"}
 )
 
-// holdFollowerConn borrows a connection to a follower for any batch, and aligns it.
+// holdFollowerConn acquires a follower connection for a batch of any kind, and syncs the session's
+// settings to it.
 func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 	for t := (readAttempts{count: 1}); ; t.count++ {
 		r, err := s.placeRead(t.failedNodes, false)
@@ -38,8 +41,8 @@ func (s *session) holdFollowerConn(b *batch) (node int, err error) {
 	}
 }
 
-// awaitAnyFollower waits for a usable follower that has not been tried, for as long as other
-// sessions wait for a leader.
+// awaitAnyFollower waits up to Options.LeaderWait for a usable follower that has not been tried. It
+// fails only if the statement is cancelled.
 func (s *session) awaitAnyFollower(tried uint64) error {
 	usable := func(v *topology.View) bool {
 		return placement.Pick(v, placement.Ask{Stay: noNode, Tried: tried, Stale: true}).Why != placement.WhyNoFollower
@@ -51,7 +54,8 @@ func (s *session) awaitAnyFollower(tried uint64) error {
 	return nil
 }
 
-// beginFailedTxnOnFollower is recreateFailedTxn for a read-only database.
+// beginFailedTxnOnFollower recreates the session's failed transaction on a follower, for a
+// read-only database.
 func (s *session) beginFailedTxnOnFollower(b *batch) error {
 	s.deferred.messages = append(s.deferred.messages, s.revertReportedParams()...)
 	_, err := s.holdFollowerConn(b)

@@ -10,29 +10,28 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Where a read runs is decided by placement.Pick: on the follower that the session is on, on
-// another one that has what the session must see, or on the leader. Or the read has to wait:
-// then the watcher wakes its task by the first View in which a usable follower has got there,
-// and when the time is over the leader serves. On a quiet leader a position may stay out of
-// reach, behind the open transaction of another session or an asynchronous commit; one nudge of
-// the leader, shared by all who wait, ends that.
+// placement.Pick chooses where a read runs: on the session's current follower, on another follower
+// that has the required position, or on the leader. If the read must wait, the watcher wakes its
+// task at the first View in which a usable follower has that position. After the wait budget, the
+// policy's fallback applies. On a quiet leader the position may lie in unflushed WAL, of an open
+// transaction or an asynchronous commit. One nudge (a forced WAL flush) then serves all waiting
+// reads.
 //
-// A follower's position goes back when it restarts after a crash, and a restart ends every
-// connection. So a sample proves something about a connection only if it was begun after that
-// was opened (topology.View.Proves). Where no sample proves enough, the follower is asked on
-// that very connection (the guard).
+// A follower's replay LSN can go back when it restarts after a crash, and a restart closes every
+// connection. So a sample is valid for a connection only if it began after the connection was
+// opened (topology.View.Proves). If no sample confirms the position, verifyReplayLSN queries the
+// follower on that connection.
 //
-// That a session never reads backward costs nothing while it stays on one follower: it remembers
-// the node and the time of its last read. To go to another one, settle folds into its token what
-// that node had by then. It also goes when it could stay, but another follower is its own by
-// weight (Options.Return).
+// Monotonic reads cost nothing while a session stays on one follower: the session records only the
+// node and the time of its last read. Before it switches, completeToken adds that node's position
+// to the token. A session also switches when the weights assign it to another follower
+// (Options.Return).
 
 var leaderSampleNeed = lagwatch.Need{Leader: true, Node: noNode}
 
-// placeRead decides where a read runs: where the session is, where the view says
-// that what it needs is covered, where that becomes so within the waiting
-// budget, or what its policy says then. The position still has to be proved on
-// the connection (assure).
+// placeRead chooses the node for a read: the session's current follower, another follower that has
+// the required position or reaches it within the wait budget, or else the policy's fallback. The
+// caller must still confirm the position on the connection with verifyReplayLSN.
 func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
 	if why := s.leaderOnlyReason(refused); why != placement.WhyNotRouted {
 		s.requiredPos = lsn.Position{}
@@ -41,10 +40,10 @@ func (s *session) placeRead(tried uint64, refused bool) (routeDecision, error) {
 	return s.placeWithinBudget(tried)
 }
 
-// placeWithinBudget is place for a read that may run on a follower.
+// placeWithinBudget places a read that may run on a follower, and records how long it waited.
 func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
 	s.requiredPos, s.soleProxy = lsn.Position{}, false
-	var deadline time.Time // begun only when there is something to wait for
+	var deadline time.Time // set only when there is something to wait for
 	r, err := s.chooseFollower(tried, func() time.Time {
 		if deadline.IsZero() {
 			deadline = time.Now().Add(s.policy.Budget() - s.failedSpeculation.waited)
@@ -58,8 +57,9 @@ func (s *session) placeWithinBudget(tried uint64) (routeDecision, error) {
 	return r, err
 }
 
-// chooseFollower is seek without the clock: waiting ends when begin says, which is called only when
-// there is something to wait for.
+// chooseFollower finds a follower with the required position, waiting for one if necessary, or
+// applies the fallback. It calls deadline only when it may have to wait, which keeps clock reads
+// off the common path.
 func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (routeDecision, error) {
 	p := s.policy
 	if need, lacks := s.followersLackKnownCommit(tried); lacks {
@@ -74,13 +74,13 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			return s.placeFallbackUnlessCancelled(p.Spent, placement.WhyTokenUnresolved, tried)
 		}
 	}
-	previousNode := noNode             // to return
-	var fullPos, tablePos lsn.Position // what was last lowered, and to what
-	byTables := false                  // the WAL stream has told that
-	var awaitedPos lsn.Position        // the token may grow after a wait; the deadline stays
+	previousNode := noNode             // the follower that the session leaves to rebalance
+	var fullPos, tablePos lsn.Position // the required position, and its reduction to the read's tables
+	byTables := false                  // the WAL stream provided tablePos
+	var awaitedPos lsn.Position        // the position last waited for; the token may grow after a wait
 	for waited := false; ; {
 		v := s.srv.board.View()
-		if err := s.checkForLostWritesIn(v); err != nil { // there may be a new leader since
+		if err := s.checkForLostWritesIn(v); err != nil { // the leader may have changed during a wait
 			return routeDecision{}, err
 		}
 		req := s.placementRequest(v, tried, levelPos)
@@ -89,7 +89,7 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			if req.Need != fullPos {
 				fullPos = req.Need
 				tablePos, byTables = s.awaitPositionForTables(fullPos, &s.footprint, s.sampleDeadline(deadline()))
-				continue // time may have passed
+				continue // the View may have changed during the wait
 			}
 			req.Need = tablePos
 			d = placement.Pick(v, req)
@@ -137,25 +137,27 @@ func (s *session) chooseFollower(tried uint64, deadline func() time.Time) (route
 			d.Why = placement.WhyRebalanced
 		}
 		if p.Level == placement.LevelBounded {
-			s.requiredPos = v.Nodes[d.Node].Position // what it was chosen for
+			s.requiredPos = v.Nodes[d.Node].Position // the position that satisfied the bound
 		}
 		return routeDecision{node: d.Node, why: d.Why, level: p.Level, view: v}, nil
 	}
 }
 
-// shouldCheckTables reports whether it is worth finding out what the read's own tables need: no follower
-// has all that its level asks for, or only another than the one that the session is on.
+// shouldCheckTables reports whether to try reducing the required position to the read's tables.
+// That helps if no follower has the full position, or if the session would have to switch
+// followers.
 func (p *consistencyState) shouldCheckTables(d placement.Decision) bool {
 	return p.policy.Remembers() && (d.Wait || d.Why == placement.WhyFollowerCaughtUp && p.switchesFollower(d.Node))
 }
 
-// switchesFollower reports whether a read on node would leave the one where the session has seen more than its token covers.
+// switchesFollower reports whether a read on node would leave another node on which the session has
+// seen more than its token covers.
 func (p *consistencyState) switchesFollower(node int) bool {
 	return p.policy.Remembers() && p.tokenState.PendingNode() != noNode && node != p.tokenState.PendingNode()
 }
 
-// leaderOnlyReason says why a read has to run on the leader whatever the followers have
-// applied; nothing if it has not.
+// leaderOnlyReason returns why a read must run on the leader whatever the followers have replayed,
+// or WhyNotRouted if a follower may serve it.
 func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	switch {
 	case s.readOnly:
@@ -169,7 +171,8 @@ func (s *session) leaderOnlyReason(refused bool) placement.Why {
 	}
 }
 
-// noFollowerReason is leaderOnlyReason for a read that has not run, were it not for a dry run.
+// noFollowerReason returns why the level or a missing catalog keeps reads off followers, or
+// WhyNotRouted if neither does.
 func (s *session) noFollowerReason() placement.Why {
 	switch {
 	case s.policy.Level == placement.LevelLeader:
@@ -189,8 +192,8 @@ func (s *session) placeFallbackUnlessCancelled(f placement.Fallback, why placeme
 	return s.placeFallback(f, why, tried)
 }
 
-// placementRequest is what the session asks of a node; beside is what its level asks for
-// beside its token.
+// placementRequest builds the session's input to placement.Pick. levelPos is the position that the
+// level requires in addition to the token.
 func (s *session) placementRequest(v *topology.View, tried uint64, levelPos lsn.Position) placement.Ask {
 	a := placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Nearest: s.srv.options().Nearest}
 	a.Patient = s.hasConflictFreeFollower(tried)
@@ -213,13 +216,13 @@ func (s *session) placeOnLeader(why placement.Why) (routeDecision, error) {
 	return routeDecision{node: node, onLeader: true, why: why, level: s.policy.Level, view: s.srv.board.View()}, err
 }
 
-// awaitFollower waits until a usable follower will do, or what is asked for by v has to be
-// held against another history.
+// awaitFollower waits until a usable follower satisfies req, or until the timeline differs from
+// that of v, which makes req outdated. It returns false after the deadline or a cancel request.
 func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline time.Time) bool {
 	timeline := v.History.Timeline
 	start := time.Now()
 	ok := s.awaitView(lagwatch.Need{Followers: true, Leader: req.MaxAge > 0, Node: noNode, Position: req.Need}, func(v *topology.View) bool {
-		now := req // this runs on other goroutines
+		now := req // a copy, because this function runs on other goroutines
 		if req.MaxAge > 0 {
 			now.Now = topology.Now()
 		}
@@ -232,11 +235,11 @@ func (s *session) awaitFollower(v *topology.View, req placement.Ask, deadline ti
 	return ok
 }
 
-// awaitView parks until the view is as wanted, the deadline has passed or the
-// statement is cancelled, and reports whether the view is as wanted.
+// awaitView waits until cond holds for the current View, the deadline passes or the statement is
+// cancelled. It reports whether cond holds.
 func (s *session) awaitView(need lagwatch.Need, cond func(*topology.View) bool, deadline time.Time) bool {
 	for !cond(s.srv.board.View()) {
-		w := s.srv.watcher.AwaitTask(need, cond, s.waker()) // it wakes once
+		w := s.srv.watcher.AwaitTask(need, cond, s.waker()) // each registration wakes the task only once
 		cause := s.task.Wait(deadline)
 		w.Cancel()
 		if s.cancelled || cause&(reactor.Deadline|reactor.Closed) != 0 {
@@ -246,9 +249,9 @@ func (s *session) awaitView(need lagwatch.Need, cond func(*topology.View) bool, 
 	return true
 }
 
-// verifyReplayLSN makes sure that the follower at the other end of the held connection
-// has applied what the read needs. If not, it gives the
-// connection back.
+// verifyReplayLSN reports whether the follower of the held connection has replayed the read's
+// required position, and queries the follower if necessary. If the result is false, the session no
+// longer holds the connection.
 func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	if s.srv.options().IgnorePositions {
 		return true, nil
@@ -272,7 +275,7 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	s.srv.counters.ReplayChecks.Add(1)
 	at, err := s.queryReplayLSN()
 	if err != nil {
-		return false, nil // the connection is gone, the read goes elsewhere
+		return false, nil // the connection was lost; the read is retried on another node
 	}
 	conn.Floor = lsn.Position{Timeline: n.Position.Timeline, LSN: at}
 	if at != 0 && v.History.Covers(conn.Floor, s.requiredPos) {
@@ -283,9 +286,9 @@ func (s *session) verifyReplayLSN(r *routeDecision) (bool, error) {
 	return false, nil
 }
 
-// followerMayHaveRestarted reports whether the follower of the held connection may have done so since the
-// session's last read there: the connection is younger than that, and the watcher's own has not
-// lived through both.
+// followerMayHaveRestarted reports whether the follower of the held connection may have restarted
+// since the session's last read there. That is possible if the connection was opened after that
+// read, and the watcher's own connection has not spanned both events.
 func (s *session) followerMayHaveRestarted() bool {
 	conn, last := s.serverConn, s.tokenState.PendingAt()
 	if !s.tracksReads || s.tokenState.PendingNode() != conn.Node || conn.Opened <= last {
@@ -295,15 +298,15 @@ func (s *session) followerMayHaveRestarted() bool {
 	return n.Watched > last || n.Sampled < conn.Opened
 }
 
-// isReplayConfirmed reports whether it is known that the follower at the other end of the held
-// connection has applied what the read needs.
+// isReplayConfirmed reports whether the follower of the held connection is already known to have
+// replayed the read's required position.
 func (s *session) isReplayConfirmed() bool {
 	v := s.srv.board.View()
 	return v.Proves(&v.Nodes[s.serverConn.Node], s.serverConn.Opened, s.requiredPos) || v.History.Covers(s.serverConn.Floor, s.requiredPos)
 }
 
-// queryReplayLSN asks the follower itself how far it has replayed. The gathered steps
-// wait meanwhile.
+// queryReplayLSN queries the replay LSN on the held connection, leaving the current batch unsent.
+// It discards the connection on error.
 func (s *session) queryReplayLSN() (lsn.LSN, error) {
 	var at lsn.LSN
 	err := s.queryQuietly(func() (err error) {

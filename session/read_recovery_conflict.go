@@ -5,10 +5,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/sqlstate"
 )
 
-// A follower cancels a read that holds up its replay for too long ("Handling Query Conflicts" in the
-// manual), and will do so each time.
-// So the read is run again on one that is patient (topology.Node.Patient), if there is one, and
-// otherwise on the leader. A prepared statement remembers, and goes there first.
+// A follower cancels a read that blocks its WAL replay for too long ("Handling Query Conflicts" in
+// the PostgreSQL manual), and is likely to cancel it again. So the read is retried on a
+// conflict-free follower (topology.Node.Patient), or on the leader if there is none. A prepared
+// statement records the conflict, and later prefers a conflict-free follower.
 
 // isRecoveryConflict reports whether a follower has cancelled a statement with this SQLSTATE because
 // of a conflict with recovery.
@@ -16,7 +16,8 @@ func isRecoveryConflict(code string) bool {
 	return code == sqlstate.SerializationFailure || code == sqlstate.DeadlockDetected
 }
 
-// recordRecoveryConflict notes that a follower has cancelled the batch for its replay's sake.
+// recordRecoveryConflict marks the read and its prepared statements as cancelled by a recovery
+// conflict.
 func (s *session) recordRecoveryConflict() {
 	s.readConflicted = true
 	for i := range s.cycle.steps {
@@ -36,8 +37,8 @@ func (s *session) hadRecoveryConflict() bool {
 	return false
 }
 
-// hasConflictFreeFollower reports whether the present read, which has run on a follower in vain, can be run
-// on another one that will not cancel it.
+// hasConflictFreeFollower reports whether the current read has had a recovery conflict, and an
+// untried follower exists that will not cancel it.
 func (s *session) hasConflictFreeFollower(tried uint64) bool {
 	return s.readConflicted && placement.HasPatientFollower(s.srv.board.View(), tried)
 }

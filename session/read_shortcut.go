@@ -8,47 +8,49 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Most reads have nothing special about them: one statement that is known, from an idle client,
-// for a follower that has what it must, on a connection that is in line, with an answer that comes
-// in one piece. To find that out step by step costs more than all else that a proxy does. So such a
-// read takes a shortcut, on which the loop carries it there and back without a task.
+// Most reads are ordinary: an idle client sends one known statement, a follower has the required
+// position, the connection has the session's settings, and the response arrives in one piece. On
+// the general path, checking all this step by step costs more than the rest of the proxy's work. So
+// such a read takes the shortcut: the event loop forwards the request and the response without
+// starting a task.
 //
-// The shortcut handles no trouble and never waits. The request stays in the client's buffer and the
-// answer in the server's until all is over. So at the first thing that is out of the ordinary a task
-// can take the read up where it is (shortcut_exit.go). Each step here reports false for that.
+// The shortcut handles no errors and never waits. The request stays in the client's buffer, and the
+// response in the server's, until the read is complete. If anything unusual happens, the step
+// returns false and a task continues the read from that point (read_shortcut_resume.go).
 //
-// Who gives reads something new to do has to keep those off the shortcut, and to add a case to
+// A feature that adds work to reads must keep those reads off the shortcut, and add a case to
 // TestShortcutChangesNothing.
 
 var _ reactor.Prompt = (*session)(nil)
 
-// shortcutRead is a read that is on it.
+// shortcutRead is the state of a read on the shortcut.
 type shortcutRead struct {
 	stage       shortcutStage
 	request     simpleRead
 	route       routeDecision
 	speculation speculation
-	acquireErr  error // why it has got no connection
+	acquireErr  error // why no connection could be acquired
 }
 
-// shortcutStage is how far a read has come on the shortcut.
+// shortcutStage is the progress of a read on the shortcut.
 type shortcutStage uint8
 
 const (
 	stageNone        shortcutStage = iota
-	stagePlaced                    // its follower is chosen
-	stageSpeculating               // it runs there, but it is not known yet whether it may (guess.go)
-	stageSent                      // it runs there
-	stageFlushing                  // it is over, but the client has not had room for all of the answer
+	stagePlaced                    // a follower has been chosen
+	stageSpeculating               // sent to the follower; the speculation is not yet confirmed
+	stageSent                      // sent to the follower
+	stageFlushing                  // finished, but part of the response is not yet written to the client
 )
 
-// onShortcut reports whether a read is.
+// onShortcut reports whether the session has a read on the shortcut.
 func (s *session) onShortcut() bool { return s.requestState != nil && s.shortcut.stage != stageNone }
 
-// isBusy reports whether something is being done for the client.
+// isBusy reports whether the session has a running task or a read on the shortcut.
 func (s *session) isBusy() bool { return s.task != nil || s.onShortcut() }
 
-// Try implements reactor.Prompt: the client has spoken, or the server of a read on the shortcut has.
+// Try implements reactor.Prompt. The loop calls it when the client has sent data, or when the
+// server has responded to a read on the shortcut. It returns false if a task must take over.
 func (s *session) Try() (done bool) {
 	switch {
 	case s.ended || s.task != nil:
@@ -62,27 +64,31 @@ func (s *session) Try() (done bool) {
 	return s.readShortcutRequest() && s.tryAcquireConn() && s.sendShortcutRequest()
 }
 
-// shortcutEligible reports whether there is nothing that the session has to see to with its next statement.
-// It has no desk, so it holds no connection and is in no transaction.
+// shortcutEligible reports whether the session's next statement needs no extra work that would rule
+// out the shortcut. The session must have no request state, which implies no held connection and no
+// transaction.
 func (s *session) shortcutEligible() bool {
 	return s.db != nil && s.config == s.srv.options() && !s.config.IgnorePositions && !s.srv.noShortcut.Load() &&
 		s.txnScope.policy == nil && s.syntax == defaultSyntax && s.dirtySettings == "" && !s.defaultSerializable && !s.unnamedTooLong &&
 		s.pins == route.PinNone && !s.recheckPins && !s.sentinelPending && !s.ranDDLOrDrop && s.unresolvedOnLostConn == nil
 }
 
-// notInterrupted reports whether the session is to go on as it is.
+// notInterrupted reports whether the session can continue normally: no termination, hang-up,
+// shutdown, take-over or pause is pending.
 func (s *session) notInterrupted() bool {
 	return !s.checkingTermination && !s.terminated && !s.client.HungUp() && !s.srv.drainUrgent.Load() && s.srv.successor.Load() == nil &&
 		!s.srv.barrier.blocks(s.connSpec.login.Database, true)
 }
 
-// cancelledOrHungUp reports whether the client may not want its answer any more.
+// cancelledOrHungUp reports whether the client has cancelled the statement or closed its side of
+// the socket.
 func (s *session) cancelledOrHungUp() bool { return s.cancelled || s.client.HungUp() }
 
-// readShortcutRequest reads from the client, and places what has come if it is a mere read.
+// readShortcutRequest reads the client's request, and reports whether it is a simple read that
+// could be placed without waiting.
 func (s *session) readShortcutRequest() bool {
 	s.clientIn.Attach(s.loop.Borrow())
-	n, _ := s.client.TryRead(s.clientIn.Space()) // a task finds an error again
+	n, _ := s.client.TryRead(s.clientIn.Space()) // on error, the task's own read fails again
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
 	s.policy, s.cancelled, s.readConflicted, s.briefUse = s.sessionPolicy, false, false, false
@@ -95,7 +101,8 @@ func (s *session) readShortcutRequest() bool {
 	return true
 }
 
-// placeReadNoWait is place where there is nothing to wait for, and nothing to tell the client.
+// placeReadNoWait places a read on a follower. It returns false if the read would have to wait, or
+// needs extra work such as a report to the client.
 func (s *session) placeReadNoWait(r *routeDecision) bool {
 	v, p := s.srv.board.View(), s.policy
 	if s.leaderOnlyReason(false) != placement.WhyNotRouted || !s.tokenState.HasNothingToReport(v) {
@@ -119,14 +126,15 @@ func (s *session) placeReadNoWait(r *routeDecision) bool {
 	}
 	s.requiredPos = req.Need
 	if p.Level == placement.LevelBounded {
-		s.requiredPos = v.Nodes[d.Node].Position // what it was chosen for
+		s.requiredPos = v.Nodes[d.Node].Position // the position that satisfied the bound
 	}
 	*r = routeDecision{node: d.Node, why: d.Why, reason: route.ReasonRead, level: p.Level, soleProxy: !speculative, requiredPos: s.requiredPos, view: v}
 	s.tracksReads = p.Remembers()
-	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast() // else a question goes behind it (foresees)
+	return !s.tracksReads || !s.followerRead.IsNextReadLikelyLast() // otherwise a task must prefetch the snapshot
 }
 
-// tryAcquireConn is borrow where nobody has to stand in line.
+// tryAcquireConn acquires a connection to the chosen follower. It returns false if none is
+// available without waiting.
 func (s *session) tryAcquireConn() bool {
 	g, request := s.poolGroup(s.shortcut.route.node), s.poolRequest()
 	c := g.TryAcquire(s.loop, &request)
@@ -142,7 +150,8 @@ func (s *session) tryAcquireConn() bool {
 	return true
 }
 
-// sendShortcutRequest sends the read, if the held connection will do as it is.
+// sendShortcutRequest sends the read if the held connection needs no preparation. It returns false
+// if a task must take over.
 func (s *session) sendShortcutRequest() bool {
 	c, request := s.serverConn, &s.shortcut.request
 	if s.cancelledOrHungUp() || c.Settings != s.settings || s.connNeedsReset(c) || !request.isPreparedOn(c) || s.followerMayHaveRestarted() || !s.isReplayConfirmed() {
@@ -155,14 +164,15 @@ func (s *session) sendShortcutRequest() bool {
 		s.shortcut.stage, s.shortcut.speculation.followerPos = stageSpeculating, s.knownFollowerPosition()
 	}
 	data := request.serverRequest(&s.clientIn)
-	if n, _ := c.Net.TryWrite(data); n < len(data) { // a task finds an error again
+	if n, _ := c.Net.TryWrite(data); n < len(data) { // on error, the task's own write fails again
 		s.ensureServerOut()
 		s.serverOut = append(s.serverOut, data[n:]...)
 	}
 	return s.expectShortcutResponse()
 }
 
-// expectShortcutResponse leaves it to the loop to wait for the answer, if that is all there is to do.
+// expectShortcutResponse makes the event loop wait for the response. It returns false if other work
+// remains, which needs a task.
 func (s *session) expectShortcutResponse() bool {
 	if s.shortcut.stage != stageSent || len(s.serverOut) > 0 || s.cancelledOrHungUp() {
 		return false
@@ -171,7 +181,8 @@ func (s *session) expectShortcutResponse() bool {
 	return true
 }
 
-// forwardShortcutResponse reads from the server, and ends the read if the whole answer has come.
+// forwardShortcutResponse reads from the server and, if the whole response has arrived, forwards it
+// and finishes the read. It returns false if a task must take over.
 func (s *session) forwardShortcutResponse() bool {
 	c := s.serverConn
 	if s.cancelledOrHungUp() {
@@ -186,7 +197,7 @@ func (s *session) forwardShortcutResponse() bool {
 	if !s.shortcut.request.isCompleteResponse(response) {
 		return false
 	}
-	n, _ = s.client.TryWrite(response) // a task finds an error again
+	n, _ = s.client.TryWrite(response) // on error, the task's own write fails again
 	s.traffic.Sent += uint64(n)
 	s.clientOut.copied = append(s.clientOut.copied, response[n:]...)
 	c.In.Consume(len(response))
@@ -201,11 +212,11 @@ func (s *session) forwardShortcutResponse() bool {
 	return s.notInterrupted()
 }
 
-// finishShortcut takes note of what the read has done, and gives its connection back.
+// finishShortcut records the effects and statistics of the read, and releases its connection.
 func (s *session) finishShortcut() {
 	r := &s.shortcut.route
 	switch st := s.shortcut.request.stmt; {
-	case st == nil: // a Query ends the unnamed statement (exec_simple_query in tcop/postgres.c)
+	case st == nil: // a Query drops the unnamed statement (exec_simple_query in tcop/postgres.c)
 		s.unnamed, s.serverConn.Statements.Unnamed = nil, 0
 	case st.unnamed:
 		s.unnamed, s.serverConn.Statements.Unnamed = st, st.id

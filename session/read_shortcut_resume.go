@@ -1,9 +1,10 @@
 package session
 
-// A read that cannot go on on the shortcut (shortcut.go) is taken up by a task. It keeps what it
-// has: its class, its follower, its connection, and what that has answered so far.
+// A task continues a read that cannot proceed on the shortcut (read_shortcut.go). The read keeps
+// its class, its follower, its connection, and the part of the response received so far.
 
-// resumeShortcut takes such a read up. If it only had to stand in line, it is on the shortcut again.
+// resumeShortcut continues a shortcut read in a task. If the read only had to wait for a connection
+// or for its speculation to be confirmed, it returns to the shortcut.
 func (s *session) resumeShortcut() error {
 	switch {
 	case s.shortcut.stage == stageFlushing:
@@ -30,11 +31,12 @@ func (s *session) resumeShortcut() error {
 	return s.serveNextBatch()
 }
 
-// resumeShortcutRead is read for one that comes from the shortcut, and has been gathered as any other batch.
+// resumeShortcutRead is the counterpart of serveRead for a read that has left the shortcut and has
+// been parsed as batch b.
 func (s *session) resumeShortcutRead(b *batch) (err error) {
 	sc := s.shortcut
 	s.shortcut = shortcutRead{}
-	class := simpleReadClass // whatever a newer catalog says
+	class := simpleReadClass // keep the class even if a newer catalog would change it
 	class.UserCode, class.Footprint = sc.request.class.UserCode, sc.request.class.Footprint
 	b.class, s.cycle.class, s.cycle.unresolved = class, class, nil
 	r, t := &sc.route, &readAttempts{count: 1}
@@ -57,14 +59,15 @@ func (s *session) resumeShortcutRead(b *batch) (err error) {
 	return s.finishRead(b, r, err)
 }
 
-// resumeSentRead is attempt for a read that has been sent, but for what is left in s.up.
+// resumeSentRead is the counterpart of runBatch for a read that the shortcut has already sent,
+// except for any bytes left in s.serverOut.
 func (s *session) resumeSentRead() error {
 	c := &s.cycle
 	c.retryable, c.responseHeld, c.sentToServer = true, true, true
 	unsent, buf := s.serverOut, s.serverOutBuf
 	s.serverOut, s.serverOutBuf = nil, nil
 	s.ensureServerOut()
-	s.queueSteps(s.serverConn, nil) // for what it makes of the steps
+	s.queueSteps(s.serverConn, nil) // only to set up the steps; the queued bytes are dropped
 	s.releaseServerOut()
 	s.serverOut, s.serverOutBuf = unsent, buf
 	if err := s.scanServerMessages(); err != nil {

@@ -8,31 +8,32 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// simpleRead is a batch that runs one statement of which all there is to say is that it reads
-// (route.Mere), in one of the forms that drivers send:
+// simpleRead is a batch of one statement that is known to do nothing but read, in one of the forms
+// that drivers send:
 //
-//	Query
-//	Parse, Bind, [Describe,] Execute, Sync     of the unnamed statement
-//	Bind, [Describe,] Execute, Sync            of one that has a name
+//   - Query
+//   - Parse, Bind, [Describe,] Execute, Sync, for the unnamed statement
+//   - Bind, [Describe,] Execute, Sync, for a named statement
 //
-// The portal is the unnamed one, and is run to its end.
+// The portal is unnamed and runs to completion.
 type simpleRead struct {
 	stmt          *statement // nil for a Query
-	parsedAt      uint64     // when the client has parsed stmt, if it has a name
+	parsedAt      uint64     // when the client prepared stmt, if it is named
 	text          []byte
-	bindTail      []byte // of a Bind: what follows the names
-	expectedTypes string // the types of the messages that answer it, but for rows
+	bindTail      []byte // the part of the Bind message after the two names
+	expectedTypes string // message types of the expected response, without DataRow
 
 	class *route.Class // shared, never modified
 }
 
-// What ends the extended forms.
+// These messages end a simple read in the extended protocol.
 const (
 	executeSyncMessages   = "E\x00\x00\x00\x09\x00\x00\x00\x00\x00" + "S\x00\x00\x00\x04"
 	describePortalMessage = "D\x00\x00\x00\x06P\x00"
 )
 
-// matchSimpleRead reports whether the client's buffer holds a mere read and nothing else, and fills r in.
+// matchSimpleRead reports whether the client's buffer holds exactly one simple read, and if so
+// fills in r.
 func (s *session) matchSimpleRead(r *simpleRead) bool {
 	catalog := s.db.Catalog()
 	s.catalogID = catalog.ID()
@@ -47,7 +48,7 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 			r.class = catalog.LookUpRead(text, s.clientIn.Space())
 		}
 		return r.class != nil
-	case body[0] != 0: // a statement or a portal with a name is made
+	case body[0] != 0: // the message creates a named statement or portal
 		return false
 	case typ == wire.Parse:
 		typ, bind, rest := cutMessage(rest)
@@ -65,8 +66,8 @@ func (s *session) matchSimpleRead(r *simpleRead) bool {
 	return false
 }
 
-// matchSimpleParse reports whether the body of a Parse, behind the name, is that of a mere read, and
-// makes that r's statement.
+// matchSimpleParse reports whether body, the part of a Parse message after the name, is a simple
+// read. If so, it sets r's statement.
 func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Catalog) (simple bool) {
 	if st := s.unnamed; st != nil && bytes.Equal(st.body, body) {
 		k := st.classFor(catalog)
@@ -82,7 +83,8 @@ func (s *session) matchSimpleParse(r *simpleRead, body []byte, catalog *route.Ca
 	return simple
 }
 
-// matchTail reports whether rest is what may follow a Bind, and notes what is due without and with a Describe.
+// matchTail reports whether rest is Execute and Sync, optionally preceded by Describe, and sets
+// r.expectedTypes accordingly.
 func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe string) bool {
 	switch string(rest) {
 	case executeSyncMessages:
@@ -95,22 +97,22 @@ func (r *simpleRead) matchTail(rest []byte, expected, expectedWithDescribe strin
 	return true
 }
 
-// cutMessage cuts the first message off data. Its type is 0 unless it is there whole.
+// cutMessage splits the first message off data. typ is 0 if the message is incomplete or invalid.
 func cutMessage(data []byte) (typ byte, body, rest []byte) {
-	typ, size, ok, _ := wire.Header(data) // a task finds an error again
+	typ, size, ok, _ := wire.Header(data) // a task reports the framing error later
 	if !ok || size > len(data) {
 		return 0, nil, nil
 	}
 	return typ, wire.Body(data[:size]), data[size:]
 }
 
-// isPreparedOn reports whether a connection has what the read needs prepared.
+// isPreparedOn reports whether the read can run on c without preparing a statement first.
 func (r *simpleRead) isPreparedOn(c *backend.Conn) bool {
 	return c.Statements.Own == nil && (r.stmt == nil || r.stmt.unnamed || c.Statements.HasSince(r.stmt.id, r.parsedAt))
 }
 
-// serverRequest returns what is sent for the read, which lies in the client's buffer: the same, but
-// for the name of a statement. It may use the room behind that.
+// serverRequest returns the bytes to send to the server: the client's request in the buffer, with a
+// named statement's name replaced by the shared name. It may use the buffer's free space.
 func (r *simpleRead) serverRequest(in *wire.Buffer) []byte {
 	request := in.Bytes()
 	if r.stmt == nil || r.stmt.unnamed {
@@ -121,8 +123,8 @@ func (r *simpleRead) serverRequest(in *wire.Buffer) []byte {
 	return append(head, request[len(request)-len(rest)-len(r.bindTail):]...)
 }
 
-// isCompleteResponse reports whether data is all that is due and nothing else: no error, no notice, no word
-// of a setting, and the server is idle behind it.
+// isCompleteResponse reports whether data is exactly the expected response: it has no error, notice
+// or ParameterStatus, and ends with an idle ReadyForQuery.
 func (r *simpleRead) isCompleteResponse(data []byte) bool {
 	for expected := r.expectedTypes; ; {
 		typ, body, rest := cutMessage(data)
@@ -138,5 +140,5 @@ func (r *simpleRead) isCompleteResponse(data []byte) bool {
 	}
 }
 
-// simpleReadClass is the class of a mere read.
+// simpleReadClass is the class of a simple read.
 var simpleReadClass = route.Class{Kind: route.Read, Reason: route.ReasonRead}

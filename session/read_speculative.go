@@ -10,25 +10,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A read at level strong, or auto beside other proxies, has to show all commits that the leader tells of after the read has come.
-// As a rule those are the ones that it has told of last time. So a read on the shortcut goes at once
-// to a follower that has these, and the leader is asked meanwhile. The answer lies in its socket
-// until the guess is found right. If it was wrong the answer is dropped, and the read begins anew.
+// A read at level strong, or at level auto with several proxies, must see all commits that the
+// leader reports after the read arrived. Usually there are none beyond those already known. So a
+// read on the shortcut is sent at once to a follower that has the known commits, while the leader
+// is sampled. The response stays in the socket until the sample confirms the speculation. If it
+// does not, the response is discarded and the read starts again.
 
-// speculation is what is known of a read that does not wait for the leader's word.
+// speculation is the state of a read that is sent before the leader has reported its latest commit.
 type speculation struct {
-	arrivedAt   topology.Instant // when the read did; 0: it is no guess
-	followerPos lsn.Position     // what the follower is proved to have had when the read was sent
-	waited      time.Duration    // for the leader's word
+	arrivedAt   topology.Instant // when the read arrived; 0 if it is not speculative
+	followerPos lsn.Position     // the follower's confirmed position when the read was sent
+	waited      time.Duration    // time spent waiting for the leader's sample
 }
 
-// speculationBudget is how a loop's guesses have gone lately. They go on while two in three are right; else one
-// is tried now and then.
+// speculationBudget tracks the recent success of an event loop's speculative reads. Speculation
+// continues while two in three succeed, and is otherwise tried only occasionally.
 type speculationBudget struct{ debt int }
 
 const (
 	speculationPenalty = 32
-	maxSpeculationDebt = 32 * speculationPenalty // one commit makes all guesses wrong that are under way
+	maxSpeculationDebt = 32 * speculationPenalty // large, because one commit fails all speculative reads in flight
 )
 
 func (l *speculationBudget) allow() bool {
@@ -47,7 +48,8 @@ func (l *speculationBudget) recordResult(confirmed bool) {
 	}
 }
 
-// speculativePosition is levelPositionNoWait at level strong.
+// speculativePosition returns the latest known commit as the position for a speculative read. ok is
+// false if there is no leader or the budget forbids speculation.
 func (s *session) speculativePosition() (at lsn.Position, ok bool) {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader || !s.loopState.speculationBudget.allow() {
@@ -57,7 +59,8 @@ func (s *session) speculativePosition() (at lsn.Position, ok bool) {
 	return s.latestKnownCommit(v, acked), true
 }
 
-// knownFollowerPosition returns what the follower of the held connection is proved to have by now.
+// knownFollowerPosition returns the position that the follower of the held connection is confirmed
+// to have replayed.
 func (s *session) knownFollowerPosition() lsn.Position {
 	if n := &s.srv.board.View().Nodes[s.serverConn.Node]; n.Sampled >= s.serverConn.Opened {
 		return n.Position
@@ -65,7 +68,8 @@ func (s *session) knownFollowerPosition() lsn.Position {
 	return s.requiredPos
 }
 
-// confirmSpeculation waits for the leader's word, and reports whether the guess was right.
+// confirmSpeculation waits for a sample of the leader, and reports whether the follower had every
+// commit that the speculative read needed.
 func (s *session) confirmSpeculation() bool {
 	g, start := &s.shortcut.speculation, time.Now()
 	deadline := s.sampleDeadline(start.Add(s.policy.Budget()))
@@ -83,8 +87,8 @@ func (s *session) confirmSpeculation() bool {
 	return confirmed
 }
 
-// retryWithoutSpeculation begins a read anew whose guess was wrong, or which could not be sent on the
-// connection that it holds.
+// retryWithoutSpeculation restarts a speculative read that was not confirmed, or that could not be
+// sent on the held connection.
 func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 	s.loopState.speculationBudget.recordResult(false)
 	if sc.stage == stageSpeculating {
@@ -101,10 +105,11 @@ func (s *session) retryWithoutSpeculation(b *batch, sc *shortcutRead) error {
 	return s.runReadAttempts(b, readAttempts{count: 1})
 }
 
-// discardResponseTimeout is how long an answer is waited for that nobody wants.
+// discardResponseTimeout is how long to wait for the response of a failed speculative read.
 const discardResponseTimeout = 50 * time.Millisecond
 
-// abandonSpeculation gives the connection of a wrong guess back, once that has answered. What takes long is cancelled.
+// abandonSpeculation discards the response of a failed speculative read and releases the
+// connection. If the response is slow or unusual, it cancels the query and discards the connection.
 func (s *session) abandonSpeculation(st *statement) {
 	if len(s.serverOut) > 0 || !s.discardResponse(time.Now().Add(discardResponseTimeout)) {
 		s.cancelInBackground(s.serverConn)
@@ -118,7 +123,8 @@ func (s *session) abandonSpeculation(st *statement) {
 	s.releaseConn()
 }
 
-// discardResponse reads up to ReadyForQuery, and reports whether the server is idle then and as it was before.
+// discardResponse skips messages up to ReadyForQuery, and reports whether the server is then idle
+// and has reported no parameter change.
 func (s *session) discardResponse(deadline time.Time) bool {
 	in, server := &s.serverConn.In, s.serverConn.Net
 	for skip := 0; ; {

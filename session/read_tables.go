@@ -18,8 +18,9 @@ import (
 // table is held to it again.
 
 const (
-	// walStreamTimeout bounds how long a read waits for the stream. A commit arrives there at about the
-	// moment at which it is acknowledged, so this only covers scheduling and a flush.
+	// walStreamTimeout limits how long a read waits for the WAL stream. A commit arrives on the
+	// stream at about the time when it is acknowledged, so the timeout only covers scheduling and a
+	// flush.
 	walStreamTimeout = 20 * time.Millisecond
 	// maxWALStreamLag is how many bytes the stream may be behind for a read to wait for it.
 	maxWALStreamLag = 4 << 20
@@ -28,8 +29,8 @@ const (
 	shortWaitBackoff = topology.Instant(50 * time.Millisecond)
 )
 
-// positionForTables returns what a read of these tables needs instead of need, and whether the stream
-// has told.
+// positionForTables reduces need to the position that a read of these tables requires, and reports
+// whether the WAL stream had the information.
 func (s *session) positionForTables(need lsn.Position, tables *route.Footprint) (lsn.Position, bool) {
 	s.srv.stream.NoteReader()
 	lowered, ok := s.db.Freshness().Reduce(need, tables)
@@ -39,7 +40,8 @@ func (s *session) positionForTables(need lsn.Position, tables *route.Footprint) 
 	return lowered, ok
 }
 
-// awaitPositionForTables is positionForTables after waiting for the stream, if that is worth it.
+// awaitPositionForTables is like positionForTables, but waits briefly for the WAL stream if it is
+// likely to reach need.
 func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footprint, deadline time.Time) (lsn.Position, bool) {
 	if lowered, ok := s.positionForTables(need, tables); ok {
 		return lowered, true
@@ -52,7 +54,8 @@ func (s *session) awaitPositionForTables(need lsn.Position, tables *route.Footpr
 	if deadline.Before(end) {
 		end, bounded = deadline, false
 	}
-	// The stream carries only flushed WAL, and need may lie in that of an open transaction.
+	// The stream carries only flushed WAL, and need may lie in the unflushed WAL of an open
+	// transaction.
 	flush := s.srv.watcher.AwaitTask(lagwatch.Need{Node: noNode, Position: need, Flush: true}, func(*topology.View) bool { return false }, s.waker())
 	defer flush.Cancel()
 	for {
@@ -80,8 +83,9 @@ func (s *session) usesShortWait() bool {
 	return s.policy.WaitsBriefly() && !s.readOnly && s.placingStatement && (s.client == nil || !s.mustWaitForLeaderConn())
 }
 
-// followersLackKnownCommit reports whether the read will run on the leader because of a commit that is known
-// already. Then the leader need not be asked for newer ones. It returns what a follower would need.
+// followersLackKnownCommit reports whether the read will run on the leader because the followers
+// lack an already known commit. In that case the leader need not be sampled for newer commits. It
+// also returns the position that a follower would need.
 func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 	v, decoded := s.srv.board.View(), s.srv.stream.Decoded()
 	if decoded.IsZero() || !s.policy.WaitsBriefly() {
@@ -93,7 +97,7 @@ func (s *session) followersLackKnownCommit(tried uint64) (lsn.Position, bool) {
 		placement.SampledRecently(v, req, topology.Now()) && s.usesShortWait()
 }
 
-// waitTimeoutReason returns the reason of a read whose wait for a follower is over.
+// waitTimeoutReason returns the routing reason for a read whose wait for a follower has timed out.
 func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 	switch {
 	case !s.usesShortWait():
@@ -105,8 +109,9 @@ func (s *session) waitTimeoutReason(byTables bool) placement.Why {
 	}
 }
 
-// awaitFollowerBriefly waits for a follower only as long as one can be expected to replay what the
-// read needs within placement.ShortWait. A slower follower is only sampled: it may be there already.
+// awaitFollowerBriefly waits for a follower only if one is expected to replay the required position
+// within placement.ShortWait. Otherwise it waits just for a new sample, because a slow follower may
+// have the position already.
 func (s *session) awaitFollowerBriefly(v *topology.View, req placement.Ask) {
 	now, wait := topology.Now(), s.policy.FollowerWait()
 	deadline := time.Now().Add(wait)

@@ -8,39 +8,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// From PostgreSQL 19 on a follower can be told to wait for a position (WAIT FOR LSN). A read
-// behind a write of its own session then goes out the moment it may, and the follower need
-// not be sampled for it. But that takes a statement for each read, where samples serve all who
-// wait: so it is done only by who waits alone.
+// Since PostgreSQL 19, a follower can wait for an LSN itself (WAIT FOR LSN). A read after the
+// session's own write then runs as early as possible, without sampling the follower. This costs one
+// statement per read, whereas one sample serves all waiting reads, so it is used only when a single
+// session is waiting.
 //
-// The server compares numbers, whatever timeline they are on. Which one it follows it tells
-// only its monitors. What shows that it has not left the leader's is time: the leader has
-// acknowledged the write a moment ago, and no follower can follow another one so soon.
+// The server compares LSNs regardless of timeline, and shows its timeline only to monitoring roles.
+// The proxy relies on timing instead: the leader acknowledged the write a moment ago, and no
+// follower can switch to a new leader that quickly.
 
-// commitRecord is the session's last write, as far as it may be waited for like that.
+// commitRecord describes the session's last commit, for use with WAIT FOR LSN.
 type commitRecord struct {
 	position lsn.Position
-	sentAt   topology.Instant // before the leader has acknowledged it
+	sentAt   topology.Instant // when the write was sent, so before the leader acknowledged it
 }
 
 const (
-	// minPromotionTime is less than it takes to promote a follower and to have another one follow it:
-	// some 40 ms on loopback, without the time to find out that it must be.
+	// minPromotionTime is a lower bound on the time needed to promote one follower and repoint
+	// another to it. That takes about 40 ms on loopback, not counting failure detection.
 	minPromotionTime = 10 * time.Millisecond
-	// waitForLSNTimeout is half of that: what takes longer may be for the watcher to hasten.
+	// waitForLSNTimeout is half of minPromotionTime. A longer wait may need the watcher to force a
+	// WAL flush.
 	waitForLSNTimeout = "5ms"
-	// concurrentWaitWindow is how soon one after the other reads wait that samples can serve at once.
+	// concurrentWaitWindow is the interval within which the waits of two sessions count as
+	// concurrent, so that one sample can serve both.
 	concurrentWaitWindow = 2 * time.Millisecond
 )
 
-// waitTracker is who waits for followers.
+// waitTracker detects whether several sessions of an event loop are waiting for followers at the
+// same time.
 type waitTracker struct {
-	lastSessionID uint64           // the session that has begun to, by its serial
-	lastWaitAt    topology.Instant // when
-	lastOverlapAt topology.Instant // when two did together last
+	lastSessionID uint64           // the session that most recently began to wait
+	lastWaitAt    topology.Instant // when the most recent wait began
+	lastOverlapAt topology.Instant // when the waits of two sessions last overlapped
 }
 
-// recordWaitIsAlone notes that a session begins to wait, and reports whether no others do these days.
+// recordWaitIsAlone records that s begins to wait, and reports whether no two sessions have waited
+// concurrently of late.
 func (c *waitTracker) recordWaitIsAlone(s *session) bool {
 	now := topology.Now()
 	if c.lastSessionID != s.id && now.Since(c.lastWaitAt) < concurrentWaitWindow {
@@ -50,16 +54,16 @@ func (c *waitTracker) recordWaitIsAlone(s *session) bool {
 	return now.Since(c.lastOverlapAt) > minPromotionTime
 }
 
-// isRecent reports whether the follower can still be trusted to follow the leader that has
-// acknowledged the write.
+// isRecent reports whether the commit is so recent that every follower must still be on the
+// timeline of the leader that acknowledged it.
 func (c *commitRecord) isRecent(v *topology.View) bool {
 	return c.position.Timeline == v.History.Timeline && v.Leader != topology.NoLeader && topology.Now().Since(c.sentAt) < minPromotionTime
 }
 
-// pickWaitForLSNNode returns the follower that is to be asked to wait for what a read needs, or noNode
-// if samples are to tell.
+// pickWaitForLSNNode returns the follower on which to run WAIT FOR LSN for the read, or noNode if
+// the read should wait for samples.
 func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
-	if s.serverConn != nil { // a transaction asks for more of the follower that it is on: no connection is lent
+	if s.serverConn != nil { // a transaction is waiting for the follower that it already uses
 		return noNode
 	}
 	if req.Need != s.lastCommit.position || s.tokenState.PendingNode() != noNode || !s.lastCommit.isRecent(v) ||
@@ -67,14 +71,14 @@ func (s *session) pickWaitForLSNNode(v *topology.View, req placement.Ask) int {
 		return noNode
 	}
 	req.Need = lsn.Position{}
-	if d := placement.Pick(v, req); !d.Wait && v.Nodes[d.Node].Waits { // a follower: there are some
+	if d := placement.Pick(v, req); !d.Wait && v.Nodes[d.Node].Waits { // the caller has found a usable follower
 		return d.Node
 	}
 	return noNode
 }
 
-// runWaitForLSN has the follower at the other end of the held connection wait for what the read
-// needs, and reports whether it has that. If not, it gives the connection back.
+// runWaitForLSN runs WAIT FOR LSN on the held connection, and reports whether the follower reached
+// the required position. If not, the session no longer holds the connection.
 func (s *session) runWaitForLSN(r *routeDecision) bool {
 	start := topology.Now()
 	var status string
@@ -93,6 +97,6 @@ func (s *session) runWaitForLSN(r *routeDecision) bool {
 	default:
 		s.releaseConn()
 	}
-	s.lastCommit = commitRecord{} // it takes longer, or cannot be told: samples will tell
+	s.lastCommit = commitRecord{} // the next attempt waits for samples instead
 	return false
 }

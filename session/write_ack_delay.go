@@ -11,23 +11,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// At level service each commit is news to all readers: they would all wait until a follower has
-// it. So the writer waits for them. While others read at that level, a commit is acknowledged when
-// a follower has it, which takes a moment; if it takes longer, the readers wait after all.
+// At level service, every acknowledged commit makes all readers wait until a follower has replayed
+// it. It is cheaper for the writer to wait instead. So while other sessions read at that level, a
+// commit is acknowledged only when a follower has replayed it. If that takes too long, the commit
+// is acknowledged anyway and the readers wait.
 
-// defaultCommitAckDelay is how long a commit is held back at most, unless Options.Escort says otherwise.
+// defaultCommitAckDelay is the longest delay of a commit's acknowledgement, unless Options.Escort
+// is set.
 const defaultCommitAckDelay = 10 * time.Millisecond
 
-// commitDelayState is what commits go by. Its instants are rounded, so that readers write seldom to what
-// all of them share.
+// commitDelayState decides whether commit acknowledgements are delayed. It is safe for concurrent
+// use. Readers update it at most once per readStampInterval, to limit contention.
 type commitDelayState struct {
 	lastReadAt    atomic.Int64 // instant of the last read at level service
-	lastTimeoutAt atomic.Int64 // instant at which no follower had a commit in time
-	backoff       atomic.Int64 // for so long after that none is held back; 0: the last one was in time
+	lastTimeoutAt atomic.Int64 // instant at which a wait for a follower last timed out
+	backoff       atomic.Int64 // how long after that timeout commits are not delayed; 0 after a success
 }
 
 const (
-	readerActiveWindow    = topology.Instant(100 * time.Millisecond) // so long after a read there are readers
+	readerActiveWindow    = topology.Instant(100 * time.Millisecond) // how long after a read readers count as active
 	minCommitDelayBackoff = topology.Instant(5 * time.Millisecond)
 	maxCommitDelayBackoff = topology.Instant(time.Second)
 	readStampInterval     = topology.Instant(time.Millisecond)
@@ -39,24 +41,26 @@ func (r *commitDelayState) recordRead() {
 	}
 }
 
-// shouldDelay reports whether a commit is worth holding back.
+// shouldDelay reports whether to delay a commit's acknowledgement: readers are active and no
+// backoff is in effect.
 func (r *commitDelayState) shouldDelay(now topology.Instant) bool {
 	return now-topology.Instant(r.lastReadAt.Load()) < readerActiveWindow && int64(now)-r.lastTimeoutAt.Load() >= r.backoff.Load()
 }
 
-// recordResult notes whether a follower had a commit in time. Each time that none has, the rest is
-// longer: where followers are always slow, hardly any commit is held back.
+// recordResult records whether a follower replayed a commit in time. Each timeout lengthens the
+// backoff, so that hardly any commit is delayed if followers are always slow.
 func (r *commitDelayState) recordResult(inTime bool, start, now topology.Instant) {
 	switch {
 	case inTime:
 		r.backoff.Store(0)
-	case r.lastTimeoutAt.Load() <= int64(start): // else it was held up with another one, which has told
+	case r.lastTimeoutAt.Load() <= int64(start): // concurrent timeouts count only once
 		r.lastTimeoutAt.Store(int64(now))
 		r.backoff.Store(int64(min(max(4*topology.Instant(r.backoff.Load()), minCommitDelayBackoff), maxCommitDelayBackoff)))
 	}
 }
 
-// delayCommitAck waits for a follower to have a commit that is about to be acknowledged.
+// delayCommitAck waits briefly for a follower to replay a commit that is about to be acknowledged,
+// if sessions are reading at level service.
 func (s *session) delayCommitAck(written lsn.Position) {
 	start := topology.Now()
 	if !s.srv.commitDelay.shouldDelay(start) {

@@ -8,20 +8,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// At level auto, a proxy that sees no other proxy on the leader does not ask the leader before a read.
-// So a proxy must not tell a client of a commit while others may still believe that they are alone:
-// for a moment after its start, or after it has lost its monitor connection. One lease after the
-// commit, their own samples of the leader cover it in any case.
+// At level auto, a proxy that sees no other proxy on the leader does not query the leader before a
+// read. So a proxy must not acknowledge a commit while another proxy may still believe that it is
+// the only one. That is the case briefly after this proxy starts or loses its monitor connection.
+// One topology.Lease after the commit, the other proxy's own samples of the leader cover it in any
+// case.
 
-// deferAckUntilAnnounced notes that the client is about to learn of a commit.
+// deferAckUntilAnnounced is called before the client learns of a commit. If other proxies may not
+// have noticed this one yet, it sets the time until which awaitProxyAnnounced waits.
 func (s *session) deferAckUntilAnnounced() {
 	if now := topology.Now(); !s.srv.board.View().Announced(now) && !s.srv.skipsAnnouncement.Load() {
 		s.ackAfter = now + topology.Instant(topology.Lease)
 	}
 }
 
-// awaitProxyAnnounced waits until the client may learn of the commit that was noted last. A cancel
-// request does not end the wait, because the commit has happened.
+// awaitProxyAnnounced waits until other proxies must have noticed either this proxy or the
+// session's last commit. A cancel request does not end the wait, because the commit has happened.
 func (s *session) awaitProxyAnnounced() {
 	announced := func(v *topology.View) bool { return v.Announced(topology.Now()) }
 	for now := topology.Now(); now < s.ackAfter && !announced(s.srv.board.View()); now = topology.Now() {

@@ -15,7 +15,8 @@ import (
 // client receives that message. Their LSN comes from the monitor's next sample of the leader,
 // because a query in the next transaction would take that transaction's snapshot.
 
-// blockState is what the command tags of a cycle have shown about the transaction block.
+// blockState is what the command tags of a cycle have shown about the transaction block: whether it
+// began or ended.
 type blockState uint8
 
 const (
@@ -24,7 +25,8 @@ const (
 	blockEnded
 )
 
-// commitState is whether a command tag of the cycle has shown a commit.
+// commitState tracks whether a command tag of the cycle has reported a commit, and whether the
+// commit has been recorded.
 type commitState uint8
 
 const (
@@ -81,8 +83,8 @@ func (s *session) finishChainedCommit() {
 	}
 }
 
-// recordNotification records the commit that has sent a notification, which the client is about to
-// receive. Any client may act on it, over any connection.
+// recordNotification records the commit that sent a notification, before the client receives it.
+// The client may react over any connection, and must then see that commit.
 func (s *session) recordNotification() {
 	if s.onLeader {
 		s.recordRead(s.serverConn.Node)
@@ -91,7 +93,8 @@ func (s *session) recordNotification() {
 	}
 }
 
-// recordDDL notes that the current transaction may have changed or dropped definitions.
+// recordDDL records that the current transaction may have created, changed or dropped database
+// objects.
 func (s *session) recordDDL(class *route.Class) {
 	s.ranDDL = s.ranDDL || class.Schema
 	s.ranDDLOrDrop = s.ranDDLOrDrop || class.Schema || class.Drop
@@ -103,7 +106,7 @@ func (s *session) recordDDL(class *route.Class) {
 	}
 }
 
-// publishDDL invalidates the catalog if the transaction that has ended may have changed definitions.
+// publishDDL invalidates the catalog if the transaction that has just ended may have run DDL.
 func (s *session) publishDDL() {
 	if s.ranDDL {
 		s.ddlCatalogLoad = s.db.Invalidate()

@@ -10,40 +10,41 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A View has an epoch: the decree's, or, where no proxies decide, a count of the leaders seen. A
-// session remembers under which one it took its connection to the leader, and asks before each
-// batch that goes there, and each answer that comes from there, whether that may still go on
-// (mayContinueOnLeader). So a proxy that stood still meanwhile passes no old leader's word on as success.
+// Each View has an epoch: that of the decree (the leader record) or, if the proxies do not manage
+// failover, a count of the leaders seen. A session records the epoch in which it acquired its
+// leader connection. It checks that epoch before each batch that it sends and each response that it
+// receives (mayContinueOnLeader). So a proxy that was suspended never reports a former leader's
+// response as a success.
 //
-// The warden cuts the connections that sessions hold to a former leader: idle ones at once, and
-// all when the lease is over or the server does not answer. Until then transactions may come to
-// their end. Sessions that stand in line for one go on. When nothing is left it acknowledges the
-// decree, for which the coordinator waits.
+// fenceLoop closes the connections that sessions hold to a former leader: idle ones at once, and
+// all of them when the write lease expires or the server is down. Until then, transactions may
+// finish. Sessions that are waiting for a connection are woken. When no connection is left,
+// fenceLoop acknowledges the decree, which the coordinator is waiting for.
 
-// Mandate is this proxy's right to write, in a cluster of proxies. None of its
-// methods may block.
+// Mandate is the write lease: this proxy's permission to write, in a cluster of proxies. Its
+// methods must be safe for concurrent use and must not block.
 type Mandate interface {
-	// MayWrite says whether something new may begin now, and under which decree's epoch.
+	// MayWrite reports whether new work may start on the leader at now, and returns the lease's
+	// epoch and expiry.
 	MayWrite(now time.Time) (epoch uint64, until time.Time, ok bool)
-	// MayFinish says whether what began under the decree of epoch may still go on.
+	// MayFinish reports whether work that started in epoch may still continue.
 	MayFinish(epoch uint64, now time.Time) bool
-	// Acknowledge says that nothing is written here under a decree before that of
-	// epoch any more.
+	// Acknowledge reports to the cluster that this proxy no longer writes in any earlier epoch.
 	Acknowledge(epoch uint64)
 }
 
-// errLeaderChanged is the cause of a connection's loss when it was cut because its
-// server leads no more, or may not be written to from here any more.
+// errLeaderChanged is the cause of a connection loss when the proxy closed the connection because
+// the leader changed or the write lease ended.
 var errLeaderChanged = clienterr.ErrLeaderChanged
 
-// leaderChangedError is what the client is told of that.
+// leaderChangedError is the client's error for errLeaderChanged.
 var leaderChangedError = wire.Error{
 	Code: sqlstate.ConnectionFailure, Message: "the leader was replaced, or may not be written to any more",
 	Hint: "The transaction has to be run again.",
 }
 
-// writableEpoch reports whether something new may be sent to node now, as the leader,
-// and under which epoch.
+// writableEpoch reports whether node is the leader and the write lease allows new work on it, and
+// returns the current epoch.
 func (s *Server) writableEpoch(node int) (epoch uint64, ok bool) {
 	v := s.board.View()
 	if v.Leader != node {
@@ -57,10 +58,9 @@ func (s *Server) writableEpoch(node int) (epoch uint64, ok bool) {
 	return epoch, ok && epoch == v.Epoch
 }
 
-// mayContinueOnLeader reports whether what the session has begun on the leader may go on. It
-// is asked before each batch is sent there, and before each answer from there is
-// believed: a proxy that stood still meanwhile may have sent to, and heard from, a
-// server that others have replaced.
+// mayContinueOnLeader reports whether the session's work on the leader may continue. It is checked
+// before each batch is sent and before each response is accepted, because the leader may have been
+// replaced while the proxy was suspended.
 func (s *session) mayContinueOnLeader() bool {
 	if m := s.srv.options().Mandate; m != nil {
 		return m.MayFinish(s.epoch, time.Now())
@@ -68,14 +68,15 @@ func (s *session) mayContinueOnLeader() bool {
 	return s.epoch == s.srv.board.View().Epoch
 }
 
-// leasePollInterval is how often the warden looks whether the write lease has run out.
+// leasePollInterval is how often fenceLoop checks whether the write lease has expired.
 const leasePollInterval = 20 * time.Millisecond
 
-// fencePollInterval is how often it looks whether transactions are over.
+// fencePollInterval is how often fenceLoop checks whether the transactions on a former leader have
+// ended.
 const fencePollInterval = 2 * time.Millisecond
 
-// fenceLoop ends what runs on a leader that is none any more. It is a goroutine of the
-// server, which ends with its context; Close waits for it.
+// fenceLoop closes held leader connections when the leader changes or the write lease expires. It
+// runs in its own goroutine until the Server's context ends; Close waits for it.
 func (s *Server) fenceLoop() {
 	defer s.background.Done()
 	epochChanged := make(chan struct{}, 1)
@@ -104,14 +105,15 @@ func (s *Server) fenceLoop() {
 		}
 		wasLeased := leased
 		if leased = s.hasWriteLease(); wasLeased && !leased {
-			for s.closeFencedConns(epoch) > 0 && s.ctx.Err() == nil { // the lease has run out
+			for s.closeFencedConns(epoch) > 0 && s.ctx.Err() == nil { // the write lease has expired
 				s.sleep(fencePollInterval)
 			}
 		}
 	}
 }
 
-// hasWriteLease reports whether anything may go on under the present lease.
+// hasWriteLease reports whether work may continue under the current write lease. It is always true
+// if no lease is configured.
 func (s *Server) hasWriteLease() bool {
 	m := s.options().Mandate
 	if m == nil {
@@ -122,8 +124,8 @@ func (s *Server) hasWriteLease() bool {
 	return m.MayFinish(epoch, now)
 }
 
-// fenceOldEpochs ends what runs under decrees before that of v, and says so when nothing
-// does any more. It gives up when a newer decree comes.
+// fenceOldEpochs closes the leader connections of epochs before v's, and acknowledges v's epoch
+// when none is left. It returns early if the epoch changes again.
 func (s *Server) fenceOldEpochs(v *topology.View) {
 	for s.closeFencedConns(v.Epoch) > 0 {
 		if s.sleep(fencePollInterval); s.ctx.Err() != nil || s.board.View().Epoch != v.Epoch {
@@ -135,10 +137,10 @@ func (s *Server) fenceOldEpochs(v *topology.View) {
 	}
 }
 
-// closeFencedConns closes the connections that sessions hold to a leader under a decree before
-// that of epoch, or without a lease, and has those who stand in line for one go on.
-// As long as the lease lasts and the server answers, transactions may come to their
-// end. It returns how many are left.
+// closeFencedConns closes the leader connections that sessions hold from an earlier epoch or
+// without a write lease, and wakes the sessions that are waiting for a former leader. Transactions
+// may finish while the lease lasts and the server is up. It returns how many such connections
+// sessions still hold.
 func (s *Server) closeFencedConns(epoch uint64) int {
 	counts := make(chan int, len(s.loops))
 	posted := 0
@@ -159,7 +161,7 @@ func (s *Server) closeFencedConns(epoch uint64) int {
 	return remaining
 }
 
-// closeFencedConns does so for the sessions of one loop.
+// closeFencedConns implements Server.closeFencedConns for the sessions of one event loop.
 func (ls *loopState) closeFencedConns(epoch uint64) int {
 	remaining := 0
 	for x := range ls.sessions {
@@ -173,7 +175,7 @@ func (ls *loopState) closeFencedConns(epoch uint64) int {
 		idle := !x.isBusy() && x.txnStatus == wire.Idle
 		if idle || x.dedicatedTask || !x.mayContinueOnLeader() || x.srv.board.View().Nodes[x.serverConn.Node].State == topology.Down {
 			x.closeCause = errLeaderChanged
-			_ = x.serverConn.Net.Close() // which wakes the session
+			_ = x.serverConn.Net.Close() // closing wakes the session
 		}
 	}
 	return remaining
