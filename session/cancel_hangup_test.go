@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// leave ends a client's side of its connection in one of the ways there are.
+// leave holds the ways in which a client can disconnect.
 var leave = map[string]func(*raw){
 	"closed":     func(r *raw) { _ = r.conn.Close() },
 	"reset":      func(r *raw) { _ = r.conn.(*net.TCPConn).SetLinger(0); _ = r.conn.Close() },
@@ -20,8 +20,8 @@ var leave = map[string]func(*raw){
 	"pipelining": func(r *raw) { r.Send(&pgproto3.Query{String: "select pg_sleep(60)"}); r.flush(); _ = r.conn.Close() },
 }
 
-// TestClientGone: a client that is gone takes its statement with it, whatever that is waiting
-// for, and somebody else has its connection and its locks at once.
+// TestClientGone checks that a disconnected client's statement is cancelled, whatever it is waiting
+// for, and that its pool slot and locks are freed promptly.
 func TestClientGone(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, 40*time.Second })
 	p.awaitFollowers(t, 2)
@@ -40,7 +40,7 @@ func TestClientGone(t *testing.T) {
 	} {
 		for how, leave := range leave {
 			if how == "pipelining" && strings.HasPrefix(name, "copy") {
-				continue // it would be the copy's
+				continue // the pipelined Query would arrive inside the COPY
 			}
 			t.Run(name+" "+how, func(t *testing.T) {
 				must(t, leader, "create table blocked(i int)")
@@ -68,7 +68,7 @@ func TestClientGone(t *testing.T) {
 	}
 }
 
-// active counts the statements of an application that run on any server.
+// active counts an application's running statements on all servers.
 func active(t testing.TB, app string) int {
 	t.Helper()
 	n := 0
@@ -85,8 +85,8 @@ func awaitActive(t testing.TB, app string) {
 	eventually(t, "a statement of "+app, func() bool { return active(t, app) > 0 })
 }
 
-// TestWriteOutlivesClient: what may last ends as without a proxy, though nobody hears of it, and
-// somebody else has the place in the pool meanwhile.
+// TestWriteOutlivesClient checks that a statement that may commit finishes after its client
+// disconnects, as without a proxy, while another session can use its pool slot.
 func TestWriteOutlivesClient(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)
@@ -119,7 +119,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 							r.untilReady()
 						}
 					}
-					if at != "once" || how == "reset" { // which may overtake what was sent
+					if at != "once" || how == "reset" { // a TCP reset could discard the unread query
 						awaitActive(t, "outlived")
 					}
 					leave(r)
@@ -131,7 +131,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 	}
 }
 
-// TestHalfClosed: a client that has nothing more to say may wait for its answer.
+// TestHalfClosed checks that a client that has half-closed its socket still gets its responses.
 func TestHalfClosed(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestCancel cancels a statement that runs, and one that waits for a
-// connection; the sessions go on.
+// TestCancel cancels a running statement and a statement that is waiting for a connection, and
+// checks that both sessions continue.
 func TestCancel(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -92,8 +92,8 @@ func TestCancelNeverHitsAnother(t *testing.T) {
 	t.Logf("%d statements cancelled", cancelled)
 }
 
-// must2 ends a transaction that a cancelled statement has left failed; a cancel
-// that comes late may hit this too.
+// must2 rolls back the transaction that a cancelled statement left failed. It retries, because a
+// late cancel request may hit the ROLLBACK too.
 func must2[T any](t *testing.T, exec func(context.Context, string, ...any) (T, error)) {
 	t.Helper()
 	for {
@@ -106,7 +106,7 @@ func must2[T any](t *testing.T, exec func(context.Context, string, ...any) (T, e
 	}
 }
 
-// TestWrongCancelKey must not cancel.
+// TestWrongCancelKey checks that a cancel request with a wrong key has no effect.
 func TestWrongCancelKey(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -130,9 +130,8 @@ func TestWrongCancelKey(t *testing.T) {
 	}
 }
 
-// TestCancelIsOver: when the server has closed the connection that brought a cancel
-// request, the request hits nothing that the client begins from then on, also where the
-// session keeps its connection.
+// TestCancelIsOver checks that once the proxy has closed a cancel request's connection, the request
+// cannot hit a later statement, even in a pinned session.
 func TestCancelIsOver(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -146,7 +145,7 @@ func TestCancelIsOver(t *testing.T) {
 			done <- err
 		}()
 		time.Sleep(time.Duration(i%20) * 100 * time.Microsecond)
-		if err := conn.PgConn().CancelRequest(t.Context()); err != nil { // returns when that connection is closed
+		if err := conn.PgConn().CancelRequest(t.Context()); err != nil { // returns when the proxy closes the cancel connection
 			t.Fatal(err)
 		}
 		if err := <-done; err != nil && code(err) != "57014" {

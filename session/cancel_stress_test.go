@@ -4,7 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,7 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// target is a session that is cancelled at random moments, and counts.
+// target is a session whose statements are cancelled at random moments.
 type target struct {
 	conn *pgx.Conn
 	app  string
@@ -22,10 +22,9 @@ type target struct {
 	hits int64        // statements that were cancelled
 }
 
-// TestCancelStress cancels statements at random moments, from sessions of both
-// protocol versions that share few connections with each other and with others
-// that nobody cancels. Each cancelled statement must be of a session that asked
-// for it, at most as many as it asked for; and one that runs long is cancelled.
+// TestCancelStress cancels statements at random moments in sessions of both protocol versions. They
+// share a few connections with each other and with sessions that are never cancelled. No session
+// may have more statements cancelled than it sent requests, and a long statement must be cancelled.
 func TestCancelStress(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size, s.loops = 3, 2 })
@@ -102,7 +101,7 @@ func statementFor(i int) string {
 	}
 }
 
-// run runs a statement, and takes note if it was cancelled.
+// run runs a statement. If it is cancelled, run counts that and rolls back.
 func (x *target) run(ctx context.Context, sql string) error {
 	for {
 		_, err := x.conn.Exec(ctx, sql)
@@ -120,7 +119,7 @@ func (x *target) run(ctx context.Context, sql string) error {
 	}
 }
 
-// runsLong cancels a statement that would run for a minute, once.
+// runsLong checks that a single request cancels a statement that would run for a minute.
 func (x *target) runsLong(t *testing.T, c *pgcluster.Cluster) {
 	t.Helper()
 	done := make(chan error, 1)

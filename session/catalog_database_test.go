@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestDropDatabase: the proxy's idle connections are in nobody's way, and what it
-// knew of a database is not taken for true of the next one of that name.
+// TestDropDatabase checks that the proxy's idle connections do not block copying, renaming or
+// dropping a database, and that its catalog is not reused for a new database of the same name.
 func TestDropDatabase(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -19,7 +19,7 @@ func TestDropDatabase(t *testing.T) {
 		must(t, admin, "create database dropped")
 		inside := p.connect(t, "dbname=dropped")
 		must(t, inside, "create sequence counter", "create "+relation)
-		for range 20 { // for connections to the followers too
+		for range 20 { // also opens connections to the followers
 			must(t, inside, "select count(*) from thing")
 		}
 		if err := inside.Close(t.Context()); err != nil {
@@ -30,9 +30,9 @@ func TestDropDatabase(t *testing.T) {
 	}
 }
 
-// TestCreateDatabase: the connections of sessions that are idle or gone keep nobody from
-// copying a database: not those who say nothing of a template, and, for long, nobody past
-// the proxy either.
+// TestCreateDatabase checks that the connections of idle or closed sessions do not block CREATE
+// DATABASE from copying a template, whether it is implicit or named. A client that bypasses the
+// proxy is blocked only briefly.
 func TestCreateDatabase(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -51,7 +51,7 @@ func TestCreateDatabase(t *testing.T) {
 	direct, err := pgx.Connect(t.Context(), lent(t).Nodes()[0].URL("postgres"))
 	pgtest.Must(t, err)
 	defer direct.Close(t.Context())
-	copied := func(how string) { // PostgreSQL waits 5 s for others to leave, which a busy machine can need
+	copied := func(how string) { // PostgreSQL waits 5 s for other connections, too short on a busy machine
 		eventually(t, "copied past the proxy: "+how, func() bool { return errorCode(t, direct, how) != "55006" })
 		must(t, direct, "drop database copied")
 	}

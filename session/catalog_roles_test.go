@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// TestLookupsOutliveRoles: whatever becomes of the roles that have logged in, new tables are
-// looked up, and read on followers.
+// TestLookupsOutliveRoles checks that the catalog is still loaded, and new tables are read on
+// followers, after roles that have logged in are dropped or lose access.
 func TestLookupsOutliveRoles(t *testing.T) {
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -29,11 +29,11 @@ func TestLookupsOutliveRoles(t *testing.T) {
 			must(t, leader, "grant connect on database lookups to public")
 		})
 	}
-	must(t, leader, "alter role staying nologin") // who is there stays, and the monitor is left
+	must(t, leader, "alter role staying nologin") // open sessions continue, and only the monitor role can load the catalog
 	readSoon(t, staying, "made_past_all")
 }
 
-// readSoon makes a table and reads it on a follower before long.
+// readSoon creates a table and checks that a follower serves a read of it within a few seconds.
 func readSoon(t *testing.T, conn *pgx.Conn, table string) {
 	t.Helper()
 	must(t, conn, "create table "+table+"(i int)")

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// Definitions are looked up on a follower. The role may log in to each server
-// twice, and the leader's two connections are taken.
+// The catalog can be loaded from a follower. The role is limited to two connections per server, and
+// its sessions use those on the leader.
 func TestDefinitionsAreLookedUpOnAFollower(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -30,8 +30,8 @@ func TestDefinitionsAreLookedUpOnAFollower(t *testing.T) {
 	awaitFollower(t, reader, "SELECT count(*) FROM pg_catalog.pg_class")
 }
 
-// What a transaction defines is looked up when it is over: not before, when
-// nobody else could see it.
+// The catalog is reloaded after a transaction with DDL has ended. Before that, other sessions
+// cannot see the change.
 func TestDefinitionsOfATransaction(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -56,7 +56,7 @@ func TestDefinitionsOfATransaction(t *testing.T) {
 	})
 }
 
-// A transaction that has locked a table does not keep definitions from being looked up.
+// A transaction that has locked a table does not block catalog loads.
 func TestDefinitionsWhileATableIsLocked(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -71,7 +71,7 @@ func TestDefinitionsWhileATableIsLocked(t *testing.T) {
 	awaitFollower(t, conn, "SELECT i FROM over_locked")
 }
 
-// What is dropped, such as a temporary table, leaves everything else as known as it was.
+// Dropping an object, such as a temporary table, does not invalidate the rest of the catalog.
 func TestDefinitionsOutliveDrop(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -87,7 +87,7 @@ func TestDefinitionsOutliveDrop(t *testing.T) {
 	}
 }
 
-// shown returns the one value that a query gives.
+// shown runs a query and returns its single value.
 func shown(t testing.TB, conn *pgx.Conn, sql string) (value string) {
 	t.Helper()
 	if err := conn.QueryRow(t.Context(), sql, pgx.QueryExecModeSimpleProtocol).Scan(&value); err != nil {
@@ -96,8 +96,8 @@ func shown(t testing.TB, conn *pgx.Conn, sql string) (value string) {
 	return value
 }
 
-// What a function leaves in the session stays with the session, also if it was
-// defined a moment ago, in this very transaction, or by another client.
+// Session state that a function creates stays with the session, even if the function was defined a
+// moment ago, in the same transaction, or by another client.
 func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
@@ -130,8 +130,8 @@ func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 	}
 }
 
-// Triggers, rules, defaults, checks, and the triggers of what a foreign key or a
-// view passes a change on to, are not written in the statement that sets them off.
+// A write can create session state through code that the statement does not name: triggers, rules,
+// defaults, and the triggers of tables reached through a foreign key, a view or partitioning.
 func TestWhatWritingLeavesBehind(t *testing.T) {
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -184,8 +184,8 @@ func TestWhatWritingLeavesBehind(t *testing.T) {
 	}
 }
 
-// In a database with many relations those are looked up that statements name, and all that
-// these lead to.
+// In a database with many relations, the proxy looks up only the relations that statements name,
+// and their dependencies.
 func TestDefinitionsOfLargeDatabase(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -209,7 +209,7 @@ func TestDefinitionsOfLargeDatabase(t *testing.T) {
 	}
 	conn := p.connect(t, "dbname=large&default_query_exec_mode=simple_protocol")
 	awaitFollower(t, conn, "SELECT * FROM plain")
-	for _, name := range []string{"ordinary", "unlogged", "twice", "parent", "counter", "guarded"} { // each for the first time
+	for _, name := range []string{"ordinary", "unlogged", "twice", "parent", "counter", "guarded"} { // the first use of each relation
 		must(t, conn, "SELECT FROM "+name)
 		if node := shown(t, conn, "SHOW lsnproxy.route"); strings.Contains(node, "reads only") != (name == "ordinary") {
 			t.Errorf("%s: %s", name, node)
@@ -229,7 +229,7 @@ func TestDefinitionsOfLargeDatabase(t *testing.T) {
 	}
 }
 
-// Who rushes in waits for the first catalog, and is served without if that does not come.
+// A burst of statements waits for the first catalog, and is served without it after a timeout.
 func TestRushBeforeTheFirstCatalog(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})

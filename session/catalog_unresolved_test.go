@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// A function that was defined a moment ago runs at once. What it leaves is the
-// session's, also what no server tells unless it is asked by name; and the
-// connection is free again when that is known.
+// A function that was defined a moment ago runs at once. A custom setting that it creates stays
+// with the session, although the server reports it only if queried by name. The connection is
+// released once the setting is known.
 func TestSettingsOfNewFunctions(t *testing.T) {
 	cluster := lent(t)
 	const define = `create or replace function doubtful() returns text language plpgsql volatile as
@@ -44,8 +44,7 @@ func TestSettingsOfNewFunctions(t *testing.T) {
 	}
 }
 
-// While definitions keep changing, those who change them are served, and those
-// who only read are, too.
+// Both the session that runs DDL continuously and a session that only reads are served.
 func TestDefinitionsThatKeepChanging(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
@@ -60,8 +59,8 @@ func TestDefinitionsThatKeepChanging(t *testing.T) {
 	eventually(t, "nothing is in doubt", func() bool { return one.shown("pinned")+two.shown("pinned") == "" })
 }
 
-// A connection is lost of which it is not known yet what it holds: the session ends if it
-// held something, and goes on if not.
+// When a connection with unresolved statements is lost, the session ends if they created session
+// state, and continues otherwise.
 func TestLossInDoubt(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
@@ -84,9 +83,10 @@ func TestLossInDoubt(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			must(t, admin, "drop function if exists lost_in_doubt", "drop table if exists lost_in_doubt")
-			// It keeps definitions from being looked up, and nothing else. Most catalogs are opened
-			// by the first login, too, after what is cached of them has become invalid
-			// (RelationCacheInitializePhase3 in relcache.c): that it is so is made sure of.
+			// The lock on pg_policy must block catalog loads and nothing else. The first login
+			// after the relation cache file is invalidated opens most system catalogs too
+			// (RelationCacheInitializePhase3 in relcache.c), so the VACUUM makes sure that the test
+			// covers that case.
 			must(t, admin, "vacuum analyze pg_catalog.pg_class")
 			must(t, locker, "begin", "lock table pg_catalog.pg_policy")
 			doubted := p.server.Stat().Pins["definitions"]
@@ -119,7 +119,8 @@ func TestLossInDoubt(t *testing.T) {
 	}
 }
 
-// fate is what has come of a Query: its command tag, or the severity and SQLSTATE of its error.
+// fate reads the response to a Query, and returns its command tag, or the severity and SQLSTATE of
+// its error.
 func (r *raw) fate() (fate string) {
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	for {

@@ -11,11 +11,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// pairsEach is write-then-read pairs of each of the 32 sessions. TestCheckerFindsStaleReads
-// needs a quarter of them to find what these tests look for.
+// pairsEach is the number of write-then-read pairs in each of the 32 sessions.
+// TestCheckerFindsStaleReads finds violations with a quarter as many.
 const pairsEach = 160
 
-// runHistory lets 32 sessions write and read through p and judges what they saw.
+// runHistory runs 32 sessions that write and read through p, and returns the checked history.
 func runHistory(t *testing.T, p *proxy, o history.Options) *history.Result {
 	t.Helper()
 	o.Addresses = []string{p.addr}
@@ -41,8 +41,8 @@ func demandClean(t *testing.T, r *history.Result) {
 	}
 }
 
-// TestReadYourWritesWithApplyDelay is promises 1 and 2 on followers that apply
-// everything 200 ms late.
+// TestReadYourWritesWithApplyDelay checks read-your-writes and monotonic reads on followers that
+// replay 200 ms late.
 func TestReadYourWritesWithApplyDelay(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
@@ -51,12 +51,12 @@ func TestReadYourWritesWithApplyDelay(t *testing.T) {
 	demandClean(t, runHistory(t, p, history.Options{Pairs: pairsEach}))
 }
 
-// TestReadYourWritesWithReplayPauses pauses and resumes replay at random under
-// the sessions.
+// TestReadYourWritesWithReplayPauses checks read-your-writes and monotonic reads while replay is
+// paused and resumed at random.
 func TestReadYourWritesWithReplayPauses(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	p := startProxy(t, c, func(s *settings) { s.session.Return = time.Millisecond }) // followers come and go
+	p := startProxy(t, c, func(s *settings) { s.session.Return = time.Millisecond }) // rebalance sessions often
 	p.awaitFollowers(t, 2)
 	r := runHistory(t, p, history.Options{Pairs: pairsEach, Meanwhile: func(ctx context.Context) error {
 		return pauseAtRandom(ctx, c)
@@ -98,15 +98,15 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// TestCheckerFindsStaleReads is the control: with positions ignored the same
-// checker finds what it is looking for.
+// TestCheckerFindsStaleReads is the control: when the proxy ignores positions, the checker finds
+// stale and non-monotonic reads.
 func TestCheckerFindsStaleReads(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 200 * time.Millisecond})
 	p := startProxy(t, c, func(s *settings) { s.session.IgnorePositions = true })
 	p.awaitFollowers(t, 2)
 	r := runHistory(t, p, history.Options{Pairs: 40, Ready: func(ctx context.Context) error {
-		wait(ctx, time.Second) // until the tables are on the followers
+		wait(ctx, time.Second) // wait for the tables to reach the followers
 		return nil
 	}})
 	if r.Faults[history.Stale] == 0 || r.Faults[history.Backward] == 0 {

@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// levels says what each level guarantees, and what it does not: that a history of
-// it breaks, given the occasion, which shows that the judge can tell.
+// levels lists the guarantees that each level keeps and lacks. The tests expect violations of the
+// lacking ones, which shows that the checker can detect them.
 var levels = []struct {
 	name         string
 	keeps, lacks []history.Guarantee
@@ -46,8 +46,8 @@ var everything = []history.Guarantee{
 	history.Written, history.Bounded, history.Session, history.Service, history.Linearizable,
 }
 
-// atLevel is a history at a level through two proxies. Sessions move between them
-// with their tokens; a quarter only read.
+// atLevel returns the options for a history at one level through the given proxies. Sessions move
+// between the proxies with their tokens, and a quarter of them only read.
 func atLevel(level string, proxies []*proxy) history.Options {
 	o := history.Options{
 		Sessions: 32, Readers: 8,
@@ -71,8 +71,8 @@ func (p *proxy) awaitReads(t testing.TB, table string) {
 	}
 }
 
-// TestGuarantees: on followers that apply everything late, each level keeps what it
-// guarantees and nothing beyond it.
+// TestGuarantees checks, on delayed followers, that each level keeps its guarantees and violates
+// the stronger ones.
 func TestGuarantees(t *testing.T) {
 	t.Parallel()
 	const late = 100 * time.Millisecond
@@ -100,7 +100,7 @@ func TestGuarantees(t *testing.T) {
 				o.Bound = 2 * late
 				o.Params["lsnproxy.staleness"] = fmt.Sprintf("%dms", o.Bound.Milliseconds())
 			case "service":
-				o.ReadersAt = []string{proxies[2].addr} // it hears of no write
+				o.ReadersAt = []string{proxies[2].addr} // this proxy gets no writes
 			}
 			r, err := history.Run(t.Context(), o)
 			if err != nil {

@@ -21,8 +21,8 @@ import (
 
 var levelTime = flag.Duration("level.time", 2*time.Minute, "how long to try each level")
 
-// TestTortureLevels tries each level through two proxies on a cluster to which one
-// thing after another happens, and prints what stands against which guarantee.
+// TestTortureLevels runs each level through two proxies under random faults, and prints the number
+// of violations of each guarantee.
 func TestTortureLevels(t *testing.T) {
 	var table strings.Builder
 	table.WriteString("| level | sessions | writes | reads |")
@@ -40,7 +40,7 @@ func TestTortureLevels(t *testing.T) {
 				p := startProxy(t, c, func(s *settings) {
 					s.links = true
 					s.watch.MaxLag = 500 * time.Millisecond
-					s.session.Return = 10 * time.Millisecond // followers come and go
+					s.session.Return = 10 * time.Millisecond // rebalance sessions often
 				})
 				p.server.SetAnnouncing(true)
 				p.awaitFollowers(t, 2)
@@ -85,16 +85,16 @@ func TestTortureLevels(t *testing.T) {
 	}
 }
 
-// excusable are the errors that a connection which is reset, or a follower which is
-// killed, may bring a session.
+// excusable lists the SQLSTATEs that a session may get when a connection is reset or a follower is
+// killed.
 var excusable = []string{
-	"08006", // the connection of a transaction was lost
-	"08007", // and it is not known what became of it
-	"57P01", // the follower of a read-only transaction ended
-	"40001", // replay had to go on
+	"08006", // a transaction lost its connection
+	"08007", // the connection was lost and the commit status is unknown
+	"57P01", // the follower of a read-only transaction stopped
+	"40001", // recovery conflict
 }
 
-// row tells what stands against a level in one line of a table.
+// row formats a level's violation counts as one row of a Markdown table.
 func row(level string, keeps []history.Guarantee, r *history.Result) string {
 	line := fmt.Sprintf("| %s | %d | %d | %d |", level, r.Sessions, r.Writes, r.Reads)
 	for _, g := range everything {
@@ -107,8 +107,8 @@ func row(level string, keeps []history.Guarantee, r *history.Result) string {
 	return line + "\n"
 }
 
-// disturb lets one thing after another happen until ctx ends, and leaves the
-// cluster whole. It counts what has happened.
+// disturb injects random faults one at a time until ctx ends, and counts them in happened. It
+// leaves the cluster healthy.
 func disturb(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, happened map[string]int) error {
 	whole := context.WithoutCancel(ctx)
 	for ctx.Err() == nil {
@@ -164,5 +164,5 @@ func disturb(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, happen
 	return nil
 }
 
-// some draws a time up to d.
+// some returns a random positive duration of at most d.
 func some(d time.Duration) time.Duration { return rand.N(d) + 1 }

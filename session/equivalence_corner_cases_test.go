@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// corners are conversations that break off, pipeline and fail where it hurts
-// most. They are held as those of equivalence_test.go are.
+// corners are conversations with errors, pipelining and interruptions at awkward points. They are
+// run like those of equivalence_test.go.
 var corners = map[string][]turn{
 	"parse of a known text, flush": {
 		flight(parse("e1", "select 11"), sync),
@@ -112,16 +112,17 @@ var corners = map[string][]turn{
 	},
 }
 
-// inOne is a statement's whole life in the extended protocol, but the Sync.
+// inOne returns the Parse, Bind and Execute messages for a statement, without a Sync.
 func inOne(sql string) []pgproto3.FrontendMessage {
 	return []pgproto3.FrontendMessage{parse("", sql), bind("", ""), execute("", 0)}
 }
 
-// longCorners are those whose messages are longer than is read before they are
-// sent on, or that break off within one.
+// longCorners are conversations with messages that are too long for the proxy to buffer, or that
+// pause in the middle of a message.
 var longCorners = map[string][]turn{
 	"copy fails while a CopyData is half sent": func() []turn {
-		// In the half that comes late lies what would create a table if it were read.
+		// The second half contains a Query that would create a table if it were parsed as a
+		// message.
 		pad := strings.Repeat("7\tx\n", 25000)
 		half := encoded(&pgproto3.CopyData{Data: []byte(pad + string(encoded(&pgproto3.Query{String: "create table evil(i int)"})) + pad)})
 		return []turn{
@@ -180,7 +181,8 @@ var longCorners = map[string][]turn{
 	}(),
 }
 
-// TestSameAsDirectInCorners is promise 7 where it is hardest to keep.
+// TestSameAsDirectInCorners checks that the proxy responds like a direct connection in the
+// protocol's corner cases.
 func TestSameAsDirectInCorners(t *testing.T) {
 	t.Parallel()
 	sameAsDirect(t, corners)

@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 )
 
-// maxTakeOvers is how many take-overs of a scene are carried out. Each needs a proxy.
+// maxTakeOvers limits the take-overs performed in a scene, because each needs another proxy.
 const maxTakeOvers = 3
 
 // proxyChain is an equivalence.Target: proxies that take over from each other in turn.
@@ -49,7 +49,8 @@ func TestRandomSessionsAcrossTakeOvers(t *testing.T) {
 	st.playScenes(t, 1, 200, 2000)
 }
 
-// TestRandomSessionsWithShadowing prepares the same texts while what their names resolve to changes.
+// TestRandomSessionsWithShadowing prepares the same statements repeatedly while their names resolve
+// to different objects.
 func TestRandomSessionsWithShadowing(t *testing.T) { playTopic(t, equivalence.Shadowing) }
 
 // TestRandomSessionsWithHiddenState changes session state by dynamic SQL.

@@ -10,15 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// shortcutStage is where scenes are played: a server that nobody stands in front of, and
-// a cluster behind proxies.
+// shortcutStage holds the servers on which scenes (scripts for several sessions) are played: a
+// reference server that is used directly, and a cluster that is used through proxies.
 type shortcutStage struct {
 	oracle  *pgcluster.Node
 	cluster *pgcluster.Cluster
-	change  func(*settings) // of the proxy; may be nil
-	topics  []string        // optional ones of the generator
-	without []string        // topics that are left out
-	only    []string        // of the usual topics; nil: all
+	change  func(*settings) // adjusts the proxy's settings; may be nil
+	topics  []string        // optional topics of the generator to include
+	without []string        // topics to exclude
+	only    []string        // the standard topics to include; nil means all
 }
 
 func newStage(t *testing.T) shortcutStage {
@@ -28,15 +28,15 @@ func newStage(t *testing.T) shortcutStage {
 	}
 }
 
-// stepAction is how a scene is played.
+// stepAction says how to play a scene: the pool size, and whether the sessions run concurrently.
 type stepAction struct {
 	pool     int
 	together bool
 }
 
-// play plays a scene before both and returns the first difference. The proxy is a
-// new one, so that the scene alone decides what its connections have been
-// through. A scene that the server itself leaves unanswered shows nothing.
+// play plays a scene on the reference server and through a proxy, and returns the first difference.
+// The proxy is new, so that only the scene determines the state of its connections. unplayable is
+// set if the scene fails on the reference server.
 func (st shortcutStage) play(t *testing.T, scene equivalence.Scene, a stepAction) (diff *equivalence.Difference, unplayable error) {
 	t.Helper()
 	for _, n := range []*pgcluster.Node{st.oracle, st.cluster.Nodes()[0]} {
@@ -72,13 +72,13 @@ func (st shortcutStage) startProxy(t *testing.T, a stepAction) *proxy {
 	})
 	p.awaitFollowers(t, 2)
 	p.awaitDefinitions(t)
-	// Before somebody has asked for what nextval left, or for a custom setting that
-	// was not made, no connection is kept or closed for that.
+	// The proxy protects sequence state and missing custom settings only after some session has
+	// queried them, so query both first.
 	p.dialRaw(t, nil).say(query("select lastval(), current_setting('eq.mine', true)"))
 	return p
 }
 
-// demandSame plays a scene; if it differs, the shortest that does is printed.
+// demandSame plays a scene, and fails the test with a minimized scene if the responses differ.
 func (st shortcutStage) demandSame(t *testing.T, scene equivalence.Scene, a stepAction) {
 	t.Helper()
 	diff, err := st.play(t, scene, a)
@@ -103,8 +103,8 @@ func (st shortcutStage) demandSame(t *testing.T, scene equivalence.Scene, a step
 	t.Errorf("%+v: %v\n%v", a, diff, scene)
 }
 
-// playScenes makes and plays scenes of so many steps until they have so many
-// statements, and returns how many they had.
+// playScenes generates and plays scenes of the given number of steps until it has run at least the
+// given number of statements. It returns how many it ran.
 func playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
 	return newStage(t).playScenes(t, seed, steps, statements)
 }
@@ -122,7 +122,7 @@ func (st shortcutStage) playScenes(t *testing.T, seed uint64, steps, statements 
 	return played
 }
 
-// TestRandomSessions plays the same scenes at every run.
+// TestRandomSessions plays generated scenes with a fixed seed.
 func TestRandomSessions(t *testing.T) {
 	t.Parallel()
 	playScenes(t, 1, 400, 3000)

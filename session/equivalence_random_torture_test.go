@@ -17,8 +17,8 @@ var (
 	randomOnly       = flag.String("random.only", "", "of the usual topics only these, separated by commas")
 )
 
-// TestTortureRandomSessions plays others at every run. The seed of a scene is the
-// name of its subtest.
+// TestTortureRandomSessions plays generated scenes with a random seed. Each subtest is named after
+// its scene's seed.
 func TestTortureRandomSessions(t *testing.T) {
 	st := newStage(t)
 	st.topics, st.without = strings.Split(*randomTopics, ","), strings.Split(*randomWithout, ",")
@@ -28,7 +28,8 @@ func TestTortureRandomSessions(t *testing.T) {
 	torture(t, st)
 }
 
-// TestTortureRandomSessionsOverTLS has TLS and passwords on both sides of the proxy.
+// TestTortureRandomSessionsOverTLS plays random scenes with TLS and passwords on both sides of the
+// proxy.
 func TestTortureRandomSessionsOverTLS(t *testing.T) { torture(t, newSecureStage(t)) }
 
 func torture(t *testing.T, st shortcutStage) {
@@ -42,7 +43,7 @@ func torture(t *testing.T, st shortcutStage) {
 	}
 }
 
-// TestTortureRandomSettings says others at every run.
+// TestTortureRandomSettings runs generated SET and RESET statements with a random seed.
 func TestTortureRandomSettings(t *testing.T) {
 	seed := *randomSeed
 	if seed == 0 {

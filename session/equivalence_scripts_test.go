@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/equivalence"
 )
 
-// TestScenes plays what random sessions have come upon, in short. The first line of each
-// says how it is played.
+// TestScenes plays the minimized scenes in testdata/scenes, which random tests have found. The
+// first line of each file says how to play it.
 func TestScenes(t *testing.T) {
 	t.Parallel()
 	files, err := filepath.Glob("testdata/scenes/*.txt")

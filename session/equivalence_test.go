@@ -11,13 +11,13 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// turn is one entry of a conversation: it is sent in one write, and then everything
-// up to ReadyForQuery (or the message named) is read.
+// turn is one exchange of a conversation: the client sends its messages in one write, and then
+// reads up to ReadyForQuery or another given message.
 type turn struct {
 	send  []pgproto3.FrontendMessage
-	raw   []byte        // sent behind send, as it is
-	until string        // ReadyForQuery if empty
-	pause time.Duration // if not 0, nothing is read, and the next turn is this much later
+	raw   []byte        // bytes sent unchanged after the messages
+	until string        // the last message to read; ReadyForQuery if empty
+	pause time.Duration // if not 0, sleep this long instead of reading
 }
 
 func query(sql string) turn {
@@ -26,7 +26,7 @@ func query(sql string) turn {
 
 func flight(messages ...pgproto3.FrontendMessage) turn { return turn{send: messages} }
 
-// byteString is a turn whose bytes need not be whole messages.
+// byteString returns a turn whose bytes need not be whole messages.
 func byteString(parts ...[]byte) turn { return turn{raw: slices.Concat(parts...)} }
 
 func (t turn) till(kind string) turn {
@@ -34,7 +34,7 @@ func (t turn) till(kind string) turn {
 	return t
 }
 
-// unheard is the turn without waiting for an answer, but for d.
+// unheard returns a copy of the turn that sleeps for d instead of reading the response.
 func (t turn) unheard(d time.Duration) turn {
 	t.pause = d
 	return t
@@ -42,12 +42,12 @@ func (t turn) unheard(d time.Duration) turn {
 
 func (t turn) bytes() []byte { return append(encoded(t.send...), t.raw...) }
 
-// encoded returns the messages as they are sent.
+// encoded returns the wire encoding of the messages.
 func encoded(messages ...pgproto3.FrontendMessage) (b []byte) {
 	for _, m := range messages {
 		var err error
 		if b, err = m.Encode(b); err != nil {
-			panic(err) // longer than any message may be
+			panic(err) // the message exceeds the protocol's size limit
 		}
 	}
 	return b
@@ -80,8 +80,8 @@ func close_(kind byte, name string) *pgproto3.Close {
 	return &pgproto3.Close{ObjectType: kind, Name: name}
 }
 
-// conversations are held once with the leader itself and once with the proxy;
-// what the client sees has to be the same. The server is the oracle.
+// conversations are run directly on the leader and through the proxy. The client must see the same
+// responses.
 var conversations = map[string][]turn{
 	"simple": {
 		query("select 1"), query("select 1; select 2"), query(""), query(";;"), query("select 1/0"),
@@ -207,12 +207,12 @@ var conversations = map[string][]turn{
 	},
 }
 
-// say takes one turn and returns what is answered, one line a message.
+// say sends one turn and returns the response, one line per message.
 func (r *raw) say(t turn) []string {
 	r.t.Helper()
 	b, before, sent := t.bytes(), r.sent, make(chan struct{})
 	r.sent = sent
-	go func() { // the other end may have to be read meanwhile; ends with the connection at the latest
+	go func() { // the write may block until the response is read; ends with the connection at the latest
 		defer close(sent)
 		if before != nil {
 			<-before
@@ -229,7 +229,7 @@ func (r *raw) say(t turn) []string {
 	return r.until(t.until)
 }
 
-// hold holds a conversation and returns all that is answered.
+// hold runs a conversation and returns all responses, each line prefixed with its turn's index.
 func (r *raw) hold(turns []turn) []string {
 	r.t.Helper()
 	var lines []string
@@ -246,8 +246,8 @@ func TestSameAsDirect(t *testing.T) {
 	sameAsDirect(t, conversations)
 }
 
-// sameAsDirect holds the conversations with the leader and with a proxy that has
-// many connections, and with one that has one.
+// sameAsDirect compares the responses to the conversations on the leader with those through a
+// proxy, once with a large pool and once with a single connection.
 func sameAsDirect(t *testing.T, conversations map[string][]turn) {
 	for _, one := range []bool{false, true} {
 		p := startProxy(t, lent(t), func(s *settings) {
@@ -260,7 +260,7 @@ func sameAsDirect(t *testing.T, conversations map[string][]turn) {
 		for name, turns := range conversations {
 			t.Run(fmt.Sprintf("%s/one=%v", name, one), func(t *testing.T) {
 				leader := lent(t).Nodes()[0].Addr()
-				dialRaw(t, leader, nil).hold(turns) // what an earlier test has left there is gone then
+				dialRaw(t, leader, nil).hold(turns) // a first run clears what earlier tests left
 				want := dialRaw(t, leader, nil).hold(turns)
 				got := p.dialRaw(t, nil).hold(turns)
 				for i := range max(len(got), len(want)) {

@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 	"io"
 	"net"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"sync/atomic"
 	"testing"
 
@@ -17,7 +17,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// tunnel listens for clients without TLS, and gives each a connection with it to addr.
+// tunnel accepts cleartext connections and forwards each to addr over TLS. It returns its listening
+// address.
 func tunnel(t testing.TB, addr string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
@@ -46,8 +47,8 @@ func tunnel(t testing.TB, addr string) string {
 	return ln.Addr().String()
 }
 
-// dig carries one connection through a tunnel until both ends have ended. If the proxy wants a
-// proof it gets that of the superuser.
+// dig forwards one connection over TLS until both sides have closed. If the proxy requires a
+// password, it authenticates as the superuser.
 func dig(near net.Conn, addr string) {
 	defer func() { _ = near.Close() }()
 	below, err := net.Dial("tcp", addr)
@@ -70,7 +71,8 @@ func dig(near net.Conn, addr string) {
 	up.Wait()
 }
 
-// proveThrough passes on how a client begins, and answers in its place if it is asked for SCRAM.
+// proveThrough forwards the client's startup packet, and performs SCRAM authentication for the
+// client if the proxy requests it.
 func proveThrough(near net.Conn, far *tls.Conn) error {
 	startup := make([]byte, 4)
 	if _, err := io.ReadFull(near, startup); err != nil {
@@ -120,7 +122,7 @@ func proveThrough(near net.Conn, far *tls.Conn) error {
 	return client.Verify(signature[9:])
 }
 
-// readMessage reads one message, and nothing behind it.
+// readMessage reads exactly one authentication message.
 func readMessage(c net.Conn) ([]byte, error) {
 	message := make([]byte, 5)
 	if _, err := io.ReadFull(c, message); err != nil {
@@ -129,12 +131,12 @@ func readMessage(c net.Conn) ([]byte, error) {
 	message = append(message, make([]byte, binary.BigEndian.Uint32(message[1:])-4)...)
 	_, err := io.ReadFull(c, message[5:])
 	if len(message) < 9 {
-		return nil, io.ErrUnexpectedEOF // none that begins a login is that short
+		return nil, io.ErrUnexpectedEOF // no authentication message is this short
 	}
 	return message, err
 }
 
-// newSecureStage has TLS and passwords on both sides of the proxy.
+// newSecureStage returns servers for scenes with TLS and passwords on both sides of the proxy.
 func newSecureStage(t *testing.T) shortcutStage {
 	st := shortcutStage{
 		oracle: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
@@ -150,7 +152,8 @@ func newSecureStage(t *testing.T) shortcutStage {
 	return st
 }
 
-// TestRandomSessionsOverTLS: what clients see is the same with TLS and passwords on both sides.
+// TestRandomSessionsOverTLS plays generated scenes with TLS and passwords on both sides of the
+// proxy.
 func TestRandomSessionsOverTLS(t *testing.T) {
 	newSecureStage(t).playScenes(t, 77, 30, 300)
 }

@@ -5,16 +5,16 @@ import (
 	"time"
 )
 
-// ComeFrom makes it look as if all who log in from now on came from that address.
+// ComeFrom makes all later logins appear to come from address a.
 func (s *Server) ComeFrom(a net.Addr) { s.addrOverride.Store(&a) }
 
-// Drain is Close; only who is idle has to go before urgent is over.
+// Drain shuts down like Close, but disconnects only idle clients until urgent has passed.
 func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, grace) }
 
-// CloseShortcut has every read go the whole way.
+// CloseShortcut disables the shortcut, so that a task serves every read.
 func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }
 
-// SetAnnouncing says whether commits wait until other proxies must have noticed this one.
+// SetAnnouncing sets whether commits wait until other proxies must have noticed this one.
 func (s *Server) SetAnnouncing(on bool) { s.skipsAnnouncement.Store(!on) }
 
 // PretendIdentServer makes the server assume that an ident server runs on its host.

@@ -16,8 +16,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// lossy is a leader and a follower that gets nothing of what is written from now
-// on, behind a proxy. There is a table lossy, and a user for the proxy's own login.
+// lossy starts a proxy in front of a leader and a follower, and stops replication, so that later
+// writes are lost in a failover. It creates the table lossy and the role watcher.
 func lossy(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -47,8 +47,8 @@ func failOver(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	eventually(t, "the new leader", func() bool { return p.board.View().Leader == 1 })
 }
 
-// noticed connects with variables of the proxy set and keeps the SQLSTATEs of the
-// notices that come.
+// noticed connects with the given proxy variables set, and collects the SQLSTATEs of the notices
+// that the connection receives.
 func (p *proxy) noticed(t *testing.T, variables string) (*pgx.Conn, *[]string) {
 	t.Helper()
 	config := p.at(t, variables).Config()
@@ -62,8 +62,8 @@ func (p *proxy) noticed(t *testing.T, variables string) (*pgx.Conn, *[]string) {
 	return conn, notices
 }
 
-// TestLossAsNotice: who has asked for it hears of a lost write by a notice, once,
-// and the statement runs; so does the SET of a token that is lost.
+// TestLossAsNotice checks that with lost_write=notice a lost write is reported once, as a notice,
+// and the statement runs. The same applies to importing a lost token.
 func TestLossAsNotice(t *testing.T) {
 	t.Parallel()
 	c, p := lossy(t, nil)
@@ -90,7 +90,7 @@ func TestLossAsNotice(t *testing.T) {
 	}
 	_, said := greeted(t, p.addr, map[string]string{"lsnproxy.token": token, "lsnproxy.lost_write": "notice"})
 	if said[0] != "AuthenticationOk" || !strings.HasPrefix(said[1], "NoticeResponse a write of this session may have been lost") {
-		t.Errorf("a lost token at the beginning: %q", said[:2]) // libpq takes no notice before the first
+		t.Errorf("a lost token at the beginning: %q", said[:2]) // libpq accepts no notice before AuthenticationOk
 	}
 	conn, heard = p.noticed(t, "")
 	must(t, conn, "select 1 /* lsnproxy: token="+token+", lost_write=notice */")
@@ -102,8 +102,8 @@ func TestLossAsNotice(t *testing.T) {
 	}
 }
 
-// TestReadsByUser: each user of each database begins with a policy of its own,
-// which startup parameters go over and RESET goes back to.
+// TestReadsByUser checks that each role and database can have its own read policy, that startup
+// parameters override it, and that RESET restores the value from login.
 func TestReadsByUser(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {
@@ -138,8 +138,8 @@ func TestReadsByUser(t *testing.T) {
 	is(other, "session", "4s")
 }
 
-// TestRollbackOfWhatWasSevered: the server shuts down while a transaction rests on it,
-// and says so. The client's next word is ROLLBACK, which another connection answers.
+// TestRollbackOfWhatWasSevered restarts the server while a transaction is idle. A following
+// ROLLBACK must succeed, any other statement must fail, and the session must continue.
 func TestRollbackOfWhatWasSevered(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})

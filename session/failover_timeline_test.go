@@ -14,9 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// fork is a leader that is about to be lost, with what it writes from now on, and two
-// followers behind a proxy. The first has what was written until now, also by write, and
-// will lead. The second will follow that one, and apply nothing more.
+// fork starts a proxy in front of a leader and two followers, and stops replication, so that later
+// writes are lost in a failover. The first follower, the future leader, has everything written so
+// far, including by write. The second follower replays no further commits.
 func fork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -47,17 +47,17 @@ func fork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.
 	return c, p
 }
 
-// catchUpOrMoveTxn waits until a follower has applied what the leader has written.
+// catchUp waits until a follower has replayed all the WAL that the leader has written.
 func catchUp(t *testing.T, leader, follower *pgx.Conn) {
 	t.Helper()
 	end := shown(t, leader, "select pg_current_wal_insert_lsn()::text")
-	must(t, leader, "select pg_logical_emit_message(true, '', '')") // or it may not be flushed
+	must(t, leader, "select pg_logical_emit_message(true, '', '')") // forces a WAL flush
 	eventually(t, "a follower to catch up", func() bool {
 		return count(t, follower, "select count(*) where pg_last_wal_replay_lsn() >= '"+end+"'") == 1
 	})
 }
 
-// failOverBoth is failOver, and has the second follower follow the first.
+// failOverBoth promotes the first follower and repoints the second follower to it.
 func failOverBoth(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	t.Helper()
 	failOver(t, c, p)
@@ -74,8 +74,8 @@ func follow(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	p.awaitFollowers(t, 1)
 }
 
-// TestWhatWasKept: a session that is told of a loss still sees what it had written
-// before, and the client has a token for that.
+// TestWhatWasKept checks that a session that lost a write still sees its earlier writes, and that
+// the client gets a token that covers them.
 func TestWhatWasKept(t *testing.T) {
 	t.Parallel()
 	var conns [3]*pgx.Conn
@@ -113,8 +113,8 @@ func TestWhatWasKept(t *testing.T) {
 	}
 }
 
-// TestLossBesideAnotherToken: a session hears of its loss whatever its token is merged with
-// meanwhile.
+// TestLossBesideAnotherToken checks that a lost write is reported even if the session's token is
+// merged with a newer position first.
 func TestLossBesideAnotherToken(t *testing.T) {
 	t.Parallel()
 	c, p := fork(t, nil, nil)
@@ -139,7 +139,7 @@ func TestLossBesideAnotherToken(t *testing.T) {
 		waiting[name] = done
 		go func() { done <- errorCode(t, conns[name], sql) }() // waited for below
 	}
-	time.Sleep(100 * time.Millisecond) // for them to wait
+	time.Sleep(100 * time.Millisecond) // let both statements start waiting
 	if err := c.Nodes()[1].Promote(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -163,14 +163,14 @@ func TestLossBesideAnotherToken(t *testing.T) {
 	must(t, conns["strong"], "reset lsnproxy.wait")
 	must(t, conns["show"], "reset lsnproxy.wait")
 	for name, conn := range conns {
-		if n := count(t, conn, "select count(*) from lossy"); n != 1 { // told once
+		if n := count(t, conn, "select count(*) from lossy"); n != 1 { // the loss is reported only once
 			t.Errorf("%s: then %d rows", name, n)
 		}
 	}
 }
 
-// TestLossOfWhatWasRead: so does who has only read what is lost, as far as that can be told; and
-// who has read what was kept, or on a follower that has it still, hears nothing.
+// TestLossOfWhatWasRead checks that a session that read a lost write gets an error, and that
+// sessions that read only surviving data do not.
 func TestLossOfWhatWasRead(t *testing.T) {
 	t.Parallel()
 	var before, follower *pgx.Conn
@@ -207,8 +207,8 @@ func TestLossOfWhatWasRead(t *testing.T) {
 	}
 }
 
-// TestSwitchoverIsNoLoss: nothing is lost when a leader is replaced that has ended in order, and
-// nobody hears of a loss, not even who has read at the very end.
+// TestSwitchoverIsNoLoss checks that no loss is reported when the leader is replaced after a clean
+// shutdown, even to a session that read just before it.
 func TestSwitchoverIsNoLoss(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -220,7 +220,7 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 	for _, variables := range []string{"consistency=leader", "", "consistency=strong", "consistency=service"} {
 		readers = append(readers, p.at(t, variables))
 	}
-	for end := time.Now().Add(200 * time.Millisecond); time.Now().Before(end); { // the last between two samples
+	for end := time.Now().Add(200 * time.Millisecond); time.Now().Before(end); { // so that the last reads fall between two samples
 		for _, conn := range readers {
 			if n := count(t, conn, "select count(*) from kept"); n != 1 {
 				t.Fatalf("%d rows", n)
@@ -241,8 +241,8 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 	}
 }
 
-// TestServiceBehindLoss: what was acknowledged and lost does not hide what is acknowledged
-// afterwards, at a lower position.
+// TestServiceBehindLoss checks that a lost commit does not hide later commits at a lower LSN from
+// reads at level service.
 func TestServiceBehindLoss(t *testing.T) {
 	t.Parallel()
 	c, p := fork(t, nil, nil)
@@ -259,7 +259,7 @@ func TestServiceBehindLoss(t *testing.T) {
 		if err := c.Nodes()[2].SetApplyDelay(t.Context(), time.Hour); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(100 * time.Millisecond) // until the server has taken it up
+		time.Sleep(100 * time.Millisecond) // wait for the server to apply the new delay
 		must(t, writer, "insert into lossy values (2)")
 		if n := count(t, reader, "select count(*) from lossy"); n != i+1 {
 			t.Errorf("%d rows of %d, on %s", n, i+1, served(t, reader))
@@ -273,8 +273,8 @@ func TestServiceBehindLoss(t *testing.T) {
 	}
 }
 
-// TestTokenWithoutLeader: while nobody leads, a token counts if a follower is known to have what
-// it stands for.
+// TestTokenWithoutLeader checks that while there is no leader, a token is accepted only if a
+// follower is known to have its position.
 func TestTokenWithoutLeader(t *testing.T) {
 	t.Parallel()
 	var kept, lost string

@@ -9,7 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"testing"
 	"time"
 
@@ -27,7 +27,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// proxy is a whole proxy in this process, in front of a real cluster.
+// proxy is a complete proxy that runs in the test process, in front of a real cluster.
 type proxy struct {
 	addr   string
 	server *session.Server
@@ -35,19 +35,20 @@ type proxy struct {
 	board  *topology.Board
 	watch  *lagwatch.Watcher
 	engine *reactor.Engine
-	links  []*pgcluster.Link // by node, if asked for
+	links  []*pgcluster.Link // indexed by node; nil unless settings.links is set
 
-	options session.Options // that it was started with
-	planted uint64          // panics that the test expects
+	options session.Options // the options at startup
+	planted uint64          // number of panics that the test expects
 }
 
 // cut resets all connections of the proxy to a node.
 func (p *proxy) cut(node int) { p.links[node].Reset() }
 
-// linked asks for links.
+// linked makes the proxy reach the servers over links that the test can break.
 func linked(s *settings) { s.links = true }
 
-// unhurried is for followers that nothing holds up: a busy machine is not to send their reads to the leader.
+// unhurried gives reads a long wait budget, so that a busy machine does not send them to the
+// leader.
 func unhurried(s *settings) { s.session.Policy.Wait = 4 * time.Second }
 
 type settings struct {
@@ -55,14 +56,14 @@ type settings struct {
 	pool    pool.Options
 	watch   lagwatch.Options
 	loops   int
-	links   bool // the proxy reaches the servers over links that can be cut
-	tunnel  bool // clients reach the proxy over TLS without knowing it
+	links   bool // the proxy reaches the servers over links that the test can break
+	tunnel  bool // cleartext clients reach the proxy through a TLS tunnel
 
-	addresses []string // of servers, if there is no pgcluster.Cluster
+	addresses []string // server addresses, if there is no pgcluster.Cluster
 }
 
-// startProxy starts a proxy in front of the cluster's nodes and stops it, whole,
-// when the test ends.
+// startProxy starts a proxy in front of the cluster's nodes, and stops it when the test ends.
+// change, if not nil, adjusts the settings.
 func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *proxy {
 	t.Helper()
 	log := slog.New(slog.NewTextHandler(testWriter{t}, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -160,7 +161,7 @@ func (p *proxy) awaitFollowers(t testing.TB, n int) {
 	})
 }
 
-// awaitDefinitions waits until it is known what the names in the database stand for.
+// awaitDefinitions waits until the proxy has loaded the database's catalog.
 func (p *proxy) awaitDefinitions(t testing.TB) {
 	t.Helper()
 	conn := p.connect(t, "")
@@ -177,13 +178,13 @@ func awaitFollower(t testing.TB, conn *pgx.Conn, read string) {
 	})
 }
 
-// servedByFollower reports whether a follower served the statement before.
+// servedByFollower reports whether a follower served the previous statement.
 func servedByFollower(t testing.TB, conn *pgx.Conn) bool {
 	t.Helper()
 	return strings.Contains(shown(t, conn, "SHOW lsnproxy.node"), " follower:")
 }
 
-// eventually waits for something that other processes bring about.
+// eventually polls ok until it returns true, and fails the test after a minute.
 func eventually(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	eventuallyWithin(t, time.Minute, what, ok)
@@ -213,7 +214,7 @@ func (p *proxy) connect(t testing.TB, extra string) *pgx.Conn {
 	return conn
 }
 
-// raw is a client that says exactly what it is told to.
+// raw is a client that sends exactly the protocol messages that the test gives it.
 type raw struct {
 	t testing.TB
 	*pgproto3.Frontend
@@ -221,7 +222,7 @@ type raw struct {
 	sent chan struct{} // closed when the last turn has been written
 }
 
-// dialRaw logs in by hand.
+// dialRaw logs in to the proxy with a raw client.
 func (p *proxy) dialRaw(t testing.TB, params map[string]string) *raw {
 	t.Helper()
 	return dialRaw(t, p.addr, params)
@@ -243,7 +244,7 @@ func dialRaw(t testing.TB, addr string, params map[string]string) *raw {
 	return r
 }
 
-// greeted is dialRaw, and what was said up to the first ReadyForQuery.
+// greeted is like dialRaw, and also returns the messages up to the first ReadyForQuery.
 func greeted(t testing.TB, addr string, params map[string]string) (*raw, []string) {
 	t.Helper()
 	conn := dialTCP(t, addr)
@@ -264,13 +265,13 @@ func (r *raw) flush() {
 	}
 }
 
-// untilReady collects what comes up to ReadyForQuery, one line a message.
+// untilReady returns the messages up to ReadyForQuery, one line per message.
 func (r *raw) untilReady() []string {
 	r.t.Helper()
 	return r.until("ReadyForQuery")
 }
 
-// until collects what comes up to a message of the given kind.
+// until returns the messages up to the first whose line begins with kind.
 func (r *raw) until(kind string) []string {
 	r.t.Helper()
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
@@ -282,7 +283,7 @@ func (r *raw) until(kind string) []string {
 		}
 		line := describe(msg)
 		if line == "ParameterStatus lsnproxy.token" {
-			continue // a test of its own looks at it
+			continue // tokens have their own tests
 		}
 		lines = append(lines, line)
 		if len(line) >= len(kind) && line[:len(kind)] == kind {
@@ -291,7 +292,7 @@ func (r *raw) until(kind string) []string {
 	}
 }
 
-// describe tells a message in one line.
+// describe formats a message as one line.
 func describe(msg pgproto3.BackendMessage) string {
 	switch m := msg.(type) {
 	case *pgproto3.ReadyForQuery:
@@ -299,7 +300,7 @@ func describe(msg pgproto3.BackendMessage) string {
 	case *pgproto3.CommandComplete:
 		return "CommandComplete " + string(m.CommandTag)
 	case *pgproto3.ErrorResponse:
-		if m.Routine == "RevalidateCachedQuery" { // drivers depend on it
+		if m.Routine == "RevalidateCachedQuery" { // drivers depend on this routine name
 			return "ErrorResponse " + m.Code + " " + m.Message + " in " + m.Routine
 		}
 		return "ErrorResponse " + m.Code + " " + m.Message
@@ -326,7 +327,7 @@ func describe(msg pgproto3.BackendMessage) string {
 	return fmt.Sprintf("%T", msg)[len("*pgproto3."):]
 }
 
-// testWriter logs to the test, dropping what comes after its end.
+// testWriter writes to the test's log, and drops output after the test has ended.
 type testWriter struct{ t testing.TB }
 
 func (w testWriter) Write(p []byte) (int, error) {
@@ -338,16 +339,16 @@ func (w testWriter) Write(p []byte) (int, error) {
 
 var _ io.Writer = testWriter{}
 
-// lending keeps clusters of a leader and two followers, which tests have one after the other. Those that
-// measure the process, or have to be in time for something that does not last, do not call t.Parallel.
+// lending is a pool of clusters, each with a leader and two followers, that tests use in turn.
+// Tests that measure the process or depend on timing do not call t.Parallel.
 var lending struct {
 	groups.Mutex
 	all, free []*pgcluster.Cluster
-	to        map[string]*pgcluster.Cluster // by the test's name
+	to        map[string]*pgcluster.Cluster // keyed by the name of the test that uses the cluster
 }
 
-// lent returns the cluster that a test has to itself until it ends. It must not disturb the nodes:
-// others use them after it.
+// lent returns a cluster that the test has to itself until it ends. The test must not stop or
+// reconfigure the nodes, because later tests reuse them.
 func lent(t testing.TB) *pgcluster.Cluster {
 	t.Helper()
 	test, _, part := strings.Cut(t.Name(), "/")
@@ -382,7 +383,7 @@ func isLent(c *pgcluster.Cluster) bool {
 	return slices.Contains(lending.all, c)
 }
 
-// startShared starts one more cluster to lend.
+// startShared starts a cluster and adds it to the pool of shared clusters.
 func startShared() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

@@ -16,8 +16,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// movable is a proxy in front of a leader and one follower, whose addresses can be moved. The cluster's
-// second follower is not among the proxy's nodes, and its replay is paused.
+// movable is a proxy in front of a leader and one follower, whose addresses can be redirected to
+// other servers. The cluster's second follower is not among the proxy's nodes, and its replay is
+// paused.
 type movable struct {
 	*proxy
 	t                        *testing.T
@@ -49,7 +50,7 @@ func startMovable(t *testing.T) *movable {
 	return m
 }
 
-// direct runs sql on a server, past the proxy, and returns the first value.
+// direct runs sql on a server, bypassing the proxy, and returns the first value.
 func (m *movable) direct(n *pgcluster.Node, sql string) string {
 	m.t.Helper()
 	conn, err := pgconn.Connect(m.t.Context(), n.URL("postgres"))
@@ -179,7 +180,8 @@ func TestLeaderAddressMoves(t *testing.T) {
 	}
 }
 
-// The leader's address moves to a promoted clone before the watcher knows: a new connection finds out.
+// If the leader's address moves to a promoted clone before the watcher notices, a new connection
+// detects the change.
 func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 	t.Parallel()
 	m := startMovable(t)
@@ -197,7 +199,8 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 	}
 }
 
-// The identity does not depend on a client's settings, and replication connections are verified, too.
+// The check of a server's identity does not depend on the client's settings, and also covers
+// replication connections.
 func TestIdentityOfEveryKindOfConnection(t *testing.T) {
 	t.Parallel()
 	m := startMovable(t)

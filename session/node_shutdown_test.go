@@ -10,14 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// stopping begins a smart shutdown of a node and returns what hears when it has ended.
+// stopping starts a smart shutdown of a node, and returns a channel that receives the result when
+// the server has stopped.
 func stopping(n *pgcluster.Node) <-chan error {
 	ended := make(chan error, 1)
-	go func() { ended <- n.Stop(pgcluster.Smart) }() // ends with the server, at the latest with the cluster
+	go func() { ended <- n.Stop(pgcluster.Smart) }() // ends when the server stops
 	return ended
 }
 
-// awaitStop waits until a server that is shutting down has ended.
+// awaitStop waits until a server that is shutting down has stopped.
 func awaitStop(t *testing.T, ended <-chan error) {
 	t.Helper()
 	select {
@@ -30,8 +31,8 @@ func awaitStop(t *testing.T, ended <-chan error) {
 	}
 }
 
-// TestSmartShutdown: a leader that waits for its clients does not wait for connections that
-// nobody uses. Transactions come to their end; who wants to write waits for a leader.
+// TestSmartShutdown checks that the proxy's idle connections do not block a smart shutdown of the
+// leader. Open transactions finish, and new writes wait for a leader.
 func TestSmartShutdown(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -64,7 +65,7 @@ func TestSmartShutdown(t *testing.T) {
 		t.Fatalf("the server has ended under a transaction: %v", err)
 	case err := <-written:
 		t.Fatalf("a write while there is no leader: %v", err)
-	case <-time.After(time.Second): // they have no reason to come
+	case <-time.After(time.Second): // expected: both are still waiting
 	}
 	exec(busy, "INSERT INTO kept VALUES ('busy')")
 	exec(busy, "COMMIT")
@@ -82,7 +83,7 @@ func TestSmartShutdown(t *testing.T) {
 	}
 }
 
-// TestSmartShutdownOfFollower: nobody who reads notices.
+// TestSmartShutdownOfFollower checks that no read fails during a smart shutdown of a follower.
 func TestSmartShutdownOfFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})

@@ -9,7 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// silent is a proxy whose way to its servers can fall silent, and which notices that after a while.
+// silent starts a proxy whose links to the servers can drop all traffic. The proxy treats a server
+// as unresponsive after the given time.
 func silent(t *testing.T, after time.Duration) *proxy {
 	p := startProxy(t, lent(t), func(s *settings) {
 		linked(s)
@@ -21,7 +22,7 @@ func silent(t *testing.T, after time.Duration) *proxy {
 	return p
 }
 
-// silence makes the follower that serves a session vanish without a word.
+// silence drops all traffic to the follower that serves the session.
 func (p *proxy) silence(t *testing.T, r *raw) {
 	t.Helper()
 	p.awaitRead(t, r)
@@ -35,7 +36,8 @@ func (p *proxy) silence(t *testing.T, r *raw) {
 	t.Cleanup(func() { _ = p.links[node].Heal() })
 }
 
-// TestReadOnSilentFollower: a read on its way to a follower that vanishes runs elsewhere.
+// TestReadOnSilentFollower checks that a read sent to an unresponsive follower is retried on
+// another node.
 func TestReadOnSilentFollower(t *testing.T) {
 	for _, ask := range []turn{query("select 2"), flight(parse("", "select 2"), bind("", ""), execute("", 0), sync)} {
 		p := silent(t, 250*time.Millisecond)
@@ -49,7 +51,8 @@ func TestReadOnSilentFollower(t *testing.T) {
 	}
 }
 
-// TestTransactionOnSilentFollower: one that is READ ONLY fails, be it at rest or not.
+// TestTransactionOnSilentFollower checks that a READ ONLY transaction on an unresponsive follower
+// fails, whether it is idle or running a statement.
 func TestTransactionOnSilentFollower(t *testing.T) {
 	const lost = "ErrorResponse 08006 no answer comes from the server"
 	for _, resting := range []bool{false, true} {
@@ -76,9 +79,10 @@ func (p *proxy) awaitRead(t *testing.T, r *raw) {
 	})
 }
 
-// TestLongReadIsNotSilence: a statement may take its time on a server that answers others.
+// TestLongReadIsNotSilence checks that a slow statement is not interrupted while its server
+// responds to health checks.
 func TestLongReadIsNotSilence(t *testing.T) {
-	p := silent(t, 2*time.Second) // a busy machine may keep a follower from answering for a moment
+	p := silent(t, 2*time.Second) // long, because a busy machine may delay a follower's response
 	r := p.dialRaw(t, nil)
 	p.awaitRead(t, r)
 	r.expect(query("select pg_sleep(3)"), "RowDescription", "DataRow ", "CommandComplete SELECT 1", "ReadyForQuery I")

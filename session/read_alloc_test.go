@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// TestSteadyReadsAllocateNothing, in each protocol, though they stand in line for their connections.
-// The race detector allocates, so this runs without it.
+// TestSteadyReadsAllocateNothing checks that repeated reads do not allocate in any protocol, even
+// when they wait for a connection. The race detector allocates, so the test is not built with it.
 func TestSteadyReadsAllocateNothing(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size, s.watch.Interval = 1, time.Second })
 	p.awaitFollowers(t, 2)
@@ -28,7 +28,7 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 	play := func(said []byte) {
 		for range rounds {
 			for _, c := range clients {
-				_, _ = c.conn.Write(said) // or the read fails
+				_, _ = c.conn.Write(said) // on error, the Read below fails
 			}
 			for _, c := range clients {
 				for got := 0; !bytes.HasSuffix(answer[:got], ready); {
@@ -53,7 +53,7 @@ func TestSteadyReadsAllocateNothing(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		play(turn.bytes())
 		runtime.ReadMemStats(&after)
-		if each := float64(after.Mallocs-before.Mallocs) / float64(rounds*len(clients)); each > 0.3 { // samples take some
+		if each := float64(after.Mallocs-before.Mallocs) / float64(rounds*len(clients)); each > 0.3 { // the watcher's samples allocate a little
 			t.Errorf("%s: %.2f allocations a read", protocol, each)
 		}
 	}

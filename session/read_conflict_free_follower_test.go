@@ -10,15 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestPatientFollower: a read that a follower has cancelled for its replay's sake runs on one
-// that cancels none, and from then on begins there, whoever runs it.
+// TestPatientFollower checks that a read cancelled by a recovery conflict is retried on a
+// conflict-free follower, and that the statement then starts there for every session.
 func TestPatientFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
 	pgtest.Must(t, c.Nodes()[2].Set(t.Context(), "max_standby_streaming_delay", "-1"))
 	p := startProxy(t, c, func(s *settings) {
 		unhurried(s)
-		s.watch.Weights = []uint{1, 1, 0} // reads go to the second
+		s.watch.Weights = []uint{1, 1, 0} // reads normally go to node 1
 	})
 	f := &conflicts{p: p, leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
 	p.awaitFollowers(t, 2)
@@ -32,7 +32,7 @@ func TestPatientFollower(t *testing.T) {
 		return strings.HasPrefix(node, n.Addr()+" ")
 	}
 
-	run := func(conn *pgx.Conn) error { // as a prepared statement
+	run := func(conn *pgx.Conn) error { // uses a prepared statement
 		_, err := conn.Exec(t.Context(), "select count(*), pg_sleep($1) from seen", 2)
 		return err
 	}

@@ -11,7 +11,8 @@ import (
 
 func advising(s *settings) { s.session.Policy.Advise, s.session.Policy.Wait = true, time.Minute }
 
-// advice is all that a dry run has found, or of one kind of statement.
+// advice sums the dry-run results for one kind of statement, or for all kinds if statement is
+// empty.
 func (p *proxy) advice(statement string) (sum session.Advice) {
 	for _, a := range p.server.Stat().Advice {
 		if a.Database == "postgres" && (statement == "" || a.Statement == statement) {
@@ -28,7 +29,7 @@ func (p *proxy) advice(statement string) (sum session.Advice) {
 	return sum
 }
 
-// onlyOnLeader fails if a follower has served anything.
+// onlyOnLeader fails the test if a follower has served a read.
 func (p *proxy) onlyOnLeader(t *testing.T) {
 	t.Helper()
 	for node, reads := range p.server.Stat().Reads {
@@ -40,7 +41,7 @@ func (p *proxy) onlyOnLeader(t *testing.T) {
 
 const onlyReads = "reads only"
 
-// TestAdvice: what a dry run says would run on followers is what does without it.
+// TestAdvice checks that a dry run predicts exactly the statements that followers serve without it.
 func TestAdvice(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Policy.Wait = time.Minute })
@@ -83,8 +84,8 @@ func TestAdvice(t *testing.T) {
 	awaitFollower(t, known, "select from advised")
 }
 
-// TestAdviceOfDelay: a read straight behind a write would have been stale, and would have waited;
-// one that comes when the write has been replayed would not.
+// TestAdviceOfDelay checks that a dry run reports a read right after a write as stale and as
+// waiting, but not a read after the write has been replayed.
 func TestAdviceOfDelay(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})

@@ -10,14 +10,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestLeaderIsOvertaken makes a commit hang on the leader, for want of a
-// synchronous standby, when the followers show it already. A session that has
-// seen it there must not find it missing on the leader, nor must one that goes on
-// with its token, nor, at level strong, any.
+// TestLeaderIsOvertaken makes a commit hang on the leader, for lack of a synchronous standby, while
+// a follower already shows it. The commit must then be visible on the leader to the session that
+// saw it, to a session that imports its token, and to any session at level strong.
 func TestLeaderIsOvertaken(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	const onLeader = "select 1; select count(*) from seen" // the leader answers several statements
+	const onLeader = "select 1; select count(*) from seen" // a multi-statement query runs on the leader
 	for _, who := range []string{"itself", "itself, having told its token", "its token", "another, strong", "another's transaction, strong", "ignorant"} {
 		ignore := who == "ignorant"
 		p := startProxy(t, c, func(s *settings) { s.session.IgnorePositions = ignore })
@@ -102,7 +101,7 @@ func token(t testing.TB, conn *pgx.Conn) (token string) {
 	return token
 }
 
-// count returns the number that the last result of sql gives.
+// count runs sql and returns the first value of its last result as an integer.
 func count(t testing.TB, conn *pgx.Conn, sql string) int {
 	t.Helper()
 	results, err := conn.PgConn().Exec(t.Context(), sql).ReadAll()

@@ -9,14 +9,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestBoundedBySize: a bound in bytes holds as of the read's arrival, whenever the
-// watcher has sampled the leader last.
+// TestBoundedBySize checks that a staleness bound in bytes is measured at the read's arrival, not
+// at the leader's last sample.
 func TestBoundedBySize(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
-	behind := direct(t, c.Leader()) // past the proxy, which is told of nothing
+	behind := direct(t, c.Leader()) // bypasses the proxy, which does not see these commits
 	must(t, behind, "create table sized(i int)", "insert into sized values (0)")
 	wide, narrow := p.at(t, "consistency=bounded staleness=1GB"), p.at(t, "consistency=bounded staleness=1B")
 	awaitFollower(t, wide, "select i from sized")

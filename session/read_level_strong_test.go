@@ -10,8 +10,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestStrongBesideOpenTransaction: what another transaction has written, past the proxy, is not waited for
-// at level strong until it is committed. From then on it is, also if nothing was flushed for it.
+// TestStrongBesideOpenTransaction checks that a strong read does not wait for the WAL of an open
+// transaction that bypasses the proxy, but sees its commit, even an unflushed one.
 func TestStrongBesideOpenTransaction(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_writer_delay": "10s", "autovacuum": "off"}})
@@ -36,19 +36,19 @@ func TestStrongBesideOpenTransaction(t *testing.T) {
 			t.Fatalf("%d rows of %d, by %s", n, i+1, shown(t, reader, "SHOW lsnproxy.node"))
 		}
 	}
-	if waited > rounds/2 { // servers flush something of their own now and then
+	if waited > rounds/2 { // servers occasionally flush WAL by themselves
 		t.Errorf("%d reads of %d have waited for an open transaction", waited, rounds)
 	}
 }
 
-// TestStrongBesideFewWriters: where reads are sent before the leader has answered, and now and then
-// too early, the history of two proxies is linearizable all the same.
+// TestStrongBesideFewWriters checks that a history through two proxies is linearizable when reads
+// are speculative and some speculations fail.
 func TestStrongBesideFewWriters(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 10 * time.Millisecond})
 	proxies := []*proxy{startProxy(t, c, unhurried), startProxy(t, c, unhurried)}
 	o := atLevel("strong", proxies)
-	o.Addresses, o.ReadersAt, o.Token = o.Addresses[:1], o.Addresses, "" // so one proxy hears of no write
+	o.Addresses, o.ReadersAt, o.Token = o.Addresses[:1], o.Addresses, "" // the second proxy gets no writes
 	o.Sessions, o.Readers, o.Pairs, o.Pause = 17, 16, 30, 100*time.Millisecond
 	o.Ready = func(ctx context.Context) error {
 		for _, p := range proxies {
@@ -57,7 +57,7 @@ func TestStrongBesideFewWriters(t *testing.T) {
 		}
 		return c.WaitStreaming(ctx)
 	}
-	eventuallyWithin(t, 5*time.Minute, "right guesses and wrong ones", func() bool { // a busy machine leaves no time for either
+	eventuallyWithin(t, 5*time.Minute, "right guesses and wrong ones", func() bool { // on a busy machine a run may have neither
 		r, err := history.Run(t.Context(), o)
 		pgtest.Must(t, err)
 		if len(r.Errors) > 0 || !r.Keeps(everything...) {

@@ -14,7 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// at connects with variables of the proxy set, such as "consistency=strong".
+// at connects with the given proxy variables set, such as "consistency=strong".
 func (p *proxy) at(t *testing.T, variables string) *pgx.Conn {
 	t.Helper()
 	options := ""
@@ -24,12 +24,11 @@ func (p *proxy) at(t *testing.T, variables string) *pgx.Conn {
 	return p.connect(t, "default_query_exec_mode=simple_protocol&options="+escape(options))
 }
 
-// escape makes text fit for a connection URL: a plus sign is not a space there.
+// escape encodes text for a connection URL, where a plus sign does not mean a space.
 func escape(text string) string { return strings.ReplaceAll(url.QueryEscape(text), "+", "%20") }
 
-// TestLevels: with all followers stopped in time, each level misses what it may
-// miss and nothing else. What a level may miss it does miss here, which is what
-// shows that the test can fail.
+// TestLevels stops replay on all followers and checks which writes each level sees. Each level must
+// also miss the writes that it may miss, which shows that the test can fail.
 func TestLevels(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -41,7 +40,7 @@ func TestLevels(t *testing.T) {
 	eventually(t, "the row on a follower", func() bool {
 		return count(t, writer, "select i from n") == 0 && served(t, writer) != leader
 	})
-	other, err := pgx.Connect(t.Context(), c.Leader().URL("postgres")) // past the proxy
+	other, err := pgx.Connect(t.Context(), c.Leader().URL("postgres")) // bypasses the proxy
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,12 +66,12 @@ func TestLevels(t *testing.T) {
 	if _, err := other.Exec(t.Context(), "update n set i = 1"); err != nil {
 		t.Fatal(err)
 	}
-	// The watcher must have heard of it before a bound can say how old it is.
+	// The watcher must have sampled the write before a time bound can apply to it.
 	eventually(t, "the leader's new position", func() bool {
 		v := p.board.View()
 		return v.Nodes[1].LagBytes > 0 && v.Nodes[2].LagBytes > 0
 	})
-	time.Sleep(200 * time.Millisecond) // it is to be older than a bound
+	time.Sleep(200 * time.Millisecond) // let the write become older than the 100ms bound
 	check := func(variables string, want int) {
 		t.Helper()
 		if got := count(t, readers[variables], "select i from n"); got != want {
@@ -81,7 +80,7 @@ func TestLevels(t *testing.T) {
 	}
 	check("consistency=leader", 1)
 	check("consistency=strong", 1)
-	check("consistency=service", 0) // the proxy was not told of it
+	check("consistency=service", 0) // the write bypassed the proxy
 	check("consistency=session", 0)
 	check("consistency=eventual", 0)
 	check("consistency=bounded staleness=1h", 0)
@@ -104,7 +103,7 @@ func TestLevels(t *testing.T) {
 	check("consistency=session", 0)
 	check("consistency=eventual", 0)
 	check("consistency=strong", 2)
-	// For one statement, in a comment, prepared or not.
+	// A hint in a comment sets the level for one statement, prepared or not.
 	for _, mode := range []string{"simple_protocol", "cache_statement", "exec"} {
 		hinting := p.connect(t, "default_query_exec_mode="+mode)
 		for range 2 {
@@ -148,7 +147,7 @@ func TestLevels(t *testing.T) {
 	}
 }
 
-// TestNoFollower: what reads do when no follower is usable.
+// TestNoFollower checks each fallback when no follower is usable.
 func TestNoFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -183,7 +182,8 @@ func TestNoFollower(t *testing.T) {
 	p.awaitFollowers(t, 1)
 }
 
-// TestBadStartupVariables: a client is told what is wrong with them.
+// TestBadStartupVariables checks that an invalid proxy variable at login gives an error with a
+// hint.
 func TestBadStartupVariables(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReturn: a session that had to leave its follower goes back to it when that
-// has caught up, though it does not write and could stay where it is.
+// TestReturn checks that a session that had to leave its follower returns when the follower has
+// caught up, even though it could stay on the other one.
 func TestReturn(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})

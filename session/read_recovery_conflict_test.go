@@ -13,14 +13,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// conflicts is a proxy in front of a follower that lets no read hold up its replay.
+// conflicts is a proxy in front of a follower that cancels conflicting reads at once.
 type conflicts struct {
 	p                *proxy
-	leader, follower *pgx.Conn // past the proxy
+	leader, follower *pgx.Conn // direct connections
 }
 
-// TestRecoveryConflicts: what a read on a follower may still see is removed on the
-// leader, and so from under the read.
+// TestRecoveryConflicts makes the leader remove data that a read on the follower still needs, and
+// checks what the client sees.
 func TestRecoveryConflicts(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
@@ -38,20 +38,21 @@ func TestRecoveryConflicts(t *testing.T) {
 	t.Run("lock replayed", f.locked)
 }
 
-// clean removes what a snapshot on the follower may still see.
+// clean makes the leader vacuum rows that a snapshot on the follower may still need.
 func (f *conflicts) clean(t *testing.T) { must(t, f.leader, "update seen set i = i", "vacuum seen") }
 
-// runs reports whether a statement of an application is active on the follower.
+// runs reports whether the follower has a backend of the application in the given state, a LIKE
+// pattern.
 func (f *conflicts) runs(t *testing.T, app, state string) bool {
 	return count(t, f.follower, "select count(*) from pg_stat_activity where application_name = '"+app+"' and state like '"+state+"'") > 0
 }
 
-// exec runs a statement on another goroutine and returns, once the follower runs it,
-// where its error comes.
+// exec starts a statement in a goroutine and waits until the follower runs it. The returned channel
+// receives the statement's result.
 func (f *conflicts) exec(t *testing.T, conn *pgx.Conn, app, sql string) <-chan error {
 	t.Helper()
 	result := make(chan error, 1)
-	go func() { // ends with the statement; the test waits for that
+	go func() { // ends with the statement, which the test waits for
 		_, err := conn.Exec(t.Context(), sql)
 		result <- err
 	}()
@@ -59,7 +60,7 @@ func (f *conflicts) exec(t *testing.T, conn *pgx.Conn, app, sql string) <-chan e
 	return result
 }
 
-// ERROR 40001 before anything has gone to the client: the read runs on the leader.
+// unanswered checks that after ERROR 40001 before any row, the read is retried on the leader.
 func (f *conflicts) unanswered(t *testing.T) {
 	before := f.p.server.Stat().Replays["40001"]
 	conn := f.p.connect(t, "application_name=unanswered")
@@ -74,7 +75,8 @@ func (f *conflicts) unanswered(t *testing.T) {
 	awaitFollower(t, conn, "select count(*) from seen")
 }
 
-// ERROR 40001 behind rows: the client is told, as directly, and goes on.
+// answered checks that ERROR 40001 after some rows reaches the client, and that the session
+// continues.
 func (f *conflicts) answered(t *testing.T) {
 	conn := f.p.connect(t, "application_name=answered")
 	rows, err := conn.Query(t.Context(), "select repeat('x', 10000), pg_sleep(0.1) from seen")
@@ -93,7 +95,8 @@ func (f *conflicts) answered(t *testing.T) {
 	must(t, conn, "select count(*) from seen")
 }
 
-// ERROR 40001 in a transaction on a follower fails that, as directly.
+// inTransaction checks that ERROR 40001 fails a transaction on a follower, as on a direct
+// connection.
 func (f *conflicts) inTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=within&default_query_exec_mode=simple_protocol")
 	must(t, conn, "begin read only", "select count(*) from seen")
@@ -108,7 +111,8 @@ func (f *conflicts) inTransaction(t *testing.T) {
 	must(t, conn, "rollback", "select count(*) from seen")
 }
 
-// FATAL 40001 ends the server's session, not the client's: that can begin anew.
+// idleInTransaction checks that FATAL 40001 ends the server's session and the transaction, but not
+// the client's session.
 func (f *conflicts) idleInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=idle&default_query_exec_mode=simple_protocol")
 	must(t, conn, "begin isolation level repeatable read read only", "select count(*) from seen")
@@ -140,7 +144,8 @@ func (f *conflicts) idleOptimistic(t *testing.T) {
 	must(t, conn, "insert into locked values (2)", "commit")
 }
 
-// FATAL 57P04 ends a session in a database that is dropped.
+// dropped checks reads in a database that is dropped, which ends the follower's sessions with FATAL
+// 57P04.
 func (f *conflicts) dropped(t *testing.T) {
 	must(t, f.leader, "create database doomed")
 	inDoomed := func(app string) *pgx.Conn {
@@ -159,7 +164,7 @@ func (f *conflicts) dropped(t *testing.T) {
 	must(t, idle, "begin read only", "select count(*) from pg_class")
 	result := f.exec(t, running, "doomed2", "select count(*), pg_sleep(10) from pg_class")
 	must(t, f.leader, "drop database doomed with (force)")
-	if err := <-result; code(err) != "3D000" { // by the leader, where it was to run again
+	if err := <-result; code(err) != "3D000" { // from the leader, where the read was to be retried
 		t.Errorf("the running read is told %v", err)
 	}
 	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "doomed1", "%") })
@@ -171,14 +176,14 @@ func (f *conflicts) dropped(t *testing.T) {
 	}
 }
 
-// A read that meets a lock which the leader holds waits for it, as it does there.
+// locked checks that a read on a follower waits for a lock held on the leader, as it would there.
 func (f *conflicts) locked(t *testing.T) {
 	conn := f.p.connect(t, "application_name=waits&default_query_exec_mode=simple_protocol")
 	must(t, conn, "set statement_timeout = '300ms'")
 	awaitFollower(t, conn, "select count(*) from locked")
 	rows := count(t, f.leader, "select count(*) from locked")
 	must(t, f.leader, "begin", "lock table locked in access exclusive mode", "insert into locked values (3)")
-	must(t, f.p.at(t, ""), "select pg_logical_emit_message(true, '', '')") // flushes the lock's record
+	must(t, f.p.at(t, ""), "select pg_logical_emit_message(true, '', '')") // flushes the lock's WAL record
 	eventually(t, "the lock on the follower", func() bool {
 		return count(t, f.follower, "select count(*) from pg_locks where relation = 'locked'::regclass and mode = 'AccessExclusiveLock'") > 0
 	})
@@ -199,8 +204,9 @@ func (f *conflicts) locked(t *testing.T) {
 	eventually(t, "the row", func() bool { return count(t, conn, "select count(*) from locked") == rows+1 })
 }
 
-// TestRecoveryDeadlock: a read that wants a lock which replay holds, while replay waits for a
-// page that the read has pinned, is refused as a deadlock, and runs on the leader.
+// TestRecoveryDeadlock makes a read wait for a lock that replay holds, while replay waits for a
+// page that the read has pinned. The follower reports a deadlock, and the read must be retried on
+// the leader.
 func TestRecoveryDeadlock(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -214,7 +220,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	awaitFollower(t, conn, "select sum(looks(i, 0)) from pinned")
 	before := p.server.Stat().Replays["40P01"]
 	result := make(chan error, 1)
-	go func() { // ends with the statement; the test waits for that
+	go func() { // ends with the statement, which the test waits for
 		_, err := conn.Exec(t.Context(), "select sum(looks(i, 1)) from pinned")
 		result <- err
 	}()
@@ -235,7 +241,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	must(t, locker, "begin", "lock table locked_later")
 	must(t, leader, "vacuum pinned", "create table flushed()")
 	eventually(t, "replay waits for the page", func() bool {
-		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // the name from 19 on
+		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // BufferCleanup since PostgreSQL 19
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGCONT))
 	eventually(t, "the read is run again", func() bool { return p.server.Stat().Replays["40P01"] > before })

@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReplayedWrite: what a follower refused because it writes, though it was taken for a read,
-// counts as a write: the client gets its token, other sessions at level service see it, and it
-// is not run again when its connection is lost.
+// TestReplayedWrite checks that a statement that was routed as a read, and that a follower refused
+// because it writes, counts as a write. The client gets a token, other sessions at level service
+// see the write, and it is not retried when its connection is lost.
 func TestReplayedWrite(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -31,7 +31,7 @@ func TestReplayedWrite(t *testing.T) {
 	if err := c.Followers()[0].SetApplyDelay(t.Context(), time.Hour); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(100 * time.Millisecond) // until the server has taken it up
+	time.Sleep(100 * time.Millisecond) // wait for the server to apply the new delay
 
 	token := conn.PgConn().ParameterStatus("lsnproxy.token")
 	must(t, conn, "select writes()")
@@ -44,7 +44,7 @@ func TestReplayedWrite(t *testing.T) {
 	if p.server.Stat().Replays["25006"] != 1 {
 		t.Error("nothing was refused: this shows nothing")
 	}
-	must(t, conn, "set lsnproxy.consistency = eventual") // or it goes to the leader as a read
+	must(t, conn, "set lsnproxy.consistency = eventual") // otherwise the statement goes straight to the leader
 	result := make(chan string, 1)
 	go func() { result <- errorCode(t, conn, "select writes()") }() // waited for below
 	eventually(t, "the write to run", func() bool {

@@ -17,12 +17,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// unnamed runs a text as the unnamed statement.
+// unnamed returns a turn that runs sql as the unnamed statement.
 func unnamed(sql string, params ...string) turn {
 	return flight(parse("", sql), bind("", "", params...), describe_('P', ""), execute("", 0), sync)
 }
 
-// named runs a prepared statement.
+// named returns a turn that runs a prepared statement.
 func named(name string, params ...string) turn {
 	return flight(bind("", name, params...), execute("", 0), sync)
 }
@@ -37,11 +37,12 @@ func (p *proxy) warm(t testing.TB, r *raw, read turn) {
 	})
 }
 
-// shortcutTalks are conversations of a client that shares its one connection to each server with
-// another, which reads in place of each empty turn. The first turn is repeated until it takes the shortcut.
+// shortcutTalks are conversations of a client that shares a single connection per server with a
+// second client. An empty turn stands for a read by the second client. The first turn is repeated
+// until it takes the shortcut.
 var shortcutTalks = map[string]struct {
 	turns []turn
-	short uint64 // of those behind the first, how many take the shortcut at least; 0: none
+	short uint64 // minimum number of later turns that take the shortcut; 0 means none may
 }{
 	"rows and none": {[]turn{
 		query("select generate_series(1, 1)"), query("select generate_series(1, 50)"), query("select generate_series(1, 0)"),
@@ -93,7 +94,8 @@ var shortcutTalks = map[string]struct {
 	}, 0},
 }
 
-// TestShortcutChangesNothing: clients hear the same with it and without, and the same is counted.
+// TestShortcutChangesNothing checks that responses and statistics are the same with and without the
+// shortcut.
 func TestShortcutChangesNothing(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -126,7 +128,7 @@ func TestShortcutChangesNothing(t *testing.T) {
 	}
 }
 
-// talkOn holds one of shortcutTalks, and returns what is heard and counted behind its first turn.
+// talkOn runs one conversation, and returns the responses and counts after its first turn.
 func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	others := flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
@@ -151,7 +153,8 @@ func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, co
 	return heard, counted, after.Shortcuts - before.Shortcuts
 }
 
-// statAtRest is Stat once all is counted: a session may have a question of its own behind an answer.
+// statAtRest returns the statistics once no task is running. A session may run an internal query
+// after a response.
 func statAtRest(t *testing.T, p *proxy) session.Stat {
 	eventually(t, "no tasks", func() bool { return tasks(p) == 0 })
 	return p.server.Stat()
@@ -165,7 +168,8 @@ func countsOf(s *session.Stat) map[string]uint64 {
 	}
 }
 
-// TestShortcutInterrupted: what ends or stops any read does so on the shortcut, too.
+// TestShortcutInterrupted checks that cancelling, killing or disconnecting a client stops its read
+// on the shortcut.
 func TestShortcutInterrupted(t *testing.T) {
 	t.Parallel()
 	const app = "interrupted"
@@ -202,7 +206,8 @@ func TestShortcutInterrupted(t *testing.T) {
 	}
 }
 
-// TestShortcutGoesOn: a read on the shortcut survives what any read does.
+// TestShortcutGoesOn checks that a read on the shortcut survives a lost connection and a graceful
+// shutdown.
 func TestShortcutGoesOn(t *testing.T) {
 	t.Parallel()
 	const app = "goes_on"
@@ -228,7 +233,8 @@ func TestShortcutGoesOn(t *testing.T) {
 	}
 }
 
-// TestShortcutInLine: a read that finds no free connection waits as any other, and fares as any other.
+// TestShortcutInLine checks that a read on the shortcut waits for a free connection, and can be
+// cancelled or time out like any other read.
 func TestShortcutInLine(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -270,7 +276,8 @@ func TestShortcutInLine(t *testing.T) {
 	}
 }
 
-// sleepOnShortcut returns a client whose read is on the shortcut for so many seconds, and what waits for its result.
+// sleepOnShortcut starts a read on the shortcut that sleeps for the given seconds. It returns the
+// client and a function that waits for the result.
 func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgconn.PgConn, result func() error) {
 	t.Helper()
 	p.awaitFollowers(t, 2)
@@ -295,7 +302,8 @@ func clientOf(t *testing.T, p *proxy, app string) session.Client {
 	return all[i]
 }
 
-// TestShortcutToClientWithoutRoom: answers that a client does not take at once lose nothing.
+// TestShortcutToClientWithoutRoom checks that no response data is lost when the client's socket
+// buffer is full.
 func TestShortcutToClientWithoutRoom(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -324,8 +332,8 @@ func TestShortcutToClientWithoutRoom(t *testing.T) {
 	p.warm(t, r, read(0))
 }
 
-// TestShortcutKeepsPromises: with its follower far behind, a read that has been taking the shortcut
-// misses what its level lets it miss, and nothing else.
+// TestShortcutKeepsPromises checks that, with a lagging follower, a read that has been taking the
+// shortcut misses only the writes that its level allows it to miss.
 func TestShortcutKeepsPromises(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -337,7 +345,7 @@ func TestShortcutKeepsPromises(t *testing.T) {
 		for _, whose := range []string{"its own", "the proxy's", "anybody's"} {
 			t.Run(level+" "+whose, func(t *testing.T) {
 				pgtest.Must(t, c.WaitStreaming(t.Context()))
-				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second }) // or a sample tells of the write
+				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second }) // so that no sample reveals the write
 				p.awaitFollowers(t, 1)
 				r, other := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=" + level}), p.connect(t, "")
 				p.warm(t, r, read)
@@ -363,8 +371,8 @@ func TestShortcutKeepsPromises(t *testing.T) {
 	}
 }
 
-// TestWrongGuess: a read at level strong that was sent before the leader told of a commit runs again,
-// whatever it was answered first. Its connection serves on, unless that answer takes long.
+// TestWrongGuess checks that a speculative read that missed a commit is retried, whatever its first
+// response was. Its connection is reused unless that response is slow.
 func TestWrongGuess(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -372,7 +380,7 @@ func TestWrongGuess(t *testing.T) {
 	must(t, past, "create table guessed (i int)", "insert into guessed values (1)")
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
 	for name, first := range map[string]struct {
-		sql  string // in which the row is 0 for the first answer only
+		sql  string // sees i = 0 only in the speculative attempt
 		long bool
 	}{
 		"a row":    {sql: "select i from guessed"},
@@ -398,7 +406,7 @@ func TestWrongGuess(t *testing.T) {
 					t.Fatalf("got %q", got)
 				}
 				kept = destroyedBy(p) == destroyed
-				return p.server.Stat().WrongGuesses > wrong && kept != first.long // a busy machine makes any answer long
+				return p.server.Stat().WrongGuesses > wrong && kept != first.long // on a busy machine any response can be slow
 			})
 			eventually(t, "no server works for nobody", func() bool {
 				return count(t, direct(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0

@@ -7,7 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// FuzzAnsweredBy: an answer takes the shortcut only if it is whole messages, of the types that are due.
+// FuzzAnsweredBy checks that the shortcut accepts a response only if it consists of whole messages
+// of the expected types.
 func FuzzAnsweredBy(f *testing.F) {
 	message := func(types string) (b []byte) {
 		for _, typ := range []byte(types) {

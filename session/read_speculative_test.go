@@ -2,7 +2,8 @@ package session
 
 import "testing"
 
-// Guesses go on while most are right, though many are wrong at once; else few are made, until they are right again.
+// TestLuck checks that speculation continues while most attempts succeed, even with bursts of
+// failures. Otherwise it becomes rare until attempts succeed again.
 func TestLuck(t *testing.T) {
 	var l speculationBudget
 	made := func(reads int, right func(i int) bool) (n int) {

@@ -15,7 +15,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// shippedDefaults are the settings of a configuration without a reads section.
+// shippedDefaults applies the settings of a configuration without a reads section.
 func shippedDefaults(s *settings) {
 	s.session.Policy = placement.Policy{Level: placement.LevelAuto, Optimistic: true, Wait: time.Second, ShortWait: true}
 	s.session.WALStream = true
@@ -48,7 +48,8 @@ func (r *raw) expectOn(follower bool, sql, want string) {
 	}
 }
 
-// startBehind starts a proxy whose only follower replays no further commit. Tables are tracked by then.
+// startBehind starts a proxy, waits until it tracks commits per table, and stops its only follower
+// from replaying further commits.
 func startBehind(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c, p := startWithSchema(t, 1, hotAndQuiet, change)
@@ -82,10 +83,10 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 		for _, sql := range []string{"SELECT count(*) FROM hot", "SELECT count(*) - 1 FROM both_tables", "SELECT count_hot()", "SELECT count(*) FROM quiet, hot"} {
 			r.expectOn(false, sql, fmt.Sprint(rows))
 		}
-		r.expectOn(true, "SELECT i FROM quiet", "7") // it returns from the leader
+		r.expectOn(true, "SELECT i FROM quiet", "7") // the session returns to the follower
 	}
 	eventual := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual"})
-	eventual.expectOn(true, "SELECT count(*) FROM hot", "0") // the control
+	eventual.expectOn(true, "SELECT count(*) FROM hot", "0") // control: the follower is stale
 }
 
 // A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
@@ -109,7 +110,8 @@ func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	r.expectOn(false, "SELECT i FROM quiet", "7")
 }
 
-// A proxy that believes itself alone must not miss the first commit of one that has just started.
+// A proxy that believes it is the only one must not miss the first commit through a proxy that has
+// just started.
 func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 	t.Parallel()
 	noStream := func(s *settings) {
@@ -219,7 +221,7 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 	r.expectOn(false, "SELECT count(*) FROM hot", "0")
 }
 
-// The proxy's own answers to transaction commands must be those of a server.
+// The proxy's own responses to transaction commands must match those of a server.
 func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
@@ -253,7 +255,7 @@ func TestTransactionCommandsAreAnsweredAsByAServer(t *testing.T) {
 		}
 		together := slices.Concat([]messages{extended(texts[:2]...)}, apart[2:])
 		forms := [][]messages{simple, apart, together}
-		if texts[1] == "SAVEPOINT a" || texts[1] == "SELECT 1" { // its portal is still there
+		if texts[1] == "SAVEPOINT a" || texts[1] == "SELECT 1" { // also execute the statement's portal again
 			forms = append(forms, slices.Concat(apart[:2], []messages{{execute("", 0)}}, apart[2:]))
 		}
 		for _, batches := range forms {

@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestTimely: a follower is trusted to follow the leader for a moment behind a write, and as
-// long as there is no other.
+// TestTimely checks that a commit counts as recent only for a short time, and only while its leader
+// is still the leader.
 func TestTimely(t *testing.T) {
 	v := &topology.View{Leader: 0, History: lsn.History{Timeline: 2}}
 	now := topology.Now()

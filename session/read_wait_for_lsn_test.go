@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestWaitForLSN: a follower that can be told to wait for a position is not sampled for a
-// read that waits alone. Others are.
+// TestWaitForLSN checks that a single waiting read uses WAIT FOR LSN instead of samples on
+// PostgreSQL 19 and later, and samples on older versions.
 func TestWaitForLSN(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

@@ -7,7 +7,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"testing"
 	"time"
 
@@ -20,10 +20,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// BenchmarkWaitOvershoot tells how long after the View in which a follower covers
-// what a read waits for the read arrives at that follower, half of the time and nine
-// times of ten. It is seen from outside, by a wait of its own for the same position
-// and by a relay before the follower, and so holds what these take.
+// BenchmarkWaitOvershoot measures the p50 and p90 delay from the View in which a follower has a
+// waiting read's position to the read's arrival at that follower. It measures with a second wait
+// for the same position and a relay in front of the follower, so the result includes their
+// overhead.
 func BenchmarkWaitOvershoot(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1})
 	tap := &tap{to: c.Followers()[0].Addr(), seen: make(map[string]time.Time)}
@@ -56,8 +56,8 @@ func BenchmarkWaitOvershoot(b *testing.B) {
 	}
 }
 
-// overshoot runs a read behind a write, and reports how long it took from the View
-// to the follower, and whether it had to wait at all.
+// overshoot runs a read after a write. It returns the delay from the View to the read's arrival at
+// the follower, and whether the read had to wait.
 func (p *proxy) overshoot(t testing.TB, conn *pgx.Conn, tap *tap, read string) (time.Duration, bool) {
 	token, err := lsn.ParseToken(conn.PgConn().ParameterStatus("lsnproxy.token"))
 	if err != nil {
@@ -83,7 +83,7 @@ func (p *proxy) overshoot(t testing.TB, conn *pgx.Conn, tap *tap, read string) (
 	return sent.Sub(covered), ok && sent.After(covered)
 }
 
-// tap relays to a server and notes when a statement passed.
+// tap relays connections to a server and records when each SELECT passed.
 type tap struct {
 	to      string
 	running groups.WaitGroup
@@ -97,7 +97,7 @@ func (p *tap) listen(t testing.TB) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.running.Go(func() { // until the listener is closed, below
+	p.running.Go(func() { // ends when the cleanup closes the listener
 		for {
 			from, err := ln.Accept()
 			if err != nil {
@@ -108,7 +108,7 @@ func (p *tap) listen(t testing.TB) string {
 				from.Close()
 				continue
 			}
-			p.running.Go(func() { p.relay(to, from) }) // until either side ends
+			p.running.Go(func() { p.relay(to, from) }) // ends when either side closes
 			p.running.Go(func() { _, _ = io.Copy(from, to); from.Close() })
 		}
 	})

@@ -13,7 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// spread has n new sessions read and counts on which node each did.
+// spread runs one read in each of n new sessions, and returns how many ran on each node.
 func (p *proxy) spread(t *testing.T, n int) (on [3]int) {
 	t.Helper()
 	before := p.server.Stat().Reads
@@ -31,16 +31,16 @@ func (p *proxy) spread(t *testing.T, n int) (on [3]int) {
 	return on
 }
 
-// within reports whether n is from least to most.
+// within reports whether least <= n <= most.
 func within(n, least, most int) bool { return least <= n && n <= most }
 
-// TestWeights: sessions are spread over the followers by weight; of 200 the bounds
-// are five standard deviations off.
+// TestWeights checks that sessions are distributed over the followers by weight. For 200 sessions,
+// the bounds are five standard deviations from the mean.
 func TestWeights(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		weights     []uint
-		least, most int // on the first follower
+		least, most int // bounds for the reads on the first follower
 	}{
 		{nil, 65, 135},
 		{[]uint{1, 3, 1}, 120, 180},
@@ -55,8 +55,8 @@ func TestWeights(t *testing.T) {
 	}
 }
 
-// TestComingBack: a follower that comes back gets its part of the reads little by
-// little, and one of weight 0 serves while the other is away.
+// TestComingBack checks that a recovered follower gets its share of reads gradually, and that a
+// follower of weight 0 serves reads while the other is unusable.
 func TestComingBack(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -94,7 +94,8 @@ func TestComingBack(t *testing.T) {
 	}
 }
 
-// TestNearest: all sessions read on the follower that has applied most.
+// TestNearest checks that with Options.Nearest all sessions read on the follower that has replayed
+// the most WAL.
 func TestNearest(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -121,8 +122,8 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-// TestNoFollowerIsNotLateFollower: what becomes of a read when no follower is usable
-// may be another thing than when none gets there in time.
+// TestNoFollowerIsNotLateFollower checks that the fallback for no usable follower is independent of
+// the fallback for a wait timeout.
 func TestNoFollowerIsNotLateFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})

@@ -7,8 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestEscortsRest: where no follower is ever in time, a writer loses about a hundredth of its own. Once one is,
-// every commit is held back again.
+// TestEscortsRest checks that a writer loses only about 1% of its time if followers are never in
+// time, and that one success enables the delay again.
 func TestEscortsRest(t *testing.T) {
 	const minute, limit, commit = topology.Instant(time.Minute), topology.Instant(defaultCommitAckDelay), topology.Instant(time.Millisecond)
 	var r commitDelayState

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestEscort: while others read at level service, a commit is acknowledged when a follower has it.
-// Where nobody does, it is not held back.
+// TestEscort checks that a commit is acknowledged only after a follower has replayed it while
+// another session reads at level service, and without delay otherwise.
 func TestEscort(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, ApplyDelay: 300 * time.Millisecond})
@@ -21,7 +21,7 @@ func TestEscort(t *testing.T) {
 	awaitFollower(t, reader, "select count(*) from escorted")
 
 	stop, stopped := make(chan struct{}), make(chan struct{})
-	go func() { // ends with stop
+	go func() { // ends when stop is closed
 		defer close(stopped)
 		for {
 			select {
@@ -33,7 +33,7 @@ func TestEscort(t *testing.T) {
 		}
 	}()
 	rows := 0
-	for escorted := false; !escorted; { // on a busy machine the reader may seem to be gone for a moment
+	for escorted := false; !escorted; { // on a busy machine the reader may briefly look inactive
 		if rows++; rows > 5 {
 			t.Error("no commit is on the follower when it is acknowledged")
 			break
@@ -43,7 +43,7 @@ func TestEscort(t *testing.T) {
 	}
 	close(stop)
 	<-stopped
-	wait(t.Context(), 200*time.Millisecond) // readers are taken to stay for a moment
+	wait(t.Context(), 200*time.Millisecond) // wait until the reader no longer counts as active
 
 	pgtest.Must(t, cluster.Followers()[0].SetApplyDelay(t.Context(), time.Minute))
 	must(t, writer, "insert into escorted values (2)")

@@ -8,8 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestAcknowledged: the furthest of each of the latest timelines is told, also if an
-// answer comes when the next leader is known already.
+// TestAcknowledged checks that the highest position on each of the latest timelines is returned,
+// even if a commit is recorded after one on a later timeline.
 func TestAcknowledged(t *testing.T) {
 	at := func(timeline uint32, l lsn.LSN) lsn.Position { return lsn.Position{Timeline: timeline, LSN: l} }
 	s := Server{board: topology.NewBoard(nil)}
@@ -24,8 +24,8 @@ func TestAcknowledged(t *testing.T) {
 	}
 }
 
-// TestUnplaced: a commit whose position was not learnt with it is where the first later
-// sample of its leader was; without one, nobody knows, and that is told.
+// TestUnplaced checks that a commit with an unknown LSN gets the position of its leader's next
+// sample, and that its timeline is reported if there is no such sample.
 func TestUnplaced(t *testing.T) {
 	s := Server{board: topology.NewBoard(nil)}
 	s.acked.RecordUnresolvedCommit(1, 100)

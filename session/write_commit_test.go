@@ -14,8 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestReportedCommits: at level service, a read sees a commit however the server has reported it.
-// The follower replays late, so a read that is not held to the commit misses it.
+// TestReportedCommits checks that a read at level service sees a commit, however the server
+// reported it. The follower replays late, so the read misses any commit that the proxy did not
+// record.
 func TestReportedCommits(t *testing.T) {
 	t.Parallel()
 	c, p := startWithSchema(t, 1, `CREATE TABLE t (i int);
@@ -53,7 +54,7 @@ func TestReportedCommits(t *testing.T) {
 		goOn, want := func() { pgtest.Must(t, follower.SetApplyDelay(t.Context(), 0)) }, "1"
 		pgtest.Must(t, follower.SetApplyDelay(t.Context(), 5*time.Second))
 		commit(fmt.Sprintf("INSERT INTO t VALUES (%d)", n))
-		if name == "control" { // no client of the proxy was told
+		if name == "control" { // this commit bypassed the proxy
 			want = "0"
 		}
 		if got := shown(t, reader, fmt.Sprintf("SELECT count(*)::text FROM t WHERE i = %d", n)); got != want {
@@ -79,7 +80,7 @@ func TestChainedCommitGivesTokenAndPublishesDDL(t *testing.T) {
 	if must(t, reader, "SELECT f()"); servedByFollower(t, reader) {
 		t.Error("the replaced function ran on a follower")
 	}
-	must(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // the proxy has taken no snapshot
+	must(t, writer, "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE") // fails if the proxy has taken a snapshot
 }
 
 func TestOptimisticTransactionsLoseNoUpdate(t *testing.T) {

@@ -17,7 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// mandate is a right to write that the test gives and takes.
+// mandate is a write lease that the test controls.
 type mandate struct {
 	lease atomic.Pointer[lease]
 	acked atomic.Uint64
@@ -41,12 +41,13 @@ func (m *mandate) MayFinish(epoch uint64, now time.Time) bool {
 
 func (m *mandate) Acknowledge(epoch uint64) { m.acked.Store(epoch) }
 
-// set gives a lease of epoch for d.
+// set grants a lease for epoch that lasts for d. A retiring lease allows no new work.
 func (m *mandate) set(epoch uint64, d time.Duration, retiring bool) {
 	m.lease.Store(&lease{epoch, time.Now().Add(d), retiring})
 }
 
-// ruled starts a proxy under a decree of epoch 1, with a lease of it.
+// ruled starts a proxy with a decree and a write lease for epoch 1. The returned function publishes
+// a new decree.
 func ruled(t *testing.T, change func(*settings)) (*proxy, *mandate, func(epoch uint64, leader bool)) {
 	t.Helper()
 	m := &mandate{}
@@ -79,7 +80,7 @@ func newSessionState(err error) string {
 	return ""
 }
 
-// Without a lease nothing is written; reads go on where followers may serve them.
+// Without a write lease nothing is written, but followers still serve reads.
 func TestNoLeaseNoWrite(t *testing.T) {
 	t.Parallel()
 	p, m, _ := ruled(t, nil)
@@ -106,7 +107,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	if got := exec("/* lsnproxy: consistency=strong */ select count(*) from leased"); got != "57P03" {
 		t.Errorf("a strong read without a lease: %q, want 57P03", got)
 	}
-	m.set(1, time.Hour, true) // held while the lease is on its way out, and on its way back
+	m.set(1, time.Hour, true) // a write waits while the lease is retiring, until it is renewed
 	done := make(chan string)
 	go func() { _, err := conn.Exec(ctx, "insert into leased values (2)"); done <- newSessionState(err) }()
 	time.Sleep(50 * time.Millisecond)
@@ -121,8 +122,8 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	}
 }
 
-// A decree without a leader ends what runs when the lease is over, and what begins
-// later waits for the next.
+// After a decree without a leader, running transactions end when the write lease expires. Sessions
+// continue under the next decree.
 func TestDecreeEndsTransactions(t *testing.T) {
 	t.Parallel()
 	p, m, rule := ruled(t, nil)
@@ -178,7 +179,8 @@ func TestDecreeEndsTransactions(t *testing.T) {
 	}
 }
 
-// As long as the lease lasts, transactions come to their end, and nobody sees an error.
+// While the write lease lasts, open transactions finish after a new decree, and no client sees an
+// error.
 func TestDecreeDrains(t *testing.T) {
 	t.Parallel()
 	p, m, rule := ruled(t, func(s *settings) { s.session.LeaderWait = 20 * time.Second })
@@ -216,8 +218,8 @@ func TestDecreeDrains(t *testing.T) {
 	}
 }
 
-// Who stands in line for a connection to a leader that is none any more goes on at once:
-// a server that is cut off may let nobody in for as long as it takes to find that out.
+// A session that is waiting for a connection to a former leader stops waiting at once. An
+// unreachable server could otherwise block it until the connection attempt times out.
 func TestLineForOldLeader(t *testing.T) {
 	t.Parallel()
 	p, m, rule := ruled(t, func(s *settings) { s.pool.Limits.Size = 1 })
@@ -242,7 +244,7 @@ func TestLineForOldLeader(t *testing.T) {
 	}
 }
 
-// waiting is how many stand in line for a connection.
+// waiting returns the number of sessions that are waiting for a connection.
 func waiting(p *proxy) (n int) {
 	for _, g := range p.pool.Stat() {
 		n += g.Waiting
@@ -250,8 +252,8 @@ func waiting(p *proxy) (n int) {
 	return n
 }
 
-// An answer that comes when the lease is over is not passed on as a success: the
-// server may have been replaced.
+// A response that arrives after the write lease has expired is not reported as a success, because
+// the leader may have been replaced.
 func TestAnswerAfterLease(t *testing.T) {
 	t.Parallel()
 	p, m, _ := ruled(t, nil)
@@ -274,7 +276,7 @@ func TestAnswerAfterLease(t *testing.T) {
 	}
 }
 
-// awaitStatement waits until a statement with this text runs on the leader.
+// awaitStatement waits until a statement that contains part is running on the leader.
 func awaitStatement(t *testing.T, part string) {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), "postgres://postgres@"+lent(t).Leader().Addr()+"/postgres?sslmode=disable")
@@ -289,8 +291,8 @@ func awaitStatement(t *testing.T, part string) {
 	})
 }
 
-// Where the servers themselves say who leads, what runs on an old leader is cut
-// when another is found, though the old one lives and would go on.
+// Without a write lease, connections to a former leader are closed when another server is promoted,
+// even though the former leader is still running.
 func TestOldLeaderLeft(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -322,8 +324,8 @@ func TestOldLeaderLeft(t *testing.T) {
 	}
 }
 
-// A cancel request that reaches another proxy than the session's finds it all the
-// same, and nobody else.
+// A cancel request that reaches another proxy is forwarded, and cancels the statement only if its
+// key matches.
 func TestCancelElsewhere(t *testing.T) {
 	t.Parallel()
 	var there *proxy
