@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// leave holds the ways in which a client can disconnect.
-var leave = map[string]func(*raw){
+// disconnectMethods holds the ways in which a client can disconnect.
+var disconnectMethods = map[string]func(*raw){
 	"closed":     func(r *raw) { _ = r.conn.Close() },
 	"reset":      func(r *raw) { _ = r.conn.(*net.TCPConn).SetLinger(0); _ = r.conn.Close() },
 	"said so":    func(r *raw) { r.Send(&pgproto3.Terminate{}); r.flush(); _ = r.conn.Close() },
@@ -38,7 +38,7 @@ func TestClientGone(t *testing.T) {
 		"copy blocked":  {"begin", "copy blocked from stdin"},
 		"behind a lock": {"begin", "insert into blocked values (1)"},
 	} {
-		for how, leave := range leave {
+		for how, leave := range disconnectMethods {
 			if how == "pipelining" && strings.HasPrefix(name, "copy") {
 				continue // the pipelined Query would arrive inside the COPY
 			}
@@ -59,7 +59,7 @@ func TestClientGone(t *testing.T) {
 				begun := time.Now()
 				leave(r)
 				must(t, p.connect(t, ""), "begin", "update left_behind set i = 3", "rollback")
-				eventually(t, "no server works for nobody", func() bool { return active(t, "gone") == 0 })
+				eventually(t, "the abandoned statement ends", func() bool { return active(t, "gone") == 0 })
 				if took := time.Since(begun); took > 20*time.Second {
 					t.Errorf("it took %v", took)
 				}
@@ -100,7 +100,7 @@ func TestWriteOutlivesClient(t *testing.T) {
 		"commit":   {"begin", "insert into outlives values (100 + %d)", "commit"},
 		"together": {"begin; insert into outlives values (100 + %d); commit"},
 	} {
-		for how, leave := range leave {
+		for how, leave := range disconnectMethods {
 			if how == "pipelining" {
 				continue
 			}

@@ -80,7 +80,7 @@ func TestCancelNeverHitsAnother(t *testing.T) {
 			}
 		case "57014":
 			cancelled++
-			must2(t, target.Exec)
+			rollBackAfterCancel(t, target.Exec)
 		default:
 			t.Fatal(err)
 		}
@@ -92,9 +92,9 @@ func TestCancelNeverHitsAnother(t *testing.T) {
 	t.Logf("%d statements cancelled", cancelled)
 }
 
-// must2 rolls back the transaction that a cancelled statement left failed. It retries, because a
+// rollBackAfterCancel rolls back the transaction that a cancelled statement left failed. It retries, because a
 // late cancel request may hit the ROLLBACK too.
-func must2[T any](t *testing.T, exec func(context.Context, string, ...any) (T, error)) {
+func rollBackAfterCancel[T any](t *testing.T, exec func(context.Context, string, ...any) (T, error)) {
 	t.Helper()
 	for {
 		if _, err := exec(t.Context(), "rollback"); code(err) != "57014" {
@@ -130,9 +130,9 @@ func TestWrongCancelKey(t *testing.T) {
 	}
 }
 
-// TestCancelIsOver checks that once the proxy has closed a cancel request's connection, the request
+// TestCancelDoesNotHitLaterStatement checks that once the proxy has closed a cancel request's connection, the request
 // cannot hit a later statement, even in a pinned session.
-func TestCancelIsOver(t *testing.T) {
+func TestCancelDoesNotHitLaterStatement(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)

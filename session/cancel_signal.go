@@ -123,34 +123,34 @@ type homeQuery struct {
 }
 
 // Run implements reactor.Runner. It runs on the event loop of the owner and the connection.
-func (v *homeQuery) Run(*reactor.Task) {
+func (q *homeQuery) Run(*reactor.Task) {
 	notified := false
-	code, err := v.exec(func() {
+	code, err := q.exec(func() {
 		if !notified {
 			notified = true
-			v.onStarted()
+			q.onStarted()
 		}
 	})
 	switch {
 	case err != nil:
-		v.group.Destroy(v.conn)
-		v.owner.handleHomeConnLost(v.conn.PID(), code == sqlstate.AdminShutdown)
+		q.group.Destroy(q.conn)
+		q.owner.handleHomeConnLost(q.conn.PID(), code == sqlstate.AdminShutdown)
 	default:
-		v.conn.Statements.Unnamed = 0
-		v.group.Release(v.conn)
+		q.conn.Statements.Unnamed = 0
+		q.group.Release(q.conn)
 		if code == sqlstate.QueryCanceled {
-			v.owner.cancelQuery(0, func() {})
+			q.owner.cancelQuery(0, func() {})
 		}
 	}
 	if !notified {
-		v.onStarted()
+		q.onStarted()
 	}
 }
 
 // exec runs the query and returns the SQLSTATE of the server's error, if any. A non-nil err means
 // that the connection is no longer usable.
-func (v *homeQuery) exec(onStarted func()) (code string, err error) {
-	if _, err := v.conn.Net.Write(wire.AppendQuery(nil, v.sql)); err != nil {
+func (q *homeQuery) exec(onStarted func()) (code string, err error) {
+	if _, err := q.conn.Net.Write(wire.AppendQuery(nil, q.sql)); err != nil {
 		return "", err
 	}
 	var in []byte
@@ -161,7 +161,7 @@ func (v *homeQuery) exec(onStarted func()) (code string, err error) {
 			return code, wire.ErrFraming
 		}
 		if !ok || size > len(in) {
-			n, err := v.conn.Net.Read(space)
+			n, err := q.conn.Net.Read(space)
 			if in = append(in, space[:n]...); err != nil {
 				return code, err
 			}

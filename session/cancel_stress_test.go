@@ -84,7 +84,7 @@ func TestCancelStress(t *testing.T) {
 		t.Error("nothing was cancelled")
 	}
 	for _, x := range targets {
-		x.runsLong(t, lent(t))
+		x.expectLongStatementCancelled(t, lent(t))
 	}
 }
 
@@ -119,8 +119,8 @@ func (x *target) run(ctx context.Context, sql string) error {
 	}
 }
 
-// runsLong checks that a single request cancels a statement that would run for a minute.
-func (x *target) runsLong(t *testing.T, c *pgcluster.Cluster) {
+// expectLongStatementCancelled checks that a single request cancels a statement that would run for a minute.
+func (x *target) expectLongStatementCancelled(t *testing.T, c *pgcluster.Cluster) {
 	t.Helper()
 	done := make(chan error, 1)
 	go func() { // ends with the statement, which is waited for

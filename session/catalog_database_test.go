@@ -52,7 +52,7 @@ func TestCreateDatabase(t *testing.T) {
 	pgtest.Must(t, err)
 	defer direct.Close(t.Context())
 	copied := func(how string) { // PostgreSQL waits 5 s for other connections, too short on a busy machine
-		eventually(t, "copied past the proxy: "+how, func() bool { return errorCode(t, direct, how) != "55006" })
+		eventually(t, "copied on a direct connection: "+how, func() bool { return errorCode(t, direct, how) != "55006" })
 		must(t, direct, "drop database copied")
 	}
 	copied("create database copied")

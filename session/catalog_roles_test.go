@@ -25,16 +25,16 @@ func TestLookupsOutliveRoles(t *testing.T) {
 			defer must(t, leader, "drop role if exists passing")
 			must(t, p.connect(t, "dbname=lookups&user=passing"), "select")
 			must(t, leader, end, "grant connect on database lookups to staying")
-			readSoon(t, staying, fmt.Sprintf("made_%d", i))
+			expectNewTableOnFollower(t, staying, fmt.Sprintf("made_%d", i))
 			must(t, leader, "grant connect on database lookups to public")
 		})
 	}
 	must(t, leader, "alter role staying nologin") // open sessions continue, and only the monitor role can load the catalog
-	readSoon(t, staying, "made_past_all")
+	expectNewTableOnFollower(t, staying, "made_past_all")
 }
 
-// readSoon creates a table and checks that a follower serves a read of it within a few seconds.
-func readSoon(t *testing.T, conn *pgx.Conn, table string) {
+// expectNewTableOnFollower creates a table and checks that a follower serves a read of it within a few seconds.
+func expectNewTableOnFollower(t *testing.T, conn *pgx.Conn, table string) {
 	t.Helper()
 	must(t, conn, "create table "+table+"(i int)")
 	eventuallyWithin(t, 8*time.Second, table+" read on a follower", func() bool {

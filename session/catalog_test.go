@@ -15,7 +15,7 @@ import (
 
 // The catalog can be loaded from a follower. The role is limited to two connections per server, and
 // its sessions use those on the leader.
-func TestDefinitionsAreLookedUpOnAFollower(t *testing.T) {
+func TestCatalogLoadsFromFollower(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -32,7 +32,7 @@ func TestDefinitionsAreLookedUpOnAFollower(t *testing.T) {
 
 // The catalog is reloaded after a transaction with DDL has ended. Before that, other sessions
 // cannot see the change.
-func TestDefinitionsOfATransaction(t *testing.T) {
+func TestCatalogReloadsAfterTransaction(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -57,7 +57,7 @@ func TestDefinitionsOfATransaction(t *testing.T) {
 }
 
 // A transaction that has locked a table does not block catalog loads.
-func TestDefinitionsWhileATableIsLocked(t *testing.T) {
+func TestCatalogLoadsWhileTableIsLocked(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -72,7 +72,7 @@ func TestDefinitionsWhileATableIsLocked(t *testing.T) {
 }
 
 // Dropping an object, such as a temporary table, does not invalidate the rest of the catalog.
-func TestDefinitionsOutliveDrop(t *testing.T) {
+func TestCatalogSurvivesDrop(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -132,7 +132,7 @@ func TestUnknownFunctionsLeaveNothingToOthers(t *testing.T) {
 
 // A write can create session state through code that the statement does not name: triggers, rules,
 // defaults, and the triggers of tables reached through a foreign key, a view or partitioning.
-func TestWhatWritingLeavesBehind(t *testing.T) {
+func TestSessionStateCreatedByWrites(t *testing.T) {
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
 	admin := p.connect(t, "default_query_exec_mode=simple_protocol")
@@ -186,7 +186,7 @@ func TestWhatWritingLeavesBehind(t *testing.T) {
 
 // In a database with many relations, the proxy looks up only the relations that statements name,
 // and their dependencies.
-func TestDefinitionsOfLargeDatabase(t *testing.T) {
+func TestCatalogOfLargeDatabase(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -230,7 +230,7 @@ func TestDefinitionsOfLargeDatabase(t *testing.T) {
 }
 
 // A burst of statements waits for the first catalog, and is served without it after a timeout.
-func TestRushBeforeTheFirstCatalog(t *testing.T) {
+func TestBurstBeforeFirstCatalog(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
 	p := startProxy(t, c, nil)

@@ -81,8 +81,8 @@ func (s *session) saveUnresolved() {
 		if s.unresolved == nil {
 			s.unresolved = &unresolvedStatements{texts: make(map[string]unresolvedInfo)}
 		}
-		for text, known := range c.unresolved {
-			if !s.unresolved.add(text, known) {
+		for text, info := range c.unresolved {
+			if !s.unresolved.add(text, info) {
 				s.recordUnresolvedOverflow(text)
 			}
 		}
@@ -100,7 +100,7 @@ func (s *session) saveUnresolved() {
 }
 
 // add stores a statement's text, and reports whether it fit within the size limit.
-func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
+func (u *unresolvedStatements) add(text string, info unresolvedInfo) bool {
 	u.endedWithDiscardAll = false
 	if _, ok := u.texts[text]; ok {
 		return true
@@ -108,7 +108,7 @@ func (u *unresolvedStatements) add(text string, known unresolvedInfo) bool {
 	if u.size+len(text) > maxQueryLen {
 		return false
 	}
-	u.texts[text] = known
+	u.texts[text] = info
 	u.size += len(text)
 	return true
 }
@@ -150,13 +150,13 @@ func (s *session) clearUnresolved() {
 // catalog and then querying the server. It releases the connection if nothing pins it. It does
 // nothing while the catalog is still awaited.
 func (s *session) resolveStatements() error {
-	u, known := s.unresolved, s.db.LastLoad()
-	if known.Load < u.catalogLoad && time.Now().Before(u.deadline) {
+	u, load := s.unresolved, s.db.LastLoad()
+	if load.Load < u.catalogLoad && time.Now().Before(u.deadline) {
 		return nil
 	}
-	class := s.classifyUnresolved(u, known.Catalog)
+	class := s.classifyUnresolved(u, load.Catalog)
 	if class.Unseen != "" && time.Now().Before(u.deadline) {
-		u.catalogLoad = known.Load + 1
+		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
 		return s.resolveStatements()
 	}
@@ -189,7 +189,7 @@ func (s *session) resolveStatements() error {
 
 // classifyUnresolved returns the combined class of all unresolved statements under the given
 // catalog.
-func (s *session) classifyUnresolved(u *unresolvedStatements, known *route.Catalog) *route.Class {
+func (s *session) classifyUnresolved(u *unresolvedStatements, catalog *route.Catalog) *route.Class {
 	var all batch
 	read := 0
 	for text, info := range u.texts {
@@ -197,7 +197,7 @@ func (s *session) classifyUnresolved(u *unresolvedStatements, known *route.Catal
 			s.task.Yield()
 			read = 0
 		}
-		c := route.Classify([]byte(text), info.standardStrings, known)
+		c := route.Classify([]byte(text), info.standardStrings, catalog)
 		c.Schema, c.Defaults = c.Schema && !info.changesSchema, c.Defaults && !info.changesDefaults
 		all.mergeClass(c)
 	}
@@ -234,17 +234,17 @@ func (s *session) resolveAfterConnLoss() error {
 	defer s.db.RemoveWaiter(s)
 	var class *route.Class
 	for class == nil || class.Unseen != "" {
-		known, expired := s.db.LastLoad(), !time.Now().Before(u.deadline)
-		if known.Load < u.catalogLoad && !expired {
+		load, expired := s.db.LastLoad(), !time.Now().Before(u.deadline)
+		if load.Load < u.catalogLoad && !expired {
 			if s.task.Wait(u.deadline)&reactor.Closed != 0 {
 				return errProxyShuttingDown
 			}
 			continue
 		}
-		if class = s.classifyUnresolved(u, known.Catalog); expired {
+		if class = s.classifyUnresolved(u, load.Catalog); expired {
 			break
 		}
-		u.catalogLoad = known.Load + 1
+		u.catalogLoad = load.Load + 1
 		s.db.LoadRelations(class)
 	}
 	s.unresolvedOnLostConn = nil
@@ -262,7 +262,7 @@ func (u *unresolvedStatements) leftSessionState(class *route.Class) bool {
 
 // errSessionStateLost ends a session whose state was lost with its server connection.
 var errSessionStateLost = func() *wire.Error {
-	told := connLossError(nil, nil)
-	told.Severity = "FATAL"
-	return told
+	e := connLossError(nil, nil)
+	e.Severity = "FATAL"
+	return e
 }()

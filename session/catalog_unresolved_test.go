@@ -45,7 +45,7 @@ func TestSettingsOfNewFunctions(t *testing.T) {
 }
 
 // Both the session that runs DDL continuously and a session that only reads are served.
-func TestDefinitionsThatKeepChanging(t *testing.T) {
+func TestContinuousDDL(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
@@ -61,7 +61,7 @@ func TestDefinitionsThatKeepChanging(t *testing.T) {
 
 // When a connection with unresolved statements is lost, the session ends if they created session
 // state, and continues otherwise.
-func TestLossInDoubt(t *testing.T) {
+func TestConnLossWithUnresolvedStatements(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
 	p.awaitFollowers(t, 2)
@@ -108,20 +108,20 @@ func TestLossInDoubt(t *testing.T) {
 			must(t, locker, "rollback")
 			got := ""
 			if c.last != "" {
-				got = one.fate() + "; "
+				got = one.readOutcome() + "; "
 			}
 			one.SendQuery(&pgproto3.Query{String: "select 1"})
 			one.flush()
-			if got += one.fate(); got != c.want {
+			if got += one.readOutcome(); got != c.want {
 				t.Errorf("%s, want %s", got, c.want)
 			}
 		})
 	}
 }
 
-// fate reads the response to a Query, and returns its command tag, or the severity and SQLSTATE of
+// readOutcome reads the response to a Query, and returns its command tag, or the severity and SQLSTATE of
 // its error.
-func (r *raw) fate() (fate string) {
+func (r *raw) readOutcome() (fate string) {
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	for {
 		msg, err := r.Receive()

@@ -62,12 +62,12 @@ func TestReadYourWritesWithReplayPauses(t *testing.T) {
 		return pauseAtRandom(ctx, c)
 	}})
 	demandClean(t, r)
-	if st := p.server.Stat(); st.Waits == 0 || isReadKind(st.Reads[1:]) == 0 {
+	if st := p.server.Stat(); st.Waits == 0 || sumCounts(st.Reads[1:]) == 0 {
 		t.Errorf("nothing was put to the test: %+v", st)
 	}
 }
 
-func isReadKind(by []uint64) (n uint64) {
+func sumCounts(by []uint64) (n uint64) {
 	for _, x := range by {
 		n += x
 	}

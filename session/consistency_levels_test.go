@@ -17,8 +17,8 @@ var levels = []struct {
 	name         string
 	keeps, lacks []history.Guarantee
 }{
-	{"leader", everything, nil},
-	{"strong", everything, nil},
+	{"leader", allGuarantees, nil},
+	{"strong", allGuarantees, nil},
 	{"auto", []history.Guarantee{history.Written, history.Bounded, history.Session, history.Service}, nil},
 	{
 		"service",
@@ -42,13 +42,13 @@ var levels = []struct {
 	},
 }
 
-var everything = []history.Guarantee{
+var allGuarantees = []history.Guarantee{
 	history.Written, history.Bounded, history.Session, history.Service, history.Linearizable,
 }
 
-// atLevel returns the options for a history at one level through the given proxies. Sessions move
+// historyOptionsForLevel returns the options for a history at one level through the given proxies. Sessions move
 // between the proxies with their tokens, and a quarter of them only read.
-func atLevel(level string, proxies []*proxy) history.Options {
+func historyOptionsForLevel(level string, proxies []*proxy) history.Options {
 	o := history.Options{
 		Sessions: 32, Readers: 8,
 		Params:    map[string]string{"lsnproxy.consistency": level},
@@ -86,7 +86,7 @@ func TestGuarantees(t *testing.T) {
 	}
 	for _, level := range levels {
 		t.Run(level.name, func(t *testing.T) {
-			o := atLevel(level.name, proxies[:2])
+			o := historyOptionsForLevel(level.name, proxies[:2])
 			o.Pairs = 16
 			o.Ready = func(ctx context.Context) error {
 				for _, p := range proxies {

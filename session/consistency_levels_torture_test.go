@@ -26,10 +26,10 @@ var levelTime = flag.Duration("level.time", 2*time.Minute, "how long to try each
 func TestTortureLevels(t *testing.T) {
 	var table strings.Builder
 	table.WriteString("| level | sessions | writes | reads |")
-	for _, g := range everything {
+	for _, g := range allGuarantees {
 		fmt.Fprintf(&table, " %v |", g)
 	}
-	table.WriteString("\n|---|--:|--:|--:|" + strings.Repeat("--:|", len(everything)) + "\n")
+	table.WriteString("\n|---|--:|--:|--:|" + strings.Repeat("--:|", len(allGuarantees)) + "\n")
 	defer func() { t.Logf("operations and violations; what a level guarantees is in stars\n%s", table.String()) }()
 
 	for _, level := range levels {
@@ -46,14 +46,14 @@ func TestTortureLevels(t *testing.T) {
 				p.awaitFollowers(t, 2)
 				proxies = append(proxies, p)
 			}
-			o := atLevel(level.name, proxies)
+			o := historyOptionsForLevel(level.name, proxies)
 			o.Duration, o.Ready = *levelTime, c.WaitStreaming
 			o.Bound = 50 * time.Millisecond
 			if level.name == "bounded" {
 				o.Params["lsnproxy.staleness"] = "50ms"
 			}
 			happened := make(map[string]int)
-			o.Meanwhile = func(ctx context.Context) error { return disturb(ctx, c, proxies, happened) }
+			o.Meanwhile = func(ctx context.Context) error { return injectFaults(ctx, c, proxies, happened) }
 			r, err := history.Run(t.Context(), o)
 			if err != nil {
 				t.Fatal(err)
@@ -72,12 +72,12 @@ func TestTortureLevels(t *testing.T) {
 				}
 			}
 			for code, n := range r.Errors {
-				if !slices.Contains(excusable, code) {
+				if !slices.Contains(expectedFaultCodes, code) {
 					t.Errorf("%d times %s: %s", n, code, r.Samples[code])
 				}
 			}
 			for _, p := range proxies {
-				if st := p.server.Stat(); st.Waits == 0 && level.name != "leader" && level.name != "eventual" || isReadKind(st.Reads[1:]) == 0 && level.name != "leader" {
+				if st := p.server.Stat(); st.Waits == 0 && level.name != "leader" && level.name != "eventual" || sumCounts(st.Reads[1:]) == 0 && level.name != "leader" {
 					t.Errorf("nothing was put to the test: %+v", st)
 				}
 			}
@@ -85,9 +85,9 @@ func TestTortureLevels(t *testing.T) {
 	}
 }
 
-// excusable lists the SQLSTATEs that a session may get when a connection is reset or a follower is
+// expectedFaultCodes lists the SQLSTATEs that a session may get when a connection is reset or a follower is
 // killed.
-var excusable = []string{
+var expectedFaultCodes = []string{
 	"08006", // a transaction lost its connection
 	"08007", // the connection was lost and the commit status is unknown
 	"57P01", // the follower of a read-only transaction stopped
@@ -97,7 +97,7 @@ var excusable = []string{
 // row formats a level's violation counts as one row of a Markdown table.
 func row(level string, keeps []history.Guarantee, r *history.Result) string {
 	line := fmt.Sprintf("| %s | %d | %d | %d |", level, r.Sessions, r.Writes, r.Reads)
-	for _, g := range everything {
+	for _, g := range allGuarantees {
 		cell := fmt.Sprint(r.Against(g))
 		if slices.Contains(keeps, g) {
 			cell = "**" + cell + "**"
@@ -107,9 +107,9 @@ func row(level string, keeps []history.Guarantee, r *history.Result) string {
 	return line + "\n"
 }
 
-// disturb injects random faults one at a time until ctx ends, and counts them in happened. It
+// injectFaults injects random faults one at a time until ctx ends, and counts them in happened. It
 // leaves the cluster healthy.
-func disturb(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, happened map[string]int) error {
+func injectFaults(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, happened map[string]int) error {
 	whole := context.WithoutCancel(ctx)
 	for ctx.Err() == nil {
 		f := c.Followers()[rand.IntN(len(c.Followers()))]
@@ -120,49 +120,49 @@ func disturb(ctx context.Context, c *pgcluster.Cluster, proxies []*proxy, happen
 		switch rand.IntN(8) {
 		case 0:
 			what = "a follower applies late"
-			err = f.SetApplyDelay(whole, some(200*time.Millisecond))
-			wait(ctx, some(3*time.Second))
+			err = f.SetApplyDelay(whole, randomDuration(200*time.Millisecond))
+			wait(ctx, randomDuration(3*time.Second))
 			err = errors.Join(err, f.SetApplyDelay(whole, 0))
 		case 1:
 			what = "replay pauses"
 			err = f.PauseReplay(whole)
-			wait(ctx, some(400*time.Millisecond))
+			wait(ctx, randomDuration(400*time.Millisecond))
 			err = errors.Join(err, f.ResumeReplay(whole))
 		case 2:
 			what = "replay pauses until the follower is switched out by lag"
 			err = f.PauseReplay(whole)
-			wait(ctx, time.Second+some(time.Second))
+			wait(ctx, time.Second+randomDuration(time.Second))
 			err = errors.Join(err, f.ResumeReplay(whole))
 		case 3:
 			what = "a follower is killed and starts again"
 			err = f.Kill()
-			wait(ctx, some(time.Second))
+			wait(ctx, randomDuration(time.Second))
 			err = errors.Join(err, f.Start(whole))
 		case 4:
 			what = "the network between a proxy and a server is slow"
-			link.SetDelay(some(20 * time.Millisecond))
-			wait(ctx, some(3*time.Second))
+			link.SetDelay(randomDuration(20 * time.Millisecond))
+			wait(ctx, randomDuration(3*time.Second))
 			err = link.Heal()
 		case 5:
 			what = "the network before the leader is slow, for replication too"
-			c.Leader().Network().SetDelay(some(20 * time.Millisecond))
-			wait(ctx, some(2*time.Second))
+			c.Leader().Network().SetDelay(randomDuration(20 * time.Millisecond))
+			wait(ctx, randomDuration(2*time.Second))
 			err = c.Leader().Network().Heal()
 		case 6:
 			what = "the connections between a proxy and a server are reset"
 			link.Reset()
 		case 7:
 			what = "nothing"
-			wait(ctx, some(2*time.Second))
+			wait(ctx, randomDuration(2*time.Second))
 		}
 		if err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
 		happened[what]++
-		wait(ctx, some(300*time.Millisecond))
+		wait(ctx, randomDuration(300*time.Millisecond))
 	}
 	return nil
 }
 
-// some returns a random positive duration of at most d.
-func some(d time.Duration) time.Duration { return rand.N(d) + 1 }
+// randomDuration returns a random positive duration of at most d.
+func randomDuration(d time.Duration) time.Duration { return rand.N(d) + 1 }

@@ -61,7 +61,7 @@ func tortureTables(t *testing.T, levels []tableLevel, clients, proxies int, stre
 	o.Meanwhile = func(ctx context.Context, sleep func(time.Duration)) error {
 		// The faults take time too, so the failovers are further apart than a sixth of the run.
 		for slept := time.Duration(0); ; {
-			pause := some(2 * time.Second)
+			pause := randomDuration(2 * time.Second)
 			if sleep(pause); ctx.Err() != nil {
 				return nil
 			}
@@ -94,7 +94,7 @@ func tortureJoiningProxy(t *testing.T, stream bool) {
 	o := c.options(tableLevels[:1], 16)
 	o.Seed, o.Duration, o.Addresses = *tablesSeed, *tablesTime, []string{first.addr, link.Addr()}
 	o.Meanwhile = func(ctx context.Context, _ func(time.Duration)) error {
-		for ; ctx.Err() == nil; wait(ctx, some(time.Second)) {
+		for ; ctx.Err() == nil; wait(ctx, randomDuration(time.Second)) {
 			if first.board.View().AloneUntil == 0 {
 				continue
 			}
@@ -102,7 +102,7 @@ func tortureJoiningProxy(t *testing.T, stream bool) {
 			t.Run("second", func(t *testing.T) { // the proxy stops when the subtest ends
 				link.Lead(c.startProxy(t, configure).addr)
 				link.Reset()
-				wait(ctx, time.Second+some(time.Second))
+				wait(ctx, time.Second+randomDuration(time.Second))
 				link.Lead(first.addr)
 				link.Reset()
 			})
@@ -124,26 +124,26 @@ func (c *tableCluster) injectFault(ctx context.Context, link *pgcluster.Link) er
 	case 0:
 		c.faults["replay paused"]++
 		err := follower.PauseReplay(always)
-		wait(ctx, some(500*time.Millisecond))
+		wait(ctx, randomDuration(500*time.Millisecond))
 		return errors.Join(err, follower.ResumeReplay(always))
 	case 1:
 		c.faults["follower far behind"]++
-		err := follower.SetApplyDelay(always, tableApplyDelay+some(time.Second))
-		wait(ctx, some(2*time.Second))
+		err := follower.SetApplyDelay(always, tableApplyDelay+randomDuration(time.Second))
+		wait(ctx, randomDuration(2*time.Second))
 		return errors.Join(err, follower.SetApplyDelay(always, tableApplyDelay))
 	case 2:
 		c.faults["follower killed"]++
 		return errors.Join(follower.Kill(), follower.Start(always))
 	case 3:
 		c.faults["slow link"]++
-		link.SetDelay(some(20 * time.Millisecond))
-		wait(ctx, some(2*time.Second))
+		link.SetDelay(randomDuration(20 * time.Millisecond))
+		wait(ctx, randomDuration(2*time.Second))
 		return link.Heal()
 	case 4:
 		c.faults["link reset"]++
 		link.Reset()
 		return nil
 	default:
-		return c.interruptStream(ctx, some(time.Second), n == 5)
+		return c.interruptStream(ctx, randomDuration(time.Second), n == 5)
 	}
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// corners are conversations with errors, pipelining and interruptions at awkward points. They are
+// cornerCases are conversations with errors, pipelining and interruptions at awkward points. They are
 // run like those of equivalence_test.go.
-var corners = map[string][]turn{
+var cornerCases = map[string][]turn{
 	"parse of a known text, flush": {
 		flight(parse("e1", "select 11"), sync),
 		flight(parse("e2", "select 11"), flushMsg).till("ParseComplete"), flight(sync),
@@ -117,9 +117,9 @@ func inOne(sql string) []pgproto3.FrontendMessage {
 	return []pgproto3.FrontendMessage{parse("", sql), bind("", ""), execute("", 0)}
 }
 
-// longCorners are conversations with messages that are too long for the proxy to buffer, or that
+// longMessageCases are conversations with messages that are too long for the proxy to buffer, or that
 // pause in the middle of a message.
-var longCorners = map[string][]turn{
+var longMessageCases = map[string][]turn{
 	"copy fails while a CopyData is half sent": func() []turn {
 		// The second half contains a Query that would create a table if it were parsed as a
 		// message.
@@ -185,6 +185,6 @@ var longCorners = map[string][]turn{
 // protocol's corner cases.
 func TestSameAsDirectInCorners(t *testing.T) {
 	t.Parallel()
-	sameAsDirect(t, corners)
-	sameAsDirect(t, longCorners)
+	sameAsDirect(t, cornerCases)
+	sameAsDirect(t, longMessageCases)
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// shortcutStage holds the servers on which scenes (scripts for several sessions) are played: a
+// sceneEnv holds the servers on which scenes (scripts for several sessions) are played: a
 // reference server that is used directly, and a cluster that is used through proxies.
-type shortcutStage struct {
+type sceneEnv struct {
 	oracle  *pgcluster.Node
 	cluster *pgcluster.Cluster
 	change  func(*settings) // adjusts the proxy's settings; may be nil
@@ -21,8 +21,8 @@ type shortcutStage struct {
 	only    []string        // the standard topics to include; nil means all
 }
 
-func newStage(t *testing.T) shortcutStage {
-	return shortcutStage{
+func newStage(t *testing.T) sceneEnv {
+	return sceneEnv{
 		oracle:  pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
 		cluster: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings, Followers: 2}),
 	}
@@ -37,7 +37,7 @@ type stepAction struct {
 // play plays a scene on the reference server and through a proxy, and returns the first difference.
 // The proxy is new, so that only the scene determines the state of its connections. unplayable is
 // set if the scene fails on the reference server.
-func (st shortcutStage) play(t *testing.T, scene equivalence.Scene, a stepAction) (diff *equivalence.Difference, unplayable error) {
+func (st sceneEnv) play(t *testing.T, scene equivalence.Scene, a stepAction) (diff *equivalence.Difference, unplayable error) {
 	t.Helper()
 	for _, n := range []*pgcluster.Node{st.oracle, st.cluster.Nodes()[0]} {
 		if err := scene.Reset(t.Context(), n.URL("postgres")); err != nil {
@@ -62,7 +62,7 @@ func (st shortcutStage) play(t *testing.T, scene equivalence.Scene, a stepAction
 }
 
 // startProxy starts a proxy for one scene.
-func (st shortcutStage) startProxy(t *testing.T, a stepAction) *proxy {
+func (st sceneEnv) startProxy(t *testing.T, a stepAction) *proxy {
 	p := startProxy(t, st.cluster, func(s *settings) {
 		s.pool.Size = a.pool
 		s.session.Statements = 5 // so that statements are evicted all the time
@@ -79,7 +79,7 @@ func (st shortcutStage) startProxy(t *testing.T, a stepAction) *proxy {
 }
 
 // demandSame plays a scene, and fails the test with a minimized scene if the responses differ.
-func (st shortcutStage) demandSame(t *testing.T, scene equivalence.Scene, a stepAction) {
+func (st sceneEnv) demandSame(t *testing.T, scene equivalence.Scene, a stepAction) {
 	t.Helper()
 	diff, err := st.play(t, scene, a)
 	if err != nil {
@@ -109,7 +109,7 @@ func playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
 	return newStage(t).playScenes(t, seed, steps, statements)
 }
 
-func (st shortcutStage) playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
+func (st sceneEnv) playScenes(t *testing.T, seed uint64, steps, statements int) (played int) {
 	acts := []stepAction{{20, false}, {1, true}, {2, true}, {20, true}}
 	for n := 0; played < statements && !t.Failed(); n++ {
 		a := acts[n%len(acts)]

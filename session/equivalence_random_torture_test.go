@@ -25,14 +25,14 @@ func TestTortureRandomSessions(t *testing.T) {
 	if *randomOnly != "" {
 		st.only = strings.Split(*randomOnly, ",")
 	}
-	torture(t, st)
+	playRandomScenes(t, st)
 }
 
 // TestTortureRandomSessionsOverTLS plays random scenes with TLS and passwords on both sides of the
 // proxy.
-func TestTortureRandomSessionsOverTLS(t *testing.T) { torture(t, newSecureStage(t)) }
+func TestTortureRandomSessionsOverTLS(t *testing.T) { playRandomScenes(t, newTLSSceneEnv(t)) }
 
-func torture(t *testing.T, st shortcutStage) {
+func playRandomScenes(t *testing.T, st sceneEnv) {
 	seed := *randomSeed
 	if seed == 0 {
 		seed = rand.Uint64N(1 << 40)

@@ -17,9 +17,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// tunnel accepts cleartext connections and forwards each to addr over TLS. It returns its listening
+// startTLSTunnel accepts cleartext connections and forwards each to addr over TLS. It returns its listening
 // address.
-func tunnel(t testing.TB, addr string) string {
+func startTLSTunnel(t testing.TB, addr string) string {
 	t.Helper()
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -41,15 +41,15 @@ func tunnel(t testing.TB, addr string) string {
 				}
 				return
 			}
-			all.Go(func() { dig(near, addr) })
+			all.Go(func() { forwardOverTLS(near, addr) })
 		}
 	})
 	return ln.Addr().String()
 }
 
-// dig forwards one connection over TLS until both sides have closed. If the proxy requires a
+// forwardOverTLS forwards one connection over TLS until both sides have closed. If the proxy requires a
 // password, it authenticates as the superuser.
-func dig(near net.Conn, addr string) {
+func forwardOverTLS(near net.Conn, addr string) {
 	defer func() { _ = near.Close() }()
 	below, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -57,7 +57,7 @@ func dig(near net.Conn, addr string) {
 	}
 	defer func() { _ = below.Close() }()
 	far := tls.Client(below, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"postgresql"}})
-	if err := proveThrough(near, far); err != nil {
+	if err := forwardLogin(near, far); err != nil {
 		return
 	}
 	var up groups.WaitGroup
@@ -71,9 +71,9 @@ func dig(near net.Conn, addr string) {
 	up.Wait()
 }
 
-// proveThrough forwards the client's startup packet, and performs SCRAM authentication for the
+// forwardLogin forwards the client's startup packet, and performs SCRAM authentication for the
 // client if the proxy requests it.
-func proveThrough(near net.Conn, far *tls.Conn) error {
+func forwardLogin(near net.Conn, far *tls.Conn) error {
 	startup := make([]byte, 4)
 	if _, err := io.ReadFull(near, startup); err != nil {
 		return err
@@ -136,9 +136,9 @@ func readMessage(c net.Conn) ([]byte, error) {
 	return message, err
 }
 
-// newSecureStage returns servers for scenes with TLS and passwords on both sides of the proxy.
-func newSecureStage(t *testing.T) shortcutStage {
-	st := shortcutStage{
+// newTLSSceneEnv returns servers for scenes with TLS and passwords on both sides of the proxy.
+func newTLSSceneEnv(t *testing.T) sceneEnv {
+	st := sceneEnv{
 		oracle: pgtest.Start(t, pgcluster.Options{Settings: equivalence.Settings}).Nodes()[0],
 		cluster: pgtest.Start(t, pgcluster.Options{
 			Settings: equivalence.Settings, Followers: 2, TLS: true, HBA: []string{"hostssl all,replication all all scram-sha-256"},
@@ -155,5 +155,5 @@ func newSecureStage(t *testing.T) shortcutStage {
 // TestRandomSessionsOverTLS plays generated scenes with TLS and passwords on both sides of the
 // proxy.
 func TestRandomSessionsOverTLS(t *testing.T) {
-	newSecureStage(t).playScenes(t, 77, 30, 300)
+	newTLSSceneEnv(t).playScenes(t, 77, 30, 300)
 }

@@ -11,8 +11,8 @@ func (s *Server) ComeFrom(a net.Addr) { s.addrOverride.Store(&a) }
 // Drain shuts down like Close, but disconnects only idle clients until urgent has passed.
 func (s *Server) Drain(urgent, grace time.Duration) { s.drainClients(urgent, grace) }
 
-// CloseShortcut disables the shortcut, so that a task serves every read.
-func (s *Server) CloseShortcut() { s.noShortcut.Store(true) }
+// DisableShortcut disables the shortcut, so that a task serves every read.
+func (s *Server) DisableShortcut() { s.noShortcut.Store(true) }
 
 // SetAnnouncing sets whether commits wait until other proxies must have noticed this one.
 func (s *Server) SetAnnouncing(on bool) { s.skipsAnnouncement.Store(!on) }

@@ -47,9 +47,9 @@ func failOver(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	eventually(t, "the new leader", func() bool { return p.board.View().Leader == 1 })
 }
 
-// noticed connects with the given proxy variables set, and collects the SQLSTATEs of the notices
+// connectCollectingNotices connects with the given proxy variables set, and collects the SQLSTATEs of the notices
 // that the connection receives.
-func (p *proxy) noticed(t *testing.T, variables string) (*pgx.Conn, *[]string) {
+func (p *proxy) connectCollectingNotices(t *testing.T, variables string) (*pgx.Conn, *[]string) {
 	t.Helper()
 	config := p.at(t, variables).Config()
 	notices := new([]string)
@@ -70,7 +70,7 @@ func TestLossAsNotice(t *testing.T) {
 	first := []string{"select count(*) from lossy", "begin", "insert into lossy values (100)"}
 	conns, notices := make([]*pgx.Conn, len(first)), make([]*[]string, len(first))
 	for i := range first {
-		conns[i], notices[i] = p.noticed(t, "lost_write=notice")
+		conns[i], notices[i] = p.connectCollectingNotices(t, "lost_write=notice")
 		must(t, conns[i], "insert into lossy values (1)")
 	}
 	token := show(t, conns[0], "token")
@@ -83,16 +83,16 @@ func TestLossAsNotice(t *testing.T) {
 			t.Errorf("%s: notices %q", first[i], got)
 		}
 	}
-	conn, heard := p.noticed(t, "lost_write=notice")
+	conn, heard := p.connectCollectingNotices(t, "lost_write=notice")
 	must(t, conn, "set lsnproxy.token = '"+token+"'")
 	if len(*heard) != 1 || (*heard)[0] != "LS001" || show(t, conn, "token") == token {
 		t.Errorf("a lost token: notices %q, and then %s", *heard, show(t, conn, "token"))
 	}
-	_, said := greeted(t, p.addr, map[string]string{"lsnproxy.token": token, "lsnproxy.lost_write": "notice"})
+	_, said := dialRawWithResponse(t, p.addr, map[string]string{"lsnproxy.token": token, "lsnproxy.lost_write": "notice"})
 	if said[0] != "AuthenticationOk" || !strings.HasPrefix(said[1], "NoticeResponse a write of this session may have been lost") {
 		t.Errorf("a lost token at the beginning: %q", said[:2]) // libpq accepts no notice before AuthenticationOk
 	}
-	conn, heard = p.noticed(t, "")
+	conn, heard = p.connectCollectingNotices(t, "")
 	must(t, conn, "select 1 /* lsnproxy: token="+token+", lost_write=notice */")
 	if len(*heard) != 1 || (*heard)[0] != "LS001" {
 		t.Errorf("a lost token in a hint: notices %q", *heard)
@@ -138,9 +138,9 @@ func TestReadsByUser(t *testing.T) {
 	is(other, "session", "4s")
 }
 
-// TestRollbackOfWhatWasSevered restarts the server while a transaction is idle. A following
+// TestRollbackAfterServerRestart restarts the server while a transaction is idle. A following
 // ROLLBACK must succeed, any other statement must fail, and the session must continue.
-func TestRollbackOfWhatWasSevered(t *testing.T) {
+func TestRollbackAfterServerRestart(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
 	p := startProxy(t, c, nil)

@@ -14,10 +14,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// fork starts a proxy in front of a leader and two followers, and stops replication, so that later
+// startBeforeTimelineFork starts a proxy in front of a leader and two followers, and stops replication, so that later
 // writes are lost in a failover. The first follower, the future leader, has everything written so
 // far, including by write. The second follower replays no further commits.
-func fork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.Cluster, *proxy) {
+func startBeforeTimelineFork(t *testing.T, change func(*settings), write func(*proxy)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	watch := direct(t, c.Nodes()[0])
@@ -57,8 +57,8 @@ func catchUp(t *testing.T, leader, follower *pgx.Conn) {
 	})
 }
 
-// failOverBoth promotes the first follower and repoints the second follower to it.
-func failOverBoth(t *testing.T, c *pgcluster.Cluster, p *proxy) {
+// failOverAndRepoint promotes the first follower and repoints the second follower to it.
+func failOverAndRepoint(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	t.Helper()
 	failOver(t, c, p)
 	follow(t, c, p)
@@ -74,12 +74,12 @@ func follow(t *testing.T, c *pgcluster.Cluster, p *proxy) {
 	p.awaitFollowers(t, 1)
 }
 
-// TestWhatWasKept checks that a session that lost a write still sees its earlier writes, and that
+// TestSurvivingWritesStayVisible checks that a session that lost a write still sees its earlier writes, and that
 // the client gets a token that covers them.
-func TestWhatWasKept(t *testing.T) {
+func TestSurvivingWritesStayVisible(t *testing.T) {
 	t.Parallel()
 	var conns [3]*pgx.Conn
-	c, p := fork(t, nil, func(p *proxy) {
+	c, p := startBeforeTimelineFork(t, nil, func(p *proxy) {
 		for i, variables := range []string{"", "lost_write=notice", "delivery=lazy"} {
 			conns[i] = p.at(t, variables)
 			must(t, conns[i], "insert into lossy values ("+fmt.Sprint(i)+")")
@@ -90,7 +90,7 @@ func TestWhatWasKept(t *testing.T) {
 	}
 	p.sampled(t)
 	lost := conns[0].PgConn().ParameterStatus("lsnproxy.token")
-	failOverBoth(t, c, p)
+	failOverAndRepoint(t, c, p)
 	for i, conn := range conns {
 		read := "select count(*) from lossy where i = " + fmt.Sprint(i)
 		if i != 1 {
@@ -113,11 +113,11 @@ func TestWhatWasKept(t *testing.T) {
 	}
 }
 
-// TestLossBesideAnotherToken checks that a lost write is reported even if the session's token is
+// TestLossReportedAfterTokenMerge checks that a lost write is reported even if the session's token is
 // merged with a newer position first.
-func TestLossBesideAnotherToken(t *testing.T) {
+func TestLossReportedAfterTokenMerge(t *testing.T) {
 	t.Parallel()
-	c, p := fork(t, nil, nil)
+	c, p := startBeforeTimelineFork(t, nil, nil)
 	conns := map[string]*pgx.Conn{}
 	for _, name := range []string{"hint", "set", "chain", "show", "strong"} {
 		conns[name] = p.at(t, "")
@@ -169,12 +169,12 @@ func TestLossBesideAnotherToken(t *testing.T) {
 	}
 }
 
-// TestLossOfWhatWasRead checks that a session that read a lost write gets an error, and that
+// TestLossReportedToReaders checks that a session that read a lost write gets an error, and that
 // sessions that read only surviving data do not.
-func TestLossOfWhatWasRead(t *testing.T) {
+func TestLossReportedToReaders(t *testing.T) {
 	t.Parallel()
 	var before, follower *pgx.Conn
-	c, p := fork(t, nil, func(p *proxy) {
+	c, p := startBeforeTimelineFork(t, nil, func(p *proxy) {
 		follower = p.at(t, "")
 		awaitFollower(t, follower, "select count(*) from lossy")
 		before = p.at(t, "consistency=leader")
@@ -192,17 +192,17 @@ func TestLossOfWhatWasRead(t *testing.T) {
 		t.Fatalf("%d rows", n)
 	}
 	p.sampled(t)
-	failOverBoth(t, c, p)
+	failOverAndRepoint(t, c, p)
 	for _, x := range []struct {
 		name string
 		conn *pgx.Conn
 		want string
 	}{{"what is lost", reader, "LS001"}, {"what was kept", before, ""}, {"on a follower", follower, ""}, {"nothing", late, ""}} {
 		if got := errorCode(t, x.conn, "select count(*) from lossy"); got != x.want {
-			t.Errorf("who has read %s: %q, want %q", x.name, got, x.want)
+			t.Errorf("session that read %s: %q, want %q", x.name, got, x.want)
 		}
 		if n := count(t, x.conn, "select count(*) from lossy"); n != 0 {
-			t.Errorf("who has read %s: %d rows", x.name, n)
+			t.Errorf("session that read %s: %d rows", x.name, n)
 		}
 	}
 }
@@ -241,14 +241,14 @@ func TestSwitchoverIsNoLoss(t *testing.T) {
 	}
 }
 
-// TestServiceBehindLoss checks that a lost commit does not hide later commits at a lower LSN from
+// TestServiceLevelAfterLoss checks that a lost commit does not hide later commits at a lower LSN from
 // reads at level service.
-func TestServiceBehindLoss(t *testing.T) {
+func TestServiceLevelAfterLoss(t *testing.T) {
 	t.Parallel()
-	c, p := fork(t, nil, nil)
+	c, p := startBeforeTimelineFork(t, nil, nil)
 	writer, reader := p.at(t, "lost_write=notice"), p.at(t, "consistency=service")
 	must(t, writer, "select pg_logical_emit_message(true, '', repeat('x', 1000000))", "insert into lossy values (1)")
-	failOverBoth(t, c, p)
+	failOverAndRepoint(t, c, p)
 	leader, follower := direct(t, c.Nodes()[1]), direct(t, c.Nodes()[2])
 	for i := range 3 {
 		if err := c.Nodes()[2].SetApplyDelay(t.Context(), 0); err != nil {
@@ -278,7 +278,7 @@ func TestServiceBehindLoss(t *testing.T) {
 func TestTokenWithoutLeader(t *testing.T) {
 	t.Parallel()
 	var kept, lost string
-	c, p := fork(t, func(s *settings) { s.session.LeaderWait = time.Second }, func(p *proxy) {
+	c, p := startBeforeTimelineFork(t, func(s *settings) { s.session.LeaderWait = time.Second }, func(p *proxy) {
 		writer := p.at(t, "")
 		must(t, writer, "insert into lossy values (1)")
 		kept = writer.PgConn().ParameterStatus("lsnproxy.token")

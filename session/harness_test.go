@@ -76,7 +76,7 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		watch: lagwatch.Options{User: "postgres", Database: "postgres", Interval: 50 * time.Millisecond, Log: log},
 		loops: 1,
 	}
-	if isLent(c) {
+	if isSharedCluster(c) {
 		unhurried(&o)
 	}
 	if change != nil {
@@ -121,7 +121,7 @@ func startProxy(t testing.TB, c *pgcluster.Cluster, change func(*settings)) *pro
 		t.Fatal(err)
 	}
 	if o.tunnel {
-		p.addr = tunnel(t, p.addr)
+		p.addr = startTLSTunnel(t, p.addr)
 	}
 	t.Cleanup(func() {
 		p.server.Close(5 * time.Second)
@@ -240,12 +240,12 @@ func dialTCP(t testing.TB, addr string) net.Conn {
 
 func dialRaw(t testing.TB, addr string, params map[string]string) *raw {
 	t.Helper()
-	r, _ := greeted(t, addr, params)
+	r, _ := dialRawWithResponse(t, addr, params)
 	return r
 }
 
-// greeted is like dialRaw, and also returns the messages up to the first ReadyForQuery.
-func greeted(t testing.TB, addr string, params map[string]string) (*raw, []string) {
+// dialRawWithResponse is like dialRaw, and also returns the messages up to the first ReadyForQuery.
+func dialRawWithResponse(t testing.TB, addr string, params map[string]string) (*raw, []string) {
 	t.Helper()
 	conn := dialTCP(t, addr)
 	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
@@ -339,9 +339,9 @@ func (w testWriter) Write(p []byte) (int, error) {
 
 var _ io.Writer = testWriter{}
 
-// lending is a pool of clusters, each with a leader and two followers, that tests use in turn.
+// sharedClusters is a pool of clusters, each with a leader and two followers, that tests use in turn.
 // Tests that measure the process or depend on timing do not call t.Parallel.
-var lending struct {
+var sharedClusters struct {
 	groups.Mutex
 	all, free []*pgcluster.Cluster
 	to        map[string]*pgcluster.Cluster // keyed by the name of the test that uses the cluster
@@ -352,57 +352,57 @@ var lending struct {
 func lent(t testing.TB) *pgcluster.Cluster {
 	t.Helper()
 	test, _, part := strings.Cut(t.Name(), "/")
-	lending.Lock()
-	defer lending.Unlock()
-	if c := lending.to[test]; c != nil {
+	sharedClusters.Lock()
+	defer sharedClusters.Unlock()
+	if c := sharedClusters.to[test]; c != nil {
 		return c
 	}
 	if part {
 		t.Fatal("the test has to call lent before its parts do: they would get one each")
 	}
-	if len(lending.free) == 0 {
-		if err := startShared(); err != nil {
+	if len(sharedClusters.free) == 0 {
+		if err := startSharedCluster(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	last := len(lending.free) - 1
-	c := lending.free[last]
-	lending.free, lending.to[test] = lending.free[:last], c
+	last := len(sharedClusters.free) - 1
+	c := sharedClusters.free[last]
+	sharedClusters.free, sharedClusters.to[test] = sharedClusters.free[:last], c
 	t.Cleanup(func() {
-		lending.Lock()
-		defer lending.Unlock()
-		lending.free = append(lending.free, c)
-		delete(lending.to, test)
+		sharedClusters.Lock()
+		defer sharedClusters.Unlock()
+		sharedClusters.free = append(sharedClusters.free, c)
+		delete(sharedClusters.to, test)
 	})
 	return c
 }
 
-func isLent(c *pgcluster.Cluster) bool {
-	lending.Lock()
-	defer lending.Unlock()
-	return slices.Contains(lending.all, c)
+func isSharedCluster(c *pgcluster.Cluster) bool {
+	sharedClusters.Lock()
+	defer sharedClusters.Unlock()
+	return slices.Contains(sharedClusters.all, c)
 }
 
-// startShared starts a cluster and adds it to the pool of shared clusters.
-func startShared() error {
+// startSharedCluster starts a cluster and adds it to the pool of shared clusters.
+func startSharedCluster() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	c, err := pgcluster.Start(ctx, pgtest.Quick(pgcluster.Options{Followers: 2}))
 	if err != nil {
 		return err
 	}
-	lending.all, lending.free = append(lending.all, c), append(lending.free, c)
+	sharedClusters.all, sharedClusters.free = append(sharedClusters.all, c), append(sharedClusters.free, c)
 	return c.WaitStreaming(ctx)
 }
 
 func TestMain(m *testing.M) {
-	lending.to = make(map[string]*pgcluster.Cluster)
-	if err := startShared(); err != nil {
+	sharedClusters.to = make(map[string]*pgcluster.Cluster)
+	if err := startSharedCluster(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	code := pgtest.FailOnPanics(m).Run()
-	for _, c := range lending.all {
+	for _, c := range sharedClusters.all {
 		if err := c.Stop(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			code = 1

@@ -16,10 +16,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// movable is a proxy in front of a leader and one follower, whose addresses can be redirected to
+// addressChangeFixture is a proxy in front of a leader and one follower, whose addresses can be redirected to
 // other servers. The cluster's second follower is not among the proxy's nodes, and its replay is
 // paused.
-type movable struct {
+type addressChangeFixture struct {
 	*proxy
 	t                        *testing.T
 	leader, follower, spare  *pgcluster.Node
@@ -27,10 +27,10 @@ type movable struct {
 	written                  int
 }
 
-func startMovable(t *testing.T) *movable {
+func startAddressChangeFixture(t *testing.T) *addressChangeFixture {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
-	m := &movable{t: t, leader: c.Nodes()[0], follower: c.Nodes()[1], spare: c.Nodes()[2]}
+	m := &addressChangeFixture{t: t, leader: c.Nodes()[0], follower: c.Nodes()[1], spare: c.Nodes()[2]}
 	m.direct(m.leader, "CREATE TABLE moved (i int)")
 	eventually(t, "the spare follower has the table", func() bool { return m.direct(m.spare, "SELECT count(to_regclass('moved'))") == "1" })
 	pgtest.Must(t, m.spare.PauseReplay(t.Context()))
@@ -51,7 +51,7 @@ func startMovable(t *testing.T) *movable {
 }
 
 // direct runs sql on a server, bypassing the proxy, and returns the first value.
-func (m *movable) direct(n *pgcluster.Node, sql string) string {
+func (m *addressChangeFixture) direct(n *pgcluster.Node, sql string) string {
 	m.t.Helper()
 	conn, err := pgconn.Connect(m.t.Context(), n.URL("postgres"))
 	pgtest.Must(m.t, err)
@@ -65,7 +65,7 @@ func (m *movable) direct(n *pgcluster.Node, sql string) string {
 }
 
 // readOwnWrites writes and reads rows, each over new server connections.
-func (m *movable) readOwnWrites(conn *pgx.Conn) {
+func (m *addressChangeFixture) readOwnWrites(conn *pgx.Conn) {
 	m.t.Helper()
 	for range 6 {
 		m.pool.Renew("")
@@ -79,7 +79,7 @@ func (m *movable) readOwnWrites(conn *pgx.Conn) {
 }
 
 // awaitState makes the watcher check a node's address until the node has a state, and checks the reason.
-func (m *movable) awaitState(node int, state topology.State, reason string) {
+func (m *addressChangeFixture) awaitState(node int, state topology.State, reason string) {
 	m.t.Helper()
 	eventuallyWithin(m.t, 20*time.Second, "state "+state.String(), func() bool {
 		m.watch.Doubt(node)
@@ -88,7 +88,7 @@ func (m *movable) awaitState(node int, state topology.State, reason string) {
 	})
 }
 
-func (m *movable) expectError(conn *pgx.Conn, sql string) {
+func (m *addressChangeFixture) expectError(conn *pgx.Conn, sql string) {
 	m.t.Helper()
 	if _, err := conn.Exec(m.t.Context(), sql); err == nil {
 		m.t.Errorf("%s: no error", sql)
@@ -97,7 +97,7 @@ func (m *movable) expectError(conn *pgx.Conn, sql string) {
 
 func TestFollowerAddressMoves(t *testing.T) {
 	t.Parallel()
-	m := startMovable(t)
+	m := startAddressChangeFixture(t)
 	conn, inTransaction := m.connect(t, ""), m.connect(t, "")
 	awaitFollower(t, conn, "SELECT 1")
 	must(t, inTransaction, "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY")
@@ -125,7 +125,7 @@ func TestFollowerAddressMoves(t *testing.T) {
 
 func TestBalancerInFrontOfFollowers(t *testing.T) {
 	t.Parallel()
-	m := startMovable(t)
+	m := startAddressChangeFixture(t)
 	conn := m.connect(t, "")
 	m.followerLink.Balance(m.spare.Addr(), m.follower.Addr())
 	m.readOwnWrites(conn)
@@ -140,7 +140,7 @@ func TestBalancerInFrontOfFollowers(t *testing.T) {
 
 func TestLeaderAddressMoves(t *testing.T) {
 	t.Parallel()
-	m := startMovable(t)
+	m := startAddressChangeFixture(t)
 	other := pgtest.Start(t, pgcluster.Options{}).Leader()
 	m.direct(other, "CREATE TABLE moved (i int)")
 	// A copy of the leader's files that starts without a promotion stays on the leader's timeline.
@@ -184,7 +184,7 @@ func TestLeaderAddressMoves(t *testing.T) {
 // detects the change.
 func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 	t.Parallel()
-	m := startMovable(t)
+	m := startAddressChangeFixture(t)
 	pgtest.Must(t, m.spare.ResumeReplay(t.Context()))
 	pgtest.Must(t, m.spare.Promote(t.Context()))
 	conn := m.connect(t, "")
@@ -203,7 +203,7 @@ func TestLeaderAddressMovesToPromotedClone(t *testing.T) {
 // replication connections.
 func TestIdentityOfEveryKindOfConnection(t *testing.T) {
 	t.Parallel()
-	m := startMovable(t)
+	m := startAddressChangeFixture(t)
 	m.direct(m.leader, `CREATE SCHEMA fake; CREATE FUNCTION fake.pg_postmaster_start_time() RETURNS timestamptz LANGUAGE sql AS 'SELECT now()';
 		CREATE ROLE odd LOGIN; GRANT USAGE ON SCHEMA fake TO odd;
 		ALTER ROLE odd SET search_path = fake, pg_catalog; ALTER ROLE odd SET TimeZone = 'Asia/Kathmandu'; ALTER ROLE odd SET DateStyle = 'German';

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// stopping starts a smart shutdown of a node, and returns a channel that receives the result when
+// startSmartShutdown starts a smart shutdown of a node, and returns a channel that receives the result when
 // the server has stopped.
-func stopping(n *pgcluster.Node) <-chan error {
+func startSmartShutdown(n *pgcluster.Node) <-chan error {
 	ended := make(chan error, 1)
 	go func() { ended <- n.Stop(pgcluster.Smart) }() // ends when the server stops
 	return ended
@@ -27,7 +27,7 @@ func awaitStop(t *testing.T, ended <-chan error) {
 			t.Fatal(err)
 		}
 	case <-time.After(time.Minute):
-		t.Fatal("the server waits for somebody to leave, after a minute still")
+		t.Fatal("the server has not stopped after a minute")
 	}
 }
 
@@ -50,14 +50,14 @@ func TestSmartShutdown(t *testing.T) {
 	exec(busy, "INSERT INTO kept VALUES ('busy')")
 	exec(bound, "LISTEN news")
 
-	ended := stopping(c.Leader())
+	ended := startSmartShutdown(c.Leader())
 	eventually(t, "the proxy sees it", func() bool { return p.board.View().Leader < 0 })
 	written := make(chan error, 1)
 	go func() {
 		_, err := idle.Exec(t.Context(), "INSERT INTO kept VALUES ('idle')")
 		written <- err
 	}()
-	if _, err := bound.WaitForNotification(t.Context()); newSessionState(err) != "57P01" {
+	if _, err := bound.WaitForNotification(t.Context()); sqlStateOrMessage(err) != "57P01" {
 		t.Errorf("a session that is bound to the server is told %v", err)
 	}
 	select {
@@ -92,7 +92,7 @@ func TestSmartShutdownOfFollower(t *testing.T) {
 	p.awaitDefinitions(t)
 	conn := p.connect(t, "")
 	awaitFollower(t, conn, "SELECT 1")
-	ended := stopping(c.Nodes()[1])
+	ended := startSmartShutdown(c.Nodes()[1])
 	eventually(t, "the server has ended", func() bool {
 		if _, err := conn.Exec(t.Context(), "SELECT 1"); err != nil {
 			t.Fatalf("a read: %v", err)

@@ -9,9 +9,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// silent starts a proxy whose links to the servers can drop all traffic. The proxy treats a server
+// startProxyWithSilenceTimeout starts a proxy whose links to the servers can drop all traffic. The proxy treats a server
 // as unresponsive after the given time.
-func silent(t *testing.T, after time.Duration) *proxy {
+func startProxyWithSilenceTimeout(t *testing.T, after time.Duration) *proxy {
 	p := startProxy(t, lent(t), func(s *settings) {
 		linked(s)
 		s.watch.Timeout = after
@@ -36,11 +36,11 @@ func (p *proxy) silence(t *testing.T, r *raw) {
 	t.Cleanup(func() { _ = p.links[node].Heal() })
 }
 
-// TestReadOnSilentFollower checks that a read sent to an unresponsive follower is retried on
+// TestReadOnUnresponsiveFollower checks that a read sent to an unresponsive follower is retried on
 // another node.
-func TestReadOnSilentFollower(t *testing.T) {
+func TestReadOnUnresponsiveFollower(t *testing.T) {
 	for _, ask := range []turn{query("select 2"), flight(parse("", "select 2"), bind("", ""), execute("", 0), sync)} {
-		p := silent(t, 250*time.Millisecond)
+		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
 		p.silence(t, r)
 		got := r.say(ask)
@@ -51,12 +51,12 @@ func TestReadOnSilentFollower(t *testing.T) {
 	}
 }
 
-// TestTransactionOnSilentFollower checks that a READ ONLY transaction on an unresponsive follower
+// TestTransactionOnUnresponsiveFollower checks that a READ ONLY transaction on an unresponsive follower
 // fails, whether it is idle or running a statement.
-func TestTransactionOnSilentFollower(t *testing.T) {
+func TestTransactionOnUnresponsiveFollower(t *testing.T) {
 	const lost = "ErrorResponse 08006 no answer comes from the server"
 	for _, resting := range []bool{false, true} {
-		p := silent(t, 250*time.Millisecond)
+		p := startProxyWithSilenceTimeout(t, 250*time.Millisecond)
 		r := p.dialRaw(t, nil)
 		p.awaitRead(t, r)
 		r.say(query("begin read only"))
@@ -79,10 +79,10 @@ func (p *proxy) awaitRead(t *testing.T, r *raw) {
 	})
 }
 
-// TestLongReadIsNotSilence checks that a slow statement is not interrupted while its server
+// TestLongReadIsNotInterrupted checks that a slow statement is not interrupted while its server
 // responds to health checks.
-func TestLongReadIsNotSilence(t *testing.T) {
-	p := silent(t, 2*time.Second) // long, because a busy machine may delay a follower's response
+func TestLongReadIsNotInterrupted(t *testing.T) {
+	p := startProxyWithSilenceTimeout(t, 2*time.Second) // long, because a busy machine may delay a follower's response
 	r := p.dialRaw(t, nil)
 	p.awaitRead(t, r)
 	r.expect(query("select pg_sleep(3)"), "RowDescription", "DataRow ", "CommandComplete SELECT 1", "ReadyForQuery I")

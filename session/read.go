@@ -183,7 +183,7 @@ func (s *session) prepareReadRetry(r *routeDecision, t *readAttempts, err error)
 	case c.responseHeld && !t.followerRefused && !t.connLost && isRecoverableConnLoss(err):
 		t.connLost = true
 		s.srv.counters.Retries.Add(1)
-	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // for example, a role that the follower has not replayed yet
+	case isSettingsSyncError(err) && (!r.onLeader || c.resetsConn) && !s.cancelled: // such as a role not yet replayed
 	default:
 		return false
 	}

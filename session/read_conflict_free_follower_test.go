@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestPatientFollower checks that a read cancelled by a recovery conflict is retried on a
+// TestConflictFreeFollower checks that a read cancelled by a recovery conflict is retried on a
 // conflict-free follower, and that the statement then starts there for every session.
-func TestPatientFollower(t *testing.T) {
+func TestConflictFreeFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
 	pgtest.Must(t, c.Nodes()[2].Set(t.Context(), "max_standby_streaming_delay", "-1"))
@@ -20,7 +20,7 @@ func TestPatientFollower(t *testing.T) {
 		unhurried(s)
 		s.watch.Weights = []uint{1, 1, 0} // reads normally go to node 1
 	})
-	f := &conflicts{p: p, leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
+	f := &conflictFixture{p: p, leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
 	p.awaitFollowers(t, 2)
 	eventually(t, "one is known to be patient", func() bool { return p.board.View().Nodes[2].Patient })
 	must(t, f.leader, "create table seen as select generate_series(1, 100) as i")
@@ -43,8 +43,8 @@ func TestPatientFollower(t *testing.T) {
 	}
 	result := make(chan error, 1)
 	go func() { result <- run(first) }() // ends with the statement
-	eventually(t, "it runs", func() bool { return f.runs(t, "first", "active") })
-	f.clean(t)
+	eventually(t, "it runs", func() bool { return f.hasBackend(t, "first", "active") })
+	f.vacuumRows(t)
 	if err := <-result; err != nil {
 		t.Error(err)
 	}

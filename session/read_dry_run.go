@@ -158,36 +158,36 @@ type shadowRead struct {
 // after what wait. Only the session's writes count toward the required position: its reads ran on
 // the leader and saw more than they would have on a follower.
 func (s *session) startShadowRead(a *Advice, b *batch) {
-	u := &shadowRead{}
+	shadow := &shadowRead{}
 	if free := &s.loopState.freeShadowReads; len(*free) > 0 {
-		u, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
+		shadow, *free = (*free)[len(*free)-1], (*free)[:len(*free)-1]
 	}
-	u.policy, u.advice, u.owner = *s.policy, a, s.loopState
-	u.policy.Lost = placement.LostError // so that no notice is sent; there is no client
-	x := &u.session
-	x.requestState, x.db = &u.request, s.db
+	shadow.policy, shadow.advice, shadow.owner = *s.policy, a, s.loopState
+	shadow.policy.Lost = placement.LostError // so that no notice is sent; there is no client
+	x := &shadow.session
+	x.requestState, x.db = &shadow.request, s.db
 	x.catalogID = s.catalogID
 	if x.clearReadFootprint(); isReadKind(b.class.Kind) {
 		x.footprint, x.placingStatement = b.class.Footprint, true
 	}
-	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &u.scratchLoop, s.loop, &u.policy, s.followerSeed, memory.New()
+	x.srv, x.loopState, x.loop, x.policy, x.followerSeed, x.tokenState = s.srv, &shadow.scratchLoop, s.loop, &shadow.policy, s.followerSeed, memory.New()
 	x.tokenState.ImportToken(s.srv.board.View(), s.tokenState.Token())
-	s.loop.Start(u)
+	s.loop.Start(shadow)
 }
 
 // Run implements reactor.Runner.
-func (u *shadowRead) Run(t *reactor.Task) {
-	u.session.task = t
-	r, err := u.session.placeWithinBudget(0)
+func (shadow *shadowRead) Run(t *reactor.Task) {
+	shadow.session.task = t
+	r, err := shadow.session.placeWithinBudget(0)
 	if err != nil || r.onLeader {
-		u.advice.Late++
+		shadow.advice.Late++
 	} else {
-		u.advice.Followers++
+		shadow.advice.Followers++
 		if r.waited > 0 {
-			u.advice.Waits.observe(r.waited)
+			shadow.advice.Waits.observe(r.waited)
 		}
 	}
-	u.owner.freeShadowReads = append(u.owner.freeShadowReads, u)
+	shadow.owner.freeShadowReads = append(shadow.owner.freeShadowReads, shadow)
 }
 
 // balancerCheck checks a read that a round-robin load balancer would have sent to a follower.

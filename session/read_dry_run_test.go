@@ -9,11 +9,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-func advising(s *settings) { s.session.Policy.Advise, s.session.Policy.Wait = true, time.Minute }
+func enableDryRun(s *settings) { s.session.Policy.Advise, s.session.Policy.Wait = true, time.Minute }
 
-// advice sums the dry-run results for one kind of statement, or for all kinds if statement is
+// sumAdvice sums the dry-run results for one kind of statement, or for all kinds if statement is
 // empty.
-func (p *proxy) advice(statement string) (sum session.Advice) {
+func (p *proxy) sumAdvice(statement string) (sum session.Advice) {
 	for _, a := range p.server.Stat().Advice {
 		if a.Database == "postgres" && (statement == "" || a.Statement == statement) {
 			sum.Count += a.Count
@@ -29,8 +29,8 @@ func (p *proxy) advice(statement string) (sum session.Advice) {
 	return sum
 }
 
-// onlyOnLeader fails the test if a follower has served a read.
-func (p *proxy) onlyOnLeader(t *testing.T) {
+// expectNoFollowerReads fails the test if a follower has served a read.
+func (p *proxy) expectNoFollowerReads(t *testing.T) {
 	t.Helper()
 	for node, reads := range p.server.Stat().Reads {
 		if node != p.board.View().Leader && reads > 0 {
@@ -41,11 +41,11 @@ func (p *proxy) onlyOnLeader(t *testing.T) {
 
 const onlyReads = "reads only"
 
-// TestAdvice checks that a dry run predicts exactly the statements that followers serve without it.
-func TestAdvice(t *testing.T) {
+// TestDryRun checks that a dry run predicts exactly the statements that followers serve without it.
+func TestDryRun(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Policy.Wait = time.Minute })
-	dry := startProxy(t, lent(t), advising)
+	dry := startProxy(t, lent(t), enableDryRun)
 	for _, p := range []*proxy{p, dry} {
 		p.awaitFollowers(t, 2)
 	}
@@ -54,9 +54,9 @@ func TestAdvice(t *testing.T) {
 	known := dry.at(t, "")
 	eventually(t, "a read that would have run on a follower", func() bool {
 		must(t, known, "select from advised")
-		return dry.advice("").Followers > 0
+		return dry.sumAdvice("").Followers > 0
 	})
-	before := dry.advice("").Followers
+	before := dry.sumAdvice("").Followers
 	for _, script := range [][]string{
 		{"select from advised", "select from advised"},
 		{"set default_transaction_read_only = on", "select from advised", "begin", "select from advised", "commit"},
@@ -73,10 +73,10 @@ func TestAdvice(t *testing.T) {
 				before++
 			}
 			must(t, rehearsed, sql)
-			eventually(t, sql+": the same as in earnest", func() bool { return dry.advice("").Followers == before })
+			eventually(t, sql+": the same as without a dry run", func() bool { return dry.sumAdvice("").Followers == before })
 		}
 	}
-	dry.onlyOnLeader(t)
+	dry.expectNoFollowerReads(t)
 
 	earnest := dry.options
 	earnest.Policy.Advise = false
@@ -84,37 +84,37 @@ func TestAdvice(t *testing.T) {
 	awaitFollower(t, known, "select from advised")
 }
 
-// TestAdviceOfDelay checks that a dry run reports a read right after a write as stale and as
+// TestDryRunWithReplayDelay checks that a dry run reports a read right after a write as stale and as
 // waiting, but not a read after the write has been replayed.
-func TestAdviceOfDelay(t *testing.T) {
+func TestDryRunWithReplayDelay(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	p := startProxy(t, c, advising)
+	p := startProxy(t, c, enableDryRun)
 	p.awaitFollowers(t, 1)
 	conn := p.at(t, "")
 	must(t, conn, "create table delayed(i int)")
 	eventually(t, "a read that would have run on a follower", func() bool {
 		must(t, conn, "select from delayed")
-		return p.advice(onlyReads).Followers > 0
+		return p.sumAdvice(onlyReads).Followers > 0
 	})
 
 	const delay = time.Second
 	if err := c.Followers()[0].SetApplyDelay(t.Context(), delay); err != nil {
 		t.Fatal(err)
 	}
-	before := p.advice(onlyReads)
+	before := p.sumAdvice(onlyReads)
 	must(t, conn, "insert into delayed values (1)", "select from delayed")
-	eventually(t, "what would have become of the read", func() bool { return p.advice(onlyReads).Followers == before.Followers+1 })
-	behind := p.advice(onlyReads)
+	eventually(t, "what would have become of the read", func() bool { return p.sumAdvice(onlyReads).Followers == before.Followers+1 })
+	behind := p.sumAdvice(onlyReads)
 	if behind.Stale != before.Stale+1 || behind.Waits.Count() != before.Waits.Count()+1 || behind.Late != before.Late {
-		t.Errorf("straight behind a write: from %+v to %+v", before, behind)
+		t.Errorf("right after a write: from %+v to %+v", before, behind)
 	}
 	if waited := behind.Waits.Total - before.Waits.Total; waited < delay/2 || waited > 2*time.Minute {
 		t.Errorf("it would have waited %v", waited)
 	}
 	must(t, conn, "select from delayed")
-	eventually(t, "what would have become of the next", func() bool { return p.advice(onlyReads).Followers == behind.Followers+1 })
-	if after := p.advice(onlyReads); after.Stale != behind.Stale || after.Waits != behind.Waits {
+	eventually(t, "what would have become of the next", func() bool { return p.sumAdvice(onlyReads).Followers == behind.Followers+1 })
+	if after := p.sumAdvice(onlyReads); after.Stale != behind.Stale || after.Waits != behind.Waits {
 		t.Errorf("when the write was there: from %+v to %+v", behind, after)
 	}
 
@@ -124,8 +124,8 @@ func TestAdviceOfDelay(t *testing.T) {
 	hasty := p.at(t, "wait=20ms")
 	must(t, hasty, "insert into delayed values (1)", "select from delayed")
 	eventually(t, "a read that would have come too early", func() bool {
-		a := p.advice(onlyReads)
+		a := p.sumAdvice(onlyReads)
 		return a.Late == behind.Late+1 && a.Stale == behind.Stale+1
 	})
-	p.onlyOnLeader(t)
+	p.expectNoFollowerReads(t)
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestLeaderIsOvertaken makes a commit hang on the leader, for lack of a synchronous standby, while
+// TestLeaderVisibility makes a commit hang on the leader, for lack of a synchronous standby, while
 // a follower already shows it. The commit must then be visible on the leader to the session that
 // saw it, to a session that imports its token, and to any session at level strong.
-func TestLeaderIsOvertaken(t *testing.T) {
+func TestLeaderVisibility(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	const onLeader = "select 1; select count(*) from seen" // a multi-statement query runs on the leader

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestStrongBesideOpenTransaction checks that a strong read does not wait for the WAL of an open
+// TestStrongWithOpenTransaction checks that a strong read does not wait for the WAL of an open
 // transaction that bypasses the proxy, but sees its commit, even an unflushed one.
-func TestStrongBesideOpenTransaction(t *testing.T) {
+func TestStrongWithOpenTransaction(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"wal_writer_delay": "10s", "autovacuum": "off"}})
 	p := startProxy(t, cluster, func(s *settings) { s.session.Policy.Wait = time.Minute })
@@ -41,13 +41,13 @@ func TestStrongBesideOpenTransaction(t *testing.T) {
 	}
 }
 
-// TestStrongBesideFewWriters checks that a history through two proxies is linearizable when reads
+// TestStrongWithSpeculativeReads checks that a history through two proxies is linearizable when reads
 // are speculative and some speculations fail.
-func TestStrongBesideFewWriters(t *testing.T) {
+func TestStrongWithSpeculativeReads(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 10 * time.Millisecond})
 	proxies := []*proxy{startProxy(t, c, unhurried), startProxy(t, c, unhurried)}
-	o := atLevel("strong", proxies)
+	o := historyOptionsForLevel("strong", proxies)
 	o.Addresses, o.ReadersAt, o.Token = o.Addresses[:1], o.Addresses, "" // the second proxy gets no writes
 	o.Sessions, o.Readers, o.Pairs, o.Pause = 17, 16, 30, 100*time.Millisecond
 	o.Ready = func(ctx context.Context) error {
@@ -60,7 +60,7 @@ func TestStrongBesideFewWriters(t *testing.T) {
 	eventuallyWithin(t, 5*time.Minute, "right guesses and wrong ones", func() bool { // on a busy machine a run may have neither
 		r, err := history.Run(t.Context(), o)
 		pgtest.Must(t, err)
-		if len(r.Errors) > 0 || !r.Keeps(everything...) {
+		if len(r.Errors) > 0 || !r.Keeps(allGuarantees...) {
 			t.Fatalf("errors: %v; not kept: %v", r.Errors, r.Violations)
 		}
 		s := proxies[1].server.Stat()

@@ -9,9 +9,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReturn checks that a session that had to leave its follower returns when the follower has
+// TestRebalanceToRecoveredFollower checks that a session that had to leave its follower returns when the follower has
 // caught up, even though it could stay on the other one.
-func TestReturn(t *testing.T) {
+func TestRebalanceToRecoveredFollower(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	p := startProxy(t, c, func(s *settings) {

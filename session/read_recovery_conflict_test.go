@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// conflicts is a proxy in front of a follower that cancels conflicting reads at once.
-type conflicts struct {
+// conflictFixture is a proxy in front of a follower that cancels conflicting reads at once.
+type conflictFixture struct {
 	p                *proxy
 	leader, follower *pgx.Conn // direct connections
 }
@@ -24,48 +24,50 @@ type conflicts struct {
 func TestRecoveryConflicts(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1, Settings: map[string]string{"max_standby_streaming_delay": "0"}})
-	f := &conflicts{p: startProxy(t, c, unhurried), leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
+	f := &conflictFixture{p: startProxy(t, c, unhurried), leader: direct(t, c.Nodes()[0]), follower: direct(t, c.Nodes()[1])}
 	f.p.awaitFollowers(t, 1)
 	must(t, f.leader, "create table seen as select generate_series(1, 100) as i", "create table locked(i int)")
 	awaitFollower(t, f.p.at(t, ""), "select count(*) from seen, locked")
 
-	t.Run("nothing was answered", f.unanswered)
-	t.Run("rows were answered", f.answered)
-	t.Run("in a transaction", f.inTransaction)
-	t.Run("idle in a transaction", f.idleInTransaction)
-	t.Run("idle in an optimistic transaction", f.idleOptimistic)
-	t.Run("database dropped", f.dropped)
-	t.Run("lock replayed", f.locked)
+	t.Run("nothing was answered", f.testBeforeFirstRow)
+	t.Run("rows were answered", f.testAfterRows)
+	t.Run("in a transaction", f.testInTransaction)
+	t.Run("idle in a transaction", f.testIdleInTransaction)
+	t.Run("idle in an optimistic transaction", f.testIdleOptimistic)
+	t.Run("database dropped", f.testDroppedDatabase)
+	t.Run("lock replayed", f.testReplayedLock)
 }
 
-// clean makes the leader vacuum rows that a snapshot on the follower may still need.
-func (f *conflicts) clean(t *testing.T) { must(t, f.leader, "update seen set i = i", "vacuum seen") }
+// vacuumRows makes the leader vacuum rows that a snapshot on the follower may still need.
+func (f *conflictFixture) vacuumRows(t *testing.T) {
+	must(t, f.leader, "update seen set i = i", "vacuum seen")
+}
 
-// runs reports whether the follower has a backend of the application in the given state, a LIKE
+// hasBackend reports whether the follower has a backend of the application in the given state, a LIKE
 // pattern.
-func (f *conflicts) runs(t *testing.T, app, state string) bool {
+func (f *conflictFixture) hasBackend(t *testing.T, app, state string) bool {
 	return count(t, f.follower, "select count(*) from pg_stat_activity where application_name = '"+app+"' and state like '"+state+"'") > 0
 }
 
-// exec starts a statement in a goroutine and waits until the follower runs it. The returned channel
+// startOnFollower starts a statement in a goroutine and waits until the follower runs it. The returned channel
 // receives the statement's result.
-func (f *conflicts) exec(t *testing.T, conn *pgx.Conn, app, sql string) <-chan error {
+func (f *conflictFixture) startOnFollower(t *testing.T, conn *pgx.Conn, app, sql string) <-chan error {
 	t.Helper()
 	result := make(chan error, 1)
 	go func() { // ends with the statement, which the test waits for
 		_, err := conn.Exec(t.Context(), sql)
 		result <- err
 	}()
-	eventually(t, "on the follower: "+sql, func() bool { return f.runs(t, app, "active") })
+	eventually(t, "on the follower: "+sql, func() bool { return f.hasBackend(t, app, "active") })
 	return result
 }
 
-// unanswered checks that after ERROR 40001 before any row, the read is retried on the leader.
-func (f *conflicts) unanswered(t *testing.T) {
+// testBeforeFirstRow checks that after ERROR 40001 before any row, the read is retried on the leader.
+func (f *conflictFixture) testBeforeFirstRow(t *testing.T) {
 	before := f.p.server.Stat().Replays["40001"]
 	conn := f.p.connect(t, "application_name=unanswered")
-	result := f.exec(t, conn, "unanswered", "select count(*), pg_sleep(2) from seen")
-	f.clean(t)
+	result := f.startOnFollower(t, conn, "unanswered", "select count(*), pg_sleep(2) from seen")
+	f.vacuumRows(t)
 	if err := <-result; err != nil {
 		t.Error(err)
 	}
@@ -75,9 +77,9 @@ func (f *conflicts) unanswered(t *testing.T) {
 	awaitFollower(t, conn, "select count(*) from seen")
 }
 
-// answered checks that ERROR 40001 after some rows reaches the client, and that the session
+// testAfterRows checks that ERROR 40001 after some rows reaches the client, and that the session
 // continues.
-func (f *conflicts) answered(t *testing.T) {
+func (f *conflictFixture) testAfterRows(t *testing.T) {
 	conn := f.p.connect(t, "application_name=answered")
 	rows, err := conn.Query(t.Context(), "select repeat('x', 10000), pg_sleep(0.1) from seen")
 	if err != nil {
@@ -86,7 +88,7 @@ func (f *conflicts) answered(t *testing.T) {
 	n := 0
 	for ; rows.Next(); n++ {
 		if n == 0 {
-			f.clean(t)
+			f.vacuumRows(t)
 		}
 	}
 	if code(rows.Err()) != "40001" || n == 0 {
@@ -95,13 +97,13 @@ func (f *conflicts) answered(t *testing.T) {
 	must(t, conn, "select count(*) from seen")
 }
 
-// inTransaction checks that ERROR 40001 fails a transaction on a follower, as on a direct
+// testInTransaction checks that ERROR 40001 fails a transaction on a follower, as on a direct
 // connection.
-func (f *conflicts) inTransaction(t *testing.T) {
+func (f *conflictFixture) testInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=within&default_query_exec_mode=simple_protocol")
 	must(t, conn, "begin read only", "select count(*) from seen")
-	result := f.exec(t, conn, "within", "select count(*), pg_sleep(10) from seen")
-	f.clean(t)
+	result := f.startOnFollower(t, conn, "within", "select count(*), pg_sleep(10) from seen")
+	f.vacuumRows(t)
 	if err := <-result; code(err) != "40001" {
 		t.Errorf("told %v", err)
 	}
@@ -111,16 +113,16 @@ func (f *conflicts) inTransaction(t *testing.T) {
 	must(t, conn, "rollback", "select count(*) from seen")
 }
 
-// idleInTransaction checks that FATAL 40001 ends the server's session and the transaction, but not
+// testIdleInTransaction checks that FATAL 40001 ends the server's session and the transaction, but not
 // the client's session.
-func (f *conflicts) idleInTransaction(t *testing.T) {
+func (f *conflictFixture) testIdleInTransaction(t *testing.T) {
 	conn := f.p.connect(t, "application_name=idle&default_query_exec_mode=simple_protocol")
 	must(t, conn, "begin isolation level repeatable read read only", "select count(*) from seen")
-	if !f.runs(t, "idle", "idle in%") {
+	if !f.hasBackend(t, "idle", "idle in%") {
 		t.Fatal("the transaction is not on the follower")
 	}
-	f.clean(t)
-	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "idle", "idle in%") })
+	f.vacuumRows(t)
+	eventually(t, "the end of the server's session", func() bool { return !f.hasBackend(t, "idle", "idle in%") })
 	if got := errorCode(t, conn, "select count(*) from seen"); got != "40001" {
 		t.Errorf("told %q", got)
 	}
@@ -131,10 +133,10 @@ func (f *conflicts) idleInTransaction(t *testing.T) {
 }
 
 // An optimistic transaction holds no lock on a follower between its reads, so replay has nothing to cancel.
-func (f *conflicts) idleOptimistic(t *testing.T) {
+func (f *conflictFixture) testIdleOptimistic(t *testing.T) {
 	conn := f.p.at(t, "optimistic=on")
 	must(t, conn, "set application_name = 'optimistic'", "begin", "select count(*) from locked")
-	if !servedByFollower(t, conn) || f.runs(t, "optimistic", "idle in%") {
+	if !servedByFollower(t, conn) || f.hasBackend(t, "optimistic", "idle in%") {
 		t.Fatal("the read was not on the follower, or has left a transaction there")
 	}
 	must(t, f.leader, "truncate locked", "insert into locked values (1)")
@@ -144,9 +146,9 @@ func (f *conflicts) idleOptimistic(t *testing.T) {
 	must(t, conn, "insert into locked values (2)", "commit")
 }
 
-// dropped checks reads in a database that is dropped, which ends the follower's sessions with FATAL
+// testDroppedDatabase checks reads in a database that is dropped, which ends the follower's sessions with FATAL
 // 57P04.
-func (f *conflicts) dropped(t *testing.T) {
+func (f *conflictFixture) testDroppedDatabase(t *testing.T) {
 	must(t, f.leader, "create database doomed")
 	inDoomed := func(app string) *pgx.Conn {
 		url := strings.Replace(f.p.url("default_query_exec_mode=simple_protocol&application_name="+app), "/postgres?", "/doomed?", 1)
@@ -162,12 +164,12 @@ func (f *conflicts) dropped(t *testing.T) {
 	idle, running := inDoomed("doomed1"), inDoomed("doomed2")
 	awaitFollower(t, idle, "select count(*) from pg_class")
 	must(t, idle, "begin read only", "select count(*) from pg_class")
-	result := f.exec(t, running, "doomed2", "select count(*), pg_sleep(10) from pg_class")
+	result := f.startOnFollower(t, running, "doomed2", "select count(*), pg_sleep(10) from pg_class")
 	must(t, f.leader, "drop database doomed with (force)")
 	if err := <-result; code(err) != "3D000" { // from the leader, where the read was to be retried
 		t.Errorf("the running read is told %v", err)
 	}
-	eventually(t, "the end of the server's session", func() bool { return !f.runs(t, "doomed1", "%") })
+	eventually(t, "the end of the server's session", func() bool { return !f.hasBackend(t, "doomed1", "%") })
 	if got := errorCode(t, idle, "select count(*) from pg_class"); got != "57P04" {
 		t.Errorf("the idle transaction is told %q", got)
 	}
@@ -176,8 +178,8 @@ func (f *conflicts) dropped(t *testing.T) {
 	}
 }
 
-// locked checks that a read on a follower waits for a lock held on the leader, as it would there.
-func (f *conflicts) locked(t *testing.T) {
+// testReplayedLock checks that a read on a follower waits for a lock held on the leader, as it would there.
+func (f *conflictFixture) testReplayedLock(t *testing.T) {
 	conn := f.p.connect(t, "application_name=waits&default_query_exec_mode=simple_protocol")
 	must(t, conn, "set statement_timeout = '300ms'")
 	awaitFollower(t, conn, "select count(*) from locked")
@@ -191,7 +193,7 @@ func (f *conflicts) locked(t *testing.T) {
 		t.Errorf("with a timeout: %q", got)
 	}
 	must(t, conn, "set statement_timeout = 0")
-	result := f.exec(t, conn, "waits", "select count(*) from locked")
+	result := f.startOnFollower(t, conn, "waits", "select count(*) from locked")
 	select {
 	case err := <-result:
 		t.Errorf("it did not wait: %v", err)
@@ -241,7 +243,7 @@ func TestRecoveryDeadlock(t *testing.T) {
 	must(t, locker, "begin", "lock table locked_later")
 	must(t, leader, "vacuum pinned", "create table flushed()")
 	eventually(t, "replay waits for the page", func() bool {
-		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // BufferCleanup since PostgreSQL 19
+		return count(t, follower, "select count(*) from pg_stat_activity where wait_event in ('BufferPin', 'BufferCleanup')") == 1 // renamed in PostgreSQL 19
 	})
 	pgtest.Must(t, syscall.Kill(reader, syscall.SIGCONT))
 	eventually(t, "the read is run again", func() bool { return p.server.Stat().Replays["40P01"] > before })

@@ -8,10 +8,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestReplayedWrite checks that a statement that was routed as a read, and that a follower refused
+// TestRefusedReadCountsAsWrite checks that a statement that was routed as a read, and that a follower refused
 // because it writes, counts as a write. The client gets a token, other sessions at level service
 // see the write, and it is not retried when its connection is lost.
-func TestReplayedWrite(t *testing.T) {
+func TestRefusedReadCountsAsWrite(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := direct(t, c.Nodes()[0])

@@ -27,8 +27,8 @@ func named(name string, params ...string) turn {
 	return flight(bind("", name, params...), execute("", 0), sync)
 }
 
-// warm repeats a read until it takes the shortcut.
-func (p *proxy) warm(t testing.TB, r *raw, read turn) {
+// warmUpShortcut repeats a read until it takes the shortcut.
+func (p *proxy) warmUpShortcut(t testing.TB, r *raw, read turn) {
 	t.Helper()
 	eventually(t, "a read on the shortcut", func() bool {
 		before := p.server.Stat().Shortcuts
@@ -37,10 +37,10 @@ func (p *proxy) warm(t testing.TB, r *raw, read turn) {
 	})
 }
 
-// shortcutTalks are conversations of a client that shares a single connection per server with a
+// shortcutConversations are conversations of a client that shares a single connection per server with a
 // second client. An empty turn stands for a read by the second client. The first turn is repeated
 // until it takes the shortcut.
-var shortcutTalks = map[string]struct {
+var shortcutConversations = map[string]struct {
 	turns []turn
 	short uint64 // minimum number of later turns that take the shortcut; 0 means none may
 }{
@@ -110,11 +110,11 @@ func TestShortcutChangesNothing(t *testing.T) {
 		return p
 	}
 	short, whole := start(), start()
-	whole.server.CloseShortcut()
-	for name, talk := range shortcutTalks {
+	whole.server.DisableShortcut()
+	for name, talk := range shortcutConversations {
 		t.Run(name, func(t *testing.T) {
-			got, gotCounts, shortcuts := talkOn(t, short, talk.turns, true)
-			want, wantCounts, none := talkOn(t, whole, talk.turns, false)
+			got, gotCounts, shortcuts := runShortcutConversation(t, short, talk.turns, true)
+			want, wantCounts, none := runShortcutConversation(t, whole, talk.turns, false)
 			if !slices.Equal(got, want) {
 				t.Errorf("heard\n%q\nwant\n%q", got, want)
 			}
@@ -128,15 +128,15 @@ func TestShortcutChangesNothing(t *testing.T) {
 	}
 }
 
-// talkOn runs one conversation, and returns the responses and counts after its first turn.
-func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
+// runShortcutConversation runs one conversation, and returns the responses and counts after its first turn.
+func runShortcutConversation(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, counted map[string]uint64, shortcuts uint64) {
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	others := flight(parse("", "select 'of another'"), bind("", ""), execute("", 1), sync)
 	other.say(others)
 	if r.say(turns[0]); warm {
-		p.warm(t, r, turns[0])
+		p.warmUpShortcut(t, r, turns[0])
 	}
-	before := statAtRest(t, p)
+	before := statWhenIdle(t, p)
 	for _, turn := range turns[1:] {
 		if len(turn.bytes()) == 0 {
 			other.say(others)
@@ -145,22 +145,22 @@ func talkOn(t *testing.T, p *proxy, turns []turn, warm bool) (heard []string, co
 		heard = append(heard, r.say(turn)...)
 	}
 	heard = append(heard, other.say(named(""))...)
-	after := statAtRest(t, p)
-	counted = countsOf(&after)
-	for name, n := range countsOf(&before) {
+	after := statWhenIdle(t, p)
+	counted = comparableCounts(&after)
+	for name, n := range comparableCounts(&before) {
 		counted[name] -= n
 	}
 	return heard, counted, after.Shortcuts - before.Shortcuts
 }
 
-// statAtRest returns the statistics once no task is running. A session may run an internal query
+// statWhenIdle returns the statistics once no task is running. A session may run an internal query
 // after a response.
-func statAtRest(t *testing.T, p *proxy) session.Stat {
+func statWhenIdle(t *testing.T, p *proxy) session.Stat {
 	eventually(t, "no tasks", func() bool { return tasks(p) == 0 })
 	return p.server.Stat()
 }
 
-func countsOf(s *session.Stat) map[string]uint64 {
+func comparableCounts(s *session.Stat) map[string]uint64 {
 	d := s.Databases[0]
 	return map[string]uint64{
 		"queries": d.Queries, "transactions": d.Transactions, "lent": d.Lent, "received": d.Received, "sent": d.Sent, "bound": d.Bound,
@@ -182,7 +182,7 @@ func TestShortcutInterrupted(t *testing.T) {
 			}
 		},
 		"killed": func(t *testing.T, p *proxy, _ *pgconn.PgConn, result func() error) {
-			p.server.KillClient(clientOf(t, p, app).ID)
+			p.server.KillClient(findClient(t, p, app).ID)
 			if err := result(); code(err) != "57P01" {
 				t.Errorf("got %v", err)
 			}
@@ -201,26 +201,26 @@ func TestShortcutInterrupted(t *testing.T) {
 			p := startProxy(t, lent(t), nil)
 			conn, result := sleepOnShortcut(t, p, app, 100)
 			interrupt(t, p, conn, result)
-			eventually(t, "no server works for nobody", func() bool { return active(t, app) == 0 })
+			eventually(t, "the abandoned statement ends", func() bool { return active(t, app) == 0 })
 		})
 	}
 }
 
-// TestShortcutGoesOn checks that a read on the shortcut survives a lost connection and a graceful
+// TestShortcutSurvivesConnLossAndDrain checks that a read on the shortcut survives a lost connection and a graceful
 // shutdown.
-func TestShortcutGoesOn(t *testing.T) {
+func TestShortcutSurvivesConnLossAndDrain(t *testing.T) {
 	t.Parallel()
 	const app = "goes_on"
 	lent(t)
 	for name, disturb := range map[string]func(*testing.T, *proxy){
 		"its connection is lost": func(t *testing.T, p *proxy) {
-			p.cut(clientOf(t, p, app).Node)
+			p.cut(findClient(t, p, app).Node)
 			eventually(t, "the read runs again", func() bool { return p.server.Stat().Retries == 1 })
 		},
 		"the proxy ends": func(t *testing.T, p *proxy) {
 			begun := time.Now()
 			if p.server.Drain(0, time.Minute); time.Since(begun) > 50*time.Second {
-				t.Error("the client was not let go behind its read")
+				t.Error("the client was not disconnected after its read")
 			}
 		},
 	} {
@@ -233,9 +233,9 @@ func TestShortcutGoesOn(t *testing.T) {
 	}
 }
 
-// TestShortcutInLine checks that a read on the shortcut waits for a free connection, and can be
+// TestShortcutWaitsForConn checks that a read on the shortcut waits for a free connection, and can be
 // cancelled or time out like any other read.
-func TestShortcutInLine(t *testing.T) {
+func TestShortcutWaitsForConn(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { s.pool.Size, s.pool.Wait = 1, 3*time.Second })
@@ -288,11 +288,11 @@ func sleepOnShortcut(t *testing.T, p *proxy, app string, seconds int) (conn *pgc
 	})
 	conn = client.PgConn()
 	answer := conn.Exec(t.Context(), fmt.Sprintf("select pg_sleep(%d)", seconds))
-	eventually(t, "the read is active without a task", func() bool { return clientOf(t, p, app).State == "active" && tasks(p) == 0 })
+	eventually(t, "the read is active without a task", func() bool { return findClient(t, p, app).State == "active" && tasks(p) == 0 })
 	return conn, func() error { _, err := answer.ReadAll(); return err }
 }
 
-func clientOf(t *testing.T, p *proxy, app string) session.Client {
+func findClient(t *testing.T, p *proxy, app string) session.Client {
 	t.Helper()
 	all := p.server.List()
 	i := slices.IndexFunc(all, func(c session.Client) bool { return c.Application == app })
@@ -302,16 +302,16 @@ func clientOf(t *testing.T, p *proxy, app string) session.Client {
 	return all[i]
 }
 
-// TestShortcutToClientWithoutRoom checks that no response data is lost when the client's socket
+// TestShortcutToSlowClient checks that no response data is lost when the client's socket
 // buffer is full.
-func TestShortcutToClientWithoutRoom(t *testing.T) {
+func TestShortcutToSlowClient(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	pgtest.Must(t, r.conn.(*net.TCPConn).SetReadBuffer(64<<10))
 	read := func(i int) turn { return query(fmt.Sprintf("select repeat('x', 7000), %d", i)) }
-	p.warm(t, r, read(0))
+	p.warmUpShortcut(t, r, read(0))
 	asked := 0
 	for stuck := false; !stuck; asked++ {
 		before, now := p.server.Stat(), session.Stat{}
@@ -329,12 +329,12 @@ func TestShortcutToClientWithoutRoom(t *testing.T) {
 			t.Fatalf("got %q, want %q", got, want)
 		}
 	}
-	p.warm(t, r, read(0))
+	p.warmUpShortcut(t, r, read(0))
 }
 
-// TestShortcutKeepsPromises checks that, with a lagging follower, a read that has been taking the
+// TestShortcutRespectsLevels checks that, with a lagging follower, a read that has been taking the
 // shortcut misses only the writes that its level allows it to miss.
-func TestShortcutKeepsPromises(t *testing.T) {
+func TestShortcutRespectsLevels(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	follower, past := c.Followers()[0], direct(t, c.Leader())
@@ -348,7 +348,7 @@ func TestShortcutKeepsPromises(t *testing.T) {
 				p := startProxy(t, c, func(s *settings) { s.watch.Interval = time.Second }) // so that no sample reveals the write
 				p.awaitFollowers(t, 1)
 				r, other := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=" + level}), p.connect(t, "")
-				p.warm(t, r, read)
+				p.warmUpShortcut(t, r, read)
 				pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
 				defer func() { pgtest.Must(t, follower.SetApplyDelay(t.Context(), 0)) }()
 				const write = "insert into promised values (1)"
@@ -371,9 +371,9 @@ func TestShortcutKeepsPromises(t *testing.T) {
 	}
 }
 
-// TestWrongGuess checks that a speculative read that missed a commit is retried, whatever its first
+// TestFailedSpeculation checks that a speculative read that missed a commit is retried, whatever its first
 // response was. Its connection is reused unless that response is slow.
-func TestWrongGuess(t *testing.T) {
+func TestFailedSpeculation(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	follower, past := c.Followers()[0], direct(t, c.Leader())
@@ -395,27 +395,27 @@ func TestWrongGuess(t *testing.T) {
 			r.say(flight(parse("s", first.sql), sync))
 			kept := false
 			eventually(t, "a wrong guess", func() bool {
-				p.warm(t, r, named("s"))
+				p.warmUpShortcut(t, r, named("s"))
 				must(t, past, "update guessed set i = 0")
-				p.warm(t, r, query("select count(*) from guessed"))
+				p.warmUpShortcut(t, r, query("select count(*) from guessed"))
 				pgtest.Must(t, follower.PauseReplay(t.Context()))
 				defer func() { pgtest.Must(t, follower.ResumeReplay(t.Context())) }()
 				must(t, past, "update guessed set i = 1")
-				wrong, destroyed := p.server.Stat().WrongGuesses, destroyedBy(p)
+				wrong, destroyed := p.server.Stat().WrongGuesses, countDiscardedConns(p)
 				if got := r.say(named("s")); len(got) != 4 || !strings.HasPrefix(got[1], "DataRow 1") {
 					t.Fatalf("got %q", got)
 				}
-				kept = destroyedBy(p) == destroyed
+				kept = countDiscardedConns(p) == destroyed
 				return p.server.Stat().WrongGuesses > wrong && kept != first.long // on a busy machine any response can be slow
 			})
-			eventually(t, "no server works for nobody", func() bool {
+			eventually(t, "the abandoned statement ends", func() bool {
 				return count(t, direct(t, follower), "select count(*) from pg_stat_activity where state = 'active' and application_name = 'guesses'") == 0
 			})
 		})
 	}
 }
 
-func destroyedBy(p *proxy) (n uint64) {
+func countDiscardedConns(p *proxy) (n uint64) {
 	for _, g := range p.pool.Stat() {
 		n += g.Destroyed
 	}

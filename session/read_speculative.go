@@ -32,19 +32,19 @@ const (
 	maxSpeculationDebt = 32 * speculationPenalty // large, because one commit fails all speculative reads in flight
 )
 
-func (l *speculationBudget) allow() bool {
-	if l.debt < maxSpeculationDebt {
+func (budget *speculationBudget) allow() bool {
+	if budget.debt < maxSpeculationDebt {
 		return true
 	}
-	l.debt--
+	budget.debt--
 	return false
 }
 
-func (l *speculationBudget) recordResult(confirmed bool) {
+func (budget *speculationBudget) recordResult(confirmed bool) {
 	if confirmed {
-		l.debt = max(0, l.debt-speculationPenalty/2)
+		budget.debt = max(0, budget.debt-speculationPenalty/2)
 	} else {
-		l.debt = min(l.debt, maxSpeculationDebt) + speculationPenalty
+		budget.debt = min(budget.debt, maxSpeculationDebt) + speculationPenalty
 	}
 }
 
@@ -71,15 +71,15 @@ func (s *session) knownFollowerPosition() lsn.Position {
 // confirmSpeculation waits for a sample of the leader, and reports whether the follower had every
 // commit that the speculative read needed.
 func (s *session) confirmSpeculation() bool {
-	g, start := &s.shortcut.speculation, time.Now()
+	spec, start := &s.shortcut.speculation, time.Now()
 	deadline := s.sampleDeadline(start.Add(s.policy.Budget()))
-	at, sampled := s.awaitLeaderCommits(g.arrivedAt, deadline)
-	if sampled && !s.srv.board.View().History.Covers(g.followerPos, at) {
+	at, sampled := s.awaitLeaderCommits(spec.arrivedAt, deadline)
+	if sampled && !s.srv.board.View().History.Covers(spec.followerPos, at) {
 		at, _ = s.awaitPositionForTables(at, &s.shortcut.request.class.Footprint, deadline)
 	}
 	v := s.srv.board.View()
-	confirmed := sampled && v.Epoch == s.lastRoute.view.Epoch && s.tokenState.HasNothingToReport(v) && v.History.Covers(g.followerPos, at)
-	g.waited = time.Since(start)
+	confirmed := sampled && v.Epoch == s.lastRoute.view.Epoch && s.tokenState.HasNothingToReport(v) && v.History.Covers(spec.followerPos, at)
+	spec.waited = time.Since(start)
 	if confirmed {
 		s.loopState.speculationBudget.recordResult(true)
 		s.lastRoute.requiredPos = lsn.Later(s.lastRoute.requiredPos, at)

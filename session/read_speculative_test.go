@@ -2,9 +2,9 @@ package session
 
 import "testing"
 
-// TestLuck checks that speculation continues while most attempts succeed, even with bursts of
+// TestSpeculationBudget checks that speculation continues while most attempts succeed, even with bursts of
 // failures. Otherwise it becomes rare until attempts succeed again.
-func TestLuck(t *testing.T) {
+func TestSpeculationBudget(t *testing.T) {
 	var l speculationBudget
 	made := func(reads int, right func(i int) bool) (n int) {
 		for i := range reads {

@@ -25,18 +25,18 @@ const hotAndQuiet = `CREATE TABLE hot (i int); CREATE TABLE quiet AS SELECT 7 AS
 	CREATE VIEW both_tables AS SELECT i FROM hot UNION ALL SELECT i FROM quiet;
 	CREATE FUNCTION count_hot() RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM hot'`
 
-// readsOnFollower runs a query, and returns its first value and whether a follower served it.
-func (r *raw) readsOnFollower(sql string) (string, bool) {
+// queryValueAndNode runs a query, and returns its first value and whether a follower served it.
+func (r *raw) queryValueAndNode(sql string) (string, bool) {
 	value := r.firstRow(sql)
 	return value, strings.Contains(r.shown("node"), " follower:")
 }
 
-// expectOn checks a query's first value, and where it ran. A read may go to the leader on a busy
+// expectValueOnNode checks a query's first value, and where it ran. A read may go to the leader on a busy
 // machine, so one that should run on a follower gets a few tries.
-func (r *raw) expectOn(follower bool, sql, want string) {
+func (r *raw) expectValueOnNode(follower bool, sql, want string) {
 	r.t.Helper()
 	for try := 1; ; try++ {
-		got, onFollower := r.readsOnFollower(sql)
+		got, onFollower := r.queryValueAndNode(sql)
 		if got == want && onFollower == follower {
 			return
 		}
@@ -48,20 +48,20 @@ func (r *raw) expectOn(follower bool, sql, want string) {
 	}
 }
 
-// startBehind starts a proxy, waits until it tracks commits per table, and stops its only follower
+// startWithStalledFollower starts a proxy, waits until it tracks commits per table, and stops its only follower
 // from replaying further commits.
-func startBehind(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
+func startWithStalledFollower(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c, p := startWithSchema(t, 1, hotAndQuiet, change)
 	r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=0"})
 	eventually(t, "tracking by table", func() bool {
 		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), 0))
 		r.run("INSERT INTO probe VALUES (1)")
-		eventually(t, "the follower to catch up", func() bool { _, ok := r.readsOnFollower("SELECT count(*) FROM probe"); return ok })
+		eventually(t, "the follower to catch up", func() bool { _, ok := r.queryValueAndNode("SELECT count(*) FROM probe"); return ok })
 		pgtest.Must(t, c.Nodes()[1].SetApplyDelay(t.Context(), time.Hour))
 		r.run("INSERT INTO probe VALUES (1)")
 		time.Sleep(50 * time.Millisecond)
-		_, tracked := r.readsOnFollower("SELECT i FROM quiet")
+		_, tracked := r.queryValueAndNode("SELECT i FROM quiet")
 		return tracked || !p.options.WALStream
 	})
 	return c, p
@@ -69,7 +69,7 @@ func startBehind(t *testing.T, change func(*settings)) (*pgcluster.Cluster, *pro
 
 func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 	t.Parallel()
-	_, p := startBehind(t, shippedDefaults)
+	_, p := startWithStalledFollower(t, shippedDefaults)
 	writer, rows := p.dialRaw(t, nil), 0
 	for _, level := range []string{"auto", "session", "service", "strong"} {
 		r := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.wait=200ms -c lsnproxy.consistency=" + level})
@@ -78,36 +78,36 @@ func TestReadsWaitOnlyForTheirTables(t *testing.T) {
 			r.run("SET lsnproxy.token = '" + writer.shown("token") + "'")
 		}
 		for range 3 { // a repeated text takes the shortcut
-			r.expectOn(true, "SELECT i FROM quiet", "7")
+			r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
 		}
 		for _, sql := range []string{"SELECT count(*) FROM hot", "SELECT count(*) - 1 FROM both_tables", "SELECT count_hot()", "SELECT count(*) FROM quiet, hot"} {
-			r.expectOn(false, sql, fmt.Sprint(rows))
+			r.expectValueOnNode(false, sql, fmt.Sprint(rows))
 		}
-		r.expectOn(true, "SELECT i FROM quiet", "7") // the session returns to the follower
+		r.expectValueOnNode(true, "SELECT i FROM quiet", "7") // the session returns to the follower
 	}
 	eventual := p.dialRaw(t, map[string]string{"options": "-c lsnproxy.consistency=eventual"})
-	eventual.expectOn(true, "SELECT count(*) FROM hot", "0") // control: the follower is stale
+	eventual.expectValueOnNode(true, "SELECT count(*) FROM hot", "0") // control: the follower is stale
 }
 
 // A token may point into the unflushed WAL of an open transaction, which the stream does not carry.
 func TestOpenTransactionDoesNotKeepReadsOnTheLeader(t *testing.T) {
 	t.Parallel()
-	c, p := startBehind(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, shippedDefaults)
 	open, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.run("SET synchronous_commit = off")
 	open.run("BEGIN", "INSERT INTO quiet VALUES (8)")
 	r.run("INSERT INTO hot VALUES (1)")
-	r.expectOn(false, "SELECT count(*) FROM hot", "1")
-	r.expectOn(true, "SELECT max(i) FROM quiet", "7")
+	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
+	r.expectValueOnNode(true, "SELECT max(i) FROM quiet", "7")
 }
 
 func TestWithoutStreamReadsAreCorrect(t *testing.T) {
 	t.Parallel()
-	_, p := startBehind(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	_, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
 	p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
 	r := p.dialRaw(t, nil)
-	r.expectOn(false, "SELECT count(*) FROM hot", "1")
-	r.expectOn(false, "SELECT i FROM quiet", "7")
+	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "1")
+	r.expectValueOnNode(false, "SELECT i FROM quiet", "7")
 }
 
 // A proxy that believes it is the only one must not miss the first commit through a proxy that has
@@ -139,22 +139,22 @@ func TestAutoSeesCommitsOfANewProxy(t *testing.T) {
 
 func TestTransactionPlacesEachRead(t *testing.T) {
 	t.Parallel()
-	c, p := startBehind(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, shippedDefaults)
 	bypass, rows := dialRaw(t, c.Leader().Addr(), nil), 0
 	r := p.dialRaw(t, nil)
 	for _, begin := range []string{"BEGIN", "BEGIN READ WRITE", "BEGIN READ ONLY", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"} {
 		r.run(begin, "SAVEPOINT a")
-		r.expectOn(true, "SELECT i FROM quiet", "7")
+		r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
 		if rows++; begin == "BEGIN READ ONLY" {
 			p.dialRaw(t, nil).run("INSERT INTO hot VALUES (1)")
 		} else {
 			bypass.run("INSERT INTO hot VALUES (1)")
 		}
-		r.expectOn(false, "SELECT count(*) FROM hot", fmt.Sprint(rows))
-		r.expectOn(true, "SELECT i FROM quiet", "7")
+		r.expectValueOnNode(false, "SELECT count(*) FROM hot", fmt.Sprint(rows))
+		r.expectValueOnNode(true, "SELECT i FROM quiet", "7")
 		if begin != "BEGIN READ ONLY" {
 			r.run("INSERT INTO hot VALUES (2)")
-			r.expectOn(false, "SELECT count(*) FROM hot", fmt.Sprint(rows+1))
+			r.expectValueOnNode(false, "SELECT count(*) FROM hot", fmt.Sprint(rows+1))
 			r.run("ROLLBACK TO a")
 		}
 		r.run("COMMIT")
@@ -165,7 +165,7 @@ func TestTransactionPlacesEachRead(t *testing.T) {
 // A read that turns out to write must be rolled back with its transaction, also if it was placed on the leader.
 func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 	t.Parallel()
-	c, p := startBehind(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
+	c, p := startWithStalledFollower(t, func(s *settings) { shippedDefaults(s); s.session.WALStream = false })
 	bypass, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	bypass.run("CREATE OR REPLACE FUNCTION count_hot() RETURNS bigint LANGUAGE sql AS 'INSERT INTO hot VALUES (1); SELECT count(*) FROM hot'")
 	r.run("BEGIN")
@@ -176,7 +176,7 @@ func TestDisguisedWriteOnTheLeaderIsRolledBack(t *testing.T) {
 
 func TestReadThatCreatesTheTemporarySchemaStaysInItsTransaction(t *testing.T) {
 	t.Parallel()
-	c, p := startBehind(t, shippedDefaults)
+	c, p := startWithStalledFollower(t, shippedDefaults)
 	var answers [2]string
 	for i, r := range []*raw{dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)} {
 		r.run("INSERT INTO hot VALUES (1)", "SET search_path = pg_temp", "BEGIN", "SELECT current_schema() FROM public.hot")
@@ -199,7 +199,7 @@ func TestReadOnlyTransactionOnAFollowerStaysCurrent(t *testing.T) {
 		eventually(t, "a transaction on the follower", func() bool {
 			r.say(query("ROLLBACK"))
 			r.run(setup...)
-			_, onFollower := r.readsOnFollower("SELECT count(*) FROM hot")
+			_, onFollower := r.queryValueAndNode("SELECT count(*) FROM hot")
 			return onFollower
 		})
 		writer.run("INSERT INTO hot VALUES (1)")
@@ -212,13 +212,13 @@ func TestDefaultIsolationComesFromTheLeader(t *testing.T) {
 	c, p := startWithSchema(t, 1, hotAndQuiet, shippedDefaults)
 	writer, r := dialRaw(t, c.Leader().Addr(), nil), p.dialRaw(t, nil)
 	r.run("BEGIN")
-	r.expectOn(true, "SELECT count(*) FROM hot", "0")
+	r.expectValueOnNode(true, "SELECT count(*) FROM hot", "0")
 	r.run("COMMIT")
 	pgtest.Must(t, c.Leader().Set(t.Context(), "default_transaction_isolation", "repeatable read"))
 	time.Sleep(200 * time.Millisecond)
 	r.run("BEGIN", "SELECT 1")
 	writer.run("INSERT INTO hot VALUES (1)")
-	r.expectOn(false, "SELECT count(*) FROM hot", "0")
+	r.expectValueOnNode(false, "SELECT count(*) FROM hot", "0")
 }
 
 // The proxy's own responses to transaction commands must match those of a server.

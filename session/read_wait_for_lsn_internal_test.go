@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestTimely checks that a commit counts as recent only for a short time, and only while its leader
+// TestCommitRecordIsRecent checks that a commit counts as recent only for a short time, and only while its leader
 // is still the leader.
-func TestTimely(t *testing.T) {
+func TestCommitRecordIsRecent(t *testing.T) {
 	v := &topology.View{Leader: 0, History: lsn.History{Timeline: 2}}
 	now := topology.Now()
 	for name, c := range map[string]struct {

@@ -26,7 +26,7 @@ import (
 // overhead.
 func BenchmarkWaitOvershoot(b *testing.B) {
 	c := pgtest.Start(b, pgcluster.Options{Followers: 1})
-	tap := &tap{to: c.Followers()[0].Addr(), seen: make(map[string]time.Time)}
+	tap := &timingRelay{to: c.Followers()[0].Addr(), seen: make(map[string]time.Time)}
 	p := startProxy(b, nil, func(s *settings) {
 		s.session.Policy.Wait = time.Second
 		s.addresses = []string{c.Leader().Addr(), tap.listen(b)}
@@ -42,7 +42,7 @@ func BenchmarkWaitOvershoot(b *testing.B) {
 		n++
 		must(b, conn, fmt.Sprintf("INSERT INTO overshoot VALUES (%d)", n))
 		mark := "SELECT " + strconv.Itoa(n) + " FROM overshoot"
-		if d, waited := p.overshoot(b, conn, tap, mark); waited {
+		if d, waited := p.measureWakeDelay(b, conn, tap, mark); waited {
 			took = append(took, d)
 		}
 	}
@@ -56,9 +56,9 @@ func BenchmarkWaitOvershoot(b *testing.B) {
 	}
 }
 
-// overshoot runs a read after a write. It returns the delay from the View to the read's arrival at
+// measureWakeDelay runs a read after a write. It returns the delay from the View to the read's arrival at
 // the follower, and whether the read had to wait.
-func (p *proxy) overshoot(t testing.TB, conn *pgx.Conn, tap *tap, read string) (time.Duration, bool) {
+func (p *proxy) measureWakeDelay(t testing.TB, conn *pgx.Conn, tap *timingRelay, read string) (time.Duration, bool) {
 	token, err := lsn.ParseToken(conn.PgConn().ParameterStatus("lsnproxy.token"))
 	if err != nil {
 		t.Fatal(err)
@@ -79,12 +79,12 @@ func (p *proxy) overshoot(t testing.TB, conn *pgx.Conn, tap *tap, read string) (
 	defer wait.Cancel()
 	must(t, conn, read)
 	<-done
-	sent, ok := tap.take(read)
+	sent, ok := tap.takeArrivalTime(read)
 	return sent.Sub(covered), ok && sent.After(covered)
 }
 
-// tap relays connections to a server and records when each SELECT passed.
-type tap struct {
+// timingRelay relays connections to a server and records when each SELECT passed.
+type timingRelay struct {
 	to      string
 	running groups.WaitGroup
 
@@ -92,7 +92,7 @@ type tap struct {
 	seen map[string]time.Time
 }
 
-func (p *tap) listen(t testing.TB) string {
+func (p *timingRelay) listen(t testing.TB) string {
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -119,7 +119,7 @@ func (p *tap) listen(t testing.TB) string {
 	return ln.Addr().String()
 }
 
-func (p *tap) relay(to, from net.Conn) {
+func (p *timingRelay) relay(to, from net.Conn) {
 	defer to.Close()
 	buf := make([]byte, 1<<16)
 	for {
@@ -139,7 +139,7 @@ func (p *tap) relay(to, from net.Conn) {
 	}
 }
 
-func (p *tap) take(text string) (time.Time, bool) {
+func (p *timingRelay) takeArrivalTime(text string) (time.Time, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at, ok := p.seen[text]

@@ -13,8 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// spread runs one read in each of n new sessions, and returns how many ran on each node.
-func (p *proxy) spread(t *testing.T, n int) (on [3]int) {
+// countReadsByNode runs one read in each of n new sessions, and returns how many ran on each node.
+func (p *proxy) countReadsByNode(t *testing.T, n int) (on [3]int) {
 	t.Helper()
 	before := p.server.Stat().Reads
 	for range n {
@@ -31,8 +31,8 @@ func (p *proxy) spread(t *testing.T, n int) (on [3]int) {
 	return on
 }
 
-// within reports whether least <= n <= most.
-func within(n, least, most int) bool { return least <= n && n <= most }
+// inRange reports whether least <= n <= most.
+func inRange(n, least, most int) bool { return least <= n && n <= most }
 
 // TestWeights checks that sessions are distributed over the followers by weight. For 200 sessions,
 // the bounds are five standard deviations from the mean.
@@ -49,15 +49,15 @@ func TestWeights(t *testing.T) {
 		p := startProxy(t, lent(t), func(s *settings) { s.watch.Weights = c.weights })
 		p.awaitFollowers(t, 2)
 		p.awaitDefinitions(t)
-		if on := p.spread(t, 200); on[0] != 0 || !within(on[1], c.least, c.most) {
+		if on := p.countReadsByNode(t, 200); on[0] != 0 || !inRange(on[1], c.least, c.most) {
 			t.Errorf("weights %v: %v", c.weights, on)
 		}
 	}
 }
 
-// TestComingBack checks that a recovered follower gets its share of reads gradually, and that a
+// TestFollowerSlowStart checks that a recovered follower gets its share of reads gradually, and that a
 // follower of weight 0 serves reads while the other is unusable.
-func TestComingBack(t *testing.T) {
+func TestFollowerSlowStart(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
 	slow := startProxy(t, c, func(s *settings) { s.watch.SlowStart = 10 * time.Minute })
@@ -68,7 +68,7 @@ func TestComingBack(t *testing.T) {
 		p.awaitFollowers(t, 2)
 		p.awaitDefinitions(t)
 	}
-	if on := slow.spread(t, 50); !within(on[1], 7, 43) {
+	if on := slow.countReadsByNode(t, 50); !inRange(on[1], 7, 43) {
 		t.Errorf("one that was never away: %v", on)
 	}
 	if err := c.Followers()[0].PauseReplay(t.Context()); err != nil {
@@ -77,7 +77,7 @@ func TestComingBack(t *testing.T) {
 	for _, p := range all {
 		p.awaitFollowers(t, 1)
 	}
-	if on := spare.spread(t, 10); on != [3]int{0, 0, 10} {
+	if on := spare.countReadsByNode(t, 10); on != [3]int{0, 0, 10} {
 		t.Errorf("while the other is away, one of weight 0 serves %v", on)
 	}
 	if err := c.Followers()[0].ResumeReplay(t.Context()); err != nil {
@@ -86,10 +86,10 @@ func TestComingBack(t *testing.T) {
 	for _, p := range all {
 		p.awaitFollowers(t, 2)
 	}
-	if on := slow.spread(t, 50); on[0] != 0 || on[1] > 5 {
+	if on := slow.countReadsByNode(t, 50); on[0] != 0 || on[1] > 5 {
 		t.Errorf("just back: %v", on)
 	}
-	if on := quick.spread(t, 50); on[0] != 0 || !within(on[1], 7, 43) {
+	if on := quick.countReadsByNode(t, 50); on[0] != 0 || !inRange(on[1], 7, 43) {
 		t.Errorf("back at once: %v", on)
 	}
 }
@@ -113,7 +113,7 @@ func TestNearest(t *testing.T) {
 			v := p.board.View()
 			return v.Nodes[late].Position.LSN < v.Nodes[near].Position.LSN && v.Nodes[late].State == topology.Usable
 		})
-		if on := p.spread(t, 20); on[near] != 20 {
+		if on := p.countReadsByNode(t, 20); on[near] != 20 {
 			t.Errorf("with node %d behind: %v", late, on)
 		}
 		if err := f.SetApplyDelay(t.Context(), 0); err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestEscortsRest checks that a writer loses only about 1% of its time if followers are never in
+// TestCommitAckDelayBackoff checks that a writer loses only about 1% of its time if followers are never in
 // time, and that one success enables the delay again.
-func TestEscortsRest(t *testing.T) {
+func TestCommitAckDelayBackoff(t *testing.T) {
 	const minute, limit, commit = topology.Instant(time.Minute), topology.Instant(defaultCommitAckDelay), topology.Instant(time.Millisecond)
 	var r commitDelayState
 	var now, held topology.Instant

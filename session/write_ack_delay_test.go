@@ -8,9 +8,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestEscort checks that a commit is acknowledged only after a follower has replayed it while
+// TestCommitAckDelay checks that a commit is acknowledged only after a follower has replayed it while
 // another session reads at level service, and without delay otherwise.
-func TestEscort(t *testing.T) {
+func TestCommitAckDelay(t *testing.T) {
 	t.Parallel()
 	cluster := pgtest.Start(t, pgcluster.Options{Followers: 1, ApplyDelay: 300 * time.Millisecond})
 	p := startProxy(t, cluster, func(s *settings) { s.session.Escort = time.Minute })

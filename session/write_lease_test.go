@@ -17,8 +17,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// mandate is a write lease that the test controls.
-type mandate struct {
+// fakeWriteLease is a write lease that the test controls.
+type fakeWriteLease struct {
 	lease atomic.Pointer[lease]
 	acked atomic.Uint64
 }
@@ -29,28 +29,28 @@ type lease struct {
 	retiring bool
 }
 
-func (m *mandate) MayWrite(now time.Time) (uint64, time.Time, bool) {
+func (m *fakeWriteLease) MayWrite(now time.Time) (uint64, time.Time, bool) {
 	l := m.lease.Load()
 	return l.epoch, l.until, !l.retiring && now.Before(l.until)
 }
 
-func (m *mandate) MayFinish(epoch uint64, now time.Time) bool {
+func (m *fakeWriteLease) MayFinish(epoch uint64, now time.Time) bool {
 	l := m.lease.Load()
 	return l.epoch == epoch && now.Before(l.until)
 }
 
-func (m *mandate) Acknowledge(epoch uint64) { m.acked.Store(epoch) }
+func (m *fakeWriteLease) Acknowledge(epoch uint64) { m.acked.Store(epoch) }
 
 // set grants a lease for epoch that lasts for d. A retiring lease allows no new work.
-func (m *mandate) set(epoch uint64, d time.Duration, retiring bool) {
+func (m *fakeWriteLease) set(epoch uint64, d time.Duration, retiring bool) {
 	m.lease.Store(&lease{epoch, time.Now().Add(d), retiring})
 }
 
-// ruled starts a proxy with a decree and a write lease for epoch 1. The returned function publishes
+// startProxyWithLease starts a proxy with a decree and a write lease for epoch 1. The returned function publishes
 // a new decree.
-func ruled(t *testing.T, change func(*settings)) (*proxy, *mandate, func(epoch uint64, leader bool)) {
+func startProxyWithLease(t *testing.T, change func(*settings)) (*proxy, *fakeWriteLease, func(epoch uint64, leader bool)) {
 	t.Helper()
-	m := &mandate{}
+	m := &fakeWriteLease{}
 	m.set(1, time.Hour, false)
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.session.Mandate, s.session.LeaderWait = m, 400*time.Millisecond
@@ -70,7 +70,7 @@ func ruled(t *testing.T, change func(*settings)) (*proxy, *mandate, func(epoch u
 	return p, m, rule
 }
 
-func newSessionState(err error) string {
+func sqlStateOrMessage(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
@@ -83,10 +83,10 @@ func newSessionState(err error) string {
 // Without a write lease nothing is written, but followers still serve reads.
 func TestNoLeaseNoWrite(t *testing.T) {
 	t.Parallel()
-	p, m, _ := ruled(t, nil)
+	p, m, _ := startProxyWithLease(t, nil)
 	conn := p.connect(t, "")
 	ctx := t.Context()
-	exec := func(sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
+	exec := func(sql string) string { _, err := conn.Exec(ctx, sql); return sqlStateOrMessage(err) }
 	if got := exec("create table if not exists leased(a int)"); got != "" {
 		t.Fatal(got)
 	}
@@ -109,7 +109,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 	}
 	m.set(1, time.Hour, true) // a write waits while the lease is retiring, until it is renewed
 	done := make(chan string)
-	go func() { _, err := conn.Exec(ctx, "insert into leased values (2)"); done <- newSessionState(err) }()
+	go func() { _, err := conn.Exec(ctx, "insert into leased values (2)"); done <- sqlStateOrMessage(err) }()
 	time.Sleep(50 * time.Millisecond)
 	select {
 	case got := <-done:
@@ -126,7 +126,7 @@ func TestNoLeaseNoWrite(t *testing.T) {
 // continue under the next decree.
 func TestDecreeEndsTransactions(t *testing.T) {
 	t.Parallel()
-	p, m, rule := ruled(t, nil)
+	p, m, rule := startProxyWithLease(t, nil)
 	ctx := t.Context()
 	begin := func() *pgx.Conn {
 		conn := p.connect(t, "")
@@ -137,7 +137,7 @@ func TestDecreeEndsTransactions(t *testing.T) {
 		}
 		return conn
 	}
-	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
+	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return sqlStateOrMessage(err) }
 
 	idle, listening, running, committing := begin(), p.connect(t, ""), begin(), p.connect(t, "")
 	if got := exec(listening, "listen deposed"); got != "" {
@@ -183,10 +183,10 @@ func TestDecreeEndsTransactions(t *testing.T) {
 // error.
 func TestDecreeDrains(t *testing.T) {
 	t.Parallel()
-	p, m, rule := ruled(t, func(s *settings) { s.session.LeaderWait = 20 * time.Second })
+	p, m, rule := startProxyWithLease(t, func(s *settings) { s.session.LeaderWait = 20 * time.Second })
 	ctx := t.Context()
 	a, b := p.connect(t, ""), p.connect(t, "")
-	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return newSessionState(err) }
+	exec := func(conn *pgx.Conn, sql string) string { _, err := conn.Exec(ctx, sql); return sqlStateOrMessage(err) }
 	for _, sql := range []string{"create table if not exists drained(a int)", "begin", "insert into drained values (1)"} {
 		if got := exec(a, sql); got != "" {
 			t.Fatal(got)
@@ -220,9 +220,9 @@ func TestDecreeDrains(t *testing.T) {
 
 // A session that is waiting for a connection to a former leader stops waiting at once. An
 // unreachable server could otherwise block it until the connection attempt times out.
-func TestLineForOldLeader(t *testing.T) {
+func TestWaitForFormerLeaderEnds(t *testing.T) {
 	t.Parallel()
-	p, m, rule := ruled(t, func(s *settings) { s.pool.Limits.Size = 1 })
+	p, m, rule := startProxyWithLease(t, func(s *settings) { s.pool.Limits.Size = 1 })
 	ctx := t.Context()
 	a, b := p.connect(t, ""), p.connect(t, "")
 	if _, err := a.Exec(ctx, "begin; create table if not exists lined(a int)"); err != nil {
@@ -231,7 +231,7 @@ func TestLineForOldLeader(t *testing.T) {
 	lined := make(chan string, 1)
 	go func() { // ends when the statement does; waited for below
 		_, err := b.Exec(ctx, "create table if not exists lined_too(a int)")
-		lined <- newSessionState(err)
+		lined <- sqlStateOrMessage(err)
 	}()
 	eventually(t, "it stands in line", func() bool { return waiting(p) == 1 })
 	m.set(1, time.Hour, true)
@@ -254,9 +254,9 @@ func waiting(p *proxy) (n int) {
 
 // A response that arrives after the write lease has expired is not reported as a success, because
 // the leader may have been replaced.
-func TestAnswerAfterLease(t *testing.T) {
+func TestResponseAfterLeaseExpiry(t *testing.T) {
 	t.Parallel()
-	p, m, _ := ruled(t, nil)
+	p, m, _ := startProxyWithLease(t, nil)
 	conn := p.connect(t, "")
 	if _, err := conn.Exec(t.Context(), "create table if not exists late(a int)"); err != nil {
 		t.Fatal(err)
@@ -266,7 +266,7 @@ func TestAnswerAfterLease(t *testing.T) {
 	done := make(chan string, 1)
 	go func() {
 		_, err := conn.Exec(t.Context(), "do $$ begin insert into late values (1); perform pg_advisory_xact_lock(53); end $$ /* late */")
-		done <- newSessionState(err)
+		done <- sqlStateOrMessage(err)
 	}()
 	awaitStatement(t, "late */")
 	m.set(1, 0, false)
@@ -293,7 +293,7 @@ func awaitStatement(t *testing.T, part string) {
 
 // Without a write lease, connections to a former leader are closed when another server is promoted,
 // even though the former leader is still running.
-func TestOldLeaderLeft(t *testing.T) {
+func TestFormerLeaderConnsAreClosed(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
@@ -301,7 +301,7 @@ func TestOldLeaderLeft(t *testing.T) {
 	conn, listening := p.connect(t, ""), p.connect(t, "")
 	exec := func(conn *pgx.Conn, sql string) string {
 		_, err := conn.Exec(t.Context(), sql)
-		return newSessionState(err)
+		return sqlStateOrMessage(err)
 	}
 	for _, sql := range []string{"create table left_behind(a int)", "begin", "insert into left_behind values (1)"} {
 		if got := exec(conn, sql); got != "" {
@@ -326,7 +326,7 @@ func TestOldLeaderLeft(t *testing.T) {
 
 // A cancel request that reaches another proxy is forwarded, and cancels the statement only if its
 // key matches.
-func TestCancelElsewhere(t *testing.T) {
+func TestCancelThroughAnotherProxy(t *testing.T) {
 	t.Parallel()
 	var there *proxy
 	passed := make(chan []byte, 1)
@@ -340,7 +340,7 @@ func TestCancelElsewhere(t *testing.T) {
 	done := make(chan string, 1)
 	go func() {
 		_, err := conn.Exec(t.Context(), "do $$ begin perform pg_sleep(30); end $$ /* elsewhere */")
-		done <- newSessionState(err)
+		done <- sqlStateOrMessage(err)
 	}()
 	awaitStatement(t, "elsewhere */")
 	pg := conn.PgConn()
@@ -351,10 +351,10 @@ func TestCancelElsewhere(t *testing.T) {
 	wrong := bytes.Clone(packet)
 	wrong[len(wrong)-1] ^= 1
 	if there.server.Cancel(wrong) {
-		t.Error("a request with a wrong key has found somebody")
+		t.Error("a request with a wrong key matched a session")
 	}
 	if !there.server.Cancel(packet) {
-		t.Error("the request that was passed on has found nobody")
+		t.Error("the forwarded request matched no session")
 	}
 	if got := <-done; got != "57014" {
 		t.Errorf("the statement ended with %q, want 57014", got)
