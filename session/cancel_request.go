@@ -93,7 +93,7 @@ func (s *session) cancelQuery(retries int, done func()) {
 		err := c.Cancel()
 		done()
 		if err != nil {
-			srv.log.Warn("cancel request not delivered", "error", err)
+			srv.log.Warn("could not send cancel request", "error", err)
 		}
 		s.postToLoop(func() { s.finishCancel(c, err) })
 	}()

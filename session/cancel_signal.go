@@ -174,7 +174,7 @@ func (q *homeQuery) exec(onStarted func()) (code string, err error) {
 			onStarted()
 		case wire.ReadyForQuery:
 			if len(in) > size || wire.Body(in)[0] != wire.Idle {
-				return code, errors.New("not idle behind a question")
+				return code, errors.New("connection is not idle after an internal query")
 			}
 			return code, nil
 		}

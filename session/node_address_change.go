@@ -12,7 +12,7 @@ import (
 
 // errServerChanged is the cause of a connection loss when the node's address now reaches another
 // server.
-var errServerChanged = errors.New("the address of the server leads to another server now")
+var errServerChanged = errors.New("node address now points to a different server")
 
 // subscribeToServerChanges makes the pool verify its connections with the watcher, and closes held
 // connections when a node's address reaches another server.

@@ -19,7 +19,7 @@ import (
 
 // errServerUnresponsive is the cause of a connection loss when the proxy closed the connection
 // because its server stopped responding.
-var errServerUnresponsive = errors.New("the server neither answers nor refuses")
+var errServerUnresponsive = errors.New("server is not responding")
 
 // nodeCheckInterval is the longest interval between node checks while a node needs them.
 const nodeCheckInterval = 250 * time.Millisecond

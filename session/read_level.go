@@ -226,7 +226,7 @@ func (s *session) placeFallback(f placement.Fallback, why placement.Why, tried u
 		return routeDecision{}, &wire.Error{
 			Code: sqlstate.NoFollower, Message: "no follower can serve this read at level " + s.policy.Level.String(),
 			Detail: "Reason: " + why.String() + ".",
-			Hint:   "Raise lsnproxy.wait, choose another lsnproxy.consistency, or allow the leader with lsnproxy.fallback.",
+			Hint:   "Increase lsnproxy.wait, choose another lsnproxy.consistency, or set lsnproxy.fallback to leader.",
 		}
 	case placement.FallbackStale:
 		d := placement.Pick(s.srv.board.View(), placement.Ask{Stay: s.tokenState.PendingNode(), Tried: tried, Turn: s.followerSeed, Stale: true})

@@ -17,7 +17,7 @@ import (
 var (
 	errNoFollower = &wire.Error{
 		Code: sqlstate.CannotConnectNow, Message: "no follower is available for this read-only database",
-		Hint: "Nothing was run. Try again in a moment; lsnproxy status says what is wrong with each server.",
+		Hint: "The statement was not run. Retry in a moment, or run lsnproxy status to check the servers.",
 	}
 	// errNowReadOnly ends a session that still holds a leader connection after a reload made its
 	// database read-only.

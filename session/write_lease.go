@@ -39,8 +39,8 @@ var errLeaderChanged = clienterr.ErrLeaderChanged
 
 // leaderChangedError is the client's error for errLeaderChanged.
 var leaderChangedError = wire.Error{
-	Code: sqlstate.ConnectionFailure, Message: "the leader was replaced, or may not be written to any more",
-	Hint: "The transaction has to be run again.",
+	Code: sqlstate.ConnectionFailure, Message: "the leader changed or the proxy's write lease expired",
+	Hint: "Retry the transaction.",
 }
 
 // writableEpoch reports whether node is the leader and the write lease allows new work on it, and
