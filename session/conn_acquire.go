@@ -16,33 +16,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// heldConn is the server connection that a session holds over requests, and why.
+// heldConn is the server connection that a session holds across requests, and the reasons for
+// holding it.
 type heldConn struct {
 	serverConn           *backend.Conn
-	group                *pool.Group           // conn's
-	epoch                uint64                // of the decree under which conn was taken as a connection to the leader
-	queuedForLeader      int                   // the leader for whose connection the session stands in line; noNode: it does not
-	onLeader             bool                  // conn was taken as a connection to the leader
-	pins                 route.Pin             // why conn is held beyond the transaction
-	recheckPins          bool                  // conn may hold less than pinned says: ask it
-	sentinelPending      bool                  // conn is to be asked whether a function has deallocated all statements
-	briefUse             bool                  // the next one comes back after one answer, without the client's doing
-	defaultsUse          setting.DefaultsUse   // of the present batch (startup_defaults.go)
-	unresolved           *unresolvedStatements // what conn holds is for a catalog to tell; nil: that is known
-	unresolvedOnLostConn *unresolvedStatements // what a connection that was lost held is for a catalog to tell
-	ddlCatalogLoad       uint64                // the load of the catalog that tells of what the session has defined
+	group                *pool.Group           // the pool group of serverConn
+	epoch                uint64                // the decree's epoch when serverConn was acquired on the leader
+	queuedForLeader      int                   // the leader node whose pool the session is waiting on, or noNode
+	onLeader             bool                  // serverConn was acquired as a leader connection
+	pins                 route.Pin             // reasons to hold serverConn beyond the transaction
+	recheckPins          bool                  // pins may be out of date and must be checked on the server
+	sentinelPending      bool                  // a function may have run DEALLOCATE ALL: check the sentinel statement
+	briefUse             bool                  // the next connection acquired is needed for one response only
+	defaultsUse          setting.DefaultsUse   // how the current batch uses setting defaults (settings_startup_defaults.go)
+	unresolved           *unresolvedStatements // statements run on serverConn that await a catalog to classify them, or nil
+	unresolvedOnLostConn *unresolvedStatements // like unresolved, for a connection that was lost
+	ddlCatalogLoad       uint64                // number of the catalog load that will include the session's DDL
 
-	home              *backend.Home // home_connection.go; nil: it has none
+	home              *backend.Home // the home connection (conn_home.go), or nil
 	homeGroup         *pool.Group
-	shouldStopWaiting func() bool // whether it is to leave the line for a connection
+	shouldStopWaiting func() bool // reports whether to stop waiting for a pooled connection
 }
 
-// leaderRetryDelay is how long to wait before a leader that does not answer is
-// tried again.
+// leaderRetryDelay is the delay between attempts to connect to an unreachable leader.
 const leaderRetryDelay = 50 * time.Millisecond
 
-// acquireLeaderConn borrows a connection to the leader, and waits up to LeaderWait for
-// there to be one that answers.
+// acquireLeaderConn acquires a connection to the leader under the write lease. It waits up to
+// LeaderWait for a reachable leader.
 func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, node int, err error) {
 	err = s.withLeaderNode(func(n int) (err error) {
 		node = n
@@ -55,8 +55,8 @@ func (s *session) acquireLeaderConn() (conn *backend.Conn, group *pool.Group, no
 	return conn, group, node, err
 }
 
-// withLeaderNode calls connect with the leader's number, again for as long as
-// LeaderWait while it finds no server there.
+// withLeaderNode calls connect with the leader's node index. It retries for up to LeaderWait while
+// the leader is unreachable, and immediately if the leader has changed.
 func (s *session) withLeaderNode(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {
@@ -81,7 +81,8 @@ func (s *session) withLeaderNode(connect func(node int) error) error {
 	}
 }
 
-// awaitLeader returns the node that takes writes, waiting for there to be one.
+// awaitLeader waits until there is a leader that this proxy may write to, and returns its node
+// index. It fails at the deadline or if the client cancels.
 func (s *session) awaitLeader(deadline time.Time) (int, error) {
 	hasLeader := func(v *topology.View) bool { return v.Leader != topology.NoLeader }
 	for s.awaitView(leaderSampleNeed, hasLeader, deadline) {
@@ -109,8 +110,8 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 	})
 }
 
-// addClusterDetail adds to an error what is known of the servers, for those who may know that: clients who
-// have proved who they are, and those on the proxy's own host.
+// addClusterDetail adds a hint to e. It adds the state of the nodes as well if the client is
+// authenticated or on the proxy's own host.
 func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
 	e.Hint = "Nothing was run. Try again in a moment; lsnproxy status on the proxy's host says what is wrong with each server."
 	if s.authenticated || login.IsLocal(s.remoteAddr()) {
@@ -119,11 +120,11 @@ func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
 	return e
 }
 
-// leaseRetryDelay is how long to wait before a write lease is looked for again.
+// leaseRetryDelay is the interval at which a waiting session checks for a write lease.
 const leaseRetryDelay = 10 * time.Millisecond
 
-// bindLeaderEpoch notes under which epoch the session may use a connection to node, as
-// the leader; false: it may not, or not any more.
+// bindLeaderEpoch records the epoch in which the session may use node as the leader. It returns
+// false if this proxy may not write to node.
 func (s *session) bindLeaderEpoch(node int) bool {
 	epoch, ok := s.srv.writableEpoch(node)
 	if ok {
@@ -134,8 +135,8 @@ func (s *session) bindLeaderEpoch(node int) bool {
 
 var errCancelled = clienterr.ErrCanceled
 
-// acquireConn takes a connection to a node out of the pool: one to the leader, or else
-// errLeaderChanged as soon as it is none any more.
+// acquireConn acquires a pooled connection to node. If leader is true, it fails with
+// errLeaderChanged as soon as node is no longer the leader.
 func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group, error) {
 	g := s.poolGroup(node)
 	if leader {
@@ -170,8 +171,8 @@ func (s *session) acquireConn(node int, leader bool) (*backend.Conn, *pool.Group
 	return c, g, nil
 }
 
-// waitsForFormerLeader reports whether the session stands in line for a connection to a leader
-// that is none any more: the line may not move, and nobody may have that connection.
+// waitsForFormerLeader reports whether the session is waiting for a connection to a node that is no
+// longer the leader. Such a wait might never end, and the connection could not be used.
 func (s *session) waitsForFormerLeader() bool {
 	return s.queuedForLeader != noNode && s.queuedForLeader != s.srv.board.View().Leader
 }

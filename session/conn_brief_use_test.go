@@ -6,10 +6,10 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestBriefWhileAllHeld: statements are prepared and described, and clients log in,
-// while transactions hold all connections that there may be. pgbench waits for the
-// answer before it goes on with those transactions. What holds a connection for
-// longer waits, and gets none of those that were opened for the others.
+// TestBriefWhileAllHeld checks that clients can log in, and prepare and describe statements, while
+// transactions hold every pooled connection. pgbench waits for such responses before it continues
+// those transactions. A new transaction must still wait, and must not get one of the spare
+// connections opened for brief use.
 func TestBriefWhileAllHeld(t *testing.T) {
 	t.Parallel()
 	table(t, "brief")
@@ -41,7 +41,7 @@ func TestBriefWhileAllHeld(t *testing.T) {
 		turn(other, &pgproto3.Parse{Name: text, Query: text})
 		turn(other, &pgproto3.Describe{ObjectType: 'S', Name: text})
 	}
-	another := p.dialRaw(t, map[string]string{"application_name": "brief_another"}) // nobody has logged in with that
+	another := p.dialRaw(t, map[string]string{"application_name": "brief_another"}) // a new name, so nothing is cached for this login
 	turn(another, &pgproto3.Parse{Name: "x", Query: "update brief set i = 2"})
 	if !waits() {
 		t.Error("the transaction has got a spare connection")

@@ -7,16 +7,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// A session can outlive its credential: a token expires, a password is changed, a privilege is
-// revoked. It then cannot open server connections. Drivers reconnect only when the connection
-// closes, so such a session ends with FATAL. The leader decides: a follower may only lag behind a
-// change, or have other rules.
+// A session can outlive its credential: an access token expires, a password is changed, or a
+// privilege is revoked. The session then cannot open server connections. Drivers reconnect only
+// when the connection closes, so such a session ends with FATAL. Only a refusal by the leader
+// counts, because a follower may lag behind a change or have other authentication rules.
 
-// leaderLoginCacheTTL is how long the leader's acceptance counts while a follower refuses a login.
+// leaderLoginCacheTTL is how long the result of a trial login on the leader is reused while a
+// follower refuses the login.
 const leaderLoginCacheTTL = time.Second
 
-// checkCredential takes node's refusal of a new connection. It returns a CredentialLostError if
-// the leader refuses the login, and otherwise the refusal itself.
+// checkCredential handles loginErr, with which node refused a new connection. It returns a
+// CredentialLostError if the leader refuses the login, and loginErr otherwise.
 func (s *session) checkCredential(node int, loginErr error) error {
 	leader := s.srv.board.View().Leader
 	switch leader {

@@ -14,22 +14,22 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A client is told a process id when it connects, and may use it: to know its own
-// notifications, to compare it with pg_backend_pid(), to have itself cancelled or
-// terminated by another. So as long as the pool has room, a session is at home on
-// a connection to the leader from the beginning: it is told that one's process id
-// and is lent that one whenever nobody else has it. When all are somebody's home,
-// it is told a number that no process has: what is done to that hits nobody.
+// A client receives a process ID at login. It may use the ID to recognize its own notifications, to
+// compare it with pg_backend_pid(), or to let another client cancel or terminate it. So while the
+// pool has room, each session is assigned a home connection to the leader at login. The client
+// receives that connection's process ID, and the session uses that connection whenever it is free.
+// If every connection is already a home connection, the client receives a synthetic ID that no
+// process has, so a signal sent to that ID hits no other session.
 //
-// Where the pool is full of homes, one at which nobody is gives up its place for a new
-// connection, and the process that its session was told is gone. A session without a home can be
-// cancelled by the number that it was told all the same.
+// If the pool is full of home connections and needs a new connection, it closes an idle one. The
+// process ID that its client received then no longer exists. Cancel requests also work for a
+// session without a home connection.
 
-// homeConnTimeout is how long a login waits for a connection to be at home on.
+// homeConnTimeout is how long a login waits for a home connection.
 const homeConnTimeout = time.Second
 
-// assignHomeConn makes the session at home on a connection to the leader, if one can be
-// had. An error is the server's, which refuses the login.
+// assignHomeConn gives the session a home connection to the leader, if one is available. It returns
+// an error only if the server refuses the login.
 func (s *session) assignHomeConn() error {
 	v := s.srv.board.View()
 	if v.Leader == topology.NoLeader {
@@ -58,7 +58,7 @@ func (s *session) assignHomeConn() error {
 	return nil
 }
 
-// releaseHomeConn frees the session's home for other sessions.
+// releaseHomeConn frees the session's home connection for other sessions.
 func (s *session) releaseHomeConn() {
 	if s.home != nil && !s.home.Gone.Load() {
 		s.connSpec.closedHomes.add(s.pid, time.Now())
@@ -66,7 +66,7 @@ func (s *session) releaseHomeConn() {
 	}
 }
 
-// setHomeConn makes c, which the session is lent, its home.
+// setHomeConn makes c, which the session has acquired, its home connection.
 func (s *session) setHomeConn(c *backend.Conn, g *pool.Group) {
 	if s.home == nil {
 		s.home = &backend.Home{Lost: s.handleHomeConnLost}
@@ -75,17 +75,18 @@ func (s *session) setHomeConn(c *backend.Conn, g *pool.Group) {
 	c.Settle(s.home)
 }
 
-// handleHomeConnLost hears that the server has closed a connection of the session's while
-// nobody used it. If an administrator has terminated the process that the client
-// was told, that means the client; a server that shuts down or has crashed means
-// nobody. Until that is known no statement is begun. It may run on any loop.
+// handleHomeConnLost is called when the server has closed the session's idle home connection. If an
+// administrator terminated that process, the session must end too; after a server shutdown or crash
+// it continues. The session starts no statement until the cause is known. handleHomeConnLost may
+// run on any loop.
 func (s *session) handleHomeConnLost(pid uint32, terminated bool) {
 	if terminated {
 		s.postToLoop(func() { s.startTerminationCheck(pid) })
 	}
 }
 
-// startTerminationCheck finds out whether the session was meant. It runs on its loop.
+// startTerminationCheck starts to check whether pg_terminate_backend targeted this session, which
+// is the case if the server still accepts connections. It runs on the session's loop.
 func (s *session) startTerminationCheck(pid uint32) {
 	if pid != s.pid || s.srv.closing.Load() {
 		return
@@ -99,12 +100,13 @@ func (s *session) startTerminationCheck(pid uint32) {
 		if err == nil {
 			c.Close()
 		}
-		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // it takes connections, if not this one
+		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // these refusals also show that the server is up
 		s.postToLoop(func() { s.finishTerminationCheck(targeted) })
 	})
 }
 
-// finishTerminationCheck ends the session if it was meant. It runs on its loop.
+// finishTerminationCheck ends the session if pg_terminate_backend targeted it. It runs on the
+// session's loop.
 func (s *session) finishTerminationCheck(targeted bool) {
 	s.checkingTermination = false
 	if targeted {
@@ -116,7 +118,8 @@ func (s *session) finishTerminationCheck(targeted bool) {
 // errTerminated ends a session as pg_terminate_backend does.
 var errTerminated = &wire.Error{Severity: "FATAL", Code: sqlstate.AdminShutdown, Message: "terminating connection due to administrator command"}
 
-// terminate ends the session, and what it does. It runs on its loop.
+// terminate ends the session with errTerminated and aborts its current request. It runs on the
+// session's loop.
 func (s *session) terminate() {
 	switch c := s.serverConn; {
 	case s.ended:
@@ -128,6 +131,6 @@ func (s *session) terminate() {
 	case s.closeCause == nil:
 		s.terminated, s.closeCause = true, errTerminated
 		s.cancelInBackground(c)
-		_ = c.Net.Close() // which wakes the session
+		_ = c.Net.Close() // closing the socket wakes the session's task
 	}
 }

@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// Applications tell connections apart by process id, so a client that reconnects should get a new
-// one. A real process id is only new on a new server connection, which a pool exists to avoid. As
-// a compromise, a login avoids the homes of the last few clients that left. Short-lived clients
-// then rotate over maxClosedHomes+1 connections.
+// Applications tell connections apart by process ID, so a client that reconnects should get a new
+// ID. Only a new server connection has a new process ID, and a pool exists to avoid opening one. As
+// a compromise, a login avoids the home connections of the last few clients that disconnected.
+// Short-lived clients then rotate over maxClosedHomes+1 connections.
 const (
 	maxClosedHomes = 8
-	closedHomeAge  = 5 * time.Second // after that, a home is not avoided
+	closedHomeAge  = 5 * time.Second // how long a closed client's home connection is avoided
 )
 
-// closedHomes are the process ids of an account's clients that left last. A nil one keeps none.
+// closedHomes holds the process IDs of an account's most recently disconnected clients. It is safe
+// for concurrent use. Adding to a nil *closedHomes does nothing.
 type closedHomes struct {
 	mu    sync.Mutex
-	homes []closedHome // the newest first
+	homes []closedHome // newest first; guarded by mu
 }
 
 type closedHome struct {

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// backendPID asks the server for the process id.
+// backendPID returns the result of pg_backend_pid() on c.
 func backendPID(t *testing.T, c *pgx.Conn) uint32 {
 	t.Helper()
 	var pid uint32
@@ -21,8 +21,8 @@ func backendPID(t *testing.T, c *pgx.Conn) uint32 {
 	return pid
 }
 
-// TestProcessID: as long as there is room in the pool, the process id that a
-// client is told when it connects is its own, whatever others do.
+// TestProcessID checks that while the pool has room, the process ID that a client receives at login
+// matches pg_backend_pid(), whatever other clients do.
 func TestProcessID(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 4 })
@@ -32,7 +32,7 @@ func TestProcessID(t *testing.T) {
 		all = append(all, p.connect(t, ""))
 	}
 	for range 3 {
-		for _, c := range all { // so that connections go back in this order
+		for _, c := range all { // the connections are released in this order
 			must(t, c, "begin", "select 1 from pg_class for update limit 1", "rollback")
 		}
 	}
@@ -46,8 +46,8 @@ func TestProcessID(t *testing.T) {
 	}
 }
 
-// TestOwnNotifications: a listener knows by the process id which notifications are
-// its own, and whose the others are.
+// TestOwnNotifications checks that a listener can identify the sender of a notification, including
+// itself, by the process ID.
 func TestOwnNotifications(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -68,8 +68,8 @@ func TestOwnNotifications(t *testing.T) {
 	}
 }
 
-// TestTerminatedByAnother: to terminate the process that a client was told, ends
-// the client, idle or not, and nobody else.
+// TestTerminatedByAnother checks that terminating or cancelling a client's process ID affects that
+// client, idle or not, and no other client.
 func TestTerminatedByAnother(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -98,8 +98,8 @@ func TestTerminatedByAnother(t *testing.T) {
 	}
 }
 
-// TestNoProcessID: a client for which there was no room is told a number of its
-// own that no process has, and can be cancelled by it.
+// TestNoProcessID checks that a client without a home connection receives a unique synthetic
+// process ID, and that cancel requests work with it.
 func TestNoProcessID(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })
@@ -138,8 +138,8 @@ func TestNoProcessID(t *testing.T) {
 	}
 }
 
-// TestHomeGoesWithItsSession: where somebody was at home who has left, the next
-// one is.
+// TestHomeGoesWithItsSession checks that the home connection of a disconnected client is assigned
+// to the next client.
 func TestHomeGoesWithItsSession(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 1 })
@@ -155,8 +155,8 @@ func TestHomeGoesWithItsSession(t *testing.T) {
 	}
 }
 
-// TestGuestsWait: where the only connection is somebody's home, others wait until he is done with
-// it, and are served.
+// TestGuestsWait checks that if the only connection is one session's home connection, another
+// session waits until it is released and is then served.
 func TestGuestsWait(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, time.Minute })
@@ -180,12 +180,13 @@ func TestGuestsWait(t *testing.T) {
 		if err := <-served; err != nil {
 			t.Errorf("the guest: %v", err)
 		}
-		must(t, guest, "select txid_current()") // also while the owner is idle
+		must(t, guest, "select txid_current()") // the second session is also served while the owner is idle
 	}
 }
 
-// TestSignalsByProcessID: whoever is named by the process id that he was told is hit, whatever
-// server his statement runs on and whoever names him how, and nobody else is.
+// TestSignalsByProcessID checks that pg_cancel_backend and pg_terminate_backend reach the client
+// that received the process ID, and no other, even if its statement runs on a follower. It tries
+// several ways of passing the ID.
 func TestSignalsByProcessID(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -198,7 +199,7 @@ func TestSignalsByProcessID(t *testing.T) {
 	for _, x := range []struct {
 		name   string
 		caller *pgx.Conn
-		signal string // of $1
+		signal string // SQL that signals the process ID $1
 		code   string
 	}{
 		{"cancel", through, "select pg_cancel_backend($1)", "57014"},
@@ -219,7 +220,7 @@ func TestSignalsByProcessID(t *testing.T) {
 			awaitActive(t, "signalled")
 			var said bool
 			signal, args := x.signal, []any{target.PgConn().PID()}
-			if strings.Contains(signal, "%d") { // a command takes no parameters
+			if strings.Contains(signal, "%d") { // EXECUTE is a utility command and takes no bind parameters
 				signal, args = fmt.Sprintf(signal, args...), nil
 			}
 			if err := x.caller.QueryRow(t.Context(), signal, args...).Scan(&said); err != nil || !said {
@@ -237,8 +238,8 @@ func TestSignalsByProcessID(t *testing.T) {
 	}
 }
 
-// TestTerminatedIsOver: once pg_terminate_backend has returned nothing is answered to whom it
-// named, though a follower would serve him; to cancel somebody who does nothing does nothing.
+// TestTerminatedIsOver checks that once pg_terminate_backend has returned, the target gets no more
+// responses, even for reads that a follower could serve. Cancelling an idle client has no effect.
 func TestTerminatedIsOver(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.loops = 2 })
@@ -257,8 +258,9 @@ func TestTerminatedIsOver(t *testing.T) {
 	}
 }
 
-// TestNobodyIsAGuest: where all connections are somebody's home, another one's statement does
-// not run there: it would be hit in the place of him who was told the process.
+// TestNobodyIsAGuest checks that a session's statement does not run on another session's home
+// connection. There, pg_terminate_backend would end the caller instead of the client that received
+// the process ID.
 func TestNobodyIsAGuest(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })

@@ -9,13 +9,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Once a request that may commit has left the proxy it is never sent again. If the connection is
-// lost then, the client is told that the outcome is unknown (08007). A transaction whose
-// connection is lost stays failed for the client until it ends it, on another connection that is
-// put into that state, so that the rest of it does not run outside.
+// A request that may commit is never sent twice. If its connection is lost, the client gets
+// SQLSTATE 08007 (outcome unknown). A transaction whose connection is lost stays failed until the
+// client ends it, so that its remaining statements do not run outside a transaction. The proxy
+// recreates the failed state on another connection.
 
-// handleSettingsSyncError gives up a connection that could not be brought in line: the batch
-// has not been carried out.
+// handleSettingsSyncError discards a connection whose settings sync failed, and returns the
+// server's error. The batch has not run.
 func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	s.clientOut.discard(s.serverConn)
 	s.releaseServerOut()
@@ -24,8 +24,8 @@ func (s *session) handleSettingsSyncError(syncErr *settingsSyncError) error {
 	return syncErr.cause
 }
 
-// handleLossInFollowUp deals with a connection that was lost after it had answered the
-// client. What was written is covered by the leader's position from now on.
+// handleLossInFollowUp handles a connection that was lost during a follow-up query, after the
+// client's response was complete. A later sample of the leader will cover what the batch wrote.
 func (s *session) handleLossInFollowUp() {
 	if s.cycle.mayCommit {
 		s.recordWrite(s.serverConn.Node)
@@ -39,8 +39,8 @@ func (s *session) handleLossInFollowUp() {
 	s.discardConn()
 }
 
-// handleLossAfterResponse deals with a connection that was lost when the whole answer had been
-// passed on: what was open on it is over, and the client hears of it next.
+// handleLossAfterResponse handles a connection that was lost after the whole response had been
+// forwarded. An open transaction is lost, which the client learns with its next request.
 func (s *session) handleLossAfterResponse(lost *connLostError) error {
 	s.txnStatus = s.cycle.readyStatus
 	s.clientOut.copyRange(s.serverConn)
@@ -53,16 +53,17 @@ func (s *session) handleLossAfterResponse(lost *connLostError) error {
 	return s.handleIdleConnLoss(lost)
 }
 
-// handleLossDuringBatch deals with a connection that was lost while it owed the client an
-// answer. The client is told and lives on, unless it was the session that the
-// server was told to end; what it had begun is over.
+// handleLossDuringBatch handles a connection that was lost before the response was complete. The
+// client gets an error, and its transaction is lost. The session continues unless the server
+// terminated it on purpose, session state was lost with the connection, or a message was only
+// partly forwarded.
 func (s *session) handleLossDuringBatch(l *connLostError) error {
 	c := &s.cycle
 	clientErr := connLossError(l.cause, c.fatalErr)
 	endsTxn := c.class.Kind == route.Commit || c.class.Kind == route.Rollback
 	outcomeUnknown := s.onLeader && c.sentToServer && !c.failed && c.input != inputCopy && s.mayHaveCommitted(&c.class)
 	if l.endsSession && c.class.Kind != route.Commit && !c.class.Multi {
-		outcomeUnknown = false // one statement, whose server says that it was not completed
+		outcomeUnknown = false // the server's FATAL error shows that the single statement did not complete
 	}
 	if outcomeUnknown {
 		s.srv.counters.UnknownOutcomes.Add(1)
@@ -72,7 +73,7 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 		}
 	}
 	if c.sentToServer && (s.tracksReads || s.onLeader) {
-		s.recordRead(s.serverConn.Node) // it may have been shown something, and may have done it
+		s.recordRead(s.serverConn.Node) // the batch may have read data or taken effect
 	}
 	if s.recordReportedCommit(); outcomeUnknown {
 		s.recordDDL(&c.class)
@@ -86,13 +87,13 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 		s.clientOut.discard(s.serverConn)
 		s.forgetUnreportedParses()
 	} else {
-		s.clientOut.copyRange(s.serverConn) // what came before the end was said
+		s.clientOut.copyRange(s.serverConn) // forward the part of the response that has arrived
 	}
 	s.releaseServerOut()
 	s.abandonSteps(len(c.steps))
 	hadState := s.discardLostConn()
 	if midMessage {
-		return errSessionEnded // in the middle of a message there is no way to say anything
+		return errSessionEnded // an error cannot be sent in the middle of another message
 	}
 	if l.endsSession || hadState {
 		if err := s.flushToClient(); err != nil {
@@ -109,8 +110,8 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 	return s.sendErrorAndReady(clientErr, status)
 }
 
-// mayHaveCommitted reports whether a statement of this class may have committed
-// something by itself, or what the transaction did before.
+// mayHaveCommitted reports whether a statement of this class may have committed its own changes or
+// the open transaction.
 func (t *txnState) mayHaveCommitted(class *route.Class) bool {
 	if t.txnStatus == wire.Idle {
 		return !isReadKind(class.Kind) && class.Kind != route.Begin
@@ -119,8 +120,8 @@ func (t *txnState) mayHaveCommitted(class *route.Class) bool {
 		class.Kind == route.Write && class.Reason == route.ReasonTransaction
 }
 
-// connLossError makes what the client is told of a connection lost for cause, from the
-// server's last words if it had any.
+// connLossError returns the error for a client whose server connection was lost because of cause.
+// If the server sent a FATAL error, the result is a copy of it.
 func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	switch {
 	case fatal != nil:
@@ -143,13 +144,13 @@ func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }
 
-// isSettingsSyncError reports whether the connection could not be brought in line.
+// isSettingsSyncError reports whether err is a failed settings sync.
 func isSettingsSyncError(err error) bool {
 	_, ok := errors.AsType[*settingsSyncError](err)
 	return ok
 }
 
-// isRecoverableConnLoss reports whether the connection was lost, and the session not told to end.
+// isRecoverableConnLoss reports whether err is a lost connection that does not end the session.
 func isRecoverableConnLoss(err error) bool {
 	lost, ok := errors.AsType[*connLostError](err)
 	return ok && !lost.endsSession

@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestCommitAmongStatementsIsUnknown loses the connection under a string of
-// statements that has committed its transaction on the way: promise 8.
+// TestCommitAmongStatementsIsUnknown checks that the client gets SQLSTATE 08007 if the connection
+// is lost during a multi-statement query that contains a COMMIT.
 func TestCommitAmongStatementsIsUnknown(t *testing.T) {
 	t.Parallel()
 	table(t, "among")
@@ -24,7 +24,7 @@ func TestCommitAmongStatementsIsUnknown(t *testing.T) {
 	conn := p.connect(t, "application_name=among&default_query_exec_mode=simple_protocol")
 	must(t, conn, "begin")
 	result := make(chan error, 1)
-	go func() { // ends with the connection, which is cut; waited for below
+	go func() { // ends when the connection is cut; awaited below
 		_, err := conn.Exec(t.Context(), "insert into among values (1); commit; select pg_sleep(30)")
 		result <- err
 	}()
@@ -40,8 +40,8 @@ func TestCommitAmongStatementsIsUnknown(t *testing.T) {
 	must(t, conn, "rollback", "insert into among values (2)")
 }
 
-// TestReadAfterUnknownOutcome checks that a write whose outcome the session was
-// not told is not missed by its next read.
+// TestReadAfterUnknownOutcome checks that after a write with an unknown outcome, the session's next
+// read sees the write if it committed.
 func TestReadAfterUnknownOutcome(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -61,7 +61,7 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 		t.Fatal(err)
 	}
 	result := make(chan error, 1)
-	go func() { // ends with the connection, which is cut; waited for below
+	go func() { // ends when the connection is cut; awaited below
 		_, err := conn.Exec(t.Context(), "begin; insert into unknown values (1); commit; select pg_sleep(30)")
 		result <- err
 	}()
@@ -81,8 +81,8 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 	}
 }
 
-// TestReadIsRunAgainOnce ends the connection of a read wherever it runs: it may
-// be the read itself that brings servers down.
+// TestReadIsRunAgainOnce cuts the connection of a read on every node where it runs, and checks that
+// the read is retried only once. The read itself might be what crashes the servers.
 func TestReadIsRunAgainOnce(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
@@ -93,7 +93,7 @@ func TestReadIsRunAgainOnce(t *testing.T) {
 		nodes = append(nodes, direct(t, n))
 	}
 	result := make(chan error, 1)
-	go func() { // ends with its connections, which are cut; waited for below
+	go func() { // ends when its connections are cut; awaited below
 		_, err := conn.Exec(t.Context(), "select pg_sleep(30), 'twice'")
 		result <- err
 	}()
@@ -106,7 +106,7 @@ func TestReadIsRunAgainOnce(t *testing.T) {
 			if pid > 0 {
 				p.cut(i)
 				ended++
-				count(t, n, fmt.Sprintf("select pg_terminate_backend(%d)::int", pid)) // it has not noticed
+				count(t, n, fmt.Sprintf("select pg_terminate_backend(%d)::int", pid)) // the backend has not noticed the cut
 			}
 		}
 		select {
@@ -122,8 +122,8 @@ func TestReadIsRunAgainOnce(t *testing.T) {
 	must(t, conn, "select 1")
 }
 
-// TestConnectionLostUnderCopy ends the connection of a copy whose client says
-// nothing: it is told at once, not when it speaks next.
+// TestConnectionLostUnderCopy cuts the server connection during a COPY whose client is sending
+// nothing. The client must get the error immediately, not after its next message.
 func TestConnectionLostUnderCopy(t *testing.T) {
 	t.Parallel()
 	table(t, "copied_idle")
@@ -136,13 +136,13 @@ func TestConnectionLostUnderCopy(t *testing.T) {
 	if len(got) != 2 || !strings.HasPrefix(got[0], "ErrorResponse ") || got[1] != "ReadyForQuery I" {
 		t.Fatalf("told %q", got)
 	}
-	// What the client had under way is the rest of a copy that has failed.
+	// COPY messages that the client still sends belong to the failed COPY and are ignored.
 	half := encoded(&pgproto3.CopyData{Data: []byte("1\n")}, &pgproto3.CopyDone{})
 	r.expect(byteString(half, query("select count(*) from copied_idle").bytes()), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
-// TestClientGoneAfterError checks that a client which leaves within a batch that
-// has failed leaves its connection to others.
+// TestClientGoneAfterError checks that if a client disconnects in the middle of a failed batch, its
+// pool slot becomes available to other clients.
 func TestClientGoneAfterError(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {
@@ -157,8 +157,7 @@ func TestClientGoneAfterError(t *testing.T) {
 	must(t, p.connect(t, ""), "select txid_current()")
 }
 
-// TestCloseUnderQuery closes the proxy under a statement that would run for
-// longer than anybody waits.
+// TestCloseUnderQuery checks that the proxy shuts down promptly while a long statement is running.
 func TestCloseUnderQuery(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -169,7 +168,7 @@ func TestCloseUnderQuery(t *testing.T) {
 	}
 	awaitRunning(t, lent(t), "closing")
 	closed := make(chan struct{})
-	go func() { // waited for below; if it hangs, so does the test's cleanup
+	go func() { // awaited below; if it hangs, the test's cleanup hangs too
 		defer close(closed)
 		p.server.Close(100 * time.Millisecond)
 		p.pool.Close()
@@ -178,13 +177,13 @@ func TestCloseUnderQuery(t *testing.T) {
 	select {
 	case <-closed:
 	case <-time.After(15 * time.Second):
-		panic("the proxy does not close") // with the stacks of what hangs
+		panic("the proxy does not close") // a panic prints the stacks of the blocked goroutines
 	}
 }
 
-// TestLossIsToldWhateverComesFirst discards the writes of sessions in a failover:
-// each is told so by its first statement, be it a read, a BEGIN or a write, and
-// that statement is not run: promise 4.
+// TestLossIsToldWhateverComesFirst loses the writes of several sessions in a failover. Each
+// session's next statement, whether a read, a BEGIN or a write, must fail with LS001 and must not
+// run.
 func TestLossIsToldWhateverComesFirst(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -221,7 +220,7 @@ func TestLossIsToldWhateverComesFirst(t *testing.T) {
 		if s := conn.PgConn().TxStatus(); s != 'I' {
 			t.Errorf("%s leaves the session in state %c", first[i], s)
 		}
-		if n := count(t, conn, "select count(*) from lossy"); n != 0 { // told once
+		if n := count(t, conn, "select count(*) from lossy"); n != 0 { // the loss is reported only once
 			t.Errorf("%s: %d rows", first[i], n)
 		}
 	}
@@ -230,14 +229,14 @@ func TestLossIsToldWhateverComesFirst(t *testing.T) {
 	}
 }
 
-// TestCancelWhileOvertaking cancels a statement for which the leader has not yet
-// what the session has seen on a follower.
+// TestCancelWhileOvertaking cancels a statement that is waiting for the leader to make visible a
+// commit that the session has read on a follower.
 func TestCancelWhileOvertaking(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {
 		s.pool.Size = 1
-		s.session.Overtake = time.Minute // the request may be a long time on its way
+		s.session.Overtake = time.Minute // the cancel request may be slow to arrive
 	})
 	p.awaitFollowers(t, 1)
 	leader := c.Nodes()[0]
@@ -247,7 +246,7 @@ func TestCancelWhileOvertaking(t *testing.T) {
 	eventually(t, "the row on the follower", func() bool { return count(t, conn, "select count(*) from ahead") == 1 })
 	overtakes := p.server.Stat().Overtakes
 	result := make(chan error, 1)
-	go func() { // ends when it is cancelled, or the setting is taken back; waited for below
+	go func() { // ends when it is cancelled or the setting is reset; awaited below
 		_, err := conn.Exec(t.Context(), "select txid_current()")
 		result <- err
 	}()
@@ -265,13 +264,13 @@ func TestCancelWhileOvertaking(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Error(err)
 	}
-	must(t, p.connect(t, ""), "select txid_current()") // the one connection is free
+	must(t, p.connect(t, ""), "select txid_current()") // the pool's only connection must be free again
 }
 
-// showAhead writes a row into the table ahead that the follower shows and the leader
-// does not: its commit waits for a synchronous standby, until that setting is taken
-// back. conn reads from the follower before. What comes of the write is to be
-// waited for.
+// showAhead inserts a row into the table "ahead" that is visible on the follower but not on the
+// leader: the commit waits for a synchronous standby until synchronous_standby_names is reset.
+// Before that, it makes conn read from the follower. The caller must receive the insert's result
+// from written.
 func showAhead(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan error) {
 	t.Helper()
 	eventually(t, "a read on the follower", func() bool {
@@ -284,7 +283,7 @@ func showAhead(t *testing.T, c *pgcluster.Cluster, conn *pgx.Conn) (written chan
 		t.Fatal(err)
 	}
 	written = make(chan error, 1)
-	go func() { // ends when the setting is taken back; the caller waits for it
+	go func() { // ends when the setting is reset; the caller waits for it
 		_, err := writer.Exec(t.Context(), "insert into ahead values (1)")
 		written <- err
 	}()

@@ -28,8 +28,8 @@ func code(err error) string {
 	return ""
 }
 
-// TestFollowerKilledUnderReads is the third thing to be shown: no client sees
-// an error on a read that had sent nothing on, and the follower comes back.
+// TestFollowerKilledUnderReads checks that killing a follower causes no client error for reads
+// whose response has not begun, and that the follower serves reads again after its restart.
 func TestFollowerKilledUnderReads(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2})
@@ -80,7 +80,8 @@ func TestFollowerKilledUnderReads(t *testing.T) {
 	}
 	served := p.server.Stat().Reads[1]
 	eventually(t, "reads on the follower that has returned", func() bool {
-		// Sessions stay where they are, so a new one has to find it.
+		// Existing sessions stay on their follower, so a new session is needed to reach the
+		// restarted one.
 		conn, err := pgx.Connect(t.Context(), p.url(""))
 		if err != nil {
 			return false
@@ -96,7 +97,8 @@ func TestFollowerKilledUnderReads(t *testing.T) {
 	t.Logf("%d reads, %d run again elsewhere", done.Load(), p.server.Stat().Retries)
 }
 
-// terminate ends all connections of the pool on the leader, as an administrator.
+// terminate calls pg_terminate_backend on the leader for all connections whose application_name is
+// app.
 func terminate(t *testing.T, c *pgcluster.Cluster, app string) {
 	t.Helper()
 	direct, err := pgx.Connect(t.Context(), c.Nodes()[0].URL("postgres"))
@@ -111,8 +113,8 @@ func terminate(t *testing.T, c *pgcluster.Cluster, app string) {
 	}
 }
 
-// TestLeaderConnectionLost checks what a client is told when its server
-// connection is lost, and that it can go on.
+// TestLeaderConnectionLost checks the error that a client gets when its leader connection is lost,
+// and that the session can continue.
 func TestLeaderConnectionLost(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
@@ -129,7 +131,7 @@ func TestLeaderConnectionLost(t *testing.T) {
 		if code(err) != "08006" {
 			t.Fatalf("first statement after the loss: %v", err)
 		}
-		// What follows must not run outside the transaction that is gone.
+		// Later statements must not run outside the lost transaction.
 		if _, err := conn.Exec(ctx, "insert into lost values (3)"); code(err) != "25P02" {
 			t.Fatalf("second statement after the loss: %v", err)
 		}
@@ -207,7 +209,7 @@ func TestLeaderConnectionLost(t *testing.T) {
 	})
 }
 
-// destroyed returns how many connections the pool has had to drop.
+// destroyed returns the number of connections that the pool has discarded.
 func destroyed(p *proxy) (n uint64) {
 	for _, s := range p.pool.Stat() {
 		n += s.Destroyed
@@ -248,7 +250,7 @@ func awaitRunning(t testing.TB, c *pgcluster.Cluster, app string) {
 	})
 }
 
-// TestLeaderRestart restarts the leader: statements wait for it.
+// TestLeaderRestart checks that statements wait while the leader restarts.
 func TestLeaderRestart(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -274,7 +276,7 @@ func TestLeaderRestart(t *testing.T) {
 	}
 }
 
-// TestNoLeader checks the error when none comes within the limit.
+// TestNoLeader checks the error for a write when no leader appears within LeaderWait.
 func TestNoLeader(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -289,13 +291,13 @@ func TestNoLeader(t *testing.T) {
 	if _, err := conn.Exec(t.Context(), "create table never(i int)"); code(err) != "57P03" {
 		t.Fatalf("write without a leader: %v", err)
 	}
-	if _, err := conn.Exec(t.Context(), "select 1"); err != nil { // reads go on
+	if _, err := conn.Exec(t.Context(), "select 1"); err != nil { // reads still work
 		t.Fatalf("%v; nodes: %+v", err, p.board.View().Nodes)
 	}
 }
 
-// TestStatementOfLostBatch: a statement of which the client was not told that it was
-// prepared, because every server that tried the batch was lost, may be prepared again.
+// TestStatementOfLostBatch checks that a statement name can be prepared again if every attempt to
+// run its batch lost the connection, so that the client never received ParseComplete.
 func TestStatementOfLostBatch(t *testing.T) {
 	p := startProxy(t, lent(t), linked)
 	p.awaitFollowers(t, 2)
@@ -307,10 +309,10 @@ func TestStatementOfLostBatch(t *testing.T) {
 		r.flush()
 		return r.untilReady()
 	}
-	prepare("first") // so that the connection has it, and the proxy answers for the server
+	prepare("first") // now the connection has the statement, so the proxy sends ParseComplete itself
 
 	over, cutting := make(chan struct{}), make(chan struct{})
-	go func() { // until the batch is over; awaited below
+	go func() { // runs until the batch ends; awaited below
 		defer close(cutting)
 		for {
 			select {
@@ -340,8 +342,8 @@ func TestStatementOfLostBatch(t *testing.T) {
 	}
 }
 
-// TestBeginOnClosedConnection: a BEGIN whose server closes the connection in the place of
-// an answer begins on another one.
+// TestBeginOnClosedConnection checks that a BEGIN is retried on another connection if the server
+// closes the first one instead of responding.
 func TestBeginOnClosedConnection(t *testing.T) {
 	t.Parallel()
 	var closes atomic.Int32

@@ -5,31 +5,30 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Whatever a statement leaves in the server's session that cannot move (LISTEN, temporary
-// tables, session locks, cursors WITH HOLD, PREPARE ...) pins the session to its connection, by
-// a set of reasons (route.Pin). After a statement that may have added to the set or taken from
-// it, once the session is idle, the server is asked what it holds (verify), and an empty set
-// lets the connection go. What the server cannot tell (LOAD) stays until DISCARD ALL or the end
-// of the session.
+// Server session state that cannot move to another connection (LISTEN, temporary tables, session
+// locks, cursors WITH HOLD, PREPARE and so on) pins the session to its connection. The reasons are
+// a route.Pin set. After a statement that may have changed the set, refreshPins queries the server
+// once the session is idle, and the connection is released if the set is empty. A pin that cannot
+// be queried, such as LOAD, lasts until DISCARD ALL or the end of the session.
 
-// pinChecks is, for what the server can tell its session to hold, where it tells.
-// Everything in a schema depends on it, by which DISCARD TEMP finds what to drop
-// (RemoveTempRelations in catalog/namespace.c).
+// pinChecks lists the pins that can be checked on the server, each with a FROM clause that yields a
+// row if the state exists. Temporary objects are found by their dependency on the temporary schema,
+// as DISCARD TEMP finds them (RemoveTempRelations in catalog/namespace.c).
 var pinChecks = [...]struct {
 	pin    route.Pin
 	exists string
 }{
 	{route.PinPrepared, "pg_catalog.pg_prepared_statements WHERE from_sql"},
 	{route.PinListen, "pg_catalog.pg_listening_channels()"},
-	{route.PinTemporary, "pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) 2615" + // pg_namespace
+	{route.PinTemporary, "pg_catalog.pg_depend WHERE refclassid OPERATOR(pg_catalog.=) 2615" + // OID of pg_namespace
 		" AND refobjid OPERATOR(pg_catalog.=) pg_catalog.pg_my_temp_schema()"},
 	{route.PinLock, "pg_catalog.pg_locks WHERE locktype OPERATOR(pg_catalog.=) 'advisory'" +
 		" AND pid OPERATOR(pg_catalog.=) pg_catalog.pg_backend_pid()"},
 	{route.PinCursor, "pg_catalog.pg_cursors WHERE is_holdable"},
 }
 
-// checkablePins is the pins that there is evidence for; inventory asks for it, one
-// letter each.
+// checkablePins is the set of pins in pinChecks. pinCheckQuery returns a string with one letter, y
+// or n, for each of them.
 var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	sql = "SELECT ''"
 	for _, e := range pinChecks {
@@ -39,17 +38,17 @@ var checkablePins, pinCheckQuery = func() (all route.Pin, sql string) {
 	return all, sql
 }()
 
-// addBatchPins takes note of what the batch may have left in the server's session or
-// taken away. What really is there is asked when the session is idle.
+// addBatchPins adds the pins for session state that the batch may have created. If the batch may
+// have changed the pins, it schedules a check on the server for when the session is idle.
 func (s *session) addBatchPins(class *route.Class) {
-	if !s.cycle.hasBind { // nothing was run, only prepared
+	if !s.cycle.hasBind { // the batch only prepared statements
 		return
 	}
 	pin := class.Pin
 	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
-		pin &= checkablePins // an advisory lock outlasts a failure
+		pin &= checkablePins // an advisory lock survives a failed statement
 	}
-	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) { // a failure takes back nothing of it
+	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) { // a failure does not undo nextval
 		pin |= route.PinSequence
 	}
 	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolved() {
@@ -58,7 +57,7 @@ func (s *session) addBatchPins(class *route.Class) {
 	s.setPins(s.pins | pin)
 }
 
-// setPins makes pins what the session holds its connection for.
+// setPins replaces the session's pins and updates the pin counters.
 func (s *session) setPins(pins route.Pin) {
 	if pins == s.pins {
 		return
@@ -78,10 +77,10 @@ func (s *session) setPins(pins route.Pin) {
 	s.pins = pins
 }
 
-// refreshPins asks the server what its session holds and keeps no other pins, except
-// for those that it cannot tell. If it refuses, nothing is known and all stay.
+// refreshPins queries the server for the session state that exists, and updates the checkable pins
+// to match. If the query fails, all pins stay.
 func (s *session) refreshPins() error {
-	if s.unnamedTooLong { // the question would end it
+	if s.unnamedTooLong { // the query would destroy the unnamed statement, which cannot be prepared again
 		return nil
 	}
 	var found string
@@ -110,8 +109,9 @@ func (s *session) refreshPins() error {
 	return nil
 }
 
-// recordUnexecutedPortals takes note of portals that a later batch of the transaction may execute,
-// if they are of a statement whose execution counts here: that batch shall be taken for it.
+// recordUnexecutedPortals records the class of portals that were bound but not executed, if
+// executing them would change session state. A later batch of the transaction may execute them, and
+// then takes on that class.
 func (s *session) recordUnexecutedPortals(class *route.Class) {
 	switch {
 	case s.txnStatus == wire.Idle:
@@ -124,14 +124,14 @@ func (s *session) recordUnexecutedPortals(class *route.Class) {
 	}
 }
 
-// applyDiscard takes note that the batch has ended prepared statements, or all that
-// the server's session held. No rollback brings any of that back.
+// applyDiscard updates the session after a batch that ran DEALLOCATE or DISCARD. A rollback does
+// not undo these commands.
 func (s *session) applyDiscard(class *route.Class) {
 	failed := s.cycle.failedWithoutEffect()
 	switch {
 	case !s.cycle.hasExecute, class.Reset < route.ResetDeallocate:
-	case class.Multi: // under the client's own names: it is the server that knows
-	case failed: // it has done nothing
+	case class.Multi: // the connection uses the client's statement names, so the server tracks them
+	case failed: // the command had no effect
 		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || class.Prepared == route.PreparedDeallocate
 	case class.Reset == route.ResetDeallocate:
 		s.forgetStatement(class.Name)
@@ -140,10 +140,10 @@ func (s *session) applyDiscard(class *route.Class) {
 		s.forgetNamedStatements()
 	}
 	if class.Reset == route.ResetDiscardAll && s.cycle.hasExecute && !s.cycle.failed {
-		// What it does not end must not be left to others: libraries, and
-		// connections opened from inside.
+		// DISCARD ALL does not unload libraries or close connections that the backend itself has
+		// opened. Other sessions must not get a connection that has them.
 		s.cycle.mustDiscardConn = s.cycle.mustDiscardConn || s.pins&(route.PinLibrary|route.PinBackend|route.PinUnread) != route.PinNone
-		if !class.Multi { // else there is what came behind it: in a batch it can only be the first
+		if !class.Multi { // otherwise statements after DISCARD ALL, which must come first in a batch, may be unresolved
 			s.cycle.unresolved = nil
 		}
 		if s.setPins(s.pins & route.PinDefinition); s.unresolved != nil {

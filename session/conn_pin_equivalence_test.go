@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// heldConversations hold on to what lives in the server's session, or let go of it.
+// heldConversations are scripts that create and remove state in the server's session.
 var heldConversations = map[string][]turn{
 	"cursor with hold": {
 		query("begin"), query("declare c cursor with hold for select g from generate_series(1, 5) g"), query("fetch 2 from c"), query("commit"),
@@ -42,15 +42,16 @@ var heldConversations = map[string][]turn{
 	},
 }
 
-// TestHeldAsDirect: what the server's session holds, alone and among others.
+// TestHeldAsDirect checks that server session state behaves as on a direct connection, both with
+// and without other clients using the pool.
 func TestHeldAsDirect(t *testing.T) {
 	t.Parallel()
 	sameAsDirect(t, heldConversations)
 	amongOthers(t, heldConversations)
 }
 
-// TestPreparedTransactionFreesItsSession: PREPARE TRANSACTION lets the connection
-// go, and whoever commits sees what was committed, on followers too.
+// TestPreparedTransactionFreesItsSession checks that PREPARE TRANSACTION releases the connection,
+// and that the session which runs COMMIT PREPARED then sees the changes, on followers too.
 func TestPreparedTransactionFreesItsSession(t *testing.T) {
 	t.Parallel()
 	table(t, "held_prepared")
@@ -69,8 +70,8 @@ func TestPreparedTransactionFreesItsSession(t *testing.T) {
 	}
 }
 
-// TestNotifiedWhileIdle: a listener hears of notifications while it does nothing,
-// each of them, whoever else uses the pool.
+// TestNotifiedWhileIdle checks that an idle listener receives every notification while another
+// client uses the pool.
 func TestNotifiedWhileIdle(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// shown asks for one of the proxy's variables.
+// shown returns the value of the proxy variable lsnproxy.<name>.
 func (r *raw) shown(name string) string {
 	r.t.Helper()
 	got := r.say(query("show lsnproxy." + name))
@@ -25,12 +25,11 @@ func onePool(t *testing.T) *proxy {
 	return p
 }
 
-// TestPinsAndReleases leaves something in the server's session and takes it away
-// again: the session holds its connection only in between, and others get it
-// clean before and after.
+// TestPinsAndReleases creates server session state and removes it again. The session must be pinned
+// only in between, and other sessions must get a clean connection before and after.
 func TestPinsAndReleases(t *testing.T) {
 	t.Parallel()
-	direct(t, lent(t).Leader()) // there
+	direct(t, lent(t).Leader()) // checks that the leader is up
 	for name, c := range map[string]struct{ begin, pinned, end string }{
 		"listen":              {"listen pins_a", "listen", "unlisten *"},
 		"listen one by one":   {"listen pins_a; listen pins_b", "listen", "unlisten pins_a; unlisten pins_b"},
@@ -69,7 +68,7 @@ func TestPinsAndReleases(t *testing.T) {
 				t.Errorf("still pinned by %q", got)
 			}
 			st := p.server.Stat()
-			delete(st.Pins, "definitions") // for a moment, by what SELECT INTO and DROP may have changed
+			delete(st.Pins, "definitions") // SELECT INTO and DROP pin briefly, because they may change the catalog
 			if st.Pinned != 0 || len(st.Pins) != strings.Count(c.pinned, ",")+1 {
 				t.Errorf("counted %d, %v", st.Pinned, st.Pins)
 			}
@@ -77,14 +76,14 @@ func TestPinsAndReleases(t *testing.T) {
 	}
 }
 
-// serverShutdownError counts what other sessions may have left on a connection.
+// serverShutdownError is an SQL expression that counts the session state left on a connection.
 const serverShutdownError = `(select count(*) from pg_listening_channels())
 	+ (select count(*) from pg_class where relnamespace = pg_my_temp_schema())
 	+ (select count(*) from pg_locks where locktype = 'advisory')
 	+ (select count(*) from pg_cursors where is_holdable)`
 
-// TestNothingLeftPinsNothing: what was rolled back or has failed, or was only
-// prepared, leaves nothing, and the connection is free.
+// TestNothingLeftPinsNothing checks that statements which were rolled back, failed, or were only
+// prepared do not pin the session.
 func TestNothingLeftPinsNothing(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)
@@ -114,8 +113,8 @@ func TestNothingLeftPinsNothing(t *testing.T) {
 	}
 }
 
-// TestPinnedConnectionIsNotShared: what one session has left is not seen by
-// others, and reads of it stay where it is.
+// TestPinnedConnectionIsNotShared checks that a session's temporary table is invisible to other
+// sessions, and that reads of it stay on the pinned connection.
 func TestPinnedConnectionIsNotShared(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
@@ -131,7 +130,8 @@ func TestPinnedConnectionIsNotShared(t *testing.T) {
 	}
 }
 
-// TestFunctionCallThatLocks: a function called by number may lock, too.
+// TestFunctionCallThatLocks checks that an advisory lock taken by a FunctionCall message pins the
+// session.
 func TestFunctionCallThatLocks(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)
@@ -147,8 +147,8 @@ func TestFunctionCallThatLocks(t *testing.T) {
 	two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
-// TestFunctionNotKnownYet: what a function leaves behind that was made past the
-// proxy a moment ago, is found.
+// TestFunctionNotKnownYet checks that the proxy detects session state created by a function that
+// was just defined over a direct connection.
 func TestFunctionNotKnownYet(t *testing.T) {
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)

@@ -8,25 +8,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Mode says how long a session keeps its server connection: PgBouncer's pool
-// modes.
+// Mode is a pool mode, as in PgBouncer. It determines how long a session keeps its server
+// connection.
 type Mode uint8
 
-// The modes.
+// The pool modes.
 const (
-	// ModeTransaction: until the end of the transaction, and beyond only if
-	// something is left in the server's session that cannot move.
+	// ModeTransaction keeps the connection until the transaction ends, and longer only if the
+	// session is pinned.
 	ModeTransaction Mode = iota
-	// ModeSession: from the first statement that is not a read until the client
-	// leaves; from then on everything runs there, reads too. A session that only
-	// reads has nothing to keep, and is served by followers.
+	// ModeSession keeps the connection from the first statement that is not a read until the client
+	// disconnects. From that statement on, reads use the connection too. A session that only reads
+	// keeps no connection and is served by followers.
 	ModeSession
-	// ModeStatement: until the end of the statement. There are no transaction
-	// blocks.
+	// ModeStatement keeps the connection until the statement ends. Transaction blocks are not
+	// allowed.
 	ModeStatement
 )
 
-// UnmarshalText is part of encoding.TextUnmarshaler.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (m *Mode) UnmarshalText(text []byte) error {
 	switch string(text) {
 	case "transaction":
@@ -41,41 +41,40 @@ func (m *Mode) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// String is the mode as it is configured.
+// String returns the mode's name in the configuration.
 func (m Mode) String() string { return [...]string{"transaction", "session", "statement"}[m] }
 
-// errTransactionBlock refuses a transaction block in statement mode, in
-// PgBouncer's words.
+// errTransactionBlock rejects a transaction block in statement mode. The message is PgBouncer's.
 var errTransactionBlock = &wire.Error{Code: sqlstate.FeatureNotSupported, Message: "transaction blocks not allowed in statement pooling mode"}
 
-// beginsForbiddenBlock reports whether the batch would begin a transaction block in
-// statement mode. One that is hidden in a batch of several statements shows
-// only at its end (inForbiddenBlock).
+// beginsForbiddenBlock reports whether the batch would begin a transaction block in statement mode.
+// A BEGIN inside a multi-statement batch is detected only afterwards, by inForbiddenBlock.
 func (s *session) beginsForbiddenBlock(b *batch) bool {
 	return s.poolMode == ModeStatement && (b.class.Kind == route.Begin || b.class.Kind == route.BeginReadOnly)
 }
 
-// fatalBlockError is what ends a session that has begun one all the same.
+// fatalBlockError returns the error that ends a session which has opened a transaction block in
+// statement mode.
 func fatalBlockError() error {
 	e := *errTransactionBlock
 	e.Severity = "FATAL"
 	return &e
 }
 
-// inForbiddenBlock reports whether the batch has left a transaction block open in
-// statement mode. The client does not hear of that: its session ends.
+// inForbiddenBlock reports whether the batch has left a transaction block open in statement mode.
+// The session then ends instead of sending ReadyForQuery.
 func (s *session) inForbiddenBlock() bool {
 	return s.poolMode == ModeStatement && s.cycle.readyStatus != wire.Idle && s.cycle.readyStatus != 0
 }
 
-// resetAndReleaseConn gives back the connection that a session in session mode has kept, when
-// its client leaves between requests, after cleaning it (PgBouncer's
-// server_reset_query). What DISCARD ALL does not end goes with the connection.
+// resetAndReleaseConn runs DISCARD ALL on the connection of a session-mode client that has
+// disconnected between requests, and releases it (compare PgBouncer's server_reset_query). A
+// connection with state that DISCARD ALL does not remove is discarded.
 func (s *session) resetAndReleaseConn() {
 	if s.serverConn == nil || s.poolMode != ModeSession || s.txnStatus != wire.Idle {
 		return
 	}
-	s.releaseHomeConn() // else nobody in line could have it
+	s.releaseHomeConn() // otherwise no waiting session could get the connection
 	var state byte
 	err := s.queryQuietly(func() error {
 		_, err := s.queryValue("DISCARD ALL")

@@ -11,8 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// inMode makes a policy of that mode for every session, with one connection to
-// each node.
+// inMode returns a settings change that sets pool mode m for every session and a pool size of 1.
 func inMode(m session.Mode) func(*settings) {
 	return func(s *settings) {
 		s.pool.Size = 1
@@ -20,8 +19,8 @@ func inMode(m session.Mode) func(*settings) {
 	}
 }
 
-// TestSessionMode: a session reads from followers until it does something else,
-// keeps its connection from then on, and leaves it clean to the next one.
+// TestSessionMode checks that a session reads from followers until its first other statement, keeps
+// its connection from then on, and leaves it clean for the next client.
 func TestSessionMode(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), inMode(session.ModeSession))
@@ -73,8 +72,8 @@ func TestSessionMode(t *testing.T) {
 	}
 }
 
-// TestSessionModeInDoubt: what DISCARD ALL does not end goes with the connection:
-// a transaction, a library.
+// TestSessionModeInDoubt checks that the connection is discarded if the client leaves state that
+// DISCARD ALL cannot remove: an open transaction or a loaded library.
 func TestSessionModeInDoubt(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), inMode(session.ModeSession))
@@ -99,8 +98,8 @@ func TestSessionModeInDoubt(t *testing.T) {
 	must(t, p.connect(t, ""), "create temp table mode_temp(i int)")
 }
 
-// TestStatementMode: transaction blocks are refused, or end the session if they
-// show only afterwards; what is over with its statement is not.
+// TestStatementMode checks that BEGIN is rejected, and that a transaction block which is detected
+// only after its batch ends the session. A block that ends within its batch is allowed.
 func TestStatementMode(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), inMode(session.ModeStatement))
@@ -141,8 +140,8 @@ func TestStatementMode(t *testing.T) {
 	must(t, p.connect(t, ""), "create table mode_stmt(i int)", "drop table mode_stmt")
 }
 
-// TestClientLimits: one client more than its user or its database may have is
-// refused, until another has left.
+// TestClientLimits checks that a client over the limit of its role or database is refused until
+// another client disconnects.
 func TestClientLimits(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {

@@ -4,8 +4,8 @@ import "github.com/lsnproxy/lsnproxy/backend"
 
 // User code can change the server session in ways that no analysis shows, and PostgreSQL cannot
 // list custom settings. So a connection that has run user code is reset before a statement of
-// another client runs on it. The reset is part of the prelude (align.go): it is sent with that
-// statement, and the statement does not run if the reset fails.
+// another client runs on it. The reset is part of the settings sync (settings_sync.go): it is sent
+// with that statement, and the statement does not run if the reset fails.
 //
 // Whether a statement runs user code is decided with the catalog, which may have been outdated. So
 // a connection is also reset if the catalog has changed since its last reset.
@@ -33,10 +33,11 @@ func (s *session) markUserCode() {
 	}
 }
 
-// mustReplaceConn reports whether c may hold state that no reset removes. A reset would
-// also remove the custom settings that a login trigger has made, which cannot be listed.
+// mustReplaceConn reports whether c may hold state that no reset removes. It also reports true if c
+// needs a reset and has run a login trigger, because the reset would remove the trigger's custom
+// settings, which cannot be listed.
 func (s *session) mustReplaceConn(c *backend.Conn) bool {
-	if s.db == nil { // logging in
+	if s.db == nil { // the client is still logging in
 		return false
 	}
 	return c.Unfit || c.Made != nil && s.hasForeignCustomSetting(c) || c.Triggered != nil && s.connNeedsReset(c)

@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// run sends a statement that must succeed.
+// run sends each statement and fails the test if one returns an error.
 func (r *raw) run(statements ...string) {
 	r.t.Helper()
 	for _, sql := range statements {
@@ -21,7 +21,7 @@ func (r *raw) run(statements ...string) {
 	}
 }
 
-// firstRow returns the first row of a query's result, or else the whole answer.
+// firstRow returns the first row of a query's result, or the whole response if there is no row.
 func (r *raw) firstRow(sql string) string {
 	r.t.Helper()
 	got := r.say(query(sql))
@@ -38,7 +38,7 @@ func (r *raw) expectRow(sql, want string) {
 	}
 }
 
-// batch sends messages and a Sync, and returns the answer.
+// batch sends messages and a Sync, and returns the response.
 func (r *raw) batch(messages ...pgproto3.FrontendMessage) []string {
 	r.t.Helper()
 	for _, m := range append(messages, sync) {
@@ -48,7 +48,8 @@ func (r *raw) batch(messages ...pgproto3.FrontendMessage) []string {
 	return r.untilReady()
 }
 
-// startWithSchema starts a cluster of its own with a schema, and a proxy that knows the schema.
+// startWithSchema starts a new cluster, runs schema on it, and starts a proxy that has loaded the
+// catalog.
 func startWithSchema(t *testing.T, followers int, schema string, change func(*settings)) (*pgcluster.Cluster, *proxy) {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers})
@@ -65,7 +66,8 @@ func startWithSchema(t *testing.T, followers int, schema string, change func(*se
 
 func oneConnection(s *settings) { s.pool.Size = 1 }
 
-// hiddenCode has each way of running user code call hidden(), which does nothing at first.
+// hiddenCode is a schema in which every way of running user code calls hidden(), which initially
+// has no side effects.
 const hiddenCode = `
 	CREATE ROLE boss;
 	CREATE FUNCTION hidden() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN 1; END';
@@ -85,7 +87,8 @@ const hiddenCode = `
 	CREATE TABLE child (i int REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
 	CREATE TRIGGER t AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION fire();`
 
-// leaveState replaces hidden(). The proxy does not learn of it, so it cannot have analyzed the body.
+// leaveState redefines hidden() to leave session state. It is run bypassing the proxy, so the proxy
+// has not analyzed the new body.
 const leaveState = `
 	CREATE FUNCTION leave() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
 		PERFORM set_config('app.tenant', 'a', false), set_config('work_mem', '77MB', false), pg_advisory_lock_shared(1);
@@ -130,13 +133,13 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		}
 	}
 
-	// On a follower, with reads that take the shortcut.
+	// Repeat the check on a follower, with reads that take the shortcut.
 	caller, reader := p.connect(t, ""), p.connect(t, "")
 	const workMem = "SELECT current_setting('work_mem')"
 	for range 4 {
 		awaitFollower(t, reader, workMem)
 	}
-	must(t, caller, "INSERT INTO plain VALUES (1)") // its reads now wait for the new function
+	must(t, caller, "INSERT INTO plain VALUES (1)") // after this write, the caller's reads require a follower that has the new function
 	shortcuts := p.server.Stat().Shortcuts
 	eventually(t, "a call on the shortcut", func() bool {
 		shown(t, caller, "SELECT hidden()::text")
@@ -150,7 +153,8 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	})
 }
 
-// Statements without user code cause no reset, and a reset keeps the next client's own settings.
+// TestResetOnlyAfterUserCode checks that statements without user code cause no reset, and that a
+// reset preserves the next client's settings.
 func TestResetOnlyAfterUserCode(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, hiddenCode, oneConnection)
@@ -178,7 +182,8 @@ func TestResetOnlyAfterUserCode(t *testing.T) {
 	}
 }
 
-// The client that has run dynamic SQL keeps what it has set, and holds no connection for it.
+// TestDynamicSQLKeepsItsClientsSettings checks that a client keeps the settings that it made
+// through dynamic SQL, without being pinned.
 func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, `CREATE ROLE boss;
@@ -242,11 +247,11 @@ func TestExtensionSettings(t *testing.T) {
 	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", oneConnection)
 	const name, search = "pg_trgm.similarity_threshold", "SELECT 'word' % 'words'"
 	reset := p.dialRaw(t, nil)
-	reset.run("SET "+name+" = 0.9", "RESET ALL") // on a connection without the library
+	reset.run("SET "+name+" = 0.9", "RESET ALL") // runs on a connection that has not loaded the library
 	r := p.dialRaw(t, nil)
 	r.run(search)
 	r.expectRow("SHOW "+name, "0.3")
-	reset.run(search) // on the follower's connection, which has it
+	reset.run(search) // runs on the follower's connection, which has loaded the library
 	if node := reset.shown("node"); !strings.Contains(node, " follower:") {
 		t.Errorf("after RESET ALL the search ran on %s", node)
 	}
@@ -261,7 +266,7 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 			'DECLARE n bigint; BEGIN EXECUTE ''SELECT last_value FROM '' || t INTO n; RETURN n; END'`, nil)
 	must(t, direct(t, c.Leader()), "CREATE SEQUENCE unknown; SELECT nextval('unknown')")
 	r := p.dialRaw(t, nil)
-	r.run("INSERT INTO plain VALUES (2)") // its reads now wait for both sequences
+	r.run("INSERT INTO plain VALUES (2)") // after this write, reads require a follower that has both sequences
 	for _, sql := range []string{
 		"SELECT last_value FROM unknown", "SELECT last_value FROM numbers", "SELECT * FROM counter", "SELECT i FROM cache",
 		"SELECT value_of('numbers')", "SELECT last_value FROM pg_sequences WHERE sequencename = 'numbers'",
@@ -270,14 +275,15 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 		if got := r.say(query(sql)); !strings.HasPrefix(got[0], "ErrorResponse 0A000 cannot read a sequence") || got[1] != "ReadyForQuery E" {
 			t.Errorf("%s: %q", sql, got)
 		}
-		r.run("ROLLBACK", "BEGIN READ ONLY", "SELECT i FROM plain") // this one can move
+		r.run("ROLLBACK", "BEGIN READ ONLY", "SELECT i FROM plain") // a READ COMMITTED transaction can move to the leader
 		r.expectRow(sql, "1")
 		r.run("COMMIT")
 	}
-	dialRaw(t, c.Nodes()[1].Addr(), nil).expectRow("SELECT last_value FROM numbers", "33") // the control
+	dialRaw(t, c.Nodes()[1].Addr(), nil).expectRow("SELECT last_value FROM numbers", "33") // control: the follower shows a different value
 }
 
-// A transaction that was lost stays failed on a connection that has to be reset first.
+// TestLostTransactionStaysFailedAfterReset checks that a lost transaction stays failed when it is
+// recreated on a connection that needs a reset first.
 func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, hiddenCode, func(s *settings) { oneConnection(s); linked(s) })

@@ -5,23 +5,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The server's session remembers what nextval has given there last, for currval
-// and lastval. So what may call nextval, or ask for its value, on a connection
-// where another session has called it takes that away first: a session gets its
-// own value, or PostgreSQL's own error that there is none.
+// A server session remembers the last results of nextval, for currval and lastval. So if another
+// session has called nextval on a connection, DISCARD SEQUENCES precedes any batch that may use one
+// of these functions. A session then gets either its own value or PostgreSQL's error that there is
+// none.
 //
-// To hold a connection after each nextval would end pooling for all who have
-// columns with sequences. So it begins when a user of the database has asked,
-// outside a transaction, for what an earlier statement left: from then on
-// sessions of that user are pinned by what may call nextval.
+// Holding the connection after every nextval would defeat pooling for every application with serial
+// columns. So pinning starts only after a session has called currval or lastval as a single
+// statement outside a transaction. From then on, any statement that may call nextval pins the
+// sessions of that role in that database.
 
-// sequenceResetForBatch is sequences for a batch in whatever state of the transaction.
+// sequenceResetForBatch returns the queries that must precede the batch to clear another session's
+// sequence state, if any. Unlike claimSequenceState, it may be called in a failed transaction.
 func (s *session) sequenceResetForBatch(b *batch) []string {
 	class := &s.cycle.class
 	switch {
 	case !s.onLeader:
 	case s.txnStatus == wire.Failed:
-		if class.Nextval && class.Multi && !s.hasForeignSequenceState() { // behind a ROLLBACK
+		if class.Nextval && class.Multi && !s.hasForeignSequenceState() { // the batch may call nextval after a ROLLBACK
 			s.serverConn.Writer = s.id
 		}
 	case class.Nextval || class.Currval || !b.complete:
@@ -30,8 +31,9 @@ func (s *session) sequenceResetForBatch(b *batch) []string {
 	return nil
 }
 
-// claimSequenceState readies the held connection for a batch that may call nextval or ask
-// for its value. It returns the query to go in front, if there has to be one.
+// claimSequenceState marks the held connection's sequence state as this session's. It returns
+// DISCARD SEQUENCES, to be sent before the batch, if another session has called nextval on the
+// connection.
 func (s *session) claimSequenceState(class *route.Class) []string {
 	c := s.serverConn
 	foreign := s.hasForeignSequenceState()

@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// serial makes a table with a sequence on the shared leader, for the time of the test.
+// serial creates a table with a serial column on the shared leader, and drops it when the test
+// ends.
 func serial(t *testing.T, name string) {
 	t.Helper()
 	conn := direct(t, lent(t).Nodes()[0])
@@ -15,8 +16,7 @@ func serial(t *testing.T, name string) {
 	t.Cleanup(func() { _, _ = conn.Exec(context.Background(), "drop table "+name) })
 }
 
-// TestNeverAnothersValue: what currval and lastval tell is the session's own value
-// or the error that there is none.
+// TestNeverAnothersValue checks that currval and lastval never return another session's value.
 func TestNeverAnothersValue(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_never")
@@ -32,8 +32,8 @@ func TestNeverAnothersValue(t *testing.T) {
 	two.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
 }
 
-// TestOwnValue: once somebody has asked, sessions hold the connection on which
-// they have got a value until they give it up, and it is their own.
+// TestOwnValue checks that after one session has called lastval, nextval pins sessions until they
+// run DISCARD, and that each session gets its own value.
 func TestOwnValue(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_own")
@@ -63,8 +63,8 @@ func TestOwnValue(t *testing.T) {
 	}
 }
 
-// TestValueWithinTransaction pins nobody: the value comes and goes with the
-// connection of the transaction.
+// TestValueWithinTransaction checks that calling lastval in the same transaction as nextval pins no
+// session.
 func TestValueWithinTransaction(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_within")
@@ -85,8 +85,8 @@ func TestValueWithinTransaction(t *testing.T) {
 	}
 }
 
-// TestKnownStatementBehindDiscard: a statement that is prepared already is answered
-// in its turn, behind what takes away another's values.
+// TestKnownStatementBehindDiscard checks that the responses for an already prepared statement
+// arrive in order when DISCARD SEQUENCES precedes the batch.
 func TestKnownStatementBehindDiscard(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_known")
@@ -100,8 +100,8 @@ func TestKnownStatementBehindDiscard(t *testing.T) {
 	}
 }
 
-// TestNeverAnothersValueBehindFailure: nor behind the end of a failed transaction, in one
-// string with it.
+// TestNeverAnothersValueBehindFailure checks that another session's sequence value is not visible
+// in a multi-statement query that starts by ending a failed transaction.
 func TestNeverAnothersValueBehindFailure(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_one")
@@ -128,7 +128,8 @@ func TestNeverAnothersValueBehindFailure(t *testing.T) {
 	}
 }
 
-// TestNeverAnothersValueBehindFlush: nor if the end of the transaction was flushed.
+// TestNeverAnothersValueBehindFlush checks that another session's sequence value is not visible
+// after a ROLLBACK that was followed by Flush instead of Sync.
 func TestNeverAnothersValueBehindFlush(t *testing.T) {
 	t.Parallel()
 	serial(t, "seq_flushed")

@@ -11,25 +11,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// connSpec is which server connections will do for a session, and where they are. It is the session's
-// own while the client logs in. From then on those of a loop that have logged in alike share one.
+// connSpec describes which server connections a session may use, and caches their pool groups.
+// During the login it belongs to one session. Afterwards, sessions on the same loop with equal
+// logins share one connSpec.
 type connSpec struct {
 	login            backend.Login
-	fingerprint      string           // of login.Params
-	minDialTime      topology.Instant // no connection that was dialed earlier will do
-	groups           []*pool.Group    // by node
+	fingerprint      string           // the loginFingerprint of login.User and login.Params
+	minDialTime      topology.Instant // connections dialed before this instant are not used
+	groups           []*pool.Group    // indexed by node
 	clientUser       string           // the client's own name, if login.User is a forced user
-	closedHomes      *closedHomes     // of the account; nil after a take-over
-	leaderLoginTrial *login.Trial     // the last one of checkCredential
+	closedHomes      *closedHomes     // the account's recently freed home connections; nil after a take-over
+	leaderLoginTrial *login.Trial     // the latest trial login that checkCredential started
 }
 
 // clientName returns the user name that the client has logged in with.
 func (a *connSpec) clientName() string { return cmp.Or(a.clientUser, a.login.User) }
 
-// emptyConnSpec is that of a client that has not said who it is.
+// emptyConnSpec is the connSpec of a client that has not logged in yet.
 var emptyConnSpec = new(connSpec)
 
-// connSpecKey is what those have in common that are alike. The user is in the fingerprint.
+// connSpecKey identifies equal connSpecs. The fingerprint includes the user name.
 type connSpecKey struct {
 	database, dbname, fingerprint, clientUser string
 
@@ -39,13 +40,15 @@ type connSpecKey struct {
 	triggers    bool
 }
 
-// connSpecCache are those that are shared. They are held weakly, for a pool goes with its last session.
+// connSpecCache holds the shared connSpecs of one loop. The pointers are weak, so that a pool group
+// can be freed when its last session ends.
 type connSpecCache map[connSpecKey]weak.Pointer[connSpec]
 
-// maxConnSpecs bounds them: clients may make up any number of startup parameters.
+// maxConnSpecs bounds a connSpecCache, because clients can send any number of different startup
+// parameters.
 const maxConnSpecs = 1000
 
-// intern returns the one that is like a.
+// intern returns the cached connSpec that equals a. If there is none, it caches and returns a.
 func (cache connSpecCache) intern(a *connSpec) *connSpec {
 	l := &a.login
 	key := connSpecKey{l.Database, l.DBName, a.fingerprint, a.clientUser, a.minDialTime, l.Secret, l.TLS, l.Triggers}
@@ -59,7 +62,8 @@ func (cache connSpecCache) intern(a *connSpec) *connSpec {
 	return a
 }
 
-// initConnSpec says what server connections the session is to have.
+// initConnSpec gives the session a new connSpec for login, and initializes the state needed to
+// acquire connections.
 func (s *session) initConnSpec(login backend.Login) {
 	s.connSpec = &connSpec{login: login, fingerprint: loginFingerprint(login.User, login.Params)}
 	s.shouldStopWaiting = func() bool { return s.cancelled || s.srv.graceExpired.Load() || s.waitsForFormerLeader() }
@@ -67,7 +71,8 @@ func (s *session) initConnSpec(login backend.Login) {
 	s.followerSeed = randomSeed()
 }
 
-// internConnSpec ends the time in which the session's access may change. Its pools are there from now on.
+// internConnSpec replaces the session's connSpec by the shared one, which must not be modified, and
+// creates its pool group for every node.
 func (s *session) internConnSpec() {
 	s.connSpec = s.loopState.connSpecs.intern(s.connSpec)
 	nodes := s.srv.board.View().Nodes
@@ -78,7 +83,7 @@ func (s *session) internConnSpec() {
 	}
 }
 
-// poolRequest is what the session asks a pool for now.
+// poolRequest returns the pool request for the session's next connection.
 func (s *session) poolRequest() pool.Request {
 	a := s.connSpec
 	return pool.Request{

@@ -11,18 +11,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// serverEndedSession reports whether a server has ended its connection because it was told
-// to end this very session, as opposed to going down or losing it. Then the
-// session ends as it would without a proxy: one of PostgreSQL's timeouts for
-// sessions has passed (ProcessInterrupts in tcop/postgres.c), or somebody has
-// called pg_terminate_backend. A server that is being shut down says the same
-// words as the latter.
+// serverEndedSession reports whether fatal means that the server ended this particular session on
+// purpose: a session timeout expired (ProcessInterrupts in tcop/postgres.c), or
+// pg_terminate_backend was called. The client's session then ends as it would without a proxy. A
+// server that is shutting down sends the same error as pg_terminate_backend causes, so
+// serverStillUp tells the two apart.
 func (s *session) serverEndedSession(fatal *wire.Error) bool {
 	if fatal == nil {
 		return false
 	}
 	switch fatal.Code {
-	case sqlstate.IdleInTransactionTimeout, sqlstate.TransactionTimeout, sqlstate.IdleSessionTimeout: // idle in a transaction, transaction too long, idle session
+	case sqlstate.IdleInTransactionTimeout, sqlstate.TransactionTimeout, sqlstate.IdleSessionTimeout:
 		return true
 	case sqlstate.AdminShutdown:
 		return s.serverStillUp()
@@ -30,13 +29,13 @@ func (s *session) serverEndedSession(fatal *wire.Error) bool {
 	return false
 }
 
-// serverUpCheckTimeout bounds the question whether a server is still up.
+// serverUpCheckTimeout is the timeout for the query in serverStillUp.
 const serverUpCheckTimeout = 5 * time.Second
 
-// serverStillUp reports whether the server of the held connection takes connections,
-// and is the one that took this one. While it shuts down it takes none, from
-// before it tells its sessions (pmdie in postmaster.c), and after a restart it is
-// younger than the connection.
+// serverStillUp reports whether the server of the held connection accepts connections and has not
+// restarted. A server that is shutting down stops accepting connections before it signals its
+// sessions (pmdie in postmaster.c). A restarted server has a start time later than the
+// connection's.
 func (s *session) serverStillUp() bool {
 	c := s.serverConn
 	address := s.srv.board.View().Nodes[c.Node].Address

@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestSessionEndedByServer: what ends a session directly ends it through the
-// proxy, with the same last words.
+// TestSessionEndedByServer checks that whatever ends a direct session also ends a proxied one, with
+// the same final messages.
 func TestSessionEndedByServer(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -24,7 +24,7 @@ func TestSessionEndedByServer(t *testing.T) {
 	for _, x := range []struct {
 		name   string
 		before []string
-		last   string // not waited for
+		last   string // a statement that is sent without waiting for its response
 		end    func(*testing.T)
 	}{
 		{"transaction", []string{"begin"}, "", terminated("ordered")},
@@ -54,8 +54,8 @@ func TestSessionEndedByServer(t *testing.T) {
 	}
 }
 
-// lastWords runs statements and tells all that comes up to the end of the
-// connection.
+// lastWords runs the statements, calls end, and returns all messages received until the connection
+// closes.
 func lastWords(t *testing.T, addr string, before []string, last string, end func(*testing.T)) string {
 	t.Helper()
 	r := dialRaw(t, addr, map[string]string{"application_name": "ordered"})
@@ -86,8 +86,8 @@ func lastWords(t *testing.T, addr string, before []string, last string, end func
 	}
 }
 
-// TestClientOutlivesShutdown: a server that shuts down says the same words, and
-// its clients live on, in a transaction and under a statement.
+// TestClientOutlivesShutdown checks that clients survive a server shutdown, in a transaction or
+// during a statement, although the server sends the same error as for pg_terminate_backend.
 func TestClientOutlivesShutdown(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})
@@ -97,7 +97,7 @@ func TestClientOutlivesShutdown(t *testing.T) {
 	busy := p.connect(t, "application_name=shutdown&default_query_exec_mode=simple_protocol")
 	must(t, idle, "begin")
 	result := make(chan error, 1)
-	go func() { // ends with the server, which is waited for below
+	go func() { // ends when the server stops; awaited below
 		_, err := busy.Exec(t.Context(), "begin; select pg_sleep(30)")
 		result <- err
 	}()

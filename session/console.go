@@ -11,29 +11,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The console is a session without a server. What it is asked goes, off the loop, to a function that
-// the configuration gives, and comes back as rows of text. In the proxy that is admin's, whose tables
-// answer GET /show/NAME, too.
+// A console session has no server connection. Its queries are passed, outside the event loop, to
+// Console.Run, which returns rows of text. In the proxy, package admin supplies that function, and
+// also serves the same tables at GET /show/NAME.
 
-// Console is a database that is none: what operators ask there the proxy itself
-// answers.
+// Console configures the admin console, a virtual database whose commands the proxy itself
+// executes.
 type Console struct {
 	Database string
-	Version  string                                                              // that clients are told
-	Admits   func(user string) bool                                              // whether a user may connect
-	Run      func(ctx context.Context, user, statements string) ([]Table, error) // may take its time; a *wire.Error says what to tell
+	Version  string                                                              // reported to clients as server_version
+	Admits   func(user string) bool                                              // reports whether a user may connect
+	Run      func(ctx context.Context, user, statements string) ([]Table, error) // may block; a *wire.Error is sent to the client as it is
 }
 
-// Table is the answer to one statement of the console.
+// Table is the result of one console command.
 type Table struct {
-	Columns []string // nil: there are no rows to be
-	Types   []uint32 // of the columns, by PostgreSQL's numbers; nil: text
+	Columns []string // nil if the command returns no result set
+	Types   []uint32 // type OID of each column; nil means that all are text
 	Rows    [][]string
 	Tag     string
-	Notices []string // to be told before that
+	Notices []string // sent as NOTICE messages before the command tag
 }
 
-// startupParams are what drivers expect to be told of a server.
+// startupParams returns the ParameterStatus values that drivers expect from a server.
 func (c *Console) startupParams() map[string]string {
 	return map[string]string{
 		"server_version": c.Version, "server_encoding": "UTF8", "client_encoding": "UTF8", "DateStyle": "ISO, MDY",
@@ -41,8 +41,9 @@ func (c *Console) startupParams() map[string]string {
 	}
 }
 
-// serveConsole serves an operator until they leave. It returns an error always, which
-// ends the session. Its task runs as long as the session does: operators are few.
+// serveConsole serves a console client until it disconnects. It always returns an error, which ends
+// the session. The task runs for the whole session, which is affordable because console clients are
+// few.
 func (s *session) serveConsole(startup wire.Startup) error {
 	c := s.srv.options().Console
 	if !c.Admits(startup.User) {
@@ -51,7 +52,7 @@ func (s *session) serveConsole(startup wire.Startup) error {
 			Hint: "The proxy's console.users lists who may.",
 		}
 	}
-	s.dedicatedTask = true // as for closing it
+	s.dedicatedTask = true // shutdown must wake this task to end it
 	s.connSpec = &connSpec{login: backend.Login{Database: startup.Database, User: startup.User}}
 	if err := s.srv.registerSession(s, Policy{}, startup.Version >= wire.Version32); err != nil {
 		return err
@@ -81,8 +82,8 @@ func (s *session) serveConsole(startup wire.Startup) error {
 	}
 }
 
-// readConsoleMessage awaits the next message: its type and its size with all of it in the
-// buffer, or, if it does not fit there, with less.
+// readConsoleMessage waits for the next message and returns its type and size. The whole message is
+// then in the input buffer, unless it is larger than BufferSize.
 func (s *session) readConsoleMessage() (typ byte, size int, err error) {
 	for {
 		typ, size, ok, err := wire.Header(s.clientIn.Bytes())
@@ -95,7 +96,8 @@ func (s *session) readConsoleMessage() (typ byte, size int, err error) {
 	}
 }
 
-// readConsoleInput reads more of what the client sends.
+// readConsoleInput waits for input from the client and reads it. It fails if the proxy shuts down
+// or the session is terminated.
 func (s *session) readConsoleInput() error {
 	for !s.client.Readable() {
 		switch {
@@ -109,7 +111,7 @@ func (s *session) readConsoleInput() error {
 	return s.readClient()
 }
 
-// skipConsoleMessage reads a message of that size past.
+// skipConsoleMessage reads and discards a message of the given size.
 func (s *session) skipConsoleMessage(size int) error {
 	for {
 		n := min(size, s.clientIn.Len())
@@ -123,8 +125,9 @@ func (s *session) skipConsoleMessage(size int) error {
 	}
 }
 
-// handleConsoleMessage answers one message. The extended protocol is refused as in PgBouncer's
-// console: an error, and then nothing until Sync, where s.aborted stands for it.
+// handleConsoleMessage returns the response to one message. The extended protocol is rejected as in
+// PgBouncer's console: one error, and then no response until Sync. The console reuses s.txnLost to
+// mark that state.
 func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (response []byte, err error) {
 	switch typ {
 	case wire.Terminate:
@@ -147,8 +150,8 @@ func (s *session) handleConsoleMessage(c *Console, typ byte, body []byte) (respo
 	}
 }
 
-// rejectConsoleMessage answers a message that is not taken: an error to those that are
-// answered, once until Sync to those of the extended protocol.
+// rejectConsoleMessage returns the response to a rejected message. A Query or FunctionCall gets the
+// error and ReadyForQuery. Extended-protocol messages get the error only once until the next Sync.
 func (s *session) rejectConsoleMessage(typ byte, reason *wire.Error) []byte {
 	switch typ {
 	case wire.Query, wire.FunctionCall:
@@ -171,8 +174,8 @@ var errConsoleSimpleOnly = &wire.Error{
 	Hint: "Use psql, or tell the driver to use the simple query protocol.",
 }
 
-// runConsoleCommand has the console do what it is asked to, off the loop, and tells it to stop when
-// the client cancels that, or leaves.
+// runConsoleCommand calls c.Run outside the event loop and waits for the result. It cancels the
+// call's context if the client cancels or disconnects, or the proxy shuts down.
 func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, err error) {
 	ctx, stop := context.WithCancel(s.srv.ctx)
 	defer stop()
@@ -180,7 +183,7 @@ func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, er
 	user, waker := s.connSpec.login.User, s.waker()
 	s.cancelled = false
 	s.srv.background.Add(1)
-	go func() { // ends when the console has answered, soon after ctx has ended; Server.Close waits for it
+	go func() { // ends when c.Run returns, soon after ctx ends; Server.Close waits for it
 		defer s.srv.background.Done()
 		defer waker.Wake()
 		defer done.Store(true)
@@ -195,7 +198,8 @@ func (s *session) runConsoleCommand(c *Console, text string) (tables []Table, er
 	return tables, err
 }
 
-// handleConsoleQuery answers the statements of one Query: all up to the first that fails.
+// handleConsoleQuery runs the commands of one Query message up to the first that fails, and returns
+// the response.
 func (s *session) handleConsoleQuery(c *Console, text string) (response []byte) {
 	tables, err := s.runConsoleCommand(c, text)
 	for _, t := range tables {

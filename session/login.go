@@ -10,24 +10,24 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// clientIdentity is who the client is, and what it has proved.
+// clientIdentity holds the client's identity and the results of its login.
 type clientIdentity struct {
-	authenticated bool // it has proved who it is, and counts
-	loggedIn      bool // it has logged in
+	authenticated bool // the client has authenticated and counts toward Options.Clients
+	loggedIn      bool // the login is complete, so the disconnection is logged
 	poolMode      Mode
-	readOnly      bool // Policy.ReadOnly
+	readOnly      bool // copy of Policy.ReadOnly
 
-	pid       uint32 // what the client was told, for cancelling
-	cancelKey string // likewise
+	pid       uint32 // the process ID sent to the client in BackendKeyData
+	cancelKey string // the secret key sent to the client in BackendKeyData
 
 	db       *database
 	user     *userState
 	connSpec *connSpec
 }
 
-// handleLogin speaks the start of the protocol ("Start-up" in the manual) until the
-// client is ready to ask. Nobody has proved anything yet, so what it may send is
-// short and the time it has is bounded.
+// handleLogin runs the start-up phase of the protocol ("Start-up" in the PostgreSQL manual) up to
+// the first ReadyForQuery. Until the client has authenticated, the size of its messages is limited
+// and LoginTimeout applies.
 func (s *session) handleLogin() error {
 	_ = s.client.SetReadDeadline(s.connectedAt.Add(s.srv.options().LoginTimeout))
 	startup, err := s.readStartup()
@@ -54,7 +54,7 @@ func (s *session) handleLogin() error {
 	return err
 }
 
-// admitClient gives a client what it has come for, once it has proved who it is.
+// admitClient starts a console, replication or ordinary session for an authenticated client.
 func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 	_ = s.client.SetReadDeadline(time.Time{})
 	s.tlsBinding = nil
@@ -74,11 +74,11 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 	if err := s.startSession(startup, c); err != nil {
 		return err
 	}
-	s.readOnly = s.config.policyFor(startup.Database, startup.User).ReadOnly // a reload may have come since the claim
+	s.readOnly = s.config.policyFor(startup.Database, startup.User).ReadOnly // the configuration may have been reloaded during authentication
 	return nil
 }
 
-// backendLogin is what the proxy logs in to servers with, in the client's name.
+// backendLogin returns the login with which the proxy opens server connections for the client.
 func (s *session) backendLogin(startup wire.Startup, c *login.Attempt) backend.Login {
 	return backend.Login{
 		User: startup.User, Secret: s.srv.auth.ServerSecret(startup.User, c.Policy), Database: startup.Database, Params: startup.Params,
@@ -86,7 +86,8 @@ func (s *session) backendLogin(startup wire.Startup, c *login.Attempt) backend.L
 	}
 }
 
-// readStartup reads packets until one carries a protocol version.
+// readStartup handles encryption and cancel requests until it receives the StartupMessage, which it
+// returns.
 func (s *session) readStartup() (wire.Startup, error) {
 	if err := s.handleDirectTLS(); err != nil {
 		return wire.Startup{}, err
@@ -98,14 +99,14 @@ func (s *session) readStartup() (wire.Startup, error) {
 			return wire.Startup{}, err
 		}
 		code := wire.StartupCode(packet)
-		if seen[code] { // as a version, which is none
+		if seen[code] { // a repeated request is rejected as an unknown protocol version
 			return wire.Startup{}, unsupportedProtocolError(code)
 		}
 		switch code {
 		case wire.SSLRequestCode, wire.GSSENCRequestCode:
 			seen[code] = true
 			s.clientIn.Consume(len(packet))
-			if s.clientIn.Len() > 0 { // bytes sent ahead of our answer: see CVE-2021-23214
+			if s.clientIn.Len() > 0 { // data sent before the proxy's response: see CVE-2021-23214
 				return wire.Startup{}, &wire.Error{Code: sqlstate.ProtocolViolation, Message: "received unencrypted data after SSL request"}
 			}
 			if code == wire.SSLRequestCode {
@@ -131,13 +132,13 @@ func (s *session) readStartup() (wire.Startup, error) {
 	}
 }
 
-// readStartupPacket reads one packet of the start, which has no type byte. It stays in
-// the buffer.
+// readStartupPacket reads one start-up packet, which has no type byte. The packet stays in the
+// input buffer.
 func (s *session) readStartupPacket() ([]byte, error) {
 	for {
 		size, ok, err := wire.StartupLen(s.clientIn.Bytes())
 		if err != nil {
-			return nil, errSessionEnded // not PostgreSQL at all, most likely: say nothing, as PostgreSQL
+			return nil, errSessionEnded // probably another protocol: close without an error message, as PostgreSQL does
 		}
 		if ok && s.clientIn.Len() >= size {
 			return s.clientIn.Bytes()[:size], nil
@@ -148,11 +149,11 @@ func (s *session) readStartupPacket() ([]byte, error) {
 	}
 }
 
-// truncateName cuts what is longer than any name, as ProcessStartupPacket does.
+// truncateName truncates name to PostgreSQL's identifier length, as ProcessStartupPacket does.
 func truncateName(name string) string { return name[:min(len(name), maxNameLen)] }
 
-// negotiateProtocol settles the protocol version: 3.0 and 3.2 are spoken, a newer minor
-// version is talked down, and protocol options are declined.
+// negotiateProtocol accepts protocol versions 3.0 to 3.2. It sends NegotiateProtocolVersion if the
+// client requests a newer minor version or any protocol option.
 func (s *session) negotiateProtocol(startup wire.Startup) error {
 	if startup.Version>>16 != 3 {
 		return unsupportedProtocolError(startup.Version)

@@ -12,8 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// loggedIn logs in and returns what is told last of each parameter up to ReadyForQuery, in
-// order, and what the session finds; or the refusal.
+// loggedIn logs in and returns the final value of each reported parameter, sorted, followed by the
+// response to a query for several settings. If the login fails, it returns the error.
 func loggedIn(t *testing.T, addr string, params map[string]string) []string {
 	t.Helper()
 	conn := dialTCP(t, addr)
@@ -44,9 +44,9 @@ func loggedIn(t *testing.T, addr string, params map[string]string) []string {
 	}
 }
 
-// TestLoginsFindWhatIsThere: whatever has been changed past the proxies, the next login
-// through each of them is told and given what a direct one is. Before each change somebody
-// has logged in, and the server connections are there.
+// TestLoginsFindWhatIsThere changes roles and settings bypassing the proxies, and checks that the
+// next login through each proxy has the same result as a direct login. The pools are warm before
+// each change.
 func TestLoginsFindWhatIsThere(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -88,7 +88,7 @@ func TestLoginsFindWhatIsThere(t *testing.T) {
 	}
 }
 
-// TestLoginWithoutLeader: a follower tells then what a login finds.
+// TestLoginWithoutLeader checks that a login succeeds through a follower while the leader is down.
 func TestLoginWithoutLeader(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -105,9 +105,8 @@ func TestLoginWithoutLeader(t *testing.T) {
 	}
 }
 
-// TestServersWithOtherDefaults: what a statement returns does not depend on which server's
-// configuration it meets, whether the server reports the setting or not. A setting that one of
-// them does not take stays what it is there, and reads go on.
+// TestServersWithOtherDefaults checks that query results do not depend on the configuration of the
+// node that runs them, for both reported and unreported settings.
 func TestServersWithOtherDefaults(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -135,8 +134,8 @@ func TestServersWithOtherDefaults(t *testing.T) {
 	}
 }
 
-// TestStartupSettings: what clients bring is checked as a server does, and is what RESET
-// returns to, whatever other sessions do with the connections.
+// TestStartupSettings checks that startup settings are validated and applied as on a direct
+// connection, whatever other sessions have done with the pooled connections.
 func TestStartupSettings(t *testing.T) {
 	t.Parallel()
 	leader := lent(t).Nodes()[0]
@@ -193,8 +192,9 @@ func TestStartupSettings(t *testing.T) {
 	}
 }
 
-// TestLoginTriggers: what a trigger has set at the login is there for each session, whatever
-// others have made of it on the connection, and RESET takes it away as directly.
+// TestLoginTriggers checks that every session gets the settings that a login trigger makes,
+// whatever other sessions have set on the connection, and that RESET behaves as on a direct
+// connection.
 func TestLoginTriggers(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})

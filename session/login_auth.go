@@ -44,7 +44,7 @@ func (p Policy) loginPolicy() login.Policy {
 // sessionHost implements login.Host for a session.
 type sessionHost struct{ s *session }
 
-func (h sessionHost) ReadMore() error { return h.s.readPreAuth() }
+func (h sessionHost) ReadMore() error                              { return h.s.readPreAuth() }
 func (h sessionHost) OnAnyNode(connect func(node int) error) error { return h.s.withAnyNode(connect) }
 
 func (h sessionHost) OnLeader(connect func(node int) error) error { return h.s.withLeaderNode(connect) }
@@ -72,7 +72,7 @@ func (s *session) newLoginAttempt(startup wire.Startup) (*login.Attempt, error) 
 	return s.srv.auth.NewAttempt(client, r), nil
 }
 
-// remoteAddr is where the client comes from.
+// remoteAddr returns the client's address, or the override that a test has set.
 func (s *session) remoteAddr() net.Addr {
 	if override := s.srv.addrOverride.Load(); override != nil {
 		return *override

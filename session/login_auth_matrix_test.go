@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"testing"
 	"time"
 
@@ -18,7 +18,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// knock logs in and tells what comes of it: "in", or why not.
+// knock logs in and returns "in" on success, or the error text.
 func knock(t *testing.T, addr, user, password, with string) string {
 	t.Helper()
 	config, err := pgconn.ParseConfig("postgres://" + addr + "/postgres?" + with)
@@ -46,23 +46,23 @@ func knockWith(t *testing.T, config *pgconn.Config) string {
 	return "in"
 }
 
-// applicants are roles of all kinds. Those that have a password have the right one.
+// applicants are the roles that the matrix logs in as. Every password is "right".
 var applicants = []struct{ role, create string }{
 	{"by scram", "LOGIN PASSWORD 'right'"},
-	{"by md5", "LOGIN PASSWORD 'right'"}, // made with password_encryption = md5
+	{"by md5", "LOGIN PASSWORD 'right'"}, // created with password_encryption = md5
 	{"without a password", "LOGIN"},
 	{"not to log in", "NOLOGIN PASSWORD 'right'"},
-	{"not to connect", "LOGIN PASSWORD 'right'"}, // the others have CONNECT
+	{"not to connect", "LOGIN PASSWORD 'right'"}, // the only role without the CONNECT privilege
 	{"at its limit", "LOGIN PASSWORD 'right' CONNECTION LIMIT 0"},
 	{"expired", "LOGIN PASSWORD 'right' VALID UNTIL '2001-01-01'"},
 	{"not yet expired", "LOGIN PASSWORD 'right' VALID UNTIL '2999-01-01'"},
 	{`o'dd "name", c=\ü`, "LOGIN PASSWORD 'right'"},
-	{strings.Repeat("long", 17), "LOGIN PASSWORD 'right'"}, // cut to 63 bytes by the server
+	{strings.Repeat("long", 17), "LOGIN PASSWORD 'right'"}, // truncated to 63 bytes by the server
 	{"unknown", ""},
 }
 
-// hbaLines are the ways in which servers ask, in the words of pg_hba.conf, and how clients then
-// connect. With hostssl the proxy has TLS on both sides.
+// hbaLines lists the servers' authentication methods in pg_hba.conf syntax, each with the client's
+// connection options. With hostssl the proxy uses TLS on both sides.
 var hbaLines = []struct{ hba, with string }{
 	{"host trust", "sslmode=disable"},
 	{"host password", "sslmode=disable"},
@@ -73,13 +73,13 @@ var hbaLines = []struct{ hba, with string }{
 	{"hostssl scram-sha-256", "sslmode=require&channel_binding=require"},
 }
 
-// lookups are the ways in which a proxy learns what a password has to be.
+// lookups lists the ways in which a proxy can be configured to obtain password hashes.
 var lookups = map[string]func(s *settings, secrets map[string]string){
 	"superuser": func(*settings, map[string]string) {},
 	"grant":     func(s *settings, _ map[string]string) { s.session.Monitor.User, s.watch.User = "monitor", "monitor" },
 	"function":  func(s *settings, _ map[string]string) { s.session.Monitor.User, s.watch.User = "looker", "looker" },
 	"query": func(s *settings, _ map[string]string) {
-		s.session.Auth.Lookup = "SELECT usename, passwd FROM pg_shadow WHERE usename = $1" // PgBouncer's own
+		s.session.Auth.Lookup = "SELECT usename, passwd FROM pg_shadow WHERE usename = $1" // PgBouncer's auth_query
 	},
 	"file": func(s *settings, secrets map[string]string) {
 		s.session.Auth.Lookup, s.session.Auth.Secrets = "off", secrets
@@ -87,8 +87,8 @@ var lookups = map[string]func(s *settings, secrets map[string]string){
 	"off": func(s *settings, _ map[string]string) { s.session.Auth.Lookup = "off" },
 }
 
-// excuses are the rows of the matrix in which the proxy does not do what the server does, with
-// the reason. An empty field stands for all, and hba for all that end so.
+// excuses lists the cases in which the proxy is allowed to differ from the server, each with its
+// reason. An empty field matches anything, and hba matches as a suffix.
 var excuses = []struct{ hba, lookup, role, password, reason string }{
 	{"password", "superuser", "", "right", "a server that wants the password itself takes nothing that a proof by SCRAM or md5 tells: auth.method has to be password"},
 	{"password", "grant", "", "right", "likewise"},
@@ -103,10 +103,9 @@ var excuses = []struct{ hba, lookup, role, password, reason string }{
 	{"hostssl scram-sha-256", "file", "unknown", "", "likewise"},
 }
 
-// TestAuthMatrix logs in as roles of all kinds, at servers that ask in all ways and through
-// proxies that find out in all ways what a password has to be. What comes of it is what comes
-// of a direct connection from the same host, or it is excused. The wrong password comes behind
-// the right one, when the pool is warm.
+// TestAuthMatrix logs in with every combination of role, server authentication method and password
+// lookup. Each result must equal that of a direct connection from the same host, unless the case is
+// a listed exception. The wrong password is tried after the right one, when the pool is warm.
 func TestAuthMatrix(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
@@ -119,7 +118,7 @@ func TestAuthMatrix(t *testing.T) {
 		pgtest.Must(t, server.Reload(pgtest.Soon(t)))
 		for lookup, change := range lookups {
 			if lookup != "off" && (method == "trust" || method == "reject") {
-				continue // who asks for nothing is not asked what a password has to be
+				continue // these methods need no password, so the lookup makes no difference
 			}
 			all++
 			t.Run(d.hba+"/"+lookup, func(t *testing.T) {
@@ -146,8 +145,8 @@ func TestAuthMatrix(t *testing.T) {
 	}
 }
 
-// populate makes the applicants, and the roles by which proxies look them up. It returns what
-// the server keeps of passwords.
+// populate creates the roles of the matrix and the roles that proxies use for lookups. It returns
+// the password hashes by role name.
 func populate(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 	t.Helper()
 	owner := direct(t, c.Leader())
@@ -179,7 +178,7 @@ func populate(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 	return secrets
 }
 
-// encryptBoth gives the proxy TLS with clients and with the cluster's servers.
+// encryptBoth configures the proxy to use TLS with clients and with the cluster's servers.
 func encryptBoth(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	t.Helper()
 	change, _, _ := encrypted(t)
@@ -190,10 +189,11 @@ func encryptBoth(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	s.watch.ServerTLS = s.session.Monitor.TLS
 }
 
-// difference is a login that ends otherwise through the proxy than directly.
+// difference is a login whose result through the proxy differs from the direct result.
 type difference struct{ role, password, directly, proxied string }
 
-// compareLogins has all applicants log in at once, with the right password and then with a wrong one.
+// compareLogins logs in concurrently as every role, first with the right password and then with a
+// wrong one, and returns the results that differ between server and proxy.
 func compareLogins(t *testing.T, server, proxy, with string) (found []difference) {
 	t.Helper()
 	var all groups.WaitGroup
@@ -212,7 +212,7 @@ func compareLogins(t *testing.T, server, proxy, with string) (found []difference
 	return slices.Concat(each...)
 }
 
-// excused notes which excuse a row needs.
+// excused reports whether a difference is a listed exception, and marks that exception in used.
 func excused(used []bool, hba, lookup, role, password string) bool {
 	fits := func(pattern, text string) bool { return pattern == "" || pattern == text }
 	for i, e := range excuses {

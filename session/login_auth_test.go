@@ -12,10 +12,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// dryRunLocation is a host that is not the proxy's own. Nothing is ever sent there.
+// dryRunLocation is a client address on another host. Nothing is ever sent to it.
 var dryRunLocation = &net.TCPAddr{IP: net.IPv4(203, 0, 113, 9), Port: 1}
 
-// enter connects as a role with a password, and returns the SQLSTATE that refuses it, "" for none.
+// enter logs in with a role and password. It returns the connection, or the SQLSTATE of the
+// refusal.
 func (p *proxy) enter(t testing.TB, user, password, extra string) (conn *pgx.Conn, code string) {
 	t.Helper()
 	config, err := pgx.ParseConfig(p.url(extra))
@@ -38,8 +39,8 @@ func (p *proxy) enter(t testing.TB, user, password, extra string) (conn *pgx.Con
 	return nil, refused.Code
 }
 
-// TestProof has clients from another host log in as roles of all kinds, where the servers let
-// the proxy itself in without asking.
+// TestProof checks that the proxy authenticates remote clients for several kinds of role, although
+// the servers trust the proxy's host.
 func TestProof(t *testing.T) {
 	t.Parallel()
 	owner := direct(t, lent(t).Leader())
@@ -63,7 +64,7 @@ func TestProof(t *testing.T) {
 				{"proof_md5", "right", map[bool]string{true: "28P01"}[method == auth.SCRAM]},
 				{"proof_md5", "wrong", "28P01"},
 				{"proof_none", "right", "28P01"},
-				{"proof_group", "right", "28000"}, // it is NOLOGIN, which only a right password tells
+				{"proof_group", "right", "28000"}, // NOLOGIN is revealed only to a client with the right password
 				{"proof_group", "wrong", "28P01"},
 				{"proof_expired", "right", "28P01"},
 				{"nobody", "right", "28P01"},

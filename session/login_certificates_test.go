@@ -17,8 +17,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestCertificateMatrix has clients come with certificates of all kinds, to a server that asks for one
-// and through a proxy that does and shows the server its own.
+// TestCertificateMatrix checks that clients with various certificates get the same result from a
+// server and from a proxy that both use certificate authentication. The proxy presents its own
+// certificate to the server.
 func TestCertificateMatrix(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
@@ -40,7 +41,7 @@ func TestCertificateMatrix(t *testing.T) {
 	pgtest.Must(t, err)
 	const otherwise = `28000 certificate authentication failed for user "`
 	for _, x := range []struct {
-		user, name string // of the role, and in the certificate
+		user, name string // the role, and the name in the certificate
 		authority  *pgcluster.Authority
 		valid      time.Duration
 		want       string
@@ -68,7 +69,8 @@ func TestCertificateMatrix(t *testing.T) {
 	}
 }
 
-// present is knock with a certificate, which is shown whoever is asked for, as libpq does.
+// present logs in with a client certificate and returns "in" or the error. Like libpq, it sends the
+// certificate whichever CAs the server requests.
 func present(t *testing.T, addr, user string, own *tls.Certificate) string {
 	t.Helper()
 	config, err := pgconn.ParseConfig("postgres://" + addr + "/postgres?sslmode=require")
@@ -77,15 +79,15 @@ func present(t *testing.T, addr, user string, own *tls.Certificate) string {
 	config.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own, nil }
 	outcome := knockWith(t, config)
 	if outcome != "in" && !coded.MatchString(outcome) {
-		return "no TLS" // each library has its own words
+		return "no TLS" // the error text depends on the TLS library
 	}
 	return outcome
 }
 
 var coded = regexp.MustCompile(`^[0-9A-Z]{5} `)
 
-// certified has the proxy ask its clients for certificates of the cluster's authority, and show the
-// servers one of its own.
+// certified configures the proxy to require client certificates signed by the cluster's CA, and to
+// present its own certificate to the servers.
 func certified(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	t.Helper()
 	cert, key := pgtest.Certificate(t, c.Authority(), "proxy", "127.0.0.1")
@@ -101,7 +103,7 @@ func certified(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	s.watch.ServerTLS = s.session.Monitor.TLS
 }
 
-// issued is a certificate with its key that is valid for so long.
+// issued returns a certificate and key for name, signed by a, that expire after the duration valid.
 func issued(t *testing.T, a *pgcluster.Authority, name string, valid time.Duration) tls.Certificate {
 	t.Helper()
 	cert, key, err := a.IssueUntil(time.Now().Add(valid), name)

@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// forcing makes shop an alias of postgres with a forced user.
+// forcing returns a PolicyOf function that makes the database shop an alias of postgres with a
+// forced user.
 func forcing(user, password string) func(database, user string) session.Policy {
 	return func(database, _ string) session.Policy {
 		if database != "shop" {
@@ -26,7 +27,7 @@ func forcing(user, password string) func(database, user string) session.Policy {
 // TestForcedUser: a client authenticates as itself and then runs as the forced role.
 func TestForcedUser(t *testing.T) {
 	t.Parallel()
-	// The server asks nothing of the clients' own names, which must not admit them.
+	// The server trusts the clients' own role names. That must not let them in without a password.
 	c := guarded(t, 0, "host all plain,hashed,role,unknown all trust")
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app REPLICATION", "CREATE ROLE role LOGIN PASSWORD 'right'")
@@ -53,13 +54,14 @@ func TestForcedUser(t *testing.T) {
 	o.Auth.Method = auth.Trust
 	p.server.Configure(o)
 	wantLogin(t, p, loginAttempt{user: "unknown", database: "shop"}, "in as app")
-	wantLogin(t, p, loginAttempt{user: "app", database: "postgres"}, "28") // the password is that of shop only
+	wantLogin(t, p, loginAttempt{user: "app", database: "postgres"}, "28") // the forced user's password applies only to the database shop
 
 	must(t, owner, "ALTER ROLE app NOLOGIN")
 	wantLogin(t, p, loginAttempt{user: "plain", database: "shop"}, "28000")
 }
 
-// TestForcedUserChanges: an open session takes up a new password, and keeps its role.
+// TestForcedUserChanges checks that an open session uses the forced user's new password after a
+// reload, and never changes its role.
 func TestForcedUserChanges(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)

@@ -20,8 +20,8 @@ type cachedAccount struct {
 	closed closedHomes
 
 	mu              sync.Mutex
-	greetings       map[string]*serverGreeting // by the fingerprint of the connections
-	checkedSettings map[string]checkedSettings // by the startup settings that were checked
+	greetings       map[string]*serverGreeting // keyed by login fingerprint; guarded by mu
+	checkedSettings map[string]checkedSettings // keyed by settingsKey of the startup settings; guarded by mu
 }
 
 // newCachedAccount returns the account for a, which all of its clients share.
@@ -32,32 +32,34 @@ func newCachedAccount(a *login.Account) *cachedAccount {
 // maxCachedGreetings bounds each cache of an account: clients may send any number of different startup parameters.
 const maxCachedGreetings = 1000
 
-// serverGreeting is what clients are told when they connect, but for what they bring, and what
-// their sessions begin with.
+// serverGreeting holds the parameters and notices that a server sends at login, and the resulting
+// initial settings, without any client's startup settings. It is shared between loops; only
+// byStartupSettings changes, under mu.
 type serverGreeting struct {
-	reportedNames []string // the parameters that servers report, as they write them
-	notices       []byte   // the server's warnings at the login, as messages
+	reportedNames []string // names of the reported parameters, in the server's spelling
+	notices       []byte   // the NoticeResponse messages that the server sent at login
 	syntax        sqlSyntax
 	settings      *backend.Settings
 
 	mu                sync.Mutex
-	byStartupSettings map[string]*clientGreeting // by what clients bring
+	byStartupSettings map[string]*clientGreeting // keyed by settingsKey of the client's startup settings
 }
 
-// clientGreeting is a greeting with what a client has brought. Those who bring the same share one.
+// clientGreeting is a serverGreeting combined with a client's startup settings. It is immutable,
+// and clients with equal startup settings share it.
 type clientGreeting struct {
 	settings     *backend.Settings
 	syntax       sqlSyntax
-	parseContext string // of the settings, for statements
-	messages     []byte // the notices, and ParameterStatus of all that servers report
+	parseContext string // the parse context of settings
+	messages     []byte // the notices, and a ParameterStatus for every reported parameter
 }
 
-// newServerGreeting makes a greeting of what a server has reported.
+// newServerGreeting returns a greeting for the parameters that a server has reported.
 func newServerGreeting(params map[string]string) *serverGreeting {
 	g := &serverGreeting{reportedNames: sortedKeys(params), syntax: defaultSyntax, settings: &backend.Settings{Begun: make(map[string]string, len(params))}}
 	for name, value := range params {
 		if name == "in_hot_standby" {
-			value = "off" // the session as a whole can write
+			value = "off" // the session can write, even if a follower supplied the greeting
 		}
 		g.syntax.applyParameter(name, value)
 		g.settings.Begun[strings.ToLower(name)] = value
@@ -65,10 +67,10 @@ func newServerGreeting(params map[string]string) *serverGreeting {
 	return g
 }
 
-// resolveStartupSettings returns what clients of the account are told and begin with, and what this one brings
-// of its own, as SHOW tells it. If a server does not take that by SET, connections are opened
-// with all that this client has given: then the server checks it, and its refusal is what the
-// client is told. params are the startup parameters, settings those of them that SET may give.
+// resolveStartupSettings returns the server greeting for the account, and the client's startup
+// settings in the form that SHOW prints. params are all startup parameters, and settings are those
+// that SET may be able to apply. If SET cannot apply them, the session uses connections that are
+// opened with params; the server then validates them, and the client gets the server's error.
 func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]string, params []wire.Param) (g *serverGreeting, startupSettings map[string]string, err error) {
 	s.connSpec.login.Triggers = a.HasLoginTriggers
 	if _, hasDateStyle := settings["datestyle"]; !(hasDateStyle && a.HasDateStyle) && !a.HasLoginTriggers {
@@ -81,7 +83,7 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 		}
 	}
 	startupSettings = nil
-	if name := settings["application_name"]; !a.HasLoginTriggers && isPlainApplicationName(name) { // each client may have its own, and any server takes it
+	if name := settings["application_name"]; !a.HasLoginTriggers && isPlainApplicationName(name) { // any server accepts a plain application_name, so it need not split the pool
 		others := slices.DeleteFunc(slices.Clone(params), func(p wire.Param) bool { return p.Name == "application_name" })
 		if len(others) < len(params) {
 			params, startupSettings = others, map[string]string{"application_name": name}
@@ -93,8 +95,9 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 	return g, startupSettings, err
 }
 
-// loadServerGreeting returns the greeting for those whose connections are like this client's. It is not
-// cached where there are login triggers, which may do something else at each login.
+// loadServerGreeting returns the greeting for the session's login fingerprint, from the cache or
+// from a server connection. The greeting is not cached if there are login triggers, which may
+// behave differently at each login.
 func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) {
 	key := s.connSpec.fingerprint
 	a.mu.Lock()
@@ -131,8 +134,8 @@ func (s *session) loadServerGreeting(a *cachedAccount) (*serverGreeting, error) 
 	return g, nil
 }
 
-// paramsValidlyEncoded reports whether what a server has reported is in the encoding that it names. All
-// clients would be told it, and their settings be brought in line with it.
+// paramsValidlyEncoded reports whether the parameter values are valid UTF-8, if client_encoding is
+// UTF8. Invalid values would be sent to every client and used in every settings sync.
 func paramsValidlyEncoded(params map[string]string) bool {
 	if params["client_encoding"] != "UTF8" {
 		return true
@@ -145,7 +148,7 @@ func paramsValidlyEncoded(params map[string]string) bool {
 	return true
 }
 
-// forClient returns the opening of a client that brings these settings.
+// forClient returns the greeting for a client with the given startup settings.
 func (g *serverGreeting) forClient(startupSettings map[string]string) *clientGreeting {
 	key := settingsKey(startupSettings)
 	g.mu.Lock()

@@ -212,13 +212,14 @@ func TestListedOnly(t *testing.T) {
 			wantLogin(t, p, loginAttempt{user: "listed", database: "template1", replication: replication}, "3D000")
 		}
 		wantLogin(t, p, loginAttempt{user: "listed", database: "replica", replication: "database"}, "28000 replication")
-		if method != auth.Password { // which needs a server that asks for the password
+		if method != auth.Password { // this method needs a server that requests the password
 			wantLogin(t, p, loginAttempt{user: "other", database: "open"}, "in as other")
 		}
 	}
 }
 
-// TestClientCertWithPassword: the client needs both.
+// TestClientCertWithPassword checks that a client needs both a certificate and a password if
+// ClientCert is set.
 func TestClientCertWithPassword(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
@@ -250,7 +251,8 @@ func TestClientCertWithPassword(t *testing.T) {
 	}
 }
 
-// TestPasswordWithoutTLS: a client on another host is asked for a clear-text password only on request.
+// TestPasswordWithoutTLS checks that a remote client is asked for a cleartext password without TLS
+// only if PasswordWithoutTLS is set.
 func TestPasswordWithoutTLS(t *testing.T) {
 	t.Parallel()
 	for allowed, want := range map[bool]string{false: "28000", true: "in as postgres"} {

@@ -12,7 +12,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// ask opens a connection that has asked to log in.
+// ask opens a connection, sends each packet in first and reads its one-byte response, and then
+// sends a StartupMessage.
 func (p *proxy) ask(t testing.TB, first ...[]byte) *raw {
 	t.Helper()
 	conn := dialTCP(t, p.addr)
@@ -30,7 +31,8 @@ func (p *proxy) ask(t testing.TB, first ...[]byte) *raw {
 	return r
 }
 
-// TestLimitsBeforeProof has clients say what PostgreSQL does not take from whom it does not know.
+// TestLimitsBeforeProof checks that malformed or oversized messages from an unauthenticated client
+// are rejected as PostgreSQL rejects them.
 func TestLimitsBeforeProof(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
@@ -68,28 +70,30 @@ func TestLimitsBeforeProof(t *testing.T) {
 		ssl := binary.BigEndian.AppendUint32([]byte{0, 0, 0, 8}, wire.SSLRequestCode)
 		gss := binary.BigEndian.AppendUint32([]byte{0, 0, 0, 8}, wire.GSSENCRequestCode)
 		p.ask(t, ssl, gss).untilReady()
-		r := p.ask(t, gss, ssl, ssl) // the answer to the last begins with E
+		r := p.ask(t, gss, ssl, ssl) // the repeated SSLRequest gets an ErrorResponse, of which one byte is consumed
 		if _, err := r.Receive(); err == nil {
 			t.Error("a second request was taken")
 		}
 	})
 }
 
-// TestStrangers keeps more connections open than may be there without having logged in.
+// TestStrangers checks that silent unauthenticated connections over the limit are closed, and that
+// other clients can still log in.
 func TestStrangers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Strangers = 3 })
 	for range 20 {
 		dialTCP(t, p.addr)
 	}
-	eventuallyWithin(t, 30*time.Second, "silent clients are sent away", func() bool { // sooner than by the login's timeout
+	eventuallyWithin(t, 30*time.Second, "silent clients are sent away", func() bool { // shorter than the login timeout
 		must(t, p.connect(t, ""), "select 1")
 		st := p.server.Stat()
 		return st.StrangersDropped >= 17 && st.Strangers <= 3
 	})
 }
 
-// TestGuessing has somebody try passwords.
+// TestGuessing checks that authentication responses are delayed after ten failed logins from one
+// address.
 func TestGuessing(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

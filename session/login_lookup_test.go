@@ -7,7 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// TestLookup has the proxy read secrets in each way that may be open to its login.
+// TestLookup checks each way in which the monitor role may be able to read password hashes, and
+// that a lookup function owned by an ordinary role is ignored.
 func TestLookup(t *testing.T) {
 	t.Parallel()
 	owner := direct(t, lent(t).Leader())

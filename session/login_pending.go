@@ -11,17 +11,17 @@ import (
 // This file limits the clients that have not authenticated yet.
 
 const (
-	pendingAuthGrace      = time.Second // a client is not disconnected for others sooner than this
-	defaultMaxPendingAuth = 1000        // the default of Auth.Strangers without a limit on clients
+	pendingAuthGrace      = time.Second // a client is not dropped for other clients within this time after connecting
+	defaultMaxPendingAuth = 1000        // the default of Auth.Strangers if Options.Clients is 0
 )
 
-// readPreAuth reads more of what a client that has not proved itself says. If too many are listened
-// to, the one who has said nothing for longest is sent away: whoever comes and goes on in time is
-// not kept out by those who do not.
+// readPreAuth reads more input from a client that has not authenticated. If the proxy is waiting
+// for too many such clients, it disconnects those that have been silent longest, so that they
+// cannot lock out clients that respond promptly.
 func (s *session) readPreAuth() error {
 	s.addPendingAuth()
 	defer s.removePendingAuth()
-	if !s.clientIn.Attached() { // who says nothing needs no buffer
+	if !s.clientIn.Attached() { // attach a buffer only once the client sends something
 		s.task.Wait(s.connectedAt.Add(s.srv.options().LoginTimeout), reactor.Interest{Conn: s.client})
 	}
 	return s.readClient()
@@ -31,12 +31,12 @@ func (s *session) addPendingAuth() {
 	ls, srv := s.loopState, s.srv
 	s.pendingAuthElem = ls.pendingAuth.PushBack(s)
 	srv.numPendingAuth.Add(1)
-	for range 4 { // so that they become fewer
+	for range 4 { // drop several clients per new one, so that the count falls to the limit
 		x := ls.pendingAuth.Front().Value.(*session)
 		if srv.numPendingAuth.Load() <= srv.maxPendingAuth() || x == s || time.Since(x.connectedAt) <= pendingAuthGrace {
 			return
 		}
-		if x.client.Unread() { // it is not the client that is late
+		if x.client.Unread() { // the client has sent data that the proxy has not read yet
 			ls.pendingAuth.MoveToBack(x.pendingAuthElem)
 			continue
 		}

@@ -14,7 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// guarded is a cluster that asks everybody for a password, with the role app.
+// guarded starts a cluster that requires SCRAM authentication, except as the given pg_hba.conf
+// lines say. It creates the role app and the table kept.
 func guarded(t *testing.T, followers int, hba ...string) *pgcluster.Cluster {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers, HBA: append(hba, pgcluster.DemandSCRAM)})
@@ -22,13 +23,13 @@ func guarded(t *testing.T, followers int, hba ...string) *pgcluster.Cluster {
 	return c
 }
 
-// knowing gives the proxy a login of its own at a guarded cluster, and no other password.
+// knowing gives the proxy the password of its own monitor role, and no client passwords.
 func knowing(s *settings) {
 	s.session.Monitor.Password, s.watch.Password = pgcluster.Password, pgcluster.Password
 }
 
-// TestJudgedByServers has the proxy read nothing of what servers keep: they judge passwords
-// themselves, if they ask for them.
+// TestJudgedByServers checks that with password lookups off, the servers verify the clients'
+// passwords.
 func TestJudgedByServers(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0, "host all idle 127.0.0.1/32 trust")
@@ -44,7 +45,7 @@ func TestJudgedByServers(t *testing.T) {
 		{"app", "wrong", "28P01"}, // with a warm pool, and a password that was accepted
 		{"app", "first", ""},
 		{"nobody", "first", "28P01"},
-		{"idle", "anything", ""}, // from this host the server itself would not ask
+		{"idle", "anything", ""}, // the server trusts this role from the proxy's host
 	} {
 		if _, code := p.enter(t, x.user, x.password, ""); code != x.code {
 			t.Errorf("%s with %s: %q, want %q", x.user, x.password, code, x.code)
@@ -55,7 +56,8 @@ func TestJudgedByServers(t *testing.T) {
 		t.Errorf("a new password: %s", code)
 	}
 
-	// Where the server takes anything it has judged nothing.
+	// A server that trusts the role has not verified the password, so the method "password" must
+	// refuse the client.
 	asking := startProxy(t, c, func(s *settings) {
 		blind(s)
 		s.session.Auth.Method = auth.Password
@@ -66,14 +68,14 @@ func TestJudgedByServers(t *testing.T) {
 		}
 	}
 
-	// Nobody else is to see passwords on their way.
+	// A remote client must not be asked for a cleartext password without TLS.
 	p.server.ComeFrom(dryRunLocation)
 	if _, code := p.enter(t, "app", "second", ""); code != "28000" {
 		t.Errorf("a password in clear from elsewhere: %q", code)
 	}
 }
 
-// TestEveryDoor: neither replication nor the console is a way around.
+// TestEveryDoor checks that replication and console connections cannot bypass authentication.
 func TestEveryDoor(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {
@@ -87,7 +89,8 @@ func TestEveryDoor(t *testing.T) {
 	}
 }
 
-// TestRulesForReplication: who copies the whole server does not come by the rule for a database.
+// TestRulesForReplication checks that an authentication rule for one database does not apply to
+// physical replication, which copies the whole server.
 func TestRulesForReplication(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {
@@ -105,8 +108,8 @@ func TestRulesForReplication(t *testing.T) {
 	}
 }
 
-// TestPassThrough logs clients in to servers that demand SCRAM, by what their proofs tell: the
-// proxy is given no password of theirs.
+// TestPassThrough checks that the proxy logs in to servers that require SCRAM with the keys from
+// the client's SCRAM exchange, without knowing the password.
 func TestPassThrough(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 1)
@@ -127,13 +130,13 @@ func TestPassThrough(t *testing.T) {
 		awaitFollower(t, conn, "select from kept")
 	}
 
-	// A new password counts at once, though the follower has not heard of it.
+	// A new password takes effect at once, although the follower has not replayed the change.
 	old, _ := p.enter(t, "app", "first", "")
 	follower := c.Followers()[0]
 	pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
-	must(t, direct(t, follower), "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'") // others are to be opened
+	must(t, direct(t, follower), "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'") // forces the proxy to open new connections
 	if _, code := p.enter(t, "app", "first", ""); code != "28P01" {
 		t.Errorf("the old password: %q", code)
 	}
@@ -154,7 +157,8 @@ func TestPassThrough(t *testing.T) {
 	must(t, conn, "insert into kept values (2)")
 }
 
-// TestConfigured has clients prove the passwords that the configuration knows.
+// TestConfigured checks that clients authenticate against the passwords and hashes in the
+// configuration.
 func TestConfigured(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)
@@ -181,8 +185,8 @@ func TestConfigured(t *testing.T) {
 	}
 }
 
-// TestRightsLost has a role lose what it needs to log in while connections of its own are there.
-// It is told so at once: the server is not asked again and again.
+// TestRightsLost checks that a role which may no longer log in is refused at once, although the
+// pool has connections for it, and without repeated login attempts on the server.
 func TestRightsLost(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)
@@ -211,7 +215,8 @@ func TestRightsLost(t *testing.T) {
 	}
 }
 
-// followerRefusalCodes counts what a server's log tells of logins that it has refused.
+// followerRefusalCodes returns the number of FATAL errors, that is, refused logins, in the node's
+// log file.
 func followerRefusalCodes(t *testing.T, n *pgcluster.Node) int {
 	t.Helper()
 	text, err := os.ReadFile(n.LogFile())
@@ -219,8 +224,8 @@ func followerRefusalCodes(t *testing.T, n *pgcluster.Node) int {
 	return strings.Count(string(text), "FATAL:")
 }
 
-// TestConnectionLimit: what a server counts are its connections, and clients share those. One that
-// has a new password is let in while there are no more.
+// TestConnectionLimit checks that a role's CONNECTION LIMIT applies to server connections, which
+// clients share. A client with a changed password can log in even if the limit is reached.
 func TestConnectionLimit(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)
@@ -244,8 +249,8 @@ func TestConnectionLimit(t *testing.T) {
 	}
 }
 
-// TestFollowerWithOtherRules has a client log in whose reads go to a follower that asks otherwise
-// than the leader. Where nothing is known that it takes, the leader serves.
+// TestFollowerWithOtherRules gives a follower a different authentication method from the leader's.
+// If the proxy cannot log in to the follower, the leader serves the reads.
 func TestFollowerWithOtherRules(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 1)
@@ -279,14 +284,14 @@ func TestFollowerWithOtherRules(t *testing.T) {
 	}
 }
 
-// TestStorm has a thousand clients log in at once: they share what is asked for. The server
-// does not answer before all are there.
+// TestStorm checks that 1000 concurrent logins share their role lookups. A lock on pg_authid blocks
+// the lookups until all clients have connected.
 func TestStorm(t *testing.T) {
 	t.Parallel()
 	const clients = 1000
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "50"}})
 	server := c.Leader()
-	// One round of hashing: the clients' work is not what this is about.
+	// The verifier has one SCRAM iteration, to keep the clients' hashing cheap.
 	must(t, direct(t, server), "CREATE ROLE app LOGIN PASSWORD 'SCRAM-SHA-256$1:c2FsdA==$Otk5kdnAo/6UDUcm0KaO+uESed84FVLF7Qg4N9v1MRA=:Uc4DDcQRN5WJ44eNiyKPEO+MJvVo84Ucr4WI9nixz60='")
 	pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("host all,replication postgres all trust\nhost all all all scram-sha-256\n")))
 	pgtest.Must(t, server.Reload(pgtest.Soon(t)))
@@ -319,7 +324,8 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestOwnHost has the clients of the proxy's own host asked for what the server asks the proxy for.
+// TestOwnHost checks that a client on the proxy's host needs a password exactly if the server
+// requires one from that host.
 func TestOwnHost(t *testing.T) {
 	t.Parallel()
 	const open = "host all app 127.0.0.1/32 trust"

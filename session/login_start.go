@@ -14,10 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// startSession makes the session one of its database, and tells the client all that it
-// is told before its first request. The first client with certain login data
-// waits for a server connection to be opened with them: the server checks them,
-// and what it reports is what the client is told.
+// startSession attaches an authenticated session to its database and sends the login response. The
+// first client with a given login waits until a server connection has been opened with it. The
+// server thereby validates the login and supplies the parameters that are reported to the client.
 func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	if err := s.enterBarrierAtLogin(startup.Database); err != nil {
 		return err
@@ -44,7 +43,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	}
 	account := newCachedAccount(found)
 	s.connSpec.minDialTime, s.connSpec.closedHomes = account.ChangedAt, &account.closed
-	if account.HasLoginTriggers { // they run on a connection that is opened for this login
+	if account.HasLoginTriggers { // login triggers must run on a connection opened for this login
 		s.connSpec.minDialTime = topology.Now()
 	}
 	if !account.MayLogIn {
@@ -73,7 +72,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	s.cacheDerivedSettings(o.parseContext)
 	s.poolMode = policy.Mode
 	s.db, s.user = s.srv.openDatabase(s.connSpec.login)
-	for name, value := range g.settings.Values { // that a trigger has set
+	for name, value := range g.settings.Values { // settings made by a login trigger
 		if _, reported := g.settings.Begun[name]; reported {
 			s.setReportedParam(name, value)
 		}
@@ -85,7 +84,7 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	response := s.appendLoginResponse(buf[:0], o)
 	if tokens != nil {
 		authOKLen := len(wire.AppendAuthenticationOk(nil))
-		if _, err := s.client.Write(response[:authOKLen]); err != nil { // it takes no notice before
+		if _, err := s.client.Write(response[:authOKLen]); err != nil { // drivers accept no notice before AuthenticationOk
 			return errSessionEnded
 		}
 		if err := s.setVariables(tokens); err != nil {
@@ -99,15 +98,15 @@ func (s *session) startSession(startup wire.Startup, c *login.Attempt) error {
 	return nil
 }
 
-// appendLoginResponse appends all that a client is told before its first request.
+// appendLoginResponse appends the messages from AuthenticationOk to the first ReadyForQuery.
 func (s *session) appendLoginResponse(buf []byte, o *clientGreeting) []byte {
 	buf = append(wire.AppendAuthenticationOk(buf), o.messages...)
 	buf = wire.AppendBackendKeyData(buf, s.pid, []byte(s.cancelKey))
 	return wire.AppendReadyForQuery(buf, wire.Idle)
 }
 
-// withAnyNode calls connect with the number of a node that serves, the leader if there is
-// one, again for as long as LeaderWait while it finds no server there.
+// withAnyNode calls connect with the index of a usable node, preferably the leader. It retries for
+// up to LeaderWait while the node is unreachable.
 func (s *session) withAnyNode(connect func(node int) error) error {
 	deadline := time.Now().Add(s.srv.options().LeaderWait)
 	for {

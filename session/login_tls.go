@@ -16,35 +16,36 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/login"
 )
 
-// TLS says how connections of clients are encrypted. The zero value: not at all.
+// TLS configures the encryption of client connections. The zero value disables TLS.
 type TLS struct {
-	// Config is asked for each handshake, since certificates change; nil: there is no TLS. Its
-	// GetCertificate ends in reactor.Show, as that of a certs.Keeper does: else no client can
-	// bind its login to the certificate.
+	// Config is called for each handshake, because certificates can change. If it is nil, TLS is
+	// disabled. The returned GetCertificate function must call reactor.Show, as that of a
+	// certs.Keeper does, or channel binding will not work.
 	Config  func() *tls.Config
-	Genuine bool // clients can know the certificate, so that it is safe to ask them for a password in clear
-	Require bool // refuse whoever comes by TCP without
+	Genuine bool // clients can verify the certificate, so it is safe to request a cleartext password
+	Require bool // refuse TCP clients that do not use TLS
 }
 
-// tlsBinding is what the proxy has shown a client on TLS.
+// tlsBinding describes the certificate that the proxy presented to a TLS client.
 type tlsBinding struct {
-	binding    auth.Binding // to the certificate, as the client sees it
-	verifiable bool         // the certificate is a configured one: whoever stands between has no such
+	binding    auth.Binding // channel binding data of the certificate
+	verifiable bool         // the certificate was configured, not generated, so clients can verify it
 }
 
-// tlsHandshakeTimeout bounds a handshake, besides LoginTimeout.
+// tlsHandshakeTimeout limits the duration of a TLS handshake. LoginTimeout applies as well.
 const tlsHandshakeTimeout = 15 * time.Second
 
 // alpnProtocol is PostgreSQL's name in ALPN.
 const alpnProtocol = "postgresql"
 
-// offersTLS reports whether the client may have TLS. Over a Unix socket there is none, as with
-// PostgreSQL.
+// offersTLS reports whether the client may use TLS. As in PostgreSQL, Unix sockets do not support
+// it.
 func (s *session) offersTLS() bool {
 	return s.srv.options().TLS.Config != nil && s.client.RemoteAddr().Network() != "unix"
 }
 
-// handleSSLRequest answers an SSLRequest, behind which nothing has come yet.
+// handleSSLRequest responds to an SSLRequest and, if TLS is offered, performs the handshake. The
+// caller has checked that no data follows the request.
 func (s *session) handleSSLRequest() error {
 	response := byte('N')
 	if s.offersTLS() {
@@ -59,9 +60,9 @@ func (s *session) handleSSLRequest() error {
 	return s.handshakeTLS()
 }
 
-// handleDirectTLS shakes hands with a client that begins with that (sslnegotiation=direct of
-// libpq): no packet of PostgreSQL's begins with the same byte. Such a client has to name the
-// protocol, so that none of another protocol can be led here (ProcessSSLStartup in
+// handleDirectTLS performs the handshake if the client starts with a TLS record (libpq's
+// sslnegotiation=direct). No PostgreSQL packet begins with that byte. Such a client must negotiate
+// the protocol by ALPN, which prevents cross-protocol attacks (ProcessSSLStartup in
 // tcop/backend_startup.c).
 func (s *session) handleDirectTLS() error {
 	if err := s.readPreAuth(); err != nil {
@@ -86,8 +87,9 @@ func (s *session) handleDirectTLS() error {
 // tlsHandshakeRecord is the first byte of a TLS connection (RFC 8446, 5.1).
 const tlsHandshakeRecord = 0x16
 
-// handshakeTLS makes the connection a TLS one; begun has been read of it already. Whoever does not
-// go on with it counts as one who says nothing (listen).
+// handshakeTLS performs the server side of the TLS handshake. alreadyRead holds the bytes of the
+// handshake that were read before. During the handshake the client counts as pending authentication
+// (see readPreAuth).
 func (s *session) handshakeTLS(alreadyRead ...byte) error {
 	s.addPendingAuth()
 	defer s.removePendingAuth()
@@ -102,7 +104,7 @@ func (s *session) handshakeTLS(alreadyRead ...byte) error {
 	_ = s.client.SetDeadline(time.Time{})
 	_ = s.client.SetReadDeadline(loginDeadline)
 	if err != nil {
-		level := slog.LevelWarn // what an operator has to know: it does not trust the certificate, say
+		level := slog.LevelWarn // operators need to know, for example, that a client rejects the certificate
 		if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			level = slog.LevelDebug
 		}
@@ -113,8 +115,8 @@ func (s *session) handshakeTLS(alreadyRead ...byte) error {
 	return nil
 }
 
-// explainHandshakeError explains an error that misleads: OpenSSL rejects a certificate by a word in clear, and
-// crypto/tls takes that for one that was tampered with.
+// explainHandshakeError adds an explanation to a misleading error. OpenSSL rejects a certificate
+// with an unencrypted alert, which crypto/tls reports as a bad record MAC.
 func explainHandshakeError(err error) error {
 	if strings.Contains(err.Error(), "bad record MAC") {
 		return fmt.Errorf("the client rejects the certificate, or somebody has changed what it said: %w", err)
@@ -122,7 +124,8 @@ func explainHandshakeError(err error) error {
 	return err
 }
 
-// requireTLS refuses a client that should have encrypted, as PostgreSQL does without a host line.
+// requireTLS refuses an unencrypted client if TLS is required, with the error that PostgreSQL sends
+// when pg_hba.conf has only hostssl lines.
 func (s *session) requireTLS(c *login.Attempt) error {
 	if !s.srv.options().TLS.Require {
 		return nil

@@ -16,8 +16,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestTLSModes: clients with each sslmode and channel_binding get from a proxy with each tls.mode what
-// they get from a server that is set up so. The proxy logs in to that with what is possible there.
+// TestTLSModes checks, for each tls.mode, that clients with every sslmode and channel_binding get
+// the same result from the proxy as from a server with the equivalent configuration.
 func TestTLSModes(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
@@ -61,7 +61,7 @@ func TestTLSModes(t *testing.T) {
 	}
 }
 
-// encryption logs in as app, and tells whether that was encrypted, or why it was refused.
+// encryption logs in as app and returns "encrypted", "plain", or the reason why the login failed.
 func encryption(t *testing.T, addr, with string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

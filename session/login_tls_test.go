@@ -30,7 +30,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// encrypted is a change of settings: the proxy has TLS, by a certificate in files for localhost.
+// encrypted writes a certificate for localhost to files, and returns a settings change that enables
+// TLS with it.
 func encrypted(t testing.TB) (change func(*settings), keeper *certs.Keeper, files certs.Pair) {
 	t.Helper()
 	dir := t.TempDir()
@@ -43,7 +44,7 @@ func encrypted(t testing.TB) (change func(*settings), keeper *certs.Keeper, file
 	return func(s *settings) { s.session.TLS = session.TLS{Config: keeper.Config, Genuine: true} }, keeper, files
 }
 
-// issue puts another certificate for localhost into files.
+// issue writes a new certificate for localhost and its key to files.
 func issue(t testing.TB, files certs.Pair) {
 	t.Helper()
 	made, err := certs.Make("localhost", "127.0.0.1")
@@ -76,13 +77,13 @@ func startEncrypted(t testing.TB, more func(*settings)) (p *proxy, keeper *certs
 	return p, keeper, files
 }
 
-// demands makes the proxy ask everybody for a password.
+// demands makes the proxy require SCRAM authentication from every client.
 func demands(s *settings) {
 	s.session.Passwords = map[string]string{"postgres": "secret"}
 	s.session.Auth.Method = auth.SCRAM
 }
 
-// secure connects with TLS from the first byte on.
+// secure connects with direct TLS, without an SSLRequest, and offers the given ALPN protocols.
 func (p *proxy) secure(t testing.TB, protocols ...string) (*tls.Conn, error) {
 	t.Helper()
 	c := tls.Client(dialTCP(t, p.addr), &tls.Config{InsecureSkipVerify: true, NextProtos: protocols})
@@ -135,7 +136,7 @@ func TestTLSWithLibpq(t *testing.T) {
 		got := string(out)
 		if err == nil && strings.Contains(got, "\n42\n") {
 			got = "plain"
-			if bytes.Contains(out, []byte("TLSv1.3")) { // in a sentence, or from psql 18 on in a table
+			if bytes.Contains(out, []byte("TLSv1.3")) { // \conninfo prints a sentence, or a table since psql 18
 				got = "TLS"
 			}
 		}
@@ -146,7 +147,8 @@ func TestTLSWithLibpq(t *testing.T) {
 	eventually(t, "the operator to be told of the last one", func() bool { return len(log.lines("no TLS with a client", "rejects the certificate")) == 1 })
 }
 
-// A login is bound to the certificate of its own handshake, whatever the files hold since.
+// TestCertificateChangesBeforeLogin checks that channel binding uses the certificate of the
+// connection's own handshake, even if the certificate has been reloaded since.
 func TestCertificateChangesBeforeLogin(t *testing.T) {
 	t.Parallel()
 	p, keeper, files := startEncrypted(t, demands)
@@ -180,7 +182,8 @@ func TestCertificateChangesBeforeLogin(t *testing.T) {
 	}
 }
 
-// Who begins with TLS has to name the protocol, as with PostgreSQL.
+// TestDirectTLS checks that a direct TLS client must negotiate the protocol by ALPN, as in
+// PostgreSQL.
 func TestDirectTLS(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, nil)
@@ -204,8 +207,9 @@ func TestDirectTLS(t *testing.T) {
 
 func isReset(err error) bool { return err != nil && strings.Contains(err.Error(), "reset by peer") }
 
-// What comes behind the request for TLS was sent in clear, by whoever stands between
-// (CVE-2021-23214). Control: the same words, after the answer, shake hands.
+// TestNothingInClearCountsAsEncrypted checks that data sent together with an SSLRequest is
+// rejected, because a man in the middle may have injected it (CVE-2021-23214). As a control, a
+// client that waits for the response can complete the handshake.
 func TestNothingInClearCountsAsEncrypted(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, nil)
@@ -233,7 +237,8 @@ func TestNothingInClearCountsAsEncrypted(t *testing.T) {
 	}
 }
 
-// Where TLS is demanded a login without it is refused, and a cancel request is taken all the same.
+// TestTLSRequired checks that if TLS is required, an unencrypted login is refused but an
+// unencrypted cancel request is accepted.
 func TestTLSRequired(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, func(s *settings) { s.session.TLS.Require = true })
@@ -283,12 +288,12 @@ func TestTLSClientThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// TestIdleTLSClients holds what an idle client costs that has sent and got more than a record
-// holds. The clients' ends forget their TLS, so that it is not counted.
+// TestIdleTLSClients bounds the memory of an idle TLS client that has sent and received more than
+// one TLS record. The test drops the client-side TLS state so that it is not counted.
 func TestIdleTLSClients(t *testing.T) {
 	const clients, most = 500, 20 << 10
 	p, _, _ := startEncrypted(t, nil)
-	p.awaitDefinitions(t) // which would count, too
+	p.awaitDefinitions(t) // a later catalog load would distort the measurement
 	p.dialSecure(t)
 	before := inUse()
 	ends := make([]net.Conn, clients)
@@ -306,7 +311,7 @@ func TestIdleTLSClients(t *testing.T) {
 	runtime.KeepAlive(ends)
 }
 
-// stuck is a client that has asked for TLS and says nothing more.
+// stuck returns a connection that has sent an SSLRequest and never starts the handshake.
 func (p *proxy) stuck(t *testing.T) net.Conn {
 	t.Helper()
 	c := dialTCP(t, p.addr)
@@ -320,7 +325,7 @@ func (p *proxy) stuck(t *testing.T) net.Conn {
 	return c
 }
 
-// A handshake that does not go on ends with the time for the login.
+// TestStuckHandshakeEnds checks that a stalled handshake is closed at the login timeout.
 func TestStuckHandshakeEnds(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, func(s *settings) { s.session.LoginTimeout = 300 * time.Millisecond })
@@ -329,7 +334,8 @@ func TestStuckHandshakeEnds(t *testing.T) {
 	}
 }
 
-// Those who do not go on with the handshake make room for others.
+// TestStuckHandshakesMakeRoom checks that stalled handshakes are closed when too many clients are
+// waiting to authenticate.
 func TestStuckHandshakesMakeRoom(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, func(s *settings) {
@@ -345,7 +351,8 @@ func TestStuckHandshakesMakeRoom(t *testing.T) {
 	})
 }
 
-// Handshakes that are broken off, wherever that is, leave nothing.
+// TestAbortedHandshakes checks that handshakes aborted at any point leak neither goroutines nor
+// memory.
 func TestAbortedHandshakes(t *testing.T) { abortHandshakes(t, 500) }
 
 func abortHandshakes(t *testing.T, times int) {
@@ -383,7 +390,7 @@ func abortHandshakes(t *testing.T, times int) {
 	}
 }
 
-// brief is a connection that breaks after so many bytes were written.
+// brief is a connection that closes itself after left bytes have been written.
 type brief struct {
 	net.Conn
 	left int
@@ -398,7 +405,8 @@ func (b *brief) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// FuzzFirstBytes looks for words of a client that has proved nothing which do harm, or let it in.
+// FuzzFirstBytes looks for input from an unauthenticated client that causes a panic, a hang, or a
+// successful login.
 func FuzzFirstBytes(f *testing.F) {
 	request := encoded(&pgproto3.SSLRequest{})
 	startup := startupOf("postgres")
@@ -427,7 +435,7 @@ func FuzzFirstBytes(f *testing.F) {
 	f.Fuzz(func(t *testing.T, first []byte, pauses bool) {
 		c := dialTCP(t, p.addr)
 		_ = c.SetDeadline(time.Now().Add(20 * time.Second))
-		if rest, asks := bytes.CutPrefix(first, request); asks && pauses { // as one who waits for the answer
+		if rest, asks := bytes.CutPrefix(first, request); asks && pauses { // act as a client that waits for the response to its SSLRequest
 			_, _ = c.Write(request)
 			_, _ = c.Read(make([]byte, 1))
 			first = rest
@@ -451,7 +459,7 @@ func startupOf(user string) []byte {
 	return encoded(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": user}})
 }
 
-// firstRecord is what a TLS client says first.
+// firstRecord returns a TLS ClientHello record.
 func firstRecord() []byte {
 	near, far := net.Pipe()
 	go func() { // ends with the pipe

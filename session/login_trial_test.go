@@ -92,15 +92,16 @@ func TestMembershipsAtLogin(t *testing.T) {
 		must(t, owner, change)
 		for _, params := range []map[string]string{nil, {"options": "-c role=owner"}, {"log_statement": "ddl"}} {
 			got, want := loggedIn(t, p.addr, params), loggedIn(t, c.Leader().Addr(), params)
-			if g, w := got[max(len(got)-3, 0)], want[max(len(want)-3, 0)]; g != w { // the row, or the refusal
+			if g, w := got[max(len(got)-3, 0)], want[max(len(want)-3, 0)]; g != w { // compare the result row, or the login error
 				t.Errorf("%s, %v:\ngot  %s\nwant %s", change, params, g, w)
 			}
 		}
 	}
 }
 
-// TestConfiguredPasswordChanged: a configured password stops opening a warm pool when the server
-// has another. That is at once if the monitor reads hashes, and after Recheck otherwise.
+// TestConfiguredPasswordChanged checks that a configured password stops working, despite a warm
+// pool, after the role's password has changed on the server. It stops at once if the monitor role
+// can read password hashes, and after Auth.Recheck otherwise.
 func TestConfiguredPasswordChanged(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)
@@ -116,7 +117,7 @@ func TestConfiguredPasswordChanged(t *testing.T) {
 	}
 }
 
-// TestLoginTriggerRefuses: the trigger runs for every login.
+// TestLoginTriggerRefuses checks that a login trigger runs for every login and can refuse it.
 func TestLoginTriggerRefuses(t *testing.T) {
 	t.Parallel()
 	c := guarded(t, 0)
@@ -134,8 +135,9 @@ func TestLoginTriggerRefuses(t *testing.T) {
 	p.wantLogin(t, "banned", "app", "first", "application_name=shop", "P0001")
 }
 
-// TestIdentMayBeInUse: with an ident server on the host, a login without a password only shows
-// trust if the server says that it has no identity, or has no ident line.
+// TestIdentMayBeInUse covers a host that runs an ident server. There, a server login without a
+// password proves trust authentication only if the server reports no authenticated identity or has
+// no ident line in pg_hba.conf.
 func TestIdentMayBeInUse(t *testing.T) {
 	t.Parallel()
 	for line, before16 := range map[string]string{"host all other all reject": "", "host all other all ident": "28P01"} {

@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// parseReplicationParam reads the startup parameter of that name as ProcessStartupPacket
-// (postmaster.c) does: "database" or a boolean, of which a beginning that is not
-// ambiguous is enough (parse_bool in utils/adt/bool.c).
+// parseReplicationParam reports whether the startup parameters request a replication connection.
+// Like ProcessStartupPacket (postmaster.c), it accepts "database" or any unambiguous prefix of a
+// boolean (parse_bool in utils/adt/bool.c).
 func parseReplicationParam(params []wire.Param) (bool, error) {
 	requested := false
 	for _, p := range params {
@@ -37,10 +37,10 @@ func parseReplicationParam(params []wire.Param) (bool, error) {
 	return requested, nil
 }
 
-// serveReplication serves a replication connection ("Streaming Replication Protocol"
-// in the manual): a connection of its own to the leader, whose bytes pass both
-// ways unseen until either end closes. It returns an error always, which ends
-// the session.
+// serveReplication serves a replication connection ("Streaming Replication Protocol" in the
+// PostgreSQL manual). It opens a dedicated connection to the leader and relays bytes in both
+// directions, without parsing them, until either side closes. It always returns an error, which
+// ends the session.
 func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error {
 	srv := s.srv
 	defer srv.numReplication.Add(-1)
@@ -55,7 +55,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	if err != nil {
 		return err
 	}
-	s.serverConn, s.dedicatedTask, s.onLeader = conn, true, true // for a cancel request, and the warden
+	s.serverConn, s.dedicatedTask, s.onLeader = conn, true, true // lets cancel requests and fenceLoop find the connection
 	defer func() {
 		s.serverConn = nil
 		conn.Close()
@@ -67,7 +67,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	up := relayStream{from: s.client, to: conn.Net}
 	down := relayStream{from: conn.Net, to: s.client}
 	up.buf.Attach(s.loop.Borrow())
-	up.buf.Filled(copy(up.buf.Space(), s.clientIn.Bytes())) // sent ahead of our greeting
+	up.buf.Filled(copy(up.buf.Space(), s.clientIn.Bytes())) // input that the client sent before the login response
 	down.buf.Attach(s.loop.Borrow())
 	defer func() {
 		s.releaseBuffer(up.buf.Detach())
@@ -81,8 +81,8 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	return s.relayReplication(&up, &down)
 }
 
-// dialLeader opens a connection to the leader outside the pool, and waits up to
-// LeaderWait for there to be one that answers.
+// dialLeader opens a connection to the leader outside the pool. It waits up to LeaderWait for a
+// reachable leader.
 func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error) {
 	err = s.withLeaderNode(func(node int) (err error) {
 		conn, err = s.srv.pool.Dial(s.task, node, s.srv.board.View().Nodes[node].Address, login)
@@ -95,14 +95,15 @@ func (s *session) dialLeader(login backend.Login) (conn *backend.Conn, err error
 	return conn, err
 }
 
-// relayStream is one direction of a relay.
+// relayStream is one direction of a relayed replication connection.
 type relayStream struct {
 	from, to *reactor.Conn
 	buf      wire.Buffer
-	eof      bool // from has closed
+	eof      bool // the source has closed its connection
 }
 
-// transfer carries what can be carried now.
+// transfer reads and writes as much as it can without blocking. It returns errSessionEnded when the
+// stream has ended or a write fails.
 func (f *relayStream) transfer() error {
 	if space := f.buf.Space(); len(space) > 0 && !f.eof && f.from.Readable() {
 		n, err := f.from.TryRead(space)
@@ -122,7 +123,7 @@ func (f *relayStream) transfer() error {
 	return nil
 }
 
-// appendInterests appends what the direction waits for.
+// appendInterests appends the socket events that the stream is waiting for.
 func (f *relayStream) appendInterests(interests []reactor.Interest) []reactor.Interest {
 	if f.buf.Len() > 0 {
 		interests = append(interests, reactor.Interest{Conn: f.to, Write: true})
@@ -133,7 +134,7 @@ func (f *relayStream) appendInterests(interests []reactor.Interest) []reactor.In
 	return interests
 }
 
-// relayReplication carries both directions until one of them has ended.
+// relayReplication relays both directions until one of them ends or the proxy shuts down.
 func (s *session) relayReplication(up, down *relayStream) error {
 	var buf [4]reactor.Interest
 	for {
@@ -141,7 +142,7 @@ func (s *session) relayReplication(up, down *relayStream) error {
 			return errSessionEnded
 		}
 		if s.srv.closing.Load() {
-			return errSessionEnded // in the midst of a message, perhaps: there is no way to say anything
+			return errSessionEnded // a message may be partly relayed, so no error can be sent
 		}
 		interests := down.appendInterests(up.appendInterests(buf[:0]))
 		s.task.Wait(noDeadline, interests...)

@@ -15,7 +15,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// program runs one of PostgreSQL's programs against the proxy to its end.
+// program runs a PostgreSQL client program against the proxy and returns its output.
 func program(t *testing.T, c *pgcluster.Cluster, p *proxy, name string, args ...string) string {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(p.addr)
@@ -103,8 +103,8 @@ func scan(t testing.TB, conn *pgx.Conn, into any, sql string) {
 	}
 }
 
-// TestReplicationValues holds how the startup parameter is read against the
-// server itself, and what a replication connection answers.
+// TestReplicationValues checks that each value of the startup parameter "replication" has the same
+// effect through the proxy as on a direct connection.
 func TestReplicationValues(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Replications = 10 })
@@ -121,8 +121,8 @@ func TestReplicationValues(t *testing.T) {
 	}
 }
 
-// loginLines logs in with that value, asks for the identity of the system and
-// tells what came, but for the parameters.
+// loginLines logs in with the given value of the parameter "replication", sends IDENTIFY_SYSTEM,
+// and returns all messages received except ParameterStatus.
 func loginLines(t *testing.T, addr, replication string) string {
 	t.Helper()
 	conn := dialTCP(t, addr)
@@ -132,7 +132,7 @@ func loginLines(t *testing.T, addr, replication string) string {
 	f.Send(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{
 		"user": "postgres", "database": "postgres", "replication": replication,
 	}})
-	f.SendQuery(&pgproto3.Query{String: "IDENTIFY_SYSTEM"}) // ahead of the greeting
+	f.SendQuery(&pgproto3.Query{String: "IDENTIFY_SYSTEM"}) // sent before the login response arrives
 	if err := f.Flush(); err != nil {
 		t.Fatal(err)
 	}
@@ -156,7 +156,7 @@ func loginLines(t *testing.T, addr, replication string) string {
 	return lines
 }
 
-// TestReplicationLimit refuses one more replication connection than is allowed.
+// TestReplicationLimit checks that a replication connection over the limit is refused.
 func TestReplicationLimit(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Replications = 2 })

@@ -24,56 +24,56 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// Options are what every session follows.
+// Options configures a Server and all of its sessions.
 type Options struct {
-	// Passwords are users' own: for logging in to the servers, and for having clients prove who
-	// they are. What a server keeps of a password will do for the latter. The others' are looked
-	// up, as Auth says.
+	// Passwords maps role names to passwords, which are used to log in to the servers and to
+	// authenticate clients. A password hash is sufficient for authenticating clients. Other roles
+	// are looked up as Auth specifies.
 	Passwords map[string]string
 	Auth      Auth
-	TLS       TLS // with clients
+	TLS       TLS // TLS for client connections
 
-	LoginTimeout time.Duration    // a client must have logged in by then
-	Policy       placement.Policy // of reads, where nothing else is said
-	Nearest      bool             // prefer the follower that is least behind, whatever the weights
-	Return       time.Duration    // how often a session looks whether it can go back to the follower that is its own by weight; 0: never
-	Silence      time.Duration    // a follower that has neither answered nor refused for so long is given up by those who wait for it; 0: never
+	LoginTimeout time.Duration    // time limit for a client's login
+	Policy       placement.Policy // default read policy
+	Nearest      bool             // prefer the follower with the least lag, ignoring weights
+	Return       time.Duration    // interval at which a session tries to return to the follower that the weights assign to it; 0: never
+	Silence      time.Duration    // time after which connections to an unresponsive follower are closed; 0: never
 	LeaderWait   time.Duration    // how long a statement waits while there is no leader
-	Overtake     time.Duration    // how long it waits for the leader to show what its session has seen on a follower; 0: a second
-	Escort       time.Duration    // how long a commit is held back for a follower to have it, while others read at level service; 0: 10 ms
-	Clients      int              // most clients at once; 0: no limit
-	Replications int              // most replication connections at once
-	Statements   int              // most statements prepared on one server connection
-	NameHosts    bool             // servers see a client's address in its application_name
+	Overtake     time.Duration    // how long a statement waits until a commit read on a follower is visible on the leader; 0: 1 s
+	Escort       time.Duration    // longest delay of a commit acknowledgement while other sessions read at level service; 0: 10 ms
+	Clients      int              // maximum number of clients; 0: no limit
+	Replications int              // maximum number of replication connections
+	Statements   int              // maximum number of prepared statements per server connection
+	NameHosts    bool             // append the client's address to its application_name
 
-	// Monitor is a login that servers let in whatever becomes of the clients' roles, for
-	// questions of the proxy's own; its database does not count. All connections to servers
-	// are encrypted as its TLS says.
+	// Monitor is the login for the proxy's own queries, independent of the clients' roles. Its
+	// database is ignored. Its TLS setting applies to all server connections.
 	Monitor backend.Login
 
 	// WALStream makes the proxy stream the leader's WAL with the Monitor login, to learn which tables each commit changes.
 	WALStream bool
 
-	PolicyOf func(database, user string) Policy // nil: the zero Policy for all
+	PolicyOf func(database, user string) Policy // returns the policy for a database and user; nil: the zero Policy
 
-	Console *Console // nil: there is none
+	Console *Console // the admin console; nil disables it
 
-	Mandate   Mandate             // nil: this proxy writes to whoever leads
-	Elsewhere func(packet []byte) // takes cancel requests for sessions of other proxies; nil: there are none
+	Mandate   Mandate             // the write lease; nil: this proxy may always write to the leader
+	Elsewhere func(packet []byte) // forwards cancel requests for sessions of other proxies; may be nil
 
-	// IgnorePositions makes reads go to any usable follower. It breaks every
-	// promise: it exists so that a test can show that the checker would notice.
+	// IgnorePositions sends reads to any usable follower, which breaks every consistency guarantee.
+	// It exists so that tests can show that the history checker detects stale reads.
 	IgnorePositions bool
 
 	Log     *slog.Logger
 	Logging Logging
 }
 
-// Server accepts clients and owns their sessions.
+// Server accepts clients and owns their sessions. Its state is shared by all event loops and
+// protected by mutexes or atomics. Methods that wait for every loop must not be called on a loop.
 type Server struct {
-	config   atomic.Pointer[activeConfig] // see options
+	config   atomic.Pointer[activeConfig] // read through Server.options
 	engine   *reactor.Engine
-	loops    []*loopState // by loop, in the engine's order
+	loops    []*loopState // one per event loop, in the engine's order
 	pool     *pool.Pool
 	board    *topology.Board
 	watcher  *lagwatch.Watcher
@@ -81,58 +81,60 @@ type Server struct {
 	catalogs *definitions.Keeper
 	log      *slog.Logger
 
-	// Each of these is declared in the file that is about it.
-	shutdownState     // drain.go: how far its end has come, and what that waits for
-	takeOverState     // handover.go: another process that serves clients, too
-	authState         // auth_host.go: who may come in
-	clientGauges      // how many clients are there
-	serverStats       // counters.go: what has happened
-	sharedConsistency // level.go: what all sessions together know of the leader's commits
+	// Each embedded struct is declared in the file that implements its subject.
+	shutdownState     // server_shutdown.go: progress of the shutdown
+	takeOverState     // takeover_send.go: the other process of a take-over
+	authState         // login_auth.go: client authentication
+	clientGauges      // numbers of connected clients
+	serverStats       // stats_counters.go: event counters
+	sharedConsistency // read_level.go: what all sessions know about the leader's commits
 	barrier           pauseBarrier
-	rejectedSettings  sync.Map // of lack
+	rejectedSettings  sync.Map // set of nodeSetting; see recordRejectedSetting
 	logLimiter        logLimiter
-	noShortcut        atomic.Bool // for the test that compares the two ways
+	noShortcut        atomic.Bool // disables the shortcut, for the test that compares both read paths
 
 	mu struct {
 		sync.Mutex
 		databases    map[string]*database
-		byPID        map[uint32]*session    // clients that may be cancelled
-		clientCounts map[clientLimitKey]int // clients that have logged in
+		byPID        map[uint32]*session    // sessions by process ID, for cancel requests
+		clientCounts map[clientLimitKey]int // logged-in clients per database and per role
 		readPolicies map[placement.Policy]*placement.Policy
 		lastPID      uint32
 	}
 }
 
-// clientGauges is how many clients are connected.
+// clientGauges counts the connected clients.
 type clientGauges struct {
-	numClients       atomic.Int64 // all
-	numAuthenticated atomic.Int64 // of them, those who have proved who they are, but for the console's
-	numPendingAuth   atomic.Int64 // of them, those who have not and are listened to
-	numReplication   atomic.Int64 // of them, replication connections
+	numClients       atomic.Int64 // all clients
+	numAuthenticated atomic.Int64 // authenticated clients, excluding console clients
+	numPendingAuth   atomic.Int64 // unauthenticated clients whose input the proxy is waiting for
+	numReplication   atomic.Int64 // replication connections
 }
 
-// loopState is the sessions of one loop. Only that loop touches it.
+// loopState holds the sessions and caches of one event loop. Only that loop accesses it, except for
+// the atomic numClients.
 type loopState struct {
 	loop     *reactor.Loop
 	sessions map[*session]struct{}
 
-	pendingAuth list.List // of *session: listened to, the one that has said nothing for longest first
+	pendingAuth list.List // unauthenticated *session values awaiting input, longest silent first
 
 	numClients        atomic.Int64
 	counts            loopCounts
-	handOversInFlight int             // sessions on their way to another process
-	freeRequestStates []*requestState // that nobody works at
-	freeStepSlices    [][]step        // room for those of cycles
-	stmtNames         nameCache       // of statements
+	handOversInFlight int             // sessions being handed over to the new process
+	freeRequestStates []*requestState // free list of request states
+	freeStepSlices    [][]step        // free list of slices for cycle.steps
+	stmtNames         nameCache       // interned statement names
 	connSpecs         connSpecCache
 	speculationBudget speculationBudget
-	waitTracker       waitTracker // of reads, for a follower
+	waitTracker       waitTracker // tracks concurrent waits of reads for a follower
 
-	freeShadowReads []*shadowRead // of dry runs (advice.go), idle
-	roundRobinNode  int           // the follower that a plain balancer would have chosen last
+	freeShadowReads []*shadowRead // free list of shadow reads (read_dry_run.go)
+	roundRobinNode  int           // the follower that the dry run's simulated balancer chose last
 }
 
-// NewServer makes a server that runs its sessions on the loops of engine.
+// NewServer returns a server that runs its sessions on the loops of engine, and starts its
+// background goroutines.
 func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.Board, watch *lagwatch.Watcher) *Server {
 	s := &Server{engine: engine, pool: p, board: board, watcher: watch, log: o.Log}
 	s.ctx, s.cancelCtx = context.WithCancel(context.Background())
@@ -147,7 +149,7 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	s.mu.clientCounts = make(map[clientLimitKey]int)
 	s.mu.readPolicies = make(map[placement.Policy]*placement.Policy)
 	s.config.Store(&activeConfig{o})
-	s.mu.lastPID = randomSeed() // clients may come with a number from another process
+	s.mu.lastPID = randomSeed() // random, to avoid the IDs of clients handed over from another process
 	s.subscribeToServerChanges()
 	s.startWALStream()
 	s.catalogs = definitions.New(s.ctx, definitions.Options{
@@ -156,13 +158,13 @@ func NewServer(o Options, engine *reactor.Engine, p *pool.Pool, board *topology.
 	})
 	s.auth = s.newAuthenticator(&o)
 	s.background.Add(3)
-	go s.fenceLoop()     // owned by the server: ends with ctx, Close waits for it
-	go s.nodeCheckLoop() // likewise
-	go s.statsLoop()     // likewise
+	go s.fenceLoop()     // ends with s.ctx; Close waits for it
+	go s.nodeCheckLoop() // ends with s.ctx; Close waits for it
+	go s.statsLoop()     // ends with s.ctx; Close waits for it
 	return s
 }
 
-// Serve accepts clients on ln until Close, which closes ln.
+// Serve starts accepting clients on ln and returns immediately. Close closes ln.
 func (s *Server) Serve(ln net.Listener) error {
 	stop, err := s.engine.Admit(ln, s.acceptClient)
 	if err != nil {
@@ -175,7 +177,8 @@ func (s *Server) Serve(ln net.Listener) error {
 	return nil
 }
 
-// acceptClient gives a new client to the loop that has the fewest. It runs on one of them.
+// acceptClient assigns a new client to the loop with the fewest clients. It runs on l, the loop
+// that accepted the connection.
 func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
 	ls := s.reserveLeastLoadedLoop(l)
 	begin := func() {
@@ -188,14 +191,14 @@ func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
 	}
 	if ls.loop == l {
 		begin()
-	} else if !ls.loop.Post(begin) { // it has ended
+	} else if !ls.loop.Post(begin) { // the loop has stopped
 		ls.numClients.Add(-1)
 		_ = client.Close()
 	}
 }
 
-// reserveLeastLoadedLoop returns the loop that has the fewest clients, which is to get another; near, if it is
-// one of several.
+// reserveLeastLoadedLoop returns the loop with the fewest clients and counts one more client for
+// it. In a tie it chooses preferred.
 func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 	ls := s.loops[0]
 	for _, x := range s.loops[1:] {
@@ -207,7 +210,7 @@ func (s *Server) reserveLeastLoadedLoop(preferred *reactor.Loop) *loopState {
 	return ls
 }
 
-// newSession makes the session of a client that h has got. It runs on the loop.
+// newSession creates the session for a client of ls. It runs on that loop.
 func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	x := &session{srv: s, loopState: ls, loop: ls.loop, client: client}
 	x.txnStatus, x.connSpec = idleStatus, emptyConnSpec
@@ -223,7 +226,8 @@ func (s *Server) newSession(ls *loopState, client *reactor.Conn) *session {
 	return x
 }
 
-// removeSession takes a session that has ended off the books. It runs on its loop.
+// removeSession unregisters a session that has ended and updates the client counts. It runs on the
+// session's loop.
 func (s *Server) removeSession(x *session) {
 	delete(x.loopState.sessions, x)
 	x.loopState.numClients.Add(-1)
@@ -239,9 +243,9 @@ func (s *Server) removeSession(x *session) {
 	s.mu.Unlock()
 }
 
-// registerSession counts the session, if its policy allows one more, and gives it a key
-// that it can be cancelled with, and a process id if it is not at home on a
-// connection; longKey is for protocol 3.2, which allows more than 4 bytes.
+// registerSession applies the client limits of p and gives the session a cancel key. A session
+// without a home connection also gets a synthetic process ID. longKey selects a 32-byte key, which
+// protocol 3.2 allows.
 func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	key := make([]byte, 4)
 	if longKey {
@@ -255,7 +259,7 @@ func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	if err := s.countClientLocked(x, p); err != nil {
 		return err
 	}
-	for x.pid == 0 || s.mu.byPID[x.pid] != nil { // not at home anywhere, or in the place of one that is not there any more
+	for x.pid == 0 || s.mu.byPID[x.pid] != nil { // no home connection, or its process ID still belongs to another session
 		s.mu.lastPID++
 		x.pid = firstSyntheticPID + s.mu.lastPID%firstSyntheticPID
 	}
@@ -264,8 +268,8 @@ func (s *Server) registerSession(x *session, p Policy, longKey bool) error {
 	return nil
 }
 
-// firstSyntheticPID is the first number that no process has (PID_MAX_LIMIT of Linux is
-// far below).
+// firstSyntheticPID is the lowest synthetic process ID. It is far above Linux's PID_MAX_LIMIT, so
+// no real process has such an ID.
 const firstSyntheticPID = 1 << 30
 
 // errProxyShuttingDown ends a session when the server closes.
@@ -273,48 +277,48 @@ var errProxyShuttingDown = clienterr.ErrShutdown
 
 const maxNodes = topology.MaxNodes
 
-// MaxNodes is the most nodes that can be configured.
+// MaxNodes is the maximum number of configured nodes.
 const MaxNodes = maxNodes
 
-// Stat is what the sessions have done.
+// Stat is a snapshot of the server's gauges and counters.
 type Stat struct {
-	Connected, Replicating      int64    // clients now; of them, replication connections
-	Clients, Replications       uint64   // ever connected
-	Reads, Writes               []uint64 // statements by node
+	Connected, Replicating      int64    // current clients, and the replication connections among them
+	Clients, Replications       uint64   // total accepted clients and replication connections
+	Reads, Writes               []uint64 // statement counts, indexed by node
 	ReadsBy                     []Reads
-	Fallbacks                   []Fallbacks // of reads for which no follower would do
+	Fallbacks                   []Fallbacks // reads that no follower could serve
 	NotReads                    []NotReads
-	Replays                     map[string]uint64 // statements refused by a follower and run again on the leader, by SQLSTATE
+	Replays                     map[string]uint64 // reads retried on the leader after a follower's error, by SQLSTATE
 	Retries                     uint64
-	Shortcuts                   uint64 // reads that took the shortcut all the way
-	WrongGuesses                uint64 // reads at level strong that were sent before the leader had answered, and had to run again
-	Silent                      uint64 // connections given up to followers from which nothing came
+	Shortcuts                   uint64 // reads served entirely on the shortcut
+	WrongGuesses                uint64 // speculative reads at level strong that had to be retried
+	Silent                      uint64 // connections closed because a follower stopped responding
 	Waits, WaitsSpent           uint64
-	WaitTimes                   []uint64 // waits by how long they took: to each of WaitBounds from the one before; the last: longer
+	WaitTimes                   []uint64 // histogram of waits for a follower; see Durations.By for the buckets
 	Waited                      time.Duration
 	Guards, GuardsShort, Probes uint64
-	Aligned                     uint64 // connections brought in line with a session's settings
+	Aligned                     uint64 // settings syncs
 	Overtakes, OvertakesSpent   uint64
 	OutcomeUnknown, LostWrites  uint64
-	FatesUnknown                uint64 // sessions told that nobody knows whether a write is lost
+	FatesUnknown                uint64 // LS003 errors: it is unknown whether a write survived a failover
 	StaleAllowed                uint64
 	TokensImported              uint64
 	TokensRefused               uint64
 	Cancels, Panics             uint64
-	Pins                        map[string]uint64 // times sessions began to hold on to their connection, by why
-	Pinned                      int64             // sessions that do
-	Strangers                   int64             // clients now that have not proved who they are
-	LoginsRefused               uint64            // clients that could not prove it
-	LoginsDelayed               uint64            // proofs that were answered late, after many failures from their address
-	StrangersDropped            uint64            // clients sent away since too many had proved nothing
-	Lookups                     uint64            // questions to servers about those who log in
+	Pins                        map[string]uint64 // times that a session was pinned, by reason
+	Pinned                      int64             // sessions that are pinned now
+	Strangers                   int64             // clients that are waiting to authenticate now
+	LoginsRefused               uint64            // logins that failed authentication
+	LoginsDelayed               uint64            // authentication responses delayed after repeated failures from an address
+	StrangersDropped            uint64            // unauthenticated clients disconnected because too many were waiting
+	Lookups                     uint64            // role lookups sent to servers
 
-	MostClients int // that may be there at once; 0: no limit
+	MostClients int // the limit on clients; 0: no limit
 	Databases   []Traffic
-	Advice      []Advice // of dry runs
+	Advice      []Advice // results of dry runs
 }
 
-// Stat returns the figures. It waits for every loop, so it must not be called on one.
+// Stat returns the current statistics. It waits for every loop, so it must not be called on one.
 func (s *Server) Stat() Stat {
 	c := &s.counters
 	st := Stat{
@@ -342,7 +346,7 @@ func (s *Server) Stat() Stat {
 	return st
 }
 
-// randomSeed spreads the sessions over the followers.
+// randomSeed returns a random number, which is used to spread sessions over the followers.
 func randomSeed() uint32 {
 	var b [4]byte
 	_, _ = rand.Read(b[:])

@@ -8,17 +8,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// activeConfig is what sessions go by. It never changes: Configure puts another in its place, and
-// each session takes that up between two of its transactions.
+// activeConfig is an immutable snapshot of the server's Options. Configure replaces it, and each
+// session switches to the new one between transactions.
 type activeConfig struct {
 	Options
 }
 
-// options are those of the moment.
+// options returns the current configuration.
 func (s *Server) options() *activeConfig { return s.config.Load() }
 
-// Configure has other options hold: for each client from its next transaction on, for logins at
-// once. Mandate, Elsewhere and Log stay what they are.
+// Configure replaces the server's options. They apply to new logins at once, and to each existing
+// session from its next transaction on. Mandate, Elsewhere and Log cannot be changed.
 func (s *Server) Configure(o Options) {
 	old := s.options()
 	o.Mandate, o.Elsewhere, o.Log = old.Mandate, old.Elsewhere, old.Log
@@ -27,13 +27,13 @@ func (s *Server) Configure(o Options) {
 	s.stream.Enable(o.WALStream)
 }
 
-// applyConfig has the session go by another configuration. What it has said itself about its reads
-// still holds.
+// applyConfig switches the session to the configuration o. Read policy variables that the client
+// has set stay in effect.
 func (s *session) applyConfig(o *activeConfig) {
 	login := &s.connSpec.login
 	p := o.policyFor(login.Database, login.User)
 	secret := login.Secret
-	if p.ServerUser == login.User { // its password may have changed; a session never changes its role
+	if p.ServerUser == login.User { // the forced user's password may have changed; a session never changes its role
 		secret = s.srv.auth.ServerSecret(login.User, p.loginPolicy())
 	}
 	s.config = o
@@ -45,7 +45,7 @@ func (s *session) applyConfig(o *activeConfig) {
 	s.readOnly = p.ReadOnly
 	s.poolMode = p.Mode
 	if s.poolMode != ModeSession {
-		s.setPins(s.pins &^ route.PinMode) // the connection is given back behind the next statement
+		s.setPins(s.pins &^ route.PinMode) // the connection is released after the next statement
 	}
 	var set []variable.Assignment
 	for _, name := range variable.Names {
@@ -57,12 +57,12 @@ func (s *session) applyConfig(o *activeConfig) {
 	s.sessionPolicy = overridePolicy(s.basePolicy, set, s.sessionPolicy)
 }
 
-// overridePolicy returns base with what a session has set of it. If that needs a bound which base does not
-// give any more, the one that was goes on.
+// overridePolicy returns base with the session's overrides applied. If the result needs a staleness
+// bound that base no longer has, it keeps the bound of previous.
 func overridePolicy(base *placement.Policy, overrides []variable.Assignment, previous *placement.Policy) *placement.Policy {
 	p := *base
 	for _, override := range overrides {
-		p, _ = variable.Apply(p, *base, override.Name, override.Value) // it was checked when it was set
+		p, _ = variable.Apply(p, *base, override.Name, override.Value) // the value was validated when it was set
 	}
 	if p.Unbounded() {
 		p.MaxAge, p.MaxBytes = previous.MaxAge, previous.MaxBytes

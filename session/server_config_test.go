@@ -11,15 +11,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestConfigure: sessions go by new options from their next transaction on, but for what they have
-// said themselves.
+// TestConfigure checks that sessions use new options from their next transaction on, except for
+// variables that they have set themselves.
 func TestConfigure(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
 	plain, busy := p.connect(t, ""), p.connect(t, "")
 	set, brought := p.connect(t, ""), p.connect(t, "lsnproxy.consistency=session")
-	must(t, set, "set lsnproxy.consistency = 'session'") // which is what it has anyway
+	must(t, set, "set lsnproxy.consistency = 'session'") // equal to the current default
 	must(t, busy, "begin")
 	must(t, busy, "select 1")
 
@@ -42,7 +42,7 @@ func TestConfigure(t *testing.T) {
 	must(t, set, "reset lsnproxy.consistency")
 	want("one that has reset it", set, "eventual", "70ms")
 
-	// A bound that is taken away goes on for whoever has said that it wants one.
+	// If the configured staleness bound is removed, a session at level bounded keeps the old bound.
 	o.Policy.MaxAge = time.Minute
 	p.server.Configure(o)
 	must(t, set, "set lsnproxy.consistency = 'bounded'")
@@ -53,7 +53,8 @@ func TestConfigure(t *testing.T) {
 	}
 }
 
-// TestConfigureMode: a session gives back what it kept for its pool mode only.
+// TestConfigureMode checks that a change of pool mode applies to an open session and removes the
+// pin for session mode.
 func TestConfigureMode(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), inMode(session.ModeSession))
@@ -78,7 +79,8 @@ func TestConfigureMode(t *testing.T) {
 	}
 }
 
-// TestConfigureClients: limits, passwords and rules hold for who logs in from then on.
+// TestConfigureClients checks that new client limits and passwords apply to later logins, and not
+// to open sessions.
 func TestConfigureClients(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

@@ -14,24 +14,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A database is paused so that its servers can be restarted, or another can be made to lead,
-// without an error for anybody. Transactions come to their end, and their connections are
-// closed; whoever begins something waits at the barrier. As behind it everybody is served as
-// ever, nobody in there waits for one who stands before it.
+// Pausing a database lets its servers be restarted or switched over without client errors. Open
+// transactions finish and their connections are closed, while new transactions wait at the barrier.
+// Sessions that have passed the barrier are served as usual, so they never wait for a session that
+// is blocked at it.
 //
-// Sessions that keep their connection beyond the transaction are waited for like those in the
-// middle of one. Replication connections are not: they have to live with a server's end anyway.
+// A pause waits for pinned sessions as it does for open transactions. It does not wait for
+// replication connections, which must handle a server restart anyway.
 
-// A suspension stops clients in the middle of transactions, too, between two requests. Their
-// server connections stay as they are.
+// A suspension also stops clients inside transactions, between two requests. Their server
+// connections stay open.
 
-// pauseBarrier says which databases are paused, and which take no new clients. The name "" is all.
+// pauseBarrier records which databases are paused, suspended or closed to new clients. For pauses
+// and suspensions, the name "" means all databases. It is safe for concurrent use.
 type pauseBarrier struct {
-	state atomic.Pointer[barrierState] // nil: none
-	mu    sync.Mutex                   // held by who changes them
+	state atomic.Pointer[barrierState] // nil if no database is paused, suspended or disabled
+	mu    sync.Mutex                   // serializes updates of state
 }
 
-// barrierState are never changed, only replaced.
+// barrierState is an immutable snapshot of the barrier's sets of database names.
 type barrierState struct{ paused, disabled, suspended map[string]bool }
 
 func (pb *pauseBarrier) isPaused(database string) bool {
@@ -39,7 +40,8 @@ func (pb *pauseBarrier) isPaused(database string) bool {
 	return b != nil && (b.paused[""] || b.paused[database])
 }
 
-// blocks reports whether a request has to wait; begins: it is in no transaction.
+// blocks reports whether a request must wait. A pause blocks only requests outside a transaction; a
+// suspension blocks all requests.
 func (pb *pauseBarrier) blocks(database string, outsideTxn bool) bool {
 	b := pb.state.Load()
 	return b != nil && (b.suspended[""] || outsideTxn && (b.paused[""] || b.paused[database]))
@@ -50,7 +52,8 @@ func (pb *pauseBarrier) isDisabled(database string) bool {
 	return b != nil && b.disabled[database]
 }
 
-// setFlag changes one of the names that pick picks, and reports whether it was otherwise.
+// setFlag adds database to the set that pick selects, or removes it if on is false. It reports
+// whether the set changed.
 func (pb *pauseBarrier) setFlag(pick func(*barrierState) map[string]bool, database string, on bool) bool {
 	pb.mu.Lock()
 	defer pb.mu.Unlock()
@@ -77,7 +80,8 @@ func pausedSet(b *barrierState) map[string]bool    { return b.paused }
 func disabledSet(b *barrierState) map[string]bool  { return b.disabled }
 func suspendedSet(b *barrierState) map[string]bool { return b.suspended }
 
-// enterBarrier goes through the barrier to a database, once that is open.
+// enterBarrier waits until the barrier lets the request pass, and then marks the session as serving
+// a request.
 func (s *session) enterBarrier(database string, outsideTxn bool) error {
 	if err := s.awaitResume(database, outsideTxn); err != nil {
 		return err
@@ -86,14 +90,15 @@ func (s *session) enterBarrier(database string, outsideTxn bool) error {
 	return nil
 }
 
-// awaitResume returns when nothing holds a request any more; begins: it is in no transaction.
+// awaitResume waits until no pause or suspension blocks the request. It fails if the request is
+// cancelled, the session ends, or the proxy shuts down while the session is outside a transaction.
 func (s *session) awaitResume(database string, outsideTxn bool) (err error) {
-	for s.srv.barrier.blocks(database, outsideTxn) { // nearly never
+	for s.srv.barrier.blocks(database, outsideTxn) { // rarely true
 		recheckAt := noDeadline
 		switch {
 		case s.srv.isStopping() && outsideTxn:
 			return errProxyShuttingDown
-		case s.srv.isStopping(): // a transaction may come to its end
+		case s.srv.isStopping(): // let the open transaction finish
 			return nil
 		case s.client.HungUp() && s.db == nil:
 			return errSessionEnded
@@ -117,8 +122,8 @@ func (s *session) awaitResume(database string, outsideTxn bool) (err error) {
 	return nil
 }
 
-// awaitResumeBeforeAuth has a client that comes in a pause wait before it proves who it is: servers may
-// have to be asked for that. The time that it has for its login begins afterwards.
+// awaitResumeBeforeAuth makes a client that connects during a pause wait before authentication,
+// which may need to query a server. The login timeout restarts after the wait.
 func (s *session) awaitResumeBeforeAuth(database string) error {
 	if !s.srv.barrier.blocks(database, true) {
 		return nil
@@ -128,7 +133,8 @@ func (s *session) awaitResumeBeforeAuth(database string) error {
 	return err
 }
 
-// enterBarrierAtLogin is pass for a client that logs in.
+// enterBarrierAtLogin is enterBarrier for a client that is logging in. It fails if the database is
+// disabled.
 func (s *session) enterBarrierAtLogin(database string) error {
 	if s.srv.barrier.isDisabled(database) {
 		return &wire.Error{Code: sqlstate.ObjectNotInPrerequisiteState, Message: `database "` + database + `" is not currently accepting connections`}
@@ -136,24 +142,25 @@ func (s *session) enterBarrierAtLogin(database string) error {
 	return s.enterBarrier(database, true)
 }
 
-// ErrResumed is what Pause returns if the pause was ended before all was still.
+// ErrResumed is returned by Pause and Suspend if Resume is called before they complete.
 var ErrResumed = errors.New("the pause was ended before all connections were given back")
 
-// pausePollInterval is how often it is looked whether all connections are given back.
+// pausePollInterval is the interval at which Pause and Suspend check whether they are complete.
 const pausePollInterval = 10 * time.Millisecond
 
-// Pause lets nothing new begin in a database, and returns when all connections to it, on all
-// servers, are given back and closed; "" is all databases. If ctx ends before, the pause does,
-// too.
+// Pause blocks new transactions in a database, or in all databases if the name is "". It returns
+// when the database's connections on all nodes have been released and closed. If ctx ends first,
+// the pause is lifted.
 func (s *Server) Pause(ctx context.Context, database string) error {
 	s.BeginPause(database)
 	return s.AwaitPause(ctx, database)
 }
 
-// BeginPause is Pause without waiting, which AwaitPause does.
+// BeginPause starts a pause like Pause, but does not wait. Call AwaitPause to wait.
 func (s *Server) BeginPause(database string) { s.barrier.setFlag(pausedSet, database, true) }
 
-// AwaitPause is the rest of Pause after BeginPause.
+// AwaitPause waits until the pause that BeginPause started is complete. If ctx ends first, the
+// pause is lifted.
 func (s *Server) AwaitPause(ctx context.Context, database string) error {
 	for s.countBusySessions(database) > 0 || s.pool.Drain(database) > 0 {
 		select {
@@ -169,17 +176,18 @@ func (s *Server) AwaitPause(ctx context.Context, database string) error {
 	return nil
 }
 
-// Suspend has all clients wait with their next request, in a transaction or not, and returns when
-// all that was asked before is answered. If ctx ends before, the suspension does, too.
+// Suspend blocks the next request of every client, inside transactions too, and returns when all
+// running requests have finished. If ctx ends first, the suspension is lifted.
 func (s *Server) Suspend(ctx context.Context) error {
 	s.BeginSuspend()
 	return s.AwaitSuspend(ctx)
 }
 
-// BeginSuspend is Suspend without waiting, which AwaitSuspend does.
+// BeginSuspend starts a suspension like Suspend, but does not wait. Call AwaitSuspend to wait.
 func (s *Server) BeginSuspend() { s.barrier.setFlag(suspendedSet, "", true) }
 
-// AwaitSuspend is the rest of Suspend after BeginSuspend.
+// AwaitSuspend waits until the suspension that BeginSuspend started is complete. If ctx ends first,
+// the suspension is lifted.
 func (s *Server) AwaitSuspend(ctx context.Context) error {
 	for s.countActiveRequests() > 0 {
 		select {
@@ -195,10 +203,11 @@ func (s *Server) AwaitSuspend(ctx context.Context) error {
 	return nil
 }
 
-// Suspended reports whether all clients have to wait.
+// Suspended reports whether a suspension is in effect.
 func (s *Server) Suspended() bool { return s.barrier.blocks("", false) }
 
-// countActiveRequests counts the clients for whom something is done at the moment.
+// countActiveRequests returns the number of sessions that are serving a request and are not blocked
+// at the barrier.
 func (s *Server) countActiveRequests() int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -210,8 +219,8 @@ func (s *Server) countActiveRequests() int {
 	})
 }
 
-// Resume ends Pause, or Kill, of the same name, and reports whether there was one. Without a name
-// it also ends Suspend.
+// Resume lifts the pause that Pause or Kill began with the same name, and reports whether there was
+// one. With the name "" it also lifts a suspension.
 func (s *Server) Resume(database string) bool {
 	suspended := s.barrier.setFlag(suspendedSet, database, false)
 	if !s.barrier.setFlag(pausedSet, database, false) && !suspended {
@@ -219,7 +228,7 @@ func (s *Server) Resume(database string) bool {
 	}
 	s.pool.Refill(database)
 	if b := s.barrier.state.Load(); b != nil {
-		for name := range b.paused { // which may be among those
+		for name := range b.paused { // Refill may have included databases that are still paused
 			s.pool.Drain(name)
 		}
 	}
@@ -227,7 +236,7 @@ func (s *Server) Resume(database string) bool {
 	return true
 }
 
-// wakePausedSessions has those who wait at the barrier look again.
+// wakePausedSessions wakes the sessions that wait at the barrier, so that they check it again.
 func (s *Server) wakePausedSessions() {
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
@@ -238,19 +247,20 @@ func (s *Server) wakePausedSessions() {
 	})
 }
 
-// Paused reports whether nothing new may begin in a database; of "", whether that is so in all.
+// Paused reports whether a database is paused. With the name "" it reports whether all databases
+// are.
 func (s *Server) Paused(database string) bool { return s.barrier.isPaused(database) }
 
-// Disable has new clients of a database refused, or taken again. It reports whether that
-// changes anything.
+// Disable makes a database refuse new clients, or accept them again if on is false. It reports
+// whether the state changed.
 func (s *Server) Disable(database string, on bool) bool {
 	return s.barrier.setFlag(disabledSet, database, on)
 }
 
-// Disabled reports whether a database takes no new clients.
+// Disabled reports whether a database refuses new clients.
 func (s *Server) Disabled(database string) bool { return s.barrier.isDisabled(database) }
 
-// AllDisabled names the databases that take no new clients.
+// AllDisabled returns the sorted names of the databases that refuse new clients.
 func (s *Server) AllDisabled() []string {
 	if b := s.barrier.state.Load(); b != nil {
 		return slices.Sorted(maps.Keys(b.disabled))
@@ -258,12 +268,12 @@ func (s *Server) AllDisabled() []string {
 	return nil
 }
 
-// Kill ends all clients of a database, whatever they do, and pauses it.
+// Kill pauses a database and terminates its clients, except those that are waiting at the barrier.
 func (s *Server) Kill(database string) {
 	s.barrier.setFlag(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) { // the last is the console
+			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) { // the last condition spares console sessions
 				x.terminate()
 			}
 		}
@@ -272,7 +282,7 @@ func (s *Server) Kill(database string) {
 	s.pool.Drain(database)
 }
 
-// KillClient ends the client of that number (Client.ID), if there is one.
+// KillClient terminates the client with the given Client.ID, and reports whether it exists.
 func (s *Server) KillClient(id uint64) bool {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -285,8 +295,8 @@ func (s *Server) KillClient(id uint64) bool {
 	}) > 0
 }
 
-// Outdated counts the connections to a database that sessions hold and that the pool has been
-// told to renew.
+// Outdated returns the number of connections to a database that sessions still hold although the
+// pool has marked them for replacement.
 func (s *Server) Outdated(database string) int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -298,7 +308,8 @@ func (s *Server) Outdated(database string) int {
 	})
 }
 
-// countBusySessions counts the sessions in a database that hold a connection, or are about to get one.
+// countBusySessions returns the number of sessions in a database that hold a connection or may be
+// about to acquire one.
 func (s *Server) countBusySessions(database string) int {
 	return s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
@@ -310,12 +321,13 @@ func (s *Server) countBusySessions(database string) int {
 	})
 }
 
-// inDatabase reports whether the client is one of a database; "" is all of them.
+// inDatabase reports whether the session is open and connected to database. The name "" matches
+// every database.
 func (s *session) inDatabase(database string) bool {
 	return !s.ended && (database == "" || s.connSpec.login.Database == database)
 }
 
-// sumOverLoops adds up what f says of each loop, where it runs.
+// sumOverLoops runs f on each loop in turn and returns the sum of the results.
 func (s *Server) sumOverLoops(f func(ls *loopState) int) (sum int) {
 	for _, ls := range s.loops {
 		ls.loop.Call(func() { sum += f(ls) })

@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestPausedRestart: servers are restarted in each way while clients write and read, and
-// none sees an error. Control: without a pause one does.
+// TestPausedRestart checks that clients see no errors if the servers are restarted during a pause,
+// in each shutdown mode. As a control, a restart without a pause fails a transaction.
 func TestPausedRestart(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -54,7 +54,7 @@ func TestPausedRestart(t *testing.T) {
 	}
 }
 
-// work is several clients that write and read until they are stopped.
+// work is a group of clients that write and read until they are stopped.
 type work struct {
 	done, failed atomic.Int64
 	first        atomic.Pointer[error]
@@ -79,7 +79,7 @@ func begin(t *testing.T, p *proxy) *work {
 	return w
 }
 
-// run works over one connection, until something fails.
+// run writes and reads on one connection until an error occurs or ctx ends.
 func (w *work) run(ctx context.Context, p *proxy) {
 	conn, err := pgx.Connect(ctx, "postgres://postgres@"+p.addr+"/postgres?sslmode=disable")
 	for err == nil && ctx.Err() == nil {
@@ -103,7 +103,7 @@ func (w *work) run(ctx context.Context, p *proxy) {
 	}
 }
 
-// goOn waits until all is well again, and stops the work.
+// goOn waits for 100 more successful transactions and then stops the clients.
 func (w *work) goOn(t *testing.T) {
 	before := w.done.Load()
 	eventually(t, "more transactions", func() bool { return w.done.Load() > before+100 })
@@ -113,8 +113,8 @@ func (w *work) goOn(t *testing.T) {
 	}
 }
 
-// TestPause: what is under way comes to its end, what comes waits, and who gives up the pause
-// leaves none behind.
+// TestPause checks that a pause lets open transactions finish and blocks new ones, and that it is
+// lifted if its context ends.
 func TestPause(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -155,7 +155,7 @@ func TestPause(t *testing.T) {
 	}
 	pgtest.Must(t, <-answered)
 
-	must(t, other, "listen something") // which keeps its connection
+	must(t, other, "listen something") // LISTEN pins the session to its connection
 	go func() { paused <- p.server.Pause(context.Background(), "postgres") }()
 	eventually(t, "the pause to begin", func() bool { return p.server.Paused("postgres") })
 	p.server.Resume("postgres")
@@ -164,7 +164,8 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// TestSuspend: what comes waits in the middle of a transaction, too, which then goes on.
+// TestSuspend checks that a suspension blocks requests inside a transaction, which continues after
+// Resume.
 func TestSuspend(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

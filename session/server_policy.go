@@ -6,24 +6,25 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Policy is what the sessions of one user in one database are held to.
+// Policy holds the options for the sessions of one user in one database.
 type Policy struct {
 	Mode  Mode
-	Reads *placement.Policy // of reads; nil: Options.Policy
+	Reads *placement.Policy // read policy; nil: Options.Policy
 
-	DBName string // of the database on the servers, where clients know it by another
+	DBName string // the database's name on the servers, if clients use an alias
 
 	Unlisted        bool  // clients are told that the database does not exist
-	ListedUsersOnly *bool // nil: Auth.ListedUsersOnly
+	ListedUsersOnly *bool // overrides Auth.ListedUsersOnly unless nil
 	ReadOnly        bool  // sessions run on followers only
 
-	// ServerUser is the forced user: the role that server connections log in as, whoever the
-	// client is; "": the client's own. ServerPassword is its password or md5 hash; "": whatever
-	// the proxy has for clients of that role.
+	// ServerUser is the forced user: the role that server connections log in as, whoever the client
+	// is. If it is empty, the client's own role is used. ServerPassword is the forced user's
+	// password or MD5 hash. If it is empty, the proxy uses the credentials that it has for clients
+	// of that role.
 	ServerUser, ServerPassword string
 
-	// Most clients of the database, whoever the user, and of the user, whatever
-	// the database. 0: no limit.
+	// OfDatabase limits the clients of the database, across all users. OfUser limits the clients of
+	// the user, across all databases. Zero means no limit.
 	OfDatabase, OfUser int
 }
 
@@ -35,8 +36,8 @@ func (o *Options) policyFor(database, user string) Policy {
 	return o.PolicyOf(database, user)
 }
 
-// internReadPolicy returns the policy of reads that a user in a database begins with. Equal
-// ones are one, so that a session costs no memory for it.
+// internReadPolicy returns the initial read policy for sessions with the policy p. Equal policies
+// share one value, so that they cost no memory per session.
 func (s *Server) internReadPolicy(o *activeConfig, p Policy) *placement.Policy {
 	if p.Reads == nil {
 		return &o.Policy
@@ -51,7 +52,7 @@ func (s *Server) internReadPolicy(o *activeConfig, p Policy) *placement.Policy {
 	return shared
 }
 
-// clientLimitKey names clients that are counted together: of a database, or of a user.
+// clientLimitKey identifies the database or the role whose clients count toward one limit.
 type clientLimitKey struct {
 	isUser bool
 	name   string
@@ -61,8 +62,9 @@ func clientLimitKeys(x *session) (database, user clientLimitKey) {
 	return clientLimitKey{name: x.connSpec.login.Database}, clientLimitKey{isUser: true, name: x.connSpec.login.User}
 }
 
-// countClientLocked counts a client, or says of what there are too many, as
-// CheckMyDatabase and InitializeSessionUserId do (utils/init).
+// countClientLocked counts a client toward the limits of its database and role. If a limit is
+// reached, it returns the same error as CheckMyDatabase or InitializeSessionUserId (utils/init).
+// The caller must hold s.mu.
 func (s *Server) countClientLocked(x *session, p Policy) error {
 	database, user := clientLimitKeys(x)
 	if p.OfDatabase > 0 && s.mu.clientCounts[database] >= p.OfDatabase {
@@ -76,7 +78,7 @@ func (s *Server) countClientLocked(x *session, p Policy) error {
 	return nil
 }
 
-// uncountClientLocked takes a client that has left off the counts.
+// uncountClientLocked reverses countClientLocked. The caller must hold s.mu.
 func (s *Server) uncountClientLocked(x *session) {
 	database, user := clientLimitKeys(x)
 	for _, c := range [...]clientLimitKey{database, user} {

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestDBName: clients know a database by another name than the servers do. It has a pool and
-// counts of its own under that, and goes with a client to another proxy.
+// TestDBName checks that a database alias has its own pool and statistics, and that a session keeps
+// the alias when it is handed over to a proxy that does not define it.
 func TestDBName(t *testing.T) {
 	t.Parallel()
 	named := func(s *settings) {

@@ -9,28 +9,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The protocol has no way to ask a client to leave. But drivers' pools look whether a connection
-// is alive before they use it again, and open another if it is not: unless they have used it a
-// moment ago (HikariCP takes half a second for that, pgxpool one). So when the proxy ends, clients
-// are let go once they have been idle for longer. Those who never are go at the end of a
-// transaction, when half of the time that there is for all is over.
+// The protocol has no way to ask a client to disconnect. However, client-side pools check a
+// connection before they reuse it and replace it if it is closed, unless they used it very recently
+// (within half a second for HikariCP, one second for pgxpool). So at shutdown the proxy first
+// disconnects clients that have been idle for longer than that. After half of the grace period, it
+// disconnects the remaining clients at the end of their transactions.
 
-// drainIdleTime is how long a client has to have been idle to be let go early.
+// drainIdleTime is how long a client must have been idle to be disconnected in the first phase of a
+// shutdown.
 const drainIdleTime = 2 * time.Second
 
-// clientPollInterval is how often it is looked who has left, and who can.
+// clientPollInterval is the interval at which a shutdown or take-over checks the remaining clients.
 const clientPollInterval = 5 * time.Millisecond
 
-// shutdownState is how far the server's end has come, and what that waits for.
+// shutdownState tracks the progress of the server's shutdown and the goroutines that it waits for.
 type shutdownState struct {
-	listenerStops   []func()        // stop accepting; each waits for its goroutine
-	refusingClients atomic.Bool     // nobody is let in any more
+	listenerStops   []func()        // one function per listener, which stops accepting and closes it
+	refusingClients atomic.Bool     // set by Refuse
 	closing         atomic.Bool     // Close has begun
-	drainUrgent     atomic.Bool     // and every client has to go at the end of its transaction
-	graceExpired    atomic.Bool     // or is cut off
-	ctx             context.Context // ends with Close, and with it what runs in the background
+	drainUrgent     atomic.Bool     // every client is disconnected at the end of its transaction
+	graceExpired    atomic.Bool     // the grace period is over; open transactions are no longer served
+	ctx             context.Context // cancelled by Close, which stops the background goroutines
 	cancelCtx       context.CancelFunc
-	background      sync.WaitGroup // what runs in the background
+	background      sync.WaitGroup // the background goroutines
 }
 
 func (s *shutdownState) stopAccepting() {
@@ -39,33 +40,35 @@ func (s *shutdownState) stopAccepting() {
 	}
 }
 
-// Refuse lets no new clients in any more, and those go who wait in a pause. The others stay.
+// Refuse stops accepting clients and disconnects those that are waiting for a pause to end. Other
+// clients stay connected.
 func (s *Server) Refuse() {
 	s.refusingClients.Store(true)
 	s.stopAccepting()
 	s.wakePausedSessions()
 }
 
-// isStopping reports whether nobody can come back to what he waits for in a pause.
+// isStopping reports whether Refuse or Close has been called, after which sessions no longer wait
+// for a pause to end.
 func (s *Server) isStopping() bool { return s.refusingClients.Load() || s.closing.Load() }
 
-// Entered is how many clients there are, without those of the console and those that have not
-// proved who they are.
+// Entered returns the number of authenticated clients, excluding console clients.
 func (s *Server) Entered() int64 { return s.numAuthenticated.Load() }
 
-// Close stops accepting, lets each client go between two transactions, and returns when all
-// are gone or grace is over. The caller then closes the pool and the engine, which cuts off
-// what is left.
+// Close stops accepting clients and disconnects each client between transactions. It returns when
+// all clients are gone or grace has elapsed. The caller then closes the pool and the engine, which
+// drops any remaining connections.
 func (s *Server) Close(grace time.Duration) { s.drainClients(grace/2, grace) }
 
-// drainClients is Close; only who is idle has to go before urgent is over.
+// drainClients implements Close. Until urgentAfter has elapsed, it disconnects only clients that
+// have been idle for a while.
 func (s *Server) drainClients(urgentAfter, grace time.Duration) {
 	start := time.Now()
 	s.closing.Store(true)
 	s.stopAccepting()
 	s.postToEachLoop(func(ls *loopState) {
 		for x := range ls.sessions {
-			if x.dedicatedTask || x.atBarrier { // who waits for nobody's transaction
+			if x.dedicatedTask || x.atBarrier { // these tasks are not in a request and notice the shutdown only when woken
 				x.waker().Wake()
 			}
 		}
@@ -81,8 +84,8 @@ func (s *Server) drainClients(urgentAfter, grace time.Duration) {
 	s.background.Wait()
 }
 
-// awaitClientsGone does something on each loop, again and again, until nobody is left or the time
-// has come.
+// awaitClientsGone polls until no client is left or the deadline passes. If onEachPoll is not nil,
+// each poll runs it on every loop.
 func (s *Server) awaitClientsGone(deadline time.Time, onEachPoll func(ls *loopState)) {
 	for s.numClients.Load() > 0 && time.Now().Before(deadline) {
 		if onEachPoll != nil {
@@ -92,7 +95,8 @@ func (s *Server) awaitClientsGone(deadline time.Time, onEachPoll func(ls *loopSt
 	}
 }
 
-// closeIdleSessions ends the sessions of one loop that have been idle for so long.
+// closeIdleSessions closes the loop's sessions that have been idle outside a transaction for at
+// least idle, unless they can be handed over.
 func (ls *loopState) closeIdleSessions(idle time.Duration) {
 	for x := range ls.sessions {
 		if !x.isBusy() && x.txnStatus == wire.Idle && ls.loop.Since(x.idleSince) >= idle && !x.mayHandOver() {
@@ -101,8 +105,8 @@ func (ls *loopState) closeIdleSessions(idle time.Duration) {
 	}
 }
 
-// mustStopForShutdown reports whether the client is to wait no longer for what it has asked for, since the proxy
-// ends. In a transaction it may as long as there is time.
+// mustStopForShutdown reports whether a waiting request must fail because the proxy is shutting
+// down. A request inside a transaction may keep waiting until the grace period ends.
 func (s *session) mustStopForShutdown() bool {
 	return s.srv.drainUrgent.Load() && (s.txnStatus == wire.Idle && !s.optimistic || s.srv.graceExpired.Load())
 }

@@ -7,14 +7,14 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// told waits for what a client is told while it asks for nothing.
+// told waits until the idle connection receives an error, and returns it.
 func told(t testing.TB, conn *pgx.Conn) error {
 	t.Helper()
 	_, err := conn.WaitForNotification(t.Context())
 	return err
 }
 
-// TestDrain: when the proxy ends, who is idle is let go first, and whoever works on is served.
+// TestDrain checks that a shutdown disconnects idle clients first and keeps serving busy ones.
 func TestDrain(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -42,8 +42,9 @@ func TestDrain(t *testing.T) {
 	<-ended
 }
 
-// TestDrainUrgently: a client that is never idle for long goes at the end of a transaction, and
-// never in the middle of one. Control: when the time is over it does.
+// TestDrainUrgently checks that a client which is never idle for long is disconnected at the end of
+// a transaction, never in the middle. As a control, a shutdown without a grace period breaks the
+// transaction.
 func TestDrainUrgently(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -82,7 +83,7 @@ func TestDrainUrgently(t *testing.T) {
 	}
 }
 
-// TestDrainPaused: who waits for the end of a pause does not keep the proxy.
+// TestDrainPaused checks that a client waiting in a pause does not delay the shutdown.
 func TestDrainPaused(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)

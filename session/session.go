@@ -22,45 +22,46 @@ const (
 	idleStatus = wire.Idle
 )
 
-// session is one client. It runs as a task from the first byte of a request to
-// the last of its answer, unless that takes the shortcut; in between it is this struct and nothing else.
-// So its size counts (TestSize).
+// session is the state of one client. It runs as a task from the first byte of a request to the
+// last byte of the response, unless the request takes the shortcut. An idle client has only this
+// struct, so its size matters (see TestSize). A session is accessed only on its event loop.
 type session struct {
 	srv         *Server
 	loopState   *loopState
 	loop        *reactor.Loop
 	client      *reactor.Conn
 	connectedAt time.Time
-	id          uint64 // tells it from all other sessions
+	id          uint64 // unique within the Server
 
-	// Each of these is declared in the file that is about it.
-	clientIdentity     // login.go: who the client is
-	consistencyState   // token.go: what the session's reads may miss, and what it has written and seen
-	txnState           // transcript.go
-	heldConn           // borrow.go: the server connection that it holds
-	clientSettings     // settings.go
-	preparedStatements // steps.go: its statements
-	endState           // gone.go: signs that the client, or the session, is about to end
-	trafficState       // traffic.go: what is counted of it
+	// Each embedded struct is declared in the file that implements its subject.
+	clientIdentity     // login.go: the client's identity
+	consistencyState   // session_token.go: the read policy and the token
+	txnState           // txn_transcript.go: the current transaction
+	heldConn           // conn_acquire.go: the held server connection
+	clientSettings     // settings.go: the session's settings
+	preparedStatements // prepared.go: the client's prepared statements
+	endState           // cancel_hangup.go: signs that the session is about to end
+	trafficState       // stats_traffic.go: traffic statistics
 
 	runState
-	*requestState               // desk.go: nil while the client is idle
-	lastRoute     routeDecision // of the last statement, for SHOW lsnproxy.node
+	*requestState               // session_request_state.go: nil while the client is idle
+	lastRoute     routeDecision // routing of the last statement, for SHOW lsnproxy.node
 }
 
-// runState is what the session is doing.
+// runState describes what the session is currently doing.
 type runState struct {
-	task              *reactor.Task  // while it runs
-	dedicatedTask     bool           // a replication connection, or the console's: its task runs as long as it lives
-	atBarrier         bool           // waits at the barrier of a paused database (pause.go)
-	servingRequest    bool           // past it: what is done for the client may need a server
-	cancelled         bool           // by a cancel request, while waiting for a connection or position
-	noCursorBuffering bool           // a cursor of its own could not be buffered (cursor.go)
-	noHandOver        bool           // no other process takes it over
-	dryRunTxn         dryRunLocation // where its transaction would be, were it not for a dry run (advice.go)
+	task              *reactor.Task  // nil while no task is running
+	dedicatedTask     bool           // a replication or console session, whose task runs until the session ends
+	atBarrier         bool           // waiting at the pause barrier (server_pause.go)
+	servingRequest    bool           // the current request has passed the pause barrier and may need a server
+	cancelled         bool           // a cancel request arrived while waiting for a connection or an LSN
+	noCursorBuffering bool           // one of the session's cursors could not be buffered (cursor_buffer.go)
+	noHandOver        bool           // the session must not be handed over to another process
+	dryRunTxn         dryRunLocation // where the transaction would run without the dry run (read_dry_run.go)
 }
 
-// waker wakes the session's task; nobody while it has none.
+// waker returns the Waker of the session's task, or a Waker that does nothing if no task is
+// running.
 func (a *runState) waker() reactor.Waker {
 	if a.task == nil {
 		return reactor.Waker{}
@@ -68,49 +69,49 @@ func (a *runState) waker() reactor.Waker {
 	return a.task.Waker()
 }
 
-// ioBuffers is what is on its way between client and server.
+// ioBuffers holds the data in transit between the client and the server.
 type ioBuffers struct {
-	clientIn          wire.Buffer       // from the client
-	clientBytesToSkip int               // bytes of the client's that belong to a message nobody wants any more
-	serverOut         []byte            // to the server, not written yet
-	serverOutBuf      []byte            // the memory of up, to be returned
-	clientOut         clientWriteBuffer // to the client
+	clientIn          wire.Buffer       // input from the client
+	clientBytesToSkip int               // remaining bytes of a client message that is being discarded
+	serverOut         []byte            // pending output to the server
+	serverOutBuf      []byte            // the buffer that backs serverOut, to be returned to the loop
+	clientOut         clientWriteBuffer // pending output to the client
 
-	midMessage bool // the client may have received only a part of the last message (panic.go)
+	midMessage bool // the client may have received only part of the last message (session_panic.go)
 }
 
-// routeDecision is how a statement was routed.
+// routeDecision records where a statement ran and why.
 type routeDecision struct {
 	node           int
 	onLeader       bool
 	why            placement.Why
 	reason         route.Reason
 	level          placement.Level
-	soleProxy      bool // level auto did not have to ask the leader
-	waitOnFollower bool // the follower of a read has to be asked to wait for what that needs
+	soleProxy      bool // level auto did not need to query the leader
+	waitOnFollower bool // the follower itself must wait for requiredPos before it runs the read
 
-	// Of a read: what else SHOW lsnproxy.route tells.
+	// The remaining fields are set for reads, and shown by SHOW lsnproxy.route.
 	requiredPos lsn.Position
 	waited      time.Duration
-	view        *topology.View // that it was placed by
+	view        *topology.View // the View that the placement used
 }
 
-// sqlSyntax is what of a session's settings decides how its statements read.
+// sqlSyntax holds the session settings that affect how SQL text is tokenized.
 type sqlSyntax struct {
 	standardStrings bool // standard_conforming_strings
-	asciiSafe       bool // client_encoding keeps ASCII bytes for ASCII characters
+	asciiSafe       bool // in client_encoding, ASCII bytes never occur inside multibyte characters
 }
 
 var defaultSyntax = sqlSyntax{standardStrings: true, asciiSafe: true}
 
-// applyParameter takes note of a parameter that the server has reported.
+// applyParameter updates d from a parameter that the server has reported.
 func (d *sqlSyntax) applyParameter(name, value string) {
 	switch name {
 	case "standard_conforming_strings":
 		d.standardStrings = value == "on"
 	case "client_encoding":
-		// The encodings that only clients may use (PG_ENCODING_BE_LAST in
-		// mb/pg_wchar.h): their second bytes may look like ASCII.
+		// In these client-only encodings (see PG_ENCODING_BE_LAST in mb/pg_wchar.h), the second
+		// byte of a character may look like ASCII.
 		switch value {
 		case "SJIS", "BIG5", "GBK", "UHC", "GB18030", "JOHAB", "SHIFT_JIS_2004":
 			d.asciiSafe = false
@@ -120,16 +121,16 @@ func (d *sqlSyntax) applyParameter(name, value string) {
 	}
 }
 
-// noDeadline is for a Wait that may take any time.
+// noDeadline makes Task.Wait wait without a timeout.
 var noDeadline time.Time
 
-// errSessionEnded ends a session without a word: the client has left or must go.
+// errSessionEnded ends a session without sending an error to the client.
 var errSessionEnded = clienterr.ErrDisconnect
 
-// Run implements reactor.Runner: the client is there, or has said something, or
-// the connection that the session holds has.
+// Run implements reactor.Runner. The loop calls it when the client has just connected, or when the
+// client or the held server connection has sent data.
 func (s *session) Run(t *reactor.Task) {
-	if s.ended || s.task != nil { // client and server may both have spoken
+	if s.ended || s.task != nil { // both the client and the server connection may have triggered Run
 		return
 	}
 	s.client.OnReady(nil)
@@ -202,8 +203,8 @@ func (s *session) serveUntilIdle() error {
 	}
 }
 
-// goIdle lets go of everything that an idle client does not need, and asks to be
-// run again when the client, or the server of a held connection, speaks.
+// goIdle releases the client's input buffer, and registers the session to run again when the client
+// or the held server connection sends data.
 func (s *session) goIdle() {
 	s.idleSince = s.loop.Clock()
 	s.releaseClientIn()
@@ -213,15 +214,15 @@ func (s *session) goIdle() {
 	s.client.OnReady(s)
 }
 
-// releaseClientIn returns the memory of the client's buffer.
+// releaseClientIn returns the client's input buffer to the loop if it is empty.
 func (s *session) releaseClientIn() {
 	if s.clientIn.Attached() && s.clientIn.Len() == 0 {
 		s.releaseBuffer(s.clientIn.Detach())
 	}
 }
 
-// readClient reads more from the client, waiting for it. Growing is the caller's
-// business: a full buffer is an error here.
+// readClient waits for input from the client and reads it. It fails if the buffer is full; the
+// caller must grow the buffer first.
 func (s *session) readClient() error {
 	if !s.clientIn.Attached() {
 		s.clientIn.Attach(s.loop.Borrow())
@@ -233,13 +234,14 @@ func (s *session) readClient() error {
 	n, _ := s.client.Read(space)
 	s.clientIn.Filled(n)
 	s.traffic.Received += uint64(n)
-	if n == 0 { // whatever the reason, nobody is there to be told
+	if n == 0 { // EOF or a read error: the client cannot receive a message
 		return errSessionEnded
 	}
 	return nil
 }
 
-// close closes everything the session has.
+// close ends the session and releases its resources. It first sends err to the client as a FATAL
+// error, if err is one that clients should see.
 func (s *session) close(err error) {
 	if s.ended {
 		return
@@ -279,7 +281,7 @@ func (s *session) close(err error) {
 	s.srv.removeSession(s)
 }
 
-// holdConn makes conn the session's until release or destroy.
+// holdConn makes c the session's held connection until releaseConn or discardConn.
 func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 	s.serverConn, s.group, s.onLeader, s.closeCause = c, g, leader, nil
 	if !c.In.Attached() {
@@ -287,16 +289,16 @@ func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 	}
 }
 
-// releaseConn gives the connection back, unless something is left in it or about to
-// hit it.
+// releaseConn returns the held connection to the pool. It discards the connection instead if it has
+// unread input, may still be hit by a signal, or has an unsent settings sync.
 func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
-	s.serverConn, s.group = nil, nil // no further cancel request goes there
+	s.serverConn, s.group = nil, nil // new cancel requests no longer reach the connection
 	closed := false
-	for c.Cancels > 0 && !closed { // one on its way must not hit the next session's query
+	for c.Cancels > 0 && !closed { // a cancel request in flight must not hit the next session's query
 		closed = s.task.Wait(noDeadline)&reactor.Closed != 0
 	}
-	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil // not what it is said to be in line with
+	mustDiscard := closed || c.In.Len() > 0 || c.Hunted || s.pendingSettings != nil // after an unsent sync, c.Settings is wrong
 	s.pendingSettings = nil
 	s.releaseBuffer(c.In.Detach())
 	if mustDiscard {
@@ -306,7 +308,7 @@ func (s *session) releaseConn() {
 	}
 }
 
-// discardConn drops the connection: its state is not known, or not fit for others.
+// discardConn closes the held connection, because its state is unknown or unfit for other sessions.
 func (s *session) discardConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group, s.pendingSettings = nil, nil, nil
@@ -315,13 +317,13 @@ func (s *session) discardConn() {
 	g.Destroy(c)
 }
 
-// handleIdleServerInput deals with what the server of a held connection said between
-// requests: notifications and notices go to the client, a closed connection is
-// remembered for the next request.
+// handleIdleServerInput handles input on the held connection between requests. It forwards
+// notifications and notices to the client, and calls handleIdleConnLoss if the connection has
+// closed.
 func (s *session) handleIdleServerInput() error {
 	s.cycle.reset()
 	var err error
-	for err == nil && (s.serverConn.Net.Readable() || s.cycle.serverBytesLeft > 0) { // in the middle of a message nothing else can be said
+	for err == nil && (s.serverConn.Net.Readable() || s.cycle.serverBytesLeft > 0) { // a partly forwarded message must be completed first
 		if !s.serverConn.Net.Readable() {
 			if err = s.awaitIO(); err != nil {
 				return err
@@ -341,7 +343,9 @@ func (s *session) handleIdleServerInput() error {
 	return s.handleIdleConnLoss(lost)
 }
 
-// handleIdleConnLoss gives up a held connection that was lost while nothing was under way on it.
+// handleIdleConnLoss discards a held connection that was lost between requests. It returns a FATAL
+// error if the session cannot continue. The loss of an open transaction is reported with the next
+// request.
 func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	clientErr := connLossError(lost.cause, s.cycle.fatalErr)
 	s.clientOut.copyRange(s.serverConn)
@@ -351,7 +355,7 @@ func (s *session) handleIdleConnLoss(lost *connLostError) error {
 	}
 	if lost.endsSession || hadState {
 		clientErr.Severity = "FATAL"
-		return clientErr // as directly; or its state went with the connection
+		return clientErr // the server ended the session on purpose, or its state is lost
 	}
 	if s.txnStatus != wire.Idle {
 		s.txnLost, s.txnLostErr = true, clientErr

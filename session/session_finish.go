@@ -10,21 +10,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// The token of a session that has written is the leader's insert position, asked for by a call
-// that begins after the commit was acknowledged: the one function that is right under every
-// synchronous_commit, and the one time that is right under every protocol. The call is sent
-// behind the batch wherever that is known to leave the session idle and cannot put the server
-// into copy-in mode; otherwise it follows. At the start of a page PostgreSQL reports a position
-// past the page's header, which no follower reaches before the next record: hence lsn.Normalize.
-// The client is sent the token right before it is told that its batch is over.
+// After a write, the session's token is the leader's insert LSN, fetched by a function call that
+// starts after the commit was acknowledged. Only that function is correct for every value of
+// synchronous_commit, and only that moment is correct for every protocol. The call is sent together
+// with the batch if the batch is known to leave the session idle and cannot start COPY FROM STDIN;
+// otherwise it is sent after the response. At a WAL page boundary PostgreSQL reports an LSN after
+// the page header, which no follower reaches until the next record is written; lsn.Normalize
+// corrects that. The client receives the token just before ReadyForQuery.
 //
-// With delivery lazy or off there is no call: the session notes when the commit was
-// acknowledged, and settle takes the first sample of the leader that began later. A leader that
-// is gone leaves its samples behind in the View (topology.Reign).
+// If lsnproxy.delivery is lazy or off, there is no call. The session records when the commit was
+// acknowledged, and completeToken uses the first sample of the leader that began after that time.
+// The View keeps the samples of former leaders (topology.Reign).
 
-// finishBatch ends a batch that was answered, or not. What has to be asked of the server comes
-// first: only then the client is told that its batch is over. What becomes of the connection is
-// decided last.
+// finishBatch completes a batch whose run ended with err. It first runs the follow-up queries, then
+// sends ReadyForQuery to the client, and finally keeps or releases the connection.
 func (s *session) finishBatch(b *batch, err error) error {
 	c := &s.cycle
 	if c.endsWithProxySync {
@@ -49,7 +48,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 	if s.txnStatus == wire.Idle {
 		s.explainPortals = nil // portals end with their transaction
 	}
-	if s.recordDDL(&c.class); s.txnStatus == wire.Idle { // before the client can tell anybody
+	if s.recordDDL(&c.class); s.txnStatus == wire.Idle { // publish before the client can tell another session about the commit
 		s.publishDDL()
 	}
 	if c.class.Signals && c.hasBind {
@@ -67,8 +66,7 @@ func (s *session) finishBatch(b *batch, err error) error {
 	return nil
 }
 
-// recordBatchEffects finds out what the batch has done to what the session remembers: first what it has
-// written and seen, then its settings.
+// recordBatchEffects updates the session after a batch: first its token, then its settings.
 func (s *session) recordBatchEffects() error {
 	c := &s.cycle
 	s.clientIn.Consume(c.batchLen)
@@ -77,7 +75,7 @@ func (s *session) recordBatchEffects() error {
 		return err
 	}
 	if c.class.Local && c.hasExecute && !c.failedWithoutEffect() {
-		s.recordLocalCustomSettings(c.class.Made()) // or it is another's connection before that is asked
+		s.recordLocalCustomSettings(c.class.Made()) // record them now; the connection may be released before they are queried
 	}
 	if err := s.restoreStartupDefaults(); err != nil {
 		return err
@@ -88,14 +86,14 @@ func (s *session) recordBatchEffects() error {
 	return nil
 }
 
-// handleConnFailure deals with a connection that was lost or is of no use. If over is false, the answer
-// was complete, and the client has lost nothing.
+// handleConnFailure handles a connection that was lost or whose settings sync failed. If done is
+// false, the response was complete and the batch can finish normally.
 func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	lost, isLost := errors.AsType[*connLostError](err)
 	syncErr, isSyncErr := errors.AsType[*settingsSyncError](err)
 	switch {
 	case isLost && s.cycle.readyStatus == wire.Idle && s.pins == route.PinNone && !s.mayChangeSettings():
-		s.handleLossInFollowUp() // only our own question was lost
+		s.handleLossInFollowUp() // only the proxy's follow-up query was lost
 		return false, nil
 	case isLost && s.cycle.readyForwarded:
 		return true, s.handleLossAfterResponse(lost)
@@ -108,12 +106,11 @@ func (s *session) handleConnFailure(err error) (done bool, _ error) {
 	}
 }
 
-// writeTokenAndReady puts at the end of the answer what the client is told then: its token, if it has
-// written, what has become of its settings, and that the batch is over.
+// writeTokenAndReady appends the end of the response: the session's token if a report is due,
+// deferred ParameterStatus messages, and ReadyForQuery.
 func (s *session) writeTokenAndReady() {
 	ready := s.clientTxnStatus(s.cycle.readyStatus)
-	// Who waits for notifications may know no other messages than those that PostgreSQL
-	// sends in that place.
+	// A client that uses LISTEN may not expect any message here that PostgreSQL would not send.
 	if s.tokenState.IsTokenReportDue() && s.reportsTokens() && !s.cycle.class.Listen {
 		var text [64]byte
 		token := string(s.srv.board.View().Token(s.tokenState.TakeTokenReport()).Append(text[:0]))
@@ -122,7 +119,7 @@ func (s *session) writeTokenAndReady() {
 	s.clientOut.appendMessage(s.serverConn, func(p []byte) []byte { return s.appendReadyForQuery(p, ready) })
 }
 
-// updateToken brings the session's token up to what it has now written or seen.
+// updateToken advances the session's token to cover what the batch wrote or read.
 func (s *session) updateToken() error {
 	c := &s.cycle
 	if s.srv.options().IgnorePositions {
@@ -136,7 +133,7 @@ func (s *session) updateToken() error {
 		s.finishChainedCommit()
 		return nil
 	}
-	c.commit = noCommit // what follows covers it
+	c.commit = noCommit // the code below accounts for the commit
 	if !s.onLeader || c.readyStatus != wire.Idle || !c.mayCommit {
 		if s.tracksReads && (!s.onLeader || c.readyStatus == wire.Idle && c.class.Reason != route.ReasonSetting) {
 			s.recordRead(node)
@@ -156,7 +153,7 @@ func (s *session) updateToken() error {
 		}
 	}
 	v := s.srv.board.View()
-	if at == 0 { // the server will not tell: ask the watcher
+	if at == 0 { // the LSN query failed: use the watcher's next sample
 		s.recordWrite(node)
 		s.completeToken(time.Now().Add(s.srv.options().LeaderWait))
 		return nil
@@ -170,7 +167,7 @@ func (s *session) updateToken() error {
 	return nil
 }
 
-// recordRead notes that something was read on a node just now.
+// recordRead records that the session has just read from node.
 func (s *session) recordRead(node int) {
 	now := topology.Now()
 	if s.onLeader {
@@ -180,14 +177,15 @@ func (s *session) recordRead(node int) {
 	s.recordFollowerRead(node, now, s.cycle.snapshot.Xmax)
 }
 
-// recordFollowerRead is saw for a node that is one. xmax is where its snapshot ended then, if it was asked.
+// recordFollowerRead is recordRead for a follower. xmax is the xmax of the follower's snapshot, or
+// 0 if it was not queried.
 func (p *consistencyState) recordFollowerRead(node int, now topology.Instant, xmax uint64) {
 	p.tokenState.RecordRead(node, 0, now)
 	p.followerRead.Record(node, now, xmax)
 }
 
-// recordWrite notes a commit on a node that was acknowledged just now, whose position is
-// left to be asked for when it is needed.
+// recordWrite records a commit that node has just acknowledged, without its LSN. The LSN is
+// determined later, when it is needed.
 func (s *session) recordWrite(node int) {
 	timeline, now := s.srv.board.View().TimelineOf(node), topology.Now()
 	s.tokenState.RecordPendingWrite(node, timeline, now)
@@ -195,7 +193,8 @@ func (s *session) recordWrite(node int) {
 	s.deferAckUntilAnnounced()
 }
 
-// keepOrReleaseConn decides what becomes of the connection after a batch.
+// keepOrReleaseConn updates the session's pins after a batch, and releases the connection unless
+// the session is pinned or in a transaction.
 func (s *session) keepOrReleaseConn(class *route.Class) error {
 	s.applyDiscard(class)
 	if s.poolMode == ModeSession && (s.onLeader || s.readOnly) && !isReadKind(class.Kind) {
@@ -205,7 +204,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	if s.unresolved != nil || s.batchHasUnresolved() {
 		s.saveUnresolved()
 	}
-	// In a transaction only behind the function itself: before the first query of one its level may be set.
+	// In a transaction, check the sentinel only right after a batch that may deallocate. An earlier
+	// query would prevent the client from setting the isolation level.
 	if s.sentinelPending && (s.txnStatus == wire.Idle || s.txnStatus == wire.InTx && s.batchMayDeallocate() && !class.Multi) {
 		if err := s.checkSentinel(); err != nil || s.serverConn == nil {
 			return err
@@ -229,8 +229,8 @@ func (s *session) keepOrReleaseConn(class *route.Class) error {
 	return s.releaseIfUnpinned()
 }
 
-// releaseIfUnpinned gives the connection back if it holds nothing of the session's, which is asked
-// if it is not known.
+// releaseIfUnpinned releases the connection if the session has no pins. It first checks the pins on
+// the server if they may be out of date.
 func (s *session) releaseIfUnpinned() error {
 	if s.recheckPins {
 		if err := s.refreshPins(); err != nil || s.serverConn == nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// inUse returns the bytes that the process holds of the heap and of stacks.
+// inUse returns the heap and stack bytes in use after a garbage collection.
 func inUse() uint64 {
 	runtime.GC()
 	var m runtime.MemStats
@@ -17,8 +17,9 @@ func inUse() uint64 {
 	return m.HeapInuse + m.StackInuse
 }
 
-// TestClientThatDoesNotRead asks for 100 MB and does not read it: the proxy has to
-// stop reading the server. Control: the same client then gets all of it.
+// TestClientThatDoesNotRead requests a 100 MB result and does not read it. The proxy must stop
+// reading from the server instead of buffering. As a control, the client then receives the whole
+// result.
 func TestClientThatDoesNotRead(t *testing.T) {
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -50,8 +51,8 @@ func TestClientThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// awaitStill waits until nothing moves any more: the buffers between the server
-// and the client that does not read are full.
+// awaitStill waits until the amount of unread data on conn stops growing, which means that the
+// buffers between the server and the client are full.
 func awaitStill(t *testing.T, conn net.Conn) {
 	t.Helper()
 	raw, err := conn.(*net.TCPConn).SyscallConn()
@@ -71,8 +72,7 @@ func awaitStill(t *testing.T, conn net.Conn) {
 	})
 }
 
-// TestIdleSessions reports what an idle client costs, and that all are answered
-// when they speak.
+// TestIdleSessions logs the memory per idle client, and checks that all clients are then served.
 func TestIdleSessions(t *testing.T) {
 	const clients = 500
 	p := startProxy(t, lent(t), nil)
@@ -82,7 +82,7 @@ func TestIdleSessions(t *testing.T) {
 	conns := make([]*raw, clients)
 	for i := range conns {
 		conns[i] = p.dialRaw(t, nil)
-		conns[i].Frontend = nil // its buffers are not the proxy's
+		conns[i].Frontend = nil // exclude the test client's buffers from the measurement
 	}
 	t.Logf("%d bytes for each of %d idle clients, the test's own end included", (int64(inUse())-int64(before))/clients, clients)
 	for _, r := range conns {

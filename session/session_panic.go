@@ -2,8 +2,8 @@ package session
 
 import "github.com/lsnproxy/lsnproxy/internal/clienterr"
 
-// After a panic nothing is known about the session's state. Its client gets an error instead of
-// whatever response was pending, and its server connection is destroyed.
+// errInternal ends a session after a panic, when its state is unknown. The client gets this error
+// instead of the pending response, and the server connection is discarded.
 
 var errInternal = clienterr.ErrInternal
 
@@ -43,7 +43,7 @@ func (s *session) abortAfterPanic() {
 		s.serverConn.Net.OnReady(nil)
 		_ = s.serverConn.Net.Close()
 	}
-	if s.task != nil { // it is parked, and ends the session when it finds the sockets closed
+	if s.task != nil { // the waiting task ends the session when it finds the sockets closed
 		s.terminated, s.cancelled = true, true
 		s.waker().Wake()
 		return
@@ -57,7 +57,7 @@ func (s *session) atMessageBoundary() bool {
 	switch {
 	case s.requestState == nil:
 		return true
-	case s.dedicatedTask: // replication and the console write without flush
+	case s.dedicatedTask: // replication and console sessions write directly, so midMessage is not maintained
 		return s.task == nil && s.serverConn == nil
 	case s.onShortcut():
 		return len(s.clientOut.copied) == 0 // the part of the response that the socket had no room for

@@ -46,7 +46,8 @@ func (r *raw) demandInternalError() {
 func TestPanicEndsClientWithError(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
-	// demandServerClosed checks that the server process which answered the lines has ended.
+	// demandServerClosed waits until the server process whose ID is in the response lines has
+	// exited.
 	demandServerClosed := func(t *testing.T, lines []string) {
 		row := lines[slices.IndexFunc(lines, func(l string) bool { return strings.HasPrefix(l, "DataRow") })]
 		direct := dialRaw(t, cluster.Leader().Addr(), nil)
@@ -96,7 +97,7 @@ func TestPanicEndsClientWithError(t *testing.T) {
 			demandServerClosed(t, lines)
 		},
 		"posted in the middle of a row": func(t *testing.T, p *proxy) {
-			const size = 64 << 20 // more than the sockets hold
+			const size = 64 << 20 // larger than the socket buffers
 			client := p.dialRaw(t, nil)
 			client.say(query("select repeat('x', 64 << 20)").unheard(1))
 			if _, err := io.ReadFull(client.conn, make([]byte, 1<<20)); err != nil {
@@ -122,7 +123,8 @@ func TestPanicEndsClientWithError(t *testing.T) {
 	}
 }
 
-// TestPanicInTakeOver checks that a client whose session the new proxy panics on stays with the old one.
+// TestPanicInTakeOver checks that a client stays with the old proxy if the new proxy panics while
+// restoring its session.
 func TestPanicInTakeOver(t *testing.T) {
 	t.Parallel()
 	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)

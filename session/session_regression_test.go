@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// direct opens a connection to a node, past the proxy.
+// direct opens a connection to a node, bypassing the proxy.
 func direct(t testing.TB, n *pgcluster.Node) *pgx.Conn {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), n.URL("postgres"))
@@ -23,7 +23,7 @@ func direct(t testing.TB, n *pgcluster.Node) *pgx.Conn {
 	return conn
 }
 
-// table makes an empty table on the shared leader, for the time of the test.
+// table creates an empty table on the shared leader, and drops it when the test ends.
 func table(t testing.TB, name string) {
 	t.Helper()
 	conn := direct(t, lent(t).Nodes()[0])
@@ -31,7 +31,7 @@ func table(t testing.TB, name string) {
 	t.Cleanup(func() { _, _ = conn.Exec(context.Background(), "drop table "+name) })
 }
 
-// expect takes a turn and checks the answer.
+// expect sends the messages of t and fails the test unless the response equals want.
 func (r *raw) expect(t turn, want ...string) {
 	r.t.Helper()
 	if got := r.say(t); !slices.Equal(got, want) {
@@ -39,7 +39,7 @@ func (r *raw) expect(t turn, want ...string) {
 	}
 }
 
-// tasks returns how many sessions have something to do.
+// tasks returns the number of running tasks on all loops.
 func tasks(p *proxy) (n int) {
 	for _, l := range p.engine.Stat().Loops {
 		n += l.Tasks
@@ -47,8 +47,8 @@ func tasks(p *proxy) (n int) {
 	return n
 }
 
-// beginMessage sends the first bytes of a message and waits until the session
-// has taken it up.
+// beginMessage sends the first three bytes of a message, waits until the session has started a task
+// for them, and returns the rest.
 func (p *proxy) beginMessage(r *raw, message []byte) (rest []byte) {
 	r.t.Helper()
 	eventually(r.t, "a session at rest", func() bool { return tasks(p) == 0 })
@@ -70,8 +70,8 @@ func gone(t testing.TB, app string) {
 	})
 }
 
-// TestUnnamedStatementIsNotAnothers checks that a session cannot run the unnamed
-// statement that another has left on the connection.
+// TestUnnamedStatementIsNotAnothers checks that a session cannot run the unnamed statement that
+// another session has left on the connection.
 func TestUnnamedStatementIsNotAnothers(t *testing.T) {
 	t.Parallel()
 	table(t, "unnamed")
@@ -87,8 +87,8 @@ func TestUnnamedStatementIsNotAnothers(t *testing.T) {
 	two.expect(query("select count(*) from unnamed"), "RowDescription", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
-// TestNamedStatementIsNotAnothers checks that a session cannot run a statement
-// of another by the name that it has on the server, and does no harm by trying.
+// TestNamedStatementIsNotAnothers checks that a session cannot run another session's statement by
+// its name on the server, and that the attempt does not affect the other session.
 func TestNamedStatementIsNotAnothers(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -117,8 +117,8 @@ func TestNamedStatementIsNotAnothers(t *testing.T) {
 	}
 }
 
-// TestPreparedAgainAfterAlter checks that a session which prepares a text that
-// another has prepared gets the table as it is now.
+// TestPreparedAgainAfterAlter checks that a session which prepares the same SQL as an earlier
+// session sees the table's current columns.
 func TestPreparedAgainAfterAlter(t *testing.T) {
 	t.Parallel()
 	table(t, "altered")
@@ -139,8 +139,8 @@ func TestPreparedAgainAfterAlter(t *testing.T) {
 	}
 }
 
-// TestPreparedNowIsNow checks that 'now', which is evaluated when a statement is
-// prepared, is not as old as another session's.
+// TestPreparedNowIsNow checks that the literal 'now', which is evaluated when a statement is
+// prepared, does not keep the value from another session's Parse.
 func TestPreparedNowIsNow(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -158,14 +158,14 @@ func TestPreparedNowIsNow(t *testing.T) {
 		if len(got) != 5 {
 			t.Fatalf("answered %q", got)
 		}
-		if now := strings.TrimPrefix(got[2], "DataRow "); now < before { // of one length
+		if now := strings.TrimPrefix(got[2], "DataRow "); now < before { // the strings have equal length, so they compare like numbers
 			t.Errorf("'now' is %s, but it is later than %s", now, before)
 		}
 	}
 }
 
-// TestDeallocateAllSparesOthers lets one session drop everything on a connection
-// that others have statements on.
+// TestDeallocateAllSparesOthers checks that DEALLOCATE ALL and DISCARD ALL do not break the
+// statements that other sessions have prepared on the same connection.
 func TestDeallocateAllSparesOthers(t *testing.T) {
 	t.Parallel()
 	table(t, "spared")
@@ -183,8 +183,8 @@ func TestDeallocateAllSparesOthers(t *testing.T) {
 	}
 }
 
-// TestOwnVariableInTransaction checks that the refusal to set a variable of ours
-// fails the transaction, as every error does, and only that.
+// TestOwnVariableInTransaction checks that an error from setting a proxy variable fails the
+// transaction like any other error, and keeps other session state.
 func TestOwnVariableInTransaction(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -203,8 +203,8 @@ func TestOwnVariableInTransaction(t *testing.T) {
 	pinned.expect(query("notify x, 'still here'"), "CommandComplete NOTIFY", "NotificationResponse x still here", "ReadyForQuery I")
 }
 
-// TestNotificationWithinMessage lets a notification come for a client that has
-// sent the beginning of a message.
+// TestNotificationWithinMessage checks that a notification is delivered to a client that has sent
+// only part of a message.
 func TestNotificationWithinMessage(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -213,9 +213,9 @@ func TestNotificationWithinMessage(t *testing.T) {
 	r.expect(query("listen within"), "CommandComplete LISTEN", "ReadyForQuery I")
 	rest := p.beginMessage(r, query("select 1").bytes())
 	must(t, direct(t, lent(t).Nodes()[0]), "notify within, 'x'")
-	time.Sleep(50 * time.Millisecond) // nothing tells that it has come: the session reads its client
+	time.Sleep(50 * time.Millisecond) // the arrival cannot be observed, because the session is waiting for its client
 	got := r.say(byteString(rest))
-	if at(got, 0) != "NotificationResponse within x" { // after the answer, if it was slow
+	if at(got, 0) != "NotificationResponse within x" { // a slow notification arrives after the response
 		got = append([]string{"NotificationResponse within x"}, slices.DeleteFunc(got, func(l string) bool { return l == "NotificationResponse within x" })...)
 	}
 	want := []string{"NotificationResponse within x", "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I"}
@@ -227,8 +227,8 @@ func TestNotificationWithinMessage(t *testing.T) {
 	}
 }
 
-// TestConnectionLostWithinMessage ends the connection of a transaction whose
-// client has sent the beginning of a message.
+// TestConnectionLostWithinMessage cuts the server connection of a transaction whose client has sent
+// only part of a message.
 func TestConnectionLostWithinMessage(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)

@@ -10,45 +10,46 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// requestState is what a session works with. Its loop lends it one from the first byte of a request until
-// the client is idle again, outside a transaction: most clients are idle, and without a desk they
-// need half the memory.
+// requestState holds the state that only an active session needs. The session takes one from its
+// loop's free list at the first byte of a request, and returns it when the client is idle outside a
+// transaction. Most clients are idle, and this halves their memory.
 type requestState struct {
 	ioBuffers
 	shortcut          shortcutRead
 	cycle             cycle
 	transcript        transcript
 	deferred          deferredReports
-	pendingSettings   *setting.Change  // goes in front of the batch that is about to be sent
-	requiredPos       lsn.Position     // what the read that is being placed has to show
-	footprint         route.Footprint  // the tables that it reads; zero: all of them
-	catalogID         uint64           // of the catalog before the read was classified
-	placingStatement  bool             // it is one statement's placement, not a transaction's
-	soleProxy         bool             // level auto has placed it without asking the leader
+	pendingSettings   *setting.Change  // the settings sync to send before the next batch
+	requiredPos       lsn.Position     // the position that the current read requires
+	footprint         route.Footprint  // the tables that the current read uses; the zero value means all
+	catalogID         uint64           // ID of the catalog that was current before the read was classified
+	placingStatement  bool             // the placement is for one statement, not a whole transaction
+	soleProxy         bool             // level auto placed the read without querying the leader
 	ackAfter          topology.Instant // see awaitProxyAnnounced; 0: there is nothing to wait for
-	failedSpeculation speculation      // that the read was, before it began anew
-	closeCause        error            // why the connection that is held was closed from here
+	failedSpeculation speculation      // the speculative attempt that the current read is retrying
+	closeCause        error            // why the proxy closed the held connection
 
-	cursors []*bufferedCursor // cursor.go
-	capture *capturedResponse // receives what would go to the client
+	cursors []*bufferedCursor // buffered holdable cursors (cursor_buffer.go)
+	capture *capturedResponse // if not nil, receives the response instead of the client
 
-	// While the client proves who it is:
-	pendingAuthElem *list.Element // its place in peers.strangers
-	tlsBinding      *tlsBinding   // what it is shown, on TLS
+	// These fields are used only until the client has authenticated.
+	pendingAuthElem *list.Element // the session's element in loopState.pendingAuth
+	tlsBinding      *tlsBinding   // nil without TLS
 }
 
-// deferredReports is what the client is to be told of its settings before it is told that the batch is over.
+// deferredReports holds parameter changes that are reported to the client just before
+// ReadyForQuery.
 type deferredReports struct {
 	messages []byte
-	params   map[string]string // parameters that it may have to be told of, as it was told them last
+	params   map[string]string // parameters that may have changed, with the values last sent to the client
 }
 
 func (l *deferredReports) hasAny() bool { return l.messages != nil || l.params != nil }
 
-// maxFreeRequestStates is how many a loop keeps.
+// maxFreeRequestStates is the maximum length of a loop's free list of request states.
 const maxFreeRequestStates = 64
 
-// acquireRequestState gives the session a desk, if it has none.
+// acquireRequestState gives the session a requestState if it has none.
 func (s *session) acquireRequestState() {
 	if s.requestState != nil {
 		return
@@ -61,7 +62,8 @@ func (s *session) acquireRequestState() {
 	s.requestState = new(requestState)
 }
 
-// releaseRequestStateIfIdle gives it back, if nothing lies there that is still needed.
+// releaseRequestStateIfIdle clears the requestState and returns it to the loop, unless the session
+// still needs it.
 func (s *session) releaseRequestStateIfIdle() {
 	rs := s.requestState
 	if rs == nil {
@@ -76,7 +78,8 @@ func (s *session) releaseRequestStateIfIdle() {
 	s.releaseRequestState()
 }
 
-// releaseRequestState gives back a desk that is clear.
+// releaseRequestState returns the requestState, which must already be cleared, to the loop's free
+// list.
 func (s *session) releaseRequestState() {
 	if ls := s.loopState; len(ls.freeRequestStates) < maxFreeRequestStates {
 		ls.freeRequestStates = append(ls.freeRequestStates, s.requestState)
@@ -84,7 +87,8 @@ func (s *session) releaseRequestState() {
 	s.requestState = nil
 }
 
-// hasPendingData reports whether something is on its way, or to be told, or a cursor is buffered.
+// hasPendingData reports whether rs holds buffered input or output, deferred reports, or a buffered
+// cursor.
 func (rs *requestState) hasPendingData() bool {
 	return rs.clientIn.Attached() || rs.clientBytesToSkip > 0 || rs.serverOutBuf != nil || len(rs.clientOut.copied) > 0 || rs.deferred.hasAny() || len(rs.cursors) > 0
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// What is no read goes to the leader only, and in a cluster of proxies only under a write lease
-// (Mandate). Without either it is held for a while, and then refused with SQLSTATE 57P03. The
-// connection stays with the session until the transaction ends.
+// A batch that is not a read runs only on the leader and, in a cluster of proxies, only under a
+// write lease (Mandate). Without a leader or a lease, the batch waits for up to LeaderWait and then
+// fails with SQLSTATE 57P03. The session holds the connection until the transaction ends.
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// serveNextBatch reads one batch and sees it answered.
+// serveNextBatch reads one batch from the client and serves it.
 func (s *session) serveNextBatch() error {
 	if s.cycle.steps == nil {
 		s.cycle.steps = s.loopState.getStepSlice()
@@ -32,7 +32,7 @@ func (s *session) serveNextBatch() error {
 		s.resetAndReleaseConn()
 		return err
 	}
-	if len(s.cycle.steps) == 0 && !b.complete && b.size > 0 { // only what belongs to no request
+	if len(s.cycle.steps) == 0 && !b.complete && b.size > 0 { // the input held only messages that are ignored
 		s.clientIn.Consume(b.size)
 		return nil
 	}
@@ -61,7 +61,8 @@ func (s *session) serveNextBatch() error {
 	return err
 }
 
-// beginServing waits until the client may be served, and has it go by the present configuration.
+// beginServing waits at the pause barrier and, outside a transaction, switches the session to the
+// current configuration.
 func (s *session) beginServing() error {
 	s.startRequestTimer()
 	err := s.enterBarrier(s.connSpec.login.Database, s.serverConn == nil && (s.txnStatus == wire.Idle || s.optimistic))
@@ -71,8 +72,8 @@ func (s *session) beginServing() error {
 	return err
 }
 
-// failBatch answers the batch with an error of ours and puts the transaction, if one
-// is open, into the state that an error leaves it in.
+// failBatch responds to the batch with an error from the proxy. An open transaction becomes a
+// failed one, as after any error.
 func (s *session) failBatch(e *wire.Error) error {
 	s.logClientError(e)
 	if s.txnStatus == wire.InTx && !s.txnLost {
@@ -91,7 +92,7 @@ func (s *session) failBatch(e *wire.Error) error {
 	return nil
 }
 
-// forceTxnFailure makes the transaction on the held connection a failed one.
+// forceTxnFailure puts the open transaction into the failed state.
 func (s *session) forceTxnFailure() {
 	if s.serverConn == nil {
 		s.txnLost, s.txnStatus = !s.optimistic, wire.Failed
@@ -99,7 +100,7 @@ func (s *session) forceTxnFailure() {
 	}
 	err := s.queryQuietly(func() error {
 		s.ensureServerOut()
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName) // which leaves nothing behind
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName) // describing a missing statement fails without side effects
 		s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S'})
 		err := s.sendSyncAndWait()
 		s.txnStatus = s.cycle.internalStatus
@@ -111,7 +112,8 @@ func (s *session) forceTxnFailure() {
 	}
 }
 
-// dispatchBatch sends a batch where it belongs.
+// dispatchBatch chooses how to serve a batch: on the held connection, locally, as a read, or on the
+// leader.
 func (s *session) dispatchBatch(b *batch) error {
 	if s.txnLostErr != nil && b.class.Kind != route.Rollback {
 		return s.reportLostTxn(b)
@@ -167,13 +169,13 @@ func (s *session) dispatchBatch(b *batch) error {
 	}
 }
 
-// needsNoServer reports whether serveLocally can answer a batch.
+// needsNoServer reports whether serveLocally can respond to a batch.
 func (s *session) needsNoServer(b *batch) bool {
-	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0) // what follows a Parse is in one transaction with it
+	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0) // an open batch with a Parse shares a transaction with the messages that follow
 }
 
-// needsConnBriefly reports whether the batch leaves nothing that the session would keep its
-// connection for, whatever comes of it: it prepares or describes statements.
+// needsConnBriefly reports whether the batch only prepares or describes statements, so that its
+// connection is released after one response, whatever the outcome.
 func (s *session) needsConnBriefly(b *batch) bool {
 	return b.complete && !s.cycle.hasBind && b.class.Prepared == route.PreparedNone && s.poolMode != ModeSession
 }
@@ -184,7 +186,7 @@ func (s *session) mayRunOnFollower(b *batch) bool {
 		b.class.Kind == route.BeginReadOnly || b.class.SetsOnAnyServer())
 }
 
-// serveLocally answers a batch that no server has to see: a Sync, or the closing of
+// serveLocally responds to a batch that needs no server, such as a lone Sync or a Close of
 // statements.
 func (s *session) serveLocally() error {
 	for i := range s.cycle.steps {
@@ -205,10 +207,9 @@ func (s *session) serveLocally() error {
 	return s.flushToClient()
 }
 
-// reportLostTxn tells of the connection that was lost while a transaction was
-// idle on it. The transaction is over; a client that does not ask to end it is
-// held in the failed state until it does, so that the rest of it does not run
-// outside.
+// reportLostTxn sends the error for a connection that was lost while its transaction was idle.
+// Unless the batch is a COMMIT, the transaction stays failed until the client ends it, so that its
+// remaining statements do not run outside a transaction.
 func (s *session) reportLostTxn(b *batch) error {
 	e := s.txnLostErr
 	s.txnLostErr = nil
@@ -220,9 +221,10 @@ func (s *session) reportLostTxn(b *batch) error {
 	return s.sendErrorAndReady(e, status)
 }
 
-// resumeLostTxn carries on a transaction whose connection was lost: a failed
-// one on another connection, so that PostgreSQL itself answers what may be said
-// in it. That one may be lost, too: a server that goes takes all with it.
+// resumeLostTxn runs a batch of a transaction whose connection was lost. It recreates a failed
+// transaction on another connection, so that PostgreSQL itself produces the responses. It retries
+// for up to LeaderWait, because a server that went down has closed the other pooled connections
+// too.
 func (s *session) resumeLostTxn(b *batch) error {
 	s.txnLostErr = nil
 	for deadline := time.Now().Add(s.srv.options().LeaderWait); s.txnLost; {
@@ -236,8 +238,8 @@ func (s *session) resumeLostTxn(b *batch) error {
 	return s.finishBatch(b, s.runBatch(b, false))
 }
 
-// recreateFailedTxn begins a transaction on the leader and makes it a failed one. If the connection
-// is lost over that, the session stays aborted.
+// recreateFailedTxn begins a transaction on the leader and makes it fail. If the new connection is
+// lost too, s.txnLost stays set.
 func (s *session) recreateFailedTxn(b *batch) error {
 	if s.readOnly {
 		return s.beginFailedTxnOnFollower(b)
@@ -246,7 +248,7 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	if err != nil {
 		return err
 	}
-	if b.class.Chain || b.class.Multi { // it goes on behind the end of the transaction
+	if b.class.Chain || b.class.Multi { // the batch continues after the transaction ends
 		if err := s.checkForLostWrites(); err != nil {
 			group.Release(conn)
 			return err
@@ -258,12 +260,12 @@ func (s *session) recreateFailedTxn(b *batch) error {
 	return s.beginFailedTxn(s.syncSettings(b))
 }
 
-// beginFailedTxn begins a transaction on the held connection and makes it fail. err is the result of
-// aligning the connection.
+// beginFailedTxn begins a transaction on the held connection and makes it fail. err is the result
+// of the connection's settings sync.
 func (s *session) beginFailedTxn(err error) error {
 	if err == nil {
 		err = s.queryQuietly(func() error {
-			if s.pendingSettings != nil { // it cannot run in the failed transaction
+			if s.pendingSettings != nil { // the settings sync cannot run in a failed transaction
 				s.ensureServerOut()
 				s.queuePendingSettings(false)
 			}
@@ -283,8 +285,8 @@ func (s *session) beginFailedTxn(err error) error {
 	return nil
 }
 
-// rollBackFailedFollowerTxn ends a failed transaction on a follower, to be followed by another one on
-// the leader.
+// rollBackFailedFollowerTxn rolls back a failed transaction on a follower and marks it as lost, so
+// that it is recreated on the leader.
 func (s *session) rollBackFailedFollowerTxn() {
 	err := s.queryQuietly(func() error {
 		_, err := s.queryValue("ROLLBACK")
@@ -298,11 +300,10 @@ func (s *session) rollBackFailedFollowerTxn() {
 	s.txnLost = true
 }
 
-// errTxnAborted answers in a transaction that is lost for good.
+// errTxnAborted is the response in a lost transaction that cannot be recreated.
 var errTxnAborted = wire.Error{Code: sqlstate.InFailedTransaction, Message: "current transaction is aborted, commands ignored until end of transaction block"}
 
-// serveOnHeldConn runs a batch on the connection that the transaction or the session
-// holds.
+// serveOnHeldConn runs a batch on the connection that the session holds for a transaction or a pin.
 func (s *session) serveOnHeldConn(b *batch) error {
 	s.serverConn.Net.OnReady(nil)
 	entryText, onFollower := "", !s.onLeader && !s.readOnly
@@ -322,7 +323,7 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	s.cycle.endsWithProxySync, s.cycle.forwardParams, s.cycle.awaitingSync = partial, partial, !b.complete
 	s.recordRoute(b, placement.WhyConnectionHeld)
 	if s.txnStatus == wire.Idle && (s.onLeader || s.readOnly) {
-		if err := s.syncSettings(b); err != nil { // behind a RESET
+		if err := s.syncSettings(b); err != nil { // needed after a RESET
 			return s.finishBatch(b, err)
 		}
 	}
@@ -343,24 +344,24 @@ func (s *session) serveOnHeldConn(b *batch) error {
 	return err
 }
 
-// recordRoute notes that a batch which nothing was asked of a follower for runs on the held
-// connection.
+// recordRoute records, for SHOW lsnproxy.node, that a batch which was not placed as a read runs on
+// the held connection.
 func (s *session) recordRoute(b *batch, why placement.Why) {
 	if b.shownVariables == nil {
 		s.lastRoute = routeDecision{node: s.serverConn.Node, onLeader: s.onLeader, why: why, reason: b.class.Reason, level: s.policy.Level, view: s.srv.board.View()}
 	}
 }
 
-// serveWrite runs a batch on the leader, on another connection if one cannot be brought
-// in line: it may be what others had set there. So it does with a BEGIN whose connection
-// was closed while nobody used it, or is lost with it: that has done nothing.
+// serveWrite runs a batch on the leader. It retries on another connection if the settings sync
+// fails, which another session's settings may have caused. It also retries a BEGIN whose connection
+// turns out to be closed, because BEGIN has no lasting effect.
 func (s *session) serveWrite(b *batch) error {
 	s.tracksReads = true
 	beginsTxn := b.class.Kind == route.Begin
 	for attempt := 1; ; attempt++ {
 		node, err := s.holdLeaderConn(b)
 		if err == nil {
-			if err = s.checkForLostWrites(); err != nil { // there may be a new leader since
+			if err = s.checkForLostWrites(); err != nil { // the leader may have changed while the session waited
 				return err
 			}
 			s.recordRoute(b, placement.WhyNotRead)
@@ -369,7 +370,7 @@ func (s *session) serveWrite(b *batch) error {
 			err = s.runBatch(b, beginsTxn)
 		}
 		lost := beginsTxn && s.serverConn != nil && s.cycle.responseHeld && isRecoverableConnLoss(err)
-		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session is to blame, and a new connection needs no reset
+		if isSettingsSyncError(err) && s.cycle.resetsConn { // another session's state broke the reset, so this attempt does not count
 			attempt--
 		}
 		if !isSettingsSyncError(err) && !lost || s.cancelled || attempt == maxLeaderAttempts {
@@ -379,18 +380,17 @@ func (s *session) serveWrite(b *batch) error {
 		s.releaseServerOut()
 		s.discardConn()
 		s.cycle.resetsConn = false
-		if s.cycle.responseHeld { // it had been sent behind
+		if s.cycle.responseHeld { // the batch was already sent after the settings sync
 			s.cycle.resetForRetry()
 		}
 	}
 }
 
-// maxLeaderAttempts is how many connections to the leader are tried when one cannot be
-// brought in line, or is lost under a BEGIN.
+// maxLeaderAttempts is the number of leader connections that serveWrite tries for one batch.
 const maxLeaderAttempts = 3
 
-// holdLeaderConn takes a connection to the leader once that shows what the session has
-// seen, and brings it in line.
+// holdLeaderConn waits until what the session has read on followers is visible on the leader. It
+// then acquires a leader connection and syncs its settings.
 func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 	if s.readOnly {
 		return s.holdFollowerConn(b)
@@ -404,7 +404,7 @@ func (s *session) holdLeaderConn(b *batch) (node int, err error) {
 		if err != nil {
 			return node, err
 		}
-		if s.epoch != epoch { // there is another one since
+		if s.epoch != epoch { // the leader changed during the wait
 			group.Release(conn)
 			continue
 		}

@@ -5,8 +5,8 @@ import (
 	"unsafe"
 )
 
-// TestSize: the allocator has blocks of 704 bytes, of which it needs 8 itself. The next are larger
-// by 64, for each idle client.
+// TestSize checks that a session fits the allocator's 704-byte size class, including its 8-byte
+// header. The next size class would cost 64 more bytes per idle client.
 func TestSize(t *testing.T) {
 	if size := unsafe.Sizeof(session{}); size > 696 {
 		t.Errorf("a session has %d bytes: what only a busy one needs belongs on its desk", size)

@@ -133,8 +133,8 @@ func TestRawProtocol(t *testing.T) {
 	}
 }
 
-// TestToken checks that a write's token comes before its ReadyForQuery, and that
-// SHOW tells one that covers it.
+// TestToken checks that a write's token arrives before its ReadyForQuery, and that SHOW
+// lsnproxy.token returns a token that covers the write.
 func TestToken(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -153,7 +153,8 @@ func TestToken(t *testing.T) {
 		pgtest.Must(t, err)
 		most, err := lsn.Parse(end)
 		pgtest.Must(t, err)
-		// SHOW is a read, and servers write by themselves now and then.
+		// The shown token may be later: SHOW counts as a read, and servers write WAL in the
+		// background.
 		if shown.System != told.System || shown.Timeline != told.Timeline || shown.LSN < told.LSN || shown.LSN > most {
 			t.Errorf("told %q, shown %q, and the log ends at %s", token, text, end)
 		}

@@ -13,42 +13,42 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// consistencyState are what the session's reads may miss, and what they must not.
+// consistencyState holds the session's read policy and what its later reads must see.
 type consistencyState struct {
-	policy           *placement.Policy     // of the present batch; like the others shared, never changed
-	config           *activeConfig         // that the session goes by
-	basePolicy       *placement.Policy     // what the session began with
-	startupVariables []variable.Assignment // what its client has asked for at the login
-	sessionPolicy    *placement.Policy     // what it has made of both
-	txnScope         txnPolicyScope        // what its transaction has made of that
+	policy           *placement.Policy     // policy of the current batch; all policies here are shared and immutable
+	config           *activeConfig         // the configuration that the session currently uses
+	basePolicy       *placement.Policy     // the configured policy with startupVariables applied
+	startupVariables []variable.Assignment // proxy variables from the client's startup packet
+	sessionPolicy    *placement.Policy     // basePolicy with the session's SET commands applied
+	txnScope         txnPolicyScope        // policy overrides of the current transaction
 
-	tokenState         memory.Memory       // what the session has written and seen
-	lastCommit         commitRecord        // the last write
-	followerRead       memory.FollowerRead // the last read on a follower since the session was on the leader
-	readConflicted     bool                // a follower has cancelled the present read for its replay's sake, now or before
-	tracksReads        bool                // later reads must not see less than the present one
-	followerSeed       uint32              // which follower is its own: see placement.Ask
-	rebalanceCheckedAt topology.Instant    // when it was last looked whether the follower it stays on is its own
+	tokenState         memory.Memory       // the token, which covers the session's writes and reads
+	lastCommit         commitRecord        // the session's last commit
+	followerRead       memory.FollowerRead // the last read on a follower since the session last used the leader
+	readConflicted     bool                // the current read has been cancelled by a recovery conflict, now or in an earlier run
+	tracksReads        bool                // later reads must see at least what the current read sees
+	followerSeed       uint32              // selects the session's preferred follower; see placement.Ask
+	rebalanceCheckedAt topology.Instant    // when the session last checked whether to return to its preferred follower
 }
 
-// completeToken makes the session's token cover everything that it has seen, and has written
-// without asking for the position, so that another node can be held to it. false: it cannot
-// be told, or not in time.
+// completeToken advances the session's token to cover its reads and writes whose LSNs are not known
+// yet, waiting for samples if necessary. It returns false if the LSNs cannot be determined by the
+// deadline.
 func (s *session) completeToken(deadline time.Time) bool {
 	m := &s.tokenState
 	return m.IsResolved() ||
 		s.awaitView(lagwatch.Need{Leader: true, Node: m.PendingNode(), Next: true}, m.ResolvableFunc(), deadline) && m.ResolvePending(s.srv.board.View(), s.reportsTokens())
 }
 
-// reportsTokens reports whether the client is told tokens.
+// reportsTokens reports whether tokens are sent to the client.
 func (s *session) reportsTokens() bool { return s.policy.Delivery != placement.DeliverOff }
 
-// checkForLostWrites tells the session, once, when something that it has written or seen is
-// not in the leader's history: a failover has lost it (LS001). Of a write whose position was
-// never learnt it says that nobody knows (LS003).
+// checkForLostWrites reports, once, that a failover has lost something that the session wrote or
+// read (LS001). If the LSN of a write was never learned, it reports that the write's status is
+// unknown (LS003).
 func (s *session) checkForLostWrites() error { return s.checkForLostWritesIn(s.srv.board.View()) }
 
-// checkForLostWritesIn is checkForLostWrites for who goes on by a certain view.
+// checkForLostWritesIn is checkForLostWrites with a given View.
 func (s *session) checkForLostWritesIn(v *topology.View) error {
 	var e *wire.Error
 	switch fate, at := s.tokenState.CheckLoss(v, s.reportsTokens()); fate {
@@ -64,18 +64,19 @@ func (s *session) checkForLostWritesIn(v *topology.View) error {
 	return s.reportLostWrite(e)
 }
 
-// reportLostWrite tells of a write that may be lost, in the way that the policy asks for:
-// by an error, which the statement ends in, or by a notice.
+// reportLostWrite returns e if the policy demands an error for lost writes. Otherwise it sends e as
+// a warning.
 func (s *session) reportLostWrite(e *wire.Error) error {
 	if s.policy.Lost == placement.LostError {
 		return e
 	}
 	e.Severity = "WARNING"
 	s.clientOut.appendMessage(s.serverConn, e.AppendNotice)
-	return s.flushToClient() // what is kept back may be dropped
+	return s.flushToClient() // flush now, because held-back output is dropped on a retry
 }
 
-// lostWriteError tells of a write that is not in the leader's history.
+// lostWriteError returns the error for a write whose position is not in the leader's timeline
+// history.
 func lostWriteError(at lsn.Position) *wire.Error {
 	return &wire.Error{
 		Code: sqlstate.WriteLost, Message: "a write of this session may have been lost in a failover",
@@ -84,9 +85,9 @@ func lostWriteError(at lsn.Position) *wire.Error {
 	}
 }
 
-// writeStatusUnknownError tells of a write of which it is not known whether it is in the
-// leader's history. With inline delivery that is so if the leader went between the
-// commit and the question for its position.
+// writeStatusUnknownError returns the error for a write that may or may not have survived a
+// failover. With inline delivery, that happens only if the leader failed between the commit and the
+// query for its LSN.
 func writeStatusUnknownError(d placement.Delivery) *wire.Error {
 	hint := ""
 	if d != placement.DeliverInline {

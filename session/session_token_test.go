@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/topology"
 )
 
-// TestDelivery: how a client gets its token, and that it costs no question when
-// nobody needs it.
+// TestDelivery checks when a client receives its token in each delivery mode, and that only inline
+// delivery queries the LSN after a write.
 func TestDelivery(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -26,7 +26,7 @@ func TestDelivery(t *testing.T) {
 	awaitFollower(t, warm, "select * from delivered")
 	for _, c := range []struct {
 		delivery           string
-		write, read, again bool // is the token told with the answer to it
+		write, read, again bool // whether the response to that statement includes the token
 	}{
 		{"inline", true, false, false},
 		{"lazy", false, true, false},
@@ -100,8 +100,8 @@ func TestDelivery(t *testing.T) {
 	}
 }
 
-// TestReadYourWritesLazily is promises 1 and 2 with tokens that are learnt only
-// when a read needs them.
+// TestReadYourWritesLazily checks read-your-writes and monotonic reads with lazy delivery, where a
+// commit's LSN is determined only when a read needs it.
 func TestReadYourWritesLazily(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 2, ApplyDelay: 50 * time.Millisecond})
@@ -113,22 +113,22 @@ func TestReadYourWritesLazily(t *testing.T) {
 	}
 }
 
-// sampled waits for a sample of the leader that begins now.
+// sampled waits for a sample of the leader that began after the call.
 func (p *proxy) sampled(t *testing.T) {
 	t.Helper()
 	since := topology.Now()
 	eventually(t, "a sample of the leader", func() bool { return p.board.View().Nodes[0].Sampled >= since })
 }
 
-// TestLazyFate: what becomes of commits whose positions nobody had asked for when
-// the leader went.
+// TestLazyFate checks how a failover is reported for commits whose LSNs had not been queried: as
+// lost, as unknown, or not at all if they survived.
 func TestLazyFate(t *testing.T) {
 	t.Parallel()
 	t.Run("lost", func(t *testing.T) {
 		c, p := lossy(t, nil)
 		conn := p.at(t, "delivery=lazy")
 		must(t, conn, "insert into lossy values (1)")
-		p.sampled(t) // not for this session, but after its commit
+		p.sampled(t) // a routine sample that began after the commit
 		failOver(t, c, p)
 		if got := errorCode(t, conn, "select count(*) from lossy"); got != "LS001" {
 			t.Errorf("the next read: %q", got)
@@ -167,7 +167,7 @@ func TestLazyFate(t *testing.T) {
 			t.Errorf("the next read: %q", got)
 		}
 		for _, conn := range []*pgx.Conn{conn, noticed} {
-			if n := count(t, conn, "select count(*) from lossy"); n != 0 { // told once
+			if n := count(t, conn, "select count(*) from lossy"); n != 0 { // the error is reported only once
 				t.Errorf("%d rows", n)
 			}
 		}
@@ -177,8 +177,8 @@ func TestLazyFate(t *testing.T) {
 	})
 }
 
-// TestTokenAtPageEnd: where the log ends with a page, the position that the session asks for
-// behind its commit is the one that followers reach.
+// TestTokenAtPageEnd checks that if the WAL ends at a page boundary, the session's token is an LSN
+// that followers reach.
 func TestTokenAtPageEnd(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -191,7 +191,7 @@ func TestTokenAtPageEnd(t *testing.T) {
 	must(t, conn, "create table paged(i int)", "insert into paged values (1)")
 	awaitFollower(t, conn, "select count(*) from paged")
 	eventually(t, "a token at the beginning of a segment", func() bool {
-		must(t, conn, "select pg_switch_wal()") // unless somebody writes behind it
+		must(t, conn, "select pg_switch_wal()") // repeated if other WAL is written right after the switch
 		return strings.HasSuffix(conn.PgConn().ParameterStatus("lsnproxy.token"), "000000")
 	})
 	begun := time.Now()

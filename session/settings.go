@@ -13,36 +13,36 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A session's settings go with it from connection to connection. What they are
-// is asked once the session is idle after a statement that may have changed
-// them: then SET and ROLLBACK have had their say. A connection that was last used
-// with other settings is brought in line in front of the next statement.
+// A session's settings follow it from connection to connection. After a statement that may have
+// changed them, their values are queried once the session is idle, when SET and ROLLBACK have taken
+// effect. A connection that was last used with other settings is synced before the next statement.
 //
-// What a session has set is asked, not guessed from the text: route says which settings a
-// statement may change (its own SET, set_config, the functions that it calls), and one question
-// behind the batch asks for their values. What servers report unasked needs no question, and a
-// setting that equals what the client was told at its login is not carried.
+// Values are queried from the server, not inferred from the SQL text. Package route says which
+// settings a statement may change (by SET, set_config, or the functions that it calls), and one
+// follow-up query fetches their values. Parameters that the server reports by ParameterStatus need
+// no query. A setting that still has its value from the login is not stored.
 
-// clientSettings are the settings that a session takes along from connection to connection.
+// clientSettings holds the settings that a session applies to each connection that it uses.
 type clientSettings struct {
-	settings            *backend.Settings // as of when the session was last idle
+	settings            *backend.Settings // the settings as of the last time that the session was idle
 	syntax              sqlSyntax
-	defaultSerializable bool              // transactions are by default: no follower takes them
-	reportedParams      map[string]string // the parameters that the client was last told otherwise than its settings have them by default; names in lower case
-	dirtySettings       string            // settings whose values are to be asked once the session is idle
-	parseContext        string            // the settings that prepared statements depend on
-	searchPath          string            // search_path among them
+	defaultSerializable bool              // default_transaction_isolation is serializable, which followers do not support
+	reportedParams      map[string]string // last reported values that differ from the session's defaults, by lower-case name
+	dirtySettings       string            // space-separated names of settings to query once the session is idle
+	parseContext        string            // key of the settings that affect how statements are parsed
+	searchPath          string            // the value of search_path
 }
 
-// recordParameterStatus notes a parameter that the server has reported to the client, in the place
-// where it would stand on a direct connection.
+// recordParameterStatus records a ParameterStatus that the client receives at the same point as on
+// a direct connection.
 func (s *session) recordParameterStatus(name, value string) {
 	s.syntax.applyParameter(name, value)
 	s.setReportedParam(strings.ToLower(name), value)
 	s.cycle.paramReported = true
 }
 
-// setReportedParam notes what the client has been told of a parameter, or is about to be.
+// setReportedParam records the value of a parameter that has been, or is about to be, reported to
+// the client.
 func (s *clientSettings) setReportedParam(name, value string) {
 	if base, known := s.settings.Base(name); known && base == value {
 		delete(s.reportedParams, name)
@@ -54,7 +54,8 @@ func (s *clientSettings) setReportedParam(name, value string) {
 	s.reportedParams[name] = value
 }
 
-// reportedParam returns what the client was last told of a setting that servers report.
+// reportedParam returns the value of a parameter that was last reported to the client. reported is
+// false if servers do not report the parameter.
 func (s *clientSettings) reportedParam(name string) (value string, reported bool) {
 	if value, reported = s.reportedParams[name]; reported {
 		return value, true
@@ -65,7 +66,8 @@ func (s *clientSettings) reportedParam(name string) (value string, reported bool
 	return s.settings.Base(name)
 }
 
-// reportedParamNames are the names of all that it was told.
+// reportedParamNames returns the sorted names of all parameters that have been reported to the
+// client.
 func (s *clientSettings) reportedParamNames() []string {
 	names := slices.Collect(maps.Keys(s.settings.Begun))
 	for name := range s.reportedParams {
@@ -77,8 +79,8 @@ func (s *clientSettings) reportedParamNames() []string {
 	return names
 }
 
-// defaultDiffers reports whether RESET on the held connection makes something else of a setting than
-// it does for the session.
+// defaultDiffers reports whether RESET on the held connection would give the setting a value other
+// than the session's default.
 func (s *session) defaultDiffers(name string) bool {
 	base, known := s.settings.Base(name)
 	if !known {
@@ -88,13 +90,14 @@ func (s *session) defaultDiffers(name string) bool {
 	return !known || value != base
 }
 
-// mayChangeSettings reports whether the cycle may leave the session with other settings.
+// mayChangeSettings reports whether the session's settings may have changed by the end of the
+// cycle.
 func (s *session) mayChangeSettings() bool {
 	return s.dirtySettings != "" || s.cycle.class.Sets != "" || s.cycle.paramReported
 }
 
-// settingsToQueryAfter returns what is to be asked behind a batch that leaves the session
-// idle, if nothing has to be known of its outcome first.
+// settingsToQueryAfter returns the settings whose query can be sent together with the batch. It
+// returns nil unless the batch is certain to leave the session idle.
 func (s *session) settingsToQueryAfter(b *batch) []string {
 	sets := s.settingsToQueryNow(b.class.Sets)
 	if !b.complete || s.dirtySettings == "" && sets == "" || s.unnamedTooLong || !s.endsIdle(&b.class) {
@@ -103,14 +106,14 @@ func (s *session) settingsToQueryAfter(b *batch) []string {
 	return s.unreportedSettings(route.Union(s.dirtySettings, sets))
 }
 
-// isStandaloneSet reports whether a statement of this class, if it succeeds, has surely
-// set what is to be asked: what a SET that fails leads to is not looked at.
+// isStandaloneSet reports whether the batch is a single SET outside a transaction. If it succeeds,
+// the settings to query are known to have been set; if it fails, the query's result is ignored.
 func (s *session) isStandaloneSet(class *route.Class) bool {
 	return s.txnStatus == wire.Idle && s.cycle.hasBind && s.cycle.hasExecute && s.dirtySettings == "" && class.Reason == route.ReasonSetting && class.Reset == route.ResetNone
 }
 
-// endsIdle reports whether the session will surely be idle after a statement of
-// this class, and the server ready for a question of ours.
+// endsIdle reports whether a statement of this class is certain to leave the session outside a
+// transaction, with the server ready for an internal query.
 func (t *txnState) endsIdle(class *route.Class) bool {
 	if class.CopyIn || class.Multi || class.Chain {
 		return false
@@ -121,12 +124,12 @@ func (t *txnState) endsIdle(class *route.Class) bool {
 	return class.Kind == route.Commit || class.Kind == route.Rollback
 }
 
-// unreportedSettings returns the names, of those that were touched, whose values the server
-// does not report unasked.
+// unreportedSettings returns the settings in dirty whose values must be queried, because
+// ParameterStatus messages do not provide them reliably.
 func (s *session) unreportedSettings(dirty string) []string {
 	var names []string
 	for name := range strings.FieldsSeq(dirty) {
-		if name == route.AllSettings || name == route.AnySetting { // what is not set any more is not listed
+		if name == route.AllSettings || name == route.AnySetting { // the server does not list settings that were reset, so name them
 			names = append(append(names, slices.Collect(maps.Keys(s.serverConn.Set))...), slices.Collect(maps.Keys(s.settings.Values))...)
 			if s.sessionPolicy != s.basePolicy {
 				for _, own := range variable.Names {
@@ -143,16 +146,17 @@ func (s *session) unreportedSettings(dirty string) []string {
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
 		value, reported := s.reportedParam(name)
-		return reported && setting.IsASCII(value) && !s.defaultDiffers(name) // else SET and RESET may come to the same there
+		return reported && setting.IsASCII(value) && !s.defaultDiffers(name) // if the defaults differ, the reported value cannot tell SET from RESET
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
 }
 
-// queueSettingsQuery asks for the values of settings, which set says are known to have been set.
+// queueSettingsQuery queues a query for the values of the named settings. set is true if they are
+// known to have been set.
 func (s *session) queueSettingsQuery(names []string, set bool) {
 	sql := setting.ValuesQuery(names, set)
-	if !s.onLeader { // which may not take the session's own default
+	if !s.onLeader { // a follower would reject a default isolation level of serializable
 		sql = "BEGIN ISOLATION LEVEL READ COMMITTED; " + sql + "; COMMIT"
 	}
 	s.serverOut = wire.AppendQuery(s.serverOut, sql)
@@ -160,7 +164,8 @@ func (s *session) queueSettingsQuery(names []string, set bool) {
 	s.cycle.nextUnsent = len(s.cycle.steps)
 }
 
-// refreshSettings finds out, once the session is idle, which settings it has now.
+// refreshSettings updates the session's settings after a batch, querying the server if necessary.
+// Inside a transaction it only records which settings are dirty.
 func (s *session) refreshSettings() error {
 	c := &s.cycle
 	s.dirtySettings = route.Union(s.dirtySettings, s.settingsToQueryNow(c.class.Sets))
@@ -169,10 +174,10 @@ func (s *session) refreshSettings() error {
 	}
 	if s.isFailedSet() {
 		c.settingsRow, s.dirtySettings = nil, ""
-		s.storeQueriedSettings(func(string) bool { return false }) // what the server has reported on the way
+		s.storeQueriedSettings(func(string) bool { return false }) // store only the parameters that the server has reported
 		return nil
 	}
-	if c.failed && c.stmtCompleted { // it was taken to be set
+	if c.failed && c.stmtCompleted { // the query assumed that the SET succeeded
 		c.settingsRow = nil
 	}
 	for attempt := 0; ; attempt++ {
@@ -183,7 +188,7 @@ func (s *session) refreshSettings() error {
 			return nil
 		}
 		if attempt == 2 || s.unnamedTooLong {
-			s.setPins(s.pins | route.PinSetting) // they cannot be told: they stay where they are
+			s.setPins(s.pins | route.PinSetting) // the values cannot be queried, so keep the connection that has them
 			s.dirtySettings = ""
 			return nil
 		}
@@ -195,15 +200,16 @@ func (s *session) refreshSettings() error {
 	}
 }
 
-// isFailedSet reports whether the batch was one SET that failed: then nothing has
-// changed, and its name may be one that cannot be set.
+// isFailedSet reports whether the batch was a single SET that failed. Then no setting has changed,
+// and the name may be invalid.
 func (s *session) isFailedSet() bool {
 	c := &s.cycle
 	return s.txnStatus == wire.Idle && c.hasExecute && c.failedWithoutEffect() && !c.class.Multi && c.class.Reason == route.ReasonSetting
 }
 
-// resetMatcher returns whether a setting is known to be back at the connection's own
-// default. What a custom setting is then, the server has to tell.
+// resetMatcher returns a function that reports whether the batch is known to have reset a setting
+// to the connection's default. Custom settings do not match, unless they are startup settings;
+// their values must be queried.
 func (s *session) resetMatcher() func(name string) bool {
 	class := s.cycle.class
 	succeeded := s.txnStatus == wire.Idle && s.cycle.hasExecute && !class.Multi && !s.cycle.failed
@@ -220,8 +226,9 @@ func (s *session) resetMatcher() func(name string) bool {
 	}
 }
 
-// storeQueriedSettings makes what has been found out the session's settings, and the
-// connection's.
+// storeQueriedSettings updates the settings of the session and of the held connection from the
+// settings query's result and the reported parameters. reset reports which settings the batch has
+// reset.
 func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	values, set := maps.Clone(s.settings.Values), maps.Clone(s.serverConn.Set)
 	if values == nil {
@@ -239,14 +246,14 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	for field := range strings.FieldsSeq(string(s.cycle.settingsRow)) {
 		name, value, isSet := setting.ParseValueField(field)
 		queried[name] = true
-		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // an empty string is what RESET leaves of a custom setting
+		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // RESET leaves a custom setting as an empty string
 			isSet = false
 		}
-		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) { // another session has made it
+		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) { // another session defined this custom setting on the connection
 			isSet = false
 		}
 		switch own, ok := variable.CutPrefix(name); {
-		case ok && (own == "token" || !s.applyQueriedVariable(own, value)): // to be taken away before the connection's next use
+		case ok && (own == "token" || !s.applyQueriedVariable(own, value)): // the value must be reset before the connection's next use
 			delete(values, name)
 			set[name], needsResync = "", true
 			continue
@@ -265,7 +272,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		base, known := s.settings.Base(name)
 		_, inSession := values[name]
 		switch {
-		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name): // on the server it may be another now
+		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name): // after RESET the connection's value may differ from the session's default
 			if known && value != base {
 				s.deferParam(name)
 				s.setReportedParam(name, base)
@@ -299,7 +306,7 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 	s.dirtySettings, s.cycle.paramReported = "", false
 }
 
-// settingsInSync reports whether all that the session wants to be set on the held connection is.
+// settingsInSync reports whether the held connection has all the settings that the session needs.
 func (s *session) settingsInSync() bool {
 	for name, value := range s.wantedSettings(s.serverConn) {
 		if now, ok := s.serverConn.Set[name]; (!ok || now != value) && setting.IsSettable(name) {
@@ -309,17 +316,18 @@ func (s *session) settingsInSync() bool {
 	return true
 }
 
-// parseContextOf is what settings make of a statement.
+// parseContextOf returns a key of the settings that affect how a statement is parsed.
 func parseContextOf(settings *backend.Settings) string {
 	return setting.ParserSettingsKey(func(name string) (string, bool) {
 		if value, ok := settings.Values[name]; ok || name == "session_authorization" {
 			return value, ok
 		}
-		return settings.Base(name) // which may have been another for those who came earlier
+		return settings.Base(name) // the default may differ between sessions that logged in at different times
 	})
 }
 
-// cacheDerivedSettings keeps at hand what each statement needs to know of the settings.
+// cacheDerivedSettings caches the values that are derived from the settings and needed for every
+// statement.
 func (s *session) cacheDerivedSettings(parseContext string) {
 	s.defaultSerializable = s.settings.Values["default_transaction_isolation"] == "serializable"
 	s.searchPath = s.settings.Of("search_path")
@@ -327,10 +335,10 @@ func (s *session) cacheDerivedSettings(parseContext string) {
 	s.parseContext = unique.Make(s.connSpec.fingerprint + "\x00" + s.settings.Of("client_encoding") + "\x00" + parseContext).Value()
 }
 
-// handleSettingsChange works out anew what follows from the settings. Statements that were
-// prepared under another search_path are prepared again where they are not known,
-// under the present settings, since a server looks up their names anew for it
-// (RevalidateCachedQuery in utils/cache/plancache.c). Nothing else changes them.
+// handleSettingsChange recomputes the values derived from the settings. If search_path has changed,
+// it rebinds the session's prepared statements to the current settings, because PostgreSQL resolves
+// their names again in that case (RevalidateCachedQuery in utils/cache/plancache.c). No other
+// setting changes a prepared statement.
 func (s *session) handleSettingsChange() {
 	path := s.searchPath
 	if s.cacheDerivedSettings(parseContextOf(s.settings)); s.searchPath == path {
@@ -343,7 +351,7 @@ func (s *session) handleSettingsChange() {
 		}
 		replacement := s.db.statements.acquire(parseContext, s.settings, st.body, s.db.ChangeCount())
 		if params := st.paramDescription.Load(); params != nil {
-			replacement.paramDescription.CompareAndSwap(nil, params) // which the server does not work out anew
+			replacement.paramDescription.CompareAndSwap(nil, params) // the server keeps the original parameter types
 		}
 		s.statements[name] = replacement
 		s.db.statements.release(st)
@@ -364,9 +372,9 @@ func maySetLocalSettings(class *route.Class) bool {
 	return class.Local || class.Sets != ""
 }
 
-// currentParseContext is what a statement that is prepared now depends on. In a transaction
-// that may have settings or DDL of its own, with temporary objects, or while it is not known what the
-// session has, no other session's statement is known to be the same.
+// currentParseContext returns the parse context for a statement that is prepared now. The context
+// is private to the session if it may have local settings, uncommitted DDL, temporary objects or
+// unresolved statements.
 func (s *session) currentParseContext() string {
 	if s.hasLocalSettings || s.unresolved != nil || s.ranDDL || s.mayHaveTempObjects() {
 		return s.privateParseContext()
@@ -374,11 +382,11 @@ func (s *session) currentParseContext() string {
 	return s.parseContext
 }
 
-// privateParseContext is a meaning that no other session has.
+// privateParseContext returns a parse context that no other session has.
 func (s *session) privateParseContext() string { return s.parseContext + "\x00" + itoa(int(s.pid)) }
 
-// hasSetAll reports whether all of the settings are the session's own, and so the
-// same on every node.
+// hasSetAll reports whether the session has set all of the named settings, which then have the same
+// values on every node.
 func (s *clientSettings) hasSetAll(names string) bool {
 	for name := range strings.FieldsSeq(names) {
 		if _, ok := s.settings.Values[name]; !ok {
@@ -388,8 +396,8 @@ func (s *clientSettings) hasSetAll(names string) bool {
 	return true
 }
 
-// revertReportedParams returns what tells the client its settings again, where it has been told
-// of some that went with a connection.
+// revertReportedParams reverts the parameter changes that were reported to the client but lost with
+// a connection. It returns the ParameterStatus messages that restore the session's values.
 func (s *session) revertReportedParams() (messages []byte) {
 	s.dirtySettings = ""
 	for _, name := range s.reportedParamNames() {
@@ -404,13 +412,13 @@ func (s *session) revertReportedParams() (messages []byte) {
 	return messages
 }
 
-// deferParamIfNeeded reports whether the client is to be told of a parameter only when its batch is
-// over, because a Sync of ours has made the server report it, or a RESET that led elsewhere
-// than it does for the client, and notes what it was told last. passes says that no such
-// Sync is due now.
+// deferParamIfNeeded reports whether a ParameterStatus must be withheld until the end of the batch,
+// and if so records the value that the client has. That is necessary if the proxy's own Sync caused
+// the report (forwarded is false), or if a RESET on the connection may differ from the session's
+// default.
 func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
-	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name) // of those who have brought something all, for the sake of the order
+	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name) // with startup settings, defer all reports to keep their order
 	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok
 	}
@@ -428,8 +436,7 @@ func (s *session) deferParam(name string) {
 	s.deferred.params[name], _ = s.reportedParam(name)
 }
 
-// appendReadyForQuery appends what the client has not been told of its settings yet, and that its
-// batch is over.
+// appendReadyForQuery appends the deferred ParameterStatus messages and ReadyForQuery.
 func (s *session) appendReadyForQuery(p []byte, status byte) []byte {
 	p = append(p, s.deferred.messages...)
 	if s.deferred.params != nil {

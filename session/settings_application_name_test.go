@@ -9,9 +9,9 @@ import (
 	"time"
 )
 
-// crowdOf has more clients than the pool has connections update rows, or read on the leader,
-// for a while, and returns how many statements a second they had answered and how many
-// server connections were opened for them.
+// crowdOf runs sql in a loop on each of several clients for the given duration. bring returns each
+// client's startup parameters. The results are the statements per second and the number of server
+// connections opened.
 func crowdOf(t testing.TB, p *proxy, clients int, sql string, during time.Duration, bring func(i int) map[string]string) (rate float64, opened uint64) {
 	t.Helper()
 	count := func() (n uint64) {
@@ -30,7 +30,7 @@ func crowdOf(t testing.TB, p *proxy, clients int, sql string, during time.Durati
 	done := make(chan struct{}, clients)
 	for i, r := range all {
 		said := query(fmt.Sprintf(sql, i))
-		go func() { // ends with the time, and is waited for
+		go func() { // ends at the deadline; awaited below
 			defer func() { done <- struct{}{} }()
 			for time.Now().Before(end) {
 				if lines := r.say(said); len(lines) < 2 || strings.HasPrefix(lines[0], "Error") {
@@ -52,7 +52,8 @@ func crowdOf(t testing.TB, p *proxy, clients int, sql string, during time.Durati
 	return rate, count() - before
 }
 
-// of are what clients bring: the same, or something of their own.
+// These functions return the startup parameters of client i: the same for all clients, or different
+// for each.
 var (
 	sameName = func(int) map[string]string { return map[string]string{"application_name": "pod"} }
 	ownName  = func(i int) map[string]string { return map[string]string{"application_name": fmt.Sprintf("pod-%d", i)} }
@@ -61,8 +62,8 @@ var (
 	}
 )
 
-// TestClientsWithNamesOfTheirOwn: whatever clients bring, they share the connections that
-// there are.
+// TestClientsWithNamesOfTheirOwn checks that clients with different startup settings share the
+// pooled connections.
 func TestClientsWithNamesOfTheirOwn(t *testing.T) {
 	t.Parallel()
 	table(t, "counter")
@@ -77,9 +78,9 @@ func TestClientsWithNamesOfTheirOwn(t *testing.T) {
 	}
 }
 
-// BenchmarkNames holds clients with a name or a search_path each against clients with one
-// name, in turn, where there are connections for all and where there are not:
-// go test ./session -run '^$' -bench Names -benchtime 5x
+// BenchmarkNames compares clients that each have their own application_name or search_path with
+// clients that share one name, with and without a connection for every client. Run it with "go test
+// ./session -run '^$' -bench Names -benchtime 5x".
 func BenchmarkNames(b *testing.B) {
 	table(b, "counter")
 	onNode(b, lent(b).Nodes()[0], "insert into counter select generate_series(0, 39)", "alter table counter add primary key (a)")

@@ -11,29 +11,31 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// A custom setting is missing until somebody sets it ("Customized Options" in the
-// manual); from then on it is there until the end of the server's session, if only
-// as an empty string: PostgreSQL cannot unmake it. A session that has made one takes it
-// along. One that has not must not find it: whoever asks for one has shown that this
-// counts, and from then on a connection on which it was made is closed rather than lent
-// to a session that has not made it. Where nobody asks, nothing is closed.
+// A custom setting does not exist until it is set ("Customized Options" in the PostgreSQL manual).
+// From then on it exists until the server session ends, at least as an empty string, because
+// PostgreSQL cannot undefine it. A session that has defined one applies it to each connection. A
+// session that has not must not see it. So once a session has read a custom setting without
+// defining it, a connection that has the setting is closed rather than given to a session that
+// lacks it. If no session reads it that way, no connection is closed.
 //
-// What a trigger sets at a login (PostgreSQL 17) is the session's own from the beginning. A
-// custom setting of a trigger's cannot be asked for: so there a connection on which another
-// session has made one is closed in any case.
+// Settings made by a login trigger (PostgreSQL 17) belong to the session from the start. A
+// trigger's custom settings cannot be listed, so with login triggers a connection on which another
+// session has defined a custom setting is always closed.
 
-// maxCustomNames bounds the names of custom settings that are remembered for a database, and those
-// that other sessions may have made on a connection.
+// maxCustomNames bounds both the custom setting names remembered for a database and those that
+// other sessions may have defined on a connection.
 const maxCustomNames = 1000
 
-// customSettingReads are the custom settings that statements in a database have read. When it is full it
-// starts over: each statement records its names again before it borrows a connection.
+// customSettingReads is the set of custom settings that statements in a database have read. It is
+// safe for concurrent use. When it is full it is cleared, which is safe because each statement
+// records its names again before it acquires a connection.
 type customSettingReads struct {
 	mu             sync.RWMutex
-	readWhileUnset map[string]bool // by name: whether a session has read it without having made it
+	readWhileUnset map[string]bool // by name: whether a session has read the setting without defining it
 }
 
-// record notes that a setting is read.
+// record records a read of the named setting. unset is true if the reading session has not defined
+// it.
 func (r *customSettingReads) record(name string, unset bool) {
 	r.mu.RLock()
 	before, known := r.readWhileUnset[name]
@@ -49,8 +51,8 @@ func (r *customSettingReads) record(name string, unset bool) {
 	r.readWhileUnset[strings.Clone(name)] = r.readWhileUnset[name] || unset
 }
 
-// customSettingNames returns the custom settings that are known to be used in the database. The server
-// cannot list custom settings, so these are asked for by name after dynamic SQL.
+// customSettingNames returns the custom settings that are known to be used in the database. The
+// server cannot list custom settings, so these are queried by name after dynamic SQL.
 func (d *database) customSettingNames() []string {
 	d.customReads.mu.RLock()
 	names := slices.Collect(maps.Keys(d.customReads.readWhileUnset))
@@ -61,14 +63,15 @@ func (d *database) customSettingNames() []string {
 	return slices.DeleteFunc(names, func(name string) bool { return strings.HasPrefix(name, variable.Prefix) })
 }
 
-// recordCustomReads takes note of the custom settings that a statement reads.
+// recordCustomReads records the custom settings that a statement reads.
 func (s *session) recordCustomReads(names string) {
 	for name := range strings.FieldsSeq(names) {
 		s.db.customReads.record(name, !s.hasCustomSetting(name))
 	}
 }
 
-// hasCustomSetting reports whether the session has made a custom setting, or is about to.
+// hasCustomSetting reports whether the session has defined a custom setting, or may have done so
+// since its settings were last queried.
 func (s *clientSettings) hasCustomSetting(name string) bool {
 	if _, ok := s.settings.Values[name]; ok {
 		return true
@@ -76,13 +79,13 @@ func (s *clientSettings) hasCustomSetting(name string) bool {
 	return strings.Contains(" "+s.dirtySettings+" ", " "+name+" ")
 }
 
-// hasForeignCustomSetting reports whether the session would find a custom setting on a connection that it
-// has not made, where that counts.
+// hasForeignCustomSetting reports whether c has a custom setting that the session has not defined
+// and must not see.
 func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
 	reads := &s.db.customReads
 	reads.mu.RLock()
 	defer reads.mu.RUnlock()
-	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames // a trigger may have set it at the login, which nobody can tell
+	closesAny := c.Triggered != nil || len(c.Made) > maxCustomNames // a login trigger may have set any of them, which cannot be queried
 	if reads.readWhileUnset == nil && !closesAny {
 		return false
 	}
@@ -94,14 +97,15 @@ func (s *session) hasForeignCustomSetting(c *backend.Conn) bool {
 	return false
 }
 
-// recordCustomSettings takes note of the custom settings that a connection has.
+// recordCustomSettings adds the custom settings in c.Set to c.Made.
 func recordCustomSettings(c *backend.Conn) {
 	for name := range c.Set {
 		recordCustomSetting(c, name)
 	}
 }
 
-// recordCustomSetting notes that a setting is set on a connection, which makes it if it is a custom one.
+// recordCustomSetting adds name to c.Made if it is a custom setting, because setting it has defined
+// it on the connection.
 func recordCustomSetting(c *backend.Conn, name string) {
 	if !strings.Contains(name, ".") || c.Made[name] {
 		return
@@ -112,8 +116,9 @@ func recordCustomSetting(c *backend.Conn, name string) {
 	c.Made[name] = true
 }
 
-// recordLocalCustomSettings notes that the session has set custom settings for a transaction. What
-// they are afterwards, empty strings unless they belong to a library, is asked once.
+// recordLocalCustomSettings marks as dirty the custom settings that the session has first defined
+// with SET LOCAL. Their values after the transaction are queried once; they are empty strings
+// unless a library defines the setting.
 func (s *clientSettings) recordLocalCustomSettings(names string) {
 	for name := range strings.FieldsSeq(names) {
 		if !s.hasCustomSetting(name) {

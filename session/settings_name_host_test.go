@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// TestNameHosts: servers see where clients come from, and those who share a name and a host go
-// on to share a connection without a word about it.
+// TestNameHosts checks that application_name includes the client's address, and that clients with
+// the same name and host share a connection without a settings sync.
 func TestNameHosts(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.NameHosts, s.pool.Limits.Size = true, 1 })
@@ -33,7 +33,7 @@ func TestNameHosts(t *testing.T) {
 		}
 		return p.server.Stat().Aligned - before
 	}
-	// There may be a second connection for a moment, which a login has left.
+	// A login may briefly leave a second connection in the pool, so these checks are retried.
 	eventually(t, "two clients of one name share a connection as it is", func() bool { return aligned(same) == 0 })
 	eventually(t, "each of two names has to be set", func() bool { return aligned(other) == 10 })
 	seen(other, "stock - 127.0.0.1")

@@ -9,7 +9,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// onNode runs statements on a node itself.
+// onNode runs statements directly on a node and fails the test on an error.
 func onNode(t testing.TB, n *pgcluster.Node, sql ...string) {
 	t.Helper()
 	r := dialRaw(t, n.Addr(), nil)
@@ -20,7 +20,7 @@ func onNode(t testing.TB, n *pgcluster.Node, sql ...string) {
 	}
 }
 
-// value runs a query and returns the first column of its last row, or the error.
+// value runs a query and returns its last row, or the error.
 func (r *raw) value(sql string) string {
 	r.t.Helper()
 	got := ""
@@ -35,8 +35,7 @@ func (r *raw) value(sql string) string {
 	return got
 }
 
-// wants runs a query until a follower has served it, checking the answer each
-// time.
+// wants repeats a query until a follower has served it, and checks the result each time.
 func (r *raw) wants(sql, want string) {
 	r.t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
@@ -53,8 +52,8 @@ func (r *raw) wants(sql, want string) {
 	}
 }
 
-// TestRowSecurityOnFollowers: reads of several sessions with roles and settings of
-// their own go to followers, through few connections, and see their own rows.
+// TestRowSecurityOnFollowers checks that sessions with different roles and settings read from
+// followers over shared connections, and that each sees only its own rows.
 func TestRowSecurityOnFollowers(t *testing.T) {
 	t.Parallel()
 	onNode(t, lent(t).Nodes()[0], `drop table if exists owned`, `drop role if exists tenant`, `create role tenant`,
@@ -69,7 +68,7 @@ func TestRowSecurityOnFollowers(t *testing.T) {
 		r.hold([]turn{query("set role tenant"), query("set app.tenant = '" + tenant + "'"), query("set application_name = 'app " + tenant + "'")})
 	}
 	for range 5 {
-		if got := all.value("select count(*) from owned"); got != "3" { // its setting is the node's
+		if got := all.value("select count(*) from owned"); got != "3" { // may run on the leader, because this session has not set app.tenant
 			t.Fatalf("all of them: %s", got)
 		}
 		a.wants("select count(*) from owned", "1")
@@ -93,7 +92,8 @@ func TestRowSecurityOnFollowers(t *testing.T) {
 	a.wants("select count(*) from owned", "3")
 }
 
-// TestRoleThatIsGone: a statement never runs as somebody else than it should.
+// TestRoleThatIsGone checks that if a session's role has been dropped, its statements fail instead
+// of running as another role.
 func TestRoleThatIsGone(t *testing.T) {
 	t.Parallel()
 	leader := lent(t).Nodes()[0]
@@ -120,9 +120,8 @@ func TestRoleThatIsGone(t *testing.T) {
 	}
 }
 
-// TestDefaultsThatChange: who connects after ALTER ROLE, ALTER DATABASE and a new
-// configuration finds the new defaults; who was there before keeps his on the
-// connections that are as old as he is, of which the leader has one for him.
+// TestDefaultsThatChange checks that clients which connect after ALTER ROLE or ALTER DATABASE get
+// the new defaults, while earlier clients keep the old defaults on their older leader connections.
 func TestDefaultsThatChange(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
@@ -154,7 +153,7 @@ func TestDefaultsThatChange(t *testing.T) {
 	}
 }
 
-// TestStartupParameters: RESET returns to what the client began with.
+// TestStartupParameters checks that RESET restores the client's startup settings.
 func TestStartupParameters(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
@@ -175,7 +174,8 @@ func TestStartupParameters(t *testing.T) {
 	}
 }
 
-// TestNodesWithOtherDefaults: the client finds what it was told, wherever it reads.
+// TestNodesWithOtherDefaults checks that the parameters reported at login also apply on a follower
+// with different defaults.
 func TestNodesWithOtherDefaults(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -194,7 +194,8 @@ func TestNodesWithOtherDefaults(t *testing.T) {
 	}
 }
 
-// TestShortTimeouts: what others have set does not hit the session that follows.
+// TestShortTimeouts checks that one session's statement_timeout does not affect the next session on
+// the connection.
 func TestShortTimeouts(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -212,8 +213,8 @@ func TestShortTimeouts(t *testing.T) {
 	}
 }
 
-// TestConnectionLostWithSettings: settings made in a transaction that is lost are
-// taken back, and the client is told.
+// TestConnectionLostWithSettings checks that settings made in a lost transaction are reverted, and
+// that the client receives ParameterStatus for them.
 func TestConnectionLostWithSettings(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
@@ -230,8 +231,8 @@ func TestConnectionLostWithSettings(t *testing.T) {
 	}
 }
 
-// TestNamesOfStatementsUnderOwnSettings: what is prepared for SQL to see is prepared
-// under the session's settings, on a connection that had others.
+// TestNamesOfStatementsUnderOwnSettings checks that a statement which is prepared again for an SQL
+// EXECUTE uses the session's settings, not the connection's previous ones.
 func TestNamesOfStatementsUnderOwnSettings(t *testing.T) {
 	t.Parallel()
 	onNode(t, lent(t).Nodes()[0], "drop schema if exists named cascade", "create schema named", "create table named.t(i int)")

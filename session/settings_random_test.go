@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// settingSteps are what the random sessions do. Each shows something that settings
-// decide.
+// settingSteps are the statements that the random sessions choose from. They change settings or
+// show their effects.
 var settingSteps = []string{
 	"set work_mem = '5MB'", "set work_mem = '6MB'", "set local work_mem = '7MB'", "reset work_mem", "show work_mem", "show work_mem",
 	"set datestyle = 'German'", "set datestyle = 'SQL, DMY'", "set local datestyle = 'Postgres'", "reset datestyle", "select date '2001-02-03'",
@@ -36,14 +36,14 @@ var settingSteps = []string{
 const settingsShown = "select current_setting('timezone'), current_setting('datestyle'), current_setting('work_mem'), current_setting('search_path')," +
 	" current_setting('role'), session_user, current_setting('application_name'), current_setting('intervalstyle'), current_setting('default_transaction_isolation')"
 
-// TestRandomSettings says the same at every run.
+// TestRandomSettings runs the random settings comparison with a fixed seed.
 func TestRandomSettings(t *testing.T) {
 	t.Parallel()
 	saySettings(t, 1, 1500)
 }
 
-// saySettings drives several sessions at once, through as many connections, and each
-// also directly: what they see has to be the same.
+// saySettings runs random statements in several sessions, both through the proxy and directly, and
+// checks that the responses are equal.
 func saySettings(t *testing.T, seed uint64, statements int) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	leader := lent(t).Nodes()[0]
@@ -51,7 +51,7 @@ func saySettings(t *testing.T, seed uint64, statements int) {
 		"create function sets_random(v text) returns text language plpgsql as $$ begin return set_config('work_mem', v, false); end $$")
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 4 })
 	p.awaitFollowers(t, 2)
-	for range 4 { // which are at home on all of them: the others have to take what there is
+	for range 4 { // these clients take all home connections, so the tested sessions have none
 		p.dialRaw(t, nil)
 	}
 	type pair struct {
@@ -86,8 +86,8 @@ func saySettings(t *testing.T, seed uint64, statements int) {
 	}
 }
 
-// reportsSorted puts the reports of parameters that follow each other in order: in which a
-// server tells them is nowhere said, and another one in each version.
+// reportsSorted sorts each run of consecutive ParameterStatus lines. Their order is unspecified and
+// differs between PostgreSQL versions.
 func reportsSorted(lines []string) []string {
 	isReport := func(line string) bool { return strings.HasPrefix(line, "ParameterStatus ") }
 	for i := 0; i < len(lines); i++ {

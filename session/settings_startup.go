@@ -13,26 +13,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Clients bring settings with them when they log in: a name for each process, the
-// search_path of a tenant. Were server connections opened with these, each client would
-// need its own. So they are opened without, and what a client brings is carried from one to
-// the next like what it sets later. What RESET makes of such a setting on the server is not
-// what it is to be for the client: see startup_defaults.go and adopt.
+// Clients send settings at login, such as an application_name per process or a tenant's
+// search_path. If server connections were opened with these startup settings, each client would
+// need its own. So connections are opened without them, and the settings sync applies them like
+// settings made later. RESET on such a connection does not restore the client's startup value; see
+// settings_startup_defaults.go and storeQueriedSettings.
 //
-// What SET cannot give, or would give otherwise, is left to connections that are opened
-// with it: those of clients that bring the same.
+// Some parameters cannot be applied by SET, or would have a different effect: those that are fixed
+// once connected, switches other than -c and --, a role, and a partial DateStyle if the role or the
+// database has one. A client that sends them uses connections opened with them, and shares these
+// only with clients that send the same parameters.
 //
-// What a client brings is checked by a server, which rolls it back, and the outcome is
-// remembered by account. SET cannot give parameters that are fixed once connected, switches
-// other than -c and --, a role, and a partial DateStyle where the role or the database has one.
-// What servers report while settings are put back waits for the end of the batch (late),
-// so that the client is told what is so for itself.
+// A server validates the startup settings in a transaction that is rolled back, and the result is
+// cached per account. ParameterStatus messages that arrive while startup values are being restored
+// are deferred to the end of the batch (deferredReports), so that the client receives only its own
+// values.
 
-// splitStartupParams parts the startup parameters: what SET can give, names in lower case, from
-// what only a connection has that is opened with it.
+// splitStartupParams splits the startup parameters into the settings that SET can apply, with
+// lower-case names, and the rest, which must be sent when a connection is opened.
 func splitStartupParams(params []wire.Param) (settings map[string]string, rest []wire.Param) {
 	settings = make(map[string]string)
-	for _, p := range params { // in the order in which a server takes them (process_startup_options in utils/init/postinit.c)
+	for _, p := range params { // options come first, as on a server (process_startup_options in utils/init/postinit.c)
 		if p.Name == "options" && !parseOptionsParam(p.Value, settings) {
 			rest = append(rest, p)
 		}
@@ -51,8 +52,8 @@ func splitStartupParams(params []wire.Param) (settings map[string]string, rest [
 	return settings, rest
 }
 
-// parseOptionsParam reads the settings out of the startup parameter options. If there is anything
-// else in it, or what SET cannot give, it reports false and has read nothing.
+// parseOptionsParam adds the settings in the startup parameter "options" to settings. It returns
+// false and adds nothing if text contains other switches or a setting that SET cannot apply.
 func parseOptionsParam(text string, settings map[string]string) bool {
 	found := make(map[string]string)
 	words := variable.SplitOptions(text)
@@ -79,9 +80,9 @@ func parseOptionsParam(text string, settings map[string]string) bool {
 	return true
 }
 
-// isSettableAfterStartup reports whether SET may give a setting the value that a startup parameter
-// would. If it does not, that shows when it is tried. A role takes its rights along, and is
-// none of those that RESET ALL resets.
+// isSettableAfterStartup reports whether SET may have the same effect on a setting as a startup
+// parameter. Other exceptions are found by trySettingsOnServer. A role is excluded because it
+// changes privileges and RESET ALL does not reset it.
 func isSettableAfterStartup(name string) bool {
 	switch name {
 	case "", "role", "session_authorization", "replication":
@@ -92,28 +93,32 @@ func isSettableAfterStartup(name string) bool {
 	return setting.IsSettable(name) && strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789_.") == ""
 }
 
-// maxNameLen is how much PostgreSQL keeps of a name (NAMEDATALEN in pg_config_manual.h).
+// maxNameLen is the maximum length of a PostgreSQL identifier in bytes (NAMEDATALEN - 1 in
+// pg_config_manual.h).
 const maxNameLen = 63
 
-// isPlainApplicationName reports whether a server takes an application_name as it is.
+// isPlainApplicationName reports whether a server stores this application_name unchanged: it is
+// printable ASCII and not too long.
 func isPlainApplicationName(value string) bool {
 	return len(value) <= maxNameLen && strings.IndexFunc(value, func(r rune) bool { return r < ' ' || r > '~' }) < 0
 }
 
-// addHostToApplicationName adds the client's address to the name of its application, for pg_stat_activity. The port
-// is left out: clients of one host that share a name go on to share connections as they are.
+// addHostToApplicationName appends the client's address to application_name, for pg_stat_activity.
+// The port is omitted so that clients with the same name and host can share connections without a
+// settings sync.
 func addHostToApplicationName(settings map[string]string, address string) {
 	name := settings["application_name"]
 	if name == "" {
-		name = "app" // as PgBouncer calls it
+		name = "app" // the same default as in PgBouncer
 	}
 	suffix := " - " + address
 	settings["application_name"] = strings.ToValidUTF8(name[:min(len(name), maxNameLen-len(suffix))], "") + suffix
 }
 
-// checkStartupSettings returns the settings as SHOW tells them once a server has taken them. ok is false if
-// it does not take them by SET. The account remembers what it was told, but for the name of
-// the application, which each client may have for itself.
+// checkStartupSettings has a server validate the settings, and returns their values as SHOW prints
+// them. ok is false if SET rejects them. The result is cached in the account. A plain
+// application_name needs no check and is not part of the cache key, because it may differ for every
+// client.
 func (s *session) checkStartupSettings(a *cachedAccount, settings map[string]string) (canonical map[string]string, ok bool, err error) {
 	name, hasAppName := settings["application_name"]
 	if hasAppName = hasAppName && isPlainApplicationName(name); hasAppName {
@@ -144,12 +149,12 @@ func (s *session) checkStartupSettings(a *cachedAccount, settings map[string]str
 	return canonical, true, nil
 }
 
-// trySettingsOnServer sets what the client brings on a connection that is there, asks for it, and rolls
-// that back. nil: the server does not take it.
+// trySettingsOnServer applies the settings on a pooled connection, reads them back, and rolls back.
+// It returns a nil map if the server rejects them.
 func (s *session) trySettingsOnServer(settings map[string]string) (canonical map[string]string, err error) {
 	names := sortedKeys(settings)
 	var sql strings.Builder
-	// It begins with what the connection has begun with, as whoever has logged in.
+	// Start from the connection's initial role and settings, as a new login would.
 	sql.WriteString("BEGIN ISOLATION LEVEL READ COMMITTED; RESET SESSION AUTHORIZATION; RESET ALL")
 	for _, name := range names {
 		sql.WriteString("; SELECT pg_catalog.set_config('" + name + "', pg_catalog.convert_from(pg_catalog.decode('" +
@@ -184,8 +189,8 @@ func (s *session) trySettingsOnServer(settings map[string]string) (canonical map
 	return canonical, nil
 }
 
-// withAnyConn has use speak with a connection for this login to any node that serves, which is
-// idle afterwards.
+// withAnyConn calls use with a connection for the session's login to any usable node. use must
+// leave the connection idle. If use fails, the connection is discarded.
 func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 	s.briefUse = true
 	defer func() { s.briefUse = false }()
@@ -203,8 +208,9 @@ func (s *session) withAnyConn(use func(*backend.Conn) error) error {
 	})
 }
 
-// queryAndRollBack runs a transaction that is rolled back, and returns the last value it gave; an
-// empty one if the server refused. Nothing of the client's is under way yet.
+// queryAndRollBack runs sql, which begins a transaction, and then ROLLBACK. It returns the first
+// column of the last row, or "" if the server reported an error. It is used only during the login,
+// when no client request is in progress.
 func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, err error) {
 	var in wire.Buffer
 	in.Attach(make([]byte, 4<<10))
@@ -241,8 +247,8 @@ func (s *session) queryAndRollBack(c *backend.Conn, sql string) (value string, e
 	return value, nil
 }
 
-// differingDefaults are the settings of which RESET makes something else on the held connection than
-// it does for the session.
+// differingDefaults returns the settings for which RESET on the held connection would not restore
+// the session's default.
 func (s *session) differingDefaults() (names []string) {
 	for _, from := range [...]map[string]string{s.settings.Brought, s.settings.Begun, s.settings.Others} {
 		for name := range from {
@@ -255,7 +261,7 @@ func (s *session) differingDefaults() (names []string) {
 	return slices.Compact(names)
 }
 
-// settingsKey makes a key of settings.
+// settingsKey encodes settings as a map key.
 func settingsKey(settings map[string]string) string {
 	var b strings.Builder
 	for _, name := range sortedKeys(settings) {
@@ -286,7 +292,7 @@ func (a *cachedAccount) storeCheckedSettings(key string, canonical map[string]st
 	a.checkedSettings[key] = checkedSettings{canonical, time.Now()}
 }
 
-// loginFingerprint tells logins apart whose server connections cannot be shared.
+// loginFingerprint returns a key that is equal for logins that can share server connections.
 func loginFingerprint(user string, params []wire.Param) string {
 	params = slices.Clone(params)
 	slices.SortStableFunc(params, func(a, b wire.Param) int { return strings.Compare(a.Name, b.Name) })

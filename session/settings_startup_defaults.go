@@ -11,12 +11,14 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// On a direct connection, startup settings are the defaults that RESET returns to. On a shared
+// On a direct connection, startup settings are the defaults that RESET restores. On a shared
 // connection they are not, and no command changes a default. So a batch that reads a default, or
-// resets a setting and goes on, borrows a connection that was opened with the client's settings.
-// If the session already holds a connection, the proxy restores the value after the batch.
+// resets a setting and then runs more statements, acquires a connection that was opened with the
+// client's settings. If the session already holds a connection, the proxy restores the value after
+// the batch.
 
-// detectDefaultsUse examines the gathered batch.
+// detectDefaultsUse sets s.defaultsUse according to whether the current batch reads or resets the
+// defaults of the client's startup settings.
 func (s *session) detectDefaultsUse() {
 	s.defaultsUse = setting.IgnoresDefaults
 	startupSettings, class := s.settings.Brought, &s.cycle.class
@@ -46,22 +48,24 @@ func (s *session) requireStartupDefaults(r *pool.Request) {
 	r.Login.Params, r.Fingerprint = params, loginFingerprint(r.Login.User, params)
 }
 
-// restoreStartupDefaults restores the client's defaults of settings that the batch has reset in a transaction.
-// Outside a transaction, that waits for the next statement.
+// restoreStartupDefaults restores the client's startup values of settings that the batch has reset
+// inside a transaction. Outside a transaction, the settings sync before the next statement restores
+// them.
 func (s *session) restoreStartupDefaults() error {
 	c := &s.cycle
 	resets := c.class.Reset != route.ResetNone
 	if !resets && s.defaultsUse != setting.IgnoresDefaults && c.hasExecute && !c.failedWithoutEffect() {
-		// The class may not name what was reset, so ask for all of them once the session is idle.
+		// The class may not name the settings that were reset, so query all startup settings once
+		// the session is idle.
 		s.dirtySettings = route.Union(s.dirtySettings, strings.Join(sortedKeys(s.settings.Brought), " "))
 	}
 	if c.readyStatus != wire.InTx || !resets && s.defaultsUse == setting.IgnoresDefaults && c.class.Sets == "" || !c.hasExecute || c.failedWithoutEffect() {
 		return nil
 	}
 	names := s.differingDefaults()
-	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "") // one SET or RESET
+	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "") // the batch is a single SET or RESET
 	switch {
-	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a function can have reset something
+	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a called function can have reset a setting
 		called := strings.Fields(c.class.Sets)
 		names = slices.DeleteFunc(names, func(n string) bool {
 			return c.class.Multi || c.class.Reason == route.ReasonSetting || !slices.Contains(called, n)
@@ -78,13 +82,14 @@ func (s *session) restoreStartupDefaults() error {
 	if len(names) == 0 {
 		return nil
 	}
-	class := c.class // the cycle is replaced while the proxy asks
+	class := c.class // copied, because the internal query replaces the cycle
 	_, err := s.queryTxnStatus(func() {
 		s.cycle.forwardParams = true
 		for _, name := range names {
 			base, _ := s.settings.Base(name)
-			// The assignment must last as long as the reset. Where the session's value is its
-			// default, a lasting one is right in either case.
+			// The restored value must last as long as the reset does. If the session's value is
+			// already the default, a session-wide SET is correct for both a local and a
+			// session-wide reset.
 			sessionWide := resets || slices.Contains(strings.Fields(class.Sets), name) || !class.Local && s.settings.Of(name) == base
 			if sessionWide {
 				s.queueExtendedQuery(setting.SetSQL(name, base))
@@ -96,8 +101,8 @@ func (s *session) restoreStartupDefaults() error {
 	return err
 }
 
-// queryResetSettings returns those of names that have the connection's default. A custom setting is
-// not in pg_settings; its default is the empty string.
+// queryResetSettings returns the settings in names that currently have the connection's default. A
+// custom setting is not in pg_settings; its default is the empty string.
 func (s *session) queryResetSettings(names []string) (reset []string, err error) {
 	err = s.queryBeforeBatch(func() error {
 		list, err := s.queryValue("SELECT pg_catalog.string_agg(n, ' ') FROM pg_catalog.unnest('{" + strings.Join(names, ",") + "}'::pg_catalog.text[]) AS s(n)" +

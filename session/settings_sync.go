@@ -10,19 +10,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// A session's settings are a value that is never changed, only replaced, and a connection
-// remembers the one that it was last in line with: a comparison of pointers tells that nothing
-// has to be done. Otherwise what brings it in line goes in front of the next statement in the
-// same flight, in a transaction of its own that is begun by the extended protocol. If anything
-// in it fails, what follows is skipped or meets a failed transaction, so that no statement ever
-// runs with another session's role. Where a statement could end that transaction, or is not
-// known, the answer is waited for.
+// A session's settings are an immutable value, and each connection points to the value that it was
+// last synced with. So a pointer comparison shows that no sync is needed. Otherwise the sync
+// commands precede the next statement in the same network write, in their own transaction, which is
+// begun with the extended protocol. If a command fails, the statement is skipped or meets a failed
+// transaction, so no statement ever runs with another session's role. If the batch could end that
+// transaction, or is not yet complete, the proxy waits for the sync's response first.
 //
-// A connection that cannot be brought in line is destroyed. On a follower the read goes
-// elsewhere; on the leader another connection is tried before the client is told.
+// A connection whose sync fails is discarded. A read then moves to another node. On the leader,
+// another connection is tried before the client gets the error.
 
-// syncSettings brings the held connection in line with the session before the batch runs
-// on it, in the same flight where the batch cannot do anything if that fails.
+// syncSettings gives the held connection the session's settings before the batch runs. The commands
+// are sent together with the batch if a failure is certain to stop the batch; otherwise
+// syncSettings runs them and waits.
 func (s *session) syncSettings(b *batch) error {
 	c := s.serverConn
 	reset := s.claimConn()
@@ -56,9 +56,8 @@ func (s *session) syncSettings(b *batch) error {
 	})
 }
 
-// wantedSettings returns what has to be set on a connection so that the client finds its
-// own settings: what it has set or brought, and what the connection has begun with
-// otherwise than the session.
+// wantedSettings returns the settings that c needs for this session: those that the client has set
+// or sent at startup, and those whose default on c differs from the session's.
 func (s *session) wantedSettings(c *backend.Conn) map[string]string {
 	want, cloned := s.settings.Values, false
 	add := func(name, value, sessionValue string) {
@@ -90,8 +89,8 @@ func (s *session) wantedSettings(c *backend.Conn) map[string]string {
 	return want
 }
 
-// recordRejectedSetting notes that a server does not take a value that others have by default: its host may
-// not have the locale, say. There it stays at its own, as long as this process lives.
+// recordRejectedSetting records that a node rejects the session's default of a setting, for example
+// because its host lacks the locale. That node then uses its own default until the proxy restarts.
 func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
 	_, rest, _ := strings.Cut(serverErr.Message, `"`)
 	name, _, _ := strings.Cut(rest, `"`)
@@ -104,7 +103,7 @@ func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
 	}
 }
 
-// nodeSetting is a node and the setting of which it does not take the others' value.
+// nodeSetting identifies a setting on one node. It is the key of Server.rejectedSettings.
 type nodeSetting struct {
 	node int
 	name string

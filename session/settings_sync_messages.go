@@ -8,27 +8,29 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// beginSettingsTxn begins a transaction by the extended protocol. If that fails the server
-// skips all that follows, and if one of the queries behind it fails, what follows
-// them meets a failed transaction: so a statement never runs with settings that
-// are not the session's. The level keeps a default from asking for more.
+// beginSettingsTxn holds the extended-protocol messages that begin the transaction of a settings
+// sync. If BEGIN fails, the server skips the following messages. If a later command fails, the
+// client's statement meets a failed transaction. So a statement never runs with the wrong settings.
+// The explicit isolation level overrides a stricter default.
 var beginSettingsTxn = appendParseBindExecute(nil, "BEGIN ISOLATION LEVEL READ COMMITTED")
 
-// appendParseBindExecute appends what prepares and executes sql, without a Sync.
+// appendParseBindExecute appends Parse, Bind and Execute messages for sql, without a Sync.
 func appendParseBindExecute(b []byte, sql string) []byte {
 	b = wire.AppendParse(b, "", append([]byte(sql), 0, 0, 0))
 	b = append(wire.AppendBindHead(b, nil, "", 6), 0, 0, 0, 0, 0, 0)
 	return append(b, wire.Execute, 0, 0, 0, 9, 0, 0, 0, 0, 0)
 }
 
-// addSettingsSteps notes that the answers to it are due.
+// addSettingsSteps adds the steps that consume the responses to one Parse, Bind and Execute of a
+// settings sync.
 func (s *session) addSettingsSteps() {
 	s.cycle.addInternalStep(step{typ: wire.Parse, purpose: purposeSyncSettings, setsUnnamed: true, unnamedID: backend.Unknown})
 	s.cycle.addInternalStep(step{typ: wire.Bind, purpose: purposeSyncSettings})
 	s.cycle.addInternalStep(step{typ: wire.Execute, purpose: purposeSyncSettings})
 }
 
-// queuePendingSettings sends what brings the connection in line; text: a Query follows at once.
+// queuePendingSettings queues the pending settings sync. beforeQuery is true if a Query message
+// follows immediately.
 func (s *session) queuePendingSettings(beforeQuery bool) {
 	p, c := s.pendingSettings, &s.cycle
 	s.pendingSettings = nil
@@ -48,16 +50,16 @@ func (s *session) queuePendingSettings(beforeQuery bool) {
 	}
 }
 
-// serverKeepsImplicitTxn reports whether the server leaves a transaction open that nobody has begun, when a Query
-// with one statement comes behind an Execute without a Sync between them. PostgreSQL does from 18 on.
+// serverKeepsImplicitTxn reports whether the server leaves the implicit transaction open when a
+// single-statement Query follows an Execute without a Sync. PostgreSQL 18 and later do.
 func (s *session) serverKeepsImplicitTxn() bool {
 	major, _, _ := strings.Cut(s.serverConn.Params["server_version"], ".")
 	n, err := strconv.Atoi(major)
-	return err != nil || n >= 18 // 19beta1 is no number
+	return err != nil || n >= 18 // a version such as 19beta1 does not parse
 }
 
-// queueSettingsInReadTxn sends commands into the transaction of the read that follows, which saves a
-// transaction and an answer. If one fails, the server skips the read.
+// queueSettingsInReadTxn queues the commands in the implicit transaction of the read that follows,
+// which saves a transaction and a response. If a command fails, the server skips the read.
 func (s *session) queueSettingsInReadTxn(commands []string) {
 	for _, sql := range commands {
 		s.serverOut = appendParseBindExecute(s.serverOut, sql)
@@ -67,8 +69,8 @@ func (s *session) queueSettingsInReadTxn(commands []string) {
 	s.cycle.syncInClientTxn = true
 }
 
-// revertSettingsSync notes that the connection is set as it was before: the transaction that brought it in
-// line has failed.
+// revertSettingsSync restores the record of the connection's previous settings after the client's
+// transaction has failed, if the settings sync ran in that transaction.
 func (s *session) revertSettingsSync() {
 	if s.cycle.syncInClientTxn {
 		s.serverConn.Settings, s.serverConn.Set = nil, s.cycle.previousSettings
@@ -76,8 +78,7 @@ func (s *session) revertSettingsSync() {
 	}
 }
 
-// settingsSyncError says that a connection could not be brought in line, and in the
-// server's words why.
+// settingsSyncError is a failed settings sync. cause is the server's error.
 type settingsSyncError struct{ cause *wire.Error }
 
 func (e *settingsSyncError) Error() string { return "settings not taken over: " + e.cause.Message }

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// settingCorners are conversations about settings. Between the turns another
-// session uses the connections, with settings of its own.
+// settingCorners are scripts for corner cases of settings. Between their requests, another session
+// uses the same connections with different settings.
 var settingCorners = map[string][]turn{
 	"set, show, reset": {
 		query("set work_mem = '5MB'"), query("show work_mem"), query("set datestyle = 'German'"), query("select date '2001-02-03'"),
@@ -95,8 +95,8 @@ var settingCorners = map[string][]turn{
 	},
 }
 
-// TestSettingsSameAsDirect holds the conversations while other sessions use the
-// same connections with settings of their own.
+// TestSettingsSameAsDirect checks that each script in settingCorners gets the same responses as on
+// a direct connection, while another session shares the pool.
 func TestSettingsSameAsDirect(t *testing.T) {
 	t.Parallel()
 	for _, size := range []int{1, 5} {
@@ -131,8 +131,8 @@ func TestSettingsSameAsDirect(t *testing.T) {
 	}
 }
 
-// TestCustomSettingOfAnother: a session does not find a custom setting that another has
-// made on the connection.
+// TestCustomSettingOfAnother checks that a session does not see a custom setting that another
+// session has defined on the connection.
 func TestCustomSettingOfAnother(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)

@@ -8,26 +8,27 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Client is one client, for people.
+// Client describes one connected client, for display to operators.
 type Client struct {
 	Address, User, Database string
-	PID                     uint32 // that it was told
+	PID                     uint32 // the process ID that the client received at login
 	Begun                   time.Time
 	State                   string // login, idle, active, in transaction, failed transaction, replication, console
-	Pinned                  string // why it holds its server connection beyond the transaction; "" if it does not
+	Pinned                  string // the session's pin reasons; "" if it is not pinned
 	Token                   lsn.Token
 
-	ID          uint64        // tells it from all other clients of this proxy
-	Local       string        // the address that it has come to
-	Application string        // its application_name
-	Statements  int           // that it has prepared by name
-	Asked       time.Time     // when it asked for something last
-	Waiting     bool          // what it asked for waits for a server connection, or for what that needs
-	Waits       time.Duration // that is for how long
+	ID          uint64        // unique among the clients of this proxy
+	Local       string        // the proxy's address that the client connected to
+	Application string        // the client's application_name
+	Statements  int           // number of named prepared statements
+	Asked       time.Time     // start of the last request, or the connection time
+	Waiting     bool          // the current request has no server connection yet
+	Waits       time.Duration // how long the current request has been waiting
 
-	File int // the number of its socket
+	File int // file descriptor of the client's socket
 
-	// The server connection that it holds, if it holds one.
+	// Holds reports whether the session holds a server connection. If so, the following fields
+	// describe that connection.
 	Holds      bool
 	ServerFile int
 	Node       int
@@ -35,7 +36,7 @@ type Client struct {
 	ServerBorn time.Time
 }
 
-// List tells of all clients. It waits for every loop, so it must not be called on one.
+// List returns all connected clients. It waits for every loop, so it must not be called on one.
 func (s *Server) List() []Client {
 	var all []Client
 	for _, ls := range s.loops {
@@ -44,7 +45,7 @@ func (s *Server) List() []Client {
 	return all
 }
 
-// listClients tells of the clients of one loop. It runs there.
+// listClients returns the clients of one loop. It runs on that loop.
 func (ls *loopState) listClients() []Client {
 	all := make([]Client, 0, len(ls.sessions))
 	for x := range ls.sessions {

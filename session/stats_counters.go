@@ -24,7 +24,7 @@ type counters struct {
 
 	// These have no tags because they reach the metrics through Stat and the released type admin.Sessions.
 	Clients, Replications            atomic.Uint64 // connections accepted
-	SilentConnections                atomic.Uint64 // closed because a follower stopped responding
+	SilentConnections                atomic.Uint64 // connections closed because a follower stopped responding
 	Retries                          atomic.Uint64 // reads retried after their connection was lost
 	ReplayChecks, ReplayChecksFailed atomic.Uint64 // queries for a follower's replay LSN before a read
 	SettingsSyncs                    atomic.Uint64 // connections that were given a session's settings
@@ -36,13 +36,13 @@ type counters struct {
 	Pinned                           atomic.Int64                  // sessions that are pinned now
 }
 
-// serverStats is what has happened so far, but for what each loop counts (counts).
+// serverStats holds the statistics that are not kept per loop in loopCounts.
 type serverStats struct {
 	counters   counters
-	lastMinute atomic.Pointer[[]Traffic] // of the last minute
+	lastMinute atomic.Pointer[[]Traffic] // traffic of the last complete minute
 }
 
-// Counters tells of each counter what it is called, what it counts, and how far it is.
+// Counters calls report with the metric name, help text and value of each counter.
 func (s *Server) Counters(report func(name, help string, value uint64)) {
 	all := reflect.ValueOf(&s.counters).Elem()
 	for i := range all.NumField() {

@@ -10,15 +10,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Logging is what the log says of clients.
+// Logging selects which client events are logged.
 type Logging struct {
-	Connections    bool // who has logged in
-	Disconnections bool // who leaves, and why
-	Errors         bool // that clients get errors for want of a server, or of room
-	Stats          bool // each minute, what was done in it
+	Connections    bool // log each login
+	Disconnections bool // log each disconnection and its reason
+	Errors         bool // log client errors caused by an unavailable server or database, or by a limit
+	Stats          bool // log traffic statistics every minute
 }
 
-// logStats tells what was done in a while, in all databases together.
+// logStats logs the traffic of one interval, summed over all databases.
 func (s *Server) logStats(traffic []Traffic, interval time.Duration) {
 	var t Traffic
 	for i := range traffic {
@@ -32,21 +32,21 @@ func (s *Server) logStats(traffic []Traffic, interval time.Duration) {
 		"mean_transaction", mean(t.InTransactions, t.Transactions), "mean_query", mean(t.InQueries, t.Queries), "mean_wait", mean(t.Waited, t.Lent))
 }
 
-// logConnect tells of a client that is about to be greeted.
+// logConnect marks the session as logged in, and logs that if Logging.Connections is set.
 func (s *session) logConnect() {
 	s.loggedIn = true
 	if !s.srv.options().Logging.Connections {
 		return
 	}
 	name := ""
-	if s.settings != nil { // else it has none to be changed
+	if s.settings != nil { // console and replication sessions have no settings
 		name = s.settings.Of("application_name")
 	}
 	s.srv.log.Info("client connected", "client", s.clientAddrForLog(), "user", s.connSpec.clientName(), "database", s.connSpec.login.Database,
 		"application_name", name, "tls", s.client.TLS() != nil)
 }
 
-// logDisconnect tells of a client that was greeted and leaves, or has to.
+// logDisconnect logs the end of a logged-in session if Logging.Disconnections is set.
 func (s *session) logDisconnect(clientErr *wire.Error) {
 	if !s.loggedIn || !s.srv.options().Logging.Disconnections {
 		return
@@ -59,7 +59,7 @@ func (s *session) logDisconnect(clientErr *wire.Error) {
 		"after", time.Since(s.connectedAt).Round(time.Millisecond), "why", reason)
 }
 
-// clientAddrForLog is the client's address in the log.
+// clientAddrForLog returns the client's address, or "[local]" for a Unix socket.
 func (s *session) clientAddrForLog() string {
 	if a := s.client.RemoteAddr().String(); a != "" {
 		return a
@@ -67,8 +67,8 @@ func (s *session) clientAddrForLog() string {
 	return "[local]"
 }
 
-// logClientError tells the operator of an error that a client gets for want of what an operator can
-// give: a server, or room.
+// logClientError logs a client error that an operator can act on: no server is available, a limit
+// is reached, or the database does not exist.
 func (s *session) logClientError(e *wire.Error) {
 	if s.srv.options().Logging.Errors && (strings.HasPrefix(e.Code, "53") || e.Code == sqlstate.CannotConnectNow || e.Code == sqlstate.InvalidCatalogName) {
 		s.srv.logLimiter.warn(s.srv.log, time.Now(), "client refused: "+e.Message, "sqlstate", e.Code, "client", s.clientAddrForLog(),
@@ -76,23 +76,24 @@ func (s *session) logClientError(e *wire.Error) {
 	}
 }
 
-// logLimiter are lines that an outage would have the log repeat by the thousand. The first is told
-// at once; then how many more there were, each minute, and that there are no more.
+// logLimiter limits warnings that an outage would repeat thousands of times. It logs the first
+// occurrence at once, then the number of repeats every minute, and finally that the repeats have
+// stopped. It is safe for concurrent use.
 type logLimiter struct {
 	mu    sync.Mutex
 	lines map[string]*limitedLine
 }
 
 type limitedLine struct {
-	loggedAt   time.Time // when it, or its number, was told last
+	loggedAt   time.Time // when the message or its repeat count was last logged
 	suppressed int
 }
 
-// logSummaryInterval is how long lines are counted before their number is told.
+// logSummaryInterval is how long repeats are counted before the count is logged.
 const logSummaryInterval = time.Minute
 
-// warn tells a line unless it is one that was told of late. Messages that differ only in what
-// they quote are the same.
+// warn logs a warning, or only counts it if the same message was logged recently. Messages are
+// compared up to their first double quote.
 func (r *logLimiter) warn(log *slog.Logger, now time.Time, message string, args ...any) {
 	key, _, _ := strings.Cut(message, `"`)
 	r.mu.Lock()
@@ -109,7 +110,8 @@ func (r *logLimiter) warn(log *slog.Logger, now time.Time, message string, args 
 	log.Warn(message, args...)
 }
 
-// logSummaries tells what has come of the lines that were told a minute ago.
+// logSummaries logs the repeat count of each message that was last logged at least
+// logSummaryInterval ago. A message without repeats is logged as stopped and forgotten.
 func (r *logLimiter) logSummaries(log *slog.Logger, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

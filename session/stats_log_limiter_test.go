@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// TestRepeated: of lines alike the first is told, then their number each minute, then their end.
+// TestRepeated checks that logLimiter logs the first of several equal messages, then their count
+// every minute, and then that they have stopped.
 func TestRepeated(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// TestStatsLine: the figures of all databases are added up, and times are means.
+// TestStatsLine checks that the stats log line sums all databases and reports mean durations.
 func TestStatsLine(t *testing.T) {
 	var log bytes.Buffer
 	s := &Server{log: slog.New(slog.NewTextHandler(&log, nil))}

@@ -7,7 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"strings"
-	groups "sync" // the name itself is taken in this package
+	groups "sync" // this package declares a variable named sync
 	"testing"
 	"time"
 
@@ -19,7 +19,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// record is a log that can be looked at while it is written.
+// record is a log buffer that is safe for concurrent use.
 type record struct {
 	mu   groups.Mutex
 	text bytes.Buffer
@@ -31,7 +31,7 @@ func (r *record) Write(p []byte) (int, error) {
 	return r.text.Write(p)
 }
 
-// lines are those that have all the words.
+// lines returns the logged lines that contain all of the words.
 func (r *record) lines(words ...string) (found []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -47,7 +47,8 @@ func (r *record) lines(words ...string) (found []string) {
 	return found
 }
 
-// squeezeIn connects, again if the only connection is in use for others who do so.
+// squeezeIn connects with the given application_name, retrying while the pool's only connection is
+// busy.
 func (p *proxy) squeezeIn(t *testing.T, name string) (conn *pgx.Conn) {
 	t.Helper()
 	eventually(t, name+" to be let in", func() bool {
@@ -59,7 +60,8 @@ func (p *proxy) squeezeIn(t *testing.T, name string) (conn *pgx.Conn) {
 	return conn
 }
 
-// TestLog: the log tells of clients what it is asked for, and of errors alike once.
+// TestLog checks that only the enabled client events are logged, and that repeated errors are
+// logged once.
 func TestLog(t *testing.T) {
 	t.Parallel()
 	var log, quiet record
@@ -97,8 +99,8 @@ func TestLog(t *testing.T) {
 	}
 }
 
-// TestRefusedWithReason: a client that no server can be found for is told what is known of
-// them, unless it is a stranger from elsewhere.
+// TestRefusedWithReason checks that if no server is usable, the error includes the state of the
+// nodes, unless the client is remote and unauthenticated.
 func TestRefusedWithReason(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{})

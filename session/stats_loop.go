@@ -7,20 +7,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// loopCounts is what the sessions of one loop have done. Only that loop touches it, so
-// that counting costs no more than an addition.
+// loopCounts holds the counters of one loop. Only that loop accesses them, so they need no atomic
+// operations.
 type loopCounts struct {
-	nodes                []nodeCounts // by node
-	commitLSNQueries     uint64       // positions asked for behind commits
-	shortcutReads        uint64       // reads that took it to their end
+	nodes                []nodeCounts // indexed by node
+	commitLSNQueries     uint64       // LSN queries after commits
+	shortcutReads        uint64       // reads served entirely on the shortcut
 	retriesBySQLState    [len(followerRefusalCodes)]uint64
 	fallbacks            [placement.FallbackCount][placement.WhyCount]uint64
 	nonReads             [route.ReasonUtility + 1]uint64 // statements that ran on the leader because they are not provably reads
-	followerWaits        Durations                       // of reads, for a follower that will do
-	followerWaitTimeouts uint64                          // of them, in vain
+	followerWaits        Durations                       // durations of reads' waits for a follower to catch up
+	followerWaitTimeouts uint64                          // waits for a follower that timed out
 
-	databases map[string]*Traffic   // what their clients have done; "" for those that have not logged in
-	advice    map[adviceKey]*Advice // of dry runs
+	databases map[string]*Traffic   // traffic by database; "" for clients that have not logged in
+	advice    map[adviceKey]*Advice // results of dry runs
 }
 
 type nodeCounts struct {
@@ -37,7 +37,7 @@ func (s *session) countStatements(b *batch, why placement.Why) {
 	}
 }
 
-// WaitBounds are the upper bounds of the times that Durations tells apart.
+// WaitBounds are the inclusive upper bounds of the buckets of Durations.
 var WaitBounds = [...]time.Duration{
 	100 * time.Microsecond, 200 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2 * time.Millisecond, 5 * time.Millisecond,
@@ -46,9 +46,9 @@ var WaitBounds = [...]time.Duration{
 	time.Second, 2 * time.Second, 5 * time.Second, 10 * time.Second, 30 * time.Second, time.Minute,
 }
 
-// Durations is how often something took how long.
+// Durations is a histogram of durations.
 type Durations struct {
-	By    [len(WaitBounds) + 1]uint64 // above all bounds before it; the last: above all
+	By    [len(WaitBounds) + 1]uint64 // count per bucket of WaitBounds, not cumulative; the last bucket is unbounded
 	Total time.Duration
 }
 
@@ -75,7 +75,7 @@ func (d *Durations) subtract(o *Durations) {
 	d.Total -= o.Total
 }
 
-// Count is how often it was in all.
+// Count returns the total number of observations.
 func (d *Durations) Count() (all uint64) {
 	for _, n := range d.By {
 		all += n
@@ -83,26 +83,28 @@ func (d *Durations) Count() (all uint64) {
 	return all
 }
 
-// Reads is how many reads ran on a node, at a level and for a reason.
+// Reads is the number of reads for one node, consistency level and routing reason.
 type Reads struct {
 	Node       int
 	Level, Why string
 	Count      uint64
 }
 
-// Fallbacks is how many reads no follower would do for, by what became of them.
+// Fallbacks is the number of reads that no follower could serve, for one fallback action and
+// reason.
 type Fallbacks struct {
 	To, Why string
 	Count   uint64
 }
 
-// NotReads is how many statements ran on the leader because they are not provably reads.
+// NotReads is the number of statements that ran on the leader because they are not provably reads,
+// for one reason.
 type NotReads struct {
 	Reason string
 	Count  uint64
 }
 
-// nonReadsByReason lists the reasons that have occurred.
+// nonReadsByReason returns the non-zero counts in c.nonReads.
 func (c *loopCounts) nonReadsByReason() (list []NotReads) {
 	for reason, count := range c.nonReads {
 		if count > 0 {
@@ -112,11 +114,12 @@ func (c *loopCounts) nonReadsByReason() (list []NotReads) {
 	return list
 }
 
-// sumLoopCounts adds the counts of all loops up. It waits for each of them.
+// sumLoopCounts returns the sum of all loops' counters. It waits for every loop, so it must not be
+// called on one.
 func (s *Server) sumLoopCounts() loopCounts {
 	all := loopCounts{nodes: make([]nodeCounts, maxNodes)}
 	for _, ls := range s.loops {
-		if !ls.loop.Call(func() { all.add(&ls.counts) }) { // it has ended
+		if !ls.loop.Call(func() { all.add(&ls.counts) }) { // the loop has stopped, so its counters can be read directly
 			all.add(&ls.counts)
 		}
 	}
@@ -156,7 +159,7 @@ func (c *loopCounts) add(o *loopCounts) {
 	}
 }
 
-// fillStat fills in what of st is counted by loop.
+// fillStat sets the fields of st that come from the per-loop counters.
 func (c *loopCounts) fillStat(st *Stat) {
 	for i := range c.nodes {
 		n, sum := &c.nodes[i], uint64(0)

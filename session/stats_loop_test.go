@@ -8,13 +8,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestCounts: what reads did is told by node, level and reason, over all loops.
+// TestCounts checks that reads are counted by node, level and reason, and summed over all loops.
 func TestCounts(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 1)
-	first, second := p.at(t, "consistency=eventual"), p.at(t, "consistency=eventual") // one on each loop
+	first, second := p.at(t, "consistency=eventual"), p.at(t, "consistency=eventual") // one session on each loop
 	must(t, first, "create table counted(i int)")
 	leader := c.Leader().Addr()
 	eventually(t, "reads on the follower", func() bool {

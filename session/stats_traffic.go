@@ -8,39 +8,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Traffic is what the clients of one database have done, by PgBouncer's terms. Like all that
-// happens for every statement it is counted on the session's loop, with the times that the
-// loop has read anyway.
+// Traffic holds the statistics of one database, with the same definitions as PgBouncer's. They are
+// counted on each session's loop, using the loop's cached clock.
 type Traffic struct {
 	Database string
 
 	Logins       uint64
-	Queries      uint64 // requests that ran something: a Query, or what stands before a Sync
-	Transactions uint64 // a statement outside any is one of its own
-	Lent         uint64 // times that a client was lent a server connection
+	Queries      uint64 // requests that executed a statement: a Query, or the messages up to a Sync
+	Transactions uint64 // a statement outside a transaction block counts as one transaction
+	Lent         uint64 // times that a session acquired a server connection
 	Received     uint64 // bytes from clients
 	Sent         uint64 // bytes to clients
 
 	InTransactions, InQueries time.Duration
-	Waited                    time.Duration // for a server connection
+	Waited                    time.Duration // total time spent waiting for a server connection
 
-	Parsed, Prepared, Bound uint64 // named statements: that clients prepared, that were prepared on servers, and bound
+	Parsed, Prepared, Bound uint64 // named statements: Parse messages from clients, Parse messages to servers, and Bind messages
 
-	OnLeader, OnFollowers Durations // queries, by where the last statement of each ran
+	OnLeader, OnFollowers Durations // query durations, by the node that ran each query's last statement
 }
 
-// trafficState is where a session's doings are counted, and since when.
+// trafficState holds a session's traffic counters and timestamps.
 type trafficState struct {
-	traffic      *Traffic      // of its database, on this loop
-	requestStart time.Duration // by the loop's clock: when the client spoke last
-	txnStart     time.Duration // likewise: when its transaction began
-	idleSince    time.Duration // likewise: when it was idle last
+	traffic      *Traffic      // the counters of the session's database on this loop
+	requestStart time.Duration // loop clock time at which the last request began
+	txnStart     time.Duration // loop clock time at which the current transaction began
+	idleSince    time.Duration // loop clock time at which the session last went idle
 }
 
 const statsInterval = time.Minute
 
-// statsLoop notes each minute what was done in it. It is a goroutine of the server, which ends
-// with its context; Close waits for it.
+// statsLoop computes the traffic of each minute, stores it for Lately, and logs it if enabled. It
+// runs until the server's context ends; Close waits for it.
 func (s *Server) statsLoop() {
 	defer s.background.Done()
 	tick := time.NewTicker(statsInterval)
@@ -65,7 +64,7 @@ func (s *Server) statsLoop() {
 	}
 }
 
-// Lately is Traffic of the last minute that is over; nothing before there is one.
+// Lately returns the traffic of the last complete minute, or nil during the first minute.
 func (s *Server) Lately() []Traffic {
 	if l := s.lastMinute.Load(); l != nil {
 		return *l
@@ -73,7 +72,7 @@ func (s *Server) Lately() []Traffic {
 	return nil
 }
 
-// trafficFor returns what is counted for a database on this loop.
+// trafficFor returns this loop's counters for a database, creating them if necessary.
 func (c *loopCounts) trafficFor(database string) *Traffic {
 	t := c.databases[database]
 	if t == nil && len(c.databases) >= maxCountedDatabases {
@@ -127,13 +126,13 @@ func (t *Traffic) subtract(o Traffic) {
 	t.OnFollowers.subtract(&o.OnFollowers)
 }
 
-// recordAcquire notes that a client was lent a connection after so long.
+// recordAcquire counts one acquired connection and the time waited for it.
 func (t *Traffic) recordAcquire(waited time.Duration) {
 	t.Lent++
 	t.Waited += waited
 }
 
-// recordStep notes one message of a batch that is over.
+// recordStep counts a Parse or Bind of a named statement in a finished batch.
 func (t *Traffic) recordStep(st *step) {
 	switch {
 	case st.stmt == nil || st.stmt.unnamed:
@@ -149,13 +148,14 @@ func (t *Traffic) recordStep(st *step) {
 	}
 }
 
-// countLogin begins to count a client that has logged in.
+// countLogin counts a login and attaches the session to its database's counters.
 func (s *session) countLogin() {
 	s.traffic = s.loopState.counts.trafficFor(s.connSpec.login.Database)
 	s.traffic.Logins++
 }
 
-// startRequestTimer notes that the client has asked for something.
+// startRequestTimer records the start of a request and, outside a transaction, the start of a
+// transaction.
 func (s *session) startRequestTimer() {
 	s.requestStart = s.loop.Clock()
 	if s.txnStatus == wire.Idle {
@@ -163,14 +163,14 @@ func (s *session) startRequestTimer() {
 	}
 }
 
-// countFinishedRequest counts what it has asked for, which is over.
+// countFinishedRequest counts the finished request as a query if it executed a statement.
 func (s *session) countFinishedRequest() {
 	if s.cycle.hasExecute {
 		s.countQuery()
 	}
 }
 
-// countQuery counts a request that has run something.
+// countQuery counts a finished query and its duration, and also its transaction if that has ended.
 func (s *session) countQuery() {
 	t, now := s.traffic, s.loop.Clock()
 	took := now - s.requestStart
@@ -187,8 +187,8 @@ func (s *session) countQuery() {
 	}
 }
 
-// Traffic returns what is counted of each database that has had clients, by their names. It
-// waits for every loop, so it must not be called on one.
+// Traffic returns the statistics of each database that has had clients, sorted by name. It waits
+// for every loop, so it must not be called on one.
 func (s *Server) Traffic() []Traffic {
 	all := s.sumLoopCounts()
 	return all.sortedTraffic()

@@ -8,7 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// TestTraffic: what the clients of a database do is counted, and of no other.
+// TestTraffic checks the traffic statistics of a database.
 func TestTraffic(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.loops = 2 })
@@ -53,8 +53,8 @@ func TestTraffic(t *testing.T) {
 		t.Errorf("transactions took %v, and what was done in them %v", d, got.InQueries-before.InQueries)
 	}
 
-	// How long each took is counted by where it ran.
-	if slow := over50ms(&got.OnLeader) - over50ms(&before.OnLeader) + over50ms(&got.OnFollowers) - over50ms(&before.OnFollowers); slow < 2 || slow == 6 { // on a busy machine another may
+	// Query durations are counted separately for the leader and the followers.
+	if slow := over50ms(&got.OnLeader) - over50ms(&before.OnLeader) + over50ms(&got.OnFollowers) - over50ms(&before.OnFollowers); slow < 2 || slow == 6 { // on a busy machine, more than 2 queries may be slow
 		t.Errorf("%d of 6 took 50 ms or more, not 2", slow)
 	}
 	if n, total := got.OnLeader.Count()+got.OnFollowers.Count(), got.OnLeader.Total+got.OnFollowers.Total; n != got.Queries || total != got.InQueries {
@@ -72,7 +72,7 @@ func TestTraffic(t *testing.T) {
 	})
 }
 
-// over50ms is how many took longer than 50 ms.
+// over50ms returns the number of observations longer than 50 ms.
 func over50ms(d *session.Durations) (n uint64) {
 	for i, count := range d.By {
 		if i > slices.Index(session.WaitBounds[:], 50*time.Millisecond) {

@@ -30,7 +30,7 @@ func encodeMessages(t testing.TB, messages ...pgproto3.FrontendMessage) (data []
 type pipelineCase struct {
 	name    string
 	input   []byte
-	split   int // the input from here on is sent after the take-over; 0: none of it
+	split   int // offset from which the input is sent only after the take-over; 0: all is sent before
 	batches int
 }
 

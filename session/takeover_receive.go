@@ -19,30 +19,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// Arrivals are the clients that come from the process whose place this one takes.
+// Arrivals receives the clients that the old process hands over during a take-over. It is safe for
+// concurrent use.
 type Arrivals struct {
 	srv *Server
 
-	mu        sync.Mutex                   // guards the following
-	settings  map[string]*backend.Settings // by their text: sessions share them
-	ddlCounts map[string]uint64            // by database: the other process's last count of their changes
+	mu        sync.Mutex                   // guards the fields below
+	settings  map[string]*backend.Settings // keyed by their JSON text, so that sessions share equal settings
+	ddlCounts map[string]uint64            // by database: the old process's last DDL count
 }
 
-// Inherit is the other side of HandOver. Done has to follow.
+// Inherit prepares the server to receive clients from a process that calls HandOver. The caller
+// must call Done on the result.
 func (s *Server) Inherit() *Arrivals {
 	s.otherProcessActive.Store(true)
 	return &Arrivals{srv: s, settings: make(map[string]*backend.Settings), ddlCounts: make(map[string]uint64)}
 }
 
-// Done says that the other process serves nobody any more.
+// Done records that the old process no longer serves any client.
 func (a *Arrivals) Done() {
 	a.srv.acked.RecordExternalCommits(topology.Now())
 	a.srv.otherProcessActive.Store(false)
 }
 
-// Take makes a session of a client's socket and its state there, and closes the socket if it
-// cannot. The client is not listened to before begin(true) is called: the other process has to
-// know by then. begin(false) leaves the client to that.
+// Take creates a session from a client's socket and its exported state. If it fails, it closes the
+// socket. The session does not read from the client until begin(true) is called, which must happen
+// only after the old process knows that the client was accepted. begin(false) leaves the client to
+// the old process.
 func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) {
 	p, err := decodeSessionState(state)
 	var settings []*backend.Settings
@@ -57,7 +60,7 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	ls := a.srv.reserveLeastLoadedLoop(nil)
 	var x *session
 	done := make(chan struct{})
-	err = errNotRestored // stands if adopt panics
+	err = errNotRestored // remains the result if adoptClient panics
 	posted := ls.loop.Post(func() {
 		defer close(done)
 		x, err = a.adoptClient(ls, socket, p, settings)
@@ -83,9 +86,9 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 
 var errNotRestored = errors.New("the new process failed to restore the session: see its log")
 
-// adoptClient makes a session of a socket and its state. It runs on the loop. If it fails or panics, it
-// closes this process's copy of the socket without having read or written, so the other process can
-// go on serving the client.
+// adoptClient creates a session from a socket and its state. It runs on the loop. If it fails or
+// panics, it closes this process's copy of the socket without having read or written, so the old
+// process can continue to serve the client.
 func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, settings []*backend.Settings) (*session, error) {
 	client, err := ls.loop.Adopt(socket)
 	if err != nil {
@@ -93,7 +96,7 @@ func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, setti
 		return nil, err
 	}
 	x := a.srv.newSession(ls, client)
-	x.noHandOver = true // a third process must not get the client while the first may still keep it
+	x.noHandOver = true // a third process must not get the client while the old process may still keep it
 	restored := false
 	defer func() {
 		if !restored {
@@ -107,7 +110,7 @@ func (a *Arrivals) adoptClient(ls *loopState, socket int, p *sessionState, setti
 	return x, nil
 }
 
-// decodeSettings reads the settings in a state.
+// decodeSettings decodes the settings in p. Equal settings are shared between sessions.
 func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -129,8 +132,8 @@ func (a *Arrivals) decodeSettings(p *sessionState) ([]*backend.Settings, error) 
 	return all, nil
 }
 
-// invalidateCatalogIfChanged has those of the client's database be looked up anew if they have changed in the
-// other process since that was done here.
+// invalidateCatalogIfChanged invalidates the catalog of the client's database, unless the old
+// process's DDL count is unchanged since the previous client of that database.
 func (a *Arrivals) invalidateCatalogIfChanged(p *sessionState) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -141,7 +144,8 @@ func (a *Arrivals) invalidateCatalogIfChanged(p *sessionState) {
 	}
 }
 
-// restoreState makes the session what it was in the other process. It runs on the loop.
+// restoreState restores the session from the state that the old process exported. It runs on the
+// loop.
 func (s *session) restoreState(p *sessionState, settings []*backend.Settings) error {
 	if err := s.restoreToken(p); err != nil {
 		return err
@@ -187,12 +191,12 @@ func (s *session) restoreState(p *sessionState, settings []*backend.Settings) er
 	return nil
 }
 
-// restoreInput puts what the other process had read from the client into the input buffer.
+// restoreInput puts the unprocessed input that the old process had read into the input buffer.
 func (s *session) restoreInput(input []byte) {
 	if len(input) == 0 {
 		return
 	}
-	s.acquireRequestState() // which holds the buffer
+	s.acquireRequestState() // the input buffer is part of the request state
 	if len(input) <= BufferSize {
 		s.clientIn.Attach(s.loop.Borrow())
 	} else {
@@ -201,7 +205,8 @@ func (s *session) restoreInput(input []byte) {
 	s.clientIn.Filled(copy(s.clientIn.Space(), input))
 }
 
-// restoreToken takes over what the session has written and seen.
+// restoreToken restores the session's token state. It fails if a token is invalid or belongs to
+// another database system.
 func (s *session) restoreToken(p *sessionState) (err error) {
 	v := s.srv.board.View()
 	position := func(token string) lsn.Position {
@@ -216,7 +221,8 @@ func (s *session) restoreToken(p *sessionState) (err error) {
 	return err
 }
 
-// registerRestored is register for a client that has its process id and key from the other process.
+// registerRestored is registerSession for a client that keeps its process ID and cancel key from
+// the old process.
 func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -225,7 +231,7 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	}
 	x.pid, x.cancelKey = pid, string(key)
 	s.mu.byPID[pid] = x
-	if err := s.countClientLocked(x, Policy{}); err != nil { // who is in stays in, whatever the limits are now
+	if err := s.countClientLocked(x, Policy{}); err != nil { // the empty Policy exempts clients that are already connected from the limits
 		return err
 	}
 	x.authenticated = true
@@ -233,12 +239,13 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	return nil
 }
 
-// outdatedDDLCount is the count of schema changes of statements that were prepared before the last one,
-// in another process.
+// outdatedDDLCount is the DDL count given to restored statements that were prepared before the
+// latest schema change. It never equals a real count.
 const outdatedDDLCount = math.MaxUint64
 
-// acquireRestored is take for a statement that another process knew. What that knew of its result still
-// counts: if others know it otherwise here, the entry is not shared with them.
+// acquireRestored is acquire for a statement from the old process. The statement keeps its recorded
+// result type. If it is outdated, or the shared entry has another result type, the session gets a
+// private entry.
 func (s *statementRegistry) acquireRestored(p *preparedState, settings *backend.Settings, ddlCount uint64) *statement {
 	body := []byte(p.Body.raw)
 	if p.Name.raw == "" {

@@ -9,31 +9,33 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// When another process of the proxy takes this one's place, clients go over to it without
-// noticing: their sockets do, and with them the state of their sessions. That is little between
-// two transactions, when a session holds no server connection. So idle clients go at once, and
-// busy ones at the end of their transaction. Who cannot go is served here until he leaves.
+// During a take-over, clients move to the new process without noticing: the old process passes on
+// their sockets and the state of their sessions. That state is small between transactions, when a
+// session holds no server connection. So idle clients are handed over at once, and busy clients at
+// the end of their transaction. The old process keeps serving clients that cannot be handed over.
 
-// Successor has another process serve a client: it gets the socket, of which it may give away
-// copies only, and the session's state. false: the client stays. It may take its time.
+// Successor offers a client's socket and session state to the new process, and reports whether the
+// process accepted them. If it returns false, the client stays. It may block. It must not close
+// socket, and may pass on only duplicates of it.
 type Successor func(socket int, state []byte) bool
 
-// maxConcurrentHandOvers is how many idle clients of a loop are on their way at once. Busy ones, for whom
-// each moment counts, come right behind these.
+// maxConcurrentHandOvers limits the idle clients per loop that are being handed over at once. The
+// limit keeps the queue short for busy clients, whose requests wait during their hand-over.
 const maxConcurrentHandOvers = 32
 
-// takeOverState is another process that serves clients, too.
+// takeOverState holds the server's state during a take-over.
 type takeOverState struct {
-	successor          atomic.Pointer[Successor] // takes the clients over; nil: none does
-	otherProcessActive atomic.Bool               // it, or the one before, serves clients until one of the two ends
+	successor          atomic.Pointer[Successor] // set by HandOver; nil before
+	otherProcessActive atomic.Bool               // the old or new process of a take-over is also serving clients
 
 	// successorRejectsInput is set when the successor has refused a session with unprocessed input. From then
 	// on sessions are offered only when they have none.
 	successorRejectsInput atomic.Bool
 }
 
-// HandOver accepts no more clients, and has another process take those that are there. It returns
-// at once. Close has to follow, when nobody is left or when the others have had time enough.
+// HandOver stops accepting clients and starts to hand the connected ones over to another process.
+// It returns immediately. The caller must call Close when no client is left or it has waited long
+// enough.
 func (s *Server) HandOver(to Successor) {
 	s.stopAccepting()
 	s.otherProcessActive.Store(true)
@@ -46,10 +48,11 @@ func (s *Server) HandOver(to Successor) {
 	})
 }
 
-// Clients returns how many are there.
+// Clients returns the number of connected clients.
 func (s *Server) Clients() int { return int(s.numClients.Load()) }
 
-// Barred reports whether anybody waits, or would, for a pause to end: only this process can tell them.
+// Barred reports whether any pause or suspension is in effect. That state exists only in this
+// process and is not handed over.
 func (s *Server) Barred() bool {
 	b := s.barrier.state.Load()
 	return b != nil && len(b.paused)+len(b.suspended) > 0
@@ -69,18 +72,18 @@ func (ls *loopState) handOverIdle() (woken int) {
 	return woken
 }
 
-// mayHandOver reports whether there is another process to serve the client, and the session depends
-// on nothing that only this one has.
+// mayHandOver reports whether a take-over is in progress and the session has no state that must
+// stay in this process.
 func (s *session) mayHandOver() bool {
 	return s.srv.successor.Load() != nil && s.txnStatus == wire.Idle && s.serverConn == nil && s.pins == route.PinNone && !s.noHandOver &&
 		!s.dedicatedTask && !s.txnLost && !s.checkingTermination && !s.terminated && s.txnLostErr == nil && s.unresolvedOnLostConn == nil && !s.unnamedTooLong &&
 		s.dirtySettings == "" && (s.requestState == nil || s.clientBytesToSkip == 0 && !s.deferred.hasAny() && len(s.cursors) == 0 && (s.clientIn.Len() == 0 || !s.srv.successorRejectsInput.Load()))
 }
 
-// handOver has another process serve the client, if it can. Then errSessionEnded ends the session here,
-// without a word to the client.
+// handOver offers the client to the new process. If the process accepts it, handOver returns
+// errSessionEnded, which ends the local session without a message to the client.
 func (s *session) handOver() error {
-	if s.client.TLS() != nil { // whose keys cannot be had
+	if s.client.TLS() != nil { // the TLS session keys cannot be exported
 		s.noHandOver = true
 		return nil
 	}
@@ -91,13 +94,13 @@ func (s *session) handOver() error {
 		return nil
 	}
 	s.client.Detach()
-	if !s.client.Whole() { // he has just said something: it may do after that
+	if !s.client.Whole() { // the loop holds unread input; try again after it is processed
 		return s.reattachClient()
 	}
 	accepted := false
 	s.task.Offload(func() { accepted = (*s.srv.successor.Load())(s.client.Descriptor(), state) })
 	if accepted {
-		s.loggedIn = false // the log need not say that the client has left
+		s.loggedIn = false // do not log the hand-over as a disconnection
 		return errSessionEnded
 	}
 	if s.clientIn.Len() > 0 {
@@ -108,7 +111,8 @@ func (s *session) handOver() error {
 	return s.reattachClient()
 }
 
-// reattachClient has the client served here again.
+// reattachClient attaches the client's socket to the loop again after a hand-over that did not
+// happen.
 func (s *session) reattachClient() error {
 	if s.loop.Attach(s.client) != nil {
 		return errSessionEnded
@@ -116,13 +120,13 @@ func (s *session) reattachClient() error {
 	return nil
 }
 
-// exportTokenTimeout is how long a client is kept waiting for what its session has seen to be told by
-// positions. If it takes longer, the next pause between transactions may do.
+// exportTokenTimeout is how long a hand-over waits for the session's token to be completed. After a
+// timeout, the hand-over is tried again between later transactions.
 const exportTokenTimeout = time.Second
 
-// exportState returns the session's state. What it has seen is known to another process only by
-// positions. So the servers are asked for them first, as for a client who takes a token along.
-// false: it cannot be told now.
+// exportState returns the session's encoded state. The new process knows the session's reads and
+// writes only through the token, so exportState first completes the token, as for a client that
+// requests it. ok is false if the token cannot be completed now or the state is too large.
 func (s *session) exportState() (state []byte, ok bool) {
 	s.cancelled, s.policy = false, s.sessionPolicy
 	if s.followerRead.Node() != noNode && s.ensureVisibilityForToken(&route.Class{Reason: route.ReasonDML}) != nil || !s.completeToken(time.Now().Add(exportTokenTimeout)) {

@@ -15,37 +15,38 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// sessionState is a session between two transactions, as JSON. The other process may be of an older
-// version, or of a newer one. So a field that says nothing is left out, and who meets one that he
-// does not know leaves the client where it is. Fields can be added, then; they cannot change
-// their meaning but with the version.
+// sessionState is the JSON form of a session between transactions. The receiving process may be an
+// older or newer version. So empty fields are omitted, and a process that finds an unknown field
+// refuses the client, which stays in the old process. Fields can therefore be added freely, but
+// changing the meaning of one requires a new Version.
 type sessionState struct {
 	Version int `json:"version"`
 
-	PID   uint32     `json:"pid"` // what the client was told, for cancelling
+	PID   uint32     `json:"pid"` // the process ID sent to the client in BackendKeyData
 	Key   byteString `json:"key"`
 	Begun time.Time  `json:"begun"`
 
 	User     byteString     `json:"user"`
 	Database byteString     `json:"database"`
 	DBName   byteString     `json:"dbname,omitzero"`
-	Params   []startupParam `json:"params,omitempty"`   // that its server connections are opened with
-	Triggers bool           `json:"triggers,omitempty"` // run when they are
-	Secret   auth.Carried   `json:"secret,omitzero"`    // opens the servers
+	Params   []startupParam `json:"params,omitempty"`   // startup parameters of the session's server connections
+	Triggers bool           `json:"triggers,omitempty"` // the database has login triggers
+	Secret   auth.Carried   `json:"secret,omitzero"`    // credentials for logging in to the servers
 
 	ClientUser byteString `json:"client_user,omitzero"` // the client's own name, if User is a forced user
 
-	Variables []startupParam `json:"variables,omitempty"` // the proxy's, as the client has asked for them at its login
+	Variables []startupParam `json:"variables,omitempty"` // proxy variables from the client's startup packet
 
-	// What it has written and seen, as tokens.
+	// The token state, as in memory.ExportedState: Told is the last reported token, and Owed means
+	// that a report is due.
 	Token string `json:"token,omitempty"`
 	Told  string `json:"told,omitempty"`
 	Lost  string `json:"lost,omitempty"`
 	Owed  bool   `json:"owed,omitempty"`
 
-	Definitions uint64 `json:"definitions,omitempty"` // counts changes of them in its database that went through the process
+	Definitions uint64 `json:"definitions,omitempty"` // the sending process's DDL count for the database
 
-	Settings   []json.RawMessage         `json:"settings"` // each a settingsState: the session's own, then those that statements were prepared under
+	Settings   []json.RawMessage         `json:"settings"` // settingsState values: the session's first, then those of its prepared statements
 	Informed   map[byteString]byteString `json:"informed,omitempty"`
 	Statements []preparedState           `json:"statements,omitempty"`
 
@@ -53,20 +54,21 @@ type sessionState struct {
 	// boundary and may end anywhere.
 	Input []byte `json:"input,omitempty"`
 
-	// Unread is Input as the first release sends it. This version never sets it: that release accepts
-	// such a session and then loses its input, whereas it refuses the field that it does not know.
+	// Unread is the field in which the first release sends Input. This version only reads it. If it
+	// were set, the first release would accept the session and lose its input; the unknown field
+	// Input makes that release refuse the session instead.
 	Unread byteString `json:"unread,omitzero"`
 }
 
 const stateVersion = 1
 
-// startupParam is a startup parameter.
+// startupParam is the JSON form of a startup parameter or proxy variable.
 type startupParam struct {
 	Name  byteString `json:"name"`
 	Value byteString `json:"value"`
 }
 
-// settingsState is backend.Settings.
+// settingsState is the JSON form of backend.Settings.
 type settingsState struct {
 	Begun   map[byteString]byteString `json:"begun,omitempty"`
 	Others  map[byteString]byteString `json:"others,omitempty"`
@@ -74,18 +76,19 @@ type settingsState struct {
 	Values  map[byteString]byteString `json:"values,omitempty"`
 }
 
-// preparedState is a prepared statement.
+// preparedState is the JSON form of a prepared statement.
 type preparedState struct {
-	Name     byteString  `json:"name,omitzero"` // none: it is the unnamed one
-	Body     byteString  `json:"body"`          // of the Parse message, after the name
+	Name     byteString  `json:"name,omitzero"` // empty for the unnamed statement
+	Body     byteString  `json:"body"`          // the Parse message after the statement name
 	Meaning  byteString  `json:"meaning,omitzero"`
-	Settings int         `json:"settings,omitempty"` // their number; -1: none
-	Result   *byteString `json:"result,omitempty"`   // its type when it was first prepared
-	Params   *byteString `json:"params,omitempty"`   // the server's description of them
-	Outdated bool        `json:"outdated,omitempty"` // definitions have changed since
+	Settings int         `json:"settings,omitempty"` // index into sessionState.Settings, or -1
+	Result   *byteString `json:"result,omitempty"`   // the result type when the statement was first prepared
+	Params   *byteString `json:"params,omitempty"`   // the server's ParameterDescription
+	Outdated bool        `json:"outdated,omitempty"` // the schema has changed since the statement was prepared
 }
 
-// byteString is a string of any bytes, which JSON has no room for: each is a character there.
+// byteString is a string of arbitrary bytes. JSON strings must be valid Unicode, so each byte is
+// encoded as the code point with the same value.
 type byteString struct{ raw string }
 
 // MarshalText implements encoding.TextMarshaler.
@@ -132,7 +135,7 @@ func fromByteStringMap(m map[byteString]byteString) map[string]string {
 	return all
 }
 
-// newSessionState packs what needs nobody to be asked.
+// newSessionState returns the session's state without the token fields, which exportState fills in.
 func newSessionState(s *session) *sessionState {
 	login := &s.connSpec.login
 	state := &sessionState{
@@ -155,7 +158,7 @@ func newSessionState(s *session) *sessionState {
 			return i
 		}
 		seen = append(seen, settings)
-		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // nothing in it can fail
+		w, _ := json.Marshal(settingsState{toByteStringMap(settings.Begun), toByteStringMap(settings.Others), toByteStringMap(settings.Brought), toByteStringMap(settings.Values)}) // this type always marshals
 		state.Settings = append(state.Settings, w)
 		return len(seen) - 1
 	}
@@ -189,16 +192,18 @@ func (p *sessionState) pendingInput() []byte {
 	return p.Input
 }
 
-// encode returns the state as JSON. false: it is more than can be carried.
+// encode returns the state as JSON, and false if it exceeds maxStateBytes.
 func (p *sessionState) encode() ([]byte, bool) {
 	b, err := json.Marshal(p)
 	return b, err == nil && len(b) <= maxStateBytes
 }
 
-// maxStateBytes is less than a message between processes may be long.
+// maxStateBytes limits an encoded session state. It is below the size limit for messages between
+// the two processes.
 const maxStateBytes = 15 << 20
 
-// decodeSessionState reads a state, and refuses what this version does not understand.
+// decodeSessionState decodes and validates a session state. It rejects other versions and unknown
+// fields.
 func decodeSessionState(b []byte) (*sessionState, error) {
 	var state sessionState
 	if err := decodeStrictJSON(b, &state); err != nil {
@@ -219,7 +224,7 @@ func decodeSessionState(b []byte) (*sessionState, error) {
 	return &state, nil
 }
 
-// decodeStrictJSON reads JSON all of which is known.
+// decodeStrictJSON decodes b into v, and rejects unknown fields and trailing data.
 func decodeStrictJSON(b []byte, v any) error {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()

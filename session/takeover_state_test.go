@@ -14,7 +14,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// full is a sessionState with something in every field.
+// full returns the sessionState that testdata/session_state.1.json encodes.
 func full() *sessionState {
 	of := func(s string) *byteString { return &byteString{s} }
 	return &sessionState{
@@ -38,11 +38,11 @@ func full() *sessionState {
 	}
 }
 
-// compare looks into texts.
+// compare lets cmp.Diff compare byteString values.
 var compare = cmp.AllowUnexported(byteString{})
 
-// TestSessionStateOfVersion1: what the first version has sent is understood for ever, and is sent in
-// the same form as long as that is the version.
+// TestSessionStateOfVersion1 checks that the state which the first release sends can still be
+// decoded, and is encoded in the same form.
 func TestSessionStateOfVersion1(t *testing.T) {
 	golden, err := os.ReadFile("testdata/session_state.1.json")
 	if err != nil {
@@ -61,7 +61,8 @@ func TestSessionStateOfVersion1(t *testing.T) {
 	}
 }
 
-// TestForeignSessionState: of another version, or with more in it than this one knows, it is refused.
+// TestForeignSessionState checks that a state with another version, unknown fields or invalid
+// values is rejected.
 func TestForeignSessionState(t *testing.T) {
 	sent, _ := full().encode()
 	for old, changed := range map[string]string{
@@ -83,7 +84,8 @@ func TestForeignSessionState(t *testing.T) {
 	}
 }
 
-// FuzzSessionState: whatever comes, what is taken means the same when it is sent on.
+// FuzzSessionState checks that any state which is accepted survives encoding and decoding
+// unchanged.
 func FuzzSessionState(f *testing.F) {
 	sent, _ := full().encode()
 	f.Add(sent)

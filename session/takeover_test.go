@@ -14,12 +14,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// handOver has another proxy take the clients of this one, with what change makes of their
-// state.
+// handOver starts to hand the clients of p over to next. If change is not nil, it rewrites each
+// session's state.
 func (p *proxy) handOver(t testing.TB, next *proxy, change func(state []byte) []byte) {
 	t.Helper()
 	arrivals := next.server.Inherit()
-	taking := make(chan struct{}, 1) // held by who takes one
+	taking := make(chan struct{}, 1) // a semaphore that serializes the hand-overs
 	p.server.HandOver(func(socket int, state []byte) bool {
 		taking <- struct{}{}
 		defer func() { <-taking }()
@@ -41,14 +41,14 @@ func (p *proxy) handOver(t testing.TB, next *proxy, change func(state []byte) []
 	})
 }
 
-// awaitClientsGone waits until so many are left here, and so many have arrived there.
+// awaitClients waits until the proxy here has left clients and the proxy there has arrived clients.
 func awaitClients(t testing.TB, here, there *proxy, left, arrived int) {
 	t.Helper()
 	eventually(t, "clients have gone over", func() bool { return here.server.Clients() == left && there.server.Clients() == arrived })
 }
 
-// TestHandOver: clients go over to another proxy with all that their sessions have, between two
-// transactions; one whose session is in its server connection stays.
+// TestHandOver checks that clients move to another proxy between transactions and keep their
+// session state, and that a pinned session stays until it is unpinned.
 func TestHandOver(t *testing.T) {
 	t.Parallel()
 	old, next := startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
@@ -106,7 +106,7 @@ func TestHandOver(t *testing.T) {
 	awaitClients(t, old, next, 0, 3)
 	must(t, listener, "select 1")
 
-	// The key that the client was told at its login cancels it where it is now.
+	// The cancel key from the client's login works in the new proxy.
 	ended := make(chan error, 1)
 	go func() { // ends when the statement is cancelled
 		_, err := idle.Exec(t.Context(), "select pg_sleep(60)")
@@ -131,8 +131,9 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
-// TestHandOverKeepsPromises: a session reads what it has written, though the proxy that has
-// served the write is another and the follower lags. Control: one whose token was lost does not.
+// TestHandOverKeepsPromises checks that a session still reads its own writes after a hand-over,
+// although the follower lags. As a control, a session whose token was removed from its state does
+// not.
 func TestHandOverKeepsPromises(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
@@ -157,7 +158,7 @@ func TestHandOverKeepsPromises(t *testing.T) {
 		return state
 	})
 	awaitClients(t, old, next, 0, 3)
-	awaitFollower(t, next.at(t, "consistency=eventual"), "select i from n") // definitions have been looked up anew
+	awaitFollower(t, next.at(t, "consistency=eventual"), "select i from n") // waits until the new proxy has reloaded the catalog
 	if got := count(t, careful, "select i from n"); got < 1 {
 		t.Errorf("the session reads %d and has written more", got)
 	}
@@ -166,7 +167,8 @@ func TestHandOverKeepsPromises(t *testing.T) {
 	}
 }
 
-// TestHandOverRefused: who is not taken goes on where he is, and loses nothing.
+// TestHandOverRefused checks that a client which the new process refuses keeps working in the old
+// one, and is not offered again.
 func TestHandOverRefused(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
