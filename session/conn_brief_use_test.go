@@ -6,11 +6,11 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// TestBriefWhileAllHeld checks that clients can log in, and prepare and describe statements, while
+// TestPrepareAndLoginWhilePoolIsFull checks that clients can log in, and prepare and describe statements, while
 // transactions hold every pooled connection. pgbench waits for such responses before it continues
 // those transactions. A new transaction must still wait, and must not get one of the spare
 // connections opened for brief use.
-func TestBriefWhileAllHeld(t *testing.T) {
+func TestPrepareAndLoginWhilePoolIsFull(t *testing.T) {
 	t.Parallel()
 	table(t, "brief")
 	p := onePool(t)

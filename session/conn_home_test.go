@@ -98,9 +98,9 @@ func TestTerminatedByAnother(t *testing.T) {
 	}
 }
 
-// TestNoProcessID checks that a client without a home connection receives a unique synthetic
+// TestSyntheticProcessID checks that a client without a home connection receives a unique synthetic
 // process ID, and that cancel requests work with it.
-func TestNoProcessID(t *testing.T) {
+func TestSyntheticProcessID(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })
 	p.awaitFollowers(t, 2)
@@ -138,9 +138,9 @@ func TestNoProcessID(t *testing.T) {
 	}
 }
 
-// TestHomeGoesWithItsSession checks that the home connection of a disconnected client is assigned
+// TestHomeConnIsReassigned checks that the home connection of a disconnected client is assigned
 // to the next client.
-func TestHomeGoesWithItsSession(t *testing.T) {
+func TestHomeConnIsReassigned(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 1 })
 	p.awaitFollowers(t, 2)
@@ -155,9 +155,9 @@ func TestHomeGoesWithItsSession(t *testing.T) {
 	}
 }
 
-// TestGuestsWait checks that if the only connection is one session's home connection, another
+// TestOtherSessionsWaitForHomeConn checks that if the only connection is one session's home connection, another
 // session waits until it is released and is then served.
-func TestGuestsWait(t *testing.T) {
+func TestOtherSessionsWaitForHomeConn(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size, s.pool.Limits.Wait = 1, time.Minute })
 	p.awaitFollowers(t, 2)
@@ -238,9 +238,9 @@ func TestSignalsByProcessID(t *testing.T) {
 	}
 }
 
-// TestTerminatedIsOver checks that once pg_terminate_backend has returned, the target gets no more
+// TestTerminatedSessionGetsNoResponse checks that once pg_terminate_backend has returned, the target gets no more
 // responses, even for reads that a follower could serve. Cancelling an idle client has no effect.
-func TestTerminatedIsOver(t *testing.T) {
+func TestTerminatedSessionGetsNoResponse(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.loops = 2 })
 	p.awaitFollowers(t, 2)
@@ -258,10 +258,10 @@ func TestTerminatedIsOver(t *testing.T) {
 	}
 }
 
-// TestNobodyIsAGuest checks that a session's statement does not run on another session's home
+// TestHomeConnIsNotShared checks that a session's statement does not run on another session's home
 // connection. There, pg_terminate_backend would end the caller instead of the client that received
 // the process ID.
-func TestNobodyIsAGuest(t *testing.T) {
+func TestHomeConnIsNotShared(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Limits.Size = 2 })
 	p.awaitFollowers(t, 2)

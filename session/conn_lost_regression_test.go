@@ -14,9 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestCommitAmongStatementsIsUnknown checks that the client gets SQLSTATE 08007 if the connection
+// TestMultiStatementCommitOutcomeUnknown checks that the client gets SQLSTATE 08007 if the connection
 // is lost during a multi-statement query that contains a COMMIT.
-func TestCommitAmongStatementsIsUnknown(t *testing.T) {
+func TestMultiStatementCommitOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	table(t, "among")
 	p := startProxy(t, lent(t), linked)
@@ -81,9 +81,9 @@ func TestReadAfterUnknownOutcome(t *testing.T) {
 	}
 }
 
-// TestReadIsRunAgainOnce cuts the connection of a read on every node where it runs, and checks that
+// TestReadIsRetriedOnce cuts the connection of a read on every node where it runs, and checks that
 // the read is retried only once. The read itself might be what crashes the servers.
-func TestReadIsRunAgainOnce(t *testing.T) {
+func TestReadIsRetriedOnce(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), linked)
 	p.awaitFollowers(t, 2)
@@ -122,9 +122,9 @@ func TestReadIsRunAgainOnce(t *testing.T) {
 	must(t, conn, "select 1")
 }
 
-// TestConnectionLostUnderCopy cuts the server connection during a COPY whose client is sending
+// TestConnectionLostDuringCopy cuts the server connection during a COPY whose client is sending
 // nothing. The client must get the error immediately, not after its next message.
-func TestConnectionLostUnderCopy(t *testing.T) {
+func TestConnectionLostDuringCopy(t *testing.T) {
 	t.Parallel()
 	table(t, "copied_idle")
 	p := startProxy(t, lent(t), linked)
@@ -157,8 +157,8 @@ func TestClientGoneAfterError(t *testing.T) {
 	must(t, p.connect(t, ""), "select txid_current()")
 }
 
-// TestCloseUnderQuery checks that the proxy shuts down promptly while a long statement is running.
-func TestCloseUnderQuery(t *testing.T) {
+// TestCloseDuringQuery checks that the proxy shuts down promptly while a long statement is running.
+func TestCloseDuringQuery(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
@@ -181,10 +181,10 @@ func TestCloseUnderQuery(t *testing.T) {
 	}
 }
 
-// TestLossIsToldWhateverComesFirst loses the writes of several sessions in a failover. Each
+// TestLostWriteFailsAnyNextStatement loses the writes of several sessions in a failover. Each
 // session's next statement, whether a read, a BEGIN or a write, must fail with LS001 and must not
 // run.
-func TestLossIsToldWhateverComesFirst(t *testing.T) {
+func TestLostWriteFailsAnyNextStatement(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
@@ -229,9 +229,9 @@ func TestLossIsToldWhateverComesFirst(t *testing.T) {
 	}
 }
 
-// TestCancelWhileOvertaking cancels a statement that is waiting for the leader to make visible a
+// TestCancelDuringLeaderVisibilityWait cancels a statement that is waiting for the leader to make visible a
 // commit that the session has read on a follower.
-func TestCancelWhileOvertaking(t *testing.T) {
+func TestCancelDuringLeaderVisibilityWait(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, func(s *settings) {

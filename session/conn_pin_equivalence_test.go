@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// heldConversations are scripts that create and remove state in the server's session.
-var heldConversations = map[string][]turn{
+// sessionStateScripts are scripts that create and remove state in the server's session.
+var sessionStateScripts = map[string][]turn{
 	"cursor with hold": {
 		query("begin"), query("declare c cursor with hold for select g from generate_series(1, 5) g"), query("fetch 2 from c"), query("commit"),
 		query("fetch 1 from c"), query("select count(*) from pg_cursors where name = 'c'"), query("select 1/0"), query("fetch 1 from c"),
@@ -42,12 +42,12 @@ var heldConversations = map[string][]turn{
 	},
 }
 
-// TestHeldAsDirect checks that server session state behaves as on a direct connection, both with
+// TestSessionStateSameAsDirect checks that server session state behaves as on a direct connection, both with
 // and without other clients using the pool.
-func TestHeldAsDirect(t *testing.T) {
+func TestSessionStateSameAsDirect(t *testing.T) {
 	t.Parallel()
-	sameAsDirect(t, heldConversations)
-	amongOthers(t, heldConversations)
+	sameAsDirect(t, sessionStateScripts)
+	amongOthers(t, sessionStateScripts)
 }
 
 // TestPreparedTransactionFreesItsSession checks that PREPARE TRANSACTION releases the connection,

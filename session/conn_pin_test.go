@@ -63,7 +63,7 @@ func TestPinsAndReleases(t *testing.T) {
 				t.Errorf("%d sessions are pinned", n)
 			}
 			one.say(query(c.end))
-			two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+			two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 			if got := one.shown("pinned"); got != "" {
 				t.Errorf("still pinned by %q", got)
 			}
@@ -76,15 +76,15 @@ func TestPinsAndReleases(t *testing.T) {
 	}
 }
 
-// serverShutdownError is an SQL expression that counts the session state left on a connection.
-const serverShutdownError = `(select count(*) from pg_listening_channels())
+// leftoverStateCount is an SQL expression that counts the session state left on a connection.
+const leftoverStateCount = `(select count(*) from pg_listening_channels())
 	+ (select count(*) from pg_class where relnamespace = pg_my_temp_schema())
 	+ (select count(*) from pg_locks where locktype = 'advisory')
 	+ (select count(*) from pg_cursors where is_holdable)`
 
-// TestNothingLeftPinsNothing checks that statements which were rolled back, failed, or were only
+// TestNoPinWithoutSessionState checks that statements which were rolled back, failed, or were only
 // prepared do not pin the session.
-func TestNothingLeftPinsNothing(t *testing.T) {
+func TestNoPinWithoutSessionState(t *testing.T) {
 	t.Parallel()
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
@@ -106,7 +106,7 @@ func TestNothingLeftPinsNothing(t *testing.T) {
 		for _, turn := range turns {
 			one.say(turn)
 		}
-		two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+		two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 		if got := one.shown("pinned"); got != "" {
 			t.Errorf("pinned by %q", got)
 		}
@@ -144,7 +144,7 @@ func TestFunctionCallThatLocks(t *testing.T) {
 		t.Errorf("pinned by %q", got)
 	}
 	one.expect(call(0x44), "FunctionCallResponse", "ReadyForQuery I")
-	two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
 // TestFunctionNotKnownYet checks that the proxy detects session state created by a function that
@@ -165,5 +165,5 @@ func TestFunctionNotKnownYet(t *testing.T) {
 		t.Errorf("pinned by %q", got)
 	}
 	one.say(query("discard all"))
-	two.expect(query("select "+serverShutdownError), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
+	two.expect(query("select "+leftoverStateCount), "RowDescription", "DataRow 0", "CommandComplete SELECT 1", "ReadyForQuery I")
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// inMode returns a settings change that sets pool mode m for every session and a pool size of 1.
-func inMode(m session.Mode) func(*settings) {
+// withPoolMode returns a settings change that sets pool mode m for every session and a pool size of 1.
+func withPoolMode(m session.Mode) func(*settings) {
 	return func(s *settings) {
 		s.pool.Size = 1
 		s.session.PolicyOf = func(string, string) session.Policy { return session.Policy{Mode: m} }
@@ -23,26 +23,26 @@ func inMode(m session.Mode) func(*settings) {
 // its connection from then on, and leaves it clean for the next client.
 func TestSessionMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), inMode(session.ModeSession))
+	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	const options = "default_query_exec_mode=simple_protocol"
 	var node, pinned string
 	first := p.connect(t, options)
 	eventually(t, "a read on a follower", func() bool {
-		scan(t, first, new(int), "select 1")
-		scan(t, first, &node, "show lsnproxy.node")
+		scanRow(t, first, new(int), "select 1")
+		scanRow(t, first, &node, "show lsnproxy.node")
 		return strings.Contains(node, " follower")
 	})
-	scan(t, first, &pinned, "show lsnproxy.pinned")
+	scanRow(t, first, &pinned, "show lsnproxy.pinned")
 	if pinned != "" {
 		t.Errorf("pinned by %q before it has used the leader", pinned)
 	}
 	must(t, first, "create temp table mode_temp(i int)", "insert into mode_temp values (7)", "set search_path to pg_catalog", "discard temp")
 	for range 3 {
-		scan(t, first, new(int), "select 1")
+		scanRow(t, first, new(int), "select 1")
 	}
-	scan(t, first, &node, "show lsnproxy.node")
-	scan(t, first, &pinned, "show lsnproxy.pinned")
+	scanRow(t, first, &node, "show lsnproxy.node")
+	scanRow(t, first, &pinned, "show lsnproxy.pinned")
 	if !strings.Contains(node, " leader") || !strings.Contains(pinned, "pool mode") {
 		t.Errorf("after it has: %q, pinned by %q", node, pinned)
 	}
@@ -54,14 +54,14 @@ func TestSessionMode(t *testing.T) {
 	second := p.connect(t, options)
 	must(t, second, "create temp table mode_temp(i int)", "prepare mode_stmt as select 2")
 	var path string
-	scan(t, second, &path, "show search_path")
+	scanRow(t, second, &path, "show search_path")
 	if path != `"$user", public` {
 		t.Errorf("search_path is %s", path)
 	}
 	var left int
-	scan(t, second, &left, "select count(*) from pg_listening_channels()")
+	scanRow(t, second, &left, "select count(*) from pg_listening_channels()")
 	var locks int
-	scan(t, second, &locks, "select count(*) from pg_locks where locktype = 'advisory'")
+	scanRow(t, second, &locks, "select count(*) from pg_locks where locktype = 'advisory'")
 	if left+locks != 0 {
 		t.Errorf("%d channels and %d locks are left", left, locks)
 	}
@@ -72,11 +72,11 @@ func TestSessionMode(t *testing.T) {
 	}
 }
 
-// TestSessionModeInDoubt checks that the connection is discarded if the client leaves state that
+// TestSessionModeDiscardsUnresettableConn checks that the connection is discarded if the client leaves state that
 // DISCARD ALL cannot remove: an open transaction or a loaded library.
-func TestSessionModeInDoubt(t *testing.T) {
+func TestSessionModeDiscardsUnresettableConn(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), inMode(session.ModeSession))
+	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	for i, what := range []string{"begin", "load 'plpgsql'"} {
 		r := p.dialRaw(t, nil)
@@ -102,7 +102,7 @@ func TestSessionModeInDoubt(t *testing.T) {
 // only after its batch ends the session. A block that ends within its batch is allowed.
 func TestStatementMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), inMode(session.ModeStatement))
+	p := startProxy(t, lent(t), withPoolMode(session.ModeStatement))
 	p.awaitFollowers(t, 2)
 	r := p.dialRaw(t, nil)
 	ask := func(sql string) []string {

@@ -64,11 +64,11 @@ func startWithSchema(t *testing.T, followers int, schema string, change func(*se
 	return c, p
 }
 
-func oneConnection(s *settings) { s.pool.Size = 1 }
+func withOneConnection(s *settings) { s.pool.Size = 1 }
 
-// hiddenCode is a schema in which every way of running user code calls hidden(), which initially
+// hiddenCodeSchema is a schema in which every way of running user code calls hidden(), which initially
 // has no side effects.
-const hiddenCode = `
+const hiddenCodeSchema = `
 	CREATE ROLE boss;
 	CREATE FUNCTION hidden() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN 1; END';
 	CREATE FUNCTION pure(int) RETURNS int LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN hidden(); END';
@@ -87,9 +87,9 @@ const hiddenCode = `
 	CREATE TABLE child (i int REFERENCES parent ON DELETE CASCADE); INSERT INTO child VALUES (1);
 	CREATE TRIGGER t AFTER DELETE ON child FOR EACH ROW EXECUTE FUNCTION fire();`
 
-// leaveState redefines hidden() to leave session state. It is run bypassing the proxy, so the proxy
+// redefineHiddenSQL redefines hidden() to leave session state. It is run bypassing the proxy, so the proxy
 // has not analyzed the new body.
-const leaveState = `
+const redefineHiddenSQL = `
 	CREATE FUNCTION leave() RETURNS int LANGUAGE plpgsql AS $$ BEGIN
 		PERFORM set_config('app.tenant', 'a', false), set_config('work_mem', '77MB', false), pg_advisory_lock_shared(1);
 		IF pg_is_in_recovery() THEN RETURN 1; END IF; -- a new role would be reported, which ends the shortcut
@@ -98,20 +98,20 @@ const leaveState = `
 		RETURN 1; END $$;
 	CREATE OR REPLACE FUNCTION hidden() RETURNS int LANGUAGE plpgsql STABLE AS 'BEGIN RETURN leave(); END'`
 
-const leftState = `SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.' || 'tenant', true), ''),
+const leftoverStateQuery = `SELECT concat_ws(' ', current_user, current_setting('work_mem'), nullif(current_setting('app.' || 'tenant', true), ''),
 	(SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'),
 	to_regclass('left_here'), (SELECT count(*) FROM pg_listening_channels()))`
 
 func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, hiddenCode, oneConnection)
+	c, p := startWithSchema(t, 1, hiddenCodeSchema, withOneConnection)
 	next := p.dialRaw(t, nil)
-	clean := next.firstRow(leftState)
-	must(t, direct(t, c.Leader()), leaveState)
+	clean := next.firstRow(leftoverStateQuery)
+	must(t, direct(t, c.Leader()), redefineHiddenSQL)
 
 	control := dialRaw(t, c.Leader().Addr(), nil)
-	if control.run("SELECT hidden()"); control.firstRow(leftState) != "boss 77MB a 1 left_here 1" {
-		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftState))
+	if control.run("SELECT hidden()"); control.firstRow(leftoverStateQuery) != "boss 77MB a 1 left_here 1" {
+		t.Fatalf("control: a direct connection shows %q", control.firstRow(leftoverStateQuery))
 	}
 	control.run("DISCARD ALL")
 	for _, statements := range [][]string{
@@ -128,7 +128,7 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 		{"INSERT INTO indexed VALUES (1)"},
 	} {
 		p.dialRaw(t, nil).run(statements...)
-		if got := next.firstRow(leftState); got != clean {
+		if got := next.firstRow(leftoverStateQuery); got != clean {
 			t.Errorf("after %q the next client finds %q, want %q", statements, got, clean)
 		}
 	}
@@ -157,7 +157,7 @@ func TestHiddenStateDoesNotReachTheNextClient(t *testing.T) {
 // reset preserves the next client's settings.
 func TestResetOnlyAfterUserCode(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hiddenCode, oneConnection)
+	_, p := startWithSchema(t, 1, hiddenCodeSchema, withOneConnection)
 	resets := func() (n uint64) {
 		p.server.Counters(func(name, _ string, value uint64) {
 			if name == "server_resets_total" {
@@ -188,7 +188,7 @@ func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
 	t.Parallel()
 	_, p := startWithSchema(t, 1, `CREATE ROLE boss;
 		CREATE FUNCTION run(statement text) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE statement; END';
-		CREATE VIEW tenant AS SELECT current_setting('app.tenant', true) AS name; GRANT SELECT ON tenant TO public`, oneConnection)
+		CREATE VIEW tenant AS SELECT current_setting('app.tenant', true) AS name; GRANT SELECT ON tenant TO public`, withOneConnection)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	one.batch(parse("", "SELECT run($1)"), bind("", "", "SET app.tenant = a"), &pgproto3.Execute{})
 	one.run("SELECT run('SET app.other = b')", "SELECT run('SE' || 'T work_mem = 777')", "SELECT run(reverse('ssob ELOR TES'))")
@@ -199,7 +199,7 @@ func TestDynamicSQLKeepsItsClientsSettings(t *testing.T) {
 
 func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 	t.Parallel()
-	c, p := startWithSchema(t, 1, "CREATE SCHEMA first; CREATE TABLE orders AS SELECT 'public' AS origin", oneConnection)
+	c, p := startWithSchema(t, 1, "CREATE SCHEMA first; CREATE TABLE orders AS SELECT 'public' AS origin", withOneConnection)
 	const read = "SELECT * FROM orders FOR UPDATE"
 	params := map[string]string{"search_path": "first, public"}
 	for _, scene := range []struct {
@@ -244,7 +244,7 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 
 func TestExtensionSettings(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", oneConnection)
+	_, p := startWithSchema(t, 1, "CREATE EXTENSION pg_trgm", withOneConnection)
 	const name, search = "pg_trgm.similarity_threshold", "SELECT 'word' % 'words'"
 	reset := p.dialRaw(t, nil)
 	reset.run("SET "+name+" = 0.9", "RESET ALL") // runs on a connection that has not loaded the library
@@ -286,7 +286,7 @@ func TestSnapshotOnFollowerRefusesUnreplicatedData(t *testing.T) {
 // recreated on a connection that needs a reset first.
 func TestLostTransactionStaysFailedAfterReset(t *testing.T) {
 	t.Parallel()
-	_, p := startWithSchema(t, 1, hiddenCode, func(s *settings) { oneConnection(s); linked(s) })
+	_, p := startWithSchema(t, 1, hiddenCodeSchema, func(s *settings) { withOneConnection(s); linked(s) })
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	r.run("BEGIN", "INSERT INTO plain VALUES (1)")
 	p.cut(0)

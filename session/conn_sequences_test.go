@@ -7,19 +7,19 @@ import (
 	"testing"
 )
 
-// serial creates a table with a serial column on the shared leader, and drops it when the test
+// createSerialTable creates a table with a serial column on the shared leader, and drops it when the test
 // ends.
-func serial(t *testing.T, name string) {
+func createSerialTable(t *testing.T, name string) {
 	t.Helper()
 	conn := direct(t, lent(t).Nodes()[0])
 	must(t, conn, "drop table if exists "+name, "create table "+name+"(id serial, a text)")
 	t.Cleanup(func() { _, _ = conn.Exec(context.Background(), "drop table "+name) })
 }
 
-// TestNeverAnothersValue checks that currval and lastval never return another session's value.
-func TestNeverAnothersValue(t *testing.T) {
+// TestSequenceValueIsolation checks that currval and lastval never return another session's value.
+func TestSequenceValueIsolation(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_never")
+	createSerialTable(t, "seq_never")
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	none := "ErrorResponse 55000 lastval is not yet defined in this session"
@@ -32,11 +32,11 @@ func TestNeverAnothersValue(t *testing.T) {
 	two.expect(query("rollback"), "CommandComplete ROLLBACK", "ReadyForQuery I")
 }
 
-// TestOwnValue checks that after one session has called lastval, nextval pins sessions until they
+// TestSequenceValuePinsSession checks that after one session has called lastval, nextval pins sessions until they
 // run DISCARD, and that each session gets its own value.
-func TestOwnValue(t *testing.T) {
+func TestSequenceValuePinsSession(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_own")
+	createSerialTable(t, "seq_own")
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 3 })
 	p.awaitFollowers(t, 2)
 	first := p.dialRaw(t, nil)
@@ -63,11 +63,11 @@ func TestOwnValue(t *testing.T) {
 	}
 }
 
-// TestValueWithinTransaction checks that calling lastval in the same transaction as nextval pins no
+// TestSequenceValueWithinTransaction checks that calling lastval in the same transaction as nextval pins no
 // session.
-func TestValueWithinTransaction(t *testing.T) {
+func TestSequenceValueWithinTransaction(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_within")
+	createSerialTable(t, "seq_within")
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for _, r := range []*raw{one, two, one} {
@@ -85,11 +85,11 @@ func TestValueWithinTransaction(t *testing.T) {
 	}
 }
 
-// TestKnownStatementBehindDiscard checks that the responses for an already prepared statement
+// TestPreparedStatementAfterDiscardSequences checks that the responses for an already prepared statement
 // arrive in order when DISCARD SEQUENCES precedes the batch.
-func TestKnownStatementBehindDiscard(t *testing.T) {
+func TestPreparedStatementAfterDiscardSequences(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_known")
+	createSerialTable(t, "seq_known")
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for range 2 {
@@ -100,12 +100,12 @@ func TestKnownStatementBehindDiscard(t *testing.T) {
 	}
 }
 
-// TestNeverAnothersValueBehindFailure checks that another session's sequence value is not visible
+// TestSequenceValueIsolationAfterFailure checks that another session's sequence value is not visible
 // in a multi-statement query that starts by ending a failed transaction.
-func TestNeverAnothersValueBehindFailure(t *testing.T) {
+func TestSequenceValueIsolationAfterFailure(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_one")
-	serial(t, "seq_two")
+	createSerialTable(t, "seq_one")
+	createSerialTable(t, "seq_two")
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	for _, exit := range []string{"rollback", "commit", "rollback and chain", "rollback to a", "select 1"} {
@@ -128,11 +128,11 @@ func TestNeverAnothersValueBehindFailure(t *testing.T) {
 	}
 }
 
-// TestNeverAnothersValueBehindFlush checks that another session's sequence value is not visible
+// TestSequenceValueIsolationAfterFlush checks that another session's sequence value is not visible
 // after a ROLLBACK that was followed by Flush instead of Sync.
-func TestNeverAnothersValueBehindFlush(t *testing.T) {
+func TestSequenceValueIsolationAfterFlush(t *testing.T) {
 	t.Parallel()
-	serial(t, "seq_flushed")
+	createSerialTable(t, "seq_flushed")
 	p := onePool(t)
 	one, two := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	one.expect(query("insert into seq_flushed(a) values ('x')"), "CommandComplete INSERT 0 1", "ReadyForQuery I")

@@ -45,8 +45,8 @@ func TestSessionEndedByServer(t *testing.T) {
 		{"own", nil, "select pg_terminate_backend(pg_backend_pid())", func(*testing.T) {}},
 	} {
 		t.Run(x.name, func(t *testing.T) {
-			direct := lastWords(t, leader.Addr(), x.before, x.last, x.end)
-			through := lastWords(t, p.addr, x.before, x.last, x.end)
+			direct := messagesUntilClose(t, leader.Addr(), x.before, x.last, x.end)
+			through := messagesUntilClose(t, p.addr, x.before, x.last, x.end)
 			if direct != through {
 				t.Errorf("\ndirect  %s\nthrough %s", direct, through)
 			}
@@ -54,9 +54,9 @@ func TestSessionEndedByServer(t *testing.T) {
 	}
 }
 
-// lastWords runs the statements, calls end, and returns all messages received until the connection
+// messagesUntilClose runs the statements, calls end, and returns all messages received until the connection
 // closes.
-func lastWords(t *testing.T, addr string, before []string, last string, end func(*testing.T)) string {
+func messagesUntilClose(t *testing.T, addr string, before []string, last string, end func(*testing.T)) string {
 	t.Helper()
 	r := dialRaw(t, addr, map[string]string{"application_name": "ordered"})
 	for _, sql := range before {

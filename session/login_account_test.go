@@ -12,9 +12,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// loggedIn logs in and returns the final value of each reported parameter, sorted, followed by the
+// loginResult logs in and returns the final value of each reported parameter, sorted, followed by the
 // response to a query for several settings. If the login fails, it returns the error.
-func loggedIn(t *testing.T, addr string, params map[string]string) []string {
+func loginResult(t *testing.T, addr string, params map[string]string) []string {
 	t.Helper()
 	conn := dialTCP(t, addr)
 	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
@@ -44,10 +44,10 @@ func loggedIn(t *testing.T, addr string, params map[string]string) []string {
 	}
 }
 
-// TestLoginsFindWhatIsThere changes roles and settings bypassing the proxies, and checks that the
+// TestLoginSeesCurrentRolesAndSettings changes roles and settings bypassing the proxies, and checks that the
 // next login through each proxy has the same result as a direct login. The pools are warm before
 // each change.
-func TestLoginsFindWhatIsThere(t *testing.T) {
+func TestLoginSeesCurrentRolesAndSettings(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader := c.Nodes()[0]
@@ -74,14 +74,14 @@ func TestLoginsFindWhatIsThere(t *testing.T) {
 		{"configuration", "alter system set timezone = 'America/Lima'"},
 	}
 	for _, change := range changes {
-		onNode(t, leader, strings.Split(change.sql, "; ")...)
+		execOnNode(t, leader, strings.Split(change.sql, "; ")...)
 		if change.name == "configuration" {
-			onNode(t, leader, "select pg_reload_conf()")
+			execOnNode(t, leader, "select pg_reload_conf()")
 			eventually(t, "the new configuration", func() bool { return dialRaw(t, leader.Addr(), nil).value("show timezone") == "America/Lima" })
 		}
-		want := loggedIn(t, leader.Addr(), nil)
+		want := loginResult(t, leader.Addr(), nil)
 		for i, p := range proxies {
-			if got := loggedIn(t, p.addr, nil); !slices.Equal(got, want) {
+			if got := loginResult(t, p.addr, nil); !slices.Equal(got, want) {
 				t.Errorf("%s, proxy %d:\ngot  %q\nwant %q", change.name, i, got, want)
 			}
 		}
@@ -94,13 +94,13 @@ func TestLoginWithoutLeader(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	p := startProxy(t, c, nil)
 	p.awaitFollowers(t, 1)
-	onNode(t, c.Nodes()[0], "create role guest login")
-	loggedIn(t, p.addr, nil)
+	execOnNode(t, c.Nodes()[0], "create role guest login")
+	loginResult(t, p.addr, nil)
 	eventually(t, "the follower has the role", func() bool {
 		return dialRaw(t, c.Nodes()[1].Addr(), nil).value("select count(*) from pg_roles where rolname = 'guest'") == "1"
 	})
 	pgtest.Must(t, c.Nodes()[0].Kill())
-	if got := loggedIn(t, p.addr, nil); strings.Contains(got[0], "FATAL") {
+	if got := loginResult(t, p.addr, nil); strings.Contains(got[0], "FATAL") {
 		t.Errorf("%q", got)
 	}
 }
@@ -111,7 +111,7 @@ func TestServersWithOtherDefaults(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	leader, follower := c.Nodes()[0], c.Nodes()[1]
-	onNode(t, follower, "alter system set bytea_output = 'escape'", "alter system set extra_float_digits = -5", "alter system set default_text_search_config = 'english'",
+	execOnNode(t, follower, "alter system set bytea_output = 'escape'", "alter system set extra_float_digits = -5", "alter system set default_text_search_config = 'english'",
 		"alter system set search_path = 'pg_catalog'", "alter system set timezone = 'Asia/Tokyo'", "select pg_reload_conf()")
 	eventually(t, "the follower's configuration", func() bool { return dialRaw(t, follower.Addr(), nil).value("show bytea_output") == "escape" })
 	p := startProxy(t, c, nil)
@@ -124,7 +124,7 @@ func TestServersWithOtherDefaults(t *testing.T) {
 					`select '\x4142'::bytea, 0.1::float8 + 0.2, to_tsvector('the cats'), current_schemas(true)::text, timestamptz '2001-01-01 00:00:00Z'`,
 					"show bytea_output", "show search_path",
 				} {
-					r.wants(sql, direct.value(sql))
+					r.expectOnFollower(sql, direct.value(sql))
 				}
 				for _, sql := range []string{"set bytea_output = 'escape'", "set search_path = public", "reset all"} {
 					r.say(query(sql))
@@ -139,8 +139,8 @@ func TestServersWithOtherDefaults(t *testing.T) {
 func TestStartupSettings(t *testing.T) {
 	t.Parallel()
 	leader := lent(t).Nodes()[0]
-	onNode(t, leader, "drop role if exists guest", "create role guest login")
-	t.Cleanup(func() { onNode(t, leader, "alter database postgres reset all", "drop role guest") })
+	execOnNode(t, leader, "drop role if exists guest", "create role guest login")
+	t.Cleanup(func() { execOnNode(t, leader, "alter database postgres reset all", "drop role guest") })
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 2 })
 	p.awaitFollowers(t, 2)
 	all := []map[string]string{
@@ -180,11 +180,11 @@ func TestStartupSettings(t *testing.T) {
 		{"client_encoding": "nonsense"},
 	}
 	for _, before := range []string{"alter database postgres reset all", "alter database postgres set datestyle = 'Postgres, DMY'"} {
-		onNode(t, leader, before)
+		execOnNode(t, leader, before)
 		for _, params := range all {
-			want := loggedIn(t, leader.Addr(), params)
+			want := loginResult(t, leader.Addr(), params)
 			for range 2 {
-				if got := loggedIn(t, p.addr, params); !slices.Equal(got, want) {
+				if got := loginResult(t, p.addr, params); !slices.Equal(got, want) {
 					t.Errorf("%q after %s:\ngot  %q\nwant %q", params, before, got, want)
 				}
 			}
@@ -202,7 +202,7 @@ func TestLoginTriggers(t *testing.T) {
 	if dialRaw(t, leader.Addr(), nil).value("select current_setting('server_version_num')::int >= 170000") != "t" {
 		t.Skip("login triggers came with PostgreSQL 17")
 	}
-	onNode(t, leader, "create role guest login", "create schema app", "create table app.t(i int)", "grant usage on schema app to public", "grant select on app.t to public",
+	execOnNode(t, leader, "create role guest login", "create schema app", "create table app.t(i int)", "grant usage on schema app to public", "grant select on app.t to public",
 		`create function at_login() returns event_trigger language plpgsql as $$ begin
 			perform set_config('search_path', 'app', false), set_config('work_mem', '64MB', false), set_config('datestyle', 'German', false);
 			perform set_config('app.tenant', session_user || current_setting('application_name'), false);
@@ -212,7 +212,7 @@ func TestLoginTriggers(t *testing.T) {
 	p.awaitFollowers(t, 1)
 	for _, params := range []map[string]string{nil, {"application_name": "mine"}, {"work_mem": "5MB"}} {
 		for range 2 {
-			if got, want := loggedIn(t, p.addr, params), loggedIn(t, leader.Addr(), params); !slices.Equal(got, want) {
+			if got, want := loginResult(t, p.addr, params), loginResult(t, leader.Addr(), params); !slices.Equal(got, want) {
 				t.Errorf("%v:\ngot  %q\nwant %q", params, got, want)
 			}
 			r, direct := p.dialRaw(t, params), dialRaw(t, leader.Addr(), params)

@@ -18,16 +18,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// knock logs in and returns "in" on success, or the error text.
-func knock(t *testing.T, addr, user, password, with string) string {
+// tryLogin logs in and returns "in" on success, or the error text.
+func tryLogin(t *testing.T, addr, user, password, with string) string {
 	t.Helper()
 	config, err := pgconn.ParseConfig("postgres://" + addr + "/postgres?" + with)
 	pgtest.Must(t, err)
 	config.User, config.Password = user, password
-	return knockWith(t, config)
+	return tryLoginWithConfig(t, config)
 }
 
-func knockWith(t *testing.T, config *pgconn.Config) string {
+func tryLoginWithConfig(t *testing.T, config *pgconn.Config) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -46,8 +46,8 @@ func knockWith(t *testing.T, config *pgconn.Config) string {
 	return "in"
 }
 
-// applicants are the roles that the matrix logs in as. Every password is "right".
-var applicants = []struct{ role, create string }{
+// matrixRoles are the roles that the matrix logs in as. Every password is "right".
+var matrixRoles = []struct{ role, create string }{
 	{"by scram", "LOGIN PASSWORD 'right'"},
 	{"by md5", "LOGIN PASSWORD 'right'"}, // created with password_encryption = md5
 	{"without a password", "LOGIN"},
@@ -73,8 +73,8 @@ var hbaLines = []struct{ hba, with string }{
 	{"hostssl scram-sha-256", "sslmode=require&channel_binding=require"},
 }
 
-// lookups lists the ways in which a proxy can be configured to obtain password hashes.
-var lookups = map[string]func(s *settings, secrets map[string]string){
+// lookupConfigs lists the ways in which a proxy can be configured to obtain password hashes.
+var lookupConfigs = map[string]func(s *settings, secrets map[string]string){
 	"superuser": func(*settings, map[string]string) {},
 	"grant":     func(s *settings, _ map[string]string) { s.session.Monitor.User, s.watch.User = "monitor", "monitor" },
 	"function":  func(s *settings, _ map[string]string) { s.session.Monitor.User, s.watch.User = "looker", "looker" },
@@ -87,9 +87,9 @@ var lookups = map[string]func(s *settings, secrets map[string]string){
 	"off": func(s *settings, _ map[string]string) { s.session.Auth.Lookup = "off" },
 }
 
-// excuses lists the cases in which the proxy is allowed to differ from the server, each with its
+// allowedAuthDifferences lists the cases in which the proxy is allowed to differ from the server, each with its
 // reason. An empty field matches anything, and hba matches as a suffix.
-var excuses = []struct{ hba, lookup, role, password, reason string }{
+var allowedAuthDifferences = []struct{ hba, lookup, role, password, reason string }{
 	{"password", "superuser", "", "right", "a server that wants the password itself takes nothing that a proof by SCRAM or md5 tells: auth.method has to be password"},
 	{"password", "grant", "", "right", "likewise"},
 	{"password", "function", "", "right", "likewise"},
@@ -110,13 +110,13 @@ func TestAuthMatrix(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	server := c.Leader()
-	secrets := populate(t, c)
-	ran, all, used := 0, 0, make([]bool, len(excuses))
+	secrets := createMatrixRoles(t, c)
+	ran, all, used := 0, 0, make([]bool, len(allowedAuthDifferences))
 	for _, d := range hbaLines {
 		record, method, _ := strings.Cut(d.hba, " ")
 		pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("host all,replication postgres,monitor,looker all trust\n"+record+" all all all "+method+"\n")))
 		pgtest.Must(t, server.Reload(pgtest.Soon(t)))
-		for lookup, change := range lookups {
+		for lookup, change := range lookupConfigs {
 			if lookup != "off" && (method == "trust" || method == "reject") {
 				continue // these methods need no password, so the lookup makes no difference
 			}
@@ -131,7 +131,7 @@ func TestAuthMatrix(t *testing.T) {
 				})
 				p.awaitFollowers(t, 0)
 				for _, x := range compareLogins(t, server.Addr(), p.addr, d.with) {
-					if !excused(used, d.hba, lookup, x.role, x.password) {
+					if !matchAllowedDifference(used, d.hba, lookup, x.role, x.password) {
 						t.Errorf("%s, %s password:\ndirectly: %s\nproxy:    %s", x.role, x.password, x.directly, x.proxied)
 					}
 				}
@@ -140,14 +140,14 @@ func TestAuthMatrix(t *testing.T) {
 	}
 	for i, was := range used {
 		if !was && ran == all {
-			t.Errorf("nothing to excuse: %+v", excuses[i])
+			t.Errorf("nothing to excuse: %+v", allowedAuthDifferences[i])
 		}
 	}
 }
 
-// populate creates the roles of the matrix and the roles that proxies use for lookups. It returns
+// createMatrixRoles creates the roles of the matrix and the roles that proxies use for lookups. It returns
 // the password hashes by role name.
-func populate(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
+func createMatrixRoles(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 	t.Helper()
 	owner := direct(t, c.Leader())
 	must(t, owner, "CREATE ROLE monitor LOGIN IN ROLE pg_monitor", "CREATE ROLE looker LOGIN IN ROLE pg_monitor",
@@ -156,7 +156,7 @@ func populate(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 		"CREATE FUNCTION pgbouncer.get_auth(text) RETURNS TABLE(name name, secret text) LANGUAGE sql SECURITY DEFINER AS"+
 			" $$SELECT usename, passwd FROM pg_catalog.pg_shadow WHERE usename = $1$$",
 		"REVOKE CONNECT ON DATABASE postgres FROM PUBLIC", "GRANT CONNECT ON DATABASE postgres TO pg_monitor")
-	for _, a := range applicants {
+	for _, a := range matrixRoles {
 		if a.create == "" {
 			continue
 		}
@@ -181,7 +181,7 @@ func populate(t *testing.T, c *pgcluster.Cluster) (secrets map[string]string) {
 // encryptBoth configures the proxy to use TLS with clients and with the cluster's servers.
 func encryptBoth(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	t.Helper()
-	change, _, _ := encrypted(t)
+	change, _, _ := newTLSSettings(t)
 	change(s)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.Authority().PEM())
@@ -189,19 +189,19 @@ func encryptBoth(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	s.watch.ServerTLS = s.session.Monitor.TLS
 }
 
-// difference is a login whose result through the proxy differs from the direct result.
-type difference struct{ role, password, directly, proxied string }
+// loginDifference is a login whose result through the proxy differs from the direct result.
+type loginDifference struct{ role, password, directly, proxied string }
 
 // compareLogins logs in concurrently as every role, first with the right password and then with a
 // wrong one, and returns the results that differ between server and proxy.
-func compareLogins(t *testing.T, server, proxy, with string) (found []difference) {
+func compareLogins(t *testing.T, server, proxy, with string) (found []loginDifference) {
 	t.Helper()
 	var all groups.WaitGroup
-	each := make([][]difference, len(applicants))
-	for i, a := range applicants {
+	each := make([][]loginDifference, len(matrixRoles))
+	for i, a := range matrixRoles {
 		all.Go(func() {
 			for _, password := range []string{"right", "wrong"} {
-				x := difference{a.role, password, knock(t, server, a.role, password, with), knock(t, proxy, a.role, password, with)}
+				x := loginDifference{a.role, password, tryLogin(t, server, a.role, password, with), tryLogin(t, proxy, a.role, password, with)}
 				if x.directly != x.proxied {
 					each[i] = append(each[i], x)
 				}
@@ -212,10 +212,10 @@ func compareLogins(t *testing.T, server, proxy, with string) (found []difference
 	return slices.Concat(each...)
 }
 
-// excused reports whether a difference is a listed exception, and marks that exception in used.
-func excused(used []bool, hba, lookup, role, password string) bool {
+// matchAllowedDifference reports whether a difference is a listed exception, and marks that exception in used.
+func matchAllowedDifference(used []bool, hba, lookup, role, password string) bool {
 	fits := func(pattern, text string) bool { return pattern == "" || pattern == text }
-	for i, e := range excuses {
+	for i, e := range allowedAuthDifferences {
 		if strings.HasSuffix(hba, e.hba) && fits(e.lookup, lookup) && fits(e.role, role) && fits(e.password, password) {
 			used[i] = true
 			return true

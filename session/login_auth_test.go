@@ -12,12 +12,12 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// dryRunLocation is a client address on another host. Nothing is ever sent to it.
-var dryRunLocation = &net.TCPAddr{IP: net.IPv4(203, 0, 113, 9), Port: 1}
+// remoteClientAddr is a client address on another host. Nothing is ever sent to it.
+var remoteClientAddr = &net.TCPAddr{IP: net.IPv4(203, 0, 113, 9), Port: 1}
 
-// enter logs in with a role and password. It returns the connection, or the SQLSTATE of the
+// loginAs logs in with a role and password. It returns the connection, or the SQLSTATE of the
 // refusal.
-func (p *proxy) enter(t testing.TB, user, password, extra string) (conn *pgx.Conn, code string) {
+func (p *proxy) loginAs(t testing.TB, user, password, extra string) (conn *pgx.Conn, code string) {
 	t.Helper()
 	config, err := pgx.ParseConfig(p.url(extra))
 	if err != nil {
@@ -39,9 +39,9 @@ func (p *proxy) enter(t testing.TB, user, password, extra string) (conn *pgx.Con
 	return nil, refused.Code
 }
 
-// TestProof checks that the proxy authenticates remote clients for several kinds of role, although
+// TestRemoteClientAuthentication checks that the proxy authenticates remote clients for several kinds of role, although
 // the servers trust the proxy's host.
-func TestProof(t *testing.T) {
+func TestRemoteClientAuthentication(t *testing.T) {
 	t.Parallel()
 	owner := direct(t, lent(t).Leader())
 	must(t, owner, "SET password_encryption = 'scram-sha-256'",
@@ -56,7 +56,7 @@ func TestProof(t *testing.T) {
 	for _, method := range []auth.Method{auth.Auto, auth.SCRAM, auth.MD5} {
 		t.Run(string(method), func(t *testing.T) {
 			p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Method = method })
-			p.server.ComeFrom(dryRunLocation)
+			p.server.ComeFrom(remoteClientAddr)
 			for _, c := range []struct{ user, password, code string }{
 				{"proof_scram", "right", ""},
 				{"proof_scram", "wrong", "28P01"}, // with a warm pool
@@ -70,7 +70,7 @@ func TestProof(t *testing.T) {
 				{"nobody", "right", "28P01"},
 				{"nobody'\"\\", "right", "28P01"},
 			} {
-				conn, code := p.enter(t, c.user, c.password, "")
+				conn, code := p.loginAs(t, c.user, c.password, "")
 				if code != c.code {
 					t.Errorf("%s with %s password: %q, want %q", c.user, c.password, code, c.code)
 				}

@@ -31,10 +31,10 @@ func TestCertificateMatrix(t *testing.T) {
 	}
 	pgtest.Must(t, server.WriteFile("pg_ident.conf", []byte(ident)))
 	pgtest.Must(t, server.WriteFile("pg_hba.conf", []byte("hostssl all all all cert map=lsnproxy\n")))
-	p := startProxy(t, c, func(s *settings) { certified(t, c, s) })
+	p := startProxy(t, c, func(s *settings) { enableCertAuth(t, c, s) })
 	must(t, direct(t, server), "SELECT pg_reload_conf()")
 	eventually(t, "the server asks for certificates", func() bool {
-		return knock(t, server.Addr(), "alice", "", "sslmode=require") != "in"
+		return tryLogin(t, server.Addr(), "alice", "", "sslmode=require") != "in"
 	})
 
 	stranger, err := pgcluster.NewAuthority("stranger")
@@ -59,36 +59,36 @@ func TestCertificateMatrix(t *testing.T) {
 	} {
 		var own tls.Certificate
 		if x.authority != nil {
-			own = issued(t, x.authority, x.name, x.valid)
+			own = issueCert(t, x.authority, x.name, x.valid)
 		}
 		for name, addr := range map[string]string{"directly": server.Addr(), "through the proxy": p.addr} {
-			if got := present(t, addr, x.user, &own); got != x.want {
+			if got := tryCertLogin(t, addr, x.user, &own); got != x.want {
 				t.Errorf("%s with the certificate %q, %s: %s, want %s", x.user, x.name, name, got, x.want)
 			}
 		}
 	}
 }
 
-// present logs in with a client certificate and returns "in" or the error. Like libpq, it sends the
+// tryCertLogin logs in with a client certificate and returns "in" or the error. Like libpq, it sends the
 // certificate whichever CAs the server requests.
-func present(t *testing.T, addr, user string, own *tls.Certificate) string {
+func tryCertLogin(t *testing.T, addr, user string, own *tls.Certificate) string {
 	t.Helper()
 	config, err := pgconn.ParseConfig("postgres://" + addr + "/postgres?sslmode=require")
 	pgtest.Must(t, err)
 	config.User = user
 	config.TLSConfig.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own, nil }
-	outcome := knockWith(t, config)
-	if outcome != "in" && !coded.MatchString(outcome) {
+	outcome := tryLoginWithConfig(t, config)
+	if outcome != "in" && !sqlStatePrefix.MatchString(outcome) {
 		return "no TLS" // the error text depends on the TLS library
 	}
 	return outcome
 }
 
-var coded = regexp.MustCompile(`^[0-9A-Z]{5} `)
+var sqlStatePrefix = regexp.MustCompile(`^[0-9A-Z]{5} `)
 
-// certified configures the proxy to require client certificates signed by the cluster's CA, and to
+// enableCertAuth configures the proxy to require client certificates signed by the cluster's CA, and to
 // present its own certificate to the servers.
-func certified(t *testing.T, c *pgcluster.Cluster, s *settings) {
+func enableCertAuth(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	t.Helper()
 	cert, key := pgtest.Certificate(t, c.Authority(), "proxy", "127.0.0.1")
 	keeper, err := certs.Open(certs.Options{Pairs: []certs.Pair{{Certificate: cert, Key: key}}, ClientCA: c.CAFile()})
@@ -96,15 +96,15 @@ func certified(t *testing.T, c *pgcluster.Cluster, s *settings) {
 	s.session.TLS = session.TLS{Config: keeper.Config, Genuine: true}
 	s.session.Auth = session.Auth{Method: auth.Cert, Certificates: map[string][]string{"alice": {"alice.example.org"}}}
 
-	own := issued(t, c.Authority(), "lsnproxy", time.Hour)
+	own := issueCert(t, c.Authority(), "lsnproxy", time.Hour)
 	roots := x509.NewCertPool()
 	roots.AppendCertsFromPEM(c.Authority().PEM())
 	s.session.Monitor.TLS = &backend.TLS{Roots: roots, Certificate: func() (*tls.Certificate, error) { return &own, nil }}
 	s.watch.ServerTLS = s.session.Monitor.TLS
 }
 
-// issued returns a certificate and key for name, signed by a, that expire after the duration valid.
-func issued(t *testing.T, a *pgcluster.Authority, name string, valid time.Duration) tls.Certificate {
+// issueCert returns a certificate and key for name, signed by a, that expire after the duration valid.
+func issueCert(t *testing.T, a *pgcluster.Authority, name string, valid time.Duration) tls.Certificate {
 	t.Helper()
 	cert, key, err := a.IssueUntil(time.Now().Add(valid), name)
 	pgtest.Must(t, err)

@@ -13,9 +13,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// forcing returns a PolicyOf function that makes the database shop an alias of postgres with a
+// forcedUserPolicy returns a PolicyOf function that makes the database shop an alias of postgres with a
 // forced user.
-func forcing(user, password string) func(database, user string) session.Policy {
+func forcedUserPolicy(user, password string) func(database, user string) session.Policy {
 	return func(database, _ string) session.Policy {
 		if database != "shop" {
 			return session.Policy{}
@@ -28,12 +28,12 @@ func forcing(user, password string) func(database, user string) session.Policy {
 func TestForcedUser(t *testing.T) {
 	t.Parallel()
 	// The server trusts the clients' own role names. That must not let them in without a password.
-	c := guarded(t, 0, "host all plain,hashed,role,unknown all trust")
+	c := startSCRAMCluster(t, 0, "host all plain,hashed,role,unknown all trust")
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app REPLICATION", "CREATE ROLE role LOGIN PASSWORD 'right'")
 	p := startProxy(t, c, func(s *settings) {
 		knowing(s)
-		s.session.PolicyOf = forcing("app", "first")
+		s.session.PolicyOf = forcedUserPolicy("app", "first")
 		s.session.Auth.Secrets = map[string]string{"plain": "right", "hashed": fmt.Sprintf("md5%x", md5.Sum([]byte("righthashed")))}
 	})
 	for _, method := range []auth.Method{auth.Auto, auth.MD5} {
@@ -64,13 +64,13 @@ func TestForcedUser(t *testing.T) {
 // reload, and never changes its role.
 func TestForcedUserChanges(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	owner := direct(t, c.Leader())
 	must(t, owner, "CREATE ROLE other LOGIN PASSWORD 'other'")
 	p := startProxy(t, c, func(s *settings) {
 		knowing(s)
 		linked(s)
-		s.session.PolicyOf, s.session.Auth.Method = forcing("app", "first"), auth.Trust
+		s.session.PolicyOf, s.session.Auth.Method = forcedUserPolicy("app", "first"), auth.Trust
 	})
 	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url(""), "/postgres?", "/shop?", 1))
 	pgtest.Must(t, err)
@@ -78,7 +78,7 @@ func TestForcedUserChanges(t *testing.T) {
 	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
 	for _, now := range []struct{ role, password string }{{"app", "second"}, {"other", "other"}} {
 		o := p.options
-		o.PolicyOf = forcing(now.role, now.password)
+		o.PolicyOf = forcedUserPolicy(now.role, now.password)
 		p.server.Configure(o)
 		p.cut(0) // the session needs a new server connection
 		if got := shown(t, conn, "SELECT current_user"); got != "app" {
@@ -92,14 +92,14 @@ func TestForcedUserChanges(t *testing.T) {
 // database's password does not become that of the role.
 func TestForcedUserTakeOver(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	trusting := func(s *settings) {
 		knowing(s)
 		s.session.Auth.Method = auth.Trust
 	}
 	next, p := startProxy(t, c, trusting), startProxy(t, c, func(s *settings) {
 		trusting(s)
-		s.session.PolicyOf = forcing("app", "first")
+		s.session.PolicyOf = forcedUserPolicy("app", "first")
 	})
 	next.awaitFollowers(t, 0)
 	conn, err := pgx.Connect(t.Context(), strings.Replace(p.url(""), "/postgres?", "/shop?", 1))

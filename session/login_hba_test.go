@@ -96,10 +96,10 @@ func TestHBAMatchesPostgreSQL(t *testing.T) {
 	pgtest.Must(t, server.WriteFile("pg_ident.conf", []byte("people /^(.*)@example$ \\1\npeople CN=ann bob\npeople ann root\n")))
 	userMaps, err := auth.ParseUserMaps(filepath.Join(server.DataDir(), "pg_ident.conf"), diskFiles{})
 	pgtest.Must(t, err)
-	certificates := []*tls.Certificate{nil, new(issued(t, control.Authority(), "ann", time.Hour)), new(issued(t, control.Authority(), "bob@example", time.Hour))}
+	certificates := []*tls.Certificate{nil, new(issueCert(t, control.Authority(), "ann", time.Hour)), new(issueCert(t, control.Authority(), "bob@example", time.Hour))}
 	users := []string{"ann", "bob", "root", `a "b#`, "+staff"}
 	p := startProxy(t, trusting, func(s *settings) {
-		certified(t, control, s)
+		enableCertAuth(t, control, s)
 		s.session.Monitor.TLS, s.watch.ServerTLS, s.session.Auth = nil, nil, session.Auth{UserMaps: userMaps}
 		s.session.Passwords = make(map[string]string)
 		for _, user := range users {
@@ -224,8 +224,8 @@ func TestClientCertWithPassword(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{TLS: true})
 	must(t, direct(t, c.Leader()), "CREATE ROLE ann LOGIN PASSWORD 'right'")
-	p := startProxy(t, c, func(s *settings) { certified(t, c, s) })
-	own, others := issued(t, c.Authority(), "ann", time.Hour), issued(t, c.Authority(), "bob", time.Hour)
+	p := startProxy(t, c, func(s *settings) { enableCertAuth(t, c, s) })
+	own, others := issueCert(t, c.Authority(), "ann", time.Hour), issueCert(t, c.Authority(), "bob", time.Hour)
 	for _, x := range []struct {
 		auth       session.Auth
 		withOthers string
@@ -259,7 +259,7 @@ func TestPasswordWithoutTLS(t *testing.T) {
 		p := startProxy(t, lent(t), func(s *settings) {
 			s.session.Auth = session.Auth{Method: auth.Password, PasswordWithoutTLS: allowed, Secrets: map[string]string{"postgres": "right"}}
 		})
-		p.server.ComeFrom(dryRunLocation)
+		p.server.ComeFrom(remoteClientAddr)
 		wantLogin(t, p, loginAttempt{user: "postgres", database: "postgres"}, want)
 	}
 }

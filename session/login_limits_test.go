@@ -12,9 +12,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// ask opens a connection, sends each packet in first and reads its one-byte response, and then
+// sendStartup opens a connection, sends each packet in first and reads its one-byte response, and then
 // sends a StartupMessage.
-func (p *proxy) ask(t testing.TB, first ...[]byte) *raw {
+func (p *proxy) sendStartup(t testing.TB, first ...[]byte) *raw {
 	t.Helper()
 	conn := dialTCP(t, p.addr)
 	r := &raw{t: t, Frontend: pgproto3.NewFrontend(conn, conn), conn: conn}
@@ -31,9 +31,9 @@ func (p *proxy) ask(t testing.TB, first ...[]byte) *raw {
 	return r
 }
 
-// TestLimitsBeforeProof checks that malformed or oversized messages from an unauthenticated client
+// TestLimitsBeforeAuthentication checks that malformed or oversized messages from an unauthenticated client
 // are rejected as PostgreSQL rejects them.
-func TestLimitsBeforeProof(t *testing.T) {
+func TestLimitsBeforeAuthentication(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
 	message := func(typ byte, announced int, body string) []byte {
@@ -55,7 +55,7 @@ func TestLimitsBeforeProof(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := startProxy(t, cluster, func(s *settings) { s.session.Auth.Method = c.method })
-			r := p.ask(t)
+			r := p.sendStartup(t)
 			r.until("Authentication")
 			if _, err := r.conn.Write(c.answer); err != nil {
 				t.Fatal(err)
@@ -69,17 +69,17 @@ func TestLimitsBeforeProof(t *testing.T) {
 		p := startProxy(t, cluster, nil)
 		ssl := binary.BigEndian.AppendUint32([]byte{0, 0, 0, 8}, wire.SSLRequestCode)
 		gss := binary.BigEndian.AppendUint32([]byte{0, 0, 0, 8}, wire.GSSENCRequestCode)
-		p.ask(t, ssl, gss).untilReady()
-		r := p.ask(t, gss, ssl, ssl) // the repeated SSLRequest gets an ErrorResponse, of which one byte is consumed
+		p.sendStartup(t, ssl, gss).untilReady()
+		r := p.sendStartup(t, gss, ssl, ssl) // the repeated SSLRequest gets an ErrorResponse, of which one byte is consumed
 		if _, err := r.Receive(); err == nil {
 			t.Error("a second request was taken")
 		}
 	})
 }
 
-// TestStrangers checks that silent unauthenticated connections over the limit are closed, and that
+// TestPendingAuthLimit checks that silent unauthenticated connections over the limit are closed, and that
 // other clients can still log in.
-func TestStrangers(t *testing.T) {
+func TestPendingAuthLimit(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.session.Auth.Strangers = 3 })
 	for range 20 {
@@ -92,19 +92,19 @@ func TestStrangers(t *testing.T) {
 	})
 }
 
-// TestGuessing checks that authentication responses are delayed after ten failed logins from one
+// TestFailedLoginDelay checks that authentication responses are delayed after ten failed logins from one
 // address.
-func TestGuessing(t *testing.T) {
+func TestFailedLoginDelay(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
-	p.server.ComeFrom(dryRunLocation)
+	p.server.ComeFrom(remoteClientAddr)
 	for range 10 {
-		p.enter(t, "postgres", "guessed", "")
+		p.loginAs(t, "postgres", "guessed", "")
 	}
 	if n := p.server.Stat().LoginsDelayed; n > 0 {
 		t.Errorf("%d answers were late", n)
 	}
-	p.enter(t, "postgres", "guessed", "")
+	p.loginAs(t, "postgres", "guessed", "")
 	st := p.server.Stat()
 	if st.LoginsDelayed != 1 || st.LoginsRefused != 11 {
 		t.Errorf("%d refused, %d late", st.LoginsRefused, st.LoginsDelayed)

@@ -36,10 +36,10 @@ func TestLookup(t *testing.T) {
 		{"no more", "REVOKE ALL (rolname, rolpassword) ON pg_authid FROM looker", "28P01", "28P01"},
 	} {
 		must(t, owner, c.statement)
-		if _, code := p.enter(t, "looked_up", "right", ""); code != c.right {
+		if _, code := p.loginAs(t, "looked_up", "right", ""); code != c.right {
 			t.Errorf("%s: %q, want %q", c.what, code, c.right)
 		}
-		if _, code := p.enter(t, "looked_up", "planted", ""); code != c.planted {
+		if _, code := p.loginAs(t, "looked_up", "planted", ""); code != c.planted {
 			t.Errorf("%s: with what was planted: %q, want %q", c.what, code, c.planted)
 		}
 	}
@@ -49,7 +49,7 @@ func TestLookup(t *testing.T) {
 // path. The proxy's own queries ignore that path, even if it hides operators of pg_catalog.
 func TestLookupSearchPath(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	owner := direct(t, c.Leader())
 	must(t, owner, "CREATE ROLE monitor LOGIN PASSWORD 'monitor' IN ROLE pg_monitor", "CREATE SCHEMA private", "GRANT USAGE ON SCHEMA private TO monitor",
 		"CREATE FUNCTION find_user(text) RETURNS TABLE(usename name, passwd text) LANGUAGE sql SECURITY DEFINER SET search_path = pg_catalog AS"+
@@ -69,11 +69,11 @@ func TestLookupSearchPath(t *testing.T) {
 			s.session.Auth.Method, s.session.Auth.Lookup = auth.SCRAM, "SELECT usename, passwd FROM find_user($1)"
 		})
 		for range 2 { // the second login sends both queries in one string
-			if _, code := p.enter(t, "app", "first", ""); code != x.code {
+			if _, code := p.loginAs(t, "app", "first", ""); code != x.code {
 				t.Errorf("after %s: %q, want %q", x.setup, code, x.code)
 			}
 		}
-		if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+		if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 			t.Errorf("after %s, with a wrong password: %q", x.setup, code)
 		}
 	}

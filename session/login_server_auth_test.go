@@ -14,9 +14,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// guarded starts a cluster that requires SCRAM authentication, except as the given pg_hba.conf
+// startSCRAMCluster starts a cluster that requires SCRAM authentication, except as the given pg_hba.conf
 // lines say. It creates the role app and the table kept.
-func guarded(t *testing.T, followers int, hba ...string) *pgcluster.Cluster {
+func startSCRAMCluster(t *testing.T, followers int, hba ...string) *pgcluster.Cluster {
 	t.Helper()
 	c := pgtest.Start(t, pgcluster.Options{Followers: followers, HBA: append(hba, pgcluster.DemandSCRAM)})
 	must(t, direct(t, c.Leader()), "CREATE ROLE app LOGIN PASSWORD 'first'", "CREATE TABLE kept(i int)", "GRANT ALL ON kept TO app")
@@ -28,11 +28,11 @@ func knowing(s *settings) {
 	s.session.Monitor.Password, s.watch.Password = pgcluster.Password, pgcluster.Password
 }
 
-// TestJudgedByServers checks that with password lookups off, the servers verify the clients'
+// TestPasswordVerifiedByServer checks that with password lookups off, the servers verify the clients'
 // passwords.
-func TestJudgedByServers(t *testing.T) {
+func TestPasswordVerifiedByServer(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0, "host all idle 127.0.0.1/32 trust")
+	c := startSCRAMCluster(t, 0, "host all idle 127.0.0.1/32 trust")
 	must(t, direct(t, c.Leader()), "CREATE ROLE idle LOGIN PASSWORD 'right'")
 	blind := func(s *settings) {
 		knowing(s)
@@ -47,12 +47,12 @@ func TestJudgedByServers(t *testing.T) {
 		{"nobody", "first", "28P01"},
 		{"idle", "anything", ""}, // the server trusts this role from the proxy's host
 	} {
-		if _, code := p.enter(t, x.user, x.password, ""); code != x.code {
+		if _, code := p.loginAs(t, x.user, x.password, ""); code != x.code {
 			t.Errorf("%s with %s: %q, want %q", x.user, x.password, code, x.code)
 		}
 	}
 	must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
-	if _, code := p.enter(t, "app", "second", ""); code != "" {
+	if _, code := p.loginAs(t, "app", "second", ""); code != "" {
 		t.Errorf("a new password: %s", code)
 	}
 
@@ -63,27 +63,27 @@ func TestJudgedByServers(t *testing.T) {
 		s.session.Auth.Method = auth.Password
 	})
 	for _, password := range []string{"anything", "right"} {
-		if _, code := asking.enter(t, "idle", password, ""); code != "28P01" {
+		if _, code := asking.loginAs(t, "idle", password, ""); code != "28P01" {
 			t.Errorf("idle with %s: %q", password, code)
 		}
 	}
 
 	// A remote client must not be asked for a cleartext password without TLS.
-	p.server.ComeFrom(dryRunLocation)
-	if _, code := p.enter(t, "app", "second", ""); code != "28000" {
+	p.server.ComeFrom(remoteClientAddr)
+	if _, code := p.loginAs(t, "app", "second", ""); code != "28000" {
 		t.Errorf("a password in clear from elsewhere: %q", code)
 	}
 }
 
-// TestEveryDoor checks that replication and console connections cannot bypass authentication.
-func TestEveryDoor(t *testing.T) {
+// TestConsoleAndReplicationAuthenticate checks that replication and console connections cannot bypass authentication.
+func TestConsoleAndReplicationAuthenticate(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.session.Console = &session.Console{Database: "lsnproxy", Admits: func(string) bool { return true }}
 	})
-	p.server.ComeFrom(dryRunLocation)
+	p.server.ComeFrom(remoteClientAddr)
 	for _, extra := range []string{"replication=true", "replication=database", "dbname=lsnproxy", "dbname=absent"} {
-		if _, code := p.enter(t, "postgres", "guessed", extra); code != "28P01" {
+		if _, code := p.loginAs(t, "postgres", "guessed", extra); code != "28P01" {
 			t.Errorf("%s: %q", extra, code)
 		}
 	}
@@ -96,13 +96,13 @@ func TestRulesForReplication(t *testing.T) {
 	p := startProxy(t, lent(t), func(s *settings) {
 		s.session.Auth.Rules = []auth.Rule{{Databases: []string{"template1"}, Method: auth.Trust}}
 	})
-	p.server.ComeFrom(dryRunLocation)
+	p.server.ComeFrom(remoteClientAddr)
 	for extra, want := range map[string]string{
 		"dbname=template1":                      "",
 		"dbname=template1&replication=database": "",
 		"dbname=template1&replication=true":     "28P01",
 	} {
-		if _, code := p.enter(t, "postgres", "guessed", extra); code != want {
+		if _, code := p.loginAs(t, "postgres", "guessed", extra); code != want {
 			t.Errorf("%s: %q, want %q", extra, code, want)
 		}
 	}
@@ -112,17 +112,17 @@ func TestRulesForReplication(t *testing.T) {
 // the client's SCRAM exchange, without knowing the password.
 func TestPassThrough(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 1)
+	c := startSCRAMCluster(t, 1)
 	p := startProxy(t, c, func(s *settings) {
 		knowing(s)
 		s.watch.MaxLag = time.Hour
 	})
 	p.awaitFollowers(t, 1)
 	for range 2 { // the second time with a warm pool
-		if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+		if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 			t.Errorf("a wrong password: %q", code)
 		}
-		conn, code := p.enter(t, "app", "first", "")
+		conn, code := p.loginAs(t, "app", "first", "")
 		if code != "" {
 			t.Fatalf("the right password: %s", code)
 		}
@@ -131,16 +131,16 @@ func TestPassThrough(t *testing.T) {
 	}
 
 	// A new password takes effect at once, although the follower has not replayed the change.
-	old, _ := p.enter(t, "app", "first", "")
+	old, _ := p.loginAs(t, "app", "first", "")
 	follower := c.Followers()[0]
 	pgtest.Must(t, follower.SetApplyDelay(t.Context(), time.Hour))
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
 	must(t, direct(t, follower), "select pg_terminate_backend(pid) from pg_stat_activity where usename = 'app'") // forces the proxy to open new connections
-	if _, code := p.enter(t, "app", "first", ""); code != "28P01" {
+	if _, code := p.loginAs(t, "app", "first", ""); code != "28P01" {
 		t.Errorf("the old password: %q", code)
 	}
-	conn, code := p.enter(t, "app", "second", "")
+	conn, code := p.loginAs(t, "app", "second", "")
 	if code != "" {
 		t.Fatalf("the new password: %s", code)
 	}
@@ -151,17 +151,17 @@ func TestPassThrough(t *testing.T) {
 
 	// The same password has another salt when it is set again.
 	must(t, owner, "ALTER ROLE app PASSWORD 'second'")
-	if conn, code = p.enter(t, "app", "second", ""); code != "" {
+	if conn, code = p.loginAs(t, "app", "second", ""); code != "" {
 		t.Fatalf("the same password set again: %s", code)
 	}
 	must(t, conn, "insert into kept values (2)")
 }
 
-// TestConfigured checks that clients authenticate against the passwords and hashes in the
+// TestConfiguredPasswords checks that clients authenticate against the passwords and hashes in the
 // configuration.
-func TestConfigured(t *testing.T) {
+func TestConfiguredPasswords(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	must(t, direct(t, c.Leader()), "CREATE ROLE listed LOGIN PASSWORD 'secret'")
 	var secret string
 	pgtest.Must(t, direct(t, c.Leader()).QueryRow(t.Context(), "select rolpassword from pg_authid where rolname = 'listed'").Scan(&secret))
@@ -179,17 +179,17 @@ func TestConfigured(t *testing.T) {
 		{"listed", "secret", ""},
 		{"listed", secret, "28P01"},
 	} {
-		if _, code := p.enter(t, x.user, x.password, ""); code != x.code {
+		if _, code := p.loginAs(t, x.user, x.password, ""); code != x.code {
 			t.Errorf("%s with %s: %q, want %q", x.user, x.password, code, x.code)
 		}
 	}
 }
 
-// TestRightsLost checks that a role which may no longer log in is refused at once, although the
+// TestLoginPrivilegeRevoked checks that a role which may no longer log in is refused at once, although the
 // pool has connections for it, and without repeated login attempts on the server.
-func TestRightsLost(t *testing.T) {
+func TestLoginPrivilegeRevoked(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	p := startProxy(t, c, knowing)
 	owner := direct(t, c.Leader())
 	for _, x := range []struct{ lost, regained, code string }{
@@ -198,26 +198,26 @@ func TestRightsLost(t *testing.T) {
 		{"REVOKE CONNECT ON DATABASE postgres FROM PUBLIC", "GRANT CONNECT ON DATABASE postgres TO PUBLIC", "42501"},
 		{"ALTER ROLE app CONNECTION LIMIT 0", "ALTER ROLE app CONNECTION LIMIT -1", "53300"},
 	} {
-		conn, code := p.enter(t, "app", "first", "")
+		conn, code := p.loginAs(t, "app", "first", "")
 		if code != "" {
 			t.Fatalf("before %s: %s", x.lost, code)
 		}
 		must(t, conn, "select 1")
 		must(t, owner, x.lost)
-		before := followerRefusalCodes(t, c.Leader())
-		if _, code := p.enter(t, "app", "first", ""); code != x.code {
+		before := countRefusedLogins(t, c.Leader())
+		if _, code := p.loginAs(t, "app", "first", ""); code != x.code {
 			t.Errorf("%s: %q, want %q", x.lost, code, x.code)
 		}
-		if n := followerRefusalCodes(t, c.Leader()) - before; n > 2 {
+		if n := countRefusedLogins(t, c.Leader()) - before; n > 2 {
 			t.Errorf("%s: the server had to refuse %d times", x.lost, n)
 		}
 		must(t, owner, x.regained)
 	}
 }
 
-// followerRefusalCodes returns the number of FATAL errors, that is, refused logins, in the node's
+// countRefusedLogins returns the number of FATAL errors, that is, refused logins, in the node's
 // log file.
-func followerRefusalCodes(t *testing.T, n *pgcluster.Node) int {
+func countRefusedLogins(t *testing.T, n *pgcluster.Node) int {
 	t.Helper()
 	text, err := os.ReadFile(n.LogFile())
 	pgtest.Must(t, err)
@@ -228,23 +228,23 @@ func followerRefusalCodes(t *testing.T, n *pgcluster.Node) int {
 // clients share. A client with a changed password can log in even if the limit is reached.
 func TestConnectionLimit(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	owner := direct(t, c.Leader())
 	must(t, owner, "ALTER ROLE app CONNECTION LIMIT 1")
 	p := startProxy(t, c, knowing)
-	before := followerRefusalCodes(t, c.Leader())
+	before := countRefusedLogins(t, c.Leader())
 	for _, password := range []string{"first", "first", "second", "second"} {
 		must(t, owner, "ALTER ROLE app PASSWORD '"+password+"'")
-		conn, code := p.enter(t, "app", password, "")
+		conn, code := p.loginAs(t, "app", password, "")
 		if code != "" {
 			t.Fatalf("with %s: %s", password, code)
 		}
 		must(t, conn, "select 1")
-		if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+		if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 			t.Errorf("with a wrong password: %q", code)
 		}
 	}
-	if n := followerRefusalCodes(t, c.Leader()) - before; n > 12 {
+	if n := countRefusedLogins(t, c.Leader()) - before; n > 12 {
 		t.Errorf("the server had to refuse %d times", n)
 	}
 }
@@ -253,7 +253,7 @@ func TestConnectionLimit(t *testing.T) {
 // If the proxy cannot log in to the follower, the leader serves the reads.
 func TestFollowerWithOtherRules(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 1)
+	c := startSCRAMCluster(t, 1)
 	follower := c.Followers()[0]
 	for _, x := range []struct {
 		method string
@@ -264,7 +264,7 @@ func TestFollowerWithOtherRules(t *testing.T) {
 			pgtest.Must(t, follower.Reload(t.Context()))
 			p := startProxy(t, c, knowing)
 			p.awaitFollowers(t, 1)
-			conn, code := p.enter(t, "app", "first", "")
+			conn, code := p.loginAs(t, "app", "first", "")
 			if code != "" {
 				t.Fatal(code)
 			}
@@ -284,9 +284,9 @@ func TestFollowerWithOtherRules(t *testing.T) {
 	}
 }
 
-// TestStorm checks that 1000 concurrent logins share their role lookups. A lock on pg_authid blocks
+// TestConcurrentLoginsShareLookups checks that 1000 concurrent logins share their role lookups. A lock on pg_authid blocks
 // the lookups until all clients have connected.
-func TestStorm(t *testing.T) {
+func TestConcurrentLoginsShareLookups(t *testing.T) {
 	t.Parallel()
 	const clients = 1000
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{"max_connections": "50"}})
@@ -299,7 +299,7 @@ func TestStorm(t *testing.T) {
 		s.session.LoginTimeout = time.Minute
 		s.session.Auth.Strangers = 2 * clients
 	})
-	if outcome := knock(t, p.addr, "app", "pencil", "sslmode=disable"); outcome != "in" {
+	if outcome := tryLogin(t, p.addr, "app", "pencil", "sslmode=disable"); outcome != "in" {
 		t.Fatal(outcome)
 	}
 
@@ -308,7 +308,7 @@ func TestStorm(t *testing.T) {
 	must(t, owner, "BEGIN", "LOCK TABLE pg_catalog.pg_authid")
 	outcomes := make(chan string)
 	for range clients {
-		go func() { outcomes <- knock(t, p.addr, "app", "pencil", "sslmode=disable") }()
+		go func() { outcomes <- tryLogin(t, p.addr, "app", "pencil", "sslmode=disable") }()
 	}
 	eventuallyWithin(t, time.Minute, "all clients are there", func() bool { return p.server.Stat().Connected >= clients })
 	must(t, owner, "COMMIT")
@@ -324,38 +324,38 @@ func TestStorm(t *testing.T) {
 	}
 }
 
-// TestOwnHost checks that a client on the proxy's host needs a password exactly if the server
+// TestLocalClientAuthentication checks that a client on the proxy's host needs a password exactly if the server
 // requires one from that host.
-func TestOwnHost(t *testing.T) {
+func TestLocalClientAuthentication(t *testing.T) {
 	t.Parallel()
 	const open = "host all app 127.0.0.1/32 trust"
-	c := guarded(t, 0, open)
+	c := startSCRAMCluster(t, 0, open)
 	p := startProxy(t, c, knowing)
-	conn, code := p.enter(t, "app", "", "")
+	conn, code := p.loginAs(t, "app", "", "")
 	if code != "" {
 		t.Fatalf("where the server trusts this host: %s", code)
 	}
 	must(t, conn, "select 1")
-	if _, code := p.enter(t, "postgres", "wrong", ""); code != "28P01" {
+	if _, code := p.loginAs(t, "postgres", "wrong", ""); code != "28P01" {
 		t.Errorf("as a role that it does not trust: %q", code)
 	}
-	if _, code := p.enter(t, "app", "wrong", "replication=true"); code != "28P01" {
+	if _, code := p.loginAs(t, "app", "wrong", "replication=true"); code != "28P01" {
 		t.Errorf("for replication, for which it does not: %q", code)
 	}
 
 	pgtest.Must(t, c.Leader().WriteFile("pg_hba.conf", []byte(pgcluster.DemandSCRAM+"\n")))
 	pgtest.Must(t, c.Leader().Reload(t.Context()))
-	if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+	if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 		t.Errorf("when it does not any more: %q", code)
 	}
-	if _, code := p.enter(t, "app", "first", ""); code != "" {
+	if _, code := p.loginAs(t, "app", "first", ""); code != "" {
 		t.Errorf("with the password: %s", code)
 	}
 
-	p.server.ComeFrom(dryRunLocation)
+	p.server.ComeFrom(remoteClientAddr)
 	pgtest.Must(t, c.Leader().WriteFile("pg_hba.conf", []byte(open+"\n"+pgcluster.DemandSCRAM+"\n")))
 	pgtest.Must(t, c.Leader().Reload(t.Context()))
-	if _, code := p.enter(t, "app", "wrong", ""); code != "28P01" {
+	if _, code := p.loginAs(t, "app", "wrong", ""); code != "28P01" {
 		t.Errorf("from another host: %q", code)
 	}
 }

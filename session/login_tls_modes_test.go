@@ -48,7 +48,7 @@ func TestTLSModes(t *testing.T) {
 		for _, mode := range []string{"disable", "allow", "prefer", "require", "verify-ca", "verify-full"} {
 			for _, binding := range []string{"disable", "prefer", "require"} {
 				with := "sslmode=" + mode + "&channel_binding=" + binding + "&sslrootcert=" + c.CAFile()
-				want, got := encryption(t, server.Addr(), with), encryption(t, p.addr, with)
+				want, got := loginEncryption(t, server.Addr(), with), loginEncryption(t, p.addr, with)
 				if got != want {
 					t.Errorf("tls.mode %s, %s: %s, and directly %s", x.mode, with, got, want)
 				}
@@ -61,8 +61,8 @@ func TestTLSModes(t *testing.T) {
 	}
 }
 
-// encryption logs in as app and returns "encrypted", "plain", or the reason why the login failed.
-func encryption(t *testing.T, addr, with string) string {
+// loginEncryption logs in as app and returns "encrypted", "plain", or the reason why the login failed.
+func loginEncryption(t *testing.T, addr, with string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

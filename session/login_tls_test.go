@@ -30,13 +30,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/wire"
 )
 
-// encrypted writes a certificate for localhost to files, and returns a settings change that enables
+// newTLSSettings writes a certificate for localhost to files, and returns a settings change that enables
 // TLS with it.
-func encrypted(t testing.TB) (change func(*settings), keeper *certs.Keeper, files certs.Pair) {
+func newTLSSettings(t testing.TB) (change func(*settings), keeper *certs.Keeper, files certs.Pair) {
 	t.Helper()
 	dir := t.TempDir()
 	files = certs.Pair{Certificate: filepath.Join(dir, "proxy.crt"), Key: filepath.Join(dir, "proxy.key")}
-	issue(t, files)
+	writeNewCert(t, files)
 	keeper, err := certs.Open(certs.Options{Pairs: []certs.Pair{files}})
 	if err != nil {
 		t.Fatal(err)
@@ -44,8 +44,8 @@ func encrypted(t testing.TB) (change func(*settings), keeper *certs.Keeper, file
 	return func(s *settings) { s.session.TLS = session.TLS{Config: keeper.Config, Genuine: true} }, keeper, files
 }
 
-// issue writes a new certificate for localhost and its key to files.
-func issue(t testing.TB, files certs.Pair) {
+// writeNewCert writes a new certificate for localhost and its key to files.
+func writeNewCert(t testing.TB, files certs.Pair) {
 	t.Helper()
 	made, err := certs.Make("localhost", "127.0.0.1")
 	if err != nil {
@@ -66,7 +66,7 @@ func issue(t testing.TB, files certs.Pair) {
 
 func startEncrypted(t testing.TB, more func(*settings)) (p *proxy, keeper *certs.Keeper, files certs.Pair) {
 	t.Helper()
-	change, keeper, files := encrypted(t)
+	change, keeper, files := newTLSSettings(t)
 	p = startProxy(t, lent(t), func(s *settings) {
 		change(s)
 		if more != nil {
@@ -77,14 +77,14 @@ func startEncrypted(t testing.TB, more func(*settings)) (p *proxy, keeper *certs
 	return p, keeper, files
 }
 
-// demands makes the proxy require SCRAM authentication from every client.
-func demands(s *settings) {
+// requireSCRAM makes the proxy require SCRAM authentication from every client.
+func requireSCRAM(s *settings) {
 	s.session.Passwords = map[string]string{"postgres": "secret"}
 	s.session.Auth.Method = auth.SCRAM
 }
 
-// secure connects with direct TLS, without an SSLRequest, and offers the given ALPN protocols.
-func (p *proxy) secure(t testing.TB, protocols ...string) (*tls.Conn, error) {
+// dialDirectTLS connects with direct TLS, without an SSLRequest, and offers the given ALPN protocols.
+func (p *proxy) dialDirectTLS(t testing.TB, protocols ...string) (*tls.Conn, error) {
 	t.Helper()
 	c := tls.Client(dialTCP(t, p.addr), &tls.Config{InsecureSkipVerify: true, NextProtos: protocols})
 	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
@@ -93,10 +93,10 @@ func (p *proxy) secure(t testing.TB, protocols ...string) (*tls.Conn, error) {
 	return c, err
 }
 
-// dialSecure is dialRaw over TLS.
-func (p *proxy) dialSecure(t testing.TB) *raw {
+// dialRawTLS is dialRaw over TLS.
+func (p *proxy) dialRawTLS(t testing.TB) *raw {
 	t.Helper()
-	c, err := p.secure(t, "postgresql")
+	c, err := p.dialDirectTLS(t, "postgresql")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -111,13 +111,13 @@ func (p *proxy) dialSecure(t testing.TB) *raw {
 
 func TestTLSWithLibpq(t *testing.T) {
 	t.Parallel()
-	var log record
+	var log logBuffer
 	p, _, files := startEncrypted(t, func(s *settings) {
-		demands(s)
+		requireSCRAM(s)
 		s.session.Log = slog.New(slog.NewTextHandler(&log, nil))
 	})
 	foreign := certs.Pair{Certificate: filepath.Join(t.TempDir(), "other.crt"), Key: filepath.Join(t.TempDir(), "other.key")}
-	issue(t, foreign)
+	writeNewCert(t, foreign)
 	host, port, err := net.SplitHostPort(p.addr)
 	if err != nil {
 		t.Fatal(err)
@@ -144,14 +144,14 @@ func TestTLSWithLibpq(t *testing.T) {
 			t.Errorf("%s: %s, want %s", c.with, got, c.want)
 		}
 	}
-	eventually(t, "the operator to be told of the last one", func() bool { return len(log.lines("no TLS with a client", "rejects the certificate")) == 1 })
+	eventually(t, "the operator to be told of the last one", func() bool { return len(log.linesContaining("no TLS with a client", "rejects the certificate")) == 1 })
 }
 
 // TestCertificateChangesBeforeLogin checks that channel binding uses the certificate of the
 // connection's own handshake, even if the certificate has been reloaded since.
 func TestCertificateChangesBeforeLogin(t *testing.T) {
 	t.Parallel()
-	p, keeper, files := startEncrypted(t, demands)
+	p, keeper, files := startEncrypted(t, requireSCRAM)
 	config, err := pgx.ParseConfig(strings.Replace(p.url("channel_binding=require"), "sslmode=disable", "sslmode=require", 1))
 	if err != nil {
 		t.Fatal(err)
@@ -160,7 +160,7 @@ func TestCertificateChangesBeforeLogin(t *testing.T) {
 	changed := 0
 	config.AfterNetConnect = func(_ context.Context, _ *pgconn.Config, c net.Conn) (net.Conn, error) {
 		old := keeper.Config()
-		issue(t, files)
+		writeNewCert(t, files)
 		if err := keeper.Reload(); err != nil || keeper.Config() == old {
 			t.Errorf("no new certificate: %v", err)
 		}
@@ -187,11 +187,11 @@ func TestCertificateChangesBeforeLogin(t *testing.T) {
 func TestDirectTLS(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, nil)
-	p.dialSecure(t).expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
-	if _, err := p.secure(t, "http/1.1"); err == nil || !strings.Contains(err.Error(), "no application protocol") {
+	p.dialRawTLS(t).expect(query("select 1"), "RowDescription", "DataRow 1", "CommandComplete SELECT 1", "ReadyForQuery I")
+	if _, err := p.dialDirectTLS(t, "http/1.1"); err == nil || !strings.Contains(err.Error(), "no application protocol") {
 		t.Errorf("as another protocol: %v", err)
 	}
-	c, err := p.secure(t)
+	c, err := p.dialDirectTLS(t)
 	if err == nil {
 		_ = c.SetReadDeadline(time.Now().Add(20 * time.Second))
 		_, err = c.Read(make([]byte, 1))
@@ -200,17 +200,17 @@ func TestDirectTLS(t *testing.T) {
 		t.Errorf("as no protocol: %v", err)
 	}
 	plain := startProxy(t, lent(t), nil)
-	if _, err := plain.secure(t, "postgresql"); err == nil || isTimeout(err) {
+	if _, err := plain.dialDirectTLS(t, "postgresql"); err == nil || isTimeout(err) {
 		t.Errorf("where there is no TLS: %v", err)
 	}
 }
 
 func isReset(err error) bool { return err != nil && strings.Contains(err.Error(), "reset by peer") }
 
-// TestNothingInClearCountsAsEncrypted checks that data sent together with an SSLRequest is
+// TestCleartextAfterSSLRequestIsRejected checks that data sent together with an SSLRequest is
 // rejected, because a man in the middle may have injected it (CVE-2021-23214). As a control, a
 // client that waits for the response can complete the handshake.
-func TestNothingInClearCountsAsEncrypted(t *testing.T) {
+func TestCleartextAfterSSLRequestIsRejected(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, nil)
 	request := encoded(&pgproto3.SSLRequest{})
@@ -269,11 +269,11 @@ func TestTLSRequired(t *testing.T) {
 // TestTLSClientThatDoesNotRead is TestClientThatDoesNotRead over TLS.
 func TestTLSClientThatDoesNotRead(t *testing.T) {
 	p, _, _ := startEncrypted(t, nil)
-	r := p.dialSecure(t)
+	r := p.dialRawTLS(t)
 	before := inUse()
 	r.SendQuery(&pgproto3.Query{String: "select repeat('x', 100000) from generate_series(1, 1000)"})
 	r.flush()
-	awaitStill(t, r.conn.(*tls.Conn).NetConn())
+	awaitBuffersFull(t, r.conn.(*tls.Conn).NetConn())
 	if grown := int64(inUse()) - int64(before); grown > 4<<20 {
 		t.Errorf("the proxy's memory has grown by %d bytes", grown)
 	}
@@ -294,11 +294,11 @@ func TestIdleTLSClients(t *testing.T) {
 	const clients, most = 500, 20 << 10
 	p, _, _ := startEncrypted(t, nil)
 	p.awaitDefinitions(t) // a later catalog load would distort the measurement
-	p.dialSecure(t)
+	p.dialRawTLS(t)
 	before := inUse()
 	ends := make([]net.Conn, clients)
 	for i := range ends {
-		r := p.dialSecure(t)
+		r := p.dialRawTLS(t)
 		r.say(query("select length('" + strings.Repeat("x", 20<<10) + "'), repeat('y', 20000)"))
 		ends[i] = r.conn.(*tls.Conn).NetConn()
 	}
@@ -311,8 +311,8 @@ func TestIdleTLSClients(t *testing.T) {
 	runtime.KeepAlive(ends)
 }
 
-// stuck returns a connection that has sent an SSLRequest and never starts the handshake.
-func (p *proxy) stuck(t *testing.T) net.Conn {
+// dialStalledHandshake returns a connection that has sent an SSLRequest and never starts the handshake.
+func (p *proxy) dialStalledHandshake(t *testing.T) net.Conn {
 	t.Helper()
 	c := dialTCP(t, p.addr)
 	_ = c.SetDeadline(time.Now().Add(20 * time.Second))
@@ -329,7 +329,7 @@ func (p *proxy) stuck(t *testing.T) net.Conn {
 func TestStuckHandshakeEnds(t *testing.T) {
 	t.Parallel()
 	p, _, _ := startEncrypted(t, func(s *settings) { s.session.LoginTimeout = 300 * time.Millisecond })
-	if _, err := io.Copy(io.Discard, p.stuck(t)); isTimeout(err) {
+	if _, err := io.Copy(io.Discard, p.dialStalledHandshake(t)); isTimeout(err) {
 		t.Error("the client is still there")
 	}
 }
@@ -342,9 +342,9 @@ func TestStuckHandshakesMakeRoom(t *testing.T) {
 		s.session.LoginTimeout = time.Minute
 		s.session.Auth.Strangers = 3
 	})
-	first := p.stuck(t)
+	first := p.dialStalledHandshake(t)
 	eventuallyWithin(t, 10*time.Second, "the first to be sent away", func() bool {
-		p.stuck(t)
+		p.dialStalledHandshake(t)
 		_ = first.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
 		_, err := io.Copy(io.Discard, first)
 		return !isTimeout(err)
@@ -370,7 +370,7 @@ func abortHandshakes(t *testing.T, times int) {
 		if _, err := io.ReadFull(c, make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
-		_ = tls.Client(&brief{Conn: c, left: n % 700}, &tls.Config{InsecureSkipVerify: true}).Handshake()
+		_ = tls.Client(&truncatingConn{Conn: c, left: n % 700}, &tls.Config{InsecureSkipVerify: true}).Handshake()
 	}
 	settle := func() {
 		eventually(t, "all clients gone", func() bool { return p.server.Stat().Connected == 0 && tasks(p) == 0 })
@@ -390,13 +390,13 @@ func abortHandshakes(t *testing.T, times int) {
 	}
 }
 
-// brief is a connection that closes itself after left bytes have been written.
-type brief struct {
+// truncatingConn is a connection that closes itself after left bytes have been written.
+type truncatingConn struct {
 	net.Conn
 	left int
 }
 
-func (b *brief) Write(p []byte) (int, error) {
+func (b *truncatingConn) Write(p []byte) (int, error) {
 	n, err := b.Conn.Write(p[:min(len(p), b.left)])
 	if b.left -= n; err == nil && n < len(p) {
 		_ = b.Conn.Close()
@@ -409,8 +409,8 @@ func (b *brief) Write(p []byte) (int, error) {
 // successful login.
 func FuzzFirstBytes(f *testing.F) {
 	request := encoded(&pgproto3.SSLRequest{})
-	startup := startupOf("postgres")
-	hello := firstRecord()
+	startup := startupMessageFor("postgres")
+	hello := clientHelloRecord()
 	for _, b := range [][]byte{
 		nil, request, encoded(&pgproto3.GSSEncRequest{}), startup, hello, append(bytes.Clone(request), hello...), append(bytes.Clone(request), startup...),
 		hello[:50], append(bytes.Clone(hello), hello...),
@@ -420,14 +420,14 @@ func FuzzFirstBytes(f *testing.F) {
 		wire.AppendCancelRequest(nil, 1, []byte("none")),
 		slices.Concat(startup, encoded(&pgproto3.SASLInitialResponse{AuthMechanism: "SCRAM-SHA-256", Data: []byte("n,,n=,r=x")},
 			&pgproto3.SASLResponse{Data: []byte("c=biws,r=x,p=AAAA")}, &pgproto3.Query{String: "SELECT 1"})),
-		slices.Concat(startupOf("hashed"), encoded(&pgproto3.PasswordMessage{Password: "md5secret"}, &pgproto3.Query{String: "SELECT 1"})),
+		slices.Concat(startupMessageFor("hashed"), encoded(&pgproto3.PasswordMessage{Password: "md5secret"}, &pgproto3.Query{String: "SELECT 1"})),
 	} {
 		f.Add(b, true)
 		f.Add(b, false)
 	}
 	p, _, _ := startEncrypted(f, func(s *settings) {
 		s.silence()
-		demands(s)
+		requireSCRAM(s)
 		s.session.Passwords["hashed"] = "secret"
 		s.session.Auth.Rules = []auth.Rule{{Users: []string{"hashed"}, Method: auth.MD5}}
 	})
@@ -455,12 +455,12 @@ func FuzzFirstBytes(f *testing.F) {
 	})
 }
 
-func startupOf(user string) []byte {
+func startupMessageFor(user string) []byte {
 	return encoded(&pgproto3.StartupMessage{ProtocolVersion: pgproto3.ProtocolVersion30, Parameters: map[string]string{"user": user}})
 }
 
-// firstRecord returns a TLS ClientHello record.
-func firstRecord() []byte {
+// clientHelloRecord returns a TLS ClientHello record.
+func clientHelloRecord() []byte {
 	near, far := net.Pipe()
 	go func() { // ends with the pipe
 		_ = tls.Client(near, &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"postgresql"}}).Handshake()

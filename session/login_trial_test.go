@@ -16,7 +16,7 @@ func withConsole(s *settings) {
 
 func (p *proxy) wantLogin(t *testing.T, when, user, password, extra, want string) {
 	t.Helper()
-	conn, code := p.enter(t, user, password, extra)
+	conn, code := p.loginAs(t, user, password, extra)
 	if code != want {
 		t.Errorf("%s: %s with password %q: %q, want %q", when, user, password, code, want)
 	}
@@ -28,7 +28,7 @@ func (p *proxy) wantLogin(t *testing.T, when, user, password, extra, want string
 // TestConsoleOnOwnHost: local console clients need a password unless a server trusts the host.
 func TestConsoleOnOwnHost(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0, "host all trusted,unseen 127.0.0.1/32 trust", "host all operator 127.0.0.1/32 reject")
+	c := startSCRAMCluster(t, 0, "host all trusted,unseen 127.0.0.1/32 trust", "host all operator 127.0.0.1/32 reject")
 	p := startProxy(t, c, func(s *settings) {
 		knowing(s)
 		withConsole(s)
@@ -52,7 +52,7 @@ func TestConsoleOnOwnHost(t *testing.T) {
 // TestMonitorLockedOut: a cached password hash admits nobody whom the server refuses.
 func TestMonitorLockedOut(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0, "host all trusted 127.0.0.1/32 trust")
+	c := startSCRAMCluster(t, 0, "host all trusted 127.0.0.1/32 trust")
 	owner := direct(t, c.Leader())
 	must(t, owner, "CREATE ROLE monitor LOGIN SUPERUSER PASSWORD 'monitor'", "CREATE ROLE trusted LOGIN PASSWORD 'first'")
 	p := startProxy(t, c, func(s *settings) {
@@ -76,7 +76,7 @@ func TestMonitorLockedOut(t *testing.T) {
 // TestMembershipsAtLogin compares logins over a warm pool with direct ones after each change.
 func TestMembershipsAtLogin(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0, "host all +banned 127.0.0.1/32 reject", "host all guest 127.0.0.1/32 trust")
+	c := startSCRAMCluster(t, 0, "host all +banned 127.0.0.1/32 reject", "host all guest 127.0.0.1/32 trust")
 	owner := direct(t, c.Leader())
 	must(t, owner, "CREATE ROLE owner", "CREATE ROLE team IN ROLE owner", "CREATE ROLE banned", "CREATE ROLE guest LOGIN IN ROLE team")
 	p := startProxy(t, c, func(s *settings) { knowing(s); s.session.Auth.Method = auth.Trust })
@@ -91,7 +91,7 @@ func TestMembershipsAtLogin(t *testing.T) {
 	for _, change := range append(changes, "ALTER ROLE owner RENAME TO former", "GRANT banned TO team") {
 		must(t, owner, change)
 		for _, params := range []map[string]string{nil, {"options": "-c role=owner"}, {"log_statement": "ddl"}} {
-			got, want := loggedIn(t, p.addr, params), loggedIn(t, c.Leader().Addr(), params)
+			got, want := loginResult(t, p.addr, params), loginResult(t, c.Leader().Addr(), params)
 			if g, w := got[max(len(got)-3, 0)], want[max(len(want)-3, 0)]; g != w { // compare the result row, or the login error
 				t.Errorf("%s, %v:\ngot  %s\nwant %s", change, params, g, w)
 			}
@@ -104,7 +104,7 @@ func TestMembershipsAtLogin(t *testing.T) {
 // can read password hashes, and after Auth.Recheck otherwise.
 func TestConfiguredPasswordChanged(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	for lookup, recheck := range map[string]time.Duration{"auto": time.Hour, "off": time.Nanosecond} {
 		must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'first'")
 		p := startProxy(t, c, func(s *settings) {
@@ -120,7 +120,7 @@ func TestConfiguredPasswordChanged(t *testing.T) {
 // TestLoginTriggerRefuses checks that a login trigger runs for every login and can refuse it.
 func TestLoginTriggerRefuses(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 0)
+	c := startSCRAMCluster(t, 0)
 	owner := direct(t, c.Leader())
 	if shown(t, owner, "SHOW server_version_num") < "170000" {
 		t.Skip("login triggers came with PostgreSQL 17")
@@ -141,7 +141,7 @@ func TestLoginTriggerRefuses(t *testing.T) {
 func TestIdentMayBeInUse(t *testing.T) {
 	t.Parallel()
 	for line, before16 := range map[string]string{"host all other all reject": "", "host all other all ident": "28P01"} {
-		c := guarded(t, 0, line, "host all app 127.0.0.1/32 trust")
+		c := startSCRAMCluster(t, 0, line, "host all app 127.0.0.1/32 trust")
 		p := startProxy(t, c, knowing)
 		p.server.PretendIdentServer()
 		want := ""

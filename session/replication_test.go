@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// program runs a PostgreSQL client program against the proxy and returns its output.
-func program(t *testing.T, c *pgcluster.Cluster, p *proxy, name string, args ...string) string {
+// runClientProgram runs a PostgreSQL client program against the proxy and returns its output.
+func runClientProgram(t *testing.T, c *pgcluster.Cluster, p *proxy, name string, args ...string) string {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(p.addr)
 	cmd := exec.CommandContext(t.Context(), c.Program(name), append([]string{"-h", host, "-p", port, "-U", "postgres", "-w"}, args...)...)
@@ -44,7 +44,7 @@ func TestReplicationConnections(t *testing.T) {
 
 	for _, method := range []string{"stream", "fetch"} {
 		backup := filepath.Join(t.TempDir(), "backup")
-		program(t, c, p, "pg_basebackup", "-D", backup, "-X", method, "-c", "fast")
+		runClientProgram(t, c, p, "pg_basebackup", "-D", backup, "-X", method, "-c", "fast")
 		verify := exec.CommandContext(t.Context(), c.Program("pg_verifybackup"), backup)
 		if out, err := verify.CombinedOutput(); err != nil {
 			t.Errorf("backup with -X %s: %v\n%s", method, err, out)
@@ -52,23 +52,23 @@ func TestReplicationConnections(t *testing.T) {
 	}
 
 	var end string
-	scan(t, conn, &end, "select pg_current_wal_lsn()::text")
+	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
 	folder := t.TempDir()
 	must(t, conn, "select pg_switch_wal()", "insert into r values (0)")
-	scan(t, conn, &end, "select pg_current_wal_lsn()::text")
-	program(t, c, p, "pg_receivewal", "-D", folder, "--endpos="+end, "--no-loop")
+	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
+	runClientProgram(t, c, p, "pg_receivewal", "-D", folder, "--endpos="+end, "--no-loop")
 	if files, _ := filepath.Glob(filepath.Join(folder, "0*")); len(files) == 0 {
 		t.Error("pg_receivewal has received nothing")
 	}
 
-	program(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--create-slot", "-P", "test_decoding")
+	runClientProgram(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--create-slot", "-P", "test_decoding")
 	must(t, conn, "insert into r values (4711)")
-	scan(t, conn, &end, "select pg_current_wal_lsn()::text")
-	got := program(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--start", "-f", "-", "--endpos="+end, "--no-loop")
+	scanRow(t, conn, &end, "select pg_current_wal_lsn()::text")
+	got := runClientProgram(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--start", "-f", "-", "--endpos="+end, "--no-loop")
 	if !strings.Contains(got, "4711") {
 		t.Errorf("pg_recvlogical: %q", got)
 	}
-	program(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--drop-slot")
+	runClientProgram(t, c, p, "pg_recvlogical", "-d", "postgres", "--slot=logical", "--drop-slot")
 
 	host, port, _ := net.SplitHostPort(p.addr)
 	follower := c.Followers()[0]
@@ -77,7 +77,7 @@ func TestReplicationConnections(t *testing.T) {
 	}
 	eventually(t, "a follower that streams through the proxy", func() bool {
 		var n int
-		scan(t, conn, &n, "select count(*) from pg_stat_replication where application_name = 'through' and state = 'streaming'")
+		scanRow(t, conn, &n, "select count(*) from pg_stat_replication where application_name = 'through' and state = 'streaming'")
 		return n == 1
 	})
 	if n := p.server.Stat().Replicating; n != 1 {
@@ -91,12 +91,12 @@ func TestReplicationConnections(t *testing.T) {
 		}
 		defer direct.Close(t.Context())
 		var n int
-		scan(t, direct, &n, "select count(*) from r where i = 4712")
+		scanRow(t, direct, &n, "select count(*) from r where i = 4712")
 		return n == 1
 	})
 }
 
-func scan(t testing.TB, conn *pgx.Conn, into any, sql string) {
+func scanRow(t testing.TB, conn *pgx.Conn, into any, sql string) {
 	t.Helper()
 	if err := conn.QueryRow(t.Context(), sql).Scan(into); err != nil {
 		t.Fatal(err)

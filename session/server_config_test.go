@@ -57,7 +57,7 @@ func TestConfigure(t *testing.T) {
 // pin for session mode.
 func TestConfigureMode(t *testing.T) {
 	t.Parallel()
-	p := startProxy(t, lent(t), inMode(session.ModeSession))
+	p := startProxy(t, lent(t), withPoolMode(session.ModeSession))
 	p.awaitFollowers(t, 2)
 	conn := p.connect(t, "default_query_exec_mode=simple_protocol")
 	must(t, conn, "create temp table configured (i int)")

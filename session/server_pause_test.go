@@ -40,7 +40,7 @@ func TestPausedRestart(t *testing.T) {
 			if !p.server.Resume("postgres") {
 				t.Error("there was no pause")
 			}
-			work.goOn(t)
+			work.awaitProgressAndStop(t)
 			if failed := work.failed.Load(); failed > 0 {
 				t.Errorf("%d transactions have failed, the first with: %v", failed, *work.first.Load())
 			}
@@ -54,21 +54,21 @@ func TestPausedRestart(t *testing.T) {
 	}
 }
 
-// work is a group of clients that write and read until they are stopped.
-type work struct {
+// workload is a group of clients that write and read until they are stopped.
+type workload struct {
 	done, failed atomic.Int64
 	first        atomic.Pointer[error]
 	stop         context.CancelFunc
 	over         chan struct{}
 }
 
-func begin(t *testing.T, p *proxy) *work {
+func begin(t *testing.T, p *proxy) *workload {
 	const clients = 4
-	w := &work{over: make(chan struct{}, clients)}
+	w := &workload{over: make(chan struct{}, clients)}
 	ctx, cancel := context.WithCancel(context.Background())
 	w.stop = cancel
 	for range clients {
-		go func() { // ends with ctx; goOn waits for it
+		go func() { // ends with ctx; awaitProgressAndStop waits for it
 			defer func() { w.over <- struct{}{} }()
 			for ctx.Err() == nil {
 				w.run(ctx, p)
@@ -80,7 +80,7 @@ func begin(t *testing.T, p *proxy) *work {
 }
 
 // run writes and reads on one connection until an error occurs or ctx ends.
-func (w *work) run(ctx context.Context, p *proxy) {
+func (w *workload) run(ctx context.Context, p *proxy) {
 	conn, err := pgx.Connect(ctx, "postgres://postgres@"+p.addr+"/postgres?sslmode=disable")
 	for err == nil && ctx.Err() == nil {
 		err = pgx.BeginFunc(context.Background(), conn, func(tx pgx.Tx) error {
@@ -103,8 +103,8 @@ func (w *work) run(ctx context.Context, p *proxy) {
 	}
 }
 
-// goOn waits for 100 more successful transactions and then stops the clients.
-func (w *work) goOn(t *testing.T) {
+// awaitProgressAndStop waits for 100 more successful transactions and then stops the clients.
+func (w *workload) awaitProgressAndStop(t *testing.T) {
 	before := w.done.Load()
 	eventually(t, "more transactions", func() bool { return w.done.Load() > before+100 })
 	w.stop()

@@ -28,7 +28,7 @@ func TestClientThatDoesNotRead(t *testing.T) {
 	const rows, width = 1000, 100_000
 	r.SendQuery(&pgproto3.Query{String: "select repeat('x', 100000) from generate_series(1, 1000)"})
 	r.flush()
-	awaitStill(t, r.conn)
+	awaitBuffersFull(t, r.conn)
 	if grown := int64(inUse()) - int64(before); grown > 4<<20 {
 		t.Errorf("the proxy's memory has grown by %d bytes", grown)
 	}
@@ -51,9 +51,9 @@ func TestClientThatDoesNotRead(t *testing.T) {
 	}
 }
 
-// awaitStill waits until the amount of unread data on conn stops growing, which means that the
+// awaitBuffersFull waits until the amount of unread data on conn stops growing, which means that the
 // buffers between the server and the client are full.
-func awaitStill(t *testing.T, conn net.Conn) {
+func awaitBuffersFull(t *testing.T, conn net.Conn) {
 	t.Helper()
 	raw, err := conn.(*net.TCPConn).SyscallConn()
 	if err != nil {

@@ -30,8 +30,8 @@ func (p *proxy) panicInPolicy() {
 	p.server.Configure(o)
 }
 
-// demandInternalError checks that the next message is FATAL XX000 and that the connection then ends.
-func (r *raw) demandInternalError() {
+// expectInternalError checks that the next message is FATAL XX000 and that the connection then ends.
+func (r *raw) expectInternalError() {
 	r.t.Helper()
 	_ = r.conn.SetReadDeadline(time.Now().Add(20 * time.Second))
 	msg, err := r.Receive()
@@ -62,7 +62,7 @@ func TestPanicEndsClientWithError(t *testing.T) {
 			p.expectPanic(planted)
 			p.panicInPolicy()
 			client.say(query("select 1").unheard(1))
-			client.demandInternalError()
+			client.expectInternalError()
 			p.server.Configure(p.options)
 		},
 		"on the shortcut": func(t *testing.T, p *proxy) {
@@ -71,20 +71,20 @@ func TestPanicEndsClientWithError(t *testing.T) {
 			p.expectPanic("(*session).readShortcutRequest")
 			p.server.BreakShortcut()
 			client.say(query("select 1").unheard(1))
-			client.demandInternalError()
+			client.expectInternalError()
 		},
 		"in an offloaded call": func(t *testing.T, p *proxy) {
 			client := p.dialRaw(t, nil)
 			p.expectPanic(planted)
 			p.server.HandOver(func(int, []byte) bool { panic(planted) })
-			client.demandInternalError()
+			client.expectInternalError()
 		},
 		"posted while idle in a transaction": func(t *testing.T, p *proxy) {
 			client := p.dialRaw(t, nil)
 			lines := client.say(query(begin))
 			p.expectPanic(planted)
 			p.server.PanicInPostedFunction(planted)
-			client.demandInternalError()
+			client.expectInternalError()
 			demandServerClosed(t, lines)
 		},
 		"posted during a statement": func(t *testing.T, p *proxy) {
@@ -93,7 +93,7 @@ func TestPanicEndsClientWithError(t *testing.T) {
 			client.say(query("do 'begin raise notice ''running''; perform pg_sleep(1); end'").till("NoticeResponse"))
 			p.expectPanic(planted)
 			p.server.PanicInPostedFunction(planted)
-			client.demandInternalError()
+			client.expectInternalError()
 			demandServerClosed(t, lines)
 		},
 		"posted in the middle of a row": func(t *testing.T, p *proxy) {

@@ -70,9 +70,9 @@ func gone(t testing.TB, app string) {
 	})
 }
 
-// TestUnnamedStatementIsNotAnothers checks that a session cannot run the unnamed statement that
+// TestUnnamedStatementIsolation checks that a session cannot run the unnamed statement that
 // another session has left on the connection.
-func TestUnnamedStatementIsNotAnothers(t *testing.T) {
+func TestUnnamedStatementIsolation(t *testing.T) {
 	t.Parallel()
 	table(t, "unnamed")
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
@@ -87,9 +87,9 @@ func TestUnnamedStatementIsNotAnothers(t *testing.T) {
 	two.expect(query("select count(*) from unnamed"), "RowDescription", "DataRow 2", "CommandComplete SELECT 1", "ReadyForQuery I")
 }
 
-// TestNamedStatementIsNotAnothers checks that a session cannot run another session's statement by
+// TestNamedStatementIsolation checks that a session cannot run another session's statement by
 // its name on the server, and that the attempt does not affect the other session.
-func TestNamedStatementIsNotAnothers(t *testing.T) {
+func TestNamedStatementIsolation(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
@@ -139,9 +139,9 @@ func TestPreparedAgainAfterAlter(t *testing.T) {
 	}
 }
 
-// TestPreparedNowIsNow checks that the literal 'now', which is evaluated when a statement is
+// TestPreparedNowLiteralIsCurrent checks that the literal 'now', which is evaluated when a statement is
 // prepared, does not keep the value from another session's Parse.
-func TestPreparedNowIsNow(t *testing.T) {
+func TestPreparedNowLiteralIsCurrent(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
@@ -183,9 +183,9 @@ func TestDeallocateAllSparesOthers(t *testing.T) {
 	}
 }
 
-// TestOwnVariableInTransaction checks that an error from setting a proxy variable fails the
+// TestProxyVariableErrorInTransaction checks that an error from setting a proxy variable fails the
 // transaction like any other error, and keeps other session state.
-func TestOwnVariableInTransaction(t *testing.T) {
+func TestProxyVariableErrorInTransaction(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)

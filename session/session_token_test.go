@@ -120,9 +120,9 @@ func (p *proxy) sampled(t *testing.T) {
 	eventually(t, "a sample of the leader", func() bool { return p.board.View().Nodes[0].Sampled >= since })
 }
 
-// TestLazyFate checks how a failover is reported for commits whose LSNs had not been queried: as
+// TestLazyDeliveryAfterFailover checks how a failover is reported for commits whose LSNs had not been queried: as
 // lost, as unknown, or not at all if they survived.
-func TestLazyFate(t *testing.T) {
+func TestLazyDeliveryAfterFailover(t *testing.T) {
 	t.Parallel()
 	t.Run("lost", func(t *testing.T) {
 		c, p := lossy(t, nil)

@@ -9,10 +9,10 @@ import (
 	"time"
 )
 
-// crowdOf runs sql in a loop on each of several clients for the given duration. bring returns each
+// runClientLoad runs sql in a loop on each of several clients for the given duration. bring returns each
 // client's startup parameters. The results are the statements per second and the number of server
 // connections opened.
-func crowdOf(t testing.TB, p *proxy, clients int, sql string, during time.Duration, bring func(i int) map[string]string) (rate float64, opened uint64) {
+func runClientLoad(t testing.TB, p *proxy, clients int, sql string, during time.Duration, bring func(i int) map[string]string) (rate float64, opened uint64) {
 	t.Helper()
 	count := func() (n uint64) {
 		for _, s := range p.pool.Stat() {
@@ -55,24 +55,24 @@ func crowdOf(t testing.TB, p *proxy, clients int, sql string, during time.Durati
 // These functions return the startup parameters of client i: the same for all clients, or different
 // for each.
 var (
-	sameName = func(int) map[string]string { return map[string]string{"application_name": "pod"} }
-	ownName  = func(i int) map[string]string { return map[string]string{"application_name": fmt.Sprintf("pod-%d", i)} }
-	tenant   = func(i int) map[string]string {
+	sameNameParams = func(int) map[string]string { return map[string]string{"application_name": "pod"} }
+	ownNameParams  = func(i int) map[string]string { return map[string]string{"application_name": fmt.Sprintf("pod-%d", i)} }
+	tenantParams   = func(i int) map[string]string {
 		return map[string]string{"options": fmt.Sprintf("-c search_path=tenant_%d,public", i)}
 	}
 )
 
-// TestClientsWithNamesOfTheirOwn checks that clients with different startup settings share the
+// TestDistinctStartupSettingsShareConns checks that clients with different startup settings share the
 // pooled connections.
-func TestClientsWithNamesOfTheirOwn(t *testing.T) {
+func TestDistinctStartupSettingsShareConns(t *testing.T) {
 	t.Parallel()
 	table(t, "counter")
-	onNode(t, lent(t).Nodes()[0], "insert into counter select generate_series(0, 39)")
+	execOnNode(t, lent(t).Nodes()[0], "insert into counter select generate_series(0, 39)")
 	const size = 4
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = size })
 	p.awaitFollowers(t, 2)
-	for name, bring := range map[string]func(int) map[string]string{"names": ownName, "tenants": tenant} {
-		if _, opened := crowdOf(t, p, 12, "update counter set a = a where a = %d", 300*time.Millisecond, bring); opened > size {
+	for name, bring := range map[string]func(int) map[string]string{"names": ownNameParams, "tenants": tenantParams} {
+		if _, opened := runClientLoad(t, p, 12, "update counter set a = a where a = %d", 300*time.Millisecond, bring); opened > size {
 			t.Errorf("%s: %d server connections were opened for 12 clients", name, opened)
 		}
 	}
@@ -83,20 +83,20 @@ func TestClientsWithNamesOfTheirOwn(t *testing.T) {
 // ./session -run '^$' -bench Names -benchtime 5x".
 func BenchmarkNames(b *testing.B) {
 	table(b, "counter")
-	onNode(b, lent(b).Nodes()[0], "insert into counter select generate_series(0, 39)", "alter table counter add primary key (a)")
+	execOnNode(b, lent(b).Nodes()[0], "insert into counter select generate_series(0, 39)", "alter table counter add primary key (a)")
 	p := startProxy(b, lent(b), func(s *settings) { s.pool.Size = 8 })
 	p.awaitFollowers(b, 2)
 	ways := []struct {
 		name  string
 		bring func(int) map[string]string
-	}{{"one", sameName}, {"each", ownName}, {"tenants", tenant}}
+	}{{"one", sameNameParams}, {"each", ownNameParams}, {"tenants", tenantParams}}
 	for _, clients := range []int{8, 40} {
 		for _, sql := range []string{"update counter set a = a where a = %d", "select a from counter where a = %d"} {
 			b.Run(fmt.Sprintf("%s/%d", sql[:6], clients), func(b *testing.B) {
 				rates := make([][]float64, len(ways))
 				for range b.N {
 					for i, way := range ways {
-						rate, _ := crowdOf(b, p, clients, sql, time.Second, way.bring)
+						rate, _ := runClientLoad(b, p, clients, sql, time.Second, way.bring)
 						rates[i] = append(rates[i], rate)
 					}
 				}

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// onNode runs statements directly on a node and fails the test on an error.
-func onNode(t testing.TB, n *pgcluster.Node, sql ...string) {
+// execOnNode runs statements directly on a node and fails the test on an error.
+func execOnNode(t testing.TB, n *pgcluster.Node, sql ...string) {
 	t.Helper()
 	r := dialRaw(t, n.Addr(), nil)
 	for _, one := range sql {
@@ -35,8 +35,8 @@ func (r *raw) value(sql string) string {
 	return got
 }
 
-// wants repeats a query until a follower has served it, and checks the result each time.
-func (r *raw) wants(sql, want string) {
+// expectOnFollower repeats a query until a follower has served it, and checks the result each time.
+func (r *raw) expectOnFollower(sql, want string) {
 	r.t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		if got := r.value(sql); got != want {
@@ -56,7 +56,7 @@ func (r *raw) wants(sql, want string) {
 // followers over shared connections, and that each sees only its own rows.
 func TestRowSecurityOnFollowers(t *testing.T) {
 	t.Parallel()
-	onNode(t, lent(t).Nodes()[0], `drop table if exists owned`, `drop role if exists tenant`, `create role tenant`,
+	execOnNode(t, lent(t).Nodes()[0], `drop table if exists owned`, `drop role if exists tenant`, `create role tenant`,
 		`create table owned(tenant text, note text)`, `insert into owned values ('a', 'of a'), ('b', 'of b'), ('b', 'more')`,
 		`alter table owned enable row level security`, `grant select on owned to tenant`,
 		`create policy own on owned using (tenant = current_setting('app.tenant', true))`)
@@ -71,39 +71,39 @@ func TestRowSecurityOnFollowers(t *testing.T) {
 		if got := all.value("select count(*) from owned"); got != "3" { // may run on the leader, because this session has not set app.tenant
 			t.Fatalf("all of them: %s", got)
 		}
-		a.wants("select count(*) from owned", "1")
-		b.wants("select count(*) from owned", "2")
-		a.wants("select current_user || current_setting('app.tenant') || current_setting('application_name')", "tenantaapp a")
-		all.wants("select current_user || current_setting('application_name')", "postgres")
-		b.wants("show app.tenant", "b")
+		a.expectOnFollower("select count(*) from owned", "1")
+		b.expectOnFollower("select count(*) from owned", "2")
+		a.expectOnFollower("select current_user || current_setting('app.tenant') || current_setting('application_name')", "tenantaapp a")
+		all.expectOnFollower("select current_user || current_setting('application_name')", "postgres")
+		b.expectOnFollower("show app.tenant", "b")
 	}
 	b.hold([]turn{query("begin"), query("set local app.tenant = 'a'")})
 	if got := b.value("select count(*) from owned"); got != "1" {
 		t.Errorf("inside the transaction: %s", got)
 	}
 	b.say(query("commit"))
-	b.wants("select count(*) from owned", "2")
+	b.expectOnFollower("select count(*) from owned", "2")
 	for _, r := range []*raw{a, b, all} {
 		if got := r.value("show lsnproxy.pinned"); got != "" {
 			t.Errorf("pinned: %s", got)
 		}
 	}
 	a.say(query("reset role"))
-	a.wants("select count(*) from owned", "3")
+	a.expectOnFollower("select count(*) from owned", "3")
 }
 
-// TestRoleThatIsGone checks that if a session's role has been dropped, its statements fail instead
+// TestDroppedRole checks that if a session's role has been dropped, its statements fail instead
 // of running as another role.
-func TestRoleThatIsGone(t *testing.T) {
+func TestDroppedRole(t *testing.T) {
 	t.Parallel()
 	leader := lent(t).Nodes()[0]
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
-	onNode(t, leader, "drop role if exists fleeting", "create role fleeting")
+	execOnNode(t, leader, "drop role if exists fleeting", "create role fleeting")
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)
 	r.say(query("set role fleeting"))
 	other.say(query("insert into pg_description select where false"))
-	onNode(t, leader, "drop role fleeting")
+	execOnNode(t, leader, "drop role fleeting")
 	for _, sql := range []string{
 		"select current_user", "create table mine(i int)", "rollback", "rollback; create table mine(i int)", "begin", "select 1; select 2",
 	} {
@@ -127,7 +127,7 @@ func TestDefaultsThatChange(t *testing.T) {
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
 	t.Cleanup(func() {
-		onNode(t, lent(t).Nodes()[0], "alter role postgres reset work_mem", "alter database postgres reset all")
+		execOnNode(t, lent(t).Nodes()[0], "alter role postgres reset work_mem", "alter database postgres reset all")
 	})
 	stays := map[string]string{"options": "-c lsnproxy.consistency=leader"}
 	before := p.dialRaw(t, stays)
@@ -166,8 +166,8 @@ func TestStartupParameters(t *testing.T) {
 		}
 		r.say(query("reset all"))
 		plain.say(query("reset all"))
-		r.wants("select current_setting('work_mem') || current_setting('application_name') || date '2001-02-03'", "9MBmine03.02.2001")
-		plain.wants("select current_setting('work_mem') || current_setting('application_name') || date '2001-02-03'", "4MB2001-02-03")
+		r.expectOnFollower("select current_setting('work_mem') || current_setting('application_name') || date '2001-02-03'", "9MBmine03.02.2001")
+		plain.expectOnFollower("select current_setting('work_mem') || current_setting('application_name') || date '2001-02-03'", "4MB2001-02-03")
 		if got := r.value("show app.x"); got != "start" {
 			t.Errorf("app.x: %s", got)
 		}
@@ -179,16 +179,16 @@ func TestStartupParameters(t *testing.T) {
 func TestNodesWithOtherDefaults(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	onNode(t, c.Nodes()[1], "alter system set timezone = 'Asia/Tokyo'", "alter system set datestyle = 'German'", "select pg_reload_conf()")
+	execOnNode(t, c.Nodes()[1], "alter system set timezone = 'Asia/Tokyo'", "alter system set datestyle = 'German'", "select pg_reload_conf()")
 	eventually(t, "the follower's configuration", func() bool {
 		return dialRaw(t, c.Nodes()[1].Addr(), nil).value("show datestyle") == "German, DMY"
 	})
 	p := startProxy(t, c, unhurried)
 	p.awaitFollowers(t, 1)
 	r := p.dialRaw(t, nil)
-	r.wants("select timestamptz '2001-01-01 00:00:00Z'", dialRaw(t, c.Nodes()[0].Addr(), nil).value("select timestamptz '2001-01-01 00:00:00Z'"))
+	r.expectOnFollower("select timestamptz '2001-01-01 00:00:00Z'", dialRaw(t, c.Nodes()[0].Addr(), nil).value("select timestamptz '2001-01-01 00:00:00Z'"))
 	r.say(query("set time zone 'America/Lima'"))
-	r.wants("select timestamptz '2001-01-01 00:00:00Z'", "2000-12-31 19:00:00-05")
+	r.expectOnFollower("select timestamptz '2001-01-01 00:00:00Z'", "2000-12-31 19:00:00-05")
 	if lines := r.say(query("select date '2001-02-03'")); len(lines) != 4 {
 		t.Errorf("more is told than was asked: %q", lines)
 	}
@@ -231,11 +231,11 @@ func TestConnectionLostWithSettings(t *testing.T) {
 	}
 }
 
-// TestNamesOfStatementsUnderOwnSettings checks that a statement which is prepared again for an SQL
+// TestSQLExecuteUsesSessionSettings checks that a statement which is prepared again for an SQL
 // EXECUTE uses the session's settings, not the connection's previous ones.
-func TestNamesOfStatementsUnderOwnSettings(t *testing.T) {
+func TestSQLExecuteUsesSessionSettings(t *testing.T) {
 	t.Parallel()
-	onNode(t, lent(t).Nodes()[0], "drop schema if exists named cascade", "create schema named", "create table named.t(i int)")
+	execOnNode(t, lent(t).Nodes()[0], "drop schema if exists named cascade", "create schema named", "create table named.t(i int)")
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 1 })
 	p.awaitFollowers(t, 2)
 	r, other := p.dialRaw(t, nil), p.dialRaw(t, nil)

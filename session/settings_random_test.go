@@ -9,9 +9,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// settingSteps are the statements that the random sessions choose from. They change settings or
+// randomSettingStatements are the statements that the random sessions choose from. They change settings or
 // show their effects.
-var settingSteps = []string{
+var randomSettingStatements = []string{
 	"set work_mem = '5MB'", "set work_mem = '6MB'", "set local work_mem = '7MB'", "reset work_mem", "show work_mem", "show work_mem",
 	"set datestyle = 'German'", "set datestyle = 'SQL, DMY'", "set local datestyle = 'Postgres'", "reset datestyle", "select date '2001-02-03'",
 	"set time zone 'Asia/Tokyo'", "set time zone -3", "set local timezone = 'UTC'", "reset time zone", "select timestamptz '2001-01-01 00:00:00Z'",
@@ -33,7 +33,7 @@ var settingSteps = []string{
 	"set bytea_output = 'escape'", "reset bytea_output", "select 'ab'::bytea", "set extra_float_digits = -5", "select 0.1::float8 * 3", "set statement_timeout = '1min'", "show statement_timeout",
 }
 
-const settingsShown = "select current_setting('timezone'), current_setting('datestyle'), current_setting('work_mem'), current_setting('search_path')," +
+const showSettingsQuery = "select current_setting('timezone'), current_setting('datestyle'), current_setting('work_mem'), current_setting('search_path')," +
 	" current_setting('role'), session_user, current_setting('application_name'), current_setting('intervalstyle'), current_setting('default_transaction_isolation')"
 
 // TestRandomSettings runs the random settings comparison with a fixed seed.
@@ -47,7 +47,7 @@ func TestRandomSettings(t *testing.T) {
 func saySettings(t *testing.T, seed uint64, statements int) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	leader := lent(t).Nodes()[0]
-	onNode(t, leader, "drop function if exists sets_random(text)", "drop role if exists ra", "drop role if exists rb", "create role ra superuser", "create role rb", "drop schema if exists sr", "create schema sr",
+	execOnNode(t, leader, "drop function if exists sets_random(text)", "drop role if exists ra", "drop role if exists rb", "create role ra superuser", "create role rb", "drop schema if exists sr", "create schema sr",
 		"create function sets_random(v text) returns text language plpgsql as $$ begin return set_config('work_mem', v, false); end $$")
 	p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = 4 })
 	p.awaitFollowers(t, 2)
@@ -69,7 +69,7 @@ func saySettings(t *testing.T, seed uint64, statements int) {
 	}
 	for range statements {
 		one := pairs[random.IntN(len(pairs))]
-		sql := settingSteps[random.IntN(len(settingSteps))]
+		sql := randomSettingStatements[random.IntN(len(randomSettingStatements))]
 		turn := query(sql)
 		if random.IntN(3) == 0 {
 			turn = flight(append(inOne(sql), &pgproto3.Sync{})...)
@@ -77,18 +77,18 @@ func saySettings(t *testing.T, seed uint64, statements int) {
 		one.said = append(one.said, sql)
 		got, want := one.proxied.say(turn), one.direct.say(turn)
 		if idle := got[len(got)-1] == "ReadyForQuery I"; idle && random.IntN(8) == 0 {
-			got = append(got, one.proxied.say(query(settingsShown))...)
-			want = append(want, one.direct.say(query(settingsShown))...)
+			got = append(got, one.proxied.say(query(showSettingsQuery))...)
+			want = append(want, one.direct.say(query(showSettingsQuery))...)
 		}
-		if !slices.Equal(reportsSorted(got), reportsSorted(want)) {
+		if !slices.Equal(sortParameterReports(got), sortParameterReports(want)) {
 			t.Fatalf("seed %d\nproxy  %q\ndirect %q\nsaid %q", seed, got, want, one.said[max(0, len(one.said)-25):])
 		}
 	}
 }
 
-// reportsSorted sorts each run of consecutive ParameterStatus lines. Their order is unspecified and
+// sortParameterReports sorts each run of consecutive ParameterStatus lines. Their order is unspecified and
 // differs between PostgreSQL versions.
-func reportsSorted(lines []string) []string {
+func sortParameterReports(lines []string) []string {
 	isReport := func(line string) bool { return strings.HasPrefix(line, "ParameterStatus ") }
 	for i := 0; i < len(lines); i++ {
 		from := i

@@ -64,10 +64,10 @@ func TestReconnectGetsNewProcessID(t *testing.T) {
 // TestFollowerWithOtherRules is the control, where the leader accepts it.
 func TestCredentialLost(t *testing.T) {
 	t.Parallel()
-	c := guarded(t, 1)
+	c := startSCRAMCluster(t, 1)
 	p := startProxy(t, c, knowing)
 	p.awaitFollowers(t, 1)
-	reader, _ := p.enter(t, "app", "first", "")
+	reader, _ := p.loginAs(t, "app", "first", "")
 	awaitFollower(t, reader, "select from kept")
 	must(t, direct(t, c.Leader()), "ALTER ROLE app PASSWORD 'second'")
 	follower := direct(t, c.Followers()[0])
@@ -80,7 +80,7 @@ func TestCredentialLost(t *testing.T) {
 	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Severity != "FATAL" || e.Code != "28P01" || !reader.IsClosed() {
 		t.Errorf("%v, closed: %v", err, reader.IsClosed())
 	}
-	writer, _ := p.enter(t, "app", "second", "")
+	writer, _ := p.loginAs(t, "app", "second", "")
 	_, err = writer.Exec(t.Context(), "insert into kept values (1)")
 	pgtest.Must(t, err)
 }

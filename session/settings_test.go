@@ -8,9 +8,9 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// settingCorners are scripts for corner cases of settings. Between their requests, another session
+// settingsScripts are scripts for corner cases of settings. Between their requests, another session
 // uses the same connections with different settings.
-var settingCorners = map[string][]turn{
+var settingsScripts = map[string][]turn{
 	"set, show, reset": {
 		query("set work_mem = '5MB'"), query("show work_mem"), query("set datestyle = 'German'"), query("select date '2001-02-03'"),
 		query("set time zone 'Asia/Tokyo'"), query("show timezone"), query("set time zone -7"), query("show timezone"),
@@ -95,7 +95,7 @@ var settingCorners = map[string][]turn{
 	},
 }
 
-// TestSettingsSameAsDirect checks that each script in settingCorners gets the same responses as on
+// TestSettingsSameAsDirect checks that each script in settingsScripts gets the same responses as on
 // a direct connection, while another session shares the pool.
 func TestSettingsSameAsDirect(t *testing.T) {
 	t.Parallel()
@@ -103,7 +103,7 @@ func TestSettingsSameAsDirect(t *testing.T) {
 		p := startProxy(t, lent(t), func(s *settings) { s.pool.Size = size })
 		p.awaitFollowers(t, 2)
 		other := p.dialRaw(t, nil)
-		for name, turns := range settingCorners {
+		for name, turns := range settingsScripts {
 			t.Run(fmt.Sprintf("%s/%d", name, size), func(t *testing.T) {
 				want := dialRaw(t, lent(t).Nodes()[0].Addr(), nil).hold(turns)
 				other.hold([]turn{query("set work_mem = '1MB'"), query("set datestyle = 'Postgres'"), query("set search_path = pg_catalog"), query("set time zone 'America/Lima'")})

@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// TestRepeated checks that logLimiter logs the first of several equal messages, then their count
+// TestLogLimiter checks that logLimiter logs the first of several equal messages, then their count
 // every minute, and then that they have stopped.
-func TestRepeated(t *testing.T) {
+func TestLogLimiter(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(slog.NewTextHandler(&out, nil))
 	var r logLimiter

@@ -19,20 +19,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// record is a log buffer that is safe for concurrent use.
-type record struct {
+// logBuffer is a log buffer that is safe for concurrent use.
+type logBuffer struct {
 	mu   groups.Mutex
 	text bytes.Buffer
 }
 
-func (r *record) Write(p []byte) (int, error) {
+func (r *logBuffer) Write(p []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.text.Write(p)
 }
 
-// lines returns the logged lines that contain all of the words.
-func (r *record) lines(words ...string) (found []string) {
+// linesContaining returns the logged lines that contain all of the words.
+func (r *logBuffer) linesContaining(words ...string) (found []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for line := range strings.Lines(r.text.String()) {
@@ -47,9 +47,9 @@ func (r *record) lines(words ...string) (found []string) {
 	return found
 }
 
-// squeezeIn connects with the given application_name, retrying while the pool's only connection is
+// connectWithRetry connects with the given application_name, retrying while the pool's only connection is
 // busy.
-func (p *proxy) squeezeIn(t *testing.T, name string) (conn *pgx.Conn) {
+func (p *proxy) connectWithRetry(t *testing.T, name string) (conn *pgx.Conn) {
 	t.Helper()
 	eventually(t, name+" to be let in", func() bool {
 		var err error
@@ -64,17 +64,17 @@ func (p *proxy) squeezeIn(t *testing.T, name string) (conn *pgx.Conn) {
 // logged once.
 func TestLog(t *testing.T) {
 	t.Parallel()
-	var log, quiet record
-	with := func(to *record, what session.Logging) *proxy {
+	var log, quiet logBuffer
+	with := func(to *logBuffer, what session.Logging) *proxy {
 		return startProxy(t, lent(t), func(s *settings) {
 			s.session.Log, s.session.Logging = slog.New(slog.NewTextHandler(to, nil)), what
 			s.pool.Limits.Size, s.pool.Limits.Wait = 1, 200*time.Millisecond
 		})
 	}
-	for to, what := range map[*record]session.Logging{&log: {Connections: true, Disconnections: true, Errors: true}, &quiet: {}} {
+	for to, what := range map[*logBuffer]session.Logging{&log: {Connections: true, Disconnections: true, Errors: true}, &quiet: {}} {
 		p := with(to, what)
 		p.awaitFollowers(t, 2)
-		one, other := p.squeezeIn(t, "one"), p.squeezeIn(t, "other")
+		one, other := p.connectWithRetry(t, "one"), p.connectWithRetry(t, "other")
 		must(t, one, "begin", "create temp table held()")
 		for range 3 {
 			if got := errorCode(t, other, "create table never()"); got != "53300" {
@@ -87,14 +87,14 @@ func TestLog(t *testing.T) {
 		}
 	}
 	eventually(t, "a line for each event", func() bool {
-		return len(log.lines("client connected", "user=postgres", "database=postgres", "application_name=one", "tls=false")) == 1 &&
-			len(log.lines("client connected", "application_name=other")) == 1 &&
-			len(log.lines("client disconnected", "user=postgres", "closed the connection")) == 1
+		return len(log.linesContaining("client connected", "user=postgres", "database=postgres", "application_name=one", "tls=false")) == 1 &&
+			len(log.linesContaining("client connected", "application_name=other")) == 1 &&
+			len(log.linesContaining("client disconnected", "user=postgres", "closed the connection")) == 1
 	})
-	if found := log.lines("no server connection became free in time", "sqlstate=53300"); len(found) != 1 {
+	if found := log.linesContaining("no server connection became free in time", "sqlstate=53300"); len(found) != 1 {
 		t.Errorf("three alike: %q", found)
 	}
-	if found := quiet.lines("client"); len(found) > 0 {
+	if found := quiet.linesContaining("client"); len(found) > 0 {
 		t.Errorf("unasked: %q", found)
 	}
 }

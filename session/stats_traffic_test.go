@@ -54,7 +54,7 @@ func TestTraffic(t *testing.T) {
 	}
 
 	// Query durations are counted separately for the leader and the followers.
-	if slow := over50ms(&got.OnLeader) - over50ms(&before.OnLeader) + over50ms(&got.OnFollowers) - over50ms(&before.OnFollowers); slow < 2 || slow == 6 { // on a busy machine, more than 2 queries may be slow
+	if slow := countOver50ms(&got.OnLeader) - countOver50ms(&before.OnLeader) + countOver50ms(&got.OnFollowers) - countOver50ms(&before.OnFollowers); slow < 2 || slow == 6 { // on a busy machine, more than 2 queries may be slow
 		t.Errorf("%d of 6 took 50 ms or more, not 2", slow)
 	}
 	if n, total := got.OnLeader.Count()+got.OnFollowers.Count(), got.OnLeader.Total+got.OnFollowers.Total; n != got.Queries || total != got.InQueries {
@@ -72,8 +72,8 @@ func TestTraffic(t *testing.T) {
 	})
 }
 
-// over50ms returns the number of observations longer than 50 ms.
-func over50ms(d *session.Durations) (n uint64) {
+// countOver50ms returns the number of observations longer than 50 ms.
+func countOver50ms(d *session.Durations) (n uint64) {
 	for i, count := range d.By {
 		if i > slices.Index(session.WaitBounds[:], 50*time.Millisecond) {
 			n += count

@@ -67,9 +67,9 @@ func pipelineCases(t testing.TB) []pipelineCase {
 	}
 }
 
-// playPipeline sends the case's input after a statement that waits for a lock, calls whileBlocked,
+// runPipeline sends the case's input after a statement that waits for a lock, calls whileBlocked,
 // releases the lock, calls afterwards, and returns all responses and the rows that were written.
-func playPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, afterwards func()) []string {
+func runPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, afterwards func()) []string {
 	t.Helper()
 	control := dialRaw(t, lent(t).Leader().Addr(), nil)
 	ask := func(sql string) []string {
@@ -116,7 +116,7 @@ func playPipeline(t *testing.T, addr string, c pipelineCase, whileBlocked, after
 	return append(responses, ask("select count(*), md5(string_agg(v, ',' order by v)) from piped")...)
 }
 
-// startPipelineProxies starts two proxies. The first has looked up the table of playPipeline: until it
+// startPipelineProxies starts two proxies. The first has looked up the table of runPipeline: until it
 // has, a write to that table pins the session, which is then not handed over.
 func startPipelineProxies(t *testing.T) (old, next *proxy) {
 	old, next = startProxy(t, lent(t), nil), startProxy(t, lent(t), nil)
@@ -133,8 +133,8 @@ func startPipelineProxies(t *testing.T) (old, next *proxy) {
 	return old, next
 }
 
-// inputOf splits a session's state into the client's unprocessed input and the other fields.
-func inputOf(t testing.TB, state []byte) (input []byte, others map[string]json.RawMessage) {
+// splitStateInput splits a session's state into the client's unprocessed input and the other fields.
+func splitStateInput(t testing.TB, state []byte) (input []byte, others map[string]json.RawMessage) {
 	if err := json.Unmarshal(state, &others); err != nil {
 		t.Error(err)
 	}
@@ -154,17 +154,17 @@ func TestHandOverKeepsPipelinedInput(t *testing.T) {
 	cluster := lent(t)
 	for _, c := range pipelineCases(t) {
 		t.Run(c.name, func(t *testing.T) {
-			want := playPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
+			want := runPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
 			old, next := startPipelineProxies(t)
 			carried := make(chan int, 1)
 			measure := func(state []byte) []byte {
-				input, _ := inputOf(t, state)
+				input, _ := splitStateInput(t, state)
 				carried <- len(input)
 				return state
 			}
 			// With io_uring a session is not moved while the loop has received more than the session has read.
 			deferred := old.engine.Kernel() == reactor.IOUring && len(c.input) > session.BufferSize
-			got := playPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() {
+			got := runPipeline(t, old.addr, c, func() { old.handOver(t, next, measure) }, func() {
 				if !deferred {
 					awaitClients(t, old, next, 0, 1)
 				}
@@ -186,10 +186,10 @@ func TestHandOverInputAcrossVersions(t *testing.T) {
 	t.Parallel()
 	cluster := lent(t)
 	c := pipelineCases(t)[0]
-	want := playPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
+	want := runPipeline(t, cluster.Leader().Addr(), c, func() {}, func() {})
 	for name, translate := range map[string]func(state []byte) []byte{
 		"from the first release": func(state []byte) []byte {
-			input, fields := inputOf(t, state)
+			input, fields := splitStateInput(t, state)
 			var characters []rune
 			for _, b := range input {
 				characters = append(characters, rune(b))
@@ -207,7 +207,7 @@ func TestHandOverInputAcrossVersions(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			old, next := startPipelineProxies(t)
-			got := playPipeline(t, old.addr, c, func() { old.handOver(t, next, translate) }, func() { awaitClients(t, old, next, 0, 1) })
+			got := runPipeline(t, old.addr, c, func() { old.handOver(t, next, translate) }, func() { awaitClients(t, old, next, 0, 1) })
 			if !slices.Equal(got, want) {
 				t.Errorf("through the take-over:\n%q\ndirectly:\n%q", got, want)
 			}

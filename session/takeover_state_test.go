@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// full returns the sessionState that testdata/session_state.1.json encodes.
-func full() *sessionState {
+// fullSessionState returns the sessionState that testdata/session_state.1.json encodes.
+func fullSessionState() *sessionState {
 	of := func(s string) *byteString { return &byteString{s} }
 	return &sessionState{
 		Version: 1, PID: 1<<30 + 7, Key: byteString{"\x00\x7f\x80\xff"}, Begun: time.Date(2026, 3, 1, 12, 0, 0, 5e8, time.UTC),
@@ -38,8 +38,8 @@ func full() *sessionState {
 	}
 }
 
-// compare lets cmp.Diff compare byteString values.
-var compare = cmp.AllowUnexported(byteString{})
+// allowByteString lets cmp.Diff compare byteString values.
+var allowByteString = cmp.AllowUnexported(byteString{})
 
 // TestSessionStateOfVersion1 checks that the state which the first release sends can still be
 // decoded, and is encoded in the same form.
@@ -53,10 +53,10 @@ func TestSessionStateOfVersion1(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(full(), l, compare); diff != "" {
+	if diff := cmp.Diff(fullSessionState(), l, allowByteString); diff != "" {
 		t.Errorf("read (-want +got):\n%s", diff)
 	}
-	if sent, ok := full().encode(); !ok || !bytes.Equal(sent, golden) {
+	if sent, ok := fullSessionState().encode(); !ok || !bytes.Equal(sent, golden) {
 		t.Errorf("sent:\n%s\nwant:\n%s", sent, golden)
 	}
 }
@@ -64,7 +64,7 @@ func TestSessionStateOfVersion1(t *testing.T) {
 // TestForeignSessionState checks that a state with another version, unknown fields or invalid
 // values is rejected.
 func TestForeignSessionState(t *testing.T) {
-	sent, _ := full().encode()
+	sent, _ := fullSessionState().encode()
 	for old, changed := range map[string]string{
 		`"version":1`:               `"version":2`,
 		`"pid":`:                    `"soul":1,"pid":`,
@@ -87,7 +87,7 @@ func TestForeignSessionState(t *testing.T) {
 // FuzzSessionState checks that any state which is accepted survives encoding and decoding
 // unchanged.
 func FuzzSessionState(f *testing.F) {
-	sent, _ := full().encode()
+	sent, _ := fullSessionState().encode()
 	f.Add(sent)
 	f.Add([]byte(`{"version":1,"pid":1,"key":"k","begun":"2026-03-01T12:00:00Z","user":"u","database":"d","settings":[{}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -131,10 +131,10 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
-// TestHandOverKeepsPromises checks that a session still reads its own writes after a hand-over,
+// TestHandOverKeepsReadYourWrites checks that a session still reads its own writes after a hand-over,
 // although the follower lags. As a control, a session whose token was removed from its state does
 // not.
-func TestHandOverKeepsPromises(t *testing.T) {
+func TestHandOverKeepsReadYourWrites(t *testing.T) {
 	t.Parallel()
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
 	old, next := startProxy(t, c, nil), startProxy(t, c, nil)
