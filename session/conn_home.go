@@ -100,7 +100,8 @@ func (s *session) startTerminationCheck(pid uint32) {
 		if err == nil {
 			c.Close()
 		}
-		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections // these refusals also show that the server is up
+		// A refused login or a connection limit also shows that the server is up.
+		targeted := err == nil || definitions.IsLoginRefused(err) || backend.ErrorOf(err).Code == sqlstate.TooManyConnections
 		s.postToLoop(func() { s.finishTerminationCheck(targeted) })
 	})
 }

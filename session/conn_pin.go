@@ -48,7 +48,8 @@ func (s *session) addBatchPins(class *route.Class) {
 	if s.cycle.failedWithoutEffect() && !class.Multi && s.txnStatus == wire.Idle {
 		pin &= checkablePins // an advisory lock survives a failed statement
 	}
-	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) { // a failure does not undo nextval
+	// A failure does not undo nextval.
+	if class.Nextval && s.onLeader && s.user.usesCurrval.Load() && (class.Multi || !s.batchHasUnresolved()) {
 		pin |= route.PinSequence
 	}
 	if (pin&^s.pins|class.Frees&s.pins)&checkablePins != route.PinNone || class.Unknown() && !s.batchHasUnresolved() {

@@ -74,7 +74,8 @@ func (s *session) admitClient(startup wire.Startup, c *login.Attempt) error {
 	if err := s.startSession(startup, c); err != nil {
 		return err
 	}
-	s.readOnly = s.config.policyFor(startup.Database, startup.User).ReadOnly // the configuration may have been reloaded during authentication
+	// The configuration may have been reloaded during authentication.
+	s.readOnly = s.config.policyFor(startup.Database, startup.User).ReadOnly
 	return nil
 }
 

@@ -83,7 +83,8 @@ func (s *session) resolveStartupSettings(a *cachedAccount, settings map[string]s
 		}
 	}
 	startupSettings = nil
-	if name := settings["application_name"]; !a.HasLoginTriggers && isPlainApplicationName(name) { // any server accepts a plain application_name, so it need not split the pool
+	// Any server accepts a plain application_name, so it need not split the pool.
+	if name := settings["application_name"]; !a.HasLoginTriggers && isPlainApplicationName(name) {
 		others := slices.DeleteFunc(slices.Clone(params), func(p wire.Param) bool { return p.Name == "application_name" })
 		if len(others) < len(params) {
 			params, startupSettings = others, map[string]string{"application_name": name}

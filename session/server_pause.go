@@ -273,7 +273,8 @@ func (s *Server) Kill(database string) {
 	s.barrier.setFlag(pausedSet, database, true)
 	s.sumOverLoops(func(ls *loopState) (n int) {
 		for x := range ls.sessions {
-			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) { // the last condition spares console sessions
+			// The last condition spares console sessions.
+			if x.inDatabase(database) && !x.atBarrier && !(x.dedicatedTask && x.serverConn == nil) {
 				x.terminate()
 			}
 		}

@@ -290,7 +290,7 @@ func (s *session) holdConn(c *backend.Conn, g *pool.Group, leader bool) {
 }
 
 // releaseConn returns the held connection to the pool. It discards the connection instead if it has
-// unread input, may still be hit by a signal, or has an unsent settings sync.
+// unread input, an unconfirmed cancel request, or an unsent settings sync.
 func (s *session) releaseConn() {
 	c, g := s.serverConn, s.group
 	s.serverConn, s.group = nil, nil // new cancel requests no longer reach the connection

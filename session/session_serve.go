@@ -100,7 +100,8 @@ func (s *session) forceTxnFailure() {
 	}
 	err := s.queryQuietly(func() error {
 		s.ensureServerOut()
-		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName) // describing a missing statement fails without side effects
+		// Describing a missing statement fails without side effects.
+		s.serverOut = wire.AppendTarget(s.serverOut, wire.Describe, missingStatementName)
 		s.cycle.addInternalStep(step{typ: wire.Describe, targetType: 'S'})
 		err := s.sendSyncAndWait()
 		s.txnStatus = s.cycle.internalStatus
@@ -171,7 +172,8 @@ func (s *session) dispatchBatch(b *batch) error {
 
 // needsNoServer reports whether serveLocally can respond to a batch.
 func (s *session) needsNoServer(b *batch) bool {
-	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0) // an open batch with a Parse shares a transaction with the messages that follow
+	// An open batch with a Parse shares a transaction with the messages that follow.
+	return !b.needsServer && b.size > 0 && (b.complete || b.numStatements == 0)
 }
 
 // needsConnBriefly reports whether the batch only prepares or describes statements, so that its

@@ -146,7 +146,8 @@ func (s *session) unreportedSettings(dirty string) []string {
 	}
 	names = slices.DeleteFunc(names, func(name string) bool {
 		value, reported := s.reportedParam(name)
-		return reported && setting.IsASCII(value) && !s.defaultDiffers(name) // if the defaults differ, the reported value cannot tell SET from RESET
+		// If the defaults differ, the reported value cannot tell SET from RESET.
+		return reported && setting.IsASCII(value) && !s.defaultDiffers(name)
 	})
 	slices.Sort(names)
 	return slices.Compact(names)
@@ -249,7 +250,8 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		if reset(name) || resets && value == "" && s.settings.Brought[name] != "" { // RESET leaves a custom setting as an empty string
 			isSet = false
 		}
-		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) { // another session defined this custom setting on the connection
+		// Another session defined this custom setting on the connection.
+		if value == "" && s.serverConn.Made[name] && !s.hasCustomSetting(name) {
 			isSet = false
 		}
 		switch own, ok := variable.CutPrefix(name); {
@@ -272,7 +274,8 @@ func (s *session) storeQueriedSettings(reset func(name string) bool) {
 		base, known := s.settings.Base(name)
 		_, inSession := values[name]
 		switch {
-		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name): // after RESET the connection's value may differ from the session's default
+		// After RESET the connection's value may differ from the session's default.
+		case (reset(name) || queried[name] && !inSession) && setting.IsSettable(name):
 			if known && value != base {
 				s.deferParam(name)
 				s.setReportedParam(name, base)
@@ -418,7 +421,8 @@ func (s *session) revertReportedParams() (messages []byte) {
 // default.
 func (s *session) deferParamIfNeeded(name string, forwarded bool) bool {
 	name = strings.ToLower(name)
-	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name) // with startup settings, defer all reports to keep their order
+	// With startup settings, defer all reports to keep their order.
+	mustDefer := !forwarded || s.settings.Brought != nil || s.defaultDiffers(name)
 	if _, ok := s.deferred.params[name]; ok || !mustDefer {
 		return ok
 	}

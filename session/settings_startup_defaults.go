@@ -63,7 +63,8 @@ func (s *session) restoreStartupDefaults() error {
 		return nil
 	}
 	names := s.differingDefaults()
-	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "") // the batch is a single SET or RESET
+	// The batch is a single SET or RESET.
+	command := !c.class.Multi && (resets || c.class.Reason == route.ReasonSetting && c.class.Name != "")
 	switch {
 	case !resets && s.defaultsUse == setting.IgnoresDefaults: // only a called function can have reset a setting
 		called := strings.Fields(c.class.Sets)

@@ -54,7 +54,8 @@ func TestTraffic(t *testing.T) {
 	}
 
 	// Query durations are counted separately for the leader and the followers.
-	if slow := countOver50ms(&got.OnLeader) - countOver50ms(&before.OnLeader) + countOver50ms(&got.OnFollowers) - countOver50ms(&before.OnFollowers); slow < 2 || slow == 6 { // on a busy machine, more than 2 queries may be slow
+	// On a busy machine, more than 2 queries may be slow.
+	if slow := countOver50ms(&got.OnLeader) - countOver50ms(&before.OnLeader) + countOver50ms(&got.OnFollowers) - countOver50ms(&before.OnFollowers); slow < 2 || slow == 6 {
 		t.Errorf("%d of 6 took 50 ms or more, not 2", slow)
 	}
 	if n, total := got.OnLeader.Count()+got.OnFollowers.Count(), got.OnLeader.Total+got.OnFollowers.Total; n != got.Queries || total != got.InQueries {
