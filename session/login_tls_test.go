@@ -398,7 +398,8 @@ type truncatingConn struct {
 
 func (b *truncatingConn) Write(p []byte) (int, error) {
 	n, err := b.Conn.Write(p[:min(len(p), b.left)])
-	if b.left -= n; err == nil && n < len(p) {
+	b.left -= n
+	if err == nil && n < len(p) {
 		_ = b.Conn.Close()
 		err = errors.New("broken off")
 	}

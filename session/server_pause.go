@@ -67,10 +67,12 @@ func (pb *pauseBarrier) setFlag(pick func(*barrierState) map[string]bool, databa
 	if names[database] == on {
 		return false
 	}
-	if names[database] = on; !on {
+	names[database] = on
+	if !on {
 		delete(names, database)
 	}
-	if pb.state.Store(&next); len(next.paused)+len(next.disabled)+len(next.suspended) == 0 {
+	pb.state.Store(&next)
+	if len(next.paused)+len(next.disabled)+len(next.suspended) == 0 {
 		pb.state.Store(nil)
 	}
 	return true

@@ -82,7 +82,8 @@ func (s *Server) countClientLocked(x *session, p Policy) error {
 func (s *Server) uncountClientLocked(x *session) {
 	database, user := clientLimitKeys(x)
 	for _, c := range [...]clientLimitKey{database, user} {
-		if s.mu.clientCounts[c]--; s.mu.clientCounts[c] == 0 {
+		s.mu.clientCounts[c]--
+		if s.mu.clientCounts[c] == 0 {
 			delete(s.mu.clientCounts, c)
 		}
 	}
