@@ -92,9 +92,9 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 		}
 		if !time.Now().Before(deadline) {
 			return noNode, &wire.Error{
-				Code: sqlstate.CannotConnectNow, Message: "this proxy may not write now",
-				Detail: fmt.Sprintf("It has had no write lease from the proxies' coordinator for %s.", s.srv.options().LeaderWait),
-				Hint:   "Nothing was run. Try again in a moment, or through another proxy.",
+				Code: sqlstate.CannotConnectNow, Message: "this proxy has no write lease",
+				Detail: fmt.Sprintf("The coordinator did not grant a write lease within %s.", s.srv.options().LeaderWait),
+				Hint:   "The statement was not run. Retry it shortly, or connect through another proxy.",
 			}
 		}
 		if s.task.Sleep(leaseRetryDelay); s.cancelled || s.mustStopForShutdown() {
@@ -105,7 +105,7 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 		return noNode, errCancelled
 	}
 	return noNode, s.addClusterDetail(&wire.Error{
-		Code: sqlstate.CannotConnectNow, Message: "there is no leader to take this statement",
+		Code: sqlstate.CannotConnectNow, Message: "no leader is available to run this statement",
 		Detail: fmt.Sprintf("No node that accepts writes was found within %s.\n", s.srv.options().LeaderWait),
 	})
 }
@@ -113,7 +113,7 @@ func (s *session) awaitLeader(deadline time.Time) (int, error) {
 // addClusterDetail adds a hint to e. It adds the state of the nodes as well if the client is
 // authenticated or on the proxy's own host.
 func (s *session) addClusterDetail(e *wire.Error) *wire.Error {
-	e.Hint = "Nothing was run. Try again in a moment; lsnproxy status on the proxy's host says what is wrong with each server."
+	e.Hint = "No statement was run. Retry shortly. Run lsnproxy status on the proxy's host to see the state of each server."
 	if s.authenticated || login.IsLocal(s.remoteAddr()) {
 		e.Detail += s.srv.board.View().Text()
 	}

@@ -69,7 +69,7 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 		s.srv.counters.UnknownOutcomes.Add(1)
 		clientErr = &wire.Error{
 			Code: sqlstate.TransactionResolutionUnknown, Message: "connection to the server was lost before it confirmed the commit: outcome unknown",
-			Detail: clientErr.Message, Hint: "Look whether the change is there before you repeat it.",
+			Detail: clientErr.Message, Hint: "Check whether the change was committed before you retry it.",
 		}
 	}
 	if c.sentToServer && (s.tracksReads || s.onLeader) {
@@ -81,7 +81,7 @@ func (s *session) handleLossDuringBatch(l *connLostError) error {
 	}
 	midMessage := c.serverBytesLeft > 0
 	inTransaction := s.txnStatus != wire.Idle && !endsTxn
-	s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost under a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
+	s.srv.logLimiter.warn(s.srv.log, time.Now(), "server connection lost during a statement", "node", s.srv.board.View().Nodes[s.serverConn.Node].Address,
 		"cause", l.cause, "told", clientErr.Code)
 	if c.responseHeld && !l.endsSession {
 		s.clientOut.discard(s.serverConn)
@@ -139,7 +139,7 @@ func connLossError(cause error, fatal *wire.Error) *wire.Error {
 	case errors.Is(cause, errServerChanged):
 		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: errServerChanged.Error()}
 	case errors.Is(cause, errServerUnresponsive):
-		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "no answer comes from the server"}
+		return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server is not responding"}
 	}
 	return &wire.Error{Code: sqlstate.ConnectionFailure, Message: "server closed the connection unexpectedly"}
 }

@@ -49,7 +49,7 @@ func (s *session) serveConsole(startup wire.Startup) error {
 	if !c.Admits(startup.User) {
 		return &wire.Error{
 			Code: sqlstate.InvalidAuthorization, Message: `user "` + startup.User + `" may not use the console`,
-			Hint: "The proxy's console.users lists who may.",
+			Hint: "Add the user to console.users in the proxy's configuration.",
 		}
 	}
 	s.dedicatedTask = true // shutdown must wake this task to end it
@@ -167,11 +167,11 @@ func (s *session) rejectConsoleMessage(typ byte, reason *wire.Error) []byte {
 	}
 }
 
-var errConsoleQueryTooLong = &wire.Error{Code: sqlstate.ProgramLimitExceeded, Message: "the statement is too long for the console"}
+var errConsoleQueryTooLong = &wire.Error{Code: sqlstate.ProgramLimitExceeded, Message: "statement is too long for the console"}
 
 var errConsoleSimpleOnly = &wire.Error{
-	Code: sqlstate.FeatureNotSupported, Message: "the console takes simple queries only, no prepared ones",
-	Hint: "Use psql, or tell the driver to use the simple query protocol.",
+	Code: sqlstate.FeatureNotSupported, Message: "extended query protocol is not supported by the console",
+	Hint: "Use psql, or configure the driver to use the simple query protocol.",
 }
 
 // runConsoleCommand calls c.Run outside the event loop and waits for the result. It cancels the

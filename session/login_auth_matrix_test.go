@@ -90,16 +90,16 @@ var lookupConfigs = map[string]func(s *settings, secrets map[string]string){
 // allowedAuthDifferences lists the cases in which the proxy is allowed to differ from the server, each with its
 // reason. An empty field matches anything, and hba matches as a suffix.
 var allowedAuthDifferences = []struct{ hba, lookup, role, password, reason string }{
-	{"password", "superuser", "", "right", "a server that wants the password itself takes nothing that a proof by SCRAM or md5 tells: auth.method has to be password"},
+	{"password", "superuser", "", "right", "a SCRAM or MD5 exchange does not reveal the cleartext password that the server wants: auth.method must be password"},
 	{"password", "grant", "", "right", "likewise"},
 	{"password", "function", "", "right", "likewise"},
 	{"password", "query", "", "right", "likewise"},
 	{"password", "file", "", "right", "likewise"},
 	{"", "function", "not to log in", "right", "pg_shadow, which PgBouncer's function and query read, has no roles that may not log in"},
 	{"", "query", "not to log in", "right", "likewise"},
-	{"hostssl scram-sha-256", "", "by md5", "", "asked for md5 the client itself gives up, as it demands channel binding; the server refuses it, too"},
-	{"hostssl scram-sha-256", "off", "", "", "asked for its password in clear such a client gives up likewise"},
-	{"hostssl scram-sha-256", "file", "without a password", "", "the file does not have it, so likewise"},
+	{"hostssl scram-sha-256", "", "by md5", "", "a client that requires channel binding aborts when asked for MD5; the server refuses it too"},
+	{"hostssl scram-sha-256", "off", "", "", "a client that requires channel binding aborts when asked for a cleartext password"},
+	{"hostssl scram-sha-256", "file", "without a password", "", "the role is not in the file, so the proxy asks for a cleartext password"},
 	{"hostssl scram-sha-256", "file", "unknown", "", "likewise"},
 }
 
@@ -140,7 +140,7 @@ func TestAuthMatrix(t *testing.T) {
 	}
 	for i, was := range used {
 		if !was && ran == all {
-			t.Errorf("nothing to excuse: %+v", allowedAuthDifferences[i])
+			t.Errorf("allowed difference did not occur: %+v", allowedAuthDifferences[i])
 		}
 	}
 }

@@ -112,7 +112,7 @@ func (s *session) withAnyNode(connect func(node int) error) error {
 	for {
 		hasUsableNode := func(v *topology.View) bool { return login.ServingNode(v) != noNode }
 		if !s.awaitView(leaderSampleNeed, hasUsableNode, deadline) {
-			return s.addClusterDetail(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is usable at the moment"})
+			return s.addClusterDetail(&wire.Error{Code: sqlstate.CannotConnectNow, Message: "no server is available"})
 		}
 		err := connect(login.ServingNode(s.srv.board.View()))
 		if err == nil {

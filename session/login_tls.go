@@ -78,7 +78,7 @@ func (s *session) handleDirectTLS() error {
 	err := s.handshakeTLS(alreadyRead...)
 	s.clientIn.Consume(len(alreadyRead))
 	if err == nil && s.client.TLS().NegotiatedProtocol != alpnProtocol {
-		s.srv.log.Warn("a client began with TLS and did not name the protocol (ALPN)", "client", s.client.RemoteAddr())
+		s.srv.log.Warn("client used direct TLS without ALPN protocol negotiation", "client", s.client.RemoteAddr())
 		return errSessionEnded
 	}
 	return err
@@ -108,7 +108,7 @@ func (s *session) handshakeTLS(alreadyRead ...byte) error {
 		if errors.Is(err, io.EOF) || errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			level = slog.LevelDebug
 		}
-		s.srv.log.Log(context.Background(), level, "no TLS with a client", "client", s.client.RemoteAddr(), "error", explainHandshakeError(err))
+		s.srv.log.Log(context.Background(), level, "TLS handshake with client failed", "client", s.client.RemoteAddr(), "error", explainHandshakeError(err))
 		return errSessionEnded
 	}
 	s.tlsBinding = &tlsBinding{binding: auth.EndPoint(s.client.Certificate()), verifiable: o.TLS.Genuine}
@@ -119,7 +119,7 @@ func (s *session) handshakeTLS(alreadyRead ...byte) error {
 // with an unencrypted alert, which crypto/tls reports as a bad record MAC.
 func explainHandshakeError(err error) error {
 	if strings.Contains(err.Error(), "bad record MAC") {
-		return fmt.Errorf("the client rejects the certificate, or somebody has changed what it said: %w", err)
+		return fmt.Errorf("client rejected the certificate, or its data was altered in transit: %w", err)
 	}
 	return err
 }

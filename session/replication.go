@@ -47,7 +47,7 @@ func (s *session) serveReplication(startup wire.Startup, c *login.Attempt) error
 	if n, limit := srv.numReplication.Add(1), srv.options().Replications; n > int64(limit) {
 		return &wire.Error{
 			Code: sqlstate.TooManyConnections, Message: "too many replication connections",
-			Hint: "The proxy's replication.max_connections is the limit.",
+			Hint: "Increase replication.max_connections in the proxy's configuration.",
 		}
 	}
 	s.connSpec = &connSpec{login: s.backendLogin(startup, c)}

@@ -184,7 +184,7 @@ func (s *Server) acceptClient(l *reactor.Loop, client *reactor.Conn) {
 	begin := func() {
 		if err := ls.loop.Attach(client); err != nil {
 			ls.numClients.Add(-1)
-			s.log.Warn("client connection lost before it began", "client", client.RemoteAddr(), "error", err)
+			s.log.Warn("could not attach client connection to an event loop", "client", client.RemoteAddr(), "error", err)
 			return
 		}
 		ls.loop.Start(s.newSession(ls, client))

@@ -145,7 +145,7 @@ func (s *session) enterBarrierAtLogin(database string) error {
 }
 
 // ErrResumed is returned by Pause and Suspend if Resume is called before they complete.
-var ErrResumed = errors.New("the pause was ended before all connections were given back")
+var ErrResumed = errors.New("resumed before all server connections were released")
 
 // pausePollInterval is the interval at which Pause and Suspend check whether they are complete.
 const pausePollInterval = 10 * time.Millisecond

@@ -29,7 +29,7 @@ func TestDrain(t *testing.T) {
 	}()
 	for _, conn := range []*pgx.Conn{idle, paused} {
 		if err := told(t, conn); code(err) != "57P01" {
-			t.Errorf("who is idle is told: %v", err)
+			t.Errorf("the idle client got: %v", err)
 		}
 	}
 	if _, err := pgx.Connect(t.Context(), p.url("")); err == nil {
@@ -37,7 +37,7 @@ func TestDrain(t *testing.T) {
 	}
 	must(t, busy, "insert into t values (1)", "commit", "begin", "select 1", "commit", "select 1")
 	if err := told(t, busy); code(err) != "57P01" {
-		t.Errorf("who was busy is told: %v", err)
+		t.Errorf("the busy client got: %v", err)
 	}
 	<-ended
 }
@@ -68,7 +68,7 @@ func TestDrainUrgently(t *testing.T) {
 	}
 	must(t, long, "insert into t values (1)", "select 1", "commit")
 	if err := told(t, long); code(err) != "57P01" {
-		t.Errorf("behind its transaction the last one is told: %v", err)
+		t.Errorf("after its transaction the last client got: %v", err)
 	}
 	<-ended
 

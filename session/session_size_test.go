@@ -9,6 +9,6 @@ import (
 // header. The next size class would cost 64 more bytes per idle client.
 func TestSize(t *testing.T) {
 	if size := unsafe.Sizeof(session{}); size > 696 {
-		t.Errorf("a session has %d bytes: what only a busy one needs belongs on its desk", size)
+		t.Errorf("a session has %d bytes: move fields that only an active request needs to requestState", size)
 	}
 }

@@ -80,8 +80,8 @@ func (s *session) reportLostWrite(e *wire.Error) error {
 func lostWriteError(at lsn.Position) *wire.Error {
 	return &wire.Error{
 		Code: sqlstate.WriteLost, Message: "a write of this session may have been lost in a failover",
-		Detail: "Position " + at.String() + " is not in the history of the present leader's timeline.",
-		Hint:   "The session goes on from the present state; check what was written last.",
+		Detail: "Position " + at.String() + " is not in the history of the current leader's timeline.",
+		Hint:   "The session continues from the current leader's state. Check whether its latest writes still exist.",
 	}
 }
 
@@ -91,11 +91,11 @@ func lostWriteError(at lsn.Position) *wire.Error {
 func writeStatusUnknownError(d placement.Delivery) *wire.Error {
 	hint := ""
 	if d != placement.DeliverInline {
-		hint = " With lsnproxy.delivery = inline the position is learnt with the commit."
+		hint = " Set lsnproxy.delivery = inline to fetch the LSN with each commit."
 	}
 	return &wire.Error{
-		Code: sqlstate.WriteStatusUnknown, Message: "it is not known whether a failover has lost the last write of this session",
-		Detail: "The leader went before the position of the write was learnt.",
-		Hint:   "The session goes on from the present state; check what was written last." + hint,
+		Code: sqlstate.WriteStatusUnknown, Message: "could not determine whether the last write of this session survived a failover",
+		Detail: "The leader became unavailable before the proxy learned the LSN of the write.",
+		Hint:   "The session continues from the current leader's state. Check whether its latest writes still exist." + hint,
 	}
 }

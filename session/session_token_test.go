@@ -109,7 +109,7 @@ func TestReadYourWritesLazily(t *testing.T) {
 	p.awaitFollowers(t, 2)
 	demandClean(t, runHistory(t, p, history.Options{Pairs: pairsEach}))
 	if n := p.server.Stat().Probes; n != 0 {
-		t.Errorf("%d positions were asked for behind commits", n)
+		t.Errorf("%d LSN queries after commits", n)
 	}
 }
 

@@ -98,7 +98,7 @@ func (s *Server) recordRejectedSetting(c *backend.Conn, serverErr *wire.Error) {
 		return
 	}
 	if _, known := s.rejectedSettings.LoadOrStore(nodeSetting{c.Node, name}, true); !known {
-		s.log.Warn("a server does not take a setting that the leader has: reads there find its own",
+		s.log.Warn("server rejected the leader's value of a setting; reads there use the server's own default",
 			"node", s.board.View().Nodes[c.Node].Address, "setting", name, "error", serverErr.Message)
 	}
 }

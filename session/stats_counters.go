@@ -12,12 +12,12 @@ import (
 // under its name, prefixed with lsnproxy_. Events that occur for every statement are counted per
 // loop instead, without atomic operations.
 type counters struct {
-	LoginsRefused    atomic.Uint64 `name:"logins_refused_total" help:"Clients that could not prove who they are."`
-	LoginsDelayed    atomic.Uint64 `name:"logins_delayed_total" help:"Answers to clients that waited because too many from their address could not prove who they are."`
-	StrangersDropped atomic.Uint64 `name:"logins_dropped_total" help:"Clients sent away before they had proved who they are, because too many were at it."`
-	Lookups          atomic.Uint64 `name:"login_lookups_total" help:"Questions to servers about clients that log in."`
-	ServerResets     atomic.Uint64 `name:"server_resets_total" help:"Server connections that were reset for the next client because they had run user code or the catalog had changed."`
-	WrongGuesses     atomic.Uint64 `name:"wrong_guesses_total" help:"Reads at level strong that ran again because the leader, asked meanwhile, told of a newer commit."`
+	LoginsRefused    atomic.Uint64 `name:"logins_refused_total" help:"Client logins that failed authentication."`
+	LoginsDelayed    atomic.Uint64 `name:"logins_delayed_total" help:"Authentication responses delayed because of repeated failed logins from the client's address."`
+	StrangersDropped atomic.Uint64 `name:"logins_dropped_total" help:"Unauthenticated clients disconnected because too many connections were waiting to authenticate."`
+	Lookups          atomic.Uint64 `name:"login_lookups_total" help:"Role lookups that the proxy sent to servers for client logins."`
+	ServerResets     atomic.Uint64 `name:"server_resets_total" help:"Server connections reset before the next client used them, because they had run user code or the catalog had changed."`
+	WrongGuesses     atomic.Uint64 `name:"wrong_guesses_total" help:"Speculative reads at level strong that were retried because the leader's LSN, queried in parallel, did not confirm their result."`
 
 	LeaderVisibilityWaits    atomic.Uint64 `name:"leader_visibility_waits_total" help:"Statements that waited for the leader to make visible a commit that their session had already read on a follower."`
 	LeaderVisibilityTimeouts atomic.Uint64 `name:"leader_visibility_timeouts_total" help:"Waits for a commit to become visible on the leader that timed out."`
@@ -50,5 +50,5 @@ func (s *Server) Counters(report func(name, help string, value uint64)) {
 			report(tag.Get("name"), tag.Get("help"), all.Field(i).Addr().Interface().(*atomic.Uint64).Load())
 		}
 	}
-	report("recovered_panics_total", "Internal errors that the process has survived, in any of its parts. Each is a bug, and is logged with its stack.", panics.Count())
+	report("recovered_panics_total", "Internal errors (panics) that any part of the process recovered from. Each is a bug and is logged with its stack trace.", panics.Count())
 }

@@ -51,7 +51,7 @@ func (s *session) logDisconnect(clientErr *wire.Error) {
 	if !s.loggedIn || !s.srv.options().Logging.Disconnections {
 		return
 	}
-	reason := "the client has closed the connection"
+	reason := "client closed the connection"
 	if clientErr != nil {
 		reason = clientErr.Message
 	}
@@ -121,10 +121,10 @@ func (r *logLimiter) logSummaries(log *slog.Logger, now time.Time) {
 		}
 		if line.suppressed == 0 {
 			delete(r.lines, key)
-			log.Info("no more of it for a minute: " + strings.TrimRight(key, " "))
+			log.Info("message not repeated in the last minute: " + strings.TrimRight(key, " "))
 			continue
 		}
-		log.Warn("again: "+strings.TrimRight(key, " "), "times", line.suppressed)
+		log.Warn("message repeated: "+strings.TrimRight(key, " "), "times", line.suppressed)
 		line.loggedAt, line.suppressed = now, 0
 	}
 }

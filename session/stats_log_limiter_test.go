@@ -40,9 +40,9 @@ func TestLogLimiter(t *testing.T) {
 	r.warn(log, now, "no room")
 	delete(r.lines, "no database ")
 	r.logSummaries(log, now.Add(logSummaryInterval))
-	told("again: no room")
+	told("message repeated: no room")
 	r.logSummaries(log, now.Add(2*logSummaryInterval))
-	told("no more of it for a minute: no room")
+	told("message not repeated in the last minute: no room")
 	r.warn(log, now, "no room")
 	told("no room")
 }

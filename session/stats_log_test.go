@@ -92,10 +92,10 @@ func TestLog(t *testing.T) {
 			len(log.linesContaining("client disconnected", "user=postgres", "closed the connection")) == 1
 	})
 	if found := log.linesContaining("no server connection became free in time", "sqlstate=53300"); len(found) != 1 {
-		t.Errorf("three alike: %q", found)
+		t.Errorf("want one line for three equal errors: %q", found)
 	}
 	if found := quiet.linesContaining("client"); len(found) > 0 {
-		t.Errorf("unasked: %q", found)
+		t.Errorf("logged although disabled: %q", found)
 	}
 }
 
@@ -124,6 +124,6 @@ func TestRefusedWithReason(t *testing.T) {
 	}
 	p.server.ComeFrom(&net.TCPAddr{IP: net.IPv4(192, 0, 2, 1)})
 	if told := refused(); told.Detail != "" {
-		t.Errorf("a stranger is told %q", told.Detail)
+		t.Errorf("an unauthenticated remote client got %q", told.Detail)
 	}
 }

@@ -54,7 +54,7 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	}
 	if err != nil {
 		unix.Close(socket)
-		return nil, fmt.Errorf("the session is not understood: %w", err)
+		return nil, fmt.Errorf("invalid session state: %w", err)
 	}
 	a.invalidateCatalogIfChanged(p)
 	ls := a.srv.reserveLeastLoadedLoop(nil)
@@ -84,7 +84,7 @@ func (a *Arrivals) Take(socket int, state []byte) (begin func(bool), err error) 
 	}, nil
 }
 
-var errNotRestored = errors.New("the new process failed to restore the session: see its log")
+var errNotRestored = errors.New("new process could not restore the session; see its log")
 
 // adoptClient creates a session from a socket and its state. It runs on the loop. If it fails or
 // panics, it closes this process's copy of the socket without having read or written, so the old
@@ -212,7 +212,7 @@ func (s *session) restoreToken(p *sessionState) (err error) {
 	position := func(token string) lsn.Position {
 		t, parseErr := lsn.ParseToken(token)
 		if parseErr == nil && t != (lsn.Token{}) && v.System != 0 && t.System != v.System {
-			parseErr = fmt.Errorf("it was served by the database system %d, and this one is %d", t.System, v.System)
+			parseErr = fmt.Errorf("session token belongs to database system %d, but this cluster is system %d", t.System, v.System)
 		}
 		err = errors.Join(err, parseErr)
 		return t.Position
@@ -227,7 +227,7 @@ func (s *Server) registerRestored(x *session, pid uint32, key []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.byPID[pid] != nil {
-		return fmt.Errorf("the process id %d is another client's here", pid)
+		return fmt.Errorf("process ID %d is already used by another client", pid)
 	}
 	x.pid, x.cancelKey = pid, string(key)
 	s.mu.byPID[pid] = x

@@ -105,7 +105,7 @@ func (t *byteString) UnmarshalText(coded []byte) error {
 	b := make([]byte, 0, len(coded))
 	for _, r := range string(coded) {
 		if r > 0xff {
-			return fmt.Errorf("%q is no byte", r)
+			return fmt.Errorf("character %q does not encode a byte", r)
 		}
 		b = append(b, byte(r))
 	}
@@ -210,15 +210,15 @@ func decodeSessionState(b []byte) (*sessionState, error) {
 		return nil, err
 	}
 	if state.Version != stateVersion {
-		return nil, fmt.Errorf("it is of version %d, not %d", state.Version, stateVersion)
+		return nil, fmt.Errorf("unsupported version %d, expected %d", state.Version, stateVersion)
 	}
 	if state.PID == 0 || state.Key.raw == "" || state.User.raw == "" || state.Database.raw == "" || len(state.Settings) == 0 || len(state.Input) > 0 && state.Unread.raw != "" {
-		return nil, errors.New("something is missing, or there is too much")
+		return nil, errors.New("a required field is missing, or both input fields are set")
 	}
 	for _, p := range state.Statements {
 		_, types, ok := wire.CString([]byte(p.Body.raw))
 		if !ok || len(types) < 2 || p.Settings < -1 || p.Settings >= len(state.Settings) {
-			return nil, fmt.Errorf("the statement %q cannot be prepared", p.Name.raw)
+			return nil, fmt.Errorf("invalid prepared statement %q", p.Name.raw)
 		}
 	}
 	return &state, nil
@@ -232,7 +232,7 @@ func decodeStrictJSON(b []byte, v any) error {
 		return err
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return errors.New("there is something behind it")
+		return errors.New("unexpected data after the JSON value")
 	}
 	return nil
 }

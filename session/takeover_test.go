@@ -44,7 +44,7 @@ func (p *proxy) handOver(t testing.TB, next *proxy, change func(state []byte) []
 // awaitClients waits until the proxy here has left clients and the proxy there has arrived clients.
 func awaitClients(t testing.TB, here, there *proxy, left, arrived int) {
 	t.Helper()
-	eventually(t, "clients have gone over", func() bool { return here.server.Clients() == left && there.server.Clients() == arrived })
+	eventually(t, "the clients to be handed over", func() bool { return here.server.Clients() == left && there.server.Clients() == arrived })
 }
 
 // TestHandOver checks that clients move to another proxy between transactions and keep their
@@ -100,7 +100,7 @@ func TestHandOver(t *testing.T) {
 
 	must(t, busy, "notify news, 'here'")
 	if n, err := listener.WaitForNotification(t.Context()); err != nil || n.Payload != "here" {
-		t.Errorf("who listens hears %v, %v", n, err)
+		t.Errorf("the listener received %v, %v", n, err)
 	}
 	must(t, listener, "unlisten *")
 	awaitClients(t, old, next, 0, 3)
