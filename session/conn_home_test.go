@@ -207,7 +207,7 @@ func TestSignalsByProcessID(t *testing.T) {
 		{"cancel by what was prepared", through, "execute cancels(%d)", "57014"},
 		{"terminate", through, "select pg_terminate_backend($1)", "57P01"},
 		{"terminate by activity", through, "select pg_terminate_backend(pid) from pg_stat_activity where pid = $1", "57P01"},
-		{"terminate past the proxy", past, "select pg_terminate_backend($1)", "57P01"},
+		{"terminate bypassing the proxy", past, "select pg_terminate_backend($1)", "57P01"},
 	} {
 		t.Run(x.name, func(t *testing.T) {
 			bystander, target := p.connect(t, ""), p.connect(t, "application_name=signalled")

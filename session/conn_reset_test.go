@@ -211,7 +211,7 @@ func TestParseResolvesNamesAtThatMoment(t *testing.T) {
 		{name: "hidden in dynamic SQL", own: "DO $$ BEGIN EXECUTE 'CREATE TE' || 'MP TABLE orders AS SELECT ''temp'' AS origin'; END $$", want: "temp"},
 		{name: "first temporary table after the Parse", own: "CREATE TEMP TABLE orders AS SELECT 'temp' AS origin", want: "temp", parsesFirst: true},
 		{name: "own uncommitted DDL", own: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
-		{name: "DDL past the proxy", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
+		{name: "DDL bypassing the proxy", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin", want: "first"},
 		{name: "other columns", others: "CREATE TABLE first.orders AS SELECT 'first' AS origin, 2 AS more", want: "first 2"},
 	} {
 		for _, addr := range []string{c.Leader().Addr(), p.addr} {

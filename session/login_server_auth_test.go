@@ -71,7 +71,7 @@ func TestPasswordVerifiedByServer(t *testing.T) {
 	// A remote client must not be asked for a cleartext password without TLS.
 	p.server.ComeFrom(remoteClientAddr)
 	if _, code := p.loginAs(t, "app", "second", ""); code != "28000" {
-		t.Errorf("a password in clear from elsewhere: %q", code)
+		t.Errorf("a cleartext password from another host: %q", code)
 	}
 }
 

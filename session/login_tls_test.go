@@ -262,7 +262,7 @@ func TestTLSRequired(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := <-ended; code(err) != "57014" {
-		t.Errorf("cancelled in clear: %v", err)
+		t.Errorf("unencrypted cancel request: %v", err)
 	}
 }
 

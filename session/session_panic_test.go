@@ -143,7 +143,7 @@ func TestPanicInRegistry(t *testing.T) {
 	t.Parallel()
 	p := startProxy(t, lent(t), nil)
 	p.awaitFollowers(t, 2)
-	p.expectPanic("(*registry).learn")
+	p.expectPanic("(*roleCache).storeAccounts")
 	repair := p.server.BreakRegistry()
 	if _, err := pgx.Connect(t.Context(), p.url("")); code(err) != "XX000" {
 		t.Errorf("the login ended with %v, want XX000", err)

@@ -116,7 +116,7 @@ func TestDroppedRole(t *testing.T) {
 		t.Errorf("pipeline: %q", got)
 	}
 	if got := other.value("select to_regclass('mine') is null"); got != "t" {
-		t.Error("a table was made by somebody else")
+		t.Error("the table was created under another role")
 	}
 }
 
