@@ -1,12 +1,14 @@
-// Package bench compares lsnproxy, its peers and direct connections under the
-// same load, in one run.
+// Package bench compares lsnproxy, other poolers and direct connections under the same load, in one
+// run.
 //
-// Machines wander: a number from this morning says little about one from this
-// afternoon. So within each cell the systems take turns, round after round, the
-// first of a round being another each time, and every ratio is taken within a
-// round. What a system costs is told as processor time of its whole process per
-// transaction, which on a small machine says more than the throughput: there
-// server, load and proxy share the same cores.
+// A machine's speed drifts over time, so results taken hours apart are not comparable. Within each
+// cell (a workload, protocol and client count) the systems therefore run one after another in
+// several rounds, each round starts with a different system, and every ratio is computed within a
+// round.
+//
+// A system's cost is reported as the CPU time of its whole process per transaction. On a small
+// machine this is more informative than throughput, because the server, the load generator and the
+// proxy share the same cores.
 package bench
 
 import (
@@ -16,38 +18,38 @@ import (
 	"time"
 )
 
-// Options say what to compare.
+// Options configures a comparison.
 type Options struct {
 	Proxy     string   // path of lsnproxy
-	Baseline  string   // path of another build of lsnproxy to measure beside it; "": none
+	Baseline  string   // path of a second lsnproxy build to compare with, or ""
 	ProxyArgs []string // further arguments of lsnproxy serve
 	PgBouncer string   // path of pgbouncer; "": searched on PATH and in /usr/sbin
-	Pgpool    string   // path of pgpool; "": as above
-	PgDog     string   // likewise
-	Odyssey   string   // likewise
-	PGBin     string   // folder of PostgreSQL's programs; "": see pgcluster.FindBinaries
-	Systems   []string // of Systems
-	TLS       bool     // between clients and proxies; there is nothing direct then
-	Sockets   bool     // clients find the proxies by Unix sockets, direct servers by TCP
-	Password  bool     // clients prove one to the proxies, by SCRAM
+	Pgpool    string   // path of pgpool; searched like PgBouncer
+	PgDog     string   // path of pgdog; searched like PgBouncer
+	Odyssey   string   // path of odyssey; searched like PgBouncer
+	PGBin     string   // directory of PostgreSQL's programs; "": see pgcluster.FindBinaries
+	Systems   []string // a subset of the package variable Systems
+	TLS       bool     // clients use TLS to the proxies; excludes direct connections
+	Sockets   bool     // clients reach the proxies by Unix socket; direct connections use TCP
+	Password  bool     // clients authenticate to the proxies with SCRAM
 
-	// Vary compares lsnproxy with itself instead: one process, and clients that come
-	// with one setting or another.
+	// Vary, if set, compares lsnproxy with itself: one proxy process, whose clients connect with
+	// different values of one setting.
 	Vary Vary
 
-	Workloads []string // of Workloads
-	Modes     []string // of Modes
+	Workloads []string // a subset of the package variable Workloads
+	Modes     []string // a subset of the package variable Modes
 	Clients   []int
-	Seconds   int  // each run
-	Warmup    int  // seconds before each system's first run of a cell, not counted
+	Seconds   int  // duration of each run
+	Warmup    int  // seconds of unmeasured load before each system's first run in a cell
 	Rounds    int  // runs of each system in each cell
-	Latencies bool // have as many rounds again in which all get the same load, and tell percentiles
+	Latencies bool // repeat the rounds at one fixed rate and report latency percentiles
 
-	Scale     int // pgbench's scale: 100,000 accounts, 15 MB each
+	Scale     int // pgbench scale factor; one unit is 100,000 accounts, or 15 MB
 	Followers int // at least 1
 	Pool      int // server connections of PgBouncer in transaction pooling
 
-	Progress func(string) `json:"-"` // told about each run; nil: nobody
+	Progress func(string) `json:"-"` // called with a summary of each run; may be nil
 }
 
 // Run is one run of pgbench against one system.
@@ -55,19 +57,19 @@ type Run struct {
 	Cell
 	Measurement
 	Round  int
-	Rate   int `json:",omitempty"` // transactions a second that clients began; 0: as many as they could
+	Rate   int `json:",omitempty"` // target transactions per second; 0 means unlimited
 	System string
-	// Variant sets the system apart from itself in other cells, as in "session
-	// pooling"; Note says how it is set up. Both may be empty.
+	// Variant names a configuration that the system uses only in some cells, such as "session
+	// pooling". Note describes the system's setup. Both may be empty.
 	Variant, Note string
 	Level         string `json:",omitempty"` // lsnproxy's default level, as reported before the run
 	Began         time.Time
-	Load          float64       // the machine's load average of a minute before
-	CPU           time.Duration // of the system's whole process; 0 if it has none
-	RSS           int64         // bytes, the highest seen; 0 if it has no process
+	Load          float64       // one-minute load average at the start of the run
+	CPU           time.Duration // CPU time of the system's process; 0 for direct connections
+	RSS           int64         // peak resident bytes; 0 for direct connections
 
-	// Of a comparison by Vary: the processor time of all servers' processes, and how
-	// many of the proxy's reads ran where.
+	// These fields are set only with Options.Vary. Servers is the CPU time of all PostgreSQL
+	// servers. Reads counts the proxy's reads, and OnFollower the reads that ran on a follower.
 	Servers           time.Duration
 	Reads, OnFollower float64
 }
@@ -75,29 +77,29 @@ type Run struct {
 // Server reports whether the system had a process to measure.
 func (r Run) Server() bool { return r.RSS > 0 }
 
-// perTransaction is the processor time spent on a transaction, in microseconds.
-func (r Run) perTransaction() float64 {
-	return micros(r.CPU, r.Transactions)
+// cpuPerTransaction returns the CPU time per transaction in microseconds.
+func (r Run) cpuPerTransaction() float64 {
+	return microsPerTransaction(r.CPU, r.Transactions)
 }
 
-func micros(d time.Duration, transactions int64) float64 {
+func microsPerTransaction(d time.Duration, transactions int64) float64 {
 	return float64(d) / float64(time.Microsecond) / float64(transactions)
 }
 
-// Report is everything one comparison gave.
+// Report holds the results of a comparison.
 type Report struct {
 	Environment Environment
 	Options     Options
 	Runs        []Run
 }
 
-// Cells are the points to measure, in order.
+// Cells returns the cells to measure, in order.
 func (o Options) Cells() []Cell {
 	var cells []Cell
 	for _, w := range o.Workloads {
 		for _, m := range o.Modes {
 			for _, n := range o.Clients {
-				if workloadOf(w).runsIn(m) {
+				if findWorkload(w).supportsMode(m) {
 					cells = append(cells, Cell{Workload: w, Mode: m, Clients: n})
 				}
 			}
@@ -106,10 +108,10 @@ func (o Options) Cells() []Cell {
 	return cells
 }
 
-// Compare carries out a whole comparison: it starts a cluster and the systems,
-// measures every cell, and ends them all. Any run that fails fails the whole.
+// Compare runs a comparison: it starts the clusters and the systems, measures every cell, and stops
+// them all. It returns an error as soon as one run fails.
 func Compare(ctx context.Context, o Options) (*Report, error) {
-	if err := o.find(); err != nil {
+	if err := o.findPrograms(); err != nil {
 		return nil, err
 	}
 	cs, err := startClusters(ctx, o)
@@ -117,25 +119,25 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 		return nil, err
 	}
 	defer cs.stop()
-	load := pgbench{jobs: cores(), seconds: o.Seconds, accounts: 100_000 * o.Scale}
+	load := pgbench{jobs: numCPU(), seconds: o.Seconds, accounts: 100_000 * o.Scale}
 	if load.program, err = findPgbench(cs.shared.Program("postgres")); err != nil {
 		return nil, err
 	}
 	if err := cs.createTables(ctx, o, load); err != nil {
 		return nil, err
 	}
-	systems, err := startLineup(ctx, o, cs)
+	systems, err := startSystems(ctx, o, cs)
 	if err != nil {
 		return nil, err
 	}
 	defer systems.stop()
 
 	report := &Report{Options: o}
-	if report.Environment, err = environment(ctx, o, cs.shared); err != nil {
+	if report.Environment, err = readEnvironment(ctx, o, cs.shared); err != nil {
 		return nil, err
 	}
 	for _, cell := range o.Cells() {
-		runs, err := systems.cell(ctx, o, load, cell)
+		runs, err := systems.measureCell(ctx, o, load, cell)
 		report.Runs = append(report.Runs, runs...)
 		if err != nil {
 			return report, err
@@ -144,21 +146,22 @@ func Compare(ctx context.Context, o Options) (*Report, error) {
 	return report, nil
 }
 
-// cell measures every system in one cell, round after round.
-func (l *lineup) cell(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
-	runs, err := l.rounds(ctx, o, load, cell)
-	if err != nil || !o.Latencies || workloadOf(cell.Workload).own != nil {
+// measureCell measures every system in one cell. With Options.Latencies it then repeats the rounds
+// at a fixed rate.
+func (l *systemSet) measureCell(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
+	runs, err := l.runRounds(ctx, o, load, cell)
+	if err != nil || !o.Latencies || findWorkload(cell.Workload).customTransaction != nil {
 		return runs, err
 	}
-	load.rate, o.Warmup = o.rated(runs), 0
-	more, err := l.rounds(ctx, o, load, cell)
+	load.rate, o.Warmup = o.latencyTestRate(runs), 0
+	more, err := l.runRounds(ctx, o, load, cell)
 	return append(runs, more...), err
 }
 
-func (l *lineup) rounds(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
+func (l *systemSet) runRounds(ctx context.Context, o Options, load pgbench, cell Cell) ([]Run, error) {
 	var systems []*system
 	for _, s := range l.systems {
-		if s.measure(cell) {
+		if s.appliesTo(cell) {
 			systems = append(systems, s)
 		}
 	}
@@ -172,16 +175,16 @@ func (l *lineup) rounds(ctx context.Context, o Options, load pgbench, cell Cell)
 			if round == 0 && o.Warmup > 0 {
 				warm := load
 				warm.seconds = o.Warmup
-				if _, err := warm.cell(ctx, s, cell, func() {}); err != nil {
+				if _, err := warm.runCell(ctx, s, cell, func() {}); err != nil {
 					return runs, fmt.Errorf("%s, warming up: %w", s.name, err)
 				}
 			}
-			// What the run before wrote is applied first, or its replay would be
-			// charged to this one.
+			// Wait until the followers have replayed the previous run's writes, so that their
+			// replay does not slow this run.
 			if err := l.clusters.awaitReplay(ctx); err != nil {
 				return runs, err
 			}
-			run, err := s.run(ctx, load, cell)
+			run, err := s.measureRun(ctx, load, cell)
 			if err != nil {
 				return runs, fmt.Errorf("%s, %s, %s, %d clients: %w", s.name, cell.Workload, cell.Mode, cell.Clients, err)
 			}
@@ -195,15 +198,15 @@ func (l *lineup) rounds(ctx context.Context, o Options, load pgbench, cell Cell)
 	return runs, nil
 }
 
-// run measures one system in one cell once.
-func (s *system) run(ctx context.Context, load pgbench, cell Cell) (Run, error) {
+// measureRun runs the cell's load once against s and records throughput, CPU time and memory.
+func (s *system) measureRun(ctx context.Context, load pgbench, cell Cell) (Run, error) {
 	run := Run{Cell: cell, System: s.name, Variant: s.variant, Note: s.note, Level: s.level, Began: time.Now(), Load: loadAverage()}
 	if s.server == nil {
-		m, err := load.cell(ctx, s, cell, func() {})
+		m, err := load.runCell(ctx, s, cell, func() {})
 		run.Measurement = m
 		return run, err
 	}
-	done, err := s.aside(ctx, &run)
+	finishServerStats, err := s.startServerStats(ctx, &run)
 	if err != nil {
 		return run, err
 	}
@@ -211,12 +214,12 @@ func (s *system) run(ctx context.Context, load pgbench, cell Cell) (Run, error) 
 	if err != nil {
 		return run, err
 	}
-	var watchErr error
-	watch := func() {
+	var rssErr error
+	sampleRSS := func() {
 		rss, err := s.server.Resident()
-		run.RSS, watchErr = max(run.RSS, rss), errors.Join(watchErr, err)
+		run.RSS, rssErr = max(run.RSS, rss), errors.Join(rssErr, err)
 	}
-	run.Measurement, err = load.cell(ctx, s, cell, watch)
+	run.Measurement, err = load.runCell(ctx, s, cell, sampleRSS)
 	if err != nil {
 		return run, fmt.Errorf("%w\n%s said:\n%s", err, s.name, s.server.LogTail())
 	}
@@ -224,16 +227,16 @@ func (s *system) run(ctx context.Context, load pgbench, cell Cell) (Run, error) 
 	if err != nil {
 		return run, err
 	}
-	watch()
+	sampleRSS()
 	run.CPU, err = after.Since(before)
-	return run, errors.Join(err, watchErr, done())
+	return run, errors.Join(err, rssErr, finishServerStats())
 }
 
 func (r Run) String() string {
 	line := fmt.Sprintf("round %d, %s %s, %2d clients, %-24s %8.0f tps, latency %v",
 		r.Round+1, r.Workload, r.Mode, r.Clients, r.System, r.TPS, r.Latency)
 	if r.Server() {
-		line += fmt.Sprintf(", %.1f us CPU per transaction, %.1f MB", r.perTransaction(), float64(r.RSS)/1e6)
+		line += fmt.Sprintf(", %.1f us CPU per transaction, %.1f MB", r.cpuPerTransaction(), float64(r.RSS)/1e6)
 	}
 	if r.Rate > 0 {
 		line += fmt.Sprintf(", 99%% within %v at %d a second", r.P99, r.Rate)
@@ -242,7 +245,7 @@ func (r Run) String() string {
 		line += fmt.Sprintf(", %d stale reads", r.Stale)
 	}
 	if r.Servers > 0 {
-		line += fmt.Sprintf(", servers' CPU %.1f us, %.0f%% of the reads on followers", micros(r.Servers, r.Transactions), 100*r.OnFollower/max(1, r.Reads))
+		line += fmt.Sprintf(", servers' CPU %.1f us, %.0f%% of the reads on followers", microsPerTransaction(r.Servers, r.Transactions), 100*r.OnFollower/max(1, r.Reads))
 	}
 	return line
 }

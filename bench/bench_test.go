@@ -17,7 +17,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestMain is also the program of a crowd's clients.
+// TestMain also lets the test binary act as a client process for TestCrowd.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "-clients-of" {
 		if err := RunClients(os.Args[2:]); err != nil {
@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(pgtest.FailOnPanics(m))
 }
 
-func small() Options {
+func smallOptions() Options {
 	return Options{
 		Systems:   []string{"direct"},
 		Workloads: []string{"select-only"},
@@ -39,21 +39,21 @@ func small() Options {
 	}
 }
 
-// TestCompare is a whole comparison in small. PgBouncer takes part where it is
-// installed; where it is not, asking for it must say how to install it.
+// TestCompare runs a small but complete comparison. It includes PgBouncer if that is installed;
+// otherwise it checks that the error says how to install PgBouncer.
 func TestCompare(t *testing.T) {
-	o := small()
+	o := smallOptions()
 	want := map[string]int{DirectLeader: 2, DirectFollower: 2}
 	peer := o
 	peer.Systems = append(peer.Systems, "pgbouncer")
-	if err := peer.find(); err == nil {
+	if err := peer.findPrograms(); err == nil {
 		o = peer
 		want[PgBouncerLeader], want[PgBouncerFollower] = 2, 2
 	} else if !strings.Contains(err.Error(), "apt-get install pgbouncer") {
 		t.Error(err)
 	}
-	var told []string
-	o.Progress = func(line string) { told = append(told, line) }
+	var progressLines []string
+	o.Progress = func(line string) { progressLines = append(progressLines, line) }
 	report, err := Compare(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
@@ -74,21 +74,21 @@ func TestCompare(t *testing.T) {
 			t.Errorf("%d runs of %s, want %d", got[name], name, n)
 		}
 	}
-	if len(told) != len(report.Runs) {
-		t.Errorf("told of %d runs of %d", len(told), len(report.Runs))
+	if len(progressLines) != len(report.Runs) {
+		t.Errorf("told of %d runs of %d", len(progressLines), len(report.Runs))
 	}
 	t.Log(report.Markdown())
 }
 
-// TestLineupEnds: whatever was started is gone afterwards, also if a later
-// system did not start.
-func TestLineupEnds(t *testing.T) {
+// TestSystemsAreStopped checks that stop ends a started process, and that a system that cannot
+// start is reported.
+func TestSystemsAreStopped(t *testing.T) {
 	path, err := exec.LookPath("sleep")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	l := &lineup{dir: t.TempDir()}
+	l := &systemSet{dir: t.TempDir()}
 	s := &system{name: "sleeper"}
 	err = l.launch(t.Context(), s, func(string) (*process.Process, error) {
 		return process.Start(exec.Command(path, "1000"), nil, l.dir+"/log")
@@ -102,14 +102,14 @@ func TestLineupEnds(t *testing.T) {
 		t.Errorf("the process is still there: %v", err)
 	}
 
-	o := small()
+	o := smallOptions()
 	o.Systems, o.Proxy = []string{"lsnproxy"}, "/bin/false"
-	if _, err := startLineup(t.Context(), o, clusters{shared: c, proxy: c}); err == nil || !strings.Contains(err.Error(), "lsnproxy is not ready") {
+	if _, err := startSystems(t.Context(), o, clusters{shared: c, proxy: c}); err == nil || !strings.Contains(err.Error(), "lsnproxy is not ready") {
 		t.Errorf("error %v, want one that says lsnproxy is not ready", err)
 	}
 }
 
-func TestFind(t *testing.T) {
+func TestFindPrograms(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		o    Options
@@ -128,19 +128,19 @@ func TestFind(t *testing.T) {
 	}
 }
 
-func TestCarriesNamed(t *testing.T) {
+func TestSupportsNamedStatements(t *testing.T) {
 	for version, want := range map[string]bool{
 		"PgBouncer 1.18.0": false, "PgBouncer 1.20.1": false, "PgBouncer 1.21.0": true,
 		"PgBouncer 1.25.2": true, "PgBouncer 2.0": true, "no number": false,
 	} {
-		if carriesNamed(version) != want {
+		if supportsNamedStatements(version) != want {
 			t.Errorf("%s: %v", version, !want)
 		}
 	}
 }
 
 func TestPgBouncerConfig(t *testing.T) {
-	text, err := pgbouncer{pooling: "session", pool: 7}.config("127.0.0.1:6432", "127.0.0.1:5432")
+	text, err := pgbouncerConfig{poolMode: "session", poolSize: 7}.render("127.0.0.1:6432", "127.0.0.1:5432")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -155,7 +155,7 @@ func TestPgBouncerConfig(t *testing.T) {
 	if strings.Contains(text, "max_prepared_statements") {
 		t.Error("a setting that version 1.18 refuses")
 	}
-	if text, _ = (pgbouncer{named: true}).config("a:1", "b:2"); !strings.Contains(text, "max_prepared_statements") {
+	if text, _ = (pgbouncerConfig{namedStatements: true}).render("a:1", "b:2"); !strings.Contains(text, "max_prepared_statements") {
 		t.Error("named statements not asked for")
 	}
 }

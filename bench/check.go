@@ -9,15 +9,15 @@ import (
 	"strings"
 )
 
-// Ratios are what a comparison says beyond the machine that it ran on: lsnproxy to
-// PgBouncer, by cell and measure.
+// Ratios holds lsnproxy's results divided by PgBouncer's, keyed by cell and metric. Unlike absolute
+// figures, ratios can be compared between machines.
 type Ratios map[string]Spread
 
-// Ratios are those of this report.
+// Ratios returns the report's ratios of CPU time, average latency and p99 latency.
 func (r *Report) Ratios() Ratios {
 	all := make(Ratios)
 	for _, c := range r.Options.Cells() {
-		ours, peer := r.of(c, Proxy), r.of(c, PgBouncerLeader)
+		ours, peer := r.collectSeries(c, Proxy), r.collectSeries(c, PgBouncerLeader)
 		_, p99, _, _ := r.percentiles(c, Proxy)
 		_, peer99, _, _ := r.percentiles(c, PgBouncerLeader)
 		cell := fmt.Sprintf("%s, %s, %d clients: ", c.Workload, c.Mode, c.Clients)
@@ -25,15 +25,16 @@ func (r *Report) Ratios() Ratios {
 			"processor time": ratios(ours.cpu, peer.cpu), "latency": ratios(ours.latency, peer.latency), "p99": ratios(p99, peer99),
 		} {
 			if len(v) > 0 {
-				all[cell+measure] = spread(v)
+				all[cell+measure] = newSpread(v)
 			}
 		}
 	}
 	return all
 }
 
-// Moved compares with earlier ones: a line for each whose ranges do not meet, and
-// whether one of them got worse. Ranges that meet may differ by chance.
+// Moved compares r with earlier ratios. It returns one line for each ratio whose old and new ranges
+// do not overlap, and reports whether any of these got worse. Overlapping ranges are treated as
+// noise.
 func (r Ratios) Moved(earlier Ratios) (lines string, worse bool) {
 	var b strings.Builder
 	for _, key := range slices.Sorted(maps.Keys(r)) {
@@ -51,7 +52,7 @@ func (r Ratios) Moved(earlier Ratios) (lines string, worse bool) {
 	return b.String(), worse
 }
 
-// ReadRatios reads what Ratios.Write wrote.
+// ReadRatios reads a file written by Ratios.Write.
 func ReadRatios(path string) (Ratios, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -64,7 +65,7 @@ func ReadRatios(path string) (Ratios, error) {
 	return r, nil
 }
 
-// Write keeps them in a file, sorted.
+// Write saves the ratios as JSON, sorted by key.
 func (r Ratios) Write(path string) error {
 	text, err := json.MarshalIndent(r, "", "\t")
 	if err != nil {

@@ -13,21 +13,22 @@ import (
 	"time"
 )
 
-// tally is what the clients of one process counted.
-type tally struct {
-	Queries []uint32 // by client
+// clientCounts holds the query and error counts of one client process.
+type clientCounts struct {
+	Queries []uint32 // completed queries per client
 	Errors  int
-	First   string // of the errors
+	First   string // text of the first error
 }
 
-// loginsAtOnce and visitorsAtOnce are of each process.
+// These concurrency limits apply to each client process.
 const (
-	loginsAtOnce   = 16
-	visitorsAtOnce = 8
+	concurrentLogins        = 16
+	concurrentShortSessions = 8
 )
 
-// RunClients is the main function of a process with clients: the address, what
-// they do, how many there are, and for how many seconds.
+// RunClients is the main function of a client process of Crowd. Its arguments are the address, the
+// mode ("stay" for persistent connections, otherwise short sessions), the number of clients and the
+// duration in seconds.
 func RunClients(args []string) error {
 	if len(args) != 4 {
 		return fmt.Errorf("want 4 arguments, got %q", args)
@@ -40,7 +41,7 @@ func RunClients(args []string) error {
 	if err != nil {
 		return err
 	}
-	var conns []*client
+	var conns []*rawClient
 	if args[1] == "stay" {
 		if conns, err = connectAll(args[0], n); err != nil {
 			return err
@@ -50,23 +51,23 @@ func RunClients(args []string) error {
 	if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err != nil {
 		return err
 	}
-	t := tally{}
+	t := clientCounts{}
 	end := time.Now().Add(time.Duration(seconds) * time.Second)
 	if args[1] == "stay" {
-		t.ask(conns, end)
+		t.runQueries(conns, end)
 	} else {
-		t.visit(args[0], end)
+		t.runShortSessions(args[0], end)
 	}
 	return json.NewEncoder(os.Stdout).Encode(t)
 }
 
-// connectAll opens n connections, some at a time.
-func connectAll(address string, n int) ([]*client, error) {
-	conns, errs := make([]*client, n), make([]error, loginsAtOnce)
+// connectAll opens n connections, concurrentLogins at a time.
+func connectAll(address string, n int) ([]*rawClient, error) {
+	conns, errs := make([]*rawClient, n), make([]error, concurrentLogins)
 	var all sync.WaitGroup
-	for worker := range loginsAtOnce {
+	for worker := range concurrentLogins {
 		all.Go(func() {
-			for i := worker; i < n && errs[worker] == nil; i += loginsAtOnce {
+			for i := worker; i < n && errs[worker] == nil; i += concurrentLogins {
 				conns[i], errs[worker] = logIn(address)
 			}
 		})
@@ -80,34 +81,34 @@ func connectAll(address string, n int) ([]*client, error) {
 	return conns, nil
 }
 
-// ask has each client ask one question after another.
-func (t *tally) ask(conns []*client, end time.Time) {
-	t.repeat(len(conns), end, func(i int) error { return conns[i].query() })
+// runQueries runs queries in a loop on every connection until end.
+func (t *clientCounts) runQueries(conns []*rawClient, end time.Time) {
+	t.repeatUntil(len(conns), end, func(i int) error { return conns[i].query() })
 }
 
-// visit has some clients come, ask once and leave, again and again.
-func (t *tally) visit(address string, end time.Time) {
-	t.repeat(visitorsAtOnce, end, func(int) error {
+// runShortSessions repeatedly connects, runs one query and disconnects, until end.
+func (t *clientCounts) runShortSessions(address string, end time.Time) {
+	t.repeatUntil(concurrentShortSessions, end, func(int) error {
 		c, err := logIn(address)
 		if err != nil {
 			return err
 		}
-		defer c.leave()
+		defer c.close()
 		return c.query()
 	})
 }
 
-// repeat has n clients at once do the same again and again, each until it fails.
-func (t *tally) repeat(n int, end time.Time, once func(i int) error) {
+// repeatUntil calls once in a loop on n goroutines and counts the successes.
+func (t *clientCounts) repeatUntil(n int, end time.Time, once func(i int) error) {
 	t.Queries = make([]uint32, n)
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	for i := range n {
-		all.Go(func() { // until end, or its first failure
+		all.Go(func() { // runs until end or its first error
 			for time.Now().Before(end) {
 				if err := once(i); err != nil {
 					mu.Lock()
-					t.fail(err)
+					t.recordError(err)
 					mu.Unlock()
 					return
 				}
@@ -118,62 +119,63 @@ func (t *tally) repeat(n int, end time.Time, once func(i int) error) {
 	all.Wait()
 }
 
-func (t *tally) fail(err error) {
+func (t *clientCounts) recordError(err error) {
 	if t.Errors++; t.Errors == 1 {
 		t.First = err.Error()
 	}
 }
 
-// client is a connection that asks no more of its process than it must: what is
-// measured is on the other side.
-type client struct {
+// rawClient is a minimal PostgreSQL client. It uses as little CPU and memory as possible, to leave
+// both to the proxy under test.
+type rawClient struct {
 	net.Conn
-	head [5]byte
+	header [5]byte
 }
 
-// logIn opens a connection. The cluster trusts whoever connects.
-func logIn(address string) (*client, error) {
+// logIn opens a connection without a password; the cluster uses trust authentication.
+func logIn(address string) (*rawClient, error) {
 	conn, err := net.Dial("tcp", address)
 	if err != nil {
 		return nil, err
 	}
-	c := &client{Conn: conn}
+	c := &rawClient{Conn: conn}
 	const params = "\x00\x03\x00\x00user\x00postgres\x00database\x00postgres\x00\x00"
 	packet := binary.BigEndian.AppendUint32(nil, uint32(4+len(params)))
 	if _, err := c.Write(append(packet, params...)); err != nil {
 		return nil, err
 	}
-	return c, c.await()
+	return c, c.awaitReadyForQuery()
 }
 
-func (c *client) query() error {
+func (c *rawClient) query() error {
 	const text = "SELECT 1\x00"
 	if _, err := c.Write(append(binary.BigEndian.AppendUint32([]byte{'Q'}, uint32(4+len(text))), text...)); err != nil {
 		return err
 	}
-	return c.await()
+	return c.awaitReadyForQuery()
 }
 
-func (c *client) leave() {
+func (c *rawClient) close() {
 	_, _ = c.Write([]byte{'X', 0, 0, 0, 4})
 	_ = c.Close()
 }
 
-// await reads up to ReadyForQuery. An ErrorResponse is an error.
-func (c *client) await() error {
+// awaitReadyForQuery reads messages up to ReadyForQuery. It returns an error if it receives an
+// ErrorResponse.
+func (c *rawClient) awaitReadyForQuery() error {
 	var buf [2048]byte
 	for {
-		if _, err := io.ReadFull(c, c.head[:]); err != nil {
+		if _, err := io.ReadFull(c, c.header[:]); err != nil {
 			return err
 		}
-		size := int(binary.BigEndian.Uint32(c.head[1:])) - 4
+		size := int(binary.BigEndian.Uint32(c.header[1:])) - 4
 		if size < 0 || size > len(buf) {
-			return fmt.Errorf("message %q of %d bytes", c.head[0], size)
+			return fmt.Errorf("message %q of %d bytes", c.header[0], size)
 		}
 		if _, err := io.ReadFull(c, buf[:size]); err != nil {
 			return err
 		}
-		switch c.head[0] {
+		switch c.header[0] {
 		case 'E':
 			return fmt.Errorf("refused: %q", buf[:size])
 		case 'Z':

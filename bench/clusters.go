@@ -10,8 +10,8 @@ import (
 
 // clusters are the identical PostgreSQL clusters of a comparison.
 //
-// Each lsnproxy has one to itself. A proxy that sees another lsnproxy on the leader
-// asks the leader before every read, and an idle proxy still streams WAL, which would
+// Each lsnproxy gets its own cluster, for two reasons. A proxy that detects another lsnproxy on the
+// leader queries the leader before every read. An idle proxy also keeps streaming WAL, which would
 // slow the commits of the other systems.
 type clusters struct {
 	shared          *pgcluster.Cluster // for all other systems; the same as proxy if there are none
@@ -31,8 +31,8 @@ func startClusters(ctx context.Context, o Options) (clusters, error) {
 		var err error
 		*c, err = pgcluster.Start(ctx, pgcluster.Options{
 			PGBin: o.PGBin, Followers: max(o.Followers, 1),
-			// Two connections for each client: a proxy may hold one to each side.
-			Settings: map[string]string{"max_connections": fmt.Sprint(2*most(o.Clients) + 100)},
+			// Allow two connections for each client, because a proxy may hold more than one.
+			Settings: map[string]string{"max_connections": fmt.Sprint(2*maxOrZero(o.Clients) + 100)},
 		})
 		if err != nil {
 			cs.stop()
@@ -60,7 +60,7 @@ func (cs clusters) stop() {
 // createTables creates pgbench's tables and the workloads' functions in each cluster.
 func (cs clusters) createTables(ctx context.Context, o Options, load pgbench) error {
 	for _, c := range cs.list() {
-		if err := load.fill(ctx, c.Leader().ServerAddr(), o.Scale); err != nil {
+		if err := load.createTables(ctx, c.Leader().ServerAddr(), o.Scale); err != nil {
 			return err
 		}
 		if err := createFunctions(ctx, c.Leader().URL("postgres"), o.Workloads); err != nil {

@@ -17,31 +17,31 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Crowd measures many clients over few server connections: what a login costs, what
-// an idle client costs, and whether all are served alike.
+// Crowd is a benchmark with many clients sharing few server connections. It measures the cost of a
+// login, the memory of an idle client, and how fairly clients are served.
 type Crowd struct {
-	Options          // Pool server connections to each server, Seconds, Followers, Proxy, PgBouncer
-	Many      int    // clients
-	Processes int    // that they are in: each may open only so many files
-	Program   string // runs RunClients with its arguments
+	Options          // Pool is the pool size; Systems, Seconds, Followers, Progress and the paths also apply
+	Many      int    // number of clients
+	Processes int    // number of client processes; each has a file descriptor limit
+	Program   string // executable that calls RunClients when started with -clients-of
 }
 
-// Served is what one system did for the crowd.
+// Served holds the results of the Crowd benchmark for one system.
 type Served struct {
 	System       string
 	Clients      int
-	Login        time.Duration // until all were connected
-	LoginCPU     time.Duration // of the system, for each
-	Churn        float64       // clients that came, asked once and left, per second
-	ChurnCPU     time.Duration // of the system, for each
-	Before, Idle int64         // bytes resident, without clients and with all of them idle
-	Queries      []uint32      // by client
-	CPU          time.Duration // of the system, for each query
+	Login        time.Duration // time until all clients were connected
+	LoginCPU     time.Duration // the system's CPU time per login
+	Churn        float64       // short sessions (connect, one query, disconnect) per second
+	ChurnCPU     time.Duration // the system's CPU time per short session
+	Before, Idle int64         // resident bytes without clients, and with all clients idle
+	Queries      []uint32      // completed queries per client
+	CPU          time.Duration // the system's CPU time per query
 	Errors       int
-	First        string // of the errors
+	First        string // text of the first error
 }
 
-// String tells it in one line.
+// String returns a one-line summary.
 func (s Served) String() string {
 	slices.Sort(s.Queries)
 	at := func(part float64) uint32 { return s.Queries[int(part*float64(len(s.Queries)-1))] }
@@ -54,7 +54,7 @@ func (s Served) String() string {
 // Run measures each system in turn.
 func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 	c.Workloads, c.Modes, c.Clients = []string{"select-only"}, []string{"simple"}, []int{c.Many}
-	if err := c.find(); err != nil {
+	if err := c.findPrograms(); err != nil {
 		return nil, err
 	}
 	cluster, err := pgcluster.Start(ctx, pgcluster.Options{Followers: c.Followers, PGBin: c.PGBin, Settings: map[string]string{"max_connections": fmt.Sprint(2*c.Pool + 100)}})
@@ -65,7 +65,7 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 	if err := cluster.WaitStreaming(ctx); err != nil {
 		return nil, err
 	}
-	l, err := startLineup(ctx, c.Options, clusters{shared: cluster, proxy: cluster})
+	l, err := startSystems(ctx, c.Options, clusters{shared: cluster, proxy: cluster})
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 		if err := s.awaitAlone(ctx); err != nil {
 			return all, err
 		}
-		served, err := c.serve(ctx, s)
+		served, err := c.measureSystem(ctx, s)
 		if err != nil {
 			return all, fmt.Errorf("%s: %w", s.name, err)
 		}
@@ -88,12 +88,13 @@ func (c Crowd) Run(ctx context.Context) ([]Served, error) {
 	return all, nil
 }
 
-// serve has one system serve the crowd.
-func (c Crowd) serve(ctx context.Context, s *system) (Served, error) {
+// measureSystem measures one system, first with short sessions and then with persistent
+// connections.
+func (c Crowd) measureSystem(ctx context.Context, s *system) (Served, error) {
 	served := Served{System: s.name, Clients: c.Many}
-	err := c.cost(s.server, &served.ChurnCPU, func() (int, error) { // first, so that the pool is open
-		answers, err := c.clients(ctx, s.address, "visit", nil)
-		visits := served.add(answers)
+	err := c.measureCPU(s.server, &served.ChurnCPU, func() (int, error) { // runs first, so that it also fills the pool
+		counts, err := c.runClientProcesses(ctx, s.address, "visit", nil)
+		visits := served.addCounts(counts)
 		served.Churn = float64(visits) / float64(c.Seconds)
 		return visits, err
 	})
@@ -108,7 +109,7 @@ func (c Crowd) serve(ctx context.Context, s *system) (Served, error) {
 	if before, err = s.server.Usage(); err != nil {
 		return served, err
 	}
-	answers, err := c.clients(ctx, s.address, "stay", func() error { // all are connected
+	counts, err := c.runClientProcesses(ctx, s.address, "stay", func() error { // called when all clients are connected
 		served.Login = time.Since(begun)
 		after, err := s.server.Usage()
 		if err != nil {
@@ -123,14 +124,15 @@ func (c Crowd) serve(ctx context.Context, s *system) (Served, error) {
 		return served, err
 	}
 	after, err := s.server.Usage()
-	if n := served.add(answers); n > 0 {
+	if n := served.addCounts(counts); n > 0 {
 		served.CPU = (after.CPU - before.CPU) / time.Duration(n)
 	}
 	return served, err
 }
 
-// cost is the processor time of a process for each of what run counts.
-func (c Crowd) cost(p *process.Process, each *time.Duration, run func() (int, error)) error {
+// measureCPU calls run, which returns a number of operations, and stores the CPU time that p used
+// per operation in *each.
+func (c Crowd) measureCPU(p *process.Process, each *time.Duration, run func() (int, error)) error {
 	before, err := p.Usage()
 	if err != nil {
 		return err
@@ -144,9 +146,10 @@ func (c Crowd) cost(p *process.Process, each *time.Duration, run func() (int, er
 	return err
 }
 
-// add takes in what the processes counted, and returns the sum.
-func (s *Served) add(answers []tally) (sum int) {
-	for _, a := range answers {
+// addCounts merges the counts of the client processes into s and returns their total number of
+// queries.
+func (s *Served) addCounts(counts []clientCounts) (sum int) {
+	for _, a := range counts {
 		s.Queries = append(s.Queries, a.Queries...)
 		s.Errors += a.Errors
 		s.First = cmp.Or(s.First, a.First)
@@ -157,9 +160,10 @@ func (s *Served) add(answers []tally) (sum int) {
 	return sum
 }
 
-// clients runs the processes with the clients. Each says when its clients are
-// connected; when all have, connected is called, and they are told to go on.
-func (c Crowd) clients(ctx context.Context, address, what string, connected func() error) ([]tally, error) {
+// runClientProcesses starts the client processes and returns their counts. Once every process has
+// reported that its clients are connected, it calls connected, if not nil, and tells the processes
+// to start the load.
+func (c Crowd) runClientProcesses(ctx context.Context, address, mode string, connected func() error) ([]clientCounts, error) {
 	type child struct {
 		*exec.Cmd
 		in  io.WriteCloser
@@ -170,7 +174,7 @@ func (c Crowd) clients(ctx context.Context, address, what string, connected func
 	defer cancel()
 	for i := range c.Processes {
 		n := c.Many*(i+1)/c.Processes - c.Many*i/c.Processes
-		cmd := exec.CommandContext(ctx, c.Program, "-clients-of", address, what, fmt.Sprint(n), fmt.Sprint(c.Seconds))
+		cmd := exec.CommandContext(ctx, c.Program, "-clients-of", address, mode, fmt.Sprint(n), fmt.Sprint(c.Seconds))
 		cmd.Stderr = os.Stderr
 		in, err := cmd.StdinPipe()
 		if err != nil {
@@ -206,11 +210,11 @@ func (c Crowd) clients(ctx context.Context, address, what string, connected func
 			return nil, err
 		}
 	}
-	answers := make([]tally, len(children))
+	counts := make([]clientCounts, len(children))
 	for i, x := range children {
-		if err := json.NewDecoder(x.out).Decode(&answers[i]); err != nil {
+		if err := json.NewDecoder(x.out).Decode(&counts[i]); err != nil {
 			return nil, err
 		}
 	}
-	return answers, nil
+	return counts, nil
 }

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestCrowd has 600 clients in two processes ask over 8 connections: nobody is
-// refused, nobody is left out.
+// TestCrowd runs 600 clients in two processes over 8 server connections, and checks that every
+// client is served without errors.
 func TestCrowd(t *testing.T) {
 	program, err := os.Executable()
 	if err != nil {

@@ -16,17 +16,17 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Environment is what the numbers were measured on and with.
+// Environment describes the machine and software versions of a benchmark run.
 type Environment struct {
 	Kernel, CPU string
 	Cores       int
 	PostgreSQL  string
-	PgBouncer   string // "" if it was not measured
-	Commit      string // of the tree we run in, with -dirty if it is changed
+	PgBouncer   string // version; "" if PgBouncer was not measured
+	Commit      string // Git commit, with -dirty if the working tree has changes
 }
 
-func environment(ctx context.Context, o Options, c *pgcluster.Cluster) (Environment, error) {
-	e := Environment{CPU: cpuModel(), Cores: cores(), Commit: "unknown"}
+func readEnvironment(ctx context.Context, o Options, c *pgcluster.Cluster) (Environment, error) {
+	e := Environment{CPU: cpuModel(), Cores: numCPU(), Commit: "unknown"}
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return e, err
@@ -51,8 +51,8 @@ func environment(ctx context.Context, o Options, c *pgcluster.Cluster) (Environm
 	return e, nil
 }
 
-// cores is how many processors we may use.
-func cores() int { return runtime.NumCPU() }
+// numCPU returns the number of CPUs that this process may use.
+func numCPU() int { return runtime.NumCPU() }
 
 func cpuModel() string {
 	info, err := os.ReadFile("/proc/cpuinfo")
@@ -64,11 +64,11 @@ func cpuModel() string {
 			return strings.TrimSpace(value)
 		}
 	}
-	return runtime.GOARCH // not every architecture names its model
+	return runtime.GOARCH // some architectures report no model name
 }
 
-// loadAverage is the first number of /proc/loadavg: on a busy machine, a
-// warning about the run that follows.
+// loadAverage returns the one-minute load average, or 0 if it cannot be read. A high value shows
+// that other work may have disturbed a run.
 func loadAverage() float64 {
 	text, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
@@ -79,7 +79,7 @@ func loadAverage() float64 {
 	return v
 }
 
-func most(values []int) int {
+func maxOrZero(values []int) int {
 	if len(values) == 0 {
 		return 0
 	}

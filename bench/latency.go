@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// latencies reads what pgbench has written into dir: a line for each
-// transaction. At a given rate its third field is the time from when the
-// transaction was due, so one that had to wait for others is not flattered.
-func (m *Measurement) latencies(dir string) error {
+// loadPercentiles sets P50, P99 and P999 from the per-transaction logs that pgbench wrote to dir.
+// With --rate, the third field of a line is measured from the transaction's scheduled start, so it
+// includes queueing time.
+func (m *Measurement) loadPercentiles(dir string) error {
 	files, err := filepath.Glob(filepath.Join(dir, "*"))
 	if err != nil {
 		return err
@@ -58,36 +58,36 @@ func readLatencies(all []int, name string) ([]int, error) {
 	return all, lines.Err()
 }
 
-// rated measures how long transactions take when there is room: all systems at
-// the same rate, 80 percent of what the slowest of them can do.
-func (o Options) rated(runs []Run) int {
+// latencyTestRate returns the transaction rate at which all systems run for the latency
+// percentiles: 80% of the slowest system's median throughput, so that no system is saturated.
+func (o Options) latencyTestRate(runs []Run) int {
 	tps := make(map[string][]float64)
 	for _, r := range runs {
 		tps[r.System] = append(tps[r.System], r.TPS)
 	}
 	slowest := 0.0
 	for _, all := range tps {
-		if m := spread(all).Median; slowest == 0 || m < slowest {
+		if m := newSpread(all).Median; slowest == 0 || m < slowest {
 			slowest = m
 		}
 	}
 	return max(1, int(0.8*slowest))
 }
 
-// latencyTable tells the runs at a given rate.
-func (r *Report) latencyTable(b *strings.Builder, workload, mode string) {
+// writeLatencyTable writes the percentiles of the fixed-rate runs.
+func (r *Report) writeLatencyTable(b *strings.Builder, workload, mode string) {
 	b.WriteString("\nLatency at 80 percent of what the slowest can do, in ms, counted from when each transaction was due:\n\n")
 	b.WriteString("| clients | rate | system | p50 | p99 | p99.9 | p99 to PgBouncer |\n|--:|--:|---|---|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
-		for _, name := range r.systems(cell) {
+		for _, name := range r.systemNames(cell) {
 			p50, p99, p999, rate := r.percentiles(cell, name)
 			if rate == 0 {
 				continue
 			}
 			_, peer, _, _ := r.percentiles(cell, PgBouncerLeader)
 			fmt.Fprintf(b, "| %d | %d | %s | %s | %s | %s | %s |\n", clients, rate, name,
-				format("%.2f", values(p50)), format("%.2f", values(p99)), format("%.2f", values(p999)), format("%.2f", ratios(p99, peer)))
+				formatSpread("%.2f", values(p50)), formatSpread("%.2f", values(p99)), formatSpread("%.2f", values(p999)), formatSpread("%.2f", ratios(p99, peer)))
 		}
 	}
 }

@@ -11,27 +11,28 @@ import (
 	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 )
 
-// odyssey starts Odyssey in front of the leader: it does not tell reads from writes.
-func (l *lineup) odyssey(ctx context.Context, o Options, leader string) error {
-	s := &system{name: Odyssey, measure: always, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool)}
+// startOdyssey starts Odyssey in front of the leader only, because Odyssey does not split reads
+// from writes.
+func (l *systemSet) startOdyssey(ctx context.Context, o Options, leader string) error {
+	s := &system{name: Odyssey, appliesTo: allCells, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool)}
 	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		base := filepath.Join(l.dir, "odyssey")
 		if err := os.WriteFile(base+".conf", []byte(l.odysseyConfig(o, listen, leader)), 0o600); err != nil {
 			return nil, err
 		}
 		return process.Start(exec.Command(o.Odyssey, base+".conf"), nil, base+".log")
-	}, s.reachable)
+	}, s.checkLogin)
 }
 
-func (l *lineup) odysseyConfig(o Options, listen, leader string) string {
-	host, port, _ := net.SplitHostPort(listen) // both were made here
+func (l *systemSet) odysseyConfig(o Options, listen, leader string) string {
+	host, port, _ := net.SplitHostPort(listen) // both addresses are generated, so they are valid
 	toHost, toPort, _ := net.SplitHostPort(leader)
-	sockets, door, login := "", fmt.Sprintf("host %q", host), `authentication "none"`
+	sockets, listener, login := "", fmt.Sprintf("host %q", host), `authentication "none"`
 	if o.Sockets {
-		sockets, door = fmt.Sprintf("unix_socket_dir %q\nunix_socket_mode \"0666\"", l.sockets), ""
+		sockets, listener = fmt.Sprintf("unix_socket_dir %q\nunix_socket_mode \"0666\"", l.socketDir), ""
 	}
 	if o.TLS {
-		door += fmt.Sprintf("\ntls \"require\"\ntls_cert_file %q\ntls_key_file %q", l.certificate, l.key)
+		listener += fmt.Sprintf("\ntls \"require\"\ntls_cert_file %q\ntls_key_file %q", l.certificate, l.key)
 	}
 	if o.Password {
 		login = fmt.Sprintf("authentication \"scram-sha-256\"\npassword %q", password)
@@ -64,5 +65,5 @@ database "postgres" {
 		pool_reserve_prepared_statement yes
 	}
 }
-`, l.dir, workers(), sockets, port, door, toHost, toPort, login, o.Pool)
+`, l.dir, peerThreads(), sockets, port, listener, toHost, toPort, login, o.Pool)
 }

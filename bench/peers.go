@@ -19,8 +19,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// find makes sure that the programs to be measured exist.
-func (o *Options) find() error {
+// findPrograms checks that the programs of the selected systems exist, and stores their paths in o.
+func (o *Options) findPrograms() error {
 	for _, s := range o.Systems {
 		var err error
 		switch s {
@@ -30,13 +30,13 @@ func (o *Options) find() error {
 				return fmt.Errorf("no lsnproxy at %s: make build, or give its path, or leave it out of the systems", o.Proxy)
 			}
 		case "pgbouncer", "pgbouncers":
-			o.PgBouncer, err = findPeer(o.PgBouncer, "pgbouncer", "pgbouncer")
+			o.PgBouncer, err = findProgram(o.PgBouncer, "pgbouncer", "pgbouncer")
 		case "pgpool":
-			o.Pgpool, err = findPeer(o.Pgpool, "pgpool", "pgpool2")
+			o.Pgpool, err = findProgram(o.Pgpool, "pgpool", "pgpool2")
 		case "pgdog":
-			o.PgDog, err = findPeer(o.PgDog, "pgdog", "")
+			o.PgDog, err = findProgram(o.PgDog, "pgdog", "")
 		case "odyssey":
-			o.Odyssey, err = findPeer(o.Odyssey, "odyssey", "")
+			o.Odyssey, err = findProgram(o.Odyssey, "odyssey", "")
 		default:
 			return fmt.Errorf("system %q: want one of %s", s, strings.Join(Systems, ", "))
 		}
@@ -47,24 +47,25 @@ func (o *Options) find() error {
 	return nil
 }
 
-// Installed are the systems to compare where none are named: lsnproxy, PgBouncer, direct
-// connections, and those of the other peers that are there and can do what o asks for.
+// Installed returns the default list of systems: lsnproxy, PgBouncer, direct connections, and every
+// other pooler that is installed and supports the options in o.
 func (o Options) Installed() []string {
 	systems := []string{"lsnproxy", "pgbouncer", "direct"}
 	for _, peer := range []struct {
 		name, given string
 		can         bool
 	}{{"pgpool", o.Pgpool, !o.Password}, {"pgdog", o.PgDog, !o.Sockets}, {"odyssey", o.Odyssey, true}} {
-		if _, err := findPeer(peer.given, peer.name, ""); peer.can && (err == nil || peer.given != "") {
+		if _, err := findProgram(peer.given, peer.name, ""); peer.can && (err == nil || peer.given != "") {
 			systems = append(systems, peer.name)
 		}
 	}
 	return systems
 }
 
-// findPeer finds a program at the path given, else on PATH, else where Debian
-// keeps it, which is not on everybody's PATH. pack is its package, if there is one.
-func findPeer(given, name, pack string) (string, error) {
+// findProgram returns the path of a program. It uses given if that is not empty. Otherwise it
+// searches PATH and then /usr/sbin, where Debian installs poolers. packageName, if not empty, is
+// suggested in the error.
+func findProgram(given, name, packageName string) (string, error) {
 	places := []string{name, "/usr/sbin/" + name}
 	if given != "" {
 		places = []string{given}
@@ -74,34 +75,34 @@ func findPeer(given, name, pack string) (string, error) {
 			return path, nil
 		}
 	}
-	if pack == "" {
+	if packageName == "" {
 		return "", fmt.Errorf("no %s: put it on PATH, give its path, or leave it out of the systems", name)
 	}
-	return "", fmt.Errorf("no %s: apt-get install %s (or dnf install %[2]s), or leave it out of the systems", name, pack)
+	return "", fmt.Errorf("no %s: apt-get install %s (or dnf install %[2]s), or leave it out of the systems", name, packageName)
 }
 
-// pgbouncerPair starts PgBouncer in front of the leader, and of a follower if
-// that has a part in a workload.
-func (l *lineup) pgbouncerPair(ctx context.Context, o Options, leader, follower string) error {
-	if err := l.pgbouncers(ctx, o, leader, PgBouncerLeader, always); err != nil {
+// startPgBouncerPair starts PgBouncer in front of the leader, and a second PgBouncer in front of a
+// follower if a workload uses one.
+func (l *systemSet) startPgBouncerPair(ctx context.Context, o Options, leader, follower string) error {
+	if err := l.startPgBouncerVariants(ctx, o, leader, PgBouncerLeader, allCells); err != nil {
 		return err
 	}
 	writes := l.systems[len(l.systems)-1].address
-	if !slices.ContainsFunc(o.Workloads, func(name string) bool { return workloadOf(name).onFollower() }) {
+	if !slices.ContainsFunc(o.Workloads, func(name string) bool { return findWorkload(name).usesFollower() }) {
 		return nil
 	}
-	err := l.pgbouncers(ctx, o, follower, PgBouncerFollower, onFollower)
+	err := l.startPgBouncerVariants(ctx, o, follower, PgBouncerFollower, isFollowerCell)
 	for _, s := range l.systems {
 		if s.name == PgBouncerFollower {
-			s.leader = writes
+			s.writeAddress = writes
 		}
 	}
 	return err
 }
 
-// pgbouncerFleet starts a PgBouncer for each core, all on one port: each has one
-// thread, so that is how it is run where one core is not enough.
-func (l *lineup) pgbouncerFleet(ctx context.Context, o Options, leader string) error {
+// startPgBouncerPerCore starts one PgBouncer per core, all on the same port. PgBouncer is
+// single-threaded, so this is the usual way to scale it.
+func (l *systemSet) startPgBouncerPerCore(ctx context.Context, o Options, leader string) error {
 	if o.Sockets {
 		return errors.New("pgbouncers: several can share a port, not a Unix socket")
 	}
@@ -109,27 +110,28 @@ func (l *lineup) pgbouncerFleet(ctx context.Context, o Options, leader string) e
 	if err != nil {
 		return err
 	}
-	each := max(1, o.Pool/cores())
-	p := pgbouncer{pooling: "transaction", pool: each, named: carriesNamed(version), fleet: cores()}
-	return l.pgbouncer(ctx, o, leader, p, &system{
-		name: PgBouncers, note: fmt.Sprintf("%d of them with %d server connections each, by so_reuseport", cores(), each),
-		measure: func(c Cell) bool { return c.Mode != "prepared" || p.named },
+	each := max(1, o.Pool/numCPU())
+	p := pgbouncerConfig{poolMode: "transaction", poolSize: each, namedStatements: supportsNamedStatements(version), processes: numCPU()}
+	return l.startPgBouncer(ctx, o, leader, p, &system{
+		name: PgBouncers, note: fmt.Sprintf("%d of them with %d server connections each, by so_reuseport", numCPU(), each),
+		appliesTo: func(c Cell) bool { return c.Mode != "prepared" || p.namedStatements },
 	})
 }
 
-// pgbouncers starts PgBouncer in front of target. One that cannot carry named
-// statements in transaction pooling gets a twin in session pooling for them.
-func (l *lineup) pgbouncers(ctx context.Context, o Options, target, name string, measure func(Cell) bool) error {
+// startPgBouncerVariants starts PgBouncer in front of target. If this version does not support
+// named prepared statements in transaction pooling, the prepared cells use a separate instance in
+// session pooling.
+func (l *systemSet) startPgBouncerVariants(ctx context.Context, o Options, target, name string, appliesTo func(Cell) bool) error {
 	version, err := pgbouncerVersion(o.PgBouncer)
 	if err != nil {
 		return err
 	}
-	named := carriesNamed(version)
+	named := supportsNamedStatements(version)
 	other := func(mode string) bool { return mode != "prepared" }
 	if named || slices.ContainsFunc(o.Modes, other) {
-		err := l.pgbouncer(ctx, o, target, pgbouncer{pooling: "transaction", pool: o.Pool, named: named}, &system{
+		err := l.startPgBouncer(ctx, o, target, pgbouncerConfig{poolMode: "transaction", poolSize: o.Pool, namedStatements: named}, &system{
 			name: name, note: fmt.Sprintf("%d server connections in transaction pooling", o.Pool),
-			measure: func(c Cell) bool { return measure(c) && (named || other(c.Mode)) },
+			appliesTo: func(c Cell) bool { return appliesTo(c) && (named || other(c.Mode)) },
 		})
 		if err != nil {
 			return err
@@ -139,28 +141,28 @@ func (l *lineup) pgbouncers(ctx context.Context, o Options, target, name string,
 		return nil
 	}
 	pool := slices.Max(o.Clients)
-	return l.pgbouncer(ctx, o, target, pgbouncer{pooling: "session", pool: pool}, &system{
+	return l.startPgBouncer(ctx, o, target, pgbouncerConfig{poolMode: "session", poolSize: pool}, &system{
 		name: name, variant: "session pooling",
-		note:    fmt.Sprintf("%d server connections in session pooling, because %s has no named statements in transaction pooling", pool, version),
-		measure: func(c Cell) bool { return measure(c) && !other(c.Mode) },
+		note:      fmt.Sprintf("%d server connections in session pooling, because %s has no named statements in transaction pooling", pool, version),
+		appliesTo: func(c Cell) bool { return appliesTo(c) && !other(c.Mode) },
 	})
 }
 
-// pgbouncer is what its configuration differs in.
-type pgbouncer struct {
-	pooling string
-	pool    int
-	named   bool // set max_prepared_statements
-	fleet   int  // how many share the port; 0: one has it for itself
+// pgbouncerConfig holds the PgBouncer settings that vary between instances.
+type pgbouncerConfig struct {
+	poolMode        string
+	poolSize        int
+	namedStatements bool // set max_prepared_statements
+	processes       int  // number of processes sharing the port; 0 means one, without so_reuseport
 
-	certificate, key string // files; "": no TLS
-	sockets          string // folder; "": none
-	users            string // file of passwords; "": nobody proves one
+	certificate, key string // file paths; "" disables TLS
+	socketDir        string // "" disables the Unix socket
+	authFile         string // "" disables authentication
 }
 
-// config is the text of pgbouncer.ini. Whoever connects becomes postgres, as
-// the cluster trusts whoever connects.
-func (p pgbouncer) config(listen, target string) (string, error) {
+// render returns the text of pgbouncer.ini. All clients are mapped to the role postgres, which the
+// cluster accepts without a password.
+func (p pgbouncerConfig) render(listen, target string) (string, error) {
 	host, port, err := net.SplitHostPort(listen)
 	if err != nil {
 		return "", err
@@ -180,16 +182,16 @@ default_pool_size = %d
 max_client_conn = 20000
 log_connections = 0
 log_disconnections = 0
-`, toHost, toPort, host, port, p.sockets, p.pooling, p.pool)
-	if p.users != "" {
-		text += "auth_type = scram-sha-256\nauth_file = " + p.users + "\n"
+`, toHost, toPort, host, port, p.socketDir, p.poolMode, p.poolSize)
+	if p.authFile != "" {
+		text += "auth_type = scram-sha-256\nauth_file = " + p.authFile + "\n"
 	} else {
 		text += "auth_type = any\n"
 	}
-	if p.fleet > 0 {
+	if p.processes > 0 {
 		text += "so_reuseport = 1\n"
 	}
-	if p.named {
+	if p.namedStatements {
 		text += "max_prepared_statements = 100\n"
 	}
 	if p.certificate != "" {
@@ -198,14 +200,14 @@ log_disconnections = 0
 	return text, nil
 }
 
-func (l *lineup) pgbouncer(ctx context.Context, o Options, target string, p pgbouncer, s *system) error {
+func (l *systemSet) startPgBouncer(ctx context.Context, o Options, target string, p pgbouncerConfig, s *system) error {
 	as, err := process.Unprivileged() // PgBouncer refuses to run as root
 	if err != nil {
 		return err
 	}
-	p.certificate, p.key, p.sockets, p.users = l.certificate, l.key, l.sockets, l.users
+	p.certificate, p.key, p.socketDir, p.authFile = l.certificate, l.key, l.socketDir, l.authFile
 	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
-		config, err := p.config(listen, target)
+		config, err := p.render(listen, target)
 		if err != nil {
 			return nil, err
 		}
@@ -214,27 +216,27 @@ func (l *lineup) pgbouncer(ctx context.Context, o Options, target string, p pgbo
 			return nil, err
 		}
 		first, err := process.Start(exec.Command(o.PgBouncer, base+".ini"), as, base+".log")
-		for i := 1; i < p.fleet && err == nil; i++ {
+		for i := 1; i < p.processes && err == nil; i++ {
 			var other *process.Process
 			if other, err = process.Start(exec.Command(o.PgBouncer, base+".ini"), as, fmt.Sprintf("%s.%d.log", base, i)); err == nil {
 				first.Peers = append(first.Peers, other)
 			}
 		}
 		return first, err
-	}, s.reachable)
+	}, s.checkLogin)
 }
 
-// pgpool starts Pgpool-II in front of all servers. It has a process for each client,
-// and each of those keeps a connection to each server.
-func (l *lineup) pgpool(ctx context.Context, o Options, c *pgcluster.Cluster) error {
-	s := &system{name: Pgpool, measure: always, note: "reads on all servers, statement by statement; a process and a connection to each server for each client"}
+// startPgpool starts Pgpool-II in front of all servers. Pgpool-II uses one process per client, and
+// each process keeps a connection to every server.
+func (l *systemSet) startPgpool(ctx context.Context, o Options, c *pgcluster.Cluster) error {
+	s := &system{name: Pgpool, appliesTo: allCells, note: "reads on all servers, statement by statement; a process and a connection to each server for each client"}
 	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		host, port, err := net.SplitHostPort(listen)
 		if err != nil {
 			return nil, err
 		}
 		pcp := ports.NextAddress()
-		_, pcpPort, _ := net.SplitHostPort(pcp) // made above
+		_, pcpPort, _ := net.SplitHostPort(pcp) // a generated address is valid
 		text := fmt.Sprintf(`listen_addresses = '%s'
 port = %s
 pcp_listen_addresses = '127.0.0.1'
@@ -252,7 +254,7 @@ sr_check_database = 'postgres'
 num_init_children = %[6]d
 max_pool = 1
 child_life_time = 0
-`, host, port, pcpPort, cmp.Or(l.sockets, l.dir), l.dir, most(o.Clients)+8)
+`, host, port, pcpPort, cmp.Or(l.socketDir, l.dir), l.dir, maxOrZero(o.Clients)+8)
 		for i, n := range c.Nodes() {
 			host, port, err := net.SplitHostPort(n.ServerAddr())
 			if err != nil {
@@ -269,11 +271,11 @@ child_life_time = 0
 			return nil, err
 		}
 		return process.Start(exec.Command(o.Pgpool, "-n", "-f", base+".conf", "-F", base+".pcp", "-a", base+".hba"), nil, base+".log")
-	}, s.reachable)
+	}, s.checkLogin)
 }
 
-// reachable logs in once.
-func (s *system) reachable(ctx context.Context) error {
+// checkLogin opens and closes one connection to s.
+func (s *system) checkLogin(ctx context.Context) error {
 	conn, err := s.connect(ctx, s.address)
 	if err != nil {
 		return err
@@ -281,7 +283,7 @@ func (s *system) reachable(ctx context.Context) error {
 	return conn.Close(ctx)
 }
 
-// pgbouncerVersion is what pgbouncer calls itself, such as PgBouncer 1.18.0.
+// pgbouncerVersion returns the first line of pgbouncer --version, such as "PgBouncer 1.18.0".
 func pgbouncerVersion(program string) (string, error) {
 	output, err := exec.Command(program, "--version").Output()
 	if err != nil {
@@ -291,15 +293,14 @@ func pgbouncerVersion(program string) (string, error) {
 	return strings.TrimSpace(first), nil
 }
 
-// carriesNamed reports whether a version of PgBouncer can map named prepared
-// statements in transaction pooling: 1.21 brought max_prepared_statements
-// (PgBouncer's changelog).
-func carriesNamed(version string) bool {
+// supportsNamedStatements reports whether a PgBouncer version supports named prepared statements in
+// transaction pooling. Version 1.21 added max_prepared_statements (see PgBouncer's changelog).
+func supportsNamedStatements(version string) bool {
 	match := regexp.MustCompile(`(\d+)\.(\d+)`).FindStringSubmatch(version)
 	if match == nil {
 		return false
 	}
-	major, _ := strconv.Atoi(match[1]) // digits by the pattern
+	major, _ := strconv.Atoi(match[1]) // the pattern matches only digits
 	minor, _ := strconv.Atoi(match[2])
 	return major > 1 || major == 1 && minor >= 21
 }

@@ -14,38 +14,36 @@ import (
 	"time"
 )
 
-// Cell is one point of the comparison: what the clients do, how they send it and
-// with how many connections at once.
+// Cell is one benchmark case: a workload, a query protocol and a number of concurrent clients.
 type Cell struct {
-	Workload string // of Workloads
+	Workload string // one of Workloads
 	Mode     string // pgbench -M: simple, extended or prepared
 	Clients  int
 }
 
-// Measurement is what pgbench says of one run.
+// Measurement is the result that the load generator reports for one run.
 type Measurement struct {
 	Transactions int64
-	TPS          float64       // without the time it took to connect
-	Latency      time.Duration // average of a transaction
-	Stale        int64         `json:",omitempty"` // transactions that read what was there before their own write
+	TPS          float64       // excludes the initial connection time
+	Latency      time.Duration // average per transaction
+	Stale        int64         `json:",omitempty"` // transactions whose read missed their own write
 
-	// Of a run at a given rate: the latencies that half, 99 and 99.9 percent of the
-	// transactions kept, counted from when each was due.
+	// Latency percentiles, measured from each transaction's scheduled start. They are set only for
+	// fixed-rate runs.
 	P50, P99, P999 time.Duration `json:",omitempty"`
 }
 
-// pgbench runs one cell against an address.
+// pgbench holds the path and settings of the load generator.
 type pgbench struct {
 	program  string
 	jobs     int // threads, at most one per client
 	seconds  int
 	accounts int // rows of pgbench_accounts
-	rate     int // transactions a second, if not as many as possible; then latencies are told
+	rate     int // transactions per second; 0 means unlimited, without percentiles
 }
 
-// findPgbench looks beside the server's program, where a symbolic link leads
-// from there, and on PATH, in this order: the one that came with the server is
-// best, any will do.
+// findPgbench returns the path of pgbench. It prefers the one shipped with the server, so it
+// searches the directory of postgres, then that of its symbolic link's target, then PATH.
 func findPgbench(postgres string) (string, error) {
 	places := []string{filepath.Join(filepath.Dir(postgres), "pgbench")}
 	if real, err := filepath.EvalSymlinks(postgres); err == nil {
@@ -59,9 +57,9 @@ func findPgbench(postgres string) (string, error) {
 	return "", errors.New("no pgbench: apt-get install postgresql (or dnf install postgresql-contrib)")
 }
 
-// command is the program with arguments, in an environment of its own: no PG
-// variable may redirect it, no locale may translate what it prints.
-func (p pgbench) command(ctx context.Context, address string, args ...string) (*exec.Cmd, error) {
+// newCommand returns a pgbench command with a minimal environment, so that PG* variables cannot
+// redirect it and the locale cannot translate its output.
+func (p pgbench) newCommand(ctx context.Context, address string, args ...string) (*exec.Cmd, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
@@ -72,9 +70,9 @@ func (p pgbench) command(ctx context.Context, address string, args ...string) (*
 	return cmd, nil
 }
 
-// fill makes pgbench's tables: scale times 100,000 accounts.
-func (p pgbench) fill(ctx context.Context, address string, scale int) error {
-	cmd, err := p.command(ctx, address, "--initialize", "--quiet", "--scale", strconv.Itoa(scale))
+// createTables creates pgbench's tables with scale times 100,000 accounts.
+func (p pgbench) createTables(ctx context.Context, address string, scale int) error {
+	cmd, err := p.newCommand(ctx, address, "--initialize", "--quiet", "--scale", strconv.Itoa(scale))
 	if err != nil {
 		return err
 	}
@@ -84,15 +82,16 @@ func (p pgbench) fill(ctx context.Context, address string, scale int) error {
 	return nil
 }
 
-// cell measures c against s for p.seconds, calling during while it runs.
-func (p pgbench) cell(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
+// runCell runs the load of c against s for p.seconds. It calls during periodically while the load
+// runs.
+func (p pgbench) runCell(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(p.seconds)*time.Second+30*time.Second)
 	defer cancel()
-	w := workloadOf(c.Workload)
-	if w.own != nil {
-		return p.visit(ctx, s, c, during)
+	w := findWorkload(c.Workload)
+	if w.customTransaction != nil {
+		return p.runCustomClients(ctx, s, c, during)
 	}
-	script, input := w.pgbench(p.accounts)
+	script, input := w.pgbenchArgs(p.accounts)
 	args := append(slices.Clone(script),
 		"--no-vacuum", "--protocol", c.Mode,
 		"--client", strconv.Itoa(c.Clients), "--jobs", strconv.Itoa(min(p.jobs, c.Clients)),
@@ -106,49 +105,50 @@ func (p pgbench) cell(ctx context.Context, s *system, c Cell, during func()) (Me
 		defer os.RemoveAll(logs)
 		args = append(args, "--rate", strconv.Itoa(p.rate), "--log", "--log-prefix", filepath.Join(logs, "log"))
 	}
-	cmd, err := p.command(ctx, s.address, args...)
+	cmd, err := p.newCommand(ctx, s.address, args...)
 	if err != nil {
 		return Measurement{}, err
 	}
 	cmd.Stdin = strings.NewReader(input)
-	cmd.Env = append(cmd.Env, s.environment()...)
-	if w.beside {
-		end, err := p.writeBeside(ctx, s)
+	cmd.Env = append(cmd.Env, s.pgbenchEnv()...)
+	if w.backgroundWrites {
+		end, err := p.startBackgroundWriters(ctx, s)
 		if err != nil {
 			return Measurement{}, err
 		}
 		defer end()
 	}
-	m, err := report(cmd, during)
+	m, err := runPgbench(cmd, during)
 	if err == nil && p.rate > 0 {
-		err = m.latencies(logs)
+		err = m.loadPercentiles(logs)
 	}
 	return m, err
 }
 
-// writeBeside has four clients commit 200 times a second in all, until end is called.
-func (p pgbench) writeBeside(ctx context.Context, s *system) (end func(), err error) {
+// startBackgroundWriters starts four clients that together commit 200 times a second, until end is
+// called.
+func (p pgbench) startBackgroundWriters(ctx context.Context, s *system) (end func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
-	cmd, err := p.command(ctx, s.address, "--builtin", "simple-update", "--no-vacuum", "--client", "4", "--rate", "200", "--time", "3600")
+	cmd, err := p.newCommand(ctx, s.address, "--builtin", "simple-update", "--no-vacuum", "--client", "4", "--rate", "200", "--time", "3600")
 	if err != nil {
 		cancel()
 		return nil, err
 	}
 	one := *s
-	one.options = "" // which are the readers'
-	cmd.Env = append(cmd.Env, one.environment()...)
+	one.options = "" // the varied setting applies only to the readers
+	cmd.Env = append(cmd.Env, one.pgbenchEnv()...)
 	if err := cmd.Start(); err != nil {
 		cancel()
 		return nil, err
 	}
 	return func() {
 		cancel()
-		_ = cmd.Wait() // it was killed
+		_ = cmd.Wait() // always fails, because the process was killed
 	}, nil
 }
 
-// environment is what pgbench must know of s beside its address.
-func (s *system) environment() []string {
+// pgbenchEnv returns the environment variables that pgbench needs to connect to s.
+func (s *system) pgbenchEnv() []string {
 	var env []string
 	if s.options != "" {
 		env = append(env, "PGOPTIONS="+s.options)
@@ -162,8 +162,8 @@ func (s *system) environment() []string {
 	return env
 }
 
-// report runs pgbench, calls during while it runs, and reads what it says.
-func report(cmd *exec.Cmd, during func()) (Measurement, error) {
+// runPgbench runs cmd and parses its report. It calls during periodically while pgbench runs.
+func runPgbench(cmd *exec.Cmd, during func()) (Measurement, error) {
 	var out, messages strings.Builder
 	cmd.Stdout, cmd.Stderr = &out, &messages
 	if err := cmd.Start(); err != nil {
@@ -171,14 +171,14 @@ func report(cmd *exec.Cmd, during func()) (Measurement, error) {
 	}
 	var ended error
 	done := make(chan struct{})
-	go func() { // ends with pgbench, which its context bounds; awaited here
+	go func() { // ends when pgbench exits, at the latest at its timeout
 		ended = cmd.Wait()
 		close(done)
 	}()
-	watch(done, during)
+	pollUntilDone(done, during)
 	m, err := Measurement{}, ended
 	if err == nil {
-		m, err = parse(out.String())
+		m, err = parsePgbenchReport(out.String())
 	}
 	if err != nil {
 		return Measurement{}, fmt.Errorf("pgbench: %w\n%s%s", err, messages.String(), out.String())
@@ -186,11 +186,10 @@ func report(cmd *exec.Cmd, during func()) (Measurement, error) {
 	return m, nil
 }
 
-// parse reads pgbench's report. It knows those of PostgreSQL 10 to 18: the
-// older print two rates, of which the one without connecting counts. A run in
-// which a transaction failed, or a client gave up, is an error: its rate says
-// nothing.
-func parse(report string) (Measurement, error) {
+// parsePgbenchReport parses the output of pgbench 10 to 18. Older versions print two rates; the one
+// that excludes connection time is used. A failed transaction or an aborted client is an error,
+// because the rate of such a run is meaningless.
+func parsePgbenchReport(report string) (Measurement, error) {
 	var m Measurement
 	seen := make(map[string]bool)
 	for line := range strings.Lines(report) {
@@ -209,7 +208,7 @@ func parse(report string) (Measurement, error) {
 		var err error
 		switch key {
 		case "number of transactions actually processed":
-			number, _, _ = strings.Cut(number, "/") // with -t it is processed/wanted
+			number, _, _ = strings.Cut(number, "/") // with -t the format is processed/requested
 			m.Transactions, err = strconv.ParseInt(number, 10, 64)
 		case "number of failed transactions":
 			var failed int64

@@ -58,14 +58,14 @@ func TestParse(t *testing.T) {
 			Measurement{Transactions: 174220, TPS: 34844.123456, Latency: 459 * time.Microsecond},
 		},
 	} {
-		got, err := parse(test.report)
+		got, err := parsePgbenchReport(test.report)
 		if err != nil || got != test.want {
 			t.Errorf("%s: %+v, %v, want %+v", test.name, got, err, test.want)
 		}
 	}
 }
 
-func TestParseRefuses(t *testing.T) {
+func TestParseRejectsBadReports(t *testing.T) {
 	for _, test := range []struct{ name, old, new, want string }{
 		{"failed transactions", "transactions: 0 (0.000%)", "transactions: 12 (0.007%)", "12 transactions failed"},
 		{"an aborted run", "tps =", "Run was aborted; the above results are incomplete.\ntps =", "aborted"},
@@ -76,56 +76,57 @@ func TestParseRefuses(t *testing.T) {
 		{"garbage for a number", "34844.123456", "many", "many"},
 		{"another unit", "0.459 ms", "0.459 us", "milliseconds"},
 	} {
-		_, err := parse(strings.Replace(report15, test.old, test.new, 1))
+		_, err := parsePgbenchReport(strings.Replace(report15, test.old, test.new, 1))
 		if err == nil || !strings.Contains(err.Error(), test.want) {
 			t.Errorf("%s: error %v, want one with %q", test.name, err, test.want)
 		}
 	}
-	if _, err := parse(""); err == nil {
+	if _, err := parsePgbenchReport(""); err == nil {
 		t.Error("took nothing for a report")
 	}
 }
 
-// loader is pgbench on a real cluster, with its tables made.
-func loader(t *testing.T, c *pgcluster.Cluster) pgbench {
+// setUpPgbench creates pgbench's tables in c and returns a load generator for one-second runs.
+func setUpPgbench(t *testing.T, c *pgcluster.Cluster) pgbench {
 	t.Helper()
 	program, err := findPgbench(c.Program("postgres"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	load := pgbench{program: program, jobs: 2, seconds: 1}
-	if err := load.fill(t.Context(), c.Leader().Addr(), 1); err != nil {
+	if err := load.createTables(t.Context(), c.Leader().Addr(), 1); err != nil {
 		t.Fatal(err)
 	}
 	return load
 }
 
-// TestFailedTransactionsFailTheRun: under repeatable read pgbench's own tables
-// make writers fail each other, which pgbench counts and goes on.
+// TestFailedTransactionsFailTheRun provokes serialization failures under REPEATABLE READ. pgbench
+// only counts them and continues, but the run must fail.
 func TestFailedTransactionsFailTheRun(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Settings: map[string]string{
 		"default_transaction_isolation": "repeatable read",
 	}})
-	load := loader(t, c)
+	load := setUpPgbench(t, c)
 	cell := Cell{Workload: "tpcb-like", Mode: "simple", Clients: 8}
-	if _, err := load.cell(t.Context(), &system{address: c.Leader().Addr()}, cell, func() {}); err == nil ||
+	if _, err := load.runCell(t.Context(), &system{address: c.Leader().Addr()}, cell, func() {}); err == nil ||
 		!strings.Contains(err.Error(), "failed") {
 		t.Errorf("error %v, want failed transactions", err)
 	}
 	cell.Workload = "select-only"
-	if m, err := load.cell(t.Context(), &system{address: c.Leader().Addr()}, cell, func() {}); err != nil || m.Transactions == 0 {
+	if m, err := load.runCell(t.Context(), &system{address: c.Leader().Addr()}, cell, func() {}); err != nil || m.Transactions == 0 {
 		t.Errorf("%+v, %v", m, err)
 	}
 }
 
-// TestLostServerFailsTheRun: what pgbench printed on the way is in the error.
+// TestLostServerFailsTheRun kills the server during a run and checks that the error includes
+// pgbench's output.
 func TestLostServerFailsTheRun(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	load := loader(t, c)
-	load.seconds = 60 // it ends long before
+	load := setUpPgbench(t, c)
+	load.seconds = 60 // the kill ends the run much earlier
 	leader, killed := c.Leader(), false
-	kill := func() { // when both clients are at work
-		if killed || !busy(t, leader, 2) {
+	kill := func() { // kills the server once both clients are running
+		if killed || !hasActiveClients(t, leader, 2) {
 			return
 		}
 		killed = true
@@ -133,14 +134,15 @@ func TestLostServerFailsTheRun(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	_, err := load.cell(t.Context(), &system{address: leader.Addr()}, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, kill)
+	_, err := load.runCell(t.Context(), &system{address: leader.Addr()}, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, kill)
 	if err == nil || !strings.Contains(err.Error(), "aborted") {
 		t.Errorf("error %v, want an aborted run", err)
 	}
 }
 
-// busy reports whether so many of pgbench's clients have begun with their script.
-func busy(t *testing.T, n *pgcluster.Node, clients int) bool {
+// hasActiveClients reports whether at least the given number of pgbench clients have started their
+// script.
+func hasActiveClients(t *testing.T, n *pgcluster.Node, clients int) bool {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), n.URL("postgres"))
 	if err != nil {

@@ -13,19 +13,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// pgdog starts PgDog in front of all servers, with its reads on the followers.
-func (l *lineup) pgdog(ctx context.Context, o Options, c *pgcluster.Cluster) error {
+// startPgDog starts PgDog in front of all servers, configured to send reads to the followers.
+func (l *systemSet) startPgDog(ctx context.Context, o Options, c *pgcluster.Cluster) error {
 	if o.Sockets {
 		return errors.New("pgdog: it has no Unix sockets")
 	}
-	each, note := o.poolOfEach(c)
-	s := &system{name: PgDog, measure: always, note: note}
+	each, note := o.poolSizePerServer(c)
+	s := &system{name: PgDog, appliesTo: allCells, note: note}
 	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		method := "trust"
 		if o.Password {
 			method = "scram"
 		}
-		host, port, _ := net.SplitHostPort(listen) // made by launch
+		host, port, _ := net.SplitHostPort(listen) // a generated address is valid
 		text := fmt.Sprintf(`[general]
 host = %q
 port = %s
@@ -35,7 +35,7 @@ read_write_split = "exclude_primary"
 auth_type = %q
 log_connections = false
 log_disconnections = false
-`, host, port, workers(), each, method)
+`, host, port, peerThreads(), each, method)
 		if o.TLS {
 			text += fmt.Sprintf("tls_certificate = %q\ntls_private_key = %q\n", l.certificate, l.key)
 		}
@@ -44,7 +44,7 @@ log_disconnections = false
 			if n == c.Leader() {
 				role = "primary"
 			}
-			host, port, _ := net.SplitHostPort(n.ServerAddr()) // made by pgcluster
+			host, port, _ := net.SplitHostPort(n.ServerAddr()) // a generated address is valid
 			text += fmt.Sprintf("[[databases]]\nname = \"postgres\"\nhost = %q\nport = %s\nrole = %q\n", host, port, role)
 		}
 		users := fmt.Sprintf("[[users]]\nname = \"postgres\"\ndatabase = \"postgres\"\npassword = %q\n", password)
@@ -53,5 +53,5 @@ log_disconnections = false
 			return nil, err
 		}
 		return process.Start(exec.Command(o.PgDog, "--config", base+".toml", "--users", base+".users.toml"), nil, base+".log")
-	}, s.reachable)
+	}, s.checkLogin)
 }

@@ -6,52 +6,52 @@ import (
 	"strings"
 )
 
-// What the picture is made of, in pixels.
+// Dimensions of the chart, in pixels.
 const (
 	pictureWidth = 720
-	barsFrom     = 300 // names stand to the left
+	barsLeft     = 300 // system names are drawn to the left of this x
 	barHeight    = 16
 	rowHeight    = 22
 )
 
-// colour is that of a system's bars, readable on white and on black.
-func colour(name string) string {
+// barColor returns the color of a system's bars. The colors are visible on white and on black.
+func barColor(name string) string {
 	if name == Proxy {
 		return "#2f81f7"
 	}
 	return "#8b949e"
 }
 
-// SVG draws the processor time that each system takes for a transaction: a group
-// of bars for each cell, as long as the median, with a line from the lowest to the
-// highest. It is empty where no system had a process.
+// SVG returns a bar chart of each system's CPU time per transaction, with one group of bars per
+// cell. A bar shows the median, and a line shows the range. The result is empty if only direct
+// connections were measured.
 func (r *Report) SVG() string {
 	var b strings.Builder
 	y := 0
 	for _, c := range r.Options.Cells() {
 		longest := 0.0
-		for _, name := range r.systems(c) {
-			if cpu := values(r.of(c, name).cpu); len(cpu) > 0 {
-				longest = max(longest, spread(cpu).Max)
+		for _, name := range r.systemNames(c) {
+			if cpu := values(r.collectSeries(c, name).cpu); len(cpu) > 0 {
+				longest = max(longest, newSpread(cpu).Max)
 			}
 		}
 		if longest == 0 {
 			continue
 		}
 		y += rowHeight + 8
-		text(&b, 0, y, "font-weight='bold'", fmt.Sprintf("%s, %s protocol, clients: %d", c.Workload, c.Mode, c.Clients))
-		for _, name := range r.systems(c) {
-			cpu := values(r.of(c, name).cpu)
+		writeSVGText(&b, 0, y, "font-weight='bold'", fmt.Sprintf("%s, %s protocol, clients: %d", c.Workload, c.Mode, c.Clients))
+		for _, name := range r.systemNames(c) {
+			cpu := values(r.collectSeries(c, name).cpu)
 			if len(cpu) == 0 {
 				continue
 			}
 			y += rowHeight
-			s := spread(cpu)
-			at := func(v float64) float64 { return barsFrom + v/longest*(pictureWidth-barsFrom-70) }
-			text(&b, barsFrom-8, y, "text-anchor='end'", name)
-			fmt.Fprintf(&b, "<rect x='%d' y='%d' width='%.1f' height='%d' rx='2' fill='%s'/>\n", barsFrom, y-barHeight+3, at(s.Median)-barsFrom, barHeight, colour(name))
+			s := newSpread(cpu)
+			at := func(v float64) float64 { return barsLeft + v/longest*(pictureWidth-barsLeft-70) }
+			writeSVGText(&b, barsLeft-8, y, "text-anchor='end'", name)
+			fmt.Fprintf(&b, "<rect x='%d' y='%d' width='%.1f' height='%d' rx='2' fill='%s'/>\n", barsLeft, y-barHeight+3, at(s.Median)-barsLeft, barHeight, barColor(name))
 			fmt.Fprintf(&b, "<path d='M%.1f %dH%.1f' stroke='currentColor' opacity='.5'/>\n", at(s.Min), y-barHeight/2+3, at(s.Max))
-			text(&b, int(at(s.Max))+6, y, "", fmt.Sprintf("%.1f us", s.Median))
+			writeSVGText(&b, int(at(s.Max))+6, y, "", fmt.Sprintf("%.1f us", s.Median))
 		}
 	}
 	if y == 0 {
@@ -62,6 +62,6 @@ func (r *Report) SVG() string {
 		"<title>Processor time of a transaction, less is better</title>\n%s</svg>\n", pictureWidth, y+12, b.String())
 }
 
-func text(b *strings.Builder, x, y int, attributes, words string) {
+func writeSVGText(b *strings.Builder, x, y int, attributes, words string) {
 	fmt.Fprintf(b, "<text x='%d' y='%d' %s>%s</text>\n", x, y, attributes, html.EscapeString(words))
 }

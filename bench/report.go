@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// Markdown tells the report as tables, one for each workload and mode.
+// Markdown formats the report as one table for each workload and mode.
 func (r *Report) Markdown() string {
 	var b strings.Builder
 	o := r.Options
@@ -28,16 +28,16 @@ func (r *Report) Markdown() string {
 	}
 	for _, workload := range o.Workloads {
 		for _, mode := range o.Modes {
-			switch w := workloadOf(workload); {
-			case !w.runsIn(mode):
+			switch w := findWorkload(workload); {
+			case !w.supportsMode(mode):
 			case o.Vary.Setting != "":
-				r.varied(&b, workload, mode)
-			case w.pair:
-				r.staleTable(&b, workload, mode)
+				r.writeVaryTable(&b, workload, mode)
+			case w.splitConnections:
+				r.writeStaleTable(&b, workload, mode)
 			default:
-				r.table(&b, workload, mode)
-				if o.Latencies && w.own == nil {
-					r.latencyTable(&b, workload, mode)
+				r.writeTable(&b, workload, mode)
+				if o.Latencies && w.customTransaction == nil {
+					r.writeLatencyTable(&b, workload, mode)
 				}
 			}
 		}
@@ -45,24 +45,24 @@ func (r *Report) Markdown() string {
 	return b.String()
 }
 
-func (r *Report) table(b *strings.Builder, workload, mode string) {
+func (r *Report) writeTable(b *strings.Builder, workload, mode string) {
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
 	b.WriteString("| clients | system | tps | to direct | to PgBouncer | latency, ms | CPU, us per transaction | CPU to PgBouncer | RSS, MB |\n")
 	b.WriteString("|--:|---|---|---|---|---|---|---|---|\n")
 	var notes []string
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
-		for _, name := range r.systems(cell) {
-			s, direct, peer := r.of(cell, name), r.of(cell, DirectLeader), r.of(cell, PgBouncerLeader)
+		for _, name := range r.systemNames(cell) {
+			s, direct, peer := r.collectSeries(cell, name), r.collectSeries(cell, DirectLeader), r.collectSeries(cell, PgBouncerLeader)
 			label := strings.TrimSuffix(name+", "+s.variant, ", ")
 			fmt.Fprintf(b, "| %d | %s | %s | %s | %s | %s | %s | %s | %s |\n", clients, label,
-				format("%.0f", values(s.tps)),
-				format("%.2f", ratios(s.tps, direct.tps)),
-				format("%.2f", ratios(s.tps, peer.tps)),
-				format("%.3f", values(s.latency)),
-				format("%.1f", values(s.cpu)),
-				format("%.2f", ratios(s.cpu, peer.cpu)),
-				format("%.1f", values(s.rss)))
+				formatSpread("%.0f", values(s.tps)),
+				formatSpread("%.2f", ratios(s.tps, direct.tps)),
+				formatSpread("%.2f", ratios(s.tps, peer.tps)),
+				formatSpread("%.3f", values(s.latency)),
+				formatSpread("%.1f", values(s.cpu)),
+				formatSpread("%.2f", ratios(s.cpu, peer.cpu)),
+				formatSpread("%.1f", values(s.rss)))
 			if note := label + ": " + s.note; s.note != "" && !slices.Contains(notes, note) {
 				notes = append(notes, note)
 			}
@@ -72,37 +72,37 @@ func (r *Report) table(b *strings.Builder, workload, mode string) {
 		b.WriteString("\n" + strings.Join(notes, "; ") + ".\n")
 	}
 	if r.Options.Baseline != "" {
-		r.baselineTable(b, workload, mode)
+		r.writeBaselineTable(b, workload, mode)
 	}
 }
 
-// baselineTable compares lsnproxy with its baseline, round by round.
-func (r *Report) baselineTable(b *strings.Builder, workload, mode string) {
+// writeBaselineTable writes the ratios of lsnproxy to the baseline build.
+func (r *Report) writeBaselineTable(b *strings.Builder, workload, mode string) {
 	b.WriteString("\n| clients | tps to baseline | latency to baseline | CPU to baseline |\n|--:|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
-		s, base := r.of(cell, Proxy), r.of(cell, Baseline)
-		fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, format("%.3f", ratios(s.tps, base.tps)),
-			format("%.3f", ratios(s.latency, base.latency)), format("%.3f", ratios(s.cpu, base.cpu)))
+		s, base := r.collectSeries(cell, Proxy), r.collectSeries(cell, Baseline)
+		fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, formatSpread("%.3f", ratios(s.tps, base.tps)),
+			formatSpread("%.3f", ratios(s.latency, base.latency)), formatSpread("%.3f", ratios(s.cpu, base.cpu)))
 	}
 }
 
-// staleTable tells how many reads missed what their own client had written.
-func (r *Report) staleTable(b *strings.Builder, workload, mode string) {
+// writeStaleTable writes the share of reads that missed their own client's write.
+func (r *Report) writeStaleTable(b *strings.Builder, workload, mode string) {
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
 	b.WriteString("Each client writes a row and reads it back. Where a system has one address for writes and another for reads, it uses both.\n\n")
 	b.WriteString("| clients | system | reads that miss the write | writes and reads a second |\n|--:|---|--:|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
-		for _, name := range r.systems(cell) {
-			s := r.of(cell, name)
-			fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, name, format("%.2f%%", values(s.stale)), format("%.0f", values(s.tps)))
+		for _, name := range r.systemNames(cell) {
+			s := r.collectSeries(cell, name)
+			fmt.Fprintf(b, "| %d | %s | %s | %s |\n", clients, name, formatSpread("%.2f%%", values(s.stale)), formatSpread("%.0f", values(s.tps)))
 		}
 	}
 }
 
-// systems are those measured in a cell, in the order of the report.
-func (r *Report) systems(c Cell) []string {
+// systemNames returns the systems measured in a cell, in report order.
+func (r *Report) systemNames(c Cell) []string {
 	var names []string
 	for _, name := range []string{Proxy, Baseline, PgBouncerLeader, PgBouncerFollower, PgBouncers, Pgpool, PgDog, Odyssey, DirectLeader, DirectFollower} {
 		if slices.ContainsFunc(r.Runs, func(run Run) bool { return run.Cell == c && run.System == name }) {
@@ -112,15 +112,15 @@ func (r *Report) systems(c Cell) []string {
 	return names
 }
 
-// series is one system's runs in one cell: each measure by round.
+// series holds one system's results in one cell. Each map is keyed by round.
 type series struct {
 	tps, latency, cpu, rss   map[int]float64
-	servers, sum, onFollower map[int]float64 // CPU of the servers, and theirs and the proxy's; percent
+	servers, sum, onFollower map[int]float64 // servers' CPU; servers' plus proxy's CPU; percent of reads on followers
 	stale                    map[int]float64 // percent of the transactions
 	variant, note            string
 }
 
-func (r *Report) of(c Cell, name string) series {
+func (r *Report) collectSeries(c Cell, name string) series {
 	s := series{
 		tps: make(map[int]float64), latency: make(map[int]float64),
 		cpu: make(map[int]float64), rss: make(map[int]float64),
@@ -139,12 +139,12 @@ func (r *Report) of(c Cell, name string) series {
 		s.latency[run.Round] = float64(run.Latency) / float64(time.Millisecond)
 		s.stale[run.Round] = 100 * float64(run.Stale) / float64(run.Transactions)
 		if run.Server() {
-			s.cpu[run.Round] = run.perTransaction()
+			s.cpu[run.Round] = run.cpuPerTransaction()
 			s.rss[run.Round] = float64(run.RSS) / 1e6
 		}
 		if run.Servers > 0 {
-			s.servers[run.Round] = micros(run.Servers, run.Transactions)
-			s.sum[run.Round] = micros(run.CPU+run.Servers, run.Transactions)
+			s.servers[run.Round] = microsPerTransaction(run.Servers, run.Transactions)
+			s.sum[run.Round] = microsPerTransaction(run.CPU+run.Servers, run.Transactions)
 			s.onFollower[run.Round] = 100 * run.OnFollower / max(1, run.Reads)
 		}
 	}
@@ -159,13 +159,13 @@ func values(byRound map[int]float64) []float64 {
 	return v
 }
 
-// format prints a spread, as one number if its ends look alike, and nothing
-// where nothing was measured.
-func format(verb string, v []float64) string {
+// formatSpread formats v as "median (min to max)". It returns only the median if min and max print
+// the same, and "" if v is empty.
+func formatSpread(verb string, v []float64) string {
 	if len(v) == 0 {
 		return ""
 	}
-	s := spread(v)
+	s := newSpread(v)
 	median, low, high := fmt.Sprintf(verb, s.Median), fmt.Sprintf(verb, s.Min), fmt.Sprintf(verb, s.Max)
 	if low == high {
 		return median
@@ -173,8 +173,8 @@ func format(verb string, v []float64) string {
 	return fmt.Sprintf("%s (%s to %s)", median, low, high)
 }
 
-// Save writes the report with every raw run as JSON into dir, under the time of
-// the first run, with its picture beside it, and returns the file's path. Durations
+// Save writes the report, including every raw run, as JSON to a file in dir and returns its path.
+// The file is named after the time of the first run, and the chart is saved next to it. Durations
 // are in nanoseconds.
 func (r *Report) Save(dir string) (string, error) {
 	at := time.Now()

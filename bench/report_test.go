@@ -21,15 +21,14 @@ func TestSpread(t *testing.T) {
 		{[]float64{9, 1, 5}, Spread{5, 1, 9}},
 		{[]float64{4, 3, 2, 1}, Spread{2.5, 1, 4}},
 	} {
-		if got := spread(test.values); got != test.want {
+		if got := newSpread(test.values); got != test.want {
 			t.Errorf("%v: %v, want %v", test.values, got, test.want)
 		}
 	}
 }
 
 func TestRatiosAreTakenWithinARound(t *testing.T) {
-	// The machine is twice as fast in round 1; round 2 lacks one of them, and
-	// in round 3 the base measured nothing.
+	// The machine is twice as fast in round 1. Round 2 is missing from b, and b is zero in round 3.
 	a := map[int]float64{0: 50, 1: 100, 2: 80, 3: 5}
 	b := map[int]float64{0: 100, 1: 200, 3: 0}
 	got := ratios(a, b)
@@ -39,7 +38,7 @@ func TestRatiosAreTakenWithinARound(t *testing.T) {
 	}
 }
 
-func run(round, clients int, system, variant string, tps float64, cpu time.Duration) Run {
+func newTestRun(round, clients int, system, variant string, tps float64, cpu time.Duration) Run {
 	r := Run{
 		Cell:        Cell{Workload: "select-only", Mode: "prepared", Clients: clients},
 		Measurement: Measurement{Transactions: 1000, TPS: tps, Latency: time.Millisecond},
@@ -52,7 +51,7 @@ func run(round, clients int, system, variant string, tps float64, cpu time.Durat
 	return r
 }
 
-func example() *Report {
+func exampleReport() *Report {
 	return &Report{
 		Environment: Environment{Kernel: "6.1 x86_64", CPU: "A CPU", Cores: 2, PostgreSQL: "15.18", PgBouncer: "PgBouncer 1.18.0", Commit: "abc"},
 		Options: Options{
@@ -60,13 +59,13 @@ func example() *Report {
 			Seconds: 5, Rounds: 2, Scale: 10, Followers: 2, Progress: func(string) {},
 		},
 		Runs: []Run{
-			run(0, 1, DirectLeader, "", 1000, 0),
-			run(0, 1, PgBouncerLeader, "session pooling", 500, 40*time.Millisecond),
-			run(0, 1, Proxy, "", 600, 30*time.Millisecond),
-			run(1, 1, DirectLeader, "", 2000, 0),
-			run(1, 1, PgBouncerLeader, "session pooling", 1000, 40*time.Millisecond),
-			run(1, 1, Proxy, "", 1400, 20*time.Millisecond),
-			run(0, 16, Proxy, "", 7000, 10*time.Millisecond),
+			newTestRun(0, 1, DirectLeader, "", 1000, 0),
+			newTestRun(0, 1, PgBouncerLeader, "session pooling", 500, 40*time.Millisecond),
+			newTestRun(0, 1, Proxy, "", 600, 30*time.Millisecond),
+			newTestRun(1, 1, DirectLeader, "", 2000, 0),
+			newTestRun(1, 1, PgBouncerLeader, "session pooling", 1000, 40*time.Millisecond),
+			newTestRun(1, 1, Proxy, "", 1400, 20*time.Millisecond),
+			newTestRun(0, 16, Proxy, "", 7000, 10*time.Millisecond),
 		},
 	}
 }
@@ -86,13 +85,13 @@ Numbers are medians with (lowest to highest); ratios are taken within a round; C
 
 lsnproxy: as it comes; PgBouncer to the leader, session pooling: as it comes.
 `
-	if diff := cmp.Diff(want, example().Markdown()); diff != "" {
+	if diff := cmp.Diff(want, exampleReport().Markdown()); diff != "" {
 		t.Error(diff)
 	}
 }
 
 func TestSave(t *testing.T) {
-	report := example()
+	report := exampleReport()
 	path, err := report.Save(t.TempDir() + "/results")
 	if err != nil {
 		t.Fatal(err)

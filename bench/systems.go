@@ -16,10 +16,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Systems are what a comparison may name.
+// Systems lists the valid values of Options.Systems.
 var Systems = []string{"lsnproxy", "pgbouncer", "pgbouncers", "pgpool", "pgdog", "odyssey", "direct"}
 
-// The names of the systems compared. Ratios in the report are to the first two.
+// Display names of the systems. The report gives ratios to the first two.
 const (
 	DirectLeader      = "direct to the leader"
 	PgBouncerLeader   = "PgBouncer to the leader"
@@ -33,49 +33,49 @@ const (
 	Odyssey           = "Odyssey to the leader"
 )
 
-// system is something pgbench can be pointed at.
+// system is a benchmark target: a proxy, or a server reached directly.
 type system struct {
-	name    string
-	variant string // what sets it apart from the system of that name in other cells
-	note    string // how it is set up
-	level   string // lsnproxy's default level, as last reported
-	address string // host:port; the host may be the folder of a Unix socket
-	leader  string // where its clients write, if not at the same address
+	name         string
+	variant      string // configuration used only in some cells, such as "session pooling"
+	note         string // description of the setup, for the report
+	level        string // lsnproxy's default level, as last reported
+	address      string // host:port; the host may be a Unix socket directory
+	writeAddress string // where clients send writes; "" means address
 
-	options  string           // what its clients come with, as in PGOPTIONS
-	tls      bool             // they encrypt
-	password string           // they prove; "" if nobody asks
-	server   *process.Process // nil for a direct connection
-	proxy    *proxy.Proxy     // nil unless the system is lsnproxy
-	data     []string         // data directories of all servers, if their CPU time is reported
-	measure  func(Cell) bool
+	options   string           // the clients' PGOPTIONS
+	tls       bool             // clients use TLS
+	password  string           // the clients' password; "" without authentication
+	server    *process.Process // nil for a direct connection
+	proxy     *proxy.Proxy     // nil unless the system is lsnproxy
+	dataDirs  []string         // data directories of all servers, if their CPU time is reported
+	appliesTo func(Cell) bool
 }
 
-func always(Cell) bool       { return true }
-func onFollower(c Cell) bool { return workloadOf(c.Workload).onFollower() }
+func allCells(Cell) bool         { return true }
+func isFollowerCell(c Cell) bool { return findWorkload(c.Workload).usesFollower() }
 
-// password is that of postgres, where clients prove one.
+// password is the password of the role postgres when Options.Password is set.
 const password = "bench"
 
-// lineup is the systems under comparison, started.
-type lineup struct {
+// systemSet holds the running systems of a comparison and their temporary files.
+type systemSet struct {
 	systems  []*system
 	dir      string
 	clusters clusters
 
-	certificate, key string // files, if clients encrypt
-	sockets          string // folder of the Unix sockets, if clients use them
-	users            string // file of passwords, if clients prove them
+	certificate, key string // file paths; "" without TLS
+	socketDir        string // "" unless clients use Unix sockets
+	authFile         string // "" unless clients use passwords
 }
 
-// startLineup starts the systems that o asks for, in a temporary directory. Each
-// cluster needs at least one follower. stop ends the systems.
-func startLineup(ctx context.Context, o Options, cs clusters) (*lineup, error) {
+// startSystems starts the systems selected in o, with their files in a temporary directory. Each
+// cluster needs at least one follower. The caller must call stop.
+func startSystems(ctx context.Context, o Options, cs clusters) (*systemSet, error) {
 	dir, err := os.MkdirTemp("", "lsnproxy-bench-")
 	if err != nil {
 		return nil, err
 	}
-	l := &lineup{dir: dir, clusters: cs}
+	l := &systemSet{dir: dir, clusters: cs}
 	if err := l.start(ctx, o, cs); err != nil {
 		l.stop()
 		return nil, err
@@ -83,25 +83,25 @@ func startLineup(ctx context.Context, o Options, cs clusters) (*lineup, error) {
 	return l, nil
 }
 
-func (l *lineup) start(ctx context.Context, o Options, cs clusters) error {
+func (l *systemSet) start(ctx context.Context, o Options, cs clusters) error {
 	// PgBouncer reads its configuration as another user.
 	if err := os.Chmod(l.dir, 0o755); err != nil {
 		return err
 	}
 	if o.TLS {
-		if err := l.certify(); err != nil {
+		if err := l.createCertificate(); err != nil {
 			return err
 		}
 	}
 	if o.Sockets {
-		l.sockets = filepath.Join(l.dir, "sockets")
-		if err := errors.Join(os.Mkdir(l.sockets, 0o777), os.Chmod(l.sockets, 0o777)); err != nil {
+		l.socketDir = filepath.Join(l.dir, "sockets")
+		if err := errors.Join(os.Mkdir(l.socketDir, 0o777), os.Chmod(l.socketDir, 0o777)); err != nil {
 			return err
 		}
 	}
 	if o.Password {
-		l.users = filepath.Join(l.dir, "users.txt")
-		if err := os.WriteFile(l.users, []byte(`"postgres" "`+password+`"`+"\n"), 0o644); err != nil {
+		l.authFile = filepath.Join(l.dir, "users.txt")
+		if err := os.WriteFile(l.authFile, []byte(`"postgres" "`+password+`"`+"\n"), 0o644); err != nil {
 			return err
 		}
 	}
@@ -115,21 +115,21 @@ func (l *lineup) start(ctx context.Context, o Options, cs clusters) error {
 		switch name {
 		case "direct":
 			l.systems = append(l.systems,
-				&system{name: DirectLeader, address: leader, measure: always},
-				&system{name: DirectFollower, address: follower, leader: leader, measure: onFollower})
+				&system{name: DirectLeader, address: leader, appliesTo: allCells},
+				&system{name: DirectFollower, address: follower, writeAddress: leader, appliesTo: isFollowerCell})
 		case "pgbouncer":
-			err = l.pgbouncerPair(ctx, o, leader, follower)
+			err = l.startPgBouncerPair(ctx, o, leader, follower)
 		case "pgbouncers":
-			err = l.pgbouncerFleet(ctx, o, leader)
+			err = l.startPgBouncerPerCore(ctx, o, leader)
 		case "pgpool":
-			err = l.pgpool(ctx, o, c)
+			err = l.startPgpool(ctx, o, c)
 		case "pgdog":
-			err = l.pgdog(ctx, o, c)
+			err = l.startPgDog(ctx, o, c)
 		case "odyssey":
-			err = l.odyssey(ctx, o, leader)
+			err = l.startOdyssey(ctx, o, leader)
 		case "lsnproxy":
-			if err = l.lsnproxy(ctx, o, cs.proxy, Proxy, o.Proxy); err == nil && o.Baseline != "" {
-				err = l.lsnproxy(ctx, o, cs.baseline, Baseline, o.Baseline)
+			if err = l.startLsnproxy(ctx, o, cs.proxy, Proxy, o.Proxy); err == nil && o.Baseline != "" {
+				err = l.startLsnproxy(ctx, o, cs.baseline, Baseline, o.Baseline)
 			}
 		}
 		if err != nil {
@@ -138,15 +138,15 @@ func (l *lineup) start(ctx context.Context, o Options, cs clusters) error {
 	}
 	if o.Vary.Setting != "" {
 		for _, n := range cs.proxy.Nodes() {
-			l.systems[len(l.systems)-1].data = append(l.systems[len(l.systems)-1].data, n.DataDir())
+			l.systems[len(l.systems)-1].dataDirs = append(l.systems[len(l.systems)-1].dataDirs, n.DataDir())
 		}
-		l.systems = o.Vary.systems(l.systems[len(l.systems)-1])
+		l.systems = o.Vary.makeVariants(l.systems[len(l.systems)-1])
 	}
 	return nil
 }
 
-// certify makes the certificate that all proxies show.
-func (l *lineup) certify() error {
+// createCertificate creates the TLS certificate that all proxies present.
+func (l *systemSet) createCertificate() error {
 	authority, err := pgcluster.NewAuthority("bench")
 	if err != nil {
 		return err
@@ -156,23 +156,25 @@ func (l *lineup) certify() error {
 		return err
 	}
 	l.certificate, l.key = filepath.Join(l.dir, "bench.crt"), filepath.Join(l.dir, "bench.key")
-	// PgBouncer reads them as another user; they are good for nothing else.
+	// The key is world-readable because PgBouncer runs as another user. It is used only for this
+	// benchmark.
 	return errors.Join(os.WriteFile(l.certificate, certificate, 0o644), os.WriteFile(l.key, key, 0o644))
 }
 
-func (l *lineup) stop() {
+func (l *systemSet) stop() {
 	for _, s := range l.systems {
 		if s.server != nil {
-			s.server.Stop() // once more does no harm where several share it
+			s.server.Stop() // safe to repeat for systems that share a process
 		}
 	}
 	os.RemoveAll(l.dir)
 }
 
-// poolOfEach is how many connections to each server a proxy has that reads on followers. They are as
-// many in use as PgBouncer has: they compete for the same cores, so a second set would be measured as the proxy's cost.
-func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
-	if slices.ContainsFunc(o.Workloads, func(name string) bool { return workloadOf(name).writes }) {
+// poolSizePerServer returns the pool size for a proxy that reads from followers, and a note for the
+// report. The size keeps the number of active server connections equal to PgBouncer's. Backends
+// compete for the same cores, so extra backends would be measured as a cost of the proxy.
+func (o Options) poolSizePerServer(c *pgcluster.Cluster) (each int, note string) {
+	if slices.ContainsFunc(o.Workloads, func(name string) bool { return findWorkload(name).writes }) {
 		return o.Pool, fmt.Sprintf("%d server connections to the leader", o.Pool)
 	}
 	followers := len(c.Followers())
@@ -180,26 +182,27 @@ func (o Options) poolOfEach(c *pgcluster.Cluster) (each int, note string) {
 	return each, fmt.Sprintf("reads on %d followers, %d server connections to each", followers, each)
 }
 
-// workers is how many threads a peer serves with: as many as lsnproxy has loops.
-func workers() int { return max(1, cores()/2) }
+// peerThreads returns the number of worker threads for PgDog and Odyssey. It equals lsnproxy's
+// default number of event loops.
+func peerThreads() int { return max(1, numCPU()/2) }
 
-func (l *lineup) lsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster, name, program string) error {
-	each, note := o.poolOfEach(c)
+func (l *systemSet) startLsnproxy(ctx context.Context, o Options, c *pgcluster.Cluster, name, program string) error {
+	each, note := o.poolSizePerServer(c)
 	args := []string{"--set", fmt.Sprintf("pool.size=%d", each)}
 	if o.TLS {
 		args = append(args, "--set", "tls.mode=require", "--set", "tls.cert_file="+l.certificate, "--set", "tls.key_file="+l.key)
 	}
 	if o.Sockets {
-		args = append(args, "--set", "unix_socket.dir="+l.sockets)
+		args = append(args, "--set", "unix_socket.dir="+l.socketDir)
 	}
 	if o.Password {
-		args = append(args, "--set", "auth.method=scram-sha-256", "--set", "auth.file="+l.users)
+		args = append(args, "--set", "auth.method=scram-sha-256", "--set", "auth.file="+l.authFile)
 	}
 	p, err := proxy.Start(ctx, c, filepath.Join(l.dir, name+".log"), program, append(args, o.ProxyArgs...)...)
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	s := &system{name: name, measure: always, note: note, server: p.Process, proxy: p}
+	s := &system{name: name, appliesTo: allCells, note: note, server: p.Process, proxy: p}
 	l.setAddress(s, p.Address)
 	l.systems = append(l.systems, s)
 	p.URL, err = s.connString(s.address)
@@ -220,20 +223,19 @@ func (s *system) awaitAlone(ctx context.Context) error {
 }
 
 // setAddress sets how clients reach and log in to s, which listens on a TCP address.
-func (l *lineup) setAddress(s *system, address string) {
+func (l *systemSet) setAddress(s *system, address string) {
 	s.address, s.tls = address, l.certificate != ""
-	if l.sockets != "" {
-		_, port, _ := net.SplitHostPort(address) // from ports.NextAddress
-		s.address = l.sockets + ":" + port
+	if l.socketDir != "" {
+		_, port, _ := net.SplitHostPort(address) // a generated address is valid
+		s.address = l.socketDir + ":" + port
 	}
-	if l.users != "" {
+	if l.authFile != "" {
 		s.password = password
 	}
 }
 
-// launch starts s on a free port and waits until it is ready, at most 10
-// seconds.
-func (l *lineup) launch(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
+// launch starts s on a free port and waits up to 10 seconds for ready to succeed.
+func (l *systemSet) launch(ctx context.Context, s *system, start func(listen string) (*process.Process, error), ready func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	address := ports.NextAddress()

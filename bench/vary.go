@@ -11,14 +11,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/bench/internal/process"
 )
 
-// Vary is a setting of the session and the values to compare. Ratios are to the
-// first.
+// Vary names a session setting and the values to compare. Ratios are relative to the first value.
 type Vary struct {
 	Setting string
 	Values  []string
 }
 
-// ParseVary reads setting=value,value; the empty text is no setting.
+// ParseVary parses "setting=value,value". An empty text gives the zero Vary.
 func ParseVary(text string) (Vary, error) {
 	if text == "" {
 		return Vary{}, nil
@@ -31,8 +30,8 @@ func ParseVary(text string) (Vary, error) {
 	return v, nil
 }
 
-// systems are one system, for each value.
-func (v Vary) systems(one *system) []*system {
+// makeVariants returns a copy of the system for each value, whose clients connect with that value.
+func (v Vary) makeVariants(one *system) []*system {
 	var all []*system
 	for _, value := range v.Values {
 		s := *one
@@ -42,8 +41,8 @@ func (v Vary) systems(one *system) []*system {
 	return all
 }
 
-// varied is the table of a comparison by Vary.
-func (r *Report) varied(b *strings.Builder, workload, mode string) {
+// writeVaryTable writes the table that compares the values of Options.Vary.
+func (r *Report) writeVaryTable(b *strings.Builder, workload, mode string) {
 	v := r.Options.Vary
 	base := v.Values[0]
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
@@ -51,31 +50,31 @@ func (r *Report) varied(b *strings.Builder, workload, mode string) {
 	b.WriteString("|--:|---|---|---|---|---|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
-		first := r.of(cell, base)
+		first := r.collectSeries(cell, base)
 		for _, value := range v.Values {
-			s := r.of(cell, value)
+			s := r.collectSeries(cell, value)
 			fmt.Fprintf(b, "| %d | %s | %s | %s | %s | %s | %s | %s | %s |\n", clients, value,
-				format("%.0f", values(s.tps)), format("%.3f", ratios(s.tps, first.tps)),
-				format("%.3f", values(s.latency)),
-				format("%.1f", values(s.cpu)), format("%.1f", values(s.servers)),
-				format("%.2f", ratios(s.sum, first.sum)), format("%.0f%%", values(s.onFollower)))
+				formatSpread("%.0f", values(s.tps)), formatSpread("%.3f", ratios(s.tps, first.tps)),
+				formatSpread("%.3f", values(s.latency)),
+				formatSpread("%.1f", values(s.cpu)), formatSpread("%.1f", values(s.servers)),
+				formatSpread("%.2f", ratios(s.sum, first.sum)), formatSpread("%.0f%%", values(s.onFollower)))
 		}
 	}
 }
 
-// aside notes beside a run what only a comparison by Vary tells. What it returns
-// ends that.
-func (s *system) aside(ctx context.Context, run *Run) (end func() error, err error) {
-	if s.data == nil {
+// startServerStats starts measuring the servers' CPU time and the proxy's read counts. Calling end
+// stores them in run. It does nothing unless Options.Vary is set.
+func (s *system) startServerStats(ctx context.Context, run *Run) (end func() error, err error) {
+	if s.dataDirs == nil {
 		return func() error { return nil }, nil
 	}
-	before, err := sumServerCPU(s.data)
+	before, err := sumServerCPU(s.dataDirs)
 	if err != nil {
 		return nil, err
 	}
 	reads, onFollower, err := s.countReads(ctx)
 	return func() error {
-		after, err := sumServerCPU(s.data)
+		after, err := sumServerCPU(s.dataDirs)
 		if err != nil {
 			return err
 		}

@@ -27,12 +27,12 @@ func TestParseVary(t *testing.T) {
 }
 
 func TestVariedMarkdown(t *testing.T) {
-	r := example()
+	r := exampleReport()
 	r.Options.Vary = Vary{"lsnproxy.consistency", []string{"eventual", "session"}}
 	r.Options.Workloads, r.Options.Clients = []string{"select-only"}, []int{16}
 	r.Runs = []Run{
-		run(0, 16, "eventual", "", 1000, 10*time.Millisecond), run(0, 16, "session", "", 900, 11*time.Millisecond),
-		run(1, 16, "session", "", 2000, 10*time.Millisecond), run(1, 16, "eventual", "", 2000, 10*time.Millisecond),
+		newTestRun(0, 16, "eventual", "", 1000, 10*time.Millisecond), newTestRun(0, 16, "session", "", 900, 11*time.Millisecond),
+		newTestRun(1, 16, "session", "", 2000, 10*time.Millisecond), newTestRun(1, 16, "eventual", "", 2000, 10*time.Millisecond),
 	}
 	for i := range r.Runs {
 		run := &r.Runs[i]
@@ -54,19 +54,19 @@ func TestVariedMarkdown(t *testing.T) {
 	}
 }
 
-// TestVariedClients: what is varied arrives with pgbench's connections, and the
-// workload that is our own runs.
+// TestVariedClients checks that pgbench's connections use the varied setting, and that the
+// write-then-read script runs.
 func TestVariedClients(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{})
-	load := loader(t, c)
+	load := setUpPgbench(t, c)
 	load.accounts = 100_000
 	cell := Cell{Workload: "write-then-read", Mode: "prepared", Clients: 2}
 	v := Vary{"default_transaction_read_only", []string{"off", "on"}}
-	systems := v.systems(&system{address: c.Leader().Addr()})
-	if m, err := load.cell(t.Context(), systems[0], cell, func() {}); err != nil || m.Transactions == 0 {
+	systems := v.makeVariants(&system{address: c.Leader().Addr()})
+	if m, err := load.runCell(t.Context(), systems[0], cell, func() {}); err != nil || m.Transactions == 0 {
 		t.Errorf("%+v, %v", m, err)
 	}
-	if _, err := load.cell(t.Context(), systems[1], cell, func() {}); err == nil || !strings.Contains(err.Error(), "read-only") {
+	if _, err := load.runCell(t.Context(), systems[1], cell, func() {}); err == nil || !strings.Contains(err.Error(), "read-only") {
 		t.Errorf("error %v, want one of a read-only transaction", err)
 	}
 }

@@ -14,24 +14,24 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// visitor is a client of our own, for what pgbench cannot do.
-type visitor struct {
+// customClient is a client for the workloads that pgbench cannot run.
+type customClient struct {
 	ctx    context.Context
 	reads  *pgconn.PgConn
-	writes *pgconn.PgConn // the same one, but where an application needs two
-	row    int            // that is its own
-	stale  int64          // reads that missed its last write
+	writes *pgconn.PgConn // same as reads, unless the system has a separate write address
+	row    int            // the account that only this client updates
+	stale  int64          // reads that missed this client's last write
 }
 
-// copyRows are the 10 MB that one COPY carries.
+// copyRows is the 10 MB of data for one COPY FROM.
 var copyRows = func() string {
 	row := "1\t" + strings.Repeat("x", 84) + "\n"
 	return strings.Repeat(row, 10_000_000/len(row))
 }()
 
-// copy has 10 MB come and 10 MB go. The server throws away what it gets: its
-// disk is not what is measured.
-func (v *visitor) copy() error {
+// copyOutAndIn copies 10 MB from the server and 10 MB to it. The server discards the incoming rows,
+// so that disk speed does not affect the result.
+func (v *customClient) copyOutAndIn() error {
 	if _, err := v.reads.CopyTo(v.ctx, io.Discard, "COPY (SELECT repeat('x', 99) FROM generate_series(1, 100000)) TO STDOUT"); err != nil {
 		return err
 	}
@@ -39,22 +39,22 @@ func (v *visitor) copy() error {
 	return err
 }
 
-// readBack writes to its row, and looks whether it then reads what it wrote.
-func (v *visitor) readBack() error {
-	wrote, err := number(v.writes.Exec(v.ctx, fmt.Sprintf("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = %d RETURNING abalance", v.row)))
+// writeAndReadBack updates the client's row, reads it back, and counts the read if it is stale.
+func (v *customClient) writeAndReadBack() error {
+	wrote, err := readSingleInt(v.writes.Exec(v.ctx, fmt.Sprintf("UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = %d RETURNING abalance", v.row)))
 	if err != nil {
 		return err
 	}
-	read, err := number(v.reads.Exec(v.ctx, fmt.Sprintf("SELECT abalance FROM pgbench_accounts WHERE aid = %d", v.row)))
+	read, err := readSingleInt(v.reads.Exec(v.ctx, fmt.Sprintf("SELECT abalance FROM pgbench_accounts WHERE aid = %d", v.row)))
 	if read < wrote {
 		v.stale++
 	}
 	return err
 }
 
-// number is the one value of an answer.
-func number(answer *pgconn.MultiResultReader) (int, error) {
-	results, err := answer.ReadAll()
+// readSingleInt returns the integer in a response that has exactly one row.
+func readSingleInt(response *pgconn.MultiResultReader) (int, error) {
+	results, err := response.ReadAll()
 	if err != nil {
 		return 0, err
 	}
@@ -64,16 +64,16 @@ func number(answer *pgconn.MultiResultReader) (int, error) {
 	return strconv.Atoi(string(results[0].Rows[0][0]))
 }
 
-// visit has visitors do the same again and again until the time is over.
-func (p pgbench) visit(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
-	once := workloadOf(c.Workload).own
-	all := make([]*visitor, c.Clients)
+// runCustomClients runs the workload's custom transaction in a loop on every client for p.seconds.
+func (p pgbench) runCustomClients(ctx context.Context, s *system, c Cell, during func()) (Measurement, error) {
+	once := findWorkload(c.Workload).customTransaction
+	all := make([]*customClient, c.Clients)
 	for i := range all {
-		v, err := s.visitor(ctx)
+		v, err := s.newCustomClient(ctx)
 		if err != nil {
 			return Measurement{}, err
 		}
-		defer v.leave()
+		defer v.close()
 		v.row = 1 + i
 		all[i] = v
 	}
@@ -90,11 +90,11 @@ func (p pgbench) visit(ctx context.Context, s *system, c Cell, during func()) (M
 		})
 	}
 	done := make(chan struct{})
-	go func() { // ends with the visitors, which ctx bounds; awaited here
+	go func() { // ends when the clients finish, at the latest at ctx's timeout
 		working.Wait()
 		close(done)
 	}()
-	watch(done, during)
+	pollUntilDone(done, during)
 	if err := errors.Join(errs...); err != nil {
 		return Measurement{}, err
 	}
@@ -108,32 +108,32 @@ func (p pgbench) visit(ctx context.Context, s *system, c Cell, during func()) (M
 	return m, nil
 }
 
-// visitor logs one in.
-func (s *system) visitor(ctx context.Context) (*visitor, error) {
-	v := &visitor{ctx: ctx}
+// newCustomClient connects a custom client to s.
+func (s *system) newCustomClient(ctx context.Context) (*customClient, error) {
+	v := &customClient{ctx: ctx}
 	var err error
 	if v.reads, err = s.connect(ctx, s.address); err != nil {
 		return nil, err
 	}
 	v.writes = v.reads
-	if s.leader != "" {
-		if v.writes, err = s.connect(ctx, s.leader); err != nil {
-			v.leave()
+	if s.writeAddress != "" {
+		if v.writes, err = s.connect(ctx, s.writeAddress); err != nil {
+			v.close()
 			return nil, err
 		}
 	}
 	return v, nil
 }
 
-func (v *visitor) leave() {
-	// Nobody waits for what they have to say: the run is over.
+func (v *customClient) close() {
+	// The run is over, so errors from Close do not matter.
 	_ = v.reads.Close(context.WithoutCancel(v.ctx))
 	if v.writes != nil && v.writes != v.reads {
 		_ = v.writes.Close(context.WithoutCancel(v.ctx))
 	}
 }
 
-// connect opens one connection as pgbench would.
+// connect opens a connection with the same settings that pgbench uses.
 func (s *system) connect(ctx context.Context, address string) (*pgconn.PgConn, error) {
 	text, err := s.connString(address)
 	if err != nil {
@@ -154,8 +154,8 @@ func (s *system) connString(address string) (string, error) {
 	return fmt.Sprintf("host=%s port=%s user=postgres dbname=postgres sslmode=%s password='%s'", host, port, mode, s.password), nil
 }
 
-// watch calls during now and then until done.
-func watch(done <-chan struct{}, during func()) {
+// pollUntilDone calls during every 200 ms until done is closed.
+func pollUntilDone(done <-chan struct{}, during func()) {
 	now := time.NewTicker(200 * time.Millisecond)
 	defer now.Stop()
 	for {

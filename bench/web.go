@@ -20,24 +20,24 @@ const WebWorkload = "web"
 // DefaultLevel stands for sessions that do not set lsnproxy.consistency.
 const DefaultLevel = "default"
 
-// ReadOnlyLevel stands for level eventual with BEGIN READ ONLY around requests that only
-// read. It is measured in style begin only. Inside a plain BEGIN the proxy checks the
-// freshness of every read at any level, so eventual alone does not show what that costs.
+// ReadOnlyLevel stands for level eventual with BEGIN READ ONLY around requests that only read. It
+// is measured in style begin only. Inside a plain BEGIN the proxy checks the freshness of every
+// read at any level, so level eventual alone does not show the cost of that check.
 const ReadOnlyLevel = "eventual-read-only"
 
-// WebStyles are the ways in which the application sends its statements: each by
-// itself, or all of a request between BEGIN and COMMIT.
+// WebStyles lists how the application can send its statements: in autocommit mode, or with each
+// request wrapped in BEGIN and COMMIT.
 var WebStyles = []string{"autocommit", "begin"}
 
-// Web compares consistency levels under the load of a web application: pages that read
-// quiet tables, steady commits on one hot table, and posts that are read back at once.
-// The levels take turns on the same proxies, which have the default configuration.
+// Web compares consistency levels under the load of a web application: pages that read quiet (never
+// written) tables, steady commits on one hot table, and posts that are read back immediately. The
+// levels run one after another on the same proxies, which have the default configuration.
 type Web struct {
 	Options // Proxy, ProxyArgs, PGBin, Modes, Clients, Seconds, Warmup, Rounds, Followers and Progress are used
 
 	Lags    []time.Duration // recovery_min_apply_delay of the followers
 	Proxies []int           // numbers of proxies
-	Styles  []string        // of WebStyles
+	Styles  []string        // a subset of WebStyles
 	Levels  []string        // DefaultLevel, ReadOnlyLevel or values of lsnproxy.consistency; ratios are to the first
 }
 
@@ -97,7 +97,7 @@ func (w Web) LevelsOf(cell WebCell) []string {
 // report, if not nil, has the runs that were completed.
 func (w Web) Run(ctx context.Context) (*WebReport, error) {
 	w.Systems = []string{"lsnproxy"}
-	if err := w.find(); err != nil {
+	if err := w.findPrograms(); err != nil {
 		return nil, err
 	}
 	c, err := startWebCluster(ctx, w.Options)
@@ -111,7 +111,7 @@ func (w Web) Run(ctx context.Context) (*WebReport, error) {
 	}
 	defer os.RemoveAll(logDir)
 	report := &WebReport{Web: w, Began: time.Now()}
-	if report.Environment, err = environment(ctx, w.Options, c); err != nil {
+	if report.Environment, err = readEnvironment(ctx, w.Options, c); err != nil {
 		return nil, err
 	}
 	var proxies proxy.Group
@@ -227,7 +227,8 @@ func (r *WebRun) measure(ctx context.Context, c *pgcluster.Cluster, addresses []
 	return err
 }
 
-// countPageReads asks the servers how many reads of quiet tables they have run.
+// countPageReads returns how many reads of quiet tables the servers have run, according to
+// pg_stat_statements.
 func countPageReads(ctx context.Context, c *pgcluster.Cluster) (all, onFollower int64, err error) {
 	for _, n := range c.Nodes() {
 		conn, err := pgx.Connect(ctx, n.URL(statsDatabase))
@@ -328,8 +329,8 @@ func (r *WebReport) writeRows(b *strings.Builder, cell WebCell) {
 		s := r.collect(cell, level)
 		fmt.Fprintf(b, "| %d | %g | %s | %s | %d of %d | %.1f%% | %s | %s | %s | %s |\n", cell.Proxies, millis(cell.Lag), cell.Style, level,
 			s.total.StalePosts, s.total.Posts, percent(s.total.OnFollower, s.total.PageReads),
-			format("%.0f", values(s.pages)), format("%.3f", ratios(s.pages, first.pages)),
-			format("%.3f", ratios(s.pages, readOnly.pages)), format("%.0f", values(s.hotCommits)))
+			formatSpread("%.0f", values(s.pages)), formatSpread("%.3f", ratios(s.pages, first.pages)),
+			formatSpread("%.3f", ratios(s.pages, readOnly.pages)), formatSpread("%.0f", values(s.hotCommits)))
 	}
 }
 

@@ -23,7 +23,7 @@ func TestWebApp(t *testing.T) {
 		}
 	}
 
-	// Control: a follower that replays nothing serves pages, and has no post.
+	// Control: a follower with replay paused serves pages but does not have the new post.
 	pgtest.Must(t, c.Followers()[0].PauseReplay(t.Context()))
 	app, err := connectWebApp(t.Context(), []string{leader, follower}, WebCell{Mode: "simple", Clients: 1}, DefaultLevel)
 	pgtest.Must(t, err)

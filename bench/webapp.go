@@ -15,7 +15,7 @@ import (
 
 const (
 	readsPerPage = 30
-	quietRows    = 1000 // webSchema has at least as many for each key of pageReads
+	quietRows    = 1000 // keys 1 to quietRows find a row in every query of pageReads
 
 	hotCommitsPerSecond, hotWriters = 100, 4
 	postsPerSecond, postWriters     = 20, 2
@@ -35,7 +35,8 @@ CREATE INDEX ON quiet_reviews (product);
 CREATE TABLE visits (id bigserial PRIMARY KEY, product int);
 CREATE TABLE posts (id bigserial PRIMARY KEY, author int);`
 
-// pageReads are repeated in turn, with random keys, until a page has readsPerPage.
+// pageReads are the queries of a page. A page cycles through them with random keys until it has run
+// readsPerPage queries.
 var pageReads = []string{
 	"SELECT name FROM quiet_users WHERE id = $1",
 	"SELECT title FROM quiet_categories WHERE id = $1",
@@ -60,7 +61,8 @@ func connectWebApp(ctx context.Context, addresses []string, cell WebCell, level 
 	if level == ReadOnlyLevel {
 		level, a.beginRead = "eventual", "BEGIN READ ONLY"
 	}
-	// No request waits for a connection. A post holds two.
+	// The pool is large enough that no request waits for a connection. A post needs two
+	// connections.
 	size := (cell.Clients+len(addresses)-1)/len(addresses) + hotWriters + 2*postWriters
 	for _, address := range addresses {
 		config, err := pgconn.ParseConfig("postgres://postgres@" + address + "/postgres?sslmode=disable")
@@ -68,7 +70,7 @@ func connectWebApp(ctx context.Context, addresses []string, cell WebCell, level 
 			a.close(ctx)
 			return nil, err
 		}
-		config.RuntimeParams = make(map[string]string) // without PGOPTIONS
+		config.RuntimeParams = make(map[string]string) // ignore PGOPTIONS
 		if level != DefaultLevel {
 			config.RuntimeParams["options"] = "-c lsnproxy.consistency=" + level
 		}
@@ -90,7 +92,7 @@ func connectWebApp(ctx context.Context, addresses []string, cell WebCell, level 
 
 func (a *webApp) close(ctx context.Context) {
 	for _, c := range a.conns {
-		_ = c.conn.Close(ctx) // the run is over
+		_ = c.conn.Close(ctx) // the run is over, so the error does not matter
 	}
 }
 
@@ -99,8 +101,8 @@ func (a *webApp) close(ctx context.Context) {
 func (a *webApp) run(ctx context.Context, duration time.Duration, result *WebRun) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	// A context that can end costs pgconn a watcher for each statement. Instead the
-	// sockets are closed, which ends every statement.
+	// With a cancelable context, pgconn sets up a watcher for each statement. To avoid that cost,
+	// cancellation closes the sockets, which ends every statement.
 	stop := context.AfterFunc(ctx, func() {
 		for _, c := range a.conns {
 			c.conn.Conn().Close()

@@ -7,19 +7,18 @@ import (
 	"strings"
 )
 
-// workload is what the clients of a cell do. Its transactions are those of a
-// builtin script of pgbench, of a script that is written out here, or, where
-// pgbench cannot do it, of clients of our own.
+// workload defines the transactions that the clients of a cell run: a built-in pgbench script, a
+// script given here, or a Go function where pgbench cannot do the job.
 type workload struct {
-	name   string
-	writes bool     // so it needs the leader
-	pair   bool     // clients with two connection strings read on a follower what they wrote to the leader
-	modes  []string // in which it can run; nil: in all
-	beside bool     // others write meanwhile
-	args   []string // of pgbench
-	script string   // for pgbench; %d is the number of accounts
-	setup  string   // SQL that creates what the script calls
-	own    func(*visitor) error
+	name              string
+	writes            bool     // needs the leader
+	splitConnections  bool     // clients write to the leader and read from a follower, if the system has both addresses
+	modes             []string // supported protocols; nil means all
+	backgroundWrites  bool     // other clients write during the run
+	args              []string // pgbench arguments
+	script            string   // pgbench script; %d is the number of accounts
+	setup             string   // SQL that creates what the script calls
+	customTransaction func(*customClient) error
 }
 
 var workloads = []workload{
@@ -30,49 +29,51 @@ var workloads = []workload{
 	{name: "commit", writes: true, script: `\set aid random(1, %d)
 UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :aid;
 `},
-	// Writes a row and reads it back, each in a transaction of its own.
+	// Writes a row and reads it back, in separate transactions.
 	{name: "write-then-read", writes: true, script: `\set aid random(1, %d)
 UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = :aid;
 SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 `},
-	// What most applications are: many readers, and few writers.
-	{name: "read-beside-writes", writes: true, beside: true, args: []string{"--builtin", "select-only"}},
-	// Twenty queries a second from each client: what a proxy costs that mostly waits.
+	// A typical application: many readers and few writers.
+	{name: "read-beside-writes", writes: true, backgroundWrites: true, args: []string{"--builtin", "select-only"}},
+	// Twenty queries a second per client, to measure a mostly idle proxy.
 	{name: "now-and-then", script: `\set aid random(1, %d)
 \sleep 50 ms
 SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 `},
-	// select-only through a user function, after which a connection is reset for the next client.
+	// Like select-only, but through a user function, which makes the proxy reset the connection for
+	// the next client.
 	{
 		name: "user-function", script: "\\set aid random(1, %d)\nSELECT balance(:aid);\n",
 		setup: `CREATE FUNCTION balance(id int) RETURNS int LANGUAGE plpgsql STABLE AS
 			'BEGIN RETURN (SELECT abalance FROM pgbench_accounts WHERE aid = id); END'`,
 	},
-	// The same with dynamic SQL, after which the server is asked for the session's state.
+	// Like user-function, but with dynamic SQL, which makes the proxy query the server for the
+	// session state.
 	{
 		name: "dynamic-sql", writes: true, script: "\\set aid random(1, %d)\nSELECT dynamic_balance(:aid);\n",
 		setup: `CREATE FUNCTION dynamic_balance(id int) RETURNS int LANGUAGE plpgsql AS
 			'DECLARE n int; q text := ''SELECT abalance FROM pgbench_accounts WHERE aid = $1''; BEGIN EXECUTE q INTO n USING id; RETURN n; END'`,
 	},
-	// Comes, asks once and leaves.
+	// Opens a new connection for each query.
 	{name: "connect", args: []string{"--builtin", "select-only", "--connect"}},
 	{name: "pipeline", modes: []string{"extended", "prepared"}, script: `\set aid random(1, %d)
 \startpipeline
 ` + strings.Repeat("SELECT abalance FROM pgbench_accounts WHERE aid = :aid;\n", 10) + `\endpipeline
 `},
-	// 10 MB an answer.
+	// Each result is 10 MB.
 	{name: "large-result", script: "SELECT repeat('x', 1000) FROM generate_series(1, 10000);\n"},
-	{name: "copy", modes: []string{"simple"}, writes: true, own: (*visitor).copy},
-	{name: "stale-reads", modes: []string{"simple"}, writes: true, pair: true, own: (*visitor).readBack},
+	{name: "copy", modes: []string{"simple"}, writes: true, customTransaction: (*customClient).copyOutAndIn},
+	{name: "stale-reads", modes: []string{"simple"}, writes: true, splitConnections: true, customTransaction: (*customClient).writeAndReadBack},
 }
 
-// Workloads and Modes are what a Cell may name.
+// Workloads and Modes list the valid values of Cell.Workload and Cell.Mode.
 var (
-	Workloads = names()
+	Workloads = workloadNames()
 	Modes     = []string{"simple", "extended", "prepared"}
 )
 
-func names() []string {
+func workloadNames() []string {
 	var all []string
 	for _, w := range workloads {
 		all = append(all, w.name)
@@ -80,8 +81,9 @@ func names() []string {
 	return all
 }
 
-// workloadOf is the workload of that name; the command has refused others.
-func workloadOf(name string) workload {
+// findWorkload returns the named workload. It panics on an unknown name; the command validates
+// names first.
+func findWorkload(name string) workload {
 	i := slices.IndexFunc(workloads, func(w workload) bool { return w.name == name })
 	if i < 0 {
 		panic("bench: no workload " + name)
@@ -89,7 +91,7 @@ func workloadOf(name string) workload {
 	return workloads[i]
 }
 
-// createFunctions creates what the named workloads call.
+// createFunctions creates the SQL functions that the named workloads call.
 func createFunctions(ctx context.Context, url string, names []string) error {
 	for _, w := range workloads {
 		if w.setup != "" && slices.Contains(names, w.name) {
@@ -101,14 +103,17 @@ func createFunctions(ctx context.Context, url string, names []string) error {
 	return nil
 }
 
-// runsIn reports whether it can run in a mode.
-func (w workload) runsIn(mode string) bool { return w.modes == nil || slices.Contains(w.modes, mode) }
+// supportsMode reports whether the workload can run with the given query protocol.
+func (w workload) supportsMode(mode string) bool {
+	return w.modes == nil || slices.Contains(w.modes, mode)
+}
 
-// onFollower reports whether a plain connection to a follower has a part in it.
-func (w workload) onFollower() bool { return !w.writes || w.pair }
+// usesFollower reports whether the workload can run on a system that connects only to a follower
+// for reads.
+func (w workload) usesFollower() bool { return !w.writes || w.splitConnections }
 
-// pgbench are the arguments and the input that make pgbench do it.
-func (w workload) pgbench(accounts int) (args []string, input string) {
+// pgbenchArgs returns the pgbench arguments and standard input that run the workload.
+func (w workload) pgbenchArgs(accounts int) (args []string, input string) {
 	if w.script == "" {
 		return w.args, ""
 	}

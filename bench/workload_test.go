@@ -13,10 +13,10 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestWorkloads has every workload run once in each of its modes, side by side.
+// TestWorkloads runs every workload once in each supported mode, in parallel.
 func TestWorkloads(t *testing.T) {
 	c := pgtest.Start(t, pgcluster.Options{Followers: 1})
-	load := loader(t, c)
+	load := setUpPgbench(t, c)
 	load.accounts = 100_000
 	pgtest.Must(t, createFunctions(t.Context(), c.Leader().URL("postgres"), Workloads))
 	pgtest.Must(t, c.WaitStreaming(t.Context()))
@@ -30,23 +30,23 @@ func TestWorkloads(t *testing.T) {
 	t.Run("each", func(t *testing.T) {
 		for _, w := range workloads {
 			for _, mode := range Modes {
-				if !w.runsIn(mode) {
+				if !w.supportsMode(mode) {
 					continue
 				}
 				t.Run(w.name+"/"+mode, func(t *testing.T) {
 					t.Parallel()
-					m, err := load.cell(t.Context(), leader, Cell{Workload: w.name, Mode: mode, Clients: 1}, func() {})
+					m, err := load.runCell(t.Context(), leader, Cell{Workload: w.name, Mode: mode, Clients: 1}, func() {})
 					if err != nil || m.Transactions == 0 || m.TPS <= 0 || m.Latency <= 0 || m.Stale > 0 {
 						t.Errorf("%+v, %v", m, err)
 					}
 				})
 			}
 		}
-		// Control: the follower shows no write, and its clients miss all of them.
+		// Control: replay is paused on the follower, so every read there must be stale.
 		t.Run("stale", func(t *testing.T) {
 			t.Parallel()
-			behind := &system{address: c.Followers()[0].Addr(), leader: c.Leader().Addr()}
-			m, err := load.cell(t.Context(), behind, Cell{Workload: "stale-reads", Mode: "simple", Clients: 1}, func() {})
+			behind := &system{address: c.Followers()[0].Addr(), writeAddress: c.Leader().Addr()}
+			m, err := load.runCell(t.Context(), behind, Cell{Workload: "stale-reads", Mode: "simple", Clients: 1}, func() {})
 			if err != nil || m.Stale == 0 || m.Stale != m.Transactions {
 				t.Errorf("%+v, %v", m, err)
 			}
@@ -55,7 +55,7 @@ func TestWorkloads(t *testing.T) {
 			t.Parallel()
 			limited := load
 			limited.rate = 50
-			m, err := limited.cell(t.Context(), leader, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, func() {})
+			m, err := limited.runCell(t.Context(), leader, Cell{Workload: "select-only", Mode: "prepared", Clients: 2}, func() {})
 			if err != nil || m.Transactions > 100 || m.P50 <= 0 || m.P50 > m.P99 || m.P99 > m.P999 {
 				t.Errorf("%+v, %v", m, err)
 			}
@@ -63,7 +63,7 @@ func TestWorkloads(t *testing.T) {
 	})
 }
 
-func TestCellsLeaveOutWhatCannotRun(t *testing.T) {
+func TestCellsSkipUnsupportedModes(t *testing.T) {
 	o := Options{Workloads: []string{"pipeline", "copy"}, Modes: Modes, Clients: []int{1}}
 	want := []Cell{{"pipeline", "extended", 1}, {"pipeline", "prepared", 1}, {"copy", "simple", 1}}
 	if diff := cmp.Diff(want, o.Cells()); diff != "" {
@@ -71,7 +71,7 @@ func TestCellsLeaveOutWhatCannotRun(t *testing.T) {
 	}
 }
 
-// TestRate: what the slowest has room for, by its usual run.
+// TestRate checks that the latency test's rate is 80% of the slowest system's median throughput.
 func TestRate(t *testing.T) {
 	var runs []Run
 	for name, all := range map[string][]float64{"a": {500, 90, 1000}, "b": {300, 310, 1}} {
@@ -79,7 +79,7 @@ func TestRate(t *testing.T) {
 			runs = append(runs, Run{System: name, Measurement: Measurement{TPS: tps}})
 		}
 	}
-	if got := (Options{}).rated(runs); got != 240 {
+	if got := (Options{}).latencyTestRate(runs); got != 240 {
 		t.Errorf("%d a second", got)
 	}
 }
@@ -105,17 +105,17 @@ func TestMoved(t *testing.T) {
 	}
 }
 
-// TestReportTellsMore: what is told beside the table, and the picture.
-func TestReportTellsMore(t *testing.T) {
-	r := example()
+// TestReportExtraTablesAndChart checks the latency table, the stale-read table and the SVG chart.
+func TestReportExtraTablesAndChart(t *testing.T) {
+	r := exampleReport()
 	r.Options.Latencies = true
 	r.Options.Workloads, r.Options.Modes = []string{"select-only", "stale-reads"}, []string{"simple", "prepared"}
 	for name, p99 := range map[string]time.Duration{Proxy: time.Millisecond, PgBouncerLeader: 2 * time.Millisecond} {
-		rated := run(0, 16, name, "", 80, 10*time.Millisecond)
+		rated := newTestRun(0, 16, name, "", 80, 10*time.Millisecond)
 		rated.Rate, rated.P50, rated.P99, rated.P999 = 80, time.Millisecond, p99, 3*time.Millisecond
 		r.Runs = append(r.Runs, rated)
 	}
-	stale := run(0, 1, PgBouncerFollower, "", 100, 0)
+	stale := newTestRun(0, 1, PgBouncerFollower, "", 100, 0)
 	stale.Workload, stale.Mode, stale.Stale = "stale-reads", "simple", 125
 	r.Runs = append(r.Runs, stale)
 	text := r.Markdown()

@@ -1,16 +1,15 @@
-// Command compat runs real clients against lsnproxy and prints what works as
-// Markdown. It runs inside a demo, which tells it where everything is:
+// Command compat tests real drivers and tools against lsnproxy and prints the results as Markdown.
+// It runs inside lsnproxy demo, which passes the addresses in environment variables:
 //
 //	bin/lsnproxy demo -- bin/compat/compat
 //
-// Each client has a small program in its own language, which tries one feature
-// after another and prints a line for each: "feature ok|FAIL|none detail". Two copies
-// of it run at once: directly on the leader, through the proxy, and through a proxy
-// with so few server connections that they change hands all the time. A feature works
-// if it does so in all six, and if what was seen (the detail) is always the same.
+// Each client has a small test program in its own language, which prints one line per feature:
+// "feature ok|FAIL|none detail". Two copies of the program run concurrently against each of three
+// endpoints: the leader, the proxy, and a proxy with so few server connections that clients
+// constantly share them. A feature passes if it succeeds in all six runs with the same detail.
 //
-// With -secure it runs inside a demo of that kind: all connections are encrypted, everybody
-// proves who he is, and clients bind that to the certificate if they can.
+// With -secure the demo must run with --secure. All connections then use TLS and password
+// authentication, with channel binding where the client supports it.
 package main
 
 import (
@@ -38,13 +37,13 @@ func main() {
 func run(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("compat", flag.ExitOnError)
 	proxy := flags.String("lsnproxy", "bin/lsnproxy", "`path` of lsnproxy")
-	folder := flags.String("folder", "compat", "`folder` of the clients' programs")
-	built := flags.String("built", "bin/compat", "`folder` of those that were compiled")
-	only := flags.String("clients", "", "try these alone, separated by commas: "+strings.Join(names(), ", "))
+	sourceDir := flags.String("folder", "compat", "`folder` of the clients' programs")
+	builtDir := flags.String("built", "bin/compat", "`folder` of those that were compiled")
+	only := flags.String("clients", "", "try these alone, separated by commas: "+strings.Join(clientNames(), ", "))
 	out := flags.String("out", "", "write the tables to `file` too")
 	secure := flags.Bool("secure", false, "with TLS and passwords; the demo needs --secure")
 	flags.Parse(args) // exits on error
-	chosen, err := choose(*only)
+	chosen, err := selectClients(*only)
 	if err != nil {
 		return err
 	}
@@ -57,12 +56,12 @@ func run(ctx context.Context, args []string) error {
 		return errors.New("-secure and the demo's --secure belong together")
 	}
 	if *secure {
-		if err := allow(ctx, leader.String()); err != nil {
+		if err := grantPrivileges(ctx, leader.String()); err != nil {
 			return err
 		}
 	}
-	plain := way{name: "through the proxy", host: os.Getenv("PGHOST"), port: os.Getenv("PGPORT"), http: os.Getenv("LSNPROXY_HTTP")}
-	if err := createReads(ctx, plain, chosen); err != nil {
+	plain := endpoint{name: "through the proxy", host: os.Getenv("PGHOST"), port: os.Getenv("PGPORT"), http: os.Getenv("LSNPROXY_HTTP")}
+	if err := createReadTables(ctx, plain, chosen); err != nil {
 		return err
 	}
 	servers := append([]string{leader.String()}, strings.Fields(os.Getenv("LSNPROXY_FOLLOWERS"))...)
@@ -71,7 +70,7 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	defer small.stop()
-	ways := []way{
+	endpoints := []endpoint{
 		{name: "directly", host: leader.Hostname(), port: leader.Port()},
 		plain,
 		{name: fmt.Sprint("through the proxy with ", smallPool, " connections"), host: "127.0.0.1", port: small.port, http: small.http},
@@ -79,12 +78,12 @@ func run(ctx context.Context, args []string) error {
 	var results []result
 	for _, c := range chosen {
 		r := result{client: c}
-		if r.version, err = c.available(ctx, *folder, *built); err != nil {
-			if *only != "" { // it was asked for by name
+		if r.version, err = c.prepare(ctx, *sourceDir, *builtDir); err != nil {
+			if *only != "" { // a client selected with -clients must be installed
 				return fmt.Errorf("%s is not available: %w", c.name, err)
 			}
 			fmt.Fprintf(os.Stderr, "%s is not available: %v\n", c.name, err)
-		} else if err := r.try(ctx, *folder, *built, ways); err != nil {
+		} else if err := r.testEndpoints(ctx, *sourceDir, *builtDir, endpoints); err != nil {
 			return err
 		}
 		results = append(results, r)
@@ -99,8 +98,8 @@ func run(ctx context.Context, args []string) error {
 		defer f.Close()
 		w = io.MultiWriter(w, f)
 	}
-	write(w, results)
-	if n := failures(results); n > 0 {
+	writeReport(w, results)
+	if n := countFailures(results); n > 0 {
 		return fmt.Errorf("%d of the features above are not as on a direct connection", n)
 	}
 	return nil

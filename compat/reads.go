@@ -11,20 +11,20 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// The feature called reads shows that followers serve a client. They do not serve
-// tables that the proxy has not looked up yet, so the table it reads is made
-// before, and reads come first in every program, before its own changes of tables.
+// The feature "reads" checks that followers serve a client's reads. The proxy does not send a read
+// to a follower until it has loaded the table's catalog entry. The table is therefore created in
+// advance, and every program tests reads first, before it runs any DDL.
 
-// createReads makes the tables of all clients, through a proxy.
-func createReads(ctx context.Context, w way, clients []client) error {
+// createReadTables creates the table of the reads feature for every copy of every client.
+func createReadTables(ctx context.Context, w endpoint, clients []client) error {
 	c, err := w.connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.Close(ctx)
 	for _, client := range clients {
-		for _, copied := range copies {
-			table := client.prefix(copied) + "_reads"
+		for _, copyName := range copies {
+			table := client.objectPrefix(copyName) + "_reads"
 			_, err := c.Exec(ctx, fmt.Sprintf("CREATE TABLE %s (id int PRIMARY KEY, n int); INSERT INTO %[1]s VALUES (1, 0)", table))
 			if err != nil {
 				return err
@@ -34,8 +34,8 @@ func createReads(ctx context.Context, w way, clients []client) error {
 	return nil
 }
 
-// awaitFollower waits until a proxy gives reads of a table to followers.
-func awaitFollower(ctx context.Context, w way, table string) error {
+// awaitFollower waits until the proxy routes reads of table to a follower.
+func awaitFollower(ctx context.Context, w endpoint, table string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	c, err := w.connect(ctx)
@@ -59,7 +59,7 @@ func awaitFollower(ctx context.Context, w way, table string) error {
 	}
 }
 
-func (w way) connect(ctx context.Context) (*pgx.Conn, error) {
-	// All else as the demo says in the environment.
+func (w endpoint) connect(ctx context.Context) (*pgx.Conn, error) {
+	// The other parameters come from the demo's environment variables.
 	return pgx.Connect(ctx, fmt.Sprintf("host=%s port=%s sslmode=%s", w.host, w.port, cmp.Or(os.Getenv("PGSSLMODE"), "disable")))
 }

@@ -9,45 +9,46 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A secure demo tells by PGSSLMODE, PGSSLROOTCERT and PGPASSWORD how clients connect, and in the
-// servers' addresses whom the proxy logs in as.
+// lsnproxy demo --secure passes the clients' connection settings in PGSSLMODE, PGSSLROOTCERT and
+// PGPASSWORD. The server URLs contain the proxy's own credentials.
 
-// allow gives the clients' role the rights that their programs need beyond tables of their own.
-func allow(ctx context.Context, leader string) error {
+// grantPrivileges grants the clients' role the privileges that the test programs need beyond their
+// own tables.
+func grantPrivileges(ctx context.Context, leader string) error {
 	c, err := pgx.Connect(ctx, leader)
 	if err != nil {
 		return err
 	}
 	defer c.Close(ctx)
 	role := pgx.Identifier{os.Getenv("PGUSER")}.Sanitize()
-	// pg_signal_backend: who drops a database WITH (FORCE) may find autovacuum in it.
+	// DROP DATABASE WITH (FORCE) needs pg_signal_backend if autovacuum is running in that database.
 	_, err = c.Exec(ctx, "ALTER ROLE "+role+" CREATEDB; GRANT CREATE ON DATABASE postgres TO "+role+"; GRANT pg_signal_backend TO "+role)
 	return err
 }
 
-// secured are the arguments of a proxy that takes nobody without TLS. It shows the certificate
-// of the demo's own proxy, which lies beside that of their authority.
-func secured(server string) []string {
-	authority := os.Getenv("PGSSLROOTCERT")
-	beside := func(name string) string { return filepath.Join(filepath.Dir(authority), name) }
+// secureProxyArgs returns the arguments for a proxy that requires TLS. That proxy reuses the demo
+// proxy's certificate, which is in the same directory as the CA file.
+func secureProxyArgs(server string) []string {
+	caFile := os.Getenv("PGSSLROOTCERT")
+	inCADir := func(name string) string { return filepath.Join(filepath.Dir(caFile), name) }
 	var password string
 	if u, err := url.Parse(server); err == nil {
 		password, _ = u.User.Password()
 	}
 	return []string{
-		"--set", "monitor.password=" + password, "--set", "servers.ca_file=" + authority,
-		"--set", "tls.mode=require", "--set", "tls.cert_file=" + beside("proxy.crt"), "--set", "tls.key_file=" + beside("proxy.key"),
+		"--set", "monitor.password=" + password, "--set", "servers.ca_file=" + caFile,
+		"--set", "tls.mode=require", "--set", "tls.cert_file=" + inCADir("proxy.crt"), "--set", "tls.key_file=" + inCADir("proxy.key"),
 	}
 }
 
-// environment says how a client's program connects.
+// environment returns the TLS-related environment variables for the client's program.
 func (c client) environment() []string {
 	if os.Getenv("PGSSLMODE") == "" {
 		return []string{"PGSSLMODE=disable"}
 	}
-	// Node.js knows whom to believe by a variable of its own.
+	// Node.js reads additional CA certificates from its own variable.
 	env := []string{"NODE_EXTRA_CA_CERTS=" + os.Getenv("PGSSLROOTCERT")}
-	if !c.unbound {
+	if !c.noChannelBinding {
 		env = append(env, "PGCHANNELBINDING=require")
 	}
 	return env

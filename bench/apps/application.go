@@ -13,13 +13,13 @@ import (
 	"strings"
 )
 
-// applications are in the order of the tables.
+// applications lists the applications in the order of the report's rows.
 var applications = []application{wagtail(false), wagtail(true), mlflow, spring, parse, graphile}
 
 // application says how to start an application and what its users do.
 type application struct {
-	name   string // for -apps
-	title  string // for the tables
+	name   string // value of the -apps flag
+	title  string // label in the report
 	source source
 
 	// migrate creates the schema. Applications of the same source share the result.
@@ -28,7 +28,7 @@ type application struct {
 	command func(instance) *exec.Cmd
 	// probe is the path of a GET request that reads from the database.
 	probe   string
-	headers map[string]string // of every request
+	headers map[string]string // sent with every request
 	// setUp, if not nil, runs once after the start.
 	setUp func(*browser)
 
@@ -41,9 +41,9 @@ type application struct {
 
 // instance is where an application runs.
 type instance struct {
-	dir      string // its installation
-	port     string // of its HTTP server on 127.0.0.1
-	dbPort   string // on 127.0.0.1
+	dir      string // installation directory
+	port     string // HTTP port on 127.0.0.1
+	dbPort   string // database port on 127.0.0.1
 	database string
 }
 
@@ -68,7 +68,7 @@ func newCommand(dir string, env []string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// runCommand runs cmd to its end. The error includes its output.
+// runCommand runs cmd and waits for it to exit. The error includes the command's output.
 func runCommand(ctx context.Context, cmd *exec.Cmd) error {
 	var output strings.Builder
 	cmd.Stdout, cmd.Stderr = &output, &output
@@ -100,7 +100,8 @@ var (
 
 const python = "venv/bin/python"
 
-// install does nothing if the same files and commands were installed before.
+// install installs the application in a subdirectory of parent. It does nothing if the same files
+// and commands were installed before.
 func (s source) install(ctx context.Context, parent string) error {
 	files, err := fs.Sub(sources, "sources/"+s.name)
 	if err != nil {
@@ -125,7 +126,7 @@ func (s source) install(ctx context.Context, parent string) error {
 	if string(old) == stamp {
 		return nil
 	}
-	// The stamp file also marks the directory as ours to remove.
+	// The stamp file also shows that this command created the directory and may remove it.
 	if _, statErr := os.Stat(dir); err != nil && statErr == nil {
 		return fmt.Errorf("%s exists and was not created by this command", dir)
 	}

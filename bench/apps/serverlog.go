@@ -47,7 +47,7 @@ var (
 func parseServerLog(log string) []statement {
 	var statements []statement
 	for _, entry := range logEntry.FindAllStringSubmatch(log, -1) {
-		millis, _ := strconv.ParseInt(entry[1]+entry[2], 10, 64) // digits by the pattern
+		millis, _ := strconv.ParseInt(entry[1]+entry[2], 10, 64) // the pattern matches only digits
 		for text := range strings.SplitSeq(normalize(entry[4]), ";") {
 			if text = strings.TrimSpace(text); text != "" {
 				statements = append(statements, statement{time.UnixMilli(millis), entry[3], classify(text), text})
@@ -96,7 +96,7 @@ func classify(text string) kind {
 	}
 }
 
-// readCounts says where an application's reads ran.
+// readCounts counts an application's reads by where they ran.
 type readCounts struct {
 	onFollowers int
 	afterWrite  int // in a transaction that had written; not part of total

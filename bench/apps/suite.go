@@ -24,19 +24,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// suite is the cluster and what stands between it and the application.
+// suite holds the cluster, the proxies and the load balancer that the applications run against.
 type suite struct {
 	options
 	cluster *pgcluster.Cluster
-	// balancer is the application's database address. It passes connections to the leader
-	// or to each proxy in turn, so the application runs on when the setting changes.
+	// balancer is the application's database address. It forwards connections to the leader, or to
+	// the proxies round-robin, so the application keeps running when the setting changes.
 	balancer *pgcluster.Link
 	group    proxy.Group
 
 	logDir   string
 	versions string
 	migrated map[string]bool // by the name of the source
-	runs     int             // so far, to make the names in scenarios unique
+	runs     int             // runs so far; makes the names in scenarios unique
 }
 
 // setting is how an application reaches the database. The zero value is a direct connection.
@@ -148,7 +148,7 @@ func (s *suite) applySetting(ctx context.Context, to setting, logDir string) err
 // applicationResult holds the runs of one application.
 type applicationResult struct {
 	title   string
-	direct  []*result // before and after the others, because the tables grow
+	direct  []*result // first and last run, because the tables grow in between
 	proxied []*result // in the order of options.settings
 }
 
@@ -159,7 +159,7 @@ func (s *suite) runApplication(ctx context.Context, app application) (applicatio
 	if err := os.MkdirAll(logDir, 0o755); err != nil {
 		return all, err
 	}
-	_, dbPort, _ := net.SplitHostPort(s.balancer.Addr()) // a listener's address
+	_, dbPort, _ := net.SplitHostPort(s.balancer.Addr()) // a listener's address is always valid
 	in := instance{dir: filepath.Join(s.dir, app.source.name), port: strconv.Itoa(ports.Next()), dbPort: dbPort, database: "app"}
 	fmt.Fprintf(os.Stderr, "%s: migrating and starting\n", app.name)
 	// Migrations run through the proxies too.
@@ -208,9 +208,9 @@ func (s *suite) runApplication(ctx context.Context, app application) (applicatio
 	return all, nil
 }
 
-// checkReadCount guards the shares against statements that were miscounted. A run
-// without failures makes the same requests as the first one, so it must have about as many
-// reads. The number varies a little, with the applications' caches and growing tables.
+// checkReadCount detects miscounted statements, which would distort the share of reads on
+// followers. A run without failures makes the same requests as the first run, so it must have about
+// as many reads. The number varies a little with the applications' caches and growing tables.
 func checkReadCount(r, first *result) error {
 	got, want := r.reads.total(), first.reads.total()
 	if r.checks.countFailures()+first.checks.countFailures() == 0 && (got == 0 || 4*got < 3*want || 3*got > 4*want) {
@@ -223,7 +223,7 @@ func checkReadCount(r, first *result) error {
 // the database is a copy of a template that is migrated once.
 func (s *suite) createDatabase(ctx context.Context, app application, in instance, migration setting, logDir string) error {
 	create := func(name, template string) error {
-		// Without proxies, nobody is connected to either database.
+		// Stop the proxies, so that neither database has open connections.
 		if err := s.applySetting(ctx, setting{}, logDir); err != nil {
 			return err
 		}
@@ -277,7 +277,7 @@ func awaitApplication(b *browser, probe string, server *process.Process) error {
 // result is one run of an application in one setting.
 type result struct {
 	setting   setting
-	level     string // as the proxies report it
+	level     string // consistency level that the proxies report
 	checks    checks
 	duration  time.Duration
 	leaderCPU time.Duration
@@ -285,8 +285,8 @@ type result struct {
 	reasons   map[string]int // the proxies' reasons for reads on the leader
 }
 
-// measure runs one round to fill pools and caches, and then the measured rounds. The
-// checks of both count.
+// measure runs one round to fill pools and caches, and then the measured rounds. Failed checks
+// count in the warm-up round too.
 func (s *suite) measure(ctx context.Context, app application, b browser, in setting, logDir string) (*result, error) {
 	r := &result{setting: in}
 	b.checks = &r.checks

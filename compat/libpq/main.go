@@ -22,23 +22,23 @@ var (
 
 func main() {
 	report.Run([]report.Feature{
-		{Name: "reads", Try: with(reads)},
-		{Name: "connect", Try: connect},
-		{Name: "types", Try: with(types)},
-		{Name: "prepared", Try: with(prepared)},
-		{Name: "transaction", Try: with(transaction)},
-		{Name: "error", Try: with(failure)},
-		{Name: "cursor", Try: with(cursor)},
-		{Name: "copy", Try: with(copyRows)},
-		{Name: "cancel", Try: with(cancel)},
-		{Name: "notify", Try: with(notify)},
-		{Name: "settings", Try: with(settings)},
-		{Name: "batch", Try: with(batch)},
+		{Name: "reads", Try: withConn(testReads)},
+		{Name: "connect", Try: testConnect},
+		{Name: "types", Try: withConn(testTypes)},
+		{Name: "prepared", Try: withConn(testPrepared)},
+		{Name: "transaction", Try: withConn(testTransaction)},
+		{Name: "error", Try: withConn(testErrors)},
+		{Name: "cursor", Try: withConn(testCursor)},
+		{Name: "copy", Try: withConn(testCopy)},
+		{Name: "cancel", Try: withConn(testCancel)},
+		{Name: "notify", Try: withConn(testNotify)},
+		{Name: "settings", Try: withConn(testSettings)},
+		{Name: "batch", Try: withConn(testBatch)},
 	})
 }
 
-// with runs a feature on a connection of its own.
-func with(try func(*sql.Conn) (string, error)) func() (string, error) {
+// withConn wraps a feature test so that it runs on a new connection.
+func withConn(try func(*sql.Conn) (string, error)) func() (string, error) {
 	return func() (string, error) {
 		db, err := sql.Open("postgres", "")
 		if err != nil {
@@ -59,15 +59,15 @@ type querier interface {
 	ExecContext(context.Context, string, ...any) (sql.Result, error)
 }
 
-// table makes an empty table.
-func table(c *sql.Conn, of, columns string) (string, error) {
-	t := name(of)
+// createTable creates an empty table, replacing any old one, and returns its name.
+func createTable(c *sql.Conn, suffix, columns string) (string, error) {
+	t := name(suffix)
 	_, err := c.ExecContext(ctx, fmt.Sprintf("DROP TABLE IF EXISTS %s; CREATE TABLE %[1]s (%s)", t, columns))
 	return t, err
 }
 
-// run runs statements until one fails.
-func run(c querier, statements ...string) error {
+// execAll runs the statements and stops at the first error.
+func execAll(c querier, statements ...string) error {
 	for _, s := range statements {
 		if _, err := c.ExecContext(ctx, s); err != nil {
 			return fmt.Errorf("%s: %w", s, err)
@@ -76,48 +76,49 @@ func run(c querier, statements ...string) error {
 	return nil
 }
 
-// want asks for one value, which is to be the one given.
-func want(c querier, value, query string, args ...any) error {
+// expectValue runs a single-value query and returns an error unless the result equals value.
+func expectValue(c querier, value, query string, args ...any) error {
 	var s string
 	err := c.QueryRowContext(ctx, query, args...).Scan(&s)
 	return errors.Join(err, equal(query, s, value))
 }
 
-// state gives the SQLSTATE of an error.
-func state(err error) string {
+// sqlState returns the SQLSTATE of a server error, or the text of any other error.
+func sqlState(err error) string {
 	if e, ok := errors.AsType[*pq.Error](err); ok {
 		return string(e.Code)
 	}
 	return fmt.Sprint(err)
 }
 
-// reads: each sees what was written just before. The table is there.
-func reads(c *sql.Conn) (string, error) {
+// testReads checks that each read sees the preceding write. The compat command has already created
+// the table.
+func testReads(c *sql.Conn) (string, error) {
 	t := name("reads")
 	for i := range 50 {
 		_, err := c.ExecContext(ctx, "UPDATE "+t+" SET n = $1 WHERE id = 1", i)
-		if err := errors.Join(err, want(c, fmt.Sprint(i), "SELECT n FROM "+t+" WHERE id = $1", 1)); err != nil {
+		if err := errors.Join(err, expectValue(c, fmt.Sprint(i), "SELECT n FROM "+t+" WHERE id = $1", 1)); err != nil {
 			return "", err
 		}
 	}
 	return "", nil
 }
 
-func connect() (string, error) {
+func testConnect() (string, error) {
 	none, err := sql.Open("postgres", "dbname=there_is_none")
 	if err != nil {
 		return "", err
 	}
 	defer none.Close()
-	seen, err := with(func(c *sql.Conn) (who string, err error) {
+	seen, err := withConn(func(c *sql.Conn) (who string, err error) {
 		err = c.QueryRowContext(ctx, "SELECT current_user || ' ' || current_database()").Scan(&who)
 		return who, err
 	})()
-	return seen + " " + state(none.Ping()), err
+	return seen + " " + sqlState(none.Ping()), err
 }
 
-func types(c *sql.Conn) (string, error) {
-	t, err := table(c, "types", `b bool, l int8, f float8, n numeric, t text, y bytea, z timestamptz, a int8[], ta text[], nothing text`)
+func testTypes(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "types", `b bool, l int8, f float8, n numeric, t text, y bytea, z timestamptz, a int8[], ta text[], nothing text`)
 	if err != nil {
 		return "", err
 	}
@@ -134,26 +135,26 @@ func types(c *sql.Conn) (string, error) {
 		return "", err
 	}
 	var (
-		b       bool
-		l       int64
-		f       float64
-		n, u    string
-		y       []byte
-		moved   time.Time
-		a       pq.Int64Array
-		ta      pq.StringArray
-		nothing sql.NullString
+		b         bool
+		l         int64
+		f         float64
+		n, u      string
+		y         []byte
+		timestamp time.Time
+		a         pq.Int64Array
+		ta        pq.StringArray
+		nothing   sql.NullString
 	)
-	err = c.QueryRowContext(ctx, "SELECT * FROM "+t).Scan(&b, &l, &f, &n, &u, &y, &moved, &a, &ta, &nothing)
-	out := []any{b, l, f, n, u, y, moved.UTC(), a, ta, nil}
+	err = c.QueryRowContext(ctx, "SELECT * FROM "+t).Scan(&b, &l, &f, &n, &u, &y, &timestamp, &a, &ta, &nothing)
+	out := []any{b, l, f, n, u, y, timestamp.UTC(), a, ta, nil}
 	if nothing.Valid {
 		err = errors.New("NULL became " + nothing.String)
 	}
 	return fmt.Sprint(len(in)), errors.Join(err, equal("row", fmt.Sprint(out...), fmt.Sprint(in...)))
 }
 
-func prepared(c *sql.Conn) (string, error) {
-	t, err := table(c, "prepared", "id int, v text")
+func testPrepared(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "prepared", "id int, v text")
 	if err != nil {
 		return "", err
 	}
@@ -177,14 +178,14 @@ func prepared(c *sql.Conn) (string, error) {
 		return "", err
 	}
 	_, before := all.Exec()
-	changed := run(c, "ALTER TABLE "+t+" ADD more int")
+	changed := execAll(c, "ALTER TABLE "+t+" ADD more int")
 	_, after := all.Exec()
-	return "changed result " + state(after), errors.Join(before, changed, put.Close(), get.Close(), all.Close(),
-		want(c, "20", "SELECT count(*) FROM "+t))
+	return "changed result " + sqlState(after), errors.Join(before, changed, put.Close(), get.Close(), all.Close(),
+		expectValue(c, "20", "SELECT count(*) FROM "+t))
 }
 
-func transaction(c *sql.Conn) (string, error) {
-	t, err := table(c, "transaction", "id int primary key")
+func testTransaction(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "transaction", "id int primary key")
 	if err != nil {
 		return "", err
 	}
@@ -193,28 +194,28 @@ func transaction(c *sql.Conn) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := errors.Join(run(tx, "INSERT INTO "+t+" VALUES (1)"), want(tx, "1", count), tx.Rollback(), want(c, "0", count)); err != nil {
+	if err := errors.Join(execAll(tx, "INSERT INTO "+t+" VALUES (1)"), expectValue(tx, "1", count), tx.Rollback(), expectValue(c, "0", count)); err != nil {
 		return "", err
 	}
 	if tx, err = c.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelRepeatableRead}); err != nil {
 		return "", err
 	}
-	err = run(tx, "INSERT INTO "+t+" VALUES (1)", "SAVEPOINT s")
-	inner := run(tx, "INSERT INTO "+t+" VALUES (1)")
-	if err := errors.Join(err, run(tx, "ROLLBACK TO s"), want(tx, "repeatable read", "SHOW transaction_isolation"),
-		tx.Commit(), want(c, "1", count)); err != nil {
+	err = execAll(tx, "INSERT INTO "+t+" VALUES (1)", "SAVEPOINT s")
+	inner := execAll(tx, "INSERT INTO "+t+" VALUES (1)")
+	if err := errors.Join(err, execAll(tx, "ROLLBACK TO s"), expectValue(tx, "repeatable read", "SHOW transaction_isolation"),
+		tx.Commit(), expectValue(c, "1", count)); err != nil {
 		return "", err
 	}
 	if tx, err = c.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable, ReadOnly: true}); err != nil {
 		return "", err
 	}
-	err = want(tx, "1", count)
-	refused := run(tx, "INSERT INTO "+t+" VALUES (2)")
-	return fmt.Sprint("savepoint ", state(inner), ", read only ", state(refused)), errors.Join(err, tx.Rollback(), want(c, "1", count))
+	err = expectValue(tx, "1", count)
+	refused := execAll(tx, "INSERT INTO "+t+" VALUES (2)")
+	return fmt.Sprint("savepoint ", sqlState(inner), ", read only ", sqlState(refused)), errors.Join(err, tx.Rollback(), expectValue(c, "1", count))
 }
 
-func failure(c *sql.Conn) (seen string, err error) {
-	t, err := table(c, "error", "id int primary key")
+func testErrors(c *sql.Conn) (seen string, err error) {
+	t, err := createTable(c, "error", "id int primary key")
 	if err != nil {
 		return "", err
 	}
@@ -222,8 +223,8 @@ func failure(c *sql.Conn) (seen string, err error) {
 		"SELEC 1", "SELECT * FROM there_is_none", "SELECT 1/0", "SELECT 'x'::int",
 		"INSERT INTO " + t + " VALUES (1), (1)",
 	} {
-		seen += state(run(c, query)) + " "
-		if err := want(c, "2", "SELECT 1 + $1::int", 1); err != nil {
+		seen += sqlState(execAll(c, query)) + " "
+		if err := expectValue(c, "2", "SELECT 1 + $1::int", 1); err != nil {
 			return "", err
 		}
 	}
@@ -231,18 +232,18 @@ func failure(c *sql.Conn) (seen string, err error) {
 	if err != nil {
 		return "", err
 	}
-	first, second := run(tx, "SELECT 1/0"), run(tx, "SELECT 1")
-	return seen + state(first) + " " + state(second), errors.Join(tx.Rollback(), want(c, "fine", "SELECT 'fine'"))
+	first, second := execAll(tx, "SELECT 1/0"), execAll(tx, "SELECT 1")
+	return seen + sqlState(first) + " " + sqlState(second), errors.Join(tx.Rollback(), expectValue(c, "fine", "SELECT 'fine'"))
 }
 
-// cursor: one of SQL's. pq has none of its own.
-func cursor(c *sql.Conn) (string, error) {
+// testCursor uses an SQL cursor, because pq has no cursor API.
+func testCursor(c *sql.Conn) (string, error) {
 	tx, err := c.BeginTx(ctx, nil)
 	if err != nil {
 		return "", err
 	}
 	defer tx.Rollback()
-	if err := run(tx, "DECLARE c CURSOR FOR SELECT generate_series(1, 1000)"); err != nil {
+	if err := execAll(tx, "DECLARE c CURSOR FOR SELECT generate_series(1, 1000)"); err != nil {
 		return "", err
 	}
 	for rows := int64(0); ; {
@@ -258,9 +259,9 @@ func cursor(c *sql.Conn) (string, error) {
 	}
 }
 
-// copyRows: in only. pq refuses COPY TO.
-func copyRows(c *sql.Conn) (string, error) {
-	t, err := table(c, "copy", "id int, v text")
+// testCopy tests only COPY FROM, because pq does not support COPY TO.
+func testCopy(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "copy", "id int, v text")
 	if err != nil {
 		return "", err
 	}
@@ -278,7 +279,7 @@ func copyRows(c *sql.Conn) (string, error) {
 		}
 	}
 	_, err = in.Exec()
-	if err := errors.Join(err, in.Close(), tx.Commit(), want(c, "1000", "SELECT count(*) FROM "+t)); err != nil {
+	if err := errors.Join(err, in.Close(), tx.Commit(), expectValue(c, "1000", "SELECT count(*) FROM "+t)); err != nil {
 		return "", err
 	}
 	if tx, err = c.BeginTx(ctx, nil); err != nil {
@@ -289,27 +290,28 @@ func copyRows(c *sql.Conn) (string, error) {
 	}
 	_, sent := in.Exec("not a number")
 	_, failed := in.Exec()
-	_ = in.Close() // says the same once more
-	return "failing " + state(failed), errors.Join(sent, tx.Rollback(), want(c, "1000", "SELECT count(*) FROM "+t))
+	_ = in.Close() // returns the same error again
+	return "failing " + sqlState(failed), errors.Join(sent, tx.Rollback(), expectValue(c, "1000", "SELECT count(*) FROM "+t))
 }
 
-// cancel: pq gives up a connection on which it has cancelled a statement.
-func cancel(c *sql.Conn) (string, error) {
-	slow := run(c, "BEGIN", "SET LOCAL statement_timeout = 50", "SELECT pg_sleep(30)")
-	if err := errors.Join(run(c, "ROLLBACK"), want(c, "fine", "SELECT 'fine'")); err != nil {
+// testCancel tests the cancel request last, because pq discards a connection after canceling a
+// statement on it.
+func testCancel(c *sql.Conn) (string, error) {
+	slow := execAll(c, "BEGIN", "SET LOCAL statement_timeout = 50", "SELECT pg_sleep(30)")
+	if err := errors.Join(execAll(c, "ROLLBACK"), expectValue(c, "fine", "SELECT 'fine'")); err != nil {
 		return "", err
 	}
 	short, stop := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer stop()
 	_, err := c.ExecContext(short, "SELECT pg_sleep(30)")
-	return state(slow) + " " + state(err), nil
+	return sqlState(slow) + " " + sqlState(err), nil
 }
 
-func notify(c *sql.Conn) (string, error) {
+func testNotify(c *sql.Conn) (string, error) {
 	l := pq.NewListener("", time.Second, time.Second, nil)
 	defer l.Close()
 	channel := name("channel")
-	if err := errors.Join(l.Listen(channel), run(c, "NOTIFY "+channel+", 'hello'")); err != nil {
+	if err := errors.Join(l.Listen(channel), execAll(c, "NOTIFY "+channel+", 'hello'")); err != nil {
 		return "", err
 	}
 	select {
@@ -320,36 +322,36 @@ func notify(c *sql.Conn) (string, error) {
 	}
 }
 
-func settings(c *sql.Conn) (string, error) {
-	t, err := table(c, "settings", "v text")
+func testSettings(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "settings", "v text")
 	if err != nil {
 		return "", err
 	}
 	mine := name("application")
-	if err := run(c, "SET application_name = "+mine+"; SET TimeZone = 'Asia/Tokyo'"); err != nil {
+	if err := execAll(c, "SET application_name = "+mine+"; SET TimeZone = 'Asia/Tokyo'"); err != nil {
 		return "", err
 	}
 	for range 20 {
-		if err := errors.Join(run(c, "INSERT INTO "+t+" VALUES (current_setting('application_name'))"),
-			want(c, mine, "SHOW application_name"), want(c, "Asia/Tokyo", "SELECT current_setting($1)", "TimeZone")); err != nil {
+		if err := errors.Join(execAll(c, "INSERT INTO "+t+" VALUES (current_setting('application_name'))"),
+			expectValue(c, mine, "SHOW application_name"), expectValue(c, "Asia/Tokyo", "SELECT current_setting($1)", "TimeZone")); err != nil {
 			return "", err
 		}
 	}
-	var moved time.Time // pq shows times in the zone that the server has told
-	err = c.QueryRowContext(ctx, "SELECT '2024-02-29 12:00Z'::timestamptz").Scan(&moved)
-	return moved.Format(time.RFC3339), errors.Join(err,
-		run(c, "BEGIN", "SET LOCAL TimeZone = 'UTC'", "COMMIT"), want(c, "Asia/Tokyo", "SHOW TimeZone"),
-		run(c, "BEGIN", "SET TimeZone = 'UTC'", "ROLLBACK"), want(c, "Asia/Tokyo", "SHOW TimeZone"),
-		want(c, "20", "SELECT count(*) FROM "+t+" WHERE v = $1", mine))
+	var timestamp time.Time // pq converts times to the TimeZone that the server reported
+	err = c.QueryRowContext(ctx, "SELECT '2024-02-29 12:00Z'::timestamptz").Scan(&timestamp)
+	return timestamp.Format(time.RFC3339), errors.Join(err,
+		execAll(c, "BEGIN", "SET LOCAL TimeZone = 'UTC'", "COMMIT"), expectValue(c, "Asia/Tokyo", "SHOW TimeZone"),
+		execAll(c, "BEGIN", "SET TimeZone = 'UTC'", "ROLLBACK"), expectValue(c, "Asia/Tokyo", "SHOW TimeZone"),
+		expectValue(c, "20", "SELECT count(*) FROM "+t+" WHERE v = $1", mine))
 }
 
-// batch: several statements in one simple query.
-func batch(c *sql.Conn) (string, error) {
-	t, err := table(c, "batch", "id int primary key")
+// testBatch sends several statements in one simple query.
+func testBatch(c *sql.Conn) (string, error) {
+	t, err := createTable(c, "batch", "id int primary key")
 	if err != nil {
 		return "", err
 	}
-	failed := run(c, fmt.Sprintf("INSERT INTO %s VALUES (1); INSERT INTO %[1]s VALUES (1); INSERT INTO %[1]s VALUES (2)", t))
+	failed := execAll(c, fmt.Sprintf("INSERT INTO %s VALUES (1); INSERT INTO %[1]s VALUES (1); INSERT INTO %[1]s VALUES (2)", t))
 	rows, err := c.QueryContext(ctx, "SELECT 1; SELECT 2, 3; SELECT 4 WHERE false")
 	if err != nil {
 		return "", err
@@ -359,6 +361,6 @@ func batch(c *sql.Conn) (string, error) {
 	for rows.NextResultSet() {
 		sets++
 	}
-	return fmt.Sprintf("%d results, error in the middle %s", sets, state(failed)),
-		errors.Join(rows.Err(), rows.Close(), want(c, "0", "SELECT count(*) FROM "+t))
+	return fmt.Sprintf("%d results, error in the middle %s", sets, sqlState(failed)),
+		errors.Join(rows.Err(), rows.Close(), expectValue(c, "0", "SELECT count(*) FROM "+t))
 }

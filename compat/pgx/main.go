@@ -22,24 +22,24 @@ var (
 
 func main() {
 	report.Run([]report.Feature{
-		{Name: "reads", Try: with(reads)},
-		{Name: "connect", Try: connect},
-		{Name: "types", Try: with(types)},
-		{Name: "prepared", Try: with(prepared)},
-		{Name: "transaction", Try: with(transaction)},
-		{Name: "error", Try: with(failure)},
-		{Name: "cursor", Try: with(cursor)},
-		{Name: "copy", Try: with(copyRows)},
-		{Name: "cancel", Try: with(cancel)},
-		{Name: "notify", Try: with(notify)},
-		{Name: "settings", Try: with(settings)},
-		{Name: "largeobject", Try: with(largeObject)},
-		{Name: "batch", Try: with(batch)},
+		{Name: "reads", Try: withConn(testReads)},
+		{Name: "connect", Try: testConnect},
+		{Name: "types", Try: withConn(testTypes)},
+		{Name: "prepared", Try: withConn(testPrepared)},
+		{Name: "transaction", Try: withConn(testTransaction)},
+		{Name: "error", Try: withConn(testErrors)},
+		{Name: "cursor", Try: withConn(testCursor)},
+		{Name: "copy", Try: withConn(testCopy)},
+		{Name: "cancel", Try: withConn(testCancel)},
+		{Name: "notify", Try: withConn(testNotify)},
+		{Name: "settings", Try: withConn(testSettings)},
+		{Name: "largeobject", Try: withConn(testLargeObject)},
+		{Name: "batch", Try: withConn(testBatch)},
 	})
 }
 
-// with runs a feature on a connection of its own.
-func with(try func(*pgx.Conn) (string, error)) func() (string, error) {
+// withConn wraps a feature test so that it runs on a new connection.
+func withConn(try func(*pgx.Conn) (string, error)) func() (string, error) {
 	return func() (string, error) {
 		c, err := pgx.Connect(ctx, "")
 		if err != nil {
@@ -50,15 +50,15 @@ func with(try func(*pgx.Conn) (string, error)) func() (string, error) {
 	}
 }
 
-// table makes an empty table.
-func table(c *pgx.Conn, of, columns string) (string, error) {
-	t := name(of)
+// createTable creates an empty table, replacing any old one, and returns its name.
+func createTable(c *pgx.Conn, suffix, columns string) (string, error) {
+	t := name(suffix)
 	_, err := c.Exec(ctx, fmt.Sprintf("DROP TABLE IF EXISTS %s; CREATE TABLE %[1]s (%s)", t, columns))
 	return t, err
 }
 
-// text asks for one value of type text.
-func text(c interface {
+// queryText runs a query that returns one text value.
+func queryText(c interface {
 	QueryRow(context.Context, string, ...any) pgx.Row
 }, sql string, args ...any,
 ) (s string, err error) {
@@ -66,51 +66,53 @@ func text(c interface {
 	return s, err
 }
 
-// want asks for one value of type text, which is to be the one given.
-func want(c interface {
+// expectValue runs a query that returns one text value, and returns an error unless the result
+// equals value.
+func expectValue(c interface {
 	QueryRow(context.Context, string, ...any) pgx.Row
 }, value, sql string, args ...any,
 ) error {
-	s, err := text(c, sql, args...)
+	s, err := queryText(c, sql, args...)
 	return errors.Join(err, equal(sql, s, value))
 }
 
-// state gives the SQLSTATE of an error.
-func state(err error) string {
+// sqlState returns the SQLSTATE of a server error, or the text of any other error.
+func sqlState(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
 	return fmt.Sprint(err)
 }
 
-// reads: each sees what was written just before. The table is there.
-func reads(c *pgx.Conn) (string, error) {
+// testReads checks that each read sees the preceding write. The compat command has already created
+// the table.
+func testReads(c *pgx.Conn) (string, error) {
 	t := name("reads")
 	for i := range 50 {
 		_, err := c.Exec(ctx, "UPDATE "+t+" SET n = $1 WHERE id = 1", i)
-		if err := errors.Join(err, want(c, fmt.Sprint(i), "SELECT n::text FROM "+t+" WHERE id = 1")); err != nil {
+		if err := errors.Join(err, expectValue(c, fmt.Sprint(i), "SELECT n::text FROM "+t+" WHERE id = 1")); err != nil {
 			return "", err
 		}
 	}
 	return "", nil
 }
 
-func connect() (string, error) {
+func testConnect() (string, error) {
 	c, err := pgx.Connect(ctx, "")
 	if err != nil {
 		return "", err
 	}
 	defer c.Close(ctx)
-	who, err := text(c, "SELECT current_user || ' ' || current_database()")
+	who, err := queryText(c, "SELECT current_user || ' ' || current_database()")
 	if err != nil {
 		return "", err
 	}
 	_, err = pgx.Connect(ctx, "dbname=there_is_none")
-	return who + " " + c.PgConn().ParameterStatus("server_version") + " " + state(err), nil
+	return who + " " + c.PgConn().ParameterStatus("server_version") + " " + sqlState(err), nil
 }
 
-func types(c *pgx.Conn) (string, error) {
-	t, err := table(c, "types", `b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea,
+func testTypes(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "types", `b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea,
 		d date, z timestamptz, j jsonb, a int4[], ta text[], nothing text`)
 	if err != nil {
 		return "", err
@@ -130,30 +132,30 @@ func types(c *pgx.Conn) (string, error) {
 		return "", err
 	}
 	var (
-		b        bool
-		s        int16
-		i        int32
-		l        int64
-		f        float64
-		n, u     string
-		y        []byte
-		d, moved time.Time
-		j        map[string]any
-		a        []int32
-		ta       []string
-		nothing  *string
+		b            bool
+		s            int16
+		i            int32
+		l            int64
+		f            float64
+		n, u         string
+		y            []byte
+		d, timestamp time.Time
+		j            map[string]any
+		a            []int32
+		ta           []string
+		nothing      *string
 	)
 	err = c.QueryRow(ctx, "SELECT b, s, i, l, f, n::text, t, y, d, z, j, a, ta, nothing FROM "+t).
-		Scan(&b, &s, &i, &l, &f, &n, &u, &y, &d, &moved, &j, &a, &ta, &nothing)
-	out := []any{b, s, i, l, f, n, u, y, d, moved.UTC(), j, a, ta, nil}
+		Scan(&b, &s, &i, &l, &f, &n, &u, &y, &d, &timestamp, &j, &a, &ta, &nothing)
+	out := []any{b, s, i, l, f, n, u, y, d, timestamp.UTC(), j, a, ta, nil}
 	if nothing != nil {
 		err = errors.New("NULL became " + *nothing)
 	}
 	return fmt.Sprint(len(in)), errors.Join(err, equal("row", fmt.Sprint(out...), fmt.Sprint(in...)))
 }
 
-func prepared(c *pgx.Conn) (string, error) {
-	t, err := table(c, "prepared", "id int, v text")
+func testPrepared(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "prepared", "id int, v text")
 	if err != nil {
 		return "", err
 	}
@@ -168,7 +170,7 @@ func prepared(c *pgx.Conn) (string, error) {
 		if _, err = c.Exec(ctx, "put", i, v); err != nil {
 			return "", err
 		}
-		if err := want(c, v, "get", i); err != nil {
+		if err := expectValue(c, v, "get", i); err != nil {
 			return "", err
 		}
 	}
@@ -180,11 +182,11 @@ func prepared(c *pgx.Conn) (string, error) {
 	_, after := c.Exec(ctx, "all")
 	gone := c.Deallocate(ctx, "get")
 	_, again := c.Prepare(ctx, "get", "SELECT 'other'")
-	return "changed result " + state(after), errors.Join(before, changed, gone, again, want(c, "other", "get"))
+	return "changed result " + sqlState(after), errors.Join(before, changed, gone, again, expectValue(c, "other", "get"))
 }
 
-func transaction(c *pgx.Conn) (string, error) {
-	t, err := table(c, "transaction", "id int primary key")
+func testTransaction(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "transaction", "id int primary key")
 	if err != nil {
 		return "", err
 	}
@@ -194,32 +196,32 @@ func transaction(c *pgx.Conn) (string, error) {
 		return "", err
 	}
 	_, err = tx.Exec(ctx, "INSERT INTO "+t+" VALUES (1)")
-	if err := errors.Join(err, want(tx, "1", count), tx.Rollback(ctx), want(c, "0", count)); err != nil {
+	if err := errors.Join(err, expectValue(tx, "1", count), tx.Rollback(ctx), expectValue(c, "0", count)); err != nil {
 		return "", err
 	}
 	err = pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		_, err := tx.Exec(ctx, "INSERT INTO "+t+" VALUES (1)")
-		inner := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // a savepoint
+		inner := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // a nested transaction is a savepoint
 			_, err := tx.Exec(ctx, "INSERT INTO "+t+" VALUES (1)")
 			return err
 		})
-		return errors.Join(err, equal("savepoint", state(inner), "23505"), want(tx, "1", count))
+		return errors.Join(err, equal("savepoint", sqlState(inner), "23505"), expectValue(tx, "1", count))
 	})
-	if err := errors.Join(err, want(c, "1", count)); err != nil {
+	if err := errors.Join(err, expectValue(c, "1", count)); err != nil {
 		return "", err
 	}
 	readOnly := pgx.BeginTxFunc(ctx, c, pgx.TxOptions{IsoLevel: pgx.Serializable, AccessMode: pgx.ReadOnly}, func(tx pgx.Tx) error {
-		if err := errors.Join(want(tx, "1", count), want(tx, "serializable", "SHOW transaction_isolation")); err != nil {
+		if err := errors.Join(expectValue(tx, "1", count), expectValue(tx, "serializable", "SHOW transaction_isolation")); err != nil {
 			return err
 		}
 		_, err := tx.Exec(ctx, "INSERT INTO "+t+" VALUES (2)")
 		return err
 	})
-	return "read only " + state(readOnly), want(c, "1", count)
+	return "read only " + sqlState(readOnly), expectValue(c, "1", count)
 }
 
-func failure(c *pgx.Conn) (seen string, err error) {
-	t, err := table(c, "error", "id int primary key")
+func testErrors(c *pgx.Conn) (seen string, err error) {
+	t, err := createTable(c, "error", "id int primary key")
 	if err != nil {
 		return "", err
 	}
@@ -228,8 +230,8 @@ func failure(c *pgx.Conn) (seen string, err error) {
 		"INSERT INTO " + t + " VALUES (1), (1)",
 	} {
 		_, err := c.Exec(ctx, sql)
-		seen += state(err) + " "
-		if err := want(c, "fine", "SELECT 'fine'"); err != nil {
+		seen += sqlState(err) + " "
+		if err := expectValue(c, "fine", "SELECT 'fine'"); err != nil {
 			return "", err
 		}
 	}
@@ -239,11 +241,11 @@ func failure(c *pgx.Conn) (seen string, err error) {
 	}
 	_, first := tx.Exec(ctx, "SELECT 1/0")
 	_, second := tx.Exec(ctx, "SELECT 1")
-	return seen + state(first) + " " + state(second), errors.Join(tx.Rollback(ctx), want(c, "fine", "SELECT 'fine'"))
+	return seen + sqlState(first) + " " + sqlState(second), errors.Join(tx.Rollback(ctx), expectValue(c, "fine", "SELECT 'fine'"))
 }
 
-// cursor: one of SQL's. pgx has none of its own.
-func cursor(c *pgx.Conn) (string, error) {
+// testCursor uses an SQL cursor, because pgx has no cursor API.
+func testCursor(c *pgx.Conn) (string, error) {
 	rows := 0
 	err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, "DECLARE c CURSOR FOR SELECT generate_series(1, 1000)"); err != nil {
@@ -260,8 +262,8 @@ func cursor(c *pgx.Conn) (string, error) {
 	return fmt.Sprint(rows), err
 }
 
-func copyRows(c *pgx.Conn) (string, error) {
-	t, err := table(c, "copy", "id int, v text")
+func testCopy(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "copy", "id int, v text")
 	if err != nil {
 		return "", err
 	}
@@ -283,20 +285,20 @@ func copyRows(c *pgx.Conn) (string, error) {
 	broken := errors.New("the client gives up")
 	_, aborted := c.CopyFrom(ctx, pgx.Identifier{t}, []string{"id"}, pgx.CopyFromFunc(func() ([]any, error) { return nil, broken }))
 	_, missing := c.CopyFrom(ctx, pgx.Identifier{"there_is_none"}, []string{"id"}, pgx.CopyFromRows(nil))
-	return fmt.Sprintln(in, out, state(aborted), state(missing)), want(c, "1000", "SELECT count(*)::text FROM "+t)
+	return fmt.Sprintln(in, out, sqlState(aborted), sqlState(missing)), expectValue(c, "1000", "SELECT count(*)::text FROM "+t)
 }
 
-func cancel(c *pgx.Conn) (string, error) {
+func testCancel(c *pgx.Conn) (string, error) {
 	short, stop := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer stop()
-	go func() { <-short.Done(); _ = c.PgConn().CancelRequest(ctx) }() // ends with short
+	go func() { <-short.Done(); _ = c.PgConn().CancelRequest(ctx) }() // cancels the query after 300 ms
 	_, err := c.Exec(ctx, "SELECT pg_sleep(30)")
 	_, slow := c.Exec(ctx, "BEGIN; SET LOCAL statement_timeout = 50; SELECT pg_sleep(30)")
 	_, rolled := c.Exec(ctx, "ROLLBACK")
-	return state(err) + " " + state(slow), errors.Join(rolled, want(c, "fine", "SELECT 'fine'"))
+	return sqlState(err) + " " + sqlState(slow), errors.Join(rolled, expectValue(c, "fine", "SELECT 'fine'"))
 }
 
-func notify(c *pgx.Conn) (string, error) {
+func testNotify(c *pgx.Conn) (string, error) {
 	other, err := pgx.Connect(ctx, "")
 	if err != nil {
 		return "", err
@@ -319,8 +321,8 @@ func notify(c *pgx.Conn) (string, error) {
 	return n.Payload, errors.Join(err, equal("channel", n.Channel, channel))
 }
 
-func settings(c *pgx.Conn) (string, error) {
-	t, err := table(c, "settings", "v text")
+func testSettings(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "settings", "v text")
 	if err != nil {
 		return "", err
 	}
@@ -330,7 +332,7 @@ func settings(c *pgx.Conn) (string, error) {
 	}
 	for range 20 {
 		_, err := c.Exec(ctx, "INSERT INTO "+t+" VALUES (current_setting('application_name'))")
-		if err := errors.Join(err, want(c, mine, "SHOW application_name"), want(c, "Asia/Tokyo", "SELECT current_setting('TimeZone')")); err != nil {
+		if err := errors.Join(err, expectValue(c, mine, "SHOW application_name"), expectValue(c, "Asia/Tokyo", "SELECT current_setting('TimeZone')")); err != nil {
 			return "", err
 		}
 	}
@@ -338,13 +340,13 @@ func settings(c *pgx.Conn) (string, error) {
 		return "", err
 	}
 	_, local := c.Exec(ctx, "BEGIN; SET LOCAL TimeZone = 'UTC'; COMMIT")
-	after := want(c, "Asia/Tokyo", "SHOW TimeZone")
+	after := expectValue(c, "Asia/Tokyo", "SHOW TimeZone")
 	_, undone := c.Exec(ctx, "BEGIN; SET TimeZone = 'UTC'; ROLLBACK")
-	return "", errors.Join(local, after, undone, want(c, "Asia/Tokyo", "SHOW TimeZone"),
-		want(c, "20", "SELECT count(*)::text FROM "+t+" WHERE v = $1", mine))
+	return "", errors.Join(local, after, undone, expectValue(c, "Asia/Tokyo", "SHOW TimeZone"),
+		expectValue(c, "20", "SELECT count(*)::text FROM "+t+" WHERE v = $1", mine))
 }
 
-func largeObject(c *pgx.Conn) (string, error) {
+func testLargeObject(c *pgx.Conn) (string, error) {
 	seen := ""
 	err := pgx.BeginFunc(ctx, c, func(tx pgx.Tx) error {
 		los := tx.LargeObjects()
@@ -366,8 +368,8 @@ func largeObject(c *pgx.Conn) (string, error) {
 	return seen, err
 }
 
-func batch(c *pgx.Conn) (string, error) {
-	t, err := table(c, "batch", "id int primary key")
+func testBatch(c *pgx.Conn) (string, error) {
+	t, err := createTable(c, "batch", "id int primary key")
 	if err != nil {
 		return "", err
 	}
@@ -383,5 +385,5 @@ func batch(c *pgx.Conn) (string, error) {
 	b.Queue("INSERT INTO " + t + " VALUES (1)")
 	b.Queue("INSERT INTO " + t + " VALUES (101)")
 	err = c.SendBatch(ctx, b).Close()
-	return "error in the middle " + state(err), want(c, "50", "SELECT count(*)::text FROM "+t)
+	return "error in the middle " + sqlState(err), expectValue(c, "50", "SELECT count(*)::text FROM "+t)
 }

@@ -1,5 +1,5 @@
-// Package report is how the programs written in Go say what works: one line for
-// each feature, "feature ok|FAIL|none detail".
+// Package report prints the results of the test programs written in Go, one line per feature:
+// "feature ok|FAIL|none detail".
 package report
 
 import (
@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Feature is one thing a client can do. Try answers with what was seen, which must
-// be the same on every run, or with why it is wrong.
+// Feature is a test of one client feature. Try returns what it observed, which must be the same on
+// every run, or an error if the test failed.
 type Feature struct {
 	Name string
 	Try  func() (seen string, err error)
@@ -28,13 +28,12 @@ func Run(features []Feature) {
 	}
 }
 
-// Name gives a name for a table or the like that no other program uses, nor
-// another copy of this one.
+// Name returns a name for a database object that is unique to this copy of this program.
 func Name(of string) string {
 	return cmp.Or(os.Getenv("COMPAT_NAME"), "compat") + "_" + of
 }
 
-// Equal says in an error what was wanted instead of what was seen.
+// Equal returns an error if seen differs from want.
 func Equal[T comparable](what string, seen, want T) error {
 	if seen != want {
 		return fmt.Errorf("%s: %v instead of %v", what, seen, want)

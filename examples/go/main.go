@@ -1,7 +1,7 @@
-// Command go is a small web service that keeps notes, written in Go. What is
-// posted can be read at once, here and in the service in Python beside it, though
-// both read from followers: each answer to a write carries the token of that write,
-// and whoever brings the token sees the write.
+// Command go is an example web service that stores notes. It shows how to pass lsnproxy's session
+// token between services. The response to a write carries the write's token, and a read that
+// presents the token sees the write, even on a follower. The Python service in examples/python
+// accepts the same tokens.
 package main
 
 import (
@@ -23,8 +23,8 @@ import (
 )
 
 const (
-	header = "Lsnproxy-Token" // for services and scripts
-	cookie = "lsnproxy_token" // for browsers, which bring it back by themselves
+	tokenHeader = "Lsnproxy-Token" // for services and scripts
+	tokenCookie = "lsnproxy_token" // for browsers, which send it back automatically
 )
 
 func main() {
@@ -32,13 +32,13 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	pool, err := pgxpool.New(ctx, "") // from PGHOST, PGPORT and so on
+	pool, err := pgxpool.New(ctx, "") // configured by PGHOST, PGPORT and so on
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer pool.Close()
-	s := &http.Server{Addr: *listen, Handler: service(pool)}
-	// Ends with ctx, and with it the program.
+	s := &http.Server{Addr: *listen, Handler: newHandler(pool)}
+	// Stop the server on an interrupt.
 	go func() {
 		<-ctx.Done()
 		_ = s.Close()
@@ -49,22 +49,22 @@ func main() {
 	}
 }
 
-func service(pool *pgxpool.Pool) http.Handler {
+func newHandler(pool *pgxpool.Pool) http.Handler {
 	mux := http.NewServeMux()
 	handle := func(pattern string, f func(http.ResponseWriter, *http.Request, *pgxpool.Pool) error) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if err := f(w, r, pool); err != nil {
-				refuse(w, err)
+				writeError(w, err)
 			}
 		})
 	}
-	handle("POST /notes", add)
-	handle("GET /notes", list)
+	handle("POST /notes", addNote)
+	handle("GET /notes", listNotes)
 	return mux
 }
 
-// add writes a note and gives the client the token that covers it.
-func add(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
+// addNote inserts a note and returns the write's token in a header and a cookie.
+func addNote(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
 	text, err := io.ReadAll(http.MaxBytesReader(w, r.Body, 1000))
 	if err != nil {
 		return err
@@ -77,22 +77,23 @@ func add(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
 	if _, err := conn.Exec(r.Context(), "INSERT INTO notes(text) VALUES ($1)", string(text)); err != nil {
 		return err
 	}
-	// The proxy has sent it ahead of the answer: it costs nothing to look.
+	// The proxy has already sent the token as a ParameterStatus message, so reading it needs no
+	// round trip.
 	if token := conn.Conn().PgConn().ParameterStatus("lsnproxy.token"); token != "" {
-		w.Header().Set(header, token)
-		http.SetCookie(w, &http.Cookie{Name: cookie, Value: token, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
+		w.Header().Set(tokenHeader, token)
+		http.SetCookie(w, &http.Cookie{Name: tokenCookie, Value: token, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode})
 	}
 	w.WriteHeader(http.StatusCreated)
 	return nil
 }
 
-// list reads the notes, and sees at least what the client's token stands for.
-func list(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
-	hint, err := hintOf(r)
+// listNotes returns all notes, including every write that the client's token covers.
+func listNotes(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
+	hint, err := tokenHint(r)
 	if err != nil {
 		return err
 	}
-	// Exec mode: a text that is different each time is not worth preparing.
+	// The hint makes the query text differ each time, so it is not worth preparing.
 	rows, err := pool.Query(r.Context(), hint+"SELECT text FROM notes ORDER BY id", pgx.QueryExecModeExec)
 	if err != nil {
 		return err
@@ -105,42 +106,42 @@ func list(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error {
 	return json.NewEncoder(w).Encode(notes)
 }
 
-// A token comes from outside and goes into a statement, so it has to look like one.
-var token = regexp.MustCompile(`^[0-9]{1,20}:[0-9]{1,10}:[0-9A-F]{1,8}/[0-9A-F]{1,8}$`)
+// tokenPattern validates a token. The token is untrusted input that is inserted into SQL text.
+var tokenPattern = regexp.MustCompile(`^[0-9]{1,20}:[0-9]{1,10}:[0-9A-F]{1,8}/[0-9A-F]{1,8}$`)
 
-// errToken says that what the client brought is no token.
-var errToken = errors.New("this is no token")
+// errInvalidToken reports that the client sent a malformed token.
+var errInvalidToken = errors.New("this is no token")
 
-// hintOf makes the comment that tells the proxy of the client's token, from the
-// header or else the cookie.
-func hintOf(r *http.Request) (string, error) {
-	value := r.Header.Get(header)
-	if c, err := r.Cookie(cookie); value == "" && err == nil {
+// tokenHint returns the SQL comment that passes the client's token to the proxy, or "" if the
+// request has no token. The header takes precedence over the cookie.
+func tokenHint(r *http.Request) (string, error) {
+	value := r.Header.Get(tokenHeader)
+	if c, err := r.Cookie(tokenCookie); value == "" && err == nil {
 		value = c.Value
 	}
 	switch {
 	case value == "":
 		return "", nil
-	case !token.MatchString(value):
-		return "", errToken
+	case !tokenPattern.MatchString(value):
+		return "", errInvalidToken
 	}
 	return fmt.Sprintf("/* lsnproxy: token=%s */ ", value), nil
 }
 
-// refuse tells the client what is wrong. 22023: the token is of another database,
-// or of a time to come. LS001, LS003: what it stands for was lost in a failover, or may
-// have been. Either way it will never do again, so a browser is told to forget it.
-func refuse(w http.ResponseWriter, err error) {
+// writeError sends an error response. SQLSTATE 22023 means that the token belongs to another
+// cluster or lies in the future. LS001 and LS003 mean that the token's write was lost, or may have
+// been lost, in a failover. Such a token will never be accepted, so the cookie is deleted.
+func writeError(w http.ResponseWriter, err error) {
 	status := http.StatusInternalServerError
 	var e *pgconn.PgError
 	switch {
-	case errors.Is(err, errToken), errors.As(err, &e) && e.Code == "22023":
+	case errors.Is(err, errInvalidToken), errors.As(err, &e) && e.Code == "22023":
 		status = http.StatusBadRequest
 	case errors.As(err, &e) && (e.Code == "LS001" || e.Code == "LS003"):
 		status = http.StatusConflict
 	}
 	if status != http.StatusInternalServerError {
-		http.SetCookie(w, &http.Cookie{Name: cookie, Path: "/", MaxAge: -1})
+		http.SetCookie(w, &http.Cookie{Name: tokenCookie, Path: "/", MaxAge: -1})
 	}
 	http.Error(w, err.Error(), status)
 }

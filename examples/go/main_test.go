@@ -15,11 +15,11 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// TestNotes runs itself once more, behind a proxy in front of followers that apply
-// everything a little late.
+// TestNotes reruns the test binary inside lsnproxy demo, whose followers replay WAL with a 20 ms
+// delay.
 func TestNotes(t *testing.T) {
 	if os.Getenv("LSNPROXY_LEADER") != "" {
-		readYourWrites(t)
+		checkReadYourWrites(t)
 		return
 	}
 	proxy := filepath.Join(t.TempDir(), "lsnproxy")
@@ -40,50 +40,50 @@ func TestNotes(t *testing.T) {
 	}
 }
 
-// instance is the service with a pool of its own.
-func instance(t *testing.T) (*httptest.Server, *pgxpool.Pool) {
+// startService starts an instance of the service with its own connection pool.
+func startService(t *testing.T) (*httptest.Server, *pgxpool.Pool) {
 	t.Helper()
 	pool, err := pgxpool.New(t.Context(), "")
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(pool.Close)
-	s := httptest.NewServer(service(pool))
+	s := httptest.NewServer(newHandler(pool))
 	t.Cleanup(s.Close)
 	return s, pool
 }
 
-// send makes a request, with a token in the header unless it is empty.
-func send(t *testing.T, client *http.Client, method, url, token, body string) (*http.Response, string) {
+// sendRequest sends a request to /notes, with the token in the header unless it is empty.
+func sendRequest(t *testing.T, client *http.Client, method, url, token, body string) (*http.Response, string) {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), method, url+"/notes", strings.NewReader(body))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if token != "" {
-		r.Header.Set(header, token)
+		r.Header.Set(tokenHeader, token)
 	}
-	answer, err := client.Do(r)
+	response, err := client.Do(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer, string(text)
+	return response, string(text)
 }
 
-// readYourWrites writes to one instance and reads from the other, by turns, with
-// the token in a cookie and in the header.
-func readYourWrites(t *testing.T) {
-	first, pool := instance(t)
-	second, _ := instance(t)
+// checkReadYourWrites writes to one instance and reads from the other, alternating the instances
+// and passing the token by cookie or by header.
+func checkReadYourWrites(t *testing.T) {
+	first, pool := startService(t)
+	second, _ := startService(t)
 	if _, err := pool.Exec(t.Context(), "CREATE TABLE notes (id bigint GENERATED ALWAYS AS IDENTITY, text text)"); err != nil {
 		t.Fatal(err)
 	}
-	jar, err := cookiejar.New(nil) // 127.0.0.1 is one site, whatever the port
+	jar, err := cookiejar.New(nil) // cookies for 127.0.0.1 apply to every port
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,34 +95,34 @@ func readYourWrites(t *testing.T) {
 		if i%4 < 2 {
 			client = browser
 		}
-		answer, text := send(t, client, "POST", writer, "", note)
-		if answer.StatusCode != http.StatusCreated {
-			t.Fatalf("%s: %s", answer.Status, text)
+		response, text := sendRequest(t, client, "POST", writer, "", note)
+		if response.StatusCode != http.StatusCreated {
+			t.Fatalf("%s: %s", response.Status, text)
 		}
 		if client == script {
-			if token = answer.Header.Get(header); token == "" {
+			if token = response.Header.Get(tokenHeader); token == "" {
 				t.Fatal("no token")
 			}
 		}
-		answer, text = send(t, client, "GET", reader, token, "")
-		if !strings.Contains(text, `"`+note+`"`) || answer.StatusCode != http.StatusOK {
-			t.Fatalf("note %d: %s: %.300s", i, answer.Status, text)
+		response, text = sendRequest(t, client, "GET", reader, token, "")
+		if !strings.Contains(text, `"`+note+`"`) || response.StatusCode != http.StatusOK {
+			t.Fatalf("note %d: %s: %.300s", i, response.Status, text)
 		}
 		writer, reader = reader, writer
 	}
 	for _, bad := range []string{"nonsense", "1*/; DROP TABLE notes; --", "1:1:0/1"} {
-		if answer, text := send(t, script, "GET", reader, bad, ""); answer.StatusCode != http.StatusBadRequest {
-			t.Errorf("token %q: %s: %s", bad, answer.Status, text)
+		if response, text := sendRequest(t, script, "GET", reader, bad, ""); response.StatusCode != http.StatusBadRequest {
+			t.Errorf("token %q: %s: %s", bad, response.Status, text)
 		}
 	}
 	site, err := url.Parse(reader)
 	if err != nil {
 		t.Fatal(err)
 	}
-	jar.SetCookies(site, []*http.Cookie{{Name: cookie, Value: "1:1:0/1", Path: "/"}})
-	for _, want := range []int{http.StatusBadRequest, http.StatusOK} { // a browser is not refused for ever
-		if answer, text := send(t, browser, "GET", reader, "", ""); answer.StatusCode != want {
-			t.Errorf("a token in a cookie that will not do: %s: %s", answer.Status, text)
+	jar.SetCookies(site, []*http.Cookie{{Name: tokenCookie, Value: "1:1:0/1", Path: "/"}})
+	for _, want := range []int{http.StatusBadRequest, http.StatusOK} { // the first response deletes the bad cookie
+		if response, text := sendRequest(t, browser, "GET", reader, "", ""); response.StatusCode != want {
+			t.Errorf("a token in a cookie that will not do: %s: %s", response.Status, text)
 		}
 	}
 }

@@ -1,5 +1,5 @@
-// Command bench compares lsnproxy, its peers and direct connections, and prints
-// the comparison as Markdown. See package bench.
+// Command bench compares lsnproxy, other poolers and direct connections, and prints the results as
+// Markdown. See package bench.
 package main
 
 import (
@@ -94,7 +94,7 @@ func run(args []string) error {
 	if o.Seconds < 1 || o.Rounds < 1 {
 		return errors.New("-seconds and -rounds: at least 1")
 	}
-	if err := known(o.Modes, bench.Modes, "-modes"); err != nil {
+	if err := checkChoices(o.Modes, bench.Modes, "-modes"); err != nil {
 		return err
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -102,7 +102,7 @@ func run(args []string) error {
 	if web {
 		return runWeb(ctx, o, webFlags, *out)
 	}
-	if err := known(o.Workloads, bench.Workloads, "-workload"); err != nil {
+	if err := checkChoices(o.Workloads, bench.Workloads, "-workload"); err != nil {
 		return err
 	}
 	if len(o.Cells()) == 0 {
@@ -126,11 +126,12 @@ func run(args []string) error {
 		return err
 	}
 	fmt.Print(report.Markdown())
-	return ratios(report.Ratios(), *check, *keep)
+	return saveAndCheckRatios(report.Ratios(), *check, *keep)
 }
 
-// ratios compares with earlier ones, and keeps these, as far as files are named.
-func ratios(r bench.Ratios, check, keep string) error {
+// saveAndCheckRatios writes r to the file keep and compares r with the file check. An empty file
+// name skips that step. It fails if a ratio got worse.
+func saveAndCheckRatios(r bench.Ratios, check, keep string) error {
 	if keep != "" {
 		if err := r.Write(keep); err != nil {
 			return err
@@ -151,10 +152,10 @@ func ratios(r bench.Ratios, check, keep string) error {
 	return nil
 }
 
-func known(words, from []string, flag string) error {
+func checkChoices(words, choices []string, flag string) error {
 	for _, w := range words {
-		if !slices.Contains(from, w) {
-			return fmt.Errorf("%s: %q is not one of %s", flag, w, strings.Join(from, ", "))
+		if !slices.Contains(choices, w) {
+			return fmt.Errorf("%s: %q is not one of %s", flag, w, strings.Join(choices, ", "))
 		}
 	}
 	return nil

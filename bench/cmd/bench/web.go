@@ -67,7 +67,7 @@ func (f webFlags) parse(o bench.Options) (bench.Web, error) {
 		}
 		w.Proxies = append(w.Proxies, n)
 	}
-	return w, known(w.Styles, bench.WebStyles, "-styles")
+	return w, checkChoices(w.Styles, bench.WebStyles, "-styles")
 }
 
 func runWeb(ctx context.Context, o bench.Options, f webFlags, out string) error {

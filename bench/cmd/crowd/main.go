@@ -1,5 +1,5 @@
-// Command crowd measures lsnproxy, and PgBouncer beside it, under many clients over
-// few server connections. See bench.Crowd.
+// Command crowd measures lsnproxy and PgBouncer with many clients sharing few server connections.
+// See bench.Crowd.
 package main
 
 import (
@@ -22,7 +22,7 @@ func main() {
 }
 
 func run(args []string) error {
-	if len(args) > 0 && args[0] == "-clients-of" { // started by ourselves
+	if len(args) > 0 && args[0] == "-clients-of" { // this is a client process started by Crowd
 		return bench.RunClients(args[1:])
 	}
 	c := bench.Crowd{}

@@ -14,7 +14,8 @@ import (
 
 // Process is a running server. Its measurements include its children and its Peers.
 type Process struct {
-	// Peers do the same work, and are measured and stopped with this process.
+	// Peers are further processes of the same system. They are measured and stopped with this
+	// process.
 	Peers []*Process
 
 	cmd  *exec.Cmd
@@ -31,15 +32,15 @@ func Start(cmd *exec.Cmd, as *syscall.Credential, log string) (*Process, error) 
 	}
 	defer out.Close()
 	cmd.Stdout, cmd.Stderr = out, out
-	// In its own process group it does not get Ctrl-C, so the caller decides when it
-	// stops. The kernel sends Pdeathsig when the starting thread ends, and the Go
-	// runtime keeps its threads until the program ends.
+	// A separate process group keeps Ctrl-C from the child, so the caller decides when it stops.
+	// The kernel sends Pdeathsig when the starting thread ends, and the Go runtime keeps its
+	// threads until the program ends.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL, Credential: as}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	p := &Process{cmd: cmd, log: log, done: make(chan struct{})}
-	// Ends with the process, which Stop kills and waits for.
+	// This goroutine ends when the process exits; Stop waits for it.
 	go func() {
 		cmd.Wait()
 		close(p.done)

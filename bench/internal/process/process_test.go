@@ -15,8 +15,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// rusage is our own processor time by a third way.
-func rusage(t *testing.T) time.Duration {
+// readRusageCPU returns this process's CPU time from getrusage, as an independent reference.
+func readRusageCPU(t *testing.T) time.Duration {
 	t.Helper()
 	var r unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &r); err != nil {
@@ -25,23 +25,23 @@ func rusage(t *testing.T) time.Duration {
 	return time.Duration(r.Utime.Nano() + r.Stime.Nano())
 }
 
-// TestUsage holds the CPU clock against getrusage, over work done on a thread
-// that ends before the second reading: its time must not be lost.
+// TestUsage compares the CPU clock with getrusage. The work runs on a thread that exits before the
+// second reading, and that thread's time must still be counted.
 func TestUsage(t *testing.T) {
 	before, err := readUsage(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
-	outer := rusage(t)
+	outer := readRusageCPU(t)
 	done := make(chan struct{})
-	go func() { // ends by itself and takes its thread with it; awaited below
+	go func() { // awaited below
 		defer close(done)
 		runtime.LockOSThread() // never unlocked, so the thread ends too
-		for start := rusage(t); rusage(t)-start < 200*time.Millisecond; {
+		for start := readRusageCPU(t); readRusageCPU(t)-start < 200*time.Millisecond; {
 		}
 	}()
 	<-done
-	inner := rusage(t) - outer
+	inner := readRusageCPU(t) - outer
 	after, err := readUsage(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestUsageClocksDisagree(t *testing.T) {
 	if got, err := second.Since(Usage{}); err != nil || got != time.Second {
 		t.Errorf("%v, %v", got, err)
 	}
-	// Threads that ended and were lost: a tenth of the time is missing.
+	// Simulate lost threads: the CPU clock is missing a tenth of the time.
 	if _, err := (Usage{CPU: 900 * time.Millisecond, ticks: time.Second}).Since(Usage{}); err == nil {
 		t.Error("a tenth lost and not noticed")
 	}
@@ -134,5 +134,5 @@ func TestProcess(t *testing.T) {
 	if got := p.LogTail(); got != "no such luck" {
 		t.Errorf("the log ends with %q", got)
 	}
-	p.Stop() // of a process that has ended: nothing to do
+	p.Stop() // stopping a process that has exited is harmless
 }

@@ -18,7 +18,7 @@ import (
 type Usage struct {
 	CPU time.Duration // from the CPU-time clocks, in nanoseconds
 
-	ticks     time.Duration // from /proc/PID/stat, to check CPU
+	ticks     time.Duration // from /proc/PID/stat, to cross-check the CPU field
 	processes int
 }
 

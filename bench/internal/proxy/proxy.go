@@ -93,10 +93,10 @@ func (p *Proxy) checkServers(ctx context.Context, want int) error {
 	return nil
 }
 
-// AwaitMode waits until a proxy at level auto reports that it is alone, or that it
-// is not. The two modes have different costs, and a proxy needs some seconds to find
-// out that it is alone. At any other level AwaitMode returns at once. It returns
-// the level as SHOW lsnproxy.route describes it.
+// AwaitMode waits until a proxy at level auto reports the expected mode: the only proxy of its
+// cluster if alone is true, otherwise one of several. The two modes have different costs, and a
+// proxy needs a few seconds to detect that it is alone. At any other level AwaitMode returns at
+// once. It returns the level as SHOW lsnproxy.route describes it.
 func (p *Proxy) AwaitMode(ctx context.Context, alone bool) (level string, err error) {
 	err = p.retry(ctx, func(ctx context.Context) error {
 		var err error
