@@ -1,10 +1,11 @@
-# lsnproxy alone: one static binary, no shell, no package manager, no root.
+# An image with only the static lsnproxy binary. It has no shell or package manager and does not
+# run as root.
 #
 #   make image
 #   docker run -p 6432:6432 -p 9432:9432 lsnproxy serve --node db1:5432 --node db2:5432
 #
-# There is no HEALTHCHECK, since docker runs it inside, where the port is another for each
-# configuration: probe GET /healthz and /readyz on port 9432.
+# There is no HEALTHCHECK, because the HTTP port depends on the configuration. Probe GET /healthz
+# and /readyz from outside, by default on port 9432.
 FROM golang:1.26-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
@@ -17,7 +18,7 @@ RUN CGO_ENABLED=0 go build -trimpath -ldflags "-s -w -X main.version=$VERSION -X
 FROM scratch
 ARG VERSION=
 LABEL org.opencontainers.image.title=lsnproxy \
-	org.opencontainers.image.description="A PostgreSQL proxy that reads from followers, never stale" \
+	org.opencontainers.image.description="PostgreSQL connection pooler with read/write splitting" \
 	org.opencontainers.image.source=https://github.com/lsnproxy/lsnproxy \
 	org.opencontainers.image.licenses=Apache-2.0 \
 	org.opencontainers.image.version=$VERSION

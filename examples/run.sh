@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Two services, in Go and in Python, share notes in one database. A client writes
-# through one and reads through the other, with the token and without. Started by
-# `make example`, in a demo whose followers are half a second behind.
+# Starts two services, in Go and in Python, that share notes in one database. A client writes
+# through one service and reads through the other, with and without the token. `make example` runs
+# this script in a demo whose followers lag by half a second.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -18,8 +18,8 @@ for url in $go $python; do
 done
 
 failed=0
-# sees URL WANTED WHAT CURL-ARGUMENTS...: says what a client reads, and whether it should.
-sees() {
+# check_read URL WANTED LABEL CURL-ARGUMENTS... prints the notes and fails if WANTED is missing.
+check_read() {
 	local url=$1 wanted=$2 what=$3 got
 	shift 3
 	got=$(curl -s "$@" "$url")
@@ -32,8 +32,8 @@ for writer in $go $python; do
 	note="written to ${writer#http://}"
 	token=$(curl -s -D - -o /dev/null -c "$cookies" -d "$note" "$writer" | tr -d '\r' | sed -n 's/^Lsnproxy-Token: //Ip')
 	echo "$note, token $token"
-	sees "$reader" "" "  the other service, without the token" # and it may be missing
-	sees "$reader" "$note" "  the other service, token in a header" -H "Lsnproxy-Token: $token"
-	sees "$reader" "$note" "  the other service, token in a cookie" -b "$cookies"
+	check_read "$reader" "" "  the other service, without the token" # the note may be missing
+	check_read "$reader" "$note" "  the other service, token in a header" -H "Lsnproxy-Token: $token"
+	check_read "$reader" "$note" "  the other service, token in a cookie" -b "$cookies"
 done
 exit $failed

@@ -3,11 +3,11 @@
 #   docker compose -f packaging/compose.yaml up --build
 #
 #   psql postgresql://postgres:postgres@127.0.0.1:6432/postgres     the first proxy; 6433 and 6434 are the others
-#   http://127.0.0.1:9432                                           what it sees
+#   http://127.0.0.1:9432                                           its web UI
 #   http://127.0.0.1:3000                                           Grafana
 #
-# Stop the leader (docker compose -f packaging/compose.yaml kill db1), and go on writing: the
-# proxies promote a follower. For trying only: passwords stand in this file.
+# Kill the leader (docker compose -f packaging/compose.yaml kill db1) and keep writing: the
+# proxies promote a follower. Do not use this file in production; it contains passwords.
 
 x-follower: &follower
   image: postgres:17
@@ -18,7 +18,7 @@ x-follower: &follower
 x-proxy: &proxy
   image: lsnproxy
   build: ..
-  environment: {LSNPROXY_HTTP_TOKEN: demo} # for commands in the container
+  environment: {LSNPROXY_HTTP_TOKEN: demo} # for lsnproxy commands run in the container
   command: [serve, /etc/lsnproxy/lsnproxy.yaml]
   configs: [{source: lsnproxy, target: /etc/lsnproxy/lsnproxy.yaml}]
   stop_grace_period: 20s

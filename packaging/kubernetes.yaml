@@ -1,4 +1,5 @@
-# Three proxies behind one Service. Name your servers, the proxy's password and a token, then:
+# Three proxies behind one Service. Fill in your servers, the monitoring password and a token,
+# then:
 #
 #   kubectl apply -f packaging/kubernetes.yaml
 #
@@ -13,10 +14,10 @@ data:
     nodes: [db-0.db:5432, db-1.db:5432, db-2.db:5432]
     listen: :6432
     http: :9432
-    # A sidecar passes on the requests of others from loopback, so commands need the token there, too.
+    # A sidecar forwards remote requests from loopback, so require the token there too.
     http_token_required: true
     monitor: {user: lsnproxy}
-    # Clients may finish their transactions within it when a pod goes.
+    # How long clients may take to finish their transactions when a pod stops.
     shutdown_grace: 60s
 ---
 apiVersion: v1
@@ -36,7 +37,7 @@ metadata:
   labels: {app.kubernetes.io/name: lsnproxy}
 spec:
   replicas: 3
-  # A new proxy is ready before an old one goes.
+  # Start a new proxy and wait until it is ready before stopping an old one.
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   selector:
@@ -48,7 +49,7 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9432"
     spec:
-      # More than the sleep and shutdown_grace together.
+      # Must exceed the preStop sleep plus shutdown_grace.
       terminationGracePeriodSeconds: 75
       securityContext:
         runAsNonRoot: true
@@ -87,7 +88,8 @@ spec:
             httpGet: {path: /readyz, port: http}
             periodSeconds: 2
           lifecycle:
-            # New clients come until all nodes know that this pod goes. It takes Kubernetes 1.30.
+            # New clients keep arriving until every Kubernetes node has seen that the pod is terminating. The
+            # sleep action needs Kubernetes 1.30.
             preStop:
               sleep: {seconds: 5}
           resources:

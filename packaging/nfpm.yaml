@@ -1,4 +1,4 @@
-# The deb and the rpm, of what make install has put into bin/package: see make packages.
+# Builds the deb and rpm packages from the files that make packages installs into bin/package.
 name: lsnproxy
 arch: ${GOARCH}
 version: ${VERSION}
@@ -8,9 +8,9 @@ maintainer: The lsnproxy project
 homepage: https://github.com/lsnproxy/lsnproxy
 license: Apache-2.0
 description: |
-  PostgreSQL proxy that reads from followers, never stale
-  Writes go to the leader, reads to followers that have applied what the session
-  has written and seen. It pools connections and follows a change of the leader.
+  PostgreSQL connection pooler with read/write splitting
+  lsnproxy sends writes to the primary and reads to replicas, and guarantees that
+  a session reads its own writes. It follows the primary through a failover.
 
 contents:
   - src: bin/package/usr

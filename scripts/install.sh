@@ -1,16 +1,15 @@
 #!/usr/bin/env bash
-# Installs what tests, demo and benches run on, through the system's package
-# manager (apt-get or dnf): only what is missing, so a second run does nothing.
-# Works as root, or through sudo.
+# Installs the dependencies of the tests, the demo and the benchmarks with apt-get or dnf. Only
+# missing packages are installed, so a second run does nothing. Needs root or sudo.
 #
 #   scripts/install.sh --upgrade
-#     brings the PostgreSQL that tests run on to the newest minor release that the
-#     packages have, unless a server of somebody's would be restarted by that
+#     upgrades the PostgreSQL that tests use to the newest packaged minor release,
+#     unless that would restart a running server
 #   scripts/install.sh WHAT...
-#     gcc         and the C library's headers: the race detector is linked in C
+#     gcc         with the C library's headers, which the race detector needs
 #     postgres    servers, clients and pgbench
-#     pgbouncer   a peer to measure against
-#     sources     what unpacks the system's source packages
+#     pgbouncer   PgBouncer, for comparisons
+#     sources     tools to unpack source packages
 #     python      psycopg2, psycopg, asyncpg and SQLAlchemy for the system's own Python
 #     venv        Python's virtual environments, with pip
 #     maven       Maven and a JDK
@@ -20,8 +19,8 @@
 #     ruby        with pg
 #     perl        DBD::Pg
 #     patroni     Patroni, and etcd for it
-#     chromium    a browser to look at the proxy's page with
-#     promtool    what checks Prometheus' rules, without a server beside it
+#     chromium    a browser for the tests of the web UI
+#     promtool    Prometheus's rule checker, without starting a Prometheus server
 set -euo pipefail
 
 programs="initdb postgres pg_basebackup pg_rewind psql pgbench"
@@ -31,7 +30,7 @@ wanted="PostgreSQL means $oldest or newer, with $programs"
 say() { echo "install: $*" >&2; }
 die() { say "$*"; exit 1; }
 
-root() { # runs a command as root
+as_root() { # runs a command as root
 	if [ "$(id -u)" -eq 0 ]; then
 		"$@"
 	elif command -v sudo >/dev/null; then
@@ -43,10 +42,10 @@ root() { # runs a command as root
 
 has_gcc() { echo '#include <pthread.h>' | gcc -E - >/dev/null 2>&1; }
 
-# postgres_folders prints the folders that hold all the programs, of a version we
-# support: those on PATH, then the others, newest first. Debian keeps them out of
-# PATH, one folder for each version.
-postgres_folders() {
+# find_postgres_dirs prints each directory that has all the required programs in a supported
+# version: first those on PATH, then the others, newest first. Debian installs each version in its
+# own directory, outside PATH.
+find_postgres_dirs() {
 	local dir p version
 	{
 		tr : '\n' <<<"$PATH"
@@ -55,16 +54,16 @@ postgres_folders() {
 		for p in $programs; do
 			[ -x "$dir/$p" ] || continue 2
 		done
-		version=$(version_in "$dir")
+		version=$(postgres_version "$dir")
 		[ "${version%%[!0-9]*}" -lt "$oldest" ] || echo "$dir"
 	done
 }
 
-version_in() { # postgres (PostgreSQL) 15.18 ...
+postgres_version() { # extracts 15.18 from "postgres (PostgreSQL) 15.18 ..."
 	"$1/postgres" --version | sed 's/^[^)]*) \([^ ]*\).*/\1/'
 }
 
-has_postgres() { [ -n "$(postgres_folders)" ]; }
+has_postgres() { [ -n "$(find_postgres_dirs)" ]; }
 has_sources() { command -v dpkg-source >/dev/null; }
 has_python() { /usr/bin/python3 -c 'import psycopg2, psycopg, asyncpg, sqlalchemy' 2>/dev/null; }
 has_venv() { python3 -c 'import ensurepip, venv' 2>/dev/null; }
@@ -81,42 +80,43 @@ has_pgbouncer() { PATH=$PATH:/usr/sbin command -v pgbouncer >/dev/null; }
 
 apt_install() {
 	say "apt-get install $*"
-	root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >&2
+	as_root env DEBIAN_FRONTEND=noninteractive apt-get install -y -q --no-install-recommends "$@" >&2
 }
 
 apt_sources() { apt_install dpkg-dev xz-utils; }
 apt_gcc() { apt_install gcc libc6-dev; }
 
-# Debian's postgresql creates a cluster called main and starts it, at once and at
-# every boot. We make clusters of our own, so it is told not to, for as long as
-# the installation takes: the setting is the owner's and is put back.
+# Debian's postgresql package creates a cluster called main and starts it, now and at every boot.
+# The tests create their own clusters, so disable that during the installation and then restore
+# the administrator's configuration file.
 apt_postgres() {
 	local conf=/etc/postgresql-common/createcluster.conf
 	apt_install postgresql-common
-	root cp -p $conf $conf.before
+	as_root cp -p $conf $conf.before
 	# shellcheck disable=SC2064 # conf is local: expand now
-	trap "root mv $conf.before $conf" EXIT
-	echo 'create_main_cluster = false' | root tee -a $conf >/dev/null
+	trap "as_root mv $conf.before $conf" EXIT
+	echo 'create_main_cluster = false' | as_root tee -a $conf >/dev/null
 	apt_install postgresql
 }
 
-# Debian's pgbouncer starts a service on port 6432. The benches start their own.
+# Debian's pgbouncer package starts a service on port 6432. Stop it: the benchmarks start their
+# own.
 apt_pgbouncer() {
 	apt_install pgbouncer
 	if [ -d /run/systemd/system ]; then
-		root systemctl disable --now pgbouncer
+		as_root systemctl disable --now pgbouncer
 	else
-		root service pgbouncer stop || say "pgbouncer was not running"
+		as_root service pgbouncer stop || say "pgbouncer was not running"
 	fi
 }
 
-# Debian's package would start a server on port 9090. We want one program of it.
+# Debian's prometheus package would start a server on port 9090, so only promtool is extracted.
 apt_promtool() {
-	local folder
-	folder=$(mktemp -d)
-	(cd "$folder" && apt-get download -q prometheus >&2 && dpkg-deb --fsys-tarfile prometheus_*.deb | tar -xO ./usr/bin/promtool >promtool)
-	root install "$folder/promtool" /usr/local/bin/promtool
-	rm -r "$folder"
+	local dir
+	dir=$(mktemp -d)
+	(cd "$dir" && apt-get download -q prometheus >&2 && dpkg-deb --fsys-tarfile prometheus_*.deb | tar -xO ./usr/bin/promtool >promtool)
+	as_root install "$dir/promtool" /usr/local/bin/promtool
+	rm -r "$dir"
 }
 
 apt_chromium() { apt_install chromium fonts-dejavu-core; }
@@ -132,7 +132,7 @@ apt_patroni() { apt_install patroni python3-etcd etcd-server; }
 
 dnf_install() {
 	say "dnf install $*"
-	root dnf install -y -q "$@" >&2
+	as_root dnf install -y -q "$@" >&2
 }
 dnf_gcc() { dnf_install gcc glibc-devel; }
 dnf_postgres() { dnf_install postgresql postgresql-server postgresql-contrib; }
@@ -147,50 +147,49 @@ dnf_php() { dnf_install php-cli php-pgsql; }
 dnf_ruby() { dnf_install ruby rubygem-pg; }
 dnf_perl() { dnf_install perl-DBD-Pg; }
 dnf_chromium() { dnf_install chromium dejavu-sans-fonts; }
-dnf_promtool() { dnf_install golang-github-prometheus; } # which starts nothing
+dnf_promtool() { dnf_install golang-github-prometheus; } # this package starts no service
 dnf_patroni() { dnf_install patroni etcd; }
 
-# upgrade brings the packages of the first of postgres_folders to their newest
-# version. They restart each server of theirs that runs: when that happens is for
-# its owner to say.
-upgrade() {
-	local folder before packages running
-	folder=$(postgres_folders | head -n 1)
-	before=$(version_in "$folder")
+# upgrade_postgres upgrades the packages of the first directory that find_postgres_dirs prints.
+# The packages would restart running servers, so it refuses to upgrade while any is running.
+upgrade_postgres() {
+	local dir before packages running
+	dir=$(find_postgres_dirs | head -n 1)
+	before=$(postgres_version "$dir")
 	if command -v apt-get >/dev/null; then
-		packages=$(dpkg-query -S $(printf "$folder/%s " $programs) | cut -d: -f1 | sort -u)
-		root apt-get update -q >&2
+		packages=$(dpkg-query -S $(printf "$dir/%s " $programs) | cut -d: -f1 | sort -u)
+		as_root apt-get update -q >&2
 		apt-get -s install --only-upgrade $packages | grep -q '^Inst ' || return 0
 	elif command -v dnf >/dev/null; then
-		packages=$(rpm -qf --qf '%{NAME}\n' $(printf "$folder/%s " $programs) | sort -u)
-		! root dnf check-update -q --refresh $packages >&2 || return 0 # 100 if there are some
+		packages=$(rpm -qf --qf '%{NAME}\n' $(printf "$dir/%s " $programs) | sort -u)
+		! as_root dnf check-update -q --refresh $packages >&2 || return 0 # exits with 100 if there are updates
 	else
 		die "neither apt-get nor dnf here: PostgreSQL stays at $before"
 	fi
-	running=$(ps -eo pid=,args= | awk -v at="$folder/" '$2 == at "postgres" || $2 == at "postmaster" { print $1 }')
+	running=$(ps -eo pid=,args= | awk -v at="$dir/" '$2 == at "postgres" || $2 == at "postmaster" { print $1 }')
 	[ -z "$running" ] || die "PostgreSQL stays at $before while servers run on it, processes" $running
 	if command -v apt-get >/dev/null; then
-		leave_stopped
+		prevent_autostart
 		apt_install --only-upgrade $packages
 	else
 		say "dnf upgrade" $packages
-		root dnf upgrade -y -q $packages >&2
+		as_root dnf upgrade -y -q $packages >&2
 	fi
-	say "PostgreSQL was $before and is $(version_in "$folder")"
+	say "PostgreSQL was $before and is $(postgres_version "$dir")"
 }
 
-# leave_stopped: Debian's packages start each cluster that is to run from boot on,
-# also one that somebody has stopped. What may be started is the owner's to say, in
-# a program that is put back.
-leave_stopped() {
+# prevent_autostart keeps Debian's packages from starting the clusters that are enabled at boot,
+# which they would do even if an administrator had stopped them. It installs a temporary
+# policy-rc.d and restores the original on exit.
+prevent_autostart() {
 	local policy=/usr/sbin/policy-rc.d back="rm /usr/sbin/policy-rc.d"
 	if [ -e $policy ]; then
-		root mv $policy $policy.before
+		as_root mv $policy $policy.before
 		back="mv $policy.before $policy"
 	fi
 	# shellcheck disable=SC2064 # back is local: expand now
-	trap "root $back" EXIT
-	root install -m 755 /dev/stdin $policy <<-END
+	trap "as_root $back" EXIT
+	as_root install -m 755 /dev/stdin $policy <<-END
 		#!/bin/sh
 		case \$1 in postgresql*) exit 101 ;; esac
 		[ ! -x $policy.before ] || exec $policy.before "\$@"
@@ -201,7 +200,7 @@ known="gcc postgres pgbouncer sources python venv maven jdbc node php ruby perl 
 [ $# -gt 0 ] || die "say what: $known"
 if [ "$*" = --upgrade ]; then
 	"$0" postgres
-	upgrade
+	upgrade_postgres
 	exit
 fi
 missing=()
@@ -216,7 +215,7 @@ done
 say "missing: ${missing[*]}"
 if command -v apt-get >/dev/null; then
 	manager=apt
-	root apt-get update -q >&2
+	as_root apt-get update -q >&2
 elif command -v dnf >/dev/null; then
 	manager=dnf
 else

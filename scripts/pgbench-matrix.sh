@@ -11,8 +11,8 @@ scale=${2:-10}
 : "${LSNPROXY_HTTP:?run this through: bin/lsnproxy demo -- $0}"
 pgbench=$(command -v pgbench || ls /usr/lib/postgresql/*/bin/pgbench | tail -1)
 
-# reads ROLE prints how many reads nodes of that role have served so far.
-reads() {
+# count_reads ROLE prints how many reads nodes of that role have served so far.
+count_reads() {
 	exec 3<>"/dev/tcp/${LSNPROXY_HTTP%:*}/${LSNPROXY_HTTP##*:}"
 	printf 'GET /metrics HTTP/1.0\r\n\r\n' >&3
 	awk -v role="role=\"$1\"" '/^lsnproxy_reads_total\{/ && index($0, role) { n += $2 } END { printf "%d", n }' <&3
@@ -24,14 +24,14 @@ printf '%-14s %-9s %7s %10s %12s %s\n' workload protocol clients tps failed 'rea
 for workload in tpcb-like select-only simple-update; do
 	for protocol in simple extended prepared; do
 		for clients in 1 16 64; do
-			leader=$(reads leader) follower=$(reads follower)
+			leader=$(count_reads leader) follower=$(count_reads follower)
 			out=$("$pgbench" -n -b "$workload" -M "$protocol" -c "$clients" -j 2 -T "$seconds" 2>&1) || {
 				echo "$out" >&2
 				exit 1
 			}
 			failed=$(awk -F': ' '/number of failed transactions/ { print $2 }' <<<"$out")
 			tps=$(awk '/^tps = / { printf "%.0f", $3 }' <<<"$out")
-			leader=$(($(reads leader) - leader)) follower=$(($(reads follower) - follower))
+			leader=$(($(count_reads leader) - leader)) follower=$(($(count_reads follower) - follower))
 			share=-
 			if [ "$workload" = select-only ]; then
 				share=$(awk -v f="$follower" -v l="$leader" 'BEGIN { printf "%.2f%%", f + l ? 100 * f / (f + l) : 0 }')

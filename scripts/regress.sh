@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Runs PostgreSQL's own regression suite, from the source package of the version
-# that is installed, or else of the nearest minor release, on a direct connection to a leader and through lsnproxy in
-# front of the same kind of cluster. Prints what each test did in each run.
-# Fails if a test that passes on a direct connection fails through the proxy in a
-# way that docs/regress.md does not explain.
+# Runs PostgreSQL's regression suite directly on a leader and through lsnproxy, and prints the
+# outcome of each test in each run. The suite comes from the source package of the installed
+# version, or of the nearest minor release. The script fails if a test passes directly but fails
+# through the proxy, unless docs/regress.md lists that failure.
 #
 #   scripts/regress.sh                 all runs of all tests
-#   scripts/regress.sh TEST...         only these, behind test_setup
+#   scripts/regress.sh TEST...         only these tests, after test_setup
 #   scripts/regress.sh --secure ...    with TLS and passwords everywhere
 #   RUNS="direct proxy" scripts/...    only these runs
 #   scripts/regress.sh --wal [MAJOR...]  instead, compare the WAL decoder with pg_waldump over the
@@ -17,12 +16,12 @@
 # The runs, each on a cluster of its own with two followers:
 #   direct   the leader, tests in parallel as the schedule says
 #   alone    the leader, one test at a time
-#   proxy    lsnproxy as it comes, tests in parallel
-#   serial   lsnproxy as it comes, one test at a time
-#   crowded  lsnproxy with four connections per server, one test at a time, each
-#            beside other clients that take and leave the same connections
+#   proxy    lsnproxy with default settings, tests in parallel
+#   serial   lsnproxy with default settings, one test at a time
+#   crowded  lsnproxy with four connections per server, one test at a time, while
+#            other clients share the same server connections
 #
-# What it makes stays in bin/regress: the results of each run in results/RUN.
+# All output goes to bin/regress, with the results of each run in results/RUN.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -33,17 +32,17 @@ demo=(demo)
 say() { echo "regress: $*" >&2; }
 die() { say "$*"; exit 1; }
 
-# package is the server's package and version, such as postgresql-15=15.18-0+deb12u1.
-package() {
+# server_package prints the server's package and version, such as postgresql-15=15.18-0+deb12u1.
+server_package() {
 	command -v apt-get >/dev/null || die "the suite comes from Debian's source package, and there is no apt-get here"
 	local name
 	name=$(dpkg-query -S "$bin/postgres" | cut -d: -f1) || die "$bin/postgres is of no package, so its sources are not known"
 	dpkg-query -W -f '${Package}=${Version}\n' "$name"
 }
 
-# nearest VERSION sorts the versions it reads, all of one major version: first this
-# one, then the others by how near their minor release is.
-nearest() {
+# sort_by_distance VERSION sorts the versions on standard input, which share one major version, by
+# the distance of their minor release from VERSION. An exact match comes first.
+sort_by_distance() {
 	awk -v wanted="$1" '
 		function minor(version) { sub(/^[^.]*\./, "", version); return version + 0 }
 		seen[$1]++ { next }
@@ -51,12 +50,12 @@ nearest() {
 		{ print ($1 == wanted ? -1 : distance < 0 ? -distance : distance), $1 }' | sort -sn | cut -d' ' -f2
 }
 
-# fetch puts the suite and the library that it loads into $top/suite. It asks the
-# system's own archives, which may be set up without sources: so from lists of
-# its own, in a folder of its own. Nothing of the system is changed.
-fetch() {
+# fetch_suite downloads the suite into $top/suite and builds its shared library. The system's apt
+# configuration may have no deb-src entries, so the function uses private source lists and state
+# in a temporary directory, and leaves that configuration unchanged.
+fetch_suite() {
 	local server version work f
-	server=$(package) version=${server#*=}
+	server=$(server_package) version=${server#*=}
 	[ "$(cat "$top/suite/version" 2>/dev/null)" != "$server" ] || return 0
 	scripts/install.sh gcc sources
 	say "fetching the sources of $server"
@@ -75,9 +74,9 @@ fetch() {
 			-o Dir::State::status=/var/lib/dpkg/status -o Dir::Cache="$work/cache" -o APT::Sandbox::User=root)
 		apt() { apt-get -q "${options[@]}" "$@" >&2; }
 		apt update
-		# take COMMAND PACKAGE: the first of the versions it reads that is to be had. An
-		# archive may list one that it does not hold.
-		take() {
+		# fetch_first COMMAND PACKAGE runs apt-get COMMAND for each version on standard input until one
+		# succeeds. An archive may list a version that it no longer has.
+		fetch_first() {
 			local had
 			while read -r had; do
 				apt "$1" "$2=$had" </dev/null || continue
@@ -86,23 +85,24 @@ fetch() {
 			done
 			die "$1 $2: nothing of $major is to be had"
 		}
-		apt-cache "${options[@]}" showsrc "${server%%=*}" | sed -n 's/^Version: //p' | nearest "$version" | take source "${server%%=*}"
-		# The headers without what else the package wants installed.
+		apt-cache "${options[@]}" showsrc "${server%%=*}" | sed -n 's/^Version: //p' | sort_by_distance "$version" | fetch_first source "${server%%=*}"
+		# Download only the headers, without the package's dependencies.
 		headers=postgresql-server-dev-$major
-		apt-cache "${options[@]}" madison "$headers" | awk '{ print $3 }' | nearest "$version" | take download "$headers"
+		apt-cache "${options[@]}" madison "$headers" | awk '{ print $3 }' | sort_by_distance "$version" | fetch_first download "$headers"
 		dpkg-deb -x postgresql-server-dev-*.deb dev
 	)
 	cp -r "$work"/postgresql-*/src/test/regress "$top/suite"
 	gcc -O2 -fPIC -shared -fwrapv -fno-strict-aliasing -I "$work/dev/usr/include/postgresql/$major/server" \
 		-o "$top/suite/regress.so" "$top/suite/regress.c"
-	cp "$library"/{autoinc,refint}.so "$top/suite" # of contrib, which the suite uses too
+	cp "$library"/{autoinc,refint}.so "$top/suite" # contrib modules that the suite also loads
 	rm -rf "$work"
 	echo "$server" >"$top/suite/version"
 }
 
-# run RUN TEST...: one run, which leaves its results in $top/results/RUN. The
-# servers read and write files there, as another user if this is root.
-run() {
+# run_suite RUN TEST... performs one run and leaves its results in $top/results/RUN. It works in a
+# world-readable temporary directory, because the servers read and write files there, as another
+# user if this script runs as root.
+run_suite() {
 	local name=$1 shared
 	shift
 	shared=$(mktemp -d)
@@ -116,24 +116,24 @@ run() {
 	case $name in
 	direct | proxy) ;;
 	alone | serial) with=(--max-connections=1) ;;
-	crowded) with=(--max-connections=1 --launcher="$PWD/scripts/regress.sh beside") proxy=(--set pool.size=4) ;;
+	crowded) with=(--max-connections=1 --launcher="$PWD/scripts/regress.sh run_with_load") proxy=(--set pool.size=4) ;;
 	*) die "do not know the run $name" ;;
 	esac
 	say "$name: $*"
 	bin/lsnproxy "${demo[@]}" --pg-bin "$bin" --set listen=127.0.0.1:0 --set http=127.0.0.1:0 "${proxy[@]}" -- \
-		"$PWD/scripts/regress.sh" inside "$name" "$regress" --bindir="$bin" --dlpath="$shared/suite" \
+		"$PWD/scripts/regress.sh" run_in_demo "$name" "$regress" --bindir="$bin" --dlpath="$shared/suite" \
 		--inputdir="$shared/suite" --outputdir="$shared/out" --no-locale "${with[@]}" "${which[@]}" >"$shared/out/log" ||
 		say "$name: not all passed, or it ended early"
 	mv "$shared/out" "$top/results/$name"
 	rm -rf "$shared"
 }
 
-# inside RUN COMMAND...: runs in the environment that the demo makes.
-inside() {
+# run_in_demo RUN COMMAND... runs pg_regress in the environment that lsnproxy demo provides.
+run_in_demo() {
 	local name=$1 login
 	shift
-	# postgres://postgres@HOST:PORT/postgres..., with :PASSWORD behind the superuser's name
-	# if he needs one. The suite is his, also where clients are somebody else.
+	# LSNPROXY_LEADER is postgres://postgres[:PASSWORD]@HOST:PORT/postgres... The suite needs the
+	# superuser, even when the demo's clients use another role.
 	login=${LSNPROXY_LEADER#*//} login=${login%%@*}
 	export PGUSER=${login%%:*}
 	[ "$login" = "$PGUSER" ] || export PGPASSWORD=${login#*:}
@@ -145,14 +145,14 @@ inside() {
 	esac
 	local status=0
 	"$@" || status=$?
-	# Into the log, behind what pg_regress has printed: what the proxy did.
+	# Append the proxy's metrics to the log, after the output of pg_regress.
 	curl -s "http://$LSNPROXY_HTTP/metrics" | grep '^lsnproxy_' || true
 	return "$status"
 }
 
-# beside PSQL ARG...: runs psql beside clients that log in just like it, and so
-# use the same server connections as fast as they can get them.
-beside() {
+# run_with_load PSQL ARG... runs psql while pgbench clients with the same role and database
+# compete for the same server connections.
+run_with_load() {
 	local pgbench others status=0 script
 	script=$(mktemp)
 	cat >"$script" <<-'END'
@@ -173,9 +173,9 @@ beside() {
 	exit "$status"
 }
 
-# outcomes RUN: "RUN TEST OUTCOME" for each test, from what pg_regress has printed.
-# A failure is known where a line | `TEST` | ... RUN ... | of docs/regress.md explains it.
-outcomes() {
+# list_outcomes RUN prints "RUN TEST OUTCOME" for each test in the output of pg_regress. A failure
+# counts as known if docs/regress.md has a table row | `TEST` | ... `RUN` ... |.
+list_outcomes() {
 	local run=$1 test outcome
 	sed -nE 's/^(test)? +([^ ]+) +\.\.\. (ok|FAILED|failed).*/\2 \3/p' "$top/results/$run/log" | while read -r test outcome; do
 		[ "$outcome" = ok ] || outcome=FAILED
@@ -186,10 +186,10 @@ outcomes() {
 	done
 }
 
-# report prints the table and fails on a difference that is not known.
-report() {
+# print_report prints the table of outcomes. It fails if there is an unexplained difference.
+print_report() {
 	local name
-	for name in "${runs[@]}"; do outcomes "$name"; done | awk -v runs="${runs[*]}" '
+	for name in "${runs[@]}"; do list_outcomes "$name"; done | awk -v runs="${runs[*]}" '
 		!($2 in seen) { seen[$2] = 1; order[++n] = $2 }
 		{ got[$1, $2] = $3 }
 		END {
@@ -223,7 +223,7 @@ compare_wal() {
 	local version server psql
 	psql=$(command -v psql)
 	[ $# -gt 0 ] || set -- 14 15 16 17 18 19
-	[ -n "${SUITE:-}" ] || fetch
+	[ -n "${SUITE:-}" ] || fetch_suite
 	suite_copy=$(mktemp -d)
 	trap 'rm -rf "$suite_copy"' EXIT
 	cp -r "${SUITE:-$top/suite}/." "$suite_copy"
@@ -237,7 +237,7 @@ compare_wal() {
 }
 
 case ${1:-} in
-inside | beside)
+run_in_demo | run_with_load)
 	"$@"
 	exit
 	;;
@@ -261,8 +261,8 @@ if [ "${1:-}" = --wal ]; then
 	exit
 fi
 
-fetch
+fetch_suite
 for name in "${runs[@]}"; do
-	run "$name" "$@"
+	run_suite "$name" "$@"
 done
-report
+print_report

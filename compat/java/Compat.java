@@ -14,7 +14,7 @@ public class Compat {
         Object run() throws Exception;
     }
 
-    /** Tries a feature and prints a line for it; what is seen must be the same on every run. */
+    /** Runs a feature test and prints its result line. The result must be the same on every run. */
     static void feature(String name, Attempt attempt) {
         String line;
         try {
@@ -56,7 +56,7 @@ public class Compat {
         }
     }
 
-    static String value(Connection c, String sql, Object... args) throws SQLException {
+    static String queryValue(Connection c, String sql, Object... args) throws SQLException {
         try (PreparedStatement s = c.prepareStatement(sql)) {
             for (int i = 0; i < args.length; i++) s.setObject(i + 1, args[i]);
             try (ResultSet r = s.executeQuery()) {
@@ -66,13 +66,13 @@ public class Compat {
         }
     }
 
-    static String table(Connection c, String of, String columns) throws SQLException {
+    static String createTable(Connection c, String of, String columns) throws SQLException {
         String t = name(of);
         run(c, "DROP TABLE IF EXISTS " + t, "CREATE TABLE " + t + " (" + columns + ")");
         return t;
     }
 
-    static String state(Attempt attempt) throws Exception {
+    static String sqlState(Attempt attempt) throws Exception {
         try {
             attempt.run();
             return "no error";
@@ -81,8 +81,8 @@ public class Compat {
         }
     }
 
-    static String state(Connection c, String... statements) throws Exception {
-        return state(() -> {
+    static String sqlState(Connection c, String... statements) throws Exception {
+        return sqlState(() -> {
             run(c, statements);
             return null;
         });
@@ -96,23 +96,23 @@ public class Compat {
                     s.setInt(1, i);
                     equal(s.executeUpdate(), 1);
                 }
-                equal(value(c, "SELECT n FROM " + t + " WHERE id = ?", 1), "" + i);
+                equal(queryValue(c, "SELECT n FROM " + t + " WHERE id = ?", 1), "" + i);
             }
             return "";
         }
     }
 
-    static Object connecting() throws Exception {
+    static Object testConnect() throws Exception {
         try (Connection c = connect()) {
             DatabaseMetaData m = c.getMetaData();
-            return value(c, "SELECT current_user || ' ' || current_database()") + " " + m.getDatabaseProductVersion()
-                + " " + c.isValid(5) + " " + state(() -> connect("database", "there_is_none"));
+            return queryValue(c, "SELECT current_user || ' ' || current_database()") + " " + m.getDatabaseProductVersion()
+                + " " + c.isValid(5) + " " + sqlState(() -> connect("database", "there_is_none"));
         }
     }
 
     static Object types() throws Exception {
         try (Connection c = connect()) {
-            String t = table(c, "types", "b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea, d date,"
+            String t = createTable(c, "types", "b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea, d date,"
                 + " z timestamptz, u uuid, a int4[], ta text[], nothing text");
             Object[] row = {
                 true, -32768, 2147483647, Long.MIN_VALUE, 0.1, new BigDecimal("12345678901234567890.123456789"),
@@ -121,7 +121,7 @@ public class Compat {
                 c.createArrayOf("int4", new Integer[] {1, -2, null}), c.createArrayOf("text", new String[] {"a", "b,c"}), null,
             };
             String marks = String.join(",", Collections.nCopies(row.length, "?"));
-            int rounds = 8; // past the threshold the server's own prepared statement and binary formats are used
+            int rounds = 8; // exceeds prepareThreshold, so the driver switches to named statements and binary formats
             try (PreparedStatement s = c.prepareStatement("INSERT INTO " + t + " VALUES (" + marks + ")")) {
                 for (int n = 0; n < rounds; n++) {
                     for (int i = 0; i < row.length; i++) s.setObject(i + 1, row[i]);
@@ -155,7 +155,7 @@ public class Compat {
 
     static Object prepared() throws Exception {
         try (Connection c = connect("preparedStatementCacheQueries", "3")) {
-            String t = table(c, "prepared", "id int, v text");
+            String t = createTable(c, "prepared", "id int, v text");
             try (PreparedStatement put = c.prepareStatement("INSERT INTO " + t + " VALUES (?, ?)");
                 PreparedStatement get = c.prepareStatement("SELECT v FROM " + t + " WHERE id = ?")) {
                 for (int i = 0; i < 20; i++) {
@@ -173,54 +173,54 @@ public class Compat {
             for (int i = 0; i < 10; i++) all.executeQuery().close();
             run(c, "ALTER TABLE " + t + " ADD more int");
             int columns = all.executeQuery().getMetaData().getColumnCount();
-            // In a transaction the driver cannot prepare it again.
+            // Inside a transaction the driver cannot transparently prepare the statement again.
             for (int i = 0; i < 10; i++) all.executeQuery().close();
             run(c, "ALTER TABLE " + t + " ADD yet_more int");
             c.setAutoCommit(false);
-            String changed = state(() -> all.executeQuery());
+            String changed = sqlState(() -> all.executeQuery());
             c.rollback();
             c.setAutoCommit(true);
-            // More statements than the driver keeps: it closes the oldest.
-            for (int i = 0; i < 60; i++) equal(value(c, "SELECT " + i % 6 + " + ?::int", i), "" + (i % 6 + i));
-            return columns + " " + changed + " " + value(c, "SELECT count(*) FROM " + t);
+            // Use more statements than the driver caches, so that it closes the oldest.
+            for (int i = 0; i < 60; i++) equal(queryValue(c, "SELECT " + i % 6 + " + ?::int", i), "" + (i % 6 + i));
+            return columns + " " + changed + " " + queryValue(c, "SELECT count(*) FROM " + t);
         }
     }
 
     static Object transaction() throws Exception {
         try (Connection c = connect(); Connection other = connect()) {
-            String t = table(c, "transaction", "id int primary key"), count = "SELECT count(*) FROM " + t;
+            String t = createTable(c, "transaction", "id int primary key"), count = "SELECT count(*) FROM " + t;
             c.setAutoCommit(false);
             run(c, "INSERT INTO " + t + " VALUES (1)");
-            equal(value(c, count) + value(other, count), "10");
+            equal(queryValue(c, count) + queryValue(other, count), "10");
             c.rollback();
-            equal(value(c, count), "0");
+            equal(queryValue(c, count), "0");
             run(c, "INSERT INTO " + t + " VALUES (1)");
             Savepoint s = c.setSavepoint("s");
-            String inner = state(c, "INSERT INTO " + t + " VALUES (1)");
+            String inner = sqlState(c, "INSERT INTO " + t + " VALUES (1)");
             c.rollback(s);
             c.commit();
-            equal(value(other, count), "1");
+            equal(queryValue(other, count), "1");
             c.setTransactionIsolation(Connection.TRANSACTION_SERIALIZABLE);
             c.setReadOnly(true);
-            equal(value(c, count) + value(c, "SHOW transaction_isolation"), "1serializable");
-            String refused = state(c, "INSERT INTO " + t + " VALUES (2)");
+            equal(queryValue(c, count) + queryValue(c, "SHOW transaction_isolation"), "1serializable");
+            String refused = sqlState(c, "INSERT INTO " + t + " VALUES (2)");
             c.rollback();
-            return inner + " " + refused + " " + value(other, count);
+            return inner + " " + refused + " " + queryValue(other, count);
         }
     }
 
     static Object error() throws Exception {
         try (Connection c = connect()) {
-            String t = table(c, "error", "id int primary key");
+            String t = createTable(c, "error", "id int primary key");
             List<String> states = new ArrayList<>();
             for (String sql : List.of("SELEC 1", "SELECT * FROM there_is_none", "SELECT 1/0", "SELECT 'x'::int",
                 "INSERT INTO " + t + " VALUES (1), (1)")) {
-                states.add(state(c, sql));
-                equal(value(c, "SELECT 'fine'"), "fine");
+                states.add(sqlState(c, sql));
+                equal(queryValue(c, "SELECT 'fine'"), "fine");
             }
             c.setAutoCommit(false);
-            states.add(state(c, "SELECT 1/0"));
-            states.add(state(c, "SELECT 1"));
+            states.add(sqlState(c, "SELECT 1/0"));
+            states.add(sqlState(c, "SELECT 1"));
             c.rollback();
             try (Statement s = c.createStatement()) {
                 s.execute("DO $$ BEGIN RAISE WARNING 'noticed'; END $$");
@@ -229,7 +229,7 @@ public class Compat {
         }
     }
 
-    /** Portals, some rows at a time. */
+    /** Fetches from a portal in batches of rows. */
     static Object cursor() throws Exception {
         try (Connection c = connect()) {
             c.setAutoCommit(false);
@@ -239,7 +239,7 @@ public class Compat {
                 try (ResultSet r = s.executeQuery("SELECT generate_series(1, 1000)")) {
                     while (r.next()) {
                         total += r.getInt(1);
-                        // Another statement between the portal's runs.
+                        // Run another statement while the portal is suspended.
                         if (r.getInt(1) % 100 == 0) beside.executeQuery("SELECT 1").close();
                     }
                 }
@@ -256,7 +256,7 @@ public class Compat {
 
     static Object copy() throws Exception {
         try (Connection c = connect()) {
-            String t = table(c, "copy", "id int, v text");
+            String t = createTable(c, "copy", "id int, v text");
             var copies = c.unwrap(PGConnection.class).getCopyAPI();
             var in = new StringBuilder();
             for (int i = 0; i < 1000; i++) in.append(i).append("\trow ").append(i).append('\n');
@@ -264,12 +264,12 @@ public class Compat {
             var out = new java.io.StringWriter();
             long back = copies.copyOut("COPY (SELECT * FROM " + t + " ORDER BY id) TO STDOUT", out);
             equal(out.toString(), in.toString());
-            String bad = state(() -> copies.copyIn("COPY " + t + " FROM STDIN", new java.io.StringReader("no number\tx\n")));
-            String missing = state(() -> copies.copyOut("COPY there_is_none TO STDOUT", new java.io.StringWriter()));
+            String bad = sqlState(() -> copies.copyIn("COPY " + t + " FROM STDIN", new java.io.StringReader("no number\tx\n")));
+            String missing = sqlState(() -> copies.copyOut("COPY there_is_none TO STDOUT", new java.io.StringWriter()));
             var begun = copies.copyIn("COPY " + t + " FROM STDIN");
             begun.writeToCopy("1\tx\n".getBytes(), 0, 4);
             begun.cancelCopy();
-            return sent + " " + back + " " + bad + " " + missing + " " + value(c, "SELECT count(*) FROM " + t);
+            return sent + " " + back + " " + bad + " " + missing + " " + queryValue(c, "SELECT count(*) FROM " + t);
         }
     }
 
@@ -280,16 +280,16 @@ public class Compat {
                 s.cancel();
                 return null;
             }, 300, TimeUnit.MILLISECONDS);
-            String cancelled = state(() -> s.executeQuery("SELECT pg_sleep(30)"));
+            String cancelled = sqlState(() -> s.executeQuery("SELECT pg_sleep(30)"));
             cancelling.get();
             timer.shutdown();
-            equal(value(c, "SELECT 'fine'"), "fine");
+            equal(queryValue(c, "SELECT 'fine'"), "fine");
             s.setQueryTimeout(1);
-            String timedOut = state(() -> s.executeQuery("SELECT pg_sleep(30)"));
+            String timedOut = sqlState(() -> s.executeQuery("SELECT pg_sleep(30)"));
             c.setAutoCommit(false);
-            String slow = state(c, "SET LOCAL statement_timeout = 50", "SELECT pg_sleep(30)");
+            String slow = sqlState(c, "SET LOCAL statement_timeout = 50", "SELECT pg_sleep(30)");
             c.rollback();
-            return cancelled + " " + timedOut + " " + slow + " " + value(c, "SELECT 'fine'");
+            return cancelled + " " + timedOut + " " + slow + " " + queryValue(c, "SELECT 'fine'");
         }
     }
 
@@ -306,24 +306,24 @@ public class Compat {
 
     static Object settings() throws Exception {
         try (Connection c = connect()) {
-            String t = table(c, "settings", "v text"), mine = name("application");
+            String t = createTable(c, "settings", "v text"), mine = name("application");
             c.setClientInfo("ApplicationName", mine);
             run(c, "SET TimeZone = 'Asia/Tokyo'");
             c.setSchema("pg_catalog");
             for (int i = 0; i < 20; i++) {
                 run(c, "INSERT INTO public." + t + " VALUES (current_setting('application_name'))");
-                equal(value(c, "SHOW application_name"), mine);
-                equal(value(c, "SELECT current_setting('TimeZone')"), "Asia/Tokyo");
+                equal(queryValue(c, "SHOW application_name"), mine);
+                equal(queryValue(c, "SELECT current_setting('TimeZone')"), "Asia/Tokyo");
                 equal(c.getSchema(), "pg_catalog");
             }
             equal(c.unwrap(PGConnection.class).getParameterStatus("TimeZone"), "Asia/Tokyo");
             run(c, "BEGIN", "SET LOCAL TimeZone = 'UTC'", "COMMIT", "BEGIN", "SET TimeZone = 'UTC'", "ROLLBACK");
-            equal(value(c, "SHOW TimeZone"), "Asia/Tokyo");
-            equal(value(c, "SELECT count(*) FROM public." + t + " WHERE v = ?", mine), "20");
+            equal(queryValue(c, "SHOW TimeZone"), "Asia/Tokyo");
+            equal(queryValue(c, "SELECT count(*) FROM public." + t + " WHERE v = ?", mine), "20");
             run(c, "RESET ALL");
         }
         try (Connection c = connect("options", "-c search_path=elsewhere", "readOnly", "true", "readOnlyMode", "always")) {
-            return value(c, "SHOW search_path") + " " + state(c, "CREATE TABLE public." + name("x") + " ()");
+            return queryValue(c, "SHOW search_path") + " " + sqlState(c, "CREATE TABLE public." + name("x") + " ()");
         }
     }
 
@@ -345,7 +345,7 @@ public class Compat {
 
     static Object batch() throws Exception {
         try (Connection c = connect("reWriteBatchedInserts", "false")) {
-            String t = table(c, "batch", "id int primary key");
+            String t = createTable(c, "batch", "id int primary key");
             try (PreparedStatement s = c.prepareStatement("INSERT INTO " + t + " VALUES (?)")) {
                 for (int n = 0; n < 10; n++) {
                     for (int i = 0; i < 50; i++) {
@@ -358,21 +358,21 @@ public class Compat {
                 s.addBatch();
                 s.setInt(1, 1);
                 s.addBatch();
-                String failed = state(() -> s.executeBatch());
+                String failed = sqlState(() -> s.executeBatch());
                 try (PreparedStatement keys = c.prepareStatement("INSERT INTO " + t + " VALUES (2000)", new String[] {"id"})) {
                     keys.executeUpdate();
                     ResultSet r = keys.getGeneratedKeys();
                     r.next();
-                    return failed + " " + r.getInt(1) + " " + value(c, "SELECT count(*) FROM " + t);
+                    return failed + " " + r.getInt(1) + " " + queryValue(c, "SELECT count(*) FROM " + t);
                 }
             }
         }
     }
 
-    /** The questions that tools ask of the catalogs. */
+    /** Runs the DatabaseMetaData catalog queries that database tools use. */
     static Object metadata() throws Exception {
         try (Connection c = connect()) {
-            String t = table(c, "metadata", "id int primary key, v varchar(10) not null default 'x'");
+            String t = createTable(c, "metadata", "id int primary key, v varchar(10) not null default 'x'");
             List<String> seen = new ArrayList<>();
             try (ResultSet r = c.getMetaData().getColumns(null, "public", t, "%")) {
                 while (r.next()) seen.add(r.getString("COLUMN_NAME") + " " + r.getString("TYPE_NAME") + " " + r.getInt("COLUMN_SIZE"));

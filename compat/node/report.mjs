@@ -1,13 +1,13 @@
-// How the programs for node say what works: one line for each feature,
-// "feature ok|FAIL|none detail".
+// Reporting for the Node.js test programs. They print one line per feature: "feature ok|FAIL|none
+// detail".
 import { isDeepStrictEqual, inspect } from 'node:util'
 
-// A name that no other program uses, nor another copy of this one.
+// Returns a name for a database object that is unique to this copy of this program.
 export const name = of => `${process.env.COMPAT_NAME ?? 'compat'}_${of}`
 
 export const sleep = ms => new Promise(resolve => setTimeout(resolve, ms))
 
-// Tries a feature; what attempt returns must be the same on every run.
+// Runs a feature test and prints its result line. attempt must return the same on every run.
 export async function feature(what, attempt) {
   let line
   try {

@@ -1,10 +1,10 @@
-// Runs pipelined reads and inserts with postgres.js while the proxy is replaced again and again, and
-// checks that every request gets its own row and that every insert is executed exactly once.
+// Runs pipelined reads and inserts with postgres.js during repeated take-overs, and checks that
+// every request gets its own row and that every insert is executed exactly once.
 //
 //   npm ci --prefix compat/node
 //   bin/lsnproxy demo --listen 127.0.0.1:0 --http 127.0.0.1:0 -- node compat/node/takeover.mjs bin/lsnproxy
 //
-// The arguments are the programs of the successive processes. The last one is repeated.
+// The arguments are the lsnproxy binaries to start, in order. The last one is used repeatedly.
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createServer } from 'node:net'

@@ -10,7 +10,7 @@ $| = 1;
 
 sub name { ($ENV{COMPAT_NAME} // 'compat') . "_$_[0]" }
 
-# Tries a feature and prints a line for it; what is seen must be the same on every run.
+# Runs a feature test and prints its result line. The result must be the same on every run.
 sub feature {
     my ($what, $attempt) = @_;
     my $line = eval { join ' ', $what, 'ok', grep { defined } $attempt->() } // "$what FAIL $@";
@@ -22,14 +22,14 @@ sub equal {
     die "$seen instead of $wanted" if $seen ne $wanted;
 }
 
-sub connection {
+sub open_connection {
     my %more = (RaiseError => 1, PrintError => 0, PrintWarn => 0, AutoCommit => 1, @_);
     DBI->connect('dbi:Pg:' . (delete $more{dsn} // ''), $ENV{PGUSER}, $ENV{PGPASSWORD} // '', \%more);
 }
 
-sub value { my ($c, $sql, @args) = @_; ($c->selectrow_array($sql, undef, @args))[0] }
+sub query_value { my ($c, $sql, @args) = @_; ($c->selectrow_array($sql, undef, @args))[0] }
 
-sub table {
+sub create_table {
     my ($c, $of, $columns) = @_;
     my $t = name($of);
     $c->do("DROP TABLE IF EXISTS $t");
@@ -40,23 +40,23 @@ sub table {
 sub state_of { my ($attempt) = @_; eval { $attempt->(); 1 } ? 'no error' : $DBI::state }
 
 feature reads => sub {
-    my ($c, $t) = (connection(), name('reads'));
+    my ($c, $t) = (open_connection(), name('reads'));
     for my $i (0 .. 49) {
         $c->do("UPDATE $t SET n = ? WHERE id = 1", undef, $i);
-        equal(value($c, "SELECT n FROM $t WHERE id = ?", 1), $i);
+        equal(query_value($c, "SELECT n FROM $t WHERE id = ?", 1), $i);
     }
     ();
 };
 
 feature connect => sub {
-    my $c = connection();
-    my $missing = state_of(sub { connection(dsn => 'dbname=there_is_none') });
-    (value($c, "SELECT current_user || ' ' || current_database()"), $c->{pg_server_version}, $c->ping, $missing);
+    my $c = open_connection();
+    my $missing = state_of(sub { open_connection(dsn => 'dbname=there_is_none') });
+    (query_value($c, "SELECT current_user || ' ' || current_database()"), $c->{pg_server_version}, $c->ping, $missing);
 };
 
 feature types => sub {
-    my $c = connection();
-    my $t = table($c, 'types', 'b bool, l int8, f float8, n numeric, t text, y bytea, z timestamp, a int[], ta text[], nothing text');
+    my $c = open_connection();
+    my $t = create_table($c, 'types', 'b bool, l int8, f float8, n numeric, t text, y bytea, z timestamp, a int[], ta text[], nothing text');
     my @row = (1, '-9223372036854775808', '0.1', '12345678901234567890.123456789', "żółć \"' \\ 日本", "\0\1\xff",
         '2024-02-29 13:14:15.678901', [1, -2, undef], ['a', 'b,c', 'd"'], undef);
     my $put = $c->prepare("INSERT INTO $t VALUES (?,?,?,?,?,?,?,?,?,?)");
@@ -70,8 +70,8 @@ feature types => sub {
 };
 
 feature prepared => sub {
-    my $c = connection();
-    my $t = table($c, 'prepared', 'id int, v text');
+    my $c = open_connection();
+    my $t = create_table($c, 'prepared', 'id int, v text');
     $c->{pg_switch_prepared} = 2;
     my $put = $c->prepare("INSERT INTO $t VALUES (?, ?)");
     my $get = $c->prepare("SELECT v FROM $t WHERE id = ?");
@@ -85,43 +85,43 @@ feature prepared => sub {
     my @before = $now->fetchrow_array;
     my @warnings;
     local $SIG{__WARN__} = sub { push @warnings, @_ };
-    undef $_ for $put, $get; # by DEALLOCATE, of which only warnings would tell
+    undef $_ for $put, $get; # sends DEALLOCATE; a failure would show only as a warning
     die @warnings if @warnings;
     $now->execute(8);
     my @after = $now->fetchrow_array;
     equal($after[0], name('v') . '8');
-    (scalar @before, value($c, "SELECT count(*) FROM $t"));
+    (scalar @before, query_value($c, "SELECT count(*) FROM $t"));
 };
 
 feature transaction => sub {
-    my ($c, $other) = (connection(AutoCommit => 0), connection());
-    my $t     = table($other, 'transaction', 'id int primary key');
+    my ($c, $other) = (open_connection(AutoCommit => 0), open_connection());
+    my $t     = create_table($other, 'transaction', 'id int primary key');
     my $count = "SELECT count(*) FROM $t";
     $c->do("INSERT INTO $t VALUES (1)");
-    equal(value($c, $count) . value($other, $count), '10');
+    equal(query_value($c, $count) . query_value($other, $count), '10');
     $c->rollback;
-    equal(value($c, $count), 0);
+    equal(query_value($c, $count), 0);
     $c->commit;
     $c->do("INSERT INTO $t VALUES (1)");
     $c->pg_savepoint('s');
     my $inner = state_of(sub { $c->do("INSERT INTO $t VALUES (1)") });
     $c->pg_rollback_to('s');
     $c->commit;
-    equal(value($other, $count), 1);
+    equal(query_value($other, $count), 1);
     $c->do('SET TRANSACTION ISOLATION LEVEL SERIALIZABLE READ ONLY');
-    equal(value($c, $count) . value($c, 'SHOW transaction_isolation'), '1serializable');
+    equal(query_value($c, $count) . query_value($c, 'SHOW transaction_isolation'), '1serializable');
     my $refused = state_of(sub { $c->do("INSERT INTO $t VALUES (2)") });
     $c->rollback;
-    ($inner, $refused, value($c, $count));
+    ($inner, $refused, query_value($c, $count));
 };
 
 feature error => sub {
-    my $c = connection();
-    my $t = table($c, 'error', 'id int primary key');
+    my $c = open_connection();
+    my $t = create_table($c, 'error', 'id int primary key');
     my @states;
     for my $sql ('SELEC 1', 'SELECT * FROM there_is_none', 'SELECT 1/0', "SELECT 'x'::int", "INSERT INTO $t VALUES (1), (1)") {
         push @states, state_of(sub { $c->do($sql) }), state_of(sub { $c->prepare($sql, { pg_prepare_now => 1 })->execute });
-        equal(value($c, "SELECT 'fine'"), 'fine');
+        equal(query_value($c, "SELECT 'fine'"), 'fine');
     }
     $c->begin_work;
     push @states, state_of(sub { $c->do('SELECT 1/0') }), state_of(sub { $c->do('SELECT 1') });
@@ -134,7 +134,7 @@ feature error => sub {
 };
 
 feature cursor => sub {
-    my $c = connection(AutoCommit => 0);
+    my $c = open_connection(AutoCommit => 0);
     $c->do('DECLARE c CURSOR FOR SELECT generate_series(1, 1000)');
     my $rows = 0;
     while ((my $n = @{$c->selectall_arrayref('FETCH 90 FROM c')}) > 0) { $rows += $n }
@@ -143,8 +143,8 @@ feature cursor => sub {
 };
 
 feature copy => sub {
-    my $c = connection();
-    my $t = table($c, 'copy', 'id int, v text');
+    my $c = open_connection();
+    my $t = create_table($c, 'copy', 'id int, v text');
     $c->do("COPY $t FROM STDIN");
     $c->pg_putcopydata("$_\trow $_\n") for 0 .. 999;
     $c->pg_putcopyend;
@@ -155,24 +155,24 @@ feature copy => sub {
     $c->do("COPY $t FROM STDIN");
     $c->pg_putcopydata("no number\tx\n");
     my $bad = state_of(sub { $c->pg_putcopyend });
-    (scalar @out, $bad, state_of(sub { $c->do('COPY there_is_none TO STDOUT') }), value($c, "SELECT count(*) FROM $t"));
+    (scalar @out, $bad, state_of(sub { $c->do('COPY there_is_none TO STDOUT') }), query_value($c, "SELECT count(*) FROM $t"));
 };
 
 feature cancel => sub {
-    my $c = connection();
+    my $c = open_connection();
     $c->do('SELECT pg_sleep(30)', { pg_async => PG_ASYNC });
     select undef, undef, undef, 0.3;
     my $cancelled = $c->pg_cancel ? 'cancelled' : 'too late';
-    equal(value($c, "SELECT 'fine'"), 'fine');
+    equal(query_value($c, "SELECT 'fine'"), 'fine');
     $c->begin_work;
     $c->do('SET LOCAL statement_timeout = 50');
     my $slow = state_of(sub { $c->do('SELECT pg_sleep(30)') });
     $c->rollback;
-    ($cancelled, $slow, value($c, "SELECT 'fine'"));
+    ($cancelled, $slow, query_value($c, "SELECT 'fine'"));
 };
 
 feature notify => sub {
-    my ($c, $other) = (connection(), connection());
+    my ($c, $other) = (open_connection(), open_connection());
     $c->do('LISTEN ' . name('channel'));
     $other->do('NOTIFY ' . name('channel') . ", 'hello'");
     my $n;
@@ -186,24 +186,24 @@ feature notify => sub {
 };
 
 feature settings => sub {
-    my $c = connection();
-    my ($t, $mine) = (table($c, 'settings', 'v text'), name('application'));
+    my $c = open_connection();
+    my ($t, $mine) = (create_table($c, 'settings', 'v text'), name('application'));
     $c->do("SET application_name = $mine");
     $c->do("SET TimeZone = 'Asia/Tokyo'");
     for (1 .. 20) {
         $c->do("INSERT INTO $t VALUES (current_setting('application_name'))");
-        equal(value($c, 'SHOW application_name'), $mine);
-        equal(value($c, 'SELECT current_setting(?)', 'TimeZone'), 'Asia/Tokyo');
+        equal(query_value($c, 'SHOW application_name'), $mine);
+        equal(query_value($c, 'SELECT current_setting(?)', 'TimeZone'), 'Asia/Tokyo');
     }
     $c->do($_) for 'BEGIN', "SET LOCAL TimeZone = 'UTC'", 'COMMIT', 'BEGIN', "SET TimeZone = 'UTC'", 'ROLLBACK';
-    equal(value($c, 'SHOW TimeZone'), 'Asia/Tokyo');
-    equal(value($c, "SELECT count(*) FROM $t WHERE v = ?", $mine), 20);
+    equal(query_value($c, 'SHOW TimeZone'), 'Asia/Tokyo');
+    equal(query_value($c, "SELECT count(*) FROM $t WHERE v = ?", $mine), 20);
     $c->do('RESET ALL');
-    value($c, "SELECT current_setting('TimeZone') <> 'Asia/Tokyo'");
+    query_value($c, "SELECT current_setting('TimeZone') <> 'Asia/Tokyo'");
 };
 
 feature largeobject => sub {
-    my $c   = connection(AutoCommit => 0);
+    my $c   = open_connection(AutoCommit => 0);
     my $oid = $c->pg_lo_creat($c->{pg_INV_READ} | $c->{pg_INV_WRITE});
     my $fd  = $c->pg_lo_open($oid, $c->{pg_INV_READ} | $c->{pg_INV_WRITE});
     $c->pg_lo_write($fd, 'large object', 12);
@@ -216,10 +216,10 @@ feature largeobject => sub {
 };
 
 feature batch => sub {
-    my $c = connection();
-    my $t = table($c, 'batch', 'id int primary key');
+    my $c = open_connection();
+    my $t = create_table($c, 'batch', 'id int primary key');
     my $s = $c->prepare("INSERT INTO $t VALUES (?)");
     my $done = $s->execute_array({ ArrayTupleStatus => \my @status }, [1 .. 50]);
     my $failed = state_of(sub { $c->do("INSERT INTO $t VALUES (100); INSERT INTO $t VALUES (1)") });
-    ($done, $failed, value($c, "SELECT count(*) FROM $t"));
+    ($done, $failed, query_value($c, "SELECT count(*) FROM $t"));
 };

@@ -1,17 +1,16 @@
-"""How the programs written in Python say what works: one line for each feature,
-"feature ok|FAIL|none detail"."""
+"""Reporting for the Python test programs: one line per feature, "feature ok|FAIL|none detail"."""
 
 import os
 import traceback
 
 
 def name(of):
-    """A name that no other program uses, nor another copy of this one."""
+    """Return a name for a database object that is unique to this copy of this program."""
     return os.environ.get("COMPAT_NAME", "compat") + "_" + of
 
 
 def feature(what, attempt):
-    """Tries a feature; what attempt returns must be the same on every run."""
+    """Run a feature test and print its result line. attempt must return the same on every run."""
     try:
         print(what, "ok", attempt(), flush=True)
     except Exception as e:

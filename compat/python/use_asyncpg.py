@@ -12,13 +12,13 @@ import asyncpg
 from report import equal, feature, name
 
 
-async def table(c, of, columns):
+async def create_table(c, of, columns):
     t = name(of)
     await c.execute(f"DROP TABLE IF EXISTS {t}; CREATE TABLE {t} ({columns})")
     return t
 
 
-async def state(awaitable):
+async def sql_state(awaitable):
     try:
         await awaitable
     except asyncpg.PostgresError as e:
@@ -39,11 +39,11 @@ async def reads(c):
 async def connect(c):
     who = await c.fetchval("SELECT current_user || ' ' || current_database()")
     version = ".".join(map(str, c.get_server_version()[:2]))
-    return who, version, c.get_settings().server_encoding, await state(asyncpg.connect(database="there_is_none"))
+    return who, version, c.get_settings().server_encoding, await sql_state(asyncpg.connect(database="there_is_none"))
 
 
 async def types(c):
-    t = await table(c, "types", """b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea, d date,
+    t = await create_table(c, "types", """b bool, s int2, i int4, l int8, f float8, n numeric, t text, y bytea, d date,
         z timestamptz, v interval, u uuid, j jsonb, a int[], ta text[], r int4range, nothing text""")
     row = (
         True, -32768, 2147483647, -9223372036854775808, 0.1, decimal.Decimal("12345678901234567890.123456789"),
@@ -55,14 +55,14 @@ async def types(c):
     await c.set_type_codec("jsonb", encoder=json.dumps, decoder=json.loads, schema="pg_catalog")
     await c.execute(f"INSERT INTO {t} VALUES ({','.join(f'${i + 1}' for i in range(len(row)))})", *row)
     equal(tuple(await c.fetchrow(f"SELECT * FROM {t}")), row)
-    # A type of our own has asyncpg look it up.
+    # A user-defined type makes asyncpg run its type introspection query.
     own = name("pair")
     await c.execute(f"DROP TYPE IF EXISTS {own}; CREATE TYPE {own} AS (a int, b text)")
     return len(row), tuple(await c.fetchval(f"SELECT $1::{own}", (1, "x")))
 
 
 async def prepared(c):
-    t = await table(c, "prepared", "id int, v text")
+    t = await create_table(c, "prepared", "id int, v text")
     put = await c.prepare(f"INSERT INTO {t} VALUES ($1, $2)")
     get = await c.prepare(f"SELECT v FROM {t} WHERE id = $1")
     for i in range(20):
@@ -71,13 +71,13 @@ async def prepared(c):
     every = await c.prepare(f"SELECT * FROM {t}")
     before = len(await every.fetchrow())
     await c.execute(f"ALTER TABLE {t} ADD more int")
-    changed = await state(every.fetchrow())
+    changed = await sql_state(every.fetchrow())
     return before, changed, len(await c.fetchrow(f"SELECT * FROM {t}")), [a.name for a in get.get_attributes()]
 
 
 async def transaction(c):
     other = await asyncpg.connect()
-    t = await table(c, "transaction", "id int primary key")
+    t = await create_table(c, "transaction", "id int primary key")
     count = f"SELECT count(*) FROM {t}"
     tr = c.transaction()
     await tr.start()
@@ -92,7 +92,7 @@ async def transaction(c):
             async with c.transaction():
                 await c.execute(f"INSERT INTO {t} VALUES (1)")
 
-        savepoint = await state(inner())
+        savepoint = await sql_state(inner())
     equal(await other.fetchval(count), 1)
 
     async def read_only():
@@ -100,23 +100,23 @@ async def transaction(c):
             equal((await c.fetchval(count), await c.fetchval("SHOW transaction_isolation")), (1, "serializable"))
             await c.execute(f"INSERT INTO {t} VALUES (2)")
 
-    refused = await state(read_only())
+    refused = await sql_state(read_only())
     await other.close()
     return savepoint, refused, c.is_in_transaction()
 
 
 async def error(c):
     notices = []
-    t = await table(c, "error", "id int primary key")
+    t = await create_table(c, "error", "id int primary key")
     c.add_log_listener(lambda _, message: notices.append(message.message))
     states = []
     for sql in ["SELEC 1", "SELECT * FROM there_is_none", "SELECT 1/0", "SELECT 'x'::int",
                 f"INSERT INTO {t} VALUES (1), (1)"]:
-        states += [await state(c.execute(sql)), await state(c.fetch(sql))]
+        states += [await sql_state(c.execute(sql)), await sql_state(c.fetch(sql))]
         equal(await c.fetchval("SELECT 'fine'"), "fine")
     tr = c.transaction()
     await tr.start()
-    states += [await state(c.fetch("SELECT 1/0")), await state(c.fetch("SELECT 1"))]
+    states += [await sql_state(c.fetch("SELECT 1/0")), await sql_state(c.fetch("SELECT 1"))]
     await tr.rollback()
     await c.execute("DO $$ BEGIN RAISE NOTICE 'noticed'; END $$")
     await asyncio.sleep(0)
@@ -133,24 +133,24 @@ async def cursor(c):
 
 
 async def copy(c):
-    t = await table(c, "copy", "id int, v text")
+    t = await create_table(c, "copy", "id int, v text")
     await c.copy_records_to_table(t, records=[(i, f"row {i}") for i in range(1000)])
     out = io.BytesIO()
     done = await c.copy_from_query(f"SELECT * FROM {t} WHERE id < $1 ORDER BY id", 500, output=out, format="csv")
     equal(out.getvalue().splitlines()[499], b"499,row 499")
-    bad = await state(c.copy_to_table(t, source=io.BytesIO(b"1\tx\nno number\tx\n")))
-    missing = await state(c.copy_from_table("there_is_none", output=io.BytesIO()))
+    bad = await sql_state(c.copy_to_table(t, source=io.BytesIO(b"1\tx\nno number\tx\n")))
+    missing = await sql_state(c.copy_from_table("there_is_none", output=io.BytesIO()))
 
     async def give_up():
         yield b"1\tx\n"
         raise ValueError("given up")
 
-    aborted = await state(c.copy_to_table(t, source=give_up()))
+    aborted = await sql_state(c.copy_to_table(t, source=give_up()))
     return done, bad, missing, aborted, await c.fetchval(f"SELECT count(*) FROM {t}")
 
 
 async def cancel(c):
-    timed_out = await state(c.fetch("SELECT pg_sleep(30)", timeout=0.3))
+    timed_out = await sql_state(c.fetch("SELECT pg_sleep(30)", timeout=0.3))
     equal(await c.fetchval("SELECT 'fine'"), "fine")
     task = asyncio.ensure_future(c.fetch("SELECT pg_sleep(30)"))
     await asyncio.sleep(0.3)
@@ -159,7 +159,7 @@ async def cancel(c):
     tr = c.transaction()
     await tr.start()
     await c.execute("SET LOCAL statement_timeout = 50")
-    slow = await state(c.fetch("SELECT pg_sleep(30)"))
+    slow = await sql_state(c.fetch("SELECT pg_sleep(30)"))
     await tr.rollback()
     return timed_out, task.cancelled(), slow, await c.fetchval("SELECT 'fine'")
 
@@ -177,7 +177,7 @@ async def notify(c):
 
 
 async def settings(c):
-    t, mine = await table(c, "settings", "v text"), name("application")
+    t, mine = await create_table(c, "settings", "v text"), name("application")
     await c.execute(f"SET application_name = {mine}; SET TimeZone = 'Asia/Tokyo'")
     for _ in range(20):
         await c.execute(f"INSERT INTO {t} VALUES (current_setting('application_name'))")
@@ -199,7 +199,7 @@ async def settings(c):
 
 
 async def largeobject(c):
-    """asyncpg has nothing for them: by the server's functions."""
+    """asyncpg has no large object API, so this calls the server's functions."""
     async with c.transaction():
         oid = await c.fetchval("SELECT lo_create(0)")
         fd = await c.fetchval("SELECT lo_open($1, 393216)", oid)
@@ -211,14 +211,14 @@ async def largeobject(c):
 
 
 async def batch(c):
-    t = await table(c, "batch", "id int primary key")
+    t = await create_table(c, "batch", "id int primary key")
     await c.executemany(f"INSERT INTO {t} VALUES ($1)", [(i,) for i in range(50)])
-    failed = await state(c.executemany(f"INSERT INTO {t} VALUES ($1)", [(100,), (1,), (101,)]))
+    failed = await sql_state(c.executemany(f"INSERT INTO {t} VALUES ($1)", [(100,), (1,), (101,)]))
     return failed, await c.fetchval(f"SELECT count(*) FROM {t}")
 
 
 async def pool(_):
-    """asyncpg's own pool resets every connection that comes back."""
+    """asyncpg's pool resets each connection when it is released."""
     async with asyncpg.create_pool(min_size=1, max_size=4) as connections:
 
         async def one(i):

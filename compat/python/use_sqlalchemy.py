@@ -33,14 +33,14 @@ class Book(Base):
     author = relationship(Author, back_populates="books")
 
 
-def table(of, *columns):
+def create_table(of, *columns):
     t = sa.Table(name(of), sa.MetaData(), *columns)
     t.drop(engine, checkfirst=True)
     t.create(engine)
     return t
 
 
-def state(attempt, *args):
+def sql_state(attempt, *args):
     try:
         attempt(*args)
     except sa.exc.DBAPIError as e:
@@ -64,11 +64,11 @@ def connect():
     with engine.connect() as c:
         who = c.scalar(sa.text("SELECT current_user || ' ' || current_database()"))
     missing = sa.create_engine("postgresql+psycopg2:///there_is_none")
-    return who, engine.dialect.server_version_info, engine.dialect.default_schema_name, state(missing.connect)
+    return who, engine.dialect.server_version_info, engine.dialect.default_schema_name, sql_state(missing.connect)
 
 
 def types():
-    t = table("types", sa.Column("b", sa.Boolean), sa.Column("l", sa.BigInteger), sa.Column("f", sa.Float),
+    t = create_table("types", sa.Column("b", sa.Boolean), sa.Column("l", sa.BigInteger), sa.Column("f", sa.Float),
               sa.Column("n", sa.Numeric), sa.Column("t", sa.Text), sa.Column("y", sa.LargeBinary),
               sa.Column("d", sa.Date), sa.Column("z", sa.DateTime(timezone=True)), sa.Column("v", sa.Interval),
               sa.Column("u", pg.UUID(as_uuid=True)), sa.Column("j", pg.JSONB), sa.Column("a", pg.ARRAY(sa.Integer)),
@@ -89,7 +89,7 @@ def types():
 
 
 def transaction():
-    t = table("transaction", sa.Column("id", sa.Integer, primary_key=True))
+    t = create_table("transaction", sa.Column("id", sa.Integer, primary_key=True))
     with engine.connect() as c, engine.connect() as other:
         outer = c.begin()
         c.execute(t.insert().values(id=1))
@@ -103,25 +103,25 @@ def transaction():
             with c.begin_nested():
                 c.execute(t.insert().values(id=1))
 
-        savepoint = state(inner)
+        savepoint = sql_state(inner)
     serializable = engine.execution_options(isolation_level="SERIALIZABLE", postgresql_readonly=True)
     with serializable.connect() as c:
         equal((count(c, t), c.scalar(sa.text("SHOW transaction_isolation"))), (1, "serializable"))
-        refused = state(c.execute, t.insert().values(id=2))
+        refused = sql_state(c.execute, t.insert().values(id=2))
     with engine.connect() as c:
         return savepoint, refused, count(c, t), c.scalar(sa.text("SHOW transaction_isolation"))
 
 
 def error():
-    t = table("error", sa.Column("id", sa.Integer, primary_key=True))
+    t = create_table("error", sa.Column("id", sa.Integer, primary_key=True))
     states = []
     with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as c:
         for sql in ["SELEC 1", "SELECT * FROM there_is_none", "SELECT 1/0", "SELECT 'x'::int",
                     f"INSERT INTO {t.name} VALUES (1), (1)"]:
-            states.append(state(c.execute, sa.text(sql)))
+            states.append(sql_state(c.execute, sa.text(sql)))
             equal(c.scalar(sa.text("SELECT 'fine'")), "fine")
     with engine.connect() as c:
-        states += [state(c.execute, sa.text("SELECT 1/0")), state(c.execute, sa.text("SELECT 1"))]
+        states += [sql_state(c.execute, sa.text("SELECT 1/0")), sql_state(c.execute, sa.text("SELECT 1"))]
         c.rollback()
         return states, c.scalar(sa.text("SELECT 'fine'"))
 
@@ -144,7 +144,7 @@ def settings():
 
 
 def batch():
-    t = table("batch", sa.Column("id", sa.Integer, primary_key=True), sa.Column("v", sa.Text))
+    t = create_table("batch", sa.Column("id", sa.Integer, primary_key=True), sa.Column("v", sa.Text))
     with engine.begin() as c:
         c.execute(t.insert(), [{"id": i, "v": f"row {i}"} for i in range(50)])
     upsert = pg.insert(t).values(id=1, v="again")
@@ -164,7 +164,7 @@ def orm():
         lem = s.query(Author).filter_by(name="Lem").with_for_update().one()
         titles = sorted(b.title for b in lem.books)
         s.add(Author(name="Lem"))
-        double = state(s.commit)
+        double = sql_state(s.commit)
         s.rollback()
         s.delete(s.get(Author, lem.id))
         s.commit()

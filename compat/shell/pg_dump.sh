@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The compatibility program for pg_dump and pg_restore. Both speak to the database
-# that the proxy is in front of; what is restored goes to another one.
+# The compatibility program for pg_dump and pg_restore. Both connect to the endpoint under test,
+# and dumps are restored into a separate database.
 . "$(dirname "$0")/report.sh"
 
 n=$(name "")
@@ -28,7 +28,7 @@ fill() {
 
 dump() { pg_dump -n "${n}schema" "$@"; }
 
-# contents DATABASE: a digest of all that was dumped.
+# contents DATABASE prints a digest of the dumped objects in that database.
 contents() {
 	psql -d "$1" <<-SQL
 		SET search_path = ${n}schema; SET TimeZone = 'UTC';
@@ -39,9 +39,9 @@ contents() {
 	SQL
 }
 
-# restored COMMAND...: the command fills an empty database of ours, which then
-# holds what the dumped one does.
-restored() {
+# check_restore COMMAND... runs a command that restores into an empty database, and checks that
+# the result matches the dumped database.
+check_restore() {
 	psql -c "DROP DATABASE IF EXISTS $copied" 2>/dev/null
 	psql -c "CREATE DATABASE $copied"
 	"$@"
@@ -54,32 +54,32 @@ restored() {
 
 plain() {
 	dump --serializable-deferrable >"$files/plain"
-	restored psql -d "$copied" -o "$files/output" -f "$files/plain"
+	check_restore psql -d "$copied" -o "$files/output" -f "$files/plain"
 }
 
 inserts() {
 	dump --inserts --rows-per-insert=100 >"$files/inserts"
-	restored psql -d "$copied" -o "$files/output" -f "$files/inserts"
+	check_restore psql -d "$copied" -o "$files/output" -f "$files/inserts"
 }
 
 custom() {
 	dump -Fc >"$files/custom"
-	restored pg_restore --exit-on-error -d "$copied" "$files/custom"
+	check_restore pg_restore --exit-on-error -d "$copied" "$files/custom"
 }
 
 one_transaction() {
 	dump -Fc >"$files/custom"
-	restored pg_restore -1 -d "$copied" "$files/custom"
+	check_restore pg_restore -1 -d "$copied" "$files/custom"
 }
 
-# Two connections besides the first, which share its snapshot.
+# A parallel dump opens two more connections, which share the first connection's snapshot.
 parallel() {
 	rm -rf "$files/parallel"
 	dump -Fd -j 2 -f "$files/parallel"
-	restored pg_restore --exit-on-error -j 2 -d "$copied" "$files/parallel"
+	check_restore pg_restore --exit-on-error -j 2 -d "$copied" "$files/parallel"
 }
 
-# A snapshot that another session has exported, older than the last write.
+# Dumps with a snapshot that another session exported before the last write.
 snapshot() {
 	local id count
 	coproc holder { command psql -XqAt; }
@@ -94,7 +94,7 @@ snapshot() {
 	echo "$count"
 }
 
-# Roles and tablespaces, of the whole cluster. Passwords are for superusers only.
+# Dumps the cluster's roles and tablespaces, without passwords, which only superusers can read.
 globals() { pg_dumpall --globals-only --no-role-passwords | grep -c '^CREATE ROLE postgres;'; }
 
 fill

@@ -8,8 +8,8 @@ files=$(mktemp -d)
 trap 'rm -rf "$files"' EXIT
 psql() { command psql -XqAt -v ON_ERROR_STOP=1 "$@"; }
 
-# Tables of our own: pgbench's have fixed names. Each transaction sees what it has
-# written, and afterwards, on whichever server, what it has committed.
+# pgbench's built-in tables have fixed names, so the scripts use their own. Each transaction must
+# see its own writes, and later reads must see them on whichever server they run.
 cat >"$files/write" <<-SQL
 	\set id random(1, 1000)
 	\set d random(-5000, 5000)
@@ -36,8 +36,8 @@ cat >"$files/read" <<-SQL
 	SELECT balance FROM ${n}accounts WHERE id = :id;
 SQL
 
-# bench ARGS...: how many transactions were run, and how many failed.
-bench() {
+# run_pgbench ARGS... prints the number of processed and of failed transactions.
+run_pgbench() {
 	pgbench -n -c 4 -j 2 "$@" 2>"$files/errors" | sed -n 's/^number of transactions actually processed: //p; s/^number of failed transactions: //p'
 	if grep -iE 'error|fatal|aborted' "$files/errors"; then return 1; fi
 }
@@ -57,13 +57,13 @@ reset() {
 
 reads() {
 	sed "s/accounts/reads/; s/balance/n/; s/WHERE.*/WHERE id = 1;/" "$files/read" >"$files/reads"
-	bench -t 50 -f "$files/reads"
+	run_pgbench -t 50 -f "$files/reads"
 }
 
-mode() { # simple, extended or prepared
+mode() { # $1 is the protocol: simple, extended or prepared
 	reset
-	bench -M "$1" -t 50 -f "$files/write@3" -f "$files/read@1"
-	# What reads have seen is in the division by zero that there was not.
+	run_pgbench -M "$1" -t 50 -f "$files/write@3" -f "$files/read@1"
+	# A stale read would already have failed the run with a division by zero.
 	psql -c "SELECT (SELECT sum(balance) FROM ${n}accounts) = (SELECT sum(d) FROM ${n}history)"
 }
 simple() { mode simple; }
@@ -72,23 +72,23 @@ prepared() { mode prepared; }
 
 pipeline() {
 	reset
-	bench -M extended -t 50 -f "$files/pipeline"
+	run_pgbench -M extended -t 50 -f "$files/pipeline"
 	consistent
-	bench -M prepared -t 50 -f "$files/pipeline"
+	run_pgbench -M prepared -t 50 -f "$files/pipeline"
 	consistent
 }
 
-# A connection for each transaction.
+# Opens a new connection for each transaction.
 connect() {
 	reset
-	bench -C -t 10 -f "$files/write"
+	run_pgbench -C -t 10 -f "$files/write"
 	consistent
 }
 
-# Retries of transactions that could not be serialized.
+# Retries transactions after serialization failures.
 serializable() {
 	reset
-	PGOPTIONS='-c default_transaction_isolation=serializable' bench --max-tries=100 -t 20 -f "$files/write" -M prepared
+	PGOPTIONS='-c default_transaction_isolation=serializable' run_pgbench --max-tries=100 -t 20 -f "$files/write" -M prepared
 	consistent | cut -d'|' -f1 # a retry runs the whole script again
 }
 

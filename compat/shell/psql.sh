@@ -7,26 +7,26 @@ n=$(name "")
 files=$(mktemp -d)
 trap 'rm -rf "$files"' EXIT
 psql() { command psql -XqAt "$@"; }
-# fresh SQL: what is not there need not be dropped, and is not worth a notice.
-fresh() { psql -c "$1" 2>/dev/null; }
-strict() { psql -v ON_ERROR_STOP=1 "$@"; }
+# run_quietly SQL hides the notices of DROP ... IF EXISTS.
+run_quietly() { psql -c "$1" 2>/dev/null; }
+psql_strict() { psql -v ON_ERROR_STOP=1 "$@"; }
 
 reads() {
 	for i in {1..50}; do
 		echo "UPDATE ${n}reads SET n = $i WHERE id = 1;"
 		echo "SELECT 'stale at $i' FROM ${n}reads WHERE id = 1 AND n <> $i;"
-	done | strict
+	done | psql_strict
 }
 
 connect() {
-	strict -c "SELECT current_user, current_database(), current_setting('server_version_num')" -c '\echo :DBNAME :USER :ENCODING'
-	strict -c '\conninfo' | sed 's/(address.*//; s/on host.*//; s/, cipher.*//' # which has the two agree on another
+	psql_strict -c "SELECT current_user, current_database(), current_setting('server_version_num')" -c '\echo :DBNAME :USER :ENCODING'
+	psql_strict -c '\conninfo' | sed 's/(address.*//; s/on host.*//; s/, cipher.*//' # removes the parts that differ between endpoints
 	psql -d there_is_none -c 'SELECT 1' 2>&1 | sed 's/.*FATAL/FATAL/' || true
 }
 
 types() {
-	fresh "DROP TABLE IF EXISTS ${n}types"
-	strict <<-SQL
+	run_quietly "DROP TABLE IF EXISTS ${n}types"
+	psql_strict <<-SQL
 		CREATE TABLE ${n}types (b bool, l int8, f float8, n numeric, t text, y bytea, z timestamptz, j jsonb, a int[], nothing text);
 		SET TimeZone = 'UTC';
 		INSERT INTO ${n}types VALUES (true, -9223372036854775808, 0.1, 12345678901234567890.123456789, E'żółć "'' \\\\ 日本',
@@ -49,7 +49,7 @@ prepared() {
 }
 
 transaction() {
-	fresh "DROP TABLE IF EXISTS ${n}transaction"
+	run_quietly "DROP TABLE IF EXISTS ${n}transaction"
 	psql <<-SQL 2>&1
 		\set VERBOSITY sqlstate
 		CREATE TABLE ${n}transaction (id int PRIMARY KEY);
@@ -72,7 +72,7 @@ transaction() {
 }
 
 error() {
-	fresh "DROP TABLE IF EXISTS ${n}error"
+	run_quietly "DROP TABLE IF EXISTS ${n}error"
 	psql <<-SQL 2>&1
 		CREATE TABLE ${n}error (id int PRIMARY KEY);
 		\set VERBOSITY sqlstate
@@ -87,8 +87,8 @@ error() {
 }
 
 cursor() {
-	strict -c '\set FETCH_COUNT 90' -c 'SELECT generate_series(1, 1000)' | wc -l
-	strict <<-SQL
+	psql_strict -c '\set FETCH_COUNT 90' -c 'SELECT generate_series(1, 1000)' | wc -l
+	psql_strict <<-SQL
 		BEGIN; DECLARE c SCROLL CURSOR FOR SELECT generate_series(1, 100); DECLARE h CURSOR WITH HOLD FOR SELECT 'held';
 		FETCH 2 FROM c; FETCH BACKWARD FROM c; MOVE 50 IN c; FETCH c; COMMIT;
 		FETCH h; CLOSE h;
@@ -96,9 +96,9 @@ cursor() {
 }
 
 copy() {
-	fresh "DROP TABLE IF EXISTS ${n}copy"
+	run_quietly "DROP TABLE IF EXISTS ${n}copy"
 	seq 1000 | sed 's/.*/&\trow &/' >"$files/in"
-	strict <<-SQL
+	psql_strict <<-SQL
 		CREATE TABLE ${n}copy (id int, v text);
 		\copy ${n}copy from '$files/in'
 		\copy (SELECT * FROM ${n}copy ORDER BY id) to '$files/out'
@@ -119,28 +119,28 @@ copy() {
 }
 
 cancel() {
-	# What Ctrl-C does, when the statement runs for sure.
+	# Send SIGINT, as Ctrl-C does, late enough that the statement is running.
 	timeout --foreground -s INT 5 psql -XqAt -c 'SELECT pg_sleep(30)' 2>&1 || true
 	psql -v VERBOSITY=sqlstate -c 'BEGIN' -c 'SET LOCAL statement_timeout = 50' -c 'SELECT pg_sleep(30)' -c 'ROLLBACK' -c "SELECT 'fine'" 2>&1
 }
 
 notify() {
-	# psql looks for notifications behind each statement.
+	# psql checks for notifications after each statement.
 	{
 		echo "LISTEN ${n}channel;"
 		echo '\! touch '"$files/listening"
 		for _ in {1..100}; do echo '\! [ -e '"$files/notified"' ] || sleep 0.1'; done
 		echo "SELECT 'listened'; NOTIFY ${n}channel, 'own'; UNLISTEN *;"
-	} | strict >"$files/heard" &
+	} | psql_strict >"$files/heard" &
 	until [ -e "$files/listening" ]; do sleep 0.05; done
-	strict -c "NOTIFY ${n}channel, 'hello'"
+	psql_strict -c "NOTIFY ${n}channel, 'hello'"
 	touch "$files/notified"
 	wait
 	sed "s/with PID.*//; s/${n}//" "$files/heard"
 }
 
 settings() {
-	strict <<-SQL
+	psql_strict <<-SQL
 		SET application_name = ${n}psql; SET TimeZone = 'Asia/Tokyo'; SELECT set_config('search_path', 'elsewhere', false);
 		$(for _ in {1..20}; do echo "SELECT 'lost' WHERE current_setting('application_name') <> '${n}psql' OR current_setting('TimeZone') <> 'Asia/Tokyo';"; done)
 		BEGIN; SET LOCAL TimeZone = 'UTC'; SHOW TimeZone; COMMIT; SHOW TimeZone;
@@ -149,13 +149,13 @@ settings() {
 		SHOW client_encoding;
 		RESET ALL; SHOW search_path; SHOW application_name;
 	SQL
-	PGOPTIONS='-c search_path=mine -c work_mem=5MB' strict -c 'SET work_mem = 100' -c 'RESET work_mem' -c 'SHOW work_mem' -c 'SHOW search_path'
-	PGTZ=Asia/Tokyo PGDATESTYLE=German PGCLIENTENCODING=LATIN1 strict -c 'SHOW TimeZone' -c 'SHOW DateStyle' -c 'SHOW client_encoding'
+	PGOPTIONS='-c search_path=mine -c work_mem=5MB' psql_strict -c 'SET work_mem = 100' -c 'RESET work_mem' -c 'SHOW work_mem' -c 'SHOW search_path'
+	PGTZ=Asia/Tokyo PGDATESTYLE=German PGCLIENTENCODING=LATIN1 psql_strict -c 'SHOW TimeZone' -c 'SHOW DateStyle' -c 'SHOW client_encoding'
 }
 
 largeobject() {
 	printf 'large object' >"$files/object"
-	strict <<-SQL | sed 's/lo_unlink.*/unlinked/'
+	psql_strict <<-SQL | sed 's/lo_unlink.*/unlinked/'
 		\lo_import '$files/object' 'a comment'
 		\set oid :LASTOID
 		SELECT convert_from(lo_get(:oid, 6, 6), 'UTF8');
@@ -166,7 +166,7 @@ largeobject() {
 }
 
 batch() {
-	fresh "DROP TABLE IF EXISTS ${n}batch"
+	run_quietly "DROP TABLE IF EXISTS ${n}batch"
 	psql -v VERBOSITY=sqlstate 2>&1 <<-SQL
 		CREATE TABLE ${n}batch (id int PRIMARY KEY);
 		INSERT INTO ${n}batch VALUES (1)\; INSERT INTO ${n}batch VALUES (1)\; INSERT INTO ${n}batch VALUES (2);
@@ -174,13 +174,13 @@ batch() {
 		INSERT INTO ${n}batch VALUES (3)\; COMMIT\; INSERT INTO ${n}batch VALUES (3);
 		SELECT 1\; SELECT 2, 3\; SELECT count(*) FROM ${n}batch;
 	SQL
-	strict -1 -c "INSERT INTO ${n}batch VALUES (10)" -c "INSERT INTO ${n}batch VALUES (11)"
-	strict -c "SELECT count(*) FROM ${n}batch"
+	psql_strict -1 -c "INSERT INTO ${n}batch VALUES (10)" -c "INSERT INTO ${n}batch VALUES (11)"
+	psql_strict -c "SELECT count(*) FROM ${n}batch"
 }
 
 describe() {
-	fresh "DROP VIEW IF EXISTS ${n}view; DROP TABLE IF EXISTS ${n}child, ${n}parent"
-	strict <<-SQL | sed "s/${n}/N_/g"
+	run_quietly "DROP VIEW IF EXISTS ${n}view; DROP TABLE IF EXISTS ${n}child, ${n}parent"
+	psql_strict <<-SQL | sed "s/${n}/N_/g"
 		CREATE TABLE ${n}parent (id serial PRIMARY KEY, v varchar(10) NOT NULL DEFAULT 'x' CHECK (v <> ''));
 		CREATE TABLE ${n}child (id int REFERENCES ${n}parent, p point) PARTITION BY RANGE (id);
 		CREATE VIEW ${n}view AS SELECT v FROM ${n}parent;
@@ -198,16 +198,16 @@ describe() {
 }
 
 watch() {
-	fresh "DROP SEQUENCE IF EXISTS ${n}looks"
-	# Ends at the first error, which the third look makes.
-	strict -v VERBOSITY=sqlstate <<-SQL 2>&1 | sed '/^[A-Z][a-z][a-z] .* (every/d' || true
+	run_quietly "DROP SEQUENCE IF EXISTS ${n}looks"
+	# \watch stops at the first error, which the third iteration causes.
+	psql_strict -v VERBOSITY=sqlstate <<-SQL 2>&1 | sed '/^[A-Z][a-z][a-z] .* (every/d' || true
 		CREATE SEQUENCE ${n}looks;
 		SELECT 1 / (3 - nextval('${n}looks')) \watch 0.1
 	SQL
 }
 
 variables() {
-	strict <<-'SQL'
+	psql_strict <<-'SQL'
 		SELECT 1 AS one, 'two' AS two \gset
 		\echo :one :two
 		\if :one

@@ -1,14 +1,14 @@
 # shellcheck shell=bash
-# How the programs in shell say what works: one line for each feature,
-# "feature ok|FAIL|none detail".
+# Reporting for the shell test programs. They print one line per feature: "feature ok|FAIL|none
+# detail".
 
 one_line() { tr -s '[:space:]' ' ' | sed 's/ $//'; }
 
-# feature NAME FUNCTION: what FUNCTION prints must be the same on every run.
+# feature NAME FUNCTION runs a feature test. FUNCTION must print the same on every run.
 feature() {
 	local out status
-	# In a shell of its own, where the first command that fails ends it; not in a
-	# condition, where bash would go on.
+	# Run the test in a subshell that exits at the first failing command. This must not be part of a
+	# condition, because bash ignores set -e there.
 	out=$(set -euo pipefail; "$2" 2>&1)
 	status=$?
 	if [ $status -eq 0 ]; then
@@ -18,5 +18,5 @@ feature() {
 	fi
 }
 
-# name OF: one that no other program uses, nor another copy of this one.
+# name SUFFIX prints an object name that is unique to this copy of this program.
 name() { echo "${COMPAT_NAME:-compat}_$1"; }

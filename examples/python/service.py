@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""The service of examples/go, in Python: the same notes, the same token.
+"""The Python version of examples/go. Both services share the notes and accept the same tokens.
 
 Needs psycopg2 (Debian: python3-psycopg2) and nothing else.
 """
@@ -15,10 +15,10 @@ import psycopg2
 import psycopg2.pool
 
 HEADER = "Lsnproxy-Token"  # for services and scripts
-COOKIE = "lsnproxy_token"  # for browsers, which bring it back by themselves
-FORGET = {"Set-Cookie": f"{COOKIE}=; Path=/; Max-Age=0"}
+COOKIE = "lsnproxy_token"  # for browsers, which send it back automatically
+DELETE_COOKIE = {"Set-Cookie": f"{COOKIE}=; Path=/; Max-Age=0"}
 
-# A token comes from outside and goes into a statement, so it has to look like one.
+# The token is untrusted input that is inserted into SQL text, so it must be validated.
 TOKEN = re.compile(r"[0-9]{1,20}:[0-9]{1,10}:[0-9A-F]{1,8}/[0-9A-F]{1,8}")
 
 
@@ -26,50 +26,50 @@ class Service(http.server.BaseHTTPRequestHandler):
     pool = None
 
     def do_POST(self):
-        """Write a note and give the client the token that covers it."""
+        """Insert a note and return the write's token in a header and a cookie."""
         text = self.rfile.read(min(int(self.headers.get("Content-Length", 0)), 1000)).decode()
-        with self.database() as conn:
+        with self.connection() as conn:
             with conn.cursor() as cursor:
                 cursor.execute("INSERT INTO notes(text) VALUES (%s)", (text,))
-            # The proxy has sent it ahead of the answer: it costs nothing to look.
+            # The proxy has already sent the token, so reading it needs no round trip.
             token = conn.get_parameter_status("lsnproxy.token")
         headers = {}
         if token:
             headers = {HEADER: token, "Set-Cookie": f"{COOKIE}={token}; Path=/; HttpOnly; SameSite=Lax"}
-        self.answer(201, b"", headers)
+        self.respond(201, b"", headers)
 
     def do_GET(self):
-        """Read the notes, and see at least what the client's token stands for."""
+        """Return all notes, including every write that the client's token covers."""
         token = self.token()
         if token and not TOKEN.fullmatch(token):
-            return self.answer(400, b"this is no token\n", FORGET)
+            return self.respond(400, b"this is no token\n", DELETE_COOKIE)
         hint = f"/* lsnproxy: token={token} */ " if token else ""
         try:
-            with self.database() as conn, conn.cursor() as cursor:
+            with self.connection() as conn, conn.cursor() as cursor:
                 cursor.execute(hint + "SELECT text FROM notes ORDER BY id")
                 notes = [row[0] for row in cursor]
         except psycopg2.Error as e:
-            # 22023: the token is of another database, or of a time to come.
-            # LS001, LS003: what it stands for was lost in a failover, or may have been.
-            # Either way it will never do again, so a browser is told to forget it.
+            # 22023: the token belongs to another cluster or lies in the future. LS001, LS003: the token's
+            # write was lost, or may have been lost, in a failover. Such a token will never be accepted, so
+            # the cookie is deleted.
             status = {"22023": 400, "LS001": 409, "LS003": 409}.get(e.pgcode, 500)
-            return self.answer(status, str(e).encode(), FORGET if status != 500 else None)
-        self.answer(200, json.dumps(notes).encode() + b"\n", {"Content-Type": "application/json"})
+            return self.respond(status, str(e).encode(), DELETE_COOKIE if status != 500 else None)
+        self.respond(200, json.dumps(notes).encode() + b"\n", {"Content-Type": "application/json"})
 
     def token(self):
         cookies = http.cookies.SimpleCookie(self.headers.get("Cookie", ""))
         return self.headers.get(HEADER) or (cookies[COOKIE].value if COOKIE in cookies else "")
 
     @contextlib.contextmanager
-    def database(self):
+    def connection(self):
         conn = self.pool.getconn()
         try:
-            conn.autocommit = True  # a read in a transaction that may write runs on the leader
+            conn.autocommit = True  # each statement is its own transaction
             yield conn
         finally:
             self.pool.putconn(conn)
 
-    def answer(self, status, body, headers=None):
+    def respond(self, status, body, headers=None):
         self.send_response(status)
         for name, value in (headers or {}).items():
             self.send_header(name, value)

@@ -1,7 +1,7 @@
 apiVersion: v2
 name: lsnproxy
-description: A PostgreSQL proxy that reads on followers and never backward
+description: PostgreSQL connection pooler with read/write splitting
 type: application
 version: 0.1.0
-# The sleep before a pod ends.
+# The preStop sleep action needs Kubernetes 1.30.
 kubeVersion: ">=1.30.0-0"

@@ -5,7 +5,7 @@ metadata:
   labels: {{- include "labels" . | nindent 4 }}
 spec:
   replicas: {{ .Values.replicas }}
-  # A new proxy is ready before an old one goes.
+  # Start a new proxy and wait until it is ready before stopping an old one.
   strategy:
     rollingUpdate: {maxUnavailable: 0, maxSurge: 1}
   selector:
@@ -16,7 +16,7 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9432"
-        # Other values bring other pods.
+        # A configuration change alters this checksum and so replaces the pods.
         checksum/config: {{ print (include "config" .) .Values.config.http_token | sha256sum }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.drain.sleep .Values.drain.grace 10 }}
@@ -42,7 +42,7 @@ spec:
               valueFrom:
                 secretKeyRef: {name: {{ include "secret" . }}, key: monitor-password}
             {{- if not .Values.config.http_token_file }}
-            # For commands in the pod.
+            # Used by lsnproxy commands run with kubectl exec.
             - name: LSNPROXY_HTTP_TOKEN
               valueFrom:
                 secretKeyRef: {name: {{ include "tokenSecret" . }}, key: http-token}
