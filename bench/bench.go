@@ -221,7 +221,7 @@ func (s *system) measureRun(ctx context.Context, load pgbench, cell Cell) (Run, 
 	}
 	run.Measurement, err = load.runCell(ctx, s, cell, sampleRSS)
 	if err != nil {
-		return run, fmt.Errorf("%w\n%s said:\n%s", err, s.name, s.server.LogTail())
+		return run, fmt.Errorf("%w\noutput of %s:\n%s", err, s.name, s.server.LogTail())
 	}
 	after, err := s.server.Usage()
 	if err != nil {
@@ -239,7 +239,7 @@ func (r Run) String() string {
 		line += fmt.Sprintf(", %.1f us CPU per transaction, %.1f MB", r.cpuPerTransaction(), float64(r.RSS)/1e6)
 	}
 	if r.Rate > 0 {
-		line += fmt.Sprintf(", 99%% within %v at %d a second", r.P99, r.Rate)
+		line += fmt.Sprintf(", p99 %v at %d tps", r.P99, r.Rate)
 	}
 	if r.Stale > 0 {
 		line += fmt.Sprintf(", %d stale reads", r.Stale)

@@ -75,7 +75,7 @@ func TestCompare(t *testing.T) {
 		}
 	}
 	if len(progressLines) != len(report.Runs) {
-		t.Errorf("told of %d runs of %d", len(progressLines), len(report.Runs))
+		t.Errorf("progress was reported for %d of %d runs", len(progressLines), len(report.Runs))
 	}
 	t.Log(report.Markdown())
 }
@@ -153,9 +153,9 @@ func TestPgBouncerConfig(t *testing.T) {
 		}
 	}
 	if strings.Contains(text, "max_prepared_statements") {
-		t.Error("a setting that version 1.18 refuses")
+		t.Error("max_prepared_statements is set, which version 1.18 rejects")
 	}
 	if text, _ = (pgbouncerConfig{namedStatements: true}).render("a:1", "b:2"); !strings.Contains(text, "max_prepared_statements") {
-		t.Error("named statements not asked for")
+		t.Error("max_prepared_statements is not set")
 	}
 }

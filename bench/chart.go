@@ -59,7 +59,7 @@ func (r *Report) SVG() string {
 	}
 	return fmt.Sprintf("<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 %d %d' font-family='system-ui, sans-serif' font-size='13' fill='currentColor'>\n"+
 		"<style>:root{color:#1f2328}@media(prefers-color-scheme:dark){:root{color:#e6edf3}}</style>\n"+
-		"<title>Processor time of a transaction, less is better</title>\n%s</svg>\n", pictureWidth, y+12, b.String())
+		"<title>CPU time per transaction, lower is better</title>\n%s</svg>\n", pictureWidth, y+12, b.String())
 }
 
 func writeSVGText(b *strings.Builder, x, y int, attributes, words string) {

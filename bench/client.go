@@ -177,7 +177,7 @@ func (c *rawClient) awaitReadyForQuery() error {
 		}
 		switch c.header[0] {
 		case 'E':
-			return fmt.Errorf("refused: %q", buf[:size])
+			return fmt.Errorf("server error: %q", buf[:size])
 		case 'Z':
 			return nil
 		}

@@ -45,8 +45,8 @@ type Served struct {
 func (s Served) String() string {
 	slices.Sort(s.Queries)
 	at := func(part float64) uint32 { return s.Queries[int(part*float64(len(s.Queries)-1))] }
-	return fmt.Sprintf("%s: %d clients logged in within %v (%v of CPU each), %d bytes for each idle one; queries by client:"+
-		" min %d, 1%% %d, median %d, 99%% %d, max %d (%v of CPU each); %.0f short visits a second (%v of CPU each); %d errors %s",
+	return fmt.Sprintf("%s: %d clients logged in within %v (%v of CPU each), %d bytes per idle client; queries per client:"+
+		" min %d, p1 %d, p50 %d, p99 %d, max %d (%v of CPU each); %.0f short sessions per second (%v of CPU each); %d errors %s",
 		s.System, s.Clients, s.Login.Round(time.Millisecond), s.LoginCPU, (s.Idle-s.Before)/int64(s.Clients),
 		at(0), at(0.01), at(0.5), at(0.99), at(1), s.CPU, s.Churn, s.ChurnCPU, s.Errors, s.First)
 }

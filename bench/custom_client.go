@@ -59,7 +59,7 @@ func readSingleInt(response *pgconn.MultiResultReader) (int, error) {
 		return 0, err
 	}
 	if len(results) != 1 || len(results[0].Rows) != 1 {
-		return 0, fmt.Errorf("%d results where one row was asked for", len(results))
+		return 0, fmt.Errorf("got %d results, want one result with one row", len(results))
 	}
 	return strconv.Atoi(string(results[0].Rows[0][0]))
 }

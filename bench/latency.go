@@ -27,7 +27,7 @@ func (m *Measurement) loadPercentiles(dir string) error {
 		}
 	}
 	if len(all) == 0 {
-		return errors.New("pgbench wrote down no latency")
+		return errors.New("pgbench logged no latencies")
 	}
 	slices.Sort(all)
 	at := func(part float64) time.Duration {
@@ -76,7 +76,7 @@ func (o Options) latencyTestRate(runs []Run) int {
 
 // writeLatencyTable writes the percentiles of the fixed-rate runs.
 func (r *Report) writeLatencyTable(b *strings.Builder, workload, mode string) {
-	b.WriteString("\nLatency at 80 percent of what the slowest can do, in ms, counted from when each transaction was due:\n\n")
+	b.WriteString("\nLatency in ms at 80 percent of the slowest system's throughput, measured from each transaction's scheduled start:\n\n")
 	b.WriteString("| clients | rate | system | p50 | p99 | p99.9 | p99 to PgBouncer |\n|--:|--:|---|---|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}

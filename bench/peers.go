@@ -27,7 +27,7 @@ func (o *Options) findPrograms() error {
 		case "direct":
 		case "lsnproxy":
 			if _, err := os.Stat(o.Proxy); err != nil {
-				return fmt.Errorf("no lsnproxy at %s: make build, or give its path, or leave it out of the systems", o.Proxy)
+				return fmt.Errorf("lsnproxy not found at %s: run make build, pass its path, or omit it from -systems", o.Proxy)
 			}
 		case "pgbouncer", "pgbouncers":
 			o.PgBouncer, err = findProgram(o.PgBouncer, "pgbouncer", "pgbouncer")
@@ -76,9 +76,9 @@ func findProgram(given, name, packageName string) (string, error) {
 		}
 	}
 	if packageName == "" {
-		return "", fmt.Errorf("no %s: put it on PATH, give its path, or leave it out of the systems", name)
+		return "", fmt.Errorf("%s not found: put it on PATH, pass its path, or omit it from -systems", name)
 	}
-	return "", fmt.Errorf("no %s: apt-get install %s (or dnf install %[2]s), or leave it out of the systems", name, packageName)
+	return "", fmt.Errorf("%s not found: run apt-get install %s (or dnf install %[2]s), or omit it from -systems", name, packageName)
 }
 
 // startPgBouncerPair starts PgBouncer in front of the leader, and a second PgBouncer in front of a
@@ -104,7 +104,7 @@ func (l *systemSet) startPgBouncerPair(ctx context.Context, o Options, leader, f
 // single-threaded, so this is the usual way to scale it.
 func (l *systemSet) startPgBouncerPerCore(ctx context.Context, o Options, leader string) error {
 	if o.Sockets {
-		return errors.New("pgbouncers: several can share a port, not a Unix socket")
+		return errors.New("pgbouncers: several processes cannot share a Unix socket")
 	}
 	version, err := pgbouncerVersion(o.PgBouncer)
 	if err != nil {
@@ -113,7 +113,7 @@ func (l *systemSet) startPgBouncerPerCore(ctx context.Context, o Options, leader
 	each := max(1, o.Pool/numCPU())
 	p := pgbouncerConfig{poolMode: "transaction", poolSize: each, namedStatements: supportsNamedStatements(version), processes: numCPU()}
 	return l.startPgBouncer(ctx, o, leader, p, &system{
-		name: PgBouncers, note: fmt.Sprintf("%d of them with %d server connections each, by so_reuseport", numCPU(), each),
+		name: PgBouncers, note: fmt.Sprintf("%d processes with %d server connections each, using so_reuseport", numCPU(), each),
 		appliesTo: func(c Cell) bool { return c.Mode != "prepared" || p.namedStatements },
 	})
 }
@@ -229,7 +229,7 @@ func (l *systemSet) startPgBouncer(ctx context.Context, o Options, target string
 // startPgpool starts Pgpool-II in front of all servers. Pgpool-II uses one process per client, and
 // each process keeps a connection to every server.
 func (l *systemSet) startPgpool(ctx context.Context, o Options, c *pgcluster.Cluster) error {
-	s := &system{name: Pgpool, appliesTo: allCells, note: "reads on all servers, statement by statement; a process and a connection to each server for each client"}
+	s := &system{name: Pgpool, appliesTo: allCells, note: "statement-level load balancing over all servers; each client has a process and a connection to each server"}
 	return l.launch(ctx, s, func(listen string) (*process.Process, error) {
 		host, port, err := net.SplitHostPort(listen)
 		if err != nil {

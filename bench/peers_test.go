@@ -20,6 +20,6 @@ func TestInstalled(t *testing.T) {
 		t.Errorf("with PgDog on PATH: %v", got)
 	}
 	if got := (Options{Sockets: true}).Installed(); slices.Contains(got, "pgdog") {
-		t.Errorf("by Unix sockets, which PgDog has not: %v", got)
+		t.Errorf("with Unix sockets, which PgDog does not support: %v", got)
 	}
 }

@@ -54,7 +54,7 @@ func findPgbench(postgres string) (string, error) {
 			return path, nil
 		}
 	}
-	return "", errors.New("no pgbench: apt-get install postgresql (or dnf install postgresql-contrib)")
+	return "", errors.New("pgbench not found: run apt-get install postgresql (or dnf install postgresql-contrib)")
 }
 
 // newCommand returns a pgbench command with a minimal environment, so that PG* variables cannot
@@ -237,7 +237,7 @@ func parsePgbenchReport(report string) (Measurement, error) {
 	}
 	for _, key := range []string{"number of transactions actually processed", "latency average", "tps"} {
 		if !seen[key] {
-			return m, fmt.Errorf("its report does not tell %q", key)
+			return m, fmt.Errorf("the report has no line %q", key)
 		}
 	}
 	if m.Transactions == 0 {

@@ -53,7 +53,7 @@ func TestParse(t *testing.T) {
 			Measurement{Transactions: 1600, TPS: 34844.123456, Latency: 459 * time.Microsecond},
 		},
 		{
-			"before failed transactions were told",
+			"no line for failed transactions",
 			strings.Replace(report15, "number of failed transactions: 0 (0.000%)\n", "", 1),
 			Measurement{Transactions: 174220, TPS: 34844.123456, Latency: 459 * time.Microsecond},
 		},
@@ -82,7 +82,7 @@ func TestParseRejectsBadReports(t *testing.T) {
 		}
 	}
 	if _, err := parsePgbenchReport(""); err == nil {
-		t.Error("took nothing for a report")
+		t.Error("an empty report was accepted")
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 // startPgDog starts PgDog in front of all servers, configured to send reads to the followers.
 func (l *systemSet) startPgDog(ctx context.Context, o Options, c *pgcluster.Cluster) error {
 	if o.Sockets {
-		return errors.New("pgdog: it has no Unix sockets")
+		return errors.New("pgdog does not support Unix sockets")
 	}
 	each, note := o.poolSizePerServer(c)
 	s := &system{name: PgDog, appliesTo: allCells, note: note}

@@ -14,17 +14,17 @@ import (
 func (r *Report) Markdown() string {
 	var b strings.Builder
 	o := r.Options
-	fmt.Fprintf(&b, "%v. pgbench at scale %d, %d s a run, %d rounds in which the systems take turns; a leader and %d followers.\n",
+	fmt.Fprintf(&b, "%v. pgbench at scale %d, %d s per run, %d interleaved rounds; a leader and %d followers.\n",
 		r.Environment, o.Scale, o.Seconds, o.Rounds, max(o.Followers, 1))
-	b.WriteString("Numbers are medians with (lowest to highest); ratios are taken within a round; CPU is of the proxy's whole process.\n")
+	b.WriteString("Numbers are medians (min to max); ratios are computed within a round; CPU time covers the proxy's whole process.\n")
 	if o.TLS {
-		b.WriteString("pgbench and the proxies speak TLS; the servers have none.\n")
+		b.WriteString("TLS is used between pgbench and the proxies, but not to the servers.\n")
 	}
 	if o.Sockets {
-		b.WriteString("Clients find the proxies by Unix sockets.\n")
+		b.WriteString("Clients connect to the proxies through Unix sockets.\n")
 	}
 	if o.Password {
-		b.WriteString("Clients prove a password to the proxies by SCRAM-SHA-256.\n")
+		b.WriteString("Clients authenticate to the proxies with SCRAM-SHA-256.\n")
 	}
 	for _, workload := range o.Workloads {
 		for _, mode := range o.Modes {
@@ -91,7 +91,7 @@ func (r *Report) writeBaselineTable(b *strings.Builder, workload, mode string) {
 func (r *Report) writeStaleTable(b *strings.Builder, workload, mode string) {
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
 	b.WriteString("Each client writes a row and reads it back. Where a system has one address for writes and another for reads, it uses both.\n\n")
-	b.WriteString("| clients | system | reads that miss the write | writes and reads a second |\n|--:|---|--:|---|\n")
+	b.WriteString("| clients | system | reads that miss the write | write-read pairs per second |\n|--:|---|--:|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}
 		for _, name := range r.systemNames(cell) {

@@ -71,8 +71,8 @@ func exampleReport() *Report {
 }
 
 func TestMarkdown(t *testing.T) {
-	want := `A CPU, 2 cores, Linux 6.1 x86_64, PostgreSQL 15.18, PgBouncer 1.18.0, commit abc. pgbench at scale 10, 5 s a run, 2 rounds in which the systems take turns; a leader and 2 followers.
-Numbers are medians with (lowest to highest); ratios are taken within a round; CPU is of the proxy's whole process.
+	want := `A CPU, 2 cores, Linux 6.1 x86_64, PostgreSQL 15.18, PgBouncer 1.18.0, commit abc. pgbench at scale 10, 5 s per run, 2 interleaved rounds; a leader and 2 followers.
+Numbers are medians (min to max); ratios are computed within a round; CPU time covers the proxy's whole process.
 
 ### select-only, prepared protocol
 

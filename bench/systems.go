@@ -250,7 +250,7 @@ func (l *systemSet) launch(ctx context.Context, s *system, start func(listen str
 			return nil
 		}
 		if !s.server.Running() || ctx.Err() != nil {
-			return fmt.Errorf("%s is not ready: %w; it said:\n%s", s.name, err, s.server.LogTail())
+			return fmt.Errorf("%s is not ready: %w; its output:\n%s", s.name, err, s.server.LogTail())
 		}
 		time.Sleep(50 * time.Millisecond)
 	}

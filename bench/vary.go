@@ -46,7 +46,7 @@ func (r *Report) writeVaryTable(b *strings.Builder, workload, mode string) {
 	v := r.Options.Vary
 	base := v.Values[0]
 	fmt.Fprintf(b, "\n### %s, %s protocol\n\n", workload, mode)
-	fmt.Fprintf(b, "| clients | %s | tps | to %s | latency, ms | CPU, us per transaction | of all servers | sum to %s | reads on followers |\n", v.Setting, base, base)
+	fmt.Fprintf(b, "| clients | %s | tps | to %s | latency, ms | CPU, us per transaction | server CPU, us | total CPU to %s | reads on followers |\n", v.Setting, base, base)
 	b.WriteString("|--:|---|---|---|---|---|---|---|---|\n")
 	for _, clients := range r.Options.Clients {
 		cell := Cell{Workload: workload, Mode: mode, Clients: clients}

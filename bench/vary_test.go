@@ -17,11 +17,11 @@ func TestParseVary(t *testing.T) {
 		t.Error(diff, err)
 	}
 	if got, err := ParseVary(""); got.Setting != "" || err != nil {
-		t.Errorf("nothing gives %v, %v", got, err)
+		t.Errorf("empty input gives %v, %v", got, err)
 	}
 	for _, wrong := range []string{"x", "=a", "x=", "x=a,,b", "x=a, b"} {
 		if _, err := ParseVary(wrong); err == nil {
-			t.Errorf("took %q", wrong)
+			t.Errorf("accepted %q", wrong)
 		}
 	}
 }
@@ -44,7 +44,7 @@ func TestVariedMarkdown(t *testing.T) {
 	_, table, _ := strings.Cut(r.Markdown(), "###")
 	want := ` select-only, prepared protocol
 
-| clients | lsnproxy.consistency | tps | to eventual | latency, ms | CPU, us per transaction | of all servers | sum to eventual | reads on followers |
+| clients | lsnproxy.consistency | tps | to eventual | latency, ms | CPU, us per transaction | server CPU, us | total CPU to eventual | reads on followers |
 |--:|---|---|---|---|---|---|---|---|
 | 16 | eventual | 1500 (1000 to 2000) | 1.000 | 1.000 | 10.0 | 90.0 | 1.00 | 100% |
 | 16 | session | 1450 (900 to 2000) | 0.950 (0.900 to 1.000) | 1.000 | 10.5 (10.0 to 11.0) | 94.5 (90.0 to 99.0) | 1.05 (1.00 to 1.10) | 80% |

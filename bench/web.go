@@ -299,9 +299,9 @@ func (r *WebReport) collect(cell WebCell, level string) webSeries {
 func (r *WebReport) Markdown() string {
 	var b strings.Builder
 	w := r.Web
-	fmt.Fprintf(&b, "%v. %d s a run, %d rounds in which the levels take turns; a leader and %d followers.\n",
+	fmt.Fprintf(&b, "%v. %d s per run, %d interleaved rounds; a leader and %d followers.\n",
 		r.Environment, w.Seconds, w.Rounds, max(w.Followers, 1))
-	b.WriteString("Rates are medians with (lowest to highest); ratios are taken within a round. Stale reads and shares are of all rounds together.\n")
+	b.WriteString("Rates are medians (min to max); ratios are computed within a round. Stale reads and shares are totals over all rounds.\n")
 	for _, mode := range w.Modes {
 		for _, clients := range w.Clients {
 			fmt.Fprintf(&b, "\n### web, %s protocol, %d clients\n\n", mode, clients)

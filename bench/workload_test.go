@@ -95,7 +95,7 @@ func TestMoved(t *testing.T) {
 	}
 	delete(now, "b")
 	if _, worse := now.Moved(was); worse {
-		t.Error("what got better fails the check")
+		t.Error("an improvement was reported as worse")
 	}
 	path := t.TempDir() + "/ratios.json"
 	pgtest.Must(t, now.Write(path))
@@ -137,6 +137,6 @@ func TestReportExtraTablesAndChart(t *testing.T) {
 		}
 	}
 	if r.Runs = slices.DeleteFunc(r.Runs, Run.Server); r.SVG() != "" {
-		t.Error("a picture of nothing")
+		t.Error("SVG is not empty although no system has a process")
 	}
 }

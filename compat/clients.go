@@ -138,7 +138,7 @@ func selectClients(only string) (chosen []client, err error) {
 	for _, name := range strings.Split(only, ",") {
 		i := slices.Index(clientNames(), name)
 		if i < 0 {
-			return nil, fmt.Errorf("do not know %q: want some of %s", name, strings.Join(clientNames(), ", "))
+			return nil, fmt.Errorf("unknown client %q: choose from %s", name, strings.Join(clientNames(), ", "))
 		}
 		chosen = append(chosen, clients[i])
 	}

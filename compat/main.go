@@ -37,9 +37,9 @@ func main() {
 func run(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("compat", flag.ExitOnError)
 	proxy := flags.String("lsnproxy", "bin/lsnproxy", "`path` of lsnproxy")
-	sourceDir := flags.String("folder", "compat", "`folder` of the clients' programs")
-	builtDir := flags.String("built", "bin/compat", "`folder` of those that were compiled")
-	only := flags.String("clients", "", "try these alone, separated by commas: "+strings.Join(clientNames(), ", "))
+	sourceDir := flags.String("folder", "compat", "source `directory` of the test programs")
+	builtDir := flags.String("built", "bin/compat", "`directory` of the compiled test programs")
+	only := flags.String("clients", "", "comma-separated clients to test (default all): "+strings.Join(clientNames(), ", "))
 	out := flags.String("out", "", "write the tables to `file` too")
 	secure := flags.Bool("secure", false, "with TLS and passwords; the demo needs --secure")
 	flags.Parse(args) // exits on error
@@ -53,7 +53,7 @@ func run(ctx context.Context, args []string) error {
 		return errors.New("LSNPROXY_LEADER is not set: run this inside lsnproxy demo")
 	}
 	if *secure != (os.Getenv("PGSSLMODE") == "verify-full") {
-		return errors.New("-secure and the demo's --secure belong together")
+		return errors.New("-secure and the demo's --secure must be used together")
 	}
 	if *secure {
 		if err := grantPrivileges(ctx, leader.String()); err != nil {
@@ -100,7 +100,7 @@ func run(ctx context.Context, args []string) error {
 	}
 	writeReport(w, results)
 	if n := countFailures(results); n > 0 {
-		return fmt.Errorf("%d of the features above are not as on a direct connection", n)
+		return fmt.Errorf("%d features failed or differ from a direct connection", n)
 	}
 	return nil
 }

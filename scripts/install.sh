@@ -25,7 +25,7 @@ set -euo pipefail
 
 programs="initdb postgres pg_basebackup pg_rewind psql pgbench"
 oldest=14
-wanted="PostgreSQL means $oldest or newer, with $programs"
+wanted="PostgreSQL must be version $oldest or newer and include $programs"
 
 say() { echo "install: $*" >&2; }
 die() { say "$*"; exit 1; }
@@ -36,7 +36,7 @@ as_root() { # runs a command as root
 	elif command -v sudo >/dev/null; then
 		sudo "$@"
 	else
-		die "not root and no sudo here; as root, run: $*"
+		die "sudo is not available; run this as root: $*"
 	fi
 }
 
@@ -137,7 +137,7 @@ dnf_install() {
 dnf_gcc() { dnf_install gcc glibc-devel; }
 dnf_postgres() { dnf_install postgresql postgresql-server postgresql-contrib; }
 dnf_pgbouncer() { dnf_install pgbouncer; }
-dnf_sources() { die "source packages are taken with apt-get only"; }
+dnf_sources() { die "source packages can only be fetched with apt-get"; }
 dnf_python() { dnf_install python3-psycopg2 python3-psycopg3 python3-asyncpg python3-sqlalchemy; }
 dnf_venv() { dnf_install python3 python3-pip; }
 dnf_maven() { dnf_install maven java-devel; }
@@ -164,10 +164,10 @@ upgrade_postgres() {
 		packages=$(rpm -qf --qf '%{NAME}\n' $(printf "$dir/%s " $programs) | sort -u)
 		! as_root dnf check-update -q --refresh $packages >&2 || return 0 # exits with 100 if there are updates
 	else
-		die "neither apt-get nor dnf here: PostgreSQL stays at $before"
+		die "neither apt-get nor dnf is available; PostgreSQL stays at $before"
 	fi
 	running=$(ps -eo pid=,args= | awk -v at="$dir/" '$2 == at "postgres" || $2 == at "postmaster" { print $1 }')
-	[ -z "$running" ] || die "PostgreSQL stays at $before while servers run on it, processes" $running
+	[ -z "$running" ] || die "not upgrading PostgreSQL $before, because servers are running; process IDs:" $running
 	if command -v apt-get >/dev/null; then
 		prevent_autostart
 		apt_install --only-upgrade $packages
@@ -175,7 +175,7 @@ upgrade_postgres() {
 		say "dnf upgrade" $packages
 		as_root dnf upgrade -y -q $packages >&2
 	fi
-	say "PostgreSQL was $before and is $(postgres_version "$dir")"
+	say "upgraded PostgreSQL from $before to $(postgres_version "$dir")"
 }
 
 # prevent_autostart keeps Debian's packages from starting the clusters that are enabled at boot,
@@ -197,7 +197,7 @@ prevent_autostart() {
 }
 
 known="gcc postgres pgbouncer sources python venv maven jdbc node php ruby perl patroni chromium promtool"
-[ $# -gt 0 ] || die "say what: $known"
+[ $# -gt 0 ] || die "name at least one of: $known"
 if [ "$*" = --upgrade ]; then
 	"$0" postgres
 	upgrade_postgres
@@ -207,7 +207,7 @@ missing=()
 for what in "$@"; do
 	case " $known " in
 	*" $what "*) "has_$what" || missing+=("$what") ;;
-	*) die "do not know $what: want some of $known" ;;
+	*) die "unknown component $what; choose from: $known" ;;
 	esac
 done
 [ ${#missing[@]} -gt 0 ] || exit 0
@@ -219,10 +219,10 @@ if command -v apt-get >/dev/null; then
 elif command -v dnf >/dev/null; then
 	manager=dnf
 else
-	die "neither apt-get nor dnf here: install ${missing[*]} by hand ($wanted)"
+	die "neither apt-get nor dnf is available; install ${missing[*]} manually ($wanted)"
 fi
 for what in "${missing[@]}"; do
 	"${manager}_$what"
 	"has_$what" || die "$what is still missing ($wanted)"
-	say "$what is there"
+	say "$what is installed"
 done

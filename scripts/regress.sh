@@ -34,9 +34,9 @@ die() { say "$*"; exit 1; }
 
 # server_package prints the server's package and version, such as postgresql-15=15.18-0+deb12u1.
 server_package() {
-	command -v apt-get >/dev/null || die "the suite comes from Debian's source package, and there is no apt-get here"
+	command -v apt-get >/dev/null || die "the suite comes from Debian's source package, but apt-get is not available"
 	local name
-	name=$(dpkg-query -S "$bin/postgres" | cut -d: -f1) || die "$bin/postgres is of no package, so its sources are not known"
+	name=$(dpkg-query -S "$bin/postgres" | cut -d: -f1) || die "$bin/postgres does not belong to a package, so its source is unknown"
 	dpkg-query -W -f '${Package}=${Version}\n' "$name"
 }
 
@@ -80,10 +80,10 @@ fetch_suite() {
 			local had
 			while read -r had; do
 				apt "$1" "$2=$had" </dev/null || continue
-				[ "$had" = "$version" ] || say "$1 $2: $version is not to be had, took $had"
+				[ "$had" = "$version" ] || say "$1 $2: $version is not available, using $had"
 				return
 			done
-			die "$1 $2: nothing of $major is to be had"
+			die "$1 $2: no release of version $major is available"
 		}
 		apt-cache "${options[@]}" showsrc "${server%%=*}" | sed -n 's/^Version: //p' | sort_by_distance "$version" | fetch_first source "${server%%=*}"
 		# Download only the headers, without the package's dependencies.
@@ -117,13 +117,13 @@ run_suite() {
 	direct | proxy) ;;
 	alone | serial) with=(--max-connections=1) ;;
 	crowded) with=(--max-connections=1 --launcher="$PWD/scripts/regress.sh run_with_load") proxy=(--set pool.size=4) ;;
-	*) die "do not know the run $name" ;;
+	*) die "unknown run $name" ;;
 	esac
 	say "$name: $*"
 	bin/lsnproxy "${demo[@]}" --pg-bin "$bin" --set listen=127.0.0.1:0 --set http=127.0.0.1:0 "${proxy[@]}" -- \
 		"$PWD/scripts/regress.sh" run_in_demo "$name" "$regress" --bindir="$bin" --dlpath="$shared/suite" \
 		--inputdir="$shared/suite" --outputdir="$shared/out" --no-locale "${with[@]}" "${which[@]}" >"$shared/out/log" ||
-		say "$name: not all passed, or it ended early"
+		say "$name: some tests failed, or the run ended early"
 	mv "$shared/out" "$top/results/$name"
 	rm -rf "$shared"
 }
@@ -253,7 +253,7 @@ bin=${bin%/*}
 library=$("$bin/pg_config" --pkglibdir)
 major=$("$bin/pg_config" --version | sed 's/^PostgreSQL \([0-9]*\).*/\1/')
 regress=$library/pgxs/src/test/regress/pg_regress
-[ -x "$regress" ] || die "no $regress here"
+[ -x "$regress" ] || die "$regress not found"
 
 if [ "${1:-}" = --wal ]; then
 	shift

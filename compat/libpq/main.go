@@ -318,7 +318,7 @@ func testNotify(c *sql.Conn) (string, error) {
 	case n := <-l.Notify:
 		return n.Extra, errors.Join(equal("channel", n.Channel, channel), l.Ping(), l.Unlisten(channel))
 	case <-time.After(10 * time.Second):
-		return "", errors.New("nothing came")
+		return "", errors.New("no notification within 10 seconds")
 	}
 }
 

@@ -336,7 +336,7 @@ func testSettings(c *pgx.Conn) (string, error) {
 			return "", err
 		}
 	}
-	if err := equal("as told to the client", c.PgConn().ParameterStatus("TimeZone"), "Asia/Tokyo"); err != nil {
+	if err := equal("reported TimeZone", c.PgConn().ParameterStatus("TimeZone"), "Asia/Tokyo"); err != nil {
 		return "", err
 	}
 	_, local := c.Exec(ctx, "BEGIN; SET LOCAL TimeZone = 'UTC'; COMMIT")

@@ -110,7 +110,7 @@ func listNotes(w http.ResponseWriter, r *http.Request, pool *pgxpool.Pool) error
 var tokenPattern = regexp.MustCompile(`^[0-9]{1,20}:[0-9]{1,10}:[0-9A-F]{1,8}/[0-9A-F]{1,8}$`)
 
 // errInvalidToken reports that the client sent a malformed token.
-var errInvalidToken = errors.New("this is no token")
+var errInvalidToken = errors.New("invalid token")
 
 // tokenHint returns the SQL comment that passes the client's token to the proxy, or "" if the
 // request has no token. The header takes precedence over the cookie.

@@ -122,7 +122,7 @@ func checkReadYourWrites(t *testing.T) {
 	jar.SetCookies(site, []*http.Cookie{{Name: tokenCookie, Value: "1:1:0/1", Path: "/"}})
 	for _, want := range []int{http.StatusBadRequest, http.StatusOK} { // the first response deletes the bad cookie
 		if response, text := sendRequest(t, browser, "GET", reader, "", ""); response.StatusCode != want {
-			t.Errorf("a token in a cookie that will not do: %s: %s", response.Status, text)
+			t.Errorf("invalid token in a cookie: %s: %s", response.Status, text)
 		}
 	}
 }

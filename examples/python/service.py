@@ -42,7 +42,7 @@ class Service(http.server.BaseHTTPRequestHandler):
         """Return all notes, including every write that the client's token covers."""
         token = self.token()
         if token and not TOKEN.fullmatch(token):
-            return self.respond(400, b"this is no token\n", DELETE_COOKIE)
+            return self.respond(400, b"invalid token\n", DELETE_COOKIE)
         hint = f"/* lsnproxy: token={token} */ " if token else ""
         try:
             with self.connection() as conn, conn.cursor() as cursor:

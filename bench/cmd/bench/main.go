@@ -33,29 +33,29 @@ func run(args []string) error {
 	flags.StringVar(&o.Baseline, "baseline", "", "`path` of another build of lsnproxy to compare with")
 	proxyArgs := flags.String("lsnproxy-args", "", "further arguments of lsnproxy serve, separated by spaces")
 	flags.StringVar(&o.PgBouncer, "pgbouncer", "", "`path` of pgbouncer (default: on PATH or in /usr/sbin)")
-	flags.StringVar(&o.PGBin, "pgbin", "", "`folder` of PostgreSQL's programs (default: the newest installed)")
-	vary := flags.String("vary", "", "compare lsnproxy with itself: a `setting` of the session and its values, as in lsnproxy.consistency=eventual,session")
+	flags.StringVar(&o.PGBin, "pgbin", "", "`directory` of PostgreSQL's programs (default: the newest installed)")
+	vary := flags.String("vary", "", "compare lsnproxy with itself: a session `setting` and its values, such as lsnproxy.consistency=eventual,session")
 	flags.StringVar(&o.Pgpool, "pgpool", "", "`path` of pgpool (default: on PATH or in /usr/sbin)")
 	flags.StringVar(&o.PgDog, "pgdog", "", "`path` of pgdog (default: on PATH)")
 	flags.StringVar(&o.Odyssey, "odyssey", "", "`path` of odyssey (default: on PATH)")
-	systems := flags.String("systems", "", "what to compare, of "+strings.Join(bench.Systems, ", ")+" (default: all that are installed, but pgbouncers)")
-	flags.BoolVar(&o.TLS, "tls", false, "encrypt between clients and proxies; leaves out direct connections")
-	flags.BoolVar(&o.Sockets, "sockets", false, "clients find the proxies by Unix sockets")
-	flags.BoolVar(&o.Password, "password", false, "clients prove one to the proxies, by SCRAM-SHA-256")
-	flags.BoolVar(&o.Latencies, "latencies", false, "as many rounds again in which all get the same load, for percentiles")
-	check := flags.String("check", "", "say what has moved against the ratios in this `file`, and fail if something got worse")
+	systems := flags.String("systems", "", "systems to compare: "+strings.Join(bench.Systems, ", ")+" (default: all installed systems except pgbouncers)")
+	flags.BoolVar(&o.TLS, "tls", false, "use TLS between clients and proxies; skips direct connections")
+	flags.BoolVar(&o.Sockets, "sockets", false, "connect to the proxies through Unix sockets")
+	flags.BoolVar(&o.Password, "password", false, "authenticate to the proxies with SCRAM-SHA-256")
+	flags.BoolVar(&o.Latencies, "latencies", false, "repeat the rounds at one fixed rate and report latency percentiles")
+	check := flags.String("check", "", "compare with the ratios in this `file`, and fail if one got worse")
 	keep := flags.String("keep", "", "write the ratios into this `file`")
-	workloads := flags.String("workload", "select-only", "of "+strings.Join(bench.Workloads, ", ")+
+	workloads := flags.String("workload", "select-only", "workloads to run: "+strings.Join(bench.Workloads, ", ")+
 		"; or web by itself, which defaults to -modes extended -clients 16 -seconds 2 -rounds 9")
-	modes := flags.String("modes", "simple,prepared", "of "+strings.Join(bench.Modes, ", "))
+	modes := flags.String("modes", "simple,prepared", "query protocols: "+strings.Join(bench.Modes, ", "))
 	clients := flags.String("clients", "1,16,64", "numbers of connections")
-	flags.IntVar(&o.Seconds, "seconds", 5, "length of each run")
-	flags.IntVar(&o.Warmup, "warmup", 1, "length of the uncounted run before each system's first of a cell; 0: none")
-	flags.IntVar(&o.Rounds, "rounds", 3, "runs of each system in each cell")
+	flags.IntVar(&o.Seconds, "seconds", 5, "duration of each run in seconds")
+	flags.IntVar(&o.Warmup, "warmup", 1, "seconds of unmeasured load before each system's first run of a case; 0 disables it")
+	flags.IntVar(&o.Rounds, "rounds", 3, "runs of each system for each workload, protocol and client count")
 	flags.IntVar(&o.Scale, "scale", 10, "scale of pgbench's tables")
-	flags.IntVar(&o.Followers, "followers", 2, "followers of the cluster, at least 1")
+	flags.IntVar(&o.Followers, "followers", 2, "number of followers, at least 1")
 	flags.IntVar(&o.Pool, "pool", 20, "server connections of PgBouncer in transaction pooling")
-	out := flags.String("out", "bench/results", "`folder` for the raw runs")
+	out := flags.String("out", "bench/results", "`directory` for the raw runs")
 	webFlags := addWebFlags(flags)
 	flags.Parse(args) // exits on error
 	if flags.NArg() > 0 {
@@ -86,13 +86,13 @@ func run(args []string) error {
 		return fmt.Errorf("-vary: %w", err)
 	}
 	if o.Vary.Setting != "" && o.Baseline != "" {
-		return errors.New("-vary and -baseline exclude each other")
+		return errors.New("-vary and -baseline cannot be used together")
 	}
 	if o.Vary.Setting != "" {
 		o.Systems = []string{"lsnproxy"}
 	}
 	if o.Seconds < 1 || o.Rounds < 1 {
-		return errors.New("-seconds and -rounds: at least 1")
+		return errors.New("-seconds and -rounds must be at least 1")
 	}
 	if err := checkChoices(o.Modes, bench.Modes, "-modes"); err != nil {
 		return err
@@ -145,7 +145,7 @@ func saveAndCheckRatios(r bench.Ratios, check, keep string) error {
 		return err
 	}
 	moved, worse := r.Moved(earlier)
-	fmt.Print("\n", cmp.Or(moved, "nothing has moved against "+check+"\n"))
+	fmt.Print("\n", cmp.Or(moved, "no significant change from "+check+"\n"))
 	if worse {
 		return errors.New("some ratios got worse")
 	}

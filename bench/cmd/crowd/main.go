@@ -30,12 +30,12 @@ func run(args []string) error {
 	flags := flag.NewFlagSet("crowd", flag.ExitOnError)
 	flags.StringVar(&c.Proxy, "lsnproxy", "bin/lsnproxy", "`path` of lsnproxy")
 	flags.StringVar(&c.PgBouncer, "pgbouncer", "", "`path` of pgbouncer (default: on PATH or in /usr/sbin)")
-	systems := flags.String("systems", "lsnproxy,pgbouncer", "what to measure")
-	flags.IntVar(&c.Many, "clients", 10_000, "how many there are")
-	flags.IntVar(&c.Processes, "processes", 4, "that they are in")
+	systems := flags.String("systems", "lsnproxy,pgbouncer", "systems to measure")
+	flags.IntVar(&c.Many, "clients", 10_000, "number of clients")
+	flags.IntVar(&c.Processes, "processes", 4, "number of client processes")
 	flags.IntVar(&c.Pool, "pool", 64, "server connections")
-	flags.IntVar(&c.Seconds, "seconds", 10, "for how long they ask")
-	flags.IntVar(&c.Followers, "followers", 1, "of the cluster, at least 1")
+	flags.IntVar(&c.Seconds, "seconds", 10, "duration of each phase in seconds")
+	flags.IntVar(&c.Followers, "followers", 1, "number of followers, at least 1")
 	flags.Parse(args) // exits on error
 	c.Systems = strings.Split(*systems, ",")
 	var err error

@@ -62,7 +62,7 @@ func TestUsageClocksDisagree(t *testing.T) {
 	}
 	// Simulate lost threads: the CPU clock is missing a tenth of the time.
 	if _, err := (Usage{CPU: 900 * time.Millisecond, ticks: time.Second}).Since(Usage{}); err == nil {
-		t.Error("a tenth lost and not noticed")
+		t.Error("a 10% difference between the clocks was not detected")
 	}
 }
 

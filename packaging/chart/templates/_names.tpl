@@ -12,7 +12,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
 {{- define "config" -}}
-{{- if not .Values.nodes }}{{ fail "name the servers: --set 'nodes={HOST:PORT,...}'" }}{{ end }}
+{{- if not .Values.nodes }}{{ fail "no servers configured; use --set 'nodes={HOST:PORT,...}'" }}{{ end }}
 {{- $own := dict "nodes" .Values.nodes "listen" ":6432" "http" ":9432" "shutdown_grace" (printf "%vs" .Values.drain.grace) }}
 {{- $monitor := merge (dict "user" .Values.monitor.user) (.Values.config.monitor | default dict) }}
 {{- $token := dict "http_token_required" .Values.httpToken.required "http_token_file" (.Values.config.http_token_file | default "/etc/lsnproxy-http/token") }}
