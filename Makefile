@@ -1,49 +1,49 @@
-# make build     bin/lsnproxy, one static binary
-# make install   the program, its manual pages, completions, unit, configuration and user;
-#                takes PREFIX (/usr/local) and, for packagers, DESTDIR, which gets no user
-# make packages  bin/*.deb and bin/*.rpm
-# make image     a container's image, lsnproxy
-# make clean     removes what was built
-# make demo      a local cluster with the proxy in front of it; takes ARGS
-# make test      every test under the race detector, against real servers; simulations without it;
-#                those of compat's clients that come with PostgreSQL or from Go modules
-# make lint      format, vet, staticcheck, tidy modules, clean text
-# make torture   the long tests: those called TestTorture, behind the build tag torture
-# make fuzz      every decoder and the session, a while each; FUZZTIME=1m
-# make regress   PostgreSQL's own regression suite, directly and through the proxy; takes ARGS, such as --secure
-# make bench     lsnproxy, PgBouncer and direct connections in one run; takes ARGS, such as -workload web
-# make bench-check  make bench, compared with the ratios in bench/ratios.json; fails if one got worse
-# make bench-levels  what the levels of consistency cost, and the deliveries of tokens; takes ARGS
-# make apps      real applications, directly and through the proxy; installs them in bin/_apps; takes ARGS
-# make crowd     10,000 clients over 64 server connections; takes ARGS
-# make compat    real clients in many languages, directly and through the proxy; takes ARGS, such as -secure
-# make versions  what talks to servers, on other versions of PostgreSQL; takes ARGS, such as 14 18
-# make patroni   the proxy in front of servers that Patroni leads
-# make page      the proxy's page in Chromium, which it installs, while the leader is killed; pictures in bin/page
-# make alerts    Prometheus' own tool on the alerts, their tests and the dashboard in configs
-# make example   two web services, in Go and in Python, that pass a token
-# make help      this text
+# make build     build bin/lsnproxy, a static binary
+# make install   install the program, manual pages, completions, systemd unit, configuration and
+#                system user; takes PREFIX (/usr/local) and DESTDIR (which skips the user)
+# make packages  build bin/*.deb and bin/*.rpm
+# make image     build the container image lsnproxy
+# make clean     remove bin
+# make demo      start a local cluster with the proxy in front of it; takes ARGS
+# make test      run all tests against real servers, with the race detector except for simulations
+#                and allocation counts; includes the psql, pgbench and Go clients of make compat
+# make lint      check formatting, vet, staticcheck, go.mod files, the exported API and leftovers
+# make torture   run make fuzz and the long TestTorture tests (build tag torture)
+# make fuzz      fuzz every decoder and the session, for FUZZTIME (1m) each
+# make regress   run PostgreSQL's regression suite directly and through the proxy; takes ARGS, such as --secure
+# make bench     compare lsnproxy, PgBouncer and direct connections; takes ARGS, such as -workload web
+# make bench-check  run make bench and fail if a ratio is worse than in bench/ratios.json
+# make bench-levels  measure the cost of the consistency levels and token delivery modes; takes ARGS
+# make apps      run real applications directly and through the proxy; installs them in bin/_apps; takes ARGS
+# make crowd     measure 10,000 clients sharing 64 server connections; takes ARGS
+# make compat    test drivers in many languages directly and through the proxy; takes ARGS, such as -secure
+# make versions  run the server-facing tests on other PostgreSQL versions; takes ARGS, such as 14 18
+# make patroni   test the proxy in front of a Patroni cluster
+# make page      test the web UI in Chromium (installed if missing) during a failover; screenshots go to bin/page
+# make alerts    check the alert rules, their tests and the dashboard in configs with promtool
+# make example   run two web services, in Go and Python, that share a session token
+# make help      print this text
 #
-# ARGS are passed on: make bench ARGS="-clients 16 -seconds 5"
+# ARGS is passed to the command: make bench ARGS="-clients 16 -seconds 5"
 
 .PHONY: build install packages image clean demo test test-raced test-meanwhile test-allocations test-io-uring test-simulations test-nested test-clients lint torture fuzz regress bench bench-check bench-levels apps crowd compat clients versions patroni page alerts example help
 .DEFAULT_GOAL := build
 
-# Go before 1.21 can neither read go.mod nor fetch the Go that it names. From another
-# folder, where there is none to read.
+# Go before 1.21 can neither parse this go.mod nor download the toolchain that it names. The
+# version check runs in /, where there is no go.mod.
 ifneq ($(MAKECMDGOALS),help)
 OLD_GO := $(shell cd / && go version 2>&1 | grep -vE ' go1\.(2[1-9]|[3-9][0-9]|[0-9]{3})')
 $(if $(OLD_GO),$(error This needs Go $(shell sed -n 's/^go //p' go.mod), which https://go.dev/dl/ has, or one from 1.21 on, which fetches that. Here is: $(OLD_GO)))
 endif
 
 TOOLS := $(CURDIR)/bin/tools
-# The modules below this one.
+# The nested Go modules.
 NESTED := $(patsubst %/go.mod,%,$(wildcard */go.mod */*/go.mod))
 # The latest release, whose exported Go API make lint compares with.
 RELEASED := 402ea07
-# What scripts/install.sh calls the clients of compat.
+# The components of scripts/install.sh that make compat needs.
 COMPAT := python jdbc node php ruby perl
-# The release that this is on the way to, and the commit where there is a repository.
+# The version under development. VERSION adds the commit when building from a Git checkout.
 RELEASE := $(shell cat cmd/lsnproxy/VERSION)
 VERSION = $(RELEASE)$(shell git rev-parse --short HEAD 2>/dev/null | sed 's/^/+/')$(shell git diff --quiet HEAD 2>/dev/null || test $$? -ne 1 || echo .dirty)
 
@@ -76,10 +76,11 @@ demo: build
 	scripts/install.sh postgres
 	bin/lsnproxy demo $(ARGS)
 
-# Two packages at a time, and what needs no race detector beside them. The longest goes first, then
-# those that mostly wait and so leave time for that. Compiling before (go list -export) keeps all
-# cores busy, and links nothing twice. What vet says is for make lint. A program with the race detector
-# sleeps for a second before it exits, unless told otherwise. .ci/run has TEST note how long each test takes.
+# make test runs the race-detector tests, two packages at a time, in parallel with the tests that
+# need no race detector. The longest package starts first, followed by those that mostly wait.
+# Compiling in advance (go list -export) keeps all cores busy and links nothing twice. vet is left
+# to make lint. atexit_sleep_ms shortens the race detector's one-second sleep at exit. .ci/run
+# overrides TEST to record each test's duration.
 TEST := go test
 test:
 	scripts/install.sh gcc postgres pgbouncer
@@ -94,8 +95,8 @@ test-meanwhile:
 	GOGC=400 nice $(MAKE) -j1 test-simulations test-nested build
 	$(MAKE) -j1 test-allocations test-io-uring test-clients
 
-# These two run without the race detector: the first only computes, on one goroutine; the second
-# counts allocations, and the detector makes some.
+# The next two targets run without the race detector. The simulations are single-threaded
+# computation, and the detector's own allocations would distort the allocation counts.
 SIMULATIONS := ^Test(Simulation|(Sync)?Plan(Holds|FindsBugs)|Linear$$|SettledQueries)
 test-simulations:
 	go test -vet=off -p 1 -timeout 25m -run '$(SIMULATIONS)' ./election ./failover ./route
@@ -158,8 +159,8 @@ compat:
 	scripts/install.sh postgres $(COMPAT)
 	$(MAKE) clients
 
-# Those that are there. Ports of its own, so that a demo can go on beside it. With -secure among
-# ARGS there are TLS and passwords.
+# Tests the clients that are already installed. The demo listens on random ports, so another demo
+# can run at the same time. -secure in ARGS enables TLS and passwords.
 clients: build
 	go -C compat build -o $(CURDIR)/bin/compat/ ./...
 	bin/lsnproxy demo $(if $(filter -secure,$(ARGS)),--secure) --listen 127.0.0.1:0 --http 127.0.0.1:0 -- bin/compat/compat $(ARGS)
@@ -179,16 +180,17 @@ alerts:
 	scripts/install.sh promtool
 	go test -tags promtool -run '^TestPromtool$$' -count 1 -v ./admin
 
-# At the default level, reads see the writes without a token too.
+# The example uses level session, because at the default level reads see the writes even without a
+# token.
 example: build
 	scripts/install.sh postgres python
 	go -C examples/go build -o $(CURDIR)/bin/examples/ ./...
 	bin/lsnproxy demo --apply-delay 500ms --listen 127.0.0.1:0 --http 127.0.0.1:0 --set reads.consistency=session --set reads.wait=2s -- examples/run.sh
 
-# Of tests that need more than make test installs.
+# Build tags of the tests that make test does not run.
 TAGS := torture,patroni,page,promtool
 
-# The brackets keep the last pattern from finding itself.
+# The brackets in the last pattern keep it from matching this file.
 lint: $(TOOLS)/apicheck
 	@scripts/install.sh gcc
 	@test -z "$$($(TOOLS)/gofumpt -l . | tee /dev/stderr)" || { echo "lint: run $(TOOLS)/gofumpt -w on these"; exit 1; }
@@ -203,7 +205,7 @@ $(TOOLS)/apicheck: tools/go.mod tools/go.sum $(wildcard tools/apicheck/*.go)
 	go -C tools build -o $(TOOLS)/ tool
 	@touch $@
 
-# By itself, and not in tools/go.mod: it brings 70 modules, and only who makes packages needs it.
+# nfpm is not in tools/go.mod, because it adds 70 modules and only make packages needs it.
 $(TOOLS)/nfpm:
 	GOBIN=$(TOOLS) go install github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
 

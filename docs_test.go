@@ -9,16 +9,16 @@ import (
 	"testing"
 )
 
-// TestNamedTests: the tests that the manual names, as what holds a promise, are there.
+// TestNamedTests checks that every test that the manual mentions exists.
 func TestNamedTests(t *testing.T) {
-	there := make(map[string]bool)
+	exists := make(map[string]bool)
 	err := filepath.WalkDir(".", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || !strings.HasSuffix(path, "_test.go") {
 			return err
 		}
 		text, err := os.ReadFile(path)
 		for _, m := range regexp.MustCompile(`(?m)^func (Test\w+)\(`).FindAllSubmatch(text, -1) {
-			there[string(m[1])] = true
+			exists[string(m[1])] = true
 		}
 		return err
 	})
@@ -35,8 +35,8 @@ func TestNamedTests(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, m := range regexp.MustCompile(`\b(Test[A-Z]\w*)(\.\.\.)?`).FindAllStringSubmatch(string(text), -1) {
-			if m[2] == "" && !there[m[1]] {
-				t.Errorf("%s names %s, which is not there", page, m[1])
+			if m[2] == "" && !exists[m[1]] {
+				t.Errorf("%s names %s, which does not exist", page, m[1])
 			}
 		}
 	}

@@ -1,4 +1,4 @@
-// Package lsnproxy_test checks the repository as a whole: who imports whom.
+// Package lsnproxy_test checks the repository as a whole: the import rules and the manual.
 package lsnproxy_test
 
 import (
@@ -15,14 +15,14 @@ import (
 
 const module = "github.com/lsnproxy/lsnproxy"
 
-// row says what one package may import, tests aside. ours are folders of this
-// module and theirs names of modules; the standard library and golang.org/x/sys
-// are everybody's.
-type row struct{ ours, theirs string }
+// allowedImports lists what a package's non-test code may import, separated by spaces. packages are
+// directories of this module, and modules are keys of modulePaths. The standard library and
+// golang.org/x/sys are always allowed.
+type allowedImports struct{ packages, modules string }
 
-// table is the drawing in docs/ARCHITECTURE.md. Imports run downward only, and a
-// package or a module that is not named here is refused.
-var table = map[string]row{
+// importRules encodes the layers in docs/ARCHITECTURE.md. A package may import only lower layers.
+// Any package or module that is not listed here is rejected.
+var importRules = map[string]allowedImports{
 	".":                    {},
 	"cmd/lsnproxy":         {"admin failover pgcluster internal/adminclient internal/child internal/config internal/demo internal/pgbouncer/convert internal/proxy", "cobra"},
 	"admin":                {"", "prometheus"},
@@ -37,7 +37,7 @@ var table = map[string]row{
 	"internal/login":       {"internal/clienterr internal/auth internal/placement pool lagwatch backend topology reactor wire", ""},
 	"internal/clienterr":   {"internal/auth pool backend wire", ""},
 	"internal/memory":      {"topology lsn", ""},
-	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two for names that it has had
+	"route":                {"route/internal/lex internal/placement topology", ""}, // the last two only for deprecated aliases
 	"internal/placement":   {"topology lsn", ""},
 	"internal/definitions": {"internal/auth internal/freshness internal/walstream internal/memory internal/placement lagwatch route backend topology lsn wire", ""},
 	"internal/freshness":   {"internal/wal route lsn", ""},
@@ -54,7 +54,7 @@ var table = map[string]row{
 	"internal/auth":        {"", "stringprep x/text"},
 	"internal/handover":    {},
 	"internal/panics":      {}, // every package may import it
-	"internal/sqlstate":    {}, // likewise
+	"internal/sqlstate":    {}, // every package may import it
 	"internal/pgbouncer":   {},
 	"internal/wal":         {"lsn", ""},
 
@@ -67,7 +67,8 @@ var table = map[string]row{
 	"internal/child":             {},
 	"internal/testkit/proxytest": {"", "pgx"},
 
-	// What demo, tests and benches run on. They see the proxy from outside.
+	// Support for the demo, the tests and the benchmarks. These packages must not import the
+	// proxy's code.
 	"internal/ports":               {},
 	"pgcluster":                    {"internal/ports", "pgx"},
 	"pgcluster/pgtest":             {"pgcluster", ""},
@@ -82,24 +83,24 @@ var table = map[string]row{
 	"bench/internal/proxy":   {"pgcluster internal/ports bench/internal/process", "pgx"},
 }
 
-// forTests is what the tests of every package may import besides all that the
-// package itself reaches.
-var forTests = row{
+// allowedInAllTests lists what any package's tests may import, in addition to the package's own
+// direct and indirect dependencies.
+var allowedInAllTests = allowedImports{
 	"pgcluster pgcluster/pgtest internal/testkit/history internal/testkit/equivalence internal/testkit/proxytest internal/ports",
 	"pgx rapid goleak go-cmp go-internal x/sync",
 }
 
-// above are packages that the tests of lower ones may import besides, in a package
-// of their own: the simulation of elections drives the plan that is built on them. The test of
-// the page of metrics asks packages for the counters that they describe themselves.
-var above = map[string]string{"election": "failover topology", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy"}
+// extraTestImports lists, by package, further packages that its tests may import, mostly from
+// higher layers. For example, the election simulation drives the failover plan, and the test of the
+// metrics page reads the counters that session defines.
+var extraTestImports = map[string]string{"election": "failover topology", "session": "internal/certs", "admin": "session", "internal/pgbouncer/convert": "internal/proxy"}
 
-// oracle is the one module that only one package's tests may see: it must never
-// be handed bytes from a socket (docs/ARCHITECTURE.md, dependencies).
-const oracle = "pgproto3/v2"
+// wireTestOnlyModule may be imported only by the tests of package wire, as a reference
+// implementation. It must never parse bytes from a socket (see docs/ARCHITECTURE.md).
+const wireTestOnlyModule = "pgproto3/v2"
 
-// modules gives the names used above.
-var modules = map[string]string{
+// modulePaths maps the short module names in the rules to module paths.
+var modulePaths = map[string]string{
 	"bbolt":        "go.etcd.io/bbolt",
 	"cobra":        "github.com/spf13/cobra",
 	"go-cmp":       "github.com/google/go-cmp",
@@ -123,46 +124,47 @@ var modules = map[string]string{
 	"yaml":         "go.yaml.in/yaml/v3",
 }
 
-// permitted reports whether the package in folder from may import path, in its
-// code or in its tests.
-func permitted(from, path string, test bool) bool {
+// isImportAllowed reports whether the package in directory from may import path. test is true for
+// an import in a test file.
+func isImportAllowed(from, path string, test bool) bool {
 	if host, _, _ := strings.Cut(path, "/"); !strings.Contains(host, ".") {
 		return true // the standard library
 	}
-	may := table[from]
-	if to, ok := folder(path); ok {
-		return listed(may.ours, to) || to == "internal/panics" || to == "internal/sqlstate" ||
-			test && (to == from || listed(forTests.ours, to) || reaches(from, to) || listed(above[from], to))
+	allowed := importRules[from]
+	if to, ok := packageDir(path); ok {
+		return containsWord(allowed.packages, to) || to == "internal/panics" || to == "internal/sqlstate" ||
+			test && (to == from || containsWord(allowedInAllTests.packages, to) || dependsOn(from, to) || containsWord(extraTestImports[from], to))
 	}
 	name := moduleName(path)
-	return name == "x/sys" || listed(may.theirs, name) ||
-		test && (listed(forTests.theirs, name) || name == oracle && from == "wire")
+	return name == "x/sys" || containsWord(allowed.modules, name) ||
+		test && (containsWord(allowedInAllTests.modules, name) || name == wireTestOnlyModule && from == "wire")
 }
 
-// reaches reports whether from imports to, directly or through others. The table
-// has no cycle: Go would refuse one in the code.
-func reaches(from, to string) bool {
-	for _, next := range strings.Fields(table[from].ours) {
-		if next == to || reaches(next, to) {
+// dependsOn reports whether importRules lets from import to, directly or indirectly. It assumes
+// that the rules have no cycle, as Go requires of imports.
+func dependsOn(from, to string) bool {
+	for _, next := range strings.Fields(importRules[from].packages) {
+		if next == to || dependsOn(next, to) {
 			return true
 		}
 	}
 	return false
 }
 
-func listed(words, word string) bool { return slices.Contains(strings.Fields(words), word) }
+func containsWord(words, word string) bool { return slices.Contains(strings.Fields(words), word) }
 
-// folder gives the folder of one of our own packages.
-func folder(path string) (string, bool) {
+// packageDir returns the directory of an import path, and whether the path belongs to this module.
+func packageDir(path string) (string, bool) {
 	if path == module {
 		return ".", true
 	}
 	return strings.CutPrefix(path, module+"/")
 }
 
-// moduleName gives the short name of the module that holds path.
+// moduleName returns the short name of the module that contains path, or "" if it is not in
+// modulePaths.
 func moduleName(path string) string {
-	for name, m := range modules {
+	for name, m := range modulePaths {
 		if path == m || strings.HasPrefix(path, m+"/") {
 			return name
 		}
@@ -170,18 +172,19 @@ func moduleName(path string) string {
 	return ""
 }
 
-// listing is what go list says of one package.
-type listing struct {
+// packageInfo is the output of go list for one package.
+type packageInfo struct {
 	ImportPath   string
 	Imports      []string
 	TestImports  []string
 	XTestImports []string
 }
 
-// list describes our packages and all they depend on, tests aside, by path.
-func list(t *testing.T) map[string]listing {
+// listPackages returns this module's packages and their non-test dependencies, keyed by import
+// path.
+func listPackages(t *testing.T) map[string]packageInfo {
 	t.Helper()
-	openFolders(t)
+	openDirectories(t)
 	cmd := exec.Command("go", "list", "-deps", "-tags", "torture",
 		"-json=ImportPath,Imports,TestImports,XTestImports", "./...")
 	var stderr strings.Builder
@@ -190,9 +193,9 @@ func list(t *testing.T) map[string]listing {
 	if err != nil {
 		t.Fatalf("go list: %v\n%s", err, stderr.String())
 	}
-	all := make(map[string]listing)
+	all := make(map[string]packageInfo)
 	for d := json.NewDecoder(strings.NewReader(string(out))); ; {
-		var l listing
+		var l packageInfo
 		if err := d.Decode(&l); errors.Is(err, io.EOF) {
 			return all
 		} else if err != nil {
@@ -202,10 +205,10 @@ func list(t *testing.T) map[string]listing {
 	}
 }
 
-// openFolders opens every folder of the repository, nothing more. go test answers
-// from its cache unless a file or folder that the test itself opened has changed,
-// and it cannot see what go list reads.
-func openFolders(t *testing.T) {
+// openDirectories opens every directory of the repository, so that go test does not reuse a stale
+// cached result. The cache tracks only the files and directories that the test itself opens, not
+// those that go list reads.
+func openDirectories(t *testing.T) {
 	t.Helper()
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && path != "." && strings.HasPrefix(d.Name(), ".") {
@@ -220,19 +223,19 @@ func openFolders(t *testing.T) {
 
 func TestImports(t *testing.T) {
 	seen := 0
-	for path, l := range list(t) {
-		from, ok := folder(path)
+	for path, l := range listPackages(t) {
+		from, ok := packageDir(path)
 		if !ok {
 			continue
 		}
 		seen++
-		if _, ok := table[from]; !ok {
+		if _, ok := importRules[from]; !ok {
 			t.Errorf("%s is not in the import table", from)
 			continue
 		}
 		check := func(imports []string, test bool) {
 			for _, to := range imports {
-				if !permitted(from, to, test) {
+				if !isImportAllowed(from, to, test) {
 					t.Errorf("%s may not import %s (in a test: %v)", from, to, test)
 				}
 			}
@@ -242,35 +245,34 @@ func TestImports(t *testing.T) {
 		check(l.XTestImports, true)
 	}
 	if seen < 3 {
-		t.Errorf("go list named %d of our packages: the check is blind", seen)
+		t.Errorf("go list returned only %d of this module's packages", seen)
 	}
 }
 
-// TestBinary follows imports through other modules too: a helper of ours that is
-// for tests only, or the oracle, must not come in by a side door.
+// TestBinary follows the binary's imports through all modules, and checks that it links neither
+// package testing nor wireTestOnlyModule.
 func TestBinary(t *testing.T) {
-	all := list(t)
-	by := make(map[string]string) // who brought a package in
+	all := listPackages(t)
+	importedBy := make(map[string]string) // first importer of each package
 	var follow func(path string)
 	follow = func(path string) {
 		for _, next := range all[path].Imports {
-			if _, known := by[next]; !known {
-				by[next] = path
+			if _, known := importedBy[next]; !known {
+				importedBy[next] = path
 				follow(next)
 			}
 		}
 	}
 	follow(module + "/cmd/lsnproxy")
-	for path, importer := range by {
-		if path == "testing" || moduleName(path) == oracle {
+	for path, importer := range importedBy {
+		if path == "testing" || moduleName(path) == wireTestOnlyModule {
 			t.Errorf("the binary links %s, through %s", path, importer)
 		}
 	}
 }
 
-// TestPermitted feeds the judge made-up imports: a check that never fails shows
-// nothing.
-func TestPermitted(t *testing.T) {
+// TestIsImportAllowed checks the rules with made-up imports, to show that TestImports can fail.
+func TestIsImportAllowed(t *testing.T) {
 	const ours = module + "/"
 	for _, c := range []struct {
 		from, path string
@@ -306,7 +308,7 @@ func TestPermitted(t *testing.T) {
 		{"route", "pgregory.net/rapid", true, true},
 		{"route", "pgregory.net/rapid", false, false},
 	} {
-		if got := permitted(c.from, c.path, c.test); got != c.ok {
+		if got := isImportAllowed(c.from, c.path, c.test); got != c.ok {
 			t.Errorf("%s importing %s (in a test: %v): %v, want %v", c.from, c.path, c.test, got, c.ok)
 		}
 	}
