@@ -19,37 +19,37 @@ import (
 )
 
 // runDuringPause runs a command in the pause, which ends whatever comes of the command.
-func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, signals <-chan os.Signal, say io.Writer) error {
+func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, signals <-chan os.Signal, messages io.Writer) error {
 	began := time.Now()
-	ctx, end := context.WithCancel(context.Background())
-	defer end()
+	ctx, resume := context.WithCancel(context.Background())
+	defer resume()
 	var broken <-chan struct{}
-	still := make(chan error, 1)
+	paused := make(chan error, 1)
 	go func() { // waited for here
 		var err error
 		broken, err = p.Begin(ctx)
-		still <- err
+		paused <- err
 	}()
 	select {
-	case err := <-still:
+	case err := <-paused:
 		if err != nil {
 			return err
 		}
 	case s := <-signals:
-		end()
-		<-still
+		resume()
+		<-paused
 		return child.ExitStatus(128 + int(s.(syscall.Signal)))
 	case <-time.After(wait):
-		end()
-		<-still
+		resume()
+		<-paused
 		return fmt.Errorf("not all transactions were over after %v, so clients go on; the proxy's log names who was waited for", wait)
 	}
 	err := child.Run(exec.Command(command[0], command[1:]...), signals)
 	select {
 	case <-broken:
-		fmt.Fprintln(say, "lsnproxy: a proxy has ended the pause before the command was over")
+		fmt.Fprintln(messages, "lsnproxy: a proxy has ended the pause before the command was over")
 	default:
-		fmt.Fprintf(say, "lsnproxy: clients go on after %v\n", time.Since(began).Round(time.Millisecond))
+		fmt.Fprintf(messages, "lsnproxy: clients go on after %v\n", time.Since(began).Round(time.Millisecond))
 	}
 	return err
 }

@@ -32,33 +32,33 @@ type Client struct {
 func (r *Client) Call(method, path string, result any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
 	defer cancel()
-	answer, err := r.ask(ctx, method, path)
+	body, err := r.sendRequest(ctx, method, path)
 	if err != nil {
 		return err
 	}
-	defer answer.Close()
+	defer body.Close()
 	if result == nil {
 		return nil
 	}
-	return json.NewDecoder(answer).Decode(result)
+	return json.NewDecoder(body).Decode(result)
 }
 
-// ask is call with the answer as it comes, until ctx ends. The caller closes it.
-func (r *Client) ask(ctx context.Context, method, path string) (io.ReadCloser, error) {
+// sendRequest is call with the answer as it comes, until ctx ends. The caller closes it.
+func (r *Client) sendRequest(ctx context.Context, method, path string) (io.ReadCloser, error) {
 	defaultAddress := config.DefaultsFor(r.DefaultHost).HTTP
 	base := baseURL(cmp.Or(r.Address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
 	request, err := http.NewRequestWithContext(ctx, method, base+path, nil)
 	if err != nil {
 		return nil, err
 	}
-	client, err := r.client(request)
+	client, err := r.newHTTPClient(request)
 	if err != nil {
 		return nil, err
 	}
 	request.Close = true
 	response, err := client.Do(request)
 	if err != nil {
-		return nil, noAnswer(request.URL.Host, defaultAddress, err)
+		return nil, explainRequestError(request.URL.Host, defaultAddress, err)
 	}
 	if response.StatusCode >= 300 {
 		defer response.Body.Close()
@@ -80,9 +80,9 @@ func baseURL(address string) string {
 	return admin.BaseURL(address)
 }
 
-// noAnswer says why there was none. PostgreSQL, and the proxy at its port for clients, hang
+// explainRequestError says why there was none. PostgreSQL, and the proxy at its port for clients, hang
 // up on who speaks HTTP.
-func noAnswer(host, defaultAddress string, err error) error {
+func explainRequestError(host, defaultAddress string, err error) error {
 	var detail *url.Error
 	if errors.As(err, &detail) {
 		err = detail.Err

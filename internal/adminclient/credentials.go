@@ -19,10 +19,10 @@ type Credentials struct {
 	CAFile    string
 }
 
-// client is one that brings the token along, also to the coordinator to which a proxy may
+// newHTTPClient is one that brings the token along, also to the coordinator to which a proxy may
 // redirect. http.Client by itself would leave it out there: that is another host.
-func (c *Credentials) client(request *http.Request) (*http.Client, error) {
-	token, err := c.bearer()
+func (c *Credentials) newHTTPClient(request *http.Request) (*http.Client, error) {
+	token, err := c.loadToken()
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +30,7 @@ func (c *Credentials) client(request *http.Request) (*http.Client, error) {
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
-	if transport.TLSClientConfig, err = c.trusted(); err != nil {
+	if transport.TLSClientConfig, err = c.loadTLSConfig(); err != nil {
 		return nil, err
 	}
 	return &http.Client{Transport: transport, CheckRedirect: func(next *http.Request, before []*http.Request) error {
@@ -47,7 +47,7 @@ func (c *Credentials) client(request *http.Request) (*http.Client, error) {
 	}}, nil
 }
 
-func (c *Credentials) bearer() (string, error) {
+func (c *Credentials) loadToken() (string, error) {
 	if c.TokenFile == "" {
 		return cmp.Or(c.Token, os.Getenv("LSNPROXY_HTTP_TOKEN")), nil
 	}
@@ -55,8 +55,8 @@ func (c *Credentials) bearer() (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// trusted says who may vouch for a proxy.
-func (c *Credentials) trusted() (*tls.Config, error) {
+// loadTLSConfig says who may vouch for a proxy.
+func (c *Credentials) loadTLSConfig() (*tls.Config, error) {
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	file := cmp.Or(c.CAFile, os.Getenv("LSNPROXY_HTTP_CA_FILE"))
 	if file == "" {

@@ -22,15 +22,15 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 		p.Addresses = []string{""}
 	}
 	type paused struct {
-		answer io.ReadCloser
-		err    error
+		body io.ReadCloser
+		err  error
 	}
 	all := make(chan paused, len(p.Addresses))
 	for _, address := range p.Addresses {
 		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
 		go func() { // ends with ctx at the latest; waited for here
-			answer, err := r.ask(ctx, http.MethodPost, "/pause")
-			all <- paused{answer, err}
+			body, err := r.sendRequest(ctx, http.MethodPost, "/pause")
+			all <- paused{body, err}
 		}()
 	}
 	over := make(chan struct{}, len(p.Addresses))
@@ -41,8 +41,8 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 			continue
 		}
 		go func() { // ends with ctx
-			_, _ = io.Copy(io.Discard, one.answer)
-			_ = one.answer.Close()
+			_, _ = io.Copy(io.Discard, one.body)
+			_ = one.body.Close()
 			over <- struct{}{}
 		}()
 	}

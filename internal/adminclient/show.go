@@ -19,7 +19,7 @@ func PrintRows(to io.Writer, rows []byte) error {
 	}
 	n := 0
 	for ; d.More(); n++ {
-		names, values, err := object(d)
+		names, values, err := decodeFlatObject(d)
 		if err != nil {
 			return err
 		}
@@ -34,8 +34,8 @@ func PrintRows(to io.Writer, rows []byte) error {
 	return w.Flush()
 }
 
-// object reads one whose values are not composed.
-func object(d *json.Decoder) (names, values []string, err error) {
+// decodeFlatObject reads one whose values are not composed.
+func decodeFlatObject(d *json.Decoder) (names, values []string, err error) {
 	if _, err := d.Token(); err != nil { // {
 		return nil, nil, err
 	}

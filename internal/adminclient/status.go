@@ -17,13 +17,13 @@ func (r *Client) PrintStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 		e.SetIndent("", "  ")
 		return e.Encode(s)
 	}
-	r.askCoordinator(s)
+	r.mergeCoordinatorState(s)
 	return printStatus(to, s)
 }
 
-// askCoordinator takes from the coordinator how far a change of the leader has come,
+// mergeCoordinatorState takes from the coordinator how far a change of the leader has come,
 // unless it was that one that was asked.
-func (r *Client) askCoordinator(s *admin.Status) {
+func (r *Client) mergeCoordinatorState(s *admin.Status) {
 	if s.Failover == nil || s.Cluster == nil || s.Failover.Coordinates {
 		return
 	}

@@ -14,17 +14,17 @@ const (
 	DefaultClientPort = "6432"
 )
 
-// hostName matches what can be looked up. One that ends in a number would be taken for an address.
-var hostName = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[0-9]*[A-Za-z_-][A-Za-z0-9_-]*\.?$`)
+// hostNamePattern matches what can be looked up. One that ends in a number would be taken for an address.
+var hostNamePattern = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[0-9]*[A-Za-z_-][A-Za-z0-9_-]*\.?$`)
 
 func IsHost(text string) bool {
 	_, err := netip.ParseAddr(text)
-	return err == nil || hostName.MatchString(text)
+	return err == nil || hostNamePattern.MatchString(text)
 }
 
-// fullAddress gives an address the port that is left out. What is no address stays as it is, for
+// withDefaultPort gives an address the port that is left out. What is no address stays as it is, for
 // check.
-func fullAddress(text, port string) string {
+func withDefaultPort(text, port string) string {
 	text = strings.TrimSpace(text)
 	if _, _, err := net.SplitHostPort(text); err == nil {
 		return text
@@ -42,33 +42,33 @@ func NormalizeNode(text string) string {
 		return text
 	}
 	if !strings.HasPrefix(text, "/") {
-		return fullAddress(text, DefaultServerPort)
+		return withDefaultPort(text, DefaultServerPort)
 	}
-	folder, port := text, DefaultServerPort
-	if of, file := path.Split(text); strings.HasPrefix(file, SocketFilePrefix) {
-		folder, port = of, strings.TrimPrefix(file, SocketFilePrefix)
+	dir, port := text, DefaultServerPort
+	if parent, file := path.Split(text); strings.HasPrefix(file, SocketFilePrefix) {
+		dir, port = parent, strings.TrimPrefix(file, SocketFilePrefix)
 	} else if i := strings.LastIndexByte(text, ':'); i >= 0 {
-		folder, port = text[:i], text[i+1:]
+		dir, port = text[:i], text[i+1:]
 	}
-	return path.Clean(folder) + ":" + port
+	return path.Clean(dir) + ":" + port
 }
 
-// everywhere makes of the host *, which is every address of this machine, the one that is said so.
-func everywhere(address, host string) string {
+// replaceWildcardHost makes of the host *, which is every address of this machine, the one that is said so.
+func replaceWildcardHost(address, host string) string {
 	if port, all := strings.CutPrefix(address, "*:"); all {
 		return net.JoinHostPort(host, port)
 	}
 	return address
 }
 
-// complete gives all addresses of clients and servers their full form.
-func (c *Config) complete() {
+// normalizeAddresses gives all addresses of clients and servers their full form.
+func (c *Config) normalizeAddresses() {
 	if c.Listen == "*" {
 		c.Listen = "*:" + DefaultClientPort
 	}
-	c.Listen = everywhere(fullAddress(c.Listen, DefaultClientPort), "")
-	c.HTTP = everywhere(c.HTTP, "")
-	c.Cluster.Bind = everywhere(c.Cluster.Bind, "0.0.0.0")
+	c.Listen = replaceWildcardHost(withDefaultPort(c.Listen, DefaultClientPort), "")
+	c.HTTP = replaceWildcardHost(c.HTTP, "")
+	c.Cluster.Bind = replaceWildcardHost(c.Cluster.Bind, "0.0.0.0")
 	for i := range c.Nodes {
 		c.Nodes[i] = NormalizeNode(c.Nodes[i])
 	}

@@ -42,99 +42,99 @@ func authDefaults() Auth {
 	return Auth{Method: auth.Auto, Lookup: "auto", Recheck: 30 * time.Second}
 }
 
-var methods = []auth.Method{auth.Auto, auth.SCRAM, auth.MD5, auth.Password, auth.Cert, auth.Trust, auth.Reject}
+var authMethods = []auth.Method{auth.Auto, auth.SCRAM, auth.MD5, auth.Password, auth.Cert, auth.Trust, auth.Reject}
 
-func checkMethod(found *Problems, key string, m auth.Method) {
-	if !slices.Contains(methods, m) {
-		found.add(key, "want auto, scram-sha-256, md5, password, cert, trust or reject, not %q", m)
+func checkMethod(problems *Problems, key string, m auth.Method) {
+	if !slices.Contains(authMethods, m) {
+		problems.add(key, "want auto, scram-sha-256, md5, password, cert, trust or reject, not %q", m)
 	}
 }
 
-func (c *Config) checkAuth(found *Problems) {
+func (c *Config) checkAuth(problems *Problems) {
 	a := &c.Auth
-	checkMethod(found, "auth.method", a.Method)
+	checkMethod(problems, "auth.method", a.Method)
 	for i, r := range a.Rules {
 		key := fmt.Sprintf("auth.rules[%d].", i)
 		if r.Method != auth.Peer {
-			checkMethod(found, key+"method", r.Method)
+			checkMethod(problems, key+"method", r.Method)
 		} else if !slices.Equal(r.Addresses, []string{"local"}) {
-			found.add(key+"addresses", "peer is for Unix sockets only: want local")
+			problems.add(key+"addresses", "peer is for Unix sockets only: want local")
 		}
-		c.checkClientCert(found, key+"clientcert", r.ClientCert)
-		checkPlainNames(found, key+"databases", r.Databases, "@/", "samerole", "samegroup")
-		checkPlainNames(found, key+"users", r.Users, "+@/")
+		c.checkClientCert(problems, key+"clientcert", r.ClientCert)
+		checkPlainNames(problems, key+"databases", r.Databases, "@/", "samerole", "samegroup")
+		checkPlainNames(problems, key+"users", r.Users, "+@/")
 		for j, address := range r.Addresses {
-			if _, err := prefix(address); err != nil {
-				found.add(fmt.Sprintf("%saddresses[%d]", key, j), "want an address or a network, like 10.0.0.0/8, or local, not %q", address)
+			if _, err := parseNetwork(address); err != nil {
+				problems.add(fmt.Sprintf("%saddresses[%d]", key, j), "want an address or a network, like 10.0.0.0/8, or local, not %q", address)
 			}
 		}
 	}
 	if a.Lookup != "auto" && a.Lookup != "off" && !strings.Contains(a.Lookup, "$1") {
-		found.add("auth.lookup", "want auto, off, or a query in which $1 is the user")
+		problems.add("auth.lookup", "want auto, off, or a query in which $1 is the user")
 	}
 	if _, err := a.ReadSecrets(); err != nil {
-		found.add("auth.file", "%v", err)
+		problems.add("auth.file", "%v", err)
 	}
-	c.checkHBA(found)
-	c.checkForcedUsers(found)
+	c.checkHBA(problems)
+	c.checkForcedUsers(problems)
 	if a.Recheck <= 0 {
-		found.add("auth.recheck", "must be more than 0, not %v", a.Recheck)
+		problems.add("auth.recheck", "must be more than 0, not %v", a.Recheck)
 	}
-	atLeast(found, "auth.max_unproven", 0, &a.MaxUnproven)
+	checkAtLeast(problems, "auth.max_unproven", 0, &a.MaxUnproven)
 
-	notSecret(found, "monitor.password", c.Monitor.Password)
-	notSecret(found, "failover.password", c.Failover.Password)
+	checkNotPasswordHash(problems, "monitor.password", c.Monitor.Password)
+	checkNotPasswordHash(problems, "failover.password", c.Failover.Password)
 	for i, u := range c.Users {
-		notSecret(found, fmt.Sprintf("users[%d].password", i), u.Password)
+		checkNotPasswordHash(problems, fmt.Sprintf("users[%d].password", i), u.Password)
 	}
 }
 
 // checkPlainNames finds names that pg_hba.conf would give a special meaning, by their first
 // character or as keywords. In a rule they would match nobody.
-func checkPlainNames(found *Problems, key string, names []string, prefixes string, keywords ...string) {
+func checkPlainNames(problems *Problems, key string, names []string, prefixes string, keywords ...string) {
 	for i, name := range names {
 		if strings.IndexAny(name, prefixes) == 0 || slices.Contains(keywords, name) {
-			found.add(fmt.Sprintf("%s[%d]", key, i), "%q is pg_hba.conf syntax that auth.rules does not support: use auth.hba_file", name)
+			problems.add(fmt.Sprintf("%s[%d]", key, i), "%q is pg_hba.conf syntax that auth.rules does not support: use auth.hba_file", name)
 		}
 	}
 }
 
-func (c *Config) checkClientCert(found *Problems, key string, value auth.ClientCert) {
+func (c *Config) checkClientCert(problems *Problems, key string, value auth.ClientCert) {
 	switch {
 	case value == "":
 	case value != auth.VerifyCA && value != auth.VerifyFull:
-		found.add(key, "want verify-ca or verify-full, not %q", value)
+		problems.add(key, "want verify-ca or verify-full, not %q", value)
 	case c.TLS.ClientCAFile == "":
-		found.add(key, "needs tls.client_ca_file")
+		problems.add(key, "needs tls.client_ca_file")
 	case !c.OffersTLS():
-		found.add(key, "needs TLS with clients: set tls.cert_file and tls.key_file, and a tls.mode other than off")
+		problems.add(key, "needs TLS with clients: set tls.cert_file and tls.key_file, and a tls.mode other than off")
 	}
 }
 
-func (c *Config) checkHBA(found *Problems) {
+func (c *Config) checkHBA(problems *Problems) {
 	switch a := &c.Auth; {
 	case a.HBAFile == "" && a.IdentFile != "":
-		found.add("auth.ident_file", "needs auth.hba_file")
+		problems.add("auth.ident_file", "needs auth.hba_file")
 	case a.HBAFile != "" && len(a.Rules) > 0:
-		found.add("auth.rules", "cannot be combined with auth.hba_file")
+		problems.add("auth.rules", "cannot be combined with auth.hba_file")
 	case a.HBAFile != "" && a.Method != auth.Auto:
-		found.add("auth.method", "cannot be combined with auth.hba_file, which refuses clients that match no entry")
+		problems.add("auth.method", "cannot be combined with auth.hba_file, which refuses clients that match no entry")
 	}
-	if _, wrong := c.ReadHBA(); wrong != nil {
-		found.add(wrong.Key, "%s", wrong.Message)
+	if _, problem := c.ReadHBA(); problem != nil {
+		problems.add(problem.Key, "%s", problem.Message)
 	}
 }
 
-// notSecret finds what a server keeps of a password where a password belongs.
-func notSecret(found *Problems, key, password string) {
+// checkNotPasswordHash finds what a server keeps of a password where a password belongs.
+func checkNotPasswordHash(problems *Problems, key, password string) {
 	if v, err := auth.ParseVerifier(password); err == nil && (v.Method() == auth.SCRAM || v.Method() == auth.MD5) {
-		found.add(key, "this is what a server keeps of a password (pg_authid.rolpassword): it proves who a client is, but logs nobody in. "+
+		problems.add(key, "this is what a server keeps of a password (pg_authid.rolpassword): it proves who a client is, but logs nobody in. "+
 			"Give the password itself; secrets of clients belong into auth.file")
 	}
 }
 
-// prefix reads an address or a network; local is a Unix socket.
-func prefix(text string) (netip.Prefix, error) {
+// parseNetwork reads an address or a network; local is a Unix socket.
+func parseNetwork(text string) (netip.Prefix, error) {
 	if text == "local" {
 		return netip.Prefix{}, nil
 	}
@@ -174,7 +174,7 @@ func (a *Auth) ParsedRules() []auth.Rule {
 	for _, r := range a.Rules {
 		rule := auth.Rule{Databases: r.Databases, Users: r.Users, TLS: r.TLS, Method: r.Method, ClientCert: r.ClientCert}
 		for _, address := range r.Addresses {
-			p, _ := prefix(address)
+			p, _ := parseNetwork(address)
 			rule.Addresses = append(rule.Addresses, p)
 		}
 		all = append(all, rule)

@@ -21,7 +21,7 @@ func (c *Config) authWarnings() (all []string) {
 	if c.Auth.PasswordWithoutTLS {
 		all = append(all, "auth.password_without_tls: "+exposed)
 	}
-	if rules, wrong := c.ReadHBA(); wrong == nil && rules.HBA != nil {
+	if rules, problem := c.ReadHBA(); problem == nil && rules.HBA != nil {
 		for _, e := range rules.HBA.Entries {
 			switch {
 			case e.LocalOnly():

@@ -35,9 +35,9 @@ func (c *Config) ReadAuthFiles() (files AuthFiles, err error) {
 	if files.Userlist, err = c.Auth.ReadUserlist(); err != nil {
 		return files, Problem{"auth.file", err.Error()}
 	}
-	rules, wrong := c.ReadHBA()
-	if files.HBARules = rules; wrong != nil {
-		return files, *wrong
+	rules, problem := c.ReadHBA()
+	if files.HBARules = rules; problem != nil {
+		return files, *problem
 	}
 	return files, nil
 }

@@ -13,7 +13,7 @@ import (
 // WhenApplied says of every key when a new value of it counts, if the configuration is read again while
 // the proxy runs: at once, which is from a client's next transaction on; for connections that are
 // opened from then on; or after a restart. A test holds that no key is missing.
-var WhenApplied = whenOf(map[string]string{
+var WhenApplied = indexByKey(map[string]string{
 	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
 		monitor.interval monitor.timeout monitor.wal_stream
 		users[].name users[].max_connections users[].max_clients
@@ -47,15 +47,15 @@ var WhenApplied = whenOf(map[string]string{
 		engine.loops engine.kernel log.format test.ignore_positions`,
 })
 
-// whenOf turns the lists around. What databases and users have in the place of the sections pool
+// indexByKey turns the lists around. What databases and users have in the place of the sections pool
 // and reads counts as these do.
-func whenOf(lists map[string]string) map[string]string {
+func indexByKey(lists map[string]string) map[string]string {
 	all := make(map[string]string)
 	for when, names := range lists {
 		for name := range strings.FieldsSeq(names) {
 			all[name] = when
 			for _, owner := range []string{"databases[].", "users[]."} {
-				if _, known := keys[owner+name]; known {
+				if _, known := keyTypes[owner+name]; known {
 					all[owner+name] = when
 				}
 			}
@@ -64,14 +64,14 @@ func whenOf(lists map[string]string) map[string]string {
 	return all
 }
 
-var index = regexp.MustCompile(`\[\d+\]`)
+var listIndexPattern = regexp.MustCompile(`\[\d+\]`)
 
-// changesOf compares two configurations. Of lists of sections it names the list.
-func changesOf(was, now *Config) (all []admin.Change) {
-	before, after := valuesOf(was), valuesOf(now)
+// diffConfigs compares two configurations. Of lists of sections it names the list.
+func diffConfigs(was, now *Config) (all []admin.Change) {
+	before, after := valuesByKey(was), valuesByKey(now)
 	note := func(key string) {
 		name, _, _ := strings.Cut(key, "[")
-		if c := (admin.Change{Key: name, When: WhenApplied[index.ReplaceAllString(key, "[]")]}); !slices.Contains(all, c) {
+		if c := (admin.Change{Key: name, When: WhenApplied[listIndexPattern.ReplaceAllString(key, "[]")]}); !slices.Contains(all, c) {
 			all = append(all, c)
 		}
 	}
@@ -101,10 +101,10 @@ func AddFileChanges(changes []admin.Change, was, now AuthFiles) []admin.Change {
 	return changes
 }
 
-// valuesOf are the values by their keys, secrets among them.
-func valuesOf(c *Config) map[string]string {
+// valuesByKey are the values by their keys, secrets among them.
+func valuesByKey(c *Config) map[string]string {
 	all := make(map[string]string)
-	for _, s := range flat(nil, "", reflect.ValueOf(*c)) {
+	for _, s := range flattenSettings(nil, "", reflect.ValueOf(*c)) {
 		all[s.Key] = s.Value
 	}
 	return all
@@ -113,8 +113,8 @@ func valuesOf(c *Config) map[string]string {
 // KeepRestartKeys puts what can only change by a restart back to what it was, and returns all that has
 // changed.
 func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
-	changes := changesOf(was, c)
-	retain("", reflect.ValueOf(c).Elem(), reflect.ValueOf(*was))
+	changes := diffConfigs(was, c)
+	restoreRestartKeys("", reflect.ValueOf(c).Elem(), reflect.ValueOf(*was))
 	if c.NeedsElection() != was.NeedsElection() { // for failover.patroni: elections begin and end with the process
 		c.Failover.Patroni = was.Failover.Patroni
 		for i := range changes {
@@ -126,7 +126,7 @@ func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 	return changes
 }
 
-func retain(key string, now, was reflect.Value) {
+func restoreRestartKeys(key string, now, was reflect.Value) {
 	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct { // as its first field
 		key += "[]." + now.Type().Elem().Field(0).Tag.Get("mapstructure")
 	}
@@ -142,7 +142,7 @@ func retain(key string, now, was reflect.Value) {
 		if key != "" {
 			name = key + "." + name
 		}
-		retain(name, now.Field(i), was.Field(i))
+		restoreRestartKeys(name, now.Field(i), was.Field(i))
 	}
 }
 

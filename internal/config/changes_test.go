@@ -12,54 +12,54 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestCounts: of each key it is known when a new value counts, and of no other.
-func TestCounts(t *testing.T) {
-	for key, kind := range keys {
+// TestEveryKeyHasReloadBehavior: of each key it is known when a new value counts, and of no other.
+func TestEveryKeyHasReloadBehavior(t *testing.T) {
+	for key, kind := range keyTypes {
 		section := kind.Kind() == reflect.Struct || kind.Kind() == reflect.Slice && kind.Elem().Kind() == reflect.Struct
 		if _, known := WhenApplied[key]; known == section {
 			t.Errorf("%s: say in counts whether it can change while the proxy runs", key)
 		}
 	}
 	for key := range WhenApplied {
-		if _, known := keys[key]; !known {
+		if _, known := keyTypes[key]; !known {
 			t.Errorf("%s is no key", key)
 		}
 	}
 }
 
-// TestCountsInManual: docs/configuration.md says the same.
-func TestCountsInManual(t *testing.T) {
+// TestReloadBehaviorMatchesManual: docs/configuration.md says the same.
+func TestReloadBehaviorMatchesManual(t *testing.T) {
 	text, err := os.ReadFile("../../docs/configuration.md")
 	pgtest.Must(t, err)
 	lists := make(map[string]string)
 	for _, when := range []string{admin.AtOnce, admin.NewConnections, admin.Restart} {
-		_, row, found := strings.Cut(string(text), "\n| "+when+" | ")
-		if !found {
+		_, row, problems := strings.Cut(string(text), "\n| "+when+" | ")
+		if !problems {
 			t.Fatalf("there is no row %q", when)
 		}
 		row, _, _ = strings.Cut(row, " |\n")
 		lists[when] = strings.NewReplacer("`", "", ",", "").Replace(row)
 	}
-	if differ := cmp.Diff(WhenApplied, whenOf(lists)); differ != "" {
+	if differ := cmp.Diff(WhenApplied, indexByKey(lists)); differ != "" {
 		t.Errorf("- in changes.go, + in the manual\n%s", differ)
 	}
 }
 
-// TestSecretsStaySo: whatever is called a password, a key or a token is not shown.
-func TestSecretsStaySo(t *testing.T) {
+// TestSecretsAreHidden: whatever is called a password, a key or a token is not shown.
+func TestSecretsAreHidden(t *testing.T) {
 	c := Defaults()
 	c.HTTPToken, c.Cluster.Key, c.Monitor.Password, c.Failover.Password = "hidden", "hidden", "hidden", "hidden"
 	c.Users = []User{{Name: "app", Password: "hidden"}}
-	found := 0
+	problems := 0
 	for _, s := range c.Settings("") {
 		if strings.Contains(s.Value, "hidden") {
 			t.Errorf("%s is shown", s.Key)
 		}
 		if s.Value == "(secret)" {
-			found++
+			problems++
 		}
 	}
-	if found != 5 {
-		t.Errorf("%d secrets", found)
+	if problems != 5 {
+		t.Errorf("%d secrets", problems)
 	}
 }

@@ -53,11 +53,11 @@ func (c *Cluster) ElectionOptions() election.Options {
 	}
 }
 
-func (c *Config) checkCluster(found *Problems) {
+func (c *Config) checkCluster(problems *Problems) {
 	k := &c.Cluster
 	address := func(key, value string, leastPort int) {
 		if err := CheckAddress(value, leastPort); err != nil {
-			found.add(key, "%v", err)
+			problems.add(key, "%v", err)
 		}
 	}
 	if k.Bind != "" {
@@ -71,16 +71,16 @@ func (c *Config) checkCluster(found *Problems) {
 	}
 	for i, id := range k.Voters {
 		if id == "" || len(id) > election.MaxID {
-			found.add(fmt.Sprintf("cluster.voters[%d]", i), "must have from 1 to %d bytes", election.MaxID)
+			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "must have from 1 to %d bytes", election.MaxID)
 		} else if slices.Contains(k.Voters[:i], id) {
-			found.add(fmt.Sprintf("cluster.voters[%d]", i), "%s is there twice", id)
+			problems.add(fmt.Sprintf("cluster.voters[%d]", i), "%s is there twice", id)
 		}
 	}
 	if _, err := base64.StdEncoding.DecodeString(k.Key); err != nil {
-		found.add("cluster.key", "want 16, 24 or 32 bytes in base64, as from: openssl rand -base64 32")
+		problems.add("cluster.key", "want 16, 24 or 32 bytes in base64, as from: openssl rand -base64 32")
 	}
 	if err := k.ElectionOptions().Check(); err != nil {
-		found.add("cluster", "%v", err)
+		problems.add("cluster", "%v", err)
 	}
 }
 

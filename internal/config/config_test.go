@@ -22,7 +22,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-const sample = "../../configs/lsnproxy.yaml"
+const sampleFile = "../../configs/lsnproxy.yaml"
 
 func mustLoad(t *testing.T, s Source) Config {
 	t.Helper()
@@ -36,13 +36,13 @@ func mustLoad(t *testing.T, s Source) Config {
 // TestSampleShowsDefaults: what the sample configuration shows in comments is
 // every key there is, at its default.
 func TestSampleShowsDefaults(t *testing.T) {
-	text, err := os.ReadFile(sample)
+	text, err := os.ReadFile(sampleFile)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := Defaults()
 	want.Nodes = []string{"10.0.0.1:5432", "10.0.0.2:5432", "10.0.0.3:5432"}
-	if diff := cmp.Diff(want, mustLoad(t, Source{File: sample})); diff != "" {
+	if diff := cmp.Diff(want, mustLoad(t, Source{File: sampleFile})); diff != "" {
 		t.Errorf("as it is (-want +got):\n%s", diff)
 	}
 	// A commented key follows its # at once, prose after a space.
@@ -52,9 +52,9 @@ func TestSampleShowsDefaults(t *testing.T) {
 	if diff := cmp.Diff(want, c, cmpopts.EquateEmpty()); diff != "" {
 		t.Errorf("with its comments taken off (-want +got):\n%s", diff)
 	}
-	for key, kind := range keys {
+	for key, kind := range keyTypes {
 		name := key[strings.LastIndexByte(key, '.')+1:]
-		if scalar(kind) && !regexp.MustCompile(`(?m)^[# -]*`+name+`: `).Match(text) {
+		if isScalar(kind) && !regexp.MustCompile(`(?m)^[# -]*`+name+`: `).Match(text) {
 			t.Errorf("%s is not explained", key)
 		}
 	}
@@ -62,7 +62,7 @@ func TestSampleShowsDefaults(t *testing.T) {
 
 // TestSampleUsers: the examples of users and databases in the sample are some.
 func TestSampleUsers(t *testing.T) {
-	text, err := os.ReadFile(sample)
+	text, err := os.ReadFile(sampleFile)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -149,12 +149,12 @@ databases:
 - {pool: {size: 0}, reads: {consistency: bounded, staleness: 0}}
 users: [{name: u, max_conections: 3, pool: {size: 3}, reads: {staleness: 0}}, {name: v, pool: 7, reads: {lost_write: hide, max_lag: 1s, level_wait: {strong: -1s, leader: 1s}}}]
 `)})
-	found, ok := err.(*Problems)
+	problems, ok := err.(*Problems)
 	if !ok {
 		t.Fatal(err)
 	}
 	got := make(map[string]string)
-	for _, p := range found.List {
+	for _, p := range problems.List {
 		got[p.Key] = p.Message
 	}
 	want := map[string]string{
@@ -265,15 +265,15 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 
 // TestKeysAreDistinct: --set and viper look keys up without regard to case.
 func TestKeysAreDistinct(t *testing.T) {
-	all := slices.Sorted(maps.Keys(keys))
+	all := slices.Sorted(maps.Keys(keyTypes))
 	for _, key := range all {
 		if key != strings.ToLower(key) || key == "" {
 			t.Errorf("key %q", key)
 		}
 	}
 	named := make(map[string]string)
-	for key := range keys {
-		if name := variable(key); name != "" && named[name] != "" {
+	for key := range keyTypes {
+		if name := envVarName(key); name != "" && named[name] != "" {
 			t.Errorf("%s sets both %s and %s", name, key, named[name])
 		} else {
 			named[name] = key
@@ -387,4 +387,4 @@ func TestWrongCluster(t *testing.T) {
 	}
 }
 
-func scalar(t reflect.Type) bool { return t.Kind() != reflect.Struct && t.Kind() != reflect.Slice }
+func isScalar(t reflect.Type) bool { return t.Kind() != reflect.Struct && t.Kind() != reflect.Slice }

@@ -17,14 +17,14 @@ func (c *Console) IsWatcher(user string) bool {
 	return slices.Contains(c.Watchers, user) || slices.Contains(c.Watchers, "*")
 }
 
-func (c *Config) checkConsole(found *Problems) {
+func (c *Config) checkConsole(problems *Problems) {
 	if c.Console.Database == "" {
-		found.add("console.database", "must not be empty; without console.users there is no console")
+		problems.add("console.database", "must not be empty; without console.users there is no console")
 	}
 	for key, users := range map[string][]string{"console.users": c.Console.Users, "console.watchers": c.Console.Watchers} {
 		for i, user := range users {
 			if user == "" {
-				found.add(fmt.Sprintf("%s[%d]", key, i), "must not be empty")
+				problems.add(fmt.Sprintf("%s[%d]", key, i), "must not be empty")
 			}
 		}
 	}

@@ -27,17 +27,17 @@ func (c *Config) FindDatabase(name string) (entry Database, listed bool) {
 const maxRoleName = 63
 
 // checkForcedUsers finds errors in user and password of the entries of databases.
-func (c *Config) checkForcedUsers(found *Problems) {
+func (c *Config) checkForcedUsers(problems *Problems) {
 	for i, d := range c.Databases {
 		at := fmt.Sprintf("databases[%d].", i)
 		if d.User == "" && d.Password+d.PasswordFile != "" {
-			found.add(at+"user", "must be given with a password")
+			problems.add(at+"user", "must be given with a password")
 		}
 		if len(d.User) > maxRoleName {
-			found.add(at+"user", "a role's name has at most %d bytes", maxRoleName)
+			problems.add(at+"user", "a role's name has at most %d bytes", maxRoleName)
 		}
 		if v, err := auth.ParseVerifier(d.Password); err != nil || v.Method() == auth.SCRAM {
-			found.add(at+"password", "want the password or its md5 hash; a SCRAM secret cannot be used to log in")
+			problems.add(at+"password", "want the password or its md5 hash; a SCRAM secret cannot be used to log in")
 		}
 	}
 }

@@ -9,32 +9,32 @@ import (
 	"strings"
 )
 
-// variablePrefix begins the environment variables that set a key: LSNPROXY_POOL_SIZE is pool.size.
-const variablePrefix = "LSNPROXY_"
+// envPrefix begins the environment variables that set a key: LSNPROXY_POOL_SIZE is pool.size.
+const envPrefix = "LSNPROXY_"
 
-// notSet are keys whose variables commands read: where the proxy answers that they speak with, and
+// keysWithoutEnvVar are keys whose variables commands read: where the proxy answers that they speak with, and
 // what they say to it.
-var notSet = []string{"http", "http_token"}
+var keysWithoutEnvVar = []string{"http", "http_token"}
 
-// variable is the environment variable that sets a key; "": there is none.
-func variable(key string) string {
-	if t := keys[key]; t == nil || !settable(t) || strings.Contains(key, "[]") || slices.Contains(notSet, key) {
+// envVarName is the environment variable that sets a key; "": there is none.
+func envVarName(key string) string {
+	if t := keyTypes[key]; t == nil || !isSettable(t) || strings.Contains(key, "[]") || slices.Contains(keysWithoutEnvVar, key) {
 		return ""
 	}
-	return variablePrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
+	return envPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
 }
 
-// settable reports whether a key of that type can be set by one value: a list by one whose parts
+// isSettable reports whether a key of that type can be set by one value: a list by one whose parts
 // are separated by commas.
-func settable(t reflect.Type) bool {
+func isSettable(t reflect.Type) bool {
 	return t.Kind() != reflect.Struct && (t.Kind() != reflect.Slice || t.Elem().Kind() == reflect.String)
 }
 
-// fromEnvironment are the settings in the environment, as --set has them. An empty variable is none:
+// overridesFromEnv are the settings in the environment, as --set has them. An empty variable is none:
 // a compose file makes such of what is not set.
-func fromEnvironment() (all []string) {
-	for key := range keys {
-		if name := variable(key); name != "" {
+func overridesFromEnv() (all []string) {
+	for key := range keyTypes {
+		if name := envVarName(key); name != "" {
 			if value := os.Getenv(name); value != "" {
 				all = append(all, key+"="+value)
 			}
@@ -44,18 +44,18 @@ func fromEnvironment() (all []string) {
 	return all
 }
 
-// misspelt finds variables that almost set a key. Others are not ours: Kubernetes has some for each
+// misspelledEnvWarnings finds variables that almost set a key. Others are not ours: Kubernetes has some for each
 // service, called LSNPROXY_SERVICE_HOST if that is called lsnproxy.
-func misspelt() (all []string) {
+func misspelledEnvWarnings() (all []string) {
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
-		if !strings.HasPrefix(name, variablePrefix) {
+		if !strings.HasPrefix(name, envPrefix) {
 			continue
 		}
 		nearest, least := "", 2
-		for key := range keys {
-			if right := variable(key); right != "" && distance(name, right) < least {
-				nearest, least = right, distance(name, right)
+		for key := range keyTypes {
+			if right := envVarName(key); right != "" && editDistance(name, right) < least {
+				nearest, least = right, editDistance(name, right)
 			}
 		}
 		if least == 1 {
@@ -66,27 +66,27 @@ func misspelt() (all []string) {
 	return all
 }
 
-var placeholder = regexp.MustCompile(`\$\{[A-Za-z_][A-Za-z0-9_]*\}`)
+var placeholderPattern = regexp.MustCompile(`\$\{[A-Za-z_][A-Za-z0-9_]*\}`)
 
-// placeholders finds values like ${PGPASSWORD}, which nobody replaces. They are not shown: one may be a
+// placeholderWarnings finds values like ${PGPASSWORD}, which nobody replaces. They are not shown: one may be a
 // password after all. Commands get variables of their own, and are left out.
-func placeholders(v reflect.Value, path string) (all []string) {
+func placeholderWarnings(v reflect.Value, path string) (all []string) {
 	switch {
 	case v.Type() == reflect.TypeFor[Command]():
-	case v.Kind() == reflect.String && placeholder.MatchString(v.String()):
+	case v.Kind() == reflect.String && placeholderPattern.MatchString(v.String()):
 		say := path + ": variables within the file are not replaced"
-		if name := variable(path); name != "" {
+		if name := envVarName(path); name != "" {
 			say += "; " + name + " in the environment sets this key"
 		}
 		return []string{say}
 	case v.Kind() == reflect.Slice:
 		for i := range v.Len() {
-			all = append(all, placeholders(v.Index(i), fmt.Sprintf("%s[%d]", path, i))...)
+			all = append(all, placeholderWarnings(v.Index(i), fmt.Sprintf("%s[%d]", path, i))...)
 		}
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
 			name := v.Type().Field(i).Tag.Get("mapstructure")
-			all = append(all, placeholders(v.Field(i), strings.TrimPrefix(path+"."+name, "."))...)
+			all = append(all, placeholderWarnings(v.Field(i), strings.TrimPrefix(path+"."+name, "."))...)
 		}
 	}
 	return all

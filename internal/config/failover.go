@@ -55,35 +55,35 @@ func failoverDefaults() Failover {
 	}
 }
 
-func (c *Config) checkFailover(found *Problems) {
+func (c *Config) checkFailover(problems *Problems) {
 	f := &c.Failover
 	if f.Durability != "async" && f.Durability != "sync" {
-		found.add("failover.durability", "want async or sync, not %q", f.Durability)
+		problems.add("failover.durability", "want async or sync, not %q", f.Durability)
 	}
 	for key, d := range map[string]time.Duration{
 		"failover.timeout": f.Timeout, "failover.drain": f.Drain, "failover.hooks.timeout": f.Hooks.Timeout,
 	} {
 		if d <= 0 {
-			found.add(key, "must be more than 0, not %v", d)
+			problems.add(key, "must be more than 0, not %v", d)
 		}
 	}
 	if len(f.Patroni) > 0 && f.Mode == failover.Promote {
-		found.add("failover.patroni", "is for failover.mode observe: what Patroni leads nobody else may promote")
+		problems.add("failover.patroni", "is for failover.mode observe: what Patroni leads nobody else may promote")
 	}
 	for i, a := range f.Patroni {
-		if at := fmt.Sprintf("failover.patroni[%d]", i); !c.mayName(a.Node) {
-			found.add(at+".node", "%q is not one of the nodes", a.Node)
+		if at := fmt.Sprintf("failover.patroni[%d]", i); !c.mayBeNode(a.Node) {
+			problems.add(at+".node", "%q is not one of the nodes", a.Node)
 		} else if u, err := url.Parse(a.URL); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			found.add(at+".url", "want http://host:port")
+			problems.add(at+".url", "want http://host:port")
 		}
 	}
 	if f.PatroniCA != "" {
 		if _, err := LoadCertPool(f.PatroniCA); err != nil {
-			found.add("failover.patroni_ca_file", "%v", err)
+			problems.add("failover.patroni_ca_file", "%v", err)
 		}
 	}
 	if f.User == "" && f.Password != "" {
-		found.add("failover.password", "there is no failover.user that it is for")
+		problems.add("failover.password", "there is no failover.user that it is for")
 	}
 }
 

@@ -40,7 +40,7 @@ func FuzzConfig(f *testing.F) {
 		if (err == nil) != (again == nil) || err != nil && err.Error() != again.Error() {
 			t.Errorf("first %v, then %v", err, again)
 		}
-		if wrong := (*Problems)(nil); errors.As(err, &wrong) && slices.ContainsFunc(wrong.List, func(p Problem) bool { return p.Key == "" || p.Message == "" }) {
+		if problem := (*Problems)(nil); errors.As(err, &problem) && slices.ContainsFunc(problem.List, func(p Problem) bool { return p.Key == "" || p.Message == "" }) {
 			t.Errorf("a problem without a name: %v", err)
 		}
 	})

@@ -21,20 +21,20 @@ type PoolOverride struct {
 	Lifetime    *time.Duration `mapstructure:"lifetime"`
 }
 
-// over returns p with what o says in the place of what p says.
-func (o PoolOverride) over(p Pool) Pool {
-	replace(&p.Mode, o.Mode)
-	replace(&p.Size, o.Size)
-	replace(&p.Min, o.Min)
-	replace(&p.Reserve, o.Reserve)
-	replace(&p.ReserveWait, o.ReserveWait)
-	replace(&p.Wait, o.Wait)
-	replace(&p.Idle, o.Idle)
-	replace(&p.Lifetime, o.Lifetime)
+// applyTo returns p with what o says in the place of what p says.
+func (o PoolOverride) applyTo(p Pool) Pool {
+	overrideIfSet(&p.Mode, o.Mode)
+	overrideIfSet(&p.Size, o.Size)
+	overrideIfSet(&p.Min, o.Min)
+	overrideIfSet(&p.Reserve, o.Reserve)
+	overrideIfSet(&p.ReserveWait, o.ReserveWait)
+	overrideIfSet(&p.Wait, o.Wait)
+	overrideIfSet(&p.Idle, o.Idle)
+	overrideIfSet(&p.Lifetime, o.Lifetime)
 	return p
 }
 
-func replace[T any](value, by *T) {
+func overrideIfSet[T any](value, by *T) {
 	if by != nil {
 		*value = *by
 	}
@@ -46,14 +46,14 @@ func replace[T any](value, by *T) {
 func (c *Config) PoolFor(database, user string) (p Pool, clientsOfDatabase, clientsOfUser int) {
 	p, clientsOfDatabase, clientsOfUser = c.Pool, c.MaxDatabaseClients, c.MaxUserClients
 	d, _ := c.FindDatabase(database)
-	p = d.Pool.over(p)
-	replace(&p.MaxDatabaseConnections, d.MaxConnections)
-	replace(&clientsOfDatabase, d.MaxClients)
+	p = d.Pool.applyTo(p)
+	overrideIfSet(&p.MaxDatabaseConnections, d.MaxConnections)
+	overrideIfSet(&clientsOfDatabase, d.MaxClients)
 	for _, u := range c.Users {
 		if u.Name == user {
-			p = u.Pool.over(p)
-			replace(&p.MaxUserConnections, u.MaxConnections)
-			replace(&clientsOfUser, u.MaxClients)
+			p = u.Pool.applyTo(p)
+			overrideIfSet(&p.MaxUserConnections, u.MaxConnections)
+			overrideIfSet(&clientsOfUser, u.MaxClients)
 		}
 	}
 	return p, clientsOfDatabase, clientsOfUser
@@ -69,13 +69,13 @@ func (c *Config) PoolLimits(database, user string) pool.Limits {
 	}
 }
 
-// dbnameOf is what the servers call a database, if that is another name.
-func (c *Config) dbnameOf(database string) string {
+// serverDatabaseName is what the servers call a database, if that is another name.
+func (c *Config) serverDatabaseName(database string) string {
 	d, _ := c.FindDatabase(database)
 	return d.DBName
 }
 
-// SessionPolicy is PoolFor and readsOf as the sessions want them.
+// SessionPolicy is PoolFor and readsFor as the sessions want them.
 func (c *Config) SessionPolicy(database, user string) session.Policy {
 	p, ofDatabase, ofUser := c.PoolFor(database, user)
 	d, listed := c.FindDatabase(database)
@@ -84,7 +84,7 @@ func (c *Config) SessionPolicy(database, user string) session.Policy {
 		Unlisted: c.Auth.ListedDatabasesOnly && !listed, ListedUsersOnly: d.ListedUsersOnly, ReadOnly: d.ReadOnly,
 		ServerUser: d.User, ServerPassword: d.Password,
 	}
-	of := c.readsOf(database, user)
+	of := c.readsFor(database, user)
 	if reads := of.Policy(); reads != c.Reads.Policy() {
 		all.Reads = new(reads)
 	}
@@ -92,43 +92,43 @@ func (c *Config) SessionPolicy(database, user string) session.Policy {
 }
 
 // checkPools finds the limits that make no sense, each where it is written.
-func (c *Config) checkPools(found *Problems) {
+func (c *Config) checkPools(problems *Problems) {
 	p := &c.Pool
 	all := PoolOverride{
 		Size: &p.Size, Min: &p.Min, Reserve: &p.Reserve, ReserveWait: &p.ReserveWait, Wait: &p.Wait, Idle: &p.Idle, Lifetime: &p.Lifetime,
 	}
-	all.check("pool", *p, found)
-	atLeast(found, "pool.max_database_connections", 0, &p.MaxDatabaseConnections)
-	atLeast(found, "pool.max_user_connections", 0, &p.MaxUserConnections)
-	atLeast(found, "max_database_clients", 0, &c.MaxDatabaseClients)
-	atLeast(found, "max_user_clients", 0, &c.MaxUserClients)
+	all.check("pool", *p, problems)
+	checkAtLeast(problems, "pool.max_database_connections", 0, &p.MaxDatabaseConnections)
+	checkAtLeast(problems, "pool.max_user_connections", 0, &p.MaxUserConnections)
+	checkAtLeast(problems, "max_database_clients", 0, &c.MaxDatabaseClients)
+	checkAtLeast(problems, "max_user_clients", 0, &c.MaxUserClients)
 	for i, d := range c.Databases {
 		at := fmt.Sprintf("databases[%d]", i)
-		d.Pool.check(at+".pool", *p, found)
-		atLeast(found, at+".max_connections", 0, d.MaxConnections)
-		atLeast(found, at+".max_clients", 0, d.MaxClients)
+		d.Pool.check(at+".pool", *p, problems)
+		checkAtLeast(problems, at+".max_connections", 0, d.MaxConnections)
+		checkAtLeast(problems, at+".max_clients", 0, d.MaxClients)
 	}
 	for i, u := range c.Users {
 		at := fmt.Sprintf("users[%d]", i)
-		u.Pool.check(at+".pool", *p, found)
-		atLeast(found, at+".max_connections", 0, u.MaxConnections)
-		atLeast(found, at+".max_clients", 0, u.MaxClients)
+		u.Pool.check(at+".pool", *p, problems)
+		checkAtLeast(problems, at+".max_connections", 0, u.MaxConnections)
+		checkAtLeast(problems, at+".max_clients", 0, u.MaxClients)
 	}
 }
 
 // check finds what makes no sense of the values that stand in one section, over p.
-func (o PoolOverride) check(at string, p Pool, found *Problems) {
-	atLeast(found, at+".size", 1, o.Size)
-	atLeast(found, at+".min", 0, o.Min)
-	atLeast(found, at+".reserve", 0, o.Reserve)
-	notNegative(found, at+".reserve_wait", o.ReserveWait)
-	notNegative(found, at+".idle", o.Idle)
-	notNegative(found, at+".lifetime", o.Lifetime)
+func (o PoolOverride) check(at string, p Pool, problems *Problems) {
+	checkAtLeast(problems, at+".size", 1, o.Size)
+	checkAtLeast(problems, at+".min", 0, o.Min)
+	checkAtLeast(problems, at+".reserve", 0, o.Reserve)
+	checkNotNegative(problems, at+".reserve_wait", o.ReserveWait)
+	checkNotNegative(problems, at+".idle", o.Idle)
+	checkNotNegative(problems, at+".lifetime", o.Lifetime)
 	if o.Wait != nil && *o.Wait <= 0 {
-		found.add(at+".wait", "must be more than 0, not %v", *o.Wait)
+		problems.add(at+".wait", "must be more than 0, not %v", *o.Wait)
 	}
 	key := at + ".min"
-	switch p = o.over(p); {
+	switch p = o.applyTo(p); {
 	case p.Size < 1 || p.Min < 0: // which is told already
 		return
 	case p.Min <= p.Size || o.Min == nil && o.Size == nil:
@@ -136,19 +136,19 @@ func (o PoolOverride) check(at string, p Pool, found *Problems) {
 	case o.Min == nil:
 		key = at + ".size"
 	}
-	found.add(key, "%d connections are to be kept open, but at most %d may be", p.Min, p.Size)
+	problems.add(key, "%d connections are to be kept open, but at most %d may be", p.Min, p.Size)
 }
 
-// atLeast finds a number that is too small; nil is none.
-func atLeast(found *Problems, key string, least int, n *int) {
+// checkAtLeast finds a number that is too small; nil is none.
+func checkAtLeast(problems *Problems, key string, least int, n *int) {
 	if n != nil && *n < least {
-		found.add(key, "must be at least %d, not %d", least, *n)
+		problems.add(key, "must be at least %d, not %d", least, *n)
 	}
 }
 
-// notNegative finds a time below 0; nil is none.
-func notNegative(found *Problems, key string, d *time.Duration) {
+// checkNotNegative finds a time below 0; nil is none.
+func checkNotNegative(problems *Problems, key string, d *time.Duration) {
 	if d != nil && *d < 0 {
-		found.add(key, "must not be negative: %v", *d)
+		problems.add(key, "must not be negative: %v", *d)
 	}
 }

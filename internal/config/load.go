@@ -62,86 +62,86 @@ func (p *Problems) add(key, format string, args ...any) {
 
 func (p *Problems) Error() string {
 	var b strings.Builder
-	b.WriteString(p.Origin + ": " + count(len(p.List), "error"))
+	b.WriteString(p.Origin + ": " + formatCount(len(p.List), "error"))
 	for _, x := range p.List {
 		b.WriteString("\n  " + x.Error())
 	}
 	return b.String()
 }
 
-// delimiter parts the keys of a path inside viper. Its usual dot would take a
+// keyDelimiter parts the keys of a path inside viper. Its usual dot would take a
 // dot inside a key for one.
-const delimiter = "::"
+const keyDelimiter = "::"
 
 // Load reads and checks a configuration. The error is a *problems that holds
 // everything that is wrong, or tells that the file cannot be read at all.
 func Load(s Source) (Config, error) {
 	c := DefaultsFor(s.DefaultHost)
-	v := viper.NewWithOptions(viper.KeyDelimiter(delimiter))
+	v := viper.NewWithOptions(viper.KeyDelimiter(keyDelimiter))
 	v.SetConfigType("yaml")
-	found := Problems{Origin: "configuration"}
+	problems := Problems{Origin: "configuration"}
 	if s.File != "" {
-		found.Origin = s.File
+		problems.Origin = s.File
 		s, err := s.ReadFile()
 		if err != nil {
 			return c, err
 		}
-		said, err := readYAML(s.Text)
+		values, err := parseYAML(s.Text)
 		if err == nil {
-			err = v.MergeConfigMap(withLists(said, ""))
+			err = v.MergeConfigMap(expandLists(values, ""))
 		}
 		if err != nil {
 			return c, fmt.Errorf("%s: %w", s.File, err)
 		}
 	}
-	s.override(v, &found)
-	unknown(v, &found)
-	if err := v.Unmarshal(&c, viper.DecodeHook(convert)); err != nil {
-		decodeErrors(err, &found)
+	s.applyOverrides(v, &problems)
+	checkUnknownKeys(v, &problems)
+	if err := v.Unmarshal(&c, viper.DecodeHook(decodeValue)); err != nil {
+		addDecodeErrors(err, &problems)
 	}
-	c.readPasswords(&found)
-	c.complete()
+	c.readPasswords(&problems)
+	c.normalizeAddresses()
 	if c.Test.IgnorePositions && c.Reads.Consistency == route.LevelAuto {
 		c.Reads.Consistency = route.LevelSession // auto would still learn positions from the leader and its WAL
 	}
-	c.Validate(&found)
+	c.Validate(&problems)
 	if s.NodesFromCaller == (len(c.Nodes) > 0) {
 		what := "name the servers, as host:port, in any order"
 		if s.NodesFromCaller {
 			what = "cannot be given here"
 		}
-		found.add("nodes", "%s", what)
+		problems.add("nodes", "%s", what)
 	}
-	for i := range found.List {
-		if x := &found.List[i]; s.byEnvironment(x.Key) {
-			x.Message += " (by " + variable(x.Key) + " in the environment)"
+	for i := range problems.List {
+		if x := &problems.List[i]; s.isFromEnvironment(x.Key) {
+			x.Message += " (by " + envVarName(x.Key) + " in the environment)"
 		}
 	}
-	if len(found.List) > 0 {
-		slices.SortStableFunc(found.List, func(a, b Problem) int { return strings.Compare(a.Key, b.Key) })
-		return c, &found
+	if len(problems.List) > 0 {
+		slices.SortStableFunc(problems.List, func(a, b Problem) int { return strings.Compare(a.Key, b.Key) })
+		return c, &problems
 	}
 	return c, nil
 }
 
 // AllOverrides are those of the environment, and those that go before them.
-func (s Source) AllOverrides() []string { return append(fromEnvironment(), s.Overrides...) }
+func (s Source) AllOverrides() []string { return append(overridesFromEnv(), s.Overrides...) }
 
-// override puts flags and settings over what the file says.
-func (s Source) override(v *viper.Viper, found *Problems) {
+// applyOverrides puts flags and settings over what the file says.
+func (s Source) applyOverrides(v *viper.Viper, problems *Problems) {
 	for _, setting := range s.AllOverrides() {
 		key, value, ok := strings.Cut(setting, "=")
 		key = strings.ToLower(strings.TrimSpace(key))
-		t, known := keys[key]
+		t, known := keyTypes[key]
 		switch {
 		case !ok:
-			found.add("--set "+setting, "want KEY=VALUE")
+			problems.add("--set "+setting, "want KEY=VALUE")
 		case !known:
-			found.add(key, "unknown key%s", SuggestKey(key))
-		case !settable(t):
-			found.add(key, "--set can only set a single value")
+			problems.add(key, "unknown key%s", SuggestKey(key))
+		case !isSettable(t):
+			problems.add(key, "--set can only set a single value")
 		default:
-			v.Set(strings.ReplaceAll(key, ".", delimiter), asList(t, value))
+			v.Set(strings.ReplaceAll(key, ".", keyDelimiter), asList(t, value))
 		}
 	}
 	if len(s.Nodes) > 0 {
@@ -149,59 +149,59 @@ func (s Source) override(v *viper.Viper, found *Problems) {
 	}
 }
 
-// byEnvironment reports whether a key has its value from the environment.
-func (s Source) byEnvironment(key string) bool {
+// isFromEnvironment reports whether a key has its value from the environment.
+func (s Source) isFromEnvironment(key string) bool {
 	above := slices.ContainsFunc(s.Overrides, func(set string) bool { return strings.HasPrefix(set, key+"=") }) || key == "nodes" && len(s.Nodes) > 0
-	return os.Getenv(variable(key)) != "" && !above
+	return os.Getenv(envVarName(key)) != "" && !above
 }
 
-// keys is every key there is with its type: a value, a list, or a section.
+// keyTypes is every key there is with its type: a value, a list, or a section.
 // Elements of a list of sections go by "[]".
-var keys = keysOf(map[string]reflect.Type{}, "", reflect.TypeFor[Config]())
+var keyTypes = collectKeyTypes(map[string]reflect.Type{}, "", reflect.TypeFor[Config]())
 
-func keysOf(all map[string]reflect.Type, prefix string, t reflect.Type) map[string]reflect.Type {
+func collectKeyTypes(all map[string]reflect.Type, prefix string, t reflect.Type) map[string]reflect.Type {
 	for i := range t.NumField() {
 		f := t.Field(i)
 		path := prefix + f.Tag.Get("mapstructure")
 		all[path] = f.Type
 		switch {
 		case f.Type.Kind() == reflect.Struct:
-			keysOf(all, path+".", f.Type)
+			collectKeyTypes(all, path+".", f.Type)
 		case f.Type.Kind() == reflect.Slice && f.Type.Elem().Kind() == reflect.Struct:
-			keysOf(all, path+"[].", f.Type.Elem())
+			collectKeyTypes(all, path+"[].", f.Type.Elem())
 		}
 	}
 	return all
 }
 
-// unknown finds the keys that do not exist.
-func unknown(v *viper.Viper, found *Problems) {
+// checkUnknownKeys finds the keys that do not exist.
+func checkUnknownKeys(v *viper.Viper, problems *Problems) {
 	for _, key := range v.AllKeys() {
-		path := strings.ReplaceAll(key, delimiter, ".")
-		switch _, known := keys[path]; {
+		path := strings.ReplaceAll(key, keyDelimiter, ".")
+		switch _, known := keyTypes[path]; {
 		case !known:
-			found.add(path, "unknown key%s", SuggestKey(path))
-		case strings.Count(key, delimiter) < strings.Count(path, "."):
-			found.add(path, "write it as a key within its section, without the dot")
+			problems.add(path, "unknown key%s", SuggestKey(path))
+		case strings.Count(key, keyDelimiter) < strings.Count(path, "."):
+			problems.add(path, "write it as a key within its section, without the dot")
 		}
 		list, _ := v.Get(key).([]any)
 		for i, element := range list {
 			section, _ := element.(map[string]any)
-			unknownIn(section, path+"[].", fmt.Sprintf("[%d]", i), found)
+			checkUnknownKeysIn(section, path+"[].", fmt.Sprintf("[%d]", i), problems)
 		}
 	}
 }
 
-// unknownIn finds them in a section that is an element of a list, the one with
+// checkUnknownKeysIn finds them in a section that is an element of a list, the one with
 // the number at, or within such a one.
-func unknownIn(section map[string]any, prefix, at string, found *Problems) {
+func checkUnknownKeysIn(section map[string]any, prefix, at string, problems *Problems) {
 	for name, value := range section {
 		pattern := prefix + strings.ToLower(name)
 		within, _ := value.(map[string]any)
-		if _, known := keys[pattern]; !known {
-			found.add(strings.ReplaceAll(prefix, "[]", at)+name, "unknown key%s", strings.ReplaceAll(SuggestKey(pattern), "[]", at))
-		} else if keys[pattern].Kind() == reflect.Struct {
-			unknownIn(within, pattern+".", at, found)
+		if _, known := keyTypes[pattern]; !known {
+			problems.add(strings.ReplaceAll(prefix, "[]", at)+name, "unknown key%s", strings.ReplaceAll(SuggestKey(pattern), "[]", at))
+		} else if keyTypes[pattern].Kind() == reflect.Struct {
+			checkUnknownKeysIn(within, pattern+".", at, problems)
 		}
 	}
 }
@@ -209,12 +209,12 @@ func unknownIn(section map[string]any, prefix, at string, found *Problems) {
 // SuggestKey names the known key that an unknown one of PgBouncer's has become, or that is nearest
 // to it, if any is near.
 func SuggestKey(key string) string {
-	if known := fromBouncer(key); known != "" {
+	if known := pgBouncerHint(key); known != "" {
 		return known
 	}
 	best, least := "", len(key)/2+1
-	for _, k := range slices.Sorted(maps.Keys(keys)) {
-		d := distance(key, k)
+	for _, k := range slices.Sorted(maps.Keys(keyTypes)) {
+		d := editDistance(key, k)
 		if last := k[strings.LastIndexByte(k, '.')+1:]; last == key[strings.LastIndexByte(key, '.')+1:] {
 			d = min(d, 2) // the right name in the wrong section
 		}
@@ -228,8 +228,8 @@ func SuggestKey(key string) string {
 	return "; did you mean " + best + "?"
 }
 
-// distance is how many letters must be changed, added or removed to make a b.
-func distance(a, b string) int {
+// editDistance is how many letters must be changed, added or removed to make a b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j
@@ -249,14 +249,14 @@ func distance(a, b string) int {
 	return row[len(b)]
 }
 
-// convert makes the values of the file and of --set into what config holds, and
+// decodeValue makes the values of the file and of --set into what config holds, and
 // refuses what viper would bend: it takes a number for a string, a value for a
 // list of one, and a time without a unit for nanoseconds.
-func convert(from, to reflect.Value) (any, error) {
+func decodeValue(from, to reflect.Value) (any, error) {
 	in := from.Interface()
 	text, isText := in.(string)
 	if to.Type() == reflect.TypeFor[time.Duration]() {
-		return duration(in)
+		return decodeDuration(in)
 	}
 	if to.Type() == reflect.TypeFor[slog.Level]() {
 		var level slog.Level
@@ -276,17 +276,17 @@ func convert(from, to reflect.Value) (any, error) {
 		if from.Kind() == reflect.Slice || from.Kind() == reflect.Map {
 			return nil, errors.New("want text") // it may be a password: do not show it
 		}
-		return fmt.Sprint(in), nil // as it stands there: see readYAML
+		return fmt.Sprint(in), nil // as it stands there: see parseYAML
 	case reflect.Int:
 		if isText {
-			return whole(text)
+			return parseInt(text)
 		}
 		if from.Kind() != reflect.Int {
 			return nil, fmt.Errorf("want a whole number, not %v", in)
 		}
 	case reflect.Bool:
 		if isText {
-			return truth(text)
+			return parseBool(text)
 		}
 		if from.Kind() != reflect.Bool {
 			return nil, fmt.Errorf("want true or false, not %v", in)
@@ -303,7 +303,7 @@ func convert(from, to reflect.Value) (any, error) {
 	return in, nil
 }
 
-func duration(in any) (any, error) {
+func decodeDuration(in any) (any, error) {
 	text, isText := in.(string)
 	if in == 0 {
 		return time.Duration(0), nil
@@ -311,14 +311,14 @@ func duration(in any) (any, error) {
 	if !isText {
 		return nil, fmt.Errorf("want a time with its unit, like 50ms, 10s, 30min or 1d, not %v", in)
 	}
-	return interval(text)
+	return parseDuration(text)
 }
 
-// decodeErrors takes viper's errors apart: each is about one key.
-func decodeErrors(err error, found *Problems) {
+// addDecodeErrors takes viper's errors apart: each is about one key.
+func addDecodeErrors(err error, problems *Problems) {
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range many.Unwrap() {
-			decodeErrors(e, found)
+			addDecodeErrors(e, problems)
 		}
 		return
 	}
@@ -327,12 +327,12 @@ func decodeErrors(err error, found *Problems) {
 		Name() string
 		Unwrap() error
 	}); ok {
-		found.add(named.Name(), "%v", named.Unwrap())
+		problems.add(named.Name(), "%v", named.Unwrap())
 		return
 	}
 	if inner := errors.Unwrap(err); inner != nil {
-		decodeErrors(inner, found)
+		addDecodeErrors(inner, problems)
 		return
 	}
-	found.add("", "%v", err)
+	problems.add("", "%v", err)
 }

@@ -22,10 +22,10 @@ type DNS struct {
 	Refresh time.Duration `mapstructure:"refresh"`
 }
 
-// record matches the name of one, which no host can have.
-var record = regexp.MustCompile(`^_[A-Za-z0-9-]+\._tcp(\.[A-Za-z0-9_-]+)+\.?$`)
+// srvNamePattern matches the name of one, which no host can have.
+var srvNamePattern = regexp.MustCompile(`^_[A-Za-z0-9-]+\._tcp(\.[A-Za-z0-9_-]+)+\.?$`)
 
-func IsSRVName(node string) bool { return record.MatchString(node) }
+func IsSRVName(node string) bool { return srvNamePattern.MatchString(node) }
 
 // IsDNSName reports whether a node may stand for other servers than itself.
 func IsDNSName(node string) bool {
@@ -34,7 +34,7 @@ func IsDNSName(node string) bool {
 	return IsSRVName(node) || err != nil && !strings.HasPrefix(host, "/")
 }
 
-// mayName reports whether an address may be one of the servers.
-func (c *Config) mayName(address string) bool {
+// mayBeNode reports whether an address may be one of the servers.
+func (c *Config) mayBeNode(address string) bool {
 	return slices.Contains(c.Nodes, address) || slices.ContainsFunc(c.Nodes, IsSRVName)
 }

@@ -21,7 +21,7 @@ func TestPackagedConfigurations(t *testing.T) {
 		Data    map[string]string
 		Configs map[string]struct{ Content string }
 	}
-	var found []string
+	var problems []string
 	for _, file := range []string{"kubernetes.yaml", "compose.yaml"} {
 		text, err := os.ReadFile("../../packaging/" + file)
 		pgtest.Must(t, err)
@@ -37,7 +37,7 @@ func TestPackagedConfigurations(t *testing.T) {
 				if text == "" {
 					continue
 				}
-				found = append(found, file)
+				problems = append(problems, file)
 				c := mustLoad(t, Source{File: proxytest.WriteFile(t, text)})
 				if c.Listen != ":6432" || c.HTTP != ":9432" || len(c.Nodes) != 3 || !c.HTTPTokenRequired {
 					t.Errorf("%s: %+v", file, c)
@@ -45,7 +45,7 @@ func TestPackagedConfigurations(t *testing.T) {
 			}
 		}
 	}
-	if !slices.Equal(found, []string{"kubernetes.yaml", "compose.yaml"}) {
-		t.Errorf("configurations in %v", found)
+	if !slices.Equal(problems, []string{"kubernetes.yaml", "compose.yaml"}) {
+		t.Errorf("configurations in %v", problems)
 	}
 }

@@ -26,7 +26,7 @@ func (c *Config) ConfiguredNames() (databases, users []string) {
 // PgBouncerLimits is PoolFor in PgBouncer's terms: of a database, or of a user.
 func (c *Config) PgBouncerLimits(database, user string) admin.Limits {
 	p, clientsOfDatabase, clientsOfUser := c.PoolFor(database, user)
-	l := admin.Limits{Port: admin.Null, Host: admin.Null, DBName: c.dbnameOf(database), Size: p.Size, Min: p.Min, Reserve: p.Reserve, Lifetime: p.Lifetime, Mode: p.Mode.String()}
+	l := admin.Limits{Port: admin.Null, Host: admin.Null, DBName: c.serverDatabaseName(database), Size: p.Size, Min: p.Min, Reserve: p.Reserve, Lifetime: p.Lifetime, Mode: p.Mode.String()}
 	if database != "" {
 		l.MaxConnections, l.MaxClients = p.MaxDatabaseConnections, clientsOfDatabase
 	} else {
@@ -38,8 +38,8 @@ func (c *Config) PgBouncerLimits(database, user string) admin.Limits {
 // SettingsAsPgBouncer are the settings that have a counterpart in PgBouncer, by its name and in
 // its units.
 func (c *Config) SettingsAsPgBouncer() (all []admin.Setting) {
-	add := func(key string, value, normal int) {
-		all = append(all, admin.Setting{Key: key, Value: strconv.Itoa(value), Default: strconv.Itoa(normal)})
+	add := func(key string, value, defaults int) {
+		all = append(all, admin.Setting{Key: key, Value: strconv.Itoa(value), Default: strconv.Itoa(defaults)})
 	}
 	seconds := func(d time.Duration) int { return int(d.Seconds()) }
 	clients := c.MaxClients

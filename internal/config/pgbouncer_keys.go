@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// moved are settings of PgBouncer's that become keys here and are in none of convert's tables.
-var moved = map[string]string{
+// otherPgBouncerKeys are settings of PgBouncer's that become keys here and are in none of convert's tables.
+var otherPgBouncerKeys = map[string]string{
 	"listen_addr": "listen", "listen_port": "listen", "auth_file": "auth.file", "auth_hba_file": "auth.rules",
 	"admin_users": "console.users", "stats_users": "console.watchers",
 	"unix_socket_dir": "unix_socket.dir", "unix_socket_group": "unix_socket.group",
@@ -17,23 +17,23 @@ var moved = map[string]string{
 	"server_tls_sslmode": "servers.tls", "server_tls_cert_file": "servers.cert_file", "server_tls_key_file": "servers.key_file", "server_tls_ca_file": "servers.ca_file",
 }
 
-// bouncerKey is the key that a setting of PgBouncer's has become; "": none.
-func bouncerKey(name string) string {
+// keyForPgBouncerSetting is the key that a setting of PgBouncer's has become; "": none.
+func keyForPgBouncerSetting(name string) string {
 	for _, s := range PgBouncerSettings {
 		if s.Name == name {
 			return s.Key
 		}
 	}
-	return moved[name]
+	return otherPgBouncerKeys[name]
 }
 
-// fromBouncer says where an unknown key has gone, if it is one of PgBouncer's.
-func fromBouncer(key string) string {
+// pgBouncerHint says where an unknown key has gone, if it is one of PgBouncer's.
+func pgBouncerHint(key string) string {
 	section, name := "", key
 	if i := strings.LastIndexByte(key, '.'); i >= 0 {
 		section, name = key[:i+1], key[i+1:]
 	}
-	to := bouncerKey(name)
+	to := keyForPgBouncerSetting(name)
 	if strings.HasSuffix(section, "[].") { // of a database or a user
 		if to = PgBouncerParameters[name].Key; to != "" {
 			to = section + to
@@ -66,17 +66,17 @@ type KeyMapping struct {
 
 // PgBouncerParameters are those of databases and users.
 var PgBouncerParameters = map[string]KeyMapping{
-	"pool_size":                   {"pool.size", atLeastOne},
-	"min_pool_size":               {"pool.min", amount},
-	"reserve_pool":                {"pool.reserve", amount},
-	"reserve_pool_size":           {"pool.reserve", amount},
-	"pool_mode":                   {"pool.mode", poolMode},
-	"query_wait_timeout":          {"pool.wait", waiting},
-	"server_lifetime":             {"pool.lifetime", lifetime},
-	"max_db_connections":          {"max_connections", amount},
-	"max_db_client_connections":   {"max_clients", amount},
-	"max_user_connections":        {"max_connections", amount},
-	"max_user_client_connections": {"max_clients", amount},
+	"pool_size":                   {"pool.size", convertPositive},
+	"min_pool_size":               {"pool.min", convertNonNegative},
+	"reserve_pool":                {"pool.reserve", convertNonNegative},
+	"reserve_pool_size":           {"pool.reserve", convertNonNegative},
+	"pool_mode":                   {"pool.mode", convertPoolMode},
+	"query_wait_timeout":          {"pool.wait", convertTimeout},
+	"server_lifetime":             {"pool.lifetime", convertLifetime},
+	"max_db_connections":          {"max_connections", convertNonNegative},
+	"max_db_client_connections":   {"max_clients", convertNonNegative},
+	"max_user_connections":        {"max_connections", convertNonNegative},
+	"max_user_client_connections": {"max_clients", convertNonNegative},
 }
 
 // PgBouncerSettings are the settings of the section pgbouncer that become one key each. Where PgBouncer's
@@ -85,34 +85,34 @@ var PgBouncerSettings = []struct {
 	Name, Default string // the default, if it has to be written
 	KeyMapping
 }{
-	{"pool_mode", "session", KeyMapping{"pool.mode", poolMode}},
-	{"default_pool_size", "", KeyMapping{"pool.size", atLeastOne}},
-	{"min_pool_size", "", KeyMapping{"pool.min", amount}},
-	{"reserve_pool_size", "", KeyMapping{"pool.reserve", amount}},
-	{"reserve_pool_timeout", "", KeyMapping{"pool.reserve_wait", seconds}},
-	{"max_db_connections", "", KeyMapping{"pool.max_database_connections", amount}},
-	{"max_user_connections", "", KeyMapping{"pool.max_user_connections", amount}},
-	{"query_wait_timeout", "", KeyMapping{"pool.wait", waiting}},
-	{"server_idle_timeout", "", KeyMapping{"pool.idle", seconds}},
-	{"server_lifetime", "", KeyMapping{"pool.lifetime", lifetime}},
-	{"server_connect_timeout", "15", KeyMapping{"pool.connect", waiting}},
-	{"max_client_conn", "100", KeyMapping{"max_clients", atLeastOne}},
-	{"max_db_client_connections", "", KeyMapping{"max_database_clients", amount}},
-	{"max_user_client_connections", "", KeyMapping{"max_user_clients", amount}},
-	{"max_prepared_statements", "", KeyMapping{"max_prepared_statements", statementLimit}},
-	{"client_login_timeout", "", KeyMapping{"login_timeout", waiting}},
-	{"dns_max_ttl", "", KeyMapping{"dns.refresh", refreshInterval}},
-	{"unix_socket_mode", "", KeyMapping{"unix_socket.mode", permissions}},
-	{"application_name_add_host", "", KeyMapping{"application_name_add_host", onOff}},
-	{"log_connections", "1", KeyMapping{"log.connections", onOff}},
-	{"log_disconnections", "1", KeyMapping{"log.disconnections", onOff}},
-	{"log_pooler_errors", "", KeyMapping{"log.pooler_errors", onOff}},
-	{"log_stats", "1", KeyMapping{"log.stats", onOff}},
-	{"tcp_keepalive", "", KeyMapping{"tcp.keepalive", onOff}},
-	{"tcp_keepidle", "", KeyMapping{"tcp.keepidle", seconds}},
-	{"tcp_keepintvl", "", KeyMapping{"tcp.keepintvl", seconds}},
-	{"tcp_keepcnt", "", KeyMapping{"tcp.keepcnt", amount}},
-	{"tcp_user_timeout", "", KeyMapping{"tcp.user_timeout", milliseconds}},
+	{"pool_mode", "session", KeyMapping{"pool.mode", convertPoolMode}},
+	{"default_pool_size", "", KeyMapping{"pool.size", convertPositive}},
+	{"min_pool_size", "", KeyMapping{"pool.min", convertNonNegative}},
+	{"reserve_pool_size", "", KeyMapping{"pool.reserve", convertNonNegative}},
+	{"reserve_pool_timeout", "", KeyMapping{"pool.reserve_wait", convertSeconds}},
+	{"max_db_connections", "", KeyMapping{"pool.max_database_connections", convertNonNegative}},
+	{"max_user_connections", "", KeyMapping{"pool.max_user_connections", convertNonNegative}},
+	{"query_wait_timeout", "", KeyMapping{"pool.wait", convertTimeout}},
+	{"server_idle_timeout", "", KeyMapping{"pool.idle", convertSeconds}},
+	{"server_lifetime", "", KeyMapping{"pool.lifetime", convertLifetime}},
+	{"server_connect_timeout", "15", KeyMapping{"pool.connect", convertTimeout}},
+	{"max_client_conn", "100", KeyMapping{"max_clients", convertPositive}},
+	{"max_db_client_connections", "", KeyMapping{"max_database_clients", convertNonNegative}},
+	{"max_user_client_connections", "", KeyMapping{"max_user_clients", convertNonNegative}},
+	{"max_prepared_statements", "", KeyMapping{"max_prepared_statements", convertStatementLimit}},
+	{"client_login_timeout", "", KeyMapping{"login_timeout", convertTimeout}},
+	{"dns_max_ttl", "", KeyMapping{"dns.refresh", convertRefreshInterval}},
+	{"unix_socket_mode", "", KeyMapping{"unix_socket.mode", convertFileMode}},
+	{"application_name_add_host", "", KeyMapping{"application_name_add_host", convertBool}},
+	{"log_connections", "1", KeyMapping{"log.connections", convertBool}},
+	{"log_disconnections", "1", KeyMapping{"log.disconnections", convertBool}},
+	{"log_pooler_errors", "", KeyMapping{"log.pooler_errors", convertBool}},
+	{"log_stats", "1", KeyMapping{"log.stats", convertBool}},
+	{"tcp_keepalive", "", KeyMapping{"tcp.keepalive", convertBool}},
+	{"tcp_keepidle", "", KeyMapping{"tcp.keepidle", convertSeconds}},
+	{"tcp_keepintvl", "", KeyMapping{"tcp.keepintvl", convertSeconds}},
+	{"tcp_keepcnt", "", KeyMapping{"tcp.keepcnt", convertNonNegative}},
+	{"tcp_user_timeout", "", KeyMapping{"tcp.user_timeout", convertMilliseconds}},
 }
 
 // PgBouncerNotes lists the settings and parameters that have no counterpart and no effect on who can
@@ -161,7 +161,7 @@ type HarmlessError string
 
 func (e HarmlessError) Error() string { return string(e) }
 
-func amount(text string) (any, error) {
+func convertNonNegative(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 0 {
 		err = fmt.Errorf("want a number from 0 on, not %d", n)
@@ -169,7 +169,7 @@ func amount(text string) (any, error) {
 	return n, err
 }
 
-func atLeastOne(text string) (any, error) {
+func convertPositive(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	if err == nil && n < 1 {
 		err = fmt.Errorf("want a number from 1 on, not %d", n)
@@ -177,22 +177,22 @@ func atLeastOne(text string) (any, error) {
 	return n, err
 }
 
-func statementLimit(text string) (any, error) {
-	n, err := amount(text)
+func convertStatementLimit(text string) (any, error) {
+	n, err := convertNonNegative(text)
 	if err == nil && n == 0 {
 		err = HarmlessError("lsnproxy always supports prepared statements")
 	}
 	return n, err
 }
 
-// permissions reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
-func permissions(text string) (any, error) {
+// convertFileMode reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
+func convertFileMode(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	return FileMode(n & 0o777).String(), err
 }
 
-func refreshInterval(text string) (any, error) {
-	d, err := seconds(text)
+func convertRefreshInterval(text string) (any, error) {
+	d, err := convertSeconds(text)
 	if d == "0s" {
 		return "1s", nil // PgBouncer resolves the name for every connection
 	}
@@ -208,7 +208,7 @@ func ParsePgBouncerInt(text string) (int, error) {
 	return int(n), nil
 }
 
-func poolMode(text string) (any, error) {
+func convertPoolMode(text string) (any, error) {
 	switch mode := strings.ToLower(text); mode {
 	case "session", "transaction", "statement":
 		return mode, nil
@@ -216,13 +216,13 @@ func poolMode(text string) (any, error) {
 	return nil, fmt.Errorf("want session, transaction or statement, not %q", text)
 }
 
-func onOff(text string) (any, error) {
+func convertBool(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	return n != 0, err
 }
 
-// seconds reads a time in seconds, which may have a fraction.
-func seconds(text string) (any, error) {
+// convertSeconds reads a time in seconds, which may have a fraction.
+func convertSeconds(text string) (any, error) {
 	d, err := time.ParseDuration(text + "s")
 	if _, isNumber := strconv.ParseFloat(text, 64); err != nil || isNumber != nil || d < 0 {
 		return nil, fmt.Errorf("want a time in seconds, not %q", text)
@@ -230,23 +230,23 @@ func seconds(text string) (any, error) {
 	return d.String(), nil
 }
 
-func milliseconds(text string) (any, error) {
+func convertMilliseconds(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	return (time.Duration(n) * time.Millisecond).String(), err
 }
 
-// waiting is a time for which 0 means for ever.
-func waiting(text string) (any, error) {
-	d, err := seconds(text)
+// convertTimeout is a time for which 0 means for ever.
+func convertTimeout(text string) (any, error) {
+	d, err := convertSeconds(text)
 	if d == "0s" {
 		d = "8760h"
 	}
 	return d, err
 }
 
-// lifetime is that of a connection, for which 0 means once.
-func lifetime(text string) (any, error) {
-	d, err := seconds(text)
+// convertLifetime is that of a connection, for which 0 means once.
+func convertLifetime(text string) (any, error) {
+	d, err := convertSeconds(text)
 	if d == "0s" {
 		return nil, HarmlessError("lsnproxy reuses connections; set pool.lifetime to have them closed soon")
 	}

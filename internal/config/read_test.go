@@ -11,9 +11,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
-// TestAsPeopleWrite: values are read by PostgreSQL's rules, whichever way YAML would take them, and a
+// TestValueSyntax: values are read by PostgreSQL's rules, whichever way YAML would take them, and a
 // list of one may be written as one value.
-func TestAsPeopleWrite(t *testing.T) {
+func TestValueSyntax(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_SIZE", "7")
 	t.Setenv("LSNPROXY_POOL_MIN", "3")
 	t.Setenv("LSNPROXY_CONSOLE_WATCHERS", "a, b")
@@ -42,8 +42,8 @@ failover: {hooks: {fence: "/bin/fence,now"}}
 	}
 }
 
-// TestCauses: what is refused is refused for the reason that it has.
-func TestCauses(t *testing.T) {
+// TestErrorExplanations: what is refused is refused for the reason that it has.
+func TestErrorExplanations(t *testing.T) {
 	for text, want := range map[string]string{
 		"pool:\n\tsize: 3":                            "line 2 is indented with a tab: use spaces",
 		"pool:\n  size:\u00a03":                       "line 2 has a character that looks like a space and is none (U+00A0): type a space",
@@ -114,19 +114,19 @@ func TestVariables(t *testing.T) {
 	}
 }
 
-// TestWhereSettingsHaveGone: what unknown keys of PgBouncer's are said to have become is there.
-func TestWhereSettingsHaveGone(t *testing.T) {
-	all := maps.Clone(moved)
+// TestPgBouncerKeysExist: what unknown keys of PgBouncer's are said to have become is there.
+func TestPgBouncerKeysExist(t *testing.T) {
+	all := maps.Clone(otherPgBouncerKeys)
 	for _, p := range PgBouncerSettings {
 		all[p.Name] = p.Key
 	}
 	for from, to := range all {
-		if keys[to] == nil || bouncerKey(from) != to {
+		if keyTypes[to] == nil || keyForPgBouncerSetting(from) != to {
 			t.Errorf("%s has become %s", from, to)
 		}
 	}
 	for from, p := range PgBouncerParameters {
-		if keys["databases[]."+p.Key] == nil || keys["users[]."+p.Key] == nil {
+		if keyTypes["databases[]."+p.Key] == nil || keyTypes["users[]."+p.Key] == nil {
 			t.Errorf("%s has become %s", from, p.Key)
 		}
 	}

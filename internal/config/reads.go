@@ -49,7 +49,7 @@ func (w *ReadWait) UnmarshalText(text []byte) error {
 		*w = autoWait
 		return nil
 	}
-	d, err := interval(string(text))
+	d, err := parseDuration(string(text))
 	*w = ReadWait(d)
 	return err
 }
@@ -61,7 +61,7 @@ func (w ReadWait) String() string {
 	return time.Duration(w).String()
 }
 
-func (w ReadWait) budget() time.Duration {
+func (w ReadWait) duration() time.Duration {
 	if w == autoWait {
 		return defaultWait
 	}
@@ -83,15 +83,15 @@ type LevelWait struct {
 	Eventual *time.Duration `mapstructure:"eventual"`
 }
 
-// over returns w with what o says in the place of what w says.
-func (o LevelWait) over(w LevelWait) LevelWait {
+// applyTo returns w with what o says in the place of what w says.
+func (o LevelWait) applyTo(w LevelWait) LevelWait {
 	return LevelWait{
 		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
 		Auto: cmp.Or(o.Auto, w.Auto), Bounded: cmp.Or(o.Bounded, w.Bounded), Eventual: cmp.Or(o.Eventual, w.Eventual),
 	}
 }
 
-func (w *LevelWait) all() [route.LevelCount]*time.Duration {
+func (w *LevelWait) byLevel() [route.LevelCount]*time.Duration {
 	return [route.LevelCount]*time.Duration{
 		route.LevelStrong: w.Strong, route.LevelService: w.Service, route.LevelSession: w.Session,
 		route.LevelAuto: w.Auto, route.LevelBounded: w.Bounded, route.LevelEventual: w.Eventual,
@@ -101,14 +101,14 @@ func (w *LevelWait) all() [route.LevelCount]*time.Duration {
 // Policy is what the sessions begin with.
 func (r *Reads) Policy() route.Policy {
 	var waits [route.LevelCount]route.LevelWait
-	for level, wait := range r.LevelWait.all() {
+	for level, wait := range r.LevelWait.byLevel() {
 		if wait != nil {
 			waits[level] = route.LevelWait{Set: true, Time: *wait}
 		}
 	}
 	return route.Policy{
 		Level: r.Consistency, MaxAge: r.Staleness, MaxBytes: uint64(r.StalenessBytes),
-		Wait: r.Wait.budget(), ShortWait: r.Wait == autoWait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
+		Wait: r.Wait.duration(), ShortWait: r.Wait == autoWait, Waits: waits, Spent: r.Fallback, NoFollower: r.NoFollower,
 		Delivery: r.Delivery, Lost: r.LostWrite, Optimistic: r.Optimistic, Advise: r.Advise,
 	}
 }
@@ -129,38 +129,38 @@ type ReadsOverride struct {
 	Advise         *bool            `mapstructure:"advise"`
 }
 
-// over returns r with what o says in the place of what r says.
-func (o ReadsOverride) over(r Reads) Reads {
-	replace(&r.Consistency, o.Consistency)
-	replace(&r.Staleness, o.Staleness)
-	replace(&r.StalenessBytes, o.StalenessBytes)
+// applyTo returns r with what o says in the place of what r says.
+func (o ReadsOverride) applyTo(r Reads) Reads {
+	overrideIfSet(&r.Consistency, o.Consistency)
+	overrideIfSet(&r.Staleness, o.Staleness)
+	overrideIfSet(&r.StalenessBytes, o.StalenessBytes)
 	if o.Wait != nil { // at every level
 		r.Wait, r.LevelWait = *o.Wait, LevelWait{}
 	}
-	r.LevelWait = o.LevelWait.over(r.LevelWait)
-	replace(&r.Fallback, o.Fallback)
-	replace(&r.NoFollower, o.NoFollower)
-	replace(&r.Delivery, o.Delivery)
-	replace(&r.LostWrite, o.LostWrite)
-	replace(&r.Optimistic, o.Optimistic)
-	replace(&r.Advise, o.Advise)
+	r.LevelWait = o.LevelWait.applyTo(r.LevelWait)
+	overrideIfSet(&r.Fallback, o.Fallback)
+	overrideIfSet(&r.NoFollower, o.NoFollower)
+	overrideIfSet(&r.Delivery, o.Delivery)
+	overrideIfSet(&r.LostWrite, o.LostWrite)
+	overrideIfSet(&r.Optimistic, o.Optimistic)
+	overrideIfSet(&r.Advise, o.Advise)
 	return r
 }
 
-// readsOf is what holds for a user in a database, as with PoolFor.
-func (c *Config) readsOf(database, user string) Reads {
+// readsFor is what holds for a user in a database, as with PoolFor.
+func (c *Config) readsFor(database, user string) Reads {
 	d, _ := c.FindDatabase(database)
-	r := d.Reads.over(c.Reads)
+	r := d.Reads.applyTo(c.Reads)
 	for _, u := range c.Users {
 		if u.Name == user {
-			r = u.Reads.over(r)
+			r = u.Reads.applyTo(r)
 		}
 	}
 	return r
 }
 
-// unbounded reports whether the level is bounded, and there is no bound.
-func (r Reads) unbounded() bool {
+// lacksStalenessBound reports whether the level is bounded, and there is no bound.
+func (r Reads) lacksStalenessBound() bool {
 	return r.Consistency == route.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
 }
 
@@ -175,62 +175,62 @@ func (c *Config) NodeWeight(address string) uint {
 	return 1
 }
 
-func (c *Config) checkReads(found *Problems) {
+func (c *Config) checkReads(problems *Problems) {
 	r := &c.Reads
 	all := ReadsOverride{Consistency: &r.Consistency, Staleness: &r.Staleness, Wait: &r.Wait, LevelWait: r.LevelWait}
-	all.check("reads", *r, found)
+	all.check("reads", *r, problems)
 	for i, d := range c.Databases {
-		d.Reads.check(fmt.Sprintf("databases[%d].reads", i), *r, found)
+		d.Reads.check(fmt.Sprintf("databases[%d].reads", i), *r, problems)
 	}
 	for i, u := range c.Users {
-		u.Reads.check(fmt.Sprintf("users[%d].reads", i), *r, found)
+		u.Reads.check(fmt.Sprintf("users[%d].reads", i), *r, problems)
 	}
 	for _, d := range c.Databases {
 		for i, u := range c.Users {
-			if u.Reads.over(d.Reads.over(*r)).unbounded() {
-				found.add(fmt.Sprintf("users[%d].reads", i), "in database %s the level is bounded, and there is no bound", d.Name)
+			if u.Reads.applyTo(d.Reads.applyTo(*r)).lacksStalenessBound() {
+				problems.add(fmt.Sprintf("users[%d].reads", i), "in database %s the level is bounded, and there is no bound", d.Name)
 			}
 		}
 	}
-	notNegative(found, "reads.max_lag", &r.MaxLag)
-	notNegative(found, "reads.slow_start", &r.SlowStart)
-	notNegative(found, "reads.return_after", &r.ReturnAfter)
-	notNegative(found, "reads.silence", &r.Silence)
+	checkNotNegative(problems, "reads.max_lag", &r.MaxLag)
+	checkNotNegative(problems, "reads.slow_start", &r.SlowStart)
+	checkNotNegative(problems, "reads.return_after", &r.ReturnAfter)
+	checkNotNegative(problems, "reads.silence", &r.Silence)
 	if p := r.Prefer; p != "weight" && p != "nearest" {
-		found.add("reads.prefer", "want weight or nearest, not %q", p)
+		problems.add("reads.prefer", "want weight or nearest, not %q", p)
 	}
 	for i, w := range r.Weights {
 		key := fmt.Sprintf("reads.weights[%d]", i)
-		if len(c.Nodes) > 0 && !c.mayName(w.Node) {
-			found.add(key+".node", "%q is not one of nodes", w.Node)
+		if len(c.Nodes) > 0 && !c.mayBeNode(w.Node) {
+			problems.add(key+".node", "%q is not one of nodes", w.Node)
 		}
 		if slices.ContainsFunc(r.Weights[:i], func(o NodeWeight) bool { return o.Node == w.Node }) {
-			found.add(key+".node", "%s is there twice", w.Node)
+			problems.add(key+".node", "%s is there twice", w.Node)
 		}
 		if w.Weight < 0 || w.Weight > 1000 {
-			found.add(key+".weight", "must be from 0 to 1000, not %d", w.Weight)
+			problems.add(key+".weight", "must be from 0 to 1000, not %d", w.Weight)
 		}
 	}
 }
 
 // check finds what makes no sense of the values that stand in one section, over r.
-func (o ReadsOverride) check(at string, r Reads, found *Problems) {
-	notNegative(found, at+".staleness", o.Staleness)
+func (o ReadsOverride) check(at string, r Reads, problems *Problems) {
+	checkNotNegative(problems, at+".staleness", o.Staleness)
 	if o.Wait != nil {
-		notNegative(found, at+".wait", new(o.Wait.budget()))
+		checkNotNegative(problems, at+".wait", new(o.Wait.duration()))
 	}
-	for level, wait := range o.LevelWait.all() {
-		notNegative(found, at+".level_wait."+route.Level(level).String(), wait)
+	for level, wait := range o.LevelWait.byLevel() {
+		checkNotNegative(problems, at+".level_wait."+route.Level(level).String(), wait)
 	}
-	if !o.over(r).unbounded() {
+	if !o.applyTo(r).lacksStalenessBound() {
 		return
 	}
 	switch {
 	case o.Consistency != nil:
-		found.add(at+".consistency", "bounded needs a bound: staleness or staleness_bytes")
+		problems.add(at+".consistency", "bounded needs a bound: staleness or staleness_bytes")
 	case o.Staleness != nil:
-		found.add(at+".staleness", "there is no bound left, and the level is bounded")
+		problems.add(at+".staleness", "there is no bound left, and the level is bounded")
 	case o.StalenessBytes != nil:
-		found.add(at+".staleness_bytes", "there is no bound left, and the level is bounded")
+		problems.add(at+".staleness_bytes", "there is no bound left, and the level is bounded")
 	}
 }

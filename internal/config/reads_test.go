@@ -22,7 +22,7 @@ func TestShortWait(t *testing.T) {
 		{"reads: {wait: 1s}\nusers: [{name: u, reads: {wait: auto}}]", true},
 	} {
 		c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, x.yaml)})
-		reads := c.readsOf("d", "u")
+		reads := c.readsFor("d", "u")
 		if p := reads.Policy(); p.ShortWait != x.short || p.Wait != 50*time.Millisecond {
 			t.Errorf("%q: short %v, wait %v", x.yaml, p.ShortWait, p.Wait)
 		}

@@ -10,45 +10,45 @@ import (
 
 // Settings is a configuration key by key. What is secret is not told.
 func (c *Config) Settings(defaultHost string) []admin.Setting {
-	all := flat(nil, "", reflect.ValueOf(*c))
-	normal := make(map[string]string)
-	for _, s := range flat(nil, "", reflect.ValueOf(DefaultsFor(defaultHost))) {
-		normal[s.Key] = s.Value
+	all := flattenSettings(nil, "", reflect.ValueOf(*c))
+	defaults := make(map[string]string)
+	for _, s := range flattenSettings(nil, "", reflect.ValueOf(DefaultsFor(defaultHost))) {
+		defaults[s.Key] = s.Value
 	}
 	for i := range all {
 		s := &all[i]
-		s.Default, s.Changes = normal[s.Key], WhenApplied[index.ReplaceAllString(s.Key, "[]")]
-		if s.Value != "" && secret(s.Key) {
+		s.Default, s.Changes = defaults[s.Key], WhenApplied[listIndexPattern.ReplaceAllString(s.Key, "[]")]
+		if s.Value != "" && isSecretKey(s.Key) {
 			s.Value = "(secret)"
 		}
 	}
 	return all
 }
 
-// secret reports whether the value of a key is not to be shown.
-func secret(key string) bool {
+// isSecretKey reports whether the value of a key is not to be shown.
+func isSecretKey(key string) bool {
 	return strings.HasSuffix(key, "password") || strings.HasSuffix(key, "key") || strings.HasSuffix(key, "token")
 }
 
-func flat(all []admin.Setting, key string, v reflect.Value) []admin.Setting {
+func flattenSettings(all []admin.Setting, key string, v reflect.Value) []admin.Setting {
 	_, prints := v.Interface().(fmt.Stringer)
 	switch {
 	case v.Kind() == reflect.Pointer && v.IsNil(): // as the section says that it overrules
 		return all
 	case v.Kind() == reflect.Pointer:
-		return flat(all, key, v.Elem())
+		return flattenSettings(all, key, v.Elem())
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
 			name := v.Type().Field(i).Tag.Get("mapstructure")
 			if key != "" {
 				name = key + "." + name
 			}
-			all = flat(all, name, v.Field(i))
+			all = flattenSettings(all, name, v.Field(i))
 		}
 		return all
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
 		for i := range v.Len() {
-			all = flat(all, fmt.Sprintf("%s[%d]", key, i), v.Index(i))
+			all = flattenSettings(all, fmt.Sprintf("%s[%d]", key, i), v.Index(i))
 		}
 		return all
 	case v.Kind() == reflect.Slice && !prints:
@@ -68,11 +68,11 @@ func (c *Config) Summary() string {
 		http = "none"
 	}
 	return fmt.Sprintf("ok: clients on %s, HTTP on %s, %s, %s with a password",
-		c.Listen, http, count(len(c.Nodes), "server"), count(len(c.Users), "user"))
+		c.Listen, http, formatCount(len(c.Nodes), "server"), formatCount(len(c.Users), "user"))
 }
 
-// count is "1 server" or "2 servers".
-func count(n int, what string) string {
+// formatCount is "1 server" or "2 servers".
+func formatCount(n int, what string) string {
 	if n != 1 {
 		what += "s"
 	}

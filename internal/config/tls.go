@@ -46,16 +46,16 @@ func (t *TLS) KeyPairs() []KeyPair {
 	return append([]KeyPair{{t.CertFile, t.KeyFile}}, t.Certificates...)
 }
 
-func (p KeyPair) check(found *Problems, at string) {
+func (p KeyPair) check(problems *Problems, at string) {
 	switch {
 	case p.CertFile == "" && p.KeyFile == "":
 	case p.CertFile == "":
-		found.add(at+"cert_file", "there is a key_file: give the certificate it belongs to")
+		problems.add(at+"cert_file", "there is a key_file: give the certificate it belongs to")
 	case p.KeyFile == "":
-		found.add(at+"key_file", "there is a cert_file: give the key that belongs to it")
+		problems.add(at+"key_file", "there is a cert_file: give the key that belongs to it")
 	default:
 		if _, err := tls.LoadX509KeyPair(p.CertFile, p.KeyFile); err != nil {
-			found.add(at+"cert_file", "%v", err)
+			problems.add(at+"cert_file", "%v", err)
 		}
 	}
 }
@@ -96,46 +96,46 @@ func (c *Config) HTTPTLSConfig() *tls.Config {
 	}
 }
 
-func (c *Config) checkTLS(found *Problems) {
+func (c *Config) checkTLS(problems *Problems) {
 	t, s := &c.TLS, &c.Servers
 	if !slices.Contains([]string{"auto", "off", "require"}, t.Mode) {
-		found.add("tls.mode", "want auto, off or require, not %q", t.Mode)
+		problems.add("tls.mode", "want auto, off or require, not %q", t.Mode)
 	}
-	KeyPair{t.CertFile, t.KeyFile}.check(found, "tls.")
+	KeyPair{t.CertFile, t.KeyFile}.check(problems, "tls.")
 	for i, p := range t.Certificates {
 		at := fmt.Sprintf("tls.certificates[%d].", i)
 		if p == (KeyPair{}) {
-			found.add(at+"cert_file", "must not be empty")
+			problems.add(at+"cert_file", "must not be empty")
 		}
-		p.check(found, at)
+		p.check(problems, at)
 	}
 	if t.ClientCAFile != "" {
 		if _, err := LoadCertPool(t.ClientCAFile); err != nil {
-			found.add("tls.client_ca_file", "%v", err)
+			problems.add("tls.client_ca_file", "%v", err)
 		}
 	}
 	if t.CRLFile != "" {
 		if t.ClientCAFile == "" {
-			found.add("tls.crl_file", "needs tls.client_ca_file")
+			problems.add("tls.crl_file", "needs tls.client_ca_file")
 		} else if _, err := readCRLs(t.CRLFile); err != nil {
-			found.add("tls.crl_file", "%v", err)
+			problems.add("tls.crl_file", "%v", err)
 		}
 	}
-	c.checkClientCert(found, "tls.clientcert", t.ClientCert)
+	c.checkClientCert(problems, "tls.clientcert", t.ClientCert)
 	if c.HTTPTLS && len(t.KeyPairs()) == 0 {
-		found.add("http_tls", "needs tls.cert_file and tls.key_file")
+		problems.add("http_tls", "needs tls.cert_file and tls.key_file")
 	}
 
 	if !slices.Contains([]string{"off", "prefer", "require", "verify-ca", "verify-full"}, s.TLS) {
-		found.add("servers.tls", "want off, prefer, require, verify-ca or verify-full, not %q", s.TLS)
+		problems.add("servers.tls", "want off, prefer, require, verify-ca or verify-full, not %q", s.TLS)
 	}
 	if s.CAFile != "" && s.TLS == "off" {
-		found.add("servers.ca_file", "there is nothing to verify: servers.tls is off")
+		problems.add("servers.ca_file", "there is nothing to verify: servers.tls is off")
 	}
-	if _, err := s.roots(); err != nil {
-		found.add("servers.ca_file", "%v", err)
+	if _, err := s.loadRootCAs(); err != nil {
+		problems.add("servers.ca_file", "%v", err)
 	}
-	KeyPair{s.CertFile, s.KeyFile}.check(found, "servers.")
+	KeyPair{s.CertFile, s.KeyFile}.check(problems, "servers.")
 }
 
 func readCRLs(file string) (*certs.CRLs, error) {
@@ -153,15 +153,15 @@ func (s *Servers) TLSOptions() *backend.TLS {
 		return nil
 	}
 	o := &backend.TLS{Mode: s.TLS}
-	o.Roots, _ = s.roots()
+	o.Roots, _ = s.loadRootCAs()
 	if s.CertFile != "" {
 		o.Certificate = KeyPair{s.CertFile, s.KeyFile}.Load
 	}
 	return o
 }
 
-// roots are those who vouch for the servers; nil: nobody was named.
-func (s *Servers) roots() (*x509.CertPool, error) {
+// loadRootCAs are those who vouch for the servers; nil: nobody was named.
+func (s *Servers) loadRootCAs() (*x509.CertPool, error) {
 	switch s.CAFile {
 	case "":
 		return nil, nil

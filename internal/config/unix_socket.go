@@ -18,12 +18,12 @@ type UnixSocket struct {
 // SocketFilePrefix is what the name of a socket's file begins with, before the port.
 const SocketFilePrefix = ".s.PGSQL."
 
-func (u *UnixSocket) check(found *Problems) {
+func (u *UnixSocket) check(problems *Problems) {
 	if u.Dir != "" && !filepath.IsAbs(u.Dir) {
-		found.add("unix_socket.dir", "want a folder by its full path, like /run/lsnproxy, not %q", u.Dir)
+		problems.add("unix_socket.dir", "want a folder by its full path, like /run/lsnproxy, not %q", u.Dir)
 	}
 	if _, err := LookupGroupID(u.Group); err != nil {
-		found.add("unix_socket.group", "%v", err)
+		problems.add("unix_socket.group", "%v", err)
 	}
 }
 

@@ -17,19 +17,19 @@ import (
 )
 
 // Validate finds the values that make no sense.
-func (c *Config) Validate(found *Problems) {
+func (c *Config) Validate(problems *Problems) {
 	address := func(key, value string, least int) {
 		if err := CheckAddress(value, least); err != nil {
-			found.add(key, "%v", err)
+			problems.add(key, "%v", err)
 		}
 	}
 	address("listen", c.Listen, 0)
-	c.UnixSocket.check(found)
+	c.UnixSocket.check(problems)
 	if c.HTTP != "" {
 		address("http", c.HTTP, 0)
 	}
 	if n := len(c.Nodes); n > session.MaxNodes {
-		found.add("nodes", "%d servers; the most is %d", n, session.MaxNodes)
+		problems.add("nodes", "%d servers; the most is %d", n, session.MaxNodes)
 	}
 	for i, n := range c.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
@@ -37,67 +37,67 @@ func (c *Config) Validate(found *Problems) {
 			address(key, n, 1)
 		}
 		if slices.Contains(c.Nodes[:i], n) {
-			found.add(key, "%s is there twice", n)
+			problems.add(key, "%s is there twice", n)
 		}
 	}
-	c.checkLogins(found)
-	c.checkAuth(found)
-	c.checkTLS(found)
-	c.checkCluster(found)
-	c.checkFailover(found)
-	c.checkConsole(found)
+	c.checkLogins(problems)
+	c.checkAuth(problems)
+	c.checkTLS(problems)
+	c.checkCluster(problems)
+	c.checkFailover(problems)
+	c.checkConsole(problems)
 
 	positive := func(key string, d time.Duration) {
 		if d <= 0 {
-			found.add(key, "must be more than 0, not %v", d)
+			problems.add(key, "must be more than 0, not %v", d)
 		}
 	}
-	orNone := func(key string, d time.Duration) {
+	notNegative := func(key string, d time.Duration) {
 		if d < 0 {
-			found.add(key, "must not be negative: %v", d)
+			problems.add(key, "must not be negative: %v", d)
 		}
 	}
 	least := func(key string, n, least int) {
 		if n < least {
-			found.add(key, "must be at least %d, not %d", least, n)
+			problems.add(key, "must be at least %d, not %d", least, n)
 		}
 	}
 	positive("dns.refresh", c.DNS.Refresh)
 	positive("monitor.interval", c.Monitor.Interval)
 	positive("monitor.timeout", c.Monitor.Timeout)
-	c.checkPools(found)
+	c.checkPools(problems)
 	positive("pool.connect", c.Pool.Connect)
-	c.checkReads(found)
+	c.checkReads(problems)
 	least("replication.max_connections", c.Replication.MaxConnections, 0)
-	c.TCP.check(found)
-	orNone("leader_wait", c.LeaderWait)
+	c.TCP.check(problems)
+	notNegative("leader_wait", c.LeaderWait)
 	positive("login_timeout", c.LoginTimeout)
 	least("max_clients", c.MaxClients, 0)
 	least("max_prepared_statements", c.MaxPreparedStatements, 1)
 	least("engine.loops", c.Engine.Loops, 0)
 	if !slices.Contains([]string{"auto", "epoll", "io_uring"}, c.Engine.Kernel) {
-		found.add("engine.kernel", "want auto, epoll or io_uring, not %q", c.Engine.Kernel)
+		problems.add("engine.kernel", "want auto, epoll or io_uring, not %q", c.Engine.Kernel)
 	}
-	orNone("shutdown_grace", c.ShutdownGrace)
+	notNegative("shutdown_grace", c.ShutdownGrace)
 	if c.Log.Format != "text" && c.Log.Format != "json" {
-		found.add("log.format", "want text or json, not %q", c.Log.Format)
+		problems.add("log.format", "want text or json, not %q", c.Log.Format)
 	}
 }
 
 // check finds what the kernel would not take (do_tcp_setsockopt in net/ipv4/tcp.c): times to
 // ask at in whole seconds up to MAX_TCP_KEEPIDLE, MAX_TCP_KEEPINTVL and MAX_TCP_KEEPCNT.
-func (c TCP) check(found *Problems) {
+func (c TCP) check(problems *Problems) {
 	const most = 32767 * time.Second
 	for key, d := range map[string]time.Duration{"tcp.keepidle": c.KeepIdle, "tcp.keepintvl": c.KeepIntvl} {
 		if d < 0 || d > most || d%time.Second != 0 {
-			found.add(key, "want whole seconds up to %v, not %v", most, d)
+			problems.add(key, "want whole seconds up to %v, not %v", most, d)
 		}
 	}
 	if c.KeepCnt < 0 || c.KeepCnt > 127 {
-		found.add("tcp.keepcnt", "want a number up to 127, not %d", c.KeepCnt)
+		problems.add("tcp.keepcnt", "want a number up to 127, not %d", c.KeepCnt)
 	}
 	if d := c.UserTimeout; d < 0 || d > 24*24*time.Hour || d%time.Millisecond != 0 {
-		found.add("tcp.user_timeout", "want whole milliseconds up to 24 days, not %v", d)
+		problems.add("tcp.user_timeout", "want whole milliseconds up to 24 days, not %v", d)
 	}
 }
 
@@ -123,55 +123,55 @@ func CheckAddress(address string, leastPort int) error {
 // CheckReachability finds addresses that mean another server on each host. Where this proxy
 // promotes, followers are sent to a new leader by its address among nodes. Until then all
 // goes well with them, so a proxy that has such a configuration starts with a warning.
-func (c *Config) CheckReachability(found *Problems) {
+func (c *Config) CheckReachability(problems *Problems) {
 	if c.Failover.Mode != failover.Promote || !slices.ContainsFunc(c.Nodes, func(n string) bool { return !IsLoopback(n) }) {
 		return
 	}
 	for i, n := range c.Nodes {
 		if IsLoopback(n) {
-			found.add(fmt.Sprintf("nodes[%d]", i), "with failover.mode promote, servers on other hosts are told to receive from %s, "+
+			problems.add(fmt.Sprintf("nodes[%d]", i), "with failover.mode promote, servers on other hosts are told to receive from %s, "+
 				"which is themselves there: give the address by which they reach it", n)
 		}
 	}
 }
 
-func (c *Config) checkLogins(found *Problems) {
+func (c *Config) checkLogins(problems *Problems) {
 	if c.Monitor.User == "" {
-		found.add("monitor.user", "must not be empty")
+		problems.add("monitor.user", "must not be empty")
 	}
 	if c.Monitor.Database == "" {
-		found.add("monitor.database", "must not be empty")
+		problems.add("monitor.database", "must not be empty")
 	}
 	for i, u := range c.Users {
 		key := fmt.Sprintf("users[%d].name", i)
 		if u.Name == "" {
-			found.add(key, "must not be empty")
+			problems.add(key, "must not be empty")
 		} else if slices.ContainsFunc(c.Users[:i], func(o User) bool { return o.Name == u.Name }) {
-			found.add(key, "%s is there twice", u.Name)
+			problems.add(key, "%s is there twice", u.Name)
 		}
 	}
 	for i, d := range c.Databases {
 		key := fmt.Sprintf("databases[%d].name", i)
 		if d.Name == "" {
-			found.add(key, "must not be empty")
+			problems.add(key, "must not be empty")
 		} else if slices.ContainsFunc(c.Databases[:i], func(o Database) bool { return o.Name == d.Name }) {
-			found.add(key, "%s is there twice", d.Name)
+			problems.add(key, "%s is there twice", d.Name)
 		}
 	}
 }
 
 // readPasswords reads the passwords, and the key, that stand in files.
-func (c *Config) readPasswords(found *Problems) {
+func (c *Config) readPasswords(problems *Problems) {
 	read := func(key string, password *string, file string) {
 		what := key[strings.LastIndexByte(key, '.')+1:]
 		switch {
 		case file == "":
 		case *password != "":
-			found.add(key+"_file", "there is a %s too: give one of them", what)
+			problems.add(key+"_file", "there is a %s too: give one of them", what)
 		default:
 			text, err := os.ReadFile(file)
 			if err != nil {
-				found.add(key+"_file", "%v", err)
+				problems.add(key+"_file", "%v", err)
 			}
 			*password = strings.TrimRight(string(text), "\r\n")
 		}
@@ -207,8 +207,8 @@ func (c *Config) Warnings() []string {
 		all = append(all, "http_token: it travels in clear: set http_tls")
 	}
 	all = append(all, c.clusterWarnings()...)
-	all = append(all, placeholders(reflect.ValueOf(*c), "")...)
-	all = append(all, misspelt()...)
+	all = append(all, placeholderWarnings(reflect.ValueOf(*c), "")...)
+	all = append(all, misspelledEnvWarnings()...)
 	if c.Test.IgnorePositions {
 		all = append(all, "test.ignore_positions: reads may miss what was written; every promise is off")
 	}
@@ -217,9 +217,9 @@ func (c *Config) Warnings() []string {
 
 // LogWarnings logs the warnings.
 func (c *Config) LogWarnings(log *slog.Logger) {
-	var found Problems
-	c.CheckReachability(&found)
-	for _, x := range found.List {
+	var problems Problems
+	c.CheckReachability(&problems)
+	for _, x := range problems.List {
 		log.Warn(x.Error())
 	}
 	for _, w := range c.Warnings() {

@@ -11,19 +11,19 @@ import (
 // Command is a command and its arguments: a list that no comma parts.
 type Command []string
 
-// withLists makes lists of one of the single values that stand in their place, in a section whose
+// expandLists makes lists of one of the single values that stand in their place, in a section whose
 // keys begin with prefix.
-func withLists(section map[string]any, prefix string) map[string]any {
+func expandLists(section map[string]any, prefix string) map[string]any {
 	for name, value := range section {
 		path := prefix + strings.ToLower(name)
-		t := keys[path]
+		t := keyTypes[path]
 		switch {
 		case t == nil || value == nil:
 		case t.Kind() == reflect.Slice:
 			list, ok := asList(t, value).([]any)
 			for _, element := range list {
 				if within, is := element.(map[string]any); is {
-					withLists(within, path+"[].")
+					expandLists(within, path+"[].")
 				}
 			}
 			if ok {
@@ -31,7 +31,7 @@ func withLists(section map[string]any, prefix string) map[string]any {
 			}
 		case t.Kind() == reflect.Struct:
 			if within, is := value.(map[string]any); is {
-				withLists(within, path+".")
+				expandLists(within, path+".")
 			}
 		}
 	}
@@ -60,8 +60,8 @@ func asList(t reflect.Type, value any) any {
 	return list
 }
 
-// whole reads a whole number, which may be written like 1e3. One that begins with 0 is octal to some.
-func whole(text string) (int, error) {
+// parseInt reads a whole number, which may be written like 1e3. One that begins with 0 is octal to some.
+func parseInt(text string) (int, error) {
 	digits := strings.TrimLeft(text, "+-")
 	if len(digits) > 1 && digits[0] == '0' && digits[1] >= '0' && digits[1] <= '9' {
 		return 0, fmt.Errorf("want a whole number that does not begin with 0, not %q", text)
@@ -75,8 +75,8 @@ func whole(text string) (int, error) {
 	return 0, fmt.Errorf("want a whole number, not %q", text)
 }
 
-// truth reads what PostgreSQL takes for true and false.
-func truth(text string) (bool, error) {
+// parseBool reads what PostgreSQL takes for true and false.
+func parseBool(text string) (bool, error) {
 	switch strings.ToLower(text) {
 	case "on", "yes", "y":
 		return true, nil
@@ -96,9 +96,9 @@ var timeUnits = []struct {
 	unit time.Duration
 }{{"us", time.Microsecond}, {"ms", time.Millisecond}, {"min", time.Minute}, {"s", time.Second}, {"h", time.Hour}, {"d", 24 * time.Hour}}
 
-// interval reads a time as PostgreSQL does, 30min or 1.5 h, or as Go does, 1h30m. Without a unit
+// parseDuration reads a time as PostgreSQL does, 30min or 1.5 h, or as Go does, 1h30m. Without a unit
 // it is only read if it is 0.
-func interval(text string) (time.Duration, error) {
+func parseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	for _, u := range timeUnits {
 		number, ok := strings.CutSuffix(text, u.name)

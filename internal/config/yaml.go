@@ -12,31 +12,31 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// readYAML makes of a file's text what viper wants. Values that YAML would make something else of
+// parseYAML makes of a file's text what viper wants. Values that YAML would make something else of
 // than what stands there (010, 1e3, 2026-01-01) stay text, so that each key reads them its own way.
-func readYAML(text []byte) (map[string]any, error) {
+func parseYAML(text []byte) (map[string]any, error) {
 	var document yaml.Node
 	if err := yaml.Unmarshal(text, &document); err != nil {
-		return nil, causeOf(text, err)
+		return nil, explainYAMLError(text, err)
 	}
 	if document.Kind == 0 { // nothing but comments
 		return nil, nil
 	}
-	if err := literally(&document); err != nil {
+	if err := preserveScalars(&document); err != nil {
 		return nil, err
 	}
 	var all map[string]any
 	if err := document.Decode(&all); err != nil {
-		return nil, causeOf(text, err)
+		return nil, explainYAMLError(text, err)
 	}
 	return all, nil
 }
 
-// literally has the values below n stay as they stand there, and finds those in which somebody took
+// preserveScalars has the values below n stay as they stand there, and finds those in which somebody took
 // another character for a space.
-func literally(n *yaml.Node) error {
-	if odd := oddSpace(n.Value); odd >= 0 && n.Style == 0 {
-		return notSpace(n.Line, n.Value[odd:])
+func preserveScalars(n *yaml.Node) error {
+	if odd := indexUnicodeSpace(n.Value); odd >= 0 && n.Style == 0 {
+		return unicodeSpaceError(n.Line, n.Value[odd:])
 	}
 	var value any
 	switch n.ShortTag() {
@@ -46,51 +46,51 @@ func literally(n *yaml.Node) error {
 		}
 	}
 	for _, part := range n.Content {
-		if err := literally(part); err != nil {
+		if err := preserveScalars(part); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// oddSpace finds a character that looks like a space, or like nothing, and is no space to YAML; -1: none.
-func oddSpace(text string) int {
+// indexUnicodeSpace finds a character that looks like a space, or like nothing, and is no space to YAML; -1: none.
+func indexUnicodeSpace(text string) int {
 	return strings.IndexFunc(text, func(r rune) bool {
 		return r > '~' && unicode.IsSpace(r) || r == '\u200b' || r == '\u2060' || r == '\ufeff'
 	})
 }
 
-func notSpace(line int, text string) error {
+func unicodeSpaceError(line int, text string) error {
 	r, _ := utf8.DecodeRuneInString(text)
 	return fmt.Errorf("line %d has a character that looks like a space and is none (%U): type a space, or put the value in quotes", line, r)
 }
 
 var (
-	iniSection = regexp.MustCompile(`(?m)^\[(databases|pgbouncer|users|peers)\]`)
-	assignment = regexp.MustCompile(`^\s*[A-Za-z_.]+\s*=`)
+	iniSectionPattern = regexp.MustCompile(`(?m)^\[(databases|pgbouncer|users|peers)\]`)
+	assignmentPattern = regexp.MustCompile(`^\s*[A-Za-z_.]+\s*=`)
 )
 
-// causeOf says what is wrong with a file that is no YAML, where people are known to stumble.
-func causeOf(text []byte, err error) error {
+// explainYAMLError says what is wrong with a file that is no YAML, where people are known to stumble.
+func explainYAMLError(text []byte, err error) error {
 	if bytes.HasPrefix(text, []byte{0xff, 0xfe}) || bytes.HasPrefix(text, []byte{0xfe, 0xff}) {
 		return err // in UTF-16, which is no fault
 	}
-	if iniSection.Match(text) {
+	if iniSectionPattern.Match(text) {
 		return errors.New("this is a configuration of PgBouncer's: `lsnproxy convert FILE` makes one of ours of it")
 	}
 	for i, line := range strings.Split(string(text), "\n") {
 		said, _, _ := strings.Cut(line, " #")
-		odd := oddSpace(said)
+		odd := indexUnicodeSpace(said)
 		switch {
 		case !utf8.ValidString(line):
 			return fmt.Errorf("line %d is not in UTF-8: save the file in that encoding", i+1)
 		case strings.HasPrefix(strings.TrimLeft(line, " "), "\t"):
 			return fmt.Errorf("line %d is indented with a tab: use spaces", i+1)
 		case odd >= 0 && !strings.HasPrefix(said, "#") && (i > 0 || odd > 0): // a byte-order mark is fine
-			return notSpace(i+1, said[odd:])
+			return unicodeSpaceError(i+1, said[odd:])
 		case strings.HasPrefix(line, "```"):
 			return fmt.Errorf("line %d is Markdown's, and no part of the file: remove it", i+1)
-		case assignment.MatchString(line):
+		case assignmentPattern.MatchString(line):
 			return fmt.Errorf("line %d: write KEY: VALUE, with a colon", i+1)
 		}
 	}

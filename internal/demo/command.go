@@ -22,9 +22,9 @@ func runCommand(command, environment []string, signals <-chan os.Signal) error {
 	return child.Run(cmd, signals)
 }
 
-// environment is the command's: ours, with the proxy and the servers in it.
-func (d *demo) environment(behaviour []string) []string {
-	clients, web := d.doors()
+// commandEnv is the command's: ours, with the proxy and the servers in it.
+func (d *demo) commandEnv(sessionEnv []string) []string {
+	clients, httpAddr := d.proxyAddresses()
 	host, port, _ := net.SplitHostPort(clients[0]) // written by ourselves
 	var ports []string
 	for _, address := range clients {
@@ -35,17 +35,17 @@ func (d *demo) environment(behaviour []string) []string {
 	for _, n := range d.cluster.Followers() {
 		followers = append(followers, n.URL("postgres"))
 	}
-	return slices.Concat(os.Environ(), behaviour, d.identity(), []string{
-		"PGHOST=" + host, "PGPORT=" + port, "PGUSER=" + d.user(), "PGDATABASE=postgres",
-		"LSNPROXY_HTTP=" + web, "LSNPROXY_PORTS=" + strings.Join(ports, " "),
+	return slices.Concat(os.Environ(), sessionEnv, d.clientAuthEnv(), []string{
+		"PGHOST=" + host, "PGPORT=" + port, "PGUSER=" + d.clientUser(), "PGDATABASE=postgres",
+		"LSNPROXY_HTTP=" + httpAddr, "LSNPROXY_PORTS=" + strings.Join(ports, " "),
 		"LSNPROXY_LEADER=" + d.cluster.Leader().URL("postgres"),
 		"LSNPROXY_FOLLOWERS=" + strings.Join(followers, " "),
 	})
 }
 
-// connectTo is where to connect to reach a listening address: its own host,
+// dialHostPort is where to connect to reach a listening address: its own host,
 // unless it listens everywhere.
-func connectTo(listening net.Addr) (host, port string) {
+func dialHostPort(listening net.Addr) (host, port string) {
 	a := listening.(*net.TCPAddr)
 	if a.IP.IsUnspecified() {
 		return "127.0.0.1", strconv.Itoa(a.Port)

@@ -53,20 +53,20 @@ func Run(o Options, command []string) error {
 type demo struct {
 	Options
 
-	cluster   *pgcluster.Cluster
-	proxy     *proxy.Proxy  // the only one, in this process
-	fleet     *Fleet        // or several
-	attendant *AutoRejoiner // nil if nobody promotes
-	config    config.Config
+	cluster  *pgcluster.Cluster
+	proxy    *proxy.Proxy  // the only one, in this process
+	fleet    *Fleet        // or several
+	rejoiner *AutoRejoiner // nil if nobody promotes
+	config   config.Config
 }
 
-// startTime bounds the start of the cluster and of the proxy.
-const startTime = time.Minute
+// startTimeout bounds the start of the cluster and of the proxy.
+const startTimeout = time.Minute
 
 func (d *demo) run(command []string) (err error) {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
-	behaviour := config.ClearLibpqEnv()
+	sessionEnv := config.ClearLibpqEnv()
 	quiet := len(command) > 0
 	if d.Proxies < 1 {
 		return fmt.Errorf("--proxies %d: there must be one at least", d.Proxies)
@@ -92,17 +92,17 @@ func (d *demo) run(command []string) (err error) {
 		return err
 	}
 	if !quiet {
-		d.explain(os.Stdout)
+		d.printInstructions(os.Stdout)
 		<-signals
 		return nil
 	}
-	return runCommand(command, d.environment(behaviour), signals)
+	return runCommand(command, d.commandEnv(sessionEnv), signals)
 }
 
 // start starts the cluster and the proxy and waits until all followers serve what
 // may be read on them. A signal ends that with its status.
 func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), startTime, fmt.Errorf("not ready within %v", startTime))
+	ctx, cancel := context.WithTimeoutCause(context.Background(), startTimeout, fmt.Errorf("not ready within %v", startTimeout))
 	defer cancel()
 	started := make(chan error, 1)
 	// Ends with launch, which a signal makes return; waited for here.
@@ -126,7 +126,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		return err
 	}
 	if d.Secure {
-		if err := d.fortify(ctx); err != nil {
+		if err := d.setUpSecurity(ctx); err != nil {
 			return err
 		}
 	}
@@ -150,12 +150,12 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	if err := d.awaitFollowers(ctx); err != nil {
 		return err
 	}
-	if err := d.awaitReads(ctx); err != nil {
+	if err := d.awaitCatalog(ctx); err != nil {
 		return err
 	}
 	level.Set(d.config.Log.Level)
 	d.config.LogWarnings(log)
-	d.attend(func(context.Context) (admin.Status, error) { return d.proxy.Status(), nil }, log)
+	d.startRejoiner(func(context.Context) (admin.Status, error) { return d.proxy.Status(), nil }, log)
 	return nil
 }
 
@@ -171,13 +171,13 @@ func (d *demo) launchFleet(ctx context.Context) (err error) {
 	for {
 		err := d.fleet.CheckReady(ctx, d.Followers)
 		if err == nil {
-			err = d.awaitReads(ctx)
+			err = d.awaitCatalog(ctx)
 		}
 		if err == nil {
-			d.attend(d.fleet.Status, config.NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
+			d.startRejoiner(d.fleet.Status, config.NewLogger(d.config.Log, d.config.Log.Level, os.Stderr))
 			return nil
 		}
-		if ended := (*fatal)(nil); errors.As(err, &ended) {
+		if ended := (*fatalError)(nil); errors.As(err, &ended) {
 			return err
 		}
 		select {
@@ -188,18 +188,18 @@ func (d *demo) launchFleet(ctx context.Context) (err error) {
 	}
 }
 
-// attend has old leaders rejoin, where somebody promotes.
-func (d *demo) attend(status func(context.Context) (admin.Status, error), log *slog.Logger) {
+// startRejoiner has old leaders rejoin, where somebody promotes.
+func (d *demo) startRejoiner(status func(context.Context) (admin.Status, error), log *slog.Logger) {
 	if d.config.Failover.Mode == failover.Promote {
-		d.attendant = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
-		d.attendant.Start()
+		d.rejoiner = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
+		d.rejoiner.Start()
 	}
 }
 
 func (d *demo) awaitFollowers(ctx context.Context) error {
 	for {
 		v := d.proxy.View()
-		// A stream that starts later would invalidate the catalog that awaitReads waits for.
+		// A stream that starts later would invalidate the catalog that awaitCatalog waits for.
 		if v.Leader >= 0 && proxy.CountUsableFollowers(v) == d.Followers && d.proxy.Status().Reads.Stream.State != string(walstream.Connecting) {
 			return nil
 		}
@@ -211,13 +211,13 @@ func (d *demo) awaitFollowers(ctx context.Context) error {
 	}
 }
 
-// awaitReads waits until every proxy knows what reads: it looks that up when somebody
+// awaitCatalog waits until every proxy knows what reads: it looks that up when somebody
 // has logged in to a database, and until then the leader answers.
-func (d *demo) awaitReads(ctx context.Context) error {
-	clients, _ := d.doors()
+func (d *demo) awaitCatalog(ctx context.Context) error {
+	clients, _ := d.proxyAddresses()
 	for _, address := range clients {
 		for {
-			rows, err := backend.Ask(ctx, address, d.login(), "EXPLAIN (LSNPROXY) SELECT 1")
+			rows, err := backend.Ask(ctx, address, d.superuserLogin(), "EXPLAIN (LSNPROXY) SELECT 1")
 			if err == nil && !strings.Contains(fmt.Sprint(rows), route.WhyNoCatalog.String()) {
 				break
 			}
@@ -233,8 +233,8 @@ func (d *demo) awaitReads(ctx context.Context) error {
 
 // stop ends the proxy and the cluster, whatever of them was started.
 func (d *demo) stop() error {
-	if d.attendant != nil {
-		d.attendant.Stop()
+	if d.rejoiner != nil {
+		d.rejoiner.Stop()
 	}
 	if d.proxy != nil {
 		d.proxy.Close(0)
@@ -248,18 +248,18 @@ func (d *demo) stop() error {
 	return d.cluster.Stop()
 }
 
-// explain says what runs where and what to try.
-func (d *demo) explain(w io.Writer) {
-	clients, web := d.doors()
+// printInstructions says what runs where and what to try.
+func (d *demo) printInstructions(w io.Writer) {
+	clients, httpAddr := d.proxyAddresses()
 	host, port, _ := net.SplitHostPort(clients[0]) // written by ourselves
-	to := fmt.Sprintf(" -h %s -p %s -U %s postgres ", host, port, d.user())
-	psql, pgbench := d.program("psql")+to, d.program("pgbench")+to
+	to := fmt.Sprintf(" -h %s -p %s -U %s postgres ", host, port, d.clientUser())
+	psql, pgbench := d.programPath("psql")+to, d.programPath("pgbench")+to
 
 	fmt.Fprintln(w)
 	for i, address := range clients {
 		fmt.Fprintf(w, "  proxy      %s\n", address)
 		if d.fleet != nil {
-			fmt.Fprintf(w, "             HTTP %s, log %s\n", web, d.fleet.Members[i].LogFile)
+			fmt.Fprintf(w, "             HTTP %s, log %s\n", httpAddr, d.fleet.Members[i].LogFile)
 		}
 	}
 	leader := d.cluster.Leader()
@@ -272,33 +272,33 @@ func (d *demo) explain(w io.Writer) {
 	}
 	fmt.Fprintf(w, "  folder     %s\n\nTry in another terminal:\n\n", d.cluster.Dir())
 	if d.Secure {
-		fmt.Fprintf(w, "# who you are, and whom you believe\nexport %s\n\n", strings.Join(d.identity(), " "))
+		fmt.Fprintf(w, "# who you are, and whom you believe\nexport %s\n\n", strings.Join(d.clientAuthEnv(), " "))
 	}
 	fmt.Fprint(w, "# write, read it, ask who answered and why (a new table is read on followers after a moment)\n",
 		psql, `-c "CREATE TABLE IF NOT EXISTS notes (note text)"`, "\n",
 		psql, `-c "INSERT INTO notes VALUES ('hello')" -c "SELECT count(*) FROM notes" -c "SHOW lsnproxy.node"`, "\n\n",
 		"# ten seconds of load, one transaction in ten a write\n",
 		pgbench, "-i -q && ", pgbench, "-c 8 -T 10 -b select-only@9 -b tpcb-like@1\n\n")
-	fmt.Fprint(w, "# what the proxy itself knows\n", d.password(), d.program("psql"), fmt.Sprintf(" -h %s -p %s -U postgres %s ", host, port, d.config.Console.Database),
+	fmt.Fprint(w, "# what the proxy itself knows\n", d.superuserPasswordPrefix(), d.programPath("psql"), fmt.Sprintf(" -h %s -p %s -U postgres %s ", host, port, d.config.Console.Database),
 		`-c "SHOW NODES" -c "SHOW HELP"`, "\n\n")
-	if web != "" {
-		fmt.Fprintf(w, "# where statements have run\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", web)
+	if httpAddr != "" {
+		fmt.Fprintf(w, "# where statements have run\ncurl -s http://%s/metrics | grep -E '^lsnproxy_(reads|writes)'\n\n", httpAddr)
 	}
-	if d.attendant != nil {
+	if d.rejoiner != nil {
 		fmt.Fprint(w, "# kill the leader, and go on writing; the old one rejoins by itself\n",
 			"kill -9 $(head -1 ", leader.DataDir(), "/postmaster.pid)\n",
 			psql, `-c "INSERT INTO notes VALUES ('still there')" -c "SELECT count(*) FROM notes"`, "\n")
-		if web != "" {
-			fmt.Fprintf(w, "lsnproxy status --http %s\nlsnproxy switchover --http %s\n", web, web)
+		if httpAddr != "" {
+			fmt.Fprintf(w, "lsnproxy status --http %s\nlsnproxy switchover --http %s\n", httpAddr, httpAddr)
 		}
 		fmt.Fprintln(w)
 	}
 	fmt.Fprintln(w, "Ctrl-C stops it all.")
 }
 
-// doors are the addresses for clients of all the proxies, and the first one's for HTTP,
+// proxyAddresses are the addresses for clients of all the proxies, and the first one's for HTTP,
 // "" for none.
-func (d *demo) doors() (clients []string, web string) {
+func (d *demo) proxyAddresses() (clients []string, httpAddr string) {
 	if d.fleet != nil {
 		for _, m := range d.fleet.Members {
 			clients = append(clients, m.ClientAddr)
@@ -306,13 +306,13 @@ func (d *demo) doors() (clients []string, web string) {
 		return clients, d.fleet.Members[0].HTTPAddr
 	}
 	if address := d.proxy.HTTPAddr(); address != nil {
-		web = net.JoinHostPort(connectTo(address))
+		httpAddr = net.JoinHostPort(dialHostPort(address))
 	}
-	return []string{net.JoinHostPort(connectTo(d.proxy.ClientAddr()))}, web
+	return []string{net.JoinHostPort(dialHostPort(d.proxy.ClientAddr()))}, httpAddr
 }
 
-// program is how to call one of PostgreSQL's programs.
-func (d *demo) program(name string) string {
+// programPath is how to call one of PostgreSQL's programs.
+func (d *demo) programPath(name string) string {
 	if _, err := exec.LookPath(name); err == nil {
 		return name
 	}

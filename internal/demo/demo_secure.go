@@ -13,13 +13,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// app is the role, and its password, that clients have in a secure demo.
-const app = "app"
+// appRole is the role, and its password, that clients have in a secure demo.
+const appRole = "app"
 
-// fortify makes what a secure demo has besides its servers: the role, and a configuration in
+// setUpSecurity makes what a secure demo has besides its servers: the role, and a configuration in
 // which the proxies show a certificate, check those of the servers and have a password. What
 // was set goes over it.
-func (d *demo) fortify(ctx context.Context) error {
+func (d *demo) setUpSecurity(ctx context.Context) error {
 	hosts := []string{"127.0.0.1", "localhost"}
 	if host, _, _ := net.SplitHostPort(d.config.Listen); host != "" { // else all of this machine's
 		hosts = append(hosts, host)
@@ -39,16 +39,16 @@ func (d *demo) fortify(ctx context.Context) error {
 	if d.config, err = config.Load(d.Source); err != nil {
 		return err
 	}
-	_, err = backend.Ask(ctx, d.cluster.Leader().Addr(), d.login(), `DO $$ BEGIN
-		IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '`+app+`') THEN CREATE ROLE `+app+` LOGIN; END IF;
-		ALTER ROLE `+app+` PASSWORD '`+app+`';
-		GRANT CREATE ON SCHEMA public TO `+app+`;
+	_, err = backend.Ask(ctx, d.cluster.Leader().Addr(), d.superuserLogin(), `DO $$ BEGIN
+		IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = '`+appRole+`') THEN CREATE ROLE `+appRole+` LOGIN; END IF;
+		ALTER ROLE `+appRole+` PASSWORD '`+appRole+`';
+		GRANT CREATE ON SCHEMA public TO `+appRole+`;
 	END $$`)
 	return err
 }
 
-// login is the superuser's, at servers and proxies: the same authority vouches for both.
-func (d *demo) login() backend.Login {
+// superuserLogin is the superuser's, at servers and proxies: the same authority vouches for both.
+func (d *demo) superuserLogin() backend.Login {
 	login := backend.Login{User: "postgres", Database: "postgres"}
 	if d.Secure {
 		login.Password, login.TLS = pgcluster.Password, d.config.Servers.TLSOptions()
@@ -56,24 +56,24 @@ func (d *demo) login() backend.Login {
 	return login
 }
 
-// user is who a client is.
-func (d *demo) user() string {
+// clientUser is who a client is.
+func (d *demo) clientUser() string {
 	if d.Secure {
-		return app
+		return appRole
 	}
 	return "postgres"
 }
 
-// identity is what libpq needs besides, as name=value.
-func (d *demo) identity() []string {
+// clientAuthEnv is what libpq needs besides, as name=value.
+func (d *demo) clientAuthEnv() []string {
 	if !d.Secure {
 		return nil
 	}
-	return []string{"PGPASSWORD=" + app, "PGSSLMODE=verify-full", "PGSSLROOTCERT=" + d.cluster.CAFile()}
+	return []string{"PGPASSWORD=" + appRole, "PGSSLMODE=verify-full", "PGSSLROOTCERT=" + d.cluster.CAFile()}
 }
 
-// password stands in front of a command that the superuser gives.
-func (d *demo) password() string {
+// superuserPasswordPrefix stands in front of a command that the superuser gives.
+func (d *demo) superuserPasswordPrefix() string {
 	if !d.Secure {
 		return ""
 	}

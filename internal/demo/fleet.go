@@ -72,8 +72,8 @@ func StartFleet(program, dir string, c config.Config, set []string, n int, hosts
 				*address = ports.NextAddress()
 			}
 		}
-		m.Args = arguments(m, dir, set)
-		if err = f.configure(m, map[string]any{
+		m.Args = serveArgs(m, dir, set)
+		if err = f.writeConfig(m, map[string]any{
 			"nodes": c.Nodes, "listen": m.ClientAddr, "http": m.HTTPAddr, "console": map[string]any{"users": append([]string{}, c.Console.Users...)},
 			"cluster": map[string]any{"id": m.ID, "bind": gossip[i], "join": gossip, "voters": ids, "data": filepath.Join(f.Dir, m.ID)},
 		}); err != nil {
@@ -87,8 +87,8 @@ func StartFleet(program, dir string, c config.Config, set []string, n int, hosts
 	return f, nil
 }
 
-// arguments are those of one proxy's command.
-func arguments(m *Member, dir string, set []string) []string {
+// serveArgs are those of one proxy's command.
+func serveArgs(m *Member, dir string, set []string) []string {
 	args := []string{"serve", "--config", filepath.Join(dir, m.ID+".yaml")}
 	for _, s := range set {
 		// They have been heeded already, where each proxy has its own.
@@ -99,8 +99,8 @@ func arguments(m *Member, dir string, set []string) []string {
 	return args
 }
 
-// configure writes one proxy's configuration. JSON is YAML, too.
-func (f *Fleet) configure(m *Member, configuration map[string]any) error {
+// writeConfig writes one proxy's configuration. JSON is YAML, too.
+func (f *Fleet) writeConfig(m *Member, configuration map[string]any) error {
 	m.LogFile = filepath.Join(f.Dir, m.ID+".log")
 	text, err := json.Marshal(configuration)
 	if err != nil {
@@ -144,11 +144,11 @@ func (f *Fleet) Stop() {
 	for _, m := range f.Members {
 		_ = m.Cmd.Process.Signal(syscall.SIGTERM) // it may have ended
 	}
-	patience := time.After(3 * time.Second)
+	deadline := time.After(3 * time.Second)
 	for _, m := range f.Members {
 		select {
 		case <-m.Exited:
-		case <-patience:
+		case <-deadline:
 			_ = m.Cmd.Process.Kill()
 			<-m.Exited
 		}
@@ -188,7 +188,7 @@ func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
 		select {
 		case <-m.Exited:
 			log, _ := os.ReadFile(m.LogFile)
-			return &fatal{fmt.Errorf("%s has ended:\n%s", m.ID, log)}
+			return &fatalError{fmt.Errorf("%s has ended:\n%s", m.ID, log)}
 		default:
 		}
 		s, err := m.Status(ctx)
@@ -211,5 +211,5 @@ func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
 	return nil
 }
 
-// fatal is an error that waiting does not mend.
-type fatal struct{ error }
+// fatalError is an error that waiting does not mend.
+type fatalError struct{ error }

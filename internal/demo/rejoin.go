@@ -18,11 +18,11 @@ import (
 // it makes a server that has been replaced as the leader, or has diverged, or was
 // killed, a follower of the present leader.
 type AutoRejoiner struct {
-	Cluster *pgcluster.Cluster
-	Status  func(context.Context) (admin.Status, error)
-	Log     *slog.Logger
-	led     time.Time      // when there was a leader last
-	strayed map[string]int // looks in a row that have shown a node as one that has to rejoin
+	Cluster      *pgcluster.Cluster
+	Status       func(context.Context) (admin.Status, error)
+	Log          *slog.Logger
+	leaderSeenAt time.Time      // when there was a leader last
+	rejoinChecks map[string]int // looks in a row that have shown a node as one that has to rejoin
 
 	cancel context.CancelFunc
 	done   sync.WaitGroup
@@ -31,10 +31,10 @@ type AutoRejoiner struct {
 // Start begins. The goroutine ends with stop, which waits for it.
 func (a *AutoRejoiner) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
-	a.cancel, a.led, a.strayed = cancel, time.Now(), make(map[string]int)
+	a.cancel, a.leaderSeenAt, a.rejoinChecks = cancel, time.Now(), make(map[string]int)
 	a.done.Go(func() {
 		for ctx.Err() == nil {
-			a.look(ctx)
+			a.checkNodes(ctx)
 			select {
 			case <-ctx.Done():
 			case <-time.After(200 * time.Millisecond):
@@ -48,8 +48,8 @@ func (a *AutoRejoiner) Stop() {
 	a.done.Wait()
 }
 
-// look finds who has to rejoin whom.
-func (a *AutoRejoiner) look(ctx context.Context) {
+// checkNodes finds who has to rejoin whom.
+func (a *AutoRejoiner) checkNodes(ctx context.Context) {
 	s, err := a.Status(ctx)
 	if err != nil || s.Cluster == nil || len(s.Cluster.Decree.Plan) > 0 && s.Cluster.Decree.Leader != "" {
 		return
@@ -57,13 +57,13 @@ func (a *AutoRejoiner) look(ctx context.Context) {
 	nodes := a.Cluster.Nodes()
 	i := slices.IndexFunc(nodes, func(n *pgcluster.Node) bool { return n.Addr() == s.Cluster.Decree.Leader })
 	if i < 0 || !nodes[i].Running() {
-		a.revive(ctx, nodes) // a killed leader is replaced first
+		a.restartStoppedNodes(ctx, nodes) // a killed leader is replaced first
 		return
 	}
-	a.led = time.Now()
+	a.leaderSeenAt = time.Now()
 	for _, n := range s.Nodes {
 		j := slices.IndexFunc(nodes, func(o *pgcluster.Node) bool { return o.Addr() == n.Address })
-		if j < 0 || j == i || nodes[j].Running() && !a.strays(n) {
+		if j < 0 || j == i || nodes[j].Running() && !a.needsRejoin(n) {
 			continue
 		}
 		if err := a.rejoin(ctx, nodes[j], nodes[i]); err != nil && ctx.Err() == nil {
@@ -72,21 +72,21 @@ func (a *AutoRejoiner) look(ctx context.Context) {
 	}
 }
 
-// strays reports whether a node has to rejoin. A follower that is being repointed may
+// needsRejoin reports whether a node has to rejoin. A follower that is being repointed may
 // look like that for a moment.
-func (a *AutoRejoiner) strays(n admin.NodeStatus) bool {
+func (a *AutoRejoiner) needsRejoin(n admin.NodeStatus) bool {
 	if n.State != "superseded" && n.State != "diverged" {
-		delete(a.strayed, n.Address)
+		delete(a.rejoinChecks, n.Address)
 		return false
 	}
-	a.strayed[n.Address]++
-	return a.strayed[n.Address] > 5
+	a.rejoinChecks[n.Address]++
+	return a.rejoinChecks[n.Address] > 5
 }
 
-// revive starts what has been killed when nobody could take over in time.
-func (a *AutoRejoiner) revive(ctx context.Context, nodes []*pgcluster.Node) {
-	const patience = 15 * time.Second
-	if time.Since(a.led) < patience {
+// restartStoppedNodes starts what has been killed when nobody could take over in time.
+func (a *AutoRejoiner) restartStoppedNodes(ctx context.Context, nodes []*pgcluster.Node) {
+	const restartDelay = 15 * time.Second
+	if time.Since(a.leaderSeenAt) < restartDelay {
 		return
 	}
 	for _, n := range nodes {

@@ -32,7 +32,9 @@ type Token struct {
 	Quoted bool
 }
 
-func (t Token) is(keywords ...string) bool { return !t.Quoted && slices.Contains(keywords, t.Text) }
+func (t Token) isKeyword(keywords ...string) bool {
+	return !t.Quoted && slices.Contains(keywords, t.Text)
+}
 
 // ignoredError is the reason why PgBouncer skips a line or never matches it.
 type ignoredError string
@@ -53,7 +55,7 @@ func ParseHBA(file string, read func(name string) ([]byte, error)) ([]HBALine, e
 		if len(p.tokens) == 0 {
 			continue
 		}
-		l, err := p.line()
+		l, err := p.parseLine()
 		if reason, ok := errors.AsType[ignoredError](err); ok {
 			l.Ignored = string(reason)
 		} else if err != nil {
@@ -97,32 +99,32 @@ func (p *hbaParser) next() (t Token) {
 	return t
 }
 
-func (p *hbaParser) line() (l HBALine, err error) {
+func (p *hbaParser) parseLine() (l HBALine, err error) {
 	kind := p.next()
-	if !kind.is("local", "host", "hostssl", "hostnossl") {
+	if !kind.isKeyword("local", "host", "hostssl", "hostnossl") {
 		return l, ignoredError(fmt.Sprintf("it does not support the connection type %q", kind.Text))
 	}
 	l.Type = kind.Text
-	if l.Databases, err = p.names(); err != nil {
+	if l.Databases, err = p.parseNames(); err != nil {
 		return l, err
 	}
-	if l.Users, err = p.names(); err != nil {
+	if l.Users, err = p.parseNames(); err != nil {
 		return l, err
 	}
-	isReplication := func(t Token) bool { return t.is("replication") }
+	isReplication := func(t Token) bool { return t.isKeyword("replication") }
 	if !slices.ContainsFunc(l.Databases, func(t Token) bool { return !isReplication(t) }) {
 		return l, ignoredError("it applies to replication connections only")
 	}
 	if l.Type != "local" {
-		if l.Network, err = p.network(); err != nil {
+		if l.Network, err = p.parseNetwork(); err != nil {
 			return l, err
 		}
 	}
 	method, option := p.next(), p.next()
 	switch l.Method = method.Text; {
-	case method.is("ldap"):
+	case method.isKeyword("ldap"):
 		return l, errors.New("the method ldap is not supported")
-	case !method.is("trust", "reject", "md5", "password", "peer", "cert", "scram-sha-256"):
+	case !method.isKeyword("trust", "reject", "md5", "password", "peer", "cert", "scram-sha-256"):
 		return l, ignoredError(fmt.Sprintf("it does not support the method %q", method.Text))
 	case strings.HasPrefix(option.Text, "map="):
 		return l, errors.New("map= cannot be converted: remove it and set users[].certificates or users[].system_users afterwards")
@@ -134,16 +136,16 @@ func (p *hbaParser) line() (l HBALine, err error) {
 	return l, nil
 }
 
-// names reads a comma-separated list and expands @file.
-func (p *hbaParser) names() (all []Token, err error) {
+// parseNames reads a comma-separated list and expands @file.
+func (p *hbaParser) parseNames() (all []Token, err error) {
 	for {
 		switch t := p.next(); {
-		case t.is("", ",", `"`):
+		case t.isKeyword("", ",", `"`):
 			return nil, ignoredError("a name is missing")
-		case t.is("samerole", "samegroup"), !t.Quoted && t.Text[0] == '+':
+		case t.isKeyword("samerole", "samegroup"), !t.Quoted && t.Text[0] == '+':
 			return nil, ignoredError(fmt.Sprintf("it does not support role membership (%q)", t.Text))
 		case !t.Quoted && t.Text[0] == '@':
-			included, err := p.namesInFile(t.Text[1:])
+			included, err := p.parseNamesFile(t.Text[1:])
 			if err != nil {
 				return nil, err
 			}
@@ -151,16 +153,16 @@ func (p *hbaParser) names() (all []Token, err error) {
 		default:
 			all = append(all, t)
 		}
-		if len(p.tokens) == 0 || !p.tokens[0].is(",") {
+		if len(p.tokens) == 0 || !p.tokens[0].isKeyword(",") {
 			return all, nil
 		}
 		p.next()
 	}
 }
 
-// namesInFile reads one list from each line. For PgBouncer an empty line or a comment in such a
+// parseNamesFile reads one list from each line. For PgBouncer an empty line or a comment in such a
 // file is an error, which makes it skip the hba line.
-func (p *hbaParser) namesInFile(file string) (all []Token, err error) {
+func (p *hbaParser) parseNamesFile(file string) (all []Token, err error) {
 	if p.depth == maxIncludes {
 		return nil, errors.New("too many files include each other")
 	}
@@ -173,7 +175,7 @@ func (p *hbaParser) namesInFile(file string) (all []Token, err error) {
 	}
 	for line := range strings.Lines(string(text)) {
 		inner := hbaParser{tokens: tokenize(line), file: file, read: p.read, depth: p.depth + 1}
-		names, err := inner.names()
+		names, err := inner.parseNames()
 		if err != nil {
 			return nil, err
 		}
@@ -185,10 +187,10 @@ func (p *hbaParser) namesInFile(file string) (all []Token, err error) {
 	return all, nil
 }
 
-// network reads ADDRESS/BITS or ADDRESS MASK.
-func (p *hbaParser) network() (none netip.Prefix, err error) {
+// parseNetwork reads ADDRESS/BITS or ADDRESS MASK.
+func (p *hbaParser) parseNetwork() (none netip.Prefix, err error) {
 	t := p.next()
-	if t.is("all") {
+	if t.isKeyword("all") {
 		return none, errors.New("older versions of PgBouncer skip a line with the address all and newer ones apply it: " +
 			"write one line for 0.0.0.0/0 and one for ::/0, or remove the line")
 	}

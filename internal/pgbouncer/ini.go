@@ -35,7 +35,7 @@ const maxIncludes = 10
 // Parse reads a configuration. include gives the text of the files that it names.
 func Parse(text []byte, include func(name string) ([]byte, error)) (*Config, error) {
 	p := parser{config: Config{Settings: make(map[string]string)}, include: include}
-	if err := p.file(text); err != nil {
+	if err := p.parseFile(text); err != nil {
 		return nil, err
 	}
 	if !p.hasMain {
@@ -52,10 +52,10 @@ type parser struct {
 	depth   int
 }
 
-// file reads one file line by line. It goes on in the section that the one before has ended in.
-func (p *parser) file(text []byte) error {
-	for i, line := range strings.Split(decode(text), "\n") {
-		if err := p.line(strings.TrimRight(strings.TrimLeft(line, indentation), blanks)); err != nil {
+// parseFile reads one file line by line. It goes on in the section that the one before has ended in.
+func (p *parser) parseFile(text []byte) error {
+	for i, line := range strings.Split(normalizeText(text), "\n") {
+		if err := p.parseLine(strings.TrimRight(strings.TrimLeft(line, indentation), blanks)); err != nil {
 			return fmt.Errorf("line %d: %w", i+1, err)
 		}
 	}
@@ -82,8 +82,8 @@ func (p *parser) startMain() {
 	maps.DeleteFunc(p.config.Settings, func(key, _ string) bool { return !slices.Contains(withoutDefault, key) })
 }
 
-// line reads one line. Only a whole line can be a comment: elsewhere ; and # are part of a value.
-func (p *parser) line(line string) error {
+// parseLine reads one line. Only a whole line can be a comment: elsewhere ; and # are part of a value.
+func (p *parser) parseLine(line string) error {
 	switch {
 	case line == "" || line[0] == '#' || line[0] == ';':
 		return nil
@@ -101,11 +101,11 @@ func (p *parser) line(line string) error {
 		default:
 			return fmt.Errorf("PgBouncer has no section %q", name)
 		}
-		return p.line(strings.TrimLeft(rest, indentation))
+		return p.parseLine(strings.TrimLeft(rest, indentation))
 	case strings.HasPrefix(line, "%include"):
-		return p.included(strings.Trim(line[len("%include"):], blanks))
+		return p.parseInclude(strings.Trim(line[len("%include"):], blanks))
 	}
-	key, rest, err := keyOf(line)
+	key, rest, err := cutKey(line)
 	if err != nil {
 		return err
 	}
@@ -113,10 +113,10 @@ func (p *parser) line(line string) error {
 	if !ok {
 		return fmt.Errorf("want key = value, not %q", key)
 	}
-	return p.set(key, strings.TrimLeft(value, " \t"))
+	return p.setValue(key, strings.TrimLeft(value, " \t"))
 }
 
-func (p *parser) included(name string) error {
+func (p *parser) parseInclude(name string) error {
 	if p.depth == maxIncludes {
 		return errors.New("too many files include each other")
 	}
@@ -126,15 +126,15 @@ func (p *parser) included(name string) error {
 	}
 	p.depth++
 	defer func() { p.depth-- }()
-	if err := p.file(text); err != nil {
+	if err := p.parseFile(text); err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
 	return nil
 }
 
-// keyOf reads the key at the beginning of a line: letters, digits and a few signs, or a name
+// cutKey reads the key at the beginning of a line: letters, digits and a few signs, or a name
 // in quotes, which are written twice within.
-func keyOf(line string) (key, rest string, err error) {
+func cutKey(line string) (key, rest string, err error) {
 	if line[0] != '"' && line[0] != '\'' {
 		end := strings.IndexFunc(line, func(r rune) bool {
 			return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("_.-*", r))
@@ -147,11 +147,11 @@ func keyOf(line string) (key, rest string, err error) {
 		}
 		return line[:end], line[end:], nil
 	}
-	return quoted(line[1:], line[0])
+	return cutQuoted(line[1:], line[0])
 }
 
-// quoted reads up to the quote that ends a text; twice it stands for itself.
-func quoted(text string, quote byte) (value, rest string, err error) {
+// cutQuoted reads up to the quote that ends a text; twice it stands for itself.
+func cutQuoted(text string, quote byte) (value, rest string, err error) {
 	for i := 0; i < len(text); i++ {
 		switch {
 		case text[i] != quote:
@@ -165,14 +165,14 @@ func quoted(text string, quote byte) (value, rest string, err error) {
 	return "", "", errors.New("a quoted text does not end")
 }
 
-func (p *parser) set(key, value string) (err error) {
+func (p *parser) setValue(key, value string) (err error) {
 	switch p.section {
 	case "pgbouncer": // which PgBouncer itself refuses in capitals
 		p.config.Settings[strings.ToLower(key)] = value
 	case "databases":
-		p.config.Databases, err = replaced(p.config.Databases, key, value)
+		p.config.Databases, err = putEntry(p.config.Databases, key, value)
 	case "users":
-		p.config.Users, err = replaced(p.config.Users, key, value)
+		p.config.Users, err = putEntry(p.config.Users, key, value)
 	case "peers":
 		p.config.Peers++
 	default:
@@ -191,9 +191,9 @@ func Unquote(value string) string {
 	return value
 }
 
-// replaced replaces the entry of that name, or appends one.
-func replaced(all []Entry, name, value string) ([]Entry, error) {
-	parameters, err := pairs(Unquote(value))
+// putEntry replaces the entry of that name, or appends one.
+func putEntry(all []Entry, name, value string) ([]Entry, error) {
+	parameters, err := parseParameters(Unquote(value))
 	if err != nil {
 		return all, fmt.Errorf("%s: %w", name, err)
 	}
@@ -213,8 +213,8 @@ func replaced(all []Entry, name, value string) ([]Entry, error) {
 	return all, nil
 }
 
-// pairs reads key=value key='a value' ..., in which a quote is written twice.
-func pairs(text string) (map[string]string, error) {
+// parseParameters reads key=value key='a value' ..., in which a quote is written twice.
+func parseParameters(text string) (map[string]string, error) {
 	all := make(map[string]string)
 	for text = strings.TrimLeft(text, blanks); text != ""; text = strings.TrimLeft(text, blanks) {
 		key, rest, ok := strings.Cut(text, "=")
@@ -227,7 +227,7 @@ func pairs(text string) (map[string]string, error) {
 		value := ""
 		if rest = strings.TrimLeft(rest, blanks); strings.HasPrefix(rest, "'") {
 			var err error
-			if value, rest, err = quoted(rest[1:], '\''); err != nil {
+			if value, rest, err = cutQuoted(rest[1:], '\''); err != nil {
 				return nil, fmt.Errorf("%s: %w", key, err)
 			}
 			if rest != "" && !strings.ContainsRune(blanks, rune(rest[0])) {
@@ -244,16 +244,16 @@ func pairs(text string) (map[string]string, error) {
 	return all, nil
 }
 
-// decode converts what editors save to UTF-8 with LF line endings. A CR ends a line only in a
+// normalizeText converts what editors save to UTF-8 with LF line endings. A CR ends a line only in a
 // file without LF: elsewhere PgBouncer reads it as part of the comment or value.
-func decode(text []byte) string {
+func normalizeText(text []byte) string {
 	switch {
 	case bytes.HasPrefix(text, []byte{0xef, 0xbb, 0xbf}):
 		text = text[3:]
 	case bytes.HasPrefix(text, []byte{0xff, 0xfe}):
-		text = wide(text[2:], binary.LittleEndian)
+		text = decodeUTF16(text[2:], binary.LittleEndian)
 	case bytes.HasPrefix(text, []byte{0xfe, 0xff}):
-		text = wide(text[2:], binary.BigEndian)
+		text = decodeUTF16(text[2:], binary.BigEndian)
 	}
 	if !bytes.ContainsRune(text, '\n') {
 		return strings.ReplaceAll(string(text), "\r", "\n")
@@ -261,7 +261,7 @@ func decode(text []byte) string {
 	return string(text)
 }
 
-func wide(text []byte, order binary.ByteOrder) []byte {
+func decodeUTF16(text []byte, order binary.ByteOrder) []byte {
 	units := make([]uint16, len(text)/2)
 	for i := range units {
 		units[i] = order.Uint16(text[2*i:])

@@ -23,7 +23,7 @@ auth_query = SELECT usename, passwd FROM pg_shadow WHERE usename=$1 ; not a comm
 report = pool_mode=session max_user_connections=3
 `
 
-func included(name string) ([]byte, error) {
+func readIncluded(name string) ([]byte, error) {
 	if name != "more.ini" {
 		return nil, errors.New("no such file")
 	}
@@ -52,7 +52,7 @@ func TestParse(t *testing.T) {
 		"plain": sample, "CRLF": strings.ReplaceAll(sample, "\n", "\r\n"), "CR": strings.ReplaceAll(sample, "\n", "\r"),
 		"BOM": "\ufeff" + sample, "UTF-16": string(wide),
 	} {
-		if got, err := Parse([]byte(text), included); err != nil || !reflect.DeepEqual(*got, want) {
+		if got, err := Parse([]byte(text), readIncluded); err != nil || !reflect.DeepEqual(*got, want) {
 			t.Errorf("%s: %v\n%+v", name, err, got)
 		}
 	}
@@ -63,7 +63,7 @@ func TestParse(t *testing.T) {
 	if typed, err = Parse([]byte("[pgbouncer]\nPool_Mode\u00a0= 'session'"), nil); err != nil || Unquote(typed.Settings["pool_mode"]) != "session" {
 		t.Errorf("%v, %+v", err, typed)
 	}
-	parameters, err := pairs("host=a dbname = 'my ''db''' pool_size=5")
+	parameters, err := parseParameters("host=a dbname = 'my ''db''' pool_size=5")
 	if err != nil || !maps.Equal(parameters, map[string]string{"host": "a", "dbname": "my 'db'", "pool_size": "5"}) {
 		t.Errorf("%v, %v", parameters, err)
 	}
@@ -104,7 +104,7 @@ func TestParseErrors(t *testing.T) {
 		"[databases]\n\n\"a = host=x":            "line 3: a quoted text does not end",
 		"[databases]\nb\xfccher = host=10.0.0.1": "line 2: this is not text in UTF-8",
 	} {
-		if _, err := Parse([]byte(text), included); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Parse([]byte(text), readIncluded); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -118,11 +118,11 @@ func TestParseErrors(t *testing.T) {
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(sample))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		first, err := Parse(text, included)
+		first, err := Parse(text, readIncluded)
 		if err != nil {
 			return
 		}
-		again, err := Parse([]byte(written(first)), included)
+		again, err := Parse([]byte(formatINI(first)), readIncluded)
 		if err != nil || !reflect.DeepEqual(first.Databases, again.Databases) || !reflect.DeepEqual(first.Users, again.Users) ||
 			!maps.Equal(first.Settings, again.Settings) {
 			t.Errorf("%v\n%+v\n%+v", err, first, again)
@@ -130,8 +130,8 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// written is a configuration as PgBouncer would read it.
-func written(c *Config) string {
+// formatINI is a configuration as PgBouncer would read it.
+func formatINI(c *Config) string {
 	var b strings.Builder
 	quote := func(text, with string) string { return with + strings.ReplaceAll(text, with, with+with) + with }
 	b.WriteString("[pgbouncer]\n")

@@ -34,7 +34,7 @@ func Run(out, messages io.Writer, o Options) error {
 	if err != nil {
 		return err
 	}
-	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) { return os.ReadFile(o.locate(name)) })
+	from, err := pgbouncer.Parse(text, func(name string) ([]byte, error) { return os.ReadFile(o.resolvePath(name)) })
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.File, err)
 	}
@@ -50,14 +50,14 @@ func Run(out, messages io.Writer, o Options) error {
 	c.checkRemainingSettings()
 
 	refused := len(c.refusals) > 0 && !o.Force
-	if _, err := io.WriteString(messages, c.report("", !refused)); err != nil {
+	if _, err := io.WriteString(messages, c.formatFindings("", !refused)); err != nil {
 		return err
 	}
 	if !refused {
 		return c.write(out)
 	}
 	if !isTerminal(out) { // the file explains why it contains no configuration
-		if _, err := io.WriteString(out, c.report("# ", false)); err != nil {
+		if _, err := io.WriteString(out, c.formatFindings("# ", false)); err != nil {
 			return err
 		}
 	}
@@ -73,9 +73,9 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// locate returns the absolute path of a file that the configuration names. PgBouncer resolves a
+// resolvePath returns the absolute path of a file that the configuration names. PgBouncer resolves a
 // relative path in its working directory, which is often the directory of pgbouncer.ini.
-func (o Options) locate(name string) string {
+func (o Options) resolvePath(name string) string {
 	if _, err := os.Stat(name); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
 		name = filepath.Join(filepath.Dir(o.File), name)
 	}
@@ -130,7 +130,7 @@ func (c *conversion) takeText(key, fallback string) string {
 // takePath returns a setting that names a file, as an absolute path.
 func (c *conversion) takePath(key string) string {
 	if name := c.takeText(key, ""); name != "" {
-		return c.options.locate(name)
+		return c.options.resolvePath(name)
 	}
 	return ""
 }

@@ -128,9 +128,9 @@ const (
 	loginTimedOut = "no answer"
 )
 
-// try returns what a client gets: loginRefused, or its role, database and right to write. The
+// tryLogin returns what a client gets: loginRefused, or its role, database and right to write. The
 // socket is in dir.
-func (f *bouncerFixture) try(t *testing.T, a loginAttempt, dir, port string, timeout time.Duration) (outcome string, err error) {
+func (f *bouncerFixture) tryLogin(t *testing.T, a loginAttempt, dir, port string, timeout time.Duration) (outcome string, err error) {
 	t.Helper()
 	host := "127.0.0.1"
 	if a.transport == "unix" {
@@ -278,7 +278,7 @@ func (f *bouncerFixture) compare(t *testing.T, seed uint64) (admitted int, conve
 		}
 		// PgBouncer 1.18 sometimes leaves a client unanswered and answers the next attempt.
 		for _, timeout := range []time.Duration{time.Second, 3 * time.Second, 30 * time.Second} {
-			if want[i], reasons[i] = f.try(t, attempts[i], dir, port, timeout); want[i] != loginTimedOut {
+			if want[i], reasons[i] = f.tryLogin(t, attempts[i], dir, port, timeout); want[i] != loginTimedOut {
 				break
 			}
 		}
@@ -290,7 +290,7 @@ func (f *bouncerFixture) compare(t *testing.T, seed uint64) (admitted int, conve
 	pgtest.Must(t, err)
 	defer p.Close(time.Second)
 	for i, a := range attempts {
-		got, err := f.try(t, a, dir, port, 30*time.Second)
+		got, err := f.tryLogin(t, a, dir, port, 30*time.Second)
 		if got == loginTimedOut || got != want[i] && !isNotedDifference(a, got, reasons[i], output.String()) {
 			t.Errorf("%+v\n  PgBouncer: %s (%v)\n  converted: %s (%v)", a, want[i], reasons[i], got, err)
 		}

@@ -28,16 +28,16 @@ func (c *conversion) convertDatabases() {
 		}
 		entry := appendEntry(list, d.Name)
 		if name := d.Parameters["dbname"]; name != "" && name != d.Name {
-			set(entry, "dbname", name)
+			appendKey(entry, "dbname", name)
 		}
 		if user != "" {
 			c.convertForcedUser(entry, d)
 		}
 		if c.readOnly[d.Name] {
-			set(entry, "read_only", true)
+			appendKey(entry, "read_only", true)
 		}
 		if c.access.lookupUser(d) != "" && c.access.listedUsersOnly {
-			set(entry, "listed_users_only", false)
+			appendKey(entry, "listed_users_only", false)
 		}
 		c.checkSQL(what+": connect_query", d.Parameters["connect_query"])
 		c.convertParameters(entry, what, d, "host", "port", "dbname", "user", "password", "auth_user", "auth_dbname", "auth_query", "connect_query")
@@ -47,9 +47,9 @@ func (c *conversion) convertDatabases() {
 
 func (c *conversion) convertForcedUser(entry *yaml.Node, d pgbouncer.Entry) {
 	what, user, password := "database "+d.Name, d.Parameters["user"], d.Parameters["password"]
-	set(entry, "user", user)
+	appendKey(entry, "user", user)
 	if password != "" {
-		set(entry, "password", password)
+		appendKey(entry, "password", password)
 		c.note(what, "its password is in the output; restrict the permissions of the file, or use password_file")
 	}
 	if passwordKind(password) == auth.SCRAM {
@@ -81,7 +81,7 @@ func (c *conversion) convertUsers() {
 
 func appendEntry(list *yaml.Node, name string) *yaml.Node {
 	entry := &yaml.Node{Kind: yaml.MappingNode}
-	set(entry, "name", name)
+	appendKey(entry, "name", name)
 	list.Content = append(list.Content, entry)
 	return entry
 }
@@ -106,9 +106,9 @@ func (c *conversion) convertParameters(entry *yaml.Node, what string, from pgbou
 		if written[p.Key] {
 			c.refuse(what+": "+key, "another parameter of this entry sets the same limit; remove one")
 		} else if inner, inPool := strings.CutPrefix(p.Key, "pool."); ok && inPool {
-			set(within(entry, "pool"), inner, converted)
+			appendKey(ensureSection(entry, "pool"), inner, converted)
 		} else if ok {
-			set(entry, p.Key, converted)
+			appendKey(entry, p.Key, converted)
 		}
 		written[p.Key] = true
 	}

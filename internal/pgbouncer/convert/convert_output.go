@@ -15,13 +15,13 @@ func (c *conversion) put(path string, value any) {
 	at := &c.root
 	names := strings.Split(path, ".")
 	for _, name := range names[:len(names)-1] {
-		at = within(at, name)
+		at = ensureSection(at, name)
 	}
-	set(at, names[len(names)-1], value)
+	appendKey(at, names[len(names)-1], value)
 }
 
-// within returns the section of that name, which is made if there is none.
-func within(at *yaml.Node, name string) *yaml.Node {
+// ensureSection returns the section of that name, which is made if there is none.
+func ensureSection(at *yaml.Node, name string) *yaml.Node {
 	for i := 0; i < len(at.Content); i += 2 {
 		if at.Content[i].Value == name {
 			return at.Content[i+1]
@@ -32,7 +32,7 @@ func within(at *yaml.Node, name string) *yaml.Node {
 	return section
 }
 
-func set(at *yaml.Node, name string, value any) {
+func appendKey(at *yaml.Node, name string, value any) {
 	node, ok := value.(*yaml.Node)
 	if !ok {
 		node = &yaml.Node{}
@@ -47,8 +47,8 @@ func scalarNode(text string) *yaml.Node {
 	return node
 }
 
-// report lists the findings, each line with the prefix.
-func (c *conversion) report(prefix string, withNotes bool) string {
+// formatFindings lists the findings, each line with the prefix.
+func (c *conversion) formatFindings(prefix string, withNotes bool) string {
 	var b strings.Builder
 	list := func(title string, findings []string) {
 		if len(findings) > 0 {
@@ -81,7 +81,7 @@ func escapeControls(text string) string {
 // write prints the configuration, with the findings as comments at the top.
 func (c *conversion) write(w io.Writer) error {
 	head := "# Made from " + escapeControls(filepath.Base(c.options.File)) + ". configs/lsnproxy.yaml explains every key.\n#\n"
-	if _, err := io.WriteString(w, head+c.report("# ", true)+"\n"); err != nil {
+	if _, err := io.WriteString(w, head+c.formatFindings("# ", true)+"\n"); err != nil {
 		return err
 	}
 	e := yaml.NewEncoder(w)
