@@ -51,5 +51,5 @@ Whatever ends it, nothing is left behind, except the folder given with --dir.`,
 	return cmd
 }
 
-// startCluster is a variable for the tests, which start many demos and spare them initdb.
+// startCluster starts the demo's servers. Tests replace it to avoid running initdb for every demo.
 var startCluster = pgcluster.Start

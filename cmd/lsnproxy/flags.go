@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// addClientFlags adds the flags that say which. The environment's defaults are read when the
-// command runs.
+// addClientFlags adds the flags that select a running proxy and authenticate to it. Defaults from
+// the environment are read when the command runs.
 func addClientFlags(cmd *cobra.Command, r *adminclient.Client) {
 	r.DefaultHost = defaultHost
 	cmd.Flags().StringVar(&r.Address, "http", "", "talk to the proxy whose HTTP port is `HOST:PORT`, or https://HOST:PORT (default $LSNPROXY_HTTP, else "+config.DefaultsFor(defaultHost).HTTP+")")
@@ -22,8 +22,8 @@ func addCredentialFlags(cmd *cobra.Command, c *adminclient.Credentials) {
 	cmd.Flags().StringVar(&c.CAFile, "http-ca-file", "", "with https: the authority that vouches for the proxy is in `FILE` (default $LSNPROXY_HTTP_CA_FILE, else those that the system trusts)")
 }
 
-// addSettingFlags adds the flags that every configuration has. Those for one key are short
-// for --set, and like it go by their order.
+// addSettingFlags adds --set and its shorthands --listen and --http. If several flags set the same
+// key, the last one applies.
 func addSettingFlags(cmd *cobra.Command, s *config.Source) {
 	set := func(flag, prefix, usage string) {
 		cmd.Flags().Func(flag, usage, func(value string) error {
@@ -36,7 +36,7 @@ func addSettingFlags(cmd *cobra.Command, s *config.Source) {
 	set("set", "", "set one key of the configuration with `KEY=VALUE`, such as pool.size=40; repeat it for more")
 }
 
-// addSourceFlags adds those that say where servers are to be found.
+// addSourceFlags adds --config, --node and the flags of addSettingFlags.
 func addSourceFlags(cmd *cobra.Command, s *config.Source) {
 	f := cmd.Flags()
 	f.StringVarP(&s.File, "config", "c", "", "read the configuration from `FILE`; configs/lsnproxy.yaml explains every key")
@@ -44,7 +44,8 @@ func addSourceFlags(cmd *cobra.Command, s *config.Source) {
 	addSettingFlags(cmd, s)
 }
 
-// fileArgument takes the configuration's file without its flag, as the argument.
+// fileArgument accepts the configuration file as a positional argument, as an alternative to
+// --config.
 func fileArgument(s *config.Source) cobra.PositionalArgs {
 	return func(_ *cobra.Command, args []string) error {
 		switch {

@@ -1,5 +1,9 @@
-// Command lsnproxy is a PostgreSQL proxy for applications that read from
-// followers and want to see what they wrote.
+// Command lsnproxy is a PostgreSQL connection pooler with read/write splitting. It sends writes to
+// the leader (the primary) and reads to followers (replicas) that have replayed the writes that the
+// client must see.
+//
+// This package only defines the commands and their flags, one file per command. The packages under
+// internal do the work.
 package main
 
 import (
@@ -12,8 +16,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/child"
 )
 
-// DefaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
-// with the linker flag -X main.DefaultHost, so it must stay in this package.
+// defaultHost is the host of the default listen addresses. The container image sets it to 0.0.0.0
+// with the linker flag -X main.defaultHost, so it must stay in this package.
 var defaultHost = "127.0.0.1"
 
 func main() {
@@ -33,7 +37,7 @@ func root() *cobra.Command {
 	r := &cobra.Command{
 		Use:   "lsnproxy",
 		Short: "A PostgreSQL proxy: writes to the leader, reads on followers that have applied what the session wrote",
-		// An error of a command is not about how it was called.
+		// Most errors are not usage errors, so do not print the usage with them.
 		SilenceUsage:  true,
 		SilenceErrors: true,
 		Version:       versionText(),

@@ -18,14 +18,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// runDuringPause runs a command in the pause, which ends whatever comes of the command.
+// runDuringPause pauses the proxies, runs the command, and resumes the proxies whether or not the
+// command succeeds.
 func runDuringPause(p *adminclient.Pause, wait time.Duration, command []string, signals <-chan os.Signal, messages io.Writer) error {
 	began := time.Now()
 	ctx, resume := context.WithCancel(context.Background())
 	defer resume()
 	var broken <-chan struct{}
 	paused := make(chan error, 1)
-	go func() { // waited for here
+	go func() { // every branch of the select below waits for this goroutine
 		var err error
 		broken, err = p.Begin(ctx)
 		paused <- err

@@ -33,7 +33,7 @@ the login at the source needs, and what to do when something goes wrong.`,
 				return errors.New("run it as the server's user: PostgreSQL's programs refuse to run as root")
 			}
 			if r.Keep == 0 {
-				r.Keep = -1 // none
+				r.Keep = -1 // keep no old directory; 0 would select the default
 			}
 			r.Log = config.NewLogger(config.Defaults().Log, slog.LevelInfo, cmd.ErrOrStderr())
 			ctx, stop := signal.NotifyContext(cmd.Context(), os.Interrupt, syscall.SIGTERM)
@@ -55,7 +55,7 @@ the login at the source needs, and what to do when something goes wrong.`,
 	f.IntVar(&r.Keep, "keep", 1, "keep `NUMBER` former data folders that copies have replaced")
 	f.DurationVar(&r.Timeout, "timeout", 0, "give up when the server makes no progress for this `TIME` (default 1m)")
 	f.BoolVar(&noStart, "no-start", false, "do not start the server")
-	_ = cmd.MarkFlagRequired("data") // it is a flag of this command
+	_ = cmd.MarkFlagRequired("data") // fails only for an unknown flag
 	_ = cmd.MarkFlagRequired("source")
 	return cmd
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/spf13/cobra/doc"
 )
 
-// shareCommand is for who makes packages: what it writes is made from the commands.
+// shareCommand returns the hidden command with which packagers generate manual pages and shell
+// completions.
 func shareCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "share FOLDER",

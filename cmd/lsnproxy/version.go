@@ -13,7 +13,7 @@ import (
 // version is set by the linker (see the Makefile), which knows the commit.
 var version = ""
 
-// release is the one that this source is, or is on the way to.
+// release is the version number of this source tree, which may not be released yet.
 //
 //go:embed VERSION
 var release string
@@ -34,8 +34,8 @@ func versionLine() string {
 	return fmt.Sprintf("lsnproxy %s (%s, %s/%s)\n", versionText(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
 }
 
-// versionText is the version that was linked in. Without one, as after go install, it is the
-// release with the commit, where Go knows it.
+// versionText returns the version set by the linker. Without that, as after go install, it derives
+// the version from the build information.
 func versionText() string {
 	if version != "" {
 		return version
@@ -44,8 +44,8 @@ func versionText() string {
 	return versionOf(strings.TrimSpace(release), info)
 }
 
-// versionOf names a build. The version that Go has given the module is a tag, or ends in the
-// time and the commit; one that it does not know is "(devel)" or "".
+// versionOf returns the module's version if it is a tag, release plus the commit if it is a
+// pseudo-version, and release alone if it is unknown ("(devel)" or "").
 func versionOf(release string, info *debug.BuildInfo) string {
 	if info == nil || !strings.HasPrefix(info.Main.Version, "v") {
 		return release

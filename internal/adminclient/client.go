@@ -19,16 +19,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// Client is a running proxy, which a command talks to over HTTP.
+// Client sends requests to the HTTP port of a running proxy.
 type Client struct {
-	Address     string        // with https:// in front if it speaks TLS
-	Timeout     time.Duration // 0: a minute
+	Address     string        // HOST, HOST:PORT or a URL; TLS needs https://
+	Timeout     time.Duration // 0 means one minute
 	DefaultHost string        // host of the default address; empty means loopback
 	Credentials
 }
 
-// Call asks the proxy for something, and decodes its answer into result unless
-// that is nil. A proxy that cannot do it but knows who can redirects.
+// Call sends a request and decodes the JSON response into result, unless result is nil. It follows
+// redirects to the coordinator. For an error status, the response body becomes the error.
 func (r *Client) Call(method, path string, result any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), cmp.Or(r.Timeout, time.Minute))
 	defer cancel()
@@ -43,7 +43,8 @@ func (r *Client) Call(method, path string, result any) error {
 	return json.NewDecoder(body).Decode(result)
 }
 
-// sendRequest is call with the answer as it comes, until ctx ends. The caller closes it.
+// sendRequest sends a request and returns the response body, which can be read until ctx ends. The
+// caller closes the body.
 func (r *Client) sendRequest(ctx context.Context, method, path string) (io.ReadCloser, error) {
 	defaultAddress := config.DefaultsFor(r.DefaultHost).HTTP
 	base := baseURL(cmp.Or(r.Address, os.Getenv("LSNPROXY_HTTP"), defaultAddress))
@@ -68,7 +69,7 @@ func (r *Client) sendRequest(ctx context.Context, method, path string) (io.ReadC
 	return response.Body, nil
 }
 
-// baseURL makes a URL of what people write for an HTTP port: HOST, HOST:PORT or a URL.
+// baseURL converts HOST, HOST:PORT or a URL to a base URL.
 func baseURL(address string) string {
 	if strings.Contains(address, "://") {
 		return strings.TrimRight(address, "/")
@@ -80,8 +81,8 @@ func baseURL(address string) string {
 	return admin.BaseURL(address)
 }
 
-// explainRequestError says why there was none. PostgreSQL, and the proxy at its port for clients, hang
-// up on who speaks HTTP.
+// explainRequestError describes a request that got no response. EOF or a reset suggests the wrong
+// port: PostgreSQL and the proxy's client port close the connection on an HTTP request.
 func explainRequestError(host, defaultAddress string, err error) error {
 	var detail *url.Error
 	if errors.As(err, &detail) {

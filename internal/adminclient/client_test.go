@@ -16,8 +16,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestToken: a command brings the token along, from wherever it has it, also where it is
-// redirected to, and never in clear after it was encrypted.
+// TestToken checks that the client sends the token from each source, also after a redirect, and
+// refuses a redirect from HTTPS to HTTP.
 func TestToken(t *testing.T) {
 	authority, err := pgcluster.NewAuthority("test")
 	pgtest.Must(t, err)
@@ -52,8 +52,8 @@ func TestToken(t *testing.T) {
 	}
 }
 
-// listenGuarded opens an HTTP port that wants the token "secret" for commands as if all came
-// from another host. What it is asked for is elsewhere's to do, if that is given.
+// listenGuarded starts an HTTP server that treats every request as remote and requires the token
+// "secret". If elsewhere is not nil, the server redirects switchovers to that address.
 func listenGuarded(t *testing.T, address, cert, key string, elsewhere *string) string {
 	t.Helper()
 	c := config.Config{HTTPTLS: cert != "", TLS: config.TLS{CertFile: cert, KeyFile: key}}
@@ -77,7 +77,7 @@ func listenGuarded(t *testing.T, address, cert, key string, elsewhere *string) s
 	return port.Addr().String()
 }
 
-// TestBaseURL: a port for HTTP may be written as people write it.
+// TestBaseURL checks the accepted forms of an HTTP address.
 func TestBaseURL(t *testing.T) {
 	for address, want := range map[string]string{
 		"127.0.0.1:80": "http://127.0.0.1:80", "http://127.0.0.1:9432/": "http://127.0.0.1:9432", "https://p1": "https://p1",

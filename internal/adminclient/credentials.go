@@ -12,15 +12,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/config"
 )
 
-// Credentials are what a command needs to be heeded by a proxy on another host.
+// Credentials authenticate a command to a proxy's HTTP port and verify the proxy's certificate.
 type Credentials struct {
-	Token     string // "": that of the environment or of the file
+	Token     string // ignored if TokenFile is set; empty means $LSNPROXY_HTTP_TOKEN
 	TokenFile string
 	CAFile    string
 }
 
-// newHTTPClient is one that brings the token along, also to the coordinator to which a proxy may
-// redirect. http.Client by itself would leave it out there: that is another host.
+// newHTTPClient adds the token to request and returns a client that also sends the token after a
+// redirect to the coordinator. By default http.Client drops the header on a redirect to another
+// host.
 func (c *Credentials) newHTTPClient(request *http.Request) (*http.Client, error) {
 	token, err := c.loadToken()
 	if err != nil {
@@ -55,7 +56,8 @@ func (c *Credentials) loadToken() (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// loadTLSConfig says who may vouch for a proxy.
+// loadTLSConfig returns a TLS configuration that trusts CAFile, $LSNPROXY_HTTP_CA_FILE or else the
+// system's CAs.
 func (c *Credentials) loadTLSConfig() (*tls.Config, error) {
 	tlsConfig := &tls.Config{MinVersion: tls.VersionTLS12}
 	file := cmp.Or(c.CAFile, os.Getenv("LSNPROXY_HTTP_CA_FILE"))

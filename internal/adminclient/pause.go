@@ -7,16 +7,16 @@ import (
 	"net/http"
 )
 
-// Pause is a pause of the proxies that stand before the servers. Each lasts as long as its
-// request, so that all go on whatever becomes of this process.
+// Pause pauses one or more proxies. Each proxy stays paused only while its HTTP request is open, so
+// all proxies resume if this process dies.
 type Pause struct {
-	Addresses []string // of their HTTP ports; none: the usual one
+	Addresses []string // HTTP addresses of the proxies; empty means the default address
 	Credentials
 	DefaultHost string // host of the default address; empty means loopback
 }
 
-// Begin returns when nothing runs any more on any proxy. broken is closed if a pause ends before
-// ctx.
+// Begin pauses the proxies until ctx ends, and returns when no transaction runs on any of them.
+// broken receives a value whenever a proxy's pause ends.
 func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	if len(p.Addresses) == 0 {
 		p.Addresses = []string{""}
@@ -28,7 +28,7 @@ func (p *Pause) Begin(ctx context.Context) (broken <-chan struct{}, err error) {
 	all := make(chan paused, len(p.Addresses))
 	for _, address := range p.Addresses {
 		r := Client{Address: address, DefaultHost: p.DefaultHost, Credentials: p.Credentials}
-		go func() { // ends with ctx at the latest; waited for here
+		go func() { // ends with ctx at the latest; the loop below waits for it
 			body, err := r.sendRequest(ctx, http.MethodPost, "/pause")
 			all <- paused{body, err}
 		}()

@@ -9,12 +9,11 @@ import (
 	"text/tabwriter"
 )
 
-// PrintRows prints a list of objects as a table, with the columns in the order in which they
-// come.
+// PrintRows prints a JSON array of objects as a table. The columns keep the order of the fields.
 func PrintRows(to io.Writer, rows []byte) error {
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	d := json.NewDecoder(bytes.NewReader(rows))
-	if _, err := d.Token(); err != nil { // [
+	if _, err := d.Token(); err != nil { // the opening [
 		return err
 	}
 	n := 0
@@ -34,9 +33,9 @@ func PrintRows(to io.Writer, rows []byte) error {
 	return w.Flush()
 }
 
-// decodeFlatObject reads one whose values are not composed.
+// decodeFlatObject decodes a JSON object whose values are all scalars.
 func decodeFlatObject(d *json.Decoder) (names, values []string, err error) {
-	if _, err := d.Token(); err != nil { // {
+	if _, err := d.Token(); err != nil { // the opening {
 		return nil, nil, err
 	}
 	for d.More() {
@@ -50,6 +49,6 @@ func decodeFlatObject(d *json.Decoder) (names, values []string, err error) {
 		}
 		names, values = append(names, fmt.Sprint(name)), append(values, fmt.Sprint(value))
 	}
-	_, err = d.Token() // }
+	_, err = d.Token() // the closing }
 	return names, values, err
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
+// PrintStatus prints s as JSON or as text. For text it also queries the coordinator's failover
+// progress.
 func (r *Client) PrintStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 	if asJSON {
 		e := json.NewEncoder(to)
@@ -21,8 +23,8 @@ func (r *Client) PrintStatus(to io.Writer, s *admin.Status, asJSON bool) error {
 	return printStatus(to, s)
 }
 
-// mergeCoordinatorState takes from the coordinator how far a change of the leader has come,
-// unless it was that one that was asked.
+// mergeCoordinatorState copies the coordinator's failover progress into s, if s comes from another
+// proxy. Errors are ignored.
 func (r *Client) mergeCoordinatorState(s *admin.Status) {
 	if s.Failover == nil || s.Cluster == nil || s.Failover.Coordinates {
 		return
@@ -40,6 +42,7 @@ func (r *Client) mergeCoordinatorState(s *admin.Status) {
 	}
 }
 
+// PrintVoters prints the members of the proxy cluster and whether each is a voter.
 func (r *Client) PrintVoters(to io.Writer) error {
 	var s admin.Status
 	if err := r.Call(http.MethodGet, "/status", &s); err != nil {

@@ -9,8 +9,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// TestStatusText: what is blocked or amiss comes with what to do about it, and a cluster
-// with a follower fewer is not simply steady.
+// TestStatusText checks that a blocked forecast and warnings are printed with their suggested
+// action, and that the failover line mentions warnings.
 func TestStatusText(t *testing.T) {
 	s := admin.Status{Version: "v1", Nodes: []admin.NodeStatus{{Address: "n1:1", Role: "leader", State: "usable", Leader: true, Timeline: 2, Position: "0/1"}}}
 	s.Failover = &admin.FailoverState{

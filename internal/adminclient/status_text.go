@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/walstream"
 )
 
-// PrintStatus prints a status for people.
+// printStatus prints a status as text.
 func printStatus(to io.Writer, s *admin.Status) error {
 	w := tabwriter.NewWriter(to, 0, 8, 2, ' ', 0)
 	if c := s.Cluster; c != nil {
@@ -44,8 +44,8 @@ func printStatus(to io.Writer, s *admin.Status) error {
 	return err
 }
 
-// failoverText tells how a change of the leader goes, what would come of the next one, and
-// what is amiss, each with what to do about it.
+// failoverText formats the failover progress, the forecast for the next failover and the warnings,
+// each with its suggested action.
 func failoverText(f *admin.FailoverState) string {
 	var b strings.Builder
 	entry := func(what, why, remedy string) {
@@ -130,7 +130,7 @@ func printMembers(w io.Writer, c *admin.Cluster) {
 	}
 }
 
-// readsText is a ReadsStatus for people.
+// readsText formats the state of the WAL stream and how level auto gets the leader's LSN.
 func readsText(s *admin.ReadsStatus) string {
 	text := "\nWAL stream: " + s.Stream.State
 	if s.Stream.State == string(walstream.Streaming) {
@@ -147,7 +147,8 @@ func readsText(s *admin.ReadsStatus) string {
 	return text + "level auto: reads ask the leader for its position until this proxy is known to be alone\n"
 }
 
-// FormatStreamProblem ends a line that says that the stream is not in use.
+// FormatStreamProblem returns the rest of a status line about an unused WAL stream: the reason and
+// the suggested action.
 func FormatStreamProblem(why, remedy string) (text string) {
 	if why != "" {
 		text = ": " + why

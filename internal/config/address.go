@@ -8,22 +8,24 @@ import (
 	"strings"
 )
 
-// The ports that are meant where none is given.
+// Default ports for addresses that have none.
 const (
 	DefaultServerPort = "5432"
 	DefaultClientPort = "6432"
 )
 
-// hostNamePattern matches what can be looked up. One that ends in a number would be taken for an address.
+// hostNamePattern matches a DNS host name. It rejects a numeric last label, which indicates a
+// mistyped IP address.
 var hostNamePattern = regexp.MustCompile(`^([A-Za-z0-9_-]+\.)*[0-9]*[A-Za-z_-][A-Za-z0-9_-]*\.?$`)
 
+// IsHost reports whether text is an IP address or a host name.
 func IsHost(text string) bool {
 	_, err := netip.ParseAddr(text)
 	return err == nil || hostNamePattern.MatchString(text)
 }
 
-// withDefaultPort gives an address the port that is left out. What is no address stays as it is, for
-// check.
+// withDefaultPort adds port to an address that has none. Invalid text is returned unchanged, so
+// that validation can report it.
 func withDefaultPort(text, port string) string {
 	text = strings.TrimSpace(text)
 	if _, _, err := net.SplitHostPort(text); err == nil {
@@ -35,7 +37,8 @@ func withDefaultPort(text, port string) string {
 	return text
 }
 
-// NormalizeNode does so for a server's, which may be the folder of a Unix socket or the socket itself.
+// NormalizeNode returns a node's address in the form host:port. The path of a Unix socket or of its
+// directory becomes directory:port. An SRV name is returned unchanged.
 func NormalizeNode(text string) string {
 	text = strings.TrimSpace(text)
 	if IsSRVName(text) {
@@ -53,7 +56,7 @@ func NormalizeNode(text string) string {
 	return path.Clean(dir) + ":" + port
 }
 
-// replaceWildcardHost makes of the host *, which is every address of this machine, the one that is said so.
+// replaceWildcardHost replaces the host "*", which means all local addresses, with host.
 func replaceWildcardHost(address, host string) string {
 	if port, all := strings.CutPrefix(address, "*:"); all {
 		return net.JoinHostPort(host, port)
@@ -61,7 +64,7 @@ func replaceWildcardHost(address, host string) string {
 	return address
 }
 
-// normalizeAddresses gives all addresses of clients and servers their full form.
+// normalizeAddresses adds default ports and expands "*" in the listen and node addresses.
 func (c *Config) normalizeAddresses() {
 	if c.Listen == "*" {
 		c.Listen = "*:" + DefaultClientPort

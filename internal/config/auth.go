@@ -11,16 +11,16 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// Auth says how clients prove who they are.
+// Auth is the auth section: how clients authenticate.
 type Auth struct {
-	Method      auth.Method   `mapstructure:"method"` // where no rule matches
+	Method      auth.Method   `mapstructure:"method"` // used if no rule matches
 	Rules       []AuthRule    `mapstructure:"rules"`
 	Lookup      string        `mapstructure:"lookup"` // auto, off, or a query with $1
-	File        string        `mapstructure:"file"`   // like PgBouncer's userlist.txt; "": none
+	File        string        `mapstructure:"file"`   // optional; like PgBouncer's userlist.txt
 	Recheck     time.Duration `mapstructure:"recheck"`
-	MaxUnproven int           `mapstructure:"max_unproven"` // 0: a quarter of max_clients
+	MaxUnproven int           `mapstructure:"max_unproven"` // limit on unauthenticated clients; 0 means max_clients/4
 
-	HBAFile   string `mapstructure:"hba_file"`   // like pg_hba.conf, in place of Method and Rules; "": none
+	HBAFile   string `mapstructure:"hba_file"`   // optional; like pg_hba.conf, replaces Method and Rules
 	IdentFile string `mapstructure:"ident_file"` // like pg_ident.conf
 
 	ListedUsersOnly     bool `mapstructure:"listed_users_only"`
@@ -28,7 +28,7 @@ type Auth struct {
 	PasswordWithoutTLS  bool `mapstructure:"password_without_tls"`
 }
 
-// AuthRule is like a line of pg_hba.conf. What is left out matches everything.
+// AuthRule is like a line of pg_hba.conf. An omitted field matches every connection.
 type AuthRule struct {
 	Databases  []string        `mapstructure:"databases"`
 	Users      []string        `mapstructure:"users"`
@@ -89,8 +89,9 @@ func (c *Config) checkAuth(problems *Problems) {
 	}
 }
 
-// checkPlainNames finds names that pg_hba.conf would give a special meaning, by their first
-// character or as keywords. In a rule they would match nobody.
+// checkPlainNames rejects names that have a special meaning in pg_hba.conf, by their first
+// character or as keywords. auth.rules would take such a name literally, and the rule would never
+// match.
 func checkPlainNames(problems *Problems, key string, names []string, prefixes string, keywords ...string) {
 	for i, name := range names {
 		if strings.IndexAny(name, prefixes) == 0 || slices.Contains(keywords, name) {
@@ -125,7 +126,8 @@ func (c *Config) checkHBA(problems *Problems) {
 	}
 }
 
-// checkNotPasswordHash finds what a server keeps of a password where a password belongs.
+// checkNotPasswordHash reports a SCRAM verifier or md5 hash in a key that needs a cleartext
+// password.
 func checkNotPasswordHash(problems *Problems, key, password string) {
 	if v, err := auth.ParseVerifier(password); err == nil && (v.Method() == auth.SCRAM || v.Method() == auth.MD5) {
 		problems.add(key, "this is what a server keeps of a password (pg_authid.rolpassword): it proves who a client is, but logs nobody in. "+
@@ -133,7 +135,8 @@ func checkNotPasswordHash(problems *Problems, key, password string) {
 	}
 }
 
-// parseNetwork reads an address or a network; local is a Unix socket.
+// parseNetwork parses an IP address or a CIDR network. For "local", which means the Unix socket, it
+// returns the zero Prefix.
 func parseNetwork(text string) (netip.Prefix, error) {
 	if text == "local" {
 		return netip.Prefix{}, nil
@@ -148,13 +151,15 @@ func parseNetwork(text string) (netip.Prefix, error) {
 	return netip.PrefixFrom(address, address.BitLen()), nil
 }
 
-// ReadSecrets reads the file, if there is one.
+// ReadSecrets returns the passwords and password hashes in auth.file by user, or nil if that key is
+// not set.
 func (a *Auth) ReadSecrets() (map[string]string, error) {
 	u, err := a.ReadUserlist()
 	return u.Secrets, err
 }
 
-// AuthOptions are what sessions go by. The configuration has been checked.
+// AuthOptions returns the authentication options for package session. The configuration must be
+// valid.
 func (c *Config) AuthOptions(files AuthFiles) session.Auth {
 	certificates, systemUsers := make(map[string][]string), make(map[string][]string)
 	for _, u := range c.Users {
@@ -168,7 +173,7 @@ func (c *Config) AuthOptions(files AuthFiles) session.Auth {
 	}
 }
 
-// ParsedRules are those of the configuration, which has been checked.
+// ParsedRules returns auth.rules with their addresses parsed. The configuration must be valid.
 func (a *Auth) ParsedRules() []auth.Rule {
 	var all []auth.Rule
 	for _, r := range a.Rules {

@@ -6,8 +6,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/auth"
 )
 
-// authWarnings names settings that admit clients from other hosts without a proof, or expose
-// their passwords.
+// authWarnings returns warnings about settings that admit remote clients without authentication or
+// expose their passwords.
 func (c *Config) authWarnings() (all []string) {
 	if IsLoopback(c.Listen) {
 		return nil
@@ -35,8 +35,8 @@ func (c *Config) authWarnings() (all []string) {
 	return all
 }
 
-// Recommendations are printed by check only. They depend on what is around the proxy, which it
-// cannot see, so a correct setup may have them, too.
+// Recommendations returns advice that only "lsnproxy check" prints. The advice depends on the
+// deployment, which the proxy cannot see, so a correct setup may get some too.
 func (c *Config) Recommendations() (all []string) {
 	if !IsLoopback(c.Listen) && c.Auth.HBAFile == "" {
 		all = append(all, "auth.hba_file: the servers see only the proxy, so the limits in their pg_hba.conf on client addresses, hostssl and clientcert "+

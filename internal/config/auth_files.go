@@ -114,7 +114,7 @@ func (s FileSet) record(key fileKey, data []byte, err error) {
 	s[key] = sha256.Sum256(data)
 }
 
-// Changed reports whether reading the files now would give something else.
+// Changed reports whether any file or directory in the set has changed since it was read.
 func (s FileSet) Changed() bool {
 	now := FileSet{}
 	for key := range s {

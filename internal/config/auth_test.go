@@ -13,7 +13,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestWrongAuth: every error in how clients and servers are known is told with its key.
+// TestWrongAuth checks that every error in the authentication and TLS settings is reported with its
+// key.
 func TestWrongAuth(t *testing.T) {
 	authority, err := pgcluster.NewAuthority("test")
 	pgtest.Must(t, err)
@@ -58,7 +59,7 @@ func TestWrongAuth(t *testing.T) {
 	}
 }
 
-// TestRules: what the configuration says of clients becomes what sessions go by.
+// TestRules checks the conversion of auth.rules to auth.Rule values.
 func TestRules(t *testing.T) {
 	c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, `
 auth:

@@ -10,9 +10,9 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// WhenApplied says of every key when a new value of it counts, if the configuration is read again while
-// the proxy runs: at once, which is from a client's next transaction on; for connections that are
-// opened from then on; or after a restart. A test holds that no key is missing.
+// WhenApplied maps every key to the time at which a reloaded value takes effect: at once (from each
+// client's next transaction), for new connections, or after a restart. A test checks that no key is
+// missing.
 var WhenApplied = indexByKey(map[string]string{
 	admin.AtOnce: `nodes dns.refresh http_token http_token_file http_token_required
 		monitor.interval monitor.timeout monitor.wal_stream
@@ -47,8 +47,8 @@ var WhenApplied = indexByKey(map[string]string{
 		engine.loops engine.kernel log.format test.ignore_positions`,
 })
 
-// indexByKey turns the lists around. What databases and users have in the place of the sections pool
-// and reads counts as these do.
+// indexByKey inverts the lists of keys into a map by key. Per-database and per-user overrides get
+// the same value as the global key.
 func indexByKey(lists map[string]string) map[string]string {
 	all := make(map[string]string)
 	for when, names := range lists {
@@ -66,7 +66,8 @@ func indexByKey(lists map[string]string) map[string]string {
 
 var listIndexPattern = regexp.MustCompile(`\[\d+\]`)
 
-// diffConfigs compares two configurations. Of lists of sections it names the list.
+// diffConfigs returns the keys that differ between two configurations. A change inside a list of
+// sections is reported under the name of the list.
 func diffConfigs(was, now *Config) (all []admin.Change) {
 	before, after := valuesByKey(was), valuesByKey(now)
 	note := func(key string) {
@@ -89,7 +90,8 @@ func diffConfigs(was, now *Config) (all []admin.Change) {
 	return all
 }
 
-// AddFileChanges adds the keys whose files have another content.
+// AddFileChanges adds auth.file and auth.hba_file to changes if the content of their files has
+// changed.
 func AddFileChanges(changes []admin.Change, was, now AuthFiles) []admin.Change {
 	note := func(key string, same bool) {
 		if c := (admin.Change{Key: key, When: WhenApplied[key]}); !same && !slices.Contains(changes, c) {
@@ -101,7 +103,7 @@ func AddFileChanges(changes []admin.Change, was, now AuthFiles) []admin.Change {
 	return changes
 }
 
-// valuesByKey are the values by their keys, secrets among them.
+// valuesByKey returns all values by key path, including secrets.
 func valuesByKey(c *Config) map[string]string {
 	all := make(map[string]string)
 	for _, s := range flattenSettings(nil, "", reflect.ValueOf(*c)) {
@@ -110,12 +112,12 @@ func valuesByKey(c *Config) map[string]string {
 	return all
 }
 
-// KeepRestartKeys puts what can only change by a restart back to what it was, and returns all that has
-// changed.
+// KeepRestartKeys resets the keys that need a restart to their values in was. It returns all
+// changes, including those that it has reset.
 func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 	changes := diffConfigs(was, c)
 	restoreRestartKeys("", reflect.ValueOf(c).Elem(), reflect.ValueOf(*was))
-	if c.NeedsElection() != was.NeedsElection() { // for failover.patroni: elections begin and end with the process
+	if c.NeedsElection() != was.NeedsElection() { // failover.patroni cannot start or stop elections without a restart
 		c.Failover.Patroni = was.Failover.Patroni
 		for i := range changes {
 			if changes[i].Key == "failover.patroni" {
@@ -127,7 +129,7 @@ func (c *Config) KeepRestartKeys(was *Config) []admin.Change {
 }
 
 func restoreRestartKeys(key string, now, was reflect.Value) {
-	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct { // as its first field
+	if now.Kind() == reflect.Slice && now.Type().Elem().Kind() == reflect.Struct { // a list is treated like the first key of its elements
 		key += "[]." + now.Type().Elem().Field(0).Tag.Get("mapstructure")
 	}
 	if WhenApplied[key] == admin.Restart {
@@ -146,6 +148,7 @@ func restoreRestartKeys(key string, now, was reflect.Value) {
 	}
 }
 
+// ChangedKeys returns the keys of the changes that take effect at when.
 func ChangedKeys(changes []admin.Change, when string) (keys []string) {
 	for _, c := range changes {
 		if c.When == when {

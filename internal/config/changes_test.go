@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestEveryKeyHasReloadBehavior: of each key it is known when a new value counts, and of no other.
+// TestEveryKeyHasReloadBehavior checks that WhenApplied lists every key and nothing else.
 func TestEveryKeyHasReloadBehavior(t *testing.T) {
 	for key, kind := range keyTypes {
 		section := kind.Kind() == reflect.Struct || kind.Kind() == reflect.Slice && kind.Elem().Kind() == reflect.Struct
@@ -27,7 +27,7 @@ func TestEveryKeyHasReloadBehavior(t *testing.T) {
 	}
 }
 
-// TestReloadBehaviorMatchesManual: docs/configuration.md says the same.
+// TestReloadBehaviorMatchesManual checks that docs/configuration.md agrees with WhenApplied.
 func TestReloadBehaviorMatchesManual(t *testing.T) {
 	text, err := os.ReadFile("../../docs/configuration.md")
 	pgtest.Must(t, err)
@@ -45,7 +45,7 @@ func TestReloadBehaviorMatchesManual(t *testing.T) {
 	}
 }
 
-// TestSecretsAreHidden: whatever is called a password, a key or a token is not shown.
+// TestSecretsAreHidden checks that Settings hides passwords, keys and tokens.
 func TestSecretsAreHidden(t *testing.T) {
 	c := Defaults()
 	c.HTTPToken, c.Cluster.Key, c.Monitor.Password, c.Failover.Password = "hidden", "hidden", "hidden", "hidden"

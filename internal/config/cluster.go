@@ -11,10 +11,11 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 )
 
-// Cluster says who the other proxies are.
+// Cluster is the cluster section: how this proxy finds the other proxies and elects a coordinator
+// with them.
 type Cluster struct {
-	ID        string        `mapstructure:"id"`   // "": the host's name
-	Bind      string        `mapstructure:"bind"` // "": no cluster
+	ID        string        `mapstructure:"id"`   // empty means the host name
+	Bind      string        `mapstructure:"bind"` // empty means no cluster
 	Advertise string        `mapstructure:"advertise"`
 	Join      []string      `mapstructure:"join"`
 	Key       string        `mapstructure:"key"` // base64
@@ -34,18 +35,19 @@ func clusterDefaults() Cluster {
 	}
 }
 
-// MemberID is the configured one, or the host's name.
+// MemberID returns cluster.id, or the host name if that key is not set.
 func (c *Cluster) MemberID() string {
 	if c.ID != "" {
 		return c.ID
 	}
-	name, _ := os.Hostname() // an empty one is refused
+	name, _ := os.Hostname() // validation rejects an empty ID
 	return name
 }
 
-// ElectionOptions are for package election, but for what only the running proxy knows.
+// ElectionOptions returns the options for package election, except those that only the running
+// proxy can supply.
 func (c *Cluster) ElectionOptions() election.Options {
-	key, _ := base64.StdEncoding.DecodeString(c.Key) // checked when it was loaded
+	key, _ := base64.StdEncoding.DecodeString(c.Key) // validated by Load
 	return election.Options{
 		ID: c.MemberID(), Bind: c.Bind, Advertise: c.Advertise, Join: c.Join, Key: key, Label: c.Label,
 		Dir: c.Data, Voters: c.Voters, Expect: c.Expect,
@@ -84,7 +86,7 @@ func (c *Config) checkCluster(problems *Problems) {
 	}
 }
 
-// clusterWarnings are what is allowed and yet worth a second look.
+// clusterWarnings returns warnings about cluster settings that are valid but unsafe.
 func (c *Config) clusterWarnings() (all []string) {
 	k := &c.Cluster
 	if k.Bind != "" && k.Key == "" && !IsLoopback(k.Bind) {

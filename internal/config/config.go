@@ -10,19 +10,19 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// Config is the configuration as its users write it. The packages below never
-// see it: startProxy turns it into their options. Keys, units, defaults and
-// reasons are explained in configs/lsnproxy.yaml.
+// Config is the configuration as users write it. The proxy converts it to the options of the other
+// packages, which do not import this one. configs/lsnproxy.yaml documents the keys, units and
+// defaults.
 type Config struct {
 	Listen string   `mapstructure:"listen"`
-	HTTP   string   `mapstructure:"http"` // "": none
+	HTTP   string   `mapstructure:"http"` // empty disables HTTP
 	Nodes  []string `mapstructure:"nodes"`
 
 	UnixSocket UnixSocket `mapstructure:"unix_socket"`
 
-	HTTPToken         string `mapstructure:"http_token"` // "": no commands from other hosts
+	HTTPToken         string `mapstructure:"http_token"` // if empty, commands from other hosts are refused
 	HTTPTokenFile     string `mapstructure:"http_token_file"`
-	HTTPTokenRequired bool   `mapstructure:"http_token_required"` // from loopback too
+	HTTPTokenRequired bool   `mapstructure:"http_token_required"` // require the token from loopback too
 	HTTPTLS           bool   `mapstructure:"http_tls"`
 
 	Auth    Auth    `mapstructure:"auth"`
@@ -45,9 +45,9 @@ type Config struct {
 
 	LeaderWait            time.Duration `mapstructure:"leader_wait"`
 	LoginTimeout          time.Duration `mapstructure:"login_timeout"`
-	MaxClients            int           `mapstructure:"max_clients"`          // 0: no limit
-	MaxDatabaseClients    int           `mapstructure:"max_database_clients"` // of each; 0: no limit
-	MaxUserClients        int           `mapstructure:"max_user_clients"`     // of each; 0: no limit
+	MaxClients            int           `mapstructure:"max_clients"`          // 0 means no limit
+	MaxDatabaseClients    int           `mapstructure:"max_database_clients"` // per database; 0 means no limit
+	MaxUserClients        int           `mapstructure:"max_user_clients"`     // per user; 0 means no limit
 	MaxPreparedStatements int           `mapstructure:"max_prepared_statements"`
 
 	ApplicationNameAddHost bool `mapstructure:"application_name_add_host"`
@@ -65,7 +65,7 @@ type Monitor struct {
 	Database     string        `mapstructure:"database"`
 	Interval     time.Duration `mapstructure:"interval"`
 	Timeout      time.Duration `mapstructure:"timeout"`
-	Memory       string        `mapstructure:"memory"` // a file; "": none
+	Memory       string        `mapstructure:"memory"` // file that stores the newest timeline; optional
 	WALStream    bool          `mapstructure:"wal_stream"`
 }
 
@@ -74,8 +74,8 @@ type User struct {
 	Password     string `mapstructure:"password"`
 	PasswordFile string `mapstructure:"password_file"`
 
-	Certificates []string `mapstructure:"certificates"` // names in them, beside the user's own
-	SystemUsers  []string `mapstructure:"system_users"` // beside the one of the same name, by a Unix socket
+	Certificates []string `mapstructure:"certificates"` // other certificate names that may log in as this user
+	SystemUsers  []string `mapstructure:"system_users"` // other OS users that may log in as this user by peer
 
 	Pool           PoolOverride  `mapstructure:"pool"`
 	Reads          ReadsOverride `mapstructure:"reads"`
@@ -84,10 +84,10 @@ type User struct {
 }
 
 type Database struct {
-	Name   string `mapstructure:"name"`   // or anyDatabase
-	DBName string `mapstructure:"dbname"` // on the servers; empty: the same
+	Name   string `mapstructure:"name"`   // the name that clients use, or anyDatabase
+	DBName string `mapstructure:"dbname"` // the name on the servers; empty means Name
 
-	User         string `mapstructure:"user"` // that server connections log in as; empty: the client's
+	User         string `mapstructure:"user"` // role of all server connections; empty means the client's
 	Password     string `mapstructure:"password"`
 	PasswordFile string `mapstructure:"password_file"`
 
@@ -107,33 +107,33 @@ type Pool struct {
 	Reserve     int           `mapstructure:"reserve"`
 	ReserveWait time.Duration `mapstructure:"reserve_wait"`
 	Wait        time.Duration `mapstructure:"wait"`
-	Idle        time.Duration `mapstructure:"idle"`     // 0: never
-	Lifetime    time.Duration `mapstructure:"lifetime"` // 0: no limit
+	Idle        time.Duration `mapstructure:"idle"`     // 0 means no idle timeout
+	Lifetime    time.Duration `mapstructure:"lifetime"` // 0 means no limit
 	Connect     time.Duration `mapstructure:"connect"`
 
-	MaxDatabaseConnections int `mapstructure:"max_database_connections"` // of each; 0: no limit
-	MaxUserConnections     int `mapstructure:"max_user_connections"`     // of each; 0: no limit
+	MaxDatabaseConnections int `mapstructure:"max_database_connections"` // per database; 0 means no limit
+	MaxUserConnections     int `mapstructure:"max_user_connections"`     // per user; 0 means no limit
 }
 
 type Replication struct {
 	MaxConnections int `mapstructure:"max_connections"`
 }
 
-// TCP has PgBouncer's names.
+// TCP is the tcp section. Its keys are named after PgBouncer's tcp_* settings.
 type TCP struct {
 	Keepalive   bool          `mapstructure:"keepalive"`
-	KeepIdle    time.Duration `mapstructure:"keepidle"`     // 0: the kernel's
-	KeepIntvl   time.Duration `mapstructure:"keepintvl"`    // 0: the kernel's
-	KeepCnt     int           `mapstructure:"keepcnt"`      // 0: the kernel's
-	UserTimeout time.Duration `mapstructure:"user_timeout"` // 0: the kernel's
+	KeepIdle    time.Duration `mapstructure:"keepidle"`     // 0 means the kernel's default
+	KeepIntvl   time.Duration `mapstructure:"keepintvl"`    // 0 means the kernel's default
+	KeepCnt     int           `mapstructure:"keepcnt"`      // 0 means the kernel's default
+	UserTimeout time.Duration `mapstructure:"user_timeout"` // 0 means the kernel's default
 }
 
 type Engine struct {
-	Loops  int    `mapstructure:"loops"`  // 0: one per two processors
+	Loops  int    `mapstructure:"loops"`  // 0 means one event loop per two CPUs
 	Kernel string `mapstructure:"kernel"` // auto, epoll or io_uring
 }
 
-// ReactorKernel is the one by which loops hear of their connections.
+// ReactorKernel returns the kernel interface that the event loops use. auto selects epoll.
 func (c Engine) ReactorKernel() reactor.Kernel {
 	if c.Kernel == "auto" {
 		return reactor.Epoll

@@ -33,8 +33,8 @@ func mustLoad(t *testing.T, s Source) Config {
 	return c
 }
 
-// TestSampleShowsDefaults: what the sample configuration shows in comments is
-// every key there is, at its default.
+// TestSampleShowsDefaults checks that the sample configuration mentions every key, and that the
+// commented-out values are the defaults.
 func TestSampleShowsDefaults(t *testing.T) {
 	text, err := os.ReadFile(sampleFile)
 	if err != nil {
@@ -45,7 +45,7 @@ func TestSampleShowsDefaults(t *testing.T) {
 	if diff := cmp.Diff(want, mustLoad(t, Source{File: sampleFile})); diff != "" {
 		t.Errorf("as it is (-want +got):\n%s", diff)
 	}
-	// A commented key follows its # at once, prose after a space.
+	// A commented-out key follows its # directly, while prose follows after a space.
 	commented := regexp.MustCompile(`(?m)^( *)#([a-z_]+: )`)
 	active := commented.ReplaceAllString(string(text), "$1$2")
 	c := mustLoad(t, Source{File: proxytest.WriteFile(t, active)})
@@ -60,7 +60,7 @@ func TestSampleShowsDefaults(t *testing.T) {
 	}
 }
 
-// TestSampleUsers: the examples of users and databases in the sample are some.
+// TestSampleUsers checks that the examples of users and databases in the sample configuration load.
 func TestSampleUsers(t *testing.T) {
 	text, err := os.ReadFile(sampleFile)
 	if err != nil {
@@ -90,8 +90,8 @@ func TestSampleUsers(t *testing.T) {
 	}
 }
 
-// TestOverrides: what is said of the user goes before what is said of the
-// database, and that before what is said of all.
+// TestOverrides checks that a user's settings override a database's, which override the global
+// ones.
 func TestOverrides(t *testing.T) {
 	c := mustLoad(t, Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, `
 pool: {size: 10, min: 1, mode: statement, max_user_connections: 9}
@@ -103,7 +103,7 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 	reads := func(change func(*route.Policy)) *route.Policy {
 		r := Defaults()
 		p := r.Reads.Policy()
-		p.Wait, p.ShortWait, p.MaxAge = 0, false, time.Minute // as below
+		p.Wait, p.ShortWait, p.MaxAge = 0, false, time.Minute // the global reads section of the YAML above
 		change(&p)
 		return &p
 	}
@@ -139,7 +139,8 @@ users: [{name: u, max_clients: 3, max_connections: 5, pool: {size: 30, mode: ses
 	}
 }
 
-// TestWrongOverrides: every error in them is told with its path.
+// TestWrongOverrides checks that every error in per-database and per-user settings is reported with
+// its key path.
 func TestWrongOverrides(t *testing.T) {
 	_, err := Load(Source{Nodes: []string{"a:1"}, File: proxytest.WriteFile(t, `
 pool: {mode: lazy, min: 30, reserve_wait: -1s}
@@ -263,7 +264,8 @@ reads: {max_lag_bytes: 4096, max_lag: 0}
 	}
 }
 
-// TestKeysAreDistinct: --set and viper look keys up without regard to case.
+// TestKeysAreDistinct checks that keys are lower-case, because --set and Viper ignore case, and
+// that no two keys share an environment variable.
 func TestKeysAreDistinct(t *testing.T) {
 	all := slices.Sorted(maps.Keys(keyTypes))
 	for _, key := range all {
@@ -356,8 +358,8 @@ func TestLogFormats(t *testing.T) {
 	}
 }
 
-// TestWrongCluster: every error of the section is told with its key, and what
-// leaves no safety a warning.
+// TestWrongCluster checks that errors in the cluster section are reported with their key, and that
+// unsafe settings cause a warning.
 func TestWrongCluster(t *testing.T) {
 	for text, want := range map[string]string{
 		`{bind: here}`:                                   `cluster.bind: want host:port, not "here"`,

@@ -5,14 +5,15 @@ import (
 	"slices"
 )
 
-// Console says who may use the console, and as what database it goes.
+// Console is the console section: the admin console's database name and who may use it.
 type Console struct {
 	Database string   `mapstructure:"database"`
-	Users    []string `mapstructure:"users"`    // may do everything
-	Watchers []string `mapstructure:"watchers"` // may have things shown
+	Users    []string `mapstructure:"users"`    // may run every command
+	Watchers []string `mapstructure:"watchers"` // read-only users
 }
 
-// IsWatcher reports whether watchers has the user, or "*" for every authenticated user.
+// IsWatcher reports whether console.watchers contains the user or "*", which means every
+// authenticated user.
 func (c *Console) IsWatcher(user string) bool {
 	return slices.Contains(c.Watchers, user) || slices.Contains(c.Watchers, "*")
 }

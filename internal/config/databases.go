@@ -26,7 +26,7 @@ func (c *Config) FindDatabase(name string) (entry Database, listed bool) {
 // maxRoleName is the length at which PostgreSQL truncates a role's name.
 const maxRoleName = 63
 
-// checkForcedUsers finds errors in user and password of the entries of databases.
+// checkForcedUsers validates the user and password keys of the entries in databases.
 func (c *Config) checkForcedUsers(problems *Problems) {
 	for i, d := range c.Databases {
 		at := fmt.Sprintf("databases[%d].", i)

@@ -9,14 +9,15 @@ import (
 	"strings"
 )
 
-// envPrefix begins the environment variables that set a key: LSNPROXY_POOL_SIZE is pool.size.
+// envPrefix is the prefix of the environment variables that set keys: LSNPROXY_POOL_SIZE sets
+// pool.size.
 const envPrefix = "LSNPROXY_"
 
-// keysWithoutEnvVar are keys whose variables commands read: where the proxy answers that they speak with, and
-// what they say to it.
+// keysWithoutEnvVar cannot be set from the environment, because commands such as status read
+// variables of those names for the proxy's address and token.
 var keysWithoutEnvVar = []string{"http", "http_token"}
 
-// envVarName is the environment variable that sets a key; "": there is none.
+// envVarName returns the environment variable that sets a key, or "" if there is none.
 func envVarName(key string) string {
 	if t := keyTypes[key]; t == nil || !isSettable(t) || strings.Contains(key, "[]") || slices.Contains(keysWithoutEnvVar, key) {
 		return ""
@@ -24,14 +25,14 @@ func envVarName(key string) string {
 	return envPrefix + strings.ToUpper(strings.ReplaceAll(key, ".", "_"))
 }
 
-// isSettable reports whether a key of that type can be set by one value: a list by one whose parts
-// are separated by commas.
+// isSettable reports whether a key of type t can be set from one string. That includes lists of
+// strings, which are split at commas.
 func isSettable(t reflect.Type) bool {
 	return t.Kind() != reflect.Struct && (t.Kind() != reflect.Slice || t.Elem().Kind() == reflect.String)
 }
 
-// overridesFromEnv are the settings in the environment, as --set has them. An empty variable is none:
-// a compose file makes such of what is not set.
+// overridesFromEnv returns the settings in the environment as KEY=VALUE. Empty variables are
+// ignored, because Compose passes unset variables as empty.
 func overridesFromEnv() (all []string) {
 	for key := range keyTypes {
 		if name := envVarName(key); name != "" {
@@ -44,8 +45,9 @@ func overridesFromEnv() (all []string) {
 	return all
 }
 
-// misspelledEnvWarnings finds variables that almost set a key. Others are not ours: Kubernetes has some for each
-// service, called LSNPROXY_SERVICE_HOST if that is called lsnproxy.
+// misspelledEnvWarnings warns about variables that differ by one character from one that sets a
+// key. Other variables with the prefix are ignored: Kubernetes sets LSNPROXY_SERVICE_HOST and more
+// for a service named lsnproxy.
 func misspelledEnvWarnings() (all []string) {
 	for _, entry := range os.Environ() {
 		name, _, _ := strings.Cut(entry, "=")
@@ -68,8 +70,9 @@ func misspelledEnvWarnings() (all []string) {
 
 var placeholderPattern = regexp.MustCompile(`\$\{[A-Za-z_][A-Za-z0-9_]*\}`)
 
-// placeholderWarnings finds values like ${PGPASSWORD}, which nobody replaces. They are not shown: one may be a
-// password after all. Commands get variables of their own, and are left out.
+// placeholderWarnings warns about values such as ${PGPASSWORD}, which the proxy does not expand.
+// The warnings omit the value, which may be a real password. Hook commands are skipped, because
+// they may use shell variables.
 func placeholderWarnings(v reflect.Value, path string) (all []string) {
 	switch {
 	case v.Type() == reflect.TypeFor[Command]():
@@ -92,10 +95,9 @@ func placeholderWarnings(v reflect.Value, path string) (all []string) {
 	return all
 }
 
-// ClearLibpqEnv takes libpq's variables ("Environment Variables" in its manual) out of
-// our environment and returns those that say how a session behaves, as
-// name=value. pgx heeds such variables, and whom the proxy connects to, and as
-// whom, is not for them to say.
+// ClearLibpqEnv removes libpq's variables ("Environment Variables" in its manual) from the
+// environment. pgx reads them, and they must not affect where or as whom the proxy connects. It
+// returns the removed variables that only set session behavior, as name=value.
 func ClearLibpqEnv() (behaviour []string) {
 	for _, e := range os.Environ() {
 		name, _, _ := strings.Cut(e, "=")

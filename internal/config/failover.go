@@ -12,7 +12,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/failover"
 )
 
-// Failover says who changes the leader of the database, and how.
+// Failover is the failover section: whether and how the proxy promotes a new leader.
 type Failover struct {
 	Mode       failover.Mode `mapstructure:"mode"`
 	Timeout    time.Duration `mapstructure:"timeout"`
@@ -21,19 +21,19 @@ type Failover struct {
 	RequireAll bool          `mapstructure:"require_all_followers"`
 	Drain      time.Duration `mapstructure:"drain"`
 
-	User         string `mapstructure:"user"` // "": monitor.user
+	User         string `mapstructure:"user"` // empty means monitor.user
 	Password     string `mapstructure:"password"`
 	PasswordFile string `mapstructure:"password_file"`
-	Database     string `mapstructure:"database"` // "": monitor.database
+	Database     string `mapstructure:"database"` // empty means monitor.database
 	Record       bool   `mapstructure:"record"`
 
 	Hooks   Hooks          `mapstructure:"hooks"`
 	Patroni []PatroniAgent `mapstructure:"patroni"`
 
-	PatroniCA string `mapstructure:"patroni_ca_file"` // "": the system's
+	PatroniCA string `mapstructure:"patroni_ca_file"` // empty means the system's CAs
 }
 
-// PatroniAgent says where the agent of Patroni beside a node answers.
+// PatroniAgent is the URL of the Patroni REST API that manages a node.
 type PatroniAgent struct {
 	Node string `mapstructure:"node"`
 	URL  string `mapstructure:"url"`
@@ -87,7 +87,7 @@ func (c *Config) checkFailover(problems *Problems) {
 	}
 }
 
-// LoadCertPool reads those of authorities from a file.
+// LoadCertPool reads CA certificates from a PEM file. It fails if the file contains none.
 func LoadCertPool(file string) (*x509.CertPool, error) {
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -100,11 +100,11 @@ func LoadCertPool(file string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// NeedsFailover reports whether somebody has to say who leads: a decree is what the
-// proxies of a cluster write under, and what a promotion begins with.
+// NeedsFailover reports whether the proxy must run the failover logic. That logic issues the decree
+// (the leader record), which clustered proxies need for writing and which starts a promotion.
 func (c *Config) NeedsFailover() bool { return c.NeedsElection() }
 
-// PatroniURLs are where those of Patroni answer, by the address of the node beside each.
+// PatroniURLs returns the URLs of the Patroni agents by node address.
 func (c *Failover) PatroniURLs() map[string]string {
 	all := make(map[string]string)
 	for _, a := range c.Patroni {
@@ -113,7 +113,8 @@ func (c *Failover) PatroniURLs() map[string]string {
 	return all
 }
 
-// FailoverLogin is the monitor's, unless there is one of its own.
+// FailoverLogin returns the credentials for failover: failover.user if it is set, and otherwise
+// monitor.user.
 func (c *Config) FailoverLogin(tls *backend.TLS) failover.Login {
 	if c.Failover.User == "" {
 		return failover.Login{User: c.Monitor.User, Password: c.Monitor.Password, TLS: tls}

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// FuzzConfig: whatever a file and a setting say, they are taken or refused, for
-// reasons that name a key there is, and the same way each time.
+// FuzzConfig checks that Load gives the same result twice for any file and override, and that every
+// problem has a key and a message.
 func FuzzConfig(f *testing.F) {
 	for _, file := range []string{"minimal", "lsnproxy"} {
 		text, err := os.ReadFile("../../configs/" + file + ".yaml")
@@ -25,7 +25,7 @@ func FuzzConfig(f *testing.F) {
 		}
 		sample := strings.Join(said, "")
 		f.Add(sample, "pool.size=3")
-		f.Add(strings.ReplaceAll(sample, "  #", "  "), "listen=x") // all of it said, examples too
+		f.Add(strings.ReplaceAll(sample, "  #", "  "), "listen=x") // with the commented-out keys and examples enabled
 	}
 	file := filepath.Join(f.TempDir(), "config.yaml")
 	f.Fuzz(func(t *testing.T, text, setting string) {

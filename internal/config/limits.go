@@ -8,8 +8,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// PoolOverride is what a database or a user has instead of what the section
-// pool says.
+// PoolOverride holds the pool settings of one database or user. A nil field inherits its value.
 type PoolOverride struct {
 	Mode        *session.Mode  `mapstructure:"mode"`
 	Size        *int           `mapstructure:"size"`
@@ -21,7 +20,7 @@ type PoolOverride struct {
 	Lifetime    *time.Duration `mapstructure:"lifetime"`
 }
 
-// applyTo returns p with what o says in the place of what p says.
+// applyTo returns p with the fields that are set in o replaced.
 func (o PoolOverride) applyTo(p Pool) Pool {
 	overrideIfSet(&p.Mode, o.Mode)
 	overrideIfSet(&p.Size, o.Size)
@@ -40,9 +39,8 @@ func overrideIfSet[T any](value, by *T) {
 	}
 }
 
-// PoolFor is what holds for a user in a database: what is said of the user over
-// what is said of the database over what is said of all. So are maxima counted
-// for the database and for the user.
+// PoolFor returns the effective pool settings and client limits for a user in a database. The
+// user's settings override the database's, which override the global ones.
 func (c *Config) PoolFor(database, user string) (p Pool, clientsOfDatabase, clientsOfUser int) {
 	p, clientsOfDatabase, clientsOfUser = c.Pool, c.MaxDatabaseClients, c.MaxUserClients
 	d, _ := c.FindDatabase(database)
@@ -59,7 +57,7 @@ func (c *Config) PoolFor(database, user string) (p Pool, clientsOfDatabase, clie
 	return p, clientsOfDatabase, clientsOfUser
 }
 
-// PoolLimits is PoolFor as the pool wants it.
+// PoolLimits returns the result of PoolFor as limits for package pool.
 func (c *Config) PoolLimits(database, user string) pool.Limits {
 	p, _, _ := c.PoolFor(database, user)
 	return pool.Limits{
@@ -69,13 +67,14 @@ func (c *Config) PoolLimits(database, user string) pool.Limits {
 	}
 }
 
-// serverDatabaseName is what the servers call a database, if that is another name.
+// serverDatabaseName returns the dbname of a database's entry, or "" if the servers use the same
+// name as clients.
 func (c *Config) serverDatabaseName(database string) string {
 	d, _ := c.FindDatabase(database)
 	return d.DBName
 }
 
-// SessionPolicy is PoolFor and readsFor as the sessions want them.
+// SessionPolicy returns the effective settings for the sessions of a user in a database.
 func (c *Config) SessionPolicy(database, user string) session.Policy {
 	p, ofDatabase, ofUser := c.PoolFor(database, user)
 	d, listed := c.FindDatabase(database)
@@ -91,7 +90,7 @@ func (c *Config) SessionPolicy(database, user string) session.Policy {
 	return all
 }
 
-// checkPools finds the limits that make no sense, each where it is written.
+// checkPools validates the global, per-database and per-user pool settings and client limits.
 func (c *Config) checkPools(problems *Problems) {
 	p := &c.Pool
 	all := PoolOverride{
@@ -116,7 +115,8 @@ func (c *Config) checkPools(problems *Problems) {
 	}
 }
 
-// check finds what makes no sense of the values that stand in one section, over p.
+// check validates the pool section at the key path at. p holds the values that the section
+// inherits.
 func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	checkAtLeast(problems, at+".size", 1, o.Size)
 	checkAtLeast(problems, at+".min", 0, o.Min)
@@ -129,7 +129,7 @@ func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	}
 	key := at + ".min"
 	switch p = o.applyTo(p); {
-	case p.Size < 1 || p.Min < 0: // which is told already
+	case p.Size < 1 || p.Min < 0: // already reported
 		return
 	case p.Min <= p.Size || o.Min == nil && o.Size == nil:
 		return
@@ -139,14 +139,14 @@ func (o PoolOverride) check(at string, p Pool, problems *Problems) {
 	problems.add(key, "%d connections are to be kept open, but at most %d may be", p.Min, p.Size)
 }
 
-// checkAtLeast finds a number that is too small; nil is none.
+// checkAtLeast reports a problem if n is set and below least.
 func checkAtLeast(problems *Problems, key string, least int, n *int) {
 	if n != nil && *n < least {
 		problems.add(key, "must be at least %d, not %d", least, *n)
 	}
 }
 
-// checkNotNegative finds a time below 0; nil is none.
+// checkNotNegative reports a problem if d is set and negative.
 func checkNotNegative(problems *Problems, key string, d *time.Duration) {
 	if d != nil && *d < 0 {
 		problems.add(key, "must not be negative: %v", *d)

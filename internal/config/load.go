@@ -17,42 +17,43 @@ import (
 	"github.com/lsnproxy/lsnproxy/route"
 )
 
-// Source is where a configuration comes from, the later over the earlier: the
-// defaults, a file, settings, the list of nodes.
+// Source lists the inputs of a configuration. In order of increasing precedence they are the
+// defaults, the file, the environment, Overrides and Nodes.
 type Source struct {
-	File      string   // "": none
-	Text      []byte   // what is in it, once it was read
-	Overrides []string // KEY=VALUE
-	Nodes     []string // none: not given
+	File      string   // path of the YAML file; empty means no file
+	Text      []byte   // content of File; nil until read
+	Overrides []string // KEY=VALUE, as for --set
+	Nodes     []string // if not empty, replaces the key nodes
 
-	NodesFromCaller bool // the caller will know the nodes; they must not be given
+	NodesFromCaller bool // the caller fills in the nodes later, so configuring any is an error
 
 	DefaultHost string // host of the default listen addresses; empty means loopback
 }
 
-// ReadFile reads the file, unless that was done.
+// ReadFile returns s with Text read from File. It does nothing if there is no file or Text is
+// already set.
 func (s Source) ReadFile() (Source, error) {
 	if s.File == "" || s.Text != nil {
 		return s, nil
 	}
 	text, err := os.ReadFile(s.File)
-	s.Text = append([]byte{}, text...) // not nil, though there be nothing in it
+	s.Text = append([]byte{}, text...) // non-nil even for an empty file
 	return s, err
 }
 
-// Problem is one thing that is wrong with a configuration.
+// Problem is a validation error for one configuration key.
 type Problem struct{ Key, Message string }
 
 func (p Problem) Error() string { return p.Key + ": " + p.Message }
 
-// Problems is all that is wrong with a configuration.
+// Problems is the list of all validation errors of a configuration.
 type Problems struct {
 	Origin string
 	List   []Problem
 }
 
-// add notes what is wrong with a key. The first thing found is the cause of what
-// is found later.
+// add records an error for a key. Only the first error of a key is kept, because later ones usually
+// follow from the first.
 func (p *Problems) add(key, format string, args ...any) {
 	if slices.ContainsFunc(p.List, func(x Problem) bool { return x.Key == key }) {
 		return
@@ -69,12 +70,12 @@ func (p *Problems) Error() string {
 	return b.String()
 }
 
-// keyDelimiter parts the keys of a path inside viper. Its usual dot would take a
-// dot inside a key for one.
+// keyDelimiter separates the parts of a key path inside Viper. With the default delimiter, a dot,
+// Viper would split a YAML key that contains a dot.
 const keyDelimiter = "::"
 
-// Load reads and checks a configuration. The error is a *problems that holds
-// everything that is wrong, or tells that the file cannot be read at all.
+// Load reads and validates a configuration. The error is a *Problems with all validation errors,
+// unless the file cannot be read or parsed at all.
 func Load(s Source) (Config, error) {
 	c := DefaultsFor(s.DefaultHost)
 	v := viper.NewWithOptions(viper.KeyDelimiter(keyDelimiter))
@@ -102,7 +103,7 @@ func Load(s Source) (Config, error) {
 	c.readPasswords(&problems)
 	c.normalizeAddresses()
 	if c.Test.IgnorePositions && c.Reads.Consistency == route.LevelAuto {
-		c.Reads.Consistency = route.LevelSession // auto would still learn positions from the leader and its WAL
+		c.Reads.Consistency = route.LevelSession // level auto would still get LSNs from the leader and its WAL
 	}
 	c.Validate(&problems)
 	if s.NodesFromCaller == (len(c.Nodes) > 0) {
@@ -124,10 +125,11 @@ func Load(s Source) (Config, error) {
 	return c, nil
 }
 
-// AllOverrides are those of the environment, and those that go before them.
+// AllOverrides returns the KEY=VALUE settings from the environment, followed by Overrides, which
+// take precedence.
 func (s Source) AllOverrides() []string { return append(overridesFromEnv(), s.Overrides...) }
 
-// applyOverrides puts flags and settings over what the file says.
+// applyOverrides applies the environment and the flags on top of the values from the file.
 func (s Source) applyOverrides(v *viper.Viper, problems *Problems) {
 	for _, setting := range s.AllOverrides() {
 		key, value, ok := strings.Cut(setting, "=")
@@ -149,14 +151,14 @@ func (s Source) applyOverrides(v *viper.Viper, problems *Problems) {
 	}
 }
 
-// isFromEnvironment reports whether a key has its value from the environment.
+// isFromEnvironment reports whether a key's value comes from an environment variable.
 func (s Source) isFromEnvironment(key string) bool {
 	above := slices.ContainsFunc(s.Overrides, func(set string) bool { return strings.HasPrefix(set, key+"=") }) || key == "nodes" && len(s.Nodes) > 0
 	return os.Getenv(envVarName(key)) != "" && !above
 }
 
-// keyTypes is every key there is with its type: a value, a list, or a section.
-// Elements of a list of sections go by "[]".
+// keyTypes maps the path of every key, list and section to its Go type. Keys inside a list of
+// sections have "[]" in their path, as in users[].name.
 var keyTypes = collectKeyTypes(map[string]reflect.Type{}, "", reflect.TypeFor[Config]())
 
 func collectKeyTypes(all map[string]reflect.Type, prefix string, t reflect.Type) map[string]reflect.Type {
@@ -174,7 +176,8 @@ func collectKeyTypes(all map[string]reflect.Type, prefix string, t reflect.Type)
 	return all
 }
 
-// checkUnknownKeys finds the keys that do not exist.
+// checkUnknownKeys reports the keys that do not exist, and keys written with a dot instead of
+// nested.
 func checkUnknownKeys(v *viper.Viper, problems *Problems) {
 	for _, key := range v.AllKeys() {
 		path := strings.ReplaceAll(key, keyDelimiter, ".")
@@ -192,8 +195,8 @@ func checkUnknownKeys(v *viper.Viper, problems *Problems) {
 	}
 }
 
-// checkUnknownKeysIn finds them in a section that is an element of a list, the one with
-// the number at, or within such a one.
+// checkUnknownKeysIn reports the unknown keys in a list element or in one of its subsections. at is
+// the element's index, such as "[2]".
 func checkUnknownKeysIn(section map[string]any, prefix, at string, problems *Problems) {
 	for name, value := range section {
 		pattern := prefix + strings.ToLower(name)
@@ -206,8 +209,8 @@ func checkUnknownKeysIn(section map[string]any, prefix, at string, problems *Pro
 	}
 }
 
-// SuggestKey names the known key that an unknown one of PgBouncer's has become, or that is nearest
-// to it, if any is near.
+// SuggestKey returns a hint to append to an "unknown key" error: the equivalent of a PgBouncer
+// setting, or the most similar key. It returns "" if no key is similar.
 func SuggestKey(key string) string {
 	if known := pgBouncerHint(key); known != "" {
 		return known
@@ -228,7 +231,7 @@ func SuggestKey(key string) string {
 	return "; did you mean " + best + "?"
 }
 
-// editDistance is how many letters must be changed, added or removed to make a b.
+// editDistance returns the Levenshtein distance between a and b.
 func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
@@ -249,9 +252,8 @@ func editDistance(a, b string) int {
 	return row[len(b)]
 }
 
-// decodeValue makes the values of the file and of --set into what config holds, and
-// refuses what viper would bend: it takes a number for a string, a value for a
-// list of one, and a time without a unit for nanoseconds.
+// decodeValue is the Viper decode hook for values from the file and from --set. It is stricter than
+// Viper, which would, for example, read a duration without a unit as nanoseconds.
 func decodeValue(from, to reflect.Value) (any, error) {
 	in := from.Interface()
 	text, isText := in.(string)
@@ -274,9 +276,9 @@ func decodeValue(from, to reflect.Value) (any, error) {
 	switch to.Kind() {
 	case reflect.String:
 		if from.Kind() == reflect.Slice || from.Kind() == reflect.Map {
-			return nil, errors.New("want text") // it may be a password: do not show it
+			return nil, errors.New("want text") // the value may be a password, so it is not printed
 		}
-		return fmt.Sprint(in), nil // as it stands there: see parseYAML
+		return fmt.Sprint(in), nil // exactly as written; see parseYAML
 	case reflect.Int:
 		if isText {
 			return parseInt(text)
@@ -314,7 +316,7 @@ func decodeDuration(in any) (any, error) {
 	return parseDuration(text)
 }
 
-// addDecodeErrors takes viper's errors apart: each is about one key.
+// addDecodeErrors splits Viper's decoding error into one problem per key.
 func addDecodeErrors(err error, problems *Problems) {
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range many.Unwrap() {

@@ -5,11 +5,11 @@ import (
 	"log/slog"
 )
 
-// NewLogger makes the log that the configuration asks for.
+// NewLogger returns a logger that writes to w in the configured format.
 func NewLogger(c Log, level slog.Leveler, w io.Writer) *slog.Logger {
 	o := &slog.HandlerOptions{Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 		if a.Value.Kind() == slog.KindString && a.Value.String() == "" {
-			return slog.Attr{} // there is nothing to say of it
+			return slog.Attr{} // omit attributes whose value is empty
 		}
 		return a
 	}}

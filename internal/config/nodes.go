@@ -9,32 +9,35 @@ import (
 	"time"
 )
 
-// A node may be a service's record (SRV) in DNS, which names servers, and a name may have the addresses of
-// several. Both are looked up at an interval. Go's resolver does not tell for how long an answer counts; but
-// whoever it asks keeps answers for just that long, and to ask costs next to nothing. So no library for DNS is
-// needed. Certificates are checked, and followers are sent to a leader, by the names (servers.Split).
+// DNS is the dns section. A configured node may be an SRV record that names servers, or a host name
+// with several addresses. The proxy resolves both at a fixed interval. Go's resolver does not
+// expose TTLs, but the upstream resolver caches for the TTL and queries are cheap, so no DNS
+// library is needed. Certificate verification and repointing of followers use the host names, not
+// the resolved addresses.
 //
-// A name with one address is one server, which is looked up by whoever connects; the watcher verifies that all of
-// them reach the same one, and is asked to check at once when the address changes. Once it has had more, each of
-// its addresses is a node, also the last one that is left: no server is called differently because another is gone.
+// A name with one address is one node, and each connection resolves the name itself. The watcher
+// verifies that all connections reach the same server, and runs a health check at once when the
+// address changes. Once a name has had several addresses, each address is a node, even if only one
+// remains: a node is never renamed because another has disappeared.
 
 type DNS struct {
 	Refresh time.Duration `mapstructure:"refresh"`
 }
 
-// srvNamePattern matches the name of one, which no host can have.
+// srvNamePattern matches the name of an SRV record, which cannot be a host name.
 var srvNamePattern = regexp.MustCompile(`^_[A-Za-z0-9-]+\._tcp(\.[A-Za-z0-9_-]+)+\.?$`)
 
 func IsSRVName(node string) bool { return srvNamePattern.MatchString(node) }
 
-// IsDNSName reports whether a node may stand for other servers than itself.
+// IsDNSName reports whether a configured node is an SRV name or a host name, and so may resolve to
+// several servers.
 func IsDNSName(node string) bool {
 	host, _, _ := net.SplitHostPort(node)
 	_, err := netip.ParseAddr(host)
 	return IsSRVName(node) || err != nil && !strings.HasPrefix(host, "/")
 }
 
-// mayBeNode reports whether an address may be one of the servers.
+// mayBeNode reports whether address is in nodes or could come from an SRV record there.
 func (c *Config) mayBeNode(address string) bool {
 	return slices.Contains(c.Nodes, address) || slices.ContainsFunc(c.Nodes, IsSRVName)
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-// TestPackagedConfigurations: what the manifests hold of the proxy's configuration is one, and
-// clients and probes from elsewhere reach the proxy.
+// TestPackagedConfigurations checks that the configurations in the Kubernetes and Compose manifests
+// are valid and listen on all addresses.
 func TestPackagedConfigurations(t *testing.T) {
 	var manifest struct {
 		Data    map[string]string

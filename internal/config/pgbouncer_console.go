@@ -12,7 +12,7 @@ import (
 // PgBouncerConsole is the database name under which the console imitates PgBouncer's.
 const PgBouncerConsole = "pgbouncer"
 
-// ConfiguredNames are the databases and users that the configuration says something of.
+// ConfiguredNames returns the names of the entries in databases and in users.
 func (c *Config) ConfiguredNames() (databases, users []string) {
 	for _, d := range c.Databases {
 		databases = append(databases, d.Name)
@@ -23,7 +23,8 @@ func (c *Config) ConfiguredNames() (databases, users []string) {
 	return databases, users
 }
 
-// PgBouncerLimits is PoolFor in PgBouncer's terms: of a database, or of a user.
+// PgBouncerLimits returns the result of PoolFor for the PgBouncer-compatible console. The
+// connection and client limits are the database's, or the user's if database is empty.
 func (c *Config) PgBouncerLimits(database, user string) admin.Limits {
 	p, clientsOfDatabase, clientsOfUser := c.PoolFor(database, user)
 	l := admin.Limits{Port: admin.Null, Host: admin.Null, DBName: c.serverDatabaseName(database), Size: p.Size, Min: p.Min, Reserve: p.Reserve, Lifetime: p.Lifetime, Mode: p.Mode.String()}
@@ -35,15 +36,15 @@ func (c *Config) PgBouncerLimits(database, user string) admin.Limits {
 	return l
 }
 
-// SettingsAsPgBouncer are the settings that have a counterpart in PgBouncer, by its name and in
-// its units.
+// SettingsAsPgBouncer returns the settings that have a PgBouncer counterpart, with PgBouncer's
+// names and units.
 func (c *Config) SettingsAsPgBouncer() (all []admin.Setting) {
 	add := func(key string, value, defaults int) {
 		all = append(all, admin.Setting{Key: key, Value: strconv.Itoa(value), Default: strconv.Itoa(defaults)})
 	}
 	seconds := func(d time.Duration) int { return int(d.Seconds()) }
 	clients := c.MaxClients
-	if clients == 0 { // as many as there are file descriptors
+	if clients == 0 { // limited only by the number of file descriptors
 		var files syscall.Rlimit
 		_ = syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files)
 		clients = int(files.Cur)

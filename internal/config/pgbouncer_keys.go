@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// otherPgBouncerKeys are settings of PgBouncer's that become keys here and are in none of convert's tables.
+// otherPgBouncerKeys maps PgBouncer settings that are not in PgBouncerSettings, because they need
+// more than a value conversion, to their lsnproxy keys.
 var otherPgBouncerKeys = map[string]string{
 	"listen_addr": "listen", "listen_port": "listen", "auth_file": "auth.file", "auth_hba_file": "auth.rules",
 	"admin_users": "console.users", "stats_users": "console.watchers",
@@ -17,7 +18,7 @@ var otherPgBouncerKeys = map[string]string{
 	"server_tls_sslmode": "servers.tls", "server_tls_cert_file": "servers.cert_file", "server_tls_key_file": "servers.key_file", "server_tls_ca_file": "servers.ca_file",
 }
 
-// keyForPgBouncerSetting is the key that a setting of PgBouncer's has become; "": none.
+// keyForPgBouncerSetting returns the lsnproxy key for a PgBouncer setting, or "" if there is none.
 func keyForPgBouncerSetting(name string) string {
 	for _, s := range PgBouncerSettings {
 		if s.Name == name {
@@ -27,14 +28,15 @@ func keyForPgBouncerSetting(name string) string {
 	return otherPgBouncerKeys[name]
 }
 
-// pgBouncerHint says where an unknown key has gone, if it is one of PgBouncer's.
+// pgBouncerHint returns a hint for an unknown key that is the name of a PgBouncer setting, or ""
+// for any other key.
 func pgBouncerHint(key string) string {
 	section, name := "", key
 	if i := strings.LastIndexByte(key, '.'); i >= 0 {
 		section, name = key[:i+1], key[i+1:]
 	}
 	to := keyForPgBouncerSetting(name)
-	if strings.HasSuffix(section, "[].") { // of a database or a user
+	if strings.HasSuffix(section, "[].") { // the key is in a databases or users entry
 		if to = PgBouncerParameters[name].Key; to != "" {
 			to = section + to
 		}
@@ -48,7 +50,8 @@ func pgBouncerHint(key string) string {
 	return ""
 }
 
-// PgBouncerMapping returns what becomes of a setting of PgBouncer's; nothing if that is no key by itself.
+// PgBouncerMapping returns the entry of PgBouncerSettings for a setting, or the zero KeyMapping if
+// there is none.
 func PgBouncerMapping(name string) KeyMapping {
 	for _, s := range PgBouncerSettings {
 		if s.Name == name {
@@ -58,13 +61,15 @@ func PgBouncerMapping(name string) KeyMapping {
 	return KeyMapping{}
 }
 
-// KeyMapping says what key a setting of PgBouncer's becomes, and how its value is written there.
+// KeyMapping gives the lsnproxy key for a PgBouncer setting and the function that converts its
+// value.
 type KeyMapping struct {
 	Key     string
 	Convert func(string) (any, error)
 }
 
-// PgBouncerParameters are those of databases and users.
+// PgBouncerParameters maps the parameters of entries in PgBouncer's [databases] and [users]
+// sections to keys.
 var PgBouncerParameters = map[string]KeyMapping{
 	"pool_size":                   {"pool.size", convertPositive},
 	"min_pool_size":               {"pool.min", convertNonNegative},
@@ -79,10 +84,9 @@ var PgBouncerParameters = map[string]KeyMapping{
 	"max_user_client_connections": {"max_clients", convertNonNegative},
 }
 
-// PgBouncerSettings are the settings of the section pgbouncer that become one key each. Where PgBouncer's
-// default is another than ours, that is written down.
+// PgBouncerSettings lists the settings of the [pgbouncer] section that each convert to one key.
 var PgBouncerSettings = []struct {
-	Name, Default string // the default, if it has to be written
+	Name, Default string // Default is PgBouncer's default; empty if lsnproxy's default is used
 	KeyMapping
 }{
 	{"pool_mode", "session", KeyMapping{"pool.mode", convertPoolMode}},
@@ -185,7 +189,8 @@ func convertStatementLimit(text string) (any, error) {
 	return n, err
 }
 
-// convertFileMode reads a file mode. Like any number in PgBouncer, it is octal only with a leading 0.
+// convertFileMode converts a file mode. Like any number in PgBouncer, the mode is octal only with a
+// leading 0.
 func convertFileMode(text string) (any, error) {
 	n, err := ParsePgBouncerInt(text)
 	return FileMode(n & 0o777).String(), err
@@ -221,7 +226,7 @@ func convertBool(text string) (any, error) {
 	return n != 0, err
 }
 
-// convertSeconds reads a time in seconds, which may have a fraction.
+// convertSeconds converts a number of seconds, which may have a fraction, to a duration string.
 func convertSeconds(text string) (any, error) {
 	d, err := time.ParseDuration(text + "s")
 	if _, isNumber := strconv.ParseFloat(text, 64); err != nil || isNumber != nil || d < 0 {
@@ -235,7 +240,8 @@ func convertMilliseconds(text string) (any, error) {
 	return (time.Duration(n) * time.Millisecond).String(), err
 }
 
-// convertTimeout is a time for which 0 means for ever.
+// convertTimeout converts a timeout in seconds. PgBouncer's 0, which means no timeout, becomes one
+// year.
 func convertTimeout(text string) (any, error) {
 	d, err := convertSeconds(text)
 	if d == "0s" {
@@ -244,7 +250,8 @@ func convertTimeout(text string) (any, error) {
 	return d, err
 }
 
-// convertLifetime is that of a connection, for which 0 means once.
+// convertLifetime converts server_lifetime. PgBouncer's 0, which means that a connection is used
+// once, has no equivalent.
 func convertLifetime(text string) (any, error) {
 	d, err := convertSeconds(text)
 	if d == "0s" {

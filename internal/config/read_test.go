@@ -11,13 +11,13 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
-// TestValueSyntax: values are read by PostgreSQL's rules, whichever way YAML would take them, and a
-// list of one may be written as one value.
+// TestValueSyntax checks that values are parsed by PostgreSQL's rules rather than YAML's, and that
+// a single value is accepted for a list.
 func TestValueSyntax(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_SIZE", "7")
 	t.Setenv("LSNPROXY_POOL_MIN", "3")
 	t.Setenv("LSNPROXY_CONSOLE_WATCHERS", "a, b")
-	t.Setenv("LSNPROXY_HTTP", "10.0.0.1:9432") // where status asks
+	t.Setenv("LSNPROXY_HTTP", "10.0.0.1:9432") // read by commands such as status; must not set the key http
 	t.Setenv("LSNPROXY_PORT", "tcp://10.0.0.1:6432")
 	c := mustLoad(t, Source{Overrides: []string{"pool.min=2", "console.users=postgres"}, File: proxytest.WriteFile(t, `
 listen: "*"
@@ -42,7 +42,7 @@ failover: {hooks: {fence: "/bin/fence,now"}}
 	}
 }
 
-// TestErrorExplanations: what is refused is refused for the reason that it has.
+// TestErrorExplanations checks that common mistakes get an error that names their cause.
 func TestErrorExplanations(t *testing.T) {
 	for text, want := range map[string]string{
 		"pool:\n\tsize: 3":                            "line 2 is indented with a tab: use spaces",
@@ -91,7 +91,8 @@ func TestFullAddress(t *testing.T) {
 	}
 }
 
-// TestVariables: the environment sets keys, and what it does wrong is told with its name.
+// TestVariables checks that environment variables set keys, and that errors and warnings name the
+// variable.
 func TestVariables(t *testing.T) {
 	t.Setenv("LSNPROXY_POOL_WAIT", "5")
 	t.Setenv("LSNPROXY_MAX_CLIENTS", "many")
@@ -102,7 +103,7 @@ func TestVariables(t *testing.T) {
 	}
 	t.Setenv("LSNPROXY_POOL_WAIT", "5s")
 	t.Setenv("LSNPROXY_POOL_SIZ", "5")
-	t.Setenv("LSNPROXY_SERVICE_HOST", "10.0.0.1") // Kubernetes' for a service called lsnproxy
+	t.Setenv("LSNPROXY_SERVICE_HOST", "10.0.0.1") // set by Kubernetes for a service named lsnproxy
 	c := mustLoad(t, Source{Nodes: []string{"a:1"}, Overrides: []string{"max_clients=5", "monitor.password=${PGPASSWORD}"}, File: proxytest.WriteFile(t, "users: {name: a, password: '${A}'}")})
 	want := []string{
 		"monitor.password: variables within the file are not replaced; LSNPROXY_MONITOR_PASSWORD in the environment sets this key",
@@ -114,7 +115,7 @@ func TestVariables(t *testing.T) {
 	}
 }
 
-// TestPgBouncerKeysExist: what unknown keys of PgBouncer's are said to have become is there.
+// TestPgBouncerKeysExist checks that every key that a PgBouncer setting maps to exists.
 func TestPgBouncerKeysExist(t *testing.T) {
 	all := maps.Clone(otherPgBouncerKeys)
 	for _, p := range PgBouncerSettings {

@@ -14,8 +14,8 @@ import (
 
 type Reads struct {
 	Consistency    route.Level     `mapstructure:"consistency"`
-	Staleness      time.Duration   `mapstructure:"staleness"`       // 0: no bound
-	StalenessBytes ByteSize        `mapstructure:"staleness_bytes"` // 0: no bound
+	Staleness      time.Duration   `mapstructure:"staleness"`       // 0 means no bound
+	StalenessBytes ByteSize        `mapstructure:"staleness_bytes"` // 0 means no bound
 	Wait           ReadWait        `mapstructure:"wait"`
 	LevelWait      LevelWait       `mapstructure:"level_wait"`
 	Fallback       route.Fallback  `mapstructure:"fallback"`
@@ -25,13 +25,13 @@ type Reads struct {
 	Optimistic     bool            `mapstructure:"optimistic"`
 	Advise         bool            `mapstructure:"advise"`
 
-	MaxLag      time.Duration `mapstructure:"max_lag"`       // 0: no limit
-	MaxLagBytes ByteSize      `mapstructure:"max_lag_bytes"` // 0: no limit
+	MaxLag      time.Duration `mapstructure:"max_lag"`       // 0 means no limit
+	MaxLagBytes ByteSize      `mapstructure:"max_lag_bytes"` // 0 means no limit
 	Prefer      string        `mapstructure:"prefer"`        // weight or nearest
 	Weights     []NodeWeight  `mapstructure:"weights"`
 	SlowStart   time.Duration `mapstructure:"slow_start"`
-	ReturnAfter time.Duration `mapstructure:"return_after"` // 0: never
-	Silence     time.Duration `mapstructure:"silence"`      // 0: no limit
+	ReturnAfter time.Duration `mapstructure:"return_after"` // 0 disables rebalancing
+	Silence     time.Duration `mapstructure:"silence"`      // 0 means no timeout
 }
 
 // ReadWait is the value of reads.wait: a time, or autoWait.
@@ -73,7 +73,7 @@ type NodeWeight struct {
 	Weight int    `mapstructure:"weight"`
 }
 
-// LevelWait is what levels have in the place of wait.
+// LevelWait overrides reads.wait for single consistency levels.
 type LevelWait struct {
 	Strong   *time.Duration `mapstructure:"strong"`
 	Auto     *time.Duration `mapstructure:"auto"`
@@ -83,7 +83,7 @@ type LevelWait struct {
 	Eventual *time.Duration `mapstructure:"eventual"`
 }
 
-// applyTo returns w with what o says in the place of what w says.
+// applyTo returns w with the fields that are set in o replaced.
 func (o LevelWait) applyTo(w LevelWait) LevelWait {
 	return LevelWait{
 		Strong: cmp.Or(o.Strong, w.Strong), Service: cmp.Or(o.Service, w.Service), Session: cmp.Or(o.Session, w.Session),
@@ -98,7 +98,7 @@ func (w *LevelWait) byLevel() [route.LevelCount]*time.Duration {
 	}
 }
 
-// Policy is what the sessions begin with.
+// Policy returns the initial routing policy of a session.
 func (r *Reads) Policy() route.Policy {
 	var waits [route.LevelCount]route.LevelWait
 	for level, wait := range r.LevelWait.byLevel() {
@@ -113,8 +113,7 @@ func (r *Reads) Policy() route.Policy {
 	}
 }
 
-// ReadsOverride is what a database or a user has instead of what the section
-// reads says.
+// ReadsOverride holds the reads settings of one database or user. A nil field inherits its value.
 type ReadsOverride struct {
 	Consistency    *route.Level     `mapstructure:"consistency"`
 	Staleness      *time.Duration   `mapstructure:"staleness"`
@@ -129,12 +128,12 @@ type ReadsOverride struct {
 	Advise         *bool            `mapstructure:"advise"`
 }
 
-// applyTo returns r with what o says in the place of what r says.
+// applyTo returns r with the fields that are set in o replaced.
 func (o ReadsOverride) applyTo(r Reads) Reads {
 	overrideIfSet(&r.Consistency, o.Consistency)
 	overrideIfSet(&r.Staleness, o.Staleness)
 	overrideIfSet(&r.StalenessBytes, o.StalenessBytes)
-	if o.Wait != nil { // at every level
+	if o.Wait != nil { // an overriding wait also discards the inherited level_wait
 		r.Wait, r.LevelWait = *o.Wait, LevelWait{}
 	}
 	r.LevelWait = o.LevelWait.applyTo(r.LevelWait)
@@ -147,7 +146,8 @@ func (o ReadsOverride) applyTo(r Reads) Reads {
 	return r
 }
 
-// readsFor is what holds for a user in a database, as with PoolFor.
+// readsFor returns the effective reads settings for a user in a database, with the same precedence
+// as PoolFor.
 func (c *Config) readsFor(database, user string) Reads {
 	d, _ := c.FindDatabase(database)
 	r := d.Reads.applyTo(c.Reads)
@@ -159,12 +159,12 @@ func (c *Config) readsFor(database, user string) Reads {
 	return r
 }
 
-// lacksStalenessBound reports whether the level is bounded, and there is no bound.
+// lacksStalenessBound reports whether the level is bounded while neither staleness limit is set.
 func (r Reads) lacksStalenessBound() bool {
 	return r.Consistency == route.LevelBounded && r.Staleness == 0 && r.StalenessBytes == 0
 }
 
-// NodeWeight is the weight of the node at an address.
+// NodeWeight returns the load-balancing weight of the node at address. The default is 1.
 func (c *Config) NodeWeight(address string) uint {
 	node := servers.Node(address)
 	for _, w := range c.Reads.Weights {
@@ -213,7 +213,8 @@ func (c *Config) checkReads(problems *Problems) {
 	}
 }
 
-// check finds what makes no sense of the values that stand in one section, over r.
+// check validates the reads section at the key path at. r holds the values that the section
+// inherits.
 func (o ReadsOverride) check(at string, r Reads, problems *Problems) {
 	checkNotNegative(problems, at+".staleness", o.Staleness)
 	if o.Wait != nil {

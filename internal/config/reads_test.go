@@ -7,7 +7,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/testkit/proxytest"
 )
 
-// TestShortWait: only a wait that nobody has set is short, even if the value equals the default.
+// TestShortWait checks that only reads.wait: auto enables the short wait, and an explicit 50ms does
+// not.
 func TestShortWait(t *testing.T) {
 	for _, x := range []struct {
 		yaml  string

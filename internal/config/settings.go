@@ -8,7 +8,8 @@ import (
 	"github.com/lsnproxy/lsnproxy/admin"
 )
 
-// Settings is a configuration key by key. What is secret is not told.
+// Settings lists every key with its value, its default and when a change takes effect. Secret
+// values are hidden.
 func (c *Config) Settings(defaultHost string) []admin.Setting {
 	all := flattenSettings(nil, "", reflect.ValueOf(*c))
 	defaults := make(map[string]string)
@@ -25,15 +26,16 @@ func (c *Config) Settings(defaultHost string) []admin.Setting {
 	return all
 }
 
-// isSecretKey reports whether the value of a key is not to be shown.
+// isSecretKey reports whether a key's value must not be shown.
 func isSecretKey(key string) bool {
 	return strings.HasSuffix(key, "password") || strings.HasSuffix(key, "key") || strings.HasSuffix(key, "token")
 }
 
+// flattenSettings appends one Setting for each value in v. key is the path of v.
 func flattenSettings(all []admin.Setting, key string, v reflect.Value) []admin.Setting {
 	_, prints := v.Interface().(fmt.Stringer)
 	switch {
-	case v.Kind() == reflect.Pointer && v.IsNil(): // as the section says that it overrules
+	case v.Kind() == reflect.Pointer && v.IsNil(): // an override that is not set
 		return all
 	case v.Kind() == reflect.Pointer:
 		return flattenSettings(all, key, v.Elem())
@@ -61,7 +63,7 @@ func flattenSettings(all []admin.Setting, key string, v reflect.Value) []admin.S
 	return append(all, admin.Setting{Key: key, Value: fmt.Sprint(v.Interface())})
 }
 
-// Summary says in one line what a configuration is.
+// Summary returns the one-line description that "lsnproxy check" prints for a valid configuration.
 func (c *Config) Summary() string {
 	http := c.HTTP
 	if http == "" {
@@ -71,7 +73,7 @@ func (c *Config) Summary() string {
 		c.Listen, http, formatCount(len(c.Nodes), "server"), formatCount(len(c.Users), "user"))
 }
 
-// formatCount is "1 server" or "2 servers".
+// formatCount formats a number with its noun, as in "1 server" or "2 servers".
 func formatCount(n int, what string) string {
 	if n != 1 {
 		what += "s"

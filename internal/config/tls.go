@@ -13,7 +13,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/certs"
 )
 
-// TLS says how clients' connections are encrypted.
+// TLS is the tls section: encryption of client connections.
 type TLS struct {
 	Mode         string          `mapstructure:"mode"` // auto, off or require
 	CertFile     string          `mapstructure:"cert_file"`
@@ -21,7 +21,7 @@ type TLS struct {
 	ClientCAFile string          `mapstructure:"client_ca_file"`
 	CRLFile      string          `mapstructure:"crl_file"`
 	ClientCert   auth.ClientCert `mapstructure:"clientcert"`   // required of every TCP client
-	Certificates []KeyPair       `mapstructure:"certificates"` // more, for other names of this proxy
+	Certificates []KeyPair       `mapstructure:"certificates"` // additional certificates, selected by SNI
 }
 
 // KeyPair is a certificate and its key.
@@ -30,15 +30,16 @@ type KeyPair struct {
 	KeyFile  string `mapstructure:"key_file"`
 }
 
-// Servers says how connections to the servers are encrypted.
+// Servers is the servers section: encryption of server connections.
 type Servers struct {
 	TLS      string `mapstructure:"tls"`
-	CAFile   string `mapstructure:"ca_file"` // "system": the system's
+	CAFile   string `mapstructure:"ca_file"` // a path, or "system" for the system's CAs
 	CertFile string `mapstructure:"cert_file"`
 	KeyFile  string `mapstructure:"key_file"`
 }
 
-// KeyPairs are all certificates for clients, that for those who name none first.
+// KeyPairs returns all certificates that the proxy presents to clients. The first is the default,
+// for clients without SNI.
 func (t *TLS) KeyPairs() []KeyPair {
 	if t.CertFile == "" {
 		return t.Certificates
@@ -60,19 +61,21 @@ func (p KeyPair) check(problems *Problems, at string) {
 	}
 }
 
-// Load reads the pair for each connection, so that renewed files are taken up.
+// Load reads the certificate and key. It is called for each connection, so that renewed files take
+// effect.
 func (p KeyPair) Load() (*tls.Certificate, error) {
 	pair, err := tls.LoadX509KeyPair(p.CertFile, p.KeyFile)
 	return &pair, err
 }
 
-// OffersTLS reports whether clients can use TLS. On loopback nobody needs a certificate that is
-// made here.
+// OffersTLS reports whether clients can use TLS. In mode auto, a proxy that listens on loopback and
+// has no configured certificate does not offer TLS.
 func (c *Config) OffersTLS() bool {
 	return c.TLS.Mode != "off" && (c.TLS.Mode != "auto" || len(c.TLS.KeyPairs()) > 0 || !IsLoopback(c.Listen))
 }
 
-// OpenCertificates reads those for clients; nil: there is no TLS with them.
+// OpenCertificates loads the certificates for client connections. It returns nil if the proxy does
+// not offer TLS.
 func (c *Config) OpenCertificates(log *slog.Logger) (*certs.Keeper, error) {
 	if !c.OffersTLS() {
 		return nil, nil
@@ -84,7 +87,7 @@ func (c *Config) OpenCertificates(log *slog.Logger) (*certs.Keeper, error) {
 	return certs.Open(o)
 }
 
-// HTTPTLSConfig is what HTTP is encrypted with; nil: it is not.
+// HTTPTLSConfig returns the TLS configuration of the HTTP port, or nil if http_tls is off.
 func (c *Config) HTTPTLSConfig() *tls.Config {
 	if !c.HTTPTLS {
 		return nil
@@ -146,8 +149,8 @@ func readCRLs(file string) (*certs.CRLs, error) {
 	return certs.ParseCRLs(text)
 }
 
-// TLSOptions are those of all connections to servers; nil: they are not encrypted. The
-// configuration has been checked.
+// TLSOptions returns the TLS options of all server connections, or nil if servers.tls is off. The
+// configuration must be valid.
 func (s *Servers) TLSOptions() *backend.TLS {
 	if s.TLS == "off" {
 		return nil
@@ -160,7 +163,8 @@ func (s *Servers) TLSOptions() *backend.TLS {
 	return o
 }
 
-// loadRootCAs are those who vouch for the servers; nil: nobody was named.
+// loadRootCAs returns the CAs that verify server certificates, or nil if servers.ca_file is not
+// set.
 func (s *Servers) loadRootCAs() (*x509.CertPool, error) {
 	switch s.CAFile {
 	case "":

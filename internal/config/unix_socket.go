@@ -8,14 +8,15 @@ import (
 	"strings"
 )
 
-// UnixSocket is where clients on this host may connect beside the port, and who may.
+// UnixSocket is the unix_socket section: the location and permissions of the Unix socket for
+// clients.
 type UnixSocket struct {
-	Dir   string   `mapstructure:"dir"` // "": none
+	Dir   string   `mapstructure:"dir"` // empty means no socket
 	Mode  FileMode `mapstructure:"mode"`
-	Group string   `mapstructure:"group"` // "": that of the process
+	Group string   `mapstructure:"group"` // empty means the group of the process
 }
 
-// SocketFilePrefix is what the name of a socket's file begins with, before the port.
+// SocketFilePrefix precedes the port number in the file name of a PostgreSQL Unix socket.
 const SocketFilePrefix = ".s.PGSQL."
 
 func (u *UnixSocket) check(problems *Problems) {
@@ -27,7 +28,7 @@ func (u *UnixSocket) check(problems *Problems) {
 	}
 }
 
-// LookupGroupID finds a group by its name or its number; -1 is for none.
+// LookupGroupID returns the ID of a group given by name or number, or -1 for an empty name.
 func LookupGroupID(name string) (int, error) {
 	if name == "" {
 		return -1, nil
@@ -42,7 +43,7 @@ func LookupGroupID(name string) (int, error) {
 	return strconv.Atoi(group.Gid)
 }
 
-// FileMode is one as chmod takes it, in octal.
+// FileMode is a set of file permissions, written in octal as for chmod.
 type FileMode uint32
 
 // UnmarshalText reads a mode like 0770.

@@ -16,7 +16,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/session"
 )
 
-// Validate finds the values that make no sense.
+// Validate adds a problem for each invalid value.
 func (c *Config) Validate(problems *Problems) {
 	address := func(key, value string, least int) {
 		if err := CheckAddress(value, least); err != nil {
@@ -84,8 +84,9 @@ func (c *Config) Validate(problems *Problems) {
 	}
 }
 
-// check finds what the kernel would not take (do_tcp_setsockopt in net/ipv4/tcp.c): times to
-// ask at in whole seconds up to MAX_TCP_KEEPIDLE, MAX_TCP_KEEPINTVL and MAX_TCP_KEEPCNT.
+// check reports values that the kernel would reject (do_tcp_setsockopt in net/ipv4/tcp.c). The
+// keepalive times are whole seconds, and the limits are MAX_TCP_KEEPIDLE, MAX_TCP_KEEPINTVL and
+// MAX_TCP_KEEPCNT.
 func (c TCP) check(problems *Problems) {
 	const most = 32767 * time.Second
 	for key, d := range map[string]time.Duration{"tcp.keepidle": c.KeepIdle, "tcp.keepintvl": c.KeepIntvl} {
@@ -101,8 +102,9 @@ func (c TCP) check(problems *Problems) {
 	}
 }
 
-// CheckAddress checks host:port. The host may be empty where one listens: that
-// is every address. Port 0, where it is allowed, is any free one.
+// CheckAddress validates host:port. leastPort is 0 for a listen address, where an empty host means
+// all addresses and port 0 means any free port. Otherwise the host is required and may be a Unix
+// socket directory.
 func CheckAddress(address string, leastPort int) error {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -120,9 +122,10 @@ func CheckAddress(address string, leastPort int) error {
 	return nil
 }
 
-// CheckReachability finds addresses that mean another server on each host. Where this proxy
-// promotes, followers are sent to a new leader by its address among nodes. Until then all
-// goes well with them, so a proxy that has such a configuration starts with a warning.
+// CheckReachability reports loopback node addresses that are mixed with remote ones under
+// failover.mode promote. A failover repoints followers to the new leader's address in nodes, and a
+// loopback address means a different server on each host. Such a configuration works until the
+// first failover, so the proxy starts with only a warning.
 func (c *Config) CheckReachability(problems *Problems) {
 	if c.Failover.Mode != failover.Promote || !slices.ContainsFunc(c.Nodes, func(n string) bool { return !IsLoopback(n) }) {
 		return
@@ -160,7 +163,7 @@ func (c *Config) checkLogins(problems *Problems) {
 	}
 }
 
-// readPasswords reads the passwords, and the key, that stand in files.
+// readPasswords loads the passwords, the cluster key and the HTTP token from their *_file keys.
 func (c *Config) readPasswords(problems *Problems) {
 	read := func(key string, password *string, file string) {
 		what := key[strings.LastIndexByte(key, '.')+1:]
@@ -177,8 +180,8 @@ func (c *Config) readPasswords(problems *Problems) {
 		}
 	}
 	read("monitor.password", &c.Monitor.Password, c.Monitor.PasswordFile)
-	if c.Monitor.Password == "" { // as PgBouncer, which logs in with what userlist.txt has
-		secrets, _ := c.Auth.ReadSecrets() // checkAuth tells of errors
+	if c.Monitor.Password == "" { // like PgBouncer, fall back to the password in userlist.txt
+		secrets, _ := c.Auth.ReadSecrets() // checkAuth reports the error
 		if v, err := auth.ParseVerifier(secrets[c.Monitor.User]); err == nil && v.Method() == auth.Password {
 			c.Monitor.Password = secrets[c.Monitor.User]
 		}
@@ -196,7 +199,7 @@ func (c *Config) readPasswords(problems *Problems) {
 	}
 }
 
-// Warnings are what is allowed and yet worth a second look.
+// Warnings returns messages about settings that are valid but unsafe or probably mistaken.
 func (c *Config) Warnings() []string {
 	all := c.authWarnings()
 	if !IsLoopback(c.Listen) && c.TLS.Mode != "off" && len(c.TLS.KeyPairs()) == 0 {
@@ -215,7 +218,7 @@ func (c *Config) Warnings() []string {
 	return all
 }
 
-// LogWarnings logs the warnings.
+// LogWarnings logs the results of CheckReachability and Warnings.
 func (c *Config) LogWarnings(log *slog.Logger) {
 	var problems Problems
 	c.CheckReachability(&problems)

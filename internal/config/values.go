@@ -8,11 +8,12 @@ import (
 	"time"
 )
 
-// Command is a command and its arguments: a list that no comma parts.
+// Command is a program and its arguments. Unlike other lists, a single value is not split at
+// commas.
 type Command []string
 
-// expandLists makes lists of one of the single values that stand in their place, in a section whose
-// keys begin with prefix.
+// expandLists converts single values to lists wherever a key expects a list. prefix is the key path
+// of section.
 func expandLists(section map[string]any, prefix string) map[string]any {
 	for name, value := range section {
 		path := prefix + strings.ToLower(name)
@@ -38,8 +39,8 @@ func expandLists(section map[string]any, prefix string) map[string]any {
 	return section
 }
 
-// asList makes of one value for a key of type t, if that is a list, one that has it; of a text one of
-// its parts, which commas separate.
+// asList converts a single value to a list if t is a slice type. A string for a list of strings is
+// split at commas.
 func asList(t reflect.Type, value any) any {
 	if _, already := value.([]any); already || t.Kind() != reflect.Slice {
 		return value
@@ -47,7 +48,7 @@ func asList(t reflect.Type, value any) any {
 	text, ok := value.(string)
 	switch {
 	case t == reflect.TypeFor[Command]() && strings.Contains(text, " "):
-		return value // where it is to be parted depends on quotes
+		return value // splitting would need shell quoting rules, so decoding rejects this
 	case !ok || t == reflect.TypeFor[Command]() || t.Elem().Kind() != reflect.String:
 		return []any{value}
 	}
@@ -60,13 +61,14 @@ func asList(t reflect.Type, value any) any {
 	return list
 }
 
-// parseInt reads a whole number, which may be written like 1e3. One that begins with 0 is octal to some.
+// parseInt parses an integer, which may be written like 1e3. It rejects a leading 0, which could
+// mean octal or decimal.
 func parseInt(text string) (int, error) {
 	digits := strings.TrimLeft(text, "+-")
 	if len(digits) > 1 && digits[0] == '0' && digits[1] >= '0' && digits[1] <= '9' {
 		return 0, fmt.Errorf("want a whole number that does not begin with 0, not %q", text)
 	}
-	if n, err := strconv.ParseInt(text, 0, 0); err == nil { // 0x10 and 1_000, too
+	if n, err := strconv.ParseInt(text, 0, 0); err == nil { // also accepts 0x10 and 1_000
 		return int(n), nil
 	}
 	if n, err := strconv.ParseFloat(text, 64); err == nil && n == float64(int32(n)) {
@@ -75,7 +77,7 @@ func parseInt(text string) (int, error) {
 	return 0, fmt.Errorf("want a whole number, not %q", text)
 }
 
-// parseBool reads what PostgreSQL takes for true and false.
+// parseBool parses a boolean. Like PostgreSQL it accepts on, off, yes and no.
 func parseBool(text string) (bool, error) {
 	switch strings.ToLower(text) {
 	case "on", "yes", "y":
@@ -96,8 +98,8 @@ var timeUnits = []struct {
 	unit time.Duration
 }{{"us", time.Microsecond}, {"ms", time.Millisecond}, {"min", time.Minute}, {"s", time.Second}, {"h", time.Hour}, {"d", 24 * time.Hour}}
 
-// parseDuration reads a time as PostgreSQL does, 30min or 1.5 h, or as Go does, 1h30m. Without a unit
-// it is only read if it is 0.
+// parseDuration parses a duration in PostgreSQL's syntax (30min, 1.5 h) or Go's (1h30m). Only 0 may
+// omit the unit.
 func parseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	for _, u := range timeUnits {

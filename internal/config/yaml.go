@@ -12,14 +12,14 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// parseYAML makes of a file's text what viper wants. Values that YAML would make something else of
-// than what stands there (010, 1e3, 2026-01-01) stay text, so that each key reads them its own way.
+// parseYAML parses a file into the map that Viper takes. Scalars that YAML would reinterpret (010,
+// 1e3, 2026-01-01) stay strings, so that each key parses them by its own type.
 func parseYAML(text []byte) (map[string]any, error) {
 	var document yaml.Node
 	if err := yaml.Unmarshal(text, &document); err != nil {
 		return nil, explainYAMLError(text, err)
 	}
-	if document.Kind == 0 { // nothing but comments
+	if document.Kind == 0 { // the file is empty or has only comments
 		return nil, nil
 	}
 	if err := preserveScalars(&document); err != nil {
@@ -32,8 +32,8 @@ func parseYAML(text []byte) (map[string]any, error) {
 	return all, nil
 }
 
-// preserveScalars has the values below n stay as they stand there, and finds those in which somebody took
-// another character for a space.
+// preserveScalars tags the scalars under n as strings if decoding would change their text. It fails
+// if an unquoted value contains a non-ASCII space.
 func preserveScalars(n *yaml.Node) error {
 	if odd := indexUnicodeSpace(n.Value); odd >= 0 && n.Style == 0 {
 		return unicodeSpaceError(n.Line, n.Value[odd:])
@@ -53,7 +53,8 @@ func preserveScalars(n *yaml.Node) error {
 	return nil
 }
 
-// indexUnicodeSpace finds a character that looks like a space, or like nothing, and is no space to YAML; -1: none.
+// indexUnicodeSpace returns the index of the first non-ASCII space or zero-width character, which
+// YAML does not treat as white space, or -1.
 func indexUnicodeSpace(text string) int {
 	return strings.IndexFunc(text, func(r rune) bool {
 		return r > '~' && unicode.IsSpace(r) || r == '\u200b' || r == '\u2060' || r == '\ufeff'
@@ -70,10 +71,11 @@ var (
 	assignmentPattern = regexp.MustCompile(`^\s*[A-Za-z_.]+\s*=`)
 )
 
-// explainYAMLError says what is wrong with a file that is no YAML, where people are known to stumble.
+// explainYAMLError returns a clearer error than the parser's err if the text has a common mistake,
+// and otherwise err.
 func explainYAMLError(text []byte, err error) error {
 	if bytes.HasPrefix(text, []byte{0xff, 0xfe}) || bytes.HasPrefix(text, []byte{0xfe, 0xff}) {
-		return err // in UTF-16, which is no fault
+		return err // the parser accepts UTF-16, which the checks below cannot read
 	}
 	if iniSectionPattern.Match(text) {
 		return errors.New("this is a configuration of PgBouncer's: `lsnproxy convert FILE` makes one of ours of it")

@@ -12,20 +12,21 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/child"
 )
 
-// runCommand is attend for a command that needs servers of ours.
+// runCommand runs the user's command and forwards signals to it.
 func runCommand(command, environment []string, signals <-chan os.Signal) error {
 	cmd := exec.Command(command[0], command[1:]...)
 	cmd.Env = environment
-	// If we are killed the command must not go on without its servers. The signal
-	// comes when the thread that started it ends; the runtime keeps its threads.
+	// Kill the command if this process dies, because the servers stop then. Pdeathsig fires when
+	// the starting thread exits, but the Go runtime keeps its threads.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	return child.Run(cmd, signals)
 }
 
-// commandEnv is the command's: ours, with the proxy and the servers in it.
+// commandEnv returns the environment of the user's command: this process's, plus the addresses of
+// the proxies and servers.
 func (d *demo) commandEnv(sessionEnv []string) []string {
 	clients, httpAddr := d.proxyAddresses()
-	host, port, _ := net.SplitHostPort(clients[0]) // written by ourselves
+	host, port, _ := net.SplitHostPort(clients[0]) // always a valid address
 	var ports []string
 	for _, address := range clients {
 		_, p, _ := net.SplitHostPort(address)
@@ -43,8 +44,8 @@ func (d *demo) commandEnv(sessionEnv []string) []string {
 	})
 }
 
-// dialHostPort is where to connect to reach a listening address: its own host,
-// unless it listens everywhere.
+// dialHostPort returns the host and port at which a listener can be reached. A wildcard address
+// becomes 127.0.0.1.
 func dialHostPort(listening net.Addr) (host, port string) {
 	a := listening.(*net.TCPAddr)
 	if a.IP.IsUnspecified() {

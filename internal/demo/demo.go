@@ -49,18 +49,18 @@ func Run(o Options, command []string) error {
 	return d.run(command)
 }
 
-// demo is a local cluster with the proxy in front of it, in one process.
+// demo is a local PostgreSQL cluster with one or more proxies in front of it.
 type demo struct {
 	Options
 
 	cluster  *pgcluster.Cluster
-	proxy    *proxy.Proxy  // the only one, in this process
-	fleet    *Fleet        // or several
-	rejoiner *AutoRejoiner // nil if nobody promotes
+	proxy    *proxy.Proxy  // the in-process proxy; nil if there are several
+	fleet    *Fleet        // the proxy processes; nil if there is only one proxy
+	rejoiner *AutoRejoiner // nil unless failover.mode is promote
 	config   config.Config
 }
 
-// startTimeout bounds the start of the cluster and of the proxy.
+// startTimeout limits the time to start the cluster and the proxies.
 const startTimeout = time.Minute
 
 func (d *demo) run(command []string) (err error) {
@@ -75,14 +75,14 @@ func (d *demo) run(command []string) (err error) {
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "failover.mode=promote")
 	}
 	if quiet {
-		// By default; --set goes over it.
+		// Inserted first, so that --set can override the level.
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "log.level=warn")
 	}
 	if d.config, err = config.Load(d.Source); err != nil {
 		return err
 	}
 	defer func() {
-		signal.Stop(signals) // one more ends us at once, and the watchdog the servers
+		signal.Stop(signals) // a further signal kills this process, and the watchdog stops the servers
 		if failed := d.stop(); failed != nil {
 			fmt.Fprintln(os.Stderr, "lsnproxy:", failed)
 			err = child.ExitStatus(1)
@@ -99,13 +99,13 @@ func (d *demo) run(command []string) (err error) {
 	return runCommand(command, d.commandEnv(sessionEnv), signals)
 }
 
-// start starts the cluster and the proxy and waits until all followers serve what
-// may be read on them. A signal ends that with its status.
+// start starts the cluster and the proxies and waits until all followers can serve reads. A signal
+// aborts the start with exit status 128 plus the signal number.
 func (d *demo) start(signals <-chan os.Signal, quiet bool) error {
 	ctx, cancel := context.WithTimeoutCause(context.Background(), startTimeout, fmt.Errorf("not ready within %v", startTimeout))
 	defer cancel()
 	started := make(chan error, 1)
-	// Ends with launch, which a signal makes return; waited for here.
+	// Both branches below wait for this goroutine.
 	go func() { started <- d.launch(ctx, quiet) }()
 	select {
 	case err := <-started:
@@ -140,7 +140,7 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	level := new(slog.LevelVar)
 	level.Set(d.config.Log.Level)
 	if quiet && d.config.Log.Level == slog.LevelWarn {
-		// What nodes go through until they are known is worth no warning.
+		// Hide the warnings about node states that are normal during startup.
 		level.Set(slog.LevelError)
 	}
 	log := config.NewLogger(d.config.Log, level, os.Stderr)
@@ -188,7 +188,7 @@ func (d *demo) launchFleet(ctx context.Context) (err error) {
 	}
 }
 
-// startRejoiner has old leaders rejoin, where somebody promotes.
+// startRejoiner starts the AutoRejoiner if failover.mode is promote.
 func (d *demo) startRejoiner(status func(context.Context) (admin.Status, error), log *slog.Logger) {
 	if d.config.Failover.Mode == failover.Promote {
 		d.rejoiner = &AutoRejoiner{Cluster: d.cluster, Status: status, Log: log}
@@ -199,7 +199,7 @@ func (d *demo) startRejoiner(status func(context.Context) (admin.Status, error),
 func (d *demo) awaitFollowers(ctx context.Context) error {
 	for {
 		v := d.proxy.View()
-		// A stream that starts later would invalidate the catalog that awaitCatalog waits for.
+		// A WAL stream that starts later would invalidate the catalog that awaitCatalog waits for.
 		if v.Leader >= 0 && proxy.CountUsableFollowers(v) == d.Followers && d.proxy.Status().Reads.Stream.State != string(walstream.Connecting) {
 			return nil
 		}
@@ -211,8 +211,8 @@ func (d *demo) awaitFollowers(ctx context.Context) error {
 	}
 }
 
-// awaitCatalog waits until every proxy knows what reads: it looks that up when somebody
-// has logged in to a database, and until then the leader answers.
+// awaitCatalog waits until every proxy has loaded the catalog. A proxy loads it after the first
+// login to a database, and until then sends all reads to the leader.
 func (d *demo) awaitCatalog(ctx context.Context) error {
 	clients, _ := d.proxyAddresses()
 	for _, address := range clients {
@@ -231,7 +231,7 @@ func (d *demo) awaitCatalog(ctx context.Context) error {
 	return nil
 }
 
-// stop ends the proxy and the cluster, whatever of them was started.
+// stop stops the proxies and the cluster, as far as they were started.
 func (d *demo) stop() error {
 	if d.rejoiner != nil {
 		d.rejoiner.Stop()
@@ -248,10 +248,10 @@ func (d *demo) stop() error {
 	return d.cluster.Stop()
 }
 
-// printInstructions says what runs where and what to try.
+// printInstructions prints the addresses of the proxies and servers, and commands to try.
 func (d *demo) printInstructions(w io.Writer) {
 	clients, httpAddr := d.proxyAddresses()
-	host, port, _ := net.SplitHostPort(clients[0]) // written by ourselves
+	host, port, _ := net.SplitHostPort(clients[0]) // always a valid address
 	to := fmt.Sprintf(" -h %s -p %s -U %s postgres ", host, port, d.clientUser())
 	psql, pgbench := d.programPath("psql")+to, d.programPath("pgbench")+to
 
@@ -296,8 +296,8 @@ func (d *demo) printInstructions(w io.Writer) {
 	fmt.Fprintln(w, "Ctrl-C stops it all.")
 }
 
-// proxyAddresses are the addresses for clients of all the proxies, and the first one's for HTTP,
-// "" for none.
+// proxyAddresses returns the client addresses of all proxies and the HTTP address of the first,
+// which is "" if HTTP is disabled.
 func (d *demo) proxyAddresses() (clients []string, httpAddr string) {
 	if d.fleet != nil {
 		for _, m := range d.fleet.Members {
@@ -311,7 +311,8 @@ func (d *demo) proxyAddresses() (clients []string, httpAddr string) {
 	return []string{net.JoinHostPort(dialHostPort(d.proxy.ClientAddr()))}, httpAddr
 }
 
-// programPath is how to call one of PostgreSQL's programs.
+// programPath returns the name of a PostgreSQL program if it is in PATH, and otherwise its full
+// path.
 func (d *demo) programPath(name string) string {
 	if _, err := exec.LookPath(name); err == nil {
 		return name

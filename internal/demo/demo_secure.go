@@ -13,15 +13,15 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// appRole is the role, and its password, that clients have in a secure demo.
+// appRole is the name and the password of the clients' role in a secure demo.
 const appRole = "app"
 
-// setUpSecurity makes what a secure demo has besides its servers: the role, and a configuration in
-// which the proxies show a certificate, check those of the servers and have a password. What
-// was set goes over it.
+// setUpSecurity prepares a secure demo. It creates the clients' role and configures the proxies
+// with a certificate, verification of the servers' certificates and the monitor's password. The
+// user's overrides take precedence.
 func (d *demo) setUpSecurity(ctx context.Context) error {
 	hosts := []string{"127.0.0.1", "localhost"}
-	if host, _, _ := net.SplitHostPort(d.config.Listen); host != "" { // else all of this machine's
+	if host, _, _ := net.SplitHostPort(d.config.Listen); host != "" { // an empty host means all local addresses
 		hosts = append(hosts, host)
 	}
 	cert, key, err := d.cluster.Authority().Issue("proxy", hosts...)
@@ -47,7 +47,8 @@ func (d *demo) setUpSecurity(ctx context.Context) error {
 	return err
 }
 
-// superuserLogin is the superuser's, at servers and proxies: the same authority vouches for both.
+// superuserLogin returns the superuser's login. It works for servers and proxies, whose
+// certificates have the same CA.
 func (d *demo) superuserLogin() backend.Login {
 	login := backend.Login{User: "postgres", Database: "postgres"}
 	if d.Secure {
@@ -56,7 +57,7 @@ func (d *demo) superuserLogin() backend.Login {
 	return login
 }
 
-// clientUser is who a client is.
+// clientUser returns the role that clients log in as.
 func (d *demo) clientUser() string {
 	if d.Secure {
 		return appRole
@@ -64,7 +65,7 @@ func (d *demo) clientUser() string {
 	return "postgres"
 }
 
-// clientAuthEnv is what libpq needs besides, as name=value.
+// clientAuthEnv returns the libpq variables that clients of a secure demo need, as name=value.
 func (d *demo) clientAuthEnv() []string {
 	if !d.Secure {
 		return nil
@@ -72,7 +73,8 @@ func (d *demo) clientAuthEnv() []string {
 	return []string{"PGPASSWORD=" + appRole, "PGSSLMODE=verify-full", "PGSSLROOTCERT=" + d.cluster.CAFile()}
 }
 
-// superuserPasswordPrefix stands in front of a command that the superuser gives.
+// superuserPasswordPrefix returns the PGPASSWORD assignment to put before a superuser's shell
+// command, or "" if no password is needed.
 func (d *demo) superuserPasswordPrefix() string {
 	if !d.Secure {
 		return ""

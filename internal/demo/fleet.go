@@ -22,25 +22,26 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// Fleet is several proxies, each a process of its own, that elect a coordinator.
+// Fleet is a cluster of proxies that run as separate processes and elect a coordinator.
 type Fleet struct {
-	Program string // what they run
-	Dir     string // of their files; their working folder, too
+	Program string // path of the lsnproxy executable
+	Dir     string // holds the proxies' files and is their working directory
 	Members []*Member
 }
 
+// Member is one proxy process of a Fleet.
 type Member struct {
 	ID, ClientAddr, HTTPAddr string
-	LogFile                  string          // file
-	Host                     *pgcluster.Host // where it runs; nil: here
+	LogFile                  string          // path of the proxy's log
+	Host                     *pgcluster.Host // simulated host of the process; nil means the local host
 	Args                     []string
 	Cmd                      *exec.Cmd
 	Exited                   chan struct{}
 }
 
-// StartFleet starts n proxies in front of c.Nodes. The first one listens where c says,
-// the others on ports that are free now; or each on a host of its own, if hosts are given.
-// Their files are in a folder of their own, which is made anew.
+// StartFleet starts n proxies in front of c.Nodes. The first listens on the addresses in c, and the
+// others on free ports. If hosts is not nil, each proxy runs on its own host instead. dir is
+// emptied first and holds the proxies' files.
 func StartFleet(program, dir string, c config.Config, set []string, n int, hosts []*pgcluster.Host) (f *Fleet, err error) {
 	f = &Fleet{Program: program, Dir: dir}
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
@@ -87,11 +88,11 @@ func StartFleet(program, dir string, c config.Config, set []string, n int, hosts
 	return f, nil
 }
 
-// serveArgs are those of one proxy's command.
+// serveArgs returns the command-line arguments of one proxy.
 func serveArgs(m *Member, dir string, set []string) []string {
 	args := []string{"serve", "--config", filepath.Join(dir, m.ID+".yaml")}
 	for _, s := range set {
-		// They have been heeded already, where each proxy has its own.
+		// listen and http differ per proxy and are already in its configuration file.
 		if key, _, _ := strings.Cut(s, "="); key != "listen" && key != "http" {
 			args = append(args, "--set", s)
 		}
@@ -99,7 +100,7 @@ func serveArgs(m *Member, dir string, set []string) []string {
 	return args
 }
 
-// writeConfig writes one proxy's configuration. JSON is YAML, too.
+// writeConfig writes one proxy's configuration file as JSON, which is valid YAML.
 func (f *Fleet) writeConfig(m *Member, configuration map[string]any) error {
 	m.LogFile = filepath.Join(f.Dir, m.ID+".log")
 	text, err := json.Marshal(configuration)
@@ -120,9 +121,9 @@ func (f *Fleet) StartMember(m *Member) error {
 	m.Cmd = exec.Command(f.Program, m.Args...)
 	m.Cmd.Dir = f.Dir
 	m.Cmd.Stdout, m.Cmd.Stderr = log, log
-	// In a session of its own, so that an interrupt from the terminal does not reach it
-	// before us, and killed if we are. The signal comes when the thread that started it
-	// ends; the runtime keeps its threads.
+	// The proxy gets its own session, so that Ctrl-C in the terminal reaches only this process, and
+	// is killed if this process dies. Pdeathsig fires when the starting thread exits, but the Go
+	// runtime keeps its threads.
 	m.Cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	start := m.Cmd.Start
 	if m.Host != nil {
@@ -131,18 +132,18 @@ func (f *Fleet) StartMember(m *Member) error {
 	if err := start(); err != nil {
 		return err
 	}
-	// Ends with the process, which stop ends and waits for.
+	// The goroutine ends when the process exits. Stop waits for that.
 	go func(cmd *exec.Cmd, ended chan struct{}) {
-		_ = cmd.Wait() // how it ended is in its log
+		_ = cmd.Wait() // the proxy's log shows why it exited
 		close(ended)
 	}(m.Cmd, m.Exited)
 	return nil
 }
 
-// Stop ends the proxies and removes their files.
+// Stop stops the proxies and removes their files.
 func (f *Fleet) Stop() {
 	for _, m := range f.Members {
-		_ = m.Cmd.Process.Signal(syscall.SIGTERM) // it may have ended
+		_ = m.Cmd.Process.Signal(syscall.SIGTERM) // the process may have exited already
 	}
 	deadline := time.After(3 * time.Second)
 	for _, m := range f.Members {
@@ -153,10 +154,10 @@ func (f *Fleet) Stop() {
 			<-m.Exited
 		}
 	}
-	_ = os.RemoveAll(f.Dir) // whose parent is removed next, or kept
+	_ = os.RemoveAll(f.Dir) // leftover files are harmless
 }
 
-// Status asks one proxy.
+// Status fetches the proxy's status over HTTP.
 func (m *Member) Status(ctx context.Context) (s admin.Status, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+m.HTTPAddr+"/status", nil)
 	if err != nil {
@@ -171,7 +172,7 @@ func (m *Member) Status(ctx context.Context) (s admin.Status, err error) {
 	return s, json.NewDecoder(io.LimitReader(response.Body, 1<<20)).Decode(&s)
 }
 
-// Status is what the first proxy that answers and has a coordinator knows.
+// Status returns the status of the first proxy that responds and has a quorum.
 func (f *Fleet) Status(ctx context.Context) (admin.Status, error) {
 	for _, m := range f.Members {
 		s, err := m.Status(ctx)
@@ -182,7 +183,8 @@ func (f *Fleet) Status(ctx context.Context) (admin.Status, error) {
 	return admin.Status{}, errors.New("no proxy is in touch with a coordinator")
 }
 
-// CheckReady reports whether every proxy may write and sees all the followers.
+// CheckReady returns nil if every proxy holds a write lease, has the given number of usable
+// followers and is no longer connecting its WAL stream.
 func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
 	for _, m := range f.Members {
 		select {
@@ -211,5 +213,5 @@ func (f *Fleet) CheckReady(ctx context.Context, followers int) error {
 	return nil
 }
 
-// fatalError is an error that waiting does not mend.
+// fatalError is an error that makes further waiting pointless.
 type fatalError struct{ error }

@@ -14,21 +14,20 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster"
 )
 
-// AutoRejoiner does in the demo what somebody on the servers' hosts has to do elsewhere:
-// it makes a server that has been replaced as the leader, or has diverged, or was
-// killed, a follower of the present leader.
+// AutoRejoiner does for the demo what an operator does with "lsnproxy rejoin": it turns former
+// leaders, diverged servers and killed servers into followers of the current leader.
 type AutoRejoiner struct {
 	Cluster      *pgcluster.Cluster
 	Status       func(context.Context) (admin.Status, error)
 	Log          *slog.Logger
-	leaderSeenAt time.Time      // when there was a leader last
-	rejoinChecks map[string]int // looks in a row that have shown a node as one that has to rejoin
+	leaderSeenAt time.Time      // when a running leader was last seen
+	rejoinChecks map[string]int // by address: consecutive checks that found the node superseded or diverged
 
 	cancel context.CancelFunc
 	done   sync.WaitGroup
 }
 
-// Start begins. The goroutine ends with stop, which waits for it.
+// Start starts the goroutine that checks the nodes. Stop ends the goroutine and waits for it.
 func (a *AutoRejoiner) Start() {
 	ctx, cancel := context.WithCancel(context.Background())
 	a.cancel, a.leaderSeenAt, a.rejoinChecks = cancel, time.Now(), make(map[string]int)
@@ -48,7 +47,8 @@ func (a *AutoRejoiner) Stop() {
 	a.done.Wait()
 }
 
-// checkNodes finds who has to rejoin whom.
+// checkNodes rejoins every stopped, superseded or diverged node to the current leader. It does
+// nothing while followers are being repointed.
 func (a *AutoRejoiner) checkNodes(ctx context.Context) {
 	s, err := a.Status(ctx)
 	if err != nil || s.Cluster == nil || len(s.Cluster.Decree.Plan) > 0 && s.Cluster.Decree.Leader != "" {
@@ -57,7 +57,7 @@ func (a *AutoRejoiner) checkNodes(ctx context.Context) {
 	nodes := a.Cluster.Nodes()
 	i := slices.IndexFunc(nodes, func(n *pgcluster.Node) bool { return n.Addr() == s.Cluster.Decree.Leader })
 	if i < 0 || !nodes[i].Running() {
-		a.restartStoppedNodes(ctx, nodes) // a killed leader is replaced first
+		a.restartStoppedNodes(ctx, nodes) // waits first, so that a failover can replace a killed leader
 		return
 	}
 	a.leaderSeenAt = time.Now()
@@ -72,8 +72,8 @@ func (a *AutoRejoiner) checkNodes(ctx context.Context) {
 	}
 }
 
-// needsRejoin reports whether a node has to rejoin. A follower that is being repointed may
-// look like that for a moment.
+// needsRejoin reports whether a node has been superseded or diverged in more than five consecutive
+// checks. A follower can be in those states briefly while it is repointed.
 func (a *AutoRejoiner) needsRejoin(n admin.NodeStatus) bool {
 	if n.State != "superseded" && n.State != "diverged" {
 		delete(a.rejoinChecks, n.Address)
@@ -83,7 +83,7 @@ func (a *AutoRejoiner) needsRejoin(n admin.NodeStatus) bool {
 	return a.rejoinChecks[n.Address] > 5
 }
 
-// restartStoppedNodes starts what has been killed when nobody could take over in time.
+// restartStoppedNodes starts all stopped servers if there has been no leader for 15 seconds.
 func (a *AutoRejoiner) restartStoppedNodes(ctx context.Context, nodes []*pgcluster.Node) {
 	const restartDelay = 15 * time.Second
 	if time.Since(a.leaderSeenAt) < restartDelay {

@@ -49,7 +49,8 @@ func TestParseHBA(t *testing.T) {
 	}
 }
 
-// FuzzParseHBA: a line that applies is complete. An empty list would match everything in auth.rules.
+// FuzzParseHBA checks that every line that is not ignored has all its fields. An empty list would
+// match everything in auth.rules.
 func FuzzParseHBA(f *testing.F) {
 	for text := range hbaSamples {
 		f.Add(text)

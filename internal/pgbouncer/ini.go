@@ -1,5 +1,3 @@
-// Package pgbouncer reads PgBouncer's configuration by PgBouncer's rules: what stands in a
-// file means here what it means there.
 package pgbouncer
 
 import (
@@ -14,13 +12,13 @@ import (
 	"unicode/utf8"
 )
 
-// Config is what a pgbouncer.ini says, with all that it includes. Where something stands
-// twice the last counts.
+// Config is the content of a pgbouncer.ini and the files that it includes. If a setting or entry
+// appears twice, the last one applies.
 type Config struct {
-	Settings  map[string]string // of the section pgbouncer
+	Settings  map[string]string // the [pgbouncer] section
 	Databases []Entry
 	Users     []Entry
-	Peers     int // entries of the section peers
+	Peers     int // number of entries in [peers]
 }
 
 // Entry is one database or user with its parameters.
@@ -29,10 +27,10 @@ type Entry struct {
 	Parameters map[string]string
 }
 
-// maxIncludes is how deep files may include others.
+// maxIncludes is the maximum nesting depth of included files.
 const maxIncludes = 10
 
-// Parse reads a configuration. include gives the text of the files that it names.
+// Parse parses a pgbouncer.ini. It calls include to read the files named by %include.
 func Parse(text []byte, include func(name string) ([]byte, error)) (*Config, error) {
 	p := parser{config: Config{Settings: make(map[string]string)}, include: include}
 	if err := p.parseFile(text); err != nil {
@@ -52,7 +50,7 @@ type parser struct {
 	depth   int
 }
 
-// parseFile reads one file line by line. It goes on in the section that the one before has ended in.
+// parseFile parses one file. An included file continues in the current section.
 func (p *parser) parseFile(text []byte) error {
 	for i, line := range strings.Split(normalizeText(text), "\n") {
 		if err := p.parseLine(strings.TrimRight(strings.TrimLeft(line, indentation), blanks)); err != nil {
@@ -62,7 +60,7 @@ func (p *parser) parseFile(text []byte) error {
 	return nil
 }
 
-// blanks is what isspace of C takes for such.
+// blanks are the characters that C's isspace accepts, except the newline.
 const blanks = " \t\v\f\r"
 
 // indentation adds the no-break space of text copied from web pages. It is skipped only where
@@ -82,7 +80,8 @@ func (p *parser) startMain() {
 	maps.DeleteFunc(p.config.Settings, func(key, _ string) bool { return !slices.Contains(withoutDefault, key) })
 }
 
-// parseLine reads one line. Only a whole line can be a comment: elsewhere ; and # are part of a value.
+// parseLine parses one line. Only a whole line can be a comment: elsewhere ; and # are part of a
+// value.
 func (p *parser) parseLine(line string) error {
 	switch {
 	case line == "" || line[0] == '#' || line[0] == ';':
@@ -132,8 +131,8 @@ func (p *parser) parseInclude(name string) error {
 	return nil
 }
 
-// cutKey reads the key at the beginning of a line: letters, digits and a few signs, or a name
-// in quotes, which are written twice within.
+// cutKey splits off the key at the start of a line. A key consists of letters, digits and _.-*, or
+// is quoted.
 func cutKey(line string) (key, rest string, err error) {
 	if line[0] != '"' && line[0] != '\'' {
 		end := strings.IndexFunc(line, func(r rune) bool {
@@ -150,7 +149,7 @@ func cutKey(line string) (key, rest string, err error) {
 	return cutQuoted(line[1:], line[0])
 }
 
-// cutQuoted reads up to the quote that ends a text; twice it stands for itself.
+// cutQuoted splits text at the closing quote. A doubled quote stands for one quote character.
 func cutQuoted(text string, quote byte) (value, rest string, err error) {
 	for i := 0; i < len(text); i++ {
 		switch {
@@ -167,7 +166,7 @@ func cutQuoted(text string, quote byte) (value, rest string, err error) {
 
 func (p *parser) setValue(key, value string) (err error) {
 	switch p.section {
-	case "pgbouncer": // which PgBouncer itself refuses in capitals
+	case "pgbouncer": // PgBouncer itself rejects upper-case keys
 		p.config.Settings[strings.ToLower(key)] = value
 	case "databases":
 		p.config.Databases, err = putEntry(p.config.Databases, key, value)
@@ -191,7 +190,7 @@ func Unquote(value string) string {
 	return value
 }
 
-// putEntry replaces the entry of that name, or appends one.
+// putEntry parses an entry's parameters, and replaces the entry of that name or appends a new one.
 func putEntry(all []Entry, name, value string) ([]Entry, error) {
 	parameters, err := parseParameters(Unquote(value))
 	if err != nil {
@@ -213,7 +212,8 @@ func putEntry(all []Entry, name, value string) ([]Entry, error) {
 	return all, nil
 }
 
-// parseParameters reads key=value key='a value' ..., in which a quote is written twice.
+// parseParameters parses key=value pairs. A value may be in single quotes, inside which a quote is
+// doubled.
 func parseParameters(text string) (map[string]string, error) {
 	all := make(map[string]string)
 	for text = strings.TrimLeft(text, blanks); text != ""; text = strings.TrimLeft(text, blanks) {
@@ -244,8 +244,8 @@ func parseParameters(text string) (map[string]string, error) {
 	return all, nil
 }
 
-// normalizeText converts what editors save to UTF-8 with LF line endings. A CR ends a line only in a
-// file without LF: elsewhere PgBouncer reads it as part of the comment or value.
+// normalizeText removes a byte order mark, and converts UTF-16 to UTF-8. A CR ends a line only in a
+// file without LF: elsewhere PgBouncer reads the CR as part of the comment or value.
 func normalizeText(text []byte) string {
 	switch {
 	case bytes.HasPrefix(text, []byte{0xef, 0xbb, 0xbf}):

@@ -114,7 +114,7 @@ func TestParseErrors(t *testing.T) {
 	}
 }
 
-// FuzzParse: what is read can be written down and is read again as the same.
+// FuzzParse checks that a parsed configuration is unchanged after it is formatted and parsed again.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte(sample))
 	f.Fuzz(func(t *testing.T, text []byte) {
@@ -130,7 +130,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// formatINI is a configuration as PgBouncer would read it.
+// formatINI formats a configuration as a pgbouncer.ini.
 func formatINI(c *Config) string {
 	var b strings.Builder
 	quote := func(text, with string) string { return with + strings.ReplaceAll(text, with, with+with) + with }

@@ -15,10 +15,6 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
-// The conversion is an allow-list. Each step takes the settings that it converts out of
-// conversion.remaining. What is left at the end must be listed in reasons, as having no effect on
-// access, or the conversion is refused. Nothing here opens a network connection.
-
 // Options are the arguments and flags of convert.
 type Options struct {
 	File, Userlist      string
@@ -56,7 +52,7 @@ func Run(out, messages io.Writer, o Options) error {
 	if !refused {
 		return c.write(out)
 	}
-	if !isTerminal(out) { // the file explains why it contains no configuration
+	if !isTerminal(out) { // so that a redirected output file explains why it has no configuration
 		if _, err := io.WriteString(out, c.formatFindings("# ", false)); err != nil {
 			return err
 		}
@@ -73,8 +69,8 @@ func isTerminal(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0
 }
 
-// resolvePath returns the absolute path of a file that the configuration names. PgBouncer resolves a
-// relative path in its working directory, which is often the directory of pgbouncer.ini.
+// resolvePath returns the absolute path of a file that the configuration names. PgBouncer resolves
+// a relative path in its working directory, which is often the directory of pgbouncer.ini.
 func (o Options) resolvePath(name string) string {
 	if _, err := os.Stat(name); errors.Is(err, os.ErrNotExist) && !filepath.IsAbs(name) {
 		name = filepath.Join(filepath.Dir(o.File), name)

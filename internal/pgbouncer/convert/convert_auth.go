@@ -16,14 +16,14 @@ import (
 type bouncerAccess struct {
 	authType                        string
 	authUser, authDBName, authQuery string            // the global settings
-	secrets                         map[string]string // of auth_file
+	secrets                         map[string]string // the content of auth_file, by user
 
 	passwordless    bool // some client is authenticated by trust, cert or peer
 	looksUp         bool // some database has an auth_user
 	listedUsersOnly bool // auth.listed_users_only
 }
 
-// lookupUser returns the role that runs auth_query for clients of d; "": none does.
+// lookupUser returns the role that runs auth_query for clients of d, or "" if there is no lookup.
 func (a *bouncerAccess) lookupUser(d pgbouncer.Entry) string {
 	if a.authType == "any" {
 		return ""
@@ -154,7 +154,7 @@ func (c *conversion) convertUserlist() {
 	}
 }
 
-// FindDatabase returns the database on the servers that a name stands for.
+// findDatabase returns the name on the servers of the database that clients call name.
 func (c *conversion) findDatabase(name string) (dbname string, found bool) {
 	for _, wanted := range []string{name, "*"} {
 		for _, d := range c.from.Databases {
@@ -220,7 +220,7 @@ func (c *conversion) convertLookup() {
 // monitorLogin is a login that PgBouncer could use on the servers.
 type monitorLogin struct {
 	user, database string
-	password       string // of a forced user; "": the one in auth_file
+	password       string // set for a forced user; if empty, auth_file has the password
 }
 
 // monitorCandidates lists the known logins. Console users are last, because they are often not roles.

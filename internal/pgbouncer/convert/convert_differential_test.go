@@ -104,11 +104,11 @@ func writeReadable(t *testing.T, dir string, files map[string]string) {
 	}
 }
 
-// loginAttempt is one client.
+// loginAttempt describes how one client connects.
 type loginAttempt struct {
 	user, database, password string
 	transport                string // unix, tcp or tls
-	certificate              string // its common name; "": none
+	certificate              string // common name of the client certificate, if any
 }
 
 func (g bouncerGenerator) attempt() loginAttempt {
@@ -128,8 +128,8 @@ const (
 	loginTimedOut = "no answer"
 )
 
-// tryLogin returns what a client gets: loginRefused, or its role, database and right to write. The
-// socket is in dir.
+// tryLogin connects and returns the outcome: loginRefused, or the session's role, its database and
+// whether it can write. dir is the Unix socket directory.
 func (f *bouncerFixture) tryLogin(t *testing.T, a loginAttempt, dir, port string, timeout time.Duration) (outcome string, err error) {
 	t.Helper()
 	host := "127.0.0.1"
@@ -189,10 +189,10 @@ func isNotedDifference(a loginAttempt, got string, bouncerErr error, converted s
 
 // stallsBouncer reports whether PgBouncer 1.18 can leave a client waiting that it will never admit.
 func stallsBouncer(a loginAttempt, files map[string]string) bool {
-	if a.database == config.PgBouncerConsole { // it sends auth_query to its own console
+	if a.database == config.PgBouncerConsole { // PgBouncer sends auth_query to its own console
 		return strings.Contains(files["auth.ini"], "auth_user") && !strings.Contains(files["userlist.txt"], `"`+a.user+`"`)
 	}
-	for line := range strings.Lines(files["pgbouncer.ini"]) { // it retries the login of a role that does not exist
+	for line := range strings.Lines(files["pgbouncer.ini"]) { // PgBouncer retries the login of a role that does not exist
 		if strings.HasPrefix(line, a.database+" =") || strings.HasPrefix(line, "* =") {
 			return a.user == "ghost" && !strings.Contains(line, " user=")
 		}
@@ -203,7 +203,7 @@ func stallsBouncer(a loginAttempt, files map[string]string) bool {
 // runBouncer starts PgBouncer with dir/pgbouncer.ini and waits for its Unix socket.
 func runBouncer(t *testing.T, dir, port string) (stop func()) {
 	cmd := exec.Command(proxytest.FindPgBouncer(t), filepath.Join(dir, "pgbouncer.ini"))
-	if os.Getuid() == 0 { // it refuses to run as root
+	if os.Getuid() == 0 { // PgBouncer refuses to run as root
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	}
 	pgtest.Must(t, cmd.Start())
@@ -219,7 +219,7 @@ func runBouncer(t *testing.T, dir, port string) (stop func()) {
 	return stop
 }
 
-// compareConversions compares the configurations of the seeds from first on.
+// compareConversions compares count generated configurations, starting at the seed first.
 func compareConversions(t *testing.T, first uint64, count int) {
 	f := startBouncerFixture(t)
 	var ran, converted, admitted int

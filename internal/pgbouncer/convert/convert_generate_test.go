@@ -14,7 +14,7 @@ type bouncerGenerator struct {
 
 func (g bouncerGenerator) pick(choices ...string) string { return choices[g.IntN(len(choices))] }
 
-// sometimes returns the text in one of n calls.
+// sometimes returns text with probability 1/n, and otherwise "".
 func (g bouncerGenerator) sometimes(n int, text string) string {
 	if g.IntN(n) > 0 {
 		return ""
@@ -91,7 +91,7 @@ func (g bouncerGenerator) userlist(authType string) string {
 	}
 	secrets := g.fixture.secrets
 	app := entry("app", "app-pw")
-	if authType == "" || authType == "md5" || authType == "scram-sha-256" { // only these give PgBouncer the keys for the servers
+	if authType == "" || authType == "md5" || authType == "scram-sha-256" { // only these methods give PgBouncer the SCRAM keys for the servers
 		app = entry("app", "app-pw", secrets["app"])
 	}
 	return entry("asker", "asker-pw") + app + g.sometimes(3, "; a comment\n") + g.sometimes(30, "# not a comment\n") +

@@ -30,7 +30,7 @@ func (c *conversion) convertHBA(file string) {
 		}
 		method := l.Method
 		if method == "peer" && l.Type != "local" || method == "cert" && l.Type == "local" {
-			method = "reject" // no client can pass it
+			method = "reject" // no client can pass this method on this connection type
 		}
 		rule := map[string]any{
 			"databases": c.convertHBANames(what, l.Databases, "all", "sameuser"),

@@ -10,7 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// put sets a key, by its path.
+// put sets the key with the given dotted path in the output.
 func (c *conversion) put(path string, value any) {
 	at := &c.root
 	names := strings.Split(path, ".")
@@ -20,7 +20,7 @@ func (c *conversion) put(path string, value any) {
 	appendKey(at, names[len(names)-1], value)
 }
 
-// ensureSection returns the section of that name, which is made if there is none.
+// ensureSection returns the named section of at, and creates the section if it is missing.
 func ensureSection(at *yaml.Node, name string) *yaml.Node {
 	for i := 0; i < len(at.Content); i += 2 {
 		if at.Content[i].Value == name {
@@ -36,7 +36,7 @@ func appendKey(at *yaml.Node, name string, value any) {
 	node, ok := value.(*yaml.Node)
 	if !ok {
 		node = &yaml.Node{}
-		_ = node.Encode(value) // numbers, texts and lists of them
+		_ = node.Encode(value) // cannot fail for the plain values that callers pass
 	}
 	at.Content = append(at.Content, scalarNode(name), node)
 }
@@ -47,7 +47,7 @@ func scalarNode(text string) *yaml.Node {
 	return node
 }
 
-// formatFindings lists the findings, each line with the prefix.
+// formatFindings lists the refusals and optionally the notes. Each line starts with prefix.
 func (c *conversion) formatFindings(prefix string, withNotes bool) string {
 	var b strings.Builder
 	list := func(title string, findings []string) {

@@ -11,7 +11,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/internal/pgbouncer"
 )
 
-// convertValue converts one value. An unreadable value is a reason to refuse.
+// convertValue converts one value. An invalid value makes the conversion fail.
 func (c *conversion) convertValue(what, value string, how config.KeyMapping) (converted any, ok bool) {
 	converted, err := how.Convert(pgbouncer.Unquote(value))
 	if _, harmless := errors.AsType[config.HarmlessError](err); harmless {
@@ -58,8 +58,8 @@ func (c *conversion) checkRemainingSettings() {
 	}
 }
 
-// checkUnconverted looks a setting or parameter up in reasons. The value of an unknown one is not
-// printed, because it may be a password.
+// checkUnconverted looks up a setting or parameter in config.PgBouncerNotes and refuses an unknown
+// name. The value of an unknown name is not printed, because it may be a password.
 func (c *conversion) checkUnconverted(what, key, value string) {
 	switch why, known := config.PgBouncerNotes[key]; {
 	case !known:
@@ -70,7 +70,7 @@ func (c *conversion) checkUnconverted(what, key, value string) {
 }
 
 var (
-	// resetSQL matches statements that leave nothing in a session.
+	// resetSQL matches statements that add no state to a session.
 	resetSQL = regexp.MustCompile(`(?i)^(|select\s+\d+|select\s+(now|version|pg_advisory_unlock_all)\(\)|(reset|deallocate|close)\s+all|` +
 		`discard\s+(all|plans|sequences|temp|temporary)|unlisten\s+\*|set\s+session\s+authorization\s+default|rollback|abort)$`)
 	// tuningSQL matches a SET that changes neither privileges nor name resolution.

@@ -89,11 +89,12 @@ log_connections = 0
 	}
 }
 
-// TestConvertRefuses adds one thing at a time to files that convert.
+// TestConvertRefuses adds one setting at a time to a convertible configuration and checks the
+// reason for the refusal.
 func TestConvertRefuses(t *testing.T) {
 	const hba = "auth_type = hba\nauth_hba_file = hba.conf"
 	for _, test := range []struct{ entry, settings, users, hba, want string }{
-		{}, // the control
+		{}, // the unchanged files convert
 		{settings: hba, hba: "host all all 0.0.0.0/0 md5"},
 		{settings: "auth_user = app\nauth_query = SELECT * FROM f($1)\nauth_dbname = app", entry: "* = host=db"},
 		{settings: "auth_typ = hidden", want: "auth_typ: convert does not know"},

@@ -1,0 +1,13 @@
+// Package demo implements "lsnproxy demo": a local PostgreSQL cluster with one or more proxies in
+// front of it.
+//
+// Run starts the servers and the proxies, waits until followers can serve reads, and then runs the
+// user's command or waits for a signal. It stops everything that it has started before it returns.
+//
+// Files:
+//   - demo.go: startup, shutdown and the printed instructions
+//   - demo_secure.go: TLS and passwords for --secure
+//   - command.go: the user's command and its environment
+//   - fleet.go: several proxies as separate processes
+//   - rejoin.go: automatic rejoin of former leaders
+package demo
