@@ -20,7 +20,8 @@ comments. The output contains the passwords that pgbouncer.ini contains.
   lsnproxy check --config lsnproxy.yaml`,
 		Args: cobra.RangeArgs(1, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.File = args[0]; len(args) == 2 {
+			o.File = args[0]
+			if len(args) == 2 {
 				o.Userlist = args[1]
 			}
 			return convert.Run(cmd.OutOrStdout(), cmd.ErrOrStderr(), o)

@@ -31,7 +31,8 @@ func (c *Credentials) newHTTPClient(request *http.Request) (*http.Client, error)
 		request.Header.Set("Authorization", "Bearer "+token)
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
-	if transport.TLSClientConfig, err = c.loadTLSConfig(); err != nil {
+	transport.TLSClientConfig, err = c.loadTLSConfig()
+	if err != nil {
 		return nil, err
 	}
 	return &http.Client{Transport: transport, CheckRedirect: func(next *http.Request, before []*http.Request) error {

@@ -32,11 +32,13 @@ type HBARules struct {
 }
 
 func (c *Config) ReadAuthFiles() (files AuthFiles, err error) {
-	if files.Userlist, err = c.Auth.ReadUserlist(); err != nil {
+	files.Userlist, err = c.Auth.ReadUserlist()
+	if err != nil {
 		return files, Problem{"auth.file", err.Error()}
 	}
 	rules, problem := c.ReadHBA()
-	if files.HBARules = rules; problem != nil {
+	files.HBARules = rules
+	if problem != nil {
 		return files, *problem
 	}
 	return files, nil
@@ -60,7 +62,8 @@ func (c *Config) ReadHBA() (HBARules, *Problem) {
 		return r, nil
 	}
 	var err error
-	if r.HBA, err = auth.ParseHBA(c.Auth.HBAFile, r.HBAFiles); err != nil {
+	r.HBA, err = auth.ParseHBA(c.Auth.HBAFile, r.HBAFiles)
+	if err != nil {
 		return r, &Problem{"auth.hba_file", err.Error()}
 	}
 	for _, e := range r.HBA.Entries {
@@ -72,7 +75,8 @@ func (c *Config) ReadHBA() (HBARules, *Problem) {
 		}
 	}
 	if c.Auth.IdentFile != "" {
-		if r.UserMaps, err = auth.ParseUserMaps(c.Auth.IdentFile, r.HBAFiles); err != nil {
+		r.UserMaps, err = auth.ParseUserMaps(c.Auth.IdentFile, r.HBAFiles)
+		if err != nil {
 			return r, &Problem{"auth.ident_file", err.Error()}
 		}
 	}

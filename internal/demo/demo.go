@@ -78,7 +78,8 @@ func (d *demo) run(command []string) (err error) {
 		// Inserted first, so that --set can override the level.
 		d.Source.Overrides = slices.Insert(d.Source.Overrides, 0, "log.level=warn")
 	}
-	if d.config, err = config.Load(d.Source); err != nil {
+	d.config, err = config.Load(d.Source)
+	if err != nil {
 		return err
 	}
 	defer func() {
@@ -122,7 +123,8 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 	if d.Secure {
 		o.TLS, o.HBA = true, []string{pgcluster.DemandSCRAM}
 	}
-	if d.cluster, err = d.StartCluster(ctx, o); err != nil {
+	d.cluster, err = d.StartCluster(ctx, o)
+	if err != nil {
 		return err
 	}
 	if d.Secure {
@@ -144,7 +146,8 @@ func (d *demo) launch(ctx context.Context, quiet bool) (err error) {
 		level.Set(slog.LevelError)
 	}
 	log := config.NewLogger(d.config.Log, level, os.Stderr)
-	if d.proxy, err = proxy.Start(d.config, proxy.Options{Version: d.Version, DefaultHost: d.Source.DefaultHost, Log: log}); err != nil {
+	d.proxy, err = proxy.Start(d.config, proxy.Options{Version: d.Version, DefaultHost: d.Source.DefaultHost, Log: log})
+	if err != nil {
 		return err
 	}
 	if err := d.awaitFollowers(ctx); err != nil {

@@ -36,7 +36,8 @@ func (d *demo) setUpSecurity(ctx context.Context) error {
 		"monitor.password=" + pgcluster.Password, "servers.tls=verify-full", "servers.ca_file=" + d.cluster.CAFile(),
 		"tls.cert_file=" + certFile, "tls.key_file=" + keyFile,
 	}, d.Source.Overrides)
-	if d.config, err = config.Load(d.Source); err != nil {
+	d.config, err = config.Load(d.Source)
+	if err != nil {
 		return err
 	}
 	_, err = backend.Ask(ctx, d.cluster.Leader().Addr(), d.superuserLogin(), `DO $$ BEGIN

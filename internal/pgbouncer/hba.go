@@ -105,10 +105,12 @@ func (p *hbaParser) parseLine() (l HBALine, err error) {
 		return l, ignoredError(fmt.Sprintf("it does not support the connection type %q", kind.Text))
 	}
 	l.Type = kind.Text
-	if l.Databases, err = p.parseNames(); err != nil {
+	l.Databases, err = p.parseNames()
+	if err != nil {
 		return l, err
 	}
-	if l.Users, err = p.parseNames(); err != nil {
+	l.Users, err = p.parseNames()
+	if err != nil {
 		return l, err
 	}
 	isReplication := func(t Token) bool { return t.isKeyword("replication") }
@@ -116,12 +118,14 @@ func (p *hbaParser) parseLine() (l HBALine, err error) {
 		return l, ignoredError("it applies to replication connections only")
 	}
 	if l.Type != "local" {
-		if l.Network, err = p.parseNetwork(); err != nil {
+		l.Network, err = p.parseNetwork()
+		if err != nil {
 			return l, err
 		}
 	}
 	method, option := p.next(), p.next()
-	switch l.Method = method.Text; {
+	l.Method = method.Text
+	switch {
 	case method.isKeyword("ldap"):
 		return l, errors.New("the method ldap is not supported")
 	case !method.isKeyword("trust", "reject", "md5", "password", "peer", "cert", "scram-sha-256"):

@@ -93,7 +93,8 @@ func (p *parser) parseLine(line string) error {
 		if !ok {
 			return errors.New("a section's name does not end")
 		}
-		switch p.section = name; name {
+		p.section = name
+		switch name {
 		case "pgbouncer":
 			p.startMain()
 		case "databases", "users", "peers":
