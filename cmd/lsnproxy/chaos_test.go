@@ -201,14 +201,14 @@ func (c *chaos) runRound(ctx context.Context) error {
 	}
 	c.t.Logf("%s: writable after %v", c.applied[len(c.applied)-1], gap)
 	if gap > 10*c.timeout {
-		c.t.Logf("who looks for the reason finds it here:\n%s", fleetLogs(c.fleet))
+		c.t.Logf("the outage was long; proxy logs:\n%s", fleetLogs(c.fleet))
 	}
 	time.Sleep(e.delay / 2)
 	if leader.Running() {
 		_ = leader.Thaw() // continues the WAL senders that stallReplication stopped
 	}
 	if err := e.undo(); err != nil {
-		return fmt.Errorf("mend after: %s: %w", f.name, err)
+		return fmt.Errorf("undo after: %s: %w", f.name, err)
 	}
 	return c.awaitHealthy(ctx, f.name)
 }
@@ -252,7 +252,7 @@ func (c *chaos) awaitWritable(ctx context.Context, other *demo.Member) error {
 func (c *chaos) awaitHealthy(ctx context.Context, what string) error {
 	err := c.retry(ctx, 90*time.Second, func(ctx context.Context) error { return c.fleet.CheckReady(ctx, 2) })
 	if err != nil {
-		return fmt.Errorf("not whole after: %s: %w", what, err)
+		return fmt.Errorf("not healthy after: %s: %w", what, err)
 	}
 	return nil
 }

@@ -86,7 +86,7 @@ CREATE ROLE hashed LOGIN PASSWORD 'right'`).ReadAll()
 					continue // the monitor role cannot read how these passwords are stored
 				}
 				if (predicted == nil) != (actual == nil) {
-					t.Errorf("%s\n%s: it is said: %v\nand it became: %v", x.cfg, user, predicted, actual)
+					t.Errorf("%s\n%s: predicted: %v\nactual: %v", x.cfg, user, predicted, actual)
 				}
 			}
 			if got := strings.Join(admitted, " "); got != x.admitted {

@@ -49,7 +49,7 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 				return c
 			}
 			if time.Now().After(end) {
-				t.Fatalf("not so: %s: %+v", what, c)
+				t.Fatalf("timed out waiting until: %s: %+v", what, c)
 			}
 		}
 	}

@@ -103,7 +103,7 @@ func killInTakeOver(ctx context.Context, e *faultContext) error {
 		case <-done:
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("the old process of %s goes on: %w", e.target.ID, ctx.Err())
+			return fmt.Errorf("the old process of %s did not exit: %w", e.target.ID, ctx.Err())
 		}
 	}
 	time.Sleep(e.delay / 2)
@@ -175,7 +175,7 @@ func (c *chaos) stallReplication(ctx context.Context, leader *pgcluster.Node) er
 	for _, pid := range senders {
 		_ = syscall.Kill(pid, syscall.SIGSTOP) // the sender may already have exited
 	}
-	c.applied[len(c.applied)-1] += " that has sent nothing"
+	c.applied[len(c.applied)-1] += " with stalled replication"
 	time.Sleep(time.Duration(c.rng.Int64N(int64(c.timeout))))
 	return nil
 }

@@ -26,7 +26,7 @@ import (
 	"github.com/lsnproxy/lsnproxy/pgcluster/pgtest"
 )
 
-var idleClients = flag.Int("idlers", 5000, "how many clients of the flood never log in; the others are in proportion")
+var idleClients = flag.Int("idlers", 5000, "number of flood clients that never log in; the other kinds scale with it")
 
 const (
 	minRounds      = 4

@@ -54,10 +54,10 @@ func TestTokensBetweenProcesses(t *testing.T) {
 		}
 		t.Logf("%s: %v", test.level, r)
 		if !r.Keeps(test.keeps...) {
-			t.Errorf("%s: not kept: %v", test.level, r.Violations)
+			t.Errorf("%s: violations: %v", test.level, r.Violations)
 		}
 		if test.lacks < history.Guarantees && r.Keeps(test.lacks) {
-			t.Errorf("%s: nothing was found against %v", test.level, test.lacks)
+			t.Errorf("%s: expected violations of %v, but found none", test.level, test.lacks)
 		}
 		if len(r.Errors) > 0 || r.Sessions != 16 {
 			t.Errorf("%s: %d sessions, errors %v", test.level, r.Sessions, r.Samples)

@@ -119,7 +119,7 @@ func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, not
 	for _, e := range lost {
 		token, err := lsn.ParseToken(e.Token)
 		if err != nil || e.Token == "" {
-			problems = append(problems, fmt.Sprintf("lost without a token to tell by: %v", e))
+			problems = append(problems, fmt.Sprintf("lost write has no token: %v", e))
 			continue
 		}
 		how := a.ends[e.Session]
@@ -142,7 +142,7 @@ func (a *lossEvidence) checkLosses(lost []history.Event) (problems []string, not
 	return problems, notified
 }
 
-const inHistory = "lost, and yet in the history"
+const inHistory = "write is lost although its LSN is in the leader's history"
 
 // checkRecorded returns why the recorded failovers do not cover the loss of position p, or "" if
 // they do.
@@ -160,7 +160,7 @@ func (a *lossEvidence) checkRecorded(p lsn.Position) string {
 		return "lost in a change that is not recorded"
 	}
 	if bytes := uint64(p.LSN - a.history.Ancestors[i].End); bytes > a.failovers[j].LostAtMost {
-		return fmt.Sprintf("lost %d bytes behind the end of timeline %d, the record says %d at most", bytes, p.Timeline, a.failovers[j].LostAtMost)
+		return fmt.Sprintf("lost %d bytes after the end of timeline %d, the record says %d at most", bytes, p.Timeline, a.failovers[j].LostAtMost)
 	}
 	return ""
 }
@@ -195,7 +195,7 @@ func (c *chaos) checkLossesReported(r *history.Result) {
 	}
 	a.ends = nil
 	if _, notified := a.checkLosses(lost); len(notified) > 0 {
-		c.t.Errorf("sessions that nobody told anything: %v", notified)
+		c.t.Errorf("sessions count as notified without any error: %v", notified)
 	}
 }
 

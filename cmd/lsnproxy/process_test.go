@@ -75,7 +75,7 @@ func (p *process) awaitLine(pattern string) []string {
 			return m
 		}
 	}
-	p.t.Fatalf("it did not say %s", pattern)
+	p.t.Fatalf("the process did not print %s", pattern)
 	return nil
 }
 
@@ -167,12 +167,12 @@ func TestServe(t *testing.T) {
 	proxytest.WaitReady(t, httpAddr, 503, "shutting down")
 	if c, err := net.Dial("tcp", clients); err == nil {
 		c.Close()
-		t.Error("it still takes clients")
+		t.Error("the proxy still accepts clients")
 	}
 	proxytest.Exec(t, conn, "COMMIT")
 	p.wantExit(0)
 	if p.output[len(p.output)-1] == "" || !strings.Contains(p.output[len(p.output)-1], "msg=stopped") {
-		t.Error("it did not say at last that it has stopped")
+		t.Error("the last log line is not msg=stopped")
 	}
 }
 
@@ -251,7 +251,7 @@ func awaitCleanup(t *testing.T, dir string) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("left: %v, folder: %v", left, err)
+			t.Fatalf("remaining processes: %v, directory: %v", left, err)
 		}
 	}
 }
@@ -284,7 +284,7 @@ func TestDemoEnds(t *testing.T) {
 			dir := p.awaitDemoDir()
 			p.awaitLine("Ctrl-C")
 			if n := len(processesUnder(t, dir)); n < 12 {
-				t.Errorf("%d processes of the servers and proxies: the check is blind", n)
+				t.Errorf("%d processes of the servers and proxies: too few for the check to be meaningful", n)
 			}
 			p.signal(end.signal)
 			p.wantExit(end.status)

@@ -23,7 +23,7 @@ import (
 // prepare waits until the site is healthy and sets this round's synchronous_standby_names.
 func (r *round) prepare(ctx context.Context) error {
 	if err := r.awaitHealthy(ctx); err != nil {
-		return fmt.Errorf("not whole at first: %w", err)
+		return fmt.Errorf("not healthy at the start: %w", err)
 	}
 	if err := r.findLeader(ctx); err != nil {
 		return err
@@ -252,11 +252,11 @@ func (r *round) repairFollowers(ctx context.Context) error {
 		}
 	}
 	if err := r.awaitHealthy(ctx); err != nil {
-		return fmt.Errorf("not whole at the end: %w", err)
+		return fmt.Errorf("not healthy at the end: %w", err)
 	}
 	for _, n := range r.servers {
 		if kept, _ := filepath.Glob(n.data + ".2*"); len(kept) > 1 { // the names of saved directories end in a timestamp
-			r.failf("%d former folders of %s are kept", len(kept), n.name)
+			r.failf("%d saved data directories of %s are kept", len(kept), n.name)
 		}
 	}
 	return nil

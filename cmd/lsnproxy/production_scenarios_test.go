@@ -35,7 +35,7 @@ var scenarios = []scenario{
 	{"a standby is away when the leader is lost", loseLeaderAndFollower},
 	{scenarioCopiedName, copyToLeadersHost},
 	{scenarioSharedName, duplicateStandbyName},
-	{"a server is away until its log is gone", returnAfterWALRemoved},
+	{"a server is down until its WAL is removed", returnAfterWALRemoved},
 	{"a standby gets another name before the leader is lost", renameStandby},
 }
 
@@ -350,7 +350,7 @@ func returnAfterWALRemoved(ctx context.Context, r *round) error {
 		err = errors.Join(err, r.leader.execSQL(ctx, "SELECT pg_logical_emit_message(true, '', '')", "SELECT pg_switch_wal()", "CHECKPOINT"))
 	}
 	state, _ := r.leader.queryText(ctx, "SELECT coalesce(string_agg(slot_name || ' ' || wal_status, ', '), 'none') FROM pg_replication_slots")
-	r.logf("%s has missed what is gone; slots: %s", n.name, state)
+	r.logf("%s needs WAL that was removed; slots: %s", n.name, state)
 	for _, name := range limits {
 		err = errors.Join(err, r.leader.execSQL(ctx, "ALTER SYSTEM RESET "+name))
 	}

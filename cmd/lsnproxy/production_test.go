@@ -20,9 +20,9 @@ import (
 // To repeat a failure from the round that failed, pass for example -seed 42 -from 7. With
 // -artifacts the logs of failed rounds are kept.
 var (
-	firstRound     = flag.Int("from", 1, "the production rounds begin with this one")
-	scenarioFilter = flag.String("trouble", "", "they are all about troubles with this in their name")
-	stepTimeout    = flag.Duration("patience", 60*time.Second, "how long a production site may take for what should take seconds")
+	firstRound     = flag.Int("from", 1, "number of the first production round")
+	scenarioFilter = flag.String("trouble", "", "run only the scenarios whose name contains this text")
+	stepTimeout    = flag.Duration("patience", 60*time.Second, "timeout for each step of a production round")
 )
 
 // production runs many failure scenarios against a site and collects the results.
@@ -69,7 +69,7 @@ func TestTortureProductionControl(t *testing.T) {
 	p := newProduction(t, failoverSettings{"observe", "sync"})
 	p.runRound(1, scenarioNamed(scenarioLeaderKilled))
 	if p.avoidableOutages == 0 {
-		t.Error("nobody promotes anybody, and no outage was found wrong")
+		t.Error("in observe mode no avoidable outage was detected")
 	}
 }
 
@@ -181,7 +181,7 @@ func (p *production) runRound(number int, kind scenario) {
 		},
 	})
 	if err != nil {
-		r.failf("not brought to its end: %v", err)
+		r.failf("did not complete: %v", err)
 	}
 	if result != nil {
 		r.checkResult(result, err == nil)

@@ -66,9 +66,9 @@ func runReloads(t *testing.T, busy, idle, times int) {
 			configure("pool: nonsense")
 			for way, reload := range ways {
 				if told := reload(); way > 0 && !strings.Contains(told, "pool") {
-					t.Errorf("why the file is wrong is not told: %q", told)
+					t.Errorf("the error in the file is not reported: %q", told)
 				}
-				p.awaitLine("the configuration stays as it is.*pool")
+				p.awaitLine("configuration was not reloaded.*pool")
 			}
 			continue
 		}
@@ -76,10 +76,10 @@ func runReloads(t *testing.T, busy, idle, times int) {
 		configure(fmt.Sprintf("pool: {size: %d, mode: %s}\nreads: {wait: %dms}\nconsole: {users: [postgres], database: %s}\nengine: {loops: %d}\n",
 			2+i%5, []string{"transaction", "session"}[i%2], 10+i, next, 3+i))
 		if told := ways[i%3](); i%3 > 0 && !strings.Contains(told, "engine.loops") {
-			t.Errorf("what needs a restart is not told: %q", told)
+			t.Errorf("the key that needs a restart is not reported: %q", told)
 		}
-		p.awaitLine(`msg="configuration read again" changed=.*reads.wait`)
-		p.awaitLine(`msg="configuration read again" changed=engine.loops counts=restart`)
+		p.awaitLine(`msg="configuration reloaded" changed=.*reads.wait`)
+		p.awaitLine(`msg="configuration reloaded" changed=engine.loops counts=restart`)
 		console = next
 	}
 	awaitProgress(t, cluster.Leader())
@@ -169,7 +169,7 @@ func TestNotify(t *testing.T) {
 	hear("READY=1")
 	p.signal(syscall.SIGHUP)
 	if told := hear("RELOADING=1"); !strings.Contains(told, "\nMONOTONIC_USEC=") {
-		t.Errorf("when is not told: %q", told)
+		t.Errorf("the notification has no timestamp: %q", told)
 	}
 	hear("READY=1")
 	p.signal(syscall.SIGTERM)

@@ -33,8 +33,8 @@ func TestTakeOverElection(t *testing.T) {
 	agent := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})) // a fake Patroni that reports the node as leader
 	t.Cleanup(agent.Close)
 	for _, test := range []struct{ name, settings, other, refusal string }{
-		{"voter", "cluster: {id: p1, bind: " + ports.NextAddress() + ", voters: [p1], data: " + t.TempDir() + "}", "cluster.id=p2", "another cluster.id"},
-		{"promote", "failover: {mode: promote}", "failover.mode=observe", "another failover.mode"},
+		{"voter", "cluster: {id: p1, bind: " + ports.NextAddress() + ", voters: [p1], data: " + t.TempDir() + "}", "cluster.id=p2", "different cluster.id"},
+		{"promote", "failover: {mode: promote}", "failover.mode=observe", "different failover.mode"},
 		{"patroni", "failover: {patroni: [{node: " + c.Leader().Addr() + ", url: " + agent.URL + "}]}", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -55,7 +55,7 @@ func TestTakeOverElection(t *testing.T) {
 				if err == nil || !strings.Contains(string(out), test.refusal) {
 					t.Errorf("the new process: %v, %s", err, out)
 				}
-				p.awaitLine(`msg="another process was to take over and does not: this one goes on"`)
+				p.awaitLine(`msg="take-over failed; this process continues"`)
 			}
 			proxytest.Exec(t, busy, "BEGIN")
 			proxytest.Exec(t, busy, "INSERT INTO "+test.name+" VALUES (1)")
@@ -104,7 +104,7 @@ func TestTakeOverElectionResumed(t *testing.T) {
 	}
 	proxytest.Exec(t, conn, "CREATE TABLE meanwhile (a int)")
 	pgtest.Must(t, link.Close())
-	p.awaitLine(`msg="this process takes part in elections again"`)
+	p.awaitLine(`msg="rejoined the election after a failed take-over"`)
 	pgtest.Eventually(t, "it coordinates again", func() bool {
 		proxytest.Exec(t, conn, "INSERT INTO meanwhile VALUES (1)")
 		s := fetchStatus(t, m[2]).Cluster
@@ -130,7 +130,7 @@ func awaitClosed(t *testing.T, what string, done <-chan struct{}) {
 	select {
 	case <-done:
 	case <-time.After(2 * time.Minute):
-		t.Fatal("not so: " + what)
+		t.Fatal("timed out waiting until: " + what)
 	}
 }
 
@@ -142,7 +142,7 @@ func upgradeMember(t *testing.T, m *demo.Member) (pid int) {
 	awaitClosed(t, m.ID+" serves all clients by the process that it has started", m.Exited)
 	log, err := os.ReadFile(m.LogFile)
 	pgtest.Must(t, err)
-	all := regexp.MustCompile(`msg="a new process was started to take over" process=(\d+)`).FindAllSubmatch(log, -1)
+	all := regexp.MustCompile(`msg="started a new process to take over" process=(\d+)`).FindAllSubmatch(log, -1)
 	pid, err = strconv.Atoi(string(all[len(all)-1][1]))
 	pgtest.Must(t, err)
 	t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGKILL) })

@@ -31,10 +31,10 @@ import (
 func (p *process) upgrade(pid int) int {
 	p.t.Helper()
 	pgtest.Must(p.t, syscall.Kill(pid, syscall.SIGUSR2))
-	next, _ := strconv.Atoi(p.awaitLine(`msg="a new process was started to take over" process=(\d+)`)[1])
+	next, _ := strconv.Atoi(p.awaitLine(`msg="started a new process to take over" process=(\d+)`)[1])
 	p.t.Cleanup(func() { _ = syscall.Kill(next, syscall.SIGKILL) })
 	p.successors = append(p.successors, next)
-	p.awaitLine(`msg="another process serves: clients go over to it"`)
+	p.awaitLine(`msg="new process is serving; handing over clients"`)
 	return next
 }
 
@@ -159,7 +159,7 @@ func TestTakeOver(t *testing.T) {
 	stop, reader := make(chan struct{}), f.connect(f.clients)
 	reading.Go(func() {
 		if missed, err := countStaleReads(t.Context(), reader, stop); missed > 0 || err != nil {
-			t.Errorf("who reads what he has written has missed it %d times, and %v", missed, err)
+			t.Errorf("a client missed its own write %d times; error: %v", missed, err)
 		}
 	})
 
@@ -185,7 +185,7 @@ func TestTakeOver(t *testing.T) {
 	startLsnproxy(t, append(f.serve, "--listen", f.clients, "--http", "")...).awaitLine(`msg=serving`)
 	for i, conn := range idle {
 		if _, err := conn.Exec(t.Context(), "SELECT 1"); err == nil {
-			t.Errorf("the control: an ordinary restart does not cut client %d", i)
+			t.Errorf("the control: an ordinary restart did not disconnect client %d", i)
 		}
 	}
 	f.checkStaleReadsDetected(c)
@@ -250,7 +250,7 @@ func TestTakeOverRemainingClients(t *testing.T) {
 	next = p.upgrade(p.cmd.Process.Pid)
 	var told *pgconn.PgError
 	if _, err := encrypted.WaitForNotification(t.Context()); !errors.As(err, &told) || told.Code != "57P01" {
-		t.Errorf("when the time is over it is told %v", err)
+		t.Errorf("after shutdown_grace the client got %v, want 57P01", err)
 	}
 	p.awaitLine(`msg=stopped`)
 	pgtest.Must(t, syscall.Kill(next, syscall.SIGTERM))
@@ -278,7 +278,7 @@ func TestTakeOverPause(t *testing.T) {
 	next := p.upgrade(p.cmd.Process.Pid)
 	console := connect("lsnproxy")
 	if _, err := former.Exec(t.Context(), "PAUSE"); err == nil || !strings.Contains(err.Error(), "shutting down") {
-		t.Errorf("the old process's console pauses whom it has left, and says %v", err)
+		t.Errorf("PAUSE on the old process's console returned %v, want a refusal", err)
 	}
 	pgtest.Must(t, former.Close(t.Context()))
 	run := func(conn *pgx.Conn, sql string) <-chan error { // the goroutine ends with the test's context at the latest
@@ -291,7 +291,7 @@ func TestTakeOverPause(t *testing.T) {
 	}
 
 	paused := run(console, "PAUSE")
-	p.awaitLine(`msg="the pause waits for a client to give its server connection back"`)
+	p.awaitLine(`msg="pause is waiting for a client to release its server connection"`)
 	select {
 	case err := <-paused:
 		t.Fatalf("paused while a transaction runs in the old process: %v", err)
@@ -352,7 +352,7 @@ func TestTakeOverFails(t *testing.T) {
 	defer conn.Close(t.Context())
 	checkStillServing := func() {
 		t.Helper()
-		p.awaitLine(`msg="another process was to take over and does not: this one goes on"`)
+		p.awaitLine(`msg="take-over failed; this process continues"`)
 		proxytest.Exec(t, conn, "SELECT 1")
 		proxytest.WaitReady(t, m[2], 200, "leader")
 	}
@@ -376,7 +376,7 @@ func TestTakeOverFails(t *testing.T) {
 
 	write("nodes: nonsense: [")
 	p.signal(syscall.SIGUSR2)
-	p.awaitLine(`msg="the new process has ended"`)
+	p.awaitLine(`msg="new process exited"`)
 	proxytest.Exec(t, conn, "SELECT 1")
 
 	write(right)
@@ -385,7 +385,7 @@ func TestTakeOverFails(t *testing.T) {
 	defer console.Close(context.Background())
 	proxytest.Exec(t, console, "PAUSE")
 	p.signal(syscall.SIGUSR2)
-	p.awaitLine(`msg="no new process is started: this one goes on" why=".*pause`)
+	p.awaitLine(`msg="not starting a new process; this process continues" why=".*pause`)
 	proxytest.Exec(t, console, "RESUME")
 	proxytest.Exec(t, console, "DISABLE template1")
 	pgtest.Must(t, console.Close(t.Context()))

@@ -41,14 +41,14 @@ func TestTortureTakeOver(t *testing.T) {
 	for range times {
 		f.awaitLoad(20)
 		pgtest.Must(t, syscall.Kill(pid, syscall.SIGHUP))
-		f.awaitLine(`configuration read again`)
+		f.awaitLine(`configuration reloaded`)
 		begun := time.Now()
 		next := f.upgrade(pid)
 		served := time.Since(begun)
 		for range 2 { // the old and the new process each log one of these lines
-			m := f.awaitLine(`msg=stopped|msg="the process before this one serves nobody any more" taken=(\d+)`)
+			m := f.awaitLine(`msg=stopped|msg="take-over finished; the old process has no clients left" taken=(\d+)`)
 			if n, err := strconv.Atoi(m[1]); err == nil && n < busy+idle {
-				t.Errorf("%d clients went over, not %d", n, busy+idle)
+				t.Errorf("%d clients were handed over, want %d", n, busy+idle)
 			}
 		}
 		t.Logf("served by the new process after %v, all clients there after %v; it has %s", served, time.Since(begun), resourceUsage(t, next))

@@ -12,8 +12,8 @@ import (
 // A full run takes several minutes. To run fewer rounds or repeat a failure, pass for example
 // -rounds 10 -seed 42.
 var (
-	rounds = flag.Int("rounds", 0, "how many faults or switchovers; 0: 30 and 20")
-	seed   = flag.Uint64("seed", 0, "of the faults; 0: at random")
+	rounds = flag.Int("rounds", 0, "number of rounds; 0 means 30 faults or 20 switchovers")
+	seed   = flag.Uint64("seed", 0, "seed of the random faults; 0 means random")
 )
 
 func TestTortureChaos(t *testing.T) {

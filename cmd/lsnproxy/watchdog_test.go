@@ -44,6 +44,6 @@ func TestActivation(t *testing.T) {
 	pgtest.Must(t, early.SetReadDeadline(time.Now().Add(time.Minute)))
 	answer := make([]byte, 1)
 	if _, err := early.Read(answer); err != nil || answer[0] != 'N' {
-		t.Errorf("who came before the proxy is answered %q, %v", answer, err)
+		t.Errorf("the client that connected before the start got %q, %v", answer, err)
 	}
 }

@@ -26,7 +26,7 @@ func must(t testing.TB, err error) {
 // newLinkPair returns both ends of a connection.
 func newLinkPair(t testing.TB) (server, client *Link) {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "folder", "socket")
+	path := filepath.Join(t.TempDir(), "dir", "socket")
 	l, err := Listen(path)
 	must(t, err)
 	defer l.Close()
@@ -75,7 +75,7 @@ func TestLink(t *testing.T) {
 		t.Errorf("%c, %v", m.Kind, err)
 	}
 	if _, err := server.Receive(); !errors.Is(err, io.EOF) {
-		t.Errorf("behind the end: %v", err)
+		t.Errorf("after the last message: got %v, want EOF", err)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestCloseRead(t *testing.T) {
 	must(t, client.Send(Message{Kind: 'a'}))
 	server.CloseRead()
 	if err := client.Send(Message{Kind: 'b'}); err == nil {
-		t.Error("it can go on")
+		t.Error("Send succeeded after CloseRead")
 	}
 	if m, err := server.Receive(); err != nil || m.Kind != 'a' {
 		t.Errorf("%c, %v", m.Kind, err)
@@ -107,9 +107,9 @@ func TestReadTimeout(t *testing.T) {
 // TestSocket checks that Listen replaces an existing socket, and that Dial treats a socket without
 // a listener as missing.
 func TestSocket(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "folder", "socket")
+	path := filepath.Join(t.TempDir(), "dir", "socket")
 	if _, err := Dial(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("without a folder: %v", err)
+		t.Errorf("without a directory: %v", err)
 	}
 	first, err := Listen(path)
 	must(t, err)
@@ -117,13 +117,13 @@ func TestSocket(t *testing.T) {
 	must(t, err)
 	must(t, first.Close())
 	if link, err := Dial(path); err != nil {
-		t.Errorf("the second one's socket went with the first: %v", err)
+		t.Errorf("closing the first listener removed the second one's socket: %v", err)
 	} else {
 		_ = link.Close()
 	}
 	_ = second.socket.Close() // leaves the file behind, as SIGKILL would
 	if _, err := Dial(path); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("of one that was killed: %v", err)
+		t.Errorf("socket of a killed process: %v", err)
 	}
 	third, err := Listen(path)
 	must(t, err)
@@ -149,7 +149,7 @@ func TestCloseKeepingFile(t *testing.T) {
 			t.Errorf("leaves %v: %v", leaves, err)
 		}
 		if _, err := Dial(path); !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("somebody is there: %v", err)
+			t.Errorf("Dial after close: %v", err)
 		}
 	}
 }
@@ -161,13 +161,13 @@ func TestDirPermissions(t *testing.T) {
 		t.Helper()
 		if l, err := Listen(filepath.Join(dir, "socket")); err == nil {
 			_ = l.Close()
-			t.Errorf("%s: somebody listens", what)
+			t.Errorf("%s: Listen succeeded", what)
 		}
 		if _, err := Dial(filepath.Join(dir, "socket")); err == nil || errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s: somebody asks: %v", what, err)
+			t.Errorf("%s: Dial did not refuse the directory: %v", what, err)
 		}
 	}
-	dir := filepath.Join(t.TempDir(), "folder")
+	dir := filepath.Join(t.TempDir(), "dir")
 	must(t, os.Mkdir(dir, 0o700))
 	l, err := Listen(filepath.Join(dir, "socket"))
 	must(t, err)
@@ -196,7 +196,7 @@ func TestOtherUser(t *testing.T) {
 		must(t, err)
 		_, err = conn.Read(make([]byte, 1))
 		if !errors.Is(err, io.EOF) && !errors.Is(err, unix.ECONNRESET) {
-			t.Errorf("asked, and heard %v", err)
+			t.Errorf("read returned %v, want a closed connection", err)
 		}
 		return
 	}
@@ -229,7 +229,7 @@ func TestOtherUser(t *testing.T) {
 	}()
 	if link, err := l.Accept(); err == nil {
 		_ = link.Close()
-		t.Error("it was let in")
+		t.Error("a process of another user was accepted")
 	} else if !strings.Contains(err.Error(), "12345") {
 		t.Error(err)
 	}

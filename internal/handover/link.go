@@ -44,7 +44,7 @@ type Link struct {
 // process exits.
 func (l *Link) Send(m Message) error {
 	if len(m.Body) > maxBody || len(m.Files) > maxFiles {
-		return fmt.Errorf("a message of %d bytes and %d files is too long", len(m.Body), len(m.Files))
+		return fmt.Errorf("message with %d bytes and %d file descriptors is too large", len(m.Body), len(m.Files))
 	}
 	head := [headerLen]byte{m.Kind, byte(len(m.Files))}
 	binary.BigEndian.PutUint32(head[2:], uint32(len(m.Body)))
@@ -86,7 +86,7 @@ func (l *Link) Receive() (m Message, err error) {
 	case n == 0:
 		return m, io.EOF
 	case flags&unix.MSG_CTRUNC != 0:
-		return m, fmt.Errorf("the files of a message did not come: too many are open")
+		return m, fmt.Errorf("could not receive file descriptors: too many open files")
 	}
 	if _, err := io.ReadFull(l.conn, head[n:]); err != nil {
 		return m, err
@@ -94,7 +94,7 @@ func (l *Link) Receive() (m Message, err error) {
 	size := binary.BigEndian.Uint32(head[2:])
 	m.Kind = head[0]
 	if int(head[1]) != len(m.Files) || size > maxBody {
-		return m, fmt.Errorf("a message with %d files of %d, and %d bytes", len(m.Files), head[1], size)
+		return m, fmt.Errorf("invalid message: received %d of %d file descriptors, body length %d", len(m.Files), head[1], size)
 	}
 	m.Body = make([]byte, size)
 	_, err = io.ReadFull(l.conn, m.Body)

@@ -64,11 +64,11 @@ func checkDir(dir string) error {
 	owner := info.Sys().(*syscall.Stat_t).Uid
 	switch {
 	case !info.IsDir():
-		return fmt.Errorf("%s is no folder", dir)
+		return fmt.Errorf("%s is not a directory", dir)
 	case !isOwnUser(owner):
-		return fmt.Errorf("%s belongs to another user, number %d", dir, owner)
+		return fmt.Errorf("%s is owned by another user (UID %d)", dir, owner)
 	case info.Mode().Perm()&0o022 != 0:
-		return fmt.Errorf("others may write in %s", dir)
+		return fmt.Errorf("directory %s is writable by other users", dir)
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func Dial(path string) (*Link, error) {
 func newLink(conn *net.UnixConn) (*Link, error) {
 	peer, err := peerCredentials(conn)
 	if err == nil && !isOwnUser(peer.Uid) {
-		err = fmt.Errorf("the process at the other end, %d, belongs to another user, number %d", peer.Pid, peer.Uid)
+		err = fmt.Errorf("peer process %d belongs to another user (UID %d)", peer.Pid, peer.Uid)
 	}
 	if err != nil {
 		_ = conn.Close()

@@ -33,7 +33,7 @@ func (p *Proxy) queryActivity() []admin.Activity {
 			login.Verify = p.watcher.Verifier(nodes[i].ID)
 			rows, err := backend.Ask(ctx, address, login, activityQuery)
 			if err != nil {
-				results[i] = []admin.Activity{{Node: address, State: "does not tell: " + err.Error()}}
+				results[i] = []admin.Activity{{Node: address, State: "query failed: " + err.Error()}}
 				return
 			}
 			for _, r := range rows {

@@ -25,7 +25,7 @@ func (p *Proxy) watchAuthFiles() {
 			if u, err := previous.Auth.ReadUserlist(); p.isSettled(u.UserlistFiles) {
 				if err != nil {
 					badUserlist = u.UserlistFiles
-					p.log.Error("auth.file has changed and cannot be used; the previous users stay in effect", "error", err)
+					p.log.Error("could not reload auth.file; the previous users stay in effect", "error", err)
 				} else {
 					p.replaceAuthFiles(previous, config.AuthFiles{Userlist: u, HBARules: previous.authFiles.HBARules}, "auth.file")
 				}
@@ -37,7 +37,7 @@ func (p *Proxy) watchAuthFiles() {
 			if rules, problem := previous.ReadHBA(); p.isSettled(rules.HBAFiles) {
 				if problem != nil {
 					badHBA = rules.HBAFiles
-					p.log.Error(problem.Key+" has changed and cannot be used; the previous rules stay in effect", "error", problem.Message)
+					p.log.Error("could not reload "+problem.Key+"; the previous rules stay in effect", "error", problem.Message)
 				} else {
 					p.replaceAuthFiles(previous, config.AuthFiles{Userlist: previous.authFiles.Userlist, HBARules: rules}, "auth.hba_file")
 				}
@@ -82,5 +82,5 @@ func (p *Proxy) replaceAuthFiles(previous *activeConfig, files config.AuthFiles,
 		p.applyMonitorLogin()
 	}
 	p.server.Configure(p.sessionOptions())
-	p.log.Info("a changed file was read again", "key", key)
+	p.log.Info("reloaded a changed file", "key", key)
 }

@@ -38,15 +38,15 @@ func CheckLogin(w io.Writer, c *config.Config, user string) error {
 		return err
 	}
 	if e.localTrust {
-		fmt.Fprintf(w, "%s needs no proof from this host, as the servers ask the proxy for none\n", user)
-		user += ", from elsewhere,"
+		fmt.Fprintf(w, "%s needs no authentication from this host, because the servers require none from the proxy\n", user)
+		user += ", from other hosts,"
 	}
 	if e.missing != "" {
 		return fmt.Errorf("%s cannot log in yet. Missing: %s", user, e.missing)
 	}
 	fmt.Fprintf(w, "%s logs in %s\n", user, e.method)
 	if e.verifiedBy != "" {
-		fmt.Fprintf(w, "held against %s\n", e.verifiedBy)
+		fmt.Fprintf(w, "verified against %s\n", e.verifiedBy)
 	}
 	return nil
 }
@@ -70,7 +70,7 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 		return loginReport{}, fmt.Errorf("--user checks a login to %s, which has the forced user %s: check that user, or set monitor.database", c.Monitor.Database, d.User)
 	}
 	if method == auth.Reject {
-		return loginReport{missing: "another method than reject in " + decidedBy}, nil
+		return loginReport{missing: "a method other than reject in " + decidedBy}, nil
 	}
 	node, role, err := c.lookUpRole(user)
 	if err != nil {
@@ -85,7 +85,7 @@ func (c loginChecker) predictLogin(user string) (loginReport, error) {
 	}
 	switch method {
 	case auth.Trust:
-		return loginReport{method: "without a proof (" + decidedBy + ")", missing: c.missingServerCredential(node, user)}, nil
+		return loginReport{method: "without authentication (" + decidedBy + ")", missing: c.missingServerCredential(node, user)}, nil
 	case auth.Cert:
 		e := loginReport{method: "with a certificate (" + decidedBy + ")", verifiedBy: "tls.client_ca_file"}
 		if c.TLS.ClientCAFile == "" {
@@ -167,9 +167,9 @@ func (c loginChecker) checkServerLogin(e *loginReport, node, user string, role s
 	switch {
 	case e.missing != "":
 	case requested == "" && backend.Refused(refusal):
-		e.missing = "a way into " + node + ", which says: " + backend.ErrorOf(refusal).Message
+		e.missing = "access to " + node + ", which refused the login: " + backend.ErrorOf(refusal).Message
 	case requested == auth.Password && e.credential != auth.Password:
-		e.missing = "auth.method: password, as " + node + " wants the password itself"
+		e.missing = "auth.method: password, because " + node + " requires the cleartext password"
 	case requested == auth.SCRAM && role.Method == auth.MD5:
 		e.missing = scramRehashSQL(name)
 	case (requested == auth.SCRAM || requested == auth.MD5) && role.Readable && role.Method == "":
@@ -192,7 +192,7 @@ func (c loginChecker) lookUpRole(user string) (node string, role session.Role, e
 		}
 		errs = errors.Join(errs, fmt.Errorf("%s: %w", node, err))
 	}
-	return "", role, fmt.Errorf("no server tells how %s can log in:\n%w", user, errs)
+	return "", role, fmt.Errorf("could not look up the role %s on any server:\n%w", user, errs)
 }
 
 // predictPasswordLogin handles md5 and SCRAM logins, in which the proxy verifies the password
@@ -202,10 +202,10 @@ func (c loginChecker) predictPasswordLogin(node, user string, role session.Role,
 	if err != nil {
 		return loginReport{}, err
 	}
-	e := loginReport{verifiedBy: "what " + node + " keeps of it"}
+	e := loginReport{verifiedBy: "the password hash on " + node}
 	stored := role.Method
 	if configured.Method() != "" {
-		stored, e.verifiedBy = configured.Method(), "what "+where+" has of it"
+		stored, e.verifiedBy = configured.Method(), "the entry in "+where
 	} else if !role.Readable {
 		return c.predictWithoutVerifier(method), nil
 	}
@@ -217,7 +217,7 @@ func (c loginChecker) predictPasswordLogin(node, user string, role session.Role,
 	case stored == auth.MD5 && method == auth.SCRAM:
 		e.missing = scramRehashSQL(name)
 		if where != "" {
-			e.missing += "\nand what the server then keeps of it, in " + where
+			e.missing += "\nand the resulting SCRAM verifier in " + where
 		}
 	case stored == auth.MD5 || stored == auth.Password && method == auth.MD5:
 		e.method = "with its password, by md5"
@@ -267,16 +267,16 @@ func (c loginChecker) predictWithoutVerifier(method auth.Method) loginReport {
 	}
 	e := c.predictCleartextLogin()
 	if e.missing != "" {
-		e.missing = grant + "\nor, where that cannot be: " + e.missing
+		e.missing = grant + "\nor, if that is not possible: " + e.missing
 	}
 	return e
 }
 
 // predictCleartextLogin handles a login with a cleartext password, which only a server can verify.
 func (c loginChecker) predictCleartextLogin() loginReport {
-	e := loginReport{method: "with a password in clear, over TLS or from this host", verifiedBy: "what a server says that asks for it", credential: auth.Password}
+	e := loginReport{method: "with a cleartext password, over TLS or from this host", verifiedBy: "a server that requires a password", credential: auth.Password}
 	if len(c.TLS.KeyPairs()) == 0 && !config.IsLoopback(c.Listen) {
-		e.missing = "tls.cert_file and tls.key_file, so that clients know to whom they tell it"
+		e.missing = "tls.cert_file and tls.key_file, so that clients can verify the proxy before they send a password"
 	}
 	return e
 }
@@ -292,7 +292,7 @@ func (c loginChecker) missingServerCredential(node, user string) string {
 	case err == nil:
 		return ""
 	case c.Servers.CertFile == "":
-		return "what opens the servers for the proxy: a password of " + user + " in users, or servers.cert_file and servers.key_file"
+		return "credentials for the proxy's server connections: the password of " + user + " in users, or servers.cert_file and servers.key_file"
 	}
 	var own string
 	if pair, err := (config.KeyPair{CertFile: c.Servers.CertFile, KeyFile: c.Servers.KeyFile}).Load(); err == nil {

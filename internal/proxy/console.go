@@ -40,7 +40,7 @@ func (p *Proxy) newConsole() *session.Console {
 			case slices.Contains(current.Users, user):
 				source = &full
 			case !current.IsWatcher(user):
-				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" may not use the console any more`}
+				return nil, &wire.Error{Code: sqlstate.InsufficientPrivilege, Message: `user "` + user + `" is no longer allowed to use the console`}
 			}
 			results, err := source.Console(ctx, statements)
 			tables := make([]session.Table, len(results))

@@ -236,7 +236,7 @@ func TestPgBouncerCommands(t *testing.T) {
 	}
 	for end := time.Now().Add(time.Minute); queryConsole(t, console, "SHOW STATE").rows[0]["value"] != "yes"; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("the pause of somebody who has left goes on")
+			t.Fatal("the pause continues after its console session disconnected")
 		}
 	}
 	run(client, "commit", "")

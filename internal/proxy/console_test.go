@@ -79,11 +79,11 @@ func TestConsole(t *testing.T) {
 			}
 		}
 		if strings.Contains(out, "hidden") {
-			t.Errorf("%s tells a password:\n%s", command, out)
+			t.Errorf("%s reveals a password:\n%s", command, out)
 		}
 	}
 	for _, refused := range []struct{ user, command, want string }{
-		{"postgres", "RELOAD", `ERROR:  this proxy was not started from a configuration that can be read again`},
+		{"postgres", "RELOAD", `ERROR:  this proxy has no configuration source to reload`},
 		{"postgres", "SET pool.size", `ERROR:  want SET KEY = VALUE`},
 		{"postgres", "SHOW LISTS", `ERROR:  there is nothing called "LISTS" to show`},
 		{"postgres", "SWITCHOVER TO '127.0.0.1:1'", "ERROR:  127.0.0.1:1 is not one of the nodes"},
@@ -106,11 +106,11 @@ func TestConsole(t *testing.T) {
 	for _, n := range cluster.Nodes() {
 		pgtest.Must(t, n.Stop(pgcluster.Immediate))
 	}
-	if out := psql("postgres", true, "SHOW ACTIVITY"); strings.Count(out, "|does not tell: ") != 2 {
-		t.Errorf("what servers that are down do:\n%s", out)
+	if out := psql("postgres", true, "SHOW ACTIVITY"); strings.Count(out, "|query failed: ") != 2 {
+		t.Errorf("SHOW ACTIVITY with all servers down:\n%s", out)
 	}
 	if _, body := proxytest.Get(t, p.http.Addr().String(), "/show/activity"); body != "[]\n" {
-		t.Errorf("by HTTP, which asks nobody who he is, what clients have said is told:\n%s", body)
+		t.Errorf("unauthenticated HTTP reveals client queries:\n%s", body)
 	}
 	if out := psql("postgres", true, "SHOW FAILOVERS"); !strings.Contains(out, "|switchover|2|") {
 		t.Errorf("without a database:\n%s", out)
@@ -145,7 +145,7 @@ func TestConsoleProtocol(t *testing.T) {
 		}
 	}
 	if _, err := conn.Exec(t.Context(), "SHOW "+strings.Repeat("x", 1<<20), pgx.QueryExecModeSimpleProtocol); err == nil || !strings.Contains(err.Error(), "54000") {
-		t.Errorf("a long one: %v", err)
+		t.Errorf("an oversized query: %v", err)
 	}
 	for seed := range uint64(200) {
 		sendRandomMessages(t, p.clientListener.Addr().String(), rand.New(rand.NewPCG(seed, 0)))
@@ -182,6 +182,6 @@ func sendRandomMessages(t *testing.T, address string, rng *rand.Rand) {
 	_, _ = conn.Write(append(text, 'X', 0, 0, 0, 4))
 	_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
 	if _, err := io.Copy(io.Discard, conn); errors.Is(err, os.ErrDeadlineExceeded) {
-		t.Error("the console neither answers nor leaves")
+		t.Error("the console neither responds nor disconnects")
 	}
 }

@@ -30,7 +30,7 @@ const pauseWarningDelay = 5 * time.Second
 func (g controller) logPauseBlockers(database string) {
 	for _, c := range g.p.server.List() {
 		if c.Holds && c.State != "replication" && (database == "" || c.Database == database) {
-			g.p.log.Warn("the pause waits for a client to give its server connection back", "client", c.Address, "id", c.ID,
+			g.p.log.Warn("pause is waiting for a client to release its server connection", "client", c.Address, "id", c.ID,
 				"database", c.Database, "user", c.User, "state", c.State, "keeps", c.Pinned)
 		}
 	}
@@ -59,7 +59,7 @@ func (g controller) Reconnect(database string) {
 }
 
 func (g controller) Kill(database string) {
-	g.p.log.Warn("ending all clients", "database", database)
+	g.p.log.Warn("disconnecting all clients", "database", database)
 	g.p.predecessor.sendCommand(commandKill + database)
 	g.p.server.Kill(database)
 }
@@ -90,9 +90,9 @@ func (g controller) Shutdown(wait admin.Awaited) error {
 		g.p.server.Refuse() // refuse clients before /readyz reports the shutdown
 	}
 	if !g.p.stage.CompareAndSwap(stageServing, stageStopping) {
-		return errors.New("the proxy is shutting down already")
+		return errors.New("the proxy is already shutting down")
 	}
-	g.p.log.Info("no new clients are let in", "command", "SHUTDOWN "+wait)
+	g.p.log.Info("refusing new clients", "command", "SHUTDOWN "+wait)
 	g.p.background.Go(func() { // ends when Close begins, at the latest
 		if g.waitForDrain(wait) == nil {
 			_ = syscall.Kill(syscall.Getpid(), syscall.SIGTERM)

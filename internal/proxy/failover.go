@@ -72,7 +72,7 @@ func (p *Proxy) failoverState() *admin.FailoverState {
 // returns an *admin.Elsewhere if this proxy is not the coordinator.
 func (p *Proxy) switchover(ctx context.Context, to string) error {
 	if p.stage.Load() == stageStarting || p.failover == nil {
-		return errors.New("this proxy does not promote: failover.mode is observe")
+		return errors.New("switchover is not available: failover.mode is observe")
 	}
 	err := p.failover.Switchover(ctx, to)
 	if errors.Is(err, election.ErrNotCoordinator) {

@@ -15,7 +15,7 @@ import (
 // replaced. A d of 0 ends the window.
 func (p *Proxy) setMaintenance(ctx context.Context, d time.Duration) error {
 	if p.stage.Load() == stageStarting || p.failover == nil || p.failoverMode != failover.Promote {
-		return errors.New("nothing is to be announced: failover.mode is observe, so that no server is promoted here")
+		return errors.New("maintenance mode is not available: failover.mode is observe, so this proxy never promotes a server")
 	}
 	var m election.Maintenance
 	if d > 0 {
@@ -41,7 +41,7 @@ func (p *Proxy) setMaintenanceOrForward(ctx context.Context, d time.Duration) er
 // becomeOnlyVoter makes this proxy the only voter.
 func (p *Proxy) becomeOnlyVoter(ctx context.Context) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
-		return errors.New("this proxy is alone: it has no cluster section")
+		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
 	}
 	return p.election.VoteAlone(ctx)
 }

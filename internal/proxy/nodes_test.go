@@ -46,7 +46,7 @@ func TestNodesBySRV(t *testing.T) {
 	states("usable", "usable")
 	dns.Serve(record)
 	asked := dns.Asked(record)
-	pgtest.Eventually(t, "it was looked up in vain", func() bool { return dns.Asked(record) > asked+2 })
+	pgtest.Eventually(t, "failed lookups are retried", func() bool { return dns.Asked(record) > asked+2 })
 	states("usable", "usable")
 	dns.Serve(record, leader)
 	states("usable", "removed")

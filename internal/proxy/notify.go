@@ -16,6 +16,6 @@ func notifySystemd(log *slog.Logger, states ...string) {
 		text += "\n" + daemon.SdNotifyMonotonicUsec()
 	}
 	if _, err := daemon.SdNotify(false, text); err != nil {
-		log.Warn("the service manager cannot be told how the proxy is doing", "states", states, "error", err)
+		log.Warn("could not notify the service manager", "states", states, "error", err)
 	}
 }

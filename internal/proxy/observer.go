@@ -16,22 +16,22 @@ func observedFailoverState(v *topology.View) *admin.FailoverState {
 	f := &admin.FailoverState{Coordinates: true, Phase: string(failover.Steady)}
 	next := mostAdvancedFollower(v)
 	if v.Leader == topology.NoLeader {
-		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "no server leads, and failover.mode is observe: others have to promote"
+		f.Phase, f.Blocked, f.Why = string(failover.Unled), true, "there is no leader, and this proxy does not promote because failover.mode is observe"
 		f.Remedy = "start the leader"
 		if next != "" {
-			f.Remedy += ", or have whoever promotes (Patroni, a person: SELECT pg_promote()) promote " + next + ", which has received most"
+			f.Remedy += ", or promote " + next + ", which has received the most WAL (with Patroni or SELECT pg_promote())"
 		}
 		return f
 	}
 	leader := v.Nodes[v.Leader].Address
-	f.Forecast = &admin.Forecast{Leader: next, Why: "others promote: failover.mode is observe"}
+	f.Forecast = &admin.Forecast{Leader: next, Why: "failover.mode is observe, so an operator or an external tool must promote it"}
 	if next == "" {
-		f.Forecast = &admin.Forecast{Blocked: true, Why: "no follower has the leader's log", Remedy: "start one, or have it follow " + leader}
+		f.Forecast = &admin.Forecast{Blocked: true, Why: "no follower has the leader's WAL", Remedy: "start a follower, or make a server follow " + leader}
 	}
 	for i := range v.Nodes {
 		switch n := &v.Nodes[i]; n.State {
 		case topology.Down:
-			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "start it"})
+			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "start the server"})
 		case topology.Ambiguous:
 			f.Concerns = append(f.Concerns, admin.Concern{Node: n.Address, Why: n.Detail, Remedy: "list each server in nodes under its own address"})
 		case topology.Diverged, topology.Superseded:

@@ -120,7 +120,7 @@ func startWithPredecessor(old *predecessor, c config.Config, options Options) (*
 	p.active.Store(&activeConfig{Config: c, serverTLS: c.Servers.TLSOptions(), certs: keeper, authFiles: files})
 	p.clientListener, err = p.listenForClients("clients "+c.Listen, func() (net.Listener, error) { return openTCP(c.Listen) })
 	if err != nil {
-		return nil, fmt.Errorf("open the client port: %w", err)
+		return nil, fmt.Errorf("could not open the client port: %w", err)
 	}
 	loops := c.Engine.Loops
 	if loops == 0 {
@@ -198,7 +198,7 @@ func (p *Proxy) listenHTTP(c config.Config) (net.Listener, error) {
 	}
 	ln, err := p.listenTCP("http", c.HTTP)
 	if err != nil {
-		return nil, fmt.Errorf("open the HTTP port: %w", err)
+		return nil, fmt.Errorf("could not open the HTTP port: %w", err)
 	}
 	return ln, nil
 }
@@ -232,7 +232,7 @@ func (p *Proxy) serveUnixSocket(c config.Config) {
 		err = p.server.Serve(ln)
 	}
 	if err != nil {
-		p.log.Error("there is no Unix socket: clients come by TCP only", "error", err)
+		p.log.Error("could not open the Unix socket; accepting TCP connections only", "error", err)
 	}
 }
 

@@ -58,11 +58,11 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 		return s.ReadFile()
 	})
 	if err != nil {
-		p.log.Error("the configuration stays as it is", "error", err)
+		p.log.Error("configuration was not reloaded", "error", err)
 		return nil, err
 	}
 	if len(changes) == 0 {
-		p.log.Info("configuration read again: nothing has changed")
+		p.log.Info("configuration reloaded; nothing has changed")
 	}
 	for _, when := range []string{admin.AtOnce, admin.NewConnections, admin.Restart} {
 		if keys := config.ChangedKeys(changes, when); len(keys) > 0 {
@@ -70,7 +70,7 @@ func (p *Proxy) Reload() ([]admin.Change, error) {
 			if when == admin.Restart {
 				level = slog.LevelWarn
 			}
-			p.log.Log(p.ctx, level, "configuration read again", "changed", strings.Join(keys, " "), "counts", when)
+			p.log.Log(p.ctx, level, "configuration reloaded", "changed", strings.Join(keys, " "), "counts", when)
 		}
 	}
 	return changes, nil
@@ -88,9 +88,9 @@ func (p *Proxy) setKey(key, value string) error {
 	}
 	switch when, known := config.WhenApplied[key]; {
 	case known && when == admin.Restart:
-		return &admin.Refusal{SQLSTATE: sqlstate.CantChangeParameter, Message: fmt.Sprintf("%s can only be changed by a restart", key)}
+		return &admin.Refusal{SQLSTATE: sqlstate.CantChangeParameter, Message: fmt.Sprintf("%s cannot be changed without restarting the proxy", key)}
 	case !known:
-		return &admin.Refusal{SQLSTATE: sqlstate.UndefinedObject, Message: fmt.Sprintf("there is no key %q%s", key, config.SuggestKey(key)), Hint: "SHOW CONFIG lists the keys."}
+		return &admin.Refusal{SQLSTATE: sqlstate.UndefinedObject, Message: fmt.Sprintf("unrecognized configuration key %q%s", key, config.SuggestKey(key)), Hint: "SHOW CONFIG lists the keys."}
 	}
 	_, err := p.reconfigure(func(s config.Source) (config.Source, error) {
 		s.Overrides = append(slices.Clone(s.Overrides), key+"="+value)
@@ -101,7 +101,7 @@ func (p *Proxy) setKey(key, value string) error {
 		return &admin.Refusal{SQLSTATE: sqlstate.InvalidParameterValue, Message: problems.List[0].Error()}
 	}
 	if err == nil {
-		p.log.Info("configuration changed until it is read again", "key", key)
+		p.log.Info("configuration key changed until the next reload", "key", key)
 	}
 	return err
 }
@@ -115,7 +115,7 @@ func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) (
 	case p.reload.closed:
 		return nil, errors.New("the proxy is shutting down")
 	case p.reload.source == nil:
-		return nil, errors.New("this proxy was not started from a configuration that can be read again")
+		return nil, errors.New("this proxy has no configuration source to reload")
 	}
 	s, err := change(*p.reload.source)
 	if err != nil {
@@ -127,9 +127,9 @@ func (p *Proxy) reconfigure(change func(config.Source) (config.Source, error)) (
 	}
 	previous := p.currentConfig()
 	changes := c.KeepRestartKeys(&previous.Config)
-	var found config.Problems
+	found := config.Problems{Origin: "configuration"}
 	if c.Validate(&found); len(found.List) > 0 {
-		return nil, fmt.Errorf("together with what can only change by a restart, this is wrong: %w", &found)
+		return nil, fmt.Errorf("the new configuration conflicts with settings that change only on restart: %w", &found)
 	}
 	if err := p.applyConfig(&c); err != nil {
 		return nil, err

@@ -79,7 +79,7 @@ func TestReload(t *testing.T) {
 	inForce("engine.loops", "0")
 	inForce("reads.silence", "3s") // the startup override still applies
 	if p.reload.logLevel.Level() != slog.LevelDebug {
-		t.Error("the log does not heed its new level")
+		t.Error("the new log level was not applied")
 	}
 	write("pool: {size: 0}\nreads: {wait: 1s}\n")
 	want("a wrong file", 409, "pool.size: must be at least 1, not 0")

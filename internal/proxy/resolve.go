@@ -66,7 +66,7 @@ func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (al
 		}
 	}
 	if len(all) > topology.MaxNodes {
-		return nil, fmt.Errorf("nodes: they stand for %d servers; the most is %d", len(all), topology.MaxNodes)
+		return nil, fmt.Errorf("nodes: the names resolve to %d servers, but the maximum is %d", len(all), topology.MaxNodes)
 	}
 	n.changed = nil
 	for node, m := range known {
@@ -76,7 +76,7 @@ func (n *nodeResolver) resolveServers(ctx context.Context, c *config.Config) (al
 			n.changed = append(n.changed, node)
 		}
 		if m.err != nil && n.cache[node].err == nil && ctx.Err() == nil {
-			n.log.Warn("node stays as it is", "node", node, "why", m.err)
+			n.log.Warn("could not update node from DNS; keeping the previous servers", "node", node, "why", m.err)
 		}
 	}
 	n.cache = known
@@ -111,8 +111,8 @@ func resolveNode(ctx context.Context, c *config.Config, node string, previous []
 	case err != nil:
 		return resolution{servers: previous, err: err}
 	case c.Failover.Mode == failover.Promote:
-		return resolution{servers: []string{node}, addresses: addresses, err: fmt.Errorf("it has %d addresses, and with failover.mode promote each server needs a name of its own: "+
-			"name them one by one, or a service's record (SRV) that does", len(addresses))}
+		return resolution{servers: []string{node}, addresses: addresses, err: fmt.Errorf("the name has %d addresses, but with failover.mode promote each server needs a name of its own: "+
+			"list the servers individually or use an SRV record", len(addresses))}
 	// Keep the name as a node until the next refresh, so that the watcher samples the new nodes
 	// before sessions need them.
 	case wasSingle && previous != nil:
@@ -161,7 +161,7 @@ func lookUpSRV(ctx context.Context, record string) ([]string, error) {
 		}
 	}
 	if len(all) == 0 {
-		return nil, errors.New("the record names no server")
+		return nil, errors.New("the SRV record has no targets")
 	}
 	slices.Sort(all) // DNS returns targets in any order
 	return all, nil
@@ -190,7 +190,7 @@ func (p *Proxy) restartDNSRefresh() {
 			}
 			err := p.refreshNodes(ctx, active)
 			if err != nil && ctx.Err() == nil && !logged {
-				p.log.Warn("the servers stay as they are", "error", err)
+				p.log.Warn("DNS refresh failed; keeping the previous servers", "error", err)
 			}
 			logged = err != nil
 		}

@@ -138,12 +138,12 @@ func TestNodesByName(t *testing.T) {
 
 	s.dns.Silence(true)
 	asked := s.dns.Asked(serviceName)
-	pgtest.Eventually(t, "it was looked up in vain", func() bool { return s.dns.Asked(serviceName) > asked+2 })
+	pgtest.Eventually(t, "failed lookups are retried", func() bool { return s.dns.Asked(serviceName) > asked+2 })
 	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.4 usable")
 	s.dns.Silence(false)
 	s.dns.Host(serviceName)
 	asked = s.dns.Asked(serviceName)
-	pgtest.Eventually(t, "it was not found", func() bool { return s.dns.Asked(serviceName) > asked+2 })
+	pgtest.Eventually(t, "the missing name is looked up again", func() bool { return s.dns.Asked(serviceName) > asked+2 })
 	s.awaitNodes(p, "127.0.0.2 usable, 127.0.0.4 usable")
 
 	s.dns.Host(serviceName, "127.0.0.2")
@@ -179,7 +179,7 @@ func TestResolveNames(t *testing.T) {
 			s.dns.Host(serviceName, strings.Fields(addresses)...)
 			all, err := found.resolveServers(t.Context(), &cfg)
 			if got := strings.Join(all, " "); got != c.want[i] || err != nil {
-				t.Errorf("%s, look %d: %s, %v", c.why, i, got, err)
+				t.Errorf("%s, lookup %d: %s, %v", c.why, i, got, err)
 			}
 		}
 		if told := strings.Count(log.String(), "needs a name of its own"); (told == 1) != (c.mode == "promote") {
@@ -233,7 +233,7 @@ func TestChangingAddresses(t *testing.T) {
 	}
 	for _, r := range p.metricsSnapshot().Sessions.Reads {
 		if r.Node == last && r.Count > 2 {
-			t.Errorf("%d reads are told of %s, those of former nodes among them", r.Count, r.Node)
+			t.Errorf("%d reads are reported for %s, including those of former nodes", r.Count, r.Node)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type RunOptions struct {
 // process calls it only once.
 func Run(s config.Source, o RunOptions) error {
 	if s.File == "" && len(s.Nodes)+len(s.AllOverrides()) == 0 {
-		return errors.New("name the servers: with --node HOST:PORT for each, or in a file with --config FILE")
+		return errors.New("no servers are configured: pass --node HOST:PORT for each server, or --config FILE")
 	}
 	config.ClearLibpqEnv()
 	signals, hangups := make(chan os.Signal, 2), make(chan os.Signal, 1)
@@ -63,7 +63,7 @@ func Run(s config.Source, o RunOptions) error {
 		notifySystemd(log, daemon.SdNotifyStopping)
 		log.Info("stopping", "signal", got.String(), "grace", c.ShutdownGrace)
 	} else {
-		log.Info("stopping: another process serves all clients")
+		log.Info("stopping: the new process has taken over")
 	}
 	p.Close(c.ShutdownGrace)
 	log.Info("stopped")

@@ -85,7 +85,7 @@ func toAdminCluster(s *election.State, now time.Time) *admin.Cluster {
 // changeVoter adds a member to the voters or removes it.
 func (p *Proxy) changeVoter(ctx context.Context, id string, add bool) error {
 	if p.stage.Load() == stageStarting || p.election == nil {
-		return errors.New("this proxy is alone: it has no cluster section")
+		return errors.New("this proxy is not part of a cluster: its configuration has no cluster section")
 	}
 	change := p.election.RemoveVoter
 	if add {

@@ -74,7 +74,7 @@ func CheckStream(w io.Writer, c *config.Config) {
 		if i := slices.IndexFunc(errs, backend.Refused); i >= 0 {
 			fmt.Fprintf(w, "WAL stream: not checked: %s: %v\n", addresses[i], errs[i])
 		} else if slices.Contains(errs, nil) {
-			fmt.Fprintln(w, "WAL stream: not checked: no leader answers")
+			fmt.Fprintln(w, "WAL stream: not checked: no leader is reachable")
 		}
 		return
 	}
@@ -88,5 +88,5 @@ func CheckStream(w io.Writer, c *config.Config) {
 			}
 		}
 	}
-	fmt.Fprintf(w, "level auto: reads ask the leader for its position unless only one proxy runs (running now: %d)\n", probes[leader].Proxies)
+	fmt.Fprintf(w, "level auto: reads query the leader's LSN unless only one proxy is running (running now: %d)\n", probes[leader].Proxies)
 }

@@ -49,10 +49,10 @@ func (t *takeOver) connect(c config.Config, log *slog.Logger) (*predecessor, err
 	}
 	b, err := dialPredecessor(path, identityOf(&c))
 	if err != nil {
-		return nil, fmt.Errorf("take over: %w", err)
+		return nil, fmt.Errorf("take-over failed: %w", err)
 	}
 	if b == nil {
-		log.Info("there is no proxy to take over from: starting as usual", "socket", path)
+		log.Info("no running proxy to take over from; starting normally", "socket", path)
 	}
 	return b, nil
 }
@@ -65,13 +65,13 @@ func (p *Proxy) startNewProcess(path string) {
 		err = cmd.Start()
 	}
 	if err != nil {
-		p.log.Error("the program cannot be started anew: this process goes on", "error", err)
+		p.log.Error("could not start a new process; this process continues", "error", err)
 		return
 	}
-	p.log.Info("a new process was started to take over", "process", cmd.Process.Pid)
+	p.log.Info("started a new process to take over", "process", cmd.Process.Pid)
 	go func() { // reaps the new process if it exits before this one
 		if err := cmd.Wait(); err != nil {
-			p.log.Error("the new process has ended", "error", err)
+			p.log.Error("new process exited", "error", err)
 		}
 	}()
 }

@@ -37,7 +37,7 @@ func (p *Proxy) handOverElection(link *handover.Link) (electionState []byte, err
 	if err != nil {
 		return nil, err
 	}
-	p.log.Info("another process takes part in elections in this one's place", "process", link.PeerPID)
+	p.log.Info("handed the election over to the new process", "process", link.PeerPID)
 	return electionState, link.Send(handover.Message{Kind: handover.KindElectionState, Body: electionState})
 }
 
@@ -48,10 +48,10 @@ func (p *Proxy) resumeElection(electionState []byte) {
 		return
 	}
 	if err := p.election.Return(p.ctx, electionState); err != nil {
-		p.log.Error("this proxy takes no part in elections any more", "error", err)
+		p.log.Error("could not rejoin the election after a failed take-over", "error", err)
 		return
 	}
-	p.log.Info("this process takes part in elections again")
+	p.log.Info("rejoined the election after a failed take-over")
 }
 
 // requestElectionState asks the old process for its election state and waits for it. It returns nil
@@ -67,7 +67,7 @@ func (b *predecessor) requestElectionState() (electionState []byte, err error) {
 	case electionState = <-b.electionState:
 		return electionState, nil
 	case <-b.done:
-		return nil, errors.New("the running proxy has kept its place among the others")
+		return nil, errors.New("the running proxy did not hand over its election state")
 	}
 }
 
@@ -85,9 +85,9 @@ func (p *Proxy) awaitLease(timeout time.Duration) error {
 		case may && p.board.View().Epoch == epoch, s.Coordinator != "" && s.Decree.Epoch > 0 && s.Decree.Leader == "":
 			return nil
 		case !p.predecessor.isServing():
-			return errors.New("the running proxy has ended, or wants its place back")
+			return errors.New("the running proxy exited or canceled the take-over")
 		case time.Now().After(end):
-			return fmt.Errorf("the running proxy may write, and this one gets no lease: %s", s.Trouble)
+			return fmt.Errorf("the running proxy accepts writes, but the new process could not get a write lease: %s", s.Trouble)
 		}
 	}
 }

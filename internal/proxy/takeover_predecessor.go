@@ -67,7 +67,7 @@ func (b *predecessor) requestOffer(own handover.Identity) error {
 	}
 	m, err := b.link.Receive()
 	if errors.Is(err, io.EOF) {
-		err = errors.New("the running proxy has sent this one away: its log says why")
+		err = errors.New("the running proxy closed the connection; see its log for the reason")
 	}
 	if err != nil {
 		return err
@@ -75,7 +75,7 @@ func (b *predecessor) requestOffer(own handover.Identity) error {
 	var o handover.Offer
 	if err := json.Unmarshal(m.Body, &o); err != nil || m.Kind != handover.KindOffer || o.Version != handover.ProtocolVersion || len(m.Files) != len(o.Sockets) {
 		m.CloseFiles()
-		return fmt.Errorf("the running proxy speaks version %d of the hand-over, and this one %d", o.Version, handover.ProtocolVersion)
+		return fmt.Errorf("the running proxy uses take-over protocol version %d, but the new process uses version %d", o.Version, handover.ProtocolVersion)
 	}
 	for i, fd := range m.Files {
 		b.sockets[o.Sockets[i]] = os.NewFile(uintptr(fd), o.Sockets[i])
@@ -121,7 +121,7 @@ func (b *predecessor) awaitLeader(board *topology.Board) error {
 	}
 	for end := time.Now().Add(takeOverLeaderTimeout); board.View().Leader == topology.NoLeader; time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			return errors.New("take over: the running proxy has a leader, and this one finds none\n" + board.View().Text())
+			return errors.New("take-over failed: the running proxy has a leader, but the new process cannot find one\n" + board.View().Text())
 		}
 	}
 	return nil
@@ -157,7 +157,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 		if httpListener != nil {
 			_ = httpListener.Close()
 		}
-		return fmt.Errorf("take over: %w", err)
+		return fmt.Errorf("take-over failed: %w", err)
 	}
 	for _, database := range b.disabled {
 		p.server.Disable(database, true)
@@ -169,7 +169,7 @@ func (p *Proxy) takeOverService(c config.Config) error {
 	}
 	b.closeUnusedSockets()
 	if err := b.link.Send(handover.Message{Kind: handover.KindServing}); err != nil {
-		return fmt.Errorf("take over: %w", err)
+		return fmt.Errorf("take-over failed: %w", err)
 	}
 	p.keepSocketFiles(false) // the socket files now belong to this process
 	return nil
@@ -205,7 +205,7 @@ func (p *Proxy) receiveFromPredecessor(b *predecessor) {
 		m, err := b.link.Receive()
 		if err != nil {
 			wg.Wait()
-			p.log.Info("the process before this one serves nobody any more", "taken", taken.Load())
+			p.log.Info("take-over finished; the old process has no clients left", "taken", taken.Load())
 			return
 		}
 		switch {

@@ -45,7 +45,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 			select {
 			case <-upgrades:
 				if why := p.takeOverBlocker(); why != "" {
-					p.log.Error("no new process is started: this one goes on", "why", why)
+					p.log.Error("not starting a new process; this process continues", "why", why)
 					continue
 				}
 				p.startNewProcess(path)
@@ -55,7 +55,7 @@ func (p *Proxy) listenForSuccessor(c config.Config, upgrades <-chan os.Signal) <
 		}
 	})
 	if err != nil {
-		p.log.Warn("no other process can take over from this one", "error", err)
+		p.log.Warn("could not open the take-over socket; take-over is not possible", "error", err)
 		return replaced
 	}
 	stop := context.AfterFunc(p.ctx, func() { _ = socket.Close() })
@@ -92,7 +92,7 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 			_ = link.Close()
 			p.resumeElection(electionState)
 		}
-		p.log.Warn("another process was to take over and does not: this one goes on", "error", err)
+		p.log.Warn("take-over failed; this process continues", "error", err)
 		time.Sleep(acceptRetryDelay) // avoid a busy loop when file descriptors run out
 	}
 }
@@ -100,7 +100,7 @@ func (p *Proxy) acceptSuccessor(socket *handover.Listener) *handover.Link {
 // takeOverBlocker returns why no take-over is possible now, or "" if one is possible.
 func (p *Proxy) takeOverBlocker() string {
 	if p.server.Barred() {
-		return "clients wait in the running proxy for a pause to end, and would not hear of that there: RESUME first"
+		return "the running proxy is paused, and the new process could not resume its waiting clients; run RESUME first"
 	}
 	return ""
 }
@@ -110,7 +110,7 @@ func (p *Proxy) takeOverBlocker() string {
 func (p *Proxy) takeOverRefusal(next handover.Identity) string {
 	own := identityOf(&p.currentConfig().Config)
 	if key := own.FirstDifference(next); key != "" && !isShareable(own) {
-		return "the new process has another " + key + " than the running proxy, and so cannot take its place among the others: end that one, then start the new one"
+		return "the new process has a different " + key + " than the running proxy and cannot replace it; stop the running proxy, then start the new one"
 	}
 	return p.takeOverBlocker()
 }
@@ -137,7 +137,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 	var files []int
 	switch {
 	case m.Kind != handover.KindRequest || r.Version != handover.ProtocolVersion:
-		o.Refusal = fmt.Sprintf("the running proxy speaks version %d of the hand-over, and this one %d", handover.ProtocolVersion, r.Version)
+		o.Refusal = fmt.Sprintf("the running proxy uses take-over protocol version %d, but the new process uses version %d", handover.ProtocolVersion, r.Version)
 	default:
 		o.Refusal = p.takeOverRefusal(r.Identity)
 		if o.Refusal == "" {
@@ -169,7 +169,7 @@ func (p *Proxy) negotiateTakeOver(link *handover.Link) (electionState []byte, er
 			p.server.Cancel(m.Body)
 		default:
 			m.CloseFiles()
-			err = fmt.Errorf("it says %q before it serves", m.Kind)
+			err = fmt.Errorf("unexpected message %q from the new process before it began to serve", m.Kind)
 		}
 	}
 	return electionState, err
@@ -190,7 +190,7 @@ func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
 	p.server.HandOver(s.transferClient)
 	// Log this only after HandOver: a client that connects after this log line reaches the new
 	// process.
-	p.log.Info("another process serves: clients go over to it", "clients", clients, "process", link.PeerPID)
+	p.log.Info("new process is serving; handing over clients", "clients", clients, "process", link.PeerPID)
 	if p.http != nil {
 		p.http.Close()
 	}
@@ -199,7 +199,7 @@ func (p *Proxy) handOverClients(link *handover.Link, grace time.Duration) {
 			end = time.Now().Add(grace / 2)
 		}
 		if time.Now().After(end) || p.ctx.Err() != nil {
-			p.log.Info("who cannot go over to the new process is let go", "clients", p.server.Clients())
+			p.log.Info("closing clients that cannot be handed over", "clients", p.server.Clients())
 			break
 		}
 	}
@@ -252,7 +252,7 @@ func (s *successor) receiveLoop() {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err != nil:
-			s.p.log.Error("nothing comes from the process that serves new clients any more", "error", err, "clients", s.p.server.Clients())
+			s.p.log.Error("lost the connection to the new process", "error", err, "clients", s.p.server.Clients())
 			return
 		case m.Kind == handover.KindElection:
 			s.p.lease.receiveFromSuccessor(m.Body)
@@ -265,7 +265,7 @@ func (s *successor) receiveLoop() {
 		case (m.Kind == handover.KindClientAccepted || m.Kind == handover.KindClientRefused) && len(m.Body) >= 8:
 			s.completeTransfer(binary.BigEndian.Uint64(m.Body), m.Kind == handover.KindClientAccepted)
 			if m.Kind == handover.KindClientRefused {
-				s.p.log.Info("a client stays with this process", "why", string(m.Body[8:]))
+				s.p.log.Info("new process refused a client; the client stays in this process", "why", string(m.Body[8:]))
 			}
 		}
 	}

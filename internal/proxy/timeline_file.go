@@ -52,7 +52,7 @@ func (m *timelineFile) startWriter(board *topology.Board, log *slog.Logger) {
 			}
 			v := board.View()
 			if err := m.write(lagwatch.Timeline{System: v.System, Number: v.History.Timeline}); err != nil {
-				log.Warn("the newest timeline is not remembered", "error", err)
+				log.Warn("could not write the timeline to the monitor.memory file", "error", err)
 			}
 		}
 	})

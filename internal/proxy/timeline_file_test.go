@@ -42,6 +42,6 @@ func TestOldLeaderAfterRestart(t *testing.T) {
 	c := mustLoad(t, config.Source{Nodes: []string{old.Addr()}, Overrides: []string{"listen=127.0.0.1:0", "monitor.memory=" + file}})
 	if p, err := startProxy(c, config.NewLogger(c.Log, c.Log.Level, io.Discard)); err == nil {
 		p.Close(time.Second)
-		t.Error("a file that holds something else was taken for one of ours")
+		t.Error("an invalid timeline file was accepted")
 	}
 }

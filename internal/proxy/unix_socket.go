@@ -47,7 +47,7 @@ func removeStaleSocket(file string) error {
 	case err != nil:
 		return err
 	case info.Mode().Type() != fs.ModeSocket:
-		return fmt.Errorf("%s is there and is no socket", file)
+		return fmt.Errorf("%s exists and is not a socket", file)
 	}
 	conn, err := net.DialTimeout("unix", file, time.Second)
 	if err == nil {

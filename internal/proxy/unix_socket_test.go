@@ -85,7 +85,7 @@ func TestSocketFile(t *testing.T) {
 	pgtest.Must(t, ln.Close())
 
 	pgtest.Must(t, os.WriteFile(file, []byte("a file"), 0o600))
-	if _, err := listenUnixSocket(&u, &net.TCPAddr{Port: 7432}); err == nil || !strings.Contains(err.Error(), "is no socket") {
+	if _, err := listenUnixSocket(&u, &net.TCPAddr{Port: 7432}); err == nil || !strings.Contains(err.Error(), "is not a socket") {
 		t.Errorf("in the place of a file: %v", err)
 	}
 	if text, err := os.ReadFile(file); err != nil || string(text) != "a file" {

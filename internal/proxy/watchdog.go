@@ -13,7 +13,7 @@ import (
 func (p *Proxy) startWatchdog() (stop func()) {
 	timeout, err := daemon.SdWatchdogEnabled(false)
 	if err != nil {
-		p.log.Warn("systemd's watchdog hears nothing", "error", err)
+		p.log.Warn("could not read the systemd watchdog settings; not sending watchdog notifications", "error", err)
 	}
 	if timeout == 0 {
 		return func() {}

@@ -15,10 +15,10 @@ func TestWatchdogHangs(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if p.pingEventLoops(ctx) {
-		t.Error("a loop that hangs turns")
+		t.Error("the ping succeeded with a blocked event loop")
 	}
 	close(release)
 	if !p.pingEventLoops(t.Context()) {
-		t.Error("a loop that goes on does not turn")
+		t.Error("the ping failed with running event loops")
 	}
 }
