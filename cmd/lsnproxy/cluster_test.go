@@ -70,7 +70,7 @@ cluster: {id: %s, bind: %q, join: %s, data: %q, voters: [p1, p2, p3], heartbeat:
 	wait("one has no vote", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 2 })
 	runToExit(t, true, "voter", "add", others[1], "--http", httpAddr[first])
 	wait("it has one again", ids, func(c *admin.Cluster) bool { return len(c.Voters) == 3 })
-	if text := runToExit(t, false, "voter", "add", "nobody", "--http", httpAddr[first]); !strings.Contains(text, "nobody is not here") {
+	if text := runToExit(t, false, "voter", "add", "nobody", "--http", httpAddr[first]); !strings.Contains(text, "nobody is not a live member") {
 		t.Errorf("voter add nobody: %s", text)
 	}
 

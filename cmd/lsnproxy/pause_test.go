@@ -80,7 +80,7 @@ func TestPauseCommand(t *testing.T) {
 	killed := pause("--", "sh", "-c", untilOver, held, release)
 	pgtest.Must(t, killed.Start())
 	pgtest.Eventually(t, "the command runs again", running)
-	if out, err := pause("--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "paused already") {
+	if out, err := pause("--", "true").CombinedOutput(); err == nil || !strings.Contains(string(out), "already paused") {
 		t.Errorf("a second pause: %v: %s", err, out)
 	}
 	pgtest.Must(t, killed.Process.Kill())

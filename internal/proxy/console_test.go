@@ -84,10 +84,10 @@ func TestConsole(t *testing.T) {
 	}
 	for _, refused := range []struct{ user, command, want string }{
 		{"postgres", "RELOAD", `ERROR:  this proxy has no configuration source to reload`},
-		{"postgres", "SET pool.size", `ERROR:  want SET KEY = VALUE`},
-		{"postgres", "SHOW LISTS", `ERROR:  there is nothing called "LISTS" to show`},
-		{"postgres", "SWITCHOVER TO '127.0.0.1:1'", "ERROR:  127.0.0.1:1 is not one of the nodes"},
-		{"watcher", "SWITCHOVER", "ERROR:  this proxy does not change the leader"},
+		{"postgres", "SET pool.size", `ERROR:  syntax error: expected SET KEY = VALUE`},
+		{"postgres", "SHOW LISTS", `ERROR:  unrecognized SHOW command "LISTS"`},
+		{"postgres", "SWITCHOVER TO '127.0.0.1:1'", "ERROR:  127.0.0.1:1 is not a configured node"},
+		{"watcher", "SWITCHOVER", "ERROR:  SWITCHOVER is not available in this session"},
 		{"stranger", "SHOW HELP", `FATAL:  user "stranger" may not use the console`},
 	} {
 		if out := psql(refused.user, false, refused.command); !strings.Contains(out, refused.want) {
